@@ -4,7 +4,11 @@
 //! nothing after it is believed; the first record says whose entries follow. Which segments make a history is left to
 //! `folder.rs`.
 
-use crate::{mvcc::revision::Position, storage::codec, types::Entry};
+use crate::{
+    mvcc::revision::Position,
+    storage::{codec, frozen},
+    types::Entry,
+};
 use serde::{Deserialize, Serialize};
 use std::{
     fs::{File, OpenOptions},
@@ -29,7 +33,7 @@ pub(crate) enum Record {
     /// The first one.
     Head(Head),
     /// A log entry.
-    Entry(Entry),
+    Entry(#[serde(with = "frozen")] Entry),
     /// Every change that was acknowledged up to this time is in entries up to this index.
     Mark(Position),
 }

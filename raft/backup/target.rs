@@ -14,6 +14,7 @@ use crate::{
     storage::{
         codec,
         engine::Engine,
+        frozen,
         log::Log,
         schema::{self, ALARM, KV, LEASE, MEMBER, META, STATE, Saved},
     },
@@ -184,7 +185,7 @@ impl Target {
     /// would have been: members that different builds restore must find each other.
     fn cluster(&self, saved: &Saved) -> io::Result<u64> {
         let mut digest = Sha256::new();
-        digest.update(codec::encode(&saved.membership));
+        digest.update(frozen::encode(&saved.membership));
         digest.update(saved.revision.to_be_bytes());
         digest.update(saved.compacted.to_be_bytes());
         for part in [KV, LEASE] {

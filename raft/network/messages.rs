@@ -8,6 +8,7 @@ use crate::{
         command::{Commands, Outcome},
         sums::Sum,
     },
+    storage::frozen,
     types::{PeerNode, SnapshotMeta, TypeConfig, Vote},
 };
 use bytes::Bytes;
@@ -37,14 +38,16 @@ pub(crate) enum Request {
     Hello(Hello),
     /// Any answer is a sign of life; it is [`Reply::Done`] if the peer could lead.
     Ping,
-    Append(Append),
-    Vote(VoteRequest<TypeConfig>),
-    PreVote(VoteRequest<TypeConfig>),
-    Transfer(TransferLeaderRequest<TypeConfig>),
+    Append(#[serde(with = "frozen")] Append),
+    Vote(#[serde(with = "frozen")] VoteRequest<TypeConfig>),
+    PreVote(#[serde(with = "frozen")] VoteRequest<TypeConfig>),
+    Transfer(#[serde(with = "frozen")] TransferLeaderRequest<TypeConfig>),
     SnapshotBegin,
     SnapshotChunk(Bytes),
     SnapshotEnd {
+        #[serde(with = "frozen")]
         vote: Vote,
+        #[serde(with = "frozen")]
         meta: SnapshotMeta,
     },
     /// Commands for one entry of the log.
@@ -65,10 +68,10 @@ pub(crate) enum Request {
 #[derive(Debug, Deserialize, Serialize)]
 pub(crate) enum Reply {
     Done,
-    Append(AppendEntriesResponse<TypeConfig>),
-    Vote(VoteResponse<TypeConfig>),
-    Transfer(TransferLeaderResponse<TypeConfig>),
-    Snapshot(SnapshotResponse<TypeConfig>),
+    Append(#[serde(with = "frozen")] AppendEntriesResponse<TypeConfig>),
+    Vote(#[serde(with = "frozen")] VoteResponse<TypeConfig>),
+    Transfer(#[serde(with = "frozen")] TransferLeaderResponse<TypeConfig>),
+    Snapshot(#[serde(with = "frozen")] SnapshotResponse<TypeConfig>),
     Proposed {
         index: u64,
         /// One for each command.

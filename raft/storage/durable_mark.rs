@@ -7,6 +7,7 @@
 
 use crate::{
     identity::{checked, with_check},
+    storage::{codec, frozen},
     types::Vote,
 };
 use serde::{Deserialize, Serialize};
@@ -26,6 +27,7 @@ pub(crate) struct Mark {
     /// The last entry.
     pub(crate) last: Option<u64>,
     /// The vote.
+    #[serde(with = "frozen")]
     pub(crate) vote: Option<Vote>,
 }
 
@@ -78,7 +80,7 @@ impl Marker {
         if mark == self.mark {
             return Ok(());
         }
-        let record = with_check(crate::storage::codec::encode(&mark));
+        let record = with_check(codec::encode(&mark));
         let length = u8::try_from(record.len()).map_err(io::Error::other)?;
         let mut bytes = [&[length], record.as_slice()].concat();
         bytes.resize(SIZE, 0);

@@ -1,8 +1,7 @@
 //! Every record that a member writes to its disk and every message to another one, as released builds have them.
 //!
 //! Keeps true: what this build writes or reads otherwise fails here. A row never changes: a value that gets another
-//! form gets another version, and a row beside the old one. openraft's own types are among them, and another version
-//! of openraft may change them.
+//! form gets another version, and a row beside the old one.
 
 use crate::{
     identity::Identity,
@@ -14,14 +13,14 @@ use crate::{
         revision::Position,
     },
     network::messages::{Change, Hello, Listed, MemberFault, Refusal, Replacement, Reply, Request, Roster},
-    storage::{codec, schema::Saved},
+    storage::{codec, frozen::Frozen, schema::Saved},
     types::{Entry, LogId, Membership, PeerNode, SnapshotMeta, TypeConfig, Vote},
 };
 use openraft::{
     EntryPayload,
     raft::{
-        AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, TransferLeaderRequest, VoteRequest,
-        VoteResponse,
+        AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, TransferLeaderError,
+        TransferLeaderRequest, VoteRequest, VoteResponse,
     },
 };
 use serde::{Serialize, de::DeserializeOwned};
@@ -77,7 +76,7 @@ fn records_of_the_disk_are_frozen() {
     let identity = Identity { cluster: 1, id: 2, instance: 300, token: 4, restored: true };
     formats.check("identity", &identity, "020102fb2c010401");
     let batch = Batch { time: 1000, commands: [Command::Compact(5)].into_iter().collect() };
-    let entry = |payload| Entry { log_id: log_id(), payload };
+    let entry = |payload| Entry { log_id: log_id(), payload }.freeze();
     formats.check("entry", &entry(EntryPayload::Normal(batch)), "020501fb2c0101fbd0070102030a");
     formats.check("blank entry", &entry(EntryPayload::Blank), "020501fb2c0100");
     formats.check(
@@ -85,8 +84,8 @@ fn records_of_the_disk_are_frozen() {
         &entry(EntryPayload::Membership(membership())),
         "020501fb2c010202020102020203040101017501020101750103010175010401017501",
     );
-    formats.check("vote", &vote(), "02050101");
-    formats.check("purged and committed", &log_id(), "020501fb2c01");
+    formats.check("vote", &vote().freeze(), "02050101");
+    formats.check("purged and committed", &log_id().freeze(), "020501fb2c01");
     let stored = Membership::new(Some(log_id()), membership());
     let saved = Saved {
         applied: Some(log_id()),
@@ -110,7 +109,7 @@ fn records_of_the_disk_are_frozen() {
     formats.check("member", &member, "0201020161010170010163");
     formats.check(
         "snapshot's meta",
-        &SnapshotMeta { last_log_id: Some(log_id()), last_membership: stored },
+        &SnapshotMeta { last_log_id: Some(log_id()), last_membership: stored }.freeze(),
         "02010501fb2c01010501fb2c010202010202020304010101750102010175010301017501040101750100",
     );
     formats.check("archive's position", &Position { index: 1, revision: 2, time: 3 }, "02010406");
@@ -188,6 +187,9 @@ fn answers_between_members_are_frozen() {
     );
     reply("Append, refused", Reply::Append(AppendEntriesResponse::HigherVote(vote())), "020103050101");
     reply("Vote", Reply::Vote(VoteResponse::new(vote(), Some(log_id()), true)), "020205010101010501fb2c01");
+    reply("Transfer", Reply::Transfer(Ok(())), "020300");
+    let behind = TransferLeaderError::LogNotFlushed { expected: Some(log_id()), actual: None };
+    reply("Transfer, refused", Reply::Transfer(Err(behind)), "02030101010501fb2c0100");
     reply("Snapshot", Reply::Snapshot(SnapshotResponse::new(vote())), "0204050101");
     reply(
         "Proposed",

@@ -9,10 +9,10 @@
 use crate::{
     mvcc::command::{Batch, Command, SKIPPED},
     storage::{
-        codec,
         disk_latency::DiskLatency,
         durable_mark::{Mark, Marker},
         engine::{Engine, Open, Use},
+        frozen::{self, Frozen},
         tail::Tail,
     },
     types::{Entry, LogId, PeerNode, TypeConfig, Vote},
@@ -152,7 +152,7 @@ impl Log {
             [Entry::new_membership(at(1), alone.map_err(io::Error::other)?), Entry::new_normal(at(2), skip)];
         let mut batch = self.shared.engine.batch();
         for entry in entries {
-            batch.put(LOG, &entry.log_id.index.to_be_bytes(), &codec::encode(&entry))?;
+            batch.put(LOG, &entry.log_id.index.to_be_bytes(), &frozen::encode(&entry))?;
         }
         batch.write()?;
         self.shared.engine.sync()
@@ -161,13 +161,13 @@ impl Log {
     /// Makes a log that begins after an entry of which nothing is left. Only before the group is started.
     pub(crate) fn begin(&self, after: LogId, vote: &Vote) -> io::Result<()> {
         let mut batch = self.shared.engine.batch();
-        batch.put(META, PURGED, &codec::encode(&after))?;
-        batch.put(META, VOTE, &codec::encode(vote))?;
+        batch.put(META, PURGED, &frozen::encode(&after))?;
+        batch.put(META, VOTE, &frozen::encode(vote))?;
         batch.write()?;
         self.shared.engine.sync()
     }
 
-    fn read_meta<T: serde::de::DeserializeOwned>(&self, key: &[u8]) -> io::Result<Option<T>> {
+    fn read_meta<T: Frozen>(&self, key: &[u8]) -> io::Result<Option<T>> {
         read_meta(&self.shared.engine, key)
     }
 
@@ -186,12 +186,12 @@ fn stopped() -> io::Error {
     io::Error::other("the log's writer has stopped after an earlier error")
 }
 
-fn read_meta<T: serde::de::DeserializeOwned>(engine: &Engine, key: &[u8]) -> io::Result<Option<T>> {
-    engine.get(META, key)?.map(|bytes| codec::decode(&bytes)).transpose()
+fn read_meta<T: Frozen>(engine: &Engine, key: &[u8]) -> io::Result<Option<T>> {
+    engine.get(META, key)?.map(|bytes| frozen::decode(&bytes)).transpose()
 }
 
 fn last(engine: &Engine) -> io::Result<Option<LogId>> {
-    let last = engine.last(LOG)?.map(|(_, bytes)| codec::decode::<Entry>(&bytes)).transpose()?;
+    let last = engine.last(LOG)?.map(|(_, bytes)| frozen::decode::<Entry>(&bytes)).transpose()?;
     Ok(last.map(|entry| entry.log_id()).max(read_meta(engine, PURGED)?))
 }
 
@@ -207,7 +207,7 @@ fn check(engine: &Engine, mark: &Mark) -> io::Result<u64> {
     let first = expect.unwrap_or_default();
     engine.scan(LOG, &first.to_be_bytes(), |key, bytes| {
         let index = index_of(key)?;
-        codec::decode::<Entry>(bytes)?;
+        frozen::decode::<Entry>(bytes)?;
         if expect.is_some_and(|expect| expect != index) {
             return Err(io::Error::new(
                 io::ErrorKind::InvalidData,
@@ -263,7 +263,7 @@ fn write_group(shared: &Shared, group: &[Write], marker: &mut Marker, mark: &mut
                     batch.put(LOG, &index.to_be_bytes(), bytes)?;
                 }
                 if let Some(committed) = committed {
-                    batch.put(META, COMMITTED, &codec::encode(&Some(committed)))?;
+                    batch.put(META, COMMITTED, &frozen::encode(&Some(committed)))?;
                 }
             }
             Write::Vote { vote, .. } => batch.put(META, VOTE, vote)?,
@@ -273,7 +273,7 @@ fn write_group(shared: &Shared, group: &[Write], marker: &mut Marker, mark: &mut
                 batch.delete_range(LOG, &from.to_be_bytes(), &u64::MAX.to_be_bytes())?;
             }
             Write::Purge { upto, .. } => {
-                batch.put(META, PURGED, &codec::encode(upto))?;
+                batch.put(META, PURGED, &frozen::encode(upto))?;
             }
         }
     }
@@ -297,7 +297,7 @@ fn write_group(shared: &Shared, group: &[Write], marker: &mut Marker, mark: &mut
 fn advance(mark: &mut Mark, write: &Write) -> io::Result<()> {
     match write {
         Write::Append { entries, .. } => mark.last = entries.last().map(|(index, _)| *index).or(mark.last),
-        Write::Vote { vote, .. } => mark.vote = Some(codec::decode(vote)?),
+        Write::Vote { vote, .. } => mark.vote = Some(frozen::decode(vote)?),
         Write::Truncate { from, .. } => mark.last = mark.last.min(from.checked_sub(1)),
         Write::Purge { upto, .. } => mark.last = mark.last.max(Some(upto.index)),
         Write::Barrier(_) => {}
@@ -368,7 +368,7 @@ impl Shared {
                 return Ok(false);
             }
             budget = budget.saturating_sub(bytes.len());
-            entries.push(codec::decode(bytes)?);
+            entries.push(frozen::decode(bytes)?);
             Ok(true)
         })?;
         Ok(entries)
@@ -437,7 +437,7 @@ impl RaftLogStorage<TypeConfig> for Log {
     }
 
     async fn save_vote(&mut self, vote: &Vote) -> io::Result<()> {
-        let vote = codec::encode(vote);
+        let vote = frozen::encode(vote);
         if mutant!(ForgetsVote) && self.vote()?.is_some() {
             return Ok(());
         }
@@ -470,7 +470,7 @@ impl RaftLogStorage<TypeConfig> for Log {
         {
             let mut tail = self.shared.tail();
             for entry in entries {
-                let bytes = codec::encode(&entry);
+                let bytes = frozen::encode(&entry);
                 let index = entry.index();
                 tail.push(entry, bytes.len());
                 records.push((index, bytes));

@@ -9,6 +9,7 @@ pub(crate) mod durable_mark;
 pub(crate) mod engine;
 #[cfg(test)]
 mod formats;
+pub(crate) mod frozen;
 pub(crate) mod log;
 pub(crate) mod schema;
 pub(crate) mod snapshot;

@@ -14,6 +14,7 @@ use crate::{
     storage::{
         codec,
         engine::{Batch, Engine, Use},
+        frozen,
     },
     types::{LogId, Membership},
     work::mutant,
@@ -35,8 +36,10 @@ pub(crate) const SNAPSHOT: &[u8] = b"snapshot";
 #[derive(Clone, Debug, Deserialize, Serialize)]
 pub(crate) struct Saved {
     /// The last log entry applied.
+    #[serde(with = "frozen")]
     pub(crate) applied: Option<LogId>,
     /// The members as of then.
+    #[serde(with = "frozen")]
     pub(crate) membership: Membership,
     /// The store's revision.
     pub(crate) revision: i64,

@@ -8,6 +8,7 @@ use crate::{
     storage::{
         codec,
         engine::Engine,
+        frozen,
         schema::{self, ALARM, INSTALLING, KV, LEASE, MEMBER, META, STATE, Saved, TIME},
     },
     types::{SnapshotMeta, TypeConfig},
@@ -55,6 +56,7 @@ enum Chunk {
 #[derive(Deserialize, Serialize)]
 struct Installing {
     file: PathBuf,
+    #[serde(with = "frozen")]
     meta: SnapshotMeta,
 }
 
