@@ -7,6 +7,7 @@ use crate::{
     certificates,
     error::{FlagError, wrong},
     ignored_flags::IgnoredFlags,
+    level,
     network::transport::{PeerTls, is_loopback, is_url},
 };
 use clap::ArgAction;
@@ -137,6 +138,9 @@ pub struct Flags {
     /// How far back the archive must reach; what is needed only for before that is removed. 0: nothing is.
     #[arg(long, value_parser = duration, default_value = "0")]
     pub archive_retention: Duration,
+    /// The highest cluster level that this member speaks. That of the former release keeps the way back to it open.
+    #[arg(long, default_value_t = level::NEWEST)]
+    pub max_cluster_level: u32,
     /// etcd's others.
     #[command(flatten)]
     pub ignored: IgnoredFlags,
@@ -227,6 +231,9 @@ impl Config {
         }
         if flags.archive_interval.is_zero() || flags.archive_base_interval.is_zero() {
             return wrong("archive-interval", "and --archive-base-interval must be more than 0");
+        }
+        if !(level::FIRST..=level::NEWEST).contains(&flags.max_cluster_level) {
+            return wrong("max-cluster-level", format!("must be from {} to {}", level::FIRST, level::NEWEST));
         }
         check_urls("listen-client-urls", &flags.listen_client_urls)?;
         check_urls("advertise-client-urls", &flags.advertise_client_urls)?;

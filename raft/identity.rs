@@ -4,7 +4,10 @@
 //! data is set aside, not removed, and the newest of it is kept. Whether a member may go on with a directory is
 //! decided in `run.rs` and `consensus/rejoin.rs`.
 
-use crate::storage::codec;
+use crate::{
+    level::{self, Levels},
+    storage::codec,
+};
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 use std::{
@@ -45,27 +48,33 @@ pub(crate) fn folder(data_dir: &Path) -> PathBuf {
     data_dir.join("member")
 }
 
-/// The format of everything in a member's folder that this build knows. A build that writes another one says so in the file
-/// `format`, before it does.
-const FORMAT: u32 = 2;
-
-/// `Unsupported` if a newer build has changed the format: its databases cannot even be opened.
-fn check_format(folder: &Path) -> io::Result<()> {
+/// The cluster level of everything in a member's folder. `Unsupported` for that of a newer build: its databases cannot
+/// even be opened.
+fn format(folder: &Path) -> io::Result<u32> {
     let text = match fs::read_to_string(folder.join("format")) {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(level::FIRST),
         read => read?,
     };
-    match text.trim().parse::<u32>() {
-        Ok(format) if format <= FORMAT => Ok(()),
-        _ => {
-            Err(io::Error::new(io::ErrorKind::Unsupported, format!("format {text:?} is newer than {FORMAT}")))
-        }
+    let unknown = |_| io::Error::new(io::ErrorKind::Unsupported, format!("format {text:?} is not known"));
+    level::readable(text.trim().parse().map_err(unknown)?, level::NEWEST)
+}
+
+/// Takes a member to a cluster level, before anything of that level is written. `Unsupported` if the member does not speak
+/// it, or that of its folder.
+pub(crate) fn adopt(folder: &Path, levels: &Levels, level: u32) -> io::Result<()> {
+    let format = format(folder)?;
+    level::readable(level.max(format), levels.spoken)?;
+    if level > format {
+        replace(folder, "format", format!("{level}\n").as_bytes())?;
+        tracing::info!(level, "raised the cluster level");
     }
+    levels.raise(level);
+    Ok(())
 }
 
 /// The record of whose a directory is, if it has one; `InvalidData` if it is damaged.
 pub(crate) fn read(folder: &Path) -> io::Result<Option<Identity>> {
-    check_format(folder)?;
+    format(folder)?;
     match fs::read(folder.join("identity")) {
         Ok(bytes) => checked(&bytes).map(Some),
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
@@ -76,12 +85,17 @@ pub(crate) fn read(folder: &Path) -> io::Result<Option<Identity>> {
 /// Makes the directory if it is not there, and the record in it.
 pub(crate) fn write(folder: &Path, identity: &Identity) -> io::Result<()> {
     DirBuilder::new().recursive(true).mode(0o700).create(folder)?;
-    let temporary = folder.join("identity.new");
-    fs::write(&temporary, with_check(codec::encode(identity)))?;
-    File::open(&temporary)?.sync_all()?;
-    fs::rename(&temporary, folder.join("identity"))?;
-    File::open(folder)?.sync_all()?;
+    replace(folder, "identity", &with_check(codec::encode(identity)))?;
     sync_parent(folder)
+}
+
+/// Writes a file atomically and durably.
+fn replace(folder: &Path, name: &str, bytes: &[u8]) -> io::Result<()> {
+    let temporary = folder.join(format!("{name}.new"));
+    fs::write(&temporary, bytes)?;
+    File::open(&temporary)?.sync_all()?;
+    fs::rename(&temporary, folder.join(name))?;
+    File::open(folder)?.sync_all()
 }
 
 /// A record with its checksum.
@@ -161,7 +175,7 @@ mod tests {
             read(folder.path()).map_err(|error| error.kind())
         };
         assert_eq!(kind("2\n"), Ok(None));
-        assert_eq!(kind("3\n"), Err(io::ErrorKind::Unsupported));
+        assert_eq!(kind(&format!("{}\n", level::NEWEST + 1)), Err(io::ErrorKind::Unsupported));
         assert_eq!(kind("3.1"), Err(io::ErrorKind::Unsupported));
     }
 

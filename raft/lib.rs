@@ -5,6 +5,10 @@
 //! openraft replicates it over `network/` into each member's `storage/`, and the state machine applies it) and `mvcc/`
 //! (what it means). `maintenance/` looks after the disk and the state, `backup/` and `archive/` keep them elsewhere.
 
+// The harness of `tests/cluster` serves unit tests, too.
+#[cfg(test)]
+extern crate self as raft;
+
 mod archive;
 pub mod backup;
 mod certificates;
@@ -16,6 +20,7 @@ mod flags;
 mod identity;
 mod ignored_flags;
 mod in_process;
+mod level;
 mod maintenance;
 mod metrics;
 mod mvcc;

@@ -155,7 +155,8 @@ async fn member(
     let committed = log.read_committed().await.map_err(disk)?.map_or(0, |id| id.index);
     let threads = Threads::new().map_err(disk)?;
     let runtime = threads.0.as_ref().expect("there until dropped").handle().clone();
-    let peers = Peers::new(config.cluster, config.id, transport.clone(), runtime.clone());
+    let peers =
+        Peers::new(config.cluster, config.id, machine.levels.clone(), transport.clone(), runtime.clone());
     let (raft_config, factory) = (raft_config(&config)?, peers.clone());
     let (id, disk_latency, entries) = (config.id, log.disk_latency(), log.clone());
     let started = threads.run(start(id, raft_config, factory, log, applier));
@@ -229,7 +230,7 @@ pub(crate) fn open(
         return Err(Error::Differs { path: path.clone() });
     }
     let log = Log::open(&folder.join("log"), move |took| metrics.fsync(took)).map_err(disk)?;
-    let (machine, applier) = StateMachine::open(&folder).map_err(disk)?;
+    let (machine, applier) = StateMachine::open(&folder, config.flags.max_cluster_level).map_err(disk)?;
     log.keep(until_closed.clone());
     machine.engine.keep(until_closed);
     let last = log.last().map_err(disk)?;

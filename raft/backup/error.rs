@@ -49,6 +49,14 @@ pub enum BackupError {
         /// What does not fit.
         source: io::Error,
     },
+    /// The file is of another format.
+    #[error("{} was written by another release: restore it with that one", path.display())]
+    Version {
+        /// The file.
+        path: PathBuf,
+        /// What was found.
+        source: io::Error,
+    },
     /// The data directory is there already.
     #[error(
         "data-dir {path:?} not empty or could not be read: restore into a new directory, or move this one away"

@@ -6,10 +6,11 @@
 
 use super::error::BackupError;
 use crate::{
+    level,
     mvcc::record,
     storage::{
         codec,
-        schema::{KV, META, STATE, Saved, TIME},
+        schema::{KV, LEVEL, META, STATE, Saved, TIME},
         snapshot::{self, Items},
     },
 };
@@ -124,6 +125,7 @@ impl SnapshotFile {
                         status.keys += 1;
                     }
                     (META, STATE) => (has_state, status.saved) = (true, codec::decode(value)?),
+                    (META, LEVEL) => _ = level::readable(codec::decode(value)?, level::NEWEST)?,
                     (META, TIME) => status.time = codec::decode(value)?,
                     _ => {}
                 }
@@ -144,7 +146,11 @@ impl SnapshotFile {
 
     /// What a failure to read it means, now that it was checked.
     pub(crate) fn damaged(&self, source: io::Error) -> BackupError {
-        BackupError::Damaged { path: self.path.clone(), source }
+        let path = self.path.clone();
+        match source.kind() {
+            io::ErrorKind::Unsupported => BackupError::Version { path, source },
+            _ => BackupError::Damaged { path, source },
+        }
     }
 }
 
@@ -237,6 +243,16 @@ mod tests {
         let old = (KV, vec![(Bytes::from_static(b"123456789012"), Bytes::from_static(&[1, 1, b'k']))]);
         let refused = SnapshotFile::open(write(&[old, state()]).path(), false).err().unwrap();
         assert!(format!("{refused:?}").contains("record version 1 is not known"), "{refused:?}");
+    }
+
+    #[test]
+    fn a_higher_cluster_level_is_no_damage() {
+        let open = |level: u32| {
+            let level = (META, vec![(Bytes::from_static(LEVEL), codec::encode(&level).into())]);
+            SnapshotFile::open(write(&[level, state()]).path(), false).map(drop)
+        };
+        open(level::NEWEST).unwrap();
+        assert!(matches!(open(level::NEWEST + 1), Err(BackupError::Version { .. })));
     }
 
     proptest! {

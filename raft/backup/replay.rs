@@ -191,7 +191,10 @@ impl<'a> Replay<'a> {
 }
 
 fn damaged(path: &Path, source: io::Error) -> BackupError {
-    BackupError::DamagedArchive { path: path.into(), source }
+    match source.kind() {
+        io::ErrorKind::Unsupported => BackupError::Version { path: path.into(), source },
+        _ => BackupError::DamagedArchive { path: path.into(), source },
+    }
 }
 
 fn invalid(text: String) -> io::Error {

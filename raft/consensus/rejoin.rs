@@ -100,7 +100,8 @@ pub(crate) async fn moved(config: &Config, transport: &Transport, local: &Local)
         return foreign("knows no member but its own, where --initial-cluster names others".into());
     }
     for url in &before {
-        if lane::is_there(transport, url, Hello { cluster: config.cluster, from: this, to: this }).await {
+        let hello = Hello { cluster: config.cluster, from: this, to: this };
+        if lane::greet(transport, url, hello, local.machine.levels.spoken).await.is_some() {
             return foreign(format!("is the copy of another: member {this:x} runs at {url}"));
         }
     }

@@ -8,6 +8,8 @@
 
 use crate::{
     consensus::applier::{self, Applier, Item},
+    identity,
+    level::Levels,
     mvcc::{
         command::{Alarm, AlarmKind, Fault, KeyValue, Member, Outcome, Range, RangeResult},
         lease::{Grant, Lease},
@@ -19,6 +21,7 @@ use crate::{
     storage::{
         engine::Engine,
         schema::{self, KV, META, SNAPSHOT, Saved, revision_of},
+        scrub::{self, Scrub},
         snapshot::{self, SnapshotData},
         values::Disk,
     },
@@ -29,14 +32,11 @@ use openraft::{EntryPayload, entry::RaftEntry};
 use std::{
     collections::BTreeSet,
     io,
-    ops::ControlFlow,
     path::{Path, PathBuf},
     sync::{Arc, OnceLock, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard},
 };
 use tokio::sync::{oneshot, watch};
 
-/// Records removed in one batch after a compaction, at most.
-const SCRUB: usize = 1000;
 /// Bytes of history read for a watcher that is behind.
 const HISTORY_BYTES: usize = 1 << 20;
 /// Values read while the lock on the state is held; more are read without it.
@@ -45,6 +45,8 @@ const INLINE: usize = 16;
 /// The state, shared by everybody who reads it.
 pub(crate) struct StateMachine {
     pub(crate) engine: Engine,
+    folder: PathBuf,
+    pub(crate) levels: Levels,
     inner: RwLock<Inner>,
     /// Held by who reads records without `inner`, and alone by who removes records. Never taken before `inner`.
     removing: Arc<RwLock<()>>,
@@ -57,12 +59,6 @@ pub(crate) struct StateMachine {
     scrub: Sender<Scrub>,
     /// Why nothing is applied any more.
     failure: OnceLock<String>,
-}
-
-/// Records to remove, and who waits until all asked for before are removed.
-struct Scrub {
-    removed: Vec<Revision>,
-    done: Option<oneshot::Sender<()>>,
 }
 
 struct Inner {
@@ -86,23 +82,27 @@ impl From<io::Error> for HistoryError {
 }
 
 impl StateMachine {
-    /// Opens or makes the state under a folder and starts its threads.
-    pub(crate) fn open(folder: &Path) -> io::Result<(Arc<Self>, Applier)> {
+    /// Opens or makes the state under a folder and starts its threads, for a member that speaks levels up to `spoken`.
+    pub(crate) fn open(folder: &Path, spoken: u32) -> io::Result<(Arc<Self>, Applier)> {
         let spool = folder.join("snap");
         std::fs::create_dir_all(&spool)?;
         let engine = schema::open(folder)?;
         snapshot::resume(&engine, &spool)?;
         let (state, saved) = schema::load(&engine)?;
+        let levels = Levels::new(spoken);
+        identity::adopt(folder, &levels, state.level)?;
         let mut inner = Inner { state, saved };
         let garbage = inner.state.index.compact(inner.state.compacted);
         let removing: Arc<RwLock<()>> = Arc::default();
         let (scrubbed, alone) = (engine.clone(), removing.clone());
-        let scrub = work::spawn("scrub", move |first, _: More<'_, _>| scrub_turn(&scrubbed, &alone, first))?;
+        let scrub = work::spawn("scrub", move |first, _: More<'_, _>| scrub::turn(&scrubbed, &alone, first))?;
         let machine = Arc::new(Self {
             removed: RwLock::new(inner.saved.removed.clone()),
             hub: Hub::new(inner.state.revision),
             applied: watch::Sender::new(inner.saved.applied.map_or(0, |id| id.index)),
             engine,
+            folder: folder.into(),
+            levels,
             inner: RwLock::new(inner),
             removing,
             spool,
@@ -365,6 +365,9 @@ impl StateMachine {
         let revision = inner.state.revision;
         inner.saved.revision = revision;
         inner.saved.compacted = inner.state.compacted;
+        if let Some(level) = effects.level {
+            identity::adopt(&self.folder, &self.levels, level)?;
+        }
         schema::write(&self.engine, &effects, &inner.saved)?;
         let index = inner.saved.applied.map_or(0, |id| id.index);
         if !effects.removed_members.is_empty() {
@@ -441,6 +444,7 @@ impl StateMachine {
         snapshot::install(&self.engine, meta, &file)?;
         drop(alone);
         let (state, saved) = schema::load(&self.engine)?;
+        identity::adopt(&self.folder, &self.levels, state.level)?;
         let index = saved.applied.map_or(0, |id| id.index);
         *inner = Inner { state, saved };
         let garbage = {
@@ -476,23 +480,6 @@ impl StateMachine {
     pub(crate) fn has_snapshot(&self) -> io::Result<bool> {
         Ok(self.engine.get(META, SNAPSHOT)?.is_some())
     }
-}
-
-/// Removes records in the order of their revisions: a key's deletion never goes before what it deleted, so a crash
-/// in between brings no key back.
-fn scrub_turn(engine: &Engine, removing: &RwLock<()>, Scrub { removed, done }: Scrub) -> ControlFlow<()> {
-    for chunk in removed.chunks(SCRUB) {
-        let alone = removing.write().unwrap_or_else(PoisonError::into_inner);
-        let removed = schema::remove(engine, chunk);
-        drop(alone);
-        if let Err(error) = removed {
-            tracing::error!(%error, "compacted records cannot be removed; they go after a restart");
-            return ControlFlow::Break(());
-        }
-    }
-    // Nobody waiting any more is no reason to stop.
-    done.map(|done| done.send(()));
-    ControlFlow::Continue(())
 }
 
 #[cfg(test)]

@@ -90,6 +90,13 @@ fn registry(member: &Member) -> Registry {
         "Last entry committed",
         number(raft.local_committed.map_or(0, |id| id.index)),
     );
+    let levels = &member.node.local.machine.levels;
+    gauge("trireme_store_cluster_level", "The cluster level", levels.cluster().into());
+    gauge(
+        "trireme_store_max_cluster_level",
+        "The highest level that this member speaks",
+        levels.spoken.into(),
+    );
     gauge("etcd_server_term", "The term", number(raft.current_term));
     gauge("etcd_mvcc_db_total_size_in_bytes", "Bytes of keys and values", number(size));
     gauge("etcd_mvcc_db_total_size_in_use_in_bytes", "Bytes of them in use", number(used));

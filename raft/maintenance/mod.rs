@@ -5,6 +5,7 @@
 pub(crate) mod corruption;
 pub(crate) mod disk_space;
 mod log_size;
+mod upgrade;
 
 use crate::{
     consensus::node::Node,
@@ -23,6 +24,7 @@ pub(crate) async fn run(config: &Config, node: &Node, log: &Log) -> Error {
         () = compact(config, node) => Error::Stopped("nobody compacts".into()),
         () = disk_space::watch(config, node) => Error::Stopped("nobody looks at the disk".into()),
         () = log_size::watch(path, node, log) => Error::Stopped("nobody cuts the log".into()),
+        () = upgrade::watch(node) => Error::Stopped("nobody raises the cluster level".into()),
         () = corruption::watch(node) => {
             if let Err(error) = corruption::mark(&identity::folder(path)) {
                 tracing::error!(%error, "cannot note that this member's state differs");

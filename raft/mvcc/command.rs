@@ -86,6 +86,8 @@ pub(crate) enum Command {
     /// Go on so many revisions higher, with everything of before compacted: some may have been given out by members
     /// that are lost.
     Skip(i64),
+    /// Raise the cluster level.
+    Level(u32),
 }
 
 /// So many are more than a cluster can have given out since what is left of it was written.
@@ -97,7 +99,7 @@ impl Command {
     pub(crate) fn writes(&self) -> bool {
         match self {
             Self::Txn(txn) => txn.any(&|op| !matches!(op, Op::Range(_))),
-            Self::Member(_) | Self::Alarm { .. } | Self::Skip(_) => false,
+            Self::Member(_) | Self::Alarm { .. } | Self::Skip(_) | Self::Level(_) => false,
             _ => true,
         }
     }

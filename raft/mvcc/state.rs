@@ -5,16 +5,20 @@
 //! effect whole or not at all. A command that changes no key keeps the revision. Writing to disk is left to
 //! `consensus/state_machine.rs`, which takes it from [`Effects`].
 
-use crate::mvcc::{
-    command::{
-        Alarm, AlarmKind, Command, Delete, Fault, KeyValue, Member, Op, Outcome, Put, Range, Response, Txn,
+use crate::{
+    level,
+    mvcc::{
+        command::{
+            Alarm, AlarmKind, Command, Delete, Fault, KeyValue, Member, Op, Outcome, Put, Range, Response,
+            Txn,
+        },
+        index::{Index, Live, Written},
+        lease::{self, Grant, Lease, Leases},
+        query::{check_revision_in_txn, find, holds},
+        record::Record,
+        revision::{KeyRange, Revision},
+        sums::Sums,
     },
-    index::{Index, Live, Written},
-    lease::{self, Grant, Lease, Leases},
-    query::{check_revision_in_txn, find, holds},
-    record::Record,
-    revision::{KeyRange, Revision},
-    sums::Sums,
 };
 use bytes::Bytes;
 use std::{
@@ -55,6 +59,8 @@ pub(crate) struct State {
     pub(crate) voters: BTreeSet<u64>,
     /// When its newest change was proposed, in milliseconds since 1970; it never goes back. 0 if that is not known.
     pub(crate) time: i64,
+    /// The cluster level.
+    pub(crate) level: u32,
     /// What was written since the process started, summed up.
     pub(crate) sums: Sums,
 }
@@ -85,6 +91,7 @@ impl Default for State {
             alarms: BTreeSet::new(),
             voters: BTreeSet::new(),
             time: 0,
+            level: level::FIRST,
             sums: Sums::default(),
         }
     }
@@ -109,6 +116,8 @@ pub(crate) struct Effects {
     pub(crate) removed: Vec<Revision>,
     /// The state's time, if it was told.
     pub(crate) time: Option<i64>,
+    /// The cluster level, if it was raised.
+    pub(crate) level: Option<u32>,
     /// Revisions were left out.
     pub(crate) skipped: bool,
 }
@@ -216,6 +225,11 @@ impl Write<'_> {
                 Ok(Response::Done)
             }
             Command::Alarm { alarm, raise } => Ok(self.alarm(*alarm, *raise)),
+            Command::Level(level) => {
+                self.state.level = level::readable(*level, level::NEWEST)?.max(self.state.level);
+                self.effects.level = Some(self.state.level);
+                Ok(Response::Done)
+            }
             Command::Skip(revisions) => {
                 self.state.revision = self.state.revision.saturating_add(*revisions);
                 self.effects.skipped = true;

@@ -6,6 +6,7 @@
 //! connection is the greeting. Nothing is ever sent twice.
 
 use crate::{
+    level::{self, Levels},
     network::{
         messages::{Hello, Refusal, Replacement, Reply, Request, Roster},
         transport::{Stream, Transport},
@@ -72,12 +73,13 @@ impl Lane {
     pub(crate) fn start(
         url: watch::Receiver<String>,
         hello: Hello,
+        levels: Levels,
         transport: Arc<Transport>,
         removed: CancellationToken,
         runtime: &Handle,
     ) -> Self {
         let (calls, queue) = mpsc::unbounded_channel();
-        runtime.spawn(Runner { url, hello, transport, removed, queue }.run());
+        runtime.spawn(Runner { url, hello, levels, transport, removed, queue }.run());
         Self { calls }
     }
 
@@ -133,6 +135,7 @@ impl Lane {
 struct Runner {
     url: watch::Receiver<String>,
     hello: Hello,
+    levels: Levels,
     transport: Arc<Transport>,
     removed: CancellationToken,
     queue: mpsc::UnboundedReceiver<Call>,
@@ -169,9 +172,11 @@ impl Runner {
     async fn connect(&self) -> io::Result<Frames> {
         let hello = Request::Hello(self.hello.clone());
         let url = self.url.borrow().clone();
-        let (frames, reply) = first_words(&self.transport, &url, &hello).await?;
+        let (frames, reply, spoken) = first_words(&self.transport, &url, &hello, self.levels.spoken).await?;
         match reply {
-            Reply::Done => Ok(frames),
+            Reply::Done => {
+                self.levels.admit(self.hello.to, spoken).map(|()| frames).map_err(io::Error::other)
+            }
             Reply::Refused(Refusal::Removed) => {
                 self.removed.cancel();
                 Err(io::Error::other("this member was removed from the cluster"))
@@ -229,31 +234,40 @@ impl Runner {
     }
 }
 
-/// Connects, says the first thing, and hears the answer.
-async fn first_words(transport: &Transport, url: &str, request: &Request) -> io::Result<(Frames, Reply)> {
+/// Connects and sends the first request. Returns the reply, and the highest level that the peer speaks.
+async fn first_words(
+    transport: &Transport,
+    url: &str,
+    request: &Request,
+    spoken: u32,
+) -> io::Result<(Frames, Reply, u32)> {
     let mut frames = framed(transport.connect(url).await?);
-    frames.send(frame(0, &codec::encode(request))).await?;
+    frames.send(first_frame(spoken, request)).await?;
     let reply = tokio::time::timeout(SILENCE * 4, frames.next()).await?;
     let reply = reply.ok_or(io::ErrorKind::UnexpectedEof)??;
-    Ok((frames, parse(&reply)?.1))
+    let (spoken, reply) = parse_first(&reply)?;
+    Ok((frames, reply, spoken))
 }
 
 /// Asks whoever listens at a peer URL which cluster it is in, and who else is.
 pub(crate) async fn roster(transport: &Transport, url: &str) -> io::Result<Roster> {
-    match first_words(transport, url, &Request::Roster).await?.1 {
+    match first_words(transport, url, &Request::Roster, level::FIRST).await?.1 {
         Reply::Roster(roster) => Ok(roster),
         other => Err(io::Error::other(format!("the peer answered {other:?}"))),
     }
 }
 
-/// Whether the member that is meant listens at a peer URL.
-pub(crate) async fn is_there(transport: &Transport, url: &str, hello: Hello) -> bool {
-    matches!(first_words(transport, url, &Request::Hello(hello)).await, Ok((_, Reply::Done)))
+/// The highest level that a member speaks, if it listens at a peer URL.
+pub(crate) async fn greet(transport: &Transport, url: &str, hello: Hello, spoken: u32) -> Option<u32> {
+    match first_words(transport, url, &Request::Hello(hello), spoken).await {
+        Ok((_, Reply::Done, spoken)) => Some(spoken),
+        _ => None,
+    }
 }
 
 /// Asks whoever listens at a peer URL for a replacement.
 pub(crate) async fn replace(transport: &Transport, url: &str, wanted: Replacement) -> io::Result<Reply> {
-    Ok(first_words(transport, url, &Request::Replace(wanted)).await?.1)
+    Ok(first_words(transport, url, &Request::Replace(wanted), level::FIRST).await?.1)
 }
 
 struct Heard {
@@ -316,6 +330,18 @@ pub(super) fn parse<T: serde::de::DeserializeOwned>(frame: &[u8]) -> io::Result<
     Ok((u64::from_be_bytes(*id), codec::decode(message)?))
 }
 
+/// The first frame in each direction. It needs no number, and has the highest level that its sender speaks in that place:
+/// the first release writes 0 there and ignores what it reads, so every release understands every greeting.
+pub(super) fn first_frame(spoken: u32, message: &impl serde::Serialize) -> Bytes {
+    frame(spoken.into(), &codec::encode(message))
+}
+
+/// The level and the message of a first frame.
+pub(super) fn parse_first<T: serde::de::DeserializeOwned>(frame: &[u8]) -> io::Result<(u32, T)> {
+    let (spoken, message) = parse(frame)?;
+    Ok((u32::try_from(spoken).map_err(io::Error::other)?.max(level::FIRST), message))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -328,7 +354,14 @@ mod tests {
         let (hello, transport) = (Hello { cluster: 1, from: 1, to: 2 }, Transport::new(None).unwrap());
         let removed = CancellationToken::new();
         let url = watch::Sender::new(url).subscribe();
-        let lane = Lane::start(url, hello, Arc::new(transport), removed, &Handle::current());
+        let lane = Lane::start(
+            url,
+            hello,
+            Levels::new(level::NEWEST),
+            Arc::new(transport),
+            removed,
+            &Handle::current(),
+        );
         let start = Instant::now();
         let over = tokio::time::sleep(Duration::from_millis(50));
         let done = lane.call_unless(&Request::ReadIndex, over).await;

@@ -5,8 +5,9 @@
 
 use crate::{
     consensus::acks::Acks,
+    level::Levels,
     network::{
-        lane::{Lane, LaneError},
+        lane::{self, Lane, LaneError},
         messages::{Append, Hello, Reply, Request},
         transport::Transport,
     },
@@ -54,6 +55,7 @@ pub(crate) struct Peer {
 pub(crate) struct Peers {
     cluster: u64,
     this: u64,
+    levels: Levels,
     transport: Arc<Transport>,
     runtime: Handle,
     peers: Arc<Mutex<BTreeMap<u64, Arc<Peer>>>>,
@@ -66,10 +68,16 @@ pub(crate) struct Peers {
 
 impl Peers {
     /// For this member of this cluster. Connections are made when they are first used, and carried by `runtime`.
-    pub(crate) fn new(cluster: u64, this: u64, transport: Arc<Transport>, runtime: Handle) -> Self {
+    pub(crate) fn new(
+        cluster: u64,
+        this: u64,
+        levels: Levels,
+        transport: Arc<Transport>,
+        runtime: Handle,
+    ) -> Self {
         let (peers, removed) = (Arc::default(), CancellationToken::new());
         let (awaited, acks) = (Arc::default(), Arc::default());
-        Self { cluster, this, transport, runtime, peers, removed, awaited, acks }
+        Self { cluster, this, levels, transport, runtime, peers, removed, awaited, acks }
     }
 
     /// Cancelled when another member has said that this one is no member any more.
@@ -88,7 +96,14 @@ impl Peers {
             let lane = || {
                 let hello = Hello { cluster: self.cluster, from: self.this, to: id };
                 let (transport, removed) = (self.transport.clone(), self.removed.clone());
-                Lane::start(address.subscribe(), hello, transport, removed, &self.runtime)
+                Lane::start(
+                    address.subscribe(),
+                    hello,
+                    self.levels.clone(),
+                    transport,
+                    removed,
+                    &self.runtime,
+                )
             };
             let (control, append, snapshot, forward) = (lane(), lane(), lane(), lane());
             Arc::new(Peer { url: address, control, append, snapshot, forward })
@@ -96,6 +111,12 @@ impl Peers {
         let peer = self.lock().entry(id).or_insert_with(make).clone();
         peer.is_at(url);
         peer
+    }
+
+    /// The highest level that a peer speaks, if it answers.
+    pub(crate) async fn spoken_by(&self, id: u64, url: &str) -> Option<u32> {
+        let hello = Hello { cluster: self.cluster, from: self.this, to: id };
+        lane::greet(&self.transport, url, hello, self.levels.spoken).await
     }
 
     fn link(&self, id: u64, node: &PeerNode, heartbeats: bool) -> Link {

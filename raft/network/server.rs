@@ -11,7 +11,7 @@ use crate::{
     },
     mvcc::state::State,
     network::{
-        lane::{Frames, frame, framed, parse},
+        lane::{Frames, first_frame, frame, framed, parse, parse_first},
         messages::{Change, Hello, Listed, MemberFault, Refusal, Replacement, Reply, Request, Roster},
         transport::{Listener, Shown, Socket, Transport},
     },
@@ -80,10 +80,12 @@ async fn connection(
     let (stream, shown) = transport.accept(stream).await?;
     let mut frames = framed(stream);
     let first = frames.next().await.ok_or(io::ErrorKind::UnexpectedEof)??;
-    let greeted = match parse(&first)?.1 {
+    let (spoken, first) = parse_first(&first)?;
+    let answer = |reply| first_frame(local.machine.levels.spoken, &reply);
+    let greeted = match first {
         Request::Roster => Err(roster(local).await?),
         Request::Replace(wanted) => Err(replace(wanted, &shown, transport, local).await),
-        first => greet(&first, local),
+        first => greet(&first, spoken, local),
     };
     let from = match greeted {
         Ok(from) => from,
@@ -91,10 +93,10 @@ async fn connection(
             if let Reply::Refused(refusal) = &reply {
                 tracing::warn!(?refusal, "refused a peer");
             }
-            return frames.send(frame(0, &codec::encode(&reply))).await;
+            return frames.send(answer(reply)).await;
         }
     };
-    frames.send(frame(0, &codec::encode(&Reply::Done))).await?;
+    frames.send(answer(Reply::Done)).await?;
     let (mut sink, mut requests) = frames.split();
     let (replies, mut queue) = mpsc::channel::<Bytes>(REPLIES);
     let writer = async move {
@@ -118,7 +120,7 @@ async fn connection(
 
 /// Who calls, or what it is told instead. A member that this one has not heard of yet is let in: it may be the new
 /// leader from which this one is to hear of it.
-fn greet(request: &Request, local: &Local) -> Result<u64, Reply> {
+fn greet(request: &Request, spoken: u32, local: &Local) -> Result<u64, Reply> {
     let refused = |text: String| Err(Reply::Refused(Refusal::Failed(text)));
     let Hello { cluster, from, to } = match request {
         Request::Hello(hello) => hello,
@@ -137,7 +139,7 @@ fn greet(request: &Request, local: &Local) -> Result<u64, Reply> {
     if local.machine.is_removed(*from) {
         return Err(Reply::Refused(Refusal::Removed));
     }
-    Ok(*from)
+    local.machine.levels.admit(*from, spoken).map_or_else(refused, |()| Ok(*from))
 }
 
 /// Who the members are, for one who is none yet.

@@ -83,7 +83,8 @@ async fn member(world: &Rc<World>, seat: usize, joined: Option<&[usize]>) -> Res
     let (log, machine, applier, identity) = opened;
     let vote = log.vote().map_err(|source| Error::Disk { path: config.flags.data_dir.clone(), source })?;
     world.truth.borrow().remembers(config.id, vote).unwrap_or_else(|problem| world.broke(problem));
-    let peers = Peers::new(config.cluster, config.id, transport.clone(), Handle::current());
+    let peers =
+        Peers::new(config.cluster, config.id, machine.levels.clone(), transport.clone(), Handle::current());
     let settings = real::raft_config(&config)?;
     let disk_latency = log.disk_latency();
     let raft = real::start(config.id, settings, peers.clone(), log, applier).await;

@@ -137,6 +137,7 @@ mod tests {
         assert_eq!(hex(&encode(&alarm)), "0207010901");
         assert_eq!(hex(&encode(&AlarmKind::DiskFull)), "0202");
         assert_eq!(hex(&encode(&Command::Skip(3))), "020806");
+        assert_eq!(hex(&encode(&Command::Level(3))), "020903");
         let commands = [Command::Compact(5), Command::Revoke(7)];
         let batch = Batch { time: 1_764_000_000_000, commands: commands.clone().into_iter().collect() };
         assert_eq!(hex(&encode(&batch)), "02fd00d02f6d350300000204030a050e");

@@ -12,6 +12,7 @@ mod formats;
 pub(crate) mod frozen;
 pub(crate) mod log;
 pub(crate) mod schema;
+pub(crate) mod scrub;
 pub(crate) mod snapshot;
 mod tail;
 pub(crate) mod values;

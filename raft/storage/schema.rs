@@ -29,6 +29,7 @@ pub(crate) const META: &str = "meta";
 pub(crate) const ALARM: &str = "alarm";
 pub(crate) const STATE: &[u8] = b"state";
 pub(crate) const TIME: &[u8] = b"time";
+pub(crate) const LEVEL: &[u8] = b"level";
 pub(crate) const INSTALLING: &[u8] = b"installing";
 pub(crate) const SNAPSHOT: &[u8] = b"snapshot";
 
@@ -121,6 +122,9 @@ pub(crate) fn write(engine: &Engine, effects: &Effects, saved: &Saved) -> io::Re
     if let Some(time) = effects.time {
         batch.put(META, TIME, &codec::encode(&time))?;
     }
+    if let Some(level) = effects.level {
+        batch.put(META, LEVEL, &codec::encode(&level))?;
+    }
     batch.put(META, STATE, &codec::encode(saved))?;
     batch.write()
 }
@@ -138,6 +142,9 @@ pub(crate) fn load(engine: &Engine) -> io::Result<(State, Saved)> {
     state.voters = saved.membership.voter_ids().collect();
     if let Some(bytes) = engine.get(META, TIME)? {
         state.time = codec::decode(&bytes)?;
+    }
+    if let Some(bytes) = engine.get(META, LEVEL)? {
+        state.level = codec::decode(&bytes)?;
     }
     engine.scan(LEASE, &[], |key, value| {
         let id = key.try_into().map(i64::from_be_bytes).map_err(io::Error::other)?;

@@ -9,7 +9,7 @@ use crate::{
         codec,
         engine::Engine,
         frozen,
-        schema::{self, ALARM, INSTALLING, KV, LEASE, MEMBER, META, STATE, Saved, TIME},
+        schema::{self, ALARM, INSTALLING, KV, LEASE, LEVEL, MEMBER, META, STATE, Saved, TIME},
     },
     types::{SnapshotMeta, TypeConfig},
     work::{self, mutant},
@@ -93,7 +93,7 @@ fn pump(
         let mut items = Vec::new();
         let mut bytes = 0;
         view.scan(part, &[], |key, value| {
-            if part == META && key != STATE && key != TIME {
+            if part == META && ![LEVEL, STATE, TIME].contains(&key) {
                 return Ok(true);
             }
             total += 1;

@@ -47,7 +47,7 @@ impl Place {
     }
 
     fn machine(&self) -> io::Result<(Arc<StateMachine>, Applier)> {
-        let (machine, applier) = StateMachine::open(self.folder.path())?;
+        let (machine, applier) = StateMachine::open(self.folder.path(), crate::level::NEWEST)?;
         machine.engine.keep(self.open.clone().unwrap());
         Ok((machine, applier))
     }

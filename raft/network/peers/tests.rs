@@ -5,6 +5,7 @@ use super::*;
 use crate::{
     consensus::{applier::Raft, local::Local, state_machine::StateMachine},
     identity::Identity,
+    level,
     mvcc::command::Command,
     network::{
         lane::{Frames, frame, framed, parse},
@@ -115,9 +116,9 @@ fn answer(request: &Request) -> Reply {
 async fn leader(folder: &std::path::Path, peers: &[Arc<Peer>]) -> Arc<Local> {
     Disk::default().mount(folder);
     let log = Log::open(&folder.join("log"), |_| {}).unwrap();
-    let (machine, applier) = StateMachine::open(folder).unwrap();
+    let (machine, applier) = StateMachine::open(folder, level::NEWEST).unwrap();
     let transport = Arc::new(Transport::new(None).unwrap());
-    let network = Peers::new(7, 1, transport, Handle::current());
+    let network = Peers::new(7, 1, machine.levels.clone(), transport, Handle::current());
     let config = openraft::Config {
         heartbeat_interval: 20,
         election_timeout_min: 2000,
@@ -142,10 +143,16 @@ async fn who_has_just_started_knows_the_members() {
     for known in 0..2 {
         let (open, mut closed) = mpsc::channel(1);
         let log = Log::open(&folder.path().join("log"), |_| {}).unwrap();
-        let (machine, applier) = StateMachine::open(folder.path()).unwrap();
+        let (machine, applier) = StateMachine::open(folder.path(), level::NEWEST).unwrap();
         log.keep(open.clone());
         machine.engine.keep(open);
-        let network = Peers::new(7, 1, Arc::new(Transport::new(None).unwrap()), Handle::current());
+        let network = Peers::new(
+            7,
+            1,
+            machine.levels.clone(),
+            Arc::new(Transport::new(None).unwrap()),
+            Handle::current(),
+        );
         let raft = start(1, Arc::default(), network, log, applier).await.unwrap();
         assert_eq!(raft.metrics().borrow_watched().membership_config.nodes().count(), known);
         if known == 0 {

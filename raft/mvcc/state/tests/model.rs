@@ -229,7 +229,7 @@ impl Plain {
             Command::Grant { id, .. } if self.leases.insert(*id) => Ok(Response::Done),
             Command::Grant { .. } => Err(Fault::LeaseExists),
             Command::Revoke(id) => self.revoke(*id, &mut changes),
-            Command::Member(_) | Command::Alarm { .. } => Ok(Response::Done),
+            Command::Member(_) | Command::Alarm { .. } | Command::Level(_) => Ok(Response::Done),
             Command::Skip(revisions) => {
                 self.revisions.extend((0..*revisions).map(|_| Vec::new()));
                 self.compact(self.revision())

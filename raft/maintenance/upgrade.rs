@@ -1,0 +1,39 @@
+//! The end of an upgrade: the leader raises the cluster level to the highest one that all members speak.
+//!
+//! Invariant: learners count, and a member that does not answer holds the level: it may come back with the older release.
+
+use crate::{consensus::node::Node, mvcc::command::Command};
+use std::time::Duration;
+
+/// How often the leader queries the members while it speaks more than the cluster.
+const PERIOD: Duration = Duration::from_millis(if cfg!(test) { 50 } else { 4000 });
+
+/// Raises the level whenever it can. Never returns.
+pub(super) async fn watch(node: &Node) {
+    let levels = &node.local.machine.levels;
+    while levels.cluster() < levels.spoken {
+        tokio::time::sleep(PERIOD).await;
+        if node.leader() != Some(node.local.id) {
+            continue;
+        }
+        let Some(level) = common(node).await.filter(|level| *level > levels.cluster()) else { continue };
+        if let Err(error) = node.propose(Command::Level(level)).await {
+            tracing::warn!(%error, level, "cannot raise the cluster level yet");
+        }
+    }
+    std::future::pending().await
+}
+
+/// The highest level that all members speak, if all answer.
+async fn common(node: &Node) -> Option<u32> {
+    let others: Vec<u64> =
+        node.local.membership().nodes().map(|(id, _)| *id).filter(|id| *id != node.local.id).collect();
+    let mut level = node.local.machine.levels.spoken;
+    for id in others {
+        level = level.min(node.peers.spoken_by(id, &node.local.url(id)?).await?);
+    }
+    Some(level)
+}
+
+#[cfg(test)]
+mod tests;
