@@ -46,8 +46,8 @@ struct Entry {
     /// Rules that refused it in the last try.
     refused_by: BTreeSet<&'static str>,
     number: u64,
-    /// Something that may help happened while it was in flight.
-    helped: bool,
+    /// The number of events before its last try; `None` if the pod itself has changed since.
+    tried_after: Option<u64>,
 }
 
 /// How long a pod waits after its first failure, and at most.
@@ -89,6 +89,9 @@ pub struct Queue {
     pods: HashMap<String, Entry>,
     ready: BTreeSet<(Rank, String)>,
     backoff: BTreeSet<(Duration, String)>,
+    waiting: BTreeSet<(Duration, String)>,
+    gated: usize,
+    events: u64,
     numbers: u64,
     waits: Backoff,
 }
@@ -109,7 +112,7 @@ impl Queue {
             return;
         }
         match entry.place {
-            Place::InFlight => entry.helped = true,
+            Place::InFlight => entry.tried_after = None,
             Place::Backoff(_) if !pod.gated() => {}
             _ if pod.gated() => self.place(&uid, Place::Gated),
             _ => self.requeue(&uid, now),
@@ -126,7 +129,7 @@ impl Queue {
             not_before: now,
             refused_by: BTreeSet::new(),
             number: self.numbers,
-            helped: false,
+            tried_after: None,
         };
         let gated = entry.pod.gated();
         self.pods.insert(uid.clone(), entry);
@@ -161,18 +164,19 @@ impl Queue {
     fn take(&mut self, uid: String) -> Option<Arc<PodInfo>> {
         self.place(&uid, Place::InFlight);
         let entry = self.pods.get_mut(&uid)?;
-        entry.helped = false;
+        entry.tried_after = Some(self.events);
         entry.attempts += 1;
         Some(entry.pod.clone())
     }
 
     /// The pod fits nowhere, because of these rules.
     pub fn unschedulable(&mut self, uid: &str, refused_by: BTreeSet<&'static str>, now: Duration) {
-        let waits = self.waits;
+        let (waits, events) = (self.waits, self.events);
         let Some(entry) = self.in_flight(uid) else { return };
         entry.not_before = now + waits.after(entry.attempts);
         entry.refused_by = refused_by;
-        match (entry.pod.gated(), entry.helped) {
+        // Any event during the try counts: the rules that refuse it were not known then.
+        match (entry.pod.gated(), entry.tried_after != Some(events)) {
             (true, _) => self.place(uid, Place::Gated),
             (_, true) => self.requeue(uid, now),
             _ => self.place(uid, Place::Waiting(now)),
@@ -201,15 +205,9 @@ impl Queue {
 
     /// Something happened: pods that it may help are tried again.
     pub fn event(&mut self, event: &Event, now: Duration) {
-        let mut helped = Vec::new();
-        for (uid, entry) in &mut self.pods {
-            match entry.place {
-                // What refuses it is not known yet; all that happens may count.
-                Place::InFlight => entry.helped = true,
-                Place::Waiting(_) if helps(event, entry) => helped.push(uid.clone()),
-                _ => {}
-            }
-        }
+        self.events += 1;
+        let waiting = self.waiting.iter().map(|(_, uid)| uid);
+        let helped: Vec<String> = waiting.filter(|uid| helps(event, &self.pods[*uid])).cloned().collect();
         for uid in helped {
             self.requeue(&uid, now);
         }
@@ -219,10 +217,7 @@ impl Queue {
     #[must_use]
     pub fn next_wake(&self) -> Option<Duration> {
         let backoff = self.backoff.first().map(|(until, _)| *until);
-        let waiting = self.pods.values().filter_map(|e| match e.place {
-            Place::Waiting(since) => Some(since + FLUSH_AFTER),
-            _ => None,
-        });
+        let waiting = self.waiting.first().map(|(since, _)| *since + FLUSH_AFTER);
         backoff.into_iter().chain(waiting).min()
     }
 
@@ -235,25 +230,19 @@ impl Queue {
     /// How many pods are where.
     #[must_use]
     pub fn lengths(&self) -> Lengths {
-        let count = |wanted: fn(&Place) -> bool| self.pods.values().filter(|e| wanted(&e.place)).count();
         Lengths {
             active: self.ready.len(),
             backoff: self.backoff.len(),
-            unschedulable: count(|p| matches!(p, Place::Waiting(_))),
-            gated: count(|p| matches!(p, Place::Gated)),
+            unschedulable: self.waiting.len(),
+            gated: self.gated,
         }
     }
 
     fn flush(&mut self, now: Duration) {
-        while let Some((until, uid)) = self.backoff.first().cloned() {
-            if until > now {
-                break;
-            }
+        while let Some((_, uid)) = self.backoff.first().filter(|(until, _)| *until <= now).cloned() {
             self.requeue(&uid, now);
         }
-        let stale =
-            self.pods.iter().filter(|(_, e)| matches!(e.place, Place::Waiting(s) if s + FLUSH_AFTER <= now));
-        for uid in stale.map(|(uid, _)| uid.clone()).collect::<Vec<_>>() {
+        while let Some((_, uid)) = self.waiting.first().filter(|(since, _)| *since + FLUSH_AFTER <= now).cloned() {
             self.requeue(&uid, now);
         }
     }
@@ -277,7 +266,11 @@ impl Queue {
             Some(Place::Backoff(until)) => {
                 self.backoff.remove(&(until, uid.to_owned()));
             }
-            _ => {}
+            Some(Place::Waiting(since)) => {
+                self.waiting.remove(&(since, uid.to_owned()));
+            }
+            Some(Place::Gated) => self.gated -= 1,
+            Some(Place::InFlight) | None => {}
         }
     }
 
@@ -293,7 +286,11 @@ impl Queue {
             Place::Backoff(until) => {
                 self.backoff.insert((until, uid.to_owned()));
             }
-            _ => {}
+            Place::Waiting(since) => {
+                self.waiting.insert((since, uid.to_owned()));
+            }
+            Place::Gated => self.gated += 1,
+            Place::InFlight => {}
         }
     }
 }
