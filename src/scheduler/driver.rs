@@ -163,6 +163,13 @@ impl Driver {
         let services = Informer::start(Api::all(kube.clone()), config(), tasks, move |c: Change<Service>| {
             me.change(|state, now| service(state, &c, now));
         });
+        if self.state().settings.gang_scheduling {
+            // Nobody waits for this one: where Workloads are not served, only their own pods stay pending.
+            let me = self.clone();
+            Informer::start(Api::all(kube.clone()), config(), tasks, move |c| {
+                me.change(|state, now| state.workload(&c, now));
+            });
+        }
         let me = self.clone();
         let claims = self.follow_storage(&kube, tasks, State::claim);
         let volumes = self.follow_storage(&kube, tasks, State::volume);
@@ -258,6 +265,15 @@ impl Driver {
                 self.0.metrics.attempt("unschedulable", pod.scheduler_name(), seconds);
                 self.refuse(client, &pod, &message, plan.as_ref()).await;
             }
+            Act::Preempt { pod, message, candidates } => {
+                let candidates = self.0.extenders.judge_victims(&pod, candidates).await;
+                let mut next = None;
+                self.change(|state, _| next = state.judged_victims(pod, message, candidates));
+                if let Some(next) = next {
+                    Box::pin(self.perform(next, client, started)).await;
+                }
+            }
+            Act::Wait => {}
             Act::Consult { pod, nodes } => {
                 if let Some(next) = self.consult(pod, nodes, started).await {
                     Box::pin(self.perform(next, client, started)).await;

@@ -16,6 +16,7 @@ use crate::cycle::{Decision, Diagnosis, Rejection, Rules, best};
 use crate::file::{ExtenderFile, ManagedResource};
 use crate::plugins::{MAX_SCORE, Reject};
 use crate::pod::PodInfo;
+use crate::preempt::{Candidate, Plan};
 use crate::profile::Profile;
 use crate::snapshot::Snapshot;
 
@@ -62,10 +63,6 @@ impl Extender {
             let why = "must have a positive weight applied to it";
             return wrong("weight", format!("Invalid value: {}: {why}", file.weight));
         }
-        if !file.preempt_verb.is_empty() {
-            let why = "Forbidden: extenders have no say in preemption here: remove it";
-            return wrong("preemptVerb", why.to_owned());
-        }
         for (i, ManagedResource { name, .. }) in file.managed_resources.iter().enumerate() {
             let domain = name.split_once('/').map_or("", |(domain, _)| domain);
             let why = if domain.is_empty() || domain.ends_with("kubernetes.io") {
@@ -86,6 +83,54 @@ impl Extender {
     pub(crate) fn concerns(&self, pod: &PodInfo) -> bool {
         let managed = &self.file.managed_resources;
         managed.is_empty() || managed.iter().any(|resource| pod.requests.other.contains_key(&resource.name))
+    }
+
+    /// `ExtenderPreemptionArgs`.
+    pub(crate) fn preemption_args(&self, pod: &PodInfo, candidates: &[Candidate]) -> Value {
+        let by_uid = self.file.node_cache_capable;
+        let victim = |pod: &Arc<PodInfo>| if by_uid { json!({"UID": pod.uid()}) } else { json!(**pod.pod()) };
+        let node = |Candidate { plan, violations, .. }: &Candidate| {
+            let pods: Value = plan.victims.iter().map(victim).collect();
+            (plan.node.clone(), json!({"Pods": pods, "NumPDBViolations": violations}))
+        };
+        let field = if by_uid { "NodeNameToMetaVictims" } else { "NodeNameToVictims" };
+        json!({"Pod": **pod.pod(), field: candidates.iter().map(node).collect::<Value>()})
+    }
+
+    /// The candidates that an `ExtenderPreemptionResult` leaves, with its victims.
+    pub(crate) fn preemption_result(
+        &self,
+        sent: &[Candidate],
+        answer: &Value,
+    ) -> Result<Vec<Candidate>, String> {
+        let claims = |what: String| format!("extender {:?} claims {what}", self.file.url_prefix);
+        let mut left = Vec::new();
+        for (node, chosen) in
+            field(answer, "NodeNameToMetaVictims").and_then(Value::as_object).into_iter().flatten()
+        {
+            let candidate = sent.iter().find(|candidate| candidate.plan.node == *node);
+            let candidate =
+                candidate.ok_or_else(|| claims(format!("node {node:?}, which is no candidate")))?;
+            let victim = |pod: &Value| {
+                let uid = field(pod, "UID").and_then(Value::as_str).unwrap_or_default();
+                let found = candidate.lesser.iter().find(|pod| pod.uid() == uid).cloned();
+                found.ok_or_else(|| {
+                    claims(format!("victim {uid:?}, which is no pod of lower priority on {node}"))
+                })
+            };
+            let pods = field(chosen, "Pods").and_then(Value::as_array).into_iter().flatten();
+            let plan = Plan { node: node.clone(), victims: pods.map(victim).collect::<Result<_, _>>()? };
+            let violations =
+                field(chosen, "NumPDBViolations").and_then(|count| count.as_u64()?.try_into().ok());
+            if !plan.victims.is_empty() {
+                left.push(Candidate {
+                    plan,
+                    violations: violations.unwrap_or(0),
+                    lesser: candidate.lesser.clone(),
+                });
+            }
+        }
+        Ok(left)
     }
 
     /// Extended resources that nodes need not have, because it looks after them.

@@ -22,6 +22,9 @@ pub struct Flags {
     /// Configuration file (kind KubeSchedulerConfiguration, kubescheduler.config.k8s.io/v1).
     #[arg(long)]
     pub config: Option<PathBuf>,
+    /// Features that are off by default: GangScheduling=true binds the pods of a Workload's pod group together.
+    #[arg(long, value_delimiter = ',', value_parser = feature_gate)]
+    pub feature_gates: Vec<(String, bool)>,
     /// Schedule only while holding the election Lease.
     #[arg(long, num_args = 0..=1, default_missing_value = "true", require_equals = true, action = ArgAction::Set)]
     pub leader_elect: Option<bool>,
@@ -84,10 +87,11 @@ impl Config {
             .ok_or_else(|| invalid("--kubeconfig is required", "the API server is reached with it"))?;
         let host = std::fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default().trim().to_owned();
         let election = election(&flags, &file.leader_election, &host)?;
+        let gangs = flags.feature_gates.iter().rfind(|(name, _)| name == "GangScheduling");
         Ok(Self {
             kubeconfig,
             election,
-            settings: settings(file)?,
+            settings: Settings { gang_scheduling: gangs.is_some_and(|(_, on)| *on), ..settings(file)? },
             status: serve::Status {
                 listen: (flags.secure_port != 0)
                     .then_some(SocketAddr::new(flags.bind_address, flags.secure_port)),
@@ -98,6 +102,15 @@ impl Config {
             host,
         })
     }
+}
+
+/// `NAME=true` or `NAME=false`. `GenericWorkload` is accepted because upstream wants it beside `GangScheduling`.
+fn feature_gate(text: &str) -> Result<(String, bool), String> {
+    let (name, value) = text.trim().split_once('=').ok_or("expected NAME=true or NAME=false")?;
+    if !["GangScheduling", "GenericWorkload"].contains(&name) {
+        return Err(format!("unrecognized feature gate: {name}"));
+    }
+    Ok((name.to_owned(), value.parse().map_err(|_| format!("{name} is true or false, not {value:?}"))?))
 }
 
 /// What the file says about decisions.
@@ -122,7 +135,7 @@ pub(crate) fn settings(file: File) -> Result<Settings, ConfigError> {
     let extenders = Extender::all(file.extenders)?;
     let ignored: Vec<String> = extenders.iter().flat_map(Extender::ignored).collect();
     let profiles = Profiles::new(file.profiles, percentage, &ignored)?;
-    Ok(Settings { profiles, extenders: extenders.into(), backoff })
+    Ok(Settings { profiles, extenders: extenders.into(), backoff, gang_scheduling: false })
 }
 
 fn election(

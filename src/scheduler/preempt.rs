@@ -18,25 +18,30 @@ use crate::snapshot::{NodeInfo, Snapshot};
 
 /// Room can be made.
 #[derive(Clone, Debug)]
-pub struct Plan {
+pub(crate) struct Plan {
     /// On this node.
-    pub node: String,
+    pub(crate) node: String,
     /// By deleting these.
-    pub victims: Vec<Arc<PodInfo>>,
+    pub(crate) victims: Vec<Arc<PodInfo>>,
 }
 
-struct Candidate {
-    plan: Plan,
-    violations: usize,
+/// A node on which room can be made.
+#[derive(Clone, Debug)]
+pub(crate) struct Candidate {
+    pub(crate) plan: Plan,
+    /// Victims whose disruption budgets allow no more.
+    pub(crate) violations: usize,
+    /// All less important pods of the node: an extender may choose other victims among them.
+    pub(crate) lesser: Vec<Arc<PodInfo>>,
 }
 
 /// Looks for room for a pod that fits nowhere; `Err` says why there is none, as it goes into the event.
-pub fn preempt(
+pub(crate) fn candidates(
     snapshot: &Snapshot,
     pod: &PodInfo,
     profile: &Profile,
     diagnosis: &Diagnosis,
-) -> Result<Plan, String> {
+) -> Result<Vec<Candidate>, String> {
     eligible(snapshot, pod)?;
     let enough = profile.args.preemption.candidates(diagnosis.nodes);
     let mut refusals: Vec<Cow<'static, str>> = Vec::new();
@@ -55,10 +60,20 @@ pub fn preempt(
             None => refusals.push("No preemption victims found for incoming pod".into()),
         }
     }
+    if candidates.is_empty() {
+        return Err(format!(
+            "preemption: 0/{} nodes are available: {}.",
+            diagnosis.nodes,
+            tally(refusals.iter())
+        ));
+    }
+    Ok(candidates)
+}
+
+/// The plan that costs least.
+pub(crate) fn best(candidates: Vec<Candidate>) -> Result<Plan, String> {
     let best = candidates.into_iter().min_by_key(cost);
-    best.map(|c| c.plan).ok_or_else(|| {
-        format!("preemption: 0/{} nodes are available: {}.", diagnosis.nodes, tally(refusals.iter()))
-    })
+    best.map(|c| c.plan).ok_or_else(|| "preemption: no candidate node for preemption.".to_owned())
 }
 
 fn eligible(snapshot: &Snapshot, pod: &PodInfo) -> Result<(), String> {
@@ -103,7 +118,7 @@ fn clear(trial: &mut Snapshot, pod: &PodInfo, profile: &Profile, node: &NodeInfo
         lesser.into_iter().for_each(|p| trial.set_pod(p));
         return None;
     }
-    let (mut guarded, mut free) = partition(trial, lesser);
+    let (mut guarded, mut free) = partition(trial, lesser.clone());
     for group in [&mut guarded, &mut free] {
         group.sort_by_key(|p| (Reverse(p.priority()), started(p)));
     }
@@ -119,7 +134,7 @@ fn clear(trial: &mut Snapshot, pod: &PodInfo, profile: &Profile, node: &NodeInfo
         }
     }
     victims.iter().for_each(|victim| trial.set_pod(victim.clone()));
-    Some(Candidate { plan: Plan { node: node.name().to_owned(), victims }, violations })
+    Some(Candidate { plan: Plan { node: node.name().to_owned(), victims }, violations, lesser })
 }
 
 fn fits(snapshot: &Snapshot, pod: &PodInfo, profile: &Profile, node: &str) -> bool {
@@ -170,7 +185,7 @@ mod tests {
         else {
             panic!("fits without preemption")
         };
-        let got = preempt(snapshot, &wanted, &profile, &diagnosis);
+        let got = candidates(snapshot, &wanted, &profile, &diagnosis).and_then(best);
         match (got, expect) {
             (Ok(plan), Ok((node, victims))) => {
                 let names: Vec<&str> = plan.victims.iter().map(|v| v.name()).collect();

@@ -24,7 +24,7 @@ const BOTH: &[ExtensionPoint] =
     &[ExtensionPoint::PreFilter, ExtensionPoint::Filter, ExtensionPoint::PreScore, ExtensionPoint::Score];
 
 /// All of them, cheap filters first. Those without a row in [`ROWS`] are done elsewhere: gates and order by the queue,
-/// preemption and binding by files of their own.
+/// gangs, preemption and binding by files of their own.
 const PLUGINS: &[Known] = &[
     ("SchedulingGates", &[ExtensionPoint::PreEnqueue]),
     ("PrioritySort", &[ExtensionPoint::QueueSort]),
@@ -53,11 +53,12 @@ const PLUGINS: &[Known] = &[
     ("NodeResourcesBalancedAllocation", &[ExtensionPoint::PreScore, ExtensionPoint::Score]),
     ("ImageLocality", &[ExtensionPoint::PreScore, ExtensionPoint::Score]),
     ("DefaultPreemption", &[ExtensionPoint::PostFilter]),
+    ("GangScheduling", &[ExtensionPoint::PreEnqueue, ExtensionPoint::Reserve, ExtensionPoint::Permit]),
     ("DefaultBinder", &[ExtensionPoint::Bind]),
 ];
 
 /// Plug-ins that upstream has and this scheduler has not: disabling them changes nothing.
-const ABSENT: &[&str] = &["DynamicResources", "GangScheduling", "NodeDeclaredFeatures"];
+const ABSENT: &[&str] = &["DynamicResources", "NodeDeclaredFeatures"];
 
 /// One rule of a profile.
 #[derive(Clone, Copy)]
@@ -78,6 +79,8 @@ pub struct Profile {
     pub(crate) percentage: usize,
     /// Whether less important pods may be deleted for a pod that fits nowhere.
     pub(crate) preempts: bool,
+    /// Whether a pod waits for its pod group, where the feature gate is on.
+    pub(crate) gangs: bool,
     /// Whether a pod waits for its claims to be bound.
     pub(crate) binds_volumes: bool,
 }
@@ -117,6 +120,7 @@ impl Profile {
             args,
             percentage,
             preempts: has(ExtensionPoint::PostFilter, "DefaultPreemption"),
+            gangs: has(ExtensionPoint::Permit, "GangScheduling"),
             binds_volumes: has(ExtensionPoint::Reserve, "VolumeBinding")
                 && has(ExtensionPoint::PreBind, "VolumeBinding"),
         }

@@ -213,6 +213,15 @@ impl Queue {
         }
     }
 
+    /// Makes a pod ready at once if this plug-in has refused it.
+    pub(crate) fn activate(&mut self, uid: &str, plugin: &str, now: Duration) {
+        let Some(entry) = self.pods.get_mut(uid) else { return };
+        if matches!(entry.place, Place::Waiting(_)) && entry.refused_by.contains(plugin) {
+            entry.not_before = now;
+            self.requeue(uid, now);
+        }
+    }
+
     /// When [`Queue::pop`] may have something new without anything happening.
     #[must_use]
     pub fn next_wake(&self) -> Option<Duration> {
@@ -242,7 +251,9 @@ impl Queue {
         while let Some((_, uid)) = self.backoff.first().filter(|(until, _)| *until <= now).cloned() {
             self.requeue(&uid, now);
         }
-        while let Some((_, uid)) = self.waiting.first().filter(|(since, _)| *since + FLUSH_AFTER <= now).cloned() {
+        while let Some((_, uid)) =
+            self.waiting.first().filter(|(since, _)| *since + FLUSH_AFTER <= now).cloned()
+        {
             self.requeue(&uid, now);
         }
     }

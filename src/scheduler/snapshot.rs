@@ -325,6 +325,11 @@ impl Snapshot {
         self.assumed.contains_key(uid)
     }
 
+    /// Whether the pod is bound or assumed.
+    pub(crate) fn has_node(&self, uid: &str) -> bool {
+        self.places.contains_key(uid)
+    }
+
     /// All pods decided but not yet seen bound.
     pub(crate) fn assumed(&self) -> Vec<String> {
         self.assumed.keys().cloned().collect()

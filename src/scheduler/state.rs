@@ -3,20 +3,22 @@
 //! Keeps true: a pod that is not bound and is ours is in the queue or assumed, never both; whatever changes the
 //! snapshot is told to the queue. No I/O; time is a parameter.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
-use client::Change;
+use client::{Change, NamespacedName};
 use k8s_openapi::api::core::v1::{Node, PersistentVolume, PersistentVolumeClaim, Pod};
+use k8s_openapi::api::scheduling::v1alpha1::Workload;
 use k8s_openapi::api::storage::v1::{CSIDriver, CSINode, CSIStorageCapacity, StorageClass};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 
 use crate::cycle::{Decision, Diagnosis, Options, Rules, decide};
 use crate::event::Event;
 use crate::extender::{self, Extender, Judgement};
+use crate::gang::{self, Gangs};
 use crate::pod::PodInfo;
-use crate::preempt::{Plan, preempt};
+use crate::preempt::{self, Candidate, Plan};
 use crate::profile::{Profile, Profiles};
 use crate::queue::{Backoff, Queue};
 use crate::snapshot::Snapshot;
@@ -36,6 +38,10 @@ pub(crate) enum Act {
     Refuse { pod: Arc<PodInfo>, message: String, plan: Option<Plan> },
     /// Ask extenders about these nodes; no other pod that concerns one is decided about meanwhile.
     Consult { pod: Arc<PodInfo>, nodes: Vec<Arc<Node>> },
+    /// Ask extenders about the victims of these candidates, then refuse the pod.
+    Preempt { pod: Arc<PodInfo>, message: String, candidates: Vec<Candidate> },
+    /// Nothing yet: the pod is assumed, and waits for its gang.
+    Wait,
 }
 
 /// What a configuration says about decisions.
@@ -44,6 +50,8 @@ pub(crate) struct Settings {
     pub(crate) profiles: Profiles,
     pub(crate) extenders: Arc<[Extender]>,
     pub(crate) backoff: Backoff,
+    /// The feature gate of that name.
+    pub(crate) gang_scheduling: bool,
 }
 
 /// Everything the scheduler knows.
@@ -51,7 +59,10 @@ pub(crate) struct Settings {
 pub(crate) struct State {
     pub(crate) snapshot: Snapshot,
     pub(crate) queue: Queue,
-    settings: Settings,
+    pub(crate) settings: Settings,
+    gangs: Gangs<Act>,
+    /// What is decided about the pods of gangs, and not yet begun.
+    decided: VecDeque<Act>,
     /// Whether extenders are being asked.
     consulting: bool,
     start: usize,
@@ -82,10 +93,16 @@ impl State {
     pub(crate) fn pod(&mut self, old: Option<&Arc<Pod>>, new: Option<&Arc<Pod>>, now: Duration) {
         let replaced = |old: &Arc<Pod>| new.is_none_or(|new| new.metadata.uid != old.metadata.uid);
         if let Some(old) = old.filter(|old| replaced(old)) {
+            self.leave_gang(old, now);
             self.gone(old.metadata.uid.as_deref().unwrap_or_default(), now);
         }
         let Some(new) = new else { return };
         let info = Arc::new(PodInfo::new(new.clone()));
+        if info.finished() || info.terminating() {
+            self.leave_gang(new, now);
+        } else {
+            self.gangs.join(&info).iter().for_each(|uid| self.queue.activate(uid, gang::NAME, now));
+        }
         if info.finished() {
             self.gone(info.uid(), now);
         } else if info.node_name().is_some() {
@@ -97,6 +114,12 @@ impl State {
                 self.snapshot.nominate(&info, Some(node));
             }
             self.queue.set(info, now);
+        }
+    }
+
+    fn leave_gang(&mut self, pod: &Pod, now: Duration) {
+        if let Some(Act::Bind { pod, .. }) = self.gangs.leave(pod) {
+            self.not_bound(pod.uid(), now);
         }
     }
 
@@ -178,6 +201,12 @@ impl State {
         self.queue.event(&Event::Volumes, now);
     }
 
+    /// A Workload came, changed or went.
+    pub(crate) fn workload(&mut self, change: &Change<Workload>, now: Duration) {
+        let pods = self.gangs.set_workload(NamespacedName::of(&**change.latest()), change.new.clone());
+        pods.iter().for_each(|uid| self.queue.activate(uid, gang::NAME, now));
+    }
+
     /// Something else changed that rules look at.
     pub(crate) fn other(&mut self, now: Duration) {
         self.queue.event(&Event::Other, now);
@@ -190,11 +219,17 @@ impl State {
         }
         self.snapshot.storage_mut().forget_all();
         self.consulting = false;
+        self.gangs.expire(Duration::MAX);
+        self.decided.clear();
         self.queue.recover(now);
     }
 
     /// Decides about the next pod.
     pub(crate) fn step(&mut self, tie: u64, now: Duration) -> Option<Act> {
+        self.expire_gangs(now);
+        if let Some(act) = self.decided.pop_front() {
+            return Some(act);
+        }
         let extenders = self.settings.extenders.clone();
         let concerned = |pod: &PodInfo| extenders.iter().any(|extender| extender.concerns(pod));
         let pod = match self.consulting {
@@ -202,12 +237,32 @@ impl State {
             false => self.queue.pop(now)?,
         };
         let profile = self.profile(&pod)?.clone();
+        if self.has_gangs(&profile)
+            && let Err(message) = self.gangs.admit(&pod)
+        {
+            self.queue.unschedulable(pod.uid(), [gang::NAME].into(), now);
+            return Some(Act::Refuse { pod, message, plan: None });
+        }
         if concerned(&pod) {
             return Some(self.consult(pod, &profile, now));
         }
         let options = Options { start: self.start, tie };
         let decision = decide(&self.snapshot, &pod, &profile, options);
         Some(self.follow(pod, &profile, decision, now))
+    }
+
+    fn has_gangs(&self, profile: &Profile) -> bool {
+        self.settings.gang_scheduling && profile.gangs
+    }
+
+    fn expire_gangs(&mut self, now: Duration) {
+        for binding in self.gangs.expire(now) {
+            let Act::Bind { pod, .. } = binding else { continue };
+            self.not_bound(pod.uid(), now);
+            let message =
+                format!("rejected due to timeout after waiting {:?} at plugin {}", gang::TIMEOUT, gang::NAME);
+            self.decided.push_back(Act::Refuse { pod, message, plan: None });
+        }
     }
 
     /// What a decision asks for.
@@ -219,7 +274,12 @@ impl State {
                     if profile.binds_volumes { self.snapshot.choose_volumes(&pod, &name) } else { None };
                 self.snapshot.assume(&pod, &name);
                 self.assumed(&pod, &name, now);
-                Act::Bind { pod, node: name, volumes }
+                let binding = Act::Bind { pod: pod.clone(), node: name, volumes };
+                if !self.has_gangs(profile) {
+                    return binding;
+                }
+                self.decided.extend(self.gangs.permit(&pod, binding, |uid| self.snapshot.has_node(uid), now));
+                self.decided.pop_front().unwrap_or(Act::Wait)
             }
             Decision::Unschedulable(diagnosis) => self.refuse(pod, profile, &diagnosis, now),
         }
@@ -263,31 +323,54 @@ impl State {
     }
 
     fn refuse(&mut self, pod: Arc<PodInfo>, profile: &Profile, diagnosis: &Diagnosis, now: Duration) -> Act {
-        let mut message = diagnosis.message();
-        let found = match diagnosis.nodes > 0 && profile.preempts {
-            true => preempt(&self.snapshot, &pod, profile, diagnosis),
-            false => Err(String::new()),
-        };
-        let plan = match found {
-            Ok(plan) => Some(plan),
-            Err(why) => {
-                message = format!("{message} {why}").trim_end().to_owned();
-                None
-            }
-        };
-        if let Some(plan) = &plan {
-            for other in self.snapshot.nominated_after(&pod, &plan.node) {
-                self.snapshot.nominate(&other, None);
-            }
-            self.snapshot.nominate(&pod, Some(&plan.node));
-        }
         let mut refused_by = diagnosis.plugins();
         if refused_by.contains(extender::NAME) || !profile.has_exact_hints() {
             // Nobody knows what helps: anything may.
             refused_by.clear();
         }
         self.queue.unschedulable(pod.uid(), refused_by, now);
-        Act::Refuse { pod, message, plan }
+        let message = diagnosis.message();
+        if diagnosis.nodes == 0 || !profile.preempts {
+            return Act::Refuse { pod, message, plan: None };
+        }
+        let has_a_say = |one: &Extender| !one.file.preempt_verb.is_empty() && one.concerns(&pod);
+        match preempt::candidates(&self.snapshot, &pod, profile, diagnosis) {
+            Ok(candidates) if self.settings.extenders.iter().any(has_a_say) => {
+                self.consulting = true;
+                Act::Preempt { pod, message, candidates }
+            }
+            candidates => self.nominate(pod, message, candidates),
+        }
+    }
+
+    /// Extenders have answered about victims. `None`: the pod is deleted or bound.
+    pub(crate) fn judged_victims(
+        &mut self,
+        pod: Arc<PodInfo>,
+        message: String,
+        candidates: Result<Vec<Candidate>, String>,
+    ) -> Option<Act> {
+        self.consulting = false;
+        self.queue.history(pod.uid())?;
+        Some(self.nominate(pod, message, candidates))
+    }
+
+    /// Refuses a pod, and nominates it for the best candidate.
+    fn nominate(
+        &mut self,
+        pod: Arc<PodInfo>,
+        message: String,
+        candidates: Result<Vec<Candidate>, String>,
+    ) -> Act {
+        let plan = match candidates.and_then(preempt::best) {
+            Ok(plan) => plan,
+            Err(why) => return Act::Refuse { pod, message: format!("{message} {why}"), plan: None },
+        };
+        for other in self.snapshot.nominated_after(&pod, &plan.node) {
+            self.snapshot.nominate(&other, None);
+        }
+        self.snapshot.nominate(&pod, Some(&plan.node));
+        Act::Refuse { pod, message, plan: Some(plan) }
     }
 
     /// The binding failed.
@@ -301,85 +384,4 @@ impl State {
 }
 
 #[cfg(test)]
-mod tests {
-    use std::time::Duration;
-
-    use super::{Act, State};
-    use crate::testing::{MakePod, node, pod};
-
-    const NOW: Duration = Duration::ZERO;
-
-    fn state() -> State {
-        State::new(super::Settings::default())
-    }
-
-    fn add(state: &mut State, pod: &MakePod) {
-        state.pod(None, Some(&pod.clone().build()), NOW);
-    }
-
-    fn bound(state: &mut State) -> Option<(String, String)> {
-        match state.step(0, NOW)? {
-            Act::Bind { pod, node, .. } => Some((pod.name().to_owned(), node)),
-            Act::Refuse { .. } | Act::Consult { .. } => None,
-        }
-    }
-
-    #[test]
-    fn a_pod_is_bound_once() {
-        let mut state = state();
-        state.node(None, Some(&node("w1").build()), NOW);
-        add(&mut state, &pod("p"));
-        assert_eq!(bound(&mut state), Some(("p".to_owned(), "w1".to_owned())));
-        // The informer is behind: it still shows the pod as it was.
-        add(&mut state, &pod("p").label("a", "b"));
-        assert!(state.step(0, NOW).is_none());
-        add(&mut state, &pod("p").on("w1"));
-        assert!(state.queue.history("p").is_none());
-    }
-
-    #[test]
-    fn a_failed_binding_is_tried_again() {
-        let mut state = state();
-        state.node(None, Some(&node("w1").cpu("1").build()), NOW);
-        add(&mut state, &pod("p").cpu("1"));
-        assert!(bound(&mut state).is_some());
-        state.not_bound("p", NOW);
-        assert!(state.step(0, NOW).is_none(), "it waits out its back-off");
-        let later = Duration::from_secs(1);
-        assert!(matches!(state.step(0, later), Some(Act::Bind { .. })));
-    }
-
-    #[test]
-    fn a_new_term_starts_over() {
-        let mut state = state();
-        state.node(None, Some(&node("w1").cpu("1").build()), NOW);
-        add(&mut state, &pod("p").cpu("1"));
-        assert!(bound(&mut state).is_some());
-        state.recover(NOW);
-        assert!(matches!(state.step(0, Duration::from_secs(1)), Some(Act::Bind { .. })));
-    }
-
-    #[test]
-    fn others_pods_are_left_alone() {
-        let mut state = state();
-        add(&mut state, &pod("p").set("/spec/schedulerName", "other"));
-        add(&mut state, &pod("q").set("/metadata/deletionTimestamp", "2026-01-01T00:00:00Z"));
-        assert!(state.step(0, NOW).is_none());
-    }
-
-    #[test]
-    fn preemption_waits_for_its_victims() {
-        let mut state = state();
-        state.node(None, Some(&node("w1").cpu("1").build()), NOW);
-        let victim = pod("small").cpu("1").on("w1");
-        add(&mut state, &victim);
-        add(&mut state, &pod("vip").cpu("1").priority(9));
-        let Some(Act::Refuse { plan: Some(plan), .. }) = state.step(0, NOW) else { panic!("no plan") };
-        assert_eq!((plan.node.as_str(), plan.victims[0].name()), ("w1", "small"));
-        state.pod(Some(&victim.build()), None, NOW);
-        add(&mut state, &pod("usurper").cpu("1"));
-        assert!(matches!(state.step(0, NOW), Some(Act::Refuse { .. })), "the room is the vip's");
-        let later = Duration::from_secs(1);
-        assert!(matches!(state.step(0, later), Some(Act::Bind { pod, .. }) if pod.name() == "vip"));
-    }
-}
+mod tests;

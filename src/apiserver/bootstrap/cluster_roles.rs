@@ -176,7 +176,7 @@ const SCHEDULER: &[RuleRow] = &[
     rule(&["create"], AUTHENTICATION, &["tokenreviews"]),
     rule(&["create"], AUTHORIZATION, &["subjectaccessreviews"]),
     rule(READ, STORAGE, &["csidrivers", "csinodes", "csistoragecapacities", "volumeattachments"]),
-    rule(READ, &["scheduling.k8s.io"], &["priorityclasses"]),
+    rule(READ, &["scheduling.k8s.io"], &["priorityclasses", "workloads"]),
     rule(READ, RESOURCE, &["deviceclasses", "resourceclaims", "resourceslices"]),
     rule(&["patch", "update"], RESOURCE, &["resourceclaims", "resourceclaims/status"]),
 ];

@@ -22,6 +22,7 @@ use crate::Error;
 use crate::extender::{Extender, Judgement, refusal};
 use crate::file::TlsFile;
 use crate::pod::PodInfo;
+use crate::preempt::Candidate;
 use crate::state::Act;
 
 /// Size limit of an answer, bytes; larger for requests that are large themselves.
@@ -78,6 +79,17 @@ impl Connected {
         }
         let client = Client::new(config, "kube-scheduler").map_err(|error| failed(root(&error)))?;
         Ok(Self { extender: extender.clone(), client })
+    }
+
+    /// The result of a call; `None` for the error of an extender that is ignorable.
+    fn heeded<T>(&self, result: Result<T, String>) -> Result<Option<T>, String> {
+        match result {
+            Err(why) if self.extender.file.ignorable => {
+                tracing::warn!(why, "an extender is ignored, because its configuration says ignorable");
+                Ok(None)
+            }
+            result => result.map(Some),
+        }
     }
 
     /// Sends a request to a verb of the extender.
@@ -138,12 +150,7 @@ impl Extenders {
                 return Ok(judgement);
             }
             let answer = one.post(verb, judgement.args(&one.extender, pod)).await;
-            match answer.and_then(|answer| judgement.filter(&one.extender, &answer)) {
-                Err(why) if one.extender.file.ignorable => {
-                    tracing::warn!(why, "an extender is ignored, because its configuration says ignorable");
-                }
-                result => result?,
-            }
+            one.heeded(answer.and_then(|answer| judgement.filter(&one.extender, &answer)))?;
         }
         if judgement.nodes.len() > 1 {
             let asked: Vec<_> = self.with(pod, |extender| &extender.file.prioritize_verb).collect();
@@ -156,6 +163,23 @@ impl Extenders {
             }
         }
         Ok(judgement)
+    }
+
+    /// Asks one extender after the other which of the candidates for preemption will do.
+    pub(super) async fn judge_victims(
+        &self,
+        pod: &PodInfo,
+        mut candidates: Vec<Candidate>,
+    ) -> Result<Vec<Candidate>, String> {
+        for (one, verb) in self.with(pod, |extender| &extender.file.preempt_verb) {
+            let answer = one.post(verb, one.extender.preemption_args(pod, &candidates)).await;
+            let left = answer.and_then(|answer| one.extender.preemption_result(&candidates, &answer));
+            candidates = one.heeded(left).map_err(|why| format!("preemption: {why}"))?.unwrap_or(candidates);
+            if candidates.is_empty() {
+                break;
+            }
+        }
+        Ok(candidates)
     }
 
     /// Has the pod bound by the extender that binds it; `None`: none does.

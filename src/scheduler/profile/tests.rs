@@ -189,7 +189,6 @@ fn mistakes_are_named() {
         &extender("prioritizeVerb: p"),
         "extenders[0].weight: Invalid value: 0: must have a positive weight",
     );
-    check(&extender("preemptVerb: p"), "extenders[0].preemptVerb: Forbidden");
     check(&extender("httpTimeout: soon"), "extenders[0].httpTimeout: time: invalid duration");
     check(&extender("managedResources: [{name: cpu}]"), "\"cpu\": is an invalid extended resource name");
     let binder = "{urlPrefix: 'http://127.0.0.1:1', bindVerb: b}";

@@ -1,4 +1,4 @@
-//! Leases and runtime classes.
+//! Leases, runtime classes and workloads.
 
 use super::{
     Kind,
@@ -14,6 +14,7 @@ use serde_json::{Map, Value};
 pub(super) const KINDS: &[Kind] = &[
     ("coordination.k8s.io", "Lease", Simple { rules: LEASE, ..PLAIN }),
     ("node.k8s.io", "RuntimeClass", Simple { rules: RUNTIME, ..PLAIN }),
+    ("scheduling.k8s.io", "Workload", Simple { rules: WORKLOAD, ..PLAIN }),
 ];
 
 const LEASE: &[Check] = &[
@@ -28,6 +29,26 @@ const RUNTIME: &[Check] = &[
     ("overhead.podFixed", Rule::Code(amounts)),
     ("scheduling.nodeSelector", Rule::Code(labels)),
 ];
+
+const WORKLOAD: &[Check] = &[
+    ("spec.controllerRef.apiGroup", Rule::Like(name::dns1123_subdomain)),
+    ("spec.controllerRef.kind", Rule::Required("")),
+    ("spec.controllerRef.name", Rule::Required("")),
+    ("spec.podGroups", Rule::Required("must have at least one item")),
+    ("spec.podGroups", Rule::AtMost(8)),
+    ("spec.podGroups", Rule::Unique("name")),
+    ("spec.podGroups", IMMUTABLE),
+    ("spec.podGroups[].name", Rule::Required("")),
+    ("spec.podGroups[].name", Rule::Like(name::dns1123_label)),
+    ("spec.podGroups[].policy", Rule::Code(one_policy)),
+    ("spec.podGroups[].policy.gang.minCount", Rule::Positive),
+];
+
+fn one_policy(policy: &Map<String, Value>, path: &Path, errors: &mut Vec<FieldError>) {
+    if policy.contains_key("basic") == policy.contains_key("gang") {
+        errors.push(FieldError::invalid(path, "", "must specify exactly one of: `basic`, `gang`"));
+    }
+}
 
 fn amounts(amounts: &Map<String, Value>, path: &Path, errors: &mut Vec<FieldError>) {
     for (name, value) in amounts {

@@ -80,6 +80,7 @@ extenders:
   filterVerb: filter
   prioritizeVerb: prioritize
   bindVerb: bind
+  preemptVerb: preempt
   weight: 1
   httpTimeout: 500ms
   nodeCacheCapable: true
@@ -165,6 +166,44 @@ async fn a_pod_chooses_its_profile() {
         about.map(|event| event["source"]["component"].clone())
     };
     assert_eq!(cluster.until("the event of the packed pod", source).await, "packing");
+    stop.cancel();
+    running.await.unwrap().unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_extender_chooses_among_the_victims() {
+    let cluster = Cluster::start().await;
+    let (extender, url) = Extender::start(&cluster.api).await;
+    let pod = |name: &str, priority: i32, node: Option<&str>| {
+        let containers = json!([{"name": "c", "resources": {"requests": {"cpu": "1", GPU: "1"}}}]);
+        let spec = json!({"priority": priority, "nodeName": node, "containers": containers});
+        cluster.api.create("pods", "default", json!({"metadata": {"name": name}, "spec": spec}));
+    };
+    for (node, name, priority) in [("w1", "least", 1), ("w2", "lesser", 2)] {
+        cluster.node(node, "1");
+        pod(name, priority, Some(node));
+    }
+    let choose = |uid: &str| {
+        let victims = json!({"NodeNameToMetaVictims": {"w2": {"Pods": [{"UID": uid}]}}});
+        extender.answers(json!({"preempt": victims, "filter": {"NodeNames": ["w2"]}, "bind": "bind"}));
+    };
+    choose("uid-least");
+    pod("urgent", 9, None);
+    let file = configuration(&url);
+    let (stop, running) = cluster.scheduler(&["--config", file.path().to_str().unwrap()]);
+    let why = "claims victim \"uid-least\", which is no pod of lower priority on w2";
+    let why = format!("0/2 nodes are available: 2 Insufficient cpu. preemption: extender \"{url}\" {why}");
+    cluster.event("FailedScheduling", &why).await;
+    let (_, asked) = extender.asked.lock().unwrap()[0].clone();
+    assert_eq!(
+        asked["NodeNameToMetaVictims"]["w1"],
+        json!({"Pods": [{"UID": "uid-least"}], "NumPDBViolations": 0})
+    );
+
+    choose("uid-lesser");
+    cluster.node("w3", "0");
+    assert_eq!(cluster.bound("urgent").await, "w2");
+    assert!(cluster.api.pod("lesser").is_null() && !cluster.api.pod("least").is_null());
     stop.cancel();
     running.await.unwrap().unwrap();
 }

@@ -78,3 +78,28 @@ async fn a_pod_is_bound_after_its_claim() {
     stop.cancel();
     running.await.unwrap().unwrap();
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_gang_is_bound_together() {
+    let cluster = Cluster::start().await;
+    cluster.node("w1", "2");
+    let (stop, running) = cluster.scheduler(&["--feature-gates=GenericWorkload=true,GangScheduling=true"]);
+    let groups = json!([{"name": "workers", "policy": {"gang": {"minCount": 2}}}]);
+    cluster.api.create(
+        "workloads",
+        "default",
+        json!({"metadata": {"name": "train"}, "spec": {"podGroups": groups}}),
+    );
+    let worker = |name: &str| {
+        let spec =
+            json!({"workloadRef": {"name": "train", "podGroup": "workers"}, "containers": [{"name": "c"}]});
+        cluster.api.create("pods", "default", json!({"metadata": {"name": name}, "spec": spec}));
+    };
+    worker("a");
+    cluster.event("FailedScheduling", "waiting for minCount pods of pod group \"workers\": it needs 2").await;
+    assert_eq!(cluster.api.pod("a")["spec"]["nodeName"], Value::Null);
+    worker("b");
+    assert_eq!([cluster.bound("a").await, cluster.bound("b").await], ["w1", "w1"]);
+    stop.cancel();
+    running.await.unwrap().unwrap();
+}

@@ -1,0 +1,82 @@
+//! The state under what informers report, step by step.
+
+use std::time::Duration;
+
+use super::{Act, State};
+use crate::testing::{MakePod, node, pod};
+
+const NOW: Duration = Duration::ZERO;
+
+fn state() -> State {
+    State::new(super::Settings::default())
+}
+
+fn add(state: &mut State, pod: &MakePod) {
+    state.pod(None, Some(&pod.clone().build()), NOW);
+}
+
+fn bound(state: &mut State) -> Option<(String, String)> {
+    match state.step(0, NOW)? {
+        Act::Bind { pod, node, .. } => Some((pod.name().to_owned(), node)),
+        Act::Refuse { .. } | Act::Consult { .. } => None,
+    }
+}
+
+#[test]
+fn a_pod_is_bound_once() {
+    let mut state = state();
+    state.node(None, Some(&node("w1").build()), NOW);
+    add(&mut state, &pod("p"));
+    assert_eq!(bound(&mut state), Some(("p".to_owned(), "w1".to_owned())));
+    // The informer is behind: it still shows the pod as it was.
+    add(&mut state, &pod("p").label("a", "b"));
+    assert!(state.step(0, NOW).is_none());
+    add(&mut state, &pod("p").on("w1"));
+    assert!(state.queue.history("p").is_none());
+}
+
+#[test]
+fn a_failed_binding_is_tried_again() {
+    let mut state = state();
+    state.node(None, Some(&node("w1").cpu("1").build()), NOW);
+    add(&mut state, &pod("p").cpu("1"));
+    assert!(bound(&mut state).is_some());
+    state.not_bound("p", NOW);
+    assert!(state.step(0, NOW).is_none(), "it waits out its back-off");
+    let later = Duration::from_secs(1);
+    assert!(matches!(state.step(0, later), Some(Act::Bind { .. })));
+}
+
+#[test]
+fn a_new_term_starts_over() {
+    let mut state = state();
+    state.node(None, Some(&node("w1").cpu("1").build()), NOW);
+    add(&mut state, &pod("p").cpu("1"));
+    assert!(bound(&mut state).is_some());
+    state.recover(NOW);
+    assert!(matches!(state.step(0, Duration::from_secs(1)), Some(Act::Bind { .. })));
+}
+
+#[test]
+fn others_pods_are_left_alone() {
+    let mut state = state();
+    add(&mut state, &pod("p").set("/spec/schedulerName", "other"));
+    add(&mut state, &pod("q").set("/metadata/deletionTimestamp", "2026-01-01T00:00:00Z"));
+    assert!(state.step(0, NOW).is_none());
+}
+
+#[test]
+fn preemption_waits_for_its_victims() {
+    let mut state = state();
+    state.node(None, Some(&node("w1").cpu("1").build()), NOW);
+    let victim = pod("small").cpu("1").on("w1");
+    add(&mut state, &victim);
+    add(&mut state, &pod("vip").cpu("1").priority(9));
+    let Some(Act::Refuse { plan: Some(plan), .. }) = state.step(0, NOW) else { panic!("no plan") };
+    assert_eq!((plan.node.as_str(), plan.victims[0].name()), ("w1", "small"));
+    state.pod(Some(&victim.build()), None, NOW);
+    add(&mut state, &pod("usurper").cpu("1"));
+    assert!(matches!(state.step(0, NOW), Some(Act::Refuse { .. })), "the room is the vip's");
+    let later = Duration::from_secs(1);
+    assert!(matches!(state.step(0, later), Some(Act::Bind { pod, .. }) if pod.name() == "vip"));
+}
