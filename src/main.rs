@@ -19,15 +19,12 @@ use tracing_subscriber::EnvFilter;
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
-/// The Kubernetes release whose API this build serves.
-const VERSION: &str = "v1.35.0+trireme";
-
 /// How much is logged unless a flag says it.
 const VERBOSITY: u8 = 2;
 
 /// Kubernetes in Rust, around its own replicated store.
 #[derive(Parser)]
-#[command(name = "Kubernetes", bin_name = "trireme", version = VERSION, disable_version_flag = true)]
+#[command(name = "Kubernetes", bin_name = "trireme", version = serve::version::git_version(), disable_version_flag = true)]
 struct Arguments {
     #[command(subcommand)]
     what: What,
@@ -152,6 +149,7 @@ impl Component {
 }
 
 fn main() -> ExitCode {
+    serve::version::set_build(env!("TRIREME_BUILD"));
     let (components, verbosity) = parse(std::env::args().collect());
     log(verbosity.unwrap_or(VERBOSITY));
     let _ = rustls::crypto::aws_lc_rs::default_provider().install_default();

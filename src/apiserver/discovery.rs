@@ -16,9 +16,6 @@ use http::{HeaderMap, HeaderValue, StatusCode, header};
 use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
 
-/// The version of Kubernetes whose API this is.
-pub(crate) use serve::metrics::KUBERNETES as GIT_VERSION;
-
 /// Answers `/`, `/version`, `/api…` and `/apis…`.
 pub(crate) fn answer(server: &Server, info: &RequestInfo, headers: &HeaderMap) -> api::Result<Response> {
     let catalog = server.catalog();
@@ -57,7 +54,7 @@ fn version() -> Value {
     json!({
         "major": "1",
         "minor": "35",
-        "gitVersion": GIT_VERSION,
+        "gitVersion": serve::version::git_version(),
         "gitCommit": "trireme",
         "gitTreeState": "clean",
         "buildDate": "1970-01-01T00:00:00Z",

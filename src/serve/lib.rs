@@ -15,6 +15,7 @@ pub mod pem;
 mod status;
 mod tls;
 mod unverified;
+pub mod version;
 
 pub use listen::{Ending, http, https};
 pub use peer::{Identity, Peer};

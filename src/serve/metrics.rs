@@ -20,8 +20,6 @@ use prometheus_client::{
 use std::sync::Arc;
 
 const CONTENT_TYPE: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
-/// The version of Kubernetes whose API is served.
-pub const KUBERNETES: &str = "v1.35.0";
 
 /// A registry that has the metrics of the process.
 #[must_use]
@@ -29,7 +27,7 @@ pub fn registry() -> Registry {
     let mut registry = Registry::default();
     registry.register_collector(Box::new(Own));
     let build = Family::<[(&str, &str); 3], Gauge>::default();
-    build.get_or_create(&[("git_version", KUBERNETES), ("major", "1"), ("minor", "35")]).set(1);
+    build.get_or_create(&[("git_version", crate::version::git_version()), ("major", "1"), ("minor", "35")]).set(1);
     registry.register("kubernetes_build_info", "Version of Kubernetes whose API this is", build);
     registry
 }

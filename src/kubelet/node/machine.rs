@@ -12,9 +12,6 @@ use crate::{
     pressure::Signal,
 };
 
-/// The Kubernetes version this kubelet speaks.
-pub(crate) use serve::metrics::KUBERNETES as VERSION;
-
 pub(super) fn meminfo(key: &str) -> Option<u64> {
     let text = fs::read_to_string("/proc/meminfo").ok()?;
     let line = text.lines().find(|line| line.starts_with(key))?;
@@ -128,7 +125,7 @@ pub(crate) fn info(config: &Config, runtime: &str) -> NodeSystemInfo {
         container_runtime_version: runtime.to_owned(),
         kernel_version: read(Path::new("/proc/sys/kernel/osrelease")),
         kube_proxy_version: String::new(),
-        kubelet_version: VERSION.into(),
+        kubelet_version: serve::version::git_version().into(),
         system_uuid: if uuid.is_empty() { machine.clone() } else { uuid },
         machine_id: machine,
         operating_system: "linux".into(),

@@ -1,0 +1,19 @@
+//! The version that every component reports: that of Kubernetes, with Trireme's own as build metadata.
+
+use std::sync::OnceLock;
+
+/// The version of Kubernetes whose API is served.
+pub const KUBERNETES: &str = "v1.35.0";
+
+static VERSION: OnceLock<String> = OnceLock::new();
+
+/// Names the build. The binary does, so that a new commit compiles no library again.
+pub fn set_build(build: &str) {
+    VERSION.get_or_init(|| format!("{KUBERNETES}+trireme.{build}"));
+}
+
+/// For example `v1.35.0+trireme.0.1.0.3c951b7`.
+#[must_use]
+pub fn git_version() -> &'static str {
+    VERSION.get().map_or(KUBERNETES, String::as_str)
+}
