@@ -43,7 +43,7 @@ const IGNORED: &[(&str, &str)] = &[
     ("proxy-read-timeout", "there is no proxy"),
     ("proxy-refresh-interval", "there is no proxy"),
     ("proxy-write-timeout", "there is no proxy"),
-    ("strict-reconfig-check", "it is always on"),
+    ("strict-reconfig-check", "removals are always checked, and new members begin as learners"),
     ("unsafe-no-fsync", "every write is synced"),
     ("wal-dir", "the log lies in --data-dir"),
 ];

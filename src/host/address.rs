@@ -25,6 +25,12 @@ pub(crate) fn name(given: Option<String>) -> Result<String> {
 /// The address at which other hosts reach this one: that of the default route's interface, or the only one there is.
 pub(crate) fn address(given: Option<IpAddr>) -> Result<IpAddr> {
     if let Some(address) = given {
+        // An address of another network may be translated to one of this host's.
+        if interface(address).is_err() && is_neighbour(address)? {
+            return Err(Error::Refused(format!(
+                "--address {address} is not this host's, and may be another's: give one that ip address shows"
+            )));
+        }
         return Ok(address);
     }
     let routes = query(&["-4", "route", "show", "default"])?;

@@ -8,7 +8,7 @@ use aws_lc_rs::{
     aead::{AES_256_GCM, Aad, NONCE_LEN, Nonce, RandomizedNonceKey},
     rand,
 };
-use k8s_openapi::{ByteString, api::core::v1::Secret};
+use k8s_openapi::{ByteString, api::core::v1::Secret, apimachinery::pkg::apis::meta::v1::OwnerReference};
 use kube::{
     Api, Client,
     api::{DeleteParams, ObjectMeta, Patch, PatchParams, PostParams},
@@ -103,15 +103,22 @@ impl Key {
     }
 }
 
-/// Has the cluster keep this master's authorities for others. Lines that were printed before open nothing any more.
-pub(crate) async fn publish(client: &Client, pki: &Path, key: &Key) -> Result<()> {
+/// Has the cluster keep this master's authorities for others, until the `token` ends. Lines that were printed before open
+/// nothing any more.
+pub(crate) async fn publish(
+    client: &Client,
+    pki: &Path,
+    key: &Key,
+    token: Option<OwnerReference>,
+) -> Result<()> {
     let mut data = BTreeMap::new();
     for file in files(pki) {
         let path = pki.join(file);
         let text = fs::read(&path).map_err(Error::file("read", path))?;
         data.insert(file.replace('/', "-"), ByteString(key.seal(file, &text)?));
     }
-    let metadata = ObjectMeta { name: Some(NAME.into()), ..ObjectMeta::default() };
+    let owner_references = Some(token.into_iter().collect());
+    let metadata = ObjectMeta { name: Some(NAME.into()), owner_references, ..ObjectMeta::default() };
     let secret = Secret { metadata, data: Some(data), ..Secret::default() };
     let api: Api<Secret> = Api::namespaced(client.clone(), "kube-system");
     let made = match api.create(&PostParams::default(), &secret).await {

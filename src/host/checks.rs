@@ -11,7 +11,9 @@ use nix::{sys::statvfs::statvfs, unistd::geteuid};
 use crate::{
     Error, Result, command,
     components::{API_PORT, Places, Role},
+    runtime,
     setup::Setup,
+    steps::Say,
 };
 
 /// What a host needs, by role: a file, and the Debian package that has it.
@@ -23,7 +25,6 @@ const NEEDED: &[(&[Role], &str, &str)] = &[
     (&[Role::Worker], "containerd", "containerd"),
     (&[Role::Worker], "runc", "runc"),
     (&[Role::Worker], "busybox", "busybox-static"),
-    (&[Role::Worker], "/usr/lib/cni/bridge", "containernetworking-plugins"),
 ];
 
 /// The ports that are listened on, by role.
@@ -60,10 +61,17 @@ struct Machine {
     other: Option<(&'static str, &'static str)>,
     /// containerd's configuration.
     runtime: String,
+    /// Whether a worker's containerd finds no CNI plugins.
+    lacks_cni: bool,
+    /// Whether the firewall's policy for forwarded packets is DROP.
+    drops_forwarded: bool,
+    has_swap: bool,
+    /// Whether the clock follows no time server.
+    is_unsynchronized: bool,
 }
 
-/// Fails with all that keeps this machine from being such a host.
-pub(crate) fn check(role: Role) -> Result<()> {
+/// Fails with all that keeps this machine from being such a host, and warns of what may harm it later.
+pub(crate) fn check(role: Role, say: &mut Say) -> Result<()> {
     if Setup::exists() {
         let is_master = Setup::read().is_ok_and(|setup| setup.host.role == Role::Master);
         return Err(Error::Refused(match is_master {
@@ -79,7 +87,9 @@ pub(crate) fn check(role: Role) -> Result<()> {
                 .into(),
         ));
     }
-    let problems = problems(&look(role));
+    let machine = look(role);
+    warnings(&machine).for_each(|text| say.note(&format!("warning: {text}")));
+    let problems = problems(&machine);
     if problems.is_empty() { Ok(()) } else { Err(Error::NotReady { problems }) }
 }
 
@@ -116,7 +126,11 @@ fn look(role: Role) -> Machine {
         (roles.contains(&role) && !is_there(file)).then_some(*package)
     };
     let ports = PORTS.iter().filter(|(roles, _)| roles.contains(&role)).flat_map(|(_, ports)| *ports);
-    let dump = command::output("containerd", &["config", "dump"]);
+    let printed =
+        |program, words: &[&str]| command::output(program, words).map(|done| done.text).unwrap_or_default();
+    let dump = printed("containerd", &["config", "dump"]);
+    let has_cni = runtime::setting(&dump, &["bin_dir", "bin_dirs"])
+        .any(|folder| Path::new(folder).join("bridge").exists());
     Machine {
         root: geteuid().is_root(),
         systemd: Path::new("/run/systemd/system").exists(),
@@ -125,7 +139,13 @@ fn look(role: Role) -> Machine {
         room: statvfs("/var/lib")
             .map_or(0, |disk| disk.blocks_available() * disk.fragment_size() / (1 << 20)),
         other: OTHERS.into_iter().find(|(file, _)| Path::new(file).exists()),
-        runtime: dump.map(|output| output.text).unwrap_or_default(),
+        runtime: dump,
+        lacks_cni: role == Role::Worker && !has_cni,
+        drops_forwarded: printed("nft", &["list", "chain", "ip", "filter", "FORWARD"])
+            .contains("policy drop;"),
+        has_swap: fs::read_to_string("/proc/swaps").is_ok_and(|table| table.lines().count() > 1),
+        is_unsynchronized: printed("timedatectl", &["show", "--property=NTPSynchronized", "--value"]).trim()
+            == "no",
     }
 }
 
@@ -160,7 +180,33 @@ fn problems(machine: &Machine) -> Vec<String> {
     if has("disabled_plugins", "cri\"") {
         found.push(format!("containerd's plugin cri is off: take it out of disabled_plugins in {config}"));
     }
+    if machine.lacks_cni {
+        found.push(format!(
+            "containerd finds no CNI plugins: apt-get install containernetworking-plugins, and see that bin_dir names their \
+             folder in {config}"
+        ));
+    }
     found
+}
+
+/// What may be meant as it is, each with what to do otherwise.
+fn warnings(machine: &Machine) -> impl Iterator<Item = &'static str> {
+    let all = [
+        (
+            machine.drops_forwarded,
+            "the firewall drops forwarded packets, those between pods too: accept 10.244.0.0/16 in its chain FORWARD, or \
+             run iptables -P FORWARD ACCEPT",
+        ),
+        (
+            machine.has_swap,
+            "swap is on, so Secrets may reach the disk and components may stall: swapoff -a, and /etc/fstab",
+        ),
+        (
+            machine.is_unsynchronized,
+            "the clock follows no time server, and certificates and tokens depend on it: timedatectl set-ntp true",
+        ),
+    ];
+    all.into_iter().filter_map(|(holds, text)| holds.then_some(text))
 }
 
 #[cfg(test)]
@@ -181,6 +227,11 @@ mod tests {
             Machine { packages: vec!["runc", "conntrack"], ..good.clone() },
             &["apt-get install runc conntrack"],
         );
+        check(Machine { lacks_cni: true, ..good.clone() }, &["containernetworking-plugins"]);
+        let risky =
+            Machine { drops_forwarded: true, has_swap: true, is_unsynchronized: true, ..good.clone() };
+        assert_eq!((warnings(&good).count(), warnings(&risky).count()), (0, 3));
+        check(risky, &[]);
         check(Machine { room: 100, ..good.clone() }, &["only 100 MB"]);
         check(Machine { taken: vec![6443, 2379], ..good.clone() }, &["6443, 2379"]);
         check(Machine { other: Some(("/etc/k0s", "k0s reset")), ..good.clone() }, &["(k0s reset)"]);

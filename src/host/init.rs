@@ -36,19 +36,19 @@ pub struct InitFlags {
     pub address: Option<IpAddr>,
 }
 
+/// The permissions of hosts, which a release may add to.
+pub(crate) const ROLES: &str = include_str!("../../deploy/addons/bootstrap.yaml");
+
 /// What every cluster starts with: how hosts join, DNS, and local volumes.
-const ADDONS: [&str; 3] = [
-    include_str!("../../deploy/addons/bootstrap.yaml"),
-    include_str!("../../deploy/addons/dns.yaml"),
-    include_str!("../../deploy/addons/storage.yaml"),
-];
+const ADDONS: [&str; 3] =
+    [ROLES, include_str!("../../deploy/addons/dns.yaml"), include_str!("../../deploy/addons/storage.yaml")];
 
 /// How long the first token lives.
 const DAY: Duration = Duration::from_secs(24 * 3600);
 
 /// Makes the master and waits until its API server is ready. Returns the lines to type on further hosts.
 pub(crate) fn init(flags: InitFlags, steps: &Steps, runtime: &Handle) -> Result<String> {
-    steps.step("checks", |_| checks::check(Role::Master))?;
+    steps.step("checks", |say| checks::check(Role::Master, say))?;
     let (name, address) = (address::name(flags.name)?, address::address(flags.address)?);
     let endpoint = endpoint(flags.endpoint.as_deref(), address)?;
     let virtual_address = steps.step("the endpoint", |_| match flags.endpoint {
@@ -98,9 +98,9 @@ pub(crate) fn open(
             for manifest in addons.iter().chain([&info]) {
                 apply(&client, manifest).await?;
             }
-            let key = Key::random()?;
-            certificates::publish(&client, &config.join("pki"), &key).await?;
-            Ok::<_, Error>((token::create(&client, DAY).await?, key))
+            let (invitation, key) = (token::create(&client, DAY).await?, Key::random()?);
+            certificates::publish(&client, &config.join("pki"), &key, invitation.secret.clone()).await?;
+            Ok::<_, Error>((invitation, key))
         })
     })?;
     let hint = "see that it leads to port 6443 of this host. Everything else is done: trireme token create [--master] \

@@ -30,6 +30,7 @@ use crate::{
     master::{self, Place},
     runtime,
     setup::Setup,
+    skew,
     steps::Say,
 };
 
@@ -79,12 +80,15 @@ struct Found {
 pub(crate) fn join(flags: &JoinFlags, steps: &Steps, handle: &Handle) -> Result<String> {
     let role = if flags.master { Role::Master } else { Role::Worker };
     let urls = urls(&flags.addresses)?;
-    steps.step("checks", |_| checks::check(role))?;
+    steps.step("checks", |say| checks::check(role, say))?;
     let (name, address) = (address::name(flags.name.clone())?, address::address(flags.address)?);
     let found = steps.step("the cluster, its authority and the token", |say| {
         handle.block_on(async {
             let found = find(&urls, flags, say).await?;
             ask_for_place(&found, &name).await?;
+            let masters =
+                found.client.apiserver_version().await.map_err(Error::api("ask for the version"))?;
+            skew::check(role, serve::version::KUBERNETES, &masters.git_version)?;
             Ok::<_, Error>(found)
         })
     })?;

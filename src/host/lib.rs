@@ -17,6 +17,7 @@ mod cluster_api;
 mod cluster_info;
 mod components;
 mod error;
+mod files;
 mod group;
 mod init;
 mod join;
@@ -24,11 +25,13 @@ mod kernel;
 mod leave;
 mod master;
 mod recover;
+mod remove;
 mod reset;
 mod rolling;
 mod rotate;
 mod runtime;
 mod setup;
+mod skew;
 mod status;
 mod steps;
 mod token;
@@ -72,6 +75,11 @@ pub enum Command {
     Leave(LeaveFlags),
     /// Take this host out of its cluster, whatever state that is in, and remove what the cluster has left on it.
     Reset(ResetFlags),
+    /// Take another host, which is lost for good, out of the cluster.
+    Remove {
+        /// Its name, as `trireme status` shows it.
+        host: String,
+    },
     /// Show the cluster's hosts and who leads.
     Status(StatusFlags),
     /// Say what is wrong with the cluster, where, since when, and what to do. Exits with 1 if anything is.
@@ -166,6 +174,7 @@ fn perform(command: Command, handle: &Handle) -> Result<String> {
         Command::Join(flags) => join::join(&flags, &steps, handle),
         Command::Reset(flags) => reset::reset(&flags, &steps, handle),
         Command::Leave(flags) => leave::leave(&flags, &steps, handle),
+        Command::Remove { host } => handle.block_on(remove::remove(&host)),
         Command::Status(flags) => status::status(&flags, handle),
         Command::Doctor(flags) => status::doctor(&flags, handle),
         Command::Upgrade(flags) => upgrade::upgrade(&flags, &steps, handle),
@@ -184,11 +193,12 @@ fn perform(command: Command, handle: &Handle) -> Result<String> {
             let client = cluster_api::connect(&kubeconfig).await?;
             match what {
                 TokenCommand::Create { ttl, master } => {
+                    let invitation = token::create(&client, ttl).await?;
                     let key = if master { Some(certificates::Key::random()?) } else { None };
                     if let Some(key) = &key {
-                        certificates::publish(&client, &Places::standard().config.join("pki"), key).await?;
+                        let pki = Places::standard().config.join("pki");
+                        certificates::publish(&client, &pki, key, invitation.secret.clone()).await?;
                     }
-                    let invitation = token::create(&client, ttl).await?;
                     Ok(format!("{}\n", invitation.command(key.as_ref())))
                 }
                 TokenCommand::List => token::list(&client).await,

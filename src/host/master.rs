@@ -13,6 +13,7 @@ use crate::{
     Error, Result, Steps, certificates,
     cluster_api::{JOURNAL, connect, ready, wait},
     components::{API_PORT, Cluster, Host, Master, Places, Role, url},
+    files,
     group::{self, Group},
     init, kernel,
     setup::Setup,
@@ -45,20 +46,14 @@ pub(crate) fn join(
         }
         Ok::<_, Error>(admin::ensure_host(&init::described(&name, address, &endpoint, &config))?)
     })?;
-    let (mut group, masters) = steps.step("a place among the store's members", |_| {
+    let placed = steps.step("a place among the store's members", |_| {
         handle.block_on(async {
             let known = match known.is_empty() {
                 true => masters(&connect(&config.join("admin.conf")).await?).await?,
                 false => known,
             };
             let mut group = Group::reach(&pki, &known).await?;
-            let taken =
-                group.masters().await?.into_iter().any(|one| one.name == name && one.address != address);
-            if taken {
-                return Err(Error::Refused(format!(
-                    "the cluster has a master {name} already: give this one another name with --name"
-                )));
-            }
+            vacant(&group.masters().await?, &name, address)?;
             let members = group.add(address).await?;
             let known = members.iter().filter_map(|member| {
                 let at = group::address(member)?;
@@ -69,7 +64,12 @@ pub(crate) fn join(
             });
             Ok::<_, Error>((group, known.collect::<Vec<_>>()))
         })
-    })?;
+    });
+    if matches!(placed, Err(Error::Refused(_))) {
+        // A host that is refused keeps no keys of the cluster.
+        files::remove_configuration(&config)?;
+    }
+    let (mut group, masters) = placed?;
     let token = admin::Token::random().id().to_owned();
     let cluster = Cluster { token, masters, hasty: false, joined: true, virtual_address };
     let host = Host { name: name.clone(), address, role: Role::Master, places };
@@ -84,6 +84,18 @@ pub(crate) fn join(
     })?;
     let kubectl = init::for_kubectl(&config.join("admin.conf"));
     Ok(format!("\n{name} is a master of the cluster at {endpoint} now.{kubectl}\n"))
+}
+
+/// Refuses a name or an address that another master has.
+fn vacant(masters: &[Master], name: &str, address: IpAddr) -> Result<()> {
+    let Some(other) = masters.iter().find(|one| (one.name == name) != (one.address == address)) else {
+        return Ok(());
+    };
+    Err(Error::Refused(format!(
+        "the cluster has a master {0} already, at {1}: give this one another --name or --address, or type trireme remove {0} \
+         on a master if that one is lost",
+        other.name, other.address
+    )))
 }
 
 /// The masters' addresses.

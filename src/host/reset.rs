@@ -2,13 +2,13 @@
 
 use std::{
     fs,
-    io::{ErrorKind, IsTerminal, Write},
+    io::{IsTerminal, Write},
     path::Path,
 };
 
 use tokio::runtime::Handle;
 
-use crate::{Error, Result, Steps, certs, command, components::Role, kernel, master, setup::Setup};
+use crate::{Error, Result, Steps, command, components::Role, files, master, setup::Setup};
 
 /// The flags of `trireme reset`.
 #[derive(clap::Args, Clone, Debug)]
@@ -45,9 +45,10 @@ pub(crate) fn reset(flags: &ResetFlags, steps: &Steps, handle: &Handle) -> Resul
     let rest = match setup.host.role {
         Role::Worker => format!(" Remove its node object with: kubectl delete node {}", setup.host.name),
         Role::Master if left.is_err() => {
-            " It is still a member of the store. On another master type etcdctl member list, \
-                                          then etcdctl member remove ID"
-                .into()
+            format!(
+                " It is still a member of the store: type trireme remove {} on another master.",
+                setup.host.name
+            )
         }
         Role::Master => String::new(),
     };
@@ -84,17 +85,11 @@ pub(crate) fn remove_all(setup: &Setup, steps: &Steps) -> Result<()> {
         Ok::<_, Error>(())
     })?;
     steps.step("files", |_| {
-        let conf = ["admin", "controller-manager", "scheduler", "proxy", "kubelet", "bootstrap-kubelet"];
-        let kubeconfigs = conf.map(|name| places.config.join(format!("{name}.conf")));
-        let folders = [places.config.join("pki"), places.kubelet.clone(), places.cni_data.join("trireme")];
+        files::remove_configuration(&places.config)?;
+        let node =
+            [places.kubelet.clone(), places.cni_data.join("trireme"), places.cni.join("10-trireme.conflist")];
         let rest = ["/var/lib/trireme", "/etc/trireme"].map(Into::into);
-        let network = [places.cni.join("10-trireme.conflist")];
-        let all =
-            kubeconfigs.iter().cloned().chain(folders).chain(network).chain(kernel::FILES.map(Into::into));
-        // Root's kubectl has a copy, unless it was given another cluster since.
-        let admin = fs::read(&kubeconfigs[0]).ok();
-        let copy = fs::read(certs::ROOT).is_ok_and(|copy| Some(copy) == admin);
-        all.chain(rest).chain(copy.then(|| certs::ROOT.into())).try_for_each(|path| remove(&path))
+        node.iter().chain(&rest).try_for_each(|path| files::remove(path))
     })
 }
 
@@ -130,15 +125,4 @@ fn remove_pods(kubelet: &Path) -> Result<()> {
     };
     let targets: Vec<String> = mounts.lines().filter_map(below).collect();
     targets.iter().rev().try_for_each(|target| command::run("umount", &[target]).map(drop))
-}
-
-/// Removes a file or a folder, if it is there. Of a disk of its own the folder stays, empty.
-pub(crate) fn remove(path: &Path) -> Result<()> {
-    let removed = if path.is_dir() { fs::remove_dir_all(path) } else { fs::remove_file(path) };
-    match removed {
-        Err(error) if !matches!(error.kind(), ErrorKind::NotFound | ErrorKind::ResourceBusy) => {
-            Err(Error::file("remove", path)(error))
-        }
-        _ => Ok(()),
-    }
 }

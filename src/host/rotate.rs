@@ -19,7 +19,7 @@ use crate::{
     cluster_api::{apply, connect, endpoint},
     cluster_info::ClusterInfo,
     components::Role,
-    reset::remove,
+    files::remove,
     rolling::{self, Rolling, Ssh, Target},
     setup::Setup,
     token, upgrade,

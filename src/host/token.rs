@@ -4,9 +4,9 @@ use std::time::Duration;
 
 use admin::Token;
 use jiff::{SignedDuration, Timestamp};
-use k8s_openapi::{ByteString, api::core::v1::Secret};
+use k8s_openapi::{ByteString, api::core::v1::Secret, apimachinery::pkg::apis::meta::v1::OwnerReference};
 use kube::{
-    Api, Client,
+    Api, Client, Resource,
     api::{DeleteParams, ListParams, ObjectMeta, PostParams},
 };
 
@@ -18,6 +18,8 @@ const TYPE: &str = "bootstrap.kubernetes.io/token";
 /// How a joining host knows the cluster.
 pub(crate) struct Invitation {
     pub(crate) token: Token,
+    /// The token's Secret, as the owner of what is to be deleted with it.
+    pub(crate) secret: Option<OwnerReference>,
     /// Where its API is.
     pub(crate) addresses: String,
     pub(crate) ca_hash: String,
@@ -57,9 +59,10 @@ pub(crate) async fn create(client: &Client, ttl: Duration) -> Result<Invitation>
         ..Secret::default()
     };
     let api: Api<Secret> = Api::namespaced(client.clone(), "kube-system");
-    api.create(&PostParams::default(), &secret).await.map_err(Error::api("make a bootstrap token"))?;
+    let made = api.create(&PostParams::default(), &secret).await;
+    let secret = made.map_err(Error::api("make a bootstrap token"))?.owner_ref(&());
     let info = ClusterInfo::get(client).await?;
-    Ok(Invitation { token, addresses: info.addresses(), ca_hash: admin::ca_hash(&info.authority)? })
+    Ok(Invitation { token, secret, addresses: info.addresses(), ca_hash: admin::ca_hash(&info.authority)? })
 }
 
 fn secret_name(id: &str) -> String {

@@ -3,19 +3,26 @@
 //! Keeps true: no host is touched before all others are as well as they were; what fails ends the upgrade there, and the
 //! former package goes the same way back.
 
-use std::{fs::File, path::PathBuf};
+use std::{
+    fs::File,
+    path::{Path, PathBuf},
+};
 
+use k8s_openapi::api::apps::v1::Deployment;
+use kube::Api;
 use tokio::runtime::Handle;
 
 use crate::{
     Error, Result, Steps,
-    cluster_api::{JOURNAL, ready, wait},
+    cluster_api::{JOURNAL, apply, connect, directly, ready, wait},
     command,
     components::{API_PORT, Role, url},
     group::{self, Group},
-    join,
+    init, join,
     rolling::{self, Rolling, Ssh, Target},
+    runtime,
     setup::Setup,
+    skew,
 };
 
 /// The flags of `trireme upgrade`.
@@ -38,9 +45,8 @@ const INSTALL: &str = "set -e; file=$(mktemp); trap 'rm $file' EXIT; cat >$file;
 /// Upgrades all hosts, or this one.
 pub(crate) fn upgrade(flags: &UpgradeFlags, steps: &Steps, handle: &Handle) -> Result<String> {
     let setup = Setup::read()?;
-    let Some(package) = &flags.package else { return take_over(&setup, steps, handle) };
-    let version = command::run("dpkg-deb", &["--field", &package.display().to_string(), "Version"])?;
-    let version = version.trim();
+    let Some(package) = &flags.package else { return here(&setup, steps, handle) };
+    let version = examine(package)?;
     let install = |target: &Target| {
         let file = File::open(package).map_err(Error::file("read", package))?;
         rolling::execute(&flags.ssh, target, INSTALL, file)
@@ -56,7 +62,50 @@ pub(crate) fn upgrade(flags: &UpgradeFlags, steps: &Steps, handle: &Handle) -> R
             "{error}. The hosts after it are as they were. The former package goes the same way: trireme upgrade FORMER.deb"
         ))
     })?;
+    steps.step("cluster DNS", |_| {
+        handle.block_on(restart_dns(&setup.host.places.config.join("admin.conf")))
+    })?;
     Ok(format!("\nAll {} hosts run {version}.\n", hosts.len()))
+}
+
+/// The version of a package, if it can take this program's place.
+fn examine(package: &Path) -> Result<String> {
+    let file = package.display().to_string();
+    let field = |name| command::run("dpkg-deb", &["--field", &file, name]).map(|text| text.trim().to_owned());
+    let found = format!("{} for {}", field("Package")?, field("Architecture")?);
+    let wanted = format!("trireme for {}", command::run("dpkg", &["--print-architecture"])?.trim());
+    if found != wanted {
+        return Err(Error::Refused(format!("{file} is {found}: give a package of {wanted}")));
+    }
+    // The first packages do not name it.
+    let kubernetes = Some(field("Kubernetes-Version")?).filter(|version| !version.is_empty());
+    skew::check(Role::Master, kubernetes.as_deref().unwrap_or("v1.35.0"), serve::version::KUBERNETES)?;
+    field("Version")
+}
+
+/// Rolls cluster DNS over to the image that the workers have now, unless the cluster has another DNS.
+async fn restart_dns(kubeconfig: &Path) -> Result<()> {
+    let deployments: Api<Deployment> = Api::namespaced(connect(kubeconfig).await?, "kube-system");
+    match deployments.restart("kube-dns").await {
+        Err(kube::Error::Api(status)) if status.is_not_found() => Ok(()),
+        restarted => restarted.map(drop).map_err(Error::api("restart the Deployment kube-system/kube-dns")),
+    }
+}
+
+/// Takes this host to the installed program, with what that brings along: a worker's images, the hosts' permissions.
+fn here(setup: &Setup, steps: &Steps, handle: &Handle) -> Result<String> {
+    let done = take_over(setup, steps, handle)?;
+    if setup.host.role == Role::Worker {
+        runtime::prepare(steps)?;
+        return Ok(format!(
+            "{done}After the last worker: kubectl -n kube-system rollout restart deployment kube-dns\n"
+        ));
+    }
+    let (admin, server) = (setup.host.places.config.join("admin.conf"), url(setup.host.address, API_PORT));
+    steps.step("permissions of hosts", |_| {
+        handle.block_on(async { apply(&directly(&admin, &server).await?, init::ROLES).await })
+    })?;
+    Ok(done)
 }
 
 /// Has this host's components run from the program that is installed now, and waits until they do their work.

@@ -61,7 +61,9 @@ fn of_masters(report: &Report) -> Vec<Problem> {
         ));
     } else if there == majority {
         let remedy = match there < votes {
-            true => "bring the missing masters back, or take them out of the store and join others",
+            true => {
+                "bring the missing masters back, or type trireme remove HOST for those that are lost and join others"
+            }
             false => {
                 "add masters, three in all or five: trireme token create --master prints what to type there"
             }
@@ -116,6 +118,9 @@ fn of_host(host: &HostReport, now: Timestamp) -> Vec<Problem> {
     if let Some(left) = left.filter(|left| *left < DAYS_LEFT) {
         let remedy = match host.role {
             Role::Master => "type trireme certs renew there",
+            Role::Worker if left < 0 => {
+                "if it was away for so long, it cannot renew it: type trireme reset there, and join it again"
+            }
             Role::Worker => "see journalctl -u kubelet there: it renews it by itself",
         };
         found.push(problem(&host.name, format!("its certificate ends in {left} days"), None, remedy));
