@@ -14,7 +14,7 @@ use tokio::{sync::Mutex, time::Instant};
 use crate::{
     context::Context,
     node::machine,
-    runtime::{Result, cri},
+    runtime::{Result, cri, label},
 };
 
 /// How often the disk is looked at.
@@ -129,10 +129,17 @@ async fn in_use(context: &Context) -> Result<BTreeSet<String>> {
     let containers = context.runtime.list_containers(None).await?;
     let mut names: BTreeSet<String> = context.config.pause_image.iter().cloned().collect();
     names.extend(context.runtime.sandbox_image().await?);
-    for container in containers {
-        names.extend([container.image_ref, container.image.unwrap_or_default().image]);
-    }
+    names.extend(containers.into_iter().flat_map(used_by));
     Ok(names)
+}
+
+/// A container's own image and those of its image volumes.
+fn used_by(container: cri::Container) -> Vec<String> {
+    let mut names = vec![container.image_ref, container.image.unwrap_or_default().image];
+    if let Some(mounted) = container.annotations.get(label::VOLUME_IMAGES) {
+        names.extend(mounted.split(',').map(str::to_owned));
+    }
+    names
 }
 
 fn tell(context: &Context, free: u64, total: u64, freed: u64) {
@@ -174,5 +181,15 @@ mod tests {
         };
         assert_eq!(unused(2, 10), ["4", "2", "5"], "never used, used long ago, used lately");
         assert_eq!(unused(6, 10), ["2"], "the others are too young");
+    }
+
+    #[test]
+    fn image_volumes_are_in_use() {
+        let image = cri::ImageSpec { image: "web:1".into(), ..Default::default() };
+        let mut container =
+            cri::Container { image_ref: "1".into(), image: Some(image), ..Default::default() };
+        assert_eq!(used_by(container.clone()), ["1", "web:1"]);
+        container.annotations.insert(label::VOLUME_IMAGES.into(), "2,3".into());
+        assert_eq!(used_by(container), ["1", "web:1", "2", "3"]);
     }
 }

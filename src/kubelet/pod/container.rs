@@ -2,7 +2,10 @@
 //! labels and annotations by which it is adopted after a restart of the kubelet. Pure but for the checks of
 //! `runAsNonRoot` against the image.
 
-use std::{collections::HashMap, path::PathBuf};
+use std::{
+    collections::{BTreeMap, HashMap},
+    path::PathBuf,
+};
 
 use k8s_openapi::api::core::v1::{Container, Pod, PodSpec, SecurityContext};
 use sha2::{Digest, Sha256};
@@ -39,6 +42,8 @@ pub struct Parts<'a> {
     pub variables: &'a Variables,
     /// The pod's volumes.
     pub volumes: &'a [Mounted],
+    /// The images that it mounts, by volume name.
+    pub volume_images: &'a BTreeMap<String, cri::ImageSpec>,
     /// The pod's /etc/hosts on the node.
     pub hosts_file: Option<PathBuf>,
     /// The node's file for the termination message.
@@ -88,7 +93,7 @@ pub fn config(
         mounts: mounts::all(context, pod, container, parts)?,
         devices: mounts::devices(container, parts.volumes)?,
         labels,
-        annotations: annotations(&spec, container, parts.restarts),
+        annotations: annotations(&spec, container, parts),
         log_path: format!("{}/{}.log", container.name, parts.restarts),
         stdin: container.stdin.unwrap_or(false),
         stdin_once: container.stdin_once.unwrap_or(false),
@@ -97,18 +102,20 @@ pub fn config(
     })
 }
 
-fn annotations(spec: &PodSpec, container: &Container, restarts: u32) -> HashMap<String, String> {
+fn annotations(spec: &PodSpec, container: &Container, parts: &Parts<'_>) -> HashMap<String, String> {
     let path = container.termination_message_path.as_deref().unwrap_or("/dev/termination-log");
     let policy = container.termination_message_policy.as_deref().unwrap_or("File");
     let grace = spec.termination_grace_period_seconds.unwrap_or(30);
+    let images: Vec<&str> = parts.volume_images.values().map(|one| one.image.as_str()).collect();
     [
         (label::CONTAINER_HASH, hash(container)),
-        (label::RESTART_COUNT, restarts.to_string()),
+        (label::RESTART_COUNT, parts.restarts.to_string()),
         (label::TERMINATION_PATH, path.to_owned()),
         (label::TERMINATION_POLICY, policy.to_owned()),
         (label::POD_GRACE, grace.to_string()),
     ]
     .into_iter()
+    .chain((!images.is_empty()).then(|| (label::VOLUME_IMAGES, images.join(","))))
     .map(|(key, value)| (key.to_owned(), value))
     .collect()
 }

@@ -1,7 +1,7 @@
 //! Makes an image available. Keeps true: `IfNotPresent` with a local image contacts nobody. The back-off
 //! between pulls is the machine's.
 
-use k8s_openapi::api::core::v1::{Container, Pod};
+use k8s_openapi::api::core::v1::Pod;
 
 use super::{credentials::Keyring, driver::tell, machine::Failure, namespace, spec};
 use crate::{
@@ -18,10 +18,10 @@ pub enum Got {
 }
 
 /// When to pull, with upstream's default: always for `latest` or no tag.
-fn policy<'a>(container: &'a Container, image: &str) -> &'a str {
+fn policy<'a>(specified: Option<&'a str>, image: &str) -> &'a str {
     let last = image.rsplit('/').next().unwrap_or(image);
     let latest = !image.contains('@') && (!last.contains(':') || last.ends_with(":latest"));
-    container.image_pull_policy.as_deref().unwrap_or(if latest { "Always" } else { "IfNotPresent" })
+    specified.unwrap_or(if latest { "Always" } else { "IfNotPresent" })
 }
 
 /// The name with its tag, as the runtime wants it.
@@ -30,23 +30,24 @@ fn normalized(image: &str) -> String {
     if last.contains(':') || image.contains('@') { image.to_owned() } else { format!("{image}:latest") }
 }
 
-/// The image of a container, pulled if the policy asks for it.
+/// The image of a container or volume, pulled if the policy asks for it.
 ///
 /// # Errors
 /// `ErrImagePull`, `ErrImageNeverPull` or `ImageInspectError`, with the runtime's own words.
 pub async fn ensure(
     context: &Context,
     pod: &Pod,
-    container: &Container,
+    reference: &str,
+    pull_policy: Option<&str>,
     sandbox: &cri::PodSandboxConfig,
 ) -> Result<Got, Failure> {
-    let image = normalized(container.image.as_deref().unwrap_or_default());
+    let image = normalized(reference);
     let failure = |reason: &str, message: String| Failure { reason: reason.into(), message };
     let inspect = |error: RuntimeError| {
         failure("ImageInspectError", format!("Failed to inspect image \"{image}\": {error}"))
     };
     let present = context.runtime.image_status(&image).await.map_err(inspect)?;
-    match (policy(container, &image), present) {
+    match (policy(pull_policy, &image), present) {
         ("Never" | "IfNotPresent", Some(found)) => return Ok(Got::Present(found)),
         ("Never", None) => {
             let text = format!("Container image \"{image}\" is not present with pull policy of Never");
@@ -109,7 +110,6 @@ mod tests {
 
     #[test]
     fn pull_policies() {
-        let container = Container::default();
         for (image, expect) in [
             ("web", "Always"),
             ("web:latest", "Always"),
@@ -117,7 +117,8 @@ mod tests {
             ("host:5000/web", "Always"),
             ("web@sha256:1", "IfNotPresent"),
         ] {
-            assert_eq!(policy(&container, image), expect, "{image}");
+            assert_eq!(policy(None, image), expect, "{image}");
+            assert_eq!(policy(Some("Never"), image), "Never", "{image}");
         }
         assert_eq!(normalized("host:5000/web"), "host:5000/web:latest");
     }

@@ -8,6 +8,7 @@ pub mod driver;
 pub mod env;
 mod ephemeral;
 pub mod hooks;
+pub(crate) mod image_volume;
 pub mod images;
 mod isolation;
 pub mod machine;

@@ -1,7 +1,7 @@
 //! What is mounted into a container: its volumes or parts of them, /etc/hosts, the file of its last words.
 //! Keeps true: a mount that cannot be made as it was asked for is an error, not another mount.
 
-use std::path::{Path, PathBuf};
+use std::path::{Component, Path, PathBuf};
 
 use k8s_openapi::api::core::v1::{Container, Pod, VolumeDevice, VolumeMount};
 
@@ -25,6 +25,10 @@ pub(super) fn all(
 ) -> Result<Vec<cri::Mount>, Failure> {
     let mut result = Vec::new();
     for (index, wanted) in container.volume_mounts.iter().flatten().enumerate() {
+        if let Some(image) = parts.volume_images.get(&wanted.name) {
+            result.push(image_mount(wanted, image, parts.variables)?);
+            continue;
+        }
         let volume = parts.volumes.iter().find(|volume| volume.name == wanted.name);
         let Some(volume) = volume else {
             let (volume, name) = (&wanted.name, &container.name);
@@ -87,6 +91,34 @@ fn propagation(wanted: &VolumeMount) -> cri::MountPropagation {
     }
 }
 
+/// The mount's `subPath` or expanded `subPathExpr`; empty for the whole volume.
+fn sub_path(wanted: &VolumeMount, variables: &env::Variables) -> Result<String, Failure> {
+    match &wanted.sub_path_expr {
+        Some(text) if !text.is_empty() => env::expand_strictly(text, variables).map_err(failure),
+        _ => Ok(wanted.sub_path.clone().unwrap_or_default()),
+    }
+}
+
+/// The mount of an image volume. Runtimes refuse one that is writable or has a host path.
+fn image_mount(
+    wanted: &VolumeMount,
+    image: &cri::ImageSpec,
+    variables: &env::Variables,
+) -> Result<cri::Mount, Failure> {
+    let sub = sub_path(wanted, variables)?;
+    if Path::new(&sub).components().any(|part| matches!(part, Component::RootDir | Component::ParentDir)) {
+        let volume = &wanted.name;
+        return Err(failure(format!("the subPath of volumeMount \"{volume}\" must stay inside the volume")));
+    }
+    Ok(cri::Mount {
+        container_path: wanted.mount_path.clone(),
+        readonly: true,
+        image: Some(image.clone()),
+        image_sub_path: sub,
+        ..Default::default()
+    })
+}
+
 /// The volume's directory, or the part of it that is asked for.
 fn source(
     container: &Container,
@@ -95,13 +127,10 @@ fn source(
     volume: &Mounted,
     place: &Path,
 ) -> Result<PathBuf, Failure> {
-    let sub = match (&wanted.sub_path_expr, &wanted.sub_path) {
-        (Some(text), _) if !text.is_empty() => {
-            env::expand_strictly(text, parts.variables).map_err(failure)?
-        }
-        (_, Some(path)) if !path.is_empty() => path.clone(),
-        _ => return Ok(volume.path.clone()),
-    };
+    let sub = sub_path(wanted, parts.variables)?;
+    if sub.is_empty() {
+        return Ok(volume.path.clone());
+    }
     subpath::bind(&volume.path, Path::new(&sub), place).map_err(|error| {
         let (volume, name, why) = (&wanted.name, &container.name, error.chain());
         failure(format!(
@@ -186,5 +215,34 @@ mod tests {
         check("Enabled", true, true, Ok(true));
         check("Enabled", true, false, Err("not supported by the runtime"));
         check("IfPossible", false, true, Err("not read-only"));
+    }
+
+    #[test]
+    fn images_are_mounted_read_only_without_a_host_path() {
+        let image = cri::ImageSpec { image: "sha256:1".into(), ..Default::default() };
+        let variables = vec![("A".to_owned(), "etc".to_owned()), ("UP".to_owned(), "..".to_owned())];
+        for (path, expression, expect) in [
+            ("", "", Some("")),
+            ("usr/lib", "", Some("usr/lib")),
+            ("", "$(A)/ssl", Some("etc/ssl")),
+            ("", "$(UP)/x", None),
+            ("", "$(B)", None),
+            ("/etc", "", None),
+        ] {
+            let wanted = VolumeMount {
+                mount_path: "/data".into(),
+                sub_path: Some(path.into()),
+                sub_path_expr: Some(expression.into()),
+                ..VolumeMount::default()
+            };
+            let expect = expect.map(|sub| cri::Mount {
+                container_path: "/data".into(),
+                readonly: true,
+                image: Some(image.clone()),
+                image_sub_path: sub.into(),
+                ..Default::default()
+            });
+            assert_eq!(image_mount(&wanted, &image, &variables).ok(), expect, "{path}{expression}");
+        }
     }
 }

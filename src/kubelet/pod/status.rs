@@ -15,7 +15,7 @@ use k8s_openapi::{
 use serde_json::{Map, Value, json};
 
 use super::{
-    ephemeral, full_name, inits,
+    ephemeral, full_name, image_volume, inits,
     machine::{Cause, Retry, Slot, State},
     resources::{is_sidecar, qos},
     spec,
@@ -230,7 +230,7 @@ fn pending(state: &State, container: &Container, waiting: &str) -> ContainerStat
         (Some(retry), _)
             if retry.failure.reason == "ErrImagePull" && retry_is_old(state, &container.name) =>
         {
-            let image = container.image.as_deref().unwrap_or_default();
+            let image = image_volume::failed_image(&spec(&state.pod), container, &retry.failure.message);
             let text = format!("Back-off pulling image \"{image}\": ErrImagePull: {}", retry.failure.message);
             ("ImagePullBackOff".to_owned(), Some(text))
         }

@@ -2,6 +2,7 @@
 //! each says what failed with upstream's event and reason. When to do them is decided in `machine`.
 
 use std::{
+    collections::BTreeMap,
     fs,
     path::{Path, PathBuf},
     sync::{Arc, PoisonError},
@@ -14,7 +15,7 @@ use serde_json::Value;
 use super::{
     super::{
         container::{self, Parts},
-        env, find_any, full_name, hooks, images, isolation,
+        env, find_any, full_name, hooks, image_volume, images, isolation,
         machine::{Event, Failure},
         sandbox as sandboxes, spec, uid, userns,
         view::View,
@@ -133,7 +134,10 @@ impl Start {
     async fn start(&self, shared: &Shared, pod: &Pod, container: &Container) -> Outcome {
         let context = &shared.context;
         let sandbox_config = sandboxes::config(pod, &context.config, 0);
-        let image = self.image(shared, pod, container, &sandbox_config).await?;
+        let (name, policy) =
+            (container.image.as_deref().unwrap_or_default(), container.image_pull_policy.as_deref());
+        let image = self.image(shared, pod, name, policy, &sandbox_config).await?;
+        let volume_images = self.volume_images(shared, pod, container, &sandbox_config).await?;
         let source = env::Source {
             cluster: context.cluster.as_ref(),
             pod,
@@ -156,6 +160,7 @@ impl Start {
             image: &image,
             variables: &variables,
             volumes: &volumes,
+            volume_images: &volume_images,
             hosts_file,
             message_file,
             recursive_read_only,
@@ -175,17 +180,38 @@ impl Start {
         self.post_start(shared, pod, container, &id).await
     }
 
-    async fn image(
+    /// Pulls the images that the container mounts; returns them by volume name.
+    async fn volume_images(
         &self,
         shared: &Shared,
         pod: &Pod,
         container: &Container,
         sandbox: &cri::PodSandboxConfig,
+    ) -> Result<BTreeMap<String, cri::ImageSpec>, Failure> {
+        let (spec, mut all) = (spec(pod), BTreeMap::new());
+        for (volume, source) in image_volume::of(&spec, container) {
+            let name = source.reference.clone().unwrap_or_default();
+            let pulled = self.image(shared, pod, &name, source.pull_policy.as_deref(), sandbox).await;
+            let prefix = image_volume::prefix(volume);
+            let image =
+                pulled.map_err(|error| failure(&error.reason, format!("{prefix}{}", error.message)))?;
+            let image = cri::ImageSpec { image: image.id, user_specified_image: name, ..Default::default() };
+            all.insert(volume.to_owned(), image);
+        }
+        Ok(all)
+    }
+
+    async fn image(
+        &self,
+        shared: &Shared,
+        pod: &Pod,
+        name: &str,
+        policy: Option<&str>,
+        sandbox: &cri::PodSandboxConfig,
     ) -> Result<cri::Image, Failure> {
         let begun = Instant::now();
-        let name = container.image.as_deref().unwrap_or_default();
         let about = Some(self.name.as_str());
-        match images::ensure(&shared.context, pod, container, sandbox).await {
+        match images::ensure(&shared.context, pod, name, policy, sandbox).await {
             Ok(images::Got::Present(image)) => {
                 let text = format!("Container image \"{name}\" already present on machine");
                 tell(&shared.context, pod, about, false, "Pulled", text);

@@ -37,6 +37,8 @@ pub mod label {
     pub const TERMINATION_POLICY: &str = "io.kubernetes.container.terminationMessagePolicy";
     /// Annotation: the pod's termination grace in seconds, for containers whose pod object is gone.
     pub const POD_GRACE: &str = "io.kubernetes.pod.terminationGracePeriod";
+    /// Annotation: comma-separated IDs of the images that a container mounts. Lists of containers show no mounts.
+    pub const VOLUME_IMAGES: &str = "io.trireme.container.volumeImages";
 }
 
 /// A call to the container runtime that failed.

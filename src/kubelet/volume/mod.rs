@@ -32,7 +32,7 @@ use crate::{
     context::Context,
     error::Result,
     metrics,
-    pod::{namespace, spec, uid},
+    pod::{image_volume, namespace, spec, uid},
 };
 use claim::{Place, Reference};
 pub(crate) use files::{chmod, make_dir};
@@ -44,7 +44,7 @@ use tree::Rights;
 pub struct Mounted {
     /// Its name in the pod.
     pub name: String,
-    /// The path on the node: a folder, a file or a block device.
+    /// The path on the node: a folder, a file or a block device; empty for an image.
     pub path: PathBuf,
     /// Whether containers must not write.
     pub read_only: bool,
@@ -75,7 +75,7 @@ struct Kind {
     set_up: SetUp,
 }
 
-const KINDS: [Kind; 9] = [
+const KINDS: [Kind; 10] = [
     Kind {
         plugin: "kubernetes.io~empty-dir",
         applies: |volume| volume.empty_dir.is_some(),
@@ -123,6 +123,11 @@ const KINDS: [Kind; 9] = [
         plugin: "kubernetes.io~persistent-claim",
         applies: |volume| volume.persistent_volume_claim.is_some() || volume.ephemeral.is_some(),
         set_up: |setup| Box::pin(persistent(setup)),
+    },
+    Kind {
+        plugin: "kubernetes.io~image",
+        applies: |volume| volume.image.is_some(),
+        set_up: |setup| Box::pin(image(setup)),
     },
 ];
 
@@ -223,6 +228,20 @@ fn host_path(setup: &Setup<'_>) -> Result<Mounted> {
     let source = setup.volume.host_path.clone().unwrap_or_default();
     host_path::prepare(Path::new(&source.path), source.type_.as_deref().unwrap_or_default())?;
     Ok(Mounted { path: source.path.into(), managed: false, ..mounted(setup, false) })
+}
+
+/// An image has no path on the node: it is pulled when a container starts, and the runtime mounts it. The runtime's
+/// version is queried on every try, so that a waiting pod starts after an upgrade.
+async fn image(setup: Setup<'_>) -> Result<Mounted> {
+    let runtime = setup.context.runtime.version().await?;
+    image_volume::check(
+        &spec(setup.pod),
+        &setup.volume.name,
+        &runtime.runtime_name,
+        &runtime.runtime_version,
+    )
+    .map_err(Error::Volume)?;
+    Ok(Mounted { path: PathBuf::new(), managed: false, ..mounted(&setup, true) })
 }
 
 async fn export_of(setup: &Setup<'_>, export: &NFSVolumeSource, options: &[String]) -> Result<Mounted> {
