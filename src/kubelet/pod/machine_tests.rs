@@ -403,3 +403,33 @@ fn an_ephemeral_container_starts_once_and_ends_with_the_others() {
     });
     assert_eq!(stopped.collect::<Vec<_>>(), [("c", 30), ("d", 30)]);
 }
+
+#[test]
+fn a_containers_rules_and_policy_come_before_the_pods() {
+    use crate::pod::status;
+    for (list, of_pod, own, operator, code, phase) in [
+        ("containers", "Never", "Never", "In", 42, "Running"),
+        ("containers", "Never", "Never", "In", 1, "Failed"),
+        ("containers", "Never", "Never", "NotIn", 0, "Running"),
+        ("containers", "Never", "Never", "NotIn", 42, "Failed"),
+        ("containers", "Never", "OnFailure", "In", 1, "Running"),
+        ("containers", "Never", "Always", "In", 0, "Running"),
+        ("containers", "Always", "Never", "In", 0, "Succeeded"),
+        ("initContainers", "Never", "Never", "In", 42, "Pending"),
+        ("initContainers", "Always", "Never", "In", 1, "Failed"),
+    ] {
+        let rule =
+            serde_json::json!({"action": "Restart", "exitCodes": {"operator": operator, "values": [42]}});
+        let mut spec =
+            serde_json::json!({"restartPolicy": of_pod, "containers": [{"name": "main", "image": "i"}]});
+        spec[list] = serde_json::json!([{"name": "c", "image": "i", "restartPolicy": own, "restartPolicyRules": [rule]}]);
+        let (state, commands) = running(pod(spec.clone()), vec![instance("c", 0, Run::Exited, code, at(0))]);
+        let shown = status::of(&state, &status::Host::default(), wall(1)).phase;
+        assert_eq!(shown.as_deref(), Some(phase), "{code} {spec}");
+        assert_eq!(
+            commands.contains(&start("c", 1)),
+            matches!(phase, "Running" | "Pending"),
+            "{code} {spec}"
+        );
+    }
+}

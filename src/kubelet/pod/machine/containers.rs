@@ -40,9 +40,20 @@ fn restarts(spec: &PodSpec, container: &Container, exit_code: i32) -> bool {
     }
 }
 
+/// Whether the first of the container's `restartPolicyRules` that matches the exit code restarts it.
+fn restarts_by_rule(container: &Container, exit_code: i32) -> bool {
+    let first = container.restart_policy_rules.iter().flatten().find(|rule| {
+        let Some(codes) = &rule.exit_codes else { return false };
+        let is_listed = codes.values.as_deref().unwrap_or_default().contains(&exit_code);
+        matches!((codes.operator.as_str(), is_listed), ("In", true) | ("NotIn", false))
+    });
+    first.is_some_and(|rule| rule.action == "Restart")
+}
+
 fn is_over(state: &State, spec: &PodSpec, container: &Container, instance: &Instance) -> bool {
     instance.run == Run::Exited
         && !state.again.contains(&instance.id)
+        && !restarts_by_rule(container, instance.exit_code)
         && !restarts(spec, container, instance.exit_code)
 }
 
@@ -159,7 +170,8 @@ pub(super) fn started(state: &mut State, name: String, failure: Option<Failure>,
     }
 }
 
-/// Stops an instance so that the container starts anew, unless it never restarts.
+/// Stops an instance so that the container starts anew, unless its policy is `Never`: then its rules decide, by the
+/// exit code.
 pub(super) fn restart(
     state: &mut State,
     instance: &Instance,
