@@ -1,13 +1,13 @@
-//! A container's environment: variables from values, ConfigMaps, Secrets, pod fields, resources and
+//! A container's environment: variables from values, ConfigMaps, Secrets, files, pod fields, resources and
 //! Services, and the expansion of `$(NAME)`. Keeps true: later definitions win, an unresolvable reference
-//! stays as it is written. Asks only `Cluster`.
+//! stays as it is written. Reads only `Cluster` and, through `env_file`, volumes.
 
 use std::{collections::BTreeMap, sync::Arc};
 
 use k8s_openapi::api::core::v1::{Container, EnvFromSource, EnvVar, EnvVarSource, Pod, Service};
 
-use super::{machine::Failure, name, namespace, resources, spec, status::Host, uid};
-use crate::cluster::Cluster;
+use super::{env_file, machine::Failure, name, namespace, resources, spec, status::Host, uid};
+use crate::{cluster::Cluster, volume::Mounted};
 
 /// Variables in the order in which they were defined.
 pub type Variables = Vec<(String, String)>;
@@ -77,12 +77,14 @@ pub struct Source<'a> {
     pub host: &'a Host,
     /// The node's allocatable resources, for limits that are not set.
     pub allocatable: &'a resources::List,
+    /// The pod's volumes.
+    pub volumes: &'a [Mounted],
 }
 
 /// A container's whole environment.
 ///
 /// # Errors
-/// `CreateContainerConfigError` where a ConfigMap, Secret or key is missing and not optional.
+/// `CreateContainerConfigError` where a ConfigMap, Secret, file or key is missing and not optional.
 pub async fn variables(source: &Source<'_>, container: &Container) -> Result<Variables, Failure> {
     let mut result = Variables::new();
     let links = spec(source.pod).enable_service_links.unwrap_or(true);
@@ -169,6 +171,13 @@ async fn referred(
         let of = other.and_then(|name| super::find(&pod_spec, name)).unwrap_or(container);
         let divisor = reference.divisor.as_ref().map_or("1", |divisor| divisor.0.as_str());
         return Ok(resources::field(of, &reference.resource, divisor, source.allocatable));
+    }
+    if let Some(selector) = &from.file_key_ref {
+        let name = &selector.volume_name;
+        let volume = source.volumes.iter().find(|volume| volume.name == *name);
+        let volume =
+            volume.ok_or_else(|| config_error(format!("volume \"{name}\" of fileKeyRef not found")))?;
+        return env_file::value(&volume.path, selector).map_err(config_error);
     }
     let (kind, name, key, optional, data) = if let Some(reference) = &from.config_map_key_ref {
         (

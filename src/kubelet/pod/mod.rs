@@ -6,6 +6,7 @@ pub mod container;
 mod credentials;
 pub mod driver;
 pub mod env;
+mod env_file;
 mod ephemeral;
 pub mod hooks;
 pub(crate) mod image_volume;

@@ -138,19 +138,20 @@ impl Start {
             (container.image.as_deref().unwrap_or_default(), container.image_pull_policy.as_deref());
         let image = self.image(shared, pod, name, policy, &sandbox_config).await?;
         let volume_images = self.volume_images(shared, pod, container, &sandbox_config).await?;
+        let volumes = shared.volumes.lock().unwrap_or_else(PoisonError::into_inner).clone();
         let source = env::Source {
             cluster: context.cluster.as_ref(),
             pod,
             ips: &self.ips,
             host: &context.host,
             allocatable: &context.allocatable,
+            volumes: &volumes,
         };
         let variables = env::variables(&source, container).await?;
         let config_error = |message: String| failure("CreateContainerConfigError", message);
         let target = self.target.clone().map_err(config_error)?;
         let recursive_read_only =
             isolation::has_recursive_read_only(context, pod, container).await.map_err(config_error)?;
-        let volumes = shared.volumes.lock().unwrap_or_else(PoisonError::into_inner).clone();
         let (hosts_file, message_file) =
             self.files(shared, pod).map_err(|error| config_error(error.chain()))?;
         // The pod's group follows a resize that needed this start.
