@@ -31,16 +31,18 @@ pub fn labels(pod: &Pod) -> HashMap<String, String> {
     labels
 }
 
-/// The pod's host name and, with a subdomain, its domain.
+/// The pod's host name and, with a subdomain, its domain. `hostnameOverride` replaces both.
 #[must_use]
 pub fn hostname(pod: &Pod, cluster_domain: &str) -> (String, Option<String>) {
     let spec = spec(pod);
-    let mut host = spec.hostname.clone().filter(|name| !name.is_empty()).unwrap_or(name(pod).to_owned());
+    let overridden = spec.hostname_override.as_deref().filter(|name| !name.is_empty());
+    let own = spec.hostname.as_deref().filter(|name| !name.is_empty());
+    let mut host = overridden.or(own).unwrap_or(name(pod)).to_owned();
     if host.len() > HOSTNAME_LIMIT {
         host.truncate(HOSTNAME_LIMIT);
         host.truncate(host.trim_end_matches(['-', '.']).len());
     }
-    let domain = spec.subdomain.as_deref().filter(|name| !name.is_empty());
+    let domain = spec.subdomain.as_deref().filter(|name| !name.is_empty() && overridden.is_none());
     (host, domain.map(|sub| format!("{sub}.{}.svc.{cluster_domain}", namespace(pod))))
 }
 
@@ -259,6 +261,9 @@ mod tests {
         let sub = pod(serde_json::json!({"metadata": {"name": "a", "namespace": "n"},
             "spec": {"containers": [], "hostname": "h", "subdomain": "s"}}));
         assert_eq!(hostname(&sub, "c.l"), ("h".into(), Some("s.n.svc.c.l".into())));
+        let overridden = pod(serde_json::json!({"metadata": {"name": "a", "namespace": "n"},
+            "spec": {"containers": [], "hostname": "h", "subdomain": "s", "hostnameOverride": "db.example"}}));
+        assert_eq!(hostname(&overridden, "c.l"), ("db.example".into(), None));
     }
 
     #[derive(clap::Parser)]
