@@ -3,7 +3,9 @@
 
 use std::collections::BTreeMap;
 
-use k8s_openapi::api::core::v1::{DownwardAPIVolumeFile, KeyToPath, ServiceAccountTokenProjection};
+use k8s_openapi::api::core::v1::{
+    DownwardAPIVolumeFile, KeyToPath, ServiceAccountTokenProjection, VolumeProjection,
+};
 
 use super::{Mounted, Setup, atomic, atomic::Files, make_dir, mounted, own_by_group, tmpfs, tree::Rights};
 use crate::{
@@ -152,6 +154,7 @@ pub(super) async fn projected(setup: Setup<'_>) -> Result<Mounted> {
     let default = source.default_mode;
     let mut files = Files::new();
     for part in source.sources.iter().flatten() {
+        check_supported(part)?;
         if let Some(map) = &part.config_map {
             let optional = map.optional == Some(true);
             let data =
@@ -175,6 +178,16 @@ pub(super) async fn projected(setup: Setup<'_>) -> Result<Mounted> {
     finish(&setup, &files)
 }
 
+/// Refuses required sources whose APIs are off by default in 1.35: the pod would start without their files.
+fn check_supported(part: &VolumeProjection) -> Result<()> {
+    let (source, instead) = match (&part.cluster_trust_bundle, &part.pod_certificate) {
+        (Some(bundle), _) if bundle.optional != Some(true) => ("clusterTrustBundle", "configMap"),
+        (_, Some(_)) => ("podCertificate", "secret"),
+        _ => return Ok(()),
+    };
+    Err(Error::Volume(format!("projected source {source} is not supported: use a {instead} source")))
+}
+
 /// A pod that runs as somebody else must be able to read its token, and nobody else.
 fn token_mode(setup: &Setup<'_>, default: Option<i32>) -> u32 {
     let context = spec(setup.pod).security_context.clone().unwrap_or_default();
@@ -185,4 +198,29 @@ async fn token(setup: &Setup<'_>, projection: &ServiceAccountTokenProjection) ->
     let life = projection.expiration_seconds.unwrap_or(TOKEN_LIFE);
     let audience = projection.audience.as_deref().filter(|audience| !audience.is_empty());
     setup.context.cluster.token(setup.pod, audience, life).await
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::{Value, json};
+
+    use super::check_supported;
+
+    #[test]
+    fn unsupported_sources_fail_unless_optional() {
+        let check = |part: Value, expect: Option<&str>| {
+            let error = check_supported(&serde_json::from_value(part).unwrap()).err();
+            assert_eq!(error.map(|error| error.chain()).as_deref(), expect);
+        };
+        check(json!({"configMap": {"name": "a"}}), None);
+        check(json!({"clusterTrustBundle": {"path": "a", "optional": true}}), None);
+        check(
+            json!({"clusterTrustBundle": {"path": "a"}}),
+            Some("projected source clusterTrustBundle is not supported: use a configMap source"),
+        );
+        check(
+            json!({"podCertificate": {"keyType": "ED25519", "signerName": "a/b"}}),
+            Some("projected source podCertificate is not supported: use a secret source"),
+        );
+    }
 }
