@@ -286,6 +286,13 @@ impl Ord for Quantity {
     }
 }
 
+/// A quantity in thousandths, rounded up; `None` when the text is no quantity. Unlike [`Quantity::milli_value`] it
+/// holds any number of bytes.
+#[must_use]
+pub fn milli(text: &str) -> Option<i128> {
+    text.trim().parse::<Quantity>().ok().map(|quantity| ceil_div(quantity.nano, NANO / 1000))
+}
+
 /// A JSON quantity (a string or a number) as Kubernetes writes it.
 ///
 /// # Errors
@@ -407,5 +414,24 @@ mod tests {
         assert_eq!(q("1.2").value(), 2);
         assert!(q("1Ki") > q("1k"));
         assert_eq!(q("1"), q("1000m"));
+    }
+
+    #[test]
+    fn quantities_in_thousandths() {
+        for (text, expect) in [
+            ("100m", Some(100)),
+            ("1", Some(1000)),
+            ("0.5", Some(500)),
+            (".5", Some(500)),
+            ("1Ki", Some(1_024_000)),
+            ("1.5Gi", Some(1_610_612_736_000)),
+            ("1e3", Some(1_000_000)),
+            ("12E", Some(12_000_000_000_000_000_000_000)),
+            ("1n", Some(1)),
+            ("x", None),
+            ("", None),
+        ] {
+            assert_eq!(milli(text), expect, "{text}");
+        }
     }
 }

@@ -1,9 +1,11 @@
-//! Requests and limits of a pod, summed over its containers: one sum for validation, LimitRanges and quotas.
+//! Requests and limits of a pod, summed over its containers: one sum for validation, LimitRanges, quotas, the
+//! scheduler and the kubelet.
 //!
 //! Keeps true: a sum is the pod's peak: all containers and sidecars together, or one init container with the sidecars
 //! that started before it.
 
 use crate::quantity::Quantity;
+use k8s_openapi::api::core::v1::{Container, PodSpec};
 use serde_json::{Map, Value};
 use std::collections::BTreeMap;
 
@@ -11,6 +13,68 @@ type Json = Map<String, Value>;
 
 /// Quantities by resource name.
 pub type Amounts = BTreeMap<String, Quantity>;
+
+/// What is summed over containers. Each component keeps the representation that is fastest for it.
+pub trait Total: Clone + Default {
+    /// Adds `more` to this.
+    fn increase(&mut self, more: Self);
+    /// Raises each amount to at least that of `other`.
+    fn raise_to(&mut self, other: &Self);
+}
+
+impl Total for i64 {
+    fn increase(&mut self, more: Self) {
+        *self = (*self).saturating_add(more);
+    }
+
+    fn raise_to(&mut self, other: &Self) {
+        *self = (*self).max(*other);
+    }
+}
+
+impl Total for Amounts {
+    fn increase(&mut self, more: Self) {
+        add(self, more);
+    }
+
+    fn raise_to(&mut self, other: &Self) {
+        for (name, amount) in other {
+            let own = self.entry(name.clone()).or_default();
+            *own = (*own).max(*amount);
+        }
+    }
+}
+
+/// The peak of a pod's containers. `inits` are in their order, each with whether it is a sidecar.
+fn peak<T: Total>(inits: impl Iterator<Item = (T, bool)>, mains: impl Iterator<Item = T>) -> T {
+    let (mut running, mut highest) = (T::default(), T::default());
+    for (amount, stays) in inits {
+        let mut moment = running.clone();
+        moment.increase(amount);
+        highest.raise_to(&moment);
+        if stays {
+            running = moment;
+        }
+    }
+    for amount in mains {
+        running.increase(amount);
+    }
+    running.raise_to(&highest);
+    running
+}
+
+/// The peak of `amount` over the containers of a typed spec, without pod-level resources and overhead.
+#[must_use]
+pub fn peak_of<T: Total>(spec: &PodSpec, amount: impl Fn(&Container) -> T) -> T {
+    let inits = spec.init_containers.iter().flatten().map(|init| (amount(init), is_sidecar(init)));
+    peak(inits, spec.containers.iter().map(&amount))
+}
+
+/// Whether an init container is a sidecar (restarts always, runs beside the containers).
+#[must_use]
+pub fn is_sidecar(container: &Container) -> bool {
+    container.restart_policy.as_deref() == Some("Always")
+}
 
 /// Parses a map of quantities; invalid ones are left out.
 #[must_use]
@@ -33,27 +97,9 @@ pub fn containers<'a>(spec: &'a Json, list: &str) -> impl Iterator<Item = &'a Js
 /// The `requests` or `limits` of all containers of a pod's spec together.
 #[must_use]
 pub fn of_containers(spec: &Json, field: &str) -> Amounts {
-    let (mut staying, mut highest) = (Amounts::new(), Amounts::new());
-    for container in containers(spec, "initContainers") {
-        let stays = container.get("restartPolicy").and_then(Value::as_str) == Some("Always");
-        for (name, amount) in of(container, field) {
-            let with_staying = staying.get(&name).copied().unwrap_or_default().add(&amount);
-            let peak = highest.entry(name.clone()).or_default();
-            *peak = (*peak).max(with_staying);
-            if stays {
-                staying.insert(name, with_staying);
-            }
-        }
-    }
-    let mut total = staying;
-    for container in containers(spec, "containers") {
-        add(&mut total, of(container, field));
-    }
-    for (name, amount) in highest {
-        let sum = total.entry(name).or_default();
-        *sum = (*sum).max(amount);
-    }
-    total
+    let stays = |init: &Json| init.get("restartPolicy").and_then(Value::as_str) == Some("Always");
+    let inits = containers(spec, "initContainers").map(|init| (of(init, field), stays(init)));
+    peak(inits, containers(spec, "containers").map(|container| of(container, field)))
 }
 
 /// The `requests` or `limits` of a pod's spec without its overhead: those of the pod as a whole replace the sum over its
@@ -108,5 +154,28 @@ mod tests {
         check(json!({"containers": [{}], "overhead": {"cpu": "250m"}}), "limits", "");
         let whole = json!({"containers": [container("1")], "resources": {"requests": {"cpu": "3"}}});
         check(whole, "requests", "3");
+    }
+
+    #[test]
+    fn typed_and_untyped_specs_have_one_peak() {
+        let plain = |cpu: &str| json!({"name": "c", "resources": {"requests": {"cpu": cpu}}});
+        let mut sidecar = plain("2");
+        sidecar["restartPolicy"] = "Always".into();
+        let cpu = |one: &Container| {
+            let requests = one.resources.clone().unwrap().requests.unwrap();
+            requests["cpu"].0.parse::<i64>().unwrap()
+        };
+        for (inits, expect) in [
+            (json!([]), 1),
+            (json!([sidecar]), 3),
+            (json!([plain("4"), plain("3")]), 4),
+            (json!([plain("4"), sidecar]), 4),
+            (json!([sidecar, plain("4")]), 6),
+        ] {
+            let spec = json!({"initContainers": inits, "containers": [plain("1")]});
+            let untyped = of_containers(spec.as_object().unwrap(), "requests")["cpu"].value();
+            let typed: PodSpec = serde_json::from_value(spec).unwrap();
+            assert_eq!((untyped, peak_of(&typed, cpu)), (expect, expect), "{inits}");
+        }
     }
 }

@@ -7,6 +7,7 @@
 use std::collections::BTreeMap;
 
 use api::quantity::Quantity as Amount;
+use api::resources::{Total, peak_of};
 use k8s_openapi::api::core::v1::{Container, Pod, PodSpec};
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 use serde::Deserialize;
@@ -96,11 +97,6 @@ impl Resources {
         self.other.retain(|_, amount| *amount != 0);
     }
 
-    /// Raises each amount to at least that of `other`.
-    pub(crate) fn raise_to(&mut self, other: &Self) {
-        self.combine(other, i64::max);
-    }
-
     fn combine(&mut self, with: &Self, operation: fn(i64, i64) -> i64) {
         self.milli_cpu = operation(self.milli_cpu, with.milli_cpu);
         self.memory = operation(self.memory, with.memory);
@@ -109,6 +105,16 @@ impl Resources {
             let mine = self.other.entry(name.clone()).or_default();
             *mine = operation(*mine, *amount);
         }
+    }
+}
+
+impl Total for Resources {
+    fn increase(&mut self, more: Self) {
+        self.add(&more);
+    }
+
+    fn raise_to(&mut self, other: &Self) {
+        self.combine(other, i64::max);
     }
 }
 
@@ -136,24 +142,7 @@ fn with_defaults(mut request: Resources) -> Resources {
 }
 
 fn total(spec: &PodSpec, request: impl Fn(&Container) -> Resources) -> Resources {
-    let mut running = Resources::default();
-    for container in &spec.containers {
-        running.add(&request(container));
-    }
-    let mut sidecars = Resources::default();
-    let mut starting = Resources::default();
-    for container in spec.init_containers.iter().flatten() {
-        let mut moment = request(container);
-        if container.restart_policy.as_deref() == Some("Always") {
-            sidecars.add(&moment);
-            starting.raise_to(&sidecars);
-        } else {
-            moment.add(&sidecars);
-            starting.raise_to(&moment);
-        }
-    }
-    running.add(&sidecars);
-    running.raise_to(&starting);
+    let mut running = peak_of(spec, request);
     override_with_pod_level(&mut running, spec);
     if let Some(overhead) = &spec.overhead {
         running.add(&Resources::from_list(overhead));

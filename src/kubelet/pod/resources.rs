@@ -1,4 +1,4 @@
-//! Requests and limits as numbers: quantities, QoS class, CPU shares and quota, OOM score. Pure arithmetic
+//! Requests and limits as numbers: QoS class, CPU shares and quota, OOM score. Pure arithmetic
 //! with upstream's constants; writing them anywhere is left to `cgroup` and the container runtime.
 
 use std::collections::BTreeMap;
@@ -9,6 +9,7 @@ use k8s_openapi::{
 };
 
 pub use super::qos::Qos;
+pub use api::{quantity::milli, resources::is_sidecar};
 
 /// The length of a CFS period in microseconds.
 pub const CPU_PERIOD: i64 = 100_000;
@@ -20,57 +21,6 @@ const MIN_QUOTA: i64 = 1_000;
 
 /// A resource list as in the API.
 pub type List = BTreeMap<String, Quantity>;
-
-/// A quantity in thousandths, rounded up; `None` when the text is no quantity.
-#[must_use]
-pub fn milli(text: &str) -> Option<i128> {
-    const SUFFIXES: [(&str, i128, i128); 13] = [
-        ("Ki", 1 << 10, 1),
-        ("Mi", 1 << 20, 1),
-        ("Gi", 1 << 30, 1),
-        ("Ti", 1 << 40, 1),
-        ("Pi", 1 << 50, 1),
-        ("Ei", 1 << 60, 1),
-        ("n", 1, 1_000_000_000),
-        ("u", 1, 1_000_000),
-        ("m", 1, 1_000),
-        ("k", 1_000, 1),
-        ("M", 1_000_000, 1),
-        ("G", 1_000_000_000, 1),
-        ("T", 1_000_000_000_000, 1),
-    ];
-    const LARGE: [(&str, i128); 2] = [("P", 1_000_000_000_000_000), ("E", 1_000_000_000_000_000_000)];
-    let text = text.trim();
-    for (suffix, multiply, divide) in SUFFIXES {
-        if let Some(number) = text.strip_suffix(suffix) {
-            return scaled(number, multiply, divide);
-        }
-    }
-    for (suffix, multiply) in LARGE {
-        if let Some(number) = text.strip_suffix(suffix) {
-            return scaled(number, multiply, 1);
-        }
-    }
-    match text.split_once(['e', 'E']) {
-        Some((number, exponent)) => {
-            let exponent: i32 = exponent.parse().ok().filter(|power: &i32| power.abs() <= 18)?;
-            let power = 10_i128.checked_pow(exponent.unsigned_abs())?;
-            if exponent < 0 { scaled(number, 1, power) } else { scaled(number, power, 1) }
-        }
-        None => scaled(text, 1, 1),
-    }
-}
-
-fn scaled(number: &str, multiply: i128, divide: i128) -> Option<i128> {
-    let (whole, fraction) = number.split_once('.').unwrap_or((number, ""));
-    if fraction.len() > 18 || (whole.is_empty() && fraction.is_empty()) {
-        return None;
-    }
-    let digits: i128 = format!("{whole}{fraction}").parse().ok()?;
-    let below = 10_i128.pow(u32::try_from(fraction.len()).ok()?) * divide;
-    let above = digits.checked_mul(multiply)?.checked_mul(1_000)?;
-    Some(above.div_euclid(below) + i128::from(above.rem_euclid(below) != 0))
-}
 
 /// A named amount in thousandths (milli-CPU, thousandths of bytes); 0 when absent.
 #[must_use]
@@ -106,12 +56,6 @@ fn limits(container: &Container) -> Option<&List> {
 /// What the pod itself asks for, above its containers.
 fn of_pod(spec: &PodSpec, of: fn(&ResourceRequirements) -> Option<&List>) -> Option<&List> {
     spec.resources.as_ref().and_then(of)
-}
-
-/// Whether an init container is a sidecar (restarts always, runs beside the containers).
-#[must_use]
-pub fn is_sidecar(container: &Container) -> bool {
-    container.restart_policy.as_deref() == Some("Always")
 }
 
 /// The pod's QoS class, from its own CPU and memory, or else from its containers'.
@@ -174,20 +118,7 @@ pub fn limit_together(spec: &PodSpec, name: &str) -> i64 {
 }
 
 fn pod_amount(spec: &PodSpec, name: &str, of: fn(&Container) -> Option<&List>) -> i64 {
-    let mut sidecars = 0_i64;
-    let mut highest = 0_i64;
-    for init in spec.init_containers.iter().flatten() {
-        let own = amount(of(init), name);
-        if is_sidecar(init) {
-            sidecars = sidecars.saturating_add(own);
-            highest = highest.max(sidecars);
-        } else {
-            highest = highest.max(sidecars.saturating_add(own));
-        }
-    }
-    let running: i64 =
-        spec.containers.iter().map(|one| amount(of(one), name)).fold(sidecars, i64::saturating_add);
-    running.max(highest)
+    api::resources::peak_of(spec, |container| amount(of(container), name))
 }
 
 /// CPU shares for an amount of milli-CPU.
@@ -286,25 +217,6 @@ mod tests {
 
     fn spec(value: serde_json::Value) -> PodSpec {
         serde_json::from_value(value).unwrap()
-    }
-
-    #[test]
-    fn quantities_in_thousandths() {
-        for (text, expect) in [
-            ("100m", Some(100)),
-            ("1", Some(1000)),
-            ("0.5", Some(500)),
-            (".5", Some(500)),
-            ("1Ki", Some(1_024_000)),
-            ("1.5Gi", Some(1_610_612_736_000)),
-            ("1e3", Some(1_000_000)),
-            ("12E", Some(12_000_000_000_000_000_000_000)),
-            ("1n", Some(1)),
-            ("x", None),
-            ("", None),
-        ] {
-            assert_eq!(milli(text), expect, "{text}");
-        }
     }
 
     #[test]
