@@ -175,4 +175,37 @@ mod tests {
         tidy(&log, 1).unwrap();
         assert_eq!(names(), "5");
     }
+
+    #[derive(clap::Parser)]
+    struct Command {
+        #[command(flatten)]
+        flags: crate::Flags,
+    }
+
+    #[test]
+    fn a_link_lasts_as_long_as_its_log() {
+        let directory = tempfile::tempdir().unwrap();
+        let arguments = ["kubelet", "--kubeconfig=/nonexistent", "--hostname-override=n"];
+        let mut config = Config::new(<Command as clap::Parser>::parse_from(arguments).flags).unwrap();
+        config.logs = directory.path().join("pods");
+        let pod = serde_json::json!({"metadata": {"name": "web", "namespace": "shop", "uid": "u"}});
+        let pod: Pod = serde_json::from_value(pod).unwrap();
+        let (logs, links) = (config.logs.join("shop_web_u/c"), directory.path().join("containers"));
+        fs::create_dir_all(&logs).unwrap();
+        for (restarts, id) in [(0, "a"), (1, "b"), (1, "b")] {
+            fs::write(logs.join(format!("{restarts}.log")), id).unwrap();
+            link(&config, &pod, "c", restarts, id);
+            assert_eq!(fs::read_to_string(links.join(format!("web_shop_c-{id}.log"))).unwrap(), id);
+        }
+        symlink(directory.path().join("missing"), links.join("foreign.log")).unwrap();
+        let swept = || {
+            sweep(&config);
+            ["web_shop_c-a.log", "web_shop_c-b.log", "foreign.log"].map(|name| links.join(name).is_symlink())
+        };
+        assert_eq!(swept(), [true, true, true]);
+        fs::remove_file(logs.join("0.log")).unwrap();
+        assert_eq!(swept(), [false, true, true]);
+        fs::remove_dir_all(&logs).unwrap();
+        assert_eq!(swept(), [false, false, true], "another program's link stays");
+    }
 }
