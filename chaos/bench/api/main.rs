@@ -1,8 +1,10 @@
-//! Processor time of the API's requests, on a cluster of three masters behind the load-balanced endpoint.
+//! Processor time of the API's requests, on a cluster of one or three masters behind the load-balanced endpoint.
 //!
 //! `tests/bench api [ROW…] [--binary FILE]…` builds and runs it. Each binary gets a cluster of its own; rounds are
 //! interleaved, so that builds are compared under the same load. Figures are medians of the processor time that all
 //! masters' processes together used for a request, and of its part in the API servers.
+
+mod pod;
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -22,18 +24,24 @@ const PODS: &str = "/api/v1/namespaces/default/pods";
 /// A request that is repeated.
 struct Row {
     name: &'static str,
-    /// Processor time of a request in microseconds, all processes together, that a median should not exceed.
-    goal: f64,
+    /// Processor time of a request in microseconds, all processes together, that a median should not exceed: with one
+    /// master, and with several.
+    goal: [f64; 2],
     /// The request of a turn, whose number is unique.
     request: fn(u64) -> Request<Vec<u8>>,
 }
 
-const ROWS: [Row; 5] = [
-    Row { name: "get", goal: 170.0, request: |_| get(format!("{PODS}/read")) },
-    Row { name: "get-any", goal: 80.0, request: |_| get(format!("{PODS}/read?resourceVersion=0")) },
-    Row { name: "list-100", goal: 2000.0, request: |_| get(format!("{PODS}?labelSelector=app%3Dlisted")) },
-    Row { name: "create", goal: 750.0, request: |turn| create(&pod(&format!("new-{turn}"), "new")) },
-    Row { name: "apply", goal: 260.0, request: |_| apply(&pod("applied", "applied")) },
+const ROWS: [Row; 6] = [
+    Row { name: "get", goal: [40.0, 170.0], request: |_| get(format!("{PODS}/read")) },
+    Row { name: "get-any", goal: [40.0, 80.0], request: |_| get(format!("{PODS}/read?resourceVersion=0")) },
+    Row {
+        name: "list-100",
+        goal: [2000.0; 2],
+        request: |_| get(format!("{PODS}?labelSelector=app%3Dlisted")),
+    },
+    Row { name: "configmap", goal: [400.0, 750.0], request: create_config_map },
+    Row { name: "create", goal: [400.0, 750.0], request: |turn| create(&pod(&format!("new-{turn}"), "new")) },
+    Row { name: "apply", goal: [80.0, 260.0], request: |_| apply(&pod("applied", "applied")) },
 ];
 
 /// Measures the API.
@@ -47,6 +55,9 @@ struct Arguments {
     /// How long each measurement takes.
     #[arg(long, default_value_t = 5)]
     seconds: u64,
+    /// Masters of each cluster.
+    #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u8).range(1..=3))]
+    masters: u8,
     /// Requests at a time.
     #[arg(long, default_value_t = 32)]
     clients: u64,
@@ -92,12 +103,16 @@ fn measure(arguments: &Arguments) -> Result<Figures> {
     for (number, binary) in arguments.binaries.iter().enumerate() {
         let binary = binary.canonicalize().map_err(file(binary))?;
         let port = arguments.port + number as u16;
-        let spec = Spec { masters: 3, workers: 1, port, binary, one_process: false };
+        let spec = Spec { masters: arguments.masters, workers: 0, port, binary, one_process: false };
         Sandbox::down(root, &name(number))?;
         let sandbox = Sandbox::make(root, &name(number), &spec, &Steps::quiet())?;
-        api::wait("three API servers", Duration::from_secs(90), &mut Steps::quiet().say(), || {
+        api::wait("all API servers", Duration::from_secs(90), &mut Steps::quiet().say(), || {
             let masters = sandbox.cluster()?.masters().unwrap_or_default();
-            Ok(if masters == MASTERS.len() { Ok(()) } else { Err(format!("{masters} API servers")) })
+            Ok(if masters == usize::from(spec.masters) {
+                Ok(())
+            } else {
+                Err(format!("{masters} API servers"))
+            })
         })?;
         let client = runtime.block_on(api::client(&sandbox.kubeconfig()))?;
         runtime.block_on(prepare(&client))?;
@@ -130,7 +145,7 @@ fn file(path: &Path) -> impl FnOnce(std::io::Error) -> chaos::Error {
 fn used(sandbox: &Sandbox) -> Result<[f64; COMPONENTS.len()]> {
     let mut sums = [0.0; COMPONENTS.len()];
     for (sum, component) in sums.iter_mut().zip(COMPONENTS) {
-        for master in MASTERS {
+        for master in &MASTERS[..sandbox.spec().masters.into()] {
             *sum += sandbox.processor_time(master, component)?;
         }
     }
@@ -178,6 +193,12 @@ fn create(pod: &Value) -> Request<Vec<u8>> {
     write(Method::POST, PODS, "application/json", pod)
 }
 
+fn create_config_map(turn: u64) -> Request<Vec<u8>> {
+    let map =
+        json!({ "metadata": { "name": format!("new-{turn}") }, "data": { "key": "value ".repeat(40) } });
+    write(Method::POST, "/api/v1/namespaces/default/configmaps", "application/json", &map)
+}
+
 fn apply(pod: &Value) -> Request<Vec<u8>> {
     let name = pod["metadata"]["name"].as_str().unwrap_or_default();
     write(Method::PATCH, &format!("{PODS}/{name}?fieldManager=bench"), "application/apply-patch+yaml", pod)
@@ -190,19 +211,11 @@ fn write(method: Method, path: &str, kind: &str, body: &Value) -> Request<Vec<u8
 
 /// A pod that no scheduler binds.
 fn pod(name: &str, app: &str) -> Value {
-    let container = json!({
-        "name": "web",
-        "image": "demo.local/web:1",
-        "ports": [{ "containerPort": 8080 }],
-        "env": [{ "name": "GREETING", "value": "hello" }],
-        "resources": { "requests": { "cpu": "10m", "memory": "16Mi" }, "limits": { "memory": "64Mi" } },
-        "readinessProbe": { "httpGet": { "path": "/", "port": 8080 } },
-    });
     json!({
         "apiVersion": "v1",
         "kind": "Pod",
         "metadata": { "name": name, "namespace": "default", "labels": { "app": app } },
-        "spec": { "schedulerName": "nobody", "containers": [container] },
+        "spec": { "schedulerName": "nobody", "containers": [pod::container()] },
     })
 }
 
@@ -216,8 +229,9 @@ fn print(arguments: &Arguments, figures: &Figures) {
     for ((row, binary), values) in figures {
         let (all, servers): (Vec<f64>, Vec<f64>) = values.iter().copied().unzip();
         let (row, all, servers) = (&ROWS[*row], middle(all), middle(servers));
-        let verdict = if all <= row.goal { "" } else { "  MISSED" };
+        let goal = row.goal[usize::from(arguments.masters > 1)];
+        let verdict = if all <= goal { "" } else { "  MISSED" };
         let file = arguments.binaries[*binary].display().to_string();
-        println!("{:<10} {file:<40} {all:>8.0} {servers:>12.0} {:>8}{verdict}", row.name, row.goal);
+        println!("{:<10} {file:<40} {all:>8.0} {servers:>12.0} {goal:>8}{verdict}", row.name);
     }
 }

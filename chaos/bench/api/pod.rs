@@ -1,0 +1,15 @@
+//! The pod of the benchmarks.
+
+use serde_json::{Value, json};
+
+/// A container with what most have: a port, a variable, resources and a probe.
+pub(crate) fn container() -> Value {
+    json!({
+        "name": "web",
+        "image": "demo.local/web:1",
+        "ports": [{ "containerPort": 8080 }],
+        "env": [{ "name": "GREETING", "value": "hello" }],
+        "resources": { "requests": { "cpu": "10m", "memory": "16Mi" }, "limits": { "memory": "64Mi" } },
+        "readinessProbe": { "httpGet": { "path": "/", "port": 8080 } },
+    })
+}

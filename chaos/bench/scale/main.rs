@@ -1,0 +1,289 @@
+//! One master with 10,000 pods on hollow nodes: `tests/bench scale` prints times, rates and memory, each with its goal.
+//!
+//! The steps run once, one after the other, on one cluster. This program and the balancer share the machine with it.
+
+#[path = "../api/pod.rs"]
+mod pod;
+
+mod hollow;
+mod request;
+
+use std::path::PathBuf;
+use std::process::ExitCode;
+use std::time::{Duration, Instant};
+
+use chaos::{Sandbox, Spec, Steps, api};
+use clap::Parser;
+use futures::future::try_join_all;
+use futures::{AsyncBufReadExt, TryStreamExt};
+use http::{Method, Request};
+use kube::Client;
+use serde_json::{Value, json};
+use tokio::time::{sleep, timeout};
+
+use request::{Result, connect, download, get, read, send};
+
+const NAME: &str = "bench-scale";
+const PODS: &str = "/api/v1/namespaces/default/pods";
+/// The time limit of all steps together.
+const LIMIT: Duration = Duration::from_secs(600);
+/// The time in which the allocator returns freed memory.
+const SETTLE: Duration = Duration::from_secs(3);
+
+/// Measures a master under 10,000 pods.
+#[derive(Parser)]
+struct Arguments {
+    /// The binary under test, a release build.
+    #[arg(long, env = "TRIREME_BIN")]
+    binary: PathBuf,
+    /// The API's port on 127.0.0.1.
+    #[arg(long, default_value_t = 16563)]
+    port: u16,
+    /// The repository's folder.
+    #[arg(long, env = "TRIREME_ROOT", default_value = ".")]
+    root: PathBuf,
+}
+
+enum Goal {
+    AtMost(f64),
+    AtLeast(f64),
+    None,
+}
+
+fn report(what: &str, value: f64, goal: Goal) {
+    let (goal, is_met) = match goal {
+        Goal::AtMost(most) => (format!("≤ {most}"), value <= most),
+        Goal::AtLeast(least) => (format!("≥ {least}"), value >= least),
+        Goal::None => (String::new(), true),
+    };
+    println!("{what:<60} {value:>9.1}  {goal}{}", if is_met { "" } else { "  MISSED" });
+}
+
+fn main() -> ExitCode {
+    let arguments = Arguments::parse();
+    let done = run(&arguments);
+    match done.and(Sandbox::down(&arguments.root, NAME).map_err(Into::into)) {
+        Ok(()) => ExitCode::SUCCESS,
+        Err(error) => {
+            eprintln!("error: {}", api::text(&*error));
+            ExitCode::FAILURE
+        }
+    }
+}
+
+fn run(arguments: &Arguments) -> Result<()> {
+    let (root, binary) = (arguments.root.canonicalize()?, arguments.binary.canonicalize()?);
+    Sandbox::down(&root, NAME)?;
+    let spec = Spec { masters: 1, workers: 0, port: arguments.port, binary, one_process: false };
+    let sandbox = Sandbox::make(&root, NAME, &spec, &Steps::quiet())?;
+    for lease in ["kube-scheduler", "kube-controller-manager"] {
+        api::wait(lease, Duration::from_secs(90), &mut Steps::quiet().say(), || {
+            Ok(sandbox.cluster()?.holder(lease)?.ok_or_else(|| "no leader".to_owned()))
+        })?;
+    }
+    tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(async {
+        let bench = Bench { client: connect(&sandbox.kubeconfig()).await?, sandbox };
+        hollow::register(&bench.client).await?;
+        tokio::select! {
+            failed = hollow::run(connect(&bench.sandbox.kubeconfig()).await?) => failed,
+            done = timeout(LIMIT, Box::pin(bench.steps())) => done?,
+        }
+    })
+}
+
+struct Bench {
+    sandbox: Sandbox,
+    client: Client,
+}
+
+impl Bench {
+    async fn steps(&self) -> Result<()> {
+        self.pods().await?;
+        self.lists().await?;
+        self.definitions().await?;
+        self.watchers().await?;
+        self.fairness().await
+    }
+
+    fn megabytes(&self, component: &str) -> Result<f64> {
+        Ok(self.sandbox.memory("m1", component)? as f64 / 1e6)
+    }
+
+    /// Connections that carry 500 requests at a time each.
+    async fn connections(&self, requests: usize) -> Result<Vec<Client>> {
+        let kubeconfig = self.sandbox.kubeconfig();
+        let clients = try_join_all((0..requests.div_ceil(500)).map(|_| connect(&kubeconfig))).await?;
+        Ok(clients.into_iter().cycle().take(requests).collect())
+    }
+
+    /// Seconds until the 1,000 pods of a new Deployment are Ready.
+    async fn deploy(&self, name: &str) -> Result<f64> {
+        let path = "/apis/apps/v1/namespaces/default/deployments";
+        let template =
+            json!({"metadata": {"labels": {"app": name}}, "spec": {"containers": [pod::container()]}});
+        let spec =
+            json!({"replicas": 1000, "selector": {"matchLabels": {"app": name}}, "template": template});
+        let begun = Instant::now();
+        send(&self.client, Method::POST, path, &json!({"metadata": {"name": name}, "spec": spec})).await?;
+        while read(&self.client, &format!("{path}/{name}")).await?["status"]["readyReplicas"] != 1000 {
+            sleep(Duration::from_millis(50)).await;
+        }
+        Ok(begun.elapsed().as_secs_f64())
+    }
+
+    async fn pods(&self) -> Result<()> {
+        let mut times = Vec::new();
+        for number in 0..10 {
+            times.push(self.deploy(&format!("app-{number}")).await?);
+        }
+        report("1,000 pods of a Deployment Ready, median of 10, s", median(times), Goal::AtMost(5.0));
+        sleep(SETTLE).await;
+        for (component, goal) in [
+            ("apiserver", Goal::AtMost(120.0)),
+            ("controller-manager", Goal::AtMost(60.0)),
+            ("scheduler", Goal::None),
+            ("store", Goal::None),
+        ] {
+            report(&format!("10,000 pods: {component}, MB"), self.megabytes(component)?, goal);
+        }
+        let pod = read(&self.client, &format!("{PODS}?limit=1")).await?["items"][0].take();
+        let megabytes = |part: &Value| part.to_string().len() as f64 * 10_000.0 / 1e6;
+        report("10,000 pods: their JSON, MB", megabytes(&pod), Goal::None);
+        report(
+            "10,000 pods: managedFields in it, MB",
+            megabytes(&pod["metadata"]["managedFields"]),
+            Goal::None,
+        );
+        Ok(())
+    }
+
+    async fn lists(&self) -> Result<()> {
+        let list = async || -> Result<usize> {
+            let client = connect(&self.sandbox.kubeconfig()).await?;
+            Ok(download(&client, get(PODS)?).await?.ok_or("a list was refused")?)
+        };
+        let before = self.megabytes("apiserver")?;
+        let (begun, mut peak) = (Instant::now(), before);
+        let mut lists = Box::pin(try_join_all((0..16).map(|_| list())));
+        let bytes: usize = loop {
+            match timeout(Duration::from_millis(100), &mut lists).await {
+                Ok(sizes) => break sizes?.iter().sum(),
+                Err(_) => peak = peak.max(self.megabytes("apiserver")?),
+            }
+        };
+        report(
+            "16 lists of them at once, MB/s",
+            bytes as f64 / 1e6 / begun.elapsed().as_secs_f64(),
+            Goal::AtLeast(300.0),
+        );
+        report("16 lists of them at once, added MB", peak - before, Goal::AtMost(20.0));
+        Ok(())
+    }
+
+    async fn definitions(&self) -> Result<()> {
+        const COUNT: u32 = 200;
+        let field = |number| {
+            (format!("field{number}"), json!({"type": "string", "description": "words ".repeat(25)}))
+        };
+        let spec = json!({"type": "object", "properties": (0..100).map(field).collect::<Value>()});
+        let schema = json!({"openAPIV3Schema": {"type": "object", "properties": {"spec": spec}}});
+        sleep(SETTLE).await;
+        let before = self.megabytes("apiserver")?;
+        for number in 0..COUNT {
+            let definition = json!({"metadata": {"name": format!("k{number}s.bench.test")}, "spec": {
+                "group": "bench.test", "scope": "Cluster",
+                "names": {"kind": format!("K{number}"), "plural": format!("k{number}s")},
+                "versions": [{"name": "v1", "served": true, "storage": true, "schema": schema}],
+            }});
+            send(
+                &self.client,
+                Method::POST,
+                "/apis/apiextensions.k8s.io/v1/customresourcedefinitions",
+                &definition,
+            )
+            .await?;
+        }
+        while read(&self.client, &format!("/apis/bench.test/v1/k{}s", COUNT - 1)).await.is_err() {
+            sleep(Duration::from_millis(50)).await;
+        }
+        sleep(SETTLE).await;
+        let each = (self.megabytes("apiserver")? - before) * 1e3 / f64::from(COUNT);
+        report("a definition of 20 KB in the API server, KB", each, Goal::AtMost(300.0));
+        Ok(())
+    }
+
+    async fn watchers(&self) -> Result<()> {
+        let maps = "/api/v1/namespaces/default/configmaps";
+        send(&self.client, Method::POST, maps, &json!({"metadata": {"name": "watched"}})).await?;
+        let mut watches = Vec::new();
+        for client in self.connections(10_000).await? {
+            let request = get(&format!("{maps}?watch=true&fieldSelector=metadata.name=watched"))?;
+            let mut events = Box::pin(client.request_stream(request).await?.lines());
+            events.try_next().await?;
+            watches.push(events);
+        }
+        let mut times = Vec::new();
+        for round in 0..9 {
+            let (begun, change) = (Instant::now(), json!({"data": {"round": round.to_string()}}));
+            send(&self.client, Method::PATCH, &format!("{maps}/watched"), &change).await?;
+            for events in &mut watches {
+                events.try_next().await?.ok_or("a watch has ended")?;
+            }
+            times.push(begun.elapsed().as_secs_f64() * 1e3);
+        }
+        report("one event to 10,000 watchers, median of 9, ms", median(times), Goal::AtMost(100.0));
+        Ok(())
+    }
+
+    /// How often the scheduler's and the controller manager's Leases have changed hands, and when they were acquired.
+    async fn terms(&self) -> Result<Vec<[Value; 2]>> {
+        let mut terms = Vec::new();
+        for name in ["kube-scheduler", "kube-controller-manager"] {
+            let lease = read(
+                &self.client,
+                &format!("/apis/coordination.k8s.io/v1/namespaces/kube-system/leases/{name}"),
+            )
+            .await?;
+            terms.push(["leaseTransitions", "acquireTime"].map(|field| lease["spec"][field].clone()));
+        }
+        Ok(terms)
+    }
+
+    async fn fairness(&self) -> Result<()> {
+        let binding = json!({"metadata": {"name": "listers"}, "subjects": [{"kind": "Group", "name": "listers"}],
+            "roleRef": {"kind": "ClusterRole", "name": "view"}});
+        send(&self.client, Method::POST, "/apis/rbac.authorization.k8s.io/v1/clusterrolebindings", &binding)
+            .await?;
+        let (before, begun) = (self.terms().await?, Instant::now());
+        let lister = async |(number, client): (usize, Client)| -> Result<u32> {
+            let mut lists = 0;
+            while begun.elapsed() < Duration::from_secs(10) {
+                let request = Request::get(format!("{PODS}?limit=500"))
+                    .header("Impersonate-User", format!("lister-{number}"))
+                    .header("Impersonate-Group", "listers");
+                match download(&client, request.body(Vec::new())?).await? {
+                    Some(_) => lists += 1,
+                    None => sleep(Duration::from_secs(1)).await,
+                }
+            }
+            Ok(lists)
+        };
+        let lists: u32 = try_join_all(self.connections(1000).await?.into_iter().enumerate().map(lister))
+            .await?
+            .iter()
+            .sum();
+        report(
+            "1,000 clients that list 500 pods: lists a second",
+            f64::from(lists) / begun.elapsed().as_secs_f64(),
+            Goal::None,
+        );
+        let lost = self.terms().await?.iter().zip(&before).filter(|(now, before)| now != before).count();
+        report("1,000 clients that list 500 pods: elections lost", lost as f64, Goal::AtMost(0.0));
+        Ok(())
+    }
+}
+
+fn median(mut values: Vec<f64>) -> f64 {
+    values.sort_by(f64::total_cmp);
+    values[values.len() / 2]
+}
