@@ -5,12 +5,8 @@
 //! Established; who holds a name keeps it; a definition that is deleted takes its objects with it. Every server does all
 //! of this at once: writes are conditional, so that they agree.
 
-mod check;
 mod names;
 mod resource;
-mod strategy;
-
-pub(crate) use strategy::Definition;
 
 use crate::{
     masters,

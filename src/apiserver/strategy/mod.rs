@@ -9,6 +9,7 @@ mod conduct;
 mod config;
 mod custom;
 mod defaults;
+mod definition;
 mod formats;
 mod job;
 mod kinds;
@@ -30,7 +31,6 @@ use api::{
 };
 pub(crate) use conduct::{created_by_put, orphans, shown_deleted, status_metadata, updated_blindly};
 use defaults::Row;
-pub(crate) use formats::webhook_client;
 use serde_json::Value;
 use values::same;
 
@@ -115,7 +115,7 @@ pub(crate) fn of(resource: &Resource) -> &'static dyn Strategy {
         ("apps", "StatefulSet") => &workload::StatefulSet,
         ("batch", "Job") => &job::Job,
         ("batch", "CronJob") => &job::CronJob,
-        ("apiextensions.k8s.io", "CustomResourceDefinition") => &crate::crd::Definition,
+        ("apiextensions.k8s.io", "CustomResourceDefinition") => &definition::Definition,
         (group, kind) => kinds::of(group, kind),
     }
 }

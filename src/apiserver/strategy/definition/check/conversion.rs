@@ -1,7 +1,7 @@
 //! How objects get from one version to another. Kubernetes reports these fields where it keeps them: without `webhook`.
 
 use super::Errors;
-use crate::strategy::webhook_client;
+use crate::strategy::formats::webhook_client;
 use api::{
     Object,
     field::{FieldError, Path},

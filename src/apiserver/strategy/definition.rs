@@ -1,14 +1,15 @@
 //! What the kind CustomResourceDefinition does differently from others: defaults that follow from other fields, the list
 //! of versions that objects may be stored in, and checks of its own.
 
-use super::check;
-use crate::strategy::Strategy;
+mod check;
+
+use super::Strategy;
 use api::{Object, field::FieldError, schema::is_known_format};
 use serde_json::{Value, json};
 
 const UNKNOWN_FORMAT: &str = "unrecognized format";
 
-pub(crate) struct Definition;
+pub(super) struct Definition;
 
 impl Strategy for Definition {
     fn counts_generation(&self) -> bool {

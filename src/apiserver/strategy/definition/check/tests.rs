@@ -2,7 +2,10 @@
 //! fields, `=>`, and the mistakes. A text that ends with `…` stands for its beginning.
 
 use super::definition;
-use crate::{crd::Definition, strategy, verbs::mistakes};
+use crate::{
+    strategy::{self, definition::Definition},
+    verbs::mistakes,
+};
 use api::{Catalog, GroupVersionKind, Object, Resource, field::FieldError};
 use serde_json::{Value, json};
 use std::sync::Arc;
