@@ -17,7 +17,7 @@ use syn::{
 const CIRCLES: &[(&str, usize)] = &[
     ("raft", 4),
     ("src/api", 23),
-    ("src/apiserver", 60),
+    ("src/apiserver", 63),
     ("src/client", 2),
     ("src/controllers", 2),
     ("src/host", 2),

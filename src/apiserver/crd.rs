@@ -255,7 +255,7 @@ impl Follower {
             };
             let scope = Scope::server(&self.server, &self.definitions, "");
             let change = Accept { server: &self.server, taken: &taken, key: &key, decided };
-            let now = match scope.target(&known.name).change(&change).await {
+            let now = match scope.target(&known.name).guaranteed_update(&change).await {
                 Err(status) if status.reason() == Reason::NotFound => continue,
                 outcome => outcome?.object(),
             };

@@ -24,6 +24,7 @@ mod crd;
 mod derived_status;
 mod discovery;
 mod encryption;
+mod fence;
 mod flags;
 mod flow;
 mod health;

@@ -63,7 +63,8 @@ impl Server {
             encryption.map(|path| Encryption::new(path, &config.prefix, metrics.encryption.clone()));
         let encryption = encryption.transpose()?;
         let kv = encryption.as_ref().map_or(kv.clone(), |encryption| encryption.over(kv));
-        let catalog = Arc::new(registry::builtin(&config));
+        let served = Catalog::complete().only(|r| config.serves(&r.group_version(), &r.plural, r.default_on));
+        let catalog = Arc::new(served);
         let cache = WatchCache::new(kv.clone(), &config.prefix, &catalog);
         Ok(Arc::new(Server {
             config,

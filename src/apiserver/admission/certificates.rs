@@ -56,7 +56,7 @@ impl Plugin for Approval {
     async fn validate(&self, review: &Review<'_>) -> api::Result<()> {
         let updates = review.is_any(GROUP, PLURAL) && review.operation == Operation::Update;
         let Some(old) = review.old.filter(|_| updates) else { return Ok(()) };
-        match (review.subresource, review.object.as_deref()) {
+        match (review.scope.subresource, review.object.as_deref()) {
             ("approval", _) => demand(review, "approve", old.str_at("spec.signerName")).await,
             ("status", Some(new)) => undecided(review, old, new),
             _ => Ok(()),
@@ -73,7 +73,7 @@ fn undecided(review: &Review<'_>, old: &Object, new: &Object) -> api::Result<()>
     let change = if of_type(old, kind).is_empty() { "add" } else { "modify" };
     let why = format!("updates may not {change} a condition of type {kind:?}");
     let error = FieldError::forbidden(&Path::new("status").child("conditions"), why);
-    Err(Status::invalid(&review.resource.group_kind(), new.name(), vec![error]))
+    Err(Status::invalid(&review.scope.resource.group_kind(), new.name(), vec![error]))
 }
 
 fn of_type<'a>(request: &'a Object, kind: &str) -> Vec<&'a Value> {
@@ -84,7 +84,7 @@ fn of_type<'a>(request: &'a Object, kind: &str) -> Vec<&'a Value> {
 impl Plugin for Signing {
     async fn validate(&self, review: &Review<'_>) -> api::Result<()> {
         let applies = review.is_any(GROUP, PLURAL)
-            && review.subresource == "status"
+            && review.scope.subresource == "status"
             && review.operation == Operation::Update;
         match (review.old.filter(|_| applies), review.object.as_deref()) {
             (Some(old), Some(new)) if is_signed(old, new) => {

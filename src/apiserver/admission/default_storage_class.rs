@@ -17,8 +17,10 @@ impl Plugin for DefaultStorageClass {
         if review.operation != Operation::Create || !review.is("", "persistentvolumeclaims") {
             return Ok(());
         }
-        let classes =
-            review.server.cached_list(&review.server.resource("storage.k8s.io", "storageclasses"), None);
+        let classes = review
+            .scope
+            .server
+            .cached_list(&review.scope.server.resource("storage.k8s.io", "storageclasses"), None);
         if let Some(claim) = review.object.as_deref_mut() {
             choose(claim, &classes);
         }

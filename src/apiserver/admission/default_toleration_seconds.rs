@@ -10,7 +10,7 @@ pub(crate) struct DefaultTolerationSeconds;
 #[async_trait::async_trait]
 impl Plugin for DefaultTolerationSeconds {
     async fn admit(&self, review: &mut Review<'_>) -> api::Result<()> {
-        let flags = &review.server.config().flags;
+        let flags = &review.scope.server.config().flags;
         let seconds = [
             ("node.kubernetes.io/not-ready", flags.default_not_ready_toleration_seconds),
             ("node.kubernetes.io/unreachable", flags.default_unreachable_toleration_seconds),

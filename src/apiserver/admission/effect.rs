@@ -11,8 +11,8 @@ impl Plugin for Effect {
     async fn validate(&self, review: &Review<'_>) -> api::Result<()> {
         let writes = matches!(review.operation, Operation::Create | Operation::Update);
         if writes
-            && review.subresource.is_empty()
-            && let Some(text) = missing(review.resource, review.user)
+            && review.scope.subresource.is_empty()
+            && let Some(text) = missing(review.scope.resource, review.user)
         {
             review.warn(text);
         }

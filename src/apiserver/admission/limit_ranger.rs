@@ -25,7 +25,7 @@ impl Plugin for LimitRanger {
     async fn validate(&self, review: &Review<'_>) -> api::Result<()> {
         let Some(object) = review.object.as_deref() else { return Ok(()) };
         // Requests and limits of an existing pod change only through the subresource resize.
-        let resizes = review.subresource == "resize" && review.is_any("", "pods");
+        let resizes = review.scope.subresource == "resize" && review.is_any("", "pods");
         let mistakes = match review.operation {
             Operation::Create if review.is("", "pods") => rules::pod(object, &ranges(review)),
             Operation::Update if resizes => rules::pod(object, &ranges(review)),
@@ -44,6 +44,6 @@ impl Plugin for LimitRanger {
 
 /// The LimitRanges of the request's namespace.
 fn ranges(review: &Review<'_>) -> Vec<Arc<Object>> {
-    let resource = review.server.resource("", "limitranges");
-    review.server.cached_list(&resource, Some(review.namespace))
+    let resource = review.scope.server.resource("", "limitranges");
+    review.scope.server.cached_list(&resource, Some(review.scope.namespace))
 }

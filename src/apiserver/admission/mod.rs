@@ -28,13 +28,12 @@ mod taint_nodes_by_condition;
 mod webhook;
 
 use api::Object;
-use api::catalog::Resource;
 use api::status::{Reason, Status};
 
 use crate::authn::UserInfo;
 use crate::authz::Ask;
 use crate::server::Server;
-use crate::warnings::Warnings;
+use crate::verbs::Scope;
 
 pub(crate) use policy::Policies;
 pub(crate) use webhook::{Record, Webhooks};
@@ -53,38 +52,28 @@ pub(crate) enum Operation {
 
 /// A write on its way to the store.
 pub(crate) struct Review<'a> {
-    pub(crate) server: &'a Server,
+    /// The objects here are in the version of its `resource`.
+    pub(crate) scope: &'a Scope<'a>,
+    /// The scope's user: writes without one are not reviewed.
     pub(crate) user: &'a UserInfo,
     pub(crate) operation: Operation,
-    /// The resource in its storage version, that of the objects here.
-    pub(crate) resource: &'a Resource,
-    /// The resource in the version of the request.
-    pub(crate) asked: &'a Resource,
-    pub(crate) subresource: &'a str,
-    pub(crate) namespace: &'a str,
     /// Empty for a creation whose name is generated, and for deletions of collections.
     pub(crate) name: &'a str,
     /// The object as it will be; `None` for deletions.
     pub(crate) object: Option<&'a mut Object>,
     /// The object as it is; `None` for creations.
     pub(crate) old: Option<&'a Object>,
-    /// Nothing will be written: plug-ins with effects of their own (webhooks) must not have them.
-    pub(crate) dry_run: bool,
-    /// What the client will be told beside the answer, if it can be.
-    pub(crate) warnings: Option<&'a Warnings>,
-    /// Earlier answers of webhooks to this request.
-    pub(crate) record: Option<&'a Record>,
 }
 
 impl Review<'_> {
     /// Whether the write is to this resource (not a subresource of it).
     fn is(&self, group: &str, plural: &str) -> bool {
-        self.subresource.is_empty() && self.is_any(group, plural)
+        self.scope.subresource.is_empty() && self.is_any(group, plural)
     }
 
     /// Whether the write is to this resource or a subresource of it.
     fn is_any(&self, group: &str, plural: &str) -> bool {
-        self.resource.group == group && self.resource.plural == plural
+        self.scope.resource.group == group && self.scope.resource.plural == plural
     }
 
     /// The name of the object, also where the request has none.
@@ -95,7 +84,7 @@ impl Review<'_> {
 
     /// Whether the user may do something else, too.
     async fn allows(&self, ask: &Ask<'_>) -> bool {
-        match self.server.authorizer() {
+        match self.scope.server.authorizer() {
             Some(authorizer) => authorizer.allows(self.user, ask).await,
             None => false,
         }
@@ -103,7 +92,7 @@ impl Review<'_> {
 
     /// Tells the client something although the write is fine.
     fn warn(&self, text: String) {
-        if let Some(warnings) = self.warnings {
+        if let Some(warnings) = self.scope.warnings {
             warnings.add(text);
         }
     }
@@ -119,7 +108,7 @@ impl Review<'_> {
     fn forbidden(&self, reason: impl std::fmt::Display) -> Status {
         let generated = self.object.as_ref().map(|object| object.generate_name()).unwrap_or_default();
         let name = if self.object_name().is_empty() { generated } else { self.object_name() };
-        Status::forbidden(&self.resource.group_resource(), name, reason)
+        Status::forbidden(&self.scope.resource.group_resource(), name, reason)
     }
 }
 
@@ -205,7 +194,7 @@ pub(crate) async fn admit(review: &mut Review<'_>) -> api::Result<()> {
 }
 
 async fn run(review: &mut Review<'_>) -> api::Result<()> {
-    for plugin in enabled(review.server) {
+    for plugin in enabled(review.scope.server) {
         plugin.admit(review).await?;
     }
     Ok(())
@@ -213,7 +202,7 @@ async fn run(review: &mut Review<'_>) -> api::Result<()> {
 
 /// The validating half, after validation. Nothing is changed any more.
 pub(crate) async fn validate(review: &mut Review<'_>) -> api::Result<()> {
-    for plugin in enabled(review.server) {
+    for plugin in enabled(review.scope.server) {
         plugin.validate(review).await?;
     }
     policy::validate(review).await?;

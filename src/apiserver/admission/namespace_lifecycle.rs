@@ -19,19 +19,19 @@ impl Plugin for NamespaceLifecycle {
                 false => Ok(()),
             };
         }
-        let exempt = review.namespace.is_empty()
+        let exempt = review.scope.namespace.is_empty()
             || review.is_any("", "namespaces")
             || review.operation == Operation::Delete
             || review.is_any("authorization.k8s.io", "localsubjectaccessreviews");
         if exempt {
             return Ok(());
         }
-        let namespaces = review.server.resource("", "namespaces");
-        let terminating = match review.server.cached_get(&namespaces, "", review.namespace) {
+        let namespaces = review.scope.server.resource("", "namespaces");
+        let terminating = match review.scope.server.cached_get(&namespaces, "", review.scope.namespace) {
             Some(namespace) => namespace.str_at("status.phase") == "Terminating",
             // Another server may have made it a moment ago.
             None => {
-                let namespace = review.server.get(&namespaces, "", review.namespace).await?;
+                let namespace = review.scope.server.get(&namespaces, "", review.scope.namespace).await?;
                 namespace.str_at("status.phase") == "Terminating"
             }
         };
@@ -43,7 +43,7 @@ impl Plugin for NamespaceLifecycle {
 }
 
 fn ending(review: &Review<'_>) -> Status {
-    let namespace = review.namespace;
+    let namespace = review.scope.namespace;
     review
         .forbidden(format!(
             "unable to create new content in namespace {namespace} because it is being terminated"

@@ -46,8 +46,11 @@ impl Plugin for NodeRestriction {
 }
 
 async fn check(review: &Review<'_>, node: &str) -> api::Result<()> {
-    let decided = match (review.resource.group.as_str(), review.resource.plural.as_str(), review.subresource)
-    {
+    let decided = match (
+        review.scope.resource.group.as_str(),
+        review.scope.resource.plural.as_str(),
+        review.scope.subresource,
+    ) {
         ("", "pods", "") => pod(review, node),
         ("", "pods", "status") => pod_status(review, node),
         ("", "pods", "eviction") => return eviction(review, node).await,
@@ -81,7 +84,8 @@ fn pod(review: &Review<'_>, node: &str) -> Decided {
     match (review.operation, review.object.as_deref()) {
         (Operation::Create, Some(pod)) => mirror_pod(pod, node, &node_uid(review, node)),
         (Operation::Delete, _) => {
-            let cached = review.server.cached_get(review.resource, review.namespace, review.name);
+            let cached =
+                review.scope.server.cached_get(review.scope.resource, review.scope.namespace, review.name);
             let own = review.old.or(cached.as_deref()).is_none_or(|pod| runs_on(pod, node));
             demand(own, || format!("node {node:?} can only delete pods with spec.nodeName set to itself"))
         }
@@ -92,8 +96,8 @@ fn pod(review: &Review<'_>, node: &str) -> Decided {
 }
 
 fn node_uid(review: &Review<'_>, node: &str) -> String {
-    let nodes = review.server.resource("", "nodes");
-    review.server.cached_get(&nodes, "", node).map(|node| node.uid().to_owned()).unwrap_or_default()
+    let nodes = review.scope.server.resource("", "nodes");
+    review.scope.server.cached_get(&nodes, "", node).map(|node| node.uid().to_owned()).unwrap_or_default()
 }
 
 /// A mirror pod shows what a node runs on its own account: it may not give the node access to anything.
@@ -156,7 +160,7 @@ async fn eviction(review: &Review<'_>, node: &str) -> api::Result<()> {
     if name.is_empty() {
         return Err(Status::bad_request("could not determine pod from request data"));
     }
-    let pod = find(review, "pods", review.namespace, name).await?;
+    let pod = find(review, "pods", review.scope.namespace, name).await?;
     match runs_on(&pod, node) {
         true => Ok(()),
         false => {
@@ -167,10 +171,10 @@ async fn eviction(review: &Review<'_>, node: &str) -> api::Result<()> {
 
 /// From the cache, or from the store when the cache may lag behind.
 async fn find(review: &Review<'_>, plural: &str, namespace: &str, name: &str) -> api::Result<Object> {
-    let resource = review.server.resource("", plural);
-    match review.server.cached_get(&resource, namespace, name) {
+    let resource = review.scope.server.resource("", plural);
+    match review.scope.server.cached_get(&resource, namespace, name) {
         Some(object) => Ok((*object).clone()),
-        None => review.server.get(&resource, namespace, name).await,
+        None => review.scope.server.get(&resource, namespace, name).await,
     }
 }
 
@@ -251,7 +255,7 @@ async fn token(review: &Review<'_>, node: &str) -> api::Result<()> {
     demand(to_pod, || "node requested token not bound to a pod".into()).map_err(|r| review.forbidden(r))?;
     demand(!bound("uid").is_empty(), || "node requested token with a pod binding without a uid".into())
         .map_err(|r| review.forbidden(r))?;
-    let pod = find(review, "pods", review.namespace, &bound("name")).await?;
+    let pod = find(review, "pods", review.scope.namespace, &bound("name")).await?;
     let drivers =
         if foreign(&pod, request).next().is_some() { drivers(review, &pod).await } else { Vec::new() };
     token_for(&pod, &drivers, request, node, &bound("uid")).map_err(|reason| review.forbidden(reason))
@@ -268,10 +272,10 @@ async fn drivers(review: &Review<'_>, pod: &Object) -> Vec<Object> {
             names.insert(volume.str_at("spec.csi.driver").to_owned());
         }
     }
-    let resource = review.server.resource("storage.k8s.io", "csidrivers");
+    let resource = review.scope.server.resource("storage.k8s.io", "csidrivers");
     let mut drivers = Vec::new();
     for name in names.iter().filter(|name| !name.is_empty()) {
-        drivers.extend(review.server.get(&resource, "", name).await.ok());
+        drivers.extend(review.scope.server.get(&resource, "", name).await.ok());
     }
     drivers
 }

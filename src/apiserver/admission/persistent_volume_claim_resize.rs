@@ -17,8 +17,8 @@ impl Plugin for PersistentVolumeClaimResize {
         if size(new) <= size(old) {
             return Ok(());
         }
-        let classes = review.server.resource("storage.k8s.io", "storageclasses");
-        let class = review.server.cached_get(&classes, "", new.str_at("spec.storageClassName"));
+        let classes = review.scope.server.resource("storage.k8s.io", "storageclasses");
+        let class = review.scope.server.cached_get(&classes, "", new.str_at("spec.storageClassName"));
         if class.is_some_and(|class| class.bool_at("allowVolumeExpansion")) {
             return Ok(());
         }

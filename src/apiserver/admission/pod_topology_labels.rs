@@ -12,7 +12,7 @@ const COPIED: [&str; 2] = ["topology.kubernetes.io/zone", "topology.kubernetes.i
 #[async_trait::async_trait]
 impl Plugin for PodTopologyLabels {
     async fn admit(&self, review: &mut Review<'_>) -> api::Result<()> {
-        let binds = match review.subresource {
+        let binds = match review.scope.subresource {
             "" => false,
             "binding" => true,
             _ => return Ok(()),
@@ -23,7 +23,9 @@ impl Plugin for PodTopologyLabels {
         let Some(object) = review.object.as_deref_mut() else { return Ok(()) };
         let name = if binds { object.str_at("target.name") } else { object.str_at("spec.nodeName") };
         // The labels of a Binding are added to the pod's.
-        if let Some(node) = review.server.cached_get(&review.server.resource("", "nodes"), "", name) {
+        if let Some(node) =
+            review.scope.server.cached_get(&review.scope.server.resource("", "nodes"), "", name)
+        {
             copy(&node, object);
         }
         Ok(())

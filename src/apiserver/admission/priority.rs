@@ -27,14 +27,14 @@ impl Plugin for Priority {
         if review.operation != Operation::Create {
             return Ok(());
         }
-        let resource = review.server.resource(GROUP, "priorityclasses");
-        let mut classes = review.server.cached_list(&resource, None);
+        let resource = review.scope.server.resource(GROUP, "priorityclasses");
+        let mut classes = review.scope.server.cached_list(&resource, None);
         let Some(pod) = review.object.as_deref_mut() else { return Ok(()) };
         let name = pod.str_at("spec.priorityClassName");
         // Somebody may have made it a moment ago.
         if !name.is_empty()
             && !classes.iter().any(|class| class.name() == name)
-            && let Ok(class) = review.server.get(&resource, "", name).await
+            && let Ok(class) = review.scope.server.get(&resource, "", name).await
         {
             classes.push(Arc::new(class));
         }
@@ -48,7 +48,7 @@ impl Plugin for Priority {
         else {
             return Ok(());
         };
-        let classes = review.server.cached_list(review.resource, None);
+        let classes = review.scope.server.cached_list(review.scope.resource, None);
         match classes.iter().find(|other| other.bool_at("globalDefault") && other.name() != class.name()) {
             Some(other) => Err(review.forbidden(format!(
                 "PriorityClass {} is already marked as default. Only one default can exist",

@@ -19,11 +19,11 @@ impl Plugin for RbacEscalation {
     async fn validate(&self, review: &Review<'_>) -> api::Result<()> {
         let writes = matches!(review.operation, Operation::Create | Operation::Update);
         let groups = [GROUP, super::GROUP];
-        if !groups.contains(&&*review.resource.group) || !writes || review.user.in_group(MASTERS) {
+        if !groups.contains(&&*review.scope.resource.group) || !writes || review.user.in_group(MASTERS) {
             return Ok(());
         }
         let Some(new) = review.object.as_deref() else { return Ok(()) };
-        match review.resource.plural.as_str() {
+        match review.scope.resource.plural.as_str() {
             "roles" | "clusterroles" => check_role(review, new).await,
             "rolebindings" | "clusterrolebindings" => check_binding(review, new).await,
             "validatingadmissionpolicies" | "mutatingadmissionpolicies" => {
@@ -44,7 +44,7 @@ fn same(new: &Object, old: Option<&Object>, fields: &[&str]) -> bool {
 
 async fn check_role(review: &Review<'_>, new: &Object) -> api::Result<()> {
     if same(new, review.old, &["rules", "aggregationRule"])
-        || may(review, "escalate", review.resource.plural.as_str(), new.name()).await
+        || may(review, "escalate", review.scope.resource.plural.as_str(), new.name()).await
     {
         return Ok(());
     }
@@ -64,15 +64,15 @@ async fn check_binding(review: &Review<'_>, new: &Object) -> api::Result<()> {
         return Ok(());
     }
     let (plural, namespace) = match new.str_at("roleRef.kind") {
-        "Role" => ("roles", review.namespace),
+        "Role" => ("roles", review.scope.namespace),
         _ => ("clusterroles", ""),
     };
     let name = new.str_at("roleRef.name");
     if may(review, "bind", plural, name).await {
         return Ok(());
     }
-    let resource = review.server.resource(GROUP, plural);
-    match review.server.cached_get(&resource, namespace, name) {
+    let resource = review.scope.server.resource(GROUP, plural);
+    match review.scope.server.cached_get(&resource, namespace, name) {
         Some(role) => covers(review, &rules_in(&role)),
         None => Err(Status::not_found(&resource.group_resource(), name)),
     }
@@ -83,7 +83,7 @@ async fn reads(review: &Review<'_>, policy: Option<&Object>, ask: Ask<'_>) -> bo
     let text = |field: &str| policy.map_or("", |policy| policy.str_at(field));
     let kind =
         GroupVersionKind::from_api_version(text("spec.paramKind.apiVersion"), text("spec.paramKind.kind"));
-    let catalog = review.server.catalog();
+    let catalog = review.scope.server.catalog();
     let (group, resource) =
         catalog.by_kind(&kind).map_or(("*", "*"), |r| (r.group.as_str(), r.plural.as_str()));
     review.allows(&Ask { group, resource, ..ask }).await
@@ -107,8 +107,8 @@ async fn check_params(review: &Review<'_>, new: &Object, policies: &str) -> api:
     if new.map_at("spec.paramRef").is_none() || same(new, review.old, &["spec.policyName", "spec.paramRef"]) {
         return Ok(());
     }
-    let policies = review.server.resource(super::GROUP, policies);
-    let policy = review.server.cached_get(&policies, "", new.str_at("spec.policyName"));
+    let policies = review.scope.server.resource(super::GROUP, policies);
+    let policy = review.scope.server.cached_get(&policies, "", new.str_at("spec.policyName"));
     let (name, namespace) = (new.str_at("spec.paramRef.name"), new.str_at("spec.paramRef.namespace"));
     let verb = if name.is_empty() { "list" } else { "get" };
     if reads(review, policy.as_deref(), Ask { namespace, name, ..Ask::resource(verb, "", "") }).await {
@@ -120,12 +120,14 @@ async fn check_params(review: &Review<'_>, new: &Object, policies: &str) -> api:
 }
 
 async fn may(review: &Review<'_>, verb: &str, plural: &str, name: &str) -> bool {
-    review.allows(&Ask { namespace: review.namespace, name, ..Ask::resource(verb, GROUP, plural) }).await
+    review
+        .allows(&Ask { namespace: review.scope.namespace, name, ..Ask::resource(verb, GROUP, plural) })
+        .await
 }
 
 fn owned(review: &Review<'_>) -> (Vec<Rule>, Vec<String>) {
-    let Some(authorizer) = review.server.authorizer() else { return (Vec::new(), Vec::new()) };
-    let (rules, errors) = authorizer.rules_of(review.user, review.namespace);
+    let Some(authorizer) = review.scope.server.authorizer() else { return (Vec::new(), Vec::new()) };
+    let (rules, errors) = authorizer.rules_of(review.user, review.scope.namespace);
     (rules.iter().flat_map(|rules| rules.iter().cloned()).collect(), errors)
 }
 

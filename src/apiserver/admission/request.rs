@@ -7,7 +7,7 @@ use super::{
 use crate::{
     authn::user::{UserInfo, account_groups, account_user},
     authz::{Ask, Authorizer, not_yet},
-    verbs::{self, Scope},
+    verbs,
 };
 use api::{
     Catalog, GroupVersionKind, Object, Resource, Schema,
@@ -35,7 +35,7 @@ fn kind(r: &Resource, subresource: &str) -> GroupVersionKind {
 
 /// Whether the objects of a write are of the resource's kind, and not of a subresource's (Scale, PodExecOptions).
 pub(super) fn is_whole(review: &Review<'_>) -> bool {
-    kind(review.resource, review.subresource) == review.resource.gvk()
+    kind(review.scope.resource, review.scope.subresource) == review.scope.resource.gvk()
 }
 
 /// Converts an object of the write to another version.
@@ -45,21 +45,23 @@ pub(super) async fn convert(
     from: &Resource,
     to: &Resource,
 ) -> api::Result<Object> {
-    if is_whole(review) { verbs::converted(review.server, object, from, to).await } else { Ok(object) }
+    if is_whole(review) { verbs::converted(review.scope.server, object, from, to).await } else { Ok(object) }
 }
 
 /// The request with the objects in the version `sent`, without its uid.
 pub(super) async fn of(review: &Review<'_>, sent: &Resource) -> api::Result<Value> {
     let of = |r: &Resource| {
-        let kind = kind(r, review.subresource);
+        let kind = kind(r, review.scope.subresource);
         let kind = json!({"group": kind.group, "version": kind.version, "kind": kind.kind});
         (kind, json!({"group": r.group, "version": r.version, "resource": r.plural}))
     };
     let show = async |object: Option<&Object>| match object {
-        Some(object) => convert(review, object.clone(), review.resource, sent).await.map(Object::into_value),
+        Some(object) => {
+            convert(review, object.clone(), review.scope.resource, sent).await.map(Object::into_value)
+        }
         None => Ok(Value::Null),
     };
-    let ((kind, resource), (asked_kind, asked_resource)) = (of(sent), of(review.asked));
+    let ((kind, resource), (asked_kind, asked_resource)) = (of(sent), of(review.scope.asked));
     let (operation, options) = names(review.operation);
     let user = review.user;
     let mut who = json!({"username": user.name, "groups": user.groups});
@@ -73,7 +75,7 @@ pub(super) async fn of(review: &Review<'_>, sent: &Resource) -> api::Result<Valu
         "" => Value::Null,
         kind => json!({"kind": kind, "apiVersion": "meta.k8s.io/v1"}),
     };
-    if review.dry_run && options.is_object() {
+    if review.scope.dry_run && options.is_object() {
         options["dryRun"] = json!(["All"]);
     }
     let mut request = json!({
@@ -86,14 +88,15 @@ pub(super) async fn of(review: &Review<'_>, sent: &Resource) -> api::Result<Valu
         "userInfo": who,
         "object": show(review.object.as_deref()).await?,
         "oldObject": show(review.old).await?,
-        "dryRun": review.dry_run,
+        "dryRun": review.scope.dry_run,
         "options": options,
     });
-    if !review.subresource.is_empty() {
-        request["subResource"] = review.subresource.into();
-        request["requestSubResource"] = review.subresource.into();
+    if !review.scope.subresource.is_empty() {
+        request["subResource"] = review.scope.subresource.into();
+        request["requestSubResource"] = review.scope.subresource.into();
     }
-    let namespace = if review.resource.kind == "Namespace" { review.object_name() } else { review.namespace };
+    let namespace =
+        if review.scope.resource.kind == "Namespace" { review.object_name() } else { review.scope.namespace };
     if !namespace.is_empty() {
         request["namespace"] = namespace.into();
     }
@@ -143,13 +146,13 @@ impl Authority for Requester {
 
 /// The variables of expressions for a request that [`of`] has made.
 pub(super) fn inputs(review: &Review<'_>, request: Value) -> api::Result<Inputs> {
-    let authorizer = review.server.authorizer().ok_or_else(not_yet)?;
+    let authorizer = review.scope.server.authorizer().ok_or_else(not_yet)?;
     let authority: Arc<dyn Authority> = Arc::new(Requester::new(authorizer, review.user));
     let text = |field: &str| request.get(field).and_then(Value::as_str).unwrap_or_default().to_owned();
     let check = Check {
-        group: review.asked.group.clone(),
-        resource: review.asked.plural.clone(),
-        subresource: review.subresource.to_owned(),
+        group: review.scope.asked.group.clone(),
+        resource: review.scope.asked.plural.clone(),
+        subresource: review.scope.subresource.to_owned(),
         namespace: text("namespace"),
         name: text("name"),
         ..Check::default()
@@ -172,8 +175,8 @@ pub(super) async fn matches<'r>(
     catalog: &'r Catalog,
 ) -> api::Result<Option<&'r Resource>> {
     let (operation, _) = names(review.operation);
-    let action = Action { operation, subresource: review.subresource, name: review.object_name() };
-    let Some(sent) = matcher.wants(action, || versions(catalog, review.asked)) else { return Ok(None) };
+    let action = Action { operation, subresource: review.scope.subresource, name: review.object_name() };
+    let Some(sent) = matcher.wants(action, || versions(catalog, review.scope.asked)) else { return Ok(None) };
     let objects = [review.object.as_deref(), review.old];
     let home = home(review).await?;
     let labels = match review.is_any("", "namespaces") {
@@ -185,14 +188,19 @@ pub(super) async fn matches<'r>(
 
 /// The namespace object of a write.
 pub(super) async fn home(review: &Review<'_>) -> api::Result<Option<Arc<Object>>> {
-    if review.namespace.is_empty() || review.is_any("", "namespaces") {
+    if review.scope.namespace.is_empty() || review.is_any("", "namespaces") {
         return Ok(None);
     }
-    let namespaces = review.server.resource("", "namespaces");
-    match review.server.cached_get(&namespaces, "", review.namespace) {
+    let namespaces = review.scope.server.resource("", "namespaces");
+    match review.scope.server.cached_get(&namespaces, "", review.scope.namespace) {
         Some(namespace) => Ok(Some(namespace)),
         // The cache may not have a new namespace yet.
-        None => review.server.get(&namespaces, "", review.namespace).await.map(|found| Some(Arc::new(found))),
+        None => review
+            .scope
+            .server
+            .get(&namespaces, "", review.scope.namespace)
+            .await
+            .map(|found| Some(Arc::new(found))),
     }
 }
 
@@ -234,9 +242,9 @@ pub(super) async fn accept(
             None => drop(new.metadata_mut().remove(field)),
         }
     }
-    let mut new = convert(review, new, sent, review.resource).await.map_err(text)?;
+    let mut new = convert(review, new, sent, review.scope.resource).await.map_err(text)?;
     if is_whole(review) {
-        Scope::server(review.server, review.resource, review.namespace).default(&mut new);
+        review.scope.default(&mut new);
     }
     Ok(new)
 }

@@ -5,7 +5,7 @@
 //! changed since the count began, so it never misses such a write.
 
 use crate::{
-    registry,
+    keys, registry,
     server::Server,
     store::{Compare, Extra, Op},
 };
@@ -81,7 +81,7 @@ pub(crate) async fn charge(
         let charged = charged(&quota, &counted, new, old, api::time::now())
             .map_err(|why| Status::forbidden(&group, new.name(), why))?;
         if let Some(charged) = charged {
-            let key = registry::key(server.config(), &quota_resource, namespace, name);
+            let key = keys::key(server.config(), &quota_resource, namespace, name);
             extra.compare.push(Compare::ModRevision { key: key.clone(), revision });
             extra.then.push(Op::Put { key, value: registry::encode(&charged), lease: 0 });
         }

@@ -22,8 +22,8 @@ impl Plugin for RuntimeClass {
             None
         } else {
             // From the store, not the cache: a RuntimeClass may have been created a moment ago.
-            let resource = review.server.resource("node.k8s.io", "runtimeclasses");
-            match review.server.get(&resource, "", name).await {
+            let resource = review.scope.server.resource("node.k8s.io", "runtimeclasses");
+            match review.scope.server.get(&resource, "", name).await {
                 Ok(class) => Some(class),
                 Err(status) if status.reason() == api::status::Reason::NotFound => {
                     let reason = format!("pod rejected: RuntimeClass {name:?} not found");

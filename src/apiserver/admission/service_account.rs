@@ -50,15 +50,15 @@ impl Plugin for ServiceAccount {
 /// Finds the account: in the cache, or in the store, because it may be younger than what this server has seen. The default
 /// account of a new namespace is on its way: a controller makes it.
 async fn find(review: &Review<'_>, name: &str) -> api::Result<Arc<Object>> {
-    let accounts = review.server.resource("", "serviceaccounts");
+    let accounts = review.scope.server.resource("", "serviceaccounts");
     let attempts = if name == "default" { ATTEMPTS } else { 1 };
     let pause = PAUSE.mul_f64(1.0 + rand::random::<f64>());
     let mut attempt = 1;
     loop {
-        if let Some(account) = review.server.cached_get(&accounts, review.namespace, name) {
+        if let Some(account) = review.scope.server.cached_get(&accounts, review.scope.namespace, name) {
             return Ok(account);
         }
-        match review.server.get(&accounts, review.namespace, name).await {
+        match review.scope.server.get(&accounts, review.scope.namespace, name).await {
             Ok(account) => return Ok(Arc::new(account)),
             Err(status) if attempt < attempts && status.reason() == Reason::NotFound => {}
             Err(status) => {
@@ -67,7 +67,7 @@ async fn find(review: &Review<'_>, name: &str) -> api::Result<Arc<Object>> {
                     Reason::NotFound => format!("serviceaccount {name:?} not found"),
                     _ => status.message().to_string(),
                 };
-                let place = format!("{}/{name}", review.namespace);
+                let place = format!("{}/{name}", review.scope.namespace);
                 return Err(review.forbidden(format!("error looking up service account {place}: {why}")));
             }
         }

@@ -19,7 +19,7 @@ use serde_json::{Value, json};
 pub(crate) use range::first_address;
 
 use crate::flags::Config;
-use crate::registry;
+use crate::keys;
 use crate::server::Server;
 use crate::store::{self, Compare, Extra, KeyValue, Op};
 
@@ -38,7 +38,7 @@ impl Claim {
         match self {
             Claim::Address(ip) => {
                 let resource = server.resource("networking.k8s.io", "ipaddresses");
-                registry::key(server.config(), &resource, "", &ip.to_string())
+                keys::key(server.config(), &resource, "", &ip.to_string())
             }
             Claim::Port(port) => format!("{}{port}", ports_prefix(server.config())),
         }

@@ -3,7 +3,7 @@
 use crate::{
     aggregator,
     authn::{self, UserInfo},
-    discovery, health, openapi, registry,
+    discovery, health, openapi,
     request::RequestInfo,
     server::Server,
     subresource, verbs,
@@ -26,7 +26,8 @@ pub(super) async fn dispatch(
         return own_path(&server, &info, request.headers()).await;
     }
     parameters(&info)?;
-    let resource = registry::requested(&server.catalog(), &info).ok_or_else(Status::not_found_path)?;
+    let resource = server.catalog().find(&info.group, &info.version, &info.resource).cloned();
+    let resource = resource.ok_or_else(Status::not_found_path)?;
     if resource.namespaced && info.namespace.is_empty() && needs_namespace(&info) {
         return Err(Status::not_found_path());
     }

@@ -26,7 +26,7 @@ pub(super) async fn run(call: Call) -> api::Result<Response> {
     place(&scope, &mut binding)?;
     scope.admit(Operation::Create, &name, Some(&mut binding), None).await?;
     scope.permit(Operation::Create, &name, Some(&mut binding), None).await?;
-    scope.target(&name).change(&Bind { scope, binding }).await?;
+    scope.target(&name).guaranteed_update(&Bind { scope, binding }).await?;
     Ok(done(&ctx))
 }
 

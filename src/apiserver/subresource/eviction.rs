@@ -75,7 +75,7 @@ async fn evict(
     }
     if !options.dry_run {
         let change = Mark { scope: *scope, preconditions: &options.preconditions };
-        let marked = scope.target(name).change(&change).await?.object();
+        let marked = scope.target(name).guaranteed_update(&change).await?.object();
         if let Some(version) = options.preconditions.resource_version.as_mut() {
             *version = marked.resource_version().to_string();
         }
@@ -168,7 +168,7 @@ async fn take(server: &Server, scope: &Scope<'_>, name: &str, pod: &str) -> api:
     let budgets = server.resource("policy", "poddisruptionbudgets");
     let budgets: &Resource = &budgets;
     let own = Scope { resource: budgets, subresource: "status", server, ..*scope };
-    own.target(name).change(&Take { scope: own, pod }).await.map(drop)
+    own.target(name).guaranteed_update(&Take { scope: own, pod }).await.map(drop)
 }
 
 struct Take<'a> {

@@ -15,7 +15,7 @@ pub(super) async fn run(call: Call) -> api::Result<Response> {
     let name = ctx.info.name.as_str();
     update::same_name(&wanted, name, &ctx.namespace)?;
     let scope = ctx.scope();
-    let outcome = scope.target(name).change(&Finalize { scope, wanted }).await?;
+    let outcome = scope.target(name).guaranteed_update(&Finalize { scope, wanted }).await?;
     Ok(ctx.warned(respond::object(&ctx, StatusCode::OK, outcome.object())?))
 }
 

@@ -14,7 +14,7 @@ mod token;
 
 use crate::{
     authn::UserInfo,
-    body, registry,
+    body,
     request::RequestInfo,
     respond,
     server::Server,
@@ -143,7 +143,8 @@ pub(crate) struct Call {
 impl Call {
     /// What is asked of which resource, and the body.
     fn open(self) -> api::Result<(Context, Body)> {
-        let found = registry::requested(&self.server.catalog(), &self.info);
+        let info = &self.info;
+        let found = self.server.catalog().find(&info.group, &info.version, &info.resource).cloned();
         let resource = found.ok_or_else(Status::not_found_path)?;
         let (parts, body) = self.request.into_parts();
         Ok((Context::new(self.server, self.user, self.info, resource, parts.headers)?, body))

@@ -28,7 +28,7 @@ pub(super) async fn run(call: Call) -> api::Result<Response> {
         return Ok(respond::value(ctx.accept, StatusCode::OK, &show(&object, &paths)));
     }
     let change = SetScale { ctx: &ctx, scope: ctx.scope(), paths: &paths, bytes };
-    let outcome = ctx.scope().target(&name).change(&change).await?;
+    let outcome = ctx.scope().target(&name).guaranteed_update(&change).await?;
     Ok(ctx.warned(respond::value(ctx.accept, StatusCode::OK, &show(&outcome.object(), &paths))))
 }
 

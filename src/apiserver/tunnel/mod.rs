@@ -17,11 +17,12 @@ mod spdy;
 mod websocket;
 
 use crate::{
-    admission::{self, Operation, Record, Review},
+    admission::{Operation, Record},
     authn::UserInfo,
     request::RequestInfo,
     server::Server,
     subresource::{Row, answer, row},
+    verbs::Scope,
     webhook::Endpoint,
 };
 use api::{Object, Resource};
@@ -95,23 +96,14 @@ pub(crate) async fn forward_to_service(
 async fn admit(server: &Server, user: &UserInfo, info: &RequestInfo) -> api::Result<()> {
     let resource = server.resource(&info.group, &info.resource);
     let (mut options, record) = (options(&resource, info), Record::new(&info.trail));
-    let mut review = Review {
-        server,
-        user,
-        operation: Operation::Connect,
-        resource: &resource,
-        asked: &resource,
+    let scope = Scope {
+        user: Some(user),
         subresource: &info.subresource,
-        namespace: &info.namespace,
-        name: &info.name,
-        object: Some(&mut options),
-        old: None,
-        dry_run: false,
-        warnings: None,
         record: Some(&record),
+        ..Scope::server(server, &resource, &info.namespace)
     };
-    admission::admit(&mut review).await?;
-    admission::validate(&mut review).await
+    scope.admit(Operation::Connect, &info.name, Some(&mut options), None).await?;
+    scope.permit(Operation::Connect, &info.name, Some(&mut options), None).await
 }
 
 /// The options of a connect request as an object: `PodExecOptions` and the like.

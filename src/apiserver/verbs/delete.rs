@@ -121,8 +121,8 @@ pub(super) async fn delete(ctx: &Context, bytes: Bytes) -> api::Result<Response>
 }
 
 /// Deletes one object.
-pub(crate) async fn remove<'a>(scope: &Scope<'a>, name: &'a str, options: &Options) -> api::Result<Outcome> {
-    scope.target(name).change(&Delete { scope: *scope, options, immediate: false }).await
+pub(crate) async fn remove(scope: &Scope<'_>, name: &str, options: &Options) -> api::Result<Outcome> {
+    scope.target(name).guaranteed_update(&Delete { scope: *scope, options, immediate: false }).await
 }
 
 /// Deletes as the server itself.
@@ -135,7 +135,11 @@ pub(crate) async fn as_server(
 ) -> api::Result<()> {
     let scope = Scope::server(server, r, namespace);
     let options = Options { preconditions, ..Options::default() };
-    scope.target(name).change(&Delete { scope, options: &options, immediate: true }).await.map(drop)
+    scope
+        .target(name)
+        .guaranteed_update(&Delete { scope, options: &options, immediate: true })
+        .await
+        .map(drop)
 }
 
 struct Delete<'a> {

@@ -4,7 +4,7 @@
 use super::{Scope, convert, managers::carry};
 use crate::{
     admission::resource_quota,
-    alloc, registry,
+    alloc, fence,
     store::{self, Compare, Extra, Op},
     strategy, subresource,
 };
@@ -108,7 +108,7 @@ async fn epoch(scope: &Scope<'_>, new: &mut Object, old: Option<&Object>) -> api
     }
     let asked = known.is_some() || new.annotation(EPOCH).is_some();
     let lease = format!("{}/{}", new.namespace(), new.name());
-    let key = registry::epoch_key(scope.server.config(), &lease);
+    let key = fence::epoch_key(scope.server.config(), &lease);
     let (stored, _) = store::get(scope.server.kv(), &key).await?;
     if stored.is_none() && !asked && count.is_some() {
         return Ok(Extra::default());

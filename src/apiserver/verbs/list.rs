@@ -5,7 +5,7 @@
 
 use super::{Context, options::ListOptions, select::Selection};
 use crate::{
-    component_status, conversion, registry, resource_metrics,
+    component_status, conversion, keys, registry, resource_metrics,
     respond::{self, Format, Shape},
     store::{KvError, Range, prefix_end},
     table, tunnel,
@@ -177,7 +177,7 @@ async fn cached(ctx: &Context, selection: &Selection, limit: usize) -> api::Resu
     if limit > 0 && entries.len() > limit {
         let remaining = all.then_some((entries.len() - limit) as u64);
         entries.truncate(limit);
-        let prefix = registry::namespace_prefix(&ctx.stored, &ctx.namespace).len();
+        let prefix = keys::namespace_prefix(&ctx.stored, &ctx.namespace).len();
         let start = entries.last().map(|entry| format!("{}\0", &entry.key[prefix..])).unwrap_or_default();
         next = Some(Next { token: encode_token(revision as i64, &start), remaining });
     }
@@ -194,8 +194,8 @@ async fn stored(
     revision: u64,
     start: String,
 ) -> api::Result<List> {
-    let first = registry::root(ctx.server.config(), &ctx.stored);
-    let prefix = first.clone() + &registry::namespace_prefix(&ctx.stored, &ctx.namespace);
+    let first = keys::root(ctx.server.config(), &ctx.stored);
+    let prefix = first.clone() + &keys::namespace_prefix(&ctx.stored, &ctx.namespace);
     let continued = !start.is_empty();
     let mut range = Range {
         key: format!("{prefix}{start}"),

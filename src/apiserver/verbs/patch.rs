@@ -37,7 +37,7 @@ pub(super) async fn patch(ctx: &Context, bytes: Bytes) -> api::Result<Response> 
     }
     let patch = Patch::read(ctx, &bytes)?;
     let name = ctx.info.name.as_str();
-    let outcome = ctx.scope().target(name).change(&patch).await?;
+    let outcome = ctx.scope().target(name).guaranteed_update(&patch).await?;
     respond::object(ctx, StatusCode::OK, outcome.object())
 }
 
@@ -214,7 +214,7 @@ async fn apply(ctx: &Context, bytes: Bytes) -> api::Result<Response> {
     let mut attempt = 0;
     loop {
         attempt += 1;
-        match ctx.scope().target(name).change(&change).await {
+        match ctx.scope().target(name).guaranteed_update(&change).await {
             Ok(outcome) => return respond::object(ctx, StatusCode::OK, outcome.object()),
             Err(status) if status.reason() != Reason::NotFound || !ctx.info.subresource.is_empty() => {
                 return Err(status);

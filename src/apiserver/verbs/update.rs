@@ -27,7 +27,7 @@ pub(super) async fn update(ctx: &Context, bytes: Bytes) -> api::Result<Response>
     place(&scope, &mut object)?;
     let creates = scope.subresource.is_empty() && strategy::created_by_put(scope.resource);
     for attempt in 1.. {
-        match scope.target(name).change(&Update { scope, object: object.clone() }).await {
+        match scope.target(name).guaranteed_update(&Update { scope, object: object.clone() }).await {
             Ok(outcome) => return respond::object(ctx, StatusCode::OK, outcome.object()),
             Err(status) if !creates || status.reason() != Reason::NotFound => return Err(status),
             Err(_) => {}
@@ -205,7 +205,7 @@ pub(crate) async fn as_server(
     f: &(dyn Fn(Object) -> api::Result<Object> + Send + Sync),
 ) -> api::Result<Object> {
     let scope = Scope::server(server, r, namespace);
-    scope.target(name).change(&With { scope, f }).await.map(Outcome::object)
+    scope.target(name).guaranteed_update(&With { scope, f }).await.map(Outcome::object)
 }
 
 struct With<'a> {

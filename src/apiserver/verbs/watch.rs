@@ -108,7 +108,7 @@ impl Watcher {
         let cache = ctx.server.cache().clone();
         let view = View {
             selection: Selection::read(ctx)?,
-            prefix: crate::registry::namespace_prefix(&ctx.stored, &ctx.namespace),
+            prefix: crate::keys::namespace_prefix(&ctx.stored, &ctx.namespace),
             ctx: ctx.detached(),
         };
         let shard = cache.shard(&ctx.stored).ok_or_else(Status::not_found_path)?;

@@ -45,7 +45,7 @@ impl Plugin for PodSecurity {
         if review.is("", "namespaces") {
             return namespace(review, object).await;
         }
-        if review.is_any("", "pods") && !HARMLESS.contains(&review.subresource) {
+        if review.is_any("", "pods") && !HARMLESS.contains(&review.scope.subresource) {
             if review.old.is_some_and(|old| !changes(object, old)) {
                 return Ok(());
             }
@@ -72,11 +72,11 @@ impl Plugin for PodSecurity {
 
 /// What the namespace of the request demands.
 async fn demanded(review: &Review<'_>) -> api::Result<Policy> {
-    let namespaces = review.server.resource("", "namespaces");
-    Ok(match review.server.cached_get(&namespaces, "", review.namespace) {
+    let namespaces = review.scope.server.resource("", "namespaces");
+    Ok(match review.scope.server.cached_get(&namespaces, "", review.scope.namespace) {
         Some(namespace) => Policy::of(&namespace).0,
         // Another server may have made it a moment ago.
-        None => Policy::of(&review.server.get(&namespaces, "", review.namespace).await?).0,
+        None => Policy::of(&review.scope.server.get(&namespaces, "", review.scope.namespace).await?).0,
     })
 }
 
@@ -95,7 +95,7 @@ fn would_violate(pod: Pod<'_>, demand: Demand) -> Option<String> {
 
 /// Adds an annotation for the audit log, if the request is in it.
 fn annotate(review: &Review<'_>, name: &str, value: impl FnOnce() -> Option<String>) {
-    if let Some(record) = review.record.filter(|record| record.is_audited())
+    if let Some(record) = review.scope.record.filter(|record| record.is_audited())
         && let Some(value) = value()
     {
         record.annotate(&format!("{PREFIX}{name}"), value);
@@ -129,15 +129,15 @@ async fn namespace(review: &Review<'_>, namespace: &Object) -> api::Result<()> {
     let (policy, mistakes) = Policy::of(namespace);
     let (before, known) = review.old.map(Policy::of).unwrap_or_default();
     if !mistakes.is_empty() && mistakes != known {
-        return Err(Status::invalid(&review.resource.group_kind(), namespace.name(), mistakes));
+        return Err(Status::invalid(&review.scope.resource.group_kind(), namespace.name(), mistakes));
     }
     let (now, old) = (policy.enforce, before.enforce);
     let relaxed = now.version == old.version && now.level <= old.level;
     if review.old.is_some() && now != old && now.level != Level::Privileged && !relaxed {
         // Also the pod that was made a moment ago.
-        review.server.cache().fresh().await?;
-        let pods = review.server.resource("", "pods");
-        let pods = review.server.cached_list(&pods, Some(namespace.name()));
+        review.scope.server.cache().fresh().await?;
+        let pods = review.scope.server.resource("", "pods");
+        let pods = review.scope.server.cached_list(&pods, Some(namespace.name()));
         let pods: Vec<&Object> = pods.iter().map(AsRef::as_ref).collect();
         existing(namespace.name(), &pods, now).into_iter().for_each(|text| review.warn(text));
     }

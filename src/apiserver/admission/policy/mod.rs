@@ -53,7 +53,7 @@ async fn applied<'r>(
             None => true,
         };
         if matches {
-            let params = match params::of(catalog, &bound.policy, binding, review.namespace) {
+            let params = match params::of(catalog, &bound.policy, binding, review.scope.namespace) {
                 Ok(None) => Ok(vec![Value::Null]),
                 Ok(Some(params)) => find(review, catalog, params).await,
                 Err(why) => Err(why),
@@ -67,7 +67,7 @@ async fn applied<'r>(
 /// Reads the `params` of a binding.
 async fn find(review: &Review<'_>, catalog: &Catalog, params: Params<'_>) -> Result<Vec<Value>, String> {
     let Params { resource, namespace, reference } = params;
-    let server = review.server;
+    let server = review.scope.server;
     let stored = catalog.stored(&resource.group, &resource.plural).map_or(resource, AsRef::as_ref);
     let found: Vec<Arc<Object>> = if reference.name.is_empty() {
         let all = server.cached_list(stored, resource.namespaced.then_some(namespace)).into_iter();
@@ -92,7 +92,7 @@ async fn find(review: &Review<'_>, catalog: &Catalog, params: Params<'_>) -> Res
 
 /// The policies that have bindings; none if their plug-in is off, or their kind is not served.
 fn current(review: &Review<'_>, mutating: bool) -> Arc<[Bound]> {
-    let (server, policies) = (review.server, review.server.policies());
+    let (server, policies) = (review.scope.server, review.scope.server.policies());
     let (known, plugin, policies, bindings) = match mutating {
         true => (
             &policies.mutating,
@@ -107,7 +107,7 @@ fn current(review: &Review<'_>, mutating: bool) -> Arc<[Bound]> {
             "validatingadmissionpolicybindings",
         ),
     };
-    if review.resource.group == GROUP || !server.config().admission_enabled(plugin, true) {
+    if review.scope.resource.group == GROUP || !server.config().admission_enabled(plugin, true) {
         return Arc::default();
     }
     let catalog = server.catalog();
@@ -157,7 +157,7 @@ pub(super) async fn validate(review: &Review<'_>) -> api::Result<()> {
 }
 
 async fn judge_all(review: &Review<'_>, known: &[Bound]) -> api::Result<()> {
-    let catalog = review.server.catalog();
+    let catalog = review.scope.server.catalog();
     let mut refusals = Vec::new();
     let mut cases = Vec::new();
     let mut inputs: Vec<(GroupVersionKind, Arc<Inputs>)> = Vec::new();
@@ -198,7 +198,7 @@ async fn judge_all(review: &Review<'_>, known: &[Bound]) -> api::Result<()> {
             let binding = &case.bound.bindings[case.binding];
             refusals.extend(act(review, &case.bound, binding, verdict, &mut audited));
         }
-        if let Some(record) = review.record.filter(|_| !audited.is_empty()) {
+        if let Some(record) = review.scope.record.filter(|_| !audited.is_empty()) {
             record.annotate(FAILURES, Value::from(audited).to_string());
         }
     }
@@ -236,7 +236,7 @@ fn act(
     audited: &mut Vec<Value>,
 ) -> Option<Status> {
     let does = |action: &str| binding.actions.iter().any(|wanted| wanted == action);
-    if let Some(record) = review.record {
+    if let Some(record) = review.scope.record {
         for (key, value) in verdict.annotations {
             record.annotate(&format!("{}/{key}", bound.policy.name), value);
         }

@@ -54,7 +54,7 @@ impl Round {
 
 /// Evaluates a policy for all its bindings. Whether the object changed; `None` if the policy does not match.
 async fn mutate(review: &mut Review<'_>, bound: &Bound) -> api::Result<Option<bool>> {
-    let catalog = review.server.catalog();
+    let catalog = review.scope.server.catalog();
     let (mut matched, mut changed) = (false, false);
     for Applied { binding, sent, params } in applied(review, &catalog, bound).await? {
         matched = true;
@@ -125,7 +125,7 @@ async fn one(
         return Ok(false);
     };
     let Some(object) = review.object.as_deref() else { return Ok(true) };
-    let before = request::convert(review, object.clone(), review.resource, sent).await.map_err(text)?;
+    let before = request::convert(review, object.clone(), review.scope.resource, sent).await.map_err(text)?;
     let after = bound.policy.mutations[position].apply(
         request::schema(review, sent, &before).as_deref(),
         &before,

@@ -57,10 +57,10 @@ impl Webhooks {
 
 /// All webhooks; none for webhook configurations themselves.
 fn hooks(review: &Review<'_>, mutating: bool) -> Arc<[Arc<Hook>]> {
-    if review.resource.group == GROUP {
+    if review.scope.resource.group == GROUP {
         return Arc::default();
     }
-    review.server.webhooks().current(review.server, mutating)
+    review.scope.server.webhooks().current(review.scope.server, mutating)
 }
 
 /// Calls a webhook; `None` if its conditions do not hold, or if the call failed and failurePolicy is Ignore.
@@ -70,7 +70,7 @@ async fn ask(
     sent: &Resource,
     mutates: bool,
 ) -> api::Result<Option<Answer>> {
-    if review.dry_run && !hook.takes_dry_runs {
+    if review.scope.dry_run && !hook.takes_dry_runs {
         let text = format!("admission webhook {:?} does not support dry run", hook.name);
         return Err(Status::bad_request(text));
     }
@@ -81,14 +81,14 @@ async fn ask(
         Err(why) => return failed(hook, format!("matchConditions: {why}")).map(|()| None),
     }
     let digest = Sha256::digest(request.to_string()).into();
-    let answer = match review.record.and_then(|record| record.find(&hook.id, digest)) {
+    let answer = match review.scope.record.and_then(|record| record.find(&hook.id, digest)) {
         Some(answer) => answer,
         None => {
             // Boxed, to keep the future small for the writes that match no webhook.
-            let answer = Box::pin(call(review.server, hook, request, mutates));
+            let answer = Box::pin(call(review.scope.server, hook, request, mutates));
             // Validating webhooks are called at the same time: all of them together are waited for.
             let answer = if mutates { waiting(answer).await } else { answer.await };
-            if let Some(record) = review.record {
+            if let Some(record) = review.scope.record {
                 record.keep(&hook.id, digest, answer.clone());
             }
             answer
@@ -140,7 +140,7 @@ async fn call(server: &Server, hook: &Hook, request: Value, mutates: bool) -> Re
 
 /// Calls all matching validating webhooks in parallel.
 pub(super) async fn validate(review: &Review<'_>) -> api::Result<()> {
-    let (hooks, catalog) = (hooks(review, false), review.server.catalog());
+    let (hooks, catalog) = (hooks(review, false), review.scope.server.catalog());
     let calls = hooks.iter().map(|hook| async {
         match request::matches(review, &hook.matcher, &catalog).await? {
             Some(sent) => ask(review, hook, sent, false).await.map(drop),
@@ -187,7 +187,7 @@ impl Round {
 
 /// Calls a mutating webhook and applies its patch. Whether the object changed; `None` if the webhook was not called.
 async fn change(review: &mut Review<'_>, hook: &Arc<Hook>) -> api::Result<Option<bool>> {
-    let catalog = review.server.catalog();
+    let catalog = review.scope.server.catalog();
     let Some(sent) = request::matches(review, &hook.matcher, &catalog).await? else { return Ok(None) };
     let Some(answer) = ask(review, hook, sent, true).await? else { return Ok(None) };
     let Some(patch) = answer.patch.filter(|patch| patch.as_array().is_none_or(|steps| !steps.is_empty()))
@@ -209,7 +209,7 @@ async fn patched(review: &Review<'_>, name: &str, sent: &Resource, patch: &Value
         )));
     };
     let spoilt = |why: &str| Status::internal(format!("admission webhook {name:?} spoils the object: {why}"));
-    let before = request::convert(review, object.clone(), review.resource, sent).await?;
+    let before = request::convert(review, object.clone(), review.scope.resource, sent).await?;
     let after = api::patch::json(&before.clone().into_value(), patch).map_err(|s| spoilt(s.message()))?;
     request::accept(review, sent, &before, after).await.map_err(|why| spoilt(&why))
 }

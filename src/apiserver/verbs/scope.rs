@@ -1,0 +1,115 @@
+//! The parameters of a write, by a client or by the server itself. Admission and the transaction borrow the same ones.
+
+use super::{mistakes, target::Target};
+use crate::{
+    admission::{self, Operation, Record, Review},
+    authn::UserInfo,
+    fence::Fence,
+    server::Server,
+    strategy,
+    warnings::Warnings,
+};
+use api::{Object, catalog::Resource, status::Status};
+
+/// What a write needs.
+#[derive(Clone, Copy)]
+pub(crate) struct Scope<'a> {
+    /// The server.
+    pub(crate) server: &'a Server,
+    /// Who writes; `None` for the server itself, whom admission does not concern.
+    pub(crate) user: Option<&'a UserInfo>,
+    /// The resource in its storage version.
+    pub(crate) resource: &'a Resource,
+    /// The resource in the version that the writer speaks.
+    pub(crate) asked: &'a Resource,
+    /// e.g. `status`, or empty.
+    pub(crate) subresource: &'a str,
+    /// Field manager of the request; `None` when managedFields stay as they are.
+    pub(crate) manager: Option<&'a str>,
+    /// Namespace, empty for cluster-scoped resources.
+    pub(crate) namespace: &'a str,
+    /// The epoch the writer claims.
+    pub(crate) fence: Option<&'a Fence>,
+    /// Do everything but write.
+    pub(crate) dry_run: bool,
+    /// What the client will be told beside the answer.
+    pub(crate) warnings: Option<&'a Warnings>,
+    /// Earlier answers of webhooks to this request.
+    pub(crate) record: Option<&'a Record>,
+}
+
+impl<'a> Scope<'a> {
+    /// The server itself as the writer.
+    pub(crate) fn server(server: &'a Server, resource: &'a Resource, namespace: &'a str) -> Self {
+        Scope {
+            server,
+            user: None,
+            resource,
+            asked: resource,
+            subresource: "",
+            manager: None,
+            namespace,
+            fence: None,
+            dry_run: false,
+            warnings: None,
+            record: None,
+        }
+    }
+
+    /// One object to write.
+    pub(crate) fn target<'s>(&'s self, name: &'s str) -> Target<'s> {
+        Target { scope: self, name }
+    }
+
+    /// Mutating admission.
+    pub(crate) async fn admit(
+        &self,
+        operation: Operation,
+        name: &str,
+        object: Option<&mut Object>,
+        old: Option<&Object>,
+    ) -> api::Result<()> {
+        let Some(user) = self.user else { return Ok(()) };
+        admission::admit(&mut Review { scope: self, user, operation, name, object, old }).await
+    }
+
+    /// Validating admission.
+    pub(crate) async fn permit(
+        &self,
+        operation: Operation,
+        name: &str,
+        object: Option<&mut Object>,
+        old: Option<&Object>,
+    ) -> api::Result<()> {
+        let Some(user) = self.user else { return Ok(()) };
+        admission::validate(&mut Review { scope: self, user, operation, name, object, old }).await
+    }
+
+    /// Defaults by schema, then by kind.
+    pub(crate) fn default(&self, object: &mut Object) {
+        if let Some(schema) = &self.resource.schema {
+            let mut value = std::mem::take(object).into_value();
+            schema.default(&mut value);
+            *object = Object::try_from(value).unwrap_or_default();
+        }
+        strategy::of(self.resource).default(object);
+        self.settle(object);
+    }
+
+    /// Brings an object of a built-in kind into the one form in which it is compared, checked and stored.
+    pub(crate) fn settle(&self, object: &mut Object) {
+        if let Some(schema) = &self.resource.schema {
+            schema.settle(object);
+        }
+    }
+
+    /// Validation by schema, then by kind.
+    pub(crate) fn validate(&self, new: &Object, old: Option<&Object>) -> api::Result<()> {
+        let mut errors = mistakes(self.resource, self.subresource, new, old);
+        strategy::validate_as(self.asked, new, old, &mut errors);
+        match errors.is_empty() {
+            true => Ok(()),
+            false => Err(Status::invalid(&self.resource.group_kind(), new.name(), errors)),
+        }
+    }
+}
