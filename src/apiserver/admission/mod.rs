@@ -5,7 +5,7 @@
 //! (patches too), deletions and connects. Writes of the server itself do not come here.
 
 mod certificates;
-mod default_storage_class;
+mod default_class;
 mod default_toleration_seconds;
 mod deny_service_external_ips;
 mod effect;
@@ -153,7 +153,7 @@ const PLUGINS: &[Row] = &[
     on("PodSecurity", &pod_security::PodSecurity),
     on("Priority", &priority::Priority),
     on("DefaultTolerationSeconds", &default_toleration_seconds::DefaultTolerationSeconds),
-    on("DefaultStorageClass", &default_storage_class::DefaultStorageClass),
+    on("DefaultStorageClass", &default_class::STORAGE),
     on("StorageObjectInUseProtection", &storage_object_in_use_protection::StorageObjectInUseProtection),
     on("PersistentVolumeClaimResize", &persistent_volume_claim_resize::PersistentVolumeClaimResize),
     on("RuntimeClass", &runtime_class::RuntimeClass),
@@ -163,6 +163,7 @@ const PLUGINS: &[Row] = &[
     on("CertificateSubjectRestriction", &certificates::SubjectRestriction),
     on("RBACEscalation", &rbac_escalation::RbacEscalation),
     on("Effect", &effect::Effect),
+    on("DefaultIngressClass", &default_class::INGRESS),
     off("DenyServiceExternalIPs", &deny_service_external_ips::DenyServiceExternalIps),
     on("PodTopologyLabels", &pod_topology_labels::PodTopologyLabels),
 ];

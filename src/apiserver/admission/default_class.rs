@@ -1,0 +1,101 @@
+//! DefaultStorageClass and DefaultIngressClass: a new claim or Ingress that names no class gets the default one.
+
+use std::{cmp::Reverse, sync::Arc};
+
+use api::{
+    Object,
+    storage::{CLASS, DEFAULT_CLASS},
+};
+
+use super::{Operation, Plugin, Review};
+
+/// A kind whose objects have a class.
+pub(super) struct DefaultClass {
+    /// Group and plural of the objects, and of their classes.
+    objects: (&'static str, &'static str),
+    classes: (&'static str, &'static str),
+    /// The field that names the class, and the annotation that it replaced.
+    field: &'static str,
+    annotation: &'static str,
+    /// The annotation of default classes.
+    marker: &'static str,
+}
+
+pub(super) const STORAGE: DefaultClass = DefaultClass {
+    objects: ("", "persistentvolumeclaims"),
+    classes: ("storage.k8s.io", "storageclasses"),
+    field: "spec.storageClassName",
+    annotation: CLASS,
+    marker: DEFAULT_CLASS,
+};
+
+pub(super) const INGRESS: DefaultClass = DefaultClass {
+    objects: ("networking.k8s.io", "ingresses"),
+    classes: ("networking.k8s.io", "ingressclasses"),
+    field: "spec.ingressClassName",
+    annotation: "kubernetes.io/ingress.class",
+    marker: "ingressclass.kubernetes.io/is-default-class",
+};
+
+#[async_trait::async_trait]
+impl Plugin for DefaultClass {
+    async fn admit(&self, review: &mut Review<'_>) -> api::Result<()> {
+        if review.operation != Operation::Create || !review.is(self.objects.0, self.objects.1) {
+            return Ok(());
+        }
+        let (server, catalog) = (review.scope.server, review.scope.server.catalog());
+        // `--runtime-config` may have switched the classes off.
+        let classes = catalog.stored(self.classes.0, self.classes.1);
+        if let (Some(object), Some(classes)) = (review.object.as_deref_mut(), classes) {
+            self.choose(object, &server.cached_list(classes, None));
+        }
+        Ok(())
+    }
+}
+
+impl DefaultClass {
+    /// Sets the field to the newest default class. An empty name stays: it asks for no class.
+    fn choose(&self, object: &mut Object, classes: &[Arc<Object>]) {
+        let named = object.get(self.field).is_some_and(|name| !name.is_null());
+        if named || object.annotation(self.annotation).is_some() {
+            return;
+        }
+        let defaults = classes.iter().filter(|class| class.annotation(self.marker) == Some("true"));
+        if let Some(class) = defaults.max_by_key(|class| (class.creation_timestamp(), Reverse(class.name())))
+        {
+            object.set(self.field, class.name());
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use serde_json::{Value, json};
+
+    #[test]
+    fn which_class_a_claim_gets() {
+        let class = |name: &str, time: &str, default: &str| {
+            let meta =
+                json!({"name": name, "creationTimestamp": time, "annotations": {(DEFAULT_CLASS): default}});
+            Arc::new(Object::try_from(json!({"metadata": meta})).unwrap())
+        };
+        let classes = [
+            class("old", "2026-01-01T00:00:00Z", "true"),
+            class("b", "2026-01-02T00:00:00Z", "true"),
+            class("a", "2026-01-02T00:00:00Z", "true"),
+            class("other", "2026-01-03T00:00:00Z", "false"),
+        ];
+        let check = |claim: Value, classes: &[Arc<Object>], expect: Option<&str>| {
+            let mut object = Object::try_from(claim.clone()).unwrap();
+            STORAGE.choose(&mut object, classes);
+            assert_eq!(object.get("spec.storageClassName").and_then(Value::as_str), expect, "{claim}");
+        };
+        check(json!({"spec": {}}), &classes, Some("a"));
+        check(json!({"spec": {}}), &classes[..1], Some("old"));
+        check(json!({"spec": {}}), &classes[3..], None);
+        check(json!({"spec": {"storageClassName": "mine"}}), &classes, Some("mine"));
+        check(json!({"spec": {"storageClassName": ""}}), &classes, Some(""));
+        check(json!({"metadata": {"annotations": {(CLASS): "x"}}, "spec": {}}), &classes, None);
+    }
+}
