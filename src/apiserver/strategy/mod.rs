@@ -104,6 +104,7 @@ pub(crate) fn of(resource: &Resource) -> &'static dyn Strategy {
     }
     match (resource.group.as_str(), resource.kind.as_str()) {
         ("", "Pod") => &pod::Pod,
+        ("", "PodTemplate") => &workload::PodTemplate,
         ("", "Service") => &service::Service,
         ("", "Secret") => &config::Secret,
         ("", "ConfigMap") => &config::ConfigMap,

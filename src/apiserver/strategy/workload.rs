@@ -6,7 +6,7 @@ use super::{
     immutable,
     kinds::volumes::CLAIM_SPEC,
     meta, podcheck, podspec,
-    rules::{Check, Rule, check, is_empty, label_selector},
+    rules::{Check, Rule, check, is_empty, label_selector, same_mistake},
     values::same,
 };
 use api::{
@@ -316,6 +316,39 @@ impl Strategy for ReplicationController {
         template(new, "spec.template", &mut errors);
         forever(new, "ReplicationController", &mut errors);
         errors
+    }
+}
+
+/// PodTemplates are a template alone, with any restart policy.
+pub(super) struct PodTemplate;
+
+impl Strategy for PodTemplate {
+    fn counts_generation(&self) -> bool {
+        true
+    }
+
+    fn default(&self, object: &mut Object) {
+        podspec::default(object, "template.spec");
+    }
+
+    fn validate(&self, new: &Object, old: Option<&Object>) -> Vec<FieldError> {
+        let mut errors = Vec::new();
+        template(new, "template", &mut errors);
+        // Earlier releases stored them without defaults, and some mistakes show only with them.
+        if let Some(mut old) = old.filter(|_| !errors.is_empty()).cloned() {
+            self.default(&mut old);
+            let before = self.validate(&old, None);
+            errors.retain(|error| !before.iter().any(|known| same_mistake(known, error)));
+        }
+        errors
+    }
+
+    fn warnings(&self, new: &Object) -> Vec<String> {
+        podcheck::warnings::of(new, "template")
+    }
+
+    fn update_warnings(&self, new: &Object, old: &Object) -> Vec<String> {
+        if same(new.get("template"), old.get("template")) { Vec::new() } else { self.warnings(new) }
     }
 }
 

@@ -1,4 +1,4 @@
-//! Kinds of the core group that are small: Endpoints and their slices, nodes, pod templates.
+//! Kinds of the core group that are small: Endpoints and their slices, nodes.
 
 use super::{
     Kind, formats,

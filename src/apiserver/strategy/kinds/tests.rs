@@ -142,3 +142,17 @@ fn what_was_stored_stays_updatable() {
     let why = "must be a DNS name, not an IP address";
     assert_eq!(texts(&new), [format!("spec.rules[0].host: Invalid value: \"10.0.0.2\": {why}")]);
 }
+
+#[test]
+fn a_pod_template_stored_without_defaults_stays_updatable() {
+    let port = serde_json::json!({"containerPort": 80, "hostPort": 80});
+    let stored = serde_json::json!({"apiVersion": "v1", "kind": "PodTemplate",
+        "metadata": {"name": "x", "namespace": "default"},
+        "template": {"spec": {"containers": [{"name": "A_", "image": "b", "ports": [port, port]}]}}});
+    let resource = resource(&stored);
+    let new = ready(&resource, stored.clone());
+    assert_eq!(new.str_at("template.spec.restartPolicy"), "Always");
+    assert!(!mistakes(&resource, "", &new, None).is_empty());
+    let found = mistakes(&resource, "", &new, Some(&Object::try_from(stored).unwrap()));
+    assert!(found.is_empty(), "{found:?}");
+}
