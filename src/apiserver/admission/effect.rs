@@ -12,7 +12,7 @@ impl Plugin for Effect {
         let writes = matches!(review.operation, Operation::Create | Operation::Update);
         if writes
             && review.scope.subresource.is_empty()
-            && let Some(text) = missing(review.scope.resource, review.user)
+            && let Some(text) = missing(review.scope.resource, review.object_name(), review.user)
         {
             review.warn(text);
         }
@@ -21,17 +21,25 @@ impl Plugin for Effect {
 }
 
 const CONTROLLED: &str = "is stored but this version of Trireme has no controller for it";
+const UNALLOCATED: &str = "is stored but this version of Trireme allocates no devices";
+const ONE_RANGE: &str =
+    "is stored but this version of Trireme allocates from --service-cluster-ip-range only";
 
 /// Group, kind and the end of its warning.
 const ROWS: &[(&str, &str, &str)] = &[
+    ("networking.k8s.io", "ServiceCIDR", ONE_RANGE),
+    ("resource.k8s.io", "DeviceClass", UNALLOCATED),
     ("resource.k8s.io", "ResourceClaim", CONTROLLED),
     ("resource.k8s.io", "ResourceClaimTemplate", CONTROLLED),
+    ("resource.k8s.io", "ResourceSlice", UNALLOCATED),
 ];
 
 /// The warning for somebody who writes an object that will have no effect.
-fn missing(resource: &Resource, user: &UserInfo) -> Option<String> {
+fn missing(resource: &Resource, name: &str, user: &UserInfo) -> Option<String> {
     let (_, kind, text) = ROWS.iter().find(|row| row.0 == resource.group && row.1 == resource.kind)?;
-    (!resource.custom && !is_component(user)).then(|| format!("{kind} {text}"))
+    // The default ServiceCIDR shows the range that is in use.
+    let works = *kind == "ServiceCIDR" && name == "kubernetes";
+    (!works && !resource.custom && !is_component(user)).then(|| format!("{kind} {text}"))
 }
 
 /// Whether a part of the system itself writes.
@@ -54,7 +62,7 @@ mod tests {
             let gvk = GroupVersionKind::from_api_version(version, kind);
             let resource = catalog.by_kind(&gvk).expect("a built-in kind");
             let user = UserInfo::authenticated(user, Vec::new());
-            assert_eq!(missing(resource, &user).as_deref(), expect, "{kind} {}", user.name);
+            assert_eq!(missing(resource, "x", &user).as_deref(), expect, "{kind} {}", user.name);
         };
         let (version, kind) = ("resource.k8s.io/v1", "ResourceClaim");
         let text = "ResourceClaim is stored but this version of Trireme has no controller for it";
@@ -63,6 +71,14 @@ mod tests {
         check(version, kind, "system:serviceaccount:kube-system:x", None);
         check(version, kind, "system:kube-controller-manager", None);
         check("apps/v1", "Deployment", "jane", None);
+    }
+
+    #[test]
+    fn only_further_service_cidrs_have_no_effect() {
+        let (catalog, user) = (Catalog::builtin(), UserInfo::authenticated("jane", Vec::new()));
+        let ranges = catalog.stored("networking.k8s.io", "servicecidrs").expect("a built-in kind");
+        assert_eq!(missing(ranges, "kubernetes", &user), None);
+        assert_eq!(missing(ranges, "more", &user), Some(format!("ServiceCIDR {ONE_RANGE}")));
     }
 
     #[test]
