@@ -3,6 +3,7 @@
 //! Keeps true: what is listed is what is served; the same catalog gives the same bytes on every API server.
 //! Documents are large: whoever serves them builds them once per catalog and keeps them.
 
+mod aggregated;
 mod custom;
 mod definitions;
 mod paths;
@@ -10,6 +11,7 @@ mod protobuf;
 mod v2;
 mod v3;
 
+pub use aggregated::Part;
 pub use protobuf::encode as protobuf;
 pub use v2::document as v2;
 pub use v3::{document as v3, index as v3_index};

@@ -1,7 +1,8 @@
-//! `/openapi/v2` and `/openapi/v3`, made from the catalog once per catalog and kept.
+//! `/openapi/v2` and `/openapi/v3`, made from the catalog once per catalog and kept. Extension API servers
+//! contribute what the aggregator last fetched from them: no request here waits for one.
 
 use crate::{respond, server::Server};
-use api::{catalog::Catalog, status::Status};
+use api::{catalog::Catalog, openapi::Part, status::Status};
 use axum::response::Response;
 use bytes::Bytes;
 use http::{HeaderMap, HeaderValue, StatusCode, header};
@@ -24,7 +25,8 @@ pub(crate) struct Documents {
 #[derive(Default)]
 struct Made {
     catalog: Weak<Catalog>,
-    documents: HashMap<String, Document>,
+    /// Each with the parts of extension API servers that it contains.
+    documents: HashMap<String, (Vec<Arc<Part>>, Document)>,
 }
 
 #[derive(Clone)]
@@ -52,19 +54,22 @@ impl Documents {
         &self,
         catalog: &Arc<Catalog>,
         name: &str,
+        parts: Vec<Arc<Part>>,
         make: impl FnOnce(&Catalog) -> Option<Bytes> + Send + 'static,
     ) -> api::Result<Document> {
         let mut made = self.made.clone().lock_owned().await;
         if !std::ptr::eq(made.catalog.as_ptr(), Arc::as_ptr(catalog)) {
             *made = Made { catalog: Arc::downgrade(catalog), documents: HashMap::new() };
         }
-        if let Some(document) = made.documents.get(name) {
+        if let Some((merged, document)) = made.documents.get(name)
+            && *merged == parts
+        {
             return Ok(document.clone());
         }
         let (catalog, name) = (catalog.clone(), name.to_owned());
         let work = tokio::task::spawn_blocking(move || {
             let document = Document::new(make(&catalog)?);
-            made.documents.insert(name, document.clone());
+            made.documents.insert(name, (parts, document.clone()));
             Some(document)
         });
         let failed = |error| Status::internal(format!("the OpenAPI document could not be made: {error}"));
@@ -78,12 +83,11 @@ pub(crate) async fn answer(server: &Server, rest: &[&str], headers: &HeaderMap) 
     let accept = headers.get(header::ACCEPT).and_then(|v| v.to_str().ok()).unwrap_or_default();
     let documents = server.documents();
     let (document, content_type) = match rest {
+        // The type that old clients ask for (with an @) is not a media type: they cannot parse it either.
         ["v2"] if accept.contains("+protobuf") => {
-            let make = |catalog: &Catalog| Some(api::openapi::protobuf(&api::openapi::v2(catalog)).into());
-            // The type that old clients ask for (with an @) is not a media type: they cannot parse it either.
-            (documents.get(&catalog, "v2.pb", make).await?, api::openapi::PROTOBUF_CONTENT_TYPE)
+            (v2(server, "v2.pb", protobuf_of).await?, api::openapi::PROTOBUF_CONTENT_TYPE)
         }
-        ["v2"] => (documents.get(&catalog, "v2", |catalog| json_of(&api::openapi::v2(catalog))).await?, JSON),
+        ["v2"] => (v2(server, "v2", json_of).await?, JSON),
         ["v3"] => {
             let behind = server.aggregated().list();
             let schemas = behind.iter().filter_map(|one| {
@@ -93,7 +97,7 @@ pub(crate) async fn answer(server: &Server, rest: &[&str], headers: &HeaderMap) 
             let schemas: Vec<(String, Value)> = schemas.collect();
             if schemas.is_empty() {
                 let make = |catalog: &Catalog| json_of(&api::openapi::v3_index(catalog));
-                (documents.get(&catalog, "v3", make).await?, JSON)
+                (documents.get(&catalog, "v3", Vec::new(), make).await?, JSON)
             } else {
                 let mut index = api::openapi::v3_index(&catalog);
                 schemas.into_iter().for_each(|(path, place)| index["paths"][path] = place);
@@ -108,11 +112,27 @@ pub(crate) async fn answer(server: &Server, rest: &[&str], headers: &HeaderMap) 
             };
             let (group, version) = (group.to_owned(), version.to_owned());
             let make = move |catalog: &Catalog| json_of(&api::openapi::v3(catalog, &group, &version)?);
-            (documents.get(&catalog, &path.join("/"), make).await?, JSON)
+            (documents.get(&catalog, &path.join("/"), Vec::new(), make).await?, JSON)
         }
         _ => return Err(Status::not_found_path()),
     };
     Ok(conditional(headers, &document, content_type))
+}
+
+/// The v2 document with the parts of all extension API servers, in one encoding.
+async fn v2(server: &Server, name: &str, encode: fn(&Value) -> Option<Bytes>) -> api::Result<Document> {
+    let parts: Vec<Arc<Part>> = server.aggregated().list().into_iter().filter_map(|one| one.part).collect();
+    let merged = parts.clone();
+    let make = move |catalog: &Catalog| {
+        let mut document = api::openapi::v2(catalog);
+        merged.iter().for_each(|part| part.add_to(&mut document));
+        encode(&document)
+    };
+    server.documents().get(&server.catalog(), name, parts, make).await
+}
+
+fn protobuf_of(value: &Value) -> Option<Bytes> {
+    Some(api::openapi::protobuf(value).into())
 }
 
 fn json_of(value: &Value) -> Option<Bytes> {
@@ -143,11 +163,13 @@ mod tests {
         let (documents, catalog) = (Documents::default(), Arc::new(Catalog::builtin()));
         let (other, text) = mpsc::channel();
         let make = move |_: &Catalog| text.recv_timeout(Duration::from_secs(10)).ok();
-        let get = documents.get(&catalog, "v2", make);
+        let get = documents.get(&catalog, "v2", Vec::new(), make);
         let (document, sent) = tokio::join!(get, async { other.send(Bytes::from_static(b"{}")) });
         sent.unwrap();
         assert_eq!(document.unwrap().body, "{}");
-        let again = documents.get(&catalog, "v2", |_| None).await;
+        let again = documents.get(&catalog, "v2", Vec::new(), |_| None).await;
         assert_eq!(again.unwrap().body, "{}");
+        let with_part = documents.get(&catalog, "v2", vec![Arc::default()], |_| json_of(&json!([]))).await;
+        assert_eq!(with_part.unwrap().body, "[]");
     }
 }

@@ -13,9 +13,10 @@ use api::{
     Object,
     catalog::Resource,
     condition::{holds, set},
+    openapi::Part,
 };
 use axum::{body::Body, extract::Request};
-use futures::future::join_all;
+use futures::future::{join, join_all};
 use http::StatusCode;
 use serde_json::{Value, json};
 use tokio_util::sync::CancellationToken;
@@ -32,6 +33,8 @@ const LOOK: Duration = Duration::from_millis(500);
 const AGAIN: Duration = Duration::from_secs(10);
 /// Interval of checks while one is not.
 const SOON: Duration = Duration::from_secs(2);
+/// Interval at which a server's `/openapi/v2` is requested: it is large and rarely changes.
+const REFRESH: Duration = Duration::from_secs(60);
 /// Timeout of a check.
 const PATIENCE: Duration = Duration::from_secs(5);
 /// Size limit of a response, bytes.
@@ -115,21 +118,43 @@ async fn probe(server: &Server, service: &Object) -> (Found, Option<Behind>) {
         available: false,
         resources: Arc::default(),
         schema: None,
+        part: None,
+        requested: None,
     });
     behind.priority = (number("spec.groupPriorityMinimum"), number("spec.versionPriority"));
     behind.available = answer.is_ok();
     let found = match answer {
-        Err(found) => found,
+        Err(found) => {
+            behind.requested = None;
+            found
+        }
         Ok(list) => {
             behind.resources = Arc::new(list);
             // Many extension API servers publish no OpenAPI document: that is no failure.
-            let index = ask(server, service, "/openapi/v3").await.unwrap_or_default();
+            let index = Box::pin(ask(server, service, "/openapi/v3"));
+            let (index, ()) = join(index, Box::pin(refresh(server, service, &mut behind))).await;
+            let index = index.unwrap_or_default();
             let path = format!("apis/{group}/{version}");
             behind.schema = index["paths"][path]["serverRelativeURL"].as_str().map(str::to_owned);
             Found { available: true, reason: "Passed", message: "all checks passed".into() }
         }
     };
     (found, Some(behind))
+}
+
+/// Renews a server's part of `/openapi/v2` when that is due. After a failure the last part stays.
+async fn refresh(server: &Server, service: &Object, behind: &mut Behind) {
+    if behind.requested.is_some_and(|at| at.elapsed() < REFRESH) {
+        return;
+    }
+    behind.requested = Some(Instant::now());
+    let document = ask(server, service, "/openapi/v2").await.map_err(|found| found.message);
+    match document.and_then(|document| Part::new(&document, &behind.group, &behind.version)) {
+        // The merged document shares the part that it was made from.
+        Ok(part) if behind.part.as_deref() == Some(&part) => {}
+        Ok(part) => behind.part = Some(Arc::new(part)),
+        Err(why) => tracing::debug!(name = service.name(), why, "OpenAPI v2 document not merged"),
+    }
 }
 
 /// Response of an extension API server to a GET, or why it is not available.

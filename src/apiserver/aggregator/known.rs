@@ -3,8 +3,10 @@
 use std::{
     collections::BTreeMap,
     sync::{Arc, PoisonError, RwLock},
+    time::Instant,
 };
 
+use api::openapi::Part;
 use serde_json::Value;
 
 /// A group and version that an extension API server serves.
@@ -19,6 +21,10 @@ pub(crate) struct Behind {
     pub(super) resources: Arc<Value>,
     /// Path of its OpenAPI document, from its own `/openapi/v3`.
     pub(crate) schema: Option<String>,
+    /// Its part of `/openapi/v2`, from its last usable document.
+    pub(crate) part: Option<Arc<Part>>,
+    /// When that document was last requested; `None` if not since the server became available.
+    pub(super) requested: Option<Instant>,
 }
 
 /// Groups and versions of extension API servers, by the names of their APIServices.

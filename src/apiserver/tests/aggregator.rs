@@ -8,6 +8,7 @@ use apiserver::store::memory::Memory;
 use axum::{Router, extract::Request};
 use common::{
     Api, call,
+    custom::until,
     kubelet::{ADDRESS, Pki, in_a_namespace},
 };
 use http::header;
@@ -25,7 +26,7 @@ fn other_servers_answer_for_their_groups() {
     in_a_namespace();
 }
 
-/// The extension API server: discovery, an OpenAPI index, and otherwise the path and user of the request.
+/// The extension API server: discovery, OpenAPI documents, and otherwise the path and user of the request.
 async fn behind(request: Request) -> String {
     let peer = request.extensions().get::<Peer>().and_then(Peer::identity).unwrap().common_name.clone();
     assert_eq!(peer, "front-proxy-client");
@@ -36,6 +37,12 @@ async fn behind(request: Request) -> String {
             "resources": [{"name": "cups", "singularName": "cup", "namespaced": true, "kind": "Cup", "verbs": ["list"]}]}),
         "/openapi/v3" => json!({"paths": {"apis/tea.example.com/v1":
             {"serverRelativeURL": "/openapi/v3/apis/tea.example.com/v1?hash=1"}}}),
+        "/openapi/v2" => {
+            let item = |name: &str| json!({"get": {"responses": {"200": {"schema": {"$ref": name}}}}});
+            json!({"definitions": {"Cup": {"type": "object"}}, "paths": {
+                "/apis/tea.example.com/v1/cups": item("#/definitions/Cup"),
+                "/apis/broken.example.com/v1/pots": item("#/definitions/Missing")}})
+        }
         _ => {
             let value = |name: &str| {
                 let all = request.headers().get_all(name).iter();
@@ -118,9 +125,21 @@ async fn inside() {
         index["paths"]["apis/tea.example.com/v1"].is_object() && index["paths"]["apis/apps/v1"].is_object()
     );
 
+    openapi_v2_has_the_usable_parts(&api, &bundle).await;
     a_metrics_server_takes_over(&api, &bundle).await;
     stop.cancel();
     api.stop().await;
+}
+
+async fn openapi_v2_has_the_usable_parts(api: &Api, bundle: &str) {
+    create(api, SERVICES, service("v1", "broken.example.com", "behind", bundle)).await;
+    available(api, "v1.broken.example.com", "Passed").await;
+    until(api, "/apis", |_, groups| groups.to_string().contains("broken.example.com")).await;
+    let (_, document) = get(api, "/openapi/v2").await;
+    let has = |path: &str| document["paths"][path].is_object();
+    assert!(has("/apis/tea.example.com/v1/cups") && has("/apis/apps/v1/deployments"));
+    assert!(!has("/apis/broken.example.com/v1/pots"));
+    assert_eq!(document["definitions"]["Cup"], json!({"type": "object"}));
 }
 
 /// metrics-server serves `metrics.k8s.io` while its APIService exists. Other built-in groups are not delegated.

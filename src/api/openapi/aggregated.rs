@@ -1,0 +1,193 @@
+//! The part of `/openapi/v2` that an extension API server contributes.
+//!
+//! Keeps true: a part describes its own group and version only, and replaces nothing. One with a dangling reference or a
+//! malformed schema is refused, because kubectl would refuse the whole merged document for it.
+
+use std::collections::BTreeMap;
+
+use serde_json::{Map, Value};
+
+const DEFINITIONS: &str = "#/definitions/";
+const KINDS: &str = "x-kubernetes-group-version-kind";
+/// Prefixes of Kubernetes' own types, of which every server has a copy: the first one serves all.
+const SHARED: [&str; 2] = ["io.k8s.api.", "io.k8s.apimachinery."];
+/// Size limit of all copies of shared parameters in a part, bytes.
+const INLINED: usize = 8 << 20;
+
+/// The paths of one group and version, and the definitions that they refer to.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Part {
+    paths: Map<String, Value>,
+    definitions: Map<String, Value>,
+}
+
+impl Part {
+    /// Extracts a group and version from a server's v2 document.
+    ///
+    /// # Errors
+    /// A message when the part is malformed or too large.
+    pub fn new(document: &Value, group: &str, version: &str) -> Result<Self, String> {
+        let prefix = format!("/apis/{group}/{version}/");
+        let paths = document["paths"].as_object().ok_or("the document has no paths")?;
+        let (mut part, mut needed, mut budget) = (Self::default(), Vec::new(), INLINED);
+        for (path, item) in paths.iter().filter(|(path, item)| path.starts_with(&prefix) && item.is_object())
+        {
+            let mut item = item.clone();
+            inline(&mut item, &document["parameters"], &mut budget)?;
+            references(&mut item, &mut |reference| needed.push(reference.clone()));
+            part.paths.insert(path.clone(), item);
+        }
+        while let Some(reference) = needed.pop() {
+            let broken = || format!("{reference:?} refers to no valid definition");
+            let name = reference.strip_prefix(DEFINITIONS).ok_or_else(broken)?;
+            if part.definitions.contains_key(name) {
+                continue;
+            }
+            let mut definition = document["definitions"][name].clone();
+            if !is_schema(&definition) {
+                return Err(broken());
+            }
+            if let Some(Value::Array(kinds)) = definition.get_mut(KINDS) {
+                kinds.retain(|kind| kind["group"] == group && kind["version"] == version);
+            }
+            references(&mut definition, &mut |reference| needed.push(reference.clone()));
+            part.definitions.insert(name.to_owned(), definition);
+        }
+        Ok(part)
+    }
+
+    /// Adds the part to a v2 document, unless that describes one of its paths already (`metrics.k8s.io`). Definitions
+    /// whose names are taken get a suffix, as upstream: `_v2`, `_v3`.
+    pub fn add_to(&self, document: &mut Value) {
+        if self.paths.keys().any(|path| document["paths"].get(path).is_some()) {
+            return;
+        }
+        let renamed = self.renamed(&document["definitions"]);
+        let copy = |value: &Value| {
+            let mut value = value.clone();
+            references(&mut value, &mut |reference| {
+                if let Some(name) = reference.strip_prefix(DEFINITIONS).and_then(|name| renamed.get(name)) {
+                    *reference = format!("{DEFINITIONS}{name}");
+                }
+            });
+            value
+        };
+        for (path, item) in &self.paths {
+            document["paths"][path] = copy(item);
+        }
+        for (name, definition) in &self.definitions {
+            let place = &mut document["definitions"][renamed.get(name).unwrap_or(name)];
+            if place.is_null() {
+                *place = copy(definition);
+            }
+        }
+    }
+
+    /// New names of the definitions whose own are taken.
+    fn renamed(&self, taken: &Value) -> BTreeMap<String, String> {
+        let is_shared = |name: &str| SHARED.iter().any(|prefix| name.starts_with(*prefix));
+        let is_free = |name: &String| taken.get(name).is_none() && !self.definitions.contains_key(name);
+        let clashing = self.definitions.keys().filter(|name| taken.get(*name).is_some() && !is_shared(name));
+        let free = |name: &str| (2..u32::MAX).map(|n| format!("{name}_v{n}")).find(is_free);
+        clashing.filter_map(|name| Some((name.clone(), free(name)?))).collect()
+    }
+}
+
+/// Replaces references to a document's shared parameters by copies: the merged document has no such section.
+fn inline(value: &mut Value, parameters: &Value, budget: &mut usize) -> Result<(), String> {
+    let name = value["$ref"].as_str().and_then(|reference| reference.strip_prefix("#/parameters/"));
+    if let Some(parameter) = name.and_then(|name| parameters.get(name)) {
+        *budget = budget.checked_sub(parameter.to_string().len()).ok_or("the parameters are too large")?;
+        value.clone_from(parameter);
+        return Ok(());
+    }
+    match value {
+        Value::Object(map) => map.values_mut().try_for_each(|inner| inline(inner, parameters, budget)),
+        Value::Array(items) => items.iter_mut().try_for_each(|inner| inline(inner, parameters, budget)),
+        _ => Ok(()),
+    }
+}
+
+/// Visits the text of every `$ref`.
+fn references(value: &mut Value, visit: &mut dyn FnMut(&mut String)) {
+    if let Some(Value::String(reference)) = value.get_mut("$ref") {
+        visit(reference);
+    }
+    match value {
+        Value::Object(map) => map.values_mut().for_each(|inner| references(inner, visit)),
+        Value::Array(items) => items.iter_mut().for_each(|inner| references(inner, visit)),
+        _ => {}
+    }
+}
+
+/// Whether kubectl can make a model of it: a reference or at most one known type, and items for every array.
+fn is_schema(schema: &Value) -> bool {
+    let typed = match schema["type"].as_str() {
+        _ if schema["$ref"].is_string() => schema["type"].is_null() && schema["properties"].is_null(),
+        Some("array") => is_schema(&schema["items"]),
+        Some(other) => matches!(other, "object" | "string" | "integer" | "number" | "boolean"),
+        None => schema.is_object() && schema["type"].is_null(),
+    };
+    let properties = schema["properties"].as_object().into_iter().flat_map(Map::values);
+    let additional = schema.get("additionalProperties").filter(|values| values.is_object());
+    typed && properties.chain(additional).all(is_schema)
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    const CUPS: &str = "/apis/tea/v1/cups";
+    const META: &str = "io.k8s.apimachinery.Meta";
+
+    fn to(name: &str) -> Value {
+        json!({"$ref": format!("{DEFINITIONS}{name}")})
+    }
+
+    fn remote(cup: &Value) -> Value {
+        json!({
+            "paths": {(CUPS): {"parameters": [{"$ref": "#/parameters/body"}]}, "/apis/tea/v1beta1/cups": {}},
+            "parameters": {"body": {"in": "body", "schema": to("Cup")}},
+            "definitions": {"Cup": cup, (META): {"type": "string"}, "Unused": 1},
+        })
+    }
+
+    #[test]
+    fn a_part_replaces_nothing() {
+        let own = json!({"group": "tea", "version": "v1", "kind": "Cup"});
+        let cup = json!({"properties": {"metadata": to(META), "next": to("Cup")},
+            (KINDS): [own, {"group": "", "version": "v1", "kind": "Pod"}]});
+        let part = Part::new(&remote(&cup), "tea", "v1").unwrap();
+        let mut document = json!({"paths": {}, "definitions": {"Cup": {}, (META): {}}});
+        let cup = json!({"properties": {"metadata": to(META), "next": to("Cup_v2")}, (KINDS): [own]});
+        let expect = json!({
+            "paths": {(CUPS): {"parameters": [{"in": "body", "schema": to("Cup_v2")}]}},
+            "definitions": {"Cup": {}, (META): {}, "Cup_v2": cup},
+        });
+        for _ in 0..2 {
+            part.add_to(&mut document);
+            assert_eq!(document, expect);
+        }
+    }
+
+    #[test]
+    fn broken_parts_are_refused() {
+        assert!(Part::new(&json!([]), "tea", "v1").is_err());
+        let elsewhere = json!({"$ref": "other.json"});
+        for field in [to("Missing"), elsewhere, json!(1), json!({"type": "array"}), json!({"type": "odd"})] {
+            let document = remote(&json!({"properties": {"a": field}}));
+            assert!(Part::new(&document, "tea", "v1").is_err(), "{field}");
+        }
+    }
+
+    #[test]
+    fn copies_of_parameters_are_limited() {
+        let check = |mut budget: usize| {
+            let mut twice = json!([{"$ref": "#/parameters/a"}, {"$ref": "#/parameters/a"}]);
+            inline(&mut twice, &json!({"a": {}}), &mut budget).is_ok()
+        };
+        assert_eq!((check(4), check(3)), (true, false));
+    }
+}
