@@ -79,8 +79,9 @@ impl Flows {
             return (ids, Ok(None));
         };
         let patience = server.config().flags.request_timeout / PATIENCE;
+        let width = width(info, || objects(server, info));
         let waiting = Waiting::new(&row.waiting);
-        let seats = level.enter(row.schema.flow(user, info), width(server, info), patience).await;
+        let seats = level.enter(row.schema.flow(user, info), width, patience).await;
         drop(waiting);
         if seats.is_ok() {
             row.dispatched.inc();
@@ -190,14 +191,18 @@ fn limits(level: &Object, total: usize, all: f64) -> (Limits, usize) {
 }
 
 /// Seats that a request takes: lists by the number of objects that there are, unless they are for one of them.
-fn width(server: &Server, info: &RequestInfo) -> usize {
+fn width(info: &RequestInfo, objects: impl FnOnce() -> usize) -> usize {
     if info.verb != "list" || !info.name.is_empty() {
         return 1;
     }
+    objects().div_ceil(OBJECTS_PER_SEAT).clamp(1, WIDEST)
+}
+
+/// The number of cached objects of a request's resource.
+fn objects(server: &Server, info: &RequestInfo) -> usize {
     let catalog = server.catalog();
     let resource = catalog.stored(&info.group, &info.resource);
-    let count = resource.and_then(|resource| server.cache().shard(resource)).map_or(0, |shard| shard.len());
-    count.div_ceil(OBJECTS_PER_SEAT).clamp(1, WIDEST)
+    resource.and_then(|resource| server.cache().shard(resource)).map_or(0, |shard| shard.len())
 }
 
 impl Refusal {
@@ -230,6 +235,18 @@ impl Drop for Waiting<'_> {
 mod tests {
     use super::*;
     use serde_json::json;
+
+    #[test]
+    fn a_list_takes_seats_by_the_number_of_objects() {
+        let seats = |verb: &'static str, name: &str, count: usize| {
+            width(&RequestInfo { verb, name: name.into(), ..RequestInfo::default() }, || count)
+        };
+        let counts = [0, 100, 101, 900, 901, 150_000];
+        assert_eq!(counts.map(|count| seats("list", "", count)), [1, 1, 2, 9, 10, 10]);
+        for (verb, name) in [("list", "one"), ("get", "one"), ("watch", ""), ("create", "")] {
+            assert_eq!(seats(verb, name, 150_000), 1, "{verb} {name}");
+        }
+    }
 
     #[test]
     fn levels_get_their_shares() {
