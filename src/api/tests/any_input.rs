@@ -2,13 +2,15 @@
 
 use api::{
     Object, Schema,
+    cel::Program,
     field::Path,
     jsonpath::JsonPath,
-    patch,
+    patch, protobuf,
     quantity::Quantity,
     selector::{FieldSelector, LabelSelector},
 };
 use proptest::prelude::{Just, Strategy, any, prop, prop_assert_eq, prop_oneof, proptest};
+use proptest::test_runner::{Config, RngSeed};
 use serde_json::{Map, Value, json};
 
 /// JSON trees made of the words that patches and pods are made of.
@@ -116,5 +118,72 @@ proptest! {
             schema.default(&mut value);
             schema.validate(&value, &Path::root());
         }
+    }
+}
+
+/// CEL expressions, mostly well-formed, over values at the limits of their types.
+fn expression() -> impl Strategy<Value = String> {
+    let leaves = "self self.spec null true 0 -1 2u 1e308 9223372036854775807 -9223372036854775808 '' 'é(' '1Gi' \
+                  b'a' [] [1,2] {} duration('1h') timestamp('9999-12-31T23:59:59Z')";
+    let forms = "@+# @-# @*# @/# @%# @<# @==# @&&# -@ !@ @[#] [@,#] {@:#} @?#:# @.?name.orValue(#) has(@.name) \
+                 size(@) int(@) uint(@) string(@) quantity(@) url(@) cidr(@) @.all(x,#) @.map(x,#) @.matches(#) \
+                 @.split(#) @.substring(#) @.charAt(#) @.indexOf(#) @.sum()";
+    let one_of = |words: &'static str| prop::sample::select(words.split(' ').collect::<Vec<_>>());
+    one_of(leaves).prop_map(String::from).prop_recursive(3, 8, 2, move |inner| {
+        // Operands of type dyn pass the type checker and reach the interpreter.
+        (one_of(forms), inner.clone(), inner).prop_map(|(form, a, b)| {
+            form.replace('@', &format!("dyn({a})")).replace('#', &format!("dyn({b})"))
+        })
+    })
+}
+
+fn evaluate(text: &str, value: &Value) {
+    if let Ok(program) = Program::compile(text, &["self"]) {
+        let _ = program.evaluate(&[("self", value)]);
+    }
+}
+
+/// A pod in protobuf, with a time, a map, a quantity, an inline message and an IntOrString.
+fn encoded_pod() -> Vec<u8> {
+    let container = json!({"name": "c", "resources": {"limits": {"cpu": "1"}}, "livenessProbe": {"httpGet": {"port": 80}}});
+    let metadata = json!({"name": "p", "creationTimestamp": "2026-01-01T00:00:00Z", "labels": {"a": "b"}});
+    let pod =
+        json!({"apiVersion": "v1", "kind": "Pod", "metadata": metadata, "spec": {"containers": [container]}});
+    protobuf::write(&pod).expect("pods have a message")
+}
+
+proptest! {
+    #![proptest_config(Config { rng_seed: RngSeed::Fixed(1), ..Config::default() })]
+
+    #[test]
+    fn cel_expressions(text in expression(), value in tree()) {
+        evaluate(&text, &value);
+    }
+
+    #[test]
+    fn damaged_cel(text in expression(), at in any::<usize>(), noise in "[ -~é\n]{0,4}") {
+        let (before, after) = text.split_at(text.floor_char_boundary(at % text.len()));
+        evaluate(&format!("{before}{noise}"), &Value::Null);
+        evaluate(&format!("{before}{noise}{after}"), &Value::Null);
+    }
+
+    #[test]
+    fn damaged_protobuf(changes in prop::collection::vec(any::<(usize, u8)>(), 0..4), end in any::<usize>()) {
+        let mut bytes = encoded_pod();
+        let length = bytes.len();
+        for (at, byte) in changes {
+            bytes[at % length] = byte;
+        }
+        for body in [&bytes[..], &bytes[..end % length]] {
+            if let Err(status) = protobuf::read(body) {
+                prop_assert_eq!(status.code(), 400);
+            }
+        }
+    }
+
+    #[test]
+    fn protobuf_of_any_tree(value in tree()) {
+        let pod = json!({"apiVersion": "v1", "kind": "Pod", "metadata": value, "spec": value, "status": value});
+        let _ = protobuf::read(&protobuf::write(&pod).expect("pods have a message"));
     }
 }
