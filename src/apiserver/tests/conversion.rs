@@ -334,7 +334,14 @@ async fn faults(test: &Converted) {
     }
     test.now("hang").await;
     let others = async {
-        tokio::time::sleep(Duration::from_millis(100)).await;
+        while test.calls().is_empty() {
+            tokio::time::sleep(Duration::from_millis(10)).await;
+        }
+        let maps = "/api/v1/namespaces/default/configmaps";
+        done(&test.api, "POST", maps, &json!({"metadata": {"name": "meanwhile"}})).await;
+        for path in [maps, "/apis/conv.example.com/v2", "/readyz"] {
+            test.get(path).await;
+        }
         for i in 0..20 {
             done(&test.api, "PATCH", &format!("{OLD}/a"), &json!({"hostPort": format!("x:{i}")})).await;
             assert_eq!(test.get(&format!("{OLD}/a")).await["hostPort"], format!("x:{i}"));

@@ -8,10 +8,11 @@ use apiserver::store::memory::Memory;
 use axum::{
     Json, Router,
     extract::{Path, State},
+    routing::post,
 };
 use base64::{Engine, prelude::BASE64_STANDARD};
 use common::{
-    Api,
+    Api, call,
     kubelet::{in_a_namespace, webhook},
 };
 use serde_json::{Value, json};
@@ -64,6 +65,33 @@ async fn answer(
     Json(json!({"apiVersion": "admission.k8s.io/v1", "kind": "AdmissionReview", "response": response}))
 }
 
+fn verdict(review: &Value, allowed: bool) -> String {
+    let response = json!({"uid": review["request"]["uid"], "allowed": allowed});
+    json!({"apiVersion": "admission.k8s.io/v1", "kind": "AdmissionReview", "response": response}).to_string()
+}
+
+/// A valid response but for its size.
+async fn huge(Json(review): Json<Value>) -> String {
+    verdict(&review, true) + &" ".repeat(4 << 20)
+}
+
+/// Allows the ConfigMap `outer` once it has created `inner`, for which it is called as well.
+async fn callback(State(client): State<kube::Client>, Json(review): Json<Value>) -> String {
+    if review["request"]["name"] != "outer" {
+        return verdict(&review, true);
+    }
+    let (code, _) = call(&client, "POST", MAPS, &[], r#"{"metadata": {"name": "inner"}}"#).await;
+    verdict(&review, code == 201)
+}
+
+fn unusual(client: kube::Client) -> Router {
+    Router::new()
+        .route("/html", post(|_: String| async { "<html>" }))
+        .route("/huge", post(huge))
+        .route("/callback", post(callback))
+        .with_state(client)
+}
+
 struct Hooks {
     api: Api,
     asked: Asked,
@@ -90,8 +118,13 @@ impl Hooks {
         let path = self.path(kind);
         let (code, text) = self.api.call("POST", &path, JSON, &configuration.to_string()).await;
         assert_eq!(code, 201, "{text}");
-        tokio::time::sleep(Duration::from_millis(300)).await;
+        self.cached(kind).await;
         self.asked.lock().unwrap().clear();
+    }
+
+    /// A list without a resourceVersion waits until the watch cache has every acknowledged write.
+    async fn cached(&self, kind: &str) {
+        assert_eq!(self.api.call("GET", &self.path(kind), JSON, "").await.0, 200);
     }
 
     fn path(&self, kind: &str) -> String {
@@ -101,13 +134,17 @@ impl Hooks {
     async fn forget(&self, kind: &str) {
         let (code, text) = self.api.call("DELETE", &format!("{}/c", self.path(kind)), JSON, "").await;
         assert_eq!(code, 200, "{text}");
-        tokio::time::sleep(Duration::from_millis(300)).await;
+        self.cached(kind).await;
     }
 
     async fn create(&self, name: &str, data: Value) -> (u16, Value) {
         let map = json!({"metadata": {"name": name}, "data": data});
         let (code, text) = self.api.call("POST", MAPS, JSON, &map.to_string()).await;
         (code, serde_json::from_str(&text).unwrap())
+    }
+
+    async fn exists(&self, name: &str) -> bool {
+        self.api.call("GET", &format!("{MAPS}/{name}"), JSON, "").await.0 == 200
     }
 
     fn calls(&self) -> Vec<String> {
@@ -120,12 +157,15 @@ impl Hooks {
 async fn inside() {
     let (asked, stop) = (Asked::default(), CancellationToken::new());
     let api = Api::start(Arc::new(Memory::new()), &[]).await;
-    let routes = Router::new().route("/{does}", axum::routing::post(answer)).with_state(asked.clone());
-    let (url, bundle) = webhook(routes, &stop).await;
+    let routes = Router::new().route("/{does}", post(answer)).with_state(asked.clone());
+    let (url, bundle) = webhook(routes.merge(unusual(api.admin.clone())), &stop).await;
     let hooks = Hooks { api, asked, url, bundle };
     denials(&hooks).await;
     failures(&hooks).await;
     changes(&hooks).await;
+    unreadable_answers(&hooks).await;
+    dry_runs(&hooks).await;
+    callbacks(&hooks).await;
     hooks.api.stop().await;
     stop.cancel();
 }
@@ -215,4 +255,36 @@ async fn changes(hooks: &Hooks) {
     // Webhook configurations are not sent to webhooks.
     hooks.forget("mutating").await;
     assert!(hooks.calls().is_empty());
+}
+
+async fn unreadable_answers(hooks: &Hooks) {
+    for (does, why) in [("html", "couldn't decode the answer"), ("huge", "length limit exceeded")] {
+        hooks.register("validating", &[(does, json!({}))]).await;
+        let (code, answer) = hooks.create(does, json!({})).await;
+        assert!(code == 500 && answer["message"].as_str().unwrap().contains(why), "{answer}");
+        hooks.forget("validating").await;
+        hooks.register("mutating", &[(does, json!({"failurePolicy": "Ignore"}))]).await;
+        assert_eq!(hooks.create(does, json!({})).await.0, 201, "{does}");
+        hooks.forget("mutating").await;
+    }
+}
+
+async fn dry_runs(hooks: &Hooks) {
+    hooks.register("mutating", &[("first", json!({"sideEffects": "NoneOnDryRun"}))]).await;
+    let map = json!({"metadata": {"name": "dry"}, "data": {"start": "yes"}}).to_string();
+    let (code, text) = hooks.api.call("POST", &format!("{MAPS}?dryRun=All"), JSON, &map).await;
+    assert!(code == 201 && text.contains(r#""first":"yes""#), "{code} {text}");
+    let request = hooks.asked.lock().unwrap()[0].1.clone();
+    assert_eq!((&request["dryRun"], &request["options"]["dryRun"]), (&json!(true), &json!(["All"])));
+    assert!(!hooks.exists("dry").await);
+    hooks.forget("mutating").await;
+}
+
+/// A write holds no lock while it waits for a webhook.
+async fn callbacks(hooks: &Hooks) {
+    hooks.register("validating", &[("callback", json!({}))]).await;
+    let (code, answer) = hooks.create("outer", json!({})).await;
+    assert_eq!(code, 201, "{answer}");
+    assert!(hooks.exists("inner").await);
+    hooks.forget("validating").await;
 }
