@@ -3,7 +3,7 @@
 mod common;
 
 use apiserver::store::memory::Memory;
-use common::{Api, apply, binary, cases, custom, forms, input, kinds, limits, pods, reads};
+use common::{Api, apply, binary, cases, custom, forms, input, kinds, limits, plugins, pods, reads};
 use std::sync::Arc;
 
 async fn memory() -> Api {
@@ -61,6 +61,9 @@ cases! {
     limits::ranges_fill_gaps_and_hold,
     limits::many_at_once_never_overrun_a_quota,
     limits::quotas_refuse_in_kubernetes_words,
+    plugins::a_new_ingress_gets_the_default_class,
+    plugins::volumes_and_claims_are_protected,
+    plugins::a_claim_grows_if_its_class_allows,
     reads::component_statuses_are_computed,
     reads::events_are_selected_in_the_words_of_their_group,
     pods::the_first_pod_waits_for_its_account,
@@ -104,4 +107,11 @@ async fn balancers_see_a_shutdown_coming() {
     check("/livez", 200).await;
     check("/api/v1/namespaces/default", 200).await;
     api.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn no_new_external_ips() {
+    let store = Arc::new(Memory::new());
+    let strict = Api::start(store.clone(), &["--enable-admission-plugins=DenyServiceExternalIPs"]).await;
+    plugins::no_new_external_ips(Api::start(store, &[]).await, strict).await;
 }
