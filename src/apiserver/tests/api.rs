@@ -3,7 +3,9 @@
 mod common;
 
 use apiserver::store::memory::Memory;
-use common::{Api, apply, binary, cases, custom, forms, input, kinds, limits, plugins, pods, reads};
+use common::{
+    Api, apply, binary, cases, custom, forms, input, kinds, limits, operator, plugins, pods, reads,
+};
 use std::sync::Arc;
 
 async fn memory() -> Api {
@@ -64,6 +66,9 @@ cases! {
     plugins::a_new_ingress_gets_the_default_class,
     plugins::volumes_and_claims_are_protected,
     plugins::a_claim_grows_if_its_class_allows,
+    operator::kube_rs_applies_and_meets_a_conflict,
+    operator::a_kube_rs_controller_reconciles,
+    operator::one_kube_rs_candidate_gets_a_lease,
     reads::component_statuses_are_computed,
     reads::events_are_selected_in_the_words_of_their_group,
     pods::the_first_pod_waits_for_its_account,

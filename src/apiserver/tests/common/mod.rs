@@ -12,6 +12,7 @@ pub mod input;
 pub mod kinds;
 pub mod kubelet;
 pub mod limits;
+pub mod operator;
 pub mod plugins;
 pub mod pods;
 #[path = "../../../../chaos/members/port.rs"]
