@@ -314,6 +314,11 @@ impl<'a> Pass<'a> {
     }
 
     fn start(&mut self, run: Timestamp) {
+        // Jobs are named after minutes, so runs of the same minute (`@every 1s`) share one.
+        let mut made = self.jobs.iter().filter_map(|job| run_of(self.cron, job));
+        if made.any(|earlier| name(self.cron, earlier) == name(self.cron, run)) {
+            return;
+        }
         let active = self.status.active.clone().unwrap_or_default();
         match self.spec.concurrency_policy.as_deref() {
             Some("Forbid") if !active.is_empty() => {

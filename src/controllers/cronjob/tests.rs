@@ -130,6 +130,25 @@ fn what_the_spec_says() {
 }
 
 #[test]
+fn every_second_makes_one_job_a_minute() {
+    let check = |policy: &str, now: &'static str, expect: &[&str]| {
+        let spec = json!({"schedule": "@every 1s", "concurrencyPolicy": policy});
+        let status = json!({"lastScheduleTime": NOON, "active": [active(0)]});
+        check(Case { spec, status, jobs: vec![job(0, "")], now }, expect);
+    };
+    for policy in ["Allow", "Forbid", "Replace"] {
+        check(policy, "2026-01-01T12:00:01.2Z", &[]);
+        check(policy, "2026-01-01T12:00:59.2Z", &[]);
+    }
+    let made = "status active=0 last=12:01 success=never";
+    check("Allow", LATER, &["create 1", made]);
+    check("Forbid", LATER, &["event JobAlreadyActive"]);
+    check("Replace", LATER, &["delete 0", "create 1", made]);
+    let many = ["event TooManyMissedTimes", "create 1440", "status active=0 last=12:00 success=never"];
+    check("Allow", "2026-01-02T12:00:30Z", &many);
+}
+
+#[test]
 fn missed_runs() {
     let check = |deadline: Value, now: &'static str, expect: &[&str]| {
         let (spec, status) =
