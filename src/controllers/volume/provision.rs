@@ -3,8 +3,12 @@
 //! Keeps true: a local volume lies on the node that the scheduler selected for the claim's first pod, and is named
 //! after the claim's uid, so it is made once. The folder itself is made by that node's kubelet at the first mount.
 
+use std::time::Duration;
+
+use api::quantity::Quantity;
 use api::storage::{
     HOSTNAME, LOCAL_PROVISIONER, LOCAL_VOLUMES, NO_PROVISIONER, PROVISIONED_BY, SELECTED_NODE, annotation,
+    class_of_claim, requested,
 };
 use k8s_openapi::api::{
     core::v1::{Node, PersistentVolume, PersistentVolumeClaim},
@@ -21,6 +25,8 @@ use crate::controller::{
 /// By these annotations of a claim, external provisioners know what is theirs.
 const PROVISIONER: [&str; 2] =
     ["volume.kubernetes.io/storage-provisioner", "volume.beta.kubernetes.io/storage-provisioner"];
+/// Retry delay for a claim that is larger than every disk: a node with a larger one may join.
+const RETRY: Duration = Duration::from_secs(60);
 
 /// Has a volume made for a claim.
 pub(super) fn provision(context: &Context<'_>, claim: &PersistentVolumeClaim, class: &StorageClass) -> Plan {
@@ -105,6 +111,9 @@ fn local(context: &Context<'_>, claim: &PersistentVolumeClaim, class: &StorageCl
     let Some(host) = hostname(&node) else {
         return refused(format!("node {name} has no label {HOSTNAME}"));
     };
+    if let Some(size) = disk(&node).filter(|size| *size < requested(claim)) {
+        return too_large(context, claim, name, size);
+    }
     let announce = Announce {
         about: reference(claim),
         done: ("ProvisioningSucceeded", "Successfully provisioned volume {}".into()),
@@ -115,18 +124,44 @@ fn local(context: &Context<'_>, claim: &PersistentVolumeClaim, class: &StorageCl
     Plan::of(vec![Action::Create { resource, object, announce: Some(announce), exists_ok: true }])
 }
 
+/// The size of the file system with the kubelet's root directory, and so with local volumes, if the node reports it.
+fn disk(node: &Node) -> Option<Quantity> {
+    let size = node.status.as_ref()?.capacity.as_ref()?.get("ephemeral-storage")?;
+    size.0.parse::<Quantity>().ok().filter(|size| !size.is_zero())
+}
+
+/// The selected node stays unless another one has a disk that is large enough: scheduler and binder would pass the
+/// claim back and forth for ever.
+fn too_large(context: &Context<'_>, claim: &PersistentVolumeClaim, node: &str, size: Quantity) -> Plan {
+    let (class, wanted) = (class_of_claim(claim), requested(claim));
+    let text = format!(
+        "failed to provision volume with StorageClass {class:?}: {wanted} requested, the disk of node {node} has {size}"
+    );
+    let nodes = context.stores.nodes.all();
+    if nodes.iter().any(|other| disk(other).is_some_and(|size| size >= wanted)) {
+        return reschedule(claim, text);
+    }
+    Plan { requeue: Some(RETRY), ..failed(claim, format!("{text}, and no other node has enough")) }
+}
+
+/// Reports a failure and removes the selected node, so that the scheduler selects again after its back-off.
+fn reschedule(claim: &PersistentVolumeClaim, text: String) -> Plan {
+    let mut new = claim.clone();
+    new.metadata.annotations.get_or_insert_default().remove(SELECTED_NODE);
+    let mut plan = failed(claim, text);
+    plan.act(update(&new, ""));
+    plan
+}
+
 /// The selected node has been removed: the scheduler selects another one.
 fn without_node(context: &Context<'_>, claim: &PersistentVolumeClaim, name: &str) -> Plan {
     let question = Question::Get(Target { resource: Resource::of::<Node>(), key: Key::new("", name) });
     match context.answers.get(&question) {
         None => Plan::ask(vec![question]),
         Some(Answer::Absent) => {
-            let mut new = claim.clone();
-            new.metadata.annotations.get_or_insert_default().remove(SELECTED_NODE);
-            let text = format!("node {name:?} not found, another one will be selected");
-            Plan::of(vec![event(claim, Severity::Warning, "ProvisioningFailed", text), update(&new, "")])
+            reschedule(claim, format!("node {name:?} not found, another one will be selected"))
         }
-        Some(_) => Plan { requeue: Some(std::time::Duration::from_secs(1)), ..Plan::none() },
+        Some(_) => Plan { requeue: Some(Duration::from_secs(1)), ..Plan::none() },
     }
 }
 

@@ -158,6 +158,33 @@ fn volumes_are_made() {
 }
 
 #[test]
+fn claims_larger_than_the_disk() {
+    let with_disk = |size: &str| {
+        let mut node = node();
+        node["status"]["capacity"] = json!({"ephemeral-storage": size});
+        node
+    };
+    let check = |selected: &str, other: &str, shows: &[&str], told: &[&str]| {
+        let mut claim = claim(json!({"storageClassName": "fast"}));
+        claim["metadata"] = json!({"annotations": {"volume.kubernetes.io/selected-node": "n"}});
+        let objects = [
+            ("StorageClass", "fast", class("trireme.io/local", "WaitForFirstConsumer")),
+            ("Node", "n", with_disk(selected)),
+            ("Node", "other", with_disk(other)),
+            (PVC, "a", claim),
+        ];
+        check(&objects, shows, told);
+    };
+    let bound = ["claim a Bound pvc-uid-a", "volume pvc-uid-a Bound a"];
+    check("1048576Ki", "1Mi", &bound, &["ProvisioningSucceeded"]);
+    // A kubelet that cannot measure its disk reports zero.
+    check("0Ki", "1Mi", &bound, &["ProvisioningSucceeded"]);
+    let failed = "ProvisioningFailed: failed to provision volume with StorageClass \"fast\": 1Gi requested";
+    check("512Mi", "1Gi", &["claim a Pending"], &[failed, "WaitForFirstConsumer"]);
+    check("512Mi", "512Mi", &["claim a Pending"], &[failed]);
+}
+
+#[test]
 fn what_classes_say() {
     let of_class = || claim(json!({"storageClassName": "x"}));
     let immediate = |provisioner: &str| ("StorageClass", "x", class(provisioner, "Immediate"));
