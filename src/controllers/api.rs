@@ -8,23 +8,20 @@ mod inventory;
 mod kubelet;
 mod scaling;
 
+use api::name::generate;
 use futures::{StreamExt, stream};
 use http::{Method, Request};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use serde_json::{Value, json};
 
-use crate::{
-    controller::{Action, Announce, Answer, Event, Key, Propagation, Question, Resource, Severity, Target},
-    pods::ALPHABET,
+use crate::controller::{
+    Action, Announce, Answer, Event, Key, Propagation, Question, Resource, Severity, Target,
 };
 
 const JSON: &str = "application/json";
 const MERGE: &str = "application/merge-patch+json";
 const META: &str = "application/json;as=PartialObjectMetadata;g=meta.k8s.io;v=v1,application/json";
 const METAS: &str = "application/json;as=PartialObjectMetadataList;g=meta.k8s.io;v=v1,application/json";
-/// Random letters at the end of a generated name, and the most of what comes before them.
-const SUFFIX: usize = 5;
-const BASE: usize = 58;
 /// Requests of one batch under way at a time.
 const PARALLEL: usize = 64;
 /// Groups asked at a time during discovery, lists at a time in a namespace.
@@ -394,25 +391,12 @@ fn options(
     options
 }
 
-/// A name from a base, as the API server would make it.
-fn generate(base: &str) -> String {
-    use rand::seq::IndexedRandom;
-    let mut rng = rand::rng();
-    let end =
-        base.char_indices().map(|(i, c)| i + c.len_utf8()).take_while(|i| *i <= BASE).last().unwrap_or(0);
-    let letter = |_| ALPHABET.choose(&mut rng).map_or('x', |b| char::from(*b));
-    base[..end].chars().chain((0..SUFFIX).map(letter)).collect()
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
 
     #[test]
-    fn names_and_options() {
-        let name = generate("web-");
-        assert!(name.starts_with("web-") && name.len() == 9, "{name}");
-        assert_eq!(generate(&"a".repeat(100)).len(), 63);
+    fn delete_options() {
         let full = options(Some("u"), Some("7"), Some(Propagation::Foreground), Some(0));
         assert_eq!(full["preconditions"], json!({"uid": "u", "resourceVersion": "7"}));
         assert_eq!(full["propagationPolicy"], "Foreground");

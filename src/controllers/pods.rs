@@ -17,7 +17,7 @@ use serde_json::Value;
 pub(crate) const HASH_LABEL: &str = "pod-template-hash";
 
 /// Letters that spell no words, as in Kubernetes' generated names.
-pub(crate) const ALPHABET: &[u8] = b"bcdfghjklmnpqrstvwxz2456789";
+const ALPHABET: &[u8] = b"bcdfghjklmnpqrstvwxz2456789";
 
 /// A pod's phase.
 #[must_use]
