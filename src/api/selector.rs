@@ -2,8 +2,9 @@
 //!
 //! Keeps true: a parsed selector matches without allocating. Which fields a kind offers is left to `fields`.
 
-use std::fmt;
+use std::{collections::BTreeMap, fmt};
 
+use k8s_openapi::apimachinery::pkg::apis::meta::v1 as meta;
 use serde_json::{Map, Value};
 
 use crate::{Result, Status, field::FieldError, field::Path, name};
@@ -13,6 +14,9 @@ mod parse;
 
 pub use field::{FieldSelector, FieldTerm};
 use parse::Parser;
+
+/// Labels of a typed object.
+pub type Labels = BTreeMap<String, String>;
 
 /// How a requirement compares.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -27,6 +31,40 @@ pub enum Operator {
     DoesNotExist,
     GreaterThan,
     LessThan,
+}
+
+impl Operator {
+    /// The operator of this name in `matchExpressions`.
+    fn named(name: &str) -> Option<Self> {
+        match name {
+            "In" => Some(Self::In),
+            "NotIn" => Some(Self::NotIn),
+            "Exists" => Some(Self::Exists),
+            "DoesNotExist" => Some(Self::DoesNotExist),
+            _ => None,
+        }
+    }
+
+    #[inline]
+    fn holds(self, values: &[String], value: Option<&str>) -> bool {
+        let among = |value: &str| values.iter().any(|v| v == value);
+        match self {
+            Operator::Exists => value.is_some(),
+            Operator::DoesNotExist => value.is_none(),
+            Operator::Equals | Operator::DoubleEquals | Operator::In => value.is_some_and(among),
+            Operator::NotEquals | Operator::NotIn => !value.is_some_and(among),
+            Operator::GreaterThan | Operator::LessThan => {
+                let left = value.and_then(|v| v.parse::<i64>().ok());
+                let right = values.first().and_then(|v| v.parse::<i64>().ok());
+                match (left, right) {
+                    (Some(l), Some(r)) => {
+                        (self == Operator::GreaterThan && l > r) || (self == Operator::LessThan && l < r)
+                    }
+                    _ => false,
+                }
+            }
+        }
+    }
 }
 
 /// One condition on one label.
@@ -83,25 +121,9 @@ impl Requirement {
     }
 
     /// Whether a label's value (or its absence) satisfies this requirement.
+    #[inline]
     pub fn matches(&self, value: Option<&str>) -> bool {
-        let among = |value: &str| self.values.iter().any(|v| v == value);
-        match self.operator {
-            Operator::Exists => value.is_some(),
-            Operator::DoesNotExist => value.is_none(),
-            Operator::Equals | Operator::DoubleEquals | Operator::In => value.is_some_and(among),
-            Operator::NotEquals | Operator::NotIn => !value.is_some_and(among),
-            Operator::GreaterThan | Operator::LessThan => {
-                let left = value.and_then(|v| v.parse::<i64>().ok());
-                let right = self.values.first().and_then(|v| v.parse::<i64>().ok());
-                match (left, right) {
-                    (Some(l), Some(r)) => {
-                        (self.operator == Operator::GreaterThan && l > r)
-                            || (self.operator == Operator::LessThan && l < r)
-                    }
-                    _ => false,
-                }
-            }
-        }
+        self.operator.holds(&self.values, value)
     }
 }
 
@@ -175,6 +197,24 @@ impl LabelSelector {
         Ok(Self { requirements, nothing: false })
     }
 
+    /// Compiles a typed selector, without validating it. An unknown operator matches nothing.
+    pub fn from_typed(selector: &meta::LabelSelector) -> Self {
+        terms(selector).fold(Self::everything(), |all, (key, operator, values)| match operator {
+            Some(operator) => all.and(key, operator, values),
+            None => Self::nothing(),
+        })
+    }
+
+    /// This selector with one more requirement.
+    #[must_use]
+    pub fn and(mut self, key: &str, operator: Operator, values: &[String]) -> Self {
+        if !self.nothing {
+            let at = self.requirements.partition_point(|r| r.key.as_str() <= key);
+            self.requirements.insert(at, Requirement::new(key, operator, values.to_vec()));
+        }
+        self
+    }
+
     /// Equality with every entry of a plain map (`spec.selector` of a Service).
     pub fn from_map(map: &Map<String, Value>) -> Self {
         let requirement = |(key, value): (&String, &Value)| {
@@ -213,16 +253,29 @@ impl fmt::Display for LabelSelector {
     }
 }
 
+/// Whether a typed selector selects these labels: [`LabelSelector::from_typed`] for a single use, without allocating.
+pub fn matches(selector: &meta::LabelSelector, labels: Option<&Labels>) -> bool {
+    terms(selector).all(|(key, operator, values)| {
+        let value = labels.and_then(|labels| labels.get(key)).map(String::as_str);
+        operator.is_some_and(|operator| operator.holds(values, value))
+    })
+}
+
+/// Key, operator (if it is known) and values of each requirement of a typed selector.
+fn terms(selector: &meta::LabelSelector) -> impl Iterator<Item = (&str, Option<Operator>, &[String])> {
+    let labels = selector.match_labels.iter().flatten();
+    let equal = labels.map(|(key, value)| (key.as_str(), Some(Operator::In), std::slice::from_ref(value)));
+    let expressions = selector.match_expressions.iter().flatten();
+    let others = expressions
+        .map(|e| (e.key.as_str(), Operator::named(&e.operator), e.values.as_deref().unwrap_or_default()));
+    equal.chain(others)
+}
+
 fn expression_requirement(expression: &Value) -> Result<Requirement> {
     let key = expression["key"].as_str().unwrap_or_default();
-    let operator = match expression["operator"].as_str().unwrap_or_default() {
-        "In" => Operator::In,
-        "NotIn" => Operator::NotIn,
-        "Exists" => Operator::Exists,
-        "DoesNotExist" => Operator::DoesNotExist,
-        other => {
-            return Err(Status::bad_request(format!("{other:?} is not a valid label selector operator")));
-        }
+    let given = expression["operator"].as_str().unwrap_or_default();
+    let Some(operator) = Operator::named(given) else {
+        return Err(Status::bad_request(format!("{given:?} is not a valid label selector operator")));
     };
     let values = expression["values"].as_array().into_iter().flatten();
     let values = values.map(|v| v.as_str().unwrap_or_default().to_owned()).collect();
@@ -313,5 +366,27 @@ mod tests {
         let bad = json!({"matchExpressions": [{"key": "a", "operator": "Is"}]});
         let text = LabelSelector::from_value(Some(&bad)).unwrap_err().to_string();
         assert_eq!(text, "\"Is\" is not a valid label selector operator");
+    }
+
+    #[test]
+    fn typed_selectors() {
+        let check = |selector: Value, labels: Value, expect: bool| {
+            let parsed: meta::LabelSelector = serde_json::from_value(selector.clone()).unwrap();
+            let labels: Labels = serde_json::from_value(labels).unwrap();
+            assert_eq!(matches(&parsed, Some(&labels)), expect, "{selector} {labels:?}");
+            let compiled = LabelSelector::from_typed(&parsed);
+            assert_eq!(compiled.matches_by(|key| labels.get(key).map(String::as_str)), expect, "{selector}");
+        };
+        let expression = |op: &str, values: &[&str]| json!({"matchExpressions": [{"key": "a", "operator": op, "values": values}]});
+        check(json!({"matchLabels": {"a": "1"}}), json!({"a": "1", "b": "2"}), true);
+        check(json!({"matchLabels": {"a": "1"}}), json!({"b": "2"}), false);
+        check(json!({}), json!({}), true);
+        check(expression("In", &["1", "2"]), json!({"a": "2"}), true);
+        check(expression("In", &["1", "2"]), json!({}), false);
+        check(expression("NotIn", &["1"]), json!({"a": "1"}), false);
+        check(expression("NotIn", &["1"]), json!({}), true);
+        check(expression("Exists", &[]), json!({"a": ""}), true);
+        check(expression("DoesNotExist", &[]), json!({"a": ""}), false);
+        check(expression("Nonsense", &[]), json!({"a": ""}), false);
     }
 }

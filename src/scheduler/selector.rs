@@ -2,90 +2,43 @@
 //!
 //! Keeps true: an absent selector matches nothing, an empty one everything, as in Kubernetes.
 
-use std::collections::BTreeMap;
+pub(crate) use api::selector::Labels;
+use api::selector::{LabelSelector, Operator};
+use k8s_openapi::apimachinery::pkg::apis::meta::v1 as meta;
 
-use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector;
-
-/// Labels of an object.
-pub(crate) type Labels = BTreeMap<String, String>;
-
-/// One condition on one label.
+/// A compiled label selector; the default matches nothing.
 #[derive(Clone, Debug, PartialEq, Eq)]
-struct Requirement {
-    key: String,
-    test: Test,
-}
+pub(crate) struct Selector(LabelSelector);
 
-#[derive(Clone, Debug, PartialEq, Eq)]
-enum Test {
-    In(Vec<String>),
-    NotIn(Vec<String>),
-    Exists,
-    DoesNotExist,
-    /// An operator that nobody can satisfy.
-    Never,
-}
-
-impl Requirement {
-    fn new(key: &str, operator: &str, values: &[String]) -> Self {
-        let test = match operator {
-            "In" => Test::In(values.to_vec()),
-            "NotIn" => Test::NotIn(values.to_vec()),
-            "Exists" => Test::Exists,
-            "DoesNotExist" => Test::DoesNotExist,
-            _ => Test::Never,
-        };
-        Self { key: key.to_owned(), test }
-    }
-
-    fn holds(&self, value: Option<&str>) -> bool {
-        match &self.test {
-            Test::In(values) => value.is_some_and(|v| values.iter().any(|x| x == v)),
-            Test::NotIn(values) => value.is_none_or(|v| values.iter().all(|x| x != v)),
-            Test::Exists => value.is_some(),
-            Test::DoesNotExist => value.is_none(),
-            Test::Never => false,
-        }
+impl Default for Selector {
+    fn default() -> Self {
+        Self(LabelSelector::nothing())
     }
 }
-
-/// A compiled label selector. `None` inside: matches nothing.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Selector(Option<Vec<Requirement>>);
 
 impl Selector {
     /// Compiles the object form.
-    pub(crate) fn new(selector: Option<&LabelSelector>) -> Self {
-        Self(selector.map(|selector| {
-            let labels = selector.match_labels.iter().flatten();
-            let equal = labels.map(|(k, v)| Requirement::new(k, "In", std::slice::from_ref(v)));
-            let expressions = selector.match_expressions.iter().flatten();
-            let others = expressions
-                .map(|e| Requirement::new(&e.key, &e.operator, e.values.as_deref().unwrap_or(&[])));
-            equal.chain(others).collect()
-        }))
+    pub(crate) fn new(selector: Option<&meta::LabelSelector>) -> Self {
+        Self(selector.map_or_else(LabelSelector::nothing, LabelSelector::from_typed))
     }
 
     /// Compiles the map form of a Service; an empty map selects nothing.
     pub(crate) fn from_map(labels: &Labels) -> Self {
         if labels.is_empty() {
-            return Self(None);
+            return Self::default();
         }
-        Self(Some(labels.iter().map(|(k, v)| Requirement::new(k, "In", std::slice::from_ref(v))).collect()))
+        labels.iter().fold(Self(LabelSelector::everything()), |all, (key, value)| all.and(key, value, true))
     }
 
     /// The same selector that also wants label `key` to be (`equal`) or not to be `value`.
-    pub(crate) fn and(mut self, key: &str, value: &str, equal: bool) -> Self {
-        if let Some(requirements) = &mut self.0 {
-            let operator = if equal { "In" } else { "NotIn" };
-            requirements.push(Requirement::new(key, operator, &[value.to_owned()]));
-        }
-        self
+    pub(crate) fn and(self, key: &str, value: &str, equal: bool) -> Self {
+        let operator = if equal { Operator::In } else { Operator::NotIn };
+        Self(self.0.and(key, operator, &[value.to_owned()]))
     }
 
     /// Whether labels satisfy the selector.
     pub(crate) fn matches(&self, labels: &Labels) -> bool {
-        self.0.as_ref().is_some_and(|all| all.iter().all(|r| r.holds(labels.get(&r.key).map(String::as_str))))
+        self.0.matches_by(|key| labels.get(key).map(String::as_str))
     }
 }
 
