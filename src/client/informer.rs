@@ -4,7 +4,7 @@
 //! decoded; every difference, also one found only by listing again after a broken watch, is reported exactly once as a
 //! [`Change`], after the copy shows it. An object that can no longer be decoded stays as it last could.
 
-use crate::{Decoded, Odd, RequestError};
+use crate::{Decoded, NamespacedName, Odd, RequestError, Store};
 use futures::StreamExt;
 use kube::{
     Api, Resource,
@@ -14,45 +14,11 @@ use kube::{
     },
 };
 use serde::de::DeserializeOwned;
-use std::{
-    collections::HashMap,
-    fmt::{self, Debug},
-    sync::{Arc, PoisonError, RwLock},
-};
+use std::{collections::HashMap, fmt::Debug, hash::Hash, sync::Arc};
 use tokio::{sync::watch, task::JoinSet};
 
-/// The name of an object within its kind; the namespace is empty for cluster-scoped kinds.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Hash, PartialOrd, Ord)]
-pub struct NamespacedName {
-    /// The namespace, or empty.
-    pub namespace: String,
-    /// The name.
-    pub name: String,
-}
-
-impl NamespacedName {
-    /// Names an object.
-    pub fn new(namespace: impl Into<String>, name: impl Into<String>) -> Self {
-        Self { namespace: namespace.into(), name: name.into() }
-    }
-
-    /// The name of `object`.
-    pub fn of<K: Resource>(object: &K) -> Self {
-        let meta = object.meta();
-        Self::new(meta.namespace.clone().unwrap_or_default(), meta.name.clone().unwrap_or_default())
-    }
-}
-
-impl fmt::Display for NamespacedName {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        if self.namespace.is_empty() {
-            return f.write_str(&self.name);
-        }
-        write!(f, "{}/{}", self.namespace, self.name)
-    }
-}
-
 /// One object's difference: added (`old` is none), changed (both), or deleted (`new` is none).
+#[derive(Clone, Debug)]
 pub struct Change<K> {
     /// What the copy showed before.
     pub old: Option<Arc<K>>,
@@ -67,16 +33,48 @@ impl<K> Change<K> {
         self.new.as_ref().or(self.old.as_ref()).expect("a change has an old or a new side")
     }
 
+    /// The name of the object.
+    #[must_use]
+    pub fn key(&self) -> NamespacedName
+    where
+        K: Resource,
+    {
+        NamespacedName::of(&**self.latest())
+    }
+
+    /// Old and new, where there is one.
+    pub fn both(&self) -> impl Iterator<Item = &Arc<K>> {
+        self.old.iter().chain(self.new.iter())
+    }
+
     /// Whether a part of the object changed, or the object was created or deleted.
     pub fn differs<'a, T: PartialEq>(&'a self, part: impl Fn(&'a K) -> T) -> bool {
         self.old.as_deref().map(&part) != self.new.as_deref().map(&part)
     }
 }
 
+/// Whether the first complete list of an informer has arrived, whatever its kind.
+#[derive(Clone)]
+pub struct SyncState(watch::Receiver<bool>);
+
+impl SyncState {
+    /// Waits until it has.
+    pub async fn wait(&self) {
+        // The sender goes away only with the informer's task, that is at shutdown.
+        let _ = self.0.clone().wait_for(|synced| *synced).await;
+    }
+
+    /// Whether it has by now.
+    #[must_use]
+    pub fn is_synced(&self) -> bool {
+        *self.0.borrow()
+    }
+}
+
 /// A shared local copy of a collection; cheap to clone.
 pub struct Informer<K> {
-    objects: Arc<RwLock<HashMap<NamespacedName, Arc<K>>>>,
-    synced: watch::Receiver<bool>,
+    objects: Store<K>,
+    synced: SyncState,
 }
 
 impl<K> Clone for Informer<K> {
@@ -98,27 +96,8 @@ where
         tasks: &mut JoinSet<()>,
         on_change: impl Fn(Change<K>) + Send + 'static,
     ) -> Self {
-        let (synced_tx, synced) = watch::channel(false);
-        let objects = Arc::new(RwLock::new(HashMap::new()));
-        let mut follower = Follower::new(objects.clone(), on_change);
-        tasks.spawn(async move {
-            let events = watcher::watcher(item_by_item(api), config).default_backoff();
-            tokio::pin!(events);
-            while let Some(event) = events.next().await {
-                match event {
-                    Ok(event) => {
-                        if follower.handle(event) {
-                            synced_tx.send_replace(true);
-                        }
-                    }
-                    Err(error) => tracing::debug!(
-                        kind = %K::kind(&K::DynamicType::default()),
-                        error = interruption(error),
-                        "watch interrupted, trying again"
-                    ),
-                }
-            }
-        });
+        let objects: Store<K> = Store::default();
+        let synced = inform(objects.clone(), api, config, tasks, on_change);
         Self { objects, synced }
     }
 }
@@ -129,21 +108,28 @@ impl<K> Informer<K> {
     where
         K: Resource,
     {
-        let objects = objects.into_iter().map(|o| (NamespacedName::of(&o), Arc::new(o))).collect();
-        let (_, synced) = watch::channel(true);
-        Self { objects: Arc::new(RwLock::new(objects)), synced }
+        let store: Store<K> = Store::default();
+        for object in objects {
+            store.put(Arc::new(object));
+        }
+        Self { objects: store, synced: SyncState(watch::channel(true).1) }
     }
 
     /// Waits until the first complete list has arrived.
     pub async fn synced(&self) {
-        // The sender goes away only with the informer's task, that is at shutdown.
-        let _ = self.synced.clone().wait_for(|synced| *synced).await;
+        self.synced.wait().await;
+    }
+
+    /// For waiting on informers of several kinds together.
+    #[must_use]
+    pub fn sync_state(&self) -> SyncState {
+        self.synced.clone()
     }
 
     /// Whether the first complete list has arrived.
     #[must_use]
     pub fn is_synced(&self) -> bool {
-        *self.synced.borrow()
+        self.synced.is_synced()
     }
 
     /// The object of this name; `namespace` is empty for cluster-scoped kinds.
@@ -155,19 +141,19 @@ impl<K> Informer<K> {
     /// The object of this name.
     #[must_use]
     pub fn find(&self, name: &NamespacedName) -> Option<Arc<K>> {
-        self.objects.read().unwrap_or_else(PoisonError::into_inner).get(name).cloned()
+        self.objects.get(name)
     }
 
-    /// All objects, in no order. Keep an index by `on_change` instead of calling this per item.
+    /// All objects. Keep an index by `on_change` instead of calling this per item.
     #[must_use]
     pub fn list(&self) -> Vec<Arc<K>> {
-        self.objects.read().unwrap_or_else(PoisonError::into_inner).values().cloned().collect()
+        self.objects.all()
     }
 
     /// How many objects there are.
     #[must_use]
     pub fn len(&self) -> usize {
-        self.objects.read().unwrap_or_else(PoisonError::into_inner).len()
+        self.objects.count()
     }
 
     /// Whether there are none.
@@ -175,6 +161,42 @@ impl<K> Informer<K> {
     pub fn is_empty(&self) -> bool {
         self.len() == 0
     }
+}
+
+/// As [`Informer::start`], into a store that the caller has made and reads.
+pub fn inform<K, I>(
+    store: Store<K, I>,
+    api: Api<K>,
+    config: watcher::Config,
+    tasks: &mut JoinSet<()>,
+    on_change: impl Fn(Change<K>) + Send + 'static,
+) -> SyncState
+where
+    K: Resource + Clone + DeserializeOwned + Debug + Send + Sync + 'static,
+    K::DynamicType: Default,
+    I: Eq + Hash + Send + Sync + 'static,
+{
+    let (synced_tx, synced) = watch::channel(false);
+    let mut follower = Follower::new(store, on_change);
+    tasks.spawn(async move {
+        let events = watcher::watcher(item_by_item(api), config).default_backoff();
+        tokio::pin!(events);
+        while let Some(event) = events.next().await {
+            match event {
+                Ok(event) => {
+                    if follower.handle(event) {
+                        synced_tx.send_replace(true);
+                    }
+                }
+                Err(error) => tracing::debug!(
+                    kind = %K::kind(&K::DynamicType::default()),
+                    error = interruption(error),
+                    "watch interrupted, trying again"
+                ),
+            }
+        }
+    });
+    SyncState(synced)
 }
 
 /// The same collection, whose objects are decoded one by one.
@@ -200,38 +222,37 @@ fn interruption(error: watcher::Error) -> String {
     }
 }
 
-struct Follower<K, F> {
-    objects: Arc<RwLock<HashMap<NamespacedName, Arc<K>>>>,
-    listing: Option<HashMap<NamespacedName, Arc<K>>>,
+struct Follower<K, I, F> {
+    store: Store<K, I>,
+    listing: Vec<Arc<K>>,
     /// The versions in which objects could not be decoded, so that each is reported once.
     odd: HashMap<NamespacedName, Option<String>>,
     on_change: F,
 }
 
-impl<K: Resource, F: Fn(Change<K>)> Follower<K, F>
+impl<K: Resource, I: Eq + Hash, F: Fn(Change<K>)> Follower<K, I, F>
 where
     K::DynamicType: Default,
 {
-    fn new(objects: Arc<RwLock<HashMap<NamespacedName, Arc<K>>>>, on_change: F) -> Self {
-        Self { objects, listing: None, odd: HashMap::new(), on_change }
+    fn new(store: Store<K, I>, on_change: F) -> Self {
+        Self { store, listing: Vec::new(), odd: HashMap::new(), on_change }
     }
 
     /// Takes in one watch event; true when a complete list has just been taken in.
     fn handle(&mut self, event: Event<Decoded<K>>) -> bool {
         match event {
-            Event::Init => self.listing = Some(HashMap::new()),
+            Event::Init => self.listing.clear(),
             Event::InitApply(item) => {
-                if let Some((name, object)) = self.take(item) {
-                    self.listing.get_or_insert_default().insert(name, object);
-                }
+                let object = self.take(item);
+                self.listing.extend(object);
             }
             Event::InitDone => {
                 self.replace();
                 return true;
             }
             Event::Apply(item) => {
-                let Some((name, new)) = self.take(item) else { return false };
-                let old = self.write(|objects| objects.insert(name, new.clone()));
+                let Some(new) = self.take(item) else { return false };
+                let old = self.store.put(new.clone());
                 if !old.as_ref().is_some_and(|old| Arc::ptr_eq(old, &new)) {
                     (self.on_change)(Change { old, new: Some(new) });
                 }
@@ -239,7 +260,7 @@ where
             Event::Delete(item) => {
                 let name = NamespacedName::of(&item);
                 self.odd.remove(&name);
-                let old = self.write(|objects| objects.remove(&name));
+                let old = self.store.remove_by_meta(item.meta());
                 // The last state travels with the event; it may be newer than what the copy showed.
                 let last = |old| if let Decoded::Object(object) = item { Arc::new(object) } else { old };
                 if let Some(old) = old.map(last) {
@@ -251,18 +272,17 @@ where
     }
 
     /// The object that the copy should show for an item: itself or, if it cannot be decoded, what is known of it.
-    fn take(&mut self, item: Decoded<K>) -> Option<(NamespacedName, Arc<K>)> {
+    fn take(&mut self, item: Decoded<K>) -> Option<Arc<K>> {
         let name = NamespacedName::of(&item);
         match item {
             Decoded::Object(mut object) => {
                 self.odd.remove(&name);
                 object.meta_mut().managed_fields = None;
-                Some((name, Arc::new(object)))
+                Some(Arc::new(object))
             }
             Decoded::Odd(odd) => {
                 self.report(&name, &odd);
-                let known = self.write(|objects| objects.get(&name).cloned());
-                known.filter(|known| known.meta().uid == odd.meta.uid).map(|known| (name, known))
+                self.store.get(&name).filter(|known| known.meta().uid == odd.meta.uid)
             }
         }
     }
@@ -278,25 +298,22 @@ where
 
     /// Makes the list that has just ended the copy, and reports what differs.
     fn replace(&mut self) {
-        let listed = self.listing.take().unwrap_or_default();
-        let before = self.write(|objects| std::mem::replace(objects, listed.clone()));
+        let listed = std::mem::take(&mut self.listing);
+        let before = self.store.replace(&listed);
         for (name, old) in &before {
             // A deleted object that was made again under its name is two changes.
-            if listed.get(name).is_none_or(|new| new.meta().uid != old.meta().uid) {
+            if self.store.get(name).is_none_or(|new| new.meta().uid != old.meta().uid) {
                 (self.on_change)(Change { old: Some(old.clone()), new: None });
             }
         }
-        for (name, new) in listed {
+        for new in listed {
+            let name = NamespacedName::of(&*new);
             let old = before.get(&name).filter(|old| old.meta().uid == new.meta().uid).cloned();
             let same = |old: &Arc<K>| old.meta().resource_version == new.meta().resource_version;
             if !old.as_ref().is_some_and(same) {
                 (self.on_change)(Change { old, new: Some(new) });
             }
         }
-    }
-
-    fn write<T>(&self, change: impl FnOnce(&mut HashMap<NamespacedName, Arc<K>>) -> T) -> T {
-        change(&mut self.objects.write().unwrap_or_else(PoisonError::into_inner))
     }
 }
 
@@ -332,7 +349,7 @@ mod tests {
             let name = c.latest().metadata.name.clone().unwrap();
             sink.lock().unwrap().push(format!("{name} {}>{}", show(c.old.as_ref()), show(c.new.as_ref())));
         };
-        let mut follower = Follower::new(Arc::default(), on_change);
+        let mut follower = Follower::new(Store::<ConfigMap>::default(), on_change);
         let mut check = |events: Vec<Event<Decoded<ConfigMap>>>, expect: &[&str]| {
             for event in events {
                 follower.handle(event);

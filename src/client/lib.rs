@@ -17,6 +17,7 @@ mod lane;
 mod metrics;
 mod queue;
 mod reviews;
+mod store;
 
 pub use clock::{Clock, System};
 pub use connect::{Client, connect, in_cluster, kubeconfig_file};
@@ -25,10 +26,11 @@ pub use decode::{Decoded, Odd, metadata};
 pub use elect::{ElectionConfig, Leadership, elect};
 pub use error::RequestError;
 pub use events::{EventType, Recorder, reference};
-pub use informer::{Change, Informer, NamespacedName};
+pub use informer::{Change, Informer, SyncState, inform};
 pub use metrics::register;
 pub use queue::{Backoff, WorkQueue};
 pub use reviews::{Attributes, Reviews, User};
+pub use store::{Indexer, NamespacedName, Store, version};
 
 /// The header by which a leader's writes are bound to its epoch: `NAMESPACE/NAME=N`.
 pub const EPOCH_HEADER: &str = "trireme-epoch";

@@ -17,7 +17,13 @@ pub(crate) struct Aggregation;
 impl Controller for Aggregation {
     fn keys(&self, stores: &Stores) -> Vec<Key> {
         let aggregates = |r: &ClusterRole| r.aggregation_rule.is_some();
-        stores.cluster_roles.all().iter().filter(|r| aggregates(r)).map(|r| Key::of(&r.metadata)).collect()
+        stores
+            .cluster_roles
+            .all()
+            .iter()
+            .filter(|r| aggregates(r))
+            .map(|r| Key::of_meta(&r.metadata))
+            .collect()
     }
 
     fn wake(&self, stores: &Stores, change: &Change) -> Vec<Key> {

@@ -257,7 +257,7 @@ impl Api {
     /// For resources that do not support deleting a collection.
     async fn delete_each(&self, resource: &Resource, namespace: &str) -> Done {
         for meta in self.list(resource, namespace).await? {
-            let target = Target { resource: resource.clone(), key: Key::of(&meta) };
+            let target = Target { resource: resource.clone(), key: Key::of_meta(&meta) };
             let options = options(meta.uid.as_deref(), None, Some(Propagation::Background), None);
             self.delete(&target, None, &options, None).await?;
         }
@@ -366,7 +366,7 @@ fn meta(object: &Value) -> Option<ObjectMeta> {
 
 fn written(resource: &Resource, object: &Value) -> Vec<Wait> {
     let Some(meta) = meta(object) else { return Vec::new() };
-    vec![Wait::Version(resource.clone(), Key::of(&meta), crate::store::version(&meta))]
+    vec![Wait::Version(resource.clone(), Key::of_meta(&meta), crate::store::version(&meta))]
 }
 
 fn options(

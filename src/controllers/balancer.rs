@@ -48,7 +48,7 @@ pub(crate) struct Balancer {
 
 impl Controller for Balancer {
     fn keys(&self, stores: &Stores) -> Vec<Key> {
-        stores.services.all().iter().filter(|s| is_ours(s)).map(|s| Key::of(&s.metadata)).collect()
+        stores.services.all().iter().filter(|s| is_ours(s)).map(|s| Key::of_meta(&s.metadata)).collect()
     }
 
     fn wake(&self, stores: &Stores, change: &Change) -> Vec<Key> {
@@ -183,7 +183,7 @@ fn addresses(stores: &Stores, service: &Service) -> Result<BTreeSet<Ipv4Addr>, S
         {
             holder = Some(format!(
                 "port {port}/{protocol} of the nodes is taken by pod {}",
-                Key::of(&pod.metadata)
+                Key::of_meta(&pod.metadata)
             ));
         }
     }
@@ -197,7 +197,7 @@ fn addresses(stores: &Stores, service: &Service) -> Result<BTreeSet<Ipv4Addr>, S
 fn taken(stores: &Stores, service: &Service) -> Option<String> {
     let age = |service: &Service| {
         let created = service.metadata.creation_timestamp.as_ref().map(|at| at.0);
-        (created, Key::of(&service.metadata))
+        (created, Key::of_meta(&service.metadata))
     };
     let (mine, others) = (age(service), stores.services.all());
     let others = || others.iter().map(|other| (other, age(other))).filter(|(_, age)| age.1 != mine.1);
@@ -223,7 +223,7 @@ fn taken(stores: &Stores, service: &Service) -> Option<String> {
 
 /// Names of the nodes on which a Service has ready endpoints.
 fn nodes_with_endpoints(stores: &Stores, service: &Service) -> HashSet<String> {
-    let slices = stores.slices.by(Index::Service, &Key::of(&service.metadata).to_string());
+    let slices = stores.slices.by(Index::Service, &Key::of_meta(&service.metadata).to_string());
     let endpoints = slices.iter().flat_map(|slice| slice.endpoints.iter());
     let ready = endpoints.filter(|e| e.conditions.as_ref().and_then(|c| c.ready).unwrap_or(true));
     ready.filter_map(|endpoint| endpoint.node_name.clone()).collect()

@@ -20,35 +20,7 @@ use crate::{
 };
 
 /// Names one object of the kind that a controller looks after; the namespace is empty for cluster-scoped kinds.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Hash, PartialOrd, Ord)]
-pub(crate) struct Key {
-    /// Namespace, or empty.
-    pub(crate) namespace: String,
-    /// Name.
-    pub(crate) name: String,
-}
-
-impl Key {
-    /// A key from its two halves.
-    pub(crate) fn new(namespace: impl Into<String>, name: impl Into<String>) -> Self {
-        Self { namespace: namespace.into(), name: name.into() }
-    }
-
-    /// The key of an object.
-    #[must_use]
-    pub(crate) fn of(meta: &ObjectMeta) -> Self {
-        Self::new(meta.namespace.as_deref().unwrap_or_default(), meta.name.as_deref().unwrap_or_default())
-    }
-}
-
-impl std::fmt::Display for Key {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        if self.namespace.is_empty() {
-            return f.write_str(&self.name);
-        }
-        write!(f, "{}/{}", self.namespace, self.name)
-    }
-}
+pub(crate) type Key = client::NamespacedName;
 
 /// A served resource, enough of it to build paths.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
@@ -126,7 +98,7 @@ pub(crate) struct Target {
 impl Target {
     /// The target that an object is.
     pub(crate) fn of<K: Watched>(object: &K) -> Self {
-        Self { resource: Resource::of::<K>(), key: Key::of(object.metadata()) }
+        Self { resource: Resource::of::<K>(), key: Key::of_meta(object.metadata()) }
     }
 }
 

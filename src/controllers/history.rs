@@ -159,7 +159,7 @@ fn renew<K: Revised>(
 /// Makes the revision; if its name is taken by another template, counts a collision, which changes the hash.
 fn create<K: Revised>(context: &Context<'_>, owner: &K, now: &PodTemplateSpec, number: i64) -> Action {
     let revision = make(owner, now, number);
-    if context.stores.controller_revisions.get(&Key::of(&revision.metadata)).is_some() {
+    if context.stores.controller_revisions.get(&Key::of_meta(&revision.metadata)).is_some() {
         return update(&owner.collided(owner.collisions().unwrap_or(0).saturating_add(1)), "status");
     }
     Action::Create {

@@ -50,6 +50,7 @@ mod volume;
 
 use std::sync::Arc;
 
+use client::SyncState;
 use kube::runtime::watcher;
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
@@ -83,7 +84,8 @@ async fn control(config: Arc<Config>, stop: CancellationToken) -> Result<(), Err
     let members = members(&Parts { config: &config, collector: &collector })?;
     let runner = Arc::new(Runner::new(members, Arc::new(client::System::default()), metrics.clone()));
     let mut tasks = JoinSet::new();
-    let informers = Arc::new(follow(&runner, &client, &mut tasks));
+    let informers =
+        Arc::new(store::start_all(&mut Start { runner: &runner, client: &client, tasks: &mut tasks }));
     follow_rest(collector, &runner, &client, &mut tasks);
     let seen = informers.clone();
     let synced = move || {
@@ -96,7 +98,7 @@ async fn control(config: Arc<Config>, stop: CancellationToken) -> Result<(), Err
     let server = tokio::spawn(server.map_err(|source| Error::Serve { source })?);
     let filled = async {
         for informer in informers.iter() {
-            informer.synced().await;
+            informer.wait().await;
         }
     };
     let result = match stop.run_until_cancelled(filled).await {
@@ -150,27 +152,6 @@ impl Drop for Leading<'_> {
     }
 }
 
-/// An informer, whatever its kind.
-trait Filled: Send + Sync {
-    fn is_synced(&self) -> bool;
-    fn synced(&self) -> futures::future::BoxFuture<'_, ()>;
-}
-
-impl<K: Send + Sync> Filled for client::Informer<K> {
-    fn is_synced(&self) -> bool {
-        client::Informer::is_synced(self)
-    }
-
-    fn synced(&self) -> futures::future::BoxFuture<'_, ()> {
-        Box::pin(client::Informer::synced(self))
-    }
-}
-
-/// Starts an informer per kind; of some kinds only a part is wanted.
-fn follow(runner: &Arc<Runner>, client: &client::Client, tasks: &mut JoinSet<()>) -> Vec<Box<dyn Filled>> {
-    store::start_all(&mut Start { runner, client, tasks })
-}
-
 /// Starts informers.
 struct Start<'a> {
     runner: &'a Arc<Runner>,
@@ -179,7 +160,7 @@ struct Start<'a> {
 }
 
 impl Start<'_> {
-    fn start<K>(&mut self) -> Box<dyn Filled>
+    fn start<K>(&mut self) -> SyncState
     where
         K: Watched + kube::Resource<DynamicType = ()>,
     {
@@ -187,9 +168,9 @@ impl Start<'_> {
             Some(fields) => watcher::Config::default().fields(fields),
             None => watcher::Config::default(),
         };
-        let runner = self.runner.clone();
+        let (runner, store) = (self.runner.clone(), K::store(&self.runner.stores).clone());
         let api = kube::Api::<K>::all(self.client.kube());
-        Box::new(client::Informer::start(api, config, self.tasks, move |change| runner.take_in::<K>(change)))
+        client::inform(store, api, config, self.tasks, move |delta| runner.dispatch(&K::change(delta)))
     }
 }
 

@@ -147,7 +147,7 @@ impl<K: Replicated> Controller for Replicas<K> {
 fn adopters<K: Replicated>(store: &Store<K>, orphan: &ObjectMeta) -> Vec<Key> {
     let namespace = orphan.namespace.as_deref().unwrap_or_default();
     let wants = |k: &K| !k.selects_all() && k.selects(orphan);
-    store.within(namespace).iter().filter(|k| wants(k)).map(|k| Key::of(k.metadata())).collect()
+    store.within(namespace).iter().filter(|k| wants(k)).map(|k| Key::of_meta(k.metadata())).collect()
 }
 
 /// Decides what a ReplicaSet or ReplicationController needs.

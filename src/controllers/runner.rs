@@ -17,7 +17,7 @@ use crate::{
     api::{Api, Failure, Wait},
     controller::{Action, Answer, Context, Controller, Key, Plan, Question},
     metrics::{Metrics, Timer},
-    store::{Change, Delta, Stores, Watched},
+    store::{Change, Stores},
 };
 
 /// How soon to see again whether own writes have arrived; their events usually come first.
@@ -46,19 +46,6 @@ pub(crate) struct Runner {
 impl Runner {
     pub(crate) fn new(members: Vec<Member>, clock: Arc<dyn Clock>, metrics: Metrics) -> Self {
         Self { stores: Stores::default(), members, clock, metrics, term: RwLock::new(None) }
-    }
-
-    /// Takes in a change of a kind with a store.
-    pub(crate) fn take_in<K: Watched>(&self, change: client::Change<K>) {
-        let delta = match change.new {
-            Some(new) => Delta { old: K::store(&self.stores).put(new.clone()), new: Some(new) },
-            None => {
-                let Some(gone) = change.old else { return };
-                K::store(&self.stores).remove(&gone);
-                Delta { old: Some(gone), new: None }
-            }
-        };
-        self.dispatch(&K::change(delta));
     }
 
     /// Tells every controller of a change; wakes what it concerns while leading.

@@ -1,14 +1,10 @@
 //! The informer stores that reconcilers read, with the indexes they need.
 //!
-//! Keeps true: an index finds exactly the objects that a scan would find; `observed` never runs ahead of what the
-//! store holds. Leaves to others: filling the stores from watches (`runner.rs`).
+//! Leaves to others: keeping objects and indexes, and filling them from watches (`client`).
 
-use std::{
-    collections::{BTreeMap, BTreeSet, HashMap},
-    fmt::Debug,
-    sync::{Arc, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard},
-};
+use std::{fmt::Debug, sync::Arc};
 
+pub(crate) use client::version;
 use k8s_openapi::{
     api::{
         apps::v1::{ControllerRevision, DaemonSet, Deployment, ReplicaSet, StatefulSet},
@@ -82,168 +78,10 @@ fn default_indexes(meta: &ObjectMeta) -> Vec<(Index, String)> {
 }
 
 /// Before and after.
-#[derive(Clone, Debug)]
-pub(crate) struct Delta<K> {
-    /// What was in the store.
-    pub(crate) old: Option<Arc<K>>,
-    /// What is now.
-    pub(crate) new: Option<Arc<K>>,
-}
-
-impl<K: Watched> Delta<K> {
-    /// The object: as it is, or as it was when it went.
-    #[must_use]
-    pub(crate) fn any(&self) -> Option<&Arc<K>> {
-        self.new.as_ref().or(self.old.as_ref())
-    }
-
-    /// Its key.
-    #[must_use]
-    pub(crate) fn key(&self) -> Key {
-        self.any().map(|o| Key::of(o.metadata())).unwrap_or_default()
-    }
-
-    /// Whether a part of the object changed, or the object was created or deleted.
-    pub(crate) fn differs<'a, T: PartialEq>(&'a self, part: impl Fn(&'a K) -> T) -> bool {
-        self.old.as_deref().map(&part) != self.new.as_deref().map(&part)
-    }
-
-    /// Old and new, where there is one.
-    pub(crate) fn both(&self) -> impl Iterator<Item = &Arc<K>> {
-        self.old.iter().chain(self.new.iter())
-    }
-}
-
-struct Inner<K> {
-    objects: BTreeMap<Arc<Key>, Arc<K>>,
-    indexes: HashMap<(Index, String), BTreeSet<Arc<Key>>>,
-    observed: u64,
-}
-
-impl<K> Default for Inner<K> {
-    fn default() -> Self {
-        Self { objects: BTreeMap::new(), indexes: HashMap::new(), observed: 0 }
-    }
-}
+pub(crate) type Delta<K> = client::Change<K>;
 
 /// All objects of a kind that a watch has delivered.
-pub(crate) struct Store<K>(RwLock<Inner<K>>);
-
-impl<K> Default for Store<K> {
-    fn default() -> Self {
-        Self(RwLock::default())
-    }
-}
-
-/// A resourceVersion as a number: revisions of the store are comparable, and are so by Kubernetes' own rules
-/// since 1.35.
-#[must_use]
-pub(crate) fn version(meta: &ObjectMeta) -> u64 {
-    meta.resource_version.as_deref().and_then(|v| v.parse().ok()).unwrap_or(0)
-}
-
-impl<K: Watched> Store<K> {
-    fn read(&self) -> RwLockReadGuard<'_, Inner<K>> {
-        self.0.read().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    fn write(&self) -> RwLockWriteGuard<'_, Inner<K>> {
-        self.0.write().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    /// Puts an object in; returns what was there.
-    pub(crate) fn put(&self, object: Arc<K>) -> Option<Arc<K>> {
-        let key = Arc::new(Key::of(object.metadata()));
-        let mut inner = self.write();
-        inner.observed = inner.observed.max(version(object.metadata()));
-        let old = inner.objects.insert(key.clone(), object.clone());
-        let before = old.as_ref().map(|o| o.indexes()).unwrap_or_default();
-        let after = object.indexes();
-        for entry in before.iter().filter(|e| !after.contains(e)) {
-            inner.drop_entry(entry, &key);
-        }
-        for entry in after {
-            inner.indexes.entry(entry).or_default().insert(key.clone());
-        }
-        old
-    }
-
-    /// Takes an object out; `gone` is its last state, whose version is the deletion's.
-    pub(crate) fn remove(&self, gone: &K) -> Option<Arc<K>> {
-        let key = Key::of(gone.metadata());
-        let mut inner = self.write();
-        inner.observed = inner.observed.max(version(gone.metadata()));
-        let old = inner.objects.remove(&key)?;
-        for entry in old.indexes() {
-            inner.drop_entry(&entry, &key);
-        }
-        Some(old)
-    }
-
-    /// The object with this key.
-    pub(crate) fn get(&self, key: &Key) -> Option<Arc<K>> {
-        self.read().objects.get(key).cloned()
-    }
-
-    /// The object with this namespace and name.
-    pub(crate) fn named(&self, namespace: &str, name: &str) -> Option<Arc<K>> {
-        self.get(&Key::new(namespace, name))
-    }
-
-    /// Objects under an index entry, in the order of their names.
-    pub(crate) fn by(&self, index: Index, value: &str) -> Vec<Arc<K>> {
-        let inner = self.read();
-        let keys = inner.indexes.get(&(index, value.to_owned()));
-        keys.into_iter().flatten().filter_map(|key| inner.objects.get(key).cloned()).collect()
-    }
-
-    /// Objects of a namespace.
-    pub(crate) fn within(&self, namespace: &str) -> Vec<Arc<K>> {
-        let inner = self.read();
-        let from = Key::new(namespace, "");
-        inner
-            .objects
-            .range::<Key, _>(from..)
-            .take_while(|(key, _)| key.namespace == namespace)
-            .map(|(_, o)| o.clone())
-            .collect()
-    }
-
-    /// All keys.
-    pub(crate) fn keys(&self) -> Vec<Key> {
-        self.read().objects.keys().map(|key| (**key).clone()).collect()
-    }
-
-    /// All objects.
-    pub(crate) fn all(&self) -> Vec<Arc<K>> {
-        self.read().objects.values().cloned().collect()
-    }
-
-    /// Whether a write of this version by ourselves has arrived here.
-    pub(crate) fn has_seen(&self, key: &Key, written: u64) -> bool {
-        let inner = self.read();
-        inner.observed >= written || inner.objects.get(key).is_some_and(|o| version(o.metadata()) >= written)
-    }
-
-    /// Whether the object with this uid is gone or going.
-    pub(crate) fn is_leaving(&self, key: &Key, uid: &str) -> bool {
-        self.read().objects.get(key).is_none_or(|o| {
-            let meta = o.metadata();
-            meta.deletion_timestamp.is_some() || meta.uid.as_deref() != Some(uid)
-        })
-    }
-}
-
-impl<K> Inner<K> {
-    fn drop_entry(&mut self, entry: &(Index, String), key: &Key) {
-        if let Some(keys) = self.indexes.get_mut(entry) {
-            keys.remove(key);
-            if keys.is_empty() {
-                self.indexes.remove(entry);
-            }
-        }
-    }
-}
+pub(crate) type Store<K> = client::Store<K, Index>;
 
 /// A change of the metadata of an object of any resource, for the garbage collector.
 #[derive(Clone, Debug)]
@@ -269,12 +107,19 @@ pub(crate) fn part_of(kind: &str) -> Option<&'static str> {
 macro_rules! kinds {
     ($($field:ident: $kind:ident, $namespaced:literal $(, $indexes:expr)?;)*) => {
         /// One store per kind.
-        #[derive(Default)]
         pub(crate) struct Stores {
             $(
                 #[doc = concat!("All of kind ", stringify!($kind), ".")]
                 pub(crate) $field: Store<$kind>,
             )*
+        }
+
+        impl Default for Stores {
+            fn default() -> Self {
+                Self {
+                    $($field: Store::<$kind>::new(<$kind as Watched>::indexes),)*
+                }
+            }
         }
 
         /// A change in one of the stores.
@@ -304,7 +149,7 @@ macro_rules! kinds {
         }
 
         impl Stores {
-            /// See [`Store::has_seen`]; what has no store is never waited for.
+            /// See [`client::Store::has_seen`]; what has no store is never waited for.
             #[must_use]
             pub(crate) fn has_seen(&self, resource: &Resource, key: &Key, written: u64) -> bool {
                 let partly = part_of(&resource.kind).is_some();
@@ -315,7 +160,7 @@ macro_rules! kinds {
                 }
             }
 
-            /// See [`Store::is_leaving`].
+            /// See [`client::Store::is_leaving`].
             #[must_use]
             pub(crate) fn is_leaving(&self, resource: &Resource, key: &Key, uid: &str) -> bool {
                 match (&*resource.group, &*resource.plural) {
@@ -333,7 +178,7 @@ macro_rules! kinds {
         }
 
         /// Starts an informer for every store.
-        pub(crate) fn start_all(start: &mut crate::Start<'_>) -> Vec<Box<dyn crate::Filled>> {
+        pub(crate) fn start_all(start: &mut crate::Start<'_>) -> Vec<client::SyncState> {
             vec![$(start.start::<$kind>()),*]
         }
 

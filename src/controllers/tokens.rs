@@ -67,7 +67,7 @@ impl Controller for Tokens {
                 let account = d.key();
                 let secrets = stores.secrets.within(&account.namespace);
                 let of_it = secrets.iter().filter(|s| annotation(s, ACCOUNT) == Some(&account.name));
-                of_it.map(|secret| Key::of(&secret.metadata)).collect()
+                of_it.map(|secret| Key::of_meta(&secret.metadata)).collect()
             }
             _ => Vec::new(),
         }

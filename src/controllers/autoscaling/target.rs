@@ -104,7 +104,7 @@ pub(super) fn look(
     if let Some((replicas, why)) = rules.outside(current) {
         return found(Finding::Outside(replicas, why));
     }
-    let key = Key::of(&autoscaler.metadata);
+    let key = Key::of_meta(&autoscaler.metadata);
     let pods = match pods(context, selectors, &key, selector) {
         Ok(pods) => pods,
         Err(finding) => return found(finding),

@@ -84,7 +84,7 @@ impl Controller for CronJobs {
         match change {
             Change::CronJob(d) => vec![d.key()],
             Change::Job(d) => {
-                let owner = d.any().and_then(|job| family::owner_name(&job.metadata, "CronJob"));
+                let owner = family::owner_name(&d.latest().metadata, "CronJob");
                 owner.map(|name| Key::new(d.key().namespace, name)).into_iter().collect()
             }
             _ => Vec::new(),
@@ -245,7 +245,7 @@ impl<'a> Pass<'a> {
             let excess = done.len().saturating_sub(limit);
             let old = done.into_iter().take(excess).filter(|job| job.metadata.deletion_timestamp.is_none());
             let old: Vec<Action> =
-                old.map(|job| self.delete(Key::of(&job.metadata), &job.metadata.uid)).collect();
+                old.map(|job| self.delete(Key::of_meta(&job.metadata), &job.metadata.uid)).collect();
             self.plan.actions.extend(old);
         }
     }

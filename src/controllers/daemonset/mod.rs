@@ -67,7 +67,7 @@ fn selects(set: &DaemonSet, meta: &ObjectMeta) -> bool {
 /// Sets that might adopt a pod without an owner.
 fn adopters(stores: &Stores, orphan: &ObjectMeta) -> Vec<Key> {
     let sets = stores.daemon_sets.within(orphan.namespace.as_deref().unwrap_or_default());
-    sets.iter().filter(|set| selects(set, orphan)).map(|set| Key::of(&set.metadata)).collect()
+    sets.iter().filter(|set| selects(set, orphan)).map(|set| Key::of_meta(&set.metadata)).collect()
 }
 
 /// Whether something about a node changed that decides who may run there; heartbeats do not.

@@ -131,13 +131,13 @@ impl<'a> Pass<'a> {
 
     /// Whether a pod that has ended is deleted now; a failed one may have to wait.
     fn may_replace(&mut self, pod: &Pod, node: &str) -> bool {
-        let pod_key = Key::of(&pod.metadata);
+        let pod_key = Key::of_meta(&pod.metadata);
         if pods::phase(pod) == "Succeeded" {
             let text = format!("Found succeeded daemon pod {pod_key} on node {node}, will try to delete it");
             self.plan.act(event(self.set, Severity::Normal, "SucceededDaemonPod", text));
             return true;
         }
-        let wait = self.failed.next(&Key::of(&self.set.metadata), node, self.context.uptime);
+        let wait = self.failed.next(&Key::of_meta(&self.set.metadata), node, self.context.uptime);
         if !wait.is_zero() {
             self.plan.requeue_in(wait);
             return false;

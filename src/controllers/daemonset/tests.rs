@@ -166,7 +166,7 @@ fn on_delete_waits_for_the_user() {
     settle(&controller, &mut world, |_| {});
     assert_eq!(pods(&world), on(&["w1", "w2"], "logs:1"));
     let first = world.all::<Pod>().into_iter().find(|p| pods::node(p) == Some("w1")).unwrap();
-    world.delete("Pod", &Key::of(&first.metadata), None, None).unwrap();
+    world.delete("Pod", &Key::of_meta(&first.metadata), None, None).unwrap();
     settle(&controller, &mut world, |_| {});
     assert_eq!(pods(&world), [on(&["w1"], "logs:2"), on(&["w2"], "logs:1")].concat());
 }

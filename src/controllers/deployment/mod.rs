@@ -45,12 +45,12 @@ impl Controller for Deployments {
                 let namespace = d.key().namespace;
                 let mut keys = family::owners(d, "Deployment");
                 if keys.is_empty() {
-                    keys = candidates(stores, &namespace, d.any().map(|rs| &rs.metadata));
+                    keys = candidates(stores, &namespace, Some(&d.latest().metadata));
                 }
                 keys
             }
             // Recreate waits for the last old pod to go.
-            Change::Pod(d) if d.new.is_none() => of_pod(stores, d.any().map(|p| &p.metadata)),
+            Change::Pod(d) if d.new.is_none() => of_pod(stores, Some(&d.latest().metadata)),
             _ => Vec::new(),
         }
     }
@@ -71,7 +71,13 @@ fn candidates(stores: &Stores, namespace: &str, orphan: Option<&ObjectMeta>) -> 
         let selector = d.spec.as_ref().map(|s| &s.selector);
         selector.is_some_and(|s| !select::is_empty(s) && select::matches(s, orphan.labels.as_ref()))
     };
-    stores.deployments.within(namespace).iter().filter(|d| wants(d)).map(|d| Key::of(&d.metadata)).collect()
+    stores
+        .deployments
+        .within(namespace)
+        .iter()
+        .filter(|d| wants(d))
+        .map(|d| Key::of_meta(&d.metadata))
+        .collect()
 }
 
 fn of_pod(stores: &Stores, pod: Option<&ObjectMeta>) -> Vec<Key> {
@@ -270,7 +276,7 @@ impl<'a> Pass<'a> {
 
     fn create_new(&mut self, revision: i64) -> bool {
         let set = self.make_new(revision);
-        let key = Key::of(&set.metadata);
+        let key = Key::of_meta(&set.metadata);
         if self.context.stores.replica_sets.get(&key).is_some() {
             // Its name is taken by a ReplicaSet with another template (or of somebody else): another hash.
             let mut status = self.status();

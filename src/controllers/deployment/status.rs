@@ -170,7 +170,7 @@ impl Pass<'_> {
 
     fn deadline_left(&self, condition: &DeploymentCondition) -> Option<Duration> {
         let since = condition.last_update_time.as_ref()?.0;
-        let passed = self.stuck.of(self.context, &Key::of(&self.deployment.metadata), since);
+        let passed = self.stuck.of(self.context, &Key::of_meta(&self.deployment.metadata), since);
         Some(self.deadline()?.saturating_sub(passed))
     }
 

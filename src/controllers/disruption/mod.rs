@@ -61,7 +61,7 @@ impl Controller for Disruption {
             Change::Pod(d) => {
                 let selects = |b: &PodDisruptionBudget| d.both().any(|pod| is_selected(b, &pod.metadata));
                 let budgets = stores.pdbs.within(&d.key().namespace);
-                budgets.iter().filter(|b| selects(b)).map(|b| Key::of(&b.metadata)).collect()
+                budgets.iter().filter(|b| selects(b)).map(|b| Key::of_meta(&b.metadata)).collect()
             }
             // The scale of the pods' controllers counts, and no pod need change with it.
             Change::Deployment(d) => scale::changed(stores, d),
@@ -175,9 +175,9 @@ fn disrupted(
     for pod in pods.iter().filter(|pod| pod.metadata.deletion_timestamp.is_none()) {
         let name = pod.metadata.name.as_deref().unwrap_or_default();
         let Some(at) = granted.and_then(|granted| granted.get(name)) else { continue };
-        let left = DELETION.saturating_sub(ages.of(context, &Key::of(&pod.metadata), at.0));
+        let left = DELETION.saturating_sub(ages.of(context, &Key::of_meta(&pod.metadata), at.0));
         if left.is_zero() {
-            let key = Key::of(&budget.metadata);
+            let key = Key::of_meta(&budget.metadata);
             let text = format!("Pod was expected by PDB {key} to be deleted but it wasn't");
             plan.act(event(&**pod, Severity::Warning, "NotDeleted", text));
         } else {

@@ -39,7 +39,7 @@ pub(super) fn changed<K: Scaled>(stores: &Stores, delta: &Delta<K>) -> Vec<Key> 
     if replicas(&delta.old) == replicas(&delta.new) {
         return Vec::new();
     }
-    stores.pdbs.within(&delta.key().namespace).iter().map(|budget| Key::of(&budget.metadata)).collect()
+    stores.pdbs.within(&delta.key().namespace).iter().map(|budget| Key::of_meta(&budget.metadata)).collect()
 }
 
 /// The sum over the controllers of `pods`, and the names of pods that have none.

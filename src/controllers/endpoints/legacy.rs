@@ -31,7 +31,7 @@ impl Controller for Legacy {
     /// Endpoints, too: their Service may have been deleted while nobody looked.
     fn keys(&self, stores: &Stores) -> Vec<Key> {
         let left = stores.endpoints.all().into_iter().filter(|e| is_ours(&e.metadata));
-        stores.services.keys().into_iter().chain(left.map(|e| Key::of(&e.metadata))).collect()
+        stores.services.keys().into_iter().chain(left.map(|e| Key::of_meta(&e.metadata))).collect()
     }
 
     fn wake(&self, stores: &Stores, change: &Change) -> Vec<Key> {

@@ -45,7 +45,7 @@ impl Controller for Mirroring {
         match change {
             Change::Endpoints(d) => vec![d.key()],
             Change::Service(d) => vec![d.key()],
-            Change::EndpointSlice(d) => d.any().and_then(|s| service_of(s, MANAGER)).into_iter().collect(),
+            Change::EndpointSlice(d) => service_of(d.latest(), MANAGER).into_iter().collect(),
             _ => Vec::new(),
         }
     }

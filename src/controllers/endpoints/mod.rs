@@ -137,7 +137,7 @@ pub(crate) fn services_of(stores: &Stores, delta: &Delta<Pod>) -> Vec<Key> {
         selector.is_some_and(|sel| delta.both().any(|p| select::contains(sel, &p.metadata)))
     };
     let services = stores.services.within(&namespace);
-    services.iter().filter(|s| wants(s)).map(|s| Key::of(&s.metadata)).collect()
+    services.iter().filter(|s| wants(s)).map(|s| Key::of_meta(&s.metadata)).collect()
 }
 
 /// Whether two states of a pod are the same to everybody who uses it as an endpoint.

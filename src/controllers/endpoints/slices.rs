@@ -34,9 +34,7 @@ impl Controller for Slices {
         match change {
             Change::Service(d) => vec![d.key()],
             Change::Pod(d) => super::services_of(stores, d),
-            Change::EndpointSlice(d) => {
-                d.any().and_then(|s| super::service_of(s, MANAGER)).into_iter().collect()
-            }
+            Change::EndpointSlice(d) => super::service_of(d.latest(), MANAGER).into_iter().collect(),
             Change::Node(d) => by_node(stores, d),
             _ => Vec::new(),
         }
@@ -73,7 +71,7 @@ pub(crate) fn reconcile(context: &Context<'_>, service: &Service) -> Plan {
     if service.metadata.deletion_timestamp.is_some() {
         return Plan::none();
     }
-    let mut ours = super::slices_of(context.stores, &Key::of(&service.metadata), MANAGER);
+    let mut ours = super::slices_of(context.stores, &Key::of_meta(&service.metadata), MANAGER);
     let mut plan = Plan::none();
     let families = families(spec);
     for slice in ours.extract_if(.., |s| !families.contains(&s.address_type.as_str())) {

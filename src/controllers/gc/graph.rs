@@ -30,7 +30,7 @@ impl Node {
         let deleting = meta.deletion_timestamp.is_some();
         let has = |f: &str| meta.finalizers.iter().flatten().any(|x| x == f);
         Self {
-            target: Target { resource, key: Key::of(meta) },
+            target: Target { resource, key: Key::of_meta(meta) },
             owners: meta.owner_references.clone().unwrap_or_default(),
             version: meta.resource_version.clone(),
             deleting,

@@ -60,7 +60,7 @@ impl World {
     }
 
     fn add<K: Watched>(&mut self, meta: ObjectMeta) -> Vec<String> {
-        let question = Question::Get(Target { resource: Resource::of::<K>(), key: Key::of(&meta) });
+        let question = Question::Get(Target { resource: Resource::of::<K>(), key: Key::of_meta(&meta) });
         self.live.insert(question, Answer::Meta(Box::new(meta.clone())));
         let mut woken = self.graph.apply(Resource::of::<K>(), None, Some(&meta));
         woken.sort();
@@ -68,7 +68,7 @@ impl World {
     }
 
     fn remove<K: Watched>(&mut self, meta: &ObjectMeta) -> Vec<String> {
-        let question = Question::Get(Target { resource: Resource::of::<K>(), key: Key::of(meta) });
+        let question = Question::Get(Target { resource: Resource::of::<K>(), key: Key::of_meta(meta) });
         self.live.insert(question, Answer::Absent);
         let mut woken = self.graph.apply(Resource::of::<K>(), Some(meta), None);
         woken.sort();

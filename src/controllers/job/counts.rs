@@ -242,7 +242,7 @@ struct Live<'a> {
 impl Live<'_> {
     /// Whether a pod that the store shows with its finalizer has it.
     fn is_tracked(&mut self, pod: &Pod) -> bool {
-        if self.context.stores.pods.has_seen(&Key::of(&pod.metadata), self.version) {
+        if self.context.stores.pods.has_seen(&Key::of_meta(&pod.metadata), self.version) {
             return true;
         }
         let is_so = |live: &ObjectMeta| live.uid == pod.metadata.uid && is_tracked(live);

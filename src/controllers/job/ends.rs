@@ -71,13 +71,13 @@ pub(super) fn pause(context: &Context<'_>, ages: &Ages, terms: &Terms<'_>, all: 
     let since = ended("Succeeded").into_iter().max().max(started);
     let failures: Vec<Timestamp> = ended("Failed").into_iter().filter(|at| Some(*at) >= since).collect();
     let Some(last) = failures.iter().max() else { return Duration::ZERO };
-    left(context, ages, &Key::of(&terms.job.metadata), *last, failures.len())
+    left(context, ages, &Key::of_meta(&terms.job.metadata), *last, failures.len())
 }
 
 /// How long an index is left alone after its last pod failed.
 pub(super) fn pause_of_index(context: &Context<'_>, ages: &Ages, failed: &Pod) -> Duration {
     let attempts = usize::try_from(attempts(failed)).unwrap_or(1);
-    left(context, ages, &Key::of(&failed.metadata), ended_at(failed), attempts)
+    left(context, ages, &Key::of_meta(&failed.metadata), ended_at(failed), attempts)
 }
 
 fn left(context: &Context<'_>, ages: &Ages, key: &Key, since: Timestamp, failures: usize) -> Duration {

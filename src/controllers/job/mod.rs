@@ -177,7 +177,7 @@ impl Jobs {
         let started = terms.job.status.as_ref().and_then(|s| s.start_time.as_ref());
         let deadline = terms.spec.active_deadline_seconds.filter(|_| !terms.is_suspended());
         let Some((started, deadline)) = started.zip(deadline) else { return false };
-        let age = self.started.of(context, &Key::of(&terms.job.metadata), started.0);
+        let age = self.started.of(context, &Key::of_meta(&terms.job.metadata), started.0);
         let left = Duration::from_secs(u64::try_from(deadline).unwrap_or(0)).saturating_sub(age);
         if !left.is_zero() {
             plan.requeue_in(left);

@@ -29,7 +29,7 @@ pub(super) fn key_of(stores: &Stores, pod: &Pod) -> Option<Key> {
     if !is_ours || !is_tracked(&pod.metadata) {
         return None;
     }
-    let key = Key::of(&pod.metadata);
+    let key = Key::of_meta(&pod.metadata);
     let job = owner.and_then(|o| stores.jobs.named(&key.namespace, &o.name));
     let lives = job.is_some_and(|job| job.metadata.uid.as_ref() == owner.map(|o| &o.uid));
     (!lives).then(|| Key::new(key.namespace, format!("{PREFIX}{}", key.name)))
@@ -53,7 +53,13 @@ pub(super) fn adopters(stores: &Stores, pod: &Pod) -> Vec<Key> {
         let fits = |s| !select::is_empty(s) && select::matches(s, pod.metadata.labels.as_ref());
         is_open && selector.is_some_and(fits)
     };
-    stores.jobs.within(namespace).iter().filter(|job| wants(job)).map(|job| Key::of(&job.metadata)).collect()
+    stores
+        .jobs
+        .within(namespace)
+        .iter()
+        .filter(|job| wants(job))
+        .map(|job| Key::of_meta(&job.metadata))
+        .collect()
 }
 
 /// What becomes of an orphan; `None`: the key is that of a Job.

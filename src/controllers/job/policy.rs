@@ -58,7 +58,7 @@ fn exit(codes: &PodFailurePolicyOnExitCodesRequirement, pod: &Pod) -> Option<Str
         *code != 0 && named && (codes.operator == "In" && listed || codes.operator == "NotIn" && !listed)
     };
     let (container, code) = containers.filter_map(|c| Some((c, code(c)?))).find(fits)?;
-    let key = Key::of(&pod.metadata);
+    let key = Key::of_meta(&pod.metadata);
     Some(format!("Container {} for pod {key} failed with exit code {code}", container.name))
 }
 
@@ -68,7 +68,7 @@ fn condition(patterns: &[PodFailurePolicyOnPodConditionsPattern], pod: &Pod) -> 
         pods::condition(pod, &pattern.type_).is_some_and(|c| c.status == wanted)
     };
     let found = patterns.iter().find(fits)?;
-    Some(format!("Pod {} has condition {}", Key::of(&pod.metadata), found.type_))
+    Some(format!("Pod {} has condition {}", Key::of_meta(&pod.metadata), found.type_))
 }
 
 /// Whether the completed indexes are enough, and by which rule.

@@ -48,7 +48,7 @@ struct Stopped;
 fn write<K: Watched>(truth: &Stores, log: &mut Vec<Delta<K>>, version: &mut u64, mut object: Value) {
     *version += 1;
     object["metadata"]["resourceVersion"] = json!(version.to_string());
-    let key = Key::of(&serde_json::from_value(object["metadata"].clone()).unwrap());
+    let key = Key::of_meta(&serde_json::from_value(object["metadata"].clone()).unwrap());
     let old = K::store(truth).get(&key);
     let new: K = load(truth, object);
     log.push(Delta { old, new: Some(Arc::new(new)) });

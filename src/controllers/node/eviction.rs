@@ -51,7 +51,7 @@ impl Controller for Eviction {
                 if of(d.old.as_deref()).unwrap_or_default() == of(d.new.as_deref()).unwrap_or_default() {
                     return Vec::new();
                 }
-                d.any().map(|n| on_node(stores, n)).unwrap_or_default()
+                on_node(stores, d.latest())
             }
             Change::Pod(d) => {
                 let view = |p: &Pod| p.spec.as_ref().map(|s| (s.node_name.clone(), s.tolerations.clone()));
@@ -95,7 +95,7 @@ fn no_execute(node: &Node) -> impl Iterator<Item = &Taint> {
 
 fn on_node(stores: &Stores, node: &Node) -> Vec<Key> {
     let name = node.metadata.name.as_deref().unwrap_or_default();
-    stores.pods.by(Index::Node, name).iter().map(|p| Key::of(&p.metadata)).collect()
+    stores.pods.by(Index::Node, name).iter().map(|p| Key::of_meta(&p.metadata)).collect()
 }
 
 fn tolerations(pod: &Pod) -> &[Toleration] {

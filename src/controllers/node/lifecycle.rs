@@ -138,7 +138,7 @@ impl Controller for Lifecycle {
         let mut state = self.state();
         state.evicted.clear();
         for node in stores.nodes.all() {
-            let health = state.of(&Key::of(&node.metadata).name, uptime);
+            let health = state.of(&Key::of_meta(&node.metadata).name, uptime);
             health.seen = uptime;
             health.registered = true;
         }

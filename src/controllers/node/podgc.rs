@@ -96,10 +96,10 @@ impl PodGc {
     /// Takes back what was said of pods that live on: whoever meant to delete them failed, or changed its mind.
     fn spared(&self, context: &Context<'_>, all: &[Arc<Pod>]) -> Vec<Action> {
         let marks: HashMap<Key, Timestamp> =
-            all.iter().filter_map(|pod| Some((Key::of(&pod.metadata), marked(pod)?))).collect();
+            all.iter().filter_map(|pod| Some((Key::of_meta(&pod.metadata), marked(pod)?))).collect();
         self.marked.retain(|key| marks.contains_key(key));
         let stale = |pod: &&Arc<Pod>| {
-            let key = Key::of(&pod.metadata);
+            let key = Key::of_meta(&pod.metadata);
             marks.get(&key).is_some_and(|since| self.marked.of(context, &key, *since) >= DELETION)
         };
         let clear = PodCondition { type_: DISRUPTION.into(), status: "False".into(), ..Default::default() };

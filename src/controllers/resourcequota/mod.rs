@@ -88,7 +88,7 @@ impl Controller for ResourceQuotas {
         let name = resource.group_resource();
         let quotas = stores.resource_quotas.within(namespace).into_iter();
         let concerned = quotas.filter(|quota| limits(quota).any(|limit| counted(limit) == name));
-        concerned.map(|quota| Key::of(&quota.metadata)).collect()
+        concerned.map(|quota| Key::of_meta(&quota.metadata)).collect()
     }
 
     fn reconcile(&self, context: &Context<'_>, key: &Key) -> Plan {

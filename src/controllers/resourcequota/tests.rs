@@ -6,7 +6,7 @@ use crate::testing::{NOON, at, context, load, meta};
 fn quota(stores: &Stores, hard: Value, status: Value) -> Key {
     let quota: ResourceQuota =
         load(stores, json!({"metadata": meta("q"), "spec": {"hard": hard}, "status": status}));
-    Key::of(&quota.metadata)
+    Key::of_meta(&quota.metadata)
 }
 
 fn pod(phase: &str, cpu: &str) -> Object {

@@ -131,5 +131,5 @@ pub(super) fn hand_over(
 /// The sets of a namespace whose claim this is.
 pub(super) fn sets(stores: &Stores, claim: &Key) -> Vec<Key> {
     let sets = stores.stateful_sets.within(&claim.namespace);
-    sets.iter().filter(|set| is_of(set, &claim.name)).map(|set| Key::of(&set.metadata)).collect()
+    sets.iter().filter(|set| is_of(set, &claim.name)).map(|set| Key::of_meta(&set.metadata)).collect()
 }

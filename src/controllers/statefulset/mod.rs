@@ -68,7 +68,7 @@ fn is_member(set: &StatefulSet, pod: &ObjectMeta) -> bool {
 /// Sets that might adopt a pod without an owner.
 fn adopters(stores: &Stores, orphan: &ObjectMeta) -> Vec<Key> {
     let sets = stores.stateful_sets.within(orphan.namespace.as_deref().unwrap_or_default());
-    sets.iter().filter(|set| is_member(set, orphan)).map(|set| Key::of(&set.metadata)).collect()
+    sets.iter().filter(|set| is_member(set, orphan)).map(|set| Key::of_meta(&set.metadata)).collect()
 }
 
 /// Decides the next steps of a set. `Err` is what has to be done (or asked) before anything else.

@@ -154,7 +154,7 @@ impl<'a> Pass<'a> {
         if identity::revision(&member.pod) != history::name(self.revision(member.ordinal)) {
             return Duration::ZERO;
         }
-        let (set, pod) = (Key::of(&self.set.metadata), identity::pod_name(self.set, member.ordinal));
+        let (set, pod) = (Key::of_meta(&self.set.metadata), identity::pod_name(self.set, member.ordinal));
         self.failed.next(&set, &pod, self.context.uptime)
     }
 

@@ -275,7 +275,7 @@ impl World {
     /// A scheduler or kubelet does one thing. False if there was nothing to do.
     pub(crate) fn kubelet(&mut self) -> bool {
         let Some(pod) = self.open().choose(&mut self.dice).cloned() else { return false };
-        let (key, uid) = (Key::of(&pod.metadata), pod.metadata.uid.clone().unwrap_or_default());
+        let (key, uid) = (Key::of_meta(&pod.metadata), pod.metadata.uid.clone().unwrap_or_default());
         if pod.metadata.deletion_timestamp.is_some() {
             self.containers.remove(&uid);
             self.remove("Pod", &key);
@@ -299,7 +299,7 @@ impl World {
         let up = |p: &Arc<Pod>| crate::pods::is_active(p) && crate::pods::node(p).is_some();
         let pods: Vec<Arc<Pod>> = self.all::<Pod>().into_iter().filter(up).collect();
         let Some(pod) = pods.choose(&mut self.dice) else { return };
-        let key = Key::of(&pod.metadata);
+        let key = Key::of_meta(&pod.metadata);
         let mut value = self.objects[&("Pod".to_owned(), key)].clone();
         value["status"]["conditions"] = json!([]);
         if self.dice.random_bool(0.5) {

@@ -59,7 +59,7 @@ impl Controller for Attacher {
         match change {
             Change::Pod(d) if d.differs(needs) => d.both().flat_map(|pod| volumes(stores, pod)).collect(),
             Change::PersistentVolume(d) => vec![d.key()],
-            Change::VolumeAttachment(d) => d.any().and_then(|one| volume_of(one)).into_iter().collect(),
+            Change::VolumeAttachment(d) => volume_of(d.latest()).into_iter().collect(),
             Change::Node(d) if d.differs(matters) => {
                 let here = stores.volume_attachments.by(Index::Node, &d.key().name);
                 here.iter().filter_map(|one| volume_of(one)).collect()
@@ -67,7 +67,7 @@ impl Controller for Attacher {
             Change::CSIDriver(d) => {
                 let (all, name) = (stores.pvs.all(), d.key().name);
                 let own = all.iter().filter(|v| source(v).is_some_and(|source| source.driver == name));
-                own.map(|volume| Key::of(&volume.metadata)).collect()
+                own.map(|volume| Key::of_meta(&volume.metadata)).collect()
             }
             _ => Vec::new(),
         }
@@ -118,7 +118,7 @@ fn volumes(stores: &Stores, pod: &Pod) -> Vec<Key> {
     let claims = api::storage::claimed(pod).into_iter();
     let volumes =
         claims.flat_map(|claim| stores.pvs.by(Index::Claim, &format!("{namespace}/{}", claim.name)));
-    volumes.map(|volume| Key::of(&volume.metadata)).collect()
+    volumes.map(|volume| Key::of_meta(&volume.metadata)).collect()
 }
 
 /// The node on which a pod needs its volumes, if it does.

@@ -53,7 +53,7 @@ fn of_claim(stores: &Stores, delta: &Delta<PersistentVolumeClaim>) -> Vec<Key> {
     let key = delta.key();
     let named = delta.both().filter_map(|claim| volume_name(claim)).map(|name| Key::new("", name));
     let promised = stores.pvs.by(Index::Claim, &key.to_string());
-    let promised = promised.iter().map(|volume| Key::of(&volume.metadata));
+    let promised = promised.iter().map(|volume| Key::of_meta(&volume.metadata));
     let mut keys: Vec<Key> = named.chain(promised).collect();
     keys.push(key);
     keys
@@ -82,17 +82,17 @@ fn of_volume(stores: &Stores, delta: &Delta<PersistentVolume>) -> Vec<Key> {
 fn waiting(stores: &Stores, wanted: impl Fn(&PersistentVolumeClaim) -> bool) -> Vec<Key> {
     let all = stores.pvcs.all();
     let waits = all.iter().filter(|claim| !is_bound(claim) && wanted(claim));
-    waits.map(|claim| Key::of(&claim.metadata)).collect()
+    waits.map(|claim| Key::of_meta(&claim.metadata)).collect()
 }
 
 /// Volumes on a node that wait for it to delete their data, and claims that are to get one there.
 fn on_node(stores: &Stores, delta: &Delta<Node>) -> Vec<Key> {
-    let Some(node) = delta.any() else { return Vec::new() };
+    let node = delta.latest();
     let hosts = provision::hostname(node);
     let all = stores.pvs.all();
     let here = all.iter().filter(|v| super::phase(v) == "Released" && provision::host_of(v) == hosts);
     let name = node.metadata.name.as_deref().unwrap_or_default();
     let mut keys = waiting(stores, |claim| annotation(&claim.metadata, SELECTED_NODE) == Some(name));
-    keys.extend(here.map(|volume| Key::of(&volume.metadata)));
+    keys.extend(here.map(|volume| Key::of_meta(&volume.metadata)));
     keys
 }

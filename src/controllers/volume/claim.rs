@@ -110,7 +110,7 @@ fn class(stores: &Stores, claim: &PersistentVolumeClaim) -> Option<Arc<StorageCl
 /// The volume that was promised to the claim, or the smallest that suits it. If the class waits for the first pod, the
 /// scheduler promises one.
 fn find(stores: &Stores, claim: &PersistentVolumeClaim) -> Option<Arc<PersistentVolume>> {
-    let promised = stores.pvs.by(Index::Claim, &Key::of(&claim.metadata).to_string());
+    let promised = stores.pvs.by(Index::Claim, &Key::of_meta(&claim.metadata).to_string());
     let fits = |volume: &&Arc<PersistentVolume>| {
         is_for(volume, claim)
             && volume.metadata.deletion_timestamp.is_none()

@@ -21,7 +21,7 @@ pub(crate) struct Ephemeral;
 
 impl Controller for Ephemeral {
     fn keys(&self, stores: &Stores) -> Vec<Key> {
-        stores.pods.all().iter().filter(|pod| wants_any(pod)).map(|pod| Key::of(&pod.metadata)).collect()
+        stores.pods.all().iter().filter(|pod| wants_any(pod)).map(|pod| Key::of_meta(&pod.metadata)).collect()
     }
 
     fn wake(&self, _: &Stores, change: &Change) -> Vec<Key> {

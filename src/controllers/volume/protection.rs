@@ -98,7 +98,7 @@ fn knows_all_pods(context: &Context<'_>, namespace: &str) -> Result<bool, Plan> 
     match context.answers.get(&question) {
         None => Err(Plan::ask(vec![question])),
         Some(Answer::Metas(live)) => {
-            Ok(live.iter().all(|meta| context.stores.pods.has_seen(&Key::of(meta), version(meta))))
+            Ok(live.iter().all(|meta| context.stores.pods.has_seen(&Key::of_meta(meta), version(meta))))
         }
         Some(_) => Ok(false),
     }

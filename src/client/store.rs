@@ -1,0 +1,249 @@
+//! The objects of one kind that an informer has delivered, by name and by the indexes that their readers need.
+//!
+//! Keeps true: an index finds exactly the objects that a scan would find; `observed` never runs ahead of what the
+//! store holds. Leaves to others: filling it from a watch (`informer.rs`).
+
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
+use kube::Resource;
+use std::{
+    collections::{BTreeMap, BTreeSet, HashMap},
+    fmt,
+    hash::Hash,
+    sync::{Arc, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard},
+};
+
+/// The name of an object within its kind; the namespace is empty for cluster-scoped kinds.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash, PartialOrd, Ord)]
+pub struct NamespacedName {
+    /// The namespace, or empty.
+    pub namespace: String,
+    /// The name.
+    pub name: String,
+}
+
+impl NamespacedName {
+    /// Names an object.
+    pub fn new(namespace: impl Into<String>, name: impl Into<String>) -> Self {
+        Self { namespace: namespace.into(), name: name.into() }
+    }
+
+    /// The name of `object`.
+    pub fn of<K: Resource>(object: &K) -> Self {
+        Self::of_meta(object.meta())
+    }
+
+    /// The name of the object with this metadata.
+    #[must_use]
+    pub fn of_meta(meta: &ObjectMeta) -> Self {
+        Self::new(meta.namespace.clone().unwrap_or_default(), meta.name.clone().unwrap_or_default())
+    }
+}
+
+impl fmt::Display for NamespacedName {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        if self.namespace.is_empty() {
+            return f.write_str(&self.name);
+        }
+        write!(f, "{}/{}", self.namespace, self.name)
+    }
+}
+
+/// A resourceVersion as a number: revisions of the store are comparable, and are so by Kubernetes' own rules
+/// since 1.35.
+#[must_use]
+pub fn version(meta: &ObjectMeta) -> u64 {
+    meta.resource_version.as_deref().and_then(|v| v.parse().ok()).unwrap_or(0)
+}
+
+/// Gives the index entries of an object: which index, and the value under which it is found there.
+pub type Indexer<K, I> = fn(&K) -> Vec<(I, String)>;
+
+type Objects<K> = BTreeMap<Arc<NamespacedName>, Arc<K>>;
+type Names = BTreeSet<Arc<NamespacedName>>;
+
+struct Inner<K, I> {
+    objects: Objects<K>,
+    indexer: Indexer<K, I>,
+    indexes: HashMap<(I, String), Names>,
+    observed: u64,
+}
+
+/// Objects of kind `K`, with indexes named by `I`. Clones share the objects.
+pub struct Store<K, I = ()> {
+    inner: Arc<RwLock<Inner<K, I>>>,
+}
+
+impl<K, I> Clone for Store<K, I> {
+    fn clone(&self) -> Self {
+        Self { inner: self.inner.clone() }
+    }
+}
+
+impl<K, I> Default for Store<K, I> {
+    fn default() -> Self {
+        Self::new(|_| Vec::new())
+    }
+}
+
+impl<K, I> Store<K, I> {
+    /// An empty store.
+    #[must_use]
+    pub fn new(indexer: Indexer<K, I>) -> Self {
+        let inner = Inner { objects: BTreeMap::new(), indexer, indexes: HashMap::new(), observed: 0 };
+        Self { inner: Arc::new(RwLock::new(inner)) }
+    }
+
+    fn read(&self) -> RwLockReadGuard<'_, Inner<K, I>> {
+        self.inner.read().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn write(&self) -> RwLockWriteGuard<'_, Inner<K, I>> {
+        self.inner.write().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// The object with this key.
+    pub fn get(&self, key: &NamespacedName) -> Option<Arc<K>> {
+        self.read().objects.get(key).cloned()
+    }
+
+    /// The object with this namespace and name.
+    pub fn named(&self, namespace: &str, name: &str) -> Option<Arc<K>> {
+        self.get(&NamespacedName::new(namespace, name))
+    }
+
+    /// Objects of a namespace.
+    pub fn within(&self, namespace: &str) -> Vec<Arc<K>> {
+        let inner = self.read();
+        let from = inner.objects.range::<NamespacedName, _>(NamespacedName::new(namespace, "")..);
+        from.take_while(|(key, _)| key.namespace == namespace).map(|(_, o)| o.clone()).collect()
+    }
+
+    /// All keys.
+    pub fn keys(&self) -> Vec<NamespacedName> {
+        self.read().objects.keys().map(|key| (**key).clone()).collect()
+    }
+
+    /// All objects.
+    pub fn all(&self) -> Vec<Arc<K>> {
+        self.read().objects.values().cloned().collect()
+    }
+
+    pub(crate) fn count(&self) -> usize {
+        self.read().objects.len()
+    }
+}
+
+impl<K: Resource, I: Eq + Hash> Store<K, I> {
+    /// Puts an object in; returns what was there.
+    pub fn put(&self, object: Arc<K>) -> Option<Arc<K>> {
+        self.write().put(object)
+    }
+
+    /// Takes an object out; `gone` is its last state, whose version is the deletion's.
+    pub fn remove(&self, gone: &K) -> Option<Arc<K>> {
+        self.remove_by_meta(gone.meta())
+    }
+
+    pub(crate) fn remove_by_meta(&self, gone: &ObjectMeta) -> Option<Arc<K>> {
+        let key = NamespacedName::of_meta(gone);
+        let mut inner = self.write();
+        inner.observed = inner.observed.max(version(gone));
+        let old = inner.objects.remove(&key)?;
+        let entries = (inner.indexer)(&old);
+        for entry in &entries {
+            inner.drop_entry(entry, &key);
+        }
+        Some(old)
+    }
+
+    /// Replaces all objects in one step; returns what was there.
+    pub(crate) fn replace(&self, listed: &[Arc<K>]) -> Objects<K> {
+        let mut inner = self.write();
+        let before = std::mem::take(&mut inner.objects);
+        inner.indexes.clear();
+        for object in listed {
+            inner.put(object.clone());
+        }
+        before
+    }
+
+    /// Objects under an index entry, in the order of their names.
+    pub fn by(&self, index: I, value: &str) -> Vec<Arc<K>> {
+        let inner = self.read();
+        let keys = inner.indexes.get(&(index, value.to_owned()));
+        keys.into_iter().flatten().filter_map(|key| inner.objects.get(key).cloned()).collect()
+    }
+
+    /// Whether a write of this version has arrived here.
+    pub fn has_seen(&self, key: &NamespacedName, written: u64) -> bool {
+        let inner = self.read();
+        inner.observed >= written || inner.objects.get(key).is_some_and(|o| version(o.meta()) >= written)
+    }
+
+    /// Whether the object with this uid is deleted, or being deleted.
+    pub fn is_leaving(&self, key: &NamespacedName, uid: &str) -> bool {
+        self.read().objects.get(key).is_none_or(|o| {
+            let meta = o.meta();
+            meta.deletion_timestamp.is_some() || meta.uid.as_deref() != Some(uid)
+        })
+    }
+}
+
+impl<K: Resource, I: Eq + Hash> Inner<K, I> {
+    fn put(&mut self, object: Arc<K>) -> Option<Arc<K>> {
+        let name = NamespacedName::of(&*object);
+        // Indexes share the name that is there already.
+        let known = self.objects.get_key_value(&name).map(|(key, _)| key.clone());
+        let key = known.unwrap_or_else(|| Arc::new(name));
+        self.observed = self.observed.max(version(object.meta()));
+        let after = (self.indexer)(&object);
+        let old = self.objects.insert(key.clone(), object);
+        let before = old.as_deref().map(self.indexer).unwrap_or_default();
+        for entry in before.iter().filter(|e| !after.contains(e)) {
+            self.drop_entry(entry, &key);
+        }
+        for entry in after {
+            self.indexes.entry(entry).or_default().insert(key.clone());
+        }
+        old
+    }
+
+    fn drop_entry(&mut self, entry: &(I, String), key: &NamespacedName) {
+        if let Some(keys) = self.indexes.get_mut(entry) {
+            keys.remove(key);
+            if keys.is_empty() {
+                self.indexes.remove(entry);
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use k8s_openapi::api::core::v1::Secret;
+
+    fn secret(name: &str, kind: &str) -> Arc<Secret> {
+        let metadata = ObjectMeta { name: Some(name.into()), ..Default::default() };
+        Arc::new(Secret { metadata, type_: Some(kind.into()), ..Default::default() })
+    }
+
+    fn by_type(secret: &Secret) -> Vec<(&'static str, String)> {
+        vec![("type", secret.type_.clone().unwrap())]
+    }
+
+    #[test]
+    fn indexes_follow_a_new_list() {
+        let store: Store<Secret, &'static str> = Store::new(by_type);
+        let check = |kind: &str, expect: &[&str]| {
+            let found = store.by("type", kind);
+            let names: Vec<&str> = found.iter().filter_map(|s| s.metadata.name.as_deref()).collect();
+            assert_eq!(names, expect, "{kind}");
+        };
+        store.replace(&[secret("b", "x"), secret("a", "x")]);
+        check("x", &["a", "b"]);
+        assert_eq!(store.replace(&[secret("b", "y"), secret("c", "x")]).len(), 2);
+        check("x", &["c"]);
+        check("y", &["b"]);
+    }
+}
