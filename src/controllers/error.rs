@@ -35,16 +35,10 @@ pub enum Error {
         /// The reason.
         source: jsonwebtoken::errors::Error,
     },
-    /// The port, the serving certificate or the client CA is not usable.
-    #[error("cannot serve health and metrics")]
-    Serve {
-        /// The reason.
-        source: serve::Error,
-    },
-    /// The API cannot be reached at all.
-    #[error("cannot use the API server")]
-    Client {
-        /// The reason.
-        source: client::Error,
-    },
+    /// The flags of the election contradict each other.
+    #[error(transparent)]
+    Config(#[from] serve::flags::ConfigError),
+    /// Connecting, serving or the election failed.
+    #[error(transparent)]
+    Elected(#[from] client::ElectedError),
 }

@@ -1,14 +1,9 @@
 //! The command line, with kube-controller-manager's flag names, and the checked configuration that it becomes.
 
-use std::{
-    collections::BTreeMap,
-    net::{IpAddr, SocketAddr},
-    path::PathBuf,
-    time::Duration,
-};
+use std::{collections::BTreeMap, path::PathBuf, time::Duration};
 
 use clap::ArgAction;
-use client::ElectionConfig;
+use client::{Elected, ElectionFlags, ServingFlags};
 use ipnet::IpNet;
 
 use crate::{
@@ -25,24 +20,9 @@ pub struct Flags {
     /// Kubeconfig file with which to reach the API server.
     #[arg(long)]
     pub kubeconfig: PathBuf,
-    /// Be active only while holding the election Lease.
-    #[arg(long, default_value_t = true, num_args = 0..=1, default_missing_value = "true", require_equals = true, action = ArgAction::Set)]
-    pub leader_elect: bool,
-    /// How long the Lease lasts without renewal.
-    #[arg(long, default_value = "2s", value_parser = serve::flags::duration)]
-    pub leader_elect_lease_duration: Duration,
-    /// A leader that could not renew for this long steps down.
-    #[arg(long, default_value = "1500ms", value_parser = serve::flags::duration)]
-    pub leader_elect_renew_deadline: Duration,
-    /// Time between renewals.
-    #[arg(long, default_value = "500ms", value_parser = serve::flags::duration)]
-    pub leader_elect_retry_period: Duration,
-    /// Name of the Lease.
-    #[arg(long, default_value = "kube-controller-manager")]
-    pub leader_elect_resource_name: String,
-    /// Namespace of the Lease.
-    #[arg(long, default_value = "kube-system")]
-    pub leader_elect_resource_namespace: String,
+    /// Leader election.
+    #[command(flatten)]
+    pub election: ElectionFlags,
     /// Controllers to run: `*` is all that are on by default, `NAME` adds one, `-NAME` leaves one out.
     #[arg(long, default_value = "*", value_delimiter = ',', allow_hyphen_values = true)]
     pub controllers: Vec<String>,
@@ -166,27 +146,12 @@ pub struct Flags {
     /// Port for /healthz and /metrics over HTTPS; 0: none.
     #[arg(long, default_value_t = 10257)]
     pub secure_port: u16,
-    /// Address for that port.
-    #[arg(long, default_value = "0.0.0.0")]
-    pub bind_address: IpAddr,
-    /// Serving certificate; without one, a self-signed one is made.
-    #[arg(long, requires = "tls_private_key_file")]
-    pub tls_cert_file: Option<PathBuf>,
-    /// Key of the serving certificate.
-    #[arg(long, requires = "tls_cert_file")]
-    pub tls_private_key_file: Option<PathBuf>,
-    /// CA of client certificates that may read /metrics; without one, only this host may.
-    #[arg(long)]
-    pub client_ca_file: Option<PathBuf>,
+    /// Serving of health and metrics.
+    #[command(flatten)]
+    pub serving: ServingFlags,
     /// Accepted for compatibility.
     #[arg(long)]
     pub requestheader_client_ca_file: Option<PathBuf>,
-    /// Accepted for compatibility; /metrics is open to client certificates of --client-ca-file.
-    #[arg(long)]
-    pub authentication_kubeconfig: Option<PathBuf>,
-    /// Accepted for compatibility; /metrics is open to client certificates of --client-ca-file.
-    #[arg(long)]
-    pub authorization_kubeconfig: Option<PathBuf>,
     /// Accepted for compatibility.
     #[arg(long, default_value = "kubernetes")]
     pub cluster_name: String,
@@ -202,12 +167,8 @@ pub struct Flags {
 pub struct Config {
     /// The flags themselves.
     pub(crate) flags: Flags,
-    /// This machine's name.
-    pub(crate) host: String,
-    /// The election, unless there is none.
-    pub(crate) election: Option<ElectionConfig>,
-    /// Where health and metrics are served.
-    pub(crate) status: serve::Status,
+    /// Election and serving.
+    pub(crate) elected: Elected,
     /// Pod address ranges, and the prefix length of a node's part.
     pub(crate) ranges: Vec<(IpNet, u8)>,
     /// When nodes are dead.
@@ -226,18 +187,11 @@ impl Config {
         let read = |path: &PathBuf| {
             std::fs::read_to_string(path).map_err(|source| Error::File { path: path.clone(), source })
         };
-        let host = std::fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default().trim().to_owned();
         let shared = match (&flags.cluster_signing_cert_file, &flags.cluster_signing_key_file) {
             (Some(certificate), Some(key)) => Some((read(certificate)?, read(key)?)),
             _ => None,
         };
-        let status = serve::Status {
-            listen: (flags.secure_port != 0)
-                .then_some(SocketAddr::new(flags.bind_address, flags.secure_port)),
-            certificate: flags.tls_cert_file.clone().zip(flags.tls_private_key_file.clone()),
-            client_ca: flags.client_ca_file.clone(),
-            host: host.clone(),
-        };
+        let status = flags.serving.clone().status(flags.secure_port);
         let timing = Timing {
             grace: flags.node_monitor_grace_period,
             startup_grace: flags.node_startup_grace_period,
@@ -247,14 +201,12 @@ impl Config {
             large: flags.large_cluster_size_threshold,
         };
         Ok(Self {
-            election: election(&flags, &host)?,
-            status,
+            elected: Elected::new("kube-controller-manager", flags.election.clone(), status)?,
             ranges: ranges(&flags)?,
             timing,
             root_ca: flags.root_ca_file.as_ref().map(read).transpose()?,
             authorities: flags.signers.read(shared.as_ref(), read)?,
             token_key: flags.service_account_private_key_file.as_ref().map(read).transpose()?,
-            host,
             flags,
         })
     }
@@ -262,27 +214,6 @@ impl Config {
 
 fn wrong(what: &'static str, why: String) -> Error {
     Error::Flag { what, why }
-}
-
-fn election(flags: &Flags, host: &str) -> Result<Option<ElectionConfig>, Error> {
-    if !flags.leader_elect {
-        return Ok(None);
-    }
-    let (lease, renew, retry) = (
-        flags.leader_elect_lease_duration,
-        flags.leader_elect_renew_deadline,
-        flags.leader_elect_retry_period,
-    );
-    if renew >= lease || retry >= renew {
-        let why = format!(
-            "lease {lease:?}, renew deadline {renew:?}, retry period {retry:?}: each must be shorter than the one before"
-        );
-        return Err(wrong("--leader-elect-lease-duration", why));
-    }
-    let mut election = ElectionConfig::new(&flags.leader_elect_resource_name, host);
-    election.namespace.clone_from(&flags.leader_elect_resource_namespace);
-    (election.lease, election.renew, election.retry) = (lease, renew, retry);
-    Ok(Some(election))
 }
 
 fn ranges(flags: &Flags) -> Result<Vec<(IpNet, u8)>, Error> {

@@ -75,81 +75,20 @@ pub async fn run(flags: Flags, stop: CancellationToken) -> Result<(), Error> {
 }
 
 async fn control(config: Arc<Config>, stop: CancellationToken) -> Result<(), Error> {
-    let client = client::connect(&config.flags.kubeconfig, "kube-controller-manager").await;
-    let client = client.map_err(|source| Error::Client { source })?;
+    let client = config.elected.connect(&config.flags.kubeconfig).await?;
     let mut registry = serve::metrics::registry();
-    client::register(&mut registry);
     let metrics = Metrics::new(&mut registry);
     let collector = Arc::new(GarbageCollector::default());
     let members = members(&Parts { config: &config, collector: &collector })?;
-    let runner = Arc::new(Runner::new(members, Arc::new(client::System::default()), metrics.clone()));
+    let runner = Arc::new(Runner::new(members, Arc::new(client::System::default()), metrics));
     let mut tasks = JoinSet::new();
-    let informers =
-        Arc::new(store::start_all(&mut Start { runner: &runner, client: &client, tasks: &mut tasks }));
+    let informers = store::start_all(&mut Start { runner: &runner, client: &client, tasks: &mut tasks });
     follow_rest(collector, &runner, &client, &mut tasks);
-    let seen = informers.clone();
-    let synced = move || {
-        seen.iter().all(|i| i.is_synced()).then_some(()).ok_or("informers are not synced yet".to_owned())
-    };
-    let checks = serve::health::Checks::new().ready("informer-sync", synced);
-    let serving_stop = CancellationToken::new();
-    let tokens = Arc::new(client::Reviews::new(client.kube()).of_metrics());
-    let server = config.status.clone().serve(checks, registry, tokens, serving_stop.clone()).await;
-    let server = tokio::spawn(server.map_err(|source| Error::Serve { source })?);
-    let filled = async {
-        for informer in informers.iter() {
-            informer.wait().await;
-        }
-    };
-    let result = match stop.run_until_cancelled(filled).await {
-        Some(()) => lead(&config, client, runner, metrics, stop).await,
-        None => Ok(()),
-    };
-    serving_stop.cancel();
-    if let Err(error) = server.await {
-        tracing::warn!(%error, "the server of health and metrics failed");
-    }
+    let host = config.elected.status.host.clone();
+    let lead = move |fenced: client::Client| runner.clone().lead(fenced, host.clone());
+    let result = client::run_elected(&config.elected, client, registry, informers, stop, lead).await;
     tasks.shutdown().await;
-    result
-}
-
-/// Takes part in the election; controls while elected.
-async fn lead(
-    config: &Config,
-    client: client::Client,
-    runner: Arc<Runner>,
-    metrics: Metrics,
-    stop: CancellationToken,
-) -> Result<(), Error> {
-    let host = config.host.clone();
-    let Some(election) = config.election.clone() else {
-        stop.run_until_cancelled(runner.lead(client, host)).await;
-        return Ok(());
-    };
-    let term = |fenced: client::Client, _| {
-        let (runner, host, metrics) = (runner.clone(), host.clone(), metrics.clone());
-        async move {
-            let _leading = Leading::new(&metrics);
-            runner.lead(fenced, host).await;
-        }
-    };
-    client::elect(election, client, stop, term).await.map_err(|source| Error::Client { source })
-}
-
-/// Says in the metrics that this process leads, until dropped.
-struct Leading<'a>(&'a Metrics);
-
-impl<'a> Leading<'a> {
-    fn new(metrics: &'a Metrics) -> Self {
-        metrics.leading(true);
-        Self(metrics)
-    }
-}
-
-impl Drop for Leading<'_> {
-    fn drop(&mut self) {
-        self.0.leading(false);
-    }
+    result.map_err(Error::Elected)
 }
 
 /// Starts informers.

@@ -35,7 +35,6 @@ pub(crate) struct Metrics {
     retries: Family<Labels, Counter>,
     waits: Family<Labels, Histogram, fn() -> Histogram>,
     work: Family<Labels, Histogram, fn() -> Histogram>,
-    leader: Gauge,
 }
 
 impl Metrics {
@@ -46,7 +45,6 @@ impl Metrics {
             retries: Family::default(),
             waits: Family::new_with_constructor(histogram),
             work: Family::new_with_constructor(histogram),
-            leader: Gauge::default(),
         };
         registry.register("workqueue_adds", "Adds handled by workqueue", metrics.adds.clone());
         registry.register("workqueue_depth", "Current depth of workqueue", metrics.depth.clone());
@@ -55,8 +53,6 @@ impl Metrics {
         registry.register("workqueue_queue_duration_seconds", help, metrics.waits.clone());
         let help = "How long in seconds processing an item from workqueue takes";
         registry.register("workqueue_work_duration_seconds", help, metrics.work.clone());
-        let help = "Whether this process is the active controller manager";
-        registry.register("leader_election_master_status", help, metrics.leader.clone());
         metrics
     }
 
@@ -70,10 +66,6 @@ impl Metrics {
 
     pub(crate) fn depth(&self, name: &str, depth: usize) {
         self.depth.get_or_create(&Labels::of(name)).set(i64::try_from(depth).unwrap_or(i64::MAX));
-    }
-
-    pub(crate) fn leading(&self, leads: bool) {
-        self.leader.set(i64::from(leads));
     }
 
     /// Measures until dropped the work on an item that has waited so long.

@@ -11,13 +11,10 @@ use std::fmt::Debug;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
-use client::{Change, Client, EventType, Informer, Recorder, RequestError, reference};
+use client::{Change, Client, EventType, Informer, Recorder, RequestError, SyncState, reference};
 use jiff::Timestamp;
-use k8s_openapi::api::core::v1::{
-    Binding, Namespace, Node, ObjectReference, PersistentVolume, PersistentVolumeClaim, Pod, Service,
-};
+use k8s_openapi::api::core::v1::{Binding, Namespace, Node, ObjectReference, Pod, Service};
 use k8s_openapi::api::policy::v1::PodDisruptionBudget;
-use k8s_openapi::api::storage::v1::{CSIDriver, CSINode, CSIStorageCapacity, StorageClass};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use kube::Api;
 use kube::api::{DeleteParams, Patch, PatchParams, PostParams, Preconditions};
@@ -53,54 +50,6 @@ struct Inner {
     requests: Arc<Semaphore>,
     /// Claims, volumes or classes changed.
     volumes: watch::Sender<()>,
-}
-
-/// The informers, for as long as somebody asks whether they are complete.
-pub(crate) struct Informers {
-    pods: Informer<Pod>,
-    nodes: Informer<Node>,
-    namespaces: Informer<Namespace>,
-    services: Informer<Service>,
-    budgets: Informer<PodDisruptionBudget>,
-    claims: Informer<PersistentVolumeClaim>,
-    volumes: Informer<PersistentVolume>,
-    classes: Informer<StorageClass>,
-    csi_nodes: Informer<CSINode>,
-    csi_drivers: Informer<CSIDriver>,
-    capacities: Informer<CSIStorageCapacity>,
-}
-
-impl Informers {
-    /// Waits until everything that existed at the start is known.
-    pub(crate) async fn synced(&self) {
-        tokio::join!(
-            self.pods.synced(),
-            self.nodes.synced(),
-            self.namespaces.synced(),
-            self.services.synced(),
-            self.budgets.synced(),
-            self.claims.synced(),
-            self.volumes.synced(),
-            self.classes.synced(),
-            self.csi_nodes.synced(),
-            self.csi_drivers.synced(),
-            self.capacities.synced()
-        );
-    }
-
-    pub(crate) fn is_synced(&self) -> bool {
-        self.pods.is_synced()
-            && self.nodes.is_synced()
-            && self.namespaces.is_synced()
-            && self.services.is_synced()
-            && self.budgets.is_synced()
-            && self.claims.is_synced()
-            && self.volumes.is_synced()
-            && self.classes.is_synced()
-            && self.csi_nodes.is_synced()
-            && self.csi_drivers.is_synced()
-            && self.capacities.is_synced()
-    }
 }
 
 impl Driver {
@@ -143,7 +92,7 @@ impl Driver {
     }
 
     /// Starts to follow the cluster.
-    pub(crate) fn follow(&self, client: &Client, tasks: &mut JoinSet<()>) -> Informers {
+    pub(crate) fn follow(&self, client: &Client, tasks: &mut JoinSet<()>) -> Vec<SyncState> {
         let kube = client.kube();
         let config = watcher::Config::default;
         let me = self.clone();
@@ -181,19 +130,19 @@ impl Driver {
             Informer::start(Api::all(kube), config(), tasks, move |c: Change<PodDisruptionBudget>| {
                 me.change(|state, _| budget(state, &c));
             });
-        Informers {
-            pods,
-            nodes,
-            namespaces,
-            services,
-            budgets,
-            claims,
-            volumes,
-            classes,
-            csi_nodes,
-            csi_drivers,
-            capacities,
-        }
+        vec![
+            pods.sync_state(),
+            nodes.sync_state(),
+            namespaces.sync_state(),
+            services.sync_state(),
+            budgets.sync_state(),
+            claims.sync_state(),
+            volumes.sync_state(),
+            classes.sync_state(),
+            csi_nodes.sync_state(),
+            csi_drivers.sync_state(),
+            capacities.sync_state(),
+        ]
     }
 
     /// Follows a kind that pods' volumes depend on.
@@ -214,8 +163,7 @@ impl Driver {
     }
 
     /// Schedules with `client` until dropped.
-    pub(crate) async fn lead(self, client: Client, lease: String) {
-        let _leading = Leading::new(self.0.metrics.clone(), lease);
+    pub(crate) async fn lead(self, client: Client) {
         self.change(State::recover);
         let mut requests = JoinSet::new();
         loop {
@@ -360,25 +308,6 @@ impl Driver {
                 tracing::warn!(victim = victim.name(), %error, "could not preempt");
             }
         }
-    }
-}
-
-/// Shows in the metrics that this process leads, for as long as it lives.
-struct Leading {
-    metrics: Metrics,
-    lease: String,
-}
-
-impl Leading {
-    fn new(metrics: Metrics, lease: String) -> Self {
-        metrics.leading(&lease, true);
-        Self { metrics, lease }
-    }
-}
-
-impl Drop for Leading {
-    fn drop(&mut self) {
-        self.metrics.leading(&self.lease, false);
     }
 }
 

@@ -1,10 +1,9 @@
 //! The command line and the configuration file, brought together and checked.
 
-use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
 use std::time::Duration;
 
-use clap::ArgAction;
+use client::{Elected, ElectionFlags, ServingFlags};
 use serve::flags::{ConfigError, invalid};
 
 use crate::extender::Extender;
@@ -25,57 +24,23 @@ pub struct Flags {
     /// Features that are off by default: GangScheduling=true binds the pods of a Workload's pod group together.
     #[arg(long, value_delimiter = ',', value_parser = feature_gate)]
     pub feature_gates: Vec<(String, bool)>,
-    /// Schedule only while holding the election Lease.
-    #[arg(long, num_args = 0..=1, default_missing_value = "true", require_equals = true, action = ArgAction::Set)]
-    pub leader_elect: Option<bool>,
-    /// How long the Lease lasts without renewal (default 2s).
-    #[arg(long, value_parser = serve::flags::duration)]
-    pub leader_elect_lease_duration: Option<Duration>,
-    /// A leader that could not renew for this long steps down (default 1.5s).
-    #[arg(long, value_parser = serve::flags::duration)]
-    pub leader_elect_renew_deadline: Option<Duration>,
-    /// Time between renewals (default 500ms).
-    #[arg(long, value_parser = serve::flags::duration)]
-    pub leader_elect_retry_period: Option<Duration>,
-    /// Name of the Lease (default kube-scheduler).
-    #[arg(long)]
-    pub leader_elect_resource_name: Option<String>,
-    /// Namespace of the Lease (default kube-system).
-    #[arg(long)]
-    pub leader_elect_resource_namespace: Option<String>,
+    /// Leader election.
+    #[command(flatten)]
+    pub election: ElectionFlags,
     /// Port for /healthz and /metrics over HTTPS; 0: none.
     #[arg(long, default_value_t = 10259)]
     pub secure_port: u16,
-    /// Address for that port.
-    #[arg(long, default_value = "0.0.0.0")]
-    pub bind_address: IpAddr,
-    /// Serving certificate; without one, a self-signed one is made.
-    #[arg(long, requires = "tls_private_key_file")]
-    pub tls_cert_file: Option<PathBuf>,
-    /// Key of the serving certificate.
-    #[arg(long, requires = "tls_cert_file")]
-    pub tls_private_key_file: Option<PathBuf>,
-    /// CA of client certificates that may read /metrics; without one, only this host may.
-    #[arg(long)]
-    pub client_ca_file: Option<PathBuf>,
-    /// Accepted for compatibility; /metrics is open to client certificates of --client-ca-file.
-    #[arg(long)]
-    pub authentication_kubeconfig: Option<PathBuf>,
-    /// Accepted for compatibility; /metrics is open to client certificates of --client-ca-file.
-    #[arg(long)]
-    pub authorization_kubeconfig: Option<PathBuf>,
+    /// Serving of health and metrics.
+    #[command(flatten)]
+    pub serving: ServingFlags,
 }
 
 /// The checked configuration.
 #[derive(Clone, Debug)]
 pub struct Config {
     pub(crate) kubeconfig: PathBuf,
-    /// `None`: schedule without election.
-    pub(crate) election: Option<client::ElectionConfig>,
+    pub(crate) elected: Elected,
     pub(crate) settings: Settings,
-    /// Where health and metrics are served.
-    pub(crate) status: serve::Status,
-    pub(crate) host: String,
 }
 
 impl Config {
@@ -85,21 +50,12 @@ impl Config {
         let kubeconfig = flags.kubeconfig.clone().or_else(|| file.client_connection.kubeconfig.clone());
         let kubeconfig = kubeconfig
             .ok_or_else(|| invalid("--kubeconfig is required", "the API server is reached with it"))?;
-        let host = std::fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default().trim().to_owned();
-        let election = election(&flags, &file.leader_election, &host)?;
+        let election = election(flags.election, &file.leader_election)?;
         let gangs = flags.feature_gates.iter().rfind(|(name, _)| name == "GangScheduling");
         Ok(Self {
             kubeconfig,
-            election,
+            elected: Elected::new("kube-scheduler", election, flags.serving.status(flags.secure_port))?,
             settings: Settings { gang_scheduling: gangs.is_some_and(|(_, on)| *on), ..settings(file)? },
-            status: serve::Status {
-                listen: (flags.secure_port != 0)
-                    .then_some(SocketAddr::new(flags.bind_address, flags.secure_port)),
-                certificate: flags.tls_cert_file.zip(flags.tls_private_key_file),
-                client_ca: flags.client_ca_file,
-                host: host.clone(),
-            },
-            host,
         })
     }
 }
@@ -138,33 +94,23 @@ pub(crate) fn settings(file: File) -> Result<Settings, ConfigError> {
     Ok(Settings { profiles, extenders: extenders.into(), backoff, gang_scheduling: false })
 }
 
-fn election(
-    flags: &Flags,
-    file: &ElectionFile,
-    host: &str,
-) -> Result<Option<client::ElectionConfig>, ConfigError> {
-    if !flags.leader_elect.or(file.leader_elect).unwrap_or(true) {
-        return Ok(None);
-    }
-    let mut config = client::ElectionConfig::new("kube-scheduler", host);
-    let pick = |flag: Option<Duration>, text: &Option<String>, default: Duration| match (flag, text) {
-        (Some(value), _) => Ok(value),
+/// The flags of the election, completed from the file.
+fn election(flags: ElectionFlags, file: &ElectionFile) -> Result<ElectionFlags, ConfigError> {
+    let pick = |flag: Option<Duration>, text: &Option<String>| match (flag, text) {
         (None, Some(text)) => serve::flags::duration(text)
+            .map(Some)
             .map_err(|why| invalid("a duration under leaderElection is wrong", &why)),
-        (None, None) => Ok(default),
+        _ => Ok(flag),
     };
-    config.lease = pick(flags.leader_elect_lease_duration, &file.lease_duration, config.lease)?;
-    config.renew = pick(flags.leader_elect_renew_deadline, &file.renew_deadline, config.renew)?;
-    config.retry = pick(flags.leader_elect_retry_period, &file.retry_period, config.retry)?;
-    let name = flags.leader_elect_resource_name.clone().or_else(|| file.resource_name.clone());
-    config.name = name.unwrap_or(config.name);
-    let namespace = flags.leader_elect_resource_namespace.clone().or_else(|| file.resource_namespace.clone());
-    config.namespace = namespace.unwrap_or(config.namespace);
-    if config.lease <= config.renew || config.renew <= config.retry {
-        let why = "a leader must be able to renew, and must step down before its Lease is free";
-        return Err(invalid("leader election needs lease duration > renew deadline > retry period", why));
-    }
-    Ok(Some(config))
+    let namespace = flags.leader_elect_resource_namespace.or_else(|| file.resource_namespace.clone());
+    Ok(ElectionFlags {
+        leader_elect: flags.leader_elect.or(file.leader_elect),
+        leader_elect_lease_duration: pick(flags.leader_elect_lease_duration, &file.lease_duration)?,
+        leader_elect_renew_deadline: pick(flags.leader_elect_renew_deadline, &file.renew_deadline)?,
+        leader_elect_retry_period: pick(flags.leader_elect_retry_period, &file.retry_period)?,
+        leader_elect_resource_name: flags.leader_elect_resource_name.or_else(|| file.resource_name.clone()),
+        leader_elect_resource_namespace: namespace,
+    })
 }
 
 #[cfg(test)]
@@ -190,23 +136,24 @@ mod tests {
     #[test]
     fn flags_as_upstream_writes_them() {
         let plain = config(&["--kubeconfig", "/k"]).unwrap();
-        assert_eq!(plain.election.unwrap().lease, Duration::from_secs(2));
-        assert_eq!(plain.status.listen.unwrap().port(), 10259);
+        assert_eq!(plain.elected.election.unwrap().lease, Duration::from_secs(2));
+        assert_eq!(plain.elected.status.listen.unwrap().port(), 10259);
         assert_eq!(plain.settings.profiles.names().collect::<Vec<_>>(), ["default-scheduler"]);
         assert!(
             config(&["--kubeconfig=/k", "--leader-elect=false", "--secure-port=0"])
                 .unwrap()
+                .elected
                 .election
                 .is_none()
         );
-        assert!(config(&["--kubeconfig=/k", "--leader-elect"]).unwrap().election.is_some());
+        assert!(config(&["--kubeconfig=/k", "--leader-elect"]).unwrap().elected.election.is_some());
         let slow = config(&[
             "--kubeconfig=/k",
             "--leader-elect-lease-duration=15s",
             "--leader-elect-renew-deadline",
             "10s",
         ]);
-        assert_eq!(slow.unwrap().election.unwrap().renew, Duration::from_secs(10));
+        assert_eq!(slow.unwrap().elected.election.unwrap().renew, Duration::from_secs(10));
         assert!(config(&[]).is_err());
         assert!(config(&["--kubeconfig=/k", "--leader-elect-lease-duration=100ms"]).is_err());
     }
@@ -221,7 +168,7 @@ mod tests {
         .unwrap();
         let config = config(&["--config", file.path().to_str().unwrap()]).unwrap();
         assert_eq!(config.kubeconfig.to_str(), Some("/file"));
-        assert_eq!(config.election.unwrap().lease, Duration::from_secs(9));
+        assert_eq!(config.elected.election.unwrap().lease, Duration::from_secs(9));
         assert_eq!(config.settings.profiles.names().collect::<Vec<_>>(), ["mine"]);
     }
 }

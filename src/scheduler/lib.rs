@@ -52,12 +52,9 @@ pub enum Error {
     /// A flag or the configuration file is wrong.
     #[error(transparent)]
     Config(#[from] serve::flags::ConfigError),
-    /// The port, the serving certificate or the client CA is not usable.
-    #[error("cannot serve health and metrics")]
-    Serve {
-        /// The reason.
-        source: serve::Error,
-    },
+    /// Connecting, serving or the election failed.
+    #[error(transparent)]
+    Elected(#[from] client::ElectedError),
     /// An extender's connection cannot be set up.
     #[error("cannot use extender {url}: {why}: check its urlPrefix and tlsConfig")]
     Extender {
@@ -65,12 +62,6 @@ pub enum Error {
         url: String,
         /// What is wrong.
         why: String,
-    },
-    /// The API cannot be reached at all.
-    #[error("cannot use the API server")]
-    Client {
-        /// The reason.
-        source: client::Error,
     },
 }
 
@@ -81,48 +72,18 @@ pub async fn run(flags: Flags, stop: CancellationToken) -> Result<(), Error> {
 }
 
 async fn follow(config: Arc<Config>, stop: CancellationToken) -> Result<(), Error> {
-    let client = client::connect(&config.kubeconfig, "kube-scheduler").await;
-    let client = client.map_err(|source| Error::Client { source })?;
+    let client = config.elected.connect(&config.kubeconfig).await?;
     let mut tasks = JoinSet::new();
     let extenders = driver::Extenders::connect(&config.settings.extenders).await?;
-    let recorder = |name: &str| (name.to_owned(), Recorder::new(&client, name, &config.host, &mut tasks));
+    let host = &config.elected.status.host;
+    let recorder = |name: &str| (name.to_owned(), Recorder::new(&client, name, host, &mut tasks));
     let recorders = config.settings.profiles.names().map(recorder).collect();
     let mut registry = serve::metrics::registry();
-    client::register(&mut registry);
     let metrics = metrics::Metrics::new(&mut registry);
     let driver = driver::Driver::new(config.settings.clone(), extenders, recorders, metrics);
-    let informers = Arc::new(driver.follow(&client, &mut tasks));
-    let seen = informers.clone();
-    let synced =
-        move || if seen.is_synced() { Ok(()) } else { Err("informers are not synced yet".to_owned()) };
-    let checks = serve::health::Checks::new().ready("informer-sync", synced);
-    let serving_stop = CancellationToken::new();
-    let tokens = Arc::new(client::Reviews::new(client.kube()).of_metrics());
-    let server = config.status.clone().serve(checks, registry, tokens, serving_stop.clone()).await;
-    let server = tokio::spawn(server.map_err(|source| Error::Serve { source })?);
-    let result = match stop.run_until_cancelled(informers.synced()).await {
-        Some(()) => schedule(&config, client, driver, stop).await,
-        None => Ok(()),
-    };
-    serving_stop.cancel();
-    if let Err(error) = server.await {
-        tracing::warn!(%error, "the server of health and metrics failed");
-    }
+    let informers = driver.follow(&client, &mut tasks);
+    let lead = move |fenced: client::Client| driver.clone().lead(fenced);
+    let result = client::run_elected(&config.elected, client, registry, informers, stop, lead).await;
     tasks.shutdown().await;
-    result
-}
-
-async fn schedule(
-    config: &Config,
-    client: client::Client,
-    driver: driver::Driver,
-    stop: CancellationToken,
-) -> Result<(), Error> {
-    let Some(election) = config.election.clone() else {
-        stop.run_until_cancelled(driver.lead(client, String::new())).await;
-        return Ok(());
-    };
-    let lease = election.name.clone();
-    let lead = |fenced, _leadership| driver.clone().lead(fenced, lease.clone());
-    client::elect(election, client, stop, lead).await.map_err(|source| Error::Client { source })
+    result.map_err(Error::Elected)
 }

@@ -22,12 +22,6 @@ pub(crate) struct Part {
     queue: &'static str,
 }
 
-/// Label of an election.
-#[derive(Clone, Debug, Hash, PartialEq, Eq, EncodeLabelSet)]
-pub(crate) struct Election {
-    name: String,
-}
-
 type Durations = Family<Attempt, Histogram, fn() -> Histogram>;
 
 /// All of the scheduler's metrics.
@@ -41,7 +35,6 @@ pub(crate) struct Metrics {
     tries: Histogram,
     preemptions: Counter,
     victims: Histogram,
-    leader: Family<Election, Gauge>,
 }
 
 fn seconds() -> Histogram {
@@ -59,7 +52,6 @@ impl Metrics {
             tries: Histogram::new(exponential_buckets(1.0, 2.0, 5)),
             preemptions: Counter::default(),
             victims: Histogram::new(exponential_buckets(1.0, 2.0, 7)),
-            leader: Family::default(),
         };
         let registry_of = |r: &mut Registry, m: &Self| {
             r.register(
@@ -77,8 +69,6 @@ impl Metrics {
             r.register("scheduler_pod_scheduling_attempts", "Attempts until a pod is bound", m.tries.clone());
             r.register("scheduler_preemption_attempts", "Preemptions planned", m.preemptions.clone());
             r.register("scheduler_preemption_victims", "Pods deleted by a preemption", m.victims.clone());
-            let help = "Whether this process leads, by the name of the lease";
-            r.register("leader_election_master_status", help, m.leader.clone());
         };
         registry_of(registry, &metrics);
         metrics
@@ -120,10 +110,5 @@ impl Metrics {
         for (queue, length) in parts {
             self.pending.get_or_create(&Part { queue }).set(i64::try_from(length).unwrap_or(i64::MAX));
         }
-    }
-
-    /// Whether this process leads.
-    pub(crate) fn leading(&self, name: &str, leads: bool) {
-        self.leader.get_or_create(&Election { name: name.to_owned() }).set(i64::from(leads));
     }
 }

@@ -1,0 +1,169 @@
+//! The shell of a component of which one process is active: scheduler, controller manager.
+//!
+//! Keeps true: a process is ready, and a candidate, only once its informers are synced; health and metrics are served
+//! until its Lease is released.
+
+use crate::{Client, ElectionConfig, ElectionFlags, Error, Leadership, Reviews, SyncState};
+use prometheus_client::{
+    encoding::EncodeLabelSet,
+    metrics::{family::Family, gauge::Gauge},
+    registry::Registry,
+};
+use serve::{flags::ConfigError, health::Checks};
+use std::{path::Path, sync::Arc};
+use tokio_util::sync::CancellationToken;
+
+/// Why an elected component could not start or go on.
+#[derive(Debug, thiserror::Error)]
+pub enum ElectedError {
+    /// The port, the serving certificate or the client CA is not usable.
+    #[error("cannot serve health and metrics")]
+    Serve {
+        /// The reason.
+        source: serve::Error,
+    },
+    /// The API cannot be reached at all.
+    #[error("cannot use the API server")]
+    Client {
+        /// The reason.
+        source: Error,
+    },
+}
+
+/// The configuration that elected components share.
+#[derive(Clone, Debug)]
+pub struct Elected {
+    name: &'static str,
+    /// `None`: always active.
+    pub election: Option<ElectionConfig>,
+    /// Where health and metrics are served, and the name of this machine.
+    pub status: serve::Status,
+}
+
+impl Elected {
+    /// The configuration of the component `name`, e.g. `kube-scheduler`.
+    ///
+    /// # Errors
+    /// See [`ElectionFlags::config`].
+    pub fn new(name: &'static str, flags: ElectionFlags, status: serve::Status) -> Result<Self, ConfigError> {
+        Ok(Self { name, election: flags.config(name, &status.host)?, status })
+    }
+
+    /// Connects under the component's name.
+    pub async fn connect(&self, kubeconfig: &Path) -> Result<Client, ElectedError> {
+        crate::connect(kubeconfig, self.name).await.map_err(|source| ElectedError::Client { source })
+    }
+}
+
+/// Serves health and the metrics of `registry` until `stop`. `lead` is called for every term with that term's client,
+/// and its future is dropped when the term ends.
+pub async fn run_elected<F, Fut>(
+    config: &Elected,
+    client: Client,
+    mut registry: Registry,
+    informers: Vec<SyncState>,
+    stop: CancellationToken,
+    lead: F,
+) -> Result<(), ElectedError>
+where
+    F: Fn(Client) -> Fut,
+    Fut: Future<Output = ()>,
+{
+    crate::register(&mut registry);
+    let gauge = leader_gauge(config, &mut registry);
+    let tokens: serve::Tokens = Arc::new(Reviews::new(client.kube()).of_metrics());
+    let (checks, serving_stop) = (checks(informers.clone()), CancellationToken::new());
+    let server = config.status.clone().serve(checks, registry, tokens, serving_stop.clone()).await;
+    let server = tokio::spawn(server.map_err(|source| ElectedError::Serve { source })?);
+    let term = move |client: Client| {
+        let (leading, work) = (Leading::new(gauge.clone()), Box::pin(lead(client)));
+        async move {
+            work.await;
+            drop(leading);
+        }
+    };
+    let is_synced = stop.run_until_cancelled(synced(informers)).await.is_some();
+    let result = match config.election.clone() {
+        _ if !is_synced => Ok(()),
+        Some(election) => {
+            let term = move |fenced: Client, _: Leadership| term(fenced);
+            Box::pin(crate::elect(election, client, stop, term)).await
+        }
+        None => {
+            stop.run_until_cancelled(term(client)).await;
+            Ok(())
+        }
+    };
+    serving_stop.cancel();
+    if let Err(error) = server.await {
+        tracing::warn!(%error, "the server of health and metrics failed");
+    }
+    result.map_err(|source| ElectedError::Client { source })
+}
+
+async fn synced(informers: Vec<SyncState>) {
+    for informer in informers {
+        informer.wait().await;
+    }
+}
+
+fn checks(informers: Vec<SyncState>) -> Checks {
+    Checks::new().ready("informer-sync", move || {
+        let synced = informers.iter().all(SyncState::is_synced);
+        if synced { Ok(()) } else { Err("informers are not synced yet".to_owned()) }
+    })
+}
+
+#[derive(Clone, Debug, Hash, PartialEq, Eq, EncodeLabelSet)]
+struct Lease {
+    name: String,
+}
+
+fn leader_gauge(config: &Elected, registry: &mut Registry) -> Gauge {
+    let name = config.election.as_ref().map_or_else(|| config.name.to_owned(), |e| e.name.clone());
+    let family = Family::<Lease, Gauge>::default();
+    let gauge: Gauge = family.get_or_create(&Lease { name }).clone();
+    let help = "Whether this process leads, by the name of the lease";
+    registry.register("leader_election_master_status", help, family);
+    gauge
+}
+
+/// Shows in the metrics that this process leads, until dropped.
+struct Leading(Gauge);
+
+impl Leading {
+    fn new(gauge: Gauge) -> Self {
+        gauge.set(1);
+        Self(gauge)
+    }
+}
+
+impl Drop for Leading {
+    fn drop(&mut self) {
+        self.0.set(0);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_gauge_follows_terms() {
+        let config = Elected::new("x", ElectionFlags::default(), serve::Status::default()).unwrap();
+        let mut registry = Registry::default();
+        let gauge = leader_gauge(&config, &mut registry);
+        let check = |expect: u8| {
+            let text = serve::metrics::text(&registry).unwrap();
+            assert!(
+                text.contains(&format!("leader_election_master_status{{name=\"x\"}} {expect}")),
+                "{text}"
+            );
+        };
+        check(0);
+        let leading = Leading::new(gauge);
+        check(1);
+        drop(leading);
+        check(0);
+    }
+}
