@@ -44,6 +44,7 @@ mod store;
 mod table;
 #[cfg(test)]
 mod testing;
+mod tokencleaner;
 mod tokens;
 mod ttl;
 mod volume;
@@ -51,6 +52,7 @@ mod volume;
 use std::sync::Arc;
 
 use client::SyncState;
+use k8s_openapi::api::core::v1::Secret;
 use kube::runtime::watcher;
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
@@ -110,6 +112,15 @@ impl Start<'_> {
         let (runner, store) = (self.runner.clone(), K::store(&self.runner.stores).clone());
         let api = kube::Api::<K>::all(self.client.kube());
         client::inform(store, api, config, self.tasks, move |delta| runner.dispatch(&K::change(delta)))
+    }
+
+    fn bootstrap_tokens(&mut self) -> SyncState {
+        let config = watcher::Config::default().fields(&format!("type={}", tokencleaner::TYPE));
+        let (runner, tokens) = (self.runner.clone(), self.runner.stores.bootstrap_tokens.clone());
+        let api = kube::Api::<Secret>::namespaced(self.client.kube(), tokencleaner::NAMESPACE);
+        client::inform(tokens, api, config, self.tasks, move |delta| {
+            runner.dispatch(&store::Change::BootstrapToken(delta));
+        })
     }
 }
 

@@ -112,12 +112,15 @@ macro_rules! kinds {
                 #[doc = concat!("All of kind ", stringify!($kind), ".")]
                 pub(crate) $field: Store<$kind>,
             )*
+            /// Secrets that are bootstrap tokens. A field selector names one type, so they have a watch of their own.
+            pub(crate) bootstrap_tokens: Store<Secret>,
         }
 
         impl Default for Stores {
             fn default() -> Self {
                 Self {
                     $($field: Store::<$kind>::new(<$kind as Watched>::indexes),)*
+                    bootstrap_tokens: Store::<Secret>::default(),
                 }
             }
         }
@@ -129,6 +132,8 @@ macro_rules! kinds {
                 #[doc = concat!("Of a ", stringify!($kind), ".")]
                 $kind(Delta<$kind>),
             )*
+            /// Of a bootstrap token.
+            BootstrapToken(Delta<Secret>),
             /// Of the metadata of something without a store.
             Meta(MetaDelta),
         }
@@ -143,6 +148,8 @@ macro_rules! kinds {
                         d.old.as_deref().map(k8s_openapi::Metadata::metadata),
                         d.new.as_deref().map(k8s_openapi::Metadata::metadata),
                     ),)*
+                    // The watch of all Secrets' metadata reports it, too.
+                    Change::BootstrapToken(_) => (Resource::of::<Secret>(), None, None),
                     Change::Meta(d) => ((*d.resource).clone(), d.old.as_deref(), d.new.as_deref()),
                 }
             }
@@ -179,7 +186,7 @@ macro_rules! kinds {
 
         /// Starts an informer for every store.
         pub(crate) fn start_all(start: &mut crate::Start<'_>) -> Vec<client::SyncState> {
-            vec![$(start.start::<$kind>()),*]
+            vec![$(start.start::<$kind>(),)* start.bootstrap_tokens()]
         }
 
         $(impl Watched for $kind {

@@ -10,7 +10,7 @@ use k8s_openapi::api::{apps::v1::ReplicaSet, core::v1::ReplicationController};
 use crate::{
     Config, Error, Flags, aggregation, autoscaling, balancer, controller::Controller, cronjob, csr,
     daemonset, deployment, disruption, endpoints, gc::GarbageCollector, job, namespace, node, replicaset,
-    resourcequota, runner::Member, serviceaccount, statefulset, tokens, ttl, volume,
+    resourcequota, runner::Member, serviceaccount, statefulset, tokencleaner, tokens, ttl, volume,
 };
 
 /// One controller: upstream's name for `--controllers`, the name that its events come from (and its queue has), how
@@ -214,6 +214,14 @@ const CONTROLLERS: &[Row] = &[
         source: "serviceaccount-token-controller",
         workers: |f| f.concurrent_serviceaccount_token_syncs,
         make: token_secrets,
+    },
+    Row {
+        // Upstream leaves it out of `*`; here hosts always join with bootstrap tokens.
+        name: "token-cleaner-controller",
+        alias: "tokencleaner",
+        source: "token-cleaner",
+        workers: |_| 1,
+        make: |_| made(tokencleaner::TokenCleaner),
     },
     Row {
         name: "root-ca-certificate-publisher-controller",
