@@ -10,7 +10,7 @@ use serde::{Deserialize, Deserializer, de::DeserializeOwned};
 use serde_json::{Value, value::RawValue};
 use std::{borrow::Cow, fmt};
 
-/// An object as it came. Use it as the type of a [`kube::Api`] that lists or watches.
+/// An object as it came, without `managedFields`. Use it as the type of a [`kube::Api`] that lists or watches.
 #[derive(Clone, Debug)]
 pub enum Decoded<K> {
     /// As it should be.
@@ -31,11 +31,32 @@ pub struct Odd {
 impl<'de, K: DeserializeOwned> Deserialize<'de> for Decoded<K> {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         let json = Box::<RawValue>::deserialize(deserializer)?;
-        Ok(match serde_json::from_str(json.get()) {
+        let shorter = without_managed_fields(json.get());
+        let json = shorter.as_deref().unwrap_or(json.get());
+        Ok(match serde_json::from_str(json) {
             Ok(object) => Self::Object(object),
-            Err(error) => Self::Odd(Box::new(Odd::new(json.get(), &error))),
+            Err(error) => Self::Odd(Box::new(Odd::new(json, &error))),
         })
     }
+}
+
+/// The text of an object with `null` for its `metadata.managedFields`, if it has them. No component reads them, and
+/// decoding would allocate a map for every field that has fields.
+fn without_managed_fields(json: &str) -> Option<String> {
+    #[derive(Deserialize)]
+    struct Object<'a> {
+        #[serde(borrow)]
+        metadata: Metadata<'a>,
+    }
+    #[derive(Deserialize)]
+    struct Metadata<'a> {
+        #[serde(borrow, rename = "managedFields")]
+        managed: &'a RawValue,
+    }
+    let managed = serde_json::from_str::<Object<'_>>(json).ok()?.metadata.managed.get();
+    // A borrowed raw value is a slice of the input.
+    let start = managed.as_ptr().addr().checked_sub(json.as_ptr().addr())?;
+    Some([json.get(..start)?, "null", json.get(start + managed.len()..)?].concat())
 }
 
 impl<K: Resource> Resource for Decoded<K> {
@@ -214,5 +235,20 @@ mod tests {
         check("/metadata/labels/team", json!(null), "metadata.labels.team");
         check("/metadata/creationTimestamp", json!("hunter2"), "metadata.creationTimestamp");
         check("/spec/selector/a,\"b", json!(1), "spec.selector.a,\\\"b");
+    }
+
+    #[test]
+    fn managed_fields_are_not_decoded() {
+        let check = |json: &str, expect: Option<&str>| {
+            assert_eq!(without_managed_fields(json).as_deref(), expect, "{json}");
+        };
+        check(
+            r#"{"a":"é","metadata":{"managedFields": [{"manager":"]"}],"name":"n"}}"#,
+            Some(r#"{"a":"é","metadata":{"managedFields": null,"name":"n"}}"#),
+        );
+        check(r#"{"data":{"managedFields":"x"},"metadata":{"labels":{"managedFields":"x"}}}"#, None);
+        let text = service("a", "/metadata/managedFields", json!([{"manager": "m"}])).to_string();
+        let decoded: Decoded<Service> = serde_json::from_str(&text).unwrap();
+        assert!(matches!(decoded, Decoded::Object(service) if service.metadata.managed_fields.is_none()));
     }
 }

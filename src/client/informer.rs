@@ -230,7 +230,7 @@ struct Follower<K, I, F> {
     on_change: F,
 }
 
-impl<K: Resource, I: Eq + Hash, F: Fn(Change<K>)> Follower<K, I, F>
+impl<K: Resource + Clone, I: Eq + Hash, F: Fn(Change<K>)> Follower<K, I, F>
 where
     K::DynamicType: Default,
 {
@@ -243,7 +243,7 @@ where
         match event {
             Event::Init => self.listing.clear(),
             Event::InitApply(item) => {
-                let object = self.take(item);
+                let object = self.unchanged(&item).or_else(|| self.take(item));
                 self.listing.extend(object);
             }
             Event::InitDone => {
@@ -262,7 +262,8 @@ where
                 self.odd.remove(&name);
                 let old = self.store.remove_by_meta(item.meta());
                 // The last state travels with the event; it may be newer than what the copy showed.
-                let last = |old| if let Decoded::Object(object) = item { Arc::new(object) } else { old };
+                let last =
+                    |old| if let Decoded::Object(object) = item { self.store.compact(object) } else { old };
                 if let Some(old) = old.map(last) {
                     (self.on_change)(Change { old: Some(old), new: None });
                 }
@@ -271,14 +272,21 @@ where
         false
     }
 
+    /// The stored object, if it is the listed version: a second list then does not double the memory.
+    fn unchanged(&self, item: &Decoded<K>) -> Option<Arc<K>> {
+        let known = self.store.get(&NamespacedName::of(item))?;
+        let (old, new) = (known.meta(), item.meta());
+        let same = old.uid == new.uid && old.resource_version == new.resource_version;
+        same.then_some(known)
+    }
+
     /// The object that the copy should show for an item: itself or, if it cannot be decoded, what is known of it.
     fn take(&mut self, item: Decoded<K>) -> Option<Arc<K>> {
         let name = NamespacedName::of(&item);
         match item {
-            Decoded::Object(mut object) => {
+            Decoded::Object(object) => {
                 self.odd.remove(&name);
-                object.meta_mut().managed_fields = None;
-                Some(Arc::new(object))
+                Some(self.store.compact(object))
             }
             Decoded::Odd(odd) => {
                 self.report(&name, &odd);

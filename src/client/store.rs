@@ -71,26 +71,39 @@ struct Inner<K, I> {
 /// Objects of kind `K`, with indexes named by `I`. Clones share the objects.
 pub struct Store<K, I = ()> {
     inner: Arc<RwLock<Inner<K, I>>>,
+    transform: Option<fn(&mut K)>,
 }
 
 impl<K, I> Clone for Store<K, I> {
     fn clone(&self) -> Self {
-        Self { inner: self.inner.clone() }
+        Self { inner: self.inner.clone(), transform: self.transform }
     }
 }
 
 impl<K, I> Default for Store<K, I> {
     fn default() -> Self {
-        Self::new(|_| Vec::new())
+        Self::new(|_| Vec::new(), None)
     }
 }
 
 impl<K, I> Store<K, I> {
-    /// An empty store.
+    /// An empty store; `transform` drops from objects what its readers do not need.
     #[must_use]
-    pub fn new(indexer: Indexer<K, I>) -> Self {
+    pub fn new(indexer: Indexer<K, I>, transform: Option<fn(&mut K)>) -> Self {
         let inner = Inner { objects: BTreeMap::new(), indexer, indexes: HashMap::new(), observed: 0 };
-        Self { inner: Arc::new(RwLock::new(inner)) }
+        Self { inner: Arc::new(RwLock::new(inner)), transform }
+    }
+
+    /// An object in the form in which informers keep it here: transformed, and without spare capacity.
+    pub fn compact(&self, mut object: K) -> Arc<K>
+    where
+        K: Clone,
+    {
+        if let Some(transform) = self.transform {
+            transform(&mut object);
+        }
+        // Decoded lists have grown by doubling, and their items are large. A clone has exact sizes.
+        Arc::new(object.clone())
     }
 
     fn read(&self) -> RwLockReadGuard<'_, Inner<K, I>> {
@@ -234,7 +247,7 @@ mod tests {
 
     #[test]
     fn indexes_follow_a_new_list() {
-        let store: Store<Secret, &'static str> = Store::new(by_type);
+        let store: Store<Secret, &'static str> = Store::new(by_type, None);
         let check = |kind: &str, expect: &[&str]| {
             let found = store.by("type", kind);
             let names: Vec<&str> = found.iter().filter_map(|s| s.metadata.name.as_deref()).collect();
@@ -245,5 +258,12 @@ mod tests {
         assert_eq!(store.replace(&[secret("b", "y"), secret("c", "x")]).len(), 2);
         check("x", &["c"]);
         check("y", &["b"]);
+    }
+
+    #[test]
+    fn compact_objects_have_no_spare_capacity() {
+        let secret: Secret = serde_json::from_str(r#"{"metadata": {"finalizers": ["a"]}}"#).unwrap();
+        let kept = Store::<Secret>::default().compact(secret);
+        assert_eq!(kept.metadata.finalizers.as_ref().map(Vec::capacity), Some(1));
     }
 }

@@ -414,6 +414,7 @@ pub(crate) fn json<T: serde::Serialize>(object: &T) -> Value {
 
 /// Replace an object or one of its subresources.
 pub(crate) fn update<K: Watched>(object: &K, subresource: &'static str) -> Action {
+    const { assert!(K::TRANSFORM.is_none(), "stored objects of this kind lack fields: patch them") };
     Action::Update { target: Target::of(object), subresource, object: json(object) }
 }
 

@@ -58,6 +58,9 @@ pub(crate) trait Watched:
     /// Whether it lives in namespaces.
     const NAMESPACED: bool;
 
+    /// Drops fields before an object is stored.
+    const TRANSFORM: Option<fn(&mut Self)> = None;
+
     /// Its store.
     fn store(stores: &Stores) -> &Store<Self>;
 
@@ -103,9 +106,9 @@ pub(crate) fn part_of(kind: &str) -> Option<&'static str> {
     }
 }
 
-/// Calls a macro with every kind that has a store: field, type, namespaced, indexes.
+/// Calls a macro with every kind that has a store: field, type, namespaced, indexes, transform.
 macro_rules! kinds {
-    ($($field:ident: $kind:ident, $namespaced:literal $(, $indexes:expr)?;)*) => {
+    ($($field:ident: $kind:ident, $namespaced:literal $(, $indexes:expr)? $(=> $transform:expr)?;)*) => {
         /// One store per kind.
         pub(crate) struct Stores {
             $(
@@ -119,7 +122,7 @@ macro_rules! kinds {
         impl Default for Stores {
             fn default() -> Self {
                 Self {
-                    $($field: Store::<$kind>::new(<$kind as Watched>::indexes),)*
+                    $($field: Store::<$kind>::new(<$kind as Watched>::indexes, <$kind as Watched>::TRANSFORM),)*
                     bootstrap_tokens: Store::<Secret>::default(),
                 }
             }
@@ -191,6 +194,7 @@ macro_rules! kinds {
 
         $(impl Watched for $kind {
             const NAMESPACED: bool = $namespaced;
+            $(const TRANSFORM: Option<fn(&mut Self)> = Some($transform);)?
 
             fn store(stores: &Stores) -> &Store<Self> {
                 &stores.$field
@@ -223,7 +227,7 @@ kinds! {
     leases: Lease, true, |_| Vec::new();
     namespaces: Namespace, false, |_| Vec::new();
     nodes: Node, false, |_| Vec::new();
-    pods: Pod, true, pod_indexes;
+    pods: Pod, true, pod_indexes => crate::slim::pod;
     pdbs: PodDisruptionBudget, true, |_| Vec::new();
     pvcs: PersistentVolumeClaim, true, |_| Vec::new();
     pvs: PersistentVolume, false, |v| vec![(Index::Claim, volume_claim(v))];
@@ -272,9 +276,9 @@ fn slice_indexes(slice: &EndpointSlice) -> Vec<(Index, String)> {
 
 #[cfg(test)]
 impl Stores {
-    /// Puts an object of any kind into its store.
+    /// Puts an object of any kind into its store, as an informer does.
     pub(crate) fn put<K: Watched>(&self, object: K) -> Change {
-        let new = Arc::new(object);
+        let new = K::store(self).compact(object);
         let old = K::store(self).put(new.clone());
         K::change(Delta { old, new: Some(new) })
     }

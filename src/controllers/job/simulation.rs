@@ -56,7 +56,7 @@ fn write<K: Watched>(truth: &Stores, log: &mut Vec<Delta<K>>, version: &mut u64,
 
 fn show<K: Watched>(stores: &Stores, delta: &Delta<K>) {
     match (&delta.new, &delta.old) {
-        (Some(new), _) => drop(K::store(stores).put(new.clone())),
+        (Some(new), _) => drop(stores.put(K::clone(new))),
         (None, Some(gone)) => drop(K::store(stores).remove(gone)),
         (None, None) => {}
     }
