@@ -4,7 +4,7 @@ mod common;
 
 use apiserver::store::memory::Memory;
 use common::{
-    Api, apply, binary, cases, custom, forms, input, kinds, limits, operator, plugins, pods, reads,
+    Api, apply, binary, cases, catalog, custom, forms, input, kinds, limits, operator, plugins, pods, reads,
 };
 use std::sync::Arc;
 
@@ -34,6 +34,8 @@ cases! {
     cases::a_watch_tells_every_change,
     cases::deletion_waits_for_finalizers,
     cases::a_workload_is_scaled_and_reports,
+    catalog::every_kind_in_json,
+    catalog::every_kind_in_protobuf,
     custom::an_established_definition_keeps_its_names,
     custom::a_status_has_its_own_subresource,
     custom::a_stricter_rule_holds_nothing_up,
