@@ -45,12 +45,12 @@ impl Controller for Deployments {
                 let namespace = d.key().namespace;
                 let mut keys = family::owners(d, "Deployment");
                 if keys.is_empty() {
-                    keys = candidates(stores, &namespace, Some(&d.latest().metadata));
+                    keys = candidates(stores, &namespace, &d.latest().metadata);
                 }
                 keys
             }
             // Recreate waits for the last old pod to go.
-            Change::Pod(d) if d.new.is_none() => of_pod(stores, Some(&d.latest().metadata)),
+            Change::Pod(d) if d.new.is_none() => of_pod(stores, &d.latest().metadata),
             _ => Vec::new(),
         }
     }
@@ -65,8 +65,7 @@ impl Controller for Deployments {
 }
 
 /// Deployments that might adopt a ReplicaSet without an owner.
-fn candidates(stores: &Stores, namespace: &str, orphan: Option<&ObjectMeta>) -> Vec<Key> {
-    let Some(orphan) = orphan else { return Vec::new() };
+fn candidates(stores: &Stores, namespace: &str, orphan: &ObjectMeta) -> Vec<Key> {
     let wants = |d: &Deployment| {
         let selector = d.spec.as_ref().map(|s| &s.selector);
         selector.is_some_and(|s| !select::is_empty(s) && select::matches(s, orphan.labels.as_ref()))
@@ -80,8 +79,8 @@ fn candidates(stores: &Stores, namespace: &str, orphan: Option<&ObjectMeta>) -> 
         .collect()
 }
 
-fn of_pod(stores: &Stores, pod: Option<&ObjectMeta>) -> Vec<Key> {
-    let owner = pod.and_then(|p| Some((p.namespace.clone()?, family::owner_name(p, "ReplicaSet")?)));
+fn of_pod(stores: &Stores, pod: &ObjectMeta) -> Vec<Key> {
+    let owner = pod.namespace.clone().zip(family::owner_name(pod, "ReplicaSet"));
     let Some((namespace, name)) = owner else { return Vec::new() };
     let Some(set) = stores.replica_sets.named(&namespace, &name) else { return Vec::new() };
     let deployment = family::owner_name(&set.metadata, "Deployment").map(|n| Key::new(namespace, n));
