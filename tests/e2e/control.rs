@@ -3,7 +3,7 @@
 use std::time::{Duration, Instant};
 
 use crate::demo::Demo;
-use crate::stores;
+use crate::{stores, workloads};
 
 pub(crate) fn scheduler(demo: &Demo) {
     let active = active(demo, "scheduler");
@@ -54,12 +54,14 @@ pub(crate) fn active(demo: &Demo, role: &str) -> String {
 
 /// The leader's master goes while a client writes; then, the first being back, one that does not lead.
 pub(crate) fn masters_poweroff(demo: &Demo) {
+    workloads::create_database(demo);
     let first = stores::leader(demo);
     lose(demo, &first, "the store leader's");
     let next = stores::leader(demo);
     let second = ["m1", "m2", "m3"].into_iter().find(|m| *m != first && *m != next).expect("there are three");
     lose(demo, second, "another");
     demo.wait_nodes(&["w1", "w2"]);
+    workloads::delete_database(demo);
     demo.wait_web(3, "");
 }
 
@@ -81,6 +83,7 @@ fn lose(demo: &Demo, master: &str, which: &str) {
     });
     demo.seconds(&format!("write gap after {which} master's power-off"), gap, 1.5);
     println!("      {writes} writes acknowledged, none lost");
+    workloads::read_disks(demo);
     demo.sandbox.poweron(master).expect("the master can be switched on");
     stores::healthy(demo);
     demo.kubectl(&["delete", "pods", "-l", "app=during", "--wait=false"]);

@@ -1,12 +1,20 @@
 //! What operators do: ask why a pod does not run, read events, see what is used, empty a node and take it back.
 
 use crate::demo::Demo;
+use crate::rollout::polled;
 
 /// More than any node has.
 const GREEDY: &str = r#"{"spec":{"containers":[{"name":"greedy","image":"demo.local/web:1","resources":{"requests":{"cpu":"1000"}}}]}}"#;
 
 /// It would take every CPU, and gets a fifth of one.
 const BURNER: &str = r#"{"spec":{"containers":[{"name":"burner","image":"demo.local/web:1","command":["sh","-c","while :; do :; done"],"resources":{"limits":{"cpu":"200m"}}}]}}"#;
+
+const BUDGET: &str = "
+apiVersion: policy/v1
+kind: PodDisruptionBudget
+metadata: {name: web}
+spec: {minAvailable: 2, selector: {matchLabels: {app: web}}}
+";
 
 pub(crate) fn why_it_does_not_fit(demo: &Demo) {
     demo.kubectl(&["run", "greedy", "--image=demo.local/web:1", "--overrides", GREEDY]);
@@ -58,21 +66,37 @@ pub(crate) fn drain(demo: &Demo) {
     demo.kubectl(&["scale", "deployment", "web", "--replicas=4"]);
     demo.wait_web(4, "");
     assert!(on(demo, "w2") > 0, "the scheduler spreads the pods over both workers");
-    let words = ["drain", "w2", "--ignore-daemonsets", "--delete-emptydir-data", "--timeout=80s"];
-    let text = demo.kubectl(&words);
-    assert!(text.contains("node/w2 drained"), "{text}");
-    let left = ["get", "pods", "-A", "-o", "name", "--field-selector", "spec.nodeName=w2"];
-    assert_eq!(demo.kubectl(&left), "", "an empty node");
-    demo.wait_web(4, "");
-    assert_eq!(on(demo, "w1"), 4, "all pods moved");
-    let node = demo.kubectl(&["get", "node", "w2"]);
-    assert!(node.contains("Ready,SchedulingDisabled"), "{node}");
-    demo.kubectl(&["uncordon", "w2"]);
+    demo.apply(BUDGET);
+    // The second node has all four pods: only the budget keeps some of them serving.
+    let (asked, failed) = polled(demo, || {
+        drain_one(demo, "w1", "w2");
+        drain_one(demo, "w2", "w1");
+    });
+    println!("      {asked} requests while both workers were drained, {failed} failed");
+    assert_eq!(failed, 0, "a drain within a budget must not fail a request");
+    demo.kubectl(&["delete", "pdb", "web"]);
     demo.kubectl(&["scale", "deployment", "web", "--replicas=6"]);
     demo.wait_web(6, "");
     assert!(on(demo, "w2") > 0, "the node takes pods again");
     demo.kubectl(&["scale", "deployment", "web", "--replicas=3"]);
     demo.wait_web(3, "");
+}
+
+/// Drains a worker, and uncordons it when its pods are ready on the other one.
+fn drain_one(demo: &Demo, node: &str, other: &str) {
+    demo.wait_prints(&["get", "pdb", "web", "-o", "jsonpath={.status.disruptionsAllowed}"], "2");
+    // --force: pods without a controller that earlier chapters have deleted may still be terminating.
+    let words = ["drain", node, "--force", "--ignore-daemonsets", "--delete-emptydir-data", "--timeout=80s"];
+    let text = demo.newest_kubectl(&words, 0);
+    assert!(text.contains(&format!("node/{node} drained")), "{text}");
+    let here = format!("spec.nodeName={node}");
+    assert_eq!(demo.kubectl(&["get", "pods", "-A", "-o", "name", "--field-selector", &here]), "");
+    demo.wait_web(4, "");
+    assert_eq!(on(demo, other), 4, "all pods moved");
+    let shown = demo.kubectl(&["get", "node", node]);
+    assert!(shown.contains("Ready,SchedulingDisabled"), "{shown}");
+    demo.kubectl(&["uncordon", node]);
+    demo.wait_prints(&["get", "node", node, "-o", "jsonpath={.spec.taints[*].key}"], "");
 }
 
 /// How many pods of the app a node has.

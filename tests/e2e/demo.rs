@@ -104,6 +104,25 @@ impl Demo {
         done.unwrap_or_else(|e| panic!("kubectl {}: {}", words.join(" "), api::text(&e))).trim().to_string()
     }
 
+    /// The kubectl of Kubernetes 1.35, for flags that the one in the PATH may lack. It must exit with `code`.
+    pub(crate) fn newest_kubectl(&self, words: &[&str], code: i32) -> String {
+        let kubeconfig = self.sandbox.kubeconfig();
+        let mut command = Command::new(client("kubectl"));
+        command.arg("--cache-dir").arg(kubeconfig.with_file_name("cache-newest"));
+        let done = command.arg("--kubeconfig").arg(kubeconfig).args(words).output().expect("kubectl runs");
+        let (text, errors) = (String::from_utf8_lossy(&done.stdout), String::from_utf8_lossy(&done.stderr));
+        assert_eq!(done.status.code(), Some(code), "kubectl {}: {text}{errors}", words.join(" "));
+        text.trim().to_string()
+    }
+
+    /// Waits until kubectl succeeds and prints exactly this.
+    pub(crate) fn wait_prints(&self, words: &[&str], expect: &str) {
+        self.wait(&format!("{expect:?} from kubectl {}", words.join(" ")), || {
+            let text = self.sandbox.kubectl(words)?;
+            Ok(if text.trim() == expect { Ok(()) } else { Err(text) })
+        });
+    }
+
     /// kubectl in the balancer's host against one API server; it must succeed. The whole output.
     pub(crate) fn kubectl_on(&self, server: &str, words: &[&str]) -> String {
         let mut command = self.sandbox.command("lb", "kubectl").expect("there is a balancer");

@@ -85,6 +85,9 @@ fn tools(demo: &Demo) {
     demo.chapter("scale", rollout::scale);
     demo.chapter("update and roll back without a failed request", rollout::update_and_back);
     demo.chapter("tools", tools::all);
+    demo.chapter("kubectl debug", tools::debug);
+    demo.chapter("server-side apply", tools::server_side);
+    demo.chapter("a Secret is encrypted", stores::encrypted);
     demo.chapter("logs", logs::all);
     demo.chapter("terminals", terminals::all);
     demo.chapter("why a pod does not fit", daily::why_it_does_not_fit);

@@ -38,7 +38,7 @@ fn settled(demo: &Demo, version: &str) {
 }
 
 /// Polls the service from both workers while `work` goes on: (requests, failed ones).
-fn polled(demo: &Demo, work: impl FnOnce()) -> (u32, u32) {
+pub(crate) fn polled(demo: &Demo, work: impl FnOnce()) -> (u32, u32) {
     let url = format!("http://{}/", demo.address());
     let stop = AtomicBool::new(false);
     let sandbox = &demo.sandbox;

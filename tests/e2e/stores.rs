@@ -40,6 +40,16 @@ pub(crate) fn agree(demo: &Demo) {
     println!("      hashkv is {hash} on all three at revision {revision}");
 }
 
+/// A Secret is encrypted in the store, and plain through the API.
+pub(crate) fn encrypted(demo: &Demo) {
+    let encoded = "b3BlbiBzZXNhbWUh";
+    demo.kubectl(&["create", "secret", "generic", "sealed", "--from-literal=word=open sesame!"]);
+    let (_, stored) = etcdctl(demo, &["get", "/registry/secrets/default/sealed", "--print-value-only"]);
+    assert!(stored.starts_with("k8s:enc:") && !stored.contains(encoded), "{stored}");
+    demo.wait_prints(&["get", "secret", "sealed", "-o", "jsonpath={.data.word}"], encoded);
+    demo.kubectl(&["delete", "secret", "sealed"]);
+}
+
 /// The store's revision.
 fn revision(demo: &Demo) -> Option<String> {
     let (_, text) = etcdctl(demo, &["get", "/", "--limit", "1", "-w", "json"]);

@@ -1,4 +1,4 @@
-//! What people do with kubectl all day: logs, exec, cp, port-forward, create, run.
+//! What people do with kubectl all day: logs, exec, cp, port-forward, create, run, debug, apply.
 
 use std::io::{BufRead, BufReader};
 use std::process::{Child, Command, Stdio};
@@ -67,6 +67,38 @@ fn create(demo: &Demo) {
     demo.kubectl(&["create", "deployment", "other", "--image=demo.local/web:1"]);
     demo.kubectl(&["rollout", "status", "deployment/other", "--timeout=60s"]);
     demo.kubectl(&["delete", "deployment", "other", "--wait=false"]);
+}
+
+/// An ephemeral container sees the processes of its target.
+pub(crate) fn debug(demo: &Demo) {
+    demo.kubectl(&["run", "patient", "--image=demo.local/web:1"]);
+    demo.wait_prints(&["get", "pod", "patient", "-o", "jsonpath={.status.phase}"], "Running");
+    let line =
+        "debug patient --image=demo.local/web:1 --target=patient --profile=baseline -c doctor -- sh -c";
+    let script = "until pidof httpd >/dev/null; do sleep 1; done; echo httpd runs";
+    demo.newest_kubectl(&line.split(' ').chain([script]).collect::<Vec<_>>(), 0);
+    demo.wait_prints(&["logs", "patient", "-c", "doctor"], "httpd runs");
+    demo.kubectl(&["delete", "pod", "patient", "--now"]);
+}
+
+/// Server-side apply takes over from client-side apply without a conflict, and removes what is no longer applied.
+pub(crate) fn server_side(demo: &Demo) {
+    let file = demo.sandbox.kubeconfig().with_file_name("settings.yaml").display().to_string();
+    let write = |data: &str| {
+        let text = format!("apiVersion: v1\nkind: ConfigMap\nmetadata: {{name: moved}}\ndata: {data}\n");
+        std::fs::write(&file, text).expect("the sandbox's folder is writable");
+    };
+    let data = || demo.kubectl(&["get", "configmap", "moved", "-o", "jsonpath={.data.colour} {.data.size}"]);
+    write("{colour: red, size: large}");
+    demo.newest_kubectl(&["apply", "-f", &file], 0);
+    write("{colour: blue}");
+    let diff = demo.newest_kubectl(&["diff", "--server-side", "-f", &file], 1);
+    assert!(diff.contains("-  colour: red") && diff.contains("+  colour: blue"), "{diff}");
+    assert_eq!(data(), "red large", "a diff changes nothing");
+    demo.newest_kubectl(&["apply", "--server-side", "-f", &file], 0);
+    assert_eq!(data(), "blue");
+    demo.newest_kubectl(&["diff", "--server-side", "-f", &file], 0);
+    demo.kubectl(&["delete", "configmap", "moved"]);
 }
 
 /// A program with the official library for Python.

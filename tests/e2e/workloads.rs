@@ -1,6 +1,6 @@
 //! Databases with disks of their own, agents on every node, and a shop that grows under load.
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use crate::demo::Demo;
 
@@ -60,16 +60,6 @@ kind: Service
 metadata: {name: shop}
 spec: {selector: {app: shop}, ports: [{port: 80, targetPort: 8080}]}
 ---
-apiVersion: autoscaling/v2
-kind: HorizontalPodAutoscaler
-metadata: {name: shop}
-spec:
-  scaleTargetRef: {apiVersion: apps/v1, kind: Deployment, name: shop}
-  minReplicas: 1
-  maxReplicas: 4
-  metrics: [{type: Resource, resource: {name: cpu, target: {type: Utilization, averageUtilization: 50}}}]
-  behavior: {scaleDown: {stabilizationWindowSeconds: 0}}
----
 apiVersion: v1
 kind: Pod
 metadata: {name: customers}
@@ -92,16 +82,49 @@ fn started(demo: &Demo, replica: usize, times: usize) {
     });
 }
 
-pub(crate) fn disks(demo: &Demo) {
+/// Starts the database and writes a record to each of its three disks, which no replica writes by itself.
+pub(crate) fn create_database(demo: &Demo) {
     demo.apply(DATABASE);
+    for replica in 0..3 {
+        started(demo, replica, 1);
+        let (name, write) = (format!("db-{replica}"), format!("echo record {replica} >/data/record"));
+        demo.wait_prints(&["exec", &name, "--", "busybox", "sh", "-c", &write], "");
+    }
+}
+
+/// Waits until each replica has read its record.
+pub(crate) fn read_disks(demo: &Demo) {
+    for replica in 0..3 {
+        let (name, record) = (format!("db-{replica}"), format!("record {replica}"));
+        demo.wait_prints(&["exec", &name, "--", "busybox", "cat", "/data/record"], &record);
+    }
+}
+
+/// Waits until all replicas run this image.
+fn rolled_out(demo: &Demo, image: &str) {
+    let path = "jsonpath={.items[*].spec.containers[0].image}";
+    demo.wait_prints(&["get", "pods", "-l", "app=db", "-o", path], &[image; 3].join(" "));
     demo.kubectl(&["rollout", "status", "statefulset/db", "--timeout=120s"]);
-    (0..3).for_each(|replica| started(demo, replica, 1));
+}
+
+pub(crate) fn disks(demo: &Demo) {
+    create_database(demo);
     demo.kubectl(&["delete", "pod", "db-1"]);
     started(demo, 1, 2);
     let node = demo.kubectl(&["get", "pod", "db-0", "-o", "jsonpath={.spec.nodeName}"]);
     demo.sandbox.poweroff(&node).expect("the worker can be cut from its power");
     demo.sandbox.poweron(&node).expect("the worker comes back");
     started(demo, 0, 2);
+    read_disks(demo);
+    demo.kubectl(&["set", "image", "statefulset/db", "db=demo.local/web:2"]);
+    rolled_out(demo, "demo.local/web:2");
+    demo.kubectl(&["rollout", "undo", "statefulset/db"]);
+    rolled_out(demo, "demo.local/web:1");
+    read_disks(demo);
+    delete_database(demo);
+}
+
+pub(crate) fn delete_database(demo: &Demo) {
     demo.kubectl(&["delete", "statefulset/db", "service/db", "--timeout=60s"]);
     demo.wait("claims and volumes go with the set", || {
         let left = demo.sandbox.kubectl(&["get", "pvc,pv", "-o", "name"])?;
@@ -127,6 +150,16 @@ pub(crate) fn agents(demo: &Demo) {
 
 pub(crate) fn load(demo: &Demo) {
     demo.apply(SHOP);
+    let start = Instant::now();
+    demo.newest_kubectl(&["autoscale", "deployment/shop", "--cpu=50%", "--min=1", "--max=4"], 0);
+    let at_once = r#"{"spec":{"behavior":{"scaleDown":{"stabilizationWindowSeconds":0}}}}"#;
+    demo.newest_kubectl(&["patch", "hpa/shop", "--type=merge", "-p", at_once], 0);
+    demo.wait("the shop's first growth", || {
+        let text = demo.sandbox.kubectl(&["get", "deployment/shop", "-o", "jsonpath={.spec.replicas}"])?;
+        Ok(text.trim().parse::<u32>().ok().filter(|replicas| *replicas > 1).ok_or(text))
+    });
+    let first = start.elapsed();
+    demo.seconds("an autoscaler's first growth under load", first, 30.0);
     let replicas = |what: &str, wanted: &str| -> Duration {
         let waited = demo.wait(what, || {
             let path = "jsonpath={.status.readyReplicas}";
@@ -135,7 +168,7 @@ pub(crate) fn load(demo: &Demo) {
         });
         waited.1
     };
-    demo.seconds("an autoscaler follows the load", replicas("the shop has grown", "4"), 60.0);
+    demo.seconds("an autoscaler follows the load", first + replicas("the shop has grown", "4"), 60.0);
     demo.wait("kubectl top has all of its pods", || {
         let text = demo.sandbox.kubectl(&["top", "pods", "-l", "app=shop", "--no-headers"])?;
         Ok(if text.lines().count() == 4 { Ok(()) } else { Err(text) })
