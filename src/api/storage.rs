@@ -8,7 +8,7 @@ use std::{fmt, sync::Arc};
 use crate::{quantity::Quantity, selector::LabelSelector};
 use k8s_openapi::{
     api::{
-        core::v1::{ObjectReference, PersistentVolume, PersistentVolumeClaim, Pod},
+        core::v1::{Node, ObjectReference, PersistentVolume, PersistentVolumeClaim, Pod},
         storage::v1::{CSIDriver, StorageClass},
     },
     apimachinery::pkg::apis::meta::v1::ObjectMeta,
@@ -156,6 +156,20 @@ impl fmt::Display for Mismatch {
 pub fn capacity(volume: &PersistentVolume) -> Quantity {
     let capacity = volume.spec.as_ref().and_then(|s| s.capacity.as_ref()?.get("storage"));
     capacity.and_then(|q| q.0.parse().ok()).unwrap_or_default()
+}
+
+/// The size of the file system with the kubelet's root directory, and so with local volumes, if the node reports it.
+#[must_use]
+pub fn local_disk(node: &Node) -> Option<Quantity> {
+    let size = node.status.as_ref()?.capacity.as_ref()?.get("ephemeral-storage")?;
+    size.0.parse::<Quantity>().ok().filter(|size| !size.is_zero())
+}
+
+/// Whether the built-in provisioner makes a claim's volume on a disk of this size. Other volumes do not count: a
+/// directory reserves no space.
+#[must_use]
+pub fn fits_disk(claim: &PersistentVolumeClaim, size: Quantity) -> bool {
+    requested(claim) <= size
 }
 
 /// How much a claim asks for.

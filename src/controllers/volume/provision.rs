@@ -8,7 +8,7 @@ use std::time::Duration;
 use api::quantity::Quantity;
 use api::storage::{
     HOSTNAME, LOCAL_PROVISIONER, LOCAL_VOLUMES, NO_PROVISIONER, PROVISIONED_BY, SELECTED_NODE, annotation,
-    class_of_claim, requested,
+    class_of_claim, fits_disk, local_disk, requested,
 };
 use k8s_openapi::api::{
     core::v1::{Node, PersistentVolume, PersistentVolumeClaim},
@@ -111,7 +111,7 @@ fn local(context: &Context<'_>, claim: &PersistentVolumeClaim, class: &StorageCl
     let Some(host) = hostname(&node) else {
         return refused(format!("node {name} has no label {HOSTNAME}"));
     };
-    if let Some(size) = disk(&node).filter(|size| *size < requested(claim)) {
+    if let Some(size) = local_disk(&node).filter(|size| !fits_disk(claim, *size)) {
         return too_large(context, claim, name, size);
     }
     let announce = Announce {
@@ -124,12 +124,6 @@ fn local(context: &Context<'_>, claim: &PersistentVolumeClaim, class: &StorageCl
     Plan::of(vec![Action::Create { resource, object, announce: Some(announce), exists_ok: true }])
 }
 
-/// The size of the file system with the kubelet's root directory, and so with local volumes, if the node reports it.
-fn disk(node: &Node) -> Option<Quantity> {
-    let size = node.status.as_ref()?.capacity.as_ref()?.get("ephemeral-storage")?;
-    size.0.parse::<Quantity>().ok().filter(|size| !size.is_zero())
-}
-
 /// The selected node stays unless another one has a disk that is large enough: scheduler and binder would pass the
 /// claim back and forth for ever.
 fn too_large(context: &Context<'_>, claim: &PersistentVolumeClaim, node: &str, size: Quantity) -> Plan {
@@ -138,7 +132,7 @@ fn too_large(context: &Context<'_>, claim: &PersistentVolumeClaim, node: &str, s
         "failed to provision volume with StorageClass {class:?}: {wanted} requested, the disk of node {node} has {size}"
     );
     let nodes = context.stores.nodes.all();
-    if nodes.iter().any(|other| disk(other).is_some_and(|size| size >= wanted)) {
+    if nodes.iter().any(|other| local_disk(other).is_some_and(|size| fits_disk(claim, size))) {
         return reschedule(claim, text);
     }
     Plan { requeue: Some(RETRY), ..failed(claim, format!("{text}, and no other node has enough")) }
