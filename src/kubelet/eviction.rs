@@ -30,6 +30,8 @@ use crate::{
 };
 use level::{Levels, Tracker};
 use rank::{Candidate, Disks};
+pub(crate) use rank::{PodUse, Space};
+pub(crate) use usage::of as pod_usage;
 
 /// Interval of checks.
 const PERIOD: Duration = Duration::from_secs(10);

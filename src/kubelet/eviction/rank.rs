@@ -22,9 +22,9 @@ const STORAGE: &str = "ephemeral-storage";
 
 /// Bytes and inodes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(super) struct Space {
-    pub(super) bytes: u64,
-    pub(super) inodes: u64,
+pub(crate) struct Space {
+    pub(crate) bytes: u64,
+    pub(crate) inodes: u64,
 }
 
 impl std::ops::Add for Space {
@@ -48,18 +48,18 @@ pub(super) struct ContainerUse {
 
 /// Usage of a pod.
 #[derive(Clone, Debug, Default)]
-pub(super) struct PodUse {
+pub(crate) struct PodUse {
     pub(super) containers: BTreeMap<String, ContainerUse>,
     /// emptyDir volumes on disk, by name.
-    pub(super) volumes: BTreeMap<String, Space>,
+    pub(crate) volumes: BTreeMap<String, Space>,
     pub(super) processes: u64,
 }
 
 /// A pod with its usage, if that could be measured.
 #[derive(Clone, Debug)]
-pub(super) struct Candidate {
-    pub(super) pod: Arc<Pod>,
-    pub(super) used: Option<PodUse>,
+pub(crate) struct Candidate {
+    pub(crate) pod: Arc<Pod>,
+    pub(crate) used: Option<PodUse>,
 }
 
 /// Whether nodefs and imagefs are the same filesystem.
@@ -73,7 +73,7 @@ pub(super) enum Disks {
 
 impl PodUse {
     /// Disk usage of the pod: writable layers, logs and emptyDir volumes.
-    pub(super) fn space(&self) -> Space {
+    pub(crate) fn space(&self) -> Space {
         let layers = self.containers.values().map(|one| one.layer + one.logs);
         layers.chain(self.volumes.values().copied()).fold(Space::default(), |sum, one| sum + one)
     }

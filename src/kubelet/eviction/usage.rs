@@ -66,7 +66,7 @@ pub(super) async fn levels(context: &Context, pods: &[Snapshot]) -> (Levels, Dis
 }
 
 /// Usage of these pods. Slow: it walks their files.
-pub(super) async fn of(context: &Arc<Context>, pods: Vec<Snapshot>) -> Vec<Candidate> {
+pub(crate) async fn of(context: &Arc<Context>, pods: Vec<Snapshot>) -> Vec<Candidate> {
     let sample = context.samples.last(context.runtime.as_ref()).await.ok();
     let context = context.clone();
     let measure = move || {

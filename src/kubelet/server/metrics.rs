@@ -16,7 +16,7 @@ use jiff::Timestamp;
 use k8s_openapi::api::core::v1::Pod;
 
 use super::{
-    Shared, text,
+    Shared, disks, text,
     usage::{self, Used, UsedPod},
 };
 use crate::{
@@ -124,11 +124,8 @@ fn of_volumes(
     claims: &BTreeMap<(String, String), PathBuf>,
     measured: Vec<((String, String), Usage)>,
 ) {
-    let used = |(left, all): (u64, u64)| [left, all, all.saturating_sub(left)];
-    let local = |(claim, path): (&(String, String), &PathBuf)| {
-        let bytes = Some(used(machine::disk(path)?));
-        Some((claim.clone(), Usage { bytes, inodes: machine::inodes(path).map(used) }))
-    };
+    let local =
+        |(claim, path): (&(String, String), &PathBuf)| Some((claim.clone(), disks::filesystem(path)?));
     let found: Vec<_> = claims.iter().filter_map(local).chain(measured).collect();
     let bytes: fn(&Usage) -> Option<[u64; 3]> = |usage| usage.bytes;
     let inodes: fn(&Usage) -> Option<[u64; 3]> = |usage| usage.inodes;

@@ -4,6 +4,7 @@
 
 mod access;
 mod container_logs;
+mod disks;
 mod local_volumes;
 mod metrics;
 mod stats;
@@ -34,6 +35,7 @@ pub(crate) struct App {
     context: Arc<Context>,
     manager: Arc<Manager>,
     access: access::Access,
+    disks: disks::Disks,
 }
 
 type Shared = State<Arc<App>>;
@@ -109,9 +111,13 @@ async fn https(
     let tls = serve::Tls::server(tls).map_err(|error| problem(error, &address))?;
     let listener = TcpListener::bind(&address).await.map_err(|error| problem(error, &address))?;
     let access = access::Access::new(client.kube(), config.clone());
-    let app = Arc::new(App { context: context.clone(), manager: manager.clone(), access });
-    let served = serve::https(listener, tls, router(app), stop.clone(), Duration::from_secs(1)).await;
-    served.map_err(|error| problem(error, &address))
+    let disks = disks::Disks::default();
+    let app = Arc::new(App { context: context.clone(), manager: manager.clone(), access, disks });
+    let serving = serve::https(listener, tls, router(app.clone()), stop.clone(), Duration::from_secs(1));
+    tokio::select! {
+        served = Box::pin(serving) => served.map_err(|error| problem(error, &address)),
+        never = app.disks.keep(context, manager) => match never {},
+    }
 }
 
 fn router(app: Arc<App>) -> Router {

@@ -12,7 +12,9 @@ use jiff::Timestamp;
 use serde_json::{Value, json};
 
 use super::{
-    Pairs, Shared, flag, text,
+    Pairs, Shared,
+    disks::PodDisks,
+    flag, text,
     usage::{self, Used, UsedPod},
 };
 use crate::{
@@ -39,11 +41,13 @@ pub(super) async fn summary(State(app): Shared, Query(query): Pairs) -> Response
         Err(error) => return text(StatusCode::INTERNAL_SERVER_ERROR, error.to_string()),
     };
     let at = sample.at.to_string();
-    let (mut node, pods) = match flag(&query, "only_cpu_and_memory") {
+    let brief = flag(&query, "only_cpu_and_memory");
+    let (mut node, pods) = match brief {
         true => (json!({}), usage::pods(context, manager, &sample)),
         false => (more_of_node(context).await, usage::pods_in_detail(context, manager, &sample)),
     };
-    let pods: Vec<Value> = pods.iter().map(|one| pod(one, &at)).collect();
+    let disks = |one: &UsedPod| if brief { PodDisks::default() } else { app.disks.of(&one.pod) };
+    let pods: Vec<Value> = pods.iter().map(|one| pod(one, &disks(one), &at)).collect();
     node["nodeName"] = context.config.node.as_str().into();
     node["startTime"] = boot_time().into();
     node["cpu"] = cpu(&sample).into();
@@ -87,7 +91,7 @@ fn boot_time() -> Option<String> {
 }
 
 /// A pod; `at` is the time of the sample.
-fn pod(used: &UsedPod, at: &str) -> Value {
+fn pod(used: &UsedPod, disks: &PodDisks, at: &str) -> Value {
     let pod = &used.pod;
     let network = used.network.first().map(|main| {
         let one = |device: &procfs::net::DeviceStatus| {
@@ -107,6 +111,8 @@ fn pod(used: &UsedPod, at: &str) -> Value {
         "cpu": known(json!({"time": at, "usageCoreNanoSeconds": used.cpu(), "usageNanoCores": used.rate()})),
         "memory": {"time": at, "workingSetBytes": used.memory()},
         "network": network,
+        "volume": (!disks.volumes.is_empty()).then_some(&disks.volumes),
+        "ephemeral-storage": disks.ephemeral,
     }))
 }
 
@@ -139,7 +145,7 @@ mod tests {
     #[test]
     fn a_pod_has_its_running_containers() {
         let pods = usage::tests::example();
-        let value = pod(&pods[0], "2026-01-01T00:00:01Z");
+        let value = pod(&pods[0], &PodDisks::default(), "2026-01-01T00:00:01Z");
         assert_eq!(value["podRef"], json!({"name": "web", "namespace": "shop", "uid": "u"}));
         assert_eq!(value["memory"]["workingSetBytes"], 4096);
         assert_eq!(

@@ -355,13 +355,17 @@ pub(crate) fn scratch(context: &Context, pod: &Pod) -> BTreeMap<String, (u64, u6
     volumes.filter_map(|one| Some((one.name.clone(), size(&base.join(&one.name))?))).collect()
 }
 
+/// The claim behind a pod's volume, if there is one.
+pub(crate) fn claim_name(pod: &Pod, volume: &Volume) -> Option<String> {
+    Reference::new(pod, volume).map(|reference| reference.name)
+}
+
 /// Claims of a pod on local volumes, with their paths. Others are left out: a call could hang on their server.
 pub(crate) fn claims(context: &Context, pod: &Pod) -> Vec<(String, PathBuf)> {
     let base = context.config.pod_dir(uid(pod)).join(local::LINKS);
     let spec = spec(pod);
     let volumes = spec.volumes.iter().flatten();
-    let named =
-        volumes.filter_map(|volume| Some((Reference::new(pod, volume)?.name, base.join(&volume.name))));
+    let named = volumes.filter_map(|volume| Some((claim_name(pod, volume)?, base.join(&volume.name))));
     named.filter_map(|(name, link)| Some((name, fs::read_link(link).ok()?))).collect()
 }
 

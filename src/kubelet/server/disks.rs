@@ -1,0 +1,142 @@
+//! Disk usage of pods for `/stats/summary`: their claims, emptyDir volumes on disk and ephemeral storage. Keeps true:
+//! files are walked in the background, at most a tenth of the time; a request only reads the last result.
+
+use std::{
+    collections::{BTreeMap, HashMap},
+    convert::Infallible,
+    path::Path,
+    sync::{Arc, Mutex, PoisonError},
+    time::{Duration, Instant},
+};
+
+use jiff::Timestamp;
+use k8s_openapi::api::core::v1::Pod;
+use serde_json::{Value, json};
+
+use crate::{
+    context::Context,
+    csi::Usage,
+    eviction::{self, PodUse, Space},
+    manager::Manager,
+    node::machine,
+    pod::{namespace, spec, uid},
+    volume,
+};
+
+/// Shortest interval of measurements; upstream's default of `volumeStatsAggPeriod`.
+const PERIOD: Duration = Duration::from_secs(60);
+
+/// Usage of claims, by namespace and name.
+type Claims = BTreeMap<(String, String), Usage>;
+
+/// A pod's `volume` and `ephemeral-storage` in the summary.
+#[derive(Clone, Default)]
+pub(super) struct PodDisks {
+    pub(super) volumes: Vec<Value>,
+    pub(super) ephemeral: Option<Value>,
+}
+
+/// The last measurement, by pod UID.
+#[derive(Default)]
+pub(super) struct Disks(Mutex<HashMap<String, PodDisks>>);
+
+impl Disks {
+    /// Empty for a pod that is newer than the last measurement.
+    pub(super) fn of(&self, pod: &Pod) -> PodDisks {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner).get(uid(pod)).cloned().unwrap_or_default()
+    }
+
+    /// Measures until dropped.
+    pub(super) async fn keep(&self, context: &Arc<Context>, manager: &Manager) -> Infallible {
+        loop {
+            let begun = Instant::now();
+            let found = measure(context, manager).await;
+            *self.0.lock().unwrap_or_else(PoisonError::into_inner) = found;
+            tokio::time::sleep(PERIOD.max(begun.elapsed() * 10)).await;
+        }
+    }
+}
+
+/// Usage of the filesystem that a path is on.
+pub(super) fn filesystem(path: &Path) -> Option<Usage> {
+    let used = |(left, all): (u64, u64)| [left, all, all.saturating_sub(left)];
+    Some(Usage { bytes: Some(used(machine::disk(path)?)), inodes: machine::inodes(path).map(used) })
+}
+
+async fn measure(context: &Arc<Context>, manager: &Manager) -> HashMap<String, PodDisks> {
+    let mut pods = manager.snapshots();
+    pods.retain(|one| !one.over);
+    let pods = eviction::pod_usage(context, pods).await;
+    let (root, at) = (filesystem(&context.config.root).unwrap_or_default(), Timestamp::now().to_string());
+    let mut claims: Claims = context.csi.usage().into_iter().collect();
+    let mut found = HashMap::new();
+    for one in pods {
+        for (claim, path) in volume::claims(context, &one.pod) {
+            claims.extend(filesystem(&path).map(|usage| ((namespace(&one.pod).to_owned(), claim), usage)));
+        }
+        found.insert(uid(&one.pod).to_owned(), of_pod(&one.pod, one.used.as_ref(), root, &claims, &at));
+    }
+    found
+}
+
+/// `root` is the filesystem of the kubelet's root directory: ephemeral storage has its capacity and free space.
+fn of_pod(pod: &Pod, used: Option<&PodUse>, root: Usage, claims: &Claims, at: &str) -> PodDisks {
+    let on_root = |space: Space| {
+        let mut stats = fs_stats(root, at);
+        stats["usedBytes"] = space.bytes.into();
+        stats["inodesUsed"] = space.inodes.into();
+        stats
+    };
+    let spec = spec(pod);
+    let volumes = spec.volumes.iter().flatten().filter_map(|one| {
+        let mut stats = match volume::claim_name(pod, one) {
+            Some(claim) => {
+                let key = (namespace(pod).to_owned(), claim);
+                let mut stats = fs_stats(*claims.get(&key)?, at);
+                stats["pvcRef"] = json!({"namespace": key.0, "name": key.1});
+                stats
+            }
+            None => on_root(*used?.volumes.get(&one.name)?),
+        };
+        stats["name"] = one.name.as_str().into();
+        Some(stats)
+    });
+    PodDisks { volumes: volumes.collect(), ephemeral: used.map(|used| on_root(used.space())) }
+}
+
+fn fs_stats(usage: Usage, at: &str) -> Value {
+    let bytes =
+        ["availableBytes", "capacityBytes", "usedBytes"].into_iter().zip(usage.bytes.into_iter().flatten());
+    let inodes = ["inodesFree", "inodes", "inodesUsed"].into_iter().zip(usage.inodes.into_iter().flatten());
+    let mut stats = json!({"time": at});
+    for (field, value) in bytes.chain(inodes) {
+        stats[field] = value.into();
+    }
+    stats
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn claims_are_listed_but_are_not_ephemeral_storage() {
+        let pod = json!({"metadata": {"name": "p", "namespace": "n"}, "spec": {"containers": [], "volumes": [
+            {"name": "cache", "emptyDir": {}},
+            {"name": "data", "persistentVolumeClaim": {"claimName": "c"}},
+            {"name": "unmeasured", "persistentVolumeClaim": {"claimName": "d"}}]}});
+        let pod: Pod = serde_json::from_value(pod).unwrap();
+        let mut used = PodUse::default();
+        used.volumes.insert("cache".into(), Space { bytes: 7, inodes: 2 });
+        let usage = |bytes: [u64; 3]| Usage { bytes: Some(bytes), inodes: None };
+        let claims = Claims::from([(("n".to_owned(), "c".to_owned()), usage([1, 4, 3]))]);
+        let found = of_pod(&pod, Some(&used), usage([60, 100, 40]), &claims, "t");
+        let mut cache = json!({"time": "t", "availableBytes": 60, "capacityBytes": 100, "usedBytes": 7,
+            "inodesUsed": 2});
+        assert_eq!(found.ephemeral.as_ref(), Some(&cache));
+        cache["name"] = "cache".into();
+        let data = json!({"name": "data", "pvcRef": {"namespace": "n", "name": "c"}, "time": "t",
+            "availableBytes": 1, "capacityBytes": 4, "usedBytes": 3});
+        assert_eq!(found.volumes, [cache, data]);
+    }
+}
