@@ -1,10 +1,11 @@
 //! A container as the runtime wants it: command, environment, mounts, resources, security. Keeps true: the
 //! labels and annotations by which it is adopted after a restart of the kubelet. Pure but for the checks of
-//! `runAsNonRoot` against the image.
+//! `runAsNonRoot` against the image, and the list of the machine's CPUs.
 
 use std::{
     collections::{BTreeMap, HashMap},
-    path::PathBuf,
+    fs,
+    path::{Path, PathBuf},
 };
 
 use k8s_openapi::api::core::v1::{Container, Pod, PodSpec, SecurityContext};
@@ -168,8 +169,9 @@ fn security(
     let profile = own.seccomp_profile.as_ref().or(of_pod.seccomp_profile.as_ref());
     let (apparmor, apparmor_profile) = isolation::app_armor_for_runtime(isolation::app_armor(pod, container));
     let hidden = !privileged && own.proc_mount.as_deref() != Some("Unmasked");
-    let paths = |list: &[&str]| {
-        if hidden { list.iter().map(|path| (*path).to_owned()).collect() } else { Vec::new() }
+    let (masked_paths, readonly_paths) = match hidden {
+        true => (masked(Path::new(CPUS)), Vec::from(READ_ONLY.map(String::from))),
+        false => (Vec::new(), Vec::new()),
     };
     Ok(cri::LinuxContainerSecurityContext {
         capabilities: Some(capabilities(&own)),
@@ -183,8 +185,8 @@ fn security(
         supplemental_groups: sandbox::groups(&spec),
         supplemental_groups_policy: sandbox::groups_policy(&spec),
         no_new_privs: own.allow_privilege_escalation == Some(false),
-        masked_paths: paths(&MASKED),
-        readonly_paths: paths(&READ_ONLY),
+        masked_paths,
+        readonly_paths,
         seccomp: Some(sandbox::seccomp(profile, &context.config)),
         apparmor,
         #[expect(deprecated, reason = "containerd before 1.6 and CRI-O before 1.24 read only this field")]
@@ -223,6 +225,15 @@ const MASKED: [&str; 12] = [
 ];
 /// And those they must not change.
 const READ_ONLY: [&str; 5] = ["/proc/bus", "/proc/fs", "/proc/irq", "/proc/sys", "/proc/sysrq-trigger"];
+/// The kernel's directory with `cpu0`, `cpu1` and so on.
+const CPUS: &str = "/sys/devices/system/cpu";
+
+/// [`MASKED`], and the throttling counters of the CPUs that have them: they reveal the load of other containers.
+fn masked(cpus: &Path) -> Vec<String> {
+    let entries = fs::read_dir(cpus).into_iter().flatten().flatten();
+    let counters = entries.map(|cpu| cpu.path().join("thermal_throttle")).filter(|path| path.exists());
+    MASKED.into_iter().map(String::from).chain(counters.map(|path| path.display().to_string())).collect()
+}
 
 fn capabilities(own: &SecurityContext) -> cri::Capability {
     let capabilities = own.capabilities.clone().unwrap_or_default();
@@ -287,6 +298,15 @@ pub fn hosts_file(pod: &Pod, ips: &[String], cluster_domain: &str) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn throttling_counters_are_masked_where_they_exist() {
+        let cpus = tempfile::tempdir().unwrap();
+        let counters = cpus.path().join("cpu0/thermal_throttle");
+        fs::create_dir_all(&counters).unwrap();
+        fs::create_dir(cpus.path().join("cpu1")).unwrap();
+        assert_eq!(masked(cpus.path()).split_off(MASKED.len()), [counters.display().to_string()]);
+    }
 
     #[test]
     fn a_container_is_killed_as_a_whole_where_the_kernel_can() {
