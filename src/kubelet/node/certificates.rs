@@ -118,8 +118,20 @@ async fn bootstrap_once(config: &Config) -> Result<()> {
     };
     let client = client::connect(from, "kubelet").await;
     let client = client.map_err(|error| Error::Client { path: from.clone(), source: error.into() })?;
-    request(config, &client.kube(), &CLIENT, Vec::new()).await?;
+    let requested = request(config, &client.kube(), &CLIENT, Vec::new()).await;
+    if requested.as_ref().is_err_and(is_unauthorized) {
+        tracing::error!(
+            bootstrap_kubeconfig = %from.display(),
+            "the node has no valid client certificate, and the API server refuses its bootstrap token: put a new \
+             token into the bootstrap kubeconfig; on a host set up by Trireme, run `trireme reset` and join again"
+        );
+    }
+    requested?;
     write_kubeconfig(config, from)
+}
+
+fn is_unauthorized(error: &Error) -> bool {
+    matches!(error, Error::Api { source, .. } if source.code() == Some(401))
 }
 
 /// The kubeconfig that points at the current certificate, with the cluster of the bootstrap kubeconfig.
@@ -311,8 +323,7 @@ pub(crate) async fn renew_client(config: &Config, kube: &kube::Client) {
         match result {
             Ok(()) => return,
             Err(error) => {
-                refused =
-                    matches!(&error, Error::Api { source, .. } if source.code() == Some(401)) && !refused;
+                refused = is_unauthorized(&error) && !refused;
                 FAILURES[0].fetch_add(1, Ordering::Relaxed);
                 tracing::warn!(error = error.chain(), "cannot renew the client certificate, trying again");
             }
