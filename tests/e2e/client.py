@@ -36,15 +36,23 @@ def ready_pods(core):
 
 
 def inside(core, pod):
-    """Asks a pod by exec, through a forwarded port, and for its log."""
+    """Asks a pod by exec, through two ports forwarded over one WebSocket, and for its log."""
     words = ["sh", "-c", "echo this is $((6*7)); echo hello >/proc/1/fd/1"]
     said = stream(core.connect_get_namespaced_pod_exec, pod, "default", command=words, stdout=True, stderr=True)
     assert said == "this is 42\n", said
-    forwarded = portforward(core.connect_get_namespaced_pod_portforward, pod, "default", ports="8080")
-    socket = forwarded.socket(8080)
-    socket.sendall(b"GET / HTTP/1.0\r\n\r\n")
-    answer = b"".join(iter(lambda: socket.recv(4096), b""))
-    assert answer.endswith(f"web:1 {pod}\n".encode()), answer
+    # httpd listens before it goes to the background.
+    words = ["sh", "-c", "mkdir /second && echo second >/second/index.html && httpd -p 8081 -h /second && echo up"]
+    said = stream(core.connect_get_namespaced_pod_exec, pod, "default", command=words, stdout=True, stderr=True)
+    assert said == "up\n", said
+    forwarded = portforward(core.connect_get_namespaced_pod_portforward, pod, "default", ports="8080,8081")
+    pages = {8080: f"web:1 {pod}\n", 8081: "second\n"}
+    # A port has no end of stream of its own: reads end with the WebSocket, after both have answered.
+    for port in pages:
+        forwarded.socket(port).sendall(b"GET / HTTP/1.0\r\n\r\n")
+    for port, page in pages.items():
+        with forwarded.socket(port).makefile("rb") as reader:
+            answer = reader.read()
+        assert answer.endswith(page.encode()), (port, answer)
     log = core.read_namespaced_pod_log(pod, "default")
     assert log.endswith("hello\n"), log
 

@@ -58,6 +58,16 @@ impl Place {
         Ok(log)
     }
 
+    /// Waits until its databases are closed.
+    fn close(&mut self) {
+        self.open = None;
+        let begun = Instant::now();
+        while !matches!(self.closed.try_recv(), Err(mpsc::error::TryRecvError::Disconnected)) {
+            assert!(begun.elapsed() < PATIENCE || std::thread::panicking(), "a database is not closed");
+            std::thread::sleep(Duration::from_millis(1));
+        }
+    }
+
     /// As [`Place::machine`], once the threads of an earlier one have let go of the database.
     fn machine_again(&self) -> (Arc<StateMachine>, Applier) {
         again(|| self.machine())
@@ -77,12 +87,7 @@ fn again<T>(mut open: impl FnMut() -> io::Result<T>) -> T {
 
 impl Drop for Place {
     fn drop(&mut self) {
-        self.open = None;
-        let begun = Instant::now();
-        while !matches!(self.closed.try_recv(), Err(mpsc::error::TryRecvError::Disconnected)) {
-            assert!(begun.elapsed() < PATIENCE || std::thread::panicking(), "a database is not closed");
-            std::thread::sleep(Duration::from_millis(1));
-        }
+        self.close();
     }
 }
 
@@ -218,6 +223,28 @@ async fn check_snapshot(one: Place, other: Place) {
     assert_eq!(copy.hash(0).unwrap(), machine.hash(51).unwrap());
     assert_eq!((copy.revision(), copy.saved().applied), (51, snapshot.meta.last_log_id));
     assert_eq!(copy.history(2).unwrap().len(), 50);
+    assert_eq!(std::fs::read_dir(&copy.spool).unwrap().count(), 0);
+}
+
+#[test]
+fn an_interrupted_installation_resumes_in_a_moved_directory() {
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
+    let (source, mut old, new) = (Place::new(), Place::new(), Place::new());
+    let (machine, _applier) = machine_with(&source, 50);
+    let (copy, receiver) = machine_with(&old, 3);
+    let taken = runtime.block_on(snapshot::live(machine.engine.clone())).unwrap();
+    let file = snapshot::spool(taken.snapshot, &copy.spool).unwrap();
+    // Without its file, the installation stops after it has deleted the old state.
+    let aside = file.with_extension("aside");
+    std::fs::rename(&file, &aside).unwrap();
+    assert!(snapshot::install(&copy.engine, &taken.meta, &file).is_err());
+    std::fs::rename(&aside, &file).unwrap();
+    drop((copy, receiver));
+    old.close();
+    std::fs::rename(old.folder.path(), new.folder.path()).unwrap();
+    let (copy, _receiver) = new.machine().unwrap();
+    assert_eq!(copy.hash(0).unwrap(), machine.hash(0).unwrap());
+    assert_eq!(copy.saved().applied, taken.meta.last_log_id);
     assert_eq!(std::fs::read_dir(&copy.spool).unwrap().count(), 0);
 }
 

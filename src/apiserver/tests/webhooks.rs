@@ -166,6 +166,7 @@ async fn inside() {
     unreadable_answers(&hooks).await;
     dry_runs(&hooks).await;
     callbacks(&hooks).await;
+    scales(&hooks).await;
     hooks.api.stop().await;
     stop.cancel();
 }
@@ -286,5 +287,31 @@ async fn callbacks(hooks: &Hooks) {
     let (code, answer) = hooks.create("outer", json!({})).await;
     assert_eq!(code, 201, "{answer}");
     assert!(hooks.exists("inner").await);
+    hooks.forget("validating").await;
+}
+
+/// A write to `/scale` is reviewed as a Scale, and not again as the workload.
+async fn scales(hooks: &Hooks) {
+    let path = "/apis/apps/v1/namespaces/default/deployments";
+    let template =
+        json!({"metadata": {"labels": {"a": "b"}}, "spec": {"containers": [{"name": "c", "image": "i"}]}});
+    let deployment = json!({"metadata": {"name": "web"},
+        "spec": {"replicas": 1, "selector": {"matchLabels": {"a": "b"}}, "template": template}});
+    assert_eq!(hooks.api.call("POST", path, JSON, &deployment.to_string()).await.0, 201);
+    let on = |resource: &str| {
+        json!({"rules": [{"operations": ["UPDATE"], "apiGroups": ["apps"], "apiVersions": ["v1"],
+            "resources": [resource]}]})
+    };
+    hooks.register("validating", &[("watch", on("deployments/scale")), ("deny", on("deployments"))]).await;
+    let (path, patch) = (format!("{path}/web/scale"), r#"{"spec": {"replicas": 3}}"#);
+    let (code, text) = hooks.api.call("PATCH", &path, "application/merge-patch+json", patch).await;
+    assert_eq!(code, 200, "{text}");
+    let request = hooks.asked.lock().unwrap()[0].1.clone();
+    assert_eq!(request["kind"], json!({"group": "autoscaling", "version": "v1", "kind": "Scale"}));
+    assert_eq!(request["subResource"], "scale");
+    for (field, replicas) in [("oldObject", 1), ("object", 3)] {
+        assert_eq!(request[field]["kind"], "Scale");
+        assert_eq!(request[field]["spec"], json!({"replicas": replicas}));
+    }
     hooks.forget("validating").await;
 }

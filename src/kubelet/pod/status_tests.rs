@@ -66,6 +66,21 @@ fn a_running_pod_is_ready() {
 }
 
 #[test]
+fn an_unready_sidecar_makes_the_pod_unready() {
+    let mut state = state(Some(Run::Running));
+    let sidecars = serde_json::json!([{"name": "proxy", "image": "i", "restartPolicy": "Always",
+        "readinessProbe": {"tcpSocket": {"port": 80}}}]);
+    Arc::make_mut(&mut state.pod).spec.as_mut().unwrap().init_containers =
+        serde_json::from_value(sidecars).unwrap();
+    let running = Instance { id: "y".into(), name: "proxy".into(), ..state.view.containers[0].clone() };
+    state.view.containers.push(running);
+    let status = of(&state, &Host::default(), at(2));
+    let ready = holds(&status, "Ready");
+    assert_eq!(ready.status, "False");
+    assert_eq!(ready.message.as_deref(), Some("containers with unready status: [proxy]"));
+}
+
+#[test]
 fn a_starting_pod_says_what_it_waits_for() {
     let status = of(&state(None), &Host::default(), at(2));
     assert_eq!(status.phase.as_deref(), Some("Pending"));

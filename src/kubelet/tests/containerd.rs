@@ -23,7 +23,13 @@ use std::{
 
 use api::Api;
 use k8s_openapi::api::core::v1::Pod;
-use kubelet::{Driver, context::Context, manager::Manager, runtime::Cri};
+use kubelet::{
+    Driver,
+    context::Context,
+    manager::Manager,
+    pod::container,
+    runtime::{Cri, fake::Fake},
+};
 use machine::Machine;
 use node::{Kubelet, context_at, until};
 use serde_json::json;
@@ -185,4 +191,39 @@ async fn figures_are_there(context: &Context, manager: &Manager) {
         assert!(page.lines().any(|line| line.starts_with(sample)), "{sample} is not in\n{page}");
     }
     assert!(!resource.contains("setup") && containers.contains("image=\"test.local/box:1\""), "{containers}");
+}
+
+#[tokio::test]
+async fn selinux_options_and_masked_paths_are_in_the_cri_config() {
+    let folder = tempfile::tempdir().unwrap();
+    let context =
+        context_at(folder.path(), "", &[], Arc::new(Fake::with_images(&[])), &Arc::new(Api::default()));
+    let parts = container::Parts {
+        restarts: 0,
+        image: &Default::default(),
+        variables: &Vec::new(),
+        volumes: &[],
+        volume_images: &Default::default(),
+        hosts_file: None,
+        message_file: folder.path().join("message"),
+        recursive_read_only: false,
+        target: None,
+    };
+    for (own, level, masked) in [
+        (json!({}), "s0:c1", true),
+        (json!({"seLinuxOptions": {"level": "s0:c2"}}), "s0:c2", true),
+        (json!({"procMount": "Unmasked"}), "s0:c1", false),
+        (json!({"privileged": true}), "s0:c1", false),
+    ] {
+        let pod = json!({"metadata": {"name": "p", "namespace": "n", "uid": "u"}, "spec": {
+            "securityContext": {"seLinuxOptions": {"level": "s0:c1"}},
+            "containers": [{"name": "c", "image": "i", "securityContext": own}]}});
+        let pod: Pod = serde_json::from_value(pod).unwrap();
+        let config = container::config(&context, &pod, &pod.spec.as_ref().unwrap().containers[0], &parts);
+        let security = config.unwrap().linux.unwrap().security_context.unwrap();
+        for path in ["/proc/kcore", "/sys/firmware", "/sys/devices/virtual/powercap"] {
+            assert_eq!(security.masked_paths.iter().any(|one| one == path), masked, "{path} {own}");
+        }
+        assert_eq!(security.selinux_options.unwrap().level, level, "{own}");
+    }
 }

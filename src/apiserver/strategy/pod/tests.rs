@@ -442,3 +442,12 @@ fn quality_of_service() {
     check(json!({"limits": {"cpu": "1", "memory": "1Gi"}}), "Guaranteed");
     check(json!({"limits": {"cpu": "1", "memory": "1Gi"}, "requests": {"memory": "1024Mi"}}), "Guaranteed");
 }
+
+#[test]
+fn a_new_pod_with_gates_is_scheduling_gated() {
+    let gated = pod(and(with(json!({})), json!({"schedulingGates": [{"name": "example.com/wait"}]})));
+    let condition = &gated.list_at("status.conditions")[0];
+    let found = ["type", "status", "reason"].map(|field| condition[field].as_str().unwrap());
+    assert_eq!(found, ["PodScheduled", "False", "SchedulingGated"]);
+    assert!(pod(with(json!({}))).list_at("status.conditions").is_empty());
+}

@@ -259,6 +259,13 @@ pub async fn deletion_waits_for_finalizers(api: Api) {
     assert_eq!(api.call("POST", MAPS, JSON, &object.to_string()).await.0, 201);
     let (code, text) = api.call("DELETE", &format!("{MAPS}/f"), JSON, "").await;
     assert!(code == 200 && parse(&text)["metadata"]["deletionTimestamp"].is_string(), "{text}");
+    // Only the deprecated way to request a cascade is answered with 202.
+    for (options, expect) in
+        [(r#"{"orphanDependents":false}"#, 202), (r#"{"propagationPolicy":"Background"}"#, 200)]
+    {
+        let (code, text) = api.call("DELETE", &format!("{MAPS}/f"), JSON, options).await;
+        assert_eq!((code, parse(&text)["kind"].clone()), (expect, json!("ConfigMap")), "{options}");
+    }
     let (code, text) = api
         .call(
             "PATCH",
