@@ -58,6 +58,11 @@ impl NodeInfo {
         &self.labels
     }
 
+    /// The size of its disk for local volumes.
+    pub(crate) fn disk(&self) -> Option<api::quantity::Quantity> {
+        self.node.as_deref().and_then(api::storage::local_disk)
+    }
+
     /// Its domain by a topology key.
     pub(crate) fn domain(&self, key: &str) -> Option<&str> {
         match KEYS.iter().position(|known| *known == key) {
@@ -383,7 +388,8 @@ impl Snapshot {
     /// Chooses what the pod's claims get on a node that fits. `None`: all have their volumes.
     pub(crate) fn choose_volumes(&mut self, pod: &PodInfo, node: &str) -> Option<Vec<(ClaimKey, Choice)>> {
         let needs = self.storage.needs(pod).ok().filter(|needs| !needs.is_met())?;
-        let chosen = needs.on(node, self.node(node)?.labels()).unwrap_or_default();
+        let info = self.node(node)?;
+        let chosen = needs.on(node, info.labels(), info.disk()).unwrap_or_default();
         self.storage_mut().promise(&chosen);
         Some(chosen)
     }

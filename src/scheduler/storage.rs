@@ -10,9 +10,10 @@ mod tests;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use api::quantity::Quantity;
 use api::storage::{
-    NO_PROVISIONER, SELECTED_NODE, annotation, claim_of, class_of_claim, class_of_volume, is_bound, is_for,
-    requested, smallest, volume_name, waits_for_consumer,
+    LOCAL_PROVISIONER, NO_PROVISIONER, SELECTED_NODE, annotation, claim_of, class_of_claim, class_of_volume,
+    fits_disk, is_bound, is_for, requested, smallest, volume_name, waits_for_consumer,
 };
 use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim, TopologySelectorTerm};
 use k8s_openapi::api::storage::v1::StorageClass;
@@ -28,7 +29,7 @@ pub(crate) type ClaimKey = (String, String);
 const CONFLICT: &str = "node(s) had volume node affinity conflict";
 /// Nothing there for a claim that waits for its first pod.
 const NOTHING: &str = "node(s) didn't find available persistent volumes to bind";
-/// The driver has no room there for another volume of that size.
+/// The driver's free space there, or the node's disk, is too small for a new volume.
 const FULL: &str = "node(s) did not have enough free storage";
 const MISSING: &str = "node(s) unavailable due to one or more pvc(s) bound to non-existent pv(s)";
 
@@ -183,7 +184,7 @@ impl Storage {
         };
         // The volume of a claim that was bound just now may not be known yet.
         if !needs.is_missing
-            && let Err(why) = needs.on(node, labels)
+            && let Err(why) = needs.on(node, labels, None)
         {
             return Progress::Failed(why.to_owned());
         }
@@ -278,8 +279,13 @@ impl<'a> Needs<'a> {
         self.open.is_empty() && self.node.is_none() && !self.is_missing
     }
 
-    /// What the open claims get on a node; `Err` says why it will not do.
-    pub(crate) fn on(&self, node: &str, labels: &Labels) -> Result<Vec<(ClaimKey, Choice)>, &'static str> {
+    /// What the open claims get on a node whose disk for local volumes has this size; `Err` says why it will not do.
+    pub(crate) fn on(
+        &self,
+        node: &str,
+        labels: &Labels,
+        disk: Option<Quantity>,
+    ) -> Result<Vec<(ClaimKey, Choice)>, &'static str> {
         if self.is_missing {
             return Err(MISSING);
         }
@@ -296,7 +302,7 @@ impl<'a> Needs<'a> {
             self.storage.free().filter(|volume| reaches(volume, node, labels)).collect();
         let mut chosen = Vec::new();
         for claim in &self.open {
-            let choice = self.choose(claim, node, labels, &free)?;
+            let choice = self.choose(claim, node, labels, disk, &free)?;
             if let Choice::Volume(name) = &choice {
                 free.retain(|volume| volume.metadata.name.as_ref() != Some(name));
             }
@@ -311,6 +317,7 @@ impl<'a> Needs<'a> {
         claim: &PersistentVolumeClaim,
         node: &str,
         labels: &Labels,
+        disk: Option<Quantity>,
         free: &[&Arc<PersistentVolume>],
     ) -> Result<Choice, &'static str> {
         let made = || Choice::MadeOn(node.to_owned());
@@ -328,7 +335,8 @@ impl<'a> Needs<'a> {
         if class.provisioner == NO_PROVISIONER || !allowed {
             return Err(NOTHING);
         }
-        if self.storage.csi.has_room(class, claim, labels) { Ok(made()) } else { Err(FULL) }
+        let fits = class.provisioner != LOCAL_PROVISIONER || disk.is_none_or(|size| fits_disk(claim, size));
+        if fits && self.storage.csi.has_room(class, claim, labels) { Ok(made()) } else { Err(FULL) }
     }
 }
 

@@ -19,7 +19,7 @@ pub(super) fn hint(event: &Event, pod: &PodInfo) -> bool {
     match event {
         Event::Claim(key) => pod.claims.iter().any(|claim| pod.claim_key(claim) == *key),
         Event::NodeAdded(_) | Event::Volumes => true,
-        Event::NodeChanged(old, new) => old.labels() != new.labels(),
+        Event::NodeChanged(old, new) => old.labels() != new.labels() || old.disk() != new.disk(),
         _ => false,
     }
 }
@@ -34,6 +34,6 @@ impl Plugin for Binding<'_> {
 
     fn filter(&self, node: &NodeInfo) -> Result<(), Reject> {
         let Ok(needs) = &self.0 else { return self.admit() };
-        needs.on(node.name(), node.labels()).map_or_else(Reject::for_good, |_| Ok(()))
+        needs.on(node.name(), node.labels(), node.disk()).map_or_else(Reject::for_good, |_| Ok(()))
     }
 }

@@ -214,3 +214,18 @@ fn what_drivers_say_of_nodes_counts() {
         check(&state, with("p", &["b"]), expect);
     }
 }
+
+#[test]
+fn a_local_volume_is_made_where_the_disk_is_large_enough() {
+    let full = "0/2 nodes are available: 2 node(s) did not have enough free storage.";
+    for (sizes, expect) in [(["1G", "1Gi"], Ok("w2")), (["1Gi", "1G"], Ok("w1")), (["1G", "1G"], Err(full))] {
+        let mut state = cluster(&[("a", of_class("later"))], &[]);
+        for (name, size) in ["w1", "w2"].into_iter().zip(sizes) {
+            let mut made = node(name).has("ephemeral-storage", size).build();
+            let status = Arc::make_mut(&mut made).status.as_mut().unwrap();
+            status.capacity = status.allocatable.clone();
+            state.node(None, Some(&made), Duration::ZERO);
+        }
+        check(&state, with("p", &["a"]), expect);
+    }
+}
