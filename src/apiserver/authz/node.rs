@@ -18,8 +18,8 @@ use crate::server::Server;
 pub(crate) trait View {
     /// An object of the group "" or storage.k8s.io.
     fn get(&self, group: &str, plural: &str, namespace: &str, name: &str) -> Option<Arc<Object>>;
-    /// Pods of a namespace; of all when it is empty.
-    fn pods(&self, namespace: &str) -> Vec<Arc<Object>>;
+    /// Pods of a node in a namespace; in all when it is empty.
+    fn pods(&self, node: &str, namespace: &str) -> Box<dyn Iterator<Item = Object>>;
 }
 
 /// The watch cache as it is now.
@@ -30,9 +30,11 @@ impl View for Cached<'_> {
         self.0.cached_get(&self.0.resource(group, plural), namespace, name)
     }
 
-    fn pods(&self, namespace: &str) -> Vec<Arc<Object>> {
-        let namespace = (!namespace.is_empty()).then_some(namespace);
-        self.0.cached_list(&self.0.resource("", "pods"), namespace)
+    /// Each is parsed when its turn comes, and not kept: the nodes' requests together would keep every pod of the cluster.
+    fn pods(&self, node: &str, namespace: &str) -> Box<dyn Iterator<Item = Object>> {
+        let (mut pods, _) = self.0.cache().list(&self.0.resource("", "pods"), namespace);
+        pods.retain(|pod| pod.fields.iter().any(|(field, value)| field == "spec.nodeName" && value == node));
+        Box::new(pods.into_iter().map(|pod| pod.parse()))
     }
 }
 
@@ -125,11 +127,8 @@ fn reaches(view: &dyn View, node: &str, ask: &Ask<'_>) -> bool {
 }
 
 /// Pods bound to the node whose references count: a mirror pod's do not, the node made it up itself.
-fn bound<'a>(view: &dyn View, node: &'a str, namespace: &str) -> impl Iterator<Item = Arc<Object>> + use<'a> {
-    let on_node = move |pod: &Arc<Object>| {
-        pod.str_at("spec.nodeName") == node && pod.annotation("kubernetes.io/config.mirror").is_none()
-    };
-    view.pods(namespace).into_iter().filter(on_node)
+fn bound(view: &dyn View, node: &str, namespace: &str) -> impl Iterator<Item = Object> + use<> {
+    view.pods(node, namespace).filter(|pod| pod.annotation("kubernetes.io/config.mirror").is_none())
 }
 
 fn pod_refers(view: &dyn View, node: &str, namespace: &str, kind: Kind, name: &str) -> bool {
@@ -292,11 +291,14 @@ mod tests {
             self.0.iter().find(fits).map(|(_, object)| object.clone())
         }
 
-        fn pods(&self, namespace: &str) -> Vec<Arc<Object>> {
+        fn pods(&self, node: &str, namespace: &str) -> Box<dyn Iterator<Item = Object>> {
             let fits = |o: &&(&str, Arc<Object>)| {
-                o.0 == "pods" && (namespace.is_empty() || o.1.namespace() == namespace)
+                o.0 == "pods"
+                    && o.1.str_at("spec.nodeName") == node
+                    && (namespace.is_empty() || o.1.namespace() == namespace)
             };
-            self.0.iter().filter(fits).map(|(_, object)| object.clone()).collect()
+            let pods: Vec<_> = self.0.iter().filter(fits).map(|(_, pod)| Object::clone(pod)).collect();
+            Box::new(pods.into_iter())
         }
     }
 

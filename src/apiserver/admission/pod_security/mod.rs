@@ -137,8 +137,9 @@ async fn namespace(review: &Review<'_>, namespace: &Object) -> api::Result<()> {
         // Also the pod that was made a moment ago.
         review.scope.server.cache().fresh().await?;
         let pods = review.scope.server.resource("", "pods");
-        let pods = review.scope.server.cached_list(&pods, Some(namespace.name()));
-        let pods: Vec<&Object> = pods.iter().map(AsRef::as_ref).collect();
+        let (pods, _) = review.scope.server.cache().list(&pods, namespace.name());
+        let pods: Vec<Object> = pods.iter().map(|pod| pod.parse()).collect();
+        let pods: Vec<&Object> = pods.iter().collect();
         existing(namespace.name(), &pods, now).into_iter().for_each(|text| review.warn(text));
     }
     Ok(())
