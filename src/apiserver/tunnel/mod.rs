@@ -123,7 +123,8 @@ fn options(resource: &Resource, info: &RequestInfo) -> Object {
         options.set("command", command.to_vec());
     }
     if !ports.is_empty() {
-        options.set("ports", ports.iter().filter_map(|port| port.parse::<u16>().ok()).collect::<Vec<_>>());
+        let ports = ports.iter().flat_map(|list| list.split(','));
+        options.set("ports", ports.filter_map(|port| port.parse::<u16>().ok()).collect::<Vec<_>>());
     }
     options
 }

@@ -38,7 +38,7 @@ pub(crate) struct Options {
 impl Options {
     /// From body and query; what both say, the body decides.
     pub(crate) fn read(ctx: &Context, bytes: &Bytes) -> api::Result<Self> {
-        let body = match bytes.is_empty() {
+        let mut body = match bytes.is_empty() {
             true => Object::default(),
             false => body::parse(&ctx.headers, bytes)?.0,
         };
@@ -52,6 +52,12 @@ impl Options {
             ctx.info.trail.object(&body);
         }
         let query = &ctx.info.query;
+        let has_policy =
+            ["orphanDependents", "propagationPolicy"].iter().any(|field| body.get(field).is_some());
+        if !has_policy && query.get("propagationPolicy").is_none() && query.get("orphanDependents").is_some()
+        {
+            body.set("orphanDependents", query.flag("orphanDependents"));
+        }
         let mut options = Options::of(&body)?;
         options.grace = options.grace.or(options::number(query, "gracePeriodSeconds")?);
         options.policy = options.policy.or(query.get("propagationPolicy").map(str::to_string));

@@ -266,6 +266,7 @@ pub async fn deletion_waits_for_finalizers(api: Api) {
         let (code, text) = api.call("DELETE", &format!("{MAPS}/f"), JSON, options).await;
         assert_eq!((code, parse(&text)["kind"].clone()), (expect, json!("ConfigMap")), "{options}");
     }
+    assert_eq!(api.call("DELETE", &format!("{MAPS}/f?orphanDependents=false"), JSON, "").await.0, 202);
     let (code, text) = api
         .call(
             "PATCH",
