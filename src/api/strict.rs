@@ -13,6 +13,9 @@ use crate::{Object, Result, field::Path, object::malformed, trail::Trail};
 /// Fields of one map, at most.
 const MOST_FIELDS: usize = 1 << 20;
 
+/// Duplicates that are reported, at most, as in Kubernetes: each is compared with those before.
+const MOST_DUPLICATES: usize = 100;
+
 /// A field's name, with its line in a format that has lines.
 #[derive(Debug)]
 pub struct Name {
@@ -70,6 +73,9 @@ struct Strict<'a, K> {
 impl<K> Strict<'_, K> {
     /// Notes that a field is there already: as Go's JSON library says it, once, or as its YAML library does.
     fn repeated(&mut self, name: &str, line: Option<u64>) {
+        if self.duplicates.len() >= MOST_DUPLICATES {
+            return;
+        }
         let text = match line {
             Some(line) => format!("line {line}: key {name:?} already set in map"),
             None => format!("duplicate field \"{}\"", Trail::Field(&self.at, name).path().as_str()),
@@ -174,5 +180,12 @@ mod tests {
         for wrong in ["[]", "{", "{} {}", reserved] {
             assert_eq!(from_json(wrong.as_bytes()).unwrap_err().code(), 400, "{wrong}");
         }
+    }
+
+    #[test]
+    fn only_the_first_duplicates_are_reported() {
+        let fields: Vec<String> = (0..1000).map(|number| format!("\"{}\":0", number / 2)).collect();
+        let (object, duplicates) = from_json(format!("{{{}}}", fields.join(",")).as_bytes()).unwrap();
+        assert_eq!((object.0.len(), duplicates.len()), (500, MOST_DUPLICATES));
     }
 }
