@@ -104,7 +104,7 @@ struct Field<'a>(&'a str);
 
 impl From<Field<'_>> for String {
     fn from(field: Field<'_>) -> Self {
-        format!("f:{}", field.0)
+        ["f:", field.0].concat()
     }
 }
 

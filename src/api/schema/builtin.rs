@@ -283,10 +283,16 @@ fn go_type(shape: &Shape) -> String {
 
 fn walk_type(t: &Type, map: &Map<String, Value>, at: &Trail<'_>, visit: &mut Visit<'_>) -> Result<()> {
     let status = at.is_below("status");
+    // Both are sorted by name, and most of a type's fields are absent.
+    let mut present = map.iter().filter_map(|(name, value)| Some((t.field(name)?, value))).peekable();
     for field in &t.fields {
+        let value = present.next_if(|(next, _)| std::ptr::eq(*next, field)).map(|(_, value)| value);
+        let value = value.filter(|value| !value.is_null());
+        if value.is_none() && !field.required {
+            continue;
+        }
         let at = Trail::Field(at, field.name);
         let problem = |value, rule| Problem { owner: t, shape: &field.shape, value, rule, at };
-        let value = map.get(field.name).filter(|value| !value.is_null());
         if let Some(value) = value {
             walk(t, &field.shape, value, &at, visit)?;
         }

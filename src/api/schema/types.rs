@@ -27,13 +27,13 @@ pub struct Type {
     pub fields: Vec<Field>,
     /// Indices of the fields that every object has.
     always: Vec<usize>,
+    by_name: foldhash::HashMap<&'static str, usize>,
 }
 
 impl Type {
     /// The field of this JSON name.
     pub fn field(&self, name: &str) -> Option<&Field> {
-        let found = self.fields.binary_search_by(|f| f.name.cmp(name)).ok()?;
-        self.fields.get(found)
+        self.fields.get(*self.by_name.get(name)?)
     }
 
     /// The fields that every object has: structs without pointers, and values that are written even when zero.
@@ -191,6 +191,7 @@ fn parse() -> Table {
                 description,
                 fields: Vec::new(),
                 always: Vec::new(),
+                by_name: HashMap::default(),
             }),
             ["F", rest @ ..] => {
                 let last = types.last_mut().expect("a field follows its type");
@@ -203,6 +204,7 @@ fn parse() -> Table {
     let always: Vec<Vec<bool>> =
         types.iter().map(|t| t.fields.iter().map(|field| is_always_there(field, &types)).collect()).collect();
     for (t, always) in types.iter_mut().zip(always) {
+        t.by_name = t.fields.iter().map(|field| field.name).zip(0..).collect();
         t.always = always.iter().enumerate().filter_map(|(i, always)| always.then_some(i)).collect();
         t.fields.iter_mut().zip(always).for_each(|(field, always)| field.always = always);
     }

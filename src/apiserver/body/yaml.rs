@@ -18,6 +18,10 @@ impl From<Name> for strict::Name {
 
 /// An object, and what to say about its duplicate fields: `line 5: key "a" already set in map`.
 pub(super) fn read(bytes: &Bytes) -> api::Result<(Object, Vec<String>)> {
+    // Clients send what they apply as JSON, whose own parser is faster. Only that of YAML knows the lines of mistakes.
+    if let Some(read) = strict::from_json(bytes).ok().filter(|(_, duplicates)| duplicates.is_empty()) {
+        return Ok(read);
+    }
     let malformed = |why: String| Status::bad_request(format!("error converting YAML to JSON: {why}"));
     let text = std::str::from_utf8(bytes).map_err(|e| malformed(e.to_string()))?;
     let options = serde_saphyr::options! { duplicate_keys: DuplicateKeyPolicy::PassThrough, legacy_octal_numbers: true };
