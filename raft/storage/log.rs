@@ -263,7 +263,7 @@ fn write_group(shared: &Shared, group: &[Write], marker: &mut Marker, mark: &mut
                     batch.put(LOG, &index.to_be_bytes(), bytes)?;
                 }
                 if let Some(committed) = committed {
-                    batch.put(META, COMMITTED, &frozen::encode(&Some(committed)))?;
+                    batch.put(META, COMMITTED, &frozen::encode(&Some(*committed)))?;
                 }
             }
             Write::Vote { vote, .. } => batch.put(META, VOTE, vote)?,

@@ -163,7 +163,7 @@ fn partition(snapshot: &Snapshot, pods: Vec<Arc<PodInfo>>) -> (Vec<Arc<PodInfo>>
 mod tests {
     use serde_json::json;
 
-    use super::preempt;
+    use super::{best, candidates};
     use crate::cycle::{Decision, Options, decide};
     use crate::profile::Profile;
     use crate::snapshot::Snapshot;

@@ -27,7 +27,9 @@ pub fn registry() -> Registry {
     let mut registry = Registry::default();
     registry.register_collector(Box::new(Own));
     let build = Family::<[(&str, &str); 3], Gauge>::default();
-    build.get_or_create(&[("git_version", crate::version::git_version()), ("major", "1"), ("minor", "35")]).set(1);
+    build
+        .get_or_create(&[("git_version", crate::version::git_version()), ("major", "1"), ("minor", "35")])
+        .set(1);
     registry.register("kubernetes_build_info", "Version of Kubernetes whose API this is", build);
     registry
 }

@@ -18,7 +18,7 @@ fn add(state: &mut State, pod: &MakePod) {
 fn bound(state: &mut State) -> Option<(String, String)> {
     match state.step(0, NOW)? {
         Act::Bind { pod, node, .. } => Some((pod.name().to_owned(), node)),
-        Act::Refuse { .. } | Act::Consult { .. } => None,
+        Act::Refuse { .. } | Act::Consult { .. } | Act::Preempt { .. } | Act::Wait => None,
     }
 }
 
