@@ -68,12 +68,17 @@ pub(super) async fn levels(context: &Context, pods: &[Snapshot]) -> (Levels, Dis
 /// Usage of these pods. Slow: it walks their files.
 pub(crate) async fn of(context: &Arc<Context>, pods: Vec<Snapshot>) -> Vec<Candidate> {
     let sample = context.samples.last(context.runtime.as_ref()).await.ok();
-    let context = context.clone();
-    let measure = move || {
-        let used = |pod: &Snapshot| sample.as_ref().map(|sample| one(&context, pod, sample));
-        pods.iter().map(|pod| Candidate { pod: pod.pod.clone(), used: used(pod) }).collect()
-    };
-    tokio::task::spawn_blocking(measure).await.unwrap_or_default()
+    let mut candidates = Vec::new();
+    // A task for each pod: a kubelet that stops waits for the one that runs.
+    for pod in pods {
+        let (context, sample) = (context.clone(), sample.clone());
+        let measure = move || Candidate {
+            pod: pod.pod.clone(),
+            used: sample.map(|sample| one(&context, &pod, &sample)),
+        };
+        candidates.extend(tokio::task::spawn_blocking(measure).await.ok());
+    }
+    candidates
 }
 
 fn one(context: &Context, snapshot: &Snapshot, sample: &Sample) -> PodUse {

@@ -154,7 +154,10 @@ pub(super) async fn projected(setup: Setup<'_>) -> Result<Mounted> {
     let default = source.default_mode;
     let mut files = Files::new();
     for part in source.sources.iter().flatten() {
-        check_supported(part)?;
+        // Earlier releases started such pods, and their other files must stay current.
+        if !super::has_run(setup.pod) {
+            check_supported(part)?;
+        }
         if let Some(map) = &part.config_map {
             let optional = map.optional == Some(true);
             let data =
