@@ -19,7 +19,7 @@ pub enum Mode {
 /// Writes a file as a whole, and makes its folder.
 pub fn write(path: &Path, contents: &str, mode: Mode) -> Result<(), Error> {
     let failed = |source| Error::Write { path: path.to_path_buf(), source };
-    let folder = path.parent().unwrap_or(Path::new("."));
+    let folder = path.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."));
     fs::create_dir_all(folder).map_err(failed)?;
     let temporary = beside(path);
     replace(&temporary, path, contents, mode).map_err(failed)?;
