@@ -11,10 +11,15 @@ pub(crate) async fn remove(name: &str) -> Result<String> {
     if setup.host.role == Role::Worker {
         return Err(Error::Refused("a worker cannot remove other hosts: type this on a master".into()));
     }
-    let hosts = status::look(&setup).await.hosts;
-    let unknown =
-        || Error::Refused(format!("the cluster has no host {name}: trireme status shows its hosts"));
-    let host = hosts.iter().find(|host| host.name == name).ok_or_else(unknown)?;
+    let report = status::look(&setup).await;
+    let host = report.hosts.iter().find(|host| host.name == name).ok_or_else(|| {
+        Error::Refused(match &report.api_failure {
+            Some(why) => {
+                format!("the API does not say whether {name} is a worker: {why}. trireme doctor says more")
+            }
+            None => format!("the cluster has no host {name}: trireme status shows its hosts"),
+        })
+    })?;
     if host.ready || host.store.is_some() {
         return Err(Error::Refused(format!("{name} still answers: type trireme leave there")));
     }

@@ -164,7 +164,8 @@ async fn expiry(address: IpAddr, port: u16) -> Option<Timestamp> {
         let end = admin::end(stream.get_ref().1.peer_certificates()?.first()?)?;
         Timestamp::from_second(end).ok()
     };
-    timeout(ANSWER, shown).await.ok().flatten()
+    // Within the time for all nodes: a silent one must not hide the others.
+    timeout(ANSWER / 2, shown).await.ok().flatten()
 }
 
 /// Where an administrator's kubeconfig is.
