@@ -128,6 +128,15 @@ impl<B> Gangs<B> {
         expired.flat_map(|(_, (_, bindings))| bindings.into_values()).collect()
     }
 
+    /// Gives up the bindings that cannot be made any more.
+    pub(crate) fn withdraw(&mut self, is_void: impl Fn(&B) -> bool) -> Vec<B> {
+        let mut void = Vec::new();
+        for (_, bindings) in self.waiting.values_mut() {
+            void.extend(bindings.extract_if(.., |_, binding| is_void(binding)).map(|(_, binding)| binding));
+        }
+        void
+    }
+
     fn min_count(&self, key: &Key) -> Result<usize, String> {
         let name = &key.workload.name;
         let workload =
@@ -222,6 +231,17 @@ mod tests {
         check(&mut state, NOW, &["b: 0/1 nodes", "single: 0/1 nodes"]);
         state.pod(Some(&b), None, NOW);
         check(&mut state, TIMEOUT, &["a: rejected due to timeout", "single bound"]);
+    }
+
+    #[test]
+    fn a_deleted_node_holds_no_part_of_a_gang() {
+        let mut state = cluster("1");
+        workload(&mut state, 2);
+        let _pods = ["a", "b"].map(|name| add(&mut state, name, "0"));
+        check(&mut state, NOW, &["b: 0/1 nodes"]);
+        state.node(Some(&node("w1").build()), None, NOW);
+        state.node(None, Some(&node("w2").cpu("1").build()), NOW);
+        check(&mut state, Duration::from_secs(2), &["b: 0/1 nodes"]);
     }
 
     #[test]

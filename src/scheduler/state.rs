@@ -118,9 +118,16 @@ impl State {
     }
 
     fn leave_gang(&mut self, pod: &Pod, now: Duration) {
-        if let Some(Act::Bind { pod, .. }) = self.gangs.leave(pod) {
-            self.not_bound(pod.uid(), now);
+        if let Some(binding) = self.gangs.leave(pod) {
+            self.unreserve(binding, now);
         }
+    }
+
+    /// Releases the node of a binding that has waited for its gang; returns its pod.
+    fn unreserve(&mut self, binding: Act, now: Duration) -> Option<Arc<PodInfo>> {
+        let Act::Bind { pod, .. } = binding else { return None };
+        self.not_bound(pod.uid(), now);
+        Some(pod)
     }
 
     fn gone(&mut self, uid: &str, now: Duration) {
@@ -153,7 +160,13 @@ impl State {
                 }
             }
             (Some(old), None) => {
-                self.snapshot.remove_node(old.metadata.name.as_deref().unwrap_or_default());
+                let name = old.metadata.name.as_deref().unwrap_or_default();
+                self.snapshot.remove_node(name);
+                for binding in
+                    self.gangs.withdraw(|act| matches!(act, Act::Bind { node, .. } if node == name))
+                {
+                    self.unreserve(binding, now);
+                }
                 self.queue.event(&Event::Other, now);
             }
             (None, None) => {}
@@ -257,8 +270,7 @@ impl State {
 
     fn expire_gangs(&mut self, now: Duration) {
         for binding in self.gangs.expire(now) {
-            let Act::Bind { pod, .. } = binding else { continue };
-            self.not_bound(pod.uid(), now);
+            let Some(pod) = self.unreserve(binding, now) else { continue };
             let message =
                 format!("rejected due to timeout after waiting {:?} at plugin {}", gang::TIMEOUT, gang::NAME);
             self.decided.push_back(Act::Refuse { pod, message, plan: None });
