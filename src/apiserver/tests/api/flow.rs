@@ -1,11 +1,7 @@
 //! Priority and fairness, through real HTTPS: one user's requests that take all seats of their priority level.
 
-#![allow(clippy::unwrap_used, reason = "a test may panic")]
-
-mod common;
-
+use crate::common::{Api, call, send};
 use apiserver::store::memory::Memory;
-use common::{Api, call, send};
 use kube::client::Body;
 use rustls::{
     ClientConfig, RootCertStore,

@@ -1,9 +1,6 @@
 //! Authorizers outside of the API server: a webhook by flags, and several by a configuration file.
 
-#![allow(clippy::unwrap_used, reason = "a test may panic")]
-
-mod common;
-
+use crate::common::{Api, call};
 use apiserver::store::memory::Memory;
 use axum::{
     Json, Router,
@@ -11,7 +8,6 @@ use axum::{
     response::{IntoResponse, Response},
     routing::post,
 };
-use common::{Api, call};
 use http::StatusCode;
 use kube::Client;
 use serde_json::{Value, json};

@@ -1,18 +1,12 @@
 //! What a node may do, the certificates it asks for, and the masters behind `default/kubernetes`: through real
 //! HTTPS, on the store in memory. The administrator acts as the node by impersonation.
 
-#![allow(
-    clippy::unwrap_used,
-    clippy::too_many_lines,
-    reason = "a test may panic, and tells one story in order"
-)]
+#![allow(clippy::too_many_lines, reason = "a test tells one story in order")]
 
-mod common;
-
+use crate::common::{Api, call};
 use apiserver::store::{Kv, Op, Txn, memory::Memory};
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
-use common::{Api, call};
 use rcgen::{CertificateParams, DnType, KeyPair};
 use serde_json::{Value, json};
 use std::sync::Arc;

@@ -1,11 +1,7 @@
 //! The same, on Debian's etcd, over mutual TLS: the store's seam is etcd's own protocol.
 
-#![allow(clippy::unwrap_used, reason = "a test may panic")]
-
-mod common;
-
+use crate::common::{Api, cases, input};
 use apiserver::store::{Etcd, EtcdConfig};
-use common::{Api, cases, input};
 use std::{
     process::{Child, Command, Stdio},
     sync::{
@@ -33,8 +29,8 @@ impl Drop for Server {
 impl Server {
     fn start() -> Server {
         let folder = tempfile::tempdir().unwrap();
-        common::certificates(folder.path());
-        let (port, peers) = (common::port::free().unwrap(), common::port::free().unwrap());
+        crate::common::certificates(folder.path());
+        let (port, peers) = (crate::common::port::free().unwrap(), crate::common::port::free().unwrap());
         let at = |name: &str| folder.path().join(name).display().to_string();
         let child = Command::new("etcd")
             .args([

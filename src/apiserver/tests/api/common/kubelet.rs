@@ -18,11 +18,11 @@ pub const ADDRESS: &str = "10.99.0.1";
 /// DNS name of a Service for them.
 pub const SERVICE: &str = "behind.default.svc";
 
-/// Runs this program's ignored test `inside` in a network namespace.
-pub fn in_a_namespace() {
+/// Runs an ignored test of this program in a network namespace.
+pub fn in_a_namespace(test: &str) {
     let itself = std::env::current_exe().unwrap();
     let script = format!(
-        "ip link set lo up && ip address add {ADDRESS}/32 dev lo && exec '{}' --ignored --exact inside --nocapture",
+        "ip link set lo up && ip address add {ADDRESS}/32 dev lo && exec '{}' --ignored --exact {test} --nocapture",
         itself.display()
     );
     let done = Command::new("unshare").args(["--net", "sh", "-c", &script]).output().expect("unshare runs");

@@ -1,12 +1,8 @@
 //! Encryption at rest, as an operator sets it up, rotates its keys and loses one.
 
-#![allow(clippy::unwrap_used)]
-
-mod common;
-
+use crate::common::{Api, call};
 use apiserver::store::{Kv, get, memory::Memory};
 use base64::{Engine, prelude::BASE64_STANDARD};
-use common::{Api, call};
 use http_body_util::{BodyExt, StreamBody};
 use serde_json::{Value, json};
 use std::{

@@ -1,15 +1,11 @@
 //! `metrics.k8s.io` over kubelets of which some work, one hangs, and others talk nonsense or for somebody else.
 
-#![allow(clippy::unwrap_used)]
-
-mod common;
-
-use apiserver::store::memory::Memory;
-use axum::{Router, extract::Request};
-use common::{
+use crate::common::{
     Api, call,
     kubelet::{Pki, in_a_namespace, point_node},
 };
+use apiserver::store::memory::Memory;
+use axum::{Router, extract::Request};
 use serde_json::{Value, json};
 use std::{
     sync::{
@@ -25,7 +21,7 @@ const JSON: &str = "application/json";
 
 #[test]
 fn metrics_come_from_kubelets() {
-    in_a_namespace();
+    in_a_namespace("resource_metrics::inside");
 }
 
 /// The summary of a kubelet on which `web` and `new` run, and which has figures of `elsewhere` as well.

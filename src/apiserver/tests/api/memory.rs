@@ -1,11 +1,9 @@
 //! The API through real HTTPS, on the store in memory.
 
-mod common;
-
-use apiserver::store::memory::Memory;
-use common::{
+use crate::common::{
     Api, apply, binary, cases, catalog, custom, forms, input, kinds, limits, operator, plugins, pods, reads,
 };
+use apiserver::store::memory::Memory;
 use std::sync::Arc;
 
 async fn memory() -> Api {

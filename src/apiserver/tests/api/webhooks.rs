@@ -1,9 +1,9 @@
 //! Admission webhooks against a server with correct and faulty responses.
 
-#![allow(clippy::unwrap_used, reason = "a test may panic")]
-
-mod common;
-
+use crate::common::{
+    Api, call,
+    kubelet::{in_a_namespace, webhook},
+};
 use apiserver::store::memory::Memory;
 use axum::{
     Json, Router,
@@ -11,10 +11,6 @@ use axum::{
     routing::post,
 };
 use base64::{Engine, prelude::BASE64_STANDARD};
-use common::{
-    Api, call,
-    kubelet::{in_a_namespace, webhook},
-};
 use serde_json::{Value, json};
 use std::{
     sync::{Arc, Mutex},
@@ -30,7 +26,7 @@ type Asked = Arc<Mutex<Vec<(String, Value)>>>;
 
 #[test]
 fn webhooks_are_asked() {
-    in_a_namespace();
+    in_a_namespace("webhooks::inside");
 }
 
 async fn answer(

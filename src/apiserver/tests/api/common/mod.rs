@@ -1,7 +1,6 @@
 //! An API server on a store of the test's choice, behind real HTTPS, with certificates made for the test.
 
-#![allow(dead_code, unreachable_pub, unused_imports, reason = "each test binary uses its part")]
-#![allow(clippy::unwrap_used, reason = "a test may panic")]
+#![allow(unreachable_pub, reason = "only this program's modules use it")]
 
 pub mod apply;
 pub mod binary;
@@ -16,7 +15,7 @@ pub mod limits;
 pub mod operator;
 pub mod plugins;
 pub mod pods;
-#[path = "../../../../chaos/members/port.rs"]
+#[path = "../../../../../chaos/members/port.rs"]
 pub(crate) mod port;
 pub mod reads;
 

@@ -1,15 +1,11 @@
 //! Logs, exec and the proxy against a kubelet that is real enough: its own certificate, mutual TLS, upgrades.
 
-#![allow(clippy::unwrap_used)]
-
-mod common;
-
-use apiserver::store::memory::Memory;
-use axum::{Router, body::Body, extract::Request, response::Response};
-use common::{
+use crate::common::{
     Api, call,
     kubelet::{ADDRESS, Pki, in_a_namespace, point_node},
 };
+use apiserver::store::memory::Memory;
+use axum::{Router, body::Body, extract::Request, response::Response};
 use futures::{SinkExt, StreamExt};
 use http::{HeaderValue, StatusCode, header};
 use hyper_util::rt::TokioIo;
@@ -25,7 +21,7 @@ const POD: &str = "/api/v1/namespaces/default/pods/p";
 
 #[test]
 fn tunnels_reach_a_kubelet() {
-    in_a_namespace();
+    in_a_namespace("tunnel::inside");
 }
 
 /// What the kubelet of the test answers.

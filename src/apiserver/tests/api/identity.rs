@@ -1,14 +1,10 @@
 //! Who somebody is: credentials that prove nothing, and users whom a front proxy vouches for. Through real HTTPS, on
 //! the store in memory.
 
-#![allow(clippy::unwrap_used, reason = "a test may panic")]
-
-mod common;
-
+use crate::common::{Api, call, kubelet::https, nobody};
 use apiserver::store::memory::Memory;
 use axum::{Json, Router, routing::get};
 use base64::{Engine, prelude::BASE64_URL_SAFE_NO_PAD};
-use common::{Api, call, kubelet::https, nobody};
 use jsonwebtoken::{Algorithm, EncodingKey, Header, jwk::Jwk};
 use kube::Client;
 use serde_json::{Value, json};

@@ -1,13 +1,9 @@
 //! Who may do what, through real HTTPS, on the store in memory.
 
-#![allow(clippy::unwrap_used)]
-
-mod common;
-
+use crate::common::{Api, call, nobody};
 use apiserver::store::memory::Memory;
 use base64::Engine;
 use base64::prelude::{BASE64_STANDARD, BASE64_URL_SAFE_NO_PAD};
-use common::{Api, call, nobody};
 use kube::Client;
 use serde_json::{Value, json};
 use std::collections::BTreeSet;

@@ -1,19 +1,15 @@
 //! Conversion webhooks: a custom resource whose versions have different fields, with correct and faulty responses.
 
-#![allow(clippy::unwrap_used, reason = "a test may panic")]
-
-mod common;
-
+use crate::common::{
+    Api,
+    custom::{DEFINITIONS, define, done, until},
+    kubelet::{in_a_namespace, webhook},
+};
 use apiserver::store::memory::Memory;
 use axum::{
     Json, Router,
     extract::{Path, State},
     response::{Html, IntoResponse, Response},
-};
-use common::{
-    Api,
-    custom::{DEFINITIONS, define, done, until},
-    kubelet::{in_a_namespace, webhook},
 };
 use serde_json::{Value, json};
 use std::{
@@ -35,7 +31,7 @@ type Calls = Arc<Mutex<Vec<BTreeSet<String>>>>;
 
 #[test]
 fn webhooks_convert() {
-    in_a_namespace();
+    in_a_namespace("conversion::inside");
 }
 
 /// v1 has `hostPort`, v2 has `host` and `port`.
@@ -218,7 +214,7 @@ async fn reads(test: &Converted) {
     let exact = format!("{NEW}?resourceVersion={version}&resourceVersionMatch=Exact&fieldSelector=port%3D80");
     assert_eq!(test.names(&exact).await, ["a", "c"]);
     let table = [("accept", "application/json;as=Table;v=v1;g=meta.k8s.io")];
-    let (_, text) = common::call(&test.api.admin, "GET", NEW, &table, "").await;
+    let (_, text) = crate::common::call(&test.api.admin, "GET", NEW, &table, "").await;
     let table: Value = serde_json::from_str(&text).unwrap();
     assert_eq!(table["rows"][0]["cells"], json!(["a", "one", "80"]), "{text}");
     test.calls();

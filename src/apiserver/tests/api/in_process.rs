@@ -1,14 +1,10 @@
 //! The API on a member of the store that runs in the same process: the same API, and one copy of what lives.
 
-#![allow(clippy::unwrap_used, reason = "a test may panic")]
-
-mod common;
-
+use crate::common::{Api, cases, input, port};
 use apiserver::store::{
     Etcd, EtcdConfig, Event, Kv, KvError, KvResult, Op, Range, Txn, WatchStream, Watched,
 };
 use clap::Parser;
-use common::{Api, cases, input, port};
 use futures::StreamExt;
 use raft::InProcess;
 use std::{

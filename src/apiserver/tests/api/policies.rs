@@ -1,11 +1,7 @@
 //! Admission policies, as an operator writes them.
 
-#![allow(clippy::unwrap_used, reason = "a test may panic")]
-
-mod common;
-
+use crate::common::Api;
 use apiserver::store::memory::Memory;
-use common::Api;
 use serde_json::{Value, json};
 use std::{sync::Arc, time::Duration};
 
@@ -19,7 +15,7 @@ impl Policies {
         let request = http::Request::builder().method(method).uri(path);
         let request = request.header("content-type", "application/json");
         let request = request.body(kube::client::Body::from(body.to_string().into_bytes())).unwrap();
-        let answer = common::send(&self.0.admin, request).await;
+        let answer = crate::common::send(&self.0.admin, request).await;
         let warnings = answer.headers().get_all("warning").iter();
         let warnings = warnings.map(|text| text.to_str().unwrap().to_owned()).collect();
         (answer.status().as_u16(), serde_json::from_slice(answer.body()).unwrap(), warnings)
@@ -217,7 +213,7 @@ async fn permissions(policies: &Policies) {
         let object = json!({"metadata": {"name": name}, "spec": spec}).to_string();
         let headers = [("content-type", "application/json")];
         let path = path("v1", "Validating", what);
-        let (code, answer) = common::call(&jane, "POST", &path, &headers, &object).await;
+        let (code, answer) = crate::common::call(&jane, "POST", &path, &headers, &object).await;
         assert_eq!(code, expect, "{answer}");
         tokio::time::sleep(Duration::from_millis(300)).await;
     };

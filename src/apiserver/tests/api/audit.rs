@@ -1,11 +1,7 @@
 //! The audit log, as an operator sets it up and reads it.
 
-#![allow(clippy::unwrap_used)]
-
-mod common;
-
+use crate::common::{Api, call, nobody};
 use apiserver::store::memory::Memory;
-use common::{Api, call, nobody};
 use serde_json::{Value, json};
 use std::{
     path::Path,

@@ -1,16 +1,12 @@
 //! The aggregation layer: user headers, discovery, and an extension API server that is not available.
 
-#![allow(clippy::unwrap_used)]
-
-mod common;
-
-use apiserver::store::memory::Memory;
-use axum::{Router, extract::Request};
-use common::{
+use crate::common::{
     Api, call,
     custom::until,
     kubelet::{ADDRESS, Pki, in_a_namespace},
 };
+use apiserver::store::memory::Memory;
+use axum::{Router, extract::Request};
 use http::header;
 use serde_json::{Value, json};
 use serve::Peer;
@@ -23,7 +19,7 @@ const CUPS: &str = "/apis/tea.example.com/v1/namespaces/default/cups";
 
 #[test]
 fn other_servers_answer_for_their_groups() {
-    in_a_namespace();
+    in_a_namespace("aggregator::inside");
 }
 
 /// The extension API server: discovery, OpenAPI documents, and otherwise the path and user of the request.

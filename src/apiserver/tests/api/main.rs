@@ -1,0 +1,21 @@
+//! The API server through real HTTPS. All its tests are one program, so that they are compiled and linked once.
+
+#![allow(clippy::unwrap_used, reason = "a test may panic")]
+
+mod aggregator;
+mod audit;
+mod authorization;
+mod common;
+mod conversion;
+mod encryption;
+mod etcd;
+mod flow;
+mod identity;
+mod in_process;
+mod memory;
+mod nodes;
+mod policies;
+mod resource_metrics;
+mod security;
+mod tunnel;
+mod webhooks;
