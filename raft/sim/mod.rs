@@ -3,7 +3,7 @@
 //! Keeps true: a seed replays exactly (a process runs one seed, and takes all randomness from it), so a failure is
 //! found again by its number, with the command that is printed; `TRIREME_SIM_TRACE=1` shows everything that happened,
 //! `TRIREME_SIM_LOG=1` what the members logged. A set of seeds that did too little fails. `TRIREME_SIM_SEEDS` sets how
-//! many run, `TRIREME_SIM_FIRST` the first one; the profile `sim` is ten times faster than `dev`.
+//! many run, `TRIREME_SIM_FIRST` the first one.
 //!
 //! `drive.rs` is one run, `member.rs` a member, `client.rs` its clients, `faults.rs` and `mark.rs` what happens to
 //! them, `world.rs` what all know, `truth.rs`, `check.rs` and `told.rs` what must hold, `mutant.rs` the bugs that must
@@ -36,7 +36,7 @@ use std::{
 
 const SEED: &str = "TRIREME_SIM_SEED";
 /// How one seed is run again.
-const REPLAY: &str = "cargo test --profile sim -p raft --lib -- sim::one_seed --exact --ignored --nocapture";
+const REPLAY: &str = "cargo test --workspace --lib -- sim::one_seed --exact --ignored --nocapture";
 /// Seeds that once found a bug run always: a log that ended before the state (6), stale numbers for members that were
 /// added again (20, 38), a leader that removed itself (142), a leader that handed over to a learner (685). Each meant something only as long as nothing else drew
 /// another random number.
@@ -204,7 +204,7 @@ fn hunt(mutant: mutant::Mutant, tries: u64) -> Option<(u64, String)> {
 }
 
 #[test]
-#[ignore = "for the profile sim: tests/run simulator"]
+#[ignore = "takes minutes: tests/run simulator"]
 fn mutants_are_caught() {
     // Most break the first seeds; two of them need a rare moment, and which seed has it changes with the code.
     let (tries, caught) = (number("TRIREME_SIM_TRIES", 300), AtomicU64::new(0));
