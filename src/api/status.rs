@@ -227,9 +227,10 @@ impl Status {
     pub fn invalid(gk: &GroupKind, name: &str, errors: Vec<FieldError>) -> Self {
         let mut texts: Vec<String> = Vec::with_capacity(errors.len());
         let mut causes = Vec::with_capacity(errors.len());
+        let mut seen = std::collections::HashSet::new();
         for error in errors {
             let text = error.to_string();
-            if !texts.contains(&text) {
+            if seen.insert(text.clone()) {
                 texts.push(text);
             }
             let reason = error.kind.reason().to_owned();

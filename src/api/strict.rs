@@ -1,6 +1,7 @@
 //! Parsing that says which fields came twice, as `fieldValidation=Strict` wants to know it. The last one wins.
 
 use std::{
+    collections::HashSet,
     fmt::{self, Formatter},
     marker::PhantomData,
 };
@@ -8,13 +9,15 @@ use std::{
 use serde::de::{Deserialize, DeserializeSeed, Deserializer, Error as _, MapAccess, SeqAccess, Visitor};
 use serde_json::{Map, Number, Value};
 
-use crate::{Object, Result, field::Path, object::malformed, trail::Trail};
+use crate::{
+    Object, Result,
+    field::Path,
+    object::malformed,
+    trail::{MOST_REPORTED, Trail},
+};
 
 /// Fields of one map, at most.
 const MOST_FIELDS: usize = 1 << 20;
-
-/// Duplicates that are reported, at most, as in Kubernetes: each is compared with those before.
-const MOST_DUPLICATES: usize = 100;
 
 /// A field's name, with its line in a format that has lines.
 #[derive(Debug)]
@@ -61,6 +64,8 @@ pub fn value<'de, K: Deserialize<'de> + Into<Name>, D: Deserializer<'de>>(
     let root = Path::root();
     let strict = Strict::<K> { at: Trail::Root(&root), duplicates: &mut duplicates, names: PhantomData };
     let value = strict.deserialize(deserializer)?;
+    let mut seen = HashSet::new();
+    duplicates.retain(|text| seen.insert(text.clone()));
     Ok((value, duplicates))
 }
 
@@ -71,18 +76,15 @@ struct Strict<'a, K> {
 }
 
 impl<K> Strict<'_, K> {
-    /// Notes that a field is there already: as Go's JSON library says it, once, or as its YAML library does.
+    /// Notes that a field is there already: as Go's JSON library says it, or as its YAML library does.
     fn repeated(&mut self, name: &str, line: Option<u64>) {
-        if self.duplicates.len() >= MOST_DUPLICATES {
+        if self.duplicates.len() >= MOST_REPORTED {
             return;
         }
-        let text = match line {
+        self.duplicates.push(match line {
             Some(line) => format!("line {line}: key {name:?} already set in map"),
             None => format!("duplicate field \"{}\"", Trail::Field(&self.at, name).path().as_str()),
-        };
-        if line.is_some() || !self.duplicates.contains(&text) {
-            self.duplicates.push(text);
-        }
+        });
     }
 }
 
@@ -186,6 +188,10 @@ mod tests {
     fn only_the_first_duplicates_are_reported() {
         let fields: Vec<String> = (0..1000).map(|number| format!("\"{}\":0", number / 2)).collect();
         let (object, duplicates) = from_json(format!("{{{}}}", fields.join(",")).as_bytes()).unwrap();
-        assert_eq!((object.0.len(), duplicates.len()), (500, MOST_DUPLICATES));
+        assert_eq!((object.0.len(), duplicates.len()), (500, MOST_REPORTED));
+        let below_a_long_name =
+            format!(r#"{{"{}":{{{}"a":0}}}}"#, "k".repeat(1 << 20), r#""a":0,"#.repeat(300_000));
+        let (_, duplicates) = from_json(below_a_long_name.as_bytes()).unwrap();
+        assert_eq!(duplicates, [format!("duplicate field \"{}....a\"", "k".repeat(320))]);
     }
 }

@@ -1,6 +1,21 @@
 //! Where a walk through a tree is: links on the stack, written out only when there is something to report.
 
+use std::borrow::Cow;
+
 use crate::field::Path;
+
+/// Unknown fields of one object that are reported, at most, and duplicate ones: Kubernetes' limit.
+pub(crate) const MOST_REPORTED: usize = 100;
+
+/// Bytes of a name in a path, at most: more than any valid key has. Each mistake below a name repeats it.
+const LONGEST_NAME: usize = 320;
+
+fn shortened(name: &str) -> Cow<'_, str> {
+    match name.len() > LONGEST_NAME {
+        true => format!("{}...", &name[..name.floor_char_boundary(LONGEST_NAME)]).into(),
+        false => name.into(),
+    }
+}
 
 /// The way from the root to the value at hand.
 #[derive(Clone, Copy)]
@@ -20,9 +35,16 @@ impl Trail<'_> {
     pub(crate) fn path(&self) -> Path {
         match self {
             Self::Root(path) => (*path).clone(),
-            Self::Field(before, name) => before.path().child(name),
+            Self::Field(before, name) => before.path().child(&shortened(name)),
             Self::Index(before, index) => before.path().index(*index),
-            Self::Key(before, key) => before.path().key(key),
+            Self::Key(before, key) => before.path().key(&shortened(key)),
+        }
+    }
+
+    /// Adds the path to those that are reported, unless there are enough.
+    pub(crate) fn report(&self, paths: &mut Vec<String>) {
+        if paths.len() < MOST_REPORTED {
+            paths.push(self.path().as_str().to_owned());
         }
     }
 

@@ -57,7 +57,7 @@ fn prune_type(t: &Type, value: &mut Value, at: &Trail<'_>, removed: &mut Vec<Str
     let Some(map) = value.as_object_mut() else { return };
     map.retain(|name, value| {
         let Some(field) = t.field(name) else {
-            removed.push(at.path().child(name).as_str().to_owned());
+            Trail::Field(at, name).report(removed);
             return false;
         };
         prune_shape(&field.shape, value, &Trail::Field(at, name), removed);

@@ -14,9 +14,15 @@ use crate::{
 
 type Errors = Vec<FieldError>;
 
+/// Mistakes after which no further value is looked at: an object may have a million.
+const MOST_ERRORS: usize = 1000;
+
 /// All mistakes in a value.
 pub(super) fn value(node: &Node, value: &Value, old: Option<&Value>, at: &Trail<'_>, errors: &mut Errors) {
     let before = errors.len();
+    if before >= MOST_ERRORS {
+        return;
+    }
     all(node, value, old, at, errors);
     if errors.len() > before && old == Some(value) {
         errors.truncate(before);

@@ -41,7 +41,7 @@ impl Node {
                 Some(node) => node.prune(value, &below, removed),
                 None if free => {}
                 None => {
-                    removed.push(below.path().as_str().to_owned());
+                    below.report(removed);
                     return false;
                 }
             }
@@ -54,7 +54,7 @@ fn prune_metadata(value: &mut Value, at: &Trail<'_>, removed: &mut Vec<String>) 
     let Some(t) = embedded::object_meta() else { return };
     let mut unknown = Vec::new();
     builtin::prune(t, value, &mut unknown);
-    removed.extend(unknown.into_iter().map(|name| at.path().child(&name).as_str().to_owned()));
+    unknown.iter().for_each(|name| Trail::Field(at, name).report(removed));
 }
 
 /// Writes whole numbers as integers: `3.0` and `3` are one number in JSON.

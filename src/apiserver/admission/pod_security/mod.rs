@@ -138,26 +138,26 @@ async fn namespace(review: &Review<'_>, namespace: &Object) -> api::Result<()> {
         review.scope.server.cache().fresh().await?;
         let pods = review.scope.server.resource("", "pods");
         let (pods, _) = review.scope.server.cache().list(&pods, namespace.name());
-        let pods: Vec<Object> = pods.iter().map(|pod| pod.parse()).collect();
-        let pods: Vec<&Object> = pods.iter().collect();
-        existing(namespace.name(), &pods, now).into_iter().for_each(|text| review.warn(text));
+        existing(namespace.name(), pods.iter().map(|pod| pod.parse()), now)
+            .into_iter()
+            .for_each(|text| review.warn(text));
     }
     Ok(())
 }
 
 /// What is said of the pods that a namespace has already: one line for each set of reasons.
-fn existing(namespace: &str, pods: &[&Object], demand: Demand) -> Vec<String> {
-    let mut found: BTreeMap<String, Vec<&str>> = BTreeMap::new();
-    for pod in pods.iter().take(MOST_PODS) {
-        let violations = pod_at(pod, "").map(|pod| violations(pod, demand)).unwrap_or_default();
+fn existing(namespace: &str, pods: impl ExactSizeIterator<Item = Object>, demand: Demand) -> Vec<String> {
+    let mut found: BTreeMap<String, Vec<String>> = BTreeMap::new();
+    let all = pods.len();
+    for pod in pods.take(MOST_PODS) {
+        let violations = pod_at(&pod, "").map(|pod| violations(pod, demand)).unwrap_or_default();
         let reasons: Vec<&str> = violations.iter().map(|v| v.reason.as_str()).collect();
         if !reasons.is_empty() {
-            found.entry(reasons.join(", ")).or_default().push(pod.name());
+            found.entry(reasons.join(", ")).or_default().push(pod.name().to_owned());
         }
     }
     let mut texts = Vec::new();
-    if pods.len() > MOST_PODS {
-        let all = pods.len();
+    if all > MOST_PODS {
         texts.push(format!(
             "new PodSecurity enforce level only checked against the first {MOST_PODS} of {all} existing pods"
         ));
@@ -171,7 +171,7 @@ fn existing(namespace: &str, pods: &[&Object], demand: Demand) -> Vec<String> {
     let mut lines: Vec<String> = found
         .into_iter()
         .map(|(reasons, names)| {
-            let first = names.iter().min().copied().unwrap_or_default();
+            let first = names.iter().min().cloned().unwrap_or_default();
             match names.len() - 1 {
                 0 => format!("{first}: {reasons}"),
                 1 => format!("{first} (and 1 other pod): {reasons}"),

@@ -53,12 +53,11 @@ fn pods_of_a_stricter_namespace_are_counted() {
         pod("a", json!({"hostNetwork": true, "containers": []})),
         pod("d", json!({"hostNetwork": true, "volumes": [{"name": "v", "hostPath": {}}]})),
     ];
-    let pods: Vec<&Object> = pods.iter().collect();
     let expect = [
         "existing pods in namespace \"shop\" violate the new PodSecurity enforce level \"baseline:latest\"",
         "a (and 1 other pod): host namespaces",
         "d: host namespaces, hostPath volumes",
     ];
-    assert_eq!(existing("shop", &pods, demand("baseline:latest")), expect);
-    assert!(existing("shop", &pods, demand("privileged:latest")).is_empty());
+    assert_eq!(existing("shop", pods.iter().cloned(), demand("baseline:latest")), expect);
+    assert!(existing("shop", pods.into_iter(), demand("privileged:latest")).is_empty());
 }

@@ -28,6 +28,12 @@ pub async fn unknown_and_duplicate_fields(api: Api) {
         let made = parse(&String::from_utf8_lossy(answer.body()));
         assert_eq!((made.get("dat"), &made["data"]), (None, &json!({"a": "2"})), "{made}");
     }
+    let fields: Vec<String> = (0..200_000).map(|number| format!("\"k{number}\":0")).collect();
+    let body = format!(r#"{{"metadata":{{"name":"many"}},{}}}"#, fields.join(","));
+    let request = http::Request::post(MAPS).header("content-type", JSON);
+    let answer = send(&api.admin, request.body(Body::from(body.into_bytes())).unwrap()).await;
+    assert_eq!(answer.status(), 201);
+    assert_eq!(told(&answer).len(), 80);
     api.stop().await;
 }
 
