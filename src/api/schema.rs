@@ -56,7 +56,7 @@ impl Schema {
         Self(Source::Custom(Arc::new(Root::new(schema))))
     }
 
-    /// Removes what the schema does not know and returns the paths of what was removed
+    /// Removes what the schema does not know and returns the first 100 paths of what was removed
     /// (`spec.containers[0].imagePullPolice`). What a built-in object is left with is in its one form, but for zeros
     /// that defaults may replace.
     pub fn prune(&self, object: &mut Value) -> Vec<String> {
@@ -142,6 +142,11 @@ impl Schema {
     /// For a custom kind: its OpenAPI v3 schema as the CRD has it, parsed anew for each caller.
     pub fn open_api(&self) -> Option<Value> {
         serde_json::from_str(self.source()?).ok()
+    }
+
+    /// Whether validation evaluates rules in CEL, which may take seconds.
+    pub fn has_rules(&self) -> bool {
+        matches!(&self.0, Source::Custom(root) if root.has_rules())
     }
 
     /// For a custom kind: the JSON of its OpenAPI v3 schema.

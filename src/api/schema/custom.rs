@@ -199,6 +199,11 @@ impl Root {
         if errors.is_empty() { Ok(Self::of(schema, node)) } else { Err(errors) }
     }
 
+    /// Whether it has rules in CEL.
+    pub(super) fn has_rules(&self) -> bool {
+        self.node.ruled
+    }
+
     /// The schema that this was compiled from.
     pub(super) fn source(&self) -> &str {
         &self.source

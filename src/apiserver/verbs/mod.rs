@@ -30,6 +30,10 @@ use api::{
 use axum::{extract::Request, response::Response};
 use bytes::Bytes;
 use std::sync::Arc;
+use tokio::{
+    runtime::{Handle, RuntimeFlavor},
+    task::block_in_place,
+};
 
 pub(crate) use context::Context;
 pub(crate) use scope::Scope;
@@ -97,6 +101,9 @@ fn convert(mut object: Object, from: &Resource, to: &Resource) -> api::Result<Ob
     Ok(object)
 }
 
+/// Mistakes that the schema reports, at most, and the kind: an object may have a million.
+const MOST_MISTAKES: usize = 1000;
+
 /// What schema and kind find wrong. Where both find the same, the words are the kind's, which say more.
 pub(crate) fn mistakes(
     r: &Resource,
@@ -104,8 +111,10 @@ pub(crate) fn mistakes(
     new: &Object,
     old: Option<&Object>,
 ) -> Vec<FieldError> {
-    let found = strategy::validate(r, subresource, new, old);
+    let mut found = strategy::validate(r, subresource, new, old);
     let mut errors = by_schema(r, new, old);
+    found.truncate(MOST_MISTAKES);
+    errors.truncate(MOST_MISTAKES);
     let same = |own: &FieldError, error: &FieldError| {
         own.field == error.field && (own.kind == error.kind || error.kind == ErrorType::Required)
     };
@@ -117,7 +126,11 @@ pub(crate) fn mistakes(
 /// What the schema finds wrong and an update, if it is one, brings.
 fn by_schema(r: &Resource, new: &Object, old: Option<&Object>) -> Vec<FieldError> {
     let Some(schema) = &r.schema else { return Vec::new() };
-    let mut errors = schema.validate_object(new, old);
+    let validate = || schema.validate_object(new, old);
+    // Other requests move to another thread while rules are evaluated.
+    let can_block =
+        || Handle::try_current().is_ok_and(|tokio| tokio.runtime_flavor() == RuntimeFlavor::MultiThread);
+    let mut errors = if schema.has_rules() && can_block() { block_in_place(validate) } else { validate() };
     if let Some(old) = old.filter(|_| !r.custom && !errors.is_empty()) {
         let before = schema.validate_object(old, None);
         errors.retain(|error| !before.contains(error));

@@ -403,6 +403,31 @@ pub async fn custom_resources_answer_as_in_kubernetes(api: Api) {
     api.stop().await;
 }
 
+/// More objects than the server has threads, each with rules that take long: other requests are answered meanwhile.
+pub async fn dear_rules_hold_nobody_up(api: Api) {
+    let rules = json!([{"rule": "self.all(a, self.all(b, a + b >= 0))"}]);
+    let numbers = json!({"type": "array", "maxItems": 300, "items": {"type": "integer"}, "x-kubernetes-validations": rules});
+    let things = define(&api, &definition("dear.example.com", json!({"numbers": numbers}))).await;
+    let dear = thing("dear.example.com", "v1", "t", json!({"numbers": vec![1; 300]}));
+    let path = format!("{things}?dryRun=All");
+    let writes = futures::future::select_all((0..3).map(|_| Box::pin(done(&api, "POST", &path, &dear))));
+    let (begun, mut slowest) = (std::time::Instant::now(), Duration::ZERO);
+    let mut answered = begun;
+    let reads = async {
+        while api.call("GET", "/livez", "", "").await.0 == 200 {
+            slowest = slowest.max(answered.elapsed());
+            answered = std::time::Instant::now();
+        }
+    };
+    tokio::select! {
+        _ = writes => {}
+        () = reads => panic!("the server is not alive"),
+    }
+    let slowest = slowest.max(answered.elapsed());
+    assert!(slowest < begun.elapsed() / 2, "{slowest:?} of {:?} without an answer", begun.elapsed());
+    api.stop().await;
+}
+
 /// Two API servers on one store: whoever says that a definition is established, the other serves it too.
 pub async fn established_means_everywhere(one: Api, other: Api) {
     for i in 0..10 {

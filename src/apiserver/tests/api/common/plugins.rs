@@ -87,3 +87,18 @@ pub async fn no_new_external_ips(usual: Api, strict: Api) {
     usual.stop().await;
     strict.stop().await;
 }
+
+pub async fn a_pod_gets_the_overhead_of_its_runtime_class(api: Api) {
+    let pods = "/api/v1/namespaces/default/pods";
+    done(&api, "POST", "/api/v1/namespaces/default/serviceaccounts", &json!({"metadata": {"name": "robot"}}))
+        .await;
+    let pod = json!({"metadata": {"name": "p"}, "spec": {"runtimeClassName": "vm", "serviceAccountName": "robot",
+        "containers": [{"name": "c", "image": "i"}]}});
+    forbidden(&api, "POST", pods, &pod, r#"pod rejected: RuntimeClass \"vm\" not found"#).await;
+    let class = json!({"metadata": {"name": "vm"}, "handler": "kata", "overhead": {"podFixed": {"cpu": "250m"}},
+        "scheduling": {"nodeSelector": {"kvm": "yes"}}});
+    create_class(&api, "/apis/node.k8s.io/v1/runtimeclasses", &class).await;
+    let spec = &done(&api, "POST", pods, &pod).await["spec"];
+    assert_eq!((&spec["overhead"], &spec["nodeSelector"]), (&json!({"cpu": "250m"}), &json!({"kvm": "yes"})));
+    api.stop().await;
+}
