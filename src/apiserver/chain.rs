@@ -88,7 +88,7 @@ async fn guarded(server: Arc<Server>, flight: Arc<InFlight>, request: Request) -
         }
     };
     let code = response.status();
-    let is_known = !code.is_client_error() || exists(&server, &info);
+    let is_known = code.is_success() || exists(&server, &info);
     let took = begun.elapsed();
     let took = [took, took.saturating_sub(waited)];
     server.metrics().requests.observe(verb, &info, info.is_resource && is_known, code.as_u16(), took);
