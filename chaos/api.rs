@@ -64,7 +64,9 @@ pub async fn client(kubeconfig: &Path) -> Result<Client> {
     let failed = || format!("use {}", kubeconfig.display());
     let file = Kubeconfig::read_from(kubeconfig).map_err(Error::api(failed()))?;
     let options = KubeConfigOptions::default();
-    let config = Config::from_custom_kubeconfig(file, &options).await.map_err(Error::api(failed()))?;
+    let mut config = Config::from_custom_kubeconfig(file, &options).await.map_err(Error::api(failed()))?;
+    // The sandbox is on this machine, whatever HTTPS_PROXY says.
+    config.proxy_url = None;
     Client::try_from(config).map_err(Error::api(failed()))
 }
 

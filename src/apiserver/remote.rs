@@ -29,6 +29,8 @@ impl Remote {
         })?;
         let mut config = Config::from_custom_kubeconfig(kubeconfig, &KubeConfigOptions::default()).await?;
         config.default_retry = false;
+        // The library takes a proxy from HTTPS_PROXY, and then refuses to connect.
+        config.proxy_url = None;
         // The whole path of the server's URL is the service's own.
         let url = config.cluster_url.clone();
         let path = url.path_and_query().map_or("/", |path| path.as_str()).to_owned();
