@@ -30,7 +30,11 @@ async fn audited(folder: &Path, rules: &str, extra: &[&str]) -> Api {
 
 fn events(folder: &Path) -> Vec<Value> {
     let text = std::fs::read_to_string(folder.join("audit.log")).unwrap();
-    text.lines().map(|line| serde_json::from_str(line).unwrap()).collect()
+    // The last line may be half written: the end of a list or watch is recorded after its response.
+    text.split_inclusive('\n')
+        .filter(|line| line.ends_with('\n'))
+        .map(|line| serde_json::from_str(line).unwrap())
+        .collect()
 }
 
 /// The events of requests to a path, once there are so many.
@@ -231,7 +235,7 @@ async fn admission_leaves_annotations() {
     let maps = "/api/v1/namespaces/a/configmaps";
     let begun = Instant::now();
     let annotations = loop {
-        let name = format!("long-{}", begun.elapsed().as_millis());
+        let name = format!("long-{}", begun.elapsed().as_nanos());
         post(maps, json!({"metadata": {"name": name}})).await;
         let events = events(folder);
         let annotations = events.last().unwrap()["annotations"].clone();
@@ -268,7 +272,8 @@ async fn a_webhook_gets_batches() {
     let rules = "omitStages: [RequestReceived]\nrules: [{level: Metadata, nonResourceURLs: [/version]}]";
     let flags = [
         "--audit-webhook-config-file={folder}/webhook.conf",
-        "--audit-webhook-batch-max-wait=2s",
+        "--audit-webhook-batch-max-size=3",
+        "--audit-webhook-batch-max-wait=1h",
         "--audit-webhook-initial-backoff=100ms",
     ];
     let api = audited(folder.path(), rules, &flags).await;

@@ -93,10 +93,20 @@ impl Converted {
 
     /// Changes what the webhook does. What was converted before is forgotten.
     async fn now(&self, does: &str) {
-        let path = format!("{DEFINITIONS}/{DEFINITION}");
-        done(&self.api, "PATCH", &path, &json!({"spec": {"conversion": self.conversion(does)}})).await;
-        tokio::time::sleep(Duration::from_millis(300)).await;
+        self.redefine(json!({"conversion": self.conversion(does)})).await;
         self.calls.lock().unwrap().clear();
+    }
+
+    /// Changes the definition's spec and waits until that is served: discovery shows a short name that was given after it.
+    async fn redefine(&self, spec: Value) {
+        let path = format!("{DEFINITIONS}/{DEFINITION}");
+        let changed = done(&self.api, "PATCH", &path, &json!({"spec": spec})).await;
+        let names = json!([format!("g{}", changed["metadata"]["generation"])]);
+        done(&self.api, "PATCH", &path, &json!({"spec": {"names": {"shortNames": names}}})).await;
+        until(&self.api, "/apis/conv.example.com/v1", |_, found| {
+            found["resources"][0]["shortNames"] == names
+        })
+        .await;
     }
 
     async fn call(&self, method: &str, path: &str, kind: &str, body: &Value) -> (u16, Value) {
@@ -117,9 +127,13 @@ impl Converted {
 
     /// Events of a watch of one second.
     async fn watch(&self, path: &str) -> Vec<Value> {
+        self.watch_for(1, path).await
+    }
+
+    async fn watch_for(&self, seconds: u8, path: &str) -> Vec<Value> {
         let sign = if path.contains('?') { '&' } else { '?' };
         let (code, text) =
-            self.api.call("GET", &format!("{path}{sign}watch=true&timeoutSeconds=1"), JSON, "").await;
+            self.api.call("GET", &format!("{path}{sign}watch=true&timeoutSeconds={seconds}"), JSON, "").await;
         assert_eq!(code, 200, "{text}");
         text.lines().map(|line| serde_json::from_str(line).unwrap()).collect()
     }
@@ -272,7 +286,7 @@ async fn watches(test: &Converted) {
         done(&test.api, "DELETE", &format!("{OLD}/b"), &json!({})).await;
     };
     test.calls();
-    let (one, other, ()) = tokio::join!(test.watch(&after), test.watch(&after), change);
+    let (one, other, ()) = tokio::join!(test.watch_for(4, &after), test.watch_for(4, &after), change);
     let expect = [r#"ADDED "c""#, r#"DELETED "a""#, r#"MODIFIED "b""#, r#"DELETED "b""#];
     assert_eq!(kinds(&one), expect);
     assert_eq!(one, other);
@@ -294,7 +308,7 @@ async fn admission(test: &Converted) {
         "metadata": {"name": "old"}, "webhooks": [hook]});
     let path = "/apis/admissionregistration.k8s.io/v1/validatingwebhookconfigurations";
     done(&test.api, "POST", path, &configuration).await;
-    tokio::time::sleep(Duration::from_millis(300)).await;
+    test.api.cached().await;
     let (code, made) = test.call("POST", NEW, JSON, &new("e", "six", "1")).await;
     assert_eq!(code, 201, "the webhook gets the version of its rule: {made}");
     done(&test.api, "DELETE", &format!("{path}/old"), &json!({})).await;
@@ -357,11 +371,9 @@ async fn faults(test: &Converted) {
 }
 
 async fn a_new_storage_version(test: &Converted) {
-    let path = format!("{DEFINITIONS}/{DEFINITION}");
     let mut versions = definition(&Value::Null)["spec"]["versions"].clone();
     (versions[0]["storage"], versions[1]["storage"]) = (json!(false), json!(true));
-    done(&test.api, "PATCH", &path, &json!({"spec": {"versions": versions}})).await;
-    tokio::time::sleep(Duration::from_millis(300)).await;
+    test.redefine(json!({"versions": versions})).await;
     done(&test.api, "POST", OLD, &old("g", "seven:1")).await;
     test.calls();
     for (path, field, expect) in
@@ -379,6 +391,7 @@ async fn a_new_storage_version(test: &Converted) {
     // Without the webhook a definition can still be deleted, with objects in any version.
     test.now("fail").await;
     assert_eq!(test.call("GET", NEW, JSON, &Value::Null).await.0, 500);
+    let path = format!("{DEFINITIONS}/{DEFINITION}");
     done(&test.api, "DELETE", &path, &json!({})).await;
     until(&test.api, &path, |code, _| code == 404).await;
 }

@@ -3,7 +3,7 @@
 use crate::common::Api;
 use apiserver::store::memory::Memory;
 use serde_json::{Value, json};
-use std::{sync::Arc, time::Duration};
+use std::sync::Arc;
 
 const GROUP: &str = "/apis/admissionregistration.k8s.io";
 const MAPS: &str = "/api/v1/namespaces/default/configmaps";
@@ -36,7 +36,7 @@ impl Policies {
             let (code, made, warnings) = self.send("POST", &path(version, kind, what), &object).await;
             assert!(code == 201 && warnings.is_empty(), "{made} {warnings:?}");
         }
-        tokio::time::sleep(Duration::from_millis(300)).await;
+        self.0.cached().await;
     }
 
     async fn forget(&self, version: &str, kind: &str) {
@@ -44,7 +44,7 @@ impl Policies {
             let one = format!("{}/{name}", path(version, kind, what));
             assert_eq!(self.send("DELETE", &one, &json!({})).await.0, 200);
         }
-        tokio::time::sleep(Duration::from_millis(300)).await;
+        self.0.cached().await;
     }
 
     async fn create(&self, name: &str, data: Value) -> (u16, Value, Vec<String>) {
@@ -207,7 +207,7 @@ async fn permissions(policies: &Policies) {
         let path = format!("/apis/rbac.authorization.k8s.io/v1/{plural}");
         assert_eq!(policies.send("POST", &path, &object).await.0, 201);
     }
-    tokio::time::sleep(Duration::from_millis(300)).await;
+    policies.0.cached().await;
     let jane = policies.0.client("jane");
     let check = async |what: &str, name: &str, spec: Value, expect: u16| {
         let object = json!({"metadata": {"name": name}, "spec": spec}).to_string();
@@ -215,7 +215,7 @@ async fn permissions(policies: &Policies) {
         let path = path("v1", "Validating", what);
         let (code, answer) = crate::common::call(&jane, "POST", &path, &headers, &object).await;
         assert_eq!(code, expect, "{answer}");
-        tokio::time::sleep(Duration::from_millis(300)).await;
+        policies.0.cached().await;
     };
     let rules = json!({"resourceRules": [{"operations": ["CREATE"], "apiGroups": [""], "apiVersions": ["v1"], "resources": ["pods"]}]});
     let policy = |kind: &str| json!({"paramKind": {"apiVersion": "v1", "kind": kind}, "matchConstraints": rules, "validations": [{"expression": "true"}]});

@@ -114,13 +114,8 @@ impl Hooks {
         let path = self.path(kind);
         let (code, text) = self.api.call("POST", &path, JSON, &configuration.to_string()).await;
         assert_eq!(code, 201, "{text}");
-        self.cached(kind).await;
+        self.api.cached().await;
         self.asked.lock().unwrap().clear();
-    }
-
-    /// A list without a resourceVersion waits until the watch cache has every acknowledged write.
-    async fn cached(&self, kind: &str) {
-        assert_eq!(self.api.call("GET", &self.path(kind), JSON, "").await.0, 200);
     }
 
     fn path(&self, kind: &str) -> String {
@@ -130,7 +125,7 @@ impl Hooks {
     async fn forget(&self, kind: &str) {
         let (code, text) = self.api.call("DELETE", &format!("{}/c", self.path(kind)), JSON, "").await;
         assert_eq!(code, 200, "{text}");
-        self.cached(kind).await;
+        self.api.cached().await;
     }
 
     async fn create(&self, name: &str, data: Value) -> (u16, Value) {
@@ -209,8 +204,8 @@ async fn denials(hooks: &Hooks) {
 }
 
 async fn failures(hooks: &Hooks) {
-    let begun = Instant::now();
     hooks.register("validating", &[("slow", json!({"timeoutSeconds": 1}))]).await;
+    let begun = Instant::now();
     let (code, answer) = hooks.create("late", json!({})).await;
     let message = answer["message"].as_str().unwrap();
     let beginning =

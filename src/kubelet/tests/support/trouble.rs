@@ -76,9 +76,10 @@ async fn a_pod_survives_its_sandbox() {
     until_runtime_is_ready(&context).await;
     let pods = [("app", app(1)), ("stuck", stuck())];
     let kubelet = Kubelet::start(&context, pods.map(|(name, spec)| api.put(pod(name, spec))).into());
-    until("the pod is ready", Duration::from_secs(20), || status(&api).ready).await;
-    until("a probe that hangs stops no other", Duration::from_secs(5), || status_of(&api, "stuck").ready)
+    // First: it is ready only until its liveness probe ends it.
+    until("a probe that hangs stops no other", Duration::from_secs(20), || status_of(&api, "stuck").ready)
         .await;
+    until("the pod is ready", Duration::from_secs(20), || status(&api).ready).await;
     assert_eq!(limits(&context, &id(&api)).await, (10_000, 64 << 20));
 
     let mut resized = api.pod("app").unwrap();

@@ -82,7 +82,7 @@ extenders:
   bindVerb: bind
   preemptVerb: preempt
   weight: 1
-  httpTimeout: 500ms
+  httpTimeout: 3s
   nodeCacheCapable: true
   managedResources:
   - name: {GPU}

@@ -110,6 +110,11 @@ impl Api {
         call(&self.admin, method, path, &[("content-type", content_type)], body).await
     }
 
+    /// Waits until the watch cache has every acknowledged write, as a list without a resourceVersion does.
+    pub async fn cached(&self) {
+        assert_eq!(self.call("GET", "/api/v1/namespaces", "", "").await.0, 200);
+    }
+
     /// Asks the server to end, as SIGTERM does.
     pub fn begin_stop(&self) {
         self.stop.cancel();
