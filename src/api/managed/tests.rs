@@ -1,6 +1,6 @@
 //! Cases with the results of Kubernetes' own library, `testdata/managed.txt`. A case is the history of an object: a line
 //! with a request (`apply` or `update`, with `!` for `force`; the manager and its subresource; the body) is followed by
-//! the resulting object or the error.
+//! the resulting object or the error. `testdata/managed-random.txt` has histories that were drawn at random.
 
 use std::sync::Arc;
 
@@ -8,7 +8,8 @@ use serde_json::{Value, json};
 
 use super::*;
 
-const CASES: &str = include_str!("../testdata/managed.txt");
+const CASES: &str =
+    concat!(include_str!("../testdata/managed.txt"), include_str!("../testdata/managed-random.txt"));
 
 fn settled(schema: &Schema, mut value: Value) -> Object {
     schema.prune(&mut value);
