@@ -346,6 +346,22 @@ pub(super) fn parse_first<T: serde::de::DeserializeOwned>(frame: &[u8]) -> io::R
 mod tests {
     use super::*;
 
+    /// The frames are those that members of commit 3c951b7 sent each other: `>` for a request, `<` for a reply.
+    #[test]
+    fn a_conversation_of_the_first_release_is_understood_and_repeated() {
+        fn again<T: serde::Serialize + serde::de::DeserializeOwned>(bytes: &[u8]) -> Bytes {
+            let (id, message) = parse::<T>(bytes).unwrap();
+            frame(id, &codec::encode(&message))
+        }
+        let conversation = include_str!("../tests/backup/format-2/conversation.txt");
+        for (direction, hex) in conversation.lines().map(|line| line.split_once(' ').unwrap()) {
+            let bytes = codec::from_hex(hex);
+            let sent = if direction == ">" { again::<Request>(&bytes) } else { again::<Reply>(&bytes) };
+            assert_eq!(sent, bytes, "{direction} {hex}");
+        }
+        assert!(conversation.lines().count() > 50);
+    }
+
     #[tokio::test]
     async fn a_request_is_taken_back_from_a_peer_that_says_nothing() {
         // The system accepts for it, as it does for a process that is paused.

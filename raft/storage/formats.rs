@@ -35,9 +35,7 @@ impl Formats {
     fn check<T: DeserializeOwned + Serialize>(&mut self, name: &str, value: &T, expect: &str) {
         let hex =
             |value: &T| codec::encode(value).iter().map(|byte| format!("{byte:02x}")).collect::<String>();
-        let digits = (0..expect.len() / 2).map(|at| u8::from_str_radix(&expect[2 * at..2 * at + 2], 16));
-        let bytes: Vec<u8> = digits.collect::<Result<_, _>>().unwrap();
-        let read = codec::decode::<T>(&bytes).map(|read| hex(&read));
+        let read = codec::decode::<T>(&codec::from_hex(expect)).map(|read| hex(&read));
         if read.as_deref().ok() != Some(expect) || hex(value) != expect {
             self.changed.push(format!("{name}: {}", hex(value)));
         }

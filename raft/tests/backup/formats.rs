@@ -1,9 +1,17 @@
-//! Backups of released formats: every later build restores them whole.
+//! Backups, data directories and archives of released formats: every later build opens them whole.
 //!
 //! `format-2.db` was saved by `etcdctl snapshot save` from a store that had put k1 to k5 (v1 to v5), granted a lease of an
 //! hour, put `leased` with it, and deleted k5. Its bytes never change; a new format gets a file beside it.
+//!
+//! `format-2/members.tar.gz` has what commit 3c951b7 wrote as three members after puts, a lease, a deletion, a compaction and a
+//! transaction: the data directories (`m2` was killed), the archive of `m0`, and all keys as `etcdctl` printed them.
 
 use super::{Cluster, etcdctl, lose_all, member, store};
+use serde_json::Value;
+use std::process::Command;
+
+/// The ports in the URLs by which those members know each other; below those that tests take.
+const PEER_PORTS: [u16; 3] = [11380, 11381, 11382];
 
 #[tokio::test(flavor = "multi_thread")]
 async fn format_2_is_restored() {
@@ -21,4 +29,53 @@ async fn format_2_is_restored() {
     let id = leases.lines().nth(1).expect("one lease");
     let lease = etcdctl(&cluster, 0, &format!("lease timetolive {id} --keys")).await;
     assert!(lease.contains("granted with TTL(3600s)") && lease.contains("leased"), "{lease}");
+}
+
+/// A cluster that is not started yet, with the first release's files in its folder, and the keys that they hold.
+async fn first_release(size: usize) -> (Cluster, Value) {
+    let cluster = Cluster::new(size, "").await;
+    let file = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/backup/format-2/members.tar.gz");
+    let unpacked = Command::new("tar").args(["-xzf", file]).current_dir(cluster.folder.path()).status();
+    assert!(unpacked.unwrap().success());
+    let keys = std::fs::read(cluster.folder.path().join("keys.json")).unwrap();
+    (cluster, serde_json::from_slice(&keys).unwrap())
+}
+
+async fn keys(cluster: &Cluster, number: usize) -> Value {
+    serde_json::from_str(&etcdctl(cluster, number, "get a --from-key -w json").await).unwrap()
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn data_directories_of_format_2_are_opened() {
+    let (mut cluster, before) = first_release(3).await;
+    for (number, port) in PEER_PORTS.into_iter().enumerate() {
+        cluster.ports[number].1 = port;
+    }
+    (0..3).for_each(|number| cluster.start(number));
+    cluster.leader().await;
+    for number in 0..3 {
+        let now = keys(&cluster, number).await;
+        assert_eq!(now["kvs"], before["kvs"]);
+        for field in ["cluster_id", "revision"] {
+            assert_eq!(now["header"][field], before["header"][field]);
+        }
+        assert_eq!(etcdctl(&cluster, number, "get k1 --rev=3").await, "k1\nv1\n", "the history is there");
+        let files = std::fs::read_dir(cluster.data(number)).unwrap();
+        let lost = files.flatten().find(|file| file.file_name().to_string_lossy().contains("lost"));
+        assert!(lost.is_none(), "member {number} has its keys from the others");
+    }
+    assert!(etcdctl(&cluster, 0, "lease list").await.starts_with("found 1 leases"));
+    etcdctl(&cluster, 2, "put new value").await;
+    cluster.agree().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_archive_of_format_2_is_restored() {
+    let (mut cluster, before) = first_release(1).await;
+    lose_all(&mut cluster).await;
+    let archive = cluster.folder.path().join("archive");
+    store(&format!("restore --archive {} {}", archive.display(), member(&cluster, 0))).await.unwrap();
+    cluster.start(0);
+    cluster.leader().await;
+    assert_eq!(keys(&cluster, 0).await["kvs"], before["kvs"]);
 }
