@@ -46,7 +46,8 @@ pub(crate) fn candidates(
     let enough = profile.args.preemption.candidates(diagnosis.nodes);
     let mut refusals: Vec<Cow<'static, str>> = Vec::new();
     let mut candidates = Vec::new();
-    let mut trial = snapshot.clone();
+    // Copied at the first node with less important pods: most pods that fit nowhere find none.
+    let mut trial = Cow::Borrowed(snapshot);
     for (name, rejection) in &diagnosis.rejected {
         let Some(node) = snapshot.node(name).filter(|_| rejection.reject.resolvable) else {
             refusals.push("Preemption is not helpful for scheduling".into());
@@ -105,12 +106,18 @@ fn started(pod: &PodInfo) -> Option<Timestamp> {
 
 /// The victims that make room on one node: all less important pods, but those that can stay after all. Leaves the trial
 /// as it was.
-fn clear(trial: &mut Snapshot, pod: &PodInfo, profile: &Profile, node: &NodeInfo) -> Option<Candidate> {
+fn clear(
+    trial: &mut Cow<'_, Snapshot>,
+    pod: &PodInfo,
+    profile: &Profile,
+    node: &NodeInfo,
+) -> Option<Candidate> {
     let lesser: Vec<Arc<PodInfo>> =
         node.pods.values().filter(|p| p.priority() < pod.priority()).cloned().collect();
     if lesser.is_empty() {
         return None;
     }
+    let trial = trial.to_mut();
     for victim in &lesser {
         trial.remove_pod(victim.uid());
     }
