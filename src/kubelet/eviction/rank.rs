@@ -39,17 +39,17 @@ impl std::ops::Add for Space {
 
 /// Usage of a container.
 #[derive(Clone, Copy, Debug, Default)]
-pub(super) struct ContainerUse {
+pub(crate) struct ContainerUse {
     pub(super) memory: u64,
     /// Its writable layer.
     pub(super) layer: Space,
-    pub(super) logs: Space,
+    pub(crate) logs: Space,
 }
 
 /// Usage of a pod.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct PodUse {
-    pub(super) containers: BTreeMap<String, ContainerUse>,
+    pub(crate) containers: BTreeMap<String, ContainerUse>,
     /// emptyDir volumes on disk, by name.
     pub(crate) volumes: BTreeMap<String, Space>,
     pub(super) processes: u64,

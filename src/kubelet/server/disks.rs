@@ -29,11 +29,12 @@ const PERIOD: Duration = Duration::from_secs(60);
 /// Usage of claims, by namespace and name.
 type Claims = BTreeMap<(String, String), Usage>;
 
-/// A pod's `volume` and `ephemeral-storage` in the summary.
+/// A pod's `volume` and `ephemeral-storage` in the summary, and its containers' `logs` by their names.
 #[derive(Clone, Default)]
 pub(super) struct PodDisks {
     pub(super) volumes: Vec<Value>,
     pub(super) ephemeral: Option<Value>,
+    pub(super) logs: BTreeMap<String, Value>,
 }
 
 /// The last measurement, by pod UID.
@@ -101,7 +102,13 @@ fn of_pod(pod: &Pod, used: Option<&PodUse>, root: Usage, claims: &Claims, at: &s
         stats["name"] = one.name.as_str().into();
         Some(stats)
     });
-    PodDisks { volumes: volumes.collect(), ephemeral: used.map(|used| on_root(used.space())) }
+    let logs =
+        used.iter().flat_map(|used| &used.containers).map(|(name, one)| (name.clone(), on_root(one.logs)));
+    PodDisks {
+        volumes: volumes.collect(),
+        ephemeral: used.map(|used| on_root(used.space())),
+        logs: logs.collect(),
+    }
 }
 
 fn fs_stats(usage: Usage, at: &str) -> Value {

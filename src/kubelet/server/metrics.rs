@@ -42,6 +42,18 @@ impl Page {
         let _ = writeln!(self.0, "# TYPE {name} {kind}");
     }
 
+    /// Adds a page of OpenMetrics, which names a counter without its samples' `_total` and has a line for its end.
+    fn open_metrics(&mut self, text: &str) {
+        for line in text.lines() {
+            match line.strip_prefix("# TYPE ").and_then(|line| line.split_once(' ')) {
+                Some((name, "counter")) => self.metric(&format!("{name}_total"), "counter"),
+                Some((name, kind)) => self.metric(name, kind),
+                None if line.starts_with('#') => {}
+                None => self.0.extend([line, "\n"]),
+            }
+        }
+    }
+
     /// One sample; `at` is in milliseconds.
     fn sample(&mut self, name: &str, labels: &[(&str, &str)], value: impl Display, at: Option<i64>) {
         self.0.push_str(name);
@@ -114,7 +126,7 @@ pub(super) async fn own(State(app): Shared) -> Response {
         page.metric(name, "counter");
         page.sample(name, &[], failures, None);
     }
-    page.0.push_str(&serve::metrics::text(&metrics::registry()).unwrap_or_default());
+    page.open_metrics(&serve::metrics::text(&metrics::registry()).unwrap_or_default());
     answer(page.0)
 }
 
@@ -356,6 +368,13 @@ mod tests {
 
     fn lines(page: &Page) -> Vec<&str> {
         page.0.lines().filter(|line| !line.starts_with('#')).collect()
+    }
+
+    #[test]
+    fn counters_of_open_metrics_keep_their_type() {
+        let mut page = Page::default();
+        page.open_metrics("# HELP a A.\n# TYPE a counter\na_total 1\n# TYPE b gauge\nb 2\n# EOF\n");
+        assert_eq!(page.0, "# TYPE a_total counter\na_total 1\n# TYPE b gauge\nb 2\n");
     }
 
     #[test]

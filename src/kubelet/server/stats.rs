@@ -47,7 +47,8 @@ pub(super) async fn summary(State(app): Shared, Query(query): Pairs) -> Response
         false => (more_of_node(context).await, usage::pods_in_detail(context, manager, &sample)),
     };
     let disks = |one: &UsedPod| if brief { PodDisks::default() } else { app.disks.of(&one.pod) };
-    let pods: Vec<Value> = pods.iter().map(|one| pod(one, &disks(one), &at)).collect();
+    let images = &node["runtime"]["imageFs"];
+    let pods: Vec<Value> = pods.iter().map(|one| pod(one, &disks(one), images, &at)).collect();
     node["nodeName"] = context.config.node.as_str().into();
     node["startTime"] = boot_time().into();
     node["cpu"] = cpu(&sample).into();
@@ -90,8 +91,8 @@ fn boot_time() -> Option<String> {
     Timestamp::from_second(seconds).ok().map(|time| time.to_string())
 }
 
-/// A pod; `at` is the time of the sample.
-fn pod(used: &UsedPod, disks: &PodDisks, at: &str) -> Value {
+/// A pod; `images` is the filesystem with its containers' writable layers, `at` the time of the sample.
+fn pod(used: &UsedPod, disks: &PodDisks, images: &Value, at: &str) -> Value {
     let pod = &used.pod;
     let network = used.network.first().map(|main| {
         let one = |device: &procfs::net::DeviceStatus| {
@@ -103,26 +104,30 @@ fn pod(used: &UsedPod, disks: &PodDisks, at: &str) -> Value {
         all["interfaces"] = used.network.iter().map(one).collect();
         all
     });
-    let containers: Vec<Value> = used.containers.iter().map(container).collect();
+    let containers: Vec<Value> = used.containers.iter().map(|one| container(one, disks, images)).collect();
+    let sum = |field: &str| containers.iter().map(|one| one["memory"][field].as_u64()).sum::<Option<u64>>();
+    let memory = known(json!({"time": at, "workingSetBytes": used.memory(), "usageBytes": sum("usageBytes"),
+        "rssBytes": sum("rssBytes"), "pageFaults": sum("pageFaults"), "majorPageFaults": sum("majorPageFaults")}));
     known(json!({
         "podRef": {"name": name(pod), "namespace": namespace(pod), "uid": uid(pod)},
         "startTime": pod.status.as_ref().and_then(|status| status.start_time.clone()),
         "containers": containers,
         "cpu": known(json!({"time": at, "usageCoreNanoSeconds": used.cpu(), "usageNanoCores": used.rate()})),
-        "memory": {"time": at, "workingSetBytes": used.memory()},
+        "memory": memory,
         "network": network,
         "volume": (!disks.volumes.is_empty()).then_some(&disks.volumes),
         "ephemeral-storage": disks.ephemeral,
     }))
 }
 
-fn container(one: &Used) -> Value {
+fn container(one: &Used, disks: &PodDisks, images: &Value) -> Value {
     let time = |nanoseconds| time_of(nanoseconds).map(|time| time.to_string());
     let cpu = one.stats.cpu.unwrap_or_default();
     let memory = one.stats.memory.unwrap_or_default();
     let layer = one.stats.writable_layer.as_ref().map(|layer: &cri::FilesystemUsage| {
         known(json!({"time": time(layer.timestamp), "usedBytes": number(layer.used_bytes.as_ref()),
-            "inodesUsed": number(layer.inodes_used.as_ref())}))
+            "inodesUsed": number(layer.inodes_used.as_ref()), "availableBytes": images["availableBytes"],
+            "capacityBytes": images["capacityBytes"], "inodesFree": images["inodesFree"], "inodes": images["inodes"]}))
     });
     known(json!({
         "name": one.instance.name,
@@ -135,6 +140,7 @@ fn container(one: &Used) -> Value {
             "pageFaults": number(memory.page_faults.as_ref()),
             "majorPageFaults": number(memory.major_page_faults.as_ref())})),
         "rootfs": layer,
+        "logs": disks.logs.get(&one.instance.name),
     }))
 }
 
@@ -144,8 +150,8 @@ mod tests {
 
     #[test]
     fn a_pod_has_its_running_containers() {
-        let pods = usage::tests::example();
-        let value = pod(&pods[0], &PodDisks::default(), "2026-01-01T00:00:01Z");
+        let mut pods = usage::tests::example();
+        let value = pod(&pods[0], &PodDisks::default(), &Value::Null, "2026-01-01T00:00:01Z");
         assert_eq!(value["podRef"], json!({"name": "web", "namespace": "shop", "uid": "u"}));
         assert_eq!(value["memory"]["workingSetBytes"], 4096);
         assert_eq!(
@@ -153,6 +159,14 @@ mod tests {
             json!([{"name": "web", "startTime": "2026-01-01T00:00:00.5Z",
                 "cpu": {"time": "2026-01-01T00:00:00.123Z", "usageCoreNanoSeconds": 1_500_000_000_u64},
                 "memory": {"time": "2026-01-01T00:00:00.123Z", "workingSetBytes": 4096}}])
+        );
+        pods[0].containers[0].stats.writable_layer = Some(cri::FilesystemUsage::default());
+        let disks =
+            PodDisks { logs: [("web".into(), json!({"usedBytes": 7}))].into(), ..PodDisks::default() };
+        let container = &pod(&pods[0], &disks, &json!({"capacityBytes": 9}), "")["containers"][0];
+        assert_eq!(
+            (&container["logs"]["usedBytes"], &container["rootfs"]["capacityBytes"]),
+            (&json!(7), &json!(9))
         );
     }
 }
