@@ -34,9 +34,13 @@ use self::{
     target::{Finding, Opinion, Seen},
 };
 use crate::{
-    controller::{Action, Context, Controller, Key, Plan},
+    controller::{Action, Context, Controller, Key, Plan, elapsed},
     store::{Change, Stores},
 };
+
+/// Age until which an autoscaler is looked at more often: pods that were made with it get their first metrics meanwhile.
+const NEW: Duration = Duration::from_secs(30);
+const NEW_PERIOD: Duration = Duration::from_secs(5);
 
 /// The controller, and what it remembers for the length of a term.
 pub(crate) struct Autoscaling {
@@ -113,7 +117,12 @@ impl Controller for Autoscaling {
         match target::look(context, &self.flags, &self.selectors, &autoscaler) {
             Ok(seen) => {
                 let mut plan = Plan::of(self.conclude(context, key, &autoscaler, seen));
-                plan.requeue_in(self.flags.horizontal_pod_autoscaler_sync_period.max(Duration::from_secs(1)));
+                let period = self.flags.horizontal_pod_autoscaler_sync_period;
+                plan.requeue_in(period.max(Duration::from_secs(1)));
+                let created = autoscaler.metadata.creation_timestamp.as_ref();
+                if created.is_some_and(|created| elapsed(created.0, context.now) < NEW) {
+                    plan.requeue_in(NEW_PERIOD);
+                }
                 plan
             }
             Err(questions) => Plan::ask(questions),

@@ -189,6 +189,11 @@ fn nothing_is_scaled_by_what_is_no_measurement() {
         let again = world.plan("a", "2026-01-01T12:00:15Z");
         assert!(!again.actions.iter().any(|action| matches!(action, Action::Update { .. })), "{again:?}");
         assert_eq!(again.requeue, Some(Duration::from_secs(15)));
+        assert_eq!(
+            world.plan("a", "2026-01-01T00:00:10Z").requeue,
+            Some(NEW_PERIOD),
+            "sooner while it is new"
+        );
     };
     let fetch = "unable to get metrics for resource cpu: unable to fetch metrics from resource metrics API:";
     check(|_| Answer::Failed("out of order".into()), &format!("{fetch} out of order"));
