@@ -380,6 +380,7 @@ pub fn kubelet_config(cluster: &Cluster, host: &Host, resolvers: &Path) -> Strin
         "clusterDNS": [DNS_ADDRESS],
         "clusterDomain": "cluster.local",
         "resolvConf": resolvers,
+        "staticPodPath": host.config("manifests"),
         "serverTLSBootstrap": true,
         "rotateCertificates": true,
     });

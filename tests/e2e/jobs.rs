@@ -56,6 +56,11 @@ pub(crate) fn all(demo: &Demo) {
     assert_eq!(done("complete", "by-hand", ".status.succeeded"), "1");
     // The next minute begins within a minute.
     demo.kubectl(&["wait", "--for=jsonpath={.status.lastScheduleTime}", "cronjob/tick", "--timeout=90s"]);
+    demo.wait("a scheduled Job that is complete", || {
+        let path = r#"jsonpath={range .items[?(@.status.succeeded==1)]}{.metadata.name}{" "}{end}"#;
+        let names = demo.sandbox.kubectl(&["get", "jobs", "-o", path])?;
+        Ok(if names.contains("tick-") { Ok(()) } else { Err(names) })
+    });
     demo.kubectl(&["delete", "cronjob/tick", "job/parallel", "job/indexed", "job/failing", "--timeout=60s"]);
     demo.wait("no pod is left of the jobs", || {
         let pods =

@@ -10,6 +10,7 @@ use chaos::{Options, Sandbox, Spec, Steps};
 
 mod charts;
 mod control;
+mod csi;
 mod cut;
 mod daily;
 mod demo;
@@ -94,6 +95,8 @@ fn tools(demo: &Demo) {
     demo.chapter("events", daily::events);
     demo.chapter("jobs", jobs::all);
     demo.chapter("a database with its disks", workloads::disks);
+    demo.chapter("a CSI driver's volume", csi::volume);
+    demo.chapter("a static pod", workloads::static_pod);
     demo.chapter("an agent on every node", workloads::agents);
     demo.chapter("a shop grows under load", workloads::load);
     demo.chapter("what nodes and pods use", daily::top);

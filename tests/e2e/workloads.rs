@@ -1,4 +1,4 @@
-//! Databases with disks of their own, agents on every node, and a shop that grows under load.
+//! Databases with disks of their own, agents on every node, static pods, and a shop that grows under load.
 
 use std::time::{Duration, Instant};
 
@@ -146,6 +146,33 @@ pub(crate) fn agents(demo: &Demo) {
     demo.kubectl(&["rollout", "undo", "daemonset/agent"]);
     assert_eq!(image(), "w1 demo.local/web:1;w2 demo.local/web:1");
     demo.kubectl(&["delete", "daemonset/agent", "--timeout=60s"]);
+}
+
+/// A manifest in a worker's folder runs; its mirror pod shows it, comes back when it is deleted, and goes with the file.
+pub(crate) fn static_pod(demo: &Demo) {
+    let folder = demo.sandbox.host("w1").expect("the worker exists").folder.join("manifests");
+    let manifest = r#"{apiVersion: v1, kind: Pod, metadata: {name: fixed, labels: {app: fixed}},
+        spec: {terminationGracePeriodSeconds: 1, containers: [{name: c, image: "demo.local/web:1"}]}}"#;
+    std::fs::create_dir_all(&folder).expect("the worker's folder is writable");
+    std::fs::write(folder.join("fixed.yaml"), manifest).expect("the worker's folder is writable");
+    let shown = |path: &str, expect: &str| {
+        demo.wait_prints(
+            &["get", "pods", "-l", "app=fixed", "-o", &format!("jsonpath={{.items[*]{path}}}")],
+            expect,
+        );
+    };
+    shown(".status.containerStatuses[0].ready", "true");
+    let id = demo.kubectl(&[
+        "get",
+        "pod",
+        "fixed-w1",
+        "-o",
+        "jsonpath={.status.containerStatuses[0].containerID}",
+    ]);
+    demo.kubectl(&["delete", "pod", "fixed-w1"]);
+    shown(".status.containerStatuses[0].containerID", &id);
+    std::fs::remove_file(folder.join("fixed.yaml")).expect("the manifest is there");
+    shown(".metadata.name", "");
 }
 
 pub(crate) fn load(demo: &Demo) {
