@@ -16,7 +16,7 @@ use crate::{
     cluster_api::{self, connect, endpoint, nobody},
     cluster_info::{ClusterInfo, name_masters},
     command,
-    components::{Master, Role, is_unbalanced, nameless},
+    components::{Master, Role, nameless},
     group::Group,
     setup::Setup,
 };
@@ -80,14 +80,10 @@ async fn follow_members(setup: &mut Setup) -> Result<()> {
     Ok(())
 }
 
-/// Names the masters to workers that have to balance over them by themselves.
+/// Names the masters to hosts that join, and to workers that have to balance over them by themselves.
 async fn tell_workers(setup: &Setup) -> Result<()> {
     let config = &setup.host.places.config;
-    if !is_unbalanced(&endpoint(config)?, &setup.cluster.masters) {
-        return Ok(());
-    }
-    let masters: Vec<_> = setup.cluster.masters.iter().map(|master| master.address).collect();
-    name_masters(&connect(&config.join("admin.conf")).await?, &masters).await
+    name_masters(&connect(&config.join("admin.conf")).await?, &endpoint(config)?, &setup.cluster).await
 }
 
 /// Takes over which masters the cluster names now. One that names none has a balancer, or does not do so yet.

@@ -155,7 +155,8 @@ pub(crate) fn restore(flags: &RestoreFlags, steps: &Steps, handle: &Handle) -> R
     let places = Places::standard();
     let saved = places.store.with_extension("restored");
     let (contents, authorities) = steps.step("the file", |_| unpack(&flags.file, &saved))?;
-    same_cluster(&authorities, &places.config.join("pki")).inspect_err(|_| forget(&saved))?;
+    certificates::same_cluster("the backup", &authorities, &places.config.join("pki"))
+        .inspect_err(|_| forget(&saved))?;
     let carried =
         steps.step("the endpoint", |_| vacant(&contents, handle)).inspect_err(|_| forget(&saved))?;
     let (endpoint, virtual_address) = match contents.masters.contains(&address) {
@@ -240,20 +241,6 @@ fn parse(text: &str) -> std::result::Result<Contents, String> {
         }
         _ => serde_json::from_value(value).map_err(|error| error.to_string()),
     }
-}
-
-/// Refuses to replace the keys of another cluster, which may be their only copy.
-fn same_cluster(saved: &[(String, String)], pki: &Path) -> Result<()> {
-    let differs = |(file, text): &(String, String)| {
-        file == "sa.key" && fs::read_to_string(pki.join(file)).is_ok_and(|there| there != *text)
-    };
-    if !saved.iter().any(differs) {
-        return Ok(());
-    }
-    Err(Error::Refused(format!(
-        "the backup is of another cluster than the keys in {}: use that cluster's backup, or move the folder away",
-        pki.display()
-    )))
 }
 
 /// Makes sure that no cluster serves at the endpoint, nor at a master that workers try; the endpoint's address, if masters

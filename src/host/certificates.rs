@@ -56,6 +56,18 @@ pub(crate) fn write(pki: &Path, file: &str, text: &str) -> Result<()> {
     Ok(admin::write(&pki.join(file), text, mode)?)
 }
 
+/// Refuses to replace the keys of another cluster, which may be their only copy. `what` names where the new ones come from.
+pub(crate) fn same_cluster(what: &str, new: &[(impl AsRef<str>, String)], pki: &Path) -> Result<()> {
+    let key = new.iter().find(|(file, _)| file.as_ref() == "sa.key").map(|(_, key)| key);
+    match key.zip(fs::read_to_string(pki.join("sa.key")).ok()) {
+        Some((new, there)) if *new != there => Err(Error::Refused(format!(
+            "{what} is of another cluster than the keys in {}: use that cluster's, or move the folder away",
+            pki.display()
+        ))),
+        _ => Ok(()),
+    }
+}
+
 /// What seals them.
 pub(crate) struct Key([u8; 32]);
 

@@ -9,7 +9,7 @@ use std::{
 use nix::{sys::statvfs::statvfs, unistd::geteuid};
 
 use crate::{
-    Error, Result, command,
+    Error, Result, address, command,
     components::{API_PORT, Places, Role},
     runtime,
     setup::Setup,
@@ -68,6 +68,8 @@ struct Machine {
     has_swap: bool,
     /// Whether the clock follows no time server.
     is_unsynchronized: bool,
+    /// Whether it knows no name server that pods can ask.
+    lacks_resolver: bool,
 }
 
 /// Fails with all that keeps this machine from being such a host, and warns of what may harm it later.
@@ -142,7 +144,9 @@ fn look(role: Role) -> Machine {
         runtime: dump,
         lacks_cni: role == Role::Worker && !has_cni,
         drops_forwarded: printed("nft", &["list", "chain", "ip", "filter", "FORWARD"])
-            .contains("policy drop;"),
+            .contains("policy drop;")
+            || printed("iptables", &["-S", "FORWARD"]).contains("-P FORWARD DROP"),
+        lacks_resolver: !address::has_servers(&fs::read_to_string(address::resolvers()).unwrap_or_default()),
         has_swap: fs::read_to_string("/proc/swaps").is_ok_and(|table| table.lines().count() > 1),
         is_unsynchronized: printed("timedatectl", &["show", "--property=NTPSynchronized", "--value"]).trim()
             == "no",
@@ -205,6 +209,10 @@ fn warnings(machine: &Machine) -> impl Iterator<Item = &'static str> {
             machine.is_unsynchronized,
             "the clock follows no time server, and certificates and tokens depend on it: timedatectl set-ntp true",
         ),
+        (
+            machine.lacks_resolver,
+            "/etc/resolv.conf has no name server but at loopback addresses, so pods find no names outside the cluster: add one",
+        ),
     ];
     all.into_iter().filter_map(|(holds, text)| holds.then_some(text))
 }
@@ -228,9 +236,14 @@ mod tests {
             &["apt-get install runc conntrack"],
         );
         check(Machine { lacks_cni: true, ..good.clone() }, &["containernetworking-plugins"]);
-        let risky =
-            Machine { drops_forwarded: true, has_swap: true, is_unsynchronized: true, ..good.clone() };
-        assert_eq!((warnings(&good).count(), warnings(&risky).count()), (0, 3));
+        let risky = Machine {
+            drops_forwarded: true,
+            has_swap: true,
+            is_unsynchronized: true,
+            lacks_resolver: true,
+            ..good.clone()
+        };
+        assert_eq!((warnings(&good).count(), warnings(&risky).count()), (0, 4));
         check(risky, &[]);
         check(Machine { room: 100, ..good.clone() }, &["only 100 MB"]);
         check(Machine { taken: vec![6443, 2379], ..good.clone() }, &["6443, 2379"]);

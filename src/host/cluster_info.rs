@@ -24,6 +24,7 @@ const NAMESPACE: &str = "kube-public";
 /// Keys beside kubeadm's `kubeconfig`; the values are empty where a cluster has no such thing.
 const VIRTUAL_ADDRESS: &str = "virtualAddress";
 const MASTERS: &str = "masters";
+const NAMES: &str = "masterNames";
 
 /// How a cluster presents itself.
 #[derive(Clone, Debug, Eq, PartialEq)]
@@ -35,6 +36,8 @@ pub(crate) struct ClusterInfo {
     pub(crate) virtual_address: Option<IpAddr>,
     /// The masters, if nobody balances over them: each host has to do that by itself.
     pub(crate) masters: Vec<IpAddr>,
+    /// The names of all masters, which no worker may have. Their certificates show them to everybody, too.
+    pub(crate) names: Vec<String>,
 }
 
 impl ClusterInfo {
@@ -45,7 +48,8 @@ impl ClusterInfo {
             false => Vec::new(),
         };
         let (endpoint, authority) = (endpoint.to_owned(), authority.to_owned());
-        Self { endpoint, authority, virtual_address: cluster.virtual_address, masters }
+        let names = cluster.masters.iter().map(|master| master.name.clone()).collect();
+        Self { endpoint, authority, virtual_address: cluster.virtual_address, masters, names }
     }
 
     /// Reads it through a client that has no name: only `system:anonymous` may, as with kubeadm, and administrators.
@@ -61,12 +65,13 @@ impl ClusterInfo {
     fn parse(info: &ConfigMap) -> Option<Self> {
         let data = info.data.as_ref()?;
         let (endpoint, authority) = Kubeconfig::parse_cluster(data.get("kubeconfig")?)?;
-        let masters = data.get(MASTERS).into_iter().flat_map(|text| text.split(','));
+        let list = |key: &str| data.get(key).into_iter().flat_map(|text| text.split_terminator(','));
         Some(Self {
             endpoint,
             authority,
             virtual_address: data.get(VIRTUAL_ADDRESS).and_then(|text| text.parse().ok()),
-            masters: masters.filter_map(|text| text.parse().ok()).collect(),
+            masters: list(MASTERS).filter_map(|text| text.parse().ok()).collect(),
+            names: list(NAMES).map(str::to_owned).collect(),
         })
     }
 
@@ -77,6 +82,7 @@ impl ClusterInfo {
             "kubeconfig": Kubeconfig::cluster(&self.endpoint, &self.authority),
             VIRTUAL_ADDRESS: self.virtual_address.map(|address| address.to_string()).unwrap_or_default(),
             MASTERS: joined(&self.masters),
+            NAMES: self.names.join(","),
         });
         json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": metadata, "data": data}).to_string()
     }
@@ -92,11 +98,18 @@ impl ClusterInfo {
 }
 
 /// Changes which masters are named, where others are. The rest stays: a rotation of authorities may be writing it.
-pub(crate) async fn name_masters(client: &Client, masters: &[IpAddr]) -> Result<()> {
-    if ClusterInfo::get(client).await?.masters == masters {
+pub(crate) async fn name_masters(client: &Client, endpoint: &str, cluster: &Cluster) -> Result<()> {
+    let old = ClusterInfo::get(client).await?;
+    let new = ClusterInfo::new(endpoint, &old.authority, cluster);
+    let mut data = json!({NAMES: new.names.join(",")});
+    // A master that takes the cluster for a balanced one leaves the addresses to those that know better.
+    let has_moved = !new.masters.is_empty() && new.masters != old.masters;
+    if has_moved {
+        data[MASTERS] = joined(&new.masters).into();
+    } else if new.names == old.names {
         return Ok(());
     }
-    let patch = Patch::Merge(json!({"data": {MASTERS: joined(masters)}}));
+    let patch = Patch::Merge(json!({"data": data}));
     let named = api(client).patch(NAME, &PatchParams::default(), &patch).await;
     named.map(drop).map_err(Error::api("name the masters in kube-public/cluster-info"))
 }

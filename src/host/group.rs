@@ -83,13 +83,9 @@ impl Group {
 
     /// The masters whose members have started, by name.
     pub(crate) async fn masters(&mut self) -> Result<Vec<Master>> {
-        let members = self.members().await?;
-        let started = members.iter().filter(|member| !member.name.is_empty());
-        let master =
-            |member: &pb::Member| Some(Master { name: member.name.clone(), address: address(member)? });
-        let mut masters: Vec<Master> = started.filter_map(master).collect();
-        masters.sort_by(|one, other| one.name.cmp(&other.name));
-        Ok(masters)
+        let mut members = self.members().await?;
+        members.retain(|member| !member.name.is_empty());
+        Ok(named(&members))
     }
 
     /// Adds a member that learns first, and votes when it has caught up. One that is there already is left alone.
@@ -113,6 +109,18 @@ impl Group {
         let answer = self.cluster.member_remove(timed(pb::MemberRemoveRequest { id: member.id })).await;
         answer.map(|_| true).map_err(Error::api("remove this master from the store's members"))
     }
+}
+
+/// The masters of members, by name. A member that has never started has its address as its name.
+pub(crate) fn named(members: &[pb::Member]) -> Vec<Master> {
+    let master = |member: &pb::Member| {
+        let address = address(member)?;
+        let name = if member.name.is_empty() { address.to_string() } else { member.name.clone() };
+        Some(Master { name, address })
+    };
+    let mut masters: Vec<Master> = members.iter().filter_map(master).collect();
+    masters.sort_by(|one, other| one.name.cmp(&other.name));
+    masters
 }
 
 /// A request that is answered in time or fails.
@@ -139,4 +147,20 @@ pub(crate) fn find(members: &[pb::Member], address: IpAddr) -> Option<&pb::Membe
 /// Where a member is.
 pub(crate) fn address(member: &pb::Member) -> Option<IpAddr> {
     host_of(member.peer_ur_ls.first()?)?.parse().ok()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_member_that_has_never_started_can_be_named() {
+        let member = |name: &str, url: &str| pb::Member {
+            name: name.into(),
+            peer_ur_ls: vec![url.into()],
+            ..Default::default()
+        };
+        let masters = named(&[member("m1", "https://10.0.0.1:2380"), member("", "https://10.0.0.2:2380")]);
+        assert_eq!(masters.iter().map(|master| &master.name).collect::<Vec<_>>(), ["10.0.0.2", "m1"]);
+    }
 }

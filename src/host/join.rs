@@ -85,7 +85,7 @@ pub(crate) fn join(flags: &JoinFlags, steps: &Steps, handle: &Handle) -> Result<
     let found = steps.step("the cluster, its authority and the token", |say| {
         handle.block_on(async {
             let found = find(&urls, flags, say).await?;
-            ask_for_place(&found, &name).await?;
+            ask_for_place(&found, role, &name).await?;
             let masters =
                 found.client.apiserver_version().await.map_err(Error::api("ask for the version"))?;
             skew::check(role, serve::version::KUBERNETES, &masters.git_version)?;
@@ -245,7 +245,7 @@ fn seconds_ahead(date: &str, now: Timestamp) -> Option<i64> {
 }
 
 /// Whether the cluster takes the token, and has no other host of this name.
-async fn ask_for_place(found: &Found, name: &str) -> Result<()> {
+async fn ask_for_place(found: &Found, role: Role, name: &str) -> Result<()> {
     let who: Api<SelfSubjectReview> = Api::all(found.client.clone());
     match who.create(&PostParams::default(), &SelfSubjectReview::default()).await {
         Err(kube::Error::Api(status)) if status.code == 401 => {
@@ -256,6 +256,12 @@ async fn ask_for_place(found: &Found, name: &str) -> Result<()> {
             ));
         }
         asked => asked.map(drop).map_err(Error::api(format!("ask the cluster at {}", found.url)))?,
+    }
+    // The store's members tell a master whether its name is taken.
+    if role == Role::Worker && found.info.names.iter().any(|master| master == name) {
+        return Err(Error::Refused(format!(
+            "the cluster has a master {name} already: give this host another name with --name"
+        )));
     }
     let nodes: Api<Node> = Api::all(found.client.clone());
     let there = nodes.get_opt(name).await.map_err(Error::api(format!("ask for a node {name}")))?;

@@ -39,6 +39,7 @@ pub(crate) fn join(
     let places = Places::standard();
     let (config, pki) = (places.config.clone(), places.config.join("pki"));
     let Place { name, address, endpoint, virtual_address, masters: known } = place;
+    certificates::same_cluster("the token", authorities, &pki)?;
     steps.step("kernel modules and settings", |_| kernel::prepare())?;
     steps.step("certificates and kubeconfigs", |_| {
         for (file, text) in authorities {
@@ -55,13 +56,10 @@ pub(crate) fn join(
             let mut group = Group::reach(&pki, &known).await?;
             vacant(&group.masters().await?, &name, address)?;
             let members = group.add(address).await?;
-            let known = members.iter().filter_map(|member| {
-                let at = group::address(member)?;
-                // One that has not started yet has no name, and this one has that which it gives itself.
-                let named = if at == address { &name } else { &member.name };
-                let name = if named.is_empty() { at.to_string() } else { named.clone() };
-                Some(Master { name, address: at })
-            });
+            let own = |one: Master| {
+                if one.address == address { Master { name: name.clone(), address } } else { one }
+            };
+            let known = group::named(&members).into_iter().map(own);
             Ok::<_, Error>((group, known.collect::<Vec<_>>()))
         })
     });

@@ -1,4 +1,4 @@
-//! Rolling changes of all hosts: masters first, this one as the last of them, then workers.
+//! Rolling changes of all hosts: masters first, this one as the last of those that are ready, then workers.
 //!
 //! Keeps true: nothing is changed before every host has been reached; each host is changed only when all others are ready
 //! again.
@@ -98,6 +98,13 @@ impl Rolling {
     }
 }
 
+/// A host's place in the order of changes. A master that is down comes before those that are up: the change ends there unless
+/// it is ready afterwards, so that no restart costs the store its majority.
+fn turn(role: Role, is_own: bool, is_ready: bool) -> (bool, bool, bool) {
+    let is_worker = role == Role::Worker;
+    (is_worker, is_ready != is_worker, is_own)
+}
+
 /// The hosts in the order of changes, and the names of those that are ready.
 async fn hosts(setup: &Setup) -> Result<(Vec<Target>, BTreeSet<String>)> {
     let report = status::look(setup).await;
@@ -106,7 +113,7 @@ async fn hosts(setup: &Setup) -> Result<(Vec<Target>, BTreeSet<String>)> {
     }
     let own = setup.host.address.to_string();
     let mut hosts = report.hosts;
-    hosts.sort_by_key(|host| (host.role == Role::Worker, host.address == own));
+    hosts.sort_by_key(|host| turn(host.role, host.address == own, host.ready));
     let ready = hosts.iter().filter(|host| host.ready).map(|host| host.name.clone()).collect();
     let target = |host: status::HostReport| Target {
         name: host.name,
@@ -138,5 +145,22 @@ pub(crate) fn execute(ssh: &Ssh, target: &Target, text: &str, mut input: impl Re
             command: "the command there".into(),
             message: command::shorten(&String::from_utf8_lossy(&done.stderr)),
         }),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_master_that_is_down_comes_first() {
+        let order = [
+            turn(Role::Master, false, false),
+            turn(Role::Master, false, true),
+            turn(Role::Master, true, true),
+            turn(Role::Worker, false, true),
+            turn(Role::Worker, false, false),
+        ];
+        assert!(order.is_sorted_by(|one, next| one < next), "{order:?}");
     }
 }

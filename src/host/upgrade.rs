@@ -6,6 +6,7 @@
 use std::{
     fs::File,
     path::{Path, PathBuf},
+    time::Duration,
 };
 
 use k8s_openapi::api::apps::v1::Deployment;
@@ -45,8 +46,14 @@ const INSTALL: &str = "set -e; file=$(mktemp); trap 'rm $file' EXIT; cat >$file;
 /// Upgrades all hosts, or this one.
 pub(crate) fn upgrade(flags: &UpgradeFlags, steps: &Steps, handle: &Handle) -> Result<String> {
     let setup = Setup::read()?;
-    let Some(package) = &flags.package else { return here(&setup, steps, handle) };
-    let version = examine(package)?;
+    let masters = handle.block_on(cluster_version(&setup));
+    let fits = |version: &str| skew::check(setup.host.role, version, &masters);
+    let Some(package) = &flags.package else {
+        fits(serve::version::KUBERNETES)?;
+        return here(&setup, steps, handle);
+    };
+    let (version, kubernetes) = examine(package)?;
+    fits(&kubernetes)?;
     let install = |target: &Target| {
         let file = File::open(package).map_err(Error::file("read", package))?;
         rolling::execute(&flags.ssh, target, INSTALL, file)
@@ -68,8 +75,19 @@ pub(crate) fn upgrade(flags: &UpgradeFlags, steps: &Steps, handle: &Handle) -> R
     Ok(format!("\nAll {} hosts run {version}.\n", hosts.len()))
 }
 
-/// The version of a package, if it can take this program's place.
-fn examine(package: &Path) -> Result<String> {
+/// The version of Kubernetes that the masters run; this program's if they do not answer, as an upgrade may be the repair.
+async fn cluster_version(setup: &Setup) -> String {
+    let kubeconfig = if setup.host.role == Role::Master { "admin.conf" } else { "kubelet.conf" };
+    let asked = async {
+        let client = connect(&setup.host.places.config.join(kubeconfig)).await.ok()?;
+        Some(client.apiserver_version().await.ok()?.git_version)
+    };
+    let answer = tokio::time::timeout(Duration::from_secs(5), asked).await.ok().flatten();
+    answer.unwrap_or_else(|| serve::version::KUBERNETES.to_owned())
+}
+
+/// The version of a package that is this program's, and the version of Kubernetes in it.
+fn examine(package: &Path) -> Result<(String, String)> {
     let file = package.display().to_string();
     let field = |name| command::run("dpkg-deb", &["--field", &file, name]).map(|text| text.trim().to_owned());
     let found = format!("{} for {}", field("Package")?, field("Architecture")?);
@@ -79,8 +97,7 @@ fn examine(package: &Path) -> Result<String> {
     }
     // The first packages do not name it.
     let kubernetes = Some(field("Kubernetes-Version")?).filter(|version| !version.is_empty());
-    skew::check(Role::Master, kubernetes.as_deref().unwrap_or("v1.35.0"), serve::version::KUBERNETES)?;
-    field("Version")
+    Ok((field("Version")?, kubernetes.unwrap_or_else(|| "v1.35.0".into())))
 }
 
 /// Rolls cluster DNS over to the image that the workers have now, unless the cluster has another DNS.

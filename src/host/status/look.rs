@@ -18,7 +18,7 @@ use crate::{
     Result,
     cluster_api::{connect, directly},
     components::{API_PORT, Master, Role, url},
-    group::Group,
+    group::{self, Group},
     setup::Setup,
 };
 
@@ -30,9 +30,9 @@ const LEASES: [&str; 2] = ["kube-scheduler", "kube-controller-manager"];
 /// What masters, nodes and leases say now.
 pub(crate) async fn look(setup: &Setup) -> Report {
     let pki = setup.host.places.config.join("pki");
-    let members = async { Group::reach(&pki, &[setup.host.address]).await?.masters().await };
+    let members = async { Group::reach(&pki, &[setup.host.address]).await?.members().await };
     let known = match timeout(ANSWER, members).await {
-        Ok(Ok(masters)) => masters,
+        Ok(Ok(members)) => group::named(&members),
         // Without a majority the store does not say who they are: this host's agent has written them down.
         _ => setup.cluster.masters.clone(),
     };
