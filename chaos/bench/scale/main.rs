@@ -268,10 +268,24 @@ impl Bench {
             }
             Ok(lists)
         };
-        let lists: u32 = try_join_all(self.connections(1000).await?.into_iter().enumerate().map(lister))
-            .await?
-            .iter()
-            .sum();
+        let listers = try_join_all(self.connections(1000).await?.into_iter().enumerate().map(lister));
+        let lease = async {
+            let mut times = Vec::new();
+            while begun.elapsed() < Duration::from_secs(10) {
+                let asked = Instant::now();
+                read(
+                    &self.client,
+                    "/apis/coordination.k8s.io/v1/namespaces/kube-system/leases/kube-scheduler",
+                )
+                .await?;
+                times.push(asked.elapsed().as_secs_f64() * 1e3);
+                sleep(Duration::from_millis(50)).await;
+            }
+            Ok(times.into_iter().fold(0.0, f64::max))
+        };
+        let (lists, slowest) = tokio::try_join!(listers, lease)?;
+        let lists: u32 = lists.iter().sum();
+        report("1,000 clients that list 500 pods: slowest GET of a Lease, ms", slowest, Goal::AtMost(1000.0));
         report(
             "1,000 clients that list 500 pods: lists a second",
             f64::from(lists) / begun.elapsed().as_secs_f64(),
