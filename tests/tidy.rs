@@ -172,13 +172,13 @@ fn scripts_say_what_they_do() {
 
 /// Files that are no crate's root and that no `mod` names.
 fn orphans(files: &[(String, String)]) -> Vec<String> {
+    let by_path: BTreeSet<String> = files.iter().flat_map(|(parent, text)| by_path(parent, text)).collect();
     let named = |path: &str| {
         let whole = path.strip_suffix("/mod.rs").map_or_else(|| path.to_string(), |p| format!("{p}.rs"));
         let (folder, file) = whole.rsplit_once('/').unwrap_or(("", &whole));
         let declares = |text: &str| text.lines().any(|line| declared(line) == file.strip_suffix(".rs"));
-        files.iter().any(|(parent, text)| {
-            (may_name(parent, folder) && declares(text)) || by_path(parent, text).any(|named| named == path)
-        })
+        by_path.contains(path)
+            || files.iter().any(|(parent, text)| may_name(parent, folder) && declares(text))
     };
     files.iter().map(|(path, _)| path).filter(|path| !is_root(path) && !named(path)).cloned().collect()
 }

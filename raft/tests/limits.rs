@@ -15,6 +15,7 @@ use raft::etcd::pb::{
     watch_client::WatchClient,
     watch_request::RequestUnion,
 };
+use rand::{RngCore, SeedableRng, rngs::SmallRng};
 use rcgen::{BasicConstraints, CertificateParams, IsCa, Issuer, KeyPair};
 use std::{
     path::Path,
@@ -126,7 +127,9 @@ fn write_certificates(folder: &Path) {
 
 /// Values that do not compress, so that what they take on the disk does not depend on when they get there.
 fn put(key: &str, bytes: usize) -> pb::PutRequest {
-    let value: Vec<u8> = rand::random_iter().take(bytes).collect();
+    // Bytes that do not compress. The default generator takes minutes for them in a debug build.
+    let mut value = vec![0; bytes];
+    SmallRng::seed_from_u64(rand::random()).fill_bytes(&mut value);
     pb::PutRequest { key: key.to_owned().into(), value: value.into(), ..Default::default() }
 }
 
