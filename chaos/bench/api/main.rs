@@ -115,6 +115,10 @@ fn measure(arguments: &Arguments) -> Result<Figures> {
             })
         })?;
         let client = runtime.block_on(api::client(&sandbox.kubeconfig()))?;
+        api::wait("the default service account", Duration::from_secs(90), &mut Steps::quiet().say(), || {
+            let account = get("/api/v1/namespaces/default/serviceaccounts/default".into());
+            runtime.block_on(send(&client, account)).map(Ok)
+        })?;
         runtime.block_on(prepare(&client))?;
         clusters.push((sandbox, client));
     }
