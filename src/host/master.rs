@@ -111,5 +111,12 @@ pub(crate) fn leave(setup: &Setup, handle: &Handle) -> Result<bool> {
     // Its own member may be what is wrong with it.
     let others = setup.cluster.masters.iter().map(|master| master.address).filter(|address| *address != own);
     let all: Vec<IpAddr> = std::iter::once(own).chain(others).collect();
-    handle.block_on(async { Group::reach(&pki, &all).await?.remove(own).await })
+    handle.block_on(async {
+        let removed = Group::reach(&pki, &all).await?.remove(own).await;
+        // The leader may cut a removed member off before it has answered it: the others know the outcome.
+        match removed {
+            Err(error) => Group::reach(&pki, &all[1..]).await.map_err(|_| error)?.remove(own).await,
+            removed => removed,
+        }
+    })
 }
