@@ -35,10 +35,14 @@ pub async fn agent(stop: CancellationToken) -> Result<()> {
     let (mut looked, mut said): (Option<Instant>, _) = (None, String::new());
     let mut pause = MEMBERS;
     while stop.run_until_cancelled(tokio::time::sleep(pause)).await.is_some() {
-        let done = match setup.host.role {
-            Role::Master => master(&mut setup, &mut looked).await,
-            Role::Worker => worker(&mut setup).await,
+        let work = async {
+            match setup.host.role {
+                Role::Master => master(&mut setup, &mut looked).await,
+                Role::Worker => worker(&mut setup).await,
+            }
         };
+        // Without the store's majority requests hang, and the host's other components stop only after this one.
+        let Some(done) = stop.run_until_cancelled(Box::pin(work)).await else { break };
         let has_nothing_to_follow = setup.host.role == Role::Worker && setup.cluster.masters.is_empty();
         pause = if done.is_ok() && has_nothing_to_follow { SELDOM } else { MEMBERS };
         // What fails is tried again soon; the log has it once.
@@ -83,7 +87,9 @@ async fn follow_members(setup: &mut Setup) -> Result<()> {
 /// Names the masters to hosts that join, and to workers that have to balance over them by themselves.
 async fn tell_workers(setup: &Setup) -> Result<()> {
     let config = &setup.host.places.config;
-    name_masters(&connect(&config.join("admin.conf")).await?, &endpoint(config)?, &setup.cluster).await
+    let (client, endpoint) = (connect(&config.join("admin.conf")).await?, endpoint(config)?);
+    let named = tokio::time::timeout(MEMBERS, name_masters(&client, &endpoint, &setup.cluster)).await;
+    named.map_err(Error::api("name the masters in kube-public/cluster-info"))?
 }
 
 /// Takes over which masters the cluster names now. One that names none has a balancer, or does not do so yet.
