@@ -160,7 +160,7 @@ pub async fn run(command: Command, stop: CancellationToken) -> Result<()> {
     tokio::select! {
         done = work => {
             let text = done.map_err(Error::api("go on: this program has failed"))??;
-            print!("{text}");
+            steps::print(&text)?;
             Ok(())
         }
         () = stop.cancelled() => Err(Error::Refused("interrupted: what was begun may be half done".into())),

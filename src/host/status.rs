@@ -68,7 +68,7 @@ pub(crate) fn doctor(flags: &StatusFlags, handle: &Handle) -> Result<String> {
         0 if flags.output == Output::Table => Ok("Nothing is wrong.\n".into()),
         0 => Ok(text),
         count => {
-            print!("{text}");
+            crate::steps::print(&text)?;
             Err(Error::Refused(format!(
                 "the cluster has {count} problem{}",
                 if count == 1 { "" } else { "s" }

@@ -1,10 +1,28 @@
 //! Telling the person at the terminal what is going on: one line per step with its time, and what a long step
 //! waits for.
 
-use std::time::{Duration, Instant};
+use std::{
+    io::{self, Write},
+    time::{Duration, Instant},
+};
+
+use crate::Error;
 
 /// After how long a step says what it waits for, and how often again.
 const PATIENCE: Duration = Duration::from_secs(5);
+
+/// Prints a command's result. A reader that has ended, such as `head`, is no error.
+pub(crate) fn print(text: &str) -> crate::Result<()> {
+    match io::stdout().write_all(text.as_bytes()) {
+        Err(error) if error.kind() == io::ErrorKind::BrokenPipe => Ok(()),
+        written => written.map_err(Error::file("write to", "the standard output")),
+    }
+}
+
+/// Prints a line of progress. A change of a host goes on when nobody reads it.
+fn progress(line: &str) {
+    let _ = writeln!(io::stdout(), "{line}");
+}
 
 /// Prints steps to the standard output, or nothing.
 pub struct Steps {
@@ -49,7 +67,7 @@ impl Steps {
         let done = work(&mut self.say());
         let mark = if done.is_ok() { "ok    " } else { "failed" };
         if !self.quiet {
-            println!("{mark}  {name:<44} {:>6.1} s", start.elapsed().as_secs_f64());
+            progress(&format!("{mark}  {name:<44} {:>6.1} s", start.elapsed().as_secs_f64()));
         }
         done
     }
@@ -66,7 +84,7 @@ impl Say {
     /// Says what the step has met.
     pub(crate) fn note(&mut self, text: &str) {
         if !self.quiet {
-            println!("  …     {text}");
+            progress(&format!("  …     {text}"));
         }
         self.last = Instant::now();
     }
