@@ -93,8 +93,13 @@ pub(crate) fn resolvers() -> &'static Path {
     if real.exists() { real } else { Path::new("/etc/resolv.conf") }
 }
 
+/// Whether this host has a name server that pods can ask.
+pub(crate) fn has_resolver() -> bool {
+    has_servers(&std::fs::read_to_string(resolvers()).unwrap_or_default())
+}
+
 /// Whether a file names name servers that pods can ask.
-pub(crate) fn has_servers(text: &str) -> bool {
+fn has_servers(text: &str) -> bool {
     let servers = text.lines().filter_map(|line| line.trim().strip_prefix("nameserver"));
     servers.map(str::trim).any(|server| server.parse::<IpAddr>().is_ok_and(|address| !address.is_loopback()))
 }

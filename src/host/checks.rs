@@ -146,7 +146,7 @@ fn look(role: Role) -> Machine {
         drops_forwarded: printed("nft", &["list", "chain", "ip", "filter", "FORWARD"])
             .contains("policy drop;")
             || printed("iptables", &["-S", "FORWARD"]).contains("-P FORWARD DROP"),
-        lacks_resolver: !address::has_servers(&fs::read_to_string(address::resolvers()).unwrap_or_default()),
+        lacks_resolver: !address::has_resolver(),
         has_swap: fs::read_to_string("/proc/swaps").is_ok_and(|table| table.lines().count() > 1),
         is_unsynchronized: printed("timedatectl", &["show", "--property=NTPSynchronized", "--value"]).trim()
             == "no",

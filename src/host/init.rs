@@ -144,8 +144,7 @@ pub(crate) fn endpoint(given: Option<&str>, address: IpAddr) -> Result<String> {
 
 /// Names of the world are asked for at the nodes' name servers, if there are any.
 fn forward() -> Option<String> {
-    let text = fs::read_to_string(address::resolvers()).unwrap_or_default();
-    address::has_servers(&text).then(|| {
+    address::has_resolver().then(|| {
         "apiVersion: v1\nkind: ConfigMap\nmetadata: {name: kube-dns, namespace: kube-system}\n\
          data: {forward: /etc/resolv.conf}\n"
             .to_owned()
