@@ -113,9 +113,9 @@ pub struct KubeconfigFlags {
     /// Who the certificate is for.
     #[arg(long, default_value = "kubernetes-admin")]
     pub user: String,
-    /// The user's group.
+    /// A group of the user; repeat the flag for several.
     #[arg(long, default_value = "system:masters")]
-    pub group: String,
+    pub group: Vec<String>,
 }
 
 /// Flags of `trireme admin token`.

@@ -15,6 +15,7 @@ use crate::kubeconfig::{Credential, Kubeconfig};
 use crate::{Error, PkiFlags, Role};
 
 mod authority;
+mod groups;
 mod leaf;
 mod rotation;
 
@@ -178,11 +179,11 @@ pub fn ensure_host(host: &Host) -> Result<(), Error> {
         if role.is_some_and(|r| r != host.role) {
             continue;
         }
-        let path = host.dir.join(file);
+        let (path, groups) = (host.dir.join(file), [group.to_owned()]);
         if host.renew {
-            issue_user(&shared, &host.endpoint, user, group)?.write(&path)?;
+            issue_user(&shared, &host.endpoint, user, &groups)?.write(&path)?;
         } else {
-            ensure_user(&shared, &path, &host.endpoint, user, group)?;
+            ensure_user(&shared, &path, &host.endpoint, user, &groups)?;
         }
     }
     match host.role {
@@ -229,10 +230,16 @@ fn ensure_leaf(shared: &Shared, host: &Host, row: &Row) -> Result<(), Error> {
 fn subject(host: &Host, row: &Row) -> Subject {
     Subject {
         common_name: row.common_name.replace("HOST", &host.name),
-        organization: row.organization.into(),
+        organizations: organizations(&[row.organization.into()]),
         names: names(host, row.names),
         usage: row.usage,
     }
+}
+
+/// Each group once, in the given order. An empty name stands for none.
+fn organizations(groups: &[String]) -> Vec<String> {
+    let is_new = |(at, group): &(usize, &String)| !group.is_empty() && !groups[..*at].contains(group);
+    groups.iter().enumerate().filter(is_new).map(|(_, group)| group.clone()).collect()
 }
 
 fn names(host: &Host, kind: Names) -> Vec<String> {
@@ -260,17 +267,18 @@ fn names(host: &Host, kind: Names) -> Vec<String> {
 ///
 /// # Errors
 /// When the folder has no authority's key.
-pub fn user(authorities: &Path, endpoint: &str, user: &str, group: &str) -> Result<Kubeconfig, Error> {
-    issue_user(&Shared::ensure(authorities)?, endpoint, user, group)
+pub fn user(authorities: &Path, endpoint: &str, user: &str, groups: &[String]) -> Result<Kubeconfig, Error> {
+    issue_user(&Shared::ensure(authorities)?, endpoint, user, groups)
 }
 
-fn user_subject(user: &str, group: &str) -> Subject {
-    Subject { common_name: user.into(), organization: group.into(), names: Vec::new(), usage: Usage::Client }
+fn user_subject(user: &str, groups: &[String]) -> Subject {
+    let organizations = organizations(groups);
+    Subject { common_name: user.into(), organizations, names: Vec::new(), usage: Usage::Client }
 }
 
-fn issue_user(shared: &Shared, endpoint: &str, user: &str, group: &str) -> Result<Kubeconfig, Error> {
+fn issue_user(shared: &Shared, endpoint: &str, user: &str, groups: &[String]) -> Result<Kubeconfig, Error> {
     let authority = shared.authority(By::Cluster);
-    let (certificate, key) = leaf::issue(authority, &user_subject(user, group))?;
+    let (certificate, key) = leaf::issue(authority, &user_subject(user, groups))?;
     Ok(Kubeconfig {
         endpoint: endpoint.into(),
         authority: authority.certificate.clone(),
@@ -285,14 +293,14 @@ pub(crate) fn ensure_user(
     path: &Path,
     endpoint: &str,
     user: &str,
-    group: &str,
+    groups: &[String],
 ) -> Result<(), Error> {
-    let (authority, subject) = (shared.authority(By::Cluster), user_subject(user, group));
+    let (authority, subject) = (shared.authority(By::Cluster), user_subject(user, groups));
     let there = files::read(path)?.and_then(|text| Kubeconfig::parse(&text));
     if there.is_some_and(|kubeconfig| good(&kubeconfig, endpoint, authority, &subject)) {
         return Ok(());
     }
-    issue_user(shared, endpoint, user, group)?.write(path)
+    issue_user(shared, endpoint, user, groups)?.write(path)
 }
 
 fn good(kubeconfig: &Kubeconfig, endpoint: &str, authority: &Authority, subject: &Subject) -> bool {

@@ -11,9 +11,9 @@ use crate::{Error, Result, cluster_api::endpoint, components::Places, init};
 pub struct KubeconfigFlags {
     /// The user's name, as bindings of roles have it.
     pub user: String,
-    /// The user's group, as bindings of roles have it. system:masters may do anything.
-    #[arg(long, default_value = "")]
-    pub group: String,
+    /// A group of the user, as bindings of roles have it; repeat the flag for several. system:masters may do anything.
+    #[arg(long)]
+    pub group: Vec<String>,
     /// The file to write, for its owner only. By default the standard output.
     #[arg(long)]
     pub out: Option<PathBuf>,
@@ -26,7 +26,7 @@ pub struct KubeconfigFlags {
 pub(crate) fn kubeconfig(flags: &KubeconfigFlags) -> Result<String> {
     let config = Places::standard().config;
     let pki = config.join("pki");
-    if !pki.join("ca.key").exists() {
+    if !pki.join("ca.key").try_exists().map_err(Error::file("read", &pki))? {
         return Err(Error::Refused("only a master can vouch for users: type this on one".into()));
     }
     if flags.user.trim().is_empty() {

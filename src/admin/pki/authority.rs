@@ -1,9 +1,10 @@
 //! The authorities of a cluster and the service-account key: made once, then only read.
 
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use base64::{Engine, prelude::BASE64_STANDARD};
-use rcgen::{BasicConstraints, CertificateParams, DnType, IsCa, Issuer, KeyPair, KeyUsagePurpose};
+use rcgen::{BasicConstraints, CertificateParams, IsCa, Issuer, KeyPair, KeyUsagePurpose};
 
 use super::{By, CROSS, ENCRYPTION, leaf};
 use crate::files::{self, Mode};
@@ -17,8 +18,8 @@ pub(super) const AUTHORITIES: [(By, &str, &str); 4] = [
     (By::Kubelets, "kubelet-ca", "kubelet-ca"),
 ];
 
-/// Years that an authority lives.
-const AUTHORITY_YEARS: u32 = 10;
+/// How long an authority lives.
+const LIFE: Duration = Duration::from_secs(10 * 365 * leaf::DAY);
 
 /// One authority: its certificate as PEM, and what signs with its key.
 pub(crate) struct Authority {
@@ -139,10 +140,10 @@ impl Draft {
         let failed = |source| Error::Issue { what: format!("the authority {name}"), source };
         let mut params = CertificateParams::new(Vec::new()).map_err(failed)?;
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
-        params.distinguished_name = leaf::name(&[(DnType::CommonName, name)]);
+        params.distinguished_name = leaf::name(name);
         params.key_usages =
             vec![KeyUsagePurpose::DigitalSignature, KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
-        (params.not_before, params.not_after) = leaf::validity(AUTHORITY_YEARS);
+        (params.not_before, params.not_after) = leaf::validity(LIFE);
         let key = KeyPair::generate().map_err(failed)?;
         let certificate = params.self_signed(&key).map_err(failed)?.pem();
         Ok(Self { params, key, certificate })

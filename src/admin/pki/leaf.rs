@@ -12,16 +12,17 @@ use x509_parser::extensions::GeneralName;
 use x509_parser::pem::parse_x509_pem;
 use x509_parser::prelude::{FromDer, X509Certificate};
 
-use super::Authority;
+use super::{Authority, groups::with_groups};
 use crate::Error;
 
-/// Years that a certificate lives.
-const LEAF_YEARS: u32 = 1;
+/// How long a certificate lives.
+const LIFE: Duration = Duration::from_secs(365 * DAY);
 /// A certificate with less life left than this is made again.
 const RENEW_BEFORE: Duration = Duration::from_secs(90 * DAY);
 /// Clocks of a cluster differ by less than this.
 const CLOCK_SKEW: Duration = Duration::from_secs(600);
-const DAY: u64 = 24 * 3600;
+/// In seconds.
+pub(super) const DAY: u64 = 24 * 3600;
 
 /// What a certificate may be used for on the wire.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -45,8 +46,8 @@ impl Usage {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Subject {
     pub(crate) common_name: String,
-    /// The user's group; empty for none.
-    pub(crate) organization: String,
+    /// The user's groups.
+    pub(crate) organizations: Vec<String>,
     /// DNS names and addresses as text.
     pub(crate) names: Vec<String>,
     pub(crate) usage: Usage,
@@ -54,29 +55,36 @@ pub(crate) struct Subject {
 
 /// A fresh key and its certificate: (certificate, key), both PEM.
 pub(crate) fn issue(authority: &Authority, subject: &Subject) -> Result<(String, String), Error> {
+    issue_for(authority, subject, LIFE)
+}
+
+/// The same with another length of life.
+pub(super) fn issue_for(
+    authority: &Authority,
+    subject: &Subject,
+    life: Duration,
+) -> Result<(String, String), Error> {
     let failed =
         |source| Error::Issue { what: format!("the certificate of {}", subject.common_name), source };
     let mut params = CertificateParams::new(Vec::new()).map_err(failed)?;
-    let mut parts = vec![(DnType::CommonName, subject.common_name.as_str())];
-    if !subject.organization.is_empty() {
-        parts.push((DnType::OrganizationName, subject.organization.as_str()));
-    }
-    params.distinguished_name = name(&parts);
+    params.distinguished_name = name(&subject.common_name);
     params.subject_alt_names = subject.names.iter().map(|n| san(n)).collect::<Result<_, _>>()?;
     params.key_usages = vec![KeyUsagePurpose::DigitalSignature, KeyUsagePurpose::KeyEncipherment];
     params.extended_key_usages = subject.usage.purposes();
     params.use_authority_key_identifier_extension = true;
-    (params.not_before, params.not_after) = validity(LEAF_YEARS);
+    (params.not_before, params.not_after) = validity(life);
     let key = KeyPair::generate().map_err(failed)?;
     let certificate = params.signed_by(&key, &authority.issuer).map_err(failed)?;
-    Ok((certificate.pem(), key.serialize_pem()))
+    let certificate = match subject.organizations.as_slice() {
+        [] => certificate.pem(),
+        groups => with_groups(certificate.der(), groups, authority.issuer.key()).map_err(failed)?,
+    };
+    Ok((certificate, key.serialize_pem()))
 }
 
-pub(crate) fn name(parts: &[(DnType, &str)]) -> DistinguishedName {
+pub(crate) fn name(common_name: &str) -> DistinguishedName {
     let mut name = DistinguishedName::new();
-    for (kind, value) in parts {
-        name.push(kind.clone(), *value);
-    }
+    name.push(DnType::CommonName, common_name);
     name
 }
 
@@ -90,10 +98,10 @@ fn san(text: &str) -> Result<SanType, Error> {
     }
 }
 
-/// From a little before now (clocks differ) until `years` later; the fields that rcgen wants them for.
-pub(crate) fn validity<T: From<SystemTime>>(years: u32) -> (T, T) {
+/// From a little before now (clocks differ) until `life` later; the fields that rcgen wants them for.
+pub(crate) fn validity<T: From<SystemTime>>(life: Duration) -> (T, T) {
     let start = SystemTime::now() - CLOCK_SKEW;
-    (start.into(), (start + Duration::from_secs(u64::from(years) * 365 * DAY)).into())
+    (start.into(), (start + life).into())
 }
 
 /// Whether a certificate on disk still is what `issue` would make: key, authority, names, use, life.
@@ -140,7 +148,7 @@ fn says(certificate: &X509Certificate<'_>, subject: &Subject) -> bool {
         .flatten()
         .map_or((false, false), |e| (e.value.server_auth, e.value.client_auth));
     common == Some(subject.common_name.as_str())
-        && organizations.concat() == subject.organization
+        && organizations == subject.organizations
         && names == subject.names.iter().cloned().collect()
         && server == (subject.usage != Usage::Client)
         && client == (subject.usage != Usage::Server)

@@ -71,6 +71,61 @@ fn renewal_changes_what_is_issued_and_no_authority() {
 }
 
 #[test]
+fn a_certificate_is_renewed_90_days_before_its_end() {
+    let root = tempfile::tempdir().unwrap();
+    let master = host(root.path(), Role::Master, "m1", &[]);
+    ensure_host(&master).unwrap();
+    let shared = Shared::ensure(&master.shared).unwrap();
+    let authority = shared.authority(By::Cluster);
+    let (server, admin) = (master.dir.join("pki/apiserver.crt"), master.dir.join("admin.conf"));
+    let texts = || [&server, &admin].map(|file| fs::read_to_string(file).unwrap());
+    let renewed = |days: u64| {
+        let life = std::time::Duration::from_secs(days * leaf::DAY);
+        let (certificate, key) = leaf::issue_for(authority, &subject(&master, &MASTER[0]), life).unwrap();
+        fs::write(&server, certificate).unwrap();
+        fs::write(server.with_extension("key"), key).unwrap();
+        let user = user_subject("kubernetes-admin", &["system:masters".into()]);
+        let (certificate, key) = leaf::issue_for(authority, &user, life).unwrap();
+        let credential = Credential::Certificate { certificate, key };
+        Kubeconfig { credential, ..Kubeconfig::parse(&texts()[1]).unwrap() }.write(&admin).unwrap();
+        let before = texts();
+        ensure_host(&master).unwrap();
+        [0, 1].map(|at| texts()[at] != before[at])
+    };
+    assert_eq!([renewed(91), renewed(89), renewed(0)], [[false; 2], [true; 2], [true; 2]]);
+}
+
+#[test]
+fn a_user_has_all_groups_in_a_certificate_that_servers_accept() {
+    use rustls::pki_types::{CertificateDer, UnixTime, pem::PemObject};
+    let root = tempfile::tempdir().unwrap();
+    let check = |groups: &[&str], expect: &[&str]| {
+        let groups: Vec<String> = groups.iter().map(|group| (*group).into()).collect();
+        let made = user(root.path(), "https://10.90.0.2:6443", "ada", &groups).unwrap();
+        let Credential::Certificate { certificate, .. } = &made.credential else { panic!("{made:?}") };
+        let certificate = CertificateDer::from_pem_slice(certificate.as_bytes()).unwrap();
+        let mut roots = rustls::RootCertStore::empty();
+        roots.add(CertificateDer::from_pem_slice(made.authority.as_bytes()).unwrap()).unwrap();
+        let provider = std::sync::Arc::new(rustls::crypto::aws_lc_rs::default_provider());
+        let verifier = rustls::server::WebPkiClientVerifier::builder_with_provider(roots.into(), provider);
+        verifier.build().unwrap().verify_client_cert(&certificate, &[], UnixTime::now()).unwrap();
+        let (_, parsed) = X509Certificate::from_der(&certificate).unwrap();
+        let found: Vec<&str> =
+            parsed.subject().iter_organization().map(|one| one.as_str().unwrap()).collect();
+        assert_eq!(found, expect);
+        assert_eq!(parsed.subject().iter_common_name().next().unwrap().as_str().unwrap(), "ada");
+    };
+    check(&[], &[]);
+    check(&[""], &[]);
+    check(&["builders"], &["builders"]);
+    check(&["one", "cn=two,dc=org", "one", "prüfer"], &["one", "cn=two,dc=org", "prüfer"]);
+    // The lengths at which DER takes a further byte.
+    let long = [127, 128, 255, 256].map(|length| "g".repeat(length));
+    let long = long.each_ref().map(String::as_str);
+    check(&long, &long);
+}
+
+#[test]
 fn private_files_are_private_and_a_worker_has_no_keys() {
     let root = tempfile::tempdir().unwrap();
     ensure_host(&host(root.path(), Role::Master, "m1", &[])).unwrap();
