@@ -2,7 +2,7 @@
 //!
 //! Keeps true: what the cluster keeps of them is sealed with a key that only the line has that is typed there.
 
-use std::{collections::BTreeMap, fs, path::Path};
+use std::{collections::BTreeMap, fs, os::unix::fs::PermissionsExt, path::Path};
 
 use aws_lc_rs::{
     aead::{AES_256_GCM, Aad, NONCE_LEN, Nonce, RandomizedNonceKey},
@@ -54,6 +54,15 @@ pub(crate) fn write(pki: &Path, file: &str, text: &str) -> Result<()> {
     let is_secret = file.ends_with(".key") || file == admin::ENCRYPTION;
     let mode = if is_secret { admin::Mode::Secret } else { admin::Mode::Public };
     Ok(admin::write(&pki.join(file), text, mode)?)
+}
+
+/// Leaves the folders with keys to their owner alone, also those that an earlier version has made.
+pub(crate) fn protect(pki: &Path) -> Result<()> {
+    for folder in [pki.to_owned(), pki.join("etcd")].into_iter().filter(|folder| folder.exists()) {
+        let set = fs::set_permissions(&folder, fs::Permissions::from_mode(0o700));
+        set.map_err(Error::file("set the mode of", folder))?;
+    }
+    Ok(())
 }
 
 /// Refuses to replace the keys of another cluster, which may be their only copy. `what` names where the new ones come from.
@@ -192,7 +201,6 @@ mod tests {
 
     #[test]
     fn a_cluster_that_encrypts_hands_its_key_on() {
-        use std::os::unix::fs::PermissionsExt;
         let pki = tempfile::tempdir().unwrap();
         let has_it = || files(pki.path()).any(|file| file == admin::ENCRYPTION);
         assert!(!has_it(), "an older cluster");
@@ -200,6 +208,19 @@ mod tests {
         assert!(has_it());
         let mode = fs::metadata(pki.path().join(admin::ENCRYPTION)).unwrap().permissions().mode();
         assert_eq!(mode & 0o777, 0o600);
+    }
+
+    #[test]
+    fn folders_with_keys_are_their_owners_alone() {
+        let config = tempfile::tempdir().unwrap();
+        let pki = config.path().join("pki");
+        let mode = |folder: &Path| fs::metadata(folder).unwrap().permissions().mode() & 0o777;
+        write(&pki, "ca.crt", "a worker's").unwrap();
+        protect(&pki).unwrap();
+        write(&pki, "etcd/ca.key", "a master's").unwrap();
+        fs::set_permissions(&pki, fs::Permissions::from_mode(0o755)).unwrap();
+        protect(&pki).unwrap();
+        assert_eq!((mode(&pki), mode(&pki.join("etcd"))), (0o700, 0o700));
     }
 
     #[test]

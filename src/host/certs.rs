@@ -4,6 +4,7 @@
 
 use std::{
     fs,
+    io::ErrorKind,
     path::{Path, PathBuf},
 };
 
@@ -84,7 +85,10 @@ pub(crate) fn list(output: Output) -> Result<String> {
 }
 
 fn collect(folder: &Path, now: Timestamp, rows: &mut Vec<Row>) -> Result<()> {
-    let Ok(entries) = fs::read_dir(folder) else { return Ok(()) };
+    let entries = match fs::read_dir(folder) {
+        Err(error) if error.kind() == ErrorKind::NotFound => return Ok(()),
+        read => read.map_err(Error::file("read", folder))?,
+    };
     for entry in entries {
         let file = entry.map_err(Error::file("read", folder))?.path();
         if file.is_dir() {

@@ -9,7 +9,7 @@ use admin::Mode;
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    Error, Result, address, balancer, command,
+    Error, Result, address, balancer, certificates, command,
     components::{Cluster, Host, Places, Role, together},
     kernel,
 };
@@ -74,6 +74,7 @@ impl Setup {
 
     /// Writes down what this host is, and has systemd run it, now and at every start of the machine.
     pub(crate) fn start(&self) -> Result<()> {
+        certificates::protect(&self.host.places.config.join("pki"))?;
         self.write()?;
         balancer::configure(self)?;
         let program = std::env::current_exe().map_err(Error::file("find", "this program"))?;
