@@ -43,6 +43,10 @@ pub(crate) const ROLES: &str = include_str!("../../deploy/addons/bootstrap.yaml"
 const ADDONS: [&str; 3] =
     [ROLES, include_str!("../../deploy/addons/dns.yaml"), include_str!("../../deploy/addons/storage.yaml")];
 
+/// Has DNS ask the nodes' name servers for names outside the cluster.
+const FORWARD: &str = "apiVersion: v1\nkind: ConfigMap\nmetadata: {name: kube-dns, namespace: kube-system}\n\
+                       data: {forward: /etc/resolv.conf}\n";
+
 /// How long the first token lives.
 const DAY: Duration = Duration::from_secs(24 * 3600);
 
@@ -66,8 +70,7 @@ pub(crate) fn init(flags: InitFlags, steps: &Steps, runtime: &Handle) -> Result<
     let cluster = Cluster { token, masters, hasty: false, joined: false, virtual_address };
     let setup = Setup { cluster, host: Host { name, address, role: Role::Master, places } };
     steps.step("start", |_| setup.start())?;
-    let addons: Vec<String> = ADDONS.into_iter().map(str::to_owned).chain(forward()).collect();
-    open(&setup, &endpoint, &addons, steps, runtime)
+    open(&setup, &endpoint, &addons(address::has_resolver()), steps, runtime)
 }
 
 /// The endpoint's address, if the masters are to carry it; then this host must have what that takes.
@@ -142,13 +145,9 @@ pub(crate) fn endpoint(given: Option<&str>, address: IpAddr) -> Result<String> {
     Ok(format!("https://{host}:{}", uri.port_u16().unwrap_or(API_PORT)))
 }
 
-/// Names of the world are asked for at the nodes' name servers, if there are any.
-fn forward() -> Option<String> {
-    address::has_resolver().then(|| {
-        "apiVersion: v1\nkind: ConfigMap\nmetadata: {name: kube-dns, namespace: kube-system}\n\
-         data: {forward: /etc/resolv.conf}\n"
-            .to_owned()
-    })
+/// The manifests of a new cluster. DNS reads where it forwards to at its start, so that comes first.
+fn addons(has_resolver: bool) -> Vec<String> {
+    has_resolver.then_some(FORWARD).into_iter().chain(ADDONS).map(str::to_owned).collect()
 }
 
 /// Gives root's kubectl the cluster, unless it has one.
@@ -170,7 +169,43 @@ pub(crate) fn for_kubectl(admin: &Path) -> String {
 
 #[cfg(test)]
 mod tests {
+    use serde_json::{Value, json};
+
     use super::*;
+
+    #[test]
+    fn dns_forwards_where_the_host_has_a_name_server() {
+        let objects = |has_resolver| -> Vec<Value> {
+            let all = addons(has_resolver).join("\n---\n");
+            all.split("\n---\n").map(|text| serde_saphyr::from_str(text).unwrap()).collect()
+        };
+        let place = |objects: &[Value], kind: &str| {
+            objects.iter().position(|one| one["kind"] == kind && one["metadata"]["name"] == "kube-dns")
+        };
+        assert_eq!(place(&objects(false), "ConfigMap"), None);
+        let all = objects(true);
+        let (map, dns) = (place(&all, "ConfigMap").unwrap(), place(&all, "Deployment").unwrap());
+        assert!(map < dns, "a pod that starts before it would never forward");
+        assert_eq!(all[map]["data"], json!({"forward": "/etc/resolv.conf"}));
+        assert_eq!(all[map]["metadata"]["namespace"], all[dns]["metadata"]["namespace"]);
+        let variables = all[dns]["spec"]["template"]["spec"]["containers"][0]["env"].as_array().unwrap();
+        let forward = variables.iter().find(|one| one["name"] == "DNS_FORWARD").unwrap();
+        let source = json!({"name": "kube-dns", "key": "forward", "optional": true});
+        assert_eq!(forward["valueFrom"]["configMapKeyRef"], source);
+    }
+
+    #[test]
+    fn an_existing_balancer_is_used_and_not_replaced() {
+        let (address, config) = (IpAddr::from([10, 0, 0, 1]), tempfile::tempdir().unwrap());
+        let url = endpoint(Some("127.0.0.2:8443"), address).unwrap();
+        assert_eq!(carried(&url).unwrap(), None, "somebody has the address");
+        let master = described("m1", address, &url, config.path());
+        assert_eq!(master.sans, ["127.0.0.2"]);
+        admin::ensure_host(&master).unwrap();
+        assert_eq!(crate::cluster_api::endpoint(config.path()).unwrap(), url);
+        let cluster = Cluster { masters: vec![Master { name: "m1".into(), address }], ..Cluster::default() };
+        assert_eq!(ClusterInfo::new(&url, "authority", &cluster).addresses(), "127.0.0.2:8443");
+    }
 
     #[test]
     fn endpoints_as_people_type_them() {

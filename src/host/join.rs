@@ -315,7 +315,10 @@ fn pressure(node: &Node) -> Option<String> {
 
 #[cfg(test)]
 mod tests {
-    use std::net::TcpListener;
+    use std::{
+        io::{BufRead, BufReader, Write},
+        net::TcpListener,
+    };
 
     use serde_json::json;
 
@@ -369,6 +372,36 @@ mod tests {
         assert_eq!(seconds_ahead("Wed, 23 Dec 2026 10:12:17 GMT", now), Some(0));
         assert_eq!(seconds_ahead("Wed, 23 Dec 2026 11:12:17 GMT", now), Some(-3600));
         assert_eq!(seconds_ahead("yesterday", now), None);
+    }
+
+    /// The URL of a server whose clock is ahead by so many seconds, and that has nothing.
+    fn server_ahead(seconds: i64) -> String {
+        let server = TcpListener::bind("127.0.0.1:0").unwrap();
+        let url = format!("http://{}", server.local_addr().unwrap());
+        std::thread::spawn(move || {
+            for mut stream in server.incoming().flatten() {
+                BufReader::new(&stream).lines().map_while(|line| line.ok()).find(String::is_empty);
+                let time = Timestamp::from_second(Timestamp::now().as_second() + seconds).unwrap();
+                let date = rfc2822::DateTimePrinter::new().timestamp_to_rfc9110_string(&time).unwrap();
+                let head = format!("HTTP/1.1 404 Not Found\r\nDate: {date}\r\nContent-Length: 0\r\n");
+                let _ = stream.write_all(format!("{head}Connection: close\r\n\r\n").as_bytes());
+            }
+        });
+        url
+    }
+
+    #[test]
+    fn a_host_whose_clock_is_off_is_refused() {
+        let runtime = tokio::runtime::Runtime::new().unwrap();
+        let check = |seconds: i64, expect: &str| {
+            let found = runtime.block_on(discover(&server_ahead(seconds), &Token::random(), "sha256:00"));
+            let error = found.err().unwrap().to_string();
+            assert!(error.contains(expect), "{seconds}: {error}");
+            assert_eq!(error.contains("timedatectl set-ntp true"), seconds != 0, "{seconds}: {error}");
+        };
+        check(3600, "s behind that of the cluster");
+        check(-3600, "s ahead of that of the cluster");
+        check(0, "cannot find a cluster");
     }
 
     #[test]
