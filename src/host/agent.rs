@@ -1,5 +1,6 @@
 //! `trireme agent`: what a host does for itself while it runs. It follows which masters there are, for its balancer and, on
-//! a master, for its next start. A master also renews its certificates long before they end.
+//! a master, for its next start. It keeps the firewall open for pods. A master also renews its certificates long before they
+//! end, and notes for `trireme doctor` since when the masters are as they are.
 
 use std::{
     fs,
@@ -17,11 +18,13 @@ use crate::{
     cluster_info::{ClusterInfo, name_masters},
     command,
     components::{Master, Role, nameless},
+    firewall,
     group::Group,
     setup::Setup,
+    status,
 };
 
-/// How often it is asked who the masters are.
+/// How often it is asked who the masters are, how they are, and what the firewall does.
 const MEMBERS: Duration = Duration::from_secs(10);
 /// How often certificates are looked at, and whether a cluster with a balancer has lost it.
 const SELDOM: Duration = Duration::from_secs(3600);
@@ -31,7 +34,46 @@ const SELDOM: Duration = Duration::from_secs(3600);
 /// # Errors
 /// When this host was not set up.
 pub async fn agent(stop: CancellationToken) -> Result<()> {
-    let mut setup = Setup::read()?;
+    let setup = Setup::read()?;
+    let is_master = setup.host.role == Role::Master;
+    // Side by side: without the store's majority, following the masters hangs.
+    tokio::join!(
+        follow(setup, &stop),
+        stop.run_until_cancelled(keep_firewall_open()),
+        stop.run_until_cancelled(Box::pin(keep_history(is_master))),
+    );
+    Ok(())
+}
+
+async fn keep_firewall_open() {
+    let mut said = String::new();
+    loop {
+        warn_once(block_in_place(firewall::open), &mut said);
+        tokio::time::sleep(MEMBERS).await;
+    }
+}
+
+async fn keep_history(is_master: bool) {
+    if !is_master {
+        return;
+    }
+    let mut said = String::new();
+    loop {
+        warn_once(status::note().await, &mut said);
+        tokio::time::sleep(MEMBERS).await;
+    }
+}
+
+/// Logs a failure, unless it is the one that was `said` last: what fails is tried again soon.
+fn warn_once(done: Result<()>, said: &mut String) {
+    let failure = done.err().map(|error| error.whole()).unwrap_or_default();
+    if !failure.is_empty() && failure != *said {
+        tracing::warn!("{failure}");
+    }
+    *said = failure;
+}
+
+async fn follow(mut setup: Setup, stop: &CancellationToken) {
     let (mut looked, mut said): (Option<Instant>, _) = (None, String::new());
     let mut pause = MEMBERS;
     while stop.run_until_cancelled(tokio::time::sleep(pause)).await.is_some() {
@@ -45,14 +87,8 @@ pub async fn agent(stop: CancellationToken) -> Result<()> {
         let Some(done) = stop.run_until_cancelled(Box::pin(work)).await else { break };
         let has_nothing_to_follow = setup.host.role == Role::Worker && setup.cluster.masters.is_empty();
         pause = if done.is_ok() && has_nothing_to_follow { SELDOM } else { MEMBERS };
-        // What fails is tried again soon; the log has it once.
-        let failure = done.err().map(|error| error.whole()).unwrap_or_default();
-        if !failure.is_empty() && failure != said {
-            tracing::warn!("{failure}");
-        }
-        said = failure;
+        warn_once(done, &mut said);
     }
-    Ok(())
 }
 
 async fn master(setup: &mut Setup, looked: &mut Option<Instant>) -> Result<()> {

@@ -16,15 +16,16 @@ use std::{
 
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
-use sha2::{Digest, Sha256};
 use tar::{Archive, Builder, Header};
 use tokio::runtime::Handle;
 
 use crate::{
     Error, Result, Steps, address, certificates, checks,
-    cluster_api::{endpoint, stranger},
+    cluster_api::{endpoint, is_serving, stranger},
+    cluster_info::ClusterInfo,
     command,
     components::{API_PORT, Cluster, Host, Master, Places, Role, is_unbalanced, url},
+    former::{self, sum},
     group::Group,
     init, kernel,
     setup::Setup,
@@ -55,6 +56,9 @@ pub struct RestoreFlags {
     /// The address at which other hosts reach this one, instead of that of the default route.
     #[arg(long)]
     pub address: Option<IpAddr>,
+    /// Go on although this host was last a master of another cluster than the saved one.
+    #[arg(long)]
+    pub other_cluster: bool,
 }
 
 /// What stands in `backup.json`.
@@ -144,10 +148,6 @@ fn header() -> Header {
     header
 }
 
-fn sum(bytes: &[u8]) -> String {
-    Sha256::digest(bytes).iter().map(|byte| format!("{byte:02x}")).collect()
-}
-
 /// Makes this host the first master of a cluster that begins with what was saved.
 pub(crate) fn restore(flags: &RestoreFlags, steps: &Steps, handle: &Handle) -> Result<String> {
     steps.step("checks", |say| checks::check(Role::Master, say))?;
@@ -155,10 +155,14 @@ pub(crate) fn restore(flags: &RestoreFlags, steps: &Steps, handle: &Handle) -> R
     let places = Places::standard();
     let saved = places.store.with_extension("restored");
     let (contents, authorities) = steps.step("the file", |_| unpack(&flags.file, &saved))?;
-    certificates::same_cluster("the backup", &authorities, &places.config.join("pki"))
-        .inspect_err(|_| forget(&saved))?;
-    let carried =
-        steps.step("the endpoint", |_| vacant(&contents, handle)).inspect_err(|_| forget(&saved))?;
+    let welcome = || {
+        certificates::same_cluster("the backup", &authorities, &places.config.join("pki"))?;
+        if let Some(identity) = contents.pki.get(former::KEY).filter(|_| !flags.other_cluster) {
+            former::check(Path::new(former::FILE), identity)?;
+        }
+        steps.step("the endpoint", |_| vacant(&contents, &authorities, handle))
+    };
+    let carried = welcome().inspect_err(|_| forget(&saved))?;
     let (endpoint, virtual_address) = match contents.masters.contains(&address) {
         // Workers try the former masters, of which this is one.
         true => (url(address, API_PORT), None),
@@ -245,19 +249,15 @@ fn parse(text: &str) -> std::result::Result<Contents, String> {
 
 /// Makes sure that no cluster serves at the endpoint, nor at a master that workers try; the endpoint's address, if masters
 /// are to carry it.
-fn vacant(contents: &Contents, handle: &Handle) -> Result<Option<IpAddr>> {
+fn vacant(contents: &Contents, authorities: &[(String, String)], handle: &Handle) -> Result<Option<IpAddr>> {
     let carried = init::carried(&contents.endpoint)?;
     let urls = match contents.masters.as_slice() {
         [] if carried.is_some() => Vec::new(),
         [] => vec![contents.endpoint.clone()],
         masters => masters.iter().map(|address| url(*address, API_PORT)).collect(),
     };
-    if let Some(url) = urls.iter().find(|url| handle.block_on(serves(url)).is_ok()) {
-        return Err(Error::Refused(format!(
-            "a cluster serves at {url}, and restoring would take its place: stop it first, with trireme reset on its \
-             masters"
-        )));
-    }
+    let saved = authorities.iter().find(|(file, _)| file == "ca.crt").map_or("", |(_, text)| text);
+    urls.iter().try_for_each(|url| handle.block_on(nobody_serves(url, saved)))?;
     match (carried, contents.virtual_address) {
         (None, Some(address)) => Err(Error::Refused(format!(
             "{address} was carried by the masters, and another host has it now or it is not of this host's network: free \
@@ -267,11 +267,35 @@ fn vacant(contents: &Contents, handle: &Handle) -> Result<Option<IpAddr>> {
     }
 }
 
-/// Whether a ready API server is there, which everybody may ask.
-async fn serves(url: &str) -> Result<()> {
-    let failed = || format!("ask {url} for /readyz");
-    let request = http::Request::get("/readyz").body(Vec::new()).map_err(Error::api(failed()))?;
-    stranger(url)?.request_text(request).await.map(drop).map_err(Error::api(failed()))
+/// Refuses if a ready API server is there, which everybody may ask. `saved`: the backup's authorities.
+async fn nobody_serves(url: &str, saved: &str) -> Result<()> {
+    let client = stranger(url)?;
+    if is_serving(&client).await.is_err() {
+        return Ok(());
+    }
+    let shown = ClusterInfo::get(&client).await.map(|info| info.authority).unwrap_or_default();
+    Err(occupied(url, &shown, saved))
+}
+
+/// The refusal for a cluster that shows these authorities. Only the saved cluster itself is to be reset for its backup.
+fn occupied(url: &str, shown: &str, saved: &str) -> Error {
+    // During a rotation there are two.
+    let hashes = |text: &str| -> Vec<String> {
+        let certificates = text.split_inclusive("-----END CERTIFICATE-----");
+        certificates.filter_map(|one| admin::ca_hash(one.trim_start()).ok()).collect()
+    };
+    let (shown, saved) = (hashes(shown), hashes(saved));
+    Error::Refused(match shown.iter().any(|hash| saved.contains(hash)) {
+        true => format!(
+            "a cluster serves at {url}, and restoring would take its place: stop it first, with trireme reset on its \
+             masters"
+        ),
+        false => format!(
+            "a cluster serves at {url} without the backup's certificate authority: the backup is of another cluster, or \
+             older than a replacement of authorities. Use a backup of that cluster; only if this one is to take its place, \
+             type trireme reset on its masters first"
+        ),
+    })
 }
 
 fn make_store(cluster: &Cluster, host: &Host, saved: &Path) -> Result<()> {
@@ -322,6 +346,20 @@ mod tests {
         }
         tar.into_inner().unwrap();
         fs::read(file).unwrap()
+    }
+
+    #[test]
+    fn another_cluster_at_the_endpoint_is_told_from_the_saved_one() {
+        let authority = || {
+            let pki = tempfile::tempdir().unwrap();
+            admin::user(pki.path(), "https://10.0.0.1:6443", "ada", &[]).unwrap().authority
+        };
+        let (saved, other) = (authority(), authority());
+        let is_foreign = |shown: &str| {
+            occupied("https://10.0.0.1:6443", shown, &saved).to_string().contains("another cluster")
+        };
+        assert!(!is_foreign(&saved) && !is_foreign(&format!("{other}{saved}")));
+        assert!(is_foreign(&other) && is_foreign(""));
     }
 
     #[test]

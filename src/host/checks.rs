@@ -11,7 +11,7 @@ use nix::{sys::statvfs::statvfs, unistd::geteuid};
 use crate::{
     Error, Result, address, command,
     components::{API_PORT, Places, Role},
-    runtime,
+    firewall, runtime,
     setup::Setup,
     steps::Say,
 };
@@ -63,8 +63,6 @@ struct Machine {
     runtime: String,
     /// Whether a worker's containerd finds no CNI plugins.
     lacks_cni: bool,
-    /// Whether the firewall's policy for forwarded packets is DROP.
-    drops_forwarded: bool,
     has_swap: bool,
     /// Whether the clock follows no time server.
     is_unsynchronized: bool,
@@ -90,7 +88,8 @@ pub(crate) fn check(role: Role, say: &mut Say) -> Result<()> {
         ));
     }
     let machine = look(role);
-    warnings(&machine).for_each(|text| say.note(&format!("warning: {text}")));
+    let all = warnings(&machine).map(str::to_owned).chain(firewall::warnings());
+    all.for_each(|text| say.note(&format!("warning: {text}")));
     let problems = problems(&machine);
     if problems.is_empty() { Ok(()) } else { Err(Error::NotReady { problems }) }
 }
@@ -140,17 +139,19 @@ fn look(role: Role) -> Machine {
         taken: ports.copied().filter(is_taken).collect(),
         room: statvfs("/var/lib")
             .map_or(0, |disk| disk.blocks_available() * disk.fragment_size() / (1 << 20)),
-        other: OTHERS.into_iter().find(|(file, _)| Path::new(file).exists()),
+        other: other(Path::new("/")),
         runtime: dump,
         lacks_cni: role == Role::Worker && !has_cni,
-        drops_forwarded: printed("nft", &["list", "chain", "ip", "filter", "FORWARD"])
-            .contains("policy drop;")
-            || printed("iptables", &["-S", "FORWARD"]).contains("-P FORWARD DROP"),
         lacks_resolver: !address::has_resolver(),
         has_swap: fs::read_to_string("/proc/swaps").is_ok_and(|table| table.lines().count() > 1),
         is_unsynchronized: printed("timedatectl", &["show", "--property=NTPSynchronized", "--value"]).trim()
             == "no",
     }
+}
+
+/// A file of another Kubernetes below `root`, and what removes that.
+fn other(root: &Path) -> Option<(&'static str, &'static str)> {
+    OTHERS.into_iter().find(|(file, _)| root.join(file.trim_start_matches('/')).exists())
 }
 
 fn is_there(file: &str) -> bool {
@@ -197,11 +198,6 @@ fn problems(machine: &Machine) -> Vec<String> {
 fn warnings(machine: &Machine) -> impl Iterator<Item = &'static str> {
     let all = [
         (
-            machine.drops_forwarded,
-            "the firewall drops forwarded packets, those between pods too: accept 10.244.0.0/16 in its chain FORWARD, or \
-             run iptables -P FORWARD ACCEPT",
-        ),
-        (
             machine.has_swap,
             "swap is on, so Secrets may reach the disk and components may stall: swapoff -a, and /etc/fstab",
         ),
@@ -222,6 +218,25 @@ mod tests {
     use super::*;
 
     #[test]
+    fn another_kubernetes_is_found_by_its_files() {
+        let check = |folder: &str, expect: Option<&str>| {
+            let root = tempfile::tempdir().unwrap();
+            fs::create_dir_all(root.path().join(folder)).unwrap();
+            let other = other(root.path());
+            let machine =
+                Machine { root: true, systemd: true, room: LEAST_ROOM, other, ..Machine::default() };
+            let found = problems(&machine).concat();
+            assert!(expect.map_or(found.is_empty(), |part| found.contains(part)), "{folder}: {found}");
+        };
+        // What a reset leaves.
+        check("etc/kubernetes/manifests", None);
+        check("etc/kubernetes/manifests/kube-apiserver.yaml", Some("remove that first (kubeadm reset)"));
+        check("var/lib/kubelet/config.yaml", Some("/var/lib/kubelet/config.yaml is another Kubernetes'"));
+        check("etc/rancher/k3s", Some("k3s-uninstall.sh"));
+        check("etc/k0s", Some("k0s reset"));
+    }
+
+    #[test]
     fn every_problem_says_what_to_do() {
         let good = Machine { root: true, systemd: true, room: LEAST_ROOM, ..Machine::default() };
         let check = |machine: Machine, expect: &[&str]| {
@@ -236,14 +251,8 @@ mod tests {
             &["apt-get install runc conntrack"],
         );
         check(Machine { lacks_cni: true, ..good.clone() }, &["containernetworking-plugins"]);
-        let risky = Machine {
-            drops_forwarded: true,
-            has_swap: true,
-            is_unsynchronized: true,
-            lacks_resolver: true,
-            ..good.clone()
-        };
-        assert_eq!((warnings(&good).count(), warnings(&risky).count()), (0, 4));
+        let risky = Machine { has_swap: true, is_unsynchronized: true, lacks_resolver: true, ..good.clone() };
+        assert_eq!((warnings(&good).count(), warnings(&risky).count()), (0, 3));
         check(risky, &[]);
         check(Machine { room: 100, ..good.clone() }, &["only 100 MB"]);
         check(Machine { taken: vec![6443, 2379], ..good.clone() }, &["6443, 2379"]);

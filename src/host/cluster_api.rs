@@ -89,15 +89,14 @@ pub(crate) async fn wait<T>(
 /// Waits until an API server is ready. `hint`: what to do if it never is.
 pub(crate) async fn ready(kubeconfig: &Path, url: &str, hint: &str, say: &mut Say) -> Result<()> {
     let client = directly(kubeconfig, url).await?;
-    wait(&format!("an answer of the API at {url}"), hint, say, async || {
-        let request = http::Request::get("/readyz").body(Vec::new()).map_err(|error| error.to_string())?;
-        client
-            .request_text(request)
-            .await
-            .map(drop)
-            .map_err(|error| client::RequestError::from(error).to_string())
-    })
-    .await
+    wait(&format!("an answer of the API at {url}"), hint, say, async || is_serving(&client).await).await
+}
+
+/// Whether an API server is ready; if not, why.
+pub(crate) async fn is_serving(client: &Client) -> std::result::Result<(), String> {
+    let request = http::Request::get("/readyz").body(Vec::new()).map_err(|error| error.to_string())?;
+    let answer = client.request_text(request).await;
+    answer.map(drop).map_err(|error| client::RequestError::from(error).to_string())
 }
 
 /// Makes the objects of a manifest, or brings those that are there to what it says.

@@ -8,7 +8,9 @@ use std::{
 
 use tokio::runtime::Handle;
 
-use crate::{Error, Result, Steps, command, components::Role, files, master, setup::Setup};
+use crate::{
+    Error, Result, Steps, command, components::Role, files, firewall, former, master, setup::Setup, status,
+};
 
 /// The flags of `trireme reset`.
 #[derive(clap::Args, Clone, Debug)]
@@ -82,14 +84,16 @@ pub(crate) fn remove_all(setup: &Setup, steps: &Steps) -> Result<()> {
         command::run(&program.display().to_string(), &["kube-proxy", "--cleanup"])?;
         // There is none on a master, nor before the first pod.
         let _ = command::output("ip", &["link", "delete", "cni0"])?;
-        Ok::<_, Error>(())
+        firewall::close()
     })?;
     steps.step("files", |_| {
+        let cluster = former::identity(&places.config.join("pki"));
         files::remove_configuration(&places.config)?;
         let node =
             [places.kubelet.clone(), places.cni_data.join("trireme"), places.cni.join("10-trireme.conflist")];
-        let rest = ["/var/lib/trireme", "/etc/trireme"].map(Into::into);
-        node.iter().chain(&rest).try_for_each(|path| files::remove(path))
+        let rest = ["/var/lib/trireme", "/etc/trireme", status::HISTORY].map(Into::into);
+        node.iter().chain(&rest).try_for_each(|path| files::remove(path))?;
+        cluster.map_or(Ok(()), |cluster| former::remember(Path::new(former::FILE), &cluster))
     })
 }
 

@@ -1,7 +1,7 @@
 //! Rolling changes of all hosts: masters first, this one as the last of those that are ready, then workers.
 //!
 //! Keeps true: nothing is changed before every host has been reached; each host is changed only when all others are ready
-//! again.
+//! again, and when the kubelet of the worker before it has renewed its Lease.
 
 use std::{
     collections::BTreeSet,
@@ -11,7 +11,10 @@ use std::{
 
 use tokio::runtime::Handle;
 
-use crate::{Error, Result, Steps, cluster_api::wait, command, components::Role, setup::Setup, status};
+use crate::{
+    Error, Result, Steps, cluster_api::wait, command, components::Role, health::Heartbeat, setup::Setup,
+    status,
+};
 
 /// SSH access to the other hosts.
 #[derive(clap::Args, Clone, Debug)]
@@ -82,7 +85,15 @@ impl Rolling {
         for target in &self.targets {
             let done = steps.step(&format!("{} {what}", target.name), |say| {
                 work(target)?;
-                let ready = async || self.check_ready().await;
+                // The host's own word is not enough: an earlier version gives it while its kubelet is dead.
+                let (admin, mut heartbeat) =
+                    (self.setup.host.places.config.join("admin.conf"), Heartbeat::default());
+                let ready = async || {
+                    if target.role == Role::Worker {
+                        heartbeat.check(&admin, &target.name).await?;
+                    }
+                    self.check_ready().await
+                };
                 handle.block_on(wait("a healthy cluster", "trireme doctor says more", say, ready))
             });
             done.map_err(|error| Error::Refused(format!("{}: {error}", target.name)))?;

@@ -3,6 +3,7 @@
 //! ```text
 //! masters, nodes, leases ─► look::look ─► Report ─► table or JSON
 //!                                            └────► doctor::problems ─► what is wrong, where, since when, what to do
+//! masters, every 10 s ────► note ─► History ───────┘
 //! ```
 
 use clap::ValueEnum;
@@ -13,9 +14,12 @@ use tokio::runtime::Handle;
 use crate::{Error, Result, components::Role, setup::Setup};
 
 mod doctor;
+mod history;
 mod look;
 mod report;
 
+pub(crate) use history::FILE as HISTORY;
+use history::History;
 pub(crate) use look::look;
 pub(crate) use report::HostReport;
 use report::{Leader, Report, days};
@@ -45,7 +49,15 @@ fn report(handle: &Handle) -> Result<Report> {
     if setup.host.role == Role::Worker {
         return Err(Error::Refused("a worker does not know the whole cluster: type this on a master".into()));
     }
-    Ok(handle.block_on(look(&setup)))
+    let mut report = handle.block_on(look(&setup));
+    report.date(History::read(), &setup.host.name, Timestamp::now());
+    Ok(report)
+}
+
+/// Looks at the masters, and notes since when they are as they are.
+pub(crate) async fn note() -> Result<()> {
+    let report = look::glance(&Setup::read()?).await;
+    History::read().after(&report.findings(), Timestamp::now()).write()
 }
 
 /// How the cluster is.

@@ -15,10 +15,11 @@ use tokio::runtime::Handle;
 
 use crate::{
     Error, Result, Steps,
-    cluster_api::{JOURNAL, apply, connect, directly, ready, wait},
+    cluster_api::{apply, connect, directly, is_serving},
     command,
     components::{API_PORT, Role, url},
     group::{self, Group},
+    health::{self, Heartbeat},
     init, join,
     rolling::{self, Rolling, Ssh, Target},
     runtime,
@@ -133,22 +134,18 @@ pub(crate) fn take_over(setup: &Setup, steps: &Steps, handle: &Handle) -> Result
         setup.start()?;
         command::run("systemctl", &["restart", setup.unit()])
     })?;
-    steps.step("ready", |say| {
-        handle.block_on(async {
-            if setup.host.role == Role::Worker {
-                let kubeconfig = config.join("kubelet.conf");
-                let hint = "journalctl -u kubelet says more";
-                return wait("this node Ready", hint, say, async || join::is_ready(&kubeconfig, name).await)
-                    .await;
-            }
-            let pki = config.join("pki");
-            let votes = async || match Group::reach(&pki, &[address]).await {
-                Ok(mut group) => group::votes(&mut group, address).await,
-                Err(error) => Err(error.to_string()),
-            };
-            wait("this master's vote", JOURNAL, say, votes).await?;
-            ready(&config.join("admin.conf"), &url(address, API_PORT), JOURNAL, say).await
-        })
-    })?;
+    let (kubeconfig, mut heartbeat) = (config.join("kubelet.conf"), Heartbeat::default());
+    let works = async || {
+        if setup.host.role == Role::Worker {
+            heartbeat.check(&kubeconfig, name).await?;
+            return join::is_ready(&kubeconfig, name).await;
+        }
+        let mut group =
+            Group::reach(&config.join("pki"), &[address]).await.map_err(|error| error.to_string())?;
+        group::votes(&mut group, address).await?;
+        let client = directly(&config.join("admin.conf"), &url(address, API_PORT)).await;
+        is_serving(&client.map_err(|error| error.to_string())?).await
+    };
+    steps.step("ready", |say| handle.block_on(health::settled(setup.unit(), say, works)))?;
     Ok(format!("\n{name} runs the installed program.\n"))
 }

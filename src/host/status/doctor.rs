@@ -2,10 +2,13 @@
 
 use std::fmt;
 
-use jiff::Timestamp;
+use jiff::{SignedDuration, Timestamp};
 use serde::Serialize;
 
-use super::report::{HostReport, Report, days};
+use super::{
+    history::Finding,
+    report::{HostReport, Report, days},
+};
 use crate::components::Role;
 
 /// Certificates are renewed 90 days before their end: with less than this left, that has failed for long.
@@ -25,7 +28,7 @@ pub(super) struct Problem {
 
 impl fmt::Display for Problem {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let since = self.since.map(|time| format!(" since {time:.0}")).unwrap_or_default();
+        let since = self.since.map(|time| format!(" (since {time:.0})")).unwrap_or_default();
         writeln!(f, "{}: {}{since}\n    {}", self.at, self.what, self.remedy)
     }
 }
@@ -33,7 +36,7 @@ impl fmt::Display for Problem {
 /// Everything that is wrong, the worst first.
 pub(super) fn problems(report: &Report, now: Timestamp) -> Vec<Problem> {
     let of_hosts = report.hosts.iter().flat_map(|host| of_host(host, now));
-    of_masters(report).into_iter().chain(of_api(report, now)).chain(of_hosts).collect()
+    of_masters(report, now).into_iter().chain(of_api(report, now)).chain(of_hosts).collect()
 }
 
 fn problem(
@@ -46,17 +49,18 @@ fn problem(
 }
 
 /// What only all masters together show.
-fn of_masters(report: &Report) -> Vec<Problem> {
+fn of_masters(report: &Report, now: Timestamp) -> Vec<Problem> {
     let masters: Vec<_> = report.hosts.iter().filter(|host| host.role == Role::Master).collect();
     let votes = masters.iter().filter(|master| master.store != Some("learner")).count();
-    let there = masters.iter().filter(|master| matches!(master.store, Some("leader" | "follower"))).count();
+    let there = report.members();
+    let since = report.history.since(Finding::Members(there), now);
     let majority = votes / 2 + 1;
     let mut found = Vec::new();
     if there < majority {
         found.push(problem(
             "store",
             format!("{there} of {votes} members answer, {majority} are needed: nothing can be changed"),
-            None,
+            since,
             "bring masters back; if they are lost for good, type trireme recover on one that is left",
         ));
     } else if there == majority {
@@ -70,13 +74,13 @@ fn of_masters(report: &Report) -> Vec<Problem> {
         };
         let what =
             format!("{there} of {votes} members answer: when one more is lost, nothing can be changed");
-        found.push(problem("store", what, None, remedy));
+        found.push(problem("store", what, since, remedy));
     }
     found.extend(report.alarms.iter().map(|alarm| {
         problem(
             "store",
             format!("alarm {alarm}"),
-            None,
+            report.history.since(Finding::Alarm(alarm), now),
             "see raft/README.md, or /usr/share/doc/trireme/store.md",
         )
     }));
@@ -87,7 +91,8 @@ fn of_masters(report: &Report) -> Vec<Problem> {
 fn of_api(report: &Report, now: Timestamp) -> Vec<Problem> {
     if let Some(why) = &report.api_failure {
         let remedy = "see journalctl -u trireme on the masters, and whether the endpoint's balancer runs";
-        return vec![problem("API", format!("{} does not answer: {why}", report.endpoint), None, remedy)];
+        let since = report.history.since(Finding::NoApi, now);
+        return vec![problem("API", format!("{} does not answer: {why}", report.endpoint), since, remedy)];
     }
     let leaderless = report.leaders.iter().filter(|leader| {
         let renewed = leader.renewed.map_or(i64::MIN, |time| time.as_second());
@@ -123,14 +128,16 @@ fn of_host(host: &HostReport, now: Timestamp) -> Vec<Problem> {
             }
             Role::Worker => "see journalctl -u kubelet there: it renews it by itself",
         };
-        found.push(problem(&host.name, format!("its certificate ends in {left} days"), None, remedy));
+        let reserve = SignedDuration::from_hours(24 * DAYS_LEFT);
+        let since = host.certificate_expires.and_then(|end| end.checked_sub(reserve).ok());
+        found.push(problem(&host.name, format!("its certificate ends in {left} days"), since, remedy));
     }
     found
 }
 
 #[cfg(test)]
 mod tests {
-    use super::super::report::Leader;
+    use super::super::{history::History, report::Leader};
     use super::*;
 
     fn host(name: &str, store: Option<&'static str>, days: i64) -> HostReport {
@@ -145,6 +152,49 @@ mod tests {
             store,
             certificate_expires: Timestamp::from_second(days * 24 * 3600).ok(),
         }
+    }
+
+    #[test]
+    fn problems_of_masters_say_since_when() {
+        let at = |second| Timestamp::from_second(second).unwrap();
+        let state = |stores: [Option<&'static str>; 3]| {
+            let hosts =
+                ["m1", "m2", "m3"].into_iter().zip(stores).map(|(name, store)| host(name, store, 300));
+            Report { hosts: hosts.collect(), ..Report::default() }
+        };
+        let (leader, follower) = (Some("leader"), Some("follower"));
+        let lost = Report {
+            alarms: vec!["NOSPACE of m1".into()],
+            api_failure: Some("refused".into()),
+            ..state([follower, None, None])
+        };
+        let looks = [
+            (10, state([leader, follower, follower])),
+            (20, state([leader, follower, None])),
+            (30, lost.clone()),
+        ];
+        let history = looks.iter().fold(History::default(), |history, (second, report)| {
+            history.after(&report.findings(), at(*second))
+        });
+        let check = |mut report: Report, now: i64, expect: &[(&str, Option<i64>)]| {
+            report.date(history.clone(), "m1", at(now));
+            let found = problems(&report, at(now));
+            let found: Vec<_> =
+                found.iter().map(|one| (&*one.at, one.since.map(Timestamp::as_second))).collect();
+            assert_eq!(found, expect);
+        };
+        let (first, second) = (Some(10), Some(20));
+        check(
+            lost,
+            35,
+            &[("store", second), ("store", second), ("API", second), ("m2", second), ("m3", first)],
+        );
+        check(state([None, leader, follower]), 1000, &[("store", None), ("m1", Some(30))]);
+        let old = of_host(&host("m1", leader, 59), at(0));
+        assert_eq!(
+            old[0].to_string().lines().next(),
+            Some("m1: its certificate ends in 59 days (since 1969-12-31T00:00:00Z)")
+        );
     }
 
     #[test]

@@ -16,7 +16,7 @@ use tokio_rustls::TlsConnector;
 use super::report::{HostReport, Leader, Report};
 use crate::{
     Result,
-    cluster_api::{connect, directly},
+    cluster_api::{connect, directly, is_serving},
     components::{API_PORT, Master, Role, url},
     group::{self, Group},
     setup::Setup,
@@ -36,7 +36,10 @@ pub(crate) async fn look(setup: &Setup) -> Report {
         // Without a majority the store does not say who they are: this host's agent has written them down.
         _ => setup.cluster.masters.clone(),
     };
-    let masters = join_all(known.iter().map(|one| master(setup, one)));
+    let masters = join_all(known.iter().map(|one| async move {
+        let (report, certificate_expires) = tokio::join!(master(setup, one), expiry(one.address, API_PORT));
+        HostReport { certificate_expires, ..report }
+    }));
     let (masters, cluster, alarms) = tokio::join!(masters, timeout(ANSWER, cluster(setup)), alarms(setup));
     let endpoint = std::fs::read_to_string(admin(setup)).ok();
     let endpoint = endpoint.and_then(|text| admin::Kubeconfig::parse_cluster(&text)).unwrap_or_default().0;
@@ -52,7 +55,16 @@ pub(crate) async fn look(setup: &Setup) -> Report {
     report
 }
 
-/// A master: its store's member, its API server, its certificate.
+/// The part of it that is cheap enough to ask all the time, however many nodes there are.
+pub(super) async fn glance(setup: &Setup) -> Report {
+    let masters = join_all(setup.cluster.masters.iter().map(|one| master(setup, one)));
+    let api = async { is_serving(&connect(&admin(setup)).await.map_err(|error| error.to_string())?).await };
+    let (hosts, api, alarms) = tokio::join!(masters, timeout(ANSWER, api), alarms(setup));
+    let api_failure = api.unwrap_or_else(|_| Err("no answer in time".into())).err();
+    Report { hosts, alarms, api_failure, ..Report::default() }
+}
+
+/// A master: its store's member and its API server.
 async fn master(setup: &Setup, master: &Master) -> HostReport {
     let pki = setup.host.places.config.join("pki");
     let member = async { Group::connect(&pki, master.address).await?.status().await };
@@ -63,8 +75,7 @@ async fn master(setup: &Setup, master: &Master) -> HostReport {
         let version = client.apiserver_version().await.map_err(crate::Error::api("ask for the version"))?;
         Ok::<_, crate::Error>(version.git_version)
     };
-    let (member, server, certificate) =
-        tokio::join!(timeout(ANSWER, member), timeout(ANSWER, server), expiry(master.address, API_PORT));
+    let (member, server) = tokio::join!(timeout(ANSWER, member), timeout(ANSWER, server));
     let silent = || "no answer in time".to_owned();
     let member = member.map_err(|_| silent()).and_then(|answer| answer.map_err(|error| error.to_string()));
     let server = server.map_err(|_| silent()).and_then(|answer| answer.map_err(|error| error.to_string()));
@@ -82,7 +93,7 @@ async fn master(setup: &Setup, master: &Master) -> HostReport {
         message: member.err().or(server.as_ref().err().cloned()),
         version: server.ok(),
         store,
-        certificate_expires: certificate,
+        certificate_expires: None,
     }
 }
 

@@ -3,6 +3,7 @@
 use jiff::Timestamp;
 use serde::Serialize;
 
+use super::history::{Finding, History};
 use crate::components::Role;
 
 /// How a cluster is.
@@ -18,6 +19,35 @@ pub(crate) struct Report {
     /// Why nodes and leases are not known: the API does not answer.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) api_failure: Option<String>,
+    #[serde(skip)]
+    pub(super) history: History,
+}
+
+impl Report {
+    /// How many of the store's members answer and vote.
+    pub(super) fn members(&self) -> usize {
+        self.hosts.iter().filter(|host| matches!(host.store, Some("leader" | "follower"))).count()
+    }
+
+    /// What nobody but the history knows the beginning of.
+    pub(super) fn findings(&self) -> Vec<Finding<'_>> {
+        let down = self.hosts.iter().filter(|host| host.role == Role::Master && !host.ready);
+        let mut found: Vec<_> = down.map(|master| Finding::NotReady(&master.name)).collect();
+        found.extend(self.alarms.iter().map(|alarm| Finding::Alarm(alarm)));
+        found.extend(self.api_failure.is_some().then_some(Finding::NoApi));
+        found.push(Finding::Members(self.members()));
+        found
+    }
+
+    /// Takes the history of the master `own`, and from it since when masters are not ready.
+    pub(super) fn date(&mut self, history: History, own: &str, now: Timestamp) {
+        for master in self.hosts.iter_mut().filter(|host| host.role == Role::Master && !host.ready) {
+            // The history ends when its own master stops.
+            let stopped = history.looked.filter(|_| master.name == own);
+            master.since = history.since(Finding::NotReady(&master.name), now).or(stopped);
+        }
+        self.history = history;
+    }
 }
 
 #[derive(Clone, Debug, Serialize)]
