@@ -126,8 +126,8 @@ impl Driver {
         let before = std::mem::replace(&mut self.apart, drops_forwarded().await);
         if self.apart && !before {
             tracing::warn!(
-                "iptables drops what is forwarded (Docker sets that), so pods of different nodes do not reach each \
-                 other: accept their addresses in its chain FORWARD, or run iptables -P FORWARD ACCEPT"
+                "iptables drops what is forwarded (Docker sets that), so pods of different nodes reach each other \
+                 only if its chain FORWARD accepts their addresses; trireme agent adds such rules on hosts that it runs on"
             );
         }
     }
