@@ -9,7 +9,7 @@ pub(crate) fn config(layout: &Layout) -> String {
     let (address, namespace) = (balancer.address, balancer.namespace);
     let masters = layout.with_role(Role::Master);
     let server =
-        |m: &crate::layout::Host| format!("{} {}:{API_PORT} namespace {namespace}", m.name, m.address);
+        |m: &crate::layout::Host| (m.name.clone(), format!("{}:{API_PORT} namespace {namespace}", m.address));
     Balancer {
         binds: vec![
             format!("127.0.0.1:{}", layout.spec.port),
@@ -33,8 +33,8 @@ mod tests {
         let spec = Spec { masters: 3, workers: 0, port: 7443, binary: "/x".into(), one_process: false };
         let text = config(&Layout::new(std::path::Path::new("/repo"), "default", spec).unwrap());
         let servers: Vec<_> = text.lines().filter(|l| l.starts_with("  server ")).collect();
-        assert_eq!(servers.len(), 3);
-        assert!(servers.iter().all(|l| l.ends_with("namespace trireme-default-lb")), "{text}");
+        assert_eq!(servers.len(), 6, "each with checks, and without");
+        assert!(servers.iter().all(|l| l.contains(" namespace trireme-default-lb")), "{text}");
         assert!(text.contains("bind 127.0.0.1:7443\n"), "{text}");
     }
 }

@@ -29,8 +29,8 @@ const UNANSWERED: Duration = Duration::from_secs(5);
 pub struct Balancer {
     /// Where it listens: `bind` lines without the keyword.
     pub binds: Vec<String>,
-    /// The API servers: `server` lines without the keyword.
-    pub servers: Vec<String>,
+    /// The API servers: each one's name, and the rest of its `server` line.
+    pub servers: Vec<(String, String)>,
     /// The file of the authority that vouches for them.
     pub authority: PathBuf,
     /// How soon a server is given up.
@@ -103,6 +103,12 @@ impl Balancer {
         let lines = |keyword: &str, all: &[String], end: &str| {
             all.iter().map(|line| format!("  {keyword} {line}{end}\n")).collect::<String>()
         };
+        // All servers stand there once more without checks, for when no other is left: one that shuts down serves until
+        // it ends, and one that is too slow for the checks may still serve.
+        let checked = self.servers.iter().map(|(name, rest)| format!("{name} {rest}"));
+        let unchecked =
+            self.servers.iter().map(|(name, rest)| format!("{name}-unchecked {rest} no-check backup"));
+        let servers: Vec<String> = checked.chain(unchecked).collect();
         format!(
             "global\n  maxconn 8192\n  log stdout format raw local0 notice\n{global}defaults\n  mode tcp\n  log global\n  \
              timeout connect {connect}\n  timeout check {check}\n  timeout client 24h\n  timeout server 24h\n  \
@@ -117,7 +123,7 @@ impl Balancer {
             global = self.global,
             binds = lines("bind", &self.binds, ""),
             ca = self.authority.display(),
-            servers = lines("server", &self.servers, &limit),
+            servers = lines("server", &servers, &limit),
         )
     }
 }
@@ -126,16 +132,10 @@ impl Balancer {
 /// address, in clusters of earlier versions, too.
 pub(crate) const LOCAL: &str = "https://127.0.0.1:6443";
 
-/// The masters, and all of them once more without checks, for when no other is left: one that shuts down serves until it
-/// ends, and one that is too slow for the checks may still serve.
-fn servers(masters: &[Master]) -> Vec<String> {
-    let all = |suffix: &str, options: &str| -> Vec<String> {
-        let server = |master: &Master| {
-            format!("{}{suffix} {}{options}", master.name, SocketAddr::new(master.address, API_PORT))
-        };
-        masters.iter().map(server).collect()
-    };
-    [all("", ""), all("-unchecked", " no-check backup")].concat()
+fn servers(masters: &[Master]) -> Vec<(String, String)> {
+    let server =
+        |master: &Master| (master.name.clone(), SocketAddr::new(master.address, API_PORT).to_string());
+    masters.iter().map(server).collect()
 }
 
 /// HAProxy on a master. It listens at an address that this master may not have now.
