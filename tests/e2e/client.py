@@ -1,5 +1,7 @@
 """What a program with Kubernetes' official Python client does, on the cluster that KUBECONFIG names."""
 
+import faulthandler
+
 from kubernetes import client, config, dynamic, watch
 from kubernetes.stream import portforward, stream
 
@@ -46,13 +48,12 @@ def inside(core, pod):
     assert said == "up\n", said
     forwarded = portforward(core.connect_get_namespaced_pod_portforward, pod, "default", ports="8080,8081")
     pages = {8080: f"web:1 {pod}\n", 8081: "second\n"}
-    # A port has no end of stream of its own: reads end with the WebSocket, after both have answered.
+    # A port's end of stream is not waited for: the library tells of none if answering the WebSocket's end fails.
     for port in pages:
         forwarded.socket(port).sendall(b"GET / HTTP/1.0\r\n\r\n")
     for port, page in pages.items():
         with forwarded.socket(port).makefile("rb") as reader:
-            answer = reader.read()
-        assert answer.endswith(page.encode()), (port, answer)
+            assert page.encode() in reader, f"port {port} did not send the line {page!r}"
     log = core.read_namespaced_pod_log(pod, "default")
     assert log.endswith("hello\n"), log
 
@@ -77,6 +78,8 @@ def applied(api):
 
 
 def main():
+    # The library's streams wait without a limit.
+    faulthandler.dump_traceback_later(180, exit=True)
     api = config.new_client_from_config()
     core, apps = client.CoreV1Api(api), client.AppsV1Api(api)
     apps.create_namespaced_deployment("default", deployment())
