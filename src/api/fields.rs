@@ -172,7 +172,8 @@ mod tests {
             let (requested, object) = (resource(group, plural), Object::try_from(object).unwrap());
             let stored = if group == "events.k8s.io" { resource("", plural) } else { requested.clone() };
             let selector = selector(&requested, &stored, text).unwrap();
-            assert_eq!(selector.matches(&selectable(&stored, &object)), expect, "{text}");
+            let fields: std::collections::HashMap<_, _> = selectable(&stored, &object).into_iter().collect();
+            assert_eq!(selector.matches(|name| fields[name].as_str()), expect, "{text}");
         };
         let pod = json!({"metadata": {"name": "a", "namespace": "n"}, "spec": {"nodeName": "w1"},
             "status": {"phase": "Running"}});

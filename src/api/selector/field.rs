@@ -15,6 +15,13 @@ pub struct FieldTerm {
     pub value: String,
 }
 
+impl FieldTerm {
+    /// Whether the field's value satisfies this condition.
+    pub fn matches(&self, value: &str) -> bool {
+        (value == self.value) == self.equal
+    }
+}
+
 /// Conditions on fields, all of which must hold: `spec.nodeName=w1,status.phase!=Failed`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct FieldSelector {
@@ -67,12 +74,9 @@ impl FieldSelector {
         self.terms.is_empty()
     }
 
-    /// Whether an object with these field values is selected; a field that is not listed is "".
-    pub fn matches<K: AsRef<str>, V: AsRef<str>>(&self, fields: &[(K, V)]) -> bool {
-        self.terms.iter().all(|term| {
-            let found = fields.iter().find(|(name, _)| name.as_ref() == term.field);
-            (found.map_or("", |(_, value)| value.as_ref()) == term.value) == term.equal
-        })
+    /// Whether an object is selected; `field` returns the value of a field, "" for one that it does not have.
+    pub fn matches<'v>(&self, field: impl Fn(&str) -> &'v str) -> bool {
+        self.terms.iter().all(|term| term.matches(field(&term.field)))
     }
 
     /// The value that a field must have, where the selector says so (`metadata.name=x`).
@@ -139,6 +143,8 @@ mod tests {
     #[test]
     fn field_selectors() {
         let fields = [("metadata.name", "a,b"), ("status.phase", "Running")];
+        let field =
+            |name: &str| fields.iter().find(|(other, _)| *other == name).map_or("", |(_, value)| *value);
         for (text, expect) in [
             ("", true),
             ("status.phase=Running", true),
@@ -147,7 +153,7 @@ mod tests {
             ("metadata.name=a\\,b", true),
             ("spec.nodeName=", true),
         ] {
-            assert_eq!(FieldSelector::parse(text).unwrap().matches(&fields), expect, "{text}");
+            assert_eq!(FieldSelector::parse(text).unwrap().matches(field), expect, "{text}");
         }
         let text = FieldSelector::parse("abc").unwrap_err().to_string();
         assert_eq!(text, "invalid selector: 'abc'; can't understand 'abc'");

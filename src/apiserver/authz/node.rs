@@ -18,6 +18,10 @@ use crate::server::Server;
 pub(crate) trait View {
     /// An object of the group "" or storage.k8s.io.
     fn get(&self, group: &str, plural: &str, namespace: &str, name: &str) -> Option<Arc<Object>>;
+    /// Whether a pod is bound to a node.
+    fn is_bound(&self, node: &str, namespace: &str, name: &str) -> bool {
+        self.get("", "pods", namespace, name).is_some_and(|pod| pod.str_at("spec.nodeName") == node)
+    }
     /// Pods of a node in a namespace; in all when it is empty.
     fn pods(&self, node: &str, namespace: &str) -> Box<dyn Iterator<Item = Object>>;
 }
@@ -30,10 +34,16 @@ impl View for Cached<'_> {
         self.0.cached_get(&self.0.resource(group, plural), namespace, name)
     }
 
+    /// The pod is not parsed: kubelets ask for each of theirs.
+    fn is_bound(&self, node: &str, namespace: &str, name: &str) -> bool {
+        let pod = self.0.cache().get(&self.0.resource("", "pods"), namespace, name);
+        pod.is_some_and(|pod| pod.field("spec.nodeName") == node)
+    }
+
     /// Each is parsed when its turn comes, and not kept: the nodes' requests together would keep every pod of the cluster.
     fn pods(&self, node: &str, namespace: &str) -> Box<dyn Iterator<Item = Object>> {
         let (mut pods, _) = self.0.cache().list(&self.0.resource("", "pods"), namespace);
-        pods.retain(|pod| pod.fields.iter().any(|(field, value)| field == "spec.nodeName" && value == node));
+        pods.retain(|pod| pod.field("spec.nodeName") == node);
         Box::new(pods.into_iter().map(|pod| pod.parse()))
     }
 }
@@ -257,16 +267,11 @@ fn pod(view: &dyn View, node: &str, ask: &Ask<'_>) -> Verdict {
         return no("");
     }
     match ask.verb {
-        "get" => match view.get("", "pods", ask.namespace, ask.name) {
-            Some(pod) if pod.str_at("spec.nodeName") == node => yes(),
-            _ => unrelated(node),
-        },
+        "get" if view.is_bound(node, ask.namespace, ask.name) => yes(),
+        "get" => unrelated(node),
         "list" | "watch" => {
             let own = ask.selects("spec.nodeName") == Some(node);
-            let named = !ask.name.is_empty()
-                && view
-                    .get("", "pods", ask.namespace, ask.name)
-                    .is_some_and(|pod| pod.str_at("spec.nodeName") == node);
+            let named = !ask.name.is_empty() && view.is_bound(node, ask.namespace, ask.name);
             match own || named {
                 true => yes(),
                 false => no("can only list/watch pods with spec.nodeName field selector"),

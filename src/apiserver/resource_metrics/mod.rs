@@ -30,7 +30,7 @@ pub(crate) struct Subject<'e> {
     /// `NAME` or `NAMESPACE/NAME`.
     key: &'e str,
     uid: &'e str,
-    labels: &'e Map<String, Value>,
+    labels: Map<String, Value>,
     /// The node whose kubelet knows.
     node: &'e str,
 }
@@ -41,13 +41,11 @@ impl<'e> Subject<'e> {
         resource: &Resource,
         key: &'e str,
         uid: &'e str,
-        labels: &'e Map<String, Value>,
-        fields: &'e [(String, String)],
+        labels: Map<String, Value>,
+        field: impl Fn(&str) -> &'e str,
     ) -> Option<Self> {
-        let field =
-            |name: &str| fields.iter().find(|(field, _)| field == name).map(|(_, value)| value.as_str());
         let node = match resource.namespaced {
-            true => field("spec.nodeName").filter(|_| field("status.phase") == Some("Running"))?,
+            true => (field("status.phase") == "Running").then(|| field("spec.nodeName"))?,
             false => key,
         };
         (!node.is_empty()).then_some(Self { key, uid, labels, node })

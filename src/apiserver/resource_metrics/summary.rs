@@ -181,7 +181,7 @@ mod tests {
         let check = |containers: Value, expect: Option<Value>| {
             let labels = Map::from_iter([("app".to_owned(), "web".into())]);
             let (resource, pod) =
-                (resource("pods"), Subject { key: "shop/web", uid: "u", labels: &labels, node: "w1" });
+                (resource("pods"), Subject { key: "shop/web", uid: "u", labels, node: "w1" });
             let summary = summary(containers.clone());
             let found = shown(of_pod(&resource, &pod, &summary.pods["shop/web"]));
             let expect = expect.map(|containers| {
@@ -213,8 +213,7 @@ mod tests {
     #[test]
     fn figures_of_nodes_are_written_as_metrics_server_does() {
         let labels = Map::new();
-        let (resource, node) =
-            (resource("nodes"), Subject { key: "w1", uid: "u", labels: &labels, node: "w1" });
+        let (resource, node) = (resource("nodes"), Subject { key: "w1", uid: "u", labels, node: "w1" });
         let expect = json!({"kind": "NodeMetrics", "apiVersion": "metrics.k8s.io/v1beta1",
             "metadata": {"name": "w1"},
             "timestamp": "2026-01-01T00:00:05Z", "window": "10s", "usage": {"cpu": "156340u", "memory": "3864Ki"}});

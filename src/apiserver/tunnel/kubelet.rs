@@ -36,8 +36,10 @@ pub(super) async fn target(server: &Server, node: &str) -> api::Result<Target> {
 
 /// What nodes or pods use, as the kubelets of their nodes say.
 pub(crate) async fn usage(server: &Server, resource: &Resource, of: &[Arc<Entry>]) -> Vec<Object> {
-    let subjects: Vec<Subject<'_>> =
-        of.iter().filter_map(|of| Subject::new(resource, &of.key, &of.uid, &of.labels, &of.fields)).collect();
+    let subjects: Vec<Subject<'_>> = of
+        .iter()
+        .filter_map(|of| Subject::new(resource, &of.key, &of.uid, of.labels(), |name| of.field(name)))
+        .collect();
     let ask = |node: String| async move { summary(server, &node).await };
     resource_metrics::figures(server.kubelets(), resource, &subjects, ask).await
 }

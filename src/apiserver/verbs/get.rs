@@ -10,7 +10,10 @@ pub(super) async fn get(ctx: &Context) -> api::Result<Response> {
     let missing = || Status::not_found(&ctx.resource.group_resource(), name);
     if component_status::is(&ctx.stored) {
         let mut statuses = component_status::entries(&ctx.server, &ctx.stored).into_iter();
-        return respond::bytes(ctx, statuses.find(|entry| entry.key == name).ok_or_else(missing)?.to_bytes());
+        return respond::bytes(
+            ctx,
+            statuses.find(|entry| *entry.key == *name).ok_or_else(missing)?.to_bytes(),
+        );
     }
     if resource_metrics::is(&ctx.stored) {
         // Nodes and pods have the names that their figures have.

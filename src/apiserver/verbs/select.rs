@@ -48,12 +48,11 @@ impl Selection {
 
     /// Whether an object has the name and namespace that are selected, which no conversion changes.
     pub(super) fn names(&self, entry: &Entry) -> bool {
-        let value = |name: &str| entry.fields.iter().find(|(field, _)| field == name).map_or("", |(_, v)| v);
         let mut terms = self.fields.terms().iter().filter(|term| term.field.starts_with("metadata."));
-        terms.all(|term| (value(&term.field) == term.value) == term.equal)
+        terms.all(|term| term.matches(entry.field(&term.field)))
     }
 
     pub(super) fn matches(&self, entry: &Entry) -> bool {
-        self.labels.matches(Some(&entry.labels)) && self.fields.matches(&entry.fields)
+        self.labels.matches_by(|key| entry.label(key)) && self.fields.matches(|name| entry.field(name))
     }
 }

@@ -6,18 +6,25 @@
 use super::{Context, list, options::ListOptions, select::Selection};
 use crate::{
     conversion,
-    respond::{self, Format, Shape},
+    respond::{self, Accept, Format, Shape},
     table,
     watchcache::{Cursor, Entry, Event, Kind, TooOld, WatchCache},
 };
-use api::{Object, protobuf, status::Status};
+use api::{Object, catalog::Resource, protobuf, status::Status};
 use axum::{body::Body, response::Response};
 use bytes::{Bytes, BytesMut};
 use futures::stream;
 use http::StatusCode;
 use serde_json::{Value, json};
-use std::{collections::VecDeque, sync::Arc, time::Duration};
-use tokio::time::Instant;
+use std::{
+    cell::RefCell,
+    collections::VecDeque,
+    pin::Pin,
+    sync::{Arc, Weak},
+    time::Duration,
+};
+use tokio::time::{Instant, Sleep};
+use tokio_util::sync::{CancellationToken, WaitForCancellationFutureOwned};
 
 /// Changes handled at once.
 const BATCH: usize = 256;
@@ -27,9 +34,25 @@ const PIECE: usize = 256 << 10;
 const LONGEST: u64 = 365 * 24 * 3600;
 /// How often a watcher that wants bookmarks gets one.
 const BOOKMARKS: Duration = Duration::from_secs(30);
+/// A thread remembers so many encoded lines, of at most so many bytes each.
+const REMEMBERED: (usize, usize) = (32, 64 << 10);
+
+thread_local! {
+    /// The lines that were encoded last: watchers of a change run one after the other, and most want the same bytes.
+    static ENCODED: RefCell<VecDeque<Encoded>> = const { RefCell::new(VecDeque::new()) };
+}
+
+/// A line, and all that it was made from. The pointers keep nothing alive, and their addresses from being used again.
+struct Encoded {
+    entry: Weak<Entry>,
+    resource: Weak<Resource>,
+    form: (Kind, Accept),
+    line: Bytes,
+}
 
 pub(super) async fn watch(ctx: &Context) -> api::Result<Response> {
-    let watcher = Watcher::start(ctx).await?;
+    // The stream moves its state for every piece.
+    let watcher = Box::new(Watcher::start(ctx).await?);
     let kind = match ctx.accept.format {
         Format::Protobuf => protobuf::STREAM_TYPE,
         Format::Json | Format::Yaml => "application/json",
@@ -93,9 +116,12 @@ struct Watcher {
     after: u64,
     /// Everything up to here has been told.
     told: u64,
-    bookmark_at: Instant,
     end_at: Instant,
-    stop: tokio_util::sync::CancellationToken,
+    /// Rings for the next bookmark or the end. This and `stopped` last as long as the watch: made anew for every change,
+    /// they would take locks that all watchers share.
+    alarm: Pin<Box<Sleep>>,
+    stopped: Pin<Box<WaitForCancellationFutureOwned>>,
+    stop: CancellationToken,
 }
 
 impl Watcher {
@@ -119,7 +145,6 @@ impl Watcher {
         };
         let told = cache.applied();
         let wants_state = initial.unwrap_or(matches!(revision, None | Some(0)));
-        let now = Instant::now();
         let mut ready = VecDeque::new();
         let mut ended = false;
         let mut state = None;
@@ -145,8 +170,8 @@ impl Watcher {
                 }
             }
         };
-        let stop = ctx.server.draining().clone();
-        let (bookmark_at, end_at) = (now + BOOKMARKS, now + timeout(ctx, options.timeout_seconds));
+        let stop = ctx.server.draining().child_token();
+        let end_at = Instant::now() + timeout(ctx, options.timeout_seconds);
         let after = if wants_state { 0 } else { told };
         Ok(Watcher {
             view,
@@ -158,8 +183,9 @@ impl Watcher {
             bookmarks,
             after,
             told,
-            bookmark_at,
             end_at,
+            alarm: Box::pin(tokio::time::sleep_until(next_alarm(bookmarks, end_at))),
+            stopped: Box::pin(stop.clone().cancelled_owned()),
             stop,
         })
     }
@@ -175,9 +201,11 @@ impl Watcher {
             }
             if let Some(state) = self.state.take() {
                 let chosen = self.view.selection.choose(&self.view.ctx, state.entries);
-                let chosen = self.stop.run_until_cancelled(chosen).await?;
-                let lines = chosen.map(|entries| entries.into_iter().map(|e| Line::Object(Kind::Added, e)));
-                self.tell(lines);
+                let chosen = Box::pin(self.stop.run_until_cancelled(chosen)).await?;
+                match chosen {
+                    Ok(all) => self.ready.extend(all.into_iter().map(|e| Line::Object(Kind::Added, e))),
+                    Err(status) => self.fail(&status),
+                }
                 if state.marked && !self.ended {
                     self.ready.push_back(Line::Made(self.view.bookmark(self.told, true)));
                 }
@@ -190,10 +218,14 @@ impl Watcher {
                 Ok(mut events) if !events.is_empty() => {
                     self.told = self.told.max(events.last().map_or(0, |e| e.revision));
                     events.retain(|event| event.revision > self.after);
-                    let events = self.stop.run_until_cancelled(self.view.converted(events)).await?;
-                    let lines =
-                        events.map(|events| events.iter().filter_map(|e| self.view.event(e)).collect());
-                    self.tell::<Vec<_>>(lines);
+                    let events = match self.view.ctx.resource.webhook().is_some() {
+                        true => Box::pin(self.stop.run_until_cancelled(self.view.converted(events))).await?,
+                        false => Ok(events),
+                    };
+                    match events {
+                        Ok(events) => self.ready.extend(events.iter().filter_map(|e| self.view.event(e))),
+                        Err(status) => self.fail(&status),
+                    }
                 }
                 Ok(_) => {
                     self.told = self.told.max(applied);
@@ -203,28 +235,21 @@ impl Watcher {
         }
     }
 
-    /// Adds lines, or the error that ends the watch.
-    fn tell<L: IntoIterator<Item = Line>>(&mut self, lines: api::Result<L>) {
-        match lines {
-            Ok(lines) => self.ready.extend(lines),
-            Err(status) => {
-                self.ready.push_back(Line::Made(self.view.failure(&status)));
-                self.ended = true;
-            }
-        }
+    /// Ends the watch with an error.
+    fn fail(&mut self, status: &Status) {
+        self.ready.push_back(Line::Made(self.view.failure(status)));
+        self.ended = true;
     }
 
     async fn wait(&mut self) {
         tokio::select! {
+            biased;
             () = self.cursor.wait() => {}
-            () = self.stop.cancelled() => self.ended = true,
-            () = tokio::time::sleep_until(self.end_at) => {
+            () = &mut self.stopped => self.ended = true,
+            () = &mut self.alarm => {
                 self.bookmark();
-                self.ended = true;
-            }
-            () = tokio::time::sleep_until(self.bookmark_at), if self.bookmarks => {
-                self.bookmark();
-                self.bookmark_at = Instant::now() + BOOKMARKS;
+                self.ended = self.alarm.deadline() >= self.end_at;
+                self.alarm.as_mut().reset(next_alarm(self.bookmarks, self.end_at));
             }
         }
     }
@@ -246,8 +271,16 @@ impl Watcher {
                 Line::Object(kind, entry) => self.view.write(kind, &entry, &mut out),
             }
         }
+        if self.ready.is_empty() {
+            // The state with which a watch begins may have been long.
+            self.ready.shrink_to(BATCH);
+        }
         out.freeze()
     }
+}
+
+fn next_alarm(bookmarks: bool, end_at: Instant) -> Instant {
+    if bookmarks { end_at.min(Instant::now() + BOOKMARKS) } else { end_at }
 }
 
 fn timeout(ctx: &Context, asked: Option<i64>) -> Duration {
@@ -264,9 +297,6 @@ impl View {
     /// Changes with the objects in the version asked for, where a webhook converts.
     async fn converted(&self, events: Vec<Arc<Event>>) -> api::Result<Vec<Arc<Event>>> {
         let ctx = &self.ctx;
-        if ctx.resource.webhook().is_none() {
-            return Ok(events);
-        }
         let own = |entry: &&Arc<Entry>| entry.key.starts_with(&self.prefix) && self.selection.names(entry);
         let states = events.iter().flat_map(|event| [&event.old, &event.new]).flatten().filter(own);
         let images = conversion::entries(&ctx.server, &ctx.resource, states.cloned().collect()).await?;
@@ -294,15 +324,35 @@ impl View {
         entry.key.starts_with(&self.prefix) && !entry.is_damaged() && self.selection.matches(entry)
     }
 
-    fn write(&self, kind: Kind, entry: &Entry, out: &mut BytesMut) {
+    fn write(&self, kind: Kind, entry: &Arc<Entry>, out: &mut BytesMut) {
+        let Context { resource, accept, .. } = &self.ctx;
         if self.ctx.plain() {
             return entry.write_line(kind, out);
+        }
+        let form = (kind, *accept);
+        let is_same = |known: &&Encoded| {
+            known.entry.as_ptr() == Arc::as_ptr(entry)
+                && known.resource.as_ptr() == Arc::as_ptr(resource)
+                && known.form == form
+        };
+        if let Some(line) =
+            ENCODED.with_borrow(|all| all.iter().find(is_same).map(|known| known.line.clone()))
+        {
+            return out.extend_from_slice(&line);
         }
         let line = match self.shown(entry.parse()) {
             Ok(value) => self.line(kind.name(), &value),
             Err(status) => self.failure(&status),
         };
         out.extend_from_slice(&line);
+        // A table depends on the query and on the time.
+        if line.len() <= REMEMBERED.1 && !matches!(accept.shape, Shape::Table(_)) {
+            let (entry, resource) = (Arc::downgrade(entry), Arc::downgrade(resource));
+            ENCODED.with_borrow_mut(|all| {
+                all.truncate(REMEMBERED.0 - 1);
+                all.push_front(Encoded { entry, resource, form, line });
+            });
+        }
     }
 
     /// An event in the client's format.

@@ -1,24 +1,39 @@
 //! An object's JSON as the store holds it: without its resourceVersion, which is put in on the way out.
 //!
-//! Keeps true: the bytes are the store's own, not a copy of them, and what comes out is one line of JSON. Bytes that
-//! others wrote into the store in another form are brought into this one.
+//! Keeps true: what comes out is one line of JSON, with the store's bytes in their order, whichever of them are shared with
+//! other documents. Bytes that others wrote into the store in another form are brought into this one.
 
+use super::pool::Pool;
 use api::Object;
 use bytes::{BufMut, Bytes, BytesMut};
 use serde::Deserialize;
 use serde_json::value::RawValue;
-use std::fmt::Write;
+use std::{fmt::Write, sync::Arc};
 
 /// Bytes that a resourceVersion takes, at most.
 const VERSION: usize = 42;
+/// Bytes that a part must have for sharing it to pay.
+const SHORTEST: usize = 96;
+
+/// Where the objects of a resource resemble each other.
+#[derive(Clone, Copy)]
+pub(super) enum Alike {
+    /// In the lists of fields that their managers have.
+    ManagedFields,
+    /// They are made from a few templates.
+    Everywhere,
+}
 
 #[derive(Clone, Debug)]
 pub(super) struct Document {
+    /// The JSON but for the shared parts.
     bytes: Bytes,
+    /// The shared parts, each with its position in `bytes`; none lies before `place`.
+    shared: Box<[(usize, Arc<[u8]>)]>,
     /// Behind the brace that opens `metadata`.
-    place: usize,
+    place: u32,
     /// Behind `kind` and `apiVersion`, with which the object begins.
-    body: usize,
+    body: u32,
 }
 
 impl Document {
@@ -29,13 +44,17 @@ impl Document {
         if let Some(bytes) = ready(value, &opening).filter(|_| unversioned)
             && let Some(place) = place(&bytes)
         {
-            return Self { bytes, place, body: opening.len() };
+            return Self::whole(bytes, place, opening.len());
         }
         let mut object = object.clone();
         object.set_resource_version("");
         let bytes = object.to_bytes();
         let place = place(&bytes).expect("an object that had a field of its metadata set has metadata");
-        Self { bytes, place, body: opening.len() }
+        Self::whole(bytes, place, opening.len())
+    }
+
+    fn whole(bytes: Bytes, place: usize, body: usize) -> Self {
+        Self { bytes, shared: Box::default(), place: place as u32, body: body as u32 }
     }
 
     /// A document from a stored value and an outline of its object; `None` where the value is not as API servers write it.
@@ -48,36 +67,93 @@ impl Document {
             true => body + METADATA.len(),
             false => place(&bytes)?,
         };
-        Some(Self { bytes, place, body })
+        Some(Self::whole(bytes, place, body))
+    }
+
+    /// Leaves to the pool what other objects are likely to have as well.
+    pub(super) fn share(&mut self, pool: &mut Pool, alike: Alike) {
+        let json = self.bytes();
+        let parts: Vec<&[u8]> = common(&json[self.place as usize..], alike).collect();
+        if parts.is_empty() {
+            return;
+        }
+        let mut own = Vec::with_capacity(json.len() - parts.iter().map(|part| part.len()).sum::<usize>());
+        let mut at = 0;
+        let cut = |part: &&[u8]| {
+            let start = part.as_ptr().addr() - json.as_ptr().addr();
+            own.extend_from_slice(&json[at..start]);
+            at = start + part.len();
+            (own.len(), pool.share(part))
+        };
+        self.shared = parts.iter().map(cut).collect();
+        own.extend_from_slice(&json[at..]);
+        self.bytes = own.into();
     }
 
     /// The object, with the resourceVersion.
     pub(super) fn object(&self, revision: u64) -> Object {
-        let mut object = Object::from_slice(&self.bytes).unwrap_or_default();
+        let mut object = Object::from_slice(&self.bytes()).unwrap_or_default();
         object.set_resource_version(&revision.to_string());
         object
     }
 
     /// The JSON without the resourceVersion.
     pub(super) fn bytes(&self) -> Bytes {
-        self.bytes.clone()
+        if self.shared.is_empty() {
+            return self.bytes.clone();
+        }
+        let mut out = BytesMut::with_capacity(self.len());
+        self.write_from(0, &mut out);
+        out.freeze()
+    }
+
+    /// Bytes that it shares with no other document.
+    #[cfg(test)]
+    pub(super) fn own(&self) -> usize {
+        // The pool has one reference.
+        let alone = self.shared.iter().filter(|(_, part)| Arc::strong_count(part) <= 2);
+        self.bytes.len() + size_of_val(&*self.shared) + alone.map(|(_, part)| part.len()).sum::<usize>()
     }
 
     /// Bytes that [`Document::write`] writes, at most.
     pub(super) fn len(&self) -> usize {
-        self.bytes.len() + VERSION
+        self.bytes.len() + self.shared.iter().map(|(_, part)| part.len()).sum::<usize>() + VERSION
     }
 
     /// Writes the JSON with the resourceVersion; `typed`: with `kind` and `apiVersion`.
     pub(super) fn write(&self, revision: u64, typed: bool, out: &mut BytesMut) {
-        let (head, rest) = self.bytes.split_at(self.place);
+        let (head, rest) = self.bytes.split_at(self.place as usize);
         let comma = if rest.trim_ascii_start().starts_with(b"}") { "" } else { "," };
         out.reserve(self.len());
         out.put_slice(if typed { head } else { b"{" });
-        out.put_slice(if typed { b"" } else { &head[self.body..] });
+        out.put_slice(if typed { b"" } else { &head[self.body as usize..] });
         write!(out, "\"resourceVersion\":\"{revision}\"{comma}").expect("there is room");
-        out.put_slice(rest);
+        self.write_from(head.len(), out);
     }
+
+    fn write_from(&self, mut at: usize, out: &mut BytesMut) {
+        for (position, part) in &self.shared {
+            out.put_slice(&self.bytes[at..*position]);
+            out.put_slice(part);
+            at = *position;
+        }
+        out.put_slice(&self.bytes[at..]);
+    }
+}
+
+/// The parts that objects have in common. Names, uids, addresses and times differ, and have digits: a part lies between two
+/// digits, without the texts that these are in. A wrong guess costs memory, and changes no byte of what is written.
+fn common(json: &[u8], alike: Alike) -> impl Iterator<Item = &[u8]> {
+    let opening: &[u8] = match alike {
+        Alike::ManagedFields => b"\"f:",
+        Alike::Everywhere => b"\"",
+    };
+    let runs = json.split(u8::is_ascii_digit).filter(|run| run.len() >= SHORTEST);
+    let parts = runs.filter_map(move |run| {
+        let first = run.windows(opening.len()).position(|window| window[0] == b'"' && window == opening)?;
+        run.get(first..=run.iter().rposition(|byte| *byte == b'"')?)
+    });
+    parts.filter(|part| part.len() >= SHORTEST)
 }
 
 /// The value when it is one line that begins with its type.
@@ -123,6 +199,35 @@ mod tests {
         let before = r#"{"data":{"metadata":"\"metadata\":{","x":{"metadata":{}}},"metadata":{"name":"a"}}"#;
         let after = r#"{"data":{"metadata":"\"metadata\":{","x":{"metadata":{}}},"metadata":{"resourceVersion":"7","name":"a"}}"#;
         check(before, after, true);
+    }
+
+    #[test]
+    fn shared_parts_come_out_in_their_places() {
+        let long = "x".repeat(SHORTEST);
+        for (stored, alike, parts) in [
+            (r#"{"metadata":{"f:LONG":1}}"#, Alike::ManagedFields, 1),
+            (r#"{"metadata":{"LONG":1}}"#, Alike::ManagedFields, 0),
+            (r#"{"metadata":{"LONG":1,"a":"LONG"}}"#, Alike::Everywhere, 2),
+            (r#"{"metadata":{},"a":"1LONG2","b":"LONG"}"#, Alike::Everywhere, 1),
+            (r#"{"metadata":{"f:LONG":{}}}"#, Alike::ManagedFields, 1),
+            (r#"{"metadata":{},"spec":{"f:LONG":{}}}"#, Alike::Everywhere, 1),
+            (r#"{"data":{"f:LONG":{}},"metadata":{"name":"f:"}}"#, Alike::Everywhere, 0),
+            (r#"{"kind":"A","apiVersion":"v1","metadata":{"f:LONG":12,"b":"é"}}"#, Alike::ManagedFields, 1),
+        ] {
+            let value = Bytes::from(stored.replace("LONG", &long));
+            let whole = Document::new(value.clone(), &Object::from_slice(&value).unwrap());
+            let mut cut = whole.clone();
+            cut.share(&mut Pool::default(), alike);
+            assert_eq!((cut.shared.len(), cut.bytes(), cut.len()), (parts, value, whole.len()), "{stored}");
+            for typed in [true, false] {
+                let [expect, written] = [&whole, &cut].map(|document| {
+                    let mut out = BytesMut::new();
+                    document.write(7, typed, &mut out);
+                    out
+                });
+                assert_eq!(written, expect, "{stored}");
+            }
+        }
     }
 
     #[test]

@@ -1,26 +1,34 @@
 //! One object and one change as the cache keeps them: the store's bytes, selectors' input beside them.
 
 use super::{
-    document::Document,
+    document::{Alike, Document},
     image::{Call, Image, Images},
+    pairs::Pairs,
+    pool::Pool,
 };
 use crate::store::{Form, KeyValue};
 use api::{Object, catalog::Resource, outline::Outline};
 use bytes::{BufMut, Bytes, BytesMut};
 use serde_json::{Map, Value};
-use std::sync::{Arc, OnceLock, PoisonError, RwLock};
+use std::sync::{
+    Arc, OnceLock, PoisonError, RwLock,
+    atomic::{AtomicBool, Ordering},
+};
+
+/// Bytes that a line of a watch has beside its object, at most.
+const FRAME: usize = 32;
 
 /// One object at one revision.
 #[derive(Debug)]
 pub(crate) struct Entry {
     /// `NAMESPACE/NAME` or `NAME`.
-    pub(crate) key: String,
+    pub(crate) key: Arc<str>,
     /// Its resourceVersion.
     pub(crate) revision: u64,
     /// `metadata.labels`.
-    pub(crate) labels: Map<String, Value>,
+    labels: Pairs,
     /// What field selectors may ask for.
-    pub(crate) fields: Vec<(String, String)>,
+    fields: Pairs,
     /// `metadata.uid`.
     pub(crate) uid: String,
     /// Its JSON in the storage version; where a webhook converts, in the version in which it was stored.
@@ -32,10 +40,12 @@ pub(crate) struct Entry {
     /// Its other versions, where a webhook converts.
     images: Option<Box<Images<Arc<Entry>>>>,
     parsed: RwLock<Parsed>,
+    /// Whether the parsed form was asked for since the last sweep.
+    used: AtomicBool,
 }
 
 /// The parsed form takes some ten times the bytes of the JSON, and counts in no limit: it is kept from its first use for
-/// as long as it is the object's latest state, and without `managedFields`, which are half of many an object.
+/// as long as it is in use and the object's latest state, and without `managedFields`, which are half of many an object.
 #[derive(Clone, Debug, Default)]
 enum Parsed {
     #[default]
@@ -84,21 +94,51 @@ impl Entry {
 
     fn of(resource: &Resource, key: &str, revision: u64, object: &Object, document: Document) -> Self {
         let images = resource.webhook().map(|_| Box::new(Images::new(object.api_version())));
+        let labels = object.labels().into_iter().flatten();
+        let fields = api::fields::selectable(resource, object);
         Entry {
-            key: key.to_string(),
+            key: key.into(),
             revision,
             document,
-            labels: object.labels().cloned().unwrap_or_default(),
-            fields: api::fields::selectable(resource, object)
-                .into_iter()
-                .map(|(n, v)| (n.to_string(), v))
-                .collect(),
+            labels: Pairs::new(labels.filter_map(|(key, value)| Some((key.as_str(), value.as_str()?)))),
+            fields: Pairs::new(fields.iter().map(|(name, value)| (name.as_str(), value.as_str()))),
             uid: object.uid().to_string(),
             stored: None,
             damaged: false,
             images,
             parsed: RwLock::default(),
+            used: AtomicBool::new(false),
         }
+    }
+
+    /// Leaves to the pool what other objects of its resource are likely to have as well.
+    pub(super) fn share(&mut self, resource: &Resource, pool: &mut Pool) {
+        self.labels.share_names(pool);
+        self.labels.share_values(pool);
+        self.fields.share_names(pool);
+        let is_pod = resource.group.is_empty() && resource.plural == "pods";
+        self.document.share(pool, if is_pod { Alike::Everywhere } else { Alike::ManagedFields });
+    }
+
+    /// Bytes of its JSON that it shares with no other object.
+    #[cfg(test)]
+    pub(super) fn own(&self) -> usize {
+        self.document.own()
+    }
+
+    /// The value of one of its labels.
+    pub(crate) fn label(&self, key: &str) -> Option<&str> {
+        self.labels.get(key)
+    }
+
+    /// `metadata.labels`.
+    pub(crate) fn labels(&self) -> Map<String, Value> {
+        self.labels.iter().map(|(key, value)| (key.to_owned(), value.into())).collect()
+    }
+
+    /// The value of a field that selectors may ask for; of any other "".
+    pub(crate) fn field(&self, name: &str) -> &str {
+        self.fields.get(name).unwrap_or_default()
     }
 
     /// Whether the store holds something else than an object: a read of the store says what is wrong with it.
@@ -136,6 +176,7 @@ impl Entry {
 
     /// The parsed object without its `managedFields`, shared by all callers.
     pub(crate) fn object(&self) -> Arc<Object> {
+        self.used.store(true, Ordering::Relaxed);
         if let Parsed::Kept(object) = &*self.parsed.read().unwrap_or_else(PoisonError::into_inner) {
             return object.clone();
         }
@@ -154,6 +195,17 @@ impl Entry {
         self.document.object(self.revision)
     }
 
+    /// Lets go of a parsed form that nobody holds, or has asked for since the last call.
+    pub(super) fn sweep(&self) {
+        if self.used.swap(false, Ordering::Relaxed) {
+            return;
+        }
+        let mut parsed = self.parsed.write().unwrap_or_else(PoisonError::into_inner);
+        if matches!(&*parsed, Parsed::Kept(object) if Arc::strong_count(object) == 1) {
+            *parsed = Parsed::Unused;
+        }
+    }
+
     /// Another state has taken its place.
     pub(super) fn retire(&self) {
         *self.parsed.write().unwrap_or_else(PoisonError::into_inner) = Parsed::Past;
@@ -161,7 +213,7 @@ impl Entry {
 
     /// Its JSON in the storage version, resourceVersion included, as a line.
     pub(crate) fn to_bytes(&self) -> Bytes {
-        let mut bytes = BytesMut::new();
+        let mut bytes = BytesMut::with_capacity(self.len() + 1);
         self.write(&mut bytes);
         bytes.put_u8(b'\n');
         bytes.freeze()
@@ -184,6 +236,7 @@ impl Entry {
 
     /// Writes the line of a watch that tells of it, in the storage version.
     pub(crate) fn write_line(&self, kind: Kind, out: &mut BytesMut) {
+        out.reserve(self.len() + FRAME);
         frame(kind.name(), out, |out| self.write(out));
     }
 
@@ -200,6 +253,7 @@ impl Entry {
             damaged: self.damaged,
             images: None,
             parsed: RwLock::new(Parsed::Past),
+            used: AtomicBool::new(false),
         }
     }
 }

@@ -17,6 +17,8 @@ const PAGE: u64 = 1000;
 const MEND: Duration = Duration::from_secs(5);
 /// Objects of a resource that an attempt reads, at most.
 const AT_ONCE: usize = 100;
+/// Time between sweeps for what is not needed any more.
+const SWEEP: Duration = Duration::from_secs(20);
 const FIRST_PAUSE: Duration = Duration::from_millis(20);
 const LONGEST_PAUSE: Duration = Duration::from_secs(1);
 
@@ -41,18 +43,32 @@ impl WatchCache {
                 tokio::time::sleep(pause.mul_f64(0.5 + rand::random::<f64>() / 2.0)).await;
             }
         };
-        stop.run_until_cancelled(async { tokio::join!(follow, self.mend()) }).await;
+        stop.run_until_cancelled(async { tokio::join!(follow, self.mend(), self.keep_sweeping()) }).await;
+    }
+
+    async fn keep_sweeping(&self) {
+        loop {
+            tokio::time::sleep(SWEEP).await;
+            self.sweep(Instant::now());
+        }
+    }
+
+    /// Lets go of what is old by now, also in resources that nobody writes any more.
+    pub(super) fn sweep(&self, now: Instant) {
+        self.all_shards().iter().for_each(|(_, shard)| shard.sweep(now));
+    }
+
+    /// The shards with their prefixes.
+    fn all_shards(&self) -> Vec<(String, Arc<Shard>)> {
+        let topology = self.shards.read().unwrap_or_else(PoisonError::into_inner);
+        topology.shards.iter().map(|(prefix, shard)| (prefix.clone(), shard.clone())).collect()
     }
 
     /// Reads again what could not be decrypted: its key, or the service that has it, may be there by now.
     async fn mend(&self) {
         loop {
             tokio::time::sleep(MEND).await;
-            let shards: Vec<_> = {
-                let topology = self.shards.read().unwrap_or_else(PoisonError::into_inner);
-                topology.shards.iter().map(|(prefix, shard)| (prefix.clone(), shard.clone())).collect()
-            };
-            for (prefix, shard) in shards {
+            for (prefix, shard) in self.all_shards() {
                 let found = self.read_damaged(&prefix, &shard).await;
                 if !found.is_empty() {
                     shard.mend(&found);

@@ -9,9 +9,11 @@
 //! 3. A bookmark's revision is never ahead of what its watcher has been given.
 //! 4. [`WatchCache::fresh`] returns only when every write acknowledged before the call is visible here.
 //! 5. A watcher that does not read costs nothing but itself: it falls out of the history and is ended.
+//! 6. Changes leave the history when they are five minutes old. A watch may begin at a resource's last change, or at any
+//!    later revision, however long ago that was.
 //!
-//! An object's JSON is the store's own bytes, one copy for the cache and whoever waits to be told of it; when the store's
-//! member runs in this process, for the state machine and its watchers as well. Who may see what, and how it is presented, is left to the verbs.
+//! An object's JSON is kept as the store has it, one copy for the cache and whoever waits to be told of it; what it has in
+//! common with other objects is kept once for all of them. Who may see what, and how it is presented, is left to the verbs.
 
 mod derived;
 mod document;
@@ -19,6 +21,8 @@ mod entry;
 mod feed;
 mod fresh;
 mod image;
+mod pairs;
+mod pool;
 mod shard;
 #[cfg(test)]
 mod tests;

@@ -1,11 +1,15 @@
 //! One resource in the cache: its objects, and a window of its latest changes that watches read from.
 
-use super::entry::{Entry, Event};
+use super::{
+    entry::{Entry, Event},
+    pool::Pool,
+};
 use crate::store::{self, KeyValue};
 use api::{Object, catalog::Resource, outline::Outline};
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
     sync::{Arc, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard},
+    time::{Duration, Instant},
 };
 use tokio::sync::watch;
 
@@ -14,6 +18,8 @@ const MOST_EVENTS: usize = 10_000;
 /// … and so many bytes of objects, but always the last [`FEWEST_EVENTS`].
 const MOST_BYTES: usize = 16 << 20;
 const FEWEST_EVENTS: usize = 256;
+/// Changes of this age leave the window, however few they are: the store's history is compacted after the same time.
+pub(super) const OLDEST: Duration = Duration::from_secs(5 * 60);
 
 /// The revision asked for is older than the window; this is where it begins.
 #[derive(Debug, PartialEq, Eq)]
@@ -29,10 +35,12 @@ pub(crate) struct Shard {
 struct State {
     resource: Arc<Resource>,
     outline: Outline,
-    entries: BTreeMap<String, Arc<Entry>>,
+    entries: BTreeMap<Arc<str>, Arc<Entry>>,
+    pool: Pool,
     /// Keys of objects that the store holds and nobody can read.
     damaged: BTreeSet<String>,
-    window: VecDeque<Arc<Event>>,
+    /// The latest changes, each with the time at which it came.
+    window: VecDeque<(Instant, Arc<Event>)>,
     /// Sequence number of the window's first change.
     first: u64,
     /// The window holds every change after this revision.
@@ -49,6 +57,7 @@ impl Shard {
             outline: api::fields::outline(&resource),
             resource,
             entries: BTreeMap::new(),
+            pool: Pool::default(),
             damaged: BTreeSet::new(),
             window: VecDeque::new(),
             first: 0,
@@ -82,8 +91,8 @@ impl Shard {
             return;
         }
         if resource.custom {
-            for (suffix, entry) in &mut state.entries {
-                *entry = Arc::new(Entry::new(&resource, suffix, &entry.value()));
+            for entry in state.below("") {
+                state.put(Entry::new(&resource, &entry.key, &entry.value()));
             }
         }
         let moved = state.resource.storage != resource.storage
@@ -101,7 +110,7 @@ impl Shard {
         let entries = std::mem::take(&mut state.entries);
         state.damaged.clear();
         self.end_watches(state);
-        entries.into_iter().map(|(suffix, entry)| (suffix, entry.value())).collect()
+        entries.into_iter().map(|(suffix, entry)| (suffix.to_string(), entry.value())).collect()
     }
 
     /// Ends all watches: the window forgets its changes, also for those who had read them.
@@ -136,9 +145,9 @@ impl Shard {
     /// Takes an object over without an event (first list, late registration).
     pub(super) fn seed(&self, suffix: &str, kv: &KeyValue) {
         let mut state = self.write();
-        let entry = Arc::new(Entry::new(&state.resource, suffix, kv));
+        let entry = Entry::new(&state.resource, suffix, kv);
         state.version = state.version.max(kv.mod_revision);
-        state.put(suffix, entry);
+        state.put(entry);
     }
 
     /// Keys of objects that the store holds and nobody can read.
@@ -153,9 +162,11 @@ impl Shard {
         let mut mended = false;
         for (suffix, kv) in found {
             let is_same = |entry: &Arc<Entry>| entry.is_damaged() && entry.revision == kv.mod_revision;
-            if state.entries.get(suffix).is_some_and(is_same) && Object::from_slice(&kv.value).is_ok() {
-                let entry = Arc::new(Entry::new(&state.resource, suffix, kv));
-                state.put(suffix, entry);
+            if state.entries.get(suffix.as_str()).is_some_and(is_same)
+                && Object::from_slice(&kv.value).is_ok()
+            {
+                let entry = Entry::new(&state.resource, suffix, kv);
+                state.put(entry);
                 mended = true;
             }
         }
@@ -188,13 +199,27 @@ impl Shard {
         self.signal.send_replace(count);
     }
 
+    /// Lets go of changes that are old by now, and of what is kept for objects and not used. Wakes nobody: a watcher that
+    /// has read those changes misses nothing.
+    pub(super) fn sweep(&self, now: Instant) {
+        let mut state = self.write();
+        while state.window.front().is_some_and(|(came, _)| now.saturating_duration_since(*came) >= OLDEST) {
+            state.drop_first();
+        }
+        let room = 2 * state.window.len();
+        state.window.shrink_to(room);
+        state.pool.sweep();
+        drop(state);
+        self.list("").0.iter().for_each(|entry| entry.sweep());
+    }
+
     /// A reader of the changes after a revision.
     pub(crate) fn since(self: &Arc<Self>, revision: u64) -> Result<Cursor, TooOld> {
         let state = self.read();
         if revision < state.start {
             return Err(TooOld(state.start));
         }
-        let skip = state.window.partition_point(|event| event.revision <= revision) as u64;
+        let skip = state.window.partition_point(|(_, event)| event.revision <= revision) as u64;
         Ok(self.cursor(state.first + skip))
     }
 
@@ -214,7 +239,7 @@ impl State {
         match prefix.is_empty() {
             true => self.entries.values().cloned().collect(),
             false => {
-                let range = self.entries.range(prefix.to_string()..);
+                let range = self.entries.range(Arc::<str>::from(prefix)..);
                 range.take_while(|(key, _)| key.starts_with(prefix)).map(|(_, entry)| entry.clone()).collect()
             }
         }
@@ -227,8 +252,7 @@ impl State {
         }
         match &change.value {
             Some(kv) => {
-                let new = Arc::new(entry(self, kv));
-                let old = self.put(suffix, new.clone());
+                let (old, new) = self.put(entry(self, kv));
                 old.iter().for_each(|old| old.retire());
                 self.push(Event::new(change.revision, old, Some(new)));
             }
@@ -242,18 +266,24 @@ impl State {
         }
     }
 
-    fn put(&mut self, suffix: &str, entry: Arc<Entry>) -> Option<Arc<Entry>> {
+    /// Keeps an object's state; returns the one before and this one.
+    fn put(&mut self, mut entry: Entry) -> (Option<Arc<Entry>>, Arc<Entry>) {
         match entry.is_damaged() {
-            true => drop(self.damaged.insert(suffix.to_owned())),
-            false => drop(self.damaged.remove(suffix)),
+            true => drop(self.damaged.insert(entry.key.to_string())),
+            false => drop(self.damaged.remove(&*entry.key)),
         }
-        self.entries.insert(suffix.to_owned(), entry)
+        if let Some((key, _)) = self.entries.get_key_value(&entry.key) {
+            entry.key = key.clone();
+        }
+        entry.share(&self.resource, &mut self.pool);
+        let entry = Arc::new(entry);
+        (self.entries.insert(entry.key.clone(), entry.clone()), entry)
     }
 
     fn push(&mut self, event: Event) {
         self.version = self.version.max(event.revision);
         self.bytes += weight(&event);
-        self.window.push_back(Arc::new(event));
+        self.window.push_back((Instant::now(), Arc::new(event)));
     }
 
     fn trim(&mut self) {
@@ -265,20 +295,21 @@ impl State {
     }
 
     fn drop_first(&mut self) {
-        if let Some(event) = self.window.pop_front() {
+        if let Some((_, event)) = self.window.pop_front() {
             self.bytes -= weight(&event);
-            self.start = event.revision;
+            // The changes that a new list was turned into lie before the start.
+            self.start = self.start.max(event.revision);
             self.first += 1;
         }
     }
 
     fn reset(&mut self, list: &BTreeMap<String, KeyValue>, revision: u64) {
         let mut events = Vec::new();
-        for suffix in self.entries.keys().filter(|suffix| !list.contains_key(*suffix)) {
+        for suffix in self.entries.keys().filter(|suffix| !list.contains_key(&suffix[..])) {
             events.push(gone(suffix, revision));
         }
         for (suffix, kv) in list {
-            let known = self.entries.get(suffix);
+            let known = self.entries.get(suffix.as_str());
             if known.is_some_and(|entry| entry.revision == kv.mod_revision) {
                 continue;
             }
@@ -319,7 +350,8 @@ impl Cursor {
         let state = self.shard.read();
         let skip = self.next.checked_sub(state.first).filter(|_| !state.closed);
         let Some(skip) = skip else { return Err(TooOld(state.start)) };
-        let events: Vec<_> = state.window.iter().skip(skip as usize).take(most).cloned().collect();
+        let unread = state.window.iter().skip(skip as usize);
+        let events: Vec<_> = unread.take(most).map(|(_, event)| event.clone()).collect();
         self.next += events.len() as u64;
         Ok(events)
     }

@@ -1,12 +1,18 @@
 //! A model of the cache's guarantees: whatever happens to the store and to the connection, a client that lists
 //! and watches ends with the store's state, having seen every change in order.
 
-use super::{Kind, WatchCache};
+mod served;
+
+use super::{Kind, WatchCache, shard::OLDEST};
 use crate::store::{KeyValue, Kv, Op, Txn, memory::Memory};
 use api::catalog::{Catalog, Resource};
 use bytes::Bytes;
 use proptest::prelude::*;
-use std::{collections::BTreeMap, sync::Arc};
+use std::{
+    collections::BTreeMap,
+    sync::Arc,
+    time::{Duration, Instant},
+};
 use tokio_util::sync::CancellationToken;
 
 fn resource(plural: &str) -> Arc<Resource> {
@@ -24,6 +30,8 @@ enum Step {
     Read,
     /// A client comes back with its last revision.
     Resume,
+    /// A client reads what there is, and all of it becomes old.
+    Age,
 }
 
 fn steps() -> impl Strategy<Value = Vec<Step>> {
@@ -34,6 +42,7 @@ fn steps() -> impl Strategy<Value = Vec<Step>> {
         1 => Just(Step::Compact),
         3 => Just(Step::Read),
         2 => Just(Step::Resume),
+        1 => Just(Step::Age),
     ];
     proptest::collection::vec(step, 1..40)
 }
@@ -49,7 +58,7 @@ impl Client {
     fn list(cache: &WatchCache, r: &Resource) -> Self {
         let shard = cache.shard(r).unwrap();
         let (entries, revision, cursor) = shard.snapshot("");
-        let state = entries.iter().map(|e| (e.key.clone(), e.revision)).collect();
+        let state = entries.iter().map(|e| (e.key.to_string(), e.revision)).collect();
         Client { state, revision, cursor }
     }
 
@@ -62,7 +71,7 @@ impl Client {
                 (Some(_), Some(_)) => Kind::Modified,
                 _ => Kind::Deleted,
             };
-            let key = event.new.as_ref().or(event.old.as_ref()).unwrap().key.clone();
+            let key = event.new.as_ref().or(event.old.as_ref()).unwrap().key.to_string();
             match kind {
                 Kind::Added => {
                     let known = self.state.insert(key, event.revision);
@@ -109,6 +118,10 @@ async fn play(steps: Vec<Step>) {
             Step::Break => kv.break_watches(),
             Step::Compact => kv.compact(kv.revision()).await.unwrap(),
             Step::Read => client.read(),
+            Step::Age => {
+                client.read();
+                cache.sweep(Instant::now() + OLDEST);
+            }
             Step::Resume => match cache.shard(&r).unwrap().since(client.revision) {
                 Ok(cursor) => client.cursor = cursor,
                 Err(super::TooOld(start)) => {
@@ -121,7 +134,7 @@ async fn play(steps: Vec<Step>) {
     let revision = cache.fresh().await.unwrap();
     assert!(revision >= kv.revision());
     let listed: BTreeMap<String, u64> =
-        cache.list(&r, "").0.iter().map(|e| (e.key.clone(), e.revision)).collect();
+        cache.list(&r, "").0.iter().map(|e| (e.key.to_string(), e.revision)).collect();
     assert_eq!(listed, model, "a fresh list is the store's state");
     client.read();
     assert_eq!(client.state, model, "a watcher ends with the store's state");
@@ -174,4 +187,60 @@ fn what_can_be_read_again_is_shown_again() {
     }
     assert_eq!(shard.get("a/b").unwrap().object().name(), "b");
     assert!(watch.read(1).is_err(), "clients list again");
+}
+
+fn map(revision: u64) -> KeyValue {
+    let value = r#"{"kind":"ConfigMap","apiVersion":"v1","metadata":{"name":"b","namespace":"a"}}"#.into();
+    KeyValue { value, mod_revision: revision, ..KeyValue::default() }
+}
+
+fn put(shard: &super::Shard, revision: u64) {
+    shard
+        .apply(&[("a/b", &crate::store::Event { value: Some(map(revision)), key: String::new(), revision })]);
+}
+
+#[test]
+fn changes_leave_the_window_when_they_are_old() {
+    let shard = Arc::new(super::Shard::new(resource("configmaps"), 0));
+    let (mut reader, mut sleeper) = (shard.since(0).unwrap(), shard.since(0).unwrap());
+    let before = Instant::now();
+    put(&shard, 5);
+    let past = Arc::downgrade(&shard.get("a/b").unwrap());
+    put(&shard, 7);
+    assert_eq!(reader.read(9).unwrap().len(), 2);
+    shard.sweep(before + OLDEST - Duration::from_millis(1));
+    assert_eq!(shard.since(0).unwrap().read(9).unwrap().len(), 2);
+    shard.sweep(Instant::now() + OLDEST);
+    assert!(past.upgrade().is_none(), "a past state is freed");
+    assert_eq!(shard.since(6).err(), Some(super::TooOld(7)));
+    assert!(sleeper.read(9).is_err());
+    let mut readers = [reader, shard.since(7).unwrap(), shard.since(8).unwrap()];
+    assert!(readers.iter_mut().all(|reader| reader.read(9).unwrap().is_empty()));
+    put(&shard, 9);
+    assert!(readers.iter_mut().all(|reader| reader.read(9).unwrap().len() == 1));
+}
+
+#[test]
+fn no_watch_begins_before_a_new_list() {
+    let shard = Arc::new(super::Shard::new(resource("configmaps"), 0));
+    shard.reset(&BTreeMap::from([("a/b".to_owned(), map(5))]), 9);
+    shard.sweep(Instant::now() + OLDEST);
+    assert_eq!(shard.since(8).err(), Some(super::TooOld(9)));
+}
+
+#[test]
+fn a_parsed_form_is_kept_while_it_is_in_use() {
+    let shard = super::Shard::new(resource("configmaps"), 0);
+    put(&shard, 5);
+    let entry = shard.get("a/b").unwrap();
+    let sweep = |times| (0..times).for_each(|_| shard.sweep(Instant::now()));
+    let parsed = Arc::downgrade(&entry.object());
+    sweep(1);
+    let held = parsed.upgrade().expect("it was asked for");
+    sweep(2);
+    assert!(Arc::ptr_eq(&held, &entry.object()));
+    drop(held);
+    sweep(2);
+    assert!(parsed.upgrade().is_none());
+    assert_eq!(entry.object().name(), "b");
 }
