@@ -346,8 +346,13 @@ fn stream_list(ctx: &Context, metadata: &Value, entries: Vec<Arc<Entry>>) -> Res
                 None if entries.len() == 0 => return None,
                 None => {}
             }
-            while piece.len() < PIECE {
-                let Some(entry) = entries.next() else { break };
+            // A piece that outgrows its memory is copied to twice as much.
+            while entries
+                .as_slice()
+                .first()
+                .is_some_and(|next| piece.is_empty() || piece.len() + next.len() < PIECE)
+                && let Some(entry) = entries.next()
+            {
                 if !std::mem::take(&mut first) {
                     piece.extend_from_slice(b",");
                 }
