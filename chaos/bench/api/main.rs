@@ -68,7 +68,8 @@ struct Arguments {
     #[arg(long, default_value_t = 16553)]
     port: u16,
     /// The repository's folder.
-    #[arg(long, env = "TRIREME_ROOT", default_value = ".")]
+    // The balancer is found again by the path on its command line: the sandbox is made and removed by the same one.
+    #[arg(long, env = "TRIREME_ROOT", default_value = ".", value_parser = |path: &str| std::fs::canonicalize(path))]
     root: PathBuf,
 }
 
@@ -97,7 +98,7 @@ fn name(number: usize) -> String {
 
 fn measure(arguments: &Arguments) -> Result<Figures> {
     let chosen = |row: &&Row| arguments.rows.is_empty() || arguments.rows.iter().any(|name| name == row.name);
-    let root: &Path = &arguments.root.canonicalize().map_err(file(&arguments.root))?;
+    let root = &arguments.root;
     let runtime = tokio::runtime::Runtime::new().map_err(file(Path::new("a runtime")))?;
     let mut clusters = Vec::new();
     for (number, binary) in arguments.binaries.iter().enumerate() {

@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
 use futures::{AsyncBufReadExt, TryStreamExt};
-use http::Method;
+use http::{Method, Request};
 use k8s_openapi::jiff::Timestamp;
 use kube::Client;
 use serde_json::{Value, json};
@@ -34,6 +34,41 @@ pub(crate) async fn register(client: &Client) -> Result<()> {
         send(client, Method::POST, LEASES, &json!({"metadata": {"name": name}})).await?;
     }
     Ok(())
+}
+
+/// A node that renews its Lease as a kubelet does: with PUT, and in its own name, by which it gets its priority level.
+pub(crate) struct Kubelet {
+    client: Client,
+    lease: Value,
+}
+
+impl Kubelet {
+    /// Its Lease is none of the hollow nodes', whose renewals would be in conflict with these.
+    const NODE: &str = "timed";
+
+    pub(crate) async fn register(client: Client) -> Result<Self> {
+        let lease = json!({"metadata": {"name": Self::NODE},
+            "spec": {"holderIdentity": Self::NODE, "leaseDurationSeconds": 40}});
+        let mut kubelet = Self { client, lease };
+        kubelet.write(Method::POST, LEASES).await?;
+        Ok(kubelet)
+    }
+
+    pub(crate) async fn renew(&mut self) -> Result<()> {
+        self.write(Method::PUT, &format!("{LEASES}/{}", Self::NODE)).await
+    }
+
+    async fn write(&mut self, method: Method, path: &str) -> Result<()> {
+        self.lease["spec"]["renewTime"] = format!("{:.6}", Timestamp::now()).into();
+        let request = Request::builder()
+            .method(method)
+            .uri(path)
+            .header("Content-Type", "application/json")
+            .header("Impersonate-User", format!("system:node:{}", Self::NODE))
+            .header("Impersonate-Group", "system:nodes");
+        self.lease = self.client.request(request.body(serde_json::to_vec(&self.lease)?)?).await?;
+        Ok(())
+    }
 }
 
 /// Does the kubelets' part until a request fails.

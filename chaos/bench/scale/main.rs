@@ -15,13 +15,12 @@ use std::time::{Duration, Instant};
 use chaos::{Sandbox, Spec, Steps, api};
 use clap::Parser;
 use futures::future::try_join_all;
-use futures::{AsyncBufReadExt, TryStreamExt};
 use http::{Method, Request};
 use kube::Client;
 use serde_json::{Value, json};
 use tokio::time::{sleep, timeout};
 
-use request::{Result, connect, download, get, read, send};
+use request::{Result, connect, download, event, get, read, send, watch};
 
 const NAME: &str = "bench-scale";
 const PODS: &str = "/api/v1/namespaces/default/pods";
@@ -29,6 +28,8 @@ const PODS: &str = "/api/v1/namespaces/default/pods";
 const LIMIT: Duration = Duration::from_secs(600);
 /// The time in which the allocator returns freed memory.
 const SETTLE: Duration = Duration::from_secs(3);
+/// How long 1,000 clients list.
+const LISTING: Duration = Duration::from_secs(10);
 
 /// Measures a master under 10,000 pods.
 #[derive(Parser)]
@@ -40,7 +41,8 @@ struct Arguments {
     #[arg(long, default_value_t = 16563)]
     port: u16,
     /// The repository's folder.
-    #[arg(long, env = "TRIREME_ROOT", default_value = ".")]
+    // The balancer is found again by the path on its command line: the sandbox is made and removed by the same one.
+    #[arg(long, env = "TRIREME_ROOT", default_value = ".", value_parser = |path: &str| std::fs::canonicalize(path))]
     root: PathBuf,
 }
 
@@ -72,10 +74,10 @@ fn main() -> ExitCode {
 }
 
 fn run(arguments: &Arguments) -> Result<()> {
-    let (root, binary) = (arguments.root.canonicalize()?, arguments.binary.canonicalize()?);
-    Sandbox::down(&root, NAME)?;
+    let (root, binary) = (&arguments.root, arguments.binary.canonicalize()?);
+    Sandbox::down(root, NAME)?;
     let spec = Spec { masters: 1, workers: 0, port: arguments.port, binary, one_process: false };
-    let sandbox = Sandbox::make(&root, NAME, &spec, &Steps::quiet())?;
+    let sandbox = Sandbox::make(root, NAME, &spec, &Steps::quiet())?;
     for lease in ["kube-scheduler", "kube-controller-manager"] {
         api::wait(lease, Duration::from_secs(90), &mut Steps::quiet().say(), || {
             Ok(sandbox.cluster()?.holder(lease)?.ok_or_else(|| "no leader".to_owned()))
@@ -217,21 +219,36 @@ impl Bench {
         send(&self.client, Method::POST, maps, &json!({"metadata": {"name": "watched"}})).await?;
         let mut watches = Vec::new();
         for client in self.connections(10_000).await? {
-            let request = get(&format!("{maps}?watch=true&fieldSelector=metadata.name=watched"))?;
-            let mut events = Box::pin(client.request_stream(request).await?.lines());
-            events.try_next().await?;
+            let mut events =
+                watch(&client, &format!("{maps}?watch=true&fieldSelector=metadata.name=watched")).await?;
+            event(&mut events).await?;
             watches.push(events);
         }
-        let mut times = Vec::new();
+        let used = || -> Result<[f64; 3]> {
+            let own = chaos::cpu_seconds(&procfs::process::Process::myself()?)?;
+            Ok([
+                self.sandbox.processor_time("m1", "apiserver")?,
+                self.sandbox.processor_time("lb", "haproxy")?,
+                own,
+            ])
+        };
+        let (before, mut times) = (used()?, Vec::new());
         for round in 0..9 {
             let (begun, change) = (Instant::now(), json!({"data": {"round": round.to_string()}}));
             send(&self.client, Method::PATCH, &format!("{maps}/watched"), &change).await?;
             for events in &mut watches {
-                events.try_next().await?.ok_or("a watch has ended")?;
+                event(events).await?;
             }
             times.push(begun.elapsed().as_secs_f64() * 1e3);
         }
         report("one event to 10,000 watchers, median of 9, ms", median(times), Goal::AtMost(100.0));
+        for ((who, after), before) in ["API server", "balancer", "client"].iter().zip(used()?).zip(before) {
+            report(
+                &format!("  its processor time in the {who}, ms"),
+                (after - before) * 1e3 / 9.0,
+                Goal::None,
+            );
+        }
         Ok(())
     }
 
@@ -254,10 +271,11 @@ impl Bench {
             "roleRef": {"kind": "ClusterRole", "name": "view"}});
         send(&self.client, Method::POST, "/apis/rbac.authorization.k8s.io/v1/clusterrolebindings", &binding)
             .await?;
+        let mut kubelet = hollow::Kubelet::register(connect(&self.sandbox.kubeconfig()).await?).await?;
         let (before, begun) = (self.terms().await?, Instant::now());
         let lister = async |(number, client): (usize, Client)| -> Result<u32> {
             let mut lists = 0;
-            while begun.elapsed() < Duration::from_secs(10) {
+            while begun.elapsed() < LISTING {
                 let request = Request::get(format!("{PODS}?limit=500"))
                     .header("Impersonate-User", format!("lister-{number}"))
                     .header("Impersonate-Group", "listers");
@@ -269,23 +287,13 @@ impl Bench {
             Ok(lists)
         };
         let listers = try_join_all(self.connections(1000).await?.into_iter().enumerate().map(lister));
-        let lease = async {
-            let mut times = Vec::new();
-            while begun.elapsed() < Duration::from_secs(10) {
-                let asked = Instant::now();
-                read(
-                    &self.client,
-                    "/apis/coordination.k8s.io/v1/namespaces/kube-system/leases/kube-scheduler",
-                )
-                .await?;
-                times.push(asked.elapsed().as_secs_f64() * 1e3);
-                sleep(Duration::from_millis(50)).await;
-            }
-            Ok(times.into_iter().fold(0.0, f64::max))
-        };
-        let (lists, slowest) = tokio::try_join!(listers, lease)?;
+        let lease = "/apis/coordination.k8s.io/v1/namespaces/kube-system/leases/kube-scheduler";
+        let reads = slowest(begun, async || read(&self.client, lease).await.map(drop));
+        let renewals = slowest(begun, async || kubelet.renew().await);
+        let (lists, get, put) = tokio::try_join!(listers, reads, renewals)?;
         let lists: u32 = lists.iter().sum();
-        report("1,000 clients that list 500 pods: slowest GET of a Lease, ms", slowest, Goal::AtMost(1000.0));
+        report("1,000 clients that list 500 pods: slowest GET of a Lease, ms", get, Goal::AtMost(1000.0));
+        report("1,000 clients that list 500 pods: slowest node's renewal, ms", put, Goal::AtMost(1000.0));
         report(
             "1,000 clients that list 500 pods: lists a second",
             f64::from(lists) / begun.elapsed().as_secs_f64(),
@@ -295,6 +303,18 @@ impl Bench {
         report("1,000 clients that list 500 pods: elections lost", lost as f64, Goal::AtMost(0.0));
         Ok(())
     }
+}
+
+/// The longest that a request took, in milliseconds, which is repeated while the clients list.
+async fn slowest(begun: Instant, mut request: impl AsyncFnMut() -> Result<()>) -> Result<f64> {
+    let mut longest = Duration::ZERO;
+    while begun.elapsed() < LISTING {
+        let asked = Instant::now();
+        request().await?;
+        longest = longest.max(asked.elapsed());
+        sleep(Duration::from_millis(50)).await;
+    }
+    Ok(longest.as_secs_f64() * 1e3)
 }
 
 fn median(mut values: Vec<f64>) -> f64 {

@@ -43,6 +43,25 @@ pub(crate) async fn send(client: &Client, method: Method, path: &str, body: &Val
     Ok(())
 }
 
+/// Opens a watch.
+pub(crate) async fn watch(client: &Client, path: &str) -> Result<Body> {
+    let answer = client.send(get(path)?.map(Body::from)).await?;
+    match answer.status().as_u16() {
+        200 => Ok(answer.into_body()),
+        code => Err(format!("a watch was answered with {code}").into()),
+    }
+}
+
+/// Waits for the only event that is on its way, and copies nothing: this program's work counts in the time.
+pub(crate) async fn event(watch: &mut Body) -> Result<()> {
+    while let Some(frame) = watch.frame().await {
+        if frame?.data_ref().is_some_and(|data| data.ends_with(b"\n")) {
+            return Ok(());
+        }
+    }
+    Err("a watch has ended".into())
+}
+
 /// Reads an answer to its end and returns its size; `None` for 429.
 pub(crate) async fn download(client: &Client, request: Request<Vec<u8>>) -> Result<Option<usize>> {
     let mut answer = client.send(request.map(Body::from)).await?;
