@@ -4,6 +4,7 @@
 //! tells the API server about the machine, `server` answers it, `runtime` is the seam to containerd.
 
 mod admit;
+mod blocking;
 mod cgroup;
 pub mod cluster;
 mod config;
@@ -27,6 +28,7 @@ mod static_pods;
 mod systemd;
 mod tls;
 mod volume;
+pub mod whole;
 
 use std::{
     sync::{Arc, RwLock},
@@ -45,6 +47,7 @@ pub use error::{Error, Result};
 pub use node::health::Health;
 pub use samples::Samples;
 pub use server::{container_metrics, resource_metrics};
+pub use volume::set_up as set_up_volumes;
 
 use crate::{
     cluster::Remote, context::Context, manager::Manager, pod::status::Host, runtime::Runtime,

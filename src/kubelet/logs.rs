@@ -19,7 +19,8 @@ use tokio::{
     sync::mpsc::Sender,
 };
 
-pub(crate) use files::{link, rotate, sweep};
+pub use files::rotate;
+pub(crate) use files::{link, sweep};
 use lines::Lines;
 
 /// How long a follower waits before it looks for more.

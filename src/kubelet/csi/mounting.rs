@@ -149,7 +149,7 @@ impl Csi {
             wanted.record.write(&folder).map_err(Error::file("write a record to", &folder))?;
             self.in_use.staged(&wanted.record);
             if stages {
-                std::fs::create_dir_all(&staging).map_err(Error::file("make directory", &staging))?;
+                record::make_staging(&folder).map_err(Error::file("make directory", &staging))?;
                 let request = proto::NodeStageVolumeRequest {
                     volume_id: wanted.record.volume_handle.clone(),
                     publish_context: wanted.publish_context.clone(),

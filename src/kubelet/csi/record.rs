@@ -52,9 +52,7 @@ impl Record {
     /// Writes it into the folder, as a whole or not at all.
     pub(super) fn write(&self, folder: &Path) -> io::Result<()> {
         fs::create_dir_all(folder)?;
-        let fresh = folder.join(format!("{FILE}.new"));
-        fs::write(&fresh, serde_json::to_vec(self)?)?;
-        fs::rename(fresh, folder.join(FILE))
+        crate::whole::write(&folder.join(FILE), &serde_json::to_vec(self)?)
     }
 }
 
@@ -102,6 +100,14 @@ pub(super) fn staged_folder(root: &Path, record: &Record) -> PathBuf {
 /// The path at which the driver stages a volume for all pods.
 pub(super) fn staging(folder: &Path) -> PathBuf {
     folder.join("globalmount")
+}
+
+/// Makes that path beside its record, without a look at what is there: it may be a mount whose server is away.
+pub(super) fn make_staging(folder: &Path) -> io::Result<()> {
+    match fs::create_dir(staging(folder)) {
+        Err(error) if error.kind() == io::ErrorKind::AlreadyExists => Ok(()),
+        other => other,
+    }
 }
 
 /// The folder of a pod's volume.
@@ -196,7 +202,7 @@ mod tests {
         fs::create_dir_all(staging(&folder).join("data")).unwrap();
         assert!(found.remove_staged().is_err());
         fs::remove_dir(staging(&folder).join("data")).unwrap();
-        // A disk that was full has left half a record.
+        // A kubelet that was killed has left half a record.
         fs::write(folder.join(format!("{FILE}.new")), "{").unwrap();
         found.remove_staged().unwrap();
         assert!(staged(root).unwrap().is_empty() && !folder.exists());

@@ -23,7 +23,7 @@ use crate::{
 ///
 /// # Errors
 /// When files cannot be renamed, or the runtime does not reopen the log: it then has its old name again.
-pub(crate) async fn rotate<E: std::fmt::Display>(
+pub async fn rotate<E: std::fmt::Display>(
     path: &Path,
     size: u64,
     files: usize,
@@ -75,8 +75,9 @@ fn compress(file: &Path) -> Result<()> {
     let to = File::create(&part)?;
     to.set_permissions(from.metadata()?.permissions())?;
     let mut encoder = GzEncoder::new(to, Compression::default());
-    io::copy(&mut from, &mut encoder)?;
-    encoder.finish()?;
+    let written = io::copy(&mut from, &mut encoder).and_then(|_| encoder.finish());
+    // Half a file would take the last of a disk that is nearly full.
+    written.inspect_err(|_| drop(fs::remove_file(&part)))?;
     fs::rename(part, with_end(file, ".gz"))?;
     fs::remove_file(file)
 }

@@ -5,9 +5,8 @@
 
 use std::{
     fs,
-    io::Write,
     net::IpAddr,
-    os::unix::fs::{OpenOptionsExt, symlink},
+    os::unix::fs::symlink,
     path::{Path, PathBuf},
     sync::atomic::{AtomicU64, Ordering},
     time::{Duration, Instant},
@@ -162,12 +161,7 @@ fn write_private(path: &Path, bytes: &[u8]) -> Result<()> {
     if let Some(parent) = path.parent() {
         fs::create_dir_all(parent).map_err(Error::file("make directory", parent))?;
     }
-    let fresh = path.with_extension("tmp");
-    let _ = fs::remove_file(&fresh);
-    let opened = fs::OpenOptions::new().write(true).create_new(true).mode(0o600).open(&fresh);
-    let mut file = opened.map_err(Error::file("write", &fresh))?;
-    file.write_all(bytes).and_then(|()| file.sync_all()).map_err(Error::file("write", &fresh))?;
-    fs::rename(&fresh, path).map_err(Error::file("rename", &fresh))
+    crate::whole::write_private(path, bytes).map_err(Error::file("write", path))
 }
 
 /// Asks for a certificate, waits for it and makes it the current one.

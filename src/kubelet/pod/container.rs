@@ -59,12 +59,14 @@ pub struct Parts<'a> {
 ///
 /// # Errors
 /// `CreateContainerConfigError` where the specification cannot be met on this node.
-pub fn config(
+pub async fn config(
     context: &Context,
     pod: &Pod,
     container: &Container,
     parts: &Parts<'_>,
 ) -> Result<cri::ContainerConfig, Failure> {
+    let security = security(context, pod, container, parts)?;
+    let mounts = mounts::all(context, pod, container, parts).await?;
     let expand = |text: &String| env::expand(text, parts.variables);
     let spec = spec(pod);
     let envs =
@@ -82,7 +84,7 @@ pub fn config(
     };
     let linux = cri::LinuxContainerConfig {
         resources: Some(linux_resources(context, pod, container)),
-        security_context: Some(security(context, pod, container, parts)?),
+        security_context: Some(security),
     };
     Ok(cri::ContainerConfig {
         metadata: Some(metadata),
@@ -91,7 +93,7 @@ pub fn config(
         args: container.args.iter().flatten().map(expand).collect(),
         working_dir: container.working_dir.clone().unwrap_or_default(),
         envs: envs.collect(),
-        mounts: mounts::all(context, pod, container, parts)?,
+        mounts,
         devices: mounts::devices(container, parts.volumes)?,
         labels,
         annotations: annotations(&spec, container, parts),

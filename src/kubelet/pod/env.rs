@@ -7,7 +7,7 @@ use std::{collections::BTreeMap, sync::Arc};
 use k8s_openapi::api::core::v1::{Container, EnvFromSource, EnvVar, EnvVarSource, Pod, Service};
 
 use super::{env_file, machine::Failure, name, namespace, resources, spec, status::Host, uid};
-use crate::{cluster::Cluster, volume::Mounted};
+use crate::{blocking, cluster::Cluster, volume::Mounted};
 
 /// Variables in the order in which they were defined.
 pub type Variables = Vec<(String, String)>;
@@ -177,7 +177,11 @@ async fn referred(
         let volume = source.volumes.iter().find(|volume| volume.name == *name);
         let volume =
             volume.ok_or_else(|| config_error(format!("volume \"{name}\" of fileKeyRef not found")))?;
-        return env_file::value(&volume.path, selector).map_err(config_error);
+        let (path, selector) = (volume.path.clone(), selector.clone());
+        let read = move |_: &_| env_file::value(&path, &selector);
+        let value = blocking::call(&volume.path, uid(source.pod), blocking::LIMIT, read).await;
+        let value = value.unwrap_or_else(|error| Err(format!("cannot reach volume \"{name}\": {error}")));
+        return value.map_err(config_error);
     }
     let (kind, name, key, optional, data) = if let Some(reference) = &from.config_map_key_ref {
         (

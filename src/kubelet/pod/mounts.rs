@@ -17,7 +17,7 @@ fn failure(message: String) -> Failure {
 }
 
 /// All mounts of a container.
-pub(super) fn all(
+pub(super) async fn all(
     context: &Context,
     pod: &Pod,
     container: &Container,
@@ -38,9 +38,10 @@ pub(super) fn all(
         };
         let place = Path::new("volume-subpaths").join(&wanted.name).join(&container.name);
         let place = context.config.pod_dir(uid(pod)).join(place).join(index.to_string());
+        let source = source(pod, container, parts, wanted, volume, place).await?;
         result.push(cri::Mount {
             container_path: wanted.mount_path.clone(),
-            host_path: source(container, parts, wanted, volume, &place)?.to_string_lossy().into_owned(),
+            host_path: source.to_string_lossy().into_owned(),
             readonly: wanted.read_only == Some(true) || volume.read_only,
             selinux_relabel: volume.managed,
             propagation: propagation(wanted).into(),
@@ -120,18 +121,19 @@ fn image_mount(
 }
 
 /// The volume's directory, or the part of it that is asked for.
-fn source(
+async fn source(
+    pod: &Pod,
     container: &Container,
     parts: &Parts<'_>,
     wanted: &VolumeMount,
     volume: &Mounted,
-    place: &Path,
+    place: PathBuf,
 ) -> Result<PathBuf, Failure> {
     let sub = sub_path(wanted, parts.variables)?;
     if sub.is_empty() {
         return Ok(volume.path.clone());
     }
-    subpath::bind(&volume.path, Path::new(&sub), place).map_err(|error| {
+    subpath::bind(uid(pod), &volume.path, sub.into(), place).await.map_err(|error| {
         let (volume, name, why) = (&wanted.name, &container.name, error.chain());
         failure(format!(
             "failed to prepare subPath for volumeMount \"{volume}\" of container \"{name}\": {why}"

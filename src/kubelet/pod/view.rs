@@ -1,9 +1,14 @@
 //! What the runtime says about one pod, in the terms that decisions need. Keeps true: which instance is the
 //! newest does not depend on the clock, which may have been set back between two of them.
 
+use std::path::Path;
+
 use jiff::Timestamp;
 
-use crate::runtime::{self, Runtime, cri, label, time_of};
+use crate::{
+    blocking,
+    runtime::{self, Runtime, cri, label, time_of},
+};
 
 /// A sandbox.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -133,7 +138,11 @@ pub async fn look(runtime: &dyn Runtime, uid: &str, host_network: bool) -> runti
     }
     for container in containers {
         match runtime.container_status(&container.id).await {
-            Ok(status) => view.containers.push(instance(&container.pod_sandbox_id, status)),
+            Ok(status) => {
+                let is_over = status.state() == cri::ContainerState::ContainerExited;
+                let message = if is_over { termination_message(uid, &status).await } else { String::new() };
+                view.containers.push(instance(&container.pod_sandbox_id, status, message));
+            }
             Err(error) if error.is_not_found() => {}
             Err(error) => return Err(error),
         }
@@ -166,7 +175,7 @@ async fn look_sandbox(
     Ok(Sandbox { id: sandbox.id, attempt, ready, created_at: time_of(sandbox.created_at), ips })
 }
 
-fn instance(sandbox: &str, status: cri::ContainerStatus) -> Instance {
+fn instance(sandbox: &str, status: cri::ContainerStatus, message: String) -> Instance {
     let run = match status.state() {
         cri::ContainerState::ContainerCreated => Run::Created,
         cri::ContainerState::ContainerRunning => Run::Running,
@@ -176,7 +185,6 @@ fn instance(sandbox: &str, status: cri::ContainerStatus) -> Instance {
     let metadata = status.metadata.clone().unwrap_or_default();
     let restarts = status.annotations.get(label::RESTART_COUNT).and_then(|count| count.parse().ok());
     let hash = status.annotations.get(label::CONTAINER_HASH).cloned().unwrap_or_default();
-    let message = if run == Run::Exited { termination_message(&status) } else { String::new() };
     Instance {
         id: status.id,
         name: status.labels.get(label::CONTAINER_NAME).cloned().unwrap_or(metadata.name),
@@ -201,10 +209,22 @@ const MESSAGE_LIMIT: u64 = 4096;
 const LOG_LIMIT: usize = 2048;
 const LOG_LINES: usize = 80;
 
-fn termination_message(status: &cri::ContainerStatus) -> String {
+/// The end of the termination message's file: the kubelet's own, or a volume that the pod has mounted in its place.
+async fn message_file(uid: &str, file: &Path) -> Option<String> {
+    if file.ancestors().nth(2).is_some_and(|all| all.ends_with(Path::new(uid).join("containers"))) {
+        return tail_of(file, MESSAGE_LIMIT);
+    }
+    let own = file.to_owned();
+    blocking::call(file, uid, blocking::BRIEF, move |_| tail_of(&own, MESSAGE_LIMIT)).await.ok()?
+}
+
+async fn termination_message(uid: &str, status: &cri::ContainerStatus) -> String {
     let path = status.annotations.get(label::TERMINATION_PATH);
     let file = path.and_then(|path| status.mounts.iter().find(|mount| mount.container_path == *path));
-    let text = file.and_then(|mount| tail_of(&mount.host_path, MESSAGE_LIMIT));
+    let text = match file {
+        Some(mount) => message_file(uid, Path::new(&mount.host_path)).await,
+        None => None,
+    };
     let text = text.filter(|text| !text.is_empty());
     let policy = status.annotations.get(label::TERMINATION_POLICY);
     let from_log = policy.is_some_and(|policy| policy == "FallbackToLogsOnError") && status.exit_code != 0;
@@ -216,7 +236,7 @@ fn termination_message(status: &cri::ContainerStatus) -> String {
 }
 
 /// The end of a file: the last words are the ones that matter.
-fn tail_of(path: &str, limit: u64) -> Option<String> {
+fn tail_of(path: &Path, limit: u64) -> Option<String> {
     use std::io::{Read, Seek, SeekFrom};
     let mut file = std::fs::File::open(path).ok()?;
     let length = file.metadata().ok()?.len();
@@ -248,7 +268,7 @@ mod tests {
         let mut view = View::default();
         for container in runtime.list_containers(None).await.unwrap() {
             let status = runtime.container_status(&container.id).await.unwrap();
-            view.containers.push(instance(&sandbox, status));
+            view.containers.push(instance(&sandbox, status, String::new()));
         }
         view.sort();
         assert_eq!(view.newest("c").map(|one| one.restarts), Some(1));
@@ -258,7 +278,7 @@ mod tests {
     fn the_last_words_count() {
         let file = tempfile::NamedTempFile::new().unwrap();
         std::fs::write(file.path(), "first last").unwrap();
-        assert_eq!(tail_of(&file.path().to_string_lossy(), 4).as_deref(), Some("last"));
-        assert_eq!(tail_of(&file.path().to_string_lossy(), 40).as_deref(), Some("first last"));
+        assert_eq!(tail_of(file.path(), 4).as_deref(), Some("last"));
+        assert_eq!(tail_of(file.path(), 40).as_deref(), Some("first last"));
     }
 }

@@ -167,7 +167,12 @@ impl Start {
             recursive_read_only,
             target,
         };
-        let config = container::config(context, pod, container, &parts)?;
+        // A subPath of a volume that does not answer must not hold up the pod's deletion.
+        let config = tokio::select! {
+            biased;
+            config = container::config(context, pod, container, &parts) => config?,
+            () = shared.ending.cancelled() => return Err(config_error("the pod is being deleted".into())),
+        };
         let created = context.runtime.create_container(&self.sandbox, config, sandbox_config).await;
         let id = created.map_err(|error| failure("CreateContainerError", error.to_string()))?;
         tell(context, pod, Some(&self.name), false, "Created", format!("Created container: {}", self.name));
@@ -266,7 +271,10 @@ impl Start {
         } else {
             container::hosts_file(pod, &self.ips, &config.cluster_domain)
         };
-        fs::write(&hosts, text).map_err(Error::file("write", &hosts))?;
+        // Running containers have this very file, and a write empties it first: for good, if the disk is full.
+        if !fs::read_to_string(&hosts).is_ok_and(|known| known == text) {
+            fs::write(&hosts, text).map_err(Error::file("write", &hosts))?;
+        }
         Ok((Some(hosts), message))
     }
 

@@ -4,7 +4,7 @@
 use std::{
     collections::{BTreeMap, HashMap},
     convert::Infallible,
-    path::Path,
+    path::{Path, PathBuf},
     sync::{Arc, Mutex, PoisonError},
     time::{Duration, Instant},
 };
@@ -14,12 +14,13 @@ use k8s_openapi::api::core::v1::Pod;
 use serde_json::{Value, json};
 
 use crate::{
+    blocking,
     context::Context,
     csi::Usage,
     eviction::{self, PodUse, Space},
     manager::Manager,
     node::machine,
-    pod::{namespace, spec, uid},
+    pod::{driver::Snapshot, namespace, spec, uid},
     volume,
 };
 
@@ -27,7 +28,7 @@ use crate::{
 const PERIOD: Duration = Duration::from_secs(60);
 
 /// Usage of claims, by namespace and name.
-type Claims = BTreeMap<(String, String), Usage>;
+pub(super) type Claims = BTreeMap<(String, String), Usage>;
 
 /// A pod's `volume` and `ephemeral-storage` in the summary, and its containers' `logs` by their names.
 #[derive(Clone, Default)]
@@ -59,22 +60,38 @@ impl Disks {
 }
 
 /// Usage of the filesystem that a path is on.
-pub(super) fn filesystem(path: &Path) -> Option<Usage> {
+fn filesystem(path: &Path) -> Option<Usage> {
     let used = |(left, all): (u64, u64)| [left, all, all.saturating_sub(left)];
     Some(Usage { bytes: Some(used(machine::disk(path)?)), inodes: machine::inodes(path).map(used) })
+}
+
+/// Usage of the claims of these pods: of those on paths of the node that answer, and of those that drivers measure.
+pub(super) async fn claims(context: &Context, pods: &[Snapshot]) -> Claims {
+    let mut paths = BTreeMap::new();
+    for one in pods.iter().filter(|one| !one.over) {
+        for (claim, path) in volume::claims(context, &one.pod) {
+            paths.insert((namespace(&one.pod).to_owned(), claim), path);
+        }
+    }
+    let found = futures::future::join_all(paths.values().cloned().map(of_path)).await;
+    let local = paths.into_keys().zip(found).filter_map(|(claim, usage)| Some((claim, usage?)));
+    local.chain(context.csi.usage()).collect()
+}
+
+/// Usage of the filesystem that a path is on, if it answers.
+pub(super) async fn of_path(path: PathBuf) -> Option<Usage> {
+    let own = path.clone();
+    blocking::call(&path, "statistics", blocking::BRIEF, move |_| filesystem(&own)).await.ok()?
 }
 
 async fn measure(context: &Arc<Context>, manager: &Manager) -> HashMap<String, PodDisks> {
     let mut pods = manager.snapshots();
     pods.retain(|one| !one.over);
+    let claims = claims(context, &pods).await;
     let pods = eviction::pod_usage(context, pods).await;
     let (root, at) = (filesystem(&context.config.root).unwrap_or_default(), Timestamp::now().to_string());
-    let mut claims: Claims = context.csi.usage().into_iter().collect();
     let mut found = HashMap::new();
     for one in pods {
-        for (claim, path) in volume::claims(context, &one.pod) {
-            claims.extend(filesystem(&path).map(|usage| ((namespace(&one.pod).to_owned(), claim), usage)));
-        }
         found.insert(uid(&one.pod).to_owned(), of_pod(&one.pod, one.used.as_ref(), root, &claims, &at));
     }
     found

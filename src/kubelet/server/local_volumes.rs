@@ -1,5 +1,7 @@
 //! `DELETE /local-volumes/NAME`: the provisioner `trireme.io/local` has this node remove a volume's folder.
 
+use std::time::Duration;
+
 use axum::{
     extract::{Path, State},
     http::StatusCode,
@@ -7,15 +9,19 @@ use axum::{
 };
 
 use super::{Shared, text};
-use crate::volume::local::{self, Kept};
+use crate::{
+    blocking,
+    volume::local::{self, Kept},
+};
 
 pub(super) async fn remove(State(app): Shared, Path(name): Path<String>) -> Response {
     if !local::is_name(&name) {
         return text(StatusCode::BAD_REQUEST, format!("\"{name}\" is not the name of a volume"));
     }
     let (config, of) = (app.context.config.clone(), name.clone());
-    let removed = tokio::task::spawn_blocking(move || local::remove(&config.root, &config.pods(), &of)).await;
-    match removed {
+    let folder = local::folder(&config.root, &name);
+    let remove = move |_: &_| local::remove(&config.root, &config.pods(), &of);
+    match blocking::call(&folder, "provisioner", Duration::MAX, remove).await {
         Ok(Ok(())) => text(StatusCode::OK, ""),
         Ok(Err(Kept::InUse(pod))) => {
             text(StatusCode::CONFLICT, format!("local volume \"{name}\" is used by the pod with uid {pod}"))

@@ -1,11 +1,7 @@
 //! Figures as Prometheus scrapes them, under upstream's names: `/metrics` (the kubelet itself), `/metrics/resource`
 //! (what metrics-server reads) and `/metrics/cadvisor` (what dashboards read).
 
-use std::{
-    collections::BTreeMap,
-    fmt::{Display, Write},
-    path::PathBuf,
-};
+use std::fmt::{Display, Write};
 
 use axum::{
     extract::State,
@@ -100,11 +96,7 @@ pub(super) async fn own(State(app): Shared) -> Response {
     for (signal, count) in app.context.health.evictions() {
         page.sample("kubelet_evictions", &[("eviction_signal", signal)], count, None);
     }
-    let mounted = snapshots.iter().filter(|one| !one.over).flat_map(|one| {
-        let claims = volume::claims(&app.context, &one.pod).into_iter();
-        claims.map(|(claim, path)| ((namespace(&one.pod).to_owned(), claim), path))
-    });
-    of_volumes(&mut page, &mounted.collect(), app.context.csi.usage());
+    of_volumes(&mut page, &disks::claims(&app.context, &snapshots).await);
     let pods = snapshots.iter().filter(|one| !one.over);
     let pods = pods.map(|one| (&*one.held, one.view.ready_sandbox().is_some()));
     page.metric("volume_manager_total_volumes", "gauge");
@@ -130,15 +122,8 @@ pub(super) async fn own(State(app): Shared) -> Response {
     answer(page.0)
 }
 
-/// `kubelet_volume_stats_…` of claims, by namespace and name: of those on local paths, and of those that drivers measure.
-fn of_volumes(
-    page: &mut Page,
-    claims: &BTreeMap<(String, String), PathBuf>,
-    measured: Vec<((String, String), Usage)>,
-) {
-    let local =
-        |(claim, path): (&(String, String), &PathBuf)| Some((claim.clone(), disks::filesystem(path)?));
-    let found: Vec<_> = claims.iter().filter_map(local).chain(measured).collect();
+/// `kubelet_volume_stats_…` of claims.
+fn of_volumes(page: &mut Page, claims: &disks::Claims) {
     let bytes: fn(&Usage) -> Option<[u64; 3]> = |usage| usage.bytes;
     let inodes: fn(&Usage) -> Option<[u64; 3]> = |usage| usage.inodes;
     for (metric, of, place) in [
@@ -151,7 +136,7 @@ fn of_volumes(
     ] {
         let name = format!("kubelet_volume_stats_{metric}");
         page.metric(&name, "gauge");
-        for ((namespace, claim), usage) in &found {
+        for ((namespace, claim), usage) in claims {
             if let Some(values) = of(usage) {
                 let labels = [("namespace", namespace.as_str()), ("persistentvolumeclaim", claim.as_str())];
                 page.sample(&name, &labels, values[place], None);
@@ -411,13 +396,14 @@ mod tests {
         assert!(lines.contains(&"container_memory_usage_bytes{id=\"/\"} 7"), "{lines:?}");
     }
 
-    #[test]
-    fn claims_have_the_figures_of_their_disks() {
+    #[tokio::test]
+    async fn claims_have_the_figures_of_their_disks() {
         let mut page = Page::default();
         let claim = ("shop".to_owned(), "data".to_owned());
         let remote = ("shop".to_owned(), "remote".to_owned());
         let measured = Usage { bytes: Some([1, 3, 2]), inodes: None };
-        of_volumes(&mut page, &[(claim, std::env::temp_dir())].into(), vec![(remote, measured)]);
+        let local = disks::of_path(std::env::temp_dir()).await.unwrap();
+        of_volumes(&mut page, &[(claim, local), (remote, measured)].into());
         let sample =
             "kubelet_volume_stats_used_bytes{namespace=\"shop\",persistentvolumeclaim=\"remote\"} 2\n";
         assert!(page.0.contains(sample), "{}", page.0);

@@ -220,7 +220,7 @@ async fn selinux_options_and_masked_paths_are_in_the_cri_config() {
             "containers": [{"name": "c", "image": "i", "securityContext": own}]}});
         let pod: Pod = serde_json::from_value(pod).unwrap();
         let config = container::config(&context, &pod, &pod.spec.as_ref().unwrap().containers[0], &parts);
-        let security = config.unwrap().linux.unwrap().security_context.unwrap();
+        let security = config.await.unwrap().linux.unwrap().security_context.unwrap();
         for path in ["/proc/kcore", "/sys/firmware", "/sys/devices/virtual/powercap"] {
             assert_eq!(security.masked_paths.iter().any(|one| one == path), masked, "{path} {own}");
         }

@@ -1,8 +1,13 @@
 //! Writes a set of files so that a reader sees either the old set or the new: a directory per version, and
-//! `..data` as a link that is renamed over the old one, as upstream's atomic writer lays them out.
+//! `..data` as a link that is renamed over the old one, as upstream's atomic writer lays them out. Keeps true: a write that
+//! fails leaves no version behind, and the next one completes what is missing.
 
 use std::{
-    collections::BTreeMap, fs, io::Write, os::unix::fs::PermissionsExt, os::unix::fs::symlink, path::Path,
+    collections::BTreeMap,
+    fs,
+    io::{ErrorKind, Write},
+    os::unix::fs::{PermissionsExt, symlink},
+    path::{Path, PathBuf},
 };
 
 use crate::{Error, error::Result};
@@ -17,11 +22,17 @@ pub(super) fn write(directory: &Path, files: &Files) -> Result<bool> {
     for path in files.keys() {
         check(path)?;
     }
-    let link = directory.join(LINK);
-    let old = fs::read_link(&link).ok();
-    if old.as_ref().is_some_and(|old| is_same(&directory.join(old), files)) {
-        return Ok(false);
-    }
+    let old = fs::read_link(directory.join(LINK)).ok();
+    let changes = !old.is_some_and(|old| is_same(&directory.join(old), files));
+    let written = if changes { publish(directory, files) } else { Ok(()) };
+    sweep(directory);
+    written?;
+    link_names(directory, files)?;
+    Ok(changes)
+}
+
+/// Writes a new version and makes it the current one.
+fn publish(directory: &Path, files: &Files) -> Result<()> {
     let version = format!(
         "..{}.{}",
         jiff::Timestamp::now().strftime("%Y_%m_%d_%H_%M_%S"),
@@ -36,12 +47,22 @@ pub(super) fn write(directory: &Path, files: &Files) -> Result<bool> {
     let fresh = directory.join("..data_tmp");
     let _ = fs::remove_file(&fresh);
     symlink(&version, &fresh).map_err(Error::file("link", &fresh))?;
-    fs::rename(&fresh, &link).map_err(Error::file("rename", &fresh))?;
-    link_names(directory, files)?;
-    if let Some(old) = old {
-        let _ = fs::remove_dir_all(directory.join(old));
+    fs::rename(&fresh, directory.join(LINK)).map_err(Error::file("rename", &fresh))
+}
+
+/// Removes all versions but the current one.
+fn sweep(directory: &Path) {
+    let current = match fs::read_link(directory.join(LINK)) {
+        Ok(current) => current,
+        Err(error) if error.kind() == ErrorKind::NotFound => PathBuf::new(),
+        Err(_) => return,
+    };
+    for entry in fs::read_dir(directory).into_iter().flatten().flatten() {
+        let name = entry.file_name();
+        if name.as_encoded_bytes().starts_with(b"..") && name != LINK && name != current.as_os_str() {
+            let _ = fs::remove_dir_all(entry.path());
+        }
     }
-    Ok(true)
 }
 
 fn check(path: &str) -> Result<()> {
@@ -109,6 +130,11 @@ mod tests {
         assert!(write(&directory, &files(&[("a", "3")])).unwrap());
         assert_eq!(fs::read_to_string(directory.join("a")).unwrap(), "3");
         assert!(!directory.join("d").exists());
+        // As if the disk had been full, or the kubelet killed, in the middle of a write.
+        fs::remove_file(directory.join("a")).unwrap();
+        fs::create_dir(directory.join("..half")).unwrap();
+        assert!(!write(&directory, &files(&[("a", "3")])).unwrap());
+        assert!(directory.join("a").exists() && !directory.join("..half").exists());
         assert!(write(&directory, &files(&[("../x", "3")])).is_err());
         fs::remove_dir_all(&directory).unwrap();
     }

@@ -112,7 +112,7 @@ pub(super) async fn persistent(
     let fs_type = source.fs_type.as_deref().unwrap_or_default();
     let groups = !driver.can(Ability::VolumeMountGroup) && gives_group(&disk.policy, fs_type, &disk.spec);
     if groups && !read_only && !reference.is_device && !has_run(pod) {
-        share(pod, &path).await?;
+        share(setup, &path).await?;
     }
     let grows = driver.can(Ability::ExpandVolume);
     if grows
@@ -218,7 +218,7 @@ pub(super) async fn inline(setup: Setup<'_>) -> Result<Mounted> {
     let fs_type = source.fs_type.as_deref().unwrap_or_default();
     let groups = !driver.can(Ability::VolumeMountGroup) && gives_group(&policy, fs_type, &own);
     if groups && !read_only && !has_run(pod) {
-        share(pod, &path).await?;
+        share(&setup, &path).await?;
     }
     let live = policy.requires_republish == Some(true);
     Ok(Mounted { name: setup.volume.name.clone(), path, read_only, managed: !read_only, live })

@@ -13,7 +13,6 @@ pub(super) fn prepare(path: &Path, kind: &str) -> Result<()> {
         false => Err(Error::Volume(format!("hostPath type check failed: {} is not {what}", path.display()))),
     };
     match kind {
-        "" => Ok(()),
         "DirectoryOrCreate" if found.is_none() => {
             fs::create_dir_all(path).map_err(Error::file("make directory", path))?;
             chmod(path, 0o755)

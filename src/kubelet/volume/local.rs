@@ -3,6 +3,7 @@
 //! is written in links in their directories, so a restart of the kubelet changes nothing.
 
 use std::{
+    collections::BTreeMap,
     fs, io,
     os::unix::fs::{PermissionsExt, symlink},
     path::{Path, PathBuf},
@@ -50,10 +51,25 @@ pub(super) fn note(link: &Path, path: &Path) -> io::Result<()> {
     symlink(path, link)
 }
 
+/// The paths that a pod uses, by the names of its volumes. The directory tells which entries are links: the others are
+/// mounts, and a look at one could hang.
+pub(super) fn links(pod: &Path) -> io::Result<BTreeMap<String, PathBuf>> {
+    let links = list(&pod.join(LINKS))?.into_iter();
+    let links = links.filter(|entry| entry.file_type().is_ok_and(|kind| kind.is_symlink()));
+    let read =
+        |link: fs::DirEntry| Some((link.file_name().into_string().ok()?, fs::read_link(link.path()).ok()?));
+    Ok(links.filter_map(read).collect())
+}
+
+/// The folder of this name.
+pub(crate) fn folder(root: &Path, name: &str) -> PathBuf {
+    root.join(FOLDER).join(name)
+}
+
 /// Lets a pod use the folder of this name, and makes it if it is the first to do so.
 pub(super) fn take(root: &Path, name: &str, link: &Path) -> io::Result<PathBuf> {
     let _turn = CHANGING.lock().unwrap_or_else(PoisonError::into_inner);
-    let (all, folder) = (root.join(FOLDER), root.join(FOLDER).join(name));
+    let (all, folder) = (root.join(FOLDER), folder(root, name));
     note(link, &folder)?;
     if !folder.exists() {
         fs::create_dir_all(&all)?;
@@ -83,14 +99,14 @@ pub(crate) enum Kept {
 pub(crate) fn remove(root: &Path, pods: &Path, name: &str) -> Result<(), Kept> {
     let all = root.join(FOLDER);
     let (folder, doomed) = (all.join(name), all.join(REMOVED).join(name));
+    // What an earlier call left behind is in the way of the new name. It may be much, so no lock is held.
+    tree::remove(&doomed).map_err(Kept::Failed)?;
     {
         let _turn = CHANGING.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some(pod) = user(pods, &folder).map_err(Kept::Failed)? {
             return Err(Kept::InUse(pod));
         }
-        // What an earlier call left behind is in the way of the new name.
         if folder.exists() {
-            tree::remove(&doomed).map_err(Kept::Failed)?;
             fs::create_dir_all(all.join(REMOVED)).map_err(Kept::Failed)?;
             fs::rename(&folder, &doomed).map_err(Kept::Failed)?;
         }
@@ -101,18 +117,16 @@ pub(crate) fn remove(root: &Path, pods: &Path, name: &str) -> Result<(), Kept> {
 /// A pod that uses the folder.
 fn user(pods: &Path, folder: &Path) -> io::Result<Option<String>> {
     for pod in list(pods)? {
-        for link in list(&pod.join(LINKS))? {
-            if fs::read_link(&link).is_ok_and(|target| target == folder) {
-                return Ok(pod.file_name().map(|uid| uid.to_string_lossy().into_owned()));
-            }
+        if links(&pod.path())?.values().any(|target| target == folder) {
+            return Ok(Some(pod.file_name().to_string_lossy().into_owned()));
         }
     }
     Ok(None)
 }
 
-fn list(directory: &Path) -> io::Result<Vec<PathBuf>> {
+fn list(directory: &Path) -> io::Result<Vec<fs::DirEntry>> {
     match fs::read_dir(directory) {
-        Ok(entries) => entries.map(|entry| entry.map(|entry| entry.path())).collect(),
+        Ok(entries) => entries.collect(),
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Vec::new()),
         Err(error) => Err(error),
     }

@@ -1,5 +1,6 @@
 //! A pod's volumes. Keeps true: setting up is idempotent (it is repeated for live updates and after a
-//! restart), payloads change atomically, tearing down leaves no mount behind. One row of `KINDS` per kind.
+//! restart), payloads change atomically, tearing down leaves no mount behind; whatever may lie on a network file system
+//! is touched only through `blocking`. One row of `KINDS` per kind.
 
 mod atomic;
 mod claim;
@@ -17,10 +18,8 @@ use std::{
     collections::BTreeMap,
     fs,
     path::{Path, PathBuf},
-    sync::{
-        Arc,
-        atomic::{AtomicBool, Ordering},
-    },
+    sync::{Arc, atomic::AtomicBool},
+    time::Duration,
 };
 
 use futures::future::BoxFuture;
@@ -28,7 +27,7 @@ use k8s_openapi::api::core::v1::{NFSVolumeSource, Pod, Volume};
 use nix::mount::{MsFlags, mount};
 
 use crate::{
-    Error,
+    Error, blocking,
     context::Context,
     error::Result,
     metrics,
@@ -65,6 +64,26 @@ pub(crate) struct Setup<'a> {
     pub(crate) ips: &'a [String],
 }
 
+impl Setup<'_> {
+    /// Does work on the volume's files at `path`, which may hang.
+    async fn touch<T: Send + 'static>(
+        &self,
+        path: &Path,
+        limit: Duration,
+        work: impl FnOnce(&Path, &AtomicBool) -> Result<T> + Send + 'static,
+    ) -> Result<T> {
+        let (caller, own) = (format!("{}/{}", uid(self.pod), self.volume.name), path.to_owned());
+        let done = blocking::call(path, &caller, limit, move |abandoned| work(&own, abandoned)).await;
+        done.map_err(Error::file("reach", path))?
+    }
+
+    /// Checks a path of the node by its type, or makes it.
+    async fn prepare(&self, path: &Path, kind: Option<&str>) -> Result<()> {
+        let Some(kind) = kind.filter(|kind| !kind.is_empty()).map(str::to_owned) else { return Ok(()) };
+        self.touch(path, blocking::LIMIT, move |path, _| host_path::prepare(path, &kind)).await
+    }
+}
+
 type SetUp = for<'a> fn(Setup<'a>) -> BoxFuture<'a, Result<Mounted>>;
 
 /// A kind of volume.
@@ -84,7 +103,7 @@ const KINDS: [Kind; 10] = [
     Kind {
         plugin: "kubernetes.io~host-path",
         applies: |volume| volume.host_path.is_some(),
-        set_up: |setup| Box::pin(async move { host_path(&setup) }),
+        set_up: |setup| Box::pin(host_path(setup)),
     },
     Kind {
         plugin: "kubernetes.io~configmap",
@@ -143,47 +162,49 @@ fn kind(volume: &Volume) -> Result<&'static Kind> {
 ///
 /// # Errors
 /// The first volume that failed, in the words of upstream's `FailedMount` event.
-pub(crate) async fn set_up(context: &Context, pod: &Pod, ips: &[String]) -> Result<Vec<Mounted>> {
-    each(context, pod, ips, |_| true).await
+pub async fn set_up(context: &Context, pod: &Pod, ips: &[String]) -> Result<Vec<Mounted>> {
+    futures::future::try_join_all(each(context, pod, ips, |_| true)?).await
 }
 
 /// Brings volumes whose content follows API objects up to date.
 ///
 /// # Errors
-/// The first volume that failed; the others keep their content.
+/// The first volume that failed. It keeps its content and stops no other: a token must be renewed on a full disk, too.
 pub(crate) async fn refresh(context: &Context, pod: &Pod, ips: &[String], known: &[Mounted]) -> Result<()> {
     let is_live = |volume: &Volume| known.iter().any(|one| one.live && one.name == volume.name);
-    each(context, pod, ips, is_live).await.map(drop)
+    let done = futures::future::join_all(each(context, pod, ips, is_live)?).await;
+    done.into_iter().try_for_each(|one| one.map(drop))
 }
 
-async fn each(
-    context: &Context,
-    pod: &Pod,
-    ips: &[String],
+/// The work for each wanted volume.
+fn each<'a>(
+    context: &'a Context,
+    pod: &'a Pod,
+    ips: &'a [String],
     wanted: impl Fn(&Volume) -> bool,
-) -> Result<Vec<Mounted>> {
-    let spec = spec(pod);
+) -> Result<Vec<BoxFuture<'a, Result<Mounted>>>> {
+    let volumes = pod.spec.iter().flat_map(|spec| spec.volumes.iter().flatten());
     let base = context.config.pod_dir(uid(pod)).join("volumes");
-    let mut work = Vec::new();
-    for volume in spec.volumes.iter().flatten().filter(|volume| wanted(volume)) {
+    let mut work: Vec<BoxFuture<'a, Result<Mounted>>> = Vec::new();
+    for volume in volumes.filter(|volume| wanted(volume)) {
         let kind = kind(volume)?;
         let directory = base.join(kind.plugin).join(&volume.name);
         let setup = Setup { context, pod, volume, directory, ips };
-        work.push(async move {
+        work.push(Box::pin(async move {
             metrics::mount(kind.plugin.replace('~', "/"), (kind.set_up)(setup)).await.map_err(|error| {
                 let name = &volume.name;
                 Error::Volume(format!("MountVolume.SetUp failed for volume \"{name}\" : {}", error.chain()))
             })
-        });
+        }));
     }
-    futures::future::try_join_all(work).await
+    Ok(work)
 }
 
 fn empty_dir(setup: &Setup<'_>) -> Result<Mounted> {
     let source = setup.volume.empty_dir.clone().unwrap_or_default();
     let in_memory = source.medium.as_deref() == Some("Memory");
-    let is_there = setup.directory.exists() && (!in_memory || is_mounted(&setup.directory));
-    if is_there && has_run(setup.pod) {
+    // The mount table comes first: a container may have mounted a network file system on the directory.
+    if has_run(setup.pod) && (is_mounted(&setup.directory) || (!in_memory && setup.directory.exists())) {
         return Ok(mounted(setup, false));
     }
     make_dir(&setup.directory, 0o755)?;
@@ -224,10 +245,10 @@ fn group(pod: &Pod) -> Option<u32> {
     u32::try_from(group).ok()
 }
 
-fn host_path(setup: &Setup<'_>) -> Result<Mounted> {
+async fn host_path(setup: Setup<'_>) -> Result<Mounted> {
     let source = setup.volume.host_path.clone().unwrap_or_default();
-    host_path::prepare(Path::new(&source.path), source.type_.as_deref().unwrap_or_default())?;
-    Ok(Mounted { path: source.path.into(), managed: false, ..mounted(setup, false) })
+    setup.prepare(Path::new(&source.path), source.type_.as_deref()).await?;
+    Ok(Mounted { path: source.path.into(), managed: false, ..mounted(&setup, false) })
 }
 
 /// An image has no path on the node: it is pulled when a container starts, and the runtime mounts it. The runtime's
@@ -283,51 +304,52 @@ async fn persistent(setup: Setup<'_>) -> Result<Mounted> {
         }
         Place::HostPath(source) => {
             mounted.path = PathBuf::from(&source.path);
-            host_path::prepare(&mounted.path, source.type_.as_deref().unwrap_or_default())?;
+            setup.prepare(&mounted.path, source.type_.as_deref()).await?;
             noted(&mounted.path)?;
             mounted.managed = false;
         }
         Place::Local(path) => {
             mounted.path = match local::name(&volume, &path) {
-                Some(name) => local::take(&setup.context.config.root, name, link)
-                    .map_err(Error::file("make the folder of local volume", Path::new(name)))?,
+                Some(name) => provisioned(&setup, name).await?,
                 None => PathBuf::from(&path),
             };
-            if !mounted.path.exists() {
+            if !setup.touch(&mounted.path, blocking::LIMIT, |path, _| Ok(path.exists())).await? {
                 return Err(Error::Volume(format!("path \"{path}\" does not exist")));
             }
             noted(&mounted.path)?;
             if reference.is_device {
-                host_path::prepare(&mounted.path, "BlockDevice")?;
+                setup.prepare(&mounted.path, Some("BlockDevice")).await?;
             } else if !mounted.read_only && !has_run(pod) {
-                share(pod, &mounted.path).await?;
+                share(&setup, &mounted.path).await?;
             }
         }
     }
     Ok(mounted)
 }
 
-/// Ends work in a thread of its own together with whoever waits for it: a pod that is deleted gives its volumes to nobody.
-struct StopOnDrop(Arc<AtomicBool>);
-
-impl Drop for StopOnDrop {
-    fn drop(&mut self) {
-        self.0.store(true, Ordering::Relaxed);
-    }
+/// The folder of a volume of the built-in provisioner, made at its first use.
+async fn provisioned(setup: &Setup<'_>, name: &str) -> Result<PathBuf> {
+    let (root, name, link) = (setup.context.config.root.clone(), name.to_owned(), setup.directory.clone());
+    let folder = local::folder(&root, &name);
+    let take = move |folder: &Path, _: &AtomicBool| {
+        local::take(&root, &name, &link).map_err(Error::file("make the folder of local volume", folder))
+    };
+    setup.touch(&folder, blocking::LIMIT, take).await
 }
 
-/// Gives a persistent volume to the pod's fsGroup, as fsGroupChangePolicy says: there may be millions of files.
-async fn share(pod: &Pod, path: &Path) -> Result<()> {
-    let Some(group) = group(pod) else { return Ok(()) };
-    let policy = spec(pod).security_context.as_ref().and_then(|one| one.fs_group_change_policy.clone());
-    if policy.as_deref() == Some("OnRootMismatch") && tree::is_given(path, group, Rights::Write) {
+/// Gives a persistent volume to the pod's fsGroup, as fsGroupChangePolicy says. The walk has no time limit, since there
+/// may be millions of files; it ends when the pod is deleted.
+async fn share(setup: &Setup<'_>, path: &Path) -> Result<()> {
+    let Some(group) = group(setup.pod) else { return Ok(()) };
+    let policy = spec(setup.pod).security_context.as_ref().and_then(|one| one.fs_group_change_policy.clone());
+    let is_given = move |path: &Path, _: &AtomicBool| Ok(tree::is_given(path, group, Rights::Write));
+    if setup.touch(path, blocking::LIMIT, is_given).await? && policy.as_deref() == Some("OnRootMismatch") {
         return Ok(());
     }
-    let (tree, stop) = (path.to_owned(), Arc::new(AtomicBool::new(false)));
-    let _stops = StopOnDrop(stop.clone());
-    let given = tokio::task::spawn_blocking(move || tree::give(&tree, group, Rights::Write, &stop)).await;
-    let given = given.unwrap_or_else(|error| Err(error.into()));
-    given.map_err(Error::file("change the group of", path))
+    let give = move |path: &Path, abandoned: &AtomicBool| {
+        tree::give(path, group, Rights::Write, abandoned).map_err(Error::file("change the group of", path))
+    };
+    setup.touch(path, Duration::MAX, give).await
 }
 
 /// Mounts a tmpfs, once.
@@ -352,7 +374,9 @@ pub(crate) fn scratch(context: &Context, pod: &Pod) -> BTreeMap<String, (u64, u6
     };
     let spec = spec(pod);
     let volumes = spec.volumes.iter().flatten().filter(on_disk);
-    volumes.filter_map(|one| Some((one.name.clone(), size(&base.join(&one.name))?))).collect()
+    // What a container has mounted on the directory is not on the node's disk, and may hang.
+    let own = volumes.filter(|one| !is_mounted(&base.join(&one.name)));
+    own.filter_map(|one| Some((one.name.clone(), size(&base.join(&one.name))?))).collect()
 }
 
 /// The claim behind a pod's volume, if there is one.
@@ -360,13 +384,12 @@ pub(crate) fn claim_name(pod: &Pod, volume: &Volume) -> Option<String> {
     Reference::new(pod, volume).map(|reference| reference.name)
 }
 
-/// Claims of a pod on local volumes, with their paths. Others are left out: a call could hang on their server.
+/// Claims of a pod on paths of the node, with these paths.
 pub(crate) fn claims(context: &Context, pod: &Pod) -> Vec<(String, PathBuf)> {
-    let base = context.config.pod_dir(uid(pod)).join(local::LINKS);
+    let links = local::links(&context.config.pod_dir(uid(pod))).unwrap_or_default();
     let spec = spec(pod);
     let volumes = spec.volumes.iter().flatten();
-    let named = volumes.filter_map(|volume| Some((claim_name(pod, volume)?, base.join(&volume.name))));
-    named.filter_map(|(name, link)| Some((name, fs::read_link(link).ok()?))).collect()
+    volumes.filter_map(|volume| Some((claim_name(pod, volume)?, links.get(&volume.name)?.clone()))).collect()
 }
 
 /// Bytes and inodes of a directory tree.
@@ -401,16 +424,17 @@ pub(crate) fn pods(context: &Context) -> Vec<String> {
 /// When a driver fails, a mount is still in use, or a directory cannot be removed.
 pub(crate) async fn tear_down(context: &Arc<Context>, uid: &str) -> Result<()> {
     // Parts of volumes would keep them busy.
-    let parts = context.config.pod_dir(uid).join("volume-subpaths");
-    blocking(move || mountpoints::unmount(&parts)).await?;
+    in_folder(context, uid, |folder| mountpoints::unmount(&folder.join("volume-subpaths"))).await?;
     context.csi.unmount(uid).await?;
-    let folder = context.config.pod_dir(uid);
-    blocking(move || clear(&folder)).await
+    in_folder(context, uid, clear).await
 }
 
-async fn blocking(work: impl FnOnce() -> Result<()> + Send + 'static) -> Result<()> {
-    let done = tokio::task::spawn_blocking(work).await;
-    done.unwrap_or_else(|error| Err(Error::Volume(format!("a volume's work ended: {error}"))))
+/// Does work in a pod's directory. Past the time limit it goes on, and the next try finds it done.
+async fn in_folder(context: &Context, uid: &str, work: fn(&Path) -> Result<()>) -> Result<()> {
+    let folder = context.config.pod_dir(uid);
+    let own = folder.clone();
+    let done = blocking::call(&folder, uid, blocking::LIMIT, move |_| work(&own)).await;
+    done.map_err(Error::file("clear", &folder))?
 }
 
 fn clear(directory: &Path) -> Result<()> {
@@ -424,8 +448,7 @@ fn clear(directory: &Path) -> Result<()> {
 /// When something in it cannot be removed.
 pub(crate) async fn remove_all(context: &Arc<Context>, uid: &str) -> Result<()> {
     tear_down(context, uid).await?;
-    let folder = context.config.pod_dir(uid);
-    blocking(move || remove(&folder)).await
+    in_folder(context, uid, remove).await
 }
 
 fn remove(path: &Path) -> Result<()> {

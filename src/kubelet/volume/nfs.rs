@@ -1,9 +1,22 @@
-//! Exports of NFS servers, mounted by mount(8) and its helper.
+//! Exports of NFS servers, mounted by mount(8) and its helper. Keeps true: a mount that nobody waits for is killed
+//! together with its helper, and the next one on the same directory begins only when both are gone.
 
-use std::{path::Path, process::Stdio, time::Duration};
+use std::{
+    io,
+    os::unix::process::CommandExt,
+    path::Path,
+    process::{Command, Output, Stdio},
+    sync::atomic::{AtomicBool, Ordering},
+    time::Duration,
+};
 
 use k8s_openapi::api::core::v1::NFSVolumeSource;
-use tokio::process::Command;
+use nix::{
+    sys::signal::{Signal, killpg},
+    unistd::Pid,
+};
+
+use crate::blocking;
 
 /// Where mount(8) looks for its helpers.
 const HELPER: &str = "/sbin/mount.nfs";
@@ -11,6 +24,8 @@ const MISSING: &str = "mount.nfs is not installed on this node: install the pack
 nfs-utils (Fedora, Red Hat, Arch) or nfs-client (SUSE)";
 /// A server that does not answer keeps the pod waiting so long; then it is tried again.
 const LIMIT: Duration = Duration::from_secs(60);
+/// Time between two looks at a running mount.
+const POLL: Duration = Duration::from_millis(10);
 
 fn arguments(export: &NFSVolumeSource, options: &[String], target: &Path) -> Vec<String> {
     let server = match export.server.contains(':') && !export.server.starts_with('[') {
@@ -34,14 +49,33 @@ pub(super) async fn mount(export: &NFSVolumeSource, options: &[String], target: 
     }
     let arguments = arguments(export, options, target);
     let mut command = Command::new("mount");
-    let output = command.args(&arguments).stdin(Stdio::null()).kill_on_drop(true).output();
+    command.args(&arguments);
     let what = format!("mount {}", arguments.join(" "));
-    match tokio::time::timeout(LIMIT, output).await {
-        Err(_) => Err(format!("{what}: no answer from the server in {} s", LIMIT.as_secs())),
-        Ok(Err(error)) => Err(format!("{what}: {error}")),
-        Ok(Ok(output)) if output.status.success() => Ok(()),
-        Ok(Ok(output)) => Err(format!("{what}: {}", String::from_utf8_lossy(&output.stderr).trim())),
+    match run(command, target).await {
+        Err(error) if error.kind() == io::ErrorKind::TimedOut => {
+            Err(format!("{what}: no answer from the server in {} s", LIMIT.as_secs()))
+        }
+        Err(error) => Err(format!("{what}: {error}")),
+        Ok(output) if output.status.success() => Ok(()),
+        Ok(output) => Err(format!("{what}: {}", String::from_utf8_lossy(&output.stderr).trim())),
     }
+}
+
+async fn run(mut command: Command, target: &Path) -> io::Result<Output> {
+    command.process_group(0).stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::piped());
+    let run = move |abandoned: &AtomicBool| {
+        let mut child = command.spawn()?;
+        while child.try_wait()?.is_none() {
+            if abandoned.load(Ordering::Relaxed) {
+                killpg(Pid::from_raw(child.id().cast_signed()), Signal::SIGKILL)?;
+                break;
+            }
+            std::thread::sleep(POLL);
+        }
+        // The helper has the pipe, too: its end is the end of both.
+        child.wait_with_output()
+    };
+    blocking::call(target, "mount", LIMIT, run).await?
 }
 
 #[cfg(test)]
@@ -59,5 +93,31 @@ mod tests {
         check("files", false, &[], "-t nfs -- files:/data /m");
         check("-o", true, &["soft", "vers=4.2"], "-t nfs -o soft,vers=4.2,ro -- -o:/data /m");
         check("fd00::1", true, &[], "-t nfs -o ro -- [fd00::1]:/data /m");
+    }
+
+    #[tokio::test]
+    async fn a_mount_that_is_given_up_takes_its_helper_along() {
+        let target = tempfile::tempdir().unwrap();
+        let shell = |script: &str| {
+            let mut command = Command::new("sh");
+            command.args(["-c", script]).current_dir(target.path());
+            run(command, target.path())
+        };
+        let helper = async {
+            loop {
+                let text = std::fs::read_to_string(target.path().join("helper")).unwrap_or_default();
+                match text.strip_suffix('\n') {
+                    Some(pid) => return pid.to_owned(),
+                    None => tokio::time::sleep(POLL).await,
+                }
+            }
+        };
+        let helper = tokio::select! {
+            ended = shell("sleep 100 & echo $! > helper; wait") => panic!("{ended:?}"),
+            helper = helper => helper,
+        };
+        // A process that was killed has no command line, also before it is reaped.
+        let next = shell(&format!("echo next $(cat /proc/{helper}/cmdline 2>/dev/null) >&2")).await.unwrap();
+        assert_eq!(String::from_utf8_lossy(&next.stderr), "next\n");
     }
 }

@@ -7,6 +7,7 @@ use std::{
     fs,
     os::fd::{AsRawFd, OwnedFd},
     path::{Component, Path, PathBuf},
+    sync::atomic::{AtomicBool, Ordering},
 };
 
 use nix::{
@@ -17,7 +18,7 @@ use nix::{
 };
 
 use super::mountpoints::{is_mounted, unmount};
-use crate::{Error, error::Result};
+use crate::{Error, blocking, error::Result};
 
 fn at(root: &OwnedFd, path: &Path) -> nix::Result<OwnedFd> {
     let how = OpenHow::new()
@@ -54,11 +55,17 @@ fn resolve(root: &OwnedFd, sub: &Path) -> nix::Result<OwnedFd> {
     at(root, if so_far.as_os_str().is_empty() { Path::new(".") } else { &so_far })
 }
 
-/// Binds `sub` of the volume at `target`, and answers the target.
+/// Binds `sub` of the volume at `target` for the pod of this uid, and answers the target.
 ///
 /// # Errors
-/// When the part escapes the volume or cannot be mounted.
-pub(crate) fn bind(volume: &Path, sub: &Path, target: &Path) -> Result<PathBuf> {
+/// When the part escapes the volume or cannot be mounted, or the volume does not answer.
+pub(crate) async fn bind(pod: &str, volume: &Path, sub: PathBuf, target: PathBuf) -> Result<PathBuf> {
+    let root = volume.to_owned();
+    let bind = move |abandoned: &AtomicBool| bind_now(&root, &sub, &target, abandoned);
+    blocking::call(volume, pod, blocking::LIMIT, bind).await.map_err(Error::file("reach", volume))?
+}
+
+pub(super) fn bind_now(volume: &Path, sub: &Path, target: &Path, abandoned: &AtomicBool) -> Result<PathBuf> {
     if sub.is_absolute() || sub.components().any(|part| part == Component::ParentDir) {
         return Err(Error::Volume(format!("subPath {} must stay inside the volume", sub.display())));
     }
@@ -66,6 +73,10 @@ pub(crate) fn bind(volume: &Path, sub: &Path, target: &Path) -> Result<PathBuf> 
         .map_err(Error::errno("open", volume))?;
     let part = resolve(&root, sub).map_err(Error::errno("resolve a subPath of", volume))?;
     let found = fstat(&part).map_err(Error::errno("look at a subPath of", volume))?;
+    // The pod may be gone by the time that the volume answers.
+    if abandoned.load(Ordering::Relaxed) {
+        return Err(Error::errno("bind a subPath at", target)(Errno::ECANCELED));
+    }
     if is_mounted(target) {
         let identity = |stat: &FileStat| (stat.st_dev, stat.st_ino);
         if stat(target).is_ok_and(|known| identity(&known) == identity(&found)) {

@@ -45,7 +45,8 @@ fn a_pods_end_leaves_its_volumes_alone() {
         fs::create_dir_all(pod.join(local::LINKS)).unwrap();
         symlink(&data, pod.join(local::LINKS).join("linked")).unwrap();
         bind(&data, &pod.join("volumes/kubernetes.io~nfs/mounted"));
-        subpath::bind(&data, Path::new("part"), &pod.join("volume-subpaths/data/c/0")).unwrap();
+        let target = pod.join("volume-subpaths/data/c/0");
+        subpath::bind_now(&data, Path::new("part"), &target, &AtomicBool::new(false)).unwrap();
         assert!(pod.join("volume-subpaths/data/c/0/disk/file").exists());
 
         // What the kernel does not let go is not entered: as if nothing could be unmounted.

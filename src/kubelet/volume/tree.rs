@@ -185,7 +185,9 @@ pub(super) fn size(path: &Path) -> io::Result<(u64, u64)> {
         // Removed since, or a mount point.
         let Ok(folder) = open(&top, path.as_os_str(), OFlag::O_DIRECTORY) else { continue };
         for entry in fs::read_dir(by(&folder))?.flatten() {
-            let Ok(found) = entry.metadata() else { continue };
+            // Opening stops before a mount point; asking by name would enter it, and could hang there.
+            let Ok(file) = open(&folder, &entry.file_name(), OFlag::O_PATH) else { continue };
+            let Ok(found) = fs::File::from(file).metadata() else { continue };
             if found.dev() != device || (found.nlink() > 1 && !found.is_dir() && !links.insert(found.ino())) {
                 continue;
             }

@@ -18,6 +18,8 @@ pub(crate) struct Api {
     pods: Mutex<HashMap<String, Pod>>,
     /// What the ConfigMap `settings` says.
     pub(crate) greeting: Mutex<String>,
+    /// What the Secret `keys` says.
+    pub(crate) password: Mutex<String>,
     /// Where the volume of the claim `data` is on the node.
     pub(crate) data: Mutex<String>,
     /// The specification of the CSIDriver of all other claims' volumes.
@@ -31,6 +33,7 @@ impl Default for Api {
         Self {
             pods: Mutex::default(),
             greeting: Mutex::new("hello from the map".into()),
+            password: Mutex::new("sesame".into()),
             data: Mutex::default(),
             driver: Mutex::new(json!({})),
             sizes: Mutex::new(("1Gi", "1Gi".into())),
@@ -83,7 +86,8 @@ impl Cluster for Api {
     }
 
     async fn secret(&self, _: &str, name: &str) -> Result<Option<Secret>> {
-        let secret = json!({"metadata": {"name": name}, "data": {"password": "c2VzYW1l"}});
+        let password = k8s_openapi::ByteString(self.password.lock().unwrap().clone().into_bytes());
+        let secret = json!({"metadata": {"name": name}, "data": {"password": password}});
         Ok((name == "keys").then(|| serde_json::from_value(secret).unwrap()))
     }
 
