@@ -11,7 +11,7 @@ use crate::{
     pod::{
         driver::Snapshot,
         machine::Failure,
-        resources::{List, Qos, qos},
+        resources::{List, Qos, amount, pod_request, qos},
         spec, uid,
     },
 };
@@ -27,31 +27,41 @@ fn place(pod: &Pod, waits_since: Option<Duration>) -> (Reverse<i32>, u8, Duratio
     (Reverse(spec.priority.unwrap_or(0)), class, waits_since.unwrap_or(Duration::MAX))
 }
 
+/// The reason why a pod would not fit on the node even if it were alone there.
+fn infeasible(pod: &Pod, allocatable: &List) -> Option<Failure> {
+    [("memory", 1000), ("cpu", 1)].into_iter().find_map(|(name, unit)| {
+        let (requested, capacity) =
+            (pod_request(&spec(pod), name) / unit, amount(Some(allocatable), name) / unit);
+        let message =
+            format!("Node didn't have enough capacity: {name}, requested: {requested}, capacity: {capacity}");
+        (requested > capacity).then(|| Failure { reason: "Infeasible".into(), message })
+    })
+}
+
 /// The reason why a resize does not fit beside the other pods: Deferred or Infeasible.
 fn unfit(pod: &Pod, all: &[Snapshot], allocatable: &List, node: &Node) -> Option<Failure> {
+    if let Some(failure) = infeasible(pod, allocatable) {
+        return Some(failure);
+    }
     let (own, mut others): (Vec<&Snapshot>, Vec<&Snapshot>) =
         all.iter().filter(|one| !one.over).partition(|one| uid(&one.pod) == uid(pod));
-    let own = place(pod, own.first().and_then(|one| one.waits_since));
+    let own_place = place(pod, own.first().and_then(|one| one.waits_since));
     others.sort_by_key(|one| place(&one.pod, one.waits_since));
-    let mut taken: Vec<Arc<Pod>> = others.iter().map(|one| one.held.clone()).collect();
+    // What this pod holds counts against those before it: else each of two resizes would wait for the other.
+    let mut taken: Vec<Arc<Pod>> = others.iter().chain(&own).map(|one| one.held.clone()).collect();
     let check = |pod: &Pod, taken: &[Arc<Pod>]| {
         admit::check(pod, taken, allocatable, node).filter(|failure| failure.reason.starts_with("OutOf"))
     };
     for (index, one) in others.iter().enumerate() {
-        if one.waits_since.is_some() && place(&one.pod, one.waits_since) < own {
+        if one.waits_since.is_some() && place(&one.pod, one.waits_since) < own_place {
             let held = taken.remove(index);
             let fits = check(&one.pod, &taken).is_none();
             taken.insert(index, if fits { one.pod.clone() } else { held });
         }
     }
-    let failure = check(pod, &taken)?;
-    // Infeasible if the pod would not fit alone on the node either.
-    let (reason, message) = match check(pod, &[]) {
-        Some(failure) => ("Infeasible", failure.message),
-        None => ("Deferred", failure.message),
-    };
-    let message = message.trim_start_matches("Pod was rejected: ").to_owned();
-    Some(Failure { reason: reason.to_owned(), message })
+    let failure = check(pod, &taken[..others.len()])?;
+    let message = failure.message.trim_start_matches("Pod was rejected: ").to_owned();
+    Some(Failure { reason: "Deferred".into(), message })
 }
 
 impl Manager {
@@ -106,5 +116,10 @@ mod tests {
         check(vec![one("a", 0, "1", "6", Some(5))], one("x", 0, "1", "6", Some(1)), None);
         check(vec![one("a", 0, "1", "6", Some(5))], one("x", 9, "1", "6", None), None);
         check(vec![one("a", 9, "1", "99", Some(5))], one("x", 0, "1", "6", Some(1)), None);
+        // One that waits for what this pod holds lets it shrink, and grow.
+        check(vec![one("a", 9, "1", "8", Some(1))], one("x", 0, "5", "4", None), None);
+        check(vec![one("a", 9, "1", "8", Some(1))], one("x", 0, "5", "6", None), None);
+        let message = infeasible(&pod("x", 0, "11"), &node).unwrap().message;
+        assert_eq!(message, "Node didn't have enough capacity: cpu, requested: 11000, capacity: 10000");
     }
 }

@@ -264,7 +264,7 @@ impl Driver {
         if self.state.ending.is_some() || !self.state.volumes || !known.iter().any(|volume| volume.live) {
             return;
         }
-        let (shared, pod, ips) = (self.shared.clone(), self.state.pod.clone(), self.ips());
+        let (shared, pod, ips) = (self.shared.clone(), self.state.held(), self.ips());
         self.tasks.spawn(async move {
             let refresh = crate::volume::refresh(&shared.context, &pod, &ips, &known);
             if let Some(Err(error)) = shared.ending.run_until_cancelled(refresh).await {

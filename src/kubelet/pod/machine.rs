@@ -48,7 +48,9 @@ pub struct State {
     pub enacted: BTreeMap<String, ResourceRequirements>,
     /// Why the resources of the spec cannot be allocated yet (PodResizePending).
     pub unfit: Option<Retry>,
-    /// Time since when, on the monotonic clock.
+    /// The resources that this is about, by container.
+    refused: BTreeMap<String, ResourceRequirements>,
+    /// Time since when a resize is pending, on the monotonic clock.
     waits_since: Duration,
     /// Why allocated resources could not be actuated (PodResizeInProgress).
     pub resize_retry: Option<Retry>,
@@ -56,6 +58,8 @@ pub struct State {
     pub is_resizing: bool,
     /// Allocated resources by container.
     pub allocated: BTreeMap<String, ResourceRequirements>,
+    /// The generation of the pod that asked for them.
+    pub allocated_in: Option<i64>,
     /// The pod on its way out.
     pub ending: Option<Ending>,
     /// When the machine took the pod up.
@@ -108,10 +112,12 @@ impl State {
             crashing: BTreeMap::new(),
             enacted: BTreeMap::new(),
             unfit: None,
+            refused: BTreeMap::new(),
             waits_since: Duration::ZERO,
             resize_retry: None,
             is_resizing: false,
             allocated: resize::allocated(&pod),
+            allocated_in: pod.metadata.generation,
             ending: None,
             since: now,
             wake: None,
@@ -146,7 +152,7 @@ impl State {
     /// Time since when a resize is deferred, on the monotonic clock.
     #[must_use]
     pub fn waits_since(&self) -> Option<Duration> {
-        self.unfit.as_ref().map(|_| self.waits_since)
+        self.unfit.as_ref().filter(|retry| retry.failure.reason == "Deferred").map(|_| self.waits_since)
     }
 
     /// Whether this work is under way.

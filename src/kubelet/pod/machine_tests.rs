@@ -351,6 +351,43 @@ fn other_resources_are_set_aside_then_given_then_shown() {
 }
 
 #[test]
+fn an_infeasible_resize_holds_up_no_other() {
+    let ask = |state: &mut State, generation: i64, amount: &str| {
+        let mut pod = (*sized(amount, "NotRequired")).clone();
+        pod.metadata.generation = Some(generation);
+        step(state, Event::Pod(Arc::new(pod)), at(2))
+    };
+    let failure = |reason: &str| Failure { reason: reason.into(), message: "why".into() };
+    let infeasible = || Event::Allocated(Some(failure("Infeasible")));
+    let (mut state, _) = running(sized("1", "NotRequired"), vec![]);
+    let up = view(vec![instance("c", 0, Run::Running, 0, at(0))]);
+    step(&mut state, Event::Done(Slot::Start("c".into()), Ok(()), Some(up)), at(1));
+    for (generation, amount) in [(2, "99"), (3, "98")] {
+        assert_eq!(names(&ask(&mut state, generation, amount)), ["Allocate"]);
+        assert_eq!(names(&step(&mut state, infeasible(), at(2))), ["ResizeInfeasible"]);
+        assert_eq!((state.wake, state.waits_since()), (None, None), "it is in no queue");
+    }
+    assert_eq!(names(&ask(&mut state, 4, "2")), ["Allocate"]);
+    assert_eq!(names(&step(&mut state, Event::Allocated(None), at(2))), ["ResizeStarted", "Resize"]);
+
+    // What is allocated is tried again and completed while a later request is pending.
+    assert_eq!(names(&ask(&mut state, 5, "99")), ["Allocate"]);
+    step(&mut state, infeasible(), at(2));
+    step(&mut state, Event::Done(Slot::Resize, Err(failure("Error")), None), at(3));
+    let host = crate::pod::status::Host { ips: Vec::new(), runtime: "r".into() };
+    let conditions = crate::pod::status::of(&state, &host, wall(3)).conditions.unwrap();
+    let about = |kind: &str| conditions.iter().find(|one| one.type_ == kind).unwrap().observed_generation;
+    assert_eq!((about("PodResizePending"), about("PodResizeInProgress")), (Some(5), Some(4)));
+    assert_eq!(names(&step(&mut state, Event::Tick, at(9))), ["Resize"]);
+    let commands = step(&mut state, Event::Done(Slot::Resize, Ok(()), None), at(9));
+    let [Command::Event { reason: "ResizeCompleted", message, .. }] = &commands[..] else {
+        panic!("{commands:?}")
+    };
+    assert!(message.ends_with(r#"{"cpu":"2"}}}],"generation":4}"#), "{message}");
+    assert!(state.unfit.is_some() && ask(&mut state, 6, "2").is_empty() && state.unfit.is_none());
+}
+
+#[test]
 fn what_was_set_aside_outlives_the_kubelet() {
     let mut pod = (*sized("4", "NotRequired")).clone();
     let container = serde_json::json!({"name": "c", "containerID": "containerd://c-0", "image": "i", "imageID": "i",

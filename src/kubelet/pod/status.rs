@@ -379,10 +379,11 @@ fn resizing(state: &State, old: &PodStatus, now: Timestamp) -> Vec<PodCondition>
     let both = [(state.unfit.is_some(), &state.unfit), (is_under_way, &state.resize_retry)];
     let holding = RESIZE.into_iter().zip(both).filter(|(_, (holds, _))| *holds);
     let one = |(kind, (_, retry)): (&str, (bool, &Option<Retry>))| {
-        let failure = retry.as_ref().map(|retry| &retry.failure);
+        let generation = if kind == RESIZE[0] { state.pod.metadata.generation } else { state.allocated_in };
         PodCondition {
-            reason: failure.map(|failure| failure.reason.clone()),
-            message: failure.map(|failure| failure.message.clone()),
+            reason: retry.as_ref().map(|retry| retry.failure.reason.clone()),
+            message: retry.as_ref().map(|retry| retry.failure.message.clone()),
+            observed_generation: generation,
             ..condition(state, old, kind, None, now)
         }
     };

@@ -1,6 +1,7 @@
 //! In-place resize. Keeps true: resources are allocated on the node before they are actuated, and containers start with
 //! the allocated ones; the status shows as `resources` what the runtime has been given; a container with the resize
-//! policy RestartContainer is restarted.
+//! policy RestartContainer is restarted; each new request is judged at once, and one that is pending does not hold up
+//! what was allocated before it.
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
@@ -35,13 +36,13 @@ pub(super) fn allocated(pod: &Pod) -> Allocated {
             Some((one.name, ResourceRequirements { requests, ..resources }))
         })
         .collect();
-    let spec = crate::pod::spec(pod);
-    let all = resizable(&spec).map(|one| (one.name.clone(), one.resources.clone().unwrap_or_default()));
-    all.map(|(name, wanted)| {
-        let known = known.get(&name).cloned();
-        (name, known.unwrap_or(wanted))
-    })
-    .collect()
+    let mut all = wanted(pod);
+    for (name, resources) in &mut all {
+        if let Some(known) = known.get(name) {
+            resources.clone_from(known);
+        }
+    }
+    all
 }
 
 /// The pod with the allocated resources in place of the spec's.
@@ -65,6 +66,12 @@ pub(super) fn held(pod: &Arc<Pod>, allocated: &Allocated) -> Arc<Pod> {
 
 fn resizable(spec: &PodSpec) -> impl Iterator<Item = &Container> {
     inits(spec).iter().filter(|init| is_sidecar(init)).chain(&spec.containers)
+}
+
+/// The resources of the spec.
+fn wanted(pod: &Pod) -> Allocated {
+    let spec = crate::pod::spec(pod);
+    resizable(&spec).map(|one| (one.name.clone(), one.resources.clone().unwrap_or_default())).collect()
 }
 
 fn differs(name: &str, from: &ResourceRequirements, to: &ResourceRequirements) -> bool {
@@ -105,20 +112,31 @@ fn is_behind(state: &State, container: &Container) -> bool {
         })
 }
 
-/// Allocates the resources of the spec, then actuates them.
+/// Whether the node is to be asked for the resources of the spec now. What is infeasible stays so.
+fn is_due(state: &mut State, now: Now) -> bool {
+    match state.unfit.clone() {
+        Some(_) if state.refused != wanted(&state.pod) => true,
+        Some(retry) if retry.failure.reason == "Infeasible" => false,
+        retry => state.due(&retry, now),
+    }
+}
+
+/// Allocates the resources of the spec, and actuates the allocated ones.
 pub(super) fn run(state: &mut State, spec: &PodSpec, now: Now, out: &mut Vec<Command>) {
     let asks = |one: &Container| {
         let have = state.allocated.get(&one.name).cloned().unwrap_or_default();
         differ(&have, &one.resources.clone().unwrap_or_default())
     };
-    if resizable(spec).any(asks) {
-        let retry = state.unfit.clone();
-        if state.due(&retry, now) {
-            out.push(Command::Allocate);
-        }
-        return;
+    if !resizable(spec).any(asks) {
+        state.unfit = None;
+    } else if is_due(state, now) {
+        // The answer may change what is allocated, and brings the next step.
+        return out.push(Command::Allocate);
     }
-    state.unfit = None;
+    actuate(state, &crate::pod::spec(&state.held()), now, out);
+}
+
+fn actuate(state: &mut State, spec: &PodSpec, now: Now, out: &mut Vec<Command>) {
     let changes: Vec<Change> = resizable(spec).filter_map(|container| change(state, container)).collect();
     if !changes.is_empty() {
         let retry = state.resize_retry.clone();
@@ -135,25 +153,32 @@ pub(super) fn run(state: &mut State, spec: &PodSpec, now: Now, out: &mut Vec<Com
 /// Handles the result of an allocation.
 pub(super) fn answered(state: &mut State, failure: Option<Failure>, now: Now, out: &mut Vec<Command>) {
     let Some(failure) = failure else {
-        let pod = state.pod.clone();
-        let all = crate::pod::spec(&pod);
-        let all = resizable(&all).map(|one| (one.name.clone(), one.resources.clone().unwrap_or_default()));
-        (state.allocated, state.unfit, state.resize_retry) = (all.collect(), None, None);
+        (state.allocated, state.unfit, state.resize_retry) = (wanted(&state.pod), None, None);
+        state.allocated_in = state.pod.metadata.generation;
         state.is_resizing = true;
         return out.push(tell(state, "ResizeStarted", "started", None));
     };
-    let is_news = state.unfit.as_ref().is_none_or(|known| known.failure.reason != failure.reason);
-    if is_news {
+    let wanted = wanted(&state.pod);
+    if state.refused != wanted
+        || state.unfit.as_ref().is_none_or(|known| known.failure.reason != failure.reason)
+    {
         let event = if failure.reason == "Infeasible" { "ResizeInfeasible" } else { "ResizeDeferred" };
         out.push(tell(state, event, &failure.reason, Some(&failure.message)));
     }
+    if state.unfit.is_none() {
+        state.waits_since = now.steady;
+    }
     state.unfit = Some(Retry { failure, until: now.steady + WAIT, delay: WAIT });
-    state.waits_since = if is_news { now.steady } else { state.waits_since };
+    state.refused = wanted;
 }
 
-/// An event about a resize, with upstream's message.
+/// An event about a resize, with upstream's message: about the spec if it was refused, else about what is allocated.
 fn tell(state: &State, reason: &'static str, what: &str, error: Option<&str>) -> Command {
-    let spec = crate::pod::spec(&state.pod);
+    let (pod, generation) = match reason {
+        "ResizeInfeasible" | "ResizeDeferred" => (state.pod.clone(), state.pod.metadata.generation),
+        _ => (state.held(), state.allocated_in),
+    };
+    let spec = crate::pod::spec(&pod);
     let list = |containers: Vec<&Container>| -> Vec<_> {
         let one = |one: &Container| json!({"name": one.name, "resources": one.resources.clone().unwrap_or_default()});
         containers.into_iter().map(one).collect()
@@ -161,7 +186,7 @@ fn tell(state: &State, reason: &'static str, what: &str, error: Option<&str>) ->
     let mut fields = vec![
         ("initContainers", json!(list(inits(&spec).iter().filter(|init| is_sidecar(init)).collect()))),
         ("containers", json!(list(spec.containers.iter().collect()))),
-        ("generation", json!(state.pod.metadata.generation.unwrap_or(0))),
+        ("generation", json!(generation.unwrap_or(0))),
         ("error", json!(error)),
     ];
     fields.retain(|(_, value)| !value.is_null() && value.as_array().is_none_or(|list| !list.is_empty()));
