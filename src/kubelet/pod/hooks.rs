@@ -176,17 +176,28 @@ fn target(from: &Uri, location: &str) -> Option<Uri> {
     Uri::from_parts(uri).ok()
 }
 
-async fn get(url: &Uri, headers: &[HTTPHeader], caller: Caller) -> Result<(Answer, Option<String>), String> {
-    let mut request = http::Request::get(url).header("accept", "*/*").header("connection", "close");
-    if !headers.iter().any(|header| header.name.eq_ignore_ascii_case("user-agent")) {
-        let agent = match caller {
-            Caller::Probe => "kube-probe/1.35",
-            Caller::Lifecycle => "kube-lifecycle/1.35",
-        };
-        request = request.header("user-agent", agent);
+/// The headers of a request. The action's own replace the defaults, and an empty one leaves its default out.
+fn with_defaults(headers: &[HTTPHeader], caller: Caller) -> Vec<(&str, &str)> {
+    let agent = match caller {
+        Caller::Probe => "kube-probe/1.35",
+        Caller::Lifecycle => "kube-lifecycle/1.35",
+    };
+    let mut all: Vec<(&str, &str)> =
+        headers.iter().map(|one| (one.name.as_str(), one.value.as_str())).collect();
+    for (default, value) in [("user-agent", agent), ("accept", "*/*")] {
+        match headers.iter().find(|one| one.name.eq_ignore_ascii_case(default)) {
+            None => all.push((default, value)),
+            Some(own) if own.value.is_empty() => all.retain(|(name, _)| !name.eq_ignore_ascii_case(default)),
+            Some(_) => {}
+        }
     }
-    for header in headers {
-        request = request.header(&header.name, &header.value);
+    all
+}
+
+async fn get(url: &Uri, headers: &[HTTPHeader], caller: Caller) -> Result<(Answer, Option<String>), String> {
+    let mut request = http::Request::get(url).header("connection", "close");
+    for (name, value) in with_defaults(headers, caller) {
+        request = request.header(name, value);
     }
     let request = request.body(Empty::<Bytes>::new()).map_err(|error| error.to_string())?;
     let sent = if url.scheme_str() == Some("https") {

@@ -80,6 +80,26 @@ async fn any_answer_will_do_for_a_lifecycle_hook() {
 }
 
 #[test]
+fn own_headers_replace_or_remove_the_defaults() {
+    let check = |caller: Caller, own: &[(&str, &str)], expect: &[(&str, &str)]| {
+        let header =
+            |(name, value): &(&str, &str)| HTTPHeader { name: (*name).into(), value: (*value).into() };
+        assert_eq!(with_defaults(&own.iter().map(header).collect::<Vec<_>>(), caller), expect);
+    };
+    let (agent, accept) = (("user-agent", "kube-probe/1.35"), ("accept", "*/*"));
+    check(Caller::Probe, &[], &[agent, accept]);
+    check(Caller::Lifecycle, &[("X", "")], &[("X", ""), ("user-agent", "kube-lifecycle/1.35"), accept]);
+    check(
+        Caller::Probe,
+        &[("Accept", "a/b"), ("ACCEPT", "c/d")],
+        &[("Accept", "a/b"), ("ACCEPT", "c/d"), agent],
+    );
+    check(Caller::Probe, &[("User-Agent", "mine")], &[("User-Agent", "mine"), accept]);
+    check(Caller::Probe, &[("Accept", "")], &[agent]);
+    check(Caller::Probe, &[("User-Agent", "")], &[accept]);
+}
+
+#[test]
 fn locations_are_relative_to_their_page() {
     let from: Uri = "http://a:1/x/y?q".parse().unwrap();
     for (location, expect) in [
