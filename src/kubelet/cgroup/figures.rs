@@ -115,7 +115,10 @@ fn named(mut disk: Disk) -> Disk {
 /// The figures of a group, which has a directory for each controller or one for all.
 pub(super) fn read(directories: &[PathBuf]) -> Figures {
     let read = |file: &str| directories.iter().find_map(|group| fs::read_to_string(group.join(file)).ok());
-    let throttling = read("cpu.stat").and_then(|text| Throttling::parse(&text));
+    // The empty v2 hierarchy beside v1 controllers has a file of this name too, without these figures.
+    let throttling = directories
+        .iter()
+        .find_map(|group| Throttling::parse(&fs::read_to_string(group.join("cpu.stat")).ok()?));
     let swap = read("memory.swap.current").and_then(|text| text.trim().parse().ok());
     let disks = match read("io.stat") {
         Some(text) => unified(&text),
@@ -142,6 +145,17 @@ mod tests {
         let unified = "usage_usec 7\nnr_periods 9\nnr_throttled 2\nthrottled_usec 5\nnr_bursts 0\n";
         assert_eq!(Throttling::parse(unified), expect);
         assert_eq!(Throttling::parse("usage_usec 7\n"), None);
+    }
+
+    #[test]
+    fn throttling_on_a_hybrid_host() {
+        let (unified, cpu) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+        fs::write(unified.path().join("cpu.stat"), "usage_usec 7\nuser_usec 4\nsystem_usec 3\n").unwrap();
+        fs::write(cpu.path().join("cpu.stat"), "nr_periods 9\nnr_throttled 2\nthrottled_time 5\n").unwrap();
+        for order in [[&unified, &cpu], [&cpu, &unified]] {
+            let found = read(&order.map(|group| group.path().to_owned())).throttling;
+            assert_eq!(found, Some(Throttling { periods: 9, throttled: 2, nanoseconds: 5 }));
+        }
     }
 
     #[test]
