@@ -1,15 +1,24 @@
 //! The node's CNI configuration, once it has a pod CIDR. Keeps true: the file appears as a whole; pods reach
 //! themselves through their Service (hairpin); addresses come from a data directory of this node; a bridge from an
-//! earlier range takes the new one (`forceAddress`).
+//! earlier range takes the new one (`forceAddress`); a node whose kernel does not pass pods' packets as Services need it
+//! is not ready.
 
-use std::{fs, io, path::Path, process::Command};
+use std::{fs, io::ErrorKind, path::Path, time::Duration};
 
 use serde_json::{Value, json};
+use tokio::process::Command;
 
 use crate::{Config, Error, error::Result};
 
 /// The file's name; low enough to come first.
 const FILE: &str = "10-trireme.conflist";
+/// The kernel's network settings.
+const SETTINGS: &str = "/proc/sys/net";
+/// Without this setting the answer of an endpoint to a pod of the same node goes around the proxy's rules, and comes from
+/// an address that the pod never asked. It exists once `br_netfilter` is loaded.
+const BRIDGES: &str = "bridge/bridge-nf-call-iptables";
+/// Time limit of modprobe.
+const LOAD: Duration = Duration::from_secs(10);
 
 /// The conflist for these CIDRs.
 fn conflist(cidrs: &[String], data: &Path) -> Value {
@@ -37,7 +46,7 @@ fn conflist(cidrs: &[String], data: &Path) -> Value {
     })
 }
 
-/// Writes the configuration if it is not there already, and lets the kernel forward.
+/// Writes the configuration if it is not there already.
 ///
 /// # Errors
 /// When the directory is not writable.
@@ -48,43 +57,48 @@ pub(crate) fn configure(config: &Config, cidrs: &[String]) -> Result<()> {
     let text = format!("{:#}\n", conflist(cidrs, &config.cni_data));
     let file = directory.join(FILE);
     if fs::read_to_string(&file).is_ok_and(|known| known == text) {
-        return forward();
-    }
-    let fresh = directory.join(format!(".{FILE}.tmp"));
-    fs::write(&fresh, text).map_err(Error::file("write", &fresh))?;
-    fs::rename(&fresh, &file).map_err(Error::file("rename", &fresh))?;
-    tracing::info!(file = %file.display(), ?cidrs, "CNI configured");
-    forward()
-}
-
-/// Lets the kernel forward, and show the proxy's rules what passes a bridge: the answer of an endpoint to a pod of
-/// the same node would otherwise go around them, from an address that the pod never asked.
-fn forward() -> Result<()> {
-    enable(Path::new("/proc/sys/net/ipv4/ip_forward"))?;
-    let bridges = Path::new("/proc/sys/net/bridge/bridge-nf-call-iptables");
-    if !bridges.exists()
-        && let Err(why) = load("br_netfilter")
-    {
-        return Err(Error::Config(format!(
-            "pods will not reach Services whose endpoint is on this node: the kernel module br_netfilter is not \
-             loaded ({why}); run 'modprobe br_netfilter', write br_netfilter into /etc/modules-load.d/kubernetes.conf \
-             and restart the kubelet"
-        )));
-    }
-    enable(bridges)
-}
-
-fn enable(file: &Path) -> Result<()> {
-    let value = fs::read_to_string(file).map_err(Error::file("read", file))?;
-    if value.trim() == "1" { Ok(()) } else { fs::write(file, "1").map_err(Error::file("enable", file)) }
-}
-
-fn load(module: &str) -> io::Result<()> {
-    let output = Command::new("modprobe").arg(module).output()?;
-    if output.status.success() {
         return Ok(());
     }
-    Err(io::Error::other(String::from_utf8_lossy(&output.stderr).trim().to_owned()))
+    crate::whole::write(&file, text.as_bytes()).map_err(Error::file("write", &file))?;
+    tracing::info!(file = %file.display(), ?cidrs, "CNI configured");
+    Ok(())
+}
+
+/// Loads `br_netfilter` where the bridge needs it; [`forward`] tells when that did not work.
+pub(crate) async fn load_module(config: &Config) {
+    if config.cni_conf.is_some() && !Path::new(SETTINGS).join(BRIDGES).exists() {
+        let loaded = Command::new("modprobe").arg("br_netfilter").kill_on_drop(true).status();
+        let _ = tokio::time::timeout(LOAD, loaded).await;
+    }
+}
+
+/// Lets the kernel forward, and show the proxy's rules what passes the bridge. The answer is why the node is not ready,
+/// if that fails. Another network plug-in looks after its own needs.
+pub(crate) fn forward(config: &Config) -> Option<String> {
+    config.cni_conf.as_ref().and_then(|_| enable_all(Path::new(SETTINGS)).err())
+}
+
+fn enable_all(settings: &Path) -> std::result::Result<(), String> {
+    let needs = [
+        ("ipv4/ip_forward", "pods cannot reach other nodes"),
+        (BRIDGES, "pods cannot reach Services whose endpoint is on this node"),
+    ];
+    for (setting, effect) in needs {
+        let (file, name) = (settings.join(setting), setting.replace('/', "."));
+        let enabled = fs::read_to_string(&file)
+            .and_then(|value| if value.trim() == "1" { Ok(()) } else { fs::write(&file, "1") });
+        enabled.map_err(|error| match error.kind() {
+            ErrorKind::NotFound if setting == BRIDGES => format!(
+                "{effect}: the kernel module br_netfilter is not loaded; run 'modprobe br_netfilter', and write \
+                 br_netfilter into /etc/modules-load.d/kubernetes.conf"
+            ),
+            _ => format!(
+                "{effect}: cannot set net.{name} ({error}); run 'sysctl net.{name}=1', and write that setting into \
+                 /etc/sysctl.d/kubernetes.conf"
+            ),
+        })?;
+    }
+    Ok(())
 }
 
 #[cfg(test)]
@@ -97,5 +111,26 @@ mod tests {
         assert_eq!(list["plugins"][0]["ipam"]["ranges"][0][0]["subnet"], "10.244.1.0/24");
         assert_eq!(list["plugins"][0]["ipam"]["dataDir"], "/d");
         assert_eq!(list["plugins"][0]["forceAddress"], true);
+    }
+
+    #[test]
+    fn the_kernel_forwards_or_the_reason_is_told() {
+        let settings = tempfile::tempdir().unwrap();
+        let (forwarding, bridges) = (settings.path().join("ipv4/ip_forward"), settings.path().join(BRIDGES));
+        fs::create_dir(settings.path().join("ipv4")).unwrap();
+        fs::write(&forwarding, "0\n").unwrap();
+        assert!(enable_all(settings.path()).unwrap_err().contains("run 'modprobe br_netfilter'"));
+        // A folder is what not even root can write.
+        fs::create_dir_all(&bridges).unwrap();
+        let advice = "run 'sysctl net.bridge.bridge-nf-call-iptables=1'";
+        assert!(enable_all(settings.path()).unwrap_err().contains(advice));
+        fs::remove_dir(&bridges).unwrap();
+        fs::write(&bridges, "0\n").unwrap();
+        assert_eq!(enable_all(settings.path()), Ok(()));
+        assert_eq!([&forwarding, &bridges].map(|file| fs::read_to_string(file).unwrap()), ["1", "1"]);
+        // What is set is not written: /proc/sys may be read-only in a container.
+        fs::write(&bridges, "1\n").unwrap();
+        assert_eq!(enable_all(settings.path()), Ok(()));
+        assert_eq!(fs::read_to_string(&bridges).unwrap(), "1\n");
     }
 }

@@ -1,4 +1,4 @@
-//! Health of the node: container runtime, pressure, shutdown, and the kubelet's own sync loop. Keeps true: a single
+//! Health of the node: container runtime, network, pressure, shutdown, and the kubelet's own sync loop. Keeps true: a single
 //! failed check does not make the node NotReady (containers survive a restart of containerd); timeouts are upstream's.
 //! Leaves calls of the runtime to `status`, endpoints to `server`.
 
@@ -34,6 +34,8 @@ struct Facts {
     trouble: Option<(Instant, Duration)>,
     /// Since when calls to the runtime run into their deadline.
     hanging: Option<Instant>,
+    /// Why the kernel does not pass pods' packets.
+    network: Option<String>,
     /// Current pressure conditions.
     pressures: BTreeSet<Pressure>,
     /// Whether the node is shutting down.
@@ -57,7 +59,7 @@ impl Health {
         self.with(|facts| {
             let trouble = facts.looked(answer, Instant::now());
             let leaving = facts.leaving.then(|| "node is shutting down".to_owned());
-            let all: Vec<String> = trouble.into_iter().chain(leaving).collect();
+            let all: Vec<String> = trouble.into_iter().chain(facts.network.clone()).chain(leaving).collect();
             match all.len() {
                 0 | 1 => all.into_iter().next(),
                 _ => Some(format!("[{}]", all.join(", "))),
@@ -68,6 +70,14 @@ impl Health {
     /// Whether the last look found trouble, also if it does not count yet.
     pub(crate) fn is_troubled(&self) -> bool {
         self.with(|facts| facts.trouble.is_some())
+    }
+
+    /// Sets why the kernel does not pass pods' packets, if it does not.
+    pub(crate) fn set_network(&self, trouble: Option<String>) {
+        let before = self.with(|facts| std::mem::replace(&mut facts.network, trouble.clone()));
+        if let Some(text) = trouble.filter(|text| before.as_ref() != Some(text)) {
+            tracing::error!("the node is not ready: {text}");
+        }
     }
 
     /// Sets the pressure conditions.
@@ -203,6 +213,17 @@ mod tests {
             (&[("good", 1), ("down", 20), ("no network", 3), ("down", 20), ("no network", 3)], Some(35)),
         ] {
             assert_eq!(first_unready(phases), expect, "{phases:?}");
+        }
+    }
+
+    #[test]
+    fn a_node_is_ready_only_while_its_kernel_forwards() {
+        let health = Health::default();
+        let ready =
+            cri::RuntimeCondition { r#type: "RuntimeReady".into(), status: true, ..Default::default() };
+        for trouble in [None, Some("no br_netfilter".to_owned()), None] {
+            health.set_network(trouble.clone());
+            assert_eq!(health.looked(&Ok(vec![ready.clone()])), trouble);
         }
     }
 

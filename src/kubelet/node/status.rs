@@ -18,7 +18,7 @@ use kube::{
 };
 use serde_json::{Value, json};
 
-use super::machine;
+use super::{cni, machine};
 use crate::{Error, cluster::answered, context::Context, error::Result, pressure::Pressure, runtime};
 
 /// How often a node that is not ready looks again.
@@ -171,7 +171,9 @@ pub(crate) async fn keep(context: &Context, kube: &kube::Client, changed: &tokio
     let mut reported: Option<tokio::time::Instant> = None;
     let mut images = Vec::new();
     let mut images_at: Option<tokio::time::Instant> = None;
+    cni::load_module(&context.config).await;
     loop {
+        context.health.set_network(cni::forward(&context.config));
         let answer = context.runtime.status().await;
         let trouble = context.health.looked(&answer);
         let due = images_at.is_none_or(|at| at.elapsed() >= context.config.status_update);
