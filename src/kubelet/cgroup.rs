@@ -42,6 +42,8 @@ fn limits(spec: &PodSpec) -> Limits {
 #[derive(Debug, Clone)]
 pub struct Cgroups {
     names: Names,
+    /// Where they are mounted.
+    mount: PathBuf,
     unified: bool,
     /// Mounted v1 controllers' directories.
     controllers: Vec<PathBuf>,
@@ -51,12 +53,16 @@ impl Cgroups {
     /// Finds the hierarchies.
     #[must_use]
     pub fn detect(names: &Names) -> Self {
-        let unified = Path::new(MOUNT).join("cgroup.controllers").exists();
-        let entries = fs::read_dir(MOUNT).into_iter().flatten().flatten();
+        Self::at(Path::new(MOUNT), names)
+    }
+
+    fn at(mount: &Path, names: &Names) -> Self {
+        let unified = mount.join("cgroup.controllers").exists();
+        let entries = fs::read_dir(mount).into_iter().flatten().flatten();
         let real = entries.filter(|entry| entry.file_type().is_ok_and(|kind| kind.is_dir()));
         let v1 = real.filter(|entry| entry.path().join("cgroup.procs").exists());
         let controllers = if unified { Vec::new() } else { v1.map(|entry| entry.path()).collect() };
-        Self { names: names.clone(), unified, controllers }
+        Self { names: names.clone(), mount: mount.to_owned(), unified, controllers }
     }
 
     /// Whether the machine has one hierarchy for all controllers (v2).
@@ -157,7 +163,7 @@ impl Cgroups {
     }
 
     fn create_v2(&self, path: &str, limits: Limits) -> io::Result<()> {
-        let mut group = PathBuf::from(MOUNT);
+        let mut group = self.mount.clone();
         for part in path.trim_matches('/').split('/') {
             // Controllers reach a group only when every group above passes them on.
             let control = group.join("cgroup.subtree_control");
@@ -201,7 +207,7 @@ impl Cgroups {
     fn directories(&self, path: &str) -> Vec<PathBuf> {
         let below = path.trim_start_matches('/');
         if self.unified {
-            return vec![Path::new(MOUNT).join(below)];
+            return vec![self.mount.join(below)];
         }
         self.controllers.iter().map(|controller| controller.join(below)).collect()
     }
@@ -240,5 +246,57 @@ fn remove_tree(directory: &Path) -> io::Result<()> {
     match fs::remove_dir(directory) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
         other => other,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{Config, Flags, node::machine};
+
+    #[derive(clap::Parser)]
+    struct Command {
+        #[command(flatten)]
+        flags: Flags,
+    }
+
+    #[tokio::test]
+    async fn all_pods_together_leave_what_is_reserved() {
+        let folder = tempfile::tempdir().unwrap();
+        let file = folder.path().join("config.yaml");
+        let text = "apiVersion: kubelet.config.k8s.io/v1beta1\nkind: KubeletConfiguration\n\
+            kubeReserved: {cpu: 500m, memory: 1Gi}\nsystemReserved: {cpu: 500m, memory: 1Gi}\n\
+            evictionHard: {memory.available: 1Gi}\n";
+        fs::write(&file, text).unwrap();
+        let file = format!("--config={}", file.display());
+        let arguments = ["kubelet", "--kubeconfig=/nonexistent", "--hostname-override=n", file.as_str()];
+        let config = Config::new(<Command as clap::Parser>::parse_from(arguments).flags).unwrap();
+        let capacity = serde_json::from_value(serde_json::json!({"cpu": "4", "memory": "8Gi"})).unwrap();
+        let all = machine::enforceable(&config, &capacity);
+        // 3 CPUs as a weight, never as a quota; 6 GiB, since what eviction keeps free must be within reach.
+        let v1 = [
+            ("cpu/w1/kubepods/cpu.shares", "3072"),
+            ("cpu/w1/kubepods/cpu.cfs_quota_us", "-1"),
+            ("memory/w1/kubepods/memory.limit_in_bytes", "6442450944"),
+        ];
+        let v2 = [
+            ("w1/kubepods/cpu.weight", "118"),
+            ("w1/kubepods/cpu.max", "max 100000"),
+            ("w1/kubepods/memory.max", "6442450944"),
+        ];
+        for (marks, expect) in
+            [(&["cpu/cgroup.procs", "memory/cgroup.procs"][..], v1), (&["cgroup.controllers"][..], v2)]
+        {
+            let mount = tempfile::tempdir().unwrap();
+            for mark in marks.iter().map(|mark| mount.path().join(mark)) {
+                fs::create_dir_all(mark.parent().unwrap()).unwrap();
+                fs::write(mark, "").unwrap();
+            }
+            let names = Names { driver: Driver::Cgroupfs, root: "/w1".into() };
+            Cgroups::at(mount.path(), &names).enclose(&all).await.unwrap();
+            for (file, value) in expect {
+                assert_eq!(fs::read_to_string(mount.path().join(file)).unwrap(), value, "{file}");
+            }
+        }
     }
 }
