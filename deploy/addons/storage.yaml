@@ -8,4 +8,4 @@ metadata:
 provisioner: trireme.io/local
 reclaimPolicy: Delete
 volumeBindingMode: WaitForFirstConsumer
-allowVolumeExpansion: false
+allowVolumeExpansion: true

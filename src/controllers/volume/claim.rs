@@ -14,7 +14,7 @@ use k8s_openapi::api::{
 };
 use std::sync::Arc;
 
-use super::{in_phase, maybe, provision};
+use super::{expand, in_phase, maybe, provision};
 use crate::{
     controller::{
         Answer, Context, Key, Plan, Question, Resource, Severity, Target, event, reference, update,
@@ -72,7 +72,8 @@ fn bound(context: &Context<'_>, claim: &PersistentVolumeClaim) -> Plan {
         let text = "Two claims are bound to the same volume, this one is bound incorrectly";
         return lost(claim, "ClaimMisbound", text);
     }
-    bind(claim, &volume)
+    let plan = bind(claim, &volume);
+    if plan.actions.is_empty() { expand::reconcile(context.stores, claim, &volume) } else { plan }
 }
 
 fn lost(claim: &PersistentVolumeClaim, reason: &'static str, text: &str) -> Plan {

@@ -1,5 +1,5 @@
-//! Persistent volumes: binding them to claims, making and removing local ones, attaching them to nodes, and keeping volumes
-//! and claims while in use.
+//! Persistent volumes: binding them to claims, making, growing and removing local ones, attaching them to nodes, and
+//! keeping volumes and claims while in use.
 //!
 //! Keeps true: a volume has one claim at most; data is deleted only when the live API says that the volume's claim is
 //! gone, and the volume's policy is Delete.
@@ -8,6 +8,7 @@ pub(crate) mod attach;
 pub(crate) mod binder;
 mod claim;
 pub(crate) mod ephemeral;
+mod expand;
 pub(crate) mod flags;
 pub(crate) mod protection;
 mod provision;

@@ -185,6 +185,32 @@ fn claims_larger_than_the_disk() {
 }
 
 #[test]
+fn local_volumes_grow_up_to_their_disk() {
+    let check = |provisioner: &str, wanted: &str, expect: &str, told: &[&str]| {
+        let mut node = node();
+        node["status"]["capacity"] = json!({"ephemeral-storage": "10Gi"});
+        let mut claim = claim(json!({"volumeName": "v", "resources": {"requests": {"storage": wanted}}}));
+        claim["metadata"] = json!({"annotations": {"pv.kubernetes.io/bind-completed": "yes"}});
+        claim["status"] = json!({"phase": "Bound", "capacity": {"storage": "1Gi"}});
+        let here = json!([{"key": "kubernetes.io/hostname", "operator": "In", "values": ["host-1"]}]);
+        let spec = json!({"claimRef": {"name": "a", "namespace": "ns", "uid": "uid-a"},
+            "nodeAffinity": {"required": {"nodeSelectorTerms": [{"matchExpressions": here}]}}});
+        let mut volume = volume("1Gi", spec);
+        volume["metadata"] = json!({"annotations": {"pv.kubernetes.io/provisioned-by": provisioner}});
+        let objects = [("Node", "n", node), (PVC, "a", claim), (PV, "v", volume)];
+        let stores = check(&objects, &["claim a Bound v", "volume v Bound a"], told).stores;
+        assert_eq!(value(&*stores.pvs.named("", "v").unwrap())["spec"]["capacity"]["storage"], expect);
+        assert_eq!(value(&*stores.pvcs.named("ns", "a").unwrap())["status"]["capacity"]["storage"], expect);
+    };
+    check("trireme.io/local", "1024Mi", "1Gi", &[]);
+    check("trireme.io/local", "10Gi", "10Gi", &["VolumeResizeSuccessful: volume v has grown to 10Gi"]);
+    let refused =
+        "VolumeResizeFailed: cannot expand volume v: 11Gi requested, the disk of node host-1 has 10Gi";
+    check("trireme.io/local", "11Gi", "1Gi", &[refused]);
+    check("csi.example.com", "2Gi", "1Gi", &[]);
+}
+
+#[test]
 fn what_classes_say() {
     let of_class = || claim(json!({"storageClassName": "x"}));
     let immediate = |provisioner: &str| ("StorageClass", "x", class(provisioner, "Immediate"));
