@@ -14,12 +14,13 @@ use std::{
 };
 
 use k8s_openapi::api::core::v1::{
-    LoadBalancerIngress, LoadBalancerStatus, Node, Pod, Service, ServicePort, ServiceStatus,
+    LoadBalancerIngress, LoadBalancerStatus, Node, Service, ServicePort, ServiceStatus,
 };
 
 use crate::{
     controller::{Context, Controller, Key, Plan, Severity, elapsed, event, update},
     node, pods,
+    slim::Pod,
     store::{Change, Index, SERVICE_NAME, Stores},
 };
 

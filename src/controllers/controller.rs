@@ -263,7 +263,7 @@ pub(crate) enum Question {
     Review(String),
     /// What is measured.
     Metrics(Query),
-    /// Objects of a collection, or their number.
+    /// The usage of a collection's objects, or their number.
     Inventory(inventory::Query),
 }
 
@@ -295,7 +295,7 @@ pub(crate) enum Answer {
     Allowed(bool),
     /// What was measured.
     Metrics(Vec<Reading>),
-    /// Objects of a collection, or their number.
+    /// The usage of a collection's objects, or their number.
     Inventory(Inventory),
     /// The server said no, or could not be asked: a text for people.
     Failed(String),
@@ -453,9 +453,10 @@ pub(crate) fn elapsed(since: Timestamp, now: Timestamp) -> Duration {
 
 #[cfg(test)]
 mod tests {
-    use k8s_openapi::api::{apps::v1::Deployment, core::v1::Pod};
+    use k8s_openapi::api::apps::v1::Deployment;
 
     use super::*;
+    use crate::slim::Pod;
 
     #[test]
     fn paths() {

@@ -5,7 +5,7 @@
 
 use std::sync::Arc;
 
-use k8s_openapi::{api::core::v1::Pod, apimachinery::pkg::apis::meta::v1::ObjectMeta};
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use serde_json::json;
 
 use crate::{
@@ -13,6 +13,7 @@ use crate::{
         Action, Announce, Answer, Context, Key, Plan, Question, Resource, Target, controller_of,
         delete_announced, owned_by, reference,
     },
+    slim::Pod,
     store::{Delta, Watched},
 };
 
@@ -36,16 +37,16 @@ pub(crate) fn owners<C: Watched>(delta: &Delta<C>, kind: &str) -> Vec<Key> {
 pub(crate) fn claim<O: Watched, C: Watched>(
     context: &Context<'_>,
     owner: &O,
-    fits: impl Fn(&ObjectMeta) -> bool,
+    fits: impl Fn(&C) -> bool,
     owned: Vec<Arc<C>>,
     orphans: Vec<Arc<C>>,
 ) -> Result<Vec<Arc<C>>, Plan> {
     let going = owner.metadata().deletion_timestamp.is_some();
-    let (keep, lost): (Vec<_>, Vec<_>) = owned.into_iter().partition(|c| fits(c.metadata()));
+    let (keep, lost): (Vec<_>, Vec<_>) = owned.into_iter().partition(|c| fits(c));
     if going {
         return Ok(keep);
     }
-    let found = |c: &Arc<C>| c.metadata().deletion_timestamp.is_none() && fits(c.metadata());
+    let found = |c: &Arc<C>| c.metadata().deletion_timestamp.is_none() && fits(c);
     let adopt: Vec<Arc<C>> = orphans.into_iter().filter(found).collect();
     if adopt.is_empty() && lost.is_empty() {
         return Ok(keep);

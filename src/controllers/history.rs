@@ -94,7 +94,7 @@ impl History {
         let meta = owner.metadata();
         let owned = store.by(Index::Owner, meta.uid.as_deref().unwrap_or_default());
         let orphans = store.by(Index::Orphan, meta.namespace.as_deref().unwrap_or_default());
-        let fits = |m: &ObjectMeta| select::matches(selector, m.labels.as_ref());
+        let fits = |r: &ControllerRevision| select::matches(selector, r.labels());
         let mut revisions = family::claim(context, owner, fits, owned, orphans)?;
         revisions.sort_by_cached_key(|r| (r.revision, created(r)));
         if meta.deletion_timestamp.is_none() {

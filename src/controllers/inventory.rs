@@ -1,16 +1,41 @@
-//! Counts and lists of objects, for controllers that need kinds without an informer.
+//! Counts and usage of objects, for quotas: they limit kinds without an informer, and fields that no store keeps.
 
-use api::Object;
+use api::{
+    Object,
+    quota::{covers, usage},
+    resources::{self, Amounts},
+};
+use jiff::Timestamp;
+use serde_json::Value;
 
-/// A collection to count or list.
+/// A collection to count or measure.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(crate) struct Query {
     /// URL path of the collection.
     pub(crate) path: String,
     /// Minimum resourceVersion of the list (NotOlderThan).
     pub(crate) since: String,
-    /// Whether the objects themselves are needed, not only their number.
-    pub(crate) whole: bool,
+    /// How the objects are measured, if their number is not enough.
+    pub(crate) meter: Option<Meter>,
+}
+
+/// Measures objects as they come, so that they are never held all at once.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub(crate) struct Meter {
+    /// Their resource, as quotas name it.
+    pub(crate) resource: String,
+    /// The quota whose scopes say which of them count.
+    pub(crate) quota: Value,
+}
+
+impl Meter {
+    /// Adds the usage of some objects to `sum`.
+    pub(crate) fn add(&self, sum: &mut Amounts, objects: impl IntoIterator<Item = Object>, now: Timestamp) {
+        let quota = Object::try_from(self.quota.clone()).unwrap_or_default();
+        for object in objects.into_iter().filter(|object| covers(&quota, &self.resource, object)) {
+            resources::add(sum, usage(&self.resource, &object, now));
+        }
+    }
 }
 
 /// Result of a [`Query`].
@@ -18,6 +43,6 @@ pub(crate) struct Query {
 pub(crate) enum Inventory {
     /// Number of objects.
     Count(i64),
-    /// The objects.
-    Objects(Vec<Object>),
+    /// Their usage together.
+    Used(Amounts),
 }

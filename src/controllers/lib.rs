@@ -39,6 +39,7 @@ mod resourcequota;
 mod runner;
 mod select;
 mod serviceaccount;
+mod shared;
 mod slim;
 mod statefulset;
 mod store;

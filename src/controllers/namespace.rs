@@ -213,11 +213,14 @@ fn set(
 mod tests {
     use std::collections::HashMap;
 
-    use k8s_openapi::api::core::v1::{ConfigMap, Pod};
+    use k8s_openapi::api::core::v1::ConfigMap;
     use serde_json::json;
 
     use super::*;
-    use crate::testing::{NOON, at, cluster_meta, context, load};
+    use crate::{
+        slim::Pod,
+        testing::{NOON, at, cluster_meta, context, load},
+    };
 
     fn meta(name: &str, going: bool) -> ObjectMeta {
         let deletion_timestamp = going.then(|| Time(at(NOON)));

@@ -5,13 +5,18 @@
 
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::{
-    api::core::v1::{Pod, PodCondition, PodTemplateSpec},
+    api::core::v1::PodTemplateSpec,
     apimachinery::pkg::{
         apis::meta::v1::{ObjectMeta, OwnerReference},
         util::intstr::IntOrString,
     },
 };
 use serde_json::Value;
+
+use crate::slim::{Condition, Pod};
+
+/// A pod that is to be created: it has all fields, unlike one of the store.
+pub(crate) type NewPod = k8s_openapi::api::core::v1::Pod;
 
 /// The label that tells the pods of a Deployment's ReplicaSets apart.
 pub(crate) const HASH_LABEL: &str = "pod-template-hash";
@@ -22,7 +27,7 @@ const ALPHABET: &[u8] = b"bcdfghjklmnpqrstvwxz2456789";
 /// A pod's phase.
 #[must_use]
 pub(crate) fn phase(pod: &Pod) -> &str {
-    pod.status.as_ref().and_then(|s| s.phase.as_deref()).unwrap_or_default()
+    pod.status.as_ref().and_then(|s| s.phase.as_deref()).map_or("", String::as_str)
 }
 
 /// Whether a pod has run to its end.
@@ -39,7 +44,7 @@ pub(crate) fn is_active(pod: &Pod) -> bool {
 
 /// A pod's condition of this type.
 #[must_use]
-pub(crate) fn condition<'a>(pod: &'a Pod, kind: &str) -> Option<&'a PodCondition> {
+pub(crate) fn condition<'a>(pod: &'a Pod, kind: &str) -> Option<&'a Condition> {
     pod.status.as_ref()?.conditions.iter().flatten().find(|c| c.type_ == kind)
 }
 
@@ -76,14 +81,14 @@ pub(crate) fn available_at(pod: &Pod, min_ready_seconds: i32, now: Timestamp) ->
 /// The node that a pod is bound to.
 #[must_use]
 pub(crate) fn node(pod: &Pod) -> Option<&str> {
-    pod.spec.as_ref()?.node_name.as_deref().filter(|n| !n.is_empty())
+    pod.spec.as_ref()?.node_name.as_deref().map(String::as_str).filter(|n| !n.is_empty())
 }
 
 /// A new pod from a template, for its controller; its name is made when it is created.
 #[must_use]
-pub(crate) fn from_template(template: &PodTemplateSpec, namespace: &str, owner: OwnerReference) -> Pod {
+pub(crate) fn from_template(template: &PodTemplateSpec, namespace: &str, owner: OwnerReference) -> NewPod {
     let meta = template.metadata.as_ref();
-    Pod {
+    NewPod {
         metadata: ObjectMeta {
             namespace: Some(namespace.into()),
             generate_name: Some(format!("{}-", owner.name)),

@@ -10,14 +10,15 @@ use jiff::Timestamp;
 use k8s_openapi::{
     api::{
         apps::v1::{ReplicaSet, ReplicaSetCondition, ReplicaSetStatus},
-        core::v1::{Pod, PodTemplateSpec, ReplicationController, ReplicationControllerStatus},
+        core::v1::{PodTemplateSpec, ReplicationController, ReplicationControllerStatus},
     },
-    apimachinery::pkg::apis::meta::v1::{ObjectMeta, Time},
+    apimachinery::pkg::apis::meta::v1::Time,
 };
 
 use crate::{
     controller::{Action, Context, Controller, Key, Plan, controller_of, elapsed, json, owned_by, update},
     family, pods, select,
+    slim::Pod,
     store::{Change, Index, Store, Stores, Watched},
 };
 
@@ -31,7 +32,7 @@ pub(crate) trait Replicated: Watched {
     /// Seconds that a pod must be ready to count as available.
     fn min_ready(&self) -> i32;
     /// Whether the selector matches.
-    fn selects(&self, meta: &ObjectMeta) -> bool;
+    fn selects(&self, pod: &Pod) -> bool;
     /// Whether the selector selects everything.
     fn selects_all(&self) -> bool;
     /// The pods' template.
@@ -51,8 +52,8 @@ impl Replicated for ReplicaSet {
         self.spec.as_ref().and_then(|s| s.min_ready_seconds).unwrap_or(0)
     }
 
-    fn selects(&self, meta: &ObjectMeta) -> bool {
-        self.spec.as_ref().is_some_and(|s| select::matches(&s.selector, meta.labels.as_ref()))
+    fn selects(&self, pod: &Pod) -> bool {
+        self.spec.as_ref().is_some_and(|s| select::matches(&s.selector, pod.labels()))
     }
 
     fn selects_all(&self) -> bool {
@@ -81,9 +82,9 @@ impl Replicated for ReplicationController {
         self.spec.as_ref().and_then(|s| s.min_ready_seconds).unwrap_or(0)
     }
 
-    fn selects(&self, meta: &ObjectMeta) -> bool {
+    fn selects(&self, pod: &Pod) -> bool {
         let selector = self.spec.as_ref().and_then(|s| s.selector.as_ref());
-        selector.is_some_and(|s| select::contains(s, meta))
+        selector.is_some_and(|s| select::contains(s, pod.labels()))
     }
 
     fn selects_all(&self) -> bool {
@@ -130,7 +131,7 @@ impl<K: Replicated> Controller for Replicas<K> {
             Change::Pod(d) => {
                 let mut keys = family::owners(d, K::KIND);
                 if let Some(orphan) = d.new.as_ref().filter(|p| controller_of(&p.metadata).is_none()) {
-                    keys.extend(adopters(K::store(stores), &orphan.metadata));
+                    keys.extend(adopters(K::store(stores), orphan));
                 }
                 keys
             }
@@ -144,8 +145,8 @@ impl<K: Replicated> Controller for Replicas<K> {
     }
 }
 
-fn adopters<K: Replicated>(store: &Store<K>, orphan: &ObjectMeta) -> Vec<Key> {
-    let namespace = orphan.namespace.as_deref().unwrap_or_default();
+fn adopters<K: Replicated>(store: &Store<K>, orphan: &Pod) -> Vec<Key> {
+    let namespace = orphan.metadata.namespace.as_deref().unwrap_or_default();
     let wants = |k: &K| !k.selects_all() && k.selects(orphan);
     store.within(namespace).iter().filter(|k| wants(k)).map(|k| Key::of_meta(k.metadata())).collect()
 }
@@ -160,7 +161,7 @@ pub(crate) fn reconcile<K: Replicated>(context: &Context<'_>, set: &K) -> Plan {
     let owned = store.by(Index::Owner, meta.uid.as_deref().unwrap_or_default());
     let orphans = store.by(Index::Orphan, meta.namespace.as_deref().unwrap_or_default());
     let orphans = orphans.into_iter().filter(|p| pods::is_active(p)).collect();
-    let all = match family::claim(context, set, |m| set.selects(m), owned, orphans) {
+    let all = match family::claim(context, set, |p| set.selects(p), owned, orphans) {
         Ok(all) => all,
         Err(first) => return first,
     };
@@ -283,9 +284,7 @@ fn report<K: Replicated>(
     let old = set.reported();
     let mut status = ReplicaSetStatus {
         replicas: size(active.len()),
-        fully_labeled_replicas: some(
-            active.iter().filter(|p| select::contains(&labels, &p.metadata)).count(),
-        ),
+        fully_labeled_replicas: some(active.iter().filter(|p| select::contains(&labels, p.labels())).count()),
         ready_replicas: some(active.iter().filter(|p| pods::is_ready(p)).count()),
         available_replicas: some(available),
         terminating_replicas: (K::KIND == "ReplicaSet").then_some(size(terminating)),

@@ -5,7 +5,7 @@
 use std::collections::BTreeMap;
 
 pub(crate) use api::selector::{Labels, matches};
-use k8s_openapi::apimachinery::pkg::apis::meta::v1::{LabelSelector, ObjectMeta};
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector;
 
 /// Whether a selector selects nothing in particular, that is: everything.
 #[must_use]
@@ -24,16 +24,16 @@ pub(crate) fn text(selector: &LabelSelector) -> api::Result<String> {
     Ok(parts.join(","))
 }
 
-/// Whether an object satisfies a selector that came as a text.
+/// Whether labels satisfy a selector that came as a text.
 #[must_use]
-pub(crate) fn satisfies(selector: &api::selector::LabelSelector, meta: &ObjectMeta) -> bool {
-    selector.matches_by(|key| meta.labels.as_ref()?.get(key).map(String::as_str))
+pub(crate) fn satisfies(selector: &api::selector::LabelSelector, labels: Option<&Labels>) -> bool {
+    selector.matches_by(|key| labels?.get(key).map(String::as_str))
 }
 
-/// Whether the object's labels contain every pair (a Service's or ReplicationController's selector).
+/// Whether labels contain every pair (a Service's or ReplicationController's selector).
 #[must_use]
-pub(crate) fn contains(selector: &Labels, meta: &ObjectMeta) -> bool {
-    selector.iter().all(|(k, v)| meta.labels.as_ref().and_then(|l| l.get(k)) == Some(v))
+pub(crate) fn contains(selector: &Labels, labels: Option<&Labels>) -> bool {
+    selector.iter().all(|(k, v)| labels.and_then(|l| l.get(k)) == Some(v))
 }
 
 #[cfg(test)]

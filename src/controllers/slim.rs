@@ -1,140 +1,250 @@
-//! What the controller manager keeps of a pod. A controller that needs another field adds it here; the stores of tests
-//! are cut down in the same way. Quotas are counted from whole pods of the live API.
+//! A pod as the controller manager keeps it: Kubernetes' field names, and only the fields that controllers read. A
+//! controller that needs another field adds it here. What the pods of one template have alike is held once,
+//! the labels too: they are in [`Pod::labels`], and never in `metadata.labels`.
 //!
-//! Keeps true: metadata and conditions stay whole, because merge patches write finalizers, owner references and
-//! conditions back as lists. Nothing else of a stored pod may be written back.
-
-use k8s_openapi::api::core::v1::{
-    Affinity, Container, ContainerStatus, Pod, PodSpec, PodStatus, ResourceRequirements, Volume,
-};
-
-/// Drops what no controller reads.
-pub(crate) fn pod(pod: &mut Pod) {
-    let is_terminating = pod.metadata.deletion_timestamp.is_some();
-    pod.spec = pod.spec.take().map(spec);
-    pod.status = pod.status.take().map(|whole| status(whole, is_terminating));
-}
-
-fn spec(whole: PodSpec) -> PodSpec {
-    let is_claim = |v: &Volume| v.persistent_volume_claim.is_some() || v.ephemeral.is_some();
-    // Until it is bound, the pod of a DaemonSet names its node by affinity.
-    let is_unbound = whole.node_name.as_deref().is_none_or(str::is_empty);
-    let affinity = whole.affinity.filter(|_| is_unbound);
-    PodSpec {
-        affinity: affinity.map(|all| Affinity { node_affinity: all.node_affinity, ..Default::default() }),
-        containers: containers(whole.containers),
-        hostname: whole.hostname,
-        init_containers: whole.init_containers.map(containers),
-        node_name: whole.node_name,
-        resources: whole.resources.map(requests),
-        subdomain: whole.subdomain,
-        tolerations: whole.tolerations,
-        volumes: whole.volumes.map(|all| all.into_iter().filter(is_claim).collect()),
-        ..Default::default()
-    }
-}
-
-fn containers(all: Vec<Container>) -> Vec<Container> {
-    let slim = |whole: Container| Container {
-        // Tests of rollouts tell revisions apart by it.
-        image: whole.image,
-        name: whole.name,
-        ports: whole.ports,
-        resources: whole.resources.map(requests),
-        restart_policy: whole.restart_policy,
-        ..Default::default()
-    };
-    all.into_iter().map(slim).collect()
-}
-
-fn requests(whole: ResourceRequirements) -> ResourceRequirements {
-    ResourceRequirements { requests: whole.requests, ..Default::default() }
-}
-
-fn status(whole: PodStatus, is_terminating: bool) -> PodStatus {
-    PodStatus {
-        conditions: whole.conditions,
-        container_statuses: whole.container_statuses.map(|all| statuses(all, is_terminating)),
-        init_container_statuses: whole.init_container_statuses.map(|all| statuses(all, is_terminating)),
-        phase: whole.phase,
-        pod_ip: whole.pod_ip,
-        pod_ips: whole.pod_ips,
-        reason: whole.reason,
-        start_time: whole.start_time,
-        ..Default::default()
-    }
-}
-
-/// Controllers read restarts, how containers ended, and whether those of a terminating pod still run. A container in
-/// its first run has none of these and is left out.
-fn statuses(all: Vec<ContainerStatus>, is_terminating: bool) -> Vec<ContainerStatus> {
-    let is_read = |one: &ContainerStatus| {
-        is_terminating || one.restart_count > 0 || one.state.as_ref().is_some_and(|s| s.terminated.is_some())
-    };
-    let slim = |whole: ContainerStatus| ContainerStatus {
-        name: whole.name,
-        restart_count: whole.restart_count,
-        state: whole.state,
-        ..Default::default()
-    };
-    all.into_iter().filter(is_read).map(slim).collect()
-}
+//! Keeps true: finalizers, owner references and conditions stay whole, because merge patches write them back as lists.
+//! Nothing else of a stored pod may be written back; new pods are made as [`v1::Pod`].
 
 #[cfg(test)]
-mod tests {
-    use k8s_openapi::api::core::v1::Pod;
-    use serde_json::{Value, json};
+mod tests;
 
-    use crate::{
-        store::Stores,
-        testing::{NOON, load},
-    };
+use std::ops::Deref;
 
-    fn check(whole: Value, expect: Value) {
-        let stores = Stores::default();
-        load::<Pod>(&stores, whole);
-        assert_eq!(*stores.pods.all()[0], serde_json::from_value::<Pod>(expect).unwrap());
+use api::{selector::Labels, storage::Claimed};
+use k8s_openapi::{
+    api::core::v1,
+    apimachinery::pkg::apis::meta::v1::{ObjectMeta, Time},
+};
+use serde::{Deserialize, Serialize};
+
+use crate::shared::Shared;
+
+/// Prefixes of the annotations that controllers read.
+const ANNOTATIONS: [&str; 2] = ["batch.kubernetes.io/", "controller.kubernetes.io/"];
+
+/// Declares structs whose fields are named as in the API, and may be missing.
+macro_rules! parts {
+    ($($(#[$doc:meta])* $name:ident { $($(#[$about:meta])* $field:ident: $kind:ty,)* })*) => {$(
+        $(#[$doc])*
+        #[derive(Clone, Debug, Default, PartialEq, Deserialize, Serialize)]
+        #[serde(default, rename_all = "camelCase")]
+        pub(crate) struct $name {
+            $($(#[$about])* pub(crate) $field: $kind,)*
+        }
+    )*};
+}
+
+parts! {
+    /// A [`Pod`] as it comes.
+    Received {
+        metadata: ObjectMeta,
+        spec: Option<PodSpec>,
+        status: Option<PodStatus>,
+    }
+    PodSpec {
+        /// Only until the pod is bound: that long, the pod of a DaemonSet names its node by it.
+        affinity: Option<Shared<Affinity>>,
+        containers: Shared<Vec<Container>>,
+        hostname: Option<String>,
+        init_containers: Option<Shared<Vec<Container>>>,
+        node_name: Option<Shared<String>>,
+        resources: Option<Shared<v1::ResourceRequirements>>,
+        subdomain: Option<Shared<String>>,
+        tolerations: Option<Shared<Vec<v1::Toleration>>>,
+        /// Only those with a claim.
+        volumes: Option<Vec<Volume>>,
+    }
+    Affinity {
+        node_affinity: Option<v1::NodeAffinity>,
+    }
+    Container {
+        /// Tests of rollouts tell revisions apart by it.
+        image: Option<String>,
+        name: String,
+        ports: Option<Vec<v1::ContainerPort>>,
+        resources: Option<v1::ResourceRequirements>,
+        restart_policy: Option<String>,
+    }
+    Volume {
+        ephemeral: Option<Shared<v1::EphemeralVolumeSource>>,
+        name: String,
+        persistent_volume_claim: Option<v1::PersistentVolumeClaimVolumeSource>,
+    }
+    PodStatus {
+        conditions: Option<Box<[Condition]>>,
+        /// Without containers in their first run, unless the pod is terminating.
+        container_statuses: Option<Vec<ContainerStatus>>,
+        /// As `container_statuses`.
+        init_container_statuses: Option<Vec<ContainerStatus>>,
+        phase: Option<Shared<String>>,
+        #[serde(rename = "podIP")]
+        pod_ip: Option<String>,
+        #[serde(rename = "podIPs")]
+        pod_ips: Option<Box<[v1::PodIP]>>,
+        reason: Option<Shared<String>>,
+        start_time: Option<Time>,
+    }
+    /// What a [`Condition`] says, whenever it began.
+    Statement {
+        last_probe_time: Option<Time>,
+        message: Option<String>,
+        observed_generation: Option<i64>,
+        reason: Option<String>,
+        status: String,
+        type_: String,
+    }
+    ContainerStatus {
+        name: String,
+        restart_count: i32,
+        state: Option<ContainerState>,
+    }
+    ContainerState {
+        running: Option<v1::ContainerStateRunning>,
+        terminated: Option<Terminated>,
+    }
+    Terminated {
+        exit_code: i32,
+        finished_at: Option<Time>,
+    }
+}
+
+/// A stored pod.
+#[derive(Clone, Debug, PartialEq, Deserialize, Serialize)]
+#[serde(from = "Received", into = "Received")]
+pub(crate) struct Pod {
+    /// Without labels (see [`Self::labels`]) and `generateName`, and with the [`ANNOTATIONS`] only.
+    pub(crate) metadata: ObjectMeta,
+    /// Apart from the metadata, where even one label would take 600 bytes of each pod.
+    labels: Option<Shared<Labels>>,
+    pub(crate) spec: Option<PodSpec>,
+    pub(crate) status: Option<PodStatus>,
+}
+
+impl From<Received> for Pod {
+    fn from(Received { mut metadata, spec, status }: Received) -> Self {
+        let labels = metadata.labels.take().as_ref().map(Shared::new);
+        Self { metadata, labels, spec, status }
+    }
+}
+
+impl From<Pod> for Received {
+    fn from(Pod { metadata, labels, spec, status }: Pod) -> Self {
+        Self { metadata: ObjectMeta { labels: labels.as_deref().cloned(), ..metadata }, spec, status }
+    }
+}
+
+/// A whole condition of a pod.
+#[derive(Clone, Debug, PartialEq, Deserialize, Serialize)]
+#[serde(from = "v1::PodCondition", into = "v1::PodCondition")]
+pub(crate) struct Condition {
+    pub(crate) last_transition_time: Option<Time>,
+    statement: Shared<Statement>,
+}
+
+impl Deref for Condition {
+    type Target = Statement;
+
+    fn deref(&self) -> &Statement {
+        &self.statement
+    }
+}
+
+impl From<v1::PodCondition> for Condition {
+    fn from(whole: v1::PodCondition) -> Self {
+        let statement = Statement {
+            last_probe_time: whole.last_probe_time,
+            message: whole.message,
+            observed_generation: whole.observed_generation,
+            reason: whole.reason,
+            status: whole.status,
+            type_: whole.type_,
+        };
+        Self { last_transition_time: whole.last_transition_time, statement: Shared::new(&statement) }
+    }
+}
+
+impl From<Condition> for v1::PodCondition {
+    fn from(kept: Condition) -> Self {
+        let Statement { last_probe_time, message, observed_generation, reason, status, type_ } =
+            Statement::clone(&kept.statement);
+        let last_transition_time = kept.last_transition_time;
+        // Every field is named, so that one that Kubernetes adds does not compile instead of being lost.
+        Self { last_probe_time, last_transition_time, message, observed_generation, reason, status, type_ }
+    }
+}
+
+impl k8s_openapi::Resource for Pod {
+    const API_VERSION: &'static str = <v1::Pod as k8s_openapi::Resource>::API_VERSION;
+    const GROUP: &'static str = <v1::Pod as k8s_openapi::Resource>::GROUP;
+    const KIND: &'static str = <v1::Pod as k8s_openapi::Resource>::KIND;
+    const VERSION: &'static str = <v1::Pod as k8s_openapi::Resource>::VERSION;
+    const URL_PATH_SEGMENT: &'static str = <v1::Pod as k8s_openapi::Resource>::URL_PATH_SEGMENT;
+    type Scope = k8s_openapi::NamespaceResourceScope;
+}
+
+impl k8s_openapi::Metadata for Pod {
+    type Ty = ObjectMeta;
+
+    fn metadata(&self) -> &ObjectMeta {
+        &self.metadata
     }
 
-    #[test]
-    fn what_is_written_back_stays_whole() {
-        let owner = json!({"apiVersion": "v1", "kind": "Node", "name": "n", "uid": "u"});
-        let condition = json!({"type": "example.com/gate", "status": "False", "reason": "r", "message": "m",
-            "lastProbeTime": NOON, "lastTransitionTime": NOON, "observedGeneration": 2});
-        let pod = json!({"metadata": {"finalizers": ["a"], "ownerReferences": [owner]},
-            "status": {"conditions": [condition]}});
-        check(pod.clone(), pod);
+    fn metadata_mut(&mut self) -> &mut ObjectMeta {
+        &mut self.metadata
+    }
+}
+
+impl Pod {
+    /// The labels, which `metadata` does not have.
+    pub(crate) fn labels(&self) -> Option<&Labels> {
+        self.labels.as_deref()
     }
 
-    #[test]
-    fn specs() {
-        let claim = json!({"name": "data", "persistentVolumeClaim": {"claimName": "c"}});
-        let whole = json!({"name": "c", "env": [{"name": "A"}], "livenessProbe": {},
-            "resources": {"requests": {"cpu": "1"}, "limits": {"cpu": "2"}}});
-        let slim = json!({"name": "c", "resources": {"requests": {"cpu": "1"}}});
-        let affinity = json!({"nodeAffinity": {}, "podAffinity": {}});
-        for (whole, expect) in [
-            (json!({"containers": [whole], "dnsPolicy": "None"}), json!({"containers": [slim]})),
-            (json!({"volumes": [{"name": "token", "projected": {}}, claim]}), json!({"volumes": [claim]})),
-            (json!({"affinity": affinity}), json!({"affinity": {"nodeAffinity": {}}})),
-            (json!({"affinity": affinity, "nodeName": "n"}), json!({"nodeName": "n"})),
-        ] {
-            check(json!({"spec": whole}), json!({"spec": expect}));
+    /// Drops what no controller reads of this very pod.
+    pub(crate) fn trim(&mut self) {
+        let meta = &mut self.metadata;
+        meta.generate_name = None;
+        meta.annotations = meta.annotations.take().and_then(|mut all| {
+            all.retain(|key, _| ANNOTATIONS.iter().any(|prefix| key.starts_with(prefix)));
+            (!all.is_empty()).then_some(all)
+        });
+        if let Some(spec) = &mut self.spec {
+            if spec.node_name.as_ref().is_some_and(|name| !name.is_empty()) {
+                spec.affinity = None;
+            }
+            if let Some(volumes) = &mut spec.volumes {
+                volumes.retain(|one| one.persistent_volume_claim.is_some() || one.ephemeral.is_some());
+            }
+        }
+        // Controllers read restarts, how containers ended, and whether those of a terminating pod still run.
+        if let Some(status) = self.status.as_mut().filter(|_| meta.deletion_timestamp.is_none()) {
+            let has_ended =
+                |one: &ContainerStatus| one.state.as_ref().is_some_and(|s| s.terminated.is_some());
+            for all in status.container_statuses.iter_mut().chain(&mut status.init_container_statuses) {
+                all.retain(|one| one.restart_count > 0 || has_ended(one));
+            }
         }
     }
 
-    #[test]
-    fn container_statuses() {
-        let pod = |meta: &Value, all: Value| json!({"metadata": meta, "status": {"containerStatuses": all}});
-        let running = json!({"name": "a", "state": {"running": {}}});
-        let ended = json!({"name": "b", "state": {"terminated": {"exitCode": 3}}});
-        let (usual, terminating) = (json!({}), json!({"deletionTimestamp": NOON}));
-        for (meta, whole, expect) in [
-            (&usual, json!([running, ended]), json!([ended])),
-            (&usual, json!([{"restartCount": 1, "imageID": "i"}]), json!([{"restartCount": 1}])),
-            (&terminating, json!([running]), json!([running])),
-        ] {
-            check(pod(meta, whole), pod(meta, expect));
-        }
+    /// The conditions, in the form in which they are changed and written back.
+    pub(crate) fn conditions(&self) -> Vec<v1::PodCondition> {
+        let all = self.status.iter().flat_map(|status| status.conditions.iter().flatten());
+        all.cloned().map(Into::into).collect()
+    }
+
+    /// The claims that the pod uses, by the rule that the scheduler has, too.
+    pub(crate) fn claimed(&self) -> Vec<Claimed> {
+        let whole = |volume: &Volume| v1::Volume {
+            ephemeral: volume.ephemeral.as_deref().cloned(),
+            name: volume.name.clone(),
+            persistent_volume_claim: volume.persistent_volume_claim.clone(),
+            ..Default::default()
+        };
+        let volumes = self.spec.iter().flat_map(|spec| spec.volumes.iter().flatten()).map(whole).collect();
+        api::storage::claimed(&v1::Pod {
+            metadata: ObjectMeta { name: self.metadata.name.clone(), ..Default::default() },
+            spec: Some(v1::PodSpec { volumes: Some(volumes), ..Default::default() }),
+            status: None,
+        })
     }
 }

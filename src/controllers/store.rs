@@ -13,7 +13,7 @@ use k8s_openapi::{
         certificates::v1::CertificateSigningRequest,
         coordination::v1::Lease,
         core::v1::{
-            ConfigMap, Endpoints, Namespace, Node, PersistentVolume, PersistentVolumeClaim, Pod,
+            ConfigMap, Endpoints, Namespace, Node, PersistentVolume, PersistentVolumeClaim,
             ReplicationController, ResourceQuota, Secret, Service, ServiceAccount,
         },
         discovery::v1::EndpointSlice,
@@ -24,7 +24,11 @@ use k8s_openapi::{
     apimachinery::pkg::apis::meta::v1::ObjectMeta,
 };
 
-use crate::controller::{Key, Resource, controller_of};
+use crate::{
+    controller::{Key, Resource, controller_of},
+    select::Labels,
+    slim::Pod,
+};
 
 /// What an index is about.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -67,6 +71,11 @@ pub(crate) trait Watched:
     /// A change of it, as all controllers see it.
     fn change(delta: Delta<Self>) -> Change;
 
+    /// Its labels; those of a pod are not in its metadata.
+    fn labels(&self) -> Option<&Labels> {
+        self.metadata().labels.as_ref()
+    }
+
     /// Index entries of this object.
     fn indexes(&self) -> Vec<(Index, String)> {
         default_indexes(self.metadata())
@@ -77,6 +86,18 @@ fn default_indexes(meta: &ObjectMeta) -> Vec<(Index, String)> {
     match controller_of(meta) {
         Some(owner) => vec![(Index::Owner, owner.uid.clone())],
         None => vec![(Index::Orphan, meta.namespace.clone().unwrap_or_default())],
+    }
+}
+
+/// An object of any kind, or the metadata of one.
+pub(crate) trait Described: Send + Sync {
+    /// Its metadata.
+    fn description(&self) -> &ObjectMeta;
+}
+
+impl Described for ObjectMeta {
+    fn description(&self) -> &ObjectMeta {
+        self
     }
 }
 
@@ -106,9 +127,9 @@ pub(crate) fn part_of(kind: &str) -> Option<&'static str> {
     }
 }
 
-/// Calls a macro with every kind that has a store: field, type, namespaced, indexes, transform.
+/// Calls a macro with every kind that has a store: field, type, namespaced, indexes, transform and labels.
 macro_rules! kinds {
-    ($($field:ident: $kind:ident, $namespaced:literal $(, $indexes:expr)? $(=> $transform:expr)?;)*) => {
+    ($($field:ident: $kind:ident, $namespaced:literal $(, $indexes:expr)? $(=> $transform:expr, $labels:path)?;)*) => {
         /// One store per kind.
         pub(crate) struct Stores {
             $(
@@ -156,6 +177,16 @@ macro_rules! kinds {
                     Change::Meta(d) => ((*d.resource).clone(), d.old.as_deref(), d.new.as_deref()),
                 }
             }
+
+            /// The object whose metadata is the new one of [`Self::meta`].
+            #[must_use]
+            pub(crate) fn object(&self) -> Option<Arc<dyn Described>> {
+                match self {
+                    $(Change::$kind(d) => d.new.clone().map(|new| new as Arc<dyn Described>),)*
+                    Change::BootstrapToken(_) => None,
+                    Change::Meta(d) => d.new.clone().map(|new| new as Arc<dyn Described>),
+                }
+            }
         }
 
         impl Stores {
@@ -192,9 +223,21 @@ macro_rules! kinds {
             vec![$(start.start::<$kind>(),)* start.bootstrap_tokens()]
         }
 
+        $(impl Described for $kind {
+            fn description(&self) -> &ObjectMeta {
+                &self.metadata
+            }
+        })*
+
         $(impl Watched for $kind {
             const NAMESPACED: bool = $namespaced;
-            $(const TRANSFORM: Option<fn(&mut Self)> = Some($transform);)?
+            $(
+                const TRANSFORM: Option<fn(&mut Self)> = Some($transform);
+
+                fn labels(&self) -> Option<&Labels> {
+                    $labels(self)
+                }
+            )?
 
             fn store(stores: &Stores) -> &Store<Self> {
                 &stores.$field
@@ -227,7 +270,7 @@ kinds! {
     leases: Lease, true, |_| Vec::new();
     namespaces: Namespace, false, |_| Vec::new();
     nodes: Node, false, |_| Vec::new();
-    pods: Pod, true, pod_indexes => crate::slim::pod;
+    pods: Pod, true, pod_indexes => Pod::trim, Pod::labels;
     pdbs: PodDisruptionBudget, true, |_| Vec::new();
     pvcs: PersistentVolumeClaim, true, |_| Vec::new();
     pvs: PersistentVolume, false, |v| vec![(Index::Claim, volume_claim(v))];
@@ -245,11 +288,11 @@ kinds! {
 
 fn pod_indexes(pod: &Pod) -> Vec<(Index, String)> {
     let mut entries = default_indexes(&pod.metadata);
-    if let Some(node) = pod.spec.as_ref().and_then(|s| s.node_name.as_ref()) {
+    if let Some(node) = pod.spec.as_ref().and_then(|s| s.node_name.as_deref()) {
         entries.push((Index::Node, node.clone()));
     }
     let namespace = pod.metadata.namespace.as_deref().unwrap_or_default();
-    let claims = api::storage::claimed(pod).into_iter();
+    let claims = pod.claimed().into_iter();
     entries.extend(claims.map(|claim| (Index::Claim, format!("{namespace}/{}", claim.name))));
     entries
 }
@@ -286,12 +329,16 @@ impl Stores {
 
 #[cfg(test)]
 mod tests {
-    use k8s_openapi::{api::core::v1::PodSpec, apimachinery::pkg::apis::meta::v1::OwnerReference};
+    use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
 
     use super::*;
+    use crate::{
+        shared::Shared,
+        slim::{PodSpec, Received},
+    };
 
     fn pod(name: &str, version: &str, node: Option<&str>, owner: Option<&str>) -> Pod {
-        Pod {
+        Pod::from(Received {
             metadata: ObjectMeta {
                 name: Some(name.into()),
                 namespace: Some("ns".into()),
@@ -301,9 +348,9 @@ mod tests {
                 }),
                 ..Default::default()
             },
-            spec: Some(PodSpec { node_name: node.map(Into::into), ..Default::default() }),
+            spec: Some(PodSpec { node_name: node.map(|n| Shared::new(&n.to_owned())), ..Default::default() }),
             status: None,
-        }
+        })
     }
 
     #[test]

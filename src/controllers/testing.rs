@@ -9,6 +9,7 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use serde_json::{Value, json};
 
 use crate::{
+    api::Api,
     controller::{Answer, Context, Plan, Question, Target, elapsed},
     store::{Stores, Watched},
 };
@@ -73,6 +74,21 @@ pub(crate) fn context<'a>(
     now: Timestamp,
 ) -> Context<'a> {
     Context { stores, now, uptime: uptime(now), failure: None, answers }
+}
+
+/// An API server that answers each request by its path and query, whenever it likes.
+pub(crate) fn serving<F>(answer: impl Fn(String) -> F + Send + 'static) -> Api
+where
+    F: Future<Output = Value> + Send + 'static,
+{
+    let service = tower::service_fn(move |request: http::Request<kube::client::Body>| {
+        let answer = answer(request.uri().to_string());
+        async move {
+            let body = kube::client::Body::from(answer.await.to_string().into_bytes());
+            Ok::<_, tower::BoxError>(http::Response::new(body))
+        }
+    });
+    Api::new(kube::Client::new(service, "default"), client::Recorder::silent())
 }
 
 /// Runs a reconcile at noon; when it asks for the metadata of one of `live`, that object exists as named.

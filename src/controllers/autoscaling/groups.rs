@@ -6,10 +6,15 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use api::quantity::Quantity;
 use jiff::Timestamp;
-use k8s_openapi::api::core::v1::{Container, Pod, ResourceRequirements};
+use k8s_openapi::api::core::v1::ResourceRequirements;
 
 use super::replicas::PodGroups;
-use crate::{controller::elapsed, pods, readings::Reading};
+use crate::{
+    controller::elapsed,
+    pods,
+    readings::Reading,
+    slim::{Container, Pod},
+};
 
 /// How long pods take to become what they are.
 #[derive(Clone, Copy, Debug)]
@@ -79,7 +84,7 @@ pub(super) fn requests(
 }
 
 fn request(pod: &Pod, container: Option<&str>, resource: &str) -> Result<i64, String> {
-    let whole = pod.spec.as_ref().and_then(|spec| asked(spec.resources.as_ref(), resource));
+    let whole = pod.spec.as_ref().and_then(|spec| asked(spec.resources.as_deref(), resource));
     if let (None, Some(whole)) = (container, whole) {
         return Ok(whole);
     }

@@ -7,13 +7,10 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use api::quantity;
 use k8s_openapi::{
-    api::{
-        autoscaling::v2::{
-            ContainerResourceMetricStatus, CrossVersionObjectReference, ExternalMetricStatus,
-            MetricIdentifier, MetricSpec, MetricStatus, MetricTarget, MetricValueStatus, ObjectMetricStatus,
-            PodsMetricStatus, ResourceMetricStatus,
-        },
-        core::v1::Pod,
+    api::autoscaling::v2::{
+        ContainerResourceMetricStatus, CrossVersionObjectReference, ExternalMetricStatus, MetricIdentifier,
+        MetricSpec, MetricStatus, MetricTarget, MetricValueStatus, ObjectMetricStatus, PodsMetricStatus,
+        ResourceMetricStatus,
     },
     apimachinery::pkg::api::resource::Quantity,
 };
@@ -28,6 +25,7 @@ use crate::{
     pods,
     readings::{Query, Reading},
     select,
+    slim::Pod,
 };
 
 /// What was measured longer ago says nothing about now. Clouds' own metrics may well be minutes late.

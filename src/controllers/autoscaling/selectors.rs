@@ -6,9 +6,8 @@ use std::{
 };
 
 use api::selector::LabelSelector;
-use k8s_openapi::api::core::v1::Pod;
 
-use crate::{controller::Key, select};
+use crate::{controller::Key, select, slim::Pod};
 
 /// The selector of each autoscaler's target, as last seen.
 #[derive(Default)]
@@ -20,7 +19,7 @@ impl Selectors {
         let mut known = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         known.insert(key.clone(), selector.clone());
         let selects =
-            |selector: &LabelSelector| pods.iter().any(|pod| select::satisfies(selector, &pod.metadata));
+            |selector: &LabelSelector| pods.iter().any(|pod| select::satisfies(selector, pod.labels()));
         let near = known.iter().filter(|(other, _)| other.namespace == key.namespace);
         let mut all: Vec<Key> = near.filter(|(_, s)| selects(s)).map(|(other, _)| other.clone()).collect();
         all.sort();

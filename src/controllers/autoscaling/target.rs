@@ -6,10 +6,7 @@ use std::sync::Arc;
 
 use api::selector::LabelSelector;
 use k8s_openapi::{
-    api::{
-        autoscaling::v2::{HPAScalingRules, HorizontalPodAutoscaler, MetricSpec, MetricStatus},
-        core::v1::Pod,
-    },
+    api::autoscaling::v2::{HPAScalingRules, HorizontalPodAutoscaler, MetricSpec, MetricStatus},
     apimachinery::pkg::api::resource::Quantity,
 };
 
@@ -21,6 +18,7 @@ use crate::{
     controller::{Answer, Context, Key, Question, Target},
     kinds::{self, Unknown},
     select,
+    slim::Pod,
 };
 
 /// A target that was found.
@@ -168,7 +166,7 @@ fn pods(
         invalid("InvalidSelector", text)
     })?;
     let mut pods = context.stores.pods.within(&key.namespace);
-    pods.retain(|pod| select::satisfies(&parsed, &pod.metadata));
+    pods.retain(|pod| select::satisfies(&parsed, pod.labels()));
     let Some(rivals) = selectors.rivals(key, &parsed, &pods) else { return Ok(pods) };
     let rivals: Vec<String> = rivals.iter().map(ToString::to_string).collect();
     let why = format!("pods by selector {selector} are controlled by multiple HPAs: [{}]", rivals.join(" "));

@@ -3,13 +3,14 @@
 use std::collections::{BTreeMap, HashMap};
 
 use clap::Parser;
-use k8s_openapi::api::core::v1::{Node, Pod};
+use k8s_openapi::api::core::v1::Node;
 use serde_json::{Value, json};
 
 use super::*;
 use crate::{
     controller::{Answer, Question, Resource},
     readings::{Query, Reading},
+    slim::Pod,
     testing::{NOON, at, context, load, merge, meta},
 };
 

@@ -11,10 +11,7 @@ mod pass;
 mod tests;
 mod update;
 
-use k8s_openapi::{
-    api::{apps::v1::DaemonSet, core::v1::Node},
-    apimachinery::pkg::apis::meta::v1::ObjectMeta,
-};
+use k8s_openapi::api::{apps::v1::DaemonSet, core::v1::Node};
 
 use crate::{
     backoff::Backoff,
@@ -23,6 +20,7 @@ use crate::{
     history::{History, Revised},
     node::taints,
     select,
+    slim::Pod,
     store::{Change, Delta, Index, Stores},
 };
 
@@ -43,7 +41,7 @@ impl Controller for DaemonSets {
             Change::Pod(d) => {
                 let keys = family::owners(d, "DaemonSet");
                 let orphan = d.new.as_ref().filter(|p| controller_of(&p.metadata).is_none());
-                keys.into_iter().chain(orphan.iter().flat_map(|p| adopters(stores, &p.metadata))).collect()
+                keys.into_iter().chain(orphan.iter().flat_map(|p| adopters(stores, p))).collect()
             }
             Change::ControllerRevision(d) => family::owners(d, "DaemonSet"),
             Change::Node(d) if is_news(d) => stores.daemon_sets.keys(),
@@ -60,13 +58,13 @@ impl Controller for DaemonSets {
     }
 }
 
-fn selects(set: &DaemonSet, meta: &ObjectMeta) -> bool {
-    set.selector().is_some_and(|s| select::matches(s, meta.labels.as_ref()))
+fn selects(set: &DaemonSet, pod: &Pod) -> bool {
+    set.selector().is_some_and(|s| select::matches(s, pod.labels()))
 }
 
 /// Sets that might adopt a pod without an owner.
-fn adopters(stores: &Stores, orphan: &ObjectMeta) -> Vec<Key> {
-    let sets = stores.daemon_sets.within(orphan.namespace.as_deref().unwrap_or_default());
+fn adopters(stores: &Stores, orphan: &Pod) -> Vec<Key> {
+    let sets = stores.daemon_sets.within(orphan.metadata.namespace.as_deref().unwrap_or_default());
     sets.iter().filter(|set| selects(set, orphan)).map(|set| Key::of_meta(&set.metadata)).collect()
 }
 
@@ -87,7 +85,7 @@ fn reconcile(context: &Context<'_>, set: &DaemonSet, failed: &Backoff) -> Result
     let store = &context.stores.pods;
     let owned = store.by(Index::Owner, set.metadata.uid.as_deref().unwrap_or_default());
     let orphans = store.by(Index::Orphan, set.metadata.namespace.as_deref().unwrap_or_default());
-    let pods = family::claim(context, set, |m| selects(set, m), owned, orphans)?;
+    let pods = family::claim(context, set, |p| selects(set, p), owned, orphans)?;
     let pass = pass::Pass::new(context, set, &history, failed, pods);
     Ok(pass.map(pass::Pass::run).unwrap_or_default())
 }

@@ -4,12 +4,13 @@
 
 use api::placement::{passes, wants};
 use k8s_openapi::api::core::v1::{
-    Node, NodeSelector, NodeSelectorRequirement, NodeSelectorTerm, Pod, PodSpec, Toleration,
+    Node, NodeSelector, NodeSelectorRequirement, NodeSelectorTerm, PodSpec, Toleration,
 };
 
 use crate::{
     node::{NO_EXECUTE, NO_SCHEDULE, NOT_READY, UNREACHABLE, taints},
     pods,
+    slim::Pod,
 };
 
 const NAME_FIELD: &str = "metadata.name";
@@ -139,16 +140,18 @@ mod tests {
 
     #[test]
     fn tied_pods_are_found_before_they_are_scheduled() {
-        let mut pod: Pod = serde_json::from_value(json!({"spec": {"containers": [], "tolerations": [
+        let mut pod: pods::NewPod =
+            serde_json::from_value(json!({"spec": {"containers": [], "tolerations": [
             {"key": NOT_READY, "operator": "Exists", "effect": NO_EXECUTE, "tolerationSeconds": 300}]}}))
-        .unwrap();
-        assert_eq!(of(&pod), None);
+            .unwrap();
+        let stored = |pod: &pods::NewPod| serde_json::from_value::<Pod>(json!(pod)).unwrap();
+        assert_eq!(of(&stored(&pod)), None);
         let spec = pod.spec.as_mut().unwrap();
         tie(spec, "w1");
         tolerate(spec);
         let tolerations = spec.tolerations.clone().unwrap();
         assert_eq!(tolerations.len(), TOLERATED.len());
         assert!(tolerations.iter().all(|t| t.toleration_seconds.is_none()), "{tolerations:?}");
-        assert_eq!(of(&pod), Some("w1"));
+        assert_eq!(of(&stored(&pod)), Some("w1"));
     }
 }

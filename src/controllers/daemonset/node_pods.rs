@@ -2,9 +2,8 @@
 
 use std::sync::Arc;
 
-use k8s_openapi::api::core::v1::Pod;
-
 use super::node::Place;
+use crate::slim::Pod;
 
 /// A pod of the set, and what is asked of it often.
 pub(super) struct DaemonPod {

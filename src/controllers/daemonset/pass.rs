@@ -5,7 +5,7 @@ use std::{collections::BTreeMap, sync::Arc};
 use k8s_openapi::{
     api::{
         apps::v1::{ControllerRevision, DaemonSet, DaemonSetStatus, RollingUpdateDaemonSet},
-        core::v1::{Pod, PodSpec},
+        core::v1::PodSpec,
     },
     apimachinery::pkg::util::intstr::IntOrString,
 };
@@ -21,7 +21,8 @@ use crate::{
     controller::{self, Action, Context, Key, Plan, Severity, elapsed, event, json, owned_by},
     family,
     history::{History, REVISION_LABEL, Revised},
-    pods,
+    pods::{self, NewPod},
+    slim::Pod,
 };
 
 /// At most this many creates or deletes in one pass.
@@ -33,7 +34,7 @@ pub(super) struct Pass<'a> {
     history: &'a History,
     failed: &'a Backoff,
     /// A pod that is not tied to a node yet.
-    model: Pod,
+    model: NewPod,
     nodes: Vec<NodePods>,
     /// Pods that wait for a node that is no more.
     lost: Vec<Arc<Pod>>,
@@ -48,7 +49,7 @@ impl<'a> Pass<'a> {
         failed: &'a Backoff,
         pods: Vec<Arc<Pod>>,
     ) -> Option<Self> {
-        let hash = label(&history.newest()?.metadata.labels)?;
+        let hash = label(history.newest()?.metadata.labels.as_ref())?;
         let model = model(set, hash);
         let mut plan = Plan::none();
         let mut by_node: BTreeMap<String, Vec<DaemonPod>> = BTreeMap::new();
@@ -86,9 +87,9 @@ impl<'a> Pass<'a> {
             self.perform(step);
         }
         let in_use = |r: &ControllerRevision| {
-            let hash = label(&r.metadata.labels);
+            let hash = label(r.metadata.labels.as_ref());
             let mut pods = self.nodes.iter().flat_map(|s| &s.pods);
-            hash.is_some() && pods.any(|d| label(&d.pod.metadata.labels) == hash)
+            hash.is_some() && pods.any(|d| label(d.pod.labels()) == hash)
         };
         let old = self.history.truncate(self.set.limit(), in_use);
         self.plan.actions.extend(old);
@@ -185,7 +186,7 @@ impl<'a> Pass<'a> {
         any
     }
 
-    fn pod(&self, node: &str) -> Pod {
+    fn pod(&self, node: &str) -> NewPod {
         let mut pod = self.model.clone();
         node::tie(pod.spec.get_or_insert_default(), node);
         pod
@@ -222,11 +223,11 @@ impl<'a> Pass<'a> {
     }
 }
 
-fn label(labels: &Option<BTreeMap<String, String>>) -> Option<&str> {
-    labels.as_ref()?.get(REVISION_LABEL).map(String::as_str)
+fn label(labels: Option<&BTreeMap<String, String>>) -> Option<&str> {
+    labels?.get(REVISION_LABEL).map(String::as_str)
 }
 
-fn model(set: &DaemonSet, hash: &str) -> Pod {
+fn model(set: &DaemonSet, hash: &str) -> NewPod {
     let namespace = set.metadata.namespace.as_deref().unwrap_or_default();
     let mut pod = pods::from_template(&spec(set).template, namespace, owned_by(set));
     pod.metadata.labels.get_or_insert_default().insert(REVISION_LABEL.into(), hash.into());
@@ -240,7 +241,7 @@ fn daemon(context: &Context<'_>, set: &DaemonSet, pod: Arc<Pod>, hash: &str, pla
     if let Some(at) = due.filter(|at| *at > context.now) {
         plan.requeue_in(elapsed(context.now, at));
     }
-    let updated = label(&pod.metadata.labels) == Some(hash);
+    let updated = label(pod.labels()) == Some(hash);
     let going = pod.metadata.deletion_timestamp.is_some();
     DaemonPod { pod, updated, available: due.is_some_and(|at| at <= context.now), going }
 }

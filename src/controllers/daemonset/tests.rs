@@ -2,13 +2,14 @@
 
 use std::sync::Arc;
 
-use k8s_openapi::api::{apps::v1::DaemonSet, core::v1::Pod};
+use k8s_openapi::api::apps::v1::DaemonSet;
 use rand::Rng;
 use serde_json::{Value, json};
 
 use super::*;
 use crate::{
     pods,
+    slim::Pod,
     testing::{cluster_meta, merge, meta, world::World},
 };
 

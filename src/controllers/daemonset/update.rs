@@ -5,9 +5,8 @@
 
 use std::sync::Arc;
 
-use k8s_openapi::api::core::v1::Pod;
-
 use super::node_pods::{DaemonPod, NodePods};
+use crate::slim::Pod;
 
 /// What an update does next.
 #[derive(Debug, Default)]

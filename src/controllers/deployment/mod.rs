@@ -184,7 +184,13 @@ fn claim(context: &Context<'_>, deployment: &Deployment) -> Result<Vec<Arc<Repli
     let owned = store.by(Index::Owner, meta.uid.as_deref().unwrap_or_default());
     let orphans = store.by(Index::Orphan, meta.namespace.as_deref().unwrap_or_default());
     let selector = &spec(deployment).selector;
-    family::claim(context, deployment, |m| select::matches(selector, m.labels.as_ref()), owned, orphans)
+    family::claim(
+        context,
+        deployment,
+        |s: &ReplicaSet| select::matches(selector, s.metadata.labels.as_ref()),
+        owned,
+        orphans,
+    )
 }
 
 impl<'a> Pass<'a> {

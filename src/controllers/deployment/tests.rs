@@ -3,7 +3,6 @@
 use std::collections::HashMap;
 
 use jiff::SignedDuration;
-use k8s_openapi::api::core::v1::Pod;
 use rand::{Rng, SeedableRng, rngs::StdRng, seq::IndexedRandom};
 use serde_json::{Value, json};
 
@@ -11,6 +10,7 @@ use super::*;
 use crate::{
     controller::{Answer, Question, Target},
     replicaset,
+    slim::Pod,
     store::Watched,
     testing::{NOON, at, load, merge, meta},
 };

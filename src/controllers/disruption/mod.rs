@@ -12,12 +12,9 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use jiff::Timestamp;
 use k8s_openapi::{
-    api::{
-        core::v1::Pod,
-        policy::v1::{PodDisruptionBudget, PodDisruptionBudgetStatus},
-    },
+    api::policy::v1::{PodDisruptionBudget, PodDisruptionBudgetStatus},
     apimachinery::pkg::{
-        apis::meta::v1::{Condition, ObjectMeta, Time},
+        apis::meta::v1::{Condition, Time},
         util::intstr::IntOrString,
     },
 };
@@ -27,6 +24,7 @@ use crate::{
     controller::{Context, Controller, Key, Plan, Severity, event, update},
     kinds::Unknown,
     pods, select,
+    slim::Pod,
     store::{Change, Stores},
 };
 
@@ -59,7 +57,7 @@ impl Controller for Disruption {
         match change {
             Change::PodDisruptionBudget(d) => vec![d.key()],
             Change::Pod(d) => {
-                let selects = |b: &PodDisruptionBudget| d.both().any(|pod| is_selected(b, &pod.metadata));
+                let selects = |b: &PodDisruptionBudget| d.both().any(|pod| is_selected(b, pod));
                 let budgets = stores.pdbs.within(&d.key().namespace);
                 budgets.iter().filter(|b| selects(b)).map(|b| Key::of_meta(&b.metadata)).collect()
             }
@@ -83,9 +81,9 @@ impl Controller for Disruption {
 }
 
 /// No selector selects nothing, an empty one everything.
-fn is_selected(budget: &PodDisruptionBudget, pod: &ObjectMeta) -> bool {
+fn is_selected(budget: &PodDisruptionBudget, pod: &Pod) -> bool {
     let selector = budget.spec.as_ref().and_then(|s| s.selector.as_ref());
-    selector.is_some_and(|selector| select::matches(selector, pod.labels.as_ref()))
+    selector.is_some_and(|selector| select::matches(selector, pod.labels()))
 }
 
 /// What a budget asks for, in numbers of pods.
@@ -99,7 +97,7 @@ struct Demand {
 fn reconcile(context: &Context<'_>, budget: &PodDisruptionBudget, ages: &Ages) -> Plan {
     let namespace = budget.metadata.namespace.as_deref().unwrap_or_default();
     let mut pods = context.stores.pods.within(namespace);
-    pods.retain(|pod| is_selected(budget, &pod.metadata));
+    pods.retain(|pod| is_selected(budget, pod));
     let mut plan = Plan::none();
     let demand = match demand(context, budget, &pods) {
         Ok(demand) => demand,

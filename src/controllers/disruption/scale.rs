@@ -5,7 +5,7 @@ use std::{collections::BTreeMap, sync::Arc};
 use k8s_openapi::{
     api::{
         apps::v1::{Deployment, ReplicaSet, StatefulSet},
-        core::v1::{Pod, ReplicationController},
+        core::v1::ReplicationController,
     },
     apimachinery::pkg::apis::meta::v1::OwnerReference,
 };
@@ -13,6 +13,7 @@ use k8s_openapi::{
 use crate::{
     controller::{Answer, Context, Key, Question, Target, controller_of},
     kinds::{self, Unknown},
+    slim::Pod,
     store::{Delta, Stores, Watched},
 };
 

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 
 use k8s_openapi::{
     api::core::v1::{
-        EndpointAddress, EndpointPort, EndpointSubset, Endpoints, ObjectReference, Pod, Service, ServiceSpec,
+        EndpointAddress, EndpointPort, EndpointSubset, Endpoints, ObjectReference, Service, ServiceSpec,
     },
     apimachinery::pkg::apis::meta::v1::ObjectMeta,
 };
@@ -16,6 +16,7 @@ use super::{HEADLESS, Port, addresses, hostname, is_headless, ports, selected, s
 use crate::{
     controller::{Action, Context, Controller, Key, Plan, Resource, delete, json, update},
     pods,
+    slim::Pod,
     store::{Change, Stores},
 };
 

@@ -12,7 +12,7 @@ use std::{net::IpAddr, sync::Arc};
 
 use k8s_openapi::{
     api::{
-        core::v1::{Pod, Service, ServicePort, ServiceSpec},
+        core::v1::{Service, ServicePort, ServiceSpec},
         discovery::v1::EndpointSlice,
     },
     apimachinery::pkg::util::intstr::IntOrString,
@@ -21,6 +21,7 @@ use k8s_openapi::{
 use crate::{
     controller::Key,
     pods, select,
+    slim::Pod,
     store::{Delta, Index, SERVICE_NAME, Stores},
 };
 
@@ -72,7 +73,7 @@ pub(crate) fn selected(stores: &Stores, service: &Service, spec: &ServiceSpec) -
     let Some(selector) = spec.selector.as_ref() else { return Vec::new() };
     let namespace = service.metadata.namespace.as_deref().unwrap_or_default();
     let fits = |p: &Arc<Pod>| {
-        select::contains(selector, &p.metadata) && !pods::is_finished(p) && !addresses(p).is_empty()
+        select::contains(selector, p.labels()) && !pods::is_finished(p) && !addresses(p).is_empty()
     };
     stores.pods.within(namespace).into_iter().filter(fits).collect()
 }
@@ -123,7 +124,7 @@ fn named(pod: &Pod, name: &str, protocol: &str) -> Option<i32> {
 pub(crate) fn hostname(service: &Service, pod: &Pod) -> Option<String> {
     let spec = pod.spec.as_ref()?;
     let hostname = spec.hostname.clone().filter(|h| !h.is_empty())?;
-    (spec.subdomain == service.metadata.name).then_some(hostname)
+    (spec.subdomain.as_deref() == service.metadata.name.as_ref()).then_some(hostname)
 }
 
 /// Services that a changed pod stands behind, or stood.
@@ -134,7 +135,7 @@ pub(crate) fn services_of(stores: &Stores, delta: &Delta<Pod>) -> Vec<Key> {
     let namespace = delta.key().namespace;
     let wants = |s: &Service| {
         let selector = selecting(s).and_then(|spec| spec.selector.as_ref());
-        selector.is_some_and(|sel| delta.both().any(|p| select::contains(sel, &p.metadata)))
+        selector.is_some_and(|sel| delta.both().any(|p| select::contains(sel, p.labels())))
     };
     let services = stores.services.within(&namespace);
     services.iter().filter(|s| wants(s)).map(|s| Key::of_meta(&s.metadata)).collect()
@@ -153,7 +154,7 @@ fn shows_the_same(a: &Pod, b: &Pod) -> bool {
             spec.and_then(|s| s.hostname.clone()),
         )
     };
-    a.metadata.labels == b.metadata.labels && a.metadata.uid == b.metadata.uid && view(a) == view(b)
+    a.labels() == b.labels() && a.metadata.uid == b.metadata.uid && view(a) == view(b)
 }
 
 /// Labels that the Service's own labels must not overwrite.

@@ -4,7 +4,7 @@
 use std::net::IpAddr;
 
 use k8s_openapi::api::{
-    core::v1::{Node, ObjectReference, Pod, Service, ServiceSpec},
+    core::v1::{Node, ObjectReference, Service, ServiceSpec},
     discovery::v1::{Endpoint, EndpointConditions, EndpointHints, EndpointSlice, ForNode, ForZone},
 };
 
@@ -16,6 +16,7 @@ use super::{
 use crate::{
     controller::{Context, Controller, Key, Plan, delete, owned_by},
     pods,
+    slim::Pod,
     store::{Change, Delta, Index, SERVICE_NAME, Stores},
 };
 

@@ -3,53 +3,76 @@
 //! Keeps true: the graph is what the watches have delivered, edges by uid; an owner that was never seen has
 //! dependents here, but is no node.
 
-use std::collections::{HashMap, HashSet};
+use std::{
+    collections::{HashMap, HashSet},
+    sync::Arc,
+};
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, OwnerReference};
 
-use crate::controller::{Key, Resource, Target};
+use crate::{
+    controller::{Key, Resource, Target},
+    store::Described,
+};
 
 pub(crate) const FOREGROUND: &str = "foregroundDeletion";
 pub(crate) const ORPHAN: &str = "orphan";
 /// Uids known to be gone that are remembered, so that a thousand dependents ask only once.
 const REMEMBERED: usize = 10_000;
 
-/// One object.
-#[derive(Clone, Debug, PartialEq)]
+/// One object. It is the one that its store or watch holds, so the graph costs little beside them.
+#[derive(Clone)]
 pub(crate) struct Node {
-    pub(crate) target: Target,
-    pub(crate) owners: Vec<OwnerReference>,
-    pub(crate) version: Option<String>,
-    pub(crate) deleting: bool,
-    pub(crate) foreground: bool,
-    pub(crate) orphaning: bool,
+    resource: Arc<Resource>,
+    object: Arc<dyn Described>,
 }
 
 impl Node {
-    fn new(resource: Resource, meta: &ObjectMeta) -> Self {
-        let deleting = meta.deletion_timestamp.is_some();
-        let has = |f: &str| meta.finalizers.iter().flatten().any(|x| x == f);
-        Self {
-            target: Target { resource, key: Key::of_meta(meta) },
-            owners: meta.owner_references.clone().unwrap_or_default(),
-            version: meta.resource_version.clone(),
-            deleting,
-            foreground: deleting && has(FOREGROUND),
-            orphaning: deleting && has(ORPHAN),
-        }
+    pub(crate) fn meta(&self) -> &ObjectMeta {
+        self.object.description()
+    }
+
+    pub(crate) fn target(&self) -> Target {
+        Target { resource: Resource::clone(&self.resource), key: Key::of_meta(self.meta()) }
+    }
+
+    pub(crate) fn namespace(&self) -> &str {
+        self.meta().namespace.as_deref().unwrap_or_default()
+    }
+
+    pub(crate) fn owners(&self) -> &[OwnerReference] {
+        self.meta().owner_references.as_deref().unwrap_or_default()
+    }
+
+    pub(crate) fn is_deleting(&self) -> bool {
+        self.meta().deletion_timestamp.is_some()
+    }
+
+    pub(crate) fn is_foreground(&self) -> bool {
+        self.waits_for(FOREGROUND)
+    }
+
+    pub(crate) fn is_orphaning(&self) -> bool {
+        self.waits_for(ORPHAN)
+    }
+
+    fn waits_for(&self, finalizer: &str) -> bool {
+        self.is_deleting() && self.meta().finalizers.iter().flatten().any(|f| f == finalizer)
     }
 
     /// Whether this object keeps an owner from going before it.
     pub(crate) fn blocks(&self, owner: &str) -> bool {
-        self.owners.iter().any(|r| r.uid == owner && r.block_owner_deletion == Some(true))
+        self.owners().iter().any(|r| r.uid == owner && r.block_owner_deletion == Some(true))
     }
 }
 
 /// The graph.
 #[derive(Default)]
 pub(crate) struct Graph {
-    nodes: HashMap<String, Node>,
-    dependents: HashMap<String, HashSet<String>>,
+    nodes: HashMap<Arc<str>, Node>,
+    dependents: HashMap<String, HashSet<Arc<str>>>,
+    /// Those of the nodes, each held once.
+    resources: HashSet<Arc<Resource>>,
     /// Namespace (empty: wherever) and uid.
     gone: HashSet<(String, String)>,
     kinds: HashMap<(String, String), Resource>,
@@ -61,15 +84,17 @@ impl Graph {
         &mut self,
         resource: Resource,
         old: Option<&ObjectMeta>,
-        new: Option<&ObjectMeta>,
+        new: Option<Arc<dyn Described>>,
     ) -> Vec<String> {
         let mut wake = Vec::new();
-        let uid = |m: Option<&ObjectMeta>| m.and_then(|m| m.uid.clone());
-        if let Some(before) = uid(old).filter(|u| uid(new).as_ref() != Some(u)) {
-            wake.extend(self.remove(&before));
+        let uid = new.as_ref().and_then(|object| object.description().uid.clone());
+        if let Some(before) = old.and_then(|old| old.uid.as_ref()).filter(|u| uid.as_ref() != Some(*u)) {
+            wake.extend(self.remove(before));
         }
-        if let (Some(meta), Some(uid)) = (new, uid(new)) {
-            wake.extend(self.insert(uid, Node::new(resource, meta)));
+        if let (Some(object), Some(uid)) = (new, uid) {
+            let resource = self.resources.get(&resource).cloned().unwrap_or_else(|| Arc::new(resource));
+            self.resources.insert(resource.clone());
+            wake.extend(self.insert(uid, Node { resource, object }));
         }
         wake
     }
@@ -78,7 +103,7 @@ impl Graph {
         let Some(node) = self.nodes.remove(uid) else { return Vec::new() };
         self.remember_gone("", uid);
         let mut wake: Vec<String> = self.dependents_of(uid);
-        for owner in &node.owners {
+        for owner in node.owners() {
             self.unlink(&owner.uid, uid);
             wake.extend(self.waiting(&owner.uid));
         }
@@ -86,32 +111,35 @@ impl Graph {
     }
 
     fn insert(&mut self, uid: String, node: Node) -> Vec<String> {
-        let before = self.nodes.get(&uid).cloned();
+        let (key, before) = match self.nodes.get_key_value(uid.as_str()) {
+            Some((key, before)) => (key.clone(), Some(before.clone())),
+            None => (Arc::from(uid.as_str()), None),
+        };
         let was = |f: fn(&Node) -> bool| before.as_ref().is_some_and(f);
         let mut wake = Vec::new();
-        let old_owners = before.as_ref().map(|b| b.owners.clone()).unwrap_or_default();
-        if old_owners != node.owners {
-            for owner in &old_owners {
+        let old_owners = before.as_ref().map(Node::owners).unwrap_or_default();
+        if old_owners != node.owners() {
+            for owner in old_owners {
                 self.unlink(&owner.uid, &uid);
                 wake.extend(self.waiting(&owner.uid));
             }
-            for owner in &node.owners {
-                self.dependents.entry(owner.uid.clone()).or_default().insert(uid.clone());
+            for owner in node.owners() {
+                self.dependents.entry(owner.uid.clone()).or_default().insert(key.clone());
             }
             wake.push(uid.clone());
         }
-        if node.foreground && !was(|b| b.foreground) {
+        if node.is_foreground() && !was(Node::is_foreground) {
             wake.extend(self.dependents_of(&uid));
             wake.push(uid.clone());
         }
-        if node.orphaning {
+        if node.is_orphaning() {
             wake.push(uid.clone());
         }
         // A dependent that begins to delete its own dependents may need its owner to look again.
-        if node.deleting && !was(|b| b.deleting) {
-            wake.extend(node.owners.iter().flat_map(|o| self.waiting(&o.uid)));
+        if node.is_deleting() && !was(Node::is_deleting) {
+            wake.extend(node.owners().iter().flat_map(|o| self.waiting(&o.uid)));
         }
-        self.nodes.insert(uid, node);
+        self.nodes.insert(key, node);
         wake
     }
 
@@ -126,7 +154,7 @@ impl Graph {
 
     /// The owner, if it waits for its dependents to go.
     fn waiting(&self, owner: &str) -> Option<String> {
-        self.nodes.get(owner).filter(|n| n.foreground || n.orphaning).map(|_| owner.to_owned())
+        self.nodes.get(owner).filter(|n| n.is_foreground() || n.is_orphaning()).map(|_| owner.to_owned())
     }
 
     pub(crate) fn node(&self, uid: &str) -> Option<&Node> {
@@ -134,7 +162,7 @@ impl Graph {
     }
 
     pub(crate) fn dependents_of(&self, uid: &str) -> Vec<String> {
-        self.dependents.get(uid).into_iter().flatten().cloned().collect()
+        self.dependents.get(uid).into_iter().flatten().map(ToString::to_string).collect()
     }
 
     pub(crate) fn dependent_nodes(&self, uid: &str) -> impl Iterator<Item = &Node> {
@@ -143,9 +171,9 @@ impl Graph {
 
     /// The owner that a reference of `dependent` means. One in another namespace is none, whatever its uid says.
     pub(crate) fn owner(&self, dependent: &Node, reference: &OwnerReference) -> Option<&Node> {
-        let near = |key: &Key| key.namespace.is_empty() || key.namespace == dependent.target.key.namespace;
-        let owner = self.nodes.get(&reference.uid).map(|owner| (owner, &owner.target.key));
-        owner.filter(|(_, key)| key.name == reference.name && near(key)).map(|(owner, _)| owner)
+        let owner = self.nodes.get(reference.uid.as_str())?;
+        let near = owner.namespace().is_empty() || owner.namespace() == dependent.namespace();
+        (near && owner.meta().name.as_ref() == Some(&reference.name)).then_some(owner)
     }
 
     /// Uids are never used twice: once gone, always gone. An empty namespace stands for all.
@@ -177,8 +205,8 @@ impl Graph {
 
     /// Everything that may need work when a term begins.
     pub(crate) fn open(&self) -> Vec<String> {
-        let unknown = |n: &Node| n.owners.iter().any(|o| self.owner(n, o).is_none_or(|p| p.foreground));
-        let open = |n: &Node| n.foreground || n.orphaning || unknown(n);
-        self.nodes.iter().filter(|(_, n)| open(n)).map(|(uid, _)| uid.clone()).collect()
+        let unknown = |n: &Node| n.owners().iter().any(|o| self.owner(n, o).is_none_or(Node::is_foreground));
+        let open = |n: &Node| n.is_foreground() || n.is_orphaning() || unknown(n);
+        self.nodes.iter().filter(|(_, n)| open(n)).map(|(uid, _)| uid.to_string()).collect()
     }
 }

@@ -37,8 +37,8 @@ pub(crate) struct GarbageCollector {
 
 impl Controller for GarbageCollector {
     fn observe(&self, _: &Stores, change: &Change, _: Duration) {
-        let (resource, old, new) = change.meta();
-        let woken = self.graph().apply(resource, old, new);
+        let (resource, old, _) = change.meta();
+        let woken = self.graph().apply(resource, old, change.object());
         self.woken.lock().unwrap_or_else(PoisonError::into_inner).extend(woken);
     }
 
@@ -81,17 +81,17 @@ impl GarbageCollector {
 /// Decides about one object.
 fn decide(graph: &mut Graph, context: &Context<'_>, uid: &str, complete: bool) -> Plan {
     let Some(node) = graph.node(uid).cloned() else { return Plan::none() };
-    if node.orphaning || node.foreground {
+    if node.is_orphaning() || node.is_foreground() {
         if !complete {
             return later();
         }
-        return if node.orphaning {
+        return if node.is_orphaning() {
             orphan(graph, context, uid, &node)
         } else {
             foreground(graph, context, uid, &node)
         };
     }
-    if node.deleting || node.owners.is_empty() {
+    if node.is_deleting() || node.owners().is_empty() {
         return Plan::none();
     }
     match sort_owners(graph, context, &node) {
@@ -107,7 +107,7 @@ fn later() -> Plan {
 
 /// The live metadata of an object that must still be this one; `Err` is what to do instead.
 fn live<'a>(context: &'a Context<'_>, node: &Node, uid: &str) -> Result<&'a ObjectMeta, Plan> {
-    let question = Question::Get(node.target.clone());
+    let question = Question::Get(node.target());
     match context.answers.get(&question) {
         None => Err(Plan::ask(vec![question])),
         Some(Answer::Meta(meta)) if meta.uid.as_deref() == Some(uid) => Ok(meta),
@@ -121,12 +121,12 @@ fn without_finalizer(node: &Node, meta: &ObjectMeta, finalizer: &str) -> Action 
     let patch = json!({"metadata": {
         "uid": meta.uid, "resourceVersion": meta.resource_version, "finalizers": left,
     }});
-    Action::Patch { target: node.target.clone(), subresource: "", patch }
+    Action::Patch { target: node.target(), subresource: "", patch }
 }
 
-fn with_owners(target: &Target, version: Option<&String>, owners: &[&OwnerReference]) -> Action {
+fn with_owners(target: Target, version: Option<&String>, owners: &[&OwnerReference]) -> Action {
     let patch = json!({"metadata": {"resourceVersion": version, "ownerReferences": owners}});
-    Action::Patch { target: target.clone(), subresource: "", patch }
+    Action::Patch { target, subresource: "", patch }
 }
 
 /// Takes the owner reference out of every dependent, then lets the owner go.
@@ -136,8 +136,8 @@ fn orphan(graph: &Graph, context: &Context<'_>, uid: &str, node: &Node) -> Plan 
         Err(plan) => return plan,
     };
     let free = |d: &Node| {
-        let others: Vec<&OwnerReference> = d.owners.iter().filter(|r| r.uid != uid).collect();
-        with_owners(&d.target, d.version.as_ref(), &others)
+        let others: Vec<&OwnerReference> = d.owners().iter().filter(|r| r.uid != uid).collect();
+        with_owners(d.target(), d.meta().resource_version.as_ref(), &others)
     };
     let mut actions: Vec<Action> = graph.dependent_nodes(uid).map(free).collect();
     if actions.is_empty() {
@@ -180,21 +180,21 @@ struct Owners {
 fn sort_owners(graph: &mut Graph, context: &Context<'_>, node: &Node) -> Result<Owners, Plan> {
     let mut owners = Owners::default();
     let mut open = Vec::new();
-    for reference in &node.owners {
+    for reference in node.owners() {
         let uid = reference.uid.clone();
         if let Some(known) = graph.owner(node, reference) {
-            let list = if known.foreground { &mut owners.waiting } else { &mut owners.solid };
+            let list = if known.is_foreground() { &mut owners.waiting } else { &mut owners.solid };
             list.push(uid);
             continue;
         }
-        if graph.is_gone(&node.target.key.namespace, &uid) {
+        if graph.is_gone(node.namespace(), &uid) {
             owners.dangling.push(uid);
             continue;
         }
         match ask_owner(graph, context, node, reference)? {
             Asked::Unknown(question) => open.push(question),
             Asked::Gone => {
-                graph.remember_gone(&node.target.key.namespace, &uid);
+                graph.remember_gone(node.namespace(), &uid);
                 owners.dangling.push(uid);
             }
             Asked::Waiting => owners.waiting.push(uid),
@@ -219,7 +219,7 @@ fn ask_owner(
 ) -> Result<Asked, Plan> {
     // A kind that is not served (yet): nobody can say that the owner is gone.
     let Some(resource) = graph.resolve(owner) else { return Err(later()) };
-    let namespace = if resource.namespaced { node.target.key.namespace.as_str() } else { "" };
+    let namespace = if resource.namespaced { node.namespace() } else { "" };
     if resource.namespaced && namespace.is_empty() {
         // A cluster-scoped object cannot be owned by a namespaced one; such a reference means nothing.
         return Ok(Asked::There);
@@ -246,21 +246,21 @@ fn act(graph: &Graph, context: &Context<'_>, uid: &str, node: &Node, owners: &Ow
         Err(plan) => return plan,
     };
     // Somebody changed its owners since: look again when the watch shows that.
-    if meta.owner_references.as_deref().unwrap_or_default() != node.owners {
+    if meta.owner_references.as_deref().unwrap_or_default() != node.owners() {
         return later();
     }
     if !owners.solid.is_empty() {
         let keep: Vec<&OwnerReference> =
-            node.owners.iter().filter(|r| owners.solid.contains(&r.uid)).collect();
-        return Plan::of(vec![with_owners(&node.target, meta.resource_version.as_ref(), &keep)]);
+            node.owners().iter().filter(|r| owners.solid.contains(&r.uid)).collect();
+        return Plan::of(vec![with_owners(node.target(), meta.resource_version.as_ref(), &keep)]);
     }
     let has = |f: &str| meta.finalizers.iter().flatten().any(|x| x == f);
     let deep = !owners.waiting.is_empty() && !graph.dependents_of(uid).is_empty();
     // Owner and dependent both wait: perhaps for each other, in a circle. This object steps out of it.
-    let unblock = (deep && graph.dependent_nodes(uid).any(|d| d.foreground)).then(|| {
+    let unblock = (deep && graph.dependent_nodes(uid).any(Node::is_foreground)).then(|| {
         let free = |r: &OwnerReference| OwnerReference { block_owner_deletion: Some(false), ..r.clone() };
-        let free: Vec<OwnerReference> = node.owners.iter().map(free).collect();
-        with_owners(&node.target, meta.resource_version.as_ref(), &free.iter().collect::<Vec<_>>())
+        let free: Vec<OwnerReference> = node.owners().iter().map(free).collect();
+        with_owners(node.target(), meta.resource_version.as_ref(), &free.iter().collect::<Vec<_>>())
     });
     let propagation = match () {
         () if deep => Propagation::Foreground,
@@ -269,7 +269,7 @@ fn act(graph: &Graph, context: &Context<'_>, uid: &str, node: &Node, owners: &Ow
         () => Propagation::Background,
     };
     let delete = Action::Delete {
-        target: node.target.clone(),
+        target: node.target(),
         uid: Some(uid.to_owned()),
         // The references that were looked at are still there after they were unblocked, in a newer version.
         resource_version: meta.resource_version.clone().filter(|_| unblock.is_none()),

@@ -1,18 +1,16 @@
 //! Tables for the garbage collector.
 
-use std::collections::HashMap;
+use std::{collections::HashMap, sync::Arc};
 
 use k8s_openapi::{
-    api::{
-        apps::v1::{Deployment, ReplicaSet},
-        core::v1::Pod,
-    },
+    api::apps::v1::{Deployment, ReplicaSet},
     apimachinery::pkg::apis::meta::v1::Time,
 };
 use serde_json::Value;
 
 use super::*;
 use crate::{
+    slim::Pod,
     store::Watched,
     testing::{NOON, at, context},
 };
@@ -62,7 +60,7 @@ impl World {
     fn add<K: Watched>(&mut self, meta: ObjectMeta) -> Vec<String> {
         let question = Question::Get(Target { resource: Resource::of::<K>(), key: Key::of_meta(&meta) });
         self.live.insert(question, Answer::Meta(Box::new(meta.clone())));
-        let mut woken = self.graph.apply(Resource::of::<K>(), None, Some(&meta));
+        let mut woken = self.graph.apply(Resource::of::<K>(), None, Some(Arc::new(meta)));
         woken.sort();
         woken
     }
@@ -192,7 +190,12 @@ fn orphans_stay() {
     assert_eq!(list.len(), 1);
     // The pod is free: now the owner may go.
     let free = meta("pod", &[]);
-    assert!(world.graph.apply(Resource::of::<Pod>(), Some(&pod), Some(&free)).contains(&"uid-rs".to_owned()));
+    assert!(
+        world
+            .graph
+            .apply(Resource::of::<Pod>(), Some(&pod), Some(Arc::new(free)))
+            .contains(&"uid-rs".to_owned())
+    );
     assert_eq!(patched(&world.run("rs")).unwrap()["finalizers"], serde_json::json!([]));
     assert_eq!(world.run("pod"), Plan::none());
 }

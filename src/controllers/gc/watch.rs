@@ -193,7 +193,7 @@ mod tests {
 
     #[test]
     fn lists_report_what_is_gone() {
-        let resource = Arc::new(Resource::of::<k8s_openapi::api::core::v1::Pod>());
+        let resource = Arc::new(Resource::of::<crate::slim::Pod>());
         let mut follower = Follower { resource, known: HashMap::new(), listing: None };
         let mut check = |events: Vec<Event<Meta>>, expect: &[(bool, bool)]| {
             let deltas = events.into_iter().flat_map(|e| follower.handle(e));

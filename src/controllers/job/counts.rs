@@ -10,10 +10,7 @@ use std::{
     sync::Arc,
 };
 
-use k8s_openapi::{
-    api::{batch::v1::UncountedTerminatedPods, core::v1::Pod},
-    apimachinery::pkg::apis::meta::v1::ObjectMeta,
-};
+use k8s_openapi::{api::batch::v1::UncountedTerminatedPods, apimachinery::pkg::apis::meta::v1::ObjectMeta};
 
 use super::{
     ends::{End, attempts, end, ended_at},
@@ -24,6 +21,7 @@ use super::{
 use crate::{
     controller::{Answer, Context, Key, Question, Resource, Target},
     pods,
+    slim::Pod,
     store::version,
 };
 

@@ -5,13 +5,13 @@
 use std::time::Duration;
 
 use jiff::{SignedDuration, Timestamp};
-use k8s_openapi::api::core::v1::Pod;
 
 use super::terms::{FAILURES, IGNORED, Terms, count};
 use crate::{
     ages::Ages,
     controller::{Context, Key},
     pods,
+    slim::Pod,
 };
 
 /// After the first failure; doubles from there.

@@ -4,7 +4,7 @@
 
 use std::{cmp::Reverse, collections::HashSet, sync::Arc, time::Duration};
 
-use k8s_openapi::api::core::v1::{Container, EnvVar, EnvVarSource, ObjectFieldSelector, Pod};
+use k8s_openapi::api::core::v1::{Container, EnvVar, EnvVarSource, ObjectFieldSelector};
 
 use super::{
     counts::{Counts, size},
@@ -15,8 +15,9 @@ use super::{
 use crate::{
     ages::Ages,
     controller::{Context, owned_by},
-    pods,
+    pods::{self, NewPod},
     replicaset::rank,
+    slim::Pod,
 };
 
 /// At most so many pods are made or given up in one pass.
@@ -30,7 +31,7 @@ pub(super) struct PodChanges {
     /// Pods that are not needed; what becomes of them does not count.
     pub(super) delete: Vec<Arc<Pod>>,
     /// New pods.
-    pub(super) create: Vec<Pod>,
+    pub(super) create: Vec<NewPod>,
     /// How long to wait before there may be more.
     pub(super) wait: Option<Duration>,
 }
@@ -124,7 +125,7 @@ fn indexed(
 }
 
 /// A new pod: for an index, if there are any, on which another may have failed.
-fn pod(terms: &Terms<'_>, index: Option<i32>, failed: Option<&Arc<Pod>>) -> Pod {
+fn pod(terms: &Terms<'_>, index: Option<i32>, failed: Option<&Arc<Pod>>) -> NewPod {
     let meta = &terms.job.metadata;
     let namespace = meta.namespace.as_deref().unwrap_or_default();
     let mut pod = pods::from_template(&terms.spec.template, namespace, owned_by(terms.job));

@@ -20,10 +20,7 @@ mod tests;
 use std::{sync::Arc, time::Duration};
 
 use k8s_openapi::{
-    api::{
-        batch::v1::{Job, JobStatus},
-        core::v1::{ContainerStatus, Pod},
-    },
+    api::batch::v1::{Job, JobStatus},
     apimachinery::pkg::apis::meta::v1::Time,
 };
 
@@ -33,6 +30,7 @@ use crate::{
         Action, Answer, Context, Controller, Key, Plan, Question, Severity, Target, event, json, update,
     },
     family, pods, select,
+    slim::{ContainerStatus, Pod},
     store::{Change, Index, Stores},
 };
 pub(crate) use conditions::finished;
@@ -120,7 +118,7 @@ fn claim(context: &Context<'_>, terms: &Terms<'_>) -> Result<Vec<Arc<Pod>>, Plan
     let owned = store.by(Index::Owner, meta.uid.as_deref().unwrap_or_default());
     let orphans = store.by(Index::Orphan, meta.namespace.as_deref().unwrap_or_default());
     let orphans = orphans.into_iter().filter(|p| pods::is_active(p)).collect();
-    family::claim(context, terms.job, |m| select::matches(selector, m.labels.as_ref()), owned, orphans)
+    family::claim(context, terms.job, |p: &Pod| select::matches(selector, p.labels()), owned, orphans)
 }
 
 impl Jobs {

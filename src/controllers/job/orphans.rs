@@ -5,7 +5,7 @@
 
 use std::time::Duration;
 
-use k8s_openapi::api::{batch::v1::Job, core::v1::Pod};
+use k8s_openapi::api::batch::v1::Job;
 use serde_json::json;
 
 use super::{
@@ -15,6 +15,7 @@ use super::{
 use crate::{
     controller::{Action, Answer, Context, Key, Plan, Question, Resource, Target, controller_of},
     pods, select,
+    slim::Pod,
     store::{Index, Stores},
 };
 
@@ -50,7 +51,7 @@ pub(super) fn adopters(stores: &Stores, pod: &Pod) -> Vec<Key> {
     let wants = |job: &Job| {
         let selector = job.spec.as_ref().and_then(|s| s.selector.as_ref());
         let is_open = job.metadata.deletion_timestamp.is_none() && finished(job).is_none();
-        let fits = |s| !select::is_empty(s) && select::matches(s, pod.metadata.labels.as_ref());
+        let fits = |s| !select::is_empty(s) && select::matches(s, pod.labels());
         is_open && selector.is_some_and(fits)
     };
     stores

@@ -1,15 +1,16 @@
 //! `podFailurePolicy` and `successPolicy`: which rule a failed pod, or the set of completed indexes, matches first.
 
-use k8s_openapi::api::{
-    batch::v1::{
-        PodFailurePolicy, PodFailurePolicyOnExitCodesRequirement, PodFailurePolicyOnPodConditionsPattern,
-        SuccessPolicy,
-    },
-    core::v1::{ContainerStatus, Pod},
+use k8s_openapi::api::batch::v1::{
+    PodFailurePolicy, PodFailurePolicyOnExitCodesRequirement, PodFailurePolicyOnPodConditionsPattern,
+    SuccessPolicy,
 };
 
 use super::indexes::Indexes;
-use crate::{controller::Key, pods};
+use crate::{
+    controller::Key,
+    pods,
+    slim::{ContainerStatus, Pod},
+};
 
 /// What the first rule that fits says of a failed pod.
 #[derive(Clone, Copy, Debug, PartialEq)]

@@ -6,7 +6,7 @@ use std::{
 };
 
 use jiff::{SignedDuration, Timestamp};
-use k8s_openapi::api::{batch::v1::Job, core::v1::Pod};
+use k8s_openapi::api::batch::v1::Job;
 use rand::{Rng, SeedableRng, rngs::StdRng};
 use serde_json::{Value, json};
 
@@ -14,6 +14,7 @@ use super::{Jobs, finished, terms::is_tracked};
 use crate::{
     controller::{Action, Answer, Controller, Key, Plan, Question, Target, json as value},
     pods,
+    slim::Pod,
     store::{Delta, Stores, Watched},
     testing::{NOON, at, context, load, merge, meta},
 };

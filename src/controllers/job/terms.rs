@@ -1,12 +1,11 @@
 //! What a Job asks for, with what holds where it says nothing, and the marks that its pods carry.
 
 use k8s_openapi::{
-    api::{
-        batch::v1::{Job, JobSpec, JobStatus},
-        core::v1::Pod,
-    },
+    api::batch::v1::{Job, JobSpec, JobStatus},
     apimachinery::pkg::apis::meta::v1::ObjectMeta,
 };
+
+use crate::slim::Pod;
 
 /// Keeps a pod until it is counted.
 pub(super) const FINALIZER: &str = "batch.kubernetes.io/job-tracking";

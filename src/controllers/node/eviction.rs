@@ -13,7 +13,7 @@ use std::{
 use api::placement::tolerates;
 use jiff::Timestamp;
 use k8s_openapi::{
-    api::core::v1::{Node, Pod, PodCondition, Taint, Toleration},
+    api::core::v1::{Node, PodCondition, Taint, Toleration},
     apimachinery::pkg::apis::meta::v1::Time,
 };
 use serde_json::json;
@@ -22,6 +22,7 @@ use super::{NO_EXECUTE, taints};
 use crate::{
     controller::{Action, Context, Controller, Key, Plan, Severity, Target, delete, elapsed, event},
     pods,
+    slim::Pod,
     store::{Change, Index, Stores},
 };
 
@@ -99,7 +100,7 @@ fn on_node(stores: &Stores, node: &Node) -> Vec<Key> {
 }
 
 fn tolerations(pod: &Pod) -> &[Toleration] {
-    pod.spec.as_ref().and_then(|s| s.tolerations.as_deref()).unwrap_or_default()
+    pod.spec.as_ref().and_then(|s| s.tolerations.as_deref()).map_or(&[], Vec::as_slice)
 }
 
 /// How long ago the newest of the taints was added.
@@ -157,7 +158,7 @@ pub(super) fn disrupted(
 /// Puts a condition that begins now into a pod's status.
 pub(super) fn say(pod: &Pod, mut condition: PodCondition, phase: Option<&str>, now: Timestamp) -> Action {
     condition.last_transition_time = Some(Time(now));
-    let mut conditions = pod.status.as_ref().and_then(|s| s.conditions.clone()).unwrap_or_default();
+    let mut conditions = pod.conditions();
     conditions.retain(|c| c.type_ != condition.type_);
     conditions.push(condition);
     let meta = &pod.metadata;

@@ -12,7 +12,7 @@ use std::{
 
 use jiff::Timestamp;
 use k8s_openapi::{
-    api::core::v1::{Node, NodeCondition, Pod, PodCondition, Taint},
+    api::core::v1::{Node, NodeCondition, PodCondition, Taint},
     apimachinery::pkg::apis::meta::v1::Time,
 };
 use serde_json::json;
@@ -21,6 +21,7 @@ use super::{NO_EXECUTE, NO_SCHEDULE, NOT_READY, UNREACHABLE, condition, ready, t
 use crate::{
     controller::{Action, Context, Controller, Key, Plan, Severity, Target, event, update},
     pods,
+    slim::Pod,
     store::{Change, Index, Stores},
 };
 
@@ -365,14 +366,13 @@ fn mark_pods(context: &Context<'_>, node: &Node, plan: &mut Plan) {
 }
 
 fn not_ready(pod: &Pod, now: Timestamp) -> Action {
-    let conditions = pod.status.as_ref().and_then(|s| s.conditions.clone()).unwrap_or_default();
     let turn = |c: PodCondition| {
         if c.type_ != "Ready" {
             return c;
         }
         PodCondition { status: "False".into(), last_transition_time: Some(Time(now)), ..c }
     };
-    let conditions: Vec<PodCondition> = conditions.into_iter().map(turn).collect();
+    let conditions: Vec<PodCondition> = pod.conditions().into_iter().map(turn).collect();
     let meta = &pod.metadata;
     let patch = json!({
         "metadata": {"uid": meta.uid, "resourceVersion": meta.resource_version},

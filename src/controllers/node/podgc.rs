@@ -10,7 +10,7 @@ use std::{
 };
 
 use jiff::Timestamp;
-use k8s_openapi::api::core::v1::{Node, Pod, PodCondition};
+use k8s_openapi::api::core::v1::{Node, PodCondition};
 
 use super::{
     OUT_OF_SERVICE,
@@ -21,6 +21,7 @@ use crate::{
     ages::Ages,
     controller::{Action, Answer, Context, Controller, Key, Plan, Question, Resource, Target},
     pods,
+    slim::{Condition, Pod},
     store::{Change, Stores},
 };
 
@@ -138,7 +139,7 @@ impl PodGc {
 fn marked(pod: &Pod) -> Option<Timestamp> {
     let going = pod.metadata.deletion_timestamp.is_some() || pods::is_finished(pod);
     let mut conditions = pod.status.iter().flat_map(|s| s.conditions.iter().flatten()).filter(|_| !going);
-    let by_kubelet = |c: &PodCondition| c.reason.as_deref() == Some("TerminationByKubelet");
+    let by_kubelet = |c: &Condition| c.reason.as_deref() == Some("TerminationByKubelet");
     let mark = conditions.find(|c| c.type_ == DISRUPTION && c.status == "True" && !by_kubelet(c))?;
     mark.last_transition_time.as_ref().map(|since| since.0)
 }
@@ -150,7 +151,8 @@ fn terminated(all: &[Arc<Pod>], threshold: usize) -> Vec<Action> {
     }
     let mut finished: Vec<&Arc<Pod>> = all.iter().filter(|p| pods::is_finished(p)).collect();
     let excess = finished.len().saturating_sub(threshold);
-    let evicted = |p: &Pod| p.status.as_ref().and_then(|s| s.reason.as_deref()) == Some("Evicted");
+    let evicted =
+        |p: &Pod| p.status.as_ref().and_then(|s| s.reason.as_deref()).is_some_and(|r| r == "Evicted");
     finished.sort_by_key(|p| (!evicted(p), p.metadata.creation_timestamp.as_ref().map(|t| t.0)));
     finished.into_iter().take(excess).map(|p| force(p)).collect()
 }

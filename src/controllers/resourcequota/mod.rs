@@ -13,15 +13,16 @@ use api::{
     Object,
     quantity::Quantity,
     quota::{counted, covers, hard, is_measured, usage},
-    resources::{self, Amounts, amounts},
+    resources::{Amounts, amounts},
 };
-use k8s_openapi::api::core::v1::{Pod, ResourceQuota, Service};
+use k8s_openapi::api::core::v1::{ResourceQuota, Service};
 use serde_json::{Value, json};
 
 use crate::{
     controller::{Action, Answer, Context, Controller, Key, Plan, Question, Resource, Target, json},
-    inventory::{Inventory, Query},
+    inventory::{Inventory, Meter, Query},
     pods::is_finished,
+    slim::Pod,
     store::{Change, Stores, version},
 };
 
@@ -173,7 +174,7 @@ fn count(context: &Context<'_>, quota: &Object, version: u64) -> Result<Amounts,
         let question = Question::Inventory(Query {
             path: resource.collection(quota.namespace()),
             since: version.to_string(),
-            whole: is_measured(name),
+            meter: is_measured(name).then(|| Meter { resource: name.into(), quota: json(quota) }),
         });
         let found = match context.answers.get(&question) {
             Some(Answer::Inventory(found)) => found,
@@ -186,11 +187,7 @@ fn count(context: &Context<'_>, quota: &Object, version: u64) -> Result<Amounts,
         };
         let mut sum = Amounts::new();
         match found {
-            Inventory::Objects(objects) => {
-                for object in objects.iter().filter(|object| covers(quota, name, object)) {
-                    resources::add(&mut sum, usage(name, object, context.now));
-                }
-            }
+            Inventory::Used(all) => sum.clone_from(all),
             Inventory::Count(count) if covers(quota, name, &Object::default()) => {
                 let names = usage(name, &Object::default(), context.now).into_keys();
                 sum.extend(names.map(|name| (name, Quantity::new(*count))));

@@ -15,8 +15,15 @@ fn pod(phase: &str, cpu: &str) -> Object {
     Object::try_from(pod).unwrap()
 }
 
+fn inventory(query: &Query, objects: &[Object]) -> Inventory {
+    let Some(meter) = &query.meter else { return Inventory::Count(objects.len().try_into().unwrap()) };
+    let mut sum = Amounts::new();
+    meter.add(&mut sum, objects.iter().cloned(), at(NOON));
+    Inventory::Used(sum)
+}
+
 /// Answers a question; `there` has the objects by resource.
-fn answer(question: Question, there: &[(&str, Inventory)]) -> (Question, Answer) {
+fn answer(question: Question, there: &[(&str, Vec<Object>)]) -> (Question, Answer) {
     let answer = match &question {
         Question::Discover => Answer::Resources(
             vec![Resource {
@@ -32,14 +39,14 @@ fn answer(question: Question, there: &[(&str, Inventory)]) -> (Question, Answer)
             assert_eq!(query.since, "1");
             let plural = query.path.rsplit('/').next().unwrap();
             let found = there.iter().find(|(name, _)| name.split('.').next() == Some(plural));
-            found.map_or(Answer::Absent, |(_, found)| Answer::Inventory(found.clone()))
+            found.map_or(Answer::Absent, |(_, found)| Answer::Inventory(inventory(query, found)))
         }
         other => panic!("{other:?}"),
     };
     (question, answer)
 }
 
-fn decide(controller: &ResourceQuotas, stores: &Stores, key: &Key, there: &[(&str, Inventory)]) -> Plan {
+fn decide(controller: &ResourceQuotas, stores: &Stores, key: &Key, there: &[(&str, Vec<Object>)]) -> Plan {
     let mut answers = HashMap::new();
     loop {
         let plan = controller.reconcile(&context(stores, &answers, at(NOON)), key);
@@ -52,7 +59,7 @@ fn decide(controller: &ResourceQuotas, stores: &Stores, key: &Key, there: &[(&st
 
 #[test]
 fn what_is_used_is_counted() {
-    let check = |hard: Value, there: &[(&str, Inventory)], expect: Value| {
+    let check = |hard: Value, there: &[(&str, Vec<Object>)], expect: Value| {
         let stores = Stores::default();
         let key = quota(&stores, hard.clone(), json!({}));
         let plan = decide(&ResourceQuotas::new(PAUSE), &stores, &key, there);
@@ -62,8 +69,7 @@ fn what_is_used_is_counted() {
         assert_eq!(object["status"], json!({"hard": hard, "used": expect}));
         assert_eq!(object["metadata"]["resourceVersion"], "1", "only over what was counted after");
     };
-    let pods =
-        || Inventory::Objects(vec![pod("Running", "500m"), pod("Succeeded", "1"), pod("Pending", "1")]);
+    let pods = || vec![pod("Running", "500m"), pod("Succeeded", "1"), pod("Pending", "1")];
     check(
         json!({"pods": "5", "requests.cpu": "4", "count/pods": "9"}),
         &[("pods", pods())],
@@ -71,7 +77,7 @@ fn what_is_used_is_counted() {
     );
     check(
         json!({"secrets": "5", "count/widgets.example.com": "4", "count/gadgets.example.com": "1"}),
-        &[("secrets", Inventory::Count(3)), ("widgets.example.com", Inventory::Count(2))],
+        &[("secrets", vec![Object::default(); 3]), ("widgets.example.com", vec![Object::default(); 2])],
         json!({"secrets": "3", "count/widgets.example.com": "2", "count/gadgets.example.com": "0"}),
     );
     check(json!({"services": "1"}), &[], json!({"services": "0"}));
@@ -82,7 +88,7 @@ fn what_is_right_is_left_alone() {
     let (stores, controller) = (Stores::default(), ResourceQuotas::new(Duration::from_secs(300)));
     let hard = json!({"secrets": "5"});
     let key = quota(&stores, hard.clone(), json!({"hard": hard, "used": {"secrets": "3"}}));
-    let there = [("secrets", Inventory::Count(3))];
+    let there = [("secrets", vec![Object::default(); 3])];
     let plan = decide(&controller, &stores, &key, &there);
     assert_eq!(plan, Plan { requeue: Some(controller.period), ..Plan::none() });
     let plan = decide(&controller, &stores, &key, &there);

@@ -7,10 +7,7 @@
 use std::sync::Arc;
 
 use k8s_openapi::{
-    api::{
-        apps::v1::StatefulSet,
-        core::v1::{PersistentVolumeClaim, Pod},
-    },
+    api::{apps::v1::StatefulSet, core::v1::PersistentVolumeClaim},
     apimachinery::pkg::apis::meta::v1::OwnerReference,
 };
 use serde_json::json;
@@ -22,6 +19,7 @@ use super::{
 use crate::{
     controller::{Action, Context, Key, Resource, controller_of, json, owned_by},
     family,
+    slim::Pod,
     store::Stores,
 };
 

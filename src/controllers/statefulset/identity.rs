@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use k8s_openapi::{
     api::{
         apps::v1::{ControllerRevision, StatefulSet, StatefulSetSpec},
-        core::v1::{PersistentVolumeClaim, PersistentVolumeClaimVolumeSource, Pod, Volume},
+        core::v1::{PersistentVolumeClaim, PersistentVolumeClaimVolumeSource, Volume},
     },
     apimachinery::pkg::apis::meta::v1::ObjectMeta,
 };
@@ -16,7 +16,8 @@ use super::kind::spec;
 use crate::{
     controller::owned_by,
     history::{self, REVISION_LABEL},
-    pods,
+    pods::{self, NewPod},
+    slim::Pod,
 };
 
 const NAME_LABEL: &str = "statefulset.kubernetes.io/pod-name";
@@ -55,8 +56,7 @@ pub(super) fn start(spec: &StatefulSetSpec) -> i32 {
 
 /// The name of the revision that a pod is of.
 pub(super) fn revision(pod: &Pod) -> &str {
-    let labels = pod.metadata.labels.as_ref();
-    labels.and_then(|l| l.get(REVISION_LABEL)).map(String::as_str).unwrap_or_default()
+    pod.labels().and_then(|l| l.get(REVISION_LABEL)).map(String::as_str).unwrap_or_default()
 }
 
 /// The labels by which a pod can be selected alone.
@@ -66,14 +66,12 @@ fn labels(set: &StatefulSet, ordinal: i32) -> [(String, String); 2] {
 
 /// The labels that a pod of this ordinal lacks: somebody removed them, or it was adopted.
 pub(super) fn missing_labels(set: &StatefulSet, pod: &Pod, ordinal: i32) -> BTreeMap<String, String> {
-    let has = |(key, value): &(String, String)| {
-        pod.metadata.labels.as_ref().and_then(|l| l.get(key)) == Some(value)
-    };
+    let has = |(key, value): &(String, String)| pod.labels().and_then(|l| l.get(key)) == Some(value);
     labels(set, ordinal).into_iter().filter(|label| !has(label)).collect()
 }
 
 /// A new pod of this ordinal and revision.
-pub(super) fn pod(set: &StatefulSet, revision: &ControllerRevision, ordinal: i32) -> Pod {
+pub(super) fn pod(set: &StatefulSet, revision: &ControllerRevision, ordinal: i32) -> NewPod {
     let template = history::template(revision).unwrap_or_else(|| spec(set).template.clone());
     let namespace = set.metadata.namespace.as_deref().unwrap_or_default();
     let mut pod = pods::from_template(&template, namespace, owned_by(set));

@@ -2,12 +2,13 @@
 
 use std::sync::Arc;
 
-use k8s_openapi::api::{apps::v1::StatefulSet, core::v1::Pod};
+use k8s_openapi::api::apps::v1::StatefulSet;
 
 use super::{identity, kind::spec};
 use crate::{
     controller::{Context, Plan, elapsed},
     pods,
+    slim::Pod,
 };
 
 /// One replica.

@@ -14,7 +14,7 @@ mod status;
 #[cfg(test)]
 mod tests;
 
-use k8s_openapi::{api::apps::v1::StatefulSet, apimachinery::pkg::apis::meta::v1::ObjectMeta};
+use k8s_openapi::api::apps::v1::StatefulSet;
 
 use crate::{
     backoff::Backoff,
@@ -22,6 +22,7 @@ use crate::{
     family,
     history::{History, Revised},
     select,
+    slim::Pod,
     store::{Change, Index, Stores},
 };
 
@@ -42,7 +43,7 @@ impl Controller for StatefulSets {
             Change::Pod(d) => {
                 let keys = family::owners(d, "StatefulSet");
                 let orphan = d.new.as_ref().filter(|p| controller_of(&p.metadata).is_none());
-                keys.into_iter().chain(orphan.iter().flat_map(|p| adopters(stores, &p.metadata))).collect()
+                keys.into_iter().chain(orphan.iter().flat_map(|p| adopters(stores, p))).collect()
             }
             Change::ControllerRevision(d) => family::owners(d, "StatefulSet"),
             Change::PersistentVolumeClaim(d) => claims::sets(stores, &d.key()),
@@ -59,15 +60,15 @@ impl Controller for StatefulSets {
     }
 }
 
-/// Whether a pod with this metadata is one of the set's.
-fn is_member(set: &StatefulSet, pod: &ObjectMeta) -> bool {
-    let selected = set.selector().is_some_and(|s| select::matches(s, pod.labels.as_ref()));
-    selected && identity::ordinal(set, pod).is_some()
+/// Whether a pod is one of the set's.
+fn is_member(set: &StatefulSet, pod: &Pod) -> bool {
+    let selected = set.selector().is_some_and(|s| select::matches(s, pod.labels()));
+    selected && identity::ordinal(set, &pod.metadata).is_some()
 }
 
 /// Sets that might adopt a pod without an owner.
-fn adopters(stores: &Stores, orphan: &ObjectMeta) -> Vec<Key> {
-    let sets = stores.stateful_sets.within(orphan.namespace.as_deref().unwrap_or_default());
+fn adopters(stores: &Stores, orphan: &Pod) -> Vec<Key> {
+    let sets = stores.stateful_sets.within(orphan.metadata.namespace.as_deref().unwrap_or_default());
     sets.iter().filter(|set| is_member(set, orphan)).map(|set| Key::of_meta(&set.metadata)).collect()
 }
 
@@ -77,7 +78,7 @@ fn reconcile(context: &Context<'_>, set: &StatefulSet, failed: &Backoff) -> Resu
     let store = &context.stores.pods;
     let owned = store.by(Index::Owner, set.metadata.uid.as_deref().unwrap_or_default());
     let orphans = store.by(Index::Orphan, set.metadata.namespace.as_deref().unwrap_or_default());
-    let pods = family::claim(context, set, |m| is_member(set, m), owned, orphans)?;
+    let pods = family::claim(context, set, |p| is_member(set, p), owned, orphans)?;
     let Some(pass) = pass::Pass::new(context, set, &history, failed, &pods) else { return Ok(Plan::none()) };
     Ok(pass.run())
 }

@@ -2,9 +2,9 @@
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
-use k8s_openapi::api::{
-    apps::v1::{ControllerRevision, RollingUpdateStatefulSetStrategy, StatefulSet, StatefulSetSpec},
-    core::v1::Pod,
+use k8s_openapi::{
+    api::apps::v1::{ControllerRevision, RollingUpdateStatefulSetStrategy, StatefulSet, StatefulSetSpec},
+    apimachinery::pkg::apis::meta::v1::ObjectMeta,
 };
 use serde_json::json;
 
@@ -24,6 +24,7 @@ use crate::{
     },
     history::{self, History, Revised},
     pods,
+    slim::Pod,
 };
 
 /// At most this many creates or deletes in one pass.
@@ -249,18 +250,18 @@ impl<'a> Pass<'a> {
         Action::Create {
             resource: Resource::of::<Pod>(),
             object: json(&pod),
-            announce: Some(self.told("create", ("SuccessfulCreate", "FailedCreate"), &pod)),
+            announce: Some(self.told("create", ("SuccessfulCreate", "FailedCreate"), &pod.metadata)),
             exists_ok: false,
         }
     }
 
     fn delete(&self, pod: &Pod) -> Action {
-        delete_announced(pod, Some(self.told("delete", ("SuccessfulDelete", "FailedDelete"), pod)))
+        delete_announced(pod, Some(self.told("delete", ("SuccessfulDelete", "FailedDelete"), &pod.metadata)))
     }
 
-    fn told(&self, verb: &str, reasons: (&'static str, &'static str), pod: &Pod) -> Announce {
+    fn told(&self, verb: &str, reasons: (&'static str, &'static str), pod: &ObjectMeta) -> Announce {
         let set = self.set.metadata.name.as_deref().unwrap_or_default();
-        let name = pod.metadata.name.as_deref().unwrap_or_default();
+        let name = pod.name.as_deref().unwrap_or_default();
         announce(
             self.set,
             (reasons.0, format!("{verb} Pod {{}} in StatefulSet {set} successful")),
@@ -273,9 +274,7 @@ impl<'a> Pass<'a> {
             "Failed" => ("RecreatingFailedPod", "failed"),
             _ => ("RecreatingTerminatedPod", "terminated"),
         };
-        let name = |meta: &k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta| {
-            meta.name.clone().unwrap_or_default()
-        };
+        let name = |meta: &ObjectMeta| meta.name.clone().unwrap_or_default();
         let namespace = self.set.metadata.namespace.as_deref().unwrap_or_default();
         let (set, pod) = (name(&self.set.metadata), name(&pod.metadata));
         let text = format!("StatefulSet {namespace}/{set} is recreating {what} Pod {pod}");

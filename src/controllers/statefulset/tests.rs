@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use k8s_openapi::api::{
     apps::v1::{ControllerRevision, StatefulSet},
-    core::v1::{PersistentVolumeClaim, Pod},
+    core::v1::PersistentVolumeClaim,
 };
 use rand::Rng;
 use serde_json::{Value, json};
@@ -12,6 +12,7 @@ use serde_json::{Value, json};
 use super::*;
 use crate::{
     pods,
+    slim::Pod,
     testing::{merge, meta, world::World},
 };
 
@@ -258,11 +259,11 @@ fn each_pod_has_its_name_and_its_claims() {
         let owners = claims(&world)[0].metadata.owner_references.clone().unwrap_or_default();
         assert_eq!(owners.first().map(|o| o.kind.as_str()), owner, "{deleted} {scaled}");
         let pod = &world.all::<Pod>()[1];
-        let labels = pod.metadata.labels.clone().unwrap();
+        let labels = pod.labels().unwrap();
         assert_eq!(labels["statefulset.kubernetes.io/pod-name"], "web-1");
         assert_eq!(labels["apps.kubernetes.io/pod-index"], "1");
         let inner = pod.spec.clone().unwrap();
-        assert_eq!((inner.hostname.as_deref(), inner.subdomain.as_deref()), (Some("web-1"), Some("web")));
+        assert_eq!(json!([inner.hostname, inner.subdomain]), json!(["web-1", "web"]));
         let volume = inner.volumes.unwrap().remove(0);
         assert_eq!(
             (volume.name, volume.persistent_volume_claim.unwrap().claim_name),

@@ -10,7 +10,7 @@ use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::{
     api::{
         apps::v1::{ControllerRevision, DaemonSet, StatefulSet},
-        core::v1::{Node, PersistentVolumeClaim, Pod},
+        core::v1::{Node, PersistentVolumeClaim},
     },
     apimachinery::pkg::apis::meta::v1::ObjectMeta,
 };
@@ -20,6 +20,7 @@ use serde_json::{Value, json};
 use super::{NOON, at, context, load, merge};
 use crate::{
     controller::{Action, Answer, Context, Key, Plan, Question},
+    slim::Pod,
     store::{Stores, Watched},
 };
 

@@ -13,7 +13,7 @@ use std::{
 
 use api::storage::{attaches, attachment_name, claim_of, csi_volume};
 use k8s_openapi::api::{
-    core::v1::{CSIPersistentVolumeSource, ContainerStatus, Node, PersistentVolume, Pod},
+    core::v1::{CSIPersistentVolumeSource, Node, PersistentVolume},
     storage::v1::VolumeAttachment,
 };
 use serde_json::json;
@@ -22,6 +22,7 @@ use crate::{
     controller::{Action, Context, Controller, Key, Plan, Resource, Severity, Target, delete, event},
     node::{OUT_OF_SERVICE, ready, taints},
     pods,
+    slim::{ContainerStatus, Pod},
     store::{Change, Index, Stores},
 };
 
@@ -115,7 +116,7 @@ fn source(volume: &PersistentVolume) -> Option<&CSIPersistentVolumeSource> {
 /// The volumes of a pod's claims.
 fn volumes(stores: &Stores, pod: &Pod) -> Vec<Key> {
     let namespace = pod.metadata.namespace.as_deref().unwrap_or_default();
-    let claims = api::storage::claimed(pod).into_iter();
+    let claims = pod.claimed().into_iter();
     let volumes =
         claims.flat_map(|claim| stores.pvs.by(Index::Claim, &format!("{namespace}/{}", claim.name)));
     volumes.map(|volume| Key::of_meta(&volume.metadata)).collect()

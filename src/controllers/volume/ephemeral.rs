@@ -3,7 +3,7 @@
 //! Keeps true: a claim of that name that is not the pod's is never taken for it.
 
 use k8s_openapi::{
-    api::core::v1::{PersistentVolumeClaim, PersistentVolumeClaimTemplate, Pod},
+    api::core::v1::{PersistentVolumeClaim, PersistentVolumeClaimTemplate},
     apimachinery::pkg::apis::meta::v1::ObjectMeta,
 };
 
@@ -13,6 +13,7 @@ use crate::{
         owned_by, reference,
     },
     family::owner_name,
+    slim::Pod,
     store::{Change, Stores},
 };
 

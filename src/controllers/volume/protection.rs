@@ -4,13 +4,13 @@
 
 use std::time::Duration;
 
-use api::storage::claimed;
-use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim, Pod};
+use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim};
 
 use super::{has_finalizer, maybe, phase, set_finalizer};
 use crate::{
     controller::{Action, Answer, Context, Controller, Key, Plan, Question, Resource},
     pods,
+    slim::Pod,
     store::{Change, Index, Stores, Watched, version},
 };
 
@@ -82,7 +82,7 @@ impl Controller for Claims {
 /// The claims of a pod that are to go.
 fn leaving(stores: &Stores, pod: &Pod) -> Vec<Key> {
     let namespace = pod.metadata.namespace.as_deref().unwrap_or_default();
-    let keys = claimed(pod).into_iter().map(|claim| Key::new(namespace, claim.name));
+    let keys = pod.claimed().into_iter().map(|claim| Key::new(namespace, claim.name));
     let goes = |key: &Key| stores.pvcs.get(key).is_some_and(|c| c.metadata.deletion_timestamp.is_some());
     keys.filter(goes).collect()
 }

@@ -4,7 +4,7 @@
 use std::collections::HashMap;
 
 use k8s_openapi::api::{
-    core::v1::{Node, PersistentVolume, PersistentVolumeClaim, Pod},
+    core::v1::{Node, PersistentVolume, PersistentVolumeClaim},
     storage::v1::StorageClass,
 };
 use serde_json::{Value, json};
@@ -12,6 +12,7 @@ use serde_json::{Value, json};
 use super::super::{binder::Binder, ephemeral::Ephemeral, protection};
 use crate::{
     controller::{Action, Answer, Controller, Key, Plan, Question, Target, json as value},
+    slim::Pod,
     store::{Stores, Watched},
     testing::{NOON, at, context, load, merge},
 };

@@ -1,0 +1,104 @@
+//! Values that many objects have alike, held once.
+//!
+//! Keeps true: a value is shared only with an equal one, never changes, and is freed with its last holder.
+
+use std::{
+    any::{Any, TypeId},
+    collections::HashMap,
+    hash::BuildHasher,
+    ops::Deref,
+    sync::{Arc, LazyLock, Mutex, PoisonError, Weak},
+};
+
+use serde::{Deserialize, Deserializer, Serialize, Serializer};
+
+/// One table for the process, because deserializers carry no context.
+static KNOWN: LazyLock<Mutex<Known>> = LazyLock::new(Mutex::default);
+
+/// A `T` that is read and written as a `T`.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub(crate) struct Shared<T>(Arc<T>);
+
+/// What can be shared. Its JSON stands in for a hash, which Kubernetes' types lack.
+pub(crate) trait Sharable: Any + Clone + PartialEq + Serialize + Send + Sync {}
+
+impl<T: Any + Clone + PartialEq + Serialize + Send + Sync> Sharable for T {}
+
+impl<T: Sharable> Shared<T> {
+    pub(crate) fn new(value: &T) -> Self {
+        Self(KNOWN.lock().unwrap_or_else(PoisonError::into_inner).share(value))
+    }
+}
+
+/// The values that somebody holds, or held, by their hashes.
+#[derive(Default)]
+struct Known {
+    values: HashMap<u64, Weak<dyn Any + Send + Sync>>,
+    /// How many were held at the last sweep.
+    held: usize,
+}
+
+impl Known {
+    fn share<T: Sharable>(&mut self, value: &T) -> Arc<T> {
+        let hash = self.values.hasher().hash_one((TypeId::of::<T>(), serde_json::to_vec(value).ok()));
+        let known = self.values.get(&hash).and_then(Weak::upgrade).and_then(|any| any.downcast::<T>().ok());
+        if let Some(known) = known.filter(|known| **known == *value) {
+            return known;
+        }
+        if self.values.len() > 2 * self.held {
+            self.values.retain(|_, value| value.strong_count() > 0);
+            self.held = self.values.len();
+        }
+        // A clone has no spare capacity.
+        let new = Arc::new(value.clone());
+        let weak: Weak<T> = Arc::downgrade(&new);
+        self.values.insert(hash, weak);
+        new
+    }
+}
+
+impl<T> Deref for Shared<T> {
+    type Target = T;
+
+    fn deref(&self) -> &T {
+        &self.0
+    }
+}
+
+impl<'a, T> IntoIterator for &'a Shared<Vec<T>> {
+    type Item = &'a T;
+    type IntoIter = std::slice::Iter<'a, T>;
+
+    fn into_iter(self) -> Self::IntoIter {
+        self.0.iter()
+    }
+}
+
+impl<'de, T: Sharable + Deserialize<'de>> Deserialize<'de> for Shared<T> {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        T::deserialize(deserializer).map(|value| Self::new(&value))
+    }
+}
+
+impl<T: Serialize> Serialize for Shared<T> {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        T::serialize(&self.0, serializer)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn equal_values_are_held_once_and_only_while_they_are_needed() {
+        let mut known = Known::default();
+        let first = known.share(&7_u32);
+        for passing in 100..1000_u32 {
+            assert_eq!(*known.share(&passing), passing);
+        }
+        assert!(known.values.len() <= 3, "{} are known", known.values.len());
+        assert_eq!(*known.share(&7_u8), 7);
+        assert!(Arc::ptr_eq(&first, &known.share(&7_u32)));
+    }
+}
