@@ -5,7 +5,7 @@
 //! evicted. Leaves to others: evicting (`eviction.rs`).
 
 use std::{
-    collections::HashMap,
+    collections::{HashMap, HashSet},
     sync::{Mutex, MutexGuard, PoisonError},
     time::Duration,
 };
@@ -22,7 +22,7 @@ use crate::{
     controller::{Action, Context, Controller, Key, Plan, Severity, Target, event, update},
     pods,
     slim::Pod,
-    store::{Change, Index, Stores},
+    store::{Change, Delta, Index, Stores},
 };
 
 /// Conditions that become Unknown when a node stops reporting.
@@ -60,13 +60,15 @@ pub(crate) struct Timing {
 }
 
 /// What was seen of a node. The times in it are only compared with each other.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 struct Health {
     /// The uptime when it last said something new.
     seen: Duration,
     renewed: Option<Timestamp>,
     heartbeat: Option<Timestamp>,
     registered: bool,
+    /// Uids of the pods that were seen to become ready since the node is not.
+    recovered: HashSet<String>,
 }
 
 #[derive(Default)]
@@ -98,15 +100,22 @@ fn heartbeat(node: &Node) -> Option<Timestamp> {
     condition(node, "Ready")?.last_heartbeat_time.as_ref().map(|t| t.0)
 }
 
+/// The node of a pod that has just become ready, if that node is not.
+fn recovered_on<'a>(stores: &Stores, delta: &'a Delta<Pod>) -> Option<&'a str> {
+    let (old, new) = (delta.old.as_deref()?, delta.new.as_deref()?);
+    let name = pods::node(new).filter(|_| pods::is_ready(new) && !pods::is_ready(old))?;
+    stores.nodes.named("", name).is_some_and(|node| ready(&node) != "True").then_some(name)
+}
+
 impl State {
     fn of(&mut self, name: &str, uptime: Duration) -> &mut Health {
-        let new = || Health { seen: uptime, renewed: None, heartbeat: None, registered: false };
+        let new = || Health { seen: uptime, ..Health::default() };
         self.health.entry(name.to_owned()).or_insert_with(new)
     }
 }
 
 impl Controller for Lifecycle {
-    fn observe(&self, _: &Stores, change: &Change, uptime: Duration) {
+    fn observe(&self, stores: &Stores, change: &Change, uptime: Duration) {
         match change {
             Change::Lease(d) if d.key().namespace == LEASES => {
                 let Some(lease) = &d.new else { return };
@@ -128,6 +137,23 @@ impl Controller for Lifecycle {
                 let health = state.of(&name, uptime);
                 if health.heartbeat != beat {
                     (health.heartbeat, health.seen) = (beat, uptime);
+                }
+                if d.differs(ready) {
+                    health.recovered.clear();
+                }
+            }
+            Change::Pod(d) => {
+                let uid = d.latest().metadata.uid.as_deref().unwrap_or_default();
+                if let Some(name) = recovered_on(stores, d) {
+                    let mut state = self.state();
+                    let health = state.of(name, uptime);
+                    // A sign of life: a kubelet that comes back may report its pods first.
+                    health.seen = uptime;
+                    health.recovered.insert(uid.to_owned());
+                } else if let Some(name) = pods::node(d.latest()).filter(|_| d.new.is_none())
+                    && let Some(health) = self.state().health.get_mut(name)
+                {
+                    health.recovered.remove(uid);
                 }
             }
             _ => {}
@@ -161,6 +187,8 @@ impl Controller for Lifecycle {
                 let dead = stores.nodes.get(&key).is_some_and(|n| ready(&n) == "Unknown");
                 if dead { vec![key] } else { Vec::new() }
             }
+            // It may be the last thing that its node says.
+            Change::Pod(d) => recovered_on(stores, d).map(|name| Key::new("", name)).into_iter().collect(),
             _ => Vec::new(),
         }
     }
@@ -176,18 +204,19 @@ impl Controller for Lifecycle {
         }
         let left = self.left(&node, health, context.uptime);
         if left.is_zero() {
+            health.recovered.clear();
             if let Some(unknown) = give_up(&node, context.now) {
                 plan.act(update(&unknown, "status"));
                 let text = format!("Node {} status is now: NodeNotReady", key.name);
                 plan.act(event(&*node, Severity::Normal, "NodeNotReady", text));
-                mark_pods(context, &unknown, &mut plan);
+                mark_pods(context, &key.name, health, &mut plan);
                 return plan;
             }
         } else {
             plan.requeue_in(left);
         }
-        if ready(&node) != "True" {
-            mark_pods(context, &node, &mut plan);
+        if condition(&node, "Ready").is_some_and(|c| c.status != "True") {
+            mark_pods(context, &key.name, health, &mut plan);
         }
         self.taint(context, &node, &mut state, &mut plan);
         plan
@@ -349,15 +378,14 @@ fn give_up(node: &Node, now: Timestamp) -> Option<Node> {
 }
 
 /// Pods of a node that is not ready are not ready either, so that Services leave them at once. A kubelet that says
-/// otherwise afterwards is believed.
-fn mark_pods(context: &Context<'_>, node: &Node, plan: &mut Plan) {
-    let since = condition(node, "Ready").and_then(|c| c.last_transition_time.as_ref()).map(|t| t.0);
-    let Some(since) = since else { return };
-    let name = node.metadata.name.as_deref().unwrap_or_default();
-    let on_it = context.stores.pods.by(Index::Node, name);
+/// otherwise afterwards is believed while it lives. "Afterwards" is the order in which this process saw it: the times
+/// in the conditions are of different clocks.
+fn mark_pods(context: &Context<'_>, node: &str, health: &Health, plan: &mut Plan) {
+    let on_it = context.stores.pods.by(Index::Node, node);
+    let has_recovered = |p: &Pod| p.metadata.uid.as_ref().is_some_and(|uid| health.recovered.contains(uid));
     let patches: Vec<Action> = on_it
         .iter()
-        .filter(|p| pods::ready_since(p).is_some_and(|at| at < since))
+        .filter(|p| pods::is_ready(p) && !has_recovered(p))
         .map(|p| not_ready(p, context.now))
         .collect();
     if !patches.is_empty() {

@@ -241,18 +241,54 @@ fn taints_of_others_stay() {
     assert_eq!(world.taints("a"), ["dedicated:NoSchedule"]);
 }
 
-#[test]
-fn pods_of_a_dead_node_stop_being_ready_with_it() {
-    let mut world = World::new();
-    world.put::<Node>(node("a", "True"));
-    world.renew("a");
-    world.put::<Pod>(json!({"metadata": crate::testing::meta("p"), "spec": {"nodeName": "a", "containers": []},
-        "status": {"conditions": [{"type": "Ready", "status": "True", "lastTransitionTime": "2026-01-01T11:30:00Z"}]}}));
-    world.pass(11);
-    let plan = world.run("a");
+/// What a kubelet writes into conditions when its clock is behind, right, and ahead.
+const CLOCKS: [&str; 3] = ["2025-12-31T12:00:00Z", NOON, "2026-01-02T12:00:00Z"];
+
+fn pod(ready: &str, since: &str) -> Value {
+    json!({"metadata": crate::testing::meta("p"), "spec": {"nodeName": "a", "containers": []},
+        "status": {"conditions": [{"type": "Ready", "status": ready, "lastTransitionTime": since}]}})
+}
+
+/// Whether a plan says that the one pod is not ready.
+fn marks(plan: &Plan) -> bool {
     let Some(Action::Batch(list)) = plan.actions.iter().find(|a| matches!(a, Action::Batch(_))) else {
-        panic!("{plan:?}")
+        return false;
     };
     let [Action::Patch { subresource: "status", patch, .. }] = &list[..] else { panic!("{list:?}") };
-    assert_eq!(patch["status"]["conditions"][0]["status"], "False");
+    patch["status"]["conditions"][0]["status"] == "False"
+}
+
+#[test]
+fn pods_of_a_dead_node_stop_being_ready_whatever_its_clock_said() {
+    for clock in CLOCKS {
+        let mut world = World::new();
+        world.put::<Node>(node("a", "True"));
+        world.put::<Pod>(pod("False", clock));
+        world.put::<Pod>(pod("True", clock));
+        assert!(!marks(&world.step("a")), "{clock}");
+        world.pass(11);
+        assert!(marks(&world.step("a")), "{clock}");
+        assert!(marks(&world.step("a")), "{clock}: again, as the patch did not arrive");
+        world.controller.begin(&world.stores, world.uptime);
+        assert!(marks(&world.step("a")), "{clock}: also by a new leader");
+    }
+}
+
+#[test]
+fn a_kubelet_that_says_otherwise_afterwards_is_believed_while_it_lives() {
+    for (clock, status) in CLOCKS.into_iter().flat_map(|clock| [(clock, "False"), (clock, "Unknown")]) {
+        let mut world = World::new();
+        world.put::<Pod>(pod("True", clock));
+        world.put::<Node>(node("a", status));
+        assert!(marks(&world.step("a")), "{clock} {status}");
+        world.put::<Pod>(pod("False", NOON));
+        world.pass(60);
+        let change = world.stores.put(serde_json::from_value::<Pod>(pod("True", clock)).unwrap());
+        world.controller.observe(&world.stores, &change, world.uptime);
+        assert_eq!(world.controller.wake(&world.stores, &change), [Key::new("", "a")]);
+        let plan = world.step("a");
+        assert_eq!((marks(&plan), plan.requeue), (false, Some(timing().grace)), "{clock} {status}");
+        world.pass(10);
+        assert!(marks(&world.step("a")), "{clock} {status}");
+    }
 }
