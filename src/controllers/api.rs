@@ -8,6 +8,8 @@ mod inventory;
 mod kubelet;
 mod scaling;
 
+use std::sync::Arc;
+
 use api::name::generate;
 use futures::{StreamExt, stream};
 use http::{Method, Request};
@@ -87,13 +89,14 @@ impl Failure {
 pub(crate) struct Api {
     client: kube::Client,
     recorder: client::Recorder,
+    turns: Arc<scaling::Turns>,
 }
 
 type Done = Result<Vec<Wait>, Failure>;
 
 impl Api {
     pub(crate) fn new(client: kube::Client, recorder: client::Recorder) -> Self {
-        Self { client, recorder }
+        Self { client, recorder, turns: Arc::default() }
     }
 
     async fn send(

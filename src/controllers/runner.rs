@@ -2,7 +2,11 @@
 //!
 //! Keeps true: one key of a controller is worked on by one worker at a time, and not before the stores show what
 //! the last pass wrote (so a stale cache never makes anything twice); writes go through the leader's fenced client
-//! only; a failed pass comes back after a delay that doubles. Leaves to others: every decision.
+//! only; a failed pass comes back after a delay that doubles; a pass that waits for a metrics API, which may be
+//! anybody's program, holds no worker. Leaves to others: every decision.
+
+#[cfg(test)]
+mod tests;
 
 use std::{
     collections::HashMap,
@@ -11,7 +15,11 @@ use std::{
 };
 
 use client::{Clock, WorkQueue};
-use tokio::{task::JoinSet, time::Instant};
+use tokio::{
+    sync::{OwnedSemaphorePermit, Semaphore},
+    task::JoinSet,
+    time::Instant,
+};
 
 use crate::{
     api::{Api, Failure, Wait},
@@ -82,10 +90,9 @@ impl Runner {
                 queue: queue.clone(),
                 api: Api::new(client.kube(), recorder),
                 memory: Mutex::default(),
+                workers: Arc::new(Semaphore::new(member.workers)),
             });
-            for _ in 0..member.workers {
-                tasks.spawn(desk.clone().work());
-            }
+            tasks.spawn(desk.work());
         }
         while let Some(ended) = tasks.join_next().await {
             if let Err(error) = ended {
@@ -127,25 +134,41 @@ struct Desk {
     queue: WorkQueue<Key>,
     api: Api,
     memory: Mutex<HashMap<Key, Memory>>,
+    workers: Arc<Semaphore>,
 }
+
+/// One of a desk's workers, taken by a pass; none while the pass does without.
+type Worker = Option<OwnedSemaphorePermit>;
 
 impl Desk {
     async fn work(self: Arc<Self>) {
+        let mut passes = JoinSet::new();
         loop {
+            // The key first: an idle desk must leave its workers to passes that go on.
             let key = self.queue.get().await;
-            let timer = self.runner.metrics.work(self.name, self.queue.waited(&key));
-            self.one(&key, timer).await;
-            self.queue.done(&key);
-            self.runner.metrics.depth(self.name, self.queue.len());
+            let Ok(worker) = self.workers.clone().acquire_owned().await else { return };
+            passes.spawn(self.clone().pass(key, worker));
+            while let Some(ended) = passes.try_join_next() {
+                if let Err(error) = ended {
+                    tracing::error!(controller = self.name, %error, "a pass did not come to its end");
+                }
+            }
         }
     }
 
-    async fn one(&self, key: &Key, timer: Timer<'_>) {
+    async fn pass(self: Arc<Self>, key: Key, worker: OwnedSemaphorePermit) {
+        let timer = self.runner.metrics.work(self.name, self.queue.waited(&key));
+        self.one(&key, &mut Some(worker), timer).await;
+        self.queue.done(&key);
+        self.runner.metrics.depth(self.name, self.queue.len());
+    }
+
+    async fn one(&self, key: &Key, worker: &mut Worker, timer: Timer<'_>) {
         if !self.has_seen_own_writes(key) {
             return self.queue.add_after(key.clone(), PEEK);
         }
         let failure = self.remembered(key);
-        let plan = self.decide(key, failure.as_deref()).await;
+        let plan = self.decide(key, worker, failure.as_deref()).await;
         let (outcome, waits) = self.perform(plan.actions).await;
         let message = outcome.as_ref().err().map(Failure::message);
         self.remember(key, waits, message);
@@ -172,7 +195,7 @@ impl Desk {
     }
 
     /// Calls the reconciler until it asks nothing more.
-    async fn decide(&self, key: &Key, failure: Option<&str>) -> Plan {
+    async fn decide(&self, key: &Key, worker: &mut Worker, failure: Option<&str>) -> Plan {
         let mut answers: HashMap<Question, Answer> = HashMap::new();
         for _ in 0..ROUNDS {
             let context = Context {
@@ -186,7 +209,13 @@ impl Desk {
             if plan.questions.is_empty() {
                 return plan;
             }
+            if plan.questions.iter().any(|question| matches!(question, Question::Metrics(_))) {
+                *worker = None;
+            }
             answers.extend(self.api.ask(plan.questions).await);
+            if worker.is_none() {
+                *worker = self.workers.clone().acquire_owned().await.ok();
+            }
         }
         tracing::error!(controller = self.name, %key, "asked too many questions; looking again later");
         Plan { requeue: Some(PATIENCE), ..Plan::none() }

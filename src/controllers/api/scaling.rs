@@ -1,9 +1,14 @@
 //! The subresource `scale` of any kind, and the metrics by which replicas are chosen.
 
-use std::time::Duration;
+use std::{
+    collections::HashMap,
+    sync::{Arc, Mutex, PoisonError},
+    time::Duration,
+};
 
 use http::Method;
 use serde_json::{Value, json};
+use tokio::sync::Semaphore;
 
 use super::{Api, Done, Failure, JSON, sub, written};
 use crate::{
@@ -11,10 +16,23 @@ use crate::{
     readings::Query,
 };
 
-/// A metrics API that takes longer is taken as broken: others wait for the worker that waits for it.
+/// A metrics API that takes longer is taken as broken.
 const PATIENCE: Duration = Duration::from_secs(10);
+/// Requests under way to one metrics API. Each holds a seat of the API server, which all controllers need.
+const OPEN: usize = 32;
 /// Tries to write a scale while the object's status keeps changing.
 const TRIES: usize = 5;
+
+/// The turns to ask each metrics API, so that one that hangs takes none of the others'.
+#[derive(Default)]
+pub(super) struct Turns(Mutex<HashMap<&'static str, Arc<Semaphore>>>);
+
+impl Turns {
+    fn of(&self, api: &'static str) -> Arc<Semaphore> {
+        let mut all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        all.entry(api).or_insert_with(|| Arc::new(Semaphore::new(OPEN))).clone()
+    }
+}
 
 impl Api {
     pub(super) async fn scale(&self, target: &Target) -> Result<Answer, Failure> {
@@ -57,6 +75,7 @@ impl Api {
 
     pub(super) async fn metrics(&self, query: &Query) -> Answer {
         let (api, path) = (query.api(), query.path());
+        let _turn = self.turns.of(api).acquire_owned().await;
         let answer = self.send(Method::GET, &path, JSON, JSON, None);
         match tokio::time::timeout(PATIENCE, answer).await {
             Ok(Ok(answer)) => match query.read(&answer) {

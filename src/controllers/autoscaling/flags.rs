@@ -20,7 +20,7 @@ pub struct AutoscalerFlags {
     /// A pod that became unready within this long after its start was not ready yet.
     #[arg(long, default_value = "30s", value_parser = serve::flags::duration)]
     pub horizontal_pod_autoscaler_initial_readiness_delay: Duration,
-    /// HorizontalPodAutoscalers worked on at a time.
+    /// HorizontalPodAutoscalers worked on at a time; those that wait for metrics do not count.
     #[arg(long, default_value_t = 5)]
     pub concurrent_horizontal_pod_autoscaler_syncs: usize,
 }
