@@ -11,10 +11,11 @@
 //! 9. a time limit (504), watches and streams excepted;
 //! 10. dispatch: a path of the server itself, a subresource's own handler, or a verb.
 //!
-//! Nothing behind a step sees a request that the step refused.
+//! Nothing behind a step sees a request that the step refused; `unread` disposes of its body.
 
 mod dispatch;
 mod impersonate;
+mod unread;
 
 use crate::{
     authn::{MASTERS, UserInfo},
@@ -62,8 +63,9 @@ pub(crate) fn router(server: Arc<Server>) -> Router {
     Router::new().fallback(serve)
 }
 
-async fn guarded(server: Arc<Server>, flight: Arc<InFlight>, request: Request) -> Response {
+async fn guarded(server: Arc<Server>, flight: Arc<InFlight>, mut request: Request) -> Response {
     let begun = Instant::now();
+    let unread = unread::Unread::of(&mut request);
     let id = audit_id(&request);
     let mut info = router::parse(request.method(), request.uri());
     if let Some(auditor) = server.auditor() {
@@ -94,6 +96,7 @@ async fn guarded(server: Arc<Server>, flight: Arc<InFlight>, request: Request) -
     server.metrics().requests.observe(verb, &info, info.is_resource && is_known, code.as_u16(), took);
     tracing::debug!(verb = info.verb, path = info.path, code = response.status().as_u16(), took = ?begun.elapsed());
     response.headers_mut().insert(AUDIT_ID, id);
+    unread.discard(&mut response).await;
     response
 }
 

@@ -15,6 +15,7 @@ mod in_process;
 mod memory;
 mod nodes;
 mod policies;
+mod refusals;
 mod resource_metrics;
 mod security;
 mod tunnel;

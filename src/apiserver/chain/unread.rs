@@ -1,0 +1,143 @@
+//! The rest of a body that nobody has read, because its request was refused. HTTP/1 can only skip it by closing the
+//! connection, and a socket that is closed with data to come is reset: a client that is still sending never sees the
+//! answer. So the rest is read and thrown away first, as Go's server does.
+
+use crate::body::LIMIT;
+use axum::{body::Body, extract::Request, response::Response};
+use bytes::Bytes;
+use http::{HeaderValue, Version, header};
+use http_body::{Body as _, Frame, SizeHint};
+use http_body_util::BodyExt;
+use std::{
+    pin::Pin,
+    task::{Context, Poll, ready},
+    time::Duration,
+};
+use tokio::sync::oneshot;
+
+/// How long an answer waits for the rest.
+const PATIENCE: Duration = Duration::from_secs(5);
+
+/// Where a body turns up that was dropped before its end.
+pub(super) struct Unread(Option<oneshot::Receiver<Body>>);
+
+impl Unread {
+    /// Follows the body of a request. HTTP/2 ends one stream without harm, what follows an upgrade is no body, and a
+    /// client that expects `100 Continue` sends nothing unless somebody reads.
+    pub(super) fn of(request: &mut Request) -> Self {
+        let waits =
+            || [header::UPGRADE, header::EXPECT].iter().any(|name| request.headers().contains_key(name));
+        if request.version() > Version::HTTP_11 || request.body().is_end_stream() || waits() {
+            return Self(None);
+        }
+        let (back, rest) = oneshot::channel();
+        let body = std::mem::take(request.body_mut());
+        *request.body_mut() = Body::new(Lent { body, back: Some(back) });
+        Self(Some(rest))
+    }
+
+    /// Throws the rest away, or has the answer say that the connection ends. A body that is still in use, by a proxy,
+    /// is left to it.
+    pub(super) async fn discard(self, response: &mut Response) {
+        let Some(rest) = self.0.and_then(|mut rest| rest.try_recv().ok()) else { return };
+        if tokio::time::timeout(PATIENCE, ends(rest)).await != Ok(true) {
+            response.headers_mut().insert(header::CONNECTION, HeaderValue::from_static("close"));
+        }
+    }
+}
+
+/// Whether a body ends within the size that an accepted one may have.
+async fn ends(mut body: Body) -> bool {
+    let mut read = 0_u64;
+    while read.saturating_add(body.size_hint().lower()) <= LIMIT as u64 {
+        match body.frame().await {
+            Some(Ok(frame)) => read += frame.data_ref().map_or(0, Bytes::len) as u64,
+            Some(Err(_)) => return false,
+            None => return true,
+        }
+    }
+    false
+}
+
+/// A body that goes back when it is dropped before its end.
+struct Lent {
+    body: Body,
+    back: Option<oneshot::Sender<Body>>,
+}
+
+impl http_body::Body for Lent {
+    type Data = Bytes;
+    type Error = axum::Error;
+
+    fn poll_frame(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<Bytes>, axum::Error>>> {
+        let frame = ready!(Pin::new(&mut self.body).poll_frame(context));
+        if !matches!(frame, Some(Ok(_))) {
+            self.back = None;
+        }
+        Poll::Ready(frame)
+    }
+
+    fn is_end_stream(&self) -> bool {
+        self.body.is_end_stream()
+    }
+
+    fn size_hint(&self) -> SizeHint {
+        self.body.size_hint()
+    }
+}
+
+impl Drop for Lent {
+    fn drop(&mut self) {
+        if let Some(back) = self.back.take() {
+            // Nobody waits for it once the answer has gone out.
+            let _ = back.send(std::mem::take(&mut self.body));
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use futures::{StreamExt, stream};
+
+    /// A body of unknown length: so many kilobytes, then its end or silence.
+    fn chunks(count: usize, silence: bool) -> Body {
+        let data =
+            stream::repeat_with(|| Ok::<_, std::io::Error>(Bytes::from_static(&[0; 1024]))).take(count);
+        Body::from_stream(data.chain(stream::pending().take(usize::from(silence))))
+    }
+
+    async fn closes(body: Body) -> bool {
+        let (mut request, mut response) = (Request::new(body), Response::default());
+        let unread = Unread::of(&mut request);
+        drop(request);
+        unread.discard(&mut response).await;
+        response.headers().contains_key(header::CONNECTION)
+    }
+
+    #[tokio::test]
+    async fn size_and_time_are_bounded() {
+        assert!(!closes(chunks(LIMIT / 1024, false)).await);
+        assert!(closes(chunks(usize::MAX, false)).await);
+        assert!(closes(vec![0_u8; LIMIT + 1].into()).await);
+        assert!(closes(chunks(1, true)).await);
+    }
+
+    #[test]
+    fn which_bodies_are_followed() {
+        let check = |request: http::request::Builder, body: &'static str, expect: bool| {
+            let mut request = request.body(Body::from(body)).unwrap();
+            assert_eq!(Unread::of(&mut request).0.is_some(), expect, "{request:?}");
+            assert_eq!(request.body().size_hint().exact(), Some(body.len() as u64));
+        };
+        let plain = http::Request::builder;
+        check(plain(), "{}", true);
+        check(plain(), "", false);
+        check(plain().version(Version::HTTP_2), "{}", false);
+        check(plain().header("expect", "100-continue"), "{}", false);
+        check(plain().header("upgrade", "SPDY/3.1"), "{}", false);
+    }
+}
