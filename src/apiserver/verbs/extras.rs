@@ -90,13 +90,15 @@ pub(super) async fn delete(scope: &Scope<'_>, old: &Object) -> api::Result<Extra
 /// By this annotation the leaders that fence their writes ask for an epoch, and there they find it.
 const EPOCH: &str = "trireme.local/epoch";
 const HOLDER: &str = "spec.holderIdentity";
-/// The number of changes of holder, as holders count it. Leaders of earlier builds leave it out of a new Lease and
-/// read their epoch there.
+/// The number of changes of holder, as holders count it.
 const TRANSITIONS: &str = "spec.leaseTransitions";
+/// The elections whose leaders of earlier builds know no annotation: they leave the number of changes out of a new Lease
+/// and read their epoch there.
+const ELECTIONS: [&str; 2] = ["kube-system/kube-controller-manager", "kube-system/kube-scheduler"];
 
 /// A new holder begins a new epoch: its number is written under a key that fenced writes compare, in the same transaction.
 /// An election that has one goes on having one, whoever wins it and also when the Lease was deleted in between: who led
-/// before must not write any more.
+/// before must not write any more. Any other Lease stays as its client wrote it.
 async fn epoch(scope: &Scope<'_>, new: &mut Object, old: Option<&Object>) -> api::Result<Extra> {
     let known = old.and_then(|old| old.annotation(EPOCH)).map(str::to_owned);
     let (holder, count) = (new.str_at(HOLDER), new.i64_at(TRANSITIONS));
@@ -108,14 +110,15 @@ async fn epoch(scope: &Scope<'_>, new: &mut Object, old: Option<&Object>) -> api
     }
     let asked = known.is_some() || new.annotation(EPOCH).is_some();
     let lease = format!("{}/{}", new.namespace(), new.name());
+    let uncounted = count.is_none() && (asked || ELECTIONS.contains(&lease.as_str()));
     let key = fence::epoch_key(scope.server.config(), &lease);
     let (stored, _) = store::get(scope.server.kv(), &key).await?;
-    if stored.is_none() && !asked && count.is_some() {
+    if stored.is_none() && !asked && !uncounted {
         return Ok(Extra::default());
     }
     let last = stored.as_ref().and_then(|kv| std::str::from_utf8(&kv.value).ok()?.parse::<i64>().ok());
     let next = last.map_or(0, |last| last + 1);
-    if count.is_none() {
+    if uncounted {
         new.set(TRANSITIONS, next);
     }
     annotate(new, asked.then(|| next.to_string()).as_deref());

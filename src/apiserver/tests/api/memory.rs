@@ -28,6 +28,7 @@ cases! {
     cases::lists_come_in_pages,
     cases::permission_is_asked_for,
     cases::an_epoch_fences_writes,
+    cases::other_leases_stay_as_they_are_written,
     cases::a_custom_resource_is_served_like_any_other,
     cases::a_watch_tells_every_change,
     cases::deletion_waits_for_finalizers,

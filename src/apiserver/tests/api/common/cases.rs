@@ -144,6 +144,33 @@ pub async fn an_epoch_fences_writes(api: Api) {
     api.stop().await;
 }
 
+pub async fn other_leases_stay_as_they_are_written(api: Api) {
+    let leases = "/apis/coordination.k8s.io/v1/namespaces/default/leases";
+    let (one, merge) = (format!("{leases}/app"), "application/merge-patch+json");
+    let held = |holder: &str| json!({"metadata": {"name": "app"}, "spec": {"holderIdentity": holder}});
+    let stays = async |method: &str, path: &str, content: &str, lease: Value| {
+        let (_, text) = api.call(method, path, content, &lease.to_string()).await;
+        assert_eq!(parse(&text)["spec"], lease["spec"], "{text}");
+    };
+    let writes = async |name: &str| {
+        let fenced = [("content-type", JSON), ("trireme-epoch", "default/app=0")];
+        call(&api.admin, "POST", MAPS, &fenced, &configmap(name)).await.0
+    };
+    stays("POST", leases, JSON, held("a")).await;
+    stays("PATCH", &one, merge, held("b")).await;
+    assert_eq!(writes("one").await, 409, "nobody has asked for an epoch");
+
+    let mut asking = held("c");
+    asking["metadata"]["annotations"] = json!({"trireme.local/epoch": ""});
+    assert_eq!(api.call("PATCH", &one, merge, &asking.to_string()).await.0, 200);
+    assert_eq!(writes("one").await, 201);
+    // The next holder ends that epoch, though it knows nothing of epochs.
+    assert_eq!(api.call("DELETE", &one, JSON, "").await.0, 200);
+    stays("POST", leases, JSON, held("d")).await;
+    assert_eq!(writes("two").await, 409);
+    api.stop().await;
+}
+
 pub async fn a_custom_resource_is_served_like_any_other(api: Api) {
     let definition = json!({
         "apiVersion": "apiextensions.k8s.io/v1", "kind": "CustomResourceDefinition",
