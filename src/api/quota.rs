@@ -17,10 +17,15 @@ use serde_json::{Value, json};
 const PODS: &str = "pods";
 const CLAIMS: &str = "persistentvolumeclaims";
 const SERVICES: &str = "services";
+const DEVICE_CLAIMS: &str = "resourceclaims.resource.k8s.io";
 /// Resources that quotas also limit by their plain name.
 const PLAIN: [&str; 4] = ["configmaps", "replicationcontrollers", "resourcequotas", "secrets"];
 /// Infix between the name of a StorageClass and what is limited for its claims.
 const OF_CLASS: &str = ".storageclass.storage.k8s.io/";
+/// Suffix to the name of a DeviceClass for the number of its devices.
+const DEVICES: &str = ".deviceclass.resource.k8s.io/devices";
+/// The most devices that one allocation holds, and so the worst case of a request for all of a class.
+const ALL_DEVICES: i64 = 32;
 
 /// The resource whose objects count towards a name in `spec.hard`.
 #[must_use]
@@ -28,8 +33,10 @@ pub fn counted(name: &str) -> &str {
     match name.strip_prefix("count/") {
         Some(resource) => resource,
         None if PLAIN.contains(&name) => name,
-        None if name == SERVICES || name.starts_with("services.") => SERVICES,
         None if name == CLAIMS || name == "requests.storage" || name.contains(OF_CLASS) => CLAIMS,
+        None if name.ends_with(DEVICES) => DEVICE_CLAIMS,
+        // After the classes, whose names may begin alike.
+        None if name == SERVICES || name.starts_with("services.") => SERVICES,
         None => PODS,
     }
 }
@@ -37,7 +44,7 @@ pub fn counted(name: &str) -> &str {
 /// Whether the usage of an object depends on its fields, not only on its existence.
 #[must_use]
 pub fn is_measured(resource: &str) -> bool {
-    matches!(resource, PODS | SERVICES | CLAIMS)
+    matches!(resource, PODS | SERVICES | CLAIMS | DEVICE_CLAIMS)
 }
 
 /// The usage of an object, by the names of `spec.hard`.
@@ -53,6 +60,11 @@ pub fn usage(resource: &str, object: &Object, now: Timestamp) -> Amounts {
         }
         SERVICES => service(object, &mut used),
         CLAIMS => claim(object, &mut used),
+        DEVICE_CLAIMS => {
+            for request in object.list_at("spec.devices.requests") {
+                resources::add(&mut used, devices(request));
+            }
+        }
         plain if PLAIN.contains(&plain) => drop(used.insert(plain.into(), one)),
         _ => {}
     }
@@ -136,6 +148,24 @@ fn claim(claim: &Object, used: &mut Amounts) {
         used.insert(format!("{prefix}{CLAIMS}"), Quantity::new(1));
         used.insert(format!("{prefix}requests.storage"), size);
     }
+}
+
+/// The most devices of each class that one request of a ResourceClaim may get. Of its alternatives only one is
+/// allocated, but nobody knows yet which.
+fn devices(request: &Value) -> Amounts {
+    let alternatives = request["firstAvailable"].as_array().into_iter().flatten();
+    let mut most = Amounts::new();
+    for one in alternatives.chain([&request["exactly"]]) {
+        let count = match one["allocationMode"].as_str() {
+            Some("ExactCount") => one["count"].as_i64().unwrap_or_default(),
+            Some("All") => ALL_DEVICES,
+            _ => continue,
+        };
+        let class = one["deviceClassName"].as_str().unwrap_or_default();
+        let known = most.entry(format!("{class}{DEVICES}")).or_default();
+        *known = Quantity::new(count).max(*known);
+    }
+    most
 }
 
 /// Whether an object matches all scopes of a quota.

@@ -65,6 +65,25 @@ fn what_objects_use() {
 }
 
 #[test]
+fn devices_are_counted_by_class() {
+    let check = |requests: Value, expect: &str| {
+        let claim = object(json!({"spec": {"devices": {"requests": requests}}}));
+        let used = shown(&usage(DEVICE_CLAIMS, &claim, now())).replace(DEVICES, "");
+        assert_eq!(used, format!("count/{DEVICE_CLAIMS}=1{expect}"), "{requests}");
+    };
+    let some = |class: &str, count: i64| json!({"deviceClassName": class, "allocationMode": "ExactCount", "count": count});
+    let all = |class: &str| json!({"deviceClassName": class, "allocationMode": "All"});
+    check(json!([]), "");
+    check(json!([{"exactly": some("gpu", 2)}, {"exactly": some("gpu", 3)}]), " gpu=5");
+    check(json!([{"exactly": all("gpu")}, {"exactly": some("nic", 1)}]), " gpu=32 nic=1");
+    let alternatives =
+        json!({"firstAvailable": [some("gpu", 2), some("gpu", 4), some("gpu", 1), all("nic")]});
+    check(json!([alternatives]), " gpu=4 nic=32");
+    check(json!([alternatives, {"exactly": some("gpu", 1)}]), " gpu=5 nic=32");
+    check(json!([{"exactly": {"deviceClassName": "gpu", "allocationMode": "Future"}}]), "");
+}
+
+#[test]
 fn who_uses_what() {
     for (name, expect) in [
         ("requests.cpu", "pods"),
@@ -74,6 +93,9 @@ fn who_uses_what() {
         ("requests.storage", CLAIMS),
         ("gold.storageclass.storage.k8s.io/requests.storage", CLAIMS),
         ("secrets", "secrets"),
+        ("gpu.example.com.deviceclass.resource.k8s.io/devices", DEVICE_CLAIMS),
+        ("services.example.com.deviceclass.resource.k8s.io/devices", DEVICE_CLAIMS),
+        ("services.fast.storageclass.storage.k8s.io/requests.storage", CLAIMS),
     ] {
         assert_eq!(counted(name), expect, "{name}");
     }

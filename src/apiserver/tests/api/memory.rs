@@ -65,6 +65,7 @@ cases! {
     limits::ranges_fill_gaps_and_hold,
     limits::many_at_once_never_overrun_a_quota,
     limits::quotas_refuse_in_kubernetes_words,
+    limits::devices_count_towards_a_quota,
     plugins::a_new_ingress_gets_the_default_class,
     plugins::a_pod_gets_the_overhead_of_its_runtime_class,
     plugins::volumes_and_claims_are_protected,

@@ -122,3 +122,26 @@ pub async fn quotas_refuse_in_kubernetes_words(api: Api) {
     assert_eq!(code, 403, "{answer}");
     api.stop().await;
 }
+
+pub async fn devices_count_towards_a_quota(api: Api) {
+    let gpus = "gpu.example.com.deviceclass.resource.k8s.io/devices";
+    quota(&api, json!({gpus: "4", "secrets": "0"}), json!({gpus: "0", "secrets": "0"})).await;
+    let claims = "/apis/resource.k8s.io/v1/namespaces/default/resourceclaims";
+    for (name, mut exactly, code, why) in [
+        ("all", json!({"allocationMode": "All"}), 403, format!("requested: {gpus}=32, used: {gpus}=0")),
+        ("three", json!({"count": 3}), 201, String::new()),
+        ("two", json!({"count": 2}), 403, format!("requested: {gpus}=2, used: {gpus}=3")),
+        ("one", json!({}), 201, String::new()),
+    ] {
+        exactly["deviceClassName"] = json!("gpu.example.com");
+        let devices = json!({"requests": [{"name": "r", "exactly": exactly}]});
+        let claim = json!({"metadata": {"name": name}, "spec": {"devices": devices}});
+        let (found, text) = api.call("POST", claims, JSON, &claim.to_string()).await;
+        assert!(found == code && text.contains(&why), "{name}: {text}");
+    }
+    // An update adds nothing, so a full quota lets it pass.
+    let labels = json!({"metadata": {"labels": {"a": "b"}}}).to_string();
+    assert_eq!(api.call("PATCH", &format!("{claims}/one"), MERGE, &labels).await.0, 200);
+    assert_eq!(ask(&api, "GET", "resourcequotas/q", &json!({})).await.1["status"]["used"][gpus], "4");
+    api.stop().await;
+}
