@@ -12,17 +12,20 @@ pub(super) type Row = (&'static str, &'static str);
 
 /// Fills in the defaults of `rows` below `prefix` (itself a path; empty: the object).
 pub(super) fn fill(object: &mut Object, prefix: &str, rows: &[Row]) {
-    visit_map(&mut object.0, prefix, &mut |map| {
-        for (path, json) in rows {
-            let (parents, field) = path.rsplit_once('.').unwrap_or(("", path));
-            visit_map(map, parents, &mut |map| {
-                if map.get(field).is_none_or(Value::is_null) {
-                    let value = serde_json::from_str(json).expect("a default in a table is JSON");
-                    map.insert(field.to_owned(), value);
-                }
-            });
-        }
-    });
+    visit_map(&mut object.0, prefix, &mut |map| fill_map(map, rows));
+}
+
+/// Fills in the defaults of `rows` in a map.
+pub(super) fn fill_map(map: &mut Map<String, Value>, rows: &[Row]) {
+    for (path, json) in rows {
+        let (parents, field) = path.rsplit_once('.').unwrap_or(("", path));
+        visit_map(map, parents, &mut |map| {
+            if map.get(field).is_none_or(Value::is_null) {
+                let value = serde_json::from_str(json).expect("a default in a table is JSON");
+                map.insert(field.to_owned(), value);
+            }
+        });
+    }
 }
 
 /// Calls `f` with every object at `path`.

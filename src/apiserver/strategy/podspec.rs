@@ -1,7 +1,7 @@
 //! What a pod is made of, wherever it stands, in a Pod or in a workload's template: the defaults. `podcheck` validates.
 
 use super::{
-    defaults::{Row, fill, visit},
+    defaults::{Row, fill, fill_map, visit},
     podcheck,
 };
 use api::{Object, resources::of_containers};
@@ -64,13 +64,18 @@ pub(super) fn default(object: &mut Object, at: &str) {
         default_policy(image, "reference", "pullPolicy")
     });
     for list in podcheck::CONTAINERS {
-        let container = format!("{at}.{list}[]");
-        fill(object, &container, CONTAINER);
-        for probe in PROBES {
-            fill(object, &format!("{container}.{probe}"), PROBE);
-        }
-        visit(object, &container, &mut |c| default_policy(c, "image", "imagePullPolicy"));
+        visit(object, &format!("{at}.{list}[]"), &mut default_container);
     }
+}
+
+fn default_container(container: &mut Json) {
+    fill_map(container, CONTAINER);
+    for probe in PROBES {
+        if let Some(Value::Object(probe)) = container.get_mut(probe) {
+            fill_map(probe, PROBE);
+        }
+    }
+    default_policy(container, "image", "imagePullPolicy");
 }
 
 /// Fills in what a pod has and a template leaves to its pods: there it would differ from what its author wrote.
@@ -85,6 +90,9 @@ pub(super) fn default_pod(pod: &mut Object) {
                 port.insert("hostPort".into(), number);
             }
         });
+    }
+    if pod.map_at("spec.resources").is_none() {
+        return;
     }
     let total = pod.map_at("spec").map(|spec| of_containers(spec, "requests")).unwrap_or_default();
     visit(pod, "spec.resources", &mut |resources| {

@@ -13,7 +13,7 @@ use crate::{
 use api::{Object, catalog::Resource, status::Status};
 use axum::response::Response;
 use http::HeaderMap;
-use std::sync::Arc;
+use std::{borrow::Cow, sync::Arc};
 
 /// What a verb knows of its request.
 pub(crate) struct Context {
@@ -125,6 +125,15 @@ impl Context {
     /// An object in the storage version, in the version asked for.
     pub(crate) fn present(&self, object: Object) -> api::Result<Object> {
         convert(object, &self.stored, &self.resource)
+    }
+
+    /// As [`Context::present`], without a copy where the versions are one.
+    pub(crate) fn shown<'a>(&self, object: &'a Object) -> api::Result<Cow<'a, Object>> {
+        let same = match self.stored.custom {
+            true => object.api_version() == self.resource.group_version(),
+            false => self.stored.gvk() == self.resource.gvk(),
+        };
+        if same { Ok(Cow::Borrowed(object)) } else { self.present(object.clone()).map(Cow::Owned) }
     }
 
     /// An object in the version asked for, in the storage version.

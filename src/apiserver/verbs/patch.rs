@@ -167,7 +167,7 @@ impl Applied {
             config.set(replicas, wanted.clone());
         }
         update::same_name(&config, current.name(), &ctx.namespace)?;
-        let merged = self.merge(ctx, Some(&ctx.present(current.clone())?), &config)?;
+        let merged = self.merge(ctx, Some(&*ctx.shown(current)?), &config)?;
         ctx.absorb(merged)
     }
 
@@ -250,8 +250,8 @@ struct Apply<'a> {
 impl Change for Apply<'_> {
     async fn plan(&self, current: &Object) -> api::Result<Plan> {
         let ctx = self.ctx;
-        let live = ctx.present(current.clone())?;
-        let mut merged = self.applied.onto(ctx, Some(&live))?;
+        let live = ctx.shown(current)?;
+        let mut merged = self.applied.onto(ctx, Some(&*live))?;
         self.applied.follow(ctx, &live, &mut merged).await?;
         let mut new = finished(ctx, merged)?;
         update::same_name(&new, current.name(), &ctx.namespace)?;

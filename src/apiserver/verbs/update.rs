@@ -27,7 +27,7 @@ pub(super) async fn update(ctx: &Context, bytes: Bytes) -> api::Result<Response>
     place(&scope, &mut object)?;
     let creates = scope.subresource.is_empty() && strategy::created_by_put(scope.resource);
     for attempt in 1.. {
-        match scope.target(name).guaranteed_update(&Update { scope, object: object.clone() }).await {
+        match scope.target(name).guaranteed_update(&Update { scope, object: &object }).await {
             Ok(outcome) => return respond::object(ctx, StatusCode::OK, outcome.object()),
             Err(status) if !creates || status.reason() != Reason::NotFound => return Err(status),
             Err(_) => {}
@@ -78,13 +78,13 @@ pub(crate) fn same_name(object: &Object, name: &str, namespace: &str) -> api::Re
 
 struct Update<'a> {
     scope: Scope<'a>,
-    object: Object,
+    object: &'a Object,
 }
 
 #[async_trait::async_trait]
 impl Change for Update<'_> {
     async fn plan(&self, current: &Object) -> api::Result<Plan> {
-        unconditional(&self.scope, &self.object)?;
+        unconditional(&self.scope, self.object)?;
         replace(&self.scope, self.object.clone(), current).await
     }
 }
