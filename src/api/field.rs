@@ -53,7 +53,7 @@ impl fmt::Display for Path {
 }
 
 /// What kind of mistake a field error is.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum ErrorType {
     /// A referenced value does not exist.
     NotFound,
@@ -118,7 +118,7 @@ impl ErrorType {
 }
 
 /// One mistake in one field of an object.
-#[derive(Clone, Debug, PartialEq)]
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct FieldError {
     /// What kind of mistake.
     pub kind: ErrorType,

@@ -7,7 +7,7 @@ use std::sync::{Mutex, PoisonError};
 /// Characters of all warnings from which on they are truncated, as in Kubernetes: clients and proxies limit headers.
 const MOST: usize = 4096;
 /// Number of warnings, at most: Python's and Rust's HTTP clients refuse a response with more than 100 headers.
-const MOST_HEADERS: usize = 80;
+pub(crate) const MOST_HEADERS: usize = 80;
 /// Characters of a truncated warning.
 const TRUNCATED: usize = 256;
 

@@ -2,6 +2,7 @@
 
 use api::Object;
 use serde_json::Value;
+use std::collections::HashSet;
 
 use super::{Operation, Plugin, Review};
 
@@ -22,6 +23,6 @@ impl Plugin for DenyServiceExternalIps {
 }
 
 fn adds_addresses(new: &Object, old: Option<&Object>) -> bool {
-    let had: &[Value] = old.map_or(&[], |old| old.list_at("spec.externalIPs"));
+    let had: HashSet<&Value> = old.into_iter().flat_map(|old| old.list_at("spec.externalIPs")).collect();
     new.list_at("spec.externalIPs").iter().any(|address| !had.contains(address))
 }

@@ -6,6 +6,7 @@ use api::{
     field::{FieldError, Path},
 };
 use serde_json::Value;
+use std::collections::HashSet;
 
 /// The mistakes in what the definition calls replicas and a selector: a Scale must be able to show them. What is as it
 /// was before there was a scale may stay.
@@ -55,7 +56,8 @@ fn selector(value: &Value) -> Option<&'static str> {
 
 /// Warnings about new finalizers that others may use as well.
 pub(super) fn warnings(new: &Object, old: Option<&Object>) -> Vec<String> {
-    let known = |name: &str| old.is_some_and(|old| old.finalizers().any(|other| other == name));
+    let before: HashSet<&str> = old.into_iter().flat_map(Object::finalizers).collect();
+    let known = |name: &str| before.contains(name);
     let common = |name: &&str| !name.contains('/') && !FINALIZERS.contains(name) && !known(name);
     let text = |name: &str| {
         let path = if name.contains('.') { " including a path (/)" } else { "" };

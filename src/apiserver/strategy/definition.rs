@@ -6,6 +6,7 @@ mod check;
 use super::Strategy;
 use api::{Object, field::FieldError, schema::is_known_format};
 use serde_json::{Value, json};
+use std::collections::HashSet;
 
 const UNKNOWN_FORMAT: &str = "unrecognized format";
 
@@ -71,12 +72,14 @@ impl Strategy for Definition {
         for version in new.list_at("spec.versions") {
             look(&version["schema"]["openAPIV3Schema"], &mut texts);
         }
+        let mut seen = HashSet::new();
+        texts.retain(|text| seen.insert(text.clone()));
         texts
     }
 
     /// A format that was there before has been warned about.
     fn update_warnings(&self, new: &Object, old: &Object) -> Vec<String> {
-        let before = self.warnings(old);
+        let before: HashSet<String> = self.warnings(old).into_iter().collect();
         let known = |text: &String| text.starts_with(UNKNOWN_FORMAT) && before.contains(text);
         self.warnings(new).into_iter().filter(|text| !known(text)).collect()
     }
@@ -99,13 +102,8 @@ fn look(schema: &Value, texts: &mut Vec<String>) {
         Value::Array(items) => items.iter().for_each(|part| look(part, texts)),
         Value::Object(map) => {
             let format = map.get("format").and_then(Value::as_str).unwrap_or_default();
-            let text = format!("{UNKNOWN_FORMAT} {format:?}");
-            if schema["type"] == "string"
-                && !format.is_empty()
-                && !is_known_format(format)
-                && !texts.contains(&text)
-            {
-                texts.push(text);
+            if schema["type"] == "string" && !format.is_empty() && !is_known_format(format) {
+                texts.push(format!("{UNKNOWN_FORMAT} {format:?}"));
             }
             for (word, part) in map {
                 match word.as_str() {

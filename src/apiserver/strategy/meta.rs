@@ -7,6 +7,7 @@ use api::{
     name,
 };
 use serde_json::Value;
+use std::collections::HashSet;
 
 /// What all annotations of an object may take together, bytes.
 const MAX_ANNOTATIONS: usize = 256 << 10;
@@ -94,7 +95,8 @@ pub(super) fn annotations(all: Option<&serde_json::Map<String, Value>>, path: &P
 /// Finalizers have names of their own, and none joins once a deletion has begun: whoever waits for the object to be gone
 /// would wait for ever.
 fn finalizers(resource: &Resource, new: &Object, old: Option<&Object>, path: &Path) -> Vec<FieldError> {
-    let known = |name: &str| old.is_some_and(|old| old.finalizers().any(|other| other == name));
+    let before: HashSet<&str> = old.into_iter().flat_map(Object::finalizers).collect();
+    let known = |name: &str| before.contains(name);
     let free = resource.custom
         || matches!(resource.group.as_str(), "apiextensions.k8s.io" | "apiregistration.k8s.io");
     let mut errors = Vec::new();

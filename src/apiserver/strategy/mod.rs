@@ -22,6 +22,8 @@ mod schedule;
 mod service;
 mod simple;
 mod sources;
+#[cfg(test)]
+mod tests;
 mod values;
 mod workload;
 
@@ -203,8 +205,7 @@ pub(crate) fn validate(
     if !found.is_empty()
         && let Some(old) = old
     {
-        let before = strategy.validate(old, None);
-        found.retain(|error| !before.iter().any(|known| rules::same_mistake(known, error)));
+        rules::forgive(&mut found, &strategy.validate(old, None));
     }
     errors.extend(found);
     errors

@@ -8,7 +8,7 @@ mod status;
 use super::{
     Strategy, podcheck, podspec,
     rules::quantity,
-    values::{items, map},
+    values::{by_field, items, map},
 };
 use api::{
     Object,
@@ -66,9 +66,9 @@ impl Strategy for Pod {
             }
         }
         let mut conditions = new.list_at("status.conditions").to_vec();
-        let before = old.list_at("status.conditions");
+        let before = by_field(old.list_at("status.conditions"), "type");
         for condition in conditions.iter_mut().filter_map(Value::as_object_mut) {
-            let known = before.iter().find(|old| old.get("type") == condition.get("type"));
+            let known = before.get(condition.get("type").unwrap_or(&Value::Null)).copied();
             if let Some(generation) = known.and_then(|old| old.get("observedGeneration")) {
                 condition.entry("observedGeneration").or_insert_with(|| generation.clone());
             }

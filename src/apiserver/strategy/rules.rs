@@ -11,6 +11,7 @@ use api::{
     quantity::Quantity,
 };
 use serde_json::{Map, Value};
+use std::collections::HashSet;
 
 type Json = Map<String, Value>;
 
@@ -69,8 +70,7 @@ pub(super) fn validate(rules: &[Check], new: &Object, old: Option<&Object>) -> V
     let mut errors = find(new);
     let Some(old) = old else { return errors };
     if !errors.is_empty() {
-        let before = find(old);
-        errors.retain(|error| !before.iter().any(|known| same_mistake(known, error)));
+        forgive(&mut errors, &find(old));
     }
     for (path, rule) in rules {
         let value = |object: &Object| object.get(path).filter(|v| !is_empty(v)).cloned().unwrap_or_default();
@@ -98,12 +98,15 @@ pub(super) fn check(map: &Json, at: &Path, rules: &[Check], errors: &mut Vec<Fie
     }
 }
 
-/// Whether two mistakes are one, wherever in a list they stand.
-pub(super) fn same_mistake(a: &FieldError, b: &FieldError) -> bool {
-    let place = |error: &FieldError| -> String {
-        error.field.chars().filter(|c| !c.is_ascii_digit()).collect::<String>()
+/// Drops the mistakes that were there `before`, wherever in a list they stand.
+pub(super) fn forgive(errors: &mut Vec<FieldError>, before: &[FieldError]) {
+    let anywhere = |error: &FieldError| {
+        let mut error = error.clone();
+        error.field.retain(|c| !c.is_ascii_digit());
+        error
     };
-    a.kind == b.kind && a.value == b.value && a.detail == b.detail && place(a) == place(b)
+    let known: HashSet<FieldError> = before.iter().map(anywhere).collect();
+    errors.retain(|error| !known.contains(&anywhere(error)));
 }
 
 /// The way from the root to a value; a path is only made of it for a mistake.
@@ -193,15 +196,12 @@ impl Rule {
 }
 
 fn unique(items: &[Value], field: &str, path: &Path, errors: &mut Vec<FieldError>) {
-    let key = |item: &Value| match field {
-        "" => item.clone(),
-        field => item.get(field).cloned().unwrap_or_default(),
-    };
+    let mut seen = HashSet::new();
     for (i, item) in items.iter().enumerate() {
-        let key_of_item = key(item);
-        if !is_empty(&key_of_item) && items[..i].iter().any(|other| key(other) == key_of_item) {
+        let key = if field.is_empty() { item } else { &item[field] };
+        if !is_empty(key) && !seen.insert(key) {
             let at = if field.is_empty() { path.index(i) } else { path.index(i).child(field) };
-            errors.push(FieldError::duplicate(&at, key_of_item));
+            errors.push(FieldError::duplicate(&at, key.clone()));
         }
     }
 }

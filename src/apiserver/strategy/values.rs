@@ -1,9 +1,9 @@
 //! Values of an object's JSON: how strategies read them, and when two are one to Kubernetes.
 
-use super::rules::{is_empty, quantity};
+use super::rules::{is_empty, quantity, text};
 use api::quantity::Quantity;
 use serde_json::{Map, Value};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashMap};
 
 type Json = Map<String, Value>;
 
@@ -18,6 +18,16 @@ pub(super) fn items<'a>(map: &'a Json, field: &str) -> Vec<&'a Json> {
 /// The values of a list.
 pub(super) fn list<'a>(map: &'a Json, field: &str) -> impl Iterator<Item = &'a Value> + use<'a> {
     map.get(field).and_then(Value::as_array).into_iter().flatten()
+}
+
+/// The first item of a list for each value of a field.
+pub(super) fn by_field<'a>(items: &'a [Value], field: &str) -> HashMap<&'a Value, &'a Value> {
+    items.iter().rev().map(|item| (&item[field], item)).collect()
+}
+
+/// The first map in a list for each name.
+pub(super) fn by_name<'a>(map: &'a Json, field: &str) -> HashMap<&'a str, &'a Json> {
+    items(map, field).into_iter().rev().map(|item| (text(item, "name"), item)).collect()
 }
 
 /// A field's map.

@@ -6,7 +6,7 @@ use super::{
     immutable,
     kinds::volumes::CLAIM_SPEC,
     meta, podcheck, podspec,
-    rules::{Check, Rule, check, is_empty, label_selector, same_mistake},
+    rules::{Check, Rule, check, forgive, is_empty, label_selector},
     values::same,
 };
 use api::{
@@ -17,6 +17,7 @@ use api::{
 };
 use podcheck::Place;
 use serde_json::{Value, json};
+use std::collections::HashSet;
 
 const TEMPLATE: &str = "spec.template.spec";
 
@@ -241,7 +242,8 @@ fn with_claims(set: &Object) -> Object {
     let names: Vec<Value> = claims.map(|claim| claim["metadata"]["name"].clone()).collect();
     let volumes = "spec.template.spec.volumes";
     let mut all = set.list_at(volumes).to_vec();
-    all.retain(|volume| !names.contains(&volume["name"]));
+    let claimed: HashSet<&Value> = names.iter().collect();
+    all.retain(|volume| !claimed.contains(&volume["name"]));
     all.extend(
         names.into_iter().map(|name| json!({"name": name, "persistentVolumeClaim": {"claimName": name}})),
     );
@@ -337,8 +339,7 @@ impl Strategy for PodTemplate {
         // Earlier releases stored them without defaults, and some mistakes show only with them.
         if let Some(mut old) = old.filter(|_| !errors.is_empty()).cloned() {
             self.default(&mut old);
-            let before = self.validate(&old, None);
-            errors.retain(|error| !before.iter().any(|known| same_mistake(known, error)));
+            forgive(&mut errors, &self.validate(&old, None));
         }
         errors
     }

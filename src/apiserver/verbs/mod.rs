@@ -29,7 +29,7 @@ use api::{
 };
 use axum::{extract::Request, response::Response};
 use bytes::Bytes;
-use std::sync::Arc;
+use std::{collections::HashSet, sync::Arc};
 use tokio::{
     runtime::{Handle, RuntimeFlavor},
     task::block_in_place,
@@ -132,7 +132,7 @@ fn by_schema(r: &Resource, new: &Object, old: Option<&Object>) -> Vec<FieldError
         || Handle::try_current().is_ok_and(|tokio| tokio.runtime_flavor() == RuntimeFlavor::MultiThread);
     let mut errors = if schema.has_rules() && can_block() { block_in_place(validate) } else { validate() };
     if let Some(old) = old.filter(|_| !r.custom && !errors.is_empty()) {
-        let before = schema.validate_object(old, None);
+        let before: HashSet<FieldError> = schema.validate_object(old, None).into_iter().collect();
         errors.retain(|error| !before.contains(error));
     }
     errors.retain(|error| !left_to_kind(r, error));

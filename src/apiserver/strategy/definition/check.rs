@@ -12,6 +12,7 @@ use api::{
     name,
 };
 use serde_json::{Value, json};
+use std::collections::HashSet;
 
 type Errors = Vec<FieldError>;
 
@@ -34,7 +35,7 @@ pub(super) fn definition(new: &Object, old: Option<&Object>) -> Errors {
 fn new_in(new: &Object, old: Option<&Object>, check: fn(&Object) -> Errors) -> Errors {
     let mut errors = check(new);
     if let Some(old) = old.filter(|_| !errors.is_empty()) {
-        let before = check(old);
+        let before: HashSet<FieldError> = check(old).into_iter().collect();
         errors.retain(|error| !before.contains(error));
     }
     errors
@@ -157,7 +158,7 @@ fn versions(new: &Object, spec: &Path, errors: &mut Errors) {
         let text = "must have exactly one version marked as storage version";
         errors.push(FieldError::invalid(&path, json!(names), text));
     }
-    if (1..names.len()).any(|i| names[..i].contains(&names[i])) {
+    if names.iter().collect::<HashSet<_>>().len() < names.len() {
         errors.push(FieldError::invalid(&path, json!(names), "must contain unique version names"));
     }
     // Kubernetes keeps the first version's name a second time.
@@ -209,12 +210,14 @@ fn stored(new: &Object) -> Errors {
         return vec![FieldError::invalid(&path, Value::Null, "must have at least one stored version")];
     }
     let name = |name: &Value| name.as_str().unwrap_or_default().to_owned();
-    let unknown = versions.iter().filter(|v| v["storage"] == true && !stored.contains(&v["name"]));
+    let listed: HashSet<&Value> = stored.iter().collect();
+    let defined: HashSet<&Value> = versions.iter().map(|version| &version["name"]).collect();
+    let unknown = versions.iter().filter(|v| v["storage"] == true && !listed.contains(&v["name"]));
     let unknown = unknown.map(|version| {
         let text = format!("must have the storage version {}", name(&version["name"]));
         FieldError::invalid(&path, json!(stored), text)
     });
-    let missing = stored.iter().enumerate().filter(|(_, name)| !versions.iter().any(|v| v["name"] == **name));
+    let missing = stored.iter().enumerate().filter(|(_, name)| !defined.contains(*name));
     let missing = missing.map(|(i, version)| {
         let v = name(version);
         let text = format!(

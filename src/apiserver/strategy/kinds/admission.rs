@@ -12,6 +12,7 @@ use api::{
     name,
 };
 use serde_json::{Map, Value};
+use std::collections::HashSet;
 
 const GROUP: &str = "admissionregistration.k8s.io";
 const COUNTED: Simple = Simple { generation: true, ..PLAIN };
@@ -228,14 +229,16 @@ fn wildcards(rule: &Map<String, Value>, path: &Path, errors: &mut Vec<FieldError
         }
     }
     let (resources, path) = (texts(rule, "resources"), path.child("resources"));
+    let mut earlier: HashSet<&str> = HashSet::new();
     for (i, resource) in resources.iter().enumerate() {
         let Some((main, sub)) = resource.split_once('/') else { continue };
         for wide in [format!("{main}/*"), format!("*/{sub}")] {
-            if resources[..i].contains(&wide.as_str()) {
+            if earlier.contains(wide.as_str()) {
                 let why = format!("if '{wide}' is present, must not specify {resource}");
                 errors.push(FieldError::invalid(&path.index(i), *resource, why));
             }
         }
+        earlier.insert(resource);
     }
     let whole = resources.iter().any(|resource| *resource != "*" && !resource.contains('/'));
     if resources.len() > 1 && resources.contains(&"*/*") {

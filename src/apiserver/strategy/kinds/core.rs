@@ -11,6 +11,7 @@ use api::{
     name,
 };
 use serde_json::{Map, Value};
+use std::collections::HashSet;
 
 type Json = Map<String, Value>;
 
@@ -141,9 +142,9 @@ const NODE: &[Check] = &[
 
 fn distinct_taints(spec: &Json, path: &Path, errors: &mut Vec<FieldError>) {
     let taints = spec.get("taints").and_then(Value::as_array).map_or(&[][..], Vec::as_slice);
-    let same = |a: &Value, b: &Value| a.get("key") == b.get("key") && a.get("effect") == b.get("effect");
+    let mut seen = HashSet::new();
     for (i, taint) in taints.iter().enumerate() {
-        if taints[..i].iter().any(|other| same(other, taint)) {
+        if !seen.insert((taint.get("key"), taint.get("effect"))) {
             let mut error = FieldError::duplicate(&path.child("taints").index(i), taint.clone());
             error.detail = "taints must be unique by key and effect pair".to_owned();
             errors.push(error);

@@ -14,6 +14,7 @@ use api::{
     name,
 };
 use serde_json::{Map, Value};
+use std::collections::HashSet;
 
 type Json = Map<String, Value>;
 
@@ -122,16 +123,16 @@ fn known_requests(devices: &Json, path: &Path, errors: &mut Vec<FieldError>) {
     let list =
         |map: &Json, field: &str| map.get(field).and_then(Value::as_array).cloned().unwrap_or_default();
     let name = |value: &Value| value.get("name").and_then(Value::as_str).unwrap_or_default().to_owned();
-    let mut known = Vec::new();
+    let mut known = HashSet::new();
     for request in list(devices, "requests") {
         let parts = request.as_object().map(|request| list(request, "firstAvailable")).unwrap_or_default();
         known.extend(parts.iter().map(|part| format!("{}/{}", name(&request), name(part))));
-        known.push(name(&request));
+        known.insert(name(&request));
     }
     for field in ["constraints", "config"] {
         for (i, item) in list(devices, field).iter().filter_map(Value::as_object).enumerate() {
             for (j, wanted) in list(item, "requests").iter().enumerate() {
-                if !wanted.as_str().is_some_and(|wanted| known.iter().any(|name| name == wanted)) {
+                if !wanted.as_str().is_some_and(|wanted| known.contains(wanted)) {
                     let path = path.child(field).index(i).child("requests").index(j);
                     let why = "must be the name of a request in the claim or the name of a request and a subrequest separated by '/'";
                     errors.push(FieldError::invalid(&path, wanted.clone(), why));

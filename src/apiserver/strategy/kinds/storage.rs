@@ -5,7 +5,7 @@ use super::{
     rules::{Check, IMMUTABLE, Rule, has, text, texts},
     simple::{PLAIN, Simple},
 };
-use crate::strategy::sources::driver;
+use crate::strategy::{sources::driver, values::by_field};
 use api::{
     Object,
     field::{FieldError, Path},
@@ -158,9 +158,9 @@ fn drivers_stay(new: &Object, old: &Object, errors: &mut Vec<FieldError>) {
         driver.as_object_mut().map(|driver| driver.remove("allocatable"));
         driver
     };
+    let before = by_field(old.list_at("spec.drivers"), "name");
     for driver in new.list_at("spec.drivers") {
-        let before = old.list_at("spec.drivers").iter().find(|other| other["name"] == driver["name"]);
-        if before.is_some_and(|before| fixed(before) != fixed(driver)) {
+        if before.get(&driver["name"]).is_some_and(|before| fixed(before) != fixed(driver)) {
             let path = Path::new("spec").child("drivers");
             errors.push(FieldError::invalid(&path, driver.clone(), "field is immutable"));
         }

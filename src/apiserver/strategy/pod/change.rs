@@ -4,13 +4,14 @@
 use super::{Json, MIRROR, qos_class};
 use crate::strategy::{
     rules::{has, text},
-    values::{items, list, map, number, same},
+    values::{by_field, by_name, items, list, map, number, same},
 };
 use api::{
     Object,
     field::{FieldError, Path},
 };
 use serde_json::{Value, json};
+use std::collections::{BTreeMap, HashSet};
 
 const UPDATE_TEXT: &str = "pod updates may not change fields other than `spec.containers[*].image`,`spec.initContainers[*].image`,`spec.activeDeadlineSeconds`,`spec.tolerations` (only additions to existing tolerations),`spec.terminationGracePeriodSeconds` (allow it to be set to 1 if it was previously negative)";
 const LISTS: [&str; 2] = ["containers", "initContainers"];
@@ -98,25 +99,21 @@ fn deadline(before: &Json, after: &Json, at: &Path, errors: &mut Vec<FieldError>
 }
 
 fn tolerations(before: &Json, after: &Json, at: &Path, errors: &mut Vec<FieldError>) {
-    let timeless = |toleration: &Json| {
-        let mut toleration = toleration.clone();
-        toleration.remove("tolerationSeconds");
-        Value::Object(toleration)
-    };
-    let kept: Vec<Value> = items(after, "tolerations").into_iter().map(timeless).collect();
-    let lost = |old: &&Json| !kept.iter().any(|new| same(Some(new), Some(&timeless(old))));
-    if items(before, "tolerations").iter().any(lost) {
+    fn timeless(toleration: &Json) -> BTreeMap<&String, &Value> {
+        toleration.iter().filter(|(field, value)| *field != "tolerationSeconds" && !value.is_null()).collect()
+    }
+    let kept: HashSet<_> = items(after, "tolerations").into_iter().map(timeless).collect();
+    if items(before, "tolerations").into_iter().any(|old| !kept.contains(&timeless(old))) {
         let why = "existing toleration can not be modified except its tolerationSeconds";
         errors.push(FieldError::forbidden(at, why));
     }
 }
 
 fn gates(before: &Json, after: &Json, at: &Path, errors: &mut Vec<FieldError>) {
-    let known: Vec<&str> =
-        items(before, "schedulingGates").into_iter().map(|gate| text(gate, "name")).collect();
+    let known = by_name(before, "schedulingGates");
     for (i, gate) in items(after, "schedulingGates").into_iter().enumerate() {
         let name = text(gate, "name");
-        if !known.contains(&name) {
+        if !known.contains_key(name) {
             let why = format!("only deletion is allowed, but found new scheduling gate '{name}'");
             errors.push(FieldError::forbidden(&at.index(i).child("name"), why));
         }
@@ -176,11 +173,11 @@ pub(super) fn ephemeral(new: &Object, old: &Object) -> Vec<FieldError> {
         return vec![FieldError::forbidden(&Path::root(), "static pods do not support ephemeral containers")];
     }
     let path = Path::new("spec").child("ephemeralContainers");
-    let after = new.list_at("spec.ephemeralContainers");
+    let after = by_field(new.list_at("spec.ephemeralContainers"), "name");
     let mut errors = Vec::new();
     for old in old.list_at("spec.ephemeralContainers") {
         let name = old["name"].as_str().unwrap_or_default();
-        let what = match after.iter().find(|new| new["name"] == old["name"]) {
+        let what = match after.get(&old["name"]).copied() {
             None => "removed",
             Some(new) if !same(Some(old), Some(new)) => "changed",
             Some(_) => continue,

@@ -5,7 +5,7 @@ use super::{Json, change::annotations};
 use crate::strategy::{
     formats::parse_address,
     rules::{Check, Rule, check, text},
-    values::{items, list, map, number},
+    values::{by_name, items, list, map, number},
 };
 use api::{
     Object,
@@ -23,26 +23,24 @@ const STATUS: &[Check] =
 pub(super) fn validate(new: &Object, old: &Object) -> Vec<FieldError> {
     let mut errors = annotations(new, old);
     let (path, none) = (Path::new("status"), Json::new());
-    let part = |pod: &Object, field: &str| pod.map_at(field).unwrap_or(&none).clone();
-    let (before, after, spec) = (part(old, "status"), part(new, "status"), part(old, "spec"));
-    check(&after, &path, STATUS, &mut errors);
-    conditions(&after, &path.child("conditions"), &mut errors);
-    let (promised, class) = (text(&before, "qosClass"), text(&after, "qosClass"));
+    let parts = [(old, "status"), (new, "status"), (old, "spec")];
+    let [before, after, spec] = parts.map(|(pod, field)| pod.map_at(field).unwrap_or(&none));
+    check(after, &path, STATUS, &mut errors);
+    conditions(after, &path.child("conditions"), &mut errors);
+    let (promised, class) = (text(before, "qosClass"), text(after, "qosClass"));
     if !promised.is_empty() && class != promised {
         errors.push(FieldError::invalid(&path.child("qosClass"), class, "field is immutable"));
     }
-    nominated(&before, &after, &spec, &path.child("nominatedNodeName"), &mut errors);
-    let containers = items(&spec, "containers");
-    let begins_again = |name: &str, code: i64| {
-        let container = containers.iter().find(|container| text(container, "name") == name);
-        restarts(container.unwrap_or(&&none), &spec, code)
-    };
-    revived(&before, &after, "containerStatuses", begins_again, &mut errors);
+    nominated(before, after, spec, &path.child("nominatedNodeName"), &mut errors);
+    let containers = by_name(spec, "containers");
+    let begins_again =
+        |name: &str, code: i64| restarts(containers.get(name).copied().unwrap_or(&none), spec, code);
+    revived(before, after, "containerStatuses", begins_again, &mut errors);
     // Init containers are not looked at: with a new sandbox, all begin again.
-    revived(&before, &after, "ephemeralContainerStatuses", |_, _| false, &mut errors);
-    claims(&after, &spec, &path.child("resourceClaimStatuses"), &mut errors);
+    revived(before, after, "ephemeralContainerStatuses", |_, _| false, &mut errors);
+    claims(after, spec, &path.child("resourceClaimStatuses"), &mut errors);
     for field in ["podIPs", "hostIPs"] {
-        addresses(&before, &after, field, &path.child(field), &mut errors);
+        addresses(before, after, field, &path.child(field), &mut errors);
     }
     errors
 }
@@ -76,11 +74,11 @@ fn revived(
     begins_again: impl Fn(&str, i64) -> bool,
     errors: &mut Vec<FieldError>,
 ) {
-    let (path, after) = (Path::new("status").child(field), items(after, field));
+    let (path, after) = (Path::new("status").child(field), by_name(after, field));
     let end = |status: &Json| map(status, "state").and_then(|state| map(state, "terminated")).cloned();
     for (i, old) in items(before, field).into_iter().enumerate() {
         let (name, Some(ended)) = (text(old, "name"), end(old)) else { continue };
-        let now = after.iter().find(|new| text(new, "name") == name);
+        let now = after.get(name).copied();
         let code = number(&ended, "exitCode").unwrap_or(0);
         if now.is_some_and(|new| end(new).is_none()) && !begins_again(name, code) {
             let why = "may not be transitioned to non-terminated state";
@@ -136,7 +134,7 @@ fn addresses(before: &Json, after: &Json, field: &str, path: &Path, errors: &mut
     let all = |status: &Json| -> Vec<String> {
         items(status, field).into_iter().map(|address| text(address, "ip").to_owned()).collect()
     };
-    let (known, now) = (all(before), all(after));
+    let (known, now): (HashSet<String>, _) = (all(before).into_iter().collect(), all(after));
     if let ("hostIPs", Some(first)) = (field, now.first())
         && text(after, "hostIP") != first
     {

@@ -9,7 +9,7 @@ use api::{
     name,
 };
 use serde_json::{Map, Value};
-use std::collections::HashSet;
+use std::collections::{HashMap, HashSet};
 
 type Json = Map<String, Value>;
 
@@ -141,9 +141,9 @@ const TERM: &[Check] = &[
 fn validate_pod_term(term: &Json, at: &Path, errors: &mut Vec<FieldError>) {
     check(term, at, TERM, errors);
     validate_keys(term, at, errors);
-    let mismatched = texts(term, "mismatchLabelKeys");
+    let mismatched: HashSet<&str> = texts(term, "mismatchLabelKeys").into_iter().collect();
     for (i, key) in texts(term, "matchLabelKeys").into_iter().enumerate() {
-        if mismatched.contains(&key) {
+        if mismatched.contains(key) {
             let why = "exists in both matchLabelKeys and mismatchLabelKeys";
             errors.push(FieldError::invalid(&at.child("matchLabelKeys").index(i), key, why));
         }
@@ -164,11 +164,12 @@ fn validate_keys(term: &Json, at: &Path, errors: &mut Vec<FieldError>) {
         }
     }
     let (Some(selector), keys) = (map(term, "labelSelector"), texts(term, "matchLabelKeys")) else { return };
+    let places: HashMap<&str, usize> = keys.into_iter().zip(0..).collect();
     let mut selected: HashSet<&str> =
         map(selector, "matchLabels").into_iter().flat_map(Json::keys).map(String::as_str).collect();
     for key in items(selector, "matchExpressions").into_iter().map(|requirement| text(requirement, "key")) {
         // In a pod, the first requirement for the key is the one that the key itself has brought.
-        if let (false, Some(i)) = (selected.insert(key), keys.iter().rposition(|other| *other == key)) {
+        if let (false, Some(i)) = (selected.insert(key), places.get(key).copied()) {
             let why = "exists in both matchLabelKeys and labelSelector";
             errors.push(FieldError::invalid(&at.index(i), key, why));
         }

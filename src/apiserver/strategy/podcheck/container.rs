@@ -54,6 +54,9 @@ pub(super) fn validate(
         errors.push(FieldError::forbidden(&path.child("ephemeralContainers"), why));
     }
     let grace = number(spec, "terminationGracePeriodSeconds");
+    let claims = resources::Claims::of(spec);
+    let others = ["containers", "initContainers"].into_iter().flat_map(|field| list(spec, field));
+    let targets: HashSet<&str> = others.filter_map(|other| other["name"].as_str()).collect();
     for (field, at, container) in super::containers(spec, path) {
         check(container, &at, CONTAINER, errors);
         let image = text(container, "image");
@@ -64,10 +67,10 @@ pub(super) fn validate(
         validate_ports(container, &at.child("ports"), errors);
         environment::validate(container, volumes, &at, errors);
         volume::validate_mounts(container, volumes, &at, errors);
-        resources::validate_container(spec, container, &at, errors);
+        resources::validate_container(spec, &claims, container, &at, errors);
         security::validate_container(spec, container, &at.child("securityContext"), errors);
         match field {
-            "ephemeralContainers" => validate_ephemeral(spec, container, &at, errors),
+            "ephemeralContainers" => validate_ephemeral(&targets, container, &at, errors),
             "initContainers" if text(container, "restartPolicy") != "Always" => {
                 probe::validate_restarts(container, &at, errors);
                 validate_init(container, &at, errors);
@@ -140,7 +143,7 @@ fn validate_init(container: &Json, path: &Path, errors: &mut Vec<FieldError>) {
     }
 }
 
-fn validate_ephemeral(spec: &Json, container: &Json, path: &Path, errors: &mut Vec<FieldError>) {
+fn validate_ephemeral(targets: &HashSet<&str>, container: &Json, path: &Path, errors: &mut Vec<FieldError>) {
     const WHY: &str = "cannot be set for an Ephemeral Container";
     let set = |field: &str| container.get(field).is_some_and(|value| !is_empty(value));
     for field in NOT_EPHEMERAL.into_iter().filter(|field| set(field)) {
@@ -152,8 +155,7 @@ fn validate_ephemeral(spec: &Json, container: &Json, path: &Path, errors: &mut V
         }
     }
     let target = text(container, "targetContainerName");
-    let mut others = ["containers", "initContainers"].into_iter().flat_map(|field| list(spec, field));
-    if !target.is_empty() && !others.any(|other| other["name"] == target) {
+    if !target.is_empty() && !targets.contains(target) {
         errors.push(FieldError::not_found(&path.child("targetContainerName"), target));
     }
 }

@@ -1,18 +1,22 @@
 //! Warnings about files of a volume that take each other's place: `a` beside `a`, or beside `a/b`. The kubelet writes
 //! one of them, or fails.
 
-use crate::strategy::{
-    rules::{has, text},
-    values::{items, map},
+use crate::{
+    strategy::{
+        rules::{has, text},
+        values::{items, map},
+    },
+    warnings::MOST_HEADERS,
 };
 use serde_json::{Map, Value};
+use std::rc::Rc;
 
 type Json = Map<String, Value>;
 
 /// A file and, in a volume of several sources, the source that it comes from.
-type File = (String, String);
+type File<'a> = (&'a str, Rc<str>);
 
-/// The warnings about a pod's volumes.
+/// The warnings about a pod's volumes. Files may collide each with each: no more pairs are named than an answer shows.
 pub(super) fn overlaps(spec: &Json) -> Vec<String> {
     let mut found = Vec::new();
     for volume in items(spec, "volumes") {
@@ -24,14 +28,16 @@ pub(super) fn overlaps(spec: &Json) -> Vec<String> {
         ] {
             let Some(source) = map(volume, kind) else { continue };
             let what = titled(what, text(source, named));
-            found.extend(collisions(files(source, "")).iter().map(|both| tell(name, &what, both)));
+            let pairs = collisions(files(source, ""), MOST_HEADERS.saturating_sub(found.len()));
+            found.extend(pairs.iter().map(|both| tell(name, &what, both)));
         }
         let sources = map(volume, "projected").map(|all| items(all, "sources")).unwrap_or_default();
         if sources.iter().any(|source| source.keys().all(|kind| !has(source, kind))) {
             found.push(format!("volume {name:?} (Projected) has no sources provided"));
         }
         let all = sources.into_iter().flat_map(projected).collect();
-        found.extend(collisions(all).iter().map(|both| tell(name, "Projected", both)));
+        let pairs = collisions(all, MOST_HEADERS.saturating_sub(found.len()));
+        found.extend(pairs.iter().map(|both| tell(name, "Projected", both)));
     }
     found
 }
@@ -44,20 +50,21 @@ fn titled(what: &str, name: &str) -> String {
     if what == "DownwardAPI" { what.to_owned() } else { format!("{what} {name:?}") }
 }
 
-fn files(source: &Json, from: &str) -> Vec<File> {
-    items(source, "items").into_iter().map(|item| (text(item, "path").to_owned(), from.to_owned())).collect()
+fn files<'a>(source: &'a Json, from: &str) -> Vec<File<'a>> {
+    let from: Rc<str> = from.into();
+    items(source, "items").into_iter().map(|item| (text(item, "path"), from.clone())).collect()
 }
 
 /// The files of one source among several.
-fn projected(source: &Json) -> Vec<File> {
+fn projected(source: &Json) -> Vec<File<'_>> {
     for (kind, what) in [("configMap", "ConfigMap"), ("secret", "Secret"), ("downwardAPI", "DownwardAPI")] {
         if let Some(source) = map(source, kind) {
             return files(source, &titled(what, text(source, "name")));
         }
     }
     let one = |kind: &str, field: &str, from: String| {
-        let path = map(source, kind).map_or("", |source| text(source, field)).to_owned();
-        (path, from)
+        let path = map(source, kind).map_or("", |source| text(source, field));
+        (path, Rc::<str>::from(from))
     };
     let bundle = map(source, "clusterTrustBundle");
     let named = |field: &'static str| bundle.map_or("", |bundle| text(bundle, field));
@@ -71,24 +78,33 @@ fn projected(source: &Json) -> Vec<File> {
     ]
 }
 
-/// Each file with those before it that it collides with.
-fn collisions(files: Vec<File>) -> Vec<String> {
-    let shown = |(path, from): &File| match from.as_str() {
-        "" => format!("{path:?}"),
-        from => format!("{path:?} ({from})"),
-    };
-    let (mut found, mut before): (Vec<String>, Vec<File>) = (Vec::new(), Vec::new());
-    for (path, from) in files {
-        let file = (path.trim_end_matches('/').to_owned(), from);
-        if file.0.is_empty() {
-            continue;
+/// Each file with those before it that it collides with, up to `most` pairs.
+fn collisions(mut files: Vec<File<'_>>, most: usize) -> Vec<String> {
+    files.iter_mut().for_each(|(path, _)| *path = path.trim_end_matches('/'));
+    let path = |i: usize| files[i].0;
+    let mut order: Vec<usize> = (0..files.len()).filter(|i| !path(*i).is_empty()).collect();
+    // By segments, so that all that lies below a path follows it at once: as texts, `a.b` comes between `a` and `a/b`.
+    order.sort_by(|a, b| path(*a).split('/').cmp(path(*b).split('/')));
+    let (mut pairs, mut above) = (Vec::new(), Vec::<usize>::new());
+    for i in order {
+        while above.last().is_some_and(|last| !is_within(path(i), path(*last))) {
+            above.pop();
         }
-        let below = |one: &str, other: &str| format!("{one}/").starts_with(&format!("{other}/"));
-        let hit = before.iter().filter(|known| below(&known.0, &file.0) || below(&file.0, &known.0));
-        found.extend(hit.map(|known| format!("{} with {}", shown(&file), shown(known))));
-        before.push(file);
+        let room = most - pairs.len();
+        pairs.extend(above.iter().take(room).map(|other| (i.max(*other), i.min(*other))));
+        above.push(i);
     }
-    found
+    pairs.sort_unstable();
+    let shown = |i: usize| match &*files[i].1 {
+        "" => format!("{:?}", path(i)),
+        from => format!("{:?} ({from})", path(i)),
+    };
+    pairs.into_iter().map(|(later, earlier)| format!("{} with {}", shown(later), shown(earlier))).collect()
+}
+
+/// Whether a path is another one or lies below it.
+fn is_within(path: &str, other: &str) -> bool {
+    path.strip_prefix(other).is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
 }
 
 #[cfg(test)]
@@ -112,6 +128,13 @@ mod tests {
                 r#"volume "v" (ConfigMap "m"): overlapping paths: "a/b" with "a""#,
                 r#"volume "v" (ConfigMap "m"): overlapping paths: "a" with "a""#,
                 r#"volume "v" (ConfigMap "m"): overlapping paths: "a" with "a/b""#,
+            ],
+        );
+        check(
+            json!({"secret": {"secretName": "s", "items": files(&["a/b", "a.b", "a/c", "a"])}}),
+            &[
+                r#"volume "v" (Secret "s"): overlapping paths: "a" with "a/b""#,
+                r#"volume "v" (Secret "s"): overlapping paths: "a" with "a/c""#,
             ],
         );
         check(

@@ -23,7 +23,34 @@ enum Owner {
     Pod,
 }
 
-pub(super) fn validate_container(spec: &Json, container: &Json, path: &Path, errors: &mut Vec<FieldError>) {
+/// The claims of a pod, which its containers may name.
+pub(super) struct Claims<'a> {
+    names: HashSet<&'a str>,
+    /// Their list for errors. Each wrong name repeats it, so a long one is cut.
+    listed: String,
+}
+
+impl<'a> Claims<'a> {
+    pub(super) fn of(spec: &'a Json) -> Self {
+        const SHOWN: usize = 1024;
+        let names: Vec<&str> =
+            items(spec, "resourceClaims").into_iter().map(|claim| text(claim, "name")).collect();
+        let mut listed = names.join(", ");
+        if listed.len() > SHOWN {
+            listed.truncate(listed.floor_char_boundary(SHOWN));
+            listed.push_str(" ...");
+        }
+        Self { names: names.into_iter().collect(), listed }
+    }
+}
+
+pub(super) fn validate_container(
+    spec: &Json,
+    claims: &Claims<'_>,
+    container: &Json,
+    path: &Path,
+    errors: &mut Vec<FieldError>,
+) {
     const POLICY: &[Check] = &[
         ("resourceName", Rule::Required("")),
         ("resourceName", Rule::OneOf(&["cpu", "memory"])),
@@ -33,7 +60,7 @@ pub(super) fn validate_container(spec: &Json, container: &Json, path: &Path, err
     if let Some(resources) = map(container, "resources") {
         let at = path.child("resources");
         validate_lists(resources, Owner::Container, &at, errors);
-        validate_claims(spec, resources, &at.child("claims"), errors);
+        validate_claims(claims, resources, &at.child("claims"), errors);
     }
     let mut names = HashSet::new();
     for (i, policy) in items(container, "resizePolicy").into_iter().enumerate() {
@@ -131,9 +158,7 @@ fn validate_lists(resources: &Json, owner: Owner, path: &Path, errors: &mut Vec<
     }
 }
 
-fn validate_claims(spec: &Json, resources: &Json, path: &Path, errors: &mut Vec<FieldError>) {
-    let known: Vec<&str> =
-        items(spec, "resourceClaims").into_iter().map(|claim| text(claim, "name")).collect();
+fn validate_claims(known: &Claims<'_>, resources: &Json, path: &Path, errors: &mut Vec<FieldError>) {
     let mut seen = HashSet::new();
     for (i, claim) in items(resources, "claims").into_iter().enumerate() {
         let (at, name, request) = (path.index(i), text(claim, "name"), text(claim, "request"));
@@ -144,11 +169,11 @@ fn validate_claims(spec: &Json, resources: &Json, path: &Path, errors: &mut Vec<
         if !seen.insert((name, request)) || (!request.is_empty() && seen.contains(&(name, ""))) {
             errors.push(FieldError::duplicate(&at, name));
         }
-        if !known.contains(&name) {
+        if !known.names.contains(name) {
             let mut error = FieldError::not_found(&at, name);
-            error.detail = match known.as_slice() {
-                [] => "must be one of the names in pod.spec.resourceClaims which is empty".into(),
-                names => format!("must be one of the names in pod.spec.resourceClaims: {}", names.join(", ")),
+            error.detail = match known.names.is_empty() {
+                true => "must be one of the names in pod.spec.resourceClaims which is empty".into(),
+                false => format!("must be one of the names in pod.spec.resourceClaims: {}", known.listed),
             };
             errors.push(error);
         }

@@ -6,6 +6,7 @@ use super::{
     rules::{has, quantity, text, texts},
     values::{items, list, map, number},
 };
+use crate::warnings::MOST_HEADERS;
 use api::{Object, field::Path, name};
 use serde_json::Value;
 use std::collections::{HashMap, HashSet};
@@ -275,14 +276,18 @@ fn variables(container: &Json, at: &Path, found: &mut Vec<String>) {
     }
 }
 
+/// Definitions of one port may clash each with each: a port is compared with the first ones of its number, until an
+/// answer is full.
 fn ports(spec: &Json, at: &Path, found: &mut Vec<String>) {
     let mut seen: HashMap<(i64, &str), Vec<(Path, &Json)>> = HashMap::new();
     let mut names: HashMap<&str, Path> = HashMap::new();
-    let mut by_name = Vec::new();
+    let (mut by_name, full) = (Vec::new(), found.len() + MOST_HEADERS);
     for (_, at, container) in super::containers(spec, at) {
         for (i, port) in list(container, "ports").filter_map(Value::as_object).enumerate() {
+            if found.len() >= full {
+                return;
+            }
             let at = at.child("ports").index(i);
-            let host = |port: &Json| (number(port, "hostPort").unwrap_or(0), text(port, "hostIP").to_owned());
             let ((outside, address), inside) = (host(port), number(port, "containerPort").unwrap_or(0));
             if !address.is_empty() && outside == 0 {
                 found.push(format!("{at}: hostIP set without hostPort: {}", shown(port)));
@@ -300,7 +305,9 @@ fn ports(spec: &Json, at: &Path, found: &mut Vec<String>) {
                 };
                 found.push(format!("{at}: {what} port definition with {place}"));
             }
-            others.push((at.clone(), port));
+            if others.len() < MOST_HEADERS {
+                others.push((at.clone(), port));
+            }
             let name = text(port, "name");
             if let Some(first) = names.get(name).filter(|_| !name.is_empty()) {
                 by_name.push(format!(
@@ -312,6 +319,11 @@ fn ports(spec: &Json, at: &Path, found: &mut Vec<String>) {
         }
     }
     found.extend(by_name);
+}
+
+/// Port and address on the node.
+fn host(port: &Json) -> (i64, &str) {
+    (number(port, "hostPort").unwrap_or(0), text(port, "hostIP"))
 }
 
 /// A port as Kubernetes prints it.

@@ -7,7 +7,7 @@ use api::{
     field::{FieldError, Path},
 };
 use serde_json::{Value, json};
-use std::collections::BTreeSet;
+use std::collections::{BTreeSet, HashMap};
 
 const ADDRESS: &str = "spec.clusterIP";
 const ADDRESSES: &str = "spec.clusterIPs";
@@ -79,12 +79,14 @@ fn inherit_address(new: &mut Object, old: &Object) {
 /// A port keeps its node port as long as it keeps its name, unless another port has taken that number.
 fn inherit_ports(new: &mut Object, old: &Object) {
     let used: BTreeSet<u64> = node_ports(old).intersection(&node_ports(new)).copied().collect();
-    let before = old.list_at("spec.ports").to_vec();
+    let named = old
+        .list_at("spec.ports")
+        .iter()
+        .map(|port| (port["name"].as_str().unwrap_or_default(), node_port(port)));
+    let before: HashMap<&str, u64> = named.collect();
     let ports = new.get_mut("spec.ports").and_then(Value::as_array_mut);
     for port in ports.into_iter().flatten().filter(|port| node_port(port) == 0) {
-        let name = port["name"].as_str().unwrap_or_default().to_owned();
-        let named = |other: &&Value| other["name"].as_str().unwrap_or_default() == name;
-        let number = before.iter().rfind(named).map_or(0, node_port);
+        let number = before.get(port["name"].as_str().unwrap_or_default()).copied().unwrap_or(0);
         if number != 0 && !used.contains(&number) {
             port["nodePort"] = json!(number);
         }

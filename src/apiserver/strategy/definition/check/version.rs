@@ -7,6 +7,7 @@ use api::{
     name,
 };
 use serde_json::Value;
+use std::collections::HashSet;
 
 /// Checks a part of a version, which is at this path.
 pub(super) type Part = fn(&Value, &Path, &mut Errors);
@@ -134,7 +135,7 @@ pub(super) fn columns(version: &Value, path: &Path, errors: &mut Errors) {
 }
 
 pub(super) fn selectable(version: &Value, path: &Path, errors: &mut Errors) {
-    let mut seen = Vec::new();
+    let mut seen = HashSet::new();
     for (i, field) in version["selectableFields"].as_array().into_iter().flatten().enumerate() {
         let (at, value) = (path.index(i).child("jsonPath"), field["jsonPath"].as_str().unwrap_or_default());
         if value.is_empty() {
@@ -161,9 +162,8 @@ pub(super) fn selectable(version: &Value, path: &Path, errors: &mut Errors) {
                  are allowed.",
             );
         }
-        match seen.contains(&value) {
-            true => errors.push(FieldError::duplicate(&at, value)),
-            false => seen.push(value),
+        if !seen.insert(value) {
+            errors.push(FieldError::duplicate(&at, value));
         }
     }
     if seen.len() > SELECTABLE {
