@@ -16,6 +16,7 @@ mod syntax;
 pub mod types;
 pub mod values;
 
+use crate::stack::deep;
 use cel::{
     Context, ExecutionError,
     common::{
@@ -25,6 +26,7 @@ use cel::{
     context::VariableResolver,
     parser::PrattParser,
 };
+use library::regexes::{self, Literals};
 use serde_json::Value;
 use std::collections::BTreeSet;
 use types::{Field, Type};
@@ -35,8 +37,6 @@ pub use library::authorization;
 /// Size limit of an expression, characters, and how deep it may nest.
 const LONGEST: usize = 100_000;
 const DEEPEST: u16 = 250;
-/// Stack that suffices for the deepest expression, bytes.
-const STACK: usize = 64 << 20;
 /// Expressions up to this depth are evaluated on the caller's stack, of which threads have 2 MB: a step of the interpreter
 /// takes 30 kB in a debug build, less in others.
 const SHALLOW: usize = if cfg!(debug_assertions) { 16 } else { 40 };
@@ -55,6 +55,7 @@ pub struct Program {
     /// Names of the variables that it uses.
     names: BTreeSet<String>,
     deep: bool,
+    patterns: Literals,
     /// The type of its result.
     pub gives: Type,
     /// The most that an evaluation can cost, if the sizes of its variables are known.
@@ -70,15 +71,6 @@ pub enum Failure {
     /// It took longer than one evaluation may.
     #[error("operation cancelled: actual cost limit exceeded")]
     Dear,
-}
-
-/// Runs `work` in a thread with a large stack.
-fn deep<T: Send>(work: impl FnOnce() -> Result<T, String> + Send) -> Result<T, String> {
-    std::thread::scope(|scope| {
-        let thread = std::thread::Builder::new().name("cel".into()).stack_size(STACK);
-        let thread = thread.spawn_scoped(scope, work).map_err(|error| error.to_string())?;
-        thread.join().unwrap_or_else(|_| Err("internal error".into()))
-    })
 }
 
 fn parser() -> PrattParser {
@@ -124,10 +116,13 @@ impl Program {
             return Err(too_deep());
         }
         let openings = expression.matches(['(', '[', '{', '!', '-', '?']).count();
-        match openings <= OPENINGS {
+        let program = match openings <= OPENINGS {
             true => Self::read(expression, variables, schema),
             false => deep(|| Self::read(expression, variables, schema)),
-        }
+        }?;
+        // The caller's thread knows what the other patterns of the object weigh.
+        let patterns = Literals::new(expand::patterns(&program.expression));
+        Ok(Self { patterns: patterns.map_err(|why| format!("ERROR: <input>:-1:0: {why}"))?, ..program })
     }
 
     fn read(text: &str, variables: &[(&str, Type)], schema: Option<&Field>) -> Result<Self, String> {
@@ -157,7 +152,8 @@ impl Program {
         };
         let (gives, cost) = checked.map_err(|mistakes| explain(text, places(text, mistakes)))?;
         let deep = expand::depth(&expression) > SHALLOW;
-        Ok(Self { names: expand::names(&expression), expression, deep, gives, cost })
+        let names = expand::names(&expression);
+        Ok(Self { names, expression, deep, patterns: Literals::default(), gives, cost })
     }
 
     /// Whether the expression uses a variable.
@@ -200,7 +196,7 @@ impl Program {
             budget::spend(allowed, || {
                 let mut context = Context::with_env(library::environment());
                 context.set_variable_resolver(&variables);
-                cel::Value::resolve(&self.expression, &context)
+                regexes::evaluation(&self.patterns, || cel::Value::resolve(&self.expression, &context))
             })
         };
         let (result, left) = match self.deep {

@@ -26,6 +26,7 @@ pub mod quota;
 pub mod resources;
 pub mod schema;
 pub mod selector;
+mod stack;
 pub mod status;
 pub mod storage;
 pub mod strict;

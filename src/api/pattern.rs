@@ -1,234 +1,175 @@
-//! The patterns of schemas and of CEL. They are written for Go's regular expressions, which differ from Rust's in what
-//! `\d`, `\w` and `\s` are (ASCII), in brackets within brackets and in braces that repeat nothing; here one becomes the
-//! other.
+//! The patterns of schemas and of CEL: regular expressions in Go's syntax, with Go's words for their mistakes.
+//!
+//! Keeps true: every pattern of a user is compiled here, and only after its weight is known and paid. The weight is an
+//! upper estimate of the compiled size in bytes, plus as much for work that leaves nothing behind. It follows from the
+//! text alone, so that all API servers take and refuse the same.
 
-use std::{fmt::Write, iter::Peekable, str::Chars, sync::Arc};
+mod class;
+mod scan;
+mod syntax;
+
+use std::{
+    cell::RefCell,
+    collections::HashMap,
+    sync::{Arc, LazyLock, Mutex, PoisonError},
+};
 
 use regex::{Regex, RegexBuilder};
 
-/// A compiled pattern may take so many bytes; what it needs while it runs, so many per thread.
-const SIZE: usize = 32 << 20;
+use crate::stack;
+use syntax::Translated;
+
+/// Weight limit of all different patterns of one object.
+const TOGETHER: usize = 128 << 20;
+/// Weight of the patterns that are compiled before those that nobody holds are forgotten.
+const REMEMBERED: usize = 32 << 20;
+/// Size limit of the states that a search remembers, bytes per thread.
 const SCRATCH: usize = 256 << 10;
-/// The most that Go repeats anything.
-const REPEAT: u32 = 1000;
+/// Patterns up to this depth are compiled on the caller's stack.
+const SHALLOW: usize = 12;
 
 /// A pattern, as it was written and compiled. Cheap to clone.
 #[derive(Clone, Debug)]
-pub struct Pattern(Arc<(Box<str>, Regex)>);
+pub struct Pattern(Arc<Compiled>);
+
+#[derive(Debug)]
+struct Compiled {
+    text: Arc<str>,
+    regex: Regex,
+    weight: usize,
+}
+
+/// Patterns by their text, and a sum of weights.
+#[derive(Default)]
+struct Patterns {
+    by_text: HashMap<Arc<str>, Pattern>,
+    weight: usize,
+}
+
+/// The patterns of the process, so that each is in memory once; the weight is that since the last were forgotten.
+static KNOWN: LazyLock<Mutex<Patterns>> = LazyLock::new(Mutex::default);
+
+thread_local! {
+    /// The patterns of the object that this thread checks: see [`together`].
+    static OBJECT: RefCell<Option<Patterns>> = const { RefCell::new(None) };
+}
+
+/// Runs the check of one object, whose patterns share a limit wherever they stand: in schemas or in expressions.
+pub fn together<T>(check: impl FnOnce() -> T) -> T {
+    /// The state before, which a panic has to bring back, too.
+    struct Before(Option<Patterns>);
+    impl Drop for Before {
+        fn drop(&mut self) {
+            OBJECT.set(self.0.take());
+        }
+    }
+    let _before = Before(OBJECT.replace(Some(Patterns::default())));
+    check()
+}
+
+impl Patterns {
+    fn add(&mut self, pattern: &Pattern) {
+        self.by_text.insert(pattern.0.text.clone(), pattern.clone());
+    }
+
+    /// Compiles one more pattern of an object.
+    fn compile(&mut self, text: &str) -> Result<Pattern, String> {
+        if let Some(known) = self.by_text.get(text) {
+            return Ok(known.clone());
+        }
+        let pattern = Pattern::paid(text, |weight| {
+            if self.weight + weight > TOGETHER {
+                let why = format!(
+                    "expression too large (all patterns of an object may take {} MiB when compiled; use fewer, or \
+                     lower repeat counts)",
+                    TOGETHER >> 20
+                );
+                return Err(scan::mistake(&why, text));
+            }
+            self.weight += weight;
+            Ok(())
+        })?;
+        self.add(&pattern);
+        Ok(pattern)
+    }
+
+    /// Adds a pattern of the process; returns the forgotten ones, which are freed without the lock.
+    fn remember(&mut self, pattern: &Pattern) -> Vec<Pattern> {
+        self.add(pattern);
+        self.weight += pattern.0.weight;
+        if self.weight <= REMEMBERED {
+            return Vec::new();
+        }
+        self.weight = 0;
+        let unused = self.by_text.extract_if(|_, pattern| Arc::strong_count(&pattern.0) == 1);
+        unused.map(|(_, pattern)| pattern).collect()
+    }
+}
 
 impl Pattern {
-    /// Compiles a pattern.
+    /// Compiles a pattern of a definition.
     ///
     /// # Errors
-    /// What is wrong with it.
-    pub fn new(pattern: &str) -> Result<Self, String> {
-        let parsed = translate(pattern).and_then(|text| {
-            let built = RegexBuilder::new(&text).size_limit(SIZE).dfa_size_limit(SCRATCH).build();
-            built.map_err(|error| reason(&error, pattern))
-        });
-        match parsed {
-            Ok(regex) => Ok(Self(Arc::new((pattern.into(), regex)))),
-            Err(why) => Err(format!("error parsing regexp: {why}")),
+    /// What is wrong with it; within [`together`] also that the object's patterns are too large.
+    pub fn new(text: &str) -> Result<Self, String> {
+        OBJECT.with_borrow_mut(|object| match object {
+            Some(object) => object.compile(text),
+            None => Self::paid(text, |_| Ok(())),
+        })
+    }
+
+    /// Compiles a pattern if `pay` takes its weight. The weight is the same for one that is compiled already.
+    pub(crate) fn paid(text: &str, pay: impl FnOnce(usize) -> Result<(), String>) -> Result<Self, String> {
+        let known = || KNOWN.lock().unwrap_or_else(PoisonError::into_inner);
+        let found = known().by_text.get(text).cloned();
+        if let Some(pattern) = found {
+            return pay(pattern.0.weight).map(|()| pattern);
         }
+        let translated = syntax::translate(text)?;
+        pay(translated.weight)?;
+        let regex = match translated.depth <= SHALLOW {
+            true => build(&translated, text),
+            false => stack::deep(|| build(&translated, text)),
+        }?;
+        let pattern = Self(Arc::new(Compiled { text: text.into(), regex, weight: translated.weight }));
+        let _forgotten = known().remember(&pattern);
+        Ok(pattern)
+    }
+
+    /// Whether a text has the syntax of a pattern; nothing is compiled.
+    pub(crate) fn is_well_formed(text: &str) -> bool {
+        syntax::translate(text).is_ok()
     }
 
     /// As it was written.
     pub fn as_str(&self) -> &str {
-        &self.0.0
+        &self.0.text
     }
 
     /// Whether it is somewhere in the text.
     pub fn is_match(&self, text: &str) -> bool {
-        self.0.1.is_match(text)
+        self.0.regex.is_match(text)
     }
 
     /// What it matches in the text, one after the other.
     pub fn find<'a>(&'a self, text: &'a str) -> impl Iterator<Item = &'a str> {
-        self.0.1.find_iter(text).map(|found| found.as_str())
+        self.0.regex.find_iter(text).map(|found| found.as_str())
     }
 }
 
-/// Errors of Rust's regex library about the whole pattern, and Go's words for them.
-const PARENTHESES: [(&str, &str); 2] =
-    [("unclosed group", "missing closing )"), ("unopened group", "unexpected )")];
-
-/// The library draws a picture over several lines; the reason is at its end.
-fn reason(error: &regex::Error, pattern: &str) -> String {
-    if let regex::Error::CompiledTooBig(_) = error {
-        return "expression is too large".to_owned();
-    }
-    let text = error.to_string();
-    let why = text.rsplit("error: ").next().unwrap_or_default().trim();
-    let known = PARENTHESES.iter().find(|(rust, _)| *rust == why);
-    known.map_or_else(|| why.to_owned(), |(_, go)| format!("{go}: `{pattern}`"))
-}
-
-/// What a class of Perl's is in Go: whether it is negated, and its characters within brackets.
-fn class(letter: char) -> Option<(bool, &'static str)> {
-    let characters = match letter.to_ascii_lowercase() {
-        'd' => "0-9",
-        'w' => "0-9A-Za-z_",
-        's' => r"\t\n\f\r ",
-        _ => return None,
-    };
-    Some((letter.is_ascii_uppercase(), characters))
-}
-
-fn translate(pattern: &str) -> Result<String, String> {
-    let mut out = String::with_capacity(pattern.len() + 16);
-    let mut rest = pattern.chars().peekable();
-    while let Some(c) = rest.next() {
-        match c {
-            '\\' => escape(&mut rest, &mut out)?,
-            '[' => brackets(&mut rest, &mut out)?,
-            '{' => braces(&mut rest, &mut out)?,
-            '}' => out.push_str(r"\}"),
-            '(' => {
-                let ahead: String = rest.clone().take(3).collect();
-                if let Some(look) = ["?=", "?!", "?<=", "?<!"].iter().find(|look| ahead.starts_with(**look)) {
-                    return Err(format!("invalid or unsupported Perl syntax: `({look}`"));
-                }
-                out.push('(');
-            }
-            other => out.push(other),
+fn build(translated: &Translated<'_>, text: &str) -> Result<Regex, String> {
+    let mut builder = RegexBuilder::new(&translated.text);
+    // The translation has limited the depth. The size limit holds an estimate that is too low to its word.
+    builder.nest_limit(u32::MAX).size_limit(2 * translated.weight).dfa_size_limit(SCRATCH);
+    builder.build().map_err(|error| match error {
+        regex::Error::CompiledTooBig(_) => scan::mistake(scan::TOO_LARGE, text),
+        // The names of Unicode classes are all that the translation leaves to the library.
+        _ => {
+            let unknown = translated.names.iter().find(|(name, _)| !class::exists(name));
+            scan::mistake(scan::BAD_RANGE, unknown.map_or(text, |(_, written)| written))
         }
-    }
-    Ok(out)
-}
-
-/// What follows a backslash, outside of brackets.
-fn escape(rest: &mut Peekable<Chars<'_>>, out: &mut String) -> Result<(), String> {
-    let c = rest.next().ok_or("trailing backslash at end of expression: ``")?;
-    match (c, class(c)) {
-        (_, Some((negated, characters))) => {
-            let not = if negated { "^" } else { "" };
-            let _ = write!(out, "[{not}{characters}]");
-        }
-        ('b', _) => out.push_str(r"(?-u:\b)"),
-        ('Q', _) => {
-            let all: String = rest.by_ref().collect();
-            let (literal, after) = all.split_once(r"\E").unwrap_or((&all, ""));
-            out.push_str(&regex::escape(literal));
-            out.push_str(&translate(after)?);
-        }
-        ('<' | '>', _) => out.push(c),
-        ('u' | 'U', _) => return Err(format!(r"invalid escape sequence: `\{c}`")),
-        _ => out.extend(['\\', c]),
-    }
-    Ok(())
-}
-
-/// A class in brackets: what opens another one in Rust, or combines two, is a plain character in Go.
-fn brackets(rest: &mut Peekable<Chars<'_>>, out: &mut String) -> Result<(), String> {
-    out.push('[');
-    if let Some(not) = rest.next_if_eq(&'^') {
-        out.push(not);
-    }
-    if rest.next_if_eq(&']').is_some() {
-        out.push_str(r"\]");
-    }
-    // Behind these a hyphen is itself.
-    let mut closed = false;
-    while let Some(c) = rest.next() {
-        let was_closed = std::mem::take(&mut closed);
-        match c {
-            ']' => {
-                out.push(']');
-                return Ok(());
-            }
-            '\\' => {
-                let c = rest.next().ok_or("trailing backslash at end of expression: ``")?;
-                closed = true;
-                match class(c) {
-                    Some((false, characters)) => out.push_str(characters),
-                    Some((true, characters)) => drop(write!(out, "[^{characters}]")),
-                    None => {
-                        closed = false;
-                        match c {
-                            '<' | '>' => out.push(c),
-                            _ => out.extend(['\\', c]),
-                        }
-                    }
-                }
-            }
-            '[' if rest.peek() == Some(&':') => {
-                let name: String = rest.by_ref().take_while(|c| *c != ']').collect();
-                let _ = write!(out, "[{name}]");
-                closed = true;
-            }
-            '-' if was_closed || out.ends_with('-') => out.push_str(r"\-"),
-            '[' | '&' | '~' => out.extend(['\\', c]),
-            other => out.push(other),
-        }
-    }
-    Err("missing closing ]".to_owned())
-}
-
-/// A repetition, or a brace that is itself.
-fn braces(rest: &mut Peekable<Chars<'_>>, out: &mut String) -> Result<(), String> {
-    let inner: String = rest.clone().take_while(|c| *c != '}').collect();
-    let (least, most) = inner.split_once(',').unwrap_or((&inner, ""));
-    let digits = |text: &str| text.bytes().all(|b| b.is_ascii_digit());
-    let closes = rest.clone().nth(inner.chars().count()) == Some('}');
-    if least.is_empty() || !digits(least) || !digits(most) || !closes {
-        out.push_str(r"\{");
-        return Ok(());
-    }
-    let too_many = |text: &str| !text.is_empty() && text.parse().map_or(true, |n: u32| n > REPEAT);
-    if too_many(least) || too_many(most) {
-        return Err(format!("invalid repeat count: `{{{inner}}}`"));
-    }
-    let _ = write!(out, "{{{inner}}}");
-    rest.nth(inner.chars().count());
-    Ok(())
+    })
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn patterns_mean_what_they_mean_in_go() {
-        for (pattern, fits, does_not) in [
-            (r"^\d+$", "12", "١٢"),
-            (r"^\w+$", "a_1", "é"),
-            (r"^\W$", "é", "a"),
-            (r"^[\w-.]+$", "a-b.c", "a/b"),
-            (r"^[^\s]+$", "a\u{a0}b", "a b"),
-            (r"^[\D]$", "x", "1"),
-            (r"^[[a]+$", "[a", "b"),
-            (r"^[]a]+$", "]a", "b"),
-            (r"^[a&&b]+$", "a&b", "c"),
-            (r"^[+--]+$", "+,-", "."),
-            (r"^[[:alpha:]]+$", "ab", "1"),
-            (r"^a{$", "a{", "a"),
-            (r"^{{x}}$", "{{x}}", "x"),
-            (r"^a{2,3}$", "aa", "a"),
-            (r"^\Qa.b\E+$", "a.bb", "axb"),
-            (r"^\<a\>$", "<a>", "a"),
-            (r"\bé", "aé", "é"),
-            (r"^\pL+\z", "é", "1"),
-        ] {
-            let compiled = Pattern::new(pattern).unwrap_or_else(|e| panic!("{pattern}: {e}"));
-            assert!(compiled.is_match(fits), "{pattern} {fits}");
-            assert!(!compiled.is_match(does_not), "{pattern} {does_not}");
-            assert_eq!(compiled.as_str(), pattern);
-        }
-    }
-
-    #[test]
-    fn what_go_refuses() {
-        for (pattern, expect) in [
-            ("(", "error parsing regexp: missing closing ): `(`"),
-            ("a)", "error parsing regexp: unexpected ): `a)`"),
-            ("^(?!x)", "error parsing regexp: invalid or unsupported Perl syntax: `(?!`"),
-            ("^a{1,1001}$", "error parsing regexp: invalid repeat count: `{1,1001}`"),
-            ("[a", "error parsing regexp: missing closing ]"),
-            ("a\\", "error parsing regexp: trailing backslash at end of expression: ``"),
-        ] {
-            assert_eq!(Pattern::new(pattern).unwrap_err(), expect, "{pattern}");
-        }
-        // Unicode classes, repeated: more than a megabyte when compiled.
-        assert!(Pattern::new(r"^[\p{L}\p{N}]{1,63}(\.[\p{L}\p{N}]{1,63}){0,3}$").is_ok());
-    }
-}
+mod tests;

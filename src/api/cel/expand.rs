@@ -67,6 +67,22 @@ pub(super) fn names(expression: &IdedExpr) -> BTreeSet<String> {
     names
 }
 
+/// The patterns that an expression spells out.
+pub(super) fn patterns(expression: &IdedExpr) -> BTreeSet<&str> {
+    let (mut patterns, mut open) = (BTreeSet::new(), vec![expression]);
+    while let Some(part) = open.pop() {
+        if let Expr::Call(call) = &part.expr
+            && matches!(call.func_name.as_str(), "matches" | "find" | "findAll")
+            && let Some(pattern) = call.args.get(usize::from(call.target.is_none()))
+            && let Expr::Literal(LiteralValue::String(text)) = &pattern.expr
+        {
+            patterns.insert(text.inner());
+        }
+        open.extend(parts(part));
+    }
+    patterns
+}
+
 /// How deep an expression is. Does not recurse itself: who evaluates one asks first.
 pub(super) fn depth(expression: &IdedExpr) -> usize {
     let (mut deepest, mut open) = (0, vec![(expression, 1)]);

@@ -7,7 +7,7 @@ mod net;
 mod own;
 mod pairs;
 mod quantities;
-mod regexes;
+pub(super) mod regexes;
 mod urls;
 mod versions;
 
@@ -23,6 +23,7 @@ use cel::{
 };
 
 use super::budget;
+use crate::pattern::Pattern;
 
 type Result<T> = std::result::Result<T, ExecutionError>;
 type Declared = std::result::Result<(), DeclarationError>;
@@ -43,7 +44,7 @@ pub(super) fn environment() -> Arc<Env> {
 /// Whether a function that reads a text can do so; `true` for all others.
 pub(super) fn takes(function: &str, text: &str) -> bool {
     let read = match function {
-        "matches" => return regexes::is_pattern(text),
+        "matches" => return Pattern::is_well_formed(text),
         "duration" | "timestamp" => {
             let argument =
                 IdedExpr { id: 1, expr: Expr::Literal(LiteralValue::String(text.to_owned().into())) };

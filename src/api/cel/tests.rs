@@ -155,3 +155,50 @@ fn evaluation_ends() {
         assert_eq!(run(expression, 500), Err(Failure::Dear), "{expression}");
     }
 }
+
+/// The result of an expression about `self`, and what it cost.
+fn priced(expression: &str, own: &Value) -> (Result<cel::Value, Failure>, u64) {
+    let (program, mut left) = (Program::compile(expression, &["self"]).unwrap(), PER_CALL);
+    let result = program.run(&[("self", values::plain(own).as_ref())], &mut left);
+    (result, PER_CALL - left)
+}
+
+#[test]
+fn patterns_from_values_are_limited_in_every_function() {
+    let (deep, quoted) = (json!("(".repeat(30_000)), json!(r"\Q\E".repeat(8_000)));
+    for expression in [
+        "'a'.matches(self)",
+        "matches('a', self)",
+        "'a'.find(self) == ''",
+        "'a'.findAll(self) != []",
+        "'a'.findAll(self, 1) != []",
+    ] {
+        let error = priced(expression, &deep).0.unwrap_err().to_string();
+        assert!(error.starts_with("error parsing regexp: expression nests too deeply"), "{error}");
+        assert_eq!(priced(expression, &quoted).0, Ok(true.into()), "{expression}");
+    }
+}
+
+#[test]
+fn an_evaluation_pays_for_each_pattern_from_a_value_once() {
+    let heavy = |number: usize| format!(r"{number}\p{{Zl}}{{100}}");
+    let none = "!self.exists(p, 'a'.matches(p))";
+    let same = json!(vec![heavy(0); 1000]);
+    let first = priced(none, &same);
+    assert_eq!(first.0, Ok(true.into()));
+    assert_eq!(priced(none, &same), first, "what other evaluations have compiled changes no cost");
+    assert_eq!(priced(none, &(0..1000).map(heavy).collect()).0, Err(Failure::Dear));
+    let unknown = json!(vec![r"\p{Foo}"; 10_000]);
+    assert_eq!(priced(none, &unknown).0, Err(Failure::Dear));
+    for literal in ["self.matches(P)", "matches(self, P)", "self.find(P)", "self.findAll(P, 1)"] {
+        let (result, cost) = priced(&literal.replace('P', &format!("r'{}'", heavy(0))), &json!("a"));
+        assert!(result.is_ok() && cost < 10, "{literal}: {result:?} for {cost}");
+    }
+}
+
+#[test]
+fn a_search_pays_for_text_times_pattern() {
+    let own = json!({"text": "a".repeat(100_000), "short": "b".repeat(40), "long": "b".repeat(4_000)});
+    assert_eq!(priced("self.text.matches(self.short)", &own).0, Ok(false.into()));
+    assert_eq!(priced("self.text.matches(self.long)", &own).0, Err(Failure::Dear));
+}

@@ -1,8 +1,12 @@
-//! `matches`, `find` and `findAll`. A pattern is compiled once, since rules use the same ones for every object.
+//! `matches`, `find` and `findAll`.
+//!
+//! Keeps true: a pattern that the expression spells out is compiled with it. One that comes from a value is paid for once
+//! in each evaluation, whether the process has it compiled or not, so that the cost does not depend on other requests.
 
 use std::{
-    collections::HashMap,
-    sync::{LazyLock, Mutex, PoisonError},
+    cell::RefCell,
+    collections::{BTreeSet, HashMap},
+    sync::Arc,
 };
 
 use cel::{
@@ -12,10 +16,57 @@ use cel::{
 };
 
 use super::{Declared, Result, failed};
-use crate::pattern::Pattern;
+use crate::{cel::budget, pattern::Pattern};
 
-/// So many patterns are remembered.
-const REMEMBERED: usize = 1000;
+/// Weight of a pattern that is compiled for one unit of cost.
+const COMPILED: usize = 32;
+/// Characters of a text and of a pattern whose search costs one unit, as in Kubernetes.
+const TEXT: u64 = 10;
+const PATTERN: u64 = 4;
+
+/// The patterns that an expression spells out, sorted.
+#[derive(Clone, Debug, Default)]
+pub(in crate::cel) struct Literals(Arc<[Pattern]>);
+
+impl Literals {
+    pub(in crate::cel) fn new(texts: BTreeSet<&str>) -> std::result::Result<Self, String> {
+        texts.into_iter().map(Pattern::new).collect::<std::result::Result<_, _>>().map(Self)
+    }
+}
+
+/// The patterns that an evaluation does not have to pay for again.
+#[derive(Default)]
+struct Paid {
+    literals: Literals,
+    others: HashMap<String, Pattern>,
+}
+
+thread_local! {
+    /// Those of the evaluation in this thread. The interpreter passes no context to functions.
+    static PAID: RefCell<Paid> = RefCell::default();
+}
+
+/// Runs one evaluation of the expression that has these patterns.
+pub(in crate::cel) fn evaluation<T>(literals: &Literals, work: impl FnOnce() -> T) -> T {
+    let before = PAID.replace(Paid { literals: literals.clone(), others: HashMap::new() });
+    let result = work();
+    PAID.set(before);
+    result
+}
+
+impl Paid {
+    fn pattern(&mut self, text: &str) -> std::result::Result<Pattern, String> {
+        let literals = &self.literals.0;
+        let literal = literals.binary_search_by(|known| known.as_str().cmp(text)).ok();
+        if let Some(known) = literal.map(|at| &literals[at]).or_else(|| self.others.get(text)) {
+            return Ok(known.clone());
+        }
+        let pay = |weight: usize| budget::take((weight / COMPILED) as u64).map_err(|error| error.to_string());
+        let pattern = Pattern::paid(text, pay)?;
+        self.others.insert(text.to_owned(), pattern.clone());
+        Ok(pattern)
+    }
+}
 
 pub(super) fn declare(environment: &mut Env) -> Declared {
     cel::add_overload!(environment, fn matches: (CelString, CelString) -> Result<CelBool>)?;
@@ -26,31 +77,21 @@ pub(super) fn declare(environment: &mut Env) -> Declared {
         name = "findAll")
 }
 
-fn pattern(text: &CelString<'_>) -> Result<Pattern> {
-    static PATTERNS: LazyLock<Mutex<HashMap<String, Pattern>>> = LazyLock::new(Mutex::default);
-    let known = || PATTERNS.lock().unwrap_or_else(PoisonError::into_inner);
-    if let Some(pattern) = known().get(text.inner()) {
-        return Ok(pattern.clone());
-    }
-    let pattern = Pattern::new(text.inner()).map_err(|why| failed("matches", why))?;
-    let mut known = known();
-    if known.len() >= REMEMBERED {
-        known.clear();
-    }
-    known.insert(text.inner().to_owned(), pattern.clone());
-    Ok(pattern)
-}
-
-pub(super) fn is_pattern(text: &str) -> bool {
-    pattern(&text.into()).is_ok()
+/// Pays for a search in a text, and gives its pattern.
+fn search(text: &CelString<'_>, pattern: &CelString<'_>) -> Result<Pattern> {
+    let size = |text: &CelString<'_>| text.inner().chars().count() as u64;
+    // The first reading of the text is paid for already, as that of any function's argument.
+    let readings = size(pattern).div_ceil(PATTERN).saturating_sub(1);
+    budget::take((size(text) + 1).div_ceil(TEXT).saturating_mul(readings))?;
+    PAID.with_borrow_mut(|paid| paid.pattern(pattern.inner())).map_err(|why| failed("matches", why))
 }
 
 fn matches(text: &CelString<'_>, pattern: &CelString<'_>) -> Result<CelBool> {
-    Ok(self::pattern(pattern)?.is_match(text.inner()).into())
+    Ok(search(text, pattern)?.is_match(text.inner()).into())
 }
 
 fn find(text: &CelString<'_>, pattern: &CelString<'_>) -> Result<CelString<'static>> {
-    let pattern = self::pattern(pattern)?;
+    let pattern = search(text, pattern)?;
     let found = pattern.find(text.inner()).next().unwrap_or_default();
     Ok(found.to_owned().into())
 }
@@ -61,7 +102,7 @@ fn find_all(text: &CelString<'_>, pattern: &CelString<'_>) -> Result<CelList<'st
 
 /// At most so many; all where the number is negative.
 fn find_some(text: &CelString<'_>, pattern: &CelString<'_>, most: &CelInt) -> Result<CelList<'static>> {
-    let pattern = self::pattern(pattern)?;
+    let pattern = search(text, pattern)?;
     let most = usize::try_from(*most.inner()).unwrap_or(usize::MAX);
     let found = pattern.find(text.inner()).take(most);
     let found = found.map(|found| Box::new(CelString::from(found.to_owned())) as Box<dyn Val>);

@@ -1,0 +1,287 @@
+//! A pattern in Go's syntax becomes one in Rust's, and is weighed on the way.
+//!
+//! Keeps true: one pass without recursion. No text of the user passes unread, so that nothing has a meaning that only Rust
+//! gives it. Groups capture nothing, and flags are written on each part that they concern.
+
+use std::fmt::Write;
+
+use super::{
+    class::{Class, NEGATION, Names},
+    scan::{self, TOO_LARGE, mistake, next, skip, taken},
+};
+
+/// Size limit of a pattern, bytes.
+const LONGEST: usize = 64 << 10;
+/// Weight limit of a pattern: enough for the largest class, repeated as often as Go allows.
+const HEAVIEST: usize = 56 << 20;
+/// Go's limits: of the depth, and of a repeat count times those around it.
+const DEEPEST: usize = 1000;
+const REPEAT: usize = 1000;
+/// Weights: of any pattern, of a byte of its translation, and of a state of its automaton.
+const BASE: usize = 16 << 10;
+const BYTE: usize = 8;
+const STATE: usize = 32;
+
+/// Escapes that match between characters, and what they are in Rust.
+const BOUNDARIES: [(&str, &str); 4] =
+    [(r"\A", r"\A"), (r"\z", r"\z"), (r"\b", r"(?-u:\b)"), (r"\B", r"(?-u:\B)")];
+
+/// A pattern in Rust's syntax.
+pub(super) struct Translated<'a> {
+    pub(super) text: String,
+    pub(super) weight: usize,
+    pub(super) depth: usize,
+    pub(super) names: Names<'a>,
+}
+
+#[derive(Clone, Copy, Default)]
+struct Flags {
+    /// `i`, `m`, `s` and `U`.
+    fold: bool,
+    lines: bool,
+    dot_all: bool,
+    lazy: bool,
+}
+
+/// A part of a pattern, or several in a row.
+#[derive(Clone, Copy, Default)]
+struct Part {
+    /// Where it begins in the translation.
+    start: usize,
+    /// Compiled size, bytes.
+    size: usize,
+    depth: usize,
+    /// The largest product of repeat counts within each other; 0 without any.
+    times: usize,
+    is_repetition: bool,
+}
+
+/// A group that is open, or the whole pattern.
+#[derive(Default)]
+struct Group {
+    flags: Flags,
+    /// The last part, which a repetition would take, and all before it.
+    last: Option<Part>,
+    before: Part,
+    alternatives: usize,
+}
+
+impl Group {
+    /// Ends the last part; returns all parts as one.
+    fn settle(&mut self) -> Part {
+        if let Some(last) = self.last.take() {
+            self.before.size += last.size;
+            self.before.depth = self.before.depth.max(last.depth);
+            self.before.times = self.before.times.max(last.times);
+        }
+        self.before
+    }
+}
+
+#[derive(Default)]
+struct Translator<'a> {
+    whole: &'a str,
+    rest: &'a str,
+    /// Bytes from the last `:]` to the end: without it, each `[:` would search all that follows.
+    last_name: usize,
+    text: String,
+    group: Group,
+    around: Vec<Group>,
+    /// Weight beside the compiled size.
+    work: usize,
+    names: Names<'a>,
+}
+
+pub(super) fn translate(whole: &str) -> Result<Translated<'_>, String> {
+    if whole.len() > LONGEST {
+        return Err(mistake(&format!("{TOO_LARGE} (it may have {LONGEST} bytes)"), whole));
+    }
+    let last_name = whole.rfind(":]").map_or(usize::MAX, |at| whole.len() - at);
+    let mut translator = Translator { whole, rest: whole, last_name, ..Translator::default() };
+    let mut repetition = None;
+    while !translator.rest.is_empty() {
+        let start = translator.rest;
+        match scan::counts(&mut translator.rest) {
+            Some(counts) => translator.repeat(counts, start, repetition.replace(start))?,
+            None => {
+                repetition = None;
+                translator.part()?;
+            }
+        }
+        if translator.around.len() + translator.group.last.map_or(0, |last| last.depth) >= DEEPEST {
+            return Err(mistake("expression nests too deeply", whole));
+        }
+    }
+    if !translator.around.is_empty() {
+        return Err(mistake("missing closing )", whole));
+    }
+    let Part { size, depth, .. } = translator.group.settle();
+    let weight = BASE + size + translator.work + BYTE * translator.text.len();
+    match weight <= HEAVIEST {
+        true => Ok(Translated { text: translator.text, weight, depth, names: translator.names }),
+        false => Err(mistake(TOO_LARGE, whole)),
+    }
+}
+
+impl<'a> Translator<'a> {
+    /// Reads anything but a repetition.
+    fn part(&mut self) -> Result<(), String> {
+        let (flags, start) = (self.group.flags, self.rest);
+        match next(&mut self.rest) {
+            Some('(') => self.open(start)?,
+            Some(')') => self.close()?,
+            Some('|') => {
+                self.group.settle();
+                self.group.before.size += 2 * STATE;
+                // The library unites alternatives that are classes one by one.
+                self.group.alternatives += 1;
+                self.work += self.group.alternatives / 4;
+                self.text.push('|');
+            }
+            Some('^') => self.push(if flags.lines { "(?m:^)" } else { "^" }, STATE),
+            Some('$') => self.push(if flags.lines { "(?m:$)" } else { "$" }, STATE),
+            Some('.') => self.push(if flags.dot_all { "(?s:.)" } else { "." }, NEGATION),
+            _ => {
+                self.rest = start;
+                self.characters()?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Reads a class, an escape or a plain character.
+    fn characters(&mut self) -> Result<(), String> {
+        let (mut class, last_name) = (Class::default(), self.last_name);
+        if self.rest.starts_with('[') {
+            class.brackets(&mut self.rest, |rest| rest.len() >= last_name.saturating_add(2))?;
+            self.class(class);
+        } else if class.escaped(&mut self.rest)? {
+            self.class(class);
+        } else if let Some((_, rust)) = BOUNDARIES.iter().find(|(go, _)| skip(&mut self.rest, go)) {
+            self.push(rust, STATE);
+        } else if skip(&mut self.rest, r"\Q") {
+            let (quoted, behind) = self.rest.split_once(r"\E").unwrap_or((self.rest, ""));
+            self.rest = behind;
+            quoted.chars().for_each(|c| self.literal(c.into()));
+        } else {
+            let code = scan::character(&mut self.rest)?;
+            self.literal(code);
+        }
+        Ok(())
+    }
+
+    fn push(&mut self, text: &str, size: usize) {
+        self.group.settle();
+        self.group.last = Some(Part { start: self.text.len(), size, ..Part::default() });
+        self.text.push_str(text);
+    }
+
+    fn literal(&mut self, code: u32) {
+        match char::from_u32(code).filter(|_| !self.group.flags.fold) {
+            Some(c) => self.push(&regex::escape(c.encode_utf8(&mut [0; 4])), STATE * c.len_utf8()),
+            None => {
+                let mut class = Class::default();
+                class.range(code, code);
+                self.class(class);
+            }
+        }
+    }
+
+    fn class(&mut self, class: Class<'a>) {
+        let fold = self.group.flags.fold;
+        let (open, close) = if fold { ("(?i:[", "])") } else { ("[", "]") };
+        self.push(&[open, &class.text, close].concat(), class.size(fold));
+        self.work += class.work(fold);
+        self.names.extend(class.names);
+    }
+
+    /// Repeats the last part. The operator began at `start`, and one directly before it at `earlier`.
+    fn repeat(
+        &mut self,
+        (least, most): (usize, Option<usize>),
+        start: &str,
+        earlier: Option<&str>,
+    ) -> Result<(), String> {
+        let count = most.unwrap_or(least);
+        if count > REPEAT || count < least {
+            return Err(mistake("invalid repeat count", taken(start, self.rest)));
+        }
+        let lazy = skip(&mut self.rest, "?") != self.group.flags.lazy;
+        if let Some(earlier) = earlier {
+            return Err(mistake("invalid nested repetition operator", taken(earlier, self.rest)));
+        }
+        let Some(last) = &mut self.group.last else {
+            return Err(mistake("missing argument to repetition operator", taken(start, self.rest)));
+        };
+        last.times = if most == Some(0) { 0 } else { last.times.max(1) * count.max(1) };
+        if last.times > REPEAT {
+            return Err(mistake("invalid repeat count", taken(start, self.rest)));
+        }
+        // Beyond the limit the size need not be exact, and so cannot overflow.
+        last.size = ((last.size + 2 * STATE) * count.max(1) + STATE).min(HEAVIEST);
+        last.depth += 1;
+        // Flags may stand between two operators.
+        if std::mem::replace(&mut last.is_repetition, true) {
+            self.text.insert_str(last.start, "(?:");
+            self.text.push(')');
+        }
+        let most = most.map(|most| most.to_string()).unwrap_or_default();
+        let _ = write!(self.text, "{{{least},{most}}}{}", if lazy { "?" } else { "" });
+        Ok(())
+    }
+
+    /// Reads what follows the parenthesis at `start`: a group begins, or flags change.
+    fn open(&mut self, start: &str) -> Result<(), String> {
+        let mut flags = self.group.flags;
+        let named = self.rest.strip_prefix("?P<").or_else(|| self.rest.strip_prefix("?<"));
+        if let Some(named) = named.filter(|named| !named.is_empty()) {
+            let (name, behind) = named.split_once('>').unwrap_or(("", ""));
+            if name.is_empty() || !name.bytes().all(|b| b.is_ascii_alphanumeric() || b == b'_') {
+                return Err(mistake("invalid named capture", taken(start, behind)));
+            }
+            self.rest = behind;
+        } else if skip(&mut self.rest, "?") {
+            let end = flags.read(&mut self.rest);
+            let wrong = || mistake("invalid or unsupported Perl syntax", taken(start, self.rest));
+            if end.ok_or_else(wrong)? == ')' {
+                self.group.flags = flags;
+                return Ok(());
+            }
+        }
+        self.group.settle();
+        let before = Part { start: self.text.len(), ..Part::default() };
+        self.around.push(std::mem::replace(&mut self.group, Group { flags, before, ..Group::default() }));
+        self.text.push_str("(?:");
+        Ok(())
+    }
+
+    fn close(&mut self) -> Result<(), String> {
+        let outer = self.around.pop().ok_or_else(|| mistake("unexpected )", self.whole))?;
+        let inner = std::mem::replace(&mut self.group, outer).settle();
+        self.group.last = Some(Part { size: inner.size + STATE, depth: inner.depth + 1, ..inner });
+        self.text.push(')');
+        // The library goes through a group again for each one around it.
+        self.work += self.text.len() - inner.start;
+        Ok(())
+    }
+}
+
+impl Flags {
+    /// Reads changes such as `i-s`; returns the `:` or `)` that ends them.
+    fn read(&mut self, rest: &mut &str) -> Option<char> {
+        let (mut on, mut complete) = (true, true);
+        loop {
+            let c = next(rest)?;
+            match c {
+                'i' => self.fold = on,
+                'm' => self.lines = on,
+                's' => self.dot_all = on,
+                'U' => self.lazy = on,
+                '-' if on => on = false,
+                ':' | ')' if complete => return Some(c),
+                _ => return None,
+            }
+            complete = c != '-';
+        }
+    }
+}
