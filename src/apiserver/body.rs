@@ -92,7 +92,7 @@ pub(crate) fn parse(headers: &HeaderMap, bytes: &Bytes) -> api::Result<(Object, 
     match content_type(headers).as_str() {
         "application/json" => strict::from_json(bytes).map(|(o, texts)| (o, Duplicates::Json(texts))),
         "application/yaml" | "text/yaml" | "application/x-yaml" => {
-            yaml::read(bytes).map(|(o, texts)| (o, Duplicates::Yaml(texts)))
+            yaml::read(bytes, LIMIT).map(|(o, texts)| (o, Duplicates::Yaml(texts)))
         }
         protobuf::TYPE => protobuf::read(bytes).map(|o| (o, Duplicates::None)),
         _ => Err(Status::unsupported_media_type(TYPES)),
@@ -101,7 +101,7 @@ pub(crate) fn parse(headers: &HeaderMap, bytes: &Bytes) -> api::Result<(Object, 
 
 /// Decodes the body of a server-side apply: YAML, of which JSON is a subset.
 pub(crate) fn configuration(bytes: &Bytes) -> api::Result<(Object, Duplicates)> {
-    let read = yaml::read(bytes).map_err(|status| {
+    let read = yaml::read(bytes, LIMIT).map_err(|status| {
         let why = status.message();
         let why = why.strip_prefix("error converting YAML to JSON: ").unwrap_or(why);
         Status::bad_request(format!("error decoding YAML: {why}"))

@@ -3,7 +3,12 @@
 use api::{Object, status::Status, strict};
 use bytes::Bytes;
 use serde::Deserialize;
-use serde_saphyr::{Spanned, options::DuplicateKeyPolicy};
+use serde_saphyr::{Error, Spanned, budget::BudgetBreach, options::DuplicateKeyPolicy};
+
+/// Values of a document with its aliases expanded, at most.
+const MOST_VALUES: usize = 250_000;
+/// Anchors around each other each keep a copy of their text: so many copies of a whole document, at most.
+const COPIES: usize = 4;
 
 /// A field's name and where it is.
 #[derive(Deserialize)]
@@ -16,21 +21,54 @@ impl From<Name> for strict::Name {
     }
 }
 
-/// An object, and what to say about its duplicate fields: `line 5: key "a" already set in map`.
-pub(super) fn read(bytes: &Bytes) -> api::Result<(Object, Vec<String>)> {
+/// An object, and what to say about its duplicate fields: `line 5: key "a" already set in map`. With its aliases
+/// expanded it may have `limit` bytes of text.
+pub(super) fn read(bytes: &Bytes, limit: usize) -> api::Result<(Object, Vec<String>)> {
     // Clients send what they apply as JSON, whose own parser is faster. Only that of YAML knows the lines of mistakes.
     if let Some(read) = strict::from_json(bytes).ok().filter(|(_, duplicates)| duplicates.is_empty()) {
         return Ok(read);
     }
     let malformed = |why: String| Status::bad_request(format!("error converting YAML to JSON: {why}"));
     let text = std::str::from_utf8(bytes).map_err(|e| malformed(e.to_string()))?;
-    let options = serde_saphyr::options! { duplicate_keys: DuplicateKeyPolicy::PassThrough, legacy_octal_numbers: true };
+    let options = serde_saphyr::options! {
+        duplicate_keys: DuplicateKeyPolicy::PassThrough,
+        legacy_octal_numbers: true,
+        // The parser counts what an alias stands for each time, before it is copied. So their number does no harm.
+        budget: serde_saphyr::budget! {
+            max_total_scalar_bytes: limit,
+            max_nodes: MOST_VALUES,
+            max_recorded_anchor_bytes: COPIES * limit,
+            enforce_alias_anchor_ratio: false,
+        },
+    };
     let read = serde_saphyr::with_deserializer_from_str_with_options(text, options, |from| {
         strict::value::<Name, _>(from)
     });
-    // The line with the mistake may hold a secret, and errors are in the audit log.
-    let (value, duplicates) = read.map_err(|e| malformed(e.without_snippet().to_string()))?;
+    let (value, duplicates) = read.map_err(|error| {
+        malformed(match exceeded(&error, limit) {
+            Some(limit) => format!(
+                "yaml: document contains excessive aliasing or is too large: with its aliases expanded it exceeds \
+                 the limit of {limit}"
+            ),
+            // The line with the mistake may hold a secret, and errors are in the audit log.
+            None => error.without_snippet().to_string(),
+        })
+    })?;
     Ok((Object::try_from(value)?, duplicates))
+}
+
+/// The size limit that an error is about, if any.
+fn exceeded(error: &Error, limit: usize) -> Option<String> {
+    match error.without_snippet() {
+        Error::AliasError { error, .. } => exceeded(error, limit),
+        Error::Budget { breach: BudgetBreach::ScalarBytes { .. }, .. } => Some(format!("{limit} bytes")),
+        Error::Budget { breach: BudgetBreach::Nodes { .. }, .. } => Some(format!("{MOST_VALUES} values")),
+        Error::Budget {
+            breach: BudgetBreach::RecordedAnchorBytes { .. } | BudgetBreach::RecordedAnchorEvents { .. },
+            ..
+        } => Some("what anchors may hold".to_owned()),
+        _ => None,
+    }
 }
 
 #[cfg(test)]
@@ -38,10 +76,40 @@ mod tests {
     use super::*;
     use serde_json::{Value, json};
 
+    const LIMIT: usize = 3 << 20;
+
+    #[test]
+    fn aliases_expand_up_to_a_limit() {
+        let large = "x".repeat(LIMIT / 3 - 100);
+        let levels = |first: &str| {
+            let next = |i: usize| format!("a{i}: &a{i} [{}]\n", format!("*a{},", i - 1).repeat(9));
+            format!("a0: &a0 {first}\n{}", (1..12).map(next).collect::<String>())
+        };
+        for text in [format!("a: &a {large}\nb: [*a, *a]"), format!("a: &a x\nb: [{}]", "*a,".repeat(1000))] {
+            let object = read(&text.into(), LIMIT).unwrap().0.into_value();
+            assert_eq!(object["b"][1], object["a"]);
+        }
+        for (text, limit) in [
+            (format!("a: &a {large}\nb: [*a, *a, *a]"), "3145728 bytes"),
+            (format!("a: &a {large}\nb: [{}]", "{*a : 1},".repeat(3)), "3145728 bytes"),
+            (format!("a: &a {{k: {large}}}\nb: [{}]", "{<<: *a},".repeat(3)), "3145728 bytes"),
+            (levels(&"x".repeat(1000)), "3145728 bytes"),
+            (levels("[]"), "250000 values"),
+            (format!("a: {}\"\\n{large}\"{}", "&a [".repeat(20), "]".repeat(20)), "what anchors may hold"),
+        ] {
+            let status = read(&text.into(), LIMIT).unwrap_err();
+            let why = status.message();
+            assert!(
+                status.code() == 400 && why.contains("excessive aliasing") && why.ends_with(limit),
+                "{why:.300}"
+            );
+        }
+    }
+
     #[test]
     fn yaml_is_read_as_go_reads_it() {
         let check = |text: &'static str, expect: Value, duplicates: &[&str]| {
-            let (object, found) = read(&Bytes::from_static(text.as_bytes())).unwrap();
+            let (object, found) = read(&Bytes::from_static(text.as_bytes()), LIMIT).unwrap();
             assert_eq!(
                 (object.into_value(), found),
                 (expect, duplicates.iter().map(ToString::to_string).collect())
