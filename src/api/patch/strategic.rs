@@ -337,13 +337,13 @@ fn without_directive(patch: &Json) -> Json {
         .collect()
 }
 
-/// A value of a patch that has no counterpart: nulls delete nothing, directives have nothing to act on, and what has
-/// one is left out.
+/// A value of a patch that has no counterpart: nulls delete nothing, and a map with `$patch` is left out. Other
+/// directives stay as fields, as in Kubernetes: unknown ones in a struct, values of the wrong type in a map.
 fn cleaned(value: &Value) -> Option<Value> {
     Some(match value {
         Value::Object(map) if map.get(PATCH).is_some_and(|p| !p.is_null()) => return None,
         Value::Object(map) => {
-            let fields = map.iter().filter(|(name, value)| !is_directive(name) && !value.is_null());
+            let fields = map.iter().filter(|(_, value)| !value.is_null());
             fields.filter_map(|(name, value)| Some((name.clone(), cleaned(value)?))).collect()
         }
         Value::Array(items) => items.iter().filter_map(cleaned).collect(),

@@ -166,6 +166,14 @@ fn several_items_of_one_key_and_other_rarities() {
 }
 
 #[test]
+fn directives_without_a_counterpart_stay_as_fields() {
+    for directive in ["$retainKeys", "$setElementOrder/a", "$deleteFromPrimitiveList/a"] {
+        let patch = json!({"metadata": {"labels": {directive: []}}});
+        check("Pod", json!({"metadata": {}}), patch.clone(), patch);
+    }
+}
+
+#[test]
 fn what_kubectl_sends() {
     let containers = json!([{"name": "web", "image": "demo.local/web:1", "resources": {}}]);
     let deployment = json!({"metadata": {"annotations": {"a": "b"}}, "spec": {"replicas": 3,

@@ -178,6 +178,15 @@ pub async fn bad_bodies(api: Api) {
         (
             "PATCH",
             &x,
+            STRATEGIC,
+            br#"{"metadata":{"labels":{"$retainKeys":[]}}}"#,
+            422,
+            "Invalid",
+            " \"\" is invalid: patch: Invalid value: *",
+        ),
+        (
+            "PATCH",
+            &x,
             MERGE,
             br#"{"metadata":{"name":"y"}}"#,
             400,
