@@ -64,7 +64,7 @@ pub(super) enum Rule {
 pub(super) fn validate(rules: &[Check], new: &Object, old: Option<&Object>) -> Vec<FieldError> {
     let find = |object: &Object| {
         let mut errors = Vec::new();
-        check(&object.0, &Path::root(), rules, &mut errors);
+        api::pattern::together(|| check(&object.0, &Path::root(), rules, &mut errors));
         errors
     };
     let mut errors = find(new);

@@ -104,6 +104,16 @@ fn convert(mut object: Object, from: &Resource, to: &Resource) -> api::Result<Ob
 /// Mistakes that the schema reports, at most, and the kind: an object may have a million.
 const MOST_MISTAKES: usize = 1000;
 
+/// Groups whose objects have patterns and expressions, which their check compiles.
+const COMPILED: [&str; 2] = ["admissionregistration.k8s.io", "apiextensions.k8s.io"];
+
+/// Does work; if it may be `long`, other requests move to another thread meanwhile.
+fn aside<T>(long: bool, work: impl FnOnce() -> T) -> T {
+    let can_block =
+        || Handle::try_current().is_ok_and(|tokio| tokio.runtime_flavor() == RuntimeFlavor::MultiThread);
+    if long && can_block() { block_in_place(work) } else { work() }
+}
+
 /// What schema and kind find wrong. Where both find the same, the words are the kind's, which say more.
 pub(crate) fn mistakes(
     r: &Resource,
@@ -111,7 +121,8 @@ pub(crate) fn mistakes(
     new: &Object,
     old: Option<&Object>,
 ) -> Vec<FieldError> {
-    let mut found = strategy::validate(r, subresource, new, old);
+    let compiles = COMPILED.contains(&r.group.as_str());
+    let mut found = aside(compiles, || strategy::validate(r, subresource, new, old));
     let mut errors = by_schema(r, new, old);
     found.truncate(MOST_MISTAKES);
     errors.truncate(MOST_MISTAKES);
@@ -126,11 +137,7 @@ pub(crate) fn mistakes(
 /// What the schema finds wrong and an update, if it is one, brings.
 fn by_schema(r: &Resource, new: &Object, old: Option<&Object>) -> Vec<FieldError> {
     let Some(schema) = &r.schema else { return Vec::new() };
-    let validate = || schema.validate_object(new, old);
-    // Other requests move to another thread while rules are evaluated.
-    let can_block =
-        || Handle::try_current().is_ok_and(|tokio| tokio.runtime_flavor() == RuntimeFlavor::MultiThread);
-    let mut errors = if schema.has_rules() && can_block() { block_in_place(validate) } else { validate() };
+    let mut errors = aside(schema.has_rules(), || schema.validate_object(new, old));
     if let Some(old) = old.filter(|_| !r.custom && !errors.is_empty()) {
         let before: HashSet<FieldError> = schema.validate_object(old, None).into_iter().collect();
         errors.retain(|error| !before.contains(error));

@@ -53,7 +53,7 @@ fn all(new: &Object) -> Errors {
         }
     }
     called(new, &spec.child("names"), &mut errors);
-    versions(new, &spec, &mut errors);
+    api::pattern::together(|| versions(new, &spec, &mut errors));
     if new.bool_at("spec.preserveUnknownFields") {
         let text = "cannot set to true, set x-kubernetes-preserve-unknown-fields to true in spec.versions[*].schema instead";
         errors.push(FieldError::invalid(&spec.child("preserveUnknownFields"), true, text));

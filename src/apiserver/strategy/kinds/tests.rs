@@ -156,3 +156,26 @@ fn a_pod_template_stored_without_defaults_stays_updatable() {
     let found = mistakes(&resource, "", &new, Some(&Object::try_from(stored).unwrap()));
     assert!(found.is_empty(), "{found:?}");
 }
+
+#[test]
+fn the_patterns_of_all_expressions_of_an_object_share_a_limit() {
+    // Two of these fit, by their weight.
+    let condition = |number: usize| {
+        let expression = format!(r"object.a.matches(r'^{number}\p{{Zl}}{{1000}}')");
+        serde_json::json!({"name": format!("n{number}"), "expression": expression})
+    };
+    let webhooks = [0, 1, 2].map(|number| serde_json::json!({"matchConditions": [condition(number)]}));
+    let spec =
+        serde_json::json!({"matchConditions": [condition(0)], "validations": [condition(1), condition(2)]});
+    for (kind, field, value) in [
+        ("ValidatingWebhookConfiguration", "webhooks", Value::from(webhooks)),
+        ("ValidatingAdmissionPolicy", "spec", spec),
+    ] {
+        let gvk = GroupVersionKind::new("admissionregistration.k8s.io", "v1", kind);
+        let resource = Catalog::builtin().by_kind(&gvk).unwrap().clone();
+        let object = ready(&resource, serde_json::json!({"metadata": {"name": "a"}, field: value}));
+        let errors = mistakes(&resource, "", &object, None);
+        let large = errors.iter().filter(|error| error.detail.contains("expression too large"));
+        assert_eq!(large.count(), 1, "{errors:?}");
+    }
+}

@@ -184,3 +184,28 @@ fn parts_of_a_version() {
                 non-printable character found at index 1";
     check("spec.versions", warned, &[text]);
 }
+
+#[test]
+fn the_patterns_of_all_versions_and_rules_share_a_limit() {
+    // Two of these fit, by their weight.
+    let heavy = |number: usize| format!(r"^{number}\p{{Zl}}{{1000}}");
+    let pattern = |number: usize| json!({"type": "string", "pattern": heavy(number)});
+    let rule = |number: usize| {
+        let rule = format!("self.matches(r'{}')", heavy(number));
+        json!({"type": "string", "maxLength": 9, "x-kubernetes-validations": [{"rule": rule}]})
+    };
+    let found = |fields: [Value; 3]| {
+        let version = |(i, field): (usize, Value)| {
+            let schema = json!({"openAPIV3Schema": {"type": "object", "properties": {"a": field}}});
+            json!({"name": format!("v{}", i + 1), "served": true, "storage": i == 0, "schema": schema})
+        };
+        let (r, mut value) = (definitions(), good());
+        value["spec"]["versions"] = fields.into_iter().enumerate().map(version).collect();
+        texts(&mistakes(&r, "", &ready(&r, value), None)).concat()
+    };
+    assert_eq!(found([pattern(0), rule(1), rule(0)]), "");
+    for fields in [[rule(0), rule(1), pattern(2)], [pattern(0), pattern(1), rule(2)]] {
+        let found = found(fields);
+        assert!(found.starts_with("spec.versions[2]") && found.contains("expression too large"), "{found}");
+    }
+}
