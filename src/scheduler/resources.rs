@@ -2,7 +2,7 @@
 //!
 //! Keeps true: a pod's request covers its worst moment: all containers and sidecars together, or one init
 //! container beside the sidecars started before it, plus overhead; while a resize is under way, the larger of
-//! what is asked and what is held.
+//! what is asked and what is held, and what is held if the resize is infeasible.
 
 use std::collections::BTreeMap;
 
@@ -163,32 +163,36 @@ fn override_with_pod_level(sum: &mut Resources, spec: &PodSpec) {
 }
 
 /// What the node has given to each container so far, which counts until a resize to less is done.
-struct Held<'a>(BTreeMap<&'a str, Resources>);
+struct Held<'a> {
+    containers: BTreeMap<&'a str, Resources>,
+    /// Whether the node has refused the spec's requests for good: they would make it look full.
+    is_infeasible: bool,
+}
 
 impl<'a> Held<'a> {
     fn new(pod: &'a Pod) -> Self {
-        let status = pod.status.iter();
-        let statuses =
-            status.flat_map(|s| s.container_statuses.iter().chain(&s.init_container_statuses)).flatten();
-        Self(
-            statuses
-                .map(|s| {
-                    let mut held =
-                        s.allocated_resources.as_ref().map(Resources::from_list).unwrap_or_default();
-                    if let Some(actual) = s.resources.as_ref().and_then(|r| r.requests.as_ref()) {
-                        held.raise_to(&Resources::from_list(actual));
-                    }
-                    (s.name.as_str(), held)
-                })
-                .collect(),
-        )
+        let status = || pod.status.iter();
+        let statuses = status().flat_map(|s| s.container_statuses.iter().chain(&s.init_container_statuses));
+        let containers = statuses.flatten().map(|s| {
+            let mut held = s.allocated_resources.as_ref().map(Resources::from_list).unwrap_or_default();
+            if let Some(actual) = s.resources.as_ref().and_then(|r| r.requests.as_ref()) {
+                held.raise_to(&Resources::from_list(actual));
+            }
+            (s.name.as_str(), held)
+        });
+        let is_infeasible = status()
+            .flat_map(|s| s.conditions.iter().flatten())
+            .any(|c| c.type_ == "PodResizePending" && c.reason.as_deref() == Some("Infeasible"));
+        Self { containers: containers.collect(), is_infeasible }
     }
 
     fn request(&self, container: &Container) -> Resources {
         let list = container.resources.as_ref().and_then(|r| r.requests.as_ref());
         let mut request = list.map(Resources::from_list).unwrap_or_default();
-        if let Some(held) = self.0.get(container.name.as_str()) {
-            request.raise_to(held);
+        match self.containers.get(container.name.as_str()) {
+            Some(held) if self.is_infeasible => request.clone_from(held),
+            Some(held) => request.raise_to(held),
+            None => {}
         }
         request
     }
@@ -229,6 +233,20 @@ mod tests {
             cpu(json!({"containers": [container("a", "1")], "resources": {"requests": {"cpu": "3"}}})),
             3000
         );
+    }
+
+    #[test]
+    fn a_resize_counts_unless_it_is_infeasible() {
+        let check = |asked: &str, reason: &str, expect: i64| {
+            let held = json!({"name": "a", "allocatedResources": {"cpu": "2"}});
+            let condition = json!({"type": "PodResizePending", "status": "True", "reason": reason});
+            let status = json!({"containerStatuses": [held], "conditions": [condition]});
+            let pod = json!({"spec": {"containers": [container("a", asked)]}, "status": status});
+            assert_eq!(of_pod(&serde_json::from_value(pod).unwrap()).0.milli_cpu, expect, "{asked} {reason}");
+        };
+        check("1", "Deferred", 2000);
+        check("3", "Deferred", 3000);
+        check("1000", "Infeasible", 2000);
     }
 
     #[test]
