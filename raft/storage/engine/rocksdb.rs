@@ -194,10 +194,21 @@ impl Engine {
         self.db.delete_file_in_range_cf(&self.handle(part)?, &[][..], to).map_err(failed)
     }
 
-    /// Whether the next write would wait until the disk has caught up with earlier ones.
+    /// Whether the next write may wait until the disk has caught up with earlier ones. A flush counts: the write that
+    /// fills the last of the [`MEMTABLES`] meanwhile stops writes, and is the first to wait.
     pub(crate) fn lags(&self) -> bool {
         let is_zero = |name| matches!(self.db.property_int_value(name), Ok(Some(0)));
-        !(is_zero(properties::IS_WRITE_STOPPED) && is_zero(properties::ACTUAL_DELAYED_WRITE_RATE))
+        let is_flushed = |part: &Part| {
+            self.handle(part).is_ok_and(|part| {
+                matches!(
+                    self.db.property_int_value_cf(&part, properties::NUM_IMMUTABLE_MEM_TABLE),
+                    Ok(Some(0))
+                )
+            })
+        };
+        !(is_zero(properties::IS_WRITE_STOPPED)
+            && is_zero(properties::ACTUAL_DELAYED_WRITE_RATE)
+            && self.parts.iter().all(is_flushed))
     }
 
     /// Has every write wait that comes after the next sync, as if the disk did nothing, or no longer.
@@ -356,6 +367,29 @@ mod tests {
         batch.put("p", b"k", b"v").unwrap();
         batch.write().unwrap();
         engine.sync().unwrap();
+    }
+
+    #[test]
+    fn a_database_lags_while_a_flush_waits_for_the_disk() {
+        let folder = tempfile::tempdir().unwrap();
+        let engine = open(folder.path(), PARTS[0]).unwrap();
+        let mut batch = engine.batch();
+        batch.put("p", b"k", b"v").unwrap();
+        batch.write().unwrap();
+        assert!(!engine.lags());
+        // The next table is a pipe, which the flush cannot open until somebody reads it.
+        let pipes: Vec<_> = (1..50).map(|number| folder.path().join(format!("{number:06}.sst"))).collect();
+        pipes.iter().for_each(|pipe| nix::unistd::mkfifo(pipe, nix::sys::stat::Mode::S_IRWXU).unwrap());
+        let flushing = engine.clone();
+        let flush = std::thread::spawn(move || flushing.sync());
+        let lagged = (0..3000).any(|_| {
+            std::thread::sleep(std::time::Duration::from_millis(10));
+            engine.lags()
+        });
+        let read = |pipe| std::fs::File::options().read(true).write(true).open(pipe);
+        let _readers: Vec<_> = pipes.iter().map(read).collect();
+        assert!(flush.join().unwrap().is_err(), "a pipe cannot be synced");
+        assert!(lagged);
     }
 
     #[test]
