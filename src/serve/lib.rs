@@ -7,6 +7,7 @@
 //! what it may do is decided by its users.
 
 pub mod flags;
+mod gather;
 pub mod health;
 mod listen;
 pub mod metrics;

@@ -1,7 +1,7 @@
 //! The accept loops. One task per connection, all owned by the loop: it returns only when every connection has
 //! ended or the grace period is over.
 
-use crate::{Error, Peer, Tls};
+use crate::{Error, Peer, Tls, gather::gathering};
 use axum::{Router, body::Body};
 use hyper::body::Incoming;
 use hyper_util::{
@@ -58,7 +58,12 @@ pub async fn https(
                 Ok(Ok(stream)) => {
                     let certificates = stream.get_ref().1.peer_certificates().unwrap_or_default().to_vec();
                     let certificates = certificates.into_iter().map(|c| c.into_owned()).collect();
-                    connection(stream, Peer::new(address, certificates), router, stop).await;
+                    let peer = Peer::new(address, certificates);
+                    if stream.get_ref().1.alpn_protocol() == Some(&b"h2"[..]) {
+                        Box::pin(gathering(stream, |stream| connection(stream, peer, router, stop))).await;
+                    } else {
+                        Box::pin(connection(stream, peer, router, stop)).await;
+                    }
                 }
                 Ok(Err(error)) => tracing::debug!(%address, %error, "TLS handshake failed"),
                 Err(_) => tracing::debug!(%address, "TLS handshake timed out"),

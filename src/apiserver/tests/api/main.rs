@@ -10,6 +10,7 @@ mod conversion;
 mod encryption;
 mod etcd;
 mod flow;
+mod http2;
 mod identity;
 mod in_process;
 mod memory;

@@ -1,0 +1,94 @@
+//! The API over HTTP/2, as Go clients speak it: many streams on one connection, whose frames are gathered into few writes.
+
+use crate::common::Api;
+use apiserver::store::memory::Memory;
+use axum::body::Body;
+use http_body_util::BodyExt;
+use hyper::{body::Incoming, client::conn::http2};
+use hyper_util::rt::{TokioExecutor, TokioIo};
+use serde_json::{Value, json};
+use serve::pem;
+use std::{sync::Arc, time::Duration};
+use tokio::{net::TcpStream, task::JoinHandle};
+
+const MAPS: &str = "/api/v1/namespaces/default/configmaps";
+const PATIENCE: Duration = Duration::from_secs(120);
+
+struct Connection {
+    url: String,
+    sender: http2::SendRequest<Body>,
+    task: JoinHandle<hyper::Result<()>>,
+}
+
+impl Connection {
+    async fn open(api: &Api) -> Self {
+        let file = |name: &str| api.folder().join(name);
+        let (chain, key) = (pem::certs(&file("admin.crt")).unwrap(), pem::key(&file("admin.key")).unwrap());
+        let config =
+            rustls::ClientConfig::builder().with_root_certificates(pem::roots(&file("ca.crt")).unwrap());
+        let mut config = config.with_client_auth_cert(chain, key).unwrap();
+        config.alpn_protocols = vec![b"h2".to_vec()];
+        let tcp = TcpStream::connect(api.url.trim_start_matches("https://")).await.unwrap();
+        tcp.set_nodelay(true).unwrap();
+        let tls = tokio_rustls::TlsConnector::from(Arc::new(config));
+        let tls = tls.connect("localhost".try_into().unwrap(), tcp).await.unwrap();
+        let (sender, connection) = http2::handshake(TokioExecutor::new(), TokioIo::new(tls)).await.unwrap();
+        Self { url: api.url.clone(), sender, task: tokio::spawn(connection) }
+    }
+
+    async fn send(&mut self, method: &str, query: &str, body: Body) -> Incoming {
+        let request = http::Request::builder().method(method).uri(format!("{}{MAPS}{query}", self.url));
+        let request = request.header("Content-Type", "application/json").body(body).unwrap();
+        let answer = self.sender.send_request(request).await.unwrap();
+        assert!(answer.status().is_success(), "{method} {query}: {}", answer.status());
+        answer.into_body()
+    }
+
+    async fn create(&mut self, name: &str, size: usize) -> Value {
+        let map = json!({"metadata": {"name": name}, "data": {"x": "x".repeat(size)}});
+        whole(self.send("POST", "", map.to_string().into()).await).await
+    }
+}
+
+async fn whole(body: Incoming) -> Value {
+    serde_json::from_slice(&body.collect().await.unwrap().to_bytes()).unwrap()
+}
+
+async fn event(watch: &mut Incoming) -> Value {
+    let mut line = Vec::new();
+    while !line.ends_with(b"\n") {
+        line.extend(watch.frame().await.unwrap().unwrap().into_data().unwrap());
+    }
+    serde_json::from_slice(&line).unwrap()
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn every_stream_of_a_connection_gets_its_bytes_and_its_end() {
+    let api = Api::start(Arc::new(Memory::new()), &[]).await;
+    let work = async {
+        let mut connection = Connection::open(&api).await;
+        let mut watches = Vec::new();
+        for _ in 0..300 {
+            watches.push(
+                connection.send("GET", "?watch=true&fieldSelector=metadata.name=w", Body::empty()).await,
+            );
+        }
+        let watched = connection.create("w", 500).await;
+        for watch in &mut watches {
+            assert_eq!(event(watch).await, json!({"type": "ADDED", "object": watched}));
+        }
+        // More than the windows of the stream and of the connection.
+        for number in 0..8 {
+            connection.create(&format!("large-{number}"), 900_000).await;
+        }
+        let list = whole(connection.send("GET", "", Body::empty()).await).await;
+        assert_eq!(list["items"].as_array().unwrap().len(), 9);
+        api.stop().await;
+        for watch in watches {
+            assert!(watch.collect().await.unwrap().to_bytes().is_empty());
+        }
+        // Whether the last words of both sides cross is a matter of time.
+        let _ = connection.task.await.unwrap();
+    };
+    tokio::time::timeout(PATIENCE, Box::pin(work)).await.unwrap();
+}
