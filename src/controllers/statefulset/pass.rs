@@ -222,7 +222,10 @@ impl<'a> Pass<'a> {
         let replicas: Vec<Replica> = inside
             .map(|m| Replica {
                 ordinal: m.ordinal,
-                stale: m.ordinal >= first && identity::revision(&m.pod) != newest,
+                // In order, Kubernetes waits for an unready pod for ever; here only until it is stuck.
+                stale: m.ordinal >= first
+                    && identity::revision(&m.pod) != newest
+                    && !(m.recovering && self.is_ordered()),
                 available: m.available,
                 going: m.going,
             })

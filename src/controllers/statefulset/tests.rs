@@ -194,6 +194,26 @@ fn a_corrected_template_repairs_a_stuck_rollout() {
 }
 
 #[test]
+fn an_ordered_update_waits_a_minute_for_a_pod_that_is_unready() {
+    let (mut world, controller) = (World::new(4), StatefulSets::default());
+    world.apply::<StatefulSet>(set(3, json!({})));
+    settle(&mut world, |_| {});
+    let unready = json!({"type": "Ready", "status": "False", "lastTransitionTime": world.now});
+    world.edit::<Pod>("web-1", &json!({"status": {"conditions": [unready]}}));
+    world.edit::<StatefulSet>("web", &to("web:2"));
+    let mut going_after = |seconds: i64| -> Vec<String> {
+        world.pass_time(seconds * 1000);
+        for _ in 0..5 {
+            act(&controller, &mut world);
+        }
+        let going = world.all::<Pod>().into_iter().filter(|pod| !pods::is_active(pod));
+        going.map(|pod| pod.metadata.name.clone().unwrap()).collect()
+    };
+    assert_eq!(going_after(59), [""; 0]);
+    assert_eq!(going_after(2), ["web-1"]);
+}
+
+#[test]
 fn on_delete_waits_for_the_user() {
     let mut world = World::new(1);
     world.apply::<StatefulSet>(set(
