@@ -58,6 +58,18 @@ pub(crate) fn write_certificates(folder: &Path) {
     std::fs::write(folder.join("peer.key"), peer_key.serialize_pem()).unwrap();
 }
 
+/// Where members have their data: in memory, if there is room for it and for the libraries that tests load from there.
+/// Beside a compiler a sync takes up to half a second, after which a leader rightly hands over, in whichever test. The
+/// tests of slow and full disks bring their own, and the tests under faults use real ones.
+fn undisturbed() -> PathBuf {
+    use nix::sys::statvfs::{FsFlags, statvfs};
+    let fits = statvfs("/dev/shm").is_ok_and(|memory| {
+        memory.blocks_available() * memory.fragment_size() >= 4 << 30
+            && !memory.flags().contains(FsFlags::ST_NOEXEC)
+    });
+    if fits { "/dev/shm".into() } else { std::env::temp_dir() }
+}
+
 /// A process that ends while a database is being closed crashes in it, so the members are stopped, and waited for.
 impl Drop for Cluster {
     fn drop(&mut self) {
@@ -72,7 +84,7 @@ impl Cluster {
     pub(crate) async fn new(size: usize, flags: &'static str) -> Self {
         // Another test of this process may have set it.
         let _ = rustls::crypto::aws_lc_rs::default_provider().install_default();
-        let folder = tempfile::tempdir().unwrap();
+        let folder = tempfile::tempdir_in(undisturbed()).unwrap();
         write_certificates(folder.path());
         let ports = (0..size).map(|_| (port::free().unwrap(), port::free().unwrap())).collect();
         Self {
