@@ -17,12 +17,23 @@ const PEER_PORTS: [u16; 3] = [11380, 11381, 11382];
 async fn format_2_is_restored() {
     let mut cluster = Cluster::started(1, "").await;
     lose_all(&mut cluster).await;
+    cluster.ports[0].1 = PEER_PORTS[0];
     let file = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/backup/format-2.db");
     let printed = store(&format!("snapshot restore {file} {}", member(&cluster, 0))).await.unwrap();
     assert!(printed.starts_with("restored revision 8 into "), "{printed}");
     cluster.start(0);
     cluster.leader().await;
     assert_eq!(etcdctl(&cluster, 0, "get k --prefix").await, "k1\nv1\nk2\nv2\nk3\nv3\nk4\nv4\n");
+    let status: Value = serde_json::from_str(&etcdctl(&cluster, 0, "endpoint status -w json").await).unwrap();
+    let status = &status[0]["Status"];
+    assert_eq!(
+        status["header"]["cluster_id"], 9_116_513_901_060_245_725_u64,
+        "members that other builds restore get the same"
+    );
+    assert_eq!(status["leader"], status["header"]["member_id"]);
+    for field in ["dbSize", "dbSizeInUse", "raftTerm", "raftIndex", "raftAppliedIndex"] {
+        assert!(status[field].as_u64() > Some(0), "{field}: {status}");
+    }
     let leased = etcdctl(&cluster, 0, "get leased -w json").await;
     assert!(leased.contains("\"lease\":") && leased.contains("\"version\":1"), "{leased}");
     let leases = etcdctl(&cluster, 0, "lease list").await;
