@@ -123,7 +123,9 @@ impl Document {
     /// Writes the JSON with the resourceVersion; `typed`: with `kind` and `apiVersion`.
     pub(super) fn write(&self, revision: u64, typed: bool, out: &mut BytesMut) {
         let (head, rest) = self.bytes.split_at(self.place as usize);
-        let comma = if rest.trim_ascii_start().starts_with(b"}") { "" } else { "," };
+        // A shared part begins with a quote; what follows it in `rest` may be the middle of a text.
+        let is_shared = self.shared.first().is_some_and(|(position, _)| *position == head.len());
+        let comma = if !is_shared && rest.trim_ascii_start().starts_with(b"}") { "" } else { "," };
         out.reserve(self.len());
         out.put_slice(if typed { head } else { b"{" });
         out.put_slice(if typed { b"" } else { &head[self.body as usize..] });
@@ -208,6 +210,8 @@ mod tests {
             (r#"{"metadata":{"f:LONG":1}}"#, Alike::ManagedFields, 1),
             (r#"{"metadata":{"LONG":1}}"#, Alike::ManagedFields, 0),
             (r#"{"metadata":{"LONG":1,"a":"LONG"}}"#, Alike::Everywhere, 2),
+            (r#"{"metadata":{"a":"LONG"}}"#, Alike::Everywhere, 1),
+            (r#"{"metadata":{"a":"LONG {{ with \"b\" }} 1"}}"#, Alike::Everywhere, 1),
             (r#"{"metadata":{},"a":"1LONG2","b":"LONG"}"#, Alike::Everywhere, 1),
             (r#"{"metadata":{"f:LONG":{}}}"#, Alike::ManagedFields, 1),
             (r#"{"metadata":{},"spec":{"f:LONG":{}}}"#, Alike::Everywhere, 1),
