@@ -19,9 +19,7 @@ pub(crate) trait View {
     /// An object of the group "" or storage.k8s.io.
     fn get(&self, group: &str, plural: &str, namespace: &str, name: &str) -> Option<Arc<Object>>;
     /// Whether a pod is bound to a node.
-    fn is_bound(&self, node: &str, namespace: &str, name: &str) -> bool {
-        self.get("", "pods", namespace, name).is_some_and(|pod| pod.str_at("spec.nodeName") == node)
-    }
+    fn is_bound(&self, node: &str, namespace: &str, name: &str) -> bool;
     /// Pods of a node in a namespace; in all when it is empty.
     fn pods(&self, node: &str, namespace: &str) -> Box<dyn Iterator<Item = Object>>;
 }
@@ -289,6 +287,10 @@ mod tests {
     struct Objects(Vec<(&'static str, Arc<Object>)>);
 
     impl View for Objects {
+        fn is_bound(&self, node: &str, namespace: &str, name: &str) -> bool {
+            self.get("", "pods", namespace, name).is_some_and(|pod| pod.str_at("spec.nodeName") == node)
+        }
+
         fn get(&self, _: &str, plural: &str, namespace: &str, name: &str) -> Option<Arc<Object>> {
             let fits = |(kind, o): &&(&str, Arc<Object>)| {
                 *kind == plural && o.namespace() == namespace && o.name() == name

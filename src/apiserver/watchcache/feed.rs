@@ -1,7 +1,7 @@
 //! Keeps the cache fed: lists once, then follows the store's watch; resumes behind the last revision after a
 //! lost connection, and lists again only when that revision is compacted.
 
-use super::{Shard, Topology, WatchCache};
+use super::{Shard, Topology, WatchCache, shard::QUIET_BYTES};
 use crate::store::{self, KeyValue, KvError, KvResult, Range, Watched, prefix_end};
 use futures::StreamExt;
 use std::{
@@ -49,13 +49,13 @@ impl WatchCache {
     async fn keep_sweeping(&self) {
         loop {
             tokio::time::sleep(SWEEP).await;
-            self.sweep(Instant::now());
+            self.sweep(Instant::now(), QUIET_BYTES);
         }
     }
 
     /// Lets go of what is old by now, also in resources that nobody writes any more.
-    pub(super) fn sweep(&self, now: Instant) {
-        self.all_shards().iter().for_each(|(_, shard)| shard.sweep(now));
+    pub(super) fn sweep(&self, now: Instant, kept: usize) {
+        self.all_shards().iter().for_each(|(_, shard)| shard.sweep(now, kept));
     }
 
     /// The shards with their prefixes.

@@ -18,8 +18,10 @@ const MOST_EVENTS: usize = 10_000;
 /// … and so many bytes of objects, but always the last [`FEWEST_EVENTS`].
 const MOST_BYTES: usize = 16 << 20;
 const FEWEST_EVENTS: usize = 256;
-/// Changes of this age leave the window, however few they are: the store's history is compacted after the same time.
+/// Changes of this age leave the window, as they leave the store's history by default …
 pub(super) const OLDEST: Duration = Duration::from_secs(5 * 60);
+/// … but for so many bytes of them: clients of a quiet resource resume from an object's own resourceVersion.
+pub(super) const QUIET_BYTES: usize = 256 << 10;
 
 /// The revision asked for is older than the window; this is where it begins.
 #[derive(Debug, PartialEq, Eq)]
@@ -199,11 +201,12 @@ impl Shard {
         self.signal.send_replace(count);
     }
 
-    /// Lets go of changes that are old by now, and of what is kept for objects and not used. Wakes nobody: a watcher that
-    /// has read those changes misses nothing.
-    pub(super) fn sweep(&self, now: Instant) {
+    /// Lets go of changes that are old by now, down to `kept` bytes, and of what is kept for objects and not used. Wakes
+    /// nobody: a watcher that has read those changes misses nothing.
+    pub(super) fn sweep(&self, now: Instant, kept: usize) {
         let mut state = self.write();
-        while state.window.front().is_some_and(|(came, _)| now.saturating_duration_since(*came) >= OLDEST) {
+        let is_old = |(came, _): &(Instant, _)| now.saturating_duration_since(*came) >= OLDEST;
+        while state.bytes > kept && state.window.front().is_some_and(is_old) {
             state.drop_first();
         }
         let room = 2 * state.window.len();

@@ -3,7 +3,10 @@
 
 mod served;
 
-use super::{Kind, WatchCache, shard::OLDEST};
+use super::{
+    Kind, WatchCache,
+    shard::{OLDEST, QUIET_BYTES},
+};
 use crate::store::{KeyValue, Kv, Op, Txn, memory::Memory};
 use api::catalog::{Catalog, Resource};
 use bytes::Bytes;
@@ -120,7 +123,7 @@ async fn play(steps: Vec<Step>) {
             Step::Read => client.read(),
             Step::Age => {
                 client.read();
-                cache.sweep(Instant::now() + OLDEST);
+                cache.sweep(Instant::now() + OLDEST, 0);
             }
             Step::Resume => match cache.shard(&r).unwrap().since(client.revision) {
                 Ok(cursor) => client.cursor = cursor,
@@ -208,9 +211,10 @@ fn changes_leave_the_window_when_they_are_old() {
     let past = Arc::downgrade(&shard.get("a/b").unwrap());
     put(&shard, 7);
     assert_eq!(reader.read(9).unwrap().len(), 2);
-    shard.sweep(before + OLDEST - Duration::from_millis(1));
+    shard.sweep(before + OLDEST - Duration::from_millis(1), 0);
+    shard.sweep(Instant::now() + OLDEST, QUIET_BYTES);
     assert_eq!(shard.since(0).unwrap().read(9).unwrap().len(), 2);
-    shard.sweep(Instant::now() + OLDEST);
+    shard.sweep(Instant::now() + OLDEST, 0);
     assert!(past.upgrade().is_none(), "a past state is freed");
     assert_eq!(shard.since(6).err(), Some(super::TooOld(7)));
     assert!(sleeper.read(9).is_err());
@@ -224,7 +228,7 @@ fn changes_leave_the_window_when_they_are_old() {
 fn no_watch_begins_before_a_new_list() {
     let shard = Arc::new(super::Shard::new(resource("configmaps"), 0));
     shard.reset(&BTreeMap::from([("a/b".to_owned(), map(5))]), 9);
-    shard.sweep(Instant::now() + OLDEST);
+    shard.sweep(Instant::now() + OLDEST, 0);
     assert_eq!(shard.since(8).err(), Some(super::TooOld(9)));
 }
 
@@ -233,7 +237,7 @@ fn a_parsed_form_is_kept_while_it_is_in_use() {
     let shard = super::Shard::new(resource("configmaps"), 0);
     put(&shard, 5);
     let entry = shard.get("a/b").unwrap();
-    let sweep = |times| (0..times).for_each(|_| shard.sweep(Instant::now()));
+    let sweep = |times| (0..times).for_each(|_| shard.sweep(Instant::now(), 0));
     let parsed = Arc::downgrade(&entry.object());
     sweep(1);
     let held = parsed.upgrade().expect("it was asked for");

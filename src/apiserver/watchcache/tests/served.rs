@@ -95,7 +95,7 @@ async fn only_who_has_missed_an_old_change_is_refused() {
     assert_eq!((&bookmark["type"], next(&mut short).await), (&json!("BOOKMARK"), None));
     let list = api.list("").await;
 
-    api.server.cache().sweep(Instant::now() + OLDEST);
+    api.server.cache().sweep(Instant::now() + OLDEST, 0);
     let refusal = parse(&next(&mut api.watch(&first, "", JSON).await).await.unwrap());
     assert_eq!(refusal["object"]["code"], 410, "{refusal}");
     let mut watches = vec![running];
@@ -117,7 +117,7 @@ async fn lists_of_the_past_need_no_window() {
     let page = api.list("limit=1").await;
     api.create(MAPS, "b").await;
     api.server.cache().fresh().await.unwrap();
-    api.server.cache().sweep(Instant::now() + OLDEST);
+    api.server.cache().sweep(Instant::now() + OLDEST, 0);
     for (query, expect) in [
         (format!("continue={}", meta(&page, "continue")), "c"),
         (format!("resourceVersionMatch=Exact&resourceVersion={}", meta(&first, "resourceVersion")), "a"),
