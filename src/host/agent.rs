@@ -48,7 +48,10 @@ pub async fn agent(stop: CancellationToken) -> Result<()> {
 async fn keep_firewall_open() {
     let mut said = String::new();
     loop {
-        warn_once(block_in_place(firewall::open), &mut said);
+        // On another thread: iptables may wait for its lock, and the other loops share this task.
+        if let Ok(done) = tokio::task::spawn_blocking(firewall::open).await {
+            warn_once(done, &mut said);
+        }
         tokio::time::sleep(MEMBERS).await;
     }
 }

@@ -86,7 +86,9 @@ impl Drop for SetOnDrop {
 }
 
 fn silent(limit: Duration) -> io::Error {
-    let text = format!("no answer in {limit:?}: if it is a network file system, check its server");
+    let text = format!(
+        "no answer in {limit:?}: it is busy with many files, or a network file system whose server is away"
+    );
     io::Error::new(io::ErrorKind::TimedOut, text)
 }
 

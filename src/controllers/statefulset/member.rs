@@ -12,7 +12,7 @@ use crate::{
     slim::Pod,
 };
 
-/// How long a running pod may be unavailable before it counts as stuck.
+/// How long a running pod may be unready before it counts as stuck.
 const RECOVERY: SignedDuration = SignedDuration::from_secs(60);
 
 /// One replica.
@@ -21,7 +21,7 @@ pub(super) struct Member {
     pub(super) ordinal: i32,
     /// Running, and ready for minReadySeconds.
     pub(super) available: bool,
-    /// Running, and unavailable for less than [`RECOVERY`].
+    /// Running, and unready for less than [`RECOVERY`].
     pub(super) recovering: bool,
     /// Being deleted.
     pub(super) going: bool,
@@ -43,7 +43,8 @@ impl Member {
         let changed = pods::condition(pod, "Ready").and_then(|ready| ready.last_transition_time.as_ref());
         // The node's clock may be ahead.
         let lately = changed.filter(|at| context.now.duration_since(at.0).abs() < RECOVERY);
-        let stuck = lately.filter(|_| running && !available).and_then(|at| at.0.checked_add(RECOVERY).ok());
+        let stuck =
+            lately.filter(|_| running && due.is_none()).and_then(|at| at.0.checked_add(RECOVERY).ok());
         for at in due.into_iter().chain(stuck).filter(|at| *at > context.now) {
             plan.requeue_in(elapsed(context.now, at));
         }

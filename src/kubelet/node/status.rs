@@ -171,12 +171,14 @@ pub(crate) async fn keep(context: &Context, kube: &kube::Client, changed: &tokio
     let mut reported: Option<tokio::time::Instant> = None;
     let mut images = Vec::new();
     let mut images_at: Option<tokio::time::Instant> = None;
-    cni::load_module(&context.config).await;
     loop {
+        let due = images_at.is_none_or(|at| at.elapsed() >= context.config.status_update);
+        if due {
+            cni::load_module(&context.config).await;
+        }
         context.health.set_network(cni::forward(&context.config));
         let answer = context.runtime.status().await;
         let trouble = context.health.looked(&answer);
-        let due = images_at.is_none_or(|at| at.elapsed() >= context.config.status_update);
         if answer.is_ok()
             && due
             && let Ok(Ok(list)) = tokio::time::timeout(LIST, image_list(context)).await

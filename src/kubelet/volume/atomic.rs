@@ -27,8 +27,7 @@ pub(super) fn write(directory: &Path, files: &Files) -> Result<bool> {
     let written = if changes { publish(directory, files) } else { Ok(()) };
     sweep(directory);
     written?;
-    link_names(directory, files)?;
-    Ok(changes)
+    Ok(link_names(directory, files)? || changes)
 }
 
 /// Writes a new version and makes it the current one.
@@ -94,14 +93,16 @@ fn write_file(path: &Path, content: &[u8], mode: u32) -> Result<()> {
     file.set_permissions(fs::Permissions::from_mode(mode)).map_err(Error::file("change the mode of", path))
 }
 
-/// A link per first path element, and none for elements that are gone.
-fn link_names(directory: &Path, files: &Files) -> Result<()> {
+/// A link per first path element, and none for elements that are gone; true when one was missing.
+fn link_names(directory: &Path, files: &Files) -> Result<bool> {
     let names: std::collections::BTreeSet<&str> =
         files.keys().map(|path| path.split('/').next().unwrap_or(path)).collect();
+    let mut linked = false;
     for name in &names {
         let link = directory.join(name);
         if fs::symlink_metadata(&link).is_err() {
             symlink(Path::new(LINK).join(name), &link).map_err(Error::file("link", &link))?;
+            linked = true;
         }
     }
     for entry in fs::read_dir(directory).map_err(Error::file("read directory", directory))?.flatten() {
@@ -110,7 +111,7 @@ fn link_names(directory: &Path, files: &Files) -> Result<()> {
             let _ = fs::remove_file(entry.path());
         }
     }
-    Ok(())
+    Ok(linked)
 }
 
 #[cfg(test)]

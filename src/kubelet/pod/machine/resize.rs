@@ -165,7 +165,7 @@ pub(super) fn answered(state: &mut State, failure: Option<Failure>, now: Now, ou
         let event = if failure.reason == "Infeasible" { "ResizeInfeasible" } else { "ResizeDeferred" };
         out.push(tell(state, event, &failure.reason, Some(&failure.message)));
     }
-    if state.unfit.is_none() {
+    if state.waits_since().is_none() {
         state.waits_since = now.steady;
     }
     state.unfit = Some(Retry { failure, until: now.steady + WAIT, delay: WAIT });
