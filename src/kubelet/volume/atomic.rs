@@ -134,7 +134,7 @@ mod tests {
         // As if the disk had been full, or the kubelet killed, in the middle of a write.
         fs::remove_file(directory.join("a")).unwrap();
         fs::create_dir(directory.join("..half")).unwrap();
-        assert!(!write(&directory, &files(&[("a", "3")])).unwrap());
+        assert!(write(&directory, &files(&[("a", "3")])).unwrap(), "fsGroup has to follow");
         assert!(directory.join("a").exists() && !directory.join("..half").exists());
         assert!(write(&directory, &files(&[("../x", "3")])).is_err());
         fs::remove_dir_all(&directory).unwrap();
