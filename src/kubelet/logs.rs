@@ -15,7 +15,7 @@ use bytes::Bytes;
 use jiff::Timestamp;
 use tokio::{
     fs::File,
-    io::{AsyncBufReadExt, AsyncReadExt, AsyncSeekExt, BufReader},
+    io::{AsyncBufReadExt, AsyncReadExt, AsyncSeekExt, BufReader, Take},
     sync::mpsc::Sender,
 };
 
@@ -45,9 +45,8 @@ pub struct Options {
     pub stream: Option<String>,
 }
 
-/// Where the last `lines` lines of a file begin: after the piece that ends the line before them.
-async fn tail_start(file: &mut File, lines: usize) -> std::io::Result<u64> {
-    let length = file.seek(SeekFrom::End(0)).await?;
+/// Where the last `lines` lines of a file of this length begin: after the piece that ends the line before them.
+async fn tail_start(file: &mut File, length: u64, lines: usize) -> std::io::Result<u64> {
     let (mut end, mut found) = (length, 0_usize);
     // The head of the record at the start of the block that was read before, and where later records begin.
     let (mut head, mut later) = (Vec::new(), length);
@@ -79,7 +78,7 @@ async fn tail_start(file: &mut File, lines: usize) -> std::io::Result<u64> {
     Ok(0)
 }
 
-/// Reads a log into `send` until its end, or while `alive` says so when following.
+/// Reads a log into `send` up to where it ends now, or while `alive` says so when following.
 ///
 /// # Errors
 /// When the file cannot be opened or read.
@@ -94,15 +93,16 @@ where
     Fut: Future<Output = bool>,
 {
     let mut file = File::open(&path).await?;
+    let length = file.seek(SeekFrom::End(0)).await?;
     let start = match options.tail {
-        Some(0) => file.seek(SeekFrom::End(0)).await?,
-        Some(lines) => tail_start(&mut file, lines).await?,
+        Some(0) => length,
+        Some(lines) => tail_start(&mut file, length, lines).await?,
         None => 0,
     };
     file.seek(SeekFrom::Start(start)).await?;
-    let mut reader = BufReader::new(file);
-    let mut left = options.limit.unwrap_or(usize::MAX);
     let follow = options.follow;
+    let mut reader = BufReader::new(file.take(if follow { u64::MAX } else { length - start }));
+    let mut left = options.limit.unwrap_or(usize::MAX);
     let mut lines = Lines::new(options);
     let mut record = Vec::new();
     let mut last_look = false;
@@ -139,14 +139,14 @@ where
 }
 
 /// The new file when the log was rotated away under the reader.
-async fn reopened(path: &Path, reader: &mut BufReader<File>) -> Option<BufReader<File>> {
+async fn reopened(path: &Path, reader: &mut BufReader<Take<File>>) -> Option<BufReader<Take<File>>> {
     use std::os::unix::fs::MetadataExt;
-    let here = reader.get_ref().metadata().await.ok()?;
+    let here = reader.get_ref().get_ref().metadata().await.ok()?;
     let there = tokio::fs::metadata(path).await.ok()?;
     if here.ino() == there.ino() {
         return None;
     }
-    Some(BufReader::new(File::open(path).await.ok()?))
+    Some(BufReader::new(File::open(path).await.ok()?.take(u64::MAX)))
 }
 
 /// The last lines of a log as text, for termination messages.
@@ -185,6 +185,24 @@ mod tests {
             out.extend_from_slice(&bytes);
         }
         String::from_utf8(out).unwrap()
+    }
+
+    #[tokio::test]
+    async fn a_tail_has_no_lines_that_came_later() {
+        let line = "2026-11-23T10:00:00Z stdout F a\n";
+        let mut file = tempfile::NamedTempFile::new().unwrap();
+        std::io::Write::write_all(&mut file, line.repeat(9).as_bytes()).unwrap();
+        let (send, mut receive) = tokio::sync::mpsc::channel(1);
+        let options = Options { tail: Some(5), ..Options::default() };
+        let reading = tokio::spawn(read(file.path().to_owned(), options, send, async || true));
+        receive.recv().await.unwrap();
+        std::io::Write::write_all(&mut file, line.as_bytes()).unwrap();
+        let mut count = 1;
+        while receive.recv().await.is_some() {
+            count += 1;
+        }
+        reading.await.unwrap().unwrap();
+        assert_eq!(count, 5);
     }
 
     #[tokio::test]
