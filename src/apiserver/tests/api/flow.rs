@@ -1,19 +1,14 @@
 //! Priority and fairness, through real HTTPS: one user's requests that take all seats of their priority level.
 
-use crate::common::{Api, call, send};
+use crate::common::{Api, call, send, tls};
 use apiserver::store::memory::Memory;
 use kube::client::Body;
-use rustls::{
-    ClientConfig, RootCertStore,
-    pki_types::{CertificateDer, PrivateKeyDer, ServerName, pem::PemObject},
-};
 use std::{
-    path::Path,
     sync::Arc,
     time::{Duration, Instant},
 };
 use tokio::{io::AsyncWriteExt, net::TcpStream, time::timeout};
-use tokio_rustls::{TlsConnector, client::TlsStream};
+use tokio_rustls::client::TlsStream;
 
 const REVIEWS: &str = "/apis/authentication.k8s.io/v1/selfsubjectreviews";
 const SCHEMAS: &str = "/apis/flowcontrol.apiserver.k8s.io/v1/flowschemas";
@@ -21,17 +16,7 @@ const SOON: Duration = Duration::from_secs(5);
 
 /// A request of jane's whose body does not end: it keeps its seat.
 async fn endless(api: &Api) -> TlsStream<TcpStream> {
-    let file = |name: &str| api.folder().join(name);
-    let certificates = |path: &Path| CertificateDer::pem_file_iter(path).unwrap().map(Result::unwrap);
-    let mut roots = RootCertStore::empty();
-    roots.add_parsable_certificates(certificates(&file("ca.crt")));
-    let own = certificates(&file("jane.crt")).collect();
-    let config = ClientConfig::builder()
-        .with_root_certificates(roots)
-        .with_client_auth_cert(own, PrivateKeyDer::from_pem_file(file("jane.key")).unwrap());
-    let stream = TcpStream::connect(api.url.trim_start_matches("https://")).await.unwrap();
-    let name = ServerName::try_from("127.0.0.1").unwrap();
-    let mut stream = TlsConnector::from(Arc::new(config.unwrap())).connect(name, stream).await.unwrap();
+    let mut stream = tls(api, Some("jane"), &[]).await;
     let head = format!(
         "POST {REVIEWS} HTTP/1.1\r\nhost: a\r\ncontent-type: application/json\r\ncontent-length: 9\r\n\r\n{{"
     );

@@ -1,15 +1,14 @@
 //! The API over HTTP/2, as Go clients speak it: many streams on one connection, whose frames are gathered into few writes.
 
-use crate::common::Api;
+use crate::common::{Api, tls};
 use apiserver::store::memory::Memory;
 use axum::body::Body;
 use http_body_util::BodyExt;
 use hyper::{body::Incoming, client::conn::http2};
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use serde_json::{Value, json};
-use serve::pem;
 use std::{sync::Arc, time::Duration};
-use tokio::{net::TcpStream, task::JoinHandle};
+use tokio::task::JoinHandle;
 
 const MAPS: &str = "/api/v1/namespaces/default/configmaps";
 const PATIENCE: Duration = Duration::from_secs(120);
@@ -22,16 +21,7 @@ struct Connection {
 
 impl Connection {
     async fn open(api: &Api) -> Self {
-        let file = |name: &str| api.folder().join(name);
-        let (chain, key) = (pem::certs(&file("admin.crt")).unwrap(), pem::key(&file("admin.key")).unwrap());
-        let config =
-            rustls::ClientConfig::builder().with_root_certificates(pem::roots(&file("ca.crt")).unwrap());
-        let mut config = config.with_client_auth_cert(chain, key).unwrap();
-        config.alpn_protocols = vec![b"h2".to_vec()];
-        let tcp = TcpStream::connect(api.url.trim_start_matches("https://")).await.unwrap();
-        tcp.set_nodelay(true).unwrap();
-        let tls = tokio_rustls::TlsConnector::from(Arc::new(config));
-        let tls = tls.connect("localhost".try_into().unwrap(), tcp).await.unwrap();
+        let tls = tls(api, Some("admin"), &[b"h2"]).await;
         let (sender, connection) = http2::handshake(TokioExecutor::new(), TokioIo::new(tls)).await.unwrap();
         Self { url: api.url.clone(), sender, task: tokio::spawn(connection) }
     }

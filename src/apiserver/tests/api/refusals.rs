@@ -1,15 +1,14 @@
 //! Requests over HTTP/1.1 that are refused before their body is read, on a bare TLS connection.
 
-use crate::common::Api;
+use crate::common::{Api, tls};
 use apiserver::store::memory::Memory;
-use rustls::{ClientConfig, pki_types::ServerName};
 use std::{sync::Arc, time::Duration};
 use tokio::{
     io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader},
     net::TcpStream,
     time::{sleep, timeout},
 };
-use tokio_rustls::{TlsConnector, client::TlsStream};
+use tokio_rustls::client::TlsStream;
 
 const MAPS: &str = "/api/v1/namespaces/default/configmaps";
 
@@ -18,19 +17,7 @@ struct Connection(BufReader<TlsStream<TcpStream>>);
 impl Connection {
     /// Connects with the certificate of this name, or with none.
     async fn open(api: &Api, user: Option<&str>) -> Self {
-        let at = |name: &str, end: &str| api.folder().join(format!("{name}.{end}"));
-        let config =
-            ClientConfig::builder().with_root_certificates(serve::pem::roots(&at("ca", "crt")).unwrap());
-        let config = match user {
-            Some(user) => {
-                let (chain, key) = (serve::pem::certs(&at(user, "crt")), serve::pem::key(&at(user, "key")));
-                config.with_client_auth_cert(chain.unwrap(), key.unwrap()).unwrap()
-            }
-            None => config.with_no_client_auth(),
-        };
-        let stream = TcpStream::connect(api.url.trim_start_matches("https://")).await.unwrap();
-        let name = ServerName::try_from("127.0.0.1").unwrap();
-        Self(BufReader::new(TlsConnector::from(Arc::new(config)).connect(name, stream).await.unwrap()))
+        Self(BufReader::new(tls(api, user, &[]).await))
     }
 
     async fn send(&mut self, text: &str) {

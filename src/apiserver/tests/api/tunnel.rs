@@ -3,16 +3,16 @@
 use crate::common::{
     Api, call,
     kubelet::{ADDRESS, Pki, in_a_namespace, point_node},
+    tls,
 };
 use apiserver::store::memory::Memory;
 use axum::{Router, body::Body, extract::Request, response::Response};
 use futures::{SinkExt, StreamExt};
 use http::{HeaderValue, StatusCode, header};
 use hyper_util::rt::TokioIo;
-use rustls::pki_types::ServerName;
 use serde_json::json;
 use serve::Peer;
-use std::{path::Path, sync::Arc};
+use std::sync::Arc;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio_tungstenite::tungstenite::{Message, client::IntoClientRequest};
 use tokio_util::sync::CancellationToken;
@@ -157,7 +157,8 @@ async fn websockets(api: &Api) {
 async fn talk(api: &Api, path: &str, protocol: &'static str, say: &[&'static [u8]]) -> Vec<String> {
     let mut request = format!("wss://localhost{path}").into_client_request().unwrap();
     request.headers_mut().insert(header::SEC_WEBSOCKET_PROTOCOL, HeaderValue::from_static(protocol));
-    let (mut socket, answer) = tokio_tungstenite::client_async(request, tls(api).await).await.unwrap();
+    let (mut socket, answer) =
+        tokio_tungstenite::client_async(request, tls(api, Some("admin"), &[]).await).await.unwrap();
     assert_eq!(answer.headers()[header::SEC_WEBSOCKET_PROTOCOL], protocol);
     for message in say {
         socket.send(Message::binary(*message)).await.unwrap();
@@ -202,7 +203,7 @@ async fn make_pod(api: &Api) {
 
 /// Asks for an upgrade to run a command, says "ping"; the status, and what came back.
 async fn exec(api: &Api, headers: &[(&'static str, &'static str)]) -> (u16, String) {
-    let stream = tls(api).await;
+    let stream = tls(api, Some("admin"), &[]).await;
     let (mut sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(stream)).await.unwrap();
     tokio::spawn(connection.with_upgrades());
     let mut request = http::Request::builder()
@@ -223,18 +224,4 @@ async fn exec(api: &Api, headers: &[(&'static str, &'static str)]) -> (u16, Stri
     let mut text = String::new();
     stream.read_to_string(&mut text).await.unwrap();
     (code, text)
-}
-
-async fn tls(api: &Api) -> tokio_rustls::client::TlsStream<tokio::net::TcpStream> {
-    let at = |name: &str| api.folder().join(name);
-    let (chain, key) =
-        (serve::pem::certs(&at("admin.crt")).unwrap(), serve::pem::key(&at("admin.key")).unwrap());
-    let config = rustls::ClientConfig::builder()
-        .with_root_certificates(serve::pem::roots(Path::new(&at("ca.crt"))).unwrap())
-        .with_client_auth_cert(chain, key)
-        .unwrap();
-    let address = api.url.strip_prefix("https://").unwrap();
-    let stream = tokio::net::TcpStream::connect(address).await.unwrap();
-    let name = ServerName::try_from("localhost").unwrap();
-    tokio_rustls::TlsConnector::from(Arc::new(config)).connect(name, stream).await.unwrap()
 }

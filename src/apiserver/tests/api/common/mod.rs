@@ -24,6 +24,8 @@ use clap::Parser;
 use kube::{Client, Config, config::AuthInfo};
 use rcgen::{BasicConstraints, CertificateParams, DnType, IsCa, Issuer, KeyPair};
 use std::{path::Path, sync::Arc, time::Duration};
+use tokio::net::TcpStream;
+use tokio_rustls::{TlsConnector, client::TlsStream};
 use tokio_util::sync::CancellationToken;
 
 /// A server that is ready.
@@ -276,4 +278,22 @@ fn issue(
     let certificate = params.signed_by(&key, ca).unwrap();
     std::fs::write(folder.join(format!("{file}.crt")), certificate.pem()).unwrap();
     std::fs::write(folder.join(format!("{file}.key")), key.serialize_pem()).unwrap();
+}
+
+/// A bare TLS connection with the certificate of this name, or with none, that offers these protocols.
+pub(crate) async fn tls(api: &Api, user: Option<&str>, alpn: &[&[u8]]) -> TlsStream<TcpStream> {
+    let at = |name: &str, end: &str| api.folder().join(format!("{name}.{end}"));
+    let config =
+        rustls::ClientConfig::builder().with_root_certificates(serve::pem::roots(&at("ca", "crt")).unwrap());
+    let mut config = match user {
+        Some(user) => {
+            let (chain, key) = (serve::pem::certs(&at(user, "crt")), serve::pem::key(&at(user, "key")));
+            config.with_client_auth_cert(chain.unwrap(), key.unwrap()).unwrap()
+        }
+        None => config.with_no_client_auth(),
+    };
+    config.alpn_protocols = alpn.iter().map(|name| name.to_vec()).collect();
+    let stream = TcpStream::connect(api.url.trim_start_matches("https://")).await.unwrap();
+    stream.set_nodelay(true).unwrap();
+    TlsConnector::from(Arc::new(config)).connect("localhost".try_into().unwrap(), stream).await.unwrap()
 }
