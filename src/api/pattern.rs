@@ -110,7 +110,7 @@ impl Pattern {
     /// Compiles a pattern of a definition.
     ///
     /// # Errors
-    /// What is wrong with it; within [`together`] also that the object's patterns are too large.
+    /// Go's message for an invalid pattern; within [`together`], also when the object's patterns are too large.
     pub fn new(text: &str) -> Result<Self, String> {
         OBJECT.with_borrow_mut(|object| match object {
             Some(object) => object.compile(text),
@@ -151,7 +151,7 @@ impl Pattern {
         self.0.regex.is_match(text)
     }
 
-    /// What it matches in the text, one after the other.
+    /// The matches in the text, from left to right.
     pub fn find<'a>(&'a self, text: &'a str) -> impl Iterator<Item = &'a str> {
         self.0.regex.find_iter(text).map(|found| found.as_str())
     }

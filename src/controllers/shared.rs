@@ -19,7 +19,7 @@ static KNOWN: LazyLock<Mutex<Known>> = LazyLock::new(Mutex::default);
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(crate) struct Shared<T>(Arc<T>);
 
-/// What can be shared. Its JSON stands in for a hash, which Kubernetes' types lack.
+/// A value that equal objects can share. Its JSON stands in for a hash, which Kubernetes' types lack.
 pub(crate) trait Sharable: Any + Clone + PartialEq + Serialize + Send + Sync {}
 
 impl<T: Any + Clone + PartialEq + Serialize + Send + Sync> Sharable for T {}

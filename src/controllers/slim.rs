@@ -84,7 +84,7 @@ parts! {
         reason: Option<Shared<String>>,
         start_time: Option<Time>,
     }
-    /// What a [`Condition`] says, whenever it began.
+    /// The fields of a [`Condition`] but for its lastTransitionTime.
     Statement {
         last_probe_time: Option<Time>,
         message: Option<String>,

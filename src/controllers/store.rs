@@ -71,7 +71,7 @@ pub(crate) trait Watched:
     /// A change of it, as all controllers see it.
     fn change(delta: Delta<Self>) -> Change;
 
-    /// Its labels; those of a pod are not in its metadata.
+    /// The object's labels; the slim pod keeps them outside its metadata.
     fn labels(&self) -> Option<&Labels> {
         self.metadata().labels.as_ref()
     }

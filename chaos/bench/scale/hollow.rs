@@ -43,7 +43,7 @@ pub(crate) struct Kubelet {
 }
 
 impl Kubelet {
-    /// Its Lease is none of the hollow nodes', whose renewals would be in conflict with these.
+    /// The node whose Lease is timed. It is no hollow node, whose own renewals would conflict with these.
     const NODE: &str = "timed";
 
     pub(crate) async fn register(client: Client) -> Result<Self> {

@@ -39,7 +39,7 @@ pub(super) fn exists(name: &str) -> bool {
 /// A class while it is read.
 #[derive(Default)]
 pub(super) struct Class<'a> {
-    /// What stands within its brackets in Rust's syntax.
+    /// The class in Rust's syntax, without its brackets.
     pub(super) text: String,
     pub(super) names: Names<'a>,
     size: usize,

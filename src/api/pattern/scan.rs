@@ -15,7 +15,7 @@ pub(super) fn mistake(why: &str, part: &str) -> String {
     format!("error parsing regexp: {why}: `{}{more}`", &part[..part.floor_char_boundary(SHOWN)])
 }
 
-/// What was taken from `start` to leave `rest`.
+/// The prefix of `start` that precedes its suffix `rest`.
 pub(super) fn taken<'a>(start: &'a str, rest: &str) -> &'a str {
     &start[..start.len() - rest.len()]
 }

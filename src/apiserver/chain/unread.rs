@@ -92,7 +92,7 @@ impl http_body::Body for Lent {
 impl Drop for Lent {
     fn drop(&mut self) {
         if let Some(back) = self.back.take() {
-            // Nobody waits for it once the answer has gone out.
+            // The receiver is gone once the response has been sent.
             let _ = back.send(std::mem::take(&mut self.body));
         }
     }

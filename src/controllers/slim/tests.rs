@@ -1,4 +1,4 @@
-//! What is kept of a pod, and how much memory that takes.
+//! The fields that the slim pod keeps, and its size in memory.
 
 use std::{process::Command, sync::Arc, time::Duration};
 

@@ -1,4 +1,4 @@
-//! What clients see of the cache through the verbs, on a server without a listener.
+//! The watch cache as clients see it through the verbs, on a server without a listener.
 
 use super::OLDEST;
 use crate::{

@@ -241,7 +241,7 @@ fn taints_of_others_stay() {
     assert_eq!(world.taints("a"), ["dedicated:NoSchedule"]);
 }
 
-/// What a kubelet writes into conditions when its clock is behind, right, and ahead.
+/// Timestamps in the conditions of a kubelet whose clock is behind, right, and ahead.
 const CLOCKS: [&str; 3] = ["2025-12-31T12:00:00Z", NOON, "2026-01-02T12:00:00Z"];
 
 fn pod(ready: &str, since: &str) -> Value {
