@@ -1,8 +1,8 @@
 //! The same random operations on our store and on Debian's etcd: every answer and every event must be the same.
 //!
 //! Keeps true: operations are drawn from a seed that is printed; errors are compared by code and text; events are
-//! compared with what the operations before them made, one watch over everything being the witness; a run that did
-//! too little of anything fails.
+//! compared with what the operations before them made, one watch over everything being the witness; a run goes on
+//! with further seeds until it has done enough of everything, and fails if it never has.
 
 #![allow(clippy::unwrap_used, reason = "a test may panic")]
 
@@ -26,6 +26,8 @@ use tokio_util::sync::CancellationToken;
 /// Pairs of stores at work at the same time, and operations on each.
 const PAIRS: u64 = 4;
 const OPERATIONS: usize = 5_500;
+/// Rounds of pairs, at most. One nearly always reaches everything, but each count is a matter of chance.
+const ROUNDS: u64 = 4;
 /// Operations between two comparisons of all events.
 const BATCH: usize = 100;
 /// Watch streams of a pair. The first has the watch over everything, and only that.
@@ -372,6 +374,13 @@ async fn run(seed: u64) -> Counts {
     counts
 }
 
+/// The rows of `REACHED` that were counted too seldom.
+fn missed(counts: &Counts) -> Vec<String> {
+    let count = |what: &str| counts.get(what).copied().unwrap_or_default();
+    let missed = REACHED.iter().filter(|(what, least)| count(what) < *least);
+    missed.map(|(what, least)| format!("{what}: {} of {least}", count(what))).collect()
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn our_store_answers_as_etcd_does() {
     let begun = Instant::now();
@@ -380,19 +389,17 @@ async fn our_store_answers_as_etcd_does() {
         Err(_) => rand::random_range(0..1 << 40),
     };
     println!("TRIREME_SEED={seed}");
-    let mut runs = tokio::task::JoinSet::new();
-    for number in 0..PAIRS {
-        runs.spawn(run(seed + number));
-    }
     let mut counts = Counts::new();
-    while let Some(run) = runs.join_next().await {
-        for (what, count) in run.unwrap() {
+    for round in 0..ROUNDS {
+        let runs: tokio::task::JoinSet<_> = (0..PAIRS).map(|pair| run(seed + round * PAIRS + pair)).collect();
+        for (what, count) in runs.join_all().await.into_iter().flatten() {
             *counts.entry(what).or_default() += count;
         }
+        let missed = missed(&counts);
+        println!("too few after {:?}: {missed:?}", begun.elapsed());
+        if missed.is_empty() {
+            return println!("{counts:#?}");
+        }
     }
-    println!("{counts:#?} in {:?}", begun.elapsed());
-    for (what, least) in REACHED {
-        let count = counts.get(*what).copied().unwrap_or_default();
-        assert!(count >= *least, "{what}: {count} is too few, {least} are expected");
-    }
+    panic!("too few after {ROUNDS} rounds: {:?}", missed(&counts));
 }
