@@ -197,8 +197,7 @@ pub fn ca_hash(certificate: &str) -> Result<String, Error> {
     let malformed = || Error::Malformed { path: "ca.crt".into(), expected: "an authority's certificate" };
     let (_, pem) = x509_parser::pem::parse_x509_pem(certificate.as_bytes()).map_err(|_| malformed())?;
     let parsed = pem.parse_x509().map_err(|_| malformed())?;
-    let digest = Sha256::digest(parsed.public_key().raw);
-    Ok(format!("sha256:{}", digest.iter().map(|byte| format!("{byte:02x}")).collect::<String>()))
+    Ok(format!("sha256:{}", hex::encode(Sha256::digest(parsed.public_key().raw))))
 }
 
 /// When a certificate ends, in seconds since 1970: the first one of a PEM file, or one in DER.

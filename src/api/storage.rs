@@ -52,7 +52,7 @@ pub fn attachment_name(driver: &str, handle: &str, node: &str) -> String {
 /// The SHA-256 of a text or of bytes in hexadecimal digits. Names derived from volumes end with it.
 #[must_use]
 pub fn digest(text: impl AsRef<[u8]>) -> String {
-    Sha256::digest(text).iter().map(|byte| format!("{byte:02x}")).collect()
+    hex::encode(Sha256::digest(text))
 }
 
 /// Whether volumes of a driver are attached to nodes before they are mounted there: unless its CSIDriver says otherwise.

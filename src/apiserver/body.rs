@@ -156,7 +156,7 @@ fn summary(bytes: &[u8]) -> String {
     match head.first() {
         None => "<empty>".to_string(),
         Some(b'{') => format!("{}{more}", String::from_utf8_lossy(head)),
-        Some(_) => head.iter().map(|b| format!("{b:02x}")).collect::<String>() + more,
+        Some(_) => hex::encode(head) + more,
     }
 }
 

@@ -89,19 +89,15 @@ impl Key {
 
     /// Reads what [`Key::text`] gives.
     pub(crate) fn parse(text: &str) -> Result<Self> {
-        let wrong = || {
+        hex::FromHex::from_hex(text.trim()).map(Self).map_err(|_| {
             Error::Refused(
                 "--certificate-key is not the one that trireme token create --master has printed".into(),
             )
-        };
-        let text = text.trim();
-        let digits = (0..32).map(|at| u8::from_str_radix(text.get(2 * at..2 * at + 2)?, 16).ok());
-        let key: Vec<u8> = digits.collect::<Option<_>>().filter(|_| text.len() == 64).ok_or_else(wrong)?;
-        key.try_into().map(Self).map_err(|_| wrong())
+        })
     }
 
     pub(crate) fn text(&self) -> String {
-        self.0.iter().map(|byte| format!("{byte:02x}")).collect()
+        hex::encode(self.0)
     }
 
     fn cipher(&self) -> Result<RandomizedNonceKey> {

@@ -16,7 +16,7 @@ pub(crate) const KEY: &str = "sa.pub";
 
 /// SHA-256, as text.
 pub(crate) fn sum(bytes: &[u8]) -> String {
-    Sha256::digest(bytes).iter().map(|byte| format!("{byte:02x}")).collect()
+    hex::encode(Sha256::digest(bytes))
 }
 
 /// The cluster whose keys these are; a worker has none.

@@ -153,7 +153,7 @@ fn parse(text: &str, file: &Path, node: &str) -> Result<Pod, String> {
 
 fn hash(parts: &[&str]) -> String {
     let digest = Sha256::digest(parts.join("\0"));
-    digest[..16].iter().map(|byte| format!("{byte:02x}")).collect()
+    hex::encode(&digest[..16])
 }
 
 /// Has the manager run what the manifests describe, for as long as it is polled.

@@ -30,7 +30,7 @@ use crate::{
 pub fn hash(container: &Container) -> String {
     let image = container.image.as_deref().unwrap_or_default();
     let digest = Sha256::digest(format!("{}\0{image}", container.name));
-    digest[..4].iter().map(|byte| format!("{byte:02x}")).collect()
+    hex::encode(&digest[..4])
 }
 
 /// What a container is made of, besides its specification.
