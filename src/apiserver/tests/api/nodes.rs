@@ -228,8 +228,8 @@ async fn certificates_are_asked_for_in_ones_own_name() {
 async fn dead_masters_leave_the_endpoints() {
     let kv = Arc::new(Memory::new());
     let one = Api::start(kv.clone(), &[]).await;
-    // Another one that never renews its lease of one second.
-    let lease = kv.lease_grant(1).await.unwrap();
+    // Another master. Its lease is renewed until the endpoints have it, or it could end between two reconciliations.
+    let lease = kv.lease_grant(3).await.unwrap();
     let key = "/registry/masterleases/10.90.0.13".to_owned();
     let put = Op::Put { key, value: "{}".into(), lease };
     kv.txn(Txn { then: vec![put], ..Txn::default() }).await.unwrap();
@@ -239,7 +239,11 @@ async fn dead_masters_leave_the_endpoints() {
         let found = parse(&text)["subsets"][0]["addresses"].as_array().cloned().unwrap_or_default();
         found.iter().map(|a| a["ip"].as_str().unwrap().to_owned()).collect::<Vec<_>>().join(" ")
     };
-    until(async || addresses().await == "10.90.0.11 10.90.0.13").await;
+    until(async || {
+        kv.lease_keep_alive(lease).await.unwrap();
+        addresses().await == "10.90.0.11 10.90.0.13"
+    })
+    .await;
     until(async || addresses().await == "10.90.0.11").await;
     one.stop().await;
 }
