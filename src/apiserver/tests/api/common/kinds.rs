@@ -97,6 +97,8 @@ pub async fn namespaces_refuse_pods(api: Api) {
         let beginning = "299 - \"would violate PodSecurity \"restricted:latest\": ";
         assert!(matches!(&warnings[..], [one] if one.starts_with(beginning)), "{warnings:?}");
     }
+    // Existing pods are read from the watch cache.
+    api.cached().await;
     let (code, _, warnings) = ask(&api, "PATCH", space, MERGE, &labels("restricted")).await;
     let texts = ["existing pods in namespace \"default\" violate", "p: allowPrivilegeEscalation != false, "];
     let told = warnings.len() == 2 && warnings.iter().zip(texts).all(|(found, text)| found.contains(text));
