@@ -46,6 +46,8 @@ impl Server {
                 format!("--key-file={}", at("apiserver.key")),
             ])
             .args([format!("--trusted-ca-file={}", at("ca.crt")), "--client-cert-auth".into()])
+            // A sync can take half a second beside a compiler, and no test here restarts etcd.
+            .arg("--unsafe-no-fsync")
             .stdout(Stdio::null())
             .stderr(Stdio::null())
             .spawn()
