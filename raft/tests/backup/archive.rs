@@ -2,7 +2,8 @@
 
 use crate::{
     etcdctl,
-    harness::{Cluster, all, put},
+    harness::{Cluster, all, port, put, undisturbed},
+    metrics::{gauge, until_archived},
     store,
 };
 use futures::future::join_all;
@@ -69,6 +70,11 @@ fn now() -> i64 {
 
 fn rfc3339(milliseconds: i64) -> String {
     jiff::Timestamp::from_millisecond(milliseconds).unwrap().to_string()
+}
+
+/// A folder for an archive, beside the members' data: a member that stops waits only a second for the archive's syncs.
+fn place() -> tempfile::TempDir {
+    tempfile::tempdir_in(undisturbed()).unwrap()
 }
 
 /// Flags of members that archive into a directory.
@@ -182,14 +188,24 @@ fn files(folder: &Path, prefix: &str) -> Vec<PathBuf> {
     files
 }
 
+/// Waits until an archive has a base: it holds no revision before its first one.
+async fn until_based(archive: &Path) {
+    let begun = Instant::now();
+    while !archive.exists() || folders(archive).iter().all(|folder| files(folder, "base-").is_empty()) {
+        assert!(begun.elapsed() < PATIENCE, "the archive has no base");
+        tokio::time::sleep(Duration::from_millis(10)).await;
+    }
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn any_revision_and_any_time_is_restored() {
     let seed = std::env::var("SEED").map_or_else(|_| rand::random(), |seed| seed.parse().unwrap());
     println!("SEED={seed}");
     let mut random = StdRng::seed_from_u64(seed);
-    let place = tempfile::tempdir().unwrap();
+    let place = place();
     let archive = place.path().join("archive");
     let mut cluster = Cluster::started(3, flags(&archive, "--archive-base-interval 1s")).await;
+    until_based(&archive).await;
     let mut lease = LeaseClient::new(cluster.channel(0));
     lease.lease_grant(pb::LeaseGrantRequest { ttl: 6000, id: 77 }).await.unwrap();
     let mut model = Model::default();
@@ -261,12 +277,25 @@ async fn any_revision_and_any_time_is_restored() {
 /// A member that was away so long that it was given the whole state lacks what came meanwhile; the others have it.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_hole_is_told_and_filled_by_others() {
-    let place = tempfile::tempdir().unwrap();
+    let place = place();
     let archive = place.path().join("archive");
-    let mut cluster = Cluster::started(3, flags(&archive, "--snapshot-count 40")).await;
+    let mut cluster = Cluster::new(3, "").await;
+    let metrics = [(); 3].map(|()| port::free().unwrap());
+    // The flags of the last member stay for its second start.
+    for (number, port) in metrics.into_iter().enumerate() {
+        let more = format!("--snapshot-count 40 --listen-metrics-urls http://127.0.0.1:{port}");
+        cluster.flags = flags(&archive, &more);
+        cluster.start(number);
+    }
+    cluster.leader().await;
+    // The log keeps 20 entries before a snapshot: an archive that falls further behind gets a hole of its own.
     let write = async |cluster: &Cluster, from: usize, to: usize| {
         for number in from..to {
-            cluster.kv(0).put(put(&format!("k{}", number % 50), &format!("v{number}"))).await.unwrap();
+            let request = put(&format!("k{}", number % 50), &format!("v{number}"));
+            let revision = cluster.kv(0).put(request).await.unwrap().into_inner().header.unwrap().revision;
+            if number % 10 == 0 {
+                join_all(cluster.running().into_iter().map(|n| until_archived(metrics[n], revision))).await;
+            }
         }
     };
     write(&cluster, 0, 50).await;
@@ -315,7 +344,7 @@ async fn a_hole_is_told_and_filled_by_others() {
 /// A crash may leave half a record; what follows is added after what is whole.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_torn_tail_is_cut_and_what_it_held_is_written_again() {
-    let place = tempfile::tempdir().unwrap();
+    let place = place();
     let archive = place.path().join("archive");
     let mut cluster = Cluster::started(1, flags(&archive, "")).await;
     let mut kept = Vec::new();
@@ -348,10 +377,10 @@ async fn a_torn_tail_is_cut_and_what_it_held_is_written_again() {
 /// The archive's disk is nobody else's matter, and it catches up.
 #[tokio::test(flavor = "multi_thread")]
 async fn an_archive_that_cannot_be_written_hinders_nobody() {
-    let place = tempfile::tempdir().unwrap();
+    let place = place();
     let archive = place.path().join("archive");
     std::fs::write(&archive, "a file, not a folder").unwrap();
-    let metrics = crate::harness::port::free().unwrap();
+    let metrics = port::free().unwrap();
     let more = format!("--listen-metrics-urls http://127.0.0.1:{metrics}");
     let mut cluster = Cluster::started(1, flags(&archive, &more)).await;
     let mut slowest = Duration::ZERO;
@@ -366,32 +395,17 @@ async fn an_archive_that_cannot_be_written_hinders_nobody() {
     assert_eq!(gauge(metrics, "trireme_store_archive_revision").await, 0);
     std::fs::remove_file(&archive).unwrap();
     let (last, keys) = read(&cluster, 0).await;
-    let begun = Instant::now();
-    while gauge(metrics, "trireme_store_archive_revision").await < last {
-        assert!(begun.elapsed() < PATIENCE, "the archive does not catch up");
-        tokio::time::sleep(Duration::from_millis(50)).await;
-    }
+    until_archived(metrics, last).await;
     cluster.kill(0).await;
     drop(cluster);
     let mut cluster = elsewhere().await;
     assert_eq!(restored(&mut cluster, &archive, "").await.unwrap(), (last, keys));
 }
 
-/// A number of the member's metrics.
-async fn gauge(port: u16, name: &str) -> i64 {
-    use tokio::io::{AsyncReadExt, AsyncWriteExt};
-    let mut stream = tokio::net::TcpStream::connect(("127.0.0.1", port)).await.unwrap();
-    stream.write_all(b"GET /metrics HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n").await.unwrap();
-    let mut text = String::new();
-    stream.read_to_string(&mut text).await.unwrap();
-    let line = text.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' '));
-    line.unwrap_or_else(|| panic!("no {name} in {text}")).trim().parse().unwrap()
-}
-
 /// Its revisions follow those of the old cluster, its archive does not.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_restored_cluster_archives_apart() {
-    let place = tempfile::tempdir().unwrap();
+    let place = place();
     let archive = place.path().join("archive");
     let mut cluster = Cluster::started(1, flags(&archive, "")).await;
     cluster.kv(0).put(put("old", "x")).await.unwrap();
@@ -431,9 +445,9 @@ async fn a_restored_cluster_archives_apart() {
 /// A quiet time is a time that can be restored; what is older than the retention goes, with what it needs.
 #[tokio::test(flavor = "multi_thread")]
 async fn old_files_are_removed_and_what_is_within_the_retention_is_restored() {
-    let place = tempfile::tempdir().unwrap();
+    let place = place();
     let archive = place.path().join("archive");
-    let metrics = crate::harness::port::free().unwrap();
+    let metrics = port::free().unwrap();
     let more = format!(
         "--archive-base-interval 300ms --archive-retention 2s --listen-metrics-urls http://127.0.0.1:{metrics}"
     );

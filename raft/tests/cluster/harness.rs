@@ -61,7 +61,7 @@ pub(crate) fn write_certificates(folder: &Path) {
 /// Where members have their data: in memory, if there is room for it and for the libraries that tests load from there.
 /// Beside a compiler a sync takes up to half a second, after which a leader rightly hands over, in whichever test. The
 /// tests of slow and full disks bring their own, and the tests under faults use real ones.
-fn undisturbed() -> PathBuf {
+pub(crate) fn undisturbed() -> PathBuf {
     use nix::sys::statvfs::{FsFlags, statvfs};
     let fits = statvfs("/dev/shm").is_ok_and(|memory| {
         memory.blocks_available() * memory.fragment_size() >= 4 << 30
