@@ -23,6 +23,8 @@ use chaos::workload::{Counts, Workload};
 
 /// Acknowledged writes before a fault, and after it.
 const WRITES: usize = 250;
+/// Further batches of so many writes, at most, until the counts of [`timed`] are reached.
+const FURTHER: usize = 4;
 /// Violations that are printed; all are counted.
 const SHOWN: usize = 20;
 
@@ -221,12 +223,28 @@ async fn run(kind: &Kind, scenario: &Scenario, seed: u64, folder: &Path) -> chao
     store.suffer(fault, &mut workload).await?;
     let after = workload.counts();
     workload.writes(WRITES).await?;
+    for _ in 0..FURTHER {
+        if timed(workload.counts()).iter().all(|(_, is, least)| is >= least) {
+            break;
+        }
+        workload.writes(WRITES).await?;
+    }
     let end = workload.counts();
     let (history, last) = workload.finish().await?;
     let reached = reached(&history, last, fault, [before, after, end]);
     let mut violations = check(&history);
     violations.extend(identical(last, &store.members.digests(last).await?));
     Ok(Outcome { history, violations, reached })
+}
+
+/// The counts that grow with time and by chance, not with writes: a fast run must go on for them.
+fn timed(counts: Counts) -> [Reached; 4] {
+    [
+        ("compactions", counts.compactions, 3),
+        ("watches", counts.watches, 20),
+        ("watches of what was compacted", counts.compacted, 1),
+        ("progress notifications", counts.notifications, 30),
+    ]
 }
 
 /// What must have happened for the verdict to mean anything: how often it did, and how often at least.
@@ -244,7 +262,6 @@ fn reached(history: &History, last: i64, fault: &Fault, counts: [Counts; 3]) -> 
             range && matches!(answer, Answer::Range { .. })
         })
     };
-    let responses = || history.watches.iter().flat_map(|watch| &watch.responses);
     let marks = |what: &[Happening]| history.marks.iter().filter(|mark| what.contains(&mark.what)).count();
     let done = match fault.blow {
         Blow::None => 1,
@@ -255,7 +272,7 @@ fn reached(history: &History, last: i64, fault: &Fault, counts: [Counts; 3]) -> 
         }
     };
     let witnessed = history.watches.iter().filter(|watch| watch.until == last).count();
-    vec![
+    let counted = [
         ("writes before the fault", before.written, WRITES),
         ("writes after the fault", end.written - after.written, WRITES),
         ("requests before the fault", before.answered, 2 * WRITES),
@@ -263,12 +280,9 @@ fn reached(history: &History, last: i64, fault: &Fault, counts: [Counts; 3]) -> 
         ("serializable reads", read(true), 40),
         ("conditions that held", condition(true), 30),
         ("conditions that did not hold", condition(false), 10),
-        ("compactions", calls(&|_, answer| matches!(answer, Answer::Compact { .. })), 3),
         ("events", end.events, 1000),
-        ("watches", history.watches.len(), 20),
-        ("watches of what was compacted", responses().filter(|r| r.compacted > 0).count(), 1),
-        ("progress notifications", responses().filter(|r| r.is_progress()).count(), 30),
         ("witnesses that saw the end", witnessed, 3),
         ("the fault", done, 1),
-    ]
+    ];
+    counted.into_iter().chain(timed(end)).collect()
 }

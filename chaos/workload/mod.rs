@@ -51,6 +51,14 @@ struct Shared {
     answered: AtomicUsize,
     /// Events that watches had.
     events: AtomicUsize,
+    /// Compactions that were acknowledged.
+    compactions: AtomicUsize,
+    /// Watches that were answered.
+    watches: AtomicUsize,
+    /// Watches that ended because their revision was compacted.
+    compacted: AtomicUsize,
+    /// Progress notifications that watches had.
+    notifications: AtomicUsize,
     /// No more requests.
     stop: watch::Sender<bool>,
     /// The last revision, once it is known, and until when witnesses may take to see it.
@@ -66,6 +74,14 @@ pub struct Counts {
     pub answered: usize,
     /// Events that watches had.
     pub events: usize,
+    /// Compactions that were acknowledged.
+    pub compactions: usize,
+    /// Watches that were answered.
+    pub watches: usize,
+    /// Watches that ended because their revision was compacted.
+    pub compacted: usize,
+    /// Progress notifications that watches had.
+    pub notifications: usize,
 }
 
 /// Clients at work.
@@ -88,6 +104,10 @@ impl Workload {
             written: AtomicUsize::new(0),
             answered: AtomicUsize::new(0),
             events: AtomicUsize::new(0),
+            compactions: AtomicUsize::new(0),
+            watches: AtomicUsize::new(0),
+            compacted: AtomicUsize::new(0),
+            notifications: AtomicUsize::new(0),
             stop: watch::Sender::new(false),
             last: watch::Sender::new((0, Instant::now())),
         });
@@ -142,8 +162,16 @@ impl Workload {
     /// How much has happened so far.
     pub fn counts(&self) -> Counts {
         let count = |counter: &AtomicUsize| counter.load(Ordering::Relaxed);
-        let Shared { written, answered, events, .. } = &*self.shared;
-        Counts { written: count(written), answered: count(answered), events: count(events) }
+        let shared = &self.shared;
+        Counts {
+            written: count(&shared.written),
+            answered: count(&shared.answered),
+            events: count(&shared.events),
+            compactions: count(&shared.compactions),
+            watches: count(&shared.watches),
+            compacted: count(&shared.compacted),
+            notifications: count(&shared.notifications),
+        }
     }
 
     /// The newest revision that a client was told.
@@ -312,7 +340,9 @@ impl<'a> Asker<'a> {
             if revision > compacted {
                 self.member = random.random_range(0..self.shared.urls.len());
                 self.connection = None;
-                self.ask(Request::Compact { revision }, Duration::from_millis(500)).await;
+                let call = self.ask(Request::Compact { revision }, Duration::from_millis(500)).await;
+                let done = call.answer.revision().is_some();
+                self.shared.compactions.fetch_add(usize::from(done), Ordering::Relaxed);
                 compacted = revision;
             }
         }

@@ -93,10 +93,10 @@ impl<'a> Session<'a> {
             let created = |watch: &&mut Watch| watch.responses.first().is_some_and(|r| r.created);
             let open = |watch: &&mut Watch| watch.responses.last().is_some_and(|r| !r.canceled);
             for watch in self.watches.values_mut().filter(created).filter(open) {
-                watch.responses.push(response.clone());
+                note(self.shared, watch, response.clone());
             }
         } else if let Some(watch) = self.watches.get_mut(&message.watch_id()) {
-            watch.responses.push(response);
+            note(self.shared, watch, response);
         }
     }
 
@@ -115,6 +115,14 @@ impl<'a> Session<'a> {
             events: message.events().iter().map(event).collect(),
         }
     }
+}
+
+/// Adds a response to its watch, and counts it.
+fn note(shared: &Shared, watch: &mut Watch, response: Response) {
+    shared.watches.fetch_add(usize::from(watch.responses.is_empty()), Ordering::Relaxed);
+    shared.compacted.fetch_add(usize::from(response.compacted > 0), Ordering::Relaxed);
+    shared.notifications.fetch_add(usize::from(response.is_progress()), Ordering::Relaxed);
+    watch.responses.push(response);
 }
 
 fn options(watch: &Watch) -> WatchOptions {
