@@ -20,7 +20,7 @@ use openraft::{ChangeMembers, ServerState, async_runtime::watch::WatchReceiver};
 use std::collections::{BTreeMap, BTreeSet};
 use tokio::{
     net::TcpListener,
-    sync::mpsc,
+    sync::{Mutex, mpsc},
     time::{Instant, sleep, timeout},
 };
 
@@ -45,6 +45,8 @@ struct Peer {
     answers: watch::Sender<Answers>,
     /// Appends with entries whose answers are on their way.
     held: watch::Sender<usize>,
+    /// Answers wait while a test holds this lock.
+    gate: Mutex<()>,
 }
 
 impl Peer {
@@ -52,7 +54,7 @@ impl Peer {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let url = format!("http://{}", listener.local_addr().unwrap());
         let (answers, held) = (watch::Sender::new(Answers::Arrive), watch::Sender::new(0));
-        let peer = Arc::new(Self { url, answers, held });
+        let peer = Arc::new(Self { url, answers, held, gate: Mutex::new(()) });
         let serving = peer.clone();
         tokio::spawn(async move {
             while let Ok((stream, _)) = listener.accept().await {
@@ -80,6 +82,7 @@ impl Peer {
                         }
                         (_, Request::Append(_)) if silent => {}
                         (reply, _) => {
+                            drop(self.gate.lock().await);
                             sleep(LATENCY).await;
                             send(&mut sink, id, &reply).await;
                         }
@@ -207,13 +210,16 @@ async fn a_change_of_members_that_was_left_half_done_is_ended() {
             sleep(LATENCY / 5).await;
         }
     };
+    // The first step cannot be committed without answers, so the second cannot begin, however late this thread runs.
+    let gates = (peers[0].gate.lock().await, peers[1].gate.lock().await);
     // Whoever asked for it is gone, as when its leadership has ended.
     tokio::select! {
-        () = begun => {}
+        begun = timeout(PATIENCE, begun) => begun.expect("the change begins"),
         done = leader.raft.change_membership(ChangeMembers::RemoveVoters(BTreeSet::from([3])), false) => {
             panic!("nothing interrupted it: {done:?}")
         }
     }
+    drop(gates);
     sleep(LATENCY * 20).await;
     assert!(is_half_done(), "nobody else ends it");
     let (mut half, begun) = (None, Instant::now());
