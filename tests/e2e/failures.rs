@@ -15,14 +15,16 @@ pub(crate) fn deleted_pod(demo: &Demo) {
 
 pub(crate) fn killed_process(demo: &Demo) {
     let pod = demo.web().remove(0);
-    demo.kubectl(&["exec", &pod.name, "--", "sh", "-c", "kill -9 $(pidof httpd)"]);
+    // The container ends with httpd and would take this shell with it, so the shell exits first.
+    let end = "(sleep 1; kill -9 $(pidof httpd)) >/dev/null 2>&1 &";
+    demo.kubectl(&["exec", &pod.name, "--", "sh", "-c", end]);
     let (_, took) = demo.wait("the restart", || {
         let pods = demo.cluster.pods("default", "app=web")?;
         let now = pods.into_iter().find(|p| p.name == pod.name).unwrap_or_default();
         let back = now.ready && now.restarts == pod.restarts + 1 && now.containers != pod.containers;
         Ok(if back { Ok(()) } else { Err(format!("{now:?}")) })
     });
-    println!("      restarted and ready after {:.1} s", took.as_secs_f64());
+    println!("      killed, restarted and ready after {:.1} s", took.as_secs_f64());
 }
 
 pub(crate) fn killed_kubelet(demo: &Demo) {

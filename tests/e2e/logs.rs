@@ -25,7 +25,7 @@ pub(crate) fn all(demo: &Demo) {
     demo.kubectl(&["delete", "pod", "talker", "--wait=false"]);
 }
 
-/// Lets the container say something.
+/// Lets the container say something. The runtime copies it to the log a moment later.
 fn say(demo: &Demo, line: &str) {
     let command = format!("echo {line} > /proc/1/fd/1");
     demo.kubectl(&["exec", "talker", "--", "sh", "-c", &command]);
@@ -64,7 +64,7 @@ fn previous(demo: &Demo, first: &str) {
 /// `--tail` and `--since` choose from the end.
 fn ends(demo: &Demo) {
     say(demo, "old");
-    assert_eq!(demo.kubectl(&["logs", "--tail=1", "talker"]), "old");
+    demo.wait_prints(&["logs", "--tail=1", "talker"], "old");
     assert_eq!(demo.kubectl(&["logs", "--tail=0", "talker"]), "");
     let all = demo.kubectl(&["logs", "talker"]);
     assert_eq!(demo.kubectl(&["logs", "--since=1h", "talker"]), all);
@@ -73,7 +73,7 @@ fn ends(demo: &Demo) {
         Ok(if text.is_empty() { Ok(()) } else { Err(text) })
     });
     say(demo, "new");
-    assert_eq!(demo.kubectl(&["logs", "--since=5s", "talker"]), "new");
+    demo.wait_prints(&["logs", "--since=5s", "talker"], "new");
     let stamped = demo.kubectl(&["logs", "--timestamps", "--tail=1", "talker"]);
     let time = stamped.split(' ').next().unwrap_or_default();
     assert!(
