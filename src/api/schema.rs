@@ -56,6 +56,14 @@ impl Schema {
         Self(Source::Custom(Arc::new(Root::new(schema))))
     }
 
+    /// The mistakes that [`Self::stored`] has gone past.
+    pub fn ignored(&self) -> &[FieldError] {
+        match &self.0 {
+            Source::Builtin(_) => &[],
+            Source::Custom(root) => &root.ignored,
+        }
+    }
+
     /// Removes what the schema does not know and returns the first 100 paths of what was removed
     /// (`spec.containers[0].imagePullPolice`). What a built-in object is left with is in its one form, but for zeros
     /// that defaults may replace.

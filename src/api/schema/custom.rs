@@ -3,8 +3,6 @@
 //! Keeps true: texts are those of apiextensions-apiserver; a word that a schema does not use takes no memory, since a
 //! cluster has thousands of nodes for each of its definitions.
 
-use std::collections::BTreeMap;
-
 use serde_json::Value;
 
 use super::structural;
@@ -34,6 +32,8 @@ pub(super) struct Root {
     source: Box<str>,
     /// Whether there may be resources within an object.
     embeds: bool,
+    /// The mistakes of a stored schema.
+    pub(super) ignored: Box<[FieldError]>,
     pub(super) node: Node,
 }
 
@@ -147,8 +147,6 @@ const VALIDATIONS: &str = "x-kubernetes-validations";
 /// What compiling a schema finds.
 #[derive(Default)]
 struct Compiler {
-    /// Patterns come many times in one schema.
-    patterns: BTreeMap<String, Pattern>,
     errors: Vec<FieldError>,
     /// Errors of validation rules, and their estimated costs.
     rules: Vec<FieldError>,
@@ -174,12 +172,15 @@ impl Root {
     /// Compiles a schema that was checked when its definition was written: what cannot be used in it (an older server
     /// was less strict) restricts nothing.
     pub(super) fn new(schema: &Value) -> Self {
-        Self::of(schema, Compiler::default().node(schema, &Path::root()))
+        let mut compiler = Compiler::default();
+        let node = compiler.node(schema, &Path::root());
+        Self { ignored: [compiler.errors, compiler.rules].concat().into(), ..Self::of(schema, node) }
     }
 
     fn of(schema: &Value, node: Node) -> Self {
         let source = schema.to_string();
-        Self { embeds: source.contains("x-kubernetes-embedded-resource"), source: source.into(), node }
+        let embeds = source.contains("x-kubernetes-embedded-resource");
+        Self { embeds, source: source.into(), ignored: Box::default(), node }
     }
 
     /// Compiles a schema.
@@ -374,14 +375,8 @@ impl Compiler {
     }
 
     fn pattern(&mut self, text: &str, path: &Path) -> Option<Pattern> {
-        if let Some(known) = self.patterns.get(text) {
-            return Some(known.clone());
-        }
         match Pattern::new(text) {
-            Ok(pattern) => {
-                self.patterns.insert(text.to_owned(), pattern.clone());
-                Some(pattern)
-            }
+            Ok(pattern) => Some(pattern),
             Err(why) => {
                 let why = format!("must be a valid regular expression, but isn't: {why}");
                 self.errors.push(FieldError::invalid(path, text, why));

@@ -13,7 +13,7 @@ use std::{cmp::Reverse, sync::Arc};
 pub(super) fn resources(definition: &Object, names: &Names) -> Vec<Arc<Resource>> {
     let versions = definition.list_at("spec.versions");
     let family = Arc::new(Family {
-        schemas: versions.iter().filter_map(schema).collect(),
+        schemas: versions.iter().filter_map(|version| schema(definition, version)).collect(),
         selectable: versions.iter().flat_map(selectable).collect(),
         webhook: webhook(definition),
     });
@@ -96,9 +96,18 @@ fn selectable(version: &Value) -> Vec<String> {
     paths.map(|path| path.trim_start_matches('.').to_string()).collect()
 }
 
-fn schema(version: &Value) -> Option<(String, Arc<Schema>)> {
-    let schema = version.pointer("/schema/openAPIV3Schema")?;
-    Some((name(version).to_owned(), Arc::new(Schema::stored(schema))))
+fn schema(definition: &Object, version: &Value) -> Option<(String, Arc<Schema>)> {
+    let schema = Schema::stored(version.pointer("/schema/openAPIV3Schema")?);
+    if let Some(first) = schema.ignored().first() {
+        tracing::warn!(
+            definition = definition.name(),
+            version = name(version),
+            mistakes = schema.ignored().len(),
+            first = ?first.to_string(),
+            "a stored schema has mistakes; what does not compile is not enforced: correct the definition"
+        );
+    }
+    Some((name(version).to_owned(), Arc::new(schema)))
 }
 
 fn webhook(definition: &Object) -> Option<Value> {

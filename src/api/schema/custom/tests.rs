@@ -327,6 +327,18 @@ fn outcome(schema: &Schema, mut object: Value) -> String {
 }
 
 #[test]
+fn a_stored_schema_names_what_it_does_not_enforce() {
+    let stored = |a: Value| Schema::stored(&json!({"type": "object", "properties": {"spec": a}}));
+    let ignored = |schema: &Schema| schema.ignored().iter().map(|e| e.field.clone()).collect::<Vec<_>>();
+    let pattern = stored(json!({"type": "string", "pattern": "(?=a)"}));
+    assert_eq!(ignored(&pattern), ["properties[spec].pattern"]);
+    assert_eq!(outcome(&pattern, json!({"spec": "b"})), r#""b""#);
+    let rule = stored(json!({"type": "string", "x-kubernetes-validations": [{"rule": "self =="}]}));
+    assert_eq!(ignored(&rule), ["properties[spec].x-kubernetes-validations[0].rule"]);
+    assert!(stored(json!({"type": "string", "pattern": "a"})).ignored().is_empty());
+}
+
+#[test]
 fn metadata_of_resources_within_an_object() {
     let pod = json!({"type": "object", "x-kubernetes-embedded-resource": true, "x-kubernetes-preserve-unknown-fields": true});
     let check = |metadata: Value, expect: &str| {
