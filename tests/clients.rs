@@ -11,8 +11,8 @@ use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
 use etcd_client::{
-    AlarmAction, AlarmType, Client, LeaseTimeToLiveOptions, MemberAddOptions, ProclaimOptions, PutOptions,
-    ResignOptions,
+    AlarmAction, AlarmType, Client, GetOptions, LeaseTimeToLiveOptions, LockOptions, MemberAddOptions,
+    ProclaimOptions, PutOptions, ResignOptions,
 };
 use tokio::time::timeout;
 
@@ -226,6 +226,44 @@ async fn a_lock_has_one_holder() {
     assert_ne!(first, second);
     client.clone().unlock(second).await.unwrap();
     timeout(SOON, lock(client.clone())).await.expect("it is free");
+}
+
+#[tokio::test]
+async fn a_lock_that_is_given_up_at_any_moment_leaves_no_key() {
+    let store = Store::start().await;
+    let mut client = store.client().await.unwrap();
+    client.lock("name", None).await.unwrap();
+    // From before the lease is granted to after the key is written.
+    for wait in (0..40).map(|step| Duration::from_micros(250 * step)) {
+        assert!(timeout(wait, client.lock("name", None)).await.is_err());
+    }
+    client.put("later", "", None).await.unwrap();
+    let holder_alone = async {
+        while client.get("name/", Some(GetOptions::new().with_prefix())).await.unwrap().count() > 1 {
+            tokio::time::sleep(Duration::from_millis(20)).await;
+        }
+    };
+    // A key that was left would stay for the 60 s of its lease.
+    timeout(3 * SOON, holder_alone).await.expect("only the holder has a key");
+}
+
+#[tokio::test]
+async fn a_call_that_is_given_up_never_removes_the_key_of_a_holder_with_its_lease() {
+    let store = Store::start().await;
+    let mut client = store.client().await.unwrap();
+    let lease = client.lease_grant(600, None).await.unwrap().id();
+    let with_lease = || Some(LockOptions::new().with_lease(lease));
+    for wait in (0..20).map(|step| Duration::from_micros(250 * step)) {
+        // A retry gets the lock, then the holder asks again.
+        let _ = timeout(wait, client.lock("name", with_lease())).await;
+        let key = client.lock("name", with_lease()).await.unwrap().key().to_vec();
+        let _ = timeout(wait, client.lock("name", with_lease())).await;
+        for _ in 0..2 {
+            client.put("later", "", None).await.unwrap();
+        }
+        assert_eq!(client.get(key.clone(), None).await.unwrap().count(), 1, "after {wait:?}");
+        client.unlock(key).await.unwrap();
+    }
 }
 
 #[tokio::test]

@@ -28,11 +28,13 @@ const TTL: i64 = 60;
 
 type Header = Option<pb::ResponseHeader>;
 
-/// A key in line. It is removed when its owner stops waiting.
+/// A key in line. It is removed when its owner stops waiting, unless a later call with the same lease has taken it over.
 struct Place {
     member: Arc<Member>,
     key: Bytes,
     created: i64,
+    /// The mod revision of this call's put.
+    written: i64,
     lease: i64,
     kept: bool,
 }
@@ -40,9 +42,10 @@ struct Place {
 impl Drop for Place {
     fn drop(&mut self) {
         if !self.kept {
-            let (member, key, created) = (self.member.clone(), self.key.clone(), self.created);
+            let (member, key) = (self.member.clone(), self.key.clone());
+            let unchanged = TargetUnion::ModRevision(self.written);
             // If it fails, the lease ends it.
-            tokio::spawn(async move { member.if_created(key.clone(), created, delete(key)).await });
+            tokio::spawn(async move { member.if_at(key.clone(), unchanged, delete(key)).await });
         }
     }
 }
@@ -69,23 +72,36 @@ fn oldest(name: &[u8], serializable: bool) -> pb::RangeRequest {
 }
 
 impl Member {
-    /// Does something if a key was created at a revision (0: if there is none), otherwise reads the key.
-    async fn if_created(&self, key: Bytes, revision: i64, then: Op) -> Result<pb::TxnResponse, Status> {
+    /// Does something if a key's create or mod revision is this one.
+    async fn if_at(&self, key: Bytes, revision: TargetUnion, then: Op) -> Result<pb::TxnResponse, Status> {
+        let is_mod = matches!(revision, TargetUnion::ModRevision(_));
         let compare = pb::Compare {
             result: CompareResult::Equal.into(),
-            target: CompareTarget::Create.into(),
-            key: key.clone(),
-            target_union: Some(TargetUnion::CreateRevision(revision)),
+            target: if is_mod { CompareTarget::Mod } else { CompareTarget::Create }.into(),
+            key,
+            target_union: Some(revision),
             ..Default::default()
         };
-        let op = |request| vec![pb::RequestOp { request: Some(request) }];
-        let read = Op::RequestRange(pb::RangeRequest { key, ..Default::default() });
-        let txn = pb::TxnRequest { compare: vec![compare], success: op(then), failure: op(read) };
-        Ok(self.txn(Request::new(txn)).await?.into_inner())
+        self.transact(vec![compare], vec![then]).await
     }
 
-    /// Takes a place in line; who has one under the same lease keeps it, with the new value.
+    async fn transact(&self, compare: Vec<pb::Compare>, then: Vec<Op>) -> Result<pb::TxnResponse, Status> {
+        let success = then.into_iter().map(|op| pb::RequestOp { request: Some(op) }).collect();
+        Ok(self
+            .txn(Request::new(pb::TxnRequest { compare, success, failure: Vec::new() }))
+            .await?
+            .into_inner())
+    }
+
+    /// Takes a place in line. The task outlives a caller that gives up during the write, and then drops the place.
     async fn line_up(&self, name: &[u8], lease: i64, value: Bytes) -> Result<Place, Status> {
+        let (member, name) = (self.arc(), name.to_vec());
+        let task = tokio::spawn(async move { member.take_place(&name, lease, value).await });
+        task.await.map_err(|_| Status::from(super::errors::STOPPED))?
+    }
+
+    /// Writes the key of a place; a lease that has one keeps it, with the new value.
+    async fn take_place(&self, name: &[u8], lease: i64, value: Bytes) -> Result<Place, Status> {
         let lease = match lease {
             0 => {
                 self.lease_grant(Request::new(pb::LeaseGrantRequest { ttl: TTL, id: 0 }))
@@ -96,21 +112,16 @@ impl Member {
             lease => lease,
         };
         let key = Bytes::from([name, format!("/{lease:x}").as_bytes()].concat());
-        let done = self.if_created(key.clone(), 0, put(key.clone(), value.clone(), lease)).await?;
-        let place = |created| Place { member: self.arc(), key: key.clone(), created, lease, kept: false };
-        let there = match done.responses.into_iter().next().and_then(|op| op.response) {
-            Some(Done::ResponseRange(found)) => {
-                found.key_values().map_err(|e| Status::internal(e.to_string()))?
-            }
-            _ => return Ok(place(done.header.map_or(0, |header| header.revision))),
+        let read = Op::RequestRange(pb::RangeRequest { key: key.clone(), ..Default::default() });
+        let mut done = self.transact(Vec::new(), vec![put(key.clone(), value, lease), read]).await?;
+        let Some(Done::ResponseRange(found)) = done.responses.pop().and_then(|op| op.response) else {
+            return Err(Status::internal("the transaction has not answered its range"));
         };
-        let there =
-            there.into_iter().next().ok_or_else(|| Status::aborted("the key has just been removed"))?;
-        let place = place(there.create_revision);
-        if there.value != value {
-            self.if_created(key.clone(), place.created, put(key, value, lease)).await?;
-        }
-        Ok(place)
+        let there = found.key_values().map_err(|error| Status::internal(error.to_string()))?.pop();
+        let there = there.ok_or_else(|| Status::internal("the transaction does not see its own put"))?;
+        let (created, written) = (there.create_revision, there.mod_revision);
+        // The key of an earlier call may be the holder's.
+        Ok(Place { member: self.arc(), key, created, written, lease, kept: created != written })
     }
 
     /// Returns when no older key is left, with the header of the moment.
@@ -124,7 +135,7 @@ impl Member {
                     place.kept = true;
                     return Ok(header);
                 }
-                Some(first) if first.create_revision < place.created => {}
+                Some(first) if first.create_revision < place.created => place.kept = false,
                 // Its lease has ended meanwhile.
                 _ => return Err(Status::unknown("mutex: session is expired")),
             }
@@ -176,7 +187,7 @@ impl Election for Member {
     ) -> Result<Response<ProclaimResponse>, Status> {
         let ProclaimRequest { leader, value } = request.into_inner();
         let LeaderKey { key, rev, lease, .. } = leader.ok_or_else(no_key)?;
-        let done = self.if_created(key.clone(), rev, put(key, value, lease)).await?;
+        let done = self.if_at(key.clone(), TargetUnion::CreateRevision(rev), put(key, value, lease)).await?;
         if !done.succeeded {
             return Err(Status::unknown("election: not leader"));
         }
@@ -225,7 +236,7 @@ impl Election for Member {
 
     async fn resign(&self, request: Request<ResignRequest>) -> Result<Response<ResignResponse>, Status> {
         let LeaderKey { key, rev, .. } = request.into_inner().leader.ok_or_else(no_key)?;
-        let done = self.if_created(key.clone(), rev, delete(key)).await?;
+        let done = self.if_at(key.clone(), TargetUnion::CreateRevision(rev), delete(key)).await?;
         Ok(Response::new(ResignResponse { header: done.header }))
     }
 }
