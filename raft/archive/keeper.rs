@@ -130,7 +130,7 @@ impl Keeper {
 
     /// Writes a whole state and checks what was written.
     pub(crate) fn base(&mut self, mut chunks: mpsc::Receiver<io::Result<Bytes>>) -> io::Result<Position> {
-        let part = self.folder.join(BASE_PART);
+        let (part, begun) = (self.folder.join(BASE_PART), work::now());
         let file = OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(&part)?;
         let (mut file, mut framing) = (BufWriter::new(file), Framing::default());
         while let Some(chunk) = chunks.blocking_recv() {
@@ -141,8 +141,8 @@ impl Keeper {
         file.get_ref().sync_all()?;
         let status = SnapshotFile::open(&part, false).map_err(io::Error::other)?.status;
         let index = status.saved.applied.map_or(0, |id| id.index);
-        // Before the first change of all, this moment is as good as any.
-        let time = if status.time == 0 { work::now() } else { status.time };
+        // An empty store has no time. Changes that came during the sync must be later than its base.
+        let time = if status.time == 0 { begun } else { status.time };
         let at = Position { index, revision: status.saved.revision, time };
         self.seal()?;
         fs::rename(&part, self.folder.join(base_name(at)))?;
