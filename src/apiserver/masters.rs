@@ -25,6 +25,8 @@ use crate::store::{KvError, KvResult, Op, Range, Txn, prefix_end};
 const LEASE: i64 = 3;
 /// Time between two signs of life.
 const EVERY: Duration = Duration::from_secs(1);
+/// Time between two looks into the watch cache for servers that came or went.
+const LOOK: Duration = Duration::from_millis(100);
 
 /// Where servers say what they serve, below the store's prefix.
 const SERVERS: &str = "trireme/servers/";
@@ -66,6 +68,18 @@ pub(crate) async fn run(server: Arc<Server>, stop: CancellationToken) {
     tokio::join!(repair, announce(&server, &stop));
 }
 
+/// The names of all living servers, as the watch cache has them.
+fn servers(server: &Server) -> Vec<String> {
+    server.cache().others(SERVERS).into_iter().map(|(name, _)| name).collect()
+}
+
+/// Waits until the living servers are no longer these. Following the cache would wake it for every write.
+async fn others_than(server: &Server, known: &[String]) {
+    while servers(server) == known {
+        tokio::time::sleep(LOOK).await;
+    }
+}
+
 /// What this server has written about itself.
 #[derive(Default)]
 struct Presence {
@@ -82,17 +96,22 @@ async fn announce(server: &Server, stop: &CancellationToken) {
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     // Some errors last as long as the server, such as that of an address that endpoints may not have.
     let mut told = None;
+    let mut known = servers(server);
     loop {
-        let is_tick = tokio::select! {
+        let is_due = tokio::select! {
             () = stop.cancelled() => break,
             _ = ticks.tick() => true,
+            () = others_than(server, &known) => true,
             Ok(()) = served.changed() => false,
         };
+        if is_due {
+            known = servers(server);
+        }
         if let Err(error) = beat(server, &mut presence).await {
             tracing::warn!(error = &error as &dyn std::error::Error, "could not renew the master lease");
             continue;
         }
-        if is_tick && in_endpoints(server.config()) {
+        if is_due && in_endpoints(server.config()) {
             let problem = reconcile(server).await.err().map(|error| error.message().to_owned());
             if let Some(error) = problem.as_ref().filter(|_| problem != told) {
                 tracing::warn!(error, "could not reconcile the endpoints of default/kubernetes");
