@@ -306,6 +306,7 @@ impl Driver {
             Err(error) => {
                 let error = RequestError::from(error);
                 tracing::warn!(victim = victim.name(), %error, "could not preempt");
+                self.change(|state, now| state.queue.retry(pod.uid(), now));
             }
         }
     }

@@ -191,6 +191,13 @@ impl Queue {
         if entry.pod.gated() { self.place(uid, Place::Gated) } else { self.requeue(uid, now) }
     }
 
+    /// Tries a waiting pod again after its back-off: its victims were not deleted, so no event will come.
+    pub(crate) fn retry(&mut self, uid: &str, now: Duration) {
+        if self.pods.get(uid).is_some_and(|entry| matches!(entry.place, Place::Waiting(_))) {
+            self.requeue(uid, now);
+        }
+    }
+
     /// Puts everything that was in flight back: a new term of leadership starts.
     pub fn recover(&mut self, now: Duration) {
         let lost = self.pods.iter().filter(|(_, e)| e.place == Place::InFlight);

@@ -235,6 +235,7 @@ impl State {
         self.gangs.expire(Duration::MAX);
         self.decided.clear();
         self.queue.recover(now);
+        self.snapshot.nominees().for_each(|uid| self.queue.retry(uid, now));
     }
 
     /// Decides about the next pod.

@@ -66,6 +66,22 @@ fn others_pods_are_left_alone() {
 }
 
 #[test]
+fn a_preemption_that_deleted_nobody_is_begun_again() {
+    let interruptions: [fn(&mut State); 2] =
+        [|state| state.recover(NOW), |state| state.queue.retry("vip", NOW)];
+    for interrupt in interruptions {
+        let mut state = state();
+        state.node(None, Some(&node("w1").cpu("1").build()), NOW);
+        add(&mut state, &pod("small").cpu("1").on("w1"));
+        add(&mut state, &pod("vip").cpu("1").priority(9));
+        assert!(matches!(state.step(0, NOW), Some(Act::Refuse { plan: Some(_), .. })));
+        interrupt(&mut state);
+        assert!(state.step(0, NOW).is_none(), "it backs off");
+        assert!(matches!(state.step(0, Duration::from_secs(1)), Some(Act::Refuse { plan: Some(_), .. })));
+    }
+}
+
+#[test]
 fn preemption_waits_for_its_victims() {
     let mut state = state();
     state.node(None, Some(&node("w1").cpu("1").build()), NOW);
