@@ -351,6 +351,25 @@ mod tests {
     }
 
     #[tokio::test]
+    async fn all_backends_have_the_event_of_a_client_that_goes_away() {
+        use crate::audit::{Auditor, Policy};
+        use futures::FutureExt;
+        let file = tempfile::NamedTempFile::new().unwrap();
+        std::fs::write(&file, "{apiVersion: audit.k8s.io/v1, kind: Policy, rules: [{level: Metadata}]}")
+            .unwrap();
+        // Nothing runs the writers, so the first backend never answers.
+        let (log, _hanging, _) = start(Mode::Blocking, 4, Pace::PROMPT, false);
+        let (webhook, writer, _) = start(Mode::Batch, 4, Pace::PROMPT, false);
+        let backends = [log, webhook].map(|backend| Backend { longest: usize::MAX, ..backend }).into();
+        let policy = Policy::load(file.path()).unwrap();
+        let trail = Arc::new(Auditor { policy, backends, counts: Counts::default() }).trail("id");
+        let (parts, ()) = http::Request::new(()).into_parts();
+        let info = crate::router::parse(&parts.method, &parts.uri);
+        assert!(trail.received(&Default::default(), &info, &parts).now_or_never().is_none());
+        assert_eq!(writer.queue.len(), 1);
+    }
+
+    #[tokio::test]
     async fn blocking_waits_for_the_write() {
         for broken in [false, true] {
             let (backend, writer, kept) = start(Mode::Blocking, 2, Pace::PROMPT, broken);

@@ -299,15 +299,16 @@ impl Record {
 
     /// Writes the event of a stage; false when the request must fail because of it.
     async fn write(&self, case: &Case, stage: Stage, status: Option<Value>, object: Option<Value>) -> bool {
-        let mut may_go_on = true;
-        for (backend, text) in self.texts(case, stage, status, object) {
+        // All backends get it before the first is waited for: the client may go away meanwhile.
+        let sends = self.texts(case, stage, status, object).into_iter().map(|(backend, text)| async move {
             let backend = &self.auditor.backends[backend];
-            if !backend.send(text).await && backend.is_strict() && stage == Stage::RequestReceived {
-                may_go_on = false;
+            let rejects = !backend.send(text).await && backend.is_strict() && stage == Stage::RequestReceived;
+            if rejects {
                 self.auditor.counts.rejected();
             }
-        }
-        may_go_on
+            rejects
+        });
+        !futures::future::join_all(sends).await.contains(&true)
     }
 }
 
