@@ -85,13 +85,14 @@ impl Etcd {
                     why
                 }
                 Failure::NotDone(why) => {
-                    self.members.hang_up(member).await;
+                    // The way back starts before any wait, during which the request may be dropped.
                     self.leave(member);
+                    self.members.hang_up(member).await;
                     why
                 }
                 Failure::Perhaps(why) => {
-                    self.members.hang_up(member).await;
                     self.leave(member);
+                    self.members.hang_up(member).await;
                     if !again {
                         return Err(KvError::Unknown(why));
                     }
