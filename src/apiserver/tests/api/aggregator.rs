@@ -4,6 +4,7 @@ use crate::common::{
     Api, call,
     custom::until,
     kubelet::{ADDRESS, Pki, in_a_namespace},
+    wait::eventually,
 };
 use apiserver::store::memory::Memory;
 use axum::{Router, extract::Request};
@@ -68,15 +69,12 @@ fn service(version: &str, group: &str, name: &str, bundle: &str) -> Value {
 
 /// The condition Available, once it has this reason.
 async fn available(api: &Api, name: &str, reason: &str) -> Value {
-    for _ in 0..200 {
+    eventually(async || {
         let (_, found) = get(api, &format!("{SERVICES}/{name}")).await;
         let condition = &found["status"]["conditions"][0];
-        if condition["reason"] == reason {
-            return condition.clone();
-        }
-        tokio::time::sleep(Duration::from_millis(50)).await;
-    }
-    panic!("{name} is not {reason}: {:?}", get(api, &format!("{SERVICES}/{name}")).await);
+        if condition["reason"] == reason { Ok(condition.clone()) } else { Err(format!("{reason}: {found}")) }
+    })
+    .await
 }
 
 #[tokio::test]

@@ -3,7 +3,7 @@
 
 #![allow(clippy::too_many_lines, reason = "a test tells one story in order")]
 
-use crate::common::{Api, call};
+use crate::common::{Api, call, wait::until};
 use apiserver::store::{Kv, Op, Txn, memory::Memory};
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
@@ -246,13 +246,4 @@ async fn dead_masters_leave_the_endpoints() {
     .await;
     until(async || addresses().await == "10.90.0.11").await;
     one.stop().await;
-}
-
-/// Waits until it holds, at most ten seconds.
-async fn until(holds: impl AsyncFn() -> bool) {
-    let begun = std::time::Instant::now();
-    while !holds().await {
-        assert!(begun.elapsed().as_secs() < 10, "not in time");
-        tokio::time::sleep(std::time::Duration::from_millis(20)).await;
-    }
 }

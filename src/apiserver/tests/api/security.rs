@@ -1,6 +1,6 @@
 //! Who may do what, through real HTTPS, on the store in memory.
 
-use crate::common::{Api, call, nobody};
+use crate::common::{Api, call, nobody, wait::until};
 use apiserver::store::memory::Memory;
 use base64::Engine;
 use base64::prelude::{BASE64_STANDARD, BASE64_URL_SAFE_NO_PAD};
@@ -460,13 +460,4 @@ async fn tunnels_refuse_what_they_must() {
     let (code, text) = get(&api.admin, "/api/v1/namespaces/default/services/none/proxy/", None).await;
     assert_eq!(code, 404, "{text}");
     api.stop().await;
-}
-
-/// Waits until it holds, at most ten seconds.
-async fn until(holds: impl AsyncFn() -> bool) {
-    let begun = std::time::Instant::now();
-    while !holds().await {
-        assert!(begun.elapsed().as_secs() < 10, "not in time");
-        tokio::time::sleep(std::time::Duration::from_millis(20)).await;
-    }
 }

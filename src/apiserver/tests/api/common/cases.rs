@@ -185,15 +185,8 @@ pub async fn a_custom_resource_is_served_like_any_other(api: Api) {
     let (code, text) = api.call("POST", path, JSON, &definition.to_string()).await;
     assert_eq!(code, 201, "{text}");
     let widgets = "/apis/example.com/v1/namespaces/default/widgets";
-    let until = async |path: &str, wanted: u16| {
-        for _ in 0..200 {
-            if api.call("GET", path, JSON, "").await.0 == wanted {
-                return;
-            }
-            tokio::time::sleep(std::time::Duration::from_millis(20)).await;
-        }
-        panic!("{path} never answered {wanted}");
-    };
+    let until =
+        async |path: &str, wanted: u16| super::custom::until(&api, path, |code, _| code == wanted).await;
     until(widgets, 200).await;
     let widget =
         json!({"apiVersion": "example.com/v1", "kind": "Widget", "metadata": {"name": "w"}, "spec": {}});

@@ -1,6 +1,6 @@
 //! Custom resources: what a definition's life does to its objects and to other definitions.
 
-use super::{Api, call};
+use super::{Api, call, wait};
 use serde_json::{Value, json};
 use std::time::Duration;
 
@@ -31,16 +31,12 @@ fn thing(group: &str, version: &str, name: &str, spec: Value) -> Value {
 
 /// Asks until the answer is right.
 pub async fn until(api: &Api, path: &str, right: impl Fn(u16, &Value) -> bool) -> Value {
-    let mut last = (0, Value::Null);
-    for _ in 0..500 {
+    wait::eventually(async || {
         let (code, text) = api.call("GET", path, JSON, "").await;
-        last = (code, serde_json::from_str(&text).unwrap_or_default());
-        if right(last.0, &last.1) {
-            return last.1;
-        }
-        tokio::time::sleep(Duration::from_millis(20)).await;
-    }
-    panic!("{path}: {} {}", last.0, last.1);
+        let answer = serde_json::from_str(&text).unwrap_or_default();
+        if right(code, &answer) { Ok(answer) } else { Err(format!("{path}: {code} {text}")) }
+    })
+    .await
 }
 
 fn condition<'v>(definition: &'v Value, kind: &str) -> &'v Value {
@@ -263,15 +259,8 @@ pub async fn rules_of_custom_resources(api: Api) {
         json!({"type": "integer"});
     done(&api, "PUT", &path, &now).await;
     let new = thing("rules.example.com", "v1", "new", json!({"old": 9}));
-    let mut last = 0;
-    for _ in 0..500 {
-        last = api.call("POST", &format!("{things}?dryRun=All"), JSON, &new.to_string()).await.0;
-        if last == 422 {
-            break;
-        }
-        tokio::time::sleep(Duration::from_millis(20)).await;
-    }
-    assert_eq!(last, 422, "the new rule");
+    let dry = format!("{things}?dryRun=All");
+    wait::until(async || api.call("POST", &dry, JSON, &new.to_string()).await.0 == 422).await;
     done(&api, "PATCH", &one, &json!({"spec": {"small": 3}})).await;
     api.stop().await;
 }

@@ -1,6 +1,6 @@
 //! Rules of single kinds as a client meets them: refusals, warnings, what stays changeable.
 
-use super::{Api, send};
+use super::{Api, send, wait::eventually};
 use kube::client::Body;
 use serde_json::{Value, json};
 
@@ -54,14 +54,13 @@ pub async fn priorities_have_bounds(api: Api) {
     expect(&api, ("PATCH", &format!("{classes}/usual"), MERGE, json!({"value": 11})), 422, text).await;
     // The other class is known to admission once the cache has it.
     let second = class("second", 20, true);
-    for _ in 0..100 {
+    eventually(async || {
         let (code, message, _) = ask(&api, "POST", &format!("{classes}?dryRun=All"), JSON, &second).await;
-        if code == 403 && message.contains("usual is already marked as default") {
-            return api.stop().await;
-        }
-        tokio::time::sleep(std::time::Duration::from_millis(20)).await;
-    }
-    panic!("two default classes are accepted");
+        let is_refused = code == 403 && message.contains("usual is already marked as default");
+        if is_refused { Ok(()) } else { Err(format!("a second default class: {code} {message}")) }
+    })
+    .await;
+    api.stop().await;
 }
 
 pub async fn namespaces_refuse_pods(api: Api) {
@@ -78,16 +77,12 @@ pub async fn namespaces_refuse_pods(api: Api) {
             "spec": {"hostNetwork": host, "containers": [{"name": "c", "image": "i"}]}})
     };
     let refusal = "pods \"p\" is forbidden: violates PodSecurity \"baseline:latest\": host namespaces (hostNetwork=true)";
-    let mut last = String::new();
     // Labels count once the cache has them.
-    for _ in 0..100 {
-        last = ask(&api, "POST", &format!("{PODS}?dryRun=All"), JSON, &pod(true)).await.1;
-        if last == refusal {
-            break;
-        }
-        tokio::time::sleep(std::time::Duration::from_millis(20)).await;
-    }
-    assert_eq!(last, refusal);
+    eventually(async || {
+        let message = ask(&api, "POST", &format!("{PODS}?dryRun=All"), JSON, &pod(true)).await.1;
+        if message == refusal { Ok(()) } else { Err(message) }
+    })
+    .await;
     let template = json!({"metadata": {"labels": {"a": "b"}}, "spec": pod(true)["spec"]});
     let deployment = json!({"apiVersion": "apps/v1", "kind": "Deployment", "metadata": {"name": "d"},
         "spec": {"selector": {"matchLabels": {"a": "b"}}, "template": template}});

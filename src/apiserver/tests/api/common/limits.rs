@@ -1,9 +1,8 @@
 //! LimitRanges and ResourceQuotas through the API. No quota controller runs: tests write the usage themselves.
 
-use super::Api;
+use super::{Api, wait::eventually};
 use futures::{StreamExt, stream};
 use serde_json::{Value, json};
-use std::time::Duration;
 
 const JSON: &str = "application/json";
 const MERGE: &str = "application/merge-patch+json";
@@ -27,14 +26,11 @@ fn pod(resources: Value) -> Value {
 
 /// Waits until the watch cache has the last write, so that a dry run gives this code.
 async fn until(api: &Api, kind: &str, object: &Value, expect: u16) -> Value {
-    for _ in 0..200 {
+    eventually(async || {
         let (code, answer) = ask(api, "POST", &format!("{kind}?dryRun=All"), object).await;
-        if code == expect {
-            return answer;
-        }
-        tokio::time::sleep(Duration::from_millis(10)).await;
-    }
-    panic!("{kind}: never {expect}");
+        if code == expect { Ok(answer) } else { Err(format!("{kind}: {code} for {expect}: {answer}")) }
+    })
+    .await
 }
 
 async fn account(api: &Api) {

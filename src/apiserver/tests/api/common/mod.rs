@@ -18,6 +18,7 @@ pub mod pods;
 #[path = "../../../../../chaos/members/port.rs"]
 pub(crate) mod port;
 pub mod reads;
+pub mod wait;
 
 use apiserver::{Flags, run_on, store::Kv};
 use clap::Parser;

@@ -1,6 +1,6 @@
 //! Rules for pods, metadata, Services and workloads, through the whole way of a request.
 
-use super::{Api, call, send};
+use super::{Api, call, send, wait::eventually};
 use kube::client::Body;
 use serde_json::{Value, json};
 use std::time::Duration;
@@ -280,15 +280,11 @@ pub async fn verbs_differ_by_kind(api: Api) {
     make(&api, &format!("{rbac}/rolebindings"), &binding).await;
     let jane = api.client("jane");
     let headers = [("content-type", JSON)];
-    let mut answer = (0, String::new());
-    for _ in 0..100 {
-        answer = call(&jane, "PUT", &format!("{leases}/l"), &headers, &lease.to_string()).await;
-        if answer.1.contains("cannot create") {
-            break;
-        }
-        tokio::time::sleep(Duration::from_millis(20)).await;
-    }
-    assert!(answer.0 == 403 && answer.1.contains("cannot create resource"), "{answer:?}");
+    eventually(async || {
+        let (code, text) = call(&jane, "PUT", &format!("{leases}/l"), &headers, &lease.to_string()).await;
+        if code == 403 && text.contains("cannot create resource") { Ok(()) } else { Err(text) }
+    })
+    .await;
     is(&ask(&api, "PUT", &format!("{leases}/l"), JSON, &lease).await, 201);
 
     // Jobs leave their pods behind when nothing is said, and say so.

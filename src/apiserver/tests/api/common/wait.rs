@@ -1,0 +1,23 @@
+//! Waits for what a watch cache or a controller does after a write.
+
+use std::time::{Duration, Instant};
+
+/// Time limit of a wait, which may span several synced writes on a busy disk.
+const LIMIT: Duration = Duration::from_secs(30);
+
+/// Tries until an attempt succeeds; at the limit, panics with the last one's error.
+pub async fn eventually<T>(attempt: impl AsyncFn() -> Result<T, String>) -> T {
+    let begun = Instant::now();
+    loop {
+        match attempt().await {
+            Ok(found) => return found,
+            Err(last) => assert!(begun.elapsed() < LIMIT, "not within {LIMIT:?}: {last}"),
+        }
+        tokio::time::sleep(Duration::from_millis(20)).await;
+    }
+}
+
+/// Waits until a condition holds.
+pub async fn until(holds: impl AsyncFn() -> bool) {
+    eventually(async || if holds().await { Ok(()) } else { Err("the condition".into()) }).await;
+}
