@@ -230,7 +230,7 @@ fn issuer(jwt: Jwt, algorithms: &[Algorithm]) -> Result<Issuer, String> {
         user,
     };
     let keys = Published::new(from.url, from.discovery_url, &from.certificate_authority);
-    let keys = keys.map_err(|why| format!("issuer.certificateAuthority: {why}"))?;
+    let keys = keys.map_err(|why| format!("issuer.certificateAuthority: {why}"))?.into();
     Ok(Issuer { keys, audiences: from.audiences, algorithms: algorithms.to_vec(), mapping })
 }
 

@@ -1,5 +1,7 @@
 //! One issuer: which of its tokens are good now, and for whom.
 
+use std::sync::Arc;
+
 use jiff::Timestamp;
 use jsonwebtoken::Algorithm;
 use serde::Deserialize;
@@ -20,7 +22,7 @@ pub(super) struct Loaded {
 
 #[derive(Debug)]
 pub(super) struct Issuer {
-    pub(super) keys: Published,
+    pub(super) keys: Arc<Published>,
     pub(super) audiences: Vec<String>,
     pub(super) algorithms: Vec<Algorithm>,
     pub(super) mapping: Mapping,

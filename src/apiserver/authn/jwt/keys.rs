@@ -32,7 +32,7 @@ pub(super) struct Published {
     discovery: String,
     tls: Arc<ClientConfig>,
     keys: RwLock<Arc<JwkSet>>,
-    asked: Mutex<Option<Instant>>,
+    asked: Arc<Mutex<Option<Instant>>>,
 }
 
 /// The part of the discovery document that counts here.
@@ -53,26 +53,30 @@ impl Published {
             issuer,
             tls,
             keys: RwLock::new(Arc::new(JwkSet { keys: Vec::new() })),
-            asked: Mutex::default(),
+            asked: Arc::default(),
         })
     }
 
     /// The claims of a token that one of the keys signed. Says nothing about times or audiences.
-    pub(super) async fn verify(&self, token: &str, header: &Header) -> Result<Value, String> {
+    pub(super) async fn verify(self: &Arc<Self>, token: &str, header: &Header) -> Result<Value, String> {
         if let Some(claims) = self.known(token, header) {
             return Ok(claims);
         }
-        let mut asked = self.asked.lock().await;
+        let mut asked = self.asked.clone().lock_owned().await;
         // Others may have asked in the meantime.
         if let Some(claims) = self.known(token, header) {
             return Ok(claims);
         }
         if asked.is_none_or(|at| at.elapsed() >= PAUSE) {
-            let found = self.refresh().await;
-            *asked = Some(Instant::now());
-            found?;
+            // The task outlives a client that gives up, so the keys of a slow issuer arrive for the next one.
+            let this = self.clone();
+            let refresh = tokio::spawn(async move {
+                let found = this.refresh().await;
+                *asked = Some(Instant::now());
+                found
+            });
+            refresh.await.map_err(|error| error.to_string())??;
         }
-        drop(asked);
         self.known(token, header).ok_or_else(|| "failed to verify signature".into())
     }
 

@@ -1,7 +1,7 @@
 //! Who somebody is: credentials that prove nothing, and users whom a front proxy vouches for. Through real HTTPS, on
 //! the store in memory.
 
-use crate::common::{Api, call, kubelet::https, nobody};
+use crate::common::{Api, call, kubelet::https, nobody, wait::until};
 use apiserver::store::memory::Memory;
 use axum::{Json, Router, routing::get};
 use base64::{Engine, prelude::BASE64_URL_SAFE_NO_PAD};
@@ -246,13 +246,18 @@ struct Issuer {
     certificate: String,
     published: Arc<Mutex<Value>>,
     key: Mutex<(EncodingKey, String)>,
+    /// The time that its discovery document takes.
+    delay: Arc<Mutex<Duration>>,
 }
 
 impl Issuer {
     async fn start(stop: &CancellationToken) -> Self {
         let (published, known) = (Arc::<Mutex<Value>>::default(), Arc::<OnceLock<String>>::default());
-        let (keys, url) = (published.clone(), known.clone());
+        let delay = Arc::<Mutex<Duration>>::default();
+        let (keys, url, slow) = (published.clone(), known.clone(), delay.clone());
         let document = async move || {
+            let delay = *slow.lock().unwrap();
+            tokio::time::sleep(delay).await;
             let url = url.get().unwrap();
             Json(json!({"issuer": url, "jwks_uri": format!("{url}/keys")}))
         };
@@ -262,7 +267,7 @@ impl Issuer {
         );
         let (url, certificate) = https("127.0.0.1", routes, stop).await;
         known.set(url.clone()).unwrap();
-        let issuer = Self { url, certificate, published, key: Mutex::new(Self::key("1")) };
+        let issuer = Self { url, certificate, published, key: Mutex::new(Self::key("1")), delay };
         issuer.publish();
         issuer
     }
@@ -380,6 +385,15 @@ async fn one_issuer_by_flags() {
     assert_eq!(who(&nobody(&api), &[("authorization", &token)]).await, (201, expect));
     let other = issuer.token(60, json!({"hd": "other"}));
     assert_eq!(who(&nobody(&api), &[("authorization", &other)]).await.0, 401);
+
+    // A new key arrives although every client gives up before the issuer has answered.
+    *issuer.delay.lock().unwrap() = Duration::from_secs(1);
+    *issuer.key.lock().unwrap() = Issuer::key("2");
+    issuer.publish();
+    let (client, token) = (nobody(&api), issuer.token(60, json!({"hd": "acme"})));
+    let headers = [("authorization", token.as_str())];
+    let hasty = async || tokio::time::timeout(Duration::from_millis(500), who(&client, &headers)).await;
+    until(async || hasty().await.is_ok_and(|(code, _)| code == 201)).await;
     api.stop().await;
     stop.cancel();
 }
