@@ -54,6 +54,10 @@ impl Sandbox {
             steps.step("images in every worker", |_| imported)?;
             ready
         })?;
+        // Masters run no pods.
+        if options.spec.workers == 0 {
+            return Ok(sandbox);
+        }
         sandbox.wait_deployment(steps, "kube-system", "kube-dns", "cluster DNS")?;
         if options.demo {
             sandbox.deploy_demo(steps)?;
