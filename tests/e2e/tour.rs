@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::process::Command;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use crate::demo::{Demo, client};
 
@@ -89,6 +89,16 @@ impl Kubectl {
         assert!(missing.is_empty(), "kubectl {} {words}: no {missing:?} in\n{text}", self.version);
     }
 
+    /// Waits until it says all that: a log and events follow a pod's status by a moment.
+    fn soon_says(&self, words: &str, expect: &[&str]) {
+        let begun = Instant::now();
+        let lacks = |text: String| expect.iter().any(|e| !text.contains(e));
+        while lacks(self.run(words)) && begun.elapsed() < Duration::from_secs(10) {
+            std::thread::sleep(Duration::from_millis(100));
+        }
+        self.says(words, expect);
+    }
+
     fn tour(&self) {
         let name = format!("tour-{}", self.version.replace(|c: char| !c.is_ascii_alphanumeric(), "-"));
         self.deployment(&name);
@@ -122,10 +132,11 @@ impl Kubectl {
         self.says(&apply, &["unchanged"]);
         self.says(&format!("wait --for=condition=Ready pod/{name} --timeout=90s"), &["condition met"]);
         self.says(&format!("get pod {name} -o wide"), &["NODE", "Running", "10.244."]);
+        self.soon_says(&format!("logs {name}"), &[name]);
         assert_eq!(self.run(&format!("logs {name}")), format!("this is {name}"), "kubectl {}", self.version);
         let exec = self.words(&["exec", name, "--", "sh", "-c", "echo $((6*7)) in $(hostname)"]);
         assert_eq!(exec, format!("42 in {name}"), "kubectl {}", self.version);
-        self.says(&format!("describe pod {name}"), &["Scheduled", "Started", "demo.local/web:1"]);
+        self.soon_says(&format!("describe pod {name}"), &["Scheduled", "Started", "demo.local/web:1"]);
         self.says(&format!("delete -f {}", file.display()), &["deleted"]);
     }
 }
