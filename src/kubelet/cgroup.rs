@@ -12,6 +12,10 @@ use std::{
 };
 
 use k8s_openapi::api::core::v1::PodSpec;
+use nix::{
+    sys::signal::{Signal, kill},
+    unistd::Pid,
+};
 
 use crate::{
     metrics,
@@ -215,7 +219,7 @@ impl Cgroups {
     /// Removes the pod's group in every hierarchy, with the empty groups that the runtime left in it.
     ///
     /// # Errors
-    /// When a process is still in it.
+    /// When a process is still in it. That is killed, so the next attempt succeeds.
     pub async fn remove(&self, uid: &str) -> io::Result<()> {
         metrics::cgroup("destroy", self.destroy(uid)).await
     }
@@ -245,7 +249,16 @@ fn remove_tree(directory: &Path) -> io::Result<()> {
     }
     match fs::remove_dir(directory) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
-        other => other,
+        other => other.inspect_err(|_| kill_all(directory)),
+    }
+}
+
+/// Kills what the runtime has lost track of, such as a `runc init` whose start timed out.
+fn kill_all(directory: &Path) {
+    let pids = fs::read_to_string(directory.join("cgroup.procs")).unwrap_or_default();
+    // A process of another PID namespace is listed as 0, which would mean the kubelet's own group.
+    for pid in pids.lines().filter_map(|pid| pid.parse().ok()).filter(|pid| *pid > 0) {
+        let _ = kill(Pid::from_raw(pid), Signal::SIGKILL);
     }
 }
 
@@ -258,6 +271,17 @@ mod tests {
     struct Command {
         #[command(flatten)]
         flags: Flags,
+    }
+
+    #[test]
+    fn a_process_that_is_left_in_a_group_is_killed() {
+        use std::os::unix::process::ExitStatusExt;
+        let pod = tempfile::tempdir().unwrap();
+        let mut left = std::process::Command::new("sleep").arg("30").spawn().unwrap();
+        fs::create_dir(pod.path().join("container")).unwrap();
+        fs::write(pod.path().join("container/cgroup.procs"), format!("0\n{}\n", left.id())).unwrap();
+        assert!(remove_tree(pod.path()).is_err());
+        assert_eq!(left.wait().unwrap().signal(), Some(Signal::SIGKILL as i32));
     }
 
     #[tokio::test]
