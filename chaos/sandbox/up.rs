@@ -111,7 +111,8 @@ impl Sandbox {
             &balancer,
         ])?;
         if host.role == Role::Worker {
-            for folder in ["kubelet", "cni/net.d", "cni/data", "pods-log"] {
+            // containerd would make its own with mode 0700, which pods in user namespaces cannot pass.
+            for folder in ["containerd", "kubelet", "cni/net.d", "cni/data", "pods-log"] {
                 let path = host.folder.join(folder);
                 fs::create_dir_all(&path).map_err(Error::file("make", path))?;
             }
