@@ -66,7 +66,7 @@ subjects:
   kind: User
   name: system:anonymous
 ---
-# It asks whether its name is taken.
+# It asks whether its name or its address is taken. The certificate that a token gets may list nodes anyway, for kube-proxy.
 apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRole
 metadata:
@@ -74,7 +74,7 @@ metadata:
 rules:
 - apiGroups: [""]
   resources: [nodes]
-  verbs: [get]
+  verbs: [get, list]
 ---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRoleBinding

@@ -14,7 +14,7 @@ use serde_json::json;
 
 use crate::{
     Error, Result,
-    components::{API_PORT, Cluster, is_unbalanced},
+    components::{API_PORT, Cluster, Master, is_unbalanced},
 };
 
 const NAME: &str = "cluster-info";
@@ -25,6 +25,7 @@ const NAMESPACE: &str = "kube-public";
 const VIRTUAL_ADDRESS: &str = "virtualAddress";
 const MASTERS: &str = "masters";
 const NAMES: &str = "masterNames";
+const MEMBERS: &str = "masterAddresses";
 
 /// How a cluster presents itself.
 #[derive(Clone, Debug, Eq, PartialEq)]
@@ -38,6 +39,8 @@ pub(crate) struct ClusterInfo {
     pub(crate) masters: Vec<IpAddr>,
     /// The names of all masters, which no worker may have. Their certificates show them to everybody, too.
     pub(crate) names: Vec<String>,
+    /// All masters with their addresses, of which the same is true. An earlier release shows none.
+    pub(crate) members: Vec<Master>,
 }
 
 impl ClusterInfo {
@@ -49,7 +52,8 @@ impl ClusterInfo {
         };
         let (endpoint, authority) = (endpoint.to_owned(), authority.to_owned());
         let names = cluster.masters.iter().map(|master| master.name.clone()).collect();
-        Self { endpoint, authority, virtual_address: cluster.virtual_address, masters, names }
+        let members = cluster.masters.clone();
+        Self { endpoint, authority, virtual_address: cluster.virtual_address, masters, names, members }
     }
 
     /// Reads it through a client that has no name: only `system:anonymous` may, as with kubeadm, and administrators.
@@ -66,12 +70,19 @@ impl ClusterInfo {
         let data = info.data.as_ref()?;
         let (endpoint, authority) = Kubeconfig::parse_cluster(data.get("kubeconfig")?)?;
         let list = |key: &str| data.get(key).into_iter().flat_map(|text| text.split_terminator(','));
+        // A master of an earlier release updates the names only.
+        let member = |text: &str| {
+            let (name, address) =
+                text.split_once('=').filter(|(name, _)| list(NAMES).any(|one| one == *name))?;
+            Some(Master { name: name.to_owned(), address: address.parse().ok()? })
+        };
         Some(Self {
             endpoint,
             authority,
             virtual_address: data.get(VIRTUAL_ADDRESS).and_then(|text| text.parse().ok()),
             masters: list(MASTERS).filter_map(|text| text.parse().ok()).collect(),
             names: list(NAMES).map(str::to_owned).collect(),
+            members: list(MEMBERS).filter_map(member).collect(),
         })
     }
 
@@ -83,6 +94,7 @@ impl ClusterInfo {
             VIRTUAL_ADDRESS: self.virtual_address.map(|address| address.to_string()).unwrap_or_default(),
             MASTERS: joined(&self.masters),
             NAMES: self.names.join(","),
+            MEMBERS: pairs(&self.members),
         });
         json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": metadata, "data": data}).to_string()
     }
@@ -101,12 +113,12 @@ impl ClusterInfo {
 pub(crate) async fn name_masters(client: &Client, endpoint: &str, cluster: &Cluster) -> Result<()> {
     let old = ClusterInfo::get(client).await?;
     let new = ClusterInfo::new(endpoint, &old.authority, cluster);
-    let mut data = json!({NAMES: new.names.join(",")});
+    let mut data = json!({NAMES: new.names.join(","), MEMBERS: pairs(&new.members)});
     // A master that takes the cluster for a balanced one leaves the addresses to those that know better.
     let has_moved = !new.masters.is_empty() && new.masters != old.masters;
     if has_moved {
         data[MASTERS] = joined(&new.masters).into();
-    } else if new.names == old.names {
+    } else if new.names == old.names && new.members == old.members {
         return Ok(());
     }
     let patch = Patch::Merge(json!({"data": data}));
@@ -122,10 +134,13 @@ fn joined(addresses: &[IpAddr]) -> String {
     addresses.iter().map(ToString::to_string).collect::<Vec<_>>().join(",")
 }
 
+fn pairs(masters: &[Master]) -> String {
+    masters.iter().map(|master| format!("{}={}", master.name, master.address)).collect::<Vec<_>>().join(",")
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::components::Master;
 
     #[test]
     fn masters_are_named_where_nobody_balances() {
@@ -151,5 +166,9 @@ mod tests {
         let info = serde_json::from_value(json!({"metadata": {}, "data": {"kubeconfig": kubeconfig}}));
         let info = ClusterInfo::parse(&info.unwrap()).unwrap();
         assert_eq!((info.virtual_address, info.masters), (None, Vec::new()));
+        let data = json!({"kubeconfig": kubeconfig, NAMES: "m2", MEMBERS: "m1=10.0.0.1,m2=10.0.0.2"});
+        let info =
+            ClusterInfo::parse(&serde_json::from_value(json!({"metadata": {}, "data": data})).unwrap());
+        assert_eq!(pairs(&info.unwrap().members), "m2=10.0.0.2", "m1 has left since the way back");
     }
 }

@@ -7,10 +7,7 @@ use std::{net::IpAddr, path::Path, time::Duration};
 
 use admin::{Credential, Kubeconfig, Mode, Token};
 use jiff::{Timestamp, fmt::rfc2822};
-use k8s_openapi::api::{
-    authentication::v1::SelfSubjectReview,
-    core::v1::{Node, NodeCondition},
-};
+use k8s_openapi::api::{authentication::v1::SelfSubjectReview, core::v1::Node};
 use kube::{
     Api, Client, Config,
     api::PostParams,
@@ -32,6 +29,7 @@ use crate::{
     setup::Setup,
     skew,
     steps::Say,
+    vacancy::{self, Newcomer, conditions},
 };
 
 /// Seconds by which clocks may differ.
@@ -74,6 +72,8 @@ struct Found {
     /// Where it is asked.
     url: String,
     client: Client,
+    /// A client without credentials, for cluster-info.
+    nobody: Client,
 }
 
 /// Adds this host, and waits until it is ready. Returns a text for whoever has typed the command.
@@ -85,7 +85,9 @@ pub(crate) fn join(flags: &JoinFlags, steps: &Steps, handle: &Handle) -> Result<
     let found = steps.step("the cluster, its authority and the token", |say| {
         handle.block_on(async {
             let found = find(&urls, flags, say).await?;
-            ask_for_place(&found, role, &name).await?;
+            try_token(&found).await?;
+            let new = Newcomer { role, name: &name, address };
+            vacancy::check(&new, &found.client, &found.nobody, say).await?;
             let masters =
                 found.client.apiserver_version().await.map_err(Error::api("ask for the version"))?;
             skew::check(role, serve::version::KUBERNETES, &masters.git_version)?;
@@ -211,14 +213,15 @@ async fn discover(url: &str, token: &Token, hash: &str) -> Result<Found> {
     // Every API server has this name, and perhaps not the one that was typed.
     config.tls_server_name = Some("kubernetes".into());
     // Only who has no name may read it, as with kubeadm. From here on the cluster has proven who it is.
-    let info = ClusterInfo::get(&nobody(config.clone())?).await?;
+    let nobody = nobody(config.clone())?;
+    let info = ClusterInfo::get(&nobody).await?;
     let mut url = url.to_owned();
     if info.masters.is_empty() {
         // This host will use the endpoint, so that it has to lead to the cluster from here.
         url.clone_from(&info.endpoint);
         config = bootstrap_config(&bootstrap(&url, &authority, token)).await?;
     }
-    Ok(Found { info, token: token.clone(), url, client: client_of(config)? })
+    Ok(Found { info, token: token.clone(), url, client: client_of(config)?, nobody })
 }
 
 /// A kubeconfig with the bootstrap token.
@@ -244,34 +247,16 @@ fn seconds_ahead(date: &str, now: Timestamp) -> Option<i64> {
     Some(now.as_second() - theirs.timestamp().as_second())
 }
 
-/// Whether the cluster takes the token, and has no other host of this name.
-async fn ask_for_place(found: &Found, role: Role, name: &str) -> Result<()> {
+/// Whether the cluster takes the token.
+async fn try_token(found: &Found) -> Result<()> {
     let who: Api<SelfSubjectReview> = Api::all(found.client.clone());
     match who.create(&PostParams::default(), &SelfSubjectReview::default()).await {
-        Err(kube::Error::Api(status)) if status.code == 401 => {
-            return Err(Error::Refused(
-                "the cluster does not take the token: it is wrong, or has ended. trireme token create on a master makes \
-                 a new one"
-                    .into(),
-            ));
-        }
-        asked => asked.map(drop).map_err(Error::api(format!("ask the cluster at {}", found.url)))?,
+        Err(kube::Error::Api(status)) if status.code == 401 => Err(Error::Refused(
+            "the cluster does not take the token: it is wrong, or has ended. trireme token create on a master makes a new one"
+                .into(),
+        )),
+        asked => asked.map(drop).map_err(Error::api(format!("ask the cluster at {}", found.url))),
     }
-    // The store's members tell a master whether its name is taken.
-    if role == Role::Worker && found.info.names.iter().any(|master| master == name) {
-        return Err(Error::Refused(format!(
-            "the cluster has a master {name} already: give this host another name with --name"
-        )));
-    }
-    let nodes: Api<Node> = Api::all(found.client.clone());
-    let there = nodes.get_opt(name).await.map_err(Error::api(format!("ask for a node {name}")))?;
-    if there.is_some_and(|node| is_node_ready(&node)) {
-        return Err(Error::Refused(format!(
-            "the cluster has a node {name}, and it is Ready: give this one another name with --name, or type kubectl delete \
-             node {name} if that was this host"
-        )));
-    }
-    Ok(())
 }
 
 async fn bootstrap_config(bootstrap: &Kubeconfig) -> Result<Config> {
@@ -286,7 +271,7 @@ pub(crate) async fn is_ready(kubeconfig: &Path, name: &str) -> std::result::Resu
         return Err("the kubelet waits for its certificate".into());
     }
     match node(kubeconfig, name).await? {
-        Some(node) if is_node_ready(&node) => Ok(()),
+        Some(node) if vacancy::is_ready(&node) => Ok(()),
         Some(_) => Err("the node is there, and not Ready yet".into()),
         None => Err("the node has not registered yet".into()),
     }
@@ -295,16 +280,6 @@ pub(crate) async fn is_ready(kubeconfig: &Path, name: &str) -> std::result::Resu
 async fn node(kubeconfig: &Path, name: &str) -> std::result::Result<Option<Node>, String> {
     let client = connect(kubeconfig).await.map_err(|error| error.to_string())?;
     Api::<Node>::all(client).get_opt(name).await.map_err(|error| error.to_string())
-}
-
-/// The node's conditions that are true.
-fn conditions(node: &Node) -> impl Iterator<Item = &NodeCondition> {
-    let all = node.status.iter().flat_map(|status| status.conditions.iter().flatten());
-    all.filter(|condition| condition.status == "True")
-}
-
-fn is_node_ready(node: &Node) -> bool {
-    conditions(node).any(|condition| condition.type_ == "Ready")
 }
 
 /// What keeps pods from a node that is Ready: memory, disk or processes that run short.
@@ -413,7 +388,7 @@ mod tests {
                 json!({"type": "DiskPressure", "status": disk, "message": "kubelet has disk pressure"});
             serde_json::from_value(json!({"metadata": {}, "status": {"conditions": [disk, ready]}})).unwrap()
         };
-        assert!(is_node_ready(&node("True")) && is_node_ready(&node("False")));
+        assert!(vacancy::is_ready(&node("True")) && vacancy::is_ready(&node("False")));
         assert_eq!(pressure(&node("True")).as_deref(), Some("kubelet has disk pressure"));
         assert_eq!(pressure(&node("False")), None);
     }

@@ -40,6 +40,7 @@ mod steps;
 mod token;
 mod upgrade;
 mod user;
+mod vacancy;
 
 use std::{path::PathBuf, time::Duration};
 
