@@ -4,6 +4,10 @@
 
 use crate::rules::{MARK, Options};
 
+/// TCP's segments fit this node's routes, the overlay's among them, whatever MTU a pod has: the ICMP message that tells a
+/// sender of a packet too large is often filtered, or never sent.
+const CLAMP: &str = "tcp flags syn tcp option maxseg size set rt mtu";
+
 /// The chains with hooks, and those they share.
 pub(crate) fn base(options: &Options) -> Vec<String> {
     let networks: Vec<String> = options.node_port_networks.iter().map(ToString::to_string).collect();
@@ -43,7 +47,7 @@ pub(crate) fn base(options: &Options) -> Vec<String> {
     chain("nat-output", "nat hook output priority -100", &text(&["jump services"]));
     chain("nat-postrouting", "nat hook postrouting priority srcnat", &text(&["jump masquerading"]));
     chain("filter-input", "filter hook input priority filter", &text(&["ct state new jump no-endpoints"]));
-    let forward = ["ct state new jump no-endpoints", "ct state new jump unknown-ports"];
+    let forward = [CLAMP, "ct state new jump no-endpoints", "ct state new jump unknown-ports"];
     chain("filter-forward", "filter hook forward priority filter", &text(&forward));
     chain("filter-output", "filter hook output priority -110", &text(&["ct state new jump no-endpoints"]));
     let after = ["ct state new jump unknown-ports"];

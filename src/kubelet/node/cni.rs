@@ -3,7 +3,7 @@
 //! earlier range takes the new one (`forceAddress`); a node whose kernel does not pass pods' packets as Services need it
 //! is not ready.
 
-use std::{fs, io::ErrorKind, path::Path, time::Duration};
+use std::{fs, io::ErrorKind, net::IpAddr, path::Path, time::Duration};
 
 use serde_json::{Value, json};
 use tokio::process::Command;
@@ -12,6 +12,10 @@ use crate::{Config, Error, error::Result};
 
 /// The file's name; low enough to come first.
 const FILE: &str = "10-trireme.conflist";
+/// The bridge of the node's pods.
+const BRIDGE: &str = "cni0";
+/// Ethernet's MTU, and the most that pods get: other nodes may have no jumbo frames.
+const MTU: u64 = 1500;
 /// The kernel's network settings.
 const SETTINGS: &str = "/proc/sys/net";
 /// Without this setting the answer of an endpoint to a pod of the same node goes around the proxy's rules, and comes from
@@ -21,7 +25,7 @@ const BRIDGES: &str = "bridge/bridge-nf-call-iptables";
 const LOAD: Duration = Duration::from_secs(10);
 
 /// The conflist for these CIDRs.
-fn conflist(cidrs: &[String], data: &Path) -> Value {
+fn conflist(cidrs: &[String], data: &Path, mtu: u64) -> Value {
     let ranges: Vec<Value> = cidrs.iter().map(|cidr| json!([{"subnet": cidr}])).collect();
     let routes: Vec<Value> = cidrs
         .iter()
@@ -33,7 +37,8 @@ fn conflist(cidrs: &[String], data: &Path) -> Value {
         "plugins": [
             {
                 "type": "bridge",
-                "bridge": "cni0",
+                "bridge": BRIDGE,
+                "mtu": mtu,
                 "isGateway": true,
                 "forceAddress": true,
                 "ipMasq": false,
@@ -46,6 +51,24 @@ fn conflist(cidrs: &[String], data: &Path) -> Value {
     })
 }
 
+/// The MTU of new pods: that of the interface with the node's address, as with kubenet. Pods that run keep theirs, and new
+/// ones get the same until none is left: a bridge drops what is too large for a port, and tells nobody.
+fn mtu(interfaces: &[Value], node: &[IpAddr]) -> u64 {
+    let least = |wanted: &dyn Fn(&Value) -> bool| {
+        interfaces.iter().filter(|one| wanted(one)).filter_map(|one| one["mtu"].as_u64()).min()
+    };
+    let is_nodes = |info: &Value| node.iter().any(|address| info["local"] == address.to_string());
+    least(&|one| one["master"] == BRIDGE)
+        .or_else(|| least(&|one| one["addr_info"].as_array().is_some_and(|all| all.iter().any(is_nodes))))
+        .map_or(MTU, |found| found.min(MTU))
+}
+
+/// The interfaces of this network namespace; /sys may show those of another.
+fn interfaces() -> Vec<Value> {
+    let shown = std::process::Command::new("ip").args(["-j", "address", "show"]).output();
+    shown.ok().and_then(|shown| serde_json::from_slice(&shown.stdout).ok()).unwrap_or_default()
+}
+
 /// Writes the configuration if it is not there already.
 ///
 /// # Errors
@@ -54,7 +77,7 @@ pub(crate) fn configure(config: &Config, cidrs: &[String]) -> Result<()> {
     let Some(directory) = &config.cni_conf else { return Ok(()) };
     fs::create_dir_all(directory).map_err(Error::file("make directory", directory))?;
     fs::create_dir_all(&config.cni_data).map_err(Error::file("make directory", &config.cni_data))?;
-    let text = format!("{:#}\n", conflist(cidrs, &config.cni_data));
+    let text = format!("{:#}\n", conflist(cidrs, &config.cni_data, mtu(&interfaces(), &config.ips)));
     let file = directory.join(FILE);
     if fs::read_to_string(&file).is_ok_and(|known| known == text) {
         return Ok(());
@@ -107,10 +130,22 @@ mod tests {
 
     #[test]
     fn every_cidr_has_a_range() {
-        let list = conflist(&["10.244.1.0/24".into()], Path::new("/d"));
+        let list = conflist(&["10.244.1.0/24".into()], Path::new("/d"), 1460);
+        assert_eq!(list["plugins"][0]["mtu"], 1460);
         assert_eq!(list["plugins"][0]["ipam"]["ranges"][0][0]["subnet"], "10.244.1.0/24");
         assert_eq!(list["plugins"][0]["ipam"]["dataDir"], "/d");
         assert_eq!(list["plugins"][0]["forceAddress"], true);
+    }
+
+    #[test]
+    fn pods_get_the_mtu_of_their_node() {
+        let link = |address: &str, mtu: u64| json!({"mtu": mtu, "addr_info": [{"local": address}]});
+        let pod = json!({"mtu": 1500, "master": "cni0", "addr_info": []});
+        let of = |interfaces: &[Value]| mtu(interfaces, &[[10, 0, 0, 1].into()]);
+        assert_eq!(of(&[link("10.8.0.1", 1280), link("10.0.0.1", 1460)]), 1460);
+        assert_eq!(of(&[link("10.0.0.1", 9000)]), 1500);
+        assert_eq!(of(&[link("10.0.0.1", 1460), pod]), 1500, "pods of an earlier release still run");
+        assert_eq!(of(&[]), 1500);
     }
 
     #[test]

@@ -1,7 +1,8 @@
 //! Services and routes.
 
 use std::collections::BTreeSet;
-use std::net::{Ipv4Addr, UdpSocket};
+use std::io::Write;
+use std::net::{Ipv4Addr, TcpListener, UdpSocket};
 use std::process::Command;
 use std::sync::Arc;
 
@@ -228,18 +229,28 @@ fn routes_follow_the_nodes() {
     assert!(routes().contains("10.244.1.0/24 dev cni0"), "others' routes are left alone: {}", routes());
 }
 
-/// Two nodes with a router between them that knows no pods; each has one pod's address itself.
+/// Two nodes with a router between them that knows no pods; each has one pod, whose MTU is 1500.
 #[test]
 fn pods_are_reached_across_routers() {
-    let world = World::of(&["one", "two", "router"]);
+    let world = World::of(&["one", "two", "router", "a", "b"]);
     let hosts = [("one", 1), ("two", 2)];
-    for (host, number) in hosts {
+    for ((host, number), pod) in hosts.into_iter().zip(["a", "b"]) {
         let (address, gateway) = (format!("10.9{number}.0.1/24"), format!("10.9{number}.0.254/24"));
         world.link(host, "eth0", &address, "router", &format!("to{host}"), Some(&gateway));
         world.ip(&format!("-n {} route add default via 10.9{number}.0.254", world.name(host)));
-        world.ip(&format!("-n {} address add 10.244.{number}.7/32 dev lo", world.name(host)));
+        let (address, gateway) = (format!("10.244.{number}.7/24"), format!("10.244.{number}.1/24"));
+        world.link(pod, "eth0", &address, host, "veth", Some(&gateway));
+        world.ip(&format!("-n {} route add default via 10.244.{number}.1", world.name(pod)));
+        // Packets as on a wire: those that are still to be segmented pass a veth of any MTU.
+        world.ip(&format!("-n {} link set eth0 gso_max_segs 1", world.name(pod)));
+        let table = rules(web(&json!({})), &[], &options());
+        world.inside(host, || wait(Kernel::default().apply(table)).unwrap());
     }
-    world.inside("router", || std::fs::write("/proc/sys/net/ipv4/ip_forward", "1").unwrap());
+    for host in ["one", "two", "router"] {
+        world.inside(host, || std::fs::write("/proc/sys/net/ipv4/ip_forward", "1").unwrap());
+    }
+    // As in a cloud: larger packets are lost on their way to it, and no ICMP message says so.
+    world.ip(&format!("-n {} link set eth0 mtu 1400", world.name("two")));
     let nodes = hosts.map(|(host, number)| {
         let address = json!([{"type": "InternalIP", "address": format!("10.9{number}.0.1")}]);
         let node = json!({"metadata": {"name": host}, "spec": {"podCIDR": format!("10.244.{number}.0/24")},
@@ -252,7 +263,13 @@ fn pods_are_reached_across_routers() {
         assert_eq!(world.inside(host, || wait(sync_routes(&nodes, host, None))).unwrap(), changes);
         assert_eq!(world.inside(host, || wait(sync_routes(&nodes, host, None))).unwrap(), 0);
     }
-    world.serve_tcp("two", 80);
+    world.serve_tcp("b", 80);
     // As the node itself: by its address on the overlay, so that the answer comes back over it.
-    assert_eq!(world.ask("one", "10.244.2.7:80").unwrap(), "two 10.244.1.0");
+    assert_eq!(world.ask("one", "10.244.2.7:80").unwrap(), "b 10.244.1.0");
+    for (from, address, to) in [("a", "10.244.1.7:81", "b"), ("b", "10.244.2.7:81", "a")] {
+        let listener = world.inside(from, || TcpListener::bind(address).unwrap());
+        std::thread::spawn(move || listener.accept().unwrap().0.write_all(&vec![b'x'; 1 << 20]));
+        let received = world.ask(to, address).map(|text| text.len()).map_err(|error| error.kind());
+        assert_eq!(received, Ok(1 << 20), "from {from} to {to}");
+    }
 }
