@@ -62,14 +62,15 @@ fn of(image: &cri::Image) -> impl Iterator<Item = &String> {
 }
 
 /// Image garbage collection of this node.
-pub(crate) struct Images {
+pub struct Images {
     context: Arc<Context>,
     memory: Mutex<Memory>,
 }
 
 impl Images {
     /// No image has been seen yet.
-    pub(crate) fn new(context: Arc<Context>) -> Arc<Self> {
+    #[must_use]
+    pub fn new(context: Arc<Context>) -> Arc<Self> {
         Arc::new(Self { context, memory: Mutex::default() })
     }
 
@@ -84,7 +85,11 @@ impl Images {
         }
     }
 
-    async fn collect(&self) -> Result<()> {
+    /// Removes unused images if the disk is fuller than the high threshold.
+    ///
+    /// # Errors
+    /// When the runtime cannot be queried.
+    pub async fn collect(&self) -> Result<()> {
         let context = &self.context;
         let place = context.runtime.image_fs().await?.into_iter().find_map(|one| one.fs_id);
         let Some((free, total)) = place.and_then(|place| machine::disk(Path::new(&place.mountpoint))) else {
@@ -127,9 +132,12 @@ impl Images {
 /// The images of all containers and of pause processes, by whatever name the runtime has for them.
 async fn in_use(context: &Context) -> Result<BTreeSet<String>> {
     let containers = context.runtime.list_containers(None).await?;
-    let mut names: BTreeSet<String> = context.config.pause_image.iter().cloned().collect();
-    names.extend(context.runtime.sandbox_image().await?);
-    names.extend(containers.into_iter().flat_map(used_by));
+    let mut names: BTreeSet<String> = containers.into_iter().flat_map(used_by).collect();
+    for name in context.config.pause_image.iter().cloned().chain(context.runtime.sandbox_image().await?) {
+        // A configured name may lack the registry or the tag that the runtime lists.
+        names.extend(context.runtime.image_status(&name).await.ok().flatten().map(|image| image.id));
+        names.insert(name);
+    }
     Ok(names)
 }
 

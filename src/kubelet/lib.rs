@@ -44,6 +44,7 @@ use tokio_util::sync::CancellationToken;
 pub use cgroup::{Cgroups, Driver, Names};
 pub use config::{Config, Flags};
 pub use error::{Error, Result};
+pub use image_gc::Images;
 pub use node::health::Health;
 pub use samples::Samples;
 pub use server::{container_metrics, resource_metrics};
@@ -135,7 +136,7 @@ async fn once(config: &Config, stop: &CancellationToken) -> Result<()> {
 pub fn keep_free(context: &Arc<Context>, manager: &Arc<Manager>, tasks: &mut JoinSet<()>) {
     let of = context.clone();
     tasks.spawn(async move { of.samples.keep(of.runtime.as_ref()).await });
-    let images = image_gc::Images::new(context.clone());
+    let images = Images::new(context.clone());
     tasks.spawn(images.clone().keep());
     tasks.spawn(eviction::keep(context.clone(), manager.clone(), images));
 }
