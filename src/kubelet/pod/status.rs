@@ -46,7 +46,7 @@ pub fn of(state: &State, host: &Host, now: Timestamp) -> PodStatus {
         spec.containers.iter().map(|one| container(state, host, one, waiting, false)).collect();
     let ephemerals = ephemeral::all(&spec).iter().map(|one| debugging(state, host, &ephemeral::plain(one)));
     let ephemerals: Vec<_> = ephemerals.collect();
-    let phase = phase(state, &spec, &init_statuses, &statuses, &old);
+    let phase = phase(state, &statuses, &old);
     let failure = match state.ending.as_ref().map(|ending| &ending.cause) {
         // The phase becomes Failed only after the last container has exited: a replacement would run beside it.
         Some(Cause::Failed(failure)) if state.is_dead() => Some(failure),
@@ -276,13 +276,7 @@ fn terminated(host: &Host, one: &Instance) -> ContainerState {
     ContainerState { terminated: Some(ended), ..ContainerState::default() }
 }
 
-fn phase(
-    state: &State,
-    spec: &PodSpec,
-    inits: &[ContainerStatus],
-    mains: &[ContainerStatus],
-    old: &PodStatus,
-) -> &'static str {
+fn phase(state: &State, mains: &[ContainerStatus], old: &PodStatus) -> &'static str {
     match old.phase.as_deref() {
         Some("Failed") => return "Failed",
         Some("Succeeded") => return "Succeeded",
@@ -299,16 +293,9 @@ fn phase(
         one.container_id.is_some() && one.state.as_ref().is_some_and(|state| state.waiting.is_none())
             || one.last_state.as_ref().is_some_and(|last| last.terminated.is_some())
     };
-    let over = matches!(cause, Some(Cause::Completed)) || (cause.is_some() && state.is_dead());
-    if over && mains.iter().all(|one| exit(one).is_some()) {
+    // A terminal phase frees the pod's resources for the scheduler, so it waits for the sidecars.
+    if state.is_dead() {
         return if mains.iter().all(|one| exit(one) == Some(0)) { "Succeeded" } else { "Failed" };
-    }
-    let failed_init = inits
-        .iter()
-        .zip(super::inits(spec))
-        .any(|(status, init)| !is_sidecar(init) && exit(status).is_some_and(|code| code != 0));
-    if matches!(cause, Some(Cause::Completed)) && failed_init {
-        return "Failed";
     }
     if mains.iter().all(started) { "Running" } else { "Pending" }
 }

@@ -91,6 +91,17 @@ fn a_starting_pod_says_what_it_waits_for() {
     assert_eq!(waiting.reason.as_deref(), Some("ContainerCreating"));
 }
 
+/// A Job with a pod failure policy waits for the terminal phase of a deleted pod.
+#[test]
+fn a_pod_that_is_deleted_before_it_runs_has_failed() {
+    let mut state = state(None);
+    let mut deleted = (*state.pod).clone();
+    deleted.metadata.deletion_timestamp = Some(Time(at(2)));
+    let now = state.since;
+    step(&mut state, Event::Pod(Arc::new(deleted)), now);
+    assert_eq!(of(&state, &Host::default(), at(2)).phase.as_deref(), Some("Failed"));
+}
+
 #[test]
 fn patches_hold_only_what_changed() {
     let old = of(&state(None), &Host::default(), at(2));
