@@ -20,7 +20,7 @@ use tokio::{
 };
 
 pub use files::rotate;
-pub(crate) use files::{link, sweep};
+pub(crate) use files::{link, remove, remove_pod, sweep};
 use lines::Lines;
 
 /// How long a follower waits before it looks for more.

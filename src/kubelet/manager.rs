@@ -86,10 +86,15 @@ impl Manager {
         self.handles().into_values().map(|handle| handle.snapshot()).collect()
     }
 
-    /// A pod by name.
+    /// A pod by name: the newest, since one that was deleted by force may still be ending beside its replacement.
     #[must_use]
     pub fn find(&self, of: &str, called: &str) -> Option<Snapshot> {
-        self.snapshots().into_iter().find(|one| namespace(&one.pod) == of && name(&one.pod) == called)
+        let named =
+            self.snapshots().into_iter().filter(|one| namespace(&one.pod) == of && name(&one.pod) == called);
+        named.max_by_key(|one| {
+            let metadata = &one.pod.metadata;
+            (metadata.creation_timestamp.as_ref().map(|time| time.0), metadata.deletion_timestamp.is_none())
+        })
     }
 
     /// Sends an input to the task of a pod, if there is one.
@@ -277,6 +282,7 @@ impl Manager {
             let done = async {
                 kill(&context, &sandboxes, &containers).await?;
                 let _ = context.cgroups.remove(&uid).await;
+                logs::remove_pod(&context.config, &uid).await;
                 volume::remove_all(&context, &uid).await
             };
             if let Err(error) = done.await {

@@ -100,12 +100,34 @@ fn links(config: &Config) -> PathBuf {
     config.logs.with_file_name("containers")
 }
 
+/// The log of a container instance, and its link.
+fn paths(config: &Config, pod: &Pod, container: &str, restarts: u32, id: &str) -> (PathBuf, PathBuf) {
+    let log = log_dir(config, pod).join(container).join(format!("{restarts}.log"));
+    (log, links(config).join(format!("{}_{}_{container}-{id}.log", name(pod), namespace(pod))))
+}
+
+/// Removes the log of a container instance, with its former files and its link.
+pub(crate) fn remove(config: &Config, pod: &Pod, container: &str, restarts: u32, id: &str) {
+    let (log, link) = paths(config, pod, container, restarts, id);
+    for file in rotated(&log).into_iter().chain([log, link]) {
+        let _ = fs::remove_file(file);
+    }
+}
+
+/// Removes the logs of a pod of which only the UID is known.
+pub(crate) async fn remove_pod(config: &Config, uid: &str) {
+    let end = format!("_{uid}");
+    for entry in fs::read_dir(&config.logs).into_iter().flatten().flatten() {
+        if entry.file_name().to_string_lossy().ends_with(&end) {
+            let _ = tokio::fs::remove_dir_all(entry.path()).await;
+        }
+    }
+}
+
 /// Makes the link of a container instance's log.
 pub(crate) fn link(config: &Config, pod: &Pod, container: &str, restarts: u32, id: &str) {
-    let directory = links(config);
-    let link = directory.join(format!("{}_{}_{container}-{id}.log", name(pod), namespace(pod)));
-    let log = log_dir(config, pod).join(container).join(format!("{restarts}.log"));
-    let made = fs::create_dir_all(&directory).and_then(|()| symlink(log, &link));
+    let (log, link) = paths(config, pod, container, restarts, id);
+    let made = fs::create_dir_all(links(config)).and_then(|()| symlink(log, &link));
     if let Err(error) = made.or_else(|error| match error.kind() {
         ErrorKind::AlreadyExists => Ok(()),
         _ => Err(error),

@@ -351,9 +351,9 @@ impl Driver {
             }
             Command::Finished => self.over = true,
             Command::Forget(id) => {
-                self.tasks.spawn(async move {
-                    let _ = shared.context.runtime.remove_container(&id).await;
-                });
+                if let Some(instance) = self.state.view.containers.iter().find(|one| one.id == id) {
+                    self.tasks.spawn(work::forget(shared, pod, instance.clone()));
+                }
             }
             Command::Delete => {
                 let new = status::of(&self.state, &shared.context.host, Now::read().wall);
@@ -385,7 +385,7 @@ impl Driver {
             }
             Command::Resize(changes) => self.spawn(Slot::Resize, resizing::run(shared, pod, changes)),
             Command::StopSandbox(id) => {
-                self.spawn(Slot::StopSandbox(id.clone()), work::stop_sandbox(shared, id));
+                self.spawn(Slot::StopSandbox(id.clone()), work::stop_sandbox(shared, pod, id));
             }
             Command::Teardown => self.spawn(Slot::Teardown, work::tear_down(shared, pod)),
             Command::Remove => self.spawn(Slot::Remove, work::remove(shared, pod, self.state.view.clone())),

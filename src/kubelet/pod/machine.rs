@@ -20,6 +20,7 @@ use super::{
 
 mod containers;
 mod ending;
+mod kills;
 mod resize;
 
 use ending::begin_end;
@@ -88,6 +89,10 @@ pub struct State {
     hooked: BTreeSet<String>,
     /// When a stopped instance is killed, by id.
     kills: BTreeMap<String, Duration>,
+    /// Failed stops of instances and sandboxes.
+    kill_retries: BTreeMap<Slot, Retry>,
+    /// Sandboxes whose stop succeeded. One that is merely not ready may still have its network.
+    stopped: BTreeSet<String>,
     /// The resources of containers that are being started, by name.
     launched: BTreeMap<String, ResourceRequirements>,
     /// What the resize under way changes.
@@ -133,6 +138,8 @@ impl State {
             again: BTreeSet::new(),
             hooked: BTreeSet::new(),
             kills: BTreeMap::new(),
+            kill_retries: BTreeMap::new(),
+            stopped: BTreeSet::new(),
             launched: BTreeMap::new(),
             resizing: Vec::new(),
             busy: BTreeSet::new(),
@@ -220,6 +227,7 @@ pub fn step(state: &mut State, event: Event, now: Now) -> Vec<Command> {
     if !state.seen {
         return out;
     }
+    kills::retry(state, now, &mut out);
     if state.ending.is_none() {
         run(state, now, &mut out);
     }
@@ -272,6 +280,7 @@ fn see(state: &mut State, view: View, now: Now) {
     state.health.retain(|id, _| known(id));
     state.enacted.retain(|id, _| known(id));
     state.ends.retain(|id, _| known(id));
+    state.kills.retain(|id, _| known(id));
     state.again.retain(known);
     state.hooked.retain(known);
     for dead in state.view.containers.iter().filter(|instance| instance.run == Run::Exited) {
@@ -291,6 +300,10 @@ fn seed(state: &mut State) {
         state.health.insert(id.clone(), health);
         state.enacted.insert(id, known.resources.unwrap_or_default());
     }
+    // Sandboxes of pods that ended long ago are not stopped again: a node may have thousands.
+    if state.is_reported() && state.pod.metadata.deletion_timestamp.is_none() {
+        state.stopped.extend(state.view.sandboxes.iter().filter(|one| !one.ready).map(|one| one.id.clone()));
+    }
 }
 
 fn done(state: &mut State, slot: Slot, failure: Option<Failure>, now: Now, out: &mut Vec<Command>) {
@@ -306,10 +319,7 @@ fn done(state: &mut State, slot: Slot, failure: Option<Failure>, now: Now, out: 
         Slot::Start(name) => containers::started(state, name, failure, now),
         Slot::Resize => resize::done(state, failure, now, out),
         Slot::PreStop(_) => {}
-        Slot::Stop(id) => drop(state.kills.remove(&id)),
-        Slot::StopSandbox(_) => {
-            state.teardown_retry = failure.map(|failure| after(state.teardown_retry.as_ref(), failure, now));
-        }
+        Slot::Stop(_) | Slot::StopSandbox(_) => kills::done(state, slot, failure, now),
         Slot::Teardown => {
             state.torn_down = failure.is_none();
             state.teardown_retry = failure.map(|failure| after(state.teardown_retry.as_ref(), failure, now));
@@ -318,7 +328,12 @@ fn done(state: &mut State, slot: Slot, failure: Option<Failure>, now: Now, out: 
             state.deleted = failure.is_none();
             state.teardown_retry = failure.map(|failure| after(state.teardown_retry.as_ref(), failure, now));
         }
-        Slot::Remove => state.removed = true,
+        Slot::Remove => {
+            // The remains of a pod without an API object are the manager's to remove.
+            state.removed = failure.is_none() || state.gone;
+            let failure = failure.filter(|_| !state.removed);
+            state.teardown_retry = failure.map(|failure| after(state.teardown_retry.as_ref(), failure, now));
+        }
     }
 }
 

@@ -166,13 +166,19 @@ fn a_deleted_pod_is_deleted_for_good_only_when_all_is_gone() {
     assert_eq!(step(&mut state, Event::Done(Slot::Remove, Ok(()), None), at(3)), [Command::Finished]);
 }
 
+fn refused(slot: Slot) -> Event {
+    Event::Done(slot, Err(Failure { reason: "Failed".into(), message: "why".into() }), None)
+}
+
 #[test]
-fn an_unhealthy_container_is_stopped_once() {
+fn an_unhealthy_container_is_stopped_once_unless_that_fails() {
     let (mut state, _) = running(simple(), vec![instance("c", 0, Run::Running, 0, at(0))]);
     let message = "Container c failed liveness probe, will be restarted".to_owned();
     let stop = Command::Stop { name: "c".into(), id: "c-0".into(), hook: true, grace: 30, message };
     assert_eq!(step(&mut state, Event::Probe("c-0".into(), Verdict::Unhealthy(None)), at(1)), [stop]);
     assert!(step(&mut state, Event::Probe("c-0".into(), Verdict::Unhealthy(None)), at(2)).is_empty());
+    assert!(step(&mut state, refused(Slot::Stop("c-0".into())), at(3)).is_empty());
+    assert_eq!(stops(&step(&mut state, Event::Tick, at(4))), [("c", 27)]);
 }
 
 #[test]
@@ -410,6 +416,8 @@ fn who_is_evicted_leaves_nothing_behind() {
         view
     };
     let commands = step(&mut state, Event::Done(Slot::Stop("c-0".into()), Ok(()), Some(dead())), at(2));
+    assert_eq!(names(&commands), ["StopSandbox"], "it may still have its network");
+    let commands = step(&mut state, Event::Done(Slot::StopSandbox("s".into()), Ok(()), None), at(2));
     assert_eq!(names(&commands), ["Teardown"]);
     assert!(
         step(&mut state, Event::Done(Slot::Teardown, Ok(()), None), at(3)).is_empty(),
@@ -418,6 +426,8 @@ fn who_is_evicted_leaves_nothing_behind() {
     let mut failed = (*simple()).clone();
     failed.status = serde_json::from_value(serde_json::json!({"phase": "Failed"})).unwrap();
     assert_eq!(names(&step(&mut state, Event::Pod(Arc::new(failed)), at(4))), ["Remove"]);
+    assert!(step(&mut state, refused(Slot::Remove), at(4)).is_empty());
+    assert_eq!(names(&step(&mut state, Event::Tick, at(5))), ["Remove"]);
 }
 
 #[test]

@@ -18,7 +18,7 @@ use super::{
         env, find_any, full_name, hooks, image_volume, images, isolation,
         machine::{Event, Failure},
         sandbox as sandboxes, spec, uid, userns,
-        view::View,
+        view::{Instance, View},
     },
     Input, Shared, tell,
 };
@@ -336,12 +336,12 @@ impl Stop {
         if !message.is_empty() {
             tell(&shared.context, &pod, Some(&self.name), false, "Killing", message);
         }
-        let (id, grace) = (self.id.clone(), self.grace);
-        self.prepare(shared.clone(), pod).await?;
+        let (name, id, grace) = (self.name.clone(), self.id.clone(), self.grace);
+        self.prepare(shared.clone(), pod.clone()).await?;
         let used = i64::try_from(begun.elapsed().as_secs()).unwrap_or(0);
         let left = if grace <= 1 { grace } else { (grace - used).max(LEAST_GRACE) };
         let stopped = shared.context.runtime.stop_container(&id, left).await;
-        stopped.map_err(|error| failure("FailedKillPod", format!("error killing container: {error}")))
+        stopped.map_err(|error| not_killed(&shared, &pod, "KillContainer", &name, &error))
     }
 
     /// Runs the preStop hook, if there is one and time for it.
@@ -363,9 +363,24 @@ impl Stop {
     }
 }
 
-pub(super) async fn stop_sandbox(shared: Shared, id: String) -> Outcome {
+pub(super) async fn stop_sandbox(shared: Shared, pod: Arc<Pod>, id: String) -> Outcome {
     let stopped = shared.context.runtime.stop_sandbox(&id).await;
-    stopped.map_err(|error| failure("FailedKillPod", format!("error killing pod: {error}")))
+    stopped.map_err(|error| not_killed(&shared, &pod, "KillPodSandbox", uid(&pod), &error))
+}
+
+fn not_killed(shared: &Shared, pod: &Pod, action: &str, target: &str, error: &RuntimeError) -> Failure {
+    let error = error.to_string();
+    tracing::warn!(pod = %full_name(pod), action, error, "killing failed, trying again");
+    let message =
+        format!("error killing pod: failed to {action:?} for {target:?} with {action}Error: {error:?}");
+    tell(&shared.context, pod, None, true, "FailedKillPod", message.clone());
+    failure("FailedKillPod", message)
+}
+
+/// Removes a dead instance with its log, which the runtime leaves.
+pub(super) async fn forget(shared: Shared, pod: Arc<Pod>, instance: Instance) {
+    crate::logs::remove(&shared.context.config, &pod, &instance.name, instance.restarts, &instance.id);
+    let _ = shared.context.runtime.remove_container(&instance.id).await;
 }
 
 pub(super) async fn tear_down(shared: Shared, pod: Arc<Pod>) -> Outcome {

@@ -9,6 +9,7 @@ use std::{
 use async_trait::async_trait;
 use jiff::Timestamp;
 use tokio::sync::mpsc;
+use tokio_util::sync::CancellationToken;
 
 use super::{Features, Result, Runtime, RuntimeError, cri, label};
 
@@ -16,6 +17,15 @@ use super::{Features, Result, Runtime, RuntimeError, cri, label};
 #[derive(Default)]
 pub struct Fake {
     inner: Mutex<Inner>,
+}
+
+/// How the stop of a container or a sandbox goes wrong.
+#[derive(Debug, Clone, Copy)]
+pub enum Jam {
+    /// The call fails at once.
+    Fails,
+    /// The call hangs, and runs into its deadline when the runtime recovers.
+    Hangs,
 }
 
 #[derive(Default)]
@@ -27,6 +37,8 @@ struct Inner {
     failures: VecDeque<(&'static str, String)>,
     events: VecDeque<mpsc::Receiver<String>>,
     hangs: bool,
+    jams: BTreeMap<String, Jam>,
+    recovered: CancellationToken,
     calls: Vec<String>,
 }
 
@@ -58,6 +70,19 @@ impl Fake {
     /// Lets every command in a container hang from now on.
     pub fn hang(&self) {
         self.lock().hangs = true;
+    }
+
+    /// Lets every stop of this container or sandbox go wrong until [`Self::recover`]. A container goes on running. A
+    /// sandbox is no longer ready, as containerd's when its network cannot be torn down.
+    pub fn jam(&self, id: &str, jam: Jam) {
+        self.lock().jams.insert(id.to_owned(), jam);
+    }
+
+    /// Ends all jams.
+    pub fn recover(&self) {
+        let mut inner = self.lock();
+        inner.jams.clear();
+        std::mem::take(&mut inner.recovered).cancel();
     }
 
     /// Gives whoever listens this stream of events, after those that were given before.
@@ -101,6 +126,23 @@ fn is_named(status: &cri::ContainerStatus, name: &str) -> bool {
 }
 
 impl Inner {
+    /// The failure of a jammed call, to be awaited without the lock.
+    fn jammed(&self, call: &'static str, id: &str) -> impl Future<Output = Result<()>> + use<> {
+        let (jam, recovered) = (self.jams.get(id).copied(), self.recovered.clone());
+        async move {
+            match jam {
+                None => Ok(()),
+                Some(Jam::Fails) => {
+                    Err(RuntimeError::Failed { call, code: "Unknown", message: "jammed".into() })
+                }
+                Some(Jam::Hangs) => {
+                    recovered.cancelled().await;
+                    Err(RuntimeError::Deadline { call, message: "jammed".into() })
+                }
+            }
+        }
+    }
+
     fn id(&mut self, kind: &str) -> String {
         self.next += 1;
         format!("{kind}-{}", self.next)
@@ -165,14 +207,17 @@ impl Runtime for Fake {
     }
 
     async fn stop_sandbox(&self, id: &str) -> Result<()> {
-        let mut inner = self.begin("stop_sandbox", id)?;
-        for container in inner.inside(id) {
-            inner.finish(&container, 137);
-        }
-        if let Some(sandbox) = inner.sandboxes.get_mut(id) {
-            sandbox.state = cri::PodSandboxState::SandboxNotready.into();
-        }
-        Ok(())
+        let jammed = {
+            let mut inner = self.begin("stop_sandbox", id)?;
+            for container in inner.inside(id) {
+                inner.finish(&container, 137);
+            }
+            if let Some(sandbox) = inner.sandboxes.get_mut(id) {
+                sandbox.state = cri::PodSandboxState::SandboxNotready.into();
+            }
+            inner.jammed("stop_sandbox", id)
+        };
+        jammed.await
     }
 
     async fn remove_sandbox(&self, id: &str) -> Result<()> {
@@ -243,8 +288,9 @@ impl Runtime for Fake {
     }
 
     async fn stop_container(&self, id: &str, timeout: i64) -> Result<()> {
-        let mut inner = self.begin("stop_container", &format!("{id} {timeout}"))?;
-        inner.finish(id, 143);
+        let jammed = self.begin("stop_container", &format!("{id} {timeout}"))?.jammed("stop_container", id);
+        jammed.await?;
+        self.lock().finish(id, 143);
         Ok(())
     }
 

@@ -9,7 +9,7 @@ use super::{Cause, Command, Ending, Slot, State, begin, stop};
 use crate::pod::{clock::Now, find_any, inits, resources::is_sidecar, spec, view::Instance};
 
 /// A container is given this many seconds even when others have used the grace period up.
-const LEAST_GRACE: i64 = 2;
+pub(super) const LEAST_GRACE: i64 = 2;
 
 /// Notes why and how the pod ends; a shorter grace than before counts.
 pub(super) fn begin_end(state: &mut State, cause: Cause, grace: Option<i64>, now: Now) {
@@ -39,13 +39,16 @@ pub(super) fn end(state: &mut State, now: Now, out: &mut Vec<Command>) {
     if !state.due(&retry, now) {
         return;
     }
-    let ready: Vec<String> =
-        state.view.sandboxes.iter().filter(|one| one.ready).map(|one| one.id.clone()).collect();
-    for id in &ready {
-        begin(state, Slot::StopSandbox(id.clone()), Command::StopSandbox(id.clone()), out);
+    let left = state.view.sandboxes.iter().filter(|one| one.ready || !state.stopped.contains(&one.id));
+    let left: Vec<String> = left.map(|one| one.id.clone()).collect();
+    for id in &left {
+        let slot = Slot::StopSandbox(id.clone());
+        if !state.kill_retries.contains_key(&slot) {
+            begin(state, slot, Command::StopSandbox(id.clone()), out);
+        }
     }
     let stopping = state.busy.iter().any(|slot| matches!(slot, Slot::StopSandbox(_) | Slot::Volumes));
-    if !ready.is_empty() || stopping {
+    if !left.is_empty() || stopping {
         return;
     }
     if !state.torn_down {

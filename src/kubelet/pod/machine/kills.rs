@@ -1,0 +1,45 @@
+//! Stops of containers and sandboxes that failed. Keeps true: each is tried again with a back-off until it succeeds or
+//! there is nothing left to stop, whether the pod runs or ends.
+
+use super::{Command, Failure, Slot, State, after, begin, ending::LEAST_GRACE};
+use crate::pod::clock::Now;
+
+/// Takes in how a stop ended.
+pub(super) fn done(state: &mut State, slot: Slot, failure: Option<Failure>, now: Now) {
+    let previous = state.kill_retries.remove(&slot);
+    match (failure, slot) {
+        (Some(failure), slot) => {
+            drop(state.kill_retries.insert(slot, after(previous.as_ref(), failure, now)))
+        }
+        (None, Slot::Stop(id)) => drop(state.kills.remove(&id)),
+        (None, Slot::StopSandbox(id)) => drop(state.stopped.insert(id)),
+        (None, _) => {}
+    }
+}
+
+/// Repeats the stops whose back-off is over.
+pub(super) fn retry(state: &mut State, now: Now, out: &mut Vec<Command>) {
+    for (slot, retry) in state.kill_retries.clone() {
+        match repetition(state, &slot, now) {
+            Some(command) if state.due(&Some(retry), now) => begin(state, slot, command, out),
+            Some(_) => {}
+            None => drop(state.kill_retries.remove(&slot)),
+        }
+    }
+}
+
+/// The command that repeats a stop, without hook and event, and with the rest of its grace period.
+fn repetition(state: &State, slot: &Slot, now: Now) -> Option<Command> {
+    match slot {
+        Slot::Stop(id) => {
+            let name = state.view.alive().find(|one| one.id == *id)?.name.clone();
+            let left = state.kills.get(id).map_or(0, |kill| kill.saturating_sub(now.steady).as_secs());
+            let grace = i64::try_from(left).unwrap_or(i64::MAX).max(LEAST_GRACE);
+            Some(Command::Stop { name, id: id.clone(), hook: false, grace, message: String::new() })
+        }
+        Slot::StopSandbox(id) => {
+            state.view.sandboxes.iter().any(|one| one.id == *id).then(|| Command::StopSandbox(id.clone()))
+        }
+        _ => None,
+    }
+}
