@@ -197,13 +197,13 @@ impl View<'_> {
     ) -> Result<i64, Unknown> {
         let version = object.api_version.as_deref().unwrap_or_default();
         let is_namespace = object.kind == "Namespace" && !version.contains('/');
-        let (namespace, resource) = if is_namespace {
-            (object.name.clone(), String::new())
+        // The name of a Namespace is ignored, as upstream does: an autoscaler must not read another namespace's metrics.
+        let resource = if is_namespace {
+            String::new()
         } else {
-            let resource = kinds::resource(self.context, version, &object.kind)?;
-            (self.namespace.into(), resource.group_resource())
+            kinds::resource(self.context, version, &object.kind)?.group_resource()
         };
-        let (name, series) = (object.name.clone(), series(metric)?);
+        let (namespace, name, series) = (self.namespace.into(), object.name.clone(), series(metric)?);
         let query = Query::Object { namespace, resource, name, metric: metric.name.clone(), series };
         let readings = self.metric(&metric.name, query)?;
         let value = readings.values().next().map(|reading| reading.value());
@@ -267,7 +267,8 @@ impl View<'_> {
     fn single(&self, value: i64, target: &MetricTarget) -> Result<(i32, MetricValueStatus), Unknown> {
         if let Some(share) = &target.average_value {
             let replicas = replicas::for_share(self.observed, value, milli(Some(share))?, self.tolerance);
-            let each = value / i64::from(self.observed.max(1));
+            let pods = i64::from(self.observed.max(1));
+            let each = value.saturating_add(pods - 1) / pods;
             return Ok((
                 replicas,
                 MetricValueStatus { average_value: Some(written(each)), ..Default::default() },

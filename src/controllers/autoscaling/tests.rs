@@ -276,12 +276,12 @@ fn metrics_of_other_kinds() {
     check(
         object("apps/v1", "Deployment", json!({"type": "AverageValue", "averageValue": "10"})),
         of("ns", "deployments.apps"),
-        vec![value("o", 30_000)],
+        vec![value("o", 29_999)],
         (3, json!({"averageValue": "15"})),
     );
     check(
         object("v1", "Namespace", json!({"type": "Value", "value": "10"})),
-        of("o", ""),
+        of("ns", ""),
         vec![value("o", 10_500)],
         (2, json!({"value": "10500m"})),
     );
