@@ -16,6 +16,9 @@ const WINDOW: Duration = Duration::from_secs(60);
 /// What is escaped in a path or a query.
 const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~');
 
+/// The group of the custom metrics API.
+pub(crate) const CUSTOM: &str = "custom.metrics.k8s.io";
+
 /// What is to be known. Selectors are in their text form, empty for none.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(crate) enum Query {
@@ -39,7 +42,7 @@ pub(crate) enum Query {
     },
     /// A metric of one object.
     Object {
-        /// Of the object, or its own name if it is a namespace.
+        /// The autoscaler's namespace: that of the object, or the object itself.
         namespace: String,
         /// Plural and group of its resource, `ingresses.networking.k8s.io`; empty for a namespace.
         resource: String,
@@ -95,21 +98,21 @@ impl Query {
     pub(crate) fn api(&self) -> &'static str {
         match self {
             Self::Usage { .. } => "metrics.k8s.io",
-            Self::Pods { .. } | Self::Object { .. } => "custom.metrics.k8s.io",
+            Self::Pods { .. } | Self::Object { .. } => CUSTOM,
             Self::External { .. } => "external.metrics.k8s.io",
         }
     }
 
-    /// Where that is asked.
-    pub(crate) fn path(&self) -> String {
-        let custom = "/apis/custom.metrics.k8s.io/v1beta2/namespaces";
+    /// Where that is asked, in a version of its API group.
+    pub(crate) fn path(&self, group_version: &str) -> String {
+        let root = format!("/apis/{group_version}/namespaces");
         match self {
             Self::Usage { namespace, selector } => {
-                let path = format!("/apis/metrics.k8s.io/v1beta1/namespaces/{}/pods", escape(namespace));
+                let path = format!("{root}/{}/pods", escape(namespace));
                 asking(path, &[("labelSelector", selector)])
             }
             Self::Pods { namespace, selector, metric, series } => {
-                let path = format!("{custom}/{}/pods/*/{}", escape(namespace), escape(metric));
+                let path = format!("{root}/{}/pods/*/{}", escape(namespace), escape(metric));
                 asking(path, &[("labelSelector", selector), ("metricLabelSelector", series)])
             }
             Self::Object { namespace, resource, name, metric, series } => {
@@ -117,11 +120,10 @@ impl Query {
                     "" => "metrics".to_owned(),
                     resource => format!("{}/{}", escape(resource), escape(name)),
                 };
-                let path = format!("{custom}/{}/{object}/{}", escape(namespace), escape(metric));
+                let path = format!("{root}/{}/{object}/{}", escape(namespace), escape(metric));
                 asking(path, &[("metricLabelSelector", series)])
             }
             Self::External { namespace, metric, series } => {
-                let root = "/apis/external.metrics.k8s.io/v1beta1/namespaces";
                 let path = format!("{root}/{}/{}", escape(namespace), escape(metric));
                 asking(path, &[("labelSelector", series)])
             }
@@ -269,7 +271,10 @@ mod tests {
 
     #[test]
     fn paths() {
-        let check = |query: Query, expect: &str| assert_eq!(query.path(), format!("/apis/{expect}"));
+        let check = |query: Query, expect: &str| {
+            let version = if query.api() == CUSTOM { "v1beta2" } else { "v1beta1" };
+            assert_eq!(query.path(&format!("{}/{version}", query.api())), format!("/apis/{expect}"));
+        };
         check(
             usage(),
             "metrics.k8s.io/v1beta1/namespaces/ns/pods?labelSelector=app%3Dweb%2Ctier%20in%20%28a%2Cb%29",

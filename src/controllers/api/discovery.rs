@@ -38,14 +38,17 @@ impl Api {
         Ok((found.into_iter().collect(), failed))
     }
 
+    /// The versions of a named group as `GROUP/VERSION`, the preferred one first.
+    pub(super) async fn group_versions(&self, group: &str) -> Result<Vec<String>, Failure> {
+        let group = self.read(&format!("/apis/{group}")).await?;
+        Ok(versions(serde_json::from_value(group).unwrap_or_default()).collect())
+    }
+
     /// The resource of a kind, in the first version of its group that has it.
     pub(super) async fn kind(&self, group: &str, kind: &str) -> Result<Answer, Failure> {
         let versions: Vec<String> = match group {
             "" => vec!["v1".to_owned()],
-            group => {
-                let group = self.read(&format!("/apis/{group}")).await?;
-                versions(serde_json::from_value(group).unwrap_or_default()).collect()
-            }
+            group => self.group_versions(group).await?,
         };
         for version in versions {
             let list = self.read(&root(&version)).await?;

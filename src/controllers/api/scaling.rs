@@ -13,7 +13,7 @@ use tokio::sync::Semaphore;
 use super::{Api, Done, Failure, JSON, sub, written};
 use crate::{
     controller::{Answer, Target},
-    readings::Query,
+    readings::{CUSTOM, Query},
 };
 
 /// A metrics API that takes longer is taken as broken.
@@ -22,6 +22,8 @@ const PATIENCE: Duration = Duration::from_secs(10);
 const OPEN: usize = 32;
 /// Tries to write a scale while the object's status keeps changing.
 const TRIES: usize = 5;
+/// Versions of the custom metrics API that are understood. Many adapters register only one: prometheus-adapter's chart v1beta1.
+const CUSTOM_VERSIONS: [&str; 2] = ["custom.metrics.k8s.io/v1beta1", "custom.metrics.k8s.io/v1beta2"];
 
 /// The turns to ask each metrics API, so that one that hangs takes none of the others'.
 #[derive(Default)]
@@ -74,17 +76,33 @@ impl Api {
     }
 
     pub(super) async fn metrics(&self, query: &Query) -> Answer {
-        let (api, path) = (query.api(), query.path());
+        let api = query.api();
         let _turn = self.turns.of(api).acquire_owned().await;
-        let answer = self.send(Method::GET, &path, JSON, JSON, None);
+        let answer = async {
+            let path = query.path(&self.metrics_version(api).await?);
+            self.send(Method::GET, &path, JSON, JSON, None).await.map_err(|failure| failure.message())
+        };
         match tokio::time::timeout(PATIENCE, answer).await {
             Ok(Ok(answer)) => match query.read(&answer) {
                 Ok(readings) => Answer::Metrics(readings),
                 Err(why) => Answer::Failed(format!("{api} answered {why}")),
             },
-            Ok(Err(failure)) => Answer::Failed(failure.message()),
+            Ok(Err(why)) => Answer::Failed(why),
             Err(_) => Answer::Failed(format!("{api} did not answer within {PATIENCE:?}")),
         }
+    }
+
+    /// The `GROUP/VERSION` in which a metrics API is queried. It is not cached: the API server answers discovery from memory.
+    async fn metrics_version(&self, api: &str) -> Result<String, String> {
+        if api != CUSTOM {
+            return Ok(format!("{api}/v1beta1"));
+        }
+        let served = self.group_versions(api).await.map_err(|failure| match failure.code() {
+            404 => format!("no custom metrics API ({api}) registered"),
+            _ => failure.message(),
+        })?;
+        let known = served.into_iter().find(|version| CUSTOM_VERSIONS.contains(&version.as_str()));
+        known.ok_or_else(|| "no known available metric versions found".to_owned())
     }
 }
 
@@ -156,6 +174,34 @@ mod tests {
         check(vec![scale(2), conflict(), scale(0)], Err(409)).await;
         check(vec![scale(3)], Err(409)).await;
         check(vec![Some((403, json!({"code": 403, "message": "no"})))], Err(403)).await;
+    }
+
+    #[tokio::test]
+    async fn custom_metrics_are_queried_in_the_preferred_known_version() {
+        let check = async |served: &[&str], expect: Result<&str, &str>| {
+            let version = |v: &&str| json!({"groupVersion": format!("{CUSTOM}/{v}"), "version": v});
+            let versions: Vec<Value> = served.iter().map(version).collect();
+            let group = match versions.first() {
+                Some(first) => {
+                    (200, json!({"name": CUSTOM, "versions": versions, "preferredVersion": first}))
+                }
+                None => (404, json!({"kind": "Status", "code": 404, "message": "not found"})),
+            };
+            let (api, asked) = server(vec![Some(group), Some((200, json!({"items": []})))]);
+            let (selector, series) = (String::new(), String::new());
+            let query = Query::Pods { namespace: "ns".into(), selector, metric: "m".into(), series };
+            let found = match api.metrics(&query).await {
+                Answer::Failed(why) => Err(why),
+                _ => Ok(asked.lock().unwrap()[1].clone()),
+            };
+            let request = |version| format!("GET /apis/{CUSTOM}/{version}/namespaces/ns/pods/*/m");
+            assert_eq!(found, expect.map(request).map_err(str::to_owned));
+        };
+        check(&["v1beta1"], Ok("v1beta1")).await;
+        check(&["v1beta2", "v1beta1"], Ok("v1beta2")).await;
+        check(&["v1", "v1beta1", "v1beta2"], Ok("v1beta1")).await;
+        check(&["v1"], Err("no known available metric versions found")).await;
+        check(&[], Err("no custom metrics API (custom.metrics.k8s.io) registered")).await;
     }
 
     #[tokio::test(start_paused = true)]

@@ -31,6 +31,7 @@ async fn asked(workers: usize, metrics: Vec<Value>) -> HashMap<String, Vec<u64>>
         async move {
             match last.as_str() {
                 "scale" => json!({"spec": {"replicas": 1}, "status": {"replicas": 1, "selector": "a=b"}}),
+                "custom.metrics.k8s.io" => json!({"versions": [{"groupVersion": format!("{last}/v1beta2")}]}),
                 "hangs" => std::future::pending().await,
                 _ => json!({}),
             }
