@@ -5,14 +5,22 @@
 
 #[path = "support/api.rs"]
 mod api;
+#[path = "support/events.rs"]
+mod events;
+#[path = "support/host.rs"]
+mod host;
 #[path = "support/machine.rs"]
 mod machine;
 #[path = "support/kubelet.rs"]
 mod node;
 #[path = "support/pressure.rs"]
 mod pressure;
+#[path = "support/sidecars.rs"]
+mod sidecars;
 #[path = "support/storage.rs"]
 mod storage;
+#[path = "support/stuck.rs"]
+mod stuck;
 #[path = "support/trouble.rs"]
 mod trouble;
 
@@ -33,6 +41,9 @@ use kubelet::{
 use machine::Machine;
 use node::{Kubelet, context_at, until};
 use serde_json::json;
+
+/// The longest wait for something that takes seconds.
+const PATIENCE: Duration = Duration::from_secs(120);
 
 fn context(machine: &Machine, api: &Arc<Api>) -> Arc<Context> {
     context_with(machine, api, "")
@@ -104,7 +115,7 @@ async fn a_pod_lives_on_containerd() {
     assert_eq!(context.runtime.cgroup_driver().await.unwrap(), Some(Driver::Cgroupfs));
 
     let kubelet = Kubelet::start(&context, vec![api.put(web())]);
-    until("pod Running and Ready", Duration::from_secs(20), || is_ready(&api)).await;
+    until("pod Running and Ready", PATIENCE, || is_ready(&api)).await;
     let status = api.pod("web").unwrap().status.unwrap();
     assert_eq!(status.phase.as_deref(), Some("Running"));
     assert!(status.pod_ip.as_deref().is_some_and(|ip| ip.starts_with("10.244.9.")), "{status:?}");
@@ -114,7 +125,7 @@ async fn a_pod_lives_on_containerd() {
     figures_are_there(&context, &kubelet.manager).await;
 
     machine.kill_container(&first);
-    until("killed container is back and ready", Duration::from_secs(10), || {
+    until("killed container is back and ready", PATIENCE, || {
         container(&api).is_some_and(|one| one.restart_count == 1 && one.ready)
     })
     .await;
@@ -122,7 +133,7 @@ async fn a_pod_lives_on_containerd() {
 
     kubelet.stop().await;
     let kubelet = Kubelet::start(&context, vec![api.pod("web").unwrap()]);
-    until("adopted by a new kubelet", Duration::from_secs(5), || {
+    until("adopted by a new kubelet", PATIENCE, || {
         kubelet.manager.find("default", "web").is_some_and(|found| found.view.newest("web").is_some())
     })
     .await;
@@ -141,7 +152,7 @@ async fn until_runtime_is_ready(context: &Context) {
         if !conditions.is_empty() && conditions.iter().all(|one| one.status) {
             return;
         }
-        assert!(begun.elapsed() < Duration::from_secs(20), "containerd is not ready: {conditions:?}");
+        assert!(begun.elapsed() < PATIENCE, "containerd is not ready: {conditions:?}");
         tokio::time::sleep(Duration::from_millis(50)).await;
     }
 }

@@ -139,7 +139,11 @@ impl Cluster for Api {
     }
 
     async fn runtime_handler(&self, class: &str) -> Result<Option<String>> {
-        Ok((class == "strange").then(|| "nobody-has-it".to_owned()))
+        Ok(match class {
+            "strange" => Some("nobody-has-it".to_owned()),
+            "second" => Some("runc-2".to_owned()),
+            _ => None,
+        })
     }
 
     fn services(&self) -> Vec<Arc<Service>> {
@@ -152,7 +156,10 @@ impl Cluster for Api {
 
     async fn patch_status(&self, pod: &Pod, patch: &Value) -> Result<Option<Pod>> {
         let mut pods = self.pods.lock().unwrap();
-        let Some(known) = pods.get(pod.metadata.name.as_deref().unwrap()) else { return Ok(None) };
+        let known = pods.get(pod.metadata.name.as_deref().unwrap());
+        let Some(known) = known.filter(|known| known.metadata.uid == pod.metadata.uid) else {
+            return Ok(None);
+        };
         let mut value = serde_json::to_value(known).unwrap();
         let mut status = value.get("status").cloned().unwrap_or(json!({}));
         merge(&mut status, &patch["status"]);

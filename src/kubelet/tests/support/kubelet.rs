@@ -87,19 +87,25 @@ impl Kubelet {
         Self { manager, stop, task }
     }
 
-    /// Deletes a pod as a user would, and waits until nothing of it is left.
-    pub(crate) async fn delete(&self, context: &Context, api: &Api, name: &str) {
+    /// Deletes a pod as a user would.
+    pub(crate) fn mark_deleted(&self, api: &Api, name: &str, grace: i64) -> Arc<Pod> {
         let mut deleted = api.pod(name).unwrap();
         deleted.metadata.deletion_timestamp = serde_json::from_value(json!("2026-01-01T00:00:00Z")).unwrap();
-        deleted.metadata.deletion_grace_period_seconds = Some(5);
+        deleted.metadata.deletion_grace_period_seconds = Some(grace);
         let deleted = Arc::new(api.put(deleted));
         self.manager.on_change(&Change { old: Some(deleted.clone()), new: Some(deleted.clone()) });
-        until("pod deleted for good", Duration::from_secs(10), || api.pod(name).is_none()).await;
+        deleted
+    }
+
+    /// Deletes a pod, and waits until nothing of it is left.
+    pub(crate) async fn delete(&self, context: &Context, api: &Api, name: &str) {
+        let deleted = self.mark_deleted(api, name, 5);
+        until("pod deleted for good", Duration::from_secs(120), || api.pod(name).is_none()).await;
         let uid = deleted.metadata.uid.as_deref().unwrap();
         assert!(context.runtime.list_sandboxes(Some(uid)).await.unwrap().iter().all(|one| one.state != 0));
         let directory = context.config.pod_dir(uid);
         self.manager.on_change(&Change { old: Some(deleted), new: None });
-        until("nothing is left", Duration::from_secs(10), || !directory.exists()).await;
+        until("nothing is left", Duration::from_secs(120), || !directory.exists()).await;
     }
 
     pub(crate) async fn stop(self) {

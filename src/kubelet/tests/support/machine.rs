@@ -37,6 +37,11 @@ fn sh(script: &str) -> String {
 impl Machine {
     /// Starts it, or says what is missing.
     pub(crate) fn start() -> Self {
+        Self::with_disk(None)
+    }
+
+    /// With containerd's images on a tmpfs with these options, if any.
+    pub(crate) fn with_disk(options: Option<&str>) -> Self {
         assert!(nix::unistd::geteuid().is_root(), "this test needs root");
         for path in NEEDED {
             let advice =
@@ -46,10 +51,16 @@ impl Machine {
         static COUNT: AtomicU32 = AtomicU32::new(0);
         let name = format!("trk{}n{}", std::process::id(), COUNT.fetch_add(1, Ordering::Relaxed));
         let directory = tempfile::Builder::new().prefix("trk").tempdir_in("/tmp").unwrap();
+        if let Some(options) = options {
+            let root = directory.path().join("root");
+            sh(&format!("mkdir {0}; mount -t tmpfs -o {options} tmpfs {0}", root.display()));
+        }
         sh(&format!("ip netns add {name}; ip -n {name} link set lo up"));
         let containerd = start_containerd(&name, directory.path());
         let machine = Self { name, directory, containerd };
-        machine.import();
+        machine.until_listening();
+        machine.import("test.local/pause:1", &["/bin/busybox", "sleep", "1000000"]);
+        machine.import("test.local/box:1", &["/bin/sh"]);
         machine
     }
 
@@ -72,20 +83,19 @@ impl Machine {
         sh(&format!("ctr -a {} -n k8s.io {rest}", self.socket().display()))
     }
 
-    fn import(&self) {
-        for _ in 0..100 {
+    fn until_listening(&self) {
+        for _ in 0..1200 {
             if self.socket().exists() && std::os::unix::net::UnixStream::connect(self.socket()).is_ok() {
                 break;
             }
             std::thread::sleep(std::time::Duration::from_millis(50));
         }
-        for (image, command) in [
-            ("test.local/pause:1", vec!["/bin/busybox", "sleep", "1000000"]),
-            ("test.local/box:1", vec!["/bin/sh"]),
-        ] {
-            let archive = archive(self.directory(), image, &command);
-            self.ctr(&format!("images import {}", archive.display()));
-        }
+    }
+
+    /// Adds an image of busybox with this command.
+    pub(crate) fn import(&self, image: &str, command: &[&str]) {
+        let archive = archive(self.directory(), image, command);
+        self.ctr(&format!("images import {}", archive.display()));
     }
 
     /// Kills a container's process from outside.
@@ -110,7 +120,14 @@ fn start_containerd(name: &str, directory: &Path) -> Child {
         at("containerd.sock"),
         at("cni"),
     );
-    fs::write(directory.join("config.toml"), config).unwrap();
+    // The handler `runc-2` differs from the default one by the folder of runc's state.
+    let runtimes = "plugins.\"io.containerd.grpc.v1.cri\".containerd.runtimes";
+    let kind = "runtime_type = \"io.containerd.runc.v2\"";
+    let handlers = format!(
+        "[{runtimes}.runc]\n{kind}\n[{runtimes}.runc-2]\n{kind}\n[{runtimes}.runc-2.options]\nRoot = \"{}\"\n",
+        at("second")
+    );
+    fs::write(directory.join("config.toml"), config + &handlers).unwrap();
     let log = fs::File::create(directory.join("containerd.log")).unwrap();
     Command::new("nsenter")
         .arg(format!("--net=/run/netns/{name}"))

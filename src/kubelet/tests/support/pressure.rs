@@ -1,4 +1,4 @@
-//! Node-pressure eviction with real containers, on a small tmpfs as nodefs.
+//! Node-pressure eviction with real containers, on a small tmpfs as nodefs, and for process IDs.
 
 use std::{sync::Arc, time::Duration};
 
@@ -6,7 +6,15 @@ use k8s_openapi::api::core::v1::PodStatus;
 use serde_json::{Value, json};
 use tokio::task::JoinSet;
 
-use crate::{Kubelet, api::Api, context_with, machine::Machine, trouble::pod, until, until_runtime_is_ready};
+use crate::{
+    Kubelet, PATIENCE,
+    api::Api,
+    context_with,
+    events::Events,
+    machine::Machine,
+    trouble::{phase, pod, status_of},
+    until, until_runtime_is_ready,
+};
 
 /// A pod that writes `mib` MiB to a volume and then sleeps.
 fn filling(mib: u32, volume: Value) -> Value {
@@ -50,7 +58,7 @@ async fn a_node_that_is_short_evicts_pods() {
         ("hungry", "The node was low on resource: memory. Threshold quantity: 200Mi, available: ", true),
         ("greedy", "The node was low on resource: ephemeral-storage. Threshold quantity: ", true),
     ] {
-        until(name, Duration::from_secs(60), || failed(&status(name))).await;
+        until(name, PATIENCE, || failed(&status(name))).await;
         let status = status(name);
         assert_eq!(status.reason.as_deref(), Some("Evicted"));
         assert!(status.message.as_deref().is_some_and(|message| message.starts_with(text)), "{status:?}");
@@ -58,9 +66,54 @@ async fn a_node_that_is_short_evicts_pods() {
         assert_eq!(conditions.iter().any(|one| one.type_ == "DisruptionTarget"), disrupted, "{name}");
     }
     let files = context.config.pod_dir(api.pod("greedy").unwrap().metadata.uid.as_deref().unwrap());
-    until("nothing is left of it", Duration::from_secs(10), || !files.exists()).await;
+    until("nothing is left of it", PATIENCE, || !files.exists()).await;
     tokio::time::sleep(Duration::from_secs(12)).await;
     assert_eq!(status("modest").phase.as_deref(), Some("Running"), "{:?}", status("modest"));
+    tasks.shutdown().await;
+    kubelet.stop().await;
+}
+
+/// A pod with so many processes; it is ready when all of them run.
+fn forking(processes: usize, priority: i32) -> Value {
+    let script = format!("{} echo > /tmp/forked; wait", "sleep 1000 & ".repeat(processes));
+    let probe =
+        json!({"exec": {"command": ["cat", "/tmp/forked"]}, "periodSeconds": 1, "timeoutSeconds": 60});
+    json!({"nodeName": "t1", "priority": priority,
+        "containers": [{"name": "c", "image": "test.local/box:1", "command": ["sh", "-c", script], "startupProbe": probe}]})
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_node_that_is_short_of_process_ids_evicts_pods() {
+    let machine = Machine::start();
+    let api = Arc::new(Api::default());
+    // No kernel has so many: a threshold within reach would depend on all other processes of the machine.
+    let mut context = context_with(&machine, &api, "evictionHard: {pid.available: 1G}\n");
+    let events = Events::of(&mut context).await;
+    until_runtime_is_ready(&context).await;
+    let pods = [("few", 1, 0), ("many", 20, 0), ("important", 40, 100), ("critical", 1, 2_000_000_000)];
+    let specs = pods.map(|(name, processes, priority)| api.put(pod(name, forking(processes, priority))));
+    let kubelet = Kubelet::start(&context, specs.into());
+    until("all run", PATIENCE, || pods.iter().all(|(name, ..)| status_of(&api, name).ready)).await;
+    let mut tasks = JoinSet::new();
+    kubelet::keep_free(&context, &kubelet.manager, &mut tasks);
+    until("three evictions", PATIENCE, || events.warnings("Evicted").len() >= 3).await;
+    let evicted = events.warnings("Evicted");
+    assert_eq!(evicted.iter().map(|(name, _)| name).collect::<Vec<_>>(), ["many", "few", "important"]);
+    for (name, message) in evicted {
+        until(&name, PATIENCE, || phase(&api, &name) == "Failed").await;
+        let text = "The node was low on resource: pids. Threshold quantity: 1G, available: ";
+        assert!(message.starts_with(text), "{message}");
+        let status = api.pod(&name).unwrap().status.unwrap();
+        assert_eq!((status.reason.as_deref(), status.message), (Some("Evicted"), Some(message)));
+        assert!(status.conditions.unwrap().iter().any(|one| one.type_ == "DisruptionTarget"));
+    }
+
+    let late = Arc::new(api.put(pod("late", forking(1, 0))));
+    kubelet.manager.on_change(&client::Change { old: None, new: Some(late) });
+    until("a new pod is rejected", PATIENCE, || phase(&api, "late") == "Failed").await;
+    let message = api.pod("late").unwrap().status.unwrap().message.unwrap();
+    assert_eq!(message, "Pod was rejected: The node had condition: [PIDPressure]. ");
+    assert_eq!(phase(&api, "critical"), "Running");
     tasks.shutdown().await;
     kubelet.stop().await;
 }

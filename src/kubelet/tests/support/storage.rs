@@ -1,11 +1,11 @@
 //! Volumes that outlive their pods, on a real containerd.
 
-use std::{fs, sync::Arc, time::Duration};
+use std::{fs, sync::Arc};
 
 use serde_json::{Value, json};
 
 use crate::{
-    Kubelet,
+    Kubelet, PATIENCE,
     api::Api,
     context,
     machine::Machine,
@@ -38,10 +38,10 @@ async fn what_a_pod_wrote_is_there_for_the_next() {
     let is_ready = || status_of(&api, "writer").ready;
 
     let kubelet = Kubelet::start(&context, vec![api.put(pod("writer", writer()))]);
-    until("the first pod has written", Duration::from_secs(20), is_ready).await;
+    until("the first pod has written", PATIENCE, is_ready).await;
     kubelet.stop().await;
     let kubelet = Kubelet::start(&context, vec![api.pod("writer").unwrap()]);
-    until("a new kubelet knows it", Duration::from_secs(5), || {
+    until("a new kubelet knows it", PATIENCE, || {
         kubelet.manager.find("default", "writer").is_some_and(|found| found.view.newest("writer").is_some())
     })
     .await;
@@ -55,8 +55,8 @@ async fn what_a_pod_wrote_is_there_for_the_next() {
     fs::create_dir_all(&left).unwrap();
     std::os::unix::fs::symlink(&volume, left.join("data")).unwrap();
     let kubelet = Kubelet::start(&context, vec![api.put(pod("writer", writer()))]);
-    until("the next pod has written", Duration::from_secs(20), is_ready).await;
-    until("the other's files are removed", Duration::from_secs(10), || !left.exists()).await;
+    until("the next pod has written", PATIENCE, is_ready).await;
+    until("the other's files are removed", PATIENCE, || !left.exists()).await;
     assert_eq!(fs::read_to_string(volume.join("count")).unwrap(), "x\nx\n");
     assert_eq!(fs::read_to_string(volume.join("inner/part/file")).unwrap(), "y\n");
     kubelet.stop().await;

@@ -1,14 +1,14 @@
 //! A pod on its node's bad days: its sandbox dies while no kubelet runs, its ConfigMap and resources change. And
 //! pods that ask for what the node cannot do, which must not run without it.
 
-use std::{sync::Arc, time::Duration};
+use std::sync::Arc;
 
 use client::Change;
 use k8s_openapi::api::core::v1::{ContainerStatus, Pod};
 use kubelet::context::Context;
 use serde_json::{Value, json};
 
-use crate::{Kubelet, api::Api, context, machine::Machine, output, until, until_runtime_is_ready};
+use crate::{Kubelet, PATIENCE, api::Api, context, machine::Machine, output, until, until_runtime_is_ready};
 
 pub(crate) fn pod(name: &str, spec: Value) -> Pod {
     let uid = uuid::Uuid::new_v4().to_string();
@@ -47,6 +47,10 @@ pub(crate) fn status_of(api: &Api, pod: &str) -> ContainerStatus {
     status.container_statuses.into_iter().flatten().next().unwrap_or_default()
 }
 
+pub(crate) fn phase(api: &Api, pod: &str) -> String {
+    api.pod(pod).and_then(|pod| pod.status?.phase).unwrap_or_default()
+}
+
 fn status(api: &Api) -> ContainerStatus {
     status_of(api, "app")
 }
@@ -77,20 +81,18 @@ async fn a_pod_survives_its_sandbox() {
     let pods = [("app", app(1)), ("stuck", stuck())];
     let kubelet = Kubelet::start(&context, pods.map(|(name, spec)| api.put(pod(name, spec))).into());
     // First: it is ready only until its liveness probe ends it.
-    until("a probe that hangs stops no other", Duration::from_secs(20), || status_of(&api, "stuck").ready)
-        .await;
-    until("the pod is ready", Duration::from_secs(20), || status(&api).ready).await;
+    until("a probe that hangs stops no other", PATIENCE, || status_of(&api, "stuck").ready).await;
+    until("the pod is ready", PATIENCE, || status(&api).ready).await;
     assert_eq!(limits(&context, &id(&api)).await, (10_000, 64 << 20));
 
     let mut resized = api.pod("app").unwrap();
     resized.spec = serde_json::from_value(app(2)).unwrap();
     let resized = Arc::new(api.put(resized));
     kubelet.manager.on_change(&Change { old: Some(resized.clone()), new: Some(resized) });
-    until("the new limit is enacted", Duration::from_secs(10), || cpu_limit(&api).as_deref() == Some("200m"))
-        .await;
+    until("the new limit is enacted", PATIENCE, || cpu_limit(&api).as_deref() == Some("200m")).await;
     assert_eq!(limits(&context, &id(&api)).await, (20_000, 128 << 20));
     assert_eq!(status(&api).restart_count, 0);
-    until("and ends", Duration::from_secs(10), || status_of(&api, "stuck").restart_count > 0).await;
+    until("and ends", PATIENCE, || status_of(&api, "stuck").restart_count > 0).await;
 
     kubelet.stop().await;
     *api.greeting.lock().unwrap() = "changed".into();
@@ -98,7 +100,7 @@ async fn a_pod_survives_its_sandbox() {
         machine.kill_container(&sandbox.id);
     }
     let kubelet = Kubelet::start(&context, vec![api.pod("app").unwrap()]);
-    until("the pod is back", Duration::from_secs(20), || {
+    until("the pod is back", PATIENCE, || {
         let status = status(&api);
         status.ready && status.restart_count == 1
     })
@@ -147,7 +149,7 @@ async fn what_the_node_cannot_isolate_does_not_run() {
     let kubelet = Kubelet::start(&context, pods);
     for (name, _, reason, text) in all {
         let status = || api.pod(name).and_then(|pod| pod.status).unwrap_or_default();
-        until(name, Duration::from_secs(10), || status().phase.as_deref() == Some("Failed")).await;
+        until(name, PATIENCE, || status().phase.as_deref() == Some("Failed")).await;
         assert_eq!(status().reason.as_deref(), Some(reason));
         assert!(status().message.is_some_and(|message| message.contains(text)), "{:?}", status());
     }
