@@ -217,7 +217,10 @@ impl Start {
     ) -> Result<cri::Image, Failure> {
         let begun = Instant::now();
         let about = Some(self.name.as_str());
-        match images::ensure(&shared.context, pod, name, policy, sandbox).await {
+        // A pull may take an hour, and the pod's terminal phase waits for every start.
+        let pull = images::ensure(&shared.context, pod, name, policy, sandbox);
+        let got = shared.ending.run_until_cancelled(pull).await;
+        match got.ok_or_else(|| failure("ErrImagePull", "context canceled"))? {
             Ok(images::Got::Present(image)) => {
                 let text = format!("Container image \"{name}\" already present on machine");
                 tell(&shared.context, pod, about, false, "Pulled", text);

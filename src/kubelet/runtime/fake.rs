@@ -19,7 +19,7 @@ pub struct Fake {
     inner: Mutex<Inner>,
 }
 
-/// How the stop of a container or a sandbox goes wrong.
+/// How the stop of a container or a sandbox, or the pull of an image, goes wrong.
 #[derive(Debug, Clone, Copy)]
 pub enum Jam {
     /// The call fails at once.
@@ -72,8 +72,8 @@ impl Fake {
         self.lock().hangs = true;
     }
 
-    /// Lets every stop of this container or sandbox go wrong until [`Self::recover`]. A container goes on running. A
-    /// sandbox is no longer ready, as containerd's when its network cannot be torn down.
+    /// Lets every stop of this container or sandbox, or pull of this image, go wrong until [`Self::recover`]. A container
+    /// goes on running. A sandbox is no longer ready, as containerd's when its network cannot be torn down.
     pub fn jam(&self, id: &str, jam: Jam) {
         self.lock().jams.insert(id.to_owned(), jam);
     }
@@ -376,7 +376,9 @@ impl Runtime for Fake {
         _auth: Option<cri::AuthConfig>,
         _sandbox: Option<cri::PodSandboxConfig>,
     ) -> Result<String> {
-        self.begin("pull_image", image)?.images.push(image.to_owned());
+        let jammed = self.begin("pull_image", image)?.jammed("pull_image", image);
+        jammed.await?;
+        self.lock().images.push(image.to_owned());
         Ok(format!("sha256:{image}"))
     }
 
