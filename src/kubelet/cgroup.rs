@@ -219,7 +219,7 @@ impl Cgroups {
     /// Removes the pod's group in every hierarchy, with the empty groups that the runtime left in it.
     ///
     /// # Errors
-    /// When a process is still in it. That is killed, so the next attempt succeeds.
+    /// When a process is still in it. That is killed, for the caller's next attempt.
     pub async fn remove(&self, uid: &str) -> io::Result<()> {
         metrics::cgroup("destroy", self.destroy(uid)).await
     }

@@ -4,6 +4,7 @@
 
 use std::{
     collections::{BTreeMap, HashMap, HashSet},
+    path::Path,
     sync::{Arc, Mutex, PoisonError, Weak},
     time::Duration,
 };
@@ -18,7 +19,7 @@ use tokio::{
 use tokio_util::sync::CancellationToken;
 
 use crate::{
-    admit,
+    Error, admit,
     cluster::mirrors::shown,
     context::Context,
     logs, metrics,
@@ -281,7 +282,8 @@ impl Manager {
         tasks.spawn(async move {
             let done = async {
                 kill(&context, &sandboxes, &containers).await?;
-                let _ = context.cgroups.remove(&uid).await;
+                let removed = context.cgroups.remove(&uid).await;
+                removed.map_err(Error::file("remove the cgroup of pod", Path::new(&uid)))?;
                 logs::remove_pod(&context.config, &uid).await;
                 volume::remove_all(&context, &uid).await
             };
