@@ -64,9 +64,9 @@ fn mtu(interfaces: &[Value], node: &[IpAddr]) -> u64 {
 }
 
 /// The interfaces of this network namespace; /sys may show those of another.
-fn interfaces() -> Vec<Value> {
+fn interfaces() -> Option<Vec<Value>> {
     let shown = std::process::Command::new("ip").args(["-j", "address", "show"]).output();
-    shown.ok().and_then(|shown| serde_json::from_slice(&shown.stdout).ok()).unwrap_or_default()
+    serde_json::from_slice(&shown.ok()?.stdout).ok()
 }
 
 /// Writes the configuration if it is not there already.
@@ -77,9 +77,13 @@ pub(crate) fn configure(config: &Config, cidrs: &[String]) -> Result<()> {
     let Some(directory) = &config.cni_conf else { return Ok(()) };
     fs::create_dir_all(directory).map_err(Error::file("make directory", directory))?;
     fs::create_dir_all(&config.cni_data).map_err(Error::file("make directory", &config.cni_data))?;
-    let text = format!("{:#}\n", conflist(cidrs, &config.cni_data, mtu(&interfaces(), &config.ips)));
     let file = directory.join(FILE);
-    if fs::read_to_string(&file).is_ok_and(|known| known == text) {
+    let known = fs::read_to_string(&file).unwrap_or_default();
+    // A failure of `ip` must not change the MTU.
+    let before = || serde_json::from_str::<Value>(&known).ok()?["plugins"][0]["mtu"].as_u64();
+    let mtu = interfaces().map(|found| mtu(&found, &config.ips)).or_else(before).unwrap_or(MTU);
+    let text = format!("{:#}\n", conflist(cidrs, &config.cni_data, mtu));
+    if known == text {
         return Ok(());
     }
     crate::whole::write(&file, text.as_bytes()).map_err(Error::file("write", &file))?;
