@@ -8,6 +8,7 @@ use std::path::{Path, PathBuf};
 
 use chaos::{Options, Sandbox, Spec, Steps};
 
+mod adapter;
 mod charts;
 mod control;
 mod csi;
@@ -83,6 +84,7 @@ fn tools(demo: &Demo) {
     demo.chapter("reach", reach::from_everywhere);
     demo.chapter("network policies", network::policies);
     demo.chapter("load balancers", network::load_balancers);
+    demo.chapter("a health check node port", network::health_check_node_port);
     demo.chapter("scale", rollout::scale);
     demo.chapter("update and roll back without a failed request", rollout::update_and_back);
     demo.chapter("tools", tools::all);
@@ -95,10 +97,12 @@ fn tools(demo: &Demo) {
     demo.chapter("events", daily::events);
     demo.chapter("jobs", jobs::all);
     demo.chapter("a database with its disks", workloads::disks);
+    demo.chapter("an ephemeral volume", workloads::ephemeral_volume);
     demo.chapter("a CSI driver's volume", csi::volume);
     demo.chapter("a static pod", workloads::static_pod);
     demo.chapter("an agent on every node", workloads::agents);
     demo.chapter("a shop grows under load", workloads::load);
+    demo.chapter("autoscalers follow a metrics adapter", adapter::autoscalers);
     demo.chapter("what nodes and pods use", daily::top);
     demo.chapter("metrics for dashboards", monitoring::pages);
     demo.chapter("drain", daily::drain);

@@ -1,6 +1,6 @@
 //! NetworkPolicies, and Services of type LoadBalancer.
 
-use crate::demo::Demo;
+use crate::demo::{Demo, GET};
 
 /// Policies that isolate the app, and that allow pods with `role=client`.
 const CLOSED: &str = "
@@ -34,6 +34,26 @@ spec:
   - name: c
     image: demo.local/web:1
     command: [sh, -c, "for i in 1 2 3 4 5; do timeout 1 wget -q -O - http://ADDRESS/ && exit 1; done; exit 0"]
+"#;
+
+/// A Service that keeps its clients' addresses. Its only pod is on w1.
+const LOCAL: &str = r#"
+apiVersion: v1
+kind: Service
+metadata: {name: near}
+spec:
+  type: LoadBalancer
+  externalTrafficPolicy: Local
+  selector: {app: near}
+  ports: [{port: 8089, targetPort: 8080}]
+---
+apiVersion: v1
+kind: Pod
+metadata: {name: near, labels: {app: near}}
+spec:
+  nodeSelector: {kubernetes.io/hostname: w1}
+  terminationGracePeriodSeconds: 0
+  containers: [{name: near, image: "demo.local/web:1"}]
 "#;
 
 pub(crate) fn policies(demo: &Demo) {
@@ -111,4 +131,31 @@ pub(crate) fn load_balancers(demo: &Demo) {
         "--timeout=30s",
     ]);
     demo.kubectl(&["delete", "service", "second"]);
+}
+
+/// The status code of a request from the balancer's host; `None` without a response.
+fn status(demo: &Demo, url: &str) -> Option<u16> {
+    let mut command = demo.sandbox.command("lb", "busybox").expect("there is a balancer");
+    let done = command.args(GET).args(["-S", url]).output().expect("busybox runs");
+    String::from_utf8_lossy(&done.stderr).split_once("HTTP/1.1 ")?.1.get(..3)?.parse().ok()
+}
+
+/// A load balancer's health check passes only on the node that has a ready pod of the Service.
+pub(crate) fn health_check_node_port(demo: &Demo) {
+    demo.apply(LOCAL);
+    let port = demo.kubectl(&["get", "service", "near", "-o", "jsonpath={.spec.healthCheckNodePort}"]);
+    let expect = |wanted: [Option<u16>; 2]| {
+        demo.wait(&format!("{wanted:?} from port {port} of w1 and w2"), || {
+            let found = [21, 22].map(|node| status(demo, &format!("http://10.90.0.{node}:{port}/healthz")));
+            Ok(if found == wanted { Ok(()) } else { Err(format!("{found:?}")) })
+        });
+    };
+    expect([Some(200), Some(503)]);
+    demo.wait("an answer of the pod through its node", || {
+        Ok(demo.get("lb", "http://10.90.0.21:8089/").ok_or_else(|| "no answer".to_string()))
+    });
+    demo.kubectl(&["delete", "pod", "near"]);
+    expect([Some(503), Some(503)]);
+    demo.kubectl(&["delete", "service", "near"]);
+    expect([None, None]);
 }

@@ -1,4 +1,4 @@
-//! Databases with disks of their own, agents on every node, static pods, and a shop that grows under load.
+//! Databases with disks of their own, ephemeral volumes, agents on every node, static pods, and a shop that grows under load.
 
 use std::time::{Duration, Instant};
 
@@ -30,6 +30,25 @@ spec:
   volumeClaimTemplates:
   - metadata: {name: data}
     spec: {accessModes: [ReadWriteOnce], resources: {requests: {storage: 10Mi}}}
+"#;
+
+const SCRATCH: &str = r#"
+apiVersion: v1
+kind: Pod
+metadata: {name: scratch}
+spec:
+  terminationGracePeriodSeconds: 1
+  containers:
+  - name: scratch
+    image: demo.local/web:1
+    command: [busybox, sh, -c, "echo written >/data/note && exec sleep 100000"]
+    volumeMounts: [{name: data, mountPath: /data}]
+  volumes:
+  - name: data
+    ephemeral:
+      volumeClaimTemplate:
+        metadata: {labels: {app: scratch}}
+        spec: {accessModes: [ReadWriteOnce], resources: {requests: {storage: 10Mi}}}
 "#;
 
 const AGENT: &str = r#"
@@ -129,6 +148,31 @@ pub(crate) fn delete_database(demo: &Demo) {
     demo.wait("claims and volumes go with the set", || {
         let left = demo.sandbox.kubectl(&["get", "pvc,pv", "-o", "name"])?;
         Ok(if left.trim().is_empty() { Ok(()) } else { Err(left) })
+    });
+}
+
+/// A generic ephemeral volume: its claim, its volume and its folder on the node last as long as the pod.
+pub(crate) fn ephemeral_volume(demo: &Demo) {
+    demo.apply(SCRATCH);
+    let field = |object: &str, path: &str| demo.kubectl(&["get", object, "-o", &format!("jsonpath={path}")]);
+    let claim = "jsonpath={.items[*]['metadata.name','spec.storageClassName','status.phase']}";
+    demo.wait_prints(&["get", "pvc", "-l", "app=scratch", "-o", claim], "scratch-data local Bound");
+    let owner = field("pvc/scratch-data", "{.metadata.ownerReferences[*]['kind','uid','controller']}");
+    assert_eq!(owner, field("pod/scratch", "Pod {.metadata.uid} true"));
+    let name = field("pvc/scratch-data", "{.spec.volumeName}");
+    let volume = format!("pv/{name}");
+    // The claim is bound before the pod is.
+    demo.wait_prints(&["get", "pod/scratch", "-o", "jsonpath={.status.phase}"], "Running");
+    let node = demo.sandbox.host(&field("pod/scratch", "{.spec.nodeName}")).expect("the worker exists");
+    let folder = node.folder.join("kubelet/local-volumes").join(name);
+    demo.wait("the container's file in the volume's folder", || {
+        let text = std::fs::read_to_string(folder.join("note")).unwrap_or_else(|error| error.to_string());
+        Ok(if text == "written\n" { Ok(()) } else { Err(format!("{}: {text}", folder.display())) })
+    });
+    demo.kubectl(&["delete", "pod", "scratch"]);
+    demo.wait_prints(&["get", "pvc/scratch-data", &volume, "--ignore-not-found", "-o", "name"], "");
+    demo.wait("the removal of the volume's folder", || {
+        Ok(if folder.exists() { Err(folder.display().to_string()) } else { Ok(()) })
     });
 }
 
