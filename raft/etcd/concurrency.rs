@@ -1,7 +1,8 @@
 //! The Lock and Election services: of all who made a key under a name, the one whose key is the oldest has its turn.
 //!
-//! Keeps true: a key hangs on a lease, so whoever dies gives way; whoever gives up waiting leaves no key behind. All
-//! of it is done by the KV and Lease services, as clients do it that have no such service.
+//! Keeps true: a key hangs on a lease, so whoever dies gives way; whoever gives up waiting leaves no key behind, unless
+//! an earlier call with the same lease may hold it. All of it is done by the KV and Lease services, as clients do it that
+//! have no such service.
 
 use super::{member::Member, pb};
 use bytes::Bytes;
@@ -113,15 +114,18 @@ impl Member {
         };
         let key = Bytes::from([name, format!("/{lease:x}").as_bytes()].concat());
         let read = Op::RequestRange(pb::RangeRequest { key: key.clone(), ..Default::default() });
-        let mut done = self.transact(Vec::new(), vec![put(key.clone(), value, lease), read]).await?;
-        let Some(Done::ResponseRange(found)) = done.responses.pop().and_then(|op| op.response) else {
-            return Err(Status::internal("the transaction has not answered its range"));
+        let ops = vec![put(key.clone(), value, lease), read, Op::RequestRange(oldest(name, false))];
+        let mut done = self.transact(Vec::new(), ops).await?;
+        let mut found = || match done.responses.pop()?.response? {
+            Done::ResponseRange(range) => range.key_values().ok()?.pop(),
+            _ => None,
         };
-        let there = found.key_values().map_err(|error| Status::internal(error.to_string()))?.pop();
-        let there = there.ok_or_else(|| Status::internal("the transaction does not see its own put"))?;
-        let (created, written) = (there.create_revision, there.mod_revision);
-        // The key of an earlier call may be the holder's.
-        Ok(Place { member: self.arc(), key, created, written, lease, kept: created != written })
+        let (Some(first), Some(own)) = (found(), found()) else {
+            return Err(Status::internal("the transaction does not see its own put"));
+        };
+        let (created, written) = (own.create_revision, own.mod_revision);
+        let may_be_held = created != written && first.key == key;
+        Ok(Place { member: self.arc(), key, created, written, lease, kept: may_be_held })
     }
 
     /// Returns when no older key is left, with the header of the moment.
@@ -135,7 +139,7 @@ impl Member {
                     place.kept = true;
                     return Ok(header);
                 }
-                Some(first) if first.create_revision < place.created => place.kept = false,
+                Some(first) if first.create_revision < place.created => {}
                 // Its lease has ended meanwhile.
                 _ => return Err(Status::unknown("mutex: session is expired")),
             }
