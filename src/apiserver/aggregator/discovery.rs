@@ -1,5 +1,7 @@
 //! Discovery documents of extension API servers, converted to aggregated discovery. Pure.
 
+use std::collections::HashSet;
+
 use serde_json::{Value, json};
 
 use super::known::Behind;
@@ -17,13 +19,24 @@ pub(crate) fn described(behind: &Behind) -> Value {
 fn described_resources(group: &str, version: &str, list: &Value) -> Vec<Value> {
     let all = || list["resources"].as_array().into_iter().flatten();
     let kind = |resource: &Value| {
+        if resource["kind"].is_null() {
+            return json!({"group": "", "version": "", "kind": ""});
+        }
         let or = |field: &str, default: &str| {
             resource[field].as_str().filter(|text| !text.is_empty()).unwrap_or(default).to_owned()
         };
         json!({"group": or("group", group), "version": or("version", version), "kind": or("kind", "")})
     };
     let name = |resource: &Value| resource["name"].as_str().unwrap_or_default().to_owned();
-    let parents = all().filter(|resource| !name(resource).contains('/'));
+    // Metrics adapters list `pods/METRIC` without `pods`. Such a parent has no kind, and clients show only what is below it.
+    let mut listed: HashSet<String> = all().map(name).collect();
+    let unlisted = all().filter_map(|sub| {
+        let parent = sub["name"].as_str()?.split_once('/')?.0;
+        let made = json!({"name": parent, "namespaced": sub["namespaced"], "singularName": "", "verbs": []});
+        listed.insert(parent.to_owned()).then_some(made)
+    });
+    let unlisted: Vec<Value> = unlisted.collect();
+    let parents = all().filter(|resource| !name(resource).contains('/')).chain(&unlisted);
     parents
         .map(|resource| {
             let prefix = format!("{}/", name(resource));
@@ -64,6 +77,8 @@ mod tests {
             {"name": "tea/scale", "singularName": "", "namespaced": true, "group": "autoscaling", "version": "v1",
                 "kind": "Scale", "verbs": ["update"]},
             {"name": "cups", "singularName": "cup", "namespaced": false, "kind": "Cup", "verbs": ["list"]},
+            {"name": "pods/hits", "singularName": "", "namespaced": true, "kind": "Values", "verbs": ["get"]},
+            {"name": "pods/load", "singularName": "", "namespaced": true, "kind": "Values", "verbs": ["get"]},
         ]});
         let kind = |group: &str, version: &str, kind: &str| json!({"group": group, "version": version, "kind": kind});
         let expect = json!([
@@ -72,6 +87,9 @@ mod tests {
                     {"subresource": "scale", "responseKind": kind("autoscaling", "v1", "Scale"), "verbs": ["update"]}]},
             {"resource": "cups", "responseKind": kind("g", "v2", "Cup"), "scope": "Cluster", "singularResource": "cup",
                 "verbs": ["list"]},
+            {"resource": "pods", "responseKind": kind("", "", ""), "scope": "Namespaced", "singularResource": "", "verbs": [],
+                "subresources": [{"subresource": "hits", "responseKind": kind("g", "v2", "Values"), "verbs": ["get"]},
+                    {"subresource": "load", "responseKind": kind("g", "v2", "Values"), "verbs": ["get"]}]},
         ]);
         assert_eq!(Value::from(described_resources("g", "v2", &list)), expect);
         assert_eq!(described_resources("g", "v2", &json!({"nonsense": 1})), Vec::<Value>::new());
