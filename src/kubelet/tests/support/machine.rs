@@ -49,7 +49,7 @@ impl Machine {
             assert!(Path::new(path).exists(), "{path} is missing: {advice}");
         }
         static COUNT: AtomicU32 = AtomicU32::new(0);
-        let name = format!("trk{}n{}", std::process::id(), COUNT.fetch_add(1, Ordering::Relaxed));
+        let name = format!("trk{}n{:02}", std::process::id(), COUNT.fetch_add(1, Ordering::Relaxed));
         let directory = tempfile::Builder::new().prefix("trk").tempdir_in("/tmp").unwrap();
         if let Some(options) = options {
             let root = directory.path().join("root");
