@@ -158,11 +158,11 @@ async fn a_sandbox_whose_network_stays_keeps_its_pod() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_pull_that_hangs_does_not_keep_its_pod() {
     let node = Node::start(plain()).await;
-    node.runtime.jam("slow", Jam::Hangs);
-    let spec = json!({"nodeName": "t1", "containers": [{"name": "c", "image": "slow"}]});
+    node.runtime.jam("slow:1", Jam::Hangs);
+    let spec = json!({"nodeName": "t1", "containers": [{"name": "c", "image": "slow:1"}]});
     let new = Arc::new(node.api.put(pod("pulling", spec)));
     node.kubelet.manager.on_change(&Change { old: None, new: Some(new) });
-    until("the pull", PATIENCE, || node.runtime.calls().iter().any(|call| call == "pull_image slow")).await;
+    until("the pull", PATIENCE, || node.runtime.calls().iter().any(|call| call == "pull_image slow:1")).await;
     node.kubelet.mark_deleted(&node.api, "pulling", 30);
     until("the pod is deleted", PATIENCE, || node.api.pod("pulling").is_none()).await;
     node.kubelet.stop().await;
