@@ -66,7 +66,7 @@ subjects:
   kind: User
   name: system:anonymous
 ---
-# It asks whether its name or its address is taken. The certificate that a token gets may list nodes anyway, for kube-proxy.
+# A joining host checks whether its name or address is taken. The certificate that a token gets may list nodes anyway.
 apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRole
 metadata:

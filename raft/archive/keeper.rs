@@ -141,7 +141,7 @@ impl Keeper {
         file.get_ref().sync_all()?;
         let status = SnapshotFile::open(&part, false).map_err(io::Error::other)?.status;
         let index = status.saved.applied.map_or(0, |id| id.index);
-        // An empty store has no time. Changes that came during the sync must be later than its base.
+        // An empty store has no timestamp. Its base is dated before the sync, so changes during the sync are later.
         let time = if status.time == 0 { begun } else { status.time };
         let at = Position { index, revision: status.saved.revision, time };
         self.seal()?;

@@ -1,8 +1,8 @@
 //! The Lock and Election services: of all who made a key under a name, the one whose key is the oldest has its turn.
 //!
-//! Keeps true: a key hangs on a lease, so whoever dies gives way; whoever gives up waiting leaves no key behind, unless
-//! an earlier call with the same lease may hold it. All of it is done by the KV and Lease services, as clients do it that
-//! have no such service.
+//! Keeps true: every key has a lease, so a dead client's key expires; a cancelled call deletes its key, unless an earlier
+//! call with the same lease may hold the lock. Both services use only the KV and Lease services, as clients do that have no
+//! such service.
 
 use super::{member::Member, pb};
 use bytes::Bytes;
@@ -73,7 +73,7 @@ fn oldest(name: &[u8], serializable: bool) -> pb::RangeRequest {
 }
 
 impl Member {
-    /// Does something if a key's create or mod revision is this one.
+    /// Runs `then` if the key's create or mod revision equals `revision`.
     async fn if_at(&self, key: Bytes, revision: TargetUnion, then: Op) -> Result<pb::TxnResponse, Status> {
         let is_mod = matches!(revision, TargetUnion::ModRevision(_));
         let compare = pb::Compare {

@@ -56,7 +56,7 @@ impl Schema {
         Self(Source::Custom(Arc::new(Root::new(schema))))
     }
 
-    /// The mistakes that [`Self::stored`] has gone past.
+    /// Schema errors that [`Self::stored`] ignored.
     pub fn ignored(&self) -> &[FieldError] {
         match &self.0 {
             Source::Builtin(_) => &[],

@@ -73,7 +73,7 @@ fn servers(server: &Server) -> Vec<String> {
     server.cache().others(SERVERS).into_iter().map(|(name, _)| name).collect()
 }
 
-/// Waits until the living servers are no longer these. Following the cache would wake it for every write.
+/// Waits until the set of live API servers changes. It polls: following the cache would wake it on every write.
 async fn others_than(server: &Server, known: &[String]) {
     while servers(server) == known {
         tokio::time::sleep(LOOK).await;

@@ -103,7 +103,7 @@ impl Query {
         }
     }
 
-    /// Where that is asked, in a version of its API group.
+    /// The request path in this `GROUP/VERSION`.
     pub(crate) fn path(&self, group_version: &str) -> String {
         let root = format!("/apis/{group_version}/namespaces");
         match self {

@@ -39,7 +39,7 @@ pub(crate) struct ClusterInfo {
     pub(crate) masters: Vec<IpAddr>,
     /// The names of all masters, which no worker may have. Their certificates show them to everybody, too.
     pub(crate) names: Vec<String>,
-    /// All masters with their addresses, of which the same is true. An earlier release shows none.
+    /// Names and addresses of all masters; their certificates show both anyway. Empty in earlier releases.
     pub(crate) members: Vec<Master>,
 }
 

@@ -1,7 +1,7 @@
 //! Whether the name and the address of a host that joins are free.
 //!
-//! Keeps true: what a host has left in the cluster before its reset does not keep it out; what a cluster of an earlier
-//! release does not show counts as free.
+//! Keeps true: a host's own stale Node or master entry does not block its rejoin; names and addresses that an earlier
+//! release does not publish count as free.
 
 use std::{fs, net::IpAddr, path::Path, time::Duration};
 
@@ -30,9 +30,9 @@ pub(crate) struct Newcomer<'a> {
 
 /// A name or an address that the cluster shows as another host's.
 struct Taken {
-    /// The reason, with the way out.
+    /// The error message, with the remedy.
     why: String,
-    /// Whether that may be this host before its reset, which only time tells.
+    /// Whether the entry may be this host's own from before its reset; such an entry expires.
     may_be_own: bool,
 }
 
@@ -90,7 +90,7 @@ fn taken_by_master(new: &Newcomer<'_>, info: &ClusterInfo) -> Option<String> {
 
 fn taken_by_node(new: &Newcomer<'_>, machine: &NodeSystemInfo, node: &Node) -> Option<Taken> {
     let (status, name, address) = (node.status.as_ref()?, node.name_any(), new.address);
-    // The machine's ID with another boot's is this host after a reboot, or a copy of its disk.
+    // The same machine ID with another boot ID means this host after a reboot, or a clone of its disk.
     let alike = status.node_info.as_ref().filter(|info| info.machine_id == machine.machine_id);
     if !is_ready(node) || alike.is_some_and(|info| info.boot_id == machine.boot_id) {
         return None;

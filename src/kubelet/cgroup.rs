@@ -219,7 +219,7 @@ impl Cgroups {
     /// Removes the pod's group in every hierarchy, with the empty groups that the runtime left in it.
     ///
     /// # Errors
-    /// When a process is still in it. That is killed, for the caller's next attempt.
+    /// When the cgroup still has processes. They are killed, so a retry can succeed.
     pub async fn remove(&self, uid: &str) -> io::Result<()> {
         metrics::cgroup("destroy", self.destroy(uid)).await
     }
@@ -253,7 +253,7 @@ fn remove_tree(directory: &Path) -> io::Result<()> {
     }
 }
 
-/// Kills what the runtime has lost track of, such as a `runc init` whose start timed out.
+/// Kills processes that the runtime has lost track of, such as a `runc init` whose start timed out.
 fn kill_all(directory: &Path) {
     let pids = fs::read_to_string(directory.join("cgroup.procs")).unwrap_or_default();
     // A process of another PID namespace is listed as 0, which would mean the kubelet's own group.

@@ -56,14 +56,14 @@ spec:
   metrics: [METRIC]
 "#;
 
-/// 4.5 for all pods together.
+/// A Pods metric; the adapter reports 4.5 for all pods together.
 const PODS: &str = "{type: Pods, pods: {metric: {name: requests, selector: {matchLabels: {verb: GET}}},
     target: {type: AverageValue, averageValue: 1500m}}}";
-/// 25.
+/// An Object metric; the adapter reports 25.
 const OBJECT: &str =
     "{type: Object, object: {metric: {name: hits}, target: {type: AverageValue, averageValue: 10},
     describedObject: {apiVersion: apps/v1, kind: Deployment, name: by-object}}}";
-/// 7.
+/// An External metric; the adapter reports 7.
 const EXTERNAL: &str = "{type: External, external: {target: {type: AverageValue, averageValue: 5},
     metric: {name: s0-orders, selector: {matchLabels: {scaledobject.keda.sh/name: orders}}}}}";
 

@@ -89,7 +89,7 @@ impl Kubectl {
         assert!(missing.is_empty(), "kubectl {} {words}: no {missing:?} in\n{text}", self.version);
     }
 
-    /// Waits until it says all that: a log and events follow a pod's status by a moment.
+    /// Waits until the output has all of `expect`: logs and events lag behind the pod's status.
     fn soon_says(&self, words: &str, expect: &[&str]) {
         let begun = Instant::now();
         let lacks = |text: String| expect.iter().any(|e| !text.contains(e));

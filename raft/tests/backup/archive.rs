@@ -188,7 +188,7 @@ fn files(folder: &Path, prefix: &str) -> Vec<PathBuf> {
     files
 }
 
-/// Waits until an archive has a base: it holds no revision before its first one.
+/// Waits for an archive's first base: earlier revisions cannot be restored.
 async fn until_based(archive: &Path) {
     let begun = Instant::now();
     while !archive.exists() || folders(archive).iter().all(|folder| files(folder, "base-").is_empty()) {

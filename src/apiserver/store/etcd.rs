@@ -85,7 +85,7 @@ impl Etcd {
                     why
                 }
                 Failure::NotDone(why) => {
-                    // The way back starts before any wait, during which the request may be dropped.
+                    // The task that returns to the first member starts before any await, where the request may be dropped.
                     self.leave(member);
                     self.members.hang_up(member).await;
                     why

@@ -52,7 +52,7 @@ fn conflist(cidrs: &[String], data: &Path, mtu: u64) -> Value {
 }
 
 /// The MTU of new pods: that of the interface with the node's address, as with kubenet. Pods that run keep theirs, and new
-/// ones get the same until none is left: a bridge drops what is too large for a port, and tells nobody.
+/// ones get the same until none is left: a bridge silently drops frames above a port's MTU.
 fn mtu(interfaces: &[Value], node: &[IpAddr]) -> u64 {
     let least = |wanted: &dyn Fn(&Value) -> bool| {
         interfaces.iter().filter(|one| wanted(one)).filter_map(|one| one["mtu"].as_u64()).min()

@@ -42,7 +42,7 @@ use machine::Machine;
 use node::{Kubelet, context_at, until};
 use serde_json::json;
 
-/// The longest wait for something that takes seconds.
+/// Time limit of every wait.
 const PATIENCE: Duration = Duration::from_secs(120);
 
 fn context(machine: &Machine, api: &Arc<Api>) -> Arc<Context> {

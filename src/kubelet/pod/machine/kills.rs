@@ -4,7 +4,7 @@
 use super::{Command, Failure, Slot, State, after, begin, ending::LEAST_GRACE};
 use crate::pod::clock::Now;
 
-/// Takes in how a stop ended.
+/// Records the result of a stop.
 pub(super) fn done(state: &mut State, slot: Slot, failure: Option<Failure>, now: Now) {
     let previous = state.kill_retries.remove(&slot);
     match (failure, slot) {

@@ -86,7 +86,7 @@ fn forking(processes: usize, priority: i32) -> Value {
 async fn a_node_that_is_short_of_process_ids_evicts_pods() {
     let machine = Machine::start();
     let api = Arc::new(Api::default());
-    // No kernel has so many: a threshold within reach would depend on all other processes of the machine.
+    // The threshold exceeds any `pid_max`, so it is met whatever else runs on the machine.
     let mut context = context_with(&machine, &api, "evictionHard: {pid.available: 1G}\n");
     let events = Events::of(&mut context).await;
     until_runtime_is_ready(&context).await;

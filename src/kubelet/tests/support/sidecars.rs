@@ -111,7 +111,7 @@ async fn a_pod_completes_when_its_sidecars_have_ended() {
     let done = second(&end(status_of(&api, "job")));
     let ends: Vec<_> = sidecars(&api, "job").into_iter().map(end).collect();
     assert_eq!(ends.iter().map(|one| one.exit_code).collect::<Vec<_>>(), [137; 4]);
-    // A grace period for each would end the last one after four of them.
+    // Sidecars share one grace period; separate ones would take four times as long.
     assert!(ends.iter().all(|one| (GRACE - 1..4 * GRACE).contains(&(second(one) - done))), "{done} {ends:?}");
     kubelet.stop().await;
 }

@@ -241,7 +241,7 @@ fn pods_are_reached_across_routers() {
         let (address, gateway) = (format!("10.244.{number}.7/24"), format!("10.244.{number}.1/24"));
         world.link(pod, "eth0", &address, host, "veth", Some(&gateway));
         world.ip(&format!("-n {} route add default via 10.244.{number}.1", world.name(pod)));
-        // Packets as on a wire: those that are still to be segmented pass a veth of any MTU.
+        // GSO is off: a veth passes unsegmented packets whatever its MTU.
         world.ip(&format!("-n {} link set eth0 gso_max_segs 1", world.name(pod)));
         let table = rules(web(&json!({})), &[], &options());
         world.inside(host, || wait(Kernel::default().apply(table)).unwrap());
