@@ -4,7 +4,7 @@
 //! decoded; every difference, also one found only by listing again after a broken watch, is reported exactly once as a
 //! [`Change`], after the copy shows it. An object that can no longer be decoded stays as it last could.
 
-use crate::{Decoded, NamespacedName, Odd, RequestError, Store};
+use crate::{Decoded, NamespacedName, Odd, RequestError, Store, WatchBackoff};
 use futures::StreamExt;
 use kube::{
     Api, Resource,
@@ -179,7 +179,7 @@ where
     let (synced_tx, synced) = watch::channel(false);
     let mut follower = Follower::new(store, on_change);
     tasks.spawn(async move {
-        let events = watcher::watcher(item_by_item(api), config).default_backoff();
+        let events = watcher::watcher(item_by_item(api), config).backoff(WatchBackoff::default());
         tokio::pin!(events);
         while let Some(event) = events.next().await {
             match event {

@@ -5,6 +5,7 @@
 //! informer shows only moves forward; a component that lost an election writes nothing on the strength of it.
 //! Leaves to others: what to decide (the components) and what is allowed (the API server).
 
+mod backoff;
 mod clock;
 mod connect;
 mod credentials;
@@ -21,6 +22,7 @@ mod queue;
 mod reviews;
 mod store;
 
+pub use backoff::WatchBackoff;
 pub use clock::{Clock, System};
 pub use connect::{Client, connect, in_cluster, kubeconfig_file};
 pub use credentials::{made, renewed, with_credentials};

@@ -96,7 +96,7 @@ async fn watch(client: kube::Client, resource: Resource, open: Arc<AtomicUsize>,
         plural: resource.plural.to_string(),
     };
     let objects: Objects<Meta> = Objects::all_with(client, &described);
-    let events = watcher(objects, Config::default()).default_backoff();
+    let events = watcher(objects, Config::default()).backoff(client::WatchBackoff::default());
     tokio::pin!(events);
     let mut follower = Follower { resource: Arc::new(resource), known: HashMap::new(), listing: None };
     let mut first = true;
