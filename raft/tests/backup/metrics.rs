@@ -1,4 +1,4 @@
-//! What a member's metrics say about its archive.
+//! A member's archive metrics.
 
 use crate::harness::PATIENCE;
 use std::time::{Duration, Instant};

@@ -1,5 +1,4 @@
-//! What pods leave on their host: cgroups with the pod's own resources, the state of a runtime handler, logs with their
-//! links, and images.
+//! Pod-level resources in cgroups, runtime handlers, container logs with their links, and image garbage collection.
 
 use std::{fs, path::Path, sync::Arc};
 
