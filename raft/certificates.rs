@@ -6,11 +6,12 @@
 use crate::{
     error::{Error, FlagError, wrong},
     flags::Flags,
+    identity,
     network::transport::{PeerTls, host_port},
 };
 use serve::ServerTls;
 use std::{
-    fs::{self, DirBuilder, OpenOptions},
+    fs::{DirBuilder, OpenOptions},
     io::{self, Write},
     os::unix::fs::{DirBuilderExt, OpenOptionsExt},
     path::{Path, PathBuf},
@@ -45,7 +46,7 @@ fn make(folder: &Path, urls: &[String]) -> io::Result<(PathBuf, PathBuf)> {
         let mut file = OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(&key)?;
         file.write_all(made.signing_key.serialize_pem().as_bytes())?;
         file.sync_all()?;
-        fs::write(&cert, made.cert.pem())?;
+        identity::replace(folder, "cert.pem", made.cert.pem().as_bytes())?;
     }
     Ok((cert, key))
 }
@@ -98,6 +99,7 @@ pub(crate) fn for_peers(flags: &Flags) -> Result<Option<PeerTls>, FlagError> {
 mod tests {
     use super::*;
     use crate::flags::Config;
+    use std::fs;
     use std::os::unix::fs::PermissionsExt;
 
     #[test]

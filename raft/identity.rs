@@ -90,7 +90,7 @@ pub(crate) fn write(folder: &Path, identity: &Identity) -> io::Result<()> {
 }
 
 /// Writes a file atomically and durably.
-fn replace(folder: &Path, name: &str, bytes: &[u8]) -> io::Result<()> {
+pub(crate) fn replace(folder: &Path, name: &str, bytes: &[u8]) -> io::Result<()> {
     let temporary = folder.join(format!("{name}.new"));
     fs::write(&temporary, bytes)?;
     File::open(&temporary)?.sync_all()?;

@@ -138,12 +138,9 @@ async fn member(
         () = stop.cancelled() => return Ok(()),
     };
     let config = Arc::new(config);
-    let mut peer_listeners = Vec::new();
-    for url in &config.flags.listen_peer_urls {
-        peer_listeners.push(listen(url).await?);
-    }
+    let peer_listeners = listen_all(&config.flags.listen_peer_urls).await?;
     let clients = bind(&config, in_process.clone()).await?;
-    let metrics_listeners = bind_metrics(&config).await?;
+    let metrics_listeners = listen_all(&config.flags.listen_metrics_urls).await?;
     let opening = config.clone();
     let identity = move |config: &Config| whose.map_or_else(|| found(config), Ok);
     let metrics = Metrics::default();
@@ -160,8 +157,9 @@ async fn member(
     let (raft_config, factory) = (raft_config(&config)?, peers.clone());
     let (id, disk_latency, entries) = (config.id, log.disk_latency(), log.clone());
     let started = threads.run(start(id, raft_config, factory, log, applier));
-    let raft = started.await?.map_err(|error| Error::Stopped(error.to_string()))?;
-    let local = Arc::new(Local::new(&identity, raft, machine, &peers, disk_latency));
+    let explained = |error| with_first_cause(error, &machine, &entries);
+    let raft = started.await?.map_err(|error| explained(Error::Stopped(error.to_string())))?;
+    let local = Arc::new(Local::new(&identity, raft, machine.clone(), &peers, disk_latency));
     let removed = peers.removed().clone();
     let (node, reads) = Node::new(local.clone(), peers, config.request_timeout());
 
@@ -201,11 +199,21 @@ async fn member(
         served = serving => served,
         error = maintenance::run(&config, &node, &entries) => Err(error),
     }
+    .map_err(explained)
 }
 
-async fn bind_metrics(config: &Config) -> Result<Vec<TcpListener>, Error> {
+/// The failed write behind a stop, if there is one. openraft may report a mere consequence, such as a closed channel, and
+/// only the cause tells a full disk, for which a member waits, from one that ends it.
+fn with_first_cause(error: Error, machine: &StateMachine, log: &Log) -> Error {
+    match (error, machine.failure.get().or(log.failure())) {
+        (Error::Stopped(_), Some(cause)) => Error::Stopped(cause.into()),
+        (error, _) => error,
+    }
+}
+
+async fn listen_all(urls: &[String]) -> Result<Vec<TcpListener>, Error> {
     let mut listeners = Vec::new();
-    for url in &config.flags.listen_metrics_urls {
+    for url in urls {
         listeners.push(listen(url).await?);
     }
     Ok(listeners)

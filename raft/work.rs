@@ -7,7 +7,7 @@
 use std::{
     io,
     ops::ControlFlow,
-    sync::mpsc::channel,
+    sync::{OnceLock, mpsc::channel},
     thread,
     time::{SystemTime, UNIX_EPOCH},
 };
@@ -39,6 +39,29 @@ pub(crate) use std::sync::mpsc::Sender;
 
 /// What else is in line for a worker; nothing if it would have to wait.
 pub(crate) type More<'a, T> = &'a mut dyn FnMut() -> Option<T>;
+
+/// The first error of a worker, after which it does nothing more.
+#[derive(Default)]
+pub(crate) struct Failure(OnceLock<String>);
+
+impl Failure {
+    /// Logs and keeps the first error, which is the reason for all others. `what`: the log, or the state.
+    pub(crate) fn set(&self, what: &str, error: &io::Error) {
+        self.0.get_or_init(|| {
+            tracing::error!(%error, "{what} cannot be written: this member stops");
+            format!("{what} cannot be written: {error}")
+        });
+    }
+
+    pub(crate) fn get(&self) -> Option<&str> {
+        self.0.get().map(String::as_str)
+    }
+
+    /// The error for work that comes after it.
+    pub(crate) fn stopped(&self) -> io::Error {
+        io::Error::other(self.get().unwrap_or("a writer has panicked"))
+    }
+}
 
 /// Starts a worker. It takes its turn whenever something is in line, until it breaks off or nobody can send any more.
 pub(crate) fn spawn<T: Send + 'static>(

@@ -169,6 +169,7 @@ async fn a_full_disk_stops_the_member_until_there_is_space_and_loses_nothing() {
         disk.fill();
         let key = "x".repeat(1 << 20);
         let _ = kv.txn(Txn { then: vec![Op::Delete { key }], ..Txn::default() }).await;
+        assert!(member.child.try_wait().unwrap().is_none(), "it ended: {}", member.log());
         assert!(begun.elapsed() < PATIENCE, "it goes on with a state that it cannot keep: {}", member.log());
     }
     // A start with no space is not half a start either.

@@ -50,14 +50,14 @@ pub(crate) fn job_turn(machine: &StateMachine, first: Job, more: More<'_, Job>) 
             Job::Apply(entries, _place) => {
                 let (entries, other) = gather(entries, more);
                 next = other;
-                machine.apply(entries)
+                // The failure is known before the place is free, or later entries would be applied at once, after a gap.
+                machine.apply(entries).inspect_err(|error| machine.failure.set("the state", error))
             }
             Job::Install(meta, data, done) => answer(done, machine.install(&meta, data)),
             Job::Barrier(done) => answer(done, Ok(())),
         };
         if let Err(error) = result {
-            tracing::error!(%error, "the state cannot be written: this member stops");
-            machine.fail(&error);
+            machine.failure.set("the state", &error);
             return ControlFlow::Break(());
         }
     }
@@ -113,20 +113,16 @@ impl Applier {
         Self { machine, jobs, places: Arc::new(Semaphore::new(BACKLOG)) }
     }
 
-    /// Whether the thread has nothing to do: who has a place keeps it until the end.
+    /// Whether the thread has done all of its work: a job keeps its place until its end.
     fn is_idle(&self) -> bool {
-        self.places.available_permits() == BACKLOG
+        self.places.available_permits() == BACKLOG && self.machine.failure.get().is_none()
     }
 
     async fn job(&self, make: impl FnOnce(Done) -> Job) -> io::Result<()> {
         let (done, waiter) = oneshot::channel();
-        self.jobs.send(make(done)).map_err(|_| stopped())?;
-        waiter.await.map_err(|_| stopped())?
+        self.jobs.send(make(done)).map_err(|_| self.machine.failure.stopped())?;
+        waiter.await.map_err(|_| self.machine.failure.stopped())?
     }
-}
-
-fn stopped() -> io::Error {
-    io::Error::other("the state's writer has stopped after an earlier error")
 }
 
 /// Entries that are applied together.
@@ -160,13 +156,17 @@ impl RaftStateMachine<TypeConfig> for Applier {
     {
         while let Some(mut chunk) = next(&mut entries).await? {
             if weight_of_all(&chunk) <= FEW && self.is_idle() {
-                chunk = match self.machine.try_apply(chunk).inspect_err(|error| self.machine.fail(error))? {
+                chunk = match self
+                    .machine
+                    .try_apply(chunk)
+                    .inspect_err(|error| self.machine.failure.set("the state", error))?
+                {
                     Some(chunk) => chunk,
                     None => continue,
                 };
             }
             let place = self.places.clone().acquire_owned().await.map_err(io::Error::other)?;
-            self.jobs.send(Job::Apply(chunk, place)).map_err(|_| stopped())?;
+            self.jobs.send(Job::Apply(chunk, place)).map_err(|_| self.machine.failure.stopped())?;
         }
         Ok(())
     }

@@ -134,10 +134,11 @@ impl Node {
         use openraft::{Instant as _, async_runtime::watch::WatchReceiver};
         let mut changes = self.local.raft.server_metrics();
         let mut gone = false;
+        let mut leading = (0, Instant::now());
         loop {
             let metrics = self.local.raft.metrics().borrow_watched().clone();
             let fatal = metrics.running_state.as_ref().err().map(ToString::to_string);
-            let fatal = fatal.or_else(|| self.local.machine.failure().map(ToOwned::to_owned));
+            let fatal = fatal.or_else(|| self.local.machine.failure.get().map(ToOwned::to_owned));
             // Who panics has no time to say so.
             let fatal = fatal.or_else(|| gone.then(|| "its Raft task panicked, as the log says".into()));
             if let Some(fatal) = fatal {
@@ -150,8 +151,12 @@ impl Node {
             self.peers.heed(&metrics.membership_config);
             let leader = match metrics.state {
                 ServerState::Leader => {
-                    let acked = metrics.last_quorum_acked.map(|at| at.elapsed());
-                    let sure = acked.is_none_or(|age| age < election) || self.local.voters().len() == 1;
+                    if leading.0 != metrics.current_term {
+                        leading = (metrics.current_term, Instant::now());
+                    }
+                    // The election counts as the first acknowledgement: the quorum may be gone before the next.
+                    let age = metrics.last_quorum_acked.map_or(leading.1.elapsed(), |at| at.elapsed());
+                    let sure = age < election || self.local.voters().len() == 1;
                     sure.then_some(self.local.id)
                 }
                 _ if self.local.silence() < election => {

@@ -26,14 +26,14 @@ use crate::{
         values::Disk,
     },
     types::{Entry, Membership, SnapshotMeta},
-    work::{self, More, Sender, mutant},
+    work::{self, Failure, More, Sender, mutant},
 };
 use openraft::{EntryPayload, entry::RaftEntry};
 use std::{
     collections::BTreeSet,
     io,
     path::{Path, PathBuf},
-    sync::{Arc, OnceLock, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard},
+    sync::{Arc, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard},
 };
 use tokio::sync::{oneshot, watch};
 
@@ -57,8 +57,8 @@ pub(crate) struct StateMachine {
     /// Where snapshots of other members are received.
     pub(crate) spool: PathBuf,
     scrub: Sender<Scrub>,
-    /// Why nothing is applied any more.
-    failure: OnceLock<String>,
+    /// The reason that nothing is applied any more.
+    pub(crate) failure: Failure,
 }
 
 struct Inner {
@@ -107,7 +107,7 @@ impl StateMachine {
             removing,
             spool,
             scrub,
-            failure: OnceLock::new(),
+            failure: Failure::default(),
         });
         machine.scrub(garbage);
         let thread = machine.clone();
@@ -146,17 +146,6 @@ impl StateMachine {
     /// Whether a reader would not have to wait now.
     pub(crate) fn is_idle(&self) -> bool {
         self.inner.try_read().is_ok() && self.removing.try_read().is_ok()
-    }
-
-    /// Remembers that nothing can be applied any more.
-    pub(crate) fn fail(&self, error: &io::Error) {
-        // The first error is the reason for all others.
-        let _ = self.failure.set(error.to_string());
-    }
-
-    /// Why nothing is applied any more.
-    pub(crate) fn failure(&self) -> Option<&str> {
-        self.failure.get().map(String::as_str)
     }
 
     /// Waits until an entry is applied.

@@ -16,7 +16,7 @@ use crate::{
         tail::Tail,
     },
     types::{Entry, LogId, PeerNode, TypeConfig, Vote},
-    work::{self, More, Sender, mutant},
+    work::{self, Failure, More, Sender, mutant},
 };
 use openraft::{
     RaftLogReader,
@@ -65,6 +65,7 @@ struct Shared {
     fsync: Box<dyn Fn(std::time::Duration) + Send + Sync>,
     disk_latency: Arc<DiskLatency>,
     marked: bool,
+    failure: Failure,
 }
 
 /// One thing to be written, and who waits for it.
@@ -95,6 +96,7 @@ impl Log {
             fsync: Box::new(fsync),
             disk_latency: Arc::new(DiskLatency::new()),
             marked: marker.mark != Mark::default(),
+            failure: Failure::default(),
         });
         shared.disk_latency.reach(last(&shared.engine)?.map_or(0, |id| id.index));
         let thread = shared.clone();
@@ -137,6 +139,11 @@ impl Log {
         self.read_meta(VOTE)
     }
 
+    /// The error at which the writer has stopped.
+    pub(crate) fn failure(&self) -> Option<&str> {
+        self.shared.failure.get()
+    }
+
     /// How the disk does.
     pub(crate) fn disk_latency(&self) -> Arc<DiskLatency> {
         self.shared.disk_latency.clone()
@@ -172,18 +179,14 @@ impl Log {
     }
 
     fn send(&self, write: Write) -> io::Result<()> {
-        self.writer.send(write).map_err(|_| stopped())
+        self.writer.send(write).map_err(|_| self.shared.failure.stopped())
     }
 
     async fn wait(&self, make: impl FnOnce(Done) -> Write) -> io::Result<()> {
         let (done, waiter) = oneshot::channel();
         self.send(make(done))?;
-        waiter.await.map_err(|_| stopped())?
+        waiter.await.map_err(|_| self.shared.failure.stopped())?
     }
-}
-
-fn stopped() -> io::Error {
-    io::Error::other("the log's writer has stopped after an earlier error")
 }
 
 fn read_meta<T: Frozen>(engine: &Engine, key: &[u8]) -> io::Result<Option<T>> {
@@ -238,7 +241,7 @@ fn write_turn(shared: &Shared, marker: &mut Marker, first: Write, more: More<'_,
     let mut mark = marker.mark.clone();
     let result = write_group(shared, &group, marker, &mut mark);
     shared.disk_latency.end();
-    let failed = |error: &io::Error| tracing::error!(%error, "the log cannot be written: this member stops");
+    let failed = |error: &io::Error| shared.failure.set("the log", error);
     let _ = result.as_ref().inspect_err(|error| failed(error));
     for write in group {
         acknowledge(shared, write, &result);
@@ -398,9 +401,7 @@ impl Log {
         let shared = self.shared.clone();
         work::blocking(move || shared.read(from, to, limit)).await.flatten()
     }
-}
 
-impl Log {
     /// Entries of `[from, to)`, the first of them; none if they are cut off.
     pub(crate) async fn portion(&self, from: u64, to: u64) -> io::Result<Vec<Entry>> {
         self.read(from, to, READ_BYTES).await

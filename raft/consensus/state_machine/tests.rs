@@ -7,7 +7,10 @@ use crate::{
         record::Record,
     },
     storage::{
-        engine::{Open, memory::Disk},
+        engine::{
+            Open,
+            memory::{Disk, Faults},
+        },
         log::Log,
     },
     types::TypeConfig,
@@ -151,6 +154,25 @@ fn entries_are_not_applied_at_once_while_the_disk_lags() {
     engine.stall(KV, false);
     assert!(machine.try_apply(vec![(entry(4, "k", "v"), None)]).unwrap().is_none());
     assert_eq!(machine.applied(), 4);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn after_a_failed_write_nothing_is_written_and_errors_name_the_cause() {
+    let place = Place::in_memory();
+    let (mut log, (machine, mut applier)) = (place.log().unwrap(), place.machine().unwrap());
+    Disk::mounted(place.folder.path()).unwrap().set(Faults { writes: true, syncs: false });
+    let vote = crate::types::Vote::new(1, 1);
+    let cause = log.save_vote(&vote).await.unwrap_err();
+    let later = log.save_vote(&vote).await.unwrap_err();
+    assert_eq!(later.to_string(), format!("the log cannot be written: {cause}"));
+    // So many entries go to the writer's thread, and nobody waits for them.
+    let entries = (0..20).map(|index| Ok((entry(index, "k", "v"), None)));
+    applier.apply(futures::stream::iter(entries)).await.unwrap();
+    let later = applier.applied_state().await.unwrap_err();
+    assert_eq!(later.to_string(), format!("the state cannot be written: {cause}"));
+    let next = futures::stream::iter([Ok((entry(20, "k", "v"), None))]);
+    assert!(applier.apply(next).await.is_err());
+    assert_eq!(machine.saved().applied.map(|id| id.index), Some(19), "an entry was applied after a gap");
 }
 
 /// Whoever compares members compares the same, whatever each of them has compacted.
