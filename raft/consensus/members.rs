@@ -18,12 +18,14 @@ use std::{
     collections::{BTreeMap, BTreeSet},
     time::Duration,
 };
-use tokio::time::Instant;
+use tokio::time::{Instant, sleep};
 
 /// Log entries that a learner may lack and still count as caught up: what is under way to it while others write.
 const CAUGHT_UP: u64 = 200;
 /// A member that answered within this long is there.
 const ALIVE: Duration = Duration::from_secs(2);
+/// Time for members to answer before a change is refused for their silence: a new leader has heard only from a majority.
+const FIRST_ANSWER: Duration = Duration::from_secs(1);
 /// How often the leader looks whether a joining member has caught up.
 pub(crate) const LOOK: Duration = Duration::from_millis(200);
 /// How long the first half of a change may be in force before the leader ends the change itself.
@@ -42,9 +44,10 @@ pub(crate) struct Known {
     pub(crate) learner: bool,
 }
 
-/// All members of a membership, by number.
+/// All members of a membership, by number. A member is a learner until the joint configuration that promotes it has ended:
+/// the former voters still need their own majority, so none of them may be stopped yet.
 pub(crate) fn known(membership: &Membership) -> Vec<Known> {
-    let voters: BTreeSet<u64> = membership.voter_ids().collect();
+    let voters = membership.get_joint_config().first().cloned().unwrap_or_default();
     let known = |(id, node): (&u64, &PeerNode)| Known {
         id: *id,
         urls: node.urls.clone(),
@@ -221,18 +224,10 @@ impl Local {
 
     /// Changes the members, if this member leads. Returns once the change is in force.
     pub(crate) async fn change(&self, change: Change) -> Reply {
-        // A new leader's first entry must be in force before the group takes a change.
-        if let Err(refusal) = self.confirm().await {
-            return Reply::Refused(refusal);
-        }
-        let leader = match self.as_informed_leader().await {
-            Ok(leader) => leader,
-            Err(refusal) => return Reply::Refused(refusal),
-        };
-        let step = match leader.step(&change) {
+        let step = match self.step(&change).await {
             Ok(Some(step)) => step,
             Ok(None) => return Reply::Done,
-            Err(fault) => return Reply::Refused(Refusal::Member(fault)),
+            Err(refusal) => return Reply::Refused(refusal),
         };
         if change == Change::Remove(self.id) {
             return self.step_down().await;
@@ -240,6 +235,21 @@ impl Local {
         match self.raft.change_membership(step, false).await {
             Ok(_) => Reply::Done,
             Err(error) => Reply::Refused(refusal(&error)),
+        }
+    }
+
+    /// The step for a change, if this member leads: as [`Leader::step`].
+    async fn step(&self, change: &Change) -> Result<Option<Step>, Refusal> {
+        let begun = Instant::now();
+        loop {
+            // A new leader's first entry must be in force before the group takes a change.
+            self.confirm().await?;
+            match self.as_informed_leader().await?.step(change) {
+                Err(MemberFault::NotEnough) if begun.elapsed() < FIRST_ANSWER => {
+                    sleep(FIRST_ANSWER / 10).await
+                }
+                step => return step.map_err(Refusal::Member),
+            }
         }
     }
 
@@ -320,6 +330,17 @@ mod tests {
             alive: alive.iter().copied().collect(),
             told: (1..=5).collect(),
         }
+    }
+
+    #[test]
+    fn a_member_is_a_learner_until_its_promotion_has_ended() {
+        let is_learner = |configurations: &[&[u64]]| {
+            let voters = configurations.iter().map(|ids| ids.iter().copied().collect()).collect();
+            let nodes: BTreeMap<u64, PeerNode> = (1..=3).map(|id| (id, node("u", false))).collect();
+            known(&Membership::new(None, openraft::Membership::new(voters, nodes).unwrap()))[2].learner
+        };
+        assert!(is_learner(&[&[1, 2]]) && is_learner(&[&[1, 2], &[1, 2, 3]]));
+        assert!(!is_learner(&[&[1, 2, 3]]) && !is_learner(&[&[1, 2, 3], &[1, 2]]));
     }
 
     #[test]
