@@ -4,13 +4,15 @@
 pub(crate) mod port;
 
 use clap::Parser;
-use raft::etcd::pb::{self, kv_client::KvClient, maintenance_client::MaintenanceClient};
+use raft::etcd::pb::{
+    self, cluster_client::ClusterClient, kv_client::KvClient, maintenance_client::MaintenanceClient,
+};
 use rcgen::{BasicConstraints, CertificateParams, IsCa, Issuer, KeyPair};
 use std::{
     path::{Path, PathBuf},
     time::{Duration, Instant},
 };
-use tokio::task::JoinHandle;
+use tokio::{task::JoinHandle, time::timeout};
 use tokio_util::sync::CancellationToken;
 use tonic::transport::Channel;
 
@@ -27,6 +29,9 @@ pub(crate) struct Running {
 
 /// Time that members may take for anything, on a busy machine.
 pub(crate) const PATIENCE: Duration = Duration::from_secs(30);
+
+/// Time after which a call, or a member that is to end, counts as hung: more than a member waits for a new number.
+pub(crate) const HUNG: Duration = Duration::from_secs(90);
 
 /// The longest gap between two writes while a member fails.
 pub(crate) const GAP: Duration = Duration::from_secs(5);
@@ -75,8 +80,9 @@ impl Drop for Cluster {
     fn drop(&mut self) {
         let members: Vec<Running> = self.members.iter_mut().filter_map(Option::take).collect();
         members.iter().for_each(|member| member.stop.cancel());
-        let ended = futures::future::join_all(members.into_iter().map(|member| member.task));
-        tokio::task::block_in_place(|| tokio::runtime::Handle::current().block_on(ended));
+        let ended = timeout(HUNG, futures::future::join_all(members.into_iter().map(|member| member.task)));
+        let ended = tokio::task::block_in_place(|| tokio::runtime::Handle::current().block_on(ended));
+        assert!(ended.is_ok() || std::thread::panicking(), "a member does not stop");
     }
 }
 
@@ -103,7 +109,26 @@ impl Cluster {
             cluster.start(number);
         }
         cluster.leader().await;
+        cluster.published().await;
         cluster
+    }
+
+    /// Waits until every member knows the names of all. A member that loses its data before it has published its name
+    /// is taken for one that has not started yet, as in etcd.
+    async fn published(&self) {
+        let deadline = Instant::now() + PATIENCE;
+        for number in self.running() {
+            let mut client = ClusterClient::new(self.channel(number));
+            loop {
+                let listed = client.member_list(pb::MemberListRequest { linearizable: false }).await;
+                let members = listed.unwrap().into_inner().members;
+                if members.iter().filter(|member| !member.name.is_empty()).count() == self.first {
+                    break;
+                }
+                assert!(Instant::now() < deadline, "not all have published their names: {members:?}");
+                tokio::time::sleep(Duration::from_millis(20)).await;
+            }
+        }
     }
 
     pub(crate) fn data(&self, number: usize) -> PathBuf {
@@ -154,8 +179,11 @@ impl Cluster {
             loop {
                 match raft::run(flags.clone(), raft::InProcess::default(), token.clone()).await {
                     // The threads of the one before let go of its files and ports a moment after it.
-                    Err(raft::Error::Disk { .. } | raft::Error::Listen { .. }) => {
-                        tokio::time::sleep(Duration::from_millis(20)).await;
+                    Err(error @ (raft::Error::Disk { .. } | raft::Error::Listen { .. })) => {
+                        println!("member {number} starts again: {error:?}");
+                        if timeout(Duration::from_millis(20), token.cancelled()).await.is_ok() {
+                            return Ok(());
+                        }
                     }
                     ended => return ended,
                 }
@@ -195,14 +223,25 @@ impl Cluster {
     }
 
     pub(crate) async fn stop(&mut self, number: usize) {
-        let member = self.members[number].take().unwrap();
-        member.stop.cancel();
-        member.task.await.unwrap().unwrap();
+        self.members[number].as_ref().unwrap().stop.cancel();
+        self.ended(number).await.unwrap();
+    }
+
+    /// Waits until a member has ended by itself.
+    pub(crate) async fn ended(&mut self, number: usize) -> Result<(), raft::Error> {
+        let ended = timeout(HUNG, &mut self.members[number].as_mut().unwrap().task).await;
+        let ended = ended.unwrap_or_else(|_| panic!("member {number} does not end"));
+        self.members[number] = None;
+        ended.unwrap()
     }
 
     pub(crate) fn channel(&self, number: usize) -> Channel {
         let url = format!("http://127.0.0.1:{}", self.ports[number].0);
-        Channel::from_shared(url).unwrap().connect_timeout(Duration::from_secs(1)).connect_lazy()
+        Channel::from_shared(url)
+            .unwrap()
+            .timeout(HUNG)
+            .connect_timeout(Duration::from_secs(1))
+            .connect_lazy()
     }
 
     pub(crate) fn kv(&self, number: usize) -> KvClient<Channel> {

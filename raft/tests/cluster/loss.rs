@@ -2,7 +2,7 @@
 //! and everything that was acknowledged is there.
 
 use crate::{
-    harness::{Cluster, GAP, keys, put},
+    harness::{Cluster, GAP, HUNG, keys, put},
     members::{add, id, list, until},
     write,
 };
@@ -101,7 +101,7 @@ async fn check(lose: impl FnOnce(&Lost)) -> Cluster {
             break;
         }
         let ended = cluster.members[lost].as_ref().is_some_and(|member| member.task.is_finished());
-        assert!(!ended, "it has ended: {:?}", cluster.members[lost].take().unwrap().task.await);
+        assert!(!ended, "it has ended: {:?}", cluster.ended(lost).await);
         assert!(begun.elapsed() < BACK, "it is not back: {members:?}");
         tokio::time::sleep(Duration::from_millis(50)).await;
     }
@@ -117,6 +117,7 @@ async fn check(lose: impl FnOnce(&Lost)) -> Cluster {
     assert_eq!(there.iter().filter(|key| !key.starts_with('w')).count(), 100);
     // It counts, and starts again as what it is now.
     cluster.stop(left[0]).await;
+    cluster.leader().await;
     cluster.kv(lost).put(put("counts", "")).await.unwrap();
     cluster.start(left[0]);
     cluster.stop(lost).await;
@@ -143,7 +144,7 @@ async fn the_log() {
     fs::remove_dir_all(cluster.data(lost)).unwrap();
     copy(&cluster.folder.path().join("earlier"), &cluster.data(lost));
     cluster.start(lost);
-    let ended = cluster.members[lost].take().unwrap().task.await.unwrap();
+    let ended = cluster.ended(lost).await;
     assert!(matches!(ended, Err(raft::Error::Removed { .. })), "{ended:?}");
 }
 
@@ -170,7 +171,8 @@ async fn the_last_record() {
         let log = logs.max_by_key(|path| fs::metadata(path).unwrap().len()).unwrap();
         let bytes = fs::read(&log).unwrap();
         let end = bytes.iter().rposition(|byte| *byte != 0).unwrap();
-        fs::write(log, &bytes[..end - 5]).unwrap();
+        // The cut reaches an entry even if the last record only purges, whose loss is none.
+        fs::write(log, &bytes[..end - 100]).unwrap();
     })
     .await;
 }
@@ -293,7 +295,9 @@ async fn nobody_leads_by_the_vote_of_a_member_without_memory() {
     let listener = std::net::TcpListener::bind(("127.0.0.1", cluster.ports[silent].1)).unwrap();
     cluster.start(lost);
     cluster.start(stands);
+    let begun = Instant::now();
     while !cluster.members[lost].as_ref().unwrap().task.is_finished() {
+        assert!(begun.elapsed() < HUNG, "the member without memory does not end");
         let status = MaintenanceClient::new(cluster.channel(stands)).status(StatusRequest {}).await;
         // It may not serve yet, and the leader of before is remembered for a moment.
         let leads = status.map(tonic::Response::into_inner);
@@ -301,7 +305,7 @@ async fn nobody_leads_by_the_vote_of_a_member_without_memory() {
         assert!(!leads, "it leads by such a vote");
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
-    let ended = cluster.members[lost].take().unwrap().task.await.unwrap();
+    let ended = cluster.ended(lost).await;
     assert!(matches!(ended, Err(raft::Error::AlreadyBootstrapped { .. })), "{ended:?}");
     drop(listener);
     cluster.start(silent);
@@ -329,7 +333,7 @@ async fn a_majority_cannot_come_back_by_itself() {
         cluster.start(number);
     }
     for number in 0..2 {
-        let ended = cluster.members[number].take().unwrap().task.await.unwrap();
+        let ended = cluster.ended(number).await;
         assert!(matches!(ended, Err(raft::Error::AlreadyBootstrapped { .. })), "{ended:?}");
     }
     let here = raft::etcd::pb::RangeRequest { serializable: true, ..crate::harness::all() };
@@ -354,8 +358,7 @@ async fn a_directory_of_another_version_is_left_alone() {
     newer.extend_from_slice(&hash[..8]);
     fs::write(&file, newer).unwrap();
     cluster.start(0);
-    let ended = cluster.members[0].take().unwrap().task;
-    let error = tokio::time::timeout(BACK, ended).await.expect("it ends").unwrap().unwrap_err().to_string();
+    let error = cluster.ended(0).await.unwrap_err().to_string();
     assert!(error.contains("was written by another version of this program"), "{error}");
     fs::write(&file, own).unwrap();
     cluster.start(0);

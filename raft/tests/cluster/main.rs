@@ -10,13 +10,18 @@ mod members;
 mod space;
 mod stall;
 
-use harness::{Cluster, all, keys, put};
+use harness::{Cluster, HUNG, all, keys, put};
 use raft::etcd::pb::{self, kv_client::KvClient, lease_client::LeaseClient, watch_client::WatchClient};
 use std::time::{Duration, Instant};
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tokio_util::sync::CancellationToken;
 use tonic::{Code, Request, Streaming, transport::Channel};
+
+/// The next response of a watch. A channel's timeout ends with the headers.
+async fn next(responses: &mut Streaming<pb::WatchResponse>) -> tonic::Result<Option<pb::WatchResponse>> {
+    tokio::time::timeout(HUNG, responses.message()).await.expect("the watch answers")
+}
 
 async fn watch(
     cluster: &Cluster,
@@ -39,7 +44,7 @@ async fn watch(
         request.metadata_mut().insert("hasleader", "true".parse().unwrap());
     }
     let mut responses = WatchClient::new(cluster.channel(number)).watch(request).await.unwrap().into_inner();
-    assert!(responses.message().await.unwrap().unwrap().created);
+    assert!(next(&mut responses).await.unwrap().unwrap().created);
     (requests, responses)
 }
 
@@ -88,8 +93,8 @@ async fn a_dead_leader_costs_a_gap_and_nothing_else() {
     }
     cluster.agree().await;
     let (mut seen, mut revision) = (Vec::new(), 1);
-    while seen.last() != acknowledged.last() {
-        let response = events.message().await.unwrap_or(None);
+    while !seen.contains(acknowledged.last().unwrap()) {
+        let response = next(&mut events).await.unwrap_or(None);
         let Some(response) = response else { break };
         for event in response.events {
             let kv = event.kv.unwrap();
@@ -206,7 +211,7 @@ async fn a_member_that_comes_late_gets_a_snapshot() {
     cluster.agree().await;
     assert_eq!(keys(&mut cluster.kv(2)).await.len(), 50);
     let (_requests, mut events) = watch(&cluster, 2, 2, false).await;
-    let first = events.message().await.unwrap().unwrap();
+    let first = next(&mut events).await.unwrap().unwrap();
     assert_eq!(first.events[0].kv.as_ref().unwrap().mod_revision, 2);
     cluster.kill(2).await;
     cluster.start(2);
@@ -236,8 +241,7 @@ async fn a_member_whose_raft_task_panics_ends() {
     std::fs::remove_dir_all(&data).unwrap();
     std::fs::rename(&old, &data).unwrap();
     cluster.start(follower);
-    let ended = cluster.members[leader].take().unwrap().task;
-    let ended = tokio::time::timeout(Duration::from_secs(30), ended).await.expect("it ends").unwrap();
+    let ended = cluster.ended(leader).await;
     assert!(matches!(ended, Err(raft::Error::Stopped(_))), "{ended:?}");
     cluster.leader().await;
     assert_eq!(keys(&mut cluster.kv(follower)).await.len(), 20);
@@ -249,10 +253,11 @@ async fn without_a_quorum_nobody_waits_for_ever() {
     let leader = cluster.leader().await;
     let left = (leader + 1) % 3;
     let (_requests, mut events) = watch(&cluster, left, 0, true).await;
-    cluster.kill(leader).await;
+    // The follower goes first, or its vote could still elect the one that is left.
     cluster.kill((leader + 2) % 3).await;
+    cluster.kill(leader).await;
     let start = Instant::now();
-    let ended = events.message().await.unwrap_err();
+    let ended = next(&mut events).await.unwrap_err();
     println!("a watch that wants a leader ended after {:?}", start.elapsed());
     assert_eq!((ended.code(), ended.message()), (Code::Unavailable, "etcdserver: no leader"));
     assert!(start.elapsed() < Duration::from_secs(5));

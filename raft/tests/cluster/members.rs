@@ -135,6 +135,8 @@ fn move_away(cluster: &mut Cluster, number: usize) -> Vec<String> {
 }
 
 async fn tell(cluster: &Cluster, through: usize, id: u64, peer_ur_ls: Vec<String>) {
+    // A request that is forwarded to a leader that has just stopped is lost.
+    cluster.leader().await;
     let request = pb::MemberUpdateRequest { id, peer_ur_ls: peer_ur_ls.clone() };
     let told = client(cluster, through).member_update(request).await.unwrap().into_inner().members;
     assert!(told.iter().any(|member| member.id == id && member.peer_ur_ls == peer_ur_ls), "{told:?}");
@@ -215,8 +217,7 @@ async fn with_the_directory_of(cluster: &mut Cluster, number: usize, other: usiz
     std::fs::remove_dir_all(&to).unwrap();
     assert!(std::process::Command::new("cp").arg("-a").args([from, to]).status().unwrap().success());
     cluster.start(number);
-    let ended = cluster.members[number].take().unwrap().task;
-    tokio::time::timeout(PATIENCE, ended).await.expect("it ends").unwrap().unwrap_err().to_string()
+    cluster.ended(number).await.unwrap_err().to_string()
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -231,7 +232,8 @@ async fn nobody_runs_with_the_directory_of_another_member() {
     assert!(error.contains(&format!("is member {one:x} ")), "{error}");
     cluster.start(1);
     cluster.leader().await;
-    let error = with_the_directory_of(&mut cluster, 0, 1).await;
+    cluster.start(0);
+    let error = cluster.ended(0).await.unwrap_err().to_string();
     assert!(error.contains(&format!("member {other:x} runs at {}", cluster.peer_url(1))), "{error}");
 }
 
@@ -244,8 +246,7 @@ async fn who_was_alone_is_not_taken_into_a_cluster_by_its_flags() {
     cluster.first = 2;
     move_away(&mut cluster, 0);
     cluster.start(0);
-    let ended = cluster.members[0].take().unwrap().task;
-    let ended = tokio::time::timeout(PATIENCE, ended).await.expect("it ends").unwrap();
+    let ended = cluster.ended(0).await;
     assert!(ended.unwrap_err().to_string().contains("knows no member but its own"));
 }
 
@@ -264,8 +265,7 @@ async fn directories_made_for_a_cluster_that_never_was_are_refused() {
     }
     (0..2).for_each(|number| _ = move_away(&mut cluster, number));
     (0..2).for_each(|number| cluster.start(number));
-    let ended = cluster.members[0].take().unwrap().task;
-    let ended = tokio::time::timeout(PATIENCE, ended).await.expect("it ends").unwrap();
+    let ended = cluster.ended(0).await;
     assert!(ended.unwrap_err().to_string().contains("which never came to be"));
 }
 
@@ -326,8 +326,13 @@ async fn whoever_is_removed_is_told_and_the_others_go_on() {
     let other = (leader + 1) % 3;
     // The leader itself, asked through itself: it hands over first.
     let number = id(&cluster, leader).await;
-    client(&cluster, leader).member_remove(pb::MemberRemoveRequest { id: number }).await.ok();
-    let ended = cluster.members[leader].take().unwrap().task.await.unwrap();
+    // It may end before it answers.
+    if let Err(status) = client(&cluster, leader).member_remove(pb::MemberRemoveRequest { id: number }).await
+    {
+        println!("{status}");
+        assert!(!status.message().contains("not enough started members"), "{status}");
+    }
+    let ended = cluster.ended(leader).await;
     assert!(matches!(ended, Err(raft::Error::Removed { .. })), "{ended:?}");
     let next = cluster.leader().await;
     assert_ne!(next, leader);
@@ -335,9 +340,19 @@ async fn whoever_is_removed_is_told_and_the_others_go_on() {
     assert_eq!(keys(&mut cluster.kv(other)).await, ["k"]);
     // It does not come back either.
     cluster.start(leader);
-    let ended = cluster.members[leader].take().unwrap().task.await.unwrap();
+    let ended = cluster.ended(leader).await;
     assert!(matches!(ended, Err(raft::Error::Removed { .. })), "{ended:?}");
     cluster.kv(other).put(put("k", "w")).await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_learner_that_is_removed_ends() {
+    let mut cluster = Cluster::started(3, "").await;
+    let (learner, id) = add(&mut cluster, 0, true).await;
+    until(&cluster, learner, "started", |members| members.iter().all(|member| !member.name.is_empty())).await;
+    client(&cluster, 0).member_remove(pb::MemberRemoveRequest { id }).await.unwrap();
+    let ended = cluster.ended(learner).await;
+    assert!(matches!(ended, Err(raft::Error::Removed { .. })), "{ended:?}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -395,7 +410,7 @@ async fn the_last_one_left_begins_a_new_cluster() {
     cluster.agree().await;
     // Who comes back from the old cluster is told that there is no place for it.
     cluster.start(0);
-    let ended = cluster.members[0].take().unwrap().task.await.unwrap();
+    let ended = cluster.ended(0).await;
     assert!(matches!(ended, Err(raft::Error::Removed { .. })), "{ended:?}");
 }
 
@@ -404,7 +419,7 @@ async fn who_was_not_added_does_not_get_in() {
     let mut cluster = Cluster::started(3, "").await;
     let stranger = cluster.room();
     cluster.start(stranger);
-    let ended = cluster.members[stranger].take().unwrap().task.await.unwrap();
+    let ended = cluster.ended(stranger).await;
     assert!(matches!(ended, Err(raft::Error::NotAdded { .. })), "{ended:?}");
     assert!(!cluster.data(stranger).exists(), "it left nothing");
 }
