@@ -64,7 +64,8 @@ impl Client {
     /// A client of `config`, with this component's name as User-Agent.
     pub fn new(mut config: Config, agent: &str) -> Result<Self, Error> {
         config.connect_timeout = Some(CONNECT_TIMEOUT);
-        let agent = format!("{agent}/v{} (linux/amd64) trireme", env!("CARGO_PKG_VERSION"));
+        let (version, architecture) = (env!("CARGO_PKG_VERSION"), serve::version::architecture());
+        let agent = format!("{agent}/v{version} (linux/{architecture}) trireme");
         if let Ok(value) = HeaderValue::from_str(&agent) {
             config.headers.push((USER_AGENT, value));
         }

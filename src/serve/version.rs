@@ -17,3 +17,13 @@ pub fn set_build(build: &str) {
 pub fn git_version() -> &'static str {
     VERSION.get().map_or(KUBERNETES, String::as_str)
 }
+
+/// Go's name of this build's architecture, as labels, images and `/version` have it.
+#[must_use]
+pub fn architecture() -> &'static str {
+    match std::env::consts::ARCH {
+        "x86_64" => "amd64",
+        "aarch64" => "arm64",
+        other => other,
+    }
+}

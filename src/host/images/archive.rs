@@ -1,6 +1,7 @@
 //! An image of one layer as an OCI archive: blobs under their digests, and an index that names the image.
 
 use serde_json::{Value, json};
+use serve::version::architecture;
 use sha2::{Digest, Sha256};
 
 use super::tar::Tar;
@@ -66,13 +67,4 @@ fn described(kind: &str, blob: &[u8]) -> Value {
 
 fn digest(blob: &[u8]) -> String {
     format!("sha256:{}", hex::encode(Sha256::digest(blob)))
-}
-
-/// The machine's architecture by the name that images use.
-fn architecture() -> &'static str {
-    match std::env::consts::ARCH {
-        "x86_64" => "amd64",
-        "aarch64" => "arm64",
-        other => other,
-    }
 }

@@ -5,6 +5,7 @@ use std::{fs, path::Path};
 
 use k8s_openapi::{api::core::v1::NodeSystemInfo, apimachinery::pkg::api::resource::Quantity};
 use nix::sys::statvfs::statvfs;
+use serve::version::architecture;
 
 use crate::{
     Config,
@@ -131,16 +132,6 @@ pub(crate) fn info(config: &Config, runtime: &str) -> NodeSystemInfo {
         operating_system: "linux".into(),
         os_image: pretty.trim_matches('"').to_owned(),
         swap: None,
-    }
-}
-
-/// Go's name of the architecture, as labels have it.
-#[must_use]
-pub(crate) fn architecture() -> &'static str {
-    match std::env::consts::ARCH {
-        "x86_64" => "amd64",
-        "aarch64" => "arm64",
-        other => other,
     }
 }
 

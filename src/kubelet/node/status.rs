@@ -38,9 +38,9 @@ fn labels(context: &Context) -> BTreeMap<String, String> {
     for (key, value) in [
         ("kubernetes.io/hostname", context.config.node.as_str()),
         ("kubernetes.io/os", "linux"),
-        ("kubernetes.io/arch", machine::architecture()),
+        ("kubernetes.io/arch", serve::version::architecture()),
         ("beta.kubernetes.io/os", "linux"),
-        ("beta.kubernetes.io/arch", machine::architecture()),
+        ("beta.kubernetes.io/arch", serve::version::architecture()),
     ] {
         labels.insert(key.to_owned(), value.to_owned());
     }
