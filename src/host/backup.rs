@@ -20,7 +20,7 @@ use tar::{Archive, Builder, Header};
 use tokio::runtime::Handle;
 
 use crate::{
-    Error, Result, Steps, address, certificates, checks,
+    Consent, Error, Result, Steps, address, certificates, checks,
     cluster_api::{endpoint, is_serving, stranger},
     cluster_info::ClusterInfo,
     command,
@@ -59,6 +59,9 @@ pub struct RestoreFlags {
     /// Go on although this host was last a master of another cluster than the saved one.
     #[arg(long)]
     pub other_cluster: bool,
+    /// Consent to changes of the host.
+    #[command(flatten)]
+    pub consent: Consent,
 }
 
 /// What stands in `backup.json`.
@@ -150,7 +153,7 @@ fn header() -> Header {
 
 /// Makes this host the first master of a cluster that begins with what was saved.
 pub(crate) fn restore(flags: &RestoreFlags, steps: &Steps, handle: &Handle) -> Result<String> {
-    steps.step("checks", |say| checks::check(Role::Master, say))?;
+    steps.step("checks", |say| checks::check(Role::Master, flags.consent, say))?;
     let (name, address) = (address::name(flags.name.clone())?, address::address(flags.address)?);
     let places = Places::standard();
     let saved = places.store.with_extension("restored");

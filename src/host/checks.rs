@@ -9,9 +9,9 @@ use std::{
 use nix::{sys::statvfs::statvfs, unistd::geteuid};
 
 use crate::{
-    Error, Result, address, command,
+    Consent, Error, Result, address, command,
     components::{API_PORT, Places, Role},
-    firewall, runtime,
+    firewall, kernel, runtime,
     setup::Setup,
     steps::Say,
 };
@@ -70,8 +70,9 @@ struct Machine {
     lacks_resolver: bool,
 }
 
-/// Fails with all that keeps this machine from being such a host, and warns of what may harm it later.
-pub(crate) fn check(role: Role, say: &mut Say) -> Result<()> {
+/// Fails with all that keeps this machine from being such a host, warns of what may harm it later, and asks for
+/// consent to the changes that it needs.
+pub(crate) fn check(role: Role, consent: Consent, say: &mut Say) -> Result<()> {
     if Setup::exists() {
         let is_master = Setup::read().is_ok_and(|setup| setup.host.role == Role::Master);
         return Err(Error::Refused(match is_master {
@@ -91,7 +92,12 @@ pub(crate) fn check(role: Role, say: &mut Say) -> Result<()> {
     let all = warnings(&machine).map(str::to_owned).chain(firewall::warnings());
     all.for_each(|text| say.note(&format!("warning: {text}")));
     let problems = problems(&machine);
-    if problems.is_empty() { Ok(()) } else { Err(Error::NotReady { problems }) }
+    if !problems.is_empty() {
+        return Err(Error::NotReady { problems });
+    }
+    let changes: Vec<String> =
+        kernel::changes(Path::new("/")).into_iter().chain(firewall::change()).collect();
+    consent.ask(&changes, say)
 }
 
 /// Fails if this host lacks what a balancer takes: on masters also what carries the endpoint's address, on workers the port

@@ -20,7 +20,17 @@ pub(crate) fn close() -> Result<()> {
     removals(&listing()).iter().try_for_each(|words| iptables(words).map(drop))
 }
 
-/// What an operator has to know of this host's firewall.
+/// The change that [`open`] makes, if it makes one.
+pub(crate) fn change() -> Option<String> {
+    (!additions(&listing()).is_empty()).then(|| {
+        format!(
+            "iptables drops forwarded packets, so those from and to pods ({POD_NETWORK}) will be accepted at the end of its \
+             chain FORWARD, until trireme reset"
+        )
+    })
+}
+
+/// The chains that drop pods' packets and are the operator's to change.
 pub(crate) fn warnings() -> Vec<String> {
     let chains = command::run("nft", &["--json", "list", "chains"]).unwrap_or_default();
     findings(&listing(), &serde_json::from_str(&chains).unwrap_or_default())
@@ -55,12 +65,6 @@ fn removals(listing: &str) -> Vec<String> {
 /// `chains`: the answer of `nft --json list chains`.
 fn findings(listing: &str, chains: &Value) -> Vec<String> {
     let is_mended = has(listing, DROP);
-    let mended = is_mended.then(|| {
-        format!(
-            "iptables drops forwarded packets, so those from and to pods ({POD_NETWORK}) will be accepted at the end of its \
-             chain FORWARD, until trireme reset"
-        )
-    });
     let left = |entry: &Value| {
         let field = |key: &str| entry["chain"][key].as_str();
         let family = field("family").filter(|family| ["ip", "inet"].contains(family))?;
@@ -76,7 +80,7 @@ fn findings(listing: &str, chains: &Value) -> Vec<String> {
             )
         })
     };
-    mended.into_iter().chain(chains["nftables"].as_array().into_iter().flatten().filter_map(left)).collect()
+    chains["nftables"].as_array().into_iter().flatten().filter_map(left).collect()
 }
 
 #[cfg(test)]
@@ -116,7 +120,7 @@ mod tests {
             assert_eq!(found.len(), expect.len(), "{found:?}");
             assert!(found.iter().zip(expect).all(|(found, part)| found.contains(part)), "{found:?}");
         };
-        check(DROP, ["ip", "FORWARD", "forward", "drop"], &["will be accepted"]);
+        check(DROP, ["ip", "FORWARD", "forward", "drop"], &[]);
         check("", ["ip", "FORWARD", "forward", "drop"], &["nft add rule ip filter FORWARD ip saddr"]);
         let command = "nft add rule inet filter forward ip daddr 10.244.0.0/16 accept";
         check("", ["inet", "forward", "forward", "drop"], &[command]);

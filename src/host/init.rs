@@ -9,7 +9,7 @@ use admin::Role as Kind;
 use tokio::runtime::Handle;
 
 use crate::{
-    Error, Result, Steps, address, balancer,
+    Consent, Error, Result, Steps, address, balancer,
     certificates::{self, Key},
     certs, checks,
     cluster_api::{JOURNAL, apply, directly, ready},
@@ -34,6 +34,9 @@ pub struct InitFlags {
     /// The address at which other hosts reach this one, instead of that of the default route.
     #[arg(long)]
     pub address: Option<IpAddr>,
+    /// Consent to changes of the host.
+    #[command(flatten)]
+    pub consent: Consent,
 }
 
 /// The permissions of hosts, which a release may add to.
@@ -52,7 +55,7 @@ const DAY: Duration = Duration::from_secs(24 * 3600);
 
 /// Makes the master and waits until its API server is ready. Returns the lines to type on further hosts.
 pub(crate) fn init(flags: InitFlags, steps: &Steps, runtime: &Handle) -> Result<String> {
-    steps.step("checks", |say| checks::check(Role::Master, say))?;
+    steps.step("checks", |say| checks::check(Role::Master, flags.consent, say))?;
     let (name, address) = (address::name(flags.name)?, address::address(flags.address)?);
     let endpoint = endpoint(flags.endpoint.as_deref(), address)?;
     let virtual_address = steps.step("the endpoint", |_| match flags.endpoint {

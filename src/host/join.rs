@@ -17,7 +17,7 @@ use kube::{
 use tokio::runtime::Handle;
 
 use crate::{
-    Error, Result, Steps, address, balancer,
+    Consent, Error, Result, Steps, address, balancer,
     certificates::{self, Key},
     checks,
     cluster_api::{client_of, connect, nobody, stranger, wait},
@@ -63,6 +63,9 @@ pub struct JoinFlags {
     /// The address at which other hosts reach this one, instead of that of the default route.
     #[arg(long)]
     pub address: Option<IpAddr>,
+    /// Consent to changes of the host.
+    #[command(flatten)]
+    pub consent: Consent,
 }
 
 /// The cluster, as a host with a bootstrap token reaches it.
@@ -80,7 +83,7 @@ struct Found {
 pub(crate) fn join(flags: &JoinFlags, steps: &Steps, handle: &Handle) -> Result<String> {
     let role = if flags.master { Role::Master } else { Role::Worker };
     let urls = urls(&flags.addresses)?;
-    steps.step("checks", |say| checks::check(role, say))?;
+    steps.step("checks", |say| checks::check(role, flags.consent, say))?;
     let (name, address) = (address::name(flags.name.clone())?, address::address(flags.address)?);
     let found = steps.step("the cluster, its authority and the token", |say| {
         handle.block_on(async {
@@ -334,6 +337,7 @@ mod tests {
             certificate_key: None,
             name: None,
             address: None,
+            consent: Consent::default(),
         };
         let runtime = tokio::runtime::Runtime::new().unwrap();
         let found = runtime.block_on(find(&urls, &flags, &mut Steps::quiet().say()));

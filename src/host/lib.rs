@@ -16,6 +16,7 @@ mod checks;
 mod cluster_api;
 mod cluster_info;
 mod components;
+mod consent;
 mod error;
 mod files;
 mod firewall;
@@ -55,6 +56,7 @@ pub use components::{
     API_PORT, COMPONENTS, Cluster, Component, Host, Master, Places, Role, SharedMachine, kubelet_config,
     together,
 };
+pub use consent::Consent;
 pub use error::{Error, Result};
 pub use init::InitFlags;
 pub use join::JoinFlags;

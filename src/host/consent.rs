@@ -1,0 +1,51 @@
+//! The operator's consent to changes of a host's kernel and firewall.
+//!
+//! Keeps true: the changes are always listed, and no script waits for ever. Without a terminal nothing is asked, and a
+//! question that nobody answers, as under `ssh -t`, ends by itself.
+
+use std::{
+    io::{self, IsTerminal},
+    sync::mpsc,
+    thread,
+    time::Duration,
+};
+
+use crate::{Error, Result, steps::Say};
+
+/// Time for an answer.
+const PATIENCE: Duration = Duration::from_secs(20);
+
+/// The flag of the commands that set up a host.
+#[derive(clap::Args, Clone, Copy, Debug, Default)]
+pub struct Consent {
+    /// Load kernel modules, change sysctls and add firewall rules without asking at a terminal.
+    #[arg(long, short)]
+    pub yes: bool,
+}
+
+impl Consent {
+    /// Lists the changes, and fails if the operator declines them.
+    pub(crate) fn ask(self, changes: &[String], say: &mut Say) -> Result<()> {
+        changes.iter().for_each(|change| say.note(change));
+        if changes.is_empty() || self.yes || !is_attended() {
+            return Ok(());
+        }
+        say.note(&format!("Go on? [Y/n] (yes after {} s)", PATIENCE.as_secs()));
+        let (sender, answer) = mpsc::channel();
+        thread::spawn(move || sender.send(io::stdin().lines().next()));
+        match answer.recv_timeout(PATIENCE) {
+            Ok(Some(Ok(answer))) if !is_yes(&answer) => Err(Error::Refused("nothing was changed".into())),
+            _ => Ok(()),
+        }
+    }
+}
+
+/// Whether a terminal shows the question and can answer it. A background job that reads its terminal is stopped.
+fn is_attended() -> bool {
+    let stat = procfs::process::Process::myself().and_then(|process| process.stat());
+    io::stdin().is_terminal() && io::stdout().is_terminal() && stat.is_ok_and(|stat| stat.pgrp == stat.tpgid)
+}
+
+fn is_yes(answer: &str) -> bool {
+    ["", "y", "yes"].iter().any(|yes| answer.trim().eq_ignore_ascii_case(yes))
+}
