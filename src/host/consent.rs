@@ -34,16 +34,21 @@ impl Consent {
         let (sender, answer) = mpsc::channel();
         thread::spawn(move || sender.send(io::stdin().lines().next()));
         match answer.recv_timeout(PATIENCE) {
-            Ok(Some(Ok(answer))) if !is_yes(&answer) => Err(Error::Refused("nothing was changed".into())),
+            Ok(Some(answer)) if !answer.as_deref().is_ok_and(is_yes) => {
+                Err(Error::Refused("nothing was changed".into()))
+            }
             _ => Ok(()),
         }
     }
 }
 
-/// Whether a terminal shows the question and can answer it. A background job that reads its terminal is stopped.
+/// Whether a terminal shows the question and can answer it. A background job that reads its terminal is stopped, and input
+/// that waits already is the rest of a script.
 fn is_attended() -> bool {
     let stat = procfs::process::Process::myself().and_then(|process| process.stat());
-    io::stdin().is_terminal() && io::stdout().is_terminal() && stat.is_ok_and(|stat| stat.pgrp == stat.tpgid)
+    let is_foreground = stat.is_ok_and(|stat| stat.pgrp == stat.tpgid);
+    let is_idle = rustix::io::ioctl_fionread(io::stdin()) == Ok(0);
+    io::stdin().is_terminal() && io::stdout().is_terminal() && is_foreground && is_idle
 }
 
 fn is_yes(answer: &str) -> bool {

@@ -9,7 +9,12 @@ use admin::Mode;
 
 use crate::{Error, Result, command};
 
-const MODULES: [&str; 3] = ["overlay", "br_netfilter", "nf_conntrack"];
+/// The modules, each with a folder that shows it. A `br_netfilter` that is built in has none in `/sys/module`.
+const MODULES: [(&str, &str); 3] = [
+    ("overlay", "sys/module/overlay"),
+    ("br_netfilter", "proc/sys/net/bridge"),
+    ("nf_conntrack", "sys/module/nf_conntrack"),
+];
 
 /// Traffic of pods is forwarded, and what goes over their bridge passes the rules of services.
 const SETTINGS: [(&str, &str); 2] =
@@ -20,11 +25,11 @@ pub(crate) const FILES: [&str; 2] = ["/etc/modules-load.d/trireme.conf", "/etc/s
 
 /// The changes that [`prepare`] makes to the kernel whose `/proc` and `/sys` are below `root`.
 pub(crate) fn changes(root: &Path) -> Vec<String> {
-    let unloaded = MODULES.iter().filter(|name| !root.join("sys/module").join(name).exists());
+    let unloaded = MODULES.iter().filter(|(_, folder)| !root.join(folder).exists());
     let differing = SETTINGS.iter().filter(|(name, value)| {
         !fs::read_to_string(root.join(sysctl(name))).is_ok_and(|current| current.trim() == *value)
     });
-    let modules = unloaded.map(|name| format!("the kernel module {name} will be loaded"));
+    let modules = unloaded.map(|(name, _)| format!("the kernel module {name} will be loaded"));
     modules
         .chain(differing.map(|(name, value)| format!("the sysctl {name} will be set to {value}")))
         .collect()
@@ -36,10 +41,11 @@ fn sysctl(name: &str) -> PathBuf {
 }
 
 pub(crate) fn prepare() -> Result<()> {
+    let modules = MODULES.map(|(name, _)| name);
     let settings = SETTINGS.map(|(name, value)| format!("{name} = {value}\n")).concat();
-    admin::write(Path::new(FILES[0]), &format!("{}\n", MODULES.join("\n")), Mode::Public)?;
+    admin::write(Path::new(FILES[0]), &format!("{}\n", modules.join("\n")), Mode::Public)?;
     admin::write(Path::new(FILES[1]), &settings, Mode::Public)?;
-    command::run("modprobe", &[&["--all"], &MODULES[..]].concat())?;
+    command::run("modprobe", &[&["--all"], &modules[..]].concat())?;
     SETTINGS.iter().try_for_each(|(name, value)| {
         let file = Path::new("/").join(sysctl(name));
         fs::write(&file, value).map_err(Error::file("write", file))
@@ -54,19 +60,14 @@ mod tests {
     fn only_differences_are_changes() {
         let root = tempfile::tempdir().unwrap();
         assert_eq!(changes(root.path()).len(), 5);
-        for folder in
-            ["sys/module/overlay", "sys/module/nf_conntrack", "proc/sys/net/ipv4", "proc/sys/net/bridge"]
-        {
+        for folder in ["sys/module/nf_conntrack", "proc/sys/net/ipv4", "proc/sys/net/bridge"] {
             fs::create_dir_all(root.path().join(folder)).unwrap();
         }
         fs::write(root.path().join("proc/sys/net/ipv4/ip_forward"), "0\n").unwrap();
         fs::write(root.path().join("proc/sys/net/bridge/bridge-nf-call-iptables"), "1\n").unwrap();
         assert_eq!(
             changes(root.path()),
-            [
-                "the kernel module br_netfilter will be loaded",
-                "the sysctl net.ipv4.ip_forward will be set to 1"
-            ]
+            ["the kernel module overlay will be loaded", "the sysctl net.ipv4.ip_forward will be set to 1"]
         );
     }
 }
