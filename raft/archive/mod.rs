@@ -52,6 +52,9 @@ pub(crate) struct Archiver {
     /// To the thread that waits for the archive's disk.
     jobs: mpsc::Sender<Job>,
     retained: Option<tokio::time::Instant>,
+    /// The latest time at which the others confirmed that everything was here. Later marks repeat it: a restore from a
+    /// new base reads no mark before that base.
+    confirmed: i64,
 }
 
 impl Archiver {
@@ -79,7 +82,7 @@ impl Archiver {
             return None;
         }
         let (config, node, metrics) = (config.clone(), node.clone(), metrics.clone());
-        Some(Self { config, node, log, metrics, folder, head, jobs, retained: None })
+        Some(Self { config, node, log, metrics, folder, head, jobs, retained: None, confirmed: 0 })
     }
 
     /// Writes what is new, again and again.
@@ -145,7 +148,10 @@ impl Archiver {
         let end = self.entries(at.index).await?;
         if end == Some(at.index) {
             // Nothing else was acknowledged before the others were asked.
-            let time = if confirmed { at.time.max(asked) } else { at.time };
+            if confirmed {
+                self.confirmed = asked;
+            }
+            let time = at.time.max(self.confirmed);
             self.keep(move |keeper| keeper.mark(Position { time, ..at })).await?;
             self.metrics.archived(Position { time, ..at });
         }

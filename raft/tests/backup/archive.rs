@@ -460,12 +460,13 @@ async fn old_files_are_removed_and_what_is_within_the_retention_is_restored() {
     }
     // Looked for when the member starts.
     cluster.stop(0).await;
+    let folder = folders(&archive).remove(0);
+    let first = files(&folder, "base-").into_iter().min_by_key(|base| revision_of(base)).unwrap();
     cluster.start(0);
     cluster.leader().await;
     let (last, keys) = read(&cluster, 0).await;
-    let folder = folders(&archive).remove(0);
     let begun = Instant::now();
-    while files(&folder, "base-").iter().any(|base| revision_of(base) < last / 5) {
+    while first.exists() {
         assert!(begun.elapsed() < PATIENCE, "old bases stay");
         tokio::time::sleep(Duration::from_millis(20)).await;
     }

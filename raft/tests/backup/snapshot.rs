@@ -116,6 +116,7 @@ async fn three_members_begin_with_what_was_saved() {
         cluster.start(number);
     }
     cluster.leader().await;
+    cluster.published().await;
 
     cluster.agree().await;
     for number in 0..3 {

@@ -115,7 +115,7 @@ impl Cluster {
 
     /// Waits until every member knows the names of all. A member that loses its data before it has published its name
     /// is taken for one that has not started yet, as in etcd.
-    async fn published(&self) {
+    pub(crate) async fn published(&self) {
         let deadline = Instant::now() + PATIENCE;
         for number in self.running() {
             let mut client = ClusterClient::new(self.channel(number));
