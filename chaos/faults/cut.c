@@ -12,6 +12,7 @@
 #include <stdio.h>
 #include <stdlib.h>
 #include <sys/ioctl.h>
+#include <unistd.h>
 
 // ext4's own, from linux/ext4.h, which few machines have.
 #define EXT4_IOC_SHUTDOWN _IOR('X', 125, uint32_t)
@@ -22,6 +23,19 @@ enum { MOST = 16 };
 static int failed(const char *what) {
     perror(what);
     return 1;
+}
+
+// Whether a process is stopped or gone. kill returns before that, and its threads run on until then.
+static int is_stopped(const char *pid) {
+    char name[64], state = 'T';
+    snprintf(name, sizeof name, "/proc/%s/stat", pid);
+    FILE *stat = fopen(name, "r");
+    if (!stat) {
+        return 1;
+    }
+    int found = fscanf(stat, "%*d (%*[^)]) %c", &state);
+    fclose(stat);
+    return found != 1 || state == 'T' || state == 'Z';
 }
 
 int main(int words, char **word) {
@@ -40,6 +54,11 @@ int main(int words, char **word) {
     for (int i = 0; i < count; i++) {
         if (kill(atoi(word[1 + 2 * i]), SIGSTOP) != 0) {
             return failed(word[1 + 2 * i]);
+        }
+    }
+    for (int i = 0; i < count; i++) {
+        for (int tries = 0; tries < 50000 && !is_stopped(word[1 + 2 * i]); tries++) {
+            usleep(100);
         }
     }
     for (int i = 0; i < count; i++) {

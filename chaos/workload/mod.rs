@@ -232,7 +232,12 @@ impl Workload {
         };
         let mut last = 0;
         for member in members.clone() {
-            let put = ask(member, Request::Put { key: "k0".into(), value: format!("last.{member}") }).await;
+            let request = |value| Request::Put { key: "k0".into(), value };
+            let mut put = ask(member, request(format!("last.{member}"))).await;
+            if put.answer.revision().is_none() {
+                // A leader whose disk is slow hands over without any fault, which loses a write that is being forwarded.
+                put = ask(member, request(format!("last.{member}.again"))).await;
+            }
             let Some(revision) = put.answer.revision() else {
                 let action = format!("write at member {member} after all faults");
                 return Err(Error::Api { action, source: format!("{:?}", put.answer).into() });
