@@ -22,7 +22,11 @@ pub(crate) fn close() -> Result<()> {
 
 /// The change that [`open`] makes, if it makes one.
 pub(crate) fn change() -> Option<String> {
-    (!additions(&listing()).is_empty()).then(|| {
+    announcement(&listing())
+}
+
+fn announcement(listing: &str) -> Option<String> {
+    (!additions(listing).is_empty()).then(|| {
         format!(
             "iptables drops forwarded packets, so those from and to pods ({POD_NETWORK}) will be accepted at the end of its \
              chain FORWARD, until trireme reset"
@@ -100,6 +104,13 @@ mod tests {
         check(&[DROP, "-A FORWARD -j DOCKER-USER"], &[FROM, TO]);
         check(&[DROP, &FROM.replace("trireme", "\"trireme\"")], &[TO]);
         check(&[DROP, FROM, TO], &[]);
+    }
+
+    #[test]
+    fn rules_are_announced_before_they_are_added() {
+        assert!(announcement(DROP).unwrap().contains("will be accepted"));
+        assert_eq!(announcement("-P FORWARD ACCEPT"), None);
+        assert_eq!(announcement(&[DROP, FROM, TO].join("\n")), None);
     }
 
     #[test]
