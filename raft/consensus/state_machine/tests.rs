@@ -165,7 +165,7 @@ async fn after_a_failed_write_nothing_is_written_and_errors_name_the_cause() {
     let cause = log.save_vote(&vote).await.unwrap_err();
     let later = log.save_vote(&vote).await.unwrap_err();
     assert_eq!(later.to_string(), format!("the log cannot be written: {cause}"));
-    // So many entries go to the writer's thread, and nobody waits for them.
+    // A batch of 20 entries is applied asynchronously, so `apply` returns before the write fails.
     let entries = (0..20).map(|index| Ok((entry(index, "k", "v"), None)));
     applier.apply(futures::stream::iter(entries)).await.unwrap();
     let later = applier.applied_state().await.unwrap_err();
