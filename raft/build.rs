@@ -1,6 +1,6 @@
-//! Compiles the wire-compatible subset of etcd's v3 API, and gRPC's health protocol, without `protoc`.
+//! Compiles the wire-compatible subset of etcd's v3 API, the Batch service and gRPC's health protocol, without `protoc`.
 
-const FILES: [&str; 4] = ["rpc.proto", "lock.proto", "election.proto", "health.proto"];
+const FILES: [&str; 5] = ["rpc.proto", "batch.proto", "lock.proto", "election.proto", "health.proto"];
 
 fn main() -> Result<(), Box<dyn std::error::Error>> {
     for file in FILES {

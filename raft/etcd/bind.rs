@@ -92,6 +92,7 @@ impl Service<http::Request<Incoming>> for Services {
 
     fn call(&self, request: http::Request<Incoming>) -> Self::Future {
         let member = self.0.clone();
+        let limit = member.config.flags.max_request_bytes + OVERHEAD;
         let service = request.uri().path().split('/').nth(1).unwrap_or_default();
         let answer = match service {
             "health" | "livez" | "metrics" | "readyz" | "version" => {
@@ -104,9 +105,11 @@ impl Service<http::Request<Incoming>> for Services {
                 std::future::ready(Ok(response)).boxed()
             }
             pb::kv_server::SERVICE_NAME => {
-                let limit = member.config.flags.max_request_bytes + OVERHEAD;
                 pb::kv_server::KvServer::from_arc(member).max_decoding_message_size(limit).call(request)
             }
+            pb::batch::batch_server::SERVICE_NAME => pb::batch::batch_server::BatchServer::from_arc(member)
+                .max_decoding_message_size(limit)
+                .call(request),
             pb::watch_server::SERVICE_NAME => pb::watch_server::WatchServer::from_arc(member).call(request),
             pb::lease_server::SERVICE_NAME => pb::lease_server::LeaseServer::from_arc(member).call(request),
             pb::cluster_server::SERVICE_NAME => {

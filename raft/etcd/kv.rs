@@ -52,6 +52,18 @@ impl Member {
         }
     }
 
+    /// Checks a transaction and has it done.
+    pub(super) async fn answer_txn(&self, request: pb::TxnRequest) -> Result<pb::TxnResponse, Status> {
+        let size = request.encoded_len();
+        let serializable = serializable(&request);
+        let txn = convert::txn(request, self.config.flags.max_txn_ops)?;
+        if convert::reads_only(&txn) {
+            return self.read_txn(txn, serializable).await;
+        }
+        self.check_size(size)?;
+        self.write_txn(txn).await
+    }
+
     /// A transaction that writes nothing is a read. What it compares and reads must be of one moment, so it goes
     /// through the log all the same when it has more than one read or comparison.
     async fn read_txn(&self, txn: Txn, serializable: bool) -> Result<pb::TxnResponse, Status> {
@@ -139,16 +151,7 @@ impl pb::kv_server::Kv for Member {
 
     async fn txn(&self, request: Request<pb::TxnRequest>) -> Result<Response<pb::TxnResponse>, Status> {
         self.require_leader(request.metadata())?;
-        let size = request.get_ref().encoded_len();
-        let serializable = serializable(request.get_ref());
-        let txn = convert::txn(request.into_inner(), self.config.flags.max_txn_ops)?;
-        let done = if convert::reads_only(&txn) {
-            self.read_txn(txn, serializable).await?
-        } else {
-            self.check_size(size)?;
-            self.write_txn(txn).await?
-        };
-        Ok(Response::new(done))
+        self.answer_txn(request.into_inner()).await.map(Response::new)
     }
 
     async fn compact(

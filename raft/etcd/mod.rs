@@ -6,6 +6,7 @@
 
 mod auth;
 mod authority;
+mod batch;
 pub(crate) mod bind;
 mod cluster;
 mod codec;

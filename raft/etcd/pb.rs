@@ -17,6 +17,34 @@ impl RangeResponse {
 // As the generated code of other packages calls this one.
 use super::pb as etcdserverpb;
 
+/// Compiled from `batch.proto`.
+pub mod batch {
+    use crate::etcd::pb::TxnResponse;
+    use tonic::Status;
+
+    tonic::include_proto!("triremepb");
+
+    /// Transactions in one call, at most.
+    pub const MOST_TXNS: usize = 32;
+
+    impl From<Result<TxnResponse, Status>> for TxnResult {
+        fn from(result: Result<TxnResponse, Status>) -> Self {
+            match result {
+                Ok(response) => Self { response: Some(response), ..Self::default() },
+                Err(status) => {
+                    Self { response: None, code: status.code().into(), message: status.message().into() }
+                }
+            }
+        }
+    }
+
+    impl From<TxnResult> for Result<TxnResponse, Status> {
+        fn from(TxnResult { response, code, message }: TxnResult) -> Self {
+            response.ok_or_else(|| Status::new(code.into(), message))
+        }
+    }
+}
+
 /// Compiled from `lock.proto`.
 pub mod lock {
     tonic::include_proto!("v3lockpb");

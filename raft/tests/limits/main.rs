@@ -3,7 +3,8 @@
 
 #![allow(clippy::unwrap_used, reason = "a test may panic")]
 
-#[path = "../../chaos/members/port.rs"]
+mod batch;
+#[path = "../../../chaos/members/port.rs"]
 mod port;
 
 use clap::Parser;
