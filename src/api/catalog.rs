@@ -14,6 +14,7 @@ mod batch;
 mod core;
 mod custom;
 mod extension;
+mod index;
 mod names;
 mod networking;
 mod node;
@@ -21,8 +22,9 @@ mod storage;
 mod verbs;
 
 pub use custom::{Family, Scaling};
+use index::Index;
 use names::api_version;
-pub use names::{GroupKind, GroupResource, GroupVersionKind};
+pub use names::{GroupKind, GroupResource, GroupVersionKind, is_same_group};
 pub use verbs::Verbs;
 
 /// A subresource, as a const row.
@@ -325,8 +327,12 @@ impl Resource {
 
     /// Whether objects are stored as this kind in this version.
     pub fn is_storage(&self) -> bool {
-        let stored = &self.storage;
-        (&self.group, &self.version, &self.kind) == (&stored.group, &stored.version, &stored.kind)
+        self.is_kind(&self.storage.group, &self.storage.version, &self.storage.kind)
+    }
+
+    /// Whether this is that kind in that version.
+    pub fn is_kind(&self, group: &str, version: &str, kind: &str) -> bool {
+        self.kind == kind && self.version == version && is_same_group(&self.group, group)
     }
 
     /// The subresource of this name.
@@ -391,10 +397,8 @@ impl From<&Col> for Column {
 #[derive(Clone, Debug, Default)]
 pub struct Catalog {
     resources: Arc<Vec<Arc<Resource>>>,
-    /// Positions in `resources`, sorted by group and plural.
-    by_plural: Arc<Vec<usize>>,
-    /// Positions in `resources`, sorted by group, version and kind.
-    by_kind: Arc<Vec<usize>>,
+    by_plural: Arc<Index>,
+    by_kind: Arc<Index>,
 }
 
 impl Catalog {
@@ -412,10 +416,8 @@ impl Catalog {
 
     /// A catalog of these resources, in this order.
     pub fn new(resources: Vec<Arc<Resource>>) -> Self {
-        let mut by_plural: Vec<_> = (0..resources.len()).collect();
-        let mut by_kind = by_plural.clone();
-        by_plural.sort_by(|a, b| plural_key(&resources[*a]).cmp(&plural_key(&resources[*b])));
-        by_kind.sort_by(|a, b| kind_key(&resources[*a]).cmp(&kind_key(&resources[*b])));
+        let (by_plural, by_kind) =
+            (Index::new(&resources, |r| &r.plural), Index::new(&resources, |r| &r.kind));
         Self { resources: Arc::new(resources), by_plural: Arc::new(by_plural), by_kind: Arc::new(by_kind) }
     }
 
@@ -439,18 +441,12 @@ impl Catalog {
 
     /// The resource of a kind.
     pub fn by_kind(&self, gvk: &GroupVersionKind) -> Option<&Arc<Resource>> {
-        let wanted = (gvk.group.as_str(), gvk.version.as_str(), gvk.kind.as_str());
-        let found = self.by_kind.binary_search_by(|i| kind_key(&self.resources[*i]).cmp(&wanted)).ok()?;
-        self.resources.get(self.by_kind[found])
+        self.by_kind.get(&gvk.group, &gvk.kind).iter().find(|r| r.version == gvk.version)
     }
 
     /// A resource in all its versions, the preferred one first.
     pub fn versions(&self, group: &str, plural: &str) -> impl Iterator<Item = &Arc<Resource>> {
-        let key = |i: &usize| plural_key(&self.resources[*i]);
-        let first = self.by_plural.partition_point(|i| key(i) < (group, plural));
-        let found = &self.by_plural[first..];
-        let count = found.iter().take_while(|i| key(i) == (group, plural)).count();
-        found[..count].iter().map(|i| &self.resources[*i])
+        self.by_plural.get(group, plural).iter()
     }
 
     /// The resource of a group in the version that its group prefers.
@@ -478,14 +474,6 @@ impl Catalog {
         }
         seen
     }
-}
-
-fn plural_key(r: &Resource) -> (&str, &str) {
-    (&r.group, &r.plural)
-}
-
-fn kind_key(r: &Resource) -> (&str, &str, &str) {
-    (&r.group, &r.version, &r.kind)
 }
 
 fn resources(groups: &'static [&[GroupRows]]) -> impl Iterator<Item = Arc<Resource>> {

@@ -24,20 +24,20 @@ impl Path {
     pub fn child(&self, field: &str) -> Self {
         match self.0.as_str() {
             "" => Self(field.to_owned()),
-            path => Self(format!("{path}.{field}")),
+            path => Self([path, ".", field].concat()),
         }
     }
 
     /// An item of the list at this path.
     #[must_use]
     pub fn index(&self, index: usize) -> Self {
-        Self(format!("{}[{index}]", self.0))
+        self.key(itoa::Buffer::new().format(index))
     }
 
     /// An entry of the map at this path.
     #[must_use]
     pub fn key(&self, key: &str) -> Self {
-        Self(format!("{}[{key}]", self.0))
+        Self([&self.0, "[", key, "]"].concat())
     }
 
     /// The path as text.

@@ -1,6 +1,10 @@
 //! Which fields of which kind a field selector may name, and what their values are.
 
-use crate::{Object, Resource, Result, Status, outline::Outline, selector::FieldSelector};
+use std::borrow::Cow;
+
+use crate::{
+    Object, Resource, Result, Status, catalog::is_same_group, outline::Outline, selector::FieldSelector,
+};
 
 /// One field: its name in selectors, where it is, and what an absent value reads as.
 struct Field(&'static str, &'static str, &'static str);
@@ -76,24 +80,28 @@ fn fields_of(resource: &Resource) -> &'static [Field] {
     if resource.custom {
         return &[];
     }
-    let row = TABLE.iter().find(|(group, plural, _)| *group == resource.group && *plural == resource.plural);
+    let row = TABLE
+        .iter()
+        .find(|(group, plural, _)| *plural == resource.plural && is_same_group(group, &resource.group));
     row.map_or(&[], |(_, _, fields)| fields)
 }
 
 /// The fields by which this object can be selected, with their values.
-pub fn selectable(resource: &Resource, object: &Object) -> Vec<(String, String)> {
-    let mut values = vec![("metadata.name".to_owned(), object.name().to_owned())];
+pub fn selectable<'a>(resource: &'a Resource, object: &'a Object) -> Vec<(&'a str, Cow<'a, str>)> {
+    let fields = fields_of(resource);
+    let mut values = Vec::with_capacity(2 + fields.len());
+    values.push(("metadata.name", object.name().into()));
     if resource.namespaced {
-        values.push(("metadata.namespace".to_owned(), object.namespace().to_owned()));
+        values.push(("metadata.namespace", object.namespace().into()));
     }
-    for Field(name, path, absent) in fields_of(resource) {
+    for Field(name, path, absent) in fields {
         let value = text(object, path).filter(|value| *path != SOURCE || !value.is_empty());
         let value = value.or_else(|| if *path == SOURCE { text(object, "reportingComponent") } else { None });
-        values.push(((*name).to_owned(), value.unwrap_or_else(|| (*absent).to_owned())));
+        values.push((*name, value.unwrap_or(Cow::Borrowed(absent))));
     }
     // An object is found by the selectors of every version.
     for path in resource.family.as_ref().map_or(&resource.selectable, |family| &family.selectable) {
-        values.push((path.clone(), text(object, path).unwrap_or_default()));
+        values.push((path.as_str(), text(object, path).unwrap_or_default()));
     }
     values
 }
@@ -108,11 +116,11 @@ pub fn outline(resource: &Resource) -> Outline {
     Outline::of(["kind", "apiVersion"].into_iter().chain(METADATA).chain(fields))
 }
 
-fn text(object: &Object, path: &str) -> Option<String> {
+fn text<'a>(object: &'a Object, path: &str) -> Option<Cow<'a, str>> {
     match object.get(path)? {
         serde_json::Value::Null => None,
-        serde_json::Value::String(s) => Some(s.clone()),
-        other => Some(other.to_string()),
+        serde_json::Value::String(s) => Some(s.into()),
+        other => Some(other.to_string().into()),
     }
 }
 
@@ -173,7 +181,7 @@ mod tests {
             let stored = if group == "events.k8s.io" { resource("", plural) } else { requested.clone() };
             let selector = selector(&requested, &stored, text).unwrap();
             let fields: std::collections::HashMap<_, _> = selectable(&stored, &object).into_iter().collect();
-            assert_eq!(selector.matches(|name| fields[name].as_str()), expect, "{text}");
+            assert_eq!(selector.matches(|name| &fields[name]), expect, "{text}");
         };
         let pod = json!({"metadata": {"name": "a", "namespace": "n"}, "spec": {"nodeName": "w1"},
             "status": {"phase": "Running"}});

@@ -66,9 +66,17 @@ impl Object {
     }
 
     /// How this object's JSON begins: `{"kind":"Pod","apiVersion":"v1",`, where anything follows.
-    pub fn opening(&self) -> String {
-        let types = TYPES.iter().filter_map(|name| Some((name, self.0.get(*name)?)));
-        types.fold("{".to_owned(), |text, (name, value)| format!("{text}\"{name}\":{value},"))
+    pub fn opening(&self) -> Vec<u8> {
+        let mut text = Vec::with_capacity(64);
+        text.push(b'{');
+        for (name, value) in TYPES.iter().filter_map(|name| Some((name, self.0.get(*name)?))) {
+            for part in ["\"", name, "\":"] {
+                text.extend_from_slice(part.as_bytes());
+            }
+            serde_json::to_writer(&mut text, value).expect("a JSON tree with string keys always serialises");
+            text.push(b',');
+        }
+        text
     }
 
     /// `apiVersion`, or "" when absent.
@@ -148,8 +156,7 @@ impl Object {
 
     /// Sets one annotation.
     pub fn set_annotation(&mut self, key: &str, value: &str) {
-        let slot = self.metadata_mut().entry("annotations").or_insert(Value::Null);
-        as_map(slot).insert(key.into(), value.into());
+        map_in(self.metadata_mut(), "annotations").insert(key.into(), value.into());
     }
 
     /// `metadata.finalizers`, in order.
@@ -170,7 +177,7 @@ impl Object {
 
     /// `metadata` for writing; made when it is absent.
     pub fn metadata_mut(&mut self) -> &mut Map<String, Value> {
-        as_map(self.0.entry("metadata").or_insert(Value::Null))
+        map_in(&mut self.0, "metadata")
     }
 
     /// Sets `metadata.FIELD`.
@@ -203,22 +210,20 @@ impl Object {
 
     /// The value at a dotted path (`spec.nodeName`). List items are not addressed: take the list.
     pub fn get(&self, path: &str) -> Option<&Value> {
-        let mut parts = path.split('.');
-        let mut at = self.0.get(parts.next()?)?;
-        for part in parts {
-            at = at.as_object()?.get(part)?;
+        let (mut map, mut path) = (&self.0, path);
+        while let Some((field, rest)) = first_field(path) {
+            (map, path) = (map.get(field)?.as_object()?, rest);
         }
-        Some(at)
+        map.get(path)
     }
 
     /// The value at a dotted path, for writing.
     pub fn get_mut(&mut self, path: &str) -> Option<&mut Value> {
-        let mut parts = path.split('.');
-        let mut at = self.0.get_mut(parts.next()?)?;
-        for part in parts {
-            at = at.as_object_mut()?.get_mut(part)?;
+        let (mut map, mut path) = (&mut self.0, path);
+        while let Some((field, rest)) = first_field(path) {
+            (map, path) = (map.get_mut(field)?.as_object_mut()?, rest);
         }
-        Some(at)
+        map.get_mut(path)
     }
 
     /// The string at a dotted path, "" when absent.
@@ -248,12 +253,19 @@ impl Object {
 
     /// Sets the value at a dotted path; objects on the way are made, anything else on the way is replaced.
     pub fn set(&mut self, path: &str, value: impl Into<Value>) {
-        let (parents, last) = path.rsplit_once('.').unwrap_or(("", path));
-        let mut map = &mut self.0;
-        for part in parents.split('.').filter(|p| !p.is_empty()) {
-            map = as_map(map.entry(part).or_insert(Value::Null));
+        let (mut map, mut path) = (&mut self.0, path);
+        while let Some((field, rest)) = first_field(path) {
+            (map, path) = (if field.is_empty() { map } else { map_in(map, field) }, rest);
         }
-        map.insert(last.into(), value.into());
+        map.insert(path.into(), value.into());
+    }
+
+    /// Adds an item to the list at a dotted path; anything else there is replaced by a list.
+    pub fn push(&mut self, path: &str, item: Value) {
+        match self.get_mut(path) {
+            Some(Value::Array(items)) => items.push(item),
+            _ => self.set(path, vec![item]),
+        }
     }
 
     /// Removes and returns the value at a dotted path.
@@ -317,12 +329,19 @@ pub(crate) fn malformed(error: &serde_json::Error) -> Status {
     Status::bad_request(format!("couldn't get version/kind; json parse error: {why}"))
 }
 
-/// The map in a slot; whatever else was there is replaced by an empty one.
-fn as_map(slot: &mut Value) -> &mut Map<String, Value> {
-    if !slot.is_object() {
-        *slot = Value::Object(Map::new());
+/// The first field of a dotted path, and the rest; `None` for a path of one field. `split_once` takes several times as long
+/// for such short texts, and a write follows hundreds of paths.
+pub fn first_field(path: &str) -> Option<(&str, &str)> {
+    let dot = path.bytes().position(|byte| byte == b'.')?;
+    Some((&path[..dot], &path[dot + 1..]))
+}
+
+/// The map in a field; whatever else was there is replaced by an empty one.
+fn map_in<'m>(map: &'m mut Map<String, Value>, field: &str) -> &'m mut Map<String, Value> {
+    if !map.get(field).is_some_and(Value::is_object) {
+        map.insert(field.into(), Map::new().into());
     }
-    slot.as_object_mut().expect("it was made an object above")
+    map.get_mut(field).and_then(Value::as_object_mut).expect("it was made an object above")
 }
 
 #[cfg(test)]
@@ -352,7 +371,7 @@ mod tests {
             r#"{"kind":"ConfigMap","apiVersion":"v1","data":{"apiVersion":"a","kind":"b"},"metadata":{}}"#;
         let object = Object::from_slice(text.as_bytes()).unwrap();
         assert_eq!(object.to_bytes(), text);
-        assert_eq!(object.opening(), r#"{"kind":"ConfigMap","apiVersion":"v1","#);
-        assert_eq!(Object::default().opening(), "{");
+        assert_eq!(object.opening(), br#"{"kind":"ConfigMap","apiVersion":"v1","#);
+        assert_eq!(Object::default().opening(), b"{");
     }
 }

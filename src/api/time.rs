@@ -3,6 +3,7 @@
 
 use jiff::{
     Timestamp,
+    fmt::temporal::DateTimePrinter,
     tz::{self, TimeZone, TimeZoneDatabase},
 };
 
@@ -13,12 +14,12 @@ pub fn now() -> Timestamp {
 
 /// `2026-11-23T18:30:00Z`.
 pub fn format(at: Timestamp) -> String {
-    at.strftime("%Y-%m-%dT%H:%M:%SZ").to_string()
+    DateTimePrinter::new().precision(Some(0)).timestamp_to_string(&at)
 }
 
 /// `2026-11-23T18:30:00.000000Z`.
 pub fn format_micro(at: Timestamp) -> String {
-    at.strftime("%Y-%m-%dT%H:%M:%S.%6fZ").to_string()
+    DateTimePrinter::new().precision(Some(6)).timestamp_to_string(&at)
 }
 
 /// Now as [`format()`] writes it.

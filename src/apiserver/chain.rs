@@ -28,7 +28,11 @@ use crate::{
     verbs,
 };
 use api::status::Status;
-use axum::{Router, extract::Request, response::Response};
+use axum::{
+    extract::Request,
+    response::Response,
+    routing::{MethodRouter, any},
+};
 use futures::{FutureExt, future::BoxFuture};
 use http::{HeaderName, HeaderValue};
 use std::{
@@ -55,12 +59,12 @@ struct InFlight {
 }
 
 /// Everything the server serves, behind the chain.
-pub(crate) fn router(server: Arc<Server>) -> Router {
+pub(crate) fn router(server: Arc<Server>) -> MethodRouter {
     let flight = Arc::new(InFlight::default());
     let serve = move |request: Request| -> BoxFuture<'static, Response> {
         Box::pin(guarded(server.clone(), flight.clone(), request))
     };
-    Router::new().fallback(serve)
+    any(serve)
 }
 
 async fn guarded(server: Arc<Server>, flight: Arc<InFlight>, mut request: Request) -> Response {
@@ -116,7 +120,8 @@ fn message(panic: &(dyn Any + Send)) -> &str {
 fn audit_id(request: &Request) -> HeaderValue {
     let given = request.headers().get(AUDIT_ID).filter(|v| !v.is_empty() && v.len() <= 64).cloned();
     given.unwrap_or_else(|| {
-        HeaderValue::from_str(&uuid::Uuid::new_v4().to_string()).unwrap_or(HeaderValue::from_static("0"))
+        let id = uuid::Uuid::new_v4().hyphenated();
+        HeaderValue::from_str(id.encode_lower(&mut uuid::Uuid::encode_buffer())).expect("a UUID is ASCII")
     })
 }
 
@@ -133,11 +138,14 @@ async fn handle(
     let user = user.inspect_err(|_| info.trail.unauthenticated(&info, &parts))?;
     authenticator.forget_credentials(&mut parts.headers);
     info.trail.received(&user, &info, &parts).await?;
-    let user = Arc::new(impersonate::user(&server, user, &info, &parts.headers).await?);
+    let user = match impersonate::is_asked(&parts.headers) {
+        true => Box::pin(impersonate::user(&server, user, &info, &parts.headers)).await?,
+        false => user,
+    };
     let request = Request::from_parts(parts, body);
     if long_running(&info) {
         authz::authorize(&server, &user, &info).await?;
-        return dispatch::dispatch(server, user, info, request).await;
+        return Box::pin(dispatch::dispatch(server, user, info, request)).await;
     }
     let (ids, slot) = requests::waiting(flight.enter(&server, &info, &user)).await;
     let served = async {

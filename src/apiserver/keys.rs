@@ -12,17 +12,17 @@ pub(crate) fn stored(catalog: &Catalog) -> Vec<Arc<Resource>> {
 
 /// The part of an object's key behind the resource prefix.
 pub(crate) fn suffix(r: &Resource, namespace: &str, name: &str) -> String {
-    if r.namespaced { format!("{namespace}/{name}") } else { name.to_string() }
+    if r.namespaced { [namespace, "/", name].concat() } else { name.to_string() }
 }
 
 /// The part of the key behind the resource prefix that all objects of a namespace share; empty for all.
 pub(crate) fn namespace_prefix(r: &Resource, namespace: &str) -> String {
-    if r.namespaced && !namespace.is_empty() { format!("{namespace}/") } else { String::new() }
+    if r.namespaced && !namespace.is_empty() { [namespace, "/"].concat() } else { String::new() }
 }
 
 /// The key below which all objects of a resource lie.
 pub(crate) fn root(config: &Config, r: &Resource) -> String {
-    format!("{}/{}/", config.prefix, r.prefix.trim_matches('/'))
+    [&config.prefix, "/", r.prefix.trim_matches('/'), "/"].concat()
 }
 
 /// An object's key.

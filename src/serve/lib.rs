@@ -18,7 +18,7 @@ mod tls;
 mod unverified;
 pub mod version;
 
-pub use listen::{Ending, http, https};
+pub use listen::{Ending, Routes, http, https};
 pub use peer::{Identity, Peer};
 pub use status::{Status, Tokens};
 pub use tls::{ServerTls, Tls};

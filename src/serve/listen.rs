@@ -2,13 +2,13 @@
 //! ended or the grace period is over.
 
 use crate::{Error, Peer, Tls, gather::gathering};
-use axum::{Router, body::Body};
+use axum::{Router, body::Body, extract::Request, response::Response};
 use hyper::body::Incoming;
 use hyper_util::{
     rt::{TokioExecutor, TokioIo, TokioTimer},
     server::conn::auto,
 };
-use std::{net::SocketAddr, sync::Arc, time::Duration};
+use std::{convert::Infallible, net::SocketAddr, sync::Arc, time::Duration};
 use tokio::{
     io::{AsyncRead, AsyncWrite},
     net::{TcpListener, TcpStream},
@@ -26,6 +26,21 @@ const KEEP_ALIVE: (Duration, Duration) = (Duration::from_secs(30), Duration::fro
 
 /// Time for its first request that a connection has which comes while a server is closing.
 const FIRST_REQUEST: Duration = Duration::from_millis(250);
+
+/// What answers requests: a [`Router`], or a handler that needs none.
+pub trait Routes:
+    Service<Request, Response = Response, Error = Infallible, Future: Send> + Clone + Send + Sync + 'static
+{
+}
+
+impl<S> Routes for S where
+    S: Service<Request, Response = Response, Error = Infallible, Future: Send>
+        + Clone
+        + Send
+        + Sync
+        + 'static
+{
+}
 
 /// How a server ends. With one token for both, it does so at once.
 #[derive(Clone, Debug)]
@@ -46,7 +61,7 @@ impl From<CancellationToken> for Ending {
 pub async fn https(
     listener: TcpListener,
     tls: Arc<Tls>,
-    router: Router,
+    router: impl Routes,
     ending: impl Into<Ending>,
     grace: Duration,
 ) -> Result<(), Error> {
@@ -123,7 +138,7 @@ where
     Ok(())
 }
 
-async fn connection<S>(stream: S, peer: Peer, router: Router, closing: CancellationToken)
+async fn connection<S>(stream: S, peer: Peer, router: impl Routes, closing: CancellationToken)
 where
     S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
 {

@@ -10,7 +10,7 @@ pub struct Peer {
     /// Its address as this host sees it.
     pub address: SocketAddr,
     /// The verified client certificate chain, leaf first; empty when none was presented.
-    pub certificates: Vec<CertificateDer<'static>>,
+    pub certificates: Arc<[CertificateDer<'static>]>,
     identity: Option<Arc<Identity>>,
 }
 
@@ -30,7 +30,7 @@ impl Peer {
     #[must_use]
     pub fn new(address: SocketAddr, certificates: Vec<CertificateDer<'static>>) -> Self {
         let identity = certificates.first().and_then(subject).map(Arc::new);
-        Self { address, certificates, identity }
+        Self { address, certificates: certificates.into(), identity }
     }
 
     /// The subject of the verified leaf certificate, if one was presented.

@@ -88,3 +88,9 @@ fn dotted(f: &mut fmt::Formatter<'_>, name: &str, group: &str) -> fmt::Result {
 pub(super) fn api_version(group: &str, version: &str) -> String {
     if group.is_empty() { version.to_owned() } else { format!("{group}/{version}") }
 }
+
+/// Whether two names of groups are equal. The core group's is empty, and `==` has glibc compare the no bytes at a dangling
+/// address, which takes some hundred cycles with AVX-512.
+pub fn is_same_group(one: &str, other: &str) -> bool {
+    one.len() == other.len() && one.bytes().eq(other.bytes())
+}

@@ -81,9 +81,9 @@ fn read(entry: &Value, fields: impl Fn(&Value) -> Option<Fields>) -> Option<Entr
 
 /// The list in Kubernetes' order: Apply before Update, then by time.
 pub(super) fn write(mut entries: Vec<Entry>) -> Value {
-    let order = |entry: &Entry| (entry.owner.operation, entry.time.clone(), entry.owner.clone());
     entries.retain(|entry| !entry.fields.is_empty());
-    entries.sort_by_cached_key(order);
+    entries
+        .sort_by(|a, b| (a.owner.operation, &a.time, &a.owner).cmp(&(b.owner.operation, &b.time, &b.owner)));
     entries.into_iter().map(one).collect()
 }
 

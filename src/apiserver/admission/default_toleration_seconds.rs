@@ -27,13 +27,11 @@ impl Plugin for DefaultTolerationSeconds {
 }
 
 fn tolerate(pod: &mut Object, key: &str, seconds: i64) {
-    let mut tolerations = pod.list_at("spec.tolerations").to_vec();
-    if tolerations.iter().any(|toleration| covers(toleration, key)) {
-        return;
+    if !pod.list_at("spec.tolerations").iter().any(|toleration| covers(toleration, key)) {
+        let toleration =
+            json!({"key": key, "operator": "Exists", "effect": "NoExecute", "tolerationSeconds": seconds});
+        pod.push("spec.tolerations", toleration);
     }
-    tolerations
-        .push(json!({"key": key, "operator": "Exists", "effect": "NoExecute", "tolerationSeconds": seconds}));
-    pod.set("spec.tolerations", tolerations);
 }
 
 fn covers(toleration: &Value, key: &str) -> bool {

@@ -73,7 +73,7 @@ impl Review<'_> {
 
     /// Whether the write is to this resource or a subresource of it.
     fn is_any(&self, group: &str, plural: &str) -> bool {
-        self.scope.resource.group == group && self.scope.resource.plural == plural
+        self.scope.resource.plural == plural && api::catalog::is_same_group(&self.scope.resource.group, group)
     }
 
     /// The name of the object, also where the request has none.

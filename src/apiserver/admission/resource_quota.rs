@@ -32,8 +32,8 @@ pub(crate) async fn turn(
     resource: &Resource,
     namespace: &str,
 ) -> Option<MutexGuard<'static, ()>> {
-    let resource = resource.group_resource().to_string();
     let counts = |quota: &Arc<Object>| {
+        let resource = resource.group_resource().to_string();
         quota.map_at("spec.hard").into_iter().flatten().any(|(name, _)| counted(name) == resource)
     };
     if namespace.is_empty() || !quotas(server, namespace).iter().any(counts) {

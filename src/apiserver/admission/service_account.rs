@@ -125,9 +125,7 @@ fn mount_token(pod: &mut Object, fresh_name: &str) {
         }
     }
     if mounted && existing.is_none() {
-        let mut volumes = pod.list_at("spec.volumes").to_vec();
-        volumes.push(token_volume(&name));
-        pod.set("spec.volumes", volumes);
+        pod.push("spec.volumes", token_volume(&name));
     }
 }
 

@@ -14,7 +14,7 @@ use jiff::Timestamp;
 use sha2::{Digest, Sha256};
 
 use super::keys::{Claims, Keys, Lasting, Ref, Token, check_claims};
-use super::{Accepted, UserInfo, account_groups, account_user};
+use super::{Accepted, UserInfo, account_groups, split_account};
 use crate::server::Server;
 
 /// How long a verified signature is remembered.
@@ -24,14 +24,20 @@ const KEPT: usize = 8192;
 /// An object that is being deleted still counts for so many seconds, so that a pod can finish its work.
 const DELETION_LEEWAY: i64 = 60;
 
-/// Tokens by their digest, with the time of verification.
-type Verified = HashMap<[u8; 32], (Instant, Arc<Token>)>;
+/// A token whose signature is right.
+struct Verified {
+    at: Instant,
+    token: Token,
+    /// Who it stands for while it is good.
+    user: Arc<UserInfo>,
+}
 
 /// Checks service-account tokens.
 pub(crate) struct Accounts {
     keys: Arc<Keys>,
     issuers: Vec<String>,
-    verified: Mutex<Verified>,
+    /// By the digests of their texts.
+    verified: Mutex<HashMap<[u8; 32], Arc<Verified>>>,
 }
 
 impl Accounts {
@@ -53,14 +59,25 @@ impl Accounts {
     ) -> Result<Accepted, String> {
         let now = Timestamp::now();
         let verified = self.verified(token).ok_or("invalid bearer token")?;
-        let claims = match &*verified {
-            Token::Bound(claims) => claims,
-            Token::Lasting(lasting) => return self.lasting(server, token, lasting, audiences, now).await,
+        let audiences = match &verified.token {
+            Token::Bound(claims) => self.bound(server, claims, audiences, now).await?,
+            Token::Lasting(claims) => Box::pin(self.lasting(server, token, claims, audiences, now)).await?,
         };
+        Ok(Accepted { user: verified.user.clone(), audiences })
+    }
+
+    /// The audiences for which a token is good that is bound to its account, and perhaps to a pod, secret or node.
+    async fn bound(
+        &self,
+        server: &Server,
+        claims: &Claims,
+        audiences: &[String],
+        now: Timestamp,
+    ) -> Result<Vec<String>, String> {
         let audiences = check_claims(claims, &self.issuers, audiences, now.as_second())?;
         let private = &claims.kubernetes;
         let namespace = &private.namespace;
-        if claims.sub != account_user(namespace, &private.serviceaccount.name) {
+        if split_account(&claims.sub) != Some((namespace, &private.serviceaccount.name)) {
             return Err("token subject does not match its claims".into());
         }
         alive(server, "serviceaccounts", "service account", namespace, &private.serviceaccount, now).await?;
@@ -72,10 +89,10 @@ impl Accounts {
         } else if let Some(node) = &private.node {
             alive(server, "nodes", "node", "", node, now).await?;
         }
-        Ok(Accepted { user: user(claims), audiences })
+        Ok(audiences)
     }
 
-    /// The user of a token that lives in a Secret. It names no audience, which means the API server's.
+    /// The audiences for which a token is good that lives in a Secret. It names none, which means the API server's.
     async fn lasting(
         &self,
         server: &Server,
@@ -83,7 +100,7 @@ impl Accounts {
         claims: &Lasting,
         audiences: &[String],
         now: Timestamp,
-    ) -> Result<Accepted, String> {
+    ) -> Result<Vec<String>, String> {
         if !claims.is_consistent() {
             return Err("token subject does not match its claims".into());
         }
@@ -99,27 +116,24 @@ impl Accounts {
             return Err(format!("secret {namespace}/{} does not hold this token", claims.secret));
         }
         alive(server, "serviceaccounts", "service account", namespace, &account, now).await?;
-        let mut user = UserInfo::authenticated(claims.sub.clone(), account_groups(namespace));
-        user.uid = account.uid;
-        Ok(Accepted { user, audiences })
+        Ok(audiences)
     }
 
-    fn verified(&self, token: &str) -> Option<Arc<Token>> {
+    fn verified(&self, token: &str) -> Option<Arc<Verified>> {
         let key: [u8; 32] = Sha256::digest(token).into();
         let mut verified = self.verified.lock().unwrap_or_else(PoisonError::into_inner);
-        if let Some((at, claims)) = verified.get(&key)
-            && at.elapsed() < REMEMBERED
-        {
-            return Some(claims.clone());
+        if let Some(known) = verified.get(&key).filter(|known| known.at.elapsed() < REMEMBERED) {
+            return Some(known.clone());
         }
         drop(verified);
-        let claims = Arc::new(self.keys.verify(token)?);
+        let token = self.keys.verify(token)?;
+        let known = Arc::new(Verified { at: Instant::now(), user: user(&token).into(), token });
         verified = self.verified.lock().unwrap_or_else(PoisonError::into_inner);
         if verified.len() >= KEPT {
             verified.clear();
         }
-        verified.insert(key, (Instant::now(), claims.clone()));
-        Some(claims)
+        verified.insert(key, known.clone());
+        Some(known)
     }
 }
 
@@ -154,7 +168,7 @@ async fn alive(
     if cached.is_some_and(|object| is(&object, wanted, now)) {
         return Ok(());
     }
-    match server.get(&resource, namespace, &wanted.name).await {
+    match Box::pin(server.get(&resource, namespace, &wanted.name)).await {
         Ok(object) if is(&object, wanted, now) => Ok(()),
         _ => Err(format!("{what} {namespace}/{} has been deleted", wanted.name)),
     }
@@ -166,7 +180,17 @@ fn is(object: &Object, wanted: &Ref, now: Timestamp) -> bool {
     object.uid() == wanted.uid && !gone
 }
 
-fn user(claims: &Claims) -> UserInfo {
+fn user(token: &Token) -> UserInfo {
+    match token {
+        Token::Bound(claims) => bound_user(claims),
+        Token::Lasting(claims) => UserInfo {
+            uid: claims.uid.clone(),
+            ..UserInfo::authenticated(claims.sub.clone(), account_groups(&claims.namespace))
+        },
+    }
+}
+
+fn bound_user(claims: &Claims) -> UserInfo {
     let private = &claims.kubernetes;
     let account = &private.serviceaccount;
     let mut user = UserInfo::authenticated(claims.sub.clone(), account_groups(&private.namespace));
@@ -209,7 +233,7 @@ mod tests {
             },
             ..Claims::default()
         };
-        let user = user(&claims);
+        let user = bound_user(&claims);
         assert_eq!((user.name.as_str(), user.uid.as_str()), ("system:serviceaccount:a:sam", "u1"));
         assert_eq!(
             user.groups,

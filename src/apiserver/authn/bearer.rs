@@ -33,7 +33,7 @@ pub(crate) fn token(headers: &HeaderMap) -> Header<'_> {
     let (Some(value), None) = (values.next(), values.next()) else {
         return if headers.contains_key(AUTHORIZATION) { Header::Unusable } else { Header::Absent };
     };
-    let parsed = value.to_str().ok().and_then(|text| text.trim().split_once(' '));
+    let parsed = str::from_utf8(value.as_bytes()).ok().and_then(|text| text.trim_ascii().split_once(' '));
     match parsed {
         Some((scheme, token)) if scheme.eq_ignore_ascii_case("bearer") && is_token(token) => {
             Header::Token(token)
@@ -42,8 +42,9 @@ pub(crate) fn token(headers: &HeaderMap) -> Header<'_> {
     }
 }
 
+/// Whether a text is visible ASCII. A fold, unlike `all`, checks many bytes at once, and a token has a thousand.
 fn is_token(text: &str) -> bool {
-    !text.is_empty() && !text.contains(char::is_whitespace)
+    text.bytes().fold(!text.is_empty(), |is_token, byte| is_token & byte.is_ascii_graphic())
 }
 
 #[cfg(test)]

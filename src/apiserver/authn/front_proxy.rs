@@ -16,7 +16,7 @@ pub(crate) struct FrontProxy {
     headers: Headers,
 }
 
-/// Which headers carry what.
+/// Which headers carry what, in lower case.
 struct Headers {
     user: Vec<String>,
     groups: Vec<String>,
@@ -30,11 +30,11 @@ impl FrontProxy {
         Ok(Some(Self {
             ca: Ca::new(path)?,
             names: flags.requestheader_allowed_names.clone(),
-            headers: Headers {
-                user: flags.requestheader_username_headers.clone(),
-                groups: flags.requestheader_group_headers.clone(),
-                extra_prefixes: flags.requestheader_extra_headers_prefix.clone(),
-            },
+            headers: Headers::new([
+                &flags.requestheader_username_headers,
+                &flags.requestheader_group_headers,
+                &flags.requestheader_extra_headers_prefix,
+            ]),
         }))
     }
 
@@ -45,21 +45,19 @@ impl FrontProxy {
 
     /// The user named in the headers, if the peer is a front proxy.
     pub(crate) fn user(&self, peer: Option<&Peer>, headers: &HeaderMap) -> Option<UserInfo> {
-        let name = self.headers.first(headers, &self.headers.user)?;
         let peer = peer?;
         let common_name = &peer.identity()?.common_name;
+        let name = self.headers.first(headers, &self.headers.user)?;
         let believed = self.names.is_empty() || self.names.contains(common_name);
         (believed && self.ca.trusts(&peer.certificates)).then(|| self.headers.user(name, headers))
     }
-}
 
-impl FrontProxy {
     /// Removes the headers that a front proxy may set.
     pub(crate) fn strip(&self, headers: &mut HeaderMap) {
         let own = |name: &str| {
             let Headers { user, groups, extra_prefixes } = &self.headers;
-            user.iter().chain(groups).any(|own| own.eq_ignore_ascii_case(name))
-                || extra_prefixes.iter().any(|prefix| name.starts_with(&prefix.to_lowercase()))
+            user.iter().chain(groups).any(|own| own == name)
+                || extra_prefixes.iter().any(|prefix| name.starts_with(prefix))
         };
         let names: Vec<_> = headers.keys().filter(|name| own(name.as_str())).cloned().collect();
         for name in names {
@@ -69,6 +67,12 @@ impl FrontProxy {
 }
 
 impl Headers {
+    fn new(names: [&[String]; 3]) -> Self {
+        let [user, groups, extra_prefixes] =
+            names.map(|names| names.iter().map(|name| name.to_lowercase()).collect());
+        Self { user, groups, extra_prefixes }
+    }
+
     fn first(&self, headers: &HeaderMap, names: &[String]) -> Option<String> {
         names.iter().find_map(|name| values(headers, name).next())
     }
@@ -83,7 +87,7 @@ impl Headers {
     fn extra(&self, headers: &HeaderMap) -> BTreeMap<String, Vec<String>> {
         let mut extra: BTreeMap<String, Vec<String>> = BTreeMap::new();
         for name in headers.keys() {
-            let key = self.extra_prefixes.iter().find_map(|p| name.as_str().strip_prefix(&p.to_lowercase()));
+            let key = self.extra_prefixes.iter().find_map(|p| name.as_str().strip_prefix(p));
             if let Some(key) = key {
                 extra
                     .entry(decode(key, false).into_owned())
@@ -96,7 +100,7 @@ impl Headers {
 }
 
 fn values<'a>(headers: &'a HeaderMap, name: &str) -> impl Iterator<Item = String> + use<'a> {
-    let texts = headers.get_all(name.to_lowercase()).into_iter();
+    let texts = headers.get_all(name).into_iter();
     texts.filter_map(|value| value.to_str().ok()).filter(|text| !text.is_empty()).map(str::to_owned)
 }
 
@@ -106,11 +110,11 @@ mod tests {
 
     #[test]
     fn users_in_headers() {
-        let names = Headers {
-            user: vec!["X-Remote-User".into()],
-            groups: vec!["X-Remote-Group".into()],
-            extra_prefixes: vec!["X-Remote-Extra-".into()],
-        };
+        let names = Headers::new([
+            &["X-Remote-User".into()],
+            &["X-Remote-Group".into()],
+            &["X-Remote-Extra-".into()],
+        ]);
         let mut headers = HeaderMap::new();
         for (name, value) in [
             ("x-remote-user", "alice"),

@@ -57,7 +57,7 @@ pub enum Error {
 /// A bearer token that was accepted.
 #[derive(Clone, Debug)]
 pub(crate) struct Accepted {
-    pub(crate) user: UserInfo,
+    pub(crate) user: Arc<UserInfo>,
     /// The audiences it is good for, among those asked for.
     pub(crate) audiences: Vec<String>,
 }
@@ -109,13 +109,13 @@ impl Authenticator {
     }
 
     /// The user of a request, or 401.
-    pub(crate) async fn authenticate(&self, parts: &Parts) -> api::Result<UserInfo> {
+    pub(crate) async fn authenticate(&self, parts: &Parts) -> api::Result<Arc<UserInfo>> {
         let peer = parts.extensions.get::<Peer>();
         if let Some(user) = self.proxies.as_ref().and_then(|proxies| proxies.user(peer, &parts.headers)) {
-            return Ok(user);
+            return Ok(user.into());
         }
         if let Some(user) = peer.and_then(|peer| self.by_certificate(peer)) {
-            return Ok(user);
+            return Ok(user.into());
         }
         match bearer::token(&parts.headers) {
             bearer::Header::Token(token) => {
@@ -123,7 +123,7 @@ impl Authenticator {
                 accepted.map(|accepted| accepted.user).map_err(|_| Status::unauthorized())
             }
             bearer::Header::Absent if !has_certificate(peer) && self.may_be_anonymous(parts.uri.path()) => {
-                Ok(UserInfo::anonymous())
+                Ok(UserInfo::anonymous().into())
             }
             bearer::Header::Absent | bearer::Header::Unusable => Err(Status::unauthorized()),
         }
@@ -145,14 +145,16 @@ impl Authenticator {
             if !self.bootstrap_tokens {
                 return Err("bootstrap tokens are not enabled".into());
             }
-            let user = bootstrap::user(&server, token).await.ok_or("invalid bootstrap token")?;
+            let user =
+                Box::pin(bootstrap::user(&server, token)).await.ok_or("invalid bootstrap token")?.into();
             return Ok(Accepted { user, audiences: account::for_api_server(audiences, &self.audiences)? });
         }
         match self.issuers.user(token).await {
             None => self.tokens.user(&server, token, audiences).await,
-            Some(user) => {
-                Ok(Accepted { user: user?, audiences: account::for_api_server(audiences, &self.audiences)? })
-            }
+            Some(user) => Ok(Accepted {
+                user: user?.into(),
+                audiences: account::for_api_server(audiences, &self.audiences)?,
+            }),
         }
     }
 

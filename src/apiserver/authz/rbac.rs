@@ -104,7 +104,7 @@ impl Index {
         for grant in self.grants(user, ask.namespace) {
             match &grant.rules {
                 Some(rules) if rules.iter().any(|rule| rule.allows(ask)) => {
-                    return Verdict::allow(format!("RBAC: allowed by {}", grant.through));
+                    return Verdict::allow(["RBAC: allowed by ", &grant.through].concat());
                 }
                 Some(_) => {}
                 None => missing.push(grant.missing.clone()),

@@ -38,7 +38,7 @@ impl Rule {
         if !ask.is_resource {
             return any(&self.non_resource_urls, |url| url_matches(url, ask.path));
         }
-        any(&self.api_groups, |group| group == "*" || group == ask.group)
+        any(&self.api_groups, |group| group == "*" || api::catalog::is_same_group(group, ask.group))
             && any(&self.resources, |resource| resource_matches(resource, ask.resource, ask.subresource))
             && (self.resource_names.is_empty() || any(&self.resource_names, |name| name == ask.name))
     }

@@ -20,10 +20,10 @@ pub(super) async fn dispatch(
     request: Request,
 ) -> api::Result<Response> {
     if let Some(service) = aggregator::serving(&server, &info) {
-        return aggregator::forward(&server, &service, &user, request).await;
+        return Box::pin(aggregator::forward(&server, &service, &user, request)).await;
     }
     if !info.is_resource {
-        return own_path(&server, &info, request.headers()).await;
+        return Box::pin(own_path(&server, &info, request.headers())).await;
     }
     parameters(&info)?;
     let resource = server.catalog().find(&info.group, &info.version, &info.resource).cloned();
@@ -47,7 +47,7 @@ pub(super) async fn dispatch(
 /// from its field selector and is only compared.)
 fn parameters(info: &RequestInfo) -> api::Result<()> {
     // What is proxied may have any path, below the part that is ours.
-    if info.path.split("/proxy/").next().is_some_and(|own| own.contains("//")) {
+    if info.path.contains("//") && info.path.split("/proxy/").next().is_some_and(|own| own.contains("//")) {
         return Err(Status::not_found_path());
     }
     let name = if matches!(info.verb, "list" | "watch" | "deletecollection") { "" } else { &info.name };

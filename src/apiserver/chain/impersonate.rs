@@ -8,16 +8,22 @@ use crate::{
 };
 use api::status::Status;
 use http::HeaderMap;
+use std::sync::Arc;
 
 const EXTRA: &str = "impersonate-extra-";
+
+/// Whether a request has any header of impersonation.
+pub(super) fn is_asked(headers: &HeaderMap) -> bool {
+    headers.keys().any(|name| name.as_str().starts_with("impersonate-"))
+}
 
 /// The user a request acts as.
 pub(super) async fn user(
     server: &Server,
-    user: UserInfo,
+    user: Arc<UserInfo>,
     request: &RequestInfo,
     headers: &HeaderMap,
-) -> api::Result<UserInfo> {
+) -> api::Result<Arc<UserInfo>> {
     let all = |name: &str| -> Vec<String> {
         headers.get_all(name).iter().filter_map(|v| v.to_str().ok()).map(str::to_string).collect()
     };
@@ -50,7 +56,7 @@ pub(super) async fn user(
         other.mark_authenticated();
     }
     request.trail.impersonated(&other);
-    Ok(other)
+    Ok(other.into())
 }
 
 /// A service account's name brings its groups when none are named.

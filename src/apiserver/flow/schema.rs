@@ -107,11 +107,11 @@ impl Schema {
 
     pub(super) fn matches(&self, user: &UserInfo, info: &RequestInfo) -> bool {
         self.spec.rules.iter().any(|rule| {
-            let asks = match info.is_resource {
+            let asks = || match info.is_resource {
                 true => rule.resource_rules.iter().any(|rule| rule.matches(info)),
                 false => rule.non_resource_rules.iter().any(|rule| rule.matches(info)),
             };
-            asks && rule.subjects.iter().any(|subject| subject.is(user))
+            rule.subjects.iter().any(|subject| subject.is(user)) && asks()
         })
     }
 
@@ -130,11 +130,11 @@ impl Subject {
         let named = |wanted: &Reference, name: &str| wanted.name == "*" || wanted.name == name;
         self.user.as_ref().is_some_and(|wanted| named(wanted, &user.name))
             || self.group.as_ref().is_some_and(|wanted| user.groups.iter().any(|group| named(wanted, group)))
-            || self.service_account.as_ref().zip(split_account(&user.name)).is_some_and(
-                |(account, (namespace, name))| {
+            || self.service_account.as_ref().is_some_and(|account| {
+                split_account(&user.name).is_some_and(|(namespace, name)| {
                     account.namespace == namespace && (account.name == "*" || account.name == name)
-                },
-            )
+                })
+            })
     }
 }
 

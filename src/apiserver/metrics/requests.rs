@@ -11,8 +11,6 @@ use prometheus_client::{
 };
 use std::{
     cell::Cell,
-    collections::HashMap,
-    fmt::Write,
     sync::{PoisonError, RwLock},
     time::{Duration, Instant},
 };
@@ -57,7 +55,7 @@ pub(crate) struct Requests {
     durations: [Durations; 2],
     terminations: Family<Answered, Counter>,
     /// By the texts of their labels, so that a request needs no labels of its own.
-    series: RwLock<HashMap<String, Series>>,
+    series: RwLock<foldhash::HashMap<String, Series>>,
 }
 
 tokio::task_local! {
@@ -203,7 +201,7 @@ fn labels(verb: &str, info: &RequestInfo, known: bool, code: u16) -> String {
         text.push_str(label);
         text.push('\0');
     }
-    let _ = write!(text, "{code}");
+    text.push_str(itoa::Buffer::new().format(code));
     text
 }
 

@@ -4,7 +4,7 @@
 //! when it is absent; without the mark an absent parent has no defaults. The order of rows counts: a later row
 //! sees what an earlier one filled in.
 
-use api::Object;
+use api::{Object, object::first_field};
 use serde_json::{Map, Value};
 
 /// A path and its default as JSON.
@@ -33,11 +33,16 @@ pub(super) fn visit(object: &mut Object, path: &str, f: &mut dyn FnMut(&mut Map<
     visit_map(&mut object.0, path, f);
 }
 
-fn visit_map(map: &mut Map<String, Value>, path: &str, f: &mut dyn FnMut(&mut Map<String, Value>)) {
+/// As [`visit`], from a map.
+pub(super) fn visit_map(
+    map: &mut Map<String, Value>,
+    path: &str,
+    f: &mut dyn FnMut(&mut Map<String, Value>),
+) {
     if path.is_empty() {
         return f(map);
     }
-    let (step, rest) = path.split_once('.').unwrap_or((path, ""));
+    let (step, rest) = first_field(path).unwrap_or((path, ""));
     if let Some(list) = step.strip_suffix("[]") {
         let items = map.get_mut(list).and_then(Value::as_array_mut);
         items.into_iter().flatten().filter_map(Value::as_object_mut).for_each(|m| visit_map(m, rest, f));

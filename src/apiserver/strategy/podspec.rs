@@ -1,7 +1,7 @@
 //! What a pod is made of, wherever it stands, in a Pod or in a workload's template: the defaults. `podcheck` validates.
 
 use super::{
-    defaults::{Row, fill, fill_map, visit},
+    defaults::{Row, fill, fill_map, visit, visit_map},
     podcheck,
 };
 use api::{Object, resources::of_containers};
@@ -53,18 +53,21 @@ const PROBES: [&str; 3] = ["livenessProbe", "readinessProbe", "startupProbe"];
 
 /// Fills in a pod spec at `at` (`spec`, `spec.template.spec`, …).
 pub(super) fn default(object: &mut Object, at: &str) {
-    fill(object, at, SPEC);
-    visit(object, at, &mut default_accounts);
-    visit(object, &format!("{at}.volumes[]"), &mut |volume| {
+    visit(object, at, &mut default_spec);
+}
+
+fn default_spec(spec: &mut Json) {
+    fill_map(spec, SPEC);
+    default_accounts(spec);
+    visit_map(spec, "volumes[]", &mut |volume| {
         if volume.len() <= 1 {
             volume.insert("emptyDir".into(), json!({}));
         }
     });
-    visit(object, &format!("{at}.volumes[].image"), &mut |image| {
-        default_policy(image, "reference", "pullPolicy")
-    });
+    visit_map(spec, "volumes[].image", &mut |image| default_policy(image, "reference", "pullPolicy"));
     for list in podcheck::CONTAINERS {
-        visit(object, &format!("{at}.{list}[]"), &mut default_container);
+        let containers = spec.get_mut(list).and_then(Value::as_array_mut).into_iter().flatten();
+        containers.filter_map(Value::as_object_mut).for_each(default_container);
     }
 }
 
@@ -83,11 +86,10 @@ pub(super) fn default_pod(pod: &mut Object) {
     fill(pod, "spec", &[("enableServiceLinks", "true")]);
     let host_network = pod.bool_at("spec.hostNetwork");
     for list in ["spec.containers[]", "spec.initContainers[]"] {
-        visit(pod, &format!("{list}.resources"), &mut default_requests);
-        visit(pod, &format!("{list}.ports[]"), &mut |port| {
-            let unset = port.get("hostPort").is_none_or(|port| port.is_null() || *port == 0);
-            if let Some(number) = port.get("containerPort").cloned().filter(|_| host_network && unset) {
-                port.insert("hostPort".into(), number);
+        visit(pod, list, &mut |container| {
+            visit_map(container, "resources", &mut default_requests);
+            if host_network {
+                visit_map(container, "ports[]", &mut default_host_port);
             }
         });
     }
@@ -109,6 +111,14 @@ pub(super) fn default_pod(pod: &mut Object) {
             default_requests(resources);
         }
     });
+}
+
+/// A port on the host's network is the host's.
+fn default_host_port(port: &mut Json) {
+    let unset = port.get("hostPort").is_none_or(|port| port.is_null() || *port == 0);
+    if let Some(number) = port.get("containerPort").cloned().filter(|_| unset) {
+        port.insert("hostPort".into(), number);
+    }
 }
 
 /// `serviceAccount` is the old name of `serviceAccountName`: both are shown.

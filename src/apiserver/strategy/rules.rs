@@ -8,6 +8,7 @@ use api::{
     Object,
     field::{FieldError, Path},
     name,
+    object::first_field,
     quantity::Quantity,
 };
 use serde_json::{Map, Value};
@@ -127,15 +128,15 @@ impl Trail<'_> {
 }
 
 fn walk(map: &Json, path: &str, trail: &Trail<'_>, rule: &Rule, errors: &mut Vec<FieldError>) {
-    let (step, rest) = path.split_once('.').unwrap_or((path, ""));
-    let field = step.trim_end_matches("[]");
+    let (step, rest) = first_field(path).unwrap_or((path, ""));
+    let field = step.strip_suffix("[]").unwrap_or(step);
     let (value, at) = (map.get(field).filter(|value| !value.is_null()), Trail::Field(trail, field));
     let mut visit = |value: Option<&Value>, at: &Trail<'_>| match (rest, value) {
         ("", value) => rule.check(value, at, errors),
         (rest, Some(Value::Object(map))) => walk(map, rest, at, rule, errors),
         _ => {}
     };
-    match (field == step, value) {
+    match (field.len() == step.len(), value) {
         (true, value) => visit(value, &at),
         (false, Some(Value::Array(items))) => {
             items.iter().enumerate().for_each(|(i, item)| visit(Some(item), &Trail::Item(&at, i)));

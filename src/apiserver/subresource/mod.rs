@@ -82,7 +82,7 @@ pub(crate) fn handler(info: &RequestInfo, resource: &Resource) -> Option<Raw> {
         return (info.subresource == "scale").then_some(SCALE);
     }
     let fits = |row: &&Row| {
-        row.group == info.group && row.resource == info.resource && row.subresource == info.subresource
+        row.resource == info.resource && row.subresource == info.subresource && row.group == info.group
     };
     TABLES.iter().copied().flatten().find(fits).map(|row| row.handler)
 }

@@ -33,9 +33,9 @@ pub(crate) fn track(scope: &Scope<'_>, new: &mut Object, current: Option<&Object
 
 /// Updates managedFields in the version of the request, whose field names they contain.
 fn track_asked(scope: &Scope<'_>, new: &mut Object, current: Option<&Object>) -> api::Result<()> {
-    let (asked, version) = (scope.asked, scope.asked.group_version());
+    let (asked, stored, version) = (scope.asked, scope.resource, scope.asked.group_version());
     let writer = writer(scope, &version);
-    if asked.custom || asked.gvk() == scope.resource.gvk() {
+    if asked.custom || asked.is_kind(&stored.group, &stored.version, &stored.kind) {
         managed::update(asked.schema.as_deref(), current, new, &writer);
         return Ok(());
     }

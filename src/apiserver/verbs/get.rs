@@ -16,12 +16,7 @@ pub(super) async fn get(ctx: &Context) -> api::Result<Response> {
         );
     }
     if resource_metrics::is(&ctx.stored) {
-        // Nodes and pods have the names that their figures have.
-        let _ = cache.fresh().await;
-        let found = cache.get(&ctx.server.resource("", &ctx.stored.plural), &ctx.namespace, name);
-        let found = tunnel::usage(&ctx.server, &ctx.stored, found.as_slice()).await.pop();
-        let found = found.ok_or_else(|| resource_metrics::missing(&ctx.stored, &ctx.namespace, name))?;
-        return respond::object(ctx, http::StatusCode::OK, found);
+        return Box::pin(usage(ctx)).await;
     }
     let fresh = match ctx.info.query.get("resourceVersion") {
         None => cache.fresh().await.is_ok(),
@@ -35,11 +30,24 @@ pub(super) async fn get(ctx: &Context) -> api::Result<Response> {
     };
     let mut entry = cache.get(&ctx.stored, &ctx.namespace, name);
     if !fresh || entry.as_ref().is_some_and(|entry| entry.is_damaged()) {
-        let (object, _) = registry::read_store(&ctx.server, &ctx.stored, &ctx.namespace, name).await?;
+        let (object, _) =
+            Box::pin(registry::read_store(&ctx.server, &ctx.stored, &ctx.namespace, name)).await?;
         return respond::object(ctx, http::StatusCode::OK, object);
     }
     if ctx.resource.webhook().is_some() {
-        entry = conversion::entries(&ctx.server, &ctx.resource, entry.into_iter().collect()).await?.pop();
+        entry = Box::pin(conversion::entries(&ctx.server, &ctx.resource, entry.into_iter().collect()))
+            .await?
+            .pop();
     }
     respond::bytes(ctx, entry.ok_or_else(missing)?.to_bytes())
+}
+
+/// An object of metrics.k8s.io, which has the name of its node or pod.
+async fn usage(ctx: &Context) -> api::Result<Response> {
+    let (cache, name) = (ctx.server.cache(), ctx.info.name.as_str());
+    let _ = cache.fresh().await;
+    let found = cache.get(&ctx.server.resource("", &ctx.stored.plural), &ctx.namespace, name);
+    let found = tunnel::usage(&ctx.server, &ctx.stored, found.as_slice()).await.pop();
+    let found = found.ok_or_else(|| resource_metrics::missing(&ctx.stored, &ctx.namespace, name))?;
+    respond::object(ctx, http::StatusCode::OK, found)
 }

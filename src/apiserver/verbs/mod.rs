@@ -59,13 +59,14 @@ pub(crate) async fn serve(
 async fn dispatch(ctx: &Context, bytes: Bytes) -> api::Result<Response> {
     match ctx.info.verb {
         "get" => get::get(ctx).await,
-        "list" => list::list(ctx).await,
-        "watch" => watch::watch(ctx).await,
-        "create" => create::create(ctx, bytes).await,
-        "update" => update::update(ctx, bytes).await,
-        "patch" => patch::patch(ctx, bytes).await,
-        "delete" => delete::delete(ctx, bytes).await,
-        "deletecollection" => deletecollection::deletecollection(ctx, bytes).await,
+        // Boxed: every request would have, and copy, a future as large as the largest of these.
+        "list" => Box::pin(list::list(ctx)).await,
+        "watch" => Box::pin(watch::watch(ctx)).await,
+        "create" => Box::pin(create::create(ctx, bytes)).await,
+        "update" => Box::pin(update::update(ctx, bytes)).await,
+        "patch" => Box::pin(patch::patch(ctx, bytes)).await,
+        "delete" => Box::pin(delete::delete(ctx, bytes)).await,
+        "deletecollection" => Box::pin(deletecollection::deletecollection(ctx, bytes)).await,
         other => Err(Status::method_not_supported(&ctx.resource.group_resource(), other)),
     }
 }
@@ -91,7 +92,7 @@ fn convert(mut object: Object, from: &Resource, to: &Resource) -> api::Result<Ob
         }
         return Ok(object);
     }
-    if from.gvk() == to.gvk() {
+    if from.is_kind(&to.group, &to.version, &to.kind) {
         return Ok(object);
     }
     let mut object = api::convert::convert(&object, &from.gvk(), &to.gvk())?;

@@ -222,11 +222,12 @@ impl Target<'_> {
 
     /// One transaction on the object's key; when it did not succeed, with what the key holds.
     async fn commit(&self, revision: u64, op: Op, extra: Extra) -> api::Result<(Done, Option<KeyValue>)> {
-        let mut compare = vec![Compare::ModRevision { key: self.key(), revision }];
+        let key = self.key();
+        let mut compare = vec![Compare::ModRevision { key: key.clone(), revision }];
         compare.extend(extra.compare);
         compare.extend(self.scope.fence.map(|fence| fence.compare(self.scope.server.config())));
         let then = [op].into_iter().chain(extra.then).collect();
-        let mut otherwise = vec![Op::Get { key: self.key() }];
+        let mut otherwise = vec![Op::Get { key }];
         otherwise.extend(self.scope.fence.map(|fence| fence.read(self.scope.server.config())));
         let done = self.scope.server.kv().txn(Txn { compare, then, otherwise }).await?;
         if done.succeeded {

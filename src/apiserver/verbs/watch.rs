@@ -329,6 +329,12 @@ impl View {
         if self.ctx.plain() {
             return entry.write_line(kind, out);
         }
+        // The garbage collector watches every resource like this.
+        if let (Shape::Partial(version), Format::Json) = (accept.shape, accept.format)
+            && entry.write_partial_line(kind, version, out)
+        {
+            return;
+        }
         let form = (kind, *accept);
         let is_same = |known: &&Encoded| {
             known.entry.as_ptr() == Arc::as_ptr(entry)

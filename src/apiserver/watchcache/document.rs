@@ -8,7 +8,7 @@ use api::Object;
 use bytes::{BufMut, Bytes, BytesMut};
 use serde::Deserialize;
 use serde_json::value::RawValue;
-use std::{fmt::Write, sync::Arc};
+use std::sync::Arc;
 
 /// Bytes that a resourceVersion takes, at most.
 const VERSION: usize = 42;
@@ -125,11 +125,13 @@ impl Document {
         let (head, rest) = self.bytes.split_at(self.place as usize);
         // A shared part begins with a quote; what follows it in `rest` may be the middle of a text.
         let is_shared = self.shared.first().is_some_and(|(position, _)| *position == head.len());
-        let comma = if !is_shared && rest.trim_ascii_start().starts_with(b"}") { "" } else { "," };
+        let end = if !is_shared && rest.trim_ascii_start().starts_with(b"}") { "\"" } else { "\"," };
         out.reserve(self.len());
         out.put_slice(if typed { head } else { b"{" });
         out.put_slice(if typed { b"" } else { &head[self.body as usize..] });
-        write!(out, "\"resourceVersion\":\"{revision}\"{comma}").expect("there is room");
+        for part in ["\"resourceVersion\":\"", itoa::Buffer::new().format(revision), end] {
+            out.put_slice(part.as_bytes());
+        }
         self.write_from(head.len(), out);
     }
 
@@ -159,22 +161,26 @@ fn common(json: &[u8], alike: Alike) -> impl Iterator<Item = &[u8]> {
 }
 
 /// The value when it is one line that begins with its type.
-fn ready(value: Bytes, opening: &str) -> Option<Bytes> {
+fn ready(value: Bytes, opening: &[u8]) -> Option<Bytes> {
     let bytes = value.slice_ref(value.trim_ascii());
     // A line break is white space between tokens: within strings it is escaped.
-    (bytes.starts_with(opening.as_bytes()) && !bytes.contains(&b'\n')).then_some(bytes)
+    (bytes.starts_with(opening) && !bytes.contains(&b'\n')).then_some(bytes)
 }
 
 /// Where the fields of `metadata` begin.
 fn place(json: &[u8]) -> Option<usize> {
+    metadata(json).map(|metadata| metadata.as_ptr().addr() - json.as_ptr().addr() + 1)
+}
+
+/// The JSON of an object's `metadata`.
+pub(super) fn metadata(json: &[u8]) -> Option<&str> {
     #[derive(Deserialize)]
     struct Top<'a> {
         #[serde(borrow)]
         metadata: &'a RawValue,
     }
     let top: Top<'_> = serde_json::from_slice(json).ok()?;
-    let metadata = top.metadata.get();
-    metadata.starts_with('{').then(|| metadata.as_ptr().addr() - json.as_ptr().addr() + 1)
+    Some(top.metadata.get()).filter(|metadata| metadata.starts_with('{'))
 }
 
 #[cfg(test)]

@@ -1,7 +1,7 @@
 //! One object and one change as the cache keeps them: the store's bytes, selectors' input beside them.
 
 use super::{
-    document::{Alike, Document},
+    document::{self, Alike, Document},
     image::{Call, Image, Images},
     pairs::Pairs,
     pool::Pool,
@@ -101,7 +101,7 @@ impl Entry {
             revision,
             document,
             labels: Pairs::new(labels.filter_map(|(key, value)| Some((key.as_str(), value.as_str()?)))),
-            fields: Pairs::new(fields.iter().map(|(name, value)| (name.as_str(), value.as_str()))),
+            fields: Pairs::new(fields.iter().map(|(name, value)| (*name, &**value))),
             uid: object.uid().to_string(),
             stored: None,
             damaged: false,
@@ -238,6 +238,18 @@ impl Entry {
     pub(crate) fn write_line(&self, kind: Kind, out: &mut BytesMut) {
         out.reserve(self.len() + FRAME);
         frame(kind.name(), out, |out| self.write(out));
+    }
+
+    /// As [`Entry::write_line`], with its `PartialObjectMetadata` in a version of meta.k8s.io; `false`, and nothing written,
+    /// where its metadata are no UTF-8.
+    pub(crate) fn write_partial_line(&self, kind: Kind, version: &str, out: &mut BytesMut) -> bool {
+        let json = self.to_bytes();
+        let Some(metadata) = document::metadata(&json) else { return false };
+        let opening = r#"{"kind":"PartialObjectMetadata","apiVersion":"meta.k8s.io/"#;
+        let parts = [opening, version, r#"","metadata":"#, metadata, "}"];
+        out.reserve(parts.iter().map(|part| part.len()).sum::<usize>() + FRAME);
+        frame(kind.name(), out, |out| parts.iter().for_each(|part| out.put_slice(part.as_bytes())));
+        true
     }
 
     /// The same object with the revision at which it ended.

@@ -36,7 +36,7 @@ use crate::store::{KeyValue, Kv, KvError};
 use api::catalog::{Catalog, Resource};
 use bytes::Bytes;
 use std::{
-    collections::{BTreeMap, HashMap},
+    collections::BTreeMap,
     sync::{Arc, PoisonError, RwLock},
     time::{Duration, Instant},
 };
@@ -62,7 +62,7 @@ pub(crate) struct WatchCache {
 
 #[derive(Default)]
 struct Topology {
-    shards: HashMap<String, Arc<Shard>>,
+    shards: foldhash::HashMap<String, Arc<Shard>>,
     /// Keys that belong to no known resource; a CRD that appears later claims its own from here.
     raw: BTreeMap<String, KeyValue>,
 }

@@ -117,17 +117,17 @@ fn validate_host_ports(spec: &Json, path: &Path, place: Place, errors: &mut Vec<
                 taken.clear();
             }
             for (j, port) in items(container, "ports").into_iter().enumerate() {
-                let at = path.child(field).index(i).child("ports").index(j).child("hostPort");
+                let at = || path.child(field).index(i).child("ports").index(j).child("hostPort");
                 let (inside, outside) =
                     (number(port, "containerPort").unwrap_or(0), number(port, "hostPort").unwrap_or(0));
                 let given = place == Place::Pod || outside != 0;
                 if field == "containers" && is(spec, "hostNetwork") && given && inside != outside {
                     let why = "must match `containerPort` when `hostNetwork` is true";
-                    errors.push(FieldError::invalid(&at, outside, why));
+                    errors.push(FieldError::invalid(&at(), outside, why));
                 }
-                let key = format!("{}/{}/{outside}", text(port, "protocol"), text(port, "hostIP"));
-                if outside != 0 && !taken.insert(key.clone()) {
-                    errors.push(FieldError::duplicate(&at, key));
+                let key = || format!("{}/{}/{outside}", text(port, "protocol"), text(port, "hostIP"));
+                if outside != 0 && !taken.insert(key()) {
+                    errors.push(FieldError::duplicate(&at(), key()));
                 }
             }
         }

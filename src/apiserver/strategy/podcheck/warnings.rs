@@ -265,9 +265,9 @@ fn variables(container: &Json, at: &Path, found: &mut Vec<String>) {
     let mut seen = HashSet::new();
     for (i, variable) in items(container, "env").into_iter().enumerate() {
         let (name, value) = (text(variable, "name"), text(variable, "value"));
-        let before = format!("$({name})");
-        let continues = !has(variable, "valueFrom") && value != before && value.contains(&before);
-        if !seen.insert(name) && !continues {
+        let continues =
+            |before: String| !has(variable, "valueFrom") && value != before && value.contains(&before);
+        if !seen.insert(name) && !continues(format!("$({name})")) {
             found.push(format!(
                 "{}: hides previous definition of {name:?}, which may be dropped when using apply",
                 at.index(i)

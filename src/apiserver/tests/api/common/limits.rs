@@ -54,6 +54,12 @@ pub async fn ranges_fill_gaps_and_hold(api: Api) {
     let expect = json!({"limits": {"cpu": "500m"}, "requests": {"cpu": "100m"}});
     assert_eq!(made["spec"]["containers"][0]["resources"], expect);
     assert_eq!(made["status"]["qosClass"], "Burstable");
+    // What a range has filled in counts for the pod's own requests, or its first update would change them.
+    let mut whole = pod(json!({}));
+    whole["spec"]["resources"] = json!({"limits": {"memory": "1Gi"}});
+    let (code, made) = make(&api, "pods", "whole", whole).await;
+    assert_eq!((code, &made["spec"]["resources"]["requests"]["cpu"]), (201, &json!("100m")), "{made}");
+    assert_eq!(ask(&api, "PATCH", "pods/whole", &json!({"metadata": {"labels": {"a": "b"}}})).await.0, 200);
     let claim =
         json!({"spec": {"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "2Gi"}}}});
     let (code, refused) = make(&api, "persistentvolumeclaims", "c", claim).await;
