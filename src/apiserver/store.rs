@@ -5,6 +5,7 @@
 //! revision once, in revision order, or ends with an error; a write whose outcome is unknown is reported as
 //! [`KvError::Unknown`] and never sent again behind the caller's back. It leaves objects to `registry`.
 
+mod batch;
 mod etcd;
 mod failure;
 mod link;
@@ -15,6 +16,7 @@ mod wire;
 use bytes::Bytes;
 use futures::stream::BoxStream;
 
+pub(crate) use batch::Batches;
 pub use etcd::Etcd;
 pub use members::{EtcdConfig, SetupError};
 
@@ -188,7 +190,7 @@ pub enum Watched {
 pub type WatchStream = BoxStream<'static, Result<Watched, KvError>>;
 
 /// Why the store did not do what was asked.
-#[derive(Debug, thiserror::Error)]
+#[derive(Clone, Debug, thiserror::Error)]
 pub enum KvError {
     /// Nothing was done; trying again later is safe.
     #[error("the store is not available: {0}")]

@@ -59,7 +59,7 @@ impl Etcd {
     }
 
     /// Does one thing on some member. `again`: it may be done twice.
-    async fn call<T, F>(&self, again: bool, mut attempt: impl FnMut(Link) -> F) -> KvResult<T>
+    async fn call<T, F>(&self, again: bool, mut attempt: impl FnMut(usize, Link) -> F) -> KvResult<T>
     where
         F: Future<Output = Result<T, Status>>,
     {
@@ -69,7 +69,7 @@ impl Etcd {
             let member = self.members.current();
             let failure = match self.members.link(member).await {
                 Err(failure) => failure,
-                Ok(link) => match tokio::time::timeout(ATTEMPT, attempt(link)).await {
+                Ok(link) => match tokio::time::timeout(ATTEMPT, attempt(member, link)).await {
                     Ok(Ok(answer)) => return Ok(answer),
                     Ok(Err(status)) => classify(&status, describe(&status)),
                     Err(_) => Failure::Perhaps("no answer in time".into()),
@@ -112,7 +112,7 @@ impl Etcd {
 impl Kv for Etcd {
     async fn range(&self, range: Range) -> KvResult<Page> {
         let request = wire::range(range);
-        let answer = self.call(true, |link| link.range(request.clone())).await?;
+        let answer = self.call(true, |_, link| link.range(request.clone())).await?;
         wire::page(&answer)
     }
 
@@ -120,7 +120,7 @@ impl Kv for Etcd {
         let reads = |op: &super::Op| matches!(op, super::Op::Get { .. });
         let again = txn.then.iter().chain(&txn.otherwise).all(reads);
         let request = wire::txn(txn);
-        let answer = self.call(again, |link| link.txn(request.clone())).await?;
+        let answer = self.call(again, |member, link| self.members.txn(member, link, request.clone())).await?;
         wire::done(answer)
     }
 
@@ -129,7 +129,7 @@ impl Kv for Etcd {
         // Before the member is chosen: a return in between counts.
         let home = self.members.home().clone().cancelled_owned();
         let (answers, sender) = self
-            .call(true, |link| {
+            .call(true, |_, link| {
                 let create = create.clone();
                 async move {
                     let (sender, receiver) = mpsc::channel(16);
@@ -155,22 +155,22 @@ impl Kv for Etcd {
     async fn lease_grant(&self, ttl: i64) -> KvResult<i64> {
         let request = pb::LeaseGrantRequest { ttl, id: 0 };
         // A second lease that nobody uses ends by itself.
-        Ok(self.call(true, |link| link.lease_grant(request)).await?.id)
+        Ok(self.call(true, |_, link| link.lease_grant(request)).await?.id)
     }
 
     async fn lease_keep_alive(&self, id: i64) -> KvResult<i64> {
-        let ttl = self.call(true, |link| link.keep_alive(id)).await?;
+        let ttl = self.call(true, |_, link| link.keep_alive(id)).await?;
         if ttl > 0 { Ok(ttl) } else { Err(KvError::Refused("etcdserver: requested lease not found".into())) }
     }
 
     async fn lease_revoke(&self, id: i64) -> KvResult<()> {
         let request = pb::LeaseRevokeRequest { id };
-        self.call(true, |link| link.lease_revoke(request)).await.map(drop)
+        self.call(true, |_, link| link.lease_revoke(request)).await.map(drop)
     }
 
     async fn compact(&self, revision: u64) -> KvResult<()> {
         let request = pb::CompactionRequest { revision: revision as i64, physical: false };
-        self.call(true, |link| link.compact(request)).await.map(drop)
+        self.call(true, |_, link| link.compact(request)).await.map(drop)
     }
 }
 

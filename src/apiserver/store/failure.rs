@@ -3,11 +3,14 @@
 use super::KvError;
 use tonic::{Code, Status};
 
+/// The refusal of transactions that were waiting for their batch when their connection was given up.
+pub(super) const HUNG_UP: &str = "the connection to the store was given up before the request was sent";
+
 /// What a failed attempt means.
 pub(super) enum Failure {
     /// The answer is final.
     Final(KvError),
-    /// The member said that it did nothing.
+    /// Nothing was done, and the connection in use is not to blame.
     Refused(String),
     /// It certainly was not sent.
     NotDone(String),
@@ -21,9 +24,10 @@ pub(super) fn classify(status: &Status, text: String) -> Failure {
         (Code::OutOfRange, message) if message.contains("compacted") => Failure::Final(KvError::Compacted(0)),
         (Code::OutOfRange, _) => Failure::Final(KvError::Future),
         // The member looks for a leader before it proposes anything.
-        (_, "etcdserver: no leader" | "etcdserver: too many requests" | "etcdserver: not ready") => {
-            Failure::Refused(text)
-        }
+        (
+            _,
+            "etcdserver: no leader" | "etcdserver: too many requests" | "etcdserver: not ready" | HUNG_UP,
+        ) => Failure::Refused(text),
         (
             Code::InvalidArgument
             | Code::NotFound

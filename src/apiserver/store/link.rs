@@ -3,14 +3,24 @@
 //! Keeps true: both take and give the same messages; a request asks for a leader, so that a member without one refuses
 //! it at once instead of keeping it; the value of an event or of a page keeps nothing else in memory.
 
-use futures::{StreamExt, stream, stream::BoxStream};
+use super::failure::HUNG_UP;
+use futures::{StreamExt, future::join_all, stream, stream::BoxStream};
 use raft::etcd::pb::{
-    self, kv_client::KvClient, kv_server::Kv, lease_client::LeaseClient, lease_server::Lease,
+    self,
+    batch::{MOST_TXNS, TxnsRequest, batch_client::BatchClient},
+    kv_client::KvClient,
+    kv_server::Kv,
+    lease_client::LeaseClient,
+    lease_server::Lease,
     watch_client::WatchClient,
+};
+use std::sync::{
+    Arc,
+    atomic::{AtomicBool, Ordering},
 };
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
-use tonic::{Request, Response, Status, metadata::MetadataValue, transport::Channel};
+use tonic::{Code, Request, Response, Status, metadata::MetadataValue, transport::Channel};
 
 /// Largest message taken, bytes: a page of the largest objects.
 const LARGEST: usize = 512 << 20;
@@ -20,17 +30,58 @@ pub(super) type Answers = BoxStream<'static, Result<pb::WatchResponse, Status>>;
 
 #[derive(Clone)]
 pub(super) enum Link {
-    Wire(Channel),
+    Wire(Wire),
     InProcess(raft::Client),
 }
 
-type Answer<T> = Result<T, Status>;
+/// A connection to a member.
+#[derive(Clone)]
+pub(super) struct Wire {
+    channel: Channel,
+    state: Arc<State>,
+}
+
+#[derive(Default)]
+struct State {
+    /// Whether the member has said that it has no Batch service, as etcd and earlier releases do.
+    unbatched: AtomicBool,
+    hung_up: AtomicBool,
+}
+
+impl From<Channel> for Wire {
+    fn from(channel: Channel) -> Self {
+        Self { channel, state: Arc::default() }
+    }
+}
+
+impl Wire {
+    /// Refuses batches from now on: sent into a dead connection, their outcome would be unknown.
+    pub(super) fn hang_up(&self) {
+        self.state.hung_up.store(true, Ordering::Relaxed);
+    }
+
+    /// Transactions in one call, if the member has that.
+    async fn txns(&self, txns: &[pb::TxnRequest]) -> Vec<Answer<pb::TxnResponse>> {
+        let mut client = BatchClient::new(self.channel.clone()).max_decoding_message_size(LARGEST);
+        match client.txns(led(TxnsRequest { txns: txns.to_vec() })).await {
+            Ok(answer) => answer.into_inner().results.into_iter().map(Into::into).collect(),
+            // Nothing was done.
+            Err(status) if status.code() == Code::Unimplemented => {
+                self.state.unbatched.store(true, Ordering::Relaxed);
+                Link::Wire(self.clone()).each(txns.to_vec()).await
+            }
+            Err(status) => vec![Err(status); txns.len()],
+        }
+    }
+}
+
+pub(super) type Answer<T> = Result<T, Status>;
 
 impl Link {
     pub(super) async fn range(self, request: pb::RangeRequest) -> Answer<pb::RangeResponse> {
         let request = led(request);
         let answer = match self {
-            Self::Wire(channel) => kv(channel).range(request).await,
+            Self::Wire(Wire { channel, .. }) => kv(channel).range(request).await,
             Self::InProcess(member) => member.kv().range(request).await,
         };
         answer.map(Response::into_inner)
@@ -39,16 +90,35 @@ impl Link {
     pub(super) async fn txn(self, request: pb::TxnRequest) -> Answer<pb::TxnResponse> {
         let request = led(request);
         let answer = match self {
-            Self::Wire(channel) => kv(channel).txn(request).await,
+            Self::Wire(Wire { channel, .. }) => kv(channel).txn(request).await,
             Self::InProcess(member) => member.kv().txn(request).await,
         };
         answer.map(Response::into_inner)
     }
 
+    /// Transactions that are independent of each other, with an answer for each.
+    pub(super) async fn txns(self, txns: Vec<pb::TxnRequest>) -> Vec<Answer<pb::TxnResponse>> {
+        match &self {
+            Self::Wire(wire) if wire.state.hung_up.load(Ordering::Relaxed) => {
+                vec![Err(Status::unavailable(HUNG_UP)); txns.len()]
+            }
+            Self::Wire(wire) if txns.len() > 1 && !wire.state.unbatched.load(Ordering::Relaxed) => {
+                let calls = txns.chunks(MOST_TXNS).map(|txns| wire.txns(txns));
+                join_all(calls).await.into_iter().flatten().collect()
+            }
+            _ => self.each(txns).await,
+        }
+    }
+
+    /// Transactions in a call each.
+    async fn each(self, txns: Vec<pb::TxnRequest>) -> Vec<Answer<pb::TxnResponse>> {
+        join_all(txns.into_iter().map(|txn| self.clone().txn(txn))).await
+    }
+
     pub(super) async fn compact(self, request: pb::CompactionRequest) -> Answer<pb::CompactionResponse> {
         let request = led(request);
         let answer = match self {
-            Self::Wire(channel) => kv(channel).compact(request).await,
+            Self::Wire(Wire { channel, .. }) => kv(channel).compact(request).await,
             Self::InProcess(member) => member.kv().compact(request).await,
         };
         answer.map(Response::into_inner)
@@ -57,7 +127,7 @@ impl Link {
     pub(super) async fn lease_grant(self, request: pb::LeaseGrantRequest) -> Answer<pb::LeaseGrantResponse> {
         let request = led(request);
         let answer = match self {
-            Self::Wire(channel) => LeaseClient::new(channel).lease_grant(request).await,
+            Self::Wire(Wire { channel, .. }) => LeaseClient::new(channel).lease_grant(request).await,
             Self::InProcess(member) => member.lease().lease_grant(request).await,
         };
         answer.map(Response::into_inner)
@@ -69,7 +139,7 @@ impl Link {
     ) -> Answer<pb::LeaseRevokeResponse> {
         let request = led(request);
         let answer = match self {
-            Self::Wire(channel) => LeaseClient::new(channel).lease_revoke(request).await,
+            Self::Wire(Wire { channel, .. }) => LeaseClient::new(channel).lease_revoke(request).await,
             Self::InProcess(member) => member.lease().lease_revoke(request).await,
         };
         answer.map(Response::into_inner)
@@ -80,7 +150,7 @@ impl Link {
         // The request stream has to end: an HTTP/2 stream stays open until both directions are closed.
         let requests = stream::iter([pb::LeaseKeepAliveRequest { id }]);
         let mut answers = match self {
-            Self::Wire(channel) => {
+            Self::Wire(Wire { channel, .. }) => {
                 LeaseClient::new(channel).lease_keep_alive(led(requests)).await?.into_inner().boxed()
             }
             Self::InProcess(member) => member.keep_alive(led(requests.map(Ok)))?,
@@ -95,7 +165,7 @@ impl Link {
     pub(super) async fn watch(self, requests: mpsc::Receiver<pb::WatchRequest>) -> Answer<Answers> {
         let requests = ReceiverStream::new(requests);
         match self {
-            Self::Wire(channel) => {
+            Self::Wire(Wire { channel, .. }) => {
                 let mut client = WatchClient::new(channel).max_decoding_message_size(LARGEST);
                 let answers = client.watch(led(requests)).await?.into_inner();
                 Ok(answers.map(|answer| answer.map(alone)).boxed())
@@ -126,7 +196,14 @@ fn kv(channel: Channel) -> KvClient<Channel> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use pb::lease_server::LeaseServer;
+    use crate::store::failure::{Failure, classify};
+    use pb::{
+        batch::{
+            TxnsResponse,
+            batch_server::{Batch, BatchServer},
+        },
+        lease_server::LeaseServer,
+    };
     use tokio_stream::wrappers::TcpListenerStream;
     use tonic::{Streaming, transport::Server};
 
@@ -180,6 +257,39 @@ mod tests {
         }
     }
 
+    /// Answers each transaction with the size of its batch as the revision.
+    struct Sizes;
+
+    #[tonic::async_trait]
+    impl Batch for Sizes {
+        async fn txns(&self, request: Request<TxnsRequest>) -> Answer<Response<TxnsResponse>> {
+            let size = request.get_ref().txns.len();
+            let header = Some(pb::ResponseHeader { revision: size as i64, ..Default::default() });
+            let result = Ok(pb::TxnResponse { header, ..Default::default() }).into();
+            Ok(Response::new(TxnsResponse { results: vec![result; size] }))
+        }
+    }
+
+    #[tokio::test]
+    async fn transactions_go_in_batches_until_their_connection_is_given_up() {
+        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let url = format!("http://{}", listener.local_addr().unwrap());
+        let serve = Server::builder().add_service(BatchServer::new(Sizes));
+        tokio::spawn(serve.serve_with_incoming(TcpListenerStream::new(listener)));
+        let wire = Wire::from(Channel::from_shared(url).unwrap().connect().await.unwrap());
+        let send = |count| Link::Wire(wire.clone()).txns(vec![pb::TxnRequest::default(); count]);
+        let sizes: Vec<_> =
+            send(35).await.into_iter().map(|answer| answer.unwrap().header.unwrap().revision).collect();
+        assert_eq!(sizes, [[32; 32].as_slice(), &[3; 3]].concat());
+        wire.hang_up();
+        let is_repeated = |answer: &Answer<_>| {
+            answer
+                .as_ref()
+                .is_err_and(|status| matches!(classify(status, String::new()), Failure::Refused(_)))
+        };
+        assert_eq!(send(2).await.iter().map(is_repeated).collect::<Vec<_>>(), [true; 2]);
+    }
+
     #[tokio::test]
     async fn a_renewal_leaves_no_stream_open() {
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
@@ -187,7 +297,7 @@ mod tests {
         let (note, mut ended) = mpsc::channel(1);
         let serve = Server::builder().add_service(LeaseServer::new(Leases(note)));
         tokio::spawn(serve.serve_with_incoming(TcpListenerStream::new(listener)));
-        let link = Link::Wire(Channel::from_shared(url).unwrap().connect().await.unwrap());
+        let link = Link::Wire(Channel::from_shared(url).unwrap().connect().await.unwrap().into());
         assert_eq!(link.keep_alive(3).await.unwrap(), 7);
         let ended = tokio::time::timeout(std::time::Duration::from_secs(20), ended.recv()).await;
         assert_eq!(ended, Ok(Some(())), "its requests have not ended");

@@ -4,12 +4,13 @@
 //! again, by watches as well; one that failed lately is passed over. What a failure means is left to `etcd.rs`.
 
 use super::{
-    Range,
+    Batches, Range,
     failure::{Failure, describe},
-    link::Link,
+    link::{Answer, Link, Wire},
     wire,
 };
-use raft::InProcess;
+use prost::Message;
+use raft::{InProcess, etcd::pb};
 use std::{
     path::{Path, PathBuf},
     sync::{
@@ -20,7 +21,10 @@ use std::{
 };
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
-use tonic::transport::{Certificate, Channel, ClientTlsConfig, Endpoint, Identity};
+use tonic::{
+    Status,
+    transport::{Certificate, ClientTlsConfig, Endpoint, Identity},
+};
 
 /// How long a connection may take to be made.
 const CONNECT: Duration = Duration::from_millis(300);
@@ -31,6 +35,9 @@ const RETURN: Duration = Duration::from_secs(1);
 /// Between pings on a connection, and how long each may take, unless configured.
 const KEEP_ALIVE: Duration = Duration::from_millis(250);
 
+/// Bytes of a transaction in a batch, at most: a whole batch fits into the 512 KiB that a member takes beyond its
+/// `--max-request-bytes`.
+const SMALL: usize = (480 << 10) / pb::batch::MOST_TXNS;
 /// How long one attempt may take.
 pub(super) const ATTEMPT: Duration = Duration::from_secs(3);
 
@@ -87,7 +94,8 @@ pub(super) struct Members {
 
 #[derive(Default)]
 struct Member {
-    channel: tokio::sync::Mutex<Option<Channel>>,
+    channel: tokio::sync::Mutex<Option<Wire>>,
+    txns: Batches<pb::TxnRequest, Answer<pb::TxnResponse>>,
     failed: Mutex<Option<Instant>>,
 }
 
@@ -128,7 +136,21 @@ impl Members {
         here.client().map(Link::InProcess).ok_or_else(absent)
     }
 
-    async fn channel(&self, member: usize) -> Result<Channel, Failure> {
+    /// Sends a transaction to a member, together with others that come at the same time.
+    pub(super) async fn txn(
+        &self,
+        member: usize,
+        link: Link,
+        txn: pb::TxnRequest,
+    ) -> Answer<pb::TxnResponse> {
+        if txn.encoded_len() > SMALL {
+            return link.txn(txn).await;
+        }
+        let answer = self.all[member].txns.ask(txn, |txns| link.txns(txns)).await;
+        answer.unwrap_or_else(|| Err(Status::unavailable("the transaction was not answered")))
+    }
+
+    async fn channel(&self, member: usize) -> Result<Wire, Failure> {
         let mut slot = self.all[member].channel.lock().await;
         if let Some(channel) = &*slot {
             return Ok(channel.clone());
@@ -146,16 +168,19 @@ impl Members {
         Ok(channel)
     }
 
-    async fn connect(&self, member: usize) -> Result<Channel, String> {
+    async fn connect(&self, member: usize) -> Result<Wire, String> {
         let url = &self.config.endpoints[member];
         let endpoint = endpoint(&self.config, url).map_err(|error| describe(&error))?;
         let connected = tokio::time::timeout(CONNECT * 2, endpoint.connect()).await;
-        connected.map_err(|_| format!("connecting to {url} took too long"))?.map_err(|error| describe(&error))
+        let connected = connected.map_err(|_| format!("connecting to {url} took too long"))?;
+        connected.map(Wire::from).map_err(|error| describe(&error))
     }
 
     /// Gives a connection up.
     pub(super) async fn hang_up(&self, member: usize) {
-        *self.all[member].channel.lock().await = None;
+        if let Some(wire) = self.all[member].channel.lock().await.take() {
+            wire.hang_up();
+        }
     }
 
     /// Asks another one from now on.

@@ -1,6 +1,6 @@
 //! The same, on Debian's etcd, over mutual TLS: the store's seam is etcd's own protocol.
 
-use crate::common::{Api, cases, input};
+use crate::common::{Api, cases, crowd, input};
 use apiserver::store::{Etcd, EtcdConfig};
 use std::{
     process::{Child, Command, Stdio},
@@ -84,6 +84,12 @@ async fn the_api_runs_on_a_real_etcd() {
     let begun = Instant::now();
     cases::on_any_store(async || etcd.api().await).await;
     assert!(begun.elapsed() < Duration::from_secs(120));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_crowd_of_writers_needs_no_batch_service() {
+    let etcd = Server::start();
+    crowd::each_has_its_own_answer(&etcd.store().0, "/crowd").await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

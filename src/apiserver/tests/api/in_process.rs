@@ -1,6 +1,6 @@
 //! The API on a member of the store that runs in the same process: the same API, and one copy of what lives.
 
-use crate::common::{Api, cases, input, port};
+use crate::common::{Api, cases, crowd, input, port};
 use apiserver::store::{
     Etcd, EtcdConfig, Event, Kv, KvError, KvResult, Op, Range, Txn, WatchStream, Watched,
 };
@@ -54,7 +54,11 @@ impl Member {
 
     fn client(&self, in_process: InProcess) -> Arc<Etcd> {
         let endpoints = vec![self.url.clone()];
-        Arc::new(Etcd::new(EtcdConfig { endpoints, in_process, ..EtcdConfig::default() }).unwrap())
+        // The member shares its threads with the test, which may keep it from answering a ping in the usual time.
+        let keep_alive = Some(Duration::from_secs(6));
+        Arc::new(
+            Etcd::new(EtcdConfig { endpoints, in_process, keep_alive, ..EtcdConfig::default() }).unwrap(),
+        )
     }
 
     /// An API server on it, under a prefix that nothing else uses.
@@ -84,6 +88,15 @@ async fn the_api_runs_on_a_member_in_its_process() {
     cases::on_any_store(async || member.api().await).await;
     input::bad_queries(member.api().await).await;
     input::expired_revisions(member.client(member.place.clone()), &["--etcd-prefix=/expired"]).await;
+    member.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_crowd_of_writers_is_answered_one_by_one() {
+    let folder = tempfile::tempdir().unwrap();
+    let member = Member::start(folder.path());
+    crowd::each_has_its_own_answer(&member.client(member.place.clone()), "/here").await;
+    crowd::each_has_its_own_answer(&member.client(InProcess::default()), "/wire").await;
     member.stop().await;
 }
 

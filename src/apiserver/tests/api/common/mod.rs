@@ -6,6 +6,7 @@ pub mod apply;
 pub mod binary;
 pub mod cases;
 pub mod catalog;
+pub mod crowd;
 pub mod custom;
 pub mod forms;
 pub mod input;

@@ -1,0 +1,293 @@
+//! Requests that go to the store together: a round trip, and an entry of the log, cost many times what a request in them does.
+//!
+//! Keeps true: a batch is sent after all of its requests have come; while few come at a time, none waits for more; a
+//! batch that hangs holds up the next for [`PATIENCE`] only; a request whose client has gone before it is sent is left out,
+//! and a batch ends when all of its clients have gone.
+
+use futures::future::join_all;
+use std::{
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    time::Duration,
+};
+use tokio::{
+    sync::{Notify, oneshot},
+    time::{Instant, timeout_at},
+};
+
+/// Requests at a time from which on they wait for each other: more than the five workers of a controller.
+const CROWD: usize = 6;
+/// Requests that wait for no more.
+const FULL: usize = 32;
+/// Clients that have just been answered are waited for twice as long as their answer took, and for so long at most.
+const LINGER: Duration = Duration::from_millis(10);
+/// Longest wait for a batch that is under way.
+const PATIENCE: Duration = Duration::from_millis(20);
+
+/// Requests of one sort with their answers, gathered into batches.
+pub(crate) struct Batches<Q, A>(Arc<Line<Q, A>>);
+
+struct Line<Q, A> {
+    state: Mutex<State<Q, A>>,
+    /// Tells the next batch to look again whether it is due.
+    changed: Notify,
+}
+
+struct State<Q, A> {
+    /// The next batch.
+    waiting: Vec<(Q, oneshot::Sender<A>)>,
+    load: Load,
+}
+
+/// What decides when a batch is sent.
+#[derive(Clone, Copy)]
+struct Load {
+    /// Whether even few requests wait for those that are under way.
+    serial: bool,
+    /// Requests that are sent and not answered.
+    under_way: usize,
+    /// Requests that were there at the last answer, sent or waiting.
+    crowd: usize,
+    /// Until when as many are expected again: a client that has been answered tends to ask anew.
+    expected: Instant,
+}
+
+impl Load {
+    /// Until when these requests, of which the first came at `since`, wait for others; `None` if they need not.
+    fn wait(&self, waiting: usize, since: Instant) -> Option<Instant> {
+        let present = self.under_way + waiting;
+        let is_crowded = present.max(self.crowd) >= CROWD;
+        if waiting >= FULL {
+            None
+        } else if self.under_way > 0 {
+            (is_crowded || self.serial).then_some(since + PATIENCE)
+        } else {
+            (is_crowded && present < self.crowd).then_some(self.expected)
+        }
+    }
+}
+
+impl<Q, A> Default for Batches<Q, A> {
+    fn default() -> Self {
+        let load = Load { serial: false, under_way: 0, crowd: 0, expected: Instant::now() };
+        Self(Arc::new(Line {
+            state: Mutex::new(State { waiting: Vec::new(), load }),
+            changed: Notify::new(),
+        }))
+    }
+}
+
+impl<Q: Send + 'static, A: Send + 'static> Batches<Q, A> {
+    /// For requests that are answered soon and share all their work: they always wait for a batch that is under way.
+    pub(crate) fn serial() -> Self {
+        let batches = Self::default();
+        batches.0.state().load.serial = true;
+        batches
+    }
+
+    /// The answer to a request. The first request of a batch has all of them sent by its `send`, which answers in their
+    /// order; `None` where it has not.
+    pub(crate) async fn ask<F>(
+        &self,
+        request: Q,
+        send: impl FnOnce(Vec<Q>) -> F + Send + 'static,
+    ) -> Option<A>
+    where
+        F: Future<Output = Vec<A>> + Send + 'static,
+    {
+        if let Some(_under_way) = self.0.alone() {
+            return send(vec![request]).await.pop();
+        }
+        let (done, answer) = oneshot::channel();
+        if self.0.join(request, done) {
+            let line = self.0.clone();
+            tokio::spawn(async move { line.carry(send).await });
+        }
+        answer.await.ok()
+    }
+}
+
+impl<Q, A> Line<Q, A> {
+    fn state(&self) -> MutexGuard<'_, State<Q, A>> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Lets a request go at once, if it has none to wait for.
+    fn alone(&self) -> Option<UnderWay<'_, Q, A>> {
+        let (mut state, now) = (self.state(), Instant::now());
+        let is_due = state.waiting.is_empty() && state.load.wait(1, now).is_none_or(|until| until <= now);
+        is_due.then(|| self.begin(&mut state.load, 1))
+    }
+
+    /// Adds a request to the next batch; whether it is its first.
+    fn join(&self, request: Q, done: oneshot::Sender<A>) -> bool {
+        let mut state = self.state();
+        state.waiting.push((request, done));
+        if state.load.wait(state.waiting.len(), Instant::now()).is_none() {
+            self.changed.notify_one();
+        }
+        state.waiting.len() == 1
+    }
+
+    /// Sends the next batch when it is due, and hands out the answers.
+    async fn carry<F: Future<Output = Vec<A>>>(&self, send: impl FnOnce(Vec<Q>) -> F) {
+        let since = Instant::now();
+        while let Some(until) = self.wait(since) {
+            let _ = timeout_at(until, self.changed.notified()).await;
+        }
+        let (requests, mut clients, under_way) = self.take();
+        let answers = tokio::select! {
+            biased;
+            _ = join_all(clients.iter_mut().map(oneshot::Sender::closed)) => return,
+            answers = send(requests) => answers,
+        };
+        drop(under_way);
+        for (client, answer) in clients.into_iter().zip(answers) {
+            // A client that has gone does not mind.
+            let _ = client.send(answer);
+        }
+    }
+
+    fn wait(&self, since: Instant) -> Option<Instant> {
+        let state = self.state();
+        state.load.wait(state.waiting.len(), since).filter(|until| *until > Instant::now())
+    }
+
+    /// Takes the next batch out of the line.
+    fn take(&self) -> (Vec<Q>, Vec<oneshot::Sender<A>>, UnderWay<'_, Q, A>) {
+        let mut state = self.state();
+        let (requests, clients): (Vec<_>, _) =
+            state.waiting.drain(..).filter(|(_, done)| !done.is_closed()).unzip();
+        let under_way = self.begin(&mut state.load, requests.len());
+        (requests, clients, under_way)
+    }
+
+    fn begin(&self, load: &mut Load, requests: usize) -> UnderWay<'_, Q, A> {
+        load.under_way += requests;
+        UnderWay { line: self, requests, sent: Instant::now() }
+    }
+}
+
+/// Counts requests as under way, until it is dropped.
+struct UnderWay<'a, Q, A> {
+    line: &'a Line<Q, A>,
+    requests: usize,
+    sent: Instant,
+}
+
+impl<Q, A> Drop for UnderWay<'_, Q, A> {
+    fn drop(&mut self) {
+        let (mut state, now) = (self.line.state(), Instant::now());
+        let sent = state.load.under_way;
+        state.load = Load {
+            under_way: sent - self.requests,
+            crowd: sent + state.waiting.len(),
+            expected: now + LINGER.min(2 * (now - self.sent)),
+            ..state.load
+        };
+        if !state.waiting.is_empty() {
+            self.line.changed.notify_one();
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use tokio::time::{sleep, timeout};
+
+    const ANSWER: Duration = Duration::from_millis(4);
+
+    /// A store that answers a number with its double.
+    #[derive(Default)]
+    struct Store {
+        batches: Batches<usize, usize>,
+        seen: Arc<Mutex<Vec<Vec<usize>>>>,
+    }
+
+    impl Store {
+        async fn ask(&self, number: usize, takes: Duration) {
+            let seen = self.seen.clone();
+            let send = async move |numbers: Vec<usize>| {
+                seen.lock().unwrap().push(numbers.clone());
+                sleep(takes).await;
+                numbers.iter().map(|number| 2 * number).collect()
+            };
+            assert_eq!(self.batches.ask(number, send).await, Some(2 * number));
+        }
+
+        /// Clients that ask ten times each, with up to 3 ms between an answer and the next request.
+        async fn serve(&self, clients: usize) {
+            let client = async |number: usize| {
+                for _ in 0..10 {
+                    sleep(Duration::from_millis(number as u64 % 4)).await;
+                    self.ask(number, ANSWER).await;
+                }
+            };
+            join_all((0..clients).map(client)).await;
+        }
+
+        fn sizes(&self) -> Vec<usize> {
+            self.seen.lock().unwrap().iter().map(Vec::len).collect()
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn few_clients_never_wait() {
+        let (store, begun) = (Store::default(), Instant::now());
+        store.serve(CROWD - 1).await;
+        assert_eq!(store.sizes(), [1; 10 * (CROWD - 1)]);
+        assert_eq!(begun.elapsed(), 10 * (Duration::from_millis(3) + ANSWER));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn serial_requests_never_join_a_batch_that_was_sent_before_they_came() {
+        let store = Store { batches: Batches::serial(), ..Store::default() };
+        join_all((0..3).map(|number| store.ask(number, ANSWER))).await;
+        assert_eq!(*store.seen.lock().unwrap(), [vec![0], vec![1, 2]]);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn many_clients_go_together_and_one_that_follows_waits_once() {
+        let store = Store::default();
+        store.serve(20).await;
+        let sizes = store.sizes();
+        assert!(sizes.iter().filter(|size| **size == 20).count() >= 8, "{sizes:?}");
+        for longest in [3 * ANSWER, ANSWER] {
+            let begun = Instant::now();
+            store.ask(0, ANSWER).await;
+            assert!(begun.elapsed() <= longest, "{:?}", begun.elapsed());
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn requests_that_hang_hold_up_others_for_a_moment_and_end_with_their_clients() {
+        let store = Store::default();
+        let hanging = join_all((0..2 * CROWD).map(|number| store.ask(number, Duration::from_secs(3600))));
+        let later = async {
+            sleep(2 * PATIENCE).await;
+            timeout(PATIENCE + 2 * ANSWER, store.ask(100, ANSWER)).await.unwrap();
+        };
+        let (hung, ()) = tokio::join!(timeout(Duration::from_secs(1), hanging), later);
+        assert!(hung.is_err());
+        sleep(ANSWER).await;
+        assert_eq!(store.batches.0.state().load.under_way, 0);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_request_whose_client_has_gone_is_not_sent() {
+        let store = Store::default();
+        let first = join_all((0..CROWD - 1).map(|number| store.ask(number, ANSWER)));
+        let gone = timeout(ANSWER / 2, store.ask(100, ANSWER));
+        let (_, gone, ()) = tokio::join!(biased; first, gone, store.ask(101, ANSWER));
+        assert!(gone.is_err());
+        assert_eq!(store.seen.lock().unwrap()[CROWD - 1..], [[101]]);
+    }
+
+    #[test]
+    fn a_full_batch_waits_for_nothing() {
+        let now = Instant::now();
+        let load = Load { serial: false, under_way: 100, crowd: 500, expected: now + LINGER };
+        assert_eq!(load.wait(FULL - 1, now), Some(now + PATIENCE));
+        assert_eq!(load.wait(FULL, now), None);
+    }
+}
