@@ -27,7 +27,7 @@ const KEEP_ALIVE: (Duration, Duration) = (Duration::from_secs(30), Duration::fro
 /// Time for its first request that a connection has which comes while a server is closing.
 const FIRST_REQUEST: Duration = Duration::from_millis(250);
 
-/// What answers requests: a [`Router`], or a handler that needs none.
+/// An HTTP service: a [`Router`], or one handler for all paths.
 pub trait Routes:
     Service<Request, Response = Response, Error = Infallible, Future: Send> + Clone + Send + Sync + 'static
 {

@@ -28,7 +28,7 @@ const DELETION_LEEWAY: i64 = 60;
 struct Verified {
     at: Instant,
     token: Token,
-    /// Who it stands for while it is good.
+    /// The user of the token's service account.
     user: Arc<UserInfo>,
 }
 

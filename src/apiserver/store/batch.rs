@@ -16,8 +16,8 @@ use tokio::{
 
 /// Requests at a time from which on they wait for each other: more than the five workers of a controller.
 const CROWD: usize = 6;
-/// Requests that wait for no more.
-const FULL: usize = 32;
+/// The size of a full batch, which is sent at once: that of one call of the store's Batch service.
+const FULL: usize = raft::etcd::pb::batch::MOST_TXNS;
 /// Clients that have just been answered are waited for twice as long as their answer took, and for so long at most.
 const LINGER: Duration = Duration::from_millis(10);
 /// Longest wait for a batch that is under way.
@@ -38,7 +38,7 @@ struct State<Q, A> {
     load: Load,
 }
 
-/// What decides when a batch is sent.
+/// The load on the store, from which follows when the next batch is sent.
 #[derive(Clone, Copy)]
 struct Load {
     /// Whether even few requests wait for those that are under way.

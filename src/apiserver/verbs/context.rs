@@ -131,7 +131,7 @@ impl Context {
     pub(crate) fn shown<'a>(&self, object: &'a Object) -> api::Result<Cow<'a, Object>> {
         let same = match self.stored.custom {
             true => object.api_version() == self.resource.group_version(),
-            false => self.stored.gvk() == self.resource.gvk(),
+            false => self.stored.is_kind(&self.resource.group, &self.resource.version, &self.resource.kind),
         };
         if same { Ok(Cow::Borrowed(object)) } else { self.present(object.clone()).map(Cow::Owned) }
     }

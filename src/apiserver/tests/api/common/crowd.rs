@@ -1,17 +1,15 @@
 //! Transactions that come at the same time go to the store in batches, and nobody can tell.
 
+use super::wait::eventually;
 use apiserver::store::{self, Compare, Etcd, Kv, KvError, Op, OpResult, Txn};
-use std::{
-    collections::HashSet,
-    time::{Duration, Instant},
-};
+use std::collections::HashSet;
 
-/// Of a hundred writers, every tenth names a lease that does not exist, two at a time want one key, and one has a large value.
+/// A hundred concurrent creates, two for each key: ten name a lease that does not exist, one is too large for a batch.
 pub async fn each_has_its_own_answer(kv: &Etcd, prefix: &str) {
-    let begun = Instant::now();
-    while let Err(error) = store::get(kv, prefix).await {
-        assert!(begun.elapsed() < Duration::from_secs(60), "the store does not serve: {error}");
-    }
+    eventually(async || {
+        store::get(kv, prefix).await.map_err(|error| format!("the store does not serve: {error}"))
+    })
+    .await;
     let key = |writer: usize| format!("{prefix}/{}", writer / 2);
     let value = |writer: usize| writer.to_string().repeat(if writer == 51 { 400_000 } else { 1 });
     let is_wrong = |writer: usize| writer % 20 < 2;

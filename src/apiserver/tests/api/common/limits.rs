@@ -54,7 +54,7 @@ pub async fn ranges_fill_gaps_and_hold(api: Api) {
     let expect = json!({"limits": {"cpu": "500m"}, "requests": {"cpu": "100m"}});
     assert_eq!(made["spec"]["containers"][0]["resources"], expect);
     assert_eq!(made["status"]["qosClass"], "Burstable");
-    // What a range has filled in counts for the pod's own requests, or its first update would change them.
+    // Pod-level requests include a LimitRange's defaults; otherwise defaulting would change the spec at the first update.
     let mut whole = pod(json!({}));
     whole["spec"]["resources"] = json!({"limits": {"memory": "1Gi"}});
     let (code, made) = make(&api, "pods", "whole", whole).await;
