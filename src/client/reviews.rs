@@ -132,11 +132,11 @@ impl Reviews {
         user
     }
 
-    /// Whether somebody may do something.
-    pub async fn allows(&self, user: &User, attributes: Attributes) -> bool {
+    /// Whether somebody may do something; `None` when the API server cannot be asked.
+    pub async fn allows(&self, user: &User, attributes: Attributes) -> Option<bool> {
         let question = (user.clone(), attributes);
         if let Some(known) = remembered(&self.answers, &question) {
-            return known;
+            return Some(known);
         }
         let api: Api<SubjectAccessReview> = Api::all(self.kube.clone());
         let spec = spec(&question.0, &question.1);
@@ -146,11 +146,11 @@ impl Reviews {
                 let allowed =
                     answer.status.is_some_and(|status| status.allowed && status.denied != Some(true));
                 remember(&self.answers, question, allowed, allowed);
-                allowed
+                Some(allowed)
             }
             Err(error) => {
                 tracing::warn!(error = %RequestError::from(error), "cannot ask the API server for authorisation");
-                false
+                None
             }
         }
     }
@@ -162,9 +162,33 @@ impl Reviews {
             let reviews = reviews.clone();
             async move {
                 let Some(user) = reviews.user(token).await else { return false };
-                reviews.allows(&user, Attributes::Path { verb: "get", path: "/metrics" }).await
+                reviews.allows(&user, Attributes::Path { verb: "get", path: "/metrics" }).await == Some(true)
             }
             .boxed()
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::convert::Infallible;
+
+    use kube::client::Body;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn a_failed_review_is_no_refusal_and_is_not_remembered() {
+        let mut answers = [(503, ""), (201, r#"{"spec": {}, "status": {"allowed": true}}"#)].into_iter();
+        let service = tower::service_fn(move |_: http::Request<Body>| {
+            let (code, body) = answers.next().expect("an answer is remembered");
+            let response = http::Response::builder().status(code).body(Body::from(body.as_bytes().to_vec()));
+            std::future::ready(Ok::<_, Infallible>(response.unwrap()))
+        });
+        let reviews = Reviews::new(kube::Client::new(service, "default"));
+        for expect in [None, Some(true), Some(true)] {
+            let attributes = Attributes::Path { verb: "get", path: "/metrics" };
+            assert_eq!(reviews.allows(&User::default(), attributes).await, expect);
         }
     }
 }

@@ -62,9 +62,9 @@ impl Access {
         Some(User { name: identity.common_name.clone(), groups: groups.collect() })
     }
 
-    async fn allows(&self, user: &User, verb: &'static str, subresource: &'static str) -> bool {
+    async fn allows(&self, user: &User, verb: &'static str, subresource: &'static str) -> Option<bool> {
         let attributes = || Attributes::Node { verb, name: self.config.node.clone(), subresource };
-        self.config.always_allow || self.reviews.allows(user, attributes()).await
+        if self.config.always_allow { Some(true) } else { self.reviews.allows(user, attributes()).await }
     }
 }
 
@@ -73,7 +73,7 @@ fn token(request: &Request) -> Option<String> {
     value.strip_prefix("Bearer ").map(str::to_owned)
 }
 
-/// Lets a request through, or answers 401 or 403.
+/// Lets a request through, or answers 401 or 403; 500 when the API server cannot be asked.
 pub(super) async fn check(State(app): State<Arc<App>>, request: Request<Body>, next: Next) -> Response {
     let (certified, token) = (app.access.certified(&request), token(&request));
     let user = match certified {
@@ -88,14 +88,21 @@ pub(super) async fn check(State(app): State<Arc<App>>, request: Request<Body>, n
         None => return text(StatusCode::UNAUTHORIZED, "Unauthorized"),
     };
     let (verb, subresources) = attributes(request.method(), request.uri().path());
+    let name = &user.name;
     for subresource in subresources {
-        if app.access.allows(&user, verb, subresource).await {
-            return next.run(request).await;
+        match app.access.allows(&user, verb, subresource).await {
+            Some(true) => return next.run(request).await,
+            Some(false) => {}
+            None => {
+                let message = format!(
+                    "Authorization error (user={name}, verb={verb}, resource=nodes, subresource={subresource})"
+                );
+                return text(StatusCode::INTERNAL_SERVER_ERROR, message);
+            }
         }
     }
     let asked = subresources.join(" ");
-    let message =
-        format!("Forbidden (user={}, verb={verb}, resource=nodes, subresource(s)=[{asked}])", user.name);
+    let message = format!("Forbidden (user={name}, verb={verb}, resource=nodes, subresource(s)=[{asked}])");
     text(StatusCode::FORBIDDEN, message)
 }
 
