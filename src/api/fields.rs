@@ -1,6 +1,6 @@
 //! Which fields of which kind a field selector may name, and what their values are.
 
-use std::borrow::Cow;
+use std::{borrow::Cow, collections::BTreeMap};
 
 use crate::{
     Object, Resource, Result, Status, catalog::is_same_group, outline::Outline, selector::FieldSelector,
@@ -88,39 +88,93 @@ fn fields_of(resource: &Resource) -> &'static [Field] {
 
 /// The fields by which this object can be selected, with their values.
 pub fn selectable<'a>(resource: &'a Resource, object: &'a Object) -> Vec<(&'a str, Cow<'a, str>)> {
+    values(resource, |path| match object.get(path)? {
+        serde_json::Value::Null => None,
+        serde_json::Value::String(s) => Some(s.into()),
+        other => Some(other.to_string().into()),
+    })
+}
+
+/// As [`selectable`], of an object that has this text at each path.
+fn values<'a>(
+    resource: &'a Resource,
+    text: impl Fn(&str) -> Option<Cow<'a, str>>,
+) -> Vec<(&'a str, Cow<'a, str>)> {
     let fields = fields_of(resource);
     let mut values = Vec::with_capacity(2 + fields.len());
-    values.push(("metadata.name", object.name().into()));
+    values.push((NAME, text(NAME).unwrap_or_default()));
     if resource.namespaced {
-        values.push(("metadata.namespace", object.namespace().into()));
+        values.push((NAMESPACE, text(NAMESPACE).unwrap_or_default()));
     }
     for Field(name, path, absent) in fields {
-        let value = text(object, path).filter(|value| *path != SOURCE || !value.is_empty());
-        let value = value.or_else(|| if *path == SOURCE { text(object, "reportingComponent") } else { None });
+        let value = text(path).filter(|value| *path != SOURCE || !value.is_empty());
+        let value = value.or_else(|| if *path == SOURCE { text("reportingComponent") } else { None });
         values.push((*name, value.unwrap_or(Cow::Borrowed(absent))));
     }
     // An object is found by the selectors of every version.
     for path in resource.family.as_ref().map_or(&resource.selectable, |family| &family.selectable) {
-        values.push((path.as_str(), text(object, path).unwrap_or_default()));
+        values.push((path.as_str(), text(path).unwrap_or_default()));
     }
     values
 }
 
-/// Metadata by which objects are found, beside the fields of their kind.
-const METADATA: [&str; 5] =
-    ["metadata.name", "metadata.namespace", "metadata.uid", "metadata.labels", "metadata.resourceVersion"];
+const NAME: &str = "metadata.name";
+const NAMESPACE: &str = "metadata.namespace";
+const UID: &str = "metadata.uid";
+const LABELS: &str = "metadata.labels";
+const VERSION: &str = "metadata.resourceVersion";
 
-/// The part of a built-in kind's objects that selectors ask for.
-pub fn outline(resource: &Resource) -> Outline {
-    let fields = fields_of(resource).iter().map(|Field(_, path, _)| *path);
-    Outline::of(["kind", "apiVersion"].into_iter().chain(METADATA).chain(fields))
+/// All that an object is found by.
+#[derive(Debug, PartialEq)]
+pub struct Selectable<'a> {
+    /// `metadata.uid`.
+    pub uid: Cow<'a, str>,
+    /// `metadata.labels`.
+    pub labels: Vec<(&'a str, &'a str)>,
+    /// See [`selectable`].
+    pub fields: Vec<(&'a str, Cow<'a, str>)>,
 }
 
-fn text<'a>(object: &'a Object, path: &str) -> Option<Cow<'a, str>> {
-    match object.get(path)? {
-        serde_json::Value::Null => None,
-        serde_json::Value::String(s) => Some(s.into()),
-        other => Some(other.to_string().into()),
+impl<'a> Selectable<'a> {
+    /// Of a parsed object.
+    pub fn of(resource: &'a Resource, object: &'a Object) -> Self {
+        let labels = object.labels().into_iter().flatten();
+        let labels = labels.filter_map(|(key, value)| Some((key.as_str(), value.as_str()?))).collect();
+        Self { uid: object.uid().into(), labels, fields: selectable(resource, object) }
+    }
+}
+
+/// A reader of the [`Selectable`] in stored objects of a built-in kind, which parses nothing else of them.
+#[derive(Debug)]
+pub struct Selectables {
+    outline: Outline,
+    opening: Vec<u8>,
+}
+
+impl Selectables {
+    /// For the objects of a resource.
+    pub fn of(resource: &Resource) -> Self {
+        let fields = fields_of(resource).iter().map(|Field(_, path, _)| *path);
+        let paths = [NAME, NAMESPACE, UID, LABELS, VERSION, "kind", "apiVersion"].into_iter().chain(fields);
+        let opening = Object::new(&resource.group_version(), &resource.kind).opening();
+        Self { outline: Outline::of(paths), opening }
+    }
+
+    /// How these objects begin: [`Object::opening`].
+    pub fn opening(&self) -> &[u8] {
+        &self.opening
+    }
+
+    /// `None` for a custom resource, and for JSON that is not as API servers store it.
+    pub fn read<'a>(&self, resource: &'a Resource, json: &'a [u8]) -> Option<Selectable<'a>> {
+        let parts = if resource.custom { None } else { self.outline.read(json) };
+        let parts = parts.filter(|parts| parts.json(VERSION).is_none())?;
+        let labels = parts.json(LABELS).map_or(Ok(BTreeMap::new()), serde_json::from_str).ok()?;
+        Some(Selectable {
+            uid: parts.text(UID).unwrap_or_default(),
+            labels: labels.into_iter().collect(),
+            fields: values(resource, |path| parts.text(path)),
+        })
     }
 }
 
@@ -195,6 +249,23 @@ mod tests {
         check("", "events", event.clone(), "source=kubelet", true);
         check("", "events", json!({"source": {}, "reportingComponent": "job"}), "source=job", true);
         check("events.k8s.io", "events", event, "regarding.name=p,reportingController=", true);
+    }
+
+    #[test]
+    fn stored_bytes_are_found_like_their_object() {
+        let metadata = json!({"name": "a\"b", "namespace": "n", "uid": "u", "labels": {"b": "1", "a": ""}});
+        let object = json!({"metadata": metadata, "spec": {"nodeName": "w1", "hostNetwork": true, "parentRef": {"name": "p"}},
+            "status": {"phase": null, "replicas": 3}, "source": {}, "reportingComponent": "job"});
+        let object = Object::try_from(object).unwrap();
+        let bytes = object.to_bytes();
+        for resource in Catalog::builtin().iter() {
+            let read = Selectables::of(resource).read(resource, &bytes);
+            assert_eq!(read, Some(Selectable::of(resource, &object)), "{}", resource.plural);
+        }
+        let pods = resource("", "pods");
+        for unusual in [r#"{"metadata":{"resourceVersion":"1"}}"#, r#"{"metadata":{"labels":{"a":null}}}"#] {
+            assert_eq!(Selectables::of(&pods).read(&pods, unusual.as_bytes()), None, "{unusual}");
+        }
     }
 
     #[test]

@@ -16,7 +16,7 @@ pub mod managed;
 pub mod name;
 pub mod object;
 pub mod openapi;
-pub mod outline;
+mod outline;
 pub mod patch;
 pub mod pattern;
 pub mod placement;

@@ -9,7 +9,7 @@ use serde_json::{Map, Value};
 
 use crate::{Result, Status};
 
-/// An API object: a JSON object, as it is stored and sent. Its text begins with `kind` and `apiVersion`.
+/// An API object: a JSON object, as it is stored and sent. Its text begins with `kind`, `apiVersion` and `metadata`.
 #[derive(Clone, Debug, Default, PartialEq, serde::Deserialize)]
 #[serde(transparent)]
 pub struct Object(pub Map<String, Value>);
@@ -21,13 +21,15 @@ impl Serialize for Object {
 }
 
 const TYPES: [&str; 2] = ["kind", "apiVersion"];
+/// The fields with which Kubernetes' types begin.
+const FIRST: [&str; 3] = ["kind", "apiVersion", "metadata"];
 
 struct TypeFirst<'a>(&'a Map<String, Value>);
 
 impl Serialize for TypeFirst<'_> {
     fn serialize<S: Serializer>(&self, serializer: S) -> std::result::Result<S::Ok, S::Error> {
-        let types = TYPES.iter().filter_map(|name| self.0.get_key_value(*name));
-        serializer.collect_map(types.chain(self.0.iter().filter(|(name, _)| !TYPES.contains(&name.as_str()))))
+        let first = FIRST.iter().filter_map(|name| self.0.get_key_value(*name));
+        serializer.collect_map(first.chain(self.0.iter().filter(|(name, _)| !FIRST.contains(&name.as_str()))))
     }
 }
 
@@ -368,7 +370,7 @@ mod tests {
     #[test]
     fn the_type_comes_first() {
         let text =
-            r#"{"kind":"ConfigMap","apiVersion":"v1","data":{"apiVersion":"a","kind":"b"},"metadata":{}}"#;
+            r#"{"kind":"ConfigMap","apiVersion":"v1","metadata":{},"data":{"apiVersion":"a","kind":"b"}}"#;
         let object = Object::from_slice(text.as_bytes()).unwrap();
         assert_eq!(object.to_bytes(), text);
         assert_eq!(object.opening(), br#"{"kind":"ConfigMap","apiVersion":"v1","#);

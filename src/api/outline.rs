@@ -1,129 +1,127 @@
-//! Parts of an object's JSON, read without a tree of the whole: whoever wants a label of a Pod need not pay for its
-//! containers and its `managedFields`.
+//! Parts of an object's JSON, read without a tree: whoever wants a label of a Pod need not pay for its containers and its
+//! `managedFields`.
 
-use std::collections::BTreeMap;
+use std::borrow::Cow;
 use std::fmt::{self, Formatter};
 
-use serde::de::{DeserializeSeed, Deserializer, Error as _, IgnoredAny, MapAccess, SeqAccess, Visitor};
-use serde_json::{Map, Value};
+use serde::de::{DeserializeSeed, Deserializer, Error as _, IgnoredAny, MapAccess, Visitor};
+use serde_json::{Value, value::RawValue};
 
-use crate::{Object, Result, object::malformed};
+/// The fields to read, each after the one that it lies in.
+#[derive(Debug, Default)]
+pub(crate) struct Outline(Vec<Field>);
 
-/// The fields to read, by name; one without fields below it is read whole.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Outline(BTreeMap<String, Outline>);
+#[derive(Debug)]
+struct Field {
+    path: &'static str,
+    name: &'static str,
+    /// The number of the field that it lies in.
+    parent: Option<usize>,
+    /// Whether it is read whole, or only the fields in it.
+    whole: bool,
+}
+
+/// The JSON of an outline's fields in one object.
+pub(crate) struct Parts<'o, 'j> {
+    outline: &'o Outline,
+    /// By the numbers of the fields; empty for those that are not read whole.
+    found: Vec<Option<&'j str>>,
+}
 
 impl Outline {
-    /// The fields at these dotted paths.
-    pub fn of<'a>(paths: impl IntoIterator<Item = &'a str>) -> Self {
+    /// The fields at these dotted paths, of which none lies in another.
+    pub(crate) fn of(paths: impl IntoIterator<Item = &'static str>) -> Self {
         let mut outline = Self::default();
         for path in paths {
-            path.split('.').fold(&mut outline, |at, name| at.0.entry(name.to_owned()).or_default());
+            outline.add(path, true);
         }
         outline
     }
 
-    /// The object with only these fields.
-    ///
-    /// # Errors
-    /// 400 when the bytes are not JSON or not a JSON object, or when one of these fields comes twice.
-    pub fn read(&self, json: &[u8]) -> Result<Object> {
+    fn add(&mut self, path: &'static str, whole: bool) -> usize {
+        self.number(path).unwrap_or_else(|| {
+            let (parent, name) = path
+                .rsplit_once('.')
+                .map_or((None, path), |(parent, name)| (Some(self.add(parent, false)), name));
+            self.0.push(Field { path, name, parent, whole });
+            self.0.len() - 1
+        })
+    }
+
+    fn number(&self, path: &str) -> Option<usize> {
+        self.0.iter().position(|field| field.path == path)
+    }
+
+    /// The fields of an object; `None` when the bytes are no JSON object, when one of these fields comes twice, or when
+    /// something else than an object is where some of them would lie.
+    pub(crate) fn read<'j>(&self, json: &'j [u8]) -> Option<Parts<'_, 'j>> {
+        let mut parts = Parts { outline: self, found: vec![None; self.0.len()] };
         let mut deserializer = serde_json::Deserializer::from_slice(json);
-        let read = Part(self).deserialize(&mut deserializer).and_then(|value| {
-            deserializer.end()?;
-            Ok(value)
-        });
-        Object::try_from(read.map_err(|error| malformed(&error))?)
+        Within { parts: &mut parts, parent: None }.deserialize(&mut deserializer).ok()?;
+        deserializer.end().ok().map(|()| parts)
     }
 }
 
-struct Part<'a>(&'a Outline);
+impl<'j> Parts<'_, 'j> {
+    /// The JSON at one of the outline's paths.
+    pub(crate) fn json(&self, path: &str) -> Option<&'j str> {
+        self.found[self.outline.number(path)?]
+    }
 
-impl<'de> DeserializeSeed<'de> for Part<'_> {
-    type Value = Value;
-
-    fn deserialize<D: Deserializer<'de>>(self, deserializer: D) -> std::result::Result<Value, D::Error> {
-        match self.0.0.is_empty() {
-            true => serde::Deserialize::deserialize(deserializer),
-            false => deserializer.deserialize_any(self),
+    /// The text at one of the outline's paths, or the JSON of what is neither a text nor null.
+    pub(crate) fn text(&self, path: &str) -> Option<Cow<'j, str>> {
+        let json = self.json(path)?;
+        match json.strip_prefix('"').and_then(|rest| rest.strip_suffix('"')) {
+            Some(text) if !text.contains('\\') => Some(text.into()),
+            _ => match serde_json::from_str(json).ok()? {
+                Value::Null => None,
+                Value::String(text) => Some(text.into()),
+                other => Some(other.to_string().into()),
+            },
         }
     }
 }
 
-/// A value that is no map, where one is expected, has none of the fields.
-impl<'de> Visitor<'de> for Part<'_> {
-    type Value = Value;
+/// Reads the fields that lie in one.
+struct Within<'p, 'o, 'j> {
+    parts: &'p mut Parts<'o, 'j>,
+    parent: Option<usize>,
+}
+
+impl<'j> DeserializeSeed<'j> for Within<'_, '_, 'j> {
+    type Value = ();
+
+    fn deserialize<D: Deserializer<'j>>(self, deserializer: D) -> Result<(), D::Error> {
+        deserializer.deserialize_map(self)
+    }
+}
+
+impl<'j> Visitor<'j> for Within<'_, '_, 'j> {
+    type Value = ();
 
     fn expecting(&self, f: &mut Formatter<'_>) -> fmt::Result {
-        f.write_str("a JSON value")
+        f.write_str("a JSON object")
     }
 
-    fn visit_unit<E>(self) -> std::result::Result<Value, E> {
-        Ok(Value::Null)
-    }
-
-    fn visit_bool<E>(self, _: bool) -> std::result::Result<Value, E> {
-        Ok(Value::Null)
-    }
-
-    fn visit_i64<E>(self, _: i64) -> std::result::Result<Value, E> {
-        Ok(Value::Null)
-    }
-
-    fn visit_u64<E>(self, _: u64) -> std::result::Result<Value, E> {
-        Ok(Value::Null)
-    }
-
-    fn visit_f64<E>(self, _: f64) -> std::result::Result<Value, E> {
-        Ok(Value::Null)
-    }
-
-    fn visit_str<E>(self, _: &str) -> std::result::Result<Value, E> {
-        Ok(Value::Null)
-    }
-
-    fn visit_seq<A: SeqAccess<'de>>(self, mut seq: A) -> std::result::Result<Value, A::Error> {
-        while seq.next_element::<IgnoredAny>()?.is_some() {}
-        Ok(Value::Null)
-    }
-
-    fn visit_map<A: MapAccess<'de>>(self, mut map: A) -> std::result::Result<Value, A::Error> {
-        let mut fields = Map::new();
-        while let Some(found) = map.next_key_seed(Name(self.0))? {
-            match found {
-                Some((name, _)) if fields.contains_key(name) => {
-                    return Err(A::Error::custom(format!("the field {name} comes twice")));
+    fn visit_map<A: MapAccess<'j>>(self, mut map: A) -> Result<(), A::Error> {
+        let Within { parts, parent } = self;
+        let Outline(fields) = parts.outline;
+        while let Some(name) = map.next_key::<&str>()? {
+            match fields.iter().position(|field| field.parent == parent && field.name == name) {
+                None => _ = map.next_value::<IgnoredAny>()?,
+                Some(number) if parts.found[number].is_some() => {
+                    return Err(A::Error::custom("a field comes twice"));
                 }
-                Some((name, below)) => drop(fields.insert(name.clone(), map.next_value_seed(Part(below))?)),
-                None => drop(map.next_value::<IgnoredAny>()?),
+                Some(number) if fields[number].whole => {
+                    parts.found[number] = Some(map.next_value::<&RawValue>()?.get())
+                }
+                Some(number) => {
+                    parts.found[number] = Some("");
+                    map.next_value_seed(Within { parts, parent: Some(number) })?;
+                }
             }
         }
-        Ok(Value::Object(fields))
-    }
-}
-
-struct Name<'a>(&'a Outline);
-
-impl<'de, 'a> DeserializeSeed<'de> for Name<'a> {
-    type Value = Option<(&'a String, &'a Outline)>;
-
-    fn deserialize<D: Deserializer<'de>>(
-        self,
-        deserializer: D,
-    ) -> std::result::Result<Self::Value, D::Error> {
-        deserializer.deserialize_str(self)
-    }
-}
-
-impl<'a> Visitor<'_> for Name<'a> {
-    type Value = Option<(&'a String, &'a Outline)>;
-
-    fn expecting(&self, f: &mut Formatter<'_>) -> fmt::Result {
-        f.write_str("the name of a field")
-    }
-
-    fn visit_str<E>(self, name: &str) -> std::result::Result<Self::Value, E> {
-        Ok(self.0.0.get_key_value(name))
+        Ok(())
     }
 }
 
@@ -133,27 +131,36 @@ mod tests {
 
     use super::*;
 
+    const PATHS: [&str; 4] = ["metadata.labels", "metadata.name", "spec.nodeName", "status.phase"];
+
     #[test]
     fn only_what_is_asked_for_is_read() {
-        let outline = Outline::of(["metadata.labels", "metadata.name", "spec.nodeName", "status.phase"]);
-        let check = |json: Value, expect: Value| {
-            let read = outline.read(json.to_string().as_bytes()).unwrap();
-            assert_eq!(read.into_value(), expect, "{json}");
+        let outline = Outline::of(PATHS);
+        let check = |json: Value, expect: [Option<&str>; 4]| {
+            let json = json.to_string();
+            let parts = outline.read(json.as_bytes()).unwrap();
+            assert_eq!(PATHS.map(|path| parts.text(path)), expect.map(|text| text.map(Cow::from)), "{json}");
         };
         check(
-            json!({"metadata": {"name": "a\n", "labels": {"a": "b"}, "managedFields": [{"manager": "m"}]},
-                "spec": {"nodeName": "w1", "containers": [{"name": "c"}]}, "kind": "Pod"}),
-            json!({"metadata": {"name": "a\n", "labels": {"a": "b"}}, "spec": {"nodeName": "w1"}}),
+            json!({"metadata": {"name": "a\n", "labels": {"a": "b"}, "managedFields": [{"name": "m"}]},
+                "spec": {"nodeName": "w1", "containers": [{"name": "c"}], "phase": "x"}, "name": "n"}),
+            [Some(r#"{"a":"b"}"#), Some("a\n"), Some("w1"), None],
         );
-        check(
-            json!({"metadata": null, "spec": [1], "status": "x"}),
-            json!({"metadata": null, "spec": null, "status": null}),
-        );
-        check(json!({}), json!({}));
-        for wrong in
-            ["", "[]", "{", "{} {}", "{\"spec\": {\"containers\": [}}", "{\"spec\": {}, \"spec\": {}}"]
-        {
-            assert_eq!(outline.read(wrong.as_bytes()).unwrap_err().code(), 400, "{wrong}");
+        check(json!({"metadata": {"name": null}, "status": {"phase": 3}}), [None, None, None, Some("3")]);
+        check(json!({}), [None; 4]);
+    }
+
+    #[test]
+    fn an_unusual_object_is_left_to_a_parser() {
+        let malformed = ["", "[]", "{", "{} {}", r#"{"spec": {"containers": [}}"#];
+        let unusual = [
+            r#"{"spec": {}, "spec": {}}"#,
+            r#"{"metadata": null}"#,
+            r#"{"spec": [1]}"#,
+            r#"{"sp\u0065c": {}}"#,
+        ];
+        for json in malformed.iter().chain(&unusual) {
+            assert!(Outline::of(PATHS).read(json.as_bytes()).is_none(), "{json}");
         }
     }
 }

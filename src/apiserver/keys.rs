@@ -27,5 +27,6 @@ pub(crate) fn root(config: &Config, r: &Resource) -> String {
 
 /// An object's key.
 pub(crate) fn key(config: &Config, r: &Resource, namespace: &str, name: &str) -> String {
-    root(config, r) + &suffix(r, namespace, name)
+    let [namespace, slash] = if r.namespaced { [namespace, "/"] } else { [""; 2] };
+    [&config.prefix, "/", r.prefix.trim_matches('/'), "/", namespace, slash, name].concat()
 }

@@ -14,7 +14,8 @@ use std::sync::Arc;
 
 /// What can be sent.
 const AVAILABLE: &[&str] = &["application/json", "application/yaml", protobuf::TYPE];
-const JSON: &str = "application/json";
+/// The media type of JSON.
+pub(crate) const JSON: &str = "application/json";
 
 /// How objects are shown.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

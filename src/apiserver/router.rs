@@ -4,6 +4,10 @@
 use crate::request::{Query, RequestInfo, decode};
 use api::selector::FieldSelector;
 use http::{Method, Uri};
+use smallvec::SmallVec;
+
+/// The segments of a path; a subresource of a namespaced object has eight.
+type Parts<T> = SmallVec<[T; 8]>;
 
 /// Reads method and URL.
 pub(crate) fn parse(method: &Method, uri: &Uri) -> RequestInfo {
@@ -13,8 +17,8 @@ pub(crate) fn parse(method: &Method, uri: &Uri) -> RequestInfo {
         query: Query::parse(uri.query().unwrap_or_default()),
         ..RequestInfo::default()
     };
-    let parts: Vec<_> = uri.path().trim_matches('/').split('/').map(|part| decode(part, false)).collect();
-    match parts.iter().map(AsRef::as_ref).collect::<Vec<&str>>().as_slice() {
+    let parts: Parts<_> = uri.path().trim_matches('/').split('/').map(|part| decode(part, false)).collect();
+    match parts.iter().map(AsRef::as_ref).collect::<Parts<&str>>().as_slice() {
         ["api", version, rest @ ..] if !rest.is_empty() => resource(info, method, "", version, rest),
         ["apis", group, version, rest @ ..] if !rest.is_empty() => {
             resource(info, method, group, version, rest)

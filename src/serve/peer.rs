@@ -1,6 +1,7 @@
 //! Who is at the other end of a connection, as far as TLS proved it.
 
 use rustls::pki_types::CertificateDer;
+use sha2::{Digest, Sha256};
 use std::{net::SocketAddr, sync::Arc};
 use x509_parser::prelude::{FromDer, X509Certificate};
 
@@ -23,6 +24,8 @@ pub struct Identity {
     pub organizations: Vec<String>,
     /// The certificate's end, in seconds since 1970.
     pub expires: i64,
+    /// SHA-256 of the certificate.
+    pub fingerprint: [u8; 32],
 }
 
 impl Peer {
@@ -49,5 +52,6 @@ fn subject(leaf: &CertificateDer<'_>) -> Option<Identity> {
         common_name: common_name.to_owned(),
         organizations: organizations.map(str::to_owned).collect(),
         expires: certificate.validity().not_after.timestamp(),
+        fingerprint: Sha256::digest(leaf).into(),
     })
 }

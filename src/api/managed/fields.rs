@@ -70,6 +70,9 @@ pub(super) fn add(fields: &mut Fields, other: &Fields) {
 
 /// Difference: removes the members of another set.
 pub(super) fn subtract(fields: &mut Fields, other: &Fields) {
+    if fields.is_empty() {
+        return;
+    }
     for (key, theirs) in elements(other) {
         let Some(ours) = fields.get_mut(key).and_then(Value::as_object_mut) else { continue };
         let own = is_in(ours) && !is_in(theirs);

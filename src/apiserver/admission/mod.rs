@@ -32,7 +32,6 @@ use api::status::{Reason, Status};
 
 use crate::authn::UserInfo;
 use crate::authz::Ask;
-use crate::server::Server;
 use crate::verbs::Scope;
 
 pub(crate) use policy::Policies;
@@ -130,52 +129,68 @@ trait Plugin: Sync {
 struct Row {
     name: &'static str,
     by_default: bool,
+    plurals: Plurals,
     plugin: &'static dyn Plugin,
 }
 
-const fn on(name: &'static str, plugin: &'static dyn Plugin) -> Row {
-    Row { name, by_default: true, plugin }
+/// The resources for which a plug-in is called, in whichever group; none for all.
+type Plurals = &'static [&'static str];
+
+const ALL: Plurals = &[];
+const PODS: Plurals = &["pods"];
+const CLAIMS: Plurals = &["persistentvolumeclaims"];
+const REQUESTS: Plurals = &["certificatesigningrequests"];
+
+const fn on(name: &'static str, plurals: Plurals, plugin: &'static dyn Plugin) -> Row {
+    Row { name, by_default: true, plurals, plugin }
 }
 
-const fn off(name: &'static str, plugin: &'static dyn Plugin) -> Row {
-    Row { name, by_default: false, plugin }
+const fn off(name: &'static str, plurals: Plurals, plugin: &'static dyn Plugin) -> Row {
+    Row { name, by_default: false, plurals, plugin }
 }
 
 /// All plug-ins, in the order in which they run; policies and webhooks run after them, and ResourceQuota with the transaction.
 /// CertificateRequester and RBACEscalation do what upstream does in the registry of their kinds, because only admission
 /// knows the user; Effect has no counterpart.
 const PLUGINS: &[Row] = &[
-    on("NamespaceLifecycle", &namespace_lifecycle::NamespaceLifecycle),
-    on("LimitRanger", &limit_ranger::LimitRanger),
-    on("ServiceAccount", &service_account::ServiceAccount),
-    on("NodeRestriction", &node_restriction::NodeRestriction),
-    on("TaintNodesByCondition", &taint_nodes_by_condition::TaintNodesByCondition),
-    on("PodSecurity", &pod_security::PodSecurity),
-    on("Priority", &priority::Priority),
-    on("DefaultTolerationSeconds", &default_toleration_seconds::DefaultTolerationSeconds),
-    on("DefaultStorageClass", &default_class::STORAGE),
-    on("StorageObjectInUseProtection", &storage_object_in_use_protection::StorageObjectInUseProtection),
-    on("PersistentVolumeClaimResize", &persistent_volume_claim_resize::PersistentVolumeClaimResize),
-    on("RuntimeClass", &runtime_class::RuntimeClass),
-    on("CertificateRequester", &certificates::Requester),
-    on("CertificateApproval", &certificates::Approval),
-    on("CertificateSigning", &certificates::Signing),
-    on("CertificateSubjectRestriction", &certificates::SubjectRestriction),
-    on("RBACEscalation", &rbac_escalation::RbacEscalation),
-    on("Effect", &effect::Effect),
-    on("DefaultIngressClass", &default_class::INGRESS),
-    off("DenyServiceExternalIPs", &deny_service_external_ips::DenyServiceExternalIps),
-    on("PodTopologyLabels", &pod_topology_labels::PodTopologyLabels),
+    on("NamespaceLifecycle", ALL, &namespace_lifecycle::NamespaceLifecycle),
+    on("LimitRanger", &["pods", "persistentvolumeclaims"], &limit_ranger::LimitRanger),
+    on("ServiceAccount", PODS, &service_account::ServiceAccount),
+    on("NodeRestriction", ALL, &node_restriction::NodeRestriction),
+    on("TaintNodesByCondition", &["nodes"], &taint_nodes_by_condition::TaintNodesByCondition),
+    on("PodSecurity", ALL, &pod_security::PodSecurity),
+    on("Priority", &["pods", "priorityclasses"], &priority::Priority),
+    on("DefaultTolerationSeconds", PODS, &default_toleration_seconds::DefaultTolerationSeconds),
+    on("DefaultStorageClass", CLAIMS, &default_class::STORAGE),
+    on(
+        "StorageObjectInUseProtection",
+        &["persistentvolumes", "persistentvolumeclaims"],
+        &storage_object_in_use_protection::StorageObjectInUseProtection,
+    ),
+    on("PersistentVolumeClaimResize", CLAIMS, &persistent_volume_claim_resize::PersistentVolumeClaimResize),
+    on("RuntimeClass", PODS, &runtime_class::RuntimeClass),
+    on("CertificateRequester", REQUESTS, &certificates::Requester),
+    on("CertificateApproval", REQUESTS, &certificates::Approval),
+    on("CertificateSigning", REQUESTS, &certificates::Signing),
+    on("CertificateSubjectRestriction", REQUESTS, &certificates::SubjectRestriction),
+    on("RBACEscalation", ALL, &rbac_escalation::RbacEscalation),
+    on("Effect", ALL, &effect::Effect),
+    on("DefaultIngressClass", &["ingresses"], &default_class::INGRESS),
+    off("DenyServiceExternalIPs", &["services"], &deny_service_external_ips::DenyServiceExternalIps),
+    on("PodTopologyLabels", PODS, &pod_topology_labels::PodTopologyLabels),
 ];
 
 /// Names that cannot be disabled: without them anybody could become anybody.
 const ALWAYS: &[&str] = &["CertificateRequester", "RBACEscalation"];
 
-fn enabled(server: &Server) -> impl Iterator<Item = &'static dyn Plugin> + use<'_> {
+/// The plug-ins that are called for a write.
+fn enabled<'a>(scope: &Scope<'a>) -> impl Iterator<Item = &'static dyn Plugin> + use<'a> {
+    let (server, plural) = (scope.server, scope.resource.plural.as_str());
+    let concerns = move |row: &&Row| row.plurals.is_empty() || row.plurals.contains(&plural);
     let runs = |row: &&Row| {
         ALWAYS.contains(&row.name) || server.config().admission_enabled(row.name, row.by_default)
     };
-    PLUGINS.iter().filter(runs).map(|row| row.plugin)
+    PLUGINS.iter().filter(concerns).filter(runs).map(|row| row.plugin)
 }
 
 /// The mutating half, before validation.
@@ -195,7 +210,7 @@ pub(crate) async fn admit(review: &mut Review<'_>) -> api::Result<()> {
 }
 
 async fn run(review: &mut Review<'_>) -> api::Result<()> {
-    for plugin in enabled(review.scope.server) {
+    for plugin in enabled(review.scope) {
         plugin.admit(review).await?;
     }
     Ok(())
@@ -203,7 +218,7 @@ async fn run(review: &mut Review<'_>) -> api::Result<()> {
 
 /// The validating half, after validation. Nothing is changed any more.
 pub(crate) async fn validate(review: &mut Review<'_>) -> api::Result<()> {
-    for plugin in enabled(review.scope.server) {
+    for plugin in enabled(review.scope) {
         plugin.validate(review).await?;
     }
     policy::validate(review).await?;

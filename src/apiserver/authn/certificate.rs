@@ -8,10 +8,10 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant, SystemTime};
 
 use rustls::RootCertStore;
-use rustls::pki_types::{CertificateDer, UnixTime};
+use rustls::pki_types::UnixTime;
 use rustls::server::WebPkiClientVerifier;
 use rustls::server::danger::ClientCertVerifier;
-use sha2::{Digest, Sha256};
+use serve::Peer;
 
 use super::Error;
 
@@ -55,10 +55,13 @@ impl Ca {
         Ok(Self { path: path.into(), state: Mutex::new(state) })
     }
 
-    /// Whether the chain (leaf first) ends at this CA now.
-    pub(crate) fn trusts(&self, chain: &[CertificateDer<'static>]) -> bool {
-        let Some((leaf, intermediates)) = chain.split_first() else { return false };
-        let key: [u8; 32] = Sha256::digest(leaf).into();
+    /// Whether the peer's chain of certificates ends at this CA now.
+    pub(crate) fn trusts(&self, peer: &Peer) -> bool {
+        let Some(((leaf, intermediates), identity)) = peer.certificates.split_first().zip(peer.identity())
+        else {
+            return false;
+        };
+        let key = identity.fingerprint;
         let mut state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
         self.refresh(&mut state);
         if let Some((at, verdict)) = state.verdicts.get(&key)
@@ -108,11 +111,6 @@ impl Ca {
     }
 }
 
-/// SHA-256 of a certificate in hexadecimal.
-pub(crate) fn fingerprint(certificate: &CertificateDer<'_>) -> String {
-    api::storage::digest(certificate)
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -127,13 +125,17 @@ mod tests {
         (certificate.pem(), Issuer::new(params, key))
     }
 
-    fn leaf(issuer: &Issuer<'static, KeyPair>, valid_years: (i32, i32)) -> Vec<CertificateDer<'static>> {
+    fn leaf(issuer: &Issuer<'static, KeyPair>, valid_years: (i32, i32)) -> Peer {
         let mut params = CertificateParams::default();
         params.distinguished_name.push(rcgen::DnType::CommonName, "bob");
         params.extended_key_usages = vec![rcgen::ExtendedKeyUsagePurpose::ClientAuth];
         params.not_before = rcgen::date_time_ymd(valid_years.0, 1, 1);
         params.not_after = rcgen::date_time_ymd(valid_years.1, 1, 1);
-        vec![params.signed_by(&KeyPair::generate().unwrap(), issuer).unwrap().der().clone()]
+        peer(vec![params.signed_by(&KeyPair::generate().unwrap(), issuer).unwrap().der().clone()])
+    }
+
+    fn peer(chain: Vec<rustls::pki_types::CertificateDer<'static>>) -> Peer {
+        Peer::new(([127, 0, 0, 1], 0).into(), chain)
     }
 
     #[test]
@@ -153,7 +155,7 @@ mod tests {
         assert!(!ca_one.trusts(&leaf(&two, (2020, 2100))));
         assert!(!ca_one.trusts(&leaf(&one, (2010, 2011))), "expired");
         assert!(!ca_one.trusts(&leaf(&one, (2099, 2100))), "not yet valid");
-        assert!(!ca_one.trusts(&[]));
+        assert!(!ca_one.trusts(&peer(Vec::new())));
         assert!(ca_one.shares_a_root_with(&ca_one));
         assert!(!ca_one.shares_a_root_with(&ca_two));
         std::fs::remove_dir_all(folder).unwrap();

@@ -49,7 +49,7 @@ impl FrontProxy {
         let common_name = &peer.identity()?.common_name;
         let name = self.headers.first(headers, &self.headers.user)?;
         let believed = self.names.is_empty() || self.names.contains(common_name);
-        (believed && self.ca.trusts(&peer.certificates)).then(|| self.headers.user(name, headers))
+        (believed && self.ca.trusts(peer)).then(|| self.headers.user(name, headers))
     }
 
     /// Removes the headers that a front proxy may set.

@@ -164,14 +164,14 @@ impl Authenticator {
 
     fn by_certificate(&self, peer: &Peer) -> Option<UserInfo> {
         let identity = peer.identity()?;
-        let trusted = self.clients.as_ref()?.trusts(&peer.certificates);
+        let trusted = self.clients.as_ref()?.trusts(peer);
         (trusted && !identity.common_name.is_empty()).then(|| {
             if let Some(server) = self.server.upgrade() {
                 server.metrics().certificate(identity.expires);
             }
             let mut user =
                 UserInfo::authenticated(identity.common_name.clone(), identity.organizations.clone());
-            let id = certificate::fingerprint(&peer.certificates[0]);
+            let id = hex::encode(identity.fingerprint);
             user.extra.insert(
                 "authentication.kubernetes.io/credential-id".into(),
                 vec![format!("X509SHA256={id}")],

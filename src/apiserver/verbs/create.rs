@@ -6,7 +6,7 @@ use crate::{
     authn::UserInfo,
     body, respond,
     server::Server,
-    strategy,
+    strategy, watchcache,
 };
 use api::{
     Object,
@@ -34,19 +34,27 @@ pub(super) async fn create(ctx: &Context, bytes: Bytes) -> api::Result<Response>
 
 /// Creates an object for a client.
 pub(super) async fn answer(ctx: &Context, scope: &Scope<'_>, object: Object) -> api::Result<Response> {
-    let created = insert(scope, object).await?;
+    let (created, value) = insert(scope, object).await?;
     strategy::warnings(&ctx.stored, &created, None).into_iter().for_each(|text| ctx.warn(text));
-    respond::object(ctx, StatusCode::CREATED, created)
+    let revision = created
+        .resource_version()
+        .parse()
+        .ok()
+        .filter(|_| ctx.plain() && ctx.resource.is_storage() && !ctx.dry_run);
+    match revision.and_then(|revision| watchcache::versioned(value, revision)) {
+        Some(line) => Ok(respond::raw(StatusCode::CREATED, respond::JSON, line)),
+        None => respond::object(ctx, StatusCode::CREATED, created),
+    }
 }
 
 /// Creates an object as the server itself.
 pub(crate) async fn as_server(server: &Server, r: &Resource, object: Object) -> api::Result<Object> {
     let namespace = if r.namespaced { object.namespace().to_string() } else { String::new() };
-    insert(&Scope::server(server, r, &namespace), object).await
+    insert(&Scope::server(server, r, &namespace), object).await.map(|(created, _)| created)
 }
 
-/// Creates an object.
-pub(crate) async fn insert(scope: &Scope<'_>, object: Object) -> api::Result<Object> {
+/// Creates an object; returns it, and its value in the store.
+async fn insert(scope: &Scope<'_>, object: Object) -> api::Result<(Object, Bytes)> {
     if !object.name().is_empty() || object.generate_name().is_empty() {
         return once(scope, object).await;
     }
@@ -59,7 +67,7 @@ pub(crate) async fn insert(scope: &Scope<'_>, object: Object) -> api::Result<Obj
     Err(Status::generate_name_conflict(&scope.resource.group_resource(), object.generate_name()))
 }
 
-async fn once(scope: &Scope<'_>, mut object: Object) -> api::Result<Object> {
+async fn once(scope: &Scope<'_>, mut object: Object) -> api::Result<(Object, Bytes)> {
     // Where nothing is written, nothing can contradict.
     if !scope.dry_run && !matches!(object.resource_version(), "" | "0") {
         return Err(Status::bad_request("resourceVersion should not be set on objects to be created"));
@@ -90,8 +98,8 @@ async fn once(scope: &Scope<'_>, mut object: Object) -> api::Result<Object> {
         }
         let turn = resource_quota::turn(scope.server, scope.resource, scope.namespace).await;
         let extra = extras::write(scope, &mut object, None).await?;
-        if scope.target(&name).insert(&mut object, value.clone(), extra).await? {
-            return Ok(object);
+        if let Some(value) = scope.target(&name).insert(&mut object, value.clone(), extra).await? {
+            return Ok((object, value));
         }
         drop(turn);
         let pause = LONGEST_PAUSE.min(Duration::from_millis(1) * (race + 1));

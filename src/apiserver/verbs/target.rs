@@ -82,30 +82,30 @@ impl Target<'_> {
         Status::not_found(&self.scope.resource.group_resource(), self.name)
     }
 
-    /// Writes a new object, encoded already if `value` says so, and gives it its resourceVersion; `false` when one of the
-    /// extra compares failed: plan again.
+    /// Writes a new object, encoded already if `value` says so, gives it its resourceVersion and returns it as it is stored;
+    /// `None` when one of the extra compares failed: plan again.
     pub(crate) async fn insert(
         &self,
         object: &mut Object,
         value: Option<Bytes>,
         extra: Extra,
-    ) -> api::Result<bool> {
+    ) -> api::Result<Option<Bytes>> {
         let exists = || Status::already_exists(&self.scope.resource.group_resource(), self.name);
-        if self.scope.dry_run {
-            let (found, _) = store::get(self.scope.server.kv(), &self.key()).await?;
-            return if found.is_some() { Err(exists()) } else { Ok(true) };
-        }
         let value = match value {
             Some(value) => value,
             None => self.encode(object).await?,
         };
-        let put = Op::Put { key: self.key(), value, lease: self.lease().await? };
+        if self.scope.dry_run {
+            let (found, _) = store::get(self.scope.server.kv(), &self.key()).await?;
+            return if found.is_some() { Err(exists()) } else { Ok(Some(value)) };
+        }
+        let put = Op::Put { key: self.key(), value: value.clone(), lease: self.lease().await? };
         let (done, found) = self.commit(0, put, extra).await?;
         if done.succeeded {
             object.set_resource_version(&done.revision.to_string());
-            return Ok(true);
+            return Ok(Some(value));
         }
-        if found.is_some() { Err(exists()) } else { Ok(false) }
+        if done.results.is_empty() || found.is_some() { Err(exists()) } else { Ok(None) }
     }
 
     /// Plans and does a change, again until nobody was faster.
@@ -217,17 +217,23 @@ impl Target<'_> {
         if r.webhook().is_some() && !r.is_storage() && is_moved() {
             return Ok(None);
         }
-        Ok(Some(self.encode(object).await?).filter(|value| value != stored))
+        // Earlier releases wrote the fields in another order.
+        let differs = |value: &Bytes| {
+            value != stored && Object::from_slice(value).ok() != Object::from_slice(stored).ok()
+        };
+        Ok(Some(self.encode(object).await?).filter(differs))
     }
 
-    /// One transaction on the object's key; when it did not succeed, with what the key holds.
+    /// One transaction on the object's key; when it did not succeed, with what the key holds. A create without
+    /// other compares reads nothing: it can only fail because the key exists.
     async fn commit(&self, revision: u64, op: Op, extra: Extra) -> api::Result<(Done, Option<KeyValue>)> {
         let key = self.key();
         let mut compare = vec![Compare::ModRevision { key: key.clone(), revision }];
         compare.extend(extra.compare);
         compare.extend(self.scope.fence.map(|fence| fence.compare(self.scope.server.config())));
         let then = [op].into_iter().chain(extra.then).collect();
-        let mut otherwise = vec![Op::Get { key }];
+        let mut otherwise =
+            if revision == 0 && compare.len() == 1 { Vec::new() } else { vec![Op::Get { key }] };
         otherwise.extend(self.scope.fence.map(|fence| fence.read(self.scope.server.config())));
         let done = self.scope.server.kv().txn(Txn { compare, then, otherwise }).await?;
         if done.succeeded {

@@ -14,6 +14,7 @@ use std::sync::Arc;
 const VERSION: usize = 42;
 /// Bytes that a part must have for sharing it to pay.
 const SHORTEST: usize = 96;
+const METADATA: &[u8] = b"\"metadata\":{";
 
 /// Where the objects of a resource resemble each other.
 #[derive(Clone, Copy)]
@@ -57,11 +58,9 @@ impl Document {
         Self { bytes, shared: Box::default(), place: place as u32, body: body as u32 }
     }
 
-    /// A document from a stored value and an outline of its object; `None` where the value is not as API servers write it.
-    pub(super) fn written(value: Bytes, outline: &Object) -> Option<Self> {
-        const METADATA: &[u8] = b"\"metadata\":{";
-        let opening = outline.opening();
-        let bytes = ready(value, &opening).filter(|_| outline.get("metadata.resourceVersion").is_none())?;
+    /// Of a stored value without a resourceVersion; `None` unless it is as API servers write objects with this opening.
+    pub(super) fn written(value: Bytes, opening: &[u8]) -> Option<Self> {
+        let bytes = ready(value, opening)?;
         let body = opening.len();
         let place = match bytes[body..].starts_with(METADATA) {
             true => body + METADATA.len(),
@@ -135,6 +134,20 @@ impl Document {
         self.write_from(head.len(), out);
     }
 
+    /// The JSON with the resourceVersion, as a line.
+    pub(super) fn line(&self, revision: u64) -> Bytes {
+        let mut bytes = BytesMut::with_capacity(self.len() + 1);
+        self.write(revision, true, &mut bytes);
+        bytes.put_u8(b'\n');
+        bytes.freeze()
+    }
+
+    /// The JSON of `metadata` in its [`Document::line`].
+    pub(super) fn metadata<'l>(&self, line: &'l [u8]) -> Option<&'l str> {
+        let mut json = serde_json::Deserializer::from_slice(&line[self.place as usize - 1..]);
+        <&RawValue>::deserialize(&mut json).ok().map(RawValue::get)
+    }
+
     fn write_from(&self, mut at: usize, out: &mut BytesMut) {
         for (position, part) in &self.shared {
             out.put_slice(&self.bytes[at..*position]);
@@ -143,6 +156,13 @@ impl Document {
         }
         out.put_slice(&self.bytes[at..]);
     }
+}
+
+/// A value that this server has written, as a line with its resourceVersion: what a read of it answers.
+pub(crate) fn versioned(value: Bytes, revision: u64) -> Option<Bytes> {
+    // Only texts, in which quotes are escaped, come before the metadata.
+    let body = value.windows(METADATA.len()).position(|window| window == METADATA)?;
+    Some(Document::whole(value, body + METADATA.len(), body).line(revision))
 }
 
 /// The parts that objects have in common. Names, uids, addresses and times differ, and have digits: a part lies between two
@@ -169,18 +189,14 @@ fn ready(value: Bytes, opening: &[u8]) -> Option<Bytes> {
 
 /// Where the fields of `metadata` begin.
 fn place(json: &[u8]) -> Option<usize> {
-    metadata(json).map(|metadata| metadata.as_ptr().addr() - json.as_ptr().addr() + 1)
-}
-
-/// The JSON of an object's `metadata`.
-pub(super) fn metadata(json: &[u8]) -> Option<&str> {
     #[derive(Deserialize)]
     struct Top<'a> {
         #[serde(borrow)]
         metadata: &'a RawValue,
     }
     let top: Top<'_> = serde_json::from_slice(json).ok()?;
-    Some(top.metadata.get()).filter(|metadata| metadata.starts_with('{'))
+    let metadata = top.metadata.get();
+    metadata.starts_with('{').then(|| metadata.as_ptr().addr() - json.as_ptr().addr() + 1)
 }
 
 #[cfg(test)]
@@ -242,15 +258,16 @@ mod tests {
 
     #[test]
     fn items_of_lists_need_no_type() {
-        for stored in [
-            r#"{"kind":"A","apiVersion":"v1","data":{"kind":"x"},"metadata":{"name":"a"}}"#,
-            r#"{"apiVersion":"v1","data":{"kind":"x"},"kind":"A","metadata":{"name":"a"}}"#,
-            r#"{"data":{"kind":"x"},"metadata":{"name":"a"}}"#,
+        let kept = r#"{"data":{"kind":"x"},"metadata":{"resourceVersion":"7","name":"a"}}"#;
+        let written = r#"{"metadata":{"resourceVersion":"7","name":"a"},"data":{"kind":"x"}}"#;
+        for (stored, expect) in [
+            (r#"{"kind":"A","apiVersion":"v1","data":{"kind":"x"},"metadata":{"name":"a"}}"#, kept),
+            (r#"{"apiVersion":"v1","data":{"kind":"x"},"kind":"A","metadata":{"name":"a"}}"#, written),
+            (r#"{"data":{"kind":"x"},"metadata":{"name":"a"}}"#, kept),
         ] {
             let value = Bytes::from_static(stored.as_bytes());
             let mut out = BytesMut::new();
             Document::new(value.clone(), &Object::from_slice(&value).unwrap()).write(7, false, &mut out);
-            let expect = r#"{"data":{"kind":"x"},"metadata":{"resourceVersion":"7","name":"a"}}"#;
             assert_eq!(std::str::from_utf8(&out).unwrap(), expect, "{stored}");
         }
     }

@@ -1,13 +1,17 @@
 //! One object and one change as the cache keeps them: the store's bytes, selectors' input beside them.
 
 use super::{
-    document::{self, Alike, Document},
+    document::{Alike, Document},
     image::{Call, Image, Images},
     pairs::Pairs,
     pool::Pool,
 };
 use crate::store::{Form, KeyValue};
-use api::{Object, catalog::Resource, outline::Outline};
+use api::{
+    Object,
+    catalog::Resource,
+    fields::{Selectable, Selectables},
+};
 use bytes::{BufMut, Bytes, BytesMut};
 use serde_json::{Map, Value};
 use std::sync::{
@@ -83,29 +87,32 @@ impl Entry {
 
     /// As [`Entry::new`], from a change that an API server has just written: of an object of a built-in kind, which it
     /// brought into its one form, only the part is read that selectors ask for.
-    pub(super) fn written(resource: &Resource, outline: &Outline, key: &str, kv: &KeyValue) -> Self {
-        let part = if resource.custom { None } else { outline.read(&kv.value).ok() };
-        let document = part.as_ref().and_then(|part| Document::written(kv.value.clone(), part));
-        match part.zip(document) {
-            Some((part, document)) => Self::of(resource, key, kv.mod_revision, &part, document),
-            None => Self::new(resource, key, kv),
-        }
+    pub(super) fn written(resource: &Resource, reader: &Selectables, key: &str, kv: &KeyValue) -> Self {
+        let read = || {
+            let selectable = reader.read(resource, &kv.value)?;
+            let document = Document::written(kv.value.clone(), reader.opening())?;
+            Some(Self::selected_by(&selectable, key, kv.mod_revision, document))
+        };
+        read().unwrap_or_else(|| Self::new(resource, key, kv))
     }
 
     fn of(resource: &Resource, key: &str, revision: u64, object: &Object, document: Document) -> Self {
         let images = resource.webhook().map(|_| Box::new(Images::new(object.api_version())));
-        let labels = object.labels().into_iter().flatten();
-        let fields = api::fields::selectable(resource, object);
+        Entry { images, ..Self::selected_by(&Selectable::of(resource, object), key, revision, document) }
+    }
+
+    fn selected_by(selectable: &Selectable<'_>, key: &str, revision: u64, document: Document) -> Self {
+        let Selectable { uid, labels, fields } = selectable;
         Entry {
             key: key.into(),
             revision,
             document,
-            labels: Pairs::new(labels.filter_map(|(key, value)| Some((key.as_str(), value.as_str()?)))),
+            labels: Pairs::new(labels.iter().copied()),
             fields: Pairs::new(fields.iter().map(|(name, value)| (*name, &**value))),
-            uid: object.uid().to_string(),
+            uid: uid.to_string(),
             stored: None,
             damaged: false,
-            images,
+            images: None,
             parsed: RwLock::default(),
             used: AtomicBool::new(false),
         }
@@ -213,10 +220,7 @@ impl Entry {
 
     /// Its JSON in the storage version, resourceVersion included, as a line.
     pub(crate) fn to_bytes(&self) -> Bytes {
-        let mut bytes = BytesMut::with_capacity(self.len() + 1);
-        self.write(&mut bytes);
-        bytes.put_u8(b'\n');
-        bytes.freeze()
+        self.document.line(self.revision)
     }
 
     /// Writes its JSON behind what is there.
@@ -244,7 +248,7 @@ impl Entry {
     /// where its metadata are no UTF-8.
     pub(crate) fn write_partial_line(&self, kind: Kind, version: &str, out: &mut BytesMut) -> bool {
         let json = self.to_bytes();
-        let Some(metadata) = document::metadata(&json) else { return false };
+        let Some(metadata) = self.document.metadata(&json) else { return false };
         let opening = r#"{"kind":"PartialObjectMetadata","apiVersion":"meta.k8s.io/"#;
         let parts = [opening, version, r#"","metadata":"#, metadata, "}"];
         out.reserve(parts.iter().map(|part| part.len()).sum::<usize>() + FRAME);

@@ -28,6 +28,7 @@ mod shard;
 mod tests;
 
 pub(crate) use derived::Derived;
+pub(crate) use document::versioned;
 pub(crate) use entry::{Entry, Event, Kind, line};
 pub(crate) use image::{Call, Image, shared};
 pub(crate) use shard::{Cursor, Shard, TooOld};

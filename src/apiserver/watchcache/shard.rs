@@ -5,9 +5,9 @@ use super::{
     pool::Pool,
 };
 use crate::store::{self, KeyValue};
-use api::{Object, catalog::Resource, outline::Outline};
+use api::{Object, catalog::Resource, fields::Selectables};
 use std::{
-    collections::{BTreeMap, BTreeSet, VecDeque},
+    collections::{BTreeMap, BTreeSet, VecDeque, btree_map},
     sync::{Arc, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard},
     time::{Duration, Instant},
 };
@@ -36,7 +36,7 @@ pub(crate) struct Shard {
 
 struct State {
     resource: Arc<Resource>,
-    outline: Outline,
+    selectables: Selectables,
     entries: BTreeMap<Arc<str>, Arc<Entry>>,
     pool: Pool,
     /// Keys of objects that the store holds and nobody can read.
@@ -56,7 +56,7 @@ struct State {
 impl Shard {
     pub(crate) fn new(resource: Arc<Resource>, start: u64) -> Self {
         let state = State {
-            outline: api::fields::outline(&resource),
+            selectables: Selectables::of(&resource),
             resource,
             entries: BTreeMap::new(),
             pool: Pool::default(),
@@ -182,7 +182,7 @@ impl Shard {
         let mut state = self.write();
         for (suffix, change) in changes {
             state.apply(suffix, change, |state, kv| {
-                Entry::written(&state.resource, &state.outline, suffix, kv)
+                Entry::written(&state.resource, &state.selectables, suffix, kv)
             });
         }
         state.trim();
@@ -249,8 +249,9 @@ impl State {
     }
 
     fn apply(&mut self, suffix: &str, change: &store::Event, entry: impl Fn(&Self, &KeyValue) -> Entry) {
-        let known = self.entries.get(suffix).map_or(0, |entry| entry.revision);
-        if change.revision <= known || change.revision < self.version {
+        // No object is newer than the last change.
+        let known = || self.entries.get(suffix).map_or(0, |entry| entry.revision);
+        if change.revision < self.version || (change.revision == self.version && change.revision <= known()) {
             return;
         }
         match &change.value {
@@ -275,12 +276,14 @@ impl State {
             true => drop(self.damaged.insert(entry.key.to_string())),
             false => drop(self.damaged.remove(&*entry.key)),
         }
-        if let Some((key, _)) = self.entries.get_key_value(&entry.key) {
-            entry.key = key.clone();
-        }
         entry.share(&self.resource, &mut self.pool);
-        let entry = Arc::new(entry);
-        (self.entries.insert(entry.key.clone(), entry.clone()), entry)
+        match self.entries.entry(entry.key.clone()) {
+            btree_map::Entry::Vacant(place) => (None, place.insert(Arc::new(entry)).clone()),
+            btree_map::Entry::Occupied(mut place) => {
+                entry.key = place.key().clone();
+                (Some(place.insert(Arc::new(entry))), place.get().clone())
+            }
+        }
     }
 
     fn push(&mut self, event: Event) {

@@ -67,6 +67,8 @@ async fn every_stream_of_a_connection_gets_its_bytes_and_its_end() {
         for watch in &mut watches {
             assert_eq!(event(watch).await, json!({"type": "ADDED", "object": watched}));
         }
+        let head = connection.send("HEAD", "/w", Body::empty()).await;
+        assert!(head.collect().await.unwrap().to_bytes().is_empty());
         // More than the windows of the stream and of the connection.
         for number in 0..8 {
             connection.create(&format!("large-{number}"), 900_000).await;

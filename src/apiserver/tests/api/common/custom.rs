@@ -1,8 +1,9 @@
 //! Custom resources: what a definition's life does to its objects and to other definitions.
 
 use super::{Api, call, wait};
+use apiserver::store::{self, Kv, Op, Txn};
 use serde_json::{Value, json};
-use std::time::Duration;
+use std::{sync::Arc, time::Duration};
 
 const JSON: &str = "application/json";
 const MERGE: &str = "application/merge-patch+json";
@@ -431,4 +432,24 @@ pub async fn established_means_everywhere(one: Api, other: Api) {
     define(&one, &definition("alone.example.com", json!({}))).await;
     assert!(begun.elapsed() < Duration::from_secs(2), "{:?}", begun.elapsed());
     one.stop().await;
+}
+
+/// Earlier releases stored the fields that sort before `metadata` in front of it.
+pub async fn the_order_of_stored_fields_is_no_change(kv: Arc<dyn Kv>) {
+    let (api, group) = (Api::start(kv.clone(), &[]).await, "order.example.com");
+    let mut definition = definition(group, json!({}));
+    definition["spec"]["versions"][0]["schema"]["openAPIV3Schema"]["properties"]["data"] =
+        json!({"type": "string"});
+    let things = define(&api, &definition).await;
+    let mut thing = thing(group, "v1", "a", json!({}));
+    thing["data"] = "x".into();
+    done(&api, "POST", &things, &thing).await;
+    let key = format!("/registry/{group}/things/default/a");
+    let stored = store::get(&*kv, &key).await.unwrap().0.unwrap().value;
+    let sorted = serde_json::from_slice::<Value>(&stored).unwrap().to_string();
+    let put = Op::Put { key, value: sorted.into(), lease: 0 };
+    let revision = kv.txn(Txn { then: vec![put], ..Txn::default() }).await.unwrap().revision;
+    let patched = done(&api, "PATCH", &format!("{things}/a"), &json!({"data": "x"})).await;
+    assert_eq!(patched["metadata"]["resourceVersion"], revision.to_string());
+    api.stop().await;
 }

@@ -191,9 +191,10 @@ pub async fn objects_begin_with_their_type(api: Api) {
     let maps = format!("{CORE}/configmaps");
     let map =
         json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "m"}, "data": {"kind": "x"}});
-    let begins = "{\"kind\":\"ConfigMap\",\"apiVersion\":\"v1\",";
+    let begins = "{\"kind\":\"ConfigMap\",\"apiVersion\":\"v1\",\"metadata\":{";
     let (_, created) = api.call("POST", &maps, JSON, &map.to_string()).await;
     let (_, read) = api.call("GET", &format!("{maps}/m"), JSON, "").await;
+    assert_eq!(created, read);
     let (_, missing) = api.call("GET", &format!("{maps}/x"), JSON, "").await;
     for (text, begins) in
         [(created, begins), (read, begins), (missing, "{\"kind\":\"Status\",\"apiVersion\":\"v1\",")]
