@@ -11,6 +11,7 @@ mod failure;
 mod link;
 mod members;
 pub mod memory;
+mod revisions;
 mod wire;
 
 use bytes::Bytes;
@@ -153,6 +154,13 @@ pub struct Range {
     pub keys_only: bool,
 }
 
+impl Range {
+    /// The cheapest linearizable read.
+    fn count(key: &str) -> Self {
+        Self { key: key.into(), count_only: true, ..Self::default() }
+    }
+}
+
 /// The answer to a [`Range`].
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Page {
@@ -220,6 +228,11 @@ pub type KvResult<T> = Result<T, KvError>;
 pub trait Kv: Send + Sync + 'static {
     /// Reads.
     async fn range(&self, range: Range) -> KvResult<Page>;
+    /// A revision that is at least that of every write acknowledged before the call. Where that takes a read, it is one of
+    /// this key.
+    async fn revision(&self, key: &str) -> KvResult<u64> {
+        self.range(Range::count(key)).await.map(|page| page.revision)
+    }
     /// Writes atomically.
     async fn txn(&self, txn: Txn) -> KvResult<Done>;
     /// Watches all keys with a prefix, from a revision on (inclusive; 0: from now).

@@ -176,6 +176,10 @@ impl Kv for Encrypted {
         Ok(page)
     }
 
+    async fn revision(&self, key: &str) -> KvResult<u64> {
+        self.kv.revision(key).await
+    }
+
     async fn txn(&self, mut txn: Txn) -> KvResult<Done> {
         for op in txn.then.iter_mut().chain(&mut txn.otherwise) {
             if let Op::Put { key, value, .. } = op {

@@ -18,7 +18,7 @@ use tokio::{
 const CROWD: usize = 6;
 /// The size of a full batch, which is sent at once: that of one call of the store's Batch service.
 const FULL: usize = raft::etcd::pb::batch::MOST_TXNS;
-/// Clients that have just been answered are waited for twice as long as their answer took, and for so long at most.
+/// Clients that have just been answered are waited for four times as long as their answer took, and for so long at most.
 const LINGER: Duration = Duration::from_millis(10);
 /// Longest wait for a batch that is under way.
 const PATIENCE: Duration = Duration::from_millis(20);
@@ -181,7 +181,7 @@ impl<Q, A> Drop for UnderWay<'_, Q, A> {
         state.load = Load {
             under_way: sent - self.requests,
             crowd: sent + state.waiting.len(),
-            expected: now + LINGER.min(2 * (now - self.sent)),
+            expected: now + LINGER.min(4 * (now - self.sent)),
             ..state.load
         };
         if !state.waiting.is_empty() {
@@ -252,7 +252,7 @@ mod tests {
         store.serve(20).await;
         let sizes = store.sizes();
         assert!(sizes.iter().filter(|size| **size == 20).count() >= 8, "{sizes:?}");
-        for longest in [3 * ANSWER, ANSWER] {
+        for longest in [LINGER + ANSWER, ANSWER] {
             let begun = Instant::now();
             store.ask(0, ANSWER).await;
             assert!(begun.elapsed() <= longest, "{:?}", begun.elapsed());

@@ -116,10 +116,14 @@ impl Kv for Etcd {
         wire::page(&answer)
     }
 
+    async fn revision(&self, key: &str) -> KvResult<u64> {
+        self.call(true, |_, link| link.revision(key)).await
+    }
+
     async fn txn(&self, txn: Txn) -> KvResult<Done> {
         let reads = |op: &super::Op| matches!(op, super::Op::Get { .. });
         let again = txn.then.iter().chain(&txn.otherwise).all(reads);
-        let request = wire::txn(txn);
+        let request = Arc::new(wire::txn(txn));
         let answer = self.call(again, |member, link| self.members.txn(member, link, request.clone())).await?;
         wire::done(answer)
     }

@@ -3,8 +3,9 @@
 //! Keeps true: both take and give the same messages; a request asks for a leader, so that a member without one refuses
 //! it at once instead of keeping it; the value of an event or of a page keeps nothing else in memory.
 
-use super::failure::HUNG_UP;
+use super::{Range, failure::HUNG_UP, revisions::Revisions, wire};
 use futures::{StreamExt, future::join_all, stream, stream::BoxStream};
+use prost::Message;
 use raft::etcd::pb::{
     self,
     batch::{MOST_TXNS, TxnsRequest, batch_client::BatchClient},
@@ -46,6 +47,7 @@ struct State {
     /// Whether the member has said that it has no Batch service, as etcd and earlier releases do.
     unbatched: AtomicBool,
     hung_up: AtomicBool,
+    revisions: Revisions,
 }
 
 impl From<Channel> for Wire {
@@ -61,9 +63,10 @@ impl Wire {
     }
 
     /// Transactions in one call, if the member has that.
-    async fn txns(&self, txns: &[pb::TxnRequest]) -> Vec<Answer<pb::TxnResponse>> {
+    async fn txns(&self, txns: &[Arc<pb::TxnRequest>]) -> Vec<Answer<pb::TxnResponse>> {
         let mut client = BatchClient::new(self.channel.clone()).max_decoding_message_size(LARGEST);
-        match client.txns(led(TxnsRequest { txns: txns.to_vec() })).await {
+        let encoded = txns.iter().map(|txn| txn.encode_to_vec().into()).collect();
+        match client.txns(led(TxnsRequest { txns: encoded })).await {
             Ok(answer) => answer.into_inner().results.into_iter().map(Into::into).collect(),
             // Nothing was done.
             Err(status) if status.code() == Code::Unimplemented => {
@@ -87,8 +90,19 @@ impl Link {
         answer.map(Response::into_inner)
     }
 
-    pub(super) async fn txn(self, request: pb::TxnRequest) -> Answer<pb::TxnResponse> {
-        let request = led(request);
+    /// The latest revision; where that takes a read, it is one of this key.
+    pub(super) async fn revision(self, key: &str) -> Answer<u64> {
+        if let Self::Wire(Wire { channel, state }) = &self
+            && let Some(revision) = state.revisions.ask(channel).await?
+        {
+            return Ok(revision);
+        }
+        let answer = Box::pin(self.range(wire::range(Range::count(key)))).await?;
+        Ok(wire::revision(answer.header.as_ref()))
+    }
+
+    pub(super) async fn txn(self, request: Arc<pb::TxnRequest>) -> Answer<pb::TxnResponse> {
+        let request = led(Arc::unwrap_or_clone(request));
         let answer = match self {
             Self::Wire(Wire { channel, .. }) => kv(channel).txn(request).await,
             Self::InProcess(member) => member.kv().txn(request).await,
@@ -97,7 +111,7 @@ impl Link {
     }
 
     /// Transactions that are independent of each other, with an answer for each.
-    pub(super) async fn txns(self, txns: Vec<pb::TxnRequest>) -> Vec<Answer<pb::TxnResponse>> {
+    pub(super) async fn txns(self, txns: Vec<Arc<pb::TxnRequest>>) -> Vec<Answer<pb::TxnResponse>> {
         match &self {
             Self::Wire(wire) if wire.state.hung_up.load(Ordering::Relaxed) => {
                 vec![Err(Status::unavailable(HUNG_UP)); txns.len()]
@@ -111,7 +125,7 @@ impl Link {
     }
 
     /// Transactions in a call each.
-    async fn each(self, txns: Vec<pb::TxnRequest>) -> Vec<Answer<pb::TxnResponse>> {
+    async fn each(self, txns: Vec<Arc<pb::TxnRequest>>) -> Vec<Answer<pb::TxnResponse>> {
         join_all(txns.into_iter().map(|txn| self.clone().txn(txn))).await
     }
 
@@ -178,12 +192,12 @@ impl Link {
 /// Values that came over the wire lie in what was read from it; these are copied out, as they are kept for long.
 fn alone(mut answer: pb::WatchResponse) -> pb::WatchResponse {
     for kv in answer.events.iter_mut().filter_map(|event| event.kv.as_mut()) {
-        kv.value = super::wire::alone(&kv.value);
+        kv.value = wire::alone(&kv.value);
     }
     answer
 }
 
-fn led<T>(message: T) -> Request<T> {
+pub(super) fn led<T>(message: T) -> Request<T> {
     let mut request = Request::new(message);
     request.metadata_mut().insert("hasleader", MetadataValue::from_static("true"));
     request
@@ -262,6 +276,15 @@ mod tests {
 
     #[tonic::async_trait]
     impl Batch for Sizes {
+        type RevisionsStream = stream::Empty<Answer<pb::batch::RevisionResponse>>;
+
+        async fn revisions(
+            &self,
+            _: Request<Streaming<pb::batch::RevisionRequest>>,
+        ) -> Answer<Response<Self::RevisionsStream>> {
+            Err(Status::unimplemented(""))
+        }
+
         async fn txns(&self, request: Request<TxnsRequest>) -> Answer<Response<TxnsResponse>> {
             let size = request.get_ref().txns.len();
             let header = Some(pb::ResponseHeader { revision: size as i64, ..Default::default() });
@@ -277,7 +300,7 @@ mod tests {
         let serve = Server::builder().add_service(BatchServer::new(Sizes));
         tokio::spawn(serve.serve_with_incoming(TcpListenerStream::new(listener)));
         let wire = Wire::from(Channel::from_shared(url).unwrap().connect().await.unwrap());
-        let send = |count| Link::Wire(wire.clone()).txns(vec![pb::TxnRequest::default(); count]);
+        let send = |count| Link::Wire(wire.clone()).txns(vec![Arc::default(); count]);
         let sizes: Vec<_> =
             send(35).await.into_iter().map(|answer| answer.unwrap().header.unwrap().revision).collect();
         assert_eq!(sizes, [[32; 32].as_slice(), &[3; 3]].concat());

@@ -4,17 +4,16 @@
 //! again, by watches as well; one that failed lately is passed over. What a failure means is left to `etcd.rs`.
 
 use super::{
-    Batches, Range,
+    Batches,
     failure::{Failure, describe},
     link::{Answer, Link, Wire},
-    wire,
 };
 use prost::Message;
 use raft::{InProcess, etcd::pb};
 use std::{
     path::{Path, PathBuf},
     sync::{
-        Mutex, MutexGuard, PoisonError,
+        Arc, Mutex, MutexGuard, PoisonError,
         atomic::{AtomicUsize, Ordering},
     },
     time::Duration,
@@ -95,7 +94,7 @@ pub(super) struct Members {
 #[derive(Default)]
 struct Member {
     channel: tokio::sync::Mutex<Option<Wire>>,
-    txns: Batches<pb::TxnRequest, Answer<pb::TxnResponse>>,
+    txns: Batches<Arc<pb::TxnRequest>, Answer<pb::TxnResponse>>,
     failed: Mutex<Option<Instant>>,
 }
 
@@ -141,7 +140,7 @@ impl Members {
         &self,
         member: usize,
         link: Link,
-        txn: pb::TxnRequest,
+        txn: Arc<pb::TxnRequest>,
     ) -> Answer<pb::TxnResponse> {
         if txn.encoded_len() > SMALL {
             return link.txn(txn).await;
@@ -212,8 +211,7 @@ impl Members {
             false => self.connect(0).await.ok().map(Link::Wire),
         };
         let Some(link) = link else { return false };
-        let question = wire::range(Range { key: "/".into(), count_only: true, ..Range::default() });
-        let answer = tokio::time::timeout(ATTEMPT, link.clone().range(question)).await;
+        let answer = tokio::time::timeout(ATTEMPT, link.clone().revision("/")).await;
         let back = answer.is_ok_and(|answer| answer.is_ok());
         if let (true, Link::Wire(channel)) = (back, link) {
             *self.all[0].channel.lock().await = Some(channel);

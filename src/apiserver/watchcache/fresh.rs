@@ -1,6 +1,6 @@
 //! The store's latest revision, asked for once for all readers who came before the question was sent.
 
-use crate::store::{Batches, Kv, KvError, KvResult, Range};
+use crate::store::{Batches, Kv, KvError, KvResult};
 use std::sync::Arc;
 
 pub(super) struct Fresh {
@@ -17,10 +17,7 @@ impl Fresh {
     /// A revision that is at least that of every write acknowledged before the call.
     pub(super) async fn revision(&self) -> KvResult<u64> {
         let (kv, key) = (self.kv.clone(), self.key.clone());
-        let ask = async move |readers: Vec<()>| {
-            let page = kv.range(Range { key: key.to_string(), count_only: true, ..Range::default() }).await;
-            vec![page.map(|page| page.revision); readers.len()]
-        };
+        let ask = async move |readers: Vec<()>| vec![kv.revision(&key).await; readers.len()];
         let answer = self.readers.ask((), ask).await;
         answer.unwrap_or_else(|| Err(KvError::Unavailable("the server is stopping".into())))
     }

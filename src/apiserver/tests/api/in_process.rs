@@ -5,7 +5,7 @@ use apiserver::store::{
     Etcd, EtcdConfig, Event, Kv, KvError, KvResult, Op, Range, Txn, WatchStream, Watched,
 };
 use clap::Parser;
-use futures::StreamExt;
+use futures::{FutureExt, StreamExt};
 use raft::InProcess;
 use std::{
     path::Path,
@@ -152,6 +152,24 @@ async fn a_member_that_starts_again_is_found_again() {
     }
     let page = kv.range(Range { key: "/a".into(), ..Range::default() }).await.unwrap();
     assert_eq!(page.kvs[0].value, &b"1"[..]);
+    member.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_revision_is_never_the_answer_to_an_earlier_question() {
+    let folder = tempfile::tempdir().unwrap();
+    let mut member = Member::start(folder.path());
+    let (writer, reader) = (member.client(member.place.clone()), member.client(InProcess::default()));
+    for round in 0..40 {
+        let written = put(&writer, "/a", b"1").await.unwrap();
+        let revisions = futures::future::join_all([(); 2].map(|()| reader.revision("/"))).await;
+        assert!(revisions.iter().all(|revision| *revision.as_ref().unwrap() == written), "{revisions:?}");
+        // A reader that goes before its answer comes.
+        let _ = reader.revision("/").now_or_never();
+        if round == 20 {
+            member = member.again(folder.path()).await;
+        }
+    }
     member.stop().await;
 }
 

@@ -35,4 +35,5 @@ pub async fn each_has_its_own_answer(kv: &Etcd, prefix: &str) {
         }
     }
     assert_eq!(revisions.len(), 45, "one for each key");
+    assert_eq!(kv.revision(prefix).await.ok(), revisions.into_iter().max());
 }
