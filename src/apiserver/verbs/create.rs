@@ -36,11 +36,8 @@ pub(super) async fn create(ctx: &Context, bytes: Bytes) -> api::Result<Response>
 pub(super) async fn answer(ctx: &Context, scope: &Scope<'_>, object: Object) -> api::Result<Response> {
     let (created, value) = insert(scope, object).await?;
     strategy::warnings(&ctx.stored, &created, None).into_iter().for_each(|text| ctx.warn(text));
-    let revision = created
-        .resource_version()
-        .parse()
-        .ok()
-        .filter(|_| ctx.plain() && ctx.resource.is_storage() && !ctx.dry_run);
+    let is_as_stored = ctx.plain() && ctx.resource.is_storage() && !ctx.dry_run;
+    let revision = created.resource_version().parse().ok().filter(|_| is_as_stored);
     match revision.and_then(|revision| watchcache::versioned(value, revision)) {
         Some(line) => Ok(respond::raw(StatusCode::CREATED, respond::JSON, line)),
         None => respond::object(ctx, StatusCode::CREATED, created),
