@@ -118,9 +118,15 @@ impl Applier {
         self.places.available_permits() == BACKLOG && self.machine.failure.get().is_none()
     }
 
+    /// Puts a job in line, unless one has failed: the thread's queue stays open for a moment after that.
+    fn send(&self, job: Job) -> io::Result<()> {
+        let is_sent = self.machine.failure.get().is_none() && self.jobs.send(job).is_ok();
+        if is_sent { Ok(()) } else { Err(self.machine.failure.stopped()) }
+    }
+
     async fn job(&self, make: impl FnOnce(Done) -> Job) -> io::Result<()> {
         let (done, waiter) = oneshot::channel();
-        self.jobs.send(make(done)).map_err(|_| self.machine.failure.stopped())?;
+        self.send(make(done))?;
         waiter.await.map_err(|_| self.machine.failure.stopped())?
     }
 }
@@ -166,7 +172,7 @@ impl RaftStateMachine<TypeConfig> for Applier {
                 };
             }
             let place = self.places.clone().acquire_owned().await.map_err(io::Error::other)?;
-            self.jobs.send(Job::Apply(chunk, place)).map_err(|_| self.machine.failure.stopped())?;
+            self.send(Job::Apply(chunk, place))?;
         }
         Ok(())
     }

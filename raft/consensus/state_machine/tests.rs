@@ -175,6 +175,15 @@ async fn after_a_failed_write_nothing_is_written_and_errors_name_the_cause() {
     assert_eq!(machine.saved().applied.map(|id| id.index), Some(19), "an entry was applied after a gap");
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn entries_are_refused_after_a_failure_while_the_thread_still_runs() {
+    let place = Place::in_memory();
+    let (machine, mut applier) = machine_with(&place, 1);
+    machine.failure.set("the state", &std::io::Error::other("no space"));
+    let refused = applier.apply(futures::stream::iter([Ok((entry(1, "k", "v"), None))])).await;
+    assert_eq!(refused.unwrap_err().to_string(), "the state cannot be written: no space");
+}
+
 /// Whoever compares members compares the same, whatever each of them has compacted.
 #[test]
 fn a_hash_is_of_what_readers_see() {
