@@ -124,7 +124,7 @@ const UID: &str = "metadata.uid";
 const LABELS: &str = "metadata.labels";
 const VERSION: &str = "metadata.resourceVersion";
 
-/// All that an object is found by.
+/// The uid of an object, and the values that label and field selectors match.
 #[derive(Debug, PartialEq)]
 pub struct Selectable<'a> {
     /// `metadata.uid`.
@@ -136,7 +136,7 @@ pub struct Selectable<'a> {
 }
 
 impl<'a> Selectable<'a> {
-    /// Of a parsed object.
+    /// The uid, labels and selectable fields of a parsed object.
     pub fn of(resource: &'a Resource, object: &'a Object) -> Self {
         let labels = object.labels().into_iter().flatten();
         let labels = labels.filter_map(|(key, value)| Some((key.as_str(), value.as_str()?))).collect();
@@ -152,7 +152,7 @@ pub struct Selectables {
 }
 
 impl Selectables {
-    /// For the objects of a resource.
+    /// A reader for the objects of a resource.
     pub fn of(resource: &Resource) -> Self {
         let fields = fields_of(resource).iter().map(|Field(_, path, _)| *path);
         let paths = [NAME, NAMESPACE, UID, LABELS, VERSION, "kind", "apiVersion"].into_iter().chain(fields);
@@ -160,12 +160,12 @@ impl Selectables {
         Self { outline: Outline::of(paths), opening }
     }
 
-    /// How these objects begin: [`Object::opening`].
+    /// The `kind` and `apiVersion` with which their JSON begins: [`Object::opening`].
     pub fn opening(&self) -> &[u8] {
         &self.opening
     }
 
-    /// `None` for a custom resource, and for JSON that is not as API servers store it.
+    /// The [`Selectable`] of a stored value; `None` for a custom resource, and for JSON that API servers did not write.
     pub fn read<'a>(&self, resource: &'a Resource, json: &'a [u8]) -> Option<Selectable<'a>> {
         let parts = if resource.custom { None } else { self.outline.read(json) };
         let parts = parts.filter(|parts| parts.json(VERSION).is_none())?;

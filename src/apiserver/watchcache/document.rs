@@ -58,7 +58,8 @@ impl Document {
         Self { bytes, shared: Box::default(), place: place as u32, body: body as u32 }
     }
 
-    /// Of a stored value without a resourceVersion; `None` unless it is as API servers write objects with this opening.
+    /// The document of a stored value, which has no resourceVersion; `None` unless the value is one line of JSON that begins
+    /// with `opening`, its `kind` and `apiVersion`, and has `metadata`.
     pub(super) fn written(value: Bytes, opening: &[u8]) -> Option<Self> {
         let bytes = ready(value, opening)?;
         let body = opening.len();
