@@ -4,7 +4,7 @@
 //! that this member still leads. Finding the leader and asking it is `node.rs`.
 
 use crate::{
-    consensus::{acks::Acks, applier::Raft, state_machine::StateMachine},
+    consensus::{acks::Acks, applier::Raft, group_commit::GroupCommit, state_machine::StateMachine},
     identity::Identity,
     mvcc::{
         command::{Batch, Commands},
@@ -58,6 +58,7 @@ pub(crate) struct Local {
     /// The log's disk.
     pub(crate) disk_latency: Arc<DiskLatency>,
     deadlines: Mutex<Deadlines>,
+    group_commit: GroupCommit,
     started: Instant,
     /// Milliseconds since `started` at which the leader was last heard.
     contact: AtomicU64,
@@ -82,6 +83,7 @@ impl Local {
             acks: peers.acks.clone(),
             disk_latency,
             deadlines: Mutex::default(),
+            group_commit: GroupCommit::default(),
             started: Instant::now(),
             contact: AtomicU64::new(0),
             joined: AtomicBool::new(false),
@@ -121,7 +123,7 @@ impl Local {
     }
 
     /// Does what a peer asks.
-    pub(crate) async fn answer(&self, request: Request) -> Reply {
+    pub(crate) async fn answer(&self, from: u64, request: Request) -> Reply {
         match request {
             Request::Append(append) => match self.raft.append_entries(append).await {
                 Ok(reply) => {
@@ -154,7 +156,7 @@ impl Local {
                 Reply::Refused(Refusal::Failed("commands that this member does not know".into()))
             }
             Request::Propose(commands) => {
-                let reply = self.propose(commands).await;
+                let reply = self.propose_for(from, commands).await;
                 self.awaited.notify_waiters();
                 reply
             }
@@ -187,6 +189,11 @@ impl Local {
             Ok(written) => Reply::Proposed { index: written.log_id.index, outcomes: written.data },
             Err(error) => Reply::Refused(write_refusal(&error)),
         }
+    }
+
+    /// As [`Local::propose`], for the clients of a member, and together with those of others.
+    pub(crate) async fn propose_for(&self, member: u64, commands: Commands) -> Reply {
+        self.group_commit.with(member, commands.count, self.propose(commands)).await
     }
 
     /// The log entry that a linearizable read must see, confirmed by a quorum.

@@ -4,6 +4,7 @@
 
 pub(crate) mod acks;
 pub(crate) mod applier;
+mod group_commit;
 pub(crate) mod leader_crash;
 pub(crate) mod local;
 pub(crate) mod members;

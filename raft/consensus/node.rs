@@ -8,7 +8,7 @@ use crate::{
     consensus::{
         local::Local,
         members::{self},
-        proposals::{self, Line, Proposal},
+        proposals::{self, Cork, Line, Proposal},
     },
     mvcc::{
         command::{Command, Commands, Fault, Outcome, Range, RangeResult},
@@ -78,6 +78,7 @@ pub(crate) struct Node {
     leader: watch::Sender<Option<u64>>,
     reads: mpsc::UnboundedSender<oneshot::Sender<()>>,
     proposals: mpsc::UnboundedSender<Proposal>,
+    pub(super) cork: Cork,
     timeout: Duration,
 }
 
@@ -93,7 +94,8 @@ impl Node {
     pub(crate) fn new(local: Arc<Local>, peers: Peers, timeout: Duration) -> (Arc<Self>, Lines) {
         let (reads, readers) = mpsc::unbounded_channel();
         let (proposals, line) = mpsc::unbounded_channel();
-        let node = Self { local, peers, leader: watch::Sender::new(None), reads, proposals, timeout };
+        let (leader, cork) = (watch::Sender::new(None), Cork::default());
+        let node = Self { local, peers, leader, reads, proposals, cork, timeout };
         (Arc::new(node), Lines { reads: readers, proposals: line })
     }
 
@@ -336,9 +338,15 @@ impl Node {
         proposals::propose(&self.proposals, command).await
     }
 
+    /// Does work whose first proposals go to the leader together.
+    pub(crate) async fn together<T>(&self, work: impl Future<Output = T>) -> T {
+        self.cork.during_first_step(work).await
+    }
+
     /// Has commands done, as one entry of the log.
     pub(crate) async fn propose_all(&self, commands: Commands) -> Result<Vec<Outcome>, NodeError> {
-        let asked = self.ask(|| Request::Propose(commands.clone()), || self.local.propose(commands.clone()));
+        let here = || self.local.propose_for(self.local.id, commands.clone());
+        let asked = self.ask(|| Request::Propose(commands.clone()), here);
         match asked.await? {
             (Reply::Proposed { index, outcomes }, here) => {
                 if !here {

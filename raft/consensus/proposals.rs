@@ -9,10 +9,10 @@ use crate::{
     mvcc::command::{Command, Commands, Outcome},
     storage::codec,
 };
-use futures::{StreamExt, stream::FuturesUnordered};
-use std::time::Duration;
+use futures::{StreamExt, poll, stream::FuturesUnordered};
+use std::{pin::pin, task::Poll, time::Duration};
 use tokio::{
-    sync::{mpsc, oneshot},
+    sync::{RwLock, mpsc, oneshot},
     time::timeout,
 };
 
@@ -37,6 +37,28 @@ pub(crate) struct Proposal {
 
 /// Proposals in line.
 pub(crate) type Line = mpsc::UnboundedReceiver<Proposal>;
+
+/// Holds the line back while a client puts several commands there: the first would wake the group's thread, and go alone.
+#[derive(Default)]
+pub(crate) struct Cork(RwLock<()>);
+
+impl Cork {
+    /// Does work, with the line held back until the work has to wait for the first time.
+    pub(crate) async fn during_first_step<T>(&self, work: impl Future<Output = T>) -> T {
+        // No wait for the lock: a waiter that is not polled again, as for a client that reads nothing, would keep it.
+        let (mut work, held) = (pin!(work), self.0.try_read());
+        let first = poll!(&mut work);
+        drop(held);
+        match first {
+            Poll::Ready(done) => done,
+            Poll::Pending => work.await,
+        }
+    }
+
+    async fn released(&self) {
+        drop(self.0.write().await);
+    }
+}
 
 /// Puts a command in line and waits for what comes of it.
 pub(crate) async fn propose(
@@ -63,7 +85,10 @@ pub(crate) async fn carry(node: &Node, mut line: Line) {
         tokio::select! {
             Some(()) = under_way.next() => {}
             first = line.recv() => match first {
-                Some(first) => under_way.push(send(node, gather(first, &mut line))),
+                Some(first) => {
+                    node.cork.released().await;
+                    under_way.push(send(node, gather(first, &mut line)));
+                }
                 None => return,
             },
         }

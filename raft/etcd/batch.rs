@@ -1,55 +1,85 @@
 //! The Batch service, which etcd does not have: a call costs client and member more than a small request does.
 //!
 //! Keeps true: each transaction is checked, done and answered as if it had come alone; a revision is at least that of
-//! every write that was acknowledged before it was asked for.
+//! every write that was acknowledged before it was asked for; a stream that ends with [`UNREAD`] has answered every
+//! request that it has read.
 
 use super::{
     member::Member,
     pb::{
         TxnRequest,
         batch::{
-            MOST_TXNS, RevisionRequest, RevisionResponse, TxnsRequest, TxnsResponse, batch_server::Batch,
+            MOST_TXNS, RevisionRequest, RevisionResponse, TxnsRequest, TxnsResponse, UNREAD,
+            batch_server::Batch,
         },
     },
 };
 use futures::{StreamExt, future::join_all, stream, stream::BoxStream};
 use prost::Message;
-use tonic::{Request, Response, Status, Streaming, metadata::MetadataMap};
+use std::sync::Arc;
+use tonic::{Request, Response, Status, Streaming};
+
+type Answers<A> = BoxStream<'static, Result<A, Status>>;
 
 #[tonic::async_trait]
 impl Batch for Member {
-    type RevisionsStream = BoxStream<'static, Result<RevisionResponse, Status>>;
+    type StreamTxnsStream = Answers<TxnsResponse>;
+    type RevisionsStream = Answers<RevisionResponse>;
 
     async fn txns(&self, request: Request<TxnsRequest>) -> Result<Response<TxnsResponse>, Status> {
         self.require_leader(request.metadata())?;
-        let TxnsRequest { txns } = request.into_inner();
-        if txns.len() > MOST_TXNS {
-            let why = format!("too many transactions in a batch: {}, at most {MOST_TXNS}", txns.len());
-            return Err(Status::invalid_argument(why));
-        }
-        let txns: Result<Vec<_>, _> = txns.into_iter().map(TxnRequest::decode).collect();
-        let txns = txns.map_err(|error| Status::invalid_argument(error.to_string()))?;
-        let results = join_all(txns.into_iter().map(|txn| self.answer_txn(txn))).await;
-        Ok(Response::new(TxnsResponse { results: results.into_iter().map(Into::into).collect() }))
+        self.arc().answer_txns(request.into_inner()).await.map(Response::new)
+    }
+
+    async fn stream_txns(
+        &self,
+        request: Request<Streaming<TxnsRequest>>,
+    ) -> Result<Response<Self::StreamTxnsStream>, Status> {
+        Ok(self.answer_each(request, Self::answer_txns))
     }
 
     async fn revisions(
         &self,
         request: Request<Streaming<RevisionRequest>>,
     ) -> Result<Response<Self::RevisionsStream>, Status> {
-        let (metadata, _, requests) = request.into_parts();
-        let answers =
-            stream::unfold((self.arc(), metadata, requests), async |(member, metadata, mut requests)| {
-                let RevisionRequest {} = member.stop.run_until_cancelled(requests.next()).await??.ok()?;
-                Some((member.revision(&metadata).await, (member, metadata, requests)))
-            });
-        Ok(Response::new(answers.boxed()))
+        Ok(self.answer_each(request, Self::revision))
     }
 }
 
 impl Member {
-    async fn revision(&self, metadata: &MetadataMap) -> Result<RevisionResponse, Status> {
-        self.require_leader(metadata)?;
+    /// Answers the requests of a stream one after the other. An error is the end of the stream.
+    fn answer_each<Q, A, F>(
+        &self,
+        request: Request<Streaming<Q>>,
+        answer: fn(Arc<Self>, Q) -> F,
+    ) -> Response<Answers<A>>
+    where
+        Q: Send + 'static,
+        A: Send + 'static,
+        F: Future<Output = Result<A, Status>> + Send + 'static,
+    {
+        let (metadata, _, requests) = request.into_parts();
+        let next = move |(member, metadata, mut requests): (Arc<Self>, _, Streaming<Q>)| async move {
+            let read = member.stop.run_until_cancelled(requests.message()).await;
+            let Some(request) = read.ok_or_else(|| Status::unavailable(UNREAD))?? else { return Ok(None) };
+            member.require_leader(&metadata)?;
+            Ok(Some((answer(member.clone(), request).await?, (member, metadata, requests))))
+        };
+        Response::new(stream::try_unfold((self.arc(), metadata, requests), next).boxed())
+    }
+
+    async fn answer_txns(self: Arc<Self>, TxnsRequest { txns }: TxnsRequest) -> Result<TxnsResponse, Status> {
+        if txns.len() > MOST_TXNS {
+            let why = format!("too many transactions in a batch: {}, at most {MOST_TXNS}", txns.len());
+            return Err(Status::invalid_argument(why));
+        }
+        let txns: Result<Vec<_>, _> = txns.into_iter().map(TxnRequest::decode).collect();
+        let txns = txns.map_err(|error| Status::invalid_argument(error.to_string()))?;
+        let results = self.node.together(join_all(txns.into_iter().map(|txn| self.answer_txn(txn)))).await;
+        Ok(TxnsResponse { results: results.into_iter().map(Into::into).collect() })
+    }
+
+    async fn revision(self: Arc<Self>, _: RevisionRequest) -> Result<RevisionResponse, Status> {
         self.node.linearize().await?;
         Ok(RevisionResponse { revision: self.node.local.machine.revision() })
     }

@@ -26,6 +26,8 @@ pub mod batch {
 
     /// Transactions in one call, at most.
     pub const MOST_TXNS: usize = 32;
+    /// The message of the status with which a member that stops ends a stream, between two requests.
+    pub const UNREAD: &str = "the member is stopping, and has not read the request";
 
     impl From<Result<TxnResponse, Status>> for TxnResult {
         fn from(result: Result<TxnResponse, Status>) -> Self {

@@ -215,7 +215,7 @@ impl Session<'_> {
     }
 
     async fn handle(&mut self, id: u64, request: Request) {
-        let local = self.local.clone();
+        let (local, from) = (self.local.clone(), self.from);
         match request {
             Request::Hello(_) => self.reply(id, &Reply::Done).await,
             Request::SnapshotBegin => {
@@ -232,12 +232,12 @@ impl Session<'_> {
                 self.start(id, async move { install(&local, vote, meta, spool).await }).await;
             }
             request => {
-                self.start(id, async move { local.answer(request).await }).await;
+                self.start(id, async move { local.answer(from, request).await }).await;
             }
         }
     }
 
-    /// Begins a task here, so that tasks reach the group in the order of their requests, and leaves the rest of it
+    /// Begins a task here, so that appends reach the group in the order of their requests, and leaves the rest of it
     /// to itself.
     async fn start(&self, id: u64, task: impl Future<Output = Reply> + Send + 'static) {
         let mut task = Box::pin(task);

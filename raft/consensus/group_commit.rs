@@ -1,0 +1,161 @@
+//! Group commit across members: the leader appends the proposals of busy members together. A round of replication, with its
+//! fsyncs and a message to every watcher, costs as much as some twenty small commands do.
+//!
+//! Keeps true: a proposal of few commands never waits, nor does any while only one member is busy; none waits for longer
+//! than [`LINGER`].
+
+use std::{
+    collections::BTreeMap,
+    sync::{Mutex, MutexGuard, PoisonError},
+    time::Duration,
+};
+use tokio::{
+    sync::Notify,
+    time::{Instant, timeout_at},
+};
+
+/// Commands of a proposal from which on its member is busy.
+const CROWD: usize = 6;
+/// A busy member that has just been answered is waited for four times as long as its answer took, and for so long at most.
+const LINGER: Duration = Duration::from_millis(10);
+
+/// The busy members, as the leader sees them.
+#[derive(Default)]
+pub(crate) struct GroupCommit {
+    members: Mutex<BTreeMap<u64, Proposer>>,
+    /// Tells waiting proposals to look again whether they are due.
+    changed: Notify,
+}
+
+#[derive(Clone, Copy, PartialEq)]
+enum Proposer {
+    Waiting,
+    UnderWay,
+    /// Answered, and expected to propose again until then.
+    Expected(Instant),
+}
+
+impl GroupCommit {
+    /// Runs `append`, the proposal of so many commands by a member, when those of other busy members have come.
+    pub(crate) async fn with<T>(&self, member: u64, commands: usize, append: impl Future<Output = T>) -> T {
+        if commands < CROWD {
+            return append.await;
+        }
+        let mut turn = Turn { group: self, member, since: Instant::now() };
+        self.members().insert(member, Proposer::Waiting);
+        loop {
+            let changed = self.changed.notified();
+            let Some(until) = self.wait(member, turn.since + LINGER) else { break };
+            let _ = timeout_at(until, changed).await;
+        }
+        turn.since = Instant::now();
+        append.await
+    }
+
+    /// Until when a member's proposal waits; if it is due, so are all others.
+    fn wait(&self, member: u64, limit: Instant) -> Option<Instant> {
+        let (mut members, now) = (self.members(), Instant::now());
+        members.get(&member).filter(|proposer| **proposer == Proposer::Waiting)?;
+        let expected = members.values().filter_map(|proposer| match proposer {
+            Proposer::Waiting => None,
+            Proposer::UnderWay => Some(limit),
+            Proposer::Expected(until) => Some(limit.min(*until)),
+        });
+        let until = expected.max().filter(|until| *until > now);
+        if until.is_none() {
+            members.retain(|_, proposer| !matches!(proposer, Proposer::Expected(until) if *until <= now));
+            let waiting = members.values_mut().filter(|proposer| **proposer == Proposer::Waiting);
+            waiting.for_each(|proposer| *proposer = Proposer::UnderWay);
+            self.changed.notify_waiters();
+        }
+        until
+    }
+
+    fn members(&self) -> MutexGuard<'_, BTreeMap<u64, Proposer>> {
+        self.members.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// A proposal from its arrival to its answer, after which its member is expected again.
+struct Turn<'a> {
+    group: &'a GroupCommit,
+    member: u64,
+    since: Instant,
+}
+
+impl Drop for Turn<'_> {
+    fn drop(&mut self) {
+        let until = Instant::now() + LINGER.min(4 * self.since.elapsed());
+        self.group.members().insert(self.member, Proposer::Expected(until));
+        self.group.changed.notify_waiters();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use futures::future::join_all;
+    use std::collections::BTreeSet;
+    use tokio::time::{sleep, timeout};
+
+    const ROUND: Duration = Duration::from_millis(2);
+
+    /// When a member's proposal was appended.
+    async fn appended(group: &GroupCommit, member: u64, commands: usize) -> Instant {
+        let append = async {
+            let now = Instant::now();
+            sleep(ROUND).await;
+            now
+        };
+        group.with(member, commands, append).await
+    }
+
+    /// The times of appends, and the longest wait, when members propose ten times each, at different paces.
+    async fn run(members: u64, commands: usize) -> (BTreeSet<Instant>, Duration) {
+        let group = GroupCommit::default();
+        let propose = async |member: u64| {
+            let mut times = Vec::new();
+            for _ in 0..10 {
+                sleep(Duration::from_millis(3 + member)).await;
+                times.push((Instant::now(), appended(&group, member, commands).await));
+            }
+            times
+        };
+        let times = join_all((0..members).map(propose)).await.concat();
+        let longest = times.iter().map(|(came, appended)| *appended - *came).max().unwrap();
+        (times.into_iter().map(|(_, appended)| appended).collect(), longest)
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn neither_few_commands_nor_the_only_busy_member_wait() {
+        assert_eq!(run(3, CROWD - 1).await.1, Duration::ZERO);
+        assert_eq!(run(1, CROWD).await.1, Duration::ZERO);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn busy_members_share_their_rounds() {
+        let (rounds, longest) = run(3, CROWD).await;
+        assert_eq!(rounds.len(), 11, "the first proposal goes alone");
+        assert!(longest <= LINGER, "{longest:?}");
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_member_that_has_become_quiet_is_waited_for_once() {
+        let group = GroupCommit::default();
+        appended(&group, 1, CROWD).await;
+        for expect in [4 * ROUND, Duration::ZERO] {
+            let came = Instant::now();
+            assert_eq!(appended(&group, 2, CROWD).await - came, expect);
+        }
+        assert_eq!(group.members().len(), 1);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_proposal_that_hangs_holds_up_others_for_a_moment() {
+        let (group, came) = (GroupCommit::default(), Instant::now());
+        let hanging = timeout(10 * LINGER, group.with(1, CROWD, std::future::pending::<()>()));
+        let (hung, other) = tokio::join!(biased; hanging, appended(&group, 2, CROWD));
+        assert!(hung.is_err());
+        assert_eq!(other - came, LINGER);
+    }
+}
