@@ -11,7 +11,7 @@ mod failure;
 mod link;
 mod members;
 pub mod memory;
-mod revisions;
+mod streams;
 mod wire;
 
 use bytes::Bytes;

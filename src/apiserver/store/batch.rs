@@ -95,7 +95,8 @@ impl<Q: Send + 'static, A: Send + 'static> Batches<Q, A> {
         F: Future<Output = Vec<A>> + Send + 'static,
     {
         if let Some(_under_way) = self.0.alone() {
-            return send(vec![request]).await.pop();
+            // Boxed: a request that joins a batch would have, and copy, the future of a whole call.
+            return Box::pin(send(vec![request])).await.pop();
         }
         let (done, answer) = oneshot::channel();
         if self.0.join(request, done) {

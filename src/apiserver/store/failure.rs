@@ -1,6 +1,7 @@
 //! What it means when a member of the store did not do what was asked.
 
 use super::KvError;
+use raft::etcd::pb::batch::UNREAD;
 use tonic::{Code, Status};
 
 /// The refusal of transactions that were waiting for their batch when their connection was given up.
@@ -12,7 +13,7 @@ pub(super) enum Failure {
     Final(KvError),
     /// Nothing was done, and the connection in use is not to blame.
     Refused(String),
-    /// It certainly was not sent.
+    /// It certainly was not sent, or not read.
     NotDone(String),
     /// Perhaps something was done.
     Perhaps(String),
@@ -37,6 +38,7 @@ pub(super) fn classify(status: &Status, text: String) -> Failure {
             | Code::Unimplemented,
             _,
         ) => Failure::Final(KvError::Refused(status.message().to_string())),
+        (_, UNREAD) => Failure::NotDone(text),
         _ if never_sent(status) => Failure::NotDone(text),
         _ => Failure::Perhaps(text),
     }
@@ -80,6 +82,7 @@ mod tests {
             assert_eq!(got, expect, "{status:?}");
         };
         check(Status::unavailable("etcdserver: no leader"), "not done");
+        check(Status::unavailable(UNREAD), "not done");
         check(Status::unavailable("etcdserver: request timed out"), "perhaps");
         check(Status::unavailable("etcdserver: leader changed"), "perhaps");
         check(Status::unknown("transport error"), "perhaps");

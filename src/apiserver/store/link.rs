@@ -3,12 +3,14 @@
 //! Keeps true: both take and give the same messages; a request asks for a leader, so that a member without one refuses
 //! it at once instead of keeping it; the value of an event or of a page keeps nothing else in memory.
 
-use super::{Range, failure::HUNG_UP, revisions::Revisions, wire};
+use super::{Range, failure::HUNG_UP, streams::Streams, wire};
 use futures::{StreamExt, future::join_all, stream, stream::BoxStream};
 use prost::Message;
 use raft::etcd::pb::{
     self,
-    batch::{MOST_TXNS, TxnsRequest, batch_client::BatchClient},
+    batch::{
+        MOST_TXNS, RevisionRequest, RevisionResponse, TxnsRequest, TxnsResponse, batch_client::BatchClient,
+    },
     kv_client::KvClient,
     kv_server::Kv,
     lease_client::LeaseClient,
@@ -21,7 +23,7 @@ use std::sync::{
 };
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
-use tonic::{Code, Request, Response, Status, metadata::MetadataValue, transport::Channel};
+use tonic::{Request, Response, Status, metadata::MetadataValue, transport::Channel};
 
 /// Largest message taken, bytes: a page of the largest objects.
 const LARGEST: usize = 512 << 20;
@@ -37,44 +39,58 @@ pub(super) enum Link {
 
 /// A connection to a member.
 #[derive(Clone)]
-pub(super) struct Wire {
-    channel: Channel,
-    state: Arc<State>,
-}
+pub(super) struct Wire(Arc<Connection>);
 
-#[derive(Default)]
-struct State {
-    /// Whether the member has said that it has no Batch service, as etcd and earlier releases do.
-    unbatched: AtomicBool,
+struct Connection {
+    channel: Channel,
     hung_up: AtomicBool,
-    revisions: Revisions,
+    revisions: Streams<RevisionRequest, RevisionResponse>,
+    txns: Streams<TxnsRequest, TxnsResponse>,
 }
 
 impl From<Channel> for Wire {
     fn from(channel: Channel) -> Self {
-        Self { channel, state: Arc::default() }
+        let (revisions, txns) = Default::default();
+        Self(Arc::new(Connection { channel, hung_up: AtomicBool::new(false), revisions, txns }))
     }
 }
 
 impl Wire {
     /// Refuses batches from now on: sent into a dead connection, their outcome would be unknown.
     pub(super) fn hang_up(&self) {
-        self.state.hung_up.store(true, Ordering::Relaxed);
+        self.0.hung_up.store(true, Ordering::Relaxed);
     }
 
-    /// Transactions in one call, if the member has that.
+    fn channel(&self) -> Channel {
+        self.0.channel.clone()
+    }
+
+    fn kv(&self) -> KvClient<Channel> {
+        KvClient::new(self.channel()).max_decoding_message_size(LARGEST).max_encoding_message_size(LARGEST)
+    }
+
+    fn batch(&self) -> BatchClient<Channel> {
+        BatchClient::new(self.channel()).max_decoding_message_size(LARGEST)
+    }
+
+    /// Transactions in one message, if the member takes that.
     async fn txns(&self, txns: &[Arc<pb::TxnRequest>]) -> Vec<Answer<pb::TxnResponse>> {
-        let mut client = BatchClient::new(self.channel.clone()).max_decoding_message_size(LARGEST);
-        let encoded = txns.iter().map(|txn| txn.encode_to_vec().into()).collect();
-        match client.txns(led(TxnsRequest { txns: encoded })).await {
-            Ok(answer) => answer.into_inner().results.into_iter().map(Into::into).collect(),
-            // Nothing was done.
-            Err(status) if status.code() == Code::Unimplemented => {
-                self.state.unbatched.store(true, Ordering::Relaxed);
-                Link::Wire(self.clone()).each(txns.to_vec()).await
-            }
+        let request = TxnsRequest { txns: txns.iter().map(|txn| txn.encode_to_vec().into()).collect() };
+        match self.0.txns.ask(request, |sent| async { self.batch().stream_txns(sent).await }).await {
+            Ok(Some(answer)) => answer.results.into_iter().map(Into::into).collect(),
+            Ok(None) => Box::pin(Link::Wire(self.clone()).each(txns.to_vec())).await,
             Err(status) => vec![Err(status); txns.len()],
         }
+    }
+
+    /// The latest revision, if the member tells it without a read.
+    async fn revision(&self) -> Answer<Option<u64>> {
+        if !self.0.revisions.may_exist() {
+            return Ok(None);
+        }
+        let call = |sent| async { self.batch().revisions(sent).await };
+        let answer = self.0.revisions.ask(RevisionRequest {}, call).await?;
+        Ok(answer.map(|answer| answer.revision.max(0) as u64))
     }
 }
 
@@ -84,7 +100,7 @@ impl Link {
     pub(super) async fn range(self, request: pb::RangeRequest) -> Answer<pb::RangeResponse> {
         let request = led(request);
         let answer = match self {
-            Self::Wire(Wire { channel, .. }) => kv(channel).range(request).await,
+            Self::Wire(wire) => wire.kv().range(request).await,
             Self::InProcess(member) => member.kv().range(request).await,
         };
         answer.map(Response::into_inner)
@@ -92,8 +108,8 @@ impl Link {
 
     /// The latest revision; where that takes a read, it is one of this key.
     pub(super) async fn revision(self, key: &str) -> Answer<u64> {
-        if let Self::Wire(Wire { channel, state }) = &self
-            && let Some(revision) = state.revisions.ask(channel).await?
+        if let Self::Wire(wire) = &self
+            && let Some(revision) = wire.revision().await?
         {
             return Ok(revision);
         }
@@ -104,7 +120,7 @@ impl Link {
     pub(super) async fn txn(self, request: Arc<pb::TxnRequest>) -> Answer<pb::TxnResponse> {
         let request = led(Arc::unwrap_or_clone(request));
         let answer = match self {
-            Self::Wire(Wire { channel, .. }) => kv(channel).txn(request).await,
+            Self::Wire(wire) => wire.kv().txn(request).await,
             Self::InProcess(member) => member.kv().txn(request).await,
         };
         answer.map(Response::into_inner)
@@ -113,14 +129,14 @@ impl Link {
     /// Transactions that are independent of each other, with an answer for each.
     pub(super) async fn txns(self, txns: Vec<Arc<pb::TxnRequest>>) -> Vec<Answer<pb::TxnResponse>> {
         match &self {
-            Self::Wire(wire) if wire.state.hung_up.load(Ordering::Relaxed) => {
+            Self::Wire(wire) if wire.0.hung_up.load(Ordering::Relaxed) => {
                 vec![Err(Status::unavailable(HUNG_UP)); txns.len()]
             }
-            Self::Wire(wire) if txns.len() > 1 && !wire.state.unbatched.load(Ordering::Relaxed) => {
+            Self::Wire(wire) if txns.len() > 1 && wire.0.txns.may_exist() => {
                 let calls = txns.chunks(MOST_TXNS).map(|txns| wire.txns(txns));
                 join_all(calls).await.into_iter().flatten().collect()
             }
-            _ => self.each(txns).await,
+            _ => Box::pin(self.each(txns)).await,
         }
     }
 
@@ -132,7 +148,7 @@ impl Link {
     pub(super) async fn compact(self, request: pb::CompactionRequest) -> Answer<pb::CompactionResponse> {
         let request = led(request);
         let answer = match self {
-            Self::Wire(Wire { channel, .. }) => kv(channel).compact(request).await,
+            Self::Wire(wire) => wire.kv().compact(request).await,
             Self::InProcess(member) => member.kv().compact(request).await,
         };
         answer.map(Response::into_inner)
@@ -141,7 +157,7 @@ impl Link {
     pub(super) async fn lease_grant(self, request: pb::LeaseGrantRequest) -> Answer<pb::LeaseGrantResponse> {
         let request = led(request);
         let answer = match self {
-            Self::Wire(Wire { channel, .. }) => LeaseClient::new(channel).lease_grant(request).await,
+            Self::Wire(wire) => LeaseClient::new(wire.channel()).lease_grant(request).await,
             Self::InProcess(member) => member.lease().lease_grant(request).await,
         };
         answer.map(Response::into_inner)
@@ -153,7 +169,7 @@ impl Link {
     ) -> Answer<pb::LeaseRevokeResponse> {
         let request = led(request);
         let answer = match self {
-            Self::Wire(Wire { channel, .. }) => LeaseClient::new(channel).lease_revoke(request).await,
+            Self::Wire(wire) => LeaseClient::new(wire.channel()).lease_revoke(request).await,
             Self::InProcess(member) => member.lease().lease_revoke(request).await,
         };
         answer.map(Response::into_inner)
@@ -164,8 +180,8 @@ impl Link {
         // The request stream has to end: an HTTP/2 stream stays open until both directions are closed.
         let requests = stream::iter([pb::LeaseKeepAliveRequest { id }]);
         let mut answers = match self {
-            Self::Wire(Wire { channel, .. }) => {
-                LeaseClient::new(channel).lease_keep_alive(led(requests)).await?.into_inner().boxed()
+            Self::Wire(wire) => {
+                LeaseClient::new(wire.channel()).lease_keep_alive(led(requests)).await?.into_inner().boxed()
             }
             Self::InProcess(member) => member.keep_alive(led(requests.map(Ok)))?,
         };
@@ -179,8 +195,8 @@ impl Link {
     pub(super) async fn watch(self, requests: mpsc::Receiver<pb::WatchRequest>) -> Answer<Answers> {
         let requests = ReceiverStream::new(requests);
         match self {
-            Self::Wire(Wire { channel, .. }) => {
-                let mut client = WatchClient::new(channel).max_decoding_message_size(LARGEST);
+            Self::Wire(wire) => {
+                let mut client = WatchClient::new(wire.channel()).max_decoding_message_size(LARGEST);
                 let answers = client.watch(led(requests)).await?.into_inner();
                 Ok(answers.map(|answer| answer.map(alone)).boxed())
             }
@@ -203,21 +219,16 @@ pub(super) fn led<T>(message: T) -> Request<T> {
     request
 }
 
-fn kv(channel: Channel) -> KvClient<Channel> {
-    KvClient::new(channel).max_decoding_message_size(LARGEST).max_encoding_message_size(LARGEST)
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
     use crate::store::failure::{Failure, classify};
+    use futures::TryStreamExt;
     use pb::{
-        batch::{
-            TxnsResponse,
-            batch_server::{Batch, BatchServer},
-        },
+        batch::batch_server::{Batch, BatchServer},
         lease_server::LeaseServer,
     };
+    use std::sync::atomic::AtomicUsize;
     use tokio_stream::wrappers::TcpListenerStream;
     use tonic::{Streaming, transport::Server};
 
@@ -272,24 +283,39 @@ mod tests {
     }
 
     /// Answers each transaction with the size of its batch as the revision.
-    struct Sizes;
+    #[derive(Default)]
+    struct Sizes {
+        streams: AtomicUsize,
+    }
 
     #[tonic::async_trait]
     impl Batch for Sizes {
-        type RevisionsStream = stream::Empty<Answer<pb::batch::RevisionResponse>>;
+        type RevisionsStream = stream::Empty<Answer<RevisionResponse>>;
+        type StreamTxnsStream = BoxStream<'static, Answer<TxnsResponse>>;
 
         async fn revisions(
             &self,
-            _: Request<Streaming<pb::batch::RevisionRequest>>,
+            _: Request<Streaming<RevisionRequest>>,
         ) -> Answer<Response<Self::RevisionsStream>> {
             Err(Status::unimplemented(""))
         }
 
-        async fn txns(&self, request: Request<TxnsRequest>) -> Answer<Response<TxnsResponse>> {
-            let size = request.get_ref().txns.len();
-            let header = Some(pb::ResponseHeader { revision: size as i64, ..Default::default() });
-            let result = Ok(pb::TxnResponse { header, ..Default::default() }).into();
-            Ok(Response::new(TxnsResponse { results: vec![result; size] }))
+        async fn txns(&self, _: Request<TxnsRequest>) -> Answer<Response<TxnsResponse>> {
+            Err(Status::unimplemented(""))
+        }
+
+        async fn stream_txns(
+            &self,
+            request: Request<Streaming<TxnsRequest>>,
+        ) -> Answer<Response<Self::StreamTxnsStream>> {
+            self.streams.fetch_add(1, Ordering::Relaxed);
+            let answer = |request: TxnsRequest| {
+                let size = request.txns.len();
+                let header = Some(pb::ResponseHeader { revision: size as i64, ..Default::default() });
+                let result = Ok(pb::TxnResponse { header, ..Default::default() }).into();
+                TxnsResponse { results: vec![result; size] }
+            };
+            Ok(Response::new(request.into_inner().map_ok(answer).boxed()))
         }
     }
 
@@ -297,13 +323,17 @@ mod tests {
     async fn transactions_go_in_batches_until_their_connection_is_given_up() {
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
         let url = format!("http://{}", listener.local_addr().unwrap());
-        let serve = Server::builder().add_service(BatchServer::new(Sizes));
+        let member = Arc::new(Sizes::default());
+        let serve = Server::builder().add_service(BatchServer::from_arc(member.clone()));
         tokio::spawn(serve.serve_with_incoming(TcpListenerStream::new(listener)));
         let wire = Wire::from(Channel::from_shared(url).unwrap().connect().await.unwrap());
         let send = |count| Link::Wire(wire.clone()).txns(vec![Arc::default(); count]);
         let sizes: Vec<_> =
             send(35).await.into_iter().map(|answer| answer.unwrap().header.unwrap().revision).collect();
         assert_eq!(sizes, [[32; 32].as_slice(), &[3; 3]].concat());
+        let opened = member.streams.load(Ordering::Relaxed);
+        assert!(send(2).await.iter().all(Result::is_ok));
+        assert_eq!(member.streams.load(Ordering::Relaxed), opened, "a stream is used again");
         wire.hang_up();
         let is_repeated = |answer: &Answer<_>| {
             answer

@@ -143,7 +143,7 @@ impl Members {
         txn: Arc<pb::TxnRequest>,
     ) -> Answer<pb::TxnResponse> {
         if txn.encoded_len() > SMALL {
-            return link.txn(txn).await;
+            return Box::pin(link.txn(txn)).await;
         }
         let answer = self.all[member].txns.ask(txn, |txns| link.txns(txns)).await;
         answer.unwrap_or_else(|| Err(Status::unavailable("the transaction was not answered")))
@@ -158,7 +158,7 @@ impl Members {
             // Who held the lock before could not connect. Requests in line must not each find that out again.
             return Err(Failure::NotDone(format!("{} cannot be reached", self.config.endpoints[member])));
         }
-        let connected = self.connect(member).await;
+        let connected = Box::pin(self.connect(member)).await;
         if connected.is_err() {
             self.leave(member);
         }
