@@ -139,10 +139,12 @@ impl Component {
 
     /// Threads that run the component's tasks. The few that carry load get more; memory follows threads.
     fn threads(&self) -> usize {
+        let half = std::thread::available_parallelism().map_or(2, usize::from) / 2;
         match self {
             // The group, its log and its state have threads of their own, which want the other half of the processors.
-            Self::Store(_) => (std::thread::available_parallelism().map_or(2, usize::from) / 2).clamp(1, 4),
-            Self::KubeApiserver(_) => 2,
+            Self::Store(_) => half.clamp(1, 4),
+            // The store wants the other half. Threads that share a processor spend their time waking each other.
+            Self::KubeApiserver(_) => half.clamp(1, 8),
             _ => 1,
         }
     }

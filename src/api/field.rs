@@ -3,15 +3,17 @@
 use std::fmt;
 
 use serde_json::Value;
+use smallvec::SmallVec;
 
-/// Where in an object something is: `spec.containers[0].env[x]`.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Path(String);
+/// Where in an object something is: `spec.containers[0].env[x]`. Short paths take no allocation: validation makes one for
+/// every field that it looks at.
+#[derive(Clone, Default, PartialEq, Eq)]
+pub struct Path(SmallVec<[u8; 64]>);
 
 impl Path {
     /// A path that starts with a field.
     pub fn new(field: &str) -> Self {
-        Self(field.to_owned())
+        Self::root().with(&[field])
     }
 
     /// The empty path: the object itself.
@@ -22,10 +24,7 @@ impl Path {
     /// A field of the object at this path.
     #[must_use]
     pub fn child(&self, field: &str) -> Self {
-        match self.0.as_str() {
-            "" => Self(field.to_owned()),
-            path => Self([path, ".", field].concat()),
-        }
+        self.with(&[if self.0.is_empty() { "" } else { "." }, field])
     }
 
     /// An item of the list at this path.
@@ -37,18 +36,30 @@ impl Path {
     /// An entry of the map at this path.
     #[must_use]
     pub fn key(&self, key: &str) -> Self {
-        Self([&self.0, "[", key, "]"].concat())
+        self.with(&["[", key, "]"])
     }
 
     /// The path as text.
     pub fn as_str(&self) -> &str {
-        &self.0
+        str::from_utf8(&self.0).expect("a path is made of texts")
+    }
+
+    fn with(&self, texts: &[&str]) -> Self {
+        let mut bytes = SmallVec::from_slice(&self.0);
+        texts.iter().for_each(|text| bytes.extend_from_slice(text.as_bytes()));
+        Self(bytes)
     }
 }
 
 impl fmt::Display for Path {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(if self.0.is_empty() { "<nil>" } else { &self.0 })
+        f.write_str(if self.0.is_empty() { "<nil>" } else { self.as_str() })
+    }
+}
+
+impl fmt::Debug for Path {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        fmt::Debug::fmt(self.as_str(), f)
     }
 }
 

@@ -3,7 +3,10 @@
 use std::{borrow::Cow, collections::BTreeMap};
 
 use crate::{
-    Object, Resource, Result, Status, catalog::is_same_group, outline::Outline, selector::FieldSelector,
+    Object, Resource, Result, Status,
+    catalog::is_same_group,
+    outline::{self, Outline},
+    selector::FieldSelector,
 };
 
 /// One field: its name in selectors, where it is, and what an absent value reads as.
@@ -88,11 +91,7 @@ fn fields_of(resource: &Resource) -> &'static [Field] {
 
 /// The fields by which this object can be selected, with their values.
 pub fn selectable<'a>(resource: &'a Resource, object: &'a Object) -> Vec<(&'a str, Cow<'a, str>)> {
-    values(resource, |path| match object.get(path)? {
-        serde_json::Value::Null => None,
-        serde_json::Value::String(s) => Some(s.into()),
-        other => Some(other.to_string().into()),
-    })
+    values(resource, |path| outline::text(object.get(path)?))
 }
 
 /// As [`selectable`], of an object that has this text at each path.

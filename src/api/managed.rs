@@ -22,8 +22,8 @@ mod fields;
 mod walk;
 
 use entry::{Entry, Operation, Owner};
-use fields::Fields;
-use walk::Difference;
+use fields::{Element, Fields};
+use walk::{Difference, Unowned};
 
 const LIST: &str = "managedFields";
 /// Manager of the fields that an object had before its first apply.
@@ -88,31 +88,37 @@ impl Writer<'_> {
 
     /// Changed and removed fields between two objects, limited to those that this writer can own.
     fn compare(&self, view: View<'_>, old: &Object, new: &Object) -> (Fields, Fields) {
-        let Difference { changed, removed } = walk::compare_fields(view, &old.0, &new.0);
+        let Difference { changed, removed } = walk::compare_fields(view, &old.0, &new.0, UNOWNED);
         (self.limit(changed.below), self.limit(removed.below))
     }
 }
 
+const WHOLE: Unowned = Unowned(&[]);
 /// Fields of every object that no manager owns.
+const UNOWNED: Unowned = Unowned(&[("apiVersion", WHOLE), ("kind", WHOLE), ("metadata", UNOWNED_METADATA)]);
+const UNOWNED_METADATA: Unowned = Unowned(&[
+    ("creationTimestamp", WHOLE),
+    ("generation", WHOLE),
+    ("managedFields", WHOLE),
+    ("name", WHOLE),
+    ("namespace", WHOLE),
+    ("resourceVersion", WHOLE),
+    ("selfLink", WHOLE),
+    ("uid", WHOLE),
+    ("clusterName", WHOLE),
+]);
+
+/// [`UNOWNED`] as a set, with `metadata` itself.
 fn server_fields() -> &'static Fields {
+    fn set(unowned: Unowned) -> Fields {
+        let mut fields = Fields::new();
+        for (name, below) in unowned.0 {
+            Element { own: true, below: set(*below) }.put(&mut fields, format!("f:{name}"));
+        }
+        fields
+    }
     static FIELDS: OnceLock<Fields> = OnceLock::new();
-    FIELDS.get_or_init(|| {
-        const METADATA: [&str; 9] = [
-            "creationTimestamp",
-            "generation",
-            "managedFields",
-            "name",
-            "namespace",
-            "resourceVersion",
-            "selfLink",
-            "uid",
-            "clusterName",
-        ];
-        let mut metadata: Fields = METADATA.iter().map(|name| (format!("f:{name}"), json!({}))).collect();
-        metadata.insert(".".into(), json!({}));
-        let fields = [("f:apiVersion", json!({})), ("f:kind", json!({})), ("f:metadata", metadata.into())];
-        fields.into_iter().map(|(key, below)| (key.to_owned(), below)).collect()
-    })
+    FIELDS.get_or_init(|| set(UNOWNED))
 }
 
 /// An object with nothing but its type and the defaults of its schema.
@@ -140,7 +146,7 @@ pub fn update(schema: Option<&Schema>, live: Option<&Object>, new: &mut Object, 
     if live.is_some() && stored.is_none() && untouched {
         return;
     }
-    let nothing = if live.is_none() { empty(schema, new) } else { Object::default() };
+    let nothing = if live.is_none() { empty(schema, &Object::default()) } else { Object::default() };
     let (changed, removed) = writer.compare(View::new(schema), live.unwrap_or(&nothing), new);
     if let Some(stored) = stored.filter(|_| untouched && changed.is_empty() && removed.is_empty()) {
         return new.set_meta(LIST, stored.clone());

@@ -6,6 +6,7 @@ use std::fmt::{self, Formatter};
 
 use serde::de::{DeserializeSeed, Deserializer, Error as _, IgnoredAny, MapAccess, Visitor};
 use serde_json::{Value, value::RawValue};
+use smallvec::{SmallVec, smallvec};
 
 /// The fields to read, each after the one that it lies in.
 #[derive(Debug, Default)]
@@ -25,7 +26,7 @@ struct Field {
 pub(crate) struct Parts<'o, 'j> {
     outline: &'o Outline,
     /// By the numbers of the fields; empty for those that are not read whole.
-    found: Vec<Option<&'j str>>,
+    found: SmallVec<[Option<&'j str>; 16]>,
 }
 
 impl Outline {
@@ -55,7 +56,7 @@ impl Outline {
     /// The fields of an object; `None` when the bytes are no JSON object, when one of these fields comes twice, or when
     /// something else than an object is where some of them would lie.
     pub(crate) fn read<'j>(&self, json: &'j [u8]) -> Option<Parts<'_, 'j>> {
-        let mut parts = Parts { outline: self, found: vec![None; self.0.len()] };
+        let mut parts = Parts { outline: self, found: smallvec![None; self.0.len()] };
         let mut deserializer = serde_json::Deserializer::from_slice(json);
         Within { parts: &mut parts, parent: None }.deserialize(&mut deserializer).ok()?;
         deserializer.end().ok().map(|()| parts)
@@ -68,17 +69,22 @@ impl<'j> Parts<'_, 'j> {
         self.found[self.outline.number(path)?]
     }
 
-    /// The text at one of the outline's paths, or the JSON of what is neither a text nor null.
+    /// The [`text`] at one of the outline's paths.
     pub(crate) fn text(&self, path: &str) -> Option<Cow<'j, str>> {
         let json = self.json(path)?;
         match json.strip_prefix('"').and_then(|rest| rest.strip_suffix('"')) {
             Some(text) if !text.contains('\\') => Some(text.into()),
-            _ => match serde_json::from_str(json).ok()? {
-                Value::Null => None,
-                Value::String(text) => Some(text.into()),
-                other => Some(other.to_string().into()),
-            },
+            _ => Some(text(&serde_json::from_str(json).ok()?)?.into_owned().into()),
         }
+    }
+}
+
+/// A text as it is, and the JSON of what is neither a text nor null.
+pub(crate) fn text(value: &Value) -> Option<Cow<'_, str>> {
+    match value {
+        Value::Null => None,
+        Value::String(text) => Some(text.into()),
+        other => Some(other.to_string().into()),
     }
 }
 

@@ -144,7 +144,7 @@ pub(crate) fn decode(ctx: &Context, bytes: &Bytes) -> api::Result<Object> {
     if wanted.custom && object.kind().is_empty() {
         return Err(unrecognized(kindless(bytes)));
     }
-    let object = check(ctx, object, &duplicates)?;
+    let object = check_as(ctx, &wanted, object, &duplicates)?;
     ctx.info.trail.object(&object);
     Ok(object)
 }
@@ -168,9 +168,17 @@ fn kindless(bytes: &[u8]) -> Status {
 }
 
 /// As [`decode`], for an object that a patch made.
-pub(crate) fn check(ctx: &Context, mut object: Object, duplicates: &Duplicates) -> api::Result<Object> {
-    let wanted = Wanted::of(ctx);
-    typed(&wanted, &mut object)?;
+pub(crate) fn check(ctx: &Context, object: Object, duplicates: &Duplicates) -> api::Result<Object> {
+    check_as(ctx, &Wanted::of(ctx), object, duplicates)
+}
+
+fn check_as(
+    ctx: &Context,
+    wanted: &Wanted,
+    mut object: Object,
+    duplicates: &Duplicates,
+) -> api::Result<Object> {
+    typed(wanted, &mut object)?;
     let mut value = object.into_value();
     if let Some(schema) = &wanted.schema {
         match schema.decode(&value) {
@@ -193,7 +201,7 @@ pub(crate) fn check(ctx: &Context, mut object: Object, duplicates: &Duplicates) 
             let texts = all(duplicates.refusal());
             if !texts.is_empty() {
                 let why = format!("strict decoding error: {}", texts.join(", "));
-                return Err(cannot(&wanted.gvk.kind, &wanted.gvk.version, &wanted, &why));
+                return Err(cannot(&wanted.gvk.kind, &wanted.gvk.version, wanted, &why));
             }
         }
         _ => all(duplicates.texts().to_vec()).into_iter().for_each(|text| ctx.warn(text)),

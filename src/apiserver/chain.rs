@@ -28,13 +28,10 @@ use crate::{
     verbs,
 };
 use api::status::Status;
-use axum::{
-    extract::Request,
-    response::Response,
-    routing::{MethodRouter, any},
-};
-use futures::{FutureExt, future::BoxFuture};
-use http::{HeaderName, HeaderValue};
+use axum::{extract::Request, response::Response};
+use futures::FutureExt;
+use http::{HeaderName, HeaderValue, Method};
+use serve::Routes;
 use std::{
     any::Any,
     panic::AssertUnwindSafe,
@@ -59,16 +56,13 @@ struct InFlight {
 }
 
 /// Everything the server serves, behind the chain.
-pub(crate) fn router(server: Arc<Server>) -> MethodRouter {
+pub(crate) fn router(server: Arc<Server>) -> impl Routes {
     let flight = Arc::new(InFlight::default());
-    let serve = move |request: Request| -> BoxFuture<'static, Response> {
-        Box::pin(guarded(server.clone(), flight.clone(), request))
-    };
-    any(serve)
+    tower::service_fn(move |request| guarded(server.clone(), flight.clone(), request).boxed().map(Ok))
 }
 
 async fn guarded(server: Arc<Server>, flight: Arc<InFlight>, mut request: Request) -> Response {
-    let begun = Instant::now();
+    let (begun, is_head) = (Instant::now(), request.method() == Method::HEAD);
     let unread = unread::Unread::of(&mut request);
     let id = audit_id(&request);
     let mut info = router::parse(request.method(), request.uri());
@@ -101,7 +95,7 @@ async fn guarded(server: Arc<Server>, flight: Arc<InFlight>, mut request: Reques
     tracing::debug!(verb = info.verb, path = info.path, code = response.status().as_u16(), took = ?begun.elapsed());
     response.headers_mut().insert(AUDIT_ID, id);
     unread.discard(&mut response).await;
-    response
+    if is_head { respond::head(response) } else { response }
 }
 
 /// Whether the resource of a request is served.

@@ -9,7 +9,7 @@ mod names;
 mod resource;
 
 use crate::{
-    masters,
+    aside, masters,
     server::{Preconditions, Server},
     store::{self, Compare, Extra, Op},
     verbs::{Change, Plan, Scope},
@@ -44,7 +44,7 @@ pub(crate) async fn follow(server: Arc<Server>, stop: CancellationToken) {
     let mut follower = Follower { server, definitions, shard, known: BTreeMap::new() };
     loop {
         let (entries, version, mut cursor) = follower.shard.snapshot("");
-        follower.read(&entries);
+        aside::run(true, || follower.read(&entries));
         follower.install().await;
         // A revision of 0 says that nothing is served yet.
         let served = version.max(1);

@@ -10,6 +10,7 @@ pub mod store;
 mod admission;
 mod aggregator;
 mod alloc;
+mod aside;
 mod audit;
 mod authn;
 mod authz;

@@ -9,6 +9,7 @@ use api::{Object, catalog::Resource, object::line, protobuf, status::Status};
 use axum::{body::Body, response::Response};
 use bytes::Bytes;
 use http::{HeaderMap, HeaderValue, StatusCode, header};
+use http_body::Body as _;
 use serde_json::{Value, json};
 use std::sync::Arc;
 
@@ -110,6 +111,14 @@ pub(crate) fn raw(code: StatusCode, content_type: &'static str, body: Bytes) -> 
     *response.status_mut() = code;
     response.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static(content_type));
     response.headers_mut().insert(header::CACHE_CONTROL, HeaderValue::from_static("no-cache, private"));
+    response
+}
+
+/// The answer to a HEAD request: the body's length without the body, which HTTP/2 would send.
+pub(crate) fn head(mut response: Response) -> Response {
+    if let Some(length) = std::mem::take(response.body_mut()).size_hint().exact() {
+        response.headers_mut().entry(header::CONTENT_LENGTH).or_insert(length.into());
+    }
     response
 }
 

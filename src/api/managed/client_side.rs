@@ -23,7 +23,10 @@ pub(super) fn taken_over(view: View<'_>, live: &Object, manager: &str) -> Fields
         return Fields::new();
     }
     let mut applied = walk::applied_fields(view, &last.0);
-    fields::subtract(&mut applied, &walk::compare_fields(view, &last.0, &live.0).changed.below);
+    fields::subtract(
+        &mut applied,
+        &walk::compare_fields(view, &last.0, &live.0, walk::Unowned::default()).changed.below,
+    );
     applied
 }
 

@@ -1,6 +1,6 @@
 //! Entries of `metadata.managedFields`: manager, operation, time and fields.
 
-use serde_json::{Value, json};
+use serde_json::{Map, Value};
 
 use super::fields::{self, Fields};
 
@@ -89,18 +89,20 @@ pub(super) fn write(mut entries: Vec<Entry>) -> Value {
 
 fn one(entry: Entry) -> Value {
     let Owner { manager, operation, version, subresource } = entry.owner;
-    let mut value = json!({
-        "apiVersion": version,
-        "fieldsType": "FieldsV1",
-        "operation": operation.as_str(),
-    });
-    value["fieldsV1"] = entry.fields.into();
-    for (name, text) in [("manager", manager), ("subresource", subresource), ("time", entry.time)] {
-        if !text.is_empty() {
-            value[name] = text.into();
-        }
-    }
-    value
+    let texts = [
+        ("apiVersion", version),
+        ("fieldsType", "FieldsV1".into()),
+        ("manager", manager),
+        ("operation", operation.as_str().into()),
+        ("subresource", subresource),
+        ("time", entry.time),
+    ];
+    let mut map = Map::new();
+    map.extend(
+        texts.into_iter().filter(|(_, text)| !text.is_empty()).map(|(name, text)| (name.into(), text.into())),
+    );
+    map.insert("fieldsV1".into(), entry.fields.into());
+    map.into()
 }
 
 /// Merges the oldest entries of the operation Update when there are too many.

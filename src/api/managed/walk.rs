@@ -23,20 +23,28 @@ impl Difference {
     }
 }
 
-/// Compares an object with an older one.
-pub(super) fn compare_fields(view: View<'_>, old: &Fields, new: &Fields) -> Difference {
+/// Fields that no manager owns, by name: whole where nothing is below the name, or else only those below it.
+#[derive(Clone, Copy, Default)]
+pub(super) struct Unowned(pub(super) &'static [(&'static str, Unowned)]);
+
+/// Compares an object with an older one, but for the unowned fields.
+pub(super) fn compare_fields(view: View<'_>, old: &Fields, new: &Fields, unowned: Unowned) -> Difference {
     let mut difference = Difference::default();
     let added = new.keys().filter(|name| !old.contains_key(*name));
     for name in old.keys().chain(added) {
-        if let Some((view, _)) = view.field(name) {
-            compare(view, old.get(name), new.get(name)).put(&mut difference, Field(name));
+        let below = unowned.0.iter().find(|(own, _)| own == name).map(|(_, below)| *below);
+        if below.is_none_or(|below| !below.0.is_empty())
+            && let Some((view, _)) = view.field(name)
+        {
+            let below = below.unwrap_or_default();
+            compare(view, old.get(name), new.get(name), below).put(&mut difference, Field(name));
         }
     }
     difference
 }
 
 /// Compares a value with an older one.
-fn compare(view: View<'_>, old: Option<&Value>, new: Option<&Value>) -> Difference {
+fn compare(view: View<'_>, old: Option<&Value>, new: Option<&Value>, unowned: Unowned) -> Difference {
     let mut difference = Difference {
         changed: Element::whole(old.is_none() && new.is_some()),
         removed: Element::whole(old.is_some() && new.is_none()),
@@ -44,7 +52,7 @@ fn compare(view: View<'_>, old: Option<&Value>, new: Option<&Value>) -> Differen
     match parts(view, old.unwrap_or(&Value::Null), new.unwrap_or(&Value::Null)) {
         Parts::None => difference.changed.own = new.is_some() && old != new,
         Parts::Fields => {
-            let Difference { changed, removed } = compare_fields(view, &map(old), &map(new));
+            let Difference { changed, removed } = compare_fields(view, &map(old), &map(new), unowned);
             (difference.changed.below, difference.removed.below) = (changed.below, removed.below);
         }
         Parts::Items if old == new => {}
@@ -60,7 +68,8 @@ fn compare_items(view: View<'_>, old: &[Value], new: &[Value], difference: &mut 
     }
     for (key, [old, new]) in &items {
         if old.len() < 2 && new.len() < 2 {
-            compare(view.item(), old.first().copied(), new.first().copied()).put(difference, key.as_str());
+            let (old, new) = (old.first().copied(), new.first().copied());
+            compare(view.item(), old, new, Unowned::default()).put(difference, key.as_str());
         } else if old != new {
             // Duplicate items cannot be told apart: they change together.
             let (changed, removed) = (Element::whole(!new.is_empty()), Element::whole(new.is_empty()));

@@ -22,7 +22,6 @@ use bytes::Bytes;
 use futures::StreamExt;
 use rule::{Rule, Transformer, open_plain};
 use std::{
-    collections::HashMap,
     path::{Path, PathBuf},
     sync::{Arc, PoisonError, RwLock},
     time::{Duration, Instant},
@@ -40,7 +39,7 @@ pub(crate) struct Encryption {
     /// Store prefix with a slash at its end.
     root: String,
     /// Group and plural of the built-in resources, by their prefix in the store.
-    builtin: HashMap<String, (String, String)>,
+    builtin: foldhash::HashMap<String, (String, String)>,
     rules: RwLock<Arc<[Rule]>>,
     counts: Counts,
 }
@@ -105,7 +104,7 @@ impl Encryption {
         let rules = self.rules();
         let Some(rule) = rules.iter().find(|rule| rule.covers(group, plural)) else { return Ok(value) };
         let begun = Instant::now();
-        let sealed = rule.seal(key, &value).await;
+        let sealed = Box::pin(rule.seal(key, &value)).await;
         self.counts.transformed(
             "to_storage",
             (group, plural),
@@ -122,7 +121,7 @@ impl Encryption {
         let rules = self.rules();
         let begun = Instant::now();
         let (opened, prefix) = match rules.iter().find(|rule| rule.covers(group, plural)) {
-            Some(rule) => (rule.open(&kv.key, &kv.value).await, rule.prefix_of(&kv.value)),
+            Some(rule) => (Box::pin(rule.open(&kv.key, &kv.value)).await, rule.prefix_of(&kv.value)),
             None => (open_plain(&kv.value), &b""[..]),
         };
         if !prefix.is_empty() || opened.is_err() {

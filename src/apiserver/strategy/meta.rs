@@ -28,8 +28,12 @@ pub(super) fn validate(
     };
     errors.extend(labels(new.labels(), &path.child("labels")));
     errors.extend(annotations(new.annotations(), &path.child("annotations")));
-    errors.extend(finalizers(resource, new, old, &path.child("finalizers")));
-    errors.extend(owners(new, &path.child("ownerReferences")));
+    if new.finalizers().next().is_some() {
+        errors.extend(finalizers(resource, new, old, &path.child("finalizers")));
+    }
+    if new.owner_references().next().is_some() {
+        errors.extend(owners(new, &path.child("ownerReferences")));
+    }
     errors
 }
 

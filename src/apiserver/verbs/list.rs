@@ -5,7 +5,7 @@
 
 use super::{Context, options::ListOptions, select::Selection};
 use crate::{
-    component_status, conversion, keys, registry, resource_metrics,
+    aside, component_status, conversion, keys, registry, resource_metrics,
     respond::{self, Format, Shape},
     store::{KvError, Range, prefix_end},
     table, tunnel,
@@ -23,7 +23,7 @@ use std::sync::Arc;
 
 /// Lists go out in pieces of about this size, bytes.
 const PIECE: usize = 64 << 10;
-/// Objects that are converted in the request's own task.
+/// Objects that are parsed or converted on the thread of all requests, at most.
 const SHORT: usize = 100;
 
 /// A list before it is shown.
@@ -215,7 +215,8 @@ async fn stored(
         let seen = page.kvs.len();
         let mut left = seen;
         let made = page.kvs.iter().map(|kv| Arc::new(Entry::new(&ctx.stored, &kv.key[first.len()..], kv)));
-        for entry in conversion::entries(&ctx.server, &ctx.resource, made.collect()).await? {
+        let made = aside::run(seen > SHORT, || made.collect());
+        for entry in conversion::entries(&ctx.server, &ctx.resource, made).await? {
             left -= 1;
             range.key = format!("{first}{}\0", entry.key);
             if selection.matches(&entry) {

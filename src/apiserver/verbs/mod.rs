@@ -20,7 +20,9 @@ mod target;
 pub(crate) mod update;
 mod watch;
 
-use crate::{authn::UserInfo, body, conversion, request::RequestInfo, respond, server::Server, strategy};
+use crate::{
+    aside, authn::UserInfo, body, conversion, request::RequestInfo, respond, server::Server, strategy,
+};
 use api::{
     Object,
     catalog::Resource,
@@ -29,15 +31,14 @@ use api::{
 };
 use axum::{extract::Request, response::Response};
 use bytes::Bytes;
-use std::{collections::HashSet, sync::Arc};
-use tokio::{
-    runtime::{Handle, RuntimeFlavor},
-    task::block_in_place,
-};
+use std::{collections::HashSet, pin::pin, sync::Arc};
 
 pub(crate) use context::Context;
 pub(crate) use scope::Scope;
 pub(crate) use target::{Change, Outcome, Plan};
+
+/// Bytes of a body, or of the object to change, from which on a request may take several milliseconds.
+const LARGE: usize = 32 << 10;
 
 /// Answers a request for a resource.
 pub(crate) async fn serve(
@@ -51,9 +52,20 @@ pub(crate) async fn serve(
     let ctx = Context::new(server, user, info, resource, parts.headers)?;
     let bytes = if ctx.info.read_only() { Bytes::new() } else { body::read(body).await? };
     ctx.resource.deprecation.iter().for_each(|text| ctx.warn(text.clone()));
+    let is_large = bytes.len().max(changed_size(&ctx)) > LARGE;
+    let response = aside::poll(is_large, pin!(dispatch(&ctx, bytes))).await;
     // What is wrong beside the reason of a refusal is said as well.
-    let response = dispatch(&ctx, bytes).await.unwrap_or_else(|status| respond::error(&status));
+    let response = response.unwrap_or_else(|status| respond::error(&status));
     Ok(ctx.warned(response))
+}
+
+/// Bytes of the object that a request changes, as the cache has it.
+fn changed_size(ctx: &Context) -> usize {
+    let cached = || ctx.server.cache().get(&ctx.stored, &ctx.namespace, &ctx.info.name);
+    matches!(ctx.info.verb, "update" | "patch" | "delete")
+        .then(cached)
+        .flatten()
+        .map_or(0, |entry| entry.len())
 }
 
 async fn dispatch(ctx: &Context, bytes: Bytes) -> api::Result<Response> {
@@ -108,13 +120,6 @@ const MOST_MISTAKES: usize = 1000;
 /// Groups whose objects have patterns and expressions, which their check compiles.
 const COMPILED: [&str; 2] = ["admissionregistration.k8s.io", "apiextensions.k8s.io"];
 
-/// Does work; if it may be `long`, other requests move to another thread meanwhile.
-fn aside<T>(long: bool, work: impl FnOnce() -> T) -> T {
-    let can_block =
-        || Handle::try_current().is_ok_and(|tokio| tokio.runtime_flavor() == RuntimeFlavor::MultiThread);
-    if long && can_block() { block_in_place(work) } else { work() }
-}
-
 /// What schema and kind find wrong. Where both find the same, the words are the kind's, which say more.
 pub(crate) fn mistakes(
     r: &Resource,
@@ -123,7 +128,7 @@ pub(crate) fn mistakes(
     old: Option<&Object>,
 ) -> Vec<FieldError> {
     let compiles = COMPILED.contains(&r.group.as_str());
-    let mut found = aside(compiles, || strategy::validate(r, subresource, new, old));
+    let mut found = aside::run(compiles, || strategy::validate(r, subresource, new, old));
     let mut errors = by_schema(r, new, old);
     found.truncate(MOST_MISTAKES);
     errors.truncate(MOST_MISTAKES);
@@ -138,7 +143,7 @@ pub(crate) fn mistakes(
 /// What the schema finds wrong and an update, if it is one, brings.
 fn by_schema(r: &Resource, new: &Object, old: Option<&Object>) -> Vec<FieldError> {
     let Some(schema) = &r.schema else { return Vec::new() };
-    let mut errors = aside(schema.has_rules(), || schema.validate_object(new, old));
+    let mut errors = aside::run(schema.has_rules(), || schema.validate_object(new, old));
     if let Some(old) = old.filter(|_| !r.custom && !errors.is_empty()) {
         let before: HashSet<FieldError> = schema.validate_object(old, None).into_iter().collect();
         errors.retain(|error| !before.contains(error));

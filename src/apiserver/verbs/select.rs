@@ -1,9 +1,12 @@
 //! Which objects a list, a watch or a deletecollection is about.
 
 use super::Context;
-use crate::{conversion, watchcache::Entry};
+use crate::{aside, conversion, watchcache::Entry};
 use api::selector::{FieldSelector, LabelSelector};
 use std::sync::Arc;
+
+/// Objects from which on a selection may take several milliseconds.
+const MANY: usize = 10_000;
 
 /// A label and a field selector.
 #[derive(Clone, Debug)]
@@ -41,7 +44,7 @@ impl Selection {
             entries = conversion::entries(&ctx.server, &ctx.resource, entries).await?;
         }
         if !self.is_everything() {
-            entries.retain(|entry| self.matches(entry));
+            aside::run(entries.len() > MANY, || entries.retain(|entry| self.matches(entry)));
         }
         Ok(entries)
     }

@@ -173,10 +173,12 @@ fn common(json: &[u8], alike: Alike) -> impl Iterator<Item = &[u8]> {
         Alike::ManagedFields => b"\"f:",
         Alike::Everywhere => b"\"",
     };
-    let runs = json.split(u8::is_ascii_digit).filter(|run| run.len() >= SHORTEST);
-    let parts = runs.filter_map(move |run| {
-        let first = run.windows(opening.len()).position(|window| window[0] == b'"' && window == opening)?;
-        run.get(first..=run.iter().rposition(|byte| *byte == b'"')?)
+    let mut rest = json;
+    let parts = std::iter::from_fn(move || {
+        let first = memchr::memchr_iter(b'"', rest).find(|at| rest[*at..].starts_with(opening))?;
+        let run = rest[first..].split(u8::is_ascii_digit).next()?;
+        rest = &rest[first + run.len()..];
+        run.get(..=memchr::memrchr(b'"', run)?)
     });
     parts.filter(|part| part.len() >= SHORTEST)
 }
@@ -185,7 +187,7 @@ fn common(json: &[u8], alike: Alike) -> impl Iterator<Item = &[u8]> {
 fn ready(value: Bytes, opening: &[u8]) -> Option<Bytes> {
     let bytes = value.slice_ref(value.trim_ascii());
     // A line break is white space between tokens: within strings it is escaped.
-    (bytes.starts_with(opening) && !bytes.contains(&b'\n')).then_some(bytes)
+    (bytes.starts_with(opening) && memchr::memchr(b'\n', &bytes).is_none()).then_some(bytes)
 }
 
 /// Where the fields of `metadata` begin.

@@ -2,7 +2,10 @@
 //! lost connection, and lists again only when that revision is compacted.
 
 use super::{Shard, Topology, WatchCache, shard::QUIET_BYTES};
-use crate::store::{self, KeyValue, KvError, KvResult, Range, Watched, prefix_end};
+use crate::{
+    aside,
+    store::{self, KeyValue, KvError, KvResult, Range, Watched, prefix_end},
+};
 use futures::StreamExt;
 use std::{
     collections::{BTreeMap, HashMap},
@@ -171,7 +174,7 @@ impl WatchCache {
                 break;
             }
         }
-        self.replace(keys, range.revision);
+        aside::run(true, || self.replace(keys, range.revision));
         self.advance(range.revision);
         Ok(())
     }

@@ -151,7 +151,8 @@ impl WatchCache {
 
     /// One object as it is here now.
     pub(crate) fn get(&self, r: &Resource, namespace: &str, name: &str) -> Option<Arc<Entry>> {
-        self.shard(r)?.get(&crate::keys::suffix(r, namespace, name))
+        let topology = self.shards.read().unwrap_or_else(PoisonError::into_inner);
+        topology.shards.get(r.prefix.trim_matches('/'))?.get(&crate::keys::suffix(r, namespace, name))
     }
 
     /// All objects of a namespace (empty: of all) as they are here now, in key order, and the revision this

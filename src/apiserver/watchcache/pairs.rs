@@ -3,7 +3,8 @@
 //! Keeps true: names are sorted, so that a long selector on an object with very many labels stays cheap.
 
 use super::pool::Pool;
-use std::sync::Arc;
+use smallvec::SmallVec;
+use std::sync::{Arc, LazyLock};
 
 /// Bytes of a position.
 const WORD: usize = size_of::<u32>();
@@ -18,9 +19,14 @@ pub(super) struct Pairs {
 #[derive(Clone, Debug)]
 struct Texts(Arc<[u8]>);
 
+static NONE: LazyLock<Texts> = LazyLock::new(|| Texts::new(std::iter::empty()));
+
 impl Pairs {
     pub(super) fn new<'t>(pairs: impl Iterator<Item = (&'t str, &'t str)>) -> Self {
-        let mut pairs: Vec<_> = pairs.collect();
+        let mut pairs: SmallVec<[_; 16]> = pairs.collect();
+        if pairs.is_empty() {
+            return Self { names: NONE.clone(), values: NONE.clone() };
+        }
         pairs.sort_by_key(|(name, _)| *name);
         pairs.dedup_by_key(|(name, _)| *name);
         Self {
@@ -47,24 +53,30 @@ impl Pairs {
     }
 
     pub(super) fn share_names(&mut self, pool: &mut Pool) {
-        self.names.0 = pool.share(&self.names.0);
+        self.names.share(pool);
     }
 
     pub(super) fn share_values(&mut self, pool: &mut Pool) {
-        self.values.0 = pool.share(&self.values.0);
+        self.values.share(pool);
     }
 }
 
 impl Texts {
     fn new<'t>(texts: impl ExactSizeIterator<Item = &'t str> + Clone) -> Self {
         let mut at = (texts.len() + 1) * WORD;
-        let mut packed = Vec::with_capacity(at + texts.clone().map(str::len).sum::<usize>());
+        let mut packed = SmallVec::<[u8; 256]>::new();
         for text in texts.clone().chain([""]) {
             packed.extend_from_slice(&(at as u32).to_le_bytes());
             at += text.len();
         }
         texts.for_each(|text| packed.extend_from_slice(text.as_bytes()));
-        Self(packed.into())
+        Self(packed[..].into())
+    }
+
+    fn share(&mut self, pool: &mut Pool) {
+        if self.len() > 0 {
+            self.0 = pool.share(&self.0);
+        }
     }
 
     fn position(&self, number: usize) -> usize {

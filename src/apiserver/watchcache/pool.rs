@@ -2,7 +2,8 @@
 //!
 //! Keeps true: what no object uses any more is in proportion to what is in use, however fast objects change.
 
-use std::{collections::HashSet, sync::Arc};
+use foldhash::HashSet;
+use std::sync::Arc;
 
 /// Bytes that it takes to keep a part, beside its own.
 const OVERHEAD: usize = 48;

@@ -1,6 +1,7 @@
 //! Compiled policies, kept between requests. A change of a policy compiles that policy alone.
 
 use super::definition::{Binding, Bound, Policy};
+use crate::aside;
 use api::Object;
 use std::{
     collections::{BTreeMap, HashMap},
@@ -37,7 +38,7 @@ impl Known {
         let mut known = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         if known.versions != versions {
             let [policies, bindings] = read();
-            known.update(&policies, &bindings);
+            aside::run(true, || known.update(&policies, &bindings));
             known.versions = versions;
         }
         known.bound.clone()

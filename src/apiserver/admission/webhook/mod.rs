@@ -9,7 +9,7 @@ mod hook;
 mod record;
 
 use super::{GROUP, Review, request};
-use crate::{metrics::requests::waiting, server::Server, tunnel};
+use crate::{aside, metrics::requests::waiting, server::Server, tunnel};
 use answer::Answer;
 use api::{Object, Resource, Status, cel::authorization::AUTHORIZER};
 use futures::future::join_all;
@@ -49,7 +49,7 @@ impl Webhooks {
             let mut configurations = server.cached_list(&resource, None);
             configurations.sort_by(|a, b| a.name().cmp(b.name()));
             let hooks = configurations.iter().flat_map(|configuration| hook::of(configuration));
-            *known = Known { version, hooks: hooks.map(Arc::new).collect() };
+            *known = Known { version, hooks: aside::run(true, || hooks.map(Arc::new).collect()) };
         }
         known.hooks.clone()
     }
@@ -140,7 +140,11 @@ async fn call(server: &Server, hook: &Hook, request: Value, mutates: bool) -> Re
 
 /// Calls all matching validating webhooks in parallel.
 pub(super) async fn validate(review: &Review<'_>) -> api::Result<()> {
-    let (hooks, catalog) = (hooks(review, false), review.scope.server.catalog());
+    let hooks = hooks(review, false);
+    if hooks.is_empty() {
+        return Ok(());
+    }
+    let catalog = review.scope.server.catalog();
     let calls = hooks.iter().map(|hook| async {
         match request::matches(review, &hook.matcher, &catalog).await? {
             Some(sent) => ask(review, hook, sent, false).await.map(drop),

@@ -1,0 +1,39 @@
+//! Work that may keep a thread for long. On a small machine the server has one for all requests, among them the renewals of
+//! leases: these move to another thread meanwhile.
+
+use std::{future::poll_fn, pin::Pin};
+use tokio::{
+    runtime::{Handle, RuntimeFlavor},
+    task::block_in_place,
+};
+
+/// Does work; if it may be `long`, other tasks move to another thread meanwhile.
+pub(crate) fn run<T>(long: bool, work: impl FnOnce() -> T) -> T {
+    let can_block =
+        || Handle::try_current().is_ok_and(|tokio| tokio.runtime_flavor() == RuntimeFlavor::MultiThread);
+    if long && can_block() { block_in_place(work) } else { work() }
+}
+
+/// As [`run`], for each step of a future.
+pub(crate) fn poll<F: Future>(long: bool, mut work: Pin<&mut F>) -> impl Future<Output = F::Output> {
+    poll_fn(move |context| run(long, || work.as_mut().poll(context)))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::{pin::pin, sync::mpsc, time::Duration};
+
+    #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+    async fn other_tasks_run_during_every_step_of_long_work() {
+        let work = async {
+            for _ in 0..3 {
+                let (ran, other) = mpsc::channel();
+                tokio::spawn(async move { ran.send(()) });
+                other.recv_timeout(Duration::from_secs(20)).expect("the other task has run");
+                tokio::task::yield_now().await;
+            }
+        };
+        tokio::spawn(async { poll(true, pin!(work)).await }).await.unwrap();
+    }
+}
