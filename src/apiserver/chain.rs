@@ -31,7 +31,7 @@ use api::status::Status;
 use axum::{extract::Request, response::Response};
 use futures::FutureExt;
 use http::{HeaderName, HeaderValue, Method};
-use serve::Routes;
+use serve::{Answer, Peer, Routes};
 use std::{
     any::Any,
     panic::AssertUnwindSafe,
@@ -56,12 +56,26 @@ struct InFlight {
 }
 
 /// Everything the server serves, behind the chain.
-pub(crate) fn router(server: Arc<Server>) -> impl Routes {
-    let flight = Arc::new(InFlight::default());
-    tower::service_fn(move |request| guarded(server.clone(), flight.clone(), request).boxed().map(Ok))
+#[derive(Clone)]
+pub(crate) struct Chain {
+    server: Arc<Server>,
+    flight: Arc<InFlight>,
 }
 
-async fn guarded(server: Arc<Server>, flight: Arc<InFlight>, mut request: Request) -> Response {
+impl Chain {
+    pub(crate) fn new(server: Arc<Server>) -> Self {
+        Self { server, flight: Arc::default() }
+    }
+}
+
+impl Routes for Chain {
+    fn answer(&self, peer: Peer, request: Request) -> Answer {
+        Box::pin(guarded(self.clone(), peer, request))
+    }
+}
+
+async fn guarded(chain: Chain, peer: Peer, mut request: Request) -> Response {
+    let server = &chain.server;
     let (begun, is_head) = (Instant::now(), request.method() == Method::HEAD);
     let unread = unread::Unread::of(&mut request);
     let id = audit_id(&request);
@@ -71,7 +85,7 @@ async fn guarded(server: Arc<Server>, flight: Arc<InFlight>, mut request: Reques
     }
     let info = Arc::new(info);
     let verb = requests::reported(&info, verbs::patch::is_applied(request.headers()));
-    let work = AssertUnwindSafe(handle(server.clone(), flight, info.clone(), verb, request)).catch_unwind();
+    let work = AssertUnwindSafe(handle(&chain, &peer, &info, verb, request)).catch_unwind();
     let work = pin!(work);
     let (answer, waited) = requests::measured(work).await;
     let mut response = match answer {
@@ -88,7 +102,7 @@ async fn guarded(server: Arc<Server>, flight: Arc<InFlight>, mut request: Reques
         }
     };
     let code = response.status();
-    let is_known = code.is_success() || exists(&server, &info);
+    let is_known = code.is_success() || exists(server, &info);
     let took = begun.elapsed();
     let took = [took, took.saturating_sub(waited)];
     server.metrics().requests.observe(verb, &info, info.is_resource && is_known, code.as_u16(), took);
@@ -120,42 +134,41 @@ fn audit_id(request: &Request) -> HeaderValue {
 }
 
 async fn handle(
-    server: Arc<Server>,
-    flight: Arc<InFlight>,
-    info: Arc<RequestInfo>,
+    Chain { server, flight }: &Chain,
+    peer: &Peer,
+    info: &Arc<RequestInfo>,
     verb: &'static str,
     request: Request,
 ) -> api::Result<Response> {
     let (mut parts, body) = request.into_parts();
     let authenticator = server.authenticator().ok_or_else(authz::not_yet)?;
-    let user = authenticator.authenticate(&parts).await;
-    let user = user.inspect_err(|_| info.trail.unauthenticated(&info, &parts))?;
+    let user = authenticator.authenticate(peer, &parts).await;
+    let user = user.inspect_err(|_| info.trail.unauthenticated(info, peer, &parts))?;
     authenticator.forget_credentials(&mut parts.headers);
-    info.trail.received(&user, &info, &parts).await?;
+    info.trail.received(&user, info, peer, &parts).await?;
     let user = match impersonate::is_asked(&parts.headers) {
-        true => Box::pin(impersonate::user(&server, user, &info, &parts.headers)).await?,
+        true => Box::pin(impersonate::user(server, user, info, &parts.headers)).await?,
         false => user,
     };
     let request = Request::from_parts(parts, body);
-    if long_running(&info) {
-        authz::authorize(&server, &user, &info).await?;
-        return Box::pin(dispatch::dispatch(server, user, info, request)).await;
+    if long_running(info) {
+        authz::authorize(server, &user, info).await?;
+        return Box::pin(dispatch::dispatch(server.clone(), user, info.clone(), request)).await;
     }
-    let (ids, slot) = requests::waiting(flight.enter(&server, &info, &user)).await;
+    let (ids, slot) = requests::waiting(flight.enter(server, info, &user)).await;
     let served = async {
-        let counts = server.clone();
         let terminated = |code| {
-            let known = info.is_resource && exists(&counts, &info);
-            counts.metrics().requests.terminated(verb, &info, known, code);
+            let known = info.is_resource && exists(server, info);
+            server.metrics().requests.terminated(verb, info, known, code);
         };
         let _slot = slot.inspect_err(|_| terminated(429))?;
-        authz::authorize(&server, &user, &info).await?;
+        authz::authorize(server, &user, info).await?;
         let limit = server.config().flags.request_timeout;
         let late = || {
             terminated(504);
             Status::timeout("request did not complete within the allotted timeout", 0)
         };
-        let work = dispatch::dispatch(server, user, info.clone(), request);
+        let work = dispatch::dispatch(server.clone(), user, info.clone(), request);
         tokio::time::timeout(limit, work).await.unwrap_or_else(|_| Err(late()))
     };
     let mut response = served.await.unwrap_or_else(|status| respond::error(&status));
@@ -174,11 +187,11 @@ fn long_running(info: &RequestInfo) -> bool {
 impl InFlight {
     /// Waits for the request's turn, and tells which FlowSchema and priority level it has.
     async fn enter(
-        self: Arc<Self>,
+        &self,
         server: &Server,
         info: &RequestInfo,
         user: &UserInfo,
-    ) -> (Option<Ids>, api::Result<Slot>) {
+    ) -> (Option<Ids>, api::Result<Slot<'_>>) {
         let flags = &server.config().flags;
         let reads = info.read_only();
         let limit = if reads { flags.max_requests_inflight } else { flags.max_mutating_requests_inflight };
@@ -200,19 +213,19 @@ impl InFlight {
 }
 
 /// A place among the requests in flight, until it is dropped.
-struct Slot {
-    flight: Arc<InFlight>,
+struct Slot<'a> {
+    flight: &'a InFlight,
     reads: bool,
     _seats: Option<Seats>,
 }
 
-impl Slot {
+impl Slot<'_> {
     fn count(&self) -> &AtomicUsize {
         if self.reads { &self.flight.reads } else { &self.flight.writes }
     }
 }
 
-impl Drop for Slot {
+impl Drop for Slot<'_> {
     fn drop(&mut self) {
         self.count().fetch_sub(1, Ordering::Relaxed);
     }

@@ -122,7 +122,7 @@ pub async fn run_on(flags: Flags, kv: Arc<dyn Kv>, stop: CancellationToken) -> R
     tasks.spawn(compaction(server.clone(), served.clone()));
     let accept = CancellationToken::new();
     let ends = Ending { closing: server.stopping().clone(), closed: accept.clone() };
-    let serving = serve::https(listener, tls, chain::router(server.clone()), ends, DRAIN);
+    let serving = serve::https(listener, tls, chain::Chain::new(server.clone()), ends, DRAIN);
     let ending = end(&server, &stop, &accept);
     let (result, ()) = tokio::join!(serving, ending);
     served.cancel();

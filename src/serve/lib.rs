@@ -1,7 +1,7 @@
 //! How every component listens: HTTPS with client certificates, graceful drain, health checks, metrics; and what
 //! flags and configuration files have in common.
 //!
-//! Keeps true: a request that reaches a router carries the [`Peer`] it came from, and a certificate in it was
+//! Keeps true: a request reaches [`Routes`] with the [`Peer`] it came from, and a certificate in that was
 //! verified against the listener's client CA; a listener that is told to stop answers what it has begun; a
 //! replaced certificate file is used by the next connection. Knows nothing of Kubernetes; who a peer may be and
 //! what it may do is decided by its users.
@@ -18,7 +18,7 @@ mod tls;
 mod unverified;
 pub mod version;
 
-pub use listen::{Ending, Routes, http, https};
+pub use listen::{Answer, Ending, Routes, http, https};
 pub use peer::{Identity, Peer};
 pub use status::{Status, Tokens};
 pub use tls::{ServerTls, Tls};

@@ -8,7 +8,7 @@ use hyper_util::{
     rt::{TokioExecutor, TokioIo, TokioTimer},
     server::conn::auto,
 };
-use std::{convert::Infallible, net::SocketAddr, sync::Arc, time::Duration};
+use std::{convert::Infallible, net::SocketAddr, pin::Pin, sync::Arc, time::Duration};
 use tokio::{
     io::{AsyncRead, AsyncWrite},
     net::{TcpListener, TcpStream},
@@ -28,18 +28,24 @@ const KEEP_ALIVE: (Duration, Duration) = (Duration::from_secs(30), Duration::fro
 const FIRST_REQUEST: Duration = Duration::from_millis(250);
 
 /// An HTTP service: a [`Router`], or one handler for all paths.
-pub trait Routes:
-    Service<Request, Response = Response, Error = Infallible, Future: Send> + Clone + Send + Sync + 'static
-{
+pub trait Routes: Clone + Send + Sync + 'static {
+    /// The answer to a request of a peer.
+    fn answer(&self, peer: Peer, request: Request) -> Answer;
 }
 
-impl<S> Routes for S where
-    S: Service<Request, Response = Response, Error = Infallible, Future: Send>
-        + Clone
-        + Send
-        + Sync
-        + 'static
-{
+/// A response that is being worked on.
+pub type Answer = Pin<Box<dyn Future<Output = Response> + Send>>;
+
+/// A router's handlers find the [`Peer`] in the request's extensions.
+impl Routes for Router {
+    fn answer(&self, peer: Peer, mut request: Request) -> Answer {
+        request.extensions_mut().insert(peer);
+        let response = self.clone().call(request);
+        Box::pin(async {
+            let Ok(response) = response.await;
+            response
+        })
+    }
 }
 
 /// How a server ends. With one token for both, it does so at once.
@@ -147,9 +153,9 @@ where
         closing.cancelled().await;
         tokio::time::sleep_until(begun + FIRST_REQUEST).await;
     };
-    let service = hyper::service::service_fn(move |mut request: hyper::Request<Incoming>| {
-        request.extensions_mut().insert(peer.clone());
-        router.clone().call(request.map(Body::new))
+    let service = hyper::service::service_fn(move |request: hyper::Request<Incoming>| {
+        let answer = router.answer(peer.clone(), request.map(Body::new));
+        async { Ok::<_, Infallible>(answer.await) }
     });
     let mut builder = auto::Builder::new(TokioExecutor::new());
     builder.http1().timer(TokioTimer::new()).header_read_timeout(HANDSHAKE_TIMEOUT);

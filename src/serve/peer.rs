@@ -5,7 +5,7 @@ use sha2::{Digest, Sha256};
 use std::{net::SocketAddr, sync::Arc};
 use x509_parser::prelude::{FromDer, X509Certificate};
 
-/// The other end of a connection; in the extensions of every request.
+/// The other end of a connection.
 #[derive(Clone, Debug)]
 pub struct Peer {
     /// Its address as this host sees it.

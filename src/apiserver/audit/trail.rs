@@ -17,6 +17,7 @@ use http::{HeaderMap, header, request::Parts};
 use http_body::Body as _;
 use http_body_util::BodyExt;
 use serde_json::{Value, json};
+use serve::Peer;
 use std::{
     fmt,
     sync::{
@@ -98,9 +99,10 @@ impl Trail {
         &self,
         user: &UserInfo,
         info: &RequestInfo,
+        peer: &Peer,
         parts: &Parts,
     ) -> api::Result<()> {
-        self.begin(Some(user), info, parts, Stage::ResponseComplete);
+        self.begin(Some(user), info, peer, parts, Stage::ResponseComplete);
         let Some((record, case)) = self.case() else { return Ok(()) };
         match record.write(case, Stage::RequestReceived, None, None).await {
             true => Ok(()),
@@ -109,11 +111,11 @@ impl Trail {
     }
 
     /// Notes that authentication failed.
-    pub(crate) fn unauthenticated(&self, info: &RequestInfo, parts: &Parts) {
-        self.begin(None, info, parts, Stage::ResponseStarted);
+    pub(crate) fn unauthenticated(&self, info: &RequestInfo, peer: &Peer, parts: &Parts) {
+        self.begin(None, info, peer, parts, Stage::ResponseStarted);
     }
 
-    fn begin(&self, user: Option<&UserInfo>, info: &RequestInfo, parts: &Parts, last: Stage) {
+    fn begin(&self, user: Option<&UserInfo>, info: &RequestInfo, peer: &Peer, parts: &Parts, last: Stage) {
         let Some(record) = &self.0 else { return };
         let decision = record.auditor.decide(user, info);
         if decision.level == Level::None {
@@ -127,10 +129,12 @@ impl Trail {
             request_uri: parts.uri.path_and_query().map_or("/", |uri| uri.as_str()).to_owned(),
             verb: info.verb,
             user: user.map(User::from).unwrap_or_default(),
-            source_ips: source_ips(parts),
+            source_ips: source_ips(peer, parts),
             user_agent: user_agent(&parts.headers),
             object_ref: info.is_resource.then(|| ObjectRef::from(info)),
-            response_status: user.is_none().then(|| json!({"metadata": {}, "message": attempted(parts)})),
+            response_status: user
+                .is_none()
+                .then(|| json!({"metadata": {}, "message": attempted(peer, parts)})),
             request_received_timestamp: record.received.clone(),
             ..Event::default()
         };
@@ -350,14 +354,13 @@ fn contains(text: &[u8], part: &[u8]) -> bool {
 }
 
 /// The addresses that a request came over: those that proxies name, then that of the connection.
-fn source_ips(parts: &Parts) -> Vec<String> {
+fn source_ips(peer: &Peer, parts: &Parts) -> Vec<String> {
     let named =
         |name: &str| parts.headers.get(name).and_then(|value| value.to_str().ok()).unwrap_or_default();
     let proxied = named("x-forwarded-for").split(',').chain([named("x-real-ip")]).map(str::trim);
     let proxied = proxied.filter_map(|text| text.parse::<std::net::IpAddr>().ok());
-    let peer = parts.extensions.get::<serve::Peer>().map(|peer| peer.address.ip().to_canonical());
     let mut found: Vec<String> = Vec::new();
-    for address in proxied.chain(peer).map(|address| address.to_string()) {
+    for address in proxied.chain([peer.address.ip().to_canonical()]).map(|address| address.to_string()) {
         if !found.contains(&address) {
             found.push(address);
         }
@@ -377,14 +380,13 @@ fn user_agent(headers: &HeaderMap) -> String {
 }
 
 /// The method by which a client tried to authenticate.
-fn attempted(parts: &Parts) -> String {
+fn attempted(peer: &Peer, parts: &Parts) -> String {
     let scheme = parts.headers.get(header::AUTHORIZATION).and_then(|value| value.to_str().ok());
     let scheme = scheme.and_then(|value| value.split_whitespace().next()).unwrap_or_default().to_lowercase();
-    let peer = parts.extensions.get::<serve::Peer>();
     let tried = [
         ("basic", scheme == "basic"),
         ("bearer", scheme == "bearer"),
-        ("x509", peer.is_some_and(|peer| !peer.certificates.is_empty())),
+        ("x509", !peer.certificates.is_empty()),
     ];
     let tried: Vec<&str> = tried.into_iter().filter(|(_, tried)| *tried).map(|(name, _)| name).collect();
     match tried.is_empty() {

@@ -44,8 +44,7 @@ impl FrontProxy {
     }
 
     /// The user named in the headers, if the peer is a front proxy.
-    pub(crate) fn user(&self, peer: Option<&Peer>, headers: &HeaderMap) -> Option<UserInfo> {
-        let peer = peer?;
+    pub(crate) fn user(&self, peer: &Peer, headers: &HeaderMap) -> Option<UserInfo> {
         let common_name = &peer.identity()?.common_name;
         let name = self.headers.first(headers, &self.headers.user)?;
         let believed = self.names.is_empty() || self.names.contains(common_name);

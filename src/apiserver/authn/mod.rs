@@ -109,12 +109,11 @@ impl Authenticator {
     }
 
     /// The user of a request, or 401.
-    pub(crate) async fn authenticate(&self, parts: &Parts) -> api::Result<Arc<UserInfo>> {
-        let peer = parts.extensions.get::<Peer>();
+    pub(crate) async fn authenticate(&self, peer: &Peer, parts: &Parts) -> api::Result<Arc<UserInfo>> {
         if let Some(user) = self.proxies.as_ref().and_then(|proxies| proxies.user(peer, &parts.headers)) {
             return Ok(user.into());
         }
-        if let Some(user) = peer.and_then(|peer| self.by_certificate(peer)) {
+        if let Some(user) = self.by_certificate(peer) {
             return Ok(user.into());
         }
         match bearer::token(&parts.headers) {
@@ -122,7 +121,9 @@ impl Authenticator {
                 let accepted = self.review(token, &self.audiences).await;
                 accepted.map(|accepted| accepted.user).map_err(|_| Status::unauthorized())
             }
-            bearer::Header::Absent if !has_certificate(peer) && self.may_be_anonymous(parts.uri.path()) => {
+            bearer::Header::Absent
+                if peer.certificates.is_empty() && self.may_be_anonymous(parts.uri.path()) =>
+            {
                 Ok(UserInfo::anonymous().into())
             }
             bearer::Header::Absent | bearer::Header::Unusable => Err(Status::unauthorized()),
@@ -179,8 +180,4 @@ impl Authenticator {
             user
         })
     }
-}
-
-fn has_certificate(peer: Option<&Peer>) -> bool {
-    peer.is_some_and(|peer| !peer.certificates.is_empty())
 }
