@@ -2,9 +2,10 @@
 //!
 //! `tests/bench api [ROW…] [--binary FILE]…` builds and runs it. Each binary gets a cluster of its own; rounds are
 //! interleaved, so that builds are compared under the same load. Figures are medians of the processor time that all
-//! masters' processes together used for a request, and of its part in the API servers.
+//! masters' processes together used for a request, and of its parts in the API servers and in those with the stores.
 
 mod pod;
+mod wrk;
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -15,7 +16,9 @@ use clap::Parser;
 use http::{Method, Request};
 use kube::Client;
 use serde_json::{Value, json};
-use tokio::task::JoinSet;
+use tokio::{runtime::Runtime, task::JoinSet};
+
+use wrk::Wrk;
 
 const MASTERS: [&str; 3] = ["m1", "m2", "m3"];
 const COMPONENTS: [&str; 4] = ["apiserver", "store", "scheduler", "controller-manager"];
@@ -61,6 +64,9 @@ struct Arguments {
     /// Requests at a time.
     #[arg(long, default_value_t = 32)]
     clients: u64,
+    /// Send the requests with wrk and a service account's token, not with kube-rs and a client certificate.
+    #[arg(long)]
+    wrk: bool,
     /// The binaries under test, release builds.
     #[arg(long = "binary", env = "TRIREME_BIN", required = true)]
     binaries: Vec<PathBuf>,
@@ -73,8 +79,18 @@ struct Arguments {
     root: PathBuf,
 }
 
-/// Processor times in microseconds by row and binary: of all processes, and of the API servers.
-type Figures = BTreeMap<(usize, usize), Vec<(f64, f64)>>;
+/// The columns of figures, each with how many of the [`COMPONENTS`] it sums up.
+const COLUMNS: [(&str, usize); 3] = [("all", COMPONENTS.len()), ("with stores", 2), ("API servers", 1)];
+
+/// Processor times in microseconds by row and binary, for each round.
+type Figures = BTreeMap<(usize, usize), Vec<[f64; COLUMNS.len()]>>;
+
+/// A cluster under test, with its clients.
+struct Cluster {
+    sandbox: Sandbox,
+    client: Client,
+    wrk: Option<Wrk>,
+}
 
 fn main() -> std::process::ExitCode {
     let arguments = Arguments::parse();
@@ -96,45 +112,48 @@ fn name(number: usize) -> String {
     format!("bench-api-{number}")
 }
 
+/// Starts the cluster of a binary, with the objects that the rows read.
+fn start(arguments: &Arguments, runtime: &Runtime, number: usize, binary: &Path) -> Result<Cluster> {
+    let binary = binary.canonicalize().map_err(file(binary))?;
+    let port = arguments.port + number as u16;
+    let spec = Spec { masters: arguments.masters, workers: 0, port, binary, one_process: false };
+    Sandbox::down(&arguments.root, &name(number))?;
+    let sandbox = Sandbox::make(&arguments.root, &name(number), &spec, &Steps::quiet())?;
+    api::wait("all API servers", Duration::from_secs(90), &mut Steps::quiet().say(), || {
+        let masters = sandbox.cluster()?.masters().unwrap_or_default();
+        Ok(if masters == usize::from(spec.masters) { Ok(()) } else { Err(format!("{masters} API servers")) })
+    })?;
+    let client = runtime.block_on(api::client(&sandbox.kubeconfig()))?;
+    api::wait("the default service account", Duration::from_secs(90), &mut Steps::quiet().say(), || {
+        let account = get("/api/v1/namespaces/default/serviceaccounts/default".into());
+        runtime.block_on(send(&client, account)).map(Ok)
+    })?;
+    let wrk = arguments.wrk.then(|| runtime.block_on(Wrk::new(&sandbox, &client))).transpose()?;
+    runtime.block_on(prepare(&client))?;
+    Ok(Cluster { sandbox, client, wrk })
+}
+
 fn measure(arguments: &Arguments) -> Result<Figures> {
     let chosen = |row: &&Row| arguments.rows.is_empty() || arguments.rows.iter().any(|name| name == row.name);
-    let root = &arguments.root;
-    let runtime = tokio::runtime::Runtime::new().map_err(file(Path::new("a runtime")))?;
-    let mut clusters = Vec::new();
-    for (number, binary) in arguments.binaries.iter().enumerate() {
-        let binary = binary.canonicalize().map_err(file(binary))?;
-        let port = arguments.port + number as u16;
-        let spec = Spec { masters: arguments.masters, workers: 0, port, binary, one_process: false };
-        Sandbox::down(root, &name(number))?;
-        let sandbox = Sandbox::make(root, &name(number), &spec, &Steps::quiet())?;
-        api::wait("all API servers", Duration::from_secs(90), &mut Steps::quiet().say(), || {
-            let masters = sandbox.cluster()?.masters().unwrap_or_default();
-            Ok(if masters == usize::from(spec.masters) {
-                Ok(())
-            } else {
-                Err(format!("{masters} API servers"))
-            })
-        })?;
-        let client = runtime.block_on(api::client(&sandbox.kubeconfig()))?;
-        api::wait("the default service account", Duration::from_secs(90), &mut Steps::quiet().say(), || {
-            let account = get("/api/v1/namespaces/default/serviceaccounts/default".into());
-            runtime.block_on(send(&client, account)).map(Ok)
-        })?;
-        runtime.block_on(prepare(&client))?;
-        clusters.push((sandbox, client));
-    }
+    let runtime = Runtime::new().map_err(file(Path::new("a runtime")))?;
+    let binaries = arguments.binaries.iter().enumerate();
+    let clusters = binaries.map(|(number, binary)| start(arguments, &runtime, number, binary));
+    let clusters = clusters.collect::<Result<Vec<_>>>()?;
     let (mut figures, mut turn) = (Figures::new(), 0);
     for round in 0..arguments.rounds {
         for (number, row) in ROWS.iter().enumerate().filter(|(_, row)| chosen(row)) {
-            for (binary, (sandbox, client)) in clusters.iter().enumerate() {
+            for (binary, Cluster { sandbox, client, wrk }) in clusters.iter().enumerate() {
                 let before = used(sandbox)?;
-                let count = runtime.block_on(load(client, row, arguments, turn))?;
+                let count = match wrk {
+                    Some(wrk) => wrk.load(row, arguments, turn)?,
+                    None => runtime.block_on(load(client, row, arguments, turn))?,
+                };
                 let after = used(sandbox)?;
                 turn += count;
                 let spent = |of: usize| (after[of] - before[of]) * 1e6 / count as f64;
-                let all = (0..COMPONENTS.len()).map(spent).sum();
+                let sums @ [all, ..] = COLUMNS.map(|(_, components)| (0..components).map(spent).sum::<f64>());
                 println!("round={round} row={} binary={binary} requests={count} cpu={all:.0}", row.name);
-                figures.entry((number, binary)).or_default().push((all, spent(0)));
+                figures.entry((number, binary)).or_default().push(sums);
             }
         }
     }
@@ -185,9 +204,9 @@ async fn load(client: &Client, row: &'static Row, arguments: &Arguments, first: 
     tasks.join_all().await.into_iter().sum()
 }
 
-async fn send(client: &Client, request: Request<Vec<u8>>) -> Result<()> {
+async fn send(client: &Client, request: Request<Vec<u8>>) -> Result<String> {
     let what = format!("{} {}", request.method(), request.uri());
-    client.request_text(request).await.map(drop).map_err(chaos::Error::api(what))
+    client.request_text(request).await.map_err(chaos::Error::api(what))
 }
 
 fn get(path: String) -> Request<Vec<u8>> {
@@ -230,13 +249,16 @@ fn print(arguments: &Arguments, figures: &Figures) {
         values.get(values.len() / 2).copied().unwrap_or_default()
     };
     println!("processor time of a request in µs, {} at a time, medians", arguments.clients);
-    println!("{:<10} {:<40} {:>8} {:>12} {:>8}", "", "binary", "all", "API servers", "goal");
-    for ((row, binary), values) in figures {
-        let (all, servers): (Vec<f64>, Vec<f64>) = values.iter().copied().unzip();
-        let (row, all, servers) = (&ROWS[*row], middle(all), middle(servers));
+    let titles = COLUMNS.map(|(title, _)| format!("{title:>12}")).concat();
+    println!("{:<10} {:<40}{titles} {:>8}", "", "binary", "goal");
+    for ((row, binary), rounds) in figures {
+        let medians: [f64; COLUMNS.len()] =
+            std::array::from_fn(|column| middle(rounds.iter().map(|round| round[column]).collect()));
+        let (row, [all, ..]) = (&ROWS[*row], medians);
         let goal = row.goal[usize::from(arguments.masters > 1)];
         let verdict = if all <= goal { "" } else { "  MISSED" };
         let file = arguments.binaries[*binary].display().to_string();
-        println!("{:<10} {file:<40} {all:>8.0} {servers:>12.0} {goal:>8}{verdict}", row.name);
+        let medians = medians.map(|median| format!("{median:>12.0}")).concat();
+        println!("{:<10} {file:<40}{medians} {goal:>8}{verdict}", row.name);
     }
 }
