@@ -133,10 +133,9 @@ fn parse(text: &str, file: &Path, node: &str) -> Result<Pod, String> {
     let spec = pod.spec.get_or_insert_default();
     let inits = spec.init_containers.iter_mut().flatten();
     for resources in spec.containers.iter_mut().chain(inits).filter_map(|one| one.resources.as_mut()) {
-        let limits = resources.limits.clone().unwrap_or_default();
-        let requests = resources.requests.get_or_insert_default();
-        for (name, amount) in limits {
-            requests.entry(name).or_insert(amount);
+        // An empty map would be in the status, too, and never in the mirror's.
+        for (name, amount) in resources.limits.clone().unwrap_or_default() {
+            resources.requests.get_or_insert_default().entry(name).or_insert(amount);
         }
     }
     spec.node_name = Some(node.to_owned());
@@ -168,6 +167,7 @@ pub(crate) async fn keep(mut manifests: Manifests, manager: Arc<Manager>) {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use serde_json::json;
 
     const WEB: &str = "apiVersion: v1\nkind: Pod\nmetadata: {name: web}\nspec:\n  containers: [{name: c, image: i, resources: {limits: {cpu: 1}}}]\n";
 
@@ -210,6 +210,19 @@ mod tests {
         assert_eq!(volumes[0].downward_api.as_ref().unwrap().default_mode, Some(0o440));
         let error = parse(&format!("{WEB}    env: [{{value: hunter2"), file, "w1").unwrap_err();
         assert!(error.contains("line ") && !error.contains("hunter2"), "{error}");
+    }
+
+    #[test]
+    fn resources_have_the_form_that_the_api_server_keeps() {
+        for (written, kept) in [
+            ("", json!({})),
+            (", resources: {limits: {}, requests: {}}", json!({})),
+            (", resources: {requests: {cpu: 0.5}}", json!({"requests": {"cpu": "500m"}})),
+        ] {
+            let text = WEB.replace(", resources: {limits: {cpu: 1}}", written);
+            let spec = parse(&text, Path::new("/m/web.yaml"), "w1").unwrap().spec.unwrap();
+            assert_eq!(json!(spec.containers[0].resources), kept, "{written}");
+        }
     }
 
     #[test]

@@ -9,6 +9,7 @@ use std::{
 
 use client::EventType;
 use k8s_openapi::api::core::v1::{Pod, PodStatus};
+use serde_json::Value;
 use tokio::{
     sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel},
     task::JoinSet,
@@ -36,7 +37,7 @@ pub type Unfit = Arc<dyn Fn(&Pod) -> Option<Failure> + Send + Sync>;
 
 /// How often volumes that follow API objects are brought up to date.
 const REFRESH: Duration = Duration::from_secs(30);
-/// After a failed look or status patch.
+/// After a failed look or status patch, and after a patch that had to be repeated.
 const RETRY: Duration = Duration::from_secs(1);
 
 /// What a pod's task is told.
@@ -124,6 +125,7 @@ pub fn new(context: Arc<Context>, unfit: Unfit, pod: Arc<Pod>) -> (Handle, Drive
         looking: false,
         look_again: false,
         patching: false,
+        last_patch: None,
         retry_at: None,
         over: false,
         taken_up: is_new.then(Instant::now),
@@ -154,6 +156,8 @@ pub struct Driver {
     looking: bool,
     look_again: bool,
     patching: bool,
+    /// The last status patch, until the API server has the status.
+    last_patch: Option<Value>,
     retry_at: Option<Instant>,
     over: bool,
     /// When a pod that has never run was taken up.
@@ -318,7 +322,13 @@ impl Driver {
             return;
         }
         let old = self.state.pod.status.clone().unwrap_or_default();
-        let Some(patch) = status::patch(uid(&self.state.pod), &old, new) else { return };
+        let patch = status::patch(uid(&self.state.pod), &old, new);
+        let last = std::mem::replace(&mut self.last_patch, patch.clone());
+        let Some(patch) = patch else { return };
+        // A status that the API server or a webhook stores in another form stays due, however often it is sent.
+        if last.as_ref() == Some(&patch) {
+            self.retry_at = Some(Instant::now() + RETRY);
+        }
         self.patching = true;
         let (shared, pod) = (self.shared.clone(), self.state.pod.clone());
         self.tasks.spawn(async move {

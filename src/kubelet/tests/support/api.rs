@@ -26,6 +26,8 @@ pub(crate) struct Api {
     pub(crate) driver: Mutex<Value>,
     /// The sizes of the volumes and of their claims.
     pub(crate) sizes: Mutex<(&'static str, String)>,
+    /// The number of status patches that were accepted and not kept; `None` while they are kept.
+    pub(crate) ignored: Mutex<Option<u32>>,
 }
 
 impl Default for Api {
@@ -37,6 +39,7 @@ impl Default for Api {
             data: Mutex::default(),
             driver: Mutex::new(json!({})),
             sizes: Mutex::new(("1Gi", "1Gi".into())),
+            ignored: Mutex::default(),
         }
     }
 }
@@ -160,6 +163,10 @@ impl Cluster for Api {
         let Some(known) = known.filter(|known| known.metadata.uid == pod.metadata.uid) else {
             return Ok(None);
         };
+        if let Some(count) = self.ignored.lock().unwrap().as_mut() {
+            *count += 1;
+            return Ok(Some(known.clone()));
+        }
         let mut value = serde_json::to_value(known).unwrap();
         let mut status = value.get("status").cloned().unwrap_or(json!({}));
         merge(&mut status, &patch["status"]);

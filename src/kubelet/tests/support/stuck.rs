@@ -1,5 +1,5 @@
 //! Pods that the runtime cannot stop, with a runtime in memory: they stay until they have really ended, and cost no
-//! other pod anything.
+//! other pod anything. A status that the API server does not keep costs it few requests.
 
 use std::{process::Command, sync::Arc, time::Duration};
 
@@ -97,6 +97,20 @@ impl Node {
         self.runtime.recover();
         until("the pod is deleted", PATIENCE, || self.api.pod("stuck").is_none()).await;
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_status_that_is_not_kept_is_sent_again_after_a_pause() {
+    let node = Node::start(plain()).await;
+    *node.api.ignored.lock().unwrap() = Some(0);
+    let begun = std::time::Instant::now();
+    let new = Arc::new(node.api.put(pod("new", plain())));
+    node.kubelet.manager.on_change(&Change { old: None, new: Some(new) });
+    until("the tenth patch", PATIENCE, || *node.api.ignored.lock().unwrap() >= Some(10)).await;
+    assert!(begun.elapsed() >= Duration::from_secs(1), "{:?}", begun.elapsed());
+    *node.api.ignored.lock().unwrap() = None;
+    until("the status is kept", PATIENCE, || phase(&node.api, "new") == "Running").await;
+    node.kubelet.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
