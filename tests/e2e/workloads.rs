@@ -126,9 +126,21 @@ fn rolled_out(demo: &Demo, image: &str) {
     demo.kubectl(&["rollout", "status", "statefulset/db", "--timeout=120s"]);
 }
 
+/// Deletes a pod, and waits for the next one of its name. kubectl's own wait never ends if that comes between its two
+/// lists, of which the second goes by the name alone.
+fn replace(demo: &Demo, pod: &str) {
+    let uid = ["get", "pod", pod, "-o", "jsonpath={.metadata.uid}"];
+    let first = demo.kubectl(&uid);
+    demo.kubectl(&["delete", "pod", pod, "--wait=false"]);
+    demo.wait(&format!("a new pod {pod}"), || {
+        let now = demo.sandbox.kubectl(&uid)?;
+        Ok(if now.trim() == first { Err("the deleted one".into()) } else { Ok(()) })
+    });
+}
+
 pub(crate) fn disks(demo: &Demo) {
     create_database(demo);
-    demo.kubectl(&["delete", "pod", "db-1"]);
+    replace(demo, "db-1");
     started(demo, 1, 2);
     let node = demo.kubectl(&["get", "pod", "db-0", "-o", "jsonpath={.spec.nodeName}"]);
     demo.sandbox.poweroff(&node).expect("the worker can be cut from its power");
@@ -213,7 +225,7 @@ pub(crate) fn static_pod(demo: &Demo) {
         "-o",
         "jsonpath={.status.containerStatuses[0].containerID}",
     ]);
-    demo.kubectl(&["delete", "pod", "fixed-w1"]);
+    replace(demo, "fixed-w1");
     shown(".status.containerStatuses[0].containerID", &id);
     std::fs::remove_file(folder.join("fixed.yaml")).expect("the manifest is there");
     shown(".metadata.name", "");
