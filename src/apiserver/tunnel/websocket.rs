@@ -14,7 +14,7 @@ use axum::response::Response;
 use base64::Engine;
 use bytes::Bytes;
 use futures::stream::{SplitSink, SplitStream};
-use futures::{SinkExt, StreamExt};
+use futures::{SinkExt, Stream, StreamExt};
 use http::request::Parts;
 use tokio::io::{AsyncReadExt, AsyncWriteExt, ReadHalf, WriteHalf};
 use tokio::sync::Mutex;
@@ -124,7 +124,7 @@ impl Session<'_> {
         let mut opener = Opener::new();
         for (channel, name) in channels {
             let (stream, frame) = opener.open(&[("streamtype", name)])?;
-            self.writer.lock().await.write_all(&frame).await?;
+            send(&mut *self.writer.lock().await, &frame).await?;
             self.streams.push((*channel, stream));
         }
         // An empty message tells the client that its command is under way.
@@ -145,7 +145,7 @@ impl Session<'_> {
                 Some(Ok(Frame::Data { stream, last, bytes })) => (stream, last, bytes),
                 Some(Ok(Frame::Reset { stream })) => (stream, true, Bytes::new()),
                 Some(Ok(Frame::Ping(id))) => {
-                    self.writer.lock().await.write_all(&spdy::pong(id)).await.ok()?;
+                    send(&mut *self.writer.lock().await, &spdy::pong(id)).await.ok()?;
                     continue;
                 }
                 Some(Ok(Frame::GoAway | Frame::Other)) => continue,
@@ -194,8 +194,18 @@ async fn close(mut client: Sender, mut from_client: Receiver) {
     }
 }
 
+/// Sends bytes to the kubelet. TLS keeps what a full socket does not take, until the next write or flush.
+async fn send(kubelet: &mut WriteHalf<Box<dyn Io>>, bytes: &[u8]) -> std::io::Result<()> {
+    kubelet.write_all(bytes).await?;
+    kubelet.flush().await
+}
+
 /// Carries what the client types; ends with the client.
-async fn inputs(client: &mut Receiver, writer: &Mutex<WriteHalf<Box<dyn Io>>>, streams: &[(u8, u32)]) {
+async fn inputs(
+    client: &mut (impl Stream<Item = Result<Message, axum::Error>> + Unpin),
+    writer: &Mutex<WriteHalf<Box<dyn Io>>>,
+    streams: &[(u8, u32)],
+) {
     while let Some(Ok(message)) = client.next().await {
         let bytes = match message {
             Message::Binary(bytes) => bytes,
@@ -210,7 +220,7 @@ async fn inputs(client: &mut Receiver, writer: &Mutex<WriteHalf<Box<dyn Io>>>, s
         };
         let stream = streams.iter().find(|s| s.0 == channel && matches!(channel, STDIN | RESIZE));
         let Some((_, stream)) = stream else { continue };
-        if writer.lock().await.write_all(&spdy::data(*stream, last, bytes)).await.is_err() {
+        if send(&mut *writer.lock().await, &spdy::data(*stream, last, bytes)).await.is_err() {
             // What the command still writes, and how it ended, comes the other way.
             return std::future::pending().await;
         }
@@ -229,7 +239,7 @@ pub(super) fn port_forward(
         let up = async {
             while let Some(Ok(message)) = from_client.next().await {
                 match message {
-                    Message::Binary(bytes) if writer.write_all(&bytes).await.is_err() => return,
+                    Message::Binary(bytes) if send(&mut writer, &bytes).await.is_err() => return,
                     Message::Close(_) => return,
                     _ => {}
                 }
@@ -279,4 +289,24 @@ pub(super) async fn log(request: Request, log: Body, stopping: CancellationToken
         }
         close(client, from_client).await;
     }))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use tokio::io::BufWriter;
+
+    #[tokio::test(start_paused = true)]
+    async fn the_end_of_the_input_stays_in_no_buffer() {
+        let (near, mut far) = tokio::io::duplex(1 << 10);
+        let kubelet: Box<dyn Io> = Box::new(BufWriter::new(near));
+        let writer = Mutex::new(tokio::io::split(kubelet).1);
+        let messages = [vec![STDIN, b'x'], vec![CLOSE, STDIN]].map(|bytes| Ok(Message::Binary(bytes.into())));
+        inputs(&mut futures::stream::iter(messages), &writer, &[(STDIN, 3)]).await;
+        let expect = [spdy::data(3, false, b"x"), spdy::data(3, true, b"")].concat();
+        let mut sent = vec![0; expect.len()];
+        let read = tokio::time::timeout(Duration::from_secs(1), far.read_exact(&mut sent)).await;
+        read.expect("all of it was sent").unwrap();
+        assert_eq!(sent, expect);
+    }
 }
