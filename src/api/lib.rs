@@ -9,6 +9,7 @@ pub mod cel;
 pub mod condition;
 pub mod convert;
 pub mod cron;
+pub mod defaults;
 pub mod field;
 pub mod fields;
 pub mod jsonpath;

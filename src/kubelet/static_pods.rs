@@ -9,7 +9,7 @@ use std::{
     time::Duration,
 };
 
-use api::{Schema, field};
+use api::{Object, Schema, defaults::pod::default_pod, field};
 use k8s_openapi::api::core::v1::{Pod, PodStatus, Toleration};
 use serde_json::Value;
 use sha2::{Digest, Sha256};
@@ -97,7 +97,7 @@ fn texts(path: &Path) -> io::Result<BTreeMap<PathBuf, String>> {
     Ok(texts)
 }
 
-/// The pod of a manifest, with what the API server would fill in and the kubelet does not assume anyway.
+/// The pod of a manifest, with the defaults that its mirror gets from the API server.
 fn parse(text: &str, file: &Path, node: &str) -> Result<Pod, String> {
     // Modes of files are octal: Kubernetes reads YAML 1.1. A snippet of the manifest may hold a secret.
     let options = serde_saphyr::options! { legacy_octal_numbers: true };
@@ -115,7 +115,9 @@ fn parse(text: &str, file: &Path, node: &str) -> Result<Pod, String> {
     if let Some(error) = schema.validate(&value, &field::Path::root()).first() {
         return Err(error.to_string());
     }
-    let mut pod: Pod = serde_json::from_value(value).map_err(|error| error.to_string())?;
+    let mut object = Object::try_from(value).map_err(|status| status.message().to_string())?;
+    default_pod(&mut object);
+    let mut pod: Pod = serde_json::from_value(object.into_value()).map_err(|error| error.to_string())?;
     let name = format!("{}-{node}", pod.metadata.name.as_deref().unwrap_or_default());
     let wrong = api::name::dns1123_subdomain(&name);
     if let Some(wrong) = wrong.first() {
@@ -131,13 +133,6 @@ fn parse(text: &str, file: &Path, node: &str) -> Result<Pod, String> {
         notes.insert(key.to_owned(), value);
     }
     let spec = pod.spec.get_or_insert_default();
-    let inits = spec.init_containers.iter_mut().flatten();
-    for resources in spec.containers.iter_mut().chain(inits).filter_map(|one| one.resources.as_mut()) {
-        // An empty map would be in the status, too, and never in the mirror's.
-        for (name, amount) in resources.limits.clone().unwrap_or_default() {
-            resources.requests.get_or_insert_default().entry(name).or_insert(amount);
-        }
-    }
     spec.node_name = Some(node.to_owned());
     // Nobody but the node's administrator takes it away.
     let always = Toleration {
@@ -223,6 +218,20 @@ mod tests {
             let spec = parse(&text, Path::new("/m/web.yaml"), "w1").unwrap().spec.unwrap();
             assert_eq!(json!(spec.containers[0].resources), kept, "{written}");
         }
+    }
+
+    #[test]
+    fn a_static_pod_has_the_defaults_of_its_mirror() {
+        let text = WEB
+            .replace(
+                "spec:\n",
+                "spec:\n  hostNetwork: true\n  resources: {limits: {memory: 1Gi}}\n  volumes: [{name: v}]\n",
+            )
+            .replace("image: i", "image: i, ports: [{containerPort: 80}]");
+        let spec = json!(parse(&text, Path::new("/m/web.yaml"), "w1").unwrap().spec);
+        assert_eq!(spec["containers"][0]["ports"][0]["hostPort"], 80);
+        assert_eq!(spec["resources"]["requests"], json!({"cpu": "1", "memory": "1Gi"}));
+        assert_eq!(spec["volumes"], json!([{"name": "v", "emptyDir": {}}]));
     }
 
     #[test]

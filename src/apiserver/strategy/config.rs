@@ -1,8 +1,9 @@
 //! ConfigMap and Secret: bytes under keys, optionally frozen.
 
-use super::{Strategy, defaults::Row, immutable};
+use super::{Strategy, immutable};
 use api::{
     Object,
+    defaults::{Row, fill, visit},
     field::{FieldError, Path},
     name,
 };
@@ -48,12 +49,12 @@ impl Strategy for Secret {
     }
 
     fn default(&self, object: &mut Object) {
-        super::defaults::fill(object, "", self.rows());
+        fill(object, "", self.rows());
         // stringData is write-only: it is merged into data as bytes.
         if let Some(Value::Object(strings)) = object.0.remove("stringData") {
             for (key, value) in strings {
                 let encoded = BASE64_STANDARD.encode(value.as_str().unwrap_or_default());
-                super::defaults::visit(object, "data!", &mut |data| {
+                visit(object, "data!", &mut |data| {
                     data.insert(key.clone(), encoded.clone().into());
                 });
             }

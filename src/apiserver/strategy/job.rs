@@ -1,15 +1,14 @@
 //! Jobs and CronJobs: pods that run to completion, once or by the clock.
 
 use super::{
-    Strategy,
-    defaults::{Row, fill},
-    immutable, podspec,
+    Strategy, immutable,
     rules::{Check, Rule, check, has, text},
     values::{MAX, is, items, list, map, number, same},
     workload::{USED, drop_creation_times, selects, template, workload},
 };
 use api::{
     Object,
+    defaults::{Row, fill, pod::default_template},
     field::{FieldError, Path},
     name,
     selector::LabelSelector,
@@ -67,7 +66,7 @@ impl Strategy for Job {
             ("spec.manualSelector", "false"),
             ("spec.podFailurePolicy.rules[].onPodConditions[].status", "\"True\""),
         ];
-        podspec::default(object, POD);
+        default_template(object, POD);
         let given = |o: &Object, field: &str| o.get(field).is_some_and(|v| !v.is_null());
         if !given(object, "spec.completions") && !given(object, "spec.parallelism") {
             fill(object, "", &[("spec.completions", "1")]);
@@ -304,7 +303,7 @@ impl Strategy for CronJob {
             ("spec.successfulJobsHistoryLimit", "3"),
             ("spec.failedJobsHistoryLimit", "1"),
         ];
-        podspec::default(object, "spec.jobTemplate.spec.template.spec");
+        default_template(object, "spec.jobTemplate.spec.template.spec");
         fill(object, "", ROWS);
     }
 

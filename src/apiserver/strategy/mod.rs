@@ -8,7 +8,6 @@
 mod conduct;
 mod config;
 mod custom;
-mod defaults;
 mod definition;
 mod formats;
 mod job;
@@ -16,7 +15,6 @@ mod kinds;
 mod meta;
 mod pod;
 mod podcheck;
-mod podspec;
 mod rules;
 mod schedule;
 mod service;
@@ -29,10 +27,10 @@ mod workload;
 
 use api::{
     Object, Resource,
+    defaults::{self, Row},
     field::{FieldError, Path},
 };
 pub(crate) use conduct::{created_by_put, orphans, shown_deleted, status_metadata, updated_blindly};
-use defaults::Row;
 use serde_json::Value;
 use values::same;
 

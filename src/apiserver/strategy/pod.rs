@@ -6,12 +6,13 @@ mod selectors;
 mod status;
 
 use super::{
-    Strategy, podcheck, podspec,
+    Strategy, podcheck,
     rules::quantity,
     values::{by_field, items, map},
 };
 use api::{
     Object,
+    defaults::pod::default_pod,
     field::{FieldError, Path},
 };
 use podcheck::Place;
@@ -36,8 +37,7 @@ impl Strategy for Pod {
     }
 
     fn default(&self, object: &mut Object) {
-        podspec::default(object, "spec");
-        podspec::default_pod(object);
+        default_pod(object);
     }
 
     fn prepare_create(&self, object: &mut Object) {

@@ -18,6 +18,7 @@ use super::{
     values::{self, MAX, is, items, list, map},
 };
 use api::{
+    defaults::pod::CONTAINERS,
     field::{FieldError, Path},
     name,
 };
@@ -28,9 +29,6 @@ pub(super) use affinity::validate_term;
 pub(super) use probe::validate_port;
 
 type Json = Map<String, Value>;
-
-/// The lists of containers, in the order in which Kubernetes looks at them.
-pub(super) const CONTAINERS: [&str; 3] = ["initContainers", "containers", "ephemeralContainers"];
 
 /// Where a spec stands.
 #[derive(Clone, Copy, PartialEq, Eq)]

@@ -4,14 +4,13 @@
 mod update;
 
 use super::{
-    Strategy,
-    defaults::{fill, visit},
-    podcheck,
+    Strategy, podcheck,
     rules::{Check, Rule, check, text},
     values::{items, map, number},
 };
 use api::{
     Object,
+    defaults::{fill, visit},
     field::{FieldError, Path},
     name,
 };

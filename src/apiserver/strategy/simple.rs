@@ -3,10 +3,14 @@
 
 use super::{
     Strategy,
-    defaults::{Row, fill},
     rules::{self, Check},
 };
-use api::{Object, field::FieldError, name};
+use api::{
+    Object,
+    defaults::{Row, fill},
+    field::FieldError,
+    name,
+};
 
 /// A kind that is described by data alone.
 pub(super) struct Simple {

@@ -1,16 +1,15 @@
 //! The kinds that keep pods alive from a template: defaults and rules by table, a shared check of selector and template.
 
 use super::{
-    Strategy,
-    defaults::{Row, fill},
-    immutable,
+    Strategy, immutable,
     kinds::volumes::CLAIM_SPEC,
-    meta, podcheck, podspec,
+    meta, podcheck,
     rules::{Check, Rule, check, forgive, is_empty, label_selector},
     values::same,
 };
 use api::{
     Object,
+    defaults::{Row, fill, pod::default_template, visit},
     field::{FieldError, Path},
     name,
     selector::LabelSelector,
@@ -70,7 +69,7 @@ impl Strategy for Deployment {
             ("spec.progressDeadlineSeconds", "600"),
             ("spec.strategy!.type", "\"RollingUpdate\""),
         ];
-        podspec::default(object, TEMPLATE);
+        default_template(object, TEMPLATE);
         fill(object, "", ROWS);
         if object.str_at("spec.strategy.type") == "RollingUpdate" {
             let parts =
@@ -121,7 +120,7 @@ impl Strategy for ReplicaSet {
     workload!("spec.template", USED);
 
     fn default(&self, object: &mut Object) {
-        podspec::default(object, TEMPLATE);
+        default_template(object, TEMPLATE);
         fill(object, "", &[("spec.replicas", "1")]);
         drop_creation_times(object);
     }
@@ -140,7 +139,7 @@ impl Strategy for DaemonSet {
     fn default(&self, object: &mut Object) {
         const ROWS: &[Row] =
             &[("spec.revisionHistoryLimit", "10"), ("spec.updateStrategy!.type", "\"RollingUpdate\"")];
-        podspec::default(object, TEMPLATE);
+        default_template(object, TEMPLATE);
         fill(object, "", ROWS);
         if object.str_at("spec.updateStrategy.type") == "RollingUpdate" {
             let parts = &[("rollingUpdate!.maxUnavailable", "1"), ("rollingUpdate!.maxSurge", "0")];
@@ -196,7 +195,7 @@ impl Strategy for StatefulSet {
             ("spec.volumeClaimTemplates[].spec.volumeMode", "\"Filesystem\""),
             ("spec.volumeClaimTemplates[].status!.phase", "\"Pending\""),
         ];
-        podspec::default(object, TEMPLATE);
+        default_template(object, TEMPLATE);
         if object.str_at("spec.updateStrategy.type").is_empty() {
             fill(object, "", &[("spec.updateStrategy!.rollingUpdate", "{}")]);
         }
@@ -289,7 +288,7 @@ impl Strategy for ReplicationController {
     workload!("spec.template", USED);
 
     fn default(&self, object: &mut Object) {
-        podspec::default(object, TEMPLATE);
+        default_template(object, TEMPLATE);
         fill(object, "", &[("spec.replicas", "1")]);
         if let Some(labels) = object.map_at("spec.template.metadata.labels").cloned() {
             if object.get("spec.selector").is_none_or(is_empty) {
@@ -330,7 +329,7 @@ impl Strategy for PodTemplate {
     }
 
     fn default(&self, object: &mut Object) {
-        podspec::default(object, "template.spec");
+        default_template(object, "template.spec");
     }
 
     fn validate(&self, new: &Object, old: Option<&Object>) -> Vec<FieldError> {
@@ -442,7 +441,7 @@ fn part(value: &Value, at: &Path, limited: bool, errors: &mut Vec<FieldError>) -
 
 /// Clients send `creationTimestamp: null` in templates; it means nothing and would make equal templates differ.
 pub(super) fn drop_creation_times(object: &mut Object) {
-    super::defaults::visit(object, "spec.template.metadata", &mut |metadata| {
+    visit(object, "spec.template.metadata", &mut |metadata| {
         if metadata.get("creationTimestamp").is_some_and(Value::is_null) {
             metadata.remove("creationTimestamp");
         }

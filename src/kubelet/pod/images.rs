@@ -19,9 +19,7 @@ pub enum Got {
 
 /// When to pull, with upstream's default: always for `latest` or no tag.
 fn policy<'a>(specified: Option<&'a str>, image: &str) -> &'a str {
-    let last = image.rsplit('/').next().unwrap_or(image);
-    let latest = !image.contains('@') && (!last.contains(':') || last.ends_with(":latest"));
-    specified.unwrap_or(if latest { "Always" } else { "IfNotPresent" })
+    specified.unwrap_or_else(|| api::defaults::pod::pull_policy(image))
 }
 
 /// The name with its tag, as the runtime wants it.

@@ -1,13 +1,12 @@
 //! Webhook configurations and admission policies.
 
 use super::{
-    Kind,
-    defaults::Row,
-    expressions, formats,
+    Kind, expressions, formats,
     rules::{Check, Rule, has, text, texts},
     simple::{PLAIN, SPEC_STATUS, Simple},
 };
 use api::{
+    defaults::Row,
     field::{FieldError, Path},
     name,
 };

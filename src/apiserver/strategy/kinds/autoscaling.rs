@@ -2,12 +2,12 @@
 
 use super::{
     Kind,
-    defaults::visit,
     rules::{Check, Rule, has, quantity, text},
     simple::{PLAIN, Simple},
 };
 use api::{
     Object,
+    defaults::visit,
     field::{FieldError, Path},
     name,
 };

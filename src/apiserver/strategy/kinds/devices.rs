@@ -2,7 +2,6 @@
 
 use super::{
     Kind,
-    defaults::visit,
     rules::{Check, IMMUTABLE, Rule, has, text},
     simple::{PLAIN, Simple},
     slices,
@@ -10,6 +9,7 @@ use super::{
 use crate::strategy::sources::driver;
 use api::{
     Object,
+    defaults::visit,
     field::{FieldError, Path},
     name,
 };

@@ -2,12 +2,12 @@
 
 use super::{
     Kind,
-    defaults::visit,
     rules::{Check, Rule, quantity, text, texts},
     simple::{PLAIN, Simple},
 };
 use api::{
     Object,
+    defaults::visit,
     field::{FieldError, Path},
     name,
     quantity::Quantity,

@@ -21,7 +21,7 @@ mod tests;
 pub(super) mod volumes;
 
 use super::{
-    Strategy, defaults, formats, podcheck, rules,
+    Strategy, formats, podcheck, rules,
     simple::{self, PLAIN, Simple},
     values,
 };

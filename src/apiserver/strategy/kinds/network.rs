@@ -1,14 +1,13 @@
 //! Ingresses and their classes, network policies, service addresses and ranges.
 
 use super::{
-    Kind,
-    defaults::visit,
-    formats,
+    Kind, formats,
     rules::{Check, IMMUTABLE, Rule, has, text},
     simple::{PLAIN, SPEC_STATUS, Simple},
 };
 use api::{
     Object,
+    defaults::visit,
     field::{FieldError, Path},
     name,
 };

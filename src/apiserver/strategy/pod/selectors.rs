@@ -1,8 +1,8 @@
 //! Selectors that follow the pod's own labels. `matchLabelKeys` and `mismatchLabelKeys` name labels; the values that they
 //! have at the pod's creation join the selector beside them, where schedulers, autoscalers and people see them.
 
-use crate::strategy::{defaults::visit, rules::texts};
-use api::Object;
+use crate::strategy::rules::texts;
+use api::{Object, defaults::visit};
 use serde_json::{Map, Value, json};
 
 type Json = Map<String, Value>;

@@ -2,8 +2,7 @@
 //! the same, or its containers would run without the profile that their author chose.
 
 use super::{CONTAINERS, Json, rules::text};
-use crate::strategy::defaults::visit;
-use api::Object;
+use api::{Object, defaults::visit};
 use serde_json::{Value, json};
 
 /// The beginning of the annotation; the container's name is the rest.

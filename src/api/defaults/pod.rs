@@ -1,13 +1,13 @@
-//! What a pod is made of, wherever it stands, in a Pod or in a workload's template: the defaults. `podcheck` validates.
+//! The defaults of a pod's spec: in a Pod, a static one included, and in a workload's template.
 
-use super::{
-    defaults::{Row, fill, fill_map, visit, visit_map},
-    podcheck,
-};
-use api::{Object, resources::of_containers};
+use super::{Row, fill, fill_map, visit, visit_map};
+use crate::{Object, resources::of_containers};
 use serde_json::{Map, Value, json};
 
 type Json = Map<String, Value>;
+
+/// The lists of containers, in the order in which Kubernetes looks at them.
+pub const CONTAINERS: [&str; 3] = ["initContainers", "containers", "ephemeralContainers"];
 
 /// Defaults of a pod's spec, relative to it.
 const SPEC: &[Row] = &[
@@ -51,8 +51,8 @@ const PROBE: &[Row] = &[
 
 const PROBES: [&str; 3] = ["livenessProbe", "readinessProbe", "startupProbe"];
 
-/// Fills in a pod spec at `at` (`spec`, `spec.template.spec`, …).
-pub(super) fn default(object: &mut Object, at: &str) {
+/// Fills in a pod spec at `at` (`spec.template.spec`, …).
+pub fn default_template(object: &mut Object, at: &str) {
     visit(object, at, &mut default_spec);
 }
 
@@ -65,7 +65,7 @@ fn default_spec(spec: &mut Json) {
         }
     });
     visit_map(spec, "volumes[].image", &mut |image| default_policy(image, "reference", "pullPolicy"));
-    for list in podcheck::CONTAINERS {
+    for list in CONTAINERS {
         let containers = spec.get_mut(list).and_then(Value::as_array_mut).into_iter().flatten();
         containers.filter_map(Value::as_object_mut).for_each(default_container);
     }
@@ -81,8 +81,9 @@ fn default_container(container: &mut Json) {
     default_policy(container, "image", "imagePullPolicy");
 }
 
-/// Fills in what a pod has and a template leaves to its pods: there it would differ from what its author wrote.
-pub(super) fn default_pod(pod: &mut Object) {
+/// Fills in a Pod: a template's defaults, and those that would make a template differ from what its author wrote.
+pub fn default_pod(pod: &mut Object) {
+    default_template(pod, "spec");
     fill(pod, "spec", &[("enableServiceLinks", "true")]);
     let host_network = pod.bool_at("spec.hostNetwork");
     for list in ["spec.containers[]", "spec.initContainers[]"] {
@@ -134,16 +135,16 @@ fn default_accounts(spec: &mut Json) {
 fn default_policy(map: &mut Json, image: &str, policy: &str) {
     let text = |field: &str| map.get(field).and_then(Value::as_str).unwrap_or_default();
     if text(policy).is_empty() {
-        let value = if pulls_always(text(image)) { "Always" } else { "IfNotPresent" };
-        map.insert(policy.into(), value.into());
+        map.insert(policy.into(), pull_policy(text(image)).into());
     }
 }
 
-/// An image without a tag or digest, or with the tag `latest`, may change under its name.
-fn pulls_always(image: &str) -> bool {
+/// The default `imagePullPolicy`. An image without a tag or digest, or with the tag `latest`, may change under its name.
+pub fn pull_policy(image: &str) -> &'static str {
     let last = image.rsplit('/').next().unwrap_or_default();
     let (name, digest) = last.split_once('@').map_or((last, false), |(name, _)| (name, true));
-    name.split_once(':').map_or(!digest, |(_, tag)| tag == "latest")
+    let may_change = name.split_once(':').map_or(!digest, |(_, tag)| tag == "latest");
+    if may_change { "Always" } else { "IfNotPresent" }
 }
 
 /// A limit without a request asks for what it limits.

@@ -4,19 +4,21 @@
 //! when it is absent; without the mark an absent parent has no defaults. The order of rows counts: a later row
 //! sees what an earlier one filled in.
 
-use api::{Object, object::first_field};
+pub mod pod;
+
+use crate::{Object, object::first_field};
 use serde_json::{Map, Value};
 
 /// A path and its default as JSON.
-pub(super) type Row = (&'static str, &'static str);
+pub type Row = (&'static str, &'static str);
 
 /// Fills in the defaults of `rows` below `prefix` (itself a path; empty: the object).
-pub(super) fn fill(object: &mut Object, prefix: &str, rows: &[Row]) {
+pub fn fill(object: &mut Object, prefix: &str, rows: &[Row]) {
     visit_map(&mut object.0, prefix, &mut |map| fill_map(map, rows));
 }
 
 /// Fills in the defaults of `rows` in a map.
-pub(super) fn fill_map(map: &mut Map<String, Value>, rows: &[Row]) {
+fn fill_map(map: &mut Map<String, Value>, rows: &[Row]) {
     for (path, json) in rows {
         let (parents, field) = path.rsplit_once('.').unwrap_or(("", path));
         visit_map(map, parents, &mut |map| {
@@ -29,16 +31,12 @@ pub(super) fn fill_map(map: &mut Map<String, Value>, rows: &[Row]) {
 }
 
 /// Calls `f` with every object at `path`.
-pub(super) fn visit(object: &mut Object, path: &str, f: &mut dyn FnMut(&mut Map<String, Value>)) {
+pub fn visit(object: &mut Object, path: &str, f: &mut dyn FnMut(&mut Map<String, Value>)) {
     visit_map(&mut object.0, path, f);
 }
 
 /// As [`visit`], from a map.
-pub(super) fn visit_map(
-    map: &mut Map<String, Value>,
-    path: &str,
-    f: &mut dyn FnMut(&mut Map<String, Value>),
-) {
+fn visit_map(map: &mut Map<String, Value>, path: &str, f: &mut dyn FnMut(&mut Map<String, Value>)) {
     if path.is_empty() {
         return f(map);
     }
