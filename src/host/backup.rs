@@ -7,10 +7,9 @@
 
 use std::{
     collections::BTreeMap,
-    fs::{self, File, OpenOptions},
+    fs::{self, File},
     io::{self, Read, Write},
     net::IpAddr,
-    os::unix::fs::OpenOptionsExt,
     path::{Path, PathBuf},
 };
 
@@ -25,6 +24,7 @@ use crate::{
     cluster_info::ClusterInfo,
     command,
     components::{API_PORT, Cluster, Host, Master, Places, Role, is_unbalanced, url},
+    files::create_private,
     former::{self, sum},
     group::Group,
     init, kernel,
@@ -123,8 +123,7 @@ fn save(setup: &Setup, part: &Path, handle: &Handle) -> Result<u64> {
         pki: authorities.iter().map(|(file, text)| (file.clone(), sum(text))).collect(),
     };
     let failed = || Error::file("write", part);
-    let file = OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(part);
-    let mut tar = Builder::new(file.map_err(failed())?);
+    let mut tar = Builder::new(create_private(part)?);
     let mut add = |path: &str, bytes: &[u8]| {
         let mut header = header();
         header.set_size(bytes.len() as u64);
@@ -214,8 +213,7 @@ fn unpack(file: &Path, store: &Path) -> Result<(Contents, Vec<(String, String)>)
             }
             let folder = store.parent().unwrap_or(Path::new("/"));
             fs::create_dir_all(folder).map_err(Error::file("make", folder))?;
-            let made = OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(store);
-            let mut target = made.map_err(Error::file("write", store))?;
+            let mut target = create_private(store)?;
             let size = entry.size();
             return match io::copy(&mut entry, &mut target) {
                 Ok(copied) if copied == size => Ok((contents, authorities)),

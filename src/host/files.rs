@@ -1,8 +1,22 @@
-//! The removal of what a cluster has written to a host.
+//! Private files, and the removal of what a cluster has written to a host.
 
-use std::{fs, io::ErrorKind, path::Path};
+use std::{
+    fs::{self, File},
+    io::ErrorKind,
+    os::unix::fs::OpenOptionsExt,
+    path::Path,
+};
 
 use crate::{Error, Result, certs, kernel};
+
+/// Makes an empty file that only its owner reads. A file of that name is removed first: it would keep its mode.
+///
+/// # Errors
+/// When the file cannot be made.
+pub fn create_private(path: &Path) -> Result<File> {
+    let _ = fs::remove_file(path);
+    File::options().write(true).create_new(true).mode(0o600).open(path).map_err(Error::file("write", path))
+}
 
 /// Removes certificates, kubeconfigs and the kernel's settings.
 pub(crate) fn remove_configuration(config: &Path) -> Result<()> {
@@ -23,5 +37,22 @@ pub(crate) fn remove(path: &Path) -> Result<()> {
             Err(Error::file("remove", path)(error))
         }
         _ => Ok(()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::os::unix::fs::PermissionsExt;
+
+    use super::*;
+
+    #[test]
+    fn a_private_file_does_not_keep_the_mode_of_an_earlier_one() {
+        let folder = tempfile::tempdir().unwrap();
+        let path = folder.path().join("backup.part");
+        fs::write(&path, "earlier").unwrap();
+        fs::set_permissions(&path, fs::Permissions::from_mode(0o644)).unwrap();
+        let made = create_private(&path).unwrap().metadata().unwrap();
+        assert_eq!((made.permissions().mode() & 0o777, made.len()), (0o600, 0));
     }
 }

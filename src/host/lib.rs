@@ -58,6 +58,7 @@ pub use components::{
 };
 pub use consent::Consent;
 pub use error::{Error, Result};
+pub use files::create_private;
 pub use init::InitFlags;
 pub use join::JoinFlags;
 pub use leave::LeaveFlags;

@@ -1,7 +1,6 @@
 //! wrk as the client: a connection for each request at a time, and the bearer token of a service account.
 
 use std::io::Write;
-use std::os::unix::fs::OpenOptionsExt;
 use std::path::PathBuf;
 
 use chaos::{Error, Result, Sandbox};
@@ -47,9 +46,7 @@ impl Wrk {
     /// Repeats a row's request; returns how often it was answered. Turns are named `FIRST-1`, `FIRST-2` …
     pub(crate) fn load(&self, row: &Row, arguments: &Arguments, first: u64) -> Result<u64> {
         let text = script(&(row.request)(TURN), &self.token, first);
-        let mut options = std::fs::File::options();
-        let opened = options.write(true).create(true).truncate(true).mode(0o600).open(&self.script);
-        opened.and_then(|mut script| script.write_all(text.as_bytes())).map_err(file(&self.script))?;
+        host::create_private(&self.script)?.write_all(text.as_bytes()).map_err(file(&self.script))?;
         let words = [
             "--threads=1",
             &format!("--connections={}", arguments.clients),
