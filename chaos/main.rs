@@ -101,7 +101,8 @@ fn perform(root: &std::path::Path, name: &str, verb: Verb) -> chaos::Result<()> 
                 found.map_err(|source| chaos::Error::File { action: "find", path: binary, source })?;
             let options =
                 Options { spec: Spec { masters, workers, port, binary, one_process }, demo: !no_demo };
-            return Sandbox::up(root, name, &options, &Steps::printed()).map(|s| greet(&s, !no_demo));
+            let sandbox = Sandbox::up(root, name, &options, &Steps::printed())?;
+            return print(&greeting(&sandbox, !no_demo));
         }
         Verb::Down => return Sandbox::down(root, name),
         _ => {}
@@ -120,15 +121,16 @@ fn perform(root: &std::path::Path, name: &str, verb: Verb) -> chaos::Result<()> 
         Verb::Exec { host, command } => Err(sandbox.exec(&host, &command)),
         Verb::Import { file } => sandbox.import(&file),
         Verb::Leader => leader(&sandbox),
-        Verb::Status | Verb::Up { .. } | Verb::Down => {
-            status(&sandbox);
-            Ok(())
-        }
+        Verb::Status | Verb::Up { .. } | Verb::Down => print(&status(&sandbox)),
     }
 }
 
-fn status(sandbox: &Sandbox) {
-    println!("{:<5} {:<20} STATE", "HOST", "COMPONENT");
+fn print(lines: &[String]) -> chaos::Result<()> {
+    Ok(host::print(&(lines.join("\n") + "\n"))?)
+}
+
+fn status(sandbox: &Sandbox) -> Vec<String> {
+    let mut lines = vec![format!("{:<5} {:<20} STATE", "HOST", "COMPONENT")];
     for line in sandbox.status() {
         let state = match line.state {
             State::Running(pid) => format!("running, pid {pid}"),
@@ -136,30 +138,36 @@ fn status(sandbox: &Sandbox) {
             State::Dead if !line.on => "host is off".into(),
             State::Dead => "not running".into(),
         };
-        println!("{:<5} {:<20} {state}", line.host, line.component);
+        lines.push(format!("{:<5} {:<20} {state}", line.host, line.component));
     }
     if sandbox.partitioned() {
-        println!("a partition is in force; deploy/sandbox heal ends it");
+        lines.push("a partition is in force; deploy/sandbox heal ends it".into());
     }
+    lines
 }
 
 fn leader(sandbox: &Sandbox) -> chaos::Result<()> {
-    let show =
-        |role: &str, host: Option<String>| println!("{role:<20} {}", host.as_deref().unwrap_or("nobody"));
-    show("store", sandbox.store_leader());
-    show("scheduler", sandbox.scheduler()?);
-    show("controller-manager", sandbox.controller_manager()?);
-    Ok(())
+    let show = |role: &str, host: Option<String>| {
+        print(&[format!("{role:<20} {}", host.as_deref().unwrap_or("nobody"))])
+    };
+    show("store", sandbox.store_leader())?;
+    show("scheduler", sandbox.scheduler()?)?;
+    show("controller-manager", sandbox.controller_manager()?)
 }
 
-fn greet(sandbox: &Sandbox, demo: bool) {
-    println!("\nThe cluster is ready. Go on with:\n");
-    println!("  export KUBECONFIG={}", sandbox.kubeconfig().display());
-    println!("  kubectl get nodes,pods -A -o wide");
+fn greeting(sandbox: &Sandbox, demo: bool) -> Vec<String> {
+    let mut lines = vec![
+        "\nThe cluster is ready. Go on with:\n".into(),
+        format!("  export KUBECONFIG={}", sandbox.kubeconfig().display()),
+        "  kubectl get nodes,pods -A -o wide".into(),
+    ];
     if demo {
-        println!("  deploy/sandbox exec m1 -- busybox wget -qO- http://10.90.0.21:30080   # the demo app");
-        println!("  kubectl scale deployment web --replicas=6");
+        lines.push(
+            "  deploy/sandbox exec m1 -- busybox wget -qO- http://10.90.0.21:30080   # the demo app".into(),
+        );
+        lines.push("  kubectl scale deployment web --replicas=6".into());
     }
-    println!("  deploy/sandbox leader; deploy/sandbox poweroff m1; deploy/sandbox poweron m1");
-    println!("  deploy/down   # removes all of it");
+    lines.push("  deploy/sandbox leader; deploy/sandbox poweroff m1; deploy/sandbox poweron m1".into());
+    lines.push("  deploy/down   # removes all of it".into());
+    lines
 }

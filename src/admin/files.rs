@@ -49,7 +49,10 @@ pub(crate) fn read(path: &Path) -> Result<Option<String>, Error> {
     }
 }
 
-pub(crate) fn print(text: &str) -> Result<(), Error> {
-    let failed = |source| Error::Write { path: PathBuf::from("the standard output"), source };
-    io::stdout().write_all(text.as_bytes()).map_err(failed)
+/// Prints a command's result. A reader that has ended, such as `head`, is no error.
+pub fn print(text: &str) -> Result<(), Error> {
+    match io::stdout().write_all(text.as_bytes()) {
+        Err(error) if error.kind() == io::ErrorKind::BrokenPipe => Ok(()),
+        written => written.map_err(|source| Error::Write { path: "the standard output".into(), source }),
+    }
 }

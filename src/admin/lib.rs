@@ -19,7 +19,7 @@ mod pki;
 mod token;
 
 pub use error::Error;
-pub use files::{Mode, write};
+pub use files::{Mode, print, write};
 pub use kubeconfig::{Credential, Kubeconfig};
 pub use pki::{
     CROSS, ENCRYPTION, Files, Host, ca_hash, end, ensure_host, new_authorities, user, without_former,

@@ -67,7 +67,7 @@ pub use reset::ResetFlags;
 pub use rolling::Ssh;
 pub use rotate::RotateFlags;
 pub use status::{Output, StatusFlags};
-pub use steps::{Say, Steps};
+pub use steps::{Say, Steps, print};
 pub use upgrade::UpgradeFlags;
 pub use user::KubeconfigFlags;
 

@@ -101,7 +101,7 @@ pub(crate) fn confirmed(what: &str) -> Result<bool> {
     if !std::io::stdin().is_terminal() {
         return Err(Error::Refused(format!("{what} There is no terminal for the question: use --force")));
     }
-    print!("{what} Go on? [y/N] ");
+    admin::print(&format!("{what} Go on? [y/N] "))?;
     std::io::stdout().flush().map_err(Error::file("write", "the terminal"))?;
     let mut answer = String::new();
     std::io::stdin().read_line(&mut answer).map_err(Error::file("read", "the terminal"))?;

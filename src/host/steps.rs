@@ -6,17 +6,15 @@ use std::{
     time::{Duration, Instant},
 };
 
-use crate::Error;
-
 /// After how long a step says what it waits for, and how often again.
 const PATIENCE: Duration = Duration::from_secs(5);
 
 /// Prints a command's result. A reader that has ended, such as `head`, is no error.
-pub(crate) fn print(text: &str) -> crate::Result<()> {
-    match io::stdout().write_all(text.as_bytes()) {
-        Err(error) if error.kind() == io::ErrorKind::BrokenPipe => Ok(()),
-        written => written.map_err(Error::file("write to", "the standard output")),
-    }
+///
+/// # Errors
+/// When the standard output cannot be written for another reason.
+pub fn print(text: &str) -> crate::Result<()> {
+    Ok(admin::print(text)?)
 }
 
 /// Prints a line of progress. A change of a host goes on when nobody reads it.
