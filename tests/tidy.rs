@@ -21,7 +21,7 @@ const ARROWS: &[(&str, &[&str])] = &[
     ("src/serve", &[]),
     ("src/api", &[]),
     ("src/client", &["api", "serve"]),
-    ("src/admin", &["api", "client", "raft"]),
+    ("src/admin", &["api", "client", "raft", "serve"]),
     ("src/apiserver", &["api", "client", "raft", "serve"]),
     ("src/host", &["admin", "client", "raft", "serve"]),
     ("src/scheduler", &["api", "client", "serve"]),

@@ -49,6 +49,9 @@ pub enum Error {
         /// The text.
         name: String,
     },
+    /// A token's end is no time that can be written.
+    #[error("--ttl ends after the year 9999: use 0 for a token that never expires")]
+    LongTtl,
     /// The command was told to stop.
     #[error("interrupted before it was done; run it again")]
     Interrupted,

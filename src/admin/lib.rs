@@ -7,6 +7,7 @@
 
 use std::net::IpAddr;
 use std::path::PathBuf;
+use std::time::Duration;
 
 use clap::{Args, Subcommand, ValueEnum};
 use tokio_util::sync::CancellationToken;
@@ -124,6 +125,9 @@ pub struct TokenFlags {
     /// The folder with the authorities' keys and the bootstrap token.
     #[arg(long)]
     pub shared: PathBuf,
+    /// How long the cluster accepts the token; with 0 it never expires. Applying a new manifest renews it.
+    #[arg(long, value_parser = serve::flags::duration, default_value = "24h")]
+    pub ttl: Duration,
 }
 
 /// Does what the flags say. Needs no running cluster and never waits, so `stop` is only there because every
@@ -145,7 +149,7 @@ fn perform(command: Command) -> Result<(), Error> {
         }
         Command::Token(flags) => {
             let token = Token::ensure(&flags.shared)?;
-            files::print(&token.manifest())
+            files::print(&token.manifest(flags.ttl)?)
         }
         Command::Envtest { dir } => envtest::fill(dir),
     }

@@ -3,8 +3,9 @@
 //! Format as Kubernetes documents it: `ID.SECRET`, six and sixteen characters of `a-z0-9`. It lies in the shared
 //! folder, readable by its owner only; the cluster knows it as Secret `bootstrap-token-ID` in kube-system.
 
-use std::path::Path;
+use std::{path::Path, time::Duration};
 
+use jiff::Timestamp;
 use rand::Rng;
 
 use crate::Error;
@@ -63,17 +64,36 @@ impl Token {
         format!("{}.{}", self.id, self.secret)
     }
 
-    /// The Secret that makes the cluster accept the token.
-    pub fn manifest(&self) -> String {
-        format!(
-            "apiVersion: v1\nkind: Secret\nmetadata:\n  name: bootstrap-token-{id}\n  namespace: kube-system\n\
-             type: bootstrap.kubernetes.io/token\nstringData:\n  token-id: \"{id}\"\n  token-secret: \"{secret}\"\n  \
-             usage-bootstrap-authentication: \"true\"\n  usage-bootstrap-signing: \"true\"\n  auth-extra-groups: \
-             system:bootstrappers:kubeadm:default-node-token\n",
-            id = self.id,
-            secret = self.secret,
-        )
+    /// The data of the Secret that makes the cluster accept the token for `ttl`; with zero, for ever.
+    pub fn data(&self, ttl: Duration) -> Result<[(&'static str, String); 6], Error> {
+        Ok([
+            ("token-id", self.id.clone()),
+            ("token-secret", self.secret.clone()),
+            ("expiration", expiration(Timestamp::now(), ttl)?),
+            ("usage-bootstrap-authentication", "true".into()),
+            ("usage-bootstrap-signing", "true".into()),
+            ("auth-extra-groups", "system:bootstrappers:kubeadm:default-node-token".into()),
+        ])
     }
+
+    /// That Secret, in YAML.
+    pub fn manifest(&self, ttl: Duration) -> Result<String, Error> {
+        let data = self.data(ttl)?.map(|(key, value)| format!("  {key}: \"{value}\"\n")).concat();
+        Ok(format!(
+            "apiVersion: v1\nkind: Secret\nmetadata:\n  name: bootstrap-token-{id}\n  namespace: kube-system\n\
+             type: bootstrap.kubernetes.io/token\nstringData:\n{data}",
+            id = self.id,
+        ))
+    }
+}
+
+/// A token's `expiration`. For none it is empty, not absent: `kubectl apply` would keep an earlier one.
+fn expiration(now: Timestamp, ttl: Duration) -> Result<String, Error> {
+    if ttl.is_zero() {
+        return Ok(String::new());
+    }
+    let end = now.checked_add(ttl).map_err(|_| Error::LongTtl)?;
+    Ok(end.strftime("%Y-%m-%dT%H:%M:%SZ").to_string())
 }
 
 fn random(length: usize) -> String {
@@ -95,6 +115,21 @@ mod tests {
         check("ABCDEF.0123456789abcdef", false);
         check("abcdef0123456789abcdef", false);
         check("", false);
+    }
+
+    #[test]
+    fn a_token_expires_unless_its_ttl_is_zero() {
+        let noon = "2026-11-23T12:00:00.5Z".parse().unwrap();
+        let check = |seconds, expect: Option<&str>| {
+            assert_eq!(expiration(noon, Duration::from_secs(seconds)).ok().as_deref(), expect, "{seconds}");
+        };
+        check(86_400, Some("2026-11-24T12:00:00Z"));
+        check(0, Some(""));
+        check(u64::MAX, None);
+        let manifest = Token::random().manifest(Duration::from_secs(60)).unwrap();
+        let secret: serde_json::Value = serde_saphyr::from_str(&manifest).unwrap();
+        let end: Timestamp = secret["stringData"]["expiration"].as_str().unwrap().parse().unwrap();
+        assert!((1..=60).contains(&(end.as_second() - Timestamp::now().as_second())), "{end}");
     }
 
     #[test]

@@ -140,7 +140,7 @@ pub enum CertsCommand {
 pub enum TokenCommand {
     /// Make a token, and print the line that is typed on a host that is to join.
     Create {
-        /// How long it lives.
+        /// How long it lives; with 0 it never expires.
         #[arg(long, value_parser = serve::flags::duration, default_value = "24h")]
         ttl: Duration,
         /// For a further master: this one hands on the cluster's authorities, sealed.

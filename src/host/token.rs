@@ -3,7 +3,6 @@
 use std::time::Duration;
 
 use admin::Token;
-use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::{ByteString, api::core::v1::Secret, apimachinery::pkg::apis::meta::v1::OwnerReference};
 use kube::{
     Api, Client, Resource,
@@ -38,24 +37,14 @@ impl Invitation {
     }
 }
 
-/// Makes a token that lives for some time.
+/// Makes a token that lives for `ttl`; with zero, for ever.
 pub(crate) async fn create(client: &Client, ttl: Duration) -> Result<Invitation> {
     let token = Token::random();
-    let ttl = SignedDuration::try_from(ttl).map_err(Error::api("make a token that lives so long"))?;
-    let end = Timestamp::now().checked_add(ttl).map_err(Error::api("make a token that lives so long"))?;
-    let text = |value: &str| ByteString(value.as_bytes().to_vec());
-    let data = [
-        ("token-id", text(token.id())),
-        ("token-secret", text(token.secret())),
-        ("expiration", text(&end.strftime("%Y-%m-%dT%H:%M:%SZ").to_string())),
-        ("usage-bootstrap-authentication", text("true")),
-        ("usage-bootstrap-signing", text("true")),
-        ("auth-extra-groups", text("system:bootstrappers:kubeadm:default-node-token")),
-    ];
+    let data = token.data(ttl)?.map(|(key, value)| (key.to_owned(), ByteString(value.into_bytes())));
     let secret = Secret {
         metadata: ObjectMeta { name: Some(secret_name(token.id())), ..ObjectMeta::default() },
         type_: Some(TYPE.into()),
-        data: Some(data.into_iter().map(|(key, value)| (key.to_owned(), value)).collect()),
+        data: Some(data.into()),
         ..Secret::default()
     };
     let api: Api<Secret> = Api::namespaced(client.clone(), "kube-system");
@@ -79,7 +68,7 @@ pub(crate) async fn list(client: &Client) -> Result<String> {
             let value = secret.data.as_ref().and_then(|data| data.get(key));
             value.map(|value| String::from_utf8_lossy(&value.0).into_owned())
         };
-        let end = text("expiration").unwrap_or_else(|| "never".into());
+        let end = text("expiration").filter(|end| !end.is_empty()).unwrap_or_else(|| "never".into());
         format!("{:<8}{end}\n", text("token-id").unwrap_or_default())
     });
     Ok(format!("{:<8}EXPIRES\n{}", "TOKEN", rows.collect::<String>()))
