@@ -41,7 +41,7 @@ const PARTS: (&str, u16) = ("e2e", 16443);
 const ONE_PROCESS: (&str, u16) = ("e2e-one", 16444);
 
 #[test]
-#[ignore = "needs root and a release build; tests/run runs it"]
+#[ignore = "needs root and TRIREME_BIN; tests/run runs it"]
 fn the_demo() {
     on_a_cluster(PARTS, false, |demo| {
         tools(demo);
@@ -51,7 +51,7 @@ fn the_demo() {
 }
 
 #[test]
-#[ignore = "needs root and a release build; tests/run runs it"]
+#[ignore = "needs root and TRIREME_BIN; tests/run runs it"]
 fn one_process_per_host() {
     on_a_cluster(ONE_PROCESS, true, |demo| {
         demo.chapter("one process: reach", reach::from_everywhere);

@@ -1,7 +1,7 @@
-//! The tour with every kubectl on the machine: those beside the one in the PATH, Debian's, which is the oldest, and the one
-//! of Kubernetes 1.35.
+//! The tour with several kubectls: the one in the PATH, Debian's, which is the oldest, and the one of Kubernetes 1.35.
+//! With `TRIREME_EVERY_KUBECTL` also those beside the first, `kubectl.1.*`.
 //!
-//! Keeps true: a version that is found is tried, which ones there were is printed, and without the last two it fails.
+//! Keeps true: the versions that ran are printed, and without the first three it fails.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -47,7 +47,10 @@ fn found(kubeconfig: &Path) -> BTreeMap<String, Kubectl> {
     let plain = plain.and_then(|p| p.canonicalize().ok()).expect("kubectl is in the PATH");
     let beside = std::fs::read_dir(plain.parent().expect("a file is in a folder")).expect("it is readable");
     let named = |p: &PathBuf| p.file_name().is_some_and(|n| n.to_string_lossy().starts_with("kubectl.1."));
-    let mut all: Vec<PathBuf> = beside.flatten().map(|e| e.path()).filter(named).collect();
+    let mut all: Vec<PathBuf> = match std::env::var_os("TRIREME_EVERY_KUBECTL") {
+        Some(_) => beside.flatten().map(|e| e.path()).filter(named).collect(),
+        None => Vec::new(),
+    };
     all.push(plain);
     all.extend(brought);
     let with_version = |path: PathBuf| {
