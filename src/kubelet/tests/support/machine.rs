@@ -114,7 +114,8 @@ fn start_containerd(name: &str, directory: &Path) -> Child {
     let config = format!(
         "version = 2\nroot = \"{}\"\nstate = \"{}\"\ndisabled_plugins = [\"io.containerd.snapshotter.v1.btrfs\"]\n\
          [grpc]\naddress = \"{}\"\n[plugins.\"io.containerd.grpc.v1.cri\"]\nsandbox_image = \"test.local/pause:1\"\n\
-         restrict_oom_score_adj = true\n[plugins.\"io.containerd.grpc.v1.cri\".cni]\nbin_dir = \"/usr/lib/cni\"\nconf_dir = \"{}\"\n",
+         restrict_oom_score_adj = true\nnetns_mounts_under_state_dir = true\n\
+         [plugins.\"io.containerd.grpc.v1.cri\".cni]\nbin_dir = \"/usr/lib/cni\"\nconf_dir = \"{}\"\n",
         at("root"),
         at("state"),
         at("containerd.sock"),
