@@ -46,11 +46,6 @@ impl Token {
         &self.id
     }
 
-    /// The part that is one.
-    pub fn secret(&self) -> &str {
-        &self.secret
-    }
-
     /// Reads `ID.SECRET`.
     pub fn parse(text: &str) -> Option<Self> {
         let (id, secret) = text.split_once('.')?;
