@@ -320,7 +320,6 @@ struct Accept<'a> {
     decided: u64,
 }
 
-#[async_trait::async_trait]
 impl Change for Accept<'_> {
     async fn plan(&self, current: &Object) -> api::Result<Plan> {
         if current.deletion_timestamp().is_some() {

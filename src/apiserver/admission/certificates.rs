@@ -26,7 +26,6 @@ pub(crate) struct Approval;
 pub(crate) struct Signing;
 pub(crate) struct SubjectRestriction;
 
-#[async_trait::async_trait]
 impl Plugin for Requester {
     async fn admit(&self, review: &mut Review<'_>) -> api::Result<()> {
         if !review.is_any(GROUP, PLURAL) {
@@ -51,7 +50,6 @@ fn keep(request: &mut Object, old: Option<&Object>) {
     }
 }
 
-#[async_trait::async_trait]
 impl Plugin for Approval {
     async fn validate(&self, review: &Review<'_>) -> api::Result<()> {
         let updates = review.is_any(GROUP, PLURAL) && review.operation == Operation::Update;
@@ -80,7 +78,6 @@ fn of_type<'a>(request: &'a Object, kind: &str) -> Vec<&'a Value> {
     request.list_at("status.conditions").iter().filter(|condition| condition["type"] == kind).collect()
 }
 
-#[async_trait::async_trait]
 impl Plugin for Signing {
     async fn validate(&self, review: &Review<'_>) -> api::Result<()> {
         let applies = review.is_any(GROUP, PLURAL)
@@ -111,7 +108,6 @@ async fn demand(review: &Review<'_>, verb: &str, signer: &str) -> api::Result<()
     Err(review.forbidden(format!("user not permitted to {verb} requests with signerName {signer:?}")))
 }
 
-#[async_trait::async_trait]
 impl Plugin for SubjectRestriction {
     async fn validate(&self, review: &Review<'_>) -> api::Result<()> {
         let applies = review.is(GROUP, PLURAL) && review.operation == Operation::Create;

@@ -37,7 +37,6 @@ pub(super) const INGRESS: DefaultClass = DefaultClass {
     marker: "ingressclass.kubernetes.io/is-default-class",
 };
 
-#[async_trait::async_trait]
 impl Plugin for DefaultClass {
     async fn admit(&self, review: &mut Review<'_>) -> api::Result<()> {
         if review.operation != Operation::Create || !review.is(self.objects.0, self.objects.1) {

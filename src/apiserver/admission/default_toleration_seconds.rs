@@ -7,7 +7,6 @@ use super::{Operation, Plugin, Review};
 
 pub(crate) struct DefaultTolerationSeconds;
 
-#[async_trait::async_trait]
 impl Plugin for DefaultTolerationSeconds {
     async fn admit(&self, review: &mut Review<'_>) -> api::Result<()> {
         let flags = &review.scope.server.config().flags;

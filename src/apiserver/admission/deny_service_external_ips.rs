@@ -8,7 +8,6 @@ use super::{Operation, Plugin, Review};
 
 pub(crate) struct DenyServiceExternalIps;
 
-#[async_trait::async_trait]
 impl Plugin for DenyServiceExternalIps {
     async fn validate(&self, review: &Review<'_>) -> api::Result<()> {
         let applies =

@@ -6,7 +6,6 @@ use api::Resource;
 
 pub(crate) struct Effect;
 
-#[async_trait::async_trait]
 impl Plugin for Effect {
     async fn validate(&self, review: &Review<'_>) -> api::Result<()> {
         let writes = matches!(review.operation, Operation::Create | Operation::Update);

@@ -9,7 +9,6 @@ mod rules;
 
 pub(crate) struct LimitRanger;
 
-#[async_trait::async_trait]
 impl Plugin for LimitRanger {
     async fn admit(&self, review: &mut Review<'_>) -> api::Result<()> {
         if review.operation != Operation::Create || !review.is("", "pods") {

@@ -29,6 +29,7 @@ mod webhook;
 
 use api::Object;
 use api::status::{Reason, Status};
+use futures::future::BoxFuture;
 
 use crate::authn::UserInfo;
 use crate::authz::Ask;
@@ -112,16 +113,32 @@ impl Review<'_> {
 }
 
 /// A plug-in; both halves do nothing unless overridden.
-#[async_trait::async_trait]
 trait Plugin: Sync {
     /// May change the object.
-    async fn admit(&self, _review: &mut Review<'_>) -> api::Result<()> {
-        Ok(())
+    fn admit(&self, _review: &mut Review<'_>) -> impl Future<Output = api::Result<()>> + Send {
+        std::future::ready(Ok(()))
     }
 
     /// Sees the object as it will be stored.
-    async fn validate(&self, _review: &Review<'_>) -> api::Result<()> {
-        Ok(())
+    fn validate(&self, _review: &Review<'_>) -> impl Future<Output = api::Result<()>> + Send {
+        std::future::ready(Ok(()))
+    }
+}
+
+/// [`Plugin`] as a trait object. The bounds that `async_trait` adds make rustc prove anew for each method that the whole
+/// server is `Sync`, which takes it a second each time.
+trait DynPlugin: Sync {
+    fn admit<'a>(&'a self, review: &'a mut Review<'_>) -> BoxFuture<'a, api::Result<()>>;
+    fn validate<'a>(&'a self, review: &'a Review<'_>) -> BoxFuture<'a, api::Result<()>>;
+}
+
+impl<P: Plugin> DynPlugin for P {
+    fn admit<'a>(&'a self, review: &'a mut Review<'_>) -> BoxFuture<'a, api::Result<()>> {
+        Box::pin(Plugin::admit(self, review))
+    }
+
+    fn validate<'a>(&'a self, review: &'a Review<'_>) -> BoxFuture<'a, api::Result<()>> {
+        Box::pin(Plugin::validate(self, review))
     }
 }
 
@@ -130,7 +147,7 @@ struct Row {
     name: &'static str,
     by_default: bool,
     plurals: Plurals,
-    plugin: &'static dyn Plugin,
+    plugin: &'static dyn DynPlugin,
 }
 
 /// The resources for which a plug-in is called, in whichever group; none for all.
@@ -141,11 +158,11 @@ const PODS: Plurals = &["pods"];
 const CLAIMS: Plurals = &["persistentvolumeclaims"];
 const REQUESTS: Plurals = &["certificatesigningrequests"];
 
-const fn on(name: &'static str, plurals: Plurals, plugin: &'static dyn Plugin) -> Row {
+const fn on(name: &'static str, plurals: Plurals, plugin: &'static dyn DynPlugin) -> Row {
     Row { name, by_default: true, plurals, plugin }
 }
 
-const fn off(name: &'static str, plurals: Plurals, plugin: &'static dyn Plugin) -> Row {
+const fn off(name: &'static str, plurals: Plurals, plugin: &'static dyn DynPlugin) -> Row {
     Row { name, by_default: false, plurals, plugin }
 }
 
@@ -184,7 +201,7 @@ const PLUGINS: &[Row] = &[
 const ALWAYS: &[&str] = &["CertificateRequester", "RBACEscalation"];
 
 /// The plug-ins that are called for a write.
-fn enabled<'a>(scope: &Scope<'a>) -> impl Iterator<Item = &'static dyn Plugin> + use<'a> {
+fn enabled<'a>(scope: &Scope<'a>) -> impl Iterator<Item = &'static dyn DynPlugin> + use<'a> {
     let (server, plural) = (scope.server, scope.resource.plural.as_str());
     let concerns = move |row: &&Row| row.plurals.is_empty() || row.plurals.contains(&plural);
     let runs = |row: &&Row| {

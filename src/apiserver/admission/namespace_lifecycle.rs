@@ -10,7 +10,6 @@ pub(crate) struct NamespaceLifecycle;
 /// Namespaces that cannot be deleted.
 const IMMORTAL: [&str; 3] = ["default", "kube-system", "kube-public"];
 
-#[async_trait::async_trait]
 impl Plugin for NamespaceLifecycle {
     async fn admit(&self, review: &mut Review<'_>) -> api::Result<()> {
         if review.is("", "namespaces") && review.operation == Operation::Delete {

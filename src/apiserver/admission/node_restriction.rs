@@ -32,7 +32,6 @@ const KUBELET_NAMESPACES: [&str; 2] = ["kubelet.kubernetes.io", "node.kubernetes
 const RESTRICTED: &str = "node-restriction.kubernetes.io";
 const MIRROR: &str = "kubernetes.io/config.mirror";
 
-#[async_trait::async_trait]
 impl Plugin for NodeRestriction {
     async fn admit(&self, review: &mut Review<'_>) -> api::Result<()> {
         let Some(node) = review.user.node() else { return Ok(()) };

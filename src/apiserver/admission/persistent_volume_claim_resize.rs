@@ -7,7 +7,6 @@ use super::{Operation, Plugin, Review};
 
 pub(crate) struct PersistentVolumeClaimResize;
 
-#[async_trait::async_trait]
 impl Plugin for PersistentVolumeClaimResize {
     async fn validate(&self, review: &Review<'_>) -> api::Result<()> {
         let applies = review.operation == Operation::Update && review.is("", "persistentvolumeclaims");

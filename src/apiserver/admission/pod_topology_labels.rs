@@ -9,7 +9,6 @@ pub(crate) struct PodTopologyLabels;
 
 const COPIED: [&str; 2] = ["topology.kubernetes.io/zone", "topology.kubernetes.io/region"];
 
-#[async_trait::async_trait]
 impl Plugin for PodTopologyLabels {
     async fn admit(&self, review: &mut Review<'_>) -> api::Result<()> {
         let binds = match review.scope.subresource {

@@ -13,7 +13,6 @@ const GROUP: &str = "scheduling.k8s.io";
 const SYSTEM: [(&str, i64); 2] =
     [("system-node-critical", 2_000_001_000), ("system-cluster-critical", 2_000_000_000)];
 
-#[async_trait::async_trait]
 impl Plugin for Priority {
     async fn admit(&self, review: &mut Review<'_>) -> api::Result<()> {
         if !review.is("", "pods") {

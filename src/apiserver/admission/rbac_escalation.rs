@@ -14,7 +14,6 @@ const GROUP: &str = "rbac.authorization.k8s.io";
 
 pub(crate) struct RbacEscalation;
 
-#[async_trait::async_trait]
 impl Plugin for RbacEscalation {
     async fn validate(&self, review: &Review<'_>) -> api::Result<()> {
         let writes = matches!(review.operation, Operation::Create | Operation::Update);

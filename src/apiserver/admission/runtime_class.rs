@@ -10,7 +10,6 @@ pub(crate) struct RuntimeClass;
 const OVERHEAD: &str = "spec.overhead";
 const SELECTOR: &str = "spec.nodeSelector";
 
-#[async_trait::async_trait]
 impl Plugin for RuntimeClass {
     async fn admit(&self, review: &mut Review<'_>) -> api::Result<()> {
         if review.operation != Operation::Create || !review.is("", "pods") {

@@ -23,7 +23,6 @@ const TOKEN_SECONDS: i64 = 3607;
 const ATTEMPTS: u32 = 10;
 const PAUSE: Duration = Duration::from_millis(100);
 
-#[async_trait::async_trait]
 impl Plugin for ServiceAccount {
     async fn admit(&self, review: &mut Review<'_>) -> api::Result<()> {
         if !review.is("", "pods") || review.operation != Operation::Create {

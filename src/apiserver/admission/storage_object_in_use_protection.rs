@@ -6,7 +6,6 @@ use super::{Operation, Plugin, Review};
 
 pub(crate) struct StorageObjectInUseProtection;
 
-#[async_trait::async_trait]
 impl Plugin for StorageObjectInUseProtection {
     async fn admit(&self, review: &mut Review<'_>) -> api::Result<()> {
         let finalizer = if review.is("", "persistentvolumes") {

@@ -9,7 +9,6 @@ pub(crate) struct TaintNodesByCondition;
 
 const NOT_READY: &str = "node.kubernetes.io/not-ready";
 
-#[async_trait::async_trait]
 impl Plugin for TaintNodesByCondition {
     async fn admit(&self, review: &mut Review<'_>) -> api::Result<()> {
         let applies = review.is("", "nodes") && review.operation == Operation::Create;

@@ -35,7 +35,6 @@ struct Bind<'a> {
     binding: Object,
 }
 
-#[async_trait::async_trait]
 impl Change for Bind<'_> {
     async fn plan(&self, pod: &Object) -> api::Result<Plan> {
         let given = |text: &str| Some(text.to_string()).filter(|text| !text.is_empty());

@@ -134,7 +134,6 @@ struct Mark<'a> {
     preconditions: &'a Preconditions,
 }
 
-#[async_trait::async_trait]
 impl Change for Mark<'_> {
     async fn plan(&self, pod: &Object) -> api::Result<Plan> {
         self.preconditions.check(self.scope.resource, pod)?;
@@ -176,7 +175,6 @@ struct Take<'a> {
     pod: &'a str,
 }
 
-#[async_trait::async_trait]
 impl Change for Take<'_> {
     async fn plan(&self, budget: &Object) -> api::Result<Plan> {
         update::finish(&self.scope, decide(budget, self.pod)?, budget).await

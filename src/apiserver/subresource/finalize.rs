@@ -24,7 +24,6 @@ struct Finalize<'a> {
     wanted: Object,
 }
 
-#[async_trait::async_trait]
 impl Change for Finalize<'_> {
     async fn plan(&self, current: &Object) -> api::Result<Plan> {
         let version = self.wanted.resource_version();

@@ -116,7 +116,6 @@ impl SetScale<'_> {
     }
 }
 
-#[async_trait::async_trait]
 impl Change for SetScale<'_> {
     async fn plan(&self, current: &Object) -> api::Result<Plan> {
         let applied = match patch::is_applied(&self.ctx.headers) {

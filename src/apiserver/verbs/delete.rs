@@ -155,7 +155,6 @@ struct Delete<'a> {
     immediate: bool,
 }
 
-#[async_trait::async_trait]
 impl Change for Delete<'_> {
     async fn plan(&self, current: &Object) -> api::Result<Plan> {
         let (scope, r) = (&self.scope, self.scope.resource);

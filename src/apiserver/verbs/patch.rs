@@ -108,7 +108,6 @@ impl<'a> Patch<'a> {
     }
 }
 
-#[async_trait::async_trait]
 impl Change for Patch<'_> {
     async fn plan(&self, current: &Object) -> api::Result<Plan> {
         let ctx = self.ctx;
@@ -246,7 +245,6 @@ struct Apply<'a> {
     applied: &'a Applied,
 }
 
-#[async_trait::async_trait]
 impl Change for Apply<'_> {
     async fn plan(&self, current: &Object) -> api::Result<Plan> {
         let ctx = self.ctx;

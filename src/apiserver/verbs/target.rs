@@ -14,6 +14,7 @@ use crate::{
 };
 use api::{Object, status::Status};
 use bytes::Bytes;
+use futures::future::BoxFuture;
 use std::time::Duration;
 
 /// How often a change is planned again before its caller is told to try later.
@@ -67,10 +68,20 @@ impl Outcome {
 }
 
 /// A change of an object, planned on its current state; planned again when that state turns out to be old.
-#[async_trait::async_trait]
-pub(crate) trait Change: Send + Sync {
+pub(crate) trait Change: Sync {
     /// Says what to do with the object.
-    async fn plan(&self, current: &Object) -> api::Result<Plan>;
+    fn plan(&self, current: &Object) -> impl Future<Output = api::Result<Plan>> + Send;
+}
+
+/// [`Change`] as a trait object; not by `async_trait`, for the reason given at admission's `DynPlugin`.
+pub(crate) trait DynChange: Sync {
+    fn plan<'a>(&'a self, current: &'a Object) -> BoxFuture<'a, api::Result<Plan>>;
+}
+
+impl<C: Change> DynChange for C {
+    fn plan<'a>(&'a self, current: &'a Object) -> BoxFuture<'a, api::Result<Plan>> {
+        Box::pin(Change::plan(self, current))
+    }
 }
 
 impl Target<'_> {
@@ -109,7 +120,7 @@ impl Target<'_> {
     }
 
     /// Plans and does a change, again until nobody was faster.
-    pub(crate) async fn guaranteed_update(&self, change: &dyn Change) -> api::Result<Outcome> {
+    pub(crate) async fn guaranteed_update(&self, change: &dyn DynChange) -> api::Result<Outcome> {
         let Scope { server, resource, namespace, .. } = *self.scope;
         let cached = server.cache().get(resource, namespace, self.name);
         let mut guess = cached

@@ -81,7 +81,6 @@ struct Update<'a> {
     object: &'a Object,
 }
 
-#[async_trait::async_trait]
 impl Change for Update<'_> {
     async fn plan(&self, current: &Object) -> api::Result<Plan> {
         unconditional(&self.scope, self.object)?;
@@ -213,7 +212,6 @@ struct With<'a> {
     f: &'a (dyn Fn(Object) -> api::Result<Object> + Send + Sync),
 }
 
-#[async_trait::async_trait]
 impl Change for With<'_> {
     async fn plan(&self, current: &Object) -> api::Result<Plan> {
         let mut new = (self.f)(current.clone())?;

@@ -37,7 +37,6 @@ const HARMLESS: &[&str] = &["attach", "binding", "eviction", "exec", "log", "por
 /// So many pods of a namespace are looked at when its labels change.
 const MOST_PODS: usize = 3000;
 
-#[async_trait::async_trait]
 impl Plugin for PodSecurity {
     async fn validate(&self, review: &Review<'_>) -> api::Result<()> {
         let writes = matches!(review.operation, Operation::Create | Operation::Update);
