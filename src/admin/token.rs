@@ -25,6 +25,14 @@ impl std::fmt::Debug for Token {
 }
 
 impl Token {
+    /// The type of the Secrets that are tokens.
+    pub const SECRET_TYPE: &str = "bootstrap.kubernetes.io/token";
+
+    /// The name of the Secret of the token with this ID.
+    pub fn secret_name(id: &str) -> String {
+        format!("bootstrap-token-{id}")
+    }
+
     /// The token in `shared/bootstrap-token`, made when there is none.
     pub fn ensure(shared: &Path) -> Result<Self, Error> {
         let path = shared.join("bootstrap-token");
@@ -75,9 +83,10 @@ impl Token {
     pub fn manifest(&self, ttl: Duration) -> Result<String, Error> {
         let data = self.data(ttl)?.map(|(key, value)| format!("  {key}: \"{value}\"\n")).concat();
         Ok(format!(
-            "apiVersion: v1\nkind: Secret\nmetadata:\n  name: bootstrap-token-{id}\n  namespace: kube-system\n\
-             type: bootstrap.kubernetes.io/token\nstringData:\n{data}",
-            id = self.id,
+            "apiVersion: v1\nkind: Secret\nmetadata:\n  name: {name}\n  namespace: kube-system\n\
+             type: {kind}\nstringData:\n{data}",
+            name = Self::secret_name(&self.id),
+            kind = Self::SECRET_TYPE,
         ))
     }
 }

@@ -11,9 +11,6 @@ use kube::{
 
 use crate::{Error, Result, certificates::Key, cluster_info::ClusterInfo};
 
-/// The type of the Secrets that are tokens.
-const TYPE: &str = "bootstrap.kubernetes.io/token";
-
 /// How a joining host knows the cluster.
 pub(crate) struct Invitation {
     pub(crate) token: Token,
@@ -42,8 +39,8 @@ pub(crate) async fn create(client: &Client, ttl: Duration) -> Result<Invitation>
     let token = Token::random();
     let data = token.data(ttl)?.map(|(key, value)| (key.to_owned(), ByteString(value.into_bytes())));
     let secret = Secret {
-        metadata: ObjectMeta { name: Some(secret_name(token.id())), ..ObjectMeta::default() },
-        type_: Some(TYPE.into()),
+        metadata: ObjectMeta { name: Some(Token::secret_name(token.id())), ..ObjectMeta::default() },
+        type_: Some(Token::SECRET_TYPE.into()),
         data: Some(data.into()),
         ..Secret::default()
     };
@@ -54,14 +51,10 @@ pub(crate) async fn create(client: &Client, ttl: Duration) -> Result<Invitation>
     Ok(Invitation { token, secret, addresses: info.addresses(), ca_hash: admin::ca_hash(&info.authority)? })
 }
 
-fn secret_name(id: &str) -> String {
-    format!("bootstrap-token-{id}")
-}
-
 /// The tokens that there are, as a table: their secrets stay where they are.
 pub(crate) async fn list(client: &Client) -> Result<String> {
     let api: Api<Secret> = Api::namespaced(client.clone(), "kube-system");
-    let tokens = ListParams::default().fields(&format!("type={TYPE}"));
+    let tokens = ListParams::default().fields(&format!("type={}", Token::SECRET_TYPE));
     let found = api.list(&tokens).await.map_err(Error::api("list bootstrap tokens"))?;
     let rows = found.items.iter().map(|secret| {
         let text = |key: &str| {
@@ -78,7 +71,7 @@ pub(crate) async fn list(client: &Client) -> Result<String> {
 pub(crate) async fn revoke(client: &Client, token: &str) -> Result<()> {
     let id = token.split('.').next().unwrap_or_default();
     let api: Api<Secret> = Api::namespaced(client.clone(), "kube-system");
-    match api.delete(&secret_name(id), &DeleteParams::default()).await {
+    match api.delete(&Token::secret_name(id), &DeleteParams::default()).await {
         Err(kube::Error::Api(status)) if status.is_not_found() => Err(Error::Refused(format!(
             "there is no token {id}: trireme token list shows those that there are"
         ))),
