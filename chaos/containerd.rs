@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use crate::{Error, Host, Result, command, images};
+use crate::{Error, Host, Result, exec, images};
 
 /// The configuration. `restrict_oom_score_adj`: not every machine lets root lower a score, and runc fails then.
 /// Namespaces of pods are mounted under the state folder, so that they go with the host.
@@ -48,7 +48,7 @@ pub(crate) const RUN_STATE: [&str; 3] = ["containerd/state", "containerd.sock", 
 /// Whether it answers.
 pub(crate) fn ready(host: &Host) -> bool {
     Path::new(&host.path("containerd.sock")).exists()
-        && command::output("ctr", &["-a", &host.path("containerd.sock"), "version"]).is_ok_and(|o| o.success)
+        && exec::output("ctr", &["-a", &host.path("containerd.sock"), "version"]).is_ok_and(|o| o.success)
 }
 
 /// Brings an archive's images in, for the kubelet to see.
@@ -60,13 +60,13 @@ pub(crate) fn import(host: &Host, archive: &Path) -> Result<()> {
         hint: "use a path that is valid UTF-8".into(),
     })?;
     let words = ["-a", &socket, "-n", "k8s.io", "images", "import", "--all-platforms", file];
-    command::run("ctr", &words)?;
+    exec::run("ctr", &words)?;
     Ok(())
 }
 
 /// The images that are there, as the kubelet would see them.
 pub(crate) fn images(host: &Host) -> Result<Vec<String>> {
     let socket = host.path("containerd.sock");
-    let list = command::run("ctr", &["-a", &socket, "-n", "k8s.io", "images", "list", "-q"])?;
+    let list = exec::run("ctr", &["-a", &socket, "-n", "k8s.io", "images", "list", "-q"])?;
     Ok(list.lines().map(str::to_string).collect())
 }

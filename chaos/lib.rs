@@ -26,13 +26,13 @@ mod sandbox;
 pub mod workload;
 mod writer;
 
-use host::command;
+use host::exec;
 
 pub use component::names as component_names;
 pub use error::Error;
 pub use host::{
     Say, Steps,
-    command::{Output, output},
+    exec::{Output, output},
     images,
 };
 pub use layout::{Host, Role, Spec};

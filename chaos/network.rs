@@ -4,7 +4,7 @@
 //! in the bridge's namespace. Neither end is ever in the machine's own namespace.
 
 use crate::layout::{Layout, SWITCH};
-use crate::{Host, Result, command, namespace};
+use crate::{Host, Result, exec, namespace};
 
 const BRIDGE: &str = "br0";
 
@@ -22,7 +22,7 @@ pub(crate) fn ensure_switch(layout: &Layout) -> Result<()> {
     )?;
     // Frames between hosts are nobody's packets: the switch must not track or filter them as its own.
     let quiet = "for f in /proc/sys/net/bridge/bridge-nf-call-*; do [ -e $f ] && echo 0 > $f; done; true";
-    command::run("nsenter", &[&format!("--net=/run/netns/{switch}"), "sh", "-c", quiet])?;
+    exec::run("nsenter", &[&format!("--net=/run/netns/{switch}"), "sh", "-c", quiet])?;
     Ok(())
 }
 
@@ -30,10 +30,10 @@ pub(crate) fn ensure_switch(layout: &Layout) -> Result<()> {
 pub(crate) fn ensure_host(layout: &Layout, host: &Host) -> Result<()> {
     ensure_namespace(&host.namespace)?;
     let (switch, port) = (layout.namespace(SWITCH), host.port());
-    let plugged = command::output("ip", &["-n", &switch, "link", "show", &port])?.success;
+    let plugged = exec::output("ip", &["-n", &switch, "link", "show", &port])?.success;
     if !plugged {
         let (net, ns) = (&switch, &host.namespace);
-        command::run(
+        exec::run(
             "ip",
             &["-n", net, "link", "add", &port, "type", "veth", "peer", "name", "eth0", "netns", ns],
         )?;
@@ -50,21 +50,21 @@ fn configure(host: &Host) -> Result<()> {
         &format!("link set lo up\naddr replace {}/24 dev eth0\nlink set eth0 up\n", host.address),
     )?;
     let forward = "echo 1 > /proc/sys/net/ipv4/ip_forward";
-    command::run("nsenter", &[&format!("--net=/run/netns/{}", host.namespace), "sh", "-c", forward])?;
+    exec::run("nsenter", &[&format!("--net=/run/netns/{}", host.namespace), "sh", "-c", forward])?;
     Ok(())
 }
 
 /// Pulls the host's plug, or puts it back.
 pub(crate) fn set_link(layout: &Layout, host: &Host, up: bool) -> Result<()> {
     let (switch, port) = (layout.namespace(SWITCH), host.port());
-    command::run("ip", &["-n", &switch, "link", "set", &port, if up { "up" } else { "down" }])?;
+    exec::run("ip", &["-n", &switch, "link", "set", &port, if up { "up" } else { "down" }])?;
     Ok(())
 }
 
 /// Whether the host's plug is in.
 pub(crate) fn link_up(layout: &Layout, host: &Host) -> bool {
     let (switch, port) = (layout.namespace(SWITCH), host.port());
-    let shown = command::output("ip", &["-n", &switch, "-o", "link", "show", &port]);
+    let shown = exec::output("ip", &["-n", &switch, "-o", "link", "show", &port]);
     shown.is_ok_and(|o| {
         o.text.split(['<', '>']).nth(1).is_some_and(|flags| flags.split(',').any(|f| f == "UP"))
     })
@@ -77,7 +77,7 @@ pub(crate) fn forget(host: &Host) -> Result<()> {
             case $l in lo|eth0) ;; *) ip link del $l;; esac
         done
         ip link set eth0 down; ip addr flush dev eth0; ip route flush table main; true";
-    command::run("nsenter", &[&format!("--net=/run/netns/{}", host.namespace), "sh", "-c", script])?;
+    exec::run("nsenter", &[&format!("--net=/run/netns/{}", host.namespace), "sh", "-c", script])?;
     configure(host)
 }
 
@@ -102,14 +102,14 @@ fn partition_rules(hosts: &[Host]) -> String {
 
 fn rules(layout: &Layout, text: &str) -> Result<()> {
     let switch = format!("--net=/run/netns/{}", layout.namespace(SWITCH));
-    command::feed("nsenter", &[switch.as_str(), "nft", "-f", "-"], text)?;
+    exec::feed("nsenter", &[switch.as_str(), "nft", "-f", "-"], text)?;
     Ok(())
 }
 
 /// Whether a partition is in force.
 pub(crate) fn partitioned(layout: &Layout) -> bool {
     let switch = format!("--net=/run/netns/{}", layout.namespace(SWITCH));
-    command::output("nsenter", &[switch.as_str(), "nft", "list", "table", "bridge", "faults"])
+    exec::output("nsenter", &[switch.as_str(), "nft", "list", "table", "bridge", "faults"])
         .is_ok_and(|o| o.success)
 }
 
@@ -120,7 +120,7 @@ fn ensure_namespace(name: &str) -> Result<bool> {
     }
     // What a crash left: a file that is no namespace.
     let _ = std::fs::remove_file(namespace::file(name));
-    command::run("ip", &["netns", "add", name])?;
+    exec::run("ip", &["netns", "add", name])?;
     Ok(true)
 }
 
@@ -132,14 +132,14 @@ pub(crate) fn remove(layout: &Layout) -> Result<()> {
         let name = entry.file_name().to_string_lossy().into_owned();
         // `default-x` must not take down the hosts of `default`: a host's name has no dash.
         if name.strip_prefix(&prefix).is_some_and(|host| !host.contains('-')) {
-            command::run("ip", &["netns", "del", &name])?;
+            exec::run("ip", &["netns", "del", &name])?;
         }
     }
     Ok(())
 }
 
 fn batch(namespace: &str, commands: &str) -> Result<()> {
-    command::feed("ip", &["-n", namespace, "-batch", "-"], commands)?;
+    exec::feed("ip", &["-n", namespace, "-batch", "-"], commands)?;
     Ok(())
 }
 

@@ -12,7 +12,7 @@ use std::path::{Path, PathBuf};
 
 use nix::mount::{MntFlags, umount2};
 
-use crate::command::run;
+use crate::exec::run;
 use crate::members::Members;
 use crate::{Error, Result};
 

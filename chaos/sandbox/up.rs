@@ -13,8 +13,8 @@ use nix::sys::statvfs::statvfs;
 use super::{Sandbox, on_each, read_spec};
 use crate::layout::Layout;
 use crate::{
-    Error, Host, Result, Role, Spec, State, Steps, api, command, component, containerd, faults, haproxy,
-    images, mounts, network, process,
+    Error, Host, Result, Role, Spec, State, Steps, api, component, containerd, exec, faults, haproxy, images,
+    mounts, network, process,
 };
 
 /// How long each part of the cluster may take to become ready, at worst.
@@ -131,7 +131,7 @@ impl Sandbox {
         let shared = text(&self.layout.shared());
         let mut all = vec!["admin", words[0], "--shared", &shared];
         all.extend(&words[1..]);
-        command::run(&text(&self.layout.spec.binary), &all)?;
+        exec::run(&text(&self.layout.spec.binary), &all)?;
         Ok(())
     }
 
@@ -189,7 +189,7 @@ impl Sandbox {
 
     fn apply_addons(&self) -> Result<()> {
         let shared = text(&self.layout.shared());
-        let token = command::run(&text(&self.layout.spec.binary), &["admin", "token", "--shared", &shared])?;
+        let token = exec::run(&text(&self.layout.spec.binary), &["admin", "token", "--shared", &shared])?;
         self.kubectl_feed(&["apply", "-f", "-"], &token)?;
         let addon = |name: &str| text(&self.root.join("deploy/addons").join(name));
         // The StorageClass is made with the cluster: whoever deletes or changes it means it.
@@ -224,7 +224,7 @@ impl Sandbox {
         let kubeconfig = text(&self.kubeconfig());
         let mut all = vec!["--kubeconfig", &kubeconfig];
         all.extend(words);
-        Ok(command::feed("kubectl", &all, input)?)
+        Ok(exec::feed("kubectl", &all, input)?)
     }
 
     /// Where to look when a component does not become ready.

@@ -13,14 +13,19 @@ use tokio::task::block_in_place;
 use tokio_util::sync::CancellationToken;
 
 use crate::{
-    Error, Result, balancer, certs, checks,
-    cluster_api::{self, connect, endpoint, nobody},
-    cluster_info::{ClusterInfo, name_masters},
-    command,
-    components::{Master, Role, nameless},
-    firewall,
-    group::Group,
-    setup::Setup,
+    Error, Result,
+    cluster::{
+        api::{self, connect, endpoint, nobody},
+        info::{ClusterInfo, name_masters},
+        store_members::Group,
+    },
+    commands::certs,
+    config::{
+        balancer,
+        components::{Master, Role, nameless},
+        setup::Setup,
+    },
+    machine::{exec, firewall, preflight},
     status,
 };
 
@@ -115,7 +120,7 @@ async fn follow_members(setup: &mut Setup) -> Result<()> {
     block_in_place(|| {
         balancer::configure(&next)?;
         if next.cluster.virtual_address.is_some() {
-            command::run("systemctl", &["reload", balancer::HAPROXY])?;
+            exec::run("systemctl", &["reload", balancer::HAPROXY])?;
         }
         next.write()
     })?;
@@ -134,7 +139,7 @@ async fn tell_workers(setup: &Setup) -> Result<()> {
 /// Takes over which masters the cluster names now. One that names none has a balancer, or does not do so yet.
 async fn worker(setup: &mut Setup) -> Result<()> {
     let config = setup.host.places.config.clone();
-    let info = ClusterInfo::get(&nobody(cluster_api::config(&config.join("kubelet.conf")).await?)?).await?;
+    let info = ClusterInfo::get(&nobody(api::config(&config.join("kubelet.conf")).await?)?).await?;
     let masters = nameless(&info.masters);
     if masters.is_empty() {
         return Ok(());
@@ -143,7 +148,7 @@ async fn worker(setup: &mut Setup) -> Result<()> {
         let next = changed(setup, masters);
         block_in_place(|| {
             if setup.cluster.masters.is_empty() {
-                checks::balancer(Role::Worker)?;
+                preflight::balancer(Role::Worker)?;
             }
             next.start().inspect_err(|_| drop(setup.write()))
         })?;
@@ -171,7 +176,7 @@ fn lead_to_balancer(config: &Path, unit: &str) -> Result<()> {
         }
     }
     // Pods go on meanwhile. This process is part of the unit.
-    let restart = || command::run("systemctl", &["restart", "--no-block", unit]).map(drop);
+    let restart = || exec::run("systemctl", &["restart", "--no-block", unit]).map(drop);
     if is_new { restart() } else { Ok(()) }
 }
 

@@ -3,45 +3,14 @@
 //! Keeps true: everything can be refused with the reason before anything is changed; what is done on a host is done by
 //! systemd, containerd and the components themselves, so that nothing of it needs this program to go on.
 
-pub mod command;
-pub mod images;
-
-mod address;
 mod agent;
-mod backup;
-mod balancer;
-mod certificates;
-mod certs;
-mod checks;
-mod cluster_api;
-mod cluster_info;
-mod components;
-mod consent;
+mod cluster;
+mod commands;
+mod config;
 mod error;
-mod files;
-mod firewall;
-mod former;
-mod group;
-mod health;
-mod init;
-mod join;
-mod kernel;
-mod leave;
-mod master;
-mod recover;
-mod remove;
-mod reset;
-mod rolling;
-mod rotate;
-mod runtime;
-mod setup;
-mod skew;
+mod machine;
 mod status;
 mod steps;
-mod token;
-mod upgrade;
-mod user;
-mod vacancy;
 
 use std::{path::PathBuf, time::Duration};
 
@@ -49,27 +18,36 @@ use clap::Subcommand;
 use tokio::runtime::Handle;
 use tokio_util::sync::CancellationToken;
 
+use crate::{
+    cluster::{api, ca_transfer},
+    commands::{
+        backup, certs, init, join, kubeconfig, leave, recover, remove, reset, rotate_ca, token, upgrade,
+    },
+    config::setup,
+};
+
 pub use agent::agent;
-pub use backup::{BackupFlags, RestoreFlags};
-pub use balancer::{Balancer, Pace};
-pub use components::{
+pub use cluster::rolling::Ssh;
+pub use commands::backup::{BackupFlags, RestoreFlags};
+pub use commands::init::InitFlags;
+pub use commands::join::JoinFlags;
+pub use commands::kubeconfig::KubeconfigFlags;
+pub use commands::leave::LeaveFlags;
+pub use commands::recover::RecoverFlags;
+pub use commands::reset::ResetFlags;
+pub use commands::rotate_ca::RotateFlags;
+pub use commands::upgrade::UpgradeFlags;
+pub use config::balancer::{Balancer, Pace};
+pub use config::components::{
     API_PORT, COMPONENTS, Cluster, Component, Host, Master, Places, Role, SharedMachine, kubelet_config,
     together,
 };
-pub use consent::Consent;
 pub use error::{Error, Result};
-pub use files::create_private;
-pub use init::InitFlags;
-pub use join::JoinFlags;
-pub use leave::LeaveFlags;
-pub use recover::RecoverFlags;
-pub use reset::ResetFlags;
-pub use rolling::Ssh;
-pub use rotate::RotateFlags;
+pub use machine::consent::Consent;
+pub use machine::files::create_private;
+pub use machine::{exec, images};
 pub use status::{Output, StatusFlags};
 pub use steps::{Say, Steps, print};
-pub use upgrade::UpgradeFlags;
-pub use user::KubeconfigFlags;
 
 /// What is typed on a host.
 #[derive(Subcommand, Clone, Debug)]
@@ -190,21 +168,21 @@ fn perform(command: Command, handle: &Handle) -> Result<String> {
         Command::Recover(flags) => recover::recover(&flags, &steps, handle),
         Command::Certs { what: Some(CertsCommand::Renew), .. } => certs::renew_all(),
         Command::Certs { what: Some(CertsCommand::RotateCa(flags)), .. } => {
-            rotate::rotate(&flags, &steps, handle)
+            rotate_ca::rotate(&flags, &steps, handle)
         }
-        Command::Certs { what: Some(CertsCommand::Take), .. } => rotate::take(&steps, handle),
+        Command::Certs { what: Some(CertsCommand::Take), .. } => rotate_ca::take(&steps, handle),
         Command::Certs { what: None, output } => certs::list(output),
-        Command::Kubeconfig(flags) => user::kubeconfig(&flags),
+        Command::Kubeconfig(flags) => kubeconfig::kubeconfig(&flags),
         Command::Run => Err(setup::run()),
         Command::Token { what, kubeconfig } => handle.block_on(async {
-            let client = cluster_api::connect(&kubeconfig).await?;
+            let client = api::connect(&kubeconfig).await?;
             match what {
                 TokenCommand::Create { ttl, master } => {
                     let invitation = token::create(&client, ttl).await?;
-                    let key = if master { Some(certificates::Key::random()?) } else { None };
+                    let key = if master { Some(ca_transfer::Key::random()?) } else { None };
                     if let Some(key) = &key {
                         let pki = Places::standard().config.join("pki");
-                        certificates::publish(&client, &pki, key, invitation.secret.clone()).await?;
+                        ca_transfer::publish(&client, &pki, key, invitation.secret.clone()).await?;
                     }
                     Ok(format!("{}\n", invitation.command(key.as_ref())))
                 }

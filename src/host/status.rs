@@ -11,7 +11,10 @@ use jiff::Timestamp;
 use serde::Serialize;
 use tokio::runtime::Handle;
 
-use crate::{Error, Result, components::Role, setup::Setup};
+use crate::{
+    Error, Result,
+    config::{components::Role, setup::Setup},
+};
 
 mod doctor;
 mod history;

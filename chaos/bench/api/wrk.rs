@@ -54,7 +54,7 @@ impl Wrk {
             &format!("--script={}", self.script.display()),
             &self.url,
         ];
-        let report = host::command::run("wrk", &words)?;
+        let report = host::exec::run("wrk", &words)?;
         answered(&report).ok_or_else(|| Error::Failed {
             command: format!("wrk for the row {}", row.name),
             status: "not every request succeeded".into(),

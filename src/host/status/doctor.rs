@@ -9,7 +9,7 @@ use super::{
     history::Finding,
     report::{HostReport, Report, days},
 };
-use crate::components::Role;
+use crate::config::components::Role;
 
 /// Certificates are renewed 90 days before their end: with less than this left, that has failed for long.
 const DAYS_LEFT: i64 = 60;

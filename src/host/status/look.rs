@@ -16,10 +16,14 @@ use tokio_rustls::TlsConnector;
 use super::report::{HostReport, Leader, Report};
 use crate::{
     Result,
-    cluster_api::{connect, directly, is_serving},
-    components::{API_PORT, Master, Role, url},
-    group::{self, Group},
-    setup::Setup,
+    cluster::{
+        api::{connect, directly, is_serving},
+        store_members::{self, Group},
+    },
+    config::{
+        components::{API_PORT, Master, Role, url},
+        setup::Setup,
+    },
 };
 
 /// What has not answered by then counts as silent.
@@ -32,7 +36,7 @@ pub(crate) async fn look(setup: &Setup) -> Report {
     let pki = setup.host.places.config.join("pki");
     let members = async { Group::reach(&pki, &[setup.host.address]).await?.members().await };
     let known = match timeout(ANSWER, members).await {
-        Ok(Ok(members)) => group::named(&members),
+        Ok(Ok(members)) => store_members::named(&members),
         // Without a majority the store does not say who they are: this host's agent has written them down.
         _ => setup.cluster.masters.clone(),
     };

@@ -4,7 +4,7 @@ use jiff::Timestamp;
 use serde::Serialize;
 
 use super::history::{Finding, History};
-use crate::components::Role;
+use crate::config::components::Role;
 
 /// How a cluster is.
 #[derive(Clone, Debug, Default, Serialize)]

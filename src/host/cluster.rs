@@ -1,0 +1,10 @@
+//! The cluster as seen from a host: its API, the members of its store, and the other hosts.
+
+pub(crate) mod api;
+pub(crate) mod ca_transfer;
+pub(crate) mod conflicts;
+pub(crate) mod health;
+pub(crate) mod info;
+pub(crate) mod rolling;
+pub(crate) mod skew;
+pub(crate) mod store_members;

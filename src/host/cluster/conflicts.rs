@@ -1,0 +1,196 @@
+//! Whether the name and the address of a host that joins are free.
+//!
+//! Keeps true: a host's own stale Node or master entry does not block its rejoin; names and addresses that an earlier
+//! release does not publish count as free.
+
+use std::{fs, net::IpAddr, path::Path, time::Duration};
+
+use k8s_openapi::api::core::v1::{Node, NodeCondition, NodeSystemInfo};
+use kube::{Api, Client, ResourceExt, api::ListParams};
+use tokio::time::Instant;
+
+use crate::{
+    Error, Result,
+    cluster::info::ClusterInfo,
+    config::{
+        components::{Role, nameless},
+        former,
+    },
+    steps::Say,
+};
+
+/// How long the cluster may take to notice a reset: a node stays Ready for 50 s, a master in cluster-info for 10.
+const LAG: Duration = Duration::from_secs(75);
+const PAUSE: Duration = Duration::from_secs(1);
+
+/// A host that asks to join.
+pub(crate) struct Newcomer<'a> {
+    pub(crate) role: Role,
+    pub(crate) name: &'a str,
+    pub(crate) address: IpAddr,
+}
+
+/// A name or an address that the cluster shows as another host's.
+struct Taken {
+    /// The error message, with the remedy.
+    why: String,
+    /// Whether the entry may be this host's own from before its reset; such an entry expires.
+    may_be_own: bool,
+}
+
+/// Refuses a name or an address that is taken. `client` has the bootstrap token, `nobody` no credentials.
+pub(crate) async fn check(new: &Newcomer<'_>, client: &Client, nobody: &Client, say: &mut Say) -> Result<()> {
+    let (begun, machine, was_master) = (Instant::now(), this_machine(), Path::new(former::FILE).exists());
+    loop {
+        let taken = match taken_by_master(new, &ClusterInfo::get(nobody).await?) {
+            Some(why) => Some(Taken { why, may_be_own: was_master }),
+            None => nodes(client, new.name).await?.iter().find_map(|node| taken_by_node(new, &machine, node)),
+        };
+        let Some(Taken { why, may_be_own }) = taken else { return Ok(()) };
+        if !may_be_own || begun.elapsed() > LAG {
+            return Err(Error::Refused(why));
+        }
+        say.waiting(
+            "its name or address is in use: if by this host before its reset, that ends within a minute",
+        );
+        tokio::time::sleep(PAUSE).await;
+    }
+}
+
+/// All nodes, or only the one of this name where the token may not list them.
+async fn nodes(client: &Client, name: &str) -> Result<Vec<Node>> {
+    let api: Api<Node> = Api::all(client.clone());
+    let found = match api.list(&ListParams::default()).await {
+        Err(kube::Error::Api(status)) if status.code == 403 => api.get_opt(name).await.map(Vec::from_iter),
+        listed => listed.map(|list| list.items),
+    };
+    found.map_err(Error::api("ask for the cluster's nodes"))
+}
+
+fn taken_by_master(new: &Newcomer<'_>, info: &ClusterInfo) -> Option<String> {
+    let Newcomer { role, name, address } = *new;
+    if info.virtual_address == Some(address) {
+        return Some(format!("{address} is the cluster's endpoint: give this host another with --address"));
+    }
+    // The store's members tell a master whether its name and address are taken.
+    if role == Role::Master {
+        return None;
+    }
+    if info.names.iter().any(|master| master == name) {
+        return Some(format!(
+            "the cluster has a master {name} already: give this host another name with --name, or type trireme remove \
+             {name} on a master if that one is lost"
+        ));
+    }
+    let unnamed = nameless(&info.masters);
+    let master = &info.members.iter().chain(&unnamed).find(|master| master.address == address)?.name;
+    Some(format!(
+        "the address {address} is taken by the master {master}: give this host another, with --address if it has one, or \
+         type trireme remove on a master if that one is lost"
+    ))
+}
+
+fn taken_by_node(new: &Newcomer<'_>, machine: &NodeSystemInfo, node: &Node) -> Option<Taken> {
+    let (status, name, address) = (node.status.as_ref()?, node.name_any(), new.address);
+    // The same machine ID with another boot ID means this host after a reboot, or a clone of its disk.
+    let alike = status.node_info.as_ref().filter(|info| info.machine_id == machine.machine_id);
+    if !is_ready(node) || alike.is_some_and(|info| info.boot_id == machine.boot_id) {
+        return None;
+    }
+    let why = if name == new.name {
+        format!("the cluster has a node {name}, and it is Ready: give this one another name with --name")
+    } else if status.addresses.iter().flatten().any(|one| one.address.parse() == Ok(address)) {
+        format!(
+            "the address {address} is taken by the node {name}, which is Ready: give this host another, with --address if \
+             it has one"
+        )
+    } else {
+        return None;
+    };
+    let why = format!("{why}, or type kubectl delete node {name} if that was this host");
+    Some(Taken { why, may_be_own: alike.is_some() })
+}
+
+/// This machine's IDs, as its kubelet reports them.
+fn this_machine() -> NodeSystemInfo {
+    let read = |file| fs::read_to_string(file).unwrap_or_default().trim().to_owned();
+    NodeSystemInfo {
+        machine_id: read("/etc/machine-id"),
+        boot_id: read("/proc/sys/kernel/random/boot_id"),
+        ..NodeSystemInfo::default()
+    }
+}
+
+/// The node's conditions that are true.
+pub(crate) fn conditions(node: &Node) -> impl Iterator<Item = &NodeCondition> {
+    let all = node.status.iter().flat_map(|status| status.conditions.iter().flatten());
+    all.filter(|condition| condition.status == "True")
+}
+
+pub(crate) fn is_ready(node: &Node) -> bool {
+    conditions(node).any(|condition| condition.type_ == "Ready")
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+    use crate::config::components::{Cluster, Master};
+
+    #[track_caller]
+    fn expect(found: Option<String>, text: Option<&str>) {
+        match (&found, text) {
+            (Some(found), Some(text)) => assert!(found.contains(text), "{found}"),
+            _ => assert_eq!(found.as_deref(), text),
+        }
+    }
+
+    #[test]
+    fn a_masters_name_and_address_are_taken() {
+        let masters = vec![Master { name: "m1".into(), address: [10, 0, 0, 1].into() }];
+        let cluster =
+            Cluster { masters, virtual_address: Some([10, 0, 0, 100].into()), ..Cluster::default() };
+        let info = ClusterInfo::new("https://10.0.0.100:6443", "authority", &cluster);
+        let taken = |info: &ClusterInfo, role, name, last: u8| {
+            taken_by_master(&Newcomer { role, name, address: [10, 0, 0, last].into() }, info)
+        };
+        expect(taken(&info, Role::Worker, "w1", 2), None);
+        expect(taken(&info, Role::Worker, "m1", 2), Some("has a master m1 already"));
+        expect(taken(&info, Role::Worker, "w1", 1), Some("10.0.0.1 is taken by the master m1"));
+        expect(taken(&info, Role::Master, "m2", 100), Some("is the cluster's endpoint"));
+        // A master whose join has failed half way goes on.
+        expect(taken(&info, Role::Master, "m1", 1), None);
+        // An earlier release shows addresses only where nobody balances.
+        let earlier = ClusterInfo { members: Vec::new(), ..info };
+        expect(taken(&earlier, Role::Worker, "w1", 1), None);
+        let unbalanced = ClusterInfo { masters: vec![[10, 0, 0, 1].into()], ..earlier };
+        expect(taken(&unbalanced, Role::Worker, "w1", 1), Some("is taken by the master"));
+    }
+
+    #[test]
+    fn a_ready_nodes_name_and_address_are_taken_unless_it_was_this_host() {
+        let machine = |[machine, boot]: [&str; 2]| NodeSystemInfo {
+            machine_id: machine.into(),
+            boot_id: boot.into(),
+            ..NodeSystemInfo::default()
+        };
+        let (same, rebooted, other) = (["machine", "boot"], ["machine", "later"], ["other", "later"]);
+        let taken = |ready: &str, name, last: u8, own| {
+            let status = json!({"addresses": [{"type": "InternalIP", "address": "10.0.0.1"}],
+                "conditions": [{"type": "Ready", "status": ready}], "nodeInfo": machine(same)});
+            let node = serde_json::from_value(json!({"metadata": {"name": "w1"}, "status": status})).unwrap();
+            let new = Newcomer { role: Role::Worker, name, address: [10, 0, 0, last].into() };
+            let taken = taken_by_node(&new, &machine(own), &node)?;
+            assert_eq!(taken.may_be_own, own == rebooted);
+            Some(taken.why)
+        };
+        expect(taken("True", "w2", 2, other), None);
+        expect(taken("True", "w1", 2, other), Some("has a node w1, and it is Ready"));
+        expect(taken("True", "w2", 1, other), Some("10.0.0.1 is taken by the node w1"));
+        expect(taken("True", "w2", 1, rebooted), Some("kubectl delete node w1"));
+        expect(taken("Unknown", "w1", 1, other), None);
+        expect(taken("True", "w1", 2, same), None);
+        expect(taken("True", "w2", 1, same), None);
+    }
+}

@@ -1,0 +1,161 @@
+//! Whether a host's components work after a restart.
+//!
+//! Keeps true: only what has happened since the restart counts, since a Node stays Ready for 40 s without its kubelet; no
+//! time of one host is compared with that of another.
+
+use std::{
+    path::Path,
+    time::{Duration, Instant},
+};
+
+use jiff::Timestamp;
+use k8s_openapi::api::coordination::v1::Lease;
+use kube::Api;
+
+use crate::{
+    Error, Result,
+    cluster::api::{connect, wait},
+    machine::exec,
+    steps::Say,
+};
+
+/// How long a process has to last: components that fail at their start end it sooner.
+const STEADY: Duration = Duration::from_secs(3);
+/// After so many restarts by systemd, waiting does not help.
+const RESTARTS: u32 = 10;
+/// How long the API may take to show a Lease.
+const ANSWER: Duration = Duration::from_secs(5);
+
+/// Success, or the reason to go on waiting.
+type Verdict = std::result::Result<(), String>;
+
+/// A node's Lease, followed from the first look on.
+#[derive(Default)]
+pub(crate) struct Heartbeat {
+    first: Option<Timestamp>,
+}
+
+impl Heartbeat {
+    /// Whether the kubelet has renewed it since the first look.
+    pub(crate) async fn check(&mut self, kubeconfig: &Path, node: &str) -> Verdict {
+        let asked = async {
+            let leases: Api<Lease> = Api::namespaced(connect(kubeconfig).await?, "kube-node-lease");
+            leases.get_opt(node).await.map_err(Error::api(format!("read the Lease of {node}")))
+        };
+        let answer = tokio::time::timeout(ANSWER, asked).await.map_err(|_| "the API does not answer")?;
+        let lease = answer.map_err(|error| error.whole())?;
+        match self.has_moved(lease.and_then(|lease| lease.spec?.renew_time).map(|time| time.0)) {
+            true => Ok(()),
+            false => Err(format!("the kubelet of {node} has not renewed its Lease since the restart")),
+        }
+    }
+
+    fn has_moved(&mut self, renewed: Option<Timestamp>) -> bool {
+        renewed.is_some_and(|time| *self.first.get_or_insert(time) != time)
+    }
+}
+
+/// A unit, as systemd shows it.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+struct State {
+    /// Its main process; 0 while there is none.
+    process: u32,
+    restarts: u32,
+}
+
+impl State {
+    fn of(unit: &str) -> Result<Self> {
+        Ok(Self::parse(&exec::run("systemctl", &["show", "--property=MainPID,NRestarts", unit])?))
+    }
+
+    fn parse(shown: &str) -> Self {
+        let number = |key: &str| shown.lines().find_map(|line| line.strip_prefix(key)?.parse().ok());
+        Self { process: number("MainPID=").unwrap_or(0), restarts: number("NRestarts=").unwrap_or(0) }
+    }
+}
+
+/// A unit, followed since its restart.
+struct Watch {
+    first: State,
+    last: State,
+    /// When `last` was first seen.
+    since: Instant,
+}
+
+impl Watch {
+    fn new(state: State, now: Instant) -> Self {
+        Self { first: state, last: state, since: now }
+    }
+
+    /// Whether one process has lasted.
+    fn is_steady(&mut self, state: State, now: Instant) -> bool {
+        if state != self.last {
+            (self.last, self.since) = (state, now);
+        }
+        state.process != 0 && now.duration_since(self.since) >= STEADY
+    }
+
+    fn is_hopeless(&self) -> bool {
+        self.last.restarts.saturating_sub(self.first.restarts) >= RESTARTS
+    }
+}
+
+/// Waits until a unit that was just restarted `works`, in a process that has lasted.
+pub(crate) async fn settled(
+    unit: &str,
+    say: &mut Say,
+    mut works: impl AsyncFnMut() -> Verdict,
+) -> Result<()> {
+    let hint = format!("journalctl -u {} says more", unit.trim_end_matches(".service"));
+    let mut watch = Watch::new(State::of(unit)?, Instant::now());
+    let look = async || {
+        let verdict = works().await;
+        let is_steady = watch.is_steady(State::of(unit).map_err(|error| error.whole())?, Instant::now());
+        match is_steady {
+            _ if watch.is_hopeless() => Ok(false),
+            true => verdict.map(|()| true),
+            false => Err(format!("{unit} has not run for {} s yet", STEADY.as_secs())),
+        }
+    };
+    match wait(&format!("a working {unit}"), &hint, say, look).await? {
+        true => Ok(()),
+        false => Err(Error::Refused(format!("{unit} has ended {RESTARTS} times since its restart: {hint}"))),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_new_renewal_counts_whatever_its_clock() {
+        let check = |renewals: &[Option<i64>], expect: &[bool]| {
+            let mut heartbeat = Heartbeat::default();
+            let times = renewals.iter().map(|second| second.map(|at| Timestamp::from_second(at).unwrap()));
+            let found: Vec<bool> = times.map(|time| heartbeat.has_moved(time)).collect();
+            assert_eq!(found, expect, "{renewals:?}");
+        };
+        check(&[Some(100), Some(100), Some(100)], &[false, false, false]);
+        check(&[Some(100), Some(110), Some(110)], &[false, true, true]);
+        check(&[Some(100), Some(5)], &[false, true]);
+        check(&[None, Some(100), None, Some(110)], &[false, false, false, true]);
+    }
+
+    #[test]
+    fn a_unit_that_ends_again_and_again_is_never_steady() {
+        let start = Instant::now();
+        let state =
+            |process: u32, restarts: u32| State::parse(&format!("MainPID={process}\nNRestarts={restarts}\n"));
+        let mut watch = Watch::new(state(7, 20), start);
+        let mut at = |second, state| {
+            (watch.is_steady(state, start + Duration::from_secs(second)), watch.is_hopeless())
+        };
+        assert_eq!(at(2, state(7, 20)), (false, false));
+        assert_eq!(at(3, state(7, 20)), (true, false));
+        assert_eq!(at(4, state(0, 20)), (false, false));
+        assert_eq!(at(9, state(0, 20)), (false, false), "it has no process");
+        assert_eq!(at(10, state(8, 21)), (false, false));
+        assert_eq!(at(13, state(8, 21)), (true, false));
+        assert_eq!(at(30, state(9, 30)), (false, true));
+    }
+}

@@ -1,0 +1,174 @@
+//! `kube-public/cluster-info`: what everybody may read of a cluster, so that a host without any trust finds it.
+//!
+//! Keeps true: in a cluster without a balancer it names all masters, those included that are away: workers follow it.
+
+use std::net::{IpAddr, SocketAddr};
+
+use admin::Kubeconfig;
+use k8s_openapi::api::core::v1::ConfigMap;
+use kube::{
+    Api, Client,
+    api::{Patch, PatchParams},
+};
+use serde_json::json;
+
+use crate::{
+    Error, Result,
+    config::components::{API_PORT, Cluster, Master, is_unbalanced},
+};
+
+const NAME: &str = "cluster-info";
+/// The namespace that everybody may read from.
+const NAMESPACE: &str = "kube-public";
+
+/// Keys beside kubeadm's `kubeconfig`; the values are empty where a cluster has no such thing.
+const VIRTUAL_ADDRESS: &str = "virtualAddress";
+const MASTERS: &str = "masters";
+const NAMES: &str = "masterNames";
+const MEMBERS: &str = "masterAddresses";
+
+/// How a cluster presents itself.
+#[derive(Clone, Debug, Eq, PartialEq)]
+pub(crate) struct ClusterInfo {
+    pub(crate) endpoint: String,
+    /// The certificate of its authority.
+    pub(crate) authority: String,
+    /// The endpoint's address, if the masters carry it.
+    pub(crate) virtual_address: Option<IpAddr>,
+    /// The masters, if nobody balances over them: each host has to do that by itself.
+    pub(crate) masters: Vec<IpAddr>,
+    /// The names of all masters, which no worker may have. Their certificates show them to everybody, too.
+    pub(crate) names: Vec<String>,
+    /// Names and addresses of all masters; their certificates show both anyway. Empty in earlier releases.
+    pub(crate) members: Vec<Master>,
+}
+
+impl ClusterInfo {
+    /// What a master knows.
+    pub(crate) fn new(endpoint: &str, authority: &str, cluster: &Cluster) -> Self {
+        let masters = match is_unbalanced(endpoint, &cluster.masters) {
+            true => cluster.masters.iter().map(|master| master.address).collect(),
+            false => Vec::new(),
+        };
+        let (endpoint, authority) = (endpoint.to_owned(), authority.to_owned());
+        let names = cluster.masters.iter().map(|master| master.name.clone()).collect();
+        let members = cluster.masters.clone();
+        Self { endpoint, authority, virtual_address: cluster.virtual_address, masters, names, members }
+    }
+
+    /// Reads it through a client that has no name: only `system:anonymous` may, as with kubeadm, and administrators.
+    pub(crate) async fn get(client: &Client) -> Result<Self> {
+        let found = api(client).get(NAME).await.map_err(Error::api("read kube-public/cluster-info"))?;
+        Self::parse(&found).ok_or_else(|| {
+            Error::Refused(
+                "the ConfigMap kube-public/cluster-info names no cluster: trireme init makes it".into(),
+            )
+        })
+    }
+
+    fn parse(info: &ConfigMap) -> Option<Self> {
+        let data = info.data.as_ref()?;
+        let (endpoint, authority) = Kubeconfig::parse_cluster(data.get("kubeconfig")?)?;
+        let list = |key: &str| data.get(key).into_iter().flat_map(|text| text.split_terminator(','));
+        // A master of an earlier release updates the names only.
+        let member = |text: &str| {
+            let (name, address) =
+                text.split_once('=').filter(|(name, _)| list(NAMES).any(|one| one == *name))?;
+            Some(Master { name: name.to_owned(), address: address.parse().ok()? })
+        };
+        Some(Self {
+            endpoint,
+            authority,
+            virtual_address: data.get(VIRTUAL_ADDRESS).and_then(|text| text.parse().ok()),
+            masters: list(MASTERS).filter_map(|text| text.parse().ok()).collect(),
+            names: list(NAMES).map(str::to_owned).collect(),
+            members: list(MEMBERS).filter_map(member).collect(),
+        })
+    }
+
+    /// The ConfigMap.
+    pub(crate) fn manifest(&self) -> String {
+        let metadata = json!({"name": NAME, "namespace": NAMESPACE});
+        let data = json!({
+            "kubeconfig": Kubeconfig::cluster(&self.endpoint, &self.authority),
+            VIRTUAL_ADDRESS: self.virtual_address.map(|address| address.to_string()).unwrap_or_default(),
+            MASTERS: joined(&self.masters),
+            NAMES: self.names.join(","),
+            MEMBERS: pairs(&self.members),
+        });
+        json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": metadata, "data": data}).to_string()
+    }
+
+    /// What is typed after `trireme join`.
+    pub(crate) fn addresses(&self) -> String {
+        let typed = |address: &IpAddr| SocketAddr::new(*address, API_PORT).to_string();
+        match self.masters.as_slice() {
+            [] => self.endpoint.trim_start_matches("https://").to_owned(),
+            masters => masters.iter().map(typed).collect::<Vec<_>>().join(","),
+        }
+    }
+}
+
+/// Changes which masters are named, where others are. The rest stays: a rotation of authorities may be writing it.
+pub(crate) async fn name_masters(client: &Client, endpoint: &str, cluster: &Cluster) -> Result<()> {
+    let old = ClusterInfo::get(client).await?;
+    let new = ClusterInfo::new(endpoint, &old.authority, cluster);
+    let mut data = json!({NAMES: new.names.join(","), MEMBERS: pairs(&new.members)});
+    // A master that takes the cluster for a balanced one leaves the addresses to those that know better.
+    let has_moved = !new.masters.is_empty() && new.masters != old.masters;
+    if has_moved {
+        data[MASTERS] = joined(&new.masters).into();
+    } else if new.names == old.names && new.members == old.members {
+        return Ok(());
+    }
+    let patch = Patch::Merge(json!({"data": data}));
+    let named = api(client).patch(NAME, &PatchParams::default(), &patch).await;
+    named.map(drop).map_err(Error::api("name the masters in kube-public/cluster-info"))
+}
+
+fn api(client: &Client) -> Api<ConfigMap> {
+    Api::namespaced(client.clone(), NAMESPACE)
+}
+
+fn joined(addresses: &[IpAddr]) -> String {
+    addresses.iter().map(ToString::to_string).collect::<Vec<_>>().join(",")
+}
+
+fn pairs(masters: &[Master]) -> String {
+    masters.iter().map(|master| format!("{}={}", master.name, master.address)).collect::<Vec<_>>().join(",")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn masters_are_named_where_nobody_balances() {
+        let check = |endpoint: &str, masters: &[&str], expect: &str| {
+            let master = |address: &&str| Master { name: "m".into(), address: address.parse().unwrap() };
+            let cluster = Cluster { masters: masters.iter().map(master).collect(), ..Cluster::default() };
+            let info = ClusterInfo::new(endpoint, "authority", &cluster);
+            assert_eq!(info.addresses(), expect, "{endpoint}");
+            let read = ClusterInfo::parse(&serde_json::from_str(&info.manifest()).unwrap());
+            assert_eq!(read, Some(info), "{endpoint}");
+        };
+        let masters = ["10.0.0.1", "10.0.0.2"];
+        check("https://10.0.0.1:6443", &masters[..1], "10.0.0.1:6443");
+        check("https://10.0.0.2:6443", &masters, "10.0.0.1:6443,10.0.0.2:6443");
+        check("https://10.0.0.1:443", &masters, "10.0.0.1:443");
+        check("https://k8s.example.com:6443", &masters, "k8s.example.com:6443");
+        check("https://[fd00::1]:6443", &["fd00::1", "fd00::2"], "[fd00::1]:6443,[fd00::2]:6443");
+    }
+
+    #[test]
+    fn an_earlier_version_names_no_masters() {
+        let kubeconfig = Kubeconfig::cluster("https://10.0.0.1:6443", "authority");
+        let info = serde_json::from_value(json!({"metadata": {}, "data": {"kubeconfig": kubeconfig}}));
+        let info = ClusterInfo::parse(&info.unwrap()).unwrap();
+        assert_eq!((info.virtual_address, info.masters), (None, Vec::new()));
+        let data = json!({"kubeconfig": kubeconfig, NAMES: "m2", MEMBERS: "m1=10.0.0.1,m2=10.0.0.2"});
+        let info =
+            ClusterInfo::parse(&serde_json::from_value(json!({"metadata": {}, "data": data})).unwrap());
+        assert_eq!(pairs(&info.unwrap().members), "m2=10.0.0.2", "m1 has left since the way back");
+    }
+}

@@ -1,0 +1,40 @@
+//! Kubernetes' version skew policy: which releases may run in one cluster.
+
+use crate::{Error, Result, config::components::Role};
+
+/// Refuses a host of version `own` beside masters of version `masters`, if they are too far apart.
+pub(crate) fn check(role: Role, own: &str, masters: &str) -> Result<()> {
+    let (allowed, rule) = match role {
+        Role::Master => (-1..=1, "masters may differ by one minor version"),
+        Role::Worker => {
+            (-3..=0, "a worker may be up to three minor versions older than the masters, and not newer")
+        }
+    };
+    match minor(own).zip(minor(masters)) {
+        Some((own, masters)) if allowed.contains(&(own - masters)) => Ok(()),
+        _ => Err(Error::Refused(format!(
+            "Kubernetes {own} is too far from the cluster's {masters}: {rule}. Use a release that is nearer"
+        ))),
+    }
+}
+
+fn minor(version: &str) -> Option<i32> {
+    version.strip_prefix("v1.")?.split('.').next()?.parse::<u16>().ok().map(i32::from)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn versions_too_far_apart_are_refused() {
+        let allowed = |role| -> Vec<u8> {
+            (30..40)
+                .filter(|minor| check(role, &format!("v1.{minor}.2"), "v1.35.0+trireme.1").is_ok())
+                .collect()
+        };
+        assert_eq!(allowed(Role::Master), [34, 35, 36]);
+        assert_eq!(allowed(Role::Worker), [32, 33, 34, 35]);
+        assert!(check(Role::Master, "v2.35.0", "v1.35.0").is_err());
+    }
+}

@@ -1,0 +1,15 @@
+//! The commands that an operator runs on a host, one file each.
+
+pub(crate) mod backup;
+pub(crate) mod certs;
+pub(crate) mod init;
+pub(crate) mod join;
+pub(crate) mod join_master;
+pub(crate) mod kubeconfig;
+pub(crate) mod leave;
+pub(crate) mod recover;
+pub(crate) mod remove;
+pub(crate) mod reset;
+pub(crate) mod rotate_ca;
+pub(crate) mod token;
+pub(crate) mod upgrade;

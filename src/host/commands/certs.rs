@@ -1,0 +1,119 @@
+//! `trireme certs`: when this host's certificates end, and their renewal.
+//!
+//! Keeps true: an authority stays as it is; components take new certificates up while they run.
+
+use std::{
+    fs,
+    io::ErrorKind,
+    path::{Path, PathBuf},
+};
+
+use admin::{Credential, Kubeconfig, Mode};
+use jiff::Timestamp;
+use serde::Serialize;
+
+use crate::{
+    Error, Output, Result,
+    cluster::api::endpoint,
+    commands::init,
+    config::{
+        components::{API_PORT, Places, Role, is_unbalanced, url},
+        setup::Setup,
+    },
+};
+
+/// The kubeconfig that root's kubectl uses.
+pub(crate) const ROOT: &str = "/root/.kube/config";
+
+/// A file and the end of the certificate in it.
+#[derive(Debug, Serialize)]
+struct Row {
+    file: PathBuf,
+    expires: Timestamp,
+    days: i64,
+}
+
+/// Makes the certificates and kubeconfigs of this master anew: all, or those whose end is near.
+pub(crate) fn renew(setup: &Setup, all: bool) -> Result<()> {
+    let config = &setup.host.places.config;
+    let file = config.join("admin.conf");
+    let read = || fs::read_to_string(&file).map_err(Error::file("read", &file));
+    let before = read()?;
+    let mut endpoint = endpoint(config)?;
+    if is_unbalanced(&endpoint, &setup.cluster.masters) {
+        // Earlier versions had all masters use the first one's API server.
+        endpoint = url(setup.host.address, API_PORT);
+    }
+    let host = init::described(&setup.host.name, setup.host.address, &endpoint, config);
+    admin::ensure_host(&admin::Host { renew: all, ..host })?;
+    let now = read()?;
+    if now != before && fs::read_to_string(ROOT).is_ok_and(|theirs| theirs == before) {
+        admin::write(Path::new(ROOT), &now, Mode::Secret)?;
+    }
+    Ok(())
+}
+
+/// Renews all on request.
+pub(crate) fn renew_all() -> Result<String> {
+    let setup = Setup::read()?;
+    if setup.host.role == Role::Worker {
+        return Err(Error::Refused("the kubelet of a worker renews its certificates by itself".into()));
+    }
+    renew(&setup, true)?;
+    Ok("All certificates of this master are new. Its components use them within a minute; nothing restarts.\n".into())
+}
+
+/// The certificates of this host, the one that ends first on top.
+pub(crate) fn list(output: Output) -> Result<String> {
+    let places = Places::standard();
+    let mut rows = Vec::new();
+    for folder in [&places.config, &places.kubelet.join("pki")] {
+        collect(folder, Timestamp::now(), &mut rows)?;
+    }
+    if rows.is_empty() {
+        return Err(Error::Refused(format!(
+            "{} has no certificates: this host belongs to no cluster",
+            places.config.display()
+        )));
+    }
+    rows.sort_by(|one, other| (one.expires, &one.file).cmp(&(other.expires, &other.file)));
+    if output == Output::Json {
+        return Ok(format!("{}\n", serde_json::to_string_pretty(&rows).expect("rows are plain data")));
+    }
+    let line = |row: &Row| {
+        format!("{:<56}{:<24}{}\n", row.file.display().to_string(), row.expires.to_string(), row.days)
+    };
+    Ok(format!("{:<56}{:<24}DAYS\n{}", "FILE", "EXPIRES", rows.iter().map(line).collect::<String>()))
+}
+
+fn collect(folder: &Path, now: Timestamp, rows: &mut Vec<Row>) -> Result<()> {
+    let entries = match fs::read_dir(folder) {
+        Err(error) if error.kind() == ErrorKind::NotFound => return Ok(()),
+        read => read.map_err(Error::file("read", folder))?,
+    };
+    for entry in entries {
+        let file = entry.map_err(Error::file("read", folder))?.path();
+        if file.is_dir() {
+            collect(&file, now, rows)?;
+        } else if let Some(expires) = end(&file) {
+            let days = (expires.as_second() - now.as_second()).div_euclid(24 * 3600);
+            rows.push(Row { file, expires, days });
+        }
+    }
+    Ok(())
+}
+
+/// The end of the certificate in a file, if there is one.
+fn end(file: &Path) -> Option<Timestamp> {
+    let text = match file.extension()?.to_str()? {
+        "crt" => fs::read_to_string(file).ok()?,
+        // The kubelet keeps older ones beside it.
+        "pem" if file.file_stem()?.to_str()?.ends_with("-current") => fs::read_to_string(file).ok()?,
+        "conf" => match Kubeconfig::parse(&fs::read_to_string(file).ok()?)?.credential {
+            Credential::Certificate { certificate, .. } => certificate,
+            Credential::Token(_) => return None,
+        },
+        _ => return None,
+    };
+    Timestamp::from_second(admin::end(text.as_bytes())?).ok()
+}

@@ -1,0 +1,236 @@
+//! `trireme init`: the first master of a cluster.
+//!
+//! Keeps true: nothing is changed before everything was checked. What the cluster's certificates vouch for lies in
+//! `/etc/kubernetes/pki`, where kubeadm has it.
+
+use std::{fs, net::IpAddr, path::Path, time::Duration};
+
+use admin::Role as Kind;
+use tokio::runtime::Handle;
+
+use crate::{
+    Consent, Error, Result, Steps,
+    cluster::{
+        api::{JOURNAL, apply, directly, ready},
+        ca_transfer::{self, Key},
+        info::ClusterInfo,
+    },
+    commands::{certs, token},
+    config::{
+        balancer,
+        components::{API_PORT, Cluster, Host, Master, Places, Role, host_of, url},
+        setup::Setup,
+    },
+    machine::{address, kernel, preflight},
+};
+
+/// The flags of `trireme init`.
+#[derive(clap::Args, Clone, Debug)]
+pub struct InitFlags {
+    /// The name or address at which hosts and people reach the API; it cannot change later. An address of this network that
+    /// nobody has is carried by the masters themselves, with HAProxy and keepalived; any other is that of a balancer of
+    /// yours. Without it every worker balances over the masters by itself.
+    #[arg(long, value_name = "HOST[:PORT]")]
+    pub endpoint: Option<String>,
+    /// This host's name in the cluster instead of its host name.
+    #[arg(long)]
+    pub name: Option<String>,
+    /// The address at which other hosts reach this one, instead of that of the default route.
+    #[arg(long)]
+    pub address: Option<IpAddr>,
+    /// Consent to changes of the host.
+    #[command(flatten)]
+    pub consent: Consent,
+}
+
+/// The permissions of hosts, which a release may add to.
+pub(crate) const ROLES: &str = include_str!("../../../deploy/addons/bootstrap.yaml");
+
+/// What every cluster starts with: how hosts join, DNS, and local volumes.
+const ADDONS: [&str; 3] = [
+    ROLES,
+    include_str!("../../../deploy/addons/dns.yaml"),
+    include_str!("../../../deploy/addons/storage.yaml"),
+];
+
+/// Has DNS ask the nodes' name servers for names outside the cluster.
+const FORWARD: &str = "apiVersion: v1\nkind: ConfigMap\nmetadata: {name: kube-dns, namespace: kube-system}\n\
+                       data: {forward: /etc/resolv.conf}\n";
+
+/// How long the first token lives.
+const DAY: Duration = Duration::from_secs(24 * 3600);
+
+/// Makes the master and waits until its API server is ready. Returns the lines to type on further hosts.
+pub(crate) fn init(flags: InitFlags, steps: &Steps, runtime: &Handle) -> Result<String> {
+    steps.step("checks", |say| preflight::check(Role::Master, flags.consent, say))?;
+    let (name, address) = (address::name(flags.name)?, address::address(flags.address)?);
+    let endpoint = endpoint(flags.endpoint.as_deref(), address)?;
+    let virtual_address = steps.step("the endpoint", |_| match flags.endpoint {
+        Some(_) => carried(&endpoint),
+        None => Ok(None),
+    })?;
+    let places = Places::standard();
+    let config = places.config.clone();
+    steps.step("kernel modules and settings", |_| kernel::prepare())?;
+    steps.step("certificates and kubeconfigs", |_| {
+        admin::ensure_host(&described(&name, address, &endpoint, &config))
+    })?;
+    let masters = vec![Master { name: name.clone(), address }];
+    let token = admin::Token::random().id().to_owned();
+    let cluster = Cluster { token, masters, hasty: false, joined: false, virtual_address };
+    let setup = Setup { cluster, host: Host { name, address, role: Role::Master, places } };
+    steps.step("start", |_| setup.start())?;
+    open(&setup, &endpoint, &addons(address::has_resolver()), steps, runtime)
+}
+
+/// The endpoint's address, if the masters are to carry it; then this host must have what that takes.
+pub(crate) fn carried(endpoint: &str) -> Result<Option<IpAddr>> {
+    let address = balancer::unclaimed(endpoint)?;
+    address.map_or(Ok(()), |_| preflight::balancer(Role::Master))?;
+    Ok(address)
+}
+
+/// Waits until this master serves, makes what the cluster lacks, and says how further hosts come in. The endpoint comes last:
+/// who still has a balancer to put right finds everything else done.
+pub(crate) fn open(
+    setup: &Setup,
+    endpoint: &str,
+    addons: &[String],
+    steps: &Steps,
+    runtime: &Handle,
+) -> Result<String> {
+    let config = &setup.host.places.config;
+    let (admin, authority) = (config.join("admin.conf"), config.join("pki/ca.crt"));
+    let here = url(setup.host.address, API_PORT);
+    steps.step("API server", |say| runtime.block_on(ready(&admin, &here, JOURNAL, say)))?;
+    let (invitation, key) = steps.step("cluster DNS, and how hosts join", |_| {
+        let authority = fs::read_to_string(&authority).map_err(Error::file("read", &authority))?;
+        let info = ClusterInfo::new(endpoint, &authority, &setup.cluster).manifest();
+        runtime.block_on(async {
+            let client = directly(&admin, &here).await?;
+            for manifest in addons.iter().chain([&info]) {
+                apply(&client, manifest).await?;
+            }
+            let (invitation, key) = (token::create(&client, DAY).await?, Key::random()?);
+            ca_transfer::publish(&client, &config.join("pki"), &key, invitation.secret.clone()).await?;
+            Ok::<_, Error>((invitation, key))
+        })
+    })?;
+    let hint = "see that it leads to port 6443 of this host. Everything else is done: trireme token create [--master] \
+                then prints how hosts join";
+    steps.step("API at the endpoint", |say| runtime.block_on(ready(&admin, endpoint, hint, say)))?;
+    Ok(format!(
+        "\nThe cluster serves at {endpoint}.{}\n\nWithin 24 hours, as root: add a worker\n\n  {}\n\nor a master\n\n  \
+         {}\n\nLater, trireme token create [--master] prints such a line.\n",
+        for_kubectl(&admin),
+        invitation.command(None),
+        invitation.command(Some(&key))
+    ))
+}
+
+/// A master, for its certificates.
+pub(crate) fn described(name: &str, address: IpAddr, endpoint: &str, config: &Path) -> admin::Host {
+    admin::Host {
+        dir: config.to_owned(),
+        shared: config.join("pki"),
+        role: Kind::Master,
+        name: name.to_owned(),
+        addresses: vec![address],
+        endpoint: endpoint.to_owned(),
+        sans: host_of(endpoint).into_iter().collect(),
+        service_address: IpAddr::from([10, 96, 0, 1]),
+        domain: "cluster.local".into(),
+        renew: false,
+    }
+}
+
+/// The URL of the API.
+pub(crate) fn endpoint(given: Option<&str>, address: IpAddr) -> Result<String> {
+    let plain = given.map(|text| text.trim_start_matches("https://").trim_end_matches('/').to_owned());
+    let text = plain.unwrap_or_else(|| std::net::SocketAddr::new(address, API_PORT).to_string());
+    let wrong = || Error::Refused(format!("{text:?} is no HOST or HOST:PORT, such as k8s.example.com:6443"));
+    let uri: http::Uri = format!("https://{text}").parse().map_err(|_| wrong())?;
+    let host =
+        uri.host().filter(|host| !host.is_empty() && matches!(uri.path(), "" | "/")).ok_or_else(wrong)?;
+    Ok(format!("https://{host}:{}", uri.port_u16().unwrap_or(API_PORT)))
+}
+
+/// The manifests of a new cluster. DNS reads where it forwards to at its start, so that comes first.
+fn addons(has_resolver: bool) -> Vec<String> {
+    has_resolver.then_some(FORWARD).into_iter().chain(ADDONS).map(str::to_owned).collect()
+}
+
+/// Gives root's kubectl the cluster, unless it has one.
+pub(crate) fn for_kubectl(admin: &Path) -> String {
+    let target = Path::new(certs::ROOT);
+    let copy = || {
+        target.parent().is_some_and(|folder| fs::create_dir_all(folder).is_ok())
+            && fs::copy(admin, target).is_ok()
+    };
+    let has_it = match fs::read(target) {
+        Ok(there) => fs::read(admin).is_ok_and(|ours| ours == there),
+        Err(_) => copy(),
+    };
+    match has_it {
+        true => " Root's kubectl uses it; kubectl get nodes shows workers.".into(),
+        false => format!(" For kubectl: export KUBECONFIG={}", admin.display()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::{Value, json};
+
+    use super::*;
+
+    #[test]
+    fn dns_forwards_where_the_host_has_a_name_server() {
+        let objects = |has_resolver| -> Vec<Value> {
+            let all = addons(has_resolver).join("\n---\n");
+            all.split("\n---\n").map(|text| serde_saphyr::from_str(text).unwrap()).collect()
+        };
+        let place = |objects: &[Value], kind: &str| {
+            objects.iter().position(|one| one["kind"] == kind && one["metadata"]["name"] == "kube-dns")
+        };
+        assert_eq!(place(&objects(false), "ConfigMap"), None);
+        let all = objects(true);
+        let (map, dns) = (place(&all, "ConfigMap").unwrap(), place(&all, "Deployment").unwrap());
+        assert!(map < dns, "a pod that starts before it would never forward");
+        assert_eq!(all[map]["data"], json!({"forward": "/etc/resolv.conf"}));
+        assert_eq!(all[map]["metadata"]["namespace"], all[dns]["metadata"]["namespace"]);
+        let variables = all[dns]["spec"]["template"]["spec"]["containers"][0]["env"].as_array().unwrap();
+        let forward = variables.iter().find(|one| one["name"] == "DNS_FORWARD").unwrap();
+        let source = json!({"name": "kube-dns", "key": "forward", "optional": true});
+        assert_eq!(forward["valueFrom"]["configMapKeyRef"], source);
+    }
+
+    #[test]
+    fn an_existing_balancer_is_used_and_not_replaced() {
+        let (address, config) = (IpAddr::from([10, 0, 0, 1]), tempfile::tempdir().unwrap());
+        let url = endpoint(Some("127.0.0.2:8443"), address).unwrap();
+        assert_eq!(carried(&url).unwrap(), None, "somebody has the address");
+        let master = described("m1", address, &url, config.path());
+        assert_eq!(master.sans, ["127.0.0.2"]);
+        admin::ensure_host(&master).unwrap();
+        assert_eq!(crate::cluster::api::endpoint(config.path()).unwrap(), url);
+        let cluster = Cluster { masters: vec![Master { name: "m1".into(), address }], ..Cluster::default() };
+        assert_eq!(ClusterInfo::new(&url, "authority", &cluster).addresses(), "127.0.0.2:8443");
+    }
+
+    #[test]
+    fn endpoints_as_people_type_them() {
+        let check = |given: Option<&str>, expect: Option<(&str, &str)>| {
+            let found = endpoint(given, IpAddr::from([10, 0, 0, 1])).ok();
+            let found = found.map(|url| (url.clone(), host_of(&url).unwrap()));
+            let found = found.as_ref().map(|(url, host)| (url.as_str(), host.as_str()));
+            assert_eq!(found, expect, "{given:?}");
+        };
+        check(None, Some(("https://10.0.0.1:6443", "10.0.0.1")));
+        check(Some("k8s.example.com"), Some(("https://k8s.example.com:6443", "k8s.example.com")));
+        check(Some("https://k8s.example.com:443/"), Some(("https://k8s.example.com:443", "k8s.example.com")));
+        check(Some("[fd00::1]:6443"), Some(("https://[fd00::1]:6443", "fd00::1")));
+        check(Some("a b"), None);
+        check(Some("x/y"), None);
+        check(Some(""), None);
+    }
+}

@@ -1,0 +1,127 @@
+//! `trireme join --master`: a further master.
+//!
+//! Keeps true: it counts for the store's majority only when it has what the others have. Typed again after a
+//! failure before its start, it goes on where it was.
+
+use std::net::IpAddr;
+
+use k8s_openapi::api::core::v1::Endpoints;
+use kube::{Api, Client};
+use tokio::runtime::Handle;
+
+use crate::{
+    Error, Result, Steps,
+    cluster::{
+        api::{JOURNAL, connect, ready, wait},
+        ca_transfer,
+        store_members::{self, Group},
+    },
+    commands::init,
+    config::{
+        components::{API_PORT, Cluster, Host, Master, Places, Role, url},
+        setup::Setup,
+    },
+    machine::{files, kernel},
+};
+
+/// Who this master is to be, and where the cluster is.
+pub(crate) struct Place {
+    pub(crate) name: String,
+    pub(crate) address: IpAddr,
+    pub(crate) endpoint: String,
+    pub(crate) virtual_address: Option<IpAddr>,
+    /// The masters that there are, if the endpoint is not what leads to them.
+    pub(crate) masters: Vec<IpAddr>,
+}
+
+/// Adds the master, and waits until its member votes and its API server is ready.
+pub(crate) fn join(
+    place: Place,
+    authorities: &[(&str, String)],
+    steps: &Steps,
+    handle: &Handle,
+) -> Result<String> {
+    let places = Places::standard();
+    let (config, pki) = (places.config.clone(), places.config.join("pki"));
+    let Place { name, address, endpoint, virtual_address, masters: known } = place;
+    ca_transfer::same_cluster("the token", authorities, &pki)?;
+    steps.step("kernel modules and settings", |_| kernel::prepare())?;
+    steps.step("certificates and kubeconfigs", |_| {
+        for (file, text) in authorities {
+            ca_transfer::write(&pki, file, text)?;
+        }
+        Ok::<_, Error>(admin::ensure_host(&init::described(&name, address, &endpoint, &config))?)
+    })?;
+    let placed = steps.step("a place among the store's members", |_| {
+        handle.block_on(async {
+            let known = match known.is_empty() {
+                true => masters(&connect(&config.join("admin.conf")).await?).await?,
+                false => known,
+            };
+            let mut group = Group::reach(&pki, &known).await?;
+            vacant(&group.masters().await?, &name, address)?;
+            let members = group.add(address).await?;
+            let own = |one: Master| {
+                if one.address == address { Master { name: name.clone(), address } } else { one }
+            };
+            let known = store_members::named(&members).into_iter().map(own);
+            Ok::<_, Error>((group, known.collect::<Vec<_>>()))
+        })
+    });
+    if matches!(placed, Err(Error::Refused(_))) {
+        // A host that is refused keeps no keys of the cluster.
+        files::remove_configuration(&config)?;
+    }
+    let (mut group, masters) = placed?;
+    let token = admin::Token::random().id().to_owned();
+    let cluster = Cluster { token, masters, hasty: false, joined: true, virtual_address };
+    let host = Host { name: name.clone(), address, role: Role::Master, places };
+    steps.step("start", |_| Setup { cluster, host }.start())?;
+    steps.step("its member votes", |say| {
+        handle.block_on(wait("this master's vote", JOURNAL, say, async || {
+            store_members::votes(&mut group, address).await
+        }))
+    })?;
+    steps.step("API server", |say| {
+        handle.block_on(ready(&config.join("admin.conf"), &url(address, API_PORT), JOURNAL, say))
+    })?;
+    let kubectl = init::for_kubectl(&config.join("admin.conf"));
+    Ok(format!("\n{name} is a master of the cluster at {endpoint} now.{kubectl}\n"))
+}
+
+/// Refuses a name or an address that another master has.
+fn vacant(masters: &[Master], name: &str, address: IpAddr) -> Result<()> {
+    let Some(other) = masters.iter().find(|one| (one.name == name) != (one.address == address)) else {
+        return Ok(());
+    };
+    Err(Error::Refused(format!(
+        "the cluster has a master {0} already, at {1}: give this one another --name or --address, or type trireme remove {0} \
+         on a master if that one is lost",
+        other.name, other.address
+    )))
+}
+
+/// The masters' addresses.
+async fn masters(client: &Client) -> Result<Vec<IpAddr>> {
+    let api: Api<Endpoints> = Api::namespaced(client.clone(), "default");
+    let found = api.get("kubernetes").await.map_err(Error::api("find the cluster's masters"))?;
+    let addresses =
+        found.subsets.into_iter().flatten().flat_map(|subset| subset.addresses.into_iter().flatten());
+    Ok(addresses.filter_map(|address| address.ip.parse().ok()).collect())
+}
+
+/// Takes this master out of the store's group, unless it is the last one: then the answer is `false`.
+pub(crate) fn leave(setup: &Setup, handle: &Handle) -> Result<bool> {
+    let (pki, own) = (setup.host.places.config.join("pki"), setup.host.address);
+    // Its own member may be what is wrong with it.
+    let others = setup.cluster.masters.iter().map(|master| master.address).filter(|address| *address != own);
+    let all: Vec<IpAddr> = std::iter::once(own).chain(others).collect();
+    handle.block_on(async {
+        let removed = Group::reach(&pki, &all).await?.remove(own).await;
+        // The leader may cut a removed member off before it has answered it: the others know the outcome.
+        match removed {
+            Err(error) => Group::reach(&pki, &all[1..]).await.map_err(|_| error)?.remove(own).await,
+            removed => removed,
+        }
+    })
+}

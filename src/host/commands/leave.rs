@@ -1,0 +1,140 @@
+//! `trireme leave`: a host goes without anybody missing it.
+//!
+//! Keeps true: a worker's pods run elsewhere before it stops; a master's vote is counted no more before it stops, and the
+//! last master stays.
+
+use std::time::Duration;
+
+use k8s_openapi::api::core::v1::{Node, Pod};
+use kube::{
+    Api, Client,
+    api::{EvictParams, ListParams, Patch, PatchParams},
+};
+use serde_json::json;
+use tokio::{runtime::Handle, time::Instant};
+
+use crate::{
+    Error, Result, Steps,
+    cluster::api::{connect, endpoint},
+    commands::{join_master, reset},
+    config::{
+        components::{Role, host_of, is_unbalanced},
+        setup::Setup,
+    },
+    steps::Say,
+};
+
+/// Between looks at the pods that are still there.
+const PAUSE: Duration = Duration::from_millis(500);
+
+/// The flags of `trireme leave`.
+#[derive(clap::Args, Clone, Debug)]
+pub struct LeaveFlags {
+    /// Do not ask.
+    #[arg(short, long)]
+    pub force: bool,
+    /// How long a worker's pods may take to end; disruption budgets are respected.
+    #[arg(long, value_parser = serve::flags::duration, default_value = "5m")]
+    pub timeout: Duration,
+}
+
+/// Takes the host out, and returns a text for whoever has typed the command.
+pub(crate) fn leave(flags: &LeaveFlags, steps: &Steps, handle: &Handle) -> Result<String> {
+    if !Setup::exists() {
+        return Err(Error::Refused("this host belongs to no cluster".into()));
+    }
+    let setup = Setup::read()?;
+    let (name, config) = (&setup.host.name, &setup.host.places.config);
+    reset::confirm(&setup, flags.force)?;
+    match setup.host.role {
+        Role::Worker => steps.step("its pods move", |say| {
+            handle.block_on(async {
+                let client = connect(&config.join("kubelet.conf")).await?;
+                drain(&client, name, flags.timeout, say).await
+            })
+        })?,
+        Role::Master => steps.step("leave the store's members", |_| resign(&setup, handle))?,
+    }
+    reset::remove_all(&setup, steps)?;
+    let rest = match setup.host.role {
+        Role::Worker => format!(" Remove its node object with: kubectl delete node {name}"),
+        Role::Master => String::new(),
+    };
+    Ok(format!("\n{name} has left the cluster.{rest}\n"))
+}
+
+fn resign(setup: &Setup, handle: &Handle) -> Result<()> {
+    let (own, endpoint) = (setup.host.address.to_string(), endpoint(&setup.host.places.config)?);
+    let is_here = host_of(&endpoint).is_some_and(|host| host == own);
+    if setup.cluster.masters.len() > 1 && is_here && !is_unbalanced(&endpoint, &setup.cluster.masters) {
+        return Err(Error::Refused(format!(
+            "all hosts reach the cluster at {endpoint}, which is on this master: without it they would be cut off, so it has \
+             to stay"
+        )));
+    }
+    match join_master::leave(setup, handle)? {
+        true => Ok(()),
+        false => Err(Error::Refused(
+            "this is the last master: without it there is no cluster. trireme reset ends the cluster for good, trireme \
+             backup saves it before"
+                .into(),
+        )),
+    }
+}
+
+/// Has no pod start on a node any more, and waits until those that can run elsewhere have ended.
+async fn drain(client: &Client, node: &str, limit: Duration, say: &mut Say) -> Result<()> {
+    let nodes: Api<Node> = Api::all(client.clone());
+    let cordon = Patch::Merge(json!({"spec": {"unschedulable": true}}));
+    let cordoned = nodes.patch(node, &PatchParams::default(), &cordon).await;
+    cordoned.map_err(Error::api(format!("keep new pods from {node}")))?;
+    let begun = Instant::now();
+    loop {
+        let here = ListParams::default().fields(&format!("spec.nodeName={node}"));
+        let pods = Api::<Pod>::all(client.clone()).list(&here).await.map_err(Error::api("list its pods"))?;
+        let left: Vec<&Pod> = pods.items.iter().filter(|pod| moves(pod)).collect();
+        let Some(first) = left.first() else { return Ok(()) };
+        let mut why = format!("{} is still ending", full_name(first));
+        for pod in left.iter().filter(|pod| pod.metadata.deletion_timestamp.is_none()) {
+            if let Err(refused) = evict(client, pod).await? {
+                why = format!("{}: {refused}", full_name(pod));
+            }
+        }
+        if begun.elapsed() > limit {
+            return Err(Error::Late {
+                what: format!("the end of {} pods", left.len()),
+                seconds: limit.as_secs(),
+                hint: format!("{why}. The node takes no new pods; undo that with kubectl uncordon {node}"),
+            });
+        }
+        say.waiting(&why);
+        tokio::time::sleep(PAUSE).await;
+    }
+}
+
+/// Asks for the end of a pod; a budget may refuse it for now.
+async fn evict(client: &Client, pod: &Pod) -> Result<std::result::Result<(), String>> {
+    let (Some(namespace), Some(name)) = (&pod.metadata.namespace, &pod.metadata.name) else {
+        return Ok(Ok(()));
+    };
+    let pods: Api<Pod> = Api::namespaced(client.clone(), namespace);
+    match pods.evict(name, &EvictParams::default()).await {
+        Err(kube::Error::Api(status)) if status.code == 429 => Ok(Err(status.message.clone())),
+        Err(kube::Error::Api(status)) if status.is_not_found() => Ok(Ok(())),
+        asked => asked.map(|_| Ok(())).map_err(Error::api(format!("evict {}", full_name(pod)))),
+    }
+}
+
+/// Whether a pod runs elsewhere when it has ended here: neither a DaemonSet's nor a static one, and not over yet.
+fn moves(pod: &Pod) -> bool {
+    let owned = pod.metadata.owner_references.iter().flatten().any(|owner| owner.kind == "DaemonSet");
+    let mirror =
+        pod.metadata.annotations.iter().flatten().any(|(name, _)| name == "kubernetes.io/config.mirror");
+    let phase = pod.status.as_ref().and_then(|status| status.phase.as_deref());
+    !owned && !mirror && !matches!(phase, Some("Succeeded" | "Failed"))
+}
+
+fn full_name(pod: &Pod) -> String {
+    let part = |text: &Option<String>| text.clone().unwrap_or_default();
+    format!("{}/{}", part(&pod.metadata.namespace), part(&pod.metadata.name))
+}

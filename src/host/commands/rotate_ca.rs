@@ -1,0 +1,216 @@
+//! `trireme certs rotate-ca`: replaces the certificate authorities of a running cluster.
+//!
+//! Keeps true: every host trusts the new CAs before any host uses them, and the former CAs until `--finish`. An
+//! interrupted rotation continues when the command is run again.
+
+use std::{
+    fs,
+    io::{self, Read},
+    path::Path,
+    time::Duration,
+};
+
+use admin::{Credential, Files, Kubeconfig, Mode};
+use serde::{Deserialize, Serialize};
+use tokio::runtime::Handle;
+
+use crate::{
+    Error, Result, Steps,
+    cluster::{
+        api::{apply, connect, endpoint},
+        ca_transfer,
+        info::ClusterInfo,
+        rolling::{self, Rolling, Ssh, Target},
+    },
+    commands::{certs, token, upgrade},
+    config::{components::Role, setup::Setup},
+    machine::files::remove,
+};
+
+/// Remaining stages, with the keys of the new CAs.
+const PLAN: &str = "/etc/trireme/rotation.json";
+/// Validity of the bootstrap token with which workers request new certificates.
+const TOKEN: Duration = Duration::from_secs(3600);
+/// The only CA file of a worker.
+const TRUST: &str = "ca.crt";
+
+/// The flags of `trireme certs rotate-ca`.
+#[derive(clap::Args, Clone, Debug)]
+pub struct RotateFlags {
+    /// Stop trusting the former authorities: certificates and kubeconfigs that they signed are refused from then on.
+    #[arg(long)]
+    pub finish: bool,
+    /// SSH access to the other hosts.
+    #[command(flatten)]
+    pub ssh: Ssh,
+}
+
+/// A stage: a change of all hosts.
+#[derive(Debug, Deserialize, Serialize)]
+struct Stage {
+    name: String,
+    files: Files,
+}
+
+/// Input of `trireme certs take` on a host.
+#[derive(Debug, Deserialize, Serialize)]
+struct Delivery {
+    files: Files,
+    /// For workers: bootstrap token with which the kubelet requests new certificates.
+    token: Option<String>,
+}
+
+/// Runs the remaining stages, or with `--finish` the last one, on all hosts.
+pub(crate) fn rotate(flags: &RotateFlags, steps: &Steps, handle: &Handle) -> Result<String> {
+    let setup = Setup::read()?;
+    let hosts = Rolling::begin(&setup, &flags.ssh, "", handle)?;
+    let mut stages = plan(&setup.host.places.config.join("pki"), flags.finish)?;
+    while let Some(stage) = stages.first() {
+        perform(stage, &setup, &hosts, &flags.ssh, steps, handle).map_err(|error| {
+            Error::Refused(format!(
+                "{error}. All hosts go on with what they have; type the command again to go on with the rotation"
+            ))
+        })?;
+        stages.remove(0);
+        save(&stages)?;
+    }
+    Ok(match flags.finish {
+        true => "\nThe former authorities are not trusted any more.\n".into(),
+        false => format!(
+            "\nAll {} hosts use new authorities, and trust the former ones still. Whoever has a kubeconfig needs a new one \
+             (trireme kubeconfig, or {}). Then end that trust:\n\n  trireme certs rotate-ca --finish\n",
+            hosts.len(),
+            setup.host.places.config.join("admin.conf").display()
+        ),
+    })
+}
+
+/// The remaining stages; those of a new rotation are saved before the first one starts.
+fn plan(pki: &Path, finish: bool) -> Result<Vec<Stage>> {
+    let left = match fs::read_to_string(PLAN) {
+        Ok(text) => serde_json::from_str::<Vec<Stage>>(&text).map_err(Error::api(format!("read {PLAN}")))?,
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Vec::new(),
+        Err(error) => return Err(Error::file("read", PLAN)(error)),
+    };
+    let former = admin::without_former(pki)?;
+    let stages = match (finish, left.is_empty(), former) {
+        (false, false, _) => left,
+        (true, false, _) => {
+            return Err(Error::Refused(
+                "the rotation that was begun here is not done: type trireme certs rotate-ca to go on with it"
+                    .into(),
+            ));
+        }
+        (false, true, None) => {
+            let [trust, issue] = admin::new_authorities(pki)?;
+            vec![
+                Stage { name: "trusts both".into(), files: trust },
+                Stage { name: "uses the new".into(), files: issue },
+            ]
+        }
+        (false, true, Some(_)) => {
+            return Err(Error::Refused(
+                "the former authorities are still trusted: type trireme certs rotate-ca --finish first, or, if a rotation \
+                 was interrupted on another master, go on with it there"
+                    .into(),
+            ));
+        }
+        (true, true, Some(files)) => vec![Stage { name: "trusts only the new".into(), files }],
+        (true, true, None) => {
+            return Err(Error::Refused(
+                "no former authorities are trusted: there is nothing to finish".into(),
+            ));
+        }
+    };
+    save(&stages)?;
+    Ok(stages)
+}
+
+fn save(stages: &[Stage]) -> Result<()> {
+    if stages.is_empty() {
+        return fs::remove_file(PLAN).map_err(Error::file("remove", PLAN));
+    }
+    let text = serde_json::to_string(stages).map_err(Error::api(format!("write {PLAN}")))?;
+    Ok(admin::write(Path::new(PLAN), &text, Mode::Secret)?)
+}
+
+fn perform(
+    stage: &Stage,
+    setup: &Setup,
+    hosts: &Rolling,
+    ssh: &Ssh,
+    steps: &Steps,
+    handle: &Handle,
+) -> Result<()> {
+    let config = &setup.host.places.config;
+    // A new client each time: this host's kubeconfig changes with the stage.
+    let client = async || connect(&config.join("admin.conf")).await;
+    let token = handle.block_on(async {
+        let client = client().await?;
+        ca_transfer::withdraw(&client).await?;
+        Ok::<_, Error>(token::create(&client, TOKEN).await?.token.text())
+    })?;
+    hosts.each(&stage.name, steps, handle, |target| {
+        let text =
+            serde_json::to_vec(&delivery(stage, target, &token)).map_err(Error::api("write the files"))?;
+        rolling::execute(ssh, target, "trireme certs take", &text[..])
+    })?;
+    handle.block_on(async {
+        let client = client().await?;
+        let authority = stage.files.get(TRUST).map(String::as_str).unwrap_or_default();
+        let info = ClusterInfo::new(&endpoint(config)?, authority, &setup.cluster);
+        apply(&client, &info.manifest()).await?;
+        token::revoke(&client, &token).await
+    })
+}
+
+/// The files for a host: a worker gets the CA certificate only, and no keys.
+fn delivery(stage: &Stage, target: &Target, token: &str) -> Delivery {
+    let mut files = stage.files.clone();
+    let is_worker = target.role == Role::Worker;
+    files.retain(|file, _| !is_worker || file == TRUST);
+    Delivery { files, token: is_worker.then(|| token.to_owned()) }
+}
+
+/// Installs the CA files from standard input, and restarts this host's components with them.
+pub(crate) fn take(steps: &Steps, handle: &Handle) -> Result<String> {
+    let mut text = String::new();
+    io::stdin().read_to_string(&mut text).map_err(Error::file("read", "the standard input"))?;
+    let wrong = |why: String| Error::Refused(format!("this is typed by trireme certs rotate-ca only: {why}"));
+    let delivery: Delivery = serde_json::from_str(&text).map_err(|error| wrong(error.to_string()))?;
+    if let Some(file) = delivery.files.keys().find(|file| !ca_transfer::is_shared(file)) {
+        return Err(wrong(format!("{file} is no file of an authority")));
+    }
+    let setup = Setup::read()?;
+    let config = &setup.host.places.config;
+    for (file, text) in &delivery.files {
+        ca_transfer::write(&config.join("pki"), file, text)?;
+    }
+    match setup.host.role {
+        Role::Master => certs::renew(&setup, false)?,
+        Role::Worker => begin_anew(&setup, delivery)?,
+    }
+    upgrade::take_over(&setup, steps, handle)
+}
+
+/// Makes the kubelet bootstrap again: it requests new certificates as at its first start, while its pods keep running.
+fn begin_anew(setup: &Setup, delivery: Delivery) -> Result<()> {
+    let places = &setup.host.places;
+    let bootstrap = places.config.join("bootstrap-kubelet.conf");
+    let text = fs::read_to_string(&bootstrap).map_err(Error::file("read", &bootstrap))?;
+    let (endpoint, _) = Kubeconfig::parse_cluster(&text)
+        .ok_or_else(|| Error::Refused(format!("{} names no cluster", bootstrap.display())))?;
+    Kubeconfig {
+        endpoint,
+        authority: delivery.files.get(TRUST).cloned().unwrap_or_default(),
+        user: "kubelet-bootstrap".into(),
+        credential: Credential::Token(delivery.token.unwrap_or_default()),
+    }
+    .write(&bootstrap)?;
+    let own = ["kubelet-client-current.pem", "kubelet-server-current.pem"];
+    let own = own.map(|file| places.kubelet.join("pki").join(file));
+    for file in own.into_iter().chain([places.config.join("kubelet.conf")]) {
+        remove(&file)?;
+    }
+    Ok(())
+}

@@ -1,0 +1,83 @@
+//! Bootstrap tokens: with one, a host may ask for its place in the cluster, until the token ends.
+
+use std::time::Duration;
+
+use admin::Token;
+use k8s_openapi::{ByteString, api::core::v1::Secret, apimachinery::pkg::apis::meta::v1::OwnerReference};
+use kube::{
+    Api, Client, Resource,
+    api::{DeleteParams, ListParams, ObjectMeta, PostParams},
+};
+
+use crate::{
+    Error, Result,
+    cluster::{ca_transfer::Key, info::ClusterInfo},
+};
+
+/// How a joining host knows the cluster.
+pub(crate) struct Invitation {
+    pub(crate) token: Token,
+    /// The token's Secret, as the owner of what is to be deleted with it.
+    pub(crate) secret: Option<OwnerReference>,
+    /// Where its API is.
+    pub(crate) addresses: String,
+    pub(crate) ca_hash: String,
+}
+
+impl Invitation {
+    /// What is typed on the host that joins; for a master with the key to the cluster's authorities.
+    pub(crate) fn command(&self, master: Option<&Key>) -> String {
+        let (addresses, token, hash) = (&self.addresses, self.token.text(), &self.ca_hash);
+        let worker =
+            format!("trireme join {addresses} --token {token} --discovery-token-ca-cert-hash {hash}");
+        master.map_or_else(
+            || worker.clone(),
+            |key| format!("{worker} --master --certificate-key {}", key.text()),
+        )
+    }
+}
+
+/// Makes a token that lives for `ttl`; with zero, for ever.
+pub(crate) async fn create(client: &Client, ttl: Duration) -> Result<Invitation> {
+    let token = Token::random();
+    let data = token.data(ttl)?.map(|(key, value)| (key.to_owned(), ByteString(value.into_bytes())));
+    let secret = Secret {
+        metadata: ObjectMeta { name: Some(Token::secret_name(token.id())), ..ObjectMeta::default() },
+        type_: Some(Token::SECRET_TYPE.into()),
+        data: Some(data.into()),
+        ..Secret::default()
+    };
+    let api: Api<Secret> = Api::namespaced(client.clone(), "kube-system");
+    let made = api.create(&PostParams::default(), &secret).await;
+    let secret = made.map_err(Error::api("make a bootstrap token"))?.owner_ref(&());
+    let info = ClusterInfo::get(client).await?;
+    Ok(Invitation { token, secret, addresses: info.addresses(), ca_hash: admin::ca_hash(&info.authority)? })
+}
+
+/// The tokens that there are, as a table: their secrets stay where they are.
+pub(crate) async fn list(client: &Client) -> Result<String> {
+    let api: Api<Secret> = Api::namespaced(client.clone(), "kube-system");
+    let tokens = ListParams::default().fields(&format!("type={}", Token::SECRET_TYPE));
+    let found = api.list(&tokens).await.map_err(Error::api("list bootstrap tokens"))?;
+    let rows = found.items.iter().map(|secret| {
+        let text = |key: &str| {
+            let value = secret.data.as_ref().and_then(|data| data.get(key));
+            value.map(|value| String::from_utf8_lossy(&value.0).into_owned())
+        };
+        let end = text("expiration").filter(|end| !end.is_empty()).unwrap_or_else(|| "never".into());
+        format!("{:<8}{end}\n", text("token-id").unwrap_or_default())
+    });
+    Ok(format!("{:<8}EXPIRES\n{}", "TOKEN", rows.collect::<String>()))
+}
+
+/// Ends a token, by its whole text or by the part before the dot.
+pub(crate) async fn revoke(client: &Client, token: &str) -> Result<()> {
+    let id = token.split('.').next().unwrap_or_default();
+    let api: Api<Secret> = Api::namespaced(client.clone(), "kube-system");
+    match api.delete(&Token::secret_name(id), &DeleteParams::default()).await {
+        Err(kube::Error::Api(status)) if status.is_not_found() => Err(Error::Refused(format!(
+            "there is no token {id}: trireme token list shows those that there are"
+        ))),
+        done => done.map(drop).map_err(Error::api(format!("end the token {id}"))),
+    }
+}

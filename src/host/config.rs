@@ -1,0 +1,6 @@
+//! The configuration of a host, and the components, flags and units that follow from it.
+
+pub(crate) mod balancer;
+pub(crate) mod components;
+pub(crate) mod former;
+pub(crate) mod setup;

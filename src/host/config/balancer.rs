@@ -1,0 +1,338 @@
+//! The balancer in front of the masters: HAProxy's and keepalived's configuration. In a cluster without one, each worker has
+//! an HAProxy of its own, which leads its kubelet and kube-proxy to the masters.
+//!
+//! HAProxy ends all connections to a server that it marks down, so that clients go on with another one. A server that shuts
+//! down answers its health checks with 404: it gets no new connections and finishes those it has. Timeouts of silence are a
+//! day long, for `kubectl logs -f` and `exec`. TCP keep-alive finds servers that are gone: a kernel acknowledges however
+//! busy its server is. Health checks find servers that are there and do not work.
+//! keepalived gives the endpoint's address to one master whose HAProxy runs.
+
+use std::{
+    io::ErrorKind,
+    net::{IpAddr, SocketAddr, TcpStream, ToSocketAddrs},
+    path::{Path, PathBuf},
+    time::Duration,
+};
+
+use admin::Mode;
+
+use crate::{
+    Error, Result,
+    config::{
+        components::{API_PORT, Host, Master, Role, host_of},
+        setup::Setup,
+    },
+    machine::{address, exec},
+};
+
+/// How long an address that nobody has may take to say so: three questions of the kernel, one a second.
+const UNANSWERED: Duration = Duration::from_secs(5);
+
+/// HAProxy's configuration.
+pub struct Balancer {
+    /// Where it listens: `bind` lines without the keyword.
+    pub binds: Vec<String>,
+    /// The API servers: each one's name, and the rest of its `server` line.
+    pub servers: Vec<(String, String)>,
+    /// The file of the authority that vouches for them.
+    pub authority: PathBuf,
+    /// How soon a server is given up.
+    pub pace: Pace,
+    /// Further lines of the section `global`.
+    pub global: &'static str,
+}
+
+/// How soon a server is given up.
+pub struct Pace {
+    /// When a connection ends to a server that acknowledges nothing, or takes no bytes: not for uploads of people, such as
+    /// `kubectl exec -i`, whose readers may stop for a while.
+    unacknowledged: Option<&'static str>,
+    connect: &'static str,
+    check: &'static str,
+    keep_alive: &'static str,
+    inter: &'static str,
+    /// Between checks when one has failed.
+    fast_inter: &'static str,
+    down_inter: &'static str,
+    /// How many checks have to fail.
+    fall: u8,
+}
+
+impl Pace {
+    /// Right where no network lies between.
+    pub const ONE_MACHINE: Self = Self {
+        unacknowledged: None,
+        connect: "300ms",
+        check: "300ms",
+        keep_alive: "1s",
+        inter: "200ms",
+        fast_inter: "200ms",
+        down_inter: "300ms",
+        fall: 3,
+    };
+    /// On a master, for everybody: among its connections are a person's `kubectl exec` and `kubectl logs -f`.
+    const MASTER: Self = Self {
+        unacknowledged: None,
+        connect: "1s",
+        check: "1s",
+        keep_alive: "2s",
+        inter: "500ms",
+        fast_inter: "500ms",
+        down_inter: "1s",
+        fall: 3,
+    };
+    /// On a worker, for its own components: they go on with another server where they were, so that a mistake costs little,
+    /// and silent connections end within a second of a master's power-off.
+    const WORKER: Self = Self {
+        unacknowledged: Some("1s"),
+        connect: "500ms",
+        check: "500ms",
+        keep_alive: "1s",
+        inter: "300ms",
+        fast_inter: "100ms",
+        down_inter: "1s",
+        fall: 2,
+    };
+}
+
+impl Balancer {
+    /// The file's text.
+    #[must_use]
+    pub fn config(&self) -> String {
+        let Pace { unacknowledged, connect, check, keep_alive, inter, fast_inter, down_inter, fall } =
+            &self.pace;
+        // HAProxy 2.6 does not take it from `default-server`.
+        let limit = unacknowledged.map(|time| format!(" tcp-ut {time}")).unwrap_or_default();
+        let lines = |keyword: &str, all: &[String], end: &str| {
+            all.iter().map(|line| format!("  {keyword} {line}{end}\n")).collect::<String>()
+        };
+        // All servers stand there once more without checks, for when no other is left: one that shuts down serves until
+        // it ends, and one that is too slow for the checks may still serve.
+        let checked = self.servers.iter().map(|(name, rest)| format!("{name} {rest}"));
+        let unchecked =
+            self.servers.iter().map(|(name, rest)| format!("{name}-unchecked {rest} no-check backup"));
+        let servers: Vec<String> = checked.chain(unchecked).collect();
+        format!(
+            "global\n  maxconn 8192\n  log stdout format raw local0 notice\n{global}defaults\n  mode tcp\n  log global\n  \
+             timeout connect {connect}\n  timeout check {check}\n  timeout client 24h\n  timeout server 24h\n  \
+             timeout tunnel 24h\n  timeout client-fin 5s\n  timeout server-fin 5s\n  retries 3\n  option redispatch 1\n  \
+             option clitcpka\n  option srvtcpka\n  srvtcpka-idle {keep_alive}\n  srvtcpka-intvl {keep_alive}\n  \
+             srvtcpka-cnt 2\nfrontend api\n{binds}  default_backend masters\nbackend masters\n  balance roundrobin\n  \
+             option allbackups\n  option httpchk\n  http-check disable-on-404\n  http-check send meth GET \
+             uri /readyz?shutdown=404 ver HTTP/1.1 hdr Host kubernetes\n  http-check expect status 200\n  \
+             default-server check check-ssl verify required verifyhost kubernetes \
+             ca-file {ca} inter {inter} fastinter {fast_inter} downinter {down_inter} fall {fall} rise 1 \
+             observe layer4 error-limit 2 on-error mark-down on-marked-down shutdown-sessions\n{servers}",
+            global = self.global,
+            binds = lines("bind", &self.binds, ""),
+            ca = self.authority.display(),
+            servers = lines("server", &servers, &limit),
+        )
+    }
+}
+
+/// Where the components of a worker reach the API in a cluster without a balancer. Every API server's certificate has this
+/// address, in clusters of earlier versions, too.
+pub(crate) const LOCAL: &str = "https://127.0.0.1:6443";
+
+fn servers(masters: &[Master]) -> Vec<(String, String)> {
+    let server =
+        |master: &Master| (master.name.clone(), SocketAddr::new(master.address, API_PORT).to_string());
+    masters.iter().map(server).collect()
+}
+
+/// HAProxy on a master. It listens at an address that this master may not have now.
+fn of_master(address: IpAddr, masters: &[Master], host: &Host) -> Balancer {
+    Balancer {
+        binds: vec![format!("{} transparent", SocketAddr::new(address, API_PORT))],
+        servers: servers(masters),
+        authority: host.places.config.join("pki/ca.crt"),
+        pace: Pace::MASTER,
+        // Connections that go through the old process when masters come or go end by themselves.
+        global: "  user haproxy\n  group haproxy\n  hard-stop-after 30m\n",
+    }
+}
+
+/// HAProxy on a worker.
+fn of_worker(masters: &[Master], host: &Host) -> Balancer {
+    Balancer {
+        binds: vec![LOCAL.trim_start_matches("https://").to_owned()],
+        servers: servers(masters),
+        authority: host.places.config.join("pki/ca.crt"),
+        pace: Pace::WORKER,
+        // Only the worker's own components are connected. Those that still go through the old process miss its checks.
+        global: "  user haproxy\n  group haproxy\n  hard-stop-after 1s\n",
+    }
+}
+
+/// keepalived's configuration: a master that is silent for three quarters of a second loses the address.
+fn keepalived(address: IpAddr, interface: &str) -> String {
+    let id = match address {
+        IpAddr::V4(address) => address.octets()[3],
+        IpAddr::V6(address) => address.octets()[15],
+    };
+    format!(
+        "global_defs {{\n  vrrp_version 3\n  enable_script_security\n  script_user root\n}}\nvrrp_script haproxy {{\n  \
+         script \"/usr/bin/systemctl is-active --quiet {HAPROXY}\"\n  interval 1\n}}\nvrrp_instance endpoint {{\n  \
+         state BACKUP\n  interface {interface}\n  virtual_router_id {id}\n  priority 100\n  advert_int 0.25\n  \
+         virtual_ipaddress {{\n    {address}\n  }}\n  track_script {{\n    haproxy\n  }}\n}}\n",
+        id = id.max(1),
+    )
+}
+
+/// The unit of HAProxy.
+pub(crate) const HAPROXY: &str = "trireme-haproxy.service";
+/// The unit of keepalived.
+pub(crate) const KEEPALIVED: &str = "trireme-keepalived.service";
+const HAPROXY_CONFIG: &str = "/etc/trireme/haproxy.cfg";
+const KEEPALIVED_CONFIG: &str = "/etc/trireme/keepalived.conf";
+
+/// What of a balancer runs on this host.
+fn parts(setup: &Setup) -> &'static [&'static str] {
+    match setup.host.role {
+        Role::Master if setup.cluster.virtual_address.is_some() => &[HAPROXY, KEEPALIVED],
+        // A worker knows the masters only where nobody else balances over them.
+        Role::Worker if !setup.cluster.masters.is_empty() => &[HAPROXY],
+        _ => &[],
+    }
+}
+
+/// The units that this host needs, with their texts. Debian's own units of both programs stay the operator's.
+pub(crate) fn units(setup: &Setup) -> Vec<(&'static str, String)> {
+    let unit = |what: &str, service: &str| {
+        format!(
+            "[Unit]\nDescription=Trireme: {what}\nWants=network-online.target\nAfter=network-online.target\n\
+             StartLimitIntervalSec=0\n\n[Service]\n{service}Restart=always\nRestartSec=1\n\n[Install]\n\
+             WantedBy=multi-user.target\n"
+        )
+    };
+    let haproxy = format!(
+        "Type=notify\nExecStart=/usr/sbin/haproxy -Ws -f {HAPROXY_CONFIG}\nExecReload=/usr/sbin/haproxy -c -q -f \
+         {HAPROXY_CONFIG}\nExecReload=/bin/kill -USR2 $MAINPID\nKillMode=mixed\nSuccessExitStatus=143\n"
+    );
+    let run = "/run/trireme-keepalived";
+    let keepalived = format!(
+        "ExecStart=/usr/sbin/keepalived --vrrp --dont-fork --log-console --use-file {KEEPALIVED_CONFIG} --pid {run}.pid \
+         --vrrp_pid {run}-vrrp.pid\n"
+    );
+    let all = [
+        (HAPROXY, unit("the balancer in front of the masters", &haproxy)),
+        (KEEPALIVED, unit("which master has the endpoint's address", &keepalived)),
+    ];
+    all.into_iter().filter(|(name, _)| parts(setup).contains(name)).collect()
+}
+
+/// Writes the configurations of what runs on this host.
+pub(crate) fn configure(setup: &Setup) -> Result<()> {
+    let (masters, host) = (&setup.cluster.masters, &setup.host);
+    let balancer = match setup.cluster.virtual_address {
+        _ if parts(setup).is_empty() => return Ok(()),
+        Some(address) => {
+            let interface = address::interface(host.address)?;
+            admin::write(Path::new(KEEPALIVED_CONFIG), &keepalived(address, &interface), Mode::Public)?;
+            of_master(address, masters, host)
+        }
+        None => of_worker(masters, host),
+    };
+    Ok(admin::write(Path::new(HAPROXY_CONFIG), &balancer.config(), Mode::Public)?)
+}
+
+/// The endpoint's address, if it lies in this host's network and nobody has it: then the masters carry it themselves.
+pub(crate) fn unclaimed(endpoint: &str) -> Result<Option<IpAddr>> {
+    let host = host_of(endpoint).unwrap_or_default();
+    let addresses = (host.as_str(), API_PORT).to_socket_addrs().map_err(|error| {
+        Error::Refused(format!("--endpoint {host} is not known to this host's name servers: {error}"))
+    })?;
+    let port = endpoint.parse().ok().and_then(|uri: http::Uri| uri.port_u16());
+    for address in addresses.map(|address| address.ip()) {
+        if address::is_neighbour(address)? && is_silent(address) {
+            return match port {
+                Some(API_PORT) => Ok(Some(address)),
+                _ => Err(Error::Refused(format!(
+                    "nobody has {address}, so the masters would carry it, and they do that at port {API_PORT}: give \
+                     --endpoint {host}, or bring your balancer up first"
+                ))),
+            };
+        }
+    }
+    Ok(None)
+}
+
+fn is_silent(address: IpAddr) -> bool {
+    // The kernel would go on for a while with whoever had it last.
+    let _ = exec::output("ip", &["neighbour", "flush", "to", &address.to_string()]);
+    let reached = TcpStream::connect_timeout(&SocketAddr::new(address, API_PORT), UNANSWERED);
+    reached.is_err_and(|error| error.kind() == ErrorKind::HostUnreachable)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::config::components::{Cluster, Places};
+
+    fn address(last: u8) -> IpAddr {
+        IpAddr::from([10, 0, 0, last])
+    }
+
+    fn setup(role: Role, virtual_address: Option<IpAddr>, masters: &[(&str, u8)]) -> Setup {
+        let master = |(name, last): &(&str, u8)| Master { name: (*name).into(), address: address(*last) };
+        let masters = masters.iter().map(master).collect();
+        let cluster = Cluster { masters, virtual_address, ..Cluster::default() };
+        let host = Host { name: "h".into(), address: address(1), role, places: Places::standard() };
+        Setup { cluster, host }
+    }
+
+    #[test]
+    fn who_runs_what() {
+        let check = |role: Role, carried: bool, masters: &[(&str, u8)], expect: &[&str]| {
+            let setup = setup(role, carried.then(|| address(100)), masters);
+            let names: Vec<_> = units(&setup).into_iter().map(|(name, _)| name).collect();
+            assert_eq!(names, expect, "{role:?} {carried} {masters:?}");
+        };
+        check(Role::Master, true, &[("m1", 1)], &[HAPROXY, KEEPALIVED]);
+        check(Role::Master, false, &[("m1", 1)], &[]);
+        check(Role::Worker, false, &[("m1", 1)], &[HAPROXY]);
+        check(Role::Worker, false, &[], &[]);
+    }
+
+    #[test]
+    fn every_master_is_a_server() {
+        let check = |balancer: Balancer, expect: &[&str]| {
+            let text = balancer.config();
+            let found = text.lines().filter(|line| {
+                ["  bind ", "  server ", "  timeout connect "].iter().any(|start| line.starts_with(start))
+            });
+            assert_eq!(found.map(str::trim).collect::<Vec<_>>(), expect, "{text}");
+        };
+        let Setup { cluster, host } = setup(Role::Master, None, &[("m1", 1), ("m2", 2)]);
+        check(
+            of_master(address(100), &cluster.masters, &host),
+            &[
+                "timeout connect 1s",
+                "bind 10.0.0.100:6443 transparent",
+                "server m1 10.0.0.1:6443",
+                "server m2 10.0.0.2:6443",
+                "server m1-unchecked 10.0.0.1:6443 no-check backup",
+                "server m2-unchecked 10.0.0.2:6443 no-check backup",
+            ],
+        );
+        check(
+            of_worker(&cluster.masters, &host),
+            &[
+                "timeout connect 500ms",
+                "bind 127.0.0.1:6443",
+                "server m1 10.0.0.1:6443 tcp-ut 1s",
+                "server m2 10.0.0.2:6443 tcp-ut 1s",
+                "server m1-unchecked 10.0.0.1:6443 no-check backup tcp-ut 1s",
+                "server m2-unchecked 10.0.0.2:6443 no-check backup tcp-ut 1s",
+            ],
+        );
+    }
+
+    #[test]
+    fn one_master_has_the_address() {
+        let text = keepalived(address(100), "eth0");
+        assert!(text.contains("  interface eth0\n  virtual_router_id 100\n"), "{text}");
+        assert!(text.contains("    10.0.0.100\n"), "{text}");
+    }
+}

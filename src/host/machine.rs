@@ -1,0 +1,11 @@
+//! The local machine: addresses, kernel, firewall, container runtime, files and programs.
+
+pub(crate) mod address;
+pub(crate) mod consent;
+pub(crate) mod containerd;
+pub mod exec;
+pub(crate) mod files;
+pub(crate) mod firewall;
+pub mod images;
+pub(crate) mod kernel;
+pub(crate) mod preflight;

@@ -1,0 +1,58 @@
+//! Private files, and the removal of what a cluster has written to a host.
+
+use std::{
+    fs::{self, File},
+    io::ErrorKind,
+    os::unix::fs::OpenOptionsExt,
+    path::Path,
+};
+
+use crate::{Error, Result, commands::certs, machine::kernel};
+
+/// Makes an empty file that only its owner reads. A file of that name is removed first: it would keep its mode.
+///
+/// # Errors
+/// When the file cannot be made.
+pub fn create_private(path: &Path) -> Result<File> {
+    let _ = fs::remove_file(path);
+    File::options().write(true).create_new(true).mode(0o600).open(path).map_err(Error::file("write", path))
+}
+
+/// Removes certificates, kubeconfigs and the kernel's settings.
+pub(crate) fn remove_configuration(config: &Path) -> Result<()> {
+    let names = ["admin", "controller-manager", "scheduler", "proxy", "kubelet", "bootstrap-kubelet"];
+    let kubeconfigs = names.map(|name| config.join(format!("{name}.conf")));
+    // Root's kubectl has a copy, unless it was given another cluster since.
+    let admin = fs::read(&kubeconfigs[0]).ok();
+    let copy = fs::read(certs::ROOT).is_ok_and(|copy| Some(copy) == admin).then(|| certs::ROOT.into());
+    let credentials = copy.into_iter().chain(kubeconfigs).chain([config.join("pki")]);
+    credentials.chain(kernel::FILES.map(Into::into)).try_for_each(|path| remove(&path))
+}
+
+/// Removes a file or a folder, if it is there. Of a disk of its own the folder stays, empty.
+pub(crate) fn remove(path: &Path) -> Result<()> {
+    let removed = if path.is_dir() { fs::remove_dir_all(path) } else { fs::remove_file(path) };
+    match removed {
+        Err(error) if !matches!(error.kind(), ErrorKind::NotFound | ErrorKind::ResourceBusy) => {
+            Err(Error::file("remove", path)(error))
+        }
+        _ => Ok(()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::os::unix::fs::PermissionsExt;
+
+    use super::*;
+
+    #[test]
+    fn a_private_file_does_not_keep_the_mode_of_an_earlier_one() {
+        let folder = tempfile::tempdir().unwrap();
+        let path = folder.path().join("backup.part");
+        fs::write(&path, "earlier").unwrap();
+        fs::set_permissions(&path, fs::Permissions::from_mode(0o644)).unwrap();
+        let made = create_private(&path).unwrap().metadata().unwrap();
+        assert_eq!((made.permissions().mode() & 0o777, made.len()), (0o600, 0));
+    }
+}

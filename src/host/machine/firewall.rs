@@ -1,0 +1,142 @@
+//! Pods' packets in a firewall that drops what is forwarded, as Docker's and ufw's do.
+//!
+//! Keeps true: iptables is changed only where its policy is DROP, and only by rules at the end of the chain FORWARD, so that
+//! an operator's own rules decide first. Chains of nftables' own configuration stay the operator's.
+
+use serde_json::Value;
+
+use crate::{Result, config::components::POD_NETWORK, machine::exec};
+
+/// The line of `iptables -S FORWARD` for that policy.
+const DROP: &str = "-P FORWARD DROP";
+
+/// Appends the rules that lack: a start of the machine or of the firewall loses them.
+pub(crate) fn open() -> Result<()> {
+    additions(&listing()).iter().try_for_each(|words| iptables(words).map(drop))
+}
+
+/// Removes them.
+pub(crate) fn close() -> Result<()> {
+    removals(&listing()).iter().try_for_each(|words| iptables(words).map(drop))
+}
+
+/// The change that [`open`] makes, if it makes one.
+pub(crate) fn change() -> Option<String> {
+    announcement(&listing())
+}
+
+fn announcement(listing: &str) -> Option<String> {
+    (!additions(listing).is_empty()).then(|| {
+        format!(
+            "iptables drops forwarded packets, so those from and to pods ({POD_NETWORK}) will be accepted at the end of its \
+             chain FORWARD, until trireme reset"
+        )
+    })
+}
+
+/// The chains that drop pods' packets and are the operator's to change.
+pub(crate) fn warnings() -> Vec<String> {
+    let chains = exec::run("nft", &["--json", "list", "chains"]).unwrap_or_default();
+    findings(&listing(), &serde_json::from_str(&chains).unwrap_or_default())
+}
+
+fn iptables(words: &str) -> Result<String> {
+    exec::run("iptables", &["--wait", "5"].into_iter().chain(words.split(' ')).collect::<Vec<_>>())
+}
+
+/// The chain FORWARD; empty on a host without iptables.
+fn listing() -> String {
+    iptables("-S FORWARD").unwrap_or_default()
+}
+
+/// The rules as iptables lists them. The comment tells them from an operator's.
+fn rules() -> [String; 2] {
+    ["-s", "-d"].map(|side| format!("-A FORWARD {side} {POD_NETWORK} -m comment --comment trireme -j ACCEPT"))
+}
+
+fn has(listing: &str, rule: &str) -> bool {
+    listing.lines().any(|line| line.replace('"', "") == rule)
+}
+
+fn additions(listing: &str) -> Vec<String> {
+    rules().into_iter().filter(|rule| has(listing, DROP) && !has(listing, rule)).collect()
+}
+
+fn removals(listing: &str) -> Vec<String> {
+    rules().iter().filter(|rule| has(listing, rule)).map(|rule| rule.replacen("-A", "-D", 1)).collect()
+}
+
+/// `chains`: the answer of `nft --json list chains`.
+fn findings(listing: &str, chains: &Value) -> Vec<String> {
+    let is_mended = has(listing, DROP);
+    let left = |entry: &Value| {
+        let field = |key: &str| entry["chain"][key].as_str();
+        let family = field("family").filter(|family| ["ip", "inet"].contains(family))?;
+        let chain = format!("{family} {} {}", field("table")?, field("name")?);
+        let drops = field("hook")? == "forward" && field("policy")? == "drop";
+        (drops && !(is_mended && chain == "ip filter FORWARD")).then(|| {
+            let rule = |side: &str| format!("nft add rule {chain} ip {side} {POD_NETWORK} accept");
+            format!(
+                "nftables' chain {chain} drops forwarded packets, those between pods too. Add these rules, and put them \
+                 into /etc/nftables.conf for the next start: {}; {}",
+                rule("saddr"),
+                rule("daddr")
+            )
+        })
+    };
+    chains["nftables"].as_array().into_iter().flatten().filter_map(left).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    const FROM: &str = "-A FORWARD -s 10.244.0.0/16 -m comment --comment trireme -j ACCEPT";
+    const TO: &str = "-A FORWARD -d 10.244.0.0/16 -m comment --comment trireme -j ACCEPT";
+
+    #[test]
+    fn rules_are_added_once_and_only_where_packets_are_dropped() {
+        let check = |lines: &[&str], expect: &[&str]| assert_eq!(additions(&lines.join("\n")), expect);
+        check(&[], &[]);
+        check(&["-P FORWARD ACCEPT"], &[]);
+        check(&[DROP, "-A FORWARD -j DOCKER-USER"], &[FROM, TO]);
+        check(&[DROP, &FROM.replace("trireme", "\"trireme\"")], &[TO]);
+        check(&[DROP, FROM, TO], &[]);
+    }
+
+    #[test]
+    fn rules_are_announced_before_they_are_added() {
+        assert!(announcement(DROP).unwrap().contains("will be accepted"));
+        assert_eq!(announcement("-P FORWARD ACCEPT"), None);
+        assert_eq!(announcement(&[DROP, FROM, TO].join("\n")), None);
+    }
+
+    #[test]
+    fn an_operators_rules_stay() {
+        let listing = ["-P FORWARD ACCEPT", "-A FORWARD -s 10.244.0.0/16 -j ACCEPT", TO].join("\n");
+        assert_eq!(
+            removals(&listing),
+            ["-D FORWARD -d 10.244.0.0/16 -m comment --comment trireme -j ACCEPT"]
+        );
+    }
+
+    #[test]
+    fn a_chain_that_is_not_mended_is_named_with_its_commands() {
+        let check = |listing: &str, [family, name, hook, policy]: [&str; 4], expect: &[&str]| {
+            let chain =
+                json!({"family": family, "table": "filter", "name": name, "hook": hook, "policy": policy});
+            let found = findings(listing, &json!({"nftables": [{"metainfo": {}}, {"chain": chain}]}));
+            assert_eq!(found.len(), expect.len(), "{found:?}");
+            assert!(found.iter().zip(expect).all(|(found, part)| found.contains(part)), "{found:?}");
+        };
+        check(DROP, ["ip", "FORWARD", "forward", "drop"], &[]);
+        check("", ["ip", "FORWARD", "forward", "drop"], &["nft add rule ip filter FORWARD ip saddr"]);
+        let command = "nft add rule inet filter forward ip daddr 10.244.0.0/16 accept";
+        check("", ["inet", "forward", "forward", "drop"], &[command]);
+        check("", ["inet", "forward", "forward", "accept"], &[]);
+        check("", ["inet", "input", "input", "drop"], &[]);
+        check("", ["ip6", "FORWARD", "forward", "drop"], &[]);
+    }
+}

@@ -1,0 +1,273 @@
+//! Whether a machine can be a host of a cluster, found out before anything on it is changed.
+
+use std::{
+    fs,
+    net::{Ipv4Addr, TcpListener},
+    path::Path,
+};
+
+use nix::{sys::statvfs::statvfs, unistd::geteuid};
+
+use crate::{
+    Consent, Error, Result,
+    config::{
+        components::{API_PORT, Places, Role},
+        setup::Setup,
+    },
+    machine::{address, containerd, exec, firewall, kernel},
+    steps::Say,
+};
+
+/// What a host needs, by role: a file, and the Debian package that has it.
+const NEEDED: &[(&[Role], &str, &str)] = &[
+    (&[Role::Master, Role::Worker], "nft", "nftables"),
+    (&[Role::Master, Role::Worker], "ip", "iproute2"),
+    (&[Role::Master, Role::Worker], "modprobe", "kmod"),
+    (&[Role::Master, Role::Worker], "conntrack", "conntrack"),
+    (&[Role::Worker], "containerd", "containerd"),
+    (&[Role::Worker], "runc", "runc"),
+    (&[Role::Worker], "busybox", "busybox-static"),
+];
+
+/// The ports that are listened on, by role.
+const PORTS: &[(&[Role], &[u16])] = &[
+    (&[Role::Master], &[2379, 2380, 2381, 6443, 10257, 10259]),
+    (&[Role::Worker], &[10248, 10250]),
+    (&[Role::Master, Role::Worker], &[10249, 10256]),
+];
+
+/// Megabytes without which a host fills up in its first days.
+const LEAST_ROOM: u64 = 2048;
+
+/// What another Kubernetes leaves on a machine.
+const OTHERS: [(&str, &str); 5] = [
+    ("/etc/kubernetes/manifests/kube-apiserver.yaml", "kubeadm reset"),
+    ("/var/lib/kubelet/config.yaml", "kubeadm reset"),
+    // It would have our unit run its kubelet.
+    ("/usr/lib/systemd/system/kubelet.service.d/10-kubeadm.conf", "apt-get purge kubeadm kubelet"),
+    ("/etc/rancher/k3s", "k3s-uninstall.sh or k3s-agent-uninstall.sh"),
+    ("/etc/k0s", "k0s reset"),
+];
+
+/// What a look at a machine finds.
+#[derive(Clone, Debug, Default)]
+struct Machine {
+    root: bool,
+    systemd: bool,
+    /// Packages that lack.
+    packages: Vec<&'static str>,
+    taken: Vec<u16>,
+    /// Free megabytes where data, images and logs will lie.
+    room: u64,
+    /// A file of another Kubernetes, and what removes that.
+    other: Option<(&'static str, &'static str)>,
+    /// containerd's configuration.
+    runtime: String,
+    /// Whether a worker's containerd finds no CNI plugins.
+    lacks_cni: bool,
+    has_swap: bool,
+    /// Whether the clock follows no time server.
+    is_unsynchronized: bool,
+    /// Whether it knows no name server that pods can ask.
+    lacks_resolver: bool,
+}
+
+/// Fails with all that keeps this machine from being such a host, warns of what may harm it later, and asks for
+/// consent to the changes that it needs.
+pub(crate) fn check(role: Role, consent: Consent, say: &mut Say) -> Result<()> {
+    if Setup::exists() {
+        let is_master = Setup::read().is_ok_and(|setup| setup.host.role == Role::Master);
+        return Err(Error::Refused(match is_master {
+            true => {
+                "this host belongs to a cluster already, as a master. A master is no worker as well".into()
+            }
+            false => "this host belongs to a cluster already: trireme leave takes it out".into(),
+        }));
+    }
+    if role == Role::Worker && Setup::has_traces() && Places::standard().config.join("pki/ca.key").exists() {
+        return Err(Error::Refused(
+            "this host has keys from a master's setup that was not finished: trireme reset removes them"
+                .into(),
+        ));
+    }
+    let machine = look(role);
+    let all = warnings(&machine).map(str::to_owned).chain(firewall::warnings());
+    all.for_each(|text| say.note(&format!("warning: {text}")));
+    let problems = problems(&machine);
+    if !problems.is_empty() {
+        return Err(Error::NotReady { problems });
+    }
+    let changes: Vec<String> =
+        kernel::changes(Path::new("/")).into_iter().chain(firewall::change()).collect();
+    consent.ask(&changes, say)
+}
+
+/// Fails if this host lacks what a balancer takes: on masters also what carries the endpoint's address, on workers the port
+/// that masters have already.
+pub(crate) fn balancer(role: Role) -> Result<()> {
+    let (programs, ports): (&[_], &[_]) = match role {
+        Role::Master => (&["haproxy", "keepalived"], &[]),
+        Role::Worker => (&["haproxy"], &[API_PORT]),
+    };
+    let lacking: Vec<&str> = programs.iter().copied().filter(|program| !is_there(program)).collect();
+    let taken: Vec<u16> = ports.iter().copied().filter(is_taken).collect();
+    let missing = (!lacking.is_empty()).then(|| missing(&lacking));
+    let problems: Vec<String> = missing.into_iter().chain(occupied(&taken)).collect();
+    if problems.is_empty() { Ok(()) } else { Err(Error::NotReady { problems }) }
+}
+
+fn missing(packages: &[&str]) -> String {
+    format!("packages are missing: apt-get install {}", packages.join(" "))
+}
+
+fn is_taken(port: &u16) -> bool {
+    TcpListener::bind((Ipv4Addr::UNSPECIFIED, *port)).is_err()
+}
+
+fn occupied(ports: &[u16]) -> Option<String> {
+    let first = ports.first()?;
+    let all: Vec<_> = ports.iter().map(ToString::to_string).collect();
+    Some(format!("ports are taken: {}. See who listens with: ss -tlnp sport = :{first}", all.join(", ")))
+}
+
+fn look(role: Role) -> Machine {
+    let lacks = |(roles, file, package): &(&[Role], &str, &'static str)| {
+        (roles.contains(&role) && !is_there(file)).then_some(*package)
+    };
+    let ports = PORTS.iter().filter(|(roles, _)| roles.contains(&role)).flat_map(|(_, ports)| *ports);
+    let printed =
+        |program, words: &[&str]| exec::output(program, words).map(|done| done.text).unwrap_or_default();
+    let dump = printed("containerd", &["config", "dump"]);
+    let has_cni = containerd::setting(&dump, &["bin_dir", "bin_dirs"])
+        .any(|folder| Path::new(folder).join("bridge").exists());
+    Machine {
+        root: geteuid().is_root(),
+        systemd: Path::new("/run/systemd/system").exists(),
+        packages: NEEDED.iter().filter_map(lacks).collect(),
+        taken: ports.copied().filter(is_taken).collect(),
+        room: statvfs("/var/lib")
+            .map_or(0, |disk| disk.blocks_available() * disk.fragment_size() / (1 << 20)),
+        other: other(Path::new("/")),
+        runtime: dump,
+        lacks_cni: role == Role::Worker && !has_cni,
+        lacks_resolver: !address::has_resolver(),
+        has_swap: fs::read_to_string("/proc/swaps").is_ok_and(|table| table.lines().count() > 1),
+        is_unsynchronized: printed("timedatectl", &["show", "--property=NTPSynchronized", "--value"]).trim()
+            == "no",
+    }
+}
+
+/// A file of another Kubernetes below `root`, and what removes that.
+fn other(root: &Path) -> Option<(&'static str, &'static str)> {
+    OTHERS.into_iter().find(|(file, _)| root.join(file.trim_start_matches('/')).exists())
+}
+
+fn is_there(file: &str) -> bool {
+    let folders = ["/usr/local/sbin", "/usr/local/bin", "/usr/sbin", "/usr/bin", "/sbin", "/bin"];
+    folders.iter().any(|folder| fs::metadata(Path::new(folder).join(file)).is_ok_and(|found| found.is_file()))
+}
+
+/// What is wrong, each with what to do.
+fn problems(machine: &Machine) -> Vec<String> {
+    let mut found = Vec::new();
+    if !machine.root {
+        found.push("this user is not root: use sudo".to_owned());
+    }
+    if !machine.systemd {
+        found.push("systemd does not run here, and it is to run the cluster's components".to_owned());
+    }
+    if !machine.packages.is_empty() {
+        found.push(missing(&machine.packages));
+    }
+    if let Some((file, remove)) = machine.other {
+        found.push(format!("{file} is another Kubernetes': remove that first ({remove})"));
+    }
+    found.extend(occupied(&machine.taken));
+    if machine.room < LEAST_ROOM {
+        found.push(format!("only {} MB are free in /var/lib: make room for {LEAST_ROOM}", machine.room));
+    }
+    let config = "/etc/containerd/config.toml, then: systemctl restart containerd";
+    let has = |key: &str, value: &str| {
+        machine.runtime.lines().any(|line| line.trim_start().starts_with(key) && line.contains(value))
+    };
+    if has("disabled_plugins", "cri\"") {
+        found.push(format!("containerd's plugin cri is off: take it out of disabled_plugins in {config}"));
+    }
+    if machine.lacks_cni {
+        found.push(format!(
+            "containerd finds no CNI plugins: apt-get install containernetworking-plugins, and see that bin_dir names their \
+             folder in {config}"
+        ));
+    }
+    found
+}
+
+/// What may be meant as it is, each with what to do otherwise.
+fn warnings(machine: &Machine) -> impl Iterator<Item = &'static str> {
+    let all = [
+        (
+            machine.has_swap,
+            "swap is on, so Secrets may reach the disk and components may stall: swapoff -a, and /etc/fstab",
+        ),
+        (
+            machine.is_unsynchronized,
+            "the clock follows no time server, and certificates and tokens depend on it: timedatectl set-ntp true",
+        ),
+        (
+            machine.lacks_resolver,
+            "/etc/resolv.conf has no name server but at loopback addresses, so pods find no names outside the cluster: add one",
+        ),
+    ];
+    all.into_iter().filter_map(|(holds, text)| holds.then_some(text))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn another_kubernetes_is_found_by_its_files() {
+        let check = |folder: &str, expect: Option<&str>| {
+            let root = tempfile::tempdir().unwrap();
+            fs::create_dir_all(root.path().join(folder)).unwrap();
+            let other = other(root.path());
+            let machine =
+                Machine { root: true, systemd: true, room: LEAST_ROOM, other, ..Machine::default() };
+            let found = problems(&machine).concat();
+            assert!(expect.map_or(found.is_empty(), |part| found.contains(part)), "{folder}: {found}");
+        };
+        // What a reset leaves.
+        check("etc/kubernetes/manifests", None);
+        check("etc/kubernetes/manifests/kube-apiserver.yaml", Some("remove that first (kubeadm reset)"));
+        check("var/lib/kubelet/config.yaml", Some("/var/lib/kubelet/config.yaml is another Kubernetes'"));
+        check("etc/rancher/k3s", Some("k3s-uninstall.sh"));
+        check("etc/k0s", Some("k0s reset"));
+    }
+
+    #[test]
+    fn every_problem_says_what_to_do() {
+        let good = Machine { root: true, systemd: true, room: LEAST_ROOM, ..Machine::default() };
+        let check = |machine: Machine, expect: &[&str]| {
+            let found = problems(&machine);
+            assert_eq!(found.len(), expect.len(), "{found:?}");
+            assert!(found.iter().zip(expect).all(|(found, part)| found.contains(part)), "{found:?}");
+        };
+        check(good.clone(), &[]);
+        check(Machine { root: false, ..good.clone() }, &["sudo"]);
+        check(
+            Machine { packages: vec!["runc", "conntrack"], ..good.clone() },
+            &["apt-get install runc conntrack"],
+        );
+        check(Machine { lacks_cni: true, ..good.clone() }, &["containernetworking-plugins"]);
+        let risky = Machine { has_swap: true, is_unsynchronized: true, lacks_resolver: true, ..good.clone() };
+        assert_eq!((warnings(&good).count(), warnings(&risky).count()), (0, 3));
+        check(risky, &[]);
+        check(Machine { room: 100, ..good.clone() }, &["only 100 MB"]);
+        check(Machine { taken: vec![6443, 2379], ..good.clone() }, &["6443, 2379"]);
+        check(Machine { other: Some(("/etc/k0s", "k0s reset")), ..good.clone() }, &["(k0s reset)"]);
+        let runtime = "disabled_plugins = [\"io.containerd.grpc.v1.cri\"]\n".into();
+        check(Machine { runtime, ..good.clone() }, &["disabled_plugins"]);
+        let runtime = "disabled_plugins = []\n    SystemdCgroup = true\n".into();
+        check(Machine { runtime, ..good }, &[]);
+    }
+}
