@@ -3,6 +3,7 @@
 pub(crate) mod api;
 pub(crate) mod ca_transfer;
 pub(crate) mod conflicts;
+pub(crate) mod discovery;
 pub(crate) mod health;
 pub(crate) mod info;
 pub(crate) mod rolling;
