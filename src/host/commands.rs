@@ -10,6 +10,7 @@ pub(crate) mod leave;
 pub(crate) mod recover;
 pub(crate) mod remove;
 pub(crate) mod reset;
+pub(crate) mod restore;
 pub(crate) mod rotate_ca;
 pub(crate) mod token;
 pub(crate) mod upgrade;

@@ -4,6 +4,7 @@
 //! systemd, containerd and the components themselves, so that nothing of it needs this program to go on.
 
 mod agent;
+mod backup;
 mod cluster;
 mod commands;
 mod config;
@@ -21,20 +22,21 @@ use tokio_util::sync::CancellationToken;
 use crate::{
     cluster::{api, ca_transfer},
     commands::{
-        backup, certs, init, join, kubeconfig, leave, recover, remove, reset, rotate_ca, token, upgrade,
+        certs, init, join, kubeconfig, leave, recover, remove, reset, restore, rotate_ca, token, upgrade,
     },
     config::setup,
 };
 
 pub use agent::agent;
 pub use cluster::rolling::Ssh;
-pub use commands::backup::{BackupFlags, RestoreFlags};
+pub use commands::backup::BackupFlags;
 pub use commands::init::InitFlags;
 pub use commands::join::JoinFlags;
 pub use commands::kubeconfig::KubeconfigFlags;
 pub use commands::leave::LeaveFlags;
 pub use commands::recover::RecoverFlags;
 pub use commands::reset::ResetFlags;
+pub use commands::restore::RestoreFlags;
 pub use commands::rotate_ca::RotateFlags;
 pub use commands::upgrade::UpgradeFlags;
 pub use config::balancer::{Balancer, Pace};
@@ -163,8 +165,8 @@ fn perform(command: Command, handle: &Handle) -> Result<String> {
         Command::Status(flags) => status::status(&flags, handle),
         Command::Doctor(flags) => status::doctor(&flags, handle),
         Command::Upgrade(flags) => upgrade::upgrade(&flags, &steps, handle),
-        Command::Backup(flags) => backup::backup(&flags, &steps, handle),
-        Command::Restore(flags) => backup::restore(&flags, &steps, handle),
+        Command::Backup(flags) => commands::backup::backup(&flags, &steps, handle),
+        Command::Restore(flags) => restore::restore(&flags, &steps, handle),
         Command::Recover(flags) => recover::recover(&flags, &steps, handle),
         Command::Certs { what: Some(CertsCommand::Renew), .. } => certs::renew_all(),
         Command::Certs { what: Some(CertsCommand::RotateCa(flags)), .. } => {

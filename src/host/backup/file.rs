@@ -1,0 +1,201 @@
+//! The backup file: a whole cluster in one tar archive, readable by its owner only.
+//!
+//! It holds `backup.json`, then the certificate authorities and the encryption configuration below `pki/`, then `store.db`,
+//! which is what `etcdctl snapshot save` writes. A damaged file is refused before anything is changed.
+
+use std::{
+    collections::BTreeMap,
+    fs::{self, File},
+    io::{self, Read, Write},
+    net::IpAddr,
+    path::Path,
+};
+
+use jiff::Timestamp;
+use serde::{Deserialize, Serialize};
+use tar::{Archive, Builder, Header};
+use tokio::runtime::Handle;
+
+use crate::{
+    Error, Result,
+    cluster::{api::endpoint, ca_transfer, store_members::Group},
+    config::{components::is_unbalanced, former::sum, setup::Setup},
+    machine::files::create_private,
+};
+
+/// The form of these files; a newer one is refused by its number.
+const FORMAT: u32 = 1;
+const CONTENTS: &str = "backup.json";
+const STORE: &str = "store.db";
+/// `backup.json` and an authority are text of a few thousand bytes.
+const MOST_TEXT: u64 = 1 << 20;
+
+/// What stands in `backup.json`.
+#[derive(Debug, Deserialize, Serialize)]
+#[serde(rename_all = "camelCase")]
+pub(crate) struct Contents {
+    format: u32,
+    pub(crate) made: Timestamp,
+    pub(crate) endpoint: String,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) virtual_address: Option<IpAddr>,
+    /// The masters, if workers balance over them by themselves.
+    #[serde(default)]
+    pub(crate) masters: Vec<IpAddr>,
+    /// The authorities' files, each with the SHA-256 of its text.
+    pub(crate) pki: BTreeMap<String, String>,
+}
+
+pub(crate) fn save(setup: &Setup, part: &Path, handle: &Handle) -> Result<u64> {
+    let pki = setup.host.places.config.join("pki");
+    let endpoint = endpoint(&setup.host.places.config)?;
+    let read = |file: &str| {
+        let path = pki.join(file);
+        fs::read(&path).map(|text| (file.to_owned(), text)).map_err(Error::file("read", path))
+    };
+    let authorities: BTreeMap<String, Vec<u8>> = ca_transfer::files(&pki).map(read).collect::<Result<_>>()?;
+    let masters: Vec<IpAddr> = setup.cluster.masters.iter().map(|master| master.address).collect();
+    let contents = Contents {
+        format: FORMAT,
+        made: Timestamp::now(),
+        masters: if is_unbalanced(&endpoint, &setup.cluster.masters) { masters.clone() } else { Vec::new() },
+        endpoint,
+        virtual_address: setup.cluster.virtual_address,
+        pki: authorities.iter().map(|(file, text)| (file.clone(), sum(text))).collect(),
+    };
+    let failed = || Error::file("write", part);
+    let mut tar = Builder::new(create_private(part)?);
+    let mut add = |path: &str, bytes: &[u8]| {
+        let mut header = header();
+        header.set_size(bytes.len() as u64);
+        tar.append_data(&mut header, path, bytes).map_err(failed())
+    };
+    add(CONTENTS, &serde_json::to_vec_pretty(&contents).expect("Contents is plain data"))?;
+    authorities.iter().try_for_each(|(file, text)| add(&format!("pki/{file}"), text))?;
+    let mut parts = handle.block_on(async {
+        Group::reach(&pki, &[&[setup.host.address], &masters[..]].concat()).await?.snapshot().await
+    })?;
+    let mut header = header();
+    let mut entry = tar.append_writer(&mut header, STORE).map_err(failed())?;
+    while let Some(part) = handle.block_on(parts.message()).map_err(Error::api("save the store's keys"))? {
+        entry.write_all(&part.blob).map_err(failed())?;
+    }
+    entry.finish().map_err(failed())?;
+    let file = tar.into_inner().map_err(failed())?;
+    file.sync_all().and_then(|()| file.metadata()).map(|found| found.len()).map_err(failed())
+}
+
+fn header() -> Header {
+    let mut header = Header::new_gnu();
+    header.set_mode(0o600);
+    header
+}
+
+/// Reads what the file says and the authorities, and puts the store's part beside the place where it will be.
+pub(crate) fn unpack(file: &Path, store: &Path) -> Result<(Contents, Vec<(String, String)>)> {
+    let damaged = |why: String| Error::Refused(format!("{} is no whole backup: {why}", file.display()));
+    let broken = |error: io::Error| damaged(format!("{error}. Use another copy"));
+    let mut archive = Archive::new(File::open(file).map_err(Error::file("read", file))?);
+    let mut contents: Option<Contents> = None;
+    let mut authorities = Vec::new();
+    for entry in archive.entries().map_err(broken)? {
+        let mut entry = entry.map_err(broken)?;
+        let path = entry.path().map_err(broken)?.display().to_string();
+        if path == STORE {
+            let contents = contents.ok_or_else(|| damaged(format!("it has no {CONTENTS}")))?;
+            if authorities.len() != contents.pki.len() {
+                return Err(damaged("authorities are missing. Use another copy".into()));
+            }
+            let folder = store.parent().unwrap_or(Path::new("/"));
+            fs::create_dir_all(folder).map_err(Error::file("make", folder))?;
+            let mut target = create_private(store)?;
+            let size = entry.size();
+            return match io::copy(&mut entry, &mut target) {
+                Ok(copied) if copied == size => Ok((contents, authorities)),
+                Ok(_) => Err(damaged("it ends early. Use another copy".into())),
+                Err(error) if error.kind() == io::ErrorKind::StorageFull => {
+                    Err(Error::file("write", store)(error))
+                }
+                Err(error) => Err(broken(error)),
+            }
+            .inspect_err(|_| forget(store));
+        }
+        let mut text = String::new();
+        entry.by_ref().take(MOST_TEXT).read_to_string(&mut text).map_err(broken)?;
+        match (&contents, path.strip_prefix("pki/")) {
+            (None, _) if path == CONTENTS => contents = Some(parse(&text).map_err(&damaged)?),
+            (Some(known), Some(name)) if known.pki.get(name) == Some(&sum(text.as_bytes())) => {
+                authorities.push((name.to_owned(), text));
+            }
+            _ => return Err(damaged(format!("{path} is not what was saved. Use another copy"))),
+        }
+    }
+    Err(damaged("it ends early. Use another copy".into()))
+}
+
+fn parse(text: &str) -> std::result::Result<Contents, String> {
+    let value: serde_json::Value = serde_json::from_str(text).map_err(|error| error.to_string())?;
+    match value["format"].as_u64() {
+        Some(format) if format > u64::from(FORMAT) => {
+            Err(format!("it has format {format}, and this program knows {FORMAT}: install a newer one"))
+        }
+        _ => serde_json::from_value(value).map_err(|error| error.to_string()),
+    }
+}
+
+pub(crate) fn forget(file: &Path) {
+    let _ = fs::remove_file(file);
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// A file as `save` writes it.
+    fn saved(folder: &Path, store: &[u8]) -> Vec<u8> {
+        let authorities = BTreeMap::from([("ca.crt".to_owned(), sum(b"authority"))]);
+        let (made, endpoint) = (Timestamp::UNIX_EPOCH, "https://10.0.0.1:6443".to_owned());
+        let (format, masters) = (FORMAT, Vec::new());
+        let contents = Contents { format, made, endpoint, virtual_address: None, masters, pki: authorities };
+        let file = folder.join("made");
+        let mut tar = Builder::new(File::create(&file).unwrap());
+        let text = serde_json::to_vec(&contents).unwrap();
+        for (path, bytes) in [(CONTENTS, &text[..]), ("pki/ca.crt", b"authority"), (STORE, store)] {
+            let mut header = header();
+            header.set_size(bytes.len() as u64);
+            tar.append_data(&mut header, path, bytes).unwrap();
+        }
+        tar.into_inner().unwrap();
+        fs::read(file).unwrap()
+    }
+
+    #[test]
+    fn a_whole_file_is_taken_and_a_damaged_one_is_not() {
+        let folder = tempfile::tempdir().unwrap();
+        let (file, store) = (folder.path().join("file"), folder.path().join("store"));
+        let whole = saved(folder.path(), b"keys");
+        let check = |bytes: &[u8], expect: &str| {
+            fs::write(&file, bytes).unwrap();
+            let said = unpack(&file, &store).map(|(_, authorities)| authorities);
+            match said {
+                Ok(authorities) => {
+                    assert_eq!((expect, fs::read(&store).unwrap().as_slice()), ("", &b"keys"[..]));
+                    assert_eq!(authorities, [("ca.crt".to_owned(), "authority".to_owned())]);
+                }
+                Err(error) => {
+                    assert!(!expect.is_empty() && error.to_string().contains(expect), "{error}");
+                    assert!(!store.exists());
+                }
+            }
+            let _ = fs::remove_file(&store);
+        };
+        check(&whole, "");
+        for length in [0, 100, 600, 1024, whole.len() - 1536 - 510] {
+            check(&whole[..length], "is no whole backup");
+        }
+        check(b"no archive", "is no whole backup");
+        let text = String::from_utf8(whole).unwrap();
+        check(text.replace("authority\0", "authoritx\0").as_bytes(), "pki/ca.crt is not what was saved");
+        check(text.replace("\"format\":1", "\"format\":9").as_bytes(), "install a newer one");
+    }
+}
