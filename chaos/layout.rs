@@ -80,6 +80,8 @@ impl Host {
             name: self.name.clone(),
             address: self.address.into(),
             role: if self.role == Role::Worker { host::Role::Worker } else { host::Role::Master },
+            node: false,
+            runtime: host::Runtime::Containerd,
             places: host::Places {
                 config: self.folder.clone(),
                 store: file("store"),
@@ -163,7 +165,7 @@ impl Layout {
     pub(crate) fn cluster(&self) -> host::Cluster {
         let master = |host: Host| host::Master { name: host.name, address: host.address.into() };
         let masters = self.with_role(Role::Master).into_iter().map(master).collect();
-        host::Cluster { token: self.name.clone(), masters, hasty: true, joined: false, virtual_address: None }
+        host::Cluster { token: self.name.clone(), masters, hasty: true, ..host::Cluster::default() }
     }
 
     /// What all hosts have in common: authorities, bootstrap token.

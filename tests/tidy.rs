@@ -23,7 +23,7 @@ const ARROWS: &[(&str, &[&str])] = &[
     ("src/client", &["api", "serve"]),
     ("src/admin", &["api", "client", "raft", "serve"]),
     ("src/apiserver", &["api", "client", "raft", "serve"]),
-    ("src/host", &["admin", "client", "raft", "serve"]),
+    ("src/host", &["admin", "api", "client", "raft", "serve"]),
     ("src/scheduler", &["api", "client", "serve"]),
     ("src/controllers", &["api", "client", "serve"]),
     ("src/kubelet", &["api", "client", "serve"]),

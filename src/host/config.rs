@@ -3,4 +3,8 @@
 pub(crate) mod balancer;
 pub(crate) mod components;
 pub(crate) mod former;
+pub(crate) mod options;
+pub(crate) mod settings;
 pub(crate) mod setup;
+pub(crate) mod sources;
+pub(crate) mod trial;

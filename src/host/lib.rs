@@ -44,9 +44,12 @@ pub use config::components::{
     API_PORT, COMPONENTS, Cluster, Component, Host, Master, Places, Role, SharedMachine, kubelet_config,
     together,
 };
+pub use config::options::Options;
+pub use config::settings::{NetworkPlugin, Settings};
 pub use error::{Error, Result};
 pub use machine::consent::Consent;
 pub use machine::files::create_private;
+pub use machine::runtime::Runtime;
 pub use machine::{exec, images};
 pub use status::{Output, StatusFlags};
 pub use steps::{Say, Steps, print};

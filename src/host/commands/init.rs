@@ -77,8 +77,25 @@ pub(crate) fn init(flags: InitFlags, steps: &Steps, runtime: &Handle) -> Result<
     })?;
     let masters = vec![Master { name: name.clone(), address }];
     let token = admin::Token::random().id().to_owned();
-    let cluster = Cluster { token, masters, hasty: false, joined: false, virtual_address };
-    let setup = Setup { cluster, host: Host { name, address, role: Role::Master, places } };
+    let cluster = Cluster {
+        token,
+        masters,
+        hasty: false,
+        joined: false,
+        virtual_address,
+        settings: crate::Settings::default(),
+    };
+    let setup = Setup {
+        cluster,
+        host: Host {
+            name,
+            address,
+            role: Role::Master,
+            node: false,
+            runtime: crate::Runtime::default(),
+            places,
+        },
+    };
     steps.step("start", |_| setup.start())?;
     open(&setup, &endpoint, &addons(address::has_resolver()), steps, runtime)
 }

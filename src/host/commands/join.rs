@@ -104,7 +104,14 @@ fn worker(name: String, address: IpAddr, found: &Found, steps: &Steps, handle: &
     }
     let endpoint = if is_unbalanced { balancer::LOCAL } else { &info.endpoint };
     let cluster = Cluster { joined: true, masters: nameless(&info.masters), ..Cluster::default() };
-    let host = Host { name: name.clone(), address, role: Role::Worker, places: places.clone() };
+    let host = Host {
+        name: name.clone(),
+        address,
+        role: Role::Worker,
+        node: false,
+        runtime: crate::Runtime::default(),
+        places: places.clone(),
+    };
     // A failure here leaves no kubelet's configuration, which the next try would take for another Kubernetes'.
     steps.step("kernel modules and settings", |_| kernel::prepare())?;
     containerd::prepare(steps)?;

@@ -74,8 +74,22 @@ pub(crate) fn join(
     }
     let (mut group, masters) = placed?;
     let token = admin::Token::random().id().to_owned();
-    let cluster = Cluster { token, masters, hasty: false, joined: true, virtual_address };
-    let host = Host { name: name.clone(), address, role: Role::Master, places };
+    let cluster = Cluster {
+        token,
+        masters,
+        hasty: false,
+        joined: true,
+        virtual_address,
+        settings: crate::Settings::default(),
+    };
+    let host = Host {
+        name: name.clone(),
+        address,
+        role: Role::Master,
+        node: false,
+        runtime: crate::Runtime::default(),
+        places,
+    };
     steps.step("start", |_| Setup { cluster, host }.start())?;
     steps.step("its member votes", |say| {
         handle.block_on(wait("this master's vote", JOURNAL, say, async || {

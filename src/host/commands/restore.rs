@@ -66,8 +66,22 @@ pub(crate) fn restore(flags: &RestoreFlags, steps: &Steps, handle: &Handle) -> R
     };
     let masters = vec![Master { name: name.clone(), address }];
     let token = admin::Token::random().id().to_owned();
-    let cluster = Cluster { token, masters, hasty: false, joined: false, virtual_address };
-    let host = Host { name: name.clone(), address, role: Role::Master, places: places.clone() };
+    let cluster = Cluster {
+        token,
+        masters,
+        hasty: false,
+        joined: false,
+        virtual_address,
+        settings: crate::Settings::default(),
+    };
+    let host = Host {
+        name: name.clone(),
+        address,
+        role: Role::Master,
+        node: false,
+        runtime: crate::Runtime::default(),
+        places: places.clone(),
+    };
     let restored = steps.step("the store", |_| make_store(&cluster, &host, &saved));
     forget(&saved);
     restored?;

@@ -11,14 +11,15 @@ use std::{
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 
+use crate::{
+    config::settings::{Failover, NetworkPlugin, Settings},
+    machine::runtime::Runtime,
+};
+
 /// The port of the API on every master.
 pub const API_PORT: u16 = 6443;
 /// The network of all pods.
 pub(crate) const POD_NETWORK: &str = "10.244.0.0/16";
-/// The network of services.
-pub(crate) const SERVICE_NETWORK: &str = "10.96.0.0/12";
-/// The address of the cluster's DNS.
-pub(crate) const DNS_ADDRESS: &str = "10.96.0.10";
 
 /// What a host does in the cluster.
 #[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
@@ -46,6 +47,9 @@ pub struct Cluster {
     /// The endpoint's address, if the masters carry it themselves.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub virtual_address: Option<IpAddr>,
+    /// This host's copy of the cluster-wide settings.
+    #[serde(default)]
+    pub settings: Settings,
 }
 
 /// A master, as the others reach it.
@@ -67,6 +71,12 @@ pub struct Host {
     pub address: IpAddr,
     /// What it does.
     pub role: Role,
+    /// Whether a master also runs a kubelet. Masters of earlier releases do not; see [`Self::is_node`].
+    #[serde(default)]
+    pub node: bool,
+    /// Its container runtime.
+    #[serde(default)]
+    pub runtime: Runtime,
     /// Where its files are.
     pub places: Places,
 }
@@ -130,6 +140,14 @@ pub struct Component {
     pub flags: fn(&Cluster, &Host) -> Vec<String>,
 }
 
+impl Component {
+    /// Whether a host runs it. A master that is a Node also runs what workers run.
+    #[must_use]
+    pub fn runs_on(&self, host: &Host) -> bool {
+        self.roles.contains(&host.role) || host.is_node() && self.roles.contains(&Role::Worker)
+    }
+}
+
 /// All of them, in the order in which they start.
 pub const COMPONENTS: [Component; 6] = [
     Component { program: "store", roles: &[Role::Master], flags: store },
@@ -143,7 +161,7 @@ pub const COMPONENTS: [Component; 6] = [
 /// The components of a host with their flags, as `trireme all` takes them.
 #[must_use]
 pub fn together(cluster: &Cluster, host: &Host) -> Vec<String> {
-    let ours = COMPONENTS.iter().filter(|component| component.roles.contains(&host.role));
+    let ours = COMPONENTS.iter().filter(|component| component.runs_on(host));
     let line = |one: &Component| [vec![one.program.to_owned()], (one.flags)(cluster, host)].concat();
     ours.map(line).collect::<Vec<_>>().join(&"--".to_owned())
 }
@@ -158,6 +176,12 @@ fn text(path: &Path) -> String {
 }
 
 impl Host {
+    /// Whether it runs a kubelet.
+    #[must_use]
+    pub fn is_node(&self) -> bool {
+        self.role == Role::Worker || self.node
+    }
+
     fn config(&self, file: &str) -> String {
         text(&self.places.config.join(file))
     }
@@ -234,10 +258,13 @@ fn apiserver(cluster: &Cluster, host: &Host) -> Vec<String> {
             "kubelet-certificate-authority",
             if has_kubelet_ca(host) { pki(KUBELET_TRUST) } else { pki("ca.crt") },
         ),
-        ("service-account-issuer", "https://kubernetes.default.svc.cluster.local".into()),
+        (
+            "service-account-issuer",
+            format!("https://kubernetes.default.svc.{}", cluster.settings.cluster_domain),
+        ),
         ("service-account-key-file", pki("sa.pub")),
         ("service-account-signing-key-file", pki("sa.key")),
-        ("service-cluster-ip-range", SERVICE_NETWORK.into()),
+        ("service-cluster-ip-range", cluster.settings.service_network.to_string()),
         ("service-node-port-range", "30000-32767".into()),
         ("enable-admission-plugins", "NodeRestriction".into()),
         ("enable-bootstrap-token-auth", "true".into()),
@@ -260,13 +287,18 @@ fn apiserver(cluster: &Cluster, host: &Host) -> Vec<String> {
         // The port of the endpoint's address is the balancer's.
         words.extend(flags(&[("bind-address", host.address.to_string())]));
     }
-    if cluster.hasty {
+    if let Some(Failover { toleration, .. }) = failover(cluster) {
         words.extend(flags(&[
-            ("default-not-ready-toleration-seconds", "5".into()),
-            ("default-unreachable-toleration-seconds", "5".into()),
+            ("default-not-ready-toleration-seconds", toleration.to_string()),
+            ("default-unreachable-toleration-seconds", toleration.to_string()),
         ]));
     }
     words
+}
+
+/// The timers after which pods leave a dead node, unless they are those of Kubernetes.
+fn failover(cluster: &Cluster) -> Option<Failover> {
+    if cluster.hasty { Some(Failover { grace: 10, toleration: 5 }) } else { cluster.settings.failover() }
 }
 
 /// Flags of the two elected components that mean the same in both.
@@ -299,12 +331,14 @@ fn controller_manager(cluster: &Cluster, host: &Host) -> Vec<String> {
         ("service-account-private-key-file", host.pki("sa.key")),
         ("use-service-account-credentials", "true".into()),
         ("allocate-node-cidrs", "true".into()),
-        ("cluster-cidr", POD_NETWORK.into()),
-        ("service-cluster-ip-range", SERVICE_NETWORK.into()),
+        ("cluster-cidr", cluster.settings.pod_network.to_string()),
+        ("service-cluster-ip-range", cluster.settings.service_network.to_string()),
     ]));
-    if cluster.hasty {
-        let quick = [("node-monitor-grace-period", "10s".into()), ("node-monitor-period", "1s".into())];
-        words.extend(flags(&quick));
+    if let Some(Failover { grace, .. }) = failover(cluster) {
+        words.extend(flags(&[
+            ("node-monitor-grace-period", format!("{grace}s")),
+            ("node-monitor-period", "1s".into()),
+        ]));
     }
     // One CA for all of them is given by other flags, which upstream does not take together with these.
     let serving = if has_kubelet_ca(host) { "kubelet-ca" } else { "ca" };
@@ -329,8 +363,9 @@ fn has_kubelet_ca(host: &Host) -> bool {
     Path::new(&host.pki(KUBELET_TRUST)).exists()
 }
 
-fn kubelet(_: &Cluster, host: &Host) -> Vec<String> {
+fn kubelet(cluster: &Cluster, host: &Host) -> Vec<String> {
     let places = &host.places;
+    let is_our_network = cluster.settings.network_plugin == NetworkPlugin::Trireme;
     let mut words = flags(&[
         ("kubeconfig", host.config("kubelet.conf")),
         ("bootstrap-kubeconfig", host.config("bootstrap-kubelet.conf")),
@@ -340,7 +375,7 @@ fn kubelet(_: &Cluster, host: &Host) -> Vec<String> {
         ("node-ip", host.address.to_string()),
         ("root-dir", text(&places.kubelet)),
         ("cert-dir", text(&places.kubelet.join("pki"))),
-        ("cni-conf-dir", text(&places.cni)),
+        ("cni-conf-dir", if is_our_network { text(&places.cni) } else { String::new() }),
         ("cni-data-dir", text(&places.cni_data)),
     ]);
     if let Some(SharedMachine { cgroup, boot_id, .. }) = &places.shared_machine {
@@ -349,18 +384,23 @@ fn kubelet(_: &Cluster, host: &Host) -> Vec<String> {
     words
 }
 
-fn proxy(_: &Cluster, host: &Host) -> Vec<String> {
+fn proxy(cluster: &Cluster, host: &Host) -> Vec<String> {
     // A worker that has joined with a token has no kubeconfig but the kubelet's.
     let own = host.places.config.join("proxy.conf").exists();
     let mut words = flags(&[
         ("kubeconfig", host.config(if own { "proxy.conf" } else { "kubelet.conf" })),
         ("hostname-override", host.name.clone()),
-        ("cluster-cidr", POD_NETWORK.into()),
-        ("service-cluster-ip-range", SERVICE_NETWORK.into()),
+        ("cluster-cidr", cluster.settings.pod_network.to_string()),
+        ("service-cluster-ip-range", cluster.settings.service_network.to_string()),
     ]);
-    if host.places.shared_machine.is_none() {
+    if cluster.settings.network_plugin == NetworkPlugin::None {
+        words.extend(["--manage-routes=false", "--enforce-network-policy=false"].map(String::from));
+    } else if host.places.shared_machine.is_none() {
         // The world does not know pods' addresses.
         words.push("--masquerade-pods=true".into());
+    }
+    if !cluster.settings.service_proxy {
+        words.push("--proxy-services=false".into());
     }
     words
 }
@@ -377,8 +417,8 @@ pub fn kubelet_config(cluster: &Cluster, host: &Host, resolvers: &Path) -> Strin
             "anonymous": {"enabled": false},
         },
         "authorization": {"mode": "Webhook"},
-        "clusterDNS": [DNS_ADDRESS],
-        "clusterDomain": "cluster.local",
+        "clusterDNS": [cluster.settings.dns_address()],
+        "clusterDomain": cluster.settings.cluster_domain,
         "resolvConf": resolvers,
         "staticPodPath": host.config("manifests"),
         "serverTLSBootstrap": true,
@@ -405,9 +445,15 @@ mod tests {
     fn line(role: Role) -> String {
         let address = IpAddr::from([10, 0, 0, 1]);
         let masters = ["m1", "m2"].map(|name| Master { name: name.into(), address }).into();
-        let cluster =
-            Cluster { token: "t".into(), masters, hasty: false, joined: false, virtual_address: None };
-        let host = Host { name: "m2".into(), address, role, places: Places::standard() };
+        let cluster = Cluster { token: "t".into(), masters, ..Cluster::default() };
+        let host = Host {
+            name: "m2".into(),
+            address,
+            role,
+            node: false,
+            runtime: Runtime::Containerd,
+            places: Places::standard(),
+        };
         together(&cluster, &host).join(" ")
     }
 

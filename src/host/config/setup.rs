@@ -59,7 +59,14 @@ impl Setup {
         let (name, address) = (address::name(None)?, address::address(None)?);
         Ok(Self {
             cluster: Cluster::default(),
-            host: Host { name, address, role, places: Places::standard() },
+            host: Host {
+                name,
+                address,
+                role,
+                node: false,
+                runtime: crate::Runtime::default(),
+                places: Places::standard(),
+            },
         })
     }
 

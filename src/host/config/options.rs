@@ -1,0 +1,139 @@
+//! The options of a host. One struct is both `/etc/trireme/config.yaml` and the flags of `init`, `join` and `restore`,
+//! so every key of the file is a flag of the same name.
+
+use std::{net::IpAddr, path::PathBuf};
+
+use clap::ArgAction;
+use ipnet::Ipv4Net;
+use serde::{Deserialize, Serialize};
+
+use crate::{
+    config::settings::{NetworkPlugin, Settings},
+    machine::runtime::Runtime,
+};
+
+const HOST: &str = "Options of this host (also keys of /etc/trireme/config.yaml)";
+const CLUSTER: &str = "Options of the cluster (set by init, learnt by join)";
+const COMPONENT: &str = "Flags of components (repeatable, as in --kubelet-arg=--v=4)";
+
+/// The options of a host. `None` and an empty list mean that the option is not set.
+#[derive(clap::Args, Clone, Debug, Default, Deserialize, Serialize)]
+#[serde(default, deny_unknown_fields, rename_all = "kebab-case")]
+pub struct Options {
+    /// Name of this host in the cluster [default: the host name].
+    #[arg(long, help_heading = HOST)]
+    pub name: Option<String>,
+    /// Address at which other hosts reach this one [default: that of the route to the cluster].
+    #[arg(long, help_heading = HOST)]
+    pub address: Option<IpAddr>,
+    /// Taint this master's Node, so that only pods that tolerate the control plane run on it.
+    #[arg(long, help_heading = HOST, num_args = 0..=1, default_missing_value = "true", require_equals = true, action = ArgAction::Set)]
+    pub dedicated: Option<bool>,
+    /// Label of this host's Node (repeatable).
+    #[arg(long, help_heading = HOST, value_name = "KEY=VALUE")]
+    pub node_label: Vec<String>,
+    /// Taint with which this host's Node registers (repeatable).
+    #[arg(long, help_heading = HOST, value_name = "KEY[=VALUE]:EFFECT")]
+    pub node_taint: Vec<String>,
+    /// Directory for the store's data on a master [default: /var/lib/trireme].
+    #[arg(long, help_heading = HOST, value_name = "DIR")]
+    pub data_dir: Option<PathBuf>,
+    /// Container runtime for pods. Docker needs cri-dockerd [default: containerd].
+    #[arg(long, help_heading = HOST, value_enum)]
+    pub container_runtime: Option<Runtime>,
+    /// Socket of a CRI runtime, such as unix:///run/crio/crio.sock.
+    #[arg(long, help_heading = HOST, value_name = "URL")]
+    pub container_runtime_endpoint: Option<String>,
+    /// Proxy for HTTP requests to registries and buckets.
+    #[arg(long, help_heading = HOST, value_name = "URL")]
+    pub http_proxy: Option<String>,
+    /// Proxy for HTTPS requests to registries and buckets.
+    #[arg(long, help_heading = HOST, value_name = "URL")]
+    pub https_proxy: Option<String>,
+    /// Host, domain or network that is reached without the proxy (repeatable).
+    #[arg(long, help_heading = HOST, value_name = "HOST", value_delimiter = ',')]
+    pub no_proxy: Vec<String>,
+
+    /// Name or address at which hosts and users reach the API. It cannot change later. An unused address in the hosts'
+    /// subnet becomes a virtual IP of the masters; any other must lead to a load balancer of yours. Without it, each
+    /// worker balances over the masters itself.
+    #[arg(long, help_heading = CLUSTER, value_name = "HOST[:PORT]")]
+    pub endpoint: Option<String>,
+    /// Address range of pods; each node gets a /24 of it. It cannot change later [default: 10.244.0.0/16].
+    #[arg(long, help_heading = CLUSTER, value_name = "CIDR")]
+    pub pod_network: Option<Ipv4Net>,
+    /// Address range of Services. It cannot change later [default: 10.96.0.0/12].
+    #[arg(long, help_heading = CLUSTER, value_name = "CIDR")]
+    pub service_network: Option<Ipv4Net>,
+    /// DNS domain of Services and pods. It cannot change later [default: cluster.local].
+    #[arg(long, help_heading = CLUSTER, value_name = "DOMAIN")]
+    pub cluster_domain: Option<String>,
+    /// Additional name or address in the API servers' certificates (repeatable).
+    #[arg(long, help_heading = CLUSTER, value_name = "NAME", value_delimiter = ',')]
+    pub tls_san: Vec<String>,
+    /// Time within which pods leave a dead node: 30s or more, or "kubernetes" for its 350s [default: 40s].
+    #[arg(long, help_heading = CLUSTER, value_name = "DURATION")]
+    pub pod_failover: Option<String>,
+    /// Network plug-in for pods [default: trireme].
+    #[arg(long, help_heading = CLUSTER, value_enum)]
+    pub network_plugin: Option<NetworkPlugin>,
+    /// Whether kube-proxy implements Services. Turn it off when the network plug-in does [default: true].
+    #[arg(long, help_heading = CLUSTER, num_args = 0..=1, default_missing_value = "true", require_equals = true, action = ArgAction::Set)]
+    pub service_proxy: Option<bool>,
+
+    /// Flag of the store.
+    #[arg(long, help_heading = COMPONENT, value_name = "FLAG", allow_hyphen_values = true)]
+    pub store_arg: Vec<String>,
+    /// Flag of the API server.
+    #[arg(long, help_heading = COMPONENT, value_name = "FLAG", allow_hyphen_values = true)]
+    pub kube_apiserver_arg: Vec<String>,
+    /// Flag of the scheduler.
+    #[arg(long, help_heading = COMPONENT, value_name = "FLAG", allow_hyphen_values = true)]
+    pub kube_scheduler_arg: Vec<String>,
+    /// Flag of the controller manager.
+    #[arg(long, help_heading = COMPONENT, value_name = "FLAG", allow_hyphen_values = true)]
+    pub kube_controller_manager_arg: Vec<String>,
+    /// Flag of the kubelet.
+    #[arg(long, help_heading = COMPONENT, value_name = "FLAG", allow_hyphen_values = true)]
+    pub kubelet_arg: Vec<String>,
+    /// Flag of kube-proxy.
+    #[arg(long, help_heading = COMPONENT, value_name = "FLAG", allow_hyphen_values = true)]
+    pub kube_proxy_arg: Vec<String>,
+}
+
+/// The label of masters' Nodes, and the key of their taint.
+pub(crate) const CONTROL_PLANE: &str = "node-role.kubernetes.io/control-plane";
+
+impl Options {
+    /// The flags that these options imply for a component.
+    pub(crate) fn component_flags(&self, program: &str, _settings: &Settings) -> Vec<String> {
+        match program {
+            "kubelet" => self.kubelet_flags(),
+            _ => Vec::new(),
+        }
+    }
+
+    fn kubelet_flags(&self) -> Vec<String> {
+        let dedicated = (self.dedicated == Some(true)).then(|| format!("{CONTROL_PLANE}:NoSchedule"));
+        let taints = self.node_taint.iter().chain(&dedicated);
+        let labels = self.node_label.iter().map(|label| format!("--node-labels={label}"));
+        labels.chain(taints.map(|taint| format!("--register-with-taints={taint}"))).collect()
+    }
+
+    /// The entries of a component's `…-arg` option. The dashes in front of a flag are optional.
+    pub(crate) fn arguments(&self, program: &str) -> Vec<String> {
+        let given = match program {
+            "store" => &self.store_arg,
+            "kube-apiserver" => &self.kube_apiserver_arg,
+            "kube-scheduler" => &self.kube_scheduler_arg,
+            "kube-controller-manager" => &self.kube_controller_manager_arg,
+            "kubelet" => &self.kubelet_arg,
+            "kube-proxy" => &self.kube_proxy_arg,
+            _ => return Vec::new(),
+        };
+        given
+            .iter()
+            .map(|flag| if flag.starts_with('-') { flag.clone() } else { format!("--{flag}") })
+            .collect()
+    }
+}

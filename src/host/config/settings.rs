@@ -1,0 +1,89 @@
+//! The settings that are equal on all hosts of a cluster. `init` chooses them, the cluster keeps them in
+//! `kube-public/cluster-info`, and every host has a copy.
+
+use std::net::Ipv4Addr;
+
+use ipnet::Ipv4Net;
+use serde::{Deserialize, Serialize};
+
+/// Who connects pods to the network.
+#[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize, clap::ValueEnum)]
+#[serde(rename_all = "lowercase")]
+pub enum NetworkPlugin {
+    /// Trireme's CNI configuration, routes, overlay and network policies.
+    Trireme,
+    /// A CNI plug-in that you install.
+    None,
+}
+
+/// The cluster-wide settings. The default is that of clusters that were made before there were any.
+#[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
+#[serde(default, rename_all = "camelCase")]
+pub struct Settings {
+    /// The address range of pods.
+    pub pod_network: Ipv4Net,
+    /// The address range of Services.
+    pub service_network: Ipv4Net,
+    /// The DNS domain of Services and pods.
+    pub cluster_domain: String,
+    /// Additional names and addresses in the API servers' certificates.
+    pub tls_san: Vec<String>,
+    /// The time within which pods leave a dead node; `None` for the timers of Kubernetes.
+    pub pod_failover_seconds: Option<u64>,
+    /// Who connects pods to the network.
+    pub network_plugin: NetworkPlugin,
+    /// Whether kube-proxy writes the rules of Services.
+    pub service_proxy: bool,
+    /// Whether masters make backups unless their configuration says otherwise.
+    pub scheduled_backups: bool,
+}
+
+impl Default for Settings {
+    fn default() -> Self {
+        Self {
+            pod_network: Ipv4Net::new_assert(Ipv4Addr::new(10, 244, 0, 0), 16),
+            service_network: Ipv4Net::new_assert(Ipv4Addr::new(10, 96, 0, 0), 12),
+            cluster_domain: "cluster.local".into(),
+            tls_san: Vec::new(),
+            pod_failover_seconds: None,
+            network_plugin: NetworkPlugin::Trireme,
+            service_proxy: true,
+            scheduled_backups: false,
+        }
+    }
+}
+
+/// The two timers that make up the failover time of pods, in seconds.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub(crate) struct Failover {
+    /// How long a node may be silent before it is marked unreachable.
+    pub(crate) grace: u64,
+    /// How long pods tolerate an unreachable node.
+    pub(crate) toleration: u64,
+}
+
+impl Settings {
+    /// What `init` starts from.
+    pub(crate) fn of_new_cluster() -> Self {
+        Self { pod_failover_seconds: Some(40), scheduled_backups: true, ..Self::default() }
+    }
+
+    /// The address of the Service `kubernetes`.
+    pub(crate) fn api_address(&self) -> Ipv4Addr {
+        self.service_address(1)
+    }
+
+    /// The address of the Service `kube-dns`.
+    pub(crate) fn dns_address(&self) -> Ipv4Addr {
+        self.service_address(10)
+    }
+
+    fn service_address(&self, offset: u32) -> Ipv4Addr {
+        Ipv4Addr::from_bits(self.service_network.network().to_bits().wrapping_add(offset))
+    }
+
+    /// The timers for the failover time. An eighth of it is left for starting the replacements.
+    pub(crate) fn failover(&self) -> Option<Failover> {
+        self.pod_failover_seconds.map(|seconds| Failover { grace: seconds / 8 * 5, toleration: seconds / 4 })
+    }
+}

@@ -1,0 +1,129 @@
+//! The two files that configure a host: `config.yaml` and `flags`.
+
+use std::{fs, io::ErrorKind, path::Path};
+
+use serde::{Deserialize, Serialize};
+use serde_json::{Map, Value};
+
+use crate::{Error, Result, config::options::Options};
+
+/// The configuration file.
+pub(crate) const CONFIG: &str = "/etc/trireme/config.yaml";
+/// Flags of components, one component a line: `kube-proxy --enforce-network-policy=false`.
+pub(crate) const FLAGS: &str = "/etc/trireme/flags";
+/// The largest file that is read, in bytes.
+const LARGEST: u64 = 1 << 20;
+
+/// The texts of both files. A missing file is empty.
+#[derive(Clone, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
+pub(crate) struct Sources {
+    pub(crate) config: String,
+    pub(crate) flags: String,
+}
+
+/// A line of the file `flags`.
+#[derive(Clone, Debug, Eq, PartialEq)]
+pub(crate) struct Line {
+    /// Its number, from 1.
+    pub(crate) number: usize,
+    /// The component and its flags; `None` if a quote is not closed.
+    pub(crate) words: Option<Vec<String>>,
+}
+
+impl Sources {
+    /// Reads the host's files.
+    pub(crate) fn read() -> Result<Self> {
+        Ok(Self { config: text(Path::new(CONFIG))?, flags: text(Path::new(FLAGS))? })
+    }
+
+    /// The options of `config.yaml`, or the parser's message, which names the line.
+    pub(crate) fn options(&self) -> std::result::Result<Options, String> {
+        // A snippet of the file may hold a password.
+        let parsed: Option<Options> =
+            serde_saphyr::from_str(&self.config).map_err(|error| error.without_snippet().to_string())?;
+        Ok(parsed.unwrap_or_default())
+    }
+
+    /// The lines of `flags` that are neither empty nor comments, split as a shell does.
+    pub(crate) fn lines(&self) -> impl Iterator<Item = Line> {
+        let lines =
+            self.flags.lines().zip(1..).map(|(text, number)| Line { number, words: shlex::split(text) });
+        lines.filter(|line| line.words.as_ref().is_none_or(|words| !words.is_empty()))
+    }
+
+    /// The number of the line of `config.yaml` that sets a key, or that has this item of the key's list.
+    pub(crate) fn line_of(&self, key: &str, item: &str) -> Option<usize> {
+        let (first, block) = block(&self.config, key)?;
+        let item = item.trim_start_matches('-');
+        let offset = block.iter().position(|line| !line.trim_start().starts_with('#') && line.contains(item));
+        Some(first + offset.unwrap_or(0) + 1)
+    }
+
+    /// These sources with some keys of `config.yaml` replaced. Comments and the other keys stay as they are written.
+    pub(crate) fn with(&self, keys: &Map<String, Value>) -> Self {
+        let mut lines: Vec<String> = self.config.lines().map(str::to_owned).collect();
+        for (first, block) in keys.keys().filter_map(|key| block(&self.config, key)) {
+            lines[first..first + block.len()].iter_mut().for_each(|line| line.insert_str(0, "# "));
+        }
+        let yaml = |keys: &Map<String, Value>| serde_saphyr::to_string(keys).expect("JSON becomes YAML");
+        let kept: String = lines.iter().map(|line| format!("{line}\n")).collect();
+        let edited = Self { config: kept + &yaml(keys), flags: self.flags.clone() };
+        let mut all = self.options().map(|options| set_keys(&options)).unwrap_or_default();
+        all.extend(keys.clone());
+        match edited.options().is_ok_and(|options| set_keys(&options) == all) {
+            true => edited,
+            // The file is not written a key a line, for example as JSON.
+            false => Self { config: yaml(&all), ..edited },
+        }
+    }
+}
+
+/// The text of a file as an editor may have saved it: with a byte-order mark, CRLF line ends, or in UTF-16.
+pub(crate) fn text(path: &Path) -> Result<String> {
+    let refused = |why: &str| Error::Refused(format!("{} {why}", path.display()));
+    let bytes = match fs::metadata(path) {
+        Err(error) if error.kind() == ErrorKind::NotFound => return Ok(String::new()),
+        Ok(found) if found.len() > LARGEST => {
+            return Err(refused("is larger than 1 MiB: is it the right file?"));
+        }
+        _ => fs::read(path).map_err(Error::file("read", path))?,
+    };
+    let text = String::from_utf8(bytes).ok().filter(|text| !text.contains('\0'));
+    let text = text.ok_or_else(|| refused("is not UTF-8 text: save it with that encoding"))?;
+    Ok(text.trim_start_matches('\u{feff}').replace("\r\n", "\n"))
+}
+
+/// The index of the line that begins with a top-level key, and the lines of that key with its value.
+fn block<'a>(text: &'a str, key: &str) -> Option<(usize, Vec<&'a str>)> {
+    let is_key = |line: &str| {
+        line.split_once(':').is_some_and(|(name, _)| name.trim_end().trim_matches(['"', '\'']) == key)
+    };
+    let first = text.lines().position(is_key)?;
+    let continues = |line: &&str| line.is_empty() || line.starts_with([' ', '-', '#', ']', '}']);
+    let mut lines = text.lines().skip(first);
+    let mut block: Vec<&str> = lines.next().into_iter().chain(lines.take_while(continues)).collect();
+    while block.last().is_some_and(|line| line.is_empty() || line.starts_with('#')) {
+        block.pop();
+    }
+    Some((first, block))
+}
+
+/// The keys that are set in some options, with their values.
+pub(crate) fn set_keys(options: &Options) -> Map<String, Value> {
+    match serde_json::to_value(options) {
+        Ok(Value::Object(keys)) => without_unset(keys),
+        _ => Map::new(),
+    }
+}
+
+fn without_unset(keys: Map<String, Value>) -> Map<String, Value> {
+    let set = |(key, value): (String, Value)| match value {
+        Value::Null => None,
+        Value::Array(items) if items.is_empty() => None,
+        Value::Object(inner) => {
+            Some(without_unset(inner)).filter(|inner| !inner.is_empty()).map(|inner| (key, inner.into()))
+        }
+        value => Some((key, value)),
+    };
+    keys.into_iter().filter_map(set).collect()
+}

@@ -1,0 +1,119 @@
+//! Which configuration a unit starts with. A changed configuration is on trial until the unit has run with it for a
+//! while; if it has mistakes, or the unit keeps failing with it, the unit starts with the last one that worked.
+
+use std::{fs, path::PathBuf, time::Duration};
+
+use admin::Mode;
+use serde::{Deserialize, Serialize};
+
+use crate::{
+    Result,
+    config::{options::Options, sources::Sources},
+};
+
+/// How long a unit has to run for its configuration to count as working. A component that rejects a flag ends sooner.
+pub(crate) const PROBATION: Duration = Duration::from_secs(10);
+/// How often a unit is started with a configuration that has not worked yet.
+const ATTEMPTS: u32 = 2;
+/// The units that keep a record.
+pub(crate) const UNITS: [&str; 2] = ["trireme.service", "kubelet.service"];
+
+/// A unit's record of its configurations.
+#[derive(Clone, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
+#[serde(default, rename_all = "camelCase")]
+pub(crate) struct Trial {
+    /// The last configuration that worked.
+    good: Option<Sources>,
+    /// The configuration on trial, and how often the unit was started with it.
+    tried: Option<(Sources, u32)>,
+    /// Why the unit does not run with the host's files as they were at its start.
+    pub(crate) rejected: Option<String>,
+}
+
+impl Trial {
+    fn file(unit: &str) -> PathBuf {
+        format!("/var/lib/trireme/config/{unit}.json").into()
+    }
+
+    /// A unit's record; an empty one if there is none.
+    pub(crate) fn read(unit: &str) -> Self {
+        fs::read(Self::file(unit))
+            .ok()
+            .and_then(|bytes| serde_json::from_slice(&bytes).ok())
+            .unwrap_or_default()
+    }
+
+    pub(crate) fn write(&self, unit: &str) -> Result<()> {
+        let text = serde_json::to_string_pretty(self).expect("a Trial is plain data");
+        Ok(admin::write(&Self::file(unit), &text, Mode::Secret)?)
+    }
+
+    /// Records a start with files that have no mistakes, and returns the configuration to use.
+    pub(crate) fn start(&mut self, files: Sources) -> Sources {
+        let good = self.good.get_or_insert_with(|| files.clone()).clone();
+        let failures = self.tried.take().filter(|(tried, _)| *tried == files).map_or(0, |(_, starts)| starts);
+        self.rejected = (failures >= ATTEMPTS).then(|| {
+            format!("the components ended {failures} times right after starting with the changed files")
+        });
+        if files == good || self.rejected.is_some() {
+            return good;
+        }
+        self.tried = Some((files.clone(), failures + 1));
+        files
+    }
+
+    /// Records a start with files that have mistakes, and returns the last configuration that worked.
+    pub(crate) fn reject(&mut self, why: String) -> Option<Sources> {
+        (self.tried, self.rejected) = (None, Some(why));
+        self.good.clone()
+    }
+
+    /// Records that the unit has outlived its probation. Returns whether the record has changed.
+    pub(crate) fn pass(&mut self) -> bool {
+        self.tried.take().map(|(tried, _)| self.good = Some(tried)).is_some()
+    }
+}
+
+impl Options {
+    /// The options in the host's file or, while that cannot be parsed, the last ones that worked.
+    pub(crate) fn current() -> Self {
+        let good = UNITS.into_iter().filter_map(|unit| Trial::read(unit).good);
+        let mut sources = Sources::read().into_iter().chain(good);
+        sources.find_map(|sources| sources.options().ok()).unwrap_or_default()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn files(config: &str) -> Sources {
+        Sources { config: config.into(), flags: String::new() }
+    }
+
+    #[test]
+    fn a_change_that_keeps_failing_gives_way_to_the_last_good_one() {
+        let mut trial = Trial::default();
+        let starts = ["old", "new", "new", "new"].map(|config| trial.start(files(config)).config);
+        assert_eq!(starts, ["old", "new", "new", "old"]);
+        assert!(
+            trial.rejected.is_some() && !trial.pass(),
+            "running with the old files proves nothing of the new"
+        );
+        assert_eq!(trial.start(files("new")).config, "new", "the operator may have removed the cause");
+        assert!(trial.pass() && trial.rejected.is_none());
+        let starts = ["new"; 4].map(|config| trial.start(files(config)).config);
+        assert_eq!(starts, ["new"; 4], "later crashes are not blamed on files that have worked");
+    }
+
+    #[test]
+    fn files_with_mistakes_are_never_used() {
+        let mut trial = Trial::default();
+        assert_eq!(trial.reject("line 1".into()), None);
+        trial.start(files("old"));
+        trial.start(files("unproven"));
+        assert_eq!(trial.reject("line 2".into()), Some(files("old")));
+        assert!(!trial.pass());
+        assert_eq!(trial.rejected.as_deref(), Some("line 2"));
+    }
+}

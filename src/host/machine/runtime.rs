@@ -1,0 +1,28 @@
+//! The container runtime of a node.
+
+use serde::{Deserialize, Serialize};
+
+/// Which container runtime runs a node's pods.
+#[derive(Clone, Copy, Debug, Default, Deserialize, Eq, PartialEq, Serialize, clap::ValueEnum)]
+#[serde(rename_all = "lowercase")]
+pub enum Runtime {
+    /// containerd.
+    #[default]
+    Containerd,
+    /// Docker Engine, through cri-dockerd.
+    Docker,
+    /// Any other CRI runtime, known by its socket only.
+    #[value(skip)]
+    Other,
+}
+
+impl Runtime {
+    /// The runtime's usual socket.
+    pub(crate) fn socket(self) -> Option<&'static str> {
+        match self {
+            Self::Containerd => Some("/run/containerd/containerd.sock"),
+            Self::Docker => Some("/run/cri-dockerd.sock"),
+            Self::Other => None,
+        }
+    }
+}
