@@ -1,0 +1,35 @@
+# The cluster is backed up, lost and restored, and recovers when most masters are lost for good.
+
+five_hosts
+step "h1: trireme backup" on h1 trireme backup /root/saved
+step "what comes later is not in it" on h1 kubectl create configmap later
+on h1 cat /root/saved >"$work/saved"
+for host in h1 h5; do step "$host: trireme reset" on $host trireme reset --force; done
+step "restoring a live cluster is refused" refused "a cluster serves at" eval \
+    'on h1 sh -c "cat >/root/saved && trireme restore /root/saved" <"$work/saved"'
+step "the last master stays" refused "the last master" on h4 trireme leave --force
+step "h4: trireme reset" on h4 trireme reset --force
+step "half a backup is refused" refused "is no whole backup" on h1 sh -c \
+    'head -c 100000 /root/saved >/root/half; trireme restore /root/half'
+step "another cluster's keys are not replaced" refused "of another cluster" on h1 sh -c 'mkdir -p /etc/kubernetes/pki &&
+    echo other >/etc/kubernetes/pki/sa.key && trap "rm -r /etc/kubernetes/pki" EXIT && trireme restore /root/saved'
+step "h1: trireme restore" on h1 trireme restore /root/saved
+step "the cluster is as it was" eval 'on h1 kubectl get deployment web && refused "not found" on h1 kubectl get configmap later'
+step "its keys lie in folders of mode 0700" private h1
+step "its workers are back, and the app" until_true 90 eval 'ready 2 && answers h2'
+
+master=$(on h1 trireme token create --master)
+step "h4: trireme join --master" on h4 $master
+step "recovery is refused where nothing is lost" refused "has its majority" on h4 trireme recover --force
+step "h1 is lost for good" eval 'crash h1 && sleep 3'
+step "h4: trireme recover, without a stop that hangs" on h4 timeout 75 trireme recover --force
+step "the cluster goes on with one master" until_true 30 writes h4
+step "h5: trireme join --master" eval 'on h5 $(on h4 trireme token create --master)'
+
+step "h1 is repaired" boot h1
+for host in h1 h2 h3 h4 h5; do step "$host: trireme reset" on $host trireme reset --force; done
+step "a host with another Kubernetes is refused" refused "is another Kubernetes" on h1 sh -c \
+    'mkdir -p /etc/rancher/k3s && trap "rm -r /etc/rancher" EXIT && trireme init'
+step "and nothing was changed" on h1 test ! -e /etc/trireme -a ! -e /etc/kubernetes/pki
+step "h1 starts another cluster, and is reset" on h1 sh -c 'trireme init && trireme reset --force'
+step "the first cluster's backup is refused there" refused "add --other-cluster" on h1 trireme restore /root/saved

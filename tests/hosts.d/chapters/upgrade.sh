@@ -1,0 +1,45 @@
+# The cluster goes to another version of this build and back while the API is polled; wrong packages are refused.
+
+relabelled() { # relabelled NAME EDIT: the files of $work/files with the package's fields changed, as /shared/NAME.deb
+    dpkg-deb --field "$package" | sed "$2" >"$work/files/DEBIAN/control" &&
+        dpkg-deb -Znone --root-owner-group --build "$work/files" "$shared/$1.deb"
+}
+
+other_packages() {
+    dpkg-deb --raw-extract "$package" "$work/files" && relabelled former 's/^Version: .*/&~former/' &&
+        rm -r "$work/files/usr" && relabelled other 's/^Package: .*/Package: other/' &&
+        relabelled far 's/^Kubernetes-Version: .*/Kubernetes-Version: v1.99.0/' &&
+        { [ -z "${TRIREME_FORMER:-}" ] || cp "$TRIREME_FORMER" "$shared/former.deb"; }
+}
+
+upgraded() { # upgraded NAME: all hosts run /shared/NAME.deb
+    local version host
+    version=$(on h1 dpkg-deb --field "/shared/$1.deb" Version) && on h1 trireme upgrade --ssh "$ssh" "/shared/$1.deb" || return 1
+    for host in $(booted); do
+        [ "$(on $host dpkg-query -W -f '${Version}' trireme)" = "$version" ] &&
+            ! on $host sh -c 'ls -l /proc/[0-9]*/exe' | grep 'trireme (deleted)' || return 1
+    done
+    on h1 kubectl --namespace kube-system rollout status deployment kube-dns --timeout=60s
+}
+
+halted() { # h2's kubelet does not come up again: the upgrade ends there, and h3 keeps its process
+    local folder=/run/systemd/system/kubelet.service.d before
+    before=$(on h3 systemctl show --property MainPID kubelet) &&
+        on h2 sh -c "mkdir -p $folder && printf '[Service]\nExecStart=\nExecStart=/bin/false\n' >$folder/dead.conf" &&
+        refused "The hosts after it are as they were" on h1 trireme upgrade --ssh "$ssh" /shared/trireme.deb &&
+        grep -F "error: h2: " "$work/refused" && [ "$(on h3 systemctl show --property MainPID kubelet)" = "$before" ] &&
+        on h2 sh -c "rm -r $folder && systemctl daemon-reload && systemctl restart kubelet" && renews h2 && until_true 60 well
+}
+
+five_hosts
+step "h1 reaches root on the others" keys
+step "other packages" other_packages
+step "another program's package is refused" refused "give a package of trireme" on h1 trireme upgrade /shared/other.deb
+step "a version too far away is refused" refused "too far from" on h1 trireme upgrade /shared/far.deb
+step "an upgrade ends at a worker whose kubelet is dead" halted
+step "back to the former release, every request is answered" polled upgraded former
+on h4 chmod 755 /etc/kubernetes/pki /etc/kubernetes/pki/etcd # as earlier releases leave them
+step "trireme upgrade, every request is answered" polled upgraded trireme
+step "the masters' keys lie in folders of mode 0700" eval 'private h1 && private h4 && private h5'
+step "trireme status shows this build on all hosts" until_true 30 eval \
+    '[ "$(on h1 trireme status -o json | grep -cF "$("$bin" --version | cut -d" " -f2)")" = 5 ]'
