@@ -1,5 +1,5 @@
 //! The code's own rules, checked like everything else: what a file opens with, how long it may get, which crate may
-//! know which, what the README promises. Compilers and clippy check the rest.
+//! know which, what the code map names. Compilers and clippy check the rest.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -142,13 +142,13 @@ fn every_crate_has_a_row() {
 }
 
 #[test]
-fn the_readme_maps_every_folder() {
-    let readme = read(&root().join("README.md"));
-    let mapped = |path: &str| readme.contains(&format!("`{path}`"));
-    let folders = ARROWS.iter().map(|(path, _)| *path).chain(["tests", "deploy"]);
+fn the_code_map_names_every_folder() {
+    let map = read(&root().join("docs/architecture.md"));
+    let mapped = |path: &str| map.contains(&format!("`{path}`"));
+    let folders = ARROWS.iter().map(|(path, _)| *path).chain(["tests", "deploy", "docs"]);
     none(
         folders.filter(|p| !mapped(p)).map(String::from),
-        "the README's code map must name it, in backticks",
+        "the code map in docs/architecture.md must name it, in backticks",
     );
 }
 

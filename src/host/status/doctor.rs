@@ -81,7 +81,7 @@ fn of_masters(report: &Report, now: Timestamp) -> Vec<Problem> {
             "store",
             format!("alarm {alarm}"),
             report.history.since(Finding::Alarm(alarm), now),
-            "see raft/README.md, or /usr/share/doc/trireme/store.md",
+            "see the manual: /usr/share/doc/trireme/docs/store.md",
         )
     }));
     found
