@@ -24,7 +24,7 @@ const VERBOSITY: u8 = 2;
 
 /// Kubernetes in Rust, around its own replicated store.
 #[derive(Parser)]
-#[command(name = "Kubernetes", bin_name = "trireme", version = serve::version::git_version(), disable_version_flag = true)]
+#[command(name = "Kubernetes", bin_name = "trireme", version = serve::version::git_version(), disable_version_flag = true, args_override_self = true)]
 struct Arguments {
     #[command(subcommand)]
     what: What,
@@ -46,6 +46,9 @@ enum What {
     /// List first what others need. An API server reaches the store's member of its process without a wire, where
     /// --etcd-servers names one of that member's client URLs.
     All {
+        /// Only check the components' flags.
+        #[arg(long, hide = true)]
+        check: bool,
         /// Components with their flags, separated by `--`.
         #[arg(required = true, trailing_var_arg = true, allow_hyphen_values = true)]
         components: Vec<String>,
@@ -74,7 +77,11 @@ enum Component {
     Admin(admin::Flags),
     /// What a master does for itself while it runs: its balancer, its certificates. `trireme run` starts it.
     #[command(hide = true)]
-    Agent,
+    Agent {
+        /// Run in the unit of a master's kubelet.
+        #[arg(long)]
+        kubelet: bool,
+    },
     /// Print the completion script of a shell: `trireme completion bash >/etc/bash_completion.d/trireme`.
     Completion {
         /// The shell.
@@ -119,7 +126,7 @@ impl Component {
             Self::KubeProxy(flags) => boxed(proxy::run(flags, stop)),
             Self::Dns(flags) => boxed(dns::run(flags, stop)),
             Self::Admin(flags) => boxed(admin::run(flags, stop)),
-            Self::Agent => boxed(host::agent(stop)),
+            Self::Agent { kubelet } => boxed(host::agent(kubelet, stop)),
             Self::Completion { shell } => boxed(async move {
                 clap_complete::generate(shell, &mut Arguments::command(), "trireme", &mut std::io::stdout());
                 Ok::<_, Failure>(())
@@ -129,6 +136,14 @@ impl Component {
                 clap_mangen::generate_to(command, folder)
             }),
             Self::Host(command) => boxed(host::run(command, stop)),
+        }
+    }
+
+    /// Mistakes in the flags that the parser accepts and the component would ignore.
+    fn check(&self) -> Result<(), String> {
+        match self {
+            Self::KubeControllerManager(flags) => controllers::check_names(&flags.controllers),
+            _ => Ok(()),
         }
     }
 
@@ -153,6 +168,9 @@ impl Component {
 fn main() -> ExitCode {
     serve::version::set_build(env!("TRIREME_BUILD"));
     let (components, verbosity) = parse(std::env::args().collect());
+    if components.is_empty() {
+        return ExitCode::SUCCESS;
+    }
     log(verbosity.unwrap_or(VERBOSITY));
     let _ = rustls::crypto::aws_lc_rs::default_provider().install_default();
     match all::run(components) {
@@ -172,17 +190,27 @@ fn parse(mut arguments: Vec<String>) -> (Vec<Component>, Option<u8>) {
         arguments.first().and_then(|a| Path::new(a).file_name()).map(|n| n.to_string_lossy().into_owned());
     let command = Arguments::command();
     if let Some(name) = called.filter(|name| command.find_subcommand(name).is_some()) {
-        arguments.splice(..1, ["trireme".to_string(), name]);
+        // `kubelet FLAGS -- kube-proxy FLAGS` is several components.
+        let is_several = name == "kubelet" && arguments.iter().any(|word| word == "--");
+        let words = std::iter::once("trireme").chain(is_several.then_some("all")).map(str::to_owned);
+        arguments.splice(..1, words.chain([name]));
     }
     let parsed = Arguments::from_arg_matches(&command.get_matches_from(arguments));
     let Arguments { what, v, .. } = parsed.unwrap_or_else(|error| error.exit());
     match what {
         What::One(component) => (vec![*component], v),
-        What::All { components } => {
+        What::All { components, check } => {
             let one = |words: &[String]| parse([&["trireme".into()], words].concat());
             let (components, levels): (Vec<_>, Vec<_>) =
                 components.split(|word| word == "--").map(one).unzip();
-            (components.into_iter().flatten().collect(), levels.into_iter().fold(v, Option::max))
+            let components: Vec<Component> = components.into_iter().flatten().collect();
+            if !check {
+                return (components, levels.into_iter().fold(v, Option::max));
+            }
+            if let Err(mistake) = components.iter().try_for_each(Component::check) {
+                clap::Error::raw(clap::error::ErrorKind::InvalidValue, mistake).exit();
+            }
+            (Vec::new(), v)
         }
     }
 }

@@ -70,6 +70,7 @@ use crate::{
     store::Watched,
     table::{Parts, members},
 };
+pub use table::check_names;
 
 /// Runs the controller manager until `stop`.
 pub async fn run(flags: Flags, stop: CancellationToken) -> Result<(), Error> {

@@ -336,9 +336,37 @@ fn is_wanted(list: &[String], row: &Row) -> bool {
     named("") || list.iter().any(|w| w == "*")
 }
 
+/// Names of Kubernetes' controllers that have no row here. Existing command lines name them to turn them off.
+const ABSENT: &str = "bootstrapsigner bootstrap-signer-controller cloud-node-lifecycle cloud-node-lifecycle-controller \
+    route node-route-controller ttl ttl-controller persistentvolume-expander persistentvolume-expander-controller \
+    storage-version-gc storageversion-garbage-collector-controller resource-claim-controller resourceclaim-controller \
+    legacy-service-account-token-cleaner legacy-serviceaccount-token-cleaner-controller service-cidr-controller \
+    validatingadmissionpolicy-status-controller storage-version-migrator-controller selinux-warning-controller \
+    volumeattributesclass-protection-controller device-taint-eviction-controller podcertificaterequest-cleaner-controller \
+    kube-apiserver-serving-clustertrustbundle-publisher-controller";
+
+/// Checks the value of `--controllers`.
+///
+/// # Errors
+/// With the first name that is not a controller of Kubernetes.
+pub fn check_names(list: &[String]) -> Result<(), String> {
+    let is_known = |name: &str| {
+        let mut known =
+            CONTROLLERS.iter().flat_map(|row| [row.name, row.alias]).chain(ABSENT.split_whitespace());
+        name == "*" || name.is_empty() || known.any(|one| one == name)
+    };
+    match list.iter().map(|word| word.strip_prefix('-').unwrap_or(word)).find(|name| !is_known(name)) {
+        Some(name) => Err(format!("--controllers: {name:?} is not in the list of known controllers")),
+        None => Ok(()),
+    }
+}
+
 /// The controllers that take part, by the flags.
 pub(crate) fn members(parts: &Parts<'_>) -> Result<Vec<Member>, Error> {
     let flags = &parts.config.flags;
+    if let Err(mistake) = check_names(&flags.controllers) {
+        tracing::warn!("{mistake}");
+    }
     let mut members = Vec::new();
     for row in CONTROLLERS.iter().filter(|row| is_wanted(&flags.controllers, row)) {
         match (row.make)(parts)? {
@@ -370,6 +398,14 @@ mod tests {
         check("*,-pod-garbage-collector-controller", "podgc", false);
         check("deployment", "podgc", false);
         check("deployment,podgc", "podgc", true);
+    }
+
+    #[test]
+    fn an_unknown_controller_is_named() {
+        let check = |list: &str| check_names(&list.split(',').map(Into::into).collect::<Vec<_>>());
+        assert_eq!(check("*,-service-lb-controller,podgc,-route"), Ok(()));
+        assert!(check("*,-deploymnet").unwrap_err().contains("\"deploymnet\""));
+        assert!(check("\"*,-job\"").is_err(), "quotes that a shell has not removed");
     }
 
     #[test]

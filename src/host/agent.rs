@@ -1,6 +1,8 @@
-//! `trireme agent`: what a host does for itself while it runs. It follows which masters there are, for its balancer and, on
-//! a master, for its next start. It keeps the firewall open for pods. A master also renews its certificates long before they
-//! end, and notes for `trireme doctor` since when the masters are as they are.
+//! `trireme agent`: the upkeep of a running host. It follows the cluster's masters and settings, keeps the firewall open
+//! for pods, and records that the host's configuration works. On a master it also renews certificates, labels the Node,
+//! spreads cluster DNS, and keeps the history for `trireme doctor`.
+
+mod dns;
 
 use std::{
     fs,
@@ -15,8 +17,9 @@ use tokio_util::sync::CancellationToken;
 use crate::{
     Error, Result,
     cluster::{
-        api::{self, connect, endpoint, nobody},
-        info::{ClusterInfo, name_masters},
+        api::{connect, endpoint},
+        info::{self, ClusterInfo, name_masters},
+        nodes,
         store_members::Group,
     },
     commands::certs,
@@ -24,6 +27,8 @@ use crate::{
         balancer,
         components::{Master, Role, nameless},
         setup::Setup,
+        trial::{PROBATION, Trial},
+        units::Unit,
     },
     machine::{exec, firewall, preflight},
     status,
@@ -34,27 +39,41 @@ const MEMBERS: Duration = Duration::from_secs(10);
 /// How often certificates are looked at, and whether a cluster with a balancer has lost it.
 const SELDOM: Duration = Duration::from_secs(3600);
 
-/// Works until `stop`.
+/// Works until `stop`. In the unit of a master's kubelet (`is_kubelet`), it only records that the configuration works.
 ///
 /// # Errors
 /// When this host was not set up.
-pub async fn agent(stop: CancellationToken) -> Result<()> {
+pub async fn agent(is_kubelet: bool, stop: CancellationToken) -> Result<()> {
     let setup = Setup::read()?;
+    if is_kubelet {
+        tokio::join!(stop.run_until_cancelled(end_probation(Unit::MasterKubelet.name())), stop.cancelled());
+        return Ok(());
+    }
     let is_master = setup.host.role == Role::Master;
     // Side by side: without the store's majority, following the masters hangs.
     tokio::join!(
-        follow(setup, &stop),
-        stop.run_until_cancelled(keep_firewall_open()),
+        stop.run_until_cancelled(end_probation(setup.unit())),
+        stop.run_until_cancelled(keep_firewall_open(setup.cluster.settings.pod_network)),
         stop.run_until_cancelled(Box::pin(keep_history(is_master))),
+        follow(setup.clone(), &stop),
     );
     Ok(())
 }
 
-async fn keep_firewall_open() {
+/// Records that the unit's configuration works, once the unit has run for long enough.
+async fn end_probation(unit: &str) {
+    tokio::time::sleep(PROBATION).await;
+    let mut trial = Trial::read(unit);
+    if trial.pass() {
+        warn_once(trial.write(unit), &mut String::new());
+    }
+}
+
+async fn keep_firewall_open(pods: ipnet::Ipv4Net) {
     let mut said = String::new();
     loop {
         // On another thread: iptables may wait for its lock, and the other loops share this task.
-        if let Ok(done) = tokio::task::spawn_blocking(firewall::open).await {
+        if let Ok(done) = tokio::task::spawn_blocking(move || firewall::open(pods)).await {
             warn_once(done, &mut said);
         }
         tokio::time::sleep(MEMBERS).await;
@@ -86,6 +105,8 @@ async fn follow(mut setup: Setup, stop: &CancellationToken) {
     let mut pause = MEMBERS;
     while stop.run_until_cancelled(tokio::time::sleep(pause)).await.is_some() {
         let work = async {
+            // A command may have changed it.
+            setup = Setup::read()?;
             match setup.host.role {
                 Role::Master => master(&mut setup, &mut looked).await,
                 Role::Worker => worker(&mut setup).await,
@@ -100,12 +121,13 @@ async fn follow(mut setup: Setup, stop: &CancellationToken) {
 }
 
 async fn master(setup: &mut Setup, looked: &mut Option<Instant>) -> Result<()> {
-    let mut done = follow_members(setup).await;
-    if looked.is_none_or(|at| at.elapsed() > SELDOM) {
+    let (mut done, names) = (follow_members(setup).await, setup.cluster.settings.tls_san.clone());
+    done = done.and(tend_cluster(setup).await);
+    if names != setup.cluster.settings.tls_san || looked.is_none_or(|at| at.elapsed() > SELDOM) {
         done = done.and(block_in_place(|| certs::renew(setup, false)));
         *looked = Some(Instant::now());
     }
-    done.and(tell_workers(setup).await)
+    done
 }
 
 /// Takes over who the members of the store are now.
@@ -128,18 +150,36 @@ async fn follow_members(setup: &mut Setup) -> Result<()> {
     Ok(())
 }
 
-/// Names the masters to hosts that join, and to workers that have to balance over them by themselves.
-async fn tell_workers(setup: &Setup) -> Result<()> {
-    let config = &setup.host.places.config;
-    let (client, endpoint) = (connect(&config.join("admin.conf")).await?, endpoint(config)?);
-    let named = tokio::time::timeout(MEMBERS, name_masters(&client, &endpoint, &setup.cluster)).await;
-    named.map_err(Error::api("name the masters in kube-public/cluster-info"))?
+/// Publishes who the masters are, takes over the cluster's settings, labels this master's Node, and spreads DNS.
+async fn tend_cluster(setup: &mut Setup) -> Result<()> {
+    let config = setup.host.places.config.clone();
+    let (client, endpoint) = (connect(&config.join("admin.conf")).await?, endpoint(&config)?);
+    let work = async {
+        name_masters(&client, &endpoint, &setup.cluster).await?;
+        follow_settings(setup, &ClusterInfo::get(&client).await?)?;
+        if setup.host.node {
+            nodes::label_master(&client, &setup.host.name).await?;
+        }
+        dns::spread(&client).await
+    };
+    tokio::time::timeout(MEMBERS, Box::pin(work)).await.map_err(Error::api("reach the API"))?
+}
+
+/// Keeps the cluster's settings for this host's next start.
+fn follow_settings(setup: &mut Setup, info: &ClusterInfo) -> Result<()> {
+    let Some(settings) = info.settings.as_ref().filter(|settings| **settings != setup.cluster.settings)
+    else {
+        return Ok(());
+    };
+    tracing::info!("the cluster's settings have changed: trireme config apply restarts this host with them");
+    setup.cluster.settings = settings.clone();
+    setup.write()
 }
 
 /// Takes over which masters the cluster names now. One that names none has a balancer, or does not do so yet.
 async fn worker(setup: &mut Setup) -> Result<()> {
-    let config = setup.host.places.config.clone();
-    let info = ClusterInfo::get(&nobody(api::config(&config.join("kubelet.conf")).await?)?).await?;
+    let (config, info) = (setup.host.places.config.clone(), info::of_host(&setup.host).await?);
+    follow_settings(setup, &info)?;
     let masters = nameless(&info.masters);
     if masters.is_empty() {
         return Ok(());

@@ -6,6 +6,7 @@ pub(crate) mod conflicts;
 pub(crate) mod discovery;
 pub(crate) mod health;
 pub(crate) mod info;
+pub(crate) mod nodes;
 pub(crate) mod rolling;
 pub(crate) mod skew;
 pub(crate) mod store_members;

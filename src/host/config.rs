@@ -1,10 +1,14 @@
 //! The configuration of a host, and the components, flags and units that follow from it.
 
 pub(crate) mod balancer;
+pub(crate) mod check;
+pub(crate) mod command_line;
 pub(crate) mod components;
 pub(crate) mod former;
 pub(crate) mod options;
+pub(crate) mod request;
 pub(crate) mod settings;
 pub(crate) mod setup;
 pub(crate) mod sources;
 pub(crate) mod trial;
+pub(crate) mod units;

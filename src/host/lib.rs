@@ -24,20 +24,22 @@ use crate::{
     commands::{
         certs, init, join, kubeconfig, leave, recover, remove, reset, restore, rotate_ca, token, upgrade,
     },
-    config::setup,
 };
 
 pub use agent::agent;
 pub use cluster::rolling::Ssh;
 pub use commands::backup::BackupFlags;
+pub use commands::config::ConfigCommand;
 pub use commands::init::InitFlags;
 pub use commands::join::JoinFlags;
 pub use commands::kubeconfig::KubeconfigFlags;
 pub use commands::leave::LeaveFlags;
+pub use commands::node::NodeCommand;
 pub use commands::recover::RecoverFlags;
 pub use commands::reset::ResetFlags;
 pub use commands::restore::RestoreFlags;
 pub use commands::rotate_ca::RotateFlags;
+pub use commands::run::RunFlags;
 pub use commands::upgrade::UpgradeFlags;
 pub use config::balancer::{Balancer, Pace};
 pub use config::components::{
@@ -58,9 +60,9 @@ pub use steps::{Say, Steps, print};
 #[derive(Subcommand, Clone, Debug)]
 pub enum Command {
     /// Make this host the first master of a new cluster.
-    Init(InitFlags),
+    Init(Box<InitFlags>),
     /// Make this host a worker or, with --master, a further master of a cluster.
-    Join(JoinFlags),
+    Join(Box<JoinFlags>),
     /// Take this host out of its cluster in peace: pods move first, and the store's other members are told.
     Leave(LeaveFlags),
     /// Take this host out of its cluster, whatever state that is in, and remove what the cluster has left on it.
@@ -70,6 +72,12 @@ pub enum Command {
         /// Its name, as `trireme status` shows it.
         host: String,
     },
+    /// Check this host's configuration, or put it into effect.
+    #[command(subcommand)]
+    Config(ConfigCommand),
+    /// Make a master that has no kubelet a Node.
+    #[command(subcommand)]
+    Node(NodeCommand),
     /// Show the cluster's hosts and who leads.
     Status(StatusFlags),
     /// Say what is wrong with the cluster, where, since when, and what to do. Exits with 1 if anything is.
@@ -79,7 +87,7 @@ pub enum Command {
     /// Save the whole cluster to a file, authorities and secrets included.
     Backup(BackupFlags),
     /// Make this host the first master of a cluster that begins with a saved one.
-    Restore(RestoreFlags),
+    Restore(Box<RestoreFlags>),
     /// Go on with this master alone when the majority of masters is lost for good.
     Recover(RecoverFlags),
     /// Show when this host's certificates end.
@@ -94,7 +102,7 @@ pub enum Command {
     /// Make a kubeconfig for a user.
     Kubeconfig(KubeconfigFlags),
     /// Run this host's components, as `trireme init` or `trireme join` has set it up: what its systemd unit does.
-    Run,
+    Run(RunFlags),
     /// Tokens with which hosts join.
     Token {
         /// What to do.
@@ -160,7 +168,7 @@ pub async fn run(command: Command, stop: CancellationToken) -> Result<()> {
 fn perform(command: Command, handle: &Handle) -> Result<String> {
     let steps = Steps::printed();
     match command {
-        Command::Init(flags) => init::init(flags, &steps, handle),
+        Command::Init(flags) => init::init(&flags, &steps, handle),
         Command::Join(flags) => join::join(&flags, &steps, handle),
         Command::Reset(flags) => reset::reset(&flags, &steps, handle),
         Command::Leave(flags) => leave::leave(&flags, &steps, handle),
@@ -178,7 +186,9 @@ fn perform(command: Command, handle: &Handle) -> Result<String> {
         Command::Certs { what: Some(CertsCommand::Take), .. } => rotate_ca::take(&steps, handle),
         Command::Certs { what: None, output } => certs::list(output),
         Command::Kubeconfig(flags) => kubeconfig::kubeconfig(&flags),
-        Command::Run => Err(setup::run()),
+        Command::Config(command) => commands::config::config(&command, &steps, handle),
+        Command::Node(command) => commands::node::enable(&command, &steps, handle),
+        Command::Run(flags) => commands::run::run(&flags).map(|never| match never {}),
         Command::Token { what, kubeconfig } => handle.block_on(async {
             let client = api::connect(&kubeconfig).await?;
             match what {

@@ -13,7 +13,7 @@ use tokio::runtime::Handle;
 
 use crate::{
     Error, Result,
-    config::{components::Role, setup::Setup},
+    config::{check, components::Role, setup::Setup, sources::Sources, trial::Trial, units::Unit},
 };
 
 mod doctor;
@@ -74,7 +74,8 @@ pub(crate) fn status(flags: &StatusFlags, handle: &Handle) -> Result<String> {
 
 /// What is wrong; an error if anything is.
 pub(crate) fn doctor(flags: &StatusFlags, handle: &Handle) -> Result<String> {
-    let problems = doctor::problems(&report(handle)?, Timestamp::now());
+    let mut problems = doctor::problems(&report(handle)?, Timestamp::now());
+    problems.extend(configuration(&Setup::read()?));
     let text = match flags.output {
         Output::Json => json(&problems),
         Output::Table => problems.iter().map(ToString::to_string).collect(),
@@ -92,12 +93,20 @@ pub(crate) fn doctor(flags: &StatusFlags, handle: &Handle) -> Result<String> {
     }
 }
 
+fn configuration(setup: &Setup) -> Option<doctor::Problem> {
+    let rejected = Unit::of(&setup.host).iter().find_map(|unit| Trial::read(unit.name()).rejected);
+    let mistakes =
+        Sources::read().map(|files| check::listed(&check::mistakes(&files, setup, &check::by_component)));
+    doctor::of_configuration(&setup.host.name, rejected, &mistakes.unwrap_or_else(|error| error.whole()))
+}
+
 fn json(value: &impl Serialize) -> String {
     format!("{}\n", serde_json::to_string_pretty(value).expect("reports are plain data"))
 }
 
 fn table(report: &Report, now: Timestamp) -> String {
-    let head = ["HOST", "ROLE", "ADDRESS", "STATUS", "STORE", "VERSION", "CERTIFICATE"].map(str::to_owned);
+    let head =
+        ["HOST", "ROLE", "ADDRESS", "STATUS", "STORE", "VERSION", "CERTIFICATE", "PODS"].map(str::to_owned);
     let row = |host: &HostReport| {
         let text = |value: Option<&str>| value.unwrap_or("-").to_owned();
         let role = if host.role == Role::Master { "master" } else { "worker" };
@@ -111,12 +120,13 @@ fn table(report: &Report, now: Timestamp) -> String {
             text(host.store),
             text(host.version.as_deref()),
             text(days.as_deref()),
+            text(host.node.as_ref().map(|node| if node.takes_pods { "yes" } else { "no" })),
         ]
     };
     let rows: Vec<_> = std::iter::once(head).chain(report.hosts.iter().map(row)).collect();
     let width = |column: usize| rows.iter().map(|row| row[column].chars().count()).max().unwrap_or(0) + 3;
     let widths: Vec<usize> = (0..rows[0].len()).map(width).collect();
-    let line = |row: &[String; 7]| {
+    let line = |row: &[String; 8]| {
         let cells = row.iter().zip(&widths).map(|(cell, width)| format!("{cell:<width$}"));
         format!("{}\n", cells.collect::<String>().trim_end())
     };

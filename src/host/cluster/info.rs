@@ -14,7 +14,11 @@ use serde_json::json;
 
 use crate::{
     Error, Result,
-    config::components::{API_PORT, Cluster, Master, is_unbalanced},
+    cluster::api::{config, connect, nobody},
+    config::{
+        components::{API_PORT, Cluster, Host, Master, Role, is_unbalanced},
+        settings::Settings,
+    },
 };
 
 const NAME: &str = "cluster-info";
@@ -26,6 +30,7 @@ const VIRTUAL_ADDRESS: &str = "virtualAddress";
 const MASTERS: &str = "masters";
 const NAMES: &str = "masterNames";
 const MEMBERS: &str = "masterAddresses";
+const SETTINGS: &str = "settings";
 
 /// How a cluster presents itself.
 #[derive(Clone, Debug, Eq, PartialEq)]
@@ -41,6 +46,8 @@ pub(crate) struct ClusterInfo {
     pub(crate) names: Vec<String>,
     /// Names and addresses of all masters; their certificates show both anyway. Empty in earlier releases.
     pub(crate) members: Vec<Master>,
+    /// The cluster-wide settings. Clusters of earlier releases have none.
+    pub(crate) settings: Option<Settings>,
 }
 
 impl ClusterInfo {
@@ -53,7 +60,16 @@ impl ClusterInfo {
         let (endpoint, authority) = (endpoint.to_owned(), authority.to_owned());
         let names = cluster.masters.iter().map(|master| master.name.clone()).collect();
         let members = cluster.masters.clone();
-        Self { endpoint, authority, virtual_address: cluster.virtual_address, masters, names, members }
+        let settings = Some(cluster.settings.clone());
+        Self {
+            endpoint,
+            authority,
+            virtual_address: cluster.virtual_address,
+            masters,
+            names,
+            members,
+            settings,
+        }
     }
 
     /// Reads it through a client that has no name: only `system:anonymous` may, as with kubeadm, and administrators.
@@ -61,7 +77,7 @@ impl ClusterInfo {
         let found = api(client).get(NAME).await.map_err(Error::api("read kube-public/cluster-info"))?;
         Self::parse(&found).ok_or_else(|| {
             Error::Refused(
-                "the ConfigMap kube-public/cluster-info names no cluster: trireme init makes it".into(),
+                "the ConfigMap kube-public/cluster-info names no cluster, or has invalid settings: trireme init makes it".into(),
             )
         })
     }
@@ -83,6 +99,7 @@ impl ClusterInfo {
             masters: list(MASTERS).filter_map(|text| text.parse().ok()).collect(),
             names: list(NAMES).map(str::to_owned).collect(),
             members: list(MEMBERS).filter_map(member).collect(),
+            settings: data.get(SETTINGS).map(|text| serde_json::from_str(text)).transpose().ok()?,
         })
     }
 
@@ -95,6 +112,7 @@ impl ClusterInfo {
             MASTERS: joined(&self.masters),
             NAMES: self.names.join(","),
             MEMBERS: pairs(&self.members),
+            SETTINGS: self.settings.as_ref().map(|settings| json!(settings).to_string()),
         });
         json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": metadata, "data": data}).to_string()
     }
@@ -107,6 +125,22 @@ impl ClusterInfo {
             masters => masters.iter().map(typed).collect::<Vec<_>>().join(","),
         }
     }
+}
+
+/// Reads it with a host's own kubeconfig.
+pub(crate) async fn of_host(host: &Host) -> Result<ClusterInfo> {
+    let client = match host.role {
+        Role::Master => connect(&host.places.config.join("admin.conf")).await?,
+        Role::Worker => nobody(config(&host.places.config.join("kubelet.conf")).await?)?,
+    };
+    ClusterInfo::get(&client).await
+}
+
+/// Replaces the cluster-wide settings.
+pub(crate) async fn change_settings(client: &Client, settings: &Settings) -> Result<()> {
+    let patch = Patch::Merge(json!({"data": {SETTINGS: json!(settings).to_string()}}));
+    let changed = api(client).patch(NAME, &PatchParams::default(), &patch).await;
+    changed.map(drop).map_err(Error::api("change the settings in kube-public/cluster-info"))
 }
 
 /// Changes which masters are named, where others are. The rest stays: a rotation of authorities may be writing it.

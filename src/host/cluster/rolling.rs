@@ -6,6 +6,7 @@
 use std::{
     collections::BTreeSet,
     io::{self, Read},
+    net::IpAddr,
     process::{Command, Stdio},
 };
 
@@ -16,7 +17,7 @@ use crate::{
     cluster::{api::wait, health::Heartbeat},
     config::{components::Role, setup::Setup},
     machine::exec,
-    status,
+    status::{self, HostReport},
 };
 
 /// SSH access to the other hosts.
@@ -33,14 +34,21 @@ pub struct Ssh {
 pub(crate) struct Target {
     pub(crate) name: String,
     pub(crate) role: Role,
-    /// `None` for this host.
-    address: Option<String>,
+    /// Whether it runs a kubelet.
+    is_node: bool,
+    /// `None` for this host. A node reports its own address, so it is never kept as text.
+    address: Option<IpAddr>,
 }
 
 impl Target {
     /// This host.
     pub(crate) fn here(setup: &Setup) -> Self {
-        Self { name: setup.host.name.clone(), role: setup.host.role, address: None }
+        Self {
+            name: setup.host.name.clone(),
+            role: setup.host.role,
+            is_node: setup.host.is_node(),
+            address: None,
+        }
     }
 }
 
@@ -59,7 +67,8 @@ impl Rolling {
                 "a worker does not know the other hosts: type this on a master{otherwise}"
             )));
         }
-        let (targets, ready) = handle.block_on(hosts(setup))?;
+        let hosts = handle.block_on(hosts(setup))?;
+        let (targets, ready) = (targets(setup, &hosts)?, ready(&hosts));
         for target in targets.iter().filter(|target| target.address.is_some()) {
             execute(ssh, target, "true", io::empty()).map_err(|error| {
                 Error::Refused(format!(
@@ -74,6 +83,10 @@ impl Rolling {
 
     pub(crate) fn len(&self) -> usize {
         self.targets.len()
+    }
+
+    pub(crate) fn has_master_node(&self) -> bool {
+        self.targets.iter().any(|target| target.role == Role::Master && target.is_node)
     }
 
     /// Runs `work` for each host, and waits after each until all hosts are ready that were so before. Stops at the first
@@ -92,7 +105,7 @@ impl Rolling {
                 let (admin, mut heartbeat) =
                     (self.setup.host.places.config.join("admin.conf"), Heartbeat::default());
                 let ready = async || {
-                    if target.role == Role::Worker {
+                    if target.is_node {
                         heartbeat.check(&admin, &target.name).await?;
                     }
                     self.check_ready().await
@@ -106,7 +119,7 @@ impl Rolling {
 
     /// An error that names the hosts that were ready at the beginning and are not now.
     async fn check_ready(&self) -> std::result::Result<(), String> {
-        let (_, now) = hosts(&self.setup).await.map_err(|error| error.to_string())?;
+        let now = ready(&hosts(&self.setup).await.map_err(|error| error.to_string())?);
         let missing: Vec<&str> = self.ready.difference(&now).map(String::as_str).collect();
         if missing.is_empty() { Ok(()) } else { Err(format!("not ready: {}", missing.join(", "))) }
     }
@@ -119,27 +132,56 @@ fn turn(role: Role, is_own: bool, is_ready: bool) -> (bool, bool, bool) {
     (is_worker, is_ready != is_worker, is_own)
 }
 
-/// The hosts in the order of changes, and the names of those that are ready.
-async fn hosts(setup: &Setup) -> Result<(Vec<Target>, BTreeSet<String>)> {
+async fn hosts(setup: &Setup) -> Result<Vec<HostReport>> {
     let report = status::look(setup).await;
-    if let Some(why) = report.api_failure {
-        return Err(Error::Refused(format!("the API does not say which workers there are: {why}")));
+    match report.api_failure {
+        Some(why) => Err(Error::Refused(format!("the API does not say which workers there are: {why}"))),
+        None => Ok(report.hosts),
     }
-    let own = setup.host.address.to_string();
-    let mut hosts = report.hosts;
-    hosts.sort_by_key(|host| turn(host.role, host.address == own, host.ready));
-    let ready = hosts.iter().filter(|host| host.ready).map(|host| host.name.clone()).collect();
-    let target = |host: status::HostReport| Target {
-        name: host.name,
-        role: host.role,
-        address: (host.address != own).then_some(host.address),
+}
+
+/// The names of the hosts whose components all work.
+fn ready(hosts: &[HostReport]) -> BTreeSet<String> {
+    let works = |host: &&HostReport| host.ready && host.node.as_ref().is_none_or(|node| node.ready);
+    hosts.iter().filter(works).map(|host| host.name.clone()).collect()
+}
+
+/// The hosts in the order of changes. A worker whose address is invalid, or would lead to a master, is refused.
+fn targets(setup: &Setup, hosts: &[HostReport]) -> Result<Vec<Target>> {
+    let masters =
+        hosts.iter().filter(|host| host.role == Role::Master).filter_map(|host| host.address.parse().ok());
+    let of_masters: Vec<IpAddr> =
+        masters.chain(setup.cluster.virtual_address).chain([setup.host.address]).collect();
+    let is_a_workers = |address: &IpAddr| {
+        !(of_masters.contains(address)
+            || address.is_loopback()
+            || address.is_unspecified()
+            || address.is_multicast())
     };
-    Ok((hosts.into_iter().map(target).collect(), ready))
+    let target = |host: &HostReport| {
+        let address = host.address.parse().ok().map(|address: IpAddr| address.to_canonical());
+        let address = address.filter(|address| host.role == Role::Master || is_a_workers(address)).ok_or_else(|| {
+            Error::Refused(format!(
+                "the node {0} reports the address {1:?}, which cannot be a worker's, and nothing was changed: repair that \
+                 host, or run kubectl delete node {0}",
+                host.name, host.address
+            ))
+        })?;
+        let address = (address != setup.host.address).then_some(address);
+        Ok((
+            host.ready,
+            Target { name: host.name.clone(), role: host.role, is_node: host.node.is_some(), address },
+        ))
+    };
+    let mut targets = hosts.iter().map(target).collect::<Result<Vec<_>>>()?;
+    targets.sort_by_key(|(is_ready, target)| turn(target.role, target.address.is_none(), *is_ready));
+    Ok(targets.into_iter().map(|(_, target)| target).collect())
 }
 
 /// Runs a command on a host with `input` as its standard input.
 pub(crate) fn execute(ssh: &Ssh, target: &Target, text: &str, mut input: impl Read) -> Result<()> {
-    let words: Vec<&str> = match &target.address {
+    let address = target.address.map(|address| address.to_string());
+    let words: Vec<&str> = match &address {
         Some(address) => ssh.command.split_whitespace().chain([address.as_str(), text]).collect(),
         None => vec!["sh", "-c", text],
     };
@@ -165,6 +207,26 @@ pub(crate) fn execute(ssh: &Ssh, target: &Target, text: &str, mut input: impl Re
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_a_checked_address_of_a_worker_reaches_ssh() {
+        let mut setup = Setup::example(Role::Master);
+        setup.cluster.virtual_address = Some([10, 0, 0, 100].into());
+        let addresses = |reported: &str| {
+            let hosts = [("w1", reported), ("m1", "10.0.0.1"), ("m2", "10.0.0.2")]
+                .map(|(name, at)| HostReport::example(name, at));
+            let found = targets(&setup, &hosts).map_err(|error| error.to_string())?;
+            Ok::<Vec<_>, String>(found.into_iter().map(|target| target.address).collect())
+        };
+        assert_eq!(
+            addresses("10.0.0.3"),
+            Ok(vec![Some([10, 0, 0, 2].into()), None, Some([10, 0, 0, 3].into())])
+        );
+        let masters = ["10.0.0.1", "10.0.0.2", "::ffff:10.0.0.2", "10.0.0.100", "127.0.0.1", "0.0.0.0"];
+        for reported in masters.into_iter().chain(["", "-not-an-address", "name.example.com"]) {
+            assert!(addresses(reported).unwrap_err().contains("kubectl delete node w1"), "{reported}");
+        }
+    }
 
     #[test]
     fn a_master_that_is_down_comes_first() {

@@ -15,9 +15,10 @@ use serde::Serialize;
 use crate::{
     Error, Output, Result,
     cluster::api::endpoint,
-    commands::init,
     config::{
-        components::{API_PORT, Places, Role, is_unbalanced, url},
+        check::is_certificate_name,
+        components::{API_PORT, Places, Role, host_of, is_unbalanced, url},
+        options::Options,
         setup::Setup,
     },
 };
@@ -44,13 +45,41 @@ pub(crate) fn renew(setup: &Setup, all: bool) -> Result<()> {
         // Earlier versions had all masters use the first one's API server.
         endpoint = url(setup.host.address, API_PORT);
     }
-    let host = init::described(&setup.host.name, setup.host.address, &endpoint, config);
-    admin::ensure_host(&admin::Host { renew: all, ..host })?;
+    admin::ensure_host(&admin::Host { renew: all, ..described(setup, &endpoint, &Options::current()) })?;
     let now = read()?;
+    if now != before && setup.host.node {
+        issue_bootstrap(setup)?;
+    }
     if now != before && fs::read_to_string(ROOT).is_ok_and(|theirs| theirs == before) {
         admin::write(Path::new(ROOT), &now, Mode::Secret)?;
     }
     Ok(())
+}
+
+/// A master, for its certificates. The API server's has the cluster's additional names and those of this host's options.
+pub(crate) fn described(setup: &Setup, endpoint: &str, options: &Options) -> admin::Host {
+    let (host, settings) = (&setup.host, &setup.cluster.settings);
+    let names = settings.tls_san.iter().chain(&options.tls_san).filter(|name| is_certificate_name(name));
+    admin::Host {
+        dir: host.places.config.clone(),
+        shared: host.places.config.join("pki"),
+        role: admin::Role::Master,
+        name: host.name.clone(),
+        addresses: vec![host.address],
+        endpoint: endpoint.to_owned(),
+        sans: host_of(endpoint).into_iter().chain(names.map(|name| name.to_ascii_lowercase())).collect(),
+        service_address: settings.api_address().into(),
+        domain: settings.cluster_domain.clone(),
+        renew: false,
+    }
+}
+
+/// Writes the kubeconfig with which a master's kubelet requests its certificates. A master has the CA, so it needs no token.
+pub(crate) fn issue_bootstrap(setup: &Setup) -> Result<()> {
+    let config = &setup.host.places.config;
+    let user = format!("system:node:{}", setup.host.name);
+    let kubeconfig = admin::user(&config.join("pki"), &endpoint(config)?, &user, &["system:nodes".into()])?;
+    Ok(kubeconfig.write(&config.join("bootstrap-kubelet.conf"))?)
 }
 
 /// Renews all on request.

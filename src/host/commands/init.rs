@@ -5,7 +5,6 @@
 
 use std::{fs, net::IpAddr, path::Path, time::Duration};
 
-use admin::Role as Kind;
 use tokio::runtime::Handle;
 
 use crate::{
@@ -15,10 +14,13 @@ use crate::{
         ca_transfer::{self, Key},
         info::ClusterInfo,
     },
-    commands::{certs, token},
+    commands::{certs, node, token},
     config::{
         balancer,
-        components::{API_PORT, Cluster, Host, Master, Places, Role, host_of, url},
+        components::{API_PORT, Cluster, Master, Role, url},
+        options::Options,
+        request::Request,
+        settings::Settings,
         setup::Setup,
     },
     machine::{address, kernel, preflight},
@@ -27,31 +29,21 @@ use crate::{
 /// The flags of `trireme init`.
 #[derive(clap::Args, Clone, Debug)]
 pub struct InitFlags {
-    /// The name or address at which hosts and people reach the API; it cannot change later. An address of this network that
-    /// nobody has is carried by the masters themselves, with HAProxy and keepalived; any other is that of a balancer of
-    /// yours. Without it every worker balances over the masters by itself.
-    #[arg(long, value_name = "HOST[:PORT]")]
-    pub endpoint: Option<String>,
-    /// This host's name in the cluster instead of its host name.
-    #[arg(long)]
-    pub name: Option<String>,
-    /// The address at which other hosts reach this one, instead of that of the default route.
-    #[arg(long)]
-    pub address: Option<IpAddr>,
     /// Consent to changes of the host.
     #[command(flatten)]
     pub consent: Consent,
+    /// The options of the host and the cluster.
+    #[command(flatten)]
+    pub options: Options,
 }
 
 /// The permissions of hosts, which a release may add to.
 pub(crate) const ROLES: &str = include_str!("../../../deploy/addons/bootstrap.yaml");
 
-/// What every cluster starts with: how hosts join, DNS, and local volumes.
-const ADDONS: [&str; 3] = [
-    ROLES,
-    include_str!("../../../deploy/addons/dns.yaml"),
-    include_str!("../../../deploy/addons/storage.yaml"),
-];
+/// Cluster DNS, for the default Service network and domain.
+const DNS: &str = include_str!("../../../deploy/addons/dns.yaml");
+/// The default StorageClass.
+const STORAGE: &str = include_str!("../../../deploy/addons/storage.yaml");
 
 /// Has DNS ask the nodes' name servers for names outside the cluster.
 const FORWARD: &str = "apiVersion: v1\nkind: ConfigMap\nmetadata: {name: kube-dns, namespace: kube-system}\n\
@@ -61,43 +53,34 @@ const FORWARD: &str = "apiVersion: v1\nkind: ConfigMap\nmetadata: {name: kube-dn
 const DAY: Duration = Duration::from_secs(24 * 3600);
 
 /// Makes the master and waits until its API server is ready. Returns the lines to type on further hosts.
-pub(crate) fn init(flags: InitFlags, steps: &Steps, runtime: &Handle) -> Result<String> {
-    steps.step("checks", |say| preflight::check(Role::Master, flags.consent, say))?;
-    let (name, address) = (address::name(flags.name)?, address::address(flags.address)?);
-    let endpoint = endpoint(flags.endpoint.as_deref(), address)?;
-    let virtual_address = steps.step("the endpoint", |_| match flags.endpoint {
+pub(crate) fn init(flags: &InitFlags, steps: &Steps, runtime: &Handle) -> Result<String> {
+    let request = Request::new(&flags.options)?;
+    let options = &request.options;
+    let host = request.host(Role::Master, address::address(options.address)?)?;
+    let endpoint = endpoint(options.endpoint.as_deref(), host.address)?;
+    let masters = vec![Master { name: host.name.clone(), address: host.address }];
+    let token = admin::Token::random().id().to_owned();
+    let mut setup = Setup {
+        cluster: Cluster { token, masters, settings: options.of_new_cluster(), ..Cluster::default() },
+        host,
+    };
+    steps.step("checks", |say| {
+        preflight::check(&setup.host, say)?;
+        request.check(&setup)?;
+        preflight::changes(&setup.cluster.settings, flags.consent, say)
+    })?;
+    setup.cluster.virtual_address = steps.step("the endpoint", |_| match options.endpoint {
         Some(_) => carried(&endpoint),
         None => Ok(None),
     })?;
-    let places = Places::standard();
-    let config = places.config.clone();
     steps.step("kernel modules and settings", |_| kernel::prepare())?;
+    request.save()?;
     steps.step("certificates and kubeconfigs", |_| {
-        admin::ensure_host(&described(&name, address, &endpoint, &config))
+        admin::ensure_host(&certs::described(&setup, &endpoint, options))
     })?;
-    let masters = vec![Master { name: name.clone(), address }];
-    let token = admin::Token::random().id().to_owned();
-    let cluster = Cluster {
-        token,
-        masters,
-        hasty: false,
-        joined: false,
-        virtual_address,
-        settings: crate::Settings::default(),
-    };
-    let setup = Setup {
-        cluster,
-        host: Host {
-            name,
-            address,
-            role: Role::Master,
-            node: false,
-            runtime: crate::Runtime::default(),
-            places,
-        },
-    };
+    node::prepare(&setup, options, steps)?;
     steps.step("start", |_| setup.start())?;
-    open(&setup, &endpoint, &addons(address::has_resolver()), steps, runtime)
+    open(&setup, &endpoint, &addons(&setup.cluster.settings, address::has_resolver()), steps, runtime)
 }
 
 /// The endpoint's address, if the masters are to carry it; then this host must have what that takes.
@@ -136,29 +119,14 @@ pub(crate) fn open(
     let hint = "see that it leads to port 6443 of this host. Everything else is done: trireme token create [--master] \
                 then prints how hosts join";
     steps.step("API at the endpoint", |say| runtime.block_on(ready(&admin, endpoint, hint, say)))?;
+    let notes = node::await_node(setup, steps, runtime)?;
     Ok(format!(
-        "\nThe cluster serves at {endpoint}.{}\n\nWithin 24 hours, as root: add a worker\n\n  {}\n\nor a master\n\n  \
+        "\nThe cluster serves at {endpoint}.{}\n{notes}\nWithin 24 hours, as root: add a worker\n\n  {}\n\nor a master\n\n  \
          {}\n\nLater, trireme token create [--master] prints such a line.\n",
         for_kubectl(&admin),
         invitation.command(None),
         invitation.command(Some(&key))
     ))
-}
-
-/// A master, for its certificates.
-pub(crate) fn described(name: &str, address: IpAddr, endpoint: &str, config: &Path) -> admin::Host {
-    admin::Host {
-        dir: config.to_owned(),
-        shared: config.join("pki"),
-        role: Kind::Master,
-        name: name.to_owned(),
-        addresses: vec![address],
-        endpoint: endpoint.to_owned(),
-        sans: host_of(endpoint).into_iter().collect(),
-        service_address: IpAddr::from([10, 96, 0, 1]),
-        domain: "cluster.local".into(),
-        renew: false,
-    }
 }
 
 /// The URL of the API.
@@ -173,8 +141,12 @@ pub(crate) fn endpoint(given: Option<&str>, address: IpAddr) -> Result<String> {
 }
 
 /// The manifests of a new cluster. DNS reads where it forwards to at its start, so that comes first.
-fn addons(has_resolver: bool) -> Vec<String> {
-    has_resolver.then_some(FORWARD).into_iter().chain(ADDONS).map(str::to_owned).collect()
+fn addons(settings: &Settings, has_resolver: bool) -> Vec<String> {
+    let usual = Settings::default();
+    let address = |settings: &Settings| format!("clusterIP: {}", settings.dns_address());
+    let domain = |settings: &Settings| format!("--domain={}", settings.cluster_domain);
+    let dns = DNS.replace(&address(&usual), &address(settings)).replace(&domain(&usual), &domain(settings));
+    has_resolver.then_some(FORWARD).into_iter().chain([ROLES, &dns, STORAGE]).map(str::to_owned).collect()
 }
 
 /// Gives root's kubectl the cluster, unless it has one.
@@ -189,7 +161,7 @@ pub(crate) fn for_kubectl(admin: &Path) -> String {
         Err(_) => copy(),
     };
     match has_it {
-        true => " Root's kubectl uses it; kubectl get nodes shows workers.".into(),
+        true => " Root's kubectl uses it.".into(),
         false => format!(" For kubectl: export KUBECONFIG={}", admin.display()),
     }
 }
@@ -199,11 +171,21 @@ mod tests {
     use serde_json::{Value, json};
 
     use super::*;
+    use crate::config::components::host_of;
+
+    #[test]
+    fn dns_follows_the_settings() {
+        let service_network = "172.21.0.0/24".parse().unwrap();
+        let settings =
+            Settings { service_network, cluster_domain: "example.test".into(), ..Settings::default() };
+        let all = addons(&settings, false).concat();
+        assert!(all.contains("clusterIP: 172.21.0.10\n") && all.contains("--domain=example.test"), "{all}");
+    }
 
     #[test]
     fn dns_forwards_where_the_host_has_a_name_server() {
         let objects = |has_resolver| -> Vec<Value> {
-            let all = addons(has_resolver).join("\n---\n");
+            let all = addons(&Settings::default(), has_resolver).join("\n---\n");
             all.split("\n---\n").map(|text| serde_saphyr::from_str(text).unwrap()).collect()
         };
         let place = |objects: &[Value], kind: &str| {
@@ -226,7 +208,9 @@ mod tests {
         let (address, config) = (IpAddr::from([10, 0, 0, 1]), tempfile::tempdir().unwrap());
         let url = endpoint(Some("127.0.0.2:8443"), address).unwrap();
         assert_eq!(carried(&url).unwrap(), None, "somebody has the address");
-        let master = described("m1", address, &url, config.path());
+        let mut setup = Setup::example(Role::Master);
+        setup.host.places.config = config.path().into();
+        let master = certs::described(&setup, &url, &Options::default());
         assert_eq!(master.sans, ["127.0.0.2"]);
         admin::ensure_host(&master).unwrap();
         assert_eq!(crate::cluster::api::endpoint(config.path()).unwrap(), url);

@@ -3,30 +3,27 @@
 //! Keeps true: the cluster is believed only when its certificate authority has the hash that was typed; nothing is changed
 //! before it has accepted the token.
 
-use std::{net::IpAddr, path::Path};
-
 use admin::Mode;
-use k8s_openapi::api::core::v1::Node;
-use kube::Api;
 use tokio::runtime::Handle;
 
 use crate::{
     Consent, Error, Result, Steps,
     cluster::{
-        api::{connect, wait},
         ca_transfer::{self, Key},
-        conflicts::{self, Newcomer, conditions},
+        conflicts::{self, Newcomer},
         discovery::{Found, bootstrap, find, try_token, urls},
         info::ClusterInfo,
         skew,
     },
-    commands::join_master::{self, Place},
+    commands::{init, join_master, node},
     config::{
         balancer,
-        components::{API_PORT, Cluster, Host, Places, Role, kubelet_config, nameless, url},
+        components::{Cluster, Role, nameless},
+        options::Options,
+        request::Request,
         setup::Setup,
     },
-    machine::{address, containerd, kernel, preflight},
+    machine::{address, kernel, preflight},
 };
 
 /// The flags of `trireme join`.
@@ -48,28 +45,28 @@ pub struct JoinFlags {
     /// For a master: the key to the cluster's authorities, as `trireme token create --master` prints it.
     #[arg(long, value_name = "KEY")]
     pub certificate_key: Option<String>,
-    /// This host's name in the cluster instead of its host name.
-    #[arg(long)]
-    pub name: Option<String>,
-    /// The address at which other hosts reach this one, instead of that of the default route.
-    #[arg(long)]
-    pub address: Option<IpAddr>,
     /// Consent to changes of the host.
     #[command(flatten)]
     pub consent: Consent,
+    /// The options of the host.
+    #[command(flatten)]
+    pub options: Options,
 }
 
 /// Adds this host, and waits until it is ready. Returns a text for whoever has typed the command.
 pub(crate) fn join(flags: &JoinFlags, steps: &Steps, handle: &Handle) -> Result<String> {
     let role = if flags.master { Role::Master } else { Role::Worker };
-    let urls = urls(&flags.addresses)?;
-    steps.step("checks", |say| preflight::check(role, flags.consent, say))?;
-    let (name, address) = (address::name(flags.name.clone())?, address::address(flags.address)?);
+    let (urls, request) = (urls(&flags.addresses)?, Request::new(&flags.options)?);
+    let host = request.host(role, address::address(request.options.address)?)?;
+    steps.step("checks", |say| {
+        suits(role, &request.options)?;
+        preflight::check(&host, say)
+    })?;
     let found = steps.step("the cluster, its authority and the token", |say| {
         handle.block_on(async {
             let found = find(&urls, &flags.token, &flags.discovery_token_ca_cert_hash, say).await?;
             try_token(&found).await?;
-            let new = Newcomer { role, name: &name, address };
+            let new = Newcomer { role, name: &host.name, address: host.address };
             conflicts::check(&new, &found.client, &found.nobody, say).await?;
             let masters =
                 found.client.apiserver_version().await.map_err(Error::api("ask for the version"))?;
@@ -77,110 +74,74 @@ pub(crate) fn join(flags: &JoinFlags, steps: &Steps, handle: &Handle) -> Result<
             Ok::<_, Error>(found)
         })
     })?;
+    let settings = found.info.settings.clone().unwrap_or_default();
+    let setup = Setup { cluster: Cluster { joined: true, settings, ..Cluster::default() }, host };
+    steps.step("the cluster's settings", |say| {
+        same_endpoint(&request.options, &found.info, &setup)?;
+        request.check(&setup)?;
+        preflight::changes(&setup.cluster.settings, flags.consent, say)
+    })?;
     let Some(key) = flags.certificate_key.as_deref().filter(|_| flags.master) else {
-        return worker(name, address, &found, steps, handle);
+        return worker(setup, &request, &found, steps, handle);
     };
     let authorities = steps.step("the cluster's authorities", |_| {
         handle.block_on(ca_transfer::fetch(&found.client, &Key::parse(key)?))
     })?;
-    let ClusterInfo { endpoint, virtual_address, masters, .. } = found.info;
-    virtual_address.map_or(Ok(()), |_| preflight::balancer(Role::Master))?;
-    // Where nobody balances, each master uses its own API server.
-    let endpoint = if masters.is_empty() { endpoint } else { url(address, API_PORT) };
-    join_master::join(
-        Place { name, address, endpoint, virtual_address, masters },
-        &authorities,
-        steps,
-        handle,
-    )
+    join_master::join(setup, &request, found.info, &authorities, steps, handle)
 }
 
-fn worker(name: String, address: IpAddr, found: &Found, steps: &Steps, handle: &Handle) -> Result<String> {
-    let places = Places::standard();
+/// Refuses options of masters on a worker.
+fn suits(role: Role, options: &Options) -> Result<()> {
+    let of_masters = [("dedicated", options.dedicated), ("no-kubelet", options.no_kubelet)];
+    match of_masters.iter().find(|(_, value)| role == Role::Worker && *value == Some(true)) {
+        Some((name, _)) => {
+            Err(Error::Refused(format!("{name} is an option of masters: remove it, or join with --master")))
+        }
+        None => Ok(()),
+    }
+}
+
+/// Refuses an option `endpoint` that is not the cluster's.
+fn same_endpoint(options: &Options, info: &ClusterInfo, setup: &Setup) -> Result<()> {
+    match options
+        .endpoint
+        .as_deref()
+        .map(|given| init::endpoint(Some(given), setup.host.address))
+        .transpose()?
+    {
+        Some(given) if given != info.endpoint => Err(Error::Refused(format!(
+            "the option endpoint is {given}, and the cluster has {}, which cannot change: correct or remove the option",
+            info.endpoint
+        ))),
+        _ => Ok(()),
+    }
+}
+
+fn worker(
+    mut setup: Setup,
+    request: &Request,
+    found: &Found,
+    steps: &Steps,
+    handle: &Handle,
+) -> Result<String> {
     let Found { info, token, .. } = found;
     let is_unbalanced = !info.masters.is_empty();
     if is_unbalanced {
         preflight::balancer(Role::Worker)?;
     }
     let endpoint = if is_unbalanced { balancer::LOCAL } else { &info.endpoint };
-    let cluster = Cluster { joined: true, masters: nameless(&info.masters), ..Cluster::default() };
-    let host = Host {
-        name: name.clone(),
-        address,
-        role: Role::Worker,
-        node: false,
-        runtime: crate::Runtime::default(),
-        places: places.clone(),
-    };
-    // A failure here leaves no kubelet's configuration, which the next try would take for another Kubernetes'.
+    setup.cluster.masters = nameless(&info.masters);
     steps.step("kernel modules and settings", |_| kernel::prepare())?;
-    containerd::prepare(steps)?;
-    steps.step("configuration", |_| {
-        admin::write(&places.config.join("pki/ca.crt"), &info.authority, Mode::Public)?;
-        bootstrap(endpoint, &info.authority, token).write(&places.config.join("bootstrap-kubelet.conf"))?;
-        let config = kubelet_config(&cluster, &host, address::resolvers());
-        admin::write(&places.kubelet.join("config.yaml"), &config, Mode::Public)
-    })?;
-    steps.step("start", |_| Setup { cluster, host }.start())?;
-    let kubeconfig = places.config.join("kubelet.conf");
-    steps.step("node Ready", |say| {
-        handle.block_on(wait("this node Ready", "journalctl -u kubelet says more", say, async || {
-            is_ready(&kubeconfig, &name).await
-        }))
-    })?;
-    let pressure = handle.block_on(node(&kubeconfig, &name)).ok().flatten().and_then(|node| pressure(&node));
-    let pressure = pressure.map(|what| {
-        format!(
-            "It takes no pods yet: {what}. Make room here, or set other thresholds (evictionHard in \
-             /var/lib/kubelet/config.yaml).\n"
-        )
-    });
+    request.save()?;
+    let config = &setup.host.places.config;
+    admin::write(&config.join("pki/ca.crt"), &info.authority, Mode::Public)?;
+    bootstrap(endpoint, &info.authority, token).write(&config.join("bootstrap-kubelet.conf"))?;
+    node::prepare(&setup, &request.options, steps)?;
+    steps.step("start", |_| setup.start())?;
+    let notes = node::await_node(&setup, steps, handle)?;
     Ok(format!(
-        "\nNode {name} has joined the cluster at {}: kubectl get nodes shows it there.\n{}",
-        info.addresses(),
-        pressure.unwrap_or_default()
+        "\nNode {} has joined the cluster at {}: kubectl get nodes shows it there.\n{notes}",
+        setup.host.name,
+        info.addresses()
     ))
-}
-
-pub(crate) async fn is_ready(kubeconfig: &Path, name: &str) -> std::result::Result<(), String> {
-    if !kubeconfig.exists() {
-        return Err("the kubelet waits for its certificate".into());
-    }
-    match node(kubeconfig, name).await? {
-        Some(node) if conflicts::is_ready(&node) => Ok(()),
-        Some(_) => Err("the node is there, and not Ready yet".into()),
-        None => Err("the node has not registered yet".into()),
-    }
-}
-
-async fn node(kubeconfig: &Path, name: &str) -> std::result::Result<Option<Node>, String> {
-    let client = connect(kubeconfig).await.map_err(|error| error.to_string())?;
-    Api::<Node>::all(client).get_opt(name).await.map_err(|error| error.to_string())
-}
-
-/// What keeps pods from a node that is Ready: memory, disk or processes that run short.
-fn pressure(node: &Node) -> Option<String> {
-    let one = conditions(node).find(|condition| condition.type_.ends_with("Pressure"))?;
-    Some(one.message.clone().unwrap_or_else(|| one.type_.clone()))
-}
-
-#[cfg(test)]
-mod tests {
-    use serde_json::json;
-
-    use super::*;
-
-    #[test]
-    fn pressure_is_told() {
-        let node = |disk: &str| -> Node {
-            let ready =
-                json!({"type": "Ready", "status": "True", "message": "kubelet is posting ready status"});
-            let disk =
-                json!({"type": "DiskPressure", "status": disk, "message": "kubelet has disk pressure"});
-            serde_json::from_value(json!({"metadata": {}, "status": {"conditions": [disk, ready]}})).unwrap()
-        };
-        assert!(conflicts::is_ready(&node("True")) && conflicts::is_ready(&node("False")));
-        assert_eq!(pressure(&node("True")).as_deref(), Some("kubelet has disk pressure"));
-        assert_eq!(pressure(&node("False")), None);
-    }
 }

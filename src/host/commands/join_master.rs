@@ -14,44 +14,43 @@ use crate::{
     cluster::{
         api::{JOURNAL, connect, ready, wait},
         ca_transfer,
+        info::ClusterInfo,
         store_members::{self, Group},
     },
-    commands::init,
+    commands::{certs, init, node},
     config::{
-        components::{API_PORT, Cluster, Host, Master, Places, Role, url},
+        components::{API_PORT, Master, Role, url},
+        request::Request,
         setup::Setup,
     },
-    machine::{files, kernel},
+    machine::{files, kernel, preflight},
 };
-
-/// Who this master is to be, and where the cluster is.
-pub(crate) struct Place {
-    pub(crate) name: String,
-    pub(crate) address: IpAddr,
-    pub(crate) endpoint: String,
-    pub(crate) virtual_address: Option<IpAddr>,
-    /// The masters that there are, if the endpoint is not what leads to them.
-    pub(crate) masters: Vec<IpAddr>,
-}
 
 /// Adds the master, and waits until its member votes and its API server is ready.
 pub(crate) fn join(
-    place: Place,
+    mut setup: Setup,
+    request: &Request,
+    info: ClusterInfo,
     authorities: &[(&str, String)],
     steps: &Steps,
     handle: &Handle,
 ) -> Result<String> {
-    let places = Places::standard();
-    let (config, pki) = (places.config.clone(), places.config.join("pki"));
-    let Place { name, address, endpoint, virtual_address, masters: known } = place;
+    let (config, name, address) =
+        (setup.host.places.config.clone(), setup.host.name.clone(), setup.host.address);
+    let (pki, ClusterInfo { endpoint, virtual_address, masters: known, .. }) = (config.join("pki"), info);
+    virtual_address.map_or(Ok(()), |_| preflight::balancer(Role::Master))?;
+    // Without a load balancer, each master uses its own API server.
+    let endpoint = if known.is_empty() { endpoint } else { url(address, API_PORT) };
     ca_transfer::same_cluster("the token", authorities, &pki)?;
     steps.step("kernel modules and settings", |_| kernel::prepare())?;
     steps.step("certificates and kubeconfigs", |_| {
         for (file, text) in authorities {
             ca_transfer::write(&pki, file, text)?;
         }
-        Ok::<_, Error>(admin::ensure_host(&init::described(&name, address, &endpoint, &config))?)
+        Ok::<_, Error>(admin::ensure_host(&certs::described(&setup, &endpoint, &request.options))?)
     })?;
+    // The slow part comes before the store waits for this member.
+    node::prepare(&setup, &request.options, steps)?;
     let placed = steps.step("a place among the store's members", |_| {
         handle.block_on(async {
             let known = match known.is_empty() {
@@ -71,26 +70,15 @@ pub(crate) fn join(
     if matches!(placed, Err(Error::Refused(_))) {
         // A host that is refused keeps no keys of the cluster.
         files::remove_configuration(&config)?;
+        if setup.host.node {
+            files::remove(&setup.host.places.kubelet.join("config.yaml"))?;
+        }
     }
     let (mut group, masters) = placed?;
-    let token = admin::Token::random().id().to_owned();
-    let cluster = Cluster {
-        token,
-        masters,
-        hasty: false,
-        joined: true,
-        virtual_address,
-        settings: crate::Settings::default(),
-    };
-    let host = Host {
-        name: name.clone(),
-        address,
-        role: Role::Master,
-        node: false,
-        runtime: crate::Runtime::default(),
-        places,
-    };
-    steps.step("start", |_| Setup { cluster, host }.start())?;
+    setup.cluster.token = admin::Token::random().id().to_owned();
+    (setup.cluster.masters, setup.cluster.virtual_address) = (masters, virtual_address);
+    request.save()?;
+    steps.step("start", |_| setup.start())?;
     steps.step("its member votes", |say| {
         handle.block_on(wait("this master's vote", JOURNAL, say, async || {
             store_members::votes(&mut group, address).await
@@ -100,7 +88,8 @@ pub(crate) fn join(
         handle.block_on(ready(&config.join("admin.conf"), &url(address, API_PORT), JOURNAL, say))
     })?;
     let kubectl = init::for_kubectl(&config.join("admin.conf"));
-    Ok(format!("\n{name} is a master of the cluster at {endpoint} now.{kubectl}\n"))
+    let notes = node::await_node(&setup, steps, handle)?;
+    Ok(format!("\n{name} is a master of the cluster at {endpoint} now.{kubectl}\n{notes}"))
 }
 
 /// Refuses a name or an address that another master has.

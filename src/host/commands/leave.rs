@@ -15,7 +15,10 @@ use tokio::{runtime::Handle, time::Instant};
 
 use crate::{
     Error, Result, Steps,
-    cluster::api::{connect, endpoint},
+    cluster::{
+        api::{connect, endpoint},
+        store_members::Group,
+    },
     commands::{join_master, reset},
     config::{
         components::{Role, host_of, is_unbalanced},
@@ -33,7 +36,7 @@ pub struct LeaveFlags {
     /// Do not ask.
     #[arg(short, long)]
     pub force: bool,
-    /// How long a worker's pods may take to end; disruption budgets are respected.
+    /// How long the host's pods may take to end; disruption budgets are respected.
     #[arg(long, value_parser = serve::flags::duration, default_value = "5m")]
     pub timeout: Duration,
 }
@@ -46,24 +49,28 @@ pub(crate) fn leave(flags: &LeaveFlags, steps: &Steps, handle: &Handle) -> Resul
     let setup = Setup::read()?;
     let (name, config) = (&setup.host.name, &setup.host.places.config);
     reset::confirm(&setup, flags.force)?;
-    match setup.host.role {
-        Role::Worker => steps.step("its pods move", |say| {
+    let is_master = setup.host.role == Role::Master;
+    if is_master {
+        handle.block_on(may_resign(&setup))?;
+    }
+    if setup.host.is_node() {
+        steps.step("its pods move", |say| {
             handle.block_on(async {
-                let client = connect(&config.join("kubelet.conf")).await?;
+                let client =
+                    connect(&config.join(if is_master { "admin.conf" } else { "kubelet.conf" })).await?;
                 drain(&client, name, flags.timeout, say).await
             })
-        })?,
-        Role::Master => steps.step("leave the store's members", |_| resign(&setup, handle))?,
+        })?;
     }
-    reset::remove_all(&setup, steps)?;
-    let rest = match setup.host.role {
-        Role::Worker => format!(" Remove its node object with: kubectl delete node {name}"),
-        Role::Master => String::new(),
-    };
-    Ok(format!("\n{name} has left the cluster.{rest}\n"))
+    if is_master && !steps.step("leave the store's members", |_| join_master::leave(&setup, handle))? {
+        return Err(last_master());
+    }
+    let notes = reset::remove_all(&setup, steps, handle)?;
+    Ok(format!("\n{name} has left the cluster.{notes}\n"))
 }
 
-fn resign(setup: &Setup, handle: &Handle) -> Result<()> {
+/// Refuses, before any pod is evicted, a master that the cluster cannot do without.
+async fn may_resign(setup: &Setup) -> Result<()> {
     let (own, endpoint) = (setup.host.address.to_string(), endpoint(&setup.host.places.config)?);
     let is_here = host_of(&endpoint).is_some_and(|host| host == own);
     if setup.cluster.masters.len() > 1 && is_here && !is_unbalanced(&endpoint, &setup.cluster.masters) {
@@ -72,22 +79,27 @@ fn resign(setup: &Setup, handle: &Handle) -> Result<()> {
              to stay"
         )));
     }
-    match join_master::leave(setup, handle)? {
-        true => Ok(()),
-        false => Err(Error::Refused(
-            "this is the last master: without it there is no cluster. trireme reset ends the cluster for good, trireme \
-             backup saves it before"
-                .into(),
-        )),
-    }
+    let all: Vec<_> = setup.cluster.masters.iter().map(|master| master.address).collect();
+    let members = Group::reach(&setup.host.places.config.join("pki"), &all).await?.members().await?;
+    if members.len() < 2 { Err(last_master()) } else { Ok(()) }
+}
+
+fn last_master() -> Error {
+    Error::Refused(
+        "this is the last master: without it there is no cluster. trireme reset ends the cluster for good, trireme \
+         backup saves it before"
+            .into(),
+    )
 }
 
 /// Has no pod start on a node any more, and waits until those that can run elsewhere have ended.
 async fn drain(client: &Client, node: &str, limit: Duration, say: &mut Say) -> Result<()> {
     let nodes: Api<Node> = Api::all(client.clone());
     let cordon = Patch::Merge(json!({"spec": {"unschedulable": true}}));
-    let cordoned = nodes.patch(node, &PatchParams::default(), &cordon).await;
-    cordoned.map_err(Error::api(format!("keep new pods from {node}")))?;
+    match nodes.patch(node, &PatchParams::default(), &cordon).await {
+        Err(kube::Error::Api(status)) if status.is_not_found() => return Ok(()),
+        cordoned => cordoned.map_err(Error::api(format!("keep new pods from {node}")))?,
+    };
     let begun = Instant::now();
     loop {
         let here = ListParams::default().fields(&format!("spec.nodeName={node}"));

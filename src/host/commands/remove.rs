@@ -1,16 +1,13 @@
 //! `trireme remove`: takes a host that is lost for good out of the cluster, from a master.
 
-use k8s_openapi::api::core::v1::Node;
-use kube::{Api, api::DeleteParams};
-
 use crate::{
     Error, Result,
-    cluster::{api::connect, store_members::Group},
+    cluster::{api::connect, nodes, store_members::Group},
     config::{components::Role, setup::Setup},
     status,
 };
 
-/// Removes a master's member from the store, or a worker's Node. A host that still works is refused.
+/// Removes a host's Node, and a master's member from the store. A host that still works is refused.
 pub(crate) async fn remove(name: &str) -> Result<String> {
     let setup = Setup::read()?;
     if setup.host.role == Role::Worker {
@@ -29,18 +26,12 @@ pub(crate) async fn remove(name: &str) -> Result<String> {
         return Err(Error::Refused(format!("{name} still answers: type trireme leave there")));
     }
     let config = &setup.host.places.config;
-    match host.role {
-        Role::Master => {
-            let address = host.address.parse().map_err(Error::api(format!("read the address of {name}")))?;
-            Group::reach(&config.join("pki"), &[setup.host.address]).await?.remove(address).await?;
-        }
-        Role::Worker => {
-            let nodes: Api<Node> = Api::all(connect(&config.join("admin.conf")).await?);
-            nodes
-                .delete(name, &DeleteParams::default())
-                .await
-                .map_err(Error::api(format!("delete node {name}")))?;
-        }
+    if host.role == Role::Master {
+        let address = host.address.parse().map_err(Error::api(format!("read the address of {name}")))?;
+        Group::reach(&config.join("pki"), &[setup.host.address]).await?.remove(address).await?;
+    }
+    if host.node.is_some() {
+        nodes::delete(&connect(&config.join("admin.conf")).await?, name).await?;
     }
     Ok(format!(
         "{name} is removed. Should it come back, type trireme reset --force there before it joins again.\n"

@@ -16,10 +16,12 @@ use crate::{
         ca_transfer,
         info::ClusterInfo,
     },
-    commands::init,
+    commands::{certs, init, node},
     config::{
-        components::{API_PORT, Cluster, Host, Master, Places, Role, url},
+        components::{API_PORT, Cluster, Host, Master, Role, url},
         former,
+        options::Options,
+        request::Request,
         setup::Setup,
     },
     machine::{address, exec, kernel, preflight},
@@ -30,32 +32,37 @@ use crate::{
 pub struct RestoreFlags {
     /// A file that `trireme backup` has written.
     pub file: PathBuf,
-    /// This host's name in the cluster instead of its host name.
-    #[arg(long)]
-    pub name: Option<String>,
-    /// The address at which other hosts reach this one, instead of that of the default route.
-    #[arg(long)]
-    pub address: Option<IpAddr>,
     /// Go on although this host was last a master of another cluster than the saved one.
     #[arg(long)]
     pub other_cluster: bool,
     /// Consent to changes of the host.
     #[command(flatten)]
     pub consent: Consent,
+    /// The options of the host.
+    #[command(flatten)]
+    pub options: Options,
 }
 
 /// Makes this host the first master of a cluster that begins with what was saved.
 pub(crate) fn restore(flags: &RestoreFlags, steps: &Steps, handle: &Handle) -> Result<String> {
-    steps.step("checks", |say| preflight::check(Role::Master, flags.consent, say))?;
-    let (name, address) = (address::name(flags.name.clone())?, address::address(flags.address)?);
-    let places = Places::standard();
+    let request = Request::new(&flags.options)?;
+    let host = request.host(Role::Master, address::address(request.options.address)?)?;
+    steps.step("checks", |say| preflight::check(&host, say))?;
+    let (address, places) = (host.address, host.places.clone());
     let saved = places.store.with_extension("restored");
     let (contents, authorities) = steps.step("the file", |_| unpack(&flags.file, &saved))?;
+    let masters = vec![Master { name: host.name.clone(), address }];
+    let token = admin::Token::random().id().to_owned();
+    let mut setup = Setup { cluster: Cluster { token, masters, ..Cluster::default() }, host };
     let welcome = || {
         ca_transfer::same_cluster("the backup", &authorities, &places.config.join("pki"))?;
         if let Some(identity) = contents.pki.get(former::KEY).filter(|_| !flags.other_cluster) {
             former::check(Path::new(former::FILE), identity)?;
         }
+        steps.step("the cluster's settings", |say| {
+            request.check(&setup)?;
+            preflight::changes(&setup.cluster.settings, flags.consent, say)
+        })?;
         steps.step("the endpoint", |_| vacant(&contents, &authorities, handle))
     };
     let carried = welcome().inspect_err(|_| forget(&saved))?;
@@ -64,25 +71,8 @@ pub(crate) fn restore(flags: &RestoreFlags, steps: &Steps, handle: &Handle) -> R
         true => (url(address, API_PORT), None),
         false => (contents.endpoint.clone(), carried),
     };
-    let masters = vec![Master { name: name.clone(), address }];
-    let token = admin::Token::random().id().to_owned();
-    let cluster = Cluster {
-        token,
-        masters,
-        hasty: false,
-        joined: false,
-        virtual_address,
-        settings: crate::Settings::default(),
-    };
-    let host = Host {
-        name: name.clone(),
-        address,
-        role: Role::Master,
-        node: false,
-        runtime: crate::Runtime::default(),
-        places: places.clone(),
-    };
-    let restored = steps.step("the store", |_| make_store(&cluster, &host, &saved));
+    setup.cluster.virtual_address = virtual_address;
+    let restored = steps.step("the store", |_| make_store(&setup.cluster, &setup.host, &saved));
     forget(&saved);
     restored?;
     let made = steps.step("certificates and kubeconfigs", |_| {
@@ -90,11 +80,12 @@ pub(crate) fn restore(flags: &RestoreFlags, steps: &Steps, handle: &Handle) -> R
         for (file, text) in &authorities {
             ca_transfer::write(&places.config.join("pki"), file, text)?;
         }
-        Ok::<_, Error>(admin::ensure_host(&init::described(&name, address, &endpoint, &places.config))?)
+        Ok::<_, Error>(admin::ensure_host(&certs::described(&setup, &endpoint, &request.options))?)
     });
+    let made =
+        made.and_then(|()| request.save()).and_then(|()| node::prepare(&setup, &request.options, steps));
     // The next try makes it anew.
     made.inspect_err(|_| drop(fs::remove_dir_all(&places.store)))?;
-    let setup = Setup { cluster, host };
     steps.step("start", |_| setup.start())?;
     let joining = init::open(&setup, &endpoint, &[], steps, handle)?;
     Ok(format!(

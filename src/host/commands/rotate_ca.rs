@@ -22,8 +22,8 @@ use crate::{
         info::ClusterInfo,
         rolling::{self, Rolling, Ssh, Target},
     },
-    commands::{certs, token, upgrade},
-    config::{components::Role, setup::Setup},
+    commands::{certs, restart, token},
+    config::{components::Role, setup::Setup, units::Unit},
     machine::files::remove,
 };
 
@@ -188,13 +188,20 @@ pub(crate) fn take(steps: &Steps, handle: &Handle) -> Result<String> {
     }
     match setup.host.role {
         Role::Master => certs::renew(&setup, false)?,
-        Role::Worker => begin_anew(&setup, delivery)?,
+        Role::Worker => write_bootstrap(&setup, delivery)?,
     }
-    upgrade::take_over(&setup, steps, handle)
+    setup.start()?;
+    for unit in Unit::of(&setup.host) {
+        if *unit != Unit::ControlPlane {
+            forget_kubelet_certificates(&setup)?;
+        }
+        restart::one(*unit, &setup, steps, handle)?;
+    }
+    Ok(format!("\n{} has the new CAs.\n", setup.host.name))
 }
 
-/// Makes the kubelet bootstrap again: it requests new certificates as at its first start, while its pods keep running.
-fn begin_anew(setup: &Setup, delivery: Delivery) -> Result<()> {
+/// Gives a worker's kubelet the new CA and the token.
+fn write_bootstrap(setup: &Setup, delivery: Delivery) -> Result<()> {
     let places = &setup.host.places;
     let bootstrap = places.config.join("bootstrap-kubelet.conf");
     let text = fs::read_to_string(&bootstrap).map_err(Error::file("read", &bootstrap))?;
@@ -207,6 +214,12 @@ fn begin_anew(setup: &Setup, delivery: Delivery) -> Result<()> {
         credential: Credential::Token(delivery.token.unwrap_or_default()),
     }
     .write(&bootstrap)?;
+    Ok(())
+}
+
+/// Makes the kubelet request new certificates as at its first start. Its pods keep running.
+fn forget_kubelet_certificates(setup: &Setup) -> Result<()> {
+    let places = &setup.host.places;
     let own = ["kubelet-client-current.pem", "kubelet-server-current.pem"];
     let own = own.map(|file| places.kubelet.join("pki").join(file));
     for file in own.into_iter().chain([places.config.join("kubelet.conf")]) {

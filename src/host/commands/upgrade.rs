@@ -16,18 +16,17 @@ use tokio::runtime::Handle;
 use crate::{
     Error, Result, Steps,
     cluster::{
-        api::{apply, connect, directly, is_serving},
-        health::{self, Heartbeat},
+        api::{apply, connect, directly},
         rolling::{self, Rolling, Ssh, Target},
         skew,
-        store_members::{self, Group},
     },
-    commands::{init, join},
+    commands::{init, restart},
     config::{
         components::{API_PORT, Role, url},
+        settings::Settings,
         setup::Setup,
     },
-    machine::{containerd, exec},
+    machine::{containerd, exec, runtime::Runtime},
 };
 
 /// The flags of `trireme upgrade`.
@@ -58,6 +57,16 @@ pub(crate) fn upgrade(flags: &UpgradeFlags, steps: &Steps, handle: &Handle) -> R
     };
     let (version, kubernetes) = examine(package)?;
     fits(&kubernetes)?;
+    let is_old = field(package, "Host-Format")?.is_empty();
+    let is_understood =
+        |has_master_node: bool| match unknown_to_format_1(&setup, has_master_node).filter(|_| is_old) {
+            Some(what) => Err(Error::Refused(format!(
+                "{} cannot run this cluster, and nothing was changed: that release does not know {what}",
+                package.display()
+            ))),
+            None => Ok(()),
+        };
+    is_understood(setup.host.node)?;
     let install = |target: &Target| {
         let file = File::open(package).map_err(Error::file("read", package))?;
         rolling::execute(&flags.ssh, target, INSTALL, file)
@@ -68,6 +77,7 @@ pub(crate) fn upgrade(flags: &UpgradeFlags, steps: &Steps, handle: &Handle) -> R
     }
     let otherwise = ", or type trireme upgrade --here on each host, masters first";
     let hosts = Rolling::begin(&setup, &flags.ssh, otherwise, handle)?;
+    is_understood(hosts.has_master_node())?;
     hosts.each(&format!("runs {version}"), steps, handle, install).map_err(|error| {
         Error::Refused(format!(
             "{error}. The hosts after it are as they were. The former package goes the same way: trireme upgrade FORMER.deb"
@@ -92,8 +102,7 @@ async fn cluster_version(setup: &Setup) -> String {
 
 /// The version of a package that is this program's, and the version of Kubernetes in it.
 fn examine(package: &Path) -> Result<(String, String)> {
-    let file = package.display().to_string();
-    let field = |name| exec::run("dpkg-deb", &["--field", &file, name]).map(|text| text.trim().to_owned());
+    let (file, field) = (package.display(), |name| field(package, name));
     let found = format!("{} for {}", field("Package")?, field("Architecture")?);
     let wanted = format!("trireme for {}", exec::run("dpkg", &["--print-architecture"])?.trim());
     if found != wanted {
@@ -102,6 +111,30 @@ fn examine(package: &Path) -> Result<(String, String)> {
     // The first packages do not name it.
     let kubernetes = Some(field("Kubernetes-Version")?).filter(|version| !version.is_empty());
     Ok((field("Version")?, kubernetes.unwrap_or_else(|| "v1.35.0".into())))
+}
+
+/// A control field of a package; empty if it has none.
+fn field(package: &Path, name: &str) -> Result<String> {
+    // A relative name may begin with a dash.
+    let words = ["--field".into(), Path::new(".").join(package), name.into()];
+    exec::run("dpkg-deb", &words).map(|text| text.trim().to_owned())
+}
+
+/// What this cluster uses that releases without the field `Host-Format` would silently drop.
+fn unknown_to_format_1(setup: &Setup, has_master_node: bool) -> Option<&'static str> {
+    let (settings, usual) = (&setup.cluster.settings, Settings::default());
+    let networks = |of: &Settings| (of.pod_network, of.service_network, of.cluster_domain.clone());
+    let used = [
+        (has_master_node, "masters that are Nodes"),
+        (networks(settings) != networks(&usual), "other networks or another cluster domain"),
+        (
+            settings.network_plugin != usual.network_plugin || !settings.service_proxy,
+            "other network plug-ins",
+        ),
+        (!settings.tls_san.is_empty(), "additional names in the API's certificate"),
+        (setup.host.runtime != Runtime::Containerd, "other container runtimes"),
+    ];
+    used.into_iter().find_map(|(is_used, what)| is_used.then_some(what))
 }
 
 /// Rolls cluster DNS over to the image that the workers have now, unless the cluster has another DNS.
@@ -113,42 +146,35 @@ async fn restart_dns(kubeconfig: &Path) -> Result<()> {
     }
 }
 
-/// Takes this host to the installed program, with what that brings along: a worker's images, the hosts' permissions.
+/// Restarts this host with the installed program, and installs what that brings: images, and the permissions of hosts.
 fn here(setup: &Setup, steps: &Steps, handle: &Handle) -> Result<String> {
-    let done = take_over(setup, steps, handle)?;
-    if setup.host.role == Role::Worker {
-        containerd::prepare(steps)?;
-        return Ok(format!(
-            "{done}After the last worker: kubectl -n kube-system rollout restart deployment kube-dns\n"
-        ));
+    restart::all(setup, steps, handle)?;
+    if setup.host.role == Role::Master {
+        let (admin, server) =
+            (setup.host.places.config.join("admin.conf"), url(setup.host.address, API_PORT));
+        steps.step("permissions of hosts", |_| {
+            handle.block_on(async { apply(&directly(&admin, &server).await?, init::ROLES).await })
+        })?;
     }
-    let (admin, server) = (setup.host.places.config.join("admin.conf"), url(setup.host.address, API_PORT));
-    steps.step("permissions of hosts", |_| {
-        handle.block_on(async { apply(&directly(&admin, &server).await?, init::ROLES).await })
-    })?;
+    let mut done = format!("\n{} runs the installed program.\n", setup.host.name);
+    if setup.host.is_node() {
+        containerd::prepare(steps)?;
+        done += "After the last node: kubectl -n kube-system rollout restart deployment kube-dns\n";
+    }
     Ok(done)
 }
 
-/// Has this host's components run from the program that is installed now, and waits until they do their work.
-pub(crate) fn take_over(setup: &Setup, steps: &Steps, handle: &Handle) -> Result<String> {
-    let (name, address) = (&setup.host.name, setup.host.address);
-    let config = &setup.host.places.config;
-    steps.step("restart", |_| {
-        setup.start()?;
-        exec::run("systemctl", &["restart", setup.unit()])
-    })?;
-    let (kubeconfig, mut heartbeat) = (config.join("kubelet.conf"), Heartbeat::default());
-    let works = async || {
-        if setup.host.role == Role::Worker {
-            heartbeat.check(&kubeconfig, name).await?;
-            return join::is_ready(&kubeconfig, name).await;
-        }
-        let mut group =
-            Group::reach(&config.join("pki"), &[address]).await.map_err(|error| error.to_string())?;
-        store_members::votes(&mut group, address).await?;
-        let client = directly(&config.join("admin.conf"), &url(address, API_PORT)).await;
-        is_serving(&client.map_err(|error| error.to_string())?).await
-    };
-    steps.step("ready", |say| handle.block_on(health::settled(setup.unit(), say, works)))?;
-    Ok(format!("\n{name} runs the installed program.\n"))
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_way_back_is_open_while_nothing_new_is_used() {
+        let mut setup = Setup::example(Role::Master);
+        setup.cluster.settings = Settings::of_new_cluster();
+        assert_eq!(unknown_to_format_1(&setup, false), None);
+        assert_eq!(unknown_to_format_1(&setup, true), Some("masters that are Nodes"));
+        setup.cluster.settings.cluster_domain = "example.test".into();
+        assert!(unknown_to_format_1(&setup, false).is_some_and(|what| what.contains("domain")));
+    }
 }

@@ -21,6 +21,7 @@ use crate::{
     config::{
         components::{API_PORT, Host, Master, Role, host_of},
         setup::Setup,
+        units::SLICE,
     },
     machine::{address, exec},
 };
@@ -202,8 +203,9 @@ pub(crate) fn units(setup: &Setup) -> Vec<(&'static str, String)> {
     let unit = |what: &str, service: &str| {
         format!(
             "[Unit]\nDescription=Trireme: {what}\nWants=network-online.target\nAfter=network-online.target\n\
-             StartLimitIntervalSec=0\n\n[Service]\n{service}Restart=always\nRestartSec=1\n\n[Install]\n\
-             WantedBy=multi-user.target\n"
+             StartLimitIntervalSec=0\n\n[Service]\n{service}Restart=always\nRestartSec=1\nSlice={}\n\n[Install]\n\
+             WantedBy=multi-user.target\n",
+            SLICE.0
         )
     };
     let haproxy = format!(

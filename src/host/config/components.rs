@@ -18,8 +18,8 @@ use crate::{
 
 /// The port of the API on every master.
 pub const API_PORT: u16 = 6443;
-/// The network of all pods.
-pub(crate) const POD_NETWORK: &str = "10.244.0.0/16";
+/// The memory and processor time of a master that pods cannot have.
+const RESERVED: [(&str, &str); 2] = [("cpu", "200m"), ("memory", "512Mi")];
 
 /// What a host does in the cluster.
 #[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
@@ -340,6 +340,14 @@ fn controller_manager(cluster: &Cluster, host: &Host) -> Vec<String> {
             ("node-monitor-period", "1s".into()),
         ]));
     }
+    if !cluster.hasty && cluster.settings.failover().is_some() {
+        // A dead node may have run the active controller manager. A short Lease is safe, because leaders are fenced.
+        words.extend(flags(&[
+            ("leader-elect-lease-duration", "5s".into()),
+            ("leader-elect-renew-deadline", "4s".into()),
+            ("leader-elect-retry-period", "1s".into()),
+        ]));
+    }
     // One CA for all of them is given by other flags, which upstream does not take together with these.
     let serving = if has_kubelet_ca(host) { "kubelet-ca" } else { "ca" };
     let signers = [
@@ -427,6 +435,12 @@ pub fn kubelet_config(cluster: &Cluster, host: &Host, resolvers: &Path) -> Strin
     if cluster.hasty {
         config["nodeLeaseDurationSeconds"] = 10.into();
         config["nodeStatusUpdateFrequency"] = "2s".into();
+    } else if cluster.settings.failover().is_some() {
+        // The Lease is renewed every quarter of this.
+        config["nodeLeaseDurationSeconds"] = 20.into();
+    }
+    if host.role == Role::Master && host.places.shared_machine.is_none() {
+        config["kubeReserved"] = RESERVED.into_iter().collect();
     }
     if let Some(SharedMachine { logs, .. }) = &host.places.shared_machine {
         // All hosts share the machine's disk, which is not theirs to keep a tenth of free.
@@ -441,6 +455,7 @@ pub fn kubelet_config(cluster: &Cluster, host: &Host, resolvers: &Path) -> Strin
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::config::setup::Setup;
 
     fn line(role: Role) -> String {
         let address = IpAddr::from([10, 0, 0, 1]);
@@ -455,6 +470,22 @@ mod tests {
             places: Places::standard(),
         };
         together(&cluster, &host).join(" ")
+    }
+
+    #[test]
+    fn the_settings_reach_the_components() {
+        let Setup { mut cluster, host } = Setup::example(Role::Master);
+        cluster.settings = Settings {
+            pod_network: "172.20.0.0/16".parse().unwrap(),
+            service_network: "172.21.0.0/24".parse().unwrap(),
+            cluster_domain: "example.test".into(),
+            ..Settings::of_new_cluster()
+        };
+        let all = together(&cluster, &host).join(" ") + &kubelet_config(&cluster, &host, Path::new("/r"));
+        let expect =
+            ["grace-period=20s", "unreachable-toleration-seconds=10", "172.21.0.10", "memory: 512Mi"];
+        assert!(expect.iter().all(|part| all.contains(part)), "{all}");
+        assert!(!["10.244.", "10.96.", "cluster.local"].iter().any(|part| all.contains(part)), "{all}");
     }
 
     #[test]

@@ -8,7 +8,10 @@ use ipnet::Ipv4Net;
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    config::settings::{NetworkPlugin, Settings},
+    config::{
+        components::{Host, Places, Role},
+        settings::{NetworkPlugin, Settings},
+    },
     machine::runtime::Runtime,
 };
 
@@ -29,6 +32,9 @@ pub struct Options {
     /// Taint this master's Node, so that only pods that tolerate the control plane run on it.
     #[arg(long, help_heading = HOST, num_args = 0..=1, default_missing_value = "true", require_equals = true, action = ArgAction::Set)]
     pub dedicated: Option<bool>,
+    /// Run no kubelet on this master: it is not a Node and needs no container runtime.
+    #[arg(long, help_heading = HOST, num_args = 0..=1, default_missing_value = "true", require_equals = true, action = ArgAction::Set)]
+    pub no_kubelet: Option<bool>,
     /// Label of this host's Node (repeatable).
     #[arg(long, help_heading = HOST, value_name = "KEY=VALUE")]
     pub node_label: Vec<String>,
@@ -104,7 +110,68 @@ pub struct Options {
 /// The label of masters' Nodes, and the key of their taint.
 pub(crate) const CONTROL_PLANE: &str = "node-role.kubernetes.io/control-plane";
 
+/// The shortest failover time of pods, in seconds. With less, an ordinary restart of a kubelet would evict its pods.
+const QUICKEST_FAILOVER: u64 = 30;
+
+/// The value of `pod-failover`, in seconds; `None` for the timers of Kubernetes.
+pub(crate) fn failover_seconds(text: &str) -> Result<Option<u64>, String> {
+    match serve::flags::duration(text).map(|time| time.as_secs()) {
+        _ if text == "kubernetes" => Ok(None),
+        Ok(seconds @ QUICKEST_FAILOVER..=86_400) => Ok(Some(seconds)),
+        _ => Err(format!("must be a duration from {QUICKEST_FAILOVER}s to 24h, or \"kubernetes\"")),
+    }
+}
+
 impl Options {
+    /// A host with these options.
+    pub(crate) fn host(&self, role: Role, name: String, address: IpAddr) -> Host {
+        let given = self.container_runtime_endpoint.as_deref().map(|url| url.trim_start_matches("unix://"));
+        let by_socket = |socket: &str| {
+            let mut known = [Runtime::Containerd, Runtime::Docker].into_iter();
+            known
+                .find(|one| one.socket() == Some(socket.trim_start_matches("/var")))
+                .unwrap_or(Runtime::Other)
+        };
+        let runtime = self.container_runtime.or(given.map(by_socket)).unwrap_or_default();
+        let standard = Places::standard();
+        let places = Places {
+            store: self.data_dir.as_ref().map_or(standard.store.clone(), |dir| dir.join("store")),
+            runtime: given.or(runtime.socket()).map_or(standard.runtime.clone(), PathBuf::from),
+            ..standard
+        };
+        Host {
+            name,
+            address,
+            role,
+            node: role == Role::Master && self.no_kubelet != Some(true),
+            runtime,
+            places,
+        }
+    }
+
+    /// The settings of a new cluster with these options.
+    pub(crate) fn of_new_cluster(&self) -> Settings {
+        let usual = Settings::of_new_cluster();
+        self.changed(&Settings {
+            pod_network: self.pod_network.unwrap_or(usual.pod_network),
+            service_network: self.service_network.unwrap_or(usual.service_network),
+            cluster_domain: self.cluster_domain.clone().unwrap_or(usual.cluster_domain.clone()),
+            tls_san: self.tls_san.clone(),
+            ..usual
+        })
+    }
+
+    /// A cluster's settings with the failover time and the network's parts as these options set them.
+    pub(crate) fn changed(&self, settings: &Settings) -> Settings {
+        let failover = self.pod_failover.as_deref().and_then(|text| failover_seconds(text).ok());
+        Settings {
+            pod_failover_seconds: failover.unwrap_or(settings.pod_failover_seconds),
+            network_plugin: self.network_plugin.unwrap_or(settings.network_plugin),
+            service_proxy: self.service_proxy.unwrap_or(settings.service_proxy),
+            ..settings.clone()
+        }
+    }
+
     /// The flags that these options imply for a component.
     pub(crate) fn component_flags(&self, program: &str, _settings: &Settings) -> Vec<String> {
         match program {

@@ -82,8 +82,9 @@ impl Settings {
         Ipv4Addr::from_bits(self.service_network.network().to_bits().wrapping_add(offset))
     }
 
-    /// The timers for the failover time. An eighth of it is left for starting the replacements.
+    /// The timers for the failover time. A quarter of it is left for electing another controller manager, if the
+    /// dead node ran the active one, and for starting the replacements.
     pub(crate) fn failover(&self) -> Option<Failover> {
-        self.pod_failover_seconds.map(|seconds| Failover { grace: seconds / 8 * 5, toleration: seconds / 4 })
+        self.pod_failover_seconds.map(|seconds| Failover { grace: seconds / 2, toleration: seconds / 4 })
     }
 }

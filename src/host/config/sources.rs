@@ -36,12 +36,21 @@ impl Sources {
         Ok(Self { config: text(Path::new(CONFIG))?, flags: text(Path::new(FLAGS))? })
     }
 
-    /// The options of `config.yaml`, or the parser's message, which names the line.
-    pub(crate) fn options(&self) -> std::result::Result<Options, String> {
-        // A snippet of the file may hold a password.
-        let parsed: Option<Options> =
-            serde_saphyr::from_str(&self.config).map_err(|error| error.without_snippet().to_string())?;
-        Ok(parsed.unwrap_or_default())
+    /// Reads the host's `flags`, and another file in place of `config.yaml`.
+    pub(crate) fn with_config(file: &Path) -> Result<Self> {
+        fs::metadata(file).map_err(Error::file("read", file))?;
+        Ok(Self { config: text(file)?, flags: text(Path::new(FLAGS))? })
+    }
+
+    /// The options of `config.yaml`, or the line at which the parser has stopped and its message.
+    pub(crate) fn options(&self) -> std::result::Result<Options, (Option<usize>, String)> {
+        let parsed = serde_saphyr::from_str::<Option<Options>>(&self.config).map_err(|error| {
+            let line = error.location().and_then(|place| usize::try_from(place.line()).ok());
+            // A snippet of the file may hold a password.
+            let text = error.without_snippet().to_string();
+            (line, text.split(" at line ").next().unwrap_or_default().to_owned())
+        });
+        Ok(parsed?.unwrap_or_default())
     }
 
     /// The lines of `flags` that are neither empty nor comments, split as a shell does.
@@ -59,15 +68,20 @@ impl Sources {
         Some(first + offset.unwrap_or(0) + 1)
     }
 
-    /// These sources with some keys of `config.yaml` replaced. Comments and the other keys stay as they are written.
-    pub(crate) fn with(&self, keys: &Map<String, Value>) -> Self {
-        let mut lines: Vec<String> = self.config.lines().map(str::to_owned).collect();
+    /// These sources with some keys of `config.yaml` turned into comments. All lines keep their numbers.
+    pub(crate) fn without(&self, keys: &Map<String, Value>) -> Self {
+        let mut lines: Vec<String> = self.config.lines().map(|line| format!("{line}\n")).collect();
         for (first, block) in keys.keys().filter_map(|key| block(&self.config, key)) {
             lines[first..first + block.len()].iter_mut().for_each(|line| line.insert_str(0, "# "));
         }
+        Self { config: lines.concat(), flags: self.flags.clone() }
+    }
+
+    /// These sources with some keys of `config.yaml` replaced. Comments and the other keys stay as they are written.
+    pub(crate) fn with(&self, keys: &Map<String, Value>) -> Self {
         let yaml = |keys: &Map<String, Value>| serde_saphyr::to_string(keys).expect("JSON becomes YAML");
-        let kept: String = lines.iter().map(|line| format!("{line}\n")).collect();
-        let edited = Self { config: kept + &yaml(keys), flags: self.flags.clone() };
+        let mut edited = self.without(keys);
+        edited.config += &yaml(keys);
         let mut all = self.options().map(|options| set_keys(&options)).unwrap_or_default();
         all.extend(keys.clone());
         match edited.options().is_ok_and(|options| set_keys(&options) == all) {
@@ -78,7 +92,7 @@ impl Sources {
     }
 }
 
-/// The text of a file as an editor may have saved it: with a byte-order mark, CRLF line ends, or in UTF-16.
+/// The text of a file as an editor may have saved it: with a byte-order mark or CRLF line ends.
 pub(crate) fn text(path: &Path) -> Result<String> {
     let refused = |why: &str| Error::Refused(format!("{} {why}", path.display()));
     let bytes = match fs::metadata(path) {

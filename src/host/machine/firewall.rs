@@ -3,41 +3,42 @@
 //! Keeps true: iptables is changed only where its policy is DROP, and only by rules at the end of the chain FORWARD, so that
 //! an operator's own rules decide first. Chains of nftables' own configuration stay the operator's.
 
+use ipnet::Ipv4Net;
 use serde_json::Value;
 
-use crate::{Result, config::components::POD_NETWORK, machine::exec};
+use crate::{Result, machine::exec};
 
 /// The line of `iptables -S FORWARD` for that policy.
 const DROP: &str = "-P FORWARD DROP";
 
 /// Appends the rules that lack: a start of the machine or of the firewall loses them.
-pub(crate) fn open() -> Result<()> {
-    additions(&listing()).iter().try_for_each(|words| iptables(words).map(drop))
+pub(crate) fn open(pods: Ipv4Net) -> Result<()> {
+    additions(&listing(), pods).iter().try_for_each(|words| iptables(words).map(drop))
 }
 
 /// Removes them.
-pub(crate) fn close() -> Result<()> {
-    removals(&listing()).iter().try_for_each(|words| iptables(words).map(drop))
+pub(crate) fn close(pods: Ipv4Net) -> Result<()> {
+    removals(&listing(), pods).iter().try_for_each(|words| iptables(words).map(drop))
 }
 
 /// The change that [`open`] makes, if it makes one.
-pub(crate) fn change() -> Option<String> {
-    announcement(&listing())
+pub(crate) fn change(pods: Ipv4Net) -> Option<String> {
+    announcement(&listing(), pods)
 }
 
-fn announcement(listing: &str) -> Option<String> {
-    (!additions(listing).is_empty()).then(|| {
+fn announcement(listing: &str, pods: Ipv4Net) -> Option<String> {
+    (!additions(listing, pods).is_empty()).then(|| {
         format!(
-            "iptables drops forwarded packets, so those from and to pods ({POD_NETWORK}) will be accepted at the end of its \
+            "iptables drops forwarded packets, so those from and to pods ({pods}) will be accepted at the end of its \
              chain FORWARD, until trireme reset"
         )
     })
 }
 
 /// The chains that drop pods' packets and are the operator's to change.
-pub(crate) fn warnings() -> Vec<String> {
+pub(crate) fn warnings(pods: Ipv4Net) -> Vec<String> {
     let chains = exec::run("nft", &["--json", "list", "chains"]).unwrap_or_default();
-    findings(&listing(), &serde_json::from_str(&chains).unwrap_or_default())
+    findings(&listing(), &serde_json::from_str(&chains).unwrap_or_default(), pods)
 }
 
 fn iptables(words: &str) -> Result<String> {
@@ -50,24 +51,24 @@ fn listing() -> String {
 }
 
 /// The rules as iptables lists them. The comment tells them from an operator's.
-fn rules() -> [String; 2] {
-    ["-s", "-d"].map(|side| format!("-A FORWARD {side} {POD_NETWORK} -m comment --comment trireme -j ACCEPT"))
+fn rules(pods: Ipv4Net) -> [String; 2] {
+    ["-s", "-d"].map(|side| format!("-A FORWARD {side} {pods} -m comment --comment trireme -j ACCEPT"))
 }
 
 fn has(listing: &str, rule: &str) -> bool {
     listing.lines().any(|line| line.replace('"', "") == rule)
 }
 
-fn additions(listing: &str) -> Vec<String> {
-    rules().into_iter().filter(|rule| has(listing, DROP) && !has(listing, rule)).collect()
+fn additions(listing: &str, pods: Ipv4Net) -> Vec<String> {
+    rules(pods).into_iter().filter(|rule| has(listing, DROP) && !has(listing, rule)).collect()
 }
 
-fn removals(listing: &str) -> Vec<String> {
-    rules().iter().filter(|rule| has(listing, rule)).map(|rule| rule.replacen("-A", "-D", 1)).collect()
+fn removals(listing: &str, pods: Ipv4Net) -> Vec<String> {
+    rules(pods).iter().filter(|rule| has(listing, rule)).map(|rule| rule.replacen("-A", "-D", 1)).collect()
 }
 
 /// `chains`: the answer of `nft --json list chains`.
-fn findings(listing: &str, chains: &Value) -> Vec<String> {
+fn findings(listing: &str, chains: &Value, pods: Ipv4Net) -> Vec<String> {
     let is_mended = has(listing, DROP);
     let left = |entry: &Value| {
         let field = |key: &str| entry["chain"][key].as_str();
@@ -75,7 +76,7 @@ fn findings(listing: &str, chains: &Value) -> Vec<String> {
         let chain = format!("{family} {} {}", field("table")?, field("name")?);
         let drops = field("hook")? == "forward" && field("policy")? == "drop";
         (drops && !(is_mended && chain == "ip filter FORWARD")).then(|| {
-            let rule = |side: &str| format!("nft add rule {chain} ip {side} {POD_NETWORK} accept");
+            let rule = |side: &str| format!("nft add rule {chain} ip {side} {pods} accept");
             format!(
                 "nftables' chain {chain} drops forwarded packets, those between pods too. Add these rules, and put them \
                  into /etc/nftables.conf for the next start: {}; {}",
@@ -93,12 +94,13 @@ mod tests {
 
     use super::*;
 
+    const PODS: Ipv4Net = Ipv4Net::new_assert(std::net::Ipv4Addr::new(10, 244, 0, 0), 16);
     const FROM: &str = "-A FORWARD -s 10.244.0.0/16 -m comment --comment trireme -j ACCEPT";
     const TO: &str = "-A FORWARD -d 10.244.0.0/16 -m comment --comment trireme -j ACCEPT";
 
     #[test]
     fn rules_are_added_once_and_only_where_packets_are_dropped() {
-        let check = |lines: &[&str], expect: &[&str]| assert_eq!(additions(&lines.join("\n")), expect);
+        let check = |lines: &[&str], expect: &[&str]| assert_eq!(additions(&lines.join("\n"), PODS), expect);
         check(&[], &[]);
         check(&["-P FORWARD ACCEPT"], &[]);
         check(&[DROP, "-A FORWARD -j DOCKER-USER"], &[FROM, TO]);
@@ -108,16 +110,16 @@ mod tests {
 
     #[test]
     fn rules_are_announced_before_they_are_added() {
-        assert!(announcement(DROP).unwrap().contains("will be accepted"));
-        assert_eq!(announcement("-P FORWARD ACCEPT"), None);
-        assert_eq!(announcement(&[DROP, FROM, TO].join("\n")), None);
+        assert!(announcement(DROP, PODS).unwrap().contains("will be accepted"));
+        assert_eq!(announcement("-P FORWARD ACCEPT", PODS), None);
+        assert_eq!(announcement(&[DROP, FROM, TO].join("\n"), PODS), None);
     }
 
     #[test]
     fn an_operators_rules_stay() {
         let listing = ["-P FORWARD ACCEPT", "-A FORWARD -s 10.244.0.0/16 -j ACCEPT", TO].join("\n");
         assert_eq!(
-            removals(&listing),
+            removals(&listing, PODS),
             ["-D FORWARD -d 10.244.0.0/16 -m comment --comment trireme -j ACCEPT"]
         );
     }
@@ -127,7 +129,7 @@ mod tests {
         let check = |listing: &str, [family, name, hook, policy]: [&str; 4], expect: &[&str]| {
             let chain =
                 json!({"family": family, "table": "filter", "name": name, "hook": hook, "policy": policy});
-            let found = findings(listing, &json!({"nftables": [{"metainfo": {}}, {"chain": chain}]}));
+            let found = findings(listing, &json!({"nftables": [{"metainfo": {}}, {"chain": chain}]}), PODS);
             assert_eq!(found.len(), expect.len(), "{found:?}");
             assert!(found.iter().zip(expect).all(|(found, part)| found.contains(part)), "{found:?}");
         };

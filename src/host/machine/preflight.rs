@@ -11,7 +11,8 @@ use nix::{sys::statvfs::statvfs, unistd::geteuid};
 use crate::{
     Consent, Error, Result,
     config::{
-        components::{API_PORT, Places, Role},
+        components::{API_PORT, Host, Role},
+        settings::Settings,
         setup::Setup,
     },
     machine::{address, containerd, exec, firewall, kernel},
@@ -33,8 +34,9 @@ const NEEDED: &[(&[Role], &str, &str)] = &[
 const PORTS: &[(&[Role], &[u16])] = &[
     (&[Role::Master], &[2379, 2380, 2381, 6443, 10257, 10259]),
     (&[Role::Worker], &[10248, 10250]),
-    (&[Role::Master, Role::Worker], &[10249, 10256]),
+    (&[Role::Master, Role::Worker], &PROXY_PORTS),
 ];
+const PROXY_PORTS: [u16; 2] = [10249, 10256];
 
 /// Megabytes without which a host fills up in its first days.
 const LEAST_ROOM: u64 = 2048;
@@ -72,34 +74,46 @@ struct Machine {
     lacks_resolver: bool,
 }
 
-/// Fails with all that keeps this machine from being such a host, warns of what may harm it later, and asks for
-/// consent to the changes that it needs.
-pub(crate) fn check(role: Role, consent: Consent, say: &mut Say) -> Result<()> {
+/// Fails with all that keeps this machine from being such a host, and warns of what may harm it later.
+pub(crate) fn check(host: &Host, say: &mut Say) -> Result<()> {
     if Setup::exists() {
-        let is_master = Setup::read().is_ok_and(|setup| setup.host.role == Role::Master);
-        return Err(Error::Refused(match is_master {
+        return Err(Error::Refused(match Setup::read().is_ok_and(|setup| !setup.host.is_node()) {
             true => {
-                "this host belongs to a cluster already, as a master. A master is no worker as well".into()
+                "this host belongs to a cluster already, as a master: trireme node enable makes it run pods"
+                    .into()
             }
             false => "this host belongs to a cluster already: trireme leave takes it out".into(),
         }));
     }
-    if role == Role::Worker && Setup::has_traces() && Places::standard().config.join("pki/ca.key").exists() {
+    if host.role == Role::Worker && Setup::has_traces() && host.places.config.join("pki/ca.key").exists() {
         return Err(Error::Refused(
             "this host has keys from a master's setup that was not finished: trireme reset removes them"
                 .into(),
         ));
     }
-    let machine = look(role);
-    let all = warnings(&machine).map(str::to_owned).chain(firewall::warnings());
-    all.for_each(|text| say.note(&format!("warning: {text}")));
-    let problems = problems(&machine);
-    if !problems.is_empty() {
-        return Err(Error::NotReady { problems });
-    }
-    let changes: Vec<String> =
-        kernel::changes(Path::new("/")).into_iter().chain(firewall::change()).collect();
-    consent.ask(&changes, say)
+    let roles = [Role::Master, Role::Worker].into_iter();
+    let has = |role: &Role| *role == host.role || *role == Role::Worker && host.is_node();
+    judge(&look(host, &roles.filter(has).collect::<Vec<_>>()), say)
+}
+
+/// The same for a running master that gets a kubelet.
+pub(crate) fn kubelet(host: &Host, say: &mut Say) -> Result<()> {
+    let mut machine = look(host, &[Role::Worker]);
+    machine.taken.retain(|port| !PROXY_PORTS.contains(port));
+    judge(&machine, say)
+}
+
+fn judge(machine: &Machine, say: &mut Say) -> Result<()> {
+    warnings(machine).for_each(|text| say.note(&format!("warning: {text}")));
+    let problems = problems(machine);
+    if problems.is_empty() { Ok(()) } else { Err(Error::NotReady { problems }) }
+}
+
+/// Lists the changes of the kernel and the firewall that a host of this cluster needs, and asks for consent.
+pub(crate) fn changes(settings: &Settings, consent: Consent, say: &mut Say) -> Result<()> {
+    firewall::warnings(settings.pod_network).iter().for_each(|text| say.note(&format!("warning: {text}")));
+    let all = kernel::changes(Path::new("/")).into_iter().chain(firewall::change(settings.pod_network));
+    consent.ask(&all.collect::<Vec<_>>(), say)
 }
 
 /// Fails if this host lacks what a balancer takes: on masters also what carries the endpoint's address, on workers the port
@@ -130,11 +144,13 @@ fn occupied(ports: &[u16]) -> Option<String> {
     Some(format!("ports are taken: {}. See who listens with: ss -tlnp sport = :{first}", all.join(", ")))
 }
 
-fn look(role: Role) -> Machine {
+/// Looks at what a host needs for the work of these roles.
+fn look(host: &Host, wanted: &[Role]) -> Machine {
+    let applies = |roles: &[Role]| roles.iter().any(|role| wanted.contains(role));
     let lacks = |(roles, file, package): &(&[Role], &str, &'static str)| {
-        (roles.contains(&role) && !is_there(file)).then_some(*package)
+        (applies(roles) && !is_there(file)).then_some(*package)
     };
-    let ports = PORTS.iter().filter(|(roles, _)| roles.contains(&role)).flat_map(|(_, ports)| *ports);
+    let ports = PORTS.iter().filter(|(roles, _)| applies(roles)).flat_map(|(_, ports)| *ports);
     let printed =
         |program, words: &[&str]| exec::output(program, words).map(|done| done.text).unwrap_or_default();
     let dump = printed("containerd", &["config", "dump"]);
@@ -149,7 +165,7 @@ fn look(role: Role) -> Machine {
             .map_or(0, |disk| disk.blocks_available() * disk.fragment_size() / (1 << 20)),
         other: other(Path::new("/")),
         runtime: dump,
-        lacks_cni: role == Role::Worker && !has_cni,
+        lacks_cni: host.is_node() && !has_cni,
         lacks_resolver: !address::has_resolver(),
         has_swap: fs::read_to_string("/proc/swaps").is_ok_and(|table| table.lines().count() > 1),
         is_unsynchronized: printed("timedatectl", &["show", "--property=NTPSynchronized", "--value"]).trim()

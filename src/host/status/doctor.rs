@@ -36,7 +36,43 @@ impl fmt::Display for Problem {
 /// Everything that is wrong, the worst first.
 pub(super) fn problems(report: &Report, now: Timestamp) -> Vec<Problem> {
     let of_hosts = report.hosts.iter().flat_map(|host| of_host(host, now));
-    of_masters(report, now).into_iter().chain(of_api(report, now)).chain(of_hosts).collect()
+    of_masters(report, now)
+        .into_iter()
+        .chain(of_api(report, now))
+        .chain(of_nodes(report))
+        .chain(of_hosts)
+        .collect()
+}
+
+/// What is wrong with this host's configuration: `rejected` has why a unit did not start with it, `mistakes` what is
+/// invalid in the files now.
+pub(super) fn of_configuration(host: &str, rejected: Option<String>, mistakes: &str) -> Option<Problem> {
+    let what = match rejected {
+        Some(why) => format!("runs with its last working configuration: {why}"),
+        None if mistakes.is_empty() => return None,
+        None => format!("its configuration is invalid: {mistakes}"),
+    };
+    Some(problem(
+        host,
+        what,
+        None,
+        "correct the files until trireme config check passes, then run trireme config apply",
+    ))
+}
+
+/// A cluster in which no ordinary pod can run.
+fn of_nodes(report: &Report) -> Option<Problem> {
+    let mut nodes = report.hosts.iter().filter_map(|host| host.node.as_ref()).peekable();
+    let remedy = match nodes.peek() {
+        None => {
+            "run trireme node enable on the masters, or add a worker: trireme token create prints the command"
+        }
+        Some(_) => {
+            "every Node is NotReady, cordoned or tainted (kubectl describe nodes): correct that, or add a worker"
+        }
+    };
+    let is_idle = report.api_failure.is_none() && !nodes.any(|node| node.takes_pods);
+    is_idle.then(|| problem("cluster", "no Node can run pods", None, remedy))
 }
 
 fn problem(
@@ -119,6 +155,15 @@ fn of_host(host: &HostReport, now: Timestamp) -> Vec<Problem> {
     } else if host.message.is_some() {
         found.push(problem(&host.name, message, host.since, "make room there, or move pods away"));
     }
+    if let Some(node) = host.node.as_ref().filter(|_| host.role == Role::Master && host.ready) {
+        let message = node.message.as_deref().unwrap_or("no reason is known");
+        if !node.ready {
+            let what = format!("its Node is not ready: {message}");
+            found.push(problem(&host.name, what, node.since, "see journalctl -u kubelet there"));
+        } else if node.message.is_some() {
+            found.push(problem(&host.name, message, node.since, "make room there, or move pods away"));
+        }
+    }
     let left = host.certificate_expires.map(|end| days(now, end));
     if let Some(left) = left.filter(|left| *left < DAYS_LEFT) {
         let remedy = match host.role {
@@ -137,20 +182,18 @@ fn of_host(host: &HostReport, now: Timestamp) -> Vec<Problem> {
 
 #[cfg(test)]
 mod tests {
-    use super::super::{history::History, report::Leader};
+    use super::super::{
+        history::History,
+        report::{Leader, NodeReport},
+    };
     use super::*;
 
     fn host(name: &str, store: Option<&'static str>, days: i64) -> HostReport {
         HostReport {
-            name: name.into(),
-            address: "10.0.0.1".into(),
-            role: if name.starts_with('m') { Role::Master } else { Role::Worker },
             ready: name.starts_with('w') || store.is_some(),
-            since: None,
-            message: None,
-            version: None,
             store,
             certificate_expires: Timestamp::from_second(days * 24 * 3600).ok(),
+            ..HostReport::example(name, "10.0.0.1")
         }
     }
 
@@ -160,7 +203,7 @@ mod tests {
         let state = |stores: [Option<&'static str>; 3]| {
             let hosts =
                 ["m1", "m2", "m3"].into_iter().zip(stores).map(|(name, store)| host(name, store, 300));
-            Report { hosts: hosts.collect(), ..Report::default() }
+            Report { hosts: hosts.chain([host("w1", None, 300)]).collect(), ..Report::default() }
         };
         let (leader, follower) = (Some("leader"), Some("follower"));
         let lost = Report {
@@ -216,6 +259,13 @@ mod tests {
         let hosts = [&masters[..], &[third, host("w1", None, 300)]].concat();
         let good = Report { hosts, leaders: vec![lease.clone()], ..Report::default() };
         check(&good, &[]);
+        let mut masters = good.clone();
+        let node = masters.hosts.pop().unwrap().node;
+        check(&masters, &["no Node can run pods"]);
+        masters.hosts[0].node.clone_from(&node);
+        check(&masters, &[]);
+        masters.hosts[1].node = node.map(|node| NodeReport { ready: false, takes_pods: false, ..node });
+        check(&masters, &["m2: its Node is not ready"]);
         let mut two = good.clone();
         two.hosts[2] = host("m3", None, 300);
         check(&two, &["2 of 3 members answer: when one more", "m3: not ready"]);

@@ -13,11 +13,12 @@ use rustls::pki_types::ServerName;
 use tokio::{net::TcpStream, time::timeout};
 use tokio_rustls::TlsConnector;
 
-use super::report::{HostReport, Leader, Report};
+use super::report::{HostReport, Leader, NodeReport, Report};
 use crate::{
     Result,
     cluster::{
         api::{connect, directly, is_serving},
+        nodes::takes_pods,
         store_members::{self, Group},
     },
     config::{
@@ -50,7 +51,7 @@ pub(crate) async fn look(setup: &Setup) -> Report {
     let mut report = Report { endpoint, hosts: masters, alarms, ..Report::default() };
     match cluster {
         Ok(Ok((nodes, leaders))) => {
-            report.hosts.extend(nodes);
+            nodes.into_iter().for_each(|node| report.add_node(node));
             report.leaders = leaders;
         }
         Ok(Err(error)) => report.api_failure = Some(error.to_string()),
@@ -98,6 +99,7 @@ async fn master(setup: &Setup, master: &Master) -> HostReport {
         version: server.ok(),
         store,
         certificate_expires: None,
+        node: None,
     }
 }
 
@@ -151,23 +153,29 @@ async fn worker(node: &Node) -> HostReport {
         Ok(address) => expiry(address, KUBELET_PORT).await,
         Err(_) => None,
     };
+    let since =
+        told.or(ready).and_then(|condition| condition.last_transition_time.as_ref()).map(|time| time.0);
+    let message = told.map(|condition| {
+        let text = |part: &Option<String>| printable(part.as_deref().unwrap_or_default());
+        format!("{}: {}", text(&condition.reason), text(&condition.message))
+    });
     HostReport {
         name: node.metadata.name.clone().unwrap_or_default(),
-        address,
+        address: printable(&address),
         role: Role::Worker,
         ready: is_ready,
-        since: told
-            .or(ready)
-            .and_then(|condition| condition.last_transition_time.as_ref())
-            .map(|time| time.0),
-        message: told.map(|condition| {
-            let text = |part: &Option<String>| part.clone().unwrap_or_default();
-            format!("{}: {}", text(&condition.reason), text(&condition.message))
-        }),
-        version: status.node_info.map(|info| info.kubelet_version),
+        since,
+        message: message.clone(),
+        version: status.node_info.map(|info| printable(&info.kubelet_version)),
         store: None,
         certificate_expires: certificate,
+        node: Some(NodeReport { ready: is_ready, takes_pods: takes_pods(node), since, message }),
     }
+}
+
+/// A node's text without the control characters that a terminal would act on.
+fn printable(text: &str) -> String {
+    text.replace(char::is_control, " ")
 }
 
 /// When the certificate ends that a server shows. Nothing else is believed of it.

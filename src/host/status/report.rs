@@ -24,6 +24,14 @@ pub(crate) struct Report {
 }
 
 impl Report {
+    /// Adds a host that the API shows as a Node: as a worker, unless a master has its name.
+    pub(super) fn add_node(&mut self, host: HostReport) {
+        match self.hosts.iter_mut().find(|master| master.role == Role::Master && master.name == host.name) {
+            Some(master) => master.node = host.node,
+            None => self.hosts.push(host),
+        }
+    }
+
     /// How many of the store's members answer and vote.
     pub(super) fn members(&self) -> usize {
         self.hosts.iter().filter(|host| matches!(host.store, Some("leader" | "follower"))).count()
@@ -65,6 +73,45 @@ pub(crate) struct HostReport {
     /// The part of a master's store: leader, follower, learner.
     pub(crate) store: Option<&'static str>,
     pub(crate) certificate_expires: Option<Timestamp>,
+    /// Its Node, if it has one. For a master, the fields above describe the control plane.
+    pub(crate) node: Option<NodeReport>,
+}
+
+#[cfg(test)]
+impl HostReport {
+    /// A ready master without a Node if the name begins with `m`, otherwise a ready worker.
+    pub(crate) fn example(name: &str, address: &str) -> Self {
+        let is_master = name.starts_with('m');
+        Self {
+            name: name.into(),
+            address: address.into(),
+            role: if is_master { Role::Master } else { Role::Worker },
+            ready: true,
+            since: None,
+            message: None,
+            version: None,
+            store: None,
+            certificate_expires: None,
+            node: (!is_master).then_some(NodeReport {
+                ready: true,
+                takes_pods: true,
+                since: None,
+                message: None,
+            }),
+        }
+    }
+}
+
+/// The state of a host's Node.
+#[derive(Clone, Debug, Serialize)]
+#[serde(rename_all = "camelCase")]
+pub(crate) struct NodeReport {
+    pub(crate) ready: bool,
+    /// Whether a pod without tolerations can be scheduled to it.
+    pub(crate) takes_pods: bool,
+    pub(crate) since: Option<Timestamp>,
+    /// Why it is not ready, or the pressure that it is under.
+    pub(crate) message: Option<String>,
 }
 
 #[derive(Clone, Debug, Serialize)]

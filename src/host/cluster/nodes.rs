@@ -1,0 +1,100 @@
+//! The Node objects of hosts.
+
+use k8s_openapi::api::core::v1::Node;
+use kube::{
+    Api, Client, ResourceExt,
+    api::{DeleteParams, Patch, PatchParams},
+};
+use serde_json::json;
+
+use crate::{
+    Error, Result,
+    cluster::{
+        api::connect,
+        conflicts::{conditions, is_ready},
+    },
+    config::{options::CONTROL_PLANE, settings::NetworkPlugin, setup::Setup},
+};
+
+/// This host's Node once it is Ready; until then, what it waits for. Where the operator installs the network plug-in, it
+/// is enough that the Node has registered.
+pub(crate) async fn has_started(setup: &Setup) -> std::result::Result<Node, String> {
+    let kubeconfig = setup.host.places.config.join("kubelet.conf");
+    if !kubeconfig.exists() {
+        return Err("the kubelet waits for its certificate".into());
+    }
+    let client = connect(&kubeconfig).await.map_err(|error| error.to_string())?;
+    match Api::<Node>::all(client).get_opt(&setup.host.name).await.map_err(|error| error.to_string())? {
+        Some(node) if is_ready(&node) || setup.cluster.settings.network_plugin == NetworkPlugin::None => {
+            Ok(node)
+        }
+        Some(_) => Err("the Node has registered, and is not Ready yet".into()),
+        None => Err("the Node has not registered yet".into()),
+    }
+}
+
+/// The message of a pressure condition that keeps pods from a Node.
+pub(crate) fn pressure(node: &Node) -> Option<String> {
+    let one = conditions(node).find(|condition| condition.type_.ends_with("Pressure"))?;
+    Some(one.message.clone().unwrap_or_else(|| one.type_.clone()))
+}
+
+/// Whether a pod without tolerations can be scheduled to a Node.
+pub(crate) fn takes_pods(node: &Node) -> bool {
+    let spec = node.spec.clone().unwrap_or_default();
+    let is_tainted = spec.taints.iter().flatten().any(|taint| taint.effect != "PreferNoSchedule");
+    is_ready(node) && !is_tainted && spec.unschedulable != Some(true)
+}
+
+/// Gives a master's Node, if it has registered, the control plane's label. A kubelet may not set it.
+pub(crate) async fn label_master(client: &Client, name: &str) -> Result<()> {
+    let (nodes, action) = (Api::<Node>::all(client.clone()), format!("label the Node {name}"));
+    let node = nodes.get_opt(name).await.map_err(Error::api(action.clone()))?;
+    if node.is_none_or(|node| node.labels().contains_key(CONTROL_PLANE)) {
+        return Ok(());
+    }
+    let label = Patch::Merge(json!({"metadata": {"labels": {CONTROL_PLANE: ""}}}));
+    nodes.patch(name, &PatchParams::default(), &label).await.map(drop).map_err(Error::api(action))
+}
+
+/// Deletes a Node, if it exists.
+pub(crate) async fn delete(client: &Client, name: &str) -> Result<()> {
+    match Api::<Node>::all(client.clone()).delete(name, &DeleteParams::default()).await {
+        Err(kube::Error::Api(status)) if status.is_not_found() => Ok(()),
+        done => done.map(drop).map_err(Error::api(format!("delete the Node {name}"))),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::Value;
+
+    use super::*;
+
+    fn node(spec: &Value, conditions: &Value) -> Node {
+        serde_json::from_value(json!({"metadata": {}, "spec": spec, "status": {"conditions": conditions}}))
+            .unwrap()
+    }
+
+    #[test]
+    fn pressure_is_reported() {
+        let with = |status: &str| {
+            node(
+                &json!({}),
+                &json!([{"type": "DiskPressure", "status": status, "message": "kubelet has disk pressure"}]),
+            )
+        };
+        assert_eq!(pressure(&with("True")).as_deref(), Some("kubelet has disk pressure"));
+        assert_eq!(pressure(&with("False")), None);
+    }
+
+    #[test]
+    fn only_ready_untainted_nodes_take_pods() {
+        let takes =
+            |spec: Value, ready: &str| takes_pods(&node(&spec, &json!([{"type": "Ready", "status": ready}])));
+        let tainted = |effect: &str| json!({"taints": [{"key": CONTROL_PLANE, "effect": effect}]});
+        assert!(takes(json!({}), "True") && takes(tainted("PreferNoSchedule"), "True"));
+        assert!(!takes(json!({}), "Unknown") && !takes(tainted("NoSchedule"), "True"));
+        assert!(!takes(json!({"unschedulable": true}), "True"));
+    }
+}

@@ -1,0 +1,127 @@
+//! `trireme config`: checks a host's configuration, and puts it into effect.
+
+use std::{
+    net::Ipv4Addr,
+    path::{Path, PathBuf},
+    time::Duration,
+};
+
+use tokio::{runtime::Handle, time::timeout};
+
+use crate::{
+    Error, Result, Steps,
+    cluster::{api, info},
+    commands::restart,
+    config::{
+        check,
+        components::{Cluster, Role},
+        options::Options,
+        settings::Settings,
+        setup::Setup,
+        sources::{self, CONFIG, Sources},
+        trial::Trial,
+        units::Unit,
+    },
+};
+
+/// How long the API may take to show or change the settings.
+const ANSWER: Duration = Duration::from_secs(10);
+
+/// `trireme config …`
+#[derive(clap::Subcommand, Clone, Debug)]
+pub enum ConfigCommand {
+    /// Check /etc/trireme/config.yaml and /etc/trireme/flags, and name the line of each mistake. Nothing is changed.
+    Check {
+        /// Check this file instead of /etc/trireme/config.yaml.
+        file: Option<PathBuf>,
+    },
+    /// Check the configuration and restart this host's components with it. On a master, the file's cluster options
+    /// become the cluster's. Pods keep running.
+    Apply,
+}
+
+pub(crate) fn config(command: &ConfigCommand, steps: &Steps, handle: &Handle) -> Result<String> {
+    match command {
+        ConfigCommand::Check { file } => check_files(file.as_deref()),
+        ConfigCommand::Apply => apply(steps, handle),
+    }
+}
+
+fn check_files(file: Option<&Path>) -> Result<String> {
+    let sources = file.map_or_else(Sources::read, Sources::with_config)?;
+    let name = file.unwrap_or(Path::new(CONFIG)).display().to_string();
+    let options = sources.options().unwrap_or_default();
+    let setup = if Setup::exists() { Setup::read()? } else { first_master(&options) };
+    let mistakes = check::mistakes(&sources, &setup, &check::by_component);
+    if !mistakes.is_empty() {
+        let listed = check::listed(&mistakes).replace(CONFIG, &name);
+        return Err(Error::Refused(format!("the configuration is invalid:\n{listed}")));
+    }
+    let note = |one: &check::Objection| {
+        let text = one.in_file(&sources).to_string().replace(CONFIG, &name);
+        format!("note: {text}, which applies until you run trireme config apply on a master\n")
+    };
+    let notes: String = check::of_settings(&options, &setup.cluster.settings).iter().map(note).collect();
+    Ok(format!("{notes}The configuration is valid.\n"))
+}
+
+/// What `init` would make of a host that is not set up.
+fn first_master(options: &Options) -> Setup {
+    let name = options.name.as_deref().unwrap_or("master").trim().to_owned();
+    Setup {
+        cluster: Cluster { settings: options.of_new_cluster(), ..Cluster::default() },
+        host: options.host(Role::Master, name, Ipv4Addr::LOCALHOST.into()),
+    }
+}
+
+fn apply(steps: &Steps, handle: &Handle) -> Result<String> {
+    let (mut setup, sources) = (Setup::read()?, Sources::read()?);
+    steps.step("checks", |_| check::refuse(&check::mistakes(&sources, &setup, &check::by_component)))?;
+    let options = sources.options().unwrap_or_default();
+    let mut is_changed = false;
+    steps.step("the cluster's settings", |say| {
+        let exchanged =
+            handle.block_on(async { timeout(ANSWER, exchange(&setup, &options, &sources)).await });
+        match exchanged.map_err(Error::api("reach the API")).flatten() {
+            Ok((settings, changed)) => (setup.cluster.settings, is_changed) = (settings, changed),
+            // The new configuration may be what repairs the API.
+            Err(error) => {
+                say.note(&format!("warning: {}; only this host's options are applied", error.whole()))
+            }
+        }
+        Ok::<_, Error>(())
+    })?;
+    restart::all(&setup, steps, handle)?;
+    if let Some(why) = Unit::of(&setup.host).iter().find_map(|unit| Trial::read(unit.name()).rejected) {
+        return Err(Error::Refused(format!(
+            "{why}, so this host runs with its last working configuration. journalctl -u trireme -u kubelet has the \
+             cause: correct {CONFIG} or {}, and run this command again",
+            sources::FLAGS
+        )));
+    }
+    let others = match is_changed {
+        true => {
+            "The cluster's settings have changed. Other masters take new certificate names by themselves; for any other \
+             setting, run trireme config apply on each other host.\n"
+        }
+        false => "",
+    };
+    Ok(format!("\n{} runs with its configuration.\n{others}", setup.host.name))
+}
+
+/// The cluster's settings after a master's options were applied to them, and whether that has changed them.
+async fn exchange(setup: &Setup, options: &Options, sources: &Sources) -> Result<(Settings, bool)> {
+    let settings =
+        info::of_host(&setup.host).await?.settings.unwrap_or_else(|| setup.cluster.settings.clone());
+    let mut wanted = options.changed(&settings);
+    if sources.line_of("tls-san", "").is_some() {
+        // An empty list removes the names.
+        wanted.tls_san.clone_from(&options.tls_san);
+    }
+    if setup.host.role == Role::Worker || wanted == settings {
+        return Ok((settings, false));
+    }
+    info::change_settings(&api::connect(&setup.host.places.config.join("admin.conf")).await?, &wanted)
+        .await?;
+    Ok((wanted, true))
+}

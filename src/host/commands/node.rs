@@ -1,0 +1,108 @@
+//! Makes a host a Node: for `init`, `join` and `restore`, and as `trireme node enable` on a master that has no kubelet.
+
+use admin::Mode;
+use tokio::runtime::Handle;
+
+use crate::{
+    Consent, Error, Result, Steps,
+    cluster::{
+        api::{connect, wait},
+        conflicts::is_ready,
+        nodes,
+    },
+    commands::certs,
+    config::{
+        components::{Role, kubelet_config},
+        options::Options,
+        request::Request,
+        setup::Setup,
+    },
+    machine::{address, containerd, kernel, node, preflight},
+};
+
+/// `trireme node …`
+#[derive(clap::Subcommand, Clone, Debug)]
+pub enum NodeCommand {
+    /// Start a kubelet on this master, so that it is a Node and runs pods. The control plane keeps running.
+    Enable {
+        /// Taint the Node, so that only pods that tolerate the control plane run on it.
+        #[arg(long)]
+        dedicated: bool,
+        /// Consent to changes of the host.
+        #[command(flatten)]
+        consent: Consent,
+    },
+}
+
+/// Adds a kubelet to a master.
+pub(crate) fn enable(command: &NodeCommand, steps: &Steps, handle: &Handle) -> Result<String> {
+    let NodeCommand::Enable { dedicated, consent } = *command;
+    let mut setup = Setup::read()?;
+    if setup.host.role == Role::Worker {
+        return Err(Error::Refused("a worker is a Node already: run this on a master".into()));
+    }
+    if !setup.host.node {
+        let request = Request::new(&Options { dedicated: dedicated.then_some(true), ..Options::default() })?;
+        if request.options.no_kubelet == Some(true) {
+            return Err(Error::Refused(
+                "/etc/trireme/config.yaml sets no-kubelet: remove that line first".into(),
+            ));
+        }
+        let wanted = request.options.host(Role::Master, setup.host.name.clone(), setup.host.address);
+        (setup.host.node, setup.host.runtime, setup.host.places.runtime) =
+            (true, wanted.runtime, wanted.places.runtime);
+        steps.step("checks", |say| {
+            request.check_options(&setup)?;
+            preflight::kubelet(&setup.host, say)?;
+            preflight::changes(&setup.cluster.settings, consent, say)
+        })?;
+        request.save()?;
+        steps.step("kernel modules and settings", |_| kernel::prepare())?;
+        prepare(&setup, &request.options, steps)?;
+    }
+    steps.step("start", |_| setup.start())?;
+    let notes = await_node(&setup, steps, handle)?;
+    Ok(format!("\n{} is a Node: kubectl get nodes shows it.\n{notes}", setup.host.name))
+}
+
+/// Prepares the container runtime and the kubelet's files, unless the host has no kubelet. A master needs its CAs first.
+pub(crate) fn prepare(setup: &Setup, options: &Options, steps: &Steps) -> Result<()> {
+    if !setup.host.is_node() {
+        return Ok(());
+    }
+    node::configure(setup, options)?;
+    containerd::prepare(steps)?;
+    if setup.host.role == Role::Master {
+        certs::issue_bootstrap(setup)?;
+    }
+    let config = kubelet_config(&setup.cluster, &setup.host, address::resolvers());
+    Ok(admin::write(&setup.host.places.kubelet.join("config.yaml"), &config, Mode::Public)?)
+}
+
+/// Waits for this host's Node, unless it has no kubelet. Returns notes on what still keeps pods from it.
+pub(crate) fn await_node(setup: &Setup, steps: &Steps, handle: &Handle) -> Result<String> {
+    if !setup.host.is_node() {
+        return Ok(String::new());
+    }
+    let node = steps.step("node Ready", |say| {
+        handle.block_on(async {
+            let started = async || nodes::has_started(setup).await;
+            let node = wait("this node Ready", "journalctl -u kubelet says more", say, started).await?;
+            if setup.host.role == Role::Master {
+                let client = connect(&setup.host.places.config.join("admin.conf")).await?;
+                nodes::label_master(&client, &setup.host.name).await?;
+            }
+            Ok::<_, Error>(node)
+        })
+    })?;
+    Ok(match nodes::pressure(&node) {
+        Some(what) => format!(
+            "The Node takes no pods yet: {what}. Free some space, or set other thresholds (evictionHard in \
+             /var/lib/kubelet/config.yaml).\n"
+        ),
+        None if !is_ready(&node) => {
+            "The Node becomes Ready when you have installed a network plug-in.\n".into()
+        }
+        None => String::new(),
+    })
+}

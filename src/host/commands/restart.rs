@@ -1,0 +1,50 @@
+//! Restarts a host's units for `upgrade`, `config apply` and `certs rotate-ca`, and waits until they work.
+
+use tokio::runtime::Handle;
+
+use crate::{
+    Result, Steps,
+    cluster::{
+        api::{directly, is_serving},
+        health::{self, Heartbeat},
+        nodes,
+        store_members::{self, Group},
+    },
+    config::{
+        components::{API_PORT, Host, url},
+        setup::Setup,
+        units::Unit,
+    },
+    machine::exec,
+};
+
+/// Restarts all units with the installed program, one after the other.
+pub(crate) fn all(setup: &Setup, steps: &Steps, handle: &Handle) -> Result<()> {
+    setup.start()?;
+    Unit::of(&setup.host).iter().try_for_each(|unit| one(*unit, setup, steps, handle))
+}
+
+/// Restarts one unit.
+pub(crate) fn one(unit: Unit, setup: &Setup, steps: &Steps, handle: &Handle) -> Result<()> {
+    let (kubeconfig, mut heartbeat) = (setup.host.places.config.join("kubelet.conf"), Heartbeat::default());
+    let works = async || {
+        if unit == Unit::ControlPlane {
+            return control_plane_works(&setup.host).await;
+        }
+        heartbeat.check(&kubeconfig, &setup.host.name).await?;
+        nodes::has_started(setup).await.map(drop)
+    };
+    steps.step(&format!("restart {}", unit.name()), |say| {
+        exec::run("systemctl", &["restart", unit.name()])?;
+        handle.block_on(health::settled(unit.name(), say, works))
+    })
+}
+
+async fn control_plane_works(host: &Host) -> std::result::Result<(), String> {
+    let config = &host.places.config;
+    let mut group =
+        Group::reach(&config.join("pki"), &[host.address]).await.map_err(|error| error.to_string())?;
+    store_members::votes(&mut group, host.address).await?;
+    let client = directly(&config.join("admin.conf"), &url(host.address, API_PORT)).await;
+    is_serving(&client.map_err(|error| error.to_string())?).await
+}

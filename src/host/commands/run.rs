@@ -1,0 +1,78 @@
+//! `trireme run`: the command of a host's systemd units.
+
+use std::{convert::Infallible, io::ErrorKind, os::unix::process::CommandExt, process::Command};
+
+use crate::{
+    Error, Result,
+    commands::certs,
+    config::{
+        check, command_line, components::COMPONENTS, setup::Setup, sources::Sources, trial::Trial,
+        units::Unit,
+    },
+    machine::node,
+};
+
+/// The flags of `trireme run`.
+#[derive(clap::Args, Clone, Debug)]
+pub struct RunFlags {
+    /// Run the kubelet of a master instead of its control plane.
+    #[arg(long)]
+    pub kubelet: bool,
+}
+
+/// Replaces this process with the components of a unit, so that `ps` shows their flags. It returns only if that fails.
+pub(crate) fn run(flags: &RunFlags) -> Result<Infallible> {
+    let setup = Setup::read().map_err(|error| match error {
+        Error::File { source, .. } if source.kind() == ErrorKind::NotFound => Error::Refused(
+            "this host is not set up: trireme init makes the first master of a cluster, trireme join adds others".into(),
+        ),
+        error => error,
+    })?;
+    let unit = if flags.kubelet { Unit::MasterKubelet } else { Unit::of(&setup.host)[0] };
+    let sources = configuration(unit, &setup);
+    let options = sources.options().unwrap_or_default();
+    let prepared = match unit {
+        Unit::ControlPlane => certs::renew(&setup, false),
+        Unit::MasterKubelet | Unit::Worker => node::configure(&setup, &options),
+    };
+    warn(prepared);
+    let components = COMPONENTS.iter().filter(|component| unit.runs(component));
+    let lines = components.map(|one| command_line::of(one, &setup.cluster, &setup.host, &sources, &options));
+    let agent =
+        std::iter::once("agent").chain(flags.kubelet.then_some("--kubelet")).map(str::to_owned).collect();
+    let words = lines.chain([agent]).collect::<Vec<_>>().join(&"--".to_owned());
+    let program = std::env::current_exe().map_err(Error::file("find", "this program"))?;
+    let mut command = Command::new(&program);
+    match unit {
+        Unit::ControlPlane => command.arg("all").args(words),
+        // Storage drivers such as Longhorn look for a process that is called kubelet.
+        Unit::MasterKubelet | Unit::Worker => command.arg0(&words[0]).args(&words[1..]),
+    };
+    Err(Error::Program { program: program.display().to_string(), source: command.exec() })
+}
+
+/// The configuration to start with: the host's files, unless they are invalid or the unit keeps failing with them.
+fn configuration(unit: Unit, setup: &Setup) -> Sources {
+    let mut trial = Trial::read(unit.name());
+    let sources = match Sources::read() {
+        Err(error) => trial.reject(error.whole()).unwrap_or_default(),
+        Ok(files) => match check::mistakes(&files, setup, &check::by_component).as_slice() {
+            [] => trial.start(files),
+            mistakes => trial
+                .reject(check::listed(mistakes))
+                .unwrap_or_else(|| check::valid_part(files, setup, &check::by_component)),
+        },
+    };
+    if let Some(why) = &trial.rejected {
+        tracing::error!("starting with the last working configuration: {}", why.replace('\n', "; "));
+    }
+    warn(trial.write(unit.name()));
+    sources
+}
+
+/// Logs a failure that must not keep the components from starting, such as a full disk.
+fn warn(done: Result<()>) {
+    if let Err(error) = done {
+        tracing::warn!("{}", error.whole());
+    }
+}

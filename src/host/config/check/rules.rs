@@ -1,0 +1,200 @@
+//! The rules for the values of options. All are pure.
+
+use std::{fmt::Display, net::IpAddr, path::Path};
+
+use api::name::{dns1123_subdomain, label_value, qualified_name, wildcard_subdomain};
+use ipnet::Ipv4Net;
+use serde_json::Value;
+
+use crate::config::{
+    components::Role,
+    options::{Options, failover_seconds},
+    settings::Settings,
+    setup::Setup,
+};
+
+/// The prefixes of the labels in Kubernetes' namespaces that a kubelet may give its own Node.
+const OWN_LABELS: [&str; 6] = [
+    "kubelet.kubernetes.io/",
+    "node.kubernetes.io/",
+    "topology.kubernetes.io/region",
+    "topology.kubernetes.io/zone",
+    "failure-domain.beta.kubernetes.io/",
+    "beta.kubernetes.io/instance-type",
+];
+
+/// Why the value of an option cannot be used.
+#[derive(Clone, Debug, Eq, PartialEq)]
+pub(crate) struct Objection {
+    pub(crate) key: &'static str,
+    pub(crate) value: String,
+    pub(crate) why: String,
+}
+
+fn objection(key: &'static str, value: impl Display, why: impl Into<String>) -> Objection {
+    Objection { key, value: value.to_string(), why: why.into() }
+}
+
+/// The objections to the values of an option that break its rule.
+fn each<'a, T: Display + 'a>(
+    key: &'static str,
+    values: impl IntoIterator<Item = &'a T>,
+    rule: impl Fn(&T) -> Option<String>,
+) -> Vec<Objection> {
+    values.into_iter().filter_map(|value| Some(objection(key, value, rule(value)?))).collect()
+}
+
+/// The values that are invalid on any host.
+pub(super) fn of_values(options: &Options) -> Vec<Objection> {
+    let data_dir = options.data_dir.as_ref().map(|path| path.display().to_string());
+    let unless = |is_valid: bool, why: &str| (!is_valid).then(|| why.to_owned());
+    [
+        each("node-label", &options.node_label, |text| label(text)),
+        each("node-taint", &options.node_taint, |text| taint(text)),
+        each("data-dir", &data_dir, |path| unless(Path::new(path).is_absolute(), "must be an absolute path")),
+        each("container-runtime-endpoint", &options.container_runtime_endpoint, |url| {
+            unless(
+                url.trim_start_matches("unix://").starts_with('/'),
+                "must be a Unix socket, such as unix:///run/crio/crio.sock",
+            )
+        }),
+        each("pod-network", &options.pod_network, |range| network(*range, 8, 22)),
+        each("service-network", &options.service_network, |range| network(*range, 12, 27)),
+        each("cluster-domain", &options.cluster_domain, |domain| {
+            dns1123_subdomain(domain).into_iter().next()
+        }),
+        each("tls-san", &options.tls_san, |name| {
+            unless(is_certificate_name(name), "must be a DNS name or an IP address, without a port")
+        }),
+        each("pod-failover", &options.pod_failover, |text| failover_seconds(text).err()),
+    ]
+    .concat()
+}
+
+/// Whether a server's certificate can have this name.
+pub(crate) fn is_certificate_name(name: &str) -> bool {
+    let name = name.to_ascii_lowercase();
+    name.parse::<IpAddr>().is_ok()
+        || dns1123_subdomain(&name).is_empty()
+        || wildcard_subdomain(&name).is_empty()
+}
+
+fn label(text: &str) -> Option<String> {
+    let Some((key, value)) = text.split_once('=') else { return Some("must be KEY=VALUE".into()) };
+    let namespace = format!(".{}", key.split_once('/').map_or("", |(namespace, _)| namespace));
+    let is_reserved = namespace.ends_with(".kubernetes.io") || namespace.ends_with(".k8s.io");
+    if is_reserved && !OWN_LABELS.iter().any(|prefix| key.starts_with(prefix)) {
+        return Some("a node may not give itself this label: use kubectl label node".into());
+    }
+    qualified_name(key).into_iter().chain(label_value(value)).next()
+}
+
+fn taint(text: &str) -> Option<String> {
+    let effects = ["NoSchedule", "PreferNoSchedule", "NoExecute"];
+    let Some((pair, _)) = text.rsplit_once(':').filter(|(_, effect)| effects.contains(effect)) else {
+        return Some(format!("must be KEY[=VALUE]:EFFECT, with one of the effects {}", effects.join(", ")));
+    };
+    let (key, value) = pair.split_once('=').unwrap_or((pair, ""));
+    qualified_name(key).into_iter().chain(label_value(value)).next()
+}
+
+fn network(range: Ipv4Net, shortest: u8, longest: u8) -> Option<String> {
+    let first = range.network();
+    if !(shortest..=longest).contains(&range.prefix_len()) {
+        Some(format!("the prefix length must be from {shortest} to {longest}"))
+    } else if range != range.trunc() {
+        Some(format!("is not the first address of its range: use {}", range.trunc()))
+    } else {
+        let is_special =
+            first.is_loopback() || first.is_link_local() || first.is_multicast() || first.octets()[0] == 0;
+        is_special.then(|| "is a reserved range: use a private one".into())
+    }
+}
+
+/// The options that contradict what was fixed when the host or its cluster was set up.
+pub(super) fn of_setup(options: &Options, setup: &Setup) -> Vec<Objection> {
+    let (host, settings) = (&setup.host, &setup.cluster.settings);
+    let wanted = options.host(host.role, host.name.clone(), host.address);
+    let rejoin = |now: &dyn Display| {
+        format!("this host was set up with {now}. To change that, run trireme leave and join again")
+    };
+    let fixed = |now: &dyn Display| {
+        format!("the cluster has {now}, which cannot change: correct or remove this option")
+    };
+    let (store, socket) = (host.places.store.display(), host.places.runtime.display());
+    let data_dir = options
+        .data_dir
+        .as_ref()
+        .filter(|_| host.role == Role::Master)
+        .map(|path| path.display().to_string());
+    let runtime = options.container_runtime.map(|runtime| format!("{runtime:?}").to_lowercase());
+    let other_socket = |_: &String| {
+        (host.is_node() && wanted.places.runtime != host.places.runtime).then(|| rejoin(&socket))
+    };
+    let (pods, services) = (settings.pod_network, settings.service_network);
+    [
+        each("name", &options.name, |name| {
+            (!name.trim().eq_ignore_ascii_case(&host.name)).then(|| rejoin(&host.name))
+        }),
+        each("data-dir", &data_dir, |_| (wanted.places.store != host.places.store).then(|| rejoin(&store))),
+        each("container-runtime", &runtime, other_socket),
+        each("container-runtime-endpoint", &options.container_runtime_endpoint, other_socket),
+        each("no-kubelet", &options.no_kubelet, |none| {
+            (*none && host.is_node()).then(|| rejoin(&"a kubelet"))
+        }),
+        each("pod-network", &options.pod_network, |range| (*range != pods).then(|| fixed(&pods))),
+        each("service-network", &options.service_network, |range| {
+            (*range != services).then(|| fixed(&services))
+        }),
+        each("cluster-domain", &options.cluster_domain, |domain| {
+            (*domain != settings.cluster_domain).then(|| fixed(&settings.cluster_domain))
+        }),
+        each("pod-network", [&pods], |_| {
+            overlap(pods, services).then(|| format!("overlaps with the Service network {services}"))
+        }),
+    ]
+    .concat()
+}
+
+/// The options that can change, and whose values are not the cluster's.
+pub(crate) fn of_settings(options: &Options, settings: &Settings) -> Vec<Objection> {
+    let wanted = options.changed(settings);
+    let differs = |is_different: bool| is_different.then(|| "the cluster has another value".to_owned());
+    let plugin = options.network_plugin.map(|plugin| format!("{plugin:?}").to_lowercase());
+    [
+        each("pod-failover", &options.pod_failover, |_| {
+            differs(wanted.pod_failover_seconds != settings.pod_failover_seconds)
+        }),
+        each("network-plugin", &plugin, |_| differs(wanted.network_plugin != settings.network_plugin)),
+        each("service-proxy", &options.service_proxy, |_| {
+            differs(wanted.service_proxy != settings.service_proxy)
+        }),
+    ]
+    .concat()
+}
+
+/// The networks of the cluster that collide with a route of the host. `routes` is the output of `ip -json route`.
+///
+/// A wider route through a gateway is no collision: like the default route, it only says where everything else is.
+pub(crate) fn of_routes(settings: &Settings, routes: &Value) -> Vec<Objection> {
+    let collision = |range: &Ipv4Net| {
+        routes.as_array()?.iter().find_map(|route| {
+            let (to, device) = (route["dst"].as_str()?, route["dev"].as_str().unwrap_or_default());
+            let to: Ipv4Net = to.parse().or_else(|_| format!("{to}/32").parse()).ok()?;
+            let is_direct = route["gateway"].is_null() && to.prefix_len() >= 8;
+            let collides = device != "cni0" && (range.contains(&to) || is_direct && to.contains(range));
+            collides.then(|| format!(
+                "overlaps with this host's route to {to} (device {device:?}). Choose another range at trireme init, or remove the route"
+            ))
+        })
+    };
+    [
+        each("pod-network", [&settings.pod_network], collision),
+        each("service-network", [&settings.service_network], collision),
+    ]
+    .concat()
+}
+
+fn overlap(one: Ipv4Net, other: Ipv4Net) -> bool {
+    one.contains(&other) || other.contains(&one)
+}

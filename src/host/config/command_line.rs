@@ -1,0 +1,94 @@
+//! The command line of a component on a host: the flags of the components' table, overridden by those that the options
+//! imply, then by the lines of `/etc/trireme/flags`, then by the `…-arg` options.
+
+use crate::config::{
+    components::{Cluster, Component, Host},
+    options::Options,
+    sources::Sources,
+};
+
+/// Flags that add to a list. Giving one of them keeps the values that the cluster depends on.
+const ADDITIVE: [&str; 6] = [
+    "--enable-admission-plugins",
+    "--node-labels",
+    "--register-with-taints",
+    "--requestheader-allowed-names",
+    "--service-account-issuer",
+    "--service-account-key-file",
+];
+
+/// A component's name and its flags.
+pub(crate) fn of(
+    component: &Component,
+    cluster: &Cluster,
+    host: &Host,
+    sources: &Sources,
+    options: &Options,
+) -> Vec<String> {
+    let program = component.program;
+    let lines = sources.lines().filter_map(|line| line.words).filter(|words| words[0] == program);
+    let layers = [
+        (component.flags)(cluster, host),
+        options.component_flags(program, &cluster.settings),
+        lines.flat_map(|words| words.into_iter().skip(1)).collect(),
+        options.arguments(program),
+    ];
+    std::iter::once(program.to_owned()).chain(layers.into_iter().fold(Vec::new(), overridden)).collect()
+}
+
+/// The name of a flag, without its value.
+pub(crate) fn name(word: &str) -> Option<&str> {
+    word.split('=').next().filter(|name| name.starts_with("--"))
+}
+
+/// The earlier flags that the later ones do not set, followed by the later ones.
+fn overridden(earlier: Vec<String>, later: Vec<String>) -> Vec<String> {
+    let is_set = |flag: &str| !ADDITIVE.contains(&flag) && later.iter().any(|word| name(word) == Some(flag));
+    // A word that is no flag is the value of the flag before it.
+    let mut keeps = true;
+    let mut kept = earlier;
+    kept.retain(|word| {
+        keeps = name(word).map_or(keeps, |flag| !is_set(flag));
+        keeps
+    });
+    [kept, later].concat()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::config::{components::Role, setup::Setup};
+
+    #[track_caller]
+    fn check(config: &str, flags: &str, expect: &[&str]) {
+        let component = Component {
+            program: "kubelet",
+            roles: &[],
+            flags: |_, _| vec!["--a=ours".into(), "--node-labels=ours=1".into()],
+        };
+        let sources = Sources { config: config.into(), flags: flags.into() };
+        let Setup { cluster, host } = Setup::example(Role::Worker);
+        assert_eq!(of(&component, &cluster, &host, &sources, &sources.options().unwrap())[1..], *expect);
+    }
+
+    #[test]
+    fn a_hosts_flags_override_ours() {
+        let label = "--node-labels=ours=1";
+        check("", "", &["--a=ours", label]);
+        check(
+            "",
+            "\n# kubelet --x\nstore --y\nkubelet --b\nkubelet --c=d",
+            &["--a=ours", label, "--b", "--c=d"],
+        );
+        check("", "kubelet --a=theirs", &[label, "--a=theirs"]);
+        check("", "kubelet --a theirs --ab", &[label, "--a", "theirs", "--ab"]);
+        check("kubelet-arg: [a=file]", "kubelet --a theirs --b c", &[label, "--b", "c", "--a=file"]);
+        check("node-label: [disk=ssd]", "", &["--a=ours", label, "--node-labels=disk=ssd"]);
+    }
+
+    #[test]
+    fn quotes_work_as_in_a_shell() {
+        let flags = "kubelet --a=\"*,-b\" --c 'd e' # a comment";
+        check("", flags, &["--node-labels=ours=1", "--a=*,-b", "--c", "d e"]);
+    }
+}

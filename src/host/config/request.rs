@@ -1,0 +1,139 @@
+//! What `init`, `join` and `restore` are asked for: the options of `config.yaml`, overridden by the command's flags.
+
+use std::{fs, net::IpAddr, path::Path};
+
+use admin::Mode;
+use serde::{Deserialize, Serialize};
+use serde_json::{Map, Value};
+
+use crate::{
+    Error, Result,
+    config::{
+        check::{self, Objection},
+        components::{Host, Role},
+        options::Options,
+        setup::Setup,
+        sources::{CONFIG, Sources, set_keys},
+    },
+    machine::{address, exec, files},
+};
+
+/// Flags that are not added to the file, because `host.json` or the cluster keeps their values.
+const KEPT_ELSEWHERE: [&str; 10] = [
+    "name",
+    "no-kubelet",
+    "endpoint",
+    "pod-network",
+    "service-network",
+    "cluster-domain",
+    "tls-san",
+    "pod-failover",
+    "network-plugin",
+    "service-proxy",
+];
+/// The record with which `reset` takes the added flags out of the file again.
+const ADDITION: &str = "/var/lib/trireme/config/added-flags.json";
+
+/// `config.yaml` before and after flags were added to it.
+#[derive(Deserialize, Serialize)]
+struct Addition {
+    before: String,
+    after: String,
+}
+
+/// The options of a command that sets up this host.
+pub(crate) struct Request {
+    pub(crate) options: Options,
+    files: Sources,
+    /// The keys that flags set, with the values that result.
+    flags: Map<String, Value>,
+}
+
+impl Request {
+    /// Reads the host's files and puts the flags over them.
+    pub(crate) fn new(flags: &Options) -> Result<Self> {
+        let files = Sources::read()?;
+        let of_file = check::parse(&files).map_err(|mistake| check::refusal(&[mistake]))?;
+        let (mut all, given) = (set_keys(&of_file), set_keys(flags));
+        merge(&mut all, &given);
+        let options = serde_json::from_value(Value::Object(all.clone()))
+            .map_err(Error::api("combine the flags with the file"))?;
+        all.retain(|key, _| given.contains_key(key));
+        Ok(Self { options, files, flags: all })
+    }
+
+    /// This host in a role, at an address.
+    pub(crate) fn host(&self, role: Role, address: IpAddr) -> Result<Host> {
+        Ok(self.options.host(role, address::name(self.options.name.clone())?, address))
+    }
+
+    /// Refuses options that are invalid.
+    pub(crate) fn check_options(&self, setup: &Setup) -> Result<()> {
+        check::refuse(&check::of_options(&self.options, &self.files(), setup, &check::by_component))
+    }
+
+    /// Refuses options that are invalid, differ from the cluster's, or collide with this host's routes.
+    pub(crate) fn check(&self, setup: &Setup) -> Result<()> {
+        self.check_options(setup)?;
+        let (settings, files) = (&setup.cluster.settings, self.files());
+        let routes = exec::run("ip", &["-json", "-4", "route", "show"])?;
+        let with_remedy =
+            |one: Objection| Objection { why: format!("{}: correct or remove this option", one.why), ..one };
+        let differing = check::of_settings(&self.options, settings).into_iter().map(with_remedy);
+        let colliding = check::of_routes(settings, &serde_json::from_str(&routes).unwrap_or_default());
+        check::refuse(&differing.chain(colliding).map(|one| one.in_file(&files)).collect::<Vec<_>>())
+    }
+
+    /// The files without the keys that flags override, so that a mistake in one of those is reported as the flag's.
+    fn files(&self) -> Sources {
+        self.files.without(&self.flags)
+    }
+
+    /// Adds the flags to `config.yaml`, so that later starts have them.
+    pub(crate) fn save(&self) -> Result<()> {
+        let in_file = |key: &str| self.files.line_of(key, "").is_some();
+        let mut keys = self.flags.clone();
+        keys.retain(|key, _| in_file(key) || !KEPT_ELSEWHERE.contains(&key.as_str()));
+        if keys.is_empty() {
+            return Ok(());
+        }
+        let before = Addition::current().map_or_else(|| self.files.config.clone(), |earlier| earlier.before);
+        let addition = Addition {
+            after: Sources { config: before.clone(), ..Sources::default() }.with(&keys).config,
+            before,
+        };
+        admin::write(
+            Path::new(ADDITION),
+            &serde_json::to_string(&addition).expect("texts become JSON"),
+            Mode::Secret,
+        )?;
+        Ok(admin::write(Path::new(CONFIG), &addition.after, Mode::Secret)?)
+    }
+}
+
+impl Addition {
+    /// The record, unless the operator has edited the file since.
+    fn current() -> Option<Self> {
+        let addition: Self = serde_json::from_slice(&fs::read(ADDITION).ok()?).ok()?;
+        (fs::read_to_string(CONFIG).ok()? == addition.after).then_some(addition)
+    }
+}
+
+/// Takes the added flags out of `config.yaml`, unless the operator has edited it since.
+pub(crate) fn forget_flags() -> Result<()> {
+    match Addition::current() {
+        Some(Addition { before, .. }) if before.is_empty() => files::remove(Path::new(CONFIG)),
+        Some(Addition { before, .. }) => Ok(admin::write(Path::new(CONFIG), &before, Mode::Secret)?),
+        None => Ok(()),
+    }
+}
+
+/// Sets keys, and within a section only the keys that are given.
+fn merge(all: &mut Map<String, Value>, given: &Map<String, Value>) {
+    for (key, value) in given {
+        match (all.get_mut(key), value) {
+            (Some(Value::Object(section)), Value::Object(keys)) => merge(section, keys),
+            _ => drop(all.insert(key.clone(), value.clone())),
+        }
+    }
+}

@@ -1,0 +1,105 @@
+//! The systemd units that run a host's components.
+//!
+//! Invariants:
+//! - A unit's command never changes. This program knows the components and their flags, so a new release brings its own.
+//! - A master's kubelet has a unit of its own, so that its restart or crash leaves the store running.
+
+use std::path::Path;
+
+use crate::config::components::{Component, Host, Role};
+
+/// The slice of all units of a host. It is a sibling of the pods' cgroup, so its weights apply against all pods together.
+pub(crate) const SLICE: (&str, &str) = (
+    "trireme.slice",
+    "[Unit]\nDescription=Trireme: the components of this host\n\n[Slice]\nCPUWeight=10000\nIOWeight=10000\nMemoryLow=512M\n",
+);
+
+/// A unit that runs `trireme run`.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub(crate) enum Unit {
+    /// All components of a master but the kubelet.
+    ControlPlane,
+    /// The kubelet of a master.
+    MasterKubelet,
+    /// All components of a worker.
+    Worker,
+}
+
+impl Unit {
+    /// A host's units, in the order in which they start. The first one also runs the agent.
+    pub(crate) fn of(host: &Host) -> &'static [Self] {
+        match host.role {
+            Role::Master if host.node => &[Self::ControlPlane, Self::MasterKubelet],
+            Role::Master => &[Self::ControlPlane],
+            Role::Worker => &[Self::Worker],
+        }
+    }
+
+    pub(crate) fn name(self) -> &'static str {
+        match self {
+            Self::ControlPlane => "trireme.service",
+            Self::MasterKubelet | Self::Worker => "kubelet.service",
+        }
+    }
+
+    /// Whether a component of the host runs in this unit.
+    pub(crate) fn runs(self, component: &Component) -> bool {
+        match self {
+            Self::ControlPlane => component.roles.contains(&Role::Master),
+            Self::MasterKubelet => !component.roles.contains(&Role::Master),
+            Self::Worker => component.roles.contains(&Role::Worker),
+        }
+    }
+
+    /// The unit file. The kernel's OOM killer takes these processes last, because nothing is repaired without them.
+    pub(crate) fn text(self, program: &Path) -> String {
+        let runtimes = "containerd.service cri-docker.service";
+        let (what, after, flag, alias) = match self {
+            Self::ControlPlane => ("the control plane of this master", String::new(), "", ""),
+            // At a shutdown, the kubelet reports its pods before the API server stops.
+            Self::MasterKubelet => {
+                ("the kubelet of this master", format!(" {runtimes} trireme.service"), " --kubelet", "")
+            }
+            Self::Worker => (
+                "kubelet and kube-proxy of this worker",
+                format!(" {runtimes}"),
+                "",
+                "Alias=trireme.service\n",
+            ),
+        };
+        format!(
+            "[Unit]\nDescription=Trireme: {what}\nWants=network-online.target\nAfter=network-online.target{after}\n\
+             StartLimitIntervalSec=0\n\n[Service]\nExecStart={program} run{flag}\nRestart=always\nRestartSec=1\n\
+             Slice={slice}\nLimitNOFILE=1048576\nOOMScoreAdjust=-999\nTasksMax=infinity\n\n[Install]\n\
+             WantedBy=multi-user.target\n{alias}",
+            program = program.display(),
+            slice = SLICE.0,
+        )
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::config::components::COMPONENTS;
+
+    #[test]
+    fn a_masters_kubelet_runs_apart_from_its_store() {
+        let programs = |unit: Unit| -> Vec<&str> {
+            COMPONENTS.iter().filter(|one| unit.runs(one)).map(|one| one.program).collect()
+        };
+        let control = ["store", "kube-apiserver", "kube-scheduler", "kube-controller-manager", "kube-proxy"];
+        assert_eq!(programs(Unit::ControlPlane), control);
+        assert_eq!(programs(Unit::MasterKubelet), ["kubelet"]);
+        assert_eq!(programs(Unit::Worker), ["kubelet", "kube-proxy"]);
+    }
+
+    #[test]
+    fn only_a_workers_kubelet_is_also_called_trireme() {
+        let text = |unit: Unit| unit.text(Path::new("/usr/bin/trireme"));
+        assert!(text(Unit::Worker).contains("\nExecStart=/usr/bin/trireme run\n"));
+        assert!(text(Unit::Worker).contains("\nAlias=trireme.service\n"));
+        assert!(text(Unit::MasterKubelet).contains("\nExecStart=/usr/bin/trireme run --kubelet\n"));
+        assert!(!(text(Unit::ControlPlane) + &text(Unit::MasterKubelet)).contains("Alias"));
+    }
+}
