@@ -270,7 +270,7 @@ fn is_silent(address: IpAddr) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::config::components::{Cluster, Places};
+    use crate::config::components::Cluster;
 
     fn address(last: u8) -> IpAddr {
         IpAddr::from([10, 0, 0, last])
@@ -280,7 +280,7 @@ mod tests {
         let master = |(name, last): &(&str, u8)| Master { name: (*name).into(), address: address(*last) };
         let masters = masters.iter().map(master).collect();
         let cluster = Cluster { masters, virtual_address, ..Cluster::default() };
-        let host = Host { name: "h".into(), address: address(1), role, places: Places::standard() };
+        let host = Host { name: "h".into(), address: address(1), ..Setup::example(role).host };
         Setup { cluster, host }
     }
 
