@@ -1,4 +1,4 @@
-//! The demo, end to end: the tour that the README promises, on a cluster of its own with real containers.
+//! The demo, end to end: what the manual promises, on a cluster of its own with real containers.
 //!
 //! Keeps true: every step waits for a condition, never for time; every time that the project promises is measured
 //! and printed, and fails only above five times its target (quiet benchmarks hold the targets themselves).

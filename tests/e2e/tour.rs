@@ -13,6 +13,67 @@ use crate::demo::{Demo, client};
 /// Tried at the same time; kubectl needs a whole core to start.
 const PARALLEL: usize = 2;
 
+/// A command of the manual's tour, and what it must achieve.
+struct Step {
+    /// How the command starts, after `kubectl`.
+    command: &'static str,
+    /// Parts of its output.
+    prints: &'static [&'static str],
+    /// Parts of the Deployment's row afterwards.
+    deployment: &'static [&'static str],
+}
+
+const ROLLOUT: &str = "rollout status";
+
+const fn step(command: &'static str, prints: &'static [&'static str]) -> Step {
+    Step { command, prints, deployment: &[] }
+}
+
+const fn rolled_out(deployment: &'static [&'static str]) -> Step {
+    Step { command: ROLLOUT, prints: &["successfully rolled out"], deployment }
+}
+
+const STEPS: &[Step] = &[
+    step("get nodes", &["w1", "w2", "INTERNAL-IP"]),
+    step("get pods", &["kube-dns", "Running"]),
+    step("create deployment", &["created"]),
+    rolled_out(&[]),
+    step("expose", &["exposed"]),
+    step("exec", &["tour-"]),
+    step("set image", &["image updated"]),
+    rolled_out(&["demo.local/web:2"]),
+    step("rollout undo", &["rolled back"]),
+    rolled_out(&["IMAGES", "1/1", "demo.local/web:1"]),
+    step("scale", &["scaled"]),
+    rolled_out(&["2/2"]),
+    step("delete", &["deleted"]),
+];
+
+/// The arguments of the `kubectl` commands under "Take a tour" in `docs/sandbox.md`, one for each of [`STEPS`].
+fn manual_tour() -> Vec<&'static str> {
+    let page = include_str!("../../docs/sandbox.md");
+    let section = page.split("\n## ").find(|section| section.starts_with("Take a tour\n"));
+    let lines = section.expect("docs/sandbox.md has the section \"Take a tour\"").lines();
+    let commands: Vec<&str> = lines.filter_map(|line| line.strip_prefix("kubectl ")).collect();
+    assert_eq!(commands.len(), STEPS.len(), "every command of the tour needs a row in STEPS");
+    for (command, step) in commands.iter().zip(STEPS) {
+        assert!(
+            command.starts_with(step.command),
+            "the tour has `{command}` where STEPS has `{}`",
+            step.command
+        );
+    }
+    commands
+}
+
+#[test]
+fn the_manual_shows_the_tour() {
+    assert!(
+        manual_tour().iter().any(|command| command.contains("hello")),
+        "the tour's objects are named hello"
+    );
+}
+
 /// One kubectl; its own objects have its version in their names.
 struct Kubectl {
     path: PathBuf,
@@ -110,21 +171,16 @@ impl Kubectl {
         self.says("api-resources --api-group=apps", &["deployments", "statefulsets"]);
     }
 
+    /// Runs the manual's tour with `name` in place of `hello`, so that several kubectls can take it at once.
     fn deployment(&self, name: &str) {
-        let status = format!("rollout status deployment/{name} --timeout=90s");
-        let image = format!("get deployment {name} -o jsonpath={{.spec.template.spec.containers[0].image}}");
-        self.says(&format!("create deployment {name} --image=demo.local/web:1"), &["created"]);
-        self.says(&status, &["successfully rolled out"]);
-        self.says(&format!("set image deployment/{name} web=demo.local/web:2"), &["image updated"]);
-        self.says(&status, &["successfully rolled out"]);
-        assert_eq!(self.run(&image), "demo.local/web:2", "kubectl {}", self.version);
-        self.says(&format!("rollout undo deployment/{name}"), &["rolled back"]);
-        self.says(&status, &["successfully rolled out"]);
-        assert_eq!(self.run(&image), "demo.local/web:1", "kubectl {}", self.version);
-        self.says(&format!("get deployment {name} -o wide"), &["IMAGES", "1/1", "demo.local/web:1"]);
-        self.says(&format!("scale deployment {name} --replicas=2"), &["scaled"]);
-        self.says(&status, &["successfully rolled out"]);
-        self.says(&format!("delete deployment {name}"), &["deleted"]);
+        let get = format!("get deployment {name} -o wide");
+        for (command, step) in manual_tour().into_iter().zip(STEPS) {
+            let timeout = if step.command == ROLLOUT { " --timeout=90s" } else { "" };
+            self.says(&(command.replace("hello", name) + timeout), step.prints);
+            if !step.deployment.is_empty() {
+                self.says(&get, step.deployment);
+            }
+        }
     }
 
     fn pod(&self, name: &str) {
