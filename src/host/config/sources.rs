@@ -44,12 +44,23 @@ impl Sources {
 
     /// The options of `config.yaml`, or the line at which the parser has stopped and its message.
     pub(crate) fn options(&self) -> std::result::Result<Options, (Option<usize>, String)> {
-        let parsed = serde_saphyr::from_str::<Option<Options>>(&self.config).map_err(|error| {
-            let line = error.location().and_then(|place| usize::try_from(place.line()).ok());
-            // A snippet of the file may hold a password.
-            let text = error.without_snippet().to_string();
-            (line, text.split(" at line ").next().unwrap_or_default().to_owned())
-        });
+        // A key without a value, as after commenting out all items of its list, is not set.
+        let mut empty: Map<String, Value> = serde_saphyr::from_str(&self.config).unwrap_or_default();
+        let known = serde_json::to_value(Options::default()).unwrap_or_default();
+        empty.retain(|key, value| value.is_null() && known.get(key).is_some());
+        let parsed =
+            serde_saphyr::from_str::<Option<Options>>(&self.without(&empty).config).map_err(|error| {
+                let line = error.location().and_then(|place| usize::try_from(place.line()).ok());
+                // A snippet of the file may hold a password.
+                let text = error.without_snippet().to_string();
+                // The parser names the line of the value before a tab.
+                match self.config.lines().position(is_indented_by_tab).filter(|_| text.contains("tab")) {
+                    Some(index) => {
+                        (Some(index + 1), "the line is indented with a tab: use spaces".to_owned())
+                    }
+                    None => (line, text.split(" at line ").next().unwrap_or_default().to_owned()),
+                }
+            });
         Ok(parsed?.unwrap_or_default())
     }
 
@@ -105,6 +116,10 @@ pub(crate) fn text(path: &Path) -> Result<String> {
     let text = String::from_utf8(bytes).ok().filter(|text| !text.contains('\0'));
     let text = text.ok_or_else(|| refused("is not UTF-8 text: save it with that encoding"))?;
     Ok(text.trim_start_matches('\u{feff}').replace("\r\n", "\n"))
+}
+
+fn is_indented_by_tab(line: &str) -> bool {
+    line.trim_start_matches(' ').starts_with('\t') && !line.trim().is_empty()
 }
 
 /// The index of the line that begins with a top-level key, and the lines of that key with its value.
