@@ -2,7 +2,6 @@
 
 pub(crate) mod address;
 pub(crate) mod consent;
-pub(crate) mod containerd;
 pub mod exec;
 pub(crate) mod files;
 pub(crate) mod firewall;

@@ -1,9 +1,8 @@
-//! Compiles the subsets of the CRI and of the CSI that the kubelet speaks, without `protoc`, and the drivers' side of the
-//! latter for the test driver.
+//! Compiles the subset of the CSI that the kubelet speaks, without `protoc`, and its server side for the test driver.
 
 use std::{env, error::Error, fs, path::PathBuf};
 
-const CLIENT: [&str; 3] = ["runtime/cri.proto", "csi/csi.proto", "csi/registration.proto"];
+const CLIENT: [&str; 2] = ["csi/csi.proto", "csi/registration.proto"];
 const DRIVER: [&str; 3] = ["csi/csi.proto", "csi/registration.proto", "examples/csi_driver/controller.proto"];
 
 fn main() -> Result<(), Box<dyn Error>> {

@@ -7,8 +7,8 @@
 #     step "init" on h1 trireme init
 #     step "join" join_node h2 $(on h1 trireme token create)
 #
-# Hosts are h1 to h5, at ${address[h1]} = 10.92.0.1 and so on; $endpoint is an unused address. h2 has the systemd cgroup
-# driver, the others cgroupfs. Each has kubectl, and after init or join the image trireme.local/pause:1, which is BusyBox.
+# Hosts are h1 to h5, at ${address[h1]} = 10.92.0.1 and so on; $endpoint is an unused address. h2 keeps the cgroupfs
+# driver, the others get systemd. Each has kubectl, and after init or join the image trireme.local/pause:1, which is BusyBox.
 #
 #     on HOST [NAME=VALUE…] COMMAND…    runs a command as root; standard input and output are passed through
 #     put HOST FILE PATH                copies a file to a host. All hosts also see the folder $shared as /shared, read-only
@@ -264,15 +264,15 @@ lose_power() { # lose_power HOST: its peers see nothing, because the link is dow
 install_trireme() { # install_trireme HOST. On some machines even root cannot lower an OOM score.
     on "$1" dpkg --force-unsafe-io --install "${deb:-/shared/trireme.deb}" &&
         on "$1" sed -i '/grpc.v1.cri"\]/a restrict_oom_score_adj = true' /etc/containerd/config.toml &&
-        { [ "$1" != h2 ] || on h2 tee -a /etc/containerd/config.toml <<<"$systemd_driver"; } &&
+        { [ "$1" != h2 ] || on h2 tee -a /etc/containerd/config.toml <<<"$cgroupfs_driver"; } &&
         on "$1" systemctl restart containerd
 }
 runc='plugins."io.containerd.grpc.v1.cri".containerd.runtimes.runc'
-systemd_driver="
+cgroupfs_driver="
 [$runc]
 runtime_type = \"io.containerd.runc.v2\"
 [$runc.options]
-SystemdCgroup = true"
+SystemdCgroup = false"
 
 # join_node HOST COMMAND…: runs a command that makes the host a node. Hosts share this machine's disk: if it is nearly full, the
 # kubelet gets a lower eviction threshold.

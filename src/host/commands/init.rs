@@ -67,7 +67,7 @@ pub(crate) fn init(flags: &InitFlags, steps: &Steps, runtime: &Handle) -> Result
     steps.step("checks", |say| {
         preflight::check(&setup.host, say)?;
         request.check(&setup)?;
-        preflight::changes(&setup.cluster.settings, flags.consent, say)
+        preflight::changes(&setup, flags.consent, say)
     })?;
     setup.cluster.virtual_address = steps.step("the endpoint", |_| match options.endpoint {
         Some(_) => carried(&endpoint),

@@ -79,7 +79,7 @@ pub(crate) fn join(flags: &JoinFlags, steps: &Steps, handle: &Handle) -> Result<
     steps.step("the cluster's settings", |say| {
         same_endpoint(&request.options, &found.info, &setup)?;
         request.check(&setup)?;
-        preflight::changes(&setup.cluster.settings, flags.consent, say)
+        preflight::changes(&setup, flags.consent, say)
     })?;
     let Some(key) = flags.certificate_key.as_deref().filter(|_| flags.master) else {
         return worker(setup, &request, &found, steps, handle);

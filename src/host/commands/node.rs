@@ -17,7 +17,7 @@ use crate::{
         request::Request,
         setup::Setup,
     },
-    machine::{address, containerd, kernel, node, preflight},
+    machine::{address, kernel, node, preflight},
 };
 
 /// `trireme node …`
@@ -54,7 +54,7 @@ pub(crate) fn enable(command: &NodeCommand, steps: &Steps, handle: &Handle) -> R
         steps.step("checks", |say| {
             request.check_options(&setup)?;
             preflight::kubelet(&setup.host, say)?;
-            preflight::changes(&setup.cluster.settings, consent, say)
+            preflight::changes(&setup, consent, say)
         })?;
         request.save()?;
         steps.step("kernel modules and settings", |_| kernel::prepare())?;
@@ -71,7 +71,7 @@ pub(crate) fn prepare(setup: &Setup, options: &Options, steps: &Steps) -> Result
         return Ok(());
     }
     node::configure(setup, options)?;
-    containerd::prepare(steps)?;
+    setup.host.runtime.prepare(&setup.host.places.runtime, steps)?;
     if setup.host.role == Role::Master {
         certs::issue_bootstrap(setup)?;
     }

@@ -95,7 +95,10 @@ pub(crate) fn remove_all(setup: &Setup, steps: &Steps, handle: &Handle) -> Resul
     steps.step("stop", |_| setup.stop())?;
     let mut notes = String::new();
     if setup.host.is_node() {
-        steps.step("pods", |_| remove_pods(&places.kubelet))?;
+        steps.step("pods", |_| {
+            setup.host.runtime.remove_pods(&places.runtime)?;
+            unmount_volumes(&places.kubelet)
+        })?;
         if !handle.block_on(delete_node(setup)) {
             notes += &format!(" Remove its node object with: kubectl delete node {name}");
         }
@@ -176,18 +179,8 @@ pub(crate) fn confirmed(what: &str) -> Result<bool> {
     Ok(matches!(answer.trim(), "y" | "Y" | "yes"))
 }
 
-/// Ends all containers, and unmounts what the kubelet has mounted.
-fn remove_pods(kubelet: &Path) -> Result<()> {
-    let ctr = |words: &[&str]| exec::output("ctr", &[&["--namespace", "k8s.io"], words].concat());
-    for task in ctr(&["tasks", "list", "--quiet"])?.text.lines() {
-        // `delete --force` signals the processes in the container's devices cgroup (cgroup v1). systemd may have moved them
-        // out, and ctr would wait for ever.
-        ctr(&["tasks", "kill", "--signal", "SIGKILL", task])?;
-        ctr(&["tasks", "delete", "--force", task])?;
-    }
-    for container in ctr(&["containers", "list", "--quiet"])?.text.lines() {
-        ctr(&["containers", "delete", container])?;
-    }
+/// Unmounts what the kubelet has mounted.
+fn unmount_volumes(kubelet: &Path) -> Result<()> {
     let mounts = fs::read_to_string("/proc/self/mounts").map_err(Error::file("read", "/proc/self/mounts"))?;
     let below = |line: &str| {
         let target = line.split(' ').nth(1)?.replace("\\040", " ");

@@ -61,7 +61,7 @@ pub(crate) fn restore(flags: &RestoreFlags, steps: &Steps, handle: &Handle) -> R
         }
         steps.step("the cluster's settings", |say| {
             request.check(&setup)?;
-            preflight::changes(&setup.cluster.settings, flags.consent, say)
+            preflight::changes(&setup, flags.consent, say)
         })?;
         steps.step("the endpoint", |_| vacant(&contents, &authorities, handle))
     };

@@ -26,7 +26,7 @@ use crate::{
         settings::Settings,
         setup::Setup,
     },
-    machine::{containerd, exec, runtime::Runtime},
+    machine::{exec, runtime::Runtime},
 };
 
 /// The flags of `trireme upgrade`.
@@ -158,7 +158,7 @@ fn here(setup: &Setup, steps: &Steps, handle: &Handle) -> Result<String> {
     }
     let mut done = format!("\n{} runs the installed program.\n", setup.host.name);
     if setup.host.is_node() {
-        containerd::prepare(steps)?;
+        setup.host.runtime.update_images(&setup.host.places.runtime, steps)?;
         done += "After the last node: kubectl -n kube-system rollout restart deployment kube-dns\n";
     }
     Ok(done)

@@ -56,6 +56,12 @@ fn finish(command: &mut Command, program: &str, input: &str) -> Result<Output> {
     })
 }
 
+/// Whether a program is in one of the system's directories.
+pub(crate) fn is_installed(program: &str) -> bool {
+    let folders = ["/usr/local/sbin", "/usr/local/bin", "/usr/sbin", "/usr/bin", "/sbin", "/bin"];
+    folders.iter().any(|folder| std::path::Path::new(folder).join(program).is_file())
+}
+
 /// The beginning of a long text.
 pub fn shorten(text: &str) -> String {
     let text = text.trim();

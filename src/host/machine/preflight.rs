@@ -12,10 +12,9 @@ use crate::{
     Consent, Error, Result,
     config::{
         components::{API_PORT, Host, Role},
-        settings::Settings,
         setup::Setup,
     },
-    machine::{address, containerd, exec, firewall, kernel},
+    machine::{address, exec, firewall, kernel, runtime::Findings},
     steps::Say,
 };
 
@@ -25,8 +24,6 @@ const NEEDED: &[(&[Role], &str, &str)] = &[
     (&[Role::Master, Role::Worker], "ip", "iproute2"),
     (&[Role::Master, Role::Worker], "modprobe", "kmod"),
     (&[Role::Master, Role::Worker], "conntrack", "conntrack"),
-    (&[Role::Worker], "containerd", "containerd"),
-    (&[Role::Worker], "runc", "runc"),
     (&[Role::Worker], "busybox", "busybox-static"),
 ];
 
@@ -63,10 +60,7 @@ struct Machine {
     room: u64,
     /// A file of another Kubernetes, and what removes that.
     other: Option<(&'static str, &'static str)>,
-    /// containerd's configuration.
-    runtime: String,
-    /// Whether a worker's containerd finds no CNI plugins.
-    lacks_cni: bool,
+    runtime: Findings,
     has_swap: bool,
     /// Whether the clock follows no time server.
     is_unsynchronized: bool,
@@ -104,16 +98,22 @@ pub(crate) fn kubelet(host: &Host, say: &mut Say) -> Result<()> {
 }
 
 fn judge(machine: &Machine, say: &mut Say) -> Result<()> {
-    warnings(machine).for_each(|text| say.note(&format!("warning: {text}")));
+    let all = warnings(machine).map(str::to_owned).chain(machine.runtime.warnings.clone());
+    all.for_each(|text| say.note(&format!("warning: {text}")));
     let problems = problems(machine);
     if problems.is_empty() { Ok(()) } else { Err(Error::NotReady { problems }) }
 }
 
-/// Lists the changes of the kernel and the firewall that a host of this cluster needs, and asks for consent.
-pub(crate) fn changes(settings: &Settings, consent: Consent, say: &mut Say) -> Result<()> {
+/// Lists the changes of the kernel, the firewall and the container runtime that a host needs, and asks for consent.
+pub(crate) fn changes(setup: &Setup, consent: Consent, say: &mut Say) -> Result<()> {
+    let settings = &setup.cluster.settings;
     firewall::warnings(settings.pod_network).iter().for_each(|text| say.note(&format!("warning: {text}")));
     let all = kernel::changes(Path::new("/")).into_iter().chain(firewall::change(settings.pod_network));
-    consent.ask(&all.collect::<Vec<_>>(), say)
+    consent.ask(&all.chain(runtime(&setup.host).changes).collect::<Vec<_>>(), say)
+}
+
+fn runtime(host: &Host) -> Findings {
+    if host.is_node() { host.runtime.problems(&host.places.runtime) } else { Findings::default() }
 }
 
 /// Fails if this host lacks what a balancer takes: on masters also what carries the endpoint's address, on workers the port
@@ -123,7 +123,8 @@ pub(crate) fn balancer(role: Role) -> Result<()> {
         Role::Master => (&["haproxy", "keepalived"], &[]),
         Role::Worker => (&["haproxy"], &[API_PORT]),
     };
-    let lacking: Vec<&str> = programs.iter().copied().filter(|program| !is_there(program)).collect();
+    let lacking: Vec<&str> =
+        programs.iter().copied().filter(|program| !exec::is_installed(program)).collect();
     let taken: Vec<u16> = ports.iter().copied().filter(is_taken).collect();
     let missing = (!lacking.is_empty()).then(|| missing(&lacking));
     let problems: Vec<String> = missing.into_iter().chain(occupied(&taken)).collect();
@@ -148,14 +149,11 @@ fn occupied(ports: &[u16]) -> Option<String> {
 fn look(host: &Host, wanted: &[Role]) -> Machine {
     let applies = |roles: &[Role]| roles.iter().any(|role| wanted.contains(role));
     let lacks = |(roles, file, package): &(&[Role], &str, &'static str)| {
-        (applies(roles) && !is_there(file)).then_some(*package)
+        (applies(roles) && !exec::is_installed(file)).then_some(*package)
     };
     let ports = PORTS.iter().filter(|(roles, _)| applies(roles)).flat_map(|(_, ports)| *ports);
     let printed =
         |program, words: &[&str]| exec::output(program, words).map(|done| done.text).unwrap_or_default();
-    let dump = printed("containerd", &["config", "dump"]);
-    let has_cni = containerd::setting(&dump, &["bin_dir", "bin_dirs"])
-        .any(|folder| Path::new(folder).join("bridge").exists());
     Machine {
         root: geteuid().is_root(),
         systemd: Path::new("/run/systemd/system").exists(),
@@ -164,8 +162,7 @@ fn look(host: &Host, wanted: &[Role]) -> Machine {
         room: statvfs("/var/lib")
             .map_or(0, |disk| disk.blocks_available() * disk.fragment_size() / (1 << 20)),
         other: other(Path::new("/")),
-        runtime: dump,
-        lacks_cni: host.is_node() && !has_cni,
+        runtime: runtime(host),
         lacks_resolver: !address::has_resolver(),
         has_swap: fs::read_to_string("/proc/swaps").is_ok_and(|table| table.lines().count() > 1),
         is_unsynchronized: printed("timedatectl", &["show", "--property=NTPSynchronized", "--value"]).trim()
@@ -178,11 +175,6 @@ fn other(root: &Path) -> Option<(&'static str, &'static str)> {
     OTHERS.into_iter().find(|(file, _)| root.join(file.trim_start_matches('/')).exists())
 }
 
-fn is_there(file: &str) -> bool {
-    let folders = ["/usr/local/sbin", "/usr/local/bin", "/usr/sbin", "/usr/bin", "/sbin", "/bin"];
-    folders.iter().any(|folder| fs::metadata(Path::new(folder).join(file)).is_ok_and(|found| found.is_file()))
-}
-
 /// What is wrong, each with what to do.
 fn problems(machine: &Machine) -> Vec<String> {
     let mut found = Vec::new();
@@ -192,8 +184,9 @@ fn problems(machine: &Machine) -> Vec<String> {
     if !machine.systemd {
         found.push("systemd does not run here, and it is to run the cluster's components".to_owned());
     }
-    if !machine.packages.is_empty() {
-        found.push(missing(&machine.packages));
+    let packages = [&machine.packages[..], &machine.runtime.packages].concat();
+    if !packages.is_empty() {
+        found.push(missing(&packages));
     }
     if let Some((file, remove)) = machine.other {
         found.push(format!("{file} is another Kubernetes': remove that first ({remove})"));
@@ -202,19 +195,7 @@ fn problems(machine: &Machine) -> Vec<String> {
     if machine.room < LEAST_ROOM {
         found.push(format!("only {} MB are free in /var/lib: make room for {LEAST_ROOM}", machine.room));
     }
-    let config = "/etc/containerd/config.toml, then: systemctl restart containerd";
-    let has = |key: &str, value: &str| {
-        machine.runtime.lines().any(|line| line.trim_start().starts_with(key) && line.contains(value))
-    };
-    if has("disabled_plugins", "cri\"") {
-        found.push(format!("containerd's plugin cri is off: take it out of disabled_plugins in {config}"));
-    }
-    if machine.lacks_cni {
-        found.push(format!(
-            "containerd finds no CNI plugins: apt-get install containernetworking-plugins, and see that bin_dir names their \
-             folder in {config}"
-        ));
-    }
+    found.extend_from_slice(&machine.runtime.problems);
     found
 }
 
@@ -274,16 +255,14 @@ mod tests {
             Machine { packages: vec!["runc", "conntrack"], ..good.clone() },
             &["apt-get install runc conntrack"],
         );
-        check(Machine { lacks_cni: true, ..good.clone() }, &["containernetworking-plugins"]);
         let risky = Machine { has_swap: true, is_unsynchronized: true, lacks_resolver: true, ..good.clone() };
         assert_eq!((warnings(&good).count(), warnings(&risky).count()), (0, 3));
         check(risky, &[]);
         check(Machine { room: 100, ..good.clone() }, &["only 100 MB"]);
         check(Machine { taken: vec![6443, 2379], ..good.clone() }, &["6443, 2379"]);
         check(Machine { other: Some(("/etc/k0s", "k0s reset")), ..good.clone() }, &["(k0s reset)"]);
-        let runtime = "disabled_plugins = [\"io.containerd.grpc.v1.cri\"]\n".into();
-        check(Machine { runtime, ..good.clone() }, &["disabled_plugins"]);
-        let runtime = "disabled_plugins = []\n    SystemdCgroup = true\n".into();
-        check(Machine { runtime, ..good }, &[]);
+        let runtime =
+            Findings { packages: vec!["docker.io"], problems: vec!["no CNI".into()], ..Findings::default() };
+        check(Machine { runtime, ..good }, &["apt-get install docker.io", "no CNI"]);
     }
 }

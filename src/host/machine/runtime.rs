@@ -1,6 +1,20 @@
-//! The container runtime of a node.
+//! The container runtime of a node: preflight checks, setup, image import and removal of pods.
+
+mod containerd;
+pub(crate) mod containerd_config;
+mod docker;
+mod findings;
+mod socket;
+
+use std::{fs, path::Path};
 
 use serde::{Deserialize, Serialize};
+
+use crate::{Error, Result, Steps, machine::images};
+pub(crate) use findings::Findings;
+
+/// Where the archives of the pause and DNS images are kept.
+const ARCHIVES: &str = "/var/lib/trireme/images";
 
 /// Which container runtime runs a node's pods.
 #[derive(Clone, Copy, Debug, Default, Deserialize, Eq, PartialEq, Serialize, clap::ValueEnum)]
@@ -25,4 +39,97 @@ impl Runtime {
             Self::Other => None,
         }
     }
+
+    /// Checks whether the runtime at `socket` can run pods. Changes nothing.
+    pub(crate) fn problems(self, socket: &Path) -> Findings {
+        match self {
+            Self::Containerd => containerd::check(socket),
+            Self::Docker => docker::check(socket),
+            Self::Other => {
+                let advice = "start it, or correct --container-runtime-endpoint";
+                let problem = socket::name(socket).err().map(|error| format!("{}: {advice}", error.whole()));
+                Findings { problems: problem.into_iter().collect(), ..Findings::default() }
+            }
+        }
+    }
+
+    /// Configures and starts the runtime of a host that is becoming a node, and imports the pause and DNS images. The
+    /// kubelet must not be running: it reads the runtime's cgroup driver only at its start.
+    pub(crate) fn prepare(self, socket: &Path, steps: &Steps) -> Result<()> {
+        match self {
+            Self::Containerd => steps.step("containerd", |say| containerd::start(socket, say))?,
+            Self::Docker => steps.step("Docker and cri-dockerd", |_| docker::start())?,
+            Self::Other => {}
+        }
+        self.update_images(socket, steps)
+    }
+
+    /// Imports the pause and DNS images of this program. The pause image is also tagged with the name that the runtime
+    /// expects, so that pods start without a registry.
+    pub(crate) fn update_images(self, socket: &Path, steps: &Steps) -> Result<()> {
+        steps.step("images", |say| {
+            let program = std::env::current_exe().map_err(Error::file("find", "this program"))?;
+            // A package's program has the time of its build, so an archive of the former release may look newer.
+            let _ = fs::remove_dir_all(ARCHIVES);
+            let runtime = self.identify(socket)?;
+            images::ensure(Path::new(ARCHIVES), &program, false, |archive| match runtime {
+                Self::Other => Ok(()),
+                _ => runtime.import(socket, archive),
+            })?;
+            match runtime {
+                Self::Containerd => {
+                    containerd::tag_pause(socket, socket::sandbox_image(socket).ok().flatten())
+                }
+                Self::Docker => docker::tag_pause(socket::sandbox_image(socket)?),
+                Self::Other => {
+                    say.note(&format!("warning: {}", unsupported(&Path::new(ARCHIVES).join("dns.tar"))));
+                    Ok(())
+                }
+            }
+        })
+    }
+
+    /// Imports the images of an archive.
+    pub(crate) fn import(self, socket: &Path, archive: &Path) -> Result<()> {
+        // An absolute path cannot be taken for an option.
+        let archive = std::path::absolute(archive).map_err(Error::file("find", archive))?;
+        match self.identify(socket)? {
+            Self::Containerd => containerd::import(socket, &archive),
+            Self::Docker => docker::import(&archive),
+            Self::Other => Err(unsupported(&archive)),
+        }
+    }
+
+    /// Removes all pods. Other containers of Docker or containerd keep running.
+    pub(crate) fn remove_pods(self, socket: &Path) -> Result<()> {
+        if !socket.exists() {
+            return Ok(());
+        }
+        // The CRI refuses to remove a pod whose network it cannot release.
+        socket::remove_pods(socket).or_else(|error| match self {
+            Self::Containerd => containerd::remove_containers(socket),
+            Self::Docker => docker::remove_containers(),
+            Self::Other => Err(error),
+        })
+    }
+
+    /// Recognizes containerd and Docker when only their socket was given.
+    fn identify(self, socket: &Path) -> Result<Self> {
+        if self != Self::Other {
+            return Ok(self);
+        }
+        Ok(match socket::name(socket)?.as_str() {
+            "containerd" => Self::Containerd,
+            "docker" => Self::Docker,
+            _ => Self::Other,
+        })
+    }
+}
+
+fn unsupported(archive: &Path) -> Error {
+    let archive = archive.display();
+    Error::Refused(format!(
+        "the CRI cannot import images: load {archive} with the container runtime's own tool (for CRI-O: podman load \
+         --input {archive})"
+    ))
 }

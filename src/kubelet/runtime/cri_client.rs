@@ -99,19 +99,12 @@ fn of_pod(uid: Option<&str>) -> HashMap<String, String> {
     uid.map(|uid| (label::POD_UID.to_owned(), uid.to_owned())).into_iter().collect()
 }
 
-/// The control group driver in what containerd tells of its own configuration.
-fn configured_driver(config: &str) -> Option<Driver> {
-    let config: serde_json::Value = serde_json::from_str(config).ok()?;
+/// The cgroup driver in containerd's configuration.
+fn configured_driver(config: &serde_json::Value) -> Option<Driver> {
     let containerd = &config["containerd"];
     let runtime = containerd["defaultRuntimeName"].as_str()?;
     let systemd = containerd["runtimes"][runtime]["options"]["SystemdCgroup"].as_bool().unwrap_or(false);
     Some(if systemd { Driver::Systemd } else { Driver::Cgroupfs })
-}
-
-/// The image of pause processes in what containerd tells of its own configuration. Since 2.0 it pins that image instead.
-fn configured_pause(config: &str) -> Option<String> {
-    let config: serde_json::Value = serde_json::from_str(config).ok()?;
-    config["sandboxImage"].as_str().filter(|image| !image.is_empty()).map(str::to_owned)
 }
 
 fn missing(call: &'static str) -> RuntimeError {
@@ -281,7 +274,7 @@ impl Runtime for Cri {
 
     async fn sandbox_image(&self) -> Result<Option<String>> {
         let answer = call!(self.runtime, status, SHORT, cri::StatusRequest { verbose: true })?;
-        Ok(answer.info.get("config").and_then(|config| configured_pause(config)))
+        Ok(answer.sandbox_image())
     }
 
     async fn image_fs(&self) -> Result<Vec<cri::FilesystemUsage>> {
@@ -320,7 +313,7 @@ impl Runtime for Cri {
             // containerd before 2.0 lacks the call, and has the answer in its verbose status.
             Err(RuntimeError::Unimplemented { .. }) => {
                 let answer = call!(self.runtime, status, SHORT, cri::StatusRequest { verbose: true })?;
-                Ok(answer.info.get("config").and_then(|config| configured_driver(config)))
+                Ok(configured_driver(&answer.config()))
             }
             Err(error) => Err(error),
         }
@@ -329,7 +322,7 @@ impl Runtime for Cri {
 
 #[cfg(test)]
 mod tests {
-    use super::{Driver, configured_driver, configured_pause, socket_path};
+    use super::{Driver, configured_driver, socket_path};
 
     #[test]
     fn drivers_in_containerds_configuration() {
@@ -345,15 +338,8 @@ mod tests {
             ("{}".to_owned(), None),
             ("nonsense".to_owned(), None),
         ] {
-            assert_eq!(configured_driver(&text), expect, "{text}");
+            assert_eq!(configured_driver(&serde_json::from_str(&text).unwrap_or_default()), expect, "{text}");
         }
-    }
-
-    #[test]
-    fn the_pause_image_in_containerds_configuration() {
-        let text = r#"{"containerd": {}, "sandboxImage": "registry.k8s.io/pause:3.6"}"#;
-        assert_eq!(configured_pause(text).as_deref(), Some("registry.k8s.io/pause:3.6"));
-        assert_eq!((configured_pause("{}"), configured_pause(r#"{"sandboxImage": ""}"#)), (None, None));
     }
 
     #[test]

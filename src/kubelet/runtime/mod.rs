@@ -9,13 +9,8 @@ use jiff::Timestamp;
 use tokio::sync::mpsc;
 
 use crate::cgroup::names::Driver;
+pub use ::cri;
 pub use cri_client::Cri;
-
-/// The CRI's messages (`runtime.v1`), generated from `cri.proto`.
-#[expect(missing_docs, clippy::all, clippy::pedantic, reason = "generated code")]
-pub mod cri {
-    tonic::include_proto!("runtime.v1");
-}
 
 /// Labels and annotations by which a kubelet finds its own sandboxes and containers again.
 pub mod label {

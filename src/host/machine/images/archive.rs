@@ -1,4 +1,4 @@
-//! An image of one layer as an OCI archive: blobs under their digests, and an index that names the image.
+//! An image of one layer as an archive that is both an OCI image layout and input for `docker load`.
 
 use serde_json::{Value, json};
 use serve::version::architecture;
@@ -52,10 +52,14 @@ impl Image {
         let mut tar = Tar::default();
         tar.file("oci-layout", 0o644, br#"{"imageLayoutVersion":"1.0.0"}"#);
         tar.file("index.json", 0o644, index.to_string().as_bytes());
+        // Docker before 25 reads only this file.
+        let docker =
+            json!([{ "Config": path(&config), "RepoTags": [self.name], "Layers": [path(&self.layer)] }]);
+        tar.file("manifest.json", 0o644, docker.to_string().as_bytes());
         tar.folder("blobs", 0o755);
         tar.folder("blobs/sha256", 0o755);
         for blob in [&config, &manifest, &self.layer] {
-            tar.file(&format!("blobs/{}", digest(blob).replace(':', "/")), 0o644, blob);
+            tar.file(&path(blob), 0o644, blob);
         }
         tar.finish()
     }
@@ -63,6 +67,10 @@ impl Image {
 
 fn described(kind: &str, blob: &[u8]) -> Value {
     json!({ "mediaType": kind, "digest": digest(blob), "size": blob.len() })
+}
+
+fn path(blob: &[u8]) -> String {
+    format!("blobs/{}", digest(blob).replace(':', "/"))
 }
 
 fn digest(blob: &[u8]) -> String {

@@ -1,0 +1,41 @@
+//! containerd's configuration file. It is replaced only by a text that containerd has accepted.
+
+use std::{fs, io::ErrorKind};
+
+use crate::{Error, Result, machine::exec};
+
+pub(crate) const FILE: &str = "/etc/containerd/config.toml";
+
+/// The file's text; empty if there is no file.
+pub(crate) fn read() -> Result<String> {
+    match fs::read_to_string(FILE) {
+        Err(error) if error.kind() == ErrorKind::NotFound => Ok(String::new()),
+        read => read.map_err(Error::file("read", FILE)),
+    }
+}
+
+/// The effective configuration, with defaults and imported files.
+pub(crate) fn dump() -> Result<String> {
+    exec::run("containerd", &["config", "dump"])
+}
+
+/// Replaces the file if containerd can load `text` and its dump then `has_effect`. Returns whether it was replaced.
+pub(crate) fn replace(text: &str, has_effect: impl FnOnce(&str) -> bool) -> Result<bool> {
+    let file = fs::canonicalize(FILE).unwrap_or_else(|_| FILE.into());
+    let new = file.with_added_extension("new");
+    let folder = file.parent().unwrap_or(&file);
+    fs::create_dir_all(folder).map_err(Error::file("make", folder))?;
+    // The copy has the file's mode, which may protect registry credentials.
+    let _ = fs::copy(&file, &new);
+    fs::write(&new, text).map_err(Error::file("write", &new))?;
+    let words = ["--config".as_ref(), new.as_os_str(), "config".as_ref(), "dump".as_ref()];
+    let is_accepted = exec::run("containerd", &words).is_ok_and(|dump| has_effect(&dump));
+    let done = if is_accepted { fs::rename(&new, &file) } else { fs::remove_file(&new) };
+    done.map(|()| is_accepted).map_err(Error::file("write", file))
+}
+
+/// Restarts containerd, whose containers keep running.
+pub(crate) fn restart() -> Result<()> {
+    // Some of Docker's units require containerd, and a restart of Docker would stop its containers.
+    exec::run("systemctl", &["restart", "--job-mode=ignore-requirements", "containerd"]).map(drop)
+}
