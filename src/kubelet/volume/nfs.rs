@@ -27,6 +27,30 @@ const LIMIT: Duration = Duration::from_secs(60);
 /// Time between two looks at a running mount.
 const POLL: Duration = Duration::from_millis(10);
 
+/// Options that mount(8) acts on itself, by their prefixes: it would do something other than mount an export.
+const OPERATIONS: [&str; 9] =
+    ["bind", "rbind", "move", "remount", "loop", "verity.", "helper=", "uhelper=", "x-mount."];
+
+/// mount(8) passes the export to its helper without `--`, and interprets sources such as `LABEL=…` and paths.
+fn check(export: &NFSVolumeSource, options: &[String]) -> Result<(), String> {
+    let (server, path) = (&export.server, &export.path);
+    let is_plain = server.chars().all(|letter| letter.is_ascii_alphanumeric() || "-_.:%[]".contains(letter));
+    if server.is_empty() || server.starts_with('-') || !is_plain {
+        return Err(format!("NFS server {server:?} is not a host name or an IP address"));
+    }
+    if !path.starts_with('/') || path.contains(char::is_control) {
+        return Err(format!("NFS path {path:?} must be absolute and have no control characters"));
+    }
+    let is_refused = |option: &&str| {
+        let name = option.trim().to_lowercase();
+        option.starts_with('-') || OPERATIONS.iter().any(|operation| name.starts_with(operation))
+    };
+    match options.iter().flat_map(|list| list.split(',')).find(is_refused) {
+        Some(option) => Err(format!("{option:?} is not a mount option of NFS: remove it from mountOptions")),
+        None => Ok(()),
+    }
+}
+
 fn arguments(export: &NFSVolumeSource, options: &[String], target: &Path) -> Vec<String> {
     let server = match export.server.contains(':') && !export.server.starts_with('[') {
         true => format!("[{}]", export.server),
@@ -44,6 +68,7 @@ fn arguments(export: &NFSVolumeSource, options: &[String], target: &Path) -> Vec
 
 /// Mounts the export at `target`, which exists.
 pub(super) async fn mount(export: &NFSVolumeSource, options: &[String], target: &Path) -> Result<(), String> {
+    check(export, options)?;
     if !Path::new(HELPER).exists() {
         return Err(MISSING.into());
     }
@@ -91,8 +116,32 @@ mod tests {
             assert_eq!(arguments(&export, &options, Path::new("/m")).join(" "), expect);
         };
         check("files", false, &[], "-t nfs -- files:/data /m");
-        check("-o", true, &["soft", "vers=4.2"], "-t nfs -o soft,vers=4.2,ro -- -o:/data /m");
+        check("files", true, &["soft", "vers=4.2"], "-t nfs -o soft,vers=4.2,ro -- files:/data /m");
         check("fd00::1", true, &[], "-t nfs -o ro -- [fd00::1]:/data /m");
+    }
+
+    #[test]
+    fn only_checked_values_reach_mount() {
+        for (server, path, options, expect) in [
+            ("nfs-1.example.com", "/my data", "soft,vers=4.2,nolock", None),
+            ("[fe80::1%eth0]", "/", "", None),
+            ("-o", "/data", "", Some("not a host name")),
+            ("LABEL=root", "/data", "", Some("not a host name")),
+            ("/etc/x", "/data", "", Some("not a host name")),
+            ("", "/data", "", Some("not a host name")),
+            ("files", "data", "", Some("must be absolute")),
+            ("files", "/a\nb", "", Some("control characters")),
+            ("files", "/data", "soft,remount", Some("\"remount\" is not")),
+            ("files", "/data", "X-mount.mkdir", Some("is not a mount option")),
+        ] {
+            let export = NFSVolumeSource { server: server.into(), path: path.into(), read_only: None };
+            let error = check(&export, &[options.to_owned()]).err();
+            let is_expected = error.as_ref().zip(expect).is_some_and(|(error, part)| error.contains(part));
+            assert!(
+                is_expected || (error.is_none() && expect.is_none()),
+                "{server} {path} {options}: {error:?}"
+            );
+        }
     }
 
     #[tokio::test]
