@@ -83,12 +83,26 @@ pub(crate) async fn register(context: &Context, kube: &kube::Client) -> Result<N
             tracing::info!(node = name, "registered");
             Ok(node)
         }
-        Err(error) if answered(&error, 409) => {
-            let patch = json!({"metadata": {"labels": labels(context)}});
-            let patched = api.patch(name, &PatchParams::default(), &Patch::Strategic(&patch)).await;
-            patched.map_err(Error::api(format!("update the labels of node {name}")))
-        }
+        Err(error) if answered(&error, 409) => relabel(context, &api).await,
+        // Admission, which may refuse a label, comes before the check whether the Node exists.
+        Err(error) if answered(&error, 403) && api.get(name).await.is_ok() => relabel(context, &api).await,
         Err(error) => Err(Error::api(format!("register node {name}"))(error)),
+    }
+}
+
+/// Sets the labels of the existing Node. A label that is refused must not take a working node out of service.
+async fn relabel(context: &Context, api: &Api<Node>) -> Result<Node> {
+    let (name, patch) = (&context.config.node, json!({"metadata": {"labels": labels(context)}}));
+    let failed = Error::api(format!("update the labels of node {name}"));
+    match api.patch(name, &PatchParams::default(), &Patch::Strategic(&patch)).await {
+        Err(error) if answered(&error, 403) || answered(&error, 422) => {
+            tracing::error!(
+                error = failed(error).chain(),
+                "the node keeps its labels: correct --node-labels"
+            );
+            api.get(name).await.map_err(Error::api("get this node"))
+        }
+        patched => patched.map_err(failed),
     }
 }
 
