@@ -25,6 +25,7 @@ use figures::Figures;
 pub use names::{Driver, Names};
 
 const MOUNT: &str = "/sys/fs/cgroup";
+const CLASSES: [Qos; 3] = [Qos::Guaranteed, Qos::Burstable, Qos::BestEffort];
 
 /// Limits of a control group; 0 is no limit.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -118,15 +119,13 @@ impl Cgroups {
 
     /// The working set of a cgroup: its memory without inactive page cache.
     pub(crate) fn working_set(&self, path: &str) -> Option<u64> {
-        let found = self.directories(path).into_iter().find_map(|group| {
-            let read = |file: &str| fs::read_to_string(group.join(file)).ok();
-            let used = read("memory.current").or_else(|| read("memory.usage_in_bytes"))?;
-            Some((used.trim().parse::<u64>().ok()?, read("memory.stat")?))
-        });
-        let (used, parts) = found?;
-        let cached = figures::value(&parts, "total_inactive_file");
-        let cached = cached.or_else(|| figures::value(&parts, "inactive_file"));
-        Some(used.saturating_sub(cached.unwrap_or(0)))
+        figures::usage(&self.directories(path)).map(|usage| usage.working_set)
+    }
+
+    /// The memory usage of a container, whatever its pod's class.
+    pub(crate) fn container_memory(&self, uid: &str, id: &str) -> Option<figures::Usage> {
+        let groups = CLASSES.map(|qos| self.names.container(&self.names.pod(qos, uid), id));
+        groups.iter().find_map(|group| figures::usage(&self.directories(group)))
     }
 
     /// Number of processes and threads in a cgroup and its children.
@@ -225,7 +224,7 @@ impl Cgroups {
     }
 
     async fn destroy(&self, uid: &str) -> io::Result<()> {
-        for qos in [Qos::Guaranteed, Qos::Burstable, Qos::BestEffort] {
+        for qos in CLASSES {
             let path = self.names.pod(qos, uid);
             if self.names.driver == Driver::Systemd {
                 slice::stop(&path).await.map_err(io::Error::other)?;
@@ -316,7 +315,7 @@ mod tests {
                 fs::create_dir_all(mark.parent().unwrap()).unwrap();
                 fs::write(mark, "").unwrap();
             }
-            let names = Names { driver: Driver::Cgroupfs, root: "/w1".into() };
+            let names = Names { driver: Driver::Cgroupfs, root: "/w1".into(), ..Names::default() };
             Cgroups::at(mount.path(), &names).enclose(&all).await.unwrap();
             for (file, value) in expect {
                 assert_eq!(fs::read_to_string(mount.path().join(file)).unwrap(), value, "{file}");

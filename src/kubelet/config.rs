@@ -2,6 +2,7 @@
 //! the file. Reading it is left to others.
 
 mod file;
+mod pulls;
 
 use std::{collections::BTreeMap, net::IpAddr, path::PathBuf, time::Duration};
 
@@ -75,6 +76,9 @@ pub struct Flags {
     /// An unused image is kept for so long at least.
     #[arg(long, value_parser = serve::flags::duration)]
     pub minimum_image_ttl_duration: Option<Duration>,
+    /// Limits of image pulls.
+    #[command(flatten)]
+    pub pulls: pulls::PullFlags,
     /// A folder with manifests of static pods, or one such file.
     #[arg(long)]
     pub pod_manifest_path: Option<PathBuf>,
@@ -170,6 +174,8 @@ pub struct Config {
     pub static_pods: Option<PathBuf>,
     /// When unused images are removed.
     pub image_limits: ImageLimits,
+    /// Limits of image pulls, and who may use a pulled image.
+    pub pulls: crate::pulls::Settings,
     /// The pause image, where somebody names it to the kubelet.
     pub pause_image: Option<String>,
     /// A container's log is rotated at this size in bytes.
@@ -296,7 +302,7 @@ fn cgroups(flags: &Flags, file: &File) -> Result<Names> {
         flags.cgroup_driver.as_ref().or(file.cgroup_driver.as_ref()).map_or("cgroupfs", String::as_str);
     let unknown = || wrong(format!("cgroupDriver is {driver:?}: it must be \"cgroupfs\" or \"systemd\""));
     let root = flags.cgroup_root.clone().or(file.cgroup_root.clone()).unwrap_or_default();
-    Ok(Names { driver: Driver::named(driver).ok_or_else(unknown)?, root })
+    Ok(Names { driver: Driver::named(driver).ok_or_else(unknown)?, root, ..Names::default() })
 }
 
 impl Config {
@@ -327,6 +333,7 @@ impl Config {
             shutdown: shutdown(&file)?,
             reserved: reserved(&file)?,
             image_limits: image_limits(&flags, &file)?,
+            pulls: pulls::settings(&flags.pulls, &file.pulls).map_err(wrong)?,
             static_pods: static_pods(&flags, &file),
             cgroups: cgroups(&flags, &file)?,
             log_size: log_size(&file)?,

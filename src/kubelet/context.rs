@@ -10,8 +10,9 @@ use crate::{
     cluster::Cluster,
     config::Config,
     csi::Csi,
-    node::health::Health,
+    node::{health::Health, machine},
     pod::{resources::List, status::Host},
+    pulls::Pulls,
     runtime::Runtime,
     samples::Samples,
 };
@@ -42,6 +43,8 @@ pub struct Context {
     pub allocatable: List,
     /// What containers and the machine used a moment ago.
     pub samples: Samples,
+    /// Limits and records of image pulls.
+    pub pulls: Pulls,
     /// The node object as it was last seen.
     pub node: RwLock<Option<Arc<Node>>>,
 }
@@ -74,6 +77,16 @@ impl Context {
     pub(crate) fn node_event(&self, kind: EventType, reason: &str, message: String) {
         if let Some(node) = self.node() {
             self.recorder.event(&client::reference(node.as_ref()), kind, reason, message);
+        }
+    }
+
+    /// Limits the cgroup of all pods to the node's capacity less what is reserved.
+    pub(crate) async fn enclose(&self) {
+        if self.config.enforce_allocatable
+            && let Err(error) =
+                self.cgroups.enclose(&machine::enforceable(&self.config, &self.capacity)).await
+        {
+            tracing::warn!(%error, "cannot limit the cgroup of all pods: they may use reserved resources");
         }
     }
 

@@ -1,5 +1,5 @@
-//! Garbage collection of images when the disk fills up. Keeps true: an image that a container uses, running or dead, the
-//! one of the pods' pause processes and Trireme's own are never removed; the least recently used ones are removed first.
+//! Garbage collection of images when the disk fills up, the least recently used first. These are never removed: images of
+//! containers, running or dead; the pause image; Trireme's own images; images that were built or loaded with Docker.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -14,15 +14,14 @@ use tokio::{sync::Mutex, time::Instant};
 use crate::{
     context::Context,
     node::machine,
-    runtime::{Result, cri, label},
+    pulls::BUNDLED,
+    runtime::{Result, cri, docker, label},
 };
 
 /// How often the disk is looked at.
 const PERIOD: Duration = Duration::from_secs(300);
 /// And when first: by then there is a Node that an event can be about.
 const FIRST: Duration = Duration::from_secs(20);
-/// Begins the names of images that come with Trireme's package, such as that of DNS: no registry has them.
-const OURS: &str = "trireme.local/";
 
 /// Since when an image is known, and when it was used last.
 #[derive(Debug, Clone, Copy)]
@@ -41,7 +40,7 @@ impl Memory {
         self.0.retain(|id, _| images.iter().any(|image| image.id == *id));
         for image in images {
             let known = self.0.entry(image.id.clone()).or_insert(Known { first: now, used: None });
-            if image.pinned || of(image).any(|name| names.contains(name) || name.starts_with(OURS)) {
+            if image.pinned || of(image).any(|name| names.contains(name) || name.starts_with(BUNDLED)) {
                 known.used = Some(now);
             }
         }
@@ -113,7 +112,14 @@ impl Images {
         let (runtime, now) = (&self.context.runtime, Instant::now());
         let mut memory = self.memory.lock().await;
         let images = runtime.list_images().await?;
-        memory.see(&images, &in_use(&self.context).await?, now);
+        if let Err(error) = self.context.pulls.prune(images.clone()).await {
+            tracing::warn!(%error, "cannot prune the records of image pulls");
+        }
+        let mut kept = in_use(&self.context).await?;
+        if self.context.host.runtime == docker::NAME {
+            kept.extend(images.iter().filter(|image| docker::is_local(image)).map(|image| image.id.clone()));
+        }
+        memory.see(&images, &kept, now);
         let mut freed = 0;
         for image in memory.unused(&images, self.context.config.image_limits.least_age, now) {
             if freed >= excess {

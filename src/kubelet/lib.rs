@@ -1,7 +1,7 @@
 //! The node agent: runs the pods that are bound to its node.
 //!
 //! `run` puts the parts together; `pod` decides and acts for one pod, `manager` keeps all of them, `node`
-//! tells the API server about the machine, `server` answers it, `runtime` is the seam to containerd.
+//! tells the API server about the machine, `server` answers it, `runtime` is the seam to the container runtime.
 
 mod admit;
 mod blocking;
@@ -19,6 +19,7 @@ mod metrics;
 mod node;
 pub mod pod;
 pub mod pressure;
+mod pulls;
 pub mod runtime;
 mod samples;
 mod server;
@@ -46,6 +47,7 @@ pub use config::{Config, Flags};
 pub use error::{Error, Result};
 pub use image_gc::Images;
 pub use node::health::Health;
+pub use pulls::Pulls;
 pub use samples::Samples;
 pub use server::{container_metrics, resource_metrics};
 pub use volume::set_up as set_up_volumes;
@@ -86,12 +88,12 @@ async fn once(config: &Config, stop: &CancellationToken) -> Result<()> {
     let client = connect(config).await?;
     let runtime: Arc<dyn Runtime> = Arc::new(runtime::Cri::new(&config.runtime_endpoint)?);
     let Some(version) = stop.run_until_cancelled(version(runtime.as_ref())).await else { return Ok(()) };
-    let config = &with_driver(config.clone(), runtime.as_ref()).await;
+    let config = &with_driver(config.clone(), runtime.as_ref(), &version).await;
     let mut tasks = JoinSet::new();
     let services: Api<Service> = Api::all(client.kube());
     let services = Informer::start(services, watcher::Config::default(), &mut tasks, |_| {});
     let context = Arc::new(context(config, &client, runtime, &version, services.clone(), &mut tasks));
-    enclose(&context).await;
+    context.enclose().await;
     let manager = Manager::new(context.clone());
     let inner = stop.child_token();
     // Static pods run before there is an API server: it may be one of them.
@@ -109,7 +111,7 @@ async fn once(config: &Config, stop: &CancellationToken) -> Result<()> {
     keep_free(&context, &manager, &mut tasks);
     tasks.spawn(context.csi.clone().keep());
     tasks.spawn(context.csi.clone().measure());
-    let Some(node) = stop.run_until_cancelled(own_node(&context, &client)).await else {
+    let Some(node) = stop.run_until_cancelled(Box::pin(own_node(&context, &client))).await else {
         let _ = managing.await;
         return Ok(());
     };
@@ -159,23 +161,13 @@ async fn version(runtime: &dyn Runtime) -> String {
 }
 
 /// Takes the runtime's cgroup driver: with another one, every pod would fail with an error that does not name the cause.
-async fn with_driver(mut config: Config, runtime: &dyn Runtime) -> Config {
+async fn with_driver(mut config: Config, runtime: &dyn Runtime, version: &str) -> Config {
+    version.split("://").next().unwrap_or_default().clone_into(&mut config.cgroups.runtime);
     match runtime.cgroup_driver().await {
         Ok(driver) => config.cgroups.driver = driver.unwrap_or(config.cgroups.driver),
         Err(error) => tracing::warn!(%error, "cannot ask the container runtime for its cgroup driver"),
     }
     config
-}
-
-/// Holds all pods together below what the node has for them.
-async fn enclose(context: &Context) {
-    if !context.config.enforce_allocatable {
-        return;
-    }
-    let all = node::machine::enforceable(&context.config, &context.capacity);
-    if let Err(error) = context.cgroups.enclose(&all).await {
-        tracing::warn!(%error, "pods are not held below what is reserved for the system");
-    }
 }
 
 fn context(
@@ -188,19 +180,23 @@ fn context(
 ) -> Context {
     let drivers = Informer::start(Api::all(client.kube()), watcher::Config::default(), tasks, |_| {});
     let capacity = node::machine::capacity(config);
-    let name = version.split("://").next().unwrap_or("containerd");
+    let cgroups = Cgroups::detect(&config.cgroups);
     Context {
         runtime,
         cluster: Arc::new(Remote::new(client.kube(), services, drivers)),
         csi: csi::Csi::new(&config.root, csi::LIMIT),
         recorder: Recorder::new(client, "kubelet", &config.node, tasks),
-        cgroups: Cgroups::detect(&config.cgroups),
+        cgroups: cgroups.clone(),
         health: Health::default(),
         runtime_version: version.to_owned(),
-        host: Host { ips: config.ips.iter().map(ToString::to_string).collect(), runtime: name.to_owned() },
+        host: Host {
+            ips: config.ips.iter().map(ToString::to_string).collect(),
+            runtime: config.cgroups.runtime.clone(),
+        },
         allocatable: node::machine::allocatable(config, &capacity),
         capacity,
-        samples: Samples::default(),
+        samples: Samples::new(Box::new(move |uid, id| cgroups.container_memory(uid, id))),
+        pulls: Pulls::new(&config.pulls, &config.root),
         node: RwLock::new(None),
         config: config.clone(),
     }

@@ -1,8 +1,9 @@
-//! Container logs in the CRI format: reading with all of `kubectl logs`' options, and following. Keeps true: a
-//! follower sees every line once, also over a rotation. Where a log lies is decided in `pod`.
+//! Reads container logs with all options of `kubectl logs`. A follower continues across a rotation without losing or
+//! repeating lines. `pod` decides where a log is.
 
 mod files;
 mod lines;
+mod record;
 
 use std::{
     fs,
@@ -15,18 +16,21 @@ use bytes::Bytes;
 use jiff::Timestamp;
 use tokio::{
     fs::File,
-    io::{AsyncBufReadExt, AsyncReadExt, AsyncSeekExt, BufReader, Take},
+    io::{AsyncBufReadExt, AsyncReadExt, AsyncSeekExt, BufReader},
     sync::mpsc::Sender,
 };
 
 pub use files::rotate;
 pub(crate) use files::{link, remove, remove_pod, sweep};
 use lines::Lines;
+use record::Record;
 
 /// How long a follower waits before it looks for more.
 const POLL: Duration = Duration::from_millis(100);
 /// A block of a file read backwards.
 const BLOCK: u64 = 64 << 10;
+/// Enough of a record to parse it. Docker's have up to 16 KiB of text, and escape a byte as up to six.
+const RECORD: usize = 128 << 10;
 
 /// What of a log is wanted.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -45,10 +49,14 @@ pub struct Options {
     pub stream: Option<String>,
 }
 
+fn first_record(bytes: &[u8]) -> &[u8] {
+    bytes[..bytes.len().min(RECORD)].split(|byte| *byte == b'\n').next().unwrap_or_default()
+}
+
 /// Where the last `lines` lines of a file of this length begin: after the piece that ends the line before them.
 async fn tail_start(file: &mut File, length: u64, lines: usize) -> std::io::Result<u64> {
     let (mut end, mut found) = (length, 0_usize);
-    // The head of the record at the start of the block that was read before, and where later records begin.
+    // The first record of the block that was read before, or its end, and where later records begin.
     let (mut head, mut later) = (Vec::new(), length);
     while end > 0 {
         let start = end.saturating_sub(BLOCK);
@@ -64,7 +72,9 @@ async fn tail_start(file: &mut File, length: u64, lines: usize) -> std::io::Resu
                 continue;
             }
             // An unfinished line at the end of the file is a line, too.
-            if !lines::is_partial(&block[at..]) || later == length {
+            if !Record::parse(first_record(&block[at..])).is_some_and(|record| record.partial)
+                || later == length
+            {
                 if found == lines {
                     return Ok(later);
                 }
@@ -72,7 +82,7 @@ async fn tail_start(file: &mut File, length: u64, lines: usize) -> std::io::Resu
             }
             later = position;
         }
-        head = block[..inside.min(lines::HEAD)].to_vec();
+        head = first_record(&block).to_vec();
         end = start;
     }
     Ok(0)
@@ -105,7 +115,7 @@ where
     let mut left = options.limit.unwrap_or(usize::MAX);
     let mut lines = Lines::new(options);
     let mut record = Vec::new();
-    let mut last_look = false;
+    let (mut last_look, mut next) = (false, None::<File>);
     loop {
         let count = reader.read_until(b'\n', &mut record).await?;
         let ended = record.last() == Some(&b'\n');
@@ -126,8 +136,13 @@ where
         if !follow || last_look || send.is_closed() {
             return Ok(());
         }
-        if let Some(fresh) = reopened(&path, &mut reader).await {
-            reader = fresh;
+        if let Some(file) = next.take() {
+            reader = BufReader::new(file.take(u64::MAX));
+            continue;
+        }
+        // The old file is read once more: it may have grown just before the rotation.
+        next = continuation(&path, reader.get_mut().get_mut()).await;
+        if next.is_some() {
             continue;
         }
         // What was written before the end is read once more.
@@ -138,15 +153,21 @@ where
     }
 }
 
-/// The new file when the log was rotated away under the reader.
-async fn reopened(path: &Path, reader: &mut BufReader<Take<File>>) -> Option<BufReader<Take<File>>> {
+/// Where to continue if the log was rotated; `file` has been read to its end.
+async fn continuation(path: &Path, file: &mut File) -> Option<File> {
     use std::os::unix::fs::MetadataExt;
-    let here = reader.get_ref().get_ref().metadata().await.ok()?;
-    let there = tokio::fs::metadata(path).await.ok()?;
-    if here.ino() == there.ino() {
+    let (here, there) = (file.metadata().await.ok()?, tokio::fs::metadata(path).await.ok()?);
+    if here.ino() != there.ino() {
+        return File::open(path).await.ok();
+    }
+    let position = file.stream_position().await.ok()?;
+    if here.len() >= position {
         return None;
     }
-    Some(BufReader::new(File::open(path).await.ok()?.take(u64::MAX)))
+    // The log was truncated. Its unread end is in the copy, if the kubelet has made one.
+    let Some(copy) = files::newest_rotated(path) else { return File::open(path).await.ok() };
+    let mut copy = File::open(copy).await.ok()?;
+    copy.seek(SeekFrom::Start(position)).await.ok().map(|_| copy)
 }
 
 /// The last lines of a log as text, for termination messages.
@@ -225,6 +246,65 @@ mod tests {
             assert_eq!(shown(text, options).await, expect, "{tail}");
         }
         assert_eq!(shown(&lines, Options { limit: Some(3), ..Options::default() }).await, "0\n1");
+    }
+
+    /// Records as Docker writes them.
+    fn docker(texts: &[&str]) -> String {
+        let record =
+            |log| serde_json::json!({"log": log, "stream": "stdout", "time": "2026-11-23T10:00:00Z"});
+        texts.iter().map(|log| format!("{}\n", record(log))).collect()
+    }
+
+    #[tokio::test]
+    async fn dockers_tails_count_lines_across_blocks() {
+        // Each of these records is longer than a block.
+        let piece = "\u{1}".repeat(16 << 10);
+        let text = docker(&["first\n", &piece, &piece, "end\n", "last\n"]);
+        let long = format!("{piece}{piece}end\nlast\n");
+        for (tail, expect) in [(1, "last\n"), (2, &long), (3, &format!("first\n{long}"))] {
+            assert!(
+                shown(&text, Options { tail: Some(tail), ..Options::default() }).await == expect,
+                "{tail}"
+            );
+        }
+    }
+
+    #[tokio::test]
+    async fn a_follower_of_docker_sees_every_line_once() {
+        let folder = tempfile::tempdir().unwrap();
+        let (link, log) = (folder.path().join("0.log"), folder.path().join("id-json.log"));
+        std::os::unix::fs::symlink(&log, &link).unwrap();
+        let append = |text: &str| {
+            let mut file = fs::File::options().create(true).append(true).open(&log).unwrap();
+            std::io::Write::write_all(&mut file, docker(&[text]).as_bytes()).unwrap();
+        };
+        append("a long first line\n");
+        // The follower is held at the end of the log while the log changes.
+        let (idle, resume) = (tokio::sync::Notify::new(), tokio::sync::Semaphore::new(0));
+        let alive = async || {
+            idle.notify_one();
+            resume.acquire().await.map(tokio::sync::SemaphorePermit::forget).is_ok()
+        };
+        let writer = async {
+            idle.notified().await;
+            append("before the kubelet rotates\n");
+            rotate(&link, 1, 5, async { Err("Docker cannot reopen logs") }).await.unwrap();
+            append("after\n");
+            resume.add_permits(1);
+            idle.notified().await;
+            append("before Docker rotates\n");
+            fs::rename(&log, log.with_added_extension("1")).unwrap();
+            append("end\n");
+            resume.add_permits(1);
+            idle.notified().await;
+            resume.close();
+        };
+        let (send, mut receive) = tokio::sync::mpsc::channel(10);
+        let options = Options { follow: true, ..Options::default() };
+        tokio::join!(read(link.clone(), options, send, alive), writer).0.unwrap();
+        let seen: Vec<Bytes> = std::iter::from_fn(|| receive.try_recv().ok()).collect();
+        let expect = "a long first line\nbefore the kubelet rotates\nafter\nbefore Docker rotates\nend\n";
+        assert_eq!(String::from_utf8_lossy(&seen.concat()), expect);
     }
 
     #[test]

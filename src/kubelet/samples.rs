@@ -14,7 +14,10 @@ use tokio::{
     time::{MissedTickBehavior, interval},
 };
 
-use crate::runtime::{Result, Runtime, cri};
+use crate::{
+    cgroup::figures::Usage,
+    runtime::{Result, Runtime, cri, label},
+};
 
 /// Between two samples.
 pub(crate) const PERIOD: Duration = Duration::from_secs(10);
@@ -31,11 +34,33 @@ pub(crate) struct Sample {
     pub(crate) node: Option<(u64, Option<u64>)>,
 }
 
+/// Reads the memory usage of a container from its cgroup, by pod UID and container ID.
+type ReadMemory = Box<dyn Fn(&str, &str) -> Option<Usage> + Send + Sync>;
+
 /// The last sample.
-#[derive(Debug, Default)]
-pub struct Samples(Mutex<Option<(Instant, Arc<Sample>)>>);
+#[derive(Default)]
+pub struct Samples {
+    last: Mutex<Option<(Instant, Arc<Sample>)>>,
+    read_memory: Option<ReadMemory>,
+}
 
 impl Samples {
+    /// Samples whose memory figures come from `read_memory` where those of the runtime are incomplete.
+    pub(crate) fn new(read_memory: ReadMemory) -> Self {
+        Self { last: Mutex::default(), read_memory: Some(read_memory) }
+    }
+
+    /// cri-dockerd reports only a working set, which includes all page cache: pods that read files would be evicted.
+    fn complete(&self, stats: &mut cri::ContainerStats) -> Option<()> {
+        let memory = stats.memory.as_mut().filter(|memory| memory.usage_bytes.is_none())?;
+        let container = stats.attributes.as_ref()?;
+        let usage = self.read_memory.as_ref()?(container.labels.get(label::POD_UID)?, &container.id)?;
+        [memory.usage_bytes, memory.working_set_bytes, memory.rss_bytes] =
+            [Some(usage.total), Some(usage.working_set), usage.rss]
+                .map(|bytes| bytes.map(|value| cri::UInt64Value { value }));
+        Some(())
+    }
+
     /// Takes samples for as long as it is polled.
     pub(crate) async fn keep(&self, runtime: &dyn Runtime) {
         let mut ticks = interval(PERIOD);
@@ -55,11 +80,14 @@ impl Samples {
 
     /// The last sample if it is younger than this, or a new one.
     async fn take(&self, runtime: &dyn Runtime, old: Duration) -> Result<Arc<Sample>> {
-        let mut last = self.0.lock().await;
+        let mut last = self.last.lock().await;
         if let Some((_, sample)) = last.as_ref().filter(|(at, _)| at.elapsed() < old) {
             return Ok(sample.clone());
         }
-        let containers = runtime.stats().await?;
+        let mut containers = runtime.stats().await?;
+        for stats in &mut containers {
+            self.complete(stats);
+        }
         let now = Instant::now();
         let before = last.as_ref().map(|(at, sample)| (&**sample, now.duration_since(*at)));
         let sample = Arc::new(sample(containers, cpu(), before));
@@ -130,6 +158,23 @@ pub(crate) mod tests {
             }),
             writable_layer: None,
         }
+    }
+
+    #[test]
+    fn dockers_working_set_is_replaced() {
+        let usage = Usage { total: 90, working_set: 10, rss: Some(7) };
+        let samples = Samples::new(Box::new(move |uid, id| ((uid, id) == ("u", "a")).then_some(usage)));
+        let check = |id: &str, total: Option<u64>| {
+            let mut stats = stats(id, Some((1, 80)));
+            stats.attributes.as_mut().unwrap().labels.insert(label::POD_UID.into(), "u".into());
+            stats.memory.as_mut().unwrap().usage_bytes = total.map(|value| cri::UInt64Value { value });
+            samples.complete(&mut stats);
+            number(stats.memory.unwrap().working_set_bytes.as_ref())
+        };
+        assert_eq!(
+            [check("a", None), check("a", Some(90)), check("exited", None)],
+            [Some(10), Some(80), Some(80)]
+        );
     }
 
     #[test]

@@ -431,6 +431,8 @@ pub fn kubelet_config(cluster: &Cluster, host: &Host, resolvers: &Path) -> Strin
         "staticPodPath": host.config("manifests"),
         "serverTLSBootstrap": true,
         "rotateCertificates": true,
+        // With the default of one, a registry that hangs would delay the pods of all others.
+        "maxParallelImagePulls": 5,
     });
     if cluster.hasty {
         config["nodeLeaseDurationSeconds"] = 10.into();

@@ -17,6 +17,15 @@ pub(crate) struct Memory {
     pub(crate) swap: u64,
 }
 
+/// A group's memory usage in bytes.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct Usage {
+    pub(crate) total: u64,
+    /// The total without inactive page cache.
+    pub(crate) working_set: u64,
+    pub(crate) rss: Option<u64>,
+}
+
 /// What a group has read from a disk and written to it.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct Disk {
@@ -37,7 +46,7 @@ pub(crate) struct Figures {
 }
 
 /// The number behind a key, one to a line.
-pub(super) fn value(text: &str, key: &str) -> Option<u64> {
+fn value(text: &str, key: &str) -> Option<u64> {
     text.lines().find_map(|line| line.strip_prefix(key)?.strip_prefix(' ')?.trim().parse().ok())
 }
 
@@ -110,6 +119,19 @@ fn named(mut disk: Disk) -> Disk {
         disk.device = format!("/dev/{name}");
     }
     disk
+}
+
+/// The memory usage of a group, from the first of its directories that has the memory controller.
+pub(super) fn usage(directories: &[PathBuf]) -> Option<Usage> {
+    directories.iter().find_map(|group| {
+        let read = |file: &str| fs::read_to_string(group.join(file)).ok();
+        let total: u64 =
+            read("memory.current").or_else(|| read("memory.usage_in_bytes"))?.trim().parse().ok()?;
+        let parts = read("memory.stat")?;
+        let part = |v1, v2| value(&parts, v1).or_else(|| value(&parts, v2));
+        let cached = part("total_inactive_file", "inactive_file").unwrap_or(0);
+        Some(Usage { total, working_set: total.saturating_sub(cached), rss: part("total_rss", "anon") })
+    })
 }
 
 /// The figures of a group, which has a directory for each controller or one for all.

@@ -32,6 +32,8 @@ pub struct Names {
     pub(crate) driver: Driver,
     /// The group above all pods' groups; empty: the hierarchies' roots.
     pub(crate) root: String,
+    /// The container runtime's name, on which the names of containers' groups depend.
+    pub(crate) runtime: String,
 }
 
 impl Names {
@@ -52,9 +54,12 @@ impl Names {
 
     /// The group that the runtime makes for a container in a pod's group.
     pub(crate) fn container(&self, pod: &str, id: &str) -> String {
-        match self.driver {
-            Driver::Cgroupfs => format!("{pod}/{id}"),
-            Driver::Systemd => format!("{pod}/cri-containerd-{id}.scope"),
+        match (self.driver, self.runtime.as_str()) {
+            (Driver::Cgroupfs, "cri-o") => format!("{pod}/crio-{id}"),
+            (Driver::Cgroupfs, _) => format!("{pod}/{id}"),
+            (Driver::Systemd, "cri-o") => format!("{pod}/crio-{id}.scope"),
+            (Driver::Systemd, "docker") => format!("{pod}/docker-{id}.scope"),
+            (Driver::Systemd, _) => format!("{pod}/cri-containerd-{id}.scope"),
         }
     }
 
@@ -93,7 +98,8 @@ mod tests {
     #[test]
     fn a_group_has_the_name_that_the_runtime_expects() {
         let check = |driver: &str, root: &str, qos: Qos, expect: &str| {
-            let names = Names { driver: Driver::named(driver).unwrap(), root: root.into() };
+            let names =
+                Names { driver: Driver::named(driver).unwrap(), root: root.into(), ..Names::default() };
             assert_eq!(names.container(&names.pod(qos, "a-b"), "c"), expect);
         };
         check("cgroupfs", "", Qos::Guaranteed, "/kubepods/poda-b/c");
@@ -109,6 +115,8 @@ mod tests {
             Qos::Guaranteed,
             "/w_1.slice/w_1-kubepods.slice/w_1-kubepods-poda_b.slice/cri-containerd-c.scope",
         );
+        let docker = Names { driver: Driver::Systemd, runtime: "docker".into(), ..Names::default() };
+        assert_eq!(docker.container("/pod.slice", "c"), "/pod.slice/docker-c.scope");
         assert_eq!(Driver::named("Systemd"), None);
     }
 }

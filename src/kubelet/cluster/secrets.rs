@@ -8,7 +8,11 @@ use k8s_openapi::{
     ByteString,
     api::{authentication::v1::TokenRequest, core::v1::Secret},
 };
-use kube::{Api, Client, api::GetParams, api::PostParams, core::Request};
+use kube::{
+    Api, Client,
+    api::{GetParams, ObjectMeta, PostParams},
+    core::Request,
+};
 use serde_json::Value;
 
 use super::answered;
@@ -41,7 +45,12 @@ fn read(text: &str) -> std::result::Result<Secret, String> {
         let bytes = STANDARD.decode(text).map_err(|_| format!("the value of key \"{key}\" is not base64"))?;
         data.insert(key.clone(), ByteString(bytes));
     }
-    Ok(Secret { data: Some(data), ..Secret::default() })
+    let uid = value["metadata"]["uid"].as_str().map(str::to_owned);
+    Ok(Secret {
+        metadata: ObjectMeta { uid, ..ObjectMeta::default() },
+        data: Some(data),
+        ..Secret::default()
+    })
 }
 
 /// Requests a token of a service account; answers it with its life.

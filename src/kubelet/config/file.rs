@@ -38,7 +38,7 @@ tracing localStorageCapacityIsolation containerRuntimeEndpoint imageServiceEndpo
 bootIDFile";
 
 /// Fields whose value is what this kubelet does without them.
-const MET: [(&str, &str); 13] = [
+const MET: [(&str, &str); 12] = [
     ("kind", "KubeletConfiguration"),
     ("apiVersion", "kubelet.config.k8s.io/v1beta1"),
     ("enableServer", "true"),
@@ -49,7 +49,6 @@ const MET: [(&str, &str); 13] = [
     ("topologyManagerPolicy", "none"),
     ("enableControllerAttachDetach", "true"),
     ("failSwapOn", "false"),
-    ("serializeImagePulls", "false"),
     ("enableDebuggingHandlers", "true"),
     ("contentType", "application/json"),
 ];
@@ -113,6 +112,8 @@ pub(super) struct File {
     #[serde(rename = "bootIDFile")]
     pub(super) boot_id_file: Option<PathBuf>,
     pub(super) enforce_node_allocatable: Option<Vec<String>>,
+    #[serde(flatten)]
+    pub(super) pulls: super::pulls::Fields,
 }
 
 /// What the file says; nothing without one.

@@ -19,7 +19,8 @@ use crate::{
 };
 
 /// Moves a log that has become too large away and lets the runtime begin a new one; of the old ones so many are
-/// kept that there are `files` with the new one. A log that is missing is begun anew, too.
+/// kept that there are `files` with the new one. A log that is missing is begun anew, too. Docker cannot reopen a
+/// log: unless it rotates the log itself, the log is copied and truncated.
 ///
 /// # Errors
 /// When files cannot be renamed, or the runtime does not reopen the log: it then has its old name again.
@@ -37,15 +38,50 @@ pub async fn rotate<E: std::fmt::Display>(
         Err(error) => return Err(error),
     }
     let aside = with_end(path, &Timestamp::now().strftime(".%Y%m%d-%H%M%S").to_string());
-    fs::rename(path, &aside)?;
-    if let Err(error) = reopen.await {
-        if !path.exists() {
-            fs::rename(&aside, path)?;
+    match dockers_log(path) {
+        Some(log) if is_rotated_by_docker(&log) => return Ok(()),
+        Some(log) => blocking(move || copy_and_truncate(&log, &aside)).await?,
+        None => {
+            fs::rename(path, &aside)?;
+            if let Err(error) = reopen.await {
+                if !path.exists() {
+                    fs::rename(&aside, path)?;
+                }
+                return Err(error);
+            }
         }
-        return Err(error);
     }
     let path = path.to_owned();
-    tokio::task::spawn_blocking(move || tidy(&path, files.saturating_sub(1))).await.map_err(Error::other)?
+    blocking(move || tidy(&path, files.saturating_sub(1))).await
+}
+
+async fn blocking(work: impl FnOnce() -> Result<()> + Send + 'static) -> Result<()> {
+    tokio::task::spawn_blocking(work).await.map_err(Error::other)?
+}
+
+/// The file of Docker that a log's path links to.
+fn dockers_log(path: &Path) -> Option<PathBuf> {
+    fs::read_link(path).ok().filter(|target| target.to_string_lossy().ends_with("-json.log"))
+}
+
+/// Whether the container has the log option `max-size`. Docker keeps a container's options beside its log.
+fn is_rotated_by_docker(log: &Path) -> bool {
+    let options = fs::read(log.with_file_name("hostconfig.json")).unwrap_or_default();
+    let options: serde_json::Value = serde_json::from_slice(&options).unwrap_or_default();
+    options["LogConfig"]["Config"]["max-size"].is_string()
+}
+
+/// Docker appends, so it continues at the start of the truncated file. A record written between the two steps is lost.
+fn copy_and_truncate(log: &Path, aside: &Path) -> Result<()> {
+    let mut from = File::options().read(true).write(true).open(log)?;
+    let mut to = File::create_new(aside)?;
+    to.set_permissions(from.metadata()?.permissions())?;
+    io::copy(&mut from, &mut to).and_then(|_| from.set_len(0)).inspect_err(|_| drop(fs::remove_file(aside)))
+}
+
+/// The newest of a log's former files, which is not compressed.
+pub(super) fn newest_rotated(path: &Path) -> Option<PathBuf> {
+    rotated(path).into_iter().max()
 }
 
 fn with_end(path: &Path, end: &str) -> PathBuf {
@@ -173,6 +209,21 @@ mod tests {
         fs::remove_file(&log).unwrap();
         rotate(&log, 3, 2, works()).await.unwrap();
         assert_eq!(fs::read_to_string(&log).unwrap(), "new", "a lost log is begun anew");
+    }
+
+    #[tokio::test]
+    async fn dockers_log_is_truncated_unless_docker_rotates_it() {
+        for (options, kept, moved) in [(r#"{"max-size":"10m"}"#, "old", None), ("{}", "", Some("old"))] {
+            let directory = tempfile::tempdir().unwrap();
+            let (link, log) = (directory.path().join("0.log"), directory.path().join("id-json.log"));
+            fs::write(&log, "old").unwrap();
+            symlink(&log, &link).unwrap();
+            let options = format!(r#"{{"LogConfig":{{"Type":"json-file","Config":{options}}}}}"#);
+            fs::write(directory.path().join("hostconfig.json"), options).unwrap();
+            rotate(&link, 3, 2, async { Err("Docker cannot reopen logs") }).await.unwrap();
+            let copy = newest_rotated(&link).map(|copy| fs::read_to_string(copy).unwrap());
+            assert_eq!((fs::read_to_string(&link).unwrap().as_str(), copy.as_deref()), (kept, moved));
+        }
     }
 
     #[test]

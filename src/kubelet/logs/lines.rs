@@ -1,35 +1,12 @@
-//! Lines out of the records of a CRI log. Keeps true: a line that the runtime cut into pieces comes out whole,
+//! Lines out of the records of a container log. Keeps true: a line that the runtime cut into pieces comes out whole,
 //! byte by byte, with the time of its beginning; pieces of the other stream do not get into it.
 
 use jiff::Timestamp;
 
-use super::Options;
+use super::{Options, record::Record};
 
-/// A record's time, stream and flag take no more bytes than this.
-pub(super) const HEAD: usize = 64;
 /// A line without end is handed on in parts of this size.
 const PART: usize = 1 << 20;
-
-/// A record: `TIME STREAM FLAG TEXT`. The flag says whether the line goes on in the stream's next record.
-struct Record<'a> {
-    time: &'a str,
-    stream: &'a str,
-    partial: bool,
-    text: &'a [u8],
-}
-
-fn parse(record: &[u8]) -> Option<Record<'_>> {
-    let mut parts = record.splitn(4, |byte| *byte == b' ');
-    let mut word = || parts.next().and_then(|part| str::from_utf8(part).ok());
-    let (time, stream, flag) = (word()?, word()?, word()?);
-    let partial = flag.starts_with('P');
-    Some(Record { time, stream, partial, text: parts.next().unwrap_or_default() })
-}
-
-/// Whether the line of a record goes on after it.
-pub(super) fn is_partial(record: &[u8]) -> bool {
-    parse(&record[..record.len().min(HEAD)]).is_some_and(|record| record.partial)
-}
 
 /// A line of which not all pieces have come.
 struct Open {
@@ -65,14 +42,16 @@ impl Lines {
 
     /// Takes a record in, with its line feed; what is to be shown now.
     pub(super) fn take(&mut self, record: &[u8]) -> Vec<u8> {
-        let Some(record) = parse(record.strip_suffix(b"\n").unwrap_or(record)) else { return Vec::new() };
+        let Some(record) = Record::parse(record.strip_suffix(b"\n").unwrap_or(record)) else {
+            return Vec::new();
+        };
         let at = self.open.iter().position(|open| open.stream == record.stream).unwrap_or_else(|| {
             self.open.push(self.begin(&record));
             self.open.len() - 1
         });
         let open = &mut self.open[at];
         if open.wanted {
-            open.text.extend_from_slice(record.text);
+            open.text.extend_from_slice(&record.text);
         }
         if record.partial {
             return if open.text.len() < PART { Vec::new() } else { std::mem::take(&mut open.text) };

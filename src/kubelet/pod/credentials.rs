@@ -1,6 +1,7 @@
-//! Credentials of registries, as pull secrets hold them. Keeps true: all entries that match an image are
-//! answered, the most specific first, as upstream matches them: host with port, `*` within a label, a path's
-//! beginning. The runtime decides nothing: it gets no server address to compare.
+//! Registry credentials, from pull secrets and from the node's file. All entries that match an image are returned, the most
+//! specific first. As upstream, an entry matches by host and port, with `*` within a label, and by path prefix.
+
+use std::path::Path;
 
 use base64::{
     Engine,
@@ -11,7 +12,7 @@ use k8s_openapi::api::core::v1::Secret;
 use regex::Regex;
 use serde_json::Value;
 
-use crate::runtime::cri;
+use crate::{pulls::Identity, runtime::cri};
 
 /// Docker pads its base64, others do not.
 const BASE64: GeneralPurpose = GeneralPurpose::new(
@@ -21,11 +22,34 @@ const BASE64: GeneralPurpose = GeneralPurpose::new(
 /// The name of docker's own registry in its configuration; images call it `docker.io`.
 const DEFAULT: &str = "index.docker.io";
 
+/// An entry of a pull secret or of the node's file.
+#[derive(Clone, Debug)]
+pub(super) struct Credential {
+    pub(super) auth: cri::AuthConfig,
+    /// `None` for the node's credentials, which every pod may use.
+    pub(super) identity: Option<Identity>,
+}
+
 /// Entries by registry and path, in the order of the secrets.
 #[derive(Debug, Default)]
-pub(super) struct Keyring(Vec<(String, cri::AuthConfig)>);
+pub(super) struct Keyring(Vec<(String, Credential)>);
 
 impl Keyring {
+    /// The node's credentials: a file in the format of `docker login`. It is read for every pull, and may be missing.
+    pub(super) fn of_node(file: &Path) -> Self {
+        let Ok(text) = std::fs::read(file) else { return Self::default() };
+        let config: Value = serde_json::from_slice(&text).unwrap_or_else(|_| {
+            tracing::warn!(file = %file.display(), "registry credentials are ignored: the file is not JSON");
+            Value::Null
+        });
+        let entries = config["auths"].as_object().into_iter().flatten();
+        Self(
+            entries
+                .map(|(server, entry)| (key(server), Credential { auth: auth(entry), identity: None }))
+                .collect(),
+        )
+    }
+
     /// Takes a pull secret's entries in; false when it is none.
     pub(super) fn add(&mut self, secret: &Secret) -> bool {
         let data = secret.data.as_ref();
@@ -34,21 +58,25 @@ impl Keyring {
         };
         let auths = read(".dockerconfigjson").map(|config| config["auths"].clone());
         let Some(Value::Object(auths)) = auths.or_else(|| read(".dockercfg")) else { return false };
-        self.0.extend(auths.iter().map(|(server, entry)| (key(server), auth(entry))));
+        for (server, entry) in &auths {
+            let auth = auth(entry);
+            let identity = Some(Identity::new(secret.metadata.uid.as_deref(), &auth));
+            self.0.push((key(server), Credential { auth, identity }));
+        }
         true
     }
 
     /// The credentials to try for an image, in this order.
     #[must_use]
-    pub(super) fn credentials(&self, image: &str) -> Vec<cri::AuthConfig> {
+    pub(super) fn credentials(&self, image: &str) -> Vec<Credential> {
         let image = with_registry(image);
-        let mut found: Vec<&(String, cri::AuthConfig)> =
+        let mut found: Vec<&(String, Credential)> =
             self.0.iter().filter(|(key, _)| matches(key, &image)).collect();
         if found.is_empty() && image.starts_with("docker.io/") {
             found = self.0.iter().filter(|(key, _)| key == DEFAULT).collect();
         }
         found.sort_by(|(one, _), (other, _)| other.cmp(one));
-        found.into_iter().map(|(_, auth)| auth.clone()).collect()
+        found.into_iter().map(|(_, credential)| credential.clone()).collect()
     }
 }
 
@@ -139,10 +167,25 @@ mod tests {
             (&["r.io", "r.io"], "r.io/a", &["r.io", "r.io"]),
         ] {
             let found = keyring(servers).credentials(image);
-            let names: Vec<&str> = found.iter().map(|auth| auth.username.as_str()).collect();
+            let names: Vec<&str> = found.iter().map(|one| one.auth.username.as_str()).collect();
             assert_eq!(names, expect, "{image}");
-            assert!(found.iter().all(|auth| auth.server_address.is_empty()));
+            assert!(found.iter().all(|one| one.auth.server_address.is_empty()));
         }
+    }
+
+    #[test]
+    fn the_nodes_credentials_belong_to_no_secret() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        let found = |text: &str| {
+            std::fs::write(file.path(), text).unwrap();
+            let all = Keyring::of_node(file.path()).credentials("r.io/a:1");
+            all.into_iter().map(|one| (one.auth.username, one.identity)).collect::<Vec<_>>()
+        };
+        assert_eq!(
+            found(r#"{"auths": {"r.io": {"auth": "bmFtZTpwYTpzcw=="}}}"#),
+            [("name".to_owned(), None)]
+        );
+        assert_eq!(found("{"), []);
     }
 
     #[test]

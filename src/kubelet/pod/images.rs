@@ -1,20 +1,24 @@
-//! Makes an image available. Keeps true: `IfNotPresent` with a local image contacts nobody. The back-off
-//! between pulls is the machine's.
+//! Makes an image available to a pod. An image on the node is used without contacting a registry if the pull policy allows
+//! it and the pod has credentials that the image was pulled with. The back-off between pulls is in `machine`.
+
+use std::time::{Duration, Instant};
 
 use k8s_openapi::api::core::v1::Pod;
 
-use super::{credentials::Keyring, driver::tell, machine::Failure, namespace, spec};
-use crate::{
-    context::Context,
-    runtime::{RuntimeError, cri},
+use super::{
+    credentials::{Credential, Keyring},
+    driver::tell,
+    machine::Failure,
+    namespace, spec,
 };
+use crate::{context::Context, pulls::Access, runtime::cri};
 
 /// What an image needed.
 pub enum Got {
     /// It was there already.
     Present(cri::Image),
-    /// It was pulled.
-    Pulled(cri::Image),
+    /// It was pulled in this time, not counting the wait for other pulls.
+    Pulled(cri::Image, Duration),
 }
 
 /// When to pull, with upstream's default: always for `latest` or no tag.
@@ -35,44 +39,84 @@ fn normalized(image: &str) -> String {
 pub async fn ensure(
     context: &Context,
     pod: &Pod,
+    container: &str,
     reference: &str,
     pull_policy: Option<&str>,
     sandbox: &cri::PodSandboxConfig,
 ) -> Result<Got, Failure> {
     let image = normalized(reference);
-    let failure = |reason: &str, message: String| Failure { reason: reason.into(), message };
-    let inspect = |error: RuntimeError| {
-        failure("ImageInspectError", format!("Failed to inspect image \"{image}\": {error}"))
+    let (policy, present) = (policy(pull_policy, &image), inspect(context, &image).await?);
+    let cached = present.as_ref().filter(|_| policy != "Always");
+    let cached = cached.map(|found| (found, context.pulls.access(&image, found)));
+    let mut credentials = match &cached {
+        Some((_, access)) if access.allows(&[]) => Vec::new(),
+        _ => keyring(context, pod).await.credentials(&image),
     };
-    let present = context.runtime.image_status(&image).await.map_err(inspect)?;
-    match (policy(pull_policy, &image), present) {
-        ("Never" | "IfNotPresent", Some(found)) => return Ok(Got::Present(found)),
-        ("Never", None) => {
-            let text = format!("Container image \"{image}\" is not present with pull policy of Never");
-            return Err(failure("ErrImageNeverPull", text));
-        }
-        _ => {}
+    let identities: Vec<_> = credentials.iter().filter_map(|one| one.identity.clone()).collect();
+    if let Some((found, _)) = cached.filter(|(_, access)| access.allows(&identities)) {
+        return Ok(Got::Present(found.clone()));
     }
-    let known = keyring(context, pod).await.credentials(&image);
-    let pulled = pull(context, &image, known, sandbox).await;
-    pulled.map_err(|error| failure("ErrImagePull", format!("failed to pull image \"{image}\": {error}")))?;
-    let found = context.runtime.image_status(&image).await.map_err(inspect)?;
-    let missing = || failure("ErrImagePull", format!("image \"{image}\" is not there after its pull"));
-    found.map(Got::Pulled).ok_or_else(missing)
+    // The message does not reveal whether somebody else's image is on the node.
+    if policy == "Never" {
+        let text = format!("Container image \"{image}\" is not present with pull policy of Never");
+        return Err(failure("ErrImageNeverPull", text));
+    }
+    tell(context, pod, Some(container), false, "Pulling", format!("Pulling image \"{reference}\""));
+    credentials.extend(Keyring::of_node(&context.config.root.join("config.json")).credentials(&image));
+    let _slot = context.pulls.queue.admit().await;
+    let begun = Instant::now();
+    let pulled = pull_and_record(context, &image, present.as_ref(), credentials, sandbox).await?;
+    Ok(Got::Pulled(pulled, begun.elapsed()))
 }
 
-/// Pulls with each of the credentials in turn until one is let in; without any, as nobody.
+fn failure(reason: &str, message: String) -> Failure {
+    Failure { reason: reason.into(), message }
+}
+
+async fn inspect(context: &Context, image: &str) -> Result<Option<cri::Image>, Failure> {
+    let status = context.runtime.image_status(image).await;
+    status.map_err(|error| {
+        failure("ImageInspectError", format!("Failed to inspect image \"{image}\": {error}"))
+    })
+}
+
+async fn pull_and_record(
+    context: &Context,
+    image: &str,
+    present: Option<&cri::Image>,
+    credentials: Vec<Credential>,
+    sandbox: &cri::PodSandboxConfig,
+) -> Result<cri::Image, Failure> {
+    let failed = |why: &str| failure("ErrImagePull", format!("failed to pull image \"{image}\": {why}"));
+    let unrecorded = |error| failed(&format!("cannot record the pull in the kubelet's directory: {error}"));
+    let intent = context.pulls.begin(image, present).await.map_err(unrecorded)?;
+    let pulled = match pull(context, image, credentials, sandbox).await {
+        Ok(access) => inspect(context, image)
+            .await?
+            .map(|found| (found, access))
+            .ok_or("it is not there after its pull".to_owned()),
+        Err(error) => Err(error),
+    };
+    let record = pulled.as_ref().ok().map(|(found, access)| (found.id.clone(), access.clone()));
+    context.pulls.finish(intent, record).await.map_err(unrecorded)?;
+    pulled.map(|(found, _)| found).map_err(|why| failed(&why))
+}
+
+/// Pulls with each of the credentials until one is accepted, or anonymously without any. Returns who may use the image.
 async fn pull(
     context: &Context,
     image: &str,
-    known: Vec<cri::AuthConfig>,
+    credentials: Vec<Credential>,
     sandbox: &cri::PodSandboxConfig,
-) -> Result<(), String> {
-    let tries = if known.is_empty() { vec![None] } else { known.into_iter().map(Some).collect() };
+) -> Result<Access, String> {
+    let anonymous = credentials.is_empty().then(|| (None, Access::everyone()));
+    let tries = credentials
+        .into_iter()
+        .map(|one| (Some(one.auth), one.identity.map_or_else(Access::everyone, Access::only)));
     let mut errors: Vec<String> = Vec::new();
-    for auth in tries {
+    for (auth, access) in tries.chain(anonymous).collect::<Vec<_>>() {
         match context.runtime.pull_image(image, auth, Some(sandbox.clone())).await {
-            Ok(_) => return Ok(()),
+            Ok(_) => return Ok(access),
             Err(error) => errors.push(error.to_string()),
         }
     }

@@ -125,10 +125,14 @@ pub(super) fn no_sandbox(why: &str) -> Failure {
     Failure { reason: "FailedCreatePodSandBox".into(), message }
 }
 
-/// Whether the runtime refused a sandbox because it has no such handler: containerd's and CRI-O's words.
+/// Whether the runtime refused a sandbox because it has no such handler: the words of containerd, CRI-O and cri-dockerd.
 #[must_use]
 pub(super) fn is_unknown_handler(handler: &str, message: &str) -> bool {
-    let words = ["no runtime for", "failed to find runtime handler"];
+    let words = [
+        "no runtime for",
+        "failed to find runtime handler",
+        &format!("RuntimeHandler {handler:?} not supported"),
+    ];
     !handler.is_empty() && words.iter().any(|words| message.contains(words))
 }
 

@@ -399,7 +399,8 @@ fn run(state: &mut State, now: Now, out: &mut Vec<Command>) {
     let Some(sandbox) = state.view.ready_sandbox().map(|sandbox| sandbox.id.clone()) else {
         return need_sandbox(state, now, out);
     };
-    if !state.volumes {
+    // cri-dockerd lists a sandbox as ready before it has written the pod's resolv.conf.
+    if !state.volumes || state.busy.contains(&Slot::Sandbox) {
         return;
     }
     containers::run(state, &spec, &sandbox, now, out);

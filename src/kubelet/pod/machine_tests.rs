@@ -72,6 +72,9 @@ fn sandbox_and_volumes_are_made_at_once_and_once() {
     let commands = step(&mut state, Event::Seen(View::default()), at(0));
     assert_eq!(commands, [Command::Volumes, Command::Sandbox { attempt: 0 }]);
     assert!(step(&mut state, Event::Tick, at(1)).is_empty());
+    // cri-dockerd lists the sandbox as ready while it is still being set up.
+    assert!(step(&mut state, Event::Done(Slot::Volumes, Ok(()), Some(view(Vec::new()))), at(1)).is_empty());
+    assert_eq!(step(&mut state, Event::Done(Slot::Sandbox, Ok(()), None), at(1)), [start("c", 0)]);
 }
 
 #[test]

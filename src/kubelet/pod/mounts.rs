@@ -8,7 +8,7 @@ use k8s_openapi::api::core::v1::{Container, Pod, VolumeDevice, VolumeMount};
 use super::{container::Parts, env, machine::Failure, spec, uid, userns};
 use crate::{
     context::Context,
-    runtime::cri,
+    runtime::{cri, docker},
     volume::{Mounted, subpath},
 };
 
@@ -64,6 +64,9 @@ pub(super) async fn all(
             mount.uid_mappings.clone_from(&users.uids);
             mount.gid_mappings.clone_from(&users.gids);
         }
+    }
+    if context.host.runtime == docker::NAME {
+        docker::check_mounts(&result).map_err(failure)?;
     }
     Ok(result)
 }

@@ -161,11 +161,12 @@ async fn look_sandbox(
     if ready && !host_network {
         match runtime.sandbox_status(&sandbox.id).await {
             Ok(status) => {
-                ready = status.state == i32::from(cri::PodSandboxState::SandboxReady);
                 let network = status.network.unwrap_or_default();
                 ips.push(network.ip);
                 ips.extend(network.additional_ips.into_iter().map(|one| one.ip));
                 ips.retain(|ip| !ip.is_empty());
+                // cri-dockerd reports a sandbox as ready before its network is set up, and after it was torn down.
+                ready = status.state == i32::from(cri::PodSandboxState::SandboxReady) && !ips.is_empty();
             }
             Err(error) if error.is_not_found() => ready = false,
             Err(error) => return Err(error),

@@ -101,6 +101,8 @@ async fn prepare(shared: &Shared, pod: &Pod) -> crate::error::Result<()> {
         userns::assign(&context.config.pods(), uid(pod))
             .map_err(Error::file("assign user ids in", &directory))?;
     }
+    // The limits may have failed at the start, and on cgroup v1 systemd deletes empty cgroups that it does not know.
+    context.enclose().await;
     let group = PathBuf::from(container::pod_cgroup(context, pod));
     let made = context.cgroups.create(uid(pod), &spec(pod)).await;
     made.map_err(Error::file("make cgroup", &group))
@@ -218,7 +220,7 @@ impl Start {
         let begun = Instant::now();
         let about = Some(self.name.as_str());
         // A pull may take an hour, and the pod's terminal phase waits for every start.
-        let pull = images::ensure(&shared.context, pod, name, policy, sandbox);
+        let pull = images::ensure(&shared.context, pod, &self.name, name, policy, sandbox);
         let got = shared.ending.run_until_cancelled(pull).await;
         match got.ok_or_else(|| failure("ErrImagePull", "context canceled"))? {
             Ok(images::Got::Present(image)) => {
@@ -226,11 +228,11 @@ impl Start {
                 tell(&shared.context, pod, about, false, "Pulled", text);
                 Ok(image)
             }
-            Ok(images::Got::Pulled(image)) => {
-                let took = begun.elapsed().as_millis();
+            Ok(images::Got::Pulled(image, took)) => {
+                let (took, total) = (took.as_millis(), begun.elapsed().as_millis());
                 let size = image.size;
                 let text = format!(
-                    "Successfully pulled image \"{name}\" in {took}ms ({took}ms including waiting). Image size: {size} bytes."
+                    "Successfully pulled image \"{name}\" in {took}ms ({total}ms including waiting). Image size: {size} bytes."
                 );
                 tell(&shared.context, pod, about, false, "Pulled", text);
                 Ok(image)

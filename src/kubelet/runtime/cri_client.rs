@@ -11,9 +11,9 @@ use async_trait::async_trait;
 use tokio::sync::mpsc;
 use tonic::{Code, Request, Status, transport::Channel};
 
-use super::{Features, Result, Runtime, RuntimeError, cri, label};
+use super::{Features, Result, Runtime, RuntimeError, cri, docker, label};
 use crate::{cgroup::names::Driver, metrics};
-use cri::{image_service_client::ImageServiceClient, runtime_service_client::RuntimeServiceClient};
+use ::cri::{image_service_client::ImageServiceClient, runtime_service_client::RuntimeServiceClient};
 
 /// Deadline of a call that only looks or starts something small (upstream's `runtimeRequestTimeout`).
 const SHORT: Duration = Duration::from_secs(120);
@@ -66,6 +66,7 @@ fn failure(call: &'static str) -> impl Fn(Status) -> RuntimeError {
         let message = status.message().to_owned();
         match status.code() {
             Code::NotFound => RuntimeError::NotFound { call, message },
+            Code::Unknown if docker::is_not_found(&message) => RuntimeError::NotFound { call, message },
             Code::Unimplemented => RuntimeError::Unimplemented { call },
             Code::Unavailable => RuntimeError::Unavailable { call, message },
             Code::DeadlineExceeded | Code::Cancelled => RuntimeError::Deadline { call, message },

@@ -2,6 +2,7 @@
 //! "not found" of the runtime can be told from a failure. Deciding what to call is left to `pod`.
 
 mod cri_client;
+pub(crate) mod docker;
 pub mod fake;
 
 use async_trait::async_trait;

@@ -13,7 +13,7 @@ use jiff::{SignedDuration, Timestamp};
 use tokio_stream::wrappers::ReceiverStream;
 
 use super::{App, Named, Pairs, Shared, flag, text, value};
-use crate::{logs, manager::log_path, pod::view::Run};
+use crate::{logs, manager::log_path, pod::view::Run, runtime::docker};
 
 fn options(pairs: &[(String, String)]) -> Result<logs::Options, String> {
     let number = |name: &str| match value(pairs, name) {
@@ -66,6 +66,11 @@ pub(super) async fn serve(State(app): Shared, Path(named): Named, Query(pairs): 
         return text(StatusCode::BAD_REQUEST, message);
     };
     let path = log_path(&app.context, &found.pod, &container, instance.restarts);
+    if app.context.host.runtime == docker::NAME && !path.exists() {
+        let message =
+            format!("Docker has no log file for container \"{container}\": its log driver must be json-file");
+        return text(StatusCode::INTERNAL_SERVER_ERROR, message);
+    }
     let (send, receive) = tokio::sync::mpsc::channel::<Bytes>(64);
     let id = instance.id.clone();
     // The reader ends by itself when the receiver is gone or the container has ended.

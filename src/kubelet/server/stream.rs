@@ -102,28 +102,35 @@ async fn tunnel(request: Request, url: crate::runtime::Result<String>) -> Respon
     }
 }
 
+/// The address and the path of a streaming URL. cri-dockerd omits the scheme, and by default names the unspecified address.
+fn target(url: &str) -> Option<(String, &str)> {
+    let rest = url.strip_prefix("http:").unwrap_or(url).strip_prefix("//")?;
+    let (address, path) = rest.split_at(rest.find('/')?);
+    match address.parse::<std::net::SocketAddr>() {
+        Ok(address) if address.ip().is_unspecified() => Some((format!("127.0.0.1:{}", address.port()), path)),
+        _ => Some((address.to_owned(), path)),
+    }
+}
+
 /// Sends the request on with its upgrade headers; once both sides have switched, copies bytes.
 async fn connect(
     mut request: Request,
     url: &str,
 ) -> Result<Response, Box<dyn std::error::Error + Send + Sync>> {
-    let url: http::Uri = url.parse()?;
-    let stream =
-        TcpStream::connect((url.host().unwrap_or("127.0.0.1"), url.port_u16().unwrap_or(80))).await?;
+    let (address, path) = target(url).ok_or("its URL is not of the form http://HOST:PORT/PATH")?;
+    let stream = TcpStream::connect(&address).await?;
     stream.set_nodelay(true)?;
     let (mut sender, connection) =
         hyper::client::conn::http1::handshake::<_, Body>(TokioIo::new(stream)).await?;
     // Ends with the connection, which both sides' upgrade takes over.
     tokio::spawn(connection.with_upgrades());
-    let mut onward = http::Request::builder().method(request.method().clone());
-    onward = onward.uri(url.path_and_query().map_or("/", |path| path.as_str()));
+    let mut onward = http::Request::builder().method(request.method().clone()).uri(path);
     for (name, value) in
         request.headers().iter().filter(|(name, _)| **name != header::HOST && **name != header::AUTHORIZATION)
     {
         onward = onward.header(name, value);
     }
-    let host = url.authority().map(|authority| authority.as_str().to_owned()).unwrap_or_default();
-    let onward = onward.header(header::HOST, host).body(Body::empty())?;
+    let onward = onward.header(header::HOST, address).body(Body::empty())?;
     let mut answer = sender.send_request(onward).await?;
     if answer.status() != StatusCode::SWITCHING_PROTOCOLS {
         return Ok(answer.map(Body::new));
@@ -137,4 +144,23 @@ async fn connect(
     });
     let (parts, _) = answer.into_parts();
     Ok(Response::from_parts(parts, Body::empty()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn streaming_urls() {
+        for (url, expect) in [
+            ("http://127.0.0.1:41000/exec/t", Some(("127.0.0.1:41000", "/exec/t"))),
+            ("http://[::1]:41000/exec/t", Some(("[::1]:41000", "/exec/t"))),
+            ("//[::]:41000/cri/exec/t", Some(("127.0.0.1:41000", "/cri/exec/t"))),
+            ("//localhost:41000/cri/attach/t", Some(("localhost:41000", "/cri/attach/t"))),
+            ("/cri/exec/t", None),
+            ("https://127.0.0.1:41000/exec/t", None),
+        ] {
+            assert_eq!(target(url), expect.map(|(address, path)| (address.to_owned(), path)), "{url}");
+        }
+    }
 }

@@ -15,6 +15,8 @@ mod machine;
 mod node;
 #[path = "support/pressure.rs"]
 mod pressure;
+#[path = "support/pulls.rs"]
+mod pulls;
 #[path = "support/sidecars.rs"]
 mod sidecars;
 #[path = "support/storage.rs"]

@@ -90,8 +90,13 @@ impl Cluster for Api {
 
     async fn secret(&self, _: &str, name: &str) -> Result<Option<Secret>> {
         let password = k8s_openapi::ByteString(self.password.lock().unwrap().clone().into_bytes());
-        let secret = json!({"metadata": {"name": name}, "data": {"password": password}});
-        Ok((name == "keys").then(|| serde_json::from_value(secret).unwrap()))
+        let login = json!({"auths": {"r.io": {"username": "u", "password": "p"}}}).to_string().into_bytes();
+        let data = match name {
+            "keys" => json!({"password": password}),
+            "registry" => json!({".dockerconfigjson": k8s_openapi::ByteString(login)}),
+            _ => return Ok(None),
+        };
+        Ok(Some(serde_json::from_value(json!({"metadata": {"name": name}, "data": data})).unwrap()))
     }
 
     async fn claim(&self, _: &str, name: &str) -> Result<Option<PersistentVolumeClaim>> {

@@ -65,6 +65,7 @@ pub(crate) fn context_at(
         allocatable: capacity,
         capacity: list(&[("memory", "8Gi")]),
         samples: kubelet::Samples::default(),
+        pulls: kubelet::Pulls::new(&config.pulls, &config.root),
         node: RwLock::new(None),
         config,
     })

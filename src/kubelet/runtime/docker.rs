@@ -1,0 +1,70 @@
+//! Where Docker with cri-dockerd differs from other runtimes. Its log format is in `logs`.
+
+use super::cri;
+
+/// The runtime name that cri-dockerd reports.
+pub(crate) const NAME: &str = "docker";
+
+/// Whether an error means that the container does not exist. cri-dockerd reports this with the gRPC code `Unknown`.
+pub(super) fn is_not_found(message: &str) -> bool {
+    let id = message.split(": No such container: ").nth(1);
+    id.is_some_and(|id| !id.is_empty() && id.bytes().all(|byte| byte.is_ascii_hexdigit()))
+}
+
+/// Refuses paths with a colon. cri-dockerd joins both paths of a mount and its options with colons, so the mount path
+/// `/data:rshared` would get bidirectional propagation, which only privileged containers may have.
+pub(crate) fn check_mounts(mounts: &[cri::Mount]) -> Result<(), String> {
+    let mut paths = mounts.iter().flat_map(|mount| [&mount.container_path, &mount.host_path]);
+    match paths.find(|path| path.contains(':')) {
+        Some(path) => Err(format!("Docker cannot mount {path:?}: the path must not contain a colon")),
+        None => Ok(()),
+    }
+}
+
+/// Whether an image was built or loaded on this host. No registry is known to have it, so it could not be pulled again.
+pub(crate) fn is_local(image: &cri::Image) -> bool {
+    let any_named = |names: &[String]| names.iter().any(|name| !name.starts_with("<none>"));
+    any_named(&image.repo_tags) && !any_named(&image.repo_digests)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_missing_container_is_recognized() {
+        for (message, expect) in [
+            ("Error response from daemon: No such container: 3f2a", true),
+            ("failed to inspect container \"3f2a\": Error: No such container: 3f2a", true),
+            ("[Error: No such container: 3f2a, failed to remove the checkpoint]", false),
+            ("Error response from daemon: No such image: web:1", false),
+        ] {
+            assert_eq!(is_not_found(message), expect, "{message}");
+        }
+    }
+
+    #[test]
+    fn a_path_cannot_add_mount_options() {
+        let check = |host: &str, inside: &str| {
+            check_mounts(&[cri::Mount {
+                host_path: host.into(),
+                container_path: inside.into(),
+                ..Default::default()
+            }])
+        };
+        assert_eq!(check("/srv", "/data"), Ok(()));
+        assert!(check("/srv", "/data:rshared").unwrap_err().contains("\"/data:rshared\""));
+        assert!(check("/etc:/data", "rw").is_err());
+    }
+
+    #[test]
+    fn built_images_are_local() {
+        let check = |tag: &str, digests: &[&str]| {
+            let repo_digests = digests.iter().map(|&name| name.to_owned()).collect();
+            is_local(&cri::Image { repo_tags: vec![tag.into()], repo_digests, ..Default::default() })
+        };
+        assert!(check("app:1", &[]));
+        assert!(!check("app:1", &["app@sha256:1"]));
+        assert!(!check("<none>:<none>", &["<none>@<none>"]));
+    }
+}
