@@ -21,6 +21,7 @@ const SECRET_VOLUMES: &[(&str, &[&str])] = &[
     ("secret", &["secretName"]),
     ("azureFile", &["secretName"]),
     ("cephfs", &["secretRef", "name"]),
+    ("cinder", &["secretRef", "name"]),
     ("flexVolume", &["secretRef", "name"]),
     ("iscsi", &["secretRef", "name"]),
     ("rbd", &["secretRef", "name"]),
@@ -114,19 +115,31 @@ fn text<'a>(value: &'a Value, path: &[&str]) -> &'a str {
     path.iter().try_fold(value, |value, field| value.get(field)).and_then(Value::as_str).unwrap_or_default()
 }
 
-/// Names of the secrets a PersistentVolume refers to in the claim's namespace or its own.
-pub(crate) fn volume_secrets(volume: &Object) -> Vec<(String, String)> {
-    const REFS: [&str; 5] = [
-        "controllerPublishSecretRef",
-        "nodePublishSecretRef",
-        "nodeStageSecretRef",
-        "controllerExpandSecretRef",
-        "nodeExpandSecretRef",
-    ];
-    let Some(csi) = volume.get("spec.csi") else { return Vec::new() };
-    let read = |field: &&str| {
-        let secret = csi.get(*field)?;
-        Some((text(secret, &["namespace"]).to_owned(), text(secret, &["name"]).to_owned()))
-    };
-    REFS.iter().filter_map(read).collect()
+/// The Secrets of a PersistentVolume that a kubelet needs, and whether the claim's namespace is the default for their
+/// own. `controllerPublishSecretRef` and `controllerExpandSecretRef` are for the CSI driver's controller alone.
+const VOLUME_SECRETS: &[(&str, bool)] = &[
+    ("spec.cephfs.secretRef", true),
+    ("spec.cinder.secretRef", false),
+    ("spec.csi.nodeExpandSecretRef", false),
+    ("spec.csi.nodePublishSecretRef", false),
+    ("spec.csi.nodeStageSecretRef", false),
+    ("spec.flexVolume.secretRef", true),
+    ("spec.iscsi.secretRef", true),
+    ("spec.rbd.secretRef", true),
+    ("spec.scaleIO.secretRef", true),
+    ("spec.storageos.secretRef", false),
+];
+
+/// Whether a kubelet needs this Secret to mount a PersistentVolume.
+pub(crate) fn volume_needs(volume: &Object, namespace: &str, name: &str) -> bool {
+    let references = VOLUME_SECRETS.iter().filter_map(|(path, has_default)| {
+        let secret = volume.get(path)?;
+        Some((text(secret, &["namespace"]), text(secret, &["name"]), *has_default))
+    });
+    let azure =
+        (volume.str_at("spec.azureFile.secretNamespace"), volume.str_at("spec.azureFile.secretName"), true);
+    references.chain([azure]).any(|(own, secret, has_default)| {
+        let own = if own.is_empty() && has_default { volume.str_at("spec.claimRef.namespace") } else { own };
+        !own.is_empty() && own == namespace && secret == name
+    })
 }
