@@ -3,17 +3,19 @@
 //! 1. a panic becomes a 500, whatever caused it;
 //! 2. an audit id, given back in `Audit-Id`; metrics and a line in the log;
 //! 3. verb and resource are read from method and URL;
-//! 4. authentication (401), after which nothing sees the credentials any more;
-//! 5. the audit log, which also has the requests that the other steps refuse;
-//! 6. impersonation, where the real user may (403);
-//! 7. priority and fairness: a request waits for its turn (429), watches and streams excepted;
-//! 8. authorisation (403);
-//! 9. a time limit (504), watches and streams excepted;
-//! 10. dispatch: a path of the server itself, a subresource's own handler, or a verb.
+//! 4. the gate: requests wait until the server has read the store (429), health checks excepted;
+//! 5. authentication (401), after which nothing sees the credentials any more;
+//! 6. the audit log, which also has the requests that the other steps refuse;
+//! 7. impersonation, where the real user may (403);
+//! 8. priority and fairness: a request waits for its turn (429), watches and streams excepted;
+//! 9. authorisation (403);
+//! 10. a time limit (504), watches and streams excepted;
+//! 11. dispatch: a path of the server itself, a subresource's own handler, or a verb.
 //!
 //! Nothing behind a step sees a request that the step refused; `unread` disposes of its body.
 
 mod dispatch;
+mod gate;
 mod impersonate;
 mod unread;
 
@@ -30,7 +32,7 @@ use crate::{
 use api::status::Status;
 use axum::{extract::Request, response::Response};
 use futures::FutureExt;
-use http::{HeaderName, HeaderValue, Method};
+use http::{HeaderName, HeaderValue, Method, StatusCode};
 use serve::{Answer, Peer, Routes};
 use std::{
     any::Any,
@@ -85,7 +87,7 @@ async fn guarded(chain: Chain, peer: Peer, mut request: Request) -> Response {
     }
     let info = Arc::new(info);
     let verb = requests::reported(&info, verbs::patch::is_applied(request.headers()));
-    let work = AssertUnwindSafe(handle(&chain, &peer, &info, verb, request)).catch_unwind();
+    let work = AssertUnwindSafe(gated(&chain, &peer, &info, verb, request)).catch_unwind();
     let work = pin!(work);
     let (answer, waited) = requests::measured(work).await;
     let mut response = match answer {
@@ -131,6 +133,28 @@ fn audit_id(request: &Request) -> HeaderValue {
         let id = uuid::Uuid::new_v4().hyphenated();
         HeaderValue::from_str(id.encode_lower(&mut uuid::Uuid::encode_buffer())).expect("a UUID is ASCII")
     })
+}
+
+/// Handles a request once the server has read the store.
+async fn gated(
+    chain: &Chain,
+    peer: &Peer,
+    info: &Arc<RequestInfo>,
+    verb: &'static str,
+    request: Request,
+) -> api::Result<Response> {
+    let is_filled = chain.server.is_filled();
+    let is_early_probe = !is_filled && gate::is_probe(info);
+    if !is_filled && !is_early_probe {
+        Box::pin(gate::filled(&chain.server)).await?;
+    }
+    let answer = handle(chain, peer, info, verb, request).await;
+    let code = answer.as_ref().map_or_else(Status::code, |response| response.status().as_u16());
+    // Roles and tokens only ever grant access: without them a permission is certain, a refusal is not.
+    if is_early_probe && (code == StatusCode::UNAUTHORIZED || code == StatusCode::FORBIDDEN) {
+        return Err(gate::not_filled());
+    }
+    answer
 }
 
 async fn handle(

@@ -44,7 +44,7 @@ pub(crate) async fn follow(server: Arc<Server>, stop: CancellationToken) {
     let mut follower = Follower { server, definitions, shard, known: BTreeMap::new() };
     loop {
         let (entries, version, mut cursor) = follower.shard.snapshot("");
-        aside::run(true, || follower.read(&entries));
+        aside::run(true, || follower.read(&entries, version));
         follower.install().await;
         // A revision of 0 says that nothing is served yet.
         let served = version.max(1);
@@ -152,12 +152,12 @@ struct Follower {
 }
 
 impl Follower {
-    /// Takes over the definitions as they are now.
-    fn read(&mut self, entries: &[Arc<Entry>]) {
+    /// Takes over the definitions as they are at `version`. Own writes that the cache does not have yet are kept.
+    fn read(&mut self, entries: &[Arc<Entry>], version: u64) {
         let mut before = std::mem::take(&mut self.known);
         for entry in entries {
             let known = match before.remove(&entry.uid) {
-                Some(known) if known.revision >= entry.revision => known,
+                Some(known) if known.revision == entry.revision || known.revision > version => known,
                 known => Known::read(&entry.parse(), entry.revision, known.as_ref()),
             };
             self.known.insert(entry.uid.clone(), known);
@@ -246,7 +246,8 @@ impl Follower {
         let (decided, _) = store::get(self.server.kv(), &key).await?;
         let mut decided = decided.map_or(0, |kv| kv.mod_revision);
         self.server.cache().fresh().await?;
-        self.read(&self.shard.snapshot("").0);
+        let (entries, version) = self.shard.list("");
+        self.read(&entries, version);
         let waiting: Vec<String> = self.known.keys().cloned().collect();
         for uid in waiting {
             let taken = self.taken(&uid);

@@ -18,6 +18,9 @@ pub(crate) async fn follow<const N: usize>(
     derive: impl Fn(Object) -> Object + Send + Sync,
 ) {
     let Some(resource) = resources.first() else { return };
+    if stop.run_until_cancelled(server.filled()).await.is_none() {
+        return;
+    }
     let shards: Vec<_> = resources.iter().filter_map(|resource| server.cache().shard(resource)).collect();
     loop {
         // Before the objects are read: what changes meanwhile is noticed.

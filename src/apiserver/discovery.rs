@@ -19,7 +19,7 @@ use sha2::{Digest, Sha256};
 /// Answers `/`, `/version`, `/api…` and `/apis…`.
 pub(crate) fn answer(server: &Server, info: &RequestInfo, headers: &HeaderMap) -> api::Result<Response> {
     let catalog = server.catalog();
-    let served = Served { catalog: &catalog, behind: server.aggregated().list() };
+    let served = Served { catalog: &catalog, behind: aggregator::listed(server) };
     let parts: Vec<&str> = info.path.trim_matches('/').split('/').collect();
     if matches!(parts.as_slice(), ["api"] | ["apis"])
         && let Some(version) = aggregated(headers)

@@ -46,7 +46,7 @@ fn synced(server: &Server) -> Result<(), String> {
 }
 
 fn defined(server: &Server) -> Result<(), String> {
-    if *server.served().borrow() > 0 { Ok(()) } else { Err("custom resources are not served yet".into()) }
+    if server.is_filled() { Ok(()) } else { Err("custom resources are not served yet".into()) }
 }
 
 fn bootstrapped(server: &Server) -> Result<(), String> {

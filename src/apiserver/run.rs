@@ -139,8 +139,7 @@ fn client_cas(config: &Config) -> Vec<std::path::PathBuf> {
 
 /// What must be done once the store answers, before the server says that it is ready.
 async fn start(server: Arc<Server>, stop: CancellationToken) {
-    let mut applied = server.cache().follow();
-    if !matches!(stop.run_until_cancelled(applied.wait_for(|at| *at > 0)).await, Some(Ok(_))) {
+    if stop.run_until_cancelled(server.filled()).await.is_none() {
         return;
     }
     loop {

@@ -197,6 +197,17 @@ impl Server {
         &self.served
     }
 
+    /// Whether the watch cache has its first list, and the custom resources defined in it are served.
+    pub(crate) fn is_filled(&self) -> bool {
+        *self.served.borrow() > 0
+    }
+
+    /// Waits until [`Server::is_filled`].
+    pub(crate) async fn filled(&self) {
+        // The sender is part of `self`, so the wait cannot fail.
+        let _ = self.served.subscribe().wait_for(|served| *served > 0).await;
+    }
+
     /// Cancelled as soon as the server is asked to stop.
     pub(crate) fn stopping(&self) -> &CancellationToken {
         &self.stopping

@@ -110,18 +110,9 @@ async fn probe(server: &Server, service: &Object) -> (Found, Option<Behind>) {
     }
     let (group, version) = (service.str_at("spec.group"), service.str_at("spec.version"));
     let answer = ask(server, service, &format!("/apis/{group}/{version}")).await;
-    let number = |path: &str| service.i64_at(path).unwrap_or_default();
-    let mut behind = server.aggregated().find(service.name()).unwrap_or_else(|| Behind {
-        group: group.into(),
-        version: version.into(),
-        priority: (0, 0),
-        available: false,
-        resources: Arc::default(),
-        schema: None,
-        part: None,
-        requested: None,
-    });
-    behind.priority = (number("spec.groupPriorityMinimum"), number("spec.versionPriority"));
+    let unchecked = Behind::unchecked(service);
+    let known = server.aggregated().find(service.name());
+    let mut behind = Behind { priority: unchecked.priority, ..known.unwrap_or(unchecked) };
     behind.available = answer.is_ok();
     let found = match answer {
         Err(found) => {

@@ -6,7 +6,7 @@ use std::{
     time::Instant,
 };
 
-use api::openapi::Part;
+use api::{Object, openapi::Part};
 use serde_json::Value;
 
 /// A group and version that an extension API server serves.
@@ -25,6 +25,23 @@ pub(crate) struct Behind {
     pub(crate) part: Option<Arc<Part>>,
     /// When that document was last requested; `None` if not since the server became available.
     pub(super) requested: Option<Instant>,
+}
+
+impl Behind {
+    /// The group and version of an APIService whose server has not been checked yet.
+    pub(super) fn unchecked(service: &Object) -> Self {
+        let number = |path: &str| service.i64_at(path).unwrap_or_default();
+        Self {
+            group: service.str_at("spec.group").into(),
+            version: service.str_at("spec.version").into(),
+            priority: (number("spec.groupPriorityMinimum"), number("spec.versionPriority")),
+            available: false,
+            resources: Arc::default(),
+            schema: None,
+            part: None,
+            requested: None,
+        }
+    }
 }
 
 /// Groups and versions of extension API servers, by the names of their APIServices.

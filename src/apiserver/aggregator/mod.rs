@@ -18,6 +18,7 @@ use rustls::{ClientConfig, RootCertStore};
 pub(crate) use availability::follow;
 pub(crate) use discovery::described;
 
+use self::known::Behind;
 use crate::{authn::UserInfo, flags::Flags, request::RequestInfo, server::Server, tunnel, webhook};
 
 const GROUP: &str = "apiregistration.k8s.io";
@@ -44,6 +45,23 @@ pub(crate) fn serving(server: &Server, info: &RequestInfo) -> Option<Arc<Object>
     service.map_at("spec.service")?;
     let available = holds(&service, AVAILABLE);
     gives_way(server, group, version, available).then_some(service)
+}
+
+/// The groups and versions of extension API servers for discovery. One that has not been checked yet is listed as
+/// unavailable: to clients such as the namespace controller, a missing group has no objects.
+pub(crate) fn listed(server: &Server) -> Vec<Behind> {
+    let mut all = server.aggregated().list();
+    for service in server.cached_list(&server.resource(GROUP, "apiservices"), None) {
+        let new = Behind::unchecked(&service);
+        let is_listed = all.iter().any(|one| one.group == new.group && one.version == new.version);
+        if service.map_at("spec.service").is_some()
+            && !is_listed
+            && gives_way(server, &new.group, &new.version, false)
+        {
+            all.push(new);
+        }
+    }
+    all
 }
 
 /// Whether requests for a group and version are delegated to the Service of their APIService.

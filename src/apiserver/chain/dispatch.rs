@@ -1,5 +1,6 @@
 //! Where an authorised request goes.
 
+use super::gate;
 use crate::{
     aggregator,
     authn::{self, UserInfo},
@@ -19,14 +20,21 @@ pub(super) async fn dispatch(
     info: Arc<RequestInfo>,
     request: Request,
 ) -> api::Result<Response> {
-    if let Some(service) = aggregator::serving(&server, &info) {
+    if !info.is_resource {
+        return Box::pin(non_resource(&server, &user, &info, request)).await;
+    }
+    let find = || {
+        let resource = server.catalog().find(&info.group, &info.version, &info.resource).cloned();
+        (aggregator::serving(&server, &info), resource)
+    };
+    let (service, resource) = match find() {
+        (None, None) => Box::pin(gate::kinds(&server)).await.map(|()| find())?,
+        found => found,
+    };
+    if let Some(service) = service {
         return Box::pin(aggregator::forward(&server, &service, &user, request)).await;
     }
-    if !info.is_resource {
-        return Box::pin(own_path(&server, &info, request.headers())).await;
-    }
     parameters(&info)?;
-    let resource = server.catalog().find(&info.group, &info.version, &info.resource).cloned();
     let resource = resource.ok_or_else(Status::not_found_path)?;
     if resource.namespaced && info.namespace.is_empty() && needs_namespace(&info) {
         return Err(Status::not_found_path());
@@ -41,6 +49,28 @@ pub(super) async fn dispatch(
         return Ok(handler(server, user, info, request).await);
     }
     verbs::serve(server, user, info, resource, request).await
+}
+
+/// A path of an extension API server or of this one.
+async fn non_resource(
+    server: &Arc<Server>,
+    user: &UserInfo,
+    info: &RequestInfo,
+    request: Request,
+) -> api::Result<Response> {
+    let caught_up = if lists_kinds(info) { gate::discovery(server).await } else { Ok(()) };
+    if let Some(service) = aggregator::serving(server, info) {
+        return aggregator::forward(server, &service, user, request).await;
+    }
+    match own_path(server, info, request.headers()).await {
+        Err(status) if status.code() == 404 => caught_up.and(Err(status)),
+        answer => answer,
+    }
+}
+
+/// Whether a request is for a document that CustomResourceDefinitions or APIServices change.
+fn lists_kinds(info: &RequestInfo) -> bool {
+    matches!(info.path.trim_start_matches('/').split('/').next(), Some("apis" | "openapi"))
 }
 
 /// Names that cannot be one part of a key are refused before anything looks for them. (A list's name comes

@@ -66,6 +66,18 @@ impl Memory {
         }
     }
 
+    /// Goes back to the state of a revision that is not compacted, as a restore from a backup does: revisions go on above
+    /// the present one, and all history counts as compacted.
+    #[cfg(test)]
+    pub(crate) fn restore(&self, revision: u64) {
+        let mut state = self.lock();
+        state.keys.values_mut().for_each(|history| history.retain(|(at, _)| *at <= revision));
+        state.log.clear();
+        state.watchers.clear();
+        state.revision += 1000;
+        state.compacted = state.revision;
+    }
+
     /// The present revision.
     pub fn revision(&self) -> u64 {
         self.lock().revision

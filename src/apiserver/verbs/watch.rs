@@ -112,8 +112,6 @@ struct Watcher {
     ready: VecDeque<Line>,
     ended: bool,
     bookmarks: bool,
-    /// Changes up to here are not for this watcher: it asked for those after it.
-    after: u64,
     /// Everything up to here has been told.
     told: u64,
     end_at: Instant,
@@ -138,11 +136,7 @@ impl Watcher {
             ctx: ctx.detached(),
         };
         let shard = cache.shard(&ctx.stored).ok_or_else(Status::not_found_path)?;
-        match revision {
-            None if cache.fresh().await.is_err() => cache.reach(1).await,
-            Some(at) if initial == Some(true) => cache.reach(at).await,
-            _ => true,
-        };
+        let is_foreign = !catch_up(&cache, revision, initial == Some(true)).await?;
         let told = cache.applied();
         let wants_state = initial.unwrap_or(matches!(revision, None | Some(0)));
         let mut ready = VecDeque::new();
@@ -160,10 +154,17 @@ impl Watcher {
             (cursor, told.max(version))
         } else {
             let since = revision.filter(|at| *at > 0).unwrap_or(told);
-            match shard.since(since) {
+            let cursor = match is_foreign {
+                true => Err(format!(
+                    "resource version {since} is not from this store's history, which ends at {told}"
+                )),
+                false => shard
+                    .since(since)
+                    .map_err(|TooOld(start)| format!("too old resource version: {since} ({start})")),
+            };
+            match cursor {
                 Ok(cursor) => (cursor, since),
-                Err(TooOld(start)) => {
-                    let why = format!("too old resource version: {since} ({start})");
+                Err(why) => {
                     ready.push_back(Line::Made(view.failure(&Status::expired(why))));
                     ended = true;
                     (shard.snapshot("\0").2, since)
@@ -172,7 +173,6 @@ impl Watcher {
         };
         let stop = ctx.server.draining().child_token();
         let end_at = Instant::now() + timeout(ctx, options.timeout_seconds);
-        let after = if wants_state { 0 } else { told };
         Ok(Watcher {
             view,
             cursor,
@@ -181,7 +181,6 @@ impl Watcher {
             ready,
             ended,
             bookmarks,
-            after,
             told,
             end_at,
             alarm: Box::pin(tokio::time::sleep_until(next_alarm(bookmarks, end_at))),
@@ -215,9 +214,8 @@ impl Watcher {
             let applied = self.cache.applied();
             match self.cursor.read(BATCH) {
                 Err(TooOld(_)) => return None,
-                Ok(mut events) if !events.is_empty() => {
+                Ok(events) if !events.is_empty() => {
                     self.told = self.told.max(events.last().map_or(0, |e| e.revision));
-                    events.retain(|event| event.revision > self.after);
                     let events = match self.view.ctx.resource.webhook().is_some() {
                         true => Box::pin(self.stop.run_until_cancelled(self.view.converted(events))).await?,
                         false => Ok(events),
@@ -276,6 +274,21 @@ impl Watcher {
             self.ready.shrink_to(BATCH);
         }
         out.freeze()
+    }
+}
+
+/// Waits until the cache is as new as a watch needs it; `streams_list` is `sendInitialEvents=true`. Returns false for a
+/// revision that the store has not reached: the client has it from before a restore, and would miss all changes up to it.
+async fn catch_up(cache: &WatchCache, revision: Option<u64>, streams_list: bool) -> api::Result<bool> {
+    let behind = |error| Status::too_many_requests(format!("the watch cannot start yet: {error}"), 1);
+    match revision {
+        Some(at) if at <= cache.applied() => Ok(true),
+        Some(at) if streams_list => match cache.reach(at).await {
+            true => Ok(true),
+            false => Err(list::too_large(at, cache.applied())),
+        },
+        Some(at) => cache.fresh().await.map(|latest| at <= latest).map_err(behind),
+        None => cache.fresh().await.map(|_| true).map_err(behind),
     }
 }
 

@@ -183,6 +183,7 @@ impl WatchCache {
         let mut topology = self.shards.write().unwrap_or_else(PoisonError::into_inner);
         let mut lists: HashMap<String, BTreeMap<String, KeyValue>> = HashMap::new();
         topology.raw.clear();
+        topology.raw_revision = revision;
         for kv in keys {
             let Some(key) = kv.key.strip_prefix(&self.root).map(str::to_string) else { continue };
             match topology.find(&key).map(|(_, suffix)| suffix.len()) {
@@ -206,6 +207,7 @@ impl Topology {
             shard.apply(&[(suffix, event)]);
             return;
         }
+        self.raw_revision = event.revision;
         match &event.value {
             Some(kv) => drop(self.raw.insert(key, kv.clone())),
             None => drop(self.raw.remove(&key)),

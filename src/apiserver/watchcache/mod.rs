@@ -11,6 +11,8 @@
 //! 5. A watcher that does not read costs nothing but itself: it falls out of the history and is ended.
 //! 6. Changes leave the history when they are five minutes old. A watch may begin at a resource's last change, or at any
 //!    later revision, however long ago that was.
+//! 7. No watch begins before the first list, or goes on across it. When the store is restored to an earlier state, the
+//!    cache takes that state over and ends the watches of every resource that went back.
 //!
 //! An object's JSON is kept as the store has it, one copy for the cache and whoever waits to be told of it; what it has in
 //! common with other objects is kept once for all of them. Who may see what, and how it is presented, is left to the verbs.
@@ -66,6 +68,8 @@ struct Topology {
     shards: foldhash::HashMap<String, Arc<Shard>>,
     /// Keys that belong to no known resource; a CRD that appears later claims its own from here.
     raw: BTreeMap<String, KeyValue>,
+    /// Revision of the last change of `raw`, which may be ahead of `applied` for a moment.
+    raw_revision: u64,
 }
 
 impl Topology {
@@ -110,7 +114,8 @@ impl WatchCache {
     pub(crate) fn register(&self, catalog: &Catalog) {
         let mut guard = self.shards.write().unwrap_or_else(PoisonError::into_inner);
         let topology = &mut *guard;
-        let applied = *self.applied.borrow();
+        // A new shard has no history: watches can begin at its first state or later.
+        let start = self.applied().max(topology.raw_revision);
         let stored = crate::keys::stored(catalog);
         topology.forget_others(&stored);
         for resource in stored {
@@ -119,7 +124,7 @@ impl WatchCache {
                 shard.set_resource(resource);
                 continue;
             }
-            let shard = Arc::new(Shard::new(resource, applied));
+            let shard = Arc::new(Shard::new(resource, start));
             let first = format!("{prefix}/");
             let mine: Vec<String> = topology
                 .raw

@@ -45,7 +45,7 @@ struct State {
     window: VecDeque<(Instant, Arc<Event>)>,
     /// Sequence number of the window's first change.
     first: u64,
-    /// The window holds every change after this revision.
+    /// The window holds every change after this revision; 0 before the first list.
     start: u64,
     /// Revision of the last change.
     version: u64,
@@ -153,7 +153,7 @@ impl Shard {
     }
 
     /// Keys of objects that the store holds and nobody can read.
-    pub(super) fn damaged(&self) -> Vec<String> {
+    pub(crate) fn damaged(&self) -> Vec<String> {
         self.read().damaged.iter().cloned().collect()
     }
 
@@ -192,9 +192,13 @@ impl Shard {
     }
 
     /// Takes over a complete list read at `revision`: what differs becomes changes, and the window begins anew
-    /// for whoever asks for an older revision.
+    /// for whoever asks for an older revision. Where no changes lead to the list, watches end.
     pub(super) fn reset(&self, list: &BTreeMap<String, KeyValue>, revision: u64) {
         let mut state = self.write();
+        if state.start == 0 || state.went_back(list) {
+            state.replace(list, revision);
+            return self.end_watches(state);
+        }
         state.reset(list, revision);
         let count = state.first + state.window.len() as u64;
         drop(state);
@@ -307,6 +311,24 @@ impl State {
             self.start = self.start.max(event.revision);
             self.first += 1;
         }
+    }
+
+    /// Whether a list has an object in a state that is older than the last change and not the known one: the store was
+    /// restored.
+    fn went_back(&self, list: &BTreeMap<String, KeyValue>) -> bool {
+        let known = |suffix: &str| self.entries.get(suffix).map(|entry| entry.revision);
+        list.iter()
+            .any(|(suffix, kv)| kv.mod_revision <= self.version && known(suffix) != Some(kv.mod_revision))
+    }
+
+    /// Takes over a list without events.
+    fn replace(&mut self, list: &BTreeMap<String, KeyValue>, revision: u64) {
+        self.entries.clear();
+        self.damaged.clear();
+        for (suffix, kv) in list {
+            self.put(Entry::new(&self.resource, suffix, kv));
+        }
+        (self.start, self.version) = (revision, revision);
     }
 
     fn reset(&mut self, list: &BTreeMap<String, KeyValue>, revision: u64) {

@@ -16,7 +16,7 @@ use std::{
     sync::Arc,
     time::{Duration, Instant},
 };
-use tokio_util::sync::CancellationToken;
+use tokio_util::{sync::CancellationToken, task::AbortOnDropHandle};
 
 fn resource(plural: &str) -> Arc<Resource> {
     Catalog::builtin().preferred("", plural).unwrap().clone()
@@ -35,6 +35,13 @@ enum Step {
     Resume,
     /// A client reads what there is, and all of it becomes old.
     Age,
+    /// The server restarts, and the client comes back before the new cache has read the store.
+    Start,
+    /// The present state becomes the one that `Restore` goes back to.
+    Backup,
+    Restore,
+    /// The cache catches up with the store.
+    CatchUp,
 }
 
 fn steps() -> impl Strategy<Value = Vec<Step>> {
@@ -46,6 +53,10 @@ fn steps() -> impl Strategy<Value = Vec<Step>> {
         3 => Just(Step::Read),
         2 => Just(Step::Resume),
         1 => Just(Step::Age),
+        1 => Just(Step::Start),
+        1 => Just(Step::Backup),
+        1 => Just(Step::Restore),
+        4 => Just(Step::CatchUp),
     ];
     proptest::collection::vec(step, 1..40)
 }
@@ -65,8 +76,23 @@ impl Client {
         Client { state, revision, cursor }
     }
 
-    fn read(&mut self) {
-        for event in self.cursor.read(1000).expect("the window is larger than the test") {
+    /// Watches from the last revision, or lists if that is refused.
+    fn resume(&mut self, cache: &WatchCache, r: &Resource) {
+        match cache.shard(r).unwrap().since(self.revision) {
+            Ok(cursor) => self.cursor = cursor,
+            Err(super::TooOld(start)) => {
+                assert!(start > self.revision);
+                *self = Client::list(cache, r);
+            }
+        }
+    }
+
+    fn read(&mut self, cache: &WatchCache, r: &Resource) {
+        let events = self.cursor.read(1000).unwrap_or_else(|_| {
+            self.resume(cache, r);
+            self.cursor.read(1000).expect("the window is larger than the test")
+        });
+        for event in events {
             assert!(event.revision >= self.revision, "changes go back");
             self.revision = event.revision;
             let kind = match (&event.old, &event.new) {
@@ -94,15 +120,20 @@ fn key(key: u8) -> String {
     format!("/registry/configmaps/a/{key}")
 }
 
+/// A cache that reads the store when the test next waits.
+fn start(kv: &Arc<Memory>) -> (Arc<WatchCache>, AbortOnDropHandle<()>) {
+    let cache = WatchCache::new(kv.clone(), "/registry", &Catalog::builtin());
+    (cache.clone(), AbortOnDropHandle::new(tokio::spawn(cache.feed(CancellationToken::new()))))
+}
+
 async fn play(steps: Vec<Step>) {
     let kv = Arc::new(Memory::new());
-    let cache = WatchCache::new(kv.clone(), "/registry", &Catalog::builtin());
-    let stop = CancellationToken::new();
-    let feed = tokio::spawn(cache.clone().feed(stop.clone()));
+    let (mut cache, mut feed) = start(&kv);
     cache.fresh().await.unwrap();
     let r = resource("configmaps");
     let mut client = Client::list(&cache, &r);
     let mut model = BTreeMap::new();
+    let mut backup = None;
     for step in steps {
         match step {
             Step::Put(k, value) => {
@@ -119,19 +150,28 @@ async fn play(steps: Vec<Step>) {
                 model.remove(&format!("a/{k}"));
             }
             Step::Break => kv.break_watches(),
-            Step::Compact => kv.compact(kv.revision()).await.unwrap(),
-            Step::Read => client.read(),
+            Step::Compact => {
+                backup = None;
+                kv.compact(kv.revision()).await.unwrap();
+            }
+            Step::Read => client.read(&cache, &r),
             Step::Age => {
-                client.read();
+                client.read(&cache, &r);
                 cache.sweep(Instant::now() + OLDEST, 0);
             }
-            Step::Resume => match cache.shard(&r).unwrap().since(client.revision) {
-                Ok(cursor) => client.cursor = cursor,
-                Err(super::TooOld(start)) => {
-                    assert!(start > client.revision);
-                    client = Client::list(&cache, &r);
+            Step::Resume => client.resume(&cache, &r),
+            Step::Start => {
+                (cache, feed) = start(&kv);
+                client.resume(&cache, &r);
+            }
+            Step::Backup => backup = Some((kv.revision(), model.clone())),
+            Step::Restore => {
+                if let Some((revision, saved)) = backup.clone() {
+                    kv.restore(revision);
+                    model = saved;
                 }
-            },
+            }
+            Step::CatchUp => assert_eq!(cache.fresh().await.unwrap(), kv.revision()),
         }
     }
     let revision = cache.fresh().await.unwrap();
@@ -139,17 +179,16 @@ async fn play(steps: Vec<Step>) {
     let listed: BTreeMap<String, u64> =
         cache.list(&r, "").0.iter().map(|e| (e.key.to_string(), e.revision)).collect();
     assert_eq!(listed, model, "a fresh list is the store's state");
-    client.read();
+    client.read(&cache, &r);
     assert_eq!(client.state, model, "a watcher ends with the store's state");
-    stop.cancel();
-    feed.await.unwrap();
+    drop(feed);
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { cases: 64, ..ProptestConfig::default() })]
+    #![proptest_config(ProptestConfig { cases: 256, ..ProptestConfig::default() })]
     #[test]
     fn every_client_ends_with_the_stores_state(steps in steps()) {
-        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().start_paused(true).build().unwrap();
         runtime.block_on(play(steps));
     }
 }

@@ -19,5 +19,6 @@ mod policies;
 mod refusals;
 mod resource_metrics;
 mod security;
+mod start;
 mod tunnel;
 mod webhooks;

@@ -14,7 +14,7 @@ fn parse(text: &str) -> Value {
 }
 
 /// `things.GROUP`, with one version whose spec has these properties.
-fn definition(group: &str, properties: Value) -> Value {
+pub fn definition(group: &str, properties: Value) -> Value {
     let status = json!({"type": "object", "x-kubernetes-preserve-unknown-fields": true});
     let schema = json!({"type": "object", "properties": {
         "spec": {"type": "object", "properties": properties}, "status": status}});

@@ -19,6 +19,7 @@ pub mod pods;
 #[path = "../../../../../chaos/members/port.rs"]
 pub(crate) mod port;
 pub mod reads;
+pub mod slow;
 pub mod wait;
 
 use apiserver::{Flags, run_on, store::Kv};
@@ -69,7 +70,8 @@ impl Api {
         text
     }
 
-    fn spawn(kv: Arc<dyn Kv>, extra: &[&str]) -> Api {
+    /// Starts a server without waiting for it.
+    pub fn spawn(kv: Arc<dyn Kv>, extra: &[&str]) -> Api {
         let _ = rustls::crypto::aws_lc_rs::default_provider().install_default();
         let folder = tempfile::tempdir().unwrap();
         certificates(folder.path());
@@ -130,7 +132,8 @@ impl Api {
         self.task.await.unwrap().unwrap();
     }
 
-    async fn ready(&self) {
+    /// Waits until `/readyz` succeeds.
+    pub async fn ready(&self) {
         let begun = std::time::Instant::now();
         loop {
             if self.task.is_finished() {

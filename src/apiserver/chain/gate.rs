@@ -1,0 +1,53 @@
+//! Holds requests back while the server does not know the cluster's state.
+//!
+//! Authentication, authorization, admission, discovery and the verbs read the watch cache and the catalog without
+//! waiting. An empty cache looks like an empty cluster to all of them, so the wait is here, in front of them.
+
+use crate::{request::RequestInfo, server::Server};
+use api::status::Status;
+use std::time::Duration;
+use tokio::time::timeout;
+
+/// How long a request waits before its client is told to retry.
+const WAIT: Duration = Duration::from_secs(2);
+/// How long discovery waits for the latest definitions. It must also work while the store is unavailable.
+const DISCOVERY_WAIT: Duration = Duration::from_secs(1);
+
+/// 429 with `Retry-After`, as upstream's watch cache answers while it initializes.
+pub(super) fn not_filled() -> Status {
+    Status::too_many_requests("storage is (re)initializing: the API server has not read the store yet", 1)
+}
+
+/// Whether a request is about this process rather than the cluster. Load balancers and probes need an answer at once.
+pub(super) fn is_probe(info: &RequestInfo) -> bool {
+    let first = info.path.trim_start_matches('/').split('/').next();
+    matches!(first, Some("healthz" | "livez" | "readyz" | "metrics" | "version"))
+}
+
+/// Waits until the server has read the store.
+pub(super) async fn filled(server: &Server) -> api::Result<()> {
+    timeout(WAIT, server.filled()).await.map_err(|_| not_filled())
+}
+
+/// Waits until the server serves every CustomResourceDefinition and APIService that was written before the call. An
+/// unknown kind may be answered with 404 only after this.
+pub(super) async fn kinds(server: &Server) -> api::Result<()> {
+    catch_up(server, WAIT).await
+}
+
+/// As [`kinds`], for documents that list kinds.
+pub(super) async fn discovery(server: &Server) -> api::Result<()> {
+    catch_up(server, DISCOVERY_WAIT).await
+}
+
+async fn catch_up(server: &Server, limit: Duration) -> api::Result<()> {
+    let definitions = server.resource("apiextensions.k8s.io", "customresourcedefinitions");
+    let caught_up = async {
+        server.cache().fresh().await.ok()?;
+        let version = server.cached_version(&definitions);
+        server.served().subscribe().wait_for(|served| *served >= version).await.ok().map(drop)
+    };
+    let behind =
+        || Status::too_many_requests("the API server has not read the latest resource definitions yet", 1);
+    timeout(limit, caught_up).await.ok().flatten().ok_or_else(behind)
+}

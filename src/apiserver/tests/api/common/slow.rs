@@ -1,0 +1,71 @@
+//! A store whose lists of everything and whose watch events can be held back. Single reads and writes go on.
+
+use apiserver::store::{Done, Kv, KvResult, Page, Range, Txn, WatchStream, memory::Memory};
+use futures::StreamExt;
+use std::sync::Arc;
+use tokio::sync::watch;
+
+pub struct Slow {
+    store: Arc<Memory>,
+    held: watch::Sender<bool>,
+}
+
+impl Slow {
+    pub fn new(store: Arc<Memory>) -> Arc<Self> {
+        Arc::new(Self { store, held: watch::Sender::new(false) })
+    }
+
+    pub fn hold(&self, held: bool) {
+        self.held.send_replace(held);
+    }
+}
+
+async fn released(mut held: watch::Receiver<bool>) {
+    let _ = held.wait_for(|held| !held).await;
+}
+
+#[async_trait::async_trait]
+impl Kv for Slow {
+    async fn range(&self, range: Range) -> KvResult<Page> {
+        if range.key == "/registry/" {
+            released(self.held.subscribe()).await;
+        }
+        self.store.range(range).await
+    }
+
+    async fn txn(&self, txn: Txn) -> KvResult<Done> {
+        self.store.txn(txn).await
+    }
+
+    async fn watch(&self, prefix: &str, from: u64) -> KvResult<WatchStream> {
+        let held = self.held.subscribe();
+        let delay = move |item| {
+            let held = held.clone();
+            async move {
+                released(held).await;
+                item
+            }
+        };
+        Ok(self.store.watch(prefix, from).await?.then(delay).boxed())
+    }
+
+    async fn request_progress(&self) {
+        self.store.request_progress().await;
+    }
+
+    async fn lease_grant(&self, ttl: i64) -> KvResult<i64> {
+        self.store.lease_grant(ttl).await
+    }
+
+    async fn lease_keep_alive(&self, id: i64) -> KvResult<i64> {
+        self.store.lease_keep_alive(id).await
+    }
+
+    async fn lease_revoke(&self, id: i64) -> KvResult<()> {
+        self.store.lease_revoke(id).await
+    }
+
+    async fn compact(&self, revision: u64) -> KvResult<()> {
+        self.store.compact(revision).await
+    }
+}

@@ -1,0 +1,141 @@
+//! An API server that has not read the store yet, or whose watch of the store is behind.
+
+use crate::common::{
+    Api, call,
+    custom::{DEFINITIONS, define, definition},
+    nobody, send,
+    slow::Slow,
+    wait::eventually,
+};
+use apiserver::store::memory::Memory;
+use futures::future::join_all;
+use kube::Client;
+use serde_json::{Value, json};
+use std::sync::Arc;
+
+const JSON: &str = "application/json";
+const MAPS: &str = "/api/v1/namespaces/default/configmaps";
+const SECRETS: &str = "/api/v1/namespaces/default/secrets";
+
+async fn create(api: &Api, path: &str, object: Value) -> Value {
+    let (code, text) = api.call("POST", path, JSON, &object.to_string()).await;
+    assert_eq!(code, 201, "{text}");
+    serde_json::from_str(&text).unwrap()
+}
+
+/// Status code and `Retry-After` of a request; a POST creates the object `new`.
+async fn refusal(client: &Client, method: &str, path: &str) -> (u16, bool) {
+    let body = if method == "POST" { br#"{"metadata": {"name": "new"}}"#.to_vec() } else { Vec::new() };
+    let request = http::Request::builder().method(method).uri(path).header("content-type", JSON);
+    let answer = send(client, request.body(body.into()).unwrap()).await;
+    (answer.status().as_u16(), answer.headers().contains_key("retry-after"))
+}
+
+/// Lets jane read ConfigMaps, and refuses new Secrets by a webhook whose Service does not exist.
+async fn add_rules(api: &Api) {
+    let rbac = "/apis/rbac.authorization.k8s.io/v1";
+    let rules = json!([{"apiGroups": [""], "resources": ["configmaps"], "verbs": ["list"]}]);
+    create(api, &format!("{rbac}/clusterroles"), json!({"metadata": {"name": "maps"}, "rules": rules})).await;
+    let binding = json!({"metadata": {"name": "maps"}, "subjects": [{"kind": "User", "name": "jane"}],
+        "roleRef": {"apiGroup": "rbac.authorization.k8s.io", "kind": "ClusterRole", "name": "maps"}});
+    create(api, &format!("{rbac}/clusterrolebindings"), binding).await;
+    let webhooks = json!({"metadata": {"name": "secrets"}, "webhooks": [{
+        "name": "secrets.example.com", "sideEffects": "None", "admissionReviewVersions": ["v1"],
+        "clientConfig": {"service": {"namespace": "default", "name": "missing"}},
+        "rules": [{"apiGroups": [""], "apiVersions": ["v1"], "resources": ["secrets"], "operations": ["CREATE"]}]}]});
+    create(api, "/apis/admissionregistration.k8s.io/v1/validatingwebhookconfigurations", webhooks).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn nothing_is_answered_before_the_store_is_read() {
+    let store = Arc::new(Memory::new());
+    let first = Api::start(store.clone(), &[]).await;
+    let things = define(&first, &definition("example.com", json!({}))).await;
+    add_rules(&first).await;
+    create(&first, MAPS, json!({"metadata": {"name": "kept"}})).await;
+    let gone = create(&first, MAPS, json!({"metadata": {"name": "gone"}})).await;
+    assert_eq!(first.call("DELETE", &format!("{MAPS}/gone"), JSON, "").await.0, 200);
+    let since = gone["metadata"]["resourceVersion"].as_str().unwrap();
+
+    let slow = Slow::new(store);
+    slow.hold(true);
+    let api = Api::spawn(slow.clone(), &[]);
+    eventually(async || {
+        Some(api.call("GET", "/livez", "", "").await).filter(|a| a.0 == 200).ok_or("not live".into())
+    })
+    .await;
+    assert_eq!(api.call("GET", "/readyz", "", "").await.0, 500);
+    let (admin, jane, anonymous) = (&api.admin, &api.client("jane"), &nobody(&api));
+    // Each request with what it gets once the store is read.
+    let requests = [
+        (admin, "GET", format!("{MAPS}?resourceVersion=0"), 200, "kept"),
+        (admin, "GET", format!("{MAPS}/kept?resourceVersion=0"), 200, "kept"),
+        (admin, "GET", format!("{MAPS}?watch=1&timeoutSeconds=1&resourceVersion={since}"), 200, "Expired"),
+        (admin, "GET", format!("{MAPS}?watch=1&timeoutSeconds=1&resourceVersion=0"), 200, "kept"),
+        (admin, "GET", things, 200, "ThingList"),
+        (admin, "GET", "/apis".into(), 200, "example.com/v1"),
+        (admin, "GET", "/openapi/v3/apis/example.com/v1".into(), 200, "Thing"),
+        (admin, "POST", SECRETS.into(), 500, "secrets.example.com"),
+        (jane, "GET", MAPS.into(), 200, "kept"),
+        (anonymous, "GET", "/livez".into(), 200, "ok"),
+    ];
+    let early =
+        join_all(requests.iter().map(|(client, method, path, ..)| refusal(client, method, path))).await;
+    assert_eq!(early, vec![(429, true); requests.len()]);
+
+    slow.hold(false);
+    api.ready().await;
+    for (client, method, path, code, part) in &requests {
+        let body = if *method == "POST" { r#"{"metadata": {"name": "new"}}"# } else { "" };
+        let answer = call(client, method, path, &[("content-type", JSON)], body).await;
+        assert!(answer.0 == *code && answer.1.contains(part), "{path}: {answer:?}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_server_that_is_behind_denies_no_kind() {
+    let store = Arc::new(Memory::new());
+    let slow = Slow::new(store.clone());
+    let (first, api) = tokio::join!(Api::start(store, &[]), Api::start(slow.clone(), &[]));
+    slow.hold(true);
+    create(&first, DEFINITIONS, definition("example.com", json!({}))).await;
+    let things = "/apis/example.com/v1/namespaces/default/things";
+    crate::common::custom::until(&first, things, |code, _| code == 200).await;
+    let streamed =
+        format!("{MAPS}?watch=1&timeoutSeconds=1&sendInitialEvents=true&resourceVersionMatch=NotOlderThan");
+    let paths =
+        [things, "/apis/example.com/v1", "/apis/example.com", "/openapi/v3/apis/example.com/v1", &streamed];
+    let early = join_all(paths.map(|path| refusal(&api.admin, "GET", path))).await;
+    assert_eq!(early, [(429, true); 5]);
+    assert_eq!(api.call("GET", "/apis/apps/v1", "", "").await.0, 200);
+
+    slow.hold(false);
+    assert_eq!(api.call("GET", things, "", "").await.0, 200);
+    assert_eq!(api.call("GET", "/apis/example.com/v1/others", "", "").await.0, 404);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_new_api_service_is_in_discovery_at_once() {
+    let api = Api::start(Arc::new(Memory::new()), &[]).await;
+    let service = json!({"metadata": {"name": "v1.tea.example.com"}, "spec": {"group": "tea.example.com",
+        "version": "v1", "groupPriorityMinimum": 100, "versionPriority": 100, "insecureSkipTLSVerify": true,
+        "service": {"namespace": "default", "name": "missing"}}});
+    create(&api, "/apis/apiregistration.k8s.io/v1/apiservices", service).await;
+    let accept = [("accept", "application/json;g=apidiscovery.k8s.io;v=v2;as=APIGroupDiscoveryList")];
+    let groups: Value = serde_json::from_str(&call(&api.admin, "GET", "/apis", &accept, "").await.1).unwrap();
+    let tea = groups["items"]
+        .as_array()
+        .unwrap()
+        .iter()
+        .find(|group| group["metadata"]["name"] == "tea.example.com");
+    assert_eq!(tea.unwrap()["versions"][0]["freshness"], "Stale");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_watch_from_another_history_is_expired() {
+    let api = Api::start(Arc::new(Memory::new()), &[]).await;
+    let (_, text) =
+        api.call("GET", &format!("{MAPS}?watch=1&timeoutSeconds=1&resourceVersion=900000"), "", "").await;
+    let event: Value = serde_json::from_str(&text).unwrap();
+    assert_eq!((&event["type"], &event["object"]["code"]), (&json!("ERROR"), &json!(410)));
+}
