@@ -25,6 +25,7 @@ mod runtime_class;
 mod service_account;
 mod storage_object_in_use_protection;
 mod taint_nodes_by_condition;
+mod unreadable;
 mod webhook;
 
 use api::Object;
@@ -212,6 +213,7 @@ fn enabled<'a>(scope: &Scope<'a>) -> impl Iterator<Item = &'static dyn DynPlugin
 
 /// The mutating half, before validation.
 pub(crate) async fn admit(review: &mut Review<'_>) -> api::Result<()> {
+    unreadable::check(review)?;
     run(review).await?;
     let policies = policy::Round::first(review).await?;
     let webhooks = webhook::Round::first(review).await?;

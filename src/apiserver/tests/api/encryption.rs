@@ -1,7 +1,7 @@
 //! Encryption at rest, as an operator sets it up, rotates its keys and loses one.
 
 use crate::common::{Api, call};
-use apiserver::store::{Kv, get, memory::Memory};
+use apiserver::store::{Kv, Op, Txn, get, memory::Memory};
 use base64::{Engine, prelude::BASE64_STANDARD};
 use http_body_util::{BodyExt, StreamBody};
 use serde_json::{Value, json};
@@ -139,6 +139,23 @@ async fn a_lost_key_spoils_nothing_else() {
     let (code, text) = api.call("GET", &format!("{SECRETS}?watch=true&timeoutSeconds=1"), "", "").await;
     assert!(code == 200 && text.contains("\"name\":\"t\"") && text.lines().count() == 1, "{text}");
     api.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_unreadable_quota_is_not_skipped() {
+    let folder = tempfile::tempdir().unwrap();
+    let kv = Arc::new(Memory::new());
+    let api = Api::start(kv.clone(), &[&configure(folder.path(), &[&provider("aesgcm", "one", 1)])]).await;
+    let put = Op::Put {
+        key: "/registry/resourcequotas/default/q".into(),
+        value: "k8s:enc:kms:v2:x:".into(),
+        lease: 0,
+    };
+    kv.txn(Txn { then: vec![put], ..Txn::default() }).await.unwrap();
+    api.cached().await;
+    let (code, text) = api.call("POST", SECRETS, JSON, &secret("s").to_string()).await;
+    assert!(code == 500 && text.contains("/registry/resourcequotas/default/q"), "{text}");
+    post(&api, "/api/v1/namespaces/kube-system/secrets", secret("s")).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
