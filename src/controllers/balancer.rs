@@ -325,6 +325,8 @@ mod tests {
         check(service("web", json!({"spec": {"type": "NodePort"}})), None, None);
         let label = json!({"metadata": {"labels": {EXCLUDED: ""}}});
         check(plain(), Some(node("b", "10.0.0.2", label)), Some(&["10.0.0.1"]));
+        let master = json!({"metadata": {"labels": {"node-role.kubernetes.io/control-plane": ""}}});
+        check(plain(), Some(node("b", "10.0.0.2", master)), both);
         let silent = json!({"status": {"conditions": [{"type": "Ready", "status": "Unknown"}]}});
         check(plain(), Some(node("b", "10.0.0.2", silent)), Some(&["10.0.0.1"]));
         let had = json!({"status": {"loadBalancer": {"ingress": [{"ip": "10.0.0.1", "ipMode": "VIP"}]}}});

@@ -1,8 +1,9 @@
 //! The node lifecycle controller: which nodes are alive, and what that means for scheduling and for their pods.
 //!
-//! Keeps true: a node is Unknown only if this process itself has seen no sign of life for the grace period (clocks
-//! of other machines decide nothing); when every node looks dead, the fault is more likely here, and nobody is
-//! evicted. Leaves to others: evicting (`eviction.rs`).
+//! Invariants: a node is Unknown only if this process itself has seen no heartbeat for the grace period; clocks of other
+//! machines decide nothing. `pace.rs` limits how fast nodes get the NoExecute taint, and `eviction.rs` deletes their pods.
+
+mod pace;
 
 use std::{
     collections::{HashMap, HashSet},
@@ -39,8 +40,6 @@ const CONDITION_TAINTS: &[(&str, &str, &str)] = &[
 const UNSCHEDULABLE: &str = "node.kubernetes.io/unschedulable";
 /// Where nodes renew theirs.
 const LEASES: &str = "kube-node-lease";
-const ZONE: &str = "topology.kubernetes.io/zone";
-const REGION: &str = "topology.kubernetes.io/region";
 
 /// When nodes are dead, and how fast they may be emptied.
 #[derive(Clone, Debug)]
@@ -76,6 +75,8 @@ struct State {
     health: HashMap<String, Health>,
     /// The uptime when a zone's last node was given up.
     evicted: HashMap<String, Duration>,
+    /// The uptime when a node became ready after none had been.
+    outage_ended: Option<Duration>,
 }
 
 /// The controller and what it has seen.
@@ -140,6 +141,9 @@ impl Controller for Lifecycle {
                 }
                 if d.differs(ready) {
                     health.recovered.clear();
+                    if d.old.is_some() && pace::is_only_ready(stores, node) {
+                        state.outage_ended = Some(uptime);
+                    }
                 }
             }
             Change::Pod(d) => {
@@ -274,51 +278,17 @@ impl Lifecycle {
         wanted.retain(|t| !is_ours(t));
         // A node that never reported is not tainted for eviction: nothing runs there.
         let Some(key) = key.filter(|_| condition(node, "Ready").is_some()) else { return };
-        let zone = zone(node);
-        let Some(rate) = self.zone_rate(context.stores, &zone) else { return };
+        if pace::is_outage(context.stores) {
+            return;
+        }
         if let Some(kept) = kept {
             return wanted.push(kept);
         }
-        if !had {
-            let pause = if rate > 0.0 { Duration::from_secs_f64(1.0 / rate) } else { Duration::MAX };
-            let since =
-                state.evicted.get(&zone).map_or(Duration::MAX, |at| context.uptime.saturating_sub(*at));
-            if since < pause || rate <= 0.0 {
-                return plan.requeue_in(pause.saturating_sub(since).min(Duration::from_secs(10)));
-            }
-            state.evicted.insert(zone, context.uptime);
+        if !had && let Err(wait) = state.take_turn(&self.timing, context, node) {
+            return plan.requeue_in(wait);
         }
         wanted.push(taint(key, NO_EXECUTE, Some(context.now)));
     }
-
-    /// Nodes per second of a zone that may be given up; `None` when every node of the cluster is down.
-    fn zone_rate(&self, stores: &Stores, wanted: &str) -> Option<f64> {
-        let (mut all, mut up, mut zone_all, mut zone_down) = (0_usize, 0_usize, 0_usize, 0_usize);
-        for node in stores.nodes.all() {
-            let is_up = ready(&node) == "True";
-            all += 1;
-            up += usize::from(is_up);
-            if zone(&node) == wanted {
-                zone_all += 1;
-                zone_down += usize::from(!is_up);
-            }
-        }
-        if up == 0 && all > 0 {
-            return None;
-        }
-        #[allow(clippy::cast_precision_loss)]
-        let partly = zone_down > 2 && zone_down as f64 / zone_all as f64 >= self.timing.unhealthy;
-        Some(match (partly && zone_down < zone_all, zone_all > self.timing.large) {
-            (false, _) => self.timing.rate,
-            (true, true) => self.timing.secondary_rate,
-            (true, false) => 0.0,
-        })
-    }
-}
-
-fn zone(node: &Node) -> String {
-    let label = |key| node.metadata.labels.as_ref().and_then(|l| l.get(key)).map_or("", String::as_str);
-    format!("{}:{}", label(REGION), label(ZONE))
 }
 
 fn taint(key: &str, effect: &str, added: Option<Timestamp>) -> Taint {

@@ -178,10 +178,12 @@ fn all_nodes_down_evicts_nobody() {
         world.renew(name);
     }
     world.pass(11);
+    world.renew("b");
     world.step("a");
     world.step("a");
     // a alone is down so far: it is given up.
     assert!(world.taints("a").contains(&"unreachable:NoExecute".to_owned()));
+    world.pass(11);
     world.step("b");
     world.step("a");
     world.step("b");
@@ -201,10 +203,102 @@ fn nodes_of_a_zone_are_given_up_one_by_one() {
     assert_eq!(world.taints("b"), ["not-ready:NoSchedule"]);
     assert!(plan.requeue.unwrap() <= Duration::from_secs(10));
     world.pass(10);
+    world.renew("c");
     world.step("b");
     // By now b itself is silent for ten seconds, too.
     world.step("b");
     assert!(world.taints("b").iter().any(|t| t.ends_with(NO_EXECUTE)));
+}
+
+/// Ready nodes with these names and labels, and the grace period of new clusters.
+fn cluster(names: &[&str], labels: &Value) -> World {
+    let controller = Lifecycle::new(Timing { grace: Duration::from_secs(25), ..timing() });
+    let world = World { controller, ..World::new() };
+    for name in names {
+        let mut value = node(name, "True");
+        value["metadata"]["labels"] = labels.clone();
+        world.put::<Node>(value);
+    }
+    world
+}
+
+impl World {
+    /// Lets time pass while the `alive` nodes renew their Leases every 10 s, 4 s apart. Returns the second at which each
+    /// node first had a NoExecute taint.
+    fn live(&mut self, seconds: u64, alive: &[&str]) -> Vec<(String, u64)> {
+        let mut tainted: Vec<(String, u64)> = Vec::new();
+        for second in 1..=seconds {
+            self.pass(1);
+            for (name, _) in alive.iter().zip(0..).filter(|(_, at)| second % 10 == (1 + 4 * at) % 10) {
+                self.renew(name);
+            }
+            for Key { name, .. } in self.stores.nodes.keys() {
+                self.step(&name);
+                self.step(&name);
+                let is_tainted = self.taints(&name).iter().any(|taint| taint.ends_with(NO_EXECUTE));
+                if is_tainted && tainted.iter().all(|(known, _)| *known != name) {
+                    tainted.push((name, second));
+                }
+            }
+        }
+        tainted
+    }
+}
+
+const MASTERS: [&str; 3] = ["m1", "m2", "m3"];
+
+/// Three masters, last heard 9, 5 and 1 s ago.
+fn masters() -> World {
+    let mut world = cluster(&MASTERS, &json!({"node-role.kubernetes.io/control-plane": ""}));
+    assert_eq!(world.live(30, &MASTERS), []);
+    world
+}
+
+#[test]
+fn dead_masters_are_emptied_one_by_one() {
+    assert_eq!(masters().live(60, &["m2", "m3"]), [("m1".into(), 16)]);
+    assert_eq!(masters().live(60, &["m3"]), [("m1".into(), 16), ("m2".into(), 26)]);
+}
+
+#[test]
+fn masters_that_fall_silent_together_are_never_tainted() {
+    let mut world = masters();
+    assert_eq!(world.live(60, &[]), []);
+    assert_eq!(MASTERS.map(|name| world.ready(name)), ["Unknown"; 3]);
+    world.put::<Node>(node("m3", "True"));
+    assert_eq!(world.live(60, &["m3"]), [("m1".into(), 25), ("m2".into(), 35)]);
+}
+
+#[test]
+fn a_new_leader_among_masters_starts_the_grace_period_again() {
+    let mut world = masters();
+    world.pass(100);
+    world.controller.begin(&world.stores, world.uptime);
+    assert_eq!(world.live(60, &["m2", "m3"]), [("m1".into(), 25)]);
+}
+
+#[test]
+fn a_zone_that_is_mostly_down_is_emptied_slowly_or_not_at_all() {
+    let check = |alive: &[&str], large: usize, expect: &[u64]| {
+        let mut world = cluster(&["a", "b", "c", "d", "e", "f", "g"], &json!({}));
+        world.controller.timing.large = large;
+        // All at once: the first ones to be Unknown are too few to make the zone unhealthy.
+        for Key { name, .. } in world.stores.nodes.keys().iter().filter(|key| !alive.contains(&&*key.name)) {
+            world.put::<Node>(node(name, "Unknown"));
+        }
+        let seconds: Vec<u64> = world.live(110, alive).into_iter().map(|(_, second)| second).collect();
+        assert_eq!(seconds, expect, "{alive:?} {large}");
+    };
+    check(&["a", "b", "c", "d"], 50, &[1, 11, 21]);
+    check(&["a", "b", "c"], 50, &[]);
+    check(&["a", "b", "c"], 6, &[1, 101]);
+}
+
+#[test]
+fn excluded_nodes_do_not_hide_an_outage() {
+    let mut world = cluster(&["m1"], &json!({"node.kubernetes.io/exclude-disruption": ""}));
+    world.put::<Node>(node("w1", "True"));
+    assert_eq!(world.live(60, &["m1"]), []);
 }
 
 #[test]

@@ -1,0 +1,96 @@
+//! The brakes against mass eviction: when a node that is not ready may get its NoExecute taint.
+//!
+//! When many nodes look dead at once, the fault is more likely in the network or the control plane, and their pods are
+//! still running. Zones and rates are upstream's.
+
+use std::{sync::Arc, time::Duration};
+
+use k8s_openapi::api::core::v1::Node;
+
+use super::{State, Timing};
+use crate::{controller::Context, node::ready, store::Stores};
+
+const ZONE: &str = "topology.kubernetes.io/zone";
+const REGION: &str = "topology.kubernetes.io/region";
+/// Label of nodes that do not count towards the health of their zone and of the cluster.
+const EXCLUDED: &str = "node.kubernetes.io/exclude-disruption";
+/// Longest time between two checks of a node that waits: the rate depends on the other nodes.
+const RECHECK: Duration = Duration::from_secs(10);
+/// Time between two checks for a heartbeat of another node.
+const SOON: Duration = Duration::from_secs(1);
+
+fn label<'a>(node: &'a Node, key: &str) -> Option<&'a str> {
+    node.metadata.labels.as_ref()?.get(key).map(String::as_str)
+}
+
+fn zone(node: &Node) -> String {
+    format!("{}:{}", label(node, REGION).unwrap_or_default(), label(node, ZONE).unwrap_or_default())
+}
+
+fn is_ready(node: &Node) -> bool {
+    ready(node) == "True"
+}
+
+fn counted(stores: &Stores) -> Vec<Arc<Node>> {
+    let mut nodes = stores.nodes.all();
+    nodes.retain(|node| label(node, EXCLUDED).is_none());
+    nodes
+}
+
+/// Whether no node is ready. No pod is evicted then.
+pub(super) fn is_outage(stores: &Stores) -> bool {
+    let nodes = counted(stores);
+    !nodes.is_empty() && !nodes.iter().any(|node| is_ready(node))
+}
+
+/// Whether this node is ready and no other is.
+pub(super) fn is_only_ready(stores: &Stores, node: &Node) -> bool {
+    let nodes = counted(stores);
+    let names = nodes.iter().filter(|node| is_ready(node)).map(|node| &node.metadata.name);
+    names.eq([&node.metadata.name])
+}
+
+/// Nodes per second that may be tainted in a zone.
+fn rate(timing: &Timing, nodes: &[Arc<Node>], wanted: &str) -> f64 {
+    let members = || nodes.iter().filter(|node| zone(node) == wanted);
+    let (all, down) = (members().count(), members().filter(|node| !is_ready(node)).count());
+    #[allow(clippy::cast_precision_loss)]
+    let is_partly_down = down > 2 && down < all && down as f64 / all as f64 >= timing.unhealthy;
+    match (is_partly_down, all > timing.large) {
+        (false, _) => timing.rate,
+        (true, true) => timing.secondary_rate,
+        (true, false) => 0.0,
+    }
+}
+
+impl State {
+    /// Lets a node be tainted now, or returns how long it has to wait.
+    pub(super) fn take_turn(
+        &mut self,
+        timing: &Timing,
+        context: &Context<'_>,
+        node: &Node,
+    ) -> Result<(), Duration> {
+        let (nodes, zone) = (counted(context.stores), zone(node));
+        let age = |at: Duration| context.uptime.saturating_sub(at);
+        // After an outage the nodes return one by one: each gets the whole grace period.
+        if let Some(since) = self.outage_ended.map(age).filter(|since| *since < timing.grace) {
+            return Err(timing.grace.saturating_sub(since));
+        }
+        // Nodes that fell silent together become Unknown up to a heartbeat interval apart. With short tolerations the
+        // first one's pods would be deleted before the outage is known, so another node must have been heard recently.
+        let is_alive = |node: &Arc<Node>| {
+            let health = node.metadata.name.as_ref().and_then(|name| self.health.get(name));
+            is_ready(node) && health.is_some_and(|health| age(health.seen) <= timing.grace / 2)
+        };
+        if !nodes.is_empty() && !nodes.iter().any(is_alive) {
+            return Err(SOON);
+        }
+        let pause = Duration::try_from_secs_f64(1.0 / rate(timing, &nodes, &zone)).map_err(|_| RECHECK)?;
+        if let Some(since) = self.evicted.get(&zone).copied().map(age).filter(|since| *since < pause) {
+            return Err(pause.saturating_sub(since).min(RECHECK));
+        }
+        self.evicted.insert(zone, context.uptime);
+        Ok(())
+    }
+}
