@@ -15,19 +15,18 @@ impl Api {
         self.send(Method::GET, path, JSON, JSON, None).await
     }
 
-    /// Every resource in its group's preferred version that can be listed and deleted; and the groups whose
-    /// resources could not be learned.
+    /// Every resource that can be listed and deleted, in the most preferred version of its group that has it; and the
+    /// versions whose resources could not be learned, as `GROUP/VERSION: why`.
     pub(crate) async fn discover(&self) -> Result<(Vec<Resource>, Vec<String>), Failure> {
         let groups = self.read("/apis").await?;
         let groups: APIGroupList = serde_json::from_value(groups).unwrap_or_default();
-        let preferred = groups.groups.into_iter().filter_map(|group| versions(group).next());
-        let asked =
-            stream::iter(std::iter::once("v1".to_owned()).chain(preferred)).map(|version| async move {
-                let answer = self.read(&root(&version)).await;
-                (version, answer)
-            });
-        let answers: Vec<_> = asked.buffer_unordered(QUESTIONS).collect().await;
-        let (mut found, mut failed) = (BTreeSet::new(), Vec::new());
+        let named = groups.groups.into_iter().flat_map(versions);
+        let asked = stream::iter(std::iter::once("v1".to_owned()).chain(named)).map(|version| async move {
+            let answer = self.read(&root(&version)).await;
+            (version, answer)
+        });
+        let answers: Vec<_> = asked.buffered(QUESTIONS).collect().await;
+        let (mut found, mut failed) = (Vec::new(), Vec::new());
         for (version, answer) in answers {
             match answer.map(serde_json::from_value::<APIResourceList>) {
                 Ok(Ok(list)) => found.extend(resources(&version, list, is_deletable)),
@@ -35,7 +34,10 @@ impl Api {
                 Err(failure) => failed.push(format!("{version}: {}", failure.message())),
             }
         }
-        Ok((found.into_iter().collect(), failed))
+        let mut seen = BTreeSet::new();
+        found.retain(|resource| seen.insert(resource.group_resource()));
+        found.sort();
+        Ok((found, failed))
     }
 
     /// The versions of a named group as `GROUP/VERSION`, the preferred one first.
@@ -119,6 +121,26 @@ mod tests {
         };
         check(is_deletable, &["/apis/apps/v1/namespaces/ns/deployments"]);
         check(|r| r.kind == "Review", &["/apis/apps/v1/namespaces/ns/reviews"]);
+    }
+
+    #[tokio::test]
+    async fn a_kind_need_not_be_in_the_preferred_version() {
+        let api = crate::testing::serving(|path| async move {
+            let version = |name: &str| json!({"groupVersion": format!("x/{name}"), "version": name});
+            let resource = |name: &str| json!({"name": name, "singularName": "", "namespaced": true, "kind": name, "verbs": ["list", "delete"]});
+            match path.as_str() {
+                "/apis" => {
+                    json!({"groups": [{"name": "x", "versions": [version("v1"), version("v1alpha1")]}]})
+                }
+                "/apis/x/v1" => json!({"resources": [resource("old")]}),
+                "/apis/x/v1alpha1" => json!({"resources": [resource("old"), resource("new")]}),
+                _ => json!({"resources": []}),
+            }
+        });
+        let (found, failed) = api.discover().await.unwrap();
+        let found: Vec<_> = found.iter().map(|resource| resource.collection("")).collect();
+        assert_eq!(found, ["/apis/x/v1/old", "/apis/x/v1alpha1/new"]);
+        assert!(failed.is_empty(), "{failed:?}");
     }
 
     #[test]

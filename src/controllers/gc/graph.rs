@@ -76,6 +76,12 @@ pub(crate) struct Graph {
     /// Namespace (empty: wherever) and uid.
     gone: HashSet<(String, String)>,
     kinds: HashMap<(String, String), Resource>,
+    /// Number of discoveries that have begun.
+    begun: u64,
+    /// The latest discovery all of whose resources are listed here.
+    listed: u64,
+    /// By uid of an owner that waits for its dependents: the first discovery that began after its deletion.
+    needed: HashMap<String, u64>,
 }
 
 impl Graph {
@@ -102,6 +108,7 @@ impl Graph {
     fn remove(&mut self, uid: &str) -> Vec<String> {
         let Some(node) = self.nodes.remove(uid) else { return Vec::new() };
         self.remember_gone("", uid);
+        self.needed.remove(uid);
         let mut wake: Vec<String> = self.dependents_of(uid);
         for owner in node.owners() {
             self.unlink(&owner.uid, uid);
@@ -115,6 +122,13 @@ impl Graph {
             Some((key, before)) => (key.clone(), Some(before.clone())),
             None => (Arc::from(uid.as_str()), None),
         };
+        // Only a restore of the store brings an object back, and its owners may be back too.
+        if before.is_none() && self.is_gone("", &uid) {
+            self.gone.clear();
+        }
+        if node.is_foreground() || node.is_orphaning() {
+            self.needed.entry(uid.clone()).or_insert(self.begun + 1);
+        }
         let was = |f: fn(&Node) -> bool| before.as_ref().is_some_and(f);
         let mut wake = Vec::new();
         let old_owners = before.as_ref().map(Node::owners).unwrap_or_default();
@@ -188,6 +202,27 @@ impl Graph {
     pub(crate) fn is_gone(&self, namespace: &str, uid: &str) -> bool {
         let is = |namespace: &str| self.gone.contains(&(namespace.to_owned(), uid.to_owned()));
         is("") || is(namespace)
+    }
+
+    /// Records that a discovery begins, and returns its number.
+    pub(crate) fn begin_discovery(&mut self) -> u64 {
+        self.begun += 1;
+        self.begun
+    }
+
+    /// Records that every resource of a discovery has been listed.
+    pub(crate) fn set_listed(&mut self, discovery: u64) {
+        self.listed = discovery;
+    }
+
+    /// Whether every kind that existed when this owner was deleted has been listed, so that its dependents are known.
+    pub(crate) fn knows_dependents(&self, owner: &str) -> bool {
+        self.listed >= self.needed.get(owner).copied().unwrap_or(1)
+    }
+
+    /// Whether an owner waits for another discovery.
+    pub(crate) fn needs_discovery(&self) -> bool {
+        self.needed.values().any(|needed| *needed > self.listed)
     }
 
     pub(crate) fn know(&mut self, resources: &[Resource]) {

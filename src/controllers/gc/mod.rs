@@ -10,7 +10,7 @@ mod tests;
 pub(crate) mod watch;
 
 use std::{
-    sync::{Mutex, MutexGuard, PoisonError, atomic::AtomicBool, atomic::Ordering},
+    sync::{Mutex, MutexGuard, PoisonError},
     time::Duration,
 };
 
@@ -19,7 +19,7 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, OwnerReference}
 use serde_json::json;
 
 use crate::{
-    controller::{Action, Answer, Context, Controller, Key, Plan, Propagation, Question, Resource, Target},
+    controller::{Action, Answer, Context, Controller, Key, Plan, Propagation, Question, Target},
     store::{Change, Stores},
 };
 
@@ -32,7 +32,6 @@ pub(crate) struct GarbageCollector {
     graph: Mutex<Graph>,
     /// What the last change woke; `wake` follows `observe` in the same thread.
     woken: Mutex<Vec<String>>,
-    complete: AtomicBool,
 }
 
 impl Controller for GarbageCollector {
@@ -53,7 +52,7 @@ impl Controller for GarbageCollector {
 
     fn reconcile(&self, context: &Context<'_>, key: &Key) -> Plan {
         let mut graph = self.graph();
-        decide(&mut graph, context, &key.name, self.complete.load(Ordering::Acquire))
+        decide(&mut graph, context, &key.name)
     }
 }
 
@@ -61,29 +60,14 @@ impl GarbageCollector {
     fn graph(&self) -> MutexGuard<'_, Graph> {
         self.graph.lock().unwrap_or_else(PoisonError::into_inner)
     }
-
-    /// Every watch has delivered its first list: from here, "has no dependents" can be believed.
-    pub(crate) fn set_complete(&self) {
-        self.complete.store(true, Ordering::Release);
-    }
-
-    /// Whether all watches have delivered.
-    pub(crate) fn is_complete(&self) -> bool {
-        self.complete.load(Ordering::Acquire)
-    }
-
-    /// The resources that owner references can mean.
-    pub(crate) fn know(&self, resources: &[Resource]) {
-        self.graph().know(resources);
-    }
 }
 
 /// Decides about one object.
-fn decide(graph: &mut Graph, context: &Context<'_>, uid: &str, complete: bool) -> Plan {
+fn decide(graph: &mut Graph, context: &Context<'_>, uid: &str) -> Plan {
     let Some(node) = graph.node(uid).cloned() else { return Plan::none() };
     if node.is_orphaning() || node.is_foreground() {
-        if !complete {
-            return later();
+        if !graph.knows_dependents(uid) {
+            return soon();
         }
         return if node.is_orphaning() {
             orphan(graph, context, uid, &node)
@@ -97,8 +81,14 @@ fn decide(graph: &mut Graph, context: &Context<'_>, uid: &str, complete: bool) -
     match sort_owners(graph, context, &node) {
         Err(plan) => plan,
         Ok(owners) if owners.dangling.is_empty() && owners.waiting.is_empty() => Plan::none(),
+        // Whether this object has dependents of its own decides how it is deleted.
+        Ok(owners) if !owners.waiting.iter().all(|owner| graph.knows_dependents(owner)) => soon(),
         Ok(owners) => act(graph, context, uid, &node, &owners),
     }
+}
+
+fn soon() -> Plan {
+    Plan { requeue: Some(watch::TICK), ..Plan::none() }
 }
 
 fn later() -> Plan {

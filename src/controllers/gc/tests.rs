@@ -10,6 +10,7 @@ use serde_json::Value;
 
 use super::*;
 use crate::{
+    controller::Resource,
     slim::Pod,
     store::Watched,
     testing::{NOON, at, context},
@@ -79,7 +80,9 @@ impl World {
         let mut answers = HashMap::new();
         loop {
             let context = context(&stores, &answers, at(NOON));
-            let plan = decide(&mut self.graph, &context, &format!("uid-{name}"), true);
+            let discovery = self.graph.begin_discovery();
+            self.graph.set_listed(discovery);
+            let plan = decide(&mut self.graph, &context, &format!("uid-{name}"));
             if plan.questions.is_empty() {
                 return plan;
             }
@@ -201,12 +204,31 @@ fn orphans_stay() {
 }
 
 #[test]
-fn before_all_watches_delivered_nothing_is_finalized() {
+fn an_owner_waits_for_the_kinds_that_existed_at_its_deletion() {
+    for finalizer in [FOREGROUND, ORPHAN] {
+        let (mut world, stores) = (World::new(), Stores::default());
+        let earlier = world.graph.begin_discovery();
+        world.add::<Deployment>(going(meta("d", &[]), finalizer));
+        world.graph.set_listed(earlier);
+        assert_eq!(decide(&mut world.graph, &context(&stores, &world.live, at(NOON)), "uid-d"), soon());
+        assert!(world.graph.needs_discovery());
+        assert_eq!(patched(&world.run("d")).unwrap()["finalizers"], serde_json::json!([]));
+        assert!(!world.graph.needs_discovery());
+    }
+}
+
+#[test]
+fn a_restored_dependent_is_kept_before_its_owner_is_listed() {
     let mut world = World::new();
-    world.add::<Deployment>(going(meta("d", &[]), FOREGROUND));
-    let stores = Stores::default();
-    let plan = decide(&mut world.graph, &context(&stores, &world.live, at(NOON)), "uid-d", false);
-    assert_eq!(plan, later());
+    let (owner, dependent) = (meta("d", &[]), meta("rs", &[("Deployment", "d")]));
+    world.add::<Deployment>(owner.clone());
+    world.add::<ReplicaSet>(dependent.clone());
+    let live = world.live.clone();
+    world.remove::<Deployment>(&owner);
+    world.remove::<ReplicaSet>(&dependent);
+    world.live = live;
+    world.add::<ReplicaSet>(dependent);
+    assert_eq!(world.run("rs"), Plan::none());
 }
 
 #[test]

@@ -5,10 +5,7 @@
 
 use std::{
     collections::{BTreeSet, HashMap},
-    sync::{
-        Arc,
-        atomic::{AtomicUsize, Ordering},
-    },
+    sync::Arc,
     time::Duration,
 };
 
@@ -22,7 +19,11 @@ use kube::{
         watcher::{Config, Event, watcher},
     },
 };
-use tokio::task::{AbortHandle, JoinSet};
+use tokio::{
+    sync::watch::{self, Receiver, Sender},
+    time::Instant,
+};
+use tokio_util::task::AbortOnDropHandle;
 
 use super::GarbageCollector;
 use crate::{
@@ -35,6 +36,24 @@ use crate::{
 const DISCOVER: Duration = Duration::from_secs(15);
 /// While something is missing.
 const SOON: Duration = Duration::from_secs(1);
+/// Time between two checks whether an owner waits for a discovery, or may go on after it.
+pub(super) const TICK: Duration = Duration::from_millis(250);
+/// How long groups and resources that cannot be read hold up foreground and orphan deletions. One broken conversion
+/// webhook or extension API server must not block them for ever.
+const PATIENCE: Duration = Duration::from_secs(10);
+
+/// The state of a watch's first list.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum FirstList {
+    Pending,
+    Failed,
+    Done,
+}
+
+struct Watch {
+    list: Receiver<FirstList>,
+    _task: AbortOnDropHandle<()>,
+}
 
 /// Follows all resources until dropped. `tell` hears of every change.
 pub(crate) async fn follow(
@@ -43,39 +62,80 @@ pub(crate) async fn follow(
     api: Api,
     tell: impl Fn(&Change) + Clone + Send + 'static,
 ) {
-    let mut watches: HashMap<Resource, AbortHandle> = HashMap::new();
-    let mut tasks = JoinSet::new();
-    let open = Arc::new(AtomicUsize::new(0));
+    let mut watches: HashMap<Resource, Watch> = HashMap::new();
+    let mut failing_since = None;
     loop {
-        let mut pause = SOON;
-        match api.discover().await {
-            Ok((found, failed)) => {
-                collector.know(&found);
-                let wanted: BTreeSet<Resource> = found.into_iter().filter(needs_watch).collect();
-                watches.retain(|resource, watch| {
-                    let keep = wanted.contains(resource) || !failed.is_empty();
-                    if !keep {
-                        watch.abort();
-                    }
-                    keep
-                });
-                for resource in wanted {
-                    watches.entry(resource).or_insert_with_key(|resource| {
-                        open.fetch_add(1, Ordering::AcqRel);
-                        tasks.spawn(watch(client.clone(), resource.clone(), open.clone(), tell.clone()))
-                    });
-                }
-                if open.load(Ordering::Acquire) == 0 && !watches.is_empty() {
-                    collector.set_complete();
-                }
-                if collector.is_complete() {
-                    pause = DISCOVER;
-                }
-            }
-            Err(error) => tracing::debug!(%error, "cannot discover what to collect"),
+        let discovery = collector.graph().begin_discovery();
+        let Ok((found, failed)) = api
+            .discover()
+            .await
+            .inspect_err(|error| tracing::debug!(%error, "cannot discover what to collect"))
+        else {
+            failing_since = None;
+            tokio::time::sleep(SOON).await;
+            continue;
+        };
+        collector.graph().know(&found);
+        let wanted: BTreeSet<Resource> = found.into_iter().filter(needs_watch).collect();
+        let is_unknown = |resource: &Resource| {
+            failed.iter().any(|f| f.starts_with(&format!("{}:", resource.api_version())))
+        };
+        watches.retain(|resource, _| wanted.contains(resource) || is_unknown(resource));
+        for resource in wanted {
+            watches.entry(resource).or_insert_with_key(|resource| {
+                let (sender, list) = watch::channel(FirstList::Pending);
+                let task = tokio::spawn(report(client.clone(), resource.clone(), sender, tell.clone()));
+                Watch { list, _task: AbortOnDropHandle::new(task) }
+            });
         }
-        tokio::time::sleep(pause).await;
-        while tasks.try_join_next().is_some() {}
+        let state = first_lists(&mut watches).await.min(if failed.is_empty() {
+            FirstList::Done
+        } else {
+            FirstList::Failed
+        });
+        let is_listed = is_listed(state, &mut failing_since, Instant::now());
+        if is_listed {
+            collector.graph().set_listed(discovery);
+        }
+        if state == FirstList::Failed && is_listed {
+            let unlisted = watches.iter().filter(|(_, watch)| *watch.list.borrow() == FirstList::Failed);
+            let resources: Vec<String> = unlisted.map(|(resource, _)| resource.group_resource()).collect();
+            tracing::warn!(?resources, groups = ?failed, "collecting garbage without resources that cannot be listed");
+        }
+        pause(&collector, if is_listed { DISCOVER } else { SOON }).await;
+    }
+}
+
+/// Waits a moment for new watches, and returns the least advanced state.
+async fn first_lists(watches: &mut HashMap<Resource, Watch>) -> FirstList {
+    let deadline = Instant::now() + SOON;
+    for watch in watches.values_mut() {
+        let answered = async { watch.list.wait_for(|state| *state != FirstList::Pending).await.is_ok() };
+        let _ = tokio::time::timeout_at(deadline, answered).await;
+    }
+    watches.values().map(|watch| *watch.list.borrow()).min().unwrap_or(FirstList::Done)
+}
+
+/// Whether the graph counts as complete. A slow list is waited for without limit, a failing one for [`PATIENCE`].
+fn is_listed(state: FirstList, failing_since: &mut Option<Instant>, now: Instant) -> bool {
+    match state {
+        FirstList::Pending => false,
+        FirstList::Failed => now.duration_since(*failing_since.get_or_insert(now)) >= PATIENCE,
+        FirstList::Done => {
+            *failing_since = None;
+            true
+        }
+    }
+}
+
+/// Waits until the next discovery is due, or an owner needs it.
+async fn pause(collector: &GarbageCollector, longest: Duration) {
+    let due = Instant::now() + longest;
+    loop {
+        tokio::time::sleep(TICK).await;
+        if Instant::now() >= due || collector.graph().needs_discovery() {
+            return;
+        }
     }
 }
 
@@ -87,7 +147,7 @@ fn needs_watch(resource: &Resource) -> bool {
 }
 
 /// One watch; reports every difference.
-async fn watch(client: kube::Client, resource: Resource, open: Arc<AtomicUsize>, tell: impl Fn(&Change)) {
+async fn report(client: kube::Client, resource: Resource, list: Sender<FirstList>, tell: impl Fn(&Change)) {
     let described = ApiResource {
         group: resource.group.to_string(),
         version: resource.version.to_string(),
@@ -99,15 +159,17 @@ async fn watch(client: kube::Client, resource: Resource, open: Arc<AtomicUsize>,
     let events = watcher(objects, Config::default()).backoff(client::WatchBackoff::default());
     tokio::pin!(events);
     let mut follower = Follower { resource: Arc::new(resource), known: HashMap::new(), listing: None };
-    let mut first = true;
     while let Some(event) = events.next().await {
-        let Ok(event) = event else { continue };
+        let Ok(event) = event else {
+            list.send_modify(|state| *state = FirstList::Failed.max(*state));
+            continue;
+        };
         let done = matches!(event, Event::InitDone);
         for delta in follower.handle(event) {
             tell(&Change::Meta(delta));
         }
-        if done && std::mem::take(&mut first) {
-            open.fetch_sub(1, Ordering::AcqRel);
+        if done {
+            list.send_replace(FirstList::Done);
         }
     }
 }
@@ -189,6 +251,20 @@ mod tests {
             types: None,
             _phantom: std::marker::PhantomData,
         })
+    }
+
+    #[test]
+    fn only_failing_lists_are_given_up() {
+        let (start, mut since) = (Instant::now(), None);
+        let mut check = |state, after: u32, expect: bool| {
+            assert_eq!(is_listed(state, &mut since, start + PATIENCE * after), expect, "{state:?} {after}");
+        };
+        check(FirstList::Pending, 0, false);
+        check(FirstList::Pending, 5, false);
+        check(FirstList::Failed, 6, false);
+        check(FirstList::Failed, 7, true);
+        check(FirstList::Done, 8, true);
+        check(FirstList::Failed, 9, false);
     }
 
     #[test]

@@ -166,7 +166,8 @@ fn count(context: &Context<'_>, quota: &Object, version: u64) -> Result<Amounts,
             Ok(Some(resource)) => resource,
             // No such resource is defined.
             Ok(None) => continue,
-            Err(Unknown) => {
+            Err(Unknown::Failed) => return Err(Plan { requeue: Some(SOON * 10), ..Plan::none() }),
+            Err(Unknown::NotAsked) => {
                 questions.push(Question::Discover);
                 continue;
             }
@@ -214,11 +215,21 @@ fn find(context: &Context<'_>, name: &str) -> Result<Option<Resource>, Unknown> 
         return Ok(Some(found));
     }
     match context.answers.get(&Question::Discover) {
-        Some(Answer::Resources(found, _)) => Ok(named(found)),
-        Some(_) => Ok(None),
-        None => Err(Unknown),
+        Some(Answer::Resources(found, failed)) => {
+            let group = name.split_once('.').map_or("v1:".to_owned(), |(_, group)| format!("{group}/"));
+            match named(found) {
+                None if failed.iter().any(|version| version.starts_with(&group)) => Err(Unknown::Failed),
+                found => Ok(found),
+            }
+        }
+        Some(_) => Err(Unknown::Failed),
+        None => Err(Unknown::NotAsked),
     }
 }
 
-/// Discovery has not been read yet.
-struct Unknown;
+/// Why discovery does not say whether a resource exists.
+enum Unknown {
+    NotAsked,
+    /// Its objects may exist: their usage must not be set to zero.
+    Failed,
+}

@@ -84,6 +84,19 @@ fn what_is_used_is_counted() {
 }
 
 #[test]
+fn failed_discovery_frees_no_quota() {
+    let (stores, hard) = (Stores::default(), json!({"count/widgets.example.com": "4"}));
+    let key = quota(&stores, hard.clone(), json!({"hard": hard, "used": hard}));
+    for answer in
+        [Answer::Failed("429".into()), Answer::Resources(Vec::new(), vec!["example.com/v1: 429".into()])]
+    {
+        let answers = HashMap::from([(Question::Discover, answer)]);
+        let plan = ResourceQuotas::new(PAUSE).reconcile(&context(&stores, &answers, at(NOON)), &key);
+        assert_eq!(plan, Plan { requeue: Some(SOON * 10), ..Plan::none() });
+    }
+}
+
+#[test]
 fn what_is_right_is_left_alone() {
     let (stores, controller) = (Stores::default(), ResourceQuotas::new(Duration::from_secs(300)));
     let hard = json!({"secrets": "5"});
