@@ -138,6 +138,12 @@ pub struct Flags {
     /// How far back the archive must reach; what is needed only for before that is removed. 0: nothing is.
     #[arg(long, value_parser = duration, default_value = "0")]
     pub archive_retention: Duration,
+    /// Size of this member's archive above which its oldest part is removed, even within the retention. 0: no limit.
+    #[arg(long, default_value_t = 0)]
+    pub archive_max_bytes: u64,
+    /// Free space on the archive's file system below which archiving pauses.
+    #[arg(long, default_value_t = 0)]
+    pub archive_min_free_bytes: u64,
     /// The highest cluster level that this member speaks. That of the former release keeps the way back to it open.
     #[arg(long, default_value_t = level::NEWEST)]
     pub max_cluster_level: u32,

@@ -49,9 +49,14 @@ pub(crate) fn segment_name(first: u64, last: Option<u64>) -> String {
 impl Listing {
     /// What is in a folder.
     pub(crate) fn read(folder: &Path) -> io::Result<Self> {
+        let paths = fs::read_dir(folder)?.map(|entry| Ok(entry?.path()));
+        Ok(Self::of(paths.collect::<io::Result<Vec<_>>>()?))
+    }
+
+    /// The bases and segments among the files of one folder.
+    pub(crate) fn of(paths: impl IntoIterator<Item = PathBuf>) -> Self {
         let mut listing = Self::default();
-        for entry in fs::read_dir(folder)? {
-            let path = entry?.path();
+        for path in paths {
             let name = path.file_name().unwrap_or_default().to_string_lossy().into_owned();
             if let Some(at) = parse_base(&name) {
                 listing.bases.push(Base { at, path });
@@ -62,7 +67,13 @@ impl Listing {
         listing.bases.sort_by_key(|base| base.at.index);
         // A segment that was not ended comes after one that was and begins with the same entry.
         listing.segments.sort_by_key(|segment| (segment.first, segment.last.is_none()));
-        Ok(listing)
+        listing
+    }
+
+    /// The paths of all bases and segments.
+    pub(crate) fn paths(&self) -> impl Iterator<Item = &Path> {
+        let bases = self.bases.iter().map(|base| base.path.as_path());
+        bases.chain(self.segments.iter().map(|segment| segment.path.as_path()))
     }
 
     /// The segments with everything after an entry, as far as there is no hole, and the last entry that their names
@@ -105,6 +116,15 @@ impl Listing {
         let old = |segment: &&Segment| segment.last.is_some_and(|last| last <= keep.at.index);
         let segments = self.segments.iter().filter(old).map(|segment| &segment.path);
         bases.chain(segments).map(PathBuf::as_path).collect()
+    }
+
+    /// The time of the oldest base from which on the files take at most `bytes`; failing that, of the newest base.
+    pub(crate) fn fits_from(&self, bytes: u64, size: impl Fn(&Path) -> u64) -> Option<i64> {
+        let total: u64 = self.paths().map(&size).sum();
+        let fits = |base: &&Base| {
+            total.saturating_sub(self.outdated(base.at.time).into_iter().map(&size).sum()) <= bytes
+        };
+        self.bases.iter().find(fits).or(self.bases.last()).map(|base| base.at.time)
     }
 }
 
@@ -174,5 +194,8 @@ mod tests {
         check(250, 2);
         check(300, 5);
         check(900, 5);
+        for (files, from) in [(7, 100), (6, 200), (5, 200), (4, 300), (1, 300)] {
+            assert_eq!(listing.fits_from(files, |_| 1), Some(from), "space for {files} files");
+        }
     }
 }

@@ -15,6 +15,7 @@ use crate::{
     work,
 };
 use bytes::Bytes;
+use nix::sys::statvfs::statvfs;
 use openraft::entry::RaftEntry;
 use std::{
     fs::{self, DirBuilder, File, OpenOptions, TryLockError},
@@ -29,9 +30,17 @@ use tokio::sync::mpsc;
 const SEGMENT: u64 = 16 << 20;
 const BASE_PART: &str = "base.part";
 
+/// Limits of an archive's disk usage, in bytes. 0 is no limit.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Limits {
+    pub(crate) max_size: u64,
+    pub(crate) min_free: u64,
+}
+
 /// A folder that is open for writing.
 pub(crate) struct Keeper {
     folder: PathBuf,
+    limits: Limits,
     head: Head,
     segment: Option<(u64, Writer)>,
     /// The last entry that is in; none as long as there is no base.
@@ -42,7 +51,7 @@ pub(crate) struct Keeper {
 
 impl Keeper {
     /// Opens or makes a folder, and puts right what a crash left.
-    pub(crate) fn open(folder: &Path, head: Head) -> io::Result<Self> {
+    pub(crate) fn open(folder: &Path, head: Head, limits: Limits) -> io::Result<Self> {
         DirBuilder::new().recursive(true).mode(0o700).create(folder)?;
         let lock = OpenOptions::new().create(true).append(true).mode(0o600).open(folder.join("lock"))?;
         // The folder is one data directory's, which is locked itself: a disk without locks will do.
@@ -57,7 +66,7 @@ impl Keeper {
             mend(folder, &segment.path, segment.first)?;
         }
         let end = Listing::read(folder)?.end();
-        Ok(Self { folder: folder.into(), head, segment: None, end, _lock: lock })
+        Ok(Self { folder: folder.into(), limits, head, segment: None, end, _lock: lock })
     }
 
     /// The last entry that is in; none if a base must come first.
@@ -65,13 +74,28 @@ impl Keeper {
         self.end
     }
 
-    /// Whether there is a base that is younger than this, or of this last entry.
+    /// Fails if the file system has less free space than the archive must leave.
+    pub(crate) fn check_space(&self) -> io::Result<()> {
+        let (found, least) = (statvfs(&self.folder)?, self.limits.min_free);
+        if found.blocks_available().saturating_mul(found.fragment_size()) >= least {
+            return Ok(());
+        }
+        let why = format!("less than {least} bytes are free (--archive-min-free-bytes)");
+        Err(io::Error::new(io::ErrorKind::StorageFull, why))
+    }
+
+    /// Whether the newest base is of this last entry, or is younger than `age` and followed by a short log. Only a newer
+    /// base allows a log to be removed.
     pub(crate) fn has_base(&self, age: Duration, last: u64) -> io::Result<bool> {
         let listing = Listing::read(&self.folder)?;
         let Some(base) = listing.bases.last() else { return Ok(false) };
         let made = fs::metadata(&base.path)?.modified()?;
         // A clock that was put back makes it none the older.
-        Ok(base.at.index == last || made.elapsed().map_or(true, |elapsed| elapsed < age))
+        let is_young = made.elapsed().map_or(true, |elapsed| elapsed < age);
+        let log = listing.segments.iter().filter(|segment| segment.first > base.at.index);
+        let max = self.limits.max_size;
+        let is_short = max == 0 || log.map(|segment| size(&segment.path)).sum::<u64>() <= max / 4;
+        Ok(base.at.index == last || (is_young && is_short))
     }
 
     /// Adds entries, which follow what is there.
@@ -134,6 +158,7 @@ impl Keeper {
         let file = OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(&part)?;
         let (mut file, mut framing) = (BufWriter::new(file), Framing::default());
         while let Some(chunk) = chunks.blocking_recv() {
+            self.check_space()?;
             file.write_all(&framing.chunk(&chunk?)?)?;
         }
         file.write_all(&framing.end())?;
@@ -152,9 +177,12 @@ impl Keeper {
         Ok(at)
     }
 
-    /// Removes what is needed only for moments before a time.
-    pub(crate) fn retain(&self, from: i64) -> io::Result<()> {
-        for path in Listing::read(&self.folder)?.outdated(from) {
+    /// Removes the files that are needed only for moments before a time, and the oldest ones above the size limit.
+    pub(crate) fn retain(&self, from: Option<i64>) -> io::Result<()> {
+        let (listing, max) = (Listing::read(&self.folder)?, self.limits.max_size);
+        let fits = if max == 0 { None } else { listing.fits_from(max, size) };
+        let Some(from) = from.max(fits) else { return Ok(()) };
+        for path in listing.outdated(from) {
             tracing::info!(file = %path.display(), "removing a file of the archive that the retention does not need");
             fs::remove_file(path)?;
         }
@@ -190,6 +218,10 @@ fn rename(folder: &Path, first: u64, last: Option<u64>) -> io::Result<()> {
         None => fs::remove_file(part)?,
     }
     sync(folder)
+}
+
+fn size(path: &Path) -> u64 {
+    fs::metadata(path).map_or(0, |file| file.len())
 }
 
 fn sync(folder: &Path) -> io::Result<()> {

@@ -21,7 +21,7 @@ use crate::{
     },
     work,
 };
-use keeper::Keeper;
+use keeper::{Keeper, Limits};
 use openraft::entry::RaftEntry;
 use segment::Head;
 use std::{
@@ -118,8 +118,10 @@ impl Archiver {
     ) -> io::Result<T> {
         let (done, waiter) = oneshot::channel();
         let (folder, head) = (self.folder.clone(), self.head);
+        let flags = &self.config.flags;
+        let limits = Limits { max_size: flags.archive_max_bytes, min_free: flags.archive_min_free_bytes };
         let job: Job = Box::new(move |keeper| {
-            let result = match keeper.take().map_or_else(|| Keeper::open(&folder, head), Ok) {
+            let result = match keeper.take().map_or_else(|| Keeper::open(&folder, head, limits), Ok) {
                 Ok(mut open) => what(&mut open).inspect(|_| *keeper = Some(open)),
                 Err(error) => Err(error),
             };
@@ -139,9 +141,13 @@ impl Archiver {
         if at.index == 0 {
             return Ok(());
         }
+        // First, because it may free the space that the rest needs.
+        self.retain().await?;
         let age = self.config.flags.archive_base_interval;
-        let has_base =
-            move |keeper: &mut Keeper| Ok(keeper.end().is_some() && keeper.has_base(age, at.index)?);
+        let has_base = move |keeper: &mut Keeper| {
+            keeper.check_space()?;
+            Ok(keeper.end().is_some() && keeper.has_base(age, at.index)?)
+        };
         if !self.keep(has_base).await? {
             self.base().await?;
         }
@@ -155,7 +161,7 @@ impl Archiver {
             self.keep(move |keeper| keeper.mark(Position { time, ..at })).await?;
             self.metrics.archived(Position { time, ..at });
         }
-        self.retain().await
+        Ok(())
     }
 
     async fn position(&self) -> io::Result<Position> {
@@ -192,11 +198,11 @@ impl Archiver {
 
     async fn retain(&mut self) -> io::Result<()> {
         let retention = self.config.flags.archive_retention;
-        if retention.is_zero() || self.retained.is_some_and(|at| at.elapsed() < RETAIN) {
+        if self.retained.is_some_and(|at| at.elapsed() < RETAIN) {
             return Ok(());
         }
         self.retained = Some(tokio::time::Instant::now());
         let from = work::now().saturating_sub(i64::try_from(retention.as_millis()).unwrap_or(i64::MAX));
-        self.keep(move |keeper| keeper.retain(from)).await
+        self.keep(move |keeper| keeper.retain((!retention.is_zero()).then_some(from))).await
     }
 }

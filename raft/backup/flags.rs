@@ -110,6 +110,13 @@ pub struct NewMember {
 }
 
 impl NewMember {
+    /// A member with the default flags.
+    pub(crate) fn alone(data_dir: PathBuf) -> Self {
+        let command = Self::augment_args(clap::Command::new("restore"));
+        let member = Self::from_arg_matches(&command.get_matches_from(["restore", "--data-dir=-"]));
+        Self { data_dir, ..member.expect("every other flag has a default") }
+    }
+
     /// The configuration that the member will be started with, as far as it matters here.
     pub(crate) fn config(&self) -> Result<Config, FlagError> {
         if self.mark_compacted != (self.bump_revision > 0) {

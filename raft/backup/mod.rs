@@ -7,6 +7,7 @@
 pub(crate) mod error;
 pub(crate) mod file;
 mod flags;
+pub mod history;
 mod reach;
 mod replay;
 mod report;

@@ -132,12 +132,12 @@ fn held(folder: &Path, folders: &[(PathBuf, Listing)]) -> String {
     format!("{} (revision {} of {} and later)", folder.display(), last.revision, report::time(last.time))
 }
 
-fn read(path: &Path, source: io::Error) -> BackupError {
+pub(super) fn read(path: &Path, source: io::Error) -> BackupError {
     BackupError::Read { path: path.into(), source }
 }
 
 /// The folders so deep in a directory.
-fn folders(path: &Path, depth: usize) -> io::Result<Vec<PathBuf>> {
+pub(super) fn folders(path: &Path, depth: usize) -> io::Result<Vec<PathBuf>> {
     if depth == 0 {
         return Ok(vec![path.to_path_buf()]);
     }
@@ -152,7 +152,7 @@ fn folders(path: &Path, depth: usize) -> io::Result<Vec<PathBuf>> {
 }
 
 /// The way from the last base that is not after the moment.
-fn way(listing: &Listing, goal: Goal) -> Result<Option<Way>, BackupError> {
+pub(super) fn way(listing: &Listing, goal: Goal) -> Result<Option<Way>, BackupError> {
     let Some(base) = listing.bases.iter().rev().find(|base| goal.allows(base.at)) else { return Ok(None) };
     let (segments, _) = listing.chain(base.at.index);
     let segments: Vec<Segment> = segments.into_iter().cloned().collect();

@@ -50,5 +50,6 @@ mod warnings;
 mod watchcache;
 mod webhook;
 
+pub use encryption::decrypt;
 pub use flags::{Config, Flags};
 pub use run::{Error, run, run_on};

@@ -9,6 +9,7 @@ mod formats;
 #[path = "../cluster/harness.rs"]
 #[allow(dead_code, reason = "the rest is for the tests beside it")]
 mod harness;
+mod history;
 mod metrics;
 mod refusals;
 mod snapshot;

@@ -137,6 +137,22 @@ impl Encryption {
     }
 }
 
+/// Decrypts keys and values that were read from a copy of the store, with the providers of a configuration file. A value
+/// that no provider can decrypt is returned as it is.
+///
+/// # Errors
+/// When the file is not usable.
+pub async fn decrypt(file: PathBuf, stored: Vec<(String, Bytes)>) -> Result<Vec<(String, Bytes)>, String> {
+    let encryption = Encryption::new(&file, "/registry", Counts::default()).map_err(|why| why.to_string())?;
+    let mut plain = Vec::new();
+    for (key, value) in stored {
+        let mut kv = KeyValue { key, value, ..KeyValue::default() };
+        encryption.open(&mut kv).await;
+        plain.push((kv.key, kv.value));
+    }
+    Ok(plain)
+}
+
 #[async_trait::async_trait]
 impl Configured for Encryption {
     fn file(&self) -> Option<&Path> {

@@ -1,0 +1,179 @@
+//! An archive for other programs: which files hold a moment, and which keys the store had then.
+//!
+//! A cluster that was restored continues in new folders, so an archive may hold several histories, one after the other.
+
+use super::{
+    error::BackupError,
+    file::SnapshotFile,
+    flags::NewMember,
+    reach::{self, Goal},
+    replay::Replay,
+    report, restore,
+    target::Target,
+};
+use crate::{
+    archive::folder::{Listing, PART, Segment},
+    mvcc::{revision::KeyRange, state::Values},
+    storage::{engine::Engine, schema, values::Disk},
+};
+use bytes::Bytes;
+use jiff::Timestamp;
+use std::{
+    io,
+    path::{Path, PathBuf},
+};
+use tokio_util::sync::CancellationToken;
+
+/// The files of one member's folder, by their names only: they may be elsewhere.
+#[derive(Debug)]
+pub struct Files(Listing);
+
+impl Files {
+    /// Takes the bases and segments among these paths.
+    pub fn new(paths: impl IntoIterator<Item = PathBuf>) -> Self {
+        Self(Listing::of(paths))
+    }
+
+    /// Whether a file is still being appended to. All others never change.
+    pub fn is_growing(path: &Path) -> bool {
+        path.to_string_lossy().ends_with(PART)
+    }
+
+    /// All of them.
+    pub fn all(&self) -> impl Iterator<Item = &Path> {
+        self.0.paths()
+    }
+
+    /// The files that are needed only for moments before a time.
+    pub fn outdated(&self, time: Timestamp) -> Vec<&Path> {
+        self.0.outdated(time.as_millisecond())
+    }
+
+    /// The files that [`locate`] and a restore read for a moment; `None` is the newest one.
+    pub fn needed(&self, time: Option<Timestamp>) -> Vec<&Path> {
+        let bases = &self.0.bases;
+        let place = bases.iter().rposition(|base| goal(time).allows(base.at)).unwrap_or(0);
+        let Some(base) = bases.get(place) else { return Vec::new() };
+        // The mark that confirms a quiet time may be in the segment after the next base.
+        let end = bases.get(place + 1).map_or(u64::MAX, |next| next.at.index + 1);
+        let segments = self.0.chain(base.at.index).0.into_iter();
+        let segments = segments.take_while(|segment: &&Segment| segment.first <= end);
+        std::iter::once(base.path.as_path()).chain(segments.map(|segment| segment.path.as_path())).collect()
+    }
+}
+
+/// A moment, and the member's folder that holds it.
+#[derive(Clone, Debug, Eq, PartialEq)]
+pub struct Moment {
+    /// The folder.
+    pub folder: PathBuf,
+    /// The time.
+    pub time: Timestamp,
+}
+
+/// Finds a moment in directories of `--archive-dir`; `None` is the newest one.
+///
+/// # Errors
+/// [`BackupError::Unreachable`] names the nearest moment that the archives hold.
+pub fn locate(archives: &[&Path], time: Option<Timestamp>) -> Result<Moment, BackupError> {
+    let (mut ends, mut begins) = (Vec::new(), Vec::new());
+    for archive in archives.iter().filter(|archive| archive.exists()) {
+        for folder in reach::folders(archive, 2).map_err(|source| reach::read(archive, source))? {
+            let listing = Listing::read(&folder).map_err(|source| reach::read(&folder, source))?;
+            begins.extend(listing.bases.first().map(|base| base.at.time));
+            ends.extend(reach::way(&listing, goal(time))?.map(|way| (way.end.time, folder)));
+        }
+    }
+    let wanted = time.map(Timestamp::as_millisecond);
+    let why = match choose(&ends, wanted) {
+        Some((end, folder)) => {
+            let time = time.unwrap_or_else(|| Timestamp::from_millisecond(*end).unwrap_or_default());
+            return Ok(Moment { folder: folder.clone(), time });
+        }
+        None => match (choose(&ends, None), begins.iter().min()) {
+            (Some((end, _)), _) => format!("the last moment before it is {}", report::time(*end)),
+            (None, Some(begin)) => format!("it begins at {}", report::time(*begin)),
+            (None, None) => "it is empty".into(),
+        },
+    };
+    Err(BackupError::Unreachable { goal: goal(time).to_string(), why })
+}
+
+/// Chooses among folders that begin before a moment, by the times at which they end. A restored cluster's first base has
+/// the time of the state that was restored, so its history overlaps the one that was in effect then, which ends sooner.
+fn choose<T>(ends: &[(i64, T)], time: Option<i64>) -> Option<&(i64, T)> {
+    match time {
+        Some(time) => ends.iter().filter(|(end, _)| *end >= time).min_by_key(|(end, _)| *end),
+        None => ends.iter().max_by_key(|(end, _)| *end),
+    }
+}
+
+fn goal(time: Option<Timestamp>) -> Goal {
+    time.map_or(Goal::Latest, |time| Goal::Time(time.as_millisecond()))
+}
+
+impl Moment {
+    /// The `wanted` keys of that moment with their values. The state is built below the directory `scratch`, and removed.
+    ///
+    /// # Errors
+    /// When a file of the archive is damaged, or `scratch` cannot be written.
+    pub fn keys(
+        &self,
+        scratch: &Path,
+        wanted: impl Fn(&str) -> bool,
+    ) -> Result<Vec<(String, Bytes)>, BackupError> {
+        let (goal, never) = (goal(Some(self.time)), CancellationToken::new());
+        let way = reach::find(&self.folder, goal)?;
+        let file = SnapshotFile::open(&way.base.path, false)?;
+        let target = Target::begin(NewMember::alone(scratch.join("state")))?;
+        restore::fill(&target, &file, &never)?;
+        Replay::new(target.engine(), &way)?.run(goal, &way, &never)?;
+        values(target.engine(), wanted).map_err(|source| reach::read(scratch, source))
+    }
+}
+
+fn values(engine: &Engine, wanted: impl Fn(&str) -> bool) -> io::Result<Vec<(String, Bytes)>> {
+    let ((state, _), all) = (schema::load(engine)?, KeyRange::all());
+    let mut found = Vec::new();
+    for (key, live) in state.index.alive(&all) {
+        if let Some(key) = std::str::from_utf8(key).ok().filter(|key| wanted(key)) {
+            found.extend(Disk(engine).load(live.modified)?.map(|kv| (key.to_owned(), kv.value.clone())));
+        }
+    }
+    Ok(found)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{
+        archive::folder::{base_name, segment_name},
+        mvcc::revision::Position,
+    };
+
+    #[test]
+    fn a_moment_belongs_to_the_history_that_was_in_effect() {
+        let ends = [(900, "restored"), (500, "original")];
+        let chosen = |time| choose(&ends, time).map(|(_, name)| *name);
+        assert_eq!(chosen(Some(500)), Some("original"));
+        assert_eq!(chosen(Some(501)), Some("restored"));
+        assert_eq!(chosen(Some(901)), None);
+        assert_eq!(chosen(None), Some("restored"));
+    }
+
+    #[test]
+    fn a_moment_needs_one_base_and_the_log_up_to_the_next() {
+        let bases =
+            [(0, 100), (10, 200)].map(|(index, time)| base_name(Position { index, revision: 1, time }));
+        let log = [(1, Some(10)), (11, Some(20)), (21, None)].map(|(first, last)| segment_name(first, last));
+        let files = Files::new(bases.iter().chain(&log).map(PathBuf::from));
+        let check = |time: Option<i64>, expect: [&String; 3]| {
+            let time = time.map(|time| Timestamp::from_millisecond(time).unwrap());
+            assert_eq!(files.needed(time), expect.map(Path::new), "{time:?}");
+        };
+        check(Some(50), [&bases[0], &log[0], &log[1]]);
+        check(Some(199), [&bases[0], &log[0], &log[1]]);
+        check(Some(200), [&bases[1], &log[1], &log[2]]);
+        check(None, [&bases[1], &log[1], &log[2]]);
+    }
+}
