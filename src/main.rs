@@ -135,7 +135,9 @@ impl Component {
                 let command = Arguments::command().name("trireme");
                 clap_mangen::generate_to(command, folder)
             }),
-            Self::Host(command) => boxed(host::run(command, stop)),
+            Self::Host(command) => {
+                boxed(host::run(command, |file, stored| Box::pin(apiserver::decrypt(file, stored)), stop))
+            }
         }
     }
 

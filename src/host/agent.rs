@@ -1,6 +1,6 @@
 //! `trireme agent`: the upkeep of a running host. It follows the cluster's masters and settings, keeps the firewall open
 //! for pods, and records that the host's configuration works. On a master it also renews certificates, labels the Node,
-//! spreads cluster DNS, and keeps the history for `trireme doctor`.
+//! spreads cluster DNS, makes backups, and keeps the history for `trireme doctor`.
 
 mod dns;
 
@@ -55,6 +55,7 @@ pub async fn agent(is_kubelet: bool, stop: CancellationToken) -> Result<()> {
         stop.run_until_cancelled(end_probation(setup.unit())),
         stop.run_until_cancelled(keep_firewall_open(setup.cluster.settings.pod_network)),
         stop.run_until_cancelled(Box::pin(keep_history(is_master))),
+        stop.run_until_cancelled(Box::pin(crate::backup::schedule::keep())),
         follow(setup.clone(), &stop),
     );
     Ok(())

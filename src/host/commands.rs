@@ -17,4 +17,5 @@ pub(crate) mod restore;
 pub(crate) mod rotate_ca;
 pub(crate) mod run;
 pub(crate) mod token;
+pub(crate) mod undo;
 pub(crate) mod upgrade;

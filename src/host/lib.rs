@@ -12,6 +12,7 @@ mod error;
 mod machine;
 mod status;
 mod steps;
+mod undo;
 
 use std::{path::PathBuf, time::Duration};
 
@@ -27,6 +28,7 @@ use crate::{
 };
 
 pub use agent::agent;
+pub use backup::{options::BackupOptions, time::Period};
 pub use cluster::rolling::Ssh;
 pub use commands::backup::BackupFlags;
 pub use commands::config::ConfigCommand;
@@ -37,9 +39,10 @@ pub use commands::leave::LeaveFlags;
 pub use commands::node::NodeCommand;
 pub use commands::recover::RecoverFlags;
 pub use commands::reset::ResetFlags;
-pub use commands::restore::RestoreFlags;
+pub use commands::restore::{Goal, RestoreFlags};
 pub use commands::rotate_ca::RotateFlags;
 pub use commands::run::RunFlags;
+pub use commands::undo::UndoFlags;
 pub use commands::upgrade::UpgradeFlags;
 pub use config::balancer::{Balancer, Pace};
 pub use config::components::{
@@ -55,6 +58,7 @@ pub use machine::runtime::Runtime;
 pub use machine::{exec, images};
 pub use status::{Output, StatusFlags};
 pub use steps::{Say, Steps, print};
+pub use undo::past::Decrypt;
 
 /// What is typed on a host.
 #[derive(Subcommand, Clone, Debug)]
@@ -88,6 +92,8 @@ pub enum Command {
     Backup(BackupFlags),
     /// Make this host the first master of a cluster that begins with a saved one.
     Restore(Box<RestoreFlags>),
+    /// Bring back what was deleted or changed in a namespace since a time, while the cluster runs.
+    Undo(UndoFlags),
     /// Go on with this master alone when the majority of masters is lost for good.
     Recover(RecoverFlags),
     /// Show when this host's certificates end.
@@ -152,9 +158,9 @@ pub enum TokenCommand {
 ///
 /// # Errors
 /// With what is wrong and what to do.
-pub async fn run(command: Command, stop: CancellationToken) -> Result<()> {
+pub async fn run(command: Command, decrypt: Decrypt, stop: CancellationToken) -> Result<()> {
     let handle = Handle::current();
-    let work = tokio::task::spawn_blocking(move || perform(command, &handle));
+    let work = tokio::task::spawn_blocking(move || perform(command, decrypt, &handle));
     tokio::select! {
         done = work => {
             let text = done.map_err(Error::api("go on: this program has failed"))??;
@@ -165,7 +171,7 @@ pub async fn run(command: Command, stop: CancellationToken) -> Result<()> {
     }
 }
 
-fn perform(command: Command, handle: &Handle) -> Result<String> {
+fn perform(command: Command, decrypt: Decrypt, handle: &Handle) -> Result<String> {
     let steps = Steps::printed();
     match command {
         Command::Init(flags) => init::init(&flags, &steps, handle),
@@ -178,6 +184,7 @@ fn perform(command: Command, handle: &Handle) -> Result<String> {
         Command::Upgrade(flags) => upgrade::upgrade(&flags, &steps, handle),
         Command::Backup(flags) => commands::backup::backup(&flags, &steps, handle),
         Command::Restore(flags) => restore::restore(&flags, &steps, handle),
+        Command::Undo(flags) => commands::undo::undo(&flags, decrypt, &steps, handle),
         Command::Recover(flags) => recover::recover(&flags, &steps, handle),
         Command::Certs { what: Some(CertsCommand::Renew), .. } => certs::renew_all(),
         Command::Certs { what: Some(CertsCommand::RotateCa(flags)), .. } => {

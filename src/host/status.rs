@@ -75,13 +75,16 @@ pub(crate) fn status(flags: &StatusFlags, handle: &Handle) -> Result<String> {
 /// What is wrong; an error if anything is.
 pub(crate) fn doctor(flags: &StatusFlags, handle: &Handle) -> Result<String> {
     let mut problems = doctor::problems(&report(handle)?, Timestamp::now());
-    problems.extend(configuration(&Setup::read()?));
+    let setup = Setup::read()?;
+    let backups = crate::backup::health::examine(&setup);
+    problems.extend(configuration(&setup));
+    problems.extend(doctor::of_backups(&setup.host.name, &backups));
     let text = match flags.output {
         Output::Json => json(&problems),
-        Output::Table => problems.iter().map(ToString::to_string).collect(),
+        Output::Table => problems.iter().map(ToString::to_string).chain([backups.summary]).collect(),
     };
     match problems.len() {
-        0 if flags.output == Output::Table => Ok("Nothing is wrong.\n".into()),
+        0 if flags.output == Output::Table => Ok(format!("Nothing is wrong.\n{text}")),
         0 => Ok(text),
         count => {
             crate::steps::print(&text)?;

@@ -19,7 +19,7 @@ use tokio::runtime::Handle;
 use crate::{
     Error, Result,
     cluster::{api::endpoint, ca_transfer, store_members::Group},
-    config::{components::is_unbalanced, former::sum, setup::Setup},
+    config::{components::is_unbalanced, former::sum, settings::Settings, setup::Setup},
     machine::files::create_private,
 };
 
@@ -31,10 +31,10 @@ const STORE: &str = "store.db";
 const MOST_TEXT: u64 = 1 << 20;
 
 /// What stands in `backup.json`.
-#[derive(Debug, Deserialize, Serialize)]
+#[derive(Debug, Deserialize, PartialEq, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub(crate) struct Contents {
-    format: u32,
+    pub(super) format: u32,
     pub(crate) made: Timestamp,
     pub(crate) endpoint: String,
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -42,27 +42,66 @@ pub(crate) struct Contents {
     /// The masters, if workers balance over them by themselves.
     #[serde(default)]
     pub(crate) masters: Vec<IpAddr>,
+    /// The cluster-wide settings; the default in files that were written before there were any.
+    #[serde(default)]
+    pub(crate) settings: Settings,
     /// The authorities' files, each with the SHA-256 of its text.
     pub(crate) pki: BTreeMap<String, String>,
 }
 
-pub(crate) fn save(setup: &Setup, part: &Path, handle: &Handle) -> Result<u64> {
-    let pki = setup.host.places.config.join("pki");
-    let endpoint = endpoint(&setup.host.places.config)?;
-    let read = |file: &str| {
-        let path = pki.join(file);
-        fs::read(&path).map(|text| (file.to_owned(), text)).map_err(Error::file("read", path))
-    };
-    let authorities: BTreeMap<String, Vec<u8>> = ca_transfer::files(&pki).map(read).collect::<Result<_>>()?;
-    let masters: Vec<IpAddr> = setup.cluster.masters.iter().map(|master| master.address).collect();
-    let contents = Contents {
-        format: FORMAT,
-        made: Timestamp::now(),
-        masters: if is_unbalanced(&endpoint, &setup.cluster.masters) { masters.clone() } else { Vec::new() },
-        endpoint,
-        virtual_address: setup.cluster.virtual_address,
-        pki: authorities.iter().map(|(file, text)| (file.clone(), sum(text))).collect(),
-    };
+/// The files below `pki/` with their texts.
+pub(crate) type Authorities = Vec<(String, String)>;
+
+impl Contents {
+    /// Describes the cluster of this master as it is now.
+    pub(super) fn of(setup: &Setup) -> Result<(Self, Authorities)> {
+        let (pki, cluster) = (setup.host.places.config.join("pki"), &setup.cluster);
+        let endpoint = endpoint(&setup.host.places.config)?;
+        let read = |file: &str| {
+            let path = pki.join(file);
+            fs::read_to_string(&path).map(|text| (file.to_owned(), text)).map_err(Error::file("read", path))
+        };
+        let authorities: Authorities = ca_transfer::files(&pki).map(read).collect::<Result<_>>()?;
+        let contents = Self {
+            format: FORMAT,
+            made: Timestamp::now(),
+            masters: if is_unbalanced(&endpoint, &cluster.masters) { masters(setup) } else { Vec::new() },
+            endpoint,
+            virtual_address: cluster.virtual_address,
+            settings: cluster.settings.clone(),
+            pki: authorities.iter().map(|(file, text)| (file.clone(), sum(text.as_bytes()))).collect(),
+        };
+        Ok((contents, authorities))
+    }
+}
+
+fn masters(setup: &Setup) -> Vec<IpAddr> {
+    setup.cluster.masters.iter().map(|master| master.address).collect()
+}
+
+/// The configuration of encryption at rest among a backup's files.
+pub(crate) fn encryption(authorities: &Authorities) -> Option<&str> {
+    authorities.iter().find(|(name, _)| name == admin::ENCRYPTION).map(|(_, text)| text.as_str())
+}
+
+/// Saves the cluster of this master to `part`, and renames that to `file` once it is complete. `has_space` is asked before
+/// each chunk. Returns the size.
+pub(crate) fn save(
+    setup: &Setup,
+    part: &Path,
+    file: &Path,
+    has_space: impl Fn() -> Result<()>,
+    handle: &Handle,
+) -> Result<u64> {
+    let size = write(setup, part, has_space, handle).inspect_err(|_| forget(part))?;
+    let folder = file.parent().filter(|folder| folder.is_dir()).unwrap_or(Path::new("."));
+    let renamed = fs::rename(part, file).and_then(|()| File::open(folder)?.sync_all());
+    renamed.map(|()| size).map_err(Error::file("write", file))
+}
+
+fn write(setup: &Setup, part: &Path, has_space: impl Fn() -> Result<()>, handle: &Handle) -> Result<u64> {
+    has_space()?;
+    let ((contents, authorities), pki) = (Contents::of(setup)?, setup.host.places.config.join("pki"));
     let failed = || Error::file("write", part);
     let mut tar = Builder::new(create_private(part)?);
     let mut add = |path: &str, bytes: &[u8]| {
@@ -71,13 +110,14 @@ pub(crate) fn save(setup: &Setup, part: &Path, handle: &Handle) -> Result<u64> {
         tar.append_data(&mut header, path, bytes).map_err(failed())
     };
     add(CONTENTS, &serde_json::to_vec_pretty(&contents).expect("Contents is plain data"))?;
-    authorities.iter().try_for_each(|(file, text)| add(&format!("pki/{file}"), text))?;
+    authorities.iter().try_for_each(|(file, text)| add(&format!("pki/{file}"), text.as_bytes()))?;
     let mut parts = handle.block_on(async {
-        Group::reach(&pki, &[&[setup.host.address], &masters[..]].concat()).await?.snapshot().await
+        Group::reach(&pki, &[&[setup.host.address], &masters(setup)[..]].concat()).await?.snapshot().await
     })?;
     let mut header = header();
     let mut entry = tar.append_writer(&mut header, STORE).map_err(failed())?;
     while let Some(part) = handle.block_on(parts.message()).map_err(Error::api("save the store's keys"))? {
+        has_space()?;
         entry.write_all(&part.blob).map_err(failed())?;
     }
     entry.finish().map_err(failed())?;
@@ -91,8 +131,8 @@ fn header() -> Header {
     header
 }
 
-/// Reads what the file says and the authorities, and puts the store's part beside the place where it will be.
-pub(crate) fn unpack(file: &Path, store: &Path) -> Result<(Contents, Vec<(String, String)>)> {
+/// Reads `backup.json` and the authorities, and copies the store's snapshot to `store` if that is given.
+pub(crate) fn unpack(file: &Path, store: Option<&Path>) -> Result<(Contents, Authorities)> {
     let damaged = |why: String| Error::Refused(format!("{} is no whole backup: {why}", file.display()));
     let broken = |error: io::Error| damaged(format!("{error}. Use another copy"));
     let mut archive = Archive::new(File::open(file).map_err(Error::file("read", file))?);
@@ -106,8 +146,7 @@ pub(crate) fn unpack(file: &Path, store: &Path) -> Result<(Contents, Vec<(String
             if authorities.len() != contents.pki.len() {
                 return Err(damaged("authorities are missing. Use another copy".into()));
             }
-            let folder = store.parent().unwrap_or(Path::new("/"));
-            fs::create_dir_all(folder).map_err(Error::file("make", folder))?;
+            let Some(store) = store else { return Ok((contents, authorities)) };
             let mut target = create_private(store)?;
             let size = entry.size();
             return match io::copy(&mut entry, &mut target) {
@@ -143,7 +182,7 @@ fn parse(text: &str) -> std::result::Result<Contents, String> {
     }
 }
 
-pub(crate) fn forget(file: &Path) {
+fn forget(file: &Path) {
     let _ = fs::remove_file(file);
 }
 
@@ -151,12 +190,12 @@ pub(crate) fn forget(file: &Path) {
 mod tests {
     use super::*;
 
-    /// A file as `save` writes it.
+    /// A file as the first release wrote it.
     fn saved(folder: &Path, store: &[u8]) -> Vec<u8> {
         let authorities = BTreeMap::from([("ca.crt".to_owned(), sum(b"authority"))]);
-        let (made, endpoint) = (Timestamp::UNIX_EPOCH, "https://10.0.0.1:6443".to_owned());
-        let (format, masters) = (FORMAT, Vec::new());
-        let contents = Contents { format, made, endpoint, virtual_address: None, masters, pki: authorities };
+        let contents = serde_json::json!({
+            "format": 1, "made": "2026-11-25T17:40:00Z", "endpoint": "https://10.0.0.1:6443", "pki": authorities,
+        });
         let file = folder.join("made");
         let mut tar = Builder::new(File::create(&file).unwrap());
         let text = serde_json::to_vec(&contents).unwrap();
@@ -176,7 +215,7 @@ mod tests {
         let whole = saved(folder.path(), b"keys");
         let check = |bytes: &[u8], expect: &str| {
             fs::write(&file, bytes).unwrap();
-            let said = unpack(&file, &store).map(|(_, authorities)| authorities);
+            let said = unpack(&file, Some(&store)).map(|(_, authorities)| authorities);
             match said {
                 Ok(authorities) => {
                     assert_eq!((expect, fs::read(&store).unwrap().as_slice()), ("", &b"keys"[..]));

@@ -1,20 +1,23 @@
-//! `trireme backup`: saves the whole cluster to one file. A file under its final name is complete.
+//! `trireme backup`: saves the whole cluster to a file, or to the place of scheduled backups.
 
-use std::{fs, path::PathBuf};
+use std::path::{Path, PathBuf};
 
 use tokio::runtime::Handle;
 
 use crate::{
     Error, Result, Steps,
-    backup::file::save,
+    backup::{file, schedule::Schedule},
     config::{components::Role, setup::Setup},
 };
 
 /// The flags of `trireme backup`.
 #[derive(clap::Args, Clone, Debug)]
 pub struct BackupFlags {
-    /// The file to write.
-    pub file: PathBuf,
+    /// The file to write. Without it, the backup joins the scheduled ones, on this master and in the bucket.
+    pub file: Option<PathBuf>,
+    /// Do only what the schedule asks for now. The master's agent runs this.
+    #[arg(long, hide = true, conflicts_with = "file")]
+    pub scheduled: bool,
 }
 
 /// Saves the cluster of this master.
@@ -22,21 +25,27 @@ pub(crate) fn backup(flags: &BackupFlags, steps: &Steps, handle: &Handle) -> Res
     let setup = Setup::read()?;
     if setup.host.role == Role::Worker {
         return Err(Error::Refused(
-            "a worker has nothing of the cluster's state: type this on a master".into(),
+            "a worker does not have the cluster's state: run this on a master".into(),
         ));
     }
-    if flags.file.exists() {
-        return Err(Error::Refused(format!("{} exists: name another file", flags.file.display())));
+    match &flags.file {
+        Some(file) => to_file(&setup, file, steps, handle),
+        None => {
+            let places = Schedule::read()?.run(flags.scheduled, steps, handle)?;
+            Ok(places.iter().map(|place| format!("saved   {place}\n")).collect())
+        }
     }
-    let mut name = flags.file.clone().into_os_string();
-    name.push(".part");
-    let part = PathBuf::from(name);
-    let saved = steps.step("save", |_| save(&setup, &part, handle));
-    let size = saved.inspect_err(|_| drop(fs::remove_file(&part)))?;
-    fs::rename(&part, &flags.file).map_err(Error::file("write", &flags.file))?;
+}
+
+fn to_file(setup: &Setup, file: &Path, steps: &Steps, handle: &Handle) -> Result<String> {
+    if file.exists() {
+        return Err(Error::Refused(format!("{} exists: name another file", file.display())));
+    }
+    let part = file.with_added_extension("part");
+    let size = steps.step("save", |_| file::save(setup, &part, file, || Ok(()), handle))?;
     Ok(format!(
         "\n{} has the whole cluster in {size} bytes, its secrets and authorities included: keep it where only you \
          read it. trireme restore makes a first master of it.\n",
-        flags.file.display()
+        file.display()
     ))
 }

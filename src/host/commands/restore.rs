@@ -1,4 +1,5 @@
-//! `trireme restore`: makes this host the first master of a cluster that starts from a backup.
+//! `trireme restore`: makes this host the first master of a cluster that starts from a backup, or from any
+//! second of the archive.
 
 use std::{
     fs,
@@ -6,11 +7,12 @@ use std::{
     path::{Path, PathBuf},
 };
 
+use jiff::Timestamp;
 use tokio::runtime::Handle;
 
 use crate::{
     Consent, Error, Result, Steps,
-    backup::file::{Contents, forget, unpack},
+    backup::{file::Contents, folder, recovery::Recovery, time},
     cluster::{
         api::{is_serving, stranger},
         ca_transfer,
@@ -30,8 +32,16 @@ use crate::{
 /// The flags of `trireme restore`.
 #[derive(clap::Args, Clone, Debug)]
 pub struct RestoreFlags {
-    /// A file that `trireme backup` has written.
-    pub file: PathBuf,
+    /// A backup: a file, or s3://BUCKET/KEY.
+    #[arg(required_unless_present = "to_time")]
+    pub file: Option<PathBuf>,
+    /// Restore this moment from the archive, on this host or in the bucket: a time (2026-11-25T17:40:00Z, "2026-11-25
+    /// 18:40"), how long ago it was (15m), or "latest".
+    #[arg(long, value_name = "TIME", value_parser = goal, conflicts_with = "file")]
+    pub to_time: Option<Goal>,
+    /// The cluster for --to-time, by the name of its folder [default: this host's last cluster, or the only one].
+    #[arg(long, value_name = "ID", conflicts_with = "file")]
+    pub cluster: Option<String>,
     /// Go on although this host was last a master of another cluster than the saved one.
     #[arg(long)]
     pub other_cluster: bool,
@@ -43,41 +53,50 @@ pub struct RestoreFlags {
     pub options: Options,
 }
 
+/// The value of `--to-time`.
+#[derive(Clone, Copy, Debug)]
+pub enum Goal {
+    /// The newest moment of the archive.
+    Latest,
+    /// This time.
+    Time(Timestamp),
+}
+
+fn goal(text: &str) -> std::result::Result<Goal, String> {
+    if text == "latest" { Ok(Goal::Latest) } else { time::past(text).map(Goal::Time) }
+}
+
 /// Makes this host the first master of a cluster that begins with what was saved.
 pub(crate) fn restore(flags: &RestoreFlags, steps: &Steps, handle: &Handle) -> Result<String> {
     let request = Request::new(&flags.options)?;
     let host = request.host(Role::Master, address::address(request.options.address)?)?;
     steps.step("checks", |say| preflight::check(&host, say))?;
     let (address, places) = (host.address, host.places.clone());
-    let saved = places.store.with_extension("restored");
-    let (contents, authorities) = steps.step("the file", |_| unpack(&flags.file, &saved))?;
+    let saved = steps.step("the backup", |_| find(flags, &request.options, &places.store))?;
+    let Recovery { contents, authorities, .. } = &saved;
     let masters = vec![Master { name: host.name.clone(), address }];
-    let token = admin::Token::random().id().to_owned();
-    let mut setup = Setup { cluster: Cluster { token, masters, ..Cluster::default() }, host };
-    let welcome = || {
-        ca_transfer::same_cluster("the backup", &authorities, &places.config.join("pki"))?;
-        if let Some(identity) = contents.pki.get(former::KEY).filter(|_| !flags.other_cluster) {
-            former::check(Path::new(former::FILE), identity)?;
-        }
-        steps.step("the cluster's settings", |say| {
-            request.check(&setup)?;
-            preflight::changes(&setup, flags.consent, say)
-        })?;
-        steps.step("the endpoint", |_| vacant(&contents, &authorities, handle))
-    };
-    let carried = welcome().inspect_err(|_| forget(&saved))?;
+    let (token, settings) = (admin::Token::random().id().to_owned(), contents.settings.clone());
+    let mut setup = Setup { cluster: Cluster { token, masters, settings, ..Cluster::default() }, host };
+    ca_transfer::same_cluster("the backup", authorities, &places.config.join("pki"))?;
+    let is_chosen = flags.other_cluster || flags.cluster.is_some();
+    if let Some(identity) = contents.pki.get(former::KEY).filter(|_| !is_chosen) {
+        former::check(Path::new(former::FILE), identity)?;
+    }
+    steps.step("the cluster's settings", |say| {
+        request.check(&setup)?;
+        preflight::changes(&setup, flags.consent, say)
+    })?;
+    let carried = steps.step("the endpoint", |_| vacant(contents, authorities, handle))?;
     let (endpoint, virtual_address) = match contents.masters.contains(&address) {
         // Workers try the former masters, of which this is one.
         true => (url(address, API_PORT), None),
         false => (contents.endpoint.clone(), carried),
     };
     setup.cluster.virtual_address = virtual_address;
-    let restored = steps.step("the store", |_| make_store(&setup.cluster, &setup.host, &saved));
-    forget(&saved);
-    restored?;
+    steps.step("the store", |_| make_store(&setup.cluster, &setup.host, &saved.tool))?;
     let made = steps.step("certificates and kubeconfigs", |_| {
         kernel::prepare()?;
-        for (file, text) in &authorities {
+        for (file, text) in authorities {
             ca_transfer::write(&places.config.join("pki"), file, text)?;
         }
         Ok::<_, Error>(admin::ensure_host(&certs::described(&setup, &endpoint, &request.options))?)
@@ -91,8 +110,20 @@ pub(crate) fn restore(flags: &RestoreFlags, steps: &Steps, handle: &Handle) -> R
     Ok(format!(
         "\nThe cluster is as it was at {}. Workers reconnect by themselves; other masters are to be reset and join again.\n\
          {joining}",
-        contents.made.strftime("%Y-%m-%d %H:%M:%S UTC")
+        saved.time.strftime("%Y-%m-%d %H:%M:%S UTC")
     ))
+}
+
+/// Finds what the flags name, and brings it beside the store's directory.
+fn find(flags: &RestoreFlags, options: &Options, store: &Path) -> Result<Recovery> {
+    let scratch = folder::scratch(store)?;
+    match (&flags.file, flags.to_time) {
+        (Some(file), _) => Recovery::of_file(file, options, scratch),
+        (None, Some(Goal::Time(time))) => {
+            Recovery::of_moment(Some(time), flags.cluster.as_deref(), options, scratch)
+        }
+        (None, _) => Recovery::of_moment(None, flags.cluster.as_deref(), options, scratch),
+    }
 }
 
 /// Makes sure that no cluster serves at the endpoint, nor at a master that workers try; the endpoint's address, if masters
@@ -146,28 +177,17 @@ fn occupied(url: &str, shown: &str, saved: &str) -> Error {
     })
 }
 
-fn make_store(cluster: &Cluster, host: &Host, saved: &Path) -> Result<()> {
+fn make_store(cluster: &Cluster, host: &Host, tool: &[String]) -> Result<()> {
     let program = std::env::current_exe().map_err(Error::file("find", "this program"))?;
-    let (saved, data) = (saved.display().to_string(), host.places.store.display().to_string());
     let peer = url(host.address, 2380);
-    let members = format!("{}={peer}", host.name);
-    let words = [
-        "store",
-        "snapshot",
-        "restore",
-        &saved,
-        "--data-dir",
-        &data,
-        "--name",
-        &host.name,
-        "--initial-cluster",
-        &members,
-        "--initial-cluster-token",
-        &cluster.token,
-        "--initial-advertise-peer-urls",
-        &peer,
+    let member = [
+        format!("--data-dir={}", host.places.store.display()),
+        format!("--name={}", host.name),
+        format!("--initial-cluster={}={peer}", host.name),
+        format!("--initial-cluster-token={}", cluster.token),
+        format!("--initial-advertise-peer-urls={peer}"),
     ];
-    exec::run(&program.display().to_string(), &words).map(drop)
+    exec::run(&program.display().to_string(), &[&["store".into()], tool, &member].concat()).map(drop)
 }
 
 #[cfg(test)]

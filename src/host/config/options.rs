@@ -8,6 +8,7 @@ use ipnet::Ipv4Net;
 use serde::{Deserialize, Serialize};
 
 use crate::{
+    backup::options::BackupOptions,
     config::{
         components::{Host, Places, Role},
         settings::{NetworkPlugin, Settings},
@@ -105,6 +106,10 @@ pub struct Options {
     /// Flag of kube-proxy.
     #[arg(long, help_heading = COMPONENT, value_name = "FLAG", allow_hyphen_values = true)]
     pub kube_proxy_arg: Vec<String>,
+
+    /// Scheduled backups and the archive.
+    #[command(flatten)]
+    pub backup: BackupOptions,
 }
 
 /// The label of masters' Nodes, and the key of their taint.
@@ -173,8 +178,9 @@ impl Options {
     }
 
     /// The flags that these options imply for a component.
-    pub(crate) fn component_flags(&self, program: &str, _settings: &Settings) -> Vec<String> {
+    pub(crate) fn component_flags(&self, program: &str, settings: &Settings) -> Vec<String> {
         match program {
+            "store" => self.backup.store_flags(settings, &Places::standard().config.join("pki")),
             "kubelet" => self.kubelet_flags(),
             _ => Vec::new(),
         }

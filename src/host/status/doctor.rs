@@ -9,7 +9,7 @@ use super::{
     history::Finding,
     report::{HostReport, Report, days},
 };
-use crate::config::components::Role;
+use crate::{backup::health::Health, config::components::Role};
 
 /// Certificates are renewed 90 days before their end: with less than this left, that has failed for long.
 const DAYS_LEFT: i64 = 60;
@@ -58,6 +58,11 @@ pub(super) fn of_configuration(host: &str, rejected: Option<String>, mistakes: &
         None,
         "correct the files until trireme config check passes, then run trireme config apply",
     ))
+}
+
+/// What is wrong with the backups of this master.
+pub(super) fn of_backups(host: &str, backups: &Health) -> Vec<Problem> {
+    backups.problems.iter().map(|(what, since, remedy)| problem(host, what, *since, *remedy)).collect()
 }
 
 /// A cluster in which no ordinary pod can run.

@@ -67,6 +67,7 @@ pub(super) fn of_values(options: &Options) -> Vec<Objection> {
             unless(is_certificate_name(name), "must be a DNS name or an IP address, without a port")
         }),
         each("pod-failover", &options.pod_failover, |text| failover_seconds(text).err()),
+        options.backup.mistakes().into_iter().map(|(value, why)| objection("backup", value, why)).collect(),
     ]
     .concat()
 }

@@ -1,0 +1,57 @@
+//! Encryption at rest across time. A past state may need keys that have been retired since; the backups made around that
+//! time have them.
+
+use jiff::Timestamp;
+use serde_json::Value;
+
+use super::folder::Backup;
+
+/// The last backup before a time and the first one after it. A master makes one whenever its keys change.
+pub(crate) fn around<'a>(backups: &'a [Backup<'a>], time: Timestamp) -> &'a [Backup<'a>] {
+    let after = backups.partition_point(|backup| backup.made <= time);
+    &backups[after.saturating_sub(1)..backups.len().min(after + 1)]
+}
+
+/// An EncryptionConfiguration that writes like `newest` and also reads with the providers of `older`.
+pub(crate) fn merged(newest: &str, older: &str) -> String {
+    let parse = |text: &str| serde_saphyr::from_str::<Value>(text).ok();
+    let (Some(mut config), Some(old)) = (parse(newest), parse(older)) else { return newest.into() };
+    let before = config.clone();
+    let list = |value: &Value| value.as_array().cloned().unwrap_or_default();
+    for rule in config.get_mut("resources").and_then(Value::as_array_mut).into_iter().flatten() {
+        let resources = list(&rule["resources"]);
+        let shares = |other: &Value| list(&other["resources"]).iter().any(|one| resources.contains(one));
+        let Some(providers) = rule.get_mut("providers").and_then(Value::as_array_mut) else { continue };
+        for other in list(&old["resources"]).into_iter().filter(shares) {
+            let missing: Vec<Value> =
+                list(&other["providers"]).into_iter().filter(|one| !providers.contains(one)).collect();
+            providers.extend(missing);
+        }
+    }
+    match config == before {
+        true => newest.into(),
+        false => serde_saphyr::to_string(&config).expect("JSON becomes YAML"),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn retired_keys_are_added_for_reading() {
+        let config = |resource: &str, keys: &[&str]| {
+            let providers: Vec<Value> =
+                keys.iter().map(|key| json!({"secretbox": {"keys": [key]}})).collect();
+            json!({"resources": [{"resources": [resource], "providers": providers}]})
+        };
+        let newest = config("secrets", &["new"]).to_string();
+        let with = |older: Value| merged(&newest, &older.to_string());
+        let both: Value = serde_saphyr::from_str(&with(config("secrets", &["old", "new"]))).unwrap();
+        assert_eq!(both, config("secrets", &["new", "old"]));
+        assert_eq!(with(config("secrets", &["new"])), newest, "the text stays as it is written");
+        assert_eq!(with(config("configmaps", &["old"])), newest);
+    }
+}

@@ -1,0 +1,199 @@
+//! A cluster's folder of backups. A bucket has the same layout below its prefix.
+//!
+//! ```text
+//! DIR/CLUSTER/backups/20261125T174000Z-HOST.tar
+//! DIR/CLUSTER/archive/STORE/MEMBER/…
+//! ```
+//!
+//! `CLUSTER` is derived from the service account key, which a restore keeps and a new cluster does not.
+
+use std::{
+    fs::{self, DirBuilder, File},
+    io::{self, ErrorKind},
+    os::unix::fs::{DirBuilderExt, PermissionsExt},
+    path::{Path, PathBuf},
+};
+
+use jiff::{Timestamp, civil::DateTime, tz::TimeZone};
+use nix::sys::statvfs::statvfs;
+use tempfile::TempDir;
+
+use crate::{Error, Result, config::former};
+
+pub(super) const ARCHIVE: &str = "archive";
+const BACKUPS: &str = "backups";
+const TIME: &str = "%Y%m%dT%H%M%SZ";
+/// The length of a cluster's ID.
+const ID: usize = 12;
+
+/// The folder of one cluster.
+#[derive(Clone, Debug)]
+pub(crate) struct Folder {
+    pub(crate) id: String,
+    pub(crate) path: PathBuf,
+}
+
+/// A file of a cluster's folder, or an object of its bucket.
+#[derive(Clone, Debug, Eq, PartialEq)]
+pub(crate) struct Entry {
+    /// Its path below the cluster's folder.
+    pub(crate) key: String,
+    pub(crate) size: u64,
+    pub(crate) modified: Timestamp,
+}
+
+/// An entry that is a backup.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Backup<'a> {
+    pub(crate) entry: &'a Entry,
+    pub(crate) made: Timestamp,
+    pub(crate) host: &'a str,
+}
+
+/// The size and the free space of a file system, in bytes.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Disk {
+    total: u64,
+    pub(crate) free: u64,
+}
+
+/// The ID of the cluster with this identity (see [`former`]).
+pub(crate) fn id(identity: &str) -> String {
+    identity.chars().take(ID).collect()
+}
+
+/// Whether a name can be that of a cluster's folder.
+pub(super) fn is_id(name: &str) -> bool {
+    name.len() == ID && name.bytes().all(|byte| byte.is_ascii_hexdigit())
+}
+
+/// The key of a backup.
+pub(super) fn backup_key(made: Timestamp, host: &str) -> String {
+    format!("{BACKUPS}/{}-{host}.tar", made.strftime(TIME))
+}
+
+/// The backups among entries, oldest first.
+pub(crate) fn backups(entries: &[Entry]) -> Vec<Backup<'_>> {
+    let mut found: Vec<Backup<'_>> = entries.iter().filter_map(Entry::backup).collect();
+    found.sort_by_key(|backup| backup.made);
+    found
+}
+
+/// A private temporary directory beside a path.
+pub(crate) fn scratch(beside: &Path) -> Result<TempDir> {
+    let parent = beside.parent().unwrap_or(Path::new("/"));
+    fs::create_dir_all(parent).map_err(Error::file("make", parent))?;
+    let private = fs::Permissions::from_mode(0o700);
+    let made = tempfile::Builder::new().prefix("scratch-").permissions(private).tempdir_in(parent);
+    made.map_err(Error::file("make a directory in", parent))
+}
+
+impl Entry {
+    fn backup(&self) -> Option<Backup<'_>> {
+        let name = self.key.strip_prefix(BACKUPS)?.strip_prefix('/')?.strip_suffix(".tar")?;
+        let (made, host) = name.split_once('-')?;
+        let made = TimeZone::UTC.to_timestamp(DateTime::strptime(TIME, made).ok()?).ok()?;
+        Some(Backup { entry: self, made, host })
+    }
+
+    /// The member's folder that it is in, if it is a file of the archive.
+    pub(super) fn member(&self) -> Option<&str> {
+        let parts: Vec<&str> = self.key.split('/').collect();
+        let is_plain = parts.iter().all(|part| !matches!(*part, "" | "." | ".."));
+        let (folder, _) = self.key.rsplit_once('/')?;
+        (is_plain && parts.len() == 4 && parts[0] == ARCHIVE).then_some(folder)
+    }
+}
+
+impl Folder {
+    pub(crate) fn new(dir: &Path, id: &str) -> Self {
+        Self { id: id.into(), path: dir.join(id) }
+    }
+
+    /// The folder of the cluster with these keys.
+    pub(crate) fn of(dir: &Path, pki: &Path) -> Result<Self> {
+        let missing = || Error::file("read", pki.join(former::KEY))(ErrorKind::NotFound.into());
+        Ok(Self::new(dir, &id(&former::identity(pki).ok_or_else(missing)?)))
+    }
+
+    pub(crate) fn archive(&self) -> PathBuf {
+        self.path.join(ARCHIVE)
+    }
+
+    /// Makes the folder if it is missing, and waits until no other process of this host writes backups to it.
+    pub(super) fn lock(&self, host: &str) -> Result<File> {
+        let (backups, lock) = (self.path.join(BACKUPS), self.path.join(format!("{host}.lock")));
+        DirBuilder::new()
+            .recursive(true)
+            .mode(0o700)
+            .create(&backups)
+            .map_err(Error::file("make", backups))?;
+        File::create(&lock).and_then(|file| file.lock().map(|()| file)).map_err(Error::file("lock", lock))
+    }
+
+    /// All its files.
+    pub(crate) fn entries(&self) -> Result<Vec<Entry>> {
+        let mut found = Vec::new();
+        for part in [BACKUPS, ARCHIVE] {
+            self.walk(part, &mut found).map_err(Error::file("read", self.path.join(part)))?;
+        }
+        Ok(found)
+    }
+
+    fn walk(&self, key: &str, found: &mut Vec<Entry>) -> io::Result<()> {
+        let path = self.path.join(key);
+        let metadata = match fs::metadata(&path) {
+            // The store renames and removes files meanwhile.
+            Err(error) if error.kind() == ErrorKind::NotFound => return Ok(()),
+            metadata => metadata?,
+        };
+        if metadata.is_dir() {
+            let name = |entry: io::Result<fs::DirEntry>| entry.map(|entry| entry.file_name());
+            return fs::read_dir(path)?
+                .try_for_each(|entry| self.walk(&format!("{key}/{}", name(entry)?.display()), found));
+        }
+        let modified = Timestamp::try_from(metadata.modified()?).unwrap_or_default();
+        found.push(Entry { key: key.into(), size: metadata.len(), modified });
+        Ok(())
+    }
+
+    /// The file system that holds the folder, or will hold it.
+    pub(crate) fn disk(&self) -> Disk {
+        let found = self.path.ancestors().find_map(|path| statvfs(path).ok());
+        found.map_or_else(Disk::default, |found| Disk {
+            total: found.blocks().saturating_mul(found.fragment_size()),
+            free: found.blocks_available().saturating_mul(found.fragment_size()),
+        })
+    }
+}
+
+impl Disk {
+    /// The free space that backups and the archive leave to everything else.
+    pub(crate) fn reserve(self) -> u64 {
+        (self.total / 10).min(2 << 30)
+    }
+
+    /// Half of a share of the file system: backups get one half, the archive the other.
+    pub(crate) fn half_of(self, percent: u8) -> u64 {
+        self.total / 200 * u64::from(percent)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn keys_name_backups_and_members() {
+        let entry = |key: &str| Entry { key: key.into(), size: 0, modified: Timestamp::UNIX_EPOCH };
+        let made: Timestamp = "2026-11-25T17:40:00Z".parse().unwrap();
+        let keys = [&backup_key(made, "m-1.example"), "backups/m1.part", "backups/by-hand.tar"];
+        let entries = keys.map(entry);
+        let found: Vec<_> = backups(&entries).iter().map(|backup| (backup.made, backup.host)).collect();
+        assert_eq!(found, [(made, "m-1.example")]);
+        assert_eq!(entry("archive/c/m/lock").member(), Some("archive/c/m"));
+        for key in ["archive/c/lock", "archive/../../lock", "backups/c/m/lock"] {
+            assert_eq!(entry(key).member(), None, "{key}");
+        }
+    }
+}

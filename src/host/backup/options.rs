@@ -1,0 +1,156 @@
+//! The section `backup` of a host's options, and the policy that follows from it.
+
+use std::{
+    num::NonZeroUsize,
+    path::{Path, PathBuf},
+    time::Duration,
+};
+
+use serde::{Deserialize, Serialize};
+
+use super::{folder::Folder, time::Period};
+use crate::config::settings::Settings;
+
+const HOUR: Duration = Duration::from_secs(3600);
+const MINUTE: Duration = Duration::from_secs(60);
+const HEADING: &str = "Backups of a master (keys below `backup:` in /etc/trireme/config.yaml)";
+
+/// The options of scheduled backups and of the store's archive.
+#[derive(clap::Args, Clone, Debug, Default, Deserialize, Serialize)]
+#[serde(default, deny_unknown_fields, rename_all = "kebab-case")]
+pub struct BackupOptions {
+    /// Time between two backups; 0 turns off backups and the archive [default: 12h].
+    #[arg(long = "backup-interval", help_heading = HEADING, value_name = "DURATION")]
+    pub interval: Option<Period>,
+    /// Number of backups that each master keeps [default: 14].
+    #[arg(long = "backup-keep", help_heading = HEADING, value_name = "COUNT")]
+    pub keep: Option<NonZeroUsize>,
+    /// How far back every second can be restored; 0 turns off the archive [default: 48h].
+    #[arg(long = "backup-archive-retention", help_heading = HEADING, value_name = "DURATION")]
+    pub archive_retention: Option<Period>,
+    /// Directory for backups and the archive [default: /var/backups/trireme].
+    #[arg(long = "backup-dir", help_heading = HEADING, value_name = "DIR")]
+    pub dir: Option<PathBuf>,
+    /// Share of that directory's file system above which the oldest files are removed early [default: 10].
+    #[arg(long = "backup-max-disk-percent", help_heading = HEADING, value_name = "PERCENT")]
+    pub max_disk_percent: Option<u8>,
+    /// S3 bucket to which backups and the archive are copied.
+    #[arg(long = "backup-s3-bucket", help_heading = HEADING, value_name = "NAME[/PREFIX]")]
+    pub s3_bucket: Option<String>,
+    /// URL of the S3 service [default: that of AWS for the region].
+    #[arg(long = "backup-s3-endpoint", help_heading = HEADING, value_name = "URL")]
+    pub s3_endpoint: Option<String>,
+    /// Region of the bucket [default: us-east-1].
+    #[arg(long = "backup-s3-region", help_heading = HEADING, value_name = "REGION")]
+    pub s3_region: Option<String>,
+    /// AWS credentials file, or a file that sets AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY [default:
+    /// /root/.aws/credentials].
+    #[arg(long = "backup-s3-credentials-file", help_heading = HEADING, value_name = "FILE")]
+    pub s3_credentials_file: Option<PathBuf>,
+    /// CA certificates of the S3 service [default: those of the system].
+    #[arg(long = "backup-s3-ca-file", help_heading = HEADING, value_name = "FILE")]
+    pub s3_ca_file: Option<PathBuf>,
+    /// Time between two uploads: the most that the loss of all masters can cost [default: 1m].
+    #[arg(long = "backup-s3-interval", help_heading = HEADING, value_name = "DURATION")]
+    pub s3_interval: Option<Period>,
+}
+
+/// What a master keeps.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub(crate) struct Policy {
+    /// The time between two backups; `None` if none are scheduled.
+    pub(crate) interval: Option<Duration>,
+    pub(crate) keep: usize,
+    /// How far back the archive reaches; `None` if there is none.
+    pub(crate) archive: Option<Duration>,
+    /// The share of the file system for backups and the archive together.
+    pub(crate) disk_percent: u8,
+    /// The time between two uploads, and before a failed backup is tried again.
+    pub(crate) pause: Duration,
+}
+
+impl BackupOptions {
+    /// The directory that holds the folders of clusters.
+    pub(crate) fn dir(&self) -> &Path {
+        self.dir.as_deref().unwrap_or(Path::new("/var/backups/trireme"))
+    }
+
+    /// The values that cannot be used, each with the reason.
+    pub(crate) fn mistakes(&self) -> Vec<(String, &'static str)> {
+        let paths = [&self.dir, &self.s3_credentials_file, &self.s3_ca_file].into_iter().flatten();
+        let relative = paths.filter(|path| path.is_relative());
+        let percent = self.max_disk_percent.filter(|percent| !(1..=100).contains(percent));
+        let is_url = |text: &str| {
+            text.parse::<http::Uri>().is_ok_and(|uri| matches!(uri.scheme_str(), Some("http" | "https")))
+        };
+        let endpoint = self.s3_endpoint.clone().filter(|text| !is_url(text));
+        relative
+            .map(|path| (path.display().to_string(), "must be an absolute path"))
+            .chain(percent.map(|percent| (percent.to_string(), "max-disk-percent must be from 1 to 100")))
+            .chain(
+                endpoint.map(|text| (text, "s3-endpoint must be a URL such as https://s3.example.com:9000")),
+            )
+            .collect()
+    }
+
+    pub(crate) fn policy(&self, settings: &Settings) -> Policy {
+        let given = |period: &Option<Period>| period.as_ref().map(|period| period.duration);
+        let interval = given(&self.interval).or(settings.scheduled_backups.then_some(12 * HOUR));
+        let interval = interval.filter(|interval| !interval.is_zero());
+        let archive = given(&self.archive_retention).unwrap_or(48 * HOUR);
+        Policy {
+            interval,
+            keep: self.keep.map_or(14, NonZeroUsize::get),
+            // A restore takes the keys from a backup, so an archive alone is of no use.
+            archive: interval.and(Some(archive)).filter(|archive| !archive.is_zero()),
+            disk_percent: self.max_disk_percent.unwrap_or(10).clamp(1, 100),
+            pause: given(&self.s3_interval).unwrap_or(MINUTE).max(Duration::from_secs(1)),
+        }
+    }
+
+    /// The flags with which the store of the cluster with these keys writes its archive.
+    pub(crate) fn store_flags(&self, settings: &Settings, pki: &Path) -> Vec<String> {
+        let policy = self.policy(settings);
+        let (Some(retention), Ok(folder)) = (policy.archive, Folder::of(self.dir(), pki)) else {
+            return Vec::new();
+        };
+        let disk = folder.disk();
+        vec![
+            format!("--archive-dir={}", folder.archive().display()),
+            format!("--archive-retention={}ms", retention.as_millis().max(1)),
+            format!("--archive-base-interval={}s", (retention / 4).clamp(MINUTE, 24 * HOUR).as_secs()),
+            format!("--archive-max-bytes={}", disk.half_of(policy.disk_percent)),
+            format!("--archive-min-free-bytes={}", disk.reserve()),
+        ]
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_new_clusters_have_backups_by_default() {
+        let check = |yaml: &str, scheduled_backups: bool, expect: (Option<u32>, Option<u32>)| {
+            let options: BackupOptions = serde_saphyr::from_str(yaml).unwrap();
+            let policy = options.policy(&Settings { scheduled_backups, ..Settings::default() });
+            let hours = |count: Option<u32>| count.map(|count| count * HOUR);
+            assert_eq!((policy.interval, policy.archive), (hours(expect.0), hours(expect.1)), "{yaml}");
+        };
+        check("{}", true, (Some(12), Some(48)));
+        check("keep: 3", false, (None, None));
+        check("interval: 1h", false, (Some(1), Some(48)));
+        check("interval: 0", true, (None, None));
+        check("archive-retention: 0", true, (Some(12), None));
+        for wrong in ["interval: daily", "keep: 0", "bucket: b"] {
+            assert!(serde_saphyr::from_str::<BackupOptions>(wrong).is_err(), "{wrong}");
+        }
+        for wrong in ["dir: here", "max-disk-percent: 101", "s3-endpoint: nas:9000"] {
+            assert_eq!(
+                serde_saphyr::from_str::<BackupOptions>(wrong).unwrap().mistakes().len(),
+                1,
+                "{wrong}"
+            );
+        }
+    }
+}

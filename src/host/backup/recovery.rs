@@ -1,0 +1,188 @@
+//! What a restore starts from: a backup file, or a moment of the archive on this host or in the bucket.
+//!
+//! A moment takes its certificate authorities, endpoint and settings from the newest backup, because those are what the
+//! other hosts have now.
+
+use std::{
+    collections::BTreeSet,
+    fs,
+    path::{Path, PathBuf},
+};
+
+use jiff::Timestamp;
+use raft::backup::{BackupError, history};
+use tempfile::TempDir;
+
+use super::{
+    bucket::Bucket,
+    encryption,
+    file::{self, Authorities, Contents},
+    folder::{self, ARCHIVE, Entry, Folder, backups},
+    mirror,
+};
+use crate::{
+    Error, Result,
+    config::{former, options::Options},
+};
+
+/// A saved cluster, checked and on this host.
+pub(crate) struct Recovery {
+    pub(crate) contents: Contents,
+    pub(crate) authorities: Authorities,
+    /// The time of the saved state.
+    pub(crate) time: Timestamp,
+    /// The arguments of `trireme store` that make a data directory of it.
+    pub(crate) tool: Vec<String>,
+    /// Holds what was unpacked and downloaded.
+    _scratch: TempDir,
+}
+
+/// The files of one cluster on this host and in the bucket.
+struct Copies {
+    folder: Folder,
+    local: Vec<Entry>,
+    remote: Vec<Entry>,
+    bucket: Option<Bucket>,
+}
+
+impl Recovery {
+    /// From a file, or from `s3://BUCKET/KEY`.
+    pub(crate) fn of_file(file: &Path, options: &Options, scratch: TempDir) -> Result<Self> {
+        let (store, copy) = (scratch.path().join("store.db"), scratch.path().join("backup.tar"));
+        let object = file.to_str().and_then(|name| name.strip_prefix("s3://")?.split_once('/'));
+        if let Some((bucket, key)) = object {
+            mirror::fetch(&Bucket::open(bucket, options)?, &[key], &copy)?;
+        }
+        let (contents, authorities) = file::unpack(object.map_or(file, |_| &copy), Some(&store))?;
+        let tool = vec!["snapshot".into(), "restore".into(), store.display().to_string()];
+        Ok(Self { time: contents.made, contents, authorities, tool, _scratch: scratch })
+    }
+
+    /// From a moment of a cluster's archive; `None` is the newest one. The bucket is asked unless this host has the moment.
+    pub(crate) fn of_moment(
+        time: Option<Timestamp>,
+        cluster: Option<&str>,
+        options: &Options,
+        scratch: TempDir,
+    ) -> Result<Self> {
+        let dir = options.backup.dir();
+        let id = match cluster.map(str::to_owned).or_else(former_cluster) {
+            Some(id) => id,
+            None => only_cluster(dir, Bucket::configured(options)?.as_ref())?,
+        };
+        let folder = Folder::new(dir, &id);
+        let (local, archive) = (folder.entries()?, folder.archive());
+        let is_here =
+            time.is_some() && !backups(&local).is_empty() && history::locate(&[&archive], time).is_ok();
+        let bucket = if is_here { None } else { Bucket::configured(options)?.map(|root| root.folder(&id)) };
+        let remote = bucket.as_ref().map(Bucket::list).transpose()?.unwrap_or_default();
+        if let Some(bucket) = &bucket {
+            mirror::download(bucket, &remote, time, scratch.path())?;
+        }
+        let copies = Copies { folder, local, remote, bucket };
+        let moment = history::locate(&[&archive, &scratch.path().join(ARCHIVE)], time);
+        let moment = moment.map_err(|error| copies.unreachable(&error, time))?;
+        let (contents, authorities) = copies.keys(moment.time, scratch.path())?;
+        let (archive, to) =
+            (format!("--archive={}", moment.folder.display()), format!("--to-time={}", moment.time));
+        let tool = ["restore".into(), archive].into_iter().chain(time.map(|_| to)).collect();
+        Ok(Self { contents, authorities, time: moment.time, tool, _scratch: scratch })
+    }
+}
+
+/// The cluster that this host was a master of before its reset.
+fn former_cluster() -> Option<String> {
+    fs::read_to_string(former::FILE).ok().map(|identity| folder::id(identity.trim()))
+}
+
+fn only_cluster(dir: &Path, bucket: Option<&Bucket>) -> Result<String> {
+    let local = fs::read_dir(dir).into_iter().flatten().flatten();
+    let local = local.map(|entry| entry.file_name().to_string_lossy().into_owned());
+    let remote = bucket.map(Bucket::list).transpose()?.unwrap_or_default();
+    let remote = remote.iter().filter_map(|object| Some(object.key.split_once('/')?.0.to_owned()));
+    let mut ids: BTreeSet<String> = local.chain(remote).filter(|name| folder::is_id(name)).collect();
+    let places = places(dir, bucket);
+    if ids.len() > 1 {
+        let ids = Vec::from_iter(ids).join(", ");
+        return Err(Error::Refused(format!(
+            "there are backups of several clusters in {places}: choose one of {ids} with --cluster"
+        )));
+    }
+    ids.pop_first().ok_or_else(|| nothing_in(&places))
+}
+
+fn places(dir: &Path, bucket: Option<&Bucket>) -> String {
+    format!(
+        "{}{}",
+        dir.display(),
+        bucket.map(|bucket| format!(" and {}", bucket.address(""))).unwrap_or_default()
+    )
+}
+
+fn nothing_in(places: &str) -> Error {
+    Error::Refused(format!(
+        "there is no backup in {places}: name the place with --backup-dir or --backup-s3-bucket, and the cluster with \
+         --cluster; or restore a file of trireme backup"
+    ))
+}
+
+impl Copies {
+    fn all(&self) -> Vec<Entry> {
+        [&self.remote[..], &self.local].concat()
+    }
+
+    /// The bucket, for a key that is only there.
+    fn bucket_of(&self, key: &str) -> Option<&Bucket> {
+        self.bucket.as_ref().filter(|_| self.local.iter().all(|entry| entry.key != key))
+    }
+
+    /// The newest backup's contents and keys, with the encryption keys of a moment.
+    fn keys(&self, time: Timestamp, scratch: &Path) -> Result<(Contents, Authorities)> {
+        let open = |key: &str| {
+            let path: PathBuf = match self.bucket_of(key) {
+                Some(bucket) => {
+                    let copy = scratch.join("backup.tar");
+                    mirror::fetch(bucket, &[key], &copy).map(|()| copy)?
+                }
+                None => self.folder.path.join(key),
+            };
+            file::unpack(&path, None)
+        };
+        let all = self.all();
+        let backups = backups(&all);
+        let newest =
+            backups.last().ok_or_else(|| nothing_in(&places(&self.folder.path, self.bucket.as_ref())))?;
+        let (contents, mut authorities) = open(&newest.entry.key)?;
+        for backup in
+            encryption::around(&backups, time).iter().filter(|one| one.entry.key != newest.entry.key)
+        {
+            let Some(older) = file::encryption(&open(&backup.entry.key)?.1).map(str::to_owned) else {
+                continue;
+            };
+            match authorities.iter_mut().find(|(name, _)| name == admin::ENCRYPTION) {
+                Some((_, text)) => *text = encryption::merged(text, &older),
+                None => authorities.push((admin::ENCRYPTION.into(), older)),
+            }
+        }
+        Ok((contents, authorities))
+    }
+
+    /// Why a moment cannot be restored, and the backup that comes closest.
+    fn unreachable(&self, error: &BackupError, time: Option<Timestamp>) -> Error {
+        let all = self.all();
+        let backups = backups(&all);
+        let closest =
+            backups.iter().rfind(|backup| time.is_none_or(|time| backup.made <= time)).or(backups.first());
+        let Some(backup) = closest else {
+            return nothing_in(&places(&self.folder.path, self.bucket.as_ref()));
+        };
+        let key = &backup.entry.key;
+        let local = || self.folder.path.join(key).display().to_string();
+        let file = self.bucket_of(key).map_or_else(local, |bucket| bucket.address(key));
+        Error::Refused(format!(
+            "{error}. Nothing was changed: choose another time or --to-time latest, or restore the backup of {:.0} \
+             with trireme restore {file}",
+            backup.made
+        ))
+    }
+}

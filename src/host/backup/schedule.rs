@@ -1,0 +1,165 @@
+//! A master's schedule. The agent only watches the clock; each round of work is a process of its own (`trireme backup
+//! --scheduled`), so a slow disk or bucket neither delays the control plane's stop nor adds to its memory.
+
+use std::{fs, process::Stdio, time::Duration};
+
+use jiff::Timestamp;
+use tokio::{process::Command, runtime::Handle};
+
+use super::{
+    bucket::Bucket,
+    file::{self, Contents},
+    folder::{Folder, backup_key, backups},
+    health::{Attempts, Failure},
+    mirror,
+    options::Policy,
+    retention::{abandoned_members, surplus_backups},
+    time::before,
+};
+use crate::{
+    Error, Result, Steps,
+    config::{components::Role, options::Options, setup::Setup},
+    machine::files,
+};
+
+/// How often the agent checks whether a backup is due.
+const TICK: Duration = Duration::from_secs(10);
+/// The longest that a round may take.
+const LIMIT: Duration = Duration::from_secs(3600);
+
+/// A master with its options.
+pub(crate) struct Schedule {
+    setup: Setup,
+    options: Options,
+    policy: Policy,
+    folder: Folder,
+}
+
+/// The agent's loop. It never ends on a master.
+pub(crate) async fn keep() {
+    if !Setup::read().is_ok_and(|setup| setup.host.role == Role::Master) {
+        return;
+    }
+    let (mut pause, mut said) = (TICK, String::new());
+    loop {
+        tokio::time::sleep(pause).await;
+        pause = TICK;
+        // On another thread: the directory may be a network mount.
+        let next = tokio::task::spawn_blocking(|| Schedule::read().ok()?.pause_after_round()).await;
+        let Ok(Some(after)) = next else { continue };
+        let failure = round().await.err().unwrap_or_default();
+        if !failure.is_empty() && failure != said {
+            tracing::warn!("scheduled backup: {failure}");
+        }
+        (pause, said) = (after, failure);
+    }
+}
+
+async fn round() -> std::result::Result<(), String> {
+    // This is the running program even after its package was upgraded.
+    let mut command = Command::new("/proc/self/exe");
+    command.arg0("trireme").args(["backup", "--scheduled"]).stdin(Stdio::null()).kill_on_drop(true);
+    let ended =
+        tokio::time::timeout(LIMIT, command.output()).await.map_err(|_| "no result within an hour")?;
+    let output = ended.map_err(|error| format!("cannot start trireme backup: {error}"))?;
+    let said = String::from_utf8_lossy(&output.stderr);
+    if output.status.success() { Ok(()) } else { Err(format!("{} ({})", said.trim(), output.status)) }
+}
+
+impl Schedule {
+    /// That of this master.
+    pub(crate) fn read() -> Result<Self> {
+        let (setup, options) = (Setup::read()?, Options::current());
+        let folder = Folder::of(options.backup.dir(), &setup.host.places.config.join("pki"))?;
+        Ok(Self { policy: options.backup.policy(&setup.cluster.settings), setup, options, folder })
+    }
+
+    /// The pause after the round that is needed now; `None` if none is needed.
+    fn pause_after_round(&self) -> Option<Duration> {
+        self.policy.interval?;
+        let repeats =
+            self.options.backup.s3_bucket.is_some() || Attempts::read(&self.folder).backup.is_some();
+        if repeats { Some(self.policy.pause) } else { self.is_due().then_some(TICK) }
+    }
+
+    /// Whether this master's newest backup is too old, or lacks the present keys, masters or settings.
+    fn is_due(&self) -> bool {
+        let is_current = || {
+            let (entries, now) = (self.folder.entries().ok()?, Timestamp::now());
+            let newest = backups(&entries)
+                .into_iter()
+                .rfind(|backup| backup.host == self.setup.host.name && backup.made <= now)?;
+            let (saved, _) = file::unpack(&self.folder.path.join(&newest.entry.key), None).ok()?;
+            let (present, _) = Contents::of(&self.setup).ok()?;
+            let is_young = newest.made > before(now, self.policy.interval?);
+            Some(is_young && saved == Contents { made: saved.made, ..present })
+        };
+        is_current() != Some(true)
+    }
+
+    /// Makes a backup, unless `if_due` and none is due; applies the retention; uploads. Returns where the backup is.
+    pub(crate) fn run(&self, if_due: bool, steps: &Steps, handle: &Handle) -> Result<Vec<String>> {
+        let lock = self.folder.lock(&self.setup.host.name);
+        let (saved, _lock) = match lock {
+            Ok(lock) if if_due && !self.is_due() => (Ok(None), Some(lock)),
+            Ok(lock) => (steps.step("save", |_| self.save(handle)).map(Some), Some(lock)),
+            Err(error) => (Err(error), None),
+        };
+        let mut attempts = Attempts::read(&self.folder);
+        attempts.backup = Failure::after(attempts.backup, &saved);
+        attempts.write(&self.folder)?;
+        let uploaded = self.upload(steps);
+        attempts.upload = Failure::after(attempts.upload, &uploaded);
+        attempts.uploaded = matches!(uploaded, Ok(Some(_))).then(Timestamp::now).or(attempts.uploaded);
+        attempts.write(&self.folder)?;
+        let (key, bucket) = (saved?, uploaded?);
+        let local = key.iter().map(|key| self.folder.path.join(key).display().to_string());
+        Ok(local.chain(key.iter().zip(&bucket).map(|(key, bucket)| bucket.address(key))).collect())
+    }
+
+    /// Returns the new backup's key.
+    fn save(&self, handle: &Handle) -> Result<String> {
+        let host = &self.setup.host.name;
+        // Before as well: what has expired may take the space that is needed.
+        self.prune()?;
+        let (key, part) = (backup_key(Timestamp::now(), host), self.folder.path.join(format!("{host}.part")));
+        let has_space = || {
+            let disk = self.folder.disk();
+            (disk.free >= disk.reserve()).then_some(()).ok_or_else(|| {
+                Error::Refused(format!(
+                    "the file system of {} has less than {} MB free, which backups leave to others: free space there, \
+                     or choose another backup.dir",
+                    self.folder.path.display(),
+                    disk.reserve() >> 20
+                ))
+            })
+        };
+        file::save(&self.setup, &part, &self.folder.path.join(&key), has_space, handle)?;
+        self.prune().map(|()| key)
+    }
+
+    fn prune(&self) -> Result<()> {
+        let (entries, policy) = (self.folder.entries()?, &self.policy);
+        let bytes = self.folder.disk().half_of(policy.disk_percent);
+        let mut keys = surplus_backups(&entries, &self.setup.host.name, policy.keep, bytes);
+        // The store applies the retention to the folder that it writes.
+        let since = policy.archive.map(|retention| before(Timestamp::now(), retention));
+        keys.extend(since.map(|since| abandoned_members(&entries, since)).unwrap_or_default());
+        for path in keys.into_iter().map(|key| self.folder.path.join(key)) {
+            files::remove(&path)?;
+            // A store's folder goes with that of its last member.
+            let _ =
+                path.parent().filter(|parent| parent.starts_with(self.folder.archive())).map(fs::remove_dir);
+        }
+        Ok(())
+    }
+
+    /// Returns the cluster's folder in the bucket, if there is a bucket.
+    fn upload(&self, steps: &Steps) -> Result<Option<Bucket>> {
+        let Some(bucket) = Bucket::configured(&self.options)? else { return Ok(None) };
+        let bucket = bucket.folder(&self.folder.id);
+        steps
+            .step("upload", |_| mirror::upload(&self.folder, &bucket, &self.setup.host.name, &self.policy))?;
+        Ok(Some(bucket))
+    }
+}

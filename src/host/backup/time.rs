@@ -1,0 +1,88 @@
+//! Times and durations as operators write and read them.
+
+use std::{str::FromStr, time::Duration};
+
+use jiff::{Timestamp, civil::DateTime, tz::TimeZone};
+use serde::{Deserialize, Serialize};
+
+/// A duration in Go's notation, such as `1h30m`.
+#[derive(Clone, Debug, Deserialize, Serialize)]
+#[serde(try_from = "String", into = "String")]
+pub struct Period {
+    text: String,
+    pub(crate) duration: Duration,
+}
+
+impl FromStr for Period {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Self, String> {
+        Ok(Self { duration: serve::flags::duration(text)?, text: text.into() })
+    }
+}
+
+impl TryFrom<String> for Period {
+    type Error = String;
+
+    fn try_from(text: String) -> Result<Self, String> {
+        text.parse()
+    }
+}
+
+impl From<Period> for String {
+    fn from(period: Period) -> Self {
+        period.text
+    }
+}
+
+/// For clap: a time that has passed.
+pub(crate) fn past(text: &str) -> Result<Timestamp, String> {
+    parse(text, Timestamp::now(), &TimeZone::system())
+}
+
+/// A time with an offset, a time of the given zone, or a duration before `now`.
+fn parse(text: &str, now: Timestamp, zone: &TimeZone) -> Result<Timestamp, String> {
+    let ago = || serve::flags::duration(text).ok().map(|duration| before(now, duration));
+    let local = || zone.to_timestamp(text.parse::<DateTime>().ok()?).ok();
+    match text.parse().ok().or_else(ago).or_else(local) {
+        Some(time) if time <= now => Ok(time),
+        Some(time) => Err(format!("{time} is in the future: it is {now:.0} now")),
+        None => Err("expected a time such as 2026-11-25T17:40:00Z or \"2026-11-25 18:40\" (this host's time zone), or a \
+                     duration such as 90m"
+            .into()),
+    }
+}
+
+/// The time so long before another; 1970 at the earliest.
+pub(crate) fn before(time: Timestamp, duration: Duration) -> Timestamp {
+    time.checked_sub(duration).unwrap_or_default().max(Timestamp::UNIX_EPOCH)
+}
+
+/// How long ago a time was, in its largest sensible unit.
+pub(crate) fn age(time: Timestamp, now: Timestamp) -> String {
+    match (now.as_second() - time.as_second()).max(0) {
+        seconds @ ..120 => format!("{seconds} s"),
+        seconds @ ..7200 => format!("{} min", seconds / 60),
+        seconds @ ..172_800 => format!("{} h", seconds / 3600),
+        seconds => format!("{} days", seconds / 86_400),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn times_are_absolute_local_or_relative() {
+        let (now, zone) = ("2026-11-25T18:00:00Z".parse().unwrap(), TimeZone::fixed(jiff::tz::offset(1)));
+        let read = |text: &str| parse(text, now, &zone).map(|time| time.to_string());
+        for text in ["2026-11-25T17:40:00Z", "2026-11-25T12:40:00-05:00", "2026-11-25 18:40", "20m"] {
+            assert_eq!(read(text).as_deref(), Ok("2026-11-25T17:40:00Z"), "{text}");
+        }
+        assert_eq!(read("99999999999h").as_deref(), Ok("1970-01-01T00:00:00Z"));
+        assert!(read("2026-11-25T18:00:01Z").unwrap_err().contains("in the future"));
+        for text in ["", "yesterday", "-5m", "18:40"] {
+            assert!(read(text).unwrap_err().starts_with("expected"), "{text}");
+        }
+    }
+}

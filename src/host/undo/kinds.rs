@@ -1,0 +1,189 @@
+//! What undo knows about the built-in kinds: which objects and fields belong to controllers, and in which order objects
+//! return. Pure.
+
+use serde_json::{Value, json};
+
+use super::object::{Id, items, owners, set, text};
+
+/// Kinds whose objects a controller creates again, each with the kind of that controlling owner (empty: any).
+const REGENERATED: [(&str, &str); 8] = [
+    ("Pod", ""),
+    ("ControllerRevision", ""),
+    ("ReplicaSet", "Deployment"),
+    ("Job", "CronJob"),
+    ("EndpointSlice", "Service"),
+    ("EndpointSlice", "Endpoints"),
+    ("PersistentVolumeClaim", "Pod"),
+    ("ResourceClaim", "Pod"),
+];
+
+/// The order of kinds. Empty stands for all other built-in kinds. What pods use and what restricts them comes before
+/// workloads; custom resources follow, so that an operator finds their dependents; a quota refuses everything until its
+/// usage is known.
+const ORDER: [&str; 14] = [
+    "Namespace",
+    "PersistentVolume",
+    "",
+    "ReplicationController",
+    "ReplicaSet",
+    "Pod",
+    "Deployment",
+    "StatefulSet",
+    "DaemonSet",
+    "Job",
+    "CronJob",
+    "HorizontalPodAutoscaler",
+    CUSTOM,
+    "ResourceQuota",
+];
+const CUSTOM: &str = "custom resources";
+
+/// Fields of a kind that the cluster sets, if a condition holds for the object.
+struct Fields {
+    kind: &'static str,
+    when: fn(&Value) -> bool,
+    pointers: &'static [&'static str],
+}
+
+/// Fields that are generated again for a new object. An existing object keeps its own.
+const GENERATED: [Fields; 7] = [
+    Fields {
+        kind: "Deployment",
+        when: |_| true,
+        pointers: &["/metadata/annotations/deployment.kubernetes.io~1revision"],
+    },
+    Fields {
+        kind: "DaemonSet",
+        when: |_| true,
+        pointers: &["/metadata/annotations/deprecated.daemonset.template.generation"],
+    },
+    Fields {
+        kind: "Job",
+        when: |job| job["spec"]["manualSelector"] != true,
+        pointers: &[
+            "/spec/selector",
+            "/metadata/labels/controller-uid",
+            "/metadata/labels/batch.kubernetes.io~1controller-uid",
+            "/spec/template/metadata/labels/controller-uid",
+            "/spec/template/metadata/labels/batch.kubernetes.io~1controller-uid",
+        ],
+    },
+    Fields { kind: "Pod", when: |_| true, pointers: &["/spec/ephemeralContainers"] },
+    Fields { kind: "Pod", when: |pod| !is_pinned(pod), pointers: &["/spec/nodeName"] },
+    Fields {
+        kind: "PersistentVolumeClaim",
+        when: |_| true,
+        pointers: &[
+            "/metadata/annotations/pv.kubernetes.io~1bind-completed",
+            "/metadata/annotations/pv.kubernetes.io~1bound-by-controller",
+            "/metadata/annotations/volume.kubernetes.io~1selected-node",
+            "/metadata/annotations/volume.kubernetes.io~1storage-provisioner",
+            "/metadata/annotations/volume.beta.kubernetes.io~1storage-provisioner",
+        ],
+    },
+    Fields {
+        kind: "Secret",
+        when: |secret| secret["type"] == "kubernetes.io/service-account-token",
+        pointers: &["/data", "/metadata/annotations/kubernetes.io~1service-account.uid"],
+    },
+];
+
+/// Fields that a new object gets back, but that cannot change in an existing one.
+const ASSIGNED: [Fields; 2] = [
+    Fields {
+        kind: "Service",
+        when: |service| !matches!(text(service, "/spec/clusterIP"), "" | "None"),
+        pointers: &["/spec/clusterIP", "/spec/clusterIPs", "/spec/healthCheckNodePort"],
+    },
+    Fields { kind: "PersistentVolumeClaim", when: |_| true, pointers: &["/spec"] },
+];
+
+fn pointers(table: &'static [Fields], object: &Value) -> Vec<&'static str> {
+    let id = Id::of(object);
+    let rows = table.iter().filter(|row| row.kind == id.builtin() && (row.when)(object));
+    rows.flat_map(|row| row.pointers).copied().collect()
+}
+
+/// Whether a pod's author chose its node. The scheduler's binding leaves no entry in `managedFields`.
+fn is_pinned(pod: &Value) -> bool {
+    items(pod, "/metadata/managedFields")
+        .iter()
+        .any(|entry| entry.pointer("/fieldsV1/f:spec/f:nodeName").is_some())
+}
+
+/// Whether an object is the cluster's own business. `service` is the Service of its name, if there was one.
+pub(super) fn is_regenerated(object: &Value, service: Option<&Value>) -> bool {
+    let id = Id::of(object);
+    let controller = owners(object).iter().find(|owner| owner["controller"] == true);
+    let is_listed = |owner: &Value| {
+        REGENERATED.iter().any(|(kind, by)| *kind == id.builtin() && (by.is_empty() || owner["kind"] == *by))
+    };
+    let is_api = id.name == "kubernetes" && text(object, "/metadata/namespace") == "default";
+    match id.builtin() {
+        "Event" | "Lease" | "PodCertificateRequest" | "CSIStorageCapacity" => true,
+        "ConfigMap" => id.name == "kube-root-ca.crt",
+        "Endpoints" | "EndpointSlice" if is_api => true,
+        "Endpoints" => service.is_some_and(|service| service["spec"]["selector"].is_object()),
+        _ => controller.is_some_and(is_listed),
+    }
+}
+
+/// Whether an object had run to its end, and would run again if it came back.
+pub(super) fn has_finished(object: &Value) -> bool {
+    let is_final =
+        |one: &Value| matches!(text(one, "/type"), "Complete" | "Failed") && one["status"] == "True";
+    match Id::of(object).builtin() {
+        "Job" => items(object, "/status/conditions").iter().any(is_final),
+        "Pod" => matches!(text(object, "/status/phase"), "Succeeded" | "Failed"),
+        _ => false,
+    }
+}
+
+/// An object's place in the order.
+pub(super) fn rank(id: &Id) -> usize {
+    let place = |kind: &str| ORDER.iter().position(|listed| *listed == kind);
+    let kind = if id.builtin().is_empty() { CUSTOM } else { id.builtin() };
+    place(kind).or(place("")).unwrap_or_default()
+}
+
+/// A past object as it is created again, as yet without owners. The server drops the status where it is a subresource.
+pub(super) fn recreated(past: &Value) -> Value {
+    let mut object = past.clone();
+    object["metadata"] = json!({});
+    for field in ["/metadata/name", "/metadata/namespace", "/metadata/labels", "/metadata/annotations"] {
+        set(&mut object, field, past.pointer(field));
+    }
+    pointers(&GENERATED, past).into_iter().for_each(|pointer| set(&mut object, pointer, None));
+    object
+}
+
+/// A live object with the content of a past one.
+pub(super) fn reverted(past: &Value, live: &Value) -> Value {
+    let mut object = past.clone();
+    object["metadata"] = live["metadata"].clone();
+    for field in ["/metadata/labels", "/metadata/annotations"] {
+        set(&mut object, field, past.pointer(field));
+    }
+    let assigned = pointers(&ASSIGNED, live);
+    let kept = pointers(&ASSIGNED, past).into_iter().filter(|pointer| assigned.contains(pointer));
+    let kept = kept.filter(|pointer| past.pointer(pointer).and(live.pointer(pointer)).is_some());
+    for pointer in kept.chain(pointers(&GENERATED, past)).chain(["/status"]) {
+        set(&mut object, pointer, live.pointer(pointer));
+    }
+    object
+}
+
+/// A Service without the address or the node ports that the API server's refusal says are taken; `None` if the refusal is
+/// about something else.
+pub(super) fn yielding(past: &Value, refusal: &str) -> Option<Value> {
+    let mut service = past.clone();
+    if refusal.contains("IP is already allocated") {
+        ["/spec/clusterIP", "/spec/clusterIPs"].into_iter().for_each(|field| set(&mut service, field, None));
+    }
+    if refusal.contains("port is already allocated") {
+        let ports =
+            (0..items(past, "/spec/ports").len()).map(|index| format!("/spec/ports/{index}/nodePort"));
+        ports.chain(["/spec/healthCheckNodePort".into()]).for_each(|field| set(&mut service, &field, None));
+    }
+    (Id::of(past).builtin() == "Service" && service != *past).then_some(service)
+}

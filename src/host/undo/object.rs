@@ -1,0 +1,108 @@
+//! API objects of any kind as JSON: their identity, their owners, and the fields in which two differ.
+
+use std::{collections::BTreeSet, fmt};
+
+use serde_json::Value;
+
+/// What names an object in its namespace across deletion and re-creation.
+#[derive(Clone, Debug, Eq, Ord, PartialEq, PartialOrd)]
+pub(crate) struct Id {
+    pub(crate) group: String,
+    pub(crate) kind: String,
+    pub(crate) name: String,
+}
+
+impl Id {
+    pub(crate) fn of(object: &Value) -> Self {
+        Self::typed(object, text(object, "/metadata/name"))
+    }
+
+    /// The object that an owner reference names.
+    pub(super) fn of_owner(reference: &Value) -> Self {
+        Self::typed(reference, text(reference, "/name"))
+    }
+
+    /// An object of the core group.
+    pub(crate) fn core(kind: &str, name: &str) -> Self {
+        Self { group: String::new(), kind: kind.into(), name: name.into() }
+    }
+
+    /// The object of this name with the `apiVersion` and `kind` of a value.
+    pub(super) fn typed(value: &Value, name: &str) -> Self {
+        let group = text(value, "/apiVersion").split_once('/').map_or("", |(group, _)| group);
+        Self { group: group.into(), kind: text(value, "/kind").into(), name: name.into() }
+    }
+
+    /// Its kind if that is built in, else an empty string: a custom resource may have the kind Service, too.
+    pub(super) fn builtin(&self) -> &str {
+        let is_builtin = !self.group.contains('.') || self.group.ends_with(".k8s.io");
+        if is_builtin { &self.kind } else { "" }
+    }
+}
+
+/// As kubectl names it: `deployment.apps/web`.
+impl fmt::Display for Id {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let dot = if self.group.is_empty() { "" } else { "." };
+        f.pad(&format!("{}{dot}{}/{}", self.kind.to_lowercase(), self.group, self.name))
+    }
+}
+
+/// The string at a JSON pointer; empty if there is none.
+pub(crate) fn text<'a>(value: &'a Value, pointer: &str) -> &'a str {
+    value.pointer(pointer).and_then(Value::as_str).unwrap_or_default()
+}
+
+/// The list at a JSON pointer; empty if there is none.
+pub(super) fn items<'a>(value: &'a Value, pointer: &str) -> &'a [Value] {
+    value.pointer(pointer).and_then(Value::as_array).map_or(&[], Vec::as_slice)
+}
+
+pub(super) fn owners(object: &Value) -> &[Value] {
+    items(object, "/metadata/ownerReferences")
+}
+
+pub(crate) fn is_terminating(object: &Value) -> bool {
+    !text(object, "/metadata/deletionTimestamp").is_empty()
+}
+
+/// Sets or removes the field at a JSON pointer. Setting makes missing parents.
+pub(super) fn set(value: &mut Value, pointer: &str, new: Option<&Value>) {
+    let Some((parent, key)) = pointer.rsplit_once('/') else { return };
+    if new.is_some() && value.pointer(parent).is_none_or(Value::is_null) {
+        set(value, parent, Some(&Value::Object(serde_json::Map::new())));
+    }
+    let Some(fields) = value.pointer_mut(parent).and_then(Value::as_object_mut) else { return };
+    let key = key.replace("~1", "/");
+    match new {
+        Some(new) => fields.insert(key, new.clone()),
+        None => fields.remove(&key),
+    };
+}
+
+/// The paths at which two values differ. Values are left out, because they may be secret.
+pub(super) fn differences(one: &Value, other: &Value, path: &str) -> Vec<String> {
+    let keys =
+        |value: &Value| value.as_object().into_iter().flat_map(|map| map.keys().cloned()).collect::<Vec<_>>();
+    match (one, other) {
+        _ if one == other => Vec::new(),
+        (Value::Object(_), Value::Object(_) | Value::Null) | (Value::Null, Value::Object(_)) => {
+            let keys: BTreeSet<String> = keys(one).into_iter().chain(keys(other)).collect();
+            // `emptyDir: {}` differs from no `emptyDir`, but empty annotations are no annotations.
+            if keys.is_empty() && !["annotations", "labels", "data"].iter().any(|map| path.ends_with(map)) {
+                return vec![path.into()];
+            }
+            let dot = if path.is_empty() { "" } else { "." };
+            keys.iter()
+                .flat_map(|key| differences(&one[key], &other[key], &format!("{path}{dot}{key}")))
+                .collect()
+        }
+        (Value::Array(one), Value::Array(other)) if one.len() == other.len() => {
+            let pairs = one.iter().zip(other).enumerate();
+            pairs
+                .flat_map(|(index, (one, other))| differences(one, other, &format!("{path}[{index}]")))
+                .collect()
+        }
+        _ => vec![path.into()],
+    }
+}

@@ -1,0 +1,157 @@
+//! Plans for the objects of then and of now, written as YAML.
+
+use super::*;
+
+/// `KIND NAME FIELDS…` a line, where the fields are YAML and `metadata` is merged.
+fn objects(lines: &[&str]) -> Objects {
+    let object = |line: &&str| {
+        let mut words = line.splitn(3, ' ');
+        let (kind, name) = (words.next().unwrap(), words.next().unwrap());
+        let mut object: Value =
+            serde_saphyr::from_str(&format!("{{{}}}", words.next().unwrap_or(""))).unwrap();
+        let (version, kind) = kind.rsplit_once('/').unwrap_or(("v1", kind));
+        (object["apiVersion"], object["kind"]) = (version.into(), kind.into());
+        (object["metadata"]["name"], object["metadata"]["namespace"]) = (name.into(), "shop".into());
+        (Id::of(&object), object)
+    };
+    lines.iter().map(object).collect()
+}
+
+fn lines(steps: &[Step]) -> Vec<String> {
+    steps.iter().map(|step| format!("{:?} {} {}", step.action, step.id, step.detail).trim().into()).collect()
+}
+
+#[track_caller]
+fn check(past: &[&str], live: &[&str], expect: &[&str]) -> Vec<Step> {
+    let steps = plan(&objects(past), &objects(live), |_| Choice::Included);
+    assert_eq!(lines(&steps), expect);
+    steps
+}
+
+fn owned(object: &str, version: &str, kind: &str) -> String {
+    format!(
+        "{object} metadata: {{ownerReferences: [{{apiVersion: {version}, kind: {kind}, name: a, controller: true}}]}}"
+    )
+}
+
+#[test]
+fn a_deleted_namespace_returns_in_order() {
+    let past = ["ResourceQuota a", "x.io/v1/Service a", "apps/v1/Deployment a", "Secret a", "Namespace shop"];
+    let order = ["namespace/shop", "secret/a", "deployment.apps/a", "service.x.io/a", "resourcequota/a"];
+    let expect = order.map(|id| format!("Restore {id}"));
+    check(&past, &[], &expect.each_ref().map(String::as_str));
+    check(&past[4..], &["Namespace shop metadata: {deletionTimestamp: now}"], &["Restore namespace/shop"]);
+}
+
+#[test]
+fn controllers_keep_what_is_theirs() {
+    let made = [
+        owned("Pod a", "apps/v1", "ReplicaSet"),
+        owned("apps/v1/ReplicaSet a", "apps/v1", "Deployment"),
+        owned("batch/v1/Job a", "batch/v1", "CronJob"),
+        owned("discovery.k8s.io/v1/EndpointSlice a", "v1", "Service"),
+        owned("PersistentVolumeClaim a", "v1", "Pod"),
+    ];
+    check(&made.each_ref().map(String::as_str), &[], &[]);
+    check(&["Event a", "coordination.k8s.io/v1/Lease a", "ConfigMap kube-root-ca.crt"], &[], &[]);
+    check(&["Endpoints a", "Service a spec: {selector: {app: a}}"], &[], &["Restore service/a"]);
+    check(&["Endpoints a", "Service a"], &[], &["Restore endpoints/a", "Restore service/a"]);
+    check(&[&owned("Secret a", "x.io/v1", "Database"), "Pod b"], &[], &["Restore secret/a", "Restore pod/b"]);
+    check(&["Secret a metadata: {deletionTimestamp: then}"], &[], &[]);
+}
+
+#[test]
+fn only_what_people_change_is_a_change() {
+    let revision =
+        "metadata: {uid: new, annotations: {deployment.kubernetes.io/revision: '2'}}, status: {replicas: 1}";
+    check(&["apps/v1/Deployment a"], &[&format!("apps/v1/Deployment a {revision}"), "Secret new"], &[]);
+    check(&["Service a spec: {clusterIP: 10.0.0.1}"], &["Service a spec: {clusterIP: 10.0.0.2}"], &[]);
+    check(
+        &["Service a spec: {clusterIP: None}"],
+        &["Service a spec: {clusterIP: 10.0.0.2}"],
+        &["Revert service/a spec.clusterIP"],
+    );
+    check(
+        &["Secret a data: {x: one, z: one}"],
+        &["Secret a data: {x: two, w: two, z: one}"],
+        &["Revert secret/a data.w, data.x"],
+    );
+    let (then, now) =
+        ("apps/v1/Deployment a spec: {replicas: 2}", "apps/v1/Deployment a spec: {replicas: 9}");
+    check(&[then], &[now], &["Revert deployment.apps/a spec.replicas"]);
+    let scaler = "autoscaling/v2/HorizontalPodAutoscaler h spec: {scaleTargetRef: {apiVersion: apps/v1, kind: Deployment, name: a}}";
+    check(&[then, scaler], &[now, scaler], &[]);
+}
+
+#[test]
+fn an_orphan_gets_its_owner_back() {
+    let secret = owned("Secret a", "x.io/v1", "Database");
+    let expect = ["Revert secret/a metadata.ownerReferences", "Restore database.x.io/a"];
+    check(&[&secret, "x.io/v1/Database a"], &["Secret a"], &expect);
+    check(&[&secret], &["Secret a"], &[]);
+}
+
+#[test]
+fn what_had_finished_runs_again_only_by_name() {
+    let job = "batch/v1/Job a status: {conditions: [{type: Complete, status: 'True'}]}";
+    check(&[job], &[], &["Skip job.batch/a it had finished: name it to run it again"]);
+    let choice = |id: &Id| if id.kind == "Job" { Choice::Named } else { Choice::Excluded };
+    let steps = plan(&objects(&[job, "Secret a", "Namespace shop"]), &Objects::new(), choice);
+    assert_eq!(lines(&steps), ["Restore namespace/shop", "Restore job.batch/a"]);
+}
+
+#[test]
+fn a_claim_gets_its_volume_back_if_that_was_retained() {
+    let claim = "PersistentVolumeClaim a spec: {volumeName: v}";
+    let volume = |policy: &str, holder: &str| {
+        let reference = format!("claimRef: {{namespace: shop, name: {holder}, uid: old}}");
+        format!("PersistentVolume v spec: {{persistentVolumeReclaimPolicy: {policy}, {reference}}}")
+    };
+    let (retained, with) = (volume("Retain", "a"), "Restore persistentvolumeclaim/a with its volume v");
+    let steps = check(
+        &[claim, &retained],
+        &[&retained],
+        &["Revert persistentvolume/v reserved for the claim a", with],
+    );
+    assert_eq!(steps[0].past["spec"]["claimRef"]["uid"], Value::Null);
+    check(&[claim, &retained], &[], &["Restore persistentvolume/v reserved for the claim a", with]);
+    let without = ["Restore persistentvolumeclaim/a WITHOUT ITS DATA: the volume v is gone or taken"];
+    check(&[claim, &retained], &[&volume("Retain", "other")], &without);
+    let steps = check(&[claim, &volume("Delete", "a")], &[], &without);
+    assert_eq!(steps[0].past["spec"], json!({}));
+    let new = "PersistentVolumeClaim a spec: {volumeName: w}";
+    check(&[claim], &[new], &["Skip persistentvolumeclaim/a it is a new claim, without the volume v"]);
+}
+
+#[test]
+fn a_new_object_lacks_what_the_cluster_generates() {
+    let check = |past: &str, expect: &str| {
+        let [past, expect] = [past, expect].map(|line| objects(&[line]).pop_first().unwrap().1);
+        assert_eq!(kinds::recreated(&past), expect);
+    };
+    check(
+        "Secret a metadata: {uid: u, finalizers: [f], labels: {a: b}}",
+        "Secret a metadata: {labels: {a: b}}",
+    );
+    check("batch/v1/Job a spec: {selector: {}}", "batch/v1/Job a spec: {}");
+    let manual = "batch/v1/Job a spec: {manualSelector: true, selector: {}}";
+    check(manual, manual);
+    check("Pod a spec: {nodeName: w1}", "Pod a spec: {}");
+    let author = "metadata: {managedFields: [{fieldsV1: {'f:spec': {'f:nodeName': {}}}}]}";
+    check(&format!("Pod a {author}, spec: {{nodeName: w1}}"), "Pod a spec: {nodeName: w1}");
+}
+
+#[test]
+fn a_service_yields_only_what_is_taken() {
+    let service = objects(&["Service a spec: {clusterIP: 10.0.0.1, ports: [{nodePort: 30000}]}"])
+        .pop_first()
+        .unwrap()
+        .1;
+    let spec = |refusal: &str| kinds::yielding(&service, refusal).map(|service| service["spec"].clone());
+    assert_eq!(spec("provided IP is already allocated"), Some(json!({"ports": [{"nodePort": 30000}]})));
+    assert_eq!(
+        spec("provided port is already allocated"),
+        Some(json!({"clusterIP": "10.0.0.1", "ports": [{}]}))
+    );
+    assert_eq!(spec("denied by a webhook"), None);
+}
