@@ -43,7 +43,7 @@ pub(crate) fn reset(flags: &ResetFlags, steps: &Steps, handle: &Handle) -> Resul
     if !Setup::has_traces() {
         return Err(Error::Refused("this host belongs to no cluster: there is nothing to reset".into()));
     }
-    let setup = match Setup::read() {
+    let mut setup = match Setup::read() {
         Err(error) if Setup::exists() && !flags.force => return Err(error),
         // Nothing was started yet, or nobody can read what.
         read => read.or_else(|_| Setup::guess())?,
@@ -51,10 +51,14 @@ pub(crate) fn reset(flags: &ResetFlags, steps: &Steps, handle: &Handle) -> Resul
     confirm(&setup, flags.force)?;
     let left = match setup.host.role {
         Role::Master if Setup::exists() => {
-            steps.step("leave the store's members", |_| join_master::leave(&setup, handle)).map(drop)
+            steps.step("leave the store's members", |_| join_master::leave(&setup, handle))
         }
-        _ => Ok(()),
+        _ => Ok(true),
     };
+    if matches!(left, Ok(false)) {
+        // It is the last master, even if this host has not noticed yet that others have left.
+        setup.cluster.masters.clear();
+    }
     if let (Err(error), false) = (&left, flags.force) {
         return Err(Error::Refused(format!(
             "the store does not let this master go, and nothing was changed: {error}. trireme reset --force goes on all the \

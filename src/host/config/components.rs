@@ -340,14 +340,6 @@ fn controller_manager(cluster: &Cluster, host: &Host) -> Vec<String> {
             ("node-monitor-period", "1s".into()),
         ]));
     }
-    if !cluster.hasty && cluster.settings.failover().is_some() {
-        // A dead node may have run the active controller manager. A short Lease is safe, because leaders are fenced.
-        words.extend(flags(&[
-            ("leader-elect-lease-duration", "5s".into()),
-            ("leader-elect-renew-deadline", "4s".into()),
-            ("leader-elect-retry-period", "1s".into()),
-        ]));
-    }
     // One CA for all of them is given by other flags, which upstream does not take together with these.
     let serving = if has_kubelet_ca(host) { "kubelet-ca" } else { "ca" };
     let signers = [
