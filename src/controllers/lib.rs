@@ -14,6 +14,7 @@ mod api;
 mod autoscaling;
 mod backoff;
 mod balancer;
+mod bootstrapsigner;
 mod controller;
 mod cronjob;
 mod csr;
@@ -54,7 +55,7 @@ mod volume;
 use std::sync::Arc;
 
 use client::SyncState;
-use k8s_openapi::api::core::v1::Secret;
+use k8s_openapi::api::core::v1::{ConfigMap, Secret};
 use kube::runtime::watcher;
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
@@ -124,6 +125,13 @@ impl Start<'_> {
         client::inform(tokens, api, config, self.tasks, move |delta| {
             runner.dispatch(&store::Change::BootstrapToken(delta));
         })
+    }
+
+    fn cluster_info(&mut self) -> SyncState {
+        let config = watcher::Config::default().fields(&format!("metadata.name={}", bootstrapsigner::NAME));
+        let (runner, info) = (self.runner.clone(), self.runner.stores.cluster_info.clone());
+        let api = kube::Api::<ConfigMap>::namespaced(self.client.kube(), bootstrapsigner::NAMESPACE);
+        client::inform(info, api, config, self.tasks, move |_| runner.dispatch(&store::Change::ClusterInfo))
     }
 }
 

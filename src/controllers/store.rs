@@ -138,6 +138,8 @@ macro_rules! kinds {
             )*
             /// Secrets that are bootstrap tokens. A field selector names one type, so they have a watch of their own.
             pub(crate) bootstrap_tokens: Store<Secret>,
+            /// The ConfigMap `kube-public/cluster-info`, which has a watch of its own for the same reason.
+            pub(crate) cluster_info: Store<ConfigMap>,
         }
 
         impl Default for Stores {
@@ -145,6 +147,7 @@ macro_rules! kinds {
                 Self {
                     $($field: Store::<$kind>::new(<$kind as Watched>::indexes, <$kind as Watched>::TRANSFORM),)*
                     bootstrap_tokens: Store::<Secret>::default(),
+                    cluster_info: Store::<ConfigMap>::default(),
                 }
             }
         }
@@ -158,6 +161,8 @@ macro_rules! kinds {
             )*
             /// Of a bootstrap token.
             BootstrapToken(Delta<Secret>),
+            /// Of `kube-public/cluster-info`.
+            ClusterInfo,
             /// Of the metadata of something without a store.
             Meta(MetaDelta),
         }
@@ -174,6 +179,7 @@ macro_rules! kinds {
                     ),)*
                     // The watch of all Secrets' metadata reports it, too.
                     Change::BootstrapToken(_) => (Resource::of::<Secret>(), None, None),
+                    Change::ClusterInfo => (Resource::of::<ConfigMap>(), None, None),
                     Change::Meta(d) => ((*d.resource).clone(), d.old.as_deref(), d.new.as_deref()),
                 }
             }
@@ -183,7 +189,7 @@ macro_rules! kinds {
             pub(crate) fn object(&self) -> Option<Arc<dyn Described>> {
                 match self {
                     $(Change::$kind(d) => d.new.clone().map(|new| new as Arc<dyn Described>),)*
-                    Change::BootstrapToken(_) => None,
+                    Change::BootstrapToken(_) | Change::ClusterInfo => None,
                     Change::Meta(d) => d.new.clone().map(|new| new as Arc<dyn Described>),
                 }
             }
@@ -220,7 +226,7 @@ macro_rules! kinds {
 
         /// Starts an informer for every store.
         pub(crate) fn start_all(start: &mut crate::Start<'_>) -> Vec<client::SyncState> {
-            vec![$(start.start::<$kind>(),)* start.bootstrap_tokens()]
+            vec![$(start.start::<$kind>(),)* start.bootstrap_tokens(), start.cluster_info()]
         }
 
         $(impl Described for $kind {

@@ -8,9 +8,10 @@ use std::sync::Arc;
 use k8s_openapi::api::{apps::v1::ReplicaSet, core::v1::ReplicationController};
 
 use crate::{
-    Config, Error, Flags, aggregation, autoscaling, balancer, controller::Controller, cronjob, csr,
-    daemonset, deployment, disruption, endpoints, gc::GarbageCollector, job, namespace, node, replicaset,
-    resourcequota, runner::Member, serviceaccount, statefulset, tokencleaner, tokens, ttl, volume,
+    Config, Error, Flags, aggregation, autoscaling, balancer, bootstrapsigner, controller::Controller,
+    cronjob, csr, daemonset, deployment, disruption, endpoints, gc::GarbageCollector, job, namespace, node,
+    replicaset, resourcequota, runner::Member, serviceaccount, statefulset, tokencleaner, tokens, ttl,
+    volume,
 };
 
 /// One controller: upstream's name for `--controllers`, the name that its events come from (and its queue has), how
@@ -222,6 +223,14 @@ const CONTROLLERS: &[Row] = &[
         source: "token-cleaner",
         workers: |_| 1,
         make: |_| made(tokencleaner::TokenCleaner),
+    },
+    Row {
+        // In `*` for the same reason.
+        name: "bootstrap-signer-controller",
+        alias: "bootstrapsigner",
+        source: "bootstrap-signer",
+        workers: |_| 1,
+        make: |_| made(bootstrapsigner::BootstrapSigner),
     },
     Row {
         name: "root-ca-certificate-publisher-controller",

@@ -18,7 +18,7 @@ pub(crate) const NAMESPACE: &str = "kube-system";
 /// The type of their Secrets.
 pub(crate) const TYPE: &str = "bootstrap.kubernetes.io/token";
 /// Longest wait: the clock may step.
-const RECHECK: Duration = Duration::from_secs(600);
+pub(crate) const RECHECK: Duration = Duration::from_secs(600);
 
 /// The controller.
 pub(crate) struct TokenCleaner;
@@ -53,7 +53,7 @@ impl Controller for TokenCleaner {
 }
 
 /// When a token has to be deleted, if ever. A time that cannot be parsed has passed.
-fn expiration(token: &Secret) -> Option<Timestamp> {
+pub(crate) fn expiration(token: &Secret) -> Option<Timestamp> {
     if token.type_.as_deref() != Some(TYPE) || token.metadata.deletion_timestamp.is_some() {
         return None;
     }
