@@ -89,6 +89,28 @@ subjects:
   kind: Group
   name: system:bootstrappers:kubeadm:default-node-token
 ---
+# A joining host checks that a master can connect to it.
+apiVersion: rbac.authorization.k8s.io/v1
+kind: ClusterRole
+metadata:
+  name: trireme:callback
+rules:
+- nonResourceURLs: [/trireme/callback]
+  verbs: [post]
+---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: ClusterRoleBinding
+metadata:
+  name: trireme:callback
+roleRef:
+  apiGroup: rbac.authorization.k8s.io
+  kind: ClusterRole
+  name: trireme:callback
+subjects:
+- apiGroup: rbac.authorization.k8s.io
+  kind: Group
+  name: system:bootstrappers:kubeadm:default-node-token
+---
 # A node's kube-proxy reaches the API as the node, whose certificate renews itself.
 apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRoleBinding

@@ -7,7 +7,7 @@ use crate::{
     discovery, health, openapi,
     request::RequestInfo,
     server::Server,
-    subresource, verbs,
+    subresource, tunnel, verbs,
 };
 use api::status::Status;
 use axum::{extract::Request, response::Response};
@@ -103,6 +103,7 @@ async fn own_path(server: &Arc<Server>, info: &RequestInfo, headers: &HeaderMap)
         ["version"] | ["api" | "apis", ..] | [""] => discovery::answer(server, info, headers),
         ["openapi", rest @ ..] => openapi::answer(server, rest, headers).await,
         [".well-known" | "openid", ..] => authn::openid::answer(server, &info.path),
+        ["trireme", "callback"] => tunnel::callback::answer(info).await,
         _ => Err(Status::not_found_path()),
     }
 }

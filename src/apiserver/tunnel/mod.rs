@@ -6,6 +6,7 @@
 //! other than 101 to an upgrade ends the connection.
 
 mod address;
+pub(crate) mod callback;
 mod dial;
 mod forward;
 mod kubelet;

@@ -1,0 +1,50 @@
+//! `POST /trireme/callback?to=ADDRESS:PORT`: opens a TCP connection to a joining host and closes it again, so that the
+//! host learns whether the control plane can reach it.
+//!
+//! Invariants: nothing is sent; only the ports of the kubelet and of the store's peers are dialled; the response does
+//! not say whether the connection succeeded.
+
+use std::net::SocketAddr;
+
+use api::status::Status;
+use axum::response::Response;
+use http::StatusCode;
+
+use super::{address, dial::Target};
+use crate::{request::RequestInfo, respond};
+
+const PORTS: [u16; 2] = [2380, 10250];
+
+/// Answers when the attempt is over.
+pub(crate) async fn answer(info: &RequestInfo) -> api::Result<Response> {
+    if info.verb != "post" {
+        return Err(Status::method_not_allowed());
+    }
+    let to = info.query.get("to").and_then(destination).ok_or_else(|| {
+        Status::bad_request(format!("to: must be a host's unicast address with one of the ports {PORTS:?}"))
+    })?;
+    let target = Target { host: to.ip().to_string(), port: to.port(), ..Target::default() };
+    if let Err(error) = target.dial().await {
+        tracing::info!(error, "cannot reach a joining host");
+    }
+    Ok(respond::raw(StatusCode::OK, "text/plain", "ok".into()))
+}
+
+fn destination(text: &str) -> Option<SocketAddr> {
+    text.parse().ok().filter(|to: &SocketAddr| address::allowed(to.ip()) && PORTS.contains(&to.port()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_the_ports_of_a_host_are_destinations() {
+        for text in ["10.0.0.1:10250", "10.0.0.1:2380", "[fd00::1]:2380"] {
+            assert_eq!(destination(text).map(|to| to.to_string()).as_deref(), Some(text));
+        }
+        for text in ["10.0.0.1:22", "10.0.0.1", "127.0.0.1:2380", "0.0.0.0:2380", "host.test:2380", ""] {
+            assert_eq!(destination(text), None, "{text}");
+        }
+    }
+}
