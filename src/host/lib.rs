@@ -9,12 +9,13 @@ mod cluster;
 mod commands;
 mod config;
 mod error;
+mod interrupt;
 mod machine;
 mod status;
 mod steps;
 mod undo;
 
-use std::{path::PathBuf, time::Duration};
+use std::{path::PathBuf, sync::Arc, time::Duration};
 
 use clap::Subcommand;
 use tokio::runtime::Handle;
@@ -154,25 +155,16 @@ pub enum TokenCommand {
     },
 }
 
-/// Does what is typed. It is not interrupted half way by `stop`, but may be typed again.
+/// Runs a command. `stop` interrupts it; it can then be run again.
 ///
 /// # Errors
 /// With what is wrong and what to do.
 pub async fn run(command: Command, decrypt: Decrypt, stop: CancellationToken) -> Result<()> {
-    let handle = Handle::current();
-    let work = tokio::task::spawn_blocking(move || perform(command, decrypt, &handle));
-    tokio::select! {
-        done = work => {
-            let text = done.map_err(Error::api("go on: this program has failed"))??;
-            steps::print(&text)?;
-            Ok(())
-        }
-        () = stop.cancelled() => Err(Error::Refused("interrupted: what was begun may be half done".into())),
-    }
+    let work = move |steps, handle: &Handle| perform(command, decrypt, steps, handle);
+    steps::print(&interrupt::run(Steps::printed(), &stop, work, interrupt::stop_children).await?)
 }
 
-fn perform(command: Command, decrypt: Decrypt, handle: &Handle) -> Result<String> {
-    let steps = Steps::printed();
+fn perform(command: Command, decrypt: Decrypt, steps: Arc<Steps>, handle: &Handle) -> Result<String> {
     match command {
         Command::Init(flags) => init::init(&flags, &steps, handle),
         Command::Join(flags) => join::join(&flags, &steps, handle),

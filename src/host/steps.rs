@@ -3,6 +3,7 @@
 
 use std::{
     io::{self, Write},
+    sync::{Mutex, MutexGuard, PoisonError},
     time::{Duration, Instant},
 };
 
@@ -25,6 +26,20 @@ fn progress(line: &str) {
 /// Prints steps to the standard output, or nothing.
 pub struct Steps {
     quiet: bool,
+    position: Mutex<Position>,
+}
+
+/// How far a command has come.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Position {
+    /// The step that was begun last.
+    pub(crate) step: Option<String>,
+    /// Whether that step has succeeded.
+    pub(crate) is_done: bool,
+    /// Whether no further step may begin.
+    is_halted: bool,
+    /// Whether the command waits before such a step.
+    pub(crate) is_parked: bool,
 }
 
 /// What a running step may say.
@@ -37,13 +52,13 @@ impl Steps {
     /// Prints a line per step.
     #[must_use]
     pub fn printed() -> Self {
-        Self { quiet: false }
+        Self { quiet: false, position: Mutex::default() }
     }
 
     /// For tests.
     #[must_use]
     pub fn quiet() -> Self {
-        Self { quiet: true }
+        Self { quiet: true, position: Mutex::default() }
     }
 
     /// The voice of a step that has no line of its own.
@@ -61,13 +76,40 @@ impl Steps {
         name: &str,
         work: impl FnOnce(&mut Say) -> std::result::Result<T, E>,
     ) -> std::result::Result<T, E> {
+        self.begin(name);
         let start = Instant::now();
         let done = work(&mut self.say());
+        self.lock().is_done = done.is_ok();
         let mark = if done.is_ok() { "ok    " } else { "failed" };
         if !self.quiet {
             progress(&format!("{mark}  {name:<44} {:>6.1} s", start.elapsed().as_secs_f64()));
         }
         done
+    }
+
+    /// Lets no further step begin: the command's thread waits there until the process exits.
+    pub(crate) fn halt(&self) {
+        self.lock().is_halted = true;
+    }
+
+    pub(crate) fn position(&self) -> Position {
+        self.lock().clone()
+    }
+
+    fn begin(&self, name: &str) {
+        let mut position = self.lock();
+        if position.is_halted {
+            position.is_parked = true;
+            drop(position);
+            loop {
+                std::thread::park();
+            }
+        }
+        (position.step, position.is_done) = (Some(name.to_owned()), false);
+    }
+
+    fn lock(&self) -> MutexGuard<'_, Position> {
+        self.position.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
