@@ -23,7 +23,8 @@ pub use error::Error;
 pub use files::{Mode, print, write};
 pub use kubeconfig::{Credential, Kubeconfig};
 pub use pki::{
-    CROSS, ENCRYPTION, Files, Host, ca_hash, end, ensure_host, new_authorities, user, without_former,
+    CROSS, ENCRYPTION, Files, Host, ca_certificates, ca_hash, end, ensure_host, new_authorities, user,
+    without_former,
 };
 pub use token::Token;
 

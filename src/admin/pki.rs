@@ -8,7 +8,7 @@ use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 
 use sha2::{Digest, Sha256};
-use x509_parser::prelude::{FromDer, X509Certificate};
+use x509_parser::prelude::{FromDer, Pem, X509Certificate};
 
 use crate::files::{self, Mode};
 use crate::kubeconfig::{Credential, Kubeconfig};
@@ -192,12 +192,18 @@ pub fn ensure_host(host: &Host) -> Result<(), Error> {
     }
 }
 
-/// The hash by which kubeadm knows an authority: SHA-256 of its public key.
-pub fn ca_hash(certificate: &str) -> Result<String, Error> {
-    let malformed = || Error::Malformed { path: "ca.crt".into(), expected: "an authority's certificate" };
-    let (_, pem) = x509_parser::pem::parse_x509_pem(certificate.as_bytes()).map_err(|_| malformed())?;
-    let parsed = pem.parse_x509().map_err(|_| malformed())?;
-    Ok(format!("sha256:{}", hex::encode(Sha256::digest(parsed.public_key().raw))))
+/// The hash of the first certificate of a CA bundle, which is the one that signs.
+pub fn ca_hash(bundle: &str) -> Result<String, Error> {
+    let malformed = || Error::Malformed { path: "ca.crt".into(), expected: "a CA certificate" };
+    ca_certificates(bundle).next().map(|(hash, _)| hash).ok_or_else(malformed)
+}
+
+/// The certificates of a PEM bundle in DER, each after the hash by which kubeadm pins it: SHA-256 of its public key.
+pub fn ca_certificates(bundle: &str) -> impl Iterator<Item = (String, Vec<u8>)> {
+    Pem::iter_from_buffer(bundle.as_bytes()).map_while(Result::ok).filter_map(|pem| {
+        let digest = Sha256::digest(pem.parse_x509().ok()?.public_key().raw);
+        Some((format!("sha256:{}", hex::encode(digest)), pem.contents))
+    })
 }
 
 /// When a certificate ends, in seconds since 1970: the first one of a PEM file, or one in DER.

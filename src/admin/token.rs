@@ -5,6 +5,8 @@
 
 use std::{path::Path, time::Duration};
 
+use aws_lc_rs::hmac;
+use base64::{Engine, prelude::BASE64_URL_SAFE_NO_PAD};
 use jiff::Timestamp;
 use rand::Rng;
 
@@ -67,6 +69,15 @@ impl Token {
         format!("{}.{}", self.id, self.secret)
     }
 
+    /// The signature that a cluster which knows this token publishes for the kubeconfig in cluster-info: a JWS with
+    /// detached content (RFC 7515, appendix F).
+    pub fn signature(&self, content: &str) -> String {
+        let header = BASE64_URL_SAFE_NO_PAD.encode(format!(r#"{{"alg":"HS256","kid":"{}"}}"#, self.id));
+        let message = format!("{header}.{}", BASE64_URL_SAFE_NO_PAD.encode(content));
+        let tag = hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, self.secret.as_bytes()), message.as_bytes());
+        format!("{header}..{}", BASE64_URL_SAFE_NO_PAD.encode(tag))
+    }
+
     /// The data of the Secret that makes the cluster accept the token for `ttl`; with zero, for ever.
     pub fn data(&self, ttl: Duration) -> Result<[(&'static str, String); 6], Error> {
         Ok([
@@ -119,6 +130,14 @@ mod tests {
         check("ABCDEF.0123456789abcdef", false);
         check("abcdef0123456789abcdef", false);
         check("", false);
+    }
+
+    #[test]
+    fn signatures_have_the_form_that_kubeadm_compares() {
+        assert_eq!(
+            Token::parse("abcdef.0123456789abcdef").unwrap().signature("kind: Config\n"),
+            "eyJhbGciOiJIUzI1NiIsImtpZCI6ImFiY2RlZiJ9..3ZR7IfHD4V0NLYjj9trDyCFIZSwMzkyMpnxx9vCiSPI"
+        );
     }
 
     #[test]

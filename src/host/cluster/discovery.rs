@@ -1,4 +1,7 @@
-//! How a joining host finds its cluster and comes to trust it.
+//! How a joining host finds its cluster and authenticates it.
+//!
+//! Invariants: of an unverified response, only the one certificate that the hash names is trusted; everything else
+//! comes from a connection that this certificate has authenticated; the token is sent only after that.
 
 use std::{net::IpAddr, time::Duration};
 
@@ -16,7 +19,7 @@ use crate::{
     Error, Result,
     cluster::{
         api::{client_of, nobody, stranger},
-        info::ClusterInfo,
+        info::{self, ClusterInfo},
     },
     commands::init,
     steps::Say,
@@ -27,6 +30,10 @@ const CLOCK_DIFFERENCE: i64 = 60;
 
 /// How long an address may take to show the cluster that is there.
 const ANSWER: Duration = Duration::from_secs(10);
+
+/// How often a wrong signature is read before it counts: the signer needs a moment after the kubeconfig has changed.
+const SIGNATURE_TRIES: u32 = 4;
+const SIGNATURE_PAUSE: Duration = Duration::from_millis(300);
 
 /// The cluster, as a host with a bootstrap token reaches it.
 pub(crate) struct Found {
@@ -79,41 +86,82 @@ pub(crate) async fn find(urls: &[String], token: &str, hash: &str, say: &mut Say
     Err(Error::Refused(format!("none of these addresses leads to the cluster:\n{}", skipped.join("\n"))))
 }
 
-/// Finds the cluster's authority and believes it by its hash.
+/// Authenticates the cluster at a URL. The token is not sent yet.
 async fn discover(url: &str, token: &Token, hash: &str) -> Result<Found> {
     let stranger = stranger(url)?;
-    if let Some(off) = clock_difference(&stranger).await.filter(|off| off.abs() > CLOCK_DIFFERENCE) {
-        return Err(Error::Refused(format!(
-            "this host's clock is {} s {} that of the cluster, where certificates and tokens would not be good: set it, \
-             for example with timedatectl set-ntp true",
-            off.abs(),
-            if off > 0 { "ahead of" } else { "behind" }
-        )));
+    check_clock(&stranger).await?;
+    let unverified = ClusterInfo::get(&stranger).await;
+    let unverified = unverified
+        .map_err(Error::api(format!("find a cluster at {url}: is that what trireme init has printed?")))?;
+    let certificate = pinned(url, &unverified.authority, hash)?;
+    let mut config = any_api_server(url, &unverified.authority, token).await?;
+    config.root_cert = Some(vec![certificate]);
+    let nobody = nobody(config)?;
+    let info = verified_info(url, &nobody, token).await?;
+    let (url, config) = match info.masters.is_empty() {
+        // This host will use the endpoint, so it must lead to the cluster from here.
+        true => {
+            (&*info.endpoint, bootstrap_config(&bootstrap(&info.endpoint, &info.authority, token)).await?)
+        }
+        false => (url, any_api_server(url, &info.authority, token).await?),
+    };
+    Ok(Found { url: url.to_owned(), info, token: token.clone(), client: client_of(config)?, nobody })
+}
+
+/// The certificate that the hash names. A bundle has two during a CA rotation, and anybody can add more to an
+/// unverified one.
+fn pinned(url: &str, bundle: &str, hash: &str) -> Result<Vec<u8>> {
+    let found = admin::ca_certificates(bundle).find(|(found, _)| found.eq_ignore_ascii_case(hash));
+    found.map(|(_, certificate)| certificate).ok_or_else(|| {
+        Error::Refused(format!(
+            "the cluster at {url} has another certificate authority than --discovery-token-ca-cert-hash names: it is \
+             another cluster, or its CA was rotated. trireme token create on a master prints a current command"
+        ))
+    })
+}
+
+/// Reads cluster-info over a connection that the pinned CA has authenticated, and verifies the token's signature.
+///
+/// A missing signature is accepted, because earlier releases sign nothing. That allows no downgrade: only the
+/// authenticated cluster can leave the signature out.
+async fn verified_info(url: &str, nobody: &Client, token: &Token) -> Result<ClusterInfo> {
+    for _ in 0..SIGNATURE_TRIES {
+        let found = info::read(nobody).await.map_err(|error| {
+            Error::Refused(format!(
+                "cannot verify the server at {url} with the CA that the hash names, so the token was not sent: {}. \
+                 Check the address, and that nothing on the way terminates TLS",
+                error.whole()
+            ))
+        })?;
+        if info::is_signed(&found, token) != Some(false) {
+            return ClusterInfo::of(&found);
+        }
+        tokio::time::sleep(SIGNATURE_PAUSE).await;
     }
-    let said = ClusterInfo::get(&stranger).await;
-    let authority = said
-        .map_err(Error::api(format!("find a cluster at {url}: is that what trireme init has printed?")))?
-        .authority;
-    let found = admin::ca_hash(&authority)?;
-    if !found.eq_ignore_ascii_case(hash) {
-        return Err(Error::Refused(format!(
-            "the cluster at {url} has another certificate authority than the one given, {found}: is it another cluster? \
-             trireme token create on a master prints the right line"
-        )));
-    }
-    let mut config = bootstrap_config(&bootstrap(url, &authority, token)).await?;
-    // Every API server has this name, and perhaps not the one that was typed.
+    Err(Error::Refused(format!(
+        "the cluster at {url} does not take the token: its signature of cluster-info is not that of this token. Check \
+         --token, or run trireme token create on a master"
+    )))
+}
+
+/// A configuration for the API server at a typed address. Its certificate may lack that address, but has the name
+/// `kubernetes`.
+async fn any_api_server(url: &str, authority: &str, token: &Token) -> Result<Config> {
+    let mut config = bootstrap_config(&bootstrap(url, authority, token)).await?;
     config.tls_server_name = Some("kubernetes".into());
-    // Only who has no name may read it, as with kubeadm. From here on the cluster has proven who it is.
-    let nobody = nobody(config.clone())?;
-    let info = ClusterInfo::get(&nobody).await?;
-    let mut url = url.to_owned();
-    if info.masters.is_empty() {
-        // This host will use the endpoint, so that it has to lead to the cluster from here.
-        url.clone_from(&info.endpoint);
-        config = bootstrap_config(&bootstrap(&url, &authority, token)).await?;
-    }
-    Ok(Found { info, token: token.clone(), url, client: client_of(config)?, nobody })
+    Ok(config)
+}
+
+async fn check_clock(client: &Client) -> Result<()> {
+    let Some(off) = clock_difference(client).await.filter(|off| off.abs() > CLOCK_DIFFERENCE) else {
+        return Ok(());
+    };
+    Err(Error::Refused(format!(
+        "this host's clock is {} s {} that of the cluster, so certificates and tokens would be rejected: set it, for \
+         example with timedatectl set-ntp true",
+        off.abs(),
+        if off > 0 { "ahead of" } else { "behind" }
+    )))
 }
 
 /// A kubeconfig with the bootstrap token.
@@ -144,7 +192,7 @@ pub(crate) async fn try_token(found: &Found) -> Result<()> {
     let who: Api<SelfSubjectReview> = Api::all(found.client.clone());
     match who.create(&PostParams::default(), &SelfSubjectReview::default()).await {
         Err(kube::Error::Api(status)) if status.code == 401 => Err(Error::Refused(
-            "the cluster does not take the token: it is wrong, or has ended. trireme token create on a master makes a new one"
+            "the cluster does not take the token: it is wrong or has expired. trireme token create on a master makes a new one"
                 .into(),
         )),
         asked => asked.map(drop).map_err(Error::api(format!("ask the cluster at {}", found.url))),
@@ -159,84 +207,4 @@ async fn bootstrap_config(bootstrap: &Kubeconfig) -> Result<Config> {
 }
 
 #[cfg(test)]
-mod tests {
-    use std::{
-        io::{BufRead, BufReader, Write},
-        net::TcpListener,
-    };
-
-    use super::*;
-    use crate::Steps;
-
-    #[test]
-    fn addresses_as_people_type_them() {
-        let check = |typed: &str, expect: std::result::Result<&[&str], &str>| match (urls(typed), expect) {
-            (Ok(urls), Ok(expect)) => assert_eq!(urls, expect, "{typed}"),
-            (Err(error), Err(expect)) => assert!(error.to_string().contains(expect), "{typed}: {error}"),
-            (found, _) => panic!("{typed}: {found:?}"),
-        };
-        check("10.0.0.1", Ok(&["https://10.0.0.1:6443"]));
-        check(
-            "10.0.0.1:6443,m2.example.com, https://[fd00::3]:443/",
-            Ok(&["https://10.0.0.1:6443", "https://m2.example.com:6443", "https://[fd00::3]:443"]),
-        );
-        for typed in ["", "10.0.0.1,", ",10.0.0.1", "10.0.0.1,,10.0.0.2", " , "] {
-            check(typed, Err("an address is empty"));
-        }
-        check("10.0.0.1,10.0.0.2,10.0.0.1:6443", Err("10.0.0.1:6443 stands twice"));
-        check("10.0.0.1 10.0.0.2", Err("is no HOST or HOST:PORT"));
-        check("10.0.0.1,a/b", Err("\"a/b\" is no HOST or HOST:PORT"));
-    }
-
-    #[test]
-    fn every_address_that_leads_to_no_cluster_is_named() {
-        let servers = [(), ()].map(|()| TcpListener::bind("127.0.0.1:0").unwrap());
-        let urls = servers.each_ref().map(|server| format!("https://{}", server.local_addr().unwrap()));
-        for server in servers {
-            std::thread::spawn(move || server.incoming().for_each(drop));
-        }
-        let runtime = tokio::runtime::Runtime::new().unwrap();
-        let found =
-            runtime.block_on(find(&urls, "abcdef.0123456789abcdef", "sha256:00", &mut Steps::quiet().say()));
-        let error = found.err().unwrap().to_string();
-        assert!(urls.iter().all(|url| error.contains(&format!("\n{url}: cannot find a cluster"))), "{error}");
-    }
-
-    #[test]
-    fn a_clock_that_is_off_is_noticed() {
-        let now: Timestamp = "2026-12-23T10:12:17Z".parse().unwrap();
-        assert_eq!(seconds_ahead("Wed, 23 Dec 2026 10:12:17 GMT", now), Some(0));
-        assert_eq!(seconds_ahead("Wed, 23 Dec 2026 11:12:17 GMT", now), Some(-3600));
-        assert_eq!(seconds_ahead("yesterday", now), None);
-    }
-
-    /// The URL of a server whose clock is ahead by so many seconds, and that has nothing.
-    fn server_ahead(seconds: i64) -> String {
-        let server = TcpListener::bind("127.0.0.1:0").unwrap();
-        let url = format!("http://{}", server.local_addr().unwrap());
-        std::thread::spawn(move || {
-            for mut stream in server.incoming().flatten() {
-                BufReader::new(&stream).lines().map_while(|line| line.ok()).find(String::is_empty);
-                let time = Timestamp::from_second(Timestamp::now().as_second() + seconds).unwrap();
-                let date = rfc2822::DateTimePrinter::new().timestamp_to_rfc9110_string(&time).unwrap();
-                let head = format!("HTTP/1.1 404 Not Found\r\nDate: {date}\r\nContent-Length: 0\r\n");
-                let _ = stream.write_all(format!("{head}Connection: close\r\n\r\n").as_bytes());
-            }
-        });
-        url
-    }
-
-    #[test]
-    fn a_host_whose_clock_is_off_is_refused() {
-        let runtime = tokio::runtime::Runtime::new().unwrap();
-        let check = |seconds: i64, expect: &str| {
-            let found = runtime.block_on(discover(&server_ahead(seconds), &Token::random(), "sha256:00"));
-            let error = found.err().unwrap().to_string();
-            assert!(error.contains(expect), "{seconds}: {error}");
-            assert_eq!(error.contains("timedatectl set-ntp true"), seconds != 0, "{seconds}: {error}");
-        };
-        check(3600, "s behind that of the cluster");
-        check(-3600, "s ahead of that of the cluster");
-        check(0, "cannot find a cluster");
-    }
-}
+mod tests;

@@ -74,8 +74,11 @@ impl ClusterInfo {
 
     /// Reads it through a client that has no name: only `system:anonymous` may, as with kubeadm, and administrators.
     pub(crate) async fn get(client: &Client) -> Result<Self> {
-        let found = api(client).get(NAME).await.map_err(Error::api("read kube-public/cluster-info"))?;
-        Self::parse(&found).ok_or_else(|| {
+        Self::of(&read(client).await?)
+    }
+
+    pub(crate) fn of(info: &ConfigMap) -> Result<Self> {
+        Self::parse(info).ok_or_else(|| {
             Error::Refused(
                 "the ConfigMap kube-public/cluster-info names no cluster, or has invalid settings: trireme init makes it".into(),
             )
@@ -158,6 +161,18 @@ pub(crate) async fn name_masters(client: &Client, endpoint: &str, cluster: &Clus
     let patch = Patch::Merge(json!({"data": data}));
     let named = api(client).patch(NAME, &PatchParams::default(), &patch).await;
     named.map(drop).map_err(Error::api("name the masters in kube-public/cluster-info"))
+}
+
+/// The ConfigMap as it is, with its signatures.
+pub(crate) async fn read(client: &Client) -> Result<ConfigMap> {
+    api(client).get(NAME).await.map_err(Error::api("read kube-public/cluster-info"))
+}
+
+/// Whether the ConfigMap's signature by a token is valid; `None` if it has none.
+pub(crate) fn is_signed(info: &ConfigMap, token: &admin::Token) -> Option<bool> {
+    let data = info.data.as_ref()?;
+    let signature = data.get(&format!("jws-kubeconfig-{}", token.id()))?;
+    Some(*signature == token.signature(data.get("kubeconfig")?))
 }
 
 fn api(client: &Client) -> Api<ConfigMap> {

@@ -1,6 +1,6 @@
 //! Bootstrap tokens: with one, a host may ask for its place in the cluster, until the token ends.
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use admin::Token;
 use k8s_openapi::{ByteString, api::core::v1::Secret, apimachinery::pkg::apis::meta::v1::OwnerReference};
@@ -11,8 +11,15 @@ use kube::{
 
 use crate::{
     Error, Result,
-    cluster::{ca_transfer::Key, info::ClusterInfo},
+    cluster::{
+        ca_transfer::Key,
+        info::{self, ClusterInfo},
+    },
 };
+
+/// How long a new token's signature is waited for. Controllers of earlier releases sign nothing.
+const SIGNING: Duration = Duration::from_secs(3);
+const PAUSE: Duration = Duration::from_millis(50);
 
 /// How a joining host knows the cluster.
 pub(crate) struct Invitation {
@@ -50,8 +57,20 @@ pub(crate) async fn create(client: &Client, ttl: Duration) -> Result<Invitation>
     let api: Api<Secret> = Api::namespaced(client.clone(), "kube-system");
     let made = api.create(&PostParams::default(), &secret).await;
     let secret = made.map_err(Error::api("make a bootstrap token"))?.owner_ref(&());
-    let info = ClusterInfo::get(client).await?;
+    let info = signed_info(client, &token).await?;
     Ok(Invitation { token, secret, addresses: info.addresses(), ca_hash: admin::ca_hash(&info.authority)? })
+}
+
+/// Reads cluster-info once the token has signed it, so that kubeadm can use the token at once.
+async fn signed_info(client: &Client, token: &Token) -> Result<ClusterInfo> {
+    let begun = Instant::now();
+    loop {
+        let found = info::read(client).await?;
+        if info::is_signed(&found, token) == Some(true) || begun.elapsed() > SIGNING {
+            return ClusterInfo::of(&found);
+        }
+        tokio::time::sleep(PAUSE).await;
+    }
 }
 
 /// The tokens that there are, as a table: their secrets stay where they are.
