@@ -26,6 +26,7 @@ use crate::{
     config::{
         balancer,
         components::{Master, Role, nameless},
+        own_address,
         setup::Setup,
         trial::{PROBATION, Trial},
         units::Unit,
@@ -54,6 +55,7 @@ pub async fn agent(is_kubelet: bool, stop: CancellationToken) -> Result<()> {
     tokio::join!(
         stop.run_until_cancelled(end_probation(setup.unit())),
         stop.run_until_cancelled(keep_firewall_open(setup.cluster.settings.pod_network)),
+        stop.run_until_cancelled(watch_address()),
         stop.run_until_cancelled(Box::pin(keep_history(is_master))),
         stop.run_until_cancelled(Box::pin(crate::backup::schedule::keep())),
         follow(setup.clone(), &stop),
@@ -78,6 +80,16 @@ async fn keep_firewall_open(pods: ipnet::Ipv4Net) {
             warn_once(done, &mut said);
         }
         tokio::time::sleep(MEMBERS).await;
+    }
+}
+
+async fn watch_address() {
+    let mut said = String::new();
+    loop {
+        tokio::time::sleep(MEMBERS).await;
+        if let Ok(done) = tokio::task::spawn_blocking(own_address::watch).await {
+            warn_once(done, &mut said);
+        }
     }
 }
 

@@ -2,6 +2,7 @@
 
 pub(crate) mod api;
 pub(crate) mod ca_transfer;
+pub(crate) mod callback;
 pub(crate) mod conflicts;
 pub(crate) mod discovery;
 pub(crate) mod health;

@@ -10,6 +10,7 @@ pub(crate) mod kubeconfig;
 pub(crate) mod leave;
 pub(crate) mod node;
 pub(crate) mod recover;
+pub(crate) mod relocate;
 pub(crate) mod remove;
 pub(crate) mod reset;
 pub(crate) mod restart;

@@ -39,6 +39,7 @@ pub use commands::kubeconfig::KubeconfigFlags;
 pub use commands::leave::LeaveFlags;
 pub use commands::node::NodeCommand;
 pub use commands::recover::RecoverFlags;
+pub use commands::relocate::MoveFlags;
 pub use commands::reset::ResetFlags;
 pub use commands::restore::{Goal, RestoreFlags};
 pub use commands::rotate_ca::RotateFlags;
@@ -70,6 +71,8 @@ pub enum Command {
     Join(Box<JoinFlags>),
     /// Take this host out of its cluster in peace: pods move first, and the store's other members are told.
     Leave(LeaveFlags),
+    /// Give this host another address in the cluster.
+    Move(MoveFlags),
     /// Take this host out of its cluster, whatever state that is in, and remove what the cluster has left on it.
     Reset(ResetFlags),
     /// Take another host, which is lost for good, out of the cluster.
@@ -170,6 +173,7 @@ fn perform(command: Command, decrypt: Decrypt, steps: Arc<Steps>, handle: &Handl
         Command::Join(flags) => join::join(&flags, &steps, handle),
         Command::Reset(flags) => reset::reset(&flags, &steps, handle),
         Command::Leave(flags) => leave::leave(&flags, &steps, handle),
+        Command::Move(flags) => commands::relocate::relocate(&flags, &steps, handle),
         Command::Remove { host } => handle.block_on(remove::remove(&host)),
         Command::Status(flags) => status::status(&flags, handle),
         Command::Doctor(flags) => status::doctor(&flags, handle),

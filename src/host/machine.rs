@@ -7,6 +7,7 @@ pub(crate) mod files;
 pub(crate) mod firewall;
 pub mod images;
 pub(crate) mod kernel;
+pub(crate) mod kubectl;
 pub(crate) mod node;
 pub(crate) mod preflight;
 pub(crate) mod runtime;

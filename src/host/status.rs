@@ -14,6 +14,7 @@ use tokio::runtime::Handle;
 use crate::{
     Error, Result,
     config::{check, components::Role, setup::Setup, sources::Sources, trial::Trial, units::Unit},
+    machine::kubectl,
 };
 
 mod doctor;
@@ -68,7 +69,10 @@ pub(crate) fn status(flags: &StatusFlags, handle: &Handle) -> Result<String> {
     let report = report(handle)?;
     Ok(match flags.output {
         Output::Json => json(&report),
-        Output::Table => table(&report, Timestamp::now()),
+        Output::Table => {
+            let moved = doctor::of_address(&Setup::read()?.host).map(|problem| format!("\n{problem}"));
+            table(&report, Timestamp::now()) + &moved.unwrap_or_default()
+        }
     })
 }
 
@@ -76,18 +80,24 @@ pub(crate) fn status(flags: &StatusFlags, handle: &Handle) -> Result<String> {
 pub(crate) fn doctor(flags: &StatusFlags, handle: &Handle) -> Result<String> {
     let mut problems = doctor::problems(&report(handle)?, Timestamp::now());
     let setup = Setup::read()?;
+    problems.splice(..0, doctor::of_address(&setup.host));
     let backups = crate::backup::health::examine(&setup);
     problems.extend(configuration(&setup));
     problems.extend(doctor::of_backups(&setup.host.name, &backups));
+    // A note is no problem, and no part of the JSON.
+    let note = kubectl::note()
+        .filter(|_| flags.output == Output::Table)
+        .map(|note| format!("\n{note}"))
+        .unwrap_or_default();
     let text = match flags.output {
         Output::Json => json(&problems),
         Output::Table => problems.iter().map(ToString::to_string).chain([backups.summary]).collect(),
     };
     match problems.len() {
-        0 if flags.output == Output::Table => Ok(format!("Nothing is wrong.\n{text}")),
+        0 if flags.output == Output::Table => Ok(format!("Nothing is wrong.\n{text}{note}")),
         0 => Ok(text),
         count => {
-            crate::steps::print(&text)?;
+            crate::steps::print(&(text + &note))?;
             Err(Error::Refused(format!(
                 "the cluster has {count} problem{}",
                 if count == 1 { "" } else { "s" }

@@ -40,7 +40,7 @@ pub(crate) struct Found {
     pub(crate) info: ClusterInfo,
     pub(crate) token: Token,
     /// Where it is asked.
-    url: String,
+    pub(crate) url: String,
     pub(crate) client: Client,
     /// A client without credentials, for cluster-info.
     pub(crate) nobody: Client,
@@ -65,11 +65,15 @@ pub(crate) fn urls(addresses: &str) -> Result<Vec<String>> {
     Ok(urls)
 }
 
+pub(crate) fn parse_token(text: &str) -> Result<Token> {
+    Token::parse(text.trim()).ok_or_else(|| {
+        Error::Refused("--token is no bootstrap token, which looks like abcdef.0123456789abcdef".into())
+    })
+}
+
 /// The cluster at the first of these URLs where it is.
 pub(crate) async fn find(urls: &[String], token: &str, hash: &str, say: &mut Say) -> Result<Found> {
-    let token = Token::parse(token.trim()).ok_or_else(|| {
-        Error::Refused("--token is no bootstrap token, which looks like abcdef.0123456789abcdef".into())
-    })?;
+    let token = parse_token(token)?;
     let hash = hash.trim();
     let mut skipped = Vec::new();
     for url in urls {

@@ -99,6 +99,22 @@ impl Group {
         Ok(answer.map_err(Error::api("add this master to the store's members"))?.into_inner().members)
     }
 
+    /// Gives the member of this name another address.
+    pub(crate) async fn update(&mut self, name: &str, address: IpAddr) -> Result<()> {
+        let member =
+            self.members().await?.into_iter().find(|member| member.name == name).ok_or_else(|| {
+                Error::Refused(format!(
+                    "the store has no member {name}: run trireme reset --force, and join again"
+                ))
+            })?;
+        let request = pb::MemberUpdateRequest { id: member.id, peer_ur_ls: vec![url(address, 2380)] };
+        if request.peer_ur_ls != member.peer_ur_ls {
+            let answer = self.cluster.member_update(timed(request)).await;
+            answer.map_err(Error::api("change the address of this master's member"))?;
+        }
+        Ok(())
+    }
+
     /// Removes a member, unless it is the last one: then the answer is `false`.
     pub(crate) async fn remove(&mut self, address: IpAddr) -> Result<bool> {
         let members = self.members().await?;

@@ -3,14 +3,19 @@
 //! Keeps true: nothing is changed before everything was checked. What the cluster's certificates vouch for lies in
 //! `/etc/kubernetes/pki`, where kubeadm has it.
 
-use std::{fs, net::IpAddr, path::Path, time::Duration};
+use std::{
+    fs,
+    net::{IpAddr, Ipv4Addr},
+    path::Path,
+    time::Duration,
+};
 
 use tokio::runtime::Handle;
 
 use crate::{
     Consent, Error, Result, Steps,
     cluster::{
-        api::{JOURNAL, apply, directly, ready},
+        api::{self, JOURNAL, apply, directly, ready},
         ca_transfer::{self, Key},
         info::ClusterInfo,
     },
@@ -22,8 +27,9 @@ use crate::{
         request::Request,
         settings::Settings,
         setup::Setup,
+        unfinished::{self, Job},
     },
-    machine::{address, kernel, preflight},
+    machine::{address, kernel, kubectl, preflight},
 };
 
 /// The flags of `trireme init`.
@@ -54,9 +60,26 @@ const DAY: Duration = Duration::from_secs(24 * 3600);
 
 /// Makes the master and waits until its API server is ready. Returns the lines to type on further hosts.
 pub(crate) fn init(flags: &InitFlags, steps: &Steps, runtime: &Handle) -> Result<String> {
+    let job = Job::new(&["init"], &flags.options);
+    let setup = job.resume()?.map_or_else(|| prepare(flags, &job, steps), Ok)?;
+    steps.step("start", |_| setup.start())?;
+    let (endpoint, addons) =
+        (api::endpoint(&setup.host.places.config)?, addons(&setup.cluster.settings, address::has_resolver()));
+    let joining = open(&setup, &endpoint, &addons, steps, runtime)?;
+    unfinished::finish()?;
+    Ok(joining + &kubectl::note().map(|note| format!("\n{note}")).unwrap_or_default())
+}
+
+/// Checks the host, and writes all that its components need to start.
+fn prepare(flags: &InitFlags, job: &Job, steps: &Steps) -> Result<Setup> {
     let request = Request::new(&flags.options)?;
     let options = &request.options;
-    let host = request.host(Role::Master, address::address(options.address)?)?;
+    let toward = options
+        .endpoint
+        .as_deref()
+        .map(|given| endpoint(Some(given), Ipv4Addr::UNSPECIFIED.into()))
+        .transpose()?;
+    let host = request.host(Role::Master, address::choose(options.address, toward.as_deref())?)?;
     let endpoint = endpoint(options.endpoint.as_deref(), host.address)?;
     let masters = vec![Master { name: host.name.clone(), address: host.address }];
     let token = admin::Token::random().id().to_owned();
@@ -67,6 +90,9 @@ pub(crate) fn init(flags: &InitFlags, steps: &Steps, runtime: &Handle) -> Result
     steps.step("checks", |say| {
         preflight::check(&setup.host, say)?;
         request.check(&setup)?;
+        if let Some(text) = address::alternatives(setup.host.address).filter(|_| options.address.is_none()) {
+            say.note(&text);
+        }
         preflight::changes(&setup, flags.consent, say)
     })?;
     setup.cluster.virtual_address = steps.step("the endpoint", |_| match options.endpoint {
@@ -74,13 +100,13 @@ pub(crate) fn init(flags: &InitFlags, steps: &Steps, runtime: &Handle) -> Result
         None => Ok(None),
     })?;
     steps.step("kernel modules and settings", |_| kernel::prepare())?;
+    job.begin()?;
     request.save()?;
     steps.step("certificates and kubeconfigs", |_| {
         admin::ensure_host(&certs::described(&setup, &endpoint, options))
     })?;
     node::prepare(&setup, options, steps)?;
-    steps.step("start", |_| setup.start())?;
-    open(&setup, &endpoint, &addons(&setup.cluster.settings, address::has_resolver()), steps, runtime)
+    Ok(setup)
 }
 
 /// The endpoint's address, if the masters are to carry it; then this host must have what that takes.

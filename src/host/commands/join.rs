@@ -3,15 +3,18 @@
 //! Keeps true: the cluster is believed only when its certificate authority has the hash that was typed; nothing is changed
 //! before it has accepted the token.
 
-use admin::Mode;
+use std::{fs, net::Ipv4Addr};
+
+use admin::{Credential, Kubeconfig, Mode};
 use tokio::runtime::Handle;
 
 use crate::{
-    Consent, Error, Result, Steps,
+    Consent, Error, Result, Say, Steps,
     cluster::{
         ca_transfer::{self, Key},
+        callback,
         conflicts::{self, Newcomer},
-        discovery::{Found, bootstrap, find, try_token, urls},
+        discovery::{Found, bootstrap, find, parse_token, try_token, urls},
         info::ClusterInfo,
         skew,
     },
@@ -22,6 +25,7 @@ use crate::{
         options::Options,
         request::Request,
         setup::Setup,
+        unfinished::{self, Job},
     },
     machine::{address, kernel, preflight},
 };
@@ -45,6 +49,9 @@ pub struct JoinFlags {
     /// For a master: the key to the cluster's authorities, as `trireme token create --master` prints it.
     #[arg(long, value_name = "KEY")]
     pub certificate_key: Option<String>,
+    /// Do not check that a master can connect to this host's address.
+    #[arg(long)]
+    pub skip_address_check: bool,
     /// Consent to changes of the host.
     #[command(flatten)]
     pub consent: Consent,
@@ -56,8 +63,31 @@ pub struct JoinFlags {
 /// Adds this host, and waits until it is ready. Returns a text for whoever has typed the command.
 pub(crate) fn join(flags: &JoinFlags, steps: &Steps, handle: &Handle) -> Result<String> {
     let role = if flags.master { Role::Master } else { Role::Worker };
+    // A new token may finish what an expired one has begun.
+    let words = ["join", if flags.master { "master" } else { "worker" }, &flags.discovery_token_ca_cert_hash];
+    let job = Job::new(&words, &flags.options);
+    let setup = match job.resume()? {
+        Some(setup) if role == Role::Worker => replace_token(&setup, &flags.token).map(|()| setup)?,
+        Some(setup) => setup,
+        None => prepare(flags, role, &job, steps, handle)?,
+    };
+    steps.step("start", |_| setup.start())?;
+    let text = match role {
+        Role::Master => join_master::await_master(&setup, steps, handle)?,
+        Role::Worker => {
+            format!("\nNode {} has joined the cluster: kubectl get nodes shows it.\n", setup.host.name)
+        }
+    };
+    let notes = node::await_node(&setup, steps, handle)?;
+    unfinished::finish()?;
+    Ok(text + &notes)
+}
+
+/// Checks the host and the cluster, and writes all that the host's components need to start.
+fn prepare(flags: &JoinFlags, role: Role, job: &Job, steps: &Steps, handle: &Handle) -> Result<Setup> {
     let (urls, request) = (urls(&flags.addresses)?, Request::new(&flags.options)?);
-    let host = request.host(role, address::address(request.options.address)?)?;
+    // The address depends on where the cluster is found.
+    let mut host = request.host(role, Ipv4Addr::UNSPECIFIED.into())?;
     steps.step("checks", |say| {
         suits(role, &request.options)?;
         preflight::check(&host, say)
@@ -66,6 +96,7 @@ pub(crate) fn join(flags: &JoinFlags, steps: &Steps, handle: &Handle) -> Result<
         handle.block_on(async {
             let found = find(&urls, &flags.token, &flags.discovery_token_ca_cert_hash, say).await?;
             try_token(&found).await?;
+            host.address = address::choose(request.options.address, Some(&found.url))?;
             let new = Newcomer { role, name: &host.name, address: host.address };
             conflicts::check(&new, &found.client, &found.nobody, say).await?;
             let masters =
@@ -74,6 +105,10 @@ pub(crate) fn join(flags: &JoinFlags, steps: &Steps, handle: &Handle) -> Result<
             Ok::<_, Error>(found)
         })
     })?;
+    if !flags.skip_address_check {
+        let check = |say: &mut Say| handle.block_on(callback::check(&found.client, role, host.address, say));
+        steps.step(&format!("a master reaches {}", host.address), check)?;
+    }
     let settings = found.info.settings.clone().unwrap_or_default();
     let setup = Setup { cluster: Cluster { joined: true, settings, ..Cluster::default() }, host };
     steps.step("the cluster's settings", |say| {
@@ -82,12 +117,12 @@ pub(crate) fn join(flags: &JoinFlags, steps: &Steps, handle: &Handle) -> Result<
         preflight::changes(&setup, flags.consent, say)
     })?;
     let Some(key) = flags.certificate_key.as_deref().filter(|_| flags.master) else {
-        return worker(setup, &request, &found, steps, handle);
+        return worker(setup, &request, &found, job, steps);
     };
     let authorities = steps.step("the cluster's authorities", |_| {
         handle.block_on(ca_transfer::fetch(&found.client, &Key::parse(key)?))
     })?;
-    join_master::join(setup, &request, found.info, &authorities, steps, handle)
+    join_master::prepare(setup, &request, found.info, &authorities, job, steps, handle)
 }
 
 /// Refuses options of masters on a worker.
@@ -117,13 +152,7 @@ fn same_endpoint(options: &Options, info: &ClusterInfo, setup: &Setup) -> Result
     }
 }
 
-fn worker(
-    mut setup: Setup,
-    request: &Request,
-    found: &Found,
-    steps: &Steps,
-    handle: &Handle,
-) -> Result<String> {
+fn worker(mut setup: Setup, request: &Request, found: &Found, job: &Job, steps: &Steps) -> Result<Setup> {
     let Found { info, token, .. } = found;
     let is_unbalanced = !info.masters.is_empty();
     if is_unbalanced {
@@ -132,16 +161,21 @@ fn worker(
     let endpoint = if is_unbalanced { balancer::LOCAL } else { &info.endpoint };
     setup.cluster.masters = nameless(&info.masters);
     steps.step("kernel modules and settings", |_| kernel::prepare())?;
+    job.begin()?;
     request.save()?;
     let config = &setup.host.places.config;
     admin::write(&config.join("pki/ca.crt"), &info.authority, Mode::Public)?;
     bootstrap(endpoint, &info.authority, token).write(&config.join("bootstrap-kubelet.conf"))?;
     node::prepare(&setup, &request.options, steps)?;
-    steps.step("start", |_| setup.start())?;
-    let notes = node::await_node(&setup, steps, handle)?;
-    Ok(format!(
-        "\nNode {} has joined the cluster at {}: kubectl get nodes shows it there.\n{notes}",
-        setup.host.name,
-        info.addresses()
-    ))
+    Ok(setup)
+}
+
+/// Gives the kubelet of an unfinished join the token of this run.
+fn replace_token(setup: &Setup, token: &str) -> Result<()> {
+    let file = setup.host.places.config.join("bootstrap-kubelet.conf");
+    let text = fs::read_to_string(&file).map_err(Error::file("read", &file))?;
+    let damaged =
+        || Error::Refused(format!("{} is damaged: run trireme reset, and join again", file.display()));
+    let credential = Credential::Token(parse_token(token)?.text());
+    Ok(Kubeconfig { credential, ..Kubeconfig::parse(&text).ok_or_else(damaged)? }.write(&file)?)
 }

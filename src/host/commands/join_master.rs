@@ -12,7 +12,7 @@ use tokio::runtime::Handle;
 use crate::{
     Error, Result, Steps,
     cluster::{
-        api::{JOURNAL, connect, ready, wait},
+        api::{self, JOURNAL, connect, ready, wait},
         ca_transfer,
         info::ClusterInfo,
         store_members::{self, Group},
@@ -22,19 +22,21 @@ use crate::{
         components::{API_PORT, Master, Role, url},
         request::Request,
         setup::Setup,
+        unfinished::{self, Job},
     },
     machine::{files, kernel, preflight},
 };
 
-/// Adds the master, and waits until its member votes and its API server is ready.
-pub(crate) fn join(
+/// Writes all that the master needs to start, and adds its member to the store.
+pub(crate) fn prepare(
     mut setup: Setup,
     request: &Request,
     info: ClusterInfo,
     authorities: &[(&str, String)],
+    job: &Job,
     steps: &Steps,
     handle: &Handle,
-) -> Result<String> {
+) -> Result<Setup> {
     let (config, name, address) =
         (setup.host.places.config.clone(), setup.host.name.clone(), setup.host.address);
     let (pki, ClusterInfo { endpoint, virtual_address, masters: known, .. }) = (config.join("pki"), info);
@@ -43,6 +45,7 @@ pub(crate) fn join(
     let endpoint = if known.is_empty() { endpoint } else { url(address, API_PORT) };
     ca_transfer::same_cluster("the token", authorities, &pki)?;
     steps.step("kernel modules and settings", |_| kernel::prepare())?;
+    job.begin()?;
     steps.step("certificates and kubeconfigs", |_| {
         for (file, text) in authorities {
             ca_transfer::write(&pki, file, text)?;
@@ -64,22 +67,31 @@ pub(crate) fn join(
                 if one.address == address { Master { name: name.clone(), address } } else { one }
             };
             let known = store_members::named(&members).into_iter().map(own);
-            Ok::<_, Error>((group, known.collect::<Vec<_>>()))
+            Ok::<_, Error>(known.collect::<Vec<_>>())
         })
     });
     if matches!(placed, Err(Error::Refused(_))) {
         // A host that is refused keeps no keys of the cluster.
         files::remove_configuration(&config)?;
+        unfinished::finish()?;
         if setup.host.node {
             files::remove(&setup.host.places.kubelet.join("config.yaml"))?;
         }
     }
-    let (mut group, masters) = placed?;
+    let masters = placed?;
     setup.cluster.token = admin::Token::random().id().to_owned();
     (setup.cluster.masters, setup.cluster.virtual_address) = (masters, virtual_address);
     request.save()?;
-    steps.step("start", |_| setup.start())?;
+    Ok(setup)
+}
+
+/// Waits until the started master's member votes and its API server is ready.
+pub(crate) fn await_master(setup: &Setup, steps: &Steps, handle: &Handle) -> Result<String> {
+    let (config, name, address) = (&setup.host.places.config, &setup.host.name, setup.host.address);
+    let others: Vec<IpAddr> =
+        setup.cluster.masters.iter().map(|master| master.address).filter(|other| *other != address).collect();
     steps.step("its member votes", |say| {
+        let mut group = handle.block_on(Group::reach(&config.join("pki"), &others))?;
         handle.block_on(wait("this master's vote", JOURNAL, say, async || {
             store_members::votes(&mut group, address).await
         }))
@@ -88,8 +100,7 @@ pub(crate) fn join(
         handle.block_on(ready(&config.join("admin.conf"), &url(address, API_PORT), JOURNAL, say))
     })?;
     let kubectl = init::for_kubectl(&config.join("admin.conf"));
-    let notes = node::await_node(&setup, steps, handle)?;
-    Ok(format!("\n{name} is a master of the cluster at {endpoint} now.{kubectl}\n{notes}"))
+    Ok(format!("\n{name} is a master of the cluster at {} now.{kubectl}\n", api::endpoint(config)?))
 }
 
 /// Refuses a name or an address that another master has.

@@ -69,7 +69,7 @@ fn goal(text: &str) -> std::result::Result<Goal, String> {
 /// Makes this host the first master of a cluster that begins with what was saved.
 pub(crate) fn restore(flags: &RestoreFlags, steps: &Steps, handle: &Handle) -> Result<String> {
     let request = Request::new(&flags.options)?;
-    let host = request.host(Role::Master, address::address(request.options.address)?)?;
+    let host = request.host(Role::Master, address::choose(request.options.address, None)?)?;
     steps.step("checks", |say| preflight::check(&host, say))?;
     let (address, places) = (host.address, host.places.clone());
     let saved = steps.step("the backup", |_| find(flags, &request.options, &places.store))?;

@@ -6,8 +6,8 @@ use crate::{
     Error, Result,
     commands::certs,
     config::{
-        check, command_line, components::COMPONENTS, setup::Setup, sources::Sources, trial::Trial,
-        units::Unit,
+        check, command_line, components::COMPONENTS, own_address, setup::Setup, sources::Sources,
+        trial::Trial, units::Unit,
     },
     machine::node,
 };
@@ -22,12 +22,13 @@ pub struct RunFlags {
 
 /// Replaces this process with the components of a unit, so that `ps` shows their flags. It returns only if that fails.
 pub(crate) fn run(flags: &RunFlags) -> Result<Infallible> {
-    let setup = Setup::read().map_err(|error| match error {
+    let mut setup = Setup::read().map_err(|error| match error {
         Error::File { source, .. } if source.kind() == ErrorKind::NotFound => Error::Refused(
             "this host is not set up: trireme init makes the first master of a cluster, trireme join adds others".into(),
         ),
         error => error,
     })?;
+    own_address::settle(&mut setup)?;
     let unit = if flags.kubelet { Unit::MasterKubelet } else { Unit::of(&setup.host)[0] };
     let sources = configuration(unit, &setup);
     let options = sources.options().unwrap_or_default();

@@ -98,10 +98,10 @@ impl Request {
             return Ok(());
         }
         let before = Addition::current().map_or_else(|| self.files.config.clone(), |earlier| earlier.before);
-        let addition = Addition {
-            after: Sources { config: before.clone(), ..Sources::default() }.with(&keys).config,
-            before,
-        };
+        // A host that is set up keeps the flags that were added earlier.
+        let base = if Setup::exists() { self.files.config.clone() } else { before.clone() };
+        let addition =
+            Addition { after: Sources { config: base, ..Sources::default() }.with(&keys).config, before };
         admin::write(
             Path::new(ADDITION),
             &serde_json::to_string(&addition).expect("texts become JSON"),

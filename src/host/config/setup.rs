@@ -55,7 +55,7 @@ impl Setup {
             Path::new(UNITS).join(unit.name()).symlink_metadata().is_ok_and(|file| file.is_file())
         };
         let role = if has(Unit::Worker) && !has(Unit::ControlPlane) { Role::Worker } else { Role::Master };
-        let host = Options::current().host(role, address::name(None)?, address::address(None)?);
+        let host = Options::current().host(role, address::name(None)?, address::choose(None, None)?);
         Ok(Self { cluster: Cluster::default(), host: Host { node: has(Unit::MasterKubelet), ..host } })
     }
 

@@ -1,10 +1,18 @@
 //! Who this host is on its network, unless it is told: name, address, name servers.
 
-use std::{fs, net::IpAddr, path::Path};
+use std::{
+    fs,
+    net::{IpAddr, SocketAddr, ToSocketAddrs},
+    path::Path,
+};
 
+use ipnet::IpNet;
 use serde_json::Value;
 
 use crate::{Error, Result, machine::exec};
+
+/// Prefixes of the interfaces that lead to containers.
+const INNER: [&str; 4] = ["cni", "docker", "flannel", "trireme"];
 
 /// The host's name, as a node may have it.
 pub(crate) fn name(given: Option<String>) -> Result<String> {
@@ -22,52 +30,124 @@ pub(crate) fn name(given: Option<String>) -> Result<String> {
     )))
 }
 
-/// The address at which other hosts reach this one: that of the default route's interface, or the only one there is.
-pub(crate) fn address(given: Option<IpAddr>) -> Result<IpAddr> {
+/// The address at which other hosts reach this one: the given one; else the source of the route `toward` a URL; else that
+/// of the default route's interface, or the only one there is.
+pub(crate) fn choose(given: Option<IpAddr>, toward: Option<&str>) -> Result<IpAddr> {
     if let Some(address) = given {
         // An address of another network may be translated to one of this host's.
-        if interface(address).is_err() && is_neighbour(address)? {
+        if !is_local(address) && is_neighbour(address)? {
             return Err(Error::Refused(format!(
                 "--address {address} is not this host's, and may be another's: give one that ip address shows"
             )));
         }
         return Ok(address);
     }
-    let routes = query(&["-4", "route", "show", "default"])?;
-    let addresses = query(&["-4", "address", "show", "scope", "global"])?;
-    choose(&routes, &addresses).ok_or_else(|| {
+    if let Some(server) = toward.and_then(resolve) {
+        // `ip` fails where no route leads.
+        let routes = query(&["route", "get", &server.ip().to_string()]).unwrap_or_default();
+        if let Some(source) = source(&routes).filter(|source| !source.is_loopback()) {
+            return Ok(source);
+        }
+    }
+    of_default_route(&query(&["-4", "route", "show", "default"])?, &assigned()?).ok_or_else(|| {
         Error::Refused(
             "this host has no default route, and not just one address: name the one with --address".into(),
         )
     })
 }
 
-fn choose(routes: &Value, interfaces: &Value) -> Option<IpAddr> {
-    let list = |value: &Value| value.as_array().cloned().unwrap_or_default();
-    let device = routes.pointer("/0/dev");
-    let of = |interface: &Value| device.is_none() || interface.get("ifname") == device;
-    let found = list(interfaces).into_iter().filter(of).flat_map(|interface| list(&interface["addr_info"]));
-    let addresses: Vec<IpAddr> = found.filter_map(|info| info["local"].as_str()?.parse().ok()).collect();
-    let preferred = routes.pointer("/0/prefsrc").and_then(Value::as_str).and_then(|text| text.parse().ok());
-    match addresses.as_slice() {
-        _ if preferred.is_some() => preferred,
-        [first, ..] if device.is_some() => Some(*first),
-        [only] => Some(*only),
-        _ => None,
+/// A note that names this host's other addresses, if it has any.
+pub(crate) fn alternatives(chosen: IpAddr) -> Option<String> {
+    let all = assigned().ok()?;
+    let others = all.iter().filter(|one| one.is_candidate() && one.address() != chosen);
+    let others: Vec<String> = others.map(|one| one.address().to_string()).collect();
+    (!others.is_empty()).then(|| {
+        format!("using the address {chosen}, not {}: --address chooses another", others.join(" or "))
+    })
+}
+
+/// The IPv4 address and the port of a URL.
+pub(crate) fn resolve(url: &str) -> Option<SocketAddr> {
+    let uri: http::Uri = url.parse().ok()?;
+    (uri.host()?, uri.port_u16().unwrap_or(443)).to_socket_addrs().ok()?.find(SocketAddr::is_ipv4)
+}
+
+/// An address on an interface, with the length of its subnet's prefix.
+struct Assigned {
+    interface: String,
+    subnet: IpNet,
+    is_global: bool,
+}
+
+impl Assigned {
+    fn address(&self) -> IpAddr {
+        self.subnet.addr()
     }
+
+    /// Whether it can be chosen as the host's address.
+    fn is_candidate(&self) -> bool {
+        let is_inner = INNER.iter().any(|prefix| self.interface.starts_with(prefix));
+        self.is_global && self.address().is_ipv4() && !is_inner
+    }
+}
+
+fn assigned() -> Result<Vec<Assigned>> {
+    query(&["address", "show"]).map(|interfaces| parse_assigned(&interfaces))
+}
+
+fn parse_assigned(interfaces: &Value) -> Vec<Assigned> {
+    let one = |interface: &Value, info: &Value| {
+        let prefix = u8::try_from(info["prefixlen"].as_u64()?).ok()?;
+        Some(Assigned {
+            interface: interface["ifname"].as_str()?.to_owned(),
+            subnet: IpNet::new(info["local"].as_str()?.parse().ok()?, prefix).ok()?,
+            is_global: info["scope"] == "global",
+        })
+    };
+    let of_interface = |interface: &Value| -> Vec<Assigned> {
+        interface["addr_info"]
+            .as_array()
+            .into_iter()
+            .flatten()
+            .filter_map(|info| one(interface, info))
+            .collect()
+    };
+    interfaces.as_array().into_iter().flatten().flat_map(of_interface).collect()
+}
+
+fn source(routes: &Value) -> Option<IpAddr> {
+    routes[0]["prefsrc"].as_str()?.parse().ok()
+}
+
+fn of_default_route(routes: &Value, all: &[Assigned]) -> Option<IpAddr> {
+    let mut candidates = all.iter().filter(|one| one.is_candidate());
+    source(routes).or_else(|| match routes[0]["dev"].as_str() {
+        Some(device) => candidates.find(|one| one.interface == device).map(Assigned::address),
+        None => candidates.next().filter(|_| candidates.next().is_none()).map(Assigned::address),
+    })
 }
 
 /// The interface that has an address of this host.
 pub(crate) fn interface(address: IpAddr) -> Result<String> {
-    let found = query(&["address", "show"])?;
-    let has = |interface: &&Value| {
-        let infos = interface["addr_info"].as_array();
-        infos.into_iter().flatten().any(|info| info["local"] == address.to_string())
-    };
-    let interface =
-        found.as_array().into_iter().flatten().find(has).and_then(|found| found["ifname"].as_str());
+    let found = assigned()?.into_iter().find(|one| one.address() == address);
     let missing = || Error::Refused(format!("no interface of this host has the address {address}"));
-    interface.map(str::to_owned).ok_or_else(missing)
+    found.map(|one| one.interface).ok_or_else(missing)
+}
+
+/// Whether an interface has the address. It counts as present when `ip` cannot be asked.
+pub(crate) fn is_local(address: IpAddr) -> bool {
+    assigned().ok().is_none_or(|all| all.iter().any(|one| one.address() == address))
+}
+
+/// This host's address in the subnet of another address.
+pub(crate) fn beside(other: IpAddr) -> Option<IpAddr> {
+    let is_beside = |one: &&Assigned| one.address() != other && one.subnet.contains(&other);
+    assigned().ok()?.iter().find(is_beside).map(Assigned::address)
+}
+
+/// Whether the subnet of this host's address `own` has another address.
+pub(crate) fn shares_subnet(own: IpAddr, other: IpAddr) -> bool {
+    assigned().is_ok_and(|all| all.iter().any(|one| one.address() == own && one.subnet.contains(&other)))
 }
 
 /// Whether an address is another host's in a network that this one is in.
@@ -113,13 +193,17 @@ mod tests {
     #[test]
     fn the_default_routes_address_is_the_hosts() {
         let interface = |name: &str, addresses: &[&str]| {
-            let info: Vec<Value> = addresses.iter().map(|address| json!({"local": address})).collect();
+            let info: Vec<Value> = addresses
+                .iter()
+                .map(|address| json!({"local": address, "prefixlen": 24, "scope": "global"}))
+                .collect();
             json!({"ifname": name, "addr_info": info})
         };
         let interfaces =
             json!([interface("eth0", &["10.0.0.1", "10.0.0.9"]), interface("eth1", &["10.1.0.1"])]);
         let check = |routes: Value, interfaces: &Value, expect: Option<&str>| {
-            let found = choose(&routes, interfaces).map(|address| address.to_string());
+            let found =
+                of_default_route(&routes, &parse_assigned(interfaces)).map(|address| address.to_string());
             assert_eq!(found.as_deref(), expect, "{routes}");
         };
         check(json!([{"dst": "default", "dev": "eth1"}]), &interfaces, Some("10.1.0.1"));
@@ -130,6 +214,18 @@ mod tests {
         );
         check(json!([]), &interfaces, None);
         check(json!([]), &json!([interface("eth0", &["10.66.0.1"])]), Some("10.66.0.1"));
+        let with_pods = json!([interface("cni0", &["10.244.0.1"]), interface("eth0", &["10.66.0.1"])]);
+        check(json!([]), &with_pods, Some("10.66.0.1"));
+    }
+
+    #[test]
+    fn urls_are_resolved_to_ipv4() {
+        let check = |url: &str, expect: Option<&str>| {
+            assert_eq!(resolve(url).map(|found| found.to_string()).as_deref(), expect, "{url}");
+        };
+        check("https://10.0.0.1:6443", Some("10.0.0.1:6443"));
+        check("https://localhost", Some("127.0.0.1:443"));
+        check("not a URL", None);
     }
 
     #[test]

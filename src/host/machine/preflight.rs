@@ -13,6 +13,7 @@ use crate::{
     config::{
         components::{API_PORT, Host, Role},
         setup::Setup,
+        unfinished,
     },
     machine::{address, exec, firewall, kernel, runtime::Findings},
     steps::Say,
@@ -161,7 +162,8 @@ fn look(host: &Host, wanted: &[Role]) -> Machine {
         taken: ports.copied().filter(is_taken).collect(),
         room: statvfs("/var/lib")
             .map_or(0, |disk| disk.blocks_available() * disk.fragment_size() / (1 << 20)),
-        other: other(Path::new("/")),
+        // An unfinished command has passed this check, and may have written a kubelet's configuration since.
+        other: other(Path::new("/")).filter(|_| !unfinished::exists()),
         runtime: runtime(host),
         lacks_resolver: !address::has_resolver(),
         has_swap: fs::read_to_string("/proc/swaps").is_ok_and(|table| table.lines().count() > 1),

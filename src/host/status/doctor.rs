@@ -9,7 +9,13 @@ use super::{
     history::Finding,
     report::{HostReport, Report, days},
 };
-use crate::{backup::health::Health, config::components::Role};
+use crate::{
+    backup::health::Health,
+    config::{
+        components::{Host, Role},
+        own_address,
+    },
+};
 
 /// Certificates are renewed 90 days before their end: with less than this left, that has failed for long.
 const DAYS_LEFT: i64 = 60;
@@ -63,6 +69,11 @@ pub(super) fn of_configuration(host: &str, rejected: Option<String>, mistakes: &
 /// What is wrong with the backups of this master.
 pub(super) fn of_backups(host: &str, backups: &Health) -> Vec<Problem> {
     backups.problems.iter().map(|(what, since, remedy)| problem(host, what, *since, *remedy)).collect()
+}
+
+/// This master has lost its address, which explains most other problems.
+pub(super) fn of_address(host: &Host) -> Option<Problem> {
+    own_address::loss(host).map(|loss| problem(&host.name, loss, None, own_address::REMEDY))
 }
 
 /// A cluster in which no ordinary pod can run.

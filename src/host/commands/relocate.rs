@@ -1,0 +1,290 @@
+//! `trireme move`: gives a host another address in its cluster.
+//!
+//! Every step can be repeated, and the store's member is found by its name, so that a second run finishes the first.
+
+use std::{fs, net::IpAddr, path::Path, time::Duration};
+
+use admin::{Kubeconfig, Mode};
+use tokio::runtime::Handle;
+
+use crate::{
+    Error, Result, Say, Steps,
+    cluster::{
+        api::{JOURNAL, apply, directly, endpoint, is_serving, ready, wait},
+        callback,
+        info::ClusterInfo,
+        nodes,
+        store_members::Group,
+    },
+    commands::{certs, restart},
+    config::{
+        balancer,
+        components::{API_PORT, Cluster, Master, Role, is_unbalanced, nameless, url},
+        options::Options,
+        request::Request,
+        setup::Setup,
+        units::Unit,
+    },
+    machine::{address, exec},
+};
+
+/// How long another master may take to show that it serves.
+const ANSWER: Duration = Duration::from_secs(3);
+
+/// The flags of `trireme move`.
+#[derive(clap::Args, Clone, Debug)]
+pub struct MoveFlags {
+    /// New address of this host [default: the one that has replaced its former address].
+    #[arg(long)]
+    pub address: Option<IpAddr>,
+    /// On a worker of a cluster without an endpoint: new address of a master, if none has kept its address.
+    #[arg(long, value_name = "ADDRESS")]
+    pub master: Option<IpAddr>,
+    /// Do not check that another master can connect to the new address.
+    #[arg(long)]
+    pub skip_address_check: bool,
+}
+
+/// Moves this host, and returns what the operator still has to do.
+pub(crate) fn relocate(flags: &MoveFlags, steps: &Steps, handle: &Handle) -> Result<String> {
+    if !Setup::exists() {
+        return Err(Error::Refused("this host belongs to no cluster".into()));
+    }
+    let setup = Setup::read()?;
+    // Only such a worker has a list of masters that nothing else keeps up to date.
+    if flags.master.is_some() && (setup.host.role == Role::Master || setup.cluster.masters.is_empty()) {
+        return Err(Error::Refused(
+            "--master is for workers of a cluster without an endpoint: run trireme move without it".into(),
+        ));
+    }
+    match setup.host.role {
+        Role::Master => master(flags, setup, steps, handle),
+        Role::Worker => worker(flags, setup, steps, handle),
+    }
+}
+
+/// A worker takes its address when it starts.
+fn worker(flags: &MoveFlags, mut setup: Setup, steps: &Steps, handle: &Handle) -> Result<String> {
+    if let Some(master) = flags.master {
+        setup.cluster.masters = nameless(&[master]);
+    }
+    if flags.address.is_some() {
+        configure(address::choose(flags.address, None)?)?;
+    } else if Options::current().address.is_some_and(|address| !address::is_local(address))
+        && flags.master.is_none()
+    {
+        return Err(Error::Refused(
+            "this host's address is configured: give the new one with --address".into(),
+        ));
+    }
+    restart::all(&setup, steps, handle)?;
+    Ok(format!("\n{} works at {}.\n", setup.host.name, Setup::read()?.host.address))
+}
+
+fn master(flags: &MoveFlags, old: Setup, steps: &Steps, handle: &Handle) -> Result<String> {
+    let address = steps.step("the new address", |say| {
+        let address = flags.address.map_or_else(|| replacement(&old), Ok)?;
+        address::interface(address)?;
+        check(&old, address)?;
+        if address != old.host.address && !flags.skip_address_check {
+            handle.block_on(check_reached(&old, address, say))?;
+        }
+        Ok::<_, Error>(address)
+    })?;
+    let new = moved(&old, address);
+    let (name, config) = (&new.host.name, &new.host.places.config);
+    if address != old.host.address && address::is_local(old.host.address) {
+        // One of two masters must announce its move while it can still be reached. The change may then only be committed
+        // at the new address, so a failure does not count.
+        let _ = handle.block_on(update_member(&old, address));
+    }
+    steps.step("stop", |_| stop(&old))?;
+    steps.step("certificates and kubeconfigs", |_| {
+        // The former address among the masters shows whether the endpoint is this master itself.
+        certs::renew(&Setup { host: new.host.clone(), ..moved(&old, old.host.address) }, false)?;
+        redirect(&config.join("kubelet.conf"), &endpoint(config)?)?;
+        if Options::current().address.is_some() {
+            configure(address)?;
+        }
+        new.write()
+    })?;
+    steps.step("start", |_| new.start())?;
+    let masters = steps.step("the store's member", |say| {
+        let hint = "the store needs a majority: start the other masters and run trireme move again, or, if they have lost \
+                    their addresses too, run trireme recover here";
+        let update = async || update_member(&new, address).await.map_err(|error| error.whole());
+        handle.block_on(wait("the change of the member's address", hint, say, update))
+    })?;
+    let cluster = Cluster { masters, ..new.cluster.clone() };
+    steps.step("cluster-info", |say| handle.block_on(publish(&new, &cluster, say)))?;
+    let endpoint = endpoint(config)?;
+    let has_own_balancer = cluster.virtual_address.is_none() && !is_unbalanced(&endpoint, &cluster.masters);
+    // With the operator's balancer, the kubelet may have to wait for the operator.
+    if new.host.node && !has_own_balancer {
+        steps.step("node Ready", |say| handle.block_on(await_node(&new, say)))?;
+    }
+    Ok(format!("\n{name} is a master at {address}.\n{}", remaining(&cluster, &endpoint, address)))
+}
+
+/// The address that a master has now: the configured one, one in its former subnet, or that of its route to the cluster.
+fn replacement(setup: &Setup) -> Result<IpAddr> {
+    let (old, carried) = (setup.host.address, setup.cluster.virtual_address);
+    let kept =
+        Options::current().address.into_iter().chain([old]).find(|address| address::is_local(*address));
+    match kept.or_else(|| address::beside(carried.unwrap_or(old))) {
+        Some(address) => Ok(address),
+        None => {
+            address::choose(None, others(setup).next().map(|other| url(other.address, API_PORT)).as_deref())
+        }
+    }
+}
+
+fn others(setup: &Setup) -> impl Iterator<Item = &Master> {
+    setup.cluster.masters.iter().filter(|master| master.name != setup.host.name)
+}
+
+/// Refuses an address that a master of this cluster cannot have.
+fn check(setup: &Setup, address: IpAddr) -> Result<()> {
+    let why = match (setup.cluster.virtual_address, others(setup).find(|other| other.address == address)) {
+        (_, Some(other)) => {
+            format!("is still the address of the master {0}: move or remove {0} first", other.name)
+        }
+        (Some(carried), _) if carried == address => {
+            "is the cluster's virtual IP: give another --address".into()
+        }
+        (Some(carried), _) if !address::shares_subnet(address, carried) => {
+            format!(
+                "is not in the subnet of the virtual IP {carried}, which every master must be able to carry"
+            )
+        }
+        _ => return Ok(()),
+    };
+    Err(Error::Refused(format!("{address} {why}")))
+}
+
+/// Has the first other master that serves connect to the address.
+async fn check_reached(setup: &Setup, address: IpAddr, say: &mut Say) -> Result<()> {
+    for other in others(setup) {
+        let client =
+            directly(&setup.host.places.config.join("admin.conf"), &url(other.address, API_PORT)).await?;
+        if let Ok(Ok(())) = tokio::time::timeout(ANSWER, is_serving(&client)).await {
+            return callback::check(&client, Role::Master, address, say).await;
+        }
+    }
+    Ok(())
+}
+
+fn moved(setup: &Setup, address: IpAddr) -> Setup {
+    let mut moved = setup.clone();
+    moved.host.address = address;
+    for master in moved.cluster.masters.iter_mut().filter(|master| master.name == setup.host.name) {
+        master.address = address;
+    }
+    moved
+}
+
+/// Sets the key `address` of `config.yaml`.
+fn configure(address: IpAddr) -> Result<()> {
+    Request::new(&Options { address: Some(address), ..Options::default() })?.save()
+}
+
+fn stop(setup: &Setup) -> Result<()> {
+    let balancer = balancer::units(setup).into_iter().map(|(name, _)| name);
+    let units: Vec<&str> = Unit::of(&setup.host).iter().map(|unit| unit.name()).chain(balancer).collect();
+    exec::run("systemctl", &[&["stop"], &units[..]].concat()).map(drop)
+}
+
+/// Points a kubeconfig, if it exists, to a server.
+fn redirect(file: &Path, server: &str) -> Result<()> {
+    let Ok(text) = fs::read_to_string(file) else { return Ok(()) };
+    match Kubeconfig::parse_cluster(&text) {
+        Some((old, _)) if old != server => Ok(admin::write(file, &text.replace(&old, server), Mode::Secret)?),
+        _ => Ok(()),
+    }
+}
+
+/// Gives this master's member the address, and returns all masters. Its own member is asked last: no leader reaches it.
+async fn update_member(setup: &Setup, address: IpAddr) -> Result<Vec<Master>> {
+    let all: Vec<IpAddr> = others(setup).map(|other| other.address).chain([setup.host.address]).collect();
+    let mut group = Group::reach(&setup.host.places.config.join("pki"), &all).await?;
+    group.update(&setup.host.name, address).await?;
+    group.masters().await
+}
+
+/// Writes the masters' addresses to cluster-info.
+async fn publish(setup: &Setup, cluster: &Cluster, say: &mut Say) -> Result<()> {
+    let config = &setup.host.places.config;
+    let (admin, here) = (config.join("admin.conf"), url(setup.host.address, API_PORT));
+    ready(&admin, &here, JOURNAL, say).await?;
+    let client = directly(&admin, &here).await?;
+    let ClusterInfo { authority, settings, .. } = ClusterInfo::get(&client).await?;
+    let info = ClusterInfo { settings, ..ClusterInfo::new(&endpoint(config)?, &authority, cluster) };
+    apply(&client, &info.manifest()).await
+}
+
+async fn await_node(setup: &Setup, say: &mut Say) -> Result<()> {
+    let has_moved = async || {
+        let addresses = nodes::has_started(setup).await?.status.and_then(|status| status.addresses);
+        let has_it = addresses.iter().flatten().any(|one| one.address.parse() == Ok(setup.host.address));
+        has_it.then_some(()).ok_or_else(|| "the Node still has its former address".to_owned())
+    };
+    wait("the Node's new address", "journalctl -u kubelet says more", say, has_moved).await
+}
+
+/// What does not follow a master by itself.
+fn remaining(cluster: &Cluster, endpoint: &str, address: IpAddr) -> String {
+    let users = "Kubeconfigs that name its former address need the new one.\n";
+    match cluster.masters.len() {
+        _ if cluster.virtual_address.is_some() => String::new(),
+        _ if !is_unbalanced(endpoint, &cluster.masters) => {
+            format!("Make sure that {endpoint} leads to that address.\n")
+        }
+        1 => format!(
+            "{users}Workers have no other master to learn it from. Run on each:\n\n  trireme move --master {address}\n"
+        ),
+        _ => users.into(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn address(last: u8) -> IpAddr {
+        IpAddr::from([10, 0, 0, last])
+    }
+
+    /// The master m1 in a cluster of `count` masters.
+    fn setup(count: u8) -> Setup {
+        let mut setup = Setup::example(Role::Master);
+        setup.cluster.masters =
+            (1..=count).map(|n| Master { name: format!("m{n}"), address: address(n) }).collect();
+        setup
+    }
+
+    #[test]
+    fn only_this_master_moves() {
+        let Setup { cluster, host } = moved(&setup(2), address(9));
+        let masters: Vec<IpAddr> = cluster.masters.iter().map(|master| master.address).collect();
+        assert_eq!((host.address, masters), (address(9), vec![address(9), address(2)]));
+    }
+
+    #[test]
+    fn addresses_of_the_cluster_are_refused() {
+        let mut setup = setup(2);
+        assert!(check(&setup, address(9)).is_ok());
+        assert!(check(&setup, address(2)).unwrap_err().to_string().contains("of the master m2"));
+        setup.cluster.virtual_address = Some(address(100));
+        assert!(check(&setup, address(100)).unwrap_err().to_string().contains("virtual IP"));
+    }
+
+    #[test]
+    fn the_operator_learns_what_does_not_follow() {
+        let told = |count, endpoint: &str| remaining(&setup(count).cluster, endpoint, address(1));
+        assert!(told(1, "https://10.0.0.1:6443").contains("trireme move --master 10.0.0.1"));
+        assert!(!told(3, "https://10.0.0.1:6443").contains("trireme move"));
+        assert!(told(3, "https://api.test:6443").contains("https://api.test:6443 leads to"));
+        let carried = Cluster { virtual_address: Some(address(100)), ..setup(1).cluster };
+        assert_eq!(remaining(&carried, "https://10.0.0.100:6443", address(1)), "");
+    }
+}

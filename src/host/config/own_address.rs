@@ -1,0 +1,109 @@
+//! What a host does when its address changes. A worker follows, unless its address is configured. A master's address
+//! is in its certificates and in the store's member list, so it waits for `trireme move`.
+
+use std::{
+    fs,
+    net::{IpAddr, SocketAddr, TcpStream},
+    path::Path,
+    time::{Duration, Instant},
+};
+
+use admin::{Kubeconfig, Mode};
+
+use crate::{
+    Error, Result,
+    config::{
+        components::{API_PORT, Host, Role},
+        options::Options,
+        setup::Setup,
+    },
+    machine::{address, exec},
+};
+
+/// The host's address, once it was seen on an interface. One that a router translates never is, and is not lost.
+const SEEN: &str = "/var/lib/trireme/local-address";
+/// How long a starting master waits for its address, which DHCP may assign late.
+const PATIENCE: Duration = Duration::from_secs(15);
+const PAUSE: Duration = Duration::from_millis(500);
+const CONNECT: Duration = Duration::from_secs(2);
+
+/// Brings `setup` up to date before a unit starts its components. Fails on a master that has lost its address.
+pub(crate) fn settle(setup: &mut Setup) -> Result<()> {
+    if setup.host.role == Role::Master {
+        let begun = Instant::now();
+        while is_lost(&setup.host) && begun.elapsed() < PATIENCE {
+            std::thread::sleep(PAUSE);
+        }
+        return loss(&setup.host).map_or(Ok(()), |loss| Err(Error::Refused(format!("{loss}: {REMEDY}"))));
+    }
+    let old = setup.host.address;
+    if let Some(new) = Options::current().address.or_else(|| successor(setup)).filter(|new| *new != old) {
+        tracing::info!(%old, %new, "this host's address has changed");
+        setup.host.address = new;
+        setup.write()?;
+    }
+    if address::is_local(setup.host.address) && !was_seen(setup.host.address) {
+        // A full disk must not keep the kubelet from starting.
+        let _ = admin::write(Path::new(SEEN), &setup.host.address.to_string(), Mode::Public);
+    }
+    Ok(())
+}
+
+/// Restarts a running worker that has a new address. Fails on any other host that has lost its address.
+pub(crate) fn watch() -> Result<()> {
+    let setup = Setup::read()?;
+    let Some(loss) = loss(&setup.host) else { return Ok(()) };
+    if setup.host.role == Role::Master || Options::current().address.is_some() {
+        return Err(Error::Refused(format!("{loss}: {REMEDY}")));
+    }
+    match successor(&setup) {
+        // Pods keep running. This process is part of the unit.
+        Some(_) => exec::run("systemctl", &["restart", "--no-block", setup.unit()]).map(drop),
+        None => Err(Error::Refused(format!("{loss}, and no other address reaches a master"))),
+    }
+}
+
+/// What to do about a [`loss`].
+pub(crate) const REMEDY: &str =
+    "give the host that address again, or run trireme move [--address ADDRESS] on it";
+
+/// Says that the host has lost its address, if it has.
+pub(crate) fn loss(host: &Host) -> Option<String> {
+    is_lost(host).then(|| format!("this host's address {} is on none of its interfaces", host.address))
+}
+
+fn is_lost(host: &Host) -> bool {
+    (host.role == Role::Master || was_seen(host.address)) && !address::is_local(host.address)
+}
+
+fn was_seen(address: IpAddr) -> bool {
+    fs::read_to_string(SEEN).is_ok_and(|seen| seen == address.to_string())
+}
+
+/// The address that replaces a worker's lost one: that of a connection to the cluster. A route alone is not enough,
+/// because during boot it may be that of another interface, which has come up first.
+fn successor(setup: &Setup) -> Option<IpAddr> {
+    if !is_lost(&setup.host) {
+        return None;
+    }
+    let source = |server: SocketAddr| TcpStream::connect_timeout(&server, CONNECT).ok()?.local_addr().ok();
+    servers(setup)
+        .into_iter()
+        .filter_map(source)
+        .map(|source| source.ip())
+        .find(|source| !source.is_loopback())
+}
+
+/// Where a worker reaches the API, beyond its own balancer.
+fn servers(setup: &Setup) -> Vec<SocketAddr> {
+    if !setup.cluster.masters.is_empty() {
+        return setup
+            .cluster
+            .masters
+            .iter()
+            .map(|master| SocketAddr::new(master.address, API_PORT))
+            .collect();
+    }
+    let text = fs::read_to_string(setup.host.places.config.join("kubelet.conf")).unwrap_or_default();
+    Kubeconfig::parse_cluster(&text).and_then(|(url, _)| address::resolve(&url)).into_iter().collect()
+}

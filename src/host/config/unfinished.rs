@@ -1,0 +1,61 @@
+//! The record of an `init`, `join` or `restore` that has begun to change this host and has not succeeded yet. With it,
+//! the same command finishes the job where it would otherwise refuse a host that is set up.
+
+use std::{fs, path::Path};
+
+use admin::Mode;
+use serde_json::json;
+
+use crate::{
+    Result,
+    config::{former, options::Options, setup::Setup},
+    machine::files,
+};
+
+const FILE: &str = "/var/lib/trireme/unfinished";
+
+/// A command with its options, as a hash, because options may hold passwords.
+#[derive(Debug, Eq, PartialEq)]
+pub(crate) struct Job(String);
+
+impl Job {
+    /// `words`: the command's name, and what else tells it from a different job.
+    pub(crate) fn new(words: &[&str], flags: &Options) -> Self {
+        Self(former::sum(json!([words, flags]).to_string().as_bytes()))
+    }
+
+    pub(crate) fn begin(&self) -> Result<()> {
+        Ok(admin::write(Path::new(FILE), &self.0, Mode::Secret)?)
+    }
+
+    /// What the host was set up as, if an earlier run of this job has come that far.
+    pub(crate) fn resume(&self) -> Result<Option<Setup>> {
+        let is_begun = fs::read_to_string(FILE).is_ok_and(|job| job == self.0);
+        (is_begun && Setup::exists()).then(Setup::read).transpose()
+    }
+}
+
+/// Whether any job is unfinished.
+pub(crate) fn exists() -> bool {
+    Path::new(FILE).exists()
+}
+
+/// Records that the job has succeeded.
+pub(crate) fn finish() -> Result<()> {
+    files::remove(Path::new(FILE))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn other_options_make_another_job() {
+        let job = |command, endpoint: &str| {
+            Job::new(&[command], &Options { endpoint: Some(endpoint.into()), ..Options::default() })
+        };
+        assert_eq!(job("init", "a.test"), job("init", "a.test"));
+        assert_ne!(job("init", "a.test"), job("init", "b.test"));
+        assert_ne!(job("init", "a.test"), job("join", "a.test"));
+    }
+}
