@@ -3,7 +3,7 @@
 
 use std::{
     fs,
-    net::IpAddr,
+    net::{IpAddr, Ipv4Addr},
     path::{Path, PathBuf},
 };
 
@@ -14,7 +14,7 @@ use crate::{
     Consent, Error, Result, Steps,
     backup::{file::Contents, folder, recovery::Recovery, time},
     cluster::{
-        api::{is_serving, stranger},
+        api::{endpoint, is_serving, stranger},
         ca_transfer,
         info::ClusterInfo,
     },
@@ -25,8 +25,9 @@ use crate::{
         options::Options,
         request::Request,
         setup::Setup,
+        unfinished::{self, Job},
     },
-    machine::{address, exec, kernel, preflight},
+    machine::{address, exec, files, kernel, preflight},
 };
 
 /// The flags of `trireme restore`.
@@ -68,12 +69,33 @@ fn goal(text: &str) -> std::result::Result<Goal, String> {
 
 /// Makes this host the first master of a cluster that begins with what was saved.
 pub(crate) fn restore(flags: &RestoreFlags, steps: &Steps, handle: &Handle) -> Result<String> {
+    // The words as typed: a relative time is another moment in each run.
+    let words: Vec<String> = std::env::args().skip(1).collect();
+    let job = Job::new(&words.iter().map(String::as_str).collect::<Vec<_>>(), &flags.options);
+    let (setup, moment) = match job.resume()? {
+        Some(setup) => (setup, "the moment that the first run has restored".to_owned()),
+        None => prepare(flags, &job, steps, handle)?,
+    };
+    steps.step("start", |_| setup.start())?;
+    let joining = init::open(&setup, &endpoint(&setup.host.places.config)?, &[], steps, handle)?;
+    unfinished::finish()?;
+    Ok(format!(
+        "\nThe cluster is as it was at {moment}. Workers reconnect by themselves; other masters are to be reset and join \
+         again.\n{joining}"
+    ))
+}
+
+/// Checks the host, and writes the store and all else that its components need. Also returns the restored moment.
+fn prepare(flags: &RestoreFlags, job: &Job, steps: &Steps, handle: &Handle) -> Result<(Setup, String)> {
     let request = Request::new(&flags.options)?;
-    let host = request.host(Role::Master, address::choose(request.options.address, None)?)?;
+    // The address depends on the saved endpoint.
+    let mut host = request.host(Role::Master, Ipv4Addr::UNSPECIFIED.into())?;
     steps.step("checks", |say| preflight::check(&host, say))?;
-    let (address, places) = (host.address, host.places.clone());
+    let places = host.places.clone();
     let saved = steps.step("the backup", |_| find(flags, &request.options, &places.store))?;
     let Recovery { contents, authorities, .. } = &saved;
+    let address = address::choose(request.options.address, Some(&contents.endpoint))?;
+    host.address = address;
     let masters = vec![Master { name: host.name.clone(), address }];
     let (token, settings) = (admin::Token::random().id().to_owned(), contents.settings.clone());
     let mut setup = Setup { cluster: Cluster { token, masters, settings, ..Cluster::default() }, host };
@@ -93,7 +115,12 @@ pub(crate) fn restore(flags: &RestoreFlags, steps: &Steps, handle: &Handle) -> R
         false => (contents.endpoint.clone(), carried),
     };
     setup.cluster.virtual_address = virtual_address;
+    if job.is_begun() {
+        // An interrupted run has left its store, which never served.
+        files::remove(&places.store)?;
+    }
     steps.step("the store", |_| make_store(&setup.cluster, &setup.host, &saved.tool))?;
+    job.begin()?;
     let made = steps.step("certificates and kubeconfigs", |_| {
         kernel::prepare()?;
         for (file, text) in authorities {
@@ -105,13 +132,7 @@ pub(crate) fn restore(flags: &RestoreFlags, steps: &Steps, handle: &Handle) -> R
         made.and_then(|()| request.save()).and_then(|()| node::prepare(&setup, &request.options, steps));
     // The next try makes it anew.
     made.inspect_err(|_| drop(fs::remove_dir_all(&places.store)))?;
-    steps.step("start", |_| setup.start())?;
-    let joining = init::open(&setup, &endpoint, &[], steps, handle)?;
-    Ok(format!(
-        "\nThe cluster is as it was at {}. Workers reconnect by themselves; other masters are to be reset and join again.\n\
-         {joining}",
-        saved.time.strftime("%Y-%m-%d %H:%M:%S UTC")
-    ))
+    Ok((setup, saved.time.strftime("%Y-%m-%d %H:%M:%S UTC").to_string()))
 }
 
 /// Finds what the flags name, and brings it beside the store's directory.
@@ -159,10 +180,7 @@ async fn nobody_serves(url: &str, saved: &str) -> Result<()> {
 /// The refusal for a cluster that shows these authorities. Only the saved cluster itself is to be reset for its backup.
 fn occupied(url: &str, shown: &str, saved: &str) -> Error {
     // During a rotation there are two.
-    let hashes = |text: &str| -> Vec<String> {
-        let certificates = text.split_inclusive("-----END CERTIFICATE-----");
-        certificates.filter_map(|one| admin::ca_hash(one.trim_start()).ok()).collect()
-    };
+    let hashes = |bundle| admin::ca_certificates(bundle).map(|(hash, _)| hash).collect::<Vec<_>>();
     let (shown, saved) = (hashes(shown), hashes(saved));
     Error::Refused(match shown.iter().any(|hash| saved.contains(hash)) {
         true => format!(

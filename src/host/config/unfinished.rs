@@ -28,10 +28,13 @@ impl Job {
         Ok(admin::write(Path::new(FILE), &self.0, Mode::Secret)?)
     }
 
+    pub(crate) fn is_begun(&self) -> bool {
+        fs::read_to_string(FILE).is_ok_and(|job| job == self.0)
+    }
+
     /// What the host was set up as, if an earlier run of this job has come that far.
     pub(crate) fn resume(&self) -> Result<Option<Setup>> {
-        let is_begun = fs::read_to_string(FILE).is_ok_and(|job| job == self.0);
-        (is_begun && Setup::exists()).then(Setup::read).transpose()
+        (self.is_begun() && Setup::exists()).then(Setup::read).transpose()
     }
 }
 
