@@ -107,7 +107,7 @@ fn prepare(flags: &JoinFlags, role: Role, job: &Job, steps: &Steps, handle: &Han
     })?;
     if !flags.skip_address_check {
         let check = |say: &mut Say| handle.block_on(callback::check(&found.client, role, host.address, say));
-        steps.step(&format!("a master reaches {}", host.address), check)?;
+        steps.step(&format!("the address {}", host.address), check)?;
     }
     let settings = found.info.settings.clone().unwrap_or_default();
     let setup = Setup { cluster: Cluster { joined: true, settings, ..Cluster::default() }, host };
