@@ -82,9 +82,9 @@ pub struct Flags {
     /// A folder with manifests of static pods, or one such file.
     #[arg(long)]
     pub pod_manifest_path: Option<PathBuf>,
-    /// Where the CNI configuration is written (Trireme's own flag; empty: somebody else configures CNI).
+    /// Where the CNI configuration is written (Trireme's own flag; empty: a network plugin writes its own).
     #[arg(long)]
-    pub cni_conf_dir: Option<PathBuf>,
+    pub cni_conf_dir: Option<std::ffi::OsString>,
     /// Where host-local keeps its leases (Trireme's own flag).
     #[arg(long, default_value = "/var/lib/cni/networks")]
     pub cni_data_dir: PathBuf,
@@ -350,7 +350,7 @@ impl Config {
             cluster_domain: file.cluster_domain.unwrap_or("cluster.local".into()),
             taints,
             register: flags.register_node && file.register_node.unwrap_or(true),
-            cni_conf: flags.cni_conf_dir,
+            cni_conf: flags.cni_conf_dir.filter(|directory| !directory.is_empty()).map(PathBuf::from),
             cni_data: flags.cni_data_dir,
             boot_id_file: flags
                 .boot_id_file
