@@ -3,6 +3,12 @@
 //! Keeps true: node ports are open on the chosen addresses only, and never on loopback. Pure.
 
 use crate::rules::{MARK, Options};
+use crate::table::{Table, network_set};
+
+/// Name of the table that a host has instead of that for Services, when another program proxies them.
+pub(crate) const POD_TABLE: &str = "trireme-pod-network";
+/// A chain of our table for Services that the table of upstream's kube-proxy, which has the same name, lacks.
+pub(crate) const OWN_CHAIN: &str = "unknown-ports";
 
 /// TCP's segments fit this node's routes, the overlay's among them, whatever MTU a pod has: the ICMP message that tells a
 /// sender of a packet too large is often filtered, or never sent.
@@ -10,12 +16,10 @@ const CLAMP: &str = "tcp flags syn tcp option maxseg size set rt mtu";
 
 /// The chains with hooks, and those they share.
 pub(crate) fn base(options: &Options) -> Vec<String> {
-    let networks: Vec<String> = options.node_port_networks.iter().map(ToString::to_string).collect();
-    let on_node = if networks.is_empty() {
-        "fib daddr type local ip daddr != 127.0.0.0/8".to_owned()
-    } else {
-        format!("fib daddr type local ip daddr != 127.0.0.0/8 ip daddr {{ {} }}", networks.join(", "))
-    };
+    let local = "fib daddr type local ip daddr != 127.0.0.0/8";
+    let networks = network_set(options.node_port_networks.iter().copied());
+    let on_node =
+        networks.map_or_else(|| local.to_owned(), |networks| format!("{local} ip daddr {networks}"));
     let mut lines = Vec::new();
     let mut chain = |name: &str, hook: &str, rules: &[String]| {
         let hook = if hook.is_empty() { String::new() } else { format!(" {{ type {hook} ; }}") };
@@ -41,7 +45,7 @@ pub(crate) fn base(options: &Options) -> Vec<String> {
             &format!("{on_node} meta l4proto . th dport vmap @no-endpoint-nodeports"),
         ]),
     );
-    chain("unknown-ports", "", &text(&["ip daddr @cluster-ips reject"]));
+    chain(OWN_CHAIN, "", &text(&["ip daddr @cluster-ips reject"]));
     chain("masquerading", "", &masquerading(options));
     chain("nat-prerouting", "nat hook prerouting priority dstnat", &text(&["jump services"]));
     chain("nat-output", "nat hook output priority -100", &text(&["jump services"]));
@@ -58,7 +62,23 @@ pub(crate) fn base(options: &Options) -> Vec<String> {
 fn masquerading(options: &Options) -> Vec<String> {
     let marked =
         format!("meta mark & {MARK} == {MARK} meta mark set meta mark xor {MARK} masquerade fully-random");
-    let pods = options.cluster_cidr.filter(|_| options.masquerade_pods);
-    let leaving = pods.map(|pods| format!("ip saddr {pods} ip daddr != {pods} masquerade fully-random"));
-    std::iter::once(marked).chain(leaving).collect()
+    std::iter::once(marked).chain(pod_masquerading(options)).collect()
+}
+
+fn pod_masquerading(options: &Options) -> Option<String> {
+    let pods = options.cluster_cidr.filter(|_| options.masquerade_pods)?;
+    Some(format!("ip saddr {pods} ip daddr != {pods} masquerade fully-random"))
+}
+
+/// The rules that pods need apart from Services.
+#[must_use]
+pub fn pod_table(options: &Options) -> Table {
+    let chain = |name: &str, hook: &str, rule: &str| {
+        let declaration = format!("add chain ip {POD_TABLE} {name} {{ type {hook} ; }}");
+        [declaration, format!("add rule ip {POD_TABLE} {name} {rule}")]
+    };
+    let nat = |rule: String| chain("nat-postrouting", "nat hook postrouting priority srcnat", &rule);
+    let mut base = Vec::from(chain("filter-forward", "filter hook forward priority filter", CLAMP));
+    base.extend(pod_masquerading(options).into_iter().flat_map(nat));
+    Table { name: POD_TABLE, main: "filter-forward", base, ..Table::default() }
 }

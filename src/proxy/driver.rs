@@ -1,15 +1,15 @@
-//! The only doer: follows the cluster, plans, and brings rules, routes and connections up to date.
+//! Follows Services, EndpointSlices and Nodes, and brings rules, routes and tracked connections up to date.
 //!
-//! Keeps true: the first change after a pause is acted on at once, later ones at most `min_sync_period` later;
-//! whatever fails is tried again, with all rules made anew; stale UDP connections are deleted after the rules are
-//! in place. The rules stay when the program ends.
+//! Invariants: the first change after a pause is applied at once, later ones at most `min_sync_period` later; rules and
+//! routes do not wait for each other; whatever fails is tried again; stale UDP connections are deleted after the rules are
+//! in place.
 
 use std::collections::BTreeSet;
 use std::net::Ipv4Addr;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use client::{Change, Client, Informer};
+use client::{Change, Client, Informer, Recorder};
 use ipnet::Ipv4Net;
 use k8s_openapi::api::core::v1::{Node, Service};
 use k8s_openapi::api::discovery::v1::EndpointSlice;
@@ -22,8 +22,10 @@ use crate::checks::{self, Checks};
 use crate::endpoints::NodeView;
 use crate::health::{Health, Metrics};
 use crate::nft::{Applied, Kernel, drops_forwarded};
-use crate::ruleset::Udp;
-use crate::{Config, Options, conntrack, routes, rules};
+use crate::quarantine::Quarantine;
+use crate::routes::{self, Routes};
+use crate::ruleset::{Ruleset, Udp};
+use crate::{Config, Options, base, conntrack, host_ports, rules, sysctl};
 
 /// Pause after a failure.
 const RETRY: Duration = Duration::from_secs(1);
@@ -35,13 +37,11 @@ pub(crate) struct Driver {
     slices: Informer<EndpointSlice>,
     nodes: Informer<Node>,
     changed: Arc<Notify>,
+    nodes_changed: Arc<Notify>,
     kernel: Kernel,
+    quarantine: Quarantine,
     checks: Checks,
     cleaned: Option<Udp>,
-    /// What was said last about routes, so that it is not said every second.
-    complaint: Option<String>,
-    /// Whether another firewall was found to keep the pods of different nodes apart.
-    apart: bool,
     health: Health,
     metrics: Metrics,
 }
@@ -53,40 +53,44 @@ impl Driver {
         tasks: &mut JoinSet<()>,
         health: Health,
         metrics: Metrics,
+        recorder: Recorder,
     ) -> Self {
-        let changed = Arc::new(Notify::new());
-        let kube = client.kube();
-        let tell = |(changed, health): (Arc<Notify>, Health)| {
+        let (changed, nodes_changed) = (Arc::new(Notify::new()), Arc::new(Notify::new()));
+        let (kube, all) = (client.kube(), watcher::Config::default);
+        let notifier = || {
+            let (changed, health) = (changed.clone(), health.clone());
             move || {
                 health.queued();
                 changed.notify_one();
             }
         };
-        let told = || (changed.clone(), health.clone());
-        let on = tell(told());
-        let all = watcher::Config::default;
-        let services = Informer::start(Api::all(kube.clone()), all(), tasks, move |_: Change<Service>| on());
-        let on = tell(told());
-        let slices =
-            Informer::start(Api::all(kube.clone()), all(), tasks, move |_: Change<EndpointSlice>| on());
-        let on = tell(told());
+        let (services, slices) = if config.proxy_services {
+            let (on_service, on_slice) = (notifier(), notifier());
+            (
+                Informer::start(Api::all(kube.clone()), all(), tasks, move |_| on_service()),
+                Informer::start(Api::all(kube.clone()), all(), tasks, move |_| on_slice()),
+            )
+        } else {
+            (Informer::fixed([]), Informer::fixed([]))
+        };
+        let (on_node, routes) = (notifier(), nodes_changed.clone());
         let nodes = Informer::start(Api::all(kube), all(), tasks, move |change: Change<Node>| {
             if concerns_us(&change) {
-                on();
+                on_node();
+                routes.notify_one();
             }
         });
-        let kernel = Kernel::default();
         Self {
             config,
             services,
             slices,
             nodes,
             changed,
-            kernel,
+            nodes_changed,
+            kernel: Kernel::default(),
+            quarantine: Quarantine::new(recorder),
             checks: Checks::new(health.clone()),
             cleaned: None,
-            complaint: None,
-            apart: false,
             health,
             metrics,
         }
@@ -94,61 +98,53 @@ impl Driver {
 
     /// Until dropped.
     pub(crate) async fn run(mut self) {
-        self.prepare_host();
-        self.look_at_firewall().await;
+        let config = &self.config;
+        let routes = Routes::new(&config.hostname)
+            .to_pods(config.manage_routes.then(|| config.options.cluster_cidr.unwrap_or_default()))
+            .to_services(config.service_cidr.filter(|_| config.proxy_services || config.manage_routes));
+        let (nodes, nodes_changed, period) =
+            (self.nodes.clone(), self.nodes_changed.clone(), config.sync_period);
+        let replaced = Notify::new();
+        tokio::join!(
+            self.keep_rules(&replaced),
+            routes.keep(&nodes, &nodes_changed),
+            host_ports::keep(&replaced),
+            watch_firewall(period),
+        );
+    }
+
+    /// `replaced` is notified when the whole table was made: whatever removed it has removed other rules, too.
+    async fn keep_rules(&mut self, replaced: &Notify) {
         tokio::join!(self.services.synced(), self.slices.synced(), self.nodes.synced());
-        let mut checked = Instant::now();
         loop {
-            let done = self.sync().await;
-            let pause = if done { self.config.min_sync_period } else { RETRY };
-            tokio::time::sleep(pause).await;
-            let due = self.config.sync_period.saturating_sub(checked.elapsed());
-            if done && tokio::time::timeout(due, self.changed.notified()).await.is_err() {
-                checked = Instant::now();
-                self.look_at_firewall().await;
-                if !self.kernel.check().await {
-                    tracing::warn!("the rules are gone from the kernel, making them anew");
-                }
+            if !self.sync(replaced).await {
+                tokio::time::sleep(RETRY).await;
+                continue;
+            }
+            tokio::time::sleep(self.config.min_sync_period).await;
+            tokio::select! {
+                biased;
+                () = self.kernel.lost() => tracing::warn!("the rules were removed from the kernel, restoring them"),
+                _ = tokio::time::timeout(self.config.sync_period, self.changed.notified()) => {}
             }
         }
     }
 
-    fn prepare_host(&self) {
-        for (path, value) in SYSCTLS {
-            if let Err(error) = set_sysctl(path, value) {
-                tracing::warn!(path, value, %error, "cannot set a kernel parameter that services need");
-            }
-        }
-    }
-
-    /// Says so when pods of different nodes cannot talk: nothing else does.
-    async fn look_at_firewall(&mut self) {
-        let before = std::mem::replace(&mut self.apart, drops_forwarded().await);
-        if self.apart && !before {
-            tracing::warn!(
-                "iptables drops what is forwarded (Docker sets that), so pods of different nodes reach each other \
-                 only if its chain FORWARD accepts their addresses; trireme agent adds such rules on hosts that it runs on"
-            );
-        }
-    }
-
-    /// Brings everything up to date; false when something has to be tried again.
-    async fn sync(&mut self) -> bool {
+    /// Brings the rules up to date; false when that has to be tried again.
+    async fn sync(&mut self, replaced: &Notify) -> bool {
         let started = Instant::now();
-        let nodes = self.nodes.list();
-        let own = nodes.iter().find(|n| n.metadata.name.as_deref() == Some(&self.config.hostname));
-        self.health.node(own.map(Arc::as_ref));
-        let rules_done = self.sync_rules(own.map(Arc::as_ref)).await;
-        let routes_done = self.sync_routes(&nodes).await;
+        let own = self.nodes.get("", &self.config.hostname);
+        self.health.node(own.as_deref());
+        let done = self.sync_rules(own.as_deref(), replaced).await;
         self.metrics.sync.observe(started.elapsed().as_secs_f64());
-        if rules_done {
+        if done {
             self.health.updated();
             self.metrics.last.set(jiff::Timestamp::now().as_duration().as_secs_f64());
         }
-        rules_done && routes_done
+        done
     }
 
-    async fn sync_rules(&mut self, own: Option<&Node>) -> bool {
+    async fn sync_rules(&mut self, own: Option<&Node>, replaced: &Notify) -> bool {
         let labels = own.and_then(|n| n.metadata.labels.as_ref());
         let node = NodeView {
             name: self.config.hostname.clone(),
@@ -159,23 +155,37 @@ impl Driver {
         self.metrics.services.set(count(services.len()));
         self.metrics.endpoints.set(count(slices.len()));
         let options = options(&self.config, own);
-        let planned = rules::plan(&services, &slices, &node, &options);
         let places = node_port_addresses(&options, &local_addresses());
         self.checks.sync(&checks::plan(&services, &slices, &node.name), &places).await;
-        let udp = planned.udp.clone();
-        match self.kernel.apply(planned.table).await {
-            Ok(Applied::Everything) => tracing::info!(services = services.len(), "applied all rules"),
-            Ok(done) => tracing::debug!(?done, "applied rules"),
+        let plan = |services: &[_]| {
+            if !self.config.proxy_services {
+                return (base::pod_table(&options), Udp::default());
+            }
+            let Ruleset { table, udp } = rules::plan(services, &slices, &node, &options);
+            (table, udp)
+        };
+        match self.quarantine.apply(&mut self.kernel, services, plan).await {
+            Ok((Applied::Everything, udp)) => {
+                tracing::info!(services = self.services.len(), "applied all rules");
+                replaced.notify_one();
+                sysctl::apply(&self.config.sysctls);
+                // UDP flows that began while there were no rules are tracked without translation.
+                self.cleaned = None;
+                self.clean_connections(udp).await
+            }
+            Ok((done, udp)) => {
+                tracing::debug!(?done, "applied rules");
+                self.clean_connections(udp).await
+            }
             Err(error) => {
                 tracing::error!(
                     error = &error as &dyn std::error::Error,
                     "cannot apply the rules, trying again"
                 );
                 self.metrics.failures.inc();
-                return false;
+                false
             }
         }
-        self.clean_connections(udp).await
     }
 
     async fn clean_connections(&mut self, udp: Udp) -> bool {
@@ -201,27 +211,20 @@ impl Driver {
             }
         }
     }
+}
 
-    async fn sync_routes(&mut self, nodes: &[Arc<Node>]) -> bool {
-        if !self.config.manage_routes {
-            return true;
+/// Warns when iptables keeps the pods of different nodes apart, which nothing else reports.
+async fn watch_firewall(period: Duration) {
+    let mut drops = false;
+    loop {
+        let dropped_before = std::mem::replace(&mut drops, drops_forwarded().await);
+        if drops && !dropped_before {
+            tracing::warn!(
+                "iptables drops what is forwarded (Docker sets that), so pods of different nodes reach each other \
+                 only if its chain FORWARD accepts their addresses; trireme agent adds such rules on hosts that it runs on"
+            );
         }
-        let synced = routes::sync(nodes, &self.config.hostname, self.config.service_cidr).await;
-        match &synced {
-            Ok(0) => {}
-            Ok(count) => tracing::info!(count, "changed routes"),
-            Err(error) => {
-                let complaint = error.to_string();
-                if self.complaint.as_ref() != Some(&complaint) {
-                    tracing::warn!(
-                        error = error as &dyn std::error::Error,
-                        "cannot set all routes, trying again"
-                    );
-                }
-                self.complaint = Some(complaint);
-            }
-        }
-        synced.is_ok()
+        tokio::time::sleep(period).await;
     }
 }
 
@@ -240,22 +243,6 @@ fn node_port_addresses(options: &Options, local: &BTreeSet<Ipv4Addr>) -> Vec<Ipv
     let found: Vec<Ipv4Addr> = local.iter().filter(open).copied().collect();
     // A node behind address translation does not have its own address.
     if found.is_empty() { vec![Ipv4Addr::UNSPECIFIED] } else { found }
-}
-
-/// What services need of the kernel: forwarding, nothing routed to loopback, and connection tracking of what
-/// goes from pod to pod over a bridge (if there are bridges).
-const SYSCTLS: &[(&str, &str)] = &[
-    ("/proc/sys/net/ipv4/ip_forward", "1"),
-    ("/proc/sys/net/ipv4/conf/all/route_localnet", "0"),
-    ("/proc/sys/net/bridge/bridge-nf-call-iptables", "1"),
-];
-
-fn set_sysctl(path: &str, value: &str) -> std::io::Result<()> {
-    match std::fs::read_to_string(path) {
-        Ok(current) if current.trim() == value => Ok(()),
-        Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(()),
-        _ => std::fs::write(path, value),
-    }
 }
 
 /// Heartbeats of nodes change nothing for us.

@@ -10,6 +10,8 @@ use serde::Deserialize;
 
 use serve::flags::{ConfigError, invalid};
 
+use crate::sysctl::{self, Conntrack, Parameter};
+
 /// Flags with upstream's names; those that are ours say so. A flag that is given wins over the file.
 #[derive(clap::Args, Debug, Clone)]
 pub struct Flags {
@@ -40,7 +42,7 @@ pub struct Flags {
     /// Address of the metrics server.
     #[arg(long)]
     pub metrics_bind_address: Option<String>,
-    /// Time between checks that the rules are still there (default 30s).
+    /// Longest time between two syncs (default 30s).
     #[arg(long, alias = "nftables-sync-period", value_parser = serve::flags::duration)]
     pub iptables_sync_period: Option<Duration>,
     /// Shortest time between two changes of rules; the first change is made at once (default 100ms).
@@ -55,15 +57,22 @@ pub struct Flags {
     /// Ours: prefer the ready endpoint on the same node for all services.
     #[arg(long, num_args = 0..=1, default_missing_value = "true", default_value = "false", require_equals = true, action = ArgAction::Set)]
     pub prefer_same_node: bool,
-    /// Ours: keep routes to the pods of other nodes and to services.
+    /// Ours: keep routes to the pods of other nodes. Disable it where a network plugin does so.
     #[arg(long, num_args = 0..=1, default_missing_value = "true", default_value = "true", require_equals = true, action = ArgAction::Set)]
     pub manage_routes: bool,
+    /// Ours: make the rules for Services. Disable it where another program does so (Cilium, upstream's kube-proxy);
+    /// the health and metrics servers then have no default address.
+    #[arg(long, num_args = 0..=1, default_missing_value = "true", default_value = "true", require_equals = true, action = ArgAction::Set)]
+    pub proxy_services: bool,
     /// Ours: enforce NetworkPolicies. Disable it where a network plugin does so (Calico, Cilium).
     #[arg(long, num_args = 0..=1, default_missing_value = "true", default_value = "true", require_equals = true, action = ArgAction::Set)]
     pub enforce_network_policy: bool,
     /// Remove all rules and routes of this program, and end.
     #[arg(long, num_args = 0..=1, default_missing_value = "true", default_value = "false", require_equals = true, action = ArgAction::Set)]
     pub cleanup: bool,
+    /// Connection tracking.
+    #[command(flatten)]
+    pub conntrack: Conntrack,
 }
 
 /// The checked configuration.
@@ -79,7 +88,9 @@ pub struct Config {
     pub(crate) metrics: Option<SocketAddr>,
     pub(crate) sync_period: Duration,
     pub(crate) min_sync_period: Duration,
+    pub(crate) sysctls: Vec<Parameter>,
     pub(crate) manage_routes: bool,
+    pub(crate) proxy_services: bool,
     pub(crate) enforce_network_policy: bool,
     pub(crate) cleanup: bool,
 }
@@ -91,6 +102,7 @@ struct File {
     client_connection: ConnectionFile,
     #[serde(rename = "clusterCIDR")]
     cluster_cidr: Option<String>,
+    conntrack: Conntrack,
     hostname_override: Option<String>,
     mode: Option<String>,
     healthz_bind_address: Option<String>,
@@ -125,19 +137,28 @@ impl Config {
             masquerade_pods: flags.masquerade_pods,
             prefer_same_node: flags.prefer_same_node,
         };
-        let healthz = flags.healthz_bind_address.or(file.healthz_bind_address);
-        let metrics = flags.metrics_bind_address.or(file.metrics_bind_address);
+        // Another proxy needs these ports, and load balancers must not take this program's health for that one's.
+        let wanted = |text: Option<String>| Some(text).filter(|text| flags.proxy_services || text.is_some());
+        let healthz = wanted(flags.healthz_bind_address.or(file.healthz_bind_address));
+        let metrics = wanted(flags.metrics_bind_address.or(file.metrics_bind_address));
+        let cores = std::thread::available_parallelism().map_or(1, |cores| cores.get() as u64);
         Ok(Self {
             kubeconfig: flags.kubeconfig.or(file.client_connection.kubeconfig),
             hostname: some(flags.hostname_override.or(file.hostname_override)).unwrap_or_else(host_name),
             options,
             primary: node_ports.is_empty() || node_ports.iter().any(|text| text == "primary"),
             service_cidr: flags.service_cluster_ip_range,
-            healthz: address(healthz, "0.0.0.0", 10256)?,
-            metrics: address(metrics, "127.0.0.1", 10249)?,
+            healthz: healthz.map_or(Ok(None), |text| address(text, "0.0.0.0", 10256))?,
+            metrics: metrics.map_or(Ok(None), |text| address(text, "127.0.0.1", 10249))?,
             sync_period: flags.iptables_sync_period.unwrap_or(Duration::from_secs(30)),
             min_sync_period: flags.iptables_min_sync_period.unwrap_or(Duration::from_millis(100)),
+            sysctls: if flags.proxy_services {
+                sysctl::plan(&flags.conntrack, &file.conntrack, cores)
+            } else {
+                Vec::new()
+            },
             manage_routes: flags.manage_routes,
+            proxy_services: flags.proxy_services,
             enforce_network_policy: flags.enforce_network_policy,
             cleanup: flags.cleanup,
         })
@@ -215,6 +236,8 @@ mod tests {
         let odd = odd.unwrap();
         assert!(odd.options.prefer_same_node && odd.metrics.is_none());
         assert_eq!(odd.healthz.unwrap().to_string(), "127.0.0.1:10256");
+        let idle = config(&["--proxy-services=false", "--metrics-bind-address=127.0.0.1:9"]).unwrap();
+        assert_eq!((idle.healthz, idle.metrics.map(|address| address.port())), (None, Some(9)));
         assert!(config(&["--proxy-mode=ipvs"]).unwrap_err().contains("nftables"));
         assert!(config(&["--cluster-cidr=wrong"]).is_err());
         for (list, primary, networks) in

@@ -1,27 +1,33 @@
 //! Rules in the kernel: nftables from Services, EndpointSlices and NetworkPolicies, and the routes that pods need.
 //!
 //! ```text
-//! informers ─► rules::plan ──► Ruleset ─► nft: one transaction ─► conntrack: stale UDP ─► routes
-//! informers ─► policy::plan ─► Table ───► nft: one transaction
+//! informers ─► rules::plan ──► Ruleset ─► quarantine ─► nft: one transaction ─► conntrack: stale UDP
+//! informers ─► policy::plan ─► Table ───► quarantine ─► nft: one transaction
+//! informer ──► routes::plan ─► Changes ─► ip
 //! ```
 //!
-//! Keeps true: a connection to a service reaches a ready endpoint or is refused; an endpoint that is gone gets no
-//! new connection once its slice has changed; the rules change atomically and stay when the program ends. Leaves
-//! to others: which pods are endpoints (controllers), pods' own interfaces (CNI).
+//! Invariants: a connection to a Service reaches a ready endpoint or is refused; a removed endpoint gets no new
+//! connection once its slice has changed; no object can fail the rules of another; the rules change atomically, come
+//! back when another program removes them, and stay when this one exits.
 
 mod base;
 mod checks;
 mod conntrack;
 mod driver;
 mod endpoints;
+mod exec;
 mod flags;
 mod health;
+mod host_ports;
+mod netlink;
 mod nft;
 mod overlay;
 mod policy;
+mod quarantine;
 mod routes;
 mod rules;
 mod ruleset;
+mod sysctl;
 mod table;
 
 use std::net::SocketAddr;
@@ -31,14 +37,16 @@ use tokio::net::TcpListener;
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
+pub use crate::base::pod_table;
 pub use crate::conntrack::clean;
 pub use crate::endpoints::NodeView;
 pub use crate::flags::{Config, Flags};
-pub use crate::nft::{Applied, Kernel, drops_forwarded};
+pub use crate::nft::{Applied, Kernel, drops_forwarded, validate};
 pub use crate::policy::{Here, Pod, plan as plan_policies};
-pub use crate::routes::sync as sync_routes;
+pub use crate::routes::Routes;
 pub use crate::rules::{Options, plan};
 pub use crate::ruleset::{Ruleset, TABLE, Udp};
+pub use crate::sysctl::Conntrack;
 pub use crate::table::Table;
 
 /// Why the proxy could not start or go on.
@@ -65,15 +73,13 @@ pub enum Error {
         /// The reason.
         source: client::Error,
     },
-    /// `nft` cannot be run.
-    #[error("cannot run nft: install the package nftables")]
-    Nft {
-        /// The operating system's reason.
-        source: std::io::Error,
-    },
-    /// `ip` cannot be run.
-    #[error("cannot run ip: install the package iproute2")]
-    Ip {
+    /// A program cannot be run.
+    #[error("cannot run {program}: install the package {package}")]
+    Run {
+        /// The program.
+        program: String,
+        /// The Debian package that has it.
+        package: &'static str,
         /// The operating system's reason.
         source: std::io::Error,
     },
@@ -89,16 +95,15 @@ pub enum Error {
 pub async fn run(flags: Flags, stop: CancellationToken) -> Result<(), Error> {
     let config = Config::new(flags)?;
     if config.cleanup {
-        nft::remove(TABLE).await?;
-        nft::remove(policy::TABLE).await?;
+        for table in [TABLE, base::POD_TABLE, policy::TABLE] {
+            nft::remove(table).await?;
+        }
         return routes::cleanup().await;
     }
     let why = "the API server is reached with it";
     let missing = || serve::flags::invalid("--kubeconfig is required", why);
     let path = config.kubeconfig.clone().ok_or_else(missing)?;
-    if !config.enforce_network_policy {
-        nft::remove(policy::TABLE).await?;
-    }
+    remove_unwanted_tables(&config).await?;
     let mut registry = serve::metrics::registry();
     client::register(&mut registry);
     let (health, metrics) = (health::Health::new(), health::Metrics::new(&mut registry));
@@ -111,11 +116,18 @@ pub async fn run(flags: Flags, stop: CancellationToken) -> Result<(), Error> {
             let client =
                 client::connect(&path, "kube-proxy").await.map_err(|source| Error::Client { source })?;
             let (mut tasks, health, metrics) = (JoinSet::new(), health.clone(), metrics.clone());
+            let recorder = client::Recorder::new(&client, "kube-proxy", &config.hostname, &mut tasks);
             let enforcer = config.enforce_network_policy.then(|| {
                 let period = config.sync_period;
-                policy::Enforcer::new((&config.hostname, period), &client, &mut tasks, metrics.clone())
+                policy::Enforcer::new(
+                    (&config.hostname, period),
+                    &client,
+                    &mut tasks,
+                    metrics.clone(),
+                    recorder.clone(),
+                )
             });
-            let driver = driver::Driver::new(config.clone(), &client, &mut tasks, health, metrics);
+            let driver = driver::Driver::new(config.clone(), &client, &mut tasks, health, metrics, recorder);
             let enforced = futures::future::OptionFuture::from(enforcer.map(policy::Enforcer::run));
             tokio::select! {
                 _ = futures::future::join(driver.run(), enforced) => return Ok(()),
@@ -123,9 +135,22 @@ pub async fn run(flags: Flags, stop: CancellationToken) -> Result<(), Error> {
             }
         }
     };
-    let followed = stop.run_until_cancelled(follow).await;
+    let followed = stop.run_until_cancelled(Box::pin(follow)).await;
     servers.shutdown().await;
     followed.unwrap_or(Ok(()))
+}
+
+/// Removes the tables of an earlier start with other flags.
+async fn remove_unwanted_tables(config: &Config) -> Result<(), Error> {
+    if !config.enforce_network_policy {
+        nft::remove(policy::TABLE).await?;
+    }
+    if config.proxy_services {
+        nft::remove(base::POD_TABLE).await?;
+    } else if nft::handle(TABLE, base::OWN_CHAIN).is_some() {
+        nft::remove(TABLE).await?;
+    }
+    Ok(())
 }
 
 async fn listen(

@@ -1,20 +1,33 @@
 //! Applies rules to the kernel with the `nft` program: the difference when the last state is known, else all.
 //!
-//! Keeps true: each call is one transaction; after a failure nothing is assumed about the kernel, and the next
-//! call makes the whole table anew. Acts in the network namespace of the calling process.
+//! Invariants: each call is one transaction; after a failure nothing is assumed about the kernel, and the next call
+//! replaces the whole table. Acts in the network namespace of the calling thread.
 
-use std::process::Stdio;
+use std::time::Duration;
 
-use tokio::io::AsyncWriteExt;
 use tokio::process::Command;
 
-use crate::Error;
+use crate::netlink::{Socket, attribute, string_attribute};
 use crate::table::{Table, removal};
+use crate::{Error, exec};
+
+/// Time between two checks that a table is still in the kernel.
+const CHECK_PERIOD: Duration = Duration::from_secs(1);
+
+/// Netlink messages of subsystem 10 (nftables), and their attributes.
+const GET_TABLE: u16 = 0xa01;
+const GET_RULE: u16 = 0xa07;
+const TABLE_NAME: u16 = 1;
+const TABLE_HANDLE: u16 = 4;
+const RULE_TABLE: u16 = 1;
+const RULE_CHAIN: u16 = 2;
 
 /// A table in the kernel, with its last applied state.
 #[derive(Debug, Default)]
 pub struct Kernel {
     applied: Option<Table>,
+    /// The kernel's handle of that table. A table that is loaded from a saved ruleset gets another one.
+    handle: Option<u64>,
 }
 
 /// What applying did.
@@ -29,12 +42,6 @@ pub enum Applied {
 }
 
 impl Kernel {
-    /// What was applied last, if nothing failed since.
-    #[must_use]
-    pub fn applied(&self) -> Option<&Table> {
-        self.applied.as_ref()
-    }
-
     /// Applies a new state of the table, always the same one.
     pub async fn apply(&mut self, rules: Table) -> Result<Applied, Error> {
         let (text, done) = match self.applied.take() {
@@ -46,19 +53,45 @@ impl Kernel {
             return Ok(Applied::Nothing);
         }
         run(&["-f", "-"], &text).await?;
+        if done == Applied::Everything {
+            self.handle = handle(rules.name, rules.main);
+        }
         self.applied = Some(rules);
         Ok(done)
     }
 
-    /// Whether the table is still there; if not, the next [`Kernel::apply`] makes it anew.
-    pub async fn check(&mut self) -> bool {
-        let Some(table) = &self.applied else { return false };
-        let there = run(&["list", "chain", "ip", table.name, table.main], "").await.is_ok();
-        if !there {
-            self.applied = None;
-        }
-        there
+    /// Whether the table was neither deleted, flushed nor replaced; otherwise the next [`Kernel::apply`] replaces it.
+    pub fn check(&mut self) -> bool {
+        let is_intact =
+            |table: &Table| self.handle.is_some() && handle(table.name, table.main) == self.handle;
+        self.applied = self.applied.take().filter(is_intact);
+        self.applied.is_some()
     }
+
+    /// Waits until [`Kernel::check`] fails.
+    pub(crate) async fn lost(&mut self) {
+        while self.check() {
+            tokio::time::sleep(CHECK_PERIOD).await;
+        }
+    }
+}
+
+/// The handle of a table, if it has this chain with rules in it. By netlink, which is cheap enough to do every second.
+pub(crate) fn handle(table: &str, chain: &str) -> Option<u64> {
+    let socket = Socket::open().ok()?;
+    let filter = [string_attribute(RULE_TABLE, table)?, string_attribute(RULE_CHAIN, chain)?].concat();
+    socket.dump(GET_RULE, &filter, |_| Some(())).ok()?.first()?;
+    let read = |attributes: &[u8]| {
+        let name = attribute(attributes, TABLE_NAME)?.strip_suffix(b"\0")?;
+        let handle = attribute(attributes, TABLE_HANDLE).filter(|_| name == table.as_bytes())?;
+        Some(u64::from_be_bytes(*handle.first_chunk()?))
+    };
+    socket.dump(GET_TABLE, &[], read).ok()?.pop()
+}
+
+/// Has nft and the kernel check a table without applying it.
+pub async fn validate(table: &Table) -> Result<(), Error> {
+    run(&["--check", "-f", "-"], &table.render()).await.map(drop)
 }
 
 /// Whether iptables drops what is forwarded unless a rule there accepts it, as Docker has it. No rule of ours can change
@@ -73,26 +106,8 @@ pub(crate) async fn remove(table: &str) -> Result<(), Error> {
     run(&["-f", "-"], &removal(table)).await.map(drop)
 }
 
-/// Runs `nft`; the answer is what it prints.
 async fn run(arguments: &[&str], input: &str) -> Result<String, Error> {
-    let start = |source| Error::Nft { source };
-    let mut child = Command::new("nft")
-        .args(arguments)
-        .stdin(Stdio::piped())
-        .stdout(Stdio::piped())
-        .stderr(Stdio::piped())
-        .kill_on_drop(true)
-        .spawn()
-        .map_err(start)?;
-    if let Some(mut stdin) = child.stdin.take() {
-        // nft that ends early says why on stderr; that is the better message.
-        let _ = stdin.write_all(input.as_bytes()).await;
-    }
-    let output = child.wait_with_output().await.map_err(start)?;
-    if output.status.success() {
-        return Ok(String::from_utf8_lossy(&output.stdout).into_owned());
-    }
-    tracing::trace!(input, "refused");
-    let message = String::from_utf8_lossy(&output.stderr).lines().take(5).collect::<Vec<_>>().join("; ");
-    Err(Error::Refused { message })
+    let mut command = Command::new("nft");
+    command.args(arguments);
+    exec::run(command, "nftables", input).await
 }

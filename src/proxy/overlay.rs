@@ -22,17 +22,19 @@ const ID: &str = "213";
 
 /// Routes the pods of a node in another network through the overlay.
 pub(crate) async fn route(pods: Ipv4Net, node: Ipv4Addr) -> Result<(), Error> {
-    let there = ip(&["link", "show", "dev", DEVICE]).await.is_ok();
-    if !there {
+    if !exists() {
         create(node).await?;
     }
     let (address, link) = (node.to_string(), link_address(node));
     run("bridge", &["fdb", "replace", &link, "dev", DEVICE, "dst", &address]).await?;
     ip(&["neighbour", "replace", &address, "lladdr", &link, "dev", DEVICE, "nud", "permanent"]).await?;
     let pods = pods.to_string();
-    let words =
-        ["-4", "route", "replace", &pods, "via", &address, "dev", DEVICE, "onlink", "proto", PROTOCOL];
+    let words = ["-4", "route", "add", &pods, "via", &address, "dev", DEVICE, "onlink", "proto", PROTOCOL];
     ip(&words).await.map(drop)
+}
+
+fn exists() -> bool {
+    nix::net::if_::if_nametoindex(DEVICE).is_ok()
 }
 
 /// Makes the interface above the one that leads to another node.
@@ -41,7 +43,7 @@ async fn create(node: Ipv4Addr) -> Result<(), Error> {
     let way: Value = serde_json::from_str(&answer).unwrap_or_default();
     let text = |key: &str| way.pointer(&format!("/0/{key}")).and_then(Value::as_str);
     let address: Option<Ipv4Addr> = text("prefsrc").and_then(|address| address.parse().ok());
-    let (Some(below), Some(address)) = (text("dev"), address) else {
+    let (Some(below), Some(address)) = (text("dev").filter(|dev| *dev != "lo"), address) else {
         return Err(Error::Refused { message: format!("no route leads to {node}") });
     };
     let (local, link) = (address.to_string(), link_address(address));
@@ -74,8 +76,11 @@ pub(crate) async fn address(own: Ipv4Net) -> Result<(), Error> {
 }
 
 /// Removes the interface, if there is one, and the routes over it.
-pub(crate) async fn cleanup() {
-    let _ = ip(&["link", "delete", DEVICE]).await;
+pub(crate) async fn cleanup() -> Result<(), Error> {
+    if exists() {
+        ip(&["link", "delete", DEVICE]).await?;
+    }
+    Ok(())
 }
 
 /// A node's address on the overlay's link layer: a locally administered one.

@@ -1,21 +1,29 @@
 //! Routes to the pods of other nodes and to services.
 //!
-//! Keeps true: routes of ours carry a protocol number of their own, and only those are ever removed; a route that
-//! somebody else made is left alone. [`plan`] is pure; [`sync`] runs `ip` (iproute2). Pods of a node in another network are
-//! reached through the overlay.
+//! Invariants: our routes carry a protocol number of their own, and no other route is ever replaced or removed; a Node
+//! can get a route only for its own part of the pod network. Pods of a node in another network are reached through the
+//! overlay.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
-use std::process::Stdio;
 use std::sync::Arc;
+use std::time::Duration;
 
+use client::Informer;
 use ipnet::Ipv4Net;
 use k8s_openapi::api::core::v1::Node;
+use kube::ResourceExt;
 use serde::Deserialize;
 use tokio::process::Command;
+use tokio::sync::Notify;
 
-use crate::{Error, overlay};
+use crate::{Error, exec, overlay};
 
+/// Longest time between two syncs: the kernel drops the routes of an interface that goes down.
+const PERIOD: Duration = Duration::from_secs(10);
+/// Pause after a failure, and between two syncs.
+const RETRY: Duration = Duration::from_secs(1);
+const PAUSE: Duration = Duration::from_millis(100);
 /// Marks our routes in the kernel (see rt_protos; numbers above 200 are free).
 pub(crate) const PROTOCOL: &str = "213";
 /// Interfaces that lead to containers, never to other hosts.
@@ -73,38 +81,170 @@ pub(crate) enum Way {
 /// A change of the kernel's routes.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Change {
-    Set(Ipv4Net, Way),
+    Add(Ipv4Net, Way),
     Remove(Ipv4Net),
 }
 
-/// What to change so that the routes fit the nodes. `own`: this node's name.
-pub(crate) fn plan(
-    nodes: &[Arc<Node>],
-    own: &str,
-    service: Option<Ipv4Net>,
-    present: &[Present],
-) -> Vec<Change> {
-    let mut wanted: BTreeMap<Ipv4Net, Way> = BTreeMap::new();
-    for node in nodes.iter().filter(|n| n.metadata.name.as_deref() != Some(own)) {
-        if let Some((cidr, address)) = pods(node).zip(internal_ip(node)) {
-            let way = if is_near(address, present) { Way::Via(address) } else { Way::Overlay(address) };
-            wanted.insert(cidr, way);
+/// The changes that make the routes fit the nodes, and the reasons why some node gets no route.
+#[derive(Debug, Default)]
+struct Plan {
+    changes: Vec<Change>,
+    warnings: BTreeSet<String>,
+}
+
+/// The routes of one host.
+#[derive(Debug, Default)]
+pub struct Routes {
+    own: String,
+    pods: Option<Ipv4Net>,
+    services: Option<Ipv4Net>,
+    /// The warnings of the last sync, which are not logged again.
+    warnings: BTreeSet<String>,
+}
+
+impl Routes {
+    /// No routes yet, for the node with this name.
+    #[must_use]
+    pub fn new(own: &str) -> Self {
+        Self { own: own.to_owned(), ..Self::default() }
+    }
+
+    /// With routes to other nodes' parts of this pod network.
+    #[must_use]
+    pub fn to_pods(self, pods: Option<Ipv4Net>) -> Self {
+        Self { pods, ..self }
+    }
+
+    /// With a route to this Service network, unless another route covers it: the kernel refuses a connection without a
+    /// route before any rule sees it.
+    #[must_use]
+    pub fn to_services(self, services: Option<Ipv4Net>) -> Self {
+        Self { services: services.map(|network| network.trunc()), ..self }
+    }
+
+    /// Syncs whenever `changed` is notified, until dropped.
+    pub(crate) async fn keep(mut self, nodes: &Informer<Node>, changed: &Notify) {
+        nodes.synced().await;
+        let mut last_failure = None;
+        loop {
+            let synced = self.sync(&nodes.list()).await;
+            let failure = synced.as_ref().err().map(ToString::to_string);
+            match synced {
+                Ok(count @ 1..) => tracing::info!(count, "changed routes"),
+                Err(error) if failure != last_failure => {
+                    tracing::warn!(
+                        error = &error as &dyn std::error::Error,
+                        "cannot set all routes, trying again"
+                    );
+                }
+                _ => {}
+            }
+            last_failure = failure;
+            tokio::time::sleep(PAUSE).await;
+            let _ =
+                tokio::time::timeout(if last_failure.is_some() { RETRY } else { PERIOD }, changed.notified())
+                    .await;
         }
     }
-    if let Some(network) = service.filter(|network| !covered(*network, present)) {
-        wanted.extend(main_interface(nodes, present).map(|dev| (network, Way::Dev(dev))));
-    }
-    let mut changes = Vec::new();
-    for route in present.iter().filter(|r| r.is_ours()) {
-        changes.extend(route.network().filter(|n| !wanted.contains_key(n)).map(Change::Remove));
-    }
-    for (network, way) in wanted {
-        let same = |r: &Present| r.network() == Some(network) && r.leads(&way);
-        if !present.iter().any(same) {
-            changes.push(Change::Set(network, way));
+
+    /// Brings the kernel's routes to what the nodes ask for; returns the number of changes.
+    pub async fn sync(&mut self, nodes: &[Arc<Node>]) -> Result<usize, Error> {
+        if self.pods.is_none() {
+            overlay::cleanup().await?;
         }
+        let present = present().await?;
+        let Plan { changes, warnings } = self.plan(nodes, &present);
+        for warning in warnings.difference(&self.warnings) {
+            tracing::warn!("{warning}");
+        }
+        self.warnings = warnings;
+        let mut outcome = Ok(());
+        for change in &changes {
+            // One unreachable node must not cost the others their routes.
+            outcome = outcome.and(perform(change).await);
+        }
+        let is_over = |change: &Change| matches!(change, Change::Add(_, Way::Overlay(_)));
+        if let Some(own) = nodes.iter().find(|node| self.is_own(node)).and_then(|node| pods(node))
+            && (present.iter().any(Present::is_over) || changes.iter().any(is_over))
+        {
+            outcome = outcome.and(overlay::address(own).await);
+        }
+        outcome.map(|()| changes.len())
     }
-    changes
+
+    fn is_own(&self, node: &Node) -> bool {
+        node.metadata.name.as_ref() == Some(&self.own)
+    }
+
+    fn plan(&self, nodes: &[Arc<Node>], present: &[Present]) -> Plan {
+        let mut plan = Plan::default();
+        let mut wanted = self.pod_routes(nodes, present, &mut plan.warnings);
+        if let Some(network) = self.services.filter(|network| !covered(*network, present)) {
+            wanted.extend(main_interface(nodes, present).map(|dev| (network, Way::Dev(dev))));
+        }
+        let (ours, others): (Vec<_>, Vec<_>) = present.iter().partition(|route| route.is_ours());
+        for route in others {
+            if route
+                .network()
+                .and_then(|network| wanted.remove(&network))
+                .is_some_and(|way| !route.leads(&way))
+            {
+                plan.warnings.insert(format!(
+                    "the route to {} belongs to another program and stays as it is; if that is a network plugin, set \
+                     --manage-routes=false",
+                    route.dst
+                ));
+            }
+        }
+        for (network, route) in ours.into_iter().filter_map(|route| Some((route.network()?, route))) {
+            if wanted.get(&network).is_some_and(|way| route.leads(way)) {
+                wanted.remove(&network);
+            } else {
+                plan.changes.push(Change::Remove(network));
+            }
+        }
+        plan.changes.extend(wanted.into_iter().map(|(network, way)| Change::Add(network, way)));
+        plan
+    }
+
+    /// The routes to other nodes' pods. A node writes its own addresses, and may choose its podCIDR when it registers:
+    /// where ranges overlap, this node and then the oldest one keeps its own.
+    fn pod_routes(
+        &self,
+        nodes: &[Arc<Node>],
+        present: &[Present],
+        warnings: &mut BTreeSet<String>,
+    ) -> BTreeMap<Ipv4Net, Way> {
+        let Some(all) = self.pods else { return BTreeMap::new() };
+        let mut nodes: Vec<&Node> = nodes.iter().map(Arc::as_ref).collect();
+        nodes
+            .sort_by_key(|node| (!self.is_own(node), &node.metadata.creation_timestamp, &node.metadata.name));
+        let (mut taken, mut routes) = (BTreeSet::new(), BTreeMap::new());
+        for (node, range) in nodes.into_iter().filter_map(|node| Some((node, pods(node)?))) {
+            let fault = if !all.contains(&range) {
+                format!("is outside the pod network {all}")
+            } else if let Some(other) = overlapping(&taken, range) {
+                format!("overlaps {other} of another node")
+            } else {
+                taken.insert(range);
+                let way = |node| if is_near(node, present) { Way::Via(node) } else { Way::Overlay(node) };
+                routes
+                    .extend(internal_ip(node).filter(|_| !self.is_own(node)).map(|node| (range, way(node))));
+                continue;
+            };
+            warnings.insert(format!(
+                "the pods of node {} get no route: its podCIDR {range} {fault}",
+                node.name_any()
+            ));
+        }
+        routes
+    }
+}
+
+/// The one of these disjoint networks that overlaps `range`: it can only be a neighbour in their order.
+fn overlapping(disjoint: &BTreeSet<Ipv4Net>, range: Ipv4Net) -> Option<&Ipv4Net> {
+    let before = disjoint.range(..range).next_back().filter(|other| other.contains(&range));
+    before.or(disjoint.range(range..).next().filter(|other| range.contains(*other)))
 }
 
 impl Present {
@@ -119,7 +259,7 @@ impl Present {
 
 /// The addresses of a node's pods.
 fn pods(node: &Node) -> Option<Ipv4Net> {
-    node.spec.as_ref()?.pod_cidr.as_deref()?.parse().ok()
+    node.spec.as_ref()?.pod_cidr.as_deref()?.parse().ok().map(|range: Ipv4Net| range.trunc())
 }
 
 /// Whether a node is in a network that this one is in.
@@ -130,7 +270,9 @@ fn is_near(node: Ipv4Addr, present: &[Present]) -> bool {
 /// The node's own address in the cluster.
 pub(crate) fn internal_ip(node: &Node) -> Option<Ipv4Addr> {
     let addresses = node.status.as_ref()?.addresses.as_deref()?;
-    addresses.iter().filter(|a| a.type_ == "InternalIP").find_map(|a| a.address.parse().ok())
+    let mut internal =
+        addresses.iter().filter(|a| a.type_ == "InternalIP").filter_map(|a| a.address.parse().ok());
+    internal.find(|a: &Ipv4Addr| !a.is_unspecified() && !a.is_multicast() && !a.is_broadcast())
 }
 
 /// Whether somebody else's route leads to the services already.
@@ -146,28 +288,9 @@ fn main_interface(nodes: &[Arc<Node>], present: &[Present]) -> Option<String> {
     outer().find(has_nodes).or_else(|| outer().next()).and_then(|r| r.dev.clone())
 }
 
-/// Brings the kernel's routes to what the nodes ask for; tells how many changed.
-pub async fn sync(nodes: &[Arc<Node>], own: &str, service: Option<Ipv4Net>) -> Result<usize, Error> {
-    let present = present().await?;
-    let changes = plan(nodes, own, service, &present);
-    let mut failure = None;
-    for change in &changes {
-        // One unreachable node must not cost the others their routes.
-        failure = perform(change).await.err().or(failure);
-    }
-    let is_over = |change: &Change| matches!(change, Change::Set(_, Way::Overlay(_)));
-    let own = nodes.iter().find(|node| node.metadata.name.as_deref() == Some(own));
-    if let Some(own) = own.and_then(|node| pods(node))
-        && (present.iter().any(Present::is_over) || changes.iter().any(is_over))
-    {
-        failure = overlay::address(own).await.err().or(failure);
-    }
-    failure.map_or(Ok(changes.len()), Err)
-}
-
 /// Removes all routes of ours.
 pub(crate) async fn cleanup() -> Result<(), Error> {
-    overlay::cleanup().await;
+    overlay::cleanup().await?;
     ip(&["-4", "route", "flush", "proto", PROTOCOL]).await.map(drop)
 }
 
@@ -178,24 +301,18 @@ async fn present() -> Result<Vec<Present>, Error> {
         .map_err(|e| Error::Refused { message: format!("ip route show is not readable: {e}") })
 }
 
+/// `add` fails where a route exists, also one that another program has made since the plan.
 async fn perform(change: &Change) -> Result<(), Error> {
-    if let Change::Set(network, Way::Overlay(node)) = change {
-        return overlay::route(*network, *node).await;
-    }
-    let network = match change {
-        Change::Set(network, _) | Change::Remove(network) => network.to_string(),
+    let (verb, network, way) = match change {
+        Change::Add(network, Way::Overlay(node)) => return overlay::route(*network, *node).await,
+        Change::Add(network, Way::Via(node)) => ("add", network, vec!["via".to_owned(), node.to_string()]),
+        Change::Add(network, Way::Dev(name)) => ("add", network, vec!["dev".to_owned(), name.clone()]),
+        Change::Remove(network) => ("del", network, Vec::new()),
     };
-    let arguments: Vec<String> = match change {
-        Change::Set(_, Way::Via(address) | Way::Overlay(address)) => {
-            vec!["replace".into(), network, "via".into(), address.to_string()]
-        }
-        Change::Set(_, Way::Dev(name)) => vec!["replace".into(), network, "dev".into(), name.clone()],
-        Change::Remove(_) => vec!["del".into(), network],
-    };
-    let mut all = vec!["-4", "route"];
-    all.extend(arguments.iter().map(String::as_str));
-    all.extend(["proto", PROTOCOL]);
-    ip(&all).await.map(drop)
+    let network = network.to_string();
+    let mut words = vec!["-4", "route", verb, &network, "proto", PROTOCOL];
+    words.extend(way.iter().map(String::as_str));
+    ip(&words).await.map(drop)
 }
 
 pub(crate) async fn ip(arguments: &[&str]) -> Result<String, Error> {
@@ -204,59 +321,15 @@ pub(crate) async fn ip(arguments: &[&str]) -> Result<String, Error> {
 
 /// Runs one of iproute2's programs.
 pub(crate) async fn run(program: &str, arguments: &[&str]) -> Result<String, Error> {
-    let command = Command::new(program).args(arguments).stdin(Stdio::null()).kill_on_drop(true).output();
-    let output = command.await.map_err(|source| Error::Ip { source })?;
-    if output.status.success() {
-        return Ok(String::from_utf8_lossy(&output.stdout).into_owned());
-    }
-    let why = String::from_utf8_lossy(&output.stderr).trim().to_owned();
-    Err(Error::Refused { message: format!("{program} {}: {why}", arguments.join(" ")) })
+    let mut command = Command::new(program);
+    command.args(arguments);
+    exec::run(command, "iproute2", "").await.map_err(|error| match error {
+        Error::Refused { message } => {
+            Error::Refused { message: format!("{program} {}: {message}", arguments.join(" ")) }
+        }
+        other => other,
+    })
 }
 
 #[cfg(test)]
-mod tests {
-    use std::sync::Arc;
-
-    use serde_json::{Value, json};
-
-    use super::{Change, Present, Way, plan};
-
-    fn node(name: &str, cidr: &str, address: &str) -> Value {
-        json!({"metadata": {"name": name}, "spec": {"podCIDR": cidr},
-               "status": {"addresses": [{"type": "InternalIP", "address": address}]}})
-    }
-
-    fn check(nodes: &[Value], routes: Value, expect: &[Change]) {
-        let nodes: Vec<_> =
-            nodes.iter().map(|n| Arc::new(serde_json::from_value(n.clone()).unwrap())).collect();
-        let routes: Vec<Present> = serde_json::from_value(routes).unwrap();
-        assert_eq!(plan(&nodes, "w1", Some("10.96.0.0/12".parse().unwrap()), &routes), expect);
-    }
-
-    #[test]
-    fn routes_follow_the_nodes() {
-        let set = |net: &str, way| Change::Set(net.parse().unwrap(), way);
-        let via = |address: &str| Way::Via(address.parse().unwrap());
-        let w1 = || node("w1", "10.244.1.0/24", "10.90.0.21");
-        let w2 = || node("w2", "10.244.2.0/24", "10.90.0.22");
-        let link = json!({"dst": "10.90.0.0/24", "dev": "eth0", "scope": "link", "protocol": "kernel"});
-        let cni = json!({"dst": "10.244.1.0/24", "dev": "cni0", "scope": "link", "protocol": "kernel"});
-        let service = set("10.96.0.0/12", Way::Dev("eth0".to_owned()));
-        check(&[w1(), w2()], json!([cni, link]), &[service, set("10.244.2.0/24", via("10.90.0.22"))]);
-        let ours = json!({"dst": "10.244.2.0/24", "gateway": "10.90.0.22", "dev": "eth0", "protocol": "213"});
-        let services = json!({"dst": "10.96.0.0/12", "dev": "eth0", "scope": "link", "protocol": "213"});
-        check(&[w1(), w2()], json!([link, ours, services]), &[]);
-        check(&[w1()], json!([link, ours, services]), &[Change::Remove("10.244.2.0/24".parse().unwrap())]);
-        let moved =
-            json!({"dst": "10.244.2.0/24", "gateway": "10.90.0.99", "dev": "eth0", "protocol": "213"});
-        check(&[w2()], json!([link, moved, services]), &[set("10.244.2.0/24", via("10.90.0.22"))]);
-        let far = || node("w3", "10.244.3.0/24", "10.91.0.23");
-        let over = Way::Overlay("10.91.0.23".parse().unwrap());
-        check(&[far()], json!([link, services]), &[set("10.244.3.0/24", over)]);
-        let tunnel = json!({"dst": "10.244.3.0/24", "gateway": "10.91.0.23", "dev": "trireme-vxlan", "protocol": "213"});
-        check(&[far()], json!([link, services, tunnel]), &[]);
-        let default = json!({"dst": "default", "gateway": "10.90.0.1", "dev": "eth0", "protocol": "boot"});
-        check(&[w1()], json!([default, link]), &[]);
-        check(&[], json!([]), &[]);
-    }
-}
+mod tests;

@@ -21,14 +21,17 @@ use k8s_openapi::api::discovery::v1::EndpointSlice;
 
 use crate::base::base;
 use crate::endpoints::{NodeView, Targets, choose};
+use crate::quarantine::Source;
 use crate::ruleset::{Map, Ruleset};
-use crate::table::unique;
+use crate::table::{network_set, unique};
 
 /// Mark of packets whose source address must become the node's.
 pub(crate) const MARK: &str = "0x4000";
 const DEFAULT_AFFINITY_SECONDS: i32 = 10800;
 /// Length of the longest prefix and suffix of a name: "endpoint-", "__255.255.255.255/65535".
 const REST_OF_NAME: usize = 9 + 23;
+/// Most combinations of an external address and a port in one Service. Each is an element in every node's memory.
+const MOST_FRONTENDS: usize = 65_536;
 
 /// What an administrator chooses.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -45,7 +48,7 @@ pub struct Options {
     pub prefer_same_node: bool,
 }
 
-/// The rules for this node.
+/// The rules for this node. Of two Services with the same external address and port, the first one gets them.
 #[must_use]
 pub fn plan(
     services: &[Arc<Service>],
@@ -61,6 +64,7 @@ pub fn plan(
             by_service.entry((namespace, name)).or_default().push(slice);
         }
     }
+    let cluster_ips = services.iter().filter_map(|service| cluster_ip(service.spec.as_ref()?)).collect();
     let mut rules = Ruleset::new(base(options));
     for service in services.iter().filter(|s| ours(s)) {
         let key = (
@@ -73,12 +77,29 @@ pub fn plan(
             let protocol = port.protocol.as_deref().unwrap_or("TCP");
             let wanted = (port.name.as_deref().unwrap_or_default(), protocol);
             let targets = choose(service, mine, wanted, node, options.prefer_same_node);
-            if let Some(port) = Port::new(service, spec, port, targets) {
+            if let Some(port) = Port::new(service, port, targets, &cluster_ips) {
                 port.emit(&mut rules, options);
             }
         }
     }
     rules
+}
+
+impl Source for Service {
+    const CONSEQUENCE: &str = "The Service is not proxied on this node";
+
+    fn excess(&self) -> Option<String> {
+        let spec = self.spec.as_ref()?;
+        let addresses = spec.external_ips.as_ref().map_or(0, Vec::len) + balancer_ips(self).len();
+        let ports = spec.ports.as_ref()?.len();
+        (addresses.saturating_mul(ports) > MOST_FRONTENDS).then(|| {
+            format!("{addresses} external addresses with {ports} ports exceed {MOST_FRONTENDS} combinations")
+        })
+    }
+}
+
+fn cluster_ip(spec: &ServiceSpec) -> Option<Ipv4Addr> {
+    spec.cluster_ips.iter().flatten().chain(&spec.cluster_ip).find_map(|address| address.parse().ok())
 }
 
 /// Whether we serve it: it has an address, and nobody else claims it.
@@ -110,9 +131,15 @@ struct Port<'a> {
 }
 
 impl<'a> Port<'a> {
-    fn new(service: &Service, spec: &'a ServiceSpec, port: &ServicePort, targets: Targets) -> Option<Self> {
-        let address =
-            spec.cluster_ips.iter().flatten().chain(&spec.cluster_ip).find_map(|a| a.parse().ok())?;
+    /// `cluster_ips`: those of all Services, which no Service can take as an external address.
+    fn new(
+        service: &'a Service,
+        port: &ServicePort,
+        targets: Targets,
+        cluster_ips: &BTreeSet<Ipv4Addr>,
+    ) -> Option<Self> {
+        let spec = service.spec.as_ref()?;
+        let address = cluster_ip(spec)?;
         let number = u16::try_from(port.port).ok()?;
         let protocol = port.protocol.as_deref().unwrap_or("TCP").to_ascii_lowercase();
         if !matches!(protocol.as_str(), "tcp" | "udp" | "sctp") {
@@ -126,8 +153,11 @@ impl<'a> Port<'a> {
         );
         let node_port = port.node_port.and_then(|p| u16::try_from(p).ok()).filter(|p| *p != 0);
         let id = unique(&name, REST_OF_NAME);
-        let external = addresses(spec.external_ips.iter().flatten().map(String::as_str));
-        let balanced = balancer_ips(service);
+        let mut external = addresses(spec.external_ips.iter().flatten().map(String::as_str));
+        let mut balanced = balancer_ips(service);
+        for addresses in [&mut external, &mut balanced] {
+            addresses.retain(|address| !cluster_ips.contains(address));
+        }
         Some(Self { spec, targets, id, protocol, address, port: number, node_port, external, balanced })
     }
 
@@ -180,7 +210,11 @@ impl<'a> Port<'a> {
 
     fn note_udp(&self, rules: &mut Ruleset, address: Ipv4Addr, targets: &BTreeSet<SocketAddrV4>) {
         if self.protocol == "udp" {
-            rules.udp.services.insert(SocketAddrV4::new(address, self.port), targets.clone());
+            rules
+                .udp
+                .services
+                .entry(SocketAddrV4::new(address, self.port))
+                .or_insert_with(|| targets.clone());
         }
     }
 
@@ -226,12 +260,11 @@ impl<'a> Port<'a> {
     /// itself counts as such a client: a node that holds it reaches itself from there.
     fn guard_chain(&self, rules: &mut Ruleset, verdict: &str) -> Option<String> {
         let ranges = self.spec.load_balancer_source_ranges.as_ref().filter(|ranges| !ranges.is_empty())?;
-        let ranges: Vec<Ipv4Net> = ranges.iter().filter_map(|range| range.trim().parse().ok()).collect();
-        let own = self.balanced.iter().map(|address| Ipv4Net::from(*address));
-        let sources = Ipv4Net::aggregate(&ranges.into_iter().chain(own).collect());
-        let sources: Vec<String> = sources.iter().map(ToString::to_string).collect();
+        self.balanced.first()?;
+        let ranges = ranges.iter().filter_map(|range| range.trim().parse().ok());
+        let sources = network_set(ranges.chain(self.balanced.iter().copied().map(Ipv4Net::from)))?;
         let name = format!("firewall-{}", self.id);
-        let lines = vec![format!("ip saddr != {{ {} }} drop", sources.join(", ")), verdict.to_owned()];
+        let lines = vec![format!("ip saddr != {sources} drop"), verdict.to_owned()];
         rules.table.chains.insert(name.clone(), lines);
         Some(format!("goto {name}"))
     }
@@ -305,184 +338,4 @@ fn addresses<'a>(texts: impl Iterator<Item = &'a str>) -> BTreeSet<Ipv4Addr> {
 }
 
 #[cfg(test)]
-mod tests {
-    use std::sync::Arc;
-
-    use serde_json::{Value, json};
-
-    use super::{NodeView, Options, plan};
-    use crate::ruleset::Ruleset;
-
-    fn service(spec: Value) -> Value {
-        json!({"metadata": {"name": "web", "namespace": "shop"}, "spec": spec})
-    }
-
-    fn endpoints(list: &[(&str, &str)]) -> Value {
-        let all: Vec<Value> =
-            list.iter().map(|(ip, node)| json!({"addresses": [ip], "nodeName": node})).collect();
-        json!({"metadata": {"name": "web-1", "namespace": "shop", "labels": {"kubernetes.io/service-name": "web"}},
-               "addressType": "IPv4", "endpoints": all, "ports": [{"name": "http", "port": 8080, "protocol": "TCP"}]})
-    }
-
-    fn rules(service: &Value, endpoints: &Value) -> Ruleset {
-        let node = NodeView { name: "w1".to_owned(), zone: None };
-        let options = Options { cluster_cidr: Some("10.244.0.0/16".parse().unwrap()), ..Options::default() };
-        let service = Arc::new(serde_json::from_value(service.clone()).unwrap());
-        let slice = Arc::new(serde_json::from_value(endpoints.clone()).unwrap());
-        plan(&[service], &[slice], &node, &options)
-    }
-
-    /// The text without the base, and with the service's id shortened.
-    fn text(rules: &Ruleset) -> String {
-        rules.table.difference(&rules.table.frame()).replace(" ip kube-proxy", "")
-    }
-
-    fn port() -> Value {
-        json!({"name": "http", "port": 80, "protocol": "TCP"})
-    }
-
-    #[track_caller]
-    fn check(spec: Value, list: &[(&str, &str)], expect: &str) {
-        let got = text(&rules(&service(spec), &endpoints(list)));
-        let id =
-            got.split("-shop/web").next().and_then(|s| s.rsplit('-').next()).unwrap_or_default().to_owned();
-        let got = got.replace(&format!("{id}-shop/web/tcp/http"), "ID");
-        let expect: String = expect.lines().map(|l| format!("{}\n", l.trim())).collect();
-        assert_eq!(got, expect, "\n{got}");
-    }
-
-    #[test]
-    fn a_service_with_two_endpoints() {
-        check(
-            json!({"clusterIP": "10.96.0.5", "ports": [port()]}),
-            &[("10.244.1.2", "w1"), ("10.244.2.3", "w2")],
-            "add chain cluster-ip-ID
-            add chain endpoint-ID__10.244.1.2/8080
-            add chain endpoint-ID__10.244.2.3/8080
-            add chain service-ID
-            add rule cluster-ip-ID ip daddr 10.96.0.5 ip saddr != 10.244.0.0/16 jump mark-for-masquerade
-            add rule cluster-ip-ID goto service-ID
-            add rule endpoint-ID__10.244.1.2/8080 ip saddr 10.244.1.2 jump mark-for-masquerade
-            add rule endpoint-ID__10.244.1.2/8080 meta l4proto tcp dnat to 10.244.1.2:8080
-            add rule endpoint-ID__10.244.2.3/8080 ip saddr 10.244.2.3 jump mark-for-masquerade
-            add rule endpoint-ID__10.244.2.3/8080 meta l4proto tcp dnat to 10.244.2.3:8080
-            add rule service-ID numgen random mod 2 vmap { 0 : goto endpoint-ID__10.244.1.2/8080, 1 : goto endpoint-ID__10.244.2.3/8080 }
-            add element cluster-ips { 10.96.0.5 }
-            add element service-ips { 10.96.0.5 . tcp . 80 : goto cluster-ip-ID }",
-        );
-    }
-
-    #[test]
-    fn services_without_endpoints_refuse() {
-        let mut node_port = port();
-        node_port["nodePort"] = 30080.into();
-        check(
-            json!({"type": "NodePort", "clusterIP": "10.96.0.5", "ports": [node_port]}),
-            &[],
-            "add element cluster-ips { 10.96.0.5 }
-            add element no-endpoint-nodeports { tcp . 30080 : goto reject-chain }
-            add element no-endpoint-services { 10.96.0.5 . tcp . 80 : goto reject-chain }",
-        );
-        check(json!({"clusterIP": "None", "ports": [port()]}), &[("10.244.1.2", "w1")], "");
-        check(json!({"type": "ExternalName", "externalName": "x"}), &[], "");
-        check(
-            json!({"clusterIP": "10.96.0.5", "internalTrafficPolicy": "Local", "ports": [port()]}),
-            &[("10.244.2.3", "w2")],
-            "add element cluster-ips { 10.96.0.5 }
-            add element no-endpoint-services { 10.96.0.5 . tcp . 80 : drop }",
-        );
-    }
-
-    #[test]
-    fn node_ports_with_local_policy_keep_the_source() {
-        let mut node_port = port();
-        node_port["nodePort"] = 30080.into();
-        check(
-            json!({"type": "NodePort", "clusterIP": "10.96.0.5", "externalTrafficPolicy": "Local", "ports": [node_port]}),
-            &[("10.244.1.2", "w1")],
-            "add chain cluster-ip-ID
-            add chain endpoint-ID__10.244.1.2/8080
-            add chain external-ID
-            add chain local-ID
-            add chain service-ID
-            add rule cluster-ip-ID ip daddr 10.96.0.5 ip saddr != 10.244.0.0/16 jump mark-for-masquerade
-            add rule cluster-ip-ID goto service-ID
-            add rule endpoint-ID__10.244.1.2/8080 ip saddr 10.244.1.2 jump mark-for-masquerade
-            add rule endpoint-ID__10.244.1.2/8080 meta l4proto tcp dnat to 10.244.1.2:8080
-            add rule external-ID ip saddr 10.244.0.0/16 goto service-ID
-            add rule external-ID fib saddr type local jump mark-for-masquerade
-            add rule external-ID fib saddr type local goto service-ID
-            add rule external-ID goto local-ID
-            add rule local-ID goto endpoint-ID__10.244.1.2/8080
-            add rule service-ID goto endpoint-ID__10.244.1.2/8080
-            add element cluster-ips { 10.96.0.5 }
-            add element service-ips { 10.96.0.5 . tcp . 80 : goto cluster-ip-ID }
-            add element service-nodeports { tcp . 30080 : goto external-ID }",
-        );
-    }
-
-    #[test]
-    fn load_balancers_admit_their_source_ranges_only() {
-        let mut service = service(
-            json!({"type": "LoadBalancer", "clusterIP": "10.96.0.5", "ports": [port()],
-            "externalIPs": ["192.0.2.9"], "loadBalancerSourceRanges": ["198.51.100.0/24", "10.0.0.0/8", " 10.1.0.0/16"]}),
-        );
-        service["status"] = json!({"loadBalancer": {"ingress": [{"ip": "192.0.2.1"}]}});
-        let check = |endpoints: &[(&str, &str)], expect: &[&str]| {
-            let text = text(&rules(&service, &self::endpoints(endpoints)));
-            for line in expect {
-                assert!(text.lines().any(|got| got.contains(line)), "{line}: {text}");
-            }
-        };
-        check(
-            &[("10.244.1.2", "w1")],
-            &[
-                "ip saddr != { 10.0.0.0/8, 192.0.2.1/32, 198.51.100.0/24 } drop",
-                "192.0.2.1 . tcp . 80 : goto firewall-",
-                "192.0.2.9 . tcp . 80 : goto external-",
-            ],
-        );
-        check(&[], &["192.0.2.1 . tcp . 80 : goto reject-chain"]);
-    }
-
-    #[test]
-    fn affinity_remembers_clients() {
-        let spec = json!({"clusterIP": "10.96.0.5", "ports": [port()], "sessionAffinity": "ClientIP",
-            "sessionAffinityConfig": {"clientIP": {"timeoutSeconds": 60}}});
-        let rules = rules(&service(spec), &endpoints(&[("10.244.1.2", "w1"), ("10.244.2.3", "w2")]));
-        let text = rules.table.render();
-        assert!(text.contains("{ type ipv4_addr ; flags dynamic, timeout ; timeout 60s ; }"), "{text}");
-        assert!(text.contains("__10.244.1.2/8080 { ip saddr timeout 60s }"), "{text}");
-        let remembered = text.find("ip saddr @affinity-").unwrap();
-        assert!(remembered < text.find("numgen").unwrap(), "{text}");
-    }
-
-    #[test]
-    fn only_what_changed_is_changed() {
-        let spec = || service(json!({"clusterIP": "10.96.0.5", "ports": [port()]}));
-        let two = rules(&spec(), &endpoints(&[("10.244.1.2", "w1"), ("10.244.2.3", "w2")]));
-        let one = rules(&spec(), &endpoints(&[("10.244.2.3", "w2")]));
-        assert_eq!(two.table.difference(&two.table), "");
-        let change = one.table.difference(&two.table);
-        let lines: Vec<&str> = change.lines().collect();
-        assert_eq!(lines.len(), 4, "{change}");
-        assert!(lines[0].starts_with("flush chain ip kube-proxy service-"));
-        assert!(lines[1].contains("goto endpoint-"));
-        assert!(lines[2].starts_with("flush chain ip kube-proxy endpoint-"));
-        assert!(lines[3].starts_with("delete chain ip kube-proxy endpoint-"));
-        let none = rules(&spec(), &endpoints(&[]));
-        let change = none.table.difference(&one.table);
-        assert!(
-            change.contains("delete element ip kube-proxy service-ips { 10.96.0.5 . tcp . 80 }"),
-            "{change}"
-        );
-        assert!(change.contains("add element ip kube-proxy no-endpoint-services"), "{change}");
-    }
-
-    #[test]
-    fn names_stay_within_nfts_limit() {
-        let long = |length: usize| super::unique(&"x".repeat(length), super::REST_OF_NAME);
-        assert!(format!("endpoint-{}__255.255.255.255/65535", long(300)).len() <= 120);
-        assert_ne!(long(300), long(301));
-    }
-}
+mod tests;

@@ -8,6 +8,8 @@ use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::fmt::{Arguments, Write};
 
+use ipnet::Ipv4Net;
+
 /// Elements per line of a script.
 const LINE: usize = 500;
 /// nft's limit for names is 128 bytes.
@@ -32,7 +34,7 @@ pub(crate) struct Set {
 pub struct Table {
     /// Name of the table, of family `ip`.
     pub(crate) name: &'static str,
-    /// A chain that always exists: by it the table is checked.
+    /// A chain that always has rules: by it the table is checked.
     pub(crate) main: &'static str,
     /// Commands for the base chains and those that they jump to; they depend on the options only.
     pub(crate) base: Vec<String>,
@@ -49,10 +51,10 @@ impl Table {
         self.sets.entry(name.into()).or_insert_with(new);
     }
 
-    /// Inserts an element into a declared set.
+    /// Inserts an element into a declared set, unless it has one with this key.
     pub(crate) fn put(&mut self, set: &str, element: String, value: &str) {
         if let Some(set) = self.sets.get_mut(set) {
-            set.elements.insert(element, value.to_owned());
+            set.elements.entry(element).or_insert_with(|| value.to_owned());
         }
     }
 
@@ -159,8 +161,18 @@ pub(crate) fn removal(table: &str) -> String {
 pub(crate) fn unique(name: &str, room: usize) -> String {
     let hash =
         name.bytes().fold(0xcbf2_9ce4_8422_2325u64, |h, b| (h ^ u64::from(b)).wrapping_mul(0x0100_0000_01b3));
-    let name = name.get(..LONGEST_NAME - 17 - room).unwrap_or(name);
-    format!("{hash:016x}-{}", name.replace(|c: char| !c.is_ascii_alphanumeric() && !"/-_.".contains(c), "_"))
+    let safe = |c: char| if c.is_ascii_alphanumeric() || "/-_.".contains(c) { c } else { '_' };
+    let name: String = name.chars().take(LONGEST_NAME - 17 - room).map(safe).collect();
+    format!("{hash:016x}-{name}")
+}
+
+/// Networks as an anonymous set; `None` if there are none. nft refuses empty sets and overlapping elements.
+pub(crate) fn network_set(networks: impl IntoIterator<Item = Ipv4Net>) -> Option<String> {
+    let mut networks: Vec<Ipv4Net> = networks.into_iter().map(|network| network.trunc()).collect();
+    networks.sort_unstable_by_key(|network| (network.addr(), network.prefix_len()));
+    networks.dedup_by(|later, earlier| earlier.contains(&*later));
+    let texts: Vec<String> = networks.iter().map(ToString::to_string).collect();
+    (!texts.is_empty()).then(|| format!("{{ {} }}", texts.join(", ")))
 }
 
 fn elements<'a>(

@@ -15,7 +15,7 @@ mod ports;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use client::{Change, Client, Informer};
+use client::{Change, Client, Informer, Recorder};
 use k8s_openapi::api::core::v1::{Namespace, Node};
 use k8s_openapi::api::networking::v1::NetworkPolicy;
 use kube::Api;
@@ -29,6 +29,7 @@ pub use pod::Pod;
 
 use crate::health::Metrics;
 use crate::nft::{Applied, Kernel, remove};
+use crate::quarantine::Quarantine;
 
 /// Retry interval after a failure.
 const RETRY: Duration = Duration::from_secs(1);
@@ -41,12 +42,13 @@ const PATIENCE: Duration = Duration::from_secs(30);
 pub(crate) struct Enforcer {
     kube: kube::Client,
     name: String,
-    check_period: Duration,
+    sync_period: Duration,
     policies: Informer<NetworkPolicy>,
     /// This host's node, if it is one.
     node: Informer<Node>,
     changed: Arc<Notify>,
     metrics: Metrics,
+    recorder: Recorder,
 }
 
 /// Informers of pods and namespaces; they end when this is dropped.
@@ -58,10 +60,11 @@ struct Selected {
 
 impl Enforcer {
     pub(crate) fn new(
-        (name, check_period): (&str, Duration),
+        (name, sync_period): (&str, Duration),
         client: &Client,
         tasks: &mut JoinSet<()>,
         metrics: Metrics,
+        recorder: Recorder,
     ) -> Self {
         let (kube, changed) = (client.kube(), Arc::new(Notify::new()));
         let tell = changed.clone();
@@ -79,7 +82,7 @@ impl Enforcer {
                 tell.notify_one();
             }
         });
-        Self { kube, name: name.to_owned(), check_period, policies, node, changed, metrics }
+        Self { kube, name: name.to_owned(), sync_period, policies, node, changed, metrics, recorder }
     }
 
     /// Runs until dropped.
@@ -111,17 +114,18 @@ impl Enforcer {
         let selected = self.follow();
         let lists = async { tokio::join!(selected.pods.synced(), selected.namespaces.synced()) };
         self.synced("pods and namespaces", lists).await;
-        let mut kernel = Kernel::default();
+        let (mut kernel, mut quarantine) = (Kernel::default(), Quarantine::new(self.recorder.clone()));
         while self.is_needed() {
             let started = Instant::now();
-            let done = self.sync(&selected, &mut kernel).await;
+            let done = self.sync(&selected, &mut kernel, &mut quarantine).await;
             self.metrics.policies.observe(started.elapsed().as_secs_f64());
             tokio::time::sleep(if done { started.elapsed() * SHARE } else { RETRY }).await;
-            if done
-                && tokio::time::timeout(self.check_period, self.changed.notified()).await.is_err()
-                && !kernel.check().await
-            {
-                tracing::warn!("the table for NetworkPolicies was deleted, creating it again");
+            if done {
+                tokio::select! {
+                    biased;
+                    () = kernel.lost() => tracing::warn!("the rules for NetworkPolicies were removed, restoring them"),
+                    _ = tokio::time::timeout(self.sync_period, self.changed.notified()) => {}
+                }
             }
         }
     }
@@ -156,15 +160,19 @@ impl Enforcer {
     }
 
     /// Syncs the table; false if that failed.
-    async fn sync(&self, selected: &Selected, kernel: &mut Kernel) -> bool {
+    async fn sync(&self, selected: &Selected, kernel: &mut Kernel, quarantine: &mut Quarantine) -> bool {
         let node = self.node.get("", &self.name);
         let range = node.and_then(|node| node.spec.as_ref()?.pod_cidr.as_deref()?.parse().ok());
         let here = Here { name: self.name.clone(), pods: range };
-        let policies = self.policies.list();
-        let planned = plan(&policies, &selected.pods.list(), &selected.namespaces.list(), &here);
-        match kernel.apply(planned).await {
-            Ok(Applied::Everything) => tracing::info!(policies = policies.len(), "enforcing NetworkPolicies"),
-            Ok(done) => tracing::debug!(?done, "applied NetworkPolicies"),
+        let (policies, pods, namespaces) =
+            (self.policies.list(), selected.pods.list(), selected.namespaces.list());
+        let table =
+            |admitted: &[_]| (plan(&plan::restricted(&policies, admitted), &pods, &namespaces, &here), ());
+        match quarantine.apply(kernel, policies.clone(), table).await {
+            Ok((Applied::Everything, ())) => {
+                tracing::info!(policies = policies.len(), "enforcing NetworkPolicies")
+            }
+            Ok((done, ())) => tracing::debug!(?done, "applied NetworkPolicies"),
             Err(error) => {
                 let error = &error as &dyn std::error::Error;
                 tracing::error!(error, "cannot apply NetworkPolicies, trying again");

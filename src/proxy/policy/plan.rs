@@ -23,7 +23,8 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector as Written;
 
 use super::pod::{NamedPort, Pod};
 use super::ports;
-use crate::table::{Table, unique};
+use crate::quarantine::Source;
+use crate::table::{Table, network_set, unique};
 
 /// Name of the table with all rules for policies.
 pub(crate) const TABLE: &str = "trireme-network-policy";
@@ -31,6 +32,9 @@ pub(crate) const TABLE: &str = "trireme-network-policy";
 const HELD: &str = "held";
 /// Set of isolated pods as sender and receiver: a pod can always reach itself.
 const SELVES: &str = "selves";
+/// Most combinations of a rule's peers and ports that are written out. Beyond it the ports get a chain of their own, so
+/// that the size of the table is the sum of both numbers, not their product.
+const MOST_COMBINATIONS: usize = 16;
 
 /// The node whose rules are planned.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -99,6 +103,25 @@ impl Side {
             Self::Egress => egress.collect(),
         }
     }
+}
+
+impl Source for NetworkPolicy {
+    const CONSEQUENCE: &str = "The NetworkPolicy isolates its pods on this node and allows nothing";
+}
+
+/// All policies, those that are not `admitted` without their rules: leaving one out entirely would open its pods.
+pub(crate) fn restricted(
+    all: &[Arc<NetworkPolicy>],
+    admitted: &[Arc<NetworkPolicy>],
+) -> Vec<Arc<NetworkPolicy>> {
+    let admitted: BTreeSet<_> = admitted.iter().map(Arc::as_ptr).collect();
+    let mut policies = all.to_vec();
+    for policy in policies.iter_mut().filter(|policy| !admitted.contains(&Arc::as_ptr(policy))) {
+        if let Some(spec) = &mut Arc::make_mut(policy).spec {
+            (spec.ingress, spec.egress) = (None, None);
+        }
+    }
+    policies
 }
 
 /// Plans the table of a node.
@@ -253,27 +276,33 @@ fn common_chain(table: &mut Table, cluster: &Cluster<'_>, side: Side, policies: 
 
 /// Name of the chain of a policy, which accepts the traffic that it allows; adds it on first use.
 fn chain(table: &mut Table, cluster: &Cluster<'_>, side: Side, policy: &Policy<'_>) -> String {
-    let name = format!("{}-{}", side.name(), unique(&format!("{}/{}", policy.namespace, policy.name), 8));
+    let room = "ingress--ports-9999999".len();
+    let name = format!("{}-{}", side.name(), unique(&format!("{}/{}", policy.namespace, policy.name), room));
     if table.chains.contains_key(&name) {
         return name;
     }
     let mut lines = Vec::new();
-    for (peers, ports) in side.rules(policy.whole) {
+    for (index, (peers, ports)) in side.rules(policy.whole).into_iter().enumerate() {
         let ports = port_matches(table, cluster, ports);
         let peers = match peers {
             [] => BTreeSet::from([String::new()]),
             some => some.iter().filter_map(|peer| peer_match(table, cluster, side, policy, peer)).collect(),
         };
-        for peer in &peers {
-            let line = |port: &String| {
-                let parts = [peer.as_str(), port.as_str(), "accept"];
-                parts.into_iter().filter(|part| !part.is_empty()).collect::<Vec<_>>().join(" ")
-            };
-            lines.extend(ports.iter().map(line));
+        let mut verdicts: Vec<String> = ports.iter().map(|port| rule(port, "accept")).collect();
+        if peers.len() > 1 && peers.len() * ports.len() > MOST_COMBINATIONS {
+            let chain = format!("{name}-ports-{index}");
+            let rules = std::mem::replace(&mut verdicts, vec![format!("jump {chain}")]);
+            table.chains.insert(chain, rules);
         }
+        lines.extend(peers.iter().flat_map(|peer| verdicts.iter().map(|verdict| rule(peer, verdict))));
     }
     table.chains.insert(name.clone(), lines);
     name
+}
+
+/// A rule from a match, which is empty for all packets, and the rest.
+fn rule(condition: &str, rest: &str) -> String {
+    if condition.is_empty() { rest.to_owned() } else { format!("{condition} {rest}") }
 }
 
 /// Matches for the ports of a rule: one for all numbers, one for each name.
@@ -335,12 +364,10 @@ fn peer_match(
 /// Match for an ipBlock. IPv6 blocks match nothing: pods have IPv4 addresses only.
 fn block_match(field: &str, block: &IPBlock) -> Option<String> {
     let cidr: Ipv4Net = block.cidr.parse().ok()?;
-    let except: Vec<Ipv4Net> = block.except.iter().flatten().filter_map(|text| text.parse().ok()).collect();
-    let except: Vec<String> = Ipv4Net::aggregate(&except).iter().map(ToString::to_string).collect();
     let within = format!("{field} {}", cidr.trunc());
-    match except.as_slice() {
-        [] => Some(within),
-        some => Some(format!("{within} {field} != {{ {} }}", some.join(", "))),
+    match network_set(block.except.iter().flatten().filter_map(|text| text.parse().ok())) {
+        None => Some(within),
+        Some(except) => Some(format!("{within} {field} != {except}")),
     }
 }
 

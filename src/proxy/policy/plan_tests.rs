@@ -191,3 +191,29 @@ fn a_pod_more_is_an_element_more() {
         "{change}"
     );
 }
+
+#[test]
+fn a_policy_that_is_left_out_still_isolates_its_pods() {
+    let spec = json!({"podSelector": {}, "policyTypes": ["Ingress"], "ingress": [{}]});
+    let all = [read(policy("good", spec.clone())), read(policy("bad", spec))];
+    let here = Here { name: "w1".into(), pods: None };
+    let text = text(&plan(&restricted(&all, &all[..1]), &shop().map(read), &[], &here));
+    assert!(
+        text.contains("add rule ingress-shop/good accept") && text.contains("jump ingress-shop/bad"),
+        "{text}"
+    );
+    assert!(!text.contains("add rule ingress-shop/bad"), "{text}");
+}
+
+#[test]
+fn many_peers_and_ports_are_added_not_multiplied() {
+    let from: Vec<_> = (0..50).map(|n| json!({"ipBlock": {"cidr": format!("10.{n}.0.0/16")}})).collect();
+    let ports: Vec<_> = (0..50).map(|n| json!({"port": format!("p{n}")})).collect();
+    let spec = json!({"podSelector": {}, "ingress": [{"from": from, "ports": ports}]});
+    let text = text(&table(&[policy("p", spec)], &shop()));
+    assert!(
+        text.contains("add rule ingress-shop/p ip saddr 10.7.0.0/16 jump ingress-shop/p-ports-0"),
+        "{text}"
+    );
+    assert_eq!(text.matches("add rule ingress-shop/p").count(), 100);
+}

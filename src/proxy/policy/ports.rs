@@ -31,7 +31,7 @@ pub(crate) fn read(ports: Option<&[NetworkPolicyPort]>) -> Option<Ports> {
             None => Some((0, u16::MAX)),
             Some(IntOrString::Int(first)) => number(*first).zip(number(port.end_port.unwrap_or(*first))),
             Some(IntOrString::String(name)) => {
-                names.insert((name.clone(), protocol.clone()));
+                names.extend(is_port_name(name).then(|| (name.clone(), protocol.clone())));
                 None
             }
         };
@@ -48,6 +48,11 @@ pub(crate) fn read(ports: Option<&[NetworkPolicyPort]>) -> Option<Ports> {
     // Not `meta l4proto`: in ranges nft 1.0 converts the byte order of its one byte, which Linux 7.3 refuses.
     let numbers = (!all.is_empty()).then(|| format!("ip protocol . th dport {{ {} }}", all.join(", ")));
     Some(Ports { numbers, names })
+}
+
+/// Whether a container's port can have this name. It becomes part of the name of a set.
+fn is_port_name(name: &str) -> bool {
+    name.len() <= 15 && name.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'-')
 }
 
 /// Merges overlapping and adjacent ranges.
@@ -88,6 +93,7 @@ mod tests {
         check(json!([{"port": "http"}, {"port": 1}]), Some("tcp . 1"), &[("http", "tcp")]);
         // Invalid ports match nothing.
         check(json!([{"port": 90, "endPort": 80}, {"port": 70000}, {"port": 1, "protocol": "X"}]), None, &[]);
+        check(json!([{"port": "a; b"}, {"port": "x".repeat(300)}]), None, &[]);
         assert_eq!(read(None), None);
         assert_eq!(read(Some(&[])), None);
     }

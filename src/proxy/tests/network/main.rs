@@ -4,6 +4,7 @@
 
 #![allow(clippy::unwrap_used, reason = "a test may panic")]
 
+mod any_objects;
 mod policies;
 mod services;
 mod world;

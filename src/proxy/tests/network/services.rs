@@ -7,7 +7,7 @@ use std::process::Command;
 use std::sync::Arc;
 
 use proxy::{
-    Applied, Kernel, NodeView, Options, Ruleset, Table, Udp, clean, drops_forwarded, plan, sync_routes,
+    Applied, Kernel, NodeView, Options, Routes, Ruleset, Table, Udp, clean, drops_forwarded, plan, pod_table,
 };
 use serde_json::{Value, json};
 
@@ -54,6 +54,14 @@ fn web(extra: &Value) -> Value {
 const BALANCED: &str = "192.0.2.1";
 const A: (&str, &str) = ("10.244.1.2", "node");
 const B: (&str, &str) = ("10.244.1.3", "other");
+
+fn nft(world: &World, commands: &str) {
+    assert!(world.inside("node", || Command::new("nft").arg(commands).status().unwrap()).success());
+}
+
+fn pod_routes(own: &str) -> Routes {
+    Routes::new(own).to_pods(options().cluster_cidr)
+}
 
 fn set(names: &[&str]) -> BTreeSet<String> {
     names.iter().map(|n| (*n).to_owned()).collect()
@@ -146,6 +154,13 @@ fn pods_reach_the_world_as_their_node() {
     world.apply(&mut kernel, rules(web(&json!({})), &[A], &masquerade));
     assert_eq!(world.ask("a", "10.90.0.99:8080").unwrap(), "out 10.90.0.21");
     assert_eq!(world.ask("a", "10.244.1.3:8080").unwrap(), "b 10.244.1.2", "pods see each other's addresses");
+    nft(&world, "flush ruleset");
+    world.apply(&mut kernel, pod_table(&masquerade));
+    assert_eq!(
+        world.ask("a", "10.90.0.99:8080").unwrap(),
+        "out 10.90.0.21",
+        "also without rules for Services"
+    );
 }
 
 #[test]
@@ -179,12 +194,17 @@ fn the_table_comes_back_when_somebody_removes_it() {
     let world = World::new();
     let mut kernel = Kernel::default();
     world.apply(&mut kernel, rules(web(&json!({})), &[A], &options()));
-    let check = |kernel: &mut Kernel| world.inside("node", || wait(kernel.check()));
+    let check = |kernel: &mut Kernel| world.inside("node", || kernel.check());
+    nft(&world, "add table ip other; add chain ip other services; add rule ip other services accept");
     assert!(check(&mut kernel));
-    world.inside("node", || Command::new("nft").args(["flush", "ruleset"]).status().unwrap());
-    assert!(!check(&mut kernel));
-    assert_eq!(world.apply(&mut kernel, rules(web(&json!({})), &[A], &options())), Applied::Everything);
-    assert!(check(&mut kernel));
+    let saved_copy = "delete table ip kube-proxy; add table ip kube-proxy; add chain ip kube-proxy services; \
+        add rule ip kube-proxy services accept";
+    for commands in ["flush table ip kube-proxy", saved_copy, "flush ruleset"] {
+        nft(&world, commands);
+        assert!(!check(&mut kernel), "{commands}");
+        assert_eq!(world.apply(&mut kernel, rules(web(&json!({})), &[A], &options())), Applied::Everything);
+        assert!(check(&mut kernel));
+    }
 }
 
 #[test]
@@ -195,9 +215,7 @@ fn a_firewall_that_keeps_pods_apart_is_seen() {
     // As iptables -P FORWARD makes it.
     for (policy, expect) in [("drop", true), ("accept", false)] {
         let chain = format!("{{ type filter hook forward priority 0; policy {policy}; }}");
-        let rules = format!("add table ip filter; add chain ip filter FORWARD {chain}");
-        let set = || Command::new("nft").arg(rules).status().unwrap();
-        assert!(world.inside("node", set).success());
+        nft(&world, &format!("add table ip filter; add chain ip filter FORWARD {chain}"));
         assert_eq!(drops(), expect, "{policy}");
     }
 }
@@ -214,7 +232,7 @@ fn routes_follow_the_nodes() {
     let nodes = [node("node", "10.244.1.0/24", "10.90.0.21"), node("other", "10.244.2.0/24", "10.90.0.99")];
     let sync = |count: usize| {
         let services = Some("10.96.0.0/12".parse().unwrap());
-        world.inside("node", || wait(sync_routes(&nodes[..count], "node", services)).unwrap())
+        world.inside("node", || wait(pod_routes("node").to_services(services).sync(&nodes[..count])).unwrap())
     };
     let routes = || {
         let output = Command::new("ip").args(["-n", &world.name("node"), "route"]).output().unwrap();
@@ -227,6 +245,8 @@ fn routes_follow_the_nodes() {
     assert_eq!(sync(1), 1);
     assert!(!routes().contains("10.244.2.0/24"), "{}", routes());
     assert!(routes().contains("10.244.1.0/24 dev cni0"), "others' routes are left alone: {}", routes());
+    world.ip(&format!("-n {} route add 10.244.2.0/24 via 10.244.2.0 dev eth0 onlink", world.name("node")));
+    assert_eq!(sync(2), 0, "{}", routes());
 }
 
 /// Two nodes with a router between them that knows no pods; each has one pod, whose MTU is 1500.
@@ -258,10 +278,10 @@ fn pods_are_reached_across_routers() {
         Arc::new(serde_json::from_value(node).unwrap())
     });
     // A node knows others before itself when it has just joined.
-    assert_eq!(world.inside("one", || wait(sync_routes(&nodes[1..], "one", None))).unwrap(), 1);
+    assert_eq!(world.inside("one", || wait(pod_routes("one").sync(&nodes[1..]))).unwrap(), 1);
     for (host, changes) in [("one", 0), ("two", 1)] {
-        assert_eq!(world.inside(host, || wait(sync_routes(&nodes, host, None))).unwrap(), changes);
-        assert_eq!(world.inside(host, || wait(sync_routes(&nodes, host, None))).unwrap(), 0);
+        assert_eq!(world.inside(host, || wait(pod_routes(host).sync(&nodes))).unwrap(), changes);
+        assert_eq!(world.inside(host, || wait(pod_routes(host).sync(&nodes))).unwrap(), 0);
     }
     world.serve_tcp("b", 80);
     // As the node itself: by its address on the overlay, so that the answer comes back over it.
@@ -272,4 +292,7 @@ fn pods_are_reached_across_routers() {
         let received = world.ask(to, address).map(|text| text.len()).map_err(|error| error.kind());
         assert_eq!(received, Ok(1 << 20), "from {from} to {to}");
     }
+    // A network plugin takes over.
+    world.inside("one", || wait(Routes::new("one").sync(&nodes))).unwrap();
+    assert!(world.inside("one", || nix::net::if_::if_nametoindex("trireme-vxlan")).is_err());
 }

@@ -1,0 +1,158 @@
+//! Restores the rules for pods' `hostPort`s after the ruleset was flushed.
+//!
+//! The CNI plugin `portmap` makes these rules once, when the container runtime creates a pod's network. The runtime's CNI
+//! library keeps the arguments and the result of that call in a file, from which the call is repeated here; `portmap`
+//! adds no rule twice. This works with every network plugin that leaves hostPorts to `portmap`.
+
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use base64::Engine;
+use serde::Deserialize;
+use serde_json::{Value, json};
+use tokio::process::Command;
+use tokio::sync::Notify;
+
+use crate::{Error, exec};
+
+/// The directories of those files: that of containerd and CRI-O, that of cri-dockerd.
+const RESULTS: [&str; 2] = ["/var/lib/cni/results", "/var/lib/cni/cache/results"];
+/// Where the plugin is installed: by upstream, by Debian, by Fedora.
+const PLUGINS: [&str; 3] = ["/opt/cni/bin/portmap", "/usr/lib/cni/portmap", "/usr/libexec/cni/portmap"];
+/// Pause between a failure and the next attempt.
+const RETRY: Duration = Duration::from_secs(5);
+/// Time in which a runtime that has deleted a pod's hostPorts also deletes its interface.
+const TEARDOWN: Duration = Duration::from_secs(1);
+
+/// A file of the CNI library.
+#[derive(Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct Record {
+    container_id: String,
+    if_name: String,
+    /// The network's configuration list, in base64.
+    config: String,
+    capability_args: Value,
+    result: Value,
+}
+
+/// The call of `portmap` for one pod.
+#[derive(Debug, PartialEq, Eq)]
+struct Call {
+    container: String,
+    interface: String,
+    namespace: String,
+    /// The pod's interfaces on the host's side.
+    host_interfaces: Vec<String>,
+    input: Value,
+}
+
+impl Call {
+    /// The call that a record describes; `None` for a pod without hostPorts.
+    fn read(record: &[u8]) -> Option<Self> {
+        let record: Record = serde_json::from_slice(record).ok()?;
+        let ports = record.capability_args["portMappings"].as_array().filter(|ports| !ports.is_empty())?;
+        let list = base64::engine::general_purpose::STANDARD.decode(&record.config).ok()?;
+        let list: Value = serde_json::from_slice(&list).ok()?;
+        let mut input =
+            list["plugins"].as_array()?.iter().find(|plugin| plugin["type"] == "portmap")?.clone();
+        input["name"] = list["name"].clone();
+        input["cniVersion"] = list["cniVersion"].clone();
+        input["runtimeConfig"] = json!({"portMappings": ports});
+        input["prevResult"] = record.result.clone();
+        let interfaces = record.result["interfaces"].as_array()?;
+        let on_host = interfaces.iter().filter(|interface| interface["sandbox"].is_null());
+        Some(Self {
+            container: record.container_id,
+            interface: record.if_name,
+            namespace: interfaces.iter().find_map(|interface| interface["sandbox"].as_str())?.to_owned(),
+            host_interfaces: on_host.filter_map(|one| Some(one["name"].as_str()?.to_owned())).collect(),
+            input,
+        })
+    }
+
+    /// Whether the pod still has its network on this host. Records outlive a reboot.
+    fn is_current(&self) -> bool {
+        let exists = |name: &String| nix::net::if_::if_nametoindex(name.as_str()).is_ok();
+        !self.host_interfaces.is_empty() && self.host_interfaces.iter().all(exists)
+    }
+
+    async fn run(&self, verb: &str) -> Result<(), Error> {
+        let plugin = PLUGINS.map(Path::new).into_iter().find(|path| path.exists());
+        let plugin = plugin.unwrap_or(Path::new(PLUGINS[0]));
+        let mut command = Command::new(plugin);
+        command.env("CNI_COMMAND", verb).env("CNI_PATH", plugin.with_file_name(""));
+        command.env("CNI_CONTAINERID", &self.container).env("CNI_IFNAME", &self.interface);
+        command.env("CNI_NETNS", &self.namespace);
+        exec::run(command, "containernetworking-plugins", &self.input.to_string()).await.map(drop)
+    }
+}
+
+/// Restores the rules after every notification, until dropped.
+pub(crate) async fn keep(flushed: &Notify) {
+    loop {
+        flushed.notified().await;
+        let mut reported = false;
+        while let Err(error) = restore().await {
+            if !std::mem::replace(&mut reported, true) {
+                let error = &error as &dyn std::error::Error;
+                tracing::warn!(error, "cannot restore the rules for hostPorts, trying again");
+            }
+            tokio::time::sleep(RETRY).await;
+        }
+    }
+}
+
+async fn restore() -> Result<(), Error> {
+    let calls = tokio::task::spawn_blocking(current_calls).await.unwrap_or_default();
+    let mut outcome = Ok(());
+    for call in &calls {
+        outcome = outcome.and(call.run("ADD").await);
+    }
+    // The rules of a pod that was deleted meanwhile would take its port from the next pod.
+    tokio::time::sleep(TEARDOWN).await;
+    for call in calls.iter().filter(|call| !call.is_current()) {
+        outcome = outcome.and(call.run("DEL").await);
+    }
+    outcome
+}
+
+fn current_calls() -> Vec<Call> {
+    let entries = RESULTS.iter().filter_map(|directory| std::fs::read_dir(directory).ok()).flatten();
+    let read = |file: PathBuf| Call::read(&std::fs::read(file).ok()?);
+    entries.filter_map(|entry| read(entry.ok()?.path())).filter(Call::is_current).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn read(plugin: &str, arguments: &Value) -> Option<Call> {
+        let list = json!({"cniVersion": "0.4.0", "name": "trireme",
+            "plugins": [{"type": "bridge"}, {"type": plugin, "snat": true}]});
+        let record = json!({"kind": "cniCacheV1", "containerId": "abc", "ifName": "eth0", "result": result(),
+            "config": base64::engine::general_purpose::STANDARD.encode(list.to_string()),
+            "capabilityArgs": arguments});
+        Call::read(record.to_string().as_bytes())
+    }
+
+    fn result() -> Value {
+        json!({"interfaces": [{"name": "lo"}, {"name": "vethdeleted"}, {"name": "eth0", "sandbox": "/run/netns/a"}],
+            "ips": [{"address": "10.244.1.2/24", "interface": 2}]})
+    }
+
+    #[test]
+    fn the_runtimes_call_is_repeated() {
+        let ports = json!({"portMappings": [{"HostPort": 80, "ContainerPort": 8080, "Protocol": "tcp"}]});
+        let mut call = read("portmap", &ports).unwrap();
+        let input = json!({"type": "portmap", "snat": true, "name": "trireme", "cniVersion": "0.4.0",
+            "runtimeConfig": ports, "prevResult": result()});
+        assert_eq!((&call.input, call.namespace.as_str()), (&input, "/run/netns/a"));
+        assert!(!call.is_current());
+        call.host_interfaces.pop();
+        assert!(call.is_current());
+        assert_eq!(read("tuning", &ports), None);
+        assert_eq!(read("portmap", &json!({"dns": {}})), None);
+        assert_eq!(Call::read(b"{\"kind\": \"cni"), None);
+    }
+}

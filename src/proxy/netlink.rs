@@ -1,0 +1,143 @@
+//! Requests to the kernel's netfilter subsystems by netlink, for IPv4, in the network namespace of the calling thread.
+//! Calls block until the kernel has answered.
+
+use std::io;
+use std::os::fd::{AsRawFd, OwnedFd};
+
+use nix::sys::socket::{
+    AddressFamily, MsgFlags, NetlinkAddr, SockFlag, SockProtocol, SockType, bind, recv, sendto, setsockopt,
+    socket, sockopt::ReceiveTimeout,
+};
+use nix::sys::time::{TimeVal, TimeValLike};
+
+/// Flags of a request.
+const REQUEST: u16 = 0x1;
+const ACK: u16 = 0x4;
+const DUMP: u16 = 0x300;
+/// Types of the messages that end an answer.
+const ERROR: u16 = 2;
+const DONE: u16 = 3;
+
+/// A netfilter socket.
+pub(crate) struct Socket(OwnedFd);
+
+impl Socket {
+    pub(crate) fn open() -> io::Result<Self> {
+        let protocol = SockProtocol::NetlinkNetFilter;
+        let socket = socket(AddressFamily::Netlink, SockType::Raw, SockFlag::SOCK_CLOEXEC, protocol)?;
+        bind(socket.as_raw_fd(), &NetlinkAddr::new(0, 0))?;
+        setsockopt(&socket, ReceiveTimeout, &TimeVal::seconds(5))?;
+        Ok(Self(socket))
+    }
+
+    /// Lists objects; `read` gets the attributes of each and returns what is to be kept.
+    pub(crate) fn dump<T>(
+        &self,
+        kind: u16,
+        filter: &[u8],
+        read: impl Fn(&[u8]) -> Option<T>,
+    ) -> io::Result<Vec<T>> {
+        self.send(kind, DUMP, filter)?;
+        let mut found = Vec::new();
+        let mut buffer = vec![0; 1 << 16];
+        loop {
+            let length = recv(self.0.as_raw_fd(), &mut buffer, MsgFlags::empty())?;
+            for message in messages(&buffer[..length]) {
+                match message.kind {
+                    DONE => return Ok(found),
+                    ERROR => check(message.body)?,
+                    _ => found.extend(message.body.get(4..).and_then(&read)),
+                }
+            }
+        }
+    }
+
+    /// Sends a request and waits for its acknowledgement.
+    pub(crate) fn request(&self, kind: u16, attributes: &[u8]) -> io::Result<()> {
+        self.send(kind, ACK, attributes)?;
+        let mut buffer = [0; 4096];
+        let length = recv(self.0.as_raw_fd(), &mut buffer, MsgFlags::empty())?;
+        messages(&buffer[..length]).find(|m| m.kind == ERROR).map_or(Ok(()), |m| check(m.body))
+    }
+
+    fn send(&self, kind: u16, flags: u16, body: &[u8]) -> io::Result<()> {
+        let length = u32::try_from(20 + body.len()).map_err(io::Error::other)?;
+        let mut message = Vec::with_capacity(20 + body.len());
+        message.extend(length.to_ne_bytes());
+        message.extend(kind.to_ne_bytes());
+        message.extend((flags | REQUEST).to_ne_bytes());
+        message.extend([0; 8]);
+        // Family, version, resource.
+        message.extend([AddressFamily::Inet as u8, 0, 0, 0]);
+        message.extend(body);
+        sendto(self.0.as_raw_fd(), &message, &NetlinkAddr::new(0, 0), MsgFlags::empty())?;
+        Ok(())
+    }
+}
+
+/// The result in an error message; 0 is an acknowledgement.
+fn check(body: &[u8]) -> io::Result<()> {
+    let code = body.first_chunk::<4>().map_or(0, |c| i32::from_ne_bytes(*c));
+    if code == 0 { Ok(()) } else { Err(io::Error::from_raw_os_error(-code)) }
+}
+
+struct Message<'a> {
+    kind: u16,
+    body: &'a [u8],
+}
+
+fn messages(mut rest: &[u8]) -> impl Iterator<Item = Message<'_>> {
+    std::iter::from_fn(move || {
+        let length = usize::try_from(u32::from_ne_bytes(*rest.first_chunk()?)).ok()?;
+        let kind = u16::from_ne_bytes([*rest.get(4)?, *rest.get(5)?]);
+        let body = rest.get(16..length)?;
+        rest = rest.get(length.next_multiple_of(4)..).unwrap_or_default();
+        Some(Message { kind, body })
+    })
+}
+
+/// Attributes with their number, value and the bytes of both.
+pub(crate) fn attributes(mut rest: &[u8]) -> impl Iterator<Item = (u16, &[u8], &[u8])> {
+    std::iter::from_fn(move || {
+        let length = usize::from(u16::from_ne_bytes(*rest.first_chunk()?));
+        // The two highest bits are flags.
+        let number = u16::from_ne_bytes([*rest.get(2)?, *rest.get(3)?]) & 0x3fff;
+        let value = rest.get(4..length)?;
+        let padded = length.next_multiple_of(4).min(rest.len());
+        let whole = &rest[..padded];
+        rest = &rest[padded..];
+        Some((number, value, whole))
+    })
+}
+
+/// The value of the first attribute with this number.
+pub(crate) fn attribute(from: &[u8], wanted: u16) -> Option<&[u8]> {
+    attributes(from).find(|(number, ..)| *number == wanted).map(|(_, value, _)| value)
+}
+
+/// Encodes a string attribute; `None` if the text is too long for one.
+pub(crate) fn string_attribute(number: u16, text: &str) -> Option<Vec<u8>> {
+    let length = u16::try_from(4 + text.len() + 1).ok()?;
+    let mut bytes = [&length.to_ne_bytes(), &number.to_ne_bytes(), text.as_bytes()].concat();
+    bytes.resize(usize::from(length).next_multiple_of(4), 0);
+    Some(bytes)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn broken_messages_end_the_list() {
+        assert_eq!(messages(&[]).count(), 0);
+        assert_eq!(messages(&[255; 7]).count(), 0);
+        assert_eq!(messages(&[0; 64]).count(), 0);
+    }
+
+    #[test]
+    fn strings_are_terminated_and_padded() {
+        let both = [string_attribute(1, "four").unwrap(), string_attribute(2, "one").unwrap()].concat();
+        assert_eq!(attribute(&both, 1), Some(&b"four\0"[..]));
+        assert_eq!(attribute(&both, 2), Some(&b"one\0"[..]));
+    }
+}

@@ -1,0 +1,201 @@
+//! Keeps one object from failing the rules of all others. A table is applied in one transaction; when nft refuses it,
+//! the objects at fault are found by bisection with `nft --check`, left out, and reported in the log and by an Event.
+//!
+//! Invariants: no object is blamed while nft refuses the table without objects, too; of two objects that are refused
+//! only together, the newer one is left out; an object is checked again when it changes, and after [`RECHECK`].
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use client::{EventType, NamespacedName, Recorder};
+use kube::Resource;
+
+use crate::Error;
+use crate::nft::{Applied, Kernel, validate};
+use crate::table::Table;
+
+/// The cause of a refusal may also be in another object, such as an EndpointSlice.
+const RECHECK: Duration = Duration::from_secs(30);
+
+/// A kind of object from which rules are made.
+pub(crate) trait Source: Resource<DynamicType = ()> {
+    /// What it means to users that an object is left out.
+    const CONSEQUENCE: &str;
+
+    /// Why the object's rules would be too many to make at all, if they would.
+    fn excess(&self) -> Option<String> {
+        None
+    }
+}
+
+/// An object that is left out.
+struct Entry {
+    resource_version: Option<String>,
+    checked: Instant,
+}
+
+/// The objects that are left out of one table.
+pub(crate) struct Quarantine {
+    entries: BTreeMap<NamespacedName, Entry>,
+    recorder: Recorder,
+}
+
+impl Quarantine {
+    pub(crate) fn new(recorder: Recorder) -> Self {
+        Self { entries: BTreeMap::new(), recorder }
+    }
+
+    /// Applies the rules of all objects that nft accepts. `plan` gets objects oldest first, and returns their table and
+    /// a value that is passed back for the table that was applied.
+    pub(crate) async fn apply<K: Source, T>(
+        &mut self,
+        kernel: &mut Kernel,
+        objects: Vec<Arc<K>>,
+        plan: impl Fn(&[Arc<K>]) -> (Table, T),
+    ) -> Result<(Applied, T), Error> {
+        let table_of = |objects: &[Arc<K>]| plan(objects).0;
+        let admitted = self.admit(objects, &table_of).await?;
+        let (table, value) = plan(&admitted);
+        match kernel.apply(table).await {
+            Err(Error::Refused { message }) => tracing::warn!(message, "nft refused a transaction"),
+            applied => return Ok((applied?, value)),
+        }
+        let (table, value) = plan(&self.bisect(&admitted, &table_of).await?);
+        Ok((kernel.apply(table).await?, value))
+    }
+
+    /// The objects that are not left out, oldest first.
+    async fn admit<K: Source>(
+        &mut self,
+        mut objects: Vec<Arc<K>>,
+        plan: &impl Fn(&[Arc<K>]) -> Table,
+    ) -> Result<Vec<Arc<K>>, Error> {
+        objects.sort_by(|a, b| age(&**a).cmp(&age(&**b)));
+        let mut before = std::mem::take(&mut self.entries);
+        let mut admitted = Vec::with_capacity(objects.len());
+        for object in objects {
+            let is_current = |entry: &Entry| {
+                entry.resource_version == object.meta().resource_version && entry.checked.elapsed() < RECHECK
+            };
+            let reason = match (before.remove_entry(&NamespacedName::of(&*object)), object.excess()) {
+                (Some((name, entry)), _) if is_current(&entry) => {
+                    self.entries.insert(name, entry);
+                    continue;
+                }
+                (Some(_), None) => refusal(plan(std::slice::from_ref(&object))).await?,
+                (_, excess) => excess,
+            };
+            match reason {
+                Some(reason) => self.leave_out(&*object, &reason),
+                None => admitted.push(object),
+            }
+        }
+        Ok(admitted)
+    }
+
+    /// The objects that nft accepts together; the others are left out.
+    async fn bisect<K: Source>(
+        &mut self,
+        objects: &[Arc<K>],
+        plan: &impl Fn(&[Arc<K>]) -> Table,
+    ) -> Result<Vec<Arc<K>>, Error> {
+        validate(&plan(&[])).await?;
+        let (mut accepted, mut groups) = (Vec::new(), vec![objects]);
+        while let Some(group) = groups.pop() {
+            let candidates = [accepted.as_slice(), group].concat();
+            match (refusal(plan(&candidates)).await?, group) {
+                (None, _) | (_, []) => accepted = candidates,
+                (Some(reason), [object]) => self.leave_out(&**object, &reason),
+                (Some(_), _) => {
+                    let (older, newer) = group.split_at(group.len() / 2);
+                    groups.extend([newer, older]);
+                }
+            }
+        }
+        Ok(accepted)
+    }
+
+    fn leave_out<K: Source>(&mut self, object: &K, reason: &str) {
+        let (name, message) = (NamespacedName::of(object), format!("{}: {reason}", K::CONSEQUENCE));
+        tracing::error!(kind = %K::kind(&()), %name, "{message}");
+        self.recorder.event(&client::reference(object), EventType::Warning, "RulesRefused", message);
+        let resource_version = object.meta().resource_version.clone();
+        self.entries.insert(name, Entry { resource_version, checked: Instant::now() });
+    }
+}
+
+/// Sort key: the creation time, then the name.
+fn age<K: Resource>(object: &K) -> impl Ord + '_ {
+    let meta = object.meta();
+    (&meta.creation_timestamp, &meta.namespace, &meta.name)
+}
+
+/// Why nft refuses a table, if it does.
+async fn refusal(table: Table) -> Result<Option<String>, Error> {
+    match validate(&table).await {
+        Err(Error::Refused { message }) => Ok(Some(format!("nft refuses its rules: {message}"))),
+        other => other.map(|()| None),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use k8s_openapi::api::core::v1::Service;
+    use nix::sched::{CloneFlags, unshare};
+    use serde_json::json;
+
+    use super::*;
+
+    /// A Service whose one rule is its resourceVersion.
+    fn service(name: &str, rule: &str) -> Arc<Service> {
+        Arc::new(
+            serde_json::from_value(json!({"metadata": {"name": name, "resourceVersion": rule}})).unwrap(),
+        )
+    }
+
+    fn plan(base: &str, services: &[Arc<Service>]) -> (Table, String) {
+        let mut table = Table { name: "test", base: vec![base.to_owned()], ..Table::default() };
+        for meta in services.iter().map(|service| service.metadata.clone()) {
+            table.chains.insert(meta.name.unwrap(), vec![meta.resource_version.unwrap()]);
+        }
+        let names = table.chains.keys().cloned().collect();
+        (table, names)
+    }
+
+    /// Runs a test in a network namespace of its own; needs root.
+    fn isolated(test: impl Future<Output = ()> + Send + 'static) {
+        let thread = std::thread::spawn(|| {
+            unshare(CloneFlags::CLONE_NEWNET).expect("this test needs root");
+            tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap().block_on(test);
+        });
+        thread.join().unwrap();
+    }
+
+    #[test]
+    fn only_the_objects_at_fault_are_left_out() {
+        isolated(async {
+            let (mut kernel, mut quarantine) = (Kernel::default(), Quarantine::new(Recorder::silent()));
+            let mut apply = async |rules: [&str; 5]| {
+                let services = ["a", "b", "c", "d", "e"].iter().zip(rules).map(|(n, rule)| service(n, rule));
+                quarantine.apply(&mut kernel, services.rev().collect(), |some| plan("", some)).await.unwrap()
+            };
+            let (good, bad) = ("accept", "ip saddr != { } drop");
+            assert_eq!(apply([good, bad, good, good, bad]).await, (Applied::Everything, "acd".into()));
+            assert_eq!(apply(["drop", bad, good, good, bad]).await, (Applied::Difference, "acd".into()));
+            assert_eq!(apply([good, good, good, good, "wrong"]).await, (Applied::Difference, "abcd".into()));
+            assert_eq!(apply([good, good, good, "goto a", "goto z"]).await.1, "abcd");
+        });
+    }
+
+    #[test]
+    fn no_object_is_blamed_for_the_rest_of_the_table() {
+        isolated(async {
+            let (mut kernel, mut quarantine) = (Kernel::default(), Quarantine::new(Recorder::silent()));
+            let services = vec![service("a", "accept")];
+            let applied = quarantine.apply(&mut kernel, services, |some| plan("wrong", some)).await;
+            assert!(matches!(applied, Err(Error::Refused { .. })));
+            assert!(quarantine.entries.is_empty());
+        });
+    }
+}

@@ -1,0 +1,97 @@
+//! Changes of routes for given nodes and present routes.
+
+use serde_json::{Value, json};
+
+use super::*;
+
+fn node(name: &str, cidr: &str, address: &str) -> Arc<Node> {
+    let node = json!({"metadata": {"name": name}, "spec": {"podCIDR": cidr},
+        "status": {"addresses": [{"type": "InternalIP", "address": address}]}});
+    Arc::new(serde_json::from_value(node).unwrap())
+}
+
+fn own() -> Arc<Node> {
+    node("w1", "10.244.1.0/24", "10.90.0.21")
+}
+
+fn near() -> Arc<Node> {
+    node("w2", "10.244.2.0/24", "10.90.0.22")
+}
+
+fn routes() -> Routes {
+    Routes::new("w1").to_pods("10.244.0.0/16".parse().ok()).to_services("10.96.0.0/12".parse().ok())
+}
+
+fn link() -> Value {
+    json!({"dst": "10.90.0.0/24", "dev": "eth0", "scope": "link", "protocol": "kernel"})
+}
+
+fn services() -> Value {
+    json!({"dst": "10.96.0.0/12", "dev": "eth0", "scope": "link", "protocol": "213"})
+}
+
+fn route(dst: &str, gateway: &str, dev: &str, protocol: &str) -> Value {
+    json!({"dst": dst, "gateway": gateway, "dev": dev, "protocol": protocol})
+}
+
+/// Returns the warnings.
+#[track_caller]
+fn check(routes: &Routes, nodes: &[Arc<Node>], present: Value, expect: &[&str]) -> Vec<String> {
+    let plan = routes.plan(nodes, &serde_json::from_value::<Vec<Present>>(present).unwrap());
+    let written = |change: &Change| match change {
+        Change::Add(network, way) => format!("{network} {way:?}"),
+        Change::Remove(network) => format!("remove {network}"),
+    };
+    assert_eq!(plan.changes.iter().map(written).collect::<Vec<_>>(), expect);
+    plan.warnings.into_iter().collect()
+}
+
+const TO_SERVICES: &str = "10.96.0.0/12 Dev(\"eth0\")";
+const TO_NEAR: &str = "10.244.2.0/24 Via(10.90.0.22)";
+
+#[test]
+fn routes_follow_the_nodes() {
+    let routes = routes();
+    let cni = json!({"dst": "10.244.1.0/24", "dev": "cni0", "scope": "link", "protocol": "kernel"});
+    check(&routes, &[own(), near()], json!([cni, link()]), &[TO_SERVICES, TO_NEAR]);
+    let ours = route("10.244.2.0/24", "10.90.0.22", "eth0", "213");
+    check(&routes, &[own(), near()], json!([link(), ours, services()]), &[]);
+    check(&routes, &[own()], json!([link(), ours, services()]), &["remove 10.244.2.0/24"]);
+    let moved = route("10.244.2.0/24", "10.90.0.99", "eth0", "213");
+    check(&routes, &[near()], json!([link(), moved, services()]), &["remove 10.244.2.0/24", TO_NEAR]);
+    let far = [node("w3", "10.244.3.0/24", "10.91.0.23")];
+    check(&routes, &far, json!([link(), services()]), &["10.244.3.0/24 Overlay(10.91.0.23)"]);
+    let tunnel = route("10.244.3.0/24", "10.91.0.23", "trireme-vxlan", "213");
+    check(&routes, &far, json!([link(), services(), tunnel]), &[]);
+    check(&routes, &[own()], json!([route("default", "10.90.0.1", "eth0", "boot"), link()]), &[]);
+    check(&routes, &[], json!([]), &[]);
+}
+
+#[test]
+fn routes_of_other_programs_stay() {
+    let flannel = route("10.244.2.0/24", "10.244.2.0", "flannel.1", "boot");
+    let warnings = check(&routes(), &[own(), near()], json!([link(), services(), flannel]), &[]);
+    assert!(warnings[0].contains("10.244.2.0/24 belongs to another program"), "{warnings:?}");
+}
+
+#[test]
+fn without_pod_routes_services_keep_theirs() {
+    let present = json!([link(), route("10.244.2.0/24", "10.90.0.22", "eth0", "213")]);
+    check(&routes().to_pods(None), &[own(), near()], present, &["remove 10.244.2.0/24", TO_SERVICES]);
+}
+
+#[test]
+fn a_node_cannot_take_the_routes_of_others() {
+    let present = json!([link(), services()]);
+    for range in
+        ["0.0.0.0/0", "10.90.0.0/25", "10.244.0.0/16", "10.244.1.0/25", "10.244.2.0/24", "10.244.2.128/25"]
+    {
+        let nodes = [node("w9", range, "10.90.0.29"), own(), near()];
+        let warnings = check(&routes(), &nodes, present.clone(), &[TO_NEAR]);
+        assert!(warnings[0].contains("node w9 get no route"), "{warnings:?}");
+    }
+    for address in ["-not-an-address", "0.0.0.0", "224.0.0.1", "fd00::1"] {
+        check(&routes(), &[node("w9", "10.244.9.0/24", address), near()], present.clone(), &[TO_NEAR]);
+    }
+    check(&routes(), &[node("w2", "10.244.2.7/24", "10.90.0.22")], present, &[TO_NEAR]);
+}
