@@ -10,7 +10,7 @@ use crate::{
     cluster::Cluster,
     config::Config,
     csi::Csi,
-    node::{health::Health, machine},
+    node::health::Health,
     pod::{resources::List, status::Host},
     pulls::Pulls,
     runtime::Runtime,
@@ -77,16 +77,6 @@ impl Context {
     pub(crate) fn node_event(&self, kind: EventType, reason: &str, message: String) {
         if let Some(node) = self.node() {
             self.recorder.event(&client::reference(node.as_ref()), kind, reason, message);
-        }
-    }
-
-    /// Limits the cgroup of all pods to the node's capacity less what is reserved.
-    pub(crate) async fn enclose(&self) {
-        if self.config.enforce_allocatable
-            && let Err(error) =
-                self.cgroups.enclose(&machine::enforceable(&self.config, &self.capacity)).await
-        {
-            tracing::warn!(%error, "cannot limit the cgroup of all pods: they may use reserved resources");
         }
     }
 

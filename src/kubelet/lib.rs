@@ -20,6 +20,7 @@ mod node;
 pub mod pod;
 pub mod pressure;
 mod pulls;
+mod reserved;
 pub mod runtime;
 mod samples;
 mod server;
@@ -93,7 +94,7 @@ async fn once(config: &Config, stop: &CancellationToken) -> Result<()> {
     let services: Api<Service> = Api::all(client.kube());
     let services = Informer::start(services, watcher::Config::default(), &mut tasks, |_| {});
     let context = Arc::new(context(config, &client, runtime, &version, services.clone(), &mut tasks));
-    context.enclose().await;
+    reserved::enforce(&context).await;
     let manager = Manager::new(context.clone());
     let inner = stop.child_token();
     // Static pods run before there is an API server: it may be one of them.

@@ -102,7 +102,7 @@ async fn prepare(shared: &Shared, pod: &Pod) -> crate::error::Result<()> {
             .map_err(Error::file("assign user ids in", &directory))?;
     }
     // The limits may have failed at the start, and on cgroup v1 systemd deletes empty cgroups that it does not know.
-    context.enclose().await;
+    crate::reserved::enforce(context).await;
     let group = PathBuf::from(container::pod_cgroup(context, pod));
     let made = context.cgroups.create(uid(pod), &spec(pod)).await;
     made.map_err(Error::file("make cgroup", &group))
