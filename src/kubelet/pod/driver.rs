@@ -103,7 +103,7 @@ impl Handle {
 #[must_use]
 pub fn new(context: Arc<Context>, unfit: Unfit, pod: Arc<Pod>) -> (Handle, Driver) {
     let (send, receive) = unbounded_channel();
-    let state = State::new(pod.clone(), Now::read());
+    let (state, watched) = (State::new(pod.clone(), Now::read()), version(&pod));
     let is_new = pod.status.as_ref().is_none_or(|status| status.start_time.is_none());
     let snapshot = Snapshot {
         pod,
@@ -125,6 +125,7 @@ pub fn new(context: Arc<Context>, unfit: Unfit, pod: Arc<Pod>) -> (Handle, Drive
         looking: false,
         look_again: false,
         patching: false,
+        watched,
         last_patch: None,
         retry_at: None,
         over: false,
@@ -156,6 +157,8 @@ pub struct Driver {
     looking: bool,
     look_again: bool,
     patching: bool,
+    /// The version of the pod that the watch delivered last.
+    watched: u64,
     /// The last status patch, until the API server has the status.
     last_patch: Option<Value>,
     retry_at: Option<Instant>,
@@ -207,7 +210,12 @@ impl Driver {
 
     fn input(&mut self, input: Input) {
         match input {
-            Input::Event(Event::Pod(pod)) if is_older(&pod, &self.state.pod) => {}
+            Input::Event(Event::Pod(pod)) => {
+                let before = std::mem::replace(&mut self.watched, version(&pod));
+                if !lags(self.watched, before, version(&self.state.pod)) {
+                    self.event(Event::Pod(pod));
+                }
+            }
             Input::Event(event) => self.event(event),
             Input::Look => self.look(),
             Input::Finished(slot, result) => {
@@ -340,7 +348,9 @@ impl Driver {
     fn patched(&mut self, result: Result<Option<Box<Pod>>>) {
         self.patching = false;
         match result {
-            Ok(Some(pod)) if !is_older(&pod, &self.state.pod) => self.event(Event::Pod(Arc::from(pod))),
+            Ok(Some(pod)) if version(&pod) >= version(&self.state.pod) => {
+                self.event(Event::Pod(Arc::from(pod)))
+            }
             Ok(Some(_)) => {}
             // The watch will tell that the pod is gone; until then there is nobody to report to.
             Ok(None) => self.retry_at = Some(Instant::now() + RETRY),
@@ -418,11 +428,14 @@ impl Driver {
     }
 }
 
-/// Whether an object is an older version than the one that is known.
-fn is_older(pod: &Pod, known: &Pod) -> bool {
-    let version =
-        |pod: &Pod| pod.metadata.resource_version.as_deref().and_then(|text| text.parse::<u64>().ok());
-    matches!((version(pod), version(known)), (Some(new), Some(old)) if new < old)
+fn version(pod: &Pod) -> u64 {
+    client::version(&pod.metadata)
+}
+
+/// Whether the watch, going from version `before` to `watched`, is still behind the `known` answer to a status patch.
+/// A watch goes backwards only after a restore of the store, and then the older pod is the current one.
+fn lags(watched: u64, before: u64, known: u64) -> bool {
+    (before..known).contains(&watched)
 }
 
 /// Tells people about a pod or one of its containers.
@@ -448,4 +461,16 @@ pub(crate) fn tell(
     }
     let kind = if warning { EventType::Warning } else { EventType::Normal };
     context.recorder.event(&about, kind, reason, message);
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_older_pod_is_ignored_unless_the_store_was_restored() {
+        assert!(lags(11, 10, 12), "the answer to a patch has overtaken the watch");
+        assert!(!lags(12, 11, 12) && !lags(13, 12, 12));
+        assert!(!lags(7, 12, 12), "the pod of a backup");
+    }
 }
