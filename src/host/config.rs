@@ -5,6 +5,7 @@ pub(crate) mod check;
 pub(crate) mod command_line;
 pub(crate) mod components;
 pub(crate) mod former;
+pub(crate) mod kubelet;
 pub(crate) mod options;
 pub(crate) mod own_address;
 pub(crate) mod request;

@@ -48,9 +48,9 @@ pub use commands::undo::UndoFlags;
 pub use commands::upgrade::UpgradeFlags;
 pub use config::balancer::{Balancer, Pace};
 pub use config::components::{
-    API_PORT, COMPONENTS, Cluster, Component, Host, Master, Places, Role, SharedMachine, kubelet_config,
-    together,
+    API_PORT, COMPONENTS, Cluster, Component, Host, Master, Places, Role, SharedMachine, together,
 };
+pub use config::kubelet::kubelet_config;
 pub use config::options::Options;
 pub use config::settings::{NetworkPlugin, Settings};
 pub use error::{Error, Result};

@@ -11,12 +11,7 @@ use crate::{
         nodes,
     },
     commands::certs,
-    config::{
-        components::{Role, kubelet_config},
-        options::Options,
-        request::Request,
-        setup::Setup,
-    },
+    config::{components::Role, kubelet::kubelet_config, options::Options, request::Request, setup::Setup},
     machine::{address, kernel, node, preflight},
 };
 

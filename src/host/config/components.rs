@@ -9,7 +9,6 @@ use std::{
 };
 
 use serde::{Deserialize, Serialize};
-use serde_json::json;
 
 use crate::{
     config::settings::{Failover, NetworkPlugin, Settings},
@@ -18,9 +17,6 @@ use crate::{
 
 /// The port of the API on every master.
 pub const API_PORT: u16 = 6443;
-/// The memory and processor time of a master that pods cannot have.
-const RESERVED: [(&str, &str); 2] = [("cpu", "200m"), ("memory", "512Mi")];
-
 /// What a host does in the cluster.
 #[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
 #[serde(rename_all = "lowercase")]
@@ -182,11 +178,11 @@ impl Host {
         self.role == Role::Worker || self.node
     }
 
-    fn config(&self, file: &str) -> String {
+    pub(super) fn config(&self, file: &str) -> String {
         text(&self.places.config.join(file))
     }
 
-    fn pki(&self, file: &str) -> String {
+    pub(super) fn pki(&self, file: &str) -> String {
         text(&self.places.config.join("pki").join(file))
     }
 }
@@ -405,51 +401,10 @@ fn proxy(cluster: &Cluster, host: &Host) -> Vec<String> {
     words
 }
 
-/// The kubelet's configuration file, for what upstream takes from it only. Pods inherit the name servers in `resolvers`.
-#[must_use]
-pub fn kubelet_config(cluster: &Cluster, host: &Host, resolvers: &Path) -> String {
-    let mut config = json!({
-        "apiVersion": "kubelet.config.k8s.io/v1beta1",
-        "kind": "KubeletConfiguration",
-        "authentication": {
-            "x509": {"clientCAFile": host.pki("ca.crt")},
-            "webhook": {"enabled": true},
-            "anonymous": {"enabled": false},
-        },
-        "authorization": {"mode": "Webhook"},
-        "clusterDNS": [cluster.settings.dns_address()],
-        "clusterDomain": cluster.settings.cluster_domain,
-        "resolvConf": resolvers,
-        "staticPodPath": host.config("manifests"),
-        "serverTLSBootstrap": true,
-        "rotateCertificates": true,
-        // With the default of one, a registry that hangs would delay the pods of all others.
-        "maxParallelImagePulls": 5,
-    });
-    if cluster.hasty {
-        config["nodeLeaseDurationSeconds"] = 10.into();
-        config["nodeStatusUpdateFrequency"] = "2s".into();
-    } else if cluster.settings.failover().is_some() {
-        // The Lease is renewed every quarter of this.
-        config["nodeLeaseDurationSeconds"] = 20.into();
-    }
-    if host.role == Role::Master && host.places.shared_machine.is_none() {
-        config["kubeReserved"] = RESERVED.into_iter().collect();
-    }
-    if let Some(SharedMachine { logs, .. }) = &host.places.shared_machine {
-        // All hosts share the machine's disk, which is not theirs to keep a tenth of free.
-        config["evictionHard"] = json!({"memory.available": "100Mi", "nodefs.available": "1Gi"});
-        // What was imported into its runtimes can be pulled from nowhere.
-        config["imageGCHighThresholdPercent"] = 100.into();
-        config["podLogsDir"] = json!(logs);
-    }
-    serde_saphyr::to_string(&config).expect("plain data becomes YAML")
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::config::setup::Setup;
+    use crate::config::{kubelet::kubelet_config, setup::Setup};
 
     fn line(role: Role) -> String {
         let address = IpAddr::from([10, 0, 0, 1]);

@@ -1,0 +1,51 @@
+//! The kubelet's configuration file. It is written once, when the host becomes a Node, and is then the operator's to edit.
+
+use std::path::Path;
+
+use serde_json::json;
+
+use crate::config::components::{Cluster, Host, Role, SharedMachine};
+
+/// The memory and processor time of a master that pods cannot have.
+const RESERVED: [(&str, &str); 2] = [("cpu", "200m"), ("memory", "512Mi")];
+
+/// The file's text, with the settings for which the kubelet has no flags. Pods inherit the name servers in `resolvers`.
+#[must_use]
+pub fn kubelet_config(cluster: &Cluster, host: &Host, resolvers: &Path) -> String {
+    let mut config = json!({
+        "apiVersion": "kubelet.config.k8s.io/v1beta1",
+        "kind": "KubeletConfiguration",
+        "authentication": {
+            "x509": {"clientCAFile": host.pki("ca.crt")},
+            "webhook": {"enabled": true},
+            "anonymous": {"enabled": false},
+        },
+        "authorization": {"mode": "Webhook"},
+        "clusterDNS": [cluster.settings.dns_address()],
+        "clusterDomain": cluster.settings.cluster_domain,
+        "resolvConf": resolvers,
+        "staticPodPath": host.config("manifests"),
+        "serverTLSBootstrap": true,
+        "rotateCertificates": true,
+        // With the default of one, a registry that hangs would delay the pods of all others.
+        "maxParallelImagePulls": 5,
+    });
+    if cluster.hasty {
+        config["nodeLeaseDurationSeconds"] = 10.into();
+        config["nodeStatusUpdateFrequency"] = "2s".into();
+    } else if cluster.settings.failover().is_some() {
+        // The Lease is renewed every quarter of this.
+        config["nodeLeaseDurationSeconds"] = 20.into();
+    }
+    if host.role == Role::Master && host.places.shared_machine.is_none() {
+        config["kubeReserved"] = RESERVED.into_iter().collect();
+    }
+    if let Some(SharedMachine { logs, .. }) = &host.places.shared_machine {
+        // All hosts share the machine's disk, which is not theirs to keep a tenth of free.
+        config["evictionHard"] = json!({"memory.available": "100Mi", "nodefs.available": "1Gi"});
+        // What was imported into its runtimes can be pulled from nowhere.
+        config["imageGCHighThresholdPercent"] = 100.into();
+        config["podLogsDir"] = json!(logs);
+    }
+    serde_saphyr::to_string(&config).expect("plain data becomes YAML")
+}
