@@ -213,7 +213,10 @@ fn enabled<'a>(scope: &Scope<'a>) -> impl Iterator<Item = &'static dyn DynPlugin
 
 /// The mutating half, before validation.
 pub(crate) async fn admit(review: &mut Review<'_>) -> api::Result<()> {
-    unreadable::check(review)?;
+    let server = review.scope.server;
+    if server.encryption().is_some() {
+        unreadable::check(review.scope.namespace, &server.catalog(), server.cache(), server.config())?;
+    }
     run(review).await?;
     let policies = policy::Round::first(review).await?;
     let webhooks = webhook::Round::first(review).await?;

@@ -21,10 +21,8 @@ use crate::{
         options::Options,
         setup::Setup,
     },
+    machine::files::ROOT_KUBECONFIG,
 };
-
-/// The kubeconfig that root's kubectl uses.
-pub(crate) const ROOT: &str = "/root/.kube/config";
 
 /// A file and the end of the certificate in it.
 #[derive(Debug, Serialize)]
@@ -50,8 +48,8 @@ pub(crate) fn renew(setup: &Setup, all: bool) -> Result<()> {
     if now != before && setup.host.node {
         issue_bootstrap(setup)?;
     }
-    if now != before && fs::read_to_string(ROOT).is_ok_and(|theirs| theirs == before) {
-        admin::write(Path::new(ROOT), &now, Mode::Secret)?;
+    if now != before && fs::read_to_string(ROOT_KUBECONFIG).is_ok_and(|theirs| theirs == before) {
+        admin::write(Path::new(ROOT_KUBECONFIG), &now, Mode::Secret)?;
     }
     Ok(())
 }

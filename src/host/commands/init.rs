@@ -29,7 +29,7 @@ use crate::{
         setup::Setup,
         unfinished::{self, Job},
     },
-    machine::{address, kernel, kubectl, preflight},
+    machine::{address, files::ROOT_KUBECONFIG, kernel, kubectl, preflight},
 };
 
 /// The flags of `trireme init`.
@@ -177,7 +177,7 @@ fn addons(settings: &Settings, has_resolver: bool) -> Vec<String> {
 
 /// Gives root's kubectl the cluster, unless it has one.
 pub(crate) fn for_kubectl(admin: &Path) -> String {
-    let target = Path::new(certs::ROOT);
+    let target = Path::new(ROOT_KUBECONFIG);
     let copy = || {
         target.parent().is_some_and(|folder| fs::create_dir_all(folder).is_ok())
             && fs::copy(admin, target).is_ok()

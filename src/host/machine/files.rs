@@ -7,7 +7,10 @@ use std::{
     path::Path,
 };
 
-use crate::{Error, Result, commands::certs, machine::kernel};
+use crate::{Error, Result, machine::kernel};
+
+/// The kubeconfig that root's kubectl uses.
+pub(crate) const ROOT_KUBECONFIG: &str = "/root/.kube/config";
 
 /// Makes an empty file that only its owner reads. A file of that name is removed first: it would keep its mode.
 ///
@@ -24,7 +27,8 @@ pub(crate) fn remove_configuration(config: &Path) -> Result<()> {
     let kubeconfigs = names.map(|name| config.join(format!("{name}.conf")));
     // Root's kubectl has a copy, unless it was given another cluster since.
     let admin = fs::read(&kubeconfigs[0]).ok();
-    let copy = fs::read(certs::ROOT).is_ok_and(|copy| Some(copy) == admin).then(|| certs::ROOT.into());
+    let copy =
+        fs::read(ROOT_KUBECONFIG).is_ok_and(|copy| Some(copy) == admin).then(|| ROOT_KUBECONFIG.into());
     let credentials = copy.into_iter().chain(kubeconfigs).chain([config.join("pki")]);
     credentials.chain(kernel::FILES.map(Into::into)).try_for_each(|path| remove(&path))
 }
