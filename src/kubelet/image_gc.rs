@@ -22,6 +22,8 @@ use crate::{
 const PERIOD: Duration = Duration::from_secs(300);
 /// And when first: by then there is a Node that an event can be about.
 const FIRST: Duration = Duration::from_secs(20);
+/// A file in the root directory with the names of further images to keep, one a line. Not every runtime can pin images.
+const PINNED: &str = "pinned-images";
 
 /// Since when an image is known, and when it was used last.
 #[derive(Debug, Clone, Copy)]
@@ -135,11 +137,13 @@ impl Images {
     }
 }
 
-/// The images of all containers and of pause processes, by whatever name the runtime has for them.
+/// The images of all containers and of pause processes, and the pinned ones, by whatever name the runtime has for them.
 async fn in_use(context: &Context) -> Result<BTreeSet<String>> {
     let containers = context.runtime.list_containers(None).await?;
     let mut names: BTreeSet<String> = containers.into_iter().flat_map(used_by).collect();
-    for name in context.config.pause_image.iter().cloned().chain(context.runtime.sandbox_image().await?) {
+    let pinned = tokio::fs::read_to_string(context.config.root.join(PINNED)).await.unwrap_or_default();
+    let pause = context.config.pause_image.iter().cloned().chain(context.runtime.sandbox_image().await?);
+    for name in pause.chain(pinned.split_whitespace().map(str::to_owned)) {
         // A configured name may lack the registry or the tag that the runtime lists.
         names.extend(context.runtime.image_status(&name).await.ok().flatten().map(|image| image.id));
         names.insert(name);

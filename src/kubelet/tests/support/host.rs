@@ -137,6 +137,11 @@ async fn a_full_disk_loses_its_unused_images() {
     images.collect().await.unwrap();
     assert_eq!(tags(&context).await, ["box:1", "pause:1", "short:latest"]);
     kubelet.delete(&context, &api, "web").await;
+    let pinned = context.config.root.join("pinned-images");
+    fs::write(&pinned, "test.local/absent:1\ntest.local/box:1\n").unwrap();
+    images.collect().await.unwrap();
+    assert_eq!(tags(&context).await, ["box:1", "pause:1", "short:latest"]);
+    fs::remove_file(pinned).unwrap();
     images.collect().await.unwrap();
     assert_eq!(tags(&context).await, ["pause:1", "short:latest"]);
     kubelet.stop().await;
