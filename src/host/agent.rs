@@ -1,8 +1,11 @@
 //! `trireme agent`: the upkeep of a running host. It follows the cluster's masters and settings, keeps the firewall open
 //! for pods, and records that the host's configuration works. On a master it also renews certificates, labels the Node,
-//! spreads cluster DNS, makes backups, and keeps the history for `trireme doctor`.
+//! spreads cluster DNS, makes backups, applies add-ons, and keeps the history for `trireme doctor`. On a node it imports
+//! image archives.
 
 mod dns;
+mod images;
+mod manifests;
 
 use std::{
     fs,
@@ -25,7 +28,7 @@ use crate::{
     commands::certs,
     config::{
         balancer,
-        components::{Master, Role, nameless},
+        components::{Host, Master, Role, nameless},
         own_address,
         setup::Setup,
         trial::{PROBATION, Trial},
@@ -40,14 +43,16 @@ const MEMBERS: Duration = Duration::from_secs(10);
 /// How often certificates are looked at, and whether a cluster with a balancer has lost it.
 const SELDOM: Duration = Duration::from_secs(3600);
 
-/// Works until `stop`. In the unit of a master's kubelet (`is_kubelet`), it only records that the configuration works.
+/// Works until `stop`. In the unit of a master's kubelet (`is_kubelet`), it only imports images and records that
+/// the configuration works.
 ///
 /// # Errors
 /// When this host was not set up.
 pub async fn agent(is_kubelet: bool, stop: CancellationToken) -> Result<()> {
     let setup = Setup::read()?;
+    let images = stop.run_until_cancelled(keep_images_imported(&setup.host));
     if is_kubelet {
-        tokio::join!(stop.run_until_cancelled(end_probation(Unit::MasterKubelet.name())), stop.cancelled());
+        tokio::join!(stop.run_until_cancelled(end_probation(Unit::MasterKubelet.name())), images);
         return Ok(());
     }
     let is_master = setup.host.role == Role::Master;
@@ -58,6 +63,9 @@ pub async fn agent(is_kubelet: bool, stop: CancellationToken) -> Result<()> {
         stop.run_until_cancelled(watch_address()),
         stop.run_until_cancelled(Box::pin(keep_history(is_master))),
         stop.run_until_cancelled(Box::pin(crate::backup::schedule::keep())),
+        async {
+            if is_master { stop.run_until_cancelled(keep_manifests_applied()).await } else { images.await }
+        },
         follow(setup.clone(), &stop),
     );
     Ok(())
@@ -90,6 +98,23 @@ async fn watch_address() {
         if let Ok(done) = tokio::task::spawn_blocking(own_address::watch).await {
             warn_once(done, &mut said);
         }
+    }
+}
+
+async fn keep_images_imported(host: &Host) {
+    let (mut said, mut is_first) = (String::new(), true);
+    loop {
+        warn_once(images::import(host, std::mem::take(&mut is_first)).await, &mut said);
+        tokio::time::sleep(images::PERIOD).await;
+    }
+}
+
+async fn keep_manifests_applied() {
+    let (mut said, mut addons) = (String::new(), manifests::Addons::default());
+    loop {
+        // First, because the API server of this process has only just been started.
+        tokio::time::sleep(manifests::PERIOD).await;
+        warn_once(addons.tick().await, &mut said);
     }
 }
 

@@ -1,5 +1,6 @@
 //! The cluster as seen from a host: its API, the members of its store, and the other hosts.
 
+pub(crate) mod addons;
 pub(crate) mod api;
 pub(crate) mod ca_transfer;
 pub(crate) mod callback;

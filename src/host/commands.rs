@@ -3,6 +3,7 @@
 pub(crate) mod backup;
 pub(crate) mod certs;
 pub(crate) mod config;
+pub(crate) mod image;
 pub(crate) mod init;
 pub(crate) mod join;
 pub(crate) mod join_master;

@@ -8,6 +8,7 @@ pub(crate) mod former;
 pub(crate) mod kubelet;
 pub(crate) mod options;
 pub(crate) mod own_address;
+pub(crate) mod registries;
 pub(crate) mod request;
 pub(crate) mod settings;
 pub(crate) mod setup;

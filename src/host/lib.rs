@@ -33,6 +33,7 @@ pub use backup::{options::BackupOptions, time::Period};
 pub use cluster::rolling::Ssh;
 pub use commands::backup::BackupFlags;
 pub use commands::config::ConfigCommand;
+pub use commands::image::ImageCommand;
 pub use commands::init::InitFlags;
 pub use commands::join::JoinFlags;
 pub use commands::kubeconfig::KubeconfigFlags;
@@ -52,6 +53,7 @@ pub use config::components::{
 };
 pub use config::kubelet::kubelet_config;
 pub use config::options::Options;
+pub use config::registries::Registry;
 pub use config::settings::{NetworkPlugin, Settings};
 pub use error::{Error, Result};
 pub use machine::consent::Consent;
@@ -89,7 +91,17 @@ pub enum Command {
     /// Show the cluster's hosts and who leads.
     Status(StatusFlags),
     /// Say what is wrong with the cluster, where, since when, and what to do. Exits with 1 if anything is.
-    Doctor(StatusFlags),
+    Doctor {
+        /// How the problems are printed.
+        #[command(flatten)]
+        flags: StatusFlags,
+        /// Instead, write this host's logs and the cluster's state to a .tar.gz file for a bug report, without secrets.
+        #[arg(long, value_name = "FILE", conflicts_with = "output")]
+        bundle: Option<PathBuf>,
+    },
+    /// Import container images on a node that reaches no registry.
+    #[command(subcommand)]
+    Image(ImageCommand),
     /// Install another version on all hosts, one after the other, masters first.
     Upgrade(UpgradeFlags),
     /// Save the whole cluster to a file, authorities and secrets included.
@@ -176,7 +188,9 @@ fn perform(command: Command, decrypt: Decrypt, steps: Arc<Steps>, handle: &Handl
         Command::Move(flags) => commands::relocate::relocate(&flags, &steps, handle),
         Command::Remove { host } => handle.block_on(remove::remove(&host)),
         Command::Status(flags) => status::status(&flags, handle),
-        Command::Doctor(flags) => status::doctor(&flags, handle),
+        Command::Doctor { bundle: Some(file), .. } => status::bundle(&file, &steps, handle),
+        Command::Doctor { flags, bundle: None } => status::doctor(&flags, handle),
+        Command::Image(command) => commands::image::image(&command, &steps),
         Command::Upgrade(flags) => upgrade::upgrade(&flags, &steps, handle),
         Command::Backup(flags) => commands::backup::backup(&flags, &steps, handle),
         Command::Restore(flags) => restore::restore(&flags, &steps, handle),

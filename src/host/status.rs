@@ -13,15 +13,18 @@ use tokio::runtime::Handle;
 
 use crate::{
     Error, Result,
+    cluster::{addons::Records, api::connect},
     config::{check, components::Role, setup::Setup, sources::Sources, trial::Trial, units::Unit},
-    machine::kubectl,
+    machine::{image_folder, kubectl},
 };
 
+mod bundle;
 mod doctor;
 mod history;
 mod look;
 mod report;
 
+pub(crate) use bundle::bundle;
 pub(crate) use history::FILE as HISTORY;
 use history::History;
 pub(crate) use look::look;
@@ -84,6 +87,8 @@ pub(crate) fn doctor(flags: &StatusFlags, handle: &Handle) -> Result<String> {
     let backups = crate::backup::health::examine(&setup);
     problems.extend(configuration(&setup));
     problems.extend(doctor::of_backups(&setup.host.name, &backups));
+    problems.extend(handle.block_on(addons(&setup)).iter().flat_map(doctor::of_addons));
+    problems.extend(doctor::of_archives(&setup.host.name, image_folder::failures()));
     // A note is no problem, and no part of the JSON.
     let note = kubectl::note()
         .filter(|_| flags.output == Output::Table)
@@ -111,6 +116,12 @@ fn configuration(setup: &Setup) -> Option<doctor::Problem> {
     let mistakes =
         Sources::read().map(|files| check::listed(&check::mistakes(&files, setup, &check::by_component)));
     doctor::of_configuration(&setup.host.name, rejected, &mistakes.unwrap_or_else(|error| error.whole()))
+}
+
+/// The masters' records of add-ons. An API that does not answer is reported by another rule.
+async fn addons(setup: &Setup) -> Option<Records> {
+    let client = connect(&setup.host.places.config.join("admin.conf")).await.ok()?;
+    tokio::time::timeout(look::ANSWER, Box::pin(Records::read(&client, &setup.host))).await.ok()?.ok()
 }
 
 fn json(value: &impl Serialize) -> String {

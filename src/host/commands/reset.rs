@@ -19,7 +19,7 @@ use crate::{
         setup::Setup,
         sources::CONFIG,
     },
-    machine::{exec, files, firewall},
+    machine::{exec, files, firewall, node},
     status,
 };
 
@@ -103,6 +103,9 @@ pub(crate) fn remove_all(setup: &Setup, steps: &Steps, handle: &Handle) -> Resul
             setup.host.runtime.remove_pods(&places.runtime)?;
             unmount_volumes(&places.kubelet)
         })?;
+        if let Err(error) = node::unconfigure(setup) {
+            notes += &format!(" The runtime may keep its registries and proxy: {}.", error.whole());
+        }
         if !handle.block_on(delete_node(setup)) {
             notes += &format!(" Remove its node object with: kubectl delete node {name}");
         }

@@ -11,6 +11,7 @@ use crate::{
     backup::options::BackupOptions,
     config::{
         components::{Host, Places, Role},
+        registries::Registry,
         settings::{NetworkPlugin, Settings},
     },
     machine::runtime::Runtime,
@@ -60,6 +61,10 @@ pub struct Options {
     /// Host, domain or network that is reached without the proxy (repeatable).
     #[arg(long, help_heading = HOST, value_name = "HOST", value_delimiter = ',')]
     pub no_proxy: Vec<String>,
+    /// Settings of an image registry (repeatable; the key is `registries`): its name, then any of mirror=URL,
+    /// ca-file=FILE, username=NAME, password-file=FILE and plain-http, separated by commas.
+    #[arg(long = "registry", alias = "registries", help_heading = HOST, value_name = "HOST[:PORT],…")]
+    pub registries: Vec<Registry>,
 
     /// Name or address at which hosts and users reach the API. It cannot change later. An unused address in the hosts'
     /// subnet becomes a virtual IP of the masters; any other must lead to a load balancer of yours. Without it, each

@@ -21,6 +21,21 @@ pub fn create_private(path: &Path) -> Result<File> {
     File::options().write(true).create_new(true).mode(0o600).open(path).map_err(Error::file("write", path))
 }
 
+/// Writes a file unless it has this text already. Returns whether it was written.
+pub(crate) fn update(path: &Path, text: &str, mode: admin::Mode) -> Result<bool> {
+    if fs::read(path).is_ok_and(|present| present == text.as_bytes()) {
+        return Ok(false);
+    }
+    Ok(admin::write(path, text, mode).map(|()| true)?)
+}
+
+/// Removes a file, and its folder unless that holds other files.
+pub(crate) fn remove_with_empty_folder(path: &Path) -> Result<()> {
+    remove(path)?;
+    let _ = path.parent().map(fs::remove_dir);
+    Ok(())
+}
+
 /// Removes certificates, kubeconfigs and the kernel's settings.
 pub(crate) fn remove_configuration(config: &Path) -> Result<()> {
     let names = ["admin", "controller-manager", "scheduler", "proxy", "kubelet", "bootstrap-kubelet"];

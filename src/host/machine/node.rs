@@ -3,10 +3,32 @@
 use crate::{
     Result,
     config::{options::Options, setup::Setup},
+    machine::{
+        exec, http_proxy, registries,
+        runtime::{Runtime, containerd_config},
+    },
 };
 
 /// Brings the machine's container runtime in line with the options. It runs at `init`, `join` and every start of the
-/// kubelet's unit.
-pub(crate) fn configure(_setup: &Setup, _options: &Options) -> Result<()> {
-    Ok(())
+/// kubelet's unit, and restarts the runtime only if a change needs that.
+pub(crate) fn configure(setup: &Setup, options: &Options) -> Result<()> {
+    let registries = registries::configure(&setup.host, &options.registries);
+    let (unit, restart): (_, fn() -> Result<()>) = match setup.host.runtime {
+        Runtime::Containerd => ("containerd.service", containerd_config::restart),
+        Runtime::Docker => {
+            ("docker.service", || exec::run("systemctl", &["try-restart", "docker"]).map(drop))
+        }
+        Runtime::Other => return registries.map(drop),
+    };
+    // A failure of one must not lose the other's restart: the next run would find nothing changed.
+    let changes = [registries, http_proxy::configure(unit, setup, options)];
+    if changes.iter().any(|changed| matches!(changed, Ok(true))) {
+        restart()?;
+    }
+    changes.into_iter().try_for_each(|changed| changed.map(drop))
+}
+
+/// Removes what [`configure`] has written.
+pub(crate) fn unconfigure(setup: &Setup) -> Result<()> {
+    configure(setup, &Options::default())
 }

@@ -11,10 +11,12 @@ use super::{
 };
 use crate::{
     backup::health::Health,
+    cluster::addons::{FOLDER, Overridden, Records},
     config::{
         components::{Host, Role},
         own_address,
     },
+    machine::image_folder,
 };
 
 /// Certificates are renewed 90 days before their end: with less than this left, that has failed for long.
@@ -89,6 +91,28 @@ fn of_nodes(report: &Report) -> Option<Problem> {
     };
     let is_idle = report.api_failure.is_none() && !nodes.any(|node| node.takes_pods);
     is_idle.then(|| problem("cluster", "no Node can run pods", None, remedy))
+}
+
+/// The manifests that masters cannot apply, and those that differ between masters.
+pub(super) fn of_addons(records: &Records) -> Vec<Problem> {
+    let failures = records.0.iter().flat_map(|(master, record)| {
+        record.failures.iter().map(|failure| {
+            let what = format!("{FOLDER}/{}: {}", failure.file, failure.message);
+            problem(master, what, Some(failure.since), "correct or remove the file there")
+        })
+    });
+    let overridden =
+        records.overridden().into_iter().map(|Overridden { master, file, by_master, by_file }| {
+            let what = format!("{FOLDER}/{file} is overridden by the newer {by_file} of {by_master}");
+            problem(master, what, None, "copy the right version to all masters")
+        });
+    failures.chain(overridden).collect()
+}
+
+/// The image archives that this host cannot import.
+pub(super) fn of_archives(host: &str, failures: Vec<image_folder::Failure>) -> impl Iterator<Item = Problem> {
+    let remedy = format!("replace or remove the archive in {}", image_folder::FOLDER);
+    failures.into_iter().map(move |failure| problem(host, failure.message, Some(failure.since), &remedy))
 }
 
 fn problem(

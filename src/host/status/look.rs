@@ -28,7 +28,7 @@ use crate::{
 };
 
 /// What has not answered by then counts as silent.
-const ANSWER: Duration = Duration::from_secs(5);
+pub(super) const ANSWER: Duration = Duration::from_secs(5);
 const KUBELET_PORT: u16 = 10250;
 const LEASES: [&str; 2] = ["kube-scheduler", "kube-controller-manager"];
 

@@ -1,4 +1,4 @@
-//! The rules for the values of options. All are pure.
+//! The rules for the values of options. All are pure, except that the files of registries are read.
 
 use std::{fmt::Display, net::IpAddr, path::Path};
 
@@ -6,11 +6,14 @@ use api::name::{dns1123_subdomain, label_value, qualified_name, wildcard_subdoma
 use ipnet::Ipv4Net;
 use serde_json::Value;
 
-use crate::config::{
-    components::Role,
-    options::{Options, failover_seconds},
-    settings::Settings,
-    setup::Setup,
+use crate::{
+    config::{
+        components::Role,
+        options::{Options, failover_seconds},
+        settings::Settings,
+        setup::Setup,
+    },
+    machine::registries,
 };
 
 /// The prefixes of the labels in Kubernetes' namespaces that a kubelet may give its own Node.
@@ -150,6 +153,10 @@ pub(super) fn of_setup(options: &Options, setup: &Setup) -> Vec<Objection> {
         each("cluster-domain", &options.cluster_domain, |domain| {
             (*domain != settings.cluster_domain).then(|| fixed(&settings.cluster_domain))
         }),
+        registries::objections(&options.registries, host.runtime)
+            .into_iter()
+            .map(|(name, why)| objection("registries", name, why))
+            .collect(),
         each("pod-network", [&pods], |_| {
             overlap(pods, services).then(|| format!("overlaps with the Service network {services}"))
         }),

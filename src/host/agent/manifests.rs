@@ -1,0 +1,324 @@
+//! Keeps the objects of this master's manifests applied, by server-side apply. Nothing is ever deleted.
+//!
+//! An object is applied again only when its manifest or its resourceVersion has changed, so a pass over add-ons that
+//! are in place reads metadata and writes nothing. With an empty folder there are no passes.
+
+use std::{
+    collections::{BTreeMap, HashMap, btree_map::Entry},
+    fs,
+    path::Path,
+    sync::Arc,
+    time::{Duration, Instant},
+};
+
+use client::RequestError;
+use jiff::Timestamp;
+use kube::{
+    Api, Client,
+    api::{ApiResource, DynamicObject, Patch, PatchParams},
+    core::GroupVersionKind,
+    discovery::{Scope, pinned_kind},
+};
+use tokio::time::timeout;
+
+use crate::{
+    Error, Result,
+    cluster::{
+        addons::{
+            Claim, FOLDER, Failure, MANAGER, Record, Records,
+            manifest::{Manifest, Object},
+        },
+        api::connect,
+    },
+    config::setup::Setup,
+    machine::folder::{self, Stamp},
+};
+
+const ENDINGS: [&str; 3] = [".yaml", ".yml", ".json"];
+/// How often the folder is listed.
+pub(super) const PERIOD: Duration = Duration::from_secs(2);
+/// How often objects are checked for drift, and the longest pause between retries.
+const RESYNC: Duration = Duration::from_secs(30);
+/// Longer than an admission webhook may take.
+const REQUEST: Duration = Duration::from_secs(35);
+
+/// The folder's files by relative path.
+type Files = BTreeMap<String, (Stamp, Arc<Manifest>)>;
+
+/// The state between passes.
+#[derive(Default)]
+pub(super) struct Addons {
+    files: Files,
+    /// The digest that was applied and the resourceVersion that resulted, by key.
+    applied: BTreeMap<String, (String, Option<String>)>,
+    /// When the last pass ended; `None` if one is due.
+    passed: Option<Instant>,
+    /// The pause after that pass. It grows from [`PERIOD`] while objects fail.
+    pause: Duration,
+}
+
+impl Addons {
+    /// Reads changed files, and makes a pass if one is due.
+    pub(super) async fn tick(&mut self) -> Result<()> {
+        let known = self.files.clone();
+        let files = tokio::task::spawn_blocking(move || read(Path::new(FOLDER), &known, Timestamp::now()));
+        let files = files.await.map_err(Error::api("read the manifests"))??;
+        if !stamps(&files).eq(stamps(&self.files)) {
+            (self.files, self.passed, self.pause) = (files, None, Duration::ZERO);
+        }
+        if self.passed.is_some_and(|time| self.files.is_empty() || time.elapsed() < self.pause) {
+            return Ok(());
+        }
+        let is_complete = Box::pin(self.pass()).await?;
+        self.pause = if is_complete { RESYNC } else { (self.pause * 2).clamp(PERIOD, RESYNC) };
+        self.passed = Some(Instant::now());
+        Ok(())
+    }
+
+    /// Returns whether nothing has failed.
+    async fn pass(&mut self) -> Result<bool> {
+        let host = Setup::read()?.host;
+        let client = connect(&host.places.config.join("admin.conf")).await?;
+        let mut kinds = Kinds { client: client.clone(), known: HashMap::new() };
+        let files = self.files.clone();
+        for object in files.values().flat_map(|(_, manifest)| &manifest.objects) {
+            // An unknown kind is reported when its object is applied.
+            let _ = kinds.api(object).await;
+        }
+        let mut plan = Plan::new(&files, |object| kinds.is_cluster_scoped(object));
+        self.applied.retain(|key, _| plan.claims.contains_key(key));
+        let mut stale = Vec::new();
+        for (key, object) in std::mem::take(&mut plan.objects) {
+            if !self.is_current(&key, object, &mut kinds).await {
+                stale.push((key, object));
+            }
+        }
+        // Only now: if another master's newer file caused the drift, its claim was published before.
+        let mut records = in_time(Records::read(&client, &host)).await?;
+        let former = records.0.get(&host.name).cloned().unwrap_or_default();
+        plan.keep_claims_of_wrong_files(&former);
+        let claimed = Record { claims: plan.claims.clone(), failures: former.failures.clone() };
+        in_time(records.publish(&client, &host.name, &claimed)).await?;
+        for (key, object) in stale {
+            let wins = records.winner(&key).is_some_and(|(_, claim)| claim.digest == object.digest);
+            if wins && let Err(error) = self.apply(&key, object, &mut kinds).await {
+                plan.failures.push((plan.claims[&key].file.clone(), format!("{key}: {error}")));
+            }
+        }
+        let record = plan.record(&former, Timestamp::now());
+        for new in record.failures.iter().filter(|failure| !former.failures.contains(failure)) {
+            tracing::warn!(file = new.file, error = new.message, "a manifest is not applied");
+        }
+        in_time(records.publish(&client, &host.name, &record)).await?;
+        Ok(record.failures.is_empty())
+    }
+
+    /// Whether the object is as this master has last applied it.
+    async fn is_current(&self, key: &str, object: &Object, kinds: &mut Kinds) -> bool {
+        let applied = self.applied.get(key).filter(|(digest, _)| *digest == object.digest);
+        let (Some((_, version)), Ok(api)) = (applied, kinds.api(object).await) else { return false };
+        let found = timeout(REQUEST, api.get_metadata(&object.name)).await;
+        matches!(found, Ok(Ok(found)) if found.metadata.resource_version == *version)
+    }
+
+    async fn apply(
+        &mut self,
+        key: &str,
+        object: &Object,
+        kinds: &mut Kinds,
+    ) -> std::result::Result<(), String> {
+        let api = kinds.api(object).await?;
+        let parameters = PatchParams::apply(MANAGER).force().validation_strict();
+        let patch = Patch::Apply(&object.json);
+        let answer = timeout(REQUEST, api.patch_metadata(&object.name, &parameters, &patch)).await;
+        let applied = answer.map_err(|_| "no answer in time")?.map_err(|error| explain(error, object))?;
+        let former =
+            self.applied.insert(key.into(), (object.digest.clone(), applied.metadata.resource_version));
+        if former.is_none_or(|(digest, _)| digest != object.digest) {
+            tracing::info!(object = key, "applied a manifest");
+        }
+        Ok(())
+    }
+}
+
+async fn in_time<T>(request: impl Future<Output = Result<T>>) -> Result<T> {
+    timeout(REQUEST, Box::pin(request)).await.map_err(Error::api("reach the API to apply manifests"))?
+}
+
+/// The server's reason, unless that may quote a Secret's value.
+fn explain(error: kube::Error, object: &Object) -> String {
+    let error = RequestError::from(error);
+    match error.code() {
+        Some(code @ (400 | 422 | 500)) if object.kind.kind == "Secret" => {
+            format!("rejected ({code}); kubectl apply --server-side --dry-run=server shows why")
+        }
+        _ => crate::exec::shorten(&error.to_string()),
+    }
+}
+
+fn stamps(files: &Files) -> impl Iterator<Item = (&String, Stamp)> {
+    files.iter().map(|(name, (stamp, _))| (name, *stamp))
+}
+
+/// The files of `folder`. One that is unchanged, or still being written, stays as it is `known`.
+fn read(folder: &Path, known: &Files, now: Timestamp) -> Result<Files> {
+    let parse = |name: &str| match fs::read(folder.join(name)) {
+        Ok(bytes) => Manifest::parse(&bytes),
+        Err(error) => Manifest::unreadable(error.to_string()),
+    };
+    let files = folder::list(folder, &ENDINGS)?.into_iter().filter_map(|(name, stamp)| {
+        let known = known.get(&name);
+        let is_new = known.is_none_or(|(old, _)| *old != stamp) && stamp.is_settled(now);
+        let file = if is_new { (stamp, Arc::new(parse(&name))) } else { known?.clone() };
+        Some((name, file))
+    });
+    Ok(files.collect())
+}
+
+/// What the files ask for.
+#[derive(Default)]
+struct Plan<'a> {
+    /// With their keys, in the order in which they are applied.
+    objects: Vec<(String, &'a Object)>,
+    claims: BTreeMap<String, Claim>,
+    /// File and message.
+    failures: Vec<(String, String)>,
+}
+
+impl<'a> Plan<'a> {
+    fn new(files: &'a Files, is_cluster_scoped: impl Fn(&Object) -> bool) -> Self {
+        let mut plan = Self::default();
+        for (file, (stamp, manifest)) in files {
+            plan.failures.extend(manifest.errors.iter().map(|error| (file.clone(), error.clone())));
+            for object in &manifest.objects {
+                let key = object.key(is_cluster_scoped(object));
+                match plan.claims.entry(key.clone()) {
+                    Entry::Vacant(free) => {
+                        let (file, digest) = (file.clone(), object.digest.clone());
+                        free.insert(Claim { file, modified: stamp.modified, digest });
+                        plan.objects.push((key, object));
+                    }
+                    Entry::Occupied(first) if first.get().digest == object.digest => {}
+                    Entry::Occupied(first) => {
+                        let message = format!("{key} is already defined differently in {}", first.get().file);
+                        plan.failures.push((file.clone(), message));
+                    }
+                }
+            }
+        }
+        plan.objects.sort_by_key(|(_, object)| object.rank());
+        plan
+    }
+
+    /// A syntax error must not hand a file's objects to another master with an older version of them.
+    fn keep_claims_of_wrong_files(&mut self, former: &Record) {
+        for (key, claim) in &former.claims {
+            if self.failures.iter().any(|(file, _)| *file == claim.file) {
+                self.claims.entry(key.clone()).or_insert_with(|| claim.clone());
+            }
+        }
+    }
+
+    fn record(self, former: &Record, now: Timestamp) -> Record {
+        let failures = self.failures.into_iter().map(|(file, message)| {
+            let known = former.failures.iter().find(|old| old.file == file && old.message == message);
+            Failure { file, message, since: known.map_or(now, |old| old.since) }
+        });
+        Record { claims: self.claims, failures: failures.collect() }
+    }
+}
+
+/// The results of discovery, for one pass.
+struct Kinds {
+    client: Client,
+    known: HashMap<GroupVersionKind, (ApiResource, Scope)>,
+}
+
+impl Kinds {
+    async fn api(&mut self, object: &Object) -> std::result::Result<Api<DynamicObject>, String> {
+        if !self.known.contains_key(&object.kind) {
+            let found = timeout(REQUEST, pinned_kind(&self.client, &object.kind)).await;
+            let (resource, capabilities) = found.map_err(|_| "no answer in time")?.map_err(|error| {
+                let is_unknown = matches!(&error, kube::Error::Discovery(_))
+                    || matches!(&error, kube::Error::Api(status) if status.code == 404);
+                match is_unknown {
+                    true => format!(
+                        "the cluster has no such kind in {}: is its CustomResourceDefinition missing?",
+                        object.kind.api_version()
+                    ),
+                    false => RequestError::from(error).to_string(),
+                }
+            })?;
+            self.known.insert(object.kind.clone(), (resource, capabilities.scope));
+        }
+        Ok(match &self.known[&object.kind] {
+            (resource, Scope::Cluster) => Api::all_with(self.client.clone(), resource),
+            (resource, _) => Api::namespaced_with(self.client.clone(), &object.namespace, resource),
+        })
+    }
+
+    fn is_cluster_scoped(&self, object: &Object) -> bool {
+        self.known.get(&object.kind).is_some_and(|(_, scope)| *scope == Scope::Cluster)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn object(kind: &str, name: &str, rest: &str) -> String {
+        format!("---\n{{apiVersion: v1, kind: {kind}, metadata: {{name: {name}}}, {rest}}}\n")
+    }
+
+    fn files(texts: &[(&str, String)]) -> Files {
+        let file = |text: &String| (Stamp::default(), Arc::new(Manifest::parse(text.as_bytes())));
+        texts.iter().map(|(name, text)| ((*name).into(), file(text))).collect()
+    }
+
+    #[test]
+    fn definitions_come_first_and_an_object_is_applied_once() {
+        let files = files(&[
+            ("a.yaml", object("APIService", "a", "") + &object("Widget", "w", "size: 1")),
+            ("b.yaml", object("CustomResourceDefinition", "c", "") + &object("Namespace", "shop", "")),
+            ("c.yaml", object("Widget", "w", "size: 2") + &object("Namespace", "shop", "")),
+        ]);
+        let plan = Plan::new(&files, |_| false);
+        let keys: Vec<_> = plan.objects.iter().map(|(key, _)| key).collect();
+        assert_eq!(keys, ["Namespace shop", "CustomResourceDefinition c", "Widget w", "APIService a"]);
+        assert_eq!(
+            plan.failures,
+            [("c.yaml".into(), "Widget w is already defined differently in a.yaml".into())]
+        );
+    }
+
+    #[test]
+    fn a_broken_file_keeps_its_claims_and_a_removed_one_does_not() {
+        let next = |texts: &[(&str, String)], former: &Record, second| {
+            let files = files(texts);
+            let mut plan = Plan::new(&files, |_| false);
+            plan.keep_claims_of_wrong_files(former);
+            plan.record(former, Timestamp::from_second(second).unwrap())
+        };
+        let both = [("a.yaml", object("Pod", "a", "")), ("b.yaml", object("Pod", "b", ""))];
+        let broken = [("a.yaml", "{".to_owned())];
+        let record = next(&broken, &next(&broken, &next(&both, &Record::default(), 1), 2), 3);
+        assert_eq!(record.claims.keys().collect::<Vec<_>>(), ["Pod a"]);
+        assert_eq!(record.failures.iter().map(|one| one.since.as_second()).collect::<Vec<_>>(), [2]);
+    }
+
+    #[test]
+    fn a_file_is_read_once_its_writer_has_finished() {
+        let folder = tempfile::tempdir().unwrap();
+        let write = |name| {
+            fs::write(folder.path().join("a.yaml"), object("Pod", name, "")).unwrap();
+            Stamp::of(&fs::metadata(folder.path().join("a.yaml")).unwrap()).modified
+        };
+        let name = |files: &Files| files["a.yaml"].1.objects[0].name.clone();
+        let written = write("old");
+        assert!(read(folder.path(), &Files::new(), written).unwrap().is_empty());
+        let old = read(folder.path(), &Files::new(), written + PERIOD).unwrap();
+        let written = write("newer");
+        assert_eq!(name(&read(folder.path(), &old, written).unwrap()), "old");
+        assert_eq!(name(&read(folder.path(), &old, written + PERIOD).unwrap()), "newer");
+    }
+}

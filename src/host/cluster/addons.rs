@@ -1,0 +1,151 @@
+//! Add-ons: the manifests in a folder of each master, and how masters with different files agree.
+//!
+//! Each master publishes a [`Record`] of the objects in its files. Of several versions of an object, the one in the
+//! file that was modified last wins. All masters decide from the same records, so they never undo each other's
+//! writes, and a master that is down keeps its claims.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use jiff::Timestamp;
+use k8s_openapi::api::core::v1::Secret;
+use kube::{
+    Api, Client,
+    api::{ListParams, Patch, PatchParams},
+};
+use serde::{Deserialize, Serialize};
+use serde_json::json;
+
+use crate::{
+    Error, Result,
+    cluster::store_members::Group,
+    config::components::{Host, Master},
+};
+
+pub(crate) mod manifest;
+
+/// Where a master's manifests are.
+pub(crate) const FOLDER: &str = "/etc/trireme/manifests";
+/// The field manager of server-side apply, the same on all masters.
+pub(crate) const MANAGER: &str = "trireme-addons";
+/// The type and label of the Secrets that hold records. A digest of a manifest would let its reader guess passwords.
+const RECORD: &str = "trireme.local/addons";
+
+/// A master's version of an object.
+#[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
+pub(crate) struct Claim {
+    pub(crate) file: String,
+    pub(crate) modified: Timestamp,
+    pub(crate) digest: String,
+}
+
+/// Something in a file that is not applied.
+#[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
+pub(crate) struct Failure {
+    pub(crate) file: String,
+    pub(crate) message: String,
+    pub(crate) since: Timestamp,
+}
+
+/// What one master has in its folder.
+#[derive(Clone, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
+pub(crate) struct Record {
+    /// By [`manifest::Object::key`].
+    pub(crate) claims: BTreeMap<String, Claim>,
+    pub(crate) failures: Vec<Failure>,
+}
+
+/// A file of one master whose objects are overridden by another master's.
+#[derive(Debug, Eq, Ord, PartialEq, PartialOrd)]
+pub(crate) struct Overridden<'a> {
+    pub(crate) master: &'a str,
+    pub(crate) file: &'a str,
+    pub(crate) by_master: &'a str,
+    pub(crate) by_file: &'a str,
+}
+
+/// The records of all masters, by name.
+#[derive(Debug, Default)]
+pub(crate) struct Records(pub(crate) BTreeMap<String, Record>);
+
+impl Records {
+    /// Reads the records on the master `host`. Those of former masters do not count.
+    pub(crate) async fn read(client: &Client, host: &Host) -> Result<Self> {
+        // The host's own list of masters lags, and a new master's claims count at once.
+        let masters = Group::reach(&host.places.config.join("pki"), &[host.address]).await?.masters().await?;
+        let secrets = secrets(client).list(&ListParams::default().labels(RECORD)).await;
+        let secrets = secrets.map_err(Error::api("read the masters' records of add-ons"))?.items;
+        let record = |master: &Master| {
+            let name = Some(secret_name(&master.name));
+            let data = secrets.iter().find(|secret| secret.metadata.name == name)?.data.as_ref()?;
+            Some((master.name.clone(), serde_json::from_slice(&data.get("record")?.0).ok()?))
+        };
+        Ok(Self(masters.iter().filter_map(record).collect()))
+    }
+
+    /// Replaces the record of `master`, unless it is unchanged.
+    pub(crate) async fn publish(&mut self, client: &Client, master: &str, record: &Record) -> Result<()> {
+        if self.0.get(master).unwrap_or(&Record::default()) == record {
+            return Ok(());
+        }
+        let name = secret_name(master);
+        let secret = json!({
+            "apiVersion": "v1",
+            "kind": "Secret",
+            "metadata": { "name": name, "labels": { RECORD: "" } },
+            "type": RECORD,
+            "data": { "record": k8s_openapi::ByteString(json!(record).to_string().into_bytes()) },
+        });
+        let (parameters, patch) = (PatchParams::apply(MANAGER).force(), Patch::Apply(secret));
+        let written = secrets(client).patch(&name, &parameters, &patch).await;
+        written.map_err(Error::api("publish this master's record of add-ons"))?;
+        self.0.insert(master.into(), record.clone());
+        Ok(())
+    }
+
+    /// The version of an object that is to be applied, and a master that has it.
+    pub(crate) fn winner(&self, key: &str) -> Option<(&str, &Claim)> {
+        let claims = self.0.iter().filter_map(|(master, record)| Some((&**master, record.claims.get(key)?)));
+        claims.max_by_key(|(master, claim)| (claim.modified, *master))
+    }
+
+    pub(crate) fn overridden(&self) -> BTreeSet<Overridden<'_>> {
+        let claims =
+            self.0.iter().flat_map(|(master, record)| record.claims.iter().map(move |c| (master, c)));
+        let lost = claims.filter_map(|(master, (key, claim))| {
+            let (by_master, winner) = self.winner(key).filter(|(_, winner)| winner.digest != claim.digest)?;
+            Some(Overridden { master, file: &claim.file, by_master, by_file: &winner.file })
+        });
+        lost.collect()
+    }
+}
+
+fn secrets(client: &Client) -> Api<Secret> {
+    Api::namespaced(client.clone(), "kube-system")
+}
+
+fn secret_name(master: &str) -> String {
+    format!("trireme-addons-{master}")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_file_that_was_modified_last_wins() {
+        let check = |versions: &[(&str, i64, &str)], winner: &str, overridden: &[&str]| {
+            let record = |(master, second, digest): &(&str, i64, &str)| {
+                let modified = Timestamp::from_second(*second).unwrap();
+                let claim = Claim { file: "a.yaml".into(), modified, digest: (*digest).into() };
+                ((*master).into(), Record { claims: [("Pod a".into(), claim)].into(), failures: Vec::new() })
+            };
+            let records = Records(versions.iter().map(record).collect());
+            assert_eq!(records.winner("Pod a").unwrap().1.digest, winner);
+            assert_eq!(records.overridden().iter().map(|one| one.master).collect::<Vec<_>>(), overridden);
+        };
+        check(&[("m2", 1, "only")], "only", &[]);
+        check(&[("m1", 1, "same"), ("m2", 2, "same")], "same", &[]);
+        check(&[("m1", 9, "new"), ("m2", 2, "old"), ("m3", 1, "new")], "new", &["m2"]);
+        check(&[("m1", 5, "one"), ("m2", 5, "other")], "other", &["m1"]);
+    }
+}

@@ -1,0 +1,36 @@
+//! `trireme image`: container images for a node that reaches no registry.
+
+use std::path::PathBuf;
+
+use crate::{Error, Result, Steps, config::setup::Setup, machine::image_folder};
+
+/// `trireme image …`
+#[derive(clap::Subcommand, Clone, Debug)]
+pub enum ImageCommand {
+    /// Import image archives on this node, and keep a copy of each in /var/lib/trireme-images.
+    ///
+    /// The kubelet does not garbage collect the images while the copy exists.
+    Import {
+        /// Output of `docker save`, or an OCI archive; plain or compressed with gzip, zstd, xz or bzip2.
+        #[arg(required = true, value_name = "FILE")]
+        archives: Vec<PathBuf>,
+    },
+}
+
+pub(crate) fn image(ImageCommand::Import { archives }: &ImageCommand, steps: &Steps) -> Result<String> {
+    let node = Setup::exists().then(Setup::read).transpose()?.filter(|setup| setup.host.is_node());
+    let Some(Setup { host, .. }) = node else {
+        return Err(Error::Refused(format!(
+            "this host runs no pods yet: copy archives to {}, and they are imported when it does",
+            image_folder::FOLDER
+        )));
+    };
+    let mut errors = Vec::new();
+    for archive in archives {
+        match steps.step(&archive.display().to_string(), |_| image_folder::add(&host, archive)) {
+            Ok(images) => crate::print(&images.iter().map(|name| format!("  {name}\n")).collect::<String>())?,
+            Err(error) => errors.push(error.whole()),
+        }
+    }
+    if errors.is_empty() { Ok(String::new()) } else { Err(Error::Refused(errors.join("\n"))) }
+}

@@ -1,0 +1,188 @@
+//! The folder of image archives on a node. Each archive is imported when the agent starts and when the file changes,
+//! and the kubelet does not garbage collect its images while the file is there.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    fs::{self, File},
+    path::Path,
+};
+
+use admin::Mode;
+use jiff::{SignedDuration, Timestamp};
+use serde::{Deserialize, Serialize};
+
+use crate::{
+    Error, Result,
+    config::components::Host,
+    machine::{
+        files,
+        folder::{self, Stamp},
+        image_archive,
+    },
+};
+
+/// Outside `/var/lib/trireme`, which `trireme reset` removes.
+pub(crate) const FOLDER: &str = "/var/lib/trireme-images";
+const ENDINGS: [&str; 8] = [".tar", ".tar.gz", ".tgz", ".tar.zst", ".tzst", ".tar.xz", ".txz", ".tar.bz2"];
+const STATE: &str = "/var/lib/trireme/image-archives.json";
+/// Held by the agent or the command that imports.
+const LOCK: &str = "/var/lib/trireme/image-archives.lock";
+const SCRATCH: &str = "/var/lib/trireme/image-archive.tar";
+/// The file in the kubelet's root directory that names images which it must keep.
+const PINNED: &str = "pinned-images";
+/// The pause before a retry is as long as the import has been failing, within these bounds.
+const RETRY: (SignedDuration, SignedDuration) = (SignedDuration::from_secs(5), SignedDuration::from_mins(30));
+
+/// The last import of an archive.
+#[derive(Clone, Debug, Default, Deserialize, Serialize)]
+struct Import {
+    stamp: Stamp,
+    /// The images of the last import that succeeded.
+    images: Vec<String>,
+    failure: Option<Failure>,
+}
+
+/// Why an archive is not imported.
+#[derive(Clone, Debug, Deserialize, Serialize)]
+pub(crate) struct Failure {
+    pub(crate) message: String,
+    pub(crate) since: Timestamp,
+    tried: Timestamp,
+}
+
+impl Import {
+    fn is_due(&self, stamp: Stamp, now: Timestamp) -> bool {
+        let has_waited = |failure: &Failure| {
+            let pause = failure.tried.duration_since(failure.since).clamp(RETRY.0, RETRY.1);
+            now.duration_since(failure.tried).abs() >= pause
+        };
+        stamp != self.stamp || self.failure.as_ref().is_some_and(has_waited)
+    }
+
+    fn note(&mut self, stamp: Stamp, done: &Result<Vec<String>>, now: Timestamp) {
+        let since = self.failure.take().filter(|_| stamp == self.stamp).map_or(now, |failure| failure.since);
+        self.stamp = stamp;
+        match done {
+            Ok(images) => self.images.clone_from(images),
+            Err(error) => self.failure = Some(Failure { message: error.whole(), since, tried: now }),
+        }
+    }
+}
+
+/// By the archive's path in the folder.
+type Imports = BTreeMap<String, Import>;
+
+fn read() -> Imports {
+    fs::read(STATE).ok().and_then(|text| serde_json::from_slice(&text).ok()).unwrap_or_default()
+}
+
+/// Changes the state under the lock, and pins the images of all archives.
+fn change<T>(host: &Host, change: impl FnOnce(&mut Imports) -> Result<T>) -> Result<T> {
+    let lock = fs::create_dir_all(Path::new(LOCK).with_file_name("")).and_then(|()| File::create(LOCK));
+    let _lock = lock.and_then(|file| file.lock().map(|()| file)).map_err(Error::file("lock", LOCK))?;
+    let mut imports = read();
+    let done = change(&mut imports)?;
+    let names: BTreeSet<_> = imports.values().flat_map(|import| &import.images).collect();
+    let pinned: String = names.into_iter().map(|name| format!("{name}\n")).collect();
+    files::update(&host.places.kubelet.join(PINNED), &pinned, Mode::Public)?;
+    files::update(Path::new(STATE), &serde_json::json!(imports).to_string(), Mode::Public)?;
+    Ok(done)
+}
+
+fn import(host: &Host, archive: &Path) -> Result<Vec<String>> {
+    image_archive::open(archive, Path::new(SCRATCH), |tar| host.runtime.import(&host.places.runtime, tar))
+}
+
+/// Makes every archive due: the runtime may have lost its images.
+pub(crate) fn start(host: &Host) -> Result<()> {
+    change(host, |imports| {
+        imports.values_mut().for_each(|import| import.stamp = Stamp::default());
+        Ok(())
+    })
+}
+
+/// Forgets removed archives and imports at most one. Returns whether it did, so that more may be waiting.
+pub(crate) fn step(host: &Host) -> Result<bool> {
+    if !Path::new(FOLDER).exists() && read().is_empty() {
+        return Ok(false);
+    }
+    change(host, |imports| {
+        let (files, now) = (folder::list(Path::new(FOLDER), &ENDINGS)?, Timestamp::now());
+        imports.retain(|name, _| files.contains_key(name));
+        let due = files.into_iter().find(|(name, stamp)| {
+            stamp.is_settled(now) && imports.get(name).is_none_or(|import| import.is_due(*stamp, now))
+        });
+        let Some((archive, stamp)) = due else { return Ok(false) };
+        let done = import(host, &Path::new(FOLDER).join(&archive));
+        match &done {
+            Ok(images) => tracing::info!(archive, images = images.join(" "), "imported an image archive"),
+            Err(error) => tracing::warn!(archive, error = error.whole(), "cannot import an image archive"),
+        }
+        imports.entry(archive).or_default().note(stamp, &done, Timestamp::now());
+        Ok(true)
+    })
+}
+
+/// Imports an archive now and copies it into the folder. Returns the names of its images.
+pub(crate) fn add(host: &Host, archive: &Path) -> Result<Vec<String>> {
+    change(host, |imports| {
+        let images = import(host, archive)?;
+        let name = name_in_folder(archive);
+        let target = Path::new(FOLDER).join(&name);
+        let kept = keep(archive, &target).map_err(Error::file("keep a copy of the archive as", target))?;
+        imports.insert(name, Import { stamp: Stamp::of(&kept), images: images.clone(), failure: None });
+        Ok(images)
+    })
+}
+
+fn name_in_folder(archive: &Path) -> String {
+    let name = archive.file_name().unwrap_or_default().to_string_lossy();
+    let name = name.trim_start_matches('.');
+    if folder::is_wanted(name, &ENDINGS) { name.into() } else { format!("{name}.tar") }
+}
+
+fn keep(archive: &Path, target: &Path) -> std::io::Result<fs::Metadata> {
+    fs::create_dir_all(FOLDER)?;
+    let partial = Path::new(FOLDER).join(".partial");
+    let copied = fs::copy(archive, &partial).and_then(|_| File::open(&partial)?.sync_all());
+    copied.and_then(|()| fs::rename(&partial, target)).inspect_err(|_| drop(fs::remove_file(&partial)))?;
+    fs::metadata(target)
+}
+
+/// The archives of this host that could not be imported.
+pub(crate) fn failures() -> Vec<Failure> {
+    read().into_values().filter_map(|import| import.failure).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_failed_import_is_retried_ever_more_rarely_and_keeps_its_images_pinned() {
+        let at = |second| Timestamp::from_second(second).unwrap();
+        let (old, new) = (Stamp::default(), Stamp::of(&fs::metadata("/").unwrap()));
+        let mut import = Import::default();
+        import.note(old, &Ok(vec!["r.io/a:1".into()]), at(0));
+        assert!(!import.is_due(old, at(9999)));
+        let mut tries = Vec::new();
+        for second in 0..100 {
+            if import.is_due(new, at(second)) {
+                import.note(new, &Err(Error::Refused("damaged".into())), at(second));
+                tries.push(second);
+            }
+        }
+        assert_eq!(tries, [0, 5, 10, 20, 40, 80]);
+        assert_eq!(import.images, ["r.io/a:1"]);
+        assert!(import.is_due(old, at(81)), "a replaced file does not wait");
+    }
+
+    #[test]
+    fn a_copy_gets_a_name_that_the_agent_reads() {
+        for (given, kept) in
+            [("/a/web.tar.gz", "web.tar.gz"), ("web.img", "web.img.tar"), (".a.tar", "a.tar")]
+        {
+            assert_eq!(name_in_folder(Path::new(given)), kept);
+        }
+    }
+}

@@ -1,0 +1,206 @@
+//! Puts the option `registries` into effect on a node.
+//!
+//! | what | containerd | Docker |
+//! |---|---|---|
+//! | credentials | the kubelet's `config.json` | the same |
+//! | CA | `certs.d/NAME/hosts.toml` | `/etc/docker/certs.d/NAME/trireme.crt` |
+//! | mirrors, plain HTTP | `certs.d/NAME/hosts.toml` | refused |
+//!
+//! All these files are read at each pull. Ours carry a mark, and a file without it is never replaced or removed.
+
+use std::{
+    collections::BTreeMap,
+    fs,
+    path::{Path, PathBuf},
+};
+
+use admin::Mode;
+use base64::{Engine, prelude::BASE64_STANDARD};
+use rustls::pki_types::{CertificateDer, pem::PemObject};
+use serde_json::json;
+use toml_edit::{DocumentMut, Item, Table, value};
+
+use crate::{
+    Error, Result,
+    config::{
+        components::Host,
+        registries::{Name, Registry},
+    },
+    machine::{files, runtime::Runtime},
+};
+
+mod config_path;
+#[cfg(test)]
+mod tests;
+
+const MARK: &str = "Written by Trireme from the option registries";
+const DOCKER_CERTIFICATES: &str = "/etc/docker/certs.d";
+
+/// The texts of files by the name of their registry.
+type Texts<'a> = BTreeMap<&'a str, String>;
+
+/// What is wrong with the entries on a node with this runtime: an entry's name, and why.
+pub(crate) fn objections(registries: &[Registry], runtime: Runtime) -> Vec<(&str, String)> {
+    let objection = |index: usize, registry: &Registry| {
+        if registries[..index].iter().any(|earlier| earlier.name == registry.name) {
+            return Some("is listed twice: merge its entries".to_owned());
+        }
+        unsupported(registry, runtime).map(str::to_owned).or(login(registry).and(authority(registry)).err())
+    };
+    let all = registries.iter().enumerate();
+    all.filter_map(|(index, registry)| Some((registry.name.as_str(), objection(index, registry)?))).collect()
+}
+
+fn unsupported(registry: &Registry, runtime: Runtime) -> Option<&'static str> {
+    let has_mirrors = !registry.mirrors.is_empty();
+    match runtime {
+        Runtime::Docker if has_mirrors => Some(
+            "Docker has mirrors for docker.io only: set registry-mirrors in /etc/docker/daemon.json instead",
+        ),
+        Runtime::Docker if registry.plain_http => {
+            Some("for Docker, set insecure-registries in /etc/docker/daemon.json instead of plain-http")
+        }
+        Runtime::Other if needs_hosts_file(registry) => {
+            Some("only credentials work with any runtime: set the rest in the runtime's own configuration")
+        }
+        _ if registry.plain_http && registry.ca_file.is_some() => Some("plain-http has no use for a ca-file"),
+        _ => None,
+    }
+}
+
+fn needs_hosts_file(registry: &Registry) -> bool {
+    !registry.mirrors.is_empty() || registry.ca_file.is_some() || registry.plain_http
+}
+
+/// `USER:PASSWORD` in base64, if the entry has credentials.
+fn login(registry: &Registry) -> std::result::Result<Option<String>, String> {
+    let (username, password) = match (&registry.username, &registry.password, &registry.password_file) {
+        (None, None, None) => return Ok(None),
+        (Some(username), Some(password), None) => (username, password.0.clone()),
+        (Some(username), None, Some(file)) => (username, read(file)?.trim_end_matches(['\r', '\n']).into()),
+        _ => return Err("credentials are a username with either password or password-file".into()),
+    };
+    Ok(Some(BASE64_STANDARD.encode(format!("{username}:{password}"))))
+}
+
+/// The entry's CA certificates as PEM, if it has any.
+fn authority(registry: &Registry) -> std::result::Result<Option<String>, String> {
+    let Some(file) = &registry.ca_file else { return Ok(None) };
+    let text = read(file)?;
+    match CertificateDer::from_pem_slice(text.as_bytes()) {
+        Ok(_) => Ok(Some(text)),
+        Err(_) => Err(format!("{} holds no certificate in PEM format", file.display())),
+    }
+}
+
+fn read(file: &Path) -> std::result::Result<String, String> {
+    if file.is_relative() {
+        return Err(format!("{} must be an absolute path", file.display()));
+    }
+    let text =
+        fs::read_to_string(file).map_err(|error| format!("cannot read {}: {error}", file.display()))?;
+    Ok(text.trim_start_matches('\u{feff}').into())
+}
+
+/// Writes the files of these entries and removes those of former ones. Returns whether the runtime needs a restart.
+pub(crate) fn configure(host: &Host, registries: &[Registry]) -> Result<bool> {
+    if let Some((name, why)) = objections(registries, host.runtime).first() {
+        return Err(Error::Refused(format!("registry {name}: {why}")));
+    }
+    let credentials = host.places.kubelet.join("config.json");
+    match docker_config(registries) {
+        Some(text) => write(&credentials, &text)?,
+        None if is_ours(&credentials) => files::remove(&credentials)?,
+        None => {}
+    }
+    match host.runtime {
+        Runtime::Containerd => containerd(&hosts_files(registries)),
+        Runtime::Docker => {
+            let certificates = registries.iter().filter_map(|registry| {
+                Some((registry.name.as_str(), format!("# {MARK}\n{}", authority(registry).ok()??)))
+            });
+            sync(Path::new(DOCKER_CERTIFICATES), "trireme.crt", &certificates.collect()).map(|()| false)
+        }
+        Runtime::Other => Ok(false),
+    }
+}
+
+fn containerd(texts: &Texts<'_>) -> Result<bool> {
+    let configured = config_path::configured()?;
+    sync(configured.as_deref().unwrap_or(Path::new(config_path::DEFAULT)), "hosts.toml", texts)?;
+    match configured {
+        _ if texts.is_empty() => config_path::unset(),
+        Some(_) => Ok(false),
+        None => config_path::set().map(|()| true),
+    }
+}
+
+/// The credentials in the format of `docker login`, if there are any.
+fn docker_config(registries: &[Registry]) -> Option<String> {
+    let entry = |registry: &Registry| Some(json!({ "auth": login(registry).ok()?? }));
+    let auths: BTreeMap<_, _> =
+        registries.iter().filter_map(|one| Some((one.name.as_str(), entry(one)?))).collect();
+    (!auths.is_empty()).then(|| format!("{:#}\n", json!({ "comment": MARK, "auths": auths })))
+}
+
+fn hosts_files(registries: &[Registry]) -> Texts<'_> {
+    let needed = registries.iter().filter(|registry| needs_hosts_file(registry));
+    needed.map(|registry| (registry.name.as_str(), hosts_file(registry, registries))).collect()
+}
+
+fn hosts_file(registry: &Registry, all: &[Registry]) -> String {
+    let ca = |of: &Registry| of.ca_file.as_ref().map(|file| ("ca", value(file.display().to_string())));
+    let scheme = if registry.plain_http { "http" } else { "https" };
+    let mut file = DocumentMut::new();
+    file["server"] = value(format!("{scheme}://{}", server(&registry.name)));
+    file.extend(ca(registry));
+    // containerd 1.6 rejects a file without this table.
+    let mut hosts = Table::new();
+    hosts.set_implicit(!registry.mirrors.is_empty());
+    for mirror in &registry.mirrors {
+        let own = all.iter().find(|other| other.name == mirror.name);
+        let mut host = Table::new();
+        host["capabilities"] = value(toml_edit::Array::from_iter(["pull", "resolve"]));
+        host.extend(own.and_then(ca));
+        host.extend(mirror.is_below_root.then(|| ("override_path", value(true))));
+        // The kubelet chooses credentials by the image's name, and knows nothing of mirrors.
+        if let Some(login) = own.and_then(|own| login(own).ok()?) {
+            host["header"] = Item::Table(Table::from_iter([("Authorization", format!("Basic {login}"))]));
+        }
+        hosts.insert(&mirror.url, Item::Table(host));
+    }
+    file["host"] = Item::Table(hosts);
+    format!("# {MARK}\n{file}")
+}
+
+fn server(name: &Name) -> &str {
+    match name.as_str() {
+        "docker.io" => "registry-1.docker.io",
+        name => name,
+    }
+}
+
+/// Makes `texts` the only files of ours that are called `root/NAME/file`.
+fn sync(root: &Path, file: &str, texts: &Texts<'_>) -> Result<()> {
+    let wanted: BTreeMap<PathBuf, _> =
+        texts.iter().map(|(name, text)| (root.join(name).join(file), text)).collect();
+    let present = fs::read_dir(root).into_iter().flatten().flatten().map(|folder| folder.path().join(file));
+    for former in present.filter(|path| !wanted.contains_key(path) && is_ours(path)) {
+        files::remove_with_empty_folder(&former)?;
+    }
+    wanted.iter().try_for_each(|(path, text)| write(path, text))
+}
+
+fn write(path: &Path, text: &str) -> Result<()> {
+    if path.exists() && !is_ours(path) {
+        return Err(Error::Refused(format!(
+            "{} was not written by Trireme: remove it, or remove the same settings from the option registries",
+            path.display()
+        )));
+    }
+    files::update(path, text, Mode::Secret).map(drop)
+}
+
+fn is_ours(path: &Path) -> bool {
+    fs::read_to_string(path).is_ok_and(|text| text.contains(MARK))
+}
