@@ -200,7 +200,9 @@ impl Cluster {
         let (mut references, mut remark) = (Vec::new(), String::new());
         for mut reference in owners(&step.past).iter().cloned() {
             let id = Id::of_owner(&reference);
-            match self.get(&reference, &id.name).await.ok().flatten().filter(|owner| !is_terminating(owner)) {
+            let is_served = self.resource(&reference).is_some();
+            let owner = if is_served { self.get(&reference, &id.name).await? } else { None };
+            match owner.filter(|owner| !is_terminating(owner)) {
                 Some(owner) => {
                     reference["uid"] = owner["metadata"]["uid"].clone();
                     references.push(reference);

@@ -51,3 +51,5 @@ step "trireme doctor finds nothing" until_true 20 well
 step "output that nobody reads is no error" on h1 bash -o pipefail -c 'trireme status | true'
 step "h1 loses its power" crash h1
 step "the others go on" until_true 20 writes h4
+step "trireme undo brings back a deleted Service" eval 'before=$(date -u +%FT%T.%3NZ) && on h4 kubectl delete service web &&
+    on h4 trireme undo --namespace default --since $before --yes && on h4 kubectl get service web'
