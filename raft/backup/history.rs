@@ -84,28 +84,16 @@ pub fn locate(archives: &[&Path], time: Option<Timestamp>) -> Result<Moment, Bac
             ends.extend(reach::way(&listing, goal(time))?.map(|way| (way.end.time, folder)));
         }
     }
-    let wanted = time.map(Timestamp::as_millisecond);
-    let why = match choose(&ends, wanted) {
-        Some((end, folder)) => {
-            let time = time.unwrap_or_else(|| Timestamp::from_millisecond(*end).unwrap_or_default());
-            return Ok(Moment { folder: folder.clone(), time });
+    let why = match (ends.into_iter().max(), begins.into_iter().min()) {
+        (Some((end, folder)), _) if time.is_none_or(|time| time.as_millisecond() <= end) => {
+            let time = time.unwrap_or_else(|| Timestamp::from_millisecond(end).unwrap_or_default());
+            return Ok(Moment { folder, time });
         }
-        None => match (choose(&ends, None), begins.iter().min()) {
-            (Some((end, _)), _) => format!("the last moment before it is {}", report::time(*end)),
-            (None, Some(begin)) => format!("it begins at {}", report::time(*begin)),
-            (None, None) => "it is empty".into(),
-        },
+        (Some((end, _)), _) => format!("the last moment before it is {}", report::time(end)),
+        (None, Some(begin)) => format!("it begins at {}", report::time(begin)),
+        (None, None) => "it is empty".into(),
     };
     Err(BackupError::Unreachable { goal: goal(time).to_string(), why })
-}
-
-/// Chooses among folders that begin before a moment, by the times at which they end. A restored cluster's first base has
-/// the time of the state that was restored, so its history overlaps the one that was in effect then, which ends sooner.
-fn choose<T>(ends: &[(i64, T)], time: Option<i64>) -> Option<&(i64, T)> {
-    match time {
-        Some(time) => ends.iter().filter(|(end, _)| *end >= time).min_by_key(|(end, _)| *end),
-        None => ends.iter().max_by_key(|(end, _)| *end),
-    }
 }
 
 fn goal(time: Option<Timestamp>) -> Goal {
@@ -150,16 +138,6 @@ mod tests {
         archive::folder::{base_name, segment_name},
         mvcc::revision::Position,
     };
-
-    #[test]
-    fn a_moment_belongs_to_the_history_that_was_in_effect() {
-        let ends = [(900, "restored"), (500, "original")];
-        let chosen = |time| choose(&ends, time).map(|(_, name)| *name);
-        assert_eq!(chosen(Some(500)), Some("original"));
-        assert_eq!(chosen(Some(501)), Some("restored"));
-        assert_eq!(chosen(Some(901)), None);
-        assert_eq!(chosen(None), Some("restored"));
-    }
 
     #[test]
     fn a_moment_needs_one_base_and_the_log_up_to_the_next() {

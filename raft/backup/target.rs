@@ -176,6 +176,8 @@ impl Target {
         schema::forget(&mut batch, MEMBER)?;
         schema::forget(&mut batch, ALARM)?;
         batch.put(META, STATE, &codec::encode(saved))?;
+        // With the old state's time, the new cluster's archive would claim all moments since then.
+        batch.delete(META, schema::TIME)?;
         schema::mark_snapshot(&mut batch)?;
         batch.write()?;
         engine.sync()

@@ -21,21 +21,23 @@ async fn archiving(archive: &Path, more: &str) -> (Cluster, u16) {
     (Cluster::started(1, Box::leak(flags.into_boxed_str())).await, metrics)
 }
 
+/// Writes a key, and waits until that is archived.
+async fn write(cluster: &Cluster, metrics: u16, key: &str, value: &str) {
+    let answer = cluster.kv(0).put(put(key, value)).await.unwrap().into_inner();
+    until_archived(metrics, answer.header.unwrap().revision).await;
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn the_keys_of_a_moment_are_read() {
     let place = tempfile::tempdir_in(undisturbed()).unwrap();
     let archive = place.path().join("archive");
     let (cluster, metrics) = archiving(&archive, "").await;
-    let write = async |key: &str, value: &str| {
-        let answer = cluster.kv(0).put(put(key, value)).await.unwrap().into_inner();
-        until_archived(metrics, answer.header.unwrap().revision).await;
-    };
-    write("a/1", "old").await;
-    write("b/1", "other").await;
+    write(&cluster, metrics, "a/1", "old").await;
+    write(&cluster, metrics, "b/1", "other").await;
     let then = Timestamp::now();
     // The archive's times are whole milliseconds.
     tokio::time::sleep(Duration::from_millis(2)).await;
-    write("a/1", "new").await;
+    write(&cluster, metrics, "a/1", "new").await;
     let keys = |time| {
         let moment = locate(&[&archive], time).map_err(|error| error.to_string())?;
         Ok::<_, String>(moment.keys(place.path(), |key| key.starts_with("a/")).unwrap())
@@ -57,4 +59,43 @@ async fn archiving_pauses_below_the_minimum_of_free_space() {
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
     assert!(locate(&[place.path()], None).unwrap_err().to_string().ends_with("it is empty"));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_restored_cluster_does_not_claim_the_time_before_it() {
+    let place = tempfile::tempdir_in(undisturbed()).unwrap();
+    let (mut cluster, metrics) = archiving(place.path(), "").await;
+    write(&cluster, metrics, "k", "old").await;
+    crate::lose_all(&mut cluster).await;
+    let old = locate(&[place.path()], None).unwrap();
+    let gap = old.time + Duration::from_millis(1);
+    let words = format!("restore --archive {} {}", place.path().display(), crate::member(&cluster, 0));
+    crate::store(&words).await.unwrap();
+    cluster.start(0);
+    cluster.leader().await;
+    write(&cluster, metrics, "k", "new").await;
+    assert_ne!(locate(&[place.path()], None).unwrap().folder, old.folder);
+    assert_eq!(locate(&[place.path()], Some(old.time)).unwrap(), old);
+    assert!(
+        locate(&[place.path()], Some(gap)).unwrap_err().to_string().contains("the last moment before it")
+    );
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_oldest_files_go_above_the_size_limit() {
+    let place = tempfile::tempdir_in(undisturbed()).unwrap();
+    let (mut cluster, metrics) = archiving(place.path(), "--archive-max-bytes 20000").await;
+    write(&cluster, metrics, "k", "first").await;
+    let first = Some(locate(&[place.path()], None).unwrap().time);
+    for _ in 0..4 {
+        write(&cluster, metrics, "k", &"v".repeat(10_000)).await;
+    }
+    // The limit is applied once a minute, and at a start.
+    cluster.stop(0).await;
+    cluster.start(0);
+    cluster.leader().await;
+    write(&cluster, metrics, "k", "last").await;
+    assert!(locate(&[place.path()], first).unwrap_err().to_string().contains("it begins at"));
+    let newest = locate(&[place.path()], None).unwrap();
+    assert_eq!(newest.keys(place.path(), |_| true).unwrap(), [("k".into(), "last".into())]);
 }
