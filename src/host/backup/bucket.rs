@@ -156,7 +156,8 @@ impl Bucket {
 
     fn failure(&self, verb: &str, key: &str, why: impl std::fmt::Display) -> Error {
         let service = self.s3.base_url().origin().ascii_serialization();
-        Error::Refused(format!("cannot {verb} {} at {service}: {why}", self.address(key)))
+        let route = if self.agent.config().proxy().is_some() { " through the proxy" } else { "" };
+        Error::Refused(format!("cannot {verb} {} at {service}{route}: {why}", self.address(key)))
     }
 }
 

@@ -63,7 +63,11 @@ async fn round() -> std::result::Result<(), String> {
         tokio::time::timeout(LIMIT, command.output()).await.map_err(|_| "no result within an hour")?;
     let output = ended.map_err(|error| format!("cannot start trireme backup: {error}"))?;
     let said = String::from_utf8_lossy(&output.stderr);
-    if output.status.success() { Ok(()) } else { Err(format!("{} ({})", said.trim(), output.status)) }
+    if output.status.success() {
+        Ok(())
+    } else {
+        Err(format!("{} ({})", said.trim().trim_start_matches("error: "), output.status))
+    }
 }
 
 impl Schedule {
