@@ -1,5 +1,5 @@
 //! The components of a host of the sandbox as a table: name, program, where it runs. Ours have the flags that real hosts
-//! give them (`src/host/components.rs`).
+//! give them (`src/host/config/components.rs`).
 
 use std::path::PathBuf;
 
@@ -109,23 +109,21 @@ impl Row {
     pub(crate) fn path(&self, layout: &Layout) -> PathBuf {
         if self.ours { layout.programs().join(self.program) } else { PathBuf::from(self.program) }
     }
+
+    fn runs_on(&self, host: &Host) -> bool {
+        self.roles.iter().any(|role| host.acts_as(*role))
+    }
 }
 
 /// The components of a host, in the order in which they start.
-pub(crate) fn of(host: &Host) -> impl Iterator<Item = &'static Row> + use<> {
-    let (role, one_process) = (host.role, host.one_process);
-    let apart = ROWS.iter().filter(move |row| !(one_process && row.ours));
-    apart.chain(one_process.then_some(&TOGETHER)).filter(move |row| row.roles.contains(&role))
-}
-
-/// What is ours on such a host.
-fn ours(role: Role) -> impl Iterator<Item = &'static Row> {
-    ROWS.iter().filter(move |row| row.ours && row.roles.contains(&role))
+pub(crate) fn of(host: &Host) -> impl Iterator<Item = &'static Row> {
+    let apart = ROWS.iter().filter(|row| !(host.one_process && row.ours));
+    apart.chain(host.one_process.then_some(&TOGETHER)).filter(|row| row.runs_on(host))
 }
 
 /// The component of that name on that host, or the process that it shares with others.
 pub(crate) fn find(host: &Host, name: &str) -> Result<&'static Row> {
-    let shared = host.one_process && ours(host.role).any(|row| row.name == name);
+    let shared = host.one_process && ROWS.iter().any(|row| row.name == name && row.ours && row.runs_on(host));
     let name = if shared { TOGETHER.name } else { name };
     of(host).find(|row| row.name == name).ok_or_else(|| Error::NoComponent {
         host: host.name.clone(),

@@ -1,4 +1,4 @@
-//! A containerd of its own for every worker: configuration, and bringing images in.
+//! A containerd of its own for every node: configuration, and bringing images in.
 
 use std::path::Path;
 

@@ -10,7 +10,7 @@ use std::path::Path;
 
 use crate::component::{self, Place};
 use crate::layout::Layout;
-use crate::{Error, Host, Result, Role, State, containerd, mounts, network, process};
+use crate::{Error, Host, Result, State, containerd, mounts, network, process};
 
 use nix::sys::signal::Signal;
 
@@ -52,7 +52,7 @@ fn clear_run_state(host: &Host) -> Result<()> {
     for row in component::of(host) {
         remove(&host.folder.join(format!("{}.pid", row.name)))?;
     }
-    if host.role == Role::Worker {
+    if host.node {
         containerd::RUN_STATE.iter().try_for_each(|file| remove(&host.folder.join(file)))?;
         mounts::share(&host.folder.join("kubelet"))?;
     }

@@ -30,7 +30,7 @@ mod tests {
 
     #[test]
     fn every_server_is_reached_from_the_balancers_namespace() {
-        let spec = Spec { masters: 3, workers: 0, port: 7443, binary: "/x".into(), one_process: false };
+        let spec = Spec::new(3, 0, 7443, "/x".into());
         let text = config(&Layout::new(std::path::Path::new("/repo"), "default", spec).unwrap());
         let servers: Vec<_> = text.lines().filter(|l| l.starts_with("  server ")).collect();
         assert_eq!(servers.len(), 6, "each with checks, and without");

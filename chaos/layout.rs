@@ -27,13 +27,22 @@ pub struct Spec {
     /// Whether all that is ours on a host runs in one process.
     #[serde(default)]
     pub one_process: bool,
+    /// Whether the masters are also Nodes and run pods.
+    #[serde(default)]
+    pub master_nodes: bool,
 }
 
 impl Spec {
+    /// A sandbox with one process per component, whose masters are not Nodes.
+    pub fn new(masters: u8, workers: u8, port: u16, binary: PathBuf) -> Self {
+        Self { masters, workers, port, binary, one_process: false, master_nodes: false }
+    }
+
     /// For messages: what cannot change while the sandbox exists.
     pub(crate) fn shape(&self) -> String {
         let processes = if self.one_process { ", one process each" } else { "" };
-        format!("{} masters, {} workers{processes} and port {}", self.masters, self.workers, self.port)
+        let pods = if self.master_nodes { " that run pods" } else { "" };
+        format!("{} masters{pods}, {} workers{processes} and port {}", self.masters, self.workers, self.port)
     }
 }
 
@@ -55,6 +64,8 @@ pub struct Host {
     pub name: String,
     /// What it is for.
     pub role: Role,
+    /// Whether it runs containerd and a kubelet.
+    pub node: bool,
     /// Its address in 10.90.0.0/24.
     pub address: Ipv4Addr,
     /// Its folder.
@@ -68,6 +79,11 @@ pub struct Host {
 }
 
 impl Host {
+    /// Whether it does the work of this role: a master that is a Node is also a worker.
+    pub(crate) fn acts_as(&self, role: Role) -> bool {
+        self.role == role || self.node && role == Role::Worker
+    }
+
     /// A file in the host's folder, as text for flags and configuration files.
     pub(crate) fn path(&self, file: &str) -> String {
         self.folder.join(file).display().to_string()
@@ -80,7 +96,7 @@ impl Host {
             name: self.name.clone(),
             address: self.address.into(),
             role: if self.role == Role::Worker { host::Role::Worker } else { host::Role::Master },
-            node: false,
+            node: self.node,
             runtime: host::Runtime::Containerd,
             places: host::Places {
                 config: self.folder.clone(),
@@ -135,6 +151,11 @@ impl Layout {
         self.hosts().into_iter().filter(|h| h.role == role).collect()
     }
 
+    /// The hosts that run pods.
+    pub(crate) fn nodes(&self) -> Vec<Host> {
+        self.hosts().into_iter().filter(|host| host.node).collect()
+    }
+
     pub(crate) fn balancer(&self) -> Host {
         self.host("lb", Role::Balancer, 2)
     }
@@ -143,6 +164,7 @@ impl Layout {
         Host {
             name: name.into(),
             role,
+            node: role == Role::Worker || role == Role::Master && self.spec.master_nodes,
             address: Ipv4Addr::new(10, 90, 0, number),
             folder: self.folder.join(name),
             namespace: self.namespace(name),
@@ -194,7 +216,7 @@ mod tests {
     use super::*;
 
     fn layout(name: &str) -> Result<Layout> {
-        let spec = Spec { masters: 3, workers: 2, port: 6443, binary: "/trireme".into(), one_process: false };
+        let spec = Spec::new(3, 2, 6443, "/trireme".into());
         Layout::new(Path::new("/repo"), name, spec)
     }
 

@@ -27,7 +27,7 @@ enum Verb {
         /// How many masters.
         #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u8).range(1..=9))]
         masters: u8,
-        /// How many workers.
+        /// How many workers. With 0, the masters run the pods.
         #[arg(long, default_value_t = 2, value_parser = clap::value_parser!(u8).range(0..=99))]
         workers: u8,
         /// The port of 127.0.0.1 on which the API answers.
@@ -74,7 +74,7 @@ enum Verb {
         #[arg(last = true, required = true)]
         command: Vec<String>,
     },
-    /// Bring an image archive into all workers.
+    /// Bring an image archive into all nodes.
     Import { file: PathBuf },
     /// Who leads: the store, the schedulers, the controller managers.
     Leader,
@@ -99,8 +99,8 @@ fn perform(root: &std::path::Path, name: &str, verb: Verb) -> chaos::Result<()> 
             let found = binary.canonicalize();
             let binary =
                 found.map_err(|source| chaos::Error::File { action: "find", path: binary, source })?;
-            let options =
-                Options { spec: Spec { masters, workers, port, binary, one_process }, demo: !no_demo };
+            let spec = Spec { masters, workers, port, binary, one_process, master_nodes: workers == 0 };
+            let options = Options { spec, demo: !no_demo };
             let sandbox = Sandbox::up(root, name, &options, &Steps::printed())?;
             return print(&greeting(&sandbox, !no_demo));
         }
@@ -161,10 +161,9 @@ fn greeting(sandbox: &Sandbox, demo: bool) -> Vec<String> {
         format!("  export KUBECONFIG={}", sandbox.kubeconfig().display()),
         "  kubectl get nodes,pods -A -o wide".into(),
     ];
-    if demo {
-        lines.push(
-            "  deploy/sandbox exec m1 -- busybox wget -qO- http://10.90.0.21:30080   # the demo app".into(),
-        );
+    if demo && let Some(node) = sandbox.hosts().iter().find(|host| host.node) {
+        let url = format!("http://{}:30080", node.address);
+        lines.push(format!("  deploy/sandbox exec m1 -- busybox wget -qO- {url}   # the demo app"));
         lines.push("  kubectl scale deployment web --replicas=6".into());
     }
     lines.push("  deploy/sandbox leader; deploy/sandbox poweroff m1; deploy/sandbox poweron m1".into());

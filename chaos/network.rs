@@ -153,6 +153,7 @@ mod tests {
         let host = |name: &str| Host {
             name: name.into(),
             role: Role::Master,
+            node: false,
             address: [10, 90, 0, 1].into(),
             folder: "/x".into(),
             namespace: "n".into(),

@@ -9,7 +9,7 @@ use nix::sys::signal::Signal;
 
 use crate::layout::Layout;
 use crate::{
-    Error, Host, Result, Role, Spec, api, cgroups, component, containerd, faults, mounts, network, process,
+    Error, Host, Result, Spec, api, cgroups, component, containerd, faults, mounts, network, process,
 };
 
 mod leader;
@@ -211,26 +211,20 @@ impl Sandbox {
         }
     }
 
-    /// Brings an image archive into all workers.
+    /// Brings an image archive into all nodes.
     pub fn import(&self, archive: &Path) -> Result<()> {
-        on_each(&self.layout.with_role(Role::Worker), |worker| containerd::import(worker, archive))
+        on_each(&self.layout.nodes(), |node| containerd::import(node, archive))
     }
 
-    /// The images that a worker has.
-    pub fn images(&self, worker: &str) -> Result<Vec<String>> {
-        containerd::images(&self.host(worker)?)
+    /// The images that a node has.
+    pub fn images(&self, node: &str) -> Result<Vec<String>> {
+        containerd::images(&self.host(node)?)
     }
 
     /// Removes the sandbox `name`, complete or not: processes, mounts, control groups, namespaces, files.
     pub fn down(root: &Path, name: &str) -> Result<()> {
         // What a crash before the first line of `sandbox.json` leaves is found as well: by the largest shape.
-        let spec = read_spec(root, name)?.unwrap_or(Spec {
-            masters: 9,
-            workers: 99,
-            port: 0,
-            binary: PathBuf::new(),
-            one_process: false,
-        });
+        let spec = read_spec(root, name)?.unwrap_or(Spec::new(9, 99, 0, PathBuf::new()));
         let layout = Layout::new(root, name, spec)?;
         for host in layout.hosts() {
             for row in component::of(&host).filter(|r| r.place == component::Place::Machine) {

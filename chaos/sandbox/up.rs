@@ -51,11 +51,10 @@ impl Sandbox {
             let imports = scope.spawn(|| sandbox.import_all());
             let ready = sandbox.wait_ready(steps);
             let imported = imports.join().expect("a panic of the import is passed on");
-            steps.step("images in every worker", |_| imported)?;
+            steps.step("images in every node", |_| imported)?;
             ready
         })?;
-        // Masters run no pods.
-        if options.spec.workers == 0 {
+        if sandbox.layout.nodes().is_empty() {
             return Ok(sandbox);
         }
         sandbox.wait_deployment(steps, "kube-system", "kube-dns", "cluster DNS")?;
@@ -92,38 +91,38 @@ impl Sandbox {
         if host.role == Role::Balancer {
             return write(host, "haproxy.cfg", &haproxy::config(&self.layout));
         }
-        let role = if host.role == Role::Master { "master" } else { "worker" };
-        let (address, balancer) = (host.address.to_string(), self.layout.balancer().address.to_string());
-        let (folder, endpoint) = (text(&host.folder), self.layout.endpoint());
-        self.admin(&[
-            "pki",
-            "--dir",
-            &folder,
-            "--role",
-            role,
-            "--name",
-            &host.name,
-            "--address",
-            &address,
-            "--endpoint",
-            &endpoint,
-            "--san",
-            &balancer,
-        ])?;
-        if host.role == Role::Worker {
-            // containerd would make its own with mode 0700, which pods in user namespaces cannot pass.
-            for folder in ["containerd", "kubelet", "cni/net.d", "cni/data", "pods-log"] {
-                let path = host.folder.join(folder);
-                fs::create_dir_all(&path).map_err(Error::file("make", path))?;
-            }
-            mounts::share(&host.folder.join("kubelet"))?;
-            write(host, "containerd.toml", &containerd::config(host))?;
-            let resolvers = host.folder.join("resolv.conf");
-            let config = host::kubelet_config(&self.layout.cluster(), &host.described(), &resolvers);
-            write(host, "kubelet/config.yaml", &config)?;
-            write(host, "resolv.conf", "# This host knows no names beside the cluster's.\n")?;
+        if host.role == Role::Master {
+            self.write_credentials(host, "master")?;
+        }
+        if host.node {
+            // A master's kubelet bootstraps with the token, as a worker's does.
+            self.write_credentials(host, "worker")?;
+            self.write_node(host)?;
         }
         if host.folder.join("boot-id").exists() { Ok(()) } else { faults::new_boot(host) }
+    }
+
+    fn write_credentials(&self, host: &Host, role: &str) -> Result<()> {
+        let (address, balancer) = (host.address.to_string(), self.layout.balancer().address.to_string());
+        let (folder, endpoint) = (text(&host.folder), self.layout.endpoint());
+        let identity = ["pki", "--dir", &folder, "--role", role, "--name", &host.name];
+        let addresses = ["--address", &address, "--endpoint", &endpoint, "--san", &balancer];
+        self.admin(&[&identity[..], &addresses].concat())
+    }
+
+    /// The folders and configuration of containerd and the kubelet.
+    fn write_node(&self, host: &Host) -> Result<()> {
+        // containerd would make its own with mode 0700, which pods in user namespaces cannot pass.
+        for folder in ["containerd", "kubelet", "cni/net.d", "cni/data", "pods-log"] {
+            let path = host.folder.join(folder);
+            fs::create_dir_all(&path).map_err(Error::file("make", path))?;
+        }
+        mounts::share(&host.folder.join("kubelet"))?;
+        write(host, "containerd.toml", &containerd::config(host))?;
+        let resolvers = host.folder.join("resolv.conf");
+        let config = host::kubelet_config(&self.layout.cluster(), &host.described(), &resolvers);
+        write(host, "kubelet/config.yaml", &config)?;
+        write(host, "resolv.conf", "# This host knows no names beside the cluster's.\n")
     }
 
     /// `trireme admin …` with the sandbox's shared folder.
@@ -157,15 +156,15 @@ impl Sandbox {
     }
 
     fn import_all(&self) -> Result<()> {
-        let workers = self.layout.with_role(Role::Worker);
-        on_each(&workers, |worker| {
+        let nodes = self.layout.nodes();
+        on_each(&nodes, |node| {
             api::wait("containerd's first answer", LIMIT, &mut Steps::quiet().say(), || {
-                let missing = format!("see {}", worker.path("containerd.log"));
-                Ok(containerd::ready(worker).then_some(()).ok_or(missing))
+                let missing = format!("see {}", node.path("containerd.log"));
+                Ok(containerd::ready(node).then_some(()).ok_or(missing))
             })
         })?;
         images::ensure(&self.root.join(".sandbox/images"), &self.layout.spec.binary, true, |archive| {
-            on_each(&workers, |worker| import_once(worker, archive))
+            on_each(&nodes, |node| import_once(node, archive))
         })
     }
 
@@ -177,13 +176,23 @@ impl Sandbox {
             })
         })?;
         steps.step("bootstrap token, cluster DNS and their roles", |_| self.apply_addons())?;
-        let wanted = usize::from(self.layout.spec.workers);
+        let wanted = self.layout.nodes().len();
         steps.step(&format!("{wanted} nodes Ready"), |say| {
             api::wait("all nodes Ready", LIMIT, say, || {
                 let ready = cluster.ready_nodes()?;
                 let missing = format!("{} of {wanted} are; {}", ready.len(), self.logs("kubelet"));
                 Ok(if ready.len() >= wanted { Ok(()) } else { Err(missing) })
             })
+        })?;
+        self.label_masters()
+    }
+
+    /// A kubelet may not give its own Node a role.
+    fn label_masters(&self) -> Result<()> {
+        let label = "node-role.kubernetes.io/control-plane=";
+        on_each(&self.layout.with_role(Role::Master), |master| match master.node {
+            true => self.kubectl(&["label", "node", &master.name, label, "--overwrite"]).map(drop),
+            false => Ok(()),
         })
     }
 
@@ -260,19 +269,19 @@ fn free(folder: &Path) -> Result<u64> {
 }
 
 /// Brings an archive in, once until it changes.
-fn import_once(worker: &Host, archive: &Path) -> Result<()> {
-    let mark = mark(worker, archive);
+fn import_once(node: &Host, archive: &Path) -> Result<()> {
+    let mark = mark(node, archive);
     let changed = |p: &Path| fs::metadata(p).and_then(|m| m.modified());
     if changed(&mark).ok().zip(changed(archive).ok()).is_some_and(|(marked, made)| marked > made) {
         return Ok(());
     }
-    containerd::import(worker, archive)?;
+    containerd::import(node, archive)?;
     fs::write(&mark, "").map_err(Error::file("write", mark))
 }
 
-fn mark(worker: &Host, archive: &Path) -> PathBuf {
+fn mark(node: &Host, archive: &Path) -> PathBuf {
     let name = archive.file_stem().unwrap_or_default().to_string_lossy();
-    worker.folder.join(format!("containerd/{name}.imported"))
+    node.folder.join(format!("containerd/{name}.imported"))
 }
 
 /// Writes a file unless it has the same text.

@@ -20,6 +20,7 @@ mod failures;
 mod held;
 mod jobs;
 mod logs;
+mod master_nodes;
 mod measure;
 mod monitoring;
 mod network;
@@ -39,21 +40,27 @@ use demo::Demo;
 /// Of a cluster: its name and its port.
 const PARTS: (&str, u16) = ("e2e", 16443);
 const ONE_PROCESS: (&str, u16) = ("e2e-one", 16444);
+const MASTER_NODES: (&str, u16) = ("e2e-masters", 16445);
 
 #[test]
 #[ignore = "needs root and TRIREME_BIN; tests/run runs it"]
 fn the_demo() {
-    on_a_cluster(PARTS, false, |demo| {
-        tools(demo);
-        failures(demo);
-        masters(demo);
-    });
+    on_a_cluster(
+        PARTS,
+        |spec| spec,
+        |demo| {
+            tools(demo);
+            failures(demo);
+            masters(demo);
+        },
+    );
 }
 
 #[test]
 #[ignore = "needs root and TRIREME_BIN; tests/run runs it"]
 fn one_process_per_host() {
-    on_a_cluster(ONE_PROCESS, true, |demo| {
+    let shape = |spec| Spec { one_process: true, ..spec };
+    on_a_cluster(ONE_PROCESS, shape, |demo| {
         demo.chapter("one process: reach", reach::from_everywhere);
         demo.chapter("one process: pod start", tools::pod_start);
         demo.chapter("one process: a worker's dies", failures::killed_kubelet);
@@ -63,13 +70,23 @@ fn one_process_per_host() {
     });
 }
 
-/// Tells its chapters on a cluster that is there for them only.
-fn on_a_cluster((name, port): (&str, u16), one_process: bool, chapters: impl FnOnce(&Demo)) {
+#[test]
+#[ignore = "needs root and TRIREME_BIN; tests/run runs it"]
+fn masters_without_workers() {
+    let shape = |spec| Spec { workers: 0, master_nodes: true, ..spec };
+    on_a_cluster(MASTER_NODES, shape, |demo| {
+        demo.chapter("master nodes: they run the app", master_nodes::run_the_app);
+        demo.chapter("master nodes: one is power-cycled", master_nodes::power_cycle);
+    });
+}
+
+/// Runs chapters on a cluster of their own. `shape` adapts the default of three masters and two workers.
+fn on_a_cluster((name, port): (&str, u16), shape: fn(Spec) -> Spec, chapters: impl FnOnce(&Demo)) {
     let root = Path::new(env!("CARGO_MANIFEST_DIR"));
     let binary =
         PathBuf::from(std::env::var("TRIREME_BIN").expect("TRIREME_BIN names the binary under test"));
     let binary = binary.canonicalize().expect("TRIREME_BIN exists");
-    let demo = Demo::new(up(root, name, Spec { masters: 3, workers: 2, port, binary, one_process }));
+    let demo = Demo::new(up(root, name, shape(Spec::new(3, 2, port, binary))));
     chapters(&demo);
     demo.chapter("memory", measure::memory);
     demo.chapter("the stores agree", stores::agree);

@@ -47,6 +47,7 @@ pub(crate) fn memory(demo: &Demo) {
             chaos::Role::Balancer => continue,
             chaos::Role::Master if host.one_process => (&ONE_PROCESS, 150.0),
             chaos::Role::Worker if host.one_process => (&ONE_PROCESS, 60.0),
+            chaos::Role::Master if host.node => (&[&MASTER[..], &WORKER].concat(), 150.0),
             chaos::Role::Master => (&MASTER, 150.0),
             chaos::Role::Worker => (&WORKER, 60.0),
         };

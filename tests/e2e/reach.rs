@@ -25,7 +25,7 @@ pub(crate) fn from_everywhere(demo: &Demo) {
     }
 }
 
-fn answers(demo: &Demo, host: &str, url: &str) {
+pub(crate) fn answers(demo: &Demo, host: &str, url: &str) {
     let (text, _) = demo.wait(&format!("an answer of {url} on {host}"), || {
         Ok(demo.get(host, url).ok_or_else(|| "no answer".to_string()))
     });

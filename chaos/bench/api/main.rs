@@ -116,7 +116,7 @@ fn name(number: usize) -> String {
 fn start(arguments: &Arguments, runtime: &Runtime, number: usize, binary: &Path) -> Result<Cluster> {
     let binary = binary.canonicalize().map_err(file(binary))?;
     let port = arguments.port + number as u16;
-    let spec = Spec { masters: arguments.masters, workers: 0, port, binary, one_process: false };
+    let spec = Spec::new(arguments.masters, 0, port, binary);
     Sandbox::down(&arguments.root, &name(number))?;
     let sandbox = Sandbox::make(&arguments.root, &name(number), &spec, &Steps::quiet())?;
     api::wait("all API servers", Duration::from_secs(90), &mut Steps::quiet().say(), || {

@@ -90,10 +90,7 @@ fn round(arguments: &Arguments, figures: &mut Figures) -> Result<()> {
     let binary = arguments.binary.canonicalize().map_err(file)?;
     let root: &Path = &arguments.root.canonicalize().map_err(file)?;
     Sandbox::down(root, NAME)?;
-    let options = Options {
-        spec: Spec { masters: 3, workers: 2, port: arguments.port, binary, one_process: false },
-        demo: false,
-    };
+    let options = Options { spec: Spec::new(3, 2, arguments.port, binary), demo: false };
     let start = Instant::now();
     // The images are brought in at the same time, so Ready comes before `up` returns: its own line says when.
     let sandbox = Sandbox::make(root, NAME, &options.spec, &Steps::quiet())?;

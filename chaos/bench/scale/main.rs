@@ -76,7 +76,7 @@ fn main() -> ExitCode {
 fn run(arguments: &Arguments) -> Result<()> {
     let (root, binary) = (&arguments.root, arguments.binary.canonicalize()?);
     Sandbox::down(root, NAME)?;
-    let spec = Spec { masters: 1, workers: 0, port: arguments.port, binary, one_process: false };
+    let spec = Spec::new(1, 0, arguments.port, binary);
     let sandbox = Sandbox::make(root, NAME, &spec, &Steps::quiet())?;
     for lease in ["kube-scheduler", "kube-controller-manager"] {
         api::wait(lease, Duration::from_secs(90), &mut Steps::quiet().say(), || {

@@ -31,7 +31,7 @@ fn make(root: &Path) -> Sandbox {
     let binary = root.join("idle");
     std::fs::write(&binary, IDLE).unwrap();
     std::fs::set_permissions(&binary, std::fs::Permissions::from_mode(0o755)).unwrap();
-    let spec = Spec { masters: 2, workers: 1, port: 17443, binary, one_process: false };
+    let spec = Spec::new(2, 1, 17443, binary);
     Sandbox::make(root, NAME, &spec, &Steps::quiet()).unwrap()
 }
 

@@ -135,7 +135,7 @@ fn the_disk_is_full() {
     let mount =
         |args: &[&str]| Command::new(args[0]).args(&args[1..]).arg(folder.path()).status().unwrap().success();
     assert!(mount(&["mount", "-t", "tmpfs", "-o", "size=64m", "small"]));
-    let spec = Spec { masters: 1, workers: 1, port: 17444, binary: "/bin/true".into(), one_process: false };
+    let spec = Spec::new(1, 1, 17444, "/bin/true".into());
     let made = Sandbox::make(folder.path(), "full", &spec, &Steps::quiet());
     let left = std::fs::read_dir(folder.path()).unwrap().count();
     assert!(mount(&["umount"]));
