@@ -1,15 +1,72 @@
 # Sourced, not run. Clusters and checks that several chapters share.
 
-# Masters h1, h4 and h5, which carry the endpoint's address, and the workers h2 and h3 with an app.
+control_plane=node-role.kubernetes.io/control-plane
+observer=h4 # the master on which checks of the whole cluster run
+
+dedicated() { # dedicated [HOST]: the command with which a master joins that runs no ordinary pods
+    echo "$(on "${1:-h1}" trireme token create --master) --dedicated"
+}
+
+# Dedicated masters h1, h4 and h5, which carry the endpoint's address, and the workers h2 and h3 with an app.
 five_hosts() {
     local host
     hosts h1 h2 h3 h4 h5
-    step "h1: trireme init --endpoint $endpoint" on h1 trireme init --endpoint $endpoint
-    join=$(on h1 trireme token create) master=$(on h1 trireme token create --master)
+    step "h1: trireme init --endpoint $endpoint" on h1 trireme init --endpoint $endpoint --dedicated
+    join=$(on h1 trireme token create) master=$(dedicated)
     for host in h2 h3; do step "$host: trireme join" join_node $host $join; done
     for host in h4 h5; do step "$host: trireme join --master" on $host $master; done
     step "an app on both workers" app
+    step "the masters are Nodes, and tainted" eval 'master_nodes h1 h4 h5 && [ "$(placed)" = "h2 h3" ]'
     step "trireme doctor finds nothing" until_true 20 well
+}
+
+three_masters() { # three_masters [OPTION…]: h1, h2 and h3 run the demo app; the options are for trireme init
+    observer=h1
+    step "h1: trireme init $*" join_node h1 trireme init "$@"
+    master=$(on h1 trireme token create --master)
+    step "h2, h3: trireme join --master" eval 'join_node h2 $master && join_node h3 $master'
+    step "the demo app, with a pod on each" eval 'demo && spread'
+    step "trireme doctor finds nothing" until_true 30 well
+}
+
+k() { # kubectl on the observer
+    on $observer kubectl "$@"
+}
+
+master_nodes() { # master_nodes HOST…: these are the Nodes with the control plane's label, and they are Ready
+    [ "$(k get nodes --selector $control_plane --no-headers | awk '{ printf "%s %s ", $1, $2 }')" = "$(printf '%s Ready ' "$@")" ]
+}
+
+# deploy/demo.yaml with BusyBox in place of the sandbox's image, and its pods spread evenly over the nodes that are alive.
+demo() {
+    sed 's|demo.local/web:1|trireme.local/pause:1|' "$repository/deploy/demo.yaml" | sed "/^        image:/a\\
+        command: [sh, -c, 'hostname >/www/index.html; trap exit TERM; httpd -f -p 8080 -h /www \& wait']
+        /^      containers:/i\\
+      topologySpreadConstraints: [{maxSkew: 1, topologyKey: kubernetes.io/hostname, whenUnsatisfiable: DoNotSchedule,\\
+        nodeTaintsPolicy: Honor, labelSelector: {matchLabels: {app: web}}, matchLabelKeys: [pod-template-hash]}]" |
+        k apply -f - && rolled_out
+}
+
+rolled_out() {
+    k rollout status deployment web --timeout=90s || { k describe pods --selector app=web; false; }
+}
+
+placed() { # the nodes of the demo app's pods that are ready and not being deleted, sorted, on one line
+    k get pods --selector app=web --no-headers --output \
+        'custom-columns=:.spec.nodeName,:.status.containerStatuses[0].ready,:.metadata.deletionTimestamp' |
+        awk '$2 == "true" && $3 == "<none>" { print $1 }' | sort | xargs
+}
+
+spread() { # each of the three masters runs a pod of the demo app, after a rolling restart if necessary
+    [ "$(placed)" = "h1 h2 h3" ] || { k rollout restart deployment web && rolled_out && [ "$(placed)" = "h1 h2 h3" ]; }
+}
+
+moved_from() { # moved_from HOST: the demo app has three ready pods on other hosts
+    placed | tee /dev/stderr | grep -vw "$1" | grep -x 'h. h. h.'
+}
+
+by_name() { # by_name [DOMAIN]: a pod reaches the demo app by the name of its Service
+    k exec deployment/web -- timeout 5 wget -qO- "http://web.default.svc.${1:-cluster.local}/" | grep '^web-'
 }
 
 app() {
@@ -28,31 +85,45 @@ answers() { # answers HOST: the app, to that host at the address that DNS gives 
     on "$1" timeout 5 bash -c "exec 3<>/dev/tcp/$service/80 && printf 'GET / HTTP/1.0\r\n\r\n' >&3 && grep '^web-' <&3"
 }
 
-ready() { # ready NUMBER: so many nodes are Ready
-    [ "$(on h1 kubectl get nodes --no-headers | grep -c ' Ready ')" = "$1" ]
+ready() { # ready NUMBER: that many workers are Ready
+    [ "$(on h1 kubectl get nodes --selector "!$control_plane" --no-headers | grep -c ' Ready ')" = "$1" ]
 }
 
 well() { # nothing is wrong with the cluster
-    on h4 trireme doctor
+    on $observer trireme doctor
 }
 
 writes() { # writes HOST FLAG…: something new, through the endpoint
     on "$1" kubectl --kubeconfig /etc/kubernetes/admin.conf create configmap "written-$EPOCHREALTIME" "${@:2}"
 }
 
-# Asks at the endpoint a hundred times a second, on one connection and on new ones, while a command runs: each must be answered.
-polled() {
-    local ask=(ip netns exec $switch stdbuf -oL curl --silent --insecure --rate 100/s --max-time 5 --output /dev/null --write-out '%{http_code} %{errormsg}\n')
-    "${ask[@]}" "https://$endpoint:6443/version?[1-100000]" >"$work/reused" &
-    local reused=$!
-    "${ask[@]}" --header 'Connection: close' "https://$endpoint:6443/version?[1-100000]" >"$work/new" &
-    local new=$! done=0
-    "$@" || done=1
-    kill $reused $new
-    wait $reused $new 2>/dev/null
-    echo "answered: $(grep -c ^200 "$work/reused") on one connection, $(grep -c ^200 "$work/new") on new ones; others:"
-    ! grep -hv '^200' "$work/reused" "$work/new" | sort | uniq -c | grep . && [ $done = 0 ] &&
-        [ "$(grep -c ^200 "$work/reused")" -gt 100 ] && [ "$(grep -c ^200 "$work/new")" -gt 100 ]
+# requests FILE RATE URL [OPTION…]: becomes a client beside the hosts that sends RATE requests a second, and writes a line with
+# the status of each. The URL has a range such as [1-100000].
+requests() {
+    exec ip netns exec $switch stdbuf -oL curl --silent --insecure --rate "$2/s" --max-time 5 --output /dev/null \
+        --write-out '%{http_code} %{errormsg}\n' "${@:4}" "$3" >"$work/$1"
+}
+
+answered() { # answered FILE RATE URL [OPTION…] -- COMMAND…: no request fails while the command runs
+    local request=() client failed=0
+    while [ "$1" != -- ]; do request+=("$1") && shift; done
+    requests "${request[@]}" &
+    client=$!
+    "${@:2}" || failed=1
+    kill $client || failed=1
+    wait $client 2>/dev/null
+    echo "${request[0]}: $(grep -c '^20[01] ' "$work/${request[0]}") requests succeeded; failed ones:"
+    ! grep -v '^20[01] ' "$work/${request[0]}" | sort | uniq -c | grep . && [ $failed = 0 ] &&
+        [ "$(wc -l <"$work/${request[0]}")" -gt "${request[1]}" ]
+}
+
+polled() { # polled COMMAND…: meanwhile the endpoint answers every request, on one connection and on new ones
+    local url="https://$endpoint:6443/version?[1-100000]"
+    answered reused 100 "$url" -- answered new 100 "$url" --header 'Connection: close' -- "$@"
+}
+
+app_polled() { # app_polled HOST COMMAND…: meanwhile the demo app answers every request to that host's node port
+    answered app 20 "http://${address[$1]}:30080/?[1-100000]" -- "${@:2}"
 }
 
 renews() { # renews HOST: its node's Lease
@@ -61,7 +132,7 @@ renews() { # renews HOST: its node's Lease
 }
 
 renewal() {
-    on h4 kubectl --namespace kube-node-lease get lease "$1" --output 'jsonpath={.spec.renewTime}{"\n"}'
+    on $observer kubectl --namespace kube-node-lease get lease "$1" --output 'jsonpath={.spec.renewTime}{"\n"}'
 }
 
 private() { # private HOST: only root enters the folders with its keys
@@ -79,4 +150,14 @@ keys() { # h1 can log in as root on the other hosts
     for host in $(booted); do
         on h1 cat /root/.ssh/id_ed25519.pub | on $host sh -c 'mkdir -p /root/.ssh && cat >/root/.ssh/authorized_keys' || return 1
     done
+}
+
+upgraded() { # upgraded NAME: all hosts run /shared/NAME.deb
+    local version host
+    version=$(on h1 dpkg-deb --field "/shared/$1.deb" Version) && on h1 trireme upgrade --ssh "$ssh" "/shared/$1.deb" || return 1
+    for host in $(booted); do
+        [ "$(on $host dpkg-query -W -f '${Version}' trireme)" = "$version" ] &&
+            ! on $host sh -c 'ls -l /proc/[0-9]*/exe' | grep 'trireme (deleted)' || return 1
+    done
+    on h1 kubectl --namespace kube-system rollout status deployment kube-dns --timeout=60s
 }

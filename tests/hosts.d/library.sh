@@ -45,6 +45,7 @@ trap remove EXIT
 step() { # [target=SECONDS] step TITLE COMMAND…
     local title="$1" start=$EPOCHREALTIME
     shift
+    : >"$work/notes"
     if ! "$@" >"$work/step.log" 2>&1; then
         printf 'FAILED  %s\n' "$title"
         tail -40 "$work/step.log"
@@ -53,6 +54,11 @@ step() { # [target=SECONDS] step TITLE COMMAND…
         exit 1
     fi
     printf 'ok      %-64s %6.1f s%s\n' "$title" "$(echo "$EPOCHREALTIME - $start" | bc)" "${target:+ (target $target s)}"
+    cat "$work/notes"
+}
+
+note() { # note TEXT: a measurement, which is printed below its step
+    echo "        $*" | tee -a "$work/notes"
 }
 
 save_journals() {

@@ -57,8 +57,8 @@ hosts h1 h2 h3 h4
 step "h3 runs a balancer" eval 'on h3 sh -c "cat >/root/balancer.cfg" <<<"$balancer" &&
     on h3 systemd-run --unit balancer /usr/sbin/haproxy -db -f /root/balancer.cfg'
 step "hosts have its name, and a name server" names h1 h2 h4
-step "h1: trireme init --endpoint api.test:8443" on h1 trireme init --endpoint api.test:8443
-join=$(on h1 trireme token create) master=$(on h1 trireme token create --master)
+step "h1: trireme init --endpoint api.test:8443" on h1 trireme init --endpoint api.test:8443 --dedicated
+join=$(on h1 trireme token create) master=$(dedicated)
 step "h4: trireme join --master" on h4 $master
 step "h2 has a cloud's MTU" on h2 ip link set eth0 mtu 1460
 step "h2: trireme join" join_node h2 $join

@@ -46,7 +46,7 @@ step "h3: apt-get purge" on h3 sh -c 'apt-get purge --yes trireme && test ! -e /
 step "h3: the archive is installed" archived h3
 step "an expired token is refused, and deleted with the keys" expired
 step "a revoked token is refused" revoked
-join=$(on h1 trireme token create) master=$(on h1 trireme token create --master)
+join=$(on h1 trireme token create) master=$(dedicated)
 step "a host of a version too far away is refused" too_new $join
 step "a Ready worker's name is refused" refused "has a node h2, and it is Ready" on h3 $join --name h2
 step "its address is refused" taken "is taken by the node h2" h2 $join

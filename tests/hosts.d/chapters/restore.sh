@@ -13,18 +13,18 @@ step "half a backup is refused" refused "is no whole backup" on h1 sh -c \
     'head -c 100000 /root/saved >/root/half; trireme restore /root/half'
 step "another cluster's keys are not replaced" refused "of another cluster" on h1 sh -c 'mkdir -p /etc/kubernetes/pki &&
     echo other >/etc/kubernetes/pki/sa.key && trap "rm -r /etc/kubernetes/pki" EXIT && trireme restore /root/saved'
-step "h1: trireme restore" on h1 trireme restore /root/saved
+step "h1: trireme restore" on h1 trireme restore /root/saved --dedicated
 step "the cluster is as it was" eval 'on h1 kubectl get deployment web && refused "not found" on h1 kubectl get configmap later'
 step "its keys lie in folders of mode 0700" private h1
 step "its workers are back, and the app" until_true 90 eval 'ready 2 && answers h2'
 
-master=$(on h1 trireme token create --master)
+master=$(dedicated)
 step "h4: trireme join --master" on h4 $master
 step "recovery is refused where nothing is lost" refused "has its majority" on h4 trireme recover --force
 step "h1 is lost for good" eval 'crash h1 && sleep 3'
 step "h4: trireme recover, without a stop that hangs" on h4 timeout 75 trireme recover --force
 step "the cluster goes on with one master" until_true 30 writes h4
-step "h5: trireme join --master" eval 'on h5 $(on h4 trireme token create --master)'
+step "h5: trireme join --master" eval 'on h5 $(dedicated h4)'
 
 step "h1 is repaired" boot h1
 for host in h1 h2 h3 h4 h5; do step "$host: trireme reset" on $host trireme reset --force; done

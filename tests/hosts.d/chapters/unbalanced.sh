@@ -11,10 +11,10 @@ moved() { # moved HOST: its connections to the API lead to others than h1
 }
 
 hosts h1 h2 h3 h4 h5
-step "h1: trireme init" on h1 trireme init
+step "h1: trireme init" on h1 trireme init --dedicated
 join=$(on h1 trireme token create)
 step "h2: trireme join, with the only master there is" join_node h2 $join
-master=$(on h1 trireme token create --master)
+master=$(dedicated)
 for host in h4 h5; do step "$host: trireme join --master" on $host $master; done
 all="${address[h1]}:6443,${address[h4]}:6443,${address[h5]}:6443"
 step "new lines name all masters" until_true 30 eval 'on h4 trireme token create | grep -F " $all "'

@@ -6,20 +6,9 @@ relabelled() { # relabelled NAME EDIT: the files of $work/files with the package
 }
 
 other_packages() {
-    dpkg-deb --raw-extract "$package" "$work/files" && relabelled former 's/^Version: .*/&~former/' &&
+    dpkg-deb --raw-extract "$package" "$work/files" && relabelled lower 's/^Version: .*/&~lower/' &&
         rm -r "$work/files/usr" && relabelled other 's/^Package: .*/Package: other/' &&
-        relabelled far 's/^Kubernetes-Version: .*/Kubernetes-Version: v1.99.0/' &&
-        { [ -z "${TRIREME_FORMER:-}" ] || cp "$TRIREME_FORMER" "$shared/former.deb"; }
-}
-
-upgraded() { # upgraded NAME: all hosts run /shared/NAME.deb
-    local version host
-    version=$(on h1 dpkg-deb --field "/shared/$1.deb" Version) && on h1 trireme upgrade --ssh "$ssh" "/shared/$1.deb" || return 1
-    for host in $(booted); do
-        [ "$(on $host dpkg-query -W -f '${Version}' trireme)" = "$version" ] &&
-            ! on $host sh -c 'ls -l /proc/[0-9]*/exe' | grep 'trireme (deleted)' || return 1
-    done
-    on h1 kubectl --namespace kube-system rollout status deployment kube-dns --timeout=60s
+        relabelled far 's/^Kubernetes-Version: .*/Kubernetes-Version: v1.99.0/'
 }
 
 halted() { # h2's kubelet does not come up again: the upgrade ends there, and h3 keeps its process
@@ -37,7 +26,7 @@ step "other packages" other_packages
 step "another program's package is refused" refused "give a package of trireme" on h1 trireme upgrade /shared/other.deb
 step "a version too far away is refused" refused "too far from" on h1 trireme upgrade /shared/far.deb
 step "an upgrade ends at a worker whose kubelet is dead" halted
-step "back to the former release, every request is answered" polled upgraded former
+step "back to a lower version, every request is answered" polled upgraded lower
 on h4 chmod 755 /etc/kubernetes/pki /etc/kubernetes/pki/etcd # as earlier releases leave them
 step "trireme upgrade, every request is answered" polled upgraded trireme
 step "the masters' keys lie in folders of mode 0700" eval 'private h1 && private h4 && private h5'

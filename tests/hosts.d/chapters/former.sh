@@ -1,0 +1,53 @@
+# A cluster of commit 737672f (TRIREME_FORMER) is upgraded, goes back and forth, and its masters become Nodes.
+
+# What an upgrade must not change: the Nodes, their taints and networks, the app's containers, and new pods' tolerations.
+shape() {
+    k get nodes --output 'jsonpath={range .items[*]}{.metadata.name} {.spec}{"\n"}{end}' &&
+        k get pods --selector app=web --output 'jsonpath={..containerID}{"\n"}' &&
+        k run new --image=none --dry-run=server --output 'jsonpath={.spec.tolerations}{"\n"}'
+}
+
+unchanged() {
+    shape | diff "$work/shape" - && by_name && well
+}
+
+versions() { # the installed package of each host
+    local host
+    for host in $(booted); do on $host dpkg-query -W trireme; done
+}
+
+stays() { # stays TEXT: going back is refused for that reason, and no host is changed
+    versions >"$work/versions" && refused "$1" on h1 trireme upgrade --ssh "$ssh" /shared/former.deb &&
+        versions | diff "$work/versions" -
+}
+
+configured() { # configured TEXT: h1's configuration file is applied
+    on h1 tee /etc/trireme/config.yaml <<<"$1" && on h1 trireme config apply
+}
+
+observer=h1
+step "the former package" cp "${TRIREME_FORMER:?names the package of commit 737672f}" "$shared/former.deb"
+deb=/shared/former.deb hosts h1 h2 h3 h4
+step "h1: trireme init --endpoint $endpoint" on h1 trireme init --endpoint $endpoint
+join=$(on h1 trireme token create) master=$(on h1 trireme token create --master)
+for host in h2 h3; do step "$host: trireme join --master" on $host $master; done
+step "h4: trireme join" join_node h4 $join
+step "the demo app" eval 'demo && until_true 30 by_name && shape >"$work/shape"'
+step "h1 reaches root on the others" keys
+
+step "trireme upgrade, no request fails" polled app_polled h4 upgraded trireme
+step "the cluster is as it was" until_true 30 unchanged
+step "back to the former release, no request fails" polled app_polled h4 upgraded former
+step "the cluster is as it was" until_true 30 unchanged
+step "trireme upgrade again, no request fails" polled app_polled h4 upgraded trireme
+
+step "with a setting that it lacks, going back is refused" eval 'configured "tls-san: [api.test]" && stays "additional names"'
+step "the setting is taken back" eval 'configured "tls-san: []" && until_true 30 unchanged'
+step "h1, h2: trireme node enable, no request fails" polled app_polled h4 eval \
+    'join_node h1 trireme node enable && join_node h2 trireme node enable'
+step "h3: trireme node enable --dedicated" join_node h3 trireme node enable --dedicated
+step "the masters are Nodes" until_true 20 master_nodes h1 h2 h3
+step "pods run on all hosts but the dedicated one" eval \
+    'k rollout restart deployment web && rolled_out && [ "$(placed)" = "h1 h2 h4" ] && by_name'
+step "with masters that are Nodes, going back is refused" stays "masters that are Nodes"
+step "trireme doctor finds nothing" until_true 30 well

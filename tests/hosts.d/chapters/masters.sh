@@ -1,0 +1,94 @@
+# Three masters that run pods: a kubelet is killed, pods take all CPU and memory, and each host loses power in turn.
+
+# small HOST: it has 2 GiB of memory, as its kubelet sees it. Where this machine has cgroup v1, that is also enforced.
+small() {
+    local group
+    on "$1" sh -c "printf '%s kB\n' 'MemTotal: 2097152' 'MemFree: 1572864' >/run/meminfo && mount --bind /run/meminfo /proc/meminfo" ||
+        return 1
+    group=$(grep -s /memory/ "$work/$1/groups") || return 0
+    echo 2G >"$group/memory.limit_in_bytes"
+}
+
+reserved() { # reserved HOST: both units are in a slice that outweighs the pods, and pods cannot have all memory
+    local weight capacity allocatable
+    [ "$(on "$1" systemctl show --value --property Slice trireme kubelet | xargs)" = "trireme.slice trireme.slice" ] &&
+        weight=$(on "$1" systemctl show --value --property CPUWeight trireme.slice) && [ "$weight" -gt 100 ] &&
+        on "$1" grep -A3 kubeReserved /var/lib/kubelet/config.yaml &&
+        read -r capacity allocatable < <(k get node "$1" --output 'jsonpath={.status.capacity.memory} {.status.allocatable.memory}{"\n"}') &&
+        [ $(($(numfmt --from=auto "$capacity") - $(numfmt --from=auto "$allocatable"))) -gt $((256 << 20)) ]
+}
+
+control_planes() { # the process and the store's term on each master, and the holders of the election Leases
+    local host
+    for host in h1 h2 h3; do
+        on $host systemctl show --property MainPID trireme &&
+            on $host busybox wget -qO- http://127.0.0.1:2381/metrics | grep '^etcd_server_term ' || return 1
+    done
+    k --namespace kube-system get leases kube-scheduler kube-controller-manager \
+        --output 'jsonpath={range .items[*]}{.spec.holderIdentity} {.spec.leaseTransitions}{"\n"}{end}'
+}
+
+undisturbed() { # undisturbed COMMAND…: meanwhile no control plane restarts, and there is no election
+    control_planes >"$work/before" && "$@" && control_planes | diff "$work/before" -
+}
+
+containers() {
+    k get pods --selector app=web --output 'jsonpath={..containerID}'
+}
+
+kubelet_killed() { # kubelet_killed HOST: systemd starts another, which keeps the containers
+    local before pid
+    before=$(containers) && pid=$(on "$1" systemctl show --value --property MainPID kubelet) && on "$1" kill -KILL "$pid" &&
+        writes "$1" && renews "$1" && renews "$1" && [ "$(containers)" = "$before" ]
+}
+
+# Pods without limits on every master. For 20 s they keep four threads busy, and try to allocate all of the host's memory.
+greedy='---
+{apiVersion: apps/v1, kind: DaemonSet, metadata: {name: greedy}, spec: {selector: {matchLabels: {app: greedy}}, template: {
+    metadata: {labels: {app: greedy}}, spec: {terminationGracePeriodSeconds: 0, containers: [
+        {name: cpu, image: "trireme.local/pause:1", resources: {requests: {cpu: 1}}, command: [sh, -c,
+            "for _ in 1 2 3 4; do timeout 20 sha256sum /dev/zero & done; wait; touch /tmp/done; sleep 600"]},
+        {name: memory, image: "trireme.local/pause:1", command: [sh, -c,
+            "timeout 20 dd if=/dev/zero of=/dev/null bs=2000M; echo $? >/tmp/done; sleep 600"]}]}}}}'
+
+starved() {
+    local pod
+    k create -f - <<<"$greedy" && until_true 60 eval '[ "$(k get pods --selector app=greedy --no-headers | grep -c Running)" = 3 ]' ||
+        return 1
+    for pod in $(k get pods --selector app=greedy --output name); do
+        until_true 60 k exec "$pod" --container cpu -- test -e /tmp/done && until_true 20 out_of_memory "$pod" || return 1
+    done
+    k delete daemonset greedy
+}
+
+out_of_memory() { # out_of_memory POD: the kernel has killed dd, or with cgroup v2 its whole container
+    k get "$1" --output yaml | grep OOMKilled || k exec "$1" --container memory -- grep -x 137 /tmp/done
+}
+
+# unplugged HOST: the demo app's pod there is replaced. Until the node counts as unreachable, requests that are sent to that pod
+# fail; the other pods must answer all the time.
+unplugged() {
+    local client failed=0
+    requests outage 10 "http://${address[$observer]}:30080/?[1-100000]" --max-time 0.5 &
+    client=$!
+    lose_power "$1" && until_true 60 moved_from "$1" || failed=1
+    kill $client
+    note "the app answered $(grep -c '^200 ' "$work/outage") of $(wc -l <"$work/outage") requests"
+    [ $failed = 0 ] && cut -c1-3 "$work/outage" | uniq -c | awk '$2 != 200 && $1 > 15 { print "failed in a row:", $1; exit 1 }'
+}
+
+hosts h1 h2 h3
+step "each has 2 GiB of memory" each small h1 h2 h3
+three_masters
+endpoint=${address[h1]}
+step "CPU and memory are reserved for the control plane" each reserved h1 h2 h3
+step "h2's kubelet is killed: the store and the pods go on" undisturbed polled app_polled h1 kubelet_killed h2
+step "pods take all CPU and memory: no election, the API answers" undisturbed polled starved
+step "the nodes are Ready, and the app runs" until_true 30 eval 'master_nodes h1 h2 h3 && spread'
+for host in h1 h2 h3; do
+    [ $host = h1 ] && observer=h2 || observer=h1
+    target=40 step "$host loses power: its pod is replaced" unplugged $host
+    step "no request fails any more, and DNS answers" app_polled $observer eval 'until_true 20 by_name && sleep 2'
+    step "$host comes back" eval 'boot $host && until_true 60 master_nodes h1 h2 h3 && until_true 30 well'
+    step "and runs a pod again" spread
+done

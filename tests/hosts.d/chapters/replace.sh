@@ -1,0 +1,51 @@
+# Masters that run pods get new CAs, leave, are lost and removed, and are restored from a backup.
+
+issuer() { # issuer HOST FILE
+    on "$1" openssl x509 -noout -issuer -in "$2" | sed 's/.*= *//'
+}
+
+rotated() { # the kubelets of masters have certificates of the new CA, and the old CA is no longer trusted
+    local new host
+    on h1 trireme certs rotate-ca --ssh "$ssh" && on h1 trireme certs rotate-ca --finish --ssh "$ssh" &&
+        new=$(issuer h1 /etc/kubernetes/pki/ca.crt) && [ "$new" != kubernetes ] || return 1
+    for host in h1 h2 h3; do
+        [ "$(issuer $host /var/lib/kubelet/pki/kubelet-client-current.pem)" = "$new" ] && renews $host || return 1
+    done
+}
+
+logs() { # the API server reaches every kubelet
+    local pod
+    for pod in $(k get pods --selector app=web --output name); do k logs "$pod" || return 1; done
+}
+
+clean() { # clean HOST: no unit, container or Node of it is left
+    on "$1" sh -c '! systemctl cat trireme && ! systemctl cat kubelet && ! pgrep -x httpd' && refused "not found" k get node "$1"
+}
+
+hosts h1 h2 h3
+three_masters --endpoint $endpoint
+step "h1 reaches root on the others" keys
+step "the CAs are rotated, no request fails" polled app_polled h2 rotated
+step "logs and DNS work afterwards" until_true 30 eval 'logs && by_name'
+
+step "h3: trireme leave, no request fails" polled app_polled h1 on h3 trireme leave --force
+step "its pod has moved" until_true 20 moved_from h3
+step "nothing of it is left" clean h3
+master=$(on h1 trireme token create --master)
+step "h3 joins again, and gets a pod" eval 'join_node h3 $master && spread'
+
+step "a master that answers is not removed" refused "still answers" on h1 trireme remove h2
+step "h2 is lost: trireme remove" eval 'lose_power h2 && until_true 60 on h1 trireme remove h2'
+step "its Node is deleted, and its pod replaced" until_true 60 eval 'master_nodes h1 h3 && moved_from h2'
+step "h2 is repaired and reset" eval 'boot h2 && on h2 trireme reset --force && clean h2'
+step "h2 joins again, and gets a pod" eval 'join_node h2 $master && spread && until_true 30 well'
+
+step "h1: trireme backup" on h1 trireme backup /root/saved
+step "a later change" k create configmap later
+for host in h1 h2 h3; do step "$host: trireme reset" on $host trireme reset --force; done
+step "h1: trireme restore" join_node h1 trireme restore /root/saved
+step "the later change is not there" refused "not found" k get configmap later
+step "h1 alone runs the app again" until_true 90 eval '[ "$(placed)" = "h1 h1 h1" ] && by_name'
+master=$(on h1 trireme token create --master)
+step "h2, h3: trireme join --master" eval 'join_node h2 $master && join_node h3 $master'
+step "the cluster is whole again" eval 'spread && master_nodes h1 h2 h3 && until_true 30 well'
