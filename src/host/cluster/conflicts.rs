@@ -15,6 +15,7 @@ use crate::{
     config::{
         components::{Role, nameless},
         former,
+        options::CONTROL_PLANE,
     },
     steps::Say,
 };
@@ -97,17 +98,21 @@ fn taken_by_node(new: &Newcomer<'_>, machine: &NodeSystemInfo, node: &Node) -> O
     if !is_ready(node) || alike.is_some_and(|info| info.boot_id == machine.boot_id) {
         return None;
     }
+    let (kind, removal) = match node.labels().contains_key(CONTROL_PLANE) {
+        true => ("master", format!("trireme remove {name} on a master")),
+        false => ("node", format!("kubectl delete node {name}")),
+    };
     let why = if name == new.name {
-        format!("the cluster has a node {name}, and it is Ready: give this one another name with --name")
+        format!("the cluster has a {kind} {name}, and it is Ready: give this one another name with --name")
     } else if status.addresses.iter().flatten().any(|one| one.address.parse() == Ok(address)) {
         format!(
-            "the address {address} is taken by the node {name}, which is Ready: give this host another, with --address if \
+            "the address {address} is taken by the {kind} {name}, which is Ready: give this host another, with --address if \
              it has one"
         )
     } else {
         return None;
     };
-    let why = format!("{why}, or type kubectl delete node {name} if that was this host");
+    let why = format!("{why}, or type {removal} if that was this host");
     Some(Taken { why, may_be_own: alike.is_some() })
 }
 
@@ -166,6 +171,15 @@ mod tests {
         expect(taken(&earlier, Role::Worker, "w1", 1), None);
         let unbalanced = ClusterInfo { masters: vec![[10, 0, 0, 1].into()], ..earlier };
         expect(taken(&unbalanced, Role::Worker, "w1", 1), Some("is taken by the master"));
+    }
+
+    #[test]
+    fn a_masters_node_is_not_to_be_deleted_by_hand() {
+        let node = json!({"metadata": {"name": "m1", "labels": {CONTROL_PLANE: ""}},
+            "status": {"conditions": [{"type": "Ready", "status": "True"}]}});
+        let new = Newcomer { role: Role::Master, name: "m1", address: [10, 0, 0, 2].into() };
+        let taken = taken_by_node(&new, &NodeSystemInfo::default(), &serde_json::from_value(node).unwrap());
+        expect(taken.map(|taken| taken.why), Some("trireme remove m1"));
     }
 
     #[test]

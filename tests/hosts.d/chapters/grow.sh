@@ -79,7 +79,7 @@ step "a wrong key is refused" refused "does not open" on h2 ${master%key *}key "
 step "another cluster's keys are not replaced" refused "of another cluster" on h2 sh -c \
     "mkdir -p /etc/kubernetes/pki && echo other >/etc/kubernetes/pki/sa.key && $master"
 step "they are as they were" on h2 sh -c 'grep -x other /etc/kubernetes/pki/sa.key && rm -r /etc/kubernetes/pki'
-step "a master's name is refused" refused "has a master h1 already" on h2 $master --name h1
+step "a master's name is refused" refused "has a master h1" on h2 $master --name h1
 step "and no key stays behind" on h2 test ! -e /etc/kubernetes/pki
 step "h2, h3: trireme join --master at once, no request or write fails" app_polled h1 writing each as_master h2 h3
 step "all three are Nodes" until_true 20 master_nodes h1 h2 h3
