@@ -53,8 +53,9 @@ impl Sources {
                 let line = error.location().and_then(|place| usize::try_from(place.line()).ok());
                 // A snippet of the file may hold a password.
                 let text = error.without_snippet().to_string();
-                // The parser names the line of the value before a tab.
-                match self.config.lines().position(is_indented_by_tab).filter(|_| text.contains("tab")) {
+                // The parser either names the line before a tab, or does not mention the tab.
+                let is_cause = |index: &usize| text.contains("tab") || line == Some(index + 1);
+                match self.config.lines().position(is_indented_by_tab).filter(is_cause) {
                     Some(index) => {
                         (Some(index + 1), "the line is indented with a tab: use spaces".to_owned())
                     }
