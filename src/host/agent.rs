@@ -74,10 +74,7 @@ pub async fn agent(is_kubelet: bool, stop: CancellationToken) -> Result<()> {
 /// Records that the unit's configuration works, once the unit has run for long enough.
 async fn end_probation(unit: &str) {
     tokio::time::sleep(PROBATION).await;
-    let mut trial = Trial::read(unit);
-    if trial.pass() {
-        warn_once(trial.write(unit), &mut String::new());
-    }
+    warn_once(Trial::confirm(unit), &mut String::new());
 }
 
 async fn keep_firewall_open(pods: ipnet::Ipv4Net) {

@@ -13,6 +13,7 @@ use crate::{
     config::{
         components::{API_PORT, Host, url},
         setup::Setup,
+        trial::Trial,
         units::Unit,
     },
     machine::exec,
@@ -36,7 +37,8 @@ pub(crate) fn one(unit: Unit, setup: &Setup, steps: &Steps, handle: &Handle) -> 
     };
     steps.step(&format!("restart {}", unit.name()), |say| {
         exec::run("systemctl", &["restart", unit.name()])?;
-        handle.block_on(health::settled(unit.name(), say, works))
+        handle.block_on(health::settled(unit.name(), say, works))?;
+        Trial::confirm(unit.name())
     })
 }
 

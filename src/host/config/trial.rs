@@ -48,6 +48,12 @@ impl Trial {
         Ok(admin::write(&Self::file(unit), &text, Mode::Secret)?)
     }
 
+    /// Makes the configuration that a unit has on trial its last good one.
+    pub(crate) fn confirm(unit: &str) -> Result<()> {
+        let mut trial = Self::read(unit);
+        if trial.pass() { trial.write(unit) } else { Ok(()) }
+    }
+
     /// Records a start with files that have no mistakes, and returns the configuration to use.
     pub(crate) fn start(&mut self, files: Sources) -> Sources {
         let good = self.good.get_or_insert_with(|| files.clone()).clone();
@@ -69,7 +75,7 @@ impl Trial {
     }
 
     /// Records that the unit has outlived its probation. Returns whether the record has changed.
-    pub(crate) fn pass(&mut self) -> bool {
+    fn pass(&mut self) -> bool {
         self.tried.take().map(|(tried, _)| self.good = Some(tried)).is_some()
     }
 }
