@@ -1,6 +1,7 @@
 //! The local machine: addresses, kernel, firewall, container runtime, files and programs.
 
 pub(crate) mod address;
+pub(crate) mod cni;
 pub(crate) mod consent;
 pub mod exec;
 pub(crate) mod files;

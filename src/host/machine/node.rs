@@ -4,7 +4,7 @@ use crate::{
     Result,
     config::{options::Options, setup::Setup},
     machine::{
-        exec, http_proxy, registries,
+        cni, exec, http_proxy, registries,
         runtime::{Runtime, containerd_config},
     },
 };
@@ -12,6 +12,7 @@ use crate::{
 /// Brings the machine's container runtime in line with the options. It runs at `init`, `join` and every start of the
 /// kubelet's unit, and restarts the runtime only if a change needs that.
 pub(crate) fn configure(setup: &Setup, options: &Options) -> Result<()> {
+    cni::configure(setup)?;
     let registries = registries::configure(&setup.host, &options.registries);
     let (unit, restart): (_, fn() -> Result<()>) = match setup.host.runtime {
         Runtime::Containerd => ("containerd.service", containerd_config::restart),

@@ -100,6 +100,14 @@ impl Runtime {
         }
     }
 
+    /// The directories in which the runtime searches CNI plugins; none for a runtime that searches the usual one.
+    pub(crate) fn cni_directories(self) -> Vec<String> {
+        match self {
+            Self::Containerd => containerd::cni_directories(&containerd_config::dump().unwrap_or_default()),
+            Self::Docker | Self::Other => Vec::new(),
+        }
+    }
+
     /// Removes all pods. Other containers of Docker or containerd keep running.
     pub(crate) fn remove_pods(self, socket: &Path) -> Result<()> {
         if !socket.exists() {

@@ -29,8 +29,7 @@ struct Installation {
 impl Installation {
     fn read(socket: &Path) -> Self {
         let dump = config::dump().unwrap_or_default();
-        let has_cni =
-            setting(&dump, &["bin_dir", "bin_dirs"]).any(|folder| Path::new(folder).join("bridge").exists());
+        let has_cni = cni_directories(&dump).iter().any(|folder| Path::new(folder).join("bridge").exists());
         Self {
             missing: ["containerd", "runc"].into_iter().filter(|name| !exec::is_installed(name)).collect(),
             dump,
@@ -83,6 +82,10 @@ fn cgroupfs_warning() -> String {
 
 pub(super) fn check(socket: &Path) -> Findings {
     Installation::read(socket).findings()
+}
+
+pub(super) fn cni_directories(dump: &str) -> Vec<String> {
+    setting(dump, &["bin_dir", "bin_dirs"]).map(str::to_owned).collect()
 }
 
 /// Starts containerd, with the systemd cgroup driver unless the operator has configured its runtimes.

@@ -1,0 +1,69 @@
+//! Prepares a machine for a network plugin that the operator installs.
+//!
+//! Network plugins install their programs into `/opt/cni/bin` and call the standard ones (`bridge`, `portmap`) beside
+//! them. Debian has those in `/usr/lib/cni`, the only directory that its containerd searches. A link makes both the same
+//! directory, and containerd's configuration stays the operator's.
+
+use std::{fs, os::unix::fs::symlink, path::Path};
+
+use crate::{
+    Error, Result,
+    config::{settings::NetworkPlugin, setup::Setup},
+    machine::files,
+};
+
+/// Where network plugins install their programs.
+const USUAL: &str = "/opt/cni/bin";
+
+/// In a cluster without our network, removes our CNI configuration and lets containerd find a plugin's programs.
+pub(crate) fn configure(setup: &Setup) -> Result<()> {
+    if setup.cluster.settings.network_plugin == NetworkPlugin::Trireme {
+        return Ok(());
+    }
+    files::remove(&setup.host.places.cni.join("10-trireme.conflist"))?;
+    let searched = setup.host.runtime.cni_directories();
+    let searched: Vec<&Path> = searched.iter().map(Path::new).collect();
+    if !link(Path::new(USUAL), &searched)? {
+        tracing::warn!(
+            "containerd does not search {USUAL}, where network plugins install their programs. Move its files \
+             into containerd's bin_dir, then run 'trireme config apply'"
+        );
+    }
+    Ok(())
+}
+
+/// Makes `usual` a link to a searched directory, unless it is one of them. False if it has files of its own.
+fn link(usual: &Path, searched: &[&Path]) -> Result<bool> {
+    let real = usual.canonicalize().ok();
+    let is_usual =
+        |directory: &&Path| *directory == usual || real.is_some() && directory.canonicalize().ok() == real;
+    let Some(target) = searched.first().filter(|_| !searched.iter().any(is_usual)) else { return Ok(true) };
+    if usual.symlink_metadata().is_ok() && fs::remove_dir(usual).is_err() {
+        return Ok(false);
+    }
+    let parent = usual.parent().map_or(Ok(()), fs::create_dir_all);
+    parent.and_then(|()| symlink(target, usual)).map_err(Error::file("create the link", usual))?;
+    Ok(true)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_usual_directory_leads_to_containerds() {
+        let root = tempfile::tempdir().unwrap();
+        let [debian, absent, empty, used] =
+            ["debian", "opt/absent", "empty", "used"].map(|name| root.path().join(name));
+        for directory in [&debian, &empty, &used.join("calico")] {
+            fs::create_dir_all(directory).unwrap();
+        }
+        for usual in [&absent, &absent, &empty] {
+            assert!(link(usual, &[&debian]).unwrap());
+            assert_eq!(usual.read_link().unwrap(), debian);
+        }
+        assert!(!link(&used, &[&debian]).unwrap());
+        assert!(link(&used, &[&debian, &used]).unwrap());
+        assert!(used.join("calico").exists());
+    }
+}
