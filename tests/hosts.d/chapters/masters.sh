@@ -42,27 +42,21 @@ kubelet_killed() { # kubelet_killed HOST: systemd starts another, which keeps th
         writes "$1" && renews "$1" && renews "$1" && [ "$(containers)" = "$before" ]
 }
 
-# Pods without limits on every master. They keep four threads busy for 20 s, and try to allocate all of the host's memory.
+# Pods without limits on every master. They keep four threads busy, and try to allocate all of the host's memory.
 greedy='---
 {apiVersion: apps/v1, kind: DaemonSet, metadata: {name: greedy}, spec: {selector: {matchLabels: {app: greedy}}, template: {
     metadata: {labels: {app: greedy}}, spec: {terminationGracePeriodSeconds: 0, containers: [
         {name: cpu, image: "trireme.local/pause:1", resources: {requests: {cpu: 500m}}, command: [sh, -c,
-            "for _ in 1 2 3 4; do timeout 20 sha256sum /dev/zero & done; wait; touch /tmp/done; sleep 600"]},
+            "for _ in 1 2 3 4; do timeout 140 sha256sum /dev/zero & done; sleep 600"]},
         {name: memory, image: "trireme.local/pause:1", resources: {requests: {cpu: 500m}}, command: [sh, -c,
-            "timeout 60 dd if=/dev/zero of=/dev/null bs=2000M; echo $? >/tmp/done; sleep 600"]}]}}}}'
+            "timeout 140 dd if=/dev/zero of=/dev/null bs=2000M; sleep 600"]}]}}}}'
 
-starved() {
-    local pod
-    k create -f - <<<"$greedy" && until_true 60 eval '[ "$(k get pods --selector app=greedy --no-headers | grep -c Running)" = 3 ]' ||
-        return 1
-    for pod in $(k get pods --selector app=greedy --output name); do
-        until_true 60 k exec "$pod" --container cpu -- test -e /tmp/done && until_true 60 out_of_memory "$pod" || return 1
-    done
-    k delete daemonset greedy
+starved() { # the load lasts until memory has run out on every master, and at least 20 s
+    k create -f - <<<"$greedy" && sleep 20 && until_true 120 each out_of_memory h1 h2 h3 && k delete daemonset greedy
 }
 
-out_of_memory() { # out_of_memory POD: the kernel has killed dd, or with cgroup v2 its whole container
-    k get "$1" --output yaml | grep OOMKilled || k exec "$1" --container memory -- cat /tmp/done | tee /dev/stderr | grep -x 137
+out_of_memory() { # out_of_memory HOST: the kernel has killed a pod's process there, or the kubelet was first and evicted the pod
+    on "$1" journalctl --unit containerd --unit kubelet | grep -E 'TaskOOM|evicting a pod.*greedy'
 }
 
 # unplugged HOST: the demo app's pod there is replaced. Until the node counts as unreachable, requests that are sent to that pod
