@@ -51,12 +51,17 @@ greedy='---
         {name: memory, image: "trireme.local/pause:1", resources: {requests: {cpu: 500m}}, command: [sh, -c,
             "timeout 140 dd if=/dev/zero of=/dev/null bs=2000M; sleep 600"]}]}}}}'
 
-starved() { # the load lasts until memory has run out on every master, and at least 20 s
-    k create -f - <<<"$greedy" && sleep 20 && until_true 120 each out_of_memory h1 h2 h3 && k delete daemonset greedy
+starved() {
+    local host begun
+    k create -f - <<<"$greedy" && until_true 60 eval '[ "$(k get pods --selector app=greedy --no-headers | grep -c Running)" = 3 ]' ||
+        return 1
+    begun=$SECONDS
+    for host in h1 h2 h3; do until_true 90 out_of_memory $host || return 1; done
+    until_true 25 eval '[ $((SECONDS - begun)) -gt 20 ]' && k delete daemonset greedy
 }
 
-out_of_memory() { # out_of_memory HOST: the kernel has killed a pod's process there, or the kubelet was first and evicted the pod
-    on "$1" journalctl --unit containerd --unit kubelet | grep -E 'TaskOOM|evicting a pod.*greedy'
+out_of_memory() { # out_of_memory HOST: the kernel has killed a pod's process there, or the kubelet has evicted the pod
+    on "$1" journalctl --unit containerd --unit kubelet --grep 'TaskOOM event|evicting a pod pod=greedy'
 }
 
 # unplugged HOST: the demo app's pod there is replaced. Until the node counts as unreachable, requests that are sent to that pod
