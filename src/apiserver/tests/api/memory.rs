@@ -1,7 +1,8 @@
 //! The API through real HTTPS, on the store in memory.
 
 use crate::common::{
-    Api, apply, binary, cases, catalog, custom, forms, input, kinds, limits, operator, plugins, pods, reads,
+    Api, apply, binary, call, cases, catalog, custom, forms, input, kinds, limits, operator, plugins, pods,
+    reads,
 };
 use apiserver::store::memory::Memory;
 use std::sync::Arc;
@@ -106,8 +107,9 @@ async fn other_forms_in_the_store() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn balancers_see_a_shutdown_coming() {
     let api = Api::start(Arc::new(Memory::new()), &["--shutdown-delay-duration=2s"]).await;
+    // Each check opens a connection, as a balancer's does: a server that stops closes the idle ones.
     let check = async |path: &str, expect: u16| {
-        let (code, text) = api.call("GET", path, "", "").await;
+        let (code, text) = call(&api.client("admin"), "GET", path, &[], "").await;
         assert_eq!(code, expect, "{path}: {text}");
     };
     check("/readyz?shutdown=404", 200).await;
