@@ -11,10 +11,10 @@ dedicated() { # dedicated [HOST]: the command with which a master joins that run
 five_hosts() {
     local host
     hosts h1 h2 h3 h4 h5
-    step "h1: trireme init --endpoint $endpoint" on h1 trireme init --endpoint $endpoint --dedicated
+    step "h1: trireme init --endpoint $endpoint" join_node h1 trireme init --endpoint $endpoint --dedicated
     join=$(on h1 trireme token create) master=$(dedicated)
     for host in h2 h3; do step "$host: trireme join" join_node $host $join; done
-    for host in h4 h5; do step "$host: trireme join --master" on $host $master; done
+    for host in h4 h5; do step "$host: trireme join --master" join_node $host $master; done
     step "an app on both workers" app
     step "the masters are Nodes, and tainted" eval 'master_nodes h1 h4 h5 && [ "$(placed)" = "h2 h3" ]'
     step "trireme doctor finds nothing" until_true 20 well
