@@ -14,7 +14,7 @@ use crate::{
 
 /// The namespace of the ConfigMap.
 pub(crate) const NAMESPACE: &str = "kube-public";
-/// Its name.
+/// The name of the ConfigMap that is signed.
 pub(crate) const NAME: &str = "cluster-info";
 /// The key of a signature is this prefix and the token's ID.
 const PREFIX: &str = "jws-kubeconfig-";
@@ -104,7 +104,7 @@ mod tests {
     };
 
     const KUBECONFIG: &str = "kind: Config\n";
-    /// Of `KUBECONFIG`, by the token `abcdef.0123456789abcdef`.
+    /// The signature of `KUBECONFIG` with the token `abcdef.0123456789abcdef`.
     const SIGNATURE: &str =
         "eyJhbGciOiJIUzI1NiIsImtpZCI6ImFiY2RlZiJ9..3ZR7IfHD4V0NLYjj9trDyCFIZSwMzkyMpnxx9vCiSPI";
 

@@ -161,7 +161,7 @@ macro_rules! kinds {
             )*
             /// Of a bootstrap token.
             BootstrapToken(Delta<Secret>),
-            /// Of `kube-public/cluster-info`.
+            /// A change of the ConfigMap `kube-public/cluster-info`.
             ClusterInfo,
             /// Of the metadata of something without a store.
             Meta(MetaDelta),

@@ -230,6 +230,6 @@ fn find(context: &Context<'_>, name: &str) -> Result<Option<Resource>, Unknown> 
 /// Why discovery does not say whether a resource exists.
 enum Unknown {
     NotAsked,
-    /// Its objects may exist: their usage must not be set to zero.
+    /// Discovery failed. Objects of the resource may exist, so their usage must not be set to zero.
     Failed,
 }

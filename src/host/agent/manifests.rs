@@ -175,7 +175,7 @@ fn read(folder: &Path, known: &Files, now: Timestamp) -> Result<Files> {
     Ok(files.collect())
 }
 
-/// What the files ask for.
+/// The desired state from the manifest files.
 #[derive(Default)]
 struct Plan<'a> {
     /// With their keys, in the order in which they are applied.

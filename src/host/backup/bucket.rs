@@ -161,7 +161,7 @@ impl Bucket {
     }
 }
 
-/// What an error answer says, and what to do. Its other elements may quote the request.
+/// The message and remedy for an S3 error response. The rest of the response is left out, because it may quote the request.
 fn refusal(status: http::StatusCode, xml: &str) -> String {
     let element = |name: &str| Some(xml.split_once(&format!("<{name}>"))?.1.split_once('<')?.0);
     let code = element("Code").map_or_else(|| status.to_string(), shorten);

@@ -30,7 +30,7 @@ const STORE: &str = "store.db";
 /// `backup.json` and an authority are text of a few thousand bytes.
 const MOST_TEXT: u64 = 1 << 20;
 
-/// What stands in `backup.json`.
+/// The contents of `backup.json`.
 #[derive(Debug, Deserialize, PartialEq, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub(crate) struct Contents {

@@ -36,7 +36,7 @@ pub(crate) struct Folder {
 /// A file of a cluster's folder, or an object of its bucket.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub(crate) struct Entry {
-    /// Its path below the cluster's folder.
+    /// The file's path, relative to the cluster's folder.
     pub(crate) key: String,
     pub(crate) size: u64,
     pub(crate) modified: Timestamp,

@@ -1,4 +1,4 @@
-//! What `trireme doctor` says about the backups of this master.
+//! The state of this master's backups, for `trireme doctor`.
 
 use std::{fs, path::PathBuf, time::Duration};
 
@@ -41,7 +41,7 @@ pub(super) struct Failure {
 pub(crate) struct Health {
     /// Whole lines, for a cluster with or without problems.
     pub(crate) summary: String,
-    /// What is wrong, since when, and what to do.
+    /// The problems, each with its description, start time and remedy.
     pub(crate) problems: Vec<(String, Option<Timestamp>, &'static str)>,
 }
 

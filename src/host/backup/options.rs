@@ -55,7 +55,7 @@ pub struct BackupOptions {
     pub s3_interval: Option<Period>,
 }
 
-/// What a master keeps.
+/// The schedule and retention of a master's backups.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(crate) struct Policy {
     /// The time between two backups; `None` if none are scheduled.

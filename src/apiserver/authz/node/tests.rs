@@ -1,4 +1,4 @@
-//! What node w1 may do in a small cluster.
+//! Tests of the node authorizer: the permissions of node w1 in a small cluster.
 
 use super::*;
 use serde_json::{Value, json};
