@@ -2,7 +2,7 @@
 //!
 //! Keeps true: entries follow one another without a hole, or a new base begins; what was written is not trusted after
 //! an error: the folder is opened anew, and what a crash cut off is removed before anything is added. A folder has one
-//! writer at a time. When something is written is left to `mod.rs`.
+//! writer at a time. When something is written is left to `archive.rs`.
 
 use super::{
     folder::{Listing, base_name, segment_name},

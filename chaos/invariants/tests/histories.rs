@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use super::{Digest, Rule, check, identical, search};
+use crate::invariants::{Digest, Rule, check, identical, search};
 use crate::history::{Answer, Call, Expect, Happening, History, Kv, Mark, Request, Span, Write};
 
 /// When a request was sent and its answer was there.

@@ -1,7 +1,7 @@
 //! Watches that are right and watches in which one thing is wrong.
 
 use super::histories::{Time, both, compact, delete, found, kv, put};
-use super::{Rule, check};
+use crate::invariants::{Rule, check};
 use crate::history::{Answer, Call, Event, History, Kv, Response, Span, Watch};
 
 fn at(at: u64, events: Vec<Event>) -> Response {

@@ -316,5 +316,4 @@ fn conflict(disk: &Disk<'_>, other: &str) -> String {
 }
 
 #[cfg(test)]
-#[path = "attach_tests.rs"]
 mod tests;

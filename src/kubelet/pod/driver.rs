@@ -27,9 +27,7 @@ use super::{
 };
 use crate::{context::Context, error::Result, metrics, runtime, volume::Mounted};
 
-#[path = "resizing.rs"]
 mod resizing;
-#[path = "work.rs"]
 mod work;
 
 /// Why a pod's wanted resources do not fit on this node beside the other pods; `None` when they do.

@@ -294,5 +294,4 @@ pub async fn grpc(address: &str, port: u16, service: &str, limit: Duration) -> O
 }
 
 #[cfg(test)]
-#[path = "hooks_tests.rs"]
 mod tests;

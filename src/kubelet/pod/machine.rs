@@ -441,5 +441,4 @@ fn need_sandbox(state: &mut State, now: Now, out: &mut Vec<Command>) {
 }
 
 #[cfg(test)]
-#[path = "machine_tests.rs"]
 mod tests;

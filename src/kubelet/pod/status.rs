@@ -482,5 +482,4 @@ fn replaced(value: &Value) -> Value {
 }
 
 #[cfg(test)]
-#[path = "status_tests.rs"]
 mod tests;

@@ -107,5 +107,4 @@ fn write(file: &Path, limit: Duration) -> io::Result<()> {
 }
 
 #[cfg(test)]
-#[path = "logind_tests.rs"]
 mod tests;

@@ -372,5 +372,4 @@ fn block_match(field: &str, block: &IPBlock) -> Option<String> {
 }
 
 #[cfg(test)]
-#[path = "plan_tests.rs"]
 mod tests;

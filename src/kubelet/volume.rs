@@ -456,5 +456,4 @@ fn remove(path: &Path) -> Result<()> {
 }
 
 #[cfg(test)]
-#[path = "tests.rs"]
 mod tests;

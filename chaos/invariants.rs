@@ -15,14 +15,7 @@ mod store;
 mod watches;
 
 #[cfg(test)]
-#[path = "tests/generated.rs"]
-mod generated;
-#[cfg(test)]
-#[path = "tests/histories.rs"]
-mod histories;
-#[cfg(test)]
-#[path = "tests/watching.rs"]
-mod watching;
+mod tests;
 
 use std::fmt;
 
