@@ -12,10 +12,12 @@ use futures::stream::BoxStream;
 use std::{
     fmt,
     sync::{
-        Arc, PoisonError, RwLock,
+        Arc,
         atomic::{AtomicBool, Ordering},
     },
 };
+
+use parking_lot::RwLock;
 use tonic::{Request, Status};
 
 /// Where a member and its clients in the same process meet. All clones are one place; the default is nobody's.
@@ -56,7 +58,7 @@ impl InProcess {
     /// The member, if it serves clients now.
     #[must_use]
     pub fn client(&self) -> Option<Client> {
-        self.0.member.read().unwrap_or_else(PoisonError::into_inner).clone()
+        self.0.member.read().clone()
     }
 
     /// Whether the member has served clients since the process started.
@@ -73,7 +75,7 @@ impl InProcess {
     }
 
     fn set(&self, client: Option<Client>) {
-        *self.0.member.write().unwrap_or_else(PoisonError::into_inner) = client;
+        *self.0.member.write() = client;
     }
 }
 

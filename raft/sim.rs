@@ -29,10 +29,12 @@ use std::{
     collections::BTreeMap,
     process::{Command, Stdio},
     sync::{
-        Mutex, OnceLock,
+        OnceLock,
         atomic::{AtomicU64, Ordering},
     },
 };
+
+use parking_lot::Mutex;
 
 const SEED: &str = "TRIREME_SIM_SEED";
 /// How one seed is run again.
@@ -73,7 +75,7 @@ static PANIC: Mutex<Option<String>> = Mutex::new(None);
 const HARMLESS: &str = "Only leader is allowed to call update_effective_membership()";
 
 fn panicked() -> Result<(), String> {
-    let panic = PANIC.lock().unwrap().take().filter(|panic| !panic.contains(HARMLESS));
+    let panic = PANIC.lock().take().filter(|panic| !panic.contains(HARMLESS));
     panic.map_or(Ok(()), |panic| Err(format!("a task panicked: {panic}")))
 }
 
@@ -113,7 +115,7 @@ fn one_seed() {
     }
     let shown = std::panic::take_hook();
     std::panic::set_hook(Box::new(move |info| {
-        PANIC.lock().unwrap().get_or_insert(info.to_string().replace('\n', " "));
+        PANIC.lock().get_or_insert(info.to_string().replace('\n', " "));
         shown(info);
     }));
     let memory = std::path::Path::new("/dev/shm");
@@ -136,7 +138,7 @@ fn one_seed() {
 fn each<T: Send>(numbers: impl Iterator<Item = T> + Send, act: impl Fn(T) + Sync) {
     let numbers = Mutex::new(numbers);
     let workers = std::thread::available_parallelism().map_or(2, usize::from);
-    let take = || numbers.lock().unwrap().next();
+    let take = || numbers.lock().next();
     std::thread::scope(|scope| {
         for _ in 0..workers {
             scope.spawn(|| {
@@ -157,7 +159,7 @@ fn seeds_break_no_promise() {
         (first..first + count).chain(FOUND.into_iter().filter(|seed| !(first..first + count).contains(seed)));
     each(seeds, |seed| match one(seed, None) {
         Ok(line) => {
-            let mut sums = sums.lock().unwrap();
+            let mut sums = sums.lock();
             for (name, value) in line.split_whitespace().filter_map(|part| part.split_once('=')) {
                 *sums.entry(name.into()).or_default() += value.parse().unwrap_or(0);
             }
@@ -165,10 +167,10 @@ fn seeds_break_no_promise() {
         Err(problem) => {
             let problem = format!("{problem}\n    {SEED}={seed} {REPLAY}");
             println!("{problem}");
-            broken.lock().unwrap().push(problem);
+            broken.lock().push(problem);
         }
     });
-    let (sums, broken) = (sums.into_inner().unwrap(), broken.into_inner().unwrap());
+    let (sums, broken) = (sums.into_inner(), broken.into_inner());
     println!("{count} seeds from {first}: {sums:?}");
     assert!(broken.is_empty(), "{} of {count} seeds:\n{}", broken.len(), broken.join("\n"));
     vacuous(&sums, count);
@@ -213,9 +215,9 @@ fn mutants_are_caught() {
         let found = hunt(*mutant, tries);
         caught.fetch_add(u64::from(found.is_some()), Ordering::Relaxed);
         let verdict = found.map_or("SURVIVED".into(), |(seeds, how)| format!("{seeds:2} seeds: {how:.200}"));
-        verdicts.lock().unwrap().push(format!("{:20} {verdict}", format!("{mutant:?}")));
+        verdicts.lock().push(format!("{:20} {verdict}", format!("{mutant:?}")));
     });
-    let (verdicts, all) = (verdicts.into_inner().unwrap().join("\n"), mutant::ALL.len() as u64);
+    let (verdicts, all) = (verdicts.into_inner().join("\n"), mutant::ALL.len() as u64);
     println!("{verdicts}");
     assert!(caught.load(Ordering::Relaxed) * 100 >= all * 95, "too many survived:\n{verdicts}");
 }

@@ -3,11 +3,12 @@
 //! Keeps true: the client sends to all members in turn at fixed times and waits for none of its writes, so that the
 //! gap is the store's and not that of a client's way of trying again; it is not told which member is lost.
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use chaos::members::Members;
 use etcd_client::Client;
+use parking_lot::Mutex;
 use tokio::task::{AbortHandle, JoinSet};
 
 use crate::sample::{Figure, Sample};
@@ -58,7 +59,7 @@ impl Writer {
     }
 
     fn times(&self) -> Vec<Instant> {
-        self.acknowledged.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        self.acknowledged.lock().clone()
     }
 
     /// Waits until writes are acknowledged as if nothing had happened, and not before that time.
@@ -96,7 +97,7 @@ async fn write(clients: Vec<Client>, acknowledged: Arc<Mutex<Vec<Instant>>>) {
         writes.spawn(async move {
             // A write that fails is one that was not acknowledged: that is what is measured.
             if kv.put(format!("bench/gap/{:04}", number % 1000), "x", None).await.is_ok() {
-                acknowledged.lock().unwrap_or_else(PoisonError::into_inner).push(Instant::now());
+                acknowledged.lock().push(Instant::now());
             }
         });
         while writes.try_join_next().is_some() {}

@@ -4,11 +4,9 @@
 //! Keeps true: a proposal of few commands never waits, nor does any while only one member is busy; none waits for longer
 //! than [`LINGER`].
 
-use std::{
-    collections::BTreeMap,
-    sync::{Mutex, MutexGuard, PoisonError},
-    time::Duration,
-};
+use std::{collections::BTreeMap, time::Duration};
+
+use parking_lot::{Mutex, MutexGuard};
 use tokio::{
     sync::Notify,
     time::{Instant, timeout_at},
@@ -72,7 +70,7 @@ impl GroupCommit {
     }
 
     fn members(&self) -> MutexGuard<'_, BTreeMap<u64, Proposer>> {
-        self.members.lock().unwrap_or_else(PoisonError::into_inner)
+        self.members.lock()
     }
 }
 

@@ -33,8 +33,10 @@ use std::{
     collections::BTreeSet,
     io,
     path::{Path, PathBuf},
-    sync::{Arc, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard},
+    sync::Arc,
 };
+
+use parking_lot::{RwLock, RwLockReadGuard, RwLockWriteGuard};
 use tokio::sync::{oneshot, watch};
 
 /// Bytes of history read for a watcher that is behind.
@@ -131,21 +133,21 @@ impl StateMachine {
     }
 
     fn read(&self) -> RwLockReadGuard<'_, Inner> {
-        self.inner.read().unwrap_or_else(PoisonError::into_inner)
+        self.inner.read()
     }
 
     fn write(&self) -> RwLockWriteGuard<'_, Inner> {
-        self.inner.write().unwrap_or_else(PoisonError::into_inner)
+        self.inner.write()
     }
 
     /// While this is held no record is removed.
     fn keep(&self) -> RwLockReadGuard<'_, ()> {
-        self.removing.read().unwrap_or_else(PoisonError::into_inner)
+        self.removing.read()
     }
 
     /// Whether a reader would not have to wait now.
     pub(crate) fn is_idle(&self) -> bool {
-        self.inner.try_read().is_ok() && self.removing.try_read().is_ok()
+        self.inner.try_read().is_some() && self.removing.try_read().is_some()
     }
 
     /// Waits until an entry is applied.
@@ -250,7 +252,7 @@ impl StateMachine {
         self: &Arc<Self>,
         look: impl FnOnce(&State) -> T + Send + 'static,
     ) -> io::Result<T> {
-        if let Ok(inner) = self.inner.try_read() {
+        if let Some(inner) = self.inner.try_read() {
             return Ok(look(&inner.state));
         }
         let machine = self.clone();
@@ -264,7 +266,7 @@ impl StateMachine {
 
     /// Whether a member was removed.
     pub(crate) fn is_removed(&self, id: u64) -> bool {
-        self.removed.read().unwrap_or_else(PoisonError::into_inner).contains(&id)
+        self.removed.read().contains(&id)
     }
 
     /// The alarms that are raised.
@@ -335,8 +337,8 @@ impl StateMachine {
             return Ok(Some(entries));
         }
         match self.inner.try_write() {
-            Ok(inner) => self.apply_to(inner, entries).map(|()| None),
-            Err(_) => Ok(Some(entries)),
+            Some(inner) => self.apply_to(inner, entries).map(|()| None),
+            None => Ok(Some(entries)),
         }
     }
 
@@ -379,7 +381,7 @@ impl StateMachine {
     }
 
     fn tell_removed(&self, saved: &Saved) {
-        *self.removed.write().unwrap_or_else(PoisonError::into_inner) = saved.removed.clone();
+        *self.removed.write() = saved.removed.clone();
     }
 
     fn apply_entry(
@@ -429,7 +431,7 @@ impl StateMachine {
         }
         let file = snapshot::spool(data, &self.spool)?;
         let mut inner = self.write();
-        let alone = self.removing.write().unwrap_or_else(PoisonError::into_inner);
+        let alone = self.removing.write();
         snapshot::install(&self.engine, meta, &file)?;
         drop(alone);
         let (state, saved) = schema::load(&self.engine)?;

@@ -30,11 +30,13 @@ use std::{
     ops::{Bound, ControlFlow, RangeBounds},
     path::Path,
     sync::{
-        Arc, Mutex, MutexGuard, PoisonError, RwLock,
+        Arc,
         atomic::{AtomicU64, Ordering},
     },
     time::Instant,
 };
+
+use parking_lot::{Mutex, MutexGuard, RwLock};
 use tokio::sync::oneshot;
 
 const META: &str = "meta";
@@ -332,24 +334,24 @@ fn acknowledge(shared: &Shared, write: Write, result: &io::Result<()>) {
 }
 
 impl Shared {
-    fn tail(&self) -> std::sync::RwLockWriteGuard<'_, Tail> {
-        self.tail.write().unwrap_or_else(PoisonError::into_inner)
+    fn tail(&self) -> parking_lot::RwLockWriteGuard<'_, Tail> {
+        self.tail.write()
     }
 
     fn committed(&self) -> MutexGuard<'_, Option<LogId>> {
-        self.committed.lock().unwrap_or_else(PoisonError::into_inner)
+        self.committed.lock()
     }
 
     /// The entries of `[from, to)`, if the disk is not needed for them.
     fn read_tail(&self, from: u64, to: u64, limit: usize) -> Option<Vec<Entry>> {
-        self.tail.read().unwrap_or_else(PoisonError::into_inner).read(from, to, limit)
+        self.tail.read().read(from, to, limit)
     }
 
     /// The entries of `[from, to)`. What is not in the tail is on disk; what is not yet on disk is in the tail.
     fn read(&self, from: u64, to: u64, limit: usize) -> io::Result<Vec<Entry>> {
         let from = from.max(self.first.load(Ordering::Acquire));
         let (first, newest) = {
-            let tail = self.tail.read().unwrap_or_else(PoisonError::into_inner);
+            let tail = self.tail.read();
             let first = tail.first().filter(|first| *first < to).unwrap_or(to);
             (first.max(from), tail.read(first.max(from), to, limit).unwrap_or_default())
         };

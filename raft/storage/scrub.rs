@@ -4,10 +4,9 @@ use crate::{
     mvcc::revision::Revision,
     storage::{engine::Engine, schema},
 };
-use std::{
-    ops::ControlFlow,
-    sync::{PoisonError, RwLock},
-};
+use std::ops::ControlFlow;
+
+use parking_lot::RwLock;
 use tokio::sync::oneshot;
 
 /// Records removed in one batch after a compaction, at most.
@@ -27,7 +26,7 @@ pub(crate) fn turn(
     Scrub { removed, done }: Scrub,
 ) -> ControlFlow<()> {
     for chunk in removed.chunks(SCRUB) {
-        let alone = removing.write().unwrap_or_else(PoisonError::into_inner);
+        let alone = removing.write();
         let removed = schema::remove(engine, chunk);
         drop(alone);
         if let Err(error) = removed {

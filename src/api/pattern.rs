@@ -11,9 +11,10 @@ mod syntax;
 use std::{
     cell::RefCell,
     collections::HashMap,
-    sync::{Arc, LazyLock, Mutex, PoisonError},
+    sync::{Arc, LazyLock},
 };
 
+use parking_lot::Mutex;
 use regex::{Regex, RegexBuilder};
 
 use crate::stack;
@@ -120,7 +121,7 @@ impl Pattern {
 
     /// Compiles a pattern if `pay` takes its weight. The weight is the same for one that is compiled already.
     pub(crate) fn paid(text: &str, pay: impl FnOnce(usize) -> Result<(), String>) -> Result<Self, String> {
-        let known = || KNOWN.lock().unwrap_or_else(PoisonError::into_inner);
+        let known = || KNOWN.lock();
         let found = known().by_text.get(text).cloned();
         if let Some(pattern) = found {
             return pay(pattern.0.weight).map(|()| pattern);

@@ -23,9 +23,11 @@ use futures::future::join_all;
 use serde_json::Value;
 use std::{
     collections::{HashMap, HashSet},
-    sync::{Arc, Mutex, PoisonError},
+    sync::Arc,
     time::Duration,
 };
+
+use parking_lot::Mutex;
 
 /// Timeout of a call.
 const TIMEOUT: Duration = Duration::from_secs(30);
@@ -66,7 +68,7 @@ impl Hook {
 impl Conversions {
     fn hook(&self, r: &Resource) -> Option<Arc<Hook>> {
         let config = r.webhook()?;
-        let mut hooks = self.hooks.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut hooks = self.hooks.lock();
         if let Some(hook) = hooks.get(&r.prefix).filter(|hook| hook.config == *config) {
             return Some(hook.clone());
         }
@@ -77,7 +79,7 @@ impl Conversions {
 
     /// A definition was deleted.
     pub(crate) fn forget(&self, r: &Resource) {
-        self.hooks.lock().unwrap_or_else(PoisonError::into_inner).remove(&r.prefix);
+        self.hooks.lock().remove(&r.prefix);
     }
 }
 
@@ -231,7 +233,7 @@ fn claim(
 ) -> (Vec<Call>, Option<Call>) {
     let version = r.group_version();
     let (mut others, mut rest, mut seen) = (Vec::<Call>::new(), Vec::new(), HashSet::new());
-    let _claims = server.conversions().claims.lock().unwrap_or_else(PoisonError::into_inner);
+    let _claims = server.conversions().claims.lock();
     for entry in entries {
         match entry.image(&version) {
             Image::Ready(_) => {}

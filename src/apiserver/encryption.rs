@@ -23,9 +23,11 @@ use futures::StreamExt;
 use rule::{Rule, Transformer, open_plain};
 use std::{
     path::{Path, PathBuf},
-    sync::{Arc, PoisonError, RwLock},
+    sync::Arc,
     time::{Duration, Instant},
 };
+
+use parking_lot::RwLock;
 use tokio_util::sync::CancellationToken;
 
 pub(crate) use counts::Counts;
@@ -65,7 +67,7 @@ impl Encryption {
     }
 
     fn rules(&self) -> Arc<[Rule]> {
-        self.rules.read().unwrap_or_else(PoisonError::into_inner).clone()
+        self.rules.read().clone()
     }
 
     /// Looks after the KMS plug-ins, until `stop`.
@@ -161,7 +163,7 @@ impl Configured for Encryption {
 
     async fn load(&self, path: &Path) -> Result<(), String> {
         let rules = config::load(path).map_err(|error| error.to_string())?;
-        *self.rules.write().unwrap_or_else(PoisonError::into_inner) = rules.into();
+        *self.rules.write() = rules.into();
         Ok(())
     }
 }

@@ -15,9 +15,11 @@ use api::{
     status::Status,
 };
 use std::{
-    sync::{Arc, OnceLock, PoisonError, RwLock},
+    sync::{Arc, OnceLock},
     time::{Duration, Instant},
 };
+
+use parking_lot::RwLock;
 use tokio_util::sync::CancellationToken;
 
 /// The shared state. Lives in an `Arc`.
@@ -97,13 +99,13 @@ impl Server {
 
     /// The resources served now, CRDs included.
     pub(crate) fn catalog(&self) -> Arc<Catalog> {
-        self.catalog.read().unwrap_or_else(PoisonError::into_inner).clone()
+        self.catalog.read().clone()
     }
 
     /// Replaces the catalog (a CRD came, changed or went).
     pub(crate) fn set_catalog(&self, catalog: Arc<Catalog>) {
         self.cache.register(&catalog);
-        *self.catalog.write().unwrap_or_else(PoisonError::into_inner) = catalog;
+        *self.catalog.write() = catalog;
     }
 
     /// A built-in resource in its storage version.

@@ -2,7 +2,8 @@
 //! noticed it. A patch that is applied again after a lost race warns once.
 
 use http::{HeaderMap, HeaderValue};
-use std::sync::{Mutex, PoisonError};
+
+use parking_lot::Mutex;
 
 /// Characters of all warnings from which on they are truncated, as in Kubernetes: clients and proxies limit headers.
 const MOST: usize = 4096;
@@ -32,7 +33,7 @@ pub(crate) struct Warnings(Mutex<Vec<String>>);
 impl Warnings {
     /// Adds a warning, unless it is there already.
     pub(crate) fn add(&self, text: String) {
-        let mut texts = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut texts = self.0.lock();
         if texts.len() < MOST_HEADERS && !texts.contains(&text) {
             texts.push(text);
         }
@@ -40,7 +41,7 @@ impl Warnings {
 
     /// Moves the warnings into an answer's headers.
     pub(crate) fn send(&self, headers: &mut HeaderMap) {
-        let texts = std::mem::take(&mut *self.0.lock().unwrap_or_else(PoisonError::into_inner));
+        let texts = std::mem::take(&mut *self.0.lock());
         for text in fitting(texts) {
             let quoted = text.replace('\\', "\\\\").replace('"', "\\\"");
             if let Ok(value) = HeaderValue::from_str(&format!("299 - \"{quoted}\"")) {

@@ -40,9 +40,11 @@ use api::catalog::{Catalog, Resource};
 use bytes::Bytes;
 use std::{
     collections::BTreeMap,
-    sync::{Arc, PoisonError, RwLock},
+    sync::Arc,
     time::{Duration, Instant},
 };
+
+use parking_lot::RwLock;
 use tokio::sync::watch;
 
 /// How long a read waits for the cache before it goes to the store itself.
@@ -112,7 +114,7 @@ impl WatchCache {
     /// Takes over the resources of a catalog: new ones claim their keys, those that are gone (their definition was
     /// deleted) leave them.
     pub(crate) fn register(&self, catalog: &Catalog) {
-        let mut guard = self.shards.write().unwrap_or_else(PoisonError::into_inner);
+        let mut guard = self.shards.write();
         let topology = &mut *guard;
         // A new shard has no history: watches can begin at its first state or later.
         let start = self.applied().max(topology.raw_revision);
@@ -143,20 +145,20 @@ impl WatchCache {
 
     /// The values of keys that belong to no resource, below a prefix; each with the rest of its key.
     pub(crate) fn others(&self, prefix: &str) -> Vec<(String, Bytes)> {
-        let topology = self.shards.read().unwrap_or_else(PoisonError::into_inner);
+        let topology = self.shards.read();
         let below = topology.raw.range(prefix.to_string()..).take_while(|(key, _)| key.starts_with(prefix));
         below.map(|(key, kv)| (key[prefix.len()..].to_string(), kv.value.clone())).collect()
     }
 
     /// The shard of a resource.
     pub(crate) fn shard(&self, r: &Resource) -> Option<Arc<Shard>> {
-        let topology = self.shards.read().unwrap_or_else(PoisonError::into_inner);
+        let topology = self.shards.read();
         topology.shards.get(r.prefix.trim_matches('/')).cloned()
     }
 
     /// One object as it is here now.
     pub(crate) fn get(&self, r: &Resource, namespace: &str, name: &str) -> Option<Arc<Entry>> {
-        let topology = self.shards.read().unwrap_or_else(PoisonError::into_inner);
+        let topology = self.shards.read();
         topology.shards.get(r.prefix.trim_matches('/'))?.get(&crate::keys::suffix(r, namespace, name))
     }
 
@@ -189,7 +191,7 @@ impl WatchCache {
     /// asked, or that the cache did not catch up in time: read from the store instead.
     pub(crate) async fn fresh(&self) -> Result<u64, KvError> {
         let revision = self.fresh.revision().await?;
-        *self.seen.write().unwrap_or_else(PoisonError::into_inner) = Instant::now();
+        *self.seen.write() = Instant::now();
         match self.reach(revision).await {
             true => Ok(revision),
             false => Err(KvError::Unavailable(format!(
@@ -217,13 +219,13 @@ impl WatchCache {
 
     /// Time since the store last answered.
     pub(crate) fn silence(&self) -> Duration {
-        self.seen.read().unwrap_or_else(PoisonError::into_inner).elapsed()
+        self.seen.read().elapsed()
     }
 
     /// Asks the store for a sign of life, for the health check.
     pub(crate) async fn probe(&self) {
         if self.fresh.revision().await.is_ok() {
-            *self.seen.write().unwrap_or_else(PoisonError::into_inner) = Instant::now();
+            *self.seen.write() = Instant::now();
         }
     }
 }

@@ -329,7 +329,8 @@ where
 mod tests {
     use super::*;
     use k8s_openapi::{api::core::v1::ConfigMap, apimachinery::pkg::apis::meta::v1::ObjectMeta};
-    use std::sync::Mutex;
+
+    use parking_lot::Mutex;
 
     fn meta(name: &str, uid: &str, version: &str) -> ObjectMeta {
         let (name, uid) = (Some(name.to_owned()), Some(uid.to_owned()));
@@ -355,14 +356,14 @@ mod tests {
         let sink = seen.clone();
         let on_change = move |c: Change<ConfigMap>| {
             let name = c.latest().metadata.name.clone().unwrap();
-            sink.lock().unwrap().push(format!("{name} {}>{}", show(c.old.as_ref()), show(c.new.as_ref())));
+            sink.lock().push(format!("{name} {}>{}", show(c.old.as_ref()), show(c.new.as_ref())));
         };
         let mut follower = Follower::new(Store::<ConfigMap>::default(), on_change);
         let mut check = |events: Vec<Event<Decoded<ConfigMap>>>, expect: &[&str]| {
             for event in events {
                 follower.handle(event);
             }
-            let mut got = std::mem::take(&mut *seen.lock().unwrap());
+            let mut got = std::mem::take(&mut *seen.lock());
             got.sort();
             assert_eq!(got, expect);
         };

@@ -7,9 +7,11 @@ use std::{
     collections::{BTreeMap, HashMap, VecDeque, hash_map::Entry},
     fmt::Debug,
     hash::Hash,
-    sync::{Arc, Mutex, PoisonError},
+    sync::Arc,
     time::Duration,
 };
+
+use parking_lot::Mutex;
 use tokio::{sync::Notify, time::Instant};
 
 /// The delays between tries of a failing item.
@@ -170,7 +172,7 @@ impl<T: Clone + Eq + Hash + Debug> WorkQueue<T> {
     }
 
     fn with<R>(&self, f: impl FnOnce(&mut State<T>) -> R) -> R {
-        f(&mut self.inner.state.lock().unwrap_or_else(PoisonError::into_inner))
+        f(&mut self.inner.state.lock())
     }
 }
 

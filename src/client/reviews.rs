@@ -5,7 +5,7 @@
 
 use std::{
     collections::HashMap,
-    sync::{Arc, Mutex, PoisonError},
+    sync::Arc,
     time::{Duration, Instant},
 };
 
@@ -17,6 +17,7 @@ use k8s_openapi::api::{
     },
 };
 use kube::{Api, api::PostParams};
+use parking_lot::Mutex;
 use sha2::{Digest, Sha256};
 
 use crate::RequestError;
@@ -68,12 +69,12 @@ pub struct Reviews {
 }
 
 fn remembered<K: std::hash::Hash + Eq, V: Clone>(memory: &Memory<K, V>, key: &K) -> Option<V> {
-    let memory = memory.lock().unwrap_or_else(PoisonError::into_inner);
+    let memory = memory.lock();
     memory.get(key).filter(|(until, _)| *until > Instant::now()).map(|(_, value)| value.clone())
 }
 
 fn remember<K: std::hash::Hash + Eq, V>(memory: &Memory<K, V>, key: K, value: V, good: bool) {
-    let mut memory = memory.lock().unwrap_or_else(PoisonError::into_inner);
+    let mut memory = memory.lock();
     if memory.len() >= MOST {
         memory.clear();
     }

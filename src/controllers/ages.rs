@@ -2,13 +2,10 @@
 //!
 //! Keeps true: only the first look at a time compares it with this machine's clock; from then on the uptime counts.
 
-use std::{
-    collections::HashMap,
-    sync::{Mutex, MutexGuard, PoisonError},
-    time::Duration,
-};
+use std::{collections::HashMap, time::Duration};
 
 use jiff::Timestamp;
+use parking_lot::{Mutex, MutexGuard};
 
 use crate::controller::{Context, Key, elapsed};
 
@@ -18,7 +15,7 @@ pub(crate) struct Ages(Mutex<HashMap<Key, (Timestamp, Duration, Duration)>>);
 
 impl Ages {
     fn known(&self) -> MutexGuard<'_, HashMap<Key, (Timestamp, Duration, Duration)>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 
     /// How long ago `since` was. Another `since` than at the last look begins anew.

@@ -18,13 +18,10 @@ mod target;
 #[cfg(test)]
 mod tests;
 
-use std::{
-    collections::HashMap,
-    sync::{Mutex, MutexGuard, PoisonError},
-    time::Duration,
-};
+use std::{collections::HashMap, time::Duration};
 
 use k8s_openapi::api::autoscaling::v2::HorizontalPodAutoscaler;
+use parking_lot::{Mutex, MutexGuard};
 
 use self::{
     behavior::{History, Rules},
@@ -74,7 +71,7 @@ impl Autoscaling {
     }
 
     fn memory(&self) -> MutexGuard<'_, HashMap<Key, Memory>> {
-        self.memory.lock().unwrap_or_else(PoisonError::into_inner)
+        self.memory.lock()
     }
 }
 

@@ -1,11 +1,9 @@
 //! How soon a failed pod is replaced: at once, then after 1 s, 2 s, 4 s … at most 5 min, as long as a kubelet waits
 //! before it restarts a container.
 
-use std::{
-    collections::HashMap,
-    sync::{Mutex, PoisonError},
-    time::Duration,
-};
+use std::{collections::HashMap, time::Duration};
+
+use parking_lot::Mutex;
 
 use crate::controller::Key;
 
@@ -19,7 +17,7 @@ pub(crate) struct Backoff(Mutex<HashMap<(Key, String), (Duration, Duration)>>);
 impl Backoff {
     /// How long to wait before a failed pod is replaced. Zero is: now, and this replacement counts.
     pub(crate) fn next(&self, set: &Key, place: &str, uptime: Duration) -> Duration {
-        let mut known = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut known = self.0.lock();
         known.retain(|_, (last, _)| uptime.saturating_sub(*last) < 2 * LONGEST);
         let entry = (set.clone(), place.to_owned());
         let Some((last, wait)) = known.get_mut(&entry) else {
@@ -35,7 +33,7 @@ impl Backoff {
 
     /// Forgets a set.
     pub(crate) fn forget(&self, set: &Key) {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).retain(|(key, _), _| key != set);
+        self.0.lock().retain(|(key, _), _| key != set);
     }
 }
 

@@ -9,13 +9,14 @@
 use std::{
     collections::{BTreeSet, HashMap, HashSet},
     net::Ipv4Addr,
-    sync::{Arc, Mutex, PoisonError},
+    sync::Arc,
     time::Duration,
 };
 
 use k8s_openapi::api::core::v1::{
     LoadBalancerIngress, LoadBalancerStatus, Node, Service, ServicePort, ServiceStatus,
 };
+use parking_lot::Mutex;
 
 use crate::{
     controller::{Context, Controller, Key, Plan, Severity, elapsed, event, update},
@@ -77,7 +78,7 @@ impl Controller for Balancer {
 
     fn reconcile(&self, context: &Context<'_>, key: &Key) -> Plan {
         let service = context.stores.services.get(key).filter(|service| is_ours(service));
-        let mut said = self.said.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut said = self.said.lock();
         let Some(service) = service else {
             said.remove(key);
             return Plan::none();

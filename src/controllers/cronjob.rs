@@ -7,11 +7,7 @@ mod runs;
 #[cfg(test)]
 mod tests;
 
-use std::{
-    collections::HashMap,
-    sync::{Arc, Mutex, PoisonError},
-    time::Duration,
-};
+use std::{collections::HashMap, sync::Arc, time::Duration};
 
 use api::cron::Schedule;
 use jiff::{Timestamp, tz::TimeZone};
@@ -22,6 +18,7 @@ use k8s_openapi::{
     },
     apimachinery::pkg::apis::meta::v1::{ObjectMeta, Time},
 };
+use parking_lot::Mutex;
 
 use crate::{
     controller::{
@@ -59,7 +56,7 @@ impl CronJobs {
         about: Option<&CronJob>,
         complaints: Vec<(&'static str, String)>,
     ) -> Vec<Action> {
-        let mut said = self.said.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut said = self.said.lock();
         let old = said.remove(key).unwrap_or_default();
         let Some(about) = about.map(reference) else { return Vec::new() };
         let new = complaints.iter().filter(|complaint| !old.contains(complaint));

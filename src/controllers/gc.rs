@@ -9,13 +9,11 @@ mod graph;
 mod tests;
 pub(crate) mod watch;
 
-use std::{
-    sync::{Mutex, MutexGuard, PoisonError},
-    time::Duration,
-};
+use std::time::Duration;
 
 use graph::{FOREGROUND, Graph, Node, ORPHAN};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, OwnerReference};
+use parking_lot::{Mutex, MutexGuard};
 use serde_json::json;
 
 use crate::{
@@ -38,7 +36,7 @@ impl Controller for GarbageCollector {
     fn observe(&self, _: &Stores, change: &Change, _: Duration) {
         let (resource, old, _) = change.meta();
         let woken = self.graph().apply(resource, old, change.object());
-        self.woken.lock().unwrap_or_else(PoisonError::into_inner).extend(woken);
+        self.woken.lock().extend(woken);
     }
 
     fn keys(&self, _: &Stores) -> Vec<Key> {
@@ -46,7 +44,7 @@ impl Controller for GarbageCollector {
     }
 
     fn wake(&self, _: &Stores, _: &Change) -> Vec<Key> {
-        let woken = std::mem::take(&mut *self.woken.lock().unwrap_or_else(PoisonError::into_inner));
+        let woken = std::mem::take(&mut *self.woken.lock());
         woken.into_iter().map(|uid| Key::new("", uid)).collect()
     }
 
@@ -58,7 +56,7 @@ impl Controller for GarbageCollector {
 
 impl GarbageCollector {
     fn graph(&self) -> MutexGuard<'_, Graph> {
-        self.graph.lock().unwrap_or_else(PoisonError::into_inner)
+        self.graph.lock()
     }
 }
 

@@ -5,7 +5,6 @@
 
 use std::{
     collections::{BTreeSet, HashMap},
-    sync::{Mutex, PoisonError},
     time::Duration,
 };
 
@@ -16,6 +15,7 @@ use api::{
     resources::{Amounts, amounts},
 };
 use k8s_openapi::api::core::v1::{ResourceQuota, Service};
+use parking_lot::Mutex;
 use serde_json::{Value, json};
 
 use crate::{
@@ -50,7 +50,7 @@ impl ResourceQuotas {
 
     /// Time until a quota may be counted again; `None`: it is counted now.
     fn pause(&self, key: &Key, uptime: Duration) -> Option<Duration> {
-        let mut counted = self.counted.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut counted = self.counted.lock();
         let next = counted.get(key).map_or(Duration::ZERO, |last| *last + PAUSE);
         if next > uptime {
             return Some(next - uptime);
@@ -60,7 +60,7 @@ impl ResourceQuotas {
     }
 
     fn forget(&self, key: &Key) {
-        self.counted.lock().unwrap_or_else(PoisonError::into_inner).remove(key);
+        self.counted.lock().remove(key);
     }
 }
 

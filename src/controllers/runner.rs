@@ -8,13 +8,10 @@
 #[cfg(test)]
 mod tests;
 
-use std::{
-    collections::HashMap,
-    sync::{Arc, Mutex, PoisonError, RwLock},
-    time::Duration,
-};
+use std::{collections::HashMap, sync::Arc, time::Duration};
 
 use client::{Clock, WorkQueue};
+use parking_lot::{Mutex, RwLock};
 use tokio::{
     sync::{OwnedSemaphorePermit, Semaphore},
     task::JoinSet,
@@ -59,7 +56,7 @@ impl Runner {
     /// Tells every controller of a change; wakes what it concerns while leading.
     pub(crate) fn dispatch(&self, change: &Change) {
         let uptime = self.clock.uptime();
-        let term = self.term.read().unwrap_or_else(PoisonError::into_inner);
+        let term = self.term.read();
         for (at, member) in self.members.iter().enumerate() {
             member.controller.observe(&self.stores, change, uptime);
             let keys = member.controller.wake(&self.stores, change);
@@ -108,14 +105,14 @@ struct Term<'a>(&'a Runner);
 
 impl<'a> Term<'a> {
     fn begin(runner: &'a Runner, queues: Vec<WorkQueue<Key>>) -> Self {
-        *runner.term.write().unwrap_or_else(PoisonError::into_inner) = Some(queues);
+        *runner.term.write() = Some(queues);
         Self(runner)
     }
 }
 
 impl Drop for Term<'_> {
     fn drop(&mut self) {
-        *self.0.term.write().unwrap_or_else(PoisonError::into_inner) = None;
+        *self.0.term.write() = None;
     }
 }
 
@@ -233,7 +230,7 @@ impl Desk {
     }
 
     fn has_seen_own_writes(&self, key: &Key) -> bool {
-        let mut memory = self.memory.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut memory = self.memory.lock();
         let Some(known) = memory.get_mut(key) else { return true };
         let stores = &self.runner.stores;
         known.waits.retain(|wait| !is_seen(stores, wait));
@@ -241,11 +238,11 @@ impl Desk {
     }
 
     fn remembered(&self, key: &Key) -> Option<String> {
-        self.memory.lock().unwrap_or_else(PoisonError::into_inner).get(key)?.failure.clone()
+        self.memory.lock().get(key)?.failure.clone()
     }
 
     fn remember(&self, key: &Key, waits: Vec<Wait>, failure: Option<String>) {
-        let mut memory = self.memory.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut memory = self.memory.lock();
         if waits.is_empty() && failure.is_none() {
             memory.remove(key);
         } else {

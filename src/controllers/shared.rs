@@ -7,9 +7,10 @@ use std::{
     collections::HashMap,
     hash::BuildHasher,
     ops::Deref,
-    sync::{Arc, LazyLock, Mutex, PoisonError, Weak},
+    sync::{Arc, LazyLock, Weak},
 };
 
+use parking_lot::Mutex;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 /// One table for the process, because deserializers carry no context.
@@ -26,7 +27,7 @@ impl<T: Any + Clone + PartialEq + Serialize + Send + Sync> Sharable for T {}
 
 impl<T: Sharable> Shared<T> {
     pub(crate) fn new(value: &T) -> Self {
-        Self(KNOWN.lock().unwrap_or_else(PoisonError::into_inner).share(value))
+        Self(KNOWN.lock().share(value))
     }
 }
 

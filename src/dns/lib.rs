@@ -15,8 +15,8 @@ mod server;
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, PoisonError, RwLock};
 use std::time::Duration;
 
 use axum::Router;
@@ -28,6 +28,7 @@ use k8s_openapi::api::core::v1::Service;
 use k8s_openapi::api::discovery::v1::EndpointSlice;
 use kube::Api;
 use kube::runtime::watcher;
+use parking_lot::RwLock;
 use prometheus_client::registry::Registry;
 use tokio::net::{TcpListener, UdpSocket};
 use tokio::task::JoinSet;
@@ -134,7 +135,7 @@ fn follow(client: &client::Client, handler: &server::Handler, tasks: &mut JoinSe
 }
 
 fn write(index: &Arc<RwLock<Index>>, change: impl FnOnce(&mut Index)) {
-    change(&mut index.write().unwrap_or_else(PoisonError::into_inner));
+    change(&mut index.write());
 }
 
 async fn side_servers(

@@ -3,8 +3,8 @@
 //! Keeps true: until everything that existed at the start is known, questions fail (SERVFAIL), so that nobody is
 //! told that a name does not exist only because we have not heard of it; foreign names are passed on or refused.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, PoisonError, RwLock};
 use std::time::Instant;
 
 use hickory_server::net::runtime::Time;
@@ -14,6 +14,7 @@ use hickory_server::proto::op::{
 use hickory_server::proto::rr::{DNSClass, RData, Record, RecordType};
 use hickory_server::server::{Request, RequestHandler, ResponseHandler, ResponseInfo};
 use hickory_server::zone_handler::MessageResponseBuilder;
+use parking_lot::RwLock;
 use prometheus_client::encoding::EncodeLabelSet;
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
@@ -113,7 +114,7 @@ impl Handler {
         }
         let question = Question { name: query.original().name().clone(), kind: query.query_type() };
         let found = {
-            let index = self.index.read().unwrap_or_else(PoisonError::into_inner);
+            let index = self.index.read();
             answer(&index, &self.domain, &question)
         };
         self.envelop(found, request, question.kind).await

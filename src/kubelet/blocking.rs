@@ -6,12 +6,13 @@ use std::{
     io,
     path::{Path, PathBuf},
     sync::{
-        Arc, Mutex, MutexGuard, PoisonError,
+        Arc,
         atomic::{AtomicBool, Ordering},
     },
     time::{Duration, Instant},
 };
 
+use parking_lot::{Mutex, MutexGuard};
 use tokio::{
     sync::{Notify, oneshot},
     time::timeout,
@@ -36,7 +37,7 @@ static CALLS: Mutex<Vec<Call>> = Mutex::new(Vec::new());
 static RETURNED: Notify = Notify::const_new();
 
 fn calls() -> MutexGuard<'static, Vec<Call>> {
-    CALLS.lock().unwrap_or_else(PoisonError::into_inner)
+    CALLS.lock()
 }
 
 /// The right to one thread, for as long as it lives.

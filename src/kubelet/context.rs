@@ -1,9 +1,10 @@
 //! What all parts of one kubelet share: configuration, seams, and what is known of the node.
 
-use std::sync::{Arc, PoisonError, RwLock};
+use std::sync::Arc;
 
 use client::{EventType, Recorder};
 use k8s_openapi::api::core::v1::Node;
+use parking_lot::RwLock;
 
 use crate::{
     cgroup::Cgroups,
@@ -53,7 +54,7 @@ impl Context {
     /// The node object as it was last seen.
     #[must_use]
     pub fn node(&self) -> Option<Arc<Node>> {
-        self.node.read().unwrap_or_else(PoisonError::into_inner).clone()
+        self.node.read().clone()
     }
 
     /// Remembers the node object, unless a newer one is known: a watch may lag behind the answers to patches.
@@ -67,7 +68,7 @@ impl Context {
         };
         let is_newer =
             |known: &Arc<Node>| known.metadata.uid == node.metadata.uid && version(known) > version(&node);
-        let mut known = self.node.write().unwrap_or_else(PoisonError::into_inner);
+        let mut known = self.node.write();
         if !known.as_ref().is_some_and(is_newer) {
             *known = Some(node);
         }

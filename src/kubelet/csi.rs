@@ -15,10 +15,11 @@ mod usage;
 use std::{
     collections::{BTreeMap, HashMap},
     path::{Path, PathBuf},
-    sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock},
+    sync::Arc,
     time::Duration,
 };
 
+use parking_lot::{Mutex, MutexGuard, RwLock};
 use tokio::{sync::Notify, time::Instant};
 
 pub(crate) use driver::{Ability, Driver};
@@ -80,7 +81,7 @@ pub struct Csi {
 }
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+    mutex.lock()
 }
 
 impl Csi {
@@ -112,7 +113,7 @@ impl Csi {
     }
 
     fn known(&self, name: &str) -> Option<Arc<Driver>> {
-        let drivers = self.drivers.read().unwrap_or_else(PoisonError::into_inner);
+        let drivers = self.drivers.read();
         drivers.get(name).map(|known| known.driver.clone())
     }
 
@@ -132,14 +133,14 @@ impl Csi {
     }
 
     fn register(&self, socket: &Path, driver: Arc<Driver>) {
-        let mut drivers = self.drivers.write().unwrap_or_else(PoisonError::into_inner);
+        let mut drivers = self.drivers.write();
         drivers.insert(driver.name().to_owned(), Known { socket: socket.to_owned(), driver });
         self.came.notify_waiters();
     }
 
     /// Forgets the driver that registered by this socket, unless it has registered by another one since.
     fn deregister(&self, socket: &Path) -> Option<String> {
-        let mut drivers = self.drivers.write().unwrap_or_else(PoisonError::into_inner);
+        let mut drivers = self.drivers.write();
         let name = drivers.iter().find(|(_, known)| known.socket == socket).map(|(name, _)| name.clone())?;
         drivers.remove(&name);
         Some(name)

@@ -32,14 +32,12 @@ mod tls;
 mod volume;
 pub mod whole;
 
-use std::{
-    sync::{Arc, RwLock},
-    time::Duration,
-};
+use std::{sync::Arc, time::Duration};
 
 use client::{Client, Informer, Recorder};
 use k8s_openapi::api::core::v1::{Node, Pod, Service};
 use kube::{Api, runtime::watcher};
+use parking_lot::RwLock;
 use tokio::{sync::Notify, task::JoinSet};
 use tokio_util::sync::CancellationToken;
 

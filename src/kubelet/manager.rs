@@ -5,12 +5,13 @@
 use std::{
     collections::{BTreeMap, HashMap, HashSet},
     path::Path,
-    sync::{Arc, Mutex, PoisonError, Weak},
+    sync::{Arc, Weak},
     time::Duration,
 };
 
 use client::Change;
 use k8s_openapi::api::core::v1::{Node, Pod};
+use parking_lot::Mutex;
 use tokio::{
     sync::{Notify, mpsc, watch},
     task::JoinSet,
@@ -124,7 +125,7 @@ impl Manager {
     }
 
     fn handles(&self) -> HashMap<String, Handle> {
-        self.pods.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        self.pods.lock().clone()
     }
 
     /// Takes in a change of the pods that are bound to this node.
@@ -143,7 +144,7 @@ impl Manager {
     }
 
     fn update(&self, pod: Arc<Pod>) {
-        let mut pods = self.pods.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut pods = self.pods.lock();
         if let Some(handle) = pods.get(uid(&pod)) {
             return handle.send(Input::Event(Event::Pod(pod)));
         }
@@ -159,7 +160,7 @@ impl Manager {
         pods.insert(uid(&pod).to_owned(), handle);
         self.weigh(&others, &pod);
         let id = uid(&pod).to_owned();
-        let mut tasks = self.tasks.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut tasks = self.tasks.lock();
         while tasks.try_join_next().is_some() {}
         tasks.spawn(driver.run());
         drop(pods);
@@ -216,7 +217,7 @@ impl Manager {
             }
         }
         // Containers live on without us: a stopped kubelet kills nothing.
-        let mut tasks = std::mem::take(&mut *self.tasks.lock().unwrap_or_else(PoisonError::into_inner));
+        let mut tasks = std::mem::take(&mut *self.tasks.lock());
         tasks.shutdown().await;
     }
 
@@ -260,14 +261,14 @@ impl Manager {
     }
 
     fn forget_finished(&self) {
-        let mut pods = self.pods.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut pods = self.pods.lock();
         pods.retain(|_, handle| !handle.is_closed());
     }
 
     /// Removes everything of a pod that the API server does not know.
     async fn kill(&self, uid: &str, sandboxes: &[cri::PodSandbox], containers: &[cri::Container]) {
         let killed = self.killed.clone();
-        if !killed.lock().unwrap_or_else(PoisonError::into_inner).insert(uid.to_owned()) {
+        if !killed.lock().insert(uid.to_owned()) {
             return;
         }
         tracing::info!(uid, "killing a pod that is not bound to this node");
@@ -278,7 +279,7 @@ impl Manager {
         let containers: Vec<cri::Container> =
             containers.iter().filter(|one| of(&one.labels)).cloned().collect();
         let uid = uid.to_owned();
-        let mut tasks = self.tasks.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut tasks = self.tasks.lock();
         tasks.spawn(async move {
             let done = async {
                 kill(&context, &sandboxes, &containers).await?;
@@ -291,7 +292,7 @@ impl Manager {
                 tracing::warn!(uid, error = error.chain(), "cannot remove all of the pod, trying again");
                 tokio::time::sleep(KILL_AGAIN).await;
             }
-            killed.lock().unwrap_or_else(PoisonError::into_inner).remove(&uid);
+            killed.lock().remove(&uid);
         });
     }
 

@@ -2,10 +2,11 @@
 //! `/metrics` shows it.
 
 use std::{
-    sync::{LazyLock, Mutex, PoisonError},
+    sync::LazyLock,
     time::{Duration, Instant},
 };
 
+use parking_lot::Mutex;
 use prometheus_client::{
     encoding::EncodeLabelSet,
     metrics::{counter::Counter, family::Family, histogram::Histogram},
@@ -124,7 +125,7 @@ pub(crate) async fn cgroup<T>(name: &'static str, change: impl Future<Output = T
 /// Measures a list of everything that runs, and the time since the one before.
 pub(crate) async fn relist<T>(list: impl Future<Output = T>) -> T {
     let begun = Instant::now();
-    let before = METRICS.relisted.lock().unwrap_or_else(PoisonError::into_inner).replace(begun);
+    let before = METRICS.relisted.lock().replace(begun);
     if let Some(before) = before {
         METRICS.intervals.observe((begun - before).as_secs_f64());
     }

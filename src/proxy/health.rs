@@ -3,7 +3,7 @@
 //! Keeps true: healthy means that what was learned is in the kernel, or has been waiting for less than
 //! [`PATIENCE`]; `/healthz` (not `/livez`) also says no when the node is going away.
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use axum::Router;
@@ -12,6 +12,7 @@ use axum::response::{IntoResponse, Response};
 use axum::routing::get;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::Node;
+use parking_lot::Mutex;
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::metrics::histogram::{Histogram, exponential_buckets};
@@ -41,7 +42,7 @@ impl Health {
     }
 
     fn with<T>(&self, f: impl FnOnce(&mut Facts) -> T) -> T {
-        f(&mut self.0.lock().unwrap_or_else(PoisonError::into_inner))
+        f(&mut self.0.lock())
     }
 
     /// A change was learned.

@@ -5,9 +5,11 @@ use crate::{Error, pem};
 use rustls::{ServerConfig, server::WebPkiClientVerifier};
 use std::{
     path::{Path, PathBuf},
-    sync::{Arc, Mutex, PoisonError},
+    sync::Arc,
     time::{Duration, Instant, SystemTime},
 };
+
+use parking_lot::Mutex;
 
 /// How often the files' times are looked at, at most.
 const CHECK_EVERY: Duration = Duration::from_secs(5);
@@ -97,7 +99,7 @@ impl Tls {
     /// The configuration for the next connection.
     #[must_use]
     pub fn current(&self) -> Arc<ServerConfig> {
-        let mut state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut state = self.state.lock();
         if state.checked.elapsed() >= CHECK_EVERY {
             state.checked = Instant::now();
             self.reload(&mut state);

@@ -4,7 +4,9 @@
 
 use std::io::{Read, Write};
 use std::process::{Child, Command, ExitStatus, Stdio};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
+
+use parking_lot::Mutex;
 
 use crate::demo::Demo;
 
@@ -56,7 +58,7 @@ impl Session {
 
     /// Everything that it has printed.
     pub(crate) fn text(&self) -> String {
-        let printed = self.printed.lock().unwrap_or_else(PoisonError::into_inner);
+        let printed = self.printed.lock();
         String::from_utf8_lossy(&printed).into_owned()
     }
 
@@ -103,6 +105,6 @@ impl Drop for Session {
 fn collect(mut pipe: Box<dyn Read + Send>, printed: &Mutex<Vec<u8>>) {
     let mut buffer = [0; 4096];
     while let Ok(count @ 1..) = pipe.read(&mut buffer) {
-        printed.lock().unwrap_or_else(PoisonError::into_inner).extend_from_slice(&buffer[..count]);
+        printed.lock().extend_from_slice(&buffer[..count]);
     }
 }

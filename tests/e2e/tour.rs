@@ -83,14 +83,14 @@ struct Kubectl {
 
 pub(crate) fn with_every_kubectl(demo: &Demo) {
     let all: Vec<Kubectl> = found(&demo.sandbox.kubeconfig()).into_values().collect();
-    let (next, printed) = (std::sync::Mutex::new(all.iter()), std::sync::Mutex::new(()));
+    let (next, printed) = (parking_lot::Mutex::new(all.iter()), parking_lot::Mutex::new(()));
     let work = || {
         loop {
-            let kubectl = next.lock().expect("nobody panics holding it").next();
+            let kubectl = next.lock().next();
             let Some(kubectl) = kubectl else { return };
             let start = Instant::now();
             kubectl.tour();
-            let _turn = printed.lock().expect("nobody panics holding it");
+            let _turn = printed.lock();
             println!("      kubectl {}: {:.1} s", kubectl.version, start.elapsed().as_secs_f64());
         }
     };

@@ -11,9 +11,11 @@ use raft::etcd::pb::{
 use std::{
     collections::BTreeMap,
     fmt::Debug,
-    sync::{Arc, Mutex},
+    sync::Arc,
     time::{Duration, Instant},
 };
+
+use parking_lot::Mutex;
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
     net::TcpStream,
@@ -186,10 +188,10 @@ impl Side {
     /// Sends a request on a watch stream and waits for its answer.
     async fn control(&self, stream: usize, request: RequestUnion) -> Answer {
         let stream = &self.streams[stream];
-        let before = stream.heard.lock().unwrap().control.len();
+        let before = stream.heard.lock().control.len();
         stream.requests.send(pb::WatchRequest { request_union: Some(request) }).await.unwrap();
         self.until("answer a watch request", || {
-            let heard = stream.heard.lock().unwrap();
+            let heard = stream.heard.lock();
             heard.control.get(before).map(|said| format!("{said:?}"))
         })
         .await
@@ -207,7 +209,7 @@ impl Side {
             if let Some(found) = heard() {
                 return Ok(found);
             }
-            if let Some(why) = self.streams.iter().find_map(|s| s.heard.lock().unwrap().broken.clone()) {
+            if let Some(why) = self.streams.iter().find_map(|s| s.heard.lock().broken.clone()) {
                 return Err(format!("{}: a watch stream broke: {why}", self.name));
             }
             if begun.elapsed() > PATIENCE {
@@ -230,7 +232,7 @@ impl Side {
 
     /// What was heard on a stream.
     pub(crate) fn heard<T>(&self, stream: usize, look: impl FnOnce(&Heard) -> T) -> T {
-        look(&self.streams[stream].heard.lock().unwrap())
+        look(&self.streams[stream].heard.lock())
     }
 
     /// The watches of a stream that were created and not cancelled.
@@ -241,7 +243,7 @@ impl Side {
     /// Forgets the events heard so far.
     pub(crate) fn forget(&self) {
         for stream in &self.streams {
-            stream.heard.lock().unwrap().events.clear();
+            stream.heard.lock().events.clear();
         }
     }
 }
@@ -266,13 +268,13 @@ impl Stream {
                 Ok(responses) => listen(responses.into_inner(), &told).await,
                 Err(status) => status.to_string(),
             };
-            told.lock().unwrap().broken = Some(ended);
+            told.lock().broken = Some(ended);
         });
         Self { requests, heard }
     }
 
     fn watches(&self) -> Vec<i64> {
-        let heard = self.heard.lock().unwrap();
+        let heard = self.heard.lock();
         let mut watches = Vec::new();
         for said in &heard.control {
             match (said.created, said.canceled) {
@@ -289,7 +291,7 @@ async fn listen(mut responses: Streaming<pb::WatchResponse>, heard: &Mutex<Heard
     loop {
         match responses.message().await {
             Ok(Some(mut said)) => {
-                let mut heard = heard.lock().unwrap();
+                let mut heard = heard.lock();
                 if said.events.is_empty() {
                     strip(&mut said.header);
                     heard.control.push(said);

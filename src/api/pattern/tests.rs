@@ -108,5 +108,5 @@ fn patterns_are_shared_while_held_and_then_forgotten() {
     Pattern::new(&heavy(11)).unwrap();
     Pattern::new(&heavy(12)).unwrap();
     assert!(Arc::ptr_eq(&held.0, &Pattern::new(&heavy(10)).unwrap().0));
-    assert!(!KNOWN.lock().unwrap().by_text.contains_key(heavy(11).as_str()));
+    assert!(!KNOWN.lock().by_text.contains_key(heavy(11).as_str()));
 }

@@ -16,7 +16,9 @@ use futures::future::join_all;
 use hook::Hook;
 use serde_json::Value;
 use sha2::{Digest, Sha256};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
+
+use parking_lot::Mutex;
 
 pub(crate) use record::Record;
 
@@ -44,7 +46,7 @@ impl Webhooks {
         }
         let resource = server.resource(GROUP, plural);
         let version = server.cached_version(&resource);
-        let mut known = known.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut known = known.lock();
         if known.version != version {
             let mut configurations = server.cached_list(&resource, None);
             configurations.sort_by(|a, b| a.name().cmp(b.name()));

@@ -1,12 +1,9 @@
 //! Groups and versions of extension API servers, by their last discovery document.
 
-use std::{
-    collections::BTreeMap,
-    sync::{Arc, PoisonError, RwLock},
-    time::Instant,
-};
+use std::{collections::BTreeMap, sync::Arc, time::Instant};
 
 use api::{Object, openapi::Part};
+use parking_lot::RwLock;
 use serde_json::Value;
 
 /// A group and version that an extension API server serves.
@@ -51,7 +48,7 @@ pub(crate) struct Known(RwLock<BTreeMap<String, Behind>>);
 impl Known {
     /// All groups and versions, by priority.
     pub(crate) fn list(&self) -> Vec<Behind> {
-        let known = self.0.read().unwrap_or_else(PoisonError::into_inner);
+        let known = self.0.read();
         let mut all: Vec<Behind> = known.values().cloned().collect();
         all.sort_by(|a, b| b.priority.cmp(&a.priority).then_with(|| a.group.cmp(&b.group)));
         all
@@ -59,10 +56,10 @@ impl Known {
 
     /// The group and version of an APIService.
     pub(super) fn find(&self, name: &str) -> Option<Behind> {
-        self.0.read().unwrap_or_else(PoisonError::into_inner).get(name).cloned()
+        self.0.read().get(name).cloned()
     }
 
     pub(super) fn replace(&self, all: BTreeMap<String, Behind>) {
-        *self.0.write().unwrap_or_else(PoisonError::into_inner) = all;
+        *self.0.write() = all;
     }
 }

@@ -263,7 +263,8 @@ impl Throttle {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use std::sync::Mutex;
+
+    use parking_lot::Mutex;
 
     /// Keeps what is written, unless it is broken.
     struct Kept(Arc<Mutex<Vec<Vec<Bytes>>>>, bool);
@@ -271,7 +272,7 @@ mod tests {
     #[async_trait::async_trait]
     impl Sink for Kept {
         async fn write(&mut self, events: Vec<Bytes>, _: &CancellationToken) -> Result<(), String> {
-            self.0.lock().unwrap().push(events);
+            self.0.lock().push(events);
             if self.1 { Err("broken".into()) } else { Ok(()) }
         }
     }
@@ -295,7 +296,7 @@ mod tests {
         let (backend, writer, kept) = start(Mode::Batch, 10, pace, false);
         let stop = CancellationToken::new();
         let begun = Instant::now();
-        let sizes = || kept.lock().unwrap().iter().map(Vec::len).collect::<Vec<_>>();
+        let sizes = || kept.lock().iter().map(Vec::len).collect::<Vec<_>>();
         for _ in 0..4 {
             assert!(backend.send("e".into()).await);
         }
@@ -376,7 +377,7 @@ mod tests {
             let (backend, writer, kept) = start(Mode::Blocking, 2, Pace::PROMPT, broken);
             let task = tokio::spawn(writer.run(CancellationToken::new()));
             assert_eq!(backend.send("a".into()).await, !broken);
-            assert_eq!(*kept.lock().unwrap(), [[Bytes::from("a")]]);
+            assert_eq!(*kept.lock(), [[Bytes::from("a")]]);
             assert_eq!(backend.counts.errors("test"), u64::from(broken));
             task.abort();
         }

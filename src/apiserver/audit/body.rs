@@ -7,9 +7,11 @@ use bytes::{Bytes, BytesMut};
 use http_body::{Frame, SizeHint};
 use std::{
     pin::Pin,
-    sync::{Arc, Mutex, PoisonError},
+    sync::Arc,
     task::{Context, Poll},
 };
+
+use parking_lot::Mutex;
 
 /// A body that an event waits for.
 pub(super) struct Recorded {
@@ -68,6 +70,6 @@ pub(crate) struct Session(Arc<Mutex<Option<Recorded>>>);
 
 impl Session {
     pub(super) fn end_with(&self, end: Recorded) {
-        *self.0.lock().unwrap_or_else(PoisonError::into_inner) = Some(end);
+        *self.0.lock() = Some(end);
     }
 }

@@ -10,9 +10,11 @@ use std::{
     io::{self, Write},
     os::unix::fs::OpenOptionsExt,
     path::{Path, PathBuf},
-    sync::{Arc, Mutex, PoisonError},
+    sync::Arc,
     time::Duration,
 };
+
+use parking_lot::Mutex;
 use tokio_util::sync::CancellationToken;
 
 /// Form of the time in the name of a rotated file.
@@ -81,7 +83,7 @@ impl Sink for Log {
     async fn write(&mut self, events: Vec<Bytes>, _: &CancellationToken) -> Result<(), String> {
         let output = self.0.clone();
         let written = tokio::task::spawn_blocking(move || {
-            let mut output = output.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut output = output.lock();
             output.write(&events)
         });
         let written = written.await.map_err(io::Error::other).flatten();
@@ -177,7 +179,7 @@ impl Files {
     }
 
     fn compress(&self) {
-        let _alone = self.compressing.lock().unwrap_or_else(PoisonError::into_inner);
+        let _alone = self.compressing.lock();
         let plain = self.rotated().into_iter().filter(|(_, name)| !name.ends_with(GZIP));
         for (_, name) in plain {
             if let Err(error) = compress(&self.path.with_file_name(&name)) {
@@ -233,7 +235,7 @@ mod tests {
         let limits = Limits { size: 10, days: 0, backups: 2, compress: false };
         let log = Log::open(&path, limits).unwrap();
         let event = |text: &'static str| Bytes::from_static(text.as_bytes());
-        let write = |events: &[Bytes]| log.0.lock().unwrap().write(events).unwrap();
+        let write = |events: &[Bytes]| log.0.lock().write(events).unwrap();
         write(&[event("1234"), event("5678")]);
         let texts = || {
             let mut files: Vec<_> =
@@ -259,7 +261,7 @@ mod tests {
         fs::write(&left, "from before\n").unwrap();
         let limits = Limits { size: 4, days: 0, backups: 0, compress: true };
         let log = Log::open(&folder.path().join("audit.log"), limits).unwrap();
-        log.0.lock().unwrap().write(&["abcd".into(), "e".into()]).unwrap();
+        log.0.lock().write(&["abcd".into(), "e".into()]).unwrap();
         let begun = std::time::Instant::now();
         let texts = || {
             let mut files: Vec<_> = fs::read_dir(folder.path()).unwrap().map(|e| e.unwrap().path()).collect();

@@ -21,10 +21,12 @@ use serve::Peer;
 use std::{
     fmt,
     sync::{
-        Arc, Mutex, OnceLock, PoisonError,
+        Arc, OnceLock,
         atomic::{AtomicBool, Ordering},
     },
 };
+
+use parking_lot::Mutex;
 
 /// Size limit of an object in an event, bytes.
 pub(super) const LARGEST: usize = 4 << 20;
@@ -153,7 +155,7 @@ impl Trail {
 
     fn note(&self, note: impl FnOnce(&Decision, &mut Event)) {
         if let Some((_, case)) = self.case() {
-            note(&case.decision, &mut case.event.lock().unwrap_or_else(PoisonError::into_inner));
+            note(&case.decision, &mut case.event.lock());
         }
     }
 
@@ -285,7 +287,7 @@ impl Record {
         if case.decision.omitted.contains(&stage) {
             return Vec::new();
         }
-        let mut event = case.event.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut event = case.event.lock();
         event.stage = stage.name();
         event.stage_timestamp = time::format_micro(time::now());
         if let Some(status) = status {

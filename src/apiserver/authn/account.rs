@@ -5,12 +5,13 @@
 //! a Secret is good only while the Secret holds it.
 
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use api::Object;
 use base64::prelude::{BASE64_STANDARD, Engine};
 use jiff::Timestamp;
+use parking_lot::Mutex;
 use sha2::{Digest, Sha256};
 
 use super::keys::{Claims, Keys, Lasting, Ref, Token, check_claims};
@@ -121,14 +122,14 @@ impl Accounts {
 
     fn verified(&self, token: &str) -> Option<Arc<Verified>> {
         let key: [u8; 32] = Sha256::digest(token).into();
-        let mut verified = self.verified.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut verified = self.verified.lock();
         if let Some(known) = verified.get(&key).filter(|known| known.at.elapsed() < REMEMBERED) {
             return Some(known.clone());
         }
         drop(verified);
         let token = self.keys.verify(token)?;
         let known = Arc::new(Verified { at: Instant::now(), user: user(&token).into(), token });
-        verified = self.verified.lock().unwrap_or_else(PoisonError::into_inner);
+        verified = self.verified.lock();
         if verified.len() >= KEPT {
             verified.clear();
         }

@@ -4,9 +4,10 @@
 
 use std::collections::HashMap;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime};
 
+use parking_lot::Mutex;
 use rustls::RootCertStore;
 use rustls::pki_types::UnixTime;
 use rustls::server::WebPkiClientVerifier;
@@ -62,7 +63,7 @@ impl Ca {
             return false;
         };
         let key = identity.fingerprint;
-        let mut state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut state = self.state.lock();
         self.refresh(&mut state);
         if let Some((at, verdict)) = state.verdicts.get(&key)
             && at.elapsed() < BELIEVED
@@ -99,7 +100,7 @@ impl Ca {
     }
 
     fn roots(&self) -> Arc<RootCertStore> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner).roots.clone()
+        self.state.lock().roots.clone()
     }
 
     /// Whether a CA key is in both files.

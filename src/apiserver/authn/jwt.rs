@@ -10,10 +10,11 @@ mod keys;
 
 use std::{
     path::{Path, PathBuf},
-    sync::{Arc, PoisonError, RwLock},
+    sync::Arc,
 };
 
 use jsonwebtoken::dangerous;
+use parking_lot::RwLock;
 use serde::Deserialize;
 
 pub(crate) use issuer::Anonymous;
@@ -62,7 +63,7 @@ impl Issuers {
     }
 
     fn loaded(&self) -> Arc<Loaded> {
-        self.loaded.read().unwrap_or_else(PoisonError::into_inner).clone()
+        self.loaded.read().clone()
     }
 
     /// The file's setting for anonymous authentication, if it has one.
@@ -100,7 +101,7 @@ impl Configured for Issuers {
     async fn load(&self, path: &Path) -> Result<(), String> {
         let loaded = config::load(path, &self.own).map_err(|error| error.to_string())?;
         let loaded = loaded.answering().await?;
-        *self.loaded.write().unwrap_or_else(PoisonError::into_inner) = loaded.into();
+        *self.loaded.write() = loaded.into();
         Ok(())
     }
 }

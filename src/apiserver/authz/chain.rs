@@ -11,8 +11,10 @@ use crate::{
 use std::{
     collections::BTreeSet,
     path::{Path, PathBuf},
-    sync::{Arc, PoisonError, RwLock},
+    sync::Arc,
 };
+
+use parking_lot::RwLock;
 
 /// Why the authorizers cannot be used.
 #[derive(Debug, thiserror::Error)]
@@ -51,7 +53,7 @@ impl Chain {
     }
 
     pub(super) fn steps(&self) -> Arc<[Step]> {
-        self.steps.read().unwrap_or_else(PoisonError::into_inner).clone()
+        self.steps.read().clone()
     }
 
     /// Uses other webhooks, and another order. The rest stays: a typing error does not take everybody's rights.
@@ -70,7 +72,7 @@ impl Chain {
                  {before:?} there are {after:?}"
             ));
         }
-        *self.steps.write().unwrap_or_else(PoisonError::into_inner) = steps.into();
+        *self.steps.write() = steps.into();
         Ok(())
     }
 }

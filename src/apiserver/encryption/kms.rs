@@ -10,9 +10,11 @@ use prost::Message;
 use sha2::{Digest, Sha256};
 use std::{
     collections::{BTreeMap, HashMap},
-    sync::{Arc, Mutex, PoisonError},
+    sync::Arc,
     time::{Duration, Instant},
 };
+
+use parking_lot::Mutex;
 use tonic::{
     client::Grpc,
     transport::{Channel, Endpoint},
@@ -137,7 +139,7 @@ impl Plugin {
 
     /// The plug-in's health as of the last [`Plugin::poll`]; an error says what is wrong.
     pub(super) fn health(&self) -> Result<(), String> {
-        self.health.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        self.health.lock().clone()
     }
 
     async fn call<Q, A>(&self, method: &'static str, request: Q) -> Result<A, String>
@@ -164,11 +166,11 @@ impl Plugin {
         if let Err(why) = &result {
             tracing::warn!(why, "encryption at rest depends on a KMS plug-in that does not work");
         }
-        *self.health.lock().unwrap_or_else(PoisonError::into_inner) = result;
+        *self.health.lock() = result;
     }
 
     fn seed(&self) -> Option<Arc<Seed>> {
-        self.seed.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        self.seed.lock().clone()
     }
 
     async fn refresh(&self) -> Result<Arc<Seed>, String> {
@@ -185,7 +187,7 @@ impl Plugin {
             None => self.sow().await?,
         };
         let seed = Arc::new(seed);
-        *self.seed.lock().unwrap_or_else(PoisonError::into_inner) = Some(seed.clone());
+        *self.seed.lock() = Some(seed.clone());
         Ok(seed)
     }
 
@@ -208,7 +210,7 @@ impl Plugin {
     }
 
     fn remember(&self, digest: [u8; 32], cipher: &Arc<Cipher>) {
-        let mut known = self.known.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut known = self.known.lock();
         if known.len() >= SEEDS {
             known.clear();
         }
@@ -229,11 +231,11 @@ impl Plugin {
     pub(super) async fn open(&self, key: &[u8], stored: &[u8]) -> Result<(Bytes, bool), String> {
         let object = EncryptedObject::decode(stored).map_err(|_| "the stored data is no EncryptedObject")?;
         let digest = digest(&object);
-        let known = self.known.lock().unwrap_or_else(PoisonError::into_inner).get(&digest).cloned();
+        let known = self.known.lock().get(&digest).cloned();
         let cipher = match known {
             Some(cipher) => cipher,
             None => {
-                let failure = || self.failure.lock().unwrap_or_else(PoisonError::into_inner);
+                let failure = || self.failure.lock();
                 if let Some((_, why)) = failure().as_ref().filter(|(at, _)| at.elapsed() < PAUSE) {
                     return Err(why.clone());
                 }

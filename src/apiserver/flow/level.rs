@@ -6,12 +6,13 @@
 use std::{
     collections::{HashMap, VecDeque},
     sync::{
-        Arc, Mutex, MutexGuard, PoisonError,
+        Arc,
         atomic::{AtomicUsize, Ordering::Relaxed},
     },
     time::Duration,
 };
 
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::oneshot;
 
 /// How much a level takes.
@@ -87,7 +88,7 @@ impl Level {
     }
 
     fn lock(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 
     /// Changes the limits; who may go on now does.
@@ -271,13 +272,13 @@ mod tests {
             let (level, order) = (level.clone(), order.clone());
             tasks.spawn(async move {
                 let _seats = level.enter(flow, 1, LONG).await.unwrap();
-                order.lock().unwrap().push(format!("{flow}{number}"));
+                order.lock().push(format!("{flow}{number}"));
             });
             tokio::task::yield_now().await;
         }
         drop(first);
         tasks.join_all().await;
-        assert_eq!(*order.lock().unwrap(), ["a1", "b1", "c1", "a2", "b2", "a3"]);
+        assert_eq!(*order.lock(), ["a1", "b1", "c1", "a2", "b2", "a3"]);
         assert_eq!(left(&level), [0; 4]);
     }
 

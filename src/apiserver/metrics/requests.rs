@@ -11,9 +11,10 @@ use prometheus_client::{
 };
 use std::{
     cell::Cell,
-    sync::{PoisonError, RwLock},
     time::{Duration, Instant},
 };
+
+use parking_lot::RwLock;
 
 /// Seconds, as upstream's; dashboards ask for some of them by name.
 const BUCKETS: [f64; 23] = [
@@ -116,12 +117,12 @@ impl Requests {
             let seconds = series.seconds.iter().flatten().zip(took);
             seconds.for_each(|(seconds, took)| seconds.observe(took.as_secs_f64()));
         };
-        let known = self.series.read().unwrap_or_else(PoisonError::into_inner);
+        let known = self.series.read();
         if let Some(series) = known.get(&labels) {
             return count(series);
         }
         drop(known);
-        let mut known = self.series.write().unwrap_or_else(PoisonError::into_inner);
+        let mut known = self.series.write();
         count(known.entry(labels).or_insert_with_key(|labels| self.begin(labels)));
     }
 
@@ -143,7 +144,7 @@ impl Requests {
 
     /// Ends the series of a resource that is gone.
     pub(crate) fn forget(&self, group: &str, resource: &str) {
-        let mut known = self.series.write().unwrap_or_else(PoisonError::into_inner);
+        let mut known = self.series.write();
         known.retain(|_, Series { answered, .. }| {
             let stays = answered.request.group != group || answered.request.resource != resource;
             if !stays {
@@ -233,7 +234,7 @@ mod tests {
         assert!(lines(&registry, "things").len() > others && others > 2);
         requests.forget("example.com", "things");
         assert_eq!((lines(&registry, "things").len(), lines(&registry, "others").len()), (0, others));
-        assert_eq!(requests.series.read().unwrap().len(), 1);
+        assert_eq!(requests.series.read().len(), 1);
     }
 
     /// Series that the rules of kubernetes-mixin select.

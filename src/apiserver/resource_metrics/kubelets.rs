@@ -3,12 +3,13 @@
 
 use std::{
     collections::{BTreeSet, HashMap},
-    sync::{Arc, Mutex, PoisonError},
+    sync::Arc,
     time::{Duration, Instant},
 };
 
 use bytes::Bytes;
 use futures::{StreamExt, stream};
+use parking_lot::Mutex;
 
 use super::summary::Summary;
 
@@ -59,7 +60,7 @@ impl Kubelets {
 
     /// The places of these nodes' answers. Old answers that nobody waits for are forgotten.
     fn slots(&self, nodes: BTreeSet<String>) -> Vec<(String, Arc<Slot>)> {
-        let mut all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut all = self.0.lock();
         all.retain(|_, slot| {
             let fresh = || slot.try_lock().is_ok_and(|last| last.as_ref().is_some_and(Answer::is_fresh));
             Arc::strong_count(slot) > 1 || fresh()
@@ -129,6 +130,6 @@ mod tests {
         }
         drop(slots);
         kubelets.slots(BTreeSet::new());
-        assert_eq!(kubelets.0.lock().unwrap().keys().collect::<Vec<_>>(), ["new"]);
+        assert_eq!(kubelets.0.lock().keys().collect::<Vec<_>>(), ["new"]);
     }
 }

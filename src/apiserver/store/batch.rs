@@ -5,10 +5,9 @@
 //! and a batch ends when all of its clients have gone.
 
 use futures::future::join_all;
-use std::{
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
-    time::Duration,
-};
+use std::{sync::Arc, time::Duration};
+
+use parking_lot::{Mutex, MutexGuard};
 use tokio::{
     sync::{Notify, oneshot},
     time::{Instant, timeout_at},
@@ -109,7 +108,7 @@ impl<Q: Send + 'static, A: Send + 'static> Batches<Q, A> {
 
 impl<Q, A> Line<Q, A> {
     fn state(&self) -> MutexGuard<'_, State<Q, A>> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 
     /// Lets a request go at once, if it has none to wait for.
@@ -209,7 +208,7 @@ mod tests {
         async fn ask(&self, number: usize, takes: Duration) {
             let seen = self.seen.clone();
             let send = async move |numbers: Vec<usize>| {
-                seen.lock().unwrap().push(numbers.clone());
+                seen.lock().push(numbers.clone());
                 sleep(takes).await;
                 numbers.iter().map(|number| 2 * number).collect()
             };
@@ -228,7 +227,7 @@ mod tests {
         }
 
         fn sizes(&self) -> Vec<usize> {
-            self.seen.lock().unwrap().iter().map(Vec::len).collect()
+            self.seen.lock().iter().map(Vec::len).collect()
         }
     }
 
@@ -244,7 +243,7 @@ mod tests {
     async fn serial_requests_never_join_a_batch_that_was_sent_before_they_came() {
         let store = Store { batches: Batches::serial(), ..Store::default() };
         join_all((0..3).map(|number| store.ask(number, ANSWER))).await;
-        assert_eq!(*store.seen.lock().unwrap(), [vec![0], vec![1, 2]]);
+        assert_eq!(*store.seen.lock(), [vec![0], vec![1, 2]]);
     }
 
     #[tokio::test(start_paused = true)]
@@ -281,7 +280,7 @@ mod tests {
         let gone = timeout(ANSWER / 2, store.ask(100, ANSWER));
         let (_, gone, ()) = tokio::join!(biased; first, gone, store.ask(101, ANSWER));
         assert!(gone.is_err());
-        assert_eq!(store.seen.lock().unwrap()[CROWD - 1..], [[101]]);
+        assert_eq!(store.seen.lock()[CROWD - 1..], [[101]]);
     }
 
     #[test]

@@ -14,10 +14,9 @@ use super::{
 };
 use futures::{StreamExt, stream};
 use raft::etcd::pb;
-use std::{
-    sync::{Arc, Mutex, PoisonError},
-    time::Duration,
-};
+use std::{sync::Arc, time::Duration};
+
+use parking_lot::Mutex;
 use tokio::{sync::mpsc, time::Instant};
 use tokio_util::task::AbortOnDropHandle;
 use tonic::Status;
@@ -54,7 +53,7 @@ impl Etcd {
         if member == 0 && self.members.are_several() {
             let members = self.members.clone();
             let task = AbortOnDropHandle::new(tokio::spawn(async move { members.go_back().await }));
-            *self.returning.lock().unwrap_or_else(PoisonError::into_inner) = Some(task);
+            *self.returning.lock() = Some(task);
         }
     }
 
@@ -142,14 +141,14 @@ impl Kv for Etcd {
                 }
             })
             .await?;
-        let mut watches = self.watches.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut watches = self.watches.lock();
         watches.retain(|sender| !sender.is_closed());
         watches.push(sender.clone());
         Ok(stream::unfold(Some((answers, sender)), next_message).take_until(home).boxed())
     }
 
     async fn request_progress(&self) {
-        let watches = self.watches.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        let watches = self.watches.lock().clone();
         for sender in watches {
             // A full queue holds such a request already.
             let _ = sender.try_send(wire::progress());

@@ -13,11 +13,13 @@ use raft::{InProcess, etcd::pb};
 use std::{
     path::{Path, PathBuf},
     sync::{
-        Arc, Mutex, MutexGuard, PoisonError,
+        Arc,
         atomic::{AtomicUsize, Ordering},
     },
     time::Duration,
 };
+
+use parking_lot::{Mutex, MutexGuard};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use tonic::{
@@ -221,7 +223,7 @@ impl Members {
 
     /// Tells a watch when the first member is back.
     pub(super) fn home(&self) -> MutexGuard<'_, CancellationToken> {
-        let mut home = self.home.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut home = self.home.lock();
         if home.is_cancelled() {
             *home = CancellationToken::new();
         }
@@ -231,7 +233,7 @@ impl Members {
 
 impl Member {
     fn failed(&self) -> MutexGuard<'_, Option<Instant>> {
-        self.failed.lock().unwrap_or_else(PoisonError::into_inner)
+        self.failed.lock()
     }
 }
 

@@ -5,10 +5,9 @@
 
 use super::link::{Answer, led};
 use futures::FutureExt;
-use std::sync::{
-    Mutex, MutexGuard, PoisonError,
-    atomic::{AtomicBool, Ordering},
-};
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Code, Request, Response, Status, Streaming};
@@ -94,6 +93,6 @@ impl<Q, A> Streams<Q, A> {
     }
 
     fn idle(&self) -> MutexGuard<'_, Vec<Stream<Q, A>>> {
-        self.idle.lock().unwrap_or_else(PoisonError::into_inner)
+        self.idle.lock()
     }
 }

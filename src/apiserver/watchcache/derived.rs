@@ -1,8 +1,9 @@
 //! An index over all objects of some resources, built again when one of them has changed.
 
-use std::sync::{Arc, Mutex, OnceLock, PoisonError};
+use std::sync::{Arc, OnceLock};
 
 use api::Object;
+use parking_lot::Mutex;
 
 use super::Shard;
 
@@ -27,7 +28,7 @@ impl<T, const N: usize> Derived<T, N> {
     ) -> Arc<T> {
         let shards = self.shards.get_or_init(shards).each_ref().map(Option::as_ref);
         let versions = shards.map(|shard| shard.map_or(0, |shard| shard.version()));
-        let mut built = self.built.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut built = self.built.lock();
         if let Some((of, index)) = &*built
             && *of == versions
         {

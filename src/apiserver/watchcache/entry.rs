@@ -15,9 +15,11 @@ use api::{
 use bytes::{BufMut, Bytes, BytesMut};
 use serde_json::{Map, Value};
 use std::sync::{
-    Arc, OnceLock, PoisonError, RwLock,
+    Arc, OnceLock,
     atomic::{AtomicBool, Ordering},
 };
+
+use parking_lot::RwLock;
 
 /// Bytes that a line of a watch has beside its object, at most.
 const FRAME: usize = 32;
@@ -184,13 +186,13 @@ impl Entry {
     /// The parsed object without its `managedFields`, shared by all callers.
     pub(crate) fn object(&self) -> Arc<Object> {
         self.used.store(true, Ordering::Relaxed);
-        if let Parsed::Kept(object) = &*self.parsed.read().unwrap_or_else(PoisonError::into_inner) {
+        if let Parsed::Kept(object) = &*self.parsed.read() {
             return object.clone();
         }
         let mut object = self.document.object(self.revision);
         object.metadata_mut().remove("managedFields");
         let object = Arc::new(object);
-        let mut parsed = self.parsed.write().unwrap_or_else(PoisonError::into_inner);
+        let mut parsed = self.parsed.write();
         if matches!(*parsed, Parsed::Unused) {
             *parsed = Parsed::Kept(object.clone());
         }
@@ -207,7 +209,7 @@ impl Entry {
         if self.used.swap(false, Ordering::Relaxed) {
             return;
         }
-        let mut parsed = self.parsed.write().unwrap_or_else(PoisonError::into_inner);
+        let mut parsed = self.parsed.write();
         if matches!(&*parsed, Parsed::Kept(object) if Arc::strong_count(object) == 1) {
             *parsed = Parsed::Unused;
         }
@@ -215,7 +217,7 @@ impl Entry {
 
     /// Another state has taken its place.
     pub(super) fn retire(&self) {
-        *self.parsed.write().unwrap_or_else(PoisonError::into_inner) = Parsed::Past;
+        *self.parsed.write() = Parsed::Past;
     }
 
     /// Its JSON in the storage version, resourceVersion included, as a line.

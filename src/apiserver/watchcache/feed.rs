@@ -9,7 +9,7 @@ use crate::{
 use futures::StreamExt;
 use std::{
     collections::{BTreeMap, HashMap},
-    sync::{Arc, PoisonError},
+    sync::Arc,
     time::{Duration, Instant},
 };
 use tokio_util::sync::CancellationToken;
@@ -63,7 +63,7 @@ impl WatchCache {
 
     /// The shards with their prefixes.
     fn all_shards(&self) -> Vec<(String, Arc<Shard>)> {
-        let topology = self.shards.read().unwrap_or_else(PoisonError::into_inner);
+        let topology = self.shards.read();
         topology.shards.iter().map(|(prefix, shard)| (prefix.clone(), shard.clone())).collect()
     }
 
@@ -106,7 +106,7 @@ impl WatchCache {
                 Watched::Events(events) => self.apply(&events),
                 Watched::Progress(revision) => self.advance(revision),
             }
-            *self.seen.write().unwrap_or_else(PoisonError::into_inner) = Instant::now();
+            *self.seen.write() = Instant::now();
         }
         Ok(())
     }
@@ -120,7 +120,7 @@ impl WatchCache {
     }
 
     fn apply(&self, events: &[store::Event]) {
-        let guard = self.shards.read().unwrap_or_else(PoisonError::into_inner);
+        let guard = self.shards.read();
         let mut strangers = Vec::new();
         let mut groups: Vec<Group<'_>> = Vec::new();
         for event in events {
@@ -147,7 +147,7 @@ impl WatchCache {
         if strangers.is_empty() {
             return;
         }
-        let mut topology = self.shards.write().unwrap_or_else(PoisonError::into_inner);
+        let mut topology = self.shards.write();
         for (key, event) in strangers {
             topology.place(key, event);
         }
@@ -180,7 +180,7 @@ impl WatchCache {
     }
 
     fn replace(&self, keys: Vec<KeyValue>, revision: u64) {
-        let mut topology = self.shards.write().unwrap_or_else(PoisonError::into_inner);
+        let mut topology = self.shards.write();
         let mut lists: HashMap<String, BTreeMap<String, KeyValue>> = HashMap::new();
         topology.raw.clear();
         topology.raw_revision = revision;

@@ -5,7 +5,8 @@ use futures::{
     FutureExt,
     future::{BoxFuture, Shared, WeakShared},
 };
-use std::sync::{Mutex, PoisonError};
+
+use parking_lot::Mutex;
 
 type Work = BoxFuture<'static, api::Result<()>>;
 /// A call that converts several objects, for everybody who waits for one of them.
@@ -45,7 +46,7 @@ impl<T: Clone> Images<T> {
         if self.own == version {
             return Image::Ready(own.clone());
         }
-        let others = self.others.lock().unwrap_or_else(PoisonError::into_inner);
+        let others = self.others.lock();
         match others.iter().find(|(other, _)| other == version) {
             Some((_, Slot::Ready(image))) => Image::Ready(image.clone()),
             Some((_, Slot::Pending(call))) => call.upgrade().map_or(Image::Absent, Image::Pending),
@@ -64,7 +65,7 @@ impl<T: Clone> Images<T> {
     }
 
     fn set(&self, version: &str, slot: Slot<T>) {
-        let mut others = self.others.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut others = self.others.lock();
         match others.iter_mut().find(|(other, _)| other == version) {
             Some((_, known)) => *known = slot,
             None => others.push((version.to_owned(), slot)),

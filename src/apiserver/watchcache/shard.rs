@@ -8,9 +8,11 @@ use crate::store::{self, KeyValue};
 use api::{Object, catalog::Resource, fields::Selectables};
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque, btree_map},
-    sync::{Arc, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard},
+    sync::Arc,
     time::{Duration, Instant},
 };
+
+use parking_lot::{RwLock, RwLockReadGuard, RwLockWriteGuard};
 use tokio::sync::watch;
 
 /// The window holds at most so many changes …
@@ -72,11 +74,11 @@ impl Shard {
     }
 
     fn read(&self) -> RwLockReadGuard<'_, State> {
-        self.state.read().unwrap_or_else(PoisonError::into_inner)
+        self.state.read()
     }
 
     fn write(&self) -> RwLockWriteGuard<'_, State> {
-        self.state.write().unwrap_or_else(PoisonError::into_inner)
+        self.state.write()
     }
 
     /// Whether this is a custom resource.

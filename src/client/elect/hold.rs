@@ -7,7 +7,7 @@ use futures::{StreamExt, stream::FuturesUnordered};
 use jiff::Timestamp;
 use k8s_openapi::{api::coordination::v1::Lease, apimachinery::pkg::apis::meta::v1::MicroTime};
 use kube::api::PostParams;
-use std::{sync::PoisonError, time::Duration};
+use std::time::Duration;
 use tokio::time::{Instant, sleep_until};
 
 /// Renewals under way at once.
@@ -69,12 +69,12 @@ impl Candidate {
     fn saw(&self, took: Duration) {
         // Beyond the deadline the leadership was lost, however much more it was.
         let took = took.min(self.config.renew);
-        self.pace.lock().unwrap_or_else(PoisonError::into_inner).saw(took, Instant::now());
+        self.pace.lock().saw(took, Instant::now());
     }
 
     /// How long the Lease should last now.
     pub(super) fn term(&self) -> Duration {
-        let pace = self.pace.lock().unwrap_or_else(PoisonError::into_inner);
+        let pace = self.pace.lock();
         pace.term(self.config.lease, self.config.retry / 2, Instant::now())
     }
 

@@ -1,12 +1,9 @@
 //! The subresource `scale` of any kind, and the metrics by which replicas are chosen.
 
-use std::{
-    collections::HashMap,
-    sync::{Arc, Mutex, PoisonError},
-    time::Duration,
-};
+use std::{collections::HashMap, sync::Arc, time::Duration};
 
 use http::Method;
+use parking_lot::Mutex;
 use serde_json::{Value, json};
 use tokio::sync::Semaphore;
 
@@ -31,7 +28,7 @@ pub(super) struct Turns(Mutex<HashMap<&'static str, Arc<Semaphore>>>);
 
 impl Turns {
     fn of(&self, api: &'static str) -> Arc<Semaphore> {
-        let mut all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut all = self.0.lock();
         all.entry(api).or_insert_with(|| Arc::new(Semaphore::new(OPEN))).clone()
     }
 }
@@ -113,10 +110,11 @@ fn replicas(scale: &Value, part: &str) -> i32 {
 
 #[cfg(test)]
 mod tests {
-    use std::sync::{Arc, Mutex};
+    use std::sync::Arc;
 
     use http::{Request, Response};
     use kube::client::Body;
+    use parking_lot::Mutex;
 
     use super::*;
     use crate::controller::{Key, Resource};
@@ -128,8 +126,8 @@ mod tests {
         let service = tower::service_fn(move |request: Request<Body>| {
             let (log, answers) = (log.clone(), answers.clone());
             async move {
-                log.lock().unwrap().push(format!("{} {}", request.method(), request.uri()));
-                let answer = answers.lock().unwrap().next().expect("no more requests");
+                log.lock().push(format!("{} {}", request.method(), request.uri()));
+                let answer = answers.lock().next().expect("no more requests");
                 let Some((code, body)) = answer else { return std::future::pending().await };
                 let body = Body::from(body.to_string().into_bytes());
                 Ok::<_, tower::BoxError>(Response::builder().status(code).body(body).unwrap())
@@ -165,7 +163,7 @@ mod tests {
             let target = Target { resource, key: Key::new("ns", "w") };
             let done = api.rescale(&target, 2, 5).await;
             assert_eq!(done.map(|waits| waits.len()).map_err(|failure| failure.code()), expect);
-            let asked = asked.lock().unwrap();
+            let asked = asked.lock();
             assert_eq!(asked.len(), count, "{asked:?}");
             assert_eq!(asked[0], "GET /apis/example.com/v1/namespaces/ns/widgets/w/scale");
         };
@@ -192,7 +190,7 @@ mod tests {
             let query = Query::Pods { namespace: "ns".into(), selector, metric: "m".into(), series };
             let found = match api.metrics(&query).await {
                 Answer::Failed(why) => Err(why),
-                _ => Ok(asked.lock().unwrap()[1].clone()),
+                _ => Ok(asked.lock()[1].clone()),
             };
             let request = |version| format!("GET /apis/{CUSTOM}/{version}/namespaces/ns/pods/*/m");
             assert_eq!(found, expect.map(request).map_err(str::to_owned));

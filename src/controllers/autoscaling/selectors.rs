@@ -1,11 +1,9 @@
 //! Whose pods are whose: two autoscalers over the same pods would scale against each other.
 
-use std::{
-    collections::HashMap,
-    sync::{Arc, Mutex, PoisonError},
-};
+use std::{collections::HashMap, sync::Arc};
 
 use api::selector::LabelSelector;
+use parking_lot::Mutex;
 
 use crate::{controller::Key, select, slim::Pod};
 
@@ -16,7 +14,7 @@ pub(super) struct Selectors(Mutex<HashMap<Key, LabelSelector>>);
 impl Selectors {
     /// Remembers a selector; returns all autoscalers that select any of its pods, if it is not the only one.
     pub(super) fn rivals(&self, key: &Key, selector: &LabelSelector, pods: &[Arc<Pod>]) -> Option<Vec<Key>> {
-        let mut known = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut known = self.0.lock();
         known.insert(key.clone(), selector.clone());
         let selects =
             |selector: &LabelSelector| pods.iter().any(|pod| select::satisfies(selector, pod.labels()));
@@ -27,10 +25,10 @@ impl Selectors {
     }
 
     pub(super) fn clear(&self) {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).clear();
+        self.0.lock().clear();
     }
 
     pub(super) fn forget(&self, key: &Key) {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).remove(key);
+        self.0.lock().remove(key);
     }
 }

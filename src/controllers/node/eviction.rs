@@ -4,11 +4,7 @@
 //! Keeps true: the deletion is only begun here (a kubelet finishes it); a taint that goes in time cancels it; the
 //! time counts from when the taint was added, also under a new leader.
 
-use std::{
-    collections::HashMap,
-    sync::{Mutex, PoisonError},
-    time::Duration,
-};
+use std::{collections::HashMap, time::Duration};
 
 use api::placement::tolerates;
 use jiff::Timestamp;
@@ -16,6 +12,7 @@ use k8s_openapi::{
     api::core::v1::{Node, PodCondition, Taint, Toleration},
     apimachinery::pkg::apis::meta::v1::Time,
 };
+use parking_lot::Mutex;
 use serde_json::json;
 
 use super::{NO_EXECUTE, taints};
@@ -37,7 +34,7 @@ pub(crate) struct Eviction {
 
 impl Controller for Eviction {
     fn begin(&self, _: &Stores, _: Duration) {
-        self.pending.lock().unwrap_or_else(PoisonError::into_inner).clear();
+        self.pending.lock().clear();
     }
 
     fn keys(&self, stores: &Stores) -> Vec<Key> {
@@ -66,7 +63,7 @@ impl Controller for Eviction {
     fn reconcile(&self, context: &Context<'_>, key: &Key) -> Plan {
         let Some(pod) = context.stores.pods.get(key) else { return Plan::none() };
         let node = pods::node(&pod).and_then(|n| context.stores.nodes.named("", n));
-        let mut pending = self.pending.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut pending = self.pending.lock();
         let uid = pod.metadata.uid.clone().unwrap_or_default();
         let Some(node) = node.filter(|_| pod.metadata.deletion_timestamp.is_none()) else {
             pending.remove(&uid);

@@ -7,12 +7,12 @@
 use std::{
     collections::HashMap,
     net::{IpAddr, Ipv4Addr, Ipv6Addr},
-    sync::{Mutex, PoisonError},
     time::Duration,
 };
 
 use ipnet::IpNet;
 use k8s_openapi::api::core::v1::Node;
+use parking_lot::Mutex;
 use serde_json::json;
 
 use crate::{
@@ -38,7 +38,7 @@ impl Ipam {
 
 impl Controller for Ipam {
     fn begin(&self, _: &Stores, _: Duration) {
-        self.given.lock().unwrap_or_else(PoisonError::into_inner).clear();
+        self.given.lock().clear();
     }
 
     fn keys(&self, stores: &Stores) -> Vec<Key> {
@@ -53,7 +53,7 @@ impl Controller for Ipam {
     }
 
     fn reconcile(&self, context: &Context<'_>, key: &Key) -> Plan {
-        let mut given = self.given.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut given = self.given.lock();
         let Some(node) = context.stores.nodes.get(key) else {
             given.remove(&key.name);
             return Plan::none();

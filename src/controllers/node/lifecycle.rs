@@ -7,7 +7,6 @@ mod pace;
 
 use std::{
     collections::{HashMap, HashSet},
-    sync::{Mutex, MutexGuard, PoisonError},
     time::Duration,
 };
 
@@ -16,6 +15,7 @@ use k8s_openapi::{
     api::core::v1::{Node, NodeCondition, PodCondition, Taint},
     apimachinery::pkg::apis::meta::v1::Time,
 };
+use parking_lot::{Mutex, MutexGuard};
 use serde_json::json;
 
 use super::{NO_EXECUTE, NO_SCHEDULE, NOT_READY, UNREACHABLE, condition, ready, taints};
@@ -93,7 +93,7 @@ impl Lifecycle {
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 }
 

@@ -3,14 +3,11 @@
 //! Keeps true: a pod is removed by force only if its node is absent from the live API and was for a while, or is
 //! declared out of service, or if the pod never had a node; otherwise only a kubelet may say that it has stopped.
 
-use std::{
-    collections::HashMap,
-    sync::{Arc, Mutex, PoisonError},
-    time::Duration,
-};
+use std::{collections::HashMap, sync::Arc, time::Duration};
 
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Node, PodCondition};
+use parking_lot::Mutex;
 
 use super::{
     OUT_OF_SERVICE,
@@ -45,7 +42,7 @@ pub(crate) struct PodGc {
 
 impl Controller for PodGc {
     fn begin(&self, _: &Stores, _: Duration) {
-        self.absent.lock().unwrap_or_else(PoisonError::into_inner).clear();
+        self.absent.lock().clear();
     }
 
     fn keys(&self, _: &Stores) -> Vec<Key> {
@@ -108,7 +105,7 @@ impl PodGc {
     }
 
     fn orphans(&self, context: &Context<'_>, all: &[Arc<Pod>]) -> Result<Vec<Action>, Vec<Question>> {
-        let mut absent = self.absent.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut absent = self.absent.lock();
         let gone = |p: &&Arc<Pod>| pods::node(p).is_some_and(|n| context.stores.nodes.named("", n).is_none());
         let lost: Vec<&Arc<Pod>> = all.iter().filter(gone).collect();
         absent.retain(|name, _| lost.iter().any(|p| pods::node(p) == Some(name)));

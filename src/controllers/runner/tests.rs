@@ -27,7 +27,7 @@ async fn asked(workers: usize, metrics: Vec<Value>) -> HashMap<String, Vec<u64>>
     let shared = log.clone();
     let api = serving(move |uri| {
         let last = uri.split('?').next().unwrap().rsplit('/').next().unwrap().to_owned();
-        shared.lock().unwrap().entry(last.clone()).or_default().push(begun.elapsed().as_secs());
+        shared.lock().entry(last.clone()).or_default().push(begun.elapsed().as_secs());
         async move {
             match last.as_str() {
                 "scale" => json!({"spec": {"replicas": 1}, "status": {"replicas": 1, "selector": "a=b"}}),
@@ -54,7 +54,7 @@ async fn asked(workers: usize, metrics: Vec<Value>) -> HashMap<String, Vec<u64>>
     let workers = Arc::new(Semaphore::new(workers));
     let desk = Desk { runner, name: "test", controller, queue, api, memory: Mutex::default(), workers };
     tokio::time::timeout(Duration::from_secs(59), Arc::new(desk).work()).await.unwrap_err();
-    log.lock().unwrap().clone()
+    log.lock().clone()
 }
 
 #[tokio::test(start_paused = true)]

@@ -7,7 +7,7 @@
 
 use std::{
     collections::{BTreeMap, HashMap},
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::Arc,
     time::Duration,
 };
 
@@ -16,6 +16,7 @@ use k8s_openapi::api::{
     core::v1::{CSIPersistentVolumeSource, Node, PersistentVolume},
     storage::v1::VolumeAttachment,
 };
+use parking_lot::{Mutex, MutexGuard};
 use serde_json::json;
 
 use crate::{
@@ -98,7 +99,7 @@ impl Controller for Attacher {
 }
 
 fn guard<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+    mutex.lock()
 }
 
 fn name_of(attachment: &VolumeAttachment) -> &str {

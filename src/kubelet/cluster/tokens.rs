@@ -3,9 +3,10 @@
 
 use std::{
     collections::HashMap,
-    sync::{Mutex, MutexGuard, PoisonError},
     time::{Duration, Instant},
 };
+
+use parking_lot::{Mutex, MutexGuard};
 
 use crate::error::Result;
 
@@ -38,7 +39,7 @@ pub(super) struct Tokens(Mutex<HashMap<Key, Known>>);
 
 impl Tokens {
     fn lock(&self) -> MutexGuard<'_, HashMap<Key, Known>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 
     /// The token that is known, or a new one by `ask`, which answers it with its life.

@@ -1,11 +1,9 @@
 //! Volumes that must stay attached to this node: `volumesInUse` of its status. Keeps true: a volume is in it before
 //! anything of it is mounted, and until the last trace is undone; the attach/detach controller relies on that.
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    sync::Mutex,
-};
+use std::collections::{BTreeMap, BTreeSet};
 
+use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 use super::{lock, record::Record};

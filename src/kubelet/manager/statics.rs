@@ -2,7 +2,7 @@
 //! one name never run at once; what the API server shows of a static pod is what the pod's task takes as known, so it
 //! sends whatever a new mirror lacks.
 
-use std::sync::{Arc, PoisonError};
+use std::sync::Arc;
 
 use client::Change;
 use k8s_openapi::api::core::v1::Pod;
@@ -41,7 +41,7 @@ impl Manager {
                 self.update(pod.clone());
             }
         }
-        let mirrors = self.mirrors.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        let mirrors = self.mirrors.lock().clone();
         for mirror in mirrors {
             let is_needed =
                 wanted.iter().chain(known.iter().map(|(_, pod)| pod)).any(|pod| is_same(pod, &mirror));
@@ -57,7 +57,7 @@ impl Manager {
     /// Takes in what the API server shows of a static pod.
     pub(super) fn mirrored(&self, change: &Change<Pod>) {
         let Some(newest) = change.new.as_ref().or(change.old.as_ref()) else { return };
-        let mut mirrors = self.mirrors.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut mirrors = self.mirrors.lock();
         mirrors.retain(|known| !is_same(known, newest));
         mirrors.extend(change.new.clone());
         drop(mirrors);

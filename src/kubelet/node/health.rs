@@ -4,9 +4,10 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    sync::{Mutex, PoisonError},
     time::{Duration, Instant},
 };
+
+use parking_lot::Mutex;
 
 use crate::{
     pressure::Pressure,
@@ -46,7 +47,7 @@ struct Facts {
 
 impl Health {
     fn with<T>(&self, f: impl FnOnce(&mut Facts) -> T) -> T {
-        f(&mut self.0.lock().unwrap_or_else(PoisonError::into_inner))
+        f(&mut self.0.lock())
     }
 
     /// The pods' loop has gone round once more.

@@ -2,13 +2,11 @@
 //! piece once; the machine hears of finished work only together with a look at the runtime that began after
 //! it, so a stale view never looks like a lost container. Which pods there are is left to `manager`.
 
-use std::{
-    sync::{Arc, Mutex, PoisonError, RwLock},
-    time::Duration,
-};
+use std::{sync::Arc, time::Duration};
 
 use client::EventType;
 use k8s_openapi::api::core::v1::{Pod, PodStatus};
+use parking_lot::{Mutex, RwLock};
 use serde_json::Value;
 use tokio::{
     sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel},
@@ -93,7 +91,7 @@ impl Handle {
     /// What is known of the pod now.
     #[must_use]
     pub fn snapshot(&self) -> Snapshot {
-        self.snapshot.read().unwrap_or_else(PoisonError::into_inner).clone()
+        self.snapshot.read().clone()
     }
 }
 
@@ -270,7 +268,7 @@ impl Driver {
     }
 
     fn refresh(&mut self) {
-        let known = self.shared.volumes.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        let known = self.shared.volumes.lock().clone();
         if self.state.ending.is_some() || !self.state.volumes || !known.iter().any(|volume| volume.live) {
             return;
         }
@@ -303,7 +301,7 @@ impl Driver {
     }
 
     fn publish(&self, new: &PodStatus) {
-        let mut snapshot = self.snapshot.write().unwrap_or_else(PoisonError::into_inner);
+        let mut snapshot = self.snapshot.write();
         if snapshot.pod.status.as_ref() != Some(new) || snapshot.pod.metadata != self.state.pod.metadata {
             let mut pod = (*self.state.pod).clone();
             pod.status = Some(new.clone());

@@ -5,9 +5,9 @@ use std::{
     collections::BTreeSet,
     fs, io,
     path::{Path, PathBuf},
-    sync::Mutex,
 };
 
+use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
 use crate::runtime::cri;
@@ -61,7 +61,7 @@ pub(super) fn of(pods: &Path, uid: &str) -> Option<cri::UserNamespace> {
 /// # Errors
 /// When the pod's directory cannot be written, or all ranges are taken.
 pub(super) fn assign(pods: &Path, uid: &str) -> io::Result<()> {
-    let _one_at_a_time = ASSIGNING.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
+    let _one_at_a_time = ASSIGNING.lock();
     let own = file(pods, uid);
     if read(&own).is_some() {
         return Ok(());

@@ -1,10 +1,8 @@
 //! Limits on the number and rate of image pulls. A pull above a limit waits, in order of arrival.
 
-use std::{
-    sync::{Mutex, PoisonError},
-    time::{Duration, Instant},
-};
+use std::time::{Duration, Instant};
 
+use parking_lot::Mutex;
 use tokio::sync::{Semaphore, SemaphorePermit};
 
 /// The limits.
@@ -45,7 +43,7 @@ impl Queue {
     pub(crate) async fn admit(&self) -> Option<SemaphorePermit<'_>> {
         let slot = self.slots.acquire().await.ok();
         let wait = {
-            let mut full_at = self.full_at.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut full_at = self.full_at.lock();
             self.limits.take_token(&mut full_at, Instant::now())
         };
         tokio::time::sleep(wait).await;

@@ -7,10 +7,10 @@
 use std::{
     fs, io,
     path::{Path, PathBuf},
-    sync::{Mutex, PoisonError},
     time::{Duration, SystemTime},
 };
 
+use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 
@@ -132,13 +132,13 @@ impl Records {
             self.finish(&intent, None)?;
         }
         let present: Vec<String> = images.iter().map(|image| hash(&image.id)).collect();
-        let _writing = self.writing.lock().unwrap_or_else(PoisonError::into_inner);
+        let _writing = self.writing.lock();
         let is_stale = |file: &PathBuf| is_settled(file) && !present.iter().any(|name| file.ends_with(name));
         files(&self.pulled).filter(is_stale).try_for_each(fs::remove_file)
     }
 
     fn grant(&self, id: &str, new: Access) -> io::Result<()> {
-        let _writing = self.writing.lock().unwrap_or_else(PoisonError::into_inner);
+        let _writing = self.writing.lock();
         let mut access = self.read(id).unwrap_or_default();
         access.add(new);
         write(&self.pulled, &hash(id), &access)

@@ -1,13 +1,11 @@
 //! A container runtime in memory, for tests. Keeps true: the same rules as a real one (a container needs a
 //! ready sandbox, a removed thing is not found), and a script of failures per call. Runs no processes.
 
-use std::{
-    collections::{BTreeMap, VecDeque},
-    sync::{Mutex, MutexGuard, PoisonError},
-};
+use std::collections::{BTreeMap, VecDeque};
 
 use async_trait::async_trait;
 use jiff::Timestamp;
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
 
@@ -59,7 +57,7 @@ impl Fake {
     }
 
     fn lock(&self) -> MutexGuard<'_, Inner> {
-        self.inner.lock().unwrap_or_else(PoisonError::into_inner)
+        self.inner.lock()
     }
 
     /// Lets the next call of this name fail with the message.

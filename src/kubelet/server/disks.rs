@@ -5,12 +5,13 @@ use std::{
     collections::{BTreeMap, HashMap},
     convert::Infallible,
     path::{Path, PathBuf},
-    sync::{Arc, Mutex, PoisonError},
+    sync::Arc,
     time::{Duration, Instant},
 };
 
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::Pod;
+use parking_lot::Mutex;
 use serde_json::{Value, json};
 
 use crate::{
@@ -45,7 +46,7 @@ pub(super) struct Disks(Mutex<HashMap<String, PodDisks>>);
 impl Disks {
     /// Empty for a pod that is newer than the last measurement.
     pub(super) fn of(&self, pod: &Pod) -> PodDisks {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).get(uid(pod)).cloned().unwrap_or_default()
+        self.0.lock().get(uid(pod)).cloned().unwrap_or_default()
     }
 
     /// Measures until dropped.
@@ -53,7 +54,7 @@ impl Disks {
         loop {
             let begun = Instant::now();
             let found = measure(context, manager).await;
-            *self.0.lock().unwrap_or_else(PoisonError::into_inner) = found;
+            *self.0.lock() = found;
             tokio::time::sleep(PERIOD.max(begun.elapsed() * 10)).await;
         }
     }

@@ -12,12 +12,7 @@ mod driver;
 #[path = "support/kubelet.rs"]
 mod node;
 
-use std::{
-    fs,
-    path::PathBuf,
-    sync::{Arc, Mutex},
-    time::Duration,
-};
+use std::{fs, path::PathBuf, sync::Arc, time::Duration};
 
 use api::Api;
 use async_trait::async_trait;
@@ -25,6 +20,7 @@ use driver::{Driver, Registrar};
 use k8s_openapi::api::core::v1::Pod;
 use kubelet::{Result, context::Context, csi, runtime::fake::Fake};
 use node::{Kubelet, context_at, until};
+use parking_lot::Mutex;
 use serde_json::{Value, json};
 use tokio::{sync::mpsc, task::JoinSet};
 
@@ -39,7 +35,7 @@ struct Told(Mutex<Vec<String>>);
 impl csi::Announce for Told {
     async fn announce(&self, driver: &str, info: Option<&csi::proto::NodeGetInfoResponse>) -> Result<()> {
         let text = info.map(|info| format!("{} {}", info.node_id, info.max_volumes_per_node));
-        self.0.lock().unwrap().push(format!("{driver} {}", text.unwrap_or("is gone".into())));
+        self.0.lock().push(format!("{driver} {}", text.unwrap_or("is gone".into())));
         Ok(())
     }
 }
@@ -57,7 +53,7 @@ impl World {
         assert!(nix::unistd::geteuid().is_root(), "this test mounts file systems: run it as root");
         let folder = tempfile::Builder::new().prefix("trk").tempdir_in("/tmp").unwrap();
         let api = Arc::new(Api::default());
-        *api.driver.lock().unwrap() = policy;
+        *api.driver.lock() = policy;
         let runtime = Arc::new(Fake::with_images(&["i"]));
         let mut world = Self { folder, api, runtime, tasks: JoinSet::new() };
         for volume in ["a", "b"] {
@@ -161,7 +157,7 @@ async fn drivers_come_and_go() {
     let context = context_at(world.folder.path(), "", &[], world.runtime.clone(), &world.api);
     let (told, mut tasks, mut registrar) = (Arc::new(Told::default()), JoinSet::new(), JoinSet::new());
     tasks.spawn(csi::watch(context.csi.clone(), told.clone()));
-    let said = |count: usize| until("told", SOON, move || told.0.lock().unwrap().len() == count);
+    let said = |count: usize| until("told", SOON, move || told.0.lock().len() == count);
     let mut answers = world.register("CSIPlugin", &mut registrar);
     assert_eq!(answers.recv().await, Some(Ok(())));
     let refused = world.register("DRAPlugin", &mut registrar).recv().await.unwrap().unwrap_err();
@@ -211,7 +207,7 @@ async fn a_volume_is_mounted_and_given_back() {
     assert_eq!((claim.1.as_str(), usage.bytes), ("a", Some([600, 1000, 400])));
     measuring.abort();
 
-    *world.api.sizes.lock().unwrap() = ("2Gi", "1Gi".into());
+    *world.api.sizes.lock() = ("2Gi", "1Gi".into());
     kubelet.delete(&context, &world.api, "one").await;
     assert!(!target.exists() && world.calls("NodeUnstageVolume").is_empty(), "the other pod has it still");
     kubelet.stop().await;
@@ -221,7 +217,7 @@ async fn a_volume_is_mounted_and_given_back() {
     let context = world.context(&mut second);
     assert_eq!(context.csi.volumes_in_use().len(), 1);
     let kubelet = Kubelet::start(&context, vec![world.api.pod("two").unwrap()]);
-    until("the file system has grown", SOON, || world.api.sizes.lock().unwrap().1 == "2Gi").await;
+    until("the file system has grown", SOON, || world.api.sizes.lock().1 == "2Gi").await;
     assert!(world.calls("NodeExpandVolume")[0].contains("required_bytes: 2147483648"));
     kubelet.delete(&context, &world.api, "two").await;
     until("nothing is mounted", SOON, || {

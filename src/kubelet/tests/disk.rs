@@ -98,9 +98,9 @@ async fn an_update_of_a_volume_waits_for_space() {
         let before = (names(&folder), content());
         for left in [0, 64 << 10] {
             let _full = fill(&folder, left);
-            *value.lock().unwrap() = before.1.clone();
+            *value.lock() = before.1.clone();
             set_up_volumes(&context, &pod, &[]).await.expect("what is unchanged needs no space");
-            *value.lock().unwrap() = "x".repeat(LARGE);
+            *value.lock() = "x".repeat(LARGE);
             let error = set_up_volumes(&context, &pod, &[]).await.unwrap_err().chain();
             assert!(error.starts_with("MountVolume.SetUp failed for volume \"v\""), "{error}");
             assert!(error.contains(FULL), "{error}");
@@ -183,7 +183,7 @@ async fn a_volume_that_does_not_answer_costs_its_pods_only() {
     let (folder, api) = (tempfile::tempdir().unwrap(), Arc::new(Api::default()));
     let context = context_at(folder.path(), "", &[], Arc::new(Fake::with_images(&["i"])), &api);
     let path = away.0.path().display().to_string();
-    api.data.lock().unwrap().clone_from(&path);
+    api.data.lock().clone_from(&path);
     let pods = [
         pod("part", json!({"hostPath": {"path": path}}), "part"),
         pod("typed", json!({"hostPath": {"path": path, "type": "Directory"}}), ""),

@@ -7,11 +7,11 @@ use std::{
     fs, io,
     os::unix::fs::{PermissionsExt, symlink},
     path::{Path, PathBuf},
-    sync::{Mutex, PoisonError},
 };
 
 use api::storage::{LOCAL_PROVISIONER, LOCAL_VOLUMES, PROVISIONED_BY};
 use k8s_openapi::api::core::v1::PersistentVolume;
+use parking_lot::Mutex;
 
 use super::tree;
 
@@ -68,7 +68,7 @@ pub(crate) fn folder(root: &Path, name: &str) -> PathBuf {
 
 /// Lets a pod use the folder of this name, and makes it if it is the first to do so.
 pub(super) fn take(root: &Path, name: &str, link: &Path) -> io::Result<PathBuf> {
-    let _turn = CHANGING.lock().unwrap_or_else(PoisonError::into_inner);
+    let _turn = CHANGING.lock();
     let (all, folder) = (root.join(FOLDER), folder(root, name));
     note(link, &folder)?;
     if !folder.exists() {
@@ -102,7 +102,7 @@ pub(crate) fn remove(root: &Path, pods: &Path, name: &str) -> Result<(), Kept> {
     // What an earlier call left behind is in the way of the new name. It may be much, so no lock is held.
     tree::remove(&doomed).map_err(Kept::Failed)?;
     {
-        let _turn = CHANGING.lock().unwrap_or_else(PoisonError::into_inner);
+        let _turn = CHANGING.lock();
         if let Some(pod) = user(pods, &folder).map_err(Kept::Failed)? {
             return Err(Kept::InUse(pod));
         }

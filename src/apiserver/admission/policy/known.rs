@@ -5,8 +5,10 @@ use crate::aside;
 use api::Object;
 use std::{
     collections::{BTreeMap, HashMap},
-    sync::{Arc, Mutex, PoisonError},
+    sync::Arc,
 };
+
+use parking_lot::Mutex;
 
 /// The policies that have bindings.
 #[derive(Debug, Default)]
@@ -35,7 +37,7 @@ impl Known {
         versions: (u64, u64),
         read: impl FnOnce() -> [Vec<Arc<Object>>; 2],
     ) -> Arc<[Bound]> {
-        let mut known = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut known = self.0.lock();
         if known.versions != versions {
             let [policies, bindings] = read();
             aside::run(true, || known.update(&policies, &bindings));

@@ -3,10 +3,9 @@
 
 use super::answer::Answer;
 use crate::audit::trail::Trail;
-use std::{
-    collections::HashMap,
-    sync::{Mutex, PoisonError},
-};
+use std::collections::HashMap;
+
+use parking_lot::Mutex;
 
 /// ID of a webhook and digest of the request; `None` for a failed call, which counts for all later requests.
 type Key = (String, Option<[u8; 32]>);
@@ -25,7 +24,7 @@ impl Record {
     }
 
     pub(super) fn find(&self, webhook: &str, question: [u8; 32]) -> Option<Result<Answer, String>> {
-        let answers = self.answers.lock().unwrap_or_else(PoisonError::into_inner);
+        let answers = self.answers.lock();
         let find = |question| answers.get(&(webhook.to_owned(), question)).cloned();
         find(Some(question)).or_else(|| find(None))
     }
@@ -37,7 +36,7 @@ impl Record {
             texts.for_each(|(key, value)| self.annotate(&format!("{name}/{key}"), value));
         }
         let question = answer.is_ok().then_some(question);
-        let mut answers = self.answers.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut answers = self.answers.lock();
         answers.insert((webhook.to_owned(), question), answer);
     }
 

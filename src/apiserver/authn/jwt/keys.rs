@@ -1,15 +1,13 @@
 //! The keys that an issuer publishes: found by OpenID Connect discovery, asked for again when a token names another.
 
-use std::{
-    sync::{Arc, PoisonError, RwLock},
-    time::Duration,
-};
+use std::{sync::Arc, time::Duration};
 
 use base64::{Engine, prelude::BASE64_STANDARD};
 use bytes::Bytes;
 use http::{Request, Uri, header, uri::Scheme};
 use http_body_util::Full;
 use jsonwebtoken::{DecodingKey, Header, jwk::JwkSet};
+use parking_lot::RwLock;
 use rustls::ClientConfig;
 use serde::Deserialize;
 use serde_json::Value;
@@ -83,12 +81,12 @@ impl Published {
     /// Asks for the keys.
     pub(super) async fn refresh(&self) -> Result<(), String> {
         let found = self.fetch().await?;
-        *self.keys.write().unwrap_or_else(PoisonError::into_inner) = Arc::new(found);
+        *self.keys.write() = Arc::new(found);
         Ok(())
     }
 
     fn known(&self, token: &str, header: &Header) -> Option<Value> {
-        let keys = self.keys.read().unwrap_or_else(PoisonError::into_inner).clone();
+        let keys = self.keys.read().clone();
         let named = keys.keys.iter().filter(|key| header.kid.is_none() || key.common.key_id == header.kid);
         let mut keys = named.filter_map(|key| DecodingKey::from_jwk(key).ok());
         keys.find_map(|key| bearer::signed(token, header.alg, &key))

@@ -5,9 +5,10 @@
 use crate::authz::verdict::Verdict;
 use std::{
     collections::HashMap,
-    sync::{Mutex, PoisonError},
     time::{Duration, Instant},
 };
+
+use parking_lot::Mutex;
 
 /// Answers in a generation.
 const MOST: usize = 4096;
@@ -25,7 +26,7 @@ pub(super) struct Cache(Mutex<[Generation; 2]>);
 impl Cache {
     /// The answer to a question, unless it has ended by `now`.
     pub(super) fn get(&self, key: &Key, now: Instant) -> Option<Verdict> {
-        let generations = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let generations = self.0.lock();
         let (end, verdict) = generations.iter().find_map(|generation| generation.get(key))?;
         (now < *end).then(|| verdict.clone())
     }
@@ -36,7 +37,7 @@ impl Cache {
         else {
             return;
         };
-        let mut generations = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut generations = self.0.lock();
         if generations[0].len() >= MOST {
             generations[1] = std::mem::take(&mut generations[0]);
         }

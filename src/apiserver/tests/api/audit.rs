@@ -5,9 +5,11 @@ use apiserver::store::memory::Memory;
 use serde_json::{Value, json};
 use std::{
     path::Path,
-    sync::{Arc, Mutex},
+    sync::Arc,
     time::{Duration, Instant},
 };
+
+use parking_lot::Mutex;
 
 const JSON: &str = "application/json";
 const LOG: [&str; 2] = ["--audit-policy-file={folder}/policy.yaml", "--audit-log-path={folder}/audit.log"];
@@ -256,7 +258,7 @@ async fn a_webhook_gets_batches() {
     let lists: Arc<Mutex<Vec<(String, Value)>>> = Arc::default();
     let seen = lists.clone();
     let take = move |uri: http::Uri, body: bytes::Bytes| async move {
-        let mut seen = seen.lock().unwrap();
+        let mut seen = seen.lock();
         seen.push((uri.path().to_owned(), serde_json::from_slice(&body).unwrap()));
         // The first attempt fails, and is repeated.
         if seen.len() == 1 { http::StatusCode::SERVICE_UNAVAILABLE } else { http::StatusCode::OK }
@@ -281,11 +283,11 @@ async fn a_webhook_gets_batches() {
         assert_eq!(api.call("GET", "/version", "", "").await.0, 200);
     }
     let begun = Instant::now();
-    while lists.lock().unwrap().len() < 2 {
+    while lists.lock().len() < 2 {
         assert!(begun.elapsed() < Duration::from_secs(10));
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
-    let lists = lists.lock().unwrap().clone();
+    let lists = lists.lock().clone();
     assert_eq!(lists[0], lists[1]);
     assert_eq!((lists[0].0.as_str(), &lists[0].1["kind"]), ("/audit", &json!("EventList")));
     assert_eq!(lists[0].1["items"], Value::from(events(folder.path())));

@@ -13,9 +13,11 @@ use kube::Client;
 use serde_json::{Value, json};
 use std::{
     path::Path,
-    sync::{Arc, Mutex},
+    sync::Arc,
     time::{Duration, Instant},
 };
+
+use parking_lot::Mutex;
 
 const JSON: &str = "application/json";
 
@@ -27,7 +29,7 @@ struct Judge {
 }
 
 async fn judge(State(asked): State<Arc<Mutex<Vec<Value>>>>, Json(review): Json<Value>) -> Response {
-    asked.lock().unwrap().push(review.clone());
+    asked.lock().push(review.clone());
     let status = match review["spec"]["resourceAttributes"]["resource"].as_str().unwrap_or_default() {
         "configmaps" => json!({"allowed": false, "denied": true, "reason": "not today"}),
         "secrets" | "users" | "roles" => json!({"allowed": true, "reason": "as you like"}),
@@ -56,7 +58,7 @@ impl Judge {
     }
 
     fn asked(&self) -> Vec<Value> {
-        std::mem::take(&mut self.asked.lock().unwrap())
+        std::mem::take(&mut self.asked.lock())
     }
 }
 

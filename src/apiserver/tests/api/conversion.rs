@@ -12,11 +12,9 @@ use axum::{
     response::{Html, IntoResponse, Response},
 };
 use serde_json::{Value, json};
-use std::{
-    collections::BTreeSet,
-    sync::{Arc, Mutex},
-    time::Duration,
-};
+use std::{collections::BTreeSet, sync::Arc, time::Duration};
+
+use parking_lot::Mutex;
 use tokio_util::sync::CancellationToken;
 
 const JSON: &str = "application/json";
@@ -62,7 +60,7 @@ async fn answer(State(calls): State<Calls>, Path(does): Path<String>, Json(revie
     }
     let objects = request["objects"].as_array().unwrap();
     let name = |object: &Value| object["metadata"]["name"].as_str().unwrap().to_owned();
-    calls.lock().unwrap().push(objects.iter().map(name).collect());
+    calls.lock().push(objects.iter().map(name).collect());
     let wanted = request["desiredAPIVersion"].as_str().unwrap();
     let mut made: Vec<Value> = objects.iter().map(|object| converted(object.clone(), wanted)).collect();
     let mut result = json!({"status": "Success"});
@@ -94,7 +92,7 @@ impl Converted {
     /// Changes what the webhook does. What was converted before is forgotten.
     async fn now(&self, does: &str) {
         self.redefine(json!({"conversion": self.conversion(does)})).await;
-        self.calls.lock().unwrap().clear();
+        self.calls.lock().clear();
     }
 
     /// Changes the definition's spec and waits until that is served: discovery shows a short name that was given after it.
@@ -140,7 +138,7 @@ impl Converted {
 
     /// The names of the objects of each call since the last time.
     fn calls(&self) -> Vec<String> {
-        let calls = self.calls.lock().unwrap().drain(..).collect::<Vec<_>>();
+        let calls = self.calls.lock().drain(..).collect::<Vec<_>>();
         calls.into_iter().map(|names| names.into_iter().collect::<Vec<_>>().join(" ")).collect()
     }
 }

@@ -7,9 +7,11 @@ use http_body_util::{BodyExt, StreamBody};
 use serde_json::{Value, json};
 use std::{
     path::Path,
-    sync::{Arc, Mutex},
+    sync::Arc,
     time::{Duration, Instant},
 };
+
+use parking_lot::Mutex;
 
 const JSON: &str = "application/json";
 const SECRETS: &str = "/api/v1/namespaces/default/secrets";
@@ -229,7 +231,7 @@ struct Encrypted {
 impl Plugin {
     fn answer(&self, path: &str, message: &[u8]) -> Vec<u8> {
         use prost::Message;
-        let key_id = self.0.lock().unwrap().clone();
+        let key_id = self.0.lock().clone();
         let turned = || Data::decode(message).unwrap().data.into_iter().rev().collect();
         match path.rsplit('/').next().unwrap() {
             "Status" => Status { version: "v2".into(), healthz: "ok".into(), key_id }.encode_to_vec(),
@@ -281,7 +283,7 @@ async fn a_key_management_service() {
     api.stop().await;
 
     // Another server reads it, and moves it to the service's new key.
-    *plugin.0.lock().unwrap() = "second".into();
+    *plugin.0.lock() = "second".into();
     let api = Api::start(kv.clone(), &[&flag]).await;
     let (code, text) = call(&api.admin, "GET", &format!("{SECRETS}/s"), &[], "").await;
     assert!(code == 200 && text.contains("aHVudGVyMg=="), "{text}");

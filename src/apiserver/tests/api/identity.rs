@@ -9,9 +9,11 @@ use jsonwebtoken::{Algorithm, EncodingKey, Header, jwk::Jwk};
 use kube::Client;
 use serde_json::{Value, json};
 use std::{
-    sync::{Arc, Mutex, OnceLock},
+    sync::{Arc, OnceLock},
     time::{Duration, Instant, SystemTime},
 };
+
+use parking_lot::Mutex;
 use tokio::io::AsyncReadExt;
 use tokio_util::sync::CancellationToken;
 
@@ -256,15 +258,14 @@ impl Issuer {
         let delay = Arc::<Mutex<Duration>>::default();
         let (keys, url, slow) = (published.clone(), known.clone(), delay.clone());
         let document = async move || {
-            let delay = *slow.lock().unwrap();
+            let delay = *slow.lock();
             tokio::time::sleep(delay).await;
             let url = url.get().unwrap();
             Json(json!({"issuer": url, "jwks_uri": format!("{url}/keys")}))
         };
-        let routes = Router::new().route("/.well-known/openid-configuration", get(document)).route(
-            "/keys",
-            get(async move || Json(json!({"keys": [{"kty": "strange"}, *keys.lock().unwrap()]}))),
-        );
+        let routes = Router::new()
+            .route("/.well-known/openid-configuration", get(document))
+            .route("/keys", get(async move || Json(json!({"keys": [{"kty": "strange"}, *keys.lock()]}))));
         let (url, certificate) = https("127.0.0.1", routes, stop).await;
         known.set(url.clone()).unwrap();
         let issuer = Self { url, certificate, published, key: Mutex::new(Self::key("1")), delay };
@@ -278,10 +279,10 @@ impl Issuer {
     }
 
     fn publish(&self) {
-        let key = self.key.lock().unwrap();
+        let key = self.key.lock();
         let mut jwk = Jwk::from_encoding_key(&key.0, Algorithm::ES256).unwrap();
         jwk.common.key_id = Some(key.1.clone());
-        *self.published.lock().unwrap() = json!(jwk);
+        *self.published.lock() = json!(jwk);
     }
 
     /// The header with a token of these claims, which lives for so many seconds.
@@ -289,7 +290,7 @@ impl Issuer {
         let now = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap().as_secs() as i64;
         let mut claims = json!({"iss": self.url, "aud": ["kubernetes"], "exp": now + seconds, "sub": "jane"});
         claims.as_object_mut().unwrap().extend(more.as_object().unwrap().clone());
-        let key = self.key.lock().unwrap();
+        let key = self.key.lock();
         let header = Header { kid: Some(key.1.clone()), ..Header::new(Algorithm::ES256) };
         format!("Bearer {}", jsonwebtoken::encode(&header, &claims, &key.0).unwrap())
     }
@@ -337,7 +338,7 @@ anonymous: {{enabled: true, conditions: [{{path: /livez}}, {{path: /readyz}}]}}
     assert_eq!(call(&nobody, "GET", "/livez", &[], "").await.0, 200);
     assert_eq!(call(&nobody, "GET", "/version", &[], "").await.0, 401);
 
-    *issuer.key.lock().unwrap() = Issuer::key("2");
+    *issuer.key.lock() = Issuer::key("2");
     let token = issuer.token(60, json!({}));
     check(&token, unauthorized()).await;
     issuer.publish();
@@ -387,8 +388,8 @@ async fn one_issuer_by_flags() {
     assert_eq!(who(&nobody(&api), &[("authorization", &other)]).await.0, 401);
 
     // A new key arrives although every client gives up before the issuer has answered.
-    *issuer.delay.lock().unwrap() = Duration::from_secs(1);
-    *issuer.key.lock().unwrap() = Issuer::key("2");
+    *issuer.delay.lock() = Duration::from_secs(1);
+    *issuer.key.lock() = Issuer::key("2");
     issuer.publish();
     let (client, token) = (nobody(&api), issuer.token(60, json!({"hd": "acme"})));
     let headers = [("authorization", token.as_str())];

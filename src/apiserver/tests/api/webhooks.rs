@@ -13,9 +13,11 @@ use axum::{
 use base64::{Engine, prelude::BASE64_STANDARD};
 use serde_json::{Value, json};
 use std::{
-    sync::{Arc, Mutex},
+    sync::Arc,
     time::{Duration, Instant},
 };
+
+use parking_lot::Mutex;
 use tokio_util::sync::CancellationToken;
 
 const JSON: &str = "application/json";
@@ -36,7 +38,7 @@ async fn answer(
 ) -> Json<Value> {
     let request = review["request"].clone();
     let data = |field: &str| request["object"]["data"].get(field).is_some();
-    asked.lock().unwrap().push((does.clone(), request.clone()));
+    asked.lock().push((does.clone(), request.clone()));
     let add = |field: &str| {
         let patch = json!([{"op": "add", "path": format!("/data/{field}"), "value": "yes"}]);
         json!({"allowed": true, "patchType": "JSONPatch", "patch": BASE64_STANDARD.encode(patch.to_string())})
@@ -115,7 +117,7 @@ impl Hooks {
         let (code, text) = self.api.call("POST", &path, JSON, &configuration.to_string()).await;
         assert_eq!(code, 201, "{text}");
         self.api.cached().await;
-        self.asked.lock().unwrap().clear();
+        self.asked.lock().clear();
     }
 
     fn path(&self, kind: &str) -> String {
@@ -139,7 +141,7 @@ impl Hooks {
     }
 
     fn calls(&self) -> Vec<String> {
-        self.asked.lock().unwrap().drain(..).map(|(does, _)| does).collect()
+        self.asked.lock().drain(..).map(|(does, _)| does).collect()
     }
 }
 
@@ -171,7 +173,7 @@ async fn denials(hooks: &Hooks) {
         .await;
     let (code, made) = hooks.create("free", json!({"x": "1"})).await;
     assert_eq!(code, 201, "{made}");
-    let request = hooks.asked.lock().unwrap()[0].1.clone();
+    let request = hooks.asked.lock()[0].1.clone();
     assert_eq!(request["kind"], json!({"group": "", "version": "v1", "kind": "ConfigMap"}));
     assert_eq!(request["resource"], json!({"group": "", "version": "v1", "resource": "configmaps"}));
     assert_eq!((&request["name"], &request["namespace"]), (&json!("free"), &json!("default")));
@@ -266,7 +268,7 @@ async fn dry_runs(hooks: &Hooks) {
     let map = json!({"metadata": {"name": "dry"}, "data": {"start": "yes"}}).to_string();
     let (code, text) = hooks.api.call("POST", &format!("{MAPS}?dryRun=All"), JSON, &map).await;
     assert!(code == 201 && text.contains(r#""first":"yes""#), "{code} {text}");
-    let request = hooks.asked.lock().unwrap()[0].1.clone();
+    let request = hooks.asked.lock()[0].1.clone();
     assert_eq!((&request["dryRun"], &request["options"]["dryRun"]), (&json!(true), &json!(["All"])));
     assert!(!hooks.exists("dry").await);
     hooks.forget("mutating").await;
@@ -297,7 +299,7 @@ async fn scales(hooks: &Hooks) {
     let (path, patch) = (format!("{path}/web/scale"), r#"{"spec": {"replicas": 3}}"#);
     let (code, text) = hooks.api.call("PATCH", &path, "application/merge-patch+json", patch).await;
     assert_eq!(code, 200, "{text}");
-    let request = hooks.asked.lock().unwrap()[0].1.clone();
+    let request = hooks.asked.lock()[0].1.clone();
     assert_eq!(request["kind"], json!({"group": "autoscaling", "version": "v1", "kind": "Scale"}));
     assert_eq!(request["subResource"], "scale");
     for (field, replicas) in [("oldObject", 1), ("object", 3)] {

@@ -4,7 +4,9 @@ use super::*;
 use crate::ElectionConfig;
 use kube::{Api, client::Body};
 use serde_json::{Value, json};
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
+
+use parking_lot::Mutex;
 
 /// The stored Lease, and how it is served.
 struct Server {
@@ -20,10 +22,10 @@ type Shared = Arc<Mutex<Server>>;
 async fn serve(server: Shared, request: http::Request<Body>) -> http::Response<Body> {
     let put = request.method() == http::Method::PUT;
     let body = request.into_body().collect_bytes().await.unwrap();
-    let delay = server.lock().unwrap().delay;
+    let delay = server.lock().delay;
     tokio::time::sleep(delay / 2).await;
     let (code, answer, lost) = {
-        let mut server = server.lock().unwrap();
+        let mut server = server.lock();
         let mut answer = (200, server.lease.clone());
         if put {
             let new: Value = serde_json::from_slice(&body).unwrap();
@@ -67,7 +69,7 @@ fn world(holder: &str) -> (Shared, Candidate) {
 
 /// For how long the Lease is held, a minute at most.
 async fn holds(server: &Shared, candidate: &Candidate) -> u64 {
-    let lease = serde_json::from_value(server.lock().unwrap().lease.clone()).unwrap();
+    let lease = serde_json::from_value(server.lock().lease.clone()).unwrap();
     let start = Instant::now();
     let held = candidate.held(lease, start, candidate.config.lease);
     let _ = tokio::time::timeout(Duration::from_secs(60), candidate.hold(held)).await;
@@ -78,9 +80,9 @@ async fn holds(server: &Shared, candidate: &Candidate) -> u64 {
 async fn slow_answers_cost_no_leadership() {
     for delay in [4, 400, 700] {
         let (server, candidate) = world("me");
-        server.lock().unwrap().delay = Duration::from_millis(delay);
+        server.lock().delay = Duration::from_millis(delay);
         assert_eq!(holds(&server, &candidate).await, 60, "answers after {delay} ms");
-        let term = server.lock().unwrap().lease["spec"]["leaseDurationSeconds"].as_u64().unwrap();
+        let term = server.lock().lease["spec"]["leaseDurationSeconds"].as_u64().unwrap();
         assert_eq!(term > 2, delay > 250, "{term} s with answers after {delay} ms");
     }
 }
@@ -90,7 +92,7 @@ async fn answers_that_get_slower_and_slower_cost_no_leadership() {
     let (server, candidate) = world("me");
     let slower = async {
         for step in 1..20 {
-            server.lock().unwrap().delay = Duration::from_millis(step * 100);
+            server.lock().delay = Duration::from_millis(step * 100);
             tokio::time::sleep(Duration::from_secs(3)).await;
         }
         std::future::pending::<u64>().await
@@ -102,19 +104,19 @@ async fn answers_that_get_slower_and_slower_cost_no_leadership() {
 #[tokio::test(start_paused = true)]
 async fn a_lost_answer_costs_no_leadership() {
     let (server, candidate) = world("me");
-    server.lock().unwrap().losing = 1;
+    server.lock().losing = 1;
     assert_eq!(holds(&server, &candidate).await, 60);
 }
 
 #[tokio::test(start_paused = true)]
 async fn who_cannot_renew_steps_down_before_the_lease_ends() {
     let (server, candidate) = world("me");
-    server.lock().unwrap().losing = usize::MAX;
+    server.lock().losing = usize::MAX;
     assert_eq!(holds(&server, &candidate).await, 1);
     let (server, candidate) = world("somebody else");
-    server.lock().unwrap().lease["metadata"]["resourceVersion"] = json!("2");
+    server.lock().lease["metadata"]["resourceVersion"] = json!("2");
     let start = Instant::now();
-    let mut lease: Lease = serde_json::from_value(server.lock().unwrap().lease.clone()).unwrap();
+    let mut lease: Lease = serde_json::from_value(server.lock().lease.clone()).unwrap();
     lease.metadata.resource_version = Some("1".into());
     candidate.hold(candidate.held(lease, start, candidate.config.lease)).await;
     assert!(start.elapsed() < Duration::from_millis(600), "{:?}", start.elapsed());

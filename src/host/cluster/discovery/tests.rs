@@ -4,10 +4,11 @@ use std::{
     io::{BufRead, BufReader, Write},
     net::TcpListener,
     path::Path,
-    sync::{Arc, Mutex},
+    sync::Arc,
 };
 
 use axum::{Json, Router, extract::Request};
+use parking_lot::Mutex;
 use serde_json::{Value, json};
 use tempfile::TempDir;
 use tokio_util::sync::CancellationToken;
@@ -154,7 +155,7 @@ async fn join(
     let state = Arc::new(Mutex::new((answers, false)));
     let shared = state.clone();
     let router = Router::new().fallback(move |request: Request| {
-        let (answers, has_token) = &mut *shared.lock().unwrap();
+        let (answers, has_token) = &mut *shared.lock();
         *has_token |= request.headers().contains_key(http::header::AUTHORIZATION);
         std::future::ready(Json(match request.uri().path().ends_with("/cluster-info") {
             true if answers.len() > 1 => json!({"metadata": {}, "data": answers.pop()}),
@@ -171,7 +172,7 @@ async fn join(
         try_token(&found).await.map(|()| found.info.authority)
     };
     let joined = Box::pin(joined).await.map_err(|error| error.whole());
-    (joined, state.lock().unwrap().1)
+    (joined, state.lock().1)
 }
 
 fn token() -> Token {

@@ -5,7 +5,7 @@ use std::{
     collections::BTreeMap,
     fs,
     path::{Path, PathBuf},
-    sync::{Arc, PoisonError},
+    sync::Arc,
     time::{Duration, Instant},
 };
 
@@ -46,7 +46,7 @@ pub(super) async fn volumes(shared: Shared, pod: Arc<Pod>, ips: Vec<String>) -> 
     };
     match done {
         Ok(mounted) => {
-            *shared.volumes.lock().unwrap_or_else(PoisonError::into_inner) = mounted;
+            *shared.volumes.lock() = mounted;
             Ok(())
         }
         Err(error) => {
@@ -140,7 +140,7 @@ impl Start {
             (container.image.as_deref().unwrap_or_default(), container.image_pull_policy.as_deref());
         let image = self.image(shared, pod, name, policy, &sandbox_config).await?;
         let volume_images = self.volume_images(shared, pod, container, &sandbox_config).await?;
-        let volumes = shared.volumes.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        let volumes = shared.volumes.lock().clone();
         let source = env::Source {
             cluster: context.cluster.as_ref(),
             pod,

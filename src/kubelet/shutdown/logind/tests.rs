@@ -1,7 +1,8 @@
 //! The client against a mock of logind at the other end of a socket pair, without a bus.
 
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
+use parking_lot::Mutex;
 use tokio::net::UnixStream;
 use zbus::{connection::Builder, fdo, interface, object_server::SignalEmitter};
 
@@ -20,15 +21,15 @@ struct Login {
 #[interface(name = "org.freedesktop.login1.Manager")]
 impl Login {
     fn inhibit(&self, what: &str, who: &str, _why: &str, mode: &str) -> fdo::Result<OwnedFd> {
-        self.asked.lock().unwrap().push(format!("{what} {who} {mode}"));
+        self.asked.lock().push(format!("{what} {who} {mode}"));
         let (own, theirs) = UnixStream::pair().unwrap();
-        *self.held.lock().unwrap() = Some(own);
+        *self.held.lock() = Some(own);
         Ok(std::os::fd::OwnedFd::from(theirs.into_std().unwrap()).into())
     }
 
     #[zbus(property, name = "InhibitDelayMaxUSec")]
     fn limit(&self) -> u64 {
-        *self.limit.lock().unwrap()
+        *self.limit.lock()
     }
 
     #[zbus(signal)]
@@ -43,8 +44,8 @@ struct Systemd {
 #[interface(name = "org.freedesktop.systemd1.Manager")]
 impl Systemd {
     fn kill_unit(&self, name: &str, whom: &str, signal: i32) {
-        self.asked.lock().unwrap().push(format!("{name} {whom} {signal}"));
-        *self.limit.lock().unwrap() = 40_000_000;
+        self.asked.lock().push(format!("{name} {whom} {signal}"));
+        *self.limit.lock() = 40_000_000;
     }
 }
 
@@ -71,13 +72,13 @@ async fn shutdowns_wait_for_the_lock() {
     assert!(fs::read_to_string(file).unwrap().ends_with("[Login]\nInhibitDelayMaxSec=40\n"));
 
     let lock = logind.lock().await.unwrap();
-    assert_eq!(*asked.lock().unwrap(), ["systemd-logind.service all 1", "shutdown kubelet delay"]);
+    assert_eq!(*asked.lock(), ["systemd-logind.service all 1", "shutdown kubelet delay"]);
     let object = server.object_server().interface::<_, Login>("/org/freedesktop/login1").await.unwrap();
     for start in [true, false] {
         Login::prepare_for_shutdown(object.signal_emitter(), start).await.unwrap();
         assert_eq!(logind.next().await.unwrap(), start);
     }
-    let other_end: UnixStream = held.lock().unwrap().take().unwrap();
+    let other_end: UnixStream = held.lock().take().unwrap();
     let released = || other_end.try_read(&mut [0]).is_ok_and(|read| read == 0);
     assert!(!released(), "held");
     drop(lock);

@@ -1,9 +1,6 @@
 //! An API server of one map: enough for pods' statuses and deletes, and for what their containers refer to.
 
-use std::{
-    collections::HashMap,
-    sync::{Arc, Mutex},
-};
+use std::{collections::HashMap, sync::Arc};
 
 use async_trait::async_trait;
 use k8s_openapi::api::{
@@ -11,6 +8,7 @@ use k8s_openapi::api::{
     storage::v1::{CSIDriver, VolumeAttachment},
 };
 use kubelet::{Result, cluster::Cluster};
+use parking_lot::Mutex;
 use serde_json::{Value, json};
 
 /// An API server of one map: enough for pods' statuses and deletes.
@@ -46,11 +44,11 @@ impl Default for Api {
 
 impl Api {
     pub(crate) fn pod(&self, name: &str) -> Option<Pod> {
-        self.pods.lock().unwrap().get(name).cloned()
+        self.pods.lock().get(name).cloned()
     }
 
     pub(crate) fn put(&self, pod: Pod) -> Pod {
-        Self::store(&mut self.pods.lock().unwrap(), pod)
+        Self::store(&mut self.pods.lock(), pod)
     }
 
     fn store(pods: &mut HashMap<String, Pod>, mut pod: Pod) -> Pod {
@@ -83,13 +81,13 @@ fn merge(status: &mut Value, patch: &Value) {
 #[async_trait]
 impl Cluster for Api {
     async fn config_map(&self, _: &str, name: &str) -> Result<Option<ConfigMap>> {
-        let greeting = self.greeting.lock().unwrap().clone();
+        let greeting = self.greeting.lock().clone();
         let map = json!({"metadata": {"name": name}, "data": {"greeting": greeting}});
         Ok((name == "settings").then(|| serde_json::from_value(map).unwrap()))
     }
 
     async fn secret(&self, _: &str, name: &str) -> Result<Option<Secret>> {
-        let password = k8s_openapi::ByteString(self.password.lock().unwrap().clone().into_bytes());
+        let password = k8s_openapi::ByteString(self.password.lock().clone().into_bytes());
         let login = json!({"auths": {"r.io": {"username": "u", "password": "p"}}}).to_string().into_bytes();
         let data = match name {
             "keys" => json!({"password": password}),
@@ -105,7 +103,7 @@ impl Cluster for Api {
         } else {
             (format!("c-{name}"), format!("pv-{name}"))
         };
-        let status = json!({"phase": "Bound", "capacity": {"storage": self.sizes.lock().unwrap().1}});
+        let status = json!({"phase": "Bound", "capacity": {"storage": self.sizes.lock().1}});
         let claim =
             json!({"metadata": {"name": name, "uid": uid}, "spec": {"volumeName": volume}, "status": status});
         Ok(Some(serde_json::from_value(claim).unwrap()))
@@ -117,12 +115,12 @@ impl Cluster for Api {
             let source = json!({"driver": "folders.example.com", "volumeHandle": claim, "nodeStageSecretRef": secret,
                 "volumeAttributes": {"colour": "red"}});
             let spec = json!({"claimRef": {"uid": format!("c-{claim}")}, "csi": source, "accessModes": ["ReadWriteOnce"],
-                "mountOptions": ["noatime"], "capacity": {"storage": self.sizes.lock().unwrap().0}});
+                "mountOptions": ["noatime"], "capacity": {"storage": self.sizes.lock().0}});
             return Ok(Some(
                 serde_json::from_value(json!({"metadata": {"name": name}, "spec": spec})).unwrap(),
             ));
         }
-        let path = self.data.lock().unwrap().clone();
+        let path = self.data.lock().clone();
         let provisioned = json!({"pv.kubernetes.io/provisioned-by": "trireme.io/local"});
         let spec = json!({"claimRef": {"uid": "c1"}, "local": {"path": path}});
         let volume = json!({"metadata": {"name": name, "annotations": provisioned}, "spec": spec});
@@ -130,7 +128,7 @@ impl Cluster for Api {
     }
 
     async fn csi_driver(&self, name: &str) -> Option<Arc<CSIDriver>> {
-        let driver = json!({"metadata": {"name": name}, "spec": *self.driver.lock().unwrap()});
+        let driver = json!({"metadata": {"name": name}, "spec": *self.driver.lock()});
         Some(Arc::new(serde_json::from_value(driver).unwrap()))
     }
 
@@ -142,7 +140,7 @@ impl Cluster for Api {
     }
 
     async fn patch_claim_status(&self, _: &PersistentVolumeClaim, patch: &Value) -> Result<()> {
-        self.sizes.lock().unwrap().1 = patch["status"]["capacity"]["storage"].as_str().unwrap().to_owned();
+        self.sizes.lock().1 = patch["status"]["capacity"]["storage"].as_str().unwrap().to_owned();
         Ok(())
     }
 
@@ -163,12 +161,12 @@ impl Cluster for Api {
     }
 
     async fn patch_status(&self, pod: &Pod, patch: &Value) -> Result<Option<Pod>> {
-        let mut pods = self.pods.lock().unwrap();
+        let mut pods = self.pods.lock();
         let known = pods.get(pod.metadata.name.as_deref().unwrap());
         let Some(known) = known.filter(|known| known.metadata.uid == pod.metadata.uid) else {
             return Ok(None);
         };
-        if let Some(count) = self.ignored.lock().unwrap().as_mut() {
+        if let Some(count) = self.ignored.lock().as_mut() {
             *count += 1;
             return Ok(Some(known.clone()));
         }
@@ -180,7 +178,7 @@ impl Cluster for Api {
     }
 
     async fn delete(&self, pod: &Pod) -> Result<()> {
-        self.pods.lock().unwrap().remove(pod.metadata.name.as_deref().unwrap());
+        self.pods.lock().remove(pod.metadata.name.as_deref().unwrap());
         Ok(())
     }
 }

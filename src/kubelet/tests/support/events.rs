@@ -1,11 +1,12 @@
 //! The Events of a kubelet, as an API server on the loopback interface receives them.
 
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 use axum::{Json, Router, http::StatusCode, routing::post};
 use client::{Client, Recorder};
 use k8s_openapi::api::core::v1::Event;
 use kubelet::context::Context;
+use parking_lot::Mutex;
 use tokio::{net::TcpListener, task::JoinSet};
 
 pub(crate) struct Events {
@@ -19,7 +20,7 @@ impl Events {
         let all = Arc::new(Mutex::new(Vec::new()));
         let kept = all.clone();
         let create = move |Json(event): Json<Event>| {
-            kept.lock().unwrap().push(event.clone());
+            kept.lock().push(event.clone());
             std::future::ready((StatusCode::CREATED, Json(event)))
         };
         let routes = Router::new().route("/api/v1/namespaces/default/events", post(create));
@@ -37,7 +38,7 @@ impl Events {
 
     /// Object name and message of the warnings with this reason, the oldest first.
     pub(crate) fn warnings(&self, reason: &str) -> Vec<(String, String)> {
-        let mut all = self.all.lock().unwrap().clone();
+        let mut all = self.all.lock().clone();
         all.retain(|one| one.type_.as_deref() == Some("Warning") && one.reason.as_deref() == Some(reason));
         all.into_iter().map(|one| (one.involved_object.name.unwrap(), one.message.unwrap())).collect()
     }

@@ -3,7 +3,7 @@
 use std::{
     collections::HashMap,
     path::Path,
-    sync::{Arc, RwLock},
+    sync::Arc,
     time::{Duration, Instant},
 };
 
@@ -13,6 +13,7 @@ use kubelet::{
     Cgroups, Config, Flags, Health, context::Context, csi::Csi, manager::Manager, pod::status::Host,
     runtime::Runtime,
 };
+use parking_lot::RwLock;
 use serde_json::json;
 use tokio_util::sync::CancellationToken;
 

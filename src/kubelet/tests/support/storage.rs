@@ -31,7 +31,7 @@ fn writer() -> Value {
 async fn what_a_pod_wrote_is_there_for_the_next() {
     let machine = Machine::start();
     let api = Arc::new(Api::default());
-    "/var/lib/kubelet/local-volumes/pv1".clone_into(&mut api.data.lock().unwrap());
+    "/var/lib/kubelet/local-volumes/pv1".clone_into(&mut api.data.lock());
     let context = context(&machine, &api);
     until_runtime_is_ready(&context).await;
     let volume = context.config.root.join("local-volumes/pv1");

@@ -102,13 +102,13 @@ impl Node {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_status_that_is_not_kept_is_sent_again_after_a_pause() {
     let node = Node::start(plain()).await;
-    *node.api.ignored.lock().unwrap() = Some(0);
+    *node.api.ignored.lock() = Some(0);
     let begun = std::time::Instant::now();
     let new = Arc::new(node.api.put(pod("new", plain())));
     node.kubelet.manager.on_change(&Change { old: None, new: Some(new) });
-    until("the tenth patch", PATIENCE, || *node.api.ignored.lock().unwrap() >= Some(10)).await;
+    until("the tenth patch", PATIENCE, || *node.api.ignored.lock() >= Some(10)).await;
     assert!(begun.elapsed() >= Duration::from_secs(1), "{:?}", begun.elapsed());
-    *node.api.ignored.lock().unwrap() = None;
+    *node.api.ignored.lock() = None;
     until("the status is kept", PATIENCE, || phase(&node.api, "new") == "Running").await;
     node.kubelet.stop().await;
 }

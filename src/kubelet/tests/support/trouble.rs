@@ -95,7 +95,7 @@ async fn a_pod_survives_its_sandbox() {
     until("and ends", PATIENCE, || status_of(&api, "stuck").restart_count > 0).await;
 
     kubelet.stop().await;
-    *api.greeting.lock().unwrap() = "changed".into();
+    *api.greeting.lock() = "changed".into();
     for sandbox in context.runtime.list_sandboxes(None).await.unwrap() {
         machine.kill_container(&sandbox.id);
     }

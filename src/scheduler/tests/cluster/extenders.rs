@@ -1,10 +1,11 @@
 //! A configuration with two profiles and an extender, as a user writes it, and what pods get from it.
 
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 use axum::extract::{Path, State};
 use axum::{Json, Router, routing};
+use parking_lot::Mutex;
 use serde_json::{Value, json};
 use tokio_util::sync::CancellationToken;
 
@@ -24,8 +25,8 @@ async fn answer(
     Path(verb): Path<String>,
     Json(body): Json<Value>,
 ) -> Json<Value> {
-    me.asked.lock().unwrap().push((verb.clone(), body.clone()));
-    let answer = me.answers.lock().unwrap()[&verb].clone();
+    me.asked.lock().push((verb.clone(), body.clone()));
+    let answer = me.answers.lock()[&verb].clone();
     if answer == "hang" {
         std::future::pending::<()>().await;
     }
@@ -51,7 +52,7 @@ impl Extender {
     }
 
     fn answers(&self, answers: Value) {
-        *self.answers.lock().unwrap() = answers;
+        *self.answers.lock() = answers;
     }
 }
 
@@ -107,7 +108,7 @@ async fn extenders_have_a_say_about_their_pods_only() {
     gpu_pod(&cluster, "train");
     assert_eq!(cluster.bound("train").await, "w2");
     cluster.event("Scheduled", "Successfully assigned default/train to w2").await;
-    let asked = extender.asked.lock().unwrap().clone();
+    let asked = extender.asked.lock().clone();
     let verbs: Vec<&str> = asked.iter().map(|(verb, _)| verb.as_str()).collect();
     assert_eq!(verbs, ["filter", "prioritize", "bind"]);
     assert_eq!(asked[0].1["Pod"]["metadata"]["name"], "train");
@@ -160,7 +161,7 @@ async fn a_pod_chooses_its_profile() {
     named("spread", "default-scheduler");
     assert_ne!(cluster.bound("spread").await, first);
     let source = |api: &Api| {
-        let data = api.data.lock().unwrap();
+        let data = api.data.lock();
         let mut events = data.objects.iter().filter(|(key, _)| key.0 == "events").map(|(_, event)| event);
         let about = events.find(|event| event["involvedObject"]["name"] == "packed");
         about.map(|event| event["source"]["component"].clone())
@@ -194,7 +195,7 @@ async fn an_extender_chooses_among_the_victims() {
     let why = "claims victim \"uid-least\", which is no pod of lower priority on w2";
     let why = format!("0/2 nodes are available: 2 Insufficient cpu. preemption: extender \"{url}\" {why}");
     cluster.event("FailedScheduling", &why).await;
-    let (_, asked) = extender.asked.lock().unwrap()[0].clone();
+    let (_, asked) = extender.asked.lock()[0].clone();
     assert_eq!(
         asked["NodeNameToMetaVictims"]["w1"],
         json!({"Pods": [{"UID": "uid-least"}], "NumPDBViolations": 0})

@@ -35,7 +35,7 @@ async fn pods_are_bound_explained_and_taken_over() {
     cluster.pod("late", "500m");
     cluster.bound("late").await;
     println!("a standby bound a pod {:?} after a clean stop of the leader", started.elapsed());
-    let epochs = cluster.api.data.lock().unwrap().epochs.clone();
+    let epochs = cluster.api.data.lock().epochs.clone();
     assert_eq!(epochs["one"], "kube-system/kube-scheduler=0");
     assert_eq!(epochs["late"], "kube-system/kube-scheduler=1");
     other_stop.cancel();

@@ -1,7 +1,7 @@
 //! A small stand-in for the API server, and the scheduler in front of it.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 use axum::body::{Body, Bytes};
@@ -10,6 +10,7 @@ use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
 use axum::{Json, Router};
 use clap::Parser;
+use parking_lot::Mutex;
 use serde_json::{Value, json};
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
@@ -56,7 +57,7 @@ impl Target {
 
 impl Api {
     pub(crate) fn store(&self, key: Key, kind: &'static str, mut object: Value) -> Value {
-        let mut data = self.data.lock().unwrap();
+        let mut data = self.data.lock();
         object["metadata"]["resourceVersion"] = (data.log.len() + 1).to_string().into();
         if kind == "DELETED" {
             data.objects.remove(&key);
@@ -70,7 +71,7 @@ impl Api {
 
     pub(crate) fn create(&self, plural: &str, namespace: &str, mut object: Value) -> Value {
         let name = object["metadata"]["name"].as_str().map(str::to_owned);
-        let name = name.unwrap_or_else(|| format!("generated-{}", self.data.lock().unwrap().log.len()));
+        let name = name.unwrap_or_else(|| format!("generated-{}", self.data.lock().log.len()));
         object["metadata"]["name"] = name.clone().into();
         object["metadata"]["uid"] = format!("uid-{name}").into();
         if !namespace.is_empty() {
@@ -88,7 +89,7 @@ impl Api {
     }
 
     pub(crate) fn get(&self, key: &Key) -> Option<Value> {
-        self.data.lock().unwrap().objects.get(key).cloned()
+        self.data.lock().objects.get(key).cloned()
     }
 
     pub(crate) fn pod(&self, name: &str) -> Value {
@@ -96,7 +97,7 @@ impl Api {
     }
 
     fn list(&self, target: &Target) -> Response {
-        let data = self.data.lock().unwrap();
+        let data = self.data.lock();
         let items: Vec<&Value> =
             data.objects.iter().filter(|(k, _)| k.0 == target.plural).map(|(_, object)| object).collect();
         let version = data.log.len().to_string();
@@ -108,7 +109,7 @@ impl Api {
         let start = (self.clone(), self.length.subscribe(), from.unwrap_or(0), target.plural);
         let stream = futures::stream::unfold(start, |(api, mut length, mut at, plural)| async move {
             loop {
-                let next = api.data.lock().unwrap().log.get(at).cloned();
+                let next = api.data.lock().log.get(at).cloned();
                 match next {
                     Some((key, kind, object)) => {
                         at += 1;
@@ -147,7 +148,7 @@ impl Api {
             return status(409, "Conflict");
         }
         pod["spec"]["nodeName"] = binding["target"]["name"].clone();
-        self.data.lock().unwrap().epochs.insert(target.name.clone(), epoch.unwrap_or("none").to_owned());
+        self.data.lock().epochs.insert(target.name.clone(), epoch.unwrap_or("none").to_owned());
         self.store(("pods".into(), target.namespace.clone(), target.name.clone()), "MODIFIED", pod);
         (StatusCode::CREATED, Json(json!({"kind": "Status", "status": "Success"}))).into_response()
     }
@@ -281,7 +282,7 @@ impl Cluster {
 
     pub(crate) async fn event(&self, reason: &str, message: &str) {
         let told = |api: &Api| {
-            let data = api.data.lock().unwrap();
+            let data = api.data.lock();
             let mut events = data.objects.iter().filter(|(k, _)| k.0 == "events").map(|(_, o)| o);
             events.any(|e| e["reason"] == reason && e["message"] == message).then_some(())
         };
