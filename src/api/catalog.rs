@@ -5,12 +5,16 @@
 
 use std::sync::{Arc, OnceLock};
 
-use crate::{jsonpath::JsonPath, schema::Schema, table::CellFn};
+use crate::{
+    schema::Schema,
+    table::{CellFn, jsonpath::JsonPath},
+};
 
 mod admission;
 mod apps;
 mod auth;
 mod batch;
+pub mod convert;
 mod core;
 mod custom;
 mod extension;

@@ -4,6 +4,7 @@
 //! what a user may change and conflicts between writers are left to the API server.
 
 pub mod json;
+pub mod managed;
 pub mod merge;
 pub mod strategic;
 

@@ -10,13 +10,15 @@ use serde_json::Value;
 
 use crate::{
     Object, Result,
-    field::{FieldError, Path},
+    meta::field::{FieldError, Path},
 };
 
 mod builtin;
 mod custom;
+pub mod defaults;
 mod form;
 pub(crate) mod format;
+pub mod pattern;
 mod structural;
 pub mod types;
 pub mod view;

@@ -10,14 +10,15 @@ use std::sync::Arc;
 use crate::{
     Object, Resource,
     catalog::{Cell, Col, Column},
-    jsonpath::JsonPath,
-    time,
+    meta::time,
+    table::jsonpath::JsonPath,
 };
 
 mod cells;
 pub(crate) mod cluster;
 pub(crate) mod core;
 pub(crate) mod events;
+pub mod jsonpath;
 pub(crate) mod network;
 pub(crate) mod nodes;
 pub(crate) mod pods;

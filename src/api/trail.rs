@@ -2,7 +2,7 @@
 
 use std::borrow::Cow;
 
-use crate::field::Path;
+use crate::meta::field::Path;
 
 /// Unknown fields of one object that are reported, at most, and duplicate ones: Kubernetes' limit.
 pub(crate) const MOST_REPORTED: usize = 100;

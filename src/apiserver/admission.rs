@@ -29,7 +29,7 @@ mod unreadable;
 mod webhook;
 
 use api::Object;
-use api::status::{Reason, Status};
+use api::meta::status::{Reason, Status};
 use futures::future::BoxFuture;
 
 use crate::authn::UserInfo;

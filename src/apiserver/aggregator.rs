@@ -10,7 +10,10 @@ pub(crate) mod known;
 
 use std::sync::Arc;
 
-use api::{Object, Resource, condition::holds, status::Status};
+use api::{
+    Object, Resource,
+    meta::{condition::holds, status::Status},
+};
 use axum::{extract::Request, response::Response};
 use http::{HeaderMap, HeaderName, HeaderValue};
 use rustls::{ClientConfig, RootCertStore};

@@ -11,8 +11,8 @@ mod range;
 pub(crate) mod repair;
 
 use api::Object;
-use api::field::{FieldError, Path};
-use api::status::Status;
+use api::meta::field::{FieldError, Path};
+use api::meta::status::Status;
 use bytes::Bytes;
 use serde_json::{Value, json};
 
@@ -83,7 +83,7 @@ fn address_object(ip: std::net::IpAddr, service: &Object) -> Object {
         "metadata": {
             "name": ip.to_string(),
             "uid": uuid::Uuid::new_v4().to_string(),
-            "creationTimestamp": api::time::now_text(),
+            "creationTimestamp": api::meta::time::now_text(),
             "labels": {
                 "ipaddress.kubernetes.io/ip-family": if ip.is_ipv6() { "IPv6" } else { "IPv4" },
                 "ipaddress.kubernetes.io/managed-by": "ipallocator.k8s.io",

@@ -16,7 +16,7 @@ pub(crate) mod user;
 
 use std::sync::{Arc, Weak};
 
-use api::status::Status;
+use api::meta::status::Status;
 use http::{HeaderMap, header::AUTHORIZATION, request::Parts};
 use serve::Peer;
 

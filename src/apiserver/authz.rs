@@ -17,7 +17,7 @@ mod webhook;
 
 use std::sync::{Arc, Weak};
 
-use api::status::Status;
+use api::meta::status::Status;
 
 pub(crate) use ask::Ask;
 pub(crate) use chain::Error;

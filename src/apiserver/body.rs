@@ -9,10 +9,11 @@ use crate::verbs::Context;
 use api::{
     Object, Schema,
     catalog::{GroupKind, GroupVersionKind},
-    field::{FieldError, Path},
-    protobuf,
-    status::{Reason, Status},
-    strict,
+    codec::{protobuf, strict},
+    meta::{
+        field::{FieldError, Path},
+        status::{Reason, Status},
+    },
 };
 use axum::body::Body;
 use bytes::{Bytes, BytesMut};

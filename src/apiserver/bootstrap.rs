@@ -14,7 +14,7 @@ mod reconcile;
 use std::sync::Arc;
 
 use api::Object;
-use api::status::Reason;
+use api::meta::status::Reason;
 use futures::{StreamExt, TryStreamExt};
 
 use crate::server::Server;

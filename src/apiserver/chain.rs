@@ -29,7 +29,7 @@ use crate::{
     server::Server,
     verbs,
 };
-use api::status::Status;
+use api::meta::status::Status;
 use axum::{extract::Request, response::Response};
 use futures::FutureExt;
 use http::{HeaderName, HeaderValue, Method, StatusCode};

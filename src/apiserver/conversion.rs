@@ -15,8 +15,8 @@ use crate::{
 use api::{
     Object,
     catalog::Resource,
-    managed::type_of,
-    status::{Reason, Status},
+    meta::status::{Reason, Status},
+    patch::managed::type_of,
 };
 use bytes::Bytes;
 use futures::future::join_all;

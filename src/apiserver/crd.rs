@@ -18,7 +18,7 @@ use crate::{
 use api::{
     Object,
     catalog::Resource,
-    status::{Reason, Status},
+    meta::status::{Reason, Status},
 };
 use futures::{TryStreamExt, stream};
 use names::{Names, Taken};
@@ -110,8 +110,8 @@ impl Known {
             wanted: Names::wanted(definition),
             held: Names::read(definition, "status.acceptedNames"),
             conflict: refusal.filter_map(|c| c["message"].as_str()).map(str::to_owned).next(),
-            accepted: api::condition::holds(definition, "NamesAccepted"),
-            established: api::condition::holds(definition, "Established"),
+            accepted: api::meta::condition::holds(definition, "NamesAccepted"),
+            established: api::meta::condition::holds(definition, "Established"),
             ending: definition.deletion_timestamp().is_some(),
             guarded: definition.finalizers().any(|f| f == CLEANUP),
             resources: Vec::new(),

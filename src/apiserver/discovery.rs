@@ -9,7 +9,7 @@ use crate::{
 };
 use api::{
     catalog::{Catalog, Resource, Subresource},
-    status::Status,
+    meta::status::Status,
 };
 use axum::response::Response;
 use http::{HeaderMap, HeaderValue, StatusCode, header};

@@ -4,7 +4,7 @@ use crate::{
     flags::Config,
     store::{Compare, KeyValue, Op},
 };
-use api::status::{Reason, Status};
+use api::meta::status::{Reason, Status};
 use bytes::Bytes;
 use http::HeaderMap;
 

@@ -15,7 +15,7 @@ use std::{
     sync::{Arc, atomic::Ordering::Relaxed},
 };
 
-use api::{Object, status::Status};
+use api::{Object, meta::status::Status};
 use http::HeaderValue;
 use prometheus_client::metrics::{counter::Counter, gauge::Gauge};
 

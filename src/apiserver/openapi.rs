@@ -2,7 +2,7 @@
 //! contribute what the aggregator last fetched from them: no request here waits for one.
 
 use crate::{respond, server::Server};
-use api::{catalog::Catalog, openapi::Part, status::Status};
+use api::{catalog::Catalog, meta::status::Status, openapi::Part};
 use axum::response::Response;
 use bytes::Bytes;
 use http::{HeaderMap, HeaderValue, StatusCode, header};

@@ -6,7 +6,7 @@ use crate::{
     server::Server,
     store::{self, Form, KeyValue},
 };
-use api::{Object, catalog::Resource, managed, status::Status};
+use api::{Object, catalog::Resource, meta::status::Status, patch::managed};
 use bytes::Bytes;
 use serde_json::Value;
 

@@ -8,7 +8,7 @@ mod summary;
 
 use std::collections::BTreeSet;
 
-use api::{GroupResource, Object, catalog::Resource, status::Status};
+use api::{GroupResource, Object, catalog::Resource, meta::status::Status};
 use bytes::Bytes;
 use serde_json::{Map, Value};
 

@@ -5,7 +5,12 @@
 //! every client reads by its content type.
 
 use crate::{table, verbs::Context};
-use api::{Object, catalog::Resource, object::line, protobuf, status::Status};
+use api::{
+    Object,
+    catalog::Resource,
+    codec::protobuf,
+    meta::{object::line, status::Status},
+};
 use axum::{body::Body, response::Response};
 use bytes::Bytes;
 use http::{HeaderMap, HeaderValue, StatusCode, header};

@@ -2,7 +2,7 @@
 //! the catalog: authorisation comes first.
 
 use crate::request::{Query, RequestInfo, decode};
-use api::selector::FieldSelector;
+use api::meta::selector::FieldSelector;
 use http::{Method, Uri};
 use smallvec::SmallVec;
 

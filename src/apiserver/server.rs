@@ -12,7 +12,7 @@ use crate::{
 use api::{
     Object,
     catalog::{Catalog, GroupResource, Resource},
-    status::Status,
+    meta::status::Status,
 };
 use std::{
     sync::{Arc, OnceLock},

@@ -270,9 +270,9 @@ pub async fn get(kv: &dyn Kv, key: &str) -> KvResult<(Option<KeyValue>, u64)> {
     Ok((page.kvs.into_iter().next(), page.revision))
 }
 
-impl From<KvError> for api::status::Status {
+impl From<KvError> for api::meta::status::Status {
     fn from(error: KvError) -> Self {
-        use api::status::Status;
+        use api::meta::status::Status;
         match error {
             KvError::Unavailable(why) => {
                 Status::service_unavailable(format!("the store is not available: {why}"))

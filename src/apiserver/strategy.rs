@@ -27,8 +27,8 @@ mod workload;
 
 use api::{
     Object, Resource,
-    defaults::{self, Row},
-    field::{FieldError, Path},
+    meta::field::{FieldError, Path},
+    schema::defaults::{self, Row},
 };
 pub(crate) use conduct::{created_by_put, orphans, shown_deleted, status_metadata, updated_blindly};
 use serde_json::Value;
@@ -87,7 +87,7 @@ pub(crate) trait Strategy: Sync {
 
     /// What a name of this kind must look like: the mistakes in it.
     fn check_name(&self, name: &str) -> Vec<String> {
-        api::name::dns1123_subdomain(name)
+        api::meta::name::dns1123_subdomain(name)
     }
 
     /// The grace of a deletion in seconds, when the kind dies gracefully; `requested` by the client.

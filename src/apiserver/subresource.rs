@@ -20,7 +20,7 @@ use crate::{
     server::Server,
     verbs::{Context, managers},
 };
-use api::{Object, catalog::Resource, status::Status};
+use api::{Object, catalog::Resource, meta::status::Status};
 use axum::{body::Body, extract::Request, response::Response};
 use futures::future::BoxFuture;
 use http::StatusCode;

@@ -1,7 +1,7 @@
 //! Tables for a request: the api crate's table with the list's metadata, in the version asked for.
 
 use crate::request::Query;
-use api::{Object, Resource, status::Status, table::IncludeObject};
+use api::{Object, Resource, meta::status::Status, table::IncludeObject};
 use serde_json::Value;
 use std::sync::Arc;
 
@@ -20,7 +20,7 @@ pub(crate) fn render(
              'None', or empty"
         ))
     })?;
-    let mut table = api::table::render(resource, objects, include, api::time::now());
+    let mut table = api::table::render(resource, objects, include, api::meta::time::now());
     table["apiVersion"] = format!("meta.k8s.io/{version}").into();
     table["metadata"] = metadata;
     Ok(table)

@@ -26,8 +26,10 @@ use crate::{
 use api::{
     Object,
     catalog::Resource,
-    field::{ErrorType, FieldError},
-    status::Status,
+    meta::{
+        field::{ErrorType, FieldError},
+        status::Status,
+    },
 };
 use axum::{extract::Request, response::Response};
 use bytes::Bytes;
@@ -107,7 +109,7 @@ fn convert(mut object: Object, from: &Resource, to: &Resource) -> api::Result<Ob
     if from.is_kind(&to.group, &to.version, &to.kind) {
         return Ok(object);
     }
-    let mut object = api::convert::convert(&object, &from.gvk(), &to.gvk())?;
+    let mut object = api::catalog::convert::convert(&object, &from.gvk(), &to.gvk())?;
     if let Some(schema) = &to.schema {
         schema.settle(&mut object);
     }

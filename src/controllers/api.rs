@@ -10,7 +10,7 @@ mod scaling;
 
 use std::sync::Arc;
 
-use api::name::generate;
+use api::meta::name::generate;
 use futures::{StreamExt, stream};
 use http::{Method, Request};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;

@@ -1,7 +1,7 @@
 //! CronJobs: a Job at each time of a schedule.
 //!
 //! Keeps true: a run is made once, whoever was interrupted: its Job is called after the minute, and the last run is what
-//! the status and the Jobs say. Leaves to others: running the Jobs (`job`), reading schedules (`api::cron`).
+//! the status and the Jobs say. Leaves to others: running the Jobs (`job`), reading schedules (`api::rules::cron`).
 
 mod runs;
 #[cfg(test)]
@@ -9,7 +9,7 @@ mod tests;
 
 use std::{collections::HashMap, sync::Arc, time::Duration};
 
-use api::cron::Schedule;
+use api::rules::cron::Schedule;
 use jiff::{Timestamp, tz::TimeZone};
 use k8s_openapi::{
     api::{
@@ -267,7 +267,7 @@ impl<'a> Pass<'a> {
     fn run(&mut self, local: &TimeZone) {
         let zone = match self.spec.time_zone.as_deref() {
             None => Some(local.clone()),
-            Some(name) => api::time::zone(name),
+            Some(name) => api::meta::time::zone(name),
         };
         let Some(zone) = zone else {
             let name = self.spec.time_zone.as_deref().unwrap_or_default();
@@ -350,7 +350,7 @@ impl<'a> Pass<'a> {
     fn job(&self, run: Timestamp) -> Job {
         let template = &self.spec.job_template;
         let meta = template.metadata.clone().unwrap_or_default();
-        let zone = self.spec.time_zone.as_deref().and_then(api::time::zone).unwrap_or(TimeZone::UTC);
+        let zone = self.spec.time_zone.as_deref().and_then(api::meta::time::zone).unwrap_or(TimeZone::UTC);
         let time = run.to_zoned(zone).strftime("%Y-%m-%dT%H:%M:%S%:z").to_string();
         let time = time.strip_suffix("+00:00").map_or(time.clone(), |utc| format!("{utc}Z"));
         let mut annotations = meta.annotations.unwrap_or_default();

@@ -2,8 +2,10 @@
 
 use api::{
     Object,
-    quota::{covers, usage},
-    resources::{self, Amounts},
+    rules::{
+        quota::{covers, usage},
+        resources::{self, Amounts},
+    },
 };
 use jiff::Timestamp;
 use serde_json::Value;

@@ -10,9 +10,11 @@ use std::{
 
 use api::{
     Object,
-    quantity::Quantity,
-    quota::{counted, covers, hard, is_measured, usage},
-    resources::{Amounts, amounts},
+    meta::quantity::Quantity,
+    rules::{
+        quota::{counted, covers, hard, is_measured, usage},
+        resources::{Amounts, amounts},
+    },
 };
 use k8s_openapi::api::core::v1::{ResourceQuota, Service};
 use parking_lot::Mutex;

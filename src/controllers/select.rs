@@ -4,7 +4,7 @@
 
 use std::collections::BTreeMap;
 
-pub(crate) use api::selector::{Labels, matches};
+pub(crate) use api::meta::selector::{Labels, matches};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector;
 
 /// Whether a selector selects nothing in particular, that is: everything.
@@ -17,7 +17,7 @@ pub(crate) fn is_empty(selector: &LabelSelector) -> bool {
 /// The text form of a selector, for queries: `a=1,b in (2,3)`. Not everybody who gets it knows `a in (1)`.
 pub(crate) fn text(selector: &LabelSelector) -> api::Result<String> {
     let expressions = serde_json::json!({"matchExpressions": selector.match_expressions});
-    let expressions = api::selector::LabelSelector::from_value(Some(&expressions))?;
+    let expressions = api::meta::selector::LabelSelector::from_value(Some(&expressions))?;
     let mut parts: Vec<String> =
         selector.match_labels.iter().flatten().map(|(key, value)| format!("{key}={value}")).collect();
     parts.extend(expressions.requirements().iter().map(ToString::to_string));
@@ -26,7 +26,7 @@ pub(crate) fn text(selector: &LabelSelector) -> api::Result<String> {
 
 /// Whether labels satisfy a selector that came as a text.
 #[must_use]
-pub(crate) fn satisfies(selector: &api::selector::LabelSelector, labels: Option<&Labels>) -> bool {
+pub(crate) fn satisfies(selector: &api::meta::selector::LabelSelector, labels: Option<&Labels>) -> bool {
     selector.matches_by(|key| labels?.get(key).map(String::as_str))
 }
 

@@ -10,7 +10,7 @@ mod tests;
 
 use std::ops::Deref;
 
-use api::{selector::Labels, storage::Claimed};
+use api::{meta::selector::Labels, rules::storage::Claimed};
 use k8s_openapi::{
     api::core::v1,
     apimachinery::pkg::apis::meta::v1::{ObjectMeta, Time},
@@ -241,7 +241,7 @@ impl Pod {
             ..Default::default()
         };
         let volumes = self.spec.iter().flat_map(|spec| spec.volumes.iter().flatten()).map(whole).collect();
-        api::storage::claimed(&v1::Pod {
+        api::rules::storage::claimed(&v1::Pod {
             metadata: ObjectMeta { name: self.metadata.name.clone(), ..Default::default() },
             spec: Some(v1::PodSpec { volumes: Some(volumes), ..Default::default() }),
             status: None,

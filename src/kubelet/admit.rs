@@ -3,7 +3,7 @@
 
 use std::{collections::BTreeSet, sync::Arc};
 
-use api::placement::{CRITICAL_PRIORITY, on_node, tolerated, wants};
+use api::rules::placement::{CRITICAL_PRIORITY, on_node, tolerated, wants};
 use k8s_openapi::api::core::v1::{Node, Pod, PodSpec, Taint};
 
 use crate::{

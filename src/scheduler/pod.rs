@@ -5,7 +5,7 @@
 use std::collections::BTreeSet;
 use std::sync::{Arc, LazyLock};
 
-use api::storage::{Claimed, claimed};
+use api::rules::storage::{Claimed, claimed};
 use k8s_openapi::api::core::v1::{
     Affinity, Pod, PodAffinityTerm, PodSpec, Toleration, WeightedPodAffinityTerm,
 };

@@ -6,8 +6,8 @@
 
 use std::collections::BTreeMap;
 
-use api::quantity::Quantity as Amount;
-use api::resources::{Total, peak_of};
+use api::meta::quantity::Quantity as Amount;
+use api::rules::resources::{Total, peak_of};
 use k8s_openapi::api::core::v1::{Container, Pod, PodSpec};
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 use serde::Deserialize;

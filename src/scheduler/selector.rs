@@ -2,8 +2,8 @@
 //!
 //! Keeps true: an absent selector matches nothing, an empty one everything, as in Kubernetes.
 
-pub(crate) use api::selector::Labels;
-use api::selector::{LabelSelector, Operator};
+pub(crate) use api::meta::selector::Labels;
+use api::meta::selector::{LabelSelector, Operator};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1 as meta;
 
 /// A compiled label selector; the default matches nothing.

@@ -59,8 +59,8 @@ impl NodeInfo {
     }
 
     /// The size of its disk for local volumes.
-    pub(crate) fn disk(&self) -> Option<api::quantity::Quantity> {
-        self.node.as_deref().and_then(api::storage::local_disk)
+    pub(crate) fn disk(&self) -> Option<api::meta::quantity::Quantity> {
+        self.node.as_deref().and_then(api::rules::storage::local_disk)
     }
 
     /// Its domain by a topology key.

@@ -10,8 +10,8 @@ mod tests;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use api::quantity::Quantity;
-use api::storage::{
+use api::meta::quantity::Quantity;
+use api::rules::storage::{
     LOCAL_PROVISIONER, NO_PROVISIONER, SELECTED_NODE, annotation, claim_of, class_of_claim, class_of_volume,
     fits_disk, is_bound, is_for, requested, smallest, volume_name, waits_for_consumer,
 };
@@ -343,7 +343,7 @@ impl<'a> Needs<'a> {
 /// Whether a volume can be used on a node.
 fn reaches(volume: &PersistentVolume, node: &str, labels: &Labels) -> bool {
     let affinity = volume.spec.as_ref().and_then(|s| s.node_affinity.as_ref()?.required.as_ref());
-    affinity.is_none_or(|required| api::placement::selects(required, node, labels))
+    affinity.is_none_or(|required| api::rules::placement::selects(required, node, labels))
 }
 
 fn is_within(term: &TopologySelectorTerm, labels: &Labels) -> bool {

@@ -11,9 +11,9 @@ use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
 use rand::{Rng, SeedableRng};
 
+use crate::history::{Answer, Call, Event, History, Kv, Request, Response, Watch};
 use crate::invariants::store::{Change, Store};
 use crate::invariants::{Rule, check, search};
-use crate::history::{Answer, Call, Event, History, Kv, Request, Response, Watch};
 use crate::workload::mix::{EVERYTHING, Mind, all_keys, some_keys};
 
 const CLIENTS: usize = 9;

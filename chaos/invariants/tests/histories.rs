@@ -2,8 +2,8 @@
 
 use std::collections::BTreeSet;
 
-use crate::invariants::{Digest, Rule, check, identical, search};
 use crate::history::{Answer, Call, Expect, Happening, History, Kv, Mark, Request, Span, Write};
+use crate::invariants::{Digest, Rule, check, identical, search};
 
 /// When a request was sent and its answer was there.
 pub(super) type Time = (u64, u64);

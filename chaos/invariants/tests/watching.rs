@@ -1,8 +1,8 @@
 //! Watches that are right and watches in which one thing is wrong.
 
 use super::histories::{Time, both, compact, delete, found, kv, put};
-use crate::invariants::{Rule, check};
 use crate::history::{Answer, Call, Event, History, Kv, Response, Span, Watch};
+use crate::invariants::{Rule, check};
 
 fn at(at: u64, events: Vec<Event>) -> Response {
     let revision = events.iter().map(|event| event.kv.modified).max().unwrap_or_default();

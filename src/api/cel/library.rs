@@ -23,7 +23,7 @@ use cel::{
 };
 
 use super::budget;
-use crate::pattern::Pattern;
+use crate::schema::pattern::Pattern;
 
 type Result<T> = std::result::Result<T, ExecutionError>;
 type Declared = std::result::Result<(), DeclarationError>;

@@ -4,7 +4,7 @@
 
 use serde_json::{Map, Value};
 
-use crate::protobuf::Message;
+use crate::codec::protobuf::Message;
 
 impl Message {
     fn text(&mut self, tag: u32, value: Option<&Value>) {

@@ -214,7 +214,8 @@ mod tests {
     fn a_custom_resource_is_described() {
         let schema = json!({"type": "object", "properties": {"spec": {"type": "object", "properties": {
             "cron": {"type": "string", "description": "When."}, "port": {"x-kubernetes-int-or-string": true}}}}});
-        let schema = crate::schema::Schema::from_open_api(&schema, &crate::field::Path::root()).unwrap();
+        let schema =
+            crate::schema::Schema::from_open_api(&schema, &crate::meta::field::Path::root()).unwrap();
         let pods = Catalog::builtin().find("", "v1", "pods").unwrap().clone();
         let custom = Resource {
             group: "stable.example.com".into(),

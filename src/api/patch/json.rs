@@ -2,7 +2,7 @@
 
 use serde_json::Value;
 
-use crate::{Result, Status, status::Reason};
+use crate::{Result, Status, meta::status::Reason};
 
 /// More operations than this are refused, as upstream does.
 pub const MAX_OPERATIONS: usize = 10_000;

@@ -8,11 +8,11 @@ use serde_json::{Map, Value};
 
 use crate::{
     Result, Status,
+    meta::status::Reason,
     schema::{
         Schema,
         types::{Field, Shape, Type},
     },
-    status::Reason,
 };
 
 const PATCH: &str = "$patch";

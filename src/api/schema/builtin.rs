@@ -11,8 +11,10 @@ use super::{
 };
 use crate::{
     Result, Status,
-    field::{FieldError, Path},
-    object, quantity, time,
+    meta::{
+        field::{FieldError, Path},
+        object, quantity, time,
+    },
     trail::Trail,
 };
 

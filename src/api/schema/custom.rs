@@ -8,8 +8,8 @@ use serde_json::Value;
 use super::structural;
 use crate::{
     cel::Program,
-    field::{ErrorType, FieldError, Path},
-    pattern::Pattern,
+    meta::field::{ErrorType, FieldError, Path},
+    schema::pattern::Pattern,
     trail::Trail,
 };
 

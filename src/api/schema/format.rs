@@ -8,7 +8,7 @@ use base64::{
     engine::general_purpose::{GeneralPurpose, PAD, STANDARD},
 };
 
-use crate::{name, time};
+use crate::meta::{name, time};
 
 /// Formats that say something, although nothing is checked.
 const UNCHECKED: [&str; 10] =

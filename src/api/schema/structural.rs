@@ -3,7 +3,7 @@
 
 use serde_json::{Map, Value, json};
 
-use crate::field::{FieldError, Path};
+use crate::meta::field::{FieldError, Path};
 
 mod topology;
 

@@ -4,7 +4,7 @@ use jiff::Timestamp;
 use serde_json::{Map, Value};
 
 use super::CellFn;
-use crate::{Object, catalog::Col, time};
+use crate::{Object, catalog::Col, meta::time};
 
 pub(super) const NONE: &str = "<none>";
 pub(super) const UNSET: &str = "<unset>";
@@ -93,7 +93,7 @@ pub(super) fn selector(value: Option<&Value>) -> String {
     if !structured {
         return labels(Some(map));
     }
-    let parsed = crate::selector::LabelSelector::from_value(value);
+    let parsed = crate::meta::selector::LabelSelector::from_value(value);
     match parsed.map(|s| equalities(&s)) {
         Ok(text) if text.is_empty() => NONE.to_owned(),
         Ok(text) => text,
@@ -102,9 +102,9 @@ pub(super) fn selector(value: Option<&Value>) -> String {
 }
 
 /// `matchLabels` as `k=v`, as upstream's formatter has it.
-fn equalities(selector: &crate::selector::LabelSelector) -> String {
-    use crate::selector::Operator;
-    let requirement = |r: &crate::selector::Requirement| match (r.operator, r.values.as_slice()) {
+fn equalities(selector: &crate::meta::selector::LabelSelector) -> String {
+    use crate::meta::selector::Operator;
+    let requirement = |r: &crate::meta::selector::Requirement| match (r.operator, r.values.as_slice()) {
         (Operator::In, [one]) => format!("{}={one}", r.key),
         _ => r.to_string(),
     };

@@ -6,7 +6,7 @@ use super::{
     AGE, NAME,
     cells::{NONE, UNSET, join_or, number, or, plain, str_of, text, wide},
 };
-use crate::{Object, catalog::Col, time};
+use crate::{Object, catalog::Col, meta::time};
 
 pub(crate) const CLAIMS: &[Col] = &[
     NAME,

@@ -168,7 +168,7 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-    use crate::time;
+    use crate::meta::time;
 
     #[test]
     fn cells() {

@@ -7,7 +7,7 @@ use super::{
     NAME,
     cells::{int_of, number, or, str_of, text, wide},
 };
-use crate::{Object, catalog::Col, time};
+use crate::{Object, catalog::Col, meta::time};
 
 pub(crate) const EVENTS: &[Col] = &[
     text(

@@ -119,7 +119,8 @@ mod tests {
         let slice = json!({"metadata": {"name": "x"}, "addressType": "IPv4", "ports": [{"port": 8080}],
             "endpoints": [{"addresses": ["10.0.0.1"]}, {"addresses": ["10.0.0.2"]}]});
         let slice = Object::try_from(slice).unwrap();
-        let cells: Vec<_> = ENDPOINT_SLICES.iter().map(|c| (c.cell)(&slice, crate::time::now())).collect();
+        let cells: Vec<_> =
+            ENDPOINT_SLICES.iter().map(|c| (c.cell)(&slice, crate::meta::time::now())).collect();
         assert_eq!(json!(cells), json!(["x", "IPv4", "8080", "10.0.0.1,10.0.0.2", "<unknown>"]));
     }
 }

@@ -6,7 +6,7 @@ use super::{
     AGE, NAME,
     cells::{NONE, UNKNOWN, condition, or, str_of, text, wide},
 };
-use crate::{Object, catalog::Col, quantity::Quantity};
+use crate::{Object, catalog::Col, meta::quantity::Quantity};
 
 pub(crate) const NODES: &[Col] = &[
     NAME,
@@ -102,7 +102,7 @@ mod tests {
             "spec": {"unschedulable": true}, "status": {"conditions": [{"type": "Ready", "status": "True"}],
             "addresses": [{"type": "InternalIP", "address": "10.90.0.21"}], "nodeInfo": {"kubeletVersion": "v1.35.0"}}});
         let node = Object::try_from(node).unwrap();
-        let cells: Vec<_> = NODES.iter().map(|c| (c.cell)(&node, crate::time::now())).collect();
+        let cells: Vec<_> = NODES.iter().map(|c| (c.cell)(&node, crate::meta::time::now())).collect();
         let expect = json!([
             "w1",
             "Ready,SchedulingDisabled",
@@ -122,7 +122,7 @@ mod tests {
     fn containers_are_added_up() {
         let check = |object: Value, expect: [&str; 4]| {
             let object = Object::try_from(object).unwrap();
-            let cells: Vec<_> = USAGE.iter().map(|c| (c.cell)(&object, crate::time::now())).collect();
+            let cells: Vec<_> = USAGE.iter().map(|c| (c.cell)(&object, crate::meta::time::now())).collect();
             assert_eq!(cells, expect);
         };
         check(

@@ -7,7 +7,7 @@ use super::{
     AGE, NAME,
     cells::{NONE, int_of, is_true, or, str_of, text, wide},
 };
-use crate::{Object, catalog::Col, time};
+use crate::{Object, catalog::Col, meta::time};
 
 pub(crate) const PODS: &[Col] = &[
     NAME,

@@ -10,7 +10,7 @@ use super::{
         text, wide,
     },
 };
-use crate::{Object, catalog::Col, time};
+use crate::{Object, catalog::Col, meta::time};
 
 const fn number(name: &'static str, description: &'static str, cell: super::CellFn) -> Col {
     super::cells::number(name, description, cell)

@@ -3,11 +3,14 @@
 use api::{
     Object, Schema,
     cel::Program,
-    field::Path,
-    jsonpath::JsonPath,
-    patch, protobuf,
-    quantity::Quantity,
-    selector::{FieldSelector, LabelSelector},
+    codec::protobuf,
+    meta::{
+        field::Path,
+        quantity::Quantity,
+        selector::{FieldSelector, LabelSelector},
+    },
+    patch,
+    table::jsonpath::JsonPath,
 };
 use proptest::prelude::{Just, Strategy, any, prop, prop_assert_eq, prop_oneof, proptest};
 use proptest::test_runner::{Config, RngSeed};
@@ -109,8 +112,8 @@ proptest! {
         let object = Object::try_from(value).expect("it is an object");
         prop_assert_eq!(Object::from_slice(&object.to_bytes()).ok(), Some(object.clone()));
         for resource in api::Catalog::builtin().iter() {
-            api::table::row(resource, &object, api::table::IncludeObject::None, api::time::now());
-            api::fields::selectable(resource, &object);
+            api::table::row(resource, &object, api::table::IncludeObject::None, api::meta::time::now());
+            api::meta::selectable_fields::selectable(resource, &object);
         }
     }
 

@@ -3,7 +3,7 @@
 //! Requester: `spec.username`, `uid`, `groups` and `extra`, by which the controllers decide, are written once, by
 //! the create verb, from the request's user, and never changed. The others are upstream's plug-ins.
 
-use api::field::{FieldError, Path};
+use api::meta::field::{FieldError, Path};
 use api::{Object, Status};
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;

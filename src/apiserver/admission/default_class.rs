@@ -4,7 +4,7 @@ use std::{cmp::Reverse, sync::Arc};
 
 use api::{
     Object,
-    storage::{CLASS, DEFAULT_CLASS},
+    rules::storage::{CLASS, DEFAULT_CLASS},
 };
 
 use super::{Operation, Plugin, Review};

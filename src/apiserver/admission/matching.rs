@@ -6,7 +6,7 @@ use api::{
         authorization::{AUTHORIZER, REQUEST_RESOURCE},
         values::{Boxed, Input},
     },
-    selector::LabelSelector,
+    meta::selector::LabelSelector,
 };
 use serde::Deserialize;
 use serde_json::{Map, Value};

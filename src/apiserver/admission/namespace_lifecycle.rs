@@ -1,7 +1,7 @@
 //! NamespaceLifecycle: nothing is created in a namespace that is missing or being deleted, and the system's own
 //! namespaces stay.
 
-use api::status::Status;
+use api::meta::status::Status;
 
 use super::{Operation, Plugin, Review};
 

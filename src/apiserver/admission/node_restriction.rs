@@ -5,7 +5,7 @@
 use std::collections::BTreeSet;
 
 use api::Object;
-use api::status::Status;
+use api::meta::status::Status;
 use serde_json::{Map, Value};
 
 use super::{Operation, Plugin, Review, certificates};

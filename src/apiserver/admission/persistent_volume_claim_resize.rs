@@ -1,6 +1,6 @@
 //! PersistentVolumeClaimResize: a claim grows only if its class says that its volumes can.
 
-use api::{Object, quantity::Quantity};
+use api::{Object, meta::quantity::Quantity};
 use serde_json::Value;
 
 use super::{Operation, Plugin, Review};

@@ -10,7 +10,7 @@ mod policy;
 mod tests;
 
 use super::{Operation, Plugin, Review};
-use api::{Object, status::Status};
+use api::{Object, meta::status::Status};
 use checks::{Violation, violations};
 use pod::{Pod, quoted};
 use policy::{Demand, Level, PREFIX, Policy};

@@ -14,7 +14,7 @@ pub(crate) mod types;
 
 use super::{GROUP, Review, matching::Inputs, request};
 use crate::verbs;
-use api::{Catalog, GroupVersionKind, Object, Resource, Status, cel::values::Input, status::Reason};
+use api::{Catalog, GroupVersionKind, Object, Resource, Status, cel::values::Input, meta::status::Reason};
 use definition::{Binding, Bound};
 use judge::{Failure, Verdict};
 use params::Params;

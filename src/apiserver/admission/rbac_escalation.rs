@@ -2,7 +2,7 @@
 //! one needs them too (or the verb `bind`). An admission policy shows its `params` in messages, so that its writer must
 //! be able to read them. Upstream does this in the registry of these kinds.
 
-use api::status::Status;
+use api::meta::status::Status;
 use api::{GroupVersionKind, Object};
 use serde_json::Value;
 

@@ -11,9 +11,11 @@ use crate::{
 };
 use api::{
     Object, Resource,
-    quota::{counted, covers, hard, is_measured, unspecified, usage},
-    resources::{Amounts, amounts},
-    status::{Reason, Status},
+    meta::status::{Reason, Status},
+    rules::{
+        quota::{counted, covers, hard, is_measured, unspecified, usage},
+        resources::{Amounts, amounts},
+    },
 };
 use jiff::Timestamp;
 use std::{
@@ -78,7 +80,7 @@ pub(crate) async fn charge(
             Err(status) if status.reason() == Reason::NotFound => continue,
             found => found?,
         };
-        let charged = charged(&quota, &counted, new, old, api::time::now())
+        let charged = charged(&quota, &counted, new, old, api::meta::time::now())
             .map_err(|why| Status::forbidden(&group, new.name(), why))?;
         if let Some(charged) = charged {
             let key = keys::key(server.config(), &quota_resource, namespace, name);
@@ -163,7 +165,7 @@ mod tests {
     fn charges() {
         let check =
             |quota: Object, new: &Object, old: Option<&Object>, expect: Result<Option<Value>, &str>| {
-                let found = charged(&quota, "pods", new, old, api::time::now());
+                let found = charged(&quota, "pods", new, old, api::meta::time::now());
                 let used = found
                     .map(|quota| quota.map(|quota| quota.get("status.used").cloned().unwrap_or_default()));
                 assert_eq!(used, expect.map_err(str::to_owned), "{quota:?}");

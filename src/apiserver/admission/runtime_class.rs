@@ -1,6 +1,6 @@
 //! RuntimeClass: sets overhead, node selector and tolerations of pods from their RuntimeClass.
 
-use api::{Object, resources::amounts};
+use api::{Object, rules::resources::amounts};
 use serde_json::{Map, Value};
 
 use super::{Operation, Plugin, Review};
@@ -24,7 +24,7 @@ impl Plugin for RuntimeClass {
             let resource = review.scope.server.resource("node.k8s.io", "runtimeclasses");
             match review.scope.server.get(&resource, "", name).await {
                 Ok(class) => Some(class),
-                Err(status) if status.reason() == api::status::Reason::NotFound => {
+                Err(status) if status.reason() == api::meta::status::Reason::NotFound => {
                     let reason = format!("pod rejected: RuntimeClass {name:?} not found");
                     return Err(review.forbidden(reason));
                 }

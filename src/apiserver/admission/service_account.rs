@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use api::Object;
-use api::status::Reason;
+use api::meta::status::Reason;
 use serde_json::{Value, json};
 
 use super::{Operation, Plugin, Review};
@@ -40,7 +40,7 @@ impl Plugin for ServiceAccount {
         pod.set("spec.serviceAccount", name.as_str());
         let account = find(review, &name).await?;
         if let Some(pod) = review.object.as_deref_mut() {
-            equip(pod, &account, &api::name::generate(VOLUME_PREFIX));
+            equip(pod, &account, &api::meta::name::generate(VOLUME_PREFIX));
         }
         Ok(())
     }

@@ -1,7 +1,7 @@
 //! Refuses writes while an object that admission decides by cannot be decrypted, for example because the KMS plugin was
 //! not up when the server read the store. The watch cache shows such an object as empty, which would skip its checks.
 
-use api::{catalog::Catalog, status::Status};
+use api::{catalog::Catalog, meta::status::Status};
 
 use crate::{flags::Config, keys, watchcache::WatchCache};
 

@@ -12,7 +12,7 @@ use std::{
 use api::{
     Object,
     catalog::Resource,
-    condition::{holds, set},
+    meta::condition::{holds, set},
     openapi::Part,
 };
 use axum::{body::Body, extract::Request};

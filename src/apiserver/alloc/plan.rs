@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use std::net::IpAddr;
 
 use api::Object;
-use api::field::{FieldError, Path};
+use api::meta::field::{FieldError, Path};
 use serde_json::{Value, json};
 
 use super::{Claim, ports, range};

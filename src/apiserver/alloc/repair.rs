@@ -82,8 +82,8 @@ async fn restore(server: &Server, claim: &Claim, service: &Object) -> api::Resul
 
 fn orphan(address: &Object, held: &BTreeMap<String, Vec<Claim>>) -> bool {
     let managed = address.label("ipaddress.kubernetes.io/managed-by") == Some("ipallocator.k8s.io");
-    let born = api::time::parse(address.creation_timestamp()).map_or(0, |at| at.as_second());
-    let old = born + GRACE < api::time::now().as_second();
+    let born = api::meta::time::parse(address.creation_timestamp()).map_or(0, |at| at.as_second());
+    let old = born + GRACE < api::meta::time::now().as_second();
     let claim = address.name().parse().ok().map(Claim::Address);
     let used = held.get(&parent(address)).is_some_and(|claims| claim.is_some_and(|c| claims.contains(&c)));
     managed && old && !used

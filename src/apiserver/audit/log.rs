@@ -2,7 +2,7 @@
 //! with `.gz` at the end when they are compressed.
 
 use super::backend::Sink;
-use api::time;
+use api::meta::time;
 use bytes::Bytes;
 use flate2::{Compression, write::GzEncoder};
 use std::{

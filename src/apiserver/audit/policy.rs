@@ -6,7 +6,7 @@ use crate::{
     config_file::{FileError, Kind, fields},
     request::{self, RequestInfo},
 };
-use api::field::{FieldError, Path};
+use api::meta::field::{FieldError, Path};
 use serde::Deserialize;
 use serde_json::Value;
 use std::fmt;

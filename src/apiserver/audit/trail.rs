@@ -10,7 +10,7 @@ use super::{
     policy::{Decision, Level},
 };
 use crate::{authn::user::UserInfo, request::RequestInfo};
-use api::{Object, Status, time};
+use api::{Object, Status, meta::time};
 use axum::{body::Body, response::Response};
 use bytes::Bytes;
 use http::{HeaderMap, header, request::Parts};
@@ -333,7 +333,7 @@ impl Decision {
 
 /// An object as it was sent: JSON or protobuf.
 fn parse(body: &[u8]) -> Option<Value> {
-    let binary = || api::protobuf::read(body).ok().map(Object::into_value);
+    let binary = || api::codec::protobuf::read(body).ok().map(Object::into_value);
     serde_json::from_slice(body).ok().or_else(binary)
 }
 

@@ -5,7 +5,7 @@ use bytes::Bytes;
 use http::StatusCode;
 use serde_json::{Value, json};
 
-use api::status::Status;
+use api::meta::status::Status;
 
 use crate::respond;
 use crate::server::Server;

@@ -1,7 +1,7 @@
 //! What authorizers are asked.
 
 use crate::{authn::user::UserInfo, request::RequestInfo};
-use api::selector::{FieldSelector, LabelSelector, Operator};
+use api::meta::selector::{FieldSelector, LabelSelector, Operator};
 use serde_json::{Value, json};
 
 /// What is asked for: a request's attributes, or those of an access review.
@@ -93,7 +93,7 @@ fn fields(selector: &str) -> Vec<Value> {
 /// The same of a label selector, without comparisons of numbers, which reviews do not have.
 fn labels(selector: &str) -> Vec<Value> {
     let parsed = LabelSelector::parse(selector).unwrap_or_default();
-    let requirement = |one: &api::selector::Requirement| {
+    let requirement = |one: &api::meta::selector::Requirement| {
         let operator = match one.operator {
             Operator::Equals | Operator::DoubleEquals | Operator::In => "In",
             Operator::NotEquals | Operator::NotIn => "NotIn",

@@ -11,7 +11,7 @@ use crate::{
 };
 use api::{
     cel::types::{Field, Object, Type},
-    name,
+    meta::name,
 };
 use prometheus_client::metrics::counter::Counter;
 use serde::{Deserialize, Deserializer, de::Error as _};

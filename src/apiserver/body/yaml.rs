@@ -1,6 +1,6 @@
 //! YAML as Kubernetes reads it: YAML 1.1, where `0644` is octal, and a mode of files.
 
-use api::{Object, status::Status, strict};
+use api::{Object, codec::strict, meta::status::Status};
 use bytes::Bytes;
 use serde::Deserialize;
 use serde_saphyr::{Error, Spanned, budget::BudgetBreach, options::DuplicateKeyPolicy};

@@ -66,7 +66,7 @@ pub(super) fn service_cidr(config: &Config) -> Object {
             "status": "True",
             "reason": "",
             "message": "Kubernetes Service CIDR is ready",
-            "lastTransitionTime": api::time::now_text(),
+            "lastTransitionTime": api::meta::time::now_text(),
         }]},
     }))
 }

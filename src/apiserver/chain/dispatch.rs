@@ -9,7 +9,7 @@ use crate::{
     server::Server,
     subresource, tunnel, verbs,
 };
-use api::status::Status;
+use api::meta::status::Status;
 use axum::{extract::Request, response::Response};
 use http::HeaderMap;
 use std::sync::Arc;
@@ -82,7 +82,7 @@ fn parameters(info: &RequestInfo) -> api::Result<()> {
     }
     let name = if matches!(info.verb, "list" | "watch" | "deletecollection") { "" } else { &info.name };
     for (what, text) in [("Namespace", info.namespace.as_str()), ("Name", name)] {
-        let errors = api::name::path_segment(text);
+        let errors = api::meta::name::path_segment(text);
         if !errors.is_empty() {
             let why = format!("{what} parameter invalid: {text:?}: {}", errors.join(";"));
             return Err(Status::bad_request(why));

@@ -4,7 +4,7 @@
 //! waiting. An empty cache looks like an empty cluster to all of them, so the wait is here, in front of them.
 
 use crate::{request::RequestInfo, server::Server};
-use api::status::Status;
+use api::meta::status::Status;
 use std::time::Duration;
 use tokio::time::timeout;
 

@@ -6,7 +6,7 @@ use crate::{
     request::{RequestInfo, decode},
     server::Server,
 };
-use api::status::Status;
+use api::meta::status::Status;
 use http::HeaderMap;
 use std::sync::Arc;
 

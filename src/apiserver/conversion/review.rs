@@ -1,6 +1,6 @@
 //! Encoding and decoding of `ConversionReview`. Pure.
 
-use api::{Object, managed::type_of};
+use api::{Object, patch::managed::type_of};
 use bytes::Bytes;
 use serde_json::{Map, Value, json};
 

@@ -4,7 +4,7 @@
 //! or is gone, whoever asks for it later; an established definition stays established. Reasons and texts are Kubernetes'.
 
 use api::Object;
-use api::condition::holds;
+use api::meta::condition::holds;
 use serde_json::{Map, Value, json};
 use std::collections::BTreeSet;
 
@@ -166,7 +166,7 @@ pub(super) fn establish(mut definition: Object) -> Object {
 }
 
 fn set(definition: &mut Object, condition: &str, holds: bool, reason: &str, message: &str) {
-    api::condition::set(definition, usize::MAX, condition, holds, reason, message);
+    api::meta::condition::set(definition, usize::MAX, condition, holds, reason, message);
 }
 
 #[cfg(test)]

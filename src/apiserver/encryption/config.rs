@@ -6,7 +6,7 @@ use super::{
     rule::{Pattern, Rule, Transformer},
 };
 use crate::config_file::{FileError, Kind, fields};
-use api::field::{FieldError, Path};
+use api::meta::field::{FieldError, Path};
 use base64::{Engine, prelude::BASE64_STANDARD};
 use serde::Deserialize;
 use serde_json::Value;

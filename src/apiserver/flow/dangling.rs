@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use api::{Object, condition};
+use api::{Object, meta::condition};
 use tokio_util::sync::CancellationToken;
 
 use super::{GROUP, KINDS};

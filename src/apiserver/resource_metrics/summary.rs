@@ -2,7 +2,11 @@
 
 use std::collections::HashMap;
 
-use api::{Object, catalog::Resource, quantity::Quantity, time};
+use api::{
+    Object,
+    catalog::Resource,
+    meta::{quantity::Quantity, time},
+};
 use jiff::Timestamp;
 use serde::Deserialize;
 use serde_json::{Value, json};

@@ -124,7 +124,7 @@ pub(super) fn new_status(r: &Resource) -> Value {
     match (r.group.as_str(), r.kind.as_str()) {
         ("", "Service") | ("networking.k8s.io", "Ingress") => json!({"loadBalancer": {}}),
         ("", "PersistentVolume") => {
-            json!({"phase": "Pending", "lastPhaseTransitionTime": api::time::now_text()})
+            json!({"phase": "Pending", "lastPhaseTransitionTime": api::meta::time::now_text()})
         }
         ("", "PersistentVolumeClaim") => json!({"phase": "Pending"}),
         ("", "ReplicationController") | ("apps", "ReplicaSet") => json!({"replicas": 0}),

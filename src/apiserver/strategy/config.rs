@@ -3,9 +3,11 @@
 use super::{Strategy, immutable};
 use api::{
     Object,
-    defaults::{Row, fill, visit},
-    field::{FieldError, Path},
-    name,
+    meta::{
+        field::{FieldError, Path},
+        name,
+    },
+    schema::defaults::{Row, fill, visit},
 };
 use base64::{Engine, prelude::BASE64_STANDARD};
 use serde_json::Value;

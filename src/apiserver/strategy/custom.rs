@@ -3,7 +3,7 @@
 use super::meta::FINALIZERS;
 use api::{
     Object, Resource,
-    field::{FieldError, Path},
+    meta::field::{FieldError, Path},
 };
 use serde_json::Value;
 use std::collections::HashSet;

@@ -4,7 +4,7 @@
 mod check;
 
 use super::Strategy;
-use api::{Object, field::FieldError, schema::is_known_format};
+use api::{Object, meta::field::FieldError, schema::is_known_format};
 use serde_json::{Value, json};
 use std::collections::HashSet;
 

@@ -2,7 +2,7 @@
 //! a text, in Kubernetes' words.
 
 use super::rules::{has, text};
-use api::{
+use api::meta::{
     field::{FieldError, Path},
     name,
 };

@@ -8,10 +8,12 @@ use super::{
 };
 use api::{
     Object,
-    defaults::{Row, fill, pod::default_template},
-    field::{FieldError, Path},
-    name,
-    selector::LabelSelector,
+    meta::{
+        field::{FieldError, Path},
+        name,
+        selector::LabelSelector,
+    },
+    schema::defaults::{Row, fill, pod::default_template},
 };
 use serde_json::{Map, Value};
 

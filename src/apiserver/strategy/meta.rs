@@ -3,8 +3,10 @@
 
 use api::{
     Object, Resource,
-    field::{FieldError, Path},
-    name,
+    meta::{
+        field::{FieldError, Path},
+        name,
+    },
 };
 use serde_json::Value;
 use std::collections::HashSet;

@@ -12,8 +12,8 @@ use super::{
 };
 use api::{
     Object,
-    defaults::pod::default_pod,
-    field::{FieldError, Path},
+    meta::field::{FieldError, Path},
+    schema::defaults::pod::default_pod,
 };
 use podcheck::Place;
 use serde_json::{Map, Value, json};
@@ -48,7 +48,7 @@ impl Strategy for Pod {
                 "type": "PodScheduled",
                 "status": "False",
                 "lastProbeTime": null,
-                "lastTransitionTime": api::time::now_text(),
+                "lastTransitionTime": api::meta::time::now_text(),
                 "reason": "SchedulingGated",
                 "message": "Scheduling is blocked due to non-empty scheduling gates",
             });
@@ -154,7 +154,7 @@ fn qos_class(pod: &Object) -> &'static str {
         Some(_) => vec![spec],
         None => lists.iter().flat_map(|list| items(spec, list)).collect(),
     };
-    let amounts = |owner: &Json, kind: &str| -> BTreeMap<&'static str, api::quantity::Quantity> {
+    let amounts = |owner: &Json, kind: &str| -> BTreeMap<&'static str, api::meta::quantity::Quantity> {
         let amounts = map(owner, "resources").and_then(|resources| map(resources, kind));
         let amount = |name: &'static str| Some((name, quantity(amounts?.get(name)?)?));
         ["cpu", "memory"].into_iter().filter_map(amount).filter(|(_, amount)| !amount.is_zero()).collect()

@@ -18,9 +18,11 @@ use super::{
     values::{self, MAX, is, items, list, map},
 };
 use api::{
-    defaults::pod::CONTAINERS,
-    field::{FieldError, Path},
-    name,
+    meta::{
+        field::{FieldError, Path},
+        name,
+    },
+    schema::defaults::pod::CONTAINERS,
 };
 use serde_json::{Map, Value};
 use std::collections::HashSet;

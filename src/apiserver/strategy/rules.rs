@@ -6,10 +6,12 @@
 use super::meta;
 use api::{
     Object,
-    field::{FieldError, Path},
-    name,
-    object::first_field,
-    quantity::Quantity,
+    meta::{
+        field::{FieldError, Path},
+        name,
+        object::first_field,
+        quantity::Quantity,
+    },
 };
 use serde_json::{Map, Value};
 use std::collections::HashSet;
@@ -65,7 +67,7 @@ pub(super) enum Rule {
 pub(super) fn validate(rules: &[Check], new: &Object, old: Option<&Object>) -> Vec<FieldError> {
     let find = |object: &Object| {
         let mut errors = Vec::new();
-        api::pattern::together(|| check(&object.0, &Path::root(), rules, &mut errors));
+        api::schema::pattern::together(|| check(&object.0, &Path::root(), rules, &mut errors));
         errors
     };
     let mut errors = find(new);

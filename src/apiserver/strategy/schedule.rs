@@ -3,8 +3,8 @@
 use super::rules::{self, Check, Rule};
 use api::{
     Object,
-    cron::Schedule,
-    field::{FieldError, Path},
+    meta::field::{FieldError, Path},
+    rules::cron::Schedule,
 };
 
 const RULES: &[Check] = &[
@@ -57,7 +57,7 @@ fn unknown_zone(zone: &str) -> Option<String> {
     } else if zone.eq_ignore_ascii_case("local") {
         let list = "https://www.iana.org/time-zones";
         Some(format!("timeZone must be an explicit time zone as defined in {list}"))
-    } else if api::time::zone(zone).is_none() {
+    } else if api::meta::time::zone(zone).is_none() {
         Some(format!("unknown time zone {zone}"))
     } else {
         None

@@ -10,9 +10,11 @@ use super::{
 };
 use api::{
     Object,
-    defaults::{fill, visit},
-    field::{FieldError, Path},
-    name,
+    meta::{
+        field::{FieldError, Path},
+        name,
+    },
+    schema::defaults::{fill, visit},
 };
 use serde_json::{Value, json};
 use std::collections::HashSet;

@@ -7,9 +7,8 @@ use super::{
 };
 use api::{
     Object,
-    defaults::{Row, fill},
-    field::FieldError,
-    name,
+    meta::{field::FieldError, name},
+    schema::defaults::{Row, fill},
 };
 
 /// A kind that is described by data alone.

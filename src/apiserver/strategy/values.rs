@@ -1,7 +1,7 @@
 //! Values of an object's JSON: how strategies read them, and when two are one to Kubernetes.
 
 use super::rules::{is_empty, quantity, text};
-use api::quantity::Quantity;
+use api::meta::quantity::Quantity;
 use serde_json::{Map, Value};
 use std::collections::{BTreeMap, HashMap};
 

@@ -9,10 +9,12 @@ use super::{
 };
 use api::{
     Object,
-    defaults::{Row, fill, pod::default_template, visit},
-    field::{FieldError, Path},
-    name,
-    selector::LabelSelector,
+    meta::{
+        field::{FieldError, Path},
+        name,
+        selector::LabelSelector,
+    },
+    schema::defaults::{Row, fill, pod::default_template, visit},
 };
 use podcheck::Place;
 use serde_json::{Value, json};

@@ -7,7 +7,7 @@ use crate::{
     store::Extra,
     verbs::{Change, Plan, Scope, place},
 };
-use api::{Object, status::Status};
+use api::{Object, meta::status::Status};
 use axum::response::Response;
 use serde_json::{Value, json};
 
@@ -79,7 +79,7 @@ fn schedule_condition(pod: &mut Object) {
         "type": "PodScheduled",
         "status": "True",
         "lastProbeTime": null,
-        "lastTransitionTime": api::time::now_text(),
+        "lastTransitionTime": api::meta::time::now_text(),
     }));
     pod.set("status.conditions", conditions);
 }

@@ -12,8 +12,10 @@ use crate::{
 use api::{
     Object,
     catalog::Resource,
-    selector::LabelSelector,
-    status::{Reason, Status},
+    meta::{
+        selector::LabelSelector,
+        status::{Reason, Status},
+    },
 };
 use axum::response::Response;
 use serde_json::{Value, json};
@@ -145,7 +147,7 @@ fn marked(pod: &Object) -> Object {
     const TYPE: &str = "DisruptionTarget";
     let mut conditions: Vec<Value> = pod.list_at("status.conditions").to_vec();
     let since = conditions.iter().find(|c| c["type"] == TYPE && c["status"] == "True");
-    let since = since.map_or_else(|| json!(api::time::now_text()), |c| c["lastTransitionTime"].clone());
+    let since = since.map_or_else(|| json!(api::meta::time::now_text()), |c| c["lastTransitionTime"].clone());
     let condition = json!({
         "type": TYPE,
         "status": "True",
@@ -222,12 +224,12 @@ fn decide(budget: &Object, pod: &str) -> api::Result<Object> {
     if let (1, Some(condition)) = (allowed, condition) {
         condition["status"] = json!("False");
         condition["reason"] = json!("InsufficientPods");
-        condition["lastTransitionTime"] = json!(api::time::now_text());
+        condition["lastTransitionTime"] = json!(api::meta::time::now_text());
         budget.set("status.conditions", conditions);
     }
     budget.set("status.disruptionsAllowed", allowed - 1);
     // The controller counts the pod as gone from now on, although it still runs.
-    disrupted.insert(pod.to_string(), api::time::now_text().into());
+    disrupted.insert(pod.to_string(), api::meta::time::now_text().into());
     budget.set("status.disruptedPods", disrupted);
     Ok(budget)
 }

@@ -6,7 +6,7 @@ use crate::{
     respond,
     verbs::{Change, Plan, Scope, update},
 };
-use api::{Object, status::Status};
+use api::{Object, meta::status::Status};
 use axum::response::Response;
 use http::StatusCode;
 

@@ -13,8 +13,10 @@ use crate::{
 use api::{
     Object,
     catalog::GroupKind,
-    field::{FieldError, Path},
-    status::Status,
+    meta::{
+        field::{FieldError, Path},
+        status::Status,
+    },
 };
 use axum::response::Response;
 use http::{HeaderMap, StatusCode};

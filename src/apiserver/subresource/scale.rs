@@ -11,8 +11,10 @@ use crate::{
 use api::{
     Object,
     catalog::{GroupKind, Scaling},
-    field::{FieldError, Path},
-    status::Status,
+    meta::{
+        field::{FieldError, Path},
+        status::Status,
+    },
 };
 use axum::response::Response;
 use http::StatusCode;

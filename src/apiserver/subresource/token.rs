@@ -14,8 +14,10 @@ use crate::{
 use api::{
     Object,
     catalog::GroupKind,
-    field::{FieldError, Path},
-    status::Status,
+    meta::{
+        field::{FieldError, Path},
+        status::Status,
+    },
 };
 use axum::response::Response;
 use http::StatusCode;
@@ -174,12 +176,13 @@ fn claims(server: &Server, account: &Object, bound: Bound, audiences: Vec<String
 
 fn reply(account: &Object, mut wanted: Object, claims: &Claims, token: &str, seconds: i64) -> Value {
     // Whoever reads this should come back in time, however long the token would last.
-    let expires = Timestamp::from_second(claims.iat + seconds).map(api::time::format).unwrap_or_default();
+    let expires =
+        Timestamp::from_second(claims.iat + seconds).map(api::meta::time::format).unwrap_or_default();
     wanted.set("apiVersion", "authentication.k8s.io/v1");
     wanted.set("kind", "TokenRequest");
     wanted.set(
         "metadata",
-        json!({"name": account.name(), "namespace": account.namespace(), "creationTimestamp": api::time::now_text()}),
+        json!({"name": account.name(), "namespace": account.namespace(), "creationTimestamp": api::meta::time::now_text()}),
     );
     wanted.set("spec.audiences", json!(claims.aud));
     wanted.set("spec.expirationSeconds", seconds);

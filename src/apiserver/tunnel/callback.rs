@@ -6,7 +6,7 @@
 
 use std::net::SocketAddr;
 
-use api::status::Status;
+use api::meta::status::Status;
 use axum::response::Response;
 use http::StatusCode;
 

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use api::status::{Reason, Status};
+use api::meta::status::{Reason, Status};
 use axum::{body::Body, extract::Request, response::Response};
 use http::{HeaderMap, HeaderName, HeaderValue, StatusCode, Uri, header};
 use hyper::body::Incoming;

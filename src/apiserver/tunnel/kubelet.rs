@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use api::{Object, Resource, status::Status};
+use api::{Object, Resource, meta::status::Status};
 use axum::{body::Body, extract::Request};
 use bytes::Bytes;
 use http::StatusCode;

@@ -2,8 +2,8 @@
 
 use api::Object;
 use api::catalog::GroupKind;
-use api::field::{FieldError, Path};
-use api::status::Status;
+use api::meta::field::{FieldError, Path};
+use api::meta::status::Status;
 use serde_json::Value;
 
 use crate::request::Query;

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use api::Object;
-use api::status::{Reason, Status};
+use api::meta::status::{Reason, Status};
 use axum::body::Body;
 use axum::extract::Request;
 use axum::response::Response;

@@ -6,7 +6,7 @@
 
 use std::time::Duration;
 
-use api::status::Status;
+use api::meta::status::Status;
 use axum::body::Body;
 use axum::extract::ws::{CloseFrame, Message, WebSocket, WebSocketUpgrade, close_code};
 use axum::extract::{FromRequestParts, Request};

@@ -10,7 +10,7 @@ use crate::{
     server::Server,
     warnings::Warnings,
 };
-use api::{Object, catalog::Resource, status::Status};
+use api::{Object, catalog::Resource, meta::status::Status};
 use axum::response::Response;
 use http::HeaderMap;
 use std::{borrow::Cow, sync::Arc};

@@ -11,7 +11,7 @@ use crate::{
 use api::{
     Object,
     catalog::Resource,
-    status::{Reason, Status},
+    meta::status::{Reason, Status},
 };
 use axum::response::Response;
 use bytes::Bytes;
@@ -107,14 +107,14 @@ async fn once(scope: &Scope<'_>, mut object: Object) -> api::Result<(Object, Byt
 
 fn fill_metadata(object: &mut Object) {
     if object.name().is_empty() && !object.generate_name().is_empty() {
-        let name = api::name::generate(object.generate_name());
+        let name = api::meta::name::generate(object.generate_name());
         object.set_name(&name);
     }
     for field in ["selfLink", "deletionTimestamp", "deletionGracePeriodSeconds"] {
         object.metadata_mut().remove(field);
     }
     object.set_meta("uid", uuid::Uuid::new_v4().to_string());
-    object.set_meta("creationTimestamp", api::time::now_text());
+    object.set_meta("creationTimestamp", api::meta::time::now_text());
 }
 
 /// A certificate signing request says who made it; nobody can say so for somebody else.

@@ -10,8 +10,10 @@ use crate::{
 use api::{
     Object, Schema,
     catalog::Resource,
-    field::{FieldError, Path},
-    status::Status,
+    meta::{
+        field::{FieldError, Path},
+        status::Status,
+    },
 };
 use axum::response::Response;
 use bytes::Bytes;
@@ -172,7 +174,7 @@ impl Change for Delete<'_> {
             }
             policy => policy,
         };
-        match decide(r, current, self.options.grace, policy, grace, api::time::now()) {
+        match decide(r, current, self.options.grace, policy, grace, api::meta::time::now()) {
             Step::Keep => Ok(Plan::Keep),
             Step::Delete => {
                 let extra = extras::delete(scope, current).await?;
@@ -208,7 +210,8 @@ fn decide(
             return Step::Keep;
         }
         if shorter && grace > 0 {
-            let end = api::time::parse(begun).unwrap_or(now) - SignedDuration::from_secs(granted - grace);
+            let end =
+                api::meta::time::parse(begun).unwrap_or(now) - SignedDuration::from_secs(granted - grace);
             mark(&mut object, end, grace);
             return Step::Put(Box::new(object));
         }
@@ -223,7 +226,7 @@ fn decide(
     if object.finalizers().next().is_none() && !waits {
         return Step::Delete;
     }
-    let begun = current.deletion_timestamp().and_then(api::time::parse).filter(|at| *at < now);
+    let begun = current.deletion_timestamp().and_then(api::meta::time::parse).filter(|at| *at < now);
     mark(&mut object, begun.unwrap_or(now), 0);
     if namespace {
         object.set("status.phase", "Terminating");
@@ -237,7 +240,7 @@ fn mark(object: &mut Object, end: jiff::Timestamp, grace: i64) {
         let next = object.generation() + 1;
         object.set_meta("generation", next);
     }
-    object.set_meta("deletionTimestamp", api::time::format(end));
+    object.set_meta("deletionTimestamp", api::meta::time::format(end));
     object.set_meta("deletionGracePeriodSeconds", grace);
 }
 

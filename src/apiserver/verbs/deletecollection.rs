@@ -3,7 +3,7 @@
 
 use super::{Context, Scope, delete, list, select::Selection};
 use crate::{server::Preconditions, watchcache::Entry};
-use api::status::Reason;
+use api::meta::status::Reason;
 use axum::response::Response;
 use bytes::Bytes;
 use futures::{StreamExt, TryStreamExt, stream};

@@ -10,7 +10,7 @@ use crate::{
 };
 use api::{
     Object,
-    managed::{self, Reach, Writer},
+    patch::managed::{self, Reach, Writer},
 };
 
 /// Updates the managedFields of a new or changed object. Writes of the server itself have no manager.

@@ -2,7 +2,7 @@
 
 use super::Context;
 use crate::{component_status, conversion, registry, resource_metrics, respond, tunnel};
-use api::status::Status;
+use api::meta::status::Status;
 use axum::response::Response;
 
 pub(super) async fn get(ctx: &Context) -> api::Result<Response> {

@@ -11,7 +11,7 @@ use crate::{
     table, tunnel,
     watchcache::Entry,
 };
-use api::{Object, protobuf, status::Status};
+use api::{Object, codec::protobuf, meta::status::Status};
 use axum::{body::Body, response::Response};
 use base64::{Engine, prelude::BASE64_URL_SAFE_NO_PAD};
 use bytes::{Bytes, BytesMut};

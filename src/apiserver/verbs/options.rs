@@ -5,8 +5,10 @@ use super::managers::LONGEST;
 use crate::request::Query;
 use api::{
     catalog::GroupKind,
-    field::{FieldError, Path},
-    status::Status,
+    meta::{
+        field::{FieldError, Path},
+        status::Status,
+    },
 };
 
 const MATCH: &str = "resourceVersionMatch";

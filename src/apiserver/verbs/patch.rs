@@ -9,10 +9,12 @@ use crate::{
 use api::{
     GroupVersionKind, Object,
     catalog::GroupKind,
-    field::{FieldError, Path},
-    managed,
-    status::{Reason, Status},
-    strict,
+    codec::strict,
+    meta::{
+        field::{FieldError, Path},
+        status::{Reason, Status},
+    },
+    patch::managed,
 };
 use axum::response::Response;
 use bytes::Bytes;

@@ -9,7 +9,7 @@ use crate::{
     strategy,
     warnings::Warnings,
 };
-use api::{Object, catalog::Resource, status::Status};
+use api::{Object, catalog::Resource, meta::status::Status};
 
 /// What a write needs.
 #[derive(Clone, Copy)]

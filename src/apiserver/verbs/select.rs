@@ -2,7 +2,7 @@
 
 use super::Context;
 use crate::{aside, conversion, watchcache::Entry};
-use api::selector::{FieldSelector, LabelSelector};
+use api::meta::selector::{FieldSelector, LabelSelector};
 use std::sync::Arc;
 
 /// Objects from which on a selection may take several milliseconds.
@@ -20,7 +20,8 @@ impl Selection {
     pub(super) fn read(ctx: &Context) -> api::Result<Self> {
         let query = |name| ctx.info.query.get(name).unwrap_or_default();
         let labels = LabelSelector::parse(query("labelSelector"))?;
-        let mut fields = api::fields::selector(&ctx.resource, &ctx.stored, query("fieldSelector"))?;
+        let mut fields =
+            api::meta::selectable_fields::selector(&ctx.resource, &ctx.stored, query("fieldSelector"))?;
         // The deprecated /watch/ path names its object in the path.
         if ctx.info.verb == "watch" && !ctx.info.name.is_empty() && fields.required("metadata.name").is_none()
         {

@@ -12,7 +12,7 @@ use crate::{
     registry::{current, decode, encode, fetch},
     store::{self, Compare, Done, Extra, Form, KeyValue, Op, OpResult, Txn},
 };
-use api::{Object, status::Status};
+use api::{Object, meta::status::Status};
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use std::time::Duration;

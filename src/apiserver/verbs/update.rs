@@ -8,8 +8,10 @@ use crate::{
 use api::{
     Object,
     catalog::{GroupKind, Resource},
-    field::{FieldError, Path},
-    status::{Reason, Status},
+    meta::{
+        field::{FieldError, Path},
+        status::{Reason, Status},
+    },
 };
 use axum::response::Response;
 use bytes::Bytes;

@@ -10,7 +10,7 @@ use crate::{
     table,
     watchcache::{Cursor, Entry, Event, Kind, TooOld, WatchCache},
 };
-use api::{Object, catalog::Resource, protobuf, status::Status};
+use api::{Object, catalog::Resource, codec::protobuf, meta::status::Status};
 use axum::{body::Body, response::Response};
 use bytes::{Bytes, BytesMut};
 use futures::stream;

@@ -10,7 +10,7 @@ use crate::store::{Form, KeyValue};
 use api::{
     Object,
     catalog::Resource,
-    fields::{Selectable, Selectables},
+    meta::selectable_fields::{Selectable, Selectables},
 };
 use bytes::{BufMut, Bytes, BytesMut};
 use serde_json::{Map, Value};

@@ -5,7 +5,7 @@ use super::{
     pool::Pool,
 };
 use crate::store::{self, KeyValue};
-use api::{Object, catalog::Resource, fields::Selectables};
+use api::{Object, catalog::Resource, meta::selectable_fields::Selectables};
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque, btree_map},
     sync::Arc,

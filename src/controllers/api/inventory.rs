@@ -1,6 +1,6 @@
 //! Counts or measures the objects of a collection.
 
-use api::{Object, resources::Amounts};
+use api::{Object, rules::resources::Amounts};
 use http::Method;
 use jiff::Timestamp;
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};

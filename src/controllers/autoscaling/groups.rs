@@ -4,7 +4,7 @@
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
-use api::quantity::Quantity;
+use api::meta::quantity::Quantity;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::ResourceRequirements;
 

@@ -5,7 +5,7 @@
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
-use api::quantity;
+use api::meta::quantity;
 use k8s_openapi::{
     api::autoscaling::v2::{
         ContainerResourceMetricStatus, CrossVersionObjectReference, ExternalMetricStatus, MetricIdentifier,

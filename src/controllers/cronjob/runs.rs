@@ -5,7 +5,7 @@
 
 use std::time::Duration;
 
-use api::cron::Schedule;
+use api::rules::cron::Schedule;
 use jiff::{SignedDuration, Timestamp, tz::TimeZone};
 
 /// A last run that lies further ahead than this was written by a clock that was wrong.

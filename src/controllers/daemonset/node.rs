@@ -1,8 +1,8 @@
 //! Which nodes a DaemonSet's pods belong on, and what ties a pod to its node.
 //!
-//! Keeps true: who is let onto a node here is let there by the scheduler, too: both read `api::placement`.
+//! Keeps true: who is let onto a node here is let there by the scheduler, too: both read `api::rules::placement`.
 
-use api::placement::{passes, wants};
+use api::rules::placement::{passes, wants};
 use k8s_openapi::api::core::v1::{
     Node, NodeSelector, NodeSelectorRequirement, NodeSelectorTerm, PodSpec, Toleration,
 };

@@ -6,7 +6,7 @@
 
 use std::{collections::HashMap, time::Duration};
 
-use api::placement::tolerates;
+use api::rules::placement::tolerates;
 use jiff::Timestamp;
 use k8s_openapi::{
     api::core::v1::{Node, PodCondition, Taint, Toleration},

@@ -11,7 +11,7 @@ use std::{
     time::Duration,
 };
 
-use api::storage::{attaches, attachment_name, claim_of, csi_volume};
+use api::rules::storage::{attaches, attachment_name, claim_of, csi_volume};
 use k8s_openapi::api::{
     core::v1::{CSIPersistentVolumeSource, Node, PersistentVolume},
     storage::v1::VolumeAttachment,

@@ -3,7 +3,7 @@
 //! Keeps true: whatever may give a waiting claim its volume wakes that claim. A key with a namespace is a claim's, one
 //! without is a volume's.
 
-use api::storage::{
+use api::rules::storage::{
     SELECTED_NODE, annotation, claim_of, class_of_claim, class_of_volume, is_bound, volume_name,
 };
 use k8s_openapi::api::core::v1::{Node, PersistentVolume, PersistentVolumeClaim};

@@ -4,7 +4,7 @@
 //! one; a pass makes one step, and the change that it makes brings the next. A claim that had a volume never gets
 //! another.
 
-use api::storage::{
+use api::rules::storage::{
     BIND_COMPLETED, BOUND_BY_CONTROLLER, DEFAULT_CLASS, SELECTED_NODE, annotation, capacity, claim_of,
     class_of_claim, is_for, named_class, requested, smallest, suits, volume_name, waits_for_consumer,
 };

@@ -5,7 +5,7 @@
 
 use std::time::Duration;
 
-use api::storage::{
+use api::rules::storage::{
     LOCAL_PROVISIONER, PROVISIONED_BY, annotation, capacity, fits_disk, local_disk, requested,
 };
 use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim};

@@ -5,8 +5,8 @@
 
 use std::time::Duration;
 
-use api::quantity::Quantity;
-use api::storage::{
+use api::meta::quantity::Quantity;
+use api::rules::storage::{
     HOSTNAME, LOCAL_PROVISIONER, LOCAL_VOLUMES, NO_PROVISIONER, PROVISIONED_BY, SELECTED_NODE, annotation,
     class_of_claim, fits_disk, local_disk, requested,
 };

@@ -5,7 +5,7 @@
 
 use std::time::Duration;
 
-use api::storage::{
+use api::rules::storage::{
     BOUND_BY_CONTROLLER, LOCAL_PROVISIONER, PROVISIONED_BY, annotation, claim_of, volume_name,
 };
 use k8s_openapi::api::core::v1::{Node, ObjectReference, PersistentVolume, PersistentVolumeClaim};

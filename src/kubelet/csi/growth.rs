@@ -1,6 +1,6 @@
 //! Claims whose volumes have grown: external-resizer makes the volume larger, the node the file system in it. Pure.
 
-use api::storage::capacity;
+use api::rules::storage::capacity;
 use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim};
 use serde_json::{Value, json};
 

@@ -38,7 +38,7 @@ pub(crate) struct Record {
 impl Record {
     /// The volume's name in the node's status.
     pub(crate) fn unique_name(&self) -> String {
-        api::storage::csi_volume(&self.driver_name, &self.volume_handle)
+        api::rules::storage::csi_volume(&self.driver_name, &self.volume_handle)
     }
 
     pub(super) fn is_ephemeral(&self) -> bool {
@@ -94,7 +94,7 @@ fn unless_gone(result: io::Result<()>) -> io::Result<()> {
 
 /// The folder of a volume that all pods of the node share.
 pub(super) fn staged_folder(root: &Path, record: &Record) -> PathBuf {
-    root.join(STAGED).join(&record.driver_name).join(api::storage::digest(&record.volume_handle))
+    root.join(STAGED).join(&record.driver_name).join(api::rules::storage::digest(&record.volume_handle))
 }
 
 /// The path at which the driver stages a volume for all pods.

@@ -3,7 +3,7 @@
 
 use std::{cmp::Reverse, collections::BTreeMap, sync::Arc};
 
-use api::quantity::Quantity;
+use api::meta::quantity::Quantity;
 use k8s_openapi::api::core::v1::{Container, Pod};
 
 use crate::{

@@ -23,7 +23,7 @@ pub enum Got {
 
 /// When to pull, with upstream's default: always for `latest` or no tag.
 fn policy<'a>(specified: Option<&'a str>, image: &str) -> &'a str {
-    specified.unwrap_or_else(|| api::defaults::pod::pull_policy(image))
+    specified.unwrap_or_else(|| api::schema::defaults::pod::pull_policy(image))
 }
 
 /// The name with its tag, as the runtime wants it.

@@ -9,7 +9,7 @@ use k8s_openapi::{
 };
 
 pub use super::qos::Qos;
-pub use api::{quantity::milli, resources::is_sidecar};
+pub use api::{meta::quantity::milli, rules::resources::is_sidecar};
 
 /// The length of a CFS period in microseconds.
 pub const CPU_PERIOD: i64 = 100_000;
@@ -118,7 +118,7 @@ pub fn limit_together(spec: &PodSpec, name: &str) -> i64 {
 }
 
 fn pod_amount(spec: &PodSpec, name: &str, of: fn(&Container) -> Option<&List>) -> i64 {
-    api::resources::peak_of(spec, |container| amount(of(container), name))
+    api::rules::resources::peak_of(spec, |container| amount(of(container), name))
 }
 
 /// CPU shares for an amount of milli-CPU.
@@ -143,7 +143,7 @@ pub fn cpu_quota(milli_cpu: i64) -> i64 {
 #[must_use]
 pub fn oom_score(pod: &Pod, container: &Container, node_memory: i64) -> i64 {
     let spec = super::spec(pod);
-    if spec.priority.is_some_and(|priority| priority >= api::placement::CRITICAL_PRIORITY) {
+    if spec.priority.is_some_and(|priority| priority >= api::rules::placement::CRITICAL_PRIORITY) {
         return -997;
     }
     match qos(&spec) {

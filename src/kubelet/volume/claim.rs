@@ -1,7 +1,7 @@
 //! Which persistent volume stands behind a volume of a pod, and whether the pod may have it on this node. Pure. Keeps
 //! true: a pod gets only a volume that is bound to its claim from both sides, so nobody gets another's data.
 
-use api::placement::{on_node, selects};
+use api::rules::placement::{on_node, selects};
 use k8s_openapi::{
     api::core::v1::{
         CSIPersistentVolumeSource, HostPathVolumeSource, NFSVolumeSource, Node, PersistentVolume,
@@ -77,7 +77,8 @@ pub(super) fn volume_of<'a>(
     let phase = claim.status.as_ref().and_then(|status| status.phase.as_deref());
     let volume = claim.spec.as_ref().and_then(|spec| spec.volume_name.as_deref());
     // The phase follows the binding, a moment later.
-    let is_bound = phase == Some("Bound") || (phase == Some("Pending") && api::storage::is_bound(claim));
+    let is_bound =
+        phase == Some("Bound") || (phase == Some("Pending") && api::rules::storage::is_bound(claim));
     match volume.filter(|volume| !volume.is_empty() && is_bound) {
         Some(volume) => Ok(volume),
         None => Err(format!("error processing PVC {name}: PVC is not bound")),

@@ -4,7 +4,7 @@
 
 use std::{collections::HashMap, sync::Arc, time::Duration};
 
-use api::storage::{attaches, attachment_name, csi_volume};
+use api::rules::storage::{attaches, attachment_name, csi_volume};
 use base64::{Engine, engine::general_purpose::URL_SAFE_NO_PAD};
 use client::EventType;
 use jiff::Timestamp;
@@ -225,7 +225,7 @@ pub(super) async fn inline(setup: Setup<'_>) -> Result<Mounted> {
 }
 
 fn inline_handle(pod: &str, volume: &str) -> String {
-    format!("csi-{}", api::storage::digest(format!("{pod}{volume}")))
+    format!("csi-{}", api::rules::storage::digest(format!("{pod}{volume}")))
 }
 
 fn texts<'a>(pairs: impl Iterator<Item = (&'a String, &'a String)>) -> Texts {

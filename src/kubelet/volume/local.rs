@@ -9,7 +9,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use api::storage::{LOCAL_PROVISIONER, LOCAL_VOLUMES, PROVISIONED_BY};
+use api::rules::storage::{LOCAL_PROVISIONER, LOCAL_VOLUMES, PROVISIONED_BY};
 use k8s_openapi::api::core::v1::PersistentVolume;
 use parking_lot::Mutex;
 
@@ -36,7 +36,7 @@ pub(super) fn name<'a>(volume: &PersistentVolume, path: &'a str) -> Option<&'a s
 /// Whether this can name a volume's folder: one path element that begins with no dot.
 #[must_use]
 pub(crate) fn is_name(name: &str) -> bool {
-    api::name::dns1123_subdomain(name).is_empty()
+    api::meta::name::dns1123_subdomain(name).is_empty()
 }
 
 /// Notes at `link` that a pod uses the path.

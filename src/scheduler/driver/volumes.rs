@@ -4,7 +4,7 @@
 
 use std::time::Duration;
 
-use api::storage::{BOUND_BY_CONTROLLER, SELECTED_NODE};
+use api::rules::storage::{BOUND_BY_CONTROLLER, SELECTED_NODE};
 use client::{Client, EventType, RequestError, reference};
 use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim};
 use kube::Api;

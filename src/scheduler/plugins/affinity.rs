@@ -1,6 +1,6 @@
 //! NodeAffinity: node selector, required and preferred node affinity; the profile may add some to every pod's.
 
-use api::placement::{selects, term_selects, wants};
+use api::rules::placement::{selects, term_selects, wants};
 use k8s_openapi::api::core::v1::{NodeAffinity, PreferredSchedulingTerm};
 
 use super::rule::{Context, Plugin, Reject, scale};

@@ -1,6 +1,6 @@
 //! TaintToleration: nodes repel pods that do not tolerate their taints.
 
-use api::placement::{passes, tolerated};
+use api::rules::placement::{passes, tolerated};
 use k8s_openapi::api::core::v1::Toleration;
 
 use super::rule::{Context, Plugin, Reject, scale};

@@ -1,6 +1,6 @@
 //! NodeUnschedulable: cordoned nodes take only pods that tolerate it.
 
-use api::placement::tolerated;
+use api::rules::placement::tolerated;
 use k8s_openapi::api::core::v1::Taint;
 
 use super::rule::{Context, Plugin, Reject};

@@ -4,8 +4,8 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use api::quantity::Quantity;
-use api::storage::{class_of_claim, csi_volume, requested};
+use api::meta::quantity::Quantity;
+use api::rules::storage::{class_of_claim, csi_volume, requested};
 use k8s_openapi::api::core::v1::PersistentVolumeClaim;
 use k8s_openapi::api::storage::v1::{CSIDriver, CSINode, CSIStorageCapacity, StorageClass};
 
@@ -54,7 +54,7 @@ impl Storage {
     /// The driver of a claim's volume, and what tells the volume from others; also of one that is yet to be made.
     pub(crate) fn attachable(&self, key: &ClaimKey) -> Option<(&str, String)> {
         let claim = self.claims.get(key)?;
-        let volume = api::storage::volume_name(claim).and_then(|name| self.volumes.get(name));
+        let volume = api::rules::storage::volume_name(claim).and_then(|name| self.volumes.get(name));
         if let Some(volume) = volume {
             let csi = volume.spec.as_ref()?.csi.as_ref()?;
             return Some((&csi.driver, csi_volume(&csi.driver, &csi.volume_handle)));

@@ -10,7 +10,7 @@ use cel::{
 };
 
 use super::own::{Named, Own, named};
-use crate::{cel::budget, name};
+use crate::{cel::budget, meta::name};
 
 /// Cost of a check.
 const PRICE: u64 = 350_000;

@@ -13,7 +13,7 @@ use super::{
     own::{Own, named},
     urls::Parts,
 };
-use crate::{name, schema::format};
+use crate::{meta::name, schema::format};
 
 type Check = fn(&str) -> Vec<String>;
 

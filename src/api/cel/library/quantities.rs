@@ -11,7 +11,7 @@ use super::{
     Declared, Result, failed,
     own::{Own, named},
 };
-use crate::quantity::Quantity;
+use crate::meta::quantity::Quantity;
 
 named!(Quantity, "kubernetes.Quantity");
 
@@ -34,7 +34,7 @@ pub(super) fn declare(environment: &mut Env) -> Declared {
 }
 
 fn quantity(text: &CelString<'_>) -> Result<Amount> {
-    text.inner().parse().map(Own).map_err(|why: crate::quantity::ParseError| failed("quantity", why))
+    text.inner().parse().map(Own).map_err(|why: crate::meta::quantity::ParseError| failed("quantity", why))
 }
 
 fn is_quantity(text: &CelString<'_>) -> CelBool {

@@ -16,7 +16,7 @@ use cel::{
 };
 
 use super::{Declared, Result, failed};
-use crate::{cel::budget, pattern::Pattern};
+use crate::{cel::budget, schema::pattern::Pattern};
 
 /// Weight of a pattern that is compiled for one unit of cost.
 const COMPILED: usize = 32;

@@ -7,7 +7,7 @@ use std::collections::HashMap;
 use serde_json::{Map, Value};
 
 use super::{super::format, List, Node, Rules, Trail, embedded, prune};
-use crate::{
+use crate::meta::{
     field::{FieldError, Path},
     object,
 };

@@ -3,7 +3,7 @@
 use serde_json::Value;
 
 use super::{Node, Trail, check, embedded};
-use crate::field::{FieldError, Path};
+use crate::meta::field::{FieldError, Path};
 
 type Errors = Vec<FieldError>;
 

@@ -12,8 +12,10 @@ use super::{
 };
 use crate::{
     Result, Status,
-    field::{FieldError, Path},
-    name,
+    meta::{
+        field::{FieldError, Path},
+        name,
+    },
 };
 
 type Fields = Map<String, Value>;

@@ -3,7 +3,7 @@
 use serde_json::{Value, json};
 
 use super::Root;
-use crate::{field::Path, schema::Schema};
+use crate::{meta::field::Path, schema::Schema};
 
 fn messages(schema: &Value, value: &Value) -> Vec<String> {
     let errors = Root::new(schema).validate(value, None, &Path::new("spec").child("x"));

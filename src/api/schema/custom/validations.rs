@@ -12,7 +12,7 @@ use crate::{
         types::{Field, Type},
         values::Boxed,
     },
-    field::{ErrorType, FieldError, Path},
+    meta::field::{ErrorType, FieldError, Path},
 };
 
 type Errors = Vec<FieldError>;

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use serde_json::{Value, json};
 
 use super::{Errors, has, kind, wanted};
-use crate::field::{FieldError, Path};
+use crate::meta::field::{FieldError, Path};
 
 const LIST: &str = "x-kubernetes-list-type";
 const KEYS: &str = "x-kubernetes-list-map-keys";

@@ -2,8 +2,8 @@
 
 use api::{
     Object,
-    quantity::Quantity,
-    resources::{self, Amounts, amounts},
+    meta::quantity::Quantity,
+    rules::resources::{self, Amounts, amounts},
 };
 use serde_json::{Map, Value, json};
 use std::sync::Arc;

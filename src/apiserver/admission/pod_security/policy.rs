@@ -3,7 +3,7 @@
 
 use api::{
     Object,
-    field::{FieldError, Path},
+    meta::field::{FieldError, Path},
 };
 use std::fmt;
 

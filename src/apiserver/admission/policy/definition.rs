@@ -2,7 +2,10 @@
 
 use super::expression::{Expression, Variables};
 use crate::{admission::matching::Matcher, cel::Conditions};
-use api::{GroupVersionKind, Object, selector::LabelSelector, status::Reason};
+use api::{
+    GroupVersionKind, Object,
+    meta::{selector::LabelSelector, status::Reason},
+};
 use serde_json::Value;
 use std::sync::Arc;
 

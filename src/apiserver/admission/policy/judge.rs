@@ -4,7 +4,7 @@ use super::{
     definition::{Policy, Validation},
     expression::{Evaluation, Expression},
 };
-use api::{cel::values::Input, status::Reason};
+use api::{cel::values::Input, meta::status::Reason};
 use serde_json::Value;
 
 /// Size limit of the text that a messageExpression makes, bytes.

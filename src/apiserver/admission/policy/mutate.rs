@@ -9,7 +9,11 @@ use super::{
     namespace_object,
 };
 use crate::admission::{Review, request};
-use api::{Object, Resource, Schema, Status, managed, patch, status::Reason};
+use api::{
+    Object, Resource, Schema, Status,
+    meta::status::Reason,
+    patch::{self, managed},
+};
 use serde_json::Value;
 use std::sync::Arc;
 

@@ -8,8 +8,10 @@ mod version;
 
 use api::{
     Object, Schema,
-    field::{FieldError, Path},
-    name,
+    meta::{
+        field::{FieldError, Path},
+        name,
+    },
 };
 use serde_json::{Value, json};
 use std::collections::HashSet;
@@ -53,7 +55,7 @@ fn all(new: &Object) -> Errors {
         }
     }
     called(new, &spec.child("names"), &mut errors);
-    api::pattern::together(|| versions(new, &spec, &mut errors));
+    api::schema::pattern::together(|| versions(new, &spec, &mut errors));
     if new.bool_at("spec.preserveUnknownFields") {
         let text = "cannot set to true, set x-kubernetes-preserve-unknown-fields to true in spec.versions[*].schema instead";
         errors.push(FieldError::invalid(&spec.child("preserveUnknownFields"), true, text));
@@ -188,7 +190,7 @@ fn versions(new: &Object, spec: &Path, errors: &mut Errors) {
 
 /// What objects are stored by cannot change once there may be some, nor what the definition's own name is made of.
 fn fixed(new: &Object, old: &Object) -> Errors {
-    let established = api::condition::holds(old, "Established");
+    let established = api::meta::condition::holds(old, "Established");
     let fields =
         [("group", true), ("names.plural", true), ("scope", established), ("names.kind", established)];
     let changed = fields.into_iter().filter(|(field, fixed)| {

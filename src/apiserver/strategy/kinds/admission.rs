@@ -6,9 +6,11 @@ use super::{
     simple::{PLAIN, SPEC_STATUS, Simple},
 };
 use api::{
-    defaults::Row,
-    field::{FieldError, Path},
-    name,
+    meta::{
+        field::{FieldError, Path},
+        name,
+    },
+    schema::defaults::Row,
 };
 use serde_json::{Map, Value};
 use std::collections::HashSet;

@@ -7,9 +7,11 @@ use super::{
 };
 use api::{
     Object,
-    defaults::visit,
-    field::{FieldError, Path},
-    name,
+    meta::{
+        field::{FieldError, Path},
+        name,
+    },
+    schema::defaults::visit,
 };
 use base64::{Engine, prelude::BASE64_STANDARD};
 use rustls::pki_types::{CertificateSigningRequestDer, pem::PemObject};

@@ -7,8 +7,10 @@ use super::{
 };
 use api::{
     Object,
-    field::{FieldError, Path},
-    name,
+    meta::{
+        field::{FieldError, Path},
+        name,
+    },
 };
 use serde_json::{Map, Value};
 use std::collections::HashSet;

@@ -9,9 +9,11 @@ use super::{
 use crate::strategy::sources::driver;
 use api::{
     Object,
-    defaults::visit,
-    field::{FieldError, Path},
-    name,
+    meta::{
+        field::{FieldError, Path},
+        name,
+    },
+    schema::defaults::visit,
 };
 use serde_json::{Map, Value};
 use std::collections::HashSet;

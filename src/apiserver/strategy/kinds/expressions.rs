@@ -4,7 +4,7 @@ use crate::{
     admission::policy::expression::Variables,
     cel::{self, Program},
 };
-use api::field::{FieldError, Path};
+use api::meta::field::{FieldError, Path};
 use serde_json::{Map, Value};
 
 type Json = Map<String, Value>;

@@ -5,7 +5,7 @@ use super::{
     rules::{Check, Rule, has, text},
     simple::{PLAIN, Simple},
 };
-use api::{
+use api::meta::{
     field::{FieldError, Path},
     name,
 };

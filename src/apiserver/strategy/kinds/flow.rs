@@ -5,7 +5,7 @@ use super::{
     rules::{Check, Rule, check, has, text, texts},
     simple::{SPEC_STATUS, Simple},
 };
-use api::{
+use api::meta::{
     field::{FieldError, Path},
     name,
 };

@@ -7,10 +7,12 @@ use super::{
 };
 use api::{
     Object,
-    defaults::visit,
-    field::{FieldError, Path},
-    name,
-    quantity::Quantity,
+    meta::{
+        field::{FieldError, Path},
+        name,
+        quantity::Quantity,
+    },
+    schema::defaults::visit,
 };
 use serde_json::{Map, Value};
 

@@ -5,7 +5,7 @@ use super::{
     rules::{Check, IMMUTABLE, Rule},
     simple::{PLAIN, Simple},
 };
-use api::{
+use api::meta::{
     field::{FieldError, Path},
     name,
 };

@@ -5,7 +5,7 @@ use super::{
     rules::{Check, IMMUTABLE, Rule, has, text},
     simple::{PLAIN, SPEC_STATUS, Simple},
 };
-use api::field::{FieldError, Path};
+use api::meta::field::{FieldError, Path};
 use serde_json::{Map, Value};
 
 type Json = Map<String, Value>;

@@ -9,8 +9,10 @@ use super::{
 use crate::strategy::sources::driver;
 use api::{
     Object,
-    field::{FieldError, Path},
-    name,
+    meta::{
+        field::{FieldError, Path},
+        name,
+    },
 };
 use serde_json::{Map, Value};
 

@@ -8,8 +8,10 @@ use super::{
 use crate::strategy::{sources::driver, values::by_field};
 use api::{
     Object,
-    field::{FieldError, Path},
-    name,
+    meta::{
+        field::{FieldError, Path},
+        name,
+    },
 };
 use serde_json::{Map, Value};
 

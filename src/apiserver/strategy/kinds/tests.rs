@@ -70,7 +70,7 @@ fn without_empty(mut value: Value) -> Value {
 }
 
 /// An error as the file has it.
-fn shown(error: &api::field::FieldError) -> String {
+fn shown(error: &api::meta::field::FieldError) -> String {
     let mut error = error.clone();
     if error.value.as_ref().is_some_and(|value| value.is_object() || value.is_null()) {
         error.value = Some(Value::Object(serde_json::Map::new()));

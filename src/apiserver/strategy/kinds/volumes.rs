@@ -9,9 +9,11 @@ use super::{
 use crate::strategy::sources::{CLUSTER_WIDE, SOURCES};
 use api::{
     Object,
-    field::{FieldError, Path},
-    name,
-    quantity::Quantity,
+    meta::{
+        field::{FieldError, Path},
+        name,
+        quantity::Quantity,
+    },
 };
 use serde_json::{Map, Value};
 
@@ -146,7 +148,7 @@ fn time_of_phase(new: &mut Object, old: &Object) {
     let given = new.get(TIME).filter(|time| !time.is_null());
     let moved = new.str_at("status.phase") != old.str_at("status.phase");
     let time = match old.get(TIME) {
-        _ if moved && (given.is_none() || given == old.get(TIME)) => api::time::now_text().into(),
+        _ if moved && (given.is_none() || given == old.get(TIME)) => api::meta::time::now_text().into(),
         Some(time) if !moved && given.is_none() => time.clone(),
         _ => return,
     };

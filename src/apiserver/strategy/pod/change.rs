@@ -8,7 +8,7 @@ use crate::strategy::{
 };
 use api::{
     Object,
-    field::{FieldError, Path},
+    meta::field::{FieldError, Path},
 };
 use serde_json::{Value, json};
 use std::collections::{BTreeMap, HashSet};

@@ -2,7 +2,7 @@
 //! have at the pod's creation join the selector beside them, where schedulers, autoscalers and people see them.
 
 use crate::strategy::rules::texts;
-use api::{Object, defaults::visit};
+use api::{Object, schema::defaults::visit};
 use serde_json::{Map, Value, json};
 
 type Json = Map<String, Value>;

@@ -9,8 +9,10 @@ use crate::strategy::{
 };
 use api::{
     Object,
-    field::{FieldError, Path},
-    name,
+    meta::{
+        field::{FieldError, Path},
+        name,
+    },
 };
 use serde_json::Value;
 use std::collections::HashSet;

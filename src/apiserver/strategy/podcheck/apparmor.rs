@@ -2,7 +2,7 @@
 //! the same, or its containers would run without the profile that their author chose.
 
 use super::{CONTAINERS, Json, rules::text};
-use api::{Object, defaults::visit};
+use api::{Object, schema::defaults::visit};
 use serde_json::{Value, json};
 
 /// The beginning of the annotation; the container's name is the rest.

@@ -7,7 +7,7 @@ use super::{
     values::{is, items, list, number},
     volume,
 };
-use api::{
+use api::meta::{
     field::{FieldError, Path},
     name,
 };

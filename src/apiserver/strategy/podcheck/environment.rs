@@ -5,7 +5,7 @@ use super::{
     rules::{Check, Rule, check, has, is_empty, text},
     values::{items, map},
 };
-use api::{
+use api::meta::{
     field::{FieldError, Path},
     name,
 };
@@ -167,7 +167,7 @@ pub(super) fn validate_resource(reference: &Json, path: &Path, errors: &mut Vec<
         return errors.push(FieldError::not_supported(&path.child("resource"), resource, RESOURCES));
     }
     let Some(divisor) = reference.get("divisor").filter(|divisor| !is_empty(divisor)) else { return };
-    let divisor = api::quantity::canonical(divisor).unwrap_or_default();
+    let divisor = api::meta::quantity::canonical(divisor).unwrap_or_default();
     let (allowed, what) = match resource.rsplit('.').next().unwrap_or_default() {
         "cpu" => (&["1m", "1"][..], "1m and 1 are supported with the cpu resource".to_owned()),
         kind => {

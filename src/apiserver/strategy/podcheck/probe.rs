@@ -4,7 +4,7 @@ use crate::strategy::{
     rules::{Check, Rule, check, has, text},
     values::{items, list, map, number},
 };
-use api::{
+use api::meta::{
     field::{FieldError, Path},
     name,
 };

@@ -4,7 +4,7 @@ use crate::strategy::{
     rules::{Check, Rule, check, has, quantity, text},
     values::{items, map},
 };
-use api::{
+use api::meta::{
     field::{FieldError, Path},
     name,
 };
@@ -195,7 +195,7 @@ pub(super) fn validate_pod(spec: &Json, path: &Path, errors: &mut Vec<FieldError
     }
     validate_lists(resources, Owner::Pod, &at, errors);
     let amount = |field: &str, name: &str| map(resources, field)?.get(name).and_then(quantity);
-    for (name, sum) in api::resources::of_containers(spec, "requests") {
+    for (name, sum) in api::rules::resources::of_containers(spec, "requests") {
         if let Some(whole) = amount("requests", &name)
             && sum > whole
         {

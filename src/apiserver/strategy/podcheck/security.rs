@@ -5,7 +5,7 @@ use super::{
     rules::{Check, Rule, check, has, text, texts},
     values::{MAX, is, items, map},
 };
-use api::field::{FieldError, Path};
+use api::meta::field::{FieldError, Path};
 use std::collections::HashSet;
 
 const POD: &[Check] = &[

@@ -9,7 +9,7 @@ use crate::strategy::{
     kinds::volumes::CLAIM_SPEC,
     sources::{SOURCES, no_backsteps},
 };
-use api::{
+use api::meta::{
     field::{FieldError, Path},
     name,
 };

@@ -7,7 +7,10 @@ use super::{
     values::{items, list, map, number},
 };
 use crate::warnings::MOST_HEADERS;
-use api::{Object, field::Path, name};
+use api::{
+    Object,
+    meta::{field::Path, name},
+};
 use serde_json::Value;
 use std::collections::{HashMap, HashSet};
 

@@ -4,7 +4,7 @@
 use super::{externally_accessible, is_headless, same};
 use api::{
     Object,
-    field::{FieldError, Path},
+    meta::field::{FieldError, Path},
 };
 use serde_json::{Value, json};
 use std::collections::{BTreeSet, HashMap};

@@ -151,14 +151,17 @@ async fn watchers_of_one_change_get_their_own_kind_and_form() {
     let line =
         async |query: &str, accept: &str| next(&mut api.watch(&map, query, accept).await).await.unwrap();
     for (query, kind) in [("", "MODIFIED"), ("labelSelector=a", "ADDED"), ("labelSelector=!a", "DELETED")] {
-        let (partial, binary) = (line(query, PARTIAL).await, line(query, api::protobuf::TYPE).await);
+        let (partial, binary) = (line(query, PARTIAL).await, line(query, api::codec::protobuf::TYPE).await);
         assert_eq!(parse(&partial)["type"], kind);
         let metadata = &parse(&line(query, "application/json").await)["object"]["metadata"];
         let expect =
             json!({"kind": "PartialObjectMetadata", "apiVersion": "meta.k8s.io/v1", "metadata": metadata});
         assert_eq!(parse(&partial)["object"], expect);
         assert!(binary[6..].starts_with(kind.as_bytes()), "{binary:?}");
-        assert_eq!((line(query, PARTIAL).await, line(query, api::protobuf::TYPE).await), (partial, binary));
+        assert_eq!(
+            (line(query, PARTIAL).await, line(query, api::codec::protobuf::TYPE).await),
+            (partial, binary)
+        );
     }
 }
 

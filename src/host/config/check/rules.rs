@@ -2,7 +2,7 @@
 
 use std::{fmt::Display, net::IpAddr, path::Path};
 
-use api::name::{dns1123_subdomain, label_value, qualified_name, wildcard_subdomain};
+use api::meta::name::{dns1123_subdomain, label_value, qualified_name, wildcard_subdomain};
 use ipnet::Ipv4Net;
 use serde_json::Value;
 

@@ -4,7 +4,7 @@ use serde_json::{Value, json};
 
 use crate::{
     cel::Program,
-    field::Path,
+    meta::field::Path,
     schema::{Schema, custom::Compiler},
 };
 

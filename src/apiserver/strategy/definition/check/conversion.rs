@@ -4,8 +4,10 @@ use super::Errors;
 use crate::strategy::formats::webhook_client;
 use api::{
     Object,
-    field::{FieldError, Path},
-    name,
+    meta::{
+        field::{FieldError, Path},
+        name,
+    },
 };
 use serde_json::{Value, json};
 

@@ -6,7 +6,7 @@ use crate::{
     strategy::{self, definition::Definition},
     verbs::mistakes,
 };
-use api::{Catalog, GroupVersionKind, Object, Resource, field::FieldError};
+use api::{Catalog, GroupVersionKind, Object, Resource, meta::field::FieldError};
 use serde_json::{Value, json};
 use std::sync::Arc;
 

@@ -2,9 +2,11 @@
 
 use super::{Errors, compile, open_api};
 use api::{
-    field::{FieldError, Path},
-    jsonpath::JsonPath,
-    name,
+    meta::{
+        field::{FieldError, Path},
+        name,
+    },
+    table::jsonpath::JsonPath,
 };
 use serde_json::Value;
 use std::collections::HashSet;

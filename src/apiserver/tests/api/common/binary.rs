@@ -1,7 +1,7 @@
 //! Protobuf, which Go clients prefer for built-in kinds.
 
 use super::{Api, send};
-use api::protobuf;
+use api::codec::protobuf;
 use serde_json::{Value, json};
 
 const MAPS: &str = "/api/v1/namespaces/default/configmaps";

@@ -1,7 +1,7 @@
 //! Every built-in kind that is stored and served by default, through every verb, in JSON and in protobuf.
 
 use super::{Api, custom::done, send};
-use api::{Catalog, Object, Resource, protobuf};
+use api::{Catalog, Object, Resource, codec::protobuf};
 use http_body_util::BodyExt;
 use kube::client::Body;
 use serde_json::{Value, json};

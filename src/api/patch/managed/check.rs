@@ -7,7 +7,7 @@ use super::{
     walk::key,
 };
 use crate::{
-    object,
+    meta::object,
     schema::view::{Kind, Parts, Scalar, View},
 };
 

@@ -5,11 +5,11 @@
 
 use crate::{
     Object,
-    quantity::Quantity,
-    resources::{self, Amounts, amounts},
-    selector::LabelSelector,
-    storage::CLASS,
-    time,
+    meta::{quantity::Quantity, selector::LabelSelector, time},
+    rules::{
+        resources::{self, Amounts, amounts},
+        storage::CLASS,
+    },
 };
 use jiff::{SignedDuration, Timestamp};
 use serde_json::{Value, json};

@@ -10,9 +10,11 @@ use serde_json::{Map, Value, json};
 
 use crate::{
     Object, Result, Schema, Status,
+    meta::{
+        status::{Details, Reason},
+        time,
+    },
     schema::view::View,
-    status::{Details, Reason},
-    time,
 };
 
 mod check;

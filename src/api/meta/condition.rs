@@ -2,7 +2,7 @@
 
 use serde_json::{Value, json};
 
-use crate::{Object, time};
+use crate::{Object, meta::time};
 
 /// Whether a condition is True.
 #[must_use]

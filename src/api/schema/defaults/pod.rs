@@ -1,7 +1,7 @@
 //! The defaults of a pod's spec: in a Pod, a static one included, and in a workload's template.
 
 use super::{Row, fill, fill_map, visit, visit_map};
-use crate::{Object, resources::of_containers};
+use crate::{Object, rules::resources::of_containers};
 use serde_json::{Map, Value, json};
 
 type Json = Map<String, Value>;

@@ -9,8 +9,8 @@ use serde_json::{Map, Value};
 use super::{DEEPEST, MAGIC, METADATA, Message, Special, schema_type, whole};
 use crate::{
     Object,
+    meta::time,
     schema::types::{Shape, Type, table},
-    time,
 };
 
 /// Seconds of the zero time, which is an empty message.

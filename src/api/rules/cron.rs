@@ -58,7 +58,7 @@ impl Schedule {
         let (zone, text) = match text.split_once(' ') {
             Some((zone, rest)) if zone.starts_with("TZ=") || zone.starts_with("CRON_TZ=") => {
                 let name = zone.split_once('=').map_or("", |(_, name)| name);
-                let known = crate::time::zone(name);
+                let known = crate::meta::time::zone(name);
                 let known = known.ok_or(format!("provided bad location {name}: unknown time zone {name}"))?;
                 (Some(known), rest.trim())
             }
@@ -270,7 +270,7 @@ mod tests {
     #[test]
     fn runs() {
         let check = |schedule: &str, zone: &str, after: &str, expect: &[&str]| {
-            let (found, zone) = (Schedule::parse(schedule).unwrap(), crate::time::zone(zone).unwrap());
+            let (found, zone) = (Schedule::parse(schedule).unwrap(), crate::meta::time::zone(zone).unwrap());
             let first: Timestamp = after.parse().unwrap();
             let mut last = first;
             for time in expect {

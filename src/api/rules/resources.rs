@@ -4,7 +4,7 @@
 //! Keeps true: a sum is the pod's peak: all containers and sidecars together, or one init container with the sidecars
 //! that started before it.
 
-use crate::quantity::Quantity;
+use crate::meta::quantity::Quantity;
 use k8s_openapi::api::core::v1::{Container, PodSpec};
 use serde_json::{Map, Value};
 use std::collections::BTreeMap;

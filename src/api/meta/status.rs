@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     catalog::{GroupKind, GroupResource},
-    field::FieldError,
+    meta::field::FieldError,
 };
 
 /// Why a request failed, in one word that clients act on.
@@ -412,7 +412,7 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-    use crate::field::Path;
+    use crate::meta::field::Path;
 
     #[test]
     fn json_is_that_of_kube_apiserver() {

@@ -7,7 +7,13 @@ use std::{collections::BTreeMap, fmt};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1 as meta;
 use serde_json::{Map, Value};
 
-use crate::{Result, Status, field::FieldError, field::Path, name};
+use crate::{
+    Result, Status,
+    meta::{
+        field::{FieldError, Path},
+        name,
+    },
+};
 
 mod field;
 mod parse;

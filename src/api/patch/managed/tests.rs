@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 use super::*;
 
 const CASES: &str =
-    concat!(include_str!("../testdata/managed.txt"), include_str!("../testdata/managed-random.txt"));
+    concat!(include_str!("../../testdata/managed.txt"), include_str!("../../testdata/managed-random.txt"));
 
 fn settled(schema: &Schema, mut value: Value) -> Object {
     schema.prune(&mut value);

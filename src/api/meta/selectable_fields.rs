@@ -5,8 +5,8 @@ use std::{borrow::Cow, collections::BTreeMap};
 use crate::{
     Object, Resource, Result, Status,
     catalog::is_same_group,
-    outline::{self, Outline},
-    selector::FieldSelector,
+    codec::outline::{self, Outline},
+    meta::selector::FieldSelector,
 };
 
 /// One field: its name in selectors, where it is, and what an absent value reads as.

@@ -1,7 +1,7 @@
 //! The grammar of label selectors, with apimachinery's texts.
 
 use super::{Operator, Requirement, joined};
-use crate::{
+use crate::meta::{
     field::{FieldError, Path},
     name,
 };

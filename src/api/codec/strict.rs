@@ -11,8 +11,7 @@ use serde_json::{Map, Number, Value};
 
 use crate::{
     Object, Result,
-    field::Path,
-    object::malformed,
+    meta::{field::Path, object::malformed},
     trail::{MOST_REPORTED, Trail},
 };
 

@@ -8,8 +8,8 @@ use serde_json::{Map, Value};
 use super::{DEEPEST, MAGIC, Special, schema_type, whole};
 use crate::{
     Object, Result, Schema, Status,
+    meta::time,
     schema::types::{Field, Shape, Type},
-    time,
 };
 
 /// Parses an object.

@@ -1,0 +1,5 @@
+//! Encodings of objects: protobuf, strict JSON, and partial reads of JSON.
+
+pub(crate) mod outline;
+pub mod protobuf;
+pub mod strict;
