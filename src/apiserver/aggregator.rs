@@ -22,7 +22,7 @@ pub(crate) use availability::follow;
 pub(crate) use discovery::described;
 
 use self::known::Behind;
-use crate::{authn::UserInfo, flags::Flags, request::RequestInfo, server::Server, tunnel, webhook};
+use crate::{authn::UserInfo, flags::Flags, protocol::request::RequestInfo, server::Server, tunnel, webhook};
 
 const GROUP: &str = "apiregistration.k8s.io";
 /// Type of the condition.

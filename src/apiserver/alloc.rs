@@ -19,8 +19,8 @@ use serde_json::{Value, json};
 pub(crate) use range::first_address;
 
 use crate::flags::Config;
-use crate::keys;
 use crate::server::Server;
+use crate::store::keys;
 use crate::store::{self, Compare, Extra, KeyValue, Op};
 
 /// How often a value is chosen before giving up: each attempt learns of one more that is taken.

@@ -12,7 +12,11 @@ mod policy;
 pub(crate) mod trail;
 mod webhook;
 
-use crate::{authn::user::UserInfo, config_file::FileError, flags::audit::AuditFlags, request::RequestInfo};
+use crate::{
+    authn::user::UserInfo,
+    flags::{audit::AuditFlags, config_file::FileError},
+    protocol::request::RequestInfo,
+};
 use backend::{Backend, Writer};
 use policy::{Decision, Policy};
 use std::{path::PathBuf, sync::Arc};

@@ -25,7 +25,7 @@ pub(crate) use rbac::rules_in;
 pub(crate) use rules::{Rule, describe, missing};
 
 use crate::authn::{MASTERS, UserInfo};
-use crate::request::RequestInfo;
+use crate::protocol::request::RequestInfo;
 use crate::server::Server;
 use chain::Chain;
 use config::{Builtin, Mode};

@@ -24,8 +24,7 @@ use crate::{
     authz,
     flow::{self, Flows, Ids, Seats},
     metrics::requests,
-    request::RequestInfo,
-    respond, router,
+    protocol::{request::RequestInfo, request_info, respond},
     server::Server,
     verbs,
 };
@@ -81,7 +80,7 @@ async fn guarded(chain: Chain, peer: Peer, mut request: Request) -> Response {
     let (begun, is_head) = (Instant::now(), request.method() == Method::HEAD);
     let unread = unread::Unread::of(&mut request);
     let id = audit_id(&request);
-    let mut info = router::parse(request.method(), request.uri());
+    let mut info = request_info::parse(request.method(), request.uri());
     if let Some(auditor) = server.auditor() {
         info.trail = auditor.trail(id.to_str().unwrap_or_default());
     }

@@ -5,11 +5,13 @@
 //! Established; who holds a name keeps it; a definition that is deleted takes its objects with it. Every server does all
 //! of this at once: writes are conditional, so that they agree.
 
+pub(crate) mod conversion;
 mod names;
 mod resource;
 
 use crate::{
-    aside, masters,
+    background::masters,
+    blocking,
     server::{Preconditions, Server},
     store::{self, Compare, Extra, Op},
     verbs::{Change, Plan, Scope},
@@ -44,7 +46,7 @@ pub(crate) async fn follow(server: Arc<Server>, stop: CancellationToken) {
     let mut follower = Follower { server, definitions, shard, known: BTreeMap::new() };
     loop {
         let (entries, version, mut cursor) = follower.shard.snapshot("");
-        aside::run(true, || follower.read(&entries, version));
+        blocking::run(true, || follower.read(&entries, version));
         follower.install().await;
         // A revision of 0 says that nothing is served yet.
         let served = version.max(1);

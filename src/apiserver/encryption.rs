@@ -11,10 +11,10 @@ mod kms;
 mod rule;
 
 use crate::{
-    config_file::{Configured, FileError},
-    keys,
+    flags::config_file::{Configured, FileError},
     store::{
         Done, Form, KeyValue, Kv, KvError, KvResult, Op, OpResult, Page, Range, Txn, WatchStream, Watched,
+        keys,
     },
 };
 use api::Catalog;

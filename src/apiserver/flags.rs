@@ -5,6 +5,7 @@
 
 pub(crate) mod audit;
 pub(crate) mod authorization;
+pub(crate) mod config_file;
 pub(crate) mod oidc;
 
 use authorization::AuthorizationFlags;

@@ -24,7 +24,9 @@ pub(crate) use level::Seats;
 use level::{Level, Limits, Pool, Refusal};
 use schema::Schema;
 
-use crate::{authn::UserInfo, bootstrap, request::RequestInfo, server::Server, watchcache::Derived};
+use crate::{
+    authn::UserInfo, bootstrap, protocol::request::RequestInfo, server::Server, watchcache::Derived,
+};
 
 const GROUP: &str = "flowcontrol.apiserver.k8s.io";
 const KINDS: [&str; 2] = ["flowschemas", "prioritylevelconfigurations"];

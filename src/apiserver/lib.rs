@@ -5,48 +5,34 @@
 //! write acknowledged before they began, on whichever server. It leaves what a kind *means* to `strategy`, who
 //! may do what to `authn`, `authz` and `admission`, and bytes and revisions to the store.
 
+mod background;
+mod blocking;
+mod protocol;
 pub mod store;
+mod system;
 
 mod admission;
 mod aggregator;
 mod alloc;
-mod aside;
 mod audit;
 mod authn;
 mod authz;
-mod body;
 mod bootstrap;
 mod cel;
 mod chain;
-mod component_status;
-mod config_file;
-mod conversion;
 mod crd;
-mod derived_status;
-mod discovery;
 mod encryption;
-mod fence;
 mod flags;
 mod flow;
-mod health;
-mod keys;
-mod masters;
 mod metrics;
-mod openapi;
 mod registry;
-mod remote;
-mod request;
 mod resource_metrics;
-mod respond;
-mod router;
 mod run;
 mod server;
 mod strategy;
 mod subresource;
-mod table;
 mod tunnel;
 mod verbs;
-mod warnings;
 mod watchcache;
 mod webhook;
 

@@ -2,7 +2,9 @@
 
 pub(crate) mod requests;
 
-use crate::{audit, authz::counts::Counts as Authorization, config_file::Reloads, encryption, flow::counts};
+use crate::{
+    audit, authz::counts::Counts as Authorization, encryption, flags::config_file::Reloads, flow::counts,
+};
 use axum::response::Response;
 use prometheus_client::{
     encoding::EncodeLabelSet,

@@ -1,10 +1,9 @@
 //! Objects ↔ the bytes in the store, and linearizable reads of one object. `verbs::target` writes.
 
 use crate::{
-    conversion,
-    keys::key,
+    crd::conversion,
     server::Server,
-    store::{self, Form, KeyValue},
+    store::{self, Form, KeyValue, keys::key},
 };
 use api::{Object, catalog::Resource, meta::status::Status, patch::managed};
 use bytes::Bytes;

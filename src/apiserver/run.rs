@@ -5,13 +5,15 @@ use crate::{
     audit::{self, Auditor},
     authn::{self, Authenticator},
     authz::{self, Authorizer},
-    bootstrap, chain,
-    config_file::{self, FileError},
-    crd,
-    flags::{Config, Flags, Invalid},
-    health, masters,
+    background::masters,
+    bootstrap, chain, crd,
+    flags::{
+        Config, Flags, Invalid,
+        config_file::{self, FileError},
+    },
     server::Server,
     store::{self, Etcd, EtcdConfig, Kv},
+    system::health,
 };
 use raft::InProcess;
 use serve::{Ending, ServerTls, Tls};

@@ -6,8 +6,14 @@
 //! validation apply, authorisation and admission do not.
 
 use crate::{
-    audit::Auditor, authn::Authenticator, authz::Authorizer, config_file::FileError, encryption::Encryption,
-    flags::Config, metrics::Metrics, registry, store, verbs, watchcache::WatchCache,
+    audit::Auditor,
+    authn::Authenticator,
+    authz::Authorizer,
+    encryption::Encryption,
+    flags::{Config, config_file::FileError},
+    metrics::Metrics,
+    registry, store, verbs,
+    watchcache::WatchCache,
 };
 use api::{
     Object,
@@ -33,11 +39,11 @@ pub(crate) struct Server {
     auditor: OnceLock<Arc<Auditor>>,
     encryption: Option<Arc<Encryption>>,
     metrics: Metrics,
-    documents: crate::openapi::Documents,
+    documents: crate::system::openapi::Documents,
     kubelets: crate::resource_metrics::Kubelets,
     aggregated: crate::aggregator::known::Known,
     webhooks: crate::admission::Webhooks,
-    conversions: crate::conversion::Conversions,
+    conversions: crate::crd::conversion::Conversions,
     policies: crate::admission::Policies,
     served: tokio::sync::watch::Sender<u64>,
     event_lease: tokio::sync::Mutex<Option<(i64, Instant)>>,
@@ -165,7 +171,7 @@ impl Server {
     }
 
     /// The OpenAPI documents made so far.
-    pub(crate) fn documents(&self) -> &crate::openapi::Documents {
+    pub(crate) fn documents(&self) -> &crate::system::openapi::Documents {
         &self.documents
     }
 
@@ -185,7 +191,7 @@ impl Server {
     }
 
     /// The webhooks that convert custom resources.
-    pub(crate) fn conversions(&self) -> &crate::conversion::Conversions {
+    pub(crate) fn conversions(&self) -> &crate::crd::conversion::Conversions {
         &self.conversions
     }
 

@@ -8,6 +8,8 @@
 mod batch;
 mod etcd;
 mod failure;
+pub(crate) mod fence;
+pub(crate) mod keys;
 mod link;
 mod members;
 pub mod memory;

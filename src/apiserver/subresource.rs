@@ -14,9 +14,7 @@ mod token;
 
 use crate::{
     authn::UserInfo,
-    body,
-    request::RequestInfo,
-    respond,
+    protocol::{body, request::RequestInfo, respond},
     server::Server,
     verbs::{Context, managers},
 };
@@ -167,5 +165,5 @@ fn done(ctx: &Context) -> Response {
 
 /// Runs a handler that answers with a result.
 pub(crate) async fn answer(work: impl Future<Output = api::Result<Response>>) -> Response {
-    work.await.unwrap_or_else(|status| crate::respond::error(&status))
+    work.await.unwrap_or_else(|status| crate::protocol::respond::error(&status))
 }

@@ -20,7 +20,7 @@ mod websocket;
 use crate::{
     admission::{Operation, Record},
     authn::UserInfo,
-    request::RequestInfo,
+    protocol::request::RequestInfo,
     server::Server,
     subresource::{Row, answer, row},
     verbs::Scope,

@@ -21,7 +21,12 @@ pub(crate) mod update;
 mod watch;
 
 use crate::{
-    aside, authn::UserInfo, body, conversion, request::RequestInfo, respond, server::Server, strategy,
+    authn::UserInfo,
+    blocking,
+    crd::conversion,
+    protocol::{body, request::RequestInfo, respond},
+    server::Server,
+    strategy,
 };
 use api::{
     Object,
@@ -55,7 +60,7 @@ pub(crate) async fn serve(
     let bytes = if ctx.info.read_only() { Bytes::new() } else { body::read(body).await? };
     ctx.resource.deprecation.iter().for_each(|text| ctx.warn(text.clone()));
     let is_large = bytes.len().max(changed_size(&ctx)) > LARGE;
-    let response = aside::poll(is_large, pin!(dispatch(&ctx, bytes))).await;
+    let response = blocking::poll(is_large, pin!(dispatch(&ctx, bytes))).await;
     // What is wrong beside the reason of a refusal is said as well.
     let response = response.unwrap_or_else(|status| respond::error(&status));
     Ok(ctx.warned(response))
@@ -130,7 +135,7 @@ pub(crate) fn mistakes(
     old: Option<&Object>,
 ) -> Vec<FieldError> {
     let compiles = COMPILED.contains(&r.group.as_str());
-    let mut found = aside::run(compiles, || strategy::validate(r, subresource, new, old));
+    let mut found = blocking::run(compiles, || strategy::validate(r, subresource, new, old));
     let mut errors = by_schema(r, new, old);
     found.truncate(MOST_MISTAKES);
     errors.truncate(MOST_MISTAKES);
@@ -145,7 +150,7 @@ pub(crate) fn mistakes(
 /// What the schema finds wrong and an update, if it is one, brings.
 fn by_schema(r: &Resource, new: &Object, old: Option<&Object>) -> Vec<FieldError> {
     let Some(schema) = &r.schema else { return Vec::new() };
-    let mut errors = aside::run(schema.has_rules(), || schema.validate_object(new, old));
+    let mut errors = blocking::run(schema.has_rules(), || schema.validate_object(new, old));
     if let Some(old) = old.filter(|_| !r.custom && !errors.is_empty()) {
         let before: HashSet<FieldError> = schema.validate_object(old, None).into_iter().collect();
         errors.retain(|error| !before.contains(error));

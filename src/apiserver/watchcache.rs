@@ -118,7 +118,7 @@ impl WatchCache {
         let topology = &mut *guard;
         // A new shard has no history: watches can begin at its first state or later.
         let start = self.applied().max(topology.raw_revision);
-        let stored = crate::keys::stored(catalog);
+        let stored = crate::store::keys::stored(catalog);
         topology.forget_others(&stored);
         for resource in stored {
             let prefix = resource.prefix.trim_matches('/').to_string();
@@ -159,7 +159,7 @@ impl WatchCache {
     /// One object as it is here now.
     pub(crate) fn get(&self, r: &Resource, namespace: &str, name: &str) -> Option<Arc<Entry>> {
         let topology = self.shards.read();
-        topology.shards.get(r.prefix.trim_matches('/'))?.get(&crate::keys::suffix(r, namespace, name))
+        topology.shards.get(r.prefix.trim_matches('/'))?.get(&crate::store::keys::suffix(r, namespace, name))
     }
 
     /// All objects of a namespace (empty: of all) as they are here now, in key order, and the revision this
@@ -168,7 +168,7 @@ impl WatchCache {
         // Read before the shard: everything up to here is certainly in it.
         let applied = *self.applied.borrow();
         let Some(shard) = self.shard(r) else { return (Vec::new(), applied) };
-        let (entries, version) = shard.list(&crate::keys::namespace_prefix(r, namespace));
+        let (entries, version) = shard.list(&crate::store::keys::namespace_prefix(r, namespace));
         (entries, applied.max(version))
     }
 

@@ -3,6 +3,8 @@
 //!
 //! Keeps true: a call ends within its timeout; the response has a size limit; the request contains no credentials.
 
+pub(crate) mod remote;
+
 use base64::{Engine, prelude::BASE64_STANDARD};
 use bytes::Bytes;
 use http::{HeaderValue, Request, StatusCode, Uri, header};

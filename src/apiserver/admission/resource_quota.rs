@@ -5,9 +5,9 @@
 //! changed since the count began, so it never misses such a write.
 
 use crate::{
-    keys, registry,
+    registry,
     server::Server,
-    store::{Compare, Extra, Op},
+    store::{Compare, Extra, Op, keys},
 };
 use api::{
     Object, Resource,

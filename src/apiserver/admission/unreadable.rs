@@ -3,7 +3,7 @@
 
 use api::{catalog::Catalog, meta::status::Status};
 
-use crate::{flags::Config, keys, watchcache::WatchCache};
+use crate::{flags::Config, store::keys, watchcache::WatchCache};
 
 const GROUP: &str = "admissionregistration.k8s.io";
 

@@ -9,7 +9,7 @@ mod hook;
 mod record;
 
 use super::{GROUP, Review, request};
-use crate::{aside, metrics::requests::waiting, server::Server, tunnel};
+use crate::{blocking, metrics::requests::waiting, server::Server, tunnel};
 use answer::Answer;
 use api::{Object, Resource, Status, cel::authorization::AUTHORIZER};
 use futures::future::join_all;
@@ -51,7 +51,7 @@ impl Webhooks {
             let mut configurations = server.cached_list(&resource, None);
             configurations.sort_by(|a, b| a.name().cmp(b.name()));
             let hooks = configurations.iter().flat_map(|configuration| hook::of(configuration));
-            *known = Known { version, hooks: aside::run(true, || hooks.map(Arc::new).collect()) };
+            *known = Known { version, hooks: blocking::run(true, || hooks.map(Arc::new).collect()) };
         }
         known.hooks.clone()
     }

@@ -58,7 +58,8 @@ async fn restore(server: &Server, claim: &Claim, service: &Object) -> api::Resul
         None => {
             // The service must still have it: its own key is compared, too.
             let resource = server.resource("", "services");
-            let own = crate::keys::key(server.config(), &resource, service.namespace(), service.name());
+            let own =
+                crate::store::keys::key(server.config(), &resource, service.namespace(), service.name());
             let revision = service.resource_version().parse().unwrap_or_default();
             let put = Op::Put { key: key.clone(), value: claim.value(service), lease: 0 };
             let compare =
@@ -95,7 +96,7 @@ async fn forget(server: &Server, claim: &Claim, service: &str) -> api::Result<()
     let (Some(kv), _) = store::get(server.kv(), &key).await? else { return Ok(()) };
     let (namespace, name) = service.split_once('/').unwrap_or_default();
     let resource = server.resource("", "services");
-    let own = crate::keys::key(server.config(), &resource, namespace, name);
+    let own = crate::store::keys::key(server.config(), &resource, namespace, name);
     let (stored, _) = store::get(server.kv(), &own).await?;
     let has = |kv: &store::KeyValue| {
         Object::from_slice(&kv.value).is_ok_and(|s| plan::claims_of(&s).contains(claim))

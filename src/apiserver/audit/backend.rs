@@ -365,7 +365,7 @@ mod tests {
         let policy = Policy::load(file.path()).unwrap();
         let trail = Arc::new(Auditor { policy, backends, counts: Counts::default() }).trail("id");
         let (parts, ()) = http::Request::new(()).into_parts();
-        let info = crate::router::parse(&parts.method, &parts.uri);
+        let info = crate::protocol::request_info::parse(&parts.method, &parts.uri);
         let peer = serve::Peer::new(([127, 0, 0, 1], 0).into(), Vec::new());
         assert!(trail.received(&Default::default(), &info, &peer, &parts).now_or_never().is_none());
         assert_eq!(writer.queue.len(), 1);

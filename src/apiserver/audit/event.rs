@@ -1,6 +1,6 @@
 //! An event of the audit log (`audit.k8s.io/v1`), as JSON or in the `legacy` format of one line of text.
 
-use crate::{authn::user::UserInfo, request::RequestInfo};
+use crate::{authn::user::UserInfo, protocol::request::RequestInfo};
 use bytes::Bytes;
 use serde::Serialize;
 use serde_json::Value;

@@ -3,8 +3,8 @@
 use super::event::Stage;
 use crate::{
     authn::user::UserInfo,
-    config_file::{FileError, Kind, fields},
-    request::{self, RequestInfo},
+    flags::config_file::{FileError, Kind, fields},
+    protocol::request::{self, RequestInfo},
 };
 use api::meta::field::{FieldError, Path};
 use serde::Deserialize;
@@ -222,7 +222,7 @@ impl Resources {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::router;
+    use crate::protocol::request_info;
 
     fn policy(rules: &str) -> Result<Policy, String> {
         Policy::parse(&format!("apiVersion: audit.k8s.io/v1\nkind: Policy\n{rules}"))
@@ -233,7 +233,7 @@ mod tests {
         let policy = policy(&format!("rules: [{{level: Metadata, {rule}}}]")).unwrap();
         let user = user.map(|(name, group)| UserInfo::authenticated(name, vec![group.into()]));
         let (method, uri) = request.split_once(' ').unwrap();
-        let info = router::parse(&method.parse().unwrap(), &uri.parse().unwrap());
+        let info = request_info::parse(&method.parse().unwrap(), &uri.parse().unwrap());
         policy.decide(user.as_ref(), &info).level == Level::Metadata
     }
 

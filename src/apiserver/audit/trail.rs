@@ -9,7 +9,7 @@ use super::{
     event::{Event, ObjectRef, Stage, User, without_managed_fields},
     policy::{Decision, Level},
 };
-use crate::{authn::user::UserInfo, request::RequestInfo};
+use crate::{authn::user::UserInfo, protocol::request::RequestInfo};
 use api::{Object, Status, meta::time};
 use axum::{body::Body, response::Response};
 use bytes::Bytes;

@@ -1,7 +1,7 @@
 //! The webhook backend: events go to a remote service as an `EventList`, again for a while where it fails.
 
 use super::backend::Sink;
-use crate::remote::Remote;
+use crate::webhook::remote::Remote;
 use bytes::Bytes;
 use std::{path::Path, time::Duration};
 use tokio_util::sync::CancellationToken;

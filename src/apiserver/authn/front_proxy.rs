@@ -7,7 +7,7 @@ use serve::Peer;
 
 use super::{Error, UserInfo, certificate::Ca};
 use crate::flags::Flags;
-use crate::request::decode;
+use crate::protocol::request::decode;
 
 /// The front proxies we believe.
 pub(crate) struct FrontProxy {

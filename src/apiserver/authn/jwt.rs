@@ -21,9 +21,9 @@ pub(crate) use issuer::Anonymous;
 
 use self::issuer::Loaded;
 use super::user::UserInfo;
-use crate::{
+use crate::flags::{
+    Flags,
     config_file::{Configured, FileError},
-    flags::Flags,
 };
 
 /// Longer tokens are not looked at.

@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 
 use api::meta::status::Status;
 
-use crate::respond;
+use crate::protocol::respond;
 use crate::server::Server;
 
 /// Answers `/.well-known/openid-configuration` and `/openid/v1/jwks`.

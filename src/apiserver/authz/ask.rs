@@ -1,6 +1,6 @@
 //! What authorizers are asked.
 
-use crate::{authn::user::UserInfo, request::RequestInfo};
+use crate::{authn::user::UserInfo, protocol::request::RequestInfo};
 use api::meta::selector::{FieldSelector, LabelSelector, Operator};
 use serde_json::{Value, json};
 

@@ -4,9 +4,9 @@ use super::{
     config::{self, Mode, Step},
     counts::Counts,
 };
-use crate::{
+use crate::flags::{
+    authorization::AuthorizationFlags,
     config_file::{Configured, FileError},
-    flags::authorization::AuthorizationFlags,
 };
 use std::{
     collections::BTreeSet,

@@ -6,8 +6,10 @@ use super::{
 };
 use crate::{
     cel::{Conditions, Program},
-    config_file::{FileError, Kind},
-    flags::authorization::AuthorizationFlags,
+    flags::{
+        authorization::AuthorizationFlags,
+        config_file::{FileError, Kind},
+    },
 };
 use api::{
     cel::types::{Field, Object, Type},

@@ -6,7 +6,7 @@
 use serde::Deserialize;
 
 use super::ask::Ask;
-use crate::request::url_matches;
+use crate::protocol::request::url_matches;
 
 /// A `PolicyRule` as stored.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]

@@ -10,7 +10,7 @@ use super::{
     counts::Counts,
     verdict::{Decision, Verdict},
 };
-use crate::{cel::Conditions, remote::Remote};
+use crate::{cel::Conditions, webhook::remote::Remote};
 use bytes::Bytes;
 use cache::Cache;
 use http_body_util::{BodyExt, Limited};

@@ -4,10 +4,11 @@ use super::gate;
 use crate::{
     aggregator,
     authn::{self, UserInfo},
-    discovery, health, openapi,
-    request::RequestInfo,
+    protocol::request::RequestInfo,
     server::Server,
-    subresource, tunnel, verbs,
+    subresource,
+    system::{discovery, health, openapi},
+    tunnel, verbs,
 };
 use api::meta::status::Status;
 use axum::{extract::Request, response::Response};

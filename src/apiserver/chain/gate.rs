@@ -3,7 +3,7 @@
 //! Authentication, authorization, admission, discovery and the verbs read the watch cache and the catalog without
 //! waiting. An empty cache looks like an empty cluster to all of them, so the wait is here, in front of them.
 
-use crate::{request::RequestInfo, server::Server};
+use crate::{protocol::request::RequestInfo, server::Server};
 use api::meta::status::Status;
 use std::time::Duration;
 use tokio::time::timeout;

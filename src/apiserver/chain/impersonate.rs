@@ -3,7 +3,7 @@
 use crate::{
     authn::UserInfo,
     authz::authorize,
-    request::{RequestInfo, decode},
+    protocol::request::{RequestInfo, decode},
     server::Server,
 };
 use api::meta::status::Status;

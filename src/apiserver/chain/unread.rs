@@ -2,7 +2,7 @@
 //! connection, and a socket that is closed with data to come is reset: a client that is still sending never sees the
 //! answer. So the rest is read and thrown away first, as Go's server does.
 
-use crate::body::LIMIT;
+use crate::protocol::body::LIMIT;
 use axum::{body::Body, extract::Request, response::Response};
 use bytes::Bytes;
 use http::{HeaderValue, Version, header};

@@ -164,7 +164,7 @@ fn deprecation(definition: &Object, version: &Value) -> Option<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::keys;
+    use crate::store::keys;
     use serde_json::json;
 
     #[test]

@@ -5,7 +5,7 @@ use super::{
     kms::Plugin,
     rule::{Pattern, Rule, Transformer},
 };
-use crate::config_file::{FileError, Kind, fields};
+use crate::flags::config_file::{FileError, Kind, fields};
 use api::meta::field::{FieldError, Path};
 use base64::{Engine, prelude::BASE64_STANDARD};
 use serde::Deserialize;

@@ -6,7 +6,7 @@ use api::{Object, meta::condition};
 use tokio_util::sync::CancellationToken;
 
 use super::{GROUP, KINDS};
-use crate::{derived_status, server::Server};
+use crate::{background::derived_status, server::Server};
 
 const DANGLING: &str = "Dangling";
 

@@ -6,7 +6,7 @@ use serde_json::Value;
 
 use crate::{
     authn::{UserInfo, split_account},
-    request::{RequestInfo, url_matches},
+    protocol::request::{RequestInfo, url_matches},
 };
 
 /// A FlowSchema.
@@ -171,7 +171,7 @@ mod tests {
             let groups = groups.iter().map(|group| (*group).to_owned()).collect();
             let user = UserInfo::authenticated(user, groups);
             let (method, path) = request.split_once(' ').unwrap();
-            let info = crate::router::parse(&method.parse().unwrap(), &path.parse().unwrap());
+            let info = crate::protocol::request_info::parse(&method.parse().unwrap(), &path.parse().unwrap());
             let schema = schemas.iter().find(|schema| schema.matches(&user, &info)).unwrap();
             assert_eq!([&schema.name, schema.flow(&user, &info)], expect, "{request} of {}", user.name);
         };

@@ -3,7 +3,7 @@
 //! Keeps true: of what does not exist only verb and code are told, as anybody may ask for any number of things; the series
 //! of a custom resource end with it.
 
-use crate::request::RequestInfo;
+use crate::protocol::request::RequestInfo;
 use prometheus_client::{
     encoding::EncodeLabelSet,
     metrics::{counter::Counter, family::Family, histogram::Histogram},

@@ -1,7 +1,7 @@
 //! Lists as long as a request may make them. Compared each with each, their items would hold a thread for minutes.
 
 use super::{validate, warnings};
-use crate::warnings::MOST_HEADERS;
+use crate::protocol::warnings::MOST_HEADERS;
 use api::{Catalog, Object, Resource};
 use serde_json::{Value, json};
 use std::{sync::Arc, sync::mpsc, time::Duration};

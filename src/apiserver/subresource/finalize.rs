@@ -3,7 +3,7 @@
 
 use super::Call;
 use crate::{
-    respond,
+    protocol::respond,
     verbs::{Change, Plan, Scope, update},
 };
 use api::{Object, meta::status::Status};

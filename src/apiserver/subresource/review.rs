@@ -7,7 +7,7 @@ use super::{Call, Row, answers, row};
 use crate::{
     authn::UserInfo,
     authz::{Ask, Authorizer, Rule, verdict::Decision},
-    respond,
+    protocol::respond,
     server::Server,
 };
 use api::{

@@ -5,7 +5,7 @@
 use super::Call;
 use crate::{
     admission::Operation,
-    body, respond,
+    protocol::{body, respond},
     verbs::{Change, Context, Plan, Scope, extras, patch, update},
 };
 use api::{

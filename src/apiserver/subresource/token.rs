@@ -8,7 +8,7 @@ use crate::{
         account_user,
         keys::{Claims, Private, Ref},
     },
-    respond,
+    protocol::respond,
     server::Server,
 };
 use api::{

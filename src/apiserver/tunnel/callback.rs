@@ -11,7 +11,7 @@ use axum::response::Response;
 use http::StatusCode;
 
 use super::{address, dial::Target};
-use crate::{request::RequestInfo, respond};
+use crate::protocol::{request::RequestInfo, respond};
 
 const PORTS: [u16; 2] = [2380, 10250];
 

@@ -272,7 +272,7 @@ mod tests {
             async move {
                 let done =
                     exchange(stream, &target(), "/there?a=b", request, &CancellationToken::new()).await;
-                done.unwrap_or_else(|status| crate::respond::error(&status))
+                done.unwrap_or_else(|status| crate::protocol::respond::error(&status))
             }
         })
     }

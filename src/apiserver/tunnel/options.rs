@@ -6,7 +6,7 @@ use api::meta::field::{FieldError, Path};
 use api::meta::status::Status;
 use serde_json::Value;
 
-use crate::request::Query;
+use crate::protocol::request::Query;
 
 /// WebSocket protocols that containerd's streaming server speaks.
 const PROTOCOLS: [&str; 5] = [

@@ -12,7 +12,7 @@ use http::{HeaderValue, Method, StatusCode, header};
 use super::{admit, forward, kubelet, options, websocket};
 use crate::authn::UserInfo;
 use crate::authz::authorize;
-use crate::request::RequestInfo;
+use crate::protocol::request::RequestInfo;
 use crate::server::Server;
 
 /// How much of a kubelet's error is passed on, bytes.

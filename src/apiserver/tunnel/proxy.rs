@@ -13,7 +13,7 @@ use serde_json::Value;
 
 use super::{address, address::Name, admit, dial::Target, forward, kubelet, links};
 use crate::authn::UserInfo;
-use crate::request::RequestInfo;
+use crate::protocol::request::RequestInfo;
 use crate::server::Server;
 
 pub(super) async fn proxy(

@@ -4,11 +4,13 @@ use super::{Scope, convert, managers, options};
 use crate::{
     admission::Record,
     authn::UserInfo,
-    fence::Fence,
-    request::RequestInfo,
-    respond::{self, Accept},
+    protocol::{
+        request::RequestInfo,
+        respond::{self, Accept},
+        warnings::Warnings,
+    },
     server::Server,
-    warnings::Warnings,
+    store::fence::Fence,
 };
 use api::{Object, catalog::Resource, meta::status::Status};
 use axum::response::Response;

@@ -4,7 +4,7 @@ use super::{Context, Scope, extras, place};
 use crate::{
     admission::{Operation, resource_quota},
     authn::UserInfo,
-    body, respond,
+    protocol::{body, respond},
     server::Server,
     strategy, watchcache,
 };

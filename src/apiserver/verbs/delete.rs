@@ -3,7 +3,7 @@
 use super::{Change, Context, Outcome, Plan, Scope, extras, options};
 use crate::{
     admission::Operation,
-    body, respond,
+    protocol::{body, respond},
     server::{Preconditions, Server},
     strategy,
 };

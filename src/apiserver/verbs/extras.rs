@@ -4,8 +4,8 @@
 use super::{Scope, convert, managers::carry};
 use crate::{
     admission::resource_quota,
-    alloc, fence,
-    store::{self, Compare, Extra, Op},
+    alloc,
+    store::{self, Compare, Extra, Op, fence},
     strategy, subresource,
 };
 use api::{

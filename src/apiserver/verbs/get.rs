@@ -1,7 +1,9 @@
 //! get: one object, from the cache once it has caught up with every acknowledged write.
 
 use super::Context;
-use crate::{component_status, conversion, registry, resource_metrics, respond, tunnel};
+use crate::{
+    crd::conversion, protocol::respond, registry, resource_metrics, system::component_status, tunnel,
+};
 use api::meta::status::Status;
 use axum::response::Response;
 

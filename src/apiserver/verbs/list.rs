@@ -5,10 +5,16 @@
 
 use super::{Context, options::ListOptions, select::Selection};
 use crate::{
-    aside, component_status, conversion, keys, registry, resource_metrics,
-    respond::{self, Format, Shape},
-    store::{KvError, Range, prefix_end},
-    table, tunnel,
+    blocking,
+    crd::conversion,
+    protocol::{
+        respond::{self, Format, Shape},
+        table,
+    },
+    registry, resource_metrics,
+    store::{KvError, Range, keys, prefix_end},
+    system::component_status,
+    tunnel,
     watchcache::Entry,
 };
 use api::{Object, codec::protobuf, meta::status::Status};
@@ -215,7 +221,7 @@ async fn stored(
         let seen = page.kvs.len();
         let mut left = seen;
         let made = page.kvs.iter().map(|kv| Arc::new(Entry::new(&ctx.stored, &kv.key[first.len()..], kv)));
-        let made = aside::run(seen > SHORT, || made.collect());
+        let made = blocking::run(seen > SHORT, || made.collect());
         for entry in conversion::entries(&ctx.server, &ctx.resource, made).await? {
             left -= 1;
             range.key = format!("{first}{}\0", entry.key);

@@ -1,6 +1,6 @@
 //! Names of field managers.
 
-use crate::request::Query;
+use crate::protocol::request::Query;
 use api::Object;
 use http::{HeaderMap, header};
 

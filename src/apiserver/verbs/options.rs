@@ -2,7 +2,7 @@
 //! not go together a 422 about `ListOptions.meta.k8s.io` and the like, both with upstream's texts.
 
 use super::managers::LONGEST;
-use crate::request::Query;
+use crate::protocol::request::Query;
 use api::{
     catalog::GroupKind,
     meta::{

@@ -3,8 +3,11 @@
 
 use super::{Change, Context, Plan, Scope, create, extras, options, place, update};
 use crate::{
-    body::{self, Duplicates},
-    conversion, respond,
+    crd::conversion,
+    protocol::{
+        body::{self, Duplicates},
+        respond,
+    },
 };
 use api::{
     GroupVersionKind, Object,

@@ -4,10 +4,10 @@ use super::{mistakes, target::Target};
 use crate::{
     admission::{self, Operation, Record, Review},
     authn::UserInfo,
-    fence::Fence,
+    protocol::warnings::Warnings,
     server::Server,
+    store::fence::Fence,
     strategy,
-    warnings::Warnings,
 };
 use api::{Object, catalog::Resource, meta::status::Status};
 

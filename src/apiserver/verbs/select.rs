@@ -1,7 +1,7 @@
 //! Which objects a list, a watch or a deletecollection is about.
 
 use super::Context;
-use crate::{aside, conversion, watchcache::Entry};
+use crate::{blocking, crd::conversion, watchcache::Entry};
 use api::meta::selector::{FieldSelector, LabelSelector};
 use std::sync::Arc;
 
@@ -45,7 +45,7 @@ impl Selection {
             entries = conversion::entries(&ctx.server, &ctx.resource, entries).await?;
         }
         if !self.is_everything() {
-            aside::run(entries.len() > MANY, || entries.retain(|entry| self.matches(entry)));
+            blocking::run(entries.len() > MANY, || entries.retain(|entry| self.matches(entry)));
         }
         Ok(entries)
     }

@@ -7,10 +7,9 @@
 
 use super::Scope;
 use crate::{
-    conversion,
-    keys::key,
+    crd::conversion,
     registry::{current, decode, encode, fetch},
-    store::{self, Compare, Done, Extra, Form, KeyValue, Op, OpResult, Txn},
+    store::{self, Compare, Done, Extra, Form, KeyValue, Op, OpResult, Txn, keys::key},
 };
 use api::{Object, meta::status::Status};
 use bytes::Bytes;

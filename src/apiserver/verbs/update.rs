@@ -2,8 +2,12 @@
 
 use super::{Change, Context, Outcome, Plan, Scope, extras, place};
 use crate::{
-    admission::Operation, authz, body, registry, request::RequestInfo, respond, server::Server, strategy,
-    subresource,
+    admission::Operation,
+    authz,
+    protocol::{body, request::RequestInfo, respond},
+    registry,
+    server::Server,
+    strategy, subresource,
 };
 use api::{
     Object,

@@ -5,9 +5,11 @@
 
 use super::{Context, list, options::ListOptions, select::Selection};
 use crate::{
-    conversion,
-    respond::{self, Accept, Format, Shape},
-    table,
+    crd::conversion,
+    protocol::{
+        respond::{self, Accept, Format, Shape},
+        table,
+    },
     watchcache::{Cursor, Entry, Event, Kind, TooOld, WatchCache},
 };
 use api::{Object, catalog::Resource, codec::protobuf, meta::status::Status};
@@ -132,7 +134,7 @@ impl Watcher {
         let cache = ctx.server.cache().clone();
         let view = View {
             selection: Selection::read(ctx)?,
-            prefix: crate::keys::namespace_prefix(&ctx.stored, &ctx.namespace),
+            prefix: crate::store::keys::namespace_prefix(&ctx.stored, &ctx.namespace),
             ctx: ctx.detached(),
         };
         let shard = cache.shard(&ctx.stored).ok_or_else(Status::not_found_path)?;

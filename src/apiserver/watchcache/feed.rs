@@ -3,7 +3,7 @@
 
 use super::{Shard, Topology, WatchCache, shard::QUIET_BYTES};
 use crate::{
-    aside,
+    blocking,
     store::{self, KeyValue, KvError, KvResult, Range, Watched, prefix_end},
 };
 use futures::StreamExt;
@@ -174,7 +174,7 @@ impl WatchCache {
                 break;
             }
         }
-        aside::run(true, || self.replace(keys, range.revision));
+        blocking::run(true, || self.replace(keys, range.revision));
         self.advance(range.revision);
         Ok(())
     }

@@ -1,7 +1,7 @@
 //! Compiled policies, kept between requests. A change of a policy compiles that policy alone.
 
 use super::definition::{Binding, Bound, Policy};
-use crate::aside;
+use crate::blocking;
 use api::Object;
 use std::{
     collections::{BTreeMap, HashMap},
@@ -40,7 +40,7 @@ impl Known {
         let mut known = self.0.lock();
         if known.versions != versions {
             let [policies, bindings] = read();
-            aside::run(true, || known.update(&policies, &bindings));
+            blocking::run(true, || known.update(&policies, &bindings));
             known.versions = versions;
         }
         known.bound.clone()

@@ -1,7 +1,7 @@
 //! Type checking of ValidatingAdmissionPolicies: fields that the kinds they match do not have. Sets their status.
 
 use super::source::{self, Step};
-use crate::{admission::GROUP, derived_status, server::Server};
+use crate::{admission::GROUP, background::derived_status, server::Server};
 use api::{
     Catalog, Object, Resource,
     schema::view::{Kind, View},

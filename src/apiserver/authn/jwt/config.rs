@@ -12,9 +12,10 @@ use super::{
     issuer::{Anonymous, Issuer, Loaded},
     keys::Published,
 };
-use crate::{
+use crate::flags::{
+    Flags,
     config_file::{FileError, Kind},
-    flags::{Flags, oidc::OidcFlags},
+    oidc::OidcFlags,
 };
 
 const FILE: Kind = Kind {

@@ -2,11 +2,11 @@
 //! one of them, or fails.
 
 use crate::{
+    protocol::warnings::MOST_HEADERS,
     strategy::{
         rules::{has, text},
         values::{items, map},
     },
-    warnings::MOST_HEADERS,
 };
 use serde_json::{Map, Value};
 use std::rc::Rc;

@@ -6,7 +6,7 @@ use super::{
     rules::{has, quantity, text, texts},
     values::{items, list, map, number},
 };
-use crate::warnings::MOST_HEADERS;
+use crate::protocol::warnings::MOST_HEADERS;
 use api::{
     Object,
     meta::{field::Path, name},

@@ -4,7 +4,7 @@ use super::OLDEST;
 use crate::{
     authn::{MASTERS, UserInfo},
     flags::{Config, tests::flags},
-    router,
+    protocol::request_info,
     server::Server,
     store::memory::Memory,
     verbs,
@@ -42,7 +42,7 @@ impl Api {
         let kind = if method == "PATCH" { "application/merge-patch+json" } else { JSON };
         let request = http::Request::builder().method(method).uri(path).header("Content-Type", kind);
         let request = request.header("Accept", accept).body(Body::from(body.to_string())).unwrap();
-        let info = Arc::new(router::parse(request.method(), request.uri()));
+        let info = Arc::new(request_info::parse(request.method(), request.uri()));
         let user = Arc::new(UserInfo::authenticated("admin", vec![MASTERS.into()]));
         let resource = self.server.resource("", &info.resource);
         let answer = Box::pin(verbs::serve(self.server.clone(), user, info, resource, request)).await;

@@ -1,7 +1,7 @@
 //! `/openapi/v2` and `/openapi/v3`, made from the catalog once per catalog and kept. Extension API servers
 //! contribute what the aggregator last fetched from them: no request here waits for one.
 
-use crate::{respond, server::Server};
+use crate::{protocol::respond, server::Server};
 use api::{catalog::Catalog, meta::status::Status, openapi::Part};
 use axum::response::Response;
 use bytes::Bytes;

@@ -4,7 +4,7 @@
 //! answers, YAML, protobuf and versions other than the stored one are made per request. Errors are always JSON, which
 //! every client reads by its content type.
 
-use crate::{table, verbs::Context};
+use crate::{protocol::table, verbs::Context};
 use api::{
     Object,
     catalog::Resource,

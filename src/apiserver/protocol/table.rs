@@ -1,6 +1,6 @@
 //! Tables for a request: the api crate's table with the list's metadata, in the version asked for.
 
-use crate::request::Query;
+use crate::protocol::request::Query;
 use api::{Object, Resource, meta::status::Status, table::IncludeObject};
 use serde_json::Value;
 use std::sync::Arc;

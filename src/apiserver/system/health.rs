@@ -3,7 +3,10 @@
 //! Ready fails at once when the server is to stop, and when the store has had no leader for [`PATIENCE`]: an
 //! election takes no server out of the balancer.
 
-use crate::{request::RequestInfo, respond, server::Server};
+use crate::{
+    protocol::{request::RequestInfo, respond},
+    server::Server,
+};
 use axum::response::Response;
 use http::StatusCode;
 use std::{sync::Arc, time::Duration};

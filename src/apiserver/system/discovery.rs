@@ -3,8 +3,7 @@
 
 use crate::{
     aggregator::{self, known::Behind},
-    request::RequestInfo,
-    respond,
+    protocol::{request::RequestInfo, respond},
     server::Server,
 };
 use api::{

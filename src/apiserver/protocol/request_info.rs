@@ -1,7 +1,7 @@
 //! Method and URL → [`RequestInfo`], by upstream's rules. Whether what is asked for exists is decided later, by
 //! the catalog: authorisation comes first.
 
-use crate::request::{Query, RequestInfo, decode};
+use crate::protocol::request::{Query, RequestInfo, decode};
 use api::meta::selector::FieldSelector;
 use http::{Method, Uri};
 use smallvec::SmallVec;

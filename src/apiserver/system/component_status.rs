@@ -34,7 +34,7 @@ pub(crate) fn entries(server: &Server, resource: &Resource) -> Vec<Arc<Entry>> {
         (name, held(lease.as_deref(), now))
     });
     let [manager, scheduler] = elected;
-    let store = ("etcd-0", crate::health::store(server));
+    let store = ("etcd-0", crate::system::health::store(server));
     [manager, store, scheduler].into_iter().map(|(name, health)| entry(resource, name, health)).collect()
 }
 

@@ -1,0 +1,4 @@
+//! Controllers that run inside every API server.
+
+pub(crate) mod derived_status;
+pub(crate) mod masters;
