@@ -8,10 +8,10 @@ use ipnet::IpNet;
 
 use crate::{
     Error,
-    autoscaling::flags::AutoscalerFlags,
-    csr::flags::{Pair, SignerFlags},
+    identity::csr::flags::{Pair, SignerFlags},
     node::lifecycle::Timing,
     volume::flags::VolumeFlags,
+    workload::autoscaling::flags::AutoscalerFlags,
 };
 
 /// Flags with upstream's names.

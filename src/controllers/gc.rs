@@ -16,7 +16,7 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, OwnerReference}
 use parking_lot::{Mutex, MutexGuard};
 use serde_json::json;
 
-use crate::{
+use crate::framework::{
     controller::{Action, Answer, Context, Controller, Key, Plan, Propagation, Question, Target},
     store::{Change, Stores},
 };

@@ -8,49 +8,18 @@
 //! writes, through a client fenced by its epoch; a standby's stores are as full as the leader's. Leaves to others:
 //! scheduling, running pods, and everything that the API server does by itself.
 
-mod ages;
-mod aggregation;
-mod api;
-mod autoscaling;
-mod backoff;
-mod balancer;
-mod bootstrapsigner;
-mod controller;
-mod cronjob;
-mod csr;
-mod daemonset;
-mod deployment;
-mod disruption;
-mod endpoints;
+mod common;
 mod error;
-mod family;
 mod flags;
+mod framework;
 mod gc;
-mod history;
-mod inventory;
-mod job;
-mod kinds;
-mod metrics;
+mod identity;
 mod namespace;
+mod network;
 mod node;
-mod pods;
-mod readings;
-mod replicaset;
 mod resourcequota;
-mod runner;
-mod select;
-mod serviceaccount;
-mod shared;
-mod slim;
-mod statefulset;
-mod store;
-mod table;
-#[cfg(test)]
-mod testing;
-mod tokencleaner;
-mod tokens;
-mod ttl;
 mod volume;
+mod workload;
 
 use std::sync::Arc;
 
@@ -65,13 +34,15 @@ pub use crate::{
     flags::{Config, Flags},
 };
 use crate::{
+    framework::{
+        metrics::Metrics,
+        runner::Runner,
+        store::Watched,
+        table::{Parts, members},
+    },
     gc::GarbageCollector,
-    metrics::Metrics,
-    runner::Runner,
-    store::Watched,
-    table::{Parts, members},
 };
-pub use table::check_names;
+pub use framework::table::check_names;
 
 /// Runs the controller manager until `stop`.
 pub async fn run(flags: Flags, stop: CancellationToken) -> Result<(), Error> {
@@ -88,7 +59,8 @@ async fn control(config: Arc<Config>, stop: CancellationToken) -> Result<(), Err
     let members = members(&Parts { config: &config, collector: &collector })?;
     let runner = Arc::new(Runner::new(members, Arc::new(client::System::default()), metrics));
     let mut tasks = JoinSet::new();
-    let informers = store::start_all(&mut Start { runner: &runner, client: &client, tasks: &mut tasks });
+    let informers =
+        framework::store::start_all(&mut Start { runner: &runner, client: &client, tasks: &mut tasks });
     follow_rest(collector, &runner, &client, &mut tasks);
     let host = config.elected.status.host.clone();
     let lead = move |fenced: client::Client| runner.clone().lead(fenced, host.clone());
@@ -109,7 +81,7 @@ impl Start<'_> {
     where
         K: Watched + kube::Resource<DynamicType = ()>,
     {
-        let config = match store::part_of(K::KIND) {
+        let config = match framework::store::part_of(K::KIND) {
             Some(fields) => watcher::Config::default().fields(fields),
             None => watcher::Config::default(),
         };
@@ -119,19 +91,23 @@ impl Start<'_> {
     }
 
     fn bootstrap_tokens(&mut self) -> SyncState {
-        let config = watcher::Config::default().fields(&format!("type={}", tokencleaner::TYPE));
+        let config = watcher::Config::default().fields(&format!("type={}", identity::tokencleaner::TYPE));
         let (runner, tokens) = (self.runner.clone(), self.runner.stores.bootstrap_tokens.clone());
-        let api = kube::Api::<Secret>::namespaced(self.client.kube(), tokencleaner::NAMESPACE);
+        let api = kube::Api::<Secret>::namespaced(self.client.kube(), identity::tokencleaner::NAMESPACE);
         client::inform(tokens, api, config, self.tasks, move |delta| {
-            runner.dispatch(&store::Change::BootstrapToken(delta));
+            runner.dispatch(&framework::store::Change::BootstrapToken(delta));
         })
     }
 
     fn cluster_info(&mut self) -> SyncState {
-        let config = watcher::Config::default().fields(&format!("metadata.name={}", bootstrapsigner::NAME));
+        let config =
+            watcher::Config::default().fields(&format!("metadata.name={}", identity::bootstrapsigner::NAME));
         let (runner, info) = (self.runner.clone(), self.runner.stores.cluster_info.clone());
-        let api = kube::Api::<ConfigMap>::namespaced(self.client.kube(), bootstrapsigner::NAMESPACE);
-        client::inform(info, api, config, self.tasks, move |_| runner.dispatch(&store::Change::ClusterInfo))
+        let api =
+            kube::Api::<ConfigMap>::namespaced(self.client.kube(), identity::bootstrapsigner::NAMESPACE);
+        client::inform(info, api, config, self.tasks, move |_| {
+            runner.dispatch(&framework::store::Change::ClusterInfo)
+        })
     }
 }
 
@@ -142,8 +118,8 @@ fn follow_rest(
     client: &client::Client,
     tasks: &mut JoinSet<()>,
 ) {
-    let api = api::Api::new(client.kube(), client::Recorder::silent());
+    let api = framework::executor::Api::new(client.kube(), client::Recorder::silent());
     let runner = runner.clone();
-    let tell = move |change: &store::Change| runner.dispatch(change);
+    let tell = move |change: &framework::store::Change| runner.dispatch(change);
     tasks.spawn(gc::watch::follow(collector, client.kube(), api, tell));
 }

@@ -11,7 +11,7 @@ use k8s_openapi::{
     apimachinery::pkg::apis::meta::v1::{ObjectMeta, Time},
 };
 
-use crate::{
+use crate::framework::{
     controller::{Action, Answer, Context, Controller, Key, Plan, Question, Resource, update},
     store::{Change, Stores},
 };
@@ -218,8 +218,8 @@ mod tests {
 
     use super::*;
     use crate::{
-        slim::Pod,
-        testing::{NOON, at, cluster_meta, context, load},
+        common::slim_pod::Pod,
+        framework::testing::{NOON, at, cluster_meta, context, load},
     };
 
     fn meta(name: &str, going: bool) -> ObjectMeta {

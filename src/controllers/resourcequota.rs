@@ -21,11 +21,12 @@ use parking_lot::Mutex;
 use serde_json::{Value, json};
 
 use crate::{
-    controller::{Action, Answer, Context, Controller, Key, Plan, Question, Resource, Target, json},
-    inventory::{Inventory, Meter, Query},
-    pods::is_finished,
-    slim::Pod,
-    store::{Change, Stores, version},
+    common::{pods::is_finished, slim_pod::Pod},
+    framework::{
+        controller::{Action, Answer, Context, Controller, Key, Plan, Question, Resource, Target, json},
+        inventory::{Inventory, Meter, Query},
+        store::{Change, Stores, version},
+    },
 };
 
 #[cfg(test)]

@@ -18,7 +18,7 @@ mod tests;
 
 use k8s_openapi::api::core::v1::PersistentVolume;
 
-use crate::{
+use crate::framework::{
     controller::{Action, Plan, update},
     store::Watched,
 };

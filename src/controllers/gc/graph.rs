@@ -10,7 +10,7 @@ use std::{
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, OwnerReference};
 
-use crate::{
+use crate::framework::{
     controller::{Key, Resource, Target},
     store::Described,
 };

@@ -10,10 +10,12 @@ use serde_json::Value;
 
 use super::*;
 use crate::{
-    controller::Resource,
-    slim::Pod,
-    store::Watched,
-    testing::{NOON, at, context},
+    common::slim_pod::Pod,
+    framework::{
+        controller::Resource,
+        store::Watched,
+        testing::{NOON, at, context},
+    },
 };
 
 fn meta(name: &str, owners: &[(&str, &str)]) -> ObjectMeta {

@@ -26,9 +26,9 @@ use tokio::{
 use tokio_util::task::AbortOnDropHandle;
 
 use super::GarbageCollector;
-use crate::{
-    api::Api,
+use crate::framework::{
     controller::Resource,
+    executor::Api,
     store::{Change, MetaDelta, Stores},
 };
 
@@ -141,7 +141,7 @@ async fn pause(collector: &GarbageCollector, longest: Duration) {
 
 /// Everything except what a store delivers anyway, and Events, which own nothing and go by themselves.
 fn needs_watch(resource: &Resource) -> bool {
-    let partial = crate::store::part_of(&resource.kind).is_some();
+    let partial = crate::framework::store::part_of(&resource.kind).is_some();
     let stored = Stores::resources().iter().any(|r| r.group == resource.group && r.plural == resource.plural);
     (!stored || partial) && resource.plural != "events"
 }
@@ -269,7 +269,7 @@ mod tests {
 
     #[test]
     fn lists_report_what_is_gone() {
-        let resource = Arc::new(Resource::of::<crate::slim::Pod>());
+        let resource = Arc::new(Resource::of::<crate::common::slim_pod::Pod>());
         let mut follower = Follower { resource, known: HashMap::new(), listing: None };
         let mut check = |events: Vec<Event<Meta>>, expect: &[(bool, bool)]| {
             let deltas = events.into_iter().flat_map(|e| follower.handle(e));

@@ -17,10 +17,11 @@ use serde_json::json;
 
 use super::{NO_EXECUTE, taints};
 use crate::{
-    controller::{Action, Context, Controller, Key, Plan, Severity, Target, delete, elapsed, event},
-    pods,
-    slim::Pod,
-    store::{Change, Index, Stores},
+    common::{pods, slim_pod::Pod},
+    framework::{
+        controller::{Action, Context, Controller, Key, Plan, Severity, Target, delete, elapsed, event},
+        store::{Change, Index, Stores},
+    },
 };
 
 /// The condition of a pod that is about to be deleted for a reason of its surroundings.
@@ -174,7 +175,7 @@ mod tests {
     use serde_json::{Value, json};
 
     use super::*;
-    use crate::testing::{at, cluster_meta, context, load, meta};
+    use crate::framework::testing::{at, cluster_meta, context, load, meta};
 
     fn world(taints: &Value, tolerations: &Value) -> Stores {
         let stores = Stores::default();

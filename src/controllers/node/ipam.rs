@@ -15,7 +15,7 @@ use k8s_openapi::api::core::v1::Node;
 use parking_lot::Mutex;
 use serde_json::json;
 
-use crate::{
+use crate::framework::{
     controller::{
         Action, Answer, Context, Controller, Key, Plan, Question, Resource, Severity, Target, event,
     },
@@ -135,7 +135,7 @@ fn address(v4: bool, number: u128) -> IpAddr {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::testing::{NOON, at, cluster_meta, context, load};
+    use crate::framework::testing::{NOON, at, cluster_meta, context, load};
 
     fn nets(list: &[&str]) -> Vec<IpNet> {
         list.iter().map(|n| n.parse().unwrap()).collect()

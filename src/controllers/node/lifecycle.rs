@@ -20,10 +20,11 @@ use serde_json::json;
 
 use super::{NO_EXECUTE, NO_SCHEDULE, NOT_READY, UNREACHABLE, condition, ready, taints};
 use crate::{
-    controller::{Action, Context, Controller, Key, Plan, Severity, Target, event, update},
-    pods,
-    slim::Pod,
-    store::{Change, Delta, Index, Stores},
+    common::{pods, slim_pod::Pod},
+    framework::{
+        controller::{Action, Context, Controller, Key, Plan, Severity, Target, event, update},
+        store::{Change, Delta, Index, Stores},
+    },
 };
 
 /// Conditions that become Unknown when a node stops reporting.

@@ -15,11 +15,15 @@ use super::{
     ready, taints,
 };
 use crate::{
-    ages::Ages,
-    controller::{Action, Answer, Context, Controller, Key, Plan, Question, Resource, Target},
-    pods,
-    slim::{Condition, Pod},
-    store::{Change, Stores},
+    common::{
+        ages::Ages,
+        pods,
+        slim_pod::{Condition, Pod},
+    },
+    framework::{
+        controller::{Action, Answer, Context, Controller, Key, Plan, Question, Resource, Target},
+        store::{Change, Stores},
+    },
 };
 
 /// Between two rounds.
@@ -176,7 +180,7 @@ mod tests {
     use serde_json::{Value, json};
 
     use super::*;
-    use crate::testing::{NOON, at, cluster_meta, context, load, merge, meta};
+    use crate::framework::testing::{NOON, at, cluster_meta, context, load, merge, meta};
 
     fn pod(name: &str, extra: Value) -> Value {
         let mut pod =

@@ -1,7 +1,7 @@
 //! The status of quotas for given objects.
 
 use super::*;
-use crate::testing::{NOON, at, context, load, meta};
+use crate::framework::testing::{NOON, at, context, load, meta};
 
 fn quota(stores: &Stores, hard: Value, status: Value) -> Key {
     let quota: ResourceQuota =

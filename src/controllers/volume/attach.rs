@@ -20,11 +20,15 @@ use parking_lot::{Mutex, MutexGuard};
 use serde_json::json;
 
 use crate::{
-    controller::{Action, Context, Controller, Key, Plan, Resource, Severity, Target, delete, event},
+    common::{
+        pods,
+        slim_pod::{ContainerStatus, Pod},
+    },
+    framework::{
+        controller::{Action, Context, Controller, Key, Plan, Resource, Severity, Target, delete, event},
+        store::{Change, Index, Stores},
+    },
     node::{OUT_OF_SERVICE, ready, taints},
-    pods,
-    slim::{ContainerStatus, Pod},
-    store::{Change, Index, Stores},
 };
 
 /// After this long, a node that does not answer is taken to be dead.

@@ -9,7 +9,7 @@ use api::rules::storage::{
 use k8s_openapi::api::core::v1::{Node, PersistentVolume, PersistentVolumeClaim};
 
 use super::{claim, provision, reclaim, reclaim::is_silent};
-use crate::{
+use crate::framework::{
     controller::{Context, Controller, Key, Plan},
     store::{Change, Delta, Index, Stores},
 };

@@ -15,7 +15,7 @@ use k8s_openapi::api::{
 use std::sync::Arc;
 
 use super::{expand, in_phase, maybe, provision};
-use crate::{
+use crate::framework::{
     controller::{
         Answer, Context, Key, Plan, Question, Resource, Severity, Target, event, reference, update,
     },

@@ -8,13 +8,14 @@ use k8s_openapi::{
 };
 
 use crate::{
-    controller::{
-        Action, Announce, Context, Controller, Key, Plan, Resource, Severity, controller_of, event, json,
-        owned_by, reference,
+    common::{ownership::owner_name, slim_pod::Pod},
+    framework::{
+        controller::{
+            Action, Announce, Context, Controller, Key, Plan, Resource, Severity, controller_of, event, json,
+            owned_by, reference,
+        },
+        store::{Change, Stores},
     },
-    family::owner_name,
-    slim::Pod,
-    store::{Change, Stores},
 };
 
 /// The controller; it keeps nothing.
@@ -39,7 +40,7 @@ impl Controller for Ephemeral {
 
     fn reconcile(&self, context: &Context<'_>, key: &Key) -> Plan {
         let Some(pod) = context.stores.pods.get(key) else { return Plan::none() };
-        if pod.metadata.deletion_timestamp.is_some() || crate::pods::is_finished(&pod) {
+        if pod.metadata.deletion_timestamp.is_some() || crate::common::pods::is_finished(&pod) {
             return Plan::none();
         }
         let one = |(name, template)| make(context.stores, &pod, name, template);

@@ -11,7 +11,7 @@ use api::rules::storage::{
 use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim};
 
 use super::provision::{host_of, hostname};
-use crate::{
+use crate::framework::{
     controller::{Plan, Severity, event, update},
     store::Stores,
 };

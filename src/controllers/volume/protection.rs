@@ -8,10 +8,11 @@ use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim};
 
 use super::{has_finalizer, maybe, phase, set_finalizer};
 use crate::{
-    controller::{Action, Answer, Context, Controller, Key, Plan, Question, Resource},
-    pods,
-    slim::Pod,
-    store::{Change, Index, Stores, Watched, version},
+    common::{pods, slim_pod::Pod},
+    framework::{
+        controller::{Action, Answer, Context, Controller, Key, Plan, Question, Resource},
+        store::{Change, Index, Stores, Watched, version},
+    },
 };
 
 const CLAIM: &str = "kubernetes.io/pvc-protection";

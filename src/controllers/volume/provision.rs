@@ -17,7 +17,7 @@ use k8s_openapi::api::{
 use serde_json::json;
 
 use super::DELETER;
-use crate::controller::{
+use crate::framework::controller::{
     Action, Announce, Answer, Context, Key, Plan, Question, Resource, Severity, Target, event, reference,
     update,
 };

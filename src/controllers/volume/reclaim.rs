@@ -16,7 +16,7 @@ use super::{
     set_finalizer,
 };
 use crate::{
-    controller::{
+    framework::controller::{
         Action, Answer, Context, Key, Plan, Question, Resource, Severity, Target, delete, event, reference,
         update,
     },

@@ -5,7 +5,7 @@ mod world;
 use serde_json::{Value, json};
 
 use self::world::World;
-use crate::{
+use crate::framework::{
     controller::json as value,
     store::version,
     testing::{NOON, merge},

@@ -8,7 +8,10 @@ use std::{sync::Arc, time::Duration};
 use k8s_openapi::api::core::v1::Node;
 
 use super::{State, Timing};
-use crate::{controller::Context, node::ready, store::Stores};
+use crate::{
+    framework::{controller::Context, store::Stores},
+    node::ready,
+};
 
 const ZONE: &str = "topology.kubernetes.io/zone";
 const REGION: &str = "topology.kubernetes.io/region";

@@ -5,7 +5,7 @@ use k8s_openapi::api::coordination::v1::Lease;
 use serde_json::Value;
 
 use super::*;
-use crate::testing::{NOON, at, cluster_meta, context, merge};
+use crate::framework::testing::{NOON, at, cluster_meta, context, merge};
 
 fn timing() -> Timing {
     Timing {
@@ -41,7 +41,7 @@ impl World {
         }
     }
 
-    fn put<K: crate::store::Watched>(&self, mut value: Value) {
+    fn put<K: crate::framework::store::Watched>(&self, mut value: Value) {
         value["apiVersion"] = json!(K::API_VERSION);
         let change = self.stores.put(serde_json::from_value::<K>(value).unwrap());
         self.controller.observe(&self.stores, &change, self.uptime);
@@ -77,7 +77,7 @@ impl World {
                 Action::Update { object, .. } if object["kind"] == "Node" => self.put::<Node>(object.clone()),
                 Action::Patch { target, patch, .. } if target.resource.plural == "nodes" => {
                     let old = self.stores.nodes.get(&target.key).unwrap();
-                    let mut value = crate::controller::json(&*old);
+                    let mut value = crate::framework::controller::json(&*old);
                     merge(&mut value, patch);
                     self.put::<Node>(value);
                 }
@@ -339,7 +339,7 @@ fn taints_of_others_stay() {
 const CLOCKS: [&str; 3] = ["2025-12-31T12:00:00Z", NOON, "2026-01-02T12:00:00Z"];
 
 fn pod(ready: &str, since: &str) -> Value {
-    json!({"metadata": crate::testing::meta("p"), "spec": {"nodeName": "a", "containers": []},
+    json!({"metadata": crate::framework::testing::meta("p"), "spec": {"nodeName": "a", "containers": []},
         "status": {"conditions": [{"type": "Ready", "status": ready, "lastTransitionTime": since}]}})
 }
 

@@ -4,7 +4,7 @@ use k8s_openapi::api::storage::v1::CSIDriver;
 use serde_json::Value;
 
 use super::*;
-use crate::testing::{NOON, at, context, load, merge};
+use crate::framework::testing::{NOON, at, context, load, merge};
 
 /// A volume of the claim `data` and two nodes.
 struct World {

@@ -11,10 +11,12 @@ use serde_json::{Value, json};
 
 use super::super::{binder::Binder, ephemeral::Ephemeral, protection};
 use crate::{
-    controller::{Action, Answer, Controller, Key, Plan, Question, Target, json as value},
-    slim::Pod,
-    store::{Stores, Watched},
-    testing::{NOON, at, context, load, merge},
+    common::slim_pod::Pod,
+    framework::{
+        controller::{Action, Answer, Controller, Key, Plan, Question, Target, json as value},
+        store::{Stores, Watched},
+        testing::{NOON, at, context, load, merge},
+    },
 };
 
 #[derive(Default)]

@@ -1,0 +1,10 @@
+//! Helpers that several controllers share.
+
+pub(crate) mod ages;
+pub(crate) mod backoff;
+pub(crate) mod history;
+pub(crate) mod intern;
+pub(crate) mod ownership;
+pub(crate) mod pods;
+pub(crate) mod select;
+pub(crate) mod slim_pod;

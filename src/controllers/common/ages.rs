@@ -1,0 +1,66 @@
+//! Ages of states, also on machines whose clocks step.
+//!
+//! Keeps true: only the first look at a time compares it with this machine's clock; from then on the uptime counts.
+
+use std::{collections::HashMap, time::Duration};
+
+use jiff::Timestamp;
+use parking_lot::{Mutex, MutexGuard};
+
+use crate::framework::controller::{Context, Key, elapsed};
+
+/// By object: since when something is so, how long that was at the first look, and the uptime then.
+#[derive(Default)]
+pub(crate) struct Ages(Mutex<HashMap<Key, (Timestamp, Duration, Duration)>>);
+
+impl Ages {
+    fn known(&self) -> MutexGuard<'_, HashMap<Key, (Timestamp, Duration, Duration)>> {
+        self.0.lock()
+    }
+
+    /// How long ago `since` was. Another `since` than at the last look begins anew.
+    pub(crate) fn of(&self, context: &Context<'_>, key: &Key, since: Timestamp) -> Duration {
+        let first = (since, elapsed(since, context.now), context.uptime);
+        let mut known = self.known();
+        let seen = known.entry(key.clone()).or_insert(first);
+        if seen.0 != since {
+            *seen = first;
+        }
+        seen.1 + context.uptime.saturating_sub(seen.2)
+    }
+
+    /// Forgets all but these objects.
+    pub(crate) fn retain(&self, keep: impl Fn(&Key) -> bool) {
+        self.known().retain(|key, _| keep(key));
+    }
+
+    /// Forgets an object.
+    pub(crate) fn forget(&self, key: &Key) {
+        self.known().remove(key);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::framework::{
+        store::Stores,
+        testing::{NOON, at, context},
+    };
+
+    #[test]
+    fn a_clock_that_steps() {
+        let (ages, stores, answers, key) =
+            (Ages::default(), Stores::default(), HashMap::new(), Key::new("ns", "a"));
+        let check = |since: &str, now: &str, uptime: u64, expect: u64| {
+            let seen = Context { uptime: Duration::from_secs(uptime), ..context(&stores, &answers, at(now)) };
+            assert_eq!(ages.of(&seen, &key, at(since)), Duration::from_secs(expect), "{now}");
+        };
+        check(NOON, "2026-01-01T12:00:05Z", 100, 5);
+        check(NOON, "2026-01-01T18:00:00Z", 110, 15);
+        check(NOON, "2026-01-01T06:00:00Z", 120, 25);
+        check("2026-01-01T06:00:00Z", "2026-01-01T06:00:01Z", 121, 1);
+        ages.forget(&key);
+        check(NOON, "2026-01-01T12:00:07Z", 130, 7);
+    }
+}

@@ -1,0 +1,63 @@
+//! How soon a failed pod is replaced: at once, then after 1 s, 2 s, 4 s … at most 5 min, as long as a kubelet waits
+//! before it restarts a container.
+
+use std::{collections::HashMap, time::Duration};
+
+use parking_lot::Mutex;
+
+use crate::framework::controller::Key;
+
+const FIRST: Duration = Duration::from_secs(1);
+const LONGEST: Duration = Duration::from_secs(5 * 60);
+
+/// By set and place in it: the uptime at the last replacement, and how long to wait after it.
+#[derive(Default)]
+pub(crate) struct Backoff(Mutex<HashMap<(Key, String), (Duration, Duration)>>);
+
+impl Backoff {
+    /// How long to wait before a failed pod is replaced. Zero is: now, and this replacement counts.
+    pub(crate) fn next(&self, set: &Key, place: &str, uptime: Duration) -> Duration {
+        let mut known = self.0.lock();
+        known.retain(|_, (last, _)| uptime.saturating_sub(*last) < 2 * LONGEST);
+        let entry = (set.clone(), place.to_owned());
+        let Some((last, wait)) = known.get_mut(&entry) else {
+            known.insert(entry, (uptime, FIRST));
+            return Duration::ZERO;
+        };
+        let left = wait.saturating_sub(uptime.saturating_sub(*last));
+        if left.is_zero() {
+            (*last, *wait) = (uptime, (*wait * 2).min(LONGEST));
+        }
+        left
+    }
+
+    /// Forgets a set.
+    pub(crate) fn forget(&self, set: &Key) {
+        self.0.lock().retain(|(key, _), _| key != set);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn waits_double_and_are_forgotten() {
+        let (backoff, key) = (Backoff::default(), Key::new("ns", "logs"));
+        let check = |node: &str, at: u64, expect: u64| {
+            let left = backoff.next(&key, node, Duration::from_secs(at));
+            assert_eq!(left, Duration::from_secs(expect), "{node} at {at}");
+        };
+        check("w1", 100, 0);
+        check("w1", 100, 1);
+        check("w2", 100, 0);
+        check("w1", 101, 0);
+        check("w1", 102, 1);
+        check("w1", 103, 0);
+        check("w1", 103, 4);
+        check("w1", 703, 0);
+        check("w1", 703, 1);
+        backoff.forget(&key);
+        check("w1", 703, 0);
+    }
+}

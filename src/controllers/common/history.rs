@@ -1,0 +1,195 @@
+//! ControllerRevisions: the templates that a StatefulSet or DaemonSet has had.
+//!
+//! Keeps true: each template has one revision, and the newest template's number is the highest (so an undo gives an old
+//! revision a new number); a revision that a pod still has is never removed.
+
+use std::sync::Arc;
+
+use k8s_openapi::{
+    api::{
+        apps::v1::{ControllerRevision, DaemonSet, StatefulSet},
+        core::v1::PodTemplateSpec,
+    },
+    apimachinery::pkg::{
+        apis::meta::v1::{LabelSelector, ObjectMeta},
+        runtime::RawExtension,
+    },
+};
+use serde_json::json;
+
+use crate::{
+    common::{ownership, pods, select},
+    framework::{
+        controller::{Action, Context, Key, Plan, Resource, delete, json, owned_by, update},
+        store::{Index, Watched},
+    },
+};
+
+/// The label by which a pod says of which revision it is.
+pub(crate) const REVISION_LABEL: &str = "controller-revision-hash";
+
+/// A kind whose templates are kept as ControllerRevisions.
+pub(crate) trait Revised: Watched {
+    /// The label of its revisions that carries the template's hash.
+    const HASH_LABEL: &'static str;
+    /// Which pods and revisions may be its own.
+    fn selector(&self) -> Option<&LabelSelector>;
+    /// The template as it is now.
+    fn template(&self) -> Option<&PodTemplateSpec>;
+    /// So many old revisions are kept.
+    fn limit(&self) -> i32;
+    /// How often the name of a new revision was taken.
+    fn collisions(&self) -> Option<i32>;
+    /// A copy whose status has this many collisions.
+    fn collided(&self, count: i32) -> Self;
+}
+
+/// Implements [`Revised`] for kinds whose fields have the same names; each has its own label for the hash.
+macro_rules! revised {
+    ($($kind:ty: $label:expr;)*) => {
+        $(impl Revised for $kind {
+            const HASH_LABEL: &'static str = $label;
+
+            fn selector(&self) -> Option<&LabelSelector> {
+                self.spec.as_ref().map(|s| &s.selector).filter(|s| !select::is_empty(s))
+            }
+
+            fn template(&self) -> Option<&PodTemplateSpec> {
+                self.spec.as_ref().map(|s| &s.template)
+            }
+
+            fn limit(&self) -> i32 {
+                self.spec.as_ref().and_then(|s| s.revision_history_limit).unwrap_or(10)
+            }
+
+            fn collisions(&self) -> Option<i32> {
+                self.status.as_ref()?.collision_count
+            }
+
+            fn collided(&self, count: i32) -> Self {
+                let mut changed = self.clone();
+                changed.status.get_or_insert_default().collision_count = Some(count);
+                changed
+            }
+        })*
+    };
+}
+
+revised! {
+    DaemonSet: REVISION_LABEL;
+    StatefulSet: "controller.kubernetes.io/hash";
+}
+
+/// The revisions of an owner, in the order of their numbers.
+#[derive(Debug)]
+pub(crate) struct History {
+    revisions: Vec<Arc<ControllerRevision>>,
+}
+
+impl History {
+    /// The revisions of `owner`, the newest of them with its template. `Err` is what has to be done (or asked) first.
+    pub(crate) fn of<K: Revised>(context: &Context<'_>, owner: &K) -> Result<Self, Plan> {
+        let (Some(template), Some(selector)) = (owner.template(), owner.selector()) else {
+            return Err(Plan::none());
+        };
+        let store = &context.stores.controller_revisions;
+        let meta = owner.metadata();
+        let owned = store.by(Index::Owner, meta.uid.as_deref().unwrap_or_default());
+        let orphans = store.by(Index::Orphan, meta.namespace.as_deref().unwrap_or_default());
+        let fits = |r: &ControllerRevision| select::matches(selector, r.labels());
+        let mut revisions = ownership::claim(context, owner, fits, owned, orphans)?;
+        revisions.sort_by_cached_key(|r| (r.revision, created(r)));
+        if meta.deletion_timestamp.is_none() {
+            renew(context, owner, template, &revisions)?;
+        }
+        Ok(Self { revisions })
+    }
+
+    /// The revision of the owner's template; none only while the owner is being deleted.
+    pub(crate) fn newest(&self) -> Option<&ControllerRevision> {
+        self.revisions.last().map(|r| &**r)
+    }
+
+    /// The revision with this name.
+    pub(crate) fn named(&self, name: &str) -> Option<&ControllerRevision> {
+        self.revisions.iter().find(|r| self::name(r) == name).map(|r| &**r)
+    }
+
+    /// Deletes the oldest revisions beyond the limit; those in use do not count.
+    pub(crate) fn truncate(&self, limit: i32, in_use: impl Fn(&ControllerRevision) -> bool) -> Vec<Action> {
+        let old = &self.revisions[..self.revisions.len().saturating_sub(1)];
+        let unused: Vec<_> = old.iter().filter(|r| !in_use(r)).collect();
+        let excess = unused.len().saturating_sub(usize::try_from(limit).unwrap_or(0));
+        unused.into_iter().take(excess).map(|r| delete(&**r)).collect()
+    }
+}
+
+/// A revision's name.
+pub(crate) fn name(revision: &ControllerRevision) -> &str {
+    revision.metadata.name.as_deref().unwrap_or_default()
+}
+
+fn created(revision: &ControllerRevision) -> (Option<jiff::Timestamp>, String) {
+    (revision.metadata.creation_timestamp.as_ref().map(|t| t.0), name(revision).to_owned())
+}
+
+/// The template that a revision keeps.
+pub(crate) fn template(revision: &ControllerRevision) -> Option<PodTemplateSpec> {
+    // The marker of the patch is no field of a template and is dropped here.
+    serde_json::from_value(revision.data.as_ref()?.0.pointer("/spec/template")?.clone()).ok()
+}
+
+/// Sees to it that the last revision is the owner's template: makes it, or numbers an old one anew.
+fn renew<K: Revised>(
+    context: &Context<'_>,
+    owner: &K,
+    now: &PodTemplateSpec,
+    revisions: &[Arc<ControllerRevision>],
+) -> Result<(), Plan> {
+    let next = revisions.last().map_or(0, |r| r.revision).saturating_add(1);
+    let same = |r: &&Arc<ControllerRevision>| template(r).is_some_and(|t| pods::same_template(&t, now));
+    match revisions.iter().rfind(same) {
+        Some(found) if revisions.last().is_some_and(|last| Arc::ptr_eq(last, found)) => Ok(()),
+        Some(found) => {
+            let renumbered = ControllerRevision { revision: next, ..(**found).clone() };
+            Err(Plan::of(vec![update(&renumbered, "")]))
+        }
+        None => Err(Plan::of(vec![create(context, owner, now, next)])),
+    }
+}
+
+/// Makes the revision; if its name is taken by another template, counts a collision, which changes the hash.
+fn create<K: Revised>(context: &Context<'_>, owner: &K, now: &PodTemplateSpec, number: i64) -> Action {
+    let revision = make(owner, now, number);
+    if context.stores.controller_revisions.get(&Key::of_meta(&revision.metadata)).is_some() {
+        return update(&owner.collided(owner.collisions().unwrap_or(0).saturating_add(1)), "status");
+    }
+    Action::Create {
+        resource: Resource::of::<ControllerRevision>(),
+        object: json(&revision),
+        announce: None,
+        exists_ok: false,
+    }
+}
+
+fn make<K: Revised>(owner: &K, now: &PodTemplateSpec, number: i64) -> ControllerRevision {
+    let meta = owner.metadata();
+    let hash = pods::template_hash(now, owner.collisions().filter(|count| *count > 0));
+    let mut labels = now.metadata.as_ref().and_then(|m| m.labels.clone()).unwrap_or_default();
+    labels.insert(K::HASH_LABEL.into(), hash.clone());
+    // A strategic merge patch: sent to the owner as it is, it brings the template back. `kubectl rollout undo` does that.
+    let mut template = json(now);
+    template["$patch"] = json!("replace");
+    ControllerRevision {
+        metadata: ObjectMeta {
+            name: Some(format!("{}-{hash}", meta.name.as_deref().unwrap_or_default())),
+            namespace: meta.namespace.clone(),
+            labels: Some(labels),
+            annotations: meta.annotations.clone(),
+            owner_references: Some(vec![owned_by(owner)]),
+            ..Default::default()
+        },
+        data: Some(RawExtension(json!({"spec": {"template": template}}))),
+        revision: number,
+    }
+}

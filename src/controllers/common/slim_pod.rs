@@ -1,0 +1,250 @@
+//! A pod as the controller manager keeps it: Kubernetes' field names, and only the fields that controllers read. A
+//! controller that needs another field adds it here. What the pods of one template have alike is held once,
+//! the labels too: they are in [`Pod::labels`], and never in `metadata.labels`.
+//!
+//! Keeps true: finalizers, owner references and conditions stay whole, because merge patches write them back as lists.
+//! Nothing else of a stored pod may be written back; new pods are made as [`v1::Pod`].
+
+#[cfg(test)]
+mod tests;
+
+use std::ops::Deref;
+
+use api::{meta::selector::Labels, rules::storage::Claimed};
+use k8s_openapi::{
+    api::core::v1,
+    apimachinery::pkg::apis::meta::v1::{ObjectMeta, Time},
+};
+use serde::{Deserialize, Serialize};
+
+use crate::common::intern::Shared;
+
+/// Prefixes of the annotations that controllers read.
+const ANNOTATIONS: [&str; 2] = ["batch.kubernetes.io/", "controller.kubernetes.io/"];
+
+/// Declares structs whose fields are named as in the API, and may be missing.
+macro_rules! parts {
+    ($($(#[$doc:meta])* $name:ident { $($(#[$about:meta])* $field:ident: $kind:ty,)* })*) => {$(
+        $(#[$doc])*
+        #[derive(Clone, Debug, Default, PartialEq, Deserialize, Serialize)]
+        #[serde(default, rename_all = "camelCase")]
+        pub(crate) struct $name {
+            $($(#[$about])* pub(crate) $field: $kind,)*
+        }
+    )*};
+}
+
+parts! {
+    /// A [`Pod`] as it comes.
+    Received {
+        metadata: ObjectMeta,
+        spec: Option<PodSpec>,
+        status: Option<PodStatus>,
+    }
+    PodSpec {
+        /// Only until the pod is bound: that long, the pod of a DaemonSet names its node by it.
+        affinity: Option<Shared<Affinity>>,
+        containers: Shared<Vec<Container>>,
+        hostname: Option<String>,
+        init_containers: Option<Shared<Vec<Container>>>,
+        node_name: Option<Shared<String>>,
+        resources: Option<Shared<v1::ResourceRequirements>>,
+        subdomain: Option<Shared<String>>,
+        tolerations: Option<Shared<Vec<v1::Toleration>>>,
+        /// Only those with a claim.
+        volumes: Option<Vec<Volume>>,
+    }
+    Affinity {
+        node_affinity: Option<v1::NodeAffinity>,
+    }
+    Container {
+        /// Tests of rollouts tell revisions apart by it.
+        image: Option<String>,
+        name: String,
+        ports: Option<Vec<v1::ContainerPort>>,
+        resources: Option<v1::ResourceRequirements>,
+        restart_policy: Option<String>,
+    }
+    Volume {
+        ephemeral: Option<Shared<v1::EphemeralVolumeSource>>,
+        name: String,
+        persistent_volume_claim: Option<v1::PersistentVolumeClaimVolumeSource>,
+    }
+    PodStatus {
+        conditions: Option<Box<[Condition]>>,
+        /// Without containers in their first run, unless the pod is terminating.
+        container_statuses: Option<Vec<ContainerStatus>>,
+        /// As `container_statuses`.
+        init_container_statuses: Option<Vec<ContainerStatus>>,
+        phase: Option<Shared<String>>,
+        #[serde(rename = "podIP")]
+        pod_ip: Option<String>,
+        #[serde(rename = "podIPs")]
+        pod_ips: Option<Box<[v1::PodIP]>>,
+        reason: Option<Shared<String>>,
+        start_time: Option<Time>,
+    }
+    /// The fields of a [`Condition`] but for its lastTransitionTime.
+    Statement {
+        last_probe_time: Option<Time>,
+        message: Option<String>,
+        observed_generation: Option<i64>,
+        reason: Option<String>,
+        status: String,
+        type_: String,
+    }
+    ContainerStatus {
+        name: String,
+        restart_count: i32,
+        state: Option<ContainerState>,
+    }
+    ContainerState {
+        running: Option<v1::ContainerStateRunning>,
+        terminated: Option<Terminated>,
+    }
+    Terminated {
+        exit_code: i32,
+        finished_at: Option<Time>,
+    }
+}
+
+/// A stored pod.
+#[derive(Clone, Debug, PartialEq, Deserialize, Serialize)]
+#[serde(from = "Received", into = "Received")]
+pub(crate) struct Pod {
+    /// Without labels (see [`Self::labels`]) and `generateName`, and with the [`ANNOTATIONS`] only.
+    pub(crate) metadata: ObjectMeta,
+    /// Apart from the metadata, where even one label would take 600 bytes of each pod.
+    labels: Option<Shared<Labels>>,
+    pub(crate) spec: Option<PodSpec>,
+    pub(crate) status: Option<PodStatus>,
+}
+
+impl From<Received> for Pod {
+    fn from(Received { mut metadata, spec, status }: Received) -> Self {
+        let labels = metadata.labels.take().as_ref().map(Shared::new);
+        Self { metadata, labels, spec, status }
+    }
+}
+
+impl From<Pod> for Received {
+    fn from(Pod { metadata, labels, spec, status }: Pod) -> Self {
+        Self { metadata: ObjectMeta { labels: labels.as_deref().cloned(), ..metadata }, spec, status }
+    }
+}
+
+/// A whole condition of a pod.
+#[derive(Clone, Debug, PartialEq, Deserialize, Serialize)]
+#[serde(from = "v1::PodCondition", into = "v1::PodCondition")]
+pub(crate) struct Condition {
+    pub(crate) last_transition_time: Option<Time>,
+    statement: Shared<Statement>,
+}
+
+impl Deref for Condition {
+    type Target = Statement;
+
+    fn deref(&self) -> &Statement {
+        &self.statement
+    }
+}
+
+impl From<v1::PodCondition> for Condition {
+    fn from(whole: v1::PodCondition) -> Self {
+        let statement = Statement {
+            last_probe_time: whole.last_probe_time,
+            message: whole.message,
+            observed_generation: whole.observed_generation,
+            reason: whole.reason,
+            status: whole.status,
+            type_: whole.type_,
+        };
+        Self { last_transition_time: whole.last_transition_time, statement: Shared::new(&statement) }
+    }
+}
+
+impl From<Condition> for v1::PodCondition {
+    fn from(kept: Condition) -> Self {
+        let Statement { last_probe_time, message, observed_generation, reason, status, type_ } =
+            Statement::clone(&kept.statement);
+        let last_transition_time = kept.last_transition_time;
+        // Every field is named, so that one that Kubernetes adds does not compile instead of being lost.
+        Self { last_probe_time, last_transition_time, message, observed_generation, reason, status, type_ }
+    }
+}
+
+impl k8s_openapi::Resource for Pod {
+    const API_VERSION: &'static str = <v1::Pod as k8s_openapi::Resource>::API_VERSION;
+    const GROUP: &'static str = <v1::Pod as k8s_openapi::Resource>::GROUP;
+    const KIND: &'static str = <v1::Pod as k8s_openapi::Resource>::KIND;
+    const VERSION: &'static str = <v1::Pod as k8s_openapi::Resource>::VERSION;
+    const URL_PATH_SEGMENT: &'static str = <v1::Pod as k8s_openapi::Resource>::URL_PATH_SEGMENT;
+    type Scope = k8s_openapi::NamespaceResourceScope;
+}
+
+impl k8s_openapi::Metadata for Pod {
+    type Ty = ObjectMeta;
+
+    fn metadata(&self) -> &ObjectMeta {
+        &self.metadata
+    }
+
+    fn metadata_mut(&mut self) -> &mut ObjectMeta {
+        &mut self.metadata
+    }
+}
+
+impl Pod {
+    /// The labels, which `metadata` does not have.
+    pub(crate) fn labels(&self) -> Option<&Labels> {
+        self.labels.as_deref()
+    }
+
+    /// Drops what no controller reads of this very pod.
+    pub(crate) fn trim(&mut self) {
+        let meta = &mut self.metadata;
+        meta.generate_name = None;
+        meta.annotations = meta.annotations.take().and_then(|mut all| {
+            all.retain(|key, _| ANNOTATIONS.iter().any(|prefix| key.starts_with(prefix)));
+            (!all.is_empty()).then_some(all)
+        });
+        if let Some(spec) = &mut self.spec {
+            if spec.node_name.as_ref().is_some_and(|name| !name.is_empty()) {
+                spec.affinity = None;
+            }
+            if let Some(volumes) = &mut spec.volumes {
+                volumes.retain(|one| one.persistent_volume_claim.is_some() || one.ephemeral.is_some());
+            }
+        }
+        // Controllers read restarts, how containers ended, and whether those of a terminating pod still run.
+        if let Some(status) = self.status.as_mut().filter(|_| meta.deletion_timestamp.is_none()) {
+            let has_ended =
+                |one: &ContainerStatus| one.state.as_ref().is_some_and(|s| s.terminated.is_some());
+            for all in status.container_statuses.iter_mut().chain(&mut status.init_container_statuses) {
+                all.retain(|one| one.restart_count > 0 || has_ended(one));
+            }
+        }
+    }
+
+    /// The conditions, in the form in which they are changed and written back.
+    pub(crate) fn conditions(&self) -> Vec<v1::PodCondition> {
+        let all = self.status.iter().flat_map(|status| status.conditions.iter().flatten());
+        all.cloned().map(Into::into).collect()
+    }
+
+    /// The claims that the pod uses, by the rule that the scheduler has, too.
+    pub(crate) fn claimed(&self) -> Vec<Claimed> {
+        let whole = |volume: &Volume| v1::Volume {
+            ephemeral: volume.ephemeral.as_deref().cloned(),
+            name: volume.name.clone(),
+            persistent_volume_claim: volume.persistent_volume_claim.clone(),
+            ..Default::default()
+        };
+        let volumes = self.spec.iter().flat_map(|spec| spec.volumes.iter().flatten()).map(whole).collect();
+        api::rules::storage::claimed(&v1::Pod {
+            metadata: ObjectMeta { name: self.metadata.name.clone(), ..Default::default() },
+            spec: Some(v1::PodSpec { volumes: Some(volumes), ..Default::default() }),
+            status: None,
+        })
+    }
+}

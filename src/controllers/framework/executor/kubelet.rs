@@ -1,0 +1,30 @@
+//! What only a node's kubelet can do, requested through the API server.
+
+use super::{Api, Done, Failure, JSON};
+use crate::framework::controller::{Event, Severity};
+use http::{Method, Request};
+use k8s_openapi::api::core::v1::ObjectReference;
+
+impl Api {
+    /// DELETE of a path at a node's kubelet. Whatever is no success is told as a warning.
+    pub(super) async fn delete_at_node(
+        &self,
+        node: &str,
+        path: &str,
+        about: ObjectReference,
+        reason: &'static str,
+    ) -> Done {
+        let full = format!("/api/v1/nodes/{node}/proxy/{path}");
+        let request = Request::builder().method(Method::DELETE).uri(&full).header(http::header::ACCEPT, JSON);
+        let outcome = match request.body(Vec::new()) {
+            Ok(request) => self.client.request_text(request).await,
+            Err(error) => Err(kube::Error::HttpError(error)),
+        };
+        let Err(error) = outcome else { return Ok(Vec::new()) };
+        let failure = Failure::new("delete", &full, error);
+        let message =
+            format!("node {node} did not delete {path}: {} ({})", failure.message(), failure.code());
+        self.tell(&Event { about, severity: Severity::Warning, reason, message });
+        Err(failure)
+    }
+}

@@ -1,0 +1,218 @@
+//! The subresource `scale` of any kind, and the metrics by which replicas are chosen.
+
+use std::{collections::HashMap, sync::Arc, time::Duration};
+
+use http::Method;
+use parking_lot::Mutex;
+use serde_json::{Value, json};
+use tokio::sync::Semaphore;
+
+use super::{Api, Done, Failure, JSON, sub, written};
+use crate::framework::{
+    controller::{Answer, Target},
+    readings::{CUSTOM, Query},
+};
+
+/// A metrics API that takes longer is taken as broken.
+const PATIENCE: Duration = Duration::from_secs(10);
+/// Requests under way to one metrics API. Each holds a seat of the API server, which all controllers need.
+const OPEN: usize = 32;
+/// Tries to write a scale while the object's status keeps changing.
+const TRIES: usize = 5;
+/// Versions of the custom metrics API that are understood. Many adapters register only one: prometheus-adapter's chart v1beta1.
+const CUSTOM_VERSIONS: [&str; 2] = ["custom.metrics.k8s.io/v1beta1", "custom.metrics.k8s.io/v1beta2"];
+
+/// The turns to ask each metrics API, so that one that hangs takes none of the others'.
+#[derive(Default)]
+pub(super) struct Turns(Mutex<HashMap<&'static str, Arc<Semaphore>>>);
+
+impl Turns {
+    fn of(&self, api: &'static str) -> Arc<Semaphore> {
+        let mut all = self.0.lock();
+        all.entry(api).or_insert_with(|| Arc::new(Semaphore::new(OPEN))).clone()
+    }
+}
+
+impl Api {
+    pub(super) async fn scale(&self, target: &Target) -> Result<Answer, Failure> {
+        let scale = self.send(Method::GET, &sub(target, "scale"), JSON, JSON, None).await?;
+        let text =
+            |pointer: &str| scale.pointer(pointer).and_then(Value::as_str).unwrap_or_default().to_owned();
+        Ok(Answer::Scale {
+            uid: text("/metadata/uid"),
+            replicas: replicas(&scale, "spec"),
+            observed: replicas(&scale, "status"),
+            selector: text("/status/selector"),
+        })
+    }
+
+    /// Scales an object that is still scaled to `from`; whatever else changes about it meanwhile does not matter.
+    pub(super) async fn rescale(&self, target: &Target, from: i32, to: i32) -> Done {
+        let path = sub(target, "scale");
+        let mut tries = 1;
+        loop {
+            let mut scale = self.send(Method::GET, &path, JSON, JSON, None).await?;
+            let now = replicas(&scale, "spec");
+            if now != from {
+                let message = format!("it is scaled to {now} by now, not to {from}");
+                return Err(Failure::Refused {
+                    verb: "update",
+                    path,
+                    code: 409,
+                    reason: "Conflict".into(),
+                    message,
+                });
+            }
+            scale["spec"]["replicas"] = json!(to);
+            match self.send(Method::PUT, &path, JSON, JSON, Some(&scale)).await {
+                Ok(object) => return Ok(written(&target.resource, &object)),
+                Err(failure) if failure.code() == 409 && tries < TRIES => tries += 1,
+                Err(failure) => return Err(failure),
+            }
+        }
+    }
+
+    pub(super) async fn metrics(&self, query: &Query) -> Answer {
+        let api = query.api();
+        let _turn = self.turns.of(api).acquire_owned().await;
+        let answer = async {
+            let path = query.path(&self.metrics_version(api).await?);
+            self.send(Method::GET, &path, JSON, JSON, None).await.map_err(|failure| failure.message())
+        };
+        match tokio::time::timeout(PATIENCE, answer).await {
+            Ok(Ok(answer)) => match query.read(&answer) {
+                Ok(readings) => Answer::Metrics(readings),
+                Err(why) => Answer::Failed(format!("{api} answered {why}")),
+            },
+            Ok(Err(why)) => Answer::Failed(why),
+            Err(_) => Answer::Failed(format!("{api} did not answer within {PATIENCE:?}")),
+        }
+    }
+
+    /// The `GROUP/VERSION` in which a metrics API is queried. It is not cached: the API server answers discovery from memory.
+    async fn metrics_version(&self, api: &str) -> Result<String, String> {
+        if api != CUSTOM {
+            return Ok(format!("{api}/v1beta1"));
+        }
+        let served = self.group_versions(api).await.map_err(|failure| match failure.code() {
+            404 => format!("no custom metrics API ({api}) registered"),
+            _ => failure.message(),
+        })?;
+        let known = served.into_iter().find(|version| CUSTOM_VERSIONS.contains(&version.as_str()));
+        known.ok_or_else(|| "no known available metric versions found".to_owned())
+    }
+}
+
+fn replicas(scale: &Value, part: &str) -> i32 {
+    let replicas = scale.get(part).and_then(|part| part.get("replicas")).and_then(Value::as_i64);
+    i32::try_from(replicas.unwrap_or_default()).unwrap_or(i32::MAX)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use http::{Request, Response};
+    use kube::client::Body;
+    use parking_lot::Mutex;
+
+    use super::*;
+    use crate::framework::controller::{Key, Resource};
+
+    /// Answers requests in turn with a code and a body; nothing is no answer, ever. Also what was asked.
+    fn server(answers: Vec<Option<(u16, Value)>>) -> (Api, Arc<Mutex<Vec<String>>>) {
+        let (asked, answers) = (Arc::new(Mutex::new(Vec::new())), Arc::new(Mutex::new(answers.into_iter())));
+        let log = asked.clone();
+        let service = tower::service_fn(move |request: Request<Body>| {
+            let (log, answers) = (log.clone(), answers.clone());
+            async move {
+                log.lock().push(format!("{} {}", request.method(), request.uri()));
+                let answer = answers.lock().next().expect("no more requests");
+                let Some((code, body)) = answer else { return std::future::pending().await };
+                let body = Body::from(body.to_string().into_bytes());
+                Ok::<_, tower::BoxError>(Response::builder().status(code).body(body).unwrap())
+            }
+        });
+        (Api::new(kube::Client::new(service, "default"), client::Recorder::silent()), asked)
+    }
+
+    fn scale(replicas: i32) -> Option<(u16, Value)> {
+        let metadata = json!({"name": "w", "namespace": "ns", "resourceVersion": "7"});
+        Some((
+            200,
+            json!({"metadata": metadata, "spec": {"replicas": replicas}, "status": {"selector": "app=w"}}),
+        ))
+    }
+
+    fn conflict() -> Option<(u16, Value)> {
+        Some((409, json!({"kind": "Status", "code": 409, "reason": "Conflict", "message": "modified"})))
+    }
+
+    #[tokio::test]
+    async fn scaling_is_tried_again_unless_somebody_else_scaled() {
+        let check = async |answers: Vec<Option<(u16, Value)>>, expect: Result<usize, u16>| {
+            let count = answers.len();
+            let (api, asked) = server(answers);
+            let resource = Resource {
+                group: "example.com".into(),
+                version: "v1".into(),
+                kind: "Widget".into(),
+                plural: "widgets".into(),
+                namespaced: true,
+            };
+            let target = Target { resource, key: Key::new("ns", "w") };
+            let done = api.rescale(&target, 2, 5).await;
+            assert_eq!(done.map(|waits| waits.len()).map_err(|failure| failure.code()), expect);
+            let asked = asked.lock();
+            assert_eq!(asked.len(), count, "{asked:?}");
+            assert_eq!(asked[0], "GET /apis/example.com/v1/namespaces/ns/widgets/w/scale");
+        };
+        check(vec![scale(2), scale(5)], Ok(1)).await;
+        check(vec![scale(2), conflict(), scale(2), scale(5)], Ok(1)).await;
+        check(vec![scale(2), conflict(), scale(0)], Err(409)).await;
+        check(vec![scale(3)], Err(409)).await;
+        check(vec![Some((403, json!({"code": 403, "message": "no"})))], Err(403)).await;
+    }
+
+    #[tokio::test]
+    async fn custom_metrics_are_queried_in_the_preferred_known_version() {
+        let check = async |served: &[&str], expect: Result<&str, &str>| {
+            let version = |v: &&str| json!({"groupVersion": format!("{CUSTOM}/{v}"), "version": v});
+            let versions: Vec<Value> = served.iter().map(version).collect();
+            let group = match versions.first() {
+                Some(first) => {
+                    (200, json!({"name": CUSTOM, "versions": versions, "preferredVersion": first}))
+                }
+                None => (404, json!({"kind": "Status", "code": 404, "message": "not found"})),
+            };
+            let (api, asked) = server(vec![Some(group), Some((200, json!({"items": []})))]);
+            let (selector, series) = (String::new(), String::new());
+            let query = Query::Pods { namespace: "ns".into(), selector, metric: "m".into(), series };
+            let found = match api.metrics(&query).await {
+                Answer::Failed(why) => Err(why),
+                _ => Ok(asked.lock()[1].clone()),
+            };
+            let request = |version| format!("GET /apis/{CUSTOM}/{version}/namespaces/ns/pods/*/m");
+            assert_eq!(found, expect.map(request).map_err(str::to_owned));
+        };
+        check(&["v1beta1"], Ok("v1beta1")).await;
+        check(&["v1beta2", "v1beta1"], Ok("v1beta2")).await;
+        check(&["v1", "v1beta1", "v1beta2"], Ok("v1beta1")).await;
+        check(&["v1"], Err("no known available metric versions found")).await;
+        check(&[], Err("no custom metrics API (custom.metrics.k8s.io) registered")).await;
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn metrics_apis_that_lie_or_are_silent() {
+        let check = async |answer: Option<(u16, Value)>, expect: &str| {
+            let (api, _) = server(vec![answer]);
+            let query = Query::External { namespace: "ns".into(), metric: "m".into(), series: String::new() };
+            let Answer::Failed(why) = api.metrics(&query).await else { panic!("measured") };
+            assert!(why.contains(expect), "{why}");
+        };
+        check(None, "external.metrics.k8s.io did not answer within 10s").await;
+        check(Some((200, json!("garbage"))), "external.metrics.k8s.io answered what is no list").await;
+        check(Some((200, json!({"items": [{"value": "-1"}]}))), "negative").await;
+        check(Some((503, json!("out of order"))), "out of order").await;
+    }
+}

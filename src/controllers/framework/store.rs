@@ -1,0 +1,389 @@
+//! The informer stores that reconcilers read, with the indexes they need.
+//!
+//! Leaves to others: keeping objects and indexes, and filling them from watches (`client`).
+
+use std::{fmt::Debug, sync::Arc};
+
+pub(crate) use client::version;
+use k8s_openapi::{
+    api::{
+        apps::v1::{ControllerRevision, DaemonSet, Deployment, ReplicaSet, StatefulSet},
+        autoscaling::v2::HorizontalPodAutoscaler,
+        batch::v1::{CronJob, Job},
+        certificates::v1::CertificateSigningRequest,
+        coordination::v1::Lease,
+        core::v1::{
+            ConfigMap, Endpoints, Namespace, Node, PersistentVolume, PersistentVolumeClaim,
+            ReplicationController, ResourceQuota, Secret, Service, ServiceAccount,
+        },
+        discovery::v1::EndpointSlice,
+        policy::v1::PodDisruptionBudget,
+        rbac::v1::ClusterRole,
+        storage::v1::{CSIDriver, StorageClass, VolumeAttachment},
+    },
+    apimachinery::pkg::apis::meta::v1::ObjectMeta,
+};
+
+use crate::{
+    common::{select::Labels, slim_pod::Pod},
+    framework::controller::{Key, Resource, controller_of},
+};
+
+/// What an index is about.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub(crate) enum Index {
+    /// uid of the controller that owns it.
+    Owner,
+    /// Namespace of an object that no controller owns.
+    Orphan,
+    /// Node that a pod is bound to, or a volume attached.
+    Node,
+    /// Namespace and service (`ns/service`) that an EndpointSlice belongs to.
+    Service,
+    /// Claim (`ns/claim`) that a pod uses, or that a PersistentVolume is for; empty for a volume that is for none.
+    Claim,
+    /// PersistentVolume that is attached.
+    Volume,
+}
+
+/// A kind with an informer.
+pub(crate) trait Watched:
+    k8s_openapi::Resource
+    + k8s_openapi::Metadata<Ty = ObjectMeta>
+    + serde::Serialize
+    + serde::de::DeserializeOwned
+    + Clone
+    + Debug
+    + Send
+    + Sync
+    + 'static
+{
+    /// Whether it lives in namespaces.
+    const NAMESPACED: bool;
+
+    /// Drops fields before an object is stored.
+    const TRANSFORM: Option<fn(&mut Self)> = None;
+
+    /// Its store.
+    fn store(stores: &Stores) -> &Store<Self>;
+
+    /// A change of it, as all controllers see it.
+    fn change(delta: Delta<Self>) -> Change;
+
+    /// The object's labels; the slim pod keeps them outside its metadata.
+    fn labels(&self) -> Option<&Labels> {
+        self.metadata().labels.as_ref()
+    }
+
+    /// Index entries of this object.
+    fn indexes(&self) -> Vec<(Index, String)> {
+        default_indexes(self.metadata())
+    }
+}
+
+fn default_indexes(meta: &ObjectMeta) -> Vec<(Index, String)> {
+    match controller_of(meta) {
+        Some(owner) => vec![(Index::Owner, owner.uid.clone())],
+        None => vec![(Index::Orphan, meta.namespace.clone().unwrap_or_default())],
+    }
+}
+
+/// An object of any kind, or the metadata of one.
+pub(crate) trait Described: Send + Sync {
+    /// Its metadata.
+    fn description(&self) -> &ObjectMeta;
+}
+
+impl Described for ObjectMeta {
+    fn description(&self) -> &ObjectMeta {
+        self
+    }
+}
+
+/// Before and after.
+pub(crate) type Delta<K> = client::Change<K>;
+
+/// All objects of a kind that a watch has delivered.
+pub(crate) type Store<K> = client::Store<K, Index>;
+
+/// A change of the metadata of an object of any resource, for the garbage collector.
+#[derive(Clone, Debug)]
+pub(crate) struct MetaDelta {
+    /// What it is.
+    pub(crate) resource: Arc<Resource>,
+    /// Before and after.
+    pub(crate) old: Option<Arc<ObjectMeta>>,
+    /// After.
+    pub(crate) new: Option<Arc<ObjectMeta>>,
+}
+
+/// Kinds of which only a part is stored, and the field selector of that part.
+pub(crate) fn part_of(kind: &str) -> Option<&'static str> {
+    match kind {
+        "ConfigMap" => Some("metadata.name=kube-root-ca.crt"),
+        "Secret" => Some("type=kubernetes.io/service-account-token"),
+        _ => None,
+    }
+}
+
+/// Calls a macro with every kind that has a store: field, type, namespaced, indexes, transform and labels.
+macro_rules! kinds {
+    ($($field:ident: $kind:ident, $namespaced:literal $(, $indexes:expr)? $(=> $transform:expr, $labels:path)?;)*) => {
+        /// One store per kind.
+        pub(crate) struct Stores {
+            $(
+                #[doc = concat!("All of kind ", stringify!($kind), ".")]
+                pub(crate) $field: Store<$kind>,
+            )*
+            /// Secrets that are bootstrap tokens. A field selector names one type, so they have a watch of their own.
+            pub(crate) bootstrap_tokens: Store<Secret>,
+            /// The ConfigMap `kube-public/cluster-info`, which has a watch of its own for the same reason.
+            pub(crate) cluster_info: Store<ConfigMap>,
+        }
+
+        impl Default for Stores {
+            fn default() -> Self {
+                Self {
+                    $($field: Store::<$kind>::new(<$kind as Watched>::indexes, <$kind as Watched>::TRANSFORM),)*
+                    bootstrap_tokens: Store::<Secret>::default(),
+                    cluster_info: Store::<ConfigMap>::default(),
+                }
+            }
+        }
+
+        /// A change in one of the stores.
+        #[derive(Clone, Debug)]
+        pub(crate) enum Change {
+            $(
+                #[doc = concat!("Of a ", stringify!($kind), ".")]
+                $kind(Delta<$kind>),
+            )*
+            /// Of a bootstrap token.
+            BootstrapToken(Delta<Secret>),
+            /// A change of the ConfigMap `kube-public/cluster-info`.
+            ClusterInfo,
+            /// Of the metadata of something without a store.
+            Meta(MetaDelta),
+        }
+
+        impl Change {
+            /// What changed, as the garbage collector sees it.
+            #[must_use]
+            pub(crate) fn meta(&self) -> (Resource, Option<&ObjectMeta>, Option<&ObjectMeta>) {
+                match self {
+                    $(Change::$kind(d) => (
+                        Resource::of::<$kind>(),
+                        d.old.as_deref().map(k8s_openapi::Metadata::metadata),
+                        d.new.as_deref().map(k8s_openapi::Metadata::metadata),
+                    ),)*
+                    // The watch of all Secrets' metadata reports it, too.
+                    Change::BootstrapToken(_) => (Resource::of::<Secret>(), None, None),
+                    Change::ClusterInfo => (Resource::of::<ConfigMap>(), None, None),
+                    Change::Meta(d) => ((*d.resource).clone(), d.old.as_deref(), d.new.as_deref()),
+                }
+            }
+
+            /// The object whose metadata is the new one of [`Self::meta`].
+            #[must_use]
+            pub(crate) fn object(&self) -> Option<Arc<dyn Described>> {
+                match self {
+                    $(Change::$kind(d) => d.new.clone().map(|new| new as Arc<dyn Described>),)*
+                    Change::BootstrapToken(_) | Change::ClusterInfo => None,
+                    Change::Meta(d) => d.new.clone().map(|new| new as Arc<dyn Described>),
+                }
+            }
+        }
+
+        impl Stores {
+            /// See [`client::Store::has_seen`]; what has no store is never waited for.
+            #[must_use]
+            pub(crate) fn has_seen(&self, resource: &Resource, key: &Key, written: u64) -> bool {
+                let partly = part_of(&resource.kind).is_some();
+                match (&*resource.group, &*resource.plural) {
+                    $((<$kind as k8s_openapi::Resource>::GROUP, <$kind as k8s_openapi::Resource>::URL_PATH_SEGMENT)
+                        => (partly && self.$field.get(key).is_none()) || self.$field.has_seen(key, written),)*
+                    _ => true,
+                }
+            }
+
+            /// See [`client::Store::is_leaving`].
+            #[must_use]
+            pub(crate) fn is_leaving(&self, resource: &Resource, key: &Key, uid: &str) -> bool {
+                match (&*resource.group, &*resource.plural) {
+                    $((<$kind as k8s_openapi::Resource>::GROUP, <$kind as k8s_openapi::Resource>::URL_PATH_SEGMENT)
+                        => self.$field.is_leaving(key, uid),)*
+                    _ => true,
+                }
+            }
+
+            /// Resources that have a full store here.
+            #[must_use]
+            pub(crate) fn resources() -> Vec<Resource> {
+                vec![$(Resource::of::<$kind>()),*]
+            }
+        }
+
+        /// Starts an informer for every store.
+        pub(crate) fn start_all(start: &mut crate::Start<'_>) -> Vec<client::SyncState> {
+            vec![$(start.start::<$kind>(),)* start.bootstrap_tokens(), start.cluster_info()]
+        }
+
+        $(impl Described for $kind {
+            fn description(&self) -> &ObjectMeta {
+                &self.metadata
+            }
+        })*
+
+        $(impl Watched for $kind {
+            const NAMESPACED: bool = $namespaced;
+            $(
+                const TRANSFORM: Option<fn(&mut Self)> = Some($transform);
+
+                fn labels(&self) -> Option<&Labels> {
+                    $labels(self)
+                }
+            )?
+
+            fn store(stores: &Stores) -> &Store<Self> {
+                &stores.$field
+            }
+
+            fn change(delta: Delta<Self>) -> Change {
+                Change::$kind(delta)
+            }
+
+            $(fn indexes(&self) -> Vec<(Index, String)> {
+                let indexes: fn(&$kind) -> Vec<(Index, String)> = $indexes;
+                indexes(self)
+            })?
+        })*
+    };
+}
+
+kinds! {
+    cluster_roles: ClusterRole, false, |_| Vec::new();
+    config_maps: ConfigMap, true, |_| Vec::new();
+    controller_revisions: ControllerRevision, true;
+    cron_jobs: CronJob, true, |_| Vec::new();
+    csi_drivers: CSIDriver, false, |_| Vec::new();
+    csrs: CertificateSigningRequest, false, |_| Vec::new();
+    daemon_sets: DaemonSet, true, |_| Vec::new();
+    deployments: Deployment, true, |_| Vec::new();
+    endpoints: Endpoints, true, |_| Vec::new();
+    hpas: HorizontalPodAutoscaler, true, |_| Vec::new();
+    jobs: Job, true;
+    leases: Lease, true, |_| Vec::new();
+    namespaces: Namespace, false, |_| Vec::new();
+    nodes: Node, false, |_| Vec::new();
+    pods: Pod, true, pod_indexes => Pod::trim, Pod::labels;
+    pdbs: PodDisruptionBudget, true, |_| Vec::new();
+    pvcs: PersistentVolumeClaim, true, |_| Vec::new();
+    pvs: PersistentVolume, false, |v| vec![(Index::Claim, volume_claim(v))];
+    replica_sets: ReplicaSet, true;
+    replication_controllers: ReplicationController, true;
+    resource_quotas: ResourceQuota, true, |_| Vec::new();
+    secrets: Secret, true, |_| Vec::new();
+    service_accounts: ServiceAccount, true, |_| Vec::new();
+    services: Service, true, |_| Vec::new();
+    slices: EndpointSlice, true, slice_indexes;
+    stateful_sets: StatefulSet, true, |_| Vec::new();
+    storage_classes: StorageClass, false, |_| Vec::new();
+    volume_attachments: VolumeAttachment, false, attachment_indexes;
+}
+
+fn pod_indexes(pod: &Pod) -> Vec<(Index, String)> {
+    let mut entries = default_indexes(&pod.metadata);
+    if let Some(node) = pod.spec.as_ref().and_then(|s| s.node_name.as_deref()) {
+        entries.push((Index::Node, node.clone()));
+    }
+    let namespace = pod.metadata.namespace.as_deref().unwrap_or_default();
+    let claims = pod.claimed().into_iter();
+    entries.extend(claims.map(|claim| (Index::Claim, format!("{namespace}/{}", claim.name))));
+    entries
+}
+
+fn volume_claim(volume: &PersistentVolume) -> String {
+    let claim = api::rules::storage::claim_of(volume).and_then(|c| c.namespace.as_ref().zip(c.name.as_ref()));
+    claim.map(|(namespace, name)| format!("{namespace}/{name}")).unwrap_or_default()
+}
+
+fn attachment_indexes(attachment: &VolumeAttachment) -> Vec<(Index, String)> {
+    let volume = attachment.spec.source.persistent_volume_name.clone();
+    let volume = volume.map(|name| (Index::Volume, name));
+    volume.into_iter().chain([(Index::Node, attachment.spec.node_name.clone())]).collect()
+}
+
+/// The label by which an EndpointSlice says whose it is.
+pub(crate) const SERVICE_NAME: &str = "kubernetes.io/service-name";
+
+fn slice_indexes(slice: &EndpointSlice) -> Vec<(Index, String)> {
+    let service = slice.metadata.labels.as_ref().and_then(|l| l.get(SERVICE_NAME));
+    let namespace = slice.metadata.namespace.as_deref().unwrap_or_default();
+    service.map(|s| (Index::Service, format!("{namespace}/{s}"))).into_iter().collect()
+}
+
+#[cfg(test)]
+impl Stores {
+    /// Puts an object of any kind into its store, as an informer does.
+    pub(crate) fn put<K: Watched>(&self, object: K) -> Change {
+        let new = K::store(self).compact(object);
+        let old = K::store(self).put(new.clone());
+        K::change(Delta { old, new: Some(new) })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
+
+    use super::*;
+    use crate::common::{
+        intern::Shared,
+        slim_pod::{PodSpec, Received},
+    };
+
+    fn pod(name: &str, version: &str, node: Option<&str>, owner: Option<&str>) -> Pod {
+        Pod::from(Received {
+            metadata: ObjectMeta {
+                name: Some(name.into()),
+                namespace: Some("ns".into()),
+                resource_version: Some(version.into()),
+                owner_references: owner.map(|uid| {
+                    vec![OwnerReference { uid: uid.into(), controller: Some(true), ..Default::default() }]
+                }),
+                ..Default::default()
+            },
+            spec: Some(PodSpec { node_name: node.map(|n| Shared::new(&n.to_owned())), ..Default::default() }),
+            status: None,
+        })
+    }
+
+    #[test]
+    fn indexes_follow_changes() {
+        let stores = Stores::default();
+        stores.put(pod("a", "1", None, None));
+        stores.put(pod("b", "2", Some("n1"), Some("u1")));
+        assert_eq!(stores.pods.by(Index::Orphan, "ns").len(), 1);
+        stores.put(pod("a", "3", Some("n1"), Some("u1")));
+        assert_eq!(stores.pods.by(Index::Orphan, "ns").len(), 0);
+        assert_eq!(stores.pods.by(Index::Owner, "u1").len(), 2);
+        assert_eq!(stores.pods.by(Index::Node, "n1").len(), 2);
+        stores.pods.remove(&pod("b", "4", None, None));
+        assert_eq!(stores.pods.by(Index::Node, "n1").len(), 1);
+        assert_eq!(stores.pods.within("ns").len(), 1);
+        assert_eq!(stores.pods.within("n").len(), 0);
+    }
+
+    #[test]
+    fn own_writes_are_seen_when_the_watch_has_passed_them() {
+        let stores = Stores::default();
+        let key = Key::new("ns", "a");
+        assert!(!stores.pods.has_seen(&key, 5));
+        stores.put(pod("a", "5", None, None));
+        assert!(stores.pods.has_seen(&key, 5));
+        assert!(!stores.pods.has_seen(&key, 7));
+        stores.pods.remove(&pod("a", "9", None, None));
+        assert!(stores.pods.has_seen(&key, 7));
+        assert!(stores.pods.is_leaving(&key, "x"));
+    }
+}

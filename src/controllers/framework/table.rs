@@ -1,0 +1,432 @@
+//! The table of controllers: what they are called, and how they are made.
+//!
+//! Keeps true: a controller runs when `--controllers` wants it and the flags that it needs are given. Leaves to others:
+//! running them (`runner.rs`).
+
+use std::sync::Arc;
+
+use k8s_openapi::api::{apps::v1::ReplicaSet, core::v1::ReplicationController};
+
+use crate::{
+    Config, Error, Flags,
+    framework::{controller::Controller, runner::Member},
+    gc::GarbageCollector,
+    identity::{aggregation, bootstrapsigner, csr, serviceaccount, tokencleaner, tokens},
+    namespace,
+    network::{balancer, endpoints},
+    node, resourcequota, volume,
+    workload::{autoscaling, cronjob, daemonset, deployment, disruption, job, replicaset, statefulset, ttl},
+};
+
+/// One controller: upstream's name for `--controllers`, the name that its events come from (and its queue has), how
+/// many keys are worked on at a time, and how it is made; not at all if its flags are missing.
+struct Row {
+    name: &'static str,
+    alias: &'static str,
+    source: &'static str,
+    workers: fn(&Flags) -> usize,
+    make: fn(&Parts) -> Made,
+}
+
+/// What controllers are made from.
+pub(crate) struct Parts<'a> {
+    pub(crate) config: &'a Config,
+    pub(crate) collector: &'a Arc<GarbageCollector>,
+}
+
+type Made = Result<Option<Arc<dyn Controller>>, Error>;
+
+fn made(controller: impl Controller + 'static) -> Made {
+    Ok(Some(Arc::new(controller)))
+}
+
+/// All controllers.
+const CONTROLLERS: &[Row] = &[
+    Row {
+        name: "deployment-controller",
+        alias: "deployment",
+        source: "deployment-controller",
+        workers: |f| f.concurrent_deployment_syncs,
+        make: |_| made(deployment::Deployments::default()),
+    },
+    Row {
+        name: "job-controller",
+        alias: "job",
+        source: "job-controller",
+        workers: |f| f.concurrent_job_syncs,
+        make: |_| made(job::Jobs::default()),
+    },
+    Row {
+        name: "cronjob-controller",
+        alias: "cronjob",
+        source: "cronjob-controller",
+        workers: |f| f.concurrent_cron_job_syncs,
+        make: |_| made(cronjob::CronJobs::new(jiff::tz::TimeZone::system())),
+    },
+    Row {
+        name: "ttl-after-finished-controller",
+        alias: "ttl-after-finished",
+        source: "ttl-after-finished-controller",
+        workers: |f| f.concurrent_ttl_after_finished_syncs,
+        make: |_| made(ttl::AfterFinished::default()),
+    },
+    Row {
+        name: "replicaset-controller",
+        alias: "replicaset",
+        source: "replicaset-controller",
+        workers: |f| f.concurrent_replicaset_syncs,
+        make: |_| made(replicaset::Replicas::<ReplicaSet>::default()),
+    },
+    Row {
+        name: "replicationcontroller-controller",
+        alias: "replicationcontroller",
+        source: "replication-controller",
+        workers: |f| f.concurrent_rc_syncs,
+        make: |_| made(replicaset::Replicas::<ReplicationController>::default()),
+    },
+    Row {
+        name: "statefulset-controller",
+        alias: "statefulset",
+        source: "statefulset-controller",
+        workers: |f| f.concurrent_statefulset_syncs,
+        make: |_| made(statefulset::StatefulSets::default()),
+    },
+    Row {
+        name: "daemonset-controller",
+        alias: "daemonset",
+        source: "daemonset-controller",
+        workers: |f| f.concurrent_daemonset_syncs,
+        make: |_| made(daemonset::DaemonSets::default()),
+    },
+    Row {
+        name: "endpoints-controller",
+        alias: "endpoint",
+        source: "endpoint-controller",
+        workers: |f| f.concurrent_endpoint_syncs,
+        make: |_| made(endpoints::legacy::Legacy),
+    },
+    Row {
+        name: "endpointslice-controller",
+        alias: "endpointslice",
+        source: "endpoint-slice-controller",
+        workers: |f| f.concurrent_service_endpoint_syncs,
+        make: |_| made(endpoints::slices::Slices),
+    },
+    Row {
+        name: "endpointslice-mirroring-controller",
+        alias: "endpointslicemirroring",
+        source: "endpoint-slice-mirroring-controller",
+        workers: |f| f.mirroring_concurrent_service_endpoint_syncs,
+        make: |_| made(endpoints::mirroring::Mirroring),
+    },
+    Row {
+        // To be disabled (-service-lb-controller) where a cloud or MetalLB provides load balancers.
+        name: "service-lb-controller",
+        alias: "service",
+        source: "service-controller",
+        // One worker: concurrent syncs could assign a port twice.
+        workers: |_| 1,
+        make: |_| made(balancer::Balancer::default()),
+    },
+    Row {
+        name: "namespace-controller",
+        alias: "namespace",
+        source: "namespace-controller",
+        workers: |f| f.concurrent_namespace_syncs,
+        make: |_| made(namespace::Namespaces),
+    },
+    Row {
+        name: "persistentvolume-binder-controller",
+        alias: "persistentvolume-binder",
+        source: "persistentvolume-controller",
+        // A node that does not answer holds one up; a volume cannot be given twice, its version is compared.
+        workers: |_| 10,
+        make: |p| {
+            made(volume::binder::Binder { provisions: p.config.flags.volumes.enable_dynamic_provisioning })
+        },
+    },
+    Row {
+        name: "persistentvolume-attach-detach-controller",
+        alias: "attachdetach",
+        source: "attachdetach-controller",
+        workers: |_| 10,
+        make: |p| {
+            made(volume::attach::Attacher::new(!p.config.flags.volumes.disable_force_detach_on_timeout))
+        },
+    },
+    Row {
+        name: "persistentvolumeclaim-protection-controller",
+        alias: "pvc-protection",
+        source: "pvc-protection-controller",
+        workers: |_| 2,
+        make: |_| made(volume::protection::Claims),
+    },
+    Row {
+        name: "persistentvolume-protection-controller",
+        alias: "pv-protection",
+        source: "pv-protection-controller",
+        workers: |_| 2,
+        make: |_| made(volume::protection::Volumes),
+    },
+    Row {
+        name: "ephemeral-volume-controller",
+        alias: "ephemeral-volume",
+        source: "ephemeral-volume-controller",
+        workers: |f| f.volumes.concurrent_ephemeralvolume_syncs,
+        make: |_| made(volume::ephemeral::Ephemeral),
+    },
+    Row {
+        name: "garbage-collector-controller",
+        alias: "garbagecollector",
+        source: "garbage-collector-controller",
+        workers: |f| f.concurrent_gc_syncs,
+        make: |p| {
+            let collector: Arc<dyn Controller> = p.collector.clone();
+            Ok(Some(collector))
+        },
+    },
+    Row {
+        name: "disruption-controller",
+        alias: "disruption",
+        source: "controllermanager",
+        workers: |_| 4,
+        make: |_| made(disruption::Disruption::default()),
+    },
+    Row {
+        name: "horizontal-pod-autoscaler-controller",
+        alias: "horizontalpodautoscaling",
+        source: "horizontal-pod-autoscaler",
+        workers: |f| f.autoscaler.concurrent_horizontal_pod_autoscaler_syncs,
+        make: |p| made(autoscaling::Autoscaling::new(p.config.flags.autoscaler.clone())),
+    },
+    Row {
+        name: "resourcequota-controller",
+        alias: "resourcequota",
+        source: "resourcequota-controller",
+        workers: |f| f.concurrent_resource_quota_syncs,
+        make: |p| made(resourcequota::ResourceQuotas::new(p.config.flags.resource_quota_sync_period)),
+    },
+    Row {
+        name: "serviceaccount-controller",
+        alias: "serviceaccount",
+        source: "serviceaccount-controller",
+        workers: |_| 1,
+        make: |_| made(serviceaccount::ServiceAccounts),
+    },
+    Row {
+        name: "serviceaccount-token-controller",
+        alias: "serviceaccount-token",
+        source: "serviceaccount-token-controller",
+        workers: |f| f.concurrent_serviceaccount_token_syncs,
+        make: token_secrets,
+    },
+    Row {
+        // Upstream leaves it out of `*`; here hosts always join with bootstrap tokens.
+        name: "token-cleaner-controller",
+        alias: "tokencleaner",
+        source: "token-cleaner",
+        workers: |_| 1,
+        make: |_| made(tokencleaner::TokenCleaner),
+    },
+    Row {
+        // In `*` for the same reason.
+        name: "bootstrap-signer-controller",
+        alias: "bootstrapsigner",
+        source: "bootstrap-signer",
+        workers: |_| 1,
+        make: |_| made(bootstrapsigner::BootstrapSigner),
+    },
+    Row {
+        name: "root-ca-certificate-publisher-controller",
+        alias: "root-ca-cert-publisher",
+        source: "root-ca-certificate-publisher",
+        workers: |_| 1,
+        make: |p| {
+            Ok(p.config
+                .root_ca
+                .clone()
+                .map(|bundle| -> Arc<dyn Controller> { Arc::new(serviceaccount::RootCa { bundle }) }))
+        },
+    },
+    Row {
+        name: "node-lifecycle-controller",
+        alias: "nodelifecycle",
+        source: "node-controller",
+        workers: |_| 4,
+        make: |p| made(node::lifecycle::Lifecycle::new(p.config.timing.clone())),
+    },
+    Row {
+        name: "taint-eviction-controller",
+        alias: "taint-eviction",
+        source: "taint-eviction-controller",
+        workers: |_| 8,
+        make: |_| made(node::eviction::Eviction::default()),
+    },
+    Row {
+        name: "node-ipam-controller",
+        alias: "nodeipam",
+        source: "cidrAllocator",
+        // One at a time: a range that is being given must not be given again.
+        workers: |_| 1,
+        make: |p| {
+            if p.config.ranges.is_empty() {
+                Ok(None)
+            } else {
+                made(node::ipam::Ipam::new(p.config.ranges.clone()))
+            }
+        },
+    },
+    Row {
+        name: "pod-garbage-collector-controller",
+        alias: "podgc",
+        source: "pod-garbage-collector-controller",
+        workers: |_| 1,
+        make: |p| {
+            let threshold = p.config.flags.terminated_pod_gc_threshold;
+            made(node::podgc::PodGc { threshold, ..Default::default() })
+        },
+    },
+    Row {
+        name: "certificatesigningrequest-approving-controller",
+        alias: "csrapproving",
+        source: "csrapproving",
+        workers: |_| 5,
+        make: |p| {
+            let root = p.config.root_ca.as_deref();
+            let has_kubelet_ca = csr::flags::has_kubelet_ca(&p.config.authorities, root);
+            made(csr::approving::Approving { has_kubelet_ca })
+        },
+    },
+    Row {
+        name: "certificatesigningrequest-signing-controller",
+        alias: "csrsigning",
+        source: "csrsigning",
+        workers: |_| 5,
+        make: signing,
+    },
+    Row {
+        name: "certificatesigningrequest-cleaner-controller",
+        alias: "csrcleaner",
+        source: "csrcleaner",
+        workers: |_| 1,
+        make: |_| made(csr::cleaning::Cleaning),
+    },
+    Row {
+        name: "clusterrole-aggregation-controller",
+        alias: "clusterrole-aggregation",
+        source: "clusterrole-aggregation-controller",
+        workers: |_| 1,
+        make: |_| made(aggregation::Aggregation),
+    },
+];
+
+fn signing(parts: &Parts<'_>) -> Made {
+    let pairs = &parts.config.authorities;
+    if pairs.is_empty() {
+        return Ok(None);
+    }
+    let authority = |(signer, (certificate, key)): (&&'static str, &csr::flags::Pair)| {
+        Ok((*signer, csr::signing::Authority::new(certificate, key)?))
+    };
+    let authorities = pairs.iter().map(authority).collect::<Result<_, Error>>()?;
+    made(csr::signing::Signing { authorities, duration: parts.config.flags.cluster_signing_duration })
+}
+
+fn token_secrets(parts: &Parts<'_>) -> Made {
+    let Some(pem) = &parts.config.token_key else { return Ok(None) };
+    let signer = tokens::Signer::new(pem).map_err(|source| Error::TokenKey { source })?;
+    made(tokens::Tokens { signer, root_ca: parts.config.root_ca.clone() })
+}
+
+/// Whether `--controllers` wants this one.
+fn is_wanted(list: &[String], row: &Row) -> bool {
+    let named = |prefix: &str| {
+        list.iter().any(|w| w.strip_prefix(prefix).is_some_and(|w| w == row.name || w == row.alias))
+    };
+    if named("-") {
+        return false;
+    }
+    named("") || list.iter().any(|w| w == "*")
+}
+
+/// Names of Kubernetes' controllers that have no row here. Existing command lines name them to turn them off.
+const ABSENT: &str = "bootstrapsigner bootstrap-signer-controller cloud-node-lifecycle cloud-node-lifecycle-controller \
+    route node-route-controller ttl ttl-controller persistentvolume-expander persistentvolume-expander-controller \
+    storage-version-gc storageversion-garbage-collector-controller resource-claim-controller resourceclaim-controller \
+    legacy-service-account-token-cleaner legacy-serviceaccount-token-cleaner-controller service-cidr-controller \
+    validatingadmissionpolicy-status-controller storage-version-migrator-controller selinux-warning-controller \
+    volumeattributesclass-protection-controller device-taint-eviction-controller podcertificaterequest-cleaner-controller \
+    kube-apiserver-serving-clustertrustbundle-publisher-controller";
+
+/// Checks the value of `--controllers`.
+///
+/// # Errors
+/// With the first name that is not a controller of Kubernetes.
+pub fn check_names(list: &[String]) -> Result<(), String> {
+    let is_known = |name: &str| {
+        let mut known =
+            CONTROLLERS.iter().flat_map(|row| [row.name, row.alias]).chain(ABSENT.split_whitespace());
+        name == "*" || name.is_empty() || known.any(|one| one == name)
+    };
+    match list.iter().map(|word| word.strip_prefix('-').unwrap_or(word)).find(|name| !is_known(name)) {
+        Some(name) => Err(format!("--controllers: {name:?} is not in the list of known controllers")),
+        None => Ok(()),
+    }
+}
+
+/// The controllers that take part, by the flags.
+pub(crate) fn members(parts: &Parts<'_>) -> Result<Vec<Member>, Error> {
+    let flags = &parts.config.flags;
+    if let Err(mistake) = check_names(&flags.controllers) {
+        tracing::warn!("{mistake}");
+    }
+    let mut members = Vec::new();
+    for row in CONTROLLERS.iter().filter(|row| is_wanted(&flags.controllers, row)) {
+        match (row.make)(parts)? {
+            Some(controller) => {
+                let workers = (row.workers)(flags).max(1);
+                members.push(Member { name: row.source, workers, controller });
+            }
+            None => {
+                tracing::info!(controller = row.name, "not started: the flags that it needs are not given")
+            }
+        }
+    }
+    Ok(members)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn choosing_controllers() {
+        let check = |list: &str, name: &str, expect: bool| {
+            let list: Vec<String> = list.split(',').map(Into::into).collect();
+            let row = CONTROLLERS.iter().find(|r| r.alias == name).unwrap();
+            assert_eq!(is_wanted(&list, row), expect, "{list:?} {name}");
+        };
+        check("*", "podgc", true);
+        check("*,-podgc", "podgc", false);
+        check("*,-pod-garbage-collector-controller", "podgc", false);
+        check("deployment", "podgc", false);
+        check("deployment,podgc", "podgc", true);
+    }
+
+    #[test]
+    fn an_unknown_controller_is_named() {
+        let check = |list: &str| check_names(&list.split(',').map(Into::into).collect::<Vec<_>>());
+        assert_eq!(check("*,-service-lb-controller,podgc,-route"), Ok(()));
+        assert!(check("*,-deploymnet").unwrap_err().contains("\"deploymnet\""));
+        assert!(check("\"*,-job\"").is_err(), "quotes that a shell has not removed");
+    }
+
+    #[test]
+    fn names_are_unique() {
+        let mut names: Vec<&str> = CONTROLLERS.iter().flat_map(|r| [r.name, r.alias]).collect();
+        let count = names.len();
+        names.sort_unstable();
+        names.dedup();
+        assert_eq!(names.len(), count);
+    }
+}

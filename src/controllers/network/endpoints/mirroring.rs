@@ -1,0 +1,213 @@
+//! The endpointslicemirroring controller: hand-made Endpoints of Services without a selector become slices, since
+//! proxies read only those.
+//!
+//! Keeps true: slices that somebody wrote by hand are never touched; the mirror goes with the Endpoints, with the Service,
+//! and when the Service gets a selector.
+
+use std::{collections::BTreeMap, net::IpAddr};
+
+use k8s_openapi::api::{
+    core::v1::{EndpointAddress, EndpointSubset, Endpoints, Service},
+    discovery::v1::{Endpoint, EndpointConditions},
+};
+
+use super::{
+    MANAGED_BY, Port,
+    pack::{Frame, Groups, identity, pack},
+    service_of, slices_of,
+};
+use crate::framework::{
+    controller::{Context, Controller, Key, Plan, delete, owned_by},
+    store::{Change, SERVICE_NAME, Stores},
+};
+
+const MANAGER: &str = "endpointslicemirroring-controller.k8s.io";
+const SKIP: &str = "endpointslice.kubernetes.io/skip-mirror";
+/// Endpoints that were once used as a lock for elections.
+const LOCK: &str = "control-plane.alpha.kubernetes.io/leader";
+/// Annotations that speak of the Endpoints object itself.
+const OWN_ANNOTATIONS: &[&str] =
+    &["kubectl.kubernetes.io/last-applied-configuration", "endpoints.kubernetes.io/last-change-trigger-time"];
+/// Addresses of a subset that are mirrored.
+const MOST: usize = 1000;
+
+/// The controller; it keeps nothing.
+pub(crate) struct Mirroring;
+
+impl Controller for Mirroring {
+    fn keys(&self, stores: &Stores) -> Vec<Key> {
+        let mirrors = stores.slices.all();
+        let mirrored = mirrors.iter().filter_map(|slice| service_of(slice, MANAGER));
+        stores.endpoints.keys().into_iter().chain(mirrored).collect()
+    }
+
+    fn wake(&self, _: &Stores, change: &Change) -> Vec<Key> {
+        match change {
+            Change::Endpoints(d) => vec![d.key()],
+            Change::Service(d) => vec![d.key()],
+            Change::EndpointSlice(d) => service_of(d.latest(), MANAGER).into_iter().collect(),
+            _ => Vec::new(),
+        }
+    }
+
+    fn reconcile(&self, context: &Context<'_>, key: &Key) -> Plan {
+        let mut mirrors = slices_of(context.stores, key, MANAGER);
+        let endpoints = context.stores.endpoints.get(key).filter(|e| is_wanted(e));
+        let service = context.stores.services.get(key).filter(|s| has_no_selector(s));
+        let Some(endpoints) = endpoints.filter(|_| service.is_some()) else {
+            return Plan::of(mirrors.iter().map(delete).collect());
+        };
+        let (frame, mut wanted) = (frame(&endpoints), groups(&endpoints));
+        if wanted.values().all(BTreeMap::is_empty) {
+            // A slice without endpoints says that there are none.
+            wanted.insert("IPv4", Groups::new());
+        }
+        let mut plan = Plan::none();
+        for (family, groups) in wanted {
+            let mine = mirrors.extract_if(.., |slice| slice.address_type == family).collect();
+            plan.actions.extend(pack(&frame, family, mine, groups));
+        }
+        plan.actions.extend(mirrors.iter().map(delete));
+        plan
+    }
+}
+
+fn is_wanted(endpoints: &Endpoints) -> bool {
+    let meta = &endpoints.metadata;
+    let skip = meta.labels.as_ref().and_then(|labels| labels.get(SKIP)).is_some_and(|skip| skip == "true");
+    let lock = meta.annotations.as_ref().is_some_and(|annotations| annotations.contains_key(LOCK));
+    meta.deletion_timestamp.is_none() && !skip && !lock
+}
+
+fn has_no_selector(service: &Service) -> bool {
+    let selector = service.spec.as_ref().and_then(|spec| spec.selector.as_ref());
+    service.metadata.deletion_timestamp.is_none() && selector.is_none_or(BTreeMap::is_empty)
+}
+
+fn frame(endpoints: &Endpoints) -> Frame {
+    let meta = &endpoints.metadata;
+    let name = meta.name.clone().unwrap_or_default();
+    let mut labels = meta.labels.clone().unwrap_or_default();
+    labels.insert(SERVICE_NAME.into(), name.clone());
+    labels.insert(MANAGED_BY.into(), MANAGER.into());
+    let mut annotations = meta.annotations.clone().unwrap_or_default();
+    annotations.retain(|key, _| !OWN_ANNOTATIONS.contains(&key.as_str()));
+    let (namespace, owner) = (meta.namespace.clone(), owned_by(endpoints));
+    Frame { name, namespace, labels, annotations: Some(annotations), owner }
+}
+
+/// The endpoints of each family of addresses.
+fn groups(endpoints: &Endpoints) -> BTreeMap<&'static str, Groups> {
+    let mut families: BTreeMap<&'static str, Groups> = BTreeMap::new();
+    for subset in endpoints.subsets.iter().flatten() {
+        let ready = subset.addresses.iter().flatten().map(|address| (address, true));
+        let all = ready.chain(subset.not_ready_addresses.iter().flatten().map(|address| (address, false)));
+        for (address, ready) in all.take(MOST) {
+            // What is no address leads nowhere.
+            let Ok(ip) = address.ip.parse::<IpAddr>() else { continue };
+            let groups = families.entry(if ip.is_ipv6() { "IPv6" } else { "IPv4" }).or_default();
+            groups.entry(ports(subset)).or_default().push(endpoint(address, ready));
+        }
+    }
+    for group in families.values_mut().flat_map(BTreeMap::values_mut) {
+        group.sort_by(|a, b| identity(a).cmp(&identity(b)));
+        group.dedup_by(|a, b| identity(a) == identity(b));
+    }
+    families
+}
+
+fn ports(subset: &EndpointSubset) -> Vec<Port> {
+    let port = |p: &k8s_openapi::api::core::v1::EndpointPort| Port {
+        name: p.name.clone().unwrap_or_default(),
+        protocol: p.protocol.clone().unwrap_or_else(|| "TCP".into()),
+        port: p.port,
+        app_protocol: p.app_protocol.clone(),
+    };
+    let mut ports: Vec<Port> = subset.ports.iter().flatten().map(port).collect();
+    ports.sort();
+    ports
+}
+
+fn endpoint(address: &EndpointAddress, ready: bool) -> Endpoint {
+    Endpoint {
+        addresses: vec![address.ip.clone()],
+        conditions: Some(EndpointConditions { ready: Some(ready), ..Default::default() }),
+        hostname: address.hostname.clone(),
+        node_name: address.node_name.clone(),
+        target_ref: address.target_ref.clone(),
+        ..Default::default()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::HashMap;
+
+    use k8s_openapi::api::discovery::v1::EndpointSlice;
+    use serde_json::{Value, json};
+
+    use super::*;
+    use crate::framework::{
+        controller::Action,
+        testing::{NOON, at, context, load, merge, meta},
+    };
+
+    fn world(endpoints: &Value, selector: Value) -> Stores {
+        let stores = Stores::default();
+        load::<Service>(&stores, json!({"metadata": meta("db"), "spec": {"selector": selector}}));
+        let mut object = json!({"metadata": meta("db"), "subsets": [{"ports": [{"port": 5432}],
+            "addresses": [{"ip": "10.0.0.2"}, {"ip": "fd00::2"}], "notReadyAddresses": [{"ip": "10.0.0.1"}]}]});
+        merge(&mut object, endpoints);
+        load::<Endpoints>(&stores, object);
+        stores
+    }
+
+    fn run(stores: &Stores) -> Vec<Action> {
+        let answers = HashMap::new();
+        Mirroring.reconcile(&context(stores, &answers, at(NOON)), &Key::new("ns", "db")).actions
+    }
+
+    /// Performs creations; returns `family addresses ready-addresses` of each.
+    fn create(stores: &Stores, actions: Vec<Action>) -> Vec<String> {
+        let mut shown = Vec::new();
+        for (n, action) in actions.into_iter().enumerate() {
+            let Action::Create { mut object, .. } = action else { panic!("{action:?}") };
+            object["metadata"]["name"] = json!(format!("db-{n}"));
+            let slice: EndpointSlice = load(stores, object);
+            let is_ready = |e: &&Endpoint| e.conditions.as_ref().unwrap().ready == Some(true);
+            let ready = slice.endpoints.iter().filter(is_ready).count();
+            assert_eq!(slice.metadata.owner_references.unwrap()[0].kind, "Endpoints");
+            shown.push(format!("{} {} {ready}", slice.address_type, slice.endpoints.len()));
+        }
+        shown
+    }
+
+    #[test]
+    fn endpoints_written_by_hand_are_mirrored() {
+        let check = |endpoints: Value, selector: Value, expect: &[&str]| {
+            let stores = world(&endpoints, selector);
+            assert_eq!(create(&stores, run(&stores)), expect, "{endpoints}");
+            assert_eq!(run(&stores), [], "a second look finds nothing to do");
+        };
+        check(json!({}), json!(null), &["IPv4 2 1", "IPv6 1 1"]);
+        check(json!({"subsets": []}), json!(null), &["IPv4 0 0"]);
+        check(json!({}), json!({"app": "db"}), &[]);
+        check(json!({"metadata": {"labels": {SKIP: "true"}}}), json!(null), &[]);
+        check(json!({"metadata": {"annotations": {LOCK: "{}"}}}), json!(null), &[]);
+    }
+
+    #[test]
+    fn the_mirror_goes_with_what_it_shows() {
+        let stores = world(&json!({}), json!(null));
+        create(&stores, run(&stores));
+        let deletes =
+            |stores: &Stores| run(stores).iter().filter(|a| matches!(a, Action::Delete { .. })).count();
+        let endpoints = stores.endpoints.named("ns", "db").unwrap();
+        stores.endpoints.remove(&endpoints);
+        assert_eq!(deletes(&stores), 2);
+        assert_eq!(Mirroring.keys(&stores).len(), 2);
+        stores.put((*endpoints).clone());
+        load::<Service>(&stores, json!({"metadata": meta("db"), "spec": {"selector": {"app": "db"}}}));
+        assert_eq!(deletes(&stores), 2);
+    }
+}

@@ -1,0 +1,177 @@
+//! Endpoints spread over slices, whoever found them.
+//!
+//! Keeps true: every endpoint is in exactly one slice, no slice has more than 100, and a change of one endpoint rewrites
+//! one slice (full repacking would make every node's proxy read everything again).
+
+use std::collections::BTreeMap;
+
+use k8s_openapi::{
+    api::discovery::v1::{Endpoint, EndpointPort, EndpointSlice},
+    apimachinery::pkg::apis::meta::v1::{ObjectMeta, OwnerReference},
+};
+
+use super::Port;
+use crate::{
+    common::select::Labels,
+    framework::controller::{Action, Resource, delete, json, update},
+};
+
+/// Endpoints in a slice.
+const CAPACITY: usize = 100;
+
+/// Endpoints by the ports that they serve.
+pub(super) type Groups = BTreeMap<Vec<Port>, Vec<Endpoint>>;
+
+/// What all slices of one owner have in common.
+pub(super) struct Frame {
+    /// What their names begin with.
+    pub(super) name: String,
+    pub(super) namespace: Option<String>,
+    pub(super) labels: Labels,
+    /// `None` leaves them as they are.
+    pub(super) annotations: Option<BTreeMap<String, String>>,
+    pub(super) owner: OwnerReference,
+}
+
+/// What makes an endpoint the same one over time.
+pub(super) fn identity(endpoint: &Endpoint) -> (Option<&String>, Option<&String>) {
+    (endpoint.addresses.first(), endpoint.target_ref.as_ref().and_then(|r| r.uid.as_ref()))
+}
+
+/// Spreads the wanted endpoints over the existing slices, changing as few as possible.
+pub(super) fn pack(
+    frame: &Frame,
+    family: &'static str,
+    existing: Vec<EndpointSlice>,
+    mut wanted: Groups,
+) -> Vec<Action> {
+    let mut actions = Vec::new();
+    let mut spare: Vec<EndpointSlice> = Vec::new();
+    let mut by_ports: BTreeMap<Vec<Port>, Vec<EndpointSlice>> = BTreeMap::new();
+    for slice in existing {
+        let ports = slice_ports(&slice);
+        if wanted.contains_key(&ports) {
+            by_ports.entry(ports).or_default().push(slice);
+        } else {
+            spare.push(slice);
+        }
+    }
+    if wanted.is_empty() {
+        // One slice without endpoints says: there are none, rather than: nobody has looked.
+        wanted.insert(Vec::new(), Vec::new());
+        by_ports.insert(Vec::new(), spare.pop().into_iter().collect());
+    }
+    for (ports, endpoints) in wanted {
+        let mut slices = by_ports.remove(&ports).unwrap_or_default();
+        // A slice whose ports changed is used again rather than deleted.
+        if slices.is_empty() {
+            slices.extend(spare.pop());
+        }
+        let filled = fill(slices, endpoints);
+        let placeholder = filled.iter().all(|(_, endpoints)| endpoints.is_empty());
+        for (at, (slice, endpoints)) in filled.into_iter().enumerate() {
+            match slice {
+                // Empty slices go, except one when there are no endpoints at all.
+                Some(empty) if endpoints.is_empty() && !(placeholder && at == 0) => {
+                    actions.push(delete(&empty))
+                }
+                slice => actions.extend(write(frame, family, slice, endpoints, &ports)),
+            }
+        }
+    }
+    actions.extend(spare.iter().map(delete));
+    actions
+}
+
+type Filled = Vec<(Option<EndpointSlice>, Vec<Endpoint>)>;
+
+/// Endpoints stay in the slice where they are; new ones go where there is room.
+fn fill(existing: Vec<EndpointSlice>, endpoints: Vec<Endpoint>) -> Filled {
+    let mut left: Vec<Option<Endpoint>> = endpoints.into_iter().map(Some).collect();
+    let mut filled: Filled = Vec::new();
+    for slice in existing {
+        let mut stay = Vec::new();
+        for old in &slice.endpoints {
+            let same = |e: &&mut Option<Endpoint>| e.as_ref().is_some_and(|e| identity(e) == identity(old));
+            if stay.len() < CAPACITY {
+                stay.extend(left.iter_mut().find(same).and_then(Option::take));
+            }
+        }
+        filled.push((Some(slice), stay));
+    }
+    let mut rest = left.into_iter().flatten().peekable();
+    // Slices that change anyway, the fullest first, take the new ones.
+    filled.sort_by_key(|(slice, stay)| {
+        let same = slice.as_ref().is_some_and(|s| s.endpoints == *stay);
+        (same, std::cmp::Reverse(stay.len()))
+    });
+    for (_, stay) in &mut filled {
+        while stay.len() < CAPACITY && rest.peek().is_some() {
+            stay.extend(rest.next());
+        }
+    }
+    while rest.peek().is_some() {
+        filled.push((None, rest.by_ref().take(CAPACITY).collect()));
+    }
+    if filled.is_empty() {
+        filled.push((None, Vec::new()));
+    }
+    filled
+}
+
+pub(super) fn slice_ports(slice: &EndpointSlice) -> Vec<Port> {
+    let port = |p: &EndpointPort| {
+        Some(Port {
+            name: p.name.clone().unwrap_or_default(),
+            protocol: p.protocol.clone().unwrap_or_else(|| "TCP".into()),
+            port: p.port?,
+            app_protocol: p.app_protocol.clone(),
+        })
+    };
+    let mut ports: Vec<Port> = slice.ports.iter().flatten().filter_map(port).collect();
+    ports.sort();
+    ports
+}
+
+/// Creates a slice, or updates it if it differs.
+fn write(
+    frame: &Frame,
+    family: &'static str,
+    slice: Option<EndpointSlice>,
+    endpoints: Vec<Endpoint>,
+    ports: &[Port],
+) -> Option<Action> {
+    let endpoint_port = |p: &Port| EndpointPort {
+        name: Some(p.name.clone()),
+        port: Some(p.port),
+        protocol: Some(p.protocol.clone()),
+        app_protocol: p.app_protocol.clone(),
+    };
+    let Some(old) = slice else {
+        let new = EndpointSlice {
+            address_type: family.into(),
+            endpoints,
+            metadata: ObjectMeta {
+                generate_name: Some(format!("{}-", frame.name)),
+                namespace: frame.namespace.clone(),
+                labels: Some(frame.labels.clone()),
+                annotations: frame.annotations.clone().filter(|a| !a.is_empty()),
+                owner_references: Some(vec![frame.owner.clone()]),
+                ..Default::default()
+            },
+            ports: Some(ports.iter().map(endpoint_port).collect()),
+        };
+        let resource = Resource::of::<EndpointSlice>();
+        return Some(Action::Create { resource, object: json(&new), announce: None, exists_ok: false });
+    };
+    let mut new = old.clone();
+    if slice_ports(&old) != ports {
+        new.ports = Some(ports.iter().map(endpoint_port).collect());
+    }
+    new.endpoints = endpoints;
+    new.metadata.labels = Some(frame.labels.clone());
+    if let Some(annotations) = &frame.annotations {
+        new.metadata.annotations = Some(annotations.clone()).filter(|a| !a.is_empty());
+    }
+    (new != old).then(|| update(&new, ""))
+}

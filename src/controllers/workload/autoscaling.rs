@@ -1,0 +1,238 @@
+//! The HorizontalPodAutoscaler controller: as many replicas as the metrics of a target ask for.
+//!
+//! ```text
+//! scale of the target ─► metrics propose (groups, replicas) ─► the largest ─► behavior limits ─► scale
+//! ```
+//!
+//! Keeps true: nothing is scaled by a metric that could not be read, and nothing down while one of several could not.
+//! Leaves to others: measuring (the metrics APIs), removing the right pods (the target's controller).
+
+mod behavior;
+pub(crate) mod flags;
+mod groups;
+mod metrics;
+mod replicas;
+mod report;
+mod selectors;
+mod target;
+#[cfg(test)]
+mod tests;
+
+use std::{collections::HashMap, time::Duration};
+
+use k8s_openapi::api::autoscaling::v2::HorizontalPodAutoscaler;
+use parking_lot::{Mutex, MutexGuard};
+
+use self::{
+    behavior::{History, Rules},
+    flags::AutoscalerFlags,
+    report::{ABLE, ACTIVE, LIMITED, Report},
+    selectors::Selectors,
+    target::{Finding, Opinion, Seen},
+};
+use crate::framework::{
+    controller::{Action, Context, Controller, Key, Plan, elapsed},
+    store::{Change, Stores},
+};
+
+/// Age until which an autoscaler is looked at more often: pods that were made with it get their first metrics meanwhile.
+const NEW: Duration = Duration::from_secs(30);
+const NEW_PERIOD: Duration = Duration::from_secs(5);
+
+/// The controller, and what it remembers for the length of a term.
+pub(crate) struct Autoscaling {
+    flags: AutoscalerFlags,
+    memory: Mutex<HashMap<Key, Memory>>,
+    selectors: Selectors,
+}
+
+/// What is remembered of an autoscaler.
+#[derive(Default)]
+struct Memory {
+    history: History,
+    /// The replicas before and after the scaling that the last pass wanted.
+    tried: Option<(i32, i32)>,
+}
+
+impl Memory {
+    /// What was said about the last pass's scaling, if that failed.
+    fn refusal(&mut self, failure: Option<&str>, current: i32) -> Option<String> {
+        let (tried, failure) = (self.tried.take(), failure?);
+        let (from, _) = tried.filter(|(_, to)| *to != current)?;
+        self.history.refused();
+        // Somebody else may have been faster; then there is a new decision to be made, and nothing to complain about.
+        (from == current).then(|| failure.to_owned())
+    }
+}
+
+impl Autoscaling {
+    pub(crate) fn new(flags: AutoscalerFlags) -> Self {
+        Self { flags, memory: Mutex::default(), selectors: Selectors::default() }
+    }
+
+    fn memory(&self) -> MutexGuard<'_, HashMap<Key, Memory>> {
+        self.memory.lock()
+    }
+}
+
+impl Controller for Autoscaling {
+    fn observe(&self, _: &Stores, change: &Change, _: Duration) {
+        if let Change::HorizontalPodAutoscaler(d) = change
+            && d.new.is_none()
+        {
+            self.memory().remove(&d.key());
+            self.selectors.forget(&d.key());
+        }
+    }
+
+    fn begin(&self, _: &Stores, _: Duration) {
+        // Another leader may have scaled since.
+        self.memory().clear();
+        self.selectors.clear();
+    }
+
+    fn keys(&self, stores: &Stores) -> Vec<Key> {
+        stores.hpas.keys()
+    }
+
+    fn wake(&self, _: &Stores, change: &Change) -> Vec<Key> {
+        match change {
+            // Its status changes with every look at it, and the next look has its time.
+            Change::HorizontalPodAutoscaler(d) => match (&d.old, &d.new) {
+                (Some(old), Some(new)) if old.spec == new.spec => Vec::new(),
+                _ => vec![d.key()],
+            },
+            _ => Vec::new(),
+        }
+    }
+
+    fn reconcile(&self, context: &Context<'_>, key: &Key) -> Plan {
+        let autoscaler = context.stores.hpas.get(key);
+        let Some(autoscaler) = autoscaler.filter(|a| a.metadata.deletion_timestamp.is_none()) else {
+            return Plan::none();
+        };
+        match target::look(context, &self.flags, &self.selectors, &autoscaler) {
+            Ok(seen) => {
+                let mut plan = Plan::of(self.conclude(context, key, &autoscaler, seen));
+                let period = self.flags.horizontal_pod_autoscaler_sync_period;
+                plan.requeue_in(period.max(Duration::from_secs(1)));
+                let created = autoscaler.metadata.creation_timestamp.as_ref();
+                if created.is_some_and(|created| elapsed(created.0, context.now) < NEW) {
+                    plan.requeue_in(NEW_PERIOD);
+                }
+                plan
+            }
+            Err(questions) => Plan::ask(questions),
+        }
+    }
+}
+
+impl Autoscaling {
+    /// Decides, once everything is known.
+    fn conclude(
+        &self,
+        context: &Context<'_>,
+        key: &Key,
+        autoscaler: &HorizontalPodAutoscaler,
+        seen: Result<Seen, String>,
+    ) -> Vec<Action> {
+        let mut report = Report::new(autoscaler, context.now);
+        let seen = match seen {
+            Ok(seen) => seen,
+            Err(why) => {
+                let text = format!("the HPA controller was unable to get the target's current scale: {why}");
+                report.set(ABLE, false, "FailedGetScale", text);
+                report.warn("FailedGetScale", why);
+                return report.actions();
+            }
+        };
+        let text = "the HPA controller was able to get the target's current scale";
+        report.set(ABLE, true, "SucceededGetScale", text);
+        let current = seen.current;
+        report.status.current_replicas = Some(current);
+        let mut known = self.memory();
+        let memory = known.entry(key.clone()).or_default();
+        let refusal = memory.refusal(context.failure, current);
+        let rules = target::rules(&self.flags, autoscaler);
+        let Some((wanted, why)) = wish(&mut report, &rules, memory, current, seen.finding, context.uptime)
+        else {
+            return report.actions();
+        };
+        if wanted == current {
+            report.status.desired_replicas = current;
+            return report.actions();
+        }
+        if let Some(error) = refusal {
+            let text = format!("the HPA controller was unable to update the target scale: {error}");
+            report.set(ABLE, false, "FailedUpdateScale", text);
+            report.warn("FailedRescale", format!("New size: {wanted}; reason: {why}; error: {error}"));
+            return report.actions();
+        }
+        memory.tried = Some((current, wanted));
+        memory.history.scaled(wanted.saturating_sub(current), context.uptime);
+        report.scaled(wanted, &why);
+        let scale = Action::Scale { target: seen.target, from: current, to: wanted };
+        std::iter::once(scale).chain(report.actions()).collect()
+    }
+}
+
+/// The replicas that there should be, and why; nothing if nobody can tell.
+fn wish(
+    report: &mut Report<'_>,
+    rules: &Rules<'_>,
+    memory: &mut Memory,
+    current: i32,
+    finding: Finding,
+    now: Duration,
+) -> Option<(i32, String)> {
+    match finding {
+        Finding::Disabled => {
+            let text = "scaling is disabled since the replica count of the target is zero";
+            report.set(ACTIVE, false, "ScalingDisabled", text);
+            Some((current, String::new()))
+        }
+        Finding::Outside(replicas, why) => Some((replicas, why.to_owned())),
+        Finding::NoPods { reason, event, why } => {
+            report.set(ACTIVE, false, reason, why.as_str());
+            report.warn(event, why.clone());
+            report.warn("FailedComputeMetricsReplicas", why);
+            None
+        }
+        Finding::Measured(opinion) => {
+            let (wanted, metric) = heed(report, current, opinion)?;
+            let verdict = memory.history.judge(rules, current, wanted, now);
+            report.set(ABLE, true, verdict.able.0, verdict.able.1);
+            let (limited, (reason, text)) = verdict.limited;
+            report.set(LIMITED, limited, reason, text);
+            let up = verdict.replicas > current;
+            let why = if up { format!("{metric} above target") } else { "All metrics below target".into() };
+            Some((verdict.replicas, why))
+        }
+    }
+}
+
+/// The largest proposal, and the metric that makes it. Where a metric could not be read, only more replicas count.
+fn heed(report: &mut Report<'_>, current: i32, opinion: Opinion) -> Option<(i32, String)> {
+    report.status.current_metrics = Some(opinion.statuses);
+    for problem in &opinion.problems {
+        report.warn(problem.reason, problem.why.clone());
+    }
+    let best = opinion.best.filter(|(wanted, _)| opinion.problems.is_empty() || *wanted >= current);
+    let Some((wanted, metric)) = best else {
+        let first = opinion.problems.first()?;
+        let text = format!("the HPA was unable to compute the replica count: {}", first.why);
+        report.set(ACTIVE, false, first.reason, text);
+        let text = format!(
+            "invalid metrics ({} invalid out of {}), first error is: failed to get {}: {}",
+            opinion.problems.len(),
+            opinion.metrics,
+            first.what,
+            first.why
+        );
+        report.warn("FailedComputeMetricsReplicas", text);
+        return None;
+    };
+    let text = format!("the HPA was able to successfully calculate a replica count from {metric}");
+    report.set(ACTIVE, true, "ValidMetricFound", text);
+    Some((wanted, metric))
+}

@@ -1,0 +1,301 @@
+//! What each metric of an autoscaler proposes.
+//!
+//! Keeps true: only what can be a fresh measurement of the target's own pods counts; a metric that says anything else
+//! proposes nothing and says why.
+
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
+
+use api::meta::quantity;
+use k8s_openapi::{
+    api::autoscaling::v2::{
+        ContainerResourceMetricStatus, CrossVersionObjectReference, ExternalMetricStatus, MetricIdentifier,
+        MetricSpec, MetricStatus, MetricTarget, MetricValueStatus, ObjectMetricStatus, PodsMetricStatus,
+        ResourceMetricStatus,
+    },
+    apimachinery::pkg::api::resource::Quantity,
+};
+
+use super::{
+    groups::{self, Startup},
+    replicas::{self, Goal, PodGroups, Tolerance},
+};
+use crate::{
+    common::{pods, select, slim_pod::Pod},
+    framework::{
+        controller::{Answer, Context, Question, elapsed},
+        kinds::{self, Unknown},
+        readings::{Query, Reading},
+    },
+};
+
+/// What was measured longer ago says nothing about now. Clouds' own metrics may well be minutes late.
+const STALE: Duration = Duration::from_secs(10 * 60);
+/// No pod uses more than its node has; as many times that are believed, because windows are not measured exactly.
+const POSSIBLE: i64 = 2;
+
+/// An autoscaler's target, as far as it matters for replicas.
+pub(super) struct View<'a> {
+    pub(super) context: &'a Context<'a>,
+    pub(super) namespace: &'a str,
+    pub(super) selector: &'a str,
+    /// The pods that it selects.
+    pub(super) pods: &'a [Arc<Pod>],
+    /// Replicas that there should be, and that there are.
+    pub(super) current: i32,
+    pub(super) observed: i32,
+    pub(super) tolerance: Tolerance,
+    pub(super) startup: Startup,
+}
+
+/// The replicas that a metric proposes.
+#[derive(Debug)]
+pub(super) struct Proposal {
+    pub(super) replicas: i32,
+    /// The metric, for people.
+    pub(super) metric: String,
+    pub(super) status: MetricStatus,
+}
+
+fn failed<T>(why: String) -> Result<T, Unknown> {
+    Err(Unknown::Failed(why))
+}
+
+/// Says what for something was to be known.
+fn wanted_for(what: impl FnOnce() -> String) -> impl FnOnce(Unknown) -> Unknown {
+    |unknown| match unknown {
+        Unknown::Failed(why) => Unknown::Failed(format!("{}: {why}", what())),
+        ask @ Unknown::Ask(_) => ask,
+    }
+}
+
+impl View<'_> {
+    /// What a metric proposes.
+    pub(super) fn propose(&self, spec: &MetricSpec) -> Result<Proposal, Unknown> {
+        let mut status = MetricStatus { type_: spec.type_.clone(), ..Default::default() };
+        let (replicas, metric) = if let Some(source) = &spec.resource {
+            let (replicas, metric, current) = self.resource(&source.name, None, &source.target)?;
+            status.resource = Some(ResourceMetricStatus { name: source.name.clone(), current });
+            (replicas, metric)
+        } else if let Some(source) = &spec.container_resource {
+            let container = source.container.clone();
+            let (replicas, metric, current) =
+                self.resource(&source.name, Some(&container), &source.target)?;
+            let name = source.name.clone();
+            status.container_resource = Some(ContainerResourceMetricStatus { container, current, name });
+            (replicas, metric)
+        } else if let Some(source) = &spec.pods {
+            let (replicas, current) = self.pods(&source.metric, &source.target)?;
+            status.pods = Some(PodsMetricStatus { current, metric: source.metric.clone() });
+            (replicas, format!("pods metric {}", source.metric.name))
+        } else if let Some(source) = &spec.object {
+            let value = self.object(&source.described_object, &source.metric)?;
+            let (replicas, current) = self.single(value, &source.target)?;
+            let metric = format!("{} metric {}", source.described_object.kind, source.metric.name);
+            let (described_object, identity) = (source.described_object.clone(), source.metric.clone());
+            status.object = Some(ObjectMetricStatus { current, described_object, metric: identity });
+            (replicas, metric)
+        } else if let Some(source) = &spec.external {
+            let value = self.external(&source.metric)?;
+            let (replicas, current) = self.single(value, &source.target)?;
+            status.external = Some(ExternalMetricStatus { current, metric: source.metric.clone() });
+            (replicas, format!("external metric {}", source.metric.name))
+        } else {
+            return failed(format!("unknown metric source type {:?}", spec.type_));
+        };
+        Ok(Proposal { replicas, metric, status })
+    }
+
+    /// A resource that pods, or one container of each, use.
+    fn resource(
+        &self,
+        name: &str,
+        container: Option<&str>,
+        target: &MetricTarget,
+    ) -> Result<(i32, String, MetricValueStatus), Unknown> {
+        let source = if container.is_some() { "container resource" } else { "resource" };
+        let (kind, metric) = match target.average_utilization {
+            Some(_) => ("utilization", format!("{name} {source} utilization (percentage of request)")),
+            None => ("usage", format!("{name} {source}")),
+        };
+        let (replicas, current) = self
+            .usage(name, container, target)
+            .map_err(wanted_for(|| format!("failed to get {name} {kind}")))?;
+        Ok((replicas, metric, current))
+    }
+
+    fn usage(
+        &self,
+        name: &str,
+        container: Option<&str>,
+        target: &MetricTarget,
+    ) -> Result<(i32, MetricValueStatus), Unknown> {
+        let query = Query::Usage { namespace: self.namespace.into(), selector: self.selector.into() };
+        let why = || format!("unable to get metrics for resource {name}");
+        let readings = self.readings(query, "resource").map_err(wanted_for(why))?;
+        let has =
+            |pod: &&Arc<Pod>| container.is_none_or(|c| groups::containers(pod).any(|one| one.name == c));
+        let pods: Vec<Arc<Pod>> = self.pods.iter().filter(has).cloned().collect();
+        if let Some(container) = container.filter(|_| pods.is_empty() && !self.pods.is_empty()) {
+            return failed(format!("container {container} is in none of the pods"));
+        }
+        self.check(&pods, &readings, name)?;
+        let goal = match (target.average_utilization, &target.average_value) {
+            (Some(percent), _) => {
+                let requests = groups::requests(&pods, container, name).map_err(Unknown::Failed)?;
+                Goal::Utilization(percent.into(), requests)
+            }
+            (None, value) => Goal::Average(milli(value.as_ref())?),
+        };
+        let startup = (name == "cpu").then_some(self.startup);
+        let of = |reading: &Reading| reading.usage(container, name);
+        self.average(&groups::group_pods(&pods, &readings, of, startup, self.context.now), &goal)
+    }
+
+    /// No pod uses more than its node has.
+    fn check(
+        &self,
+        pods: &[Arc<Pod>],
+        readings: &BTreeMap<&str, &Reading>,
+        name: &str,
+    ) -> Result<(), Unknown> {
+        for pod in pods {
+            let pod_name = pod.metadata.name.as_deref().unwrap_or_default();
+            let used = readings.get(pod_name).and_then(|r| r.usage(None, name));
+            let node = pods::node(pod).and_then(|node| self.context.stores.nodes.named("", node));
+            let capacity = node.as_ref().and_then(|n| n.status.as_ref()?.capacity.as_ref()?.get(name));
+            let capacity = milli(capacity).unwrap_or(i64::MAX).saturating_mul(POSSIBLE);
+            if used.is_some_and(|used| used > capacity) {
+                let text =
+                    format!("metrics.k8s.io says that Pod {pod_name} uses more {name} than its node has");
+                return failed(text);
+            }
+        }
+        Ok(())
+    }
+
+    fn pods(
+        &self,
+        metric: &MetricIdentifier,
+        target: &MetricTarget,
+    ) -> Result<(i32, MetricValueStatus), Unknown> {
+        let query = Query::Pods {
+            namespace: self.namespace.into(),
+            selector: self.selector.into(),
+            metric: metric.name.clone(),
+            series: series(metric)?,
+        };
+        let readings = self.metric(&metric.name, query)?;
+        let goal = Goal::Average(milli(target.average_value.as_ref())?);
+        let value = |reading: &Reading| Some(reading.value());
+        self.average(&groups::group_pods(self.pods, &readings, value, None, self.context.now), &goal)
+    }
+
+    fn object(
+        &self,
+        object: &CrossVersionObjectReference,
+        metric: &MetricIdentifier,
+    ) -> Result<i64, Unknown> {
+        let version = object.api_version.as_deref().unwrap_or_default();
+        let is_namespace = object.kind == "Namespace" && !version.contains('/');
+        // The name of a Namespace is ignored, as upstream does: an autoscaler must not read another namespace's metrics.
+        let resource = if is_namespace {
+            String::new()
+        } else {
+            kinds::resource(self.context, version, &object.kind)?.group_resource()
+        };
+        let (namespace, name, series) = (self.namespace.into(), object.name.clone(), series(metric)?);
+        let query = Query::Object { namespace, resource, name, metric: metric.name.clone(), series };
+        let readings = self.metric(&metric.name, query)?;
+        let value = readings.values().next().map(|reading| reading.value());
+        value.ok_or_else(|| Unknown::Failed(format!("no value of metric {}", metric.name)))
+    }
+
+    fn external(&self, metric: &MetricIdentifier) -> Result<i64, Unknown> {
+        let series = series(metric)?;
+        let what = format!("unable to get external metric {}/{}/{series}", self.namespace, metric.name);
+        let query = Query::External { namespace: self.namespace.into(), metric: metric.name.clone(), series };
+        let all = self.fresh(query, "external").map_err(wanted_for(|| what))?;
+        Ok(all.iter().fold(0, |sum: i64, reading| sum.saturating_add(reading.value())))
+    }
+
+    fn metric(&self, name: &str, query: Query) -> Result<BTreeMap<&str, &Reading>, Unknown> {
+        self.readings(query, "custom").map_err(wanted_for(|| format!("unable to get metric {name}")))
+    }
+
+    fn readings(&self, query: Query, api: &str) -> Result<BTreeMap<&str, &Reading>, Unknown> {
+        let all = self.fresh(query, api)?;
+        Ok(all.into_iter().map(|reading| (reading.of.as_str(), reading)).collect())
+    }
+
+    /// What one of the metrics APIs measured not long ago.
+    fn fresh(&self, query: Query, api: &str) -> Result<Vec<&Reading>, Unknown> {
+        let question = Question::Metrics(query);
+        let all = match self.context.answers.get(&question) {
+            None => return Err(Unknown::Ask(vec![question])),
+            Some(Answer::Metrics(all)) => all,
+            Some(Answer::Failed(why)) => {
+                return failed(format!("unable to fetch metrics from {api} metrics API: {why}"));
+            }
+            Some(_) => return failed(format!("unable to fetch metrics from {api} metrics API")),
+        };
+        let is_fresh = |at| elapsed(at, self.context.now) < STALE;
+        let fresh: Vec<&Reading> = all.iter().filter(|reading| reading.at.is_none_or(is_fresh)).collect();
+        match (all.iter().filter_map(|reading| reading.at).max(), fresh.is_empty()) {
+            (Some(newest), true) => {
+                failed(format!("the newest metrics from {api} metrics API are of {newest}"))
+            }
+            (None, true) => failed(format!("no metrics returned from {api} metrics API")),
+            (_, false) => Ok(fresh),
+        }
+    }
+
+    fn average(&self, groups: &PodGroups, goal: &Goal) -> Result<(i32, MetricValueStatus), Unknown> {
+        if self.pods.is_empty() {
+            return failed("no pods returned by selector while calculating replica count".into());
+        }
+        let average = Goal::Average(0).level(&groups.measured);
+        let (Some(average), Some(level)) = (average, goal.level(&groups.measured)) else {
+            return failed("did not receive metrics for targeted pods (pods might be unready)".into());
+        };
+        let replicas = replicas::for_pods(self.current, groups, goal, self.tolerance).unwrap_or(self.current);
+        let percent = matches!(goal, Goal::Utilization(..)).then(|| i32::try_from(level).unwrap_or(i32::MAX));
+        let average_value = Some(written(average));
+        Ok((replicas, MetricValueStatus { average_utilization: percent, average_value, value: None }))
+    }
+
+    /// One value for all pods.
+    fn single(&self, value: i64, target: &MetricTarget) -> Result<(i32, MetricValueStatus), Unknown> {
+        if let Some(share) = &target.average_value {
+            let replicas = replicas::for_share(self.observed, value, milli(Some(share))?, self.tolerance);
+            let pods = i64::from(self.observed.max(1));
+            let each = value.saturating_add(pods - 1) / pods;
+            return Ok((
+                replicas,
+                MetricValueStatus { average_value: Some(written(each)), ..Default::default() },
+            ));
+        }
+        if self.pods.is_empty() && self.current > 0 {
+            return failed("no pods returned by selector while calculating replica count".into());
+        }
+        let serves = |pod: &&Arc<Pod>| pods::phase(pod) == "Running" && pods::is_ready(pod);
+        let ready = self.pods.iter().filter(serves).count();
+        let target = milli(target.value.as_ref())?;
+        let replicas = replicas::for_value(self.current, ready, value, target, self.tolerance);
+        Ok((replicas, MetricValueStatus { value: Some(written(value)), ..Default::default() }))
+    }
+}
+
+/// The selector of a metric's series, as a text.
+fn series(metric: &MetricIdentifier) -> Result<String, Unknown> {
+    let text = metric.selector.as_ref().map(select::text).transpose();
+    text.map(Option::unwrap_or_default).map_err(|status| Unknown::Failed(status.to_string()))
+}
+
+fn milli(quantity: Option<&Quantity>) -> Result<i64, Unknown> {
+    let parsed = quantity.and_then(|q| q.0.parse::<quantity::Quantity>().ok());
+    parsed.map(|q| q.milli_value()).ok_or_else(|| Unknown::Failed("the metric has no target value".into()))
+}
+
+fn written(milli: i64) -> Quantity {
+    Quantity(quantity::Quantity::from_milli(milli).to_string())
+}

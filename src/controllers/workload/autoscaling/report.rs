@@ -1,0 +1,72 @@
+//! What an autoscaler says of itself: status, conditions, events.
+
+use jiff::Timestamp;
+use k8s_openapi::{
+    api::autoscaling::v2::{
+        HorizontalPodAutoscaler, HorizontalPodAutoscalerCondition, HorizontalPodAutoscalerStatus,
+    },
+    apimachinery::pkg::apis::meta::v1::Time,
+};
+
+use crate::framework::controller::{Action, Severity, event, update};
+
+pub(super) const ABLE: &str = "AbleToScale";
+pub(super) const ACTIVE: &str = "ScalingActive";
+pub(super) const LIMITED: &str = "ScalingLimited";
+
+/// A status in the making.
+pub(super) struct Report<'a> {
+    autoscaler: &'a HorizontalPodAutoscaler,
+    pub(super) status: HorizontalPodAutoscalerStatus,
+    events: Vec<Action>,
+    now: Timestamp,
+}
+
+impl<'a> Report<'a> {
+    pub(super) fn new(autoscaler: &'a HorizontalPodAutoscaler, now: Timestamp) -> Self {
+        let mut status = autoscaler.status.clone().unwrap_or_default();
+        status.observed_generation = autoscaler.metadata.generation;
+        Self { autoscaler, status, events: Vec::new(), now }
+    }
+
+    pub(super) fn set(&mut self, kind: &str, value: bool, reason: &str, message: impl Into<String>) {
+        let status = if value { "True" } else { "False" };
+        let conditions = self.status.conditions.get_or_insert_default();
+        let since = conditions.iter().find(|c| c.type_ == kind && c.status == status);
+        let condition = HorizontalPodAutoscalerCondition {
+            type_: kind.into(),
+            status: status.into(),
+            reason: Some(reason.into()),
+            message: Some(message.into()),
+            last_transition_time: since.map_or(Some(Time(self.now)), |c| c.last_transition_time.clone()),
+        };
+        match conditions.iter_mut().find(|c| c.type_ == kind) {
+            Some(old) => *old = condition,
+            None => conditions.push(condition),
+        }
+    }
+
+    /// Says that the target is scaled; it counts only if that works.
+    pub(super) fn scaled(&mut self, replicas: i32, why: &str) {
+        let text = format!("the HPA controller was able to update the target scale to {replicas}");
+        self.set(ABLE, true, "SucceededRescale", text);
+        self.status.desired_replicas = replicas;
+        self.status.last_scale_time = Some(Time(self.now));
+        let text = format!("New size: {replicas}; reason: {why}");
+        self.events.push(event(self.autoscaler, Severity::Normal, "SuccessfulRescale", text));
+    }
+
+    pub(super) fn warn(&mut self, reason: &'static str, message: String) {
+        self.events.push(event(self.autoscaler, Severity::Warning, reason, message));
+    }
+
+    /// The events, and the status if it is new.
+    pub(super) fn actions(self) -> Vec<Action> {
+        let mut actions = self.events;
+        if self.autoscaler.status.as_ref() != Some(&self.status) {
+            let autoscaler = HorizontalPodAutoscaler { status: Some(self.status), ..self.autoscaler.clone() };
+            actions.push(update(&autoscaler, "status"));
+        }
+        actions
+    }
+}

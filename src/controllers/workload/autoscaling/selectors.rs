@@ -1,0 +1,37 @@
+//! Whose pods are whose: two autoscalers over the same pods would scale against each other.
+
+use std::{collections::HashMap, sync::Arc};
+
+use api::meta::selector::LabelSelector;
+use parking_lot::Mutex;
+
+use crate::{
+    common::{select, slim_pod::Pod},
+    framework::controller::Key,
+};
+
+/// The selector of each autoscaler's target, as last seen.
+#[derive(Default)]
+pub(super) struct Selectors(Mutex<HashMap<Key, LabelSelector>>);
+
+impl Selectors {
+    /// Remembers a selector; returns all autoscalers that select any of its pods, if it is not the only one.
+    pub(super) fn rivals(&self, key: &Key, selector: &LabelSelector, pods: &[Arc<Pod>]) -> Option<Vec<Key>> {
+        let mut known = self.0.lock();
+        known.insert(key.clone(), selector.clone());
+        let selects =
+            |selector: &LabelSelector| pods.iter().any(|pod| select::satisfies(selector, pod.labels()));
+        let near = known.iter().filter(|(other, _)| other.namespace == key.namespace);
+        let mut all: Vec<Key> = near.filter(|(_, s)| selects(s)).map(|(other, _)| other.clone()).collect();
+        all.sort();
+        (all.len() > 1).then_some(all)
+    }
+
+    pub(super) fn clear(&self) {
+        self.0.lock().clear();
+    }
+
+    pub(super) fn forget(&self, key: &Key) {
+        self.0.lock().remove(key);
+    }
+}

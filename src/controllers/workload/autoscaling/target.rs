@@ -1,0 +1,216 @@
+//! What is known of an autoscaler's target: its scale, its pods, and what its metrics propose.
+//!
+//! Keeps true: metrics are asked for only where they can change anything, and all at once.
+
+use std::sync::Arc;
+
+use api::meta::selector::LabelSelector;
+use k8s_openapi::{
+    api::autoscaling::v2::{HPAScalingRules, HorizontalPodAutoscaler, MetricSpec, MetricStatus},
+    apimachinery::pkg::api::resource::Quantity,
+};
+
+use super::{
+    behavior::Rules, flags::AutoscalerFlags, groups::Startup, metrics::View, replicas::Tolerance,
+    selectors::Selectors,
+};
+use crate::{
+    common::{select, slim_pod::Pod},
+    framework::{
+        controller::{Answer, Context, Key, Question, Target},
+        kinds::{self, Unknown},
+    },
+};
+
+/// A target that was found.
+pub(super) struct Seen {
+    pub(super) target: Target,
+    pub(super) current: i32,
+    pub(super) finding: Finding,
+}
+
+/// What speaks for how many replicas.
+pub(super) enum Finding {
+    /// Somebody has scaled it to zero.
+    Disabled,
+    /// It has fewer or more than it may have.
+    Outside(i32, &'static str),
+    /// Its pods are not known, or not its alone: reasons of the condition and of the event, and a text for both.
+    NoPods { reason: &'static str, event: &'static str, why: String },
+    /// Its metrics say it.
+    Measured(Opinion),
+}
+
+/// What all metrics say together.
+#[derive(Default)]
+pub(super) struct Opinion {
+    /// How many metrics there are.
+    pub(super) metrics: usize,
+    /// The most replicas that any proposes, and that metric.
+    pub(super) best: Option<(i32, String)>,
+    /// One for each metric, without a value if there is none.
+    pub(super) statuses: Vec<MetricStatus>,
+    pub(super) problems: Vec<Problem>,
+}
+
+/// A metric that proposes nothing.
+pub(super) struct Problem {
+    pub(super) reason: &'static str,
+    pub(super) what: String,
+    pub(super) why: String,
+}
+
+/// What the autoscaler's author allows.
+pub(super) fn rules<'a>(flags: &AutoscalerFlags, autoscaler: &'a HorizontalPodAutoscaler) -> Rules<'a> {
+    let spec = autoscaler.spec.as_ref();
+    let behavior = spec.and_then(|s| s.behavior.as_ref());
+    let min = spec.and_then(|s| s.min_replicas).unwrap_or(1);
+    Rules {
+        min,
+        max: spec.map_or(min, |s| s.max_replicas),
+        up: behavior.and_then(|b| b.scale_up.as_ref()),
+        down: behavior.and_then(|b| b.scale_down.as_ref()),
+        window: flags.horizontal_pod_autoscaler_downscale_stabilization,
+    }
+}
+
+fn tolerance(flags: &AutoscalerFlags, rules: &Rules<'_>) -> Tolerance {
+    let of = |rules: Option<&HPAScalingRules>| {
+        let given = rules.and_then(|r| r.tolerance.as_ref());
+        let quantity = given.and_then(|Quantity(text)| text.parse::<api::meta::quantity::Quantity>().ok());
+        quantity.map_or(flags.horizontal_pod_autoscaler_tolerance, |q| q.milli_value() as f64 / 1000.0)
+    };
+    Tolerance { down: of(rules.down), up: of(rules.up) }
+}
+
+/// Looks at the target. The inner error says why its scale cannot be read.
+pub(super) fn look(
+    context: &Context<'_>,
+    flags: &AutoscalerFlags,
+    selectors: &Selectors,
+    autoscaler: &HorizontalPodAutoscaler,
+) -> Result<Result<Seen, String>, Vec<Question>> {
+    let (target, current, observed, selector) = match scale(context, autoscaler) {
+        Ok(scale) => scale,
+        Err(Unknown::Ask(questions)) => return Err(questions),
+        Err(Unknown::Failed(why)) => return Ok(Err(why)),
+    };
+    let found = |finding| Ok(Ok(Seen { target: target.clone(), current, finding }));
+    let rules = rules(flags, autoscaler);
+    if current == 0 && rules.min != 0 {
+        return found(Finding::Disabled);
+    }
+    if let Some((replicas, why)) = rules.outside(current) {
+        return found(Finding::Outside(replicas, why));
+    }
+    let key = Key::of_meta(&autoscaler.metadata);
+    let pods = match pods(context, selectors, &key, selector) {
+        Ok(pods) => pods,
+        Err(finding) => return found(finding),
+    };
+    let view = View {
+        context,
+        namespace: &key.namespace,
+        selector,
+        pods: &pods,
+        current,
+        observed,
+        tolerance: tolerance(flags, &rules),
+        startup: Startup {
+            initialization: flags.horizontal_pod_autoscaler_cpu_initialization_period,
+            readiness: flags.horizontal_pod_autoscaler_initial_readiness_delay,
+        },
+    };
+    let metrics = autoscaler.spec.as_ref().and_then(|spec| spec.metrics.as_deref()).unwrap_or_default();
+    found(Finding::Measured(opinion(&view, metrics)?))
+}
+
+/// The target, the replicas that it should have, those that it has, and the selector of its pods.
+fn scale<'a>(
+    context: &'a Context<'_>,
+    autoscaler: &HorizontalPodAutoscaler,
+) -> Result<(Target, i32, i32, &'a str), Unknown> {
+    let reference = autoscaler.spec.as_ref().map(|spec| &spec.scale_target_ref);
+    let Some(reference) = reference else { return Err(Unknown::Failed("there is no scaleTargetRef".into())) };
+    let version = reference.api_version.as_deref().unwrap_or_default();
+    let resource = kinds::resource(context, version, &reference.kind)?;
+    let namespace = autoscaler.metadata.namespace.as_deref().unwrap_or_default();
+    let target = Target { resource, key: Key::new(namespace, &*reference.name) };
+    let question = Question::Scale(target.clone());
+    match context.answers.get(&question) {
+        None => Err(Unknown::Ask(vec![question])),
+        Some(Answer::Scale { replicas, observed, selector, .. }) => {
+            Ok((target, *replicas, *observed, selector))
+        }
+        Some(Answer::Failed(why)) => Err(Unknown::Failed(why.clone())),
+        Some(_) => {
+            let what = target.resource.group_resource();
+            Err(Unknown::Failed(format!("{what} {:?} not found, or it has no scale", reference.name)))
+        }
+    }
+}
+
+/// The pods that the target's selector selects, if no other autoscaler does.
+fn pods(
+    context: &Context<'_>,
+    selectors: &Selectors,
+    key: &Key,
+    selector: &str,
+) -> Result<Vec<Arc<Pod>>, Finding> {
+    let invalid = |event, why| Finding::NoPods { reason: "InvalidSelector", event, why };
+    if selector.is_empty() {
+        return Err(invalid("SelectorRequired", "the HPA target's scale is missing a selector".into()));
+    }
+    let parsed = LabelSelector::parse(selector).map_err(|status| {
+        let text =
+            format!("couldn't convert selector into a corresponding internal selector object: {status}");
+        invalid("InvalidSelector", text)
+    })?;
+    let mut pods = context.stores.pods.within(&key.namespace);
+    pods.retain(|pod| select::satisfies(&parsed, pod.labels()));
+    let Some(rivals) = selectors.rivals(key, &parsed, &pods) else { return Ok(pods) };
+    let rivals: Vec<String> = rivals.iter().map(ToString::to_string).collect();
+    let why = format!("pods by selector {selector} are controlled by multiple HPAs: [{}]", rivals.join(" "));
+    Err(Finding::NoPods { reason: "AmbiguousSelector", event: "AmbiguousSelector", why })
+}
+
+/// What the metrics propose; the error is what must be asked first.
+fn opinion(view: &View<'_>, metrics: &[MetricSpec]) -> Result<Opinion, Vec<Question>> {
+    let mut opinion = Opinion { metrics: metrics.len(), ..Default::default() };
+    let mut open: Vec<Question> = Vec::new();
+    for metric in metrics {
+        match view.propose(metric) {
+            Ok(proposal) => {
+                opinion.statuses.push(proposal.status);
+                if opinion.best.as_ref().is_none_or(|best| proposal.replicas > best.0) {
+                    opinion.best = Some((proposal.replicas, proposal.metric));
+                }
+            }
+            Err(Unknown::Ask(questions)) => open.extend(questions),
+            Err(Unknown::Failed(why)) => {
+                // The place of a metric in the status is its place in the spec.
+                opinion.statuses.push(MetricStatus { type_: metric.type_.clone(), ..Default::default() });
+                opinion.problems.push(problem(metric, why));
+            }
+        }
+    }
+    if open.is_empty() { Ok(opinion) } else { Err(open) }
+}
+
+fn problem(metric: &MetricSpec, why: String) -> Problem {
+    let (reason, what) = match metric {
+        MetricSpec { resource: Some(source), .. } => {
+            ("FailedGetResourceMetric", format!("{} resource metric value", source.name))
+        }
+        MetricSpec { container_resource: Some(source), .. } => {
+            ("FailedGetContainerResourceMetric", format!("{} container metric value", source.name))
+        }
+        MetricSpec { pods: Some(_), .. } => ("FailedGetPodsMetric", "pods metric value".into()),
+        MetricSpec { object: Some(_), .. } => ("FailedGetObjectMetric", "object metric value".into()),
+        MetricSpec { external: Some(source), .. } => {
+            ("FailedGetExternalMetric", format!("{} external metric value", source.metric.name))
+        }
+        _ => ("InvalidMetricSourceType", "metric value".into()),
+    };
+    Problem { reason, what, why }
+}

@@ -1,0 +1,373 @@
+//! CronJobs: a Job at each time of a schedule.
+//!
+//! Keeps true: a run is made once, whoever was interrupted: its Job is called after the minute, and the last run is what
+//! the status and the Jobs say. Leaves to others: running the Jobs (`job`), reading schedules (`api::rules::cron`).
+
+mod runs;
+#[cfg(test)]
+mod tests;
+
+use std::{collections::HashMap, sync::Arc, time::Duration};
+
+use api::rules::cron::Schedule;
+use jiff::{Timestamp, tz::TimeZone};
+use k8s_openapi::{
+    api::{
+        batch::v1::{CronJob, CronJobSpec, CronJobStatus, Job},
+        core::v1::ObjectReference,
+    },
+    apimachinery::pkg::apis::meta::v1::{ObjectMeta, Time},
+};
+use parking_lot::Mutex;
+
+use crate::{
+    common::ownership,
+    framework::{
+        controller::{
+            Action, Announce, Answer, Context, Controller, Event, Key, Plan, Propagation, Question, Resource,
+            Severity, Target, elapsed, json, owned_by, reference, update,
+        },
+        store::{Change, Index, Stores},
+    },
+    workload::job::finished,
+};
+use runs::{credible, runs};
+
+/// The annotation of a Job that says for which time it was made.
+const SCHEDULED: &str = "batch.kubernetes.io/cronjob-scheduled-timestamp";
+/// A clock may step, so the time is looked at this often.
+const LOOK: Duration = Duration::from_secs(60);
+
+/// The controller.
+pub(crate) struct CronJobs {
+    /// The zone of schedules that name none.
+    zone: TimeZone,
+    /// What the last pass complained of, so that it is said once.
+    said: Mutex<HashMap<Key, Vec<(&'static str, String)>>>,
+}
+
+impl CronJobs {
+    pub(crate) fn new(zone: TimeZone) -> Self {
+        Self { zone, said: Mutex::default() }
+    }
+
+    /// Events for what is new among the complaints.
+    fn say(
+        &self,
+        key: &Key,
+        about: Option<&CronJob>,
+        complaints: Vec<(&'static str, String)>,
+    ) -> Vec<Action> {
+        let mut said = self.said.lock();
+        let old = said.remove(key).unwrap_or_default();
+        let Some(about) = about.map(reference) else { return Vec::new() };
+        let new = complaints.iter().filter(|complaint| !old.contains(complaint));
+        let event = |(reason, message): &(&'static str, String)| {
+            let severity = if *reason == "JobAlreadyActive" { Severity::Normal } else { Severity::Warning };
+            Action::Event(Event { about: about.clone(), severity, reason, message: message.clone() })
+        };
+        let events = new.map(event).collect();
+        if !complaints.is_empty() {
+            said.insert(key.clone(), complaints);
+        }
+        events
+    }
+}
+
+impl Controller for CronJobs {
+    fn keys(&self, stores: &Stores) -> Vec<Key> {
+        stores.cron_jobs.keys()
+    }
+
+    fn wake(&self, _: &Stores, change: &Change) -> Vec<Key> {
+        match change {
+            Change::CronJob(d) => vec![d.key()],
+            Change::Job(d) => {
+                let owner = ownership::owner_name(&d.latest().metadata, "CronJob");
+                owner.map(|name| Key::new(d.key().namespace, name)).into_iter().collect()
+            }
+            _ => Vec::new(),
+        }
+    }
+
+    fn reconcile(&self, context: &Context<'_>, key: &Key) -> Plan {
+        let cron = context.stores.cron_jobs.get(key);
+        let Some((cron, spec)) = cron.as_deref().and_then(|cron| Some((cron, cron.spec.as_ref()?))) else {
+            self.say(key, None, Vec::new());
+            return Plan::none();
+        };
+        let mut pass = match Pass::new(context, cron, spec) {
+            Ok(pass) => pass,
+            Err(questions) => return Plan::ask(questions),
+        };
+        if cron.metadata.deletion_timestamp.is_none() {
+            pass.clean_up();
+        }
+        // What is so comes first, then what follows from it.
+        if pass.status != cron.status.clone().unwrap_or_default() {
+            let report = pass.report();
+            pass.plan.actions.insert(0, report);
+            pass.plan.requeue_in(LOOK);
+            return pass.plan;
+        }
+        if cron.metadata.deletion_timestamp.is_none() && spec.suspend != Some(true) {
+            pass.run(&self.zone);
+        }
+        let mut plan = pass.plan;
+        plan.actions.splice(0..0, self.say(key, Some(cron), pass.complaints));
+        plan
+    }
+}
+
+/// What a Job of a CronJob is called: after the minute of its run.
+fn name(cron: &CronJob, run: Timestamp) -> String {
+    format!("{}-{}", cron.metadata.name.as_deref().unwrap_or_default(), run.as_second().div_euclid(60))
+}
+
+/// The run that a Job was made for by this controller; others are made by hand.
+fn run_of(cron: &CronJob, job: &Job) -> Option<Timestamp> {
+    let text = job.metadata.annotations.as_ref()?.get(SCHEDULED)?;
+    let run = text.parse().ok()?;
+    (job.metadata.name.as_ref() == Some(&name(cron, run))).then_some(run)
+}
+
+struct Pass<'a> {
+    context: &'a Context<'a>,
+    cron: &'a CronJob,
+    spec: &'a CronJobSpec,
+    jobs: Vec<Arc<Job>>,
+    status: CronJobStatus,
+    complaints: Vec<(&'static str, String)>,
+    plan: Plan,
+}
+
+impl<'a> Pass<'a> {
+    /// Brings the status up to date. `Err` is what has to be asked first.
+    fn new(
+        context: &'a Context<'a>,
+        cron: &'a CronJob,
+        spec: &'a CronJobSpec,
+    ) -> Result<Self, Vec<Question>> {
+        let jobs = context.stores.jobs.by(Index::Owner, cron.metadata.uid.as_deref().unwrap_or_default());
+        let status = cron.status.clone().unwrap_or_default();
+        let (complaints, plan) = (Vec::new(), Plan::none());
+        let mut pass = Self { context, cron, spec, jobs, status, complaints, plan };
+        pass.sync_active()?;
+        let succeeded = pass.jobs.iter().filter_map(|job| job.status.as_ref()?.completion_time.clone());
+        let before = pass.status.last_successful_time.take();
+        pass.status.last_successful_time = succeeded.chain(before).max();
+        let runs = pass.jobs.iter().filter_map(|job| run_of(cron, job));
+        let runs = runs.filter(|run| credible(*run, context.now) == *run).map(Time);
+        let odd = |t: &Time| credible(t.0, context.now) != t.0;
+        // A CronJob made by a clock that was wrong begins now.
+        let before = pass.status.last_schedule_time.take();
+        let before = before.or_else(|| cron.metadata.creation_timestamp.clone().filter(odd));
+        let before = before.map(|t| Time(credible(t.0, context.now)));
+        pass.status.last_schedule_time = runs.chain(before).max();
+        Ok(pass)
+    }
+
+    fn event(&mut self, reason: &'static str, message: String) {
+        let about = reference(self.cron);
+        self.plan.act(Action::Event(Event { about, severity: Severity::Normal, reason, message }));
+    }
+
+    /// The Jobs under way: those of the list that have not ended, and those that it lacks.
+    fn sync_active(&mut self) -> Result<(), Vec<Question>> {
+        let (mut questions, mut active) = (Vec::new(), Vec::new());
+        for known in self.status.active.take().unwrap_or_default() {
+            let name = known.name.clone().unwrap_or_default();
+            let Some(job) = self.jobs.iter().find(|job| job.metadata.uid == known.uid) else {
+                if self.is_missing(&known, &name, &mut questions) {
+                    self.event("MissingJob", format!("Active job went missing: {name}"));
+                } else {
+                    active.push(known);
+                }
+                continue;
+            };
+            if let Some(condition) = finished(job) {
+                let text = format!("Saw completed job: {name}, condition: {}", condition.type_);
+                self.event("SawCompletedJob", text);
+            } else if job.metadata.deletion_timestamp.is_none() {
+                active.push(known);
+            }
+        }
+        let is_open = |job: &&Arc<Job>| finished(job).is_none() && job.metadata.deletion_timestamp.is_none();
+        for job in self.jobs.iter().filter(is_open) {
+            if active.iter().any(|known| known.uid == job.metadata.uid) {
+                continue;
+            }
+            if run_of(self.cron, job).is_some() {
+                active.push(reference(&**job));
+            } else {
+                let name = job.metadata.name.as_deref().unwrap_or_default();
+                let text = format!("Saw a job that the controller did not create or forgot: {name}");
+                self.complaints.push(("UnexpectedJob", text));
+            }
+        }
+        self.status.active = Some(active).filter(|list| !list.is_empty());
+        if questions.is_empty() { Ok(()) } else { Err(questions) }
+    }
+
+    /// Whether a Job that the store does not show is gone: the store may lag, so the live API is asked.
+    fn is_missing(&self, known: &ObjectReference, name: &str, questions: &mut Vec<Question>) -> bool {
+        let namespace = self.cron.metadata.namespace.as_deref().unwrap_or_default();
+        let job = Target { resource: Resource::of::<Job>(), key: Key::new(namespace, name) };
+        let question = Question::Get(job);
+        match self.context.answers.get(&question) {
+            None => {
+                questions.push(question);
+                false
+            }
+            Some(Answer::Absent) => true,
+            Some(Answer::Meta(live)) => live.uid != known.uid,
+            Some(_) => false,
+        }
+    }
+
+    fn report(&self) -> Action {
+        update(&CronJob { status: Some(self.status.clone()), ..self.cron.clone() }, "status")
+    }
+
+    /// Deletes the oldest finished Jobs beyond the history limits.
+    fn clean_up(&mut self) {
+        let limits = [
+            ("Complete", self.spec.successful_jobs_history_limit),
+            ("Failed", self.spec.failed_jobs_history_limit),
+        ];
+        for (condition, limit) in limits {
+            let Some(limit) = limit.map(|limit| usize::try_from(limit).unwrap_or(0)) else { continue };
+            let is_of = |job: &&Arc<Job>| finished(job).is_some_and(|c| c.type_ == condition);
+            let mut done: Vec<&Arc<Job>> = self.jobs.iter().filter(is_of).collect();
+            let begun = |job: &Job| job.status.as_ref().and_then(|s| s.start_time.clone());
+            done.sort_by_cached_key(|job| (begun(job), job.metadata.name.clone()));
+            let excess = done.len().saturating_sub(limit);
+            let old = done.into_iter().take(excess).filter(|job| job.metadata.deletion_timestamp.is_none());
+            let old: Vec<Action> =
+                old.map(|job| self.delete(Key::of_meta(&job.metadata), &job.metadata.uid)).collect();
+            self.plan.actions.extend(old);
+        }
+    }
+
+    fn delete(&self, key: Key, uid: &Option<String>) -> Action {
+        let announce = Announce {
+            about: reference(self.cron),
+            done: ("SuccessfulDelete", "Deleted job {}".into()),
+            failed: ("FailedDelete", "Error deleting job: {}".into()),
+        };
+        Action::Delete {
+            target: Target { resource: Resource::of::<Job>(), key },
+            uid: uid.clone(),
+            resource_version: None,
+            propagation: Some(Propagation::Background),
+            grace: None,
+            announce: Some(announce),
+        }
+    }
+
+    /// Makes the Job that is due, and finds out when the next one is.
+    fn run(&mut self, local: &TimeZone) {
+        let zone = match self.spec.time_zone.as_deref() {
+            None => Some(local.clone()),
+            Some(name) => api::meta::time::zone(name),
+        };
+        let Some(zone) = zone else {
+            let name = self.spec.time_zone.as_deref().unwrap_or_default();
+            let text = format!("invalid timeZone: {name:?}: unknown time zone {name}");
+            return self.complaints.push(("UnknownTimeZone", text));
+        };
+        let text = &self.spec.schedule;
+        let schedule = match Schedule::parse(text) {
+            Ok(schedule) => schedule,
+            Err(why) => {
+                let text = format!("unparseable schedule: {text:?} : {why}");
+                return self.complaints.push(("UnparseableSchedule", text));
+            }
+        };
+        let created = self.cron.metadata.creation_timestamp.as_ref().map(|t| t.0);
+        let last = self.status.last_schedule_time.as_ref().map(|t| t.0).or(created);
+        let last = last.unwrap_or(self.context.now);
+        let deadline = self.spec.starting_deadline_seconds;
+        let deadline = deadline.map(|seconds| Duration::from_secs(u64::try_from(seconds).unwrap_or(0)));
+        let found = runs(&schedule, &zone, last, deadline, self.context.now);
+        match found.next {
+            Some(next) => self.plan.requeue_in(elapsed(self.context.now, next).min(LOOK)),
+            None => self
+                .complaints
+                .push(("InvalidSchedule", format!("invalid schedule: {text} : it never comes"))),
+        }
+        if let Some(missed) = found.missed {
+            let text = format!(
+                "Missed scheduled time to start a job: {}",
+                missed.strftime("%a, %d %b %Y %H:%M:%S +0000")
+            );
+            self.complaints.push(("MissSchedule", text));
+        }
+        if found.too_many {
+            let text = "too many missed start times. Set or decrease .spec.startingDeadlineSeconds or check clock skew";
+            self.complaints.push(("TooManyMissedTimes", text.to_owned()));
+        }
+        if let Some(due) = found.due {
+            self.start(due);
+        }
+    }
+
+    fn start(&mut self, run: Timestamp) {
+        // Jobs are named after minutes, so runs of the same minute (`@every 1s`) share one.
+        let mut made = self.jobs.iter().filter_map(|job| run_of(self.cron, job));
+        if made.any(|earlier| name(self.cron, earlier) == name(self.cron, run)) {
+            return;
+        }
+        let active = self.status.active.clone().unwrap_or_default();
+        match self.spec.concurrency_policy.as_deref() {
+            Some("Forbid") if !active.is_empty() => {
+                let text =
+                    "Not starting job because prior execution is running and concurrency policy is Forbid";
+                return self.complaints.push(("JobAlreadyActive", text.to_owned()));
+            }
+            Some("Replace") => {
+                let namespace = self.cron.metadata.namespace.as_deref().unwrap_or_default();
+                let key =
+                    |job: &ObjectReference| Key::new(namespace, job.name.as_deref().unwrap_or_default());
+                let old: Vec<Action> = active.iter().map(|job| self.delete(key(job), &job.uid)).collect();
+                self.plan.actions.extend(old);
+            }
+            _ => {}
+        }
+        self.plan.act(Action::Create {
+            resource: Resource::of::<Job>(),
+            object: json(&self.job(run)),
+            announce: Some(Announce {
+                about: reference(self.cron),
+                done: ("SuccessfulCreate", "Created job {}".into()),
+                failed: ("FailedCreate", "Error creating job: {}".into()),
+            }),
+            // Made by an earlier pass that was interrupted, or by somebody who wanted this name.
+            exists_ok: true,
+        });
+        self.status.last_schedule_time = Some(Time(run));
+        self.plan.act(self.report());
+    }
+
+    fn job(&self, run: Timestamp) -> Job {
+        let template = &self.spec.job_template;
+        let meta = template.metadata.clone().unwrap_or_default();
+        let zone = self.spec.time_zone.as_deref().and_then(api::meta::time::zone).unwrap_or(TimeZone::UTC);
+        let time = run.to_zoned(zone).strftime("%Y-%m-%dT%H:%M:%S%:z").to_string();
+        let time = time.strip_suffix("+00:00").map_or(time.clone(), |utc| format!("{utc}Z"));
+        let mut annotations = meta.annotations.unwrap_or_default();
+        annotations.insert(SCHEDULED.into(), time);
+        Job {
+            metadata: ObjectMeta {
+                name: Some(name(self.cron, run)),
+                namespace: self.cron.metadata.namespace.clone(),
+                labels: meta.labels,
+                annotations: Some(annotations),
+                owner_references: Some(vec![owned_by(self.cron)]),
+                ..Default::default()
+            },
+            spec: template.spec.clone(),
+            status: None,
+        }
+    }
+}

@@ -1,0 +1,96 @@
+//! Which run of a CronJob is due, and when the next one is.
+//!
+//! Keeps true: of several missed runs only the last is made up for; after a clock was put back, what has run does not run
+//! again, and the schedule does not wait until the clock shows the old time.
+
+use std::time::Duration;
+
+use api::rules::cron::Schedule;
+use jiff::{SignedDuration, Timestamp, tz::TimeZone};
+
+/// A last run that lies further ahead than this was written by a clock that was wrong.
+const AHEAD: SignedDuration = SignedDuration::from_mins(5);
+/// More missed runs than this are worth a warning.
+const MANY: usize = 100;
+
+/// What a schedule says at a time.
+#[derive(Debug, Default, PartialEq)]
+pub(super) struct Runs {
+    /// The run that has to begin now.
+    pub(super) due: Option<Timestamp>,
+    /// A run that is too late to begin.
+    pub(super) missed: Option<Timestamp>,
+    /// Whether suspiciously many were missed.
+    pub(super) too_many: bool,
+    /// The next one. None: it never comes.
+    pub(super) next: Option<Timestamp>,
+}
+
+/// A time that was written, unless the clock by which that was done has been put back far since.
+pub(super) fn credible(written: Timestamp, now: Timestamp) -> Timestamp {
+    if written.duration_since(now) > AHEAD { now } else { written }
+}
+
+/// Looks for runs after the `last` one. `deadline`: how late a run may begin.
+pub(super) fn runs(
+    schedule: &Schedule,
+    zone: &TimeZone,
+    last: Timestamp,
+    deadline: Option<Duration>,
+    now: Timestamp,
+) -> Runs {
+    let next = schedule.next(now, zone);
+    let Some(found) = schedule.latest(last, now, zone) else { return Runs { next, ..Runs::default() } };
+    // Whole seconds, or a deadline of zero would refuse every run.
+    if deadline.is_some_and(|most| now.duration_since(found).as_secs() > seconds(most)) {
+        return Runs { missed: Some(found), next, ..Runs::default() };
+    }
+    let window = deadline.and_then(|most| now.checked_sub(SignedDuration::from_secs(seconds(most))).ok());
+    let after = window.map_or(last, |begin| begin.max(last));
+    let missed = std::iter::successors(schedule.next(after, zone), |run| schedule.next(*run, zone));
+    let too_many = missed.take_while(|run| *run <= now).take(MANY + 1).count() > MANY;
+    Runs { due: Some(found), too_many, next, ..Runs::default() }
+}
+
+fn seconds(duration: Duration) -> i64 {
+    // Enough for any clock, and far from where times end.
+    i64::try_from(duration.as_secs()).unwrap_or(i64::MAX).min(100_000_000_000)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::framework::testing::at;
+
+    #[test]
+    fn what_is_due() {
+        let check =
+            |schedule: &str, last: &str, deadline: Option<u64>, now: &str, expect: (&str, &str, bool)| {
+                let schedule = Schedule::parse(schedule).unwrap();
+                let deadline = deadline.map(Duration::from_secs);
+                let found = runs(&schedule, &TimeZone::UTC, at(last), deadline, at(now));
+                let text = |time: Option<Timestamp>| time.map(|t| t.to_string()).unwrap_or_default();
+                let found = (text(found.due), text(found.missed), found.too_many);
+                assert_eq!(found, (expect.0.to_owned(), expect.1.to_owned(), expect.2), "{last} {now}");
+            };
+        let noon = "2026-01-01T12:00:00Z";
+        check("* * * * *", noon, None, "2026-01-01T12:00:59Z", ("", "", false));
+        check("* * * * *", noon, None, "2026-01-01T12:01:00Z", ("2026-01-01T12:01:00Z", "", false));
+        check("* * * * *", noon, Some(0), "2026-01-01T12:01:00.4Z", ("2026-01-01T12:01:00Z", "", false));
+        check("* * * * *", noon, Some(10), "2026-01-01T12:01:30Z", ("", "2026-01-01T12:01:00Z", false));
+        check("* * * * *", noon, None, "2026-01-01T12:09:30Z", ("2026-01-01T12:09:00Z", "", false));
+        check("* * * * *", noon, None, "2026-01-03T12:00:30Z", ("2026-01-03T12:00:00Z", "", true));
+        check("* * * * *", noon, Some(200), "2026-01-03T12:00:30Z", ("2026-01-03T12:00:00Z", "", false));
+        check("0 0 31 2 *", noon, None, "2027-01-01T12:00:00Z", ("", "", false));
+    }
+
+    #[test]
+    fn clocks_that_were_put_back() {
+        let check = |written: &str, expect: &str| {
+            assert_eq!(credible(at(written), at("2026-01-01T12:00:00Z")), at(expect), "{written}");
+        };
+        check("2026-01-01T11:00:00Z", "2026-01-01T11:00:00Z");
+        check("2026-01-01T12:03:00Z", "2026-01-01T12:03:00Z");
+        check("2027-01-01T12:00:00Z", "2026-01-01T12:00:00Z");
+    }
+}

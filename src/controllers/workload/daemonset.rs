@@ -1,0 +1,105 @@
+//! DaemonSets: one pod on each node that should have one.
+//!
+//! Keeps true: a node gets a new pod only when the old one is gone (or, with maxSurge, beside it); what is too many is
+//! deleted, the oldest stays. Leaves to others: binding the pods to their nodes (the scheduler).
+
+mod kind;
+mod node;
+mod node_pods;
+mod pass;
+#[cfg(test)]
+mod tests;
+mod update;
+
+use k8s_openapi::api::{apps::v1::DaemonSet, core::v1::Node};
+
+use crate::{
+    common::{
+        backoff::Backoff,
+        history::{History, Revised},
+        ownership, select,
+        slim_pod::Pod,
+    },
+    framework::{
+        controller::{Context, Controller, Key, Plan, Severity, controller_of, event, update as replace},
+        store::{Change, Delta, Index, Stores},
+    },
+    node::taints,
+};
+
+/// The controller, and which of its pods have failed.
+#[derive(Default)]
+pub(crate) struct DaemonSets {
+    failed: Backoff,
+}
+
+impl Controller for DaemonSets {
+    fn keys(&self, stores: &Stores) -> Vec<Key> {
+        stores.daemon_sets.keys()
+    }
+
+    fn wake(&self, stores: &Stores, change: &Change) -> Vec<Key> {
+        match change {
+            Change::DaemonSet(d) => vec![d.key()],
+            Change::Pod(d) => {
+                let keys = ownership::owners(d, "DaemonSet");
+                let orphan = d.new.as_ref().filter(|p| controller_of(&p.metadata).is_none());
+                keys.into_iter().chain(orphan.iter().flat_map(|p| adopters(stores, p))).collect()
+            }
+            Change::ControllerRevision(d) => ownership::owners(d, "DaemonSet"),
+            Change::Node(d) if is_news(d) => stores.daemon_sets.keys(),
+            _ => Vec::new(),
+        }
+    }
+
+    fn reconcile(&self, context: &Context<'_>, key: &Key) -> Plan {
+        let Some(set) = context.stores.daemon_sets.get(key) else {
+            self.failed.forget(key);
+            return Plan::none();
+        };
+        reconcile(context, &set, &self.failed).unwrap_or_else(|first| first)
+    }
+}
+
+fn selects(set: &DaemonSet, pod: &Pod) -> bool {
+    set.selector().is_some_and(|s| select::matches(s, pod.labels()))
+}
+
+/// Sets that might adopt a pod without an owner.
+fn adopters(stores: &Stores, orphan: &Pod) -> Vec<Key> {
+    let sets = stores.daemon_sets.within(orphan.metadata.namespace.as_deref().unwrap_or_default());
+    sets.iter().filter(|set| selects(set, orphan)).map(|set| Key::of_meta(&set.metadata)).collect()
+}
+
+/// Whether something about a node changed that decides who may run there; heartbeats do not.
+fn is_news(delta: &Delta<Node>) -> bool {
+    delta.differs(|node| (&node.metadata.labels, taints(node)))
+}
+
+/// Decides the next steps of a set. `Err` is what has to be done (or asked) before anything else.
+fn reconcile(context: &Context<'_>, set: &DaemonSet, failed: &Backoff) -> Result<Plan, Plan> {
+    if set.metadata.deletion_timestamp.is_some() {
+        return Ok(Plan::none());
+    }
+    if set.selector().is_none() {
+        return Ok(selects_all(set));
+    }
+    let history = History::of(context, set)?;
+    let store = &context.stores.pods;
+    let owned = store.by(Index::Owner, set.metadata.uid.as_deref().unwrap_or_default());
+    let orphans = store.by(Index::Orphan, set.metadata.namespace.as_deref().unwrap_or_default());
+    let pods = ownership::claim(context, set, |p| selects(set, p), owned, orphans)?;
+    let pass = pass::Pass::new(context, set, &history, failed, pods);
+    Ok(pass.map(pass::Pass::run).unwrap_or_default())
+}
+
+fn selects_all(set: &DaemonSet) -> Plan {
+    let observed = set.status.as_ref().and_then(|s| s.observed_generation);
+    if observed == set.metadata.generation {
+        return Plan::none();
+    }
+    let mut changed = set.clone();
+    changed.status.get_or_insert_default().observed_generation = set.metadata.generation;
+    let text = "This daemon set is selecting all pods. A non-empty selector is required.";
+    Plan::of(vec![event(set, Severity::Warning, "SelectingAll", text.into()), replace(&changed, "status")])
+}

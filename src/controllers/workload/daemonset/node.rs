@@ -1,0 +1,156 @@
+//! Which nodes a DaemonSet's pods belong on, and what ties a pod to its node.
+//!
+//! Keeps true: who is let onto a node here is let there by the scheduler, too: both read `api::rules::placement`.
+
+use api::rules::placement::{passes, wants};
+use k8s_openapi::api::core::v1::{
+    Node, NodeSelector, NodeSelectorRequirement, NodeSelectorTerm, PodSpec, Toleration,
+};
+
+use crate::{
+    common::{pods, slim_pod::Pod},
+    node::{NO_EXECUTE, NO_SCHEDULE, NOT_READY, UNREACHABLE, taints},
+};
+
+const NAME_FIELD: &str = "metadata.name";
+
+/// Taints that daemon pods tolerate: they are what makes a node work again, or must not leave it.
+const TOLERATED: &[(&str, &str)] = &[
+    (NOT_READY, NO_EXECUTE),
+    (UNREACHABLE, NO_EXECUTE),
+    ("node.kubernetes.io/disk-pressure", NO_SCHEDULE),
+    ("node.kubernetes.io/memory-pressure", NO_SCHEDULE),
+    ("node.kubernetes.io/pid-pressure", NO_SCHEDULE),
+    ("node.kubernetes.io/unschedulable", NO_SCHEDULE),
+];
+/// Tolerated by pods in the node's own network only.
+const NO_NETWORK: (&str, &str) = ("node.kubernetes.io/network-unavailable", NO_SCHEDULE);
+
+/// What a node is to a DaemonSet.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Place {
+    /// It should have a pod.
+    Wanted,
+    /// It gets no pod, but one that it has may stay.
+    Kept,
+    /// It must have no pod.
+    Unwanted,
+}
+
+/// What a node is to a DaemonSet whose pods are like this (with their tolerations).
+pub(super) fn place(pod: &PodSpec, node: &Node) -> Place {
+    let name = node.metadata.name.as_deref().unwrap_or_default();
+    let named = pod.node_name.as_deref().is_none_or(|n| n.is_empty() || n == name);
+    let none = std::collections::BTreeMap::new();
+    if !named || !wants(pod, name, node.metadata.labels.as_ref().unwrap_or(&none)) {
+        return Place::Unwanted;
+    }
+    let passes =
+        |effects: &[&str]| passes(taints(node), effects, pod.tolerations.as_deref().unwrap_or_default());
+    match (passes(&[NO_EXECUTE]), passes(&[NO_SCHEDULE])) {
+        (true, true) => Place::Wanted,
+        (true, false) => Place::Kept,
+        (false, _) => Place::Unwanted,
+    }
+}
+
+/// Adds the tolerations of daemon pods.
+pub(super) fn tolerate(pod: &mut PodSpec) {
+    let network = pod.host_network.unwrap_or(false).then_some(&NO_NETWORK);
+    let list = pod.tolerations.get_or_insert_default();
+    for (key, effect) in TOLERATED.iter().chain(network) {
+        let toleration = Toleration {
+            key: Some((*key).into()),
+            operator: Some("Exists".into()),
+            effect: Some((*effect).into()),
+            ..Default::default()
+        };
+        // One that ends after a time would let the pod be evicted.
+        list.retain(|t| Toleration { toleration_seconds: None, ..t.clone() } != toleration);
+        list.push(toleration);
+    }
+}
+
+/// Ties a pod to a node, by its affinity: the scheduler still sees to resources and priorities. What else the pod
+/// requires of nodes was checked when the node was chosen.
+pub(super) fn tie(pod: &mut PodSpec, node: &str) {
+    let name = NodeSelectorRequirement {
+        key: NAME_FIELD.into(),
+        operator: "In".into(),
+        values: Some(vec![node.into()]),
+    };
+    let term = NodeSelectorTerm { match_fields: Some(vec![name]), match_expressions: None };
+    let affinity = pod.affinity.get_or_insert_default().node_affinity.get_or_insert_default();
+    affinity.required_during_scheduling_ignored_during_execution =
+        Some(NodeSelector { node_selector_terms: vec![term] });
+}
+
+/// The node that a pod runs on, or is tied to.
+pub(super) fn of(pod: &Pod) -> Option<&str> {
+    pods::node(pod).or_else(|| {
+        let affinity = pod.spec.as_ref()?.affinity.as_ref()?.node_affinity.as_ref()?;
+        let required = affinity.required_during_scheduling_ignored_during_execution.as_ref()?;
+        let mut fields = required.node_selector_terms.iter().flat_map(|t| t.match_fields.iter().flatten());
+        let name = fields.find(|f| f.key == NAME_FIELD && f.operator == "In")?;
+        name.values.as_ref()?.first().map(String::as_str)
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::{Value, json};
+
+    use super::*;
+
+    #[test]
+    fn places() {
+        let check = |pod: Value, node: Value, expect: Place| {
+            let mut spec: PodSpec = serde_json::from_value(pod.clone()).unwrap();
+            tolerate(&mut spec);
+            assert_eq!(place(&spec, &serde_json::from_value(node.clone()).unwrap()), expect, "{pod} {node}");
+        };
+        let pod = |extra: Value| {
+            let mut pod = json!({"containers": []});
+            crate::framework::testing::merge(&mut pod, &extra);
+            pod
+        };
+        let node = |taint: Value| json!({"metadata": {"name": "w1", "labels": {"disk": "ssd"}}, "spec": {"taints": taint}});
+        let taint = |key: &str, effect: &str| node(json!([{"key": key, "effect": effect}]));
+        let plain = || pod(json!({}));
+        check(plain(), node(json!([])), Place::Wanted);
+        check(plain(), taint("a", "PreferNoSchedule"), Place::Wanted);
+        check(plain(), taint("a", NO_SCHEDULE), Place::Kept);
+        check(plain(), taint("a", NO_EXECUTE), Place::Unwanted);
+        check(pod(json!({"tolerations": [{"operator": "Exists"}]})), taint("a", NO_EXECUTE), Place::Wanted);
+        for (key, effect) in TOLERATED {
+            check(plain(), taint(key, effect), Place::Wanted);
+        }
+        check(plain(), taint(NOT_READY, NO_SCHEDULE), Place::Kept);
+        check(plain(), taint(NO_NETWORK.0, NO_NETWORK.1), Place::Kept);
+        check(pod(json!({"hostNetwork": true})), taint(NO_NETWORK.0, NO_NETWORK.1), Place::Wanted);
+        check(pod(json!({"nodeSelector": {"disk": "ssd"}})), node(json!([])), Place::Wanted);
+        check(pod(json!({"nodeSelector": {"disk": "hdd"}})), node(json!([])), Place::Unwanted);
+        check(pod(json!({"nodeName": "w2"})), node(json!([])), Place::Unwanted);
+        let term = json!({"matchFields": [{"key": NAME_FIELD, "operator": "NotIn", "values": ["w1"]}]});
+        let required =
+            json!({"requiredDuringSchedulingIgnoredDuringExecution": {"nodeSelectorTerms": [term]}});
+        check(pod(json!({"affinity": {"nodeAffinity": required}})), node(json!([])), Place::Unwanted);
+    }
+
+    #[test]
+    fn tied_pods_are_found_before_they_are_scheduled() {
+        let mut pod: pods::NewPod =
+            serde_json::from_value(json!({"spec": {"containers": [], "tolerations": [
+            {"key": NOT_READY, "operator": "Exists", "effect": NO_EXECUTE, "tolerationSeconds": 300}]}}))
+            .unwrap();
+        let stored = |pod: &pods::NewPod| serde_json::from_value::<Pod>(json!(pod)).unwrap();
+        assert_eq!(of(&stored(&pod)), None);
+        let spec = pod.spec.as_mut().unwrap();
+        tie(spec, "w1");
+        tolerate(spec);
+        let tolerations = spec.tolerations.clone().unwrap();
+        assert_eq!(tolerations.len(), TOLERATED.len());
+        assert!(tolerations.iter().all(|t| t.toleration_seconds.is_none()), "{tolerations:?}");
+        assert_eq!(of(&stored(&pod)), Some("w1"));
+    }
+}

@@ -1,0 +1,249 @@
+//! One pass over one DaemonSet: first every node as it should be, then the update.
+
+use std::{collections::BTreeMap, sync::Arc};
+
+use k8s_openapi::{
+    api::{
+        apps::v1::{ControllerRevision, DaemonSet, DaemonSetStatus, RollingUpdateDaemonSet},
+        core::v1::PodSpec,
+    },
+    apimachinery::pkg::util::intstr::IntOrString,
+};
+
+use super::{
+    kind::spec,
+    node::{self, Place},
+    node_pods::{DaemonPod, NodePods},
+    update::{self, Step},
+};
+use crate::{
+    common::{
+        backoff::Backoff,
+        history::{History, REVISION_LABEL, Revised},
+        ownership,
+        pods::{self, NewPod},
+        slim_pod::Pod,
+    },
+    framework::controller::{self, Action, Context, Key, Plan, Severity, elapsed, event, json, owned_by},
+};
+
+/// At most this many creates or deletes in one pass.
+const BURST: usize = 250;
+
+pub(super) struct Pass<'a> {
+    context: &'a Context<'a>,
+    set: &'a DaemonSet,
+    history: &'a History,
+    failed: &'a Backoff,
+    /// A pod that is not tied to a node yet.
+    model: NewPod,
+    nodes: Vec<NodePods>,
+    /// Pods that wait for a node that is no more.
+    lost: Vec<Arc<Pod>>,
+    plan: Plan,
+}
+
+impl<'a> Pass<'a> {
+    pub(super) fn new(
+        context: &'a Context<'a>,
+        set: &'a DaemonSet,
+        history: &'a History,
+        failed: &'a Backoff,
+        pods: Vec<Arc<Pod>>,
+    ) -> Option<Self> {
+        let hash = label(history.newest()?.metadata.labels.as_ref())?;
+        let model = model(set, hash);
+        let mut plan = Plan::none();
+        let mut by_node: BTreeMap<String, Vec<DaemonPod>> = BTreeMap::new();
+        for pod in pods {
+            let going = pod.metadata.deletion_timestamp.is_some();
+            // A pod that has ended and is deleted does not keep its successor waiting.
+            if let Some(name) = node::of(&pod).filter(|_| !(going && pods::is_finished(&pod))) {
+                let name = name.to_owned();
+                by_node.entry(name).or_default().push(daemon(context, set, pod, hash, &mut plan));
+            }
+        }
+        let nodes = context.stores.nodes.all().into_iter().map(|n| {
+            let name = n.metadata.name.clone().unwrap_or_default();
+            let mut pods = by_node.remove(&name).unwrap_or_default();
+            pods.sort_by_cached_key(|d| {
+                (pods::node(&d.pod).is_none(), pods::created(&d.pod), d.pod.metadata.name.clone())
+            });
+            NodePods {
+                name,
+                place: node::place(model.spec.as_ref().unwrap_or(&PodSpec::default()), &n),
+                pods,
+            }
+        });
+        let nodes = nodes.collect();
+        let waits = |d: &DaemonPod| !d.going && pods::node(&d.pod).is_none();
+        let lost = by_node.into_values().flatten().filter(waits).map(|d| d.pod).collect();
+        Some(Self { context, set, history, failed, model, nodes, lost, plan })
+    }
+
+    pub(super) fn run(mut self) -> Plan {
+        self.report();
+        let strategy = spec(self.set).update_strategy.as_ref().and_then(|s| s.type_.as_deref());
+        if !self.manage() && strategy != Some("OnDelete") {
+            let step = self.update();
+            self.perform(step);
+        }
+        let in_use = |r: &ControllerRevision| {
+            let hash = label(r.metadata.labels.as_ref());
+            let mut pods = self.nodes.iter().flat_map(|s| &s.pods);
+            hash.is_some() && pods.any(|d| label(d.pod.labels()) == hash)
+        };
+        let old = self.history.truncate(self.set.limit(), in_use);
+        self.plan.actions.extend(old);
+        self.plan
+    }
+
+    /// Pods that are missing, too many, in the wrong place, or have ended. True if there are any.
+    fn manage(&mut self) -> bool {
+        let mut step = Step { delete: std::mem::take(&mut self.lost), create: Vec::new() };
+        let surges = self.rolling().0 > 0;
+        let nodes = std::mem::take(&mut self.nodes);
+        for node_pods in &nodes {
+            if node_pods.place == Place::Wanted && node_pods.pods.is_empty() {
+                step.create.push(node_pods.name.clone());
+            } else if node_pods.place == Place::Unwanted {
+                step.delete.extend(node_pods.pods.iter().filter(|d| !d.going).map(|d| d.pod.clone()));
+            } else {
+                self.tidy(node_pods, surges, &mut step.delete);
+            }
+        }
+        self.nodes = nodes;
+        self.perform(step)
+    }
+
+    /// One node that may have a pod: what has ended goes, and of several the oldest stays.
+    fn tidy(&mut self, node_pods: &NodePods, surges: bool, delete: &mut Vec<Arc<Pod>>) {
+        let (ended, live): (Vec<&DaemonPod>, Vec<&DaemonPod>) =
+            node_pods.pods.iter().filter(|d| !d.going).partition(|d| pods::is_finished(&d.pod));
+        for daemon in ended {
+            if self.may_replace(&daemon.pod, &node_pods.name) {
+                delete.push(daemon.pod.clone());
+            }
+        }
+        let extra = |updated: bool| live.iter().filter(move |d| !surges || d.updated == updated).skip(1);
+        delete.extend(extra(true).map(|d| d.pod.clone()));
+        if surges {
+            delete.extend(extra(false).map(|d| d.pod.clone()));
+        }
+    }
+
+    /// Whether a pod that has ended is deleted now; a failed one may have to wait.
+    fn may_replace(&mut self, pod: &Pod, node: &str) -> bool {
+        let pod_key = Key::of_meta(&pod.metadata);
+        if pods::phase(pod) == "Succeeded" {
+            let text = format!("Found succeeded daemon pod {pod_key} on node {node}, will try to delete it");
+            self.plan.act(event(self.set, Severity::Normal, "SucceededDaemonPod", text));
+            return true;
+        }
+        let wait = self.failed.next(&Key::of_meta(&self.set.metadata), node, self.context.uptime);
+        if !wait.is_zero() {
+            self.plan.requeue_in(wait);
+            return false;
+        }
+        let text = format!("Found failed daemon pod {pod_key} on node {node}, will try to kill it");
+        self.plan.act(event(self.set, Severity::Warning, "FailedDaemonPod", text));
+        true
+    }
+
+    /// How many pods there may be too many, and too few, during an update.
+    fn rolling(&self) -> (usize, usize) {
+        let strategy = spec(self.set).update_strategy.as_ref();
+        let rolling = strategy.and_then(|s| s.rolling_update.clone());
+        let RollingUpdateDaemonSet { max_surge, max_unavailable } = rolling.unwrap_or_default();
+        let wanted = self.nodes.iter().filter(|s| s.place == Place::Wanted).count();
+        let total = i32::try_from(wanted).unwrap_or(i32::MAX);
+        let count = |value: Option<IntOrString>, default: i32| {
+            let value = value.map_or(Some(default), |v| pods::scaled(&v, total, true));
+            usize::try_from(value.unwrap_or(default)).unwrap_or(0)
+        };
+        match (count(max_surge, 0), count(max_unavailable, 1)) {
+            (0, unavailable) => (0, unavailable.max(1)),
+            both => both,
+        }
+    }
+
+    fn update(&self) -> Step {
+        let concerned = self.nodes.iter().filter(|s| s.place == Place::Wanted || !s.pods.is_empty());
+        match self.rolling() {
+            (0, unavailable) => update::replace(concerned, unavailable),
+            (surge, _) => update::surge(concerned, surge),
+        }
+    }
+
+    /// True if there is something to do.
+    fn perform(&mut self, step: Step) -> bool {
+        let deletes = step.delete.iter().map(|p| ownership::delete(self.set, p));
+        let creates = step.create.iter().map(|node| ownership::create(self.set, json(&self.pod(node))));
+        let (deletes, creates): (Vec<Action>, Vec<Action>) =
+            (deletes.take(BURST).collect(), creates.take(BURST).collect());
+        let any = !(deletes.is_empty() && creates.is_empty());
+        for batch in [deletes, creates].into_iter().filter(|b| !b.is_empty()) {
+            self.plan.act(Action::Batch(batch));
+        }
+        any
+    }
+
+    fn pod(&self, node: &str) -> NewPod {
+        let mut pod = self.model.clone();
+        node::tie(pod.spec.get_or_insert_default(), node);
+        pod
+    }
+
+    /// The status tells of the pods as they are, so it goes out before they change.
+    fn report(&mut self) {
+        let count = |is: &dyn Fn(&&NodePods) -> bool| {
+            i32::try_from(self.nodes.iter().filter(is).count()).unwrap_or(i32::MAX)
+        };
+        let wanted = |s: &NodePods| s.place == Place::Wanted;
+        let desired = count(&|s| wanted(s));
+        let available = count(&|s| wanted(s) && s.pods.iter().any(|d| d.available));
+        let old = self.set.status.as_ref();
+        let some = |n: i32| (n > 0).then_some(n);
+        let status = DaemonSetStatus {
+            collision_count: old.and_then(|s| s.collision_count),
+            conditions: old.and_then(|s| s.conditions.clone()),
+            current_number_scheduled: count(&|s| wanted(s) && !s.pods.is_empty()),
+            desired_number_scheduled: desired,
+            number_available: some(available),
+            number_misscheduled: count(&|s| !wanted(s) && !s.pods.is_empty()),
+            number_ready: count(&|s| wanted(s) && s.pods.iter().any(|d| pods::is_ready(&d.pod))),
+            number_unavailable: some(desired - available),
+            observed_generation: self.set.metadata.generation,
+            updated_number_scheduled: some(count(&|s| {
+                wanted(s) && s.pods.first().is_some_and(|d| d.updated)
+            })),
+        };
+        if old != Some(&status) {
+            let reporting = DaemonSet { status: Some(status), ..self.set.clone() };
+            self.plan.act(controller::update(&reporting, "status"));
+        }
+    }
+}
+
+fn label(labels: Option<&BTreeMap<String, String>>) -> Option<&str> {
+    labels?.get(REVISION_LABEL).map(String::as_str)
+}
+
+fn model(set: &DaemonSet, hash: &str) -> NewPod {
+    let namespace = set.metadata.namespace.as_deref().unwrap_or_default();
+    let mut pod = pods::from_template(&spec(set).template, namespace, owned_by(set));
+    pod.metadata.labels.get_or_insert_default().insert(REVISION_LABEL.into(), hash.into());
+    node::tolerate(pod.spec.get_or_insert_default());
+    pod
+}
+
+/// Looks at a pod; asks to look again when it becomes available.
+fn daemon(context: &Context<'_>, set: &DaemonSet, pod: Arc<Pod>, hash: &str, plan: &mut Plan) -> DaemonPod {
+    let due = pods::available_at(&pod, spec(set).min_ready_seconds.unwrap_or(0), context.now);
+    if let Some(at) = due.filter(|at| *at > context.now) {
+        plan.requeue_in(elapsed(context.now, at));
+    }
+    let updated = label(pod.labels()) == Some(hash);
+    let going = pod.metadata.deletion_timestamp.is_some();
+    DaemonPod { pod, updated, available: due.is_some_and(|at| at <= context.now), going }
+}

@@ -1,0 +1,59 @@
+//! Which pods of a DaemonSet are replaced next, because their template is an old one.
+//!
+//! Keeps true: no more than maxUnavailable nodes are without a pod that serves on account of an update, no more than
+//! maxSurge have two; where the old pod does not serve anyway, it is replaced at once.
+
+use std::sync::Arc;
+
+use super::node_pods::{DaemonPod, NodePods};
+use crate::common::slim_pod::Pod;
+
+/// What an update does next.
+#[derive(Debug, Default)]
+pub(super) struct Step {
+    /// These pods are deleted; their nodes get new ones when they are gone.
+    pub(super) delete: Vec<Arc<Pod>>,
+    /// These nodes get a new pod beside the old one.
+    pub(super) create: Vec<String>,
+}
+
+/// The newest pod and the old one of a node; `None` where there are several of a sort: that is put right first.
+fn pair(node_pods: &NodePods) -> Option<(Option<&DaemonPod>, Option<&DaemonPod>)> {
+    let (new, old): (Vec<&DaemonPod>, Vec<&DaemonPod>) =
+        node_pods.pods.iter().filter(|p| !p.going).partition(|p| p.updated);
+    (new.len() <= 1 && old.len() <= 1).then(|| (new.first().copied(), old.first().copied()))
+}
+
+/// Deletes old pods, as many as may be missing.
+pub(super) fn replace<'a>(nodes: impl Iterator<Item = &'a NodePods>, limit: usize) -> Step {
+    let (mut unavailable, mut broken, mut serving) = (0, Vec::new(), Vec::new());
+    for node_pods in nodes {
+        match pair(node_pods) {
+            Some((Some(new), None)) => unavailable += usize::from(!new.available),
+            Some((None, Some(old))) if old.available => serving.push(old.pod.clone()),
+            Some((None, Some(old))) => broken.push(old.pod.clone()),
+            _ => unavailable += 1,
+        }
+    }
+    broken.extend(serving.into_iter().take(limit.saturating_sub(unavailable)));
+    Step { delete: broken, create: Vec::new() }
+}
+
+/// Creates new pods beside old ones, as many as there may be, and deletes old ones that are not needed any more.
+pub(super) fn surge<'a>(nodes: impl Iterator<Item = &'a NodePods>, limit: usize) -> Step {
+    let (mut surging, mut step, mut serving) = (0, Step::default(), Vec::new());
+    for node_pods in nodes {
+        match pair(node_pods) {
+            None => surging += 1,
+            Some((_, None)) => {}
+            Some((None, Some(old))) if old.available => serving.push(node_pods.name.clone()),
+            Some((None, Some(_))) => step.create.push(node_pods.name.clone()),
+            Some((Some(new), Some(old))) if new.available || !old.available => {
+                step.delete.push(old.pod.clone())
+            }
+            Some((Some(_), Some(_))) => surging += 1,
+        }
+    }
+    step.create.extend(serving.into_iter().take(limit.saturating_sub(surging)));
+    step
+}

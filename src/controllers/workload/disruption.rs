@@ -1,0 +1,242 @@
+//! The disruption controller: how many pods of a PodDisruptionBudget may be evicted now.
+//!
+//! Keeps true: a budget that cannot be judged allows nothing; a pod whose eviction was granted does not count as healthy
+//! until it is gone, or two minutes have passed without its deletion. Leaves to others: granting evictions, which takes
+//! from `disruptionsAllowed` (the API server).
+
+mod scale;
+#[cfg(test)]
+mod tests;
+
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
+
+use jiff::Timestamp;
+use k8s_openapi::{
+    api::policy::v1::{PodDisruptionBudget, PodDisruptionBudgetStatus},
+    apimachinery::pkg::{
+        apis::meta::v1::{Condition, Time},
+        util::intstr::IntOrString,
+    },
+};
+
+use crate::{
+    common::{ages::Ages, pods, select, slim_pod::Pod},
+    framework::{
+        controller::{Context, Controller, Key, Plan, Severity, event, update},
+        kinds::Unknown,
+        store::{Change, Stores},
+    },
+};
+
+/// A pod whose eviction was granted is deleted within this time, or will not be.
+const DELETION: Duration = Duration::from_secs(2 * 60);
+/// How soon to try again when a budget could not be judged.
+const AGAIN: Duration = Duration::from_secs(5);
+const ALLOWED: &str = "DisruptionAllowed";
+
+/// The controller, and how long ago evictions were granted.
+#[derive(Default)]
+pub(crate) struct Disruption {
+    granted: Ages,
+}
+
+impl Controller for Disruption {
+    fn observe(&self, _: &Stores, change: &Change, _: Duration) {
+        if let Change::Pod(d) = change
+            && d.new.is_none()
+        {
+            self.granted.forget(&d.key());
+        }
+    }
+
+    fn keys(&self, stores: &Stores) -> Vec<Key> {
+        stores.pdbs.keys()
+    }
+
+    fn wake(&self, stores: &Stores, change: &Change) -> Vec<Key> {
+        match change {
+            Change::PodDisruptionBudget(d) => vec![d.key()],
+            Change::Pod(d) => {
+                let selects = |b: &PodDisruptionBudget| d.both().any(|pod| is_selected(b, pod));
+                let budgets = stores.pdbs.within(&d.key().namespace);
+                budgets.iter().filter(|b| selects(b)).map(|b| Key::of_meta(&b.metadata)).collect()
+            }
+            // The scale of the pods' controllers counts, and no pod need change with it.
+            Change::Deployment(d) => scale::changed(stores, d),
+            Change::ReplicaSet(d) => scale::changed(stores, d),
+            Change::ReplicationController(d) => scale::changed(stores, d),
+            Change::StatefulSet(d) => scale::changed(stores, d),
+            _ => Vec::new(),
+        }
+    }
+
+    fn reconcile(&self, context: &Context<'_>, key: &Key) -> Plan {
+        match context.stores.pdbs.get(key) {
+            Some(budget) if budget.metadata.deletion_timestamp.is_none() => {
+                reconcile(context, &budget, &self.granted)
+            }
+            _ => Plan::none(),
+        }
+    }
+}
+
+/// No selector selects nothing, an empty one everything.
+fn is_selected(budget: &PodDisruptionBudget, pod: &Pod) -> bool {
+    let selector = budget.spec.as_ref().and_then(|s| s.selector.as_ref());
+    selector.is_some_and(|selector| select::matches(selector, pod.labels()))
+}
+
+/// What a budget asks for, in numbers of pods.
+struct Demand {
+    expected: i32,
+    healthy: i32,
+    /// Pods without a controller, where its scale counts.
+    unmanaged: Vec<String>,
+}
+
+fn reconcile(context: &Context<'_>, budget: &PodDisruptionBudget, ages: &Ages) -> Plan {
+    let namespace = budget.metadata.namespace.as_deref().unwrap_or_default();
+    let mut pods = context.stores.pods.within(namespace);
+    pods.retain(|pod| is_selected(budget, pod));
+    let mut plan = Plan::none();
+    let demand = match demand(context, budget, &pods) {
+        Ok(demand) => demand,
+        Err(Unknown::Ask(questions)) => return Plan::ask(questions),
+        Err(Unknown::Failed(why)) => {
+            plan.requeue_in(AGAIN);
+            if report(budget, &mut plan, unjudged(context, budget, &why)) {
+                let text = format!("Failed to calculate the number of expected pods: {why}");
+                plan.act(event(budget, Severity::Warning, "CalculateExpectedPodCountFailed", text));
+            }
+            return plan;
+        }
+    };
+    let disrupted = disrupted(context, ages, budget, &pods, &mut plan);
+    let is_healthy = |pod: &&Arc<Pod>| {
+        let name = pod.metadata.name.as_deref().unwrap_or_default();
+        pod.metadata.deletion_timestamp.is_none() && !disrupted.contains_key(name) && pods::is_ready(pod)
+    };
+    let healthy = i32::try_from(pods.iter().filter(is_healthy).count()).unwrap_or(i32::MAX);
+    // Without expected pods nothing is allowed: the first ones may appear before this has looked again.
+    let spare = if demand.expected > 0 { (healthy - demand.healthy).max(0) } else { 0 };
+    let mut status = PodDisruptionBudgetStatus {
+        conditions: budget.status.as_ref().and_then(|s| s.conditions.clone()),
+        current_healthy: healthy,
+        desired_healthy: demand.healthy,
+        disrupted_pods: Some(disrupted).filter(|d| !d.is_empty()),
+        disruptions_allowed: spare,
+        expected_pods: demand.expected,
+        observed_generation: budget.metadata.generation,
+    };
+    let (value, reason) = if spare > 0 { ("True", "SufficientPods") } else { ("False", "InsufficientPods") };
+    set_condition(&mut status, value, reason, "", context.now);
+    if report(budget, &mut plan, status) {
+        tell(budget, &pods, &demand, &mut plan);
+    }
+    plan
+}
+
+fn demand(context: &Context<'_>, budget: &PodDisruptionBudget, pods: &[Arc<Pod>]) -> Result<Demand, Unknown> {
+    let count = i32::try_from(pods.len()).unwrap_or(i32::MAX);
+    let Some(spec) = &budget.spec else { return Ok(Demand { expected: 0, healthy: 0, unmanaged: vec![] }) };
+    let part = |of: &IntOrString, total| {
+        let why = || Unknown::Failed(format!("invalid value for IntOrString: {of:?}"));
+        pods::scaled(of, total, true).ok_or_else(why)
+    };
+    match (&spec.max_unavailable, &spec.min_available) {
+        (Some(most), _) => {
+            let (expected, unmanaged) = scale::of(context, pods)?;
+            let healthy = expected.saturating_sub(part(most, expected)?).max(0);
+            Ok(Demand { expected, healthy, unmanaged })
+        }
+        (None, Some(IntOrString::Int(least))) => {
+            Ok(Demand { expected: count, healthy: *least, unmanaged: vec![] })
+        }
+        (None, Some(least)) => {
+            let (expected, unmanaged) = scale::of(context, pods)?;
+            Ok(Demand { expected, healthy: part(least, expected)?, unmanaged })
+        }
+        (None, None) => Ok(Demand { expected: 0, healthy: 0, unmanaged: vec![] }),
+    }
+}
+
+/// The pods whose eviction was granted and that should soon be deleted.
+fn disrupted(
+    context: &Context<'_>,
+    ages: &Ages,
+    budget: &PodDisruptionBudget,
+    pods: &[Arc<Pod>],
+    plan: &mut Plan,
+) -> BTreeMap<String, Time> {
+    let granted = budget.status.as_ref().and_then(|s| s.disrupted_pods.as_ref());
+    let mut expected = BTreeMap::new();
+    for pod in pods.iter().filter(|pod| pod.metadata.deletion_timestamp.is_none()) {
+        let name = pod.metadata.name.as_deref().unwrap_or_default();
+        let Some(at) = granted.and_then(|granted| granted.get(name)) else { continue };
+        let left = DELETION.saturating_sub(ages.of(context, &Key::of_meta(&pod.metadata), at.0));
+        if left.is_zero() {
+            let key = Key::of_meta(&budget.metadata);
+            let text = format!("Pod was expected by PDB {key} to be deleted but it wasn't");
+            plan.act(event(&**pod, Severity::Warning, "NotDeleted", text));
+        } else {
+            plan.requeue_in(left);
+            expected.insert(name.to_owned(), at.clone());
+        }
+    }
+    expected
+}
+
+/// The status of a budget that allows nothing because nobody knows what it asks for.
+fn unjudged(context: &Context<'_>, budget: &PodDisruptionBudget, why: &str) -> PodDisruptionBudgetStatus {
+    let mut status = budget.status.clone().unwrap_or_default();
+    status.disruptions_allowed = 0;
+    set_condition(&mut status, "False", "SyncFailed", why, context.now);
+    status
+}
+
+fn set_condition(
+    status: &mut PodDisruptionBudgetStatus,
+    value: &str,
+    reason: &str,
+    message: &str,
+    now: Timestamp,
+) {
+    let conditions = status.conditions.get_or_insert_default();
+    let since = conditions.iter().find(|c| c.type_ == ALLOWED && c.status == value);
+    let condition = Condition {
+        type_: ALLOWED.into(),
+        status: value.into(),
+        reason: reason.into(),
+        message: message.into(),
+        last_transition_time: since.map_or(Time(now), |c| c.last_transition_time.clone()),
+        observed_generation: status.observed_generation,
+    };
+    match conditions.iter_mut().find(|c| c.type_ == ALLOWED) {
+        Some(old) => *old = condition,
+        None => conditions.push(condition),
+    }
+}
+
+/// Writes the status if it is new.
+fn report(budget: &PodDisruptionBudget, plan: &mut Plan, status: PodDisruptionBudgetStatus) -> bool {
+    if budget.status.as_ref() == Some(&status) {
+        return false;
+    }
+    plan.act(update(&PodDisruptionBudget { status: Some(status), ..budget.clone() }, "status"));
+    true
+}
+
+/// Events about a budget that probably does not do what its author thinks.
+fn tell(budget: &PodDisruptionBudget, pods: &[Arc<Pod>], demand: &Demand, plan: &mut Plan) {
+    if pods.is_empty() {
+        plan.act(event(budget, Severity::Normal, "NoPods", "No matching pods found".into()));
+    }
+    if !demand.unmanaged.is_empty() {
+        let text = format!(
+            "Pods selected by this PodDisruptionBudget ({}) have no controller whose scale would count; \
+             set .spec.minAvailable to a number of pods to have them counted.",
+            demand.unmanaged.join(", ")
+        );
+        plan.act(event(budget, Severity::Warning, "UnmanagedPods", text));
+    }
+}

@@ -1,0 +1,131 @@
+//! How many pods there should be: the sum of what the controllers of some pods are scaled to.
+
+use std::{collections::BTreeMap, sync::Arc};
+
+use k8s_openapi::{
+    api::{
+        apps::v1::{Deployment, ReplicaSet, StatefulSet},
+        core::v1::ReplicationController,
+    },
+    apimachinery::pkg::apis::meta::v1::OwnerReference,
+};
+
+use crate::{
+    common::slim_pod::Pod,
+    framework::{
+        controller::{Answer, Context, Key, Question, Target, controller_of},
+        kinds::{self, Unknown},
+        store::{Delta, Stores, Watched},
+    },
+};
+
+/// A kind whose scale the stores show.
+pub(super) trait Scaled: Watched {
+    fn replicas(&self) -> Option<i32>;
+}
+
+macro_rules! scaled {
+    ($($kind:ty)*) => {
+        $(impl Scaled for $kind {
+            fn replicas(&self) -> Option<i32> {
+                self.spec.as_ref()?.replicas
+            }
+        })*
+    };
+}
+
+scaled!(Deployment ReplicaSet ReplicationController StatefulSet);
+
+/// The budgets of a namespace, if something in it was scaled.
+pub(super) fn changed<K: Scaled>(stores: &Stores, delta: &Delta<K>) -> Vec<Key> {
+    let replicas = |object: &Option<Arc<K>>| object.as_ref().map(|object| object.replicas());
+    if replicas(&delta.old) == replicas(&delta.new) {
+        return Vec::new();
+    }
+    stores.pdbs.within(&delta.key().namespace).iter().map(|budget| Key::of_meta(&budget.metadata)).collect()
+}
+
+/// The sum over the controllers of `pods`, and the names of pods that have none.
+pub(super) fn of(context: &Context<'_>, pods: &[Arc<Pod>]) -> Result<(i32, Vec<String>), Unknown> {
+    let (mut scales, mut unmanaged, mut open) = (BTreeMap::new(), Vec::new(), Vec::new());
+    for pod in pods {
+        let Some(owner) = controller_of(&pod.metadata) else {
+            unmanaged.push(pod.metadata.name.clone().unwrap_or_default());
+            continue;
+        };
+        let namespace = pod.metadata.namespace.as_deref().unwrap_or_default();
+        if scales.contains_key(&owner.uid) {
+            continue;
+        }
+        match one(context, namespace, owner) {
+            Ok((uid, replicas)) => {
+                // The pods of a Deployment have several ReplicaSets and one scale.
+                scales.insert(owner.uid.clone(), 0);
+                scales.insert(uid, replicas);
+            }
+            Err(Unknown::Ask(questions)) => open.extend(questions),
+            Err(failed) => return Err(failed),
+        }
+    }
+    if open.is_empty() {
+        return Ok((scales.values().fold(0, |sum: i32, n| sum.saturating_add(*n)), unmanaged));
+    }
+    open.sort_by_key(|question| format!("{question:?}"));
+    open.dedup();
+    Err(Unknown::Ask(open))
+}
+
+/// What a pod's controller, or the Deployment behind it, is scaled to; and its uid.
+fn one(context: &Context<'_>, namespace: &str, owner: &OwnerReference) -> Result<(String, i32), Unknown> {
+    let stores = context.stores;
+    let group = owner.api_version.split_once('/').map_or("", |(group, _)| group);
+    let found = match (group, owner.kind.as_str()) {
+        ("apps", "ReplicaSet") => {
+            let set = stores.replica_sets.named(namespace, &owner.name).filter(|s| is(&**s, owner));
+            let above = set.as_ref().and_then(|set| controller_of(&set.metadata));
+            match above.filter(|above| above.kind == "Deployment") {
+                Some(above) => scale(stores.deployments.named(namespace, &above.name), above),
+                None => scale(set, owner),
+            }
+        }
+        ("apps", "StatefulSet") => scale(stores.stateful_sets.named(namespace, &owner.name), owner),
+        ("", "ReplicationController") => {
+            scale(stores.replication_controllers.named(namespace, &owner.name), owner)
+        }
+        ("apps", "DaemonSet") => return Err(unscalable("daemonsets.apps")),
+        ("batch", "Job") => return Err(unscalable("jobs.batch")),
+        _ => return asked(context, namespace, owner),
+    };
+    found.ok_or_else(|| absent(owner))
+}
+
+fn is<K: Scaled>(object: &K, owner: &OwnerReference) -> bool {
+    object.metadata().uid.as_ref() == Some(&owner.uid)
+}
+
+fn scale<K: Scaled>(object: Option<Arc<K>>, owner: &OwnerReference) -> Option<(String, i32)> {
+    let object = object.filter(|object| is(&**object, owner))?;
+    Some((owner.uid.clone(), object.replicas().unwrap_or(1)))
+}
+
+fn unscalable(resource: &str) -> Unknown {
+    Unknown::Failed(format!("{resource} does not implement the scale subresource"))
+}
+
+fn absent(owner: &OwnerReference) -> Unknown {
+    Unknown::Failed(format!("found no {} {:?} that controls the pods", owner.kind, owner.name))
+}
+
+/// Any other kind may have a subresource `scale`.
+fn asked(context: &Context<'_>, namespace: &str, owner: &OwnerReference) -> Result<(String, i32), Unknown> {
+    let resource = kinds::resource(context, &owner.api_version, &owner.kind)?;
+    let name = resource.group_resource();
+    let question = Question::Scale(Target { resource, key: Key::new(namespace, owner.name.clone()) });
+    match context.answers.get(&question) {
+        None => Err(Unknown::Ask(vec![question])),
+        Some(Answer::Scale { uid, replicas, .. }) if *uid == owner.uid => Ok((uid.clone(), *replicas)),
+        Some(Answer::Scale { .. }) => Err(absent(owner)),
+        Some(Answer::Absent) => Err(unscalable(&name)),
+        Some(_) => Err(Unknown::Failed(format!("cannot read the scale of {name} {:?}", owner.name))),
+    }
+}

@@ -1,0 +1,284 @@
+//! Jobs: pods that run until enough of them have succeeded.
+//!
+//! Keeps true: what the status counts is written before the finalizers go, and these before a pod is made or given up; a
+//! Job ends when its last pod has stopped and is counted. Leaves to others: making Jobs by the clock (`cronjob`), and
+//! removing them when they are done (`ttl.rs`).
+
+mod conditions;
+mod counts;
+mod ends;
+mod indexes;
+mod manage;
+mod orphans;
+mod policy;
+#[cfg(test)]
+mod simulation;
+mod terms;
+#[cfg(test)]
+mod tests;
+
+use std::{sync::Arc, time::Duration};
+
+use k8s_openapi::{
+    api::batch::v1::{Job, JobStatus},
+    apimachinery::pkg::apis::meta::v1::Time,
+};
+
+use crate::{
+    common::{
+        ages::Ages,
+        ownership, pods, select,
+        slim_pod::{ContainerStatus, Pod},
+    },
+    framework::{
+        controller::{
+            Action, Answer, Context, Controller, Key, Plan, Question, Severity, Target, event, json, update,
+        },
+        store::{Change, Index, Stores},
+    },
+};
+pub(crate) use conditions::finished;
+use conditions::{Ending, FAILURES, Facts, Outcome, ending, set};
+use counts::{Counts, size};
+use ends::is_stopping;
+use manage::{PodChanges, manage};
+use terms::{Terms, is_tracked};
+
+/// How soon to look again at what cannot be known yet.
+const AGAIN: Duration = Duration::from_secs(1);
+
+/// The controller, and how long ago Jobs began and pods failed.
+#[derive(Default)]
+pub(crate) struct Jobs {
+    started: Ages,
+    failed: Ages,
+}
+
+impl Controller for Jobs {
+    fn keys(&self, stores: &Stores) -> Vec<Key> {
+        let orphans = stores.pods.all().into_iter().filter_map(|pod| orphans::key_of(stores, &pod));
+        stores.jobs.keys().into_iter().chain(orphans).collect()
+    }
+
+    fn wake(&self, stores: &Stores, change: &Change) -> Vec<Key> {
+        match change {
+            Change::Job(d) => {
+                let left = d.old.iter().flat_map(|job| orphans::left_by(stores, job));
+                std::iter::once(d.key()).chain(left).collect()
+            }
+            Change::Pod(d) => {
+                let namespace = d.key().namespace;
+                let owners = d.both().filter_map(|p| ownership::owner_name(&p.metadata, "Job"));
+                let mut keys: Vec<Key> = owners.map(|name| Key::new(namespace.clone(), name)).collect();
+                keys.dedup();
+                if let Some(pod) = &d.new {
+                    keys.extend(orphans::key_of(stores, pod));
+                    keys.extend(orphans::adopters(stores, pod));
+                }
+                keys
+            }
+            _ => Vec::new(),
+        }
+    }
+
+    fn reconcile(&self, context: &Context<'_>, key: &Key) -> Plan {
+        if let Some(plan) = orphans::reconcile(context, key) {
+            return plan;
+        }
+        let job = context.stores.jobs.get(key);
+        let Some(job) = job.filter(|job| finished(job).is_none()) else {
+            self.started.forget(key);
+            self.failed.forget(key);
+            return Plan::of(context.stores.jobs.get(key).map(|job| rest(context, &job)).unwrap_or_default());
+        };
+        let Some(terms) = Terms::of(&job).filter(|terms| !terms.is_foreign()) else { return Plan::none() };
+        if !matches!(terms.spec.completion_mode.as_deref(), None | Some("NonIndexed" | "Indexed")) {
+            let text = "Skipped Job sync because completion mode is unknown".to_owned();
+            return Plan::of(vec![event(&*job, Severity::Warning, "UnknownCompletionMode", text)]);
+        }
+        self.look_after(context, &terms)
+    }
+}
+
+/// Takes the finalizers off what is left of the pods of a Job that has ended.
+fn rest(context: &Context<'_>, job: &Job) -> Vec<Action> {
+    if Terms::of(job).is_none_or(|terms| terms.is_foreign()) {
+        return Vec::new();
+    }
+    let pods = context.stores.pods.by(Index::Owner, job.metadata.uid.as_deref().unwrap_or_default());
+    let left = pods.iter().filter(|p| is_tracked(&p.metadata)).map(|p| orphans::release(p));
+    batch(left.collect()).into_iter().collect()
+}
+
+fn batch(actions: Vec<Action>) -> Option<Action> {
+    (!actions.is_empty()).then_some(Action::Batch(actions))
+}
+
+/// The Job's pods. `Err` is what has to be done or asked first.
+fn claim(context: &Context<'_>, terms: &Terms<'_>) -> Result<Vec<Arc<Pod>>, Plan> {
+    let (meta, selector) = (&terms.job.metadata, terms.spec.selector.as_ref());
+    let Some(selector) = selector.filter(|s| !select::is_empty(s)) else { return Err(Plan::none()) };
+    let store = &context.stores.pods;
+    let owned = store.by(Index::Owner, meta.uid.as_deref().unwrap_or_default());
+    let orphans = store.by(Index::Orphan, meta.namespace.as_deref().unwrap_or_default());
+    let orphans = orphans.into_iter().filter(|p| pods::is_active(p)).collect();
+    ownership::claim(context, terms.job, |p: &Pod| select::matches(selector, p.labels()), owned, orphans)
+}
+
+impl Jobs {
+    fn look_after(&self, context: &Context<'_>, terms: &Terms<'_>) -> Plan {
+        let all = match claim(context, terms) {
+            Ok(all) => all,
+            Err(first) => return first,
+        };
+        let mut counts = match Counts::balance(context, terms, &all) {
+            Ok(counts) => counts,
+            Err(questions) => return Plan::ask(questions),
+        };
+        let mut plan = Plan::none();
+        let active: Vec<&Arc<Pod>> = all.iter().filter(|p| pods::is_active(p)).collect();
+        let facts = Facts {
+            active: size(active.len()),
+            restarts: active.iter().map(|p| restarts(p)).fold(0, i32::saturating_add),
+            is_late: self.is_late(context, terms, &mut plan),
+        };
+        let ending = ending(terms, &counts, &facts);
+        if ending.is_some() {
+            counts.close();
+        }
+        let changes = match &ending {
+            _ if terms.is_going() => PodChanges::default(),
+            Some((Outcome::FailureTarget, ..)) => PodChanges::default(),
+            None if !terms.is_suspended() => manage(context, &self.failed, terms, &counts, &all),
+            _ => {
+                PodChanges { delete: active.iter().map(|p| (*p).clone()).collect(), ..PodChanges::default() }
+            }
+        };
+        if !changes.create.is_empty()
+            && let Some(first) = is_behind(context, terms)
+        {
+            return first;
+        }
+        changes.wait.into_iter().chain(counts.unsure.then_some(AGAIN)).for_each(|wait| plan.requeue_in(wait));
+        let (status, events) = report(context, terms, &counts, &all, ending.as_ref());
+        if Some(&status) != terms.job.status.as_ref() {
+            plan.act(update(&Job { status: Some(status), ..terms.job.clone() }, "status"));
+        }
+        plan.actions.extend(events);
+        plan.actions.extend(batch(counts.release.iter().map(|p| orphans::release(p)).collect()));
+        if matches!(ending, Some((Outcome::FailureTarget, ..))) && !terms.is_going() {
+            // These keep their finalizers: a pod that is stopped because the Job failed has failed, too.
+            plan.actions.extend(batch(active.iter().map(|p| ownership::delete(terms.job, p)).collect()));
+        }
+        apply(terms, &changes, &active, &mut plan);
+        plan
+    }
+
+    /// Whether the Job has been active for too long; when it will have been, it is looked at again.
+    fn is_late(&self, context: &Context<'_>, terms: &Terms<'_>, plan: &mut Plan) -> bool {
+        let started = terms.job.status.as_ref().and_then(|s| s.start_time.as_ref());
+        let deadline = terms.spec.active_deadline_seconds.filter(|_| !terms.is_suspended());
+        let Some((started, deadline)) = started.zip(deadline) else { return false };
+        let age = self.started.of(context, &Key::of_meta(&terms.job.metadata), started.0);
+        let left = Duration::from_secs(u64::try_from(deadline).unwrap_or(0)).saturating_sub(age);
+        if !left.is_zero() {
+            plan.requeue_in(left);
+        }
+        left.is_zero()
+    }
+}
+
+/// Whether the Job has changed since the store showed it: it may be complete, and need no more pods.
+fn is_behind(context: &Context<'_>, terms: &Terms<'_>) -> Option<Plan> {
+    let question = Question::Get(Target::of(terms.job));
+    match context.answers.get(&question) {
+        None => Some(Plan::ask(vec![question])),
+        Some(Answer::Meta(live)) if live.resource_version == terms.job.metadata.resource_version => None,
+        Some(_) => Some(Plan { requeue: Some(AGAIN), ..Plan::none() }),
+    }
+}
+
+/// Makes the new pods, gives up others, and takes on those that were adopted.
+fn apply(terms: &Terms<'_>, changes: &PodChanges, active: &[&Arc<Pod>], plan: &mut Plan) {
+    let is_deleted = |pod: &Arc<Pod>| changes.delete.iter().any(|d| Arc::ptr_eq(d, pod));
+    let is_new = |pod: &&&Arc<Pod>| !is_tracked(&pod.metadata) && !terms.is_going() && !is_deleted(pod);
+    plan.actions.extend(batch(active.iter().filter(is_new).map(|p| orphans::track(p)).collect()));
+    // Without its finalizer, a pod that is given up never counts as failed.
+    let tracked = changes.delete.iter().filter(|p| is_tracked(&p.metadata));
+    plan.actions.extend(batch(tracked.map(|p| orphans::release(p)).collect()));
+    plan.actions.extend(batch(changes.delete.iter().map(|p| ownership::delete(terms.job, p)).collect()));
+    let create = |pod| ownership::create(terms.job, json(pod));
+    plan.actions.extend(batch(changes.create.iter().map(create).collect()));
+}
+
+fn restarts(pod: &Pod) -> i32 {
+    let Some(status) = &pod.status else { return 0 };
+    let containers = status.container_statuses.iter().chain(&status.init_container_statuses).flatten();
+    containers.map(|c: &ContainerStatus| c.restart_count).fold(0, i32::saturating_add)
+}
+
+/// The status after this pass, and the events that go with it.
+fn report(
+    context: &Context<'_>,
+    terms: &Terms<'_>,
+    counts: &Counts,
+    all: &[Arc<Pod>],
+    ending: Option<&Ending>,
+) -> (JobStatus, Vec<Action>) {
+    let (mut status, mut events) = (terms.status(), Vec::new());
+    let active: Vec<&Arc<Pod>> = all.iter().filter(|p| pods::is_active(p)).collect();
+    let stopping = all.iter().filter(|p| is_stopping(p)).count();
+    let some = |count: i32| (count > 0).then_some(count);
+    status.active = some(size(active.len()));
+    status.ready = Some(size(active.iter().filter(|p| pods::is_ready(p)).count()));
+    status.terminating = Some(size(stopping));
+    status.succeeded = some(counts.succeeded);
+    status.failed = some(counts.failed);
+    status.uncounted_terminated_pods = Some(counts.uncounted());
+    if terms.is_indexed() {
+        status.completed_indexes = Some(counts.completed.to_string()).filter(|text| !text.is_empty());
+        let failed = terms.spec.backoff_limit_per_index.map(|_| counts.failed_indexes.to_string());
+        status.failed_indexes = failed;
+    }
+    if !terms.is_suspended() && status.start_time.is_none() {
+        status.start_time = Some(Time(context.now));
+    }
+    if let Some((outcome, reason, message)) = ending {
+        let (first, last) = outcome.conditions();
+        set(&mut status, first, true, (reason, message), context.now);
+        if active.is_empty() && stopping == 0 && counts.is_settled() {
+            set(&mut status, last, true, (reason, message), context.now);
+            events.push(finish(context, terms, *outcome, (reason, message), &mut status));
+        }
+        return (status, events);
+    }
+    let (reason, message, occasion) = match terms.is_suspended() {
+        true => ("JobSuspended", "Job suspended", "Suspended"),
+        false => ("JobResumed", "Job resumed", "Resumed"),
+    };
+    if set(&mut status, "Suspended", terms.is_suspended(), (reason, message), context.now) {
+        events.push(event(terms.job, Severity::Normal, occasion, message.to_owned()));
+        if !terms.is_suspended() {
+            status.start_time = Some(Time(context.now));
+        }
+    }
+    (status, events)
+}
+
+/// The last words about a Job.
+fn finish(
+    context: &Context<'_>,
+    terms: &Terms<'_>,
+    outcome: Outcome,
+    (reason, message): (&str, &str),
+    status: &mut JobStatus,
+) -> Action {
+    if outcome == Outcome::SuccessCriteriaMet {
+        // A clock that was put back must not let it end before it began.
+        let started = status.start_time.as_ref().map_or(context.now, |t| t.0);
+        status.completion_time = Some(Time(context.now.max(started)));
+        return event(terms.job, Severity::Normal, "Completed", "Job completed".to_owned());
+    }
+    let reason = FAILURES.iter().find(|known| **known == reason).copied().unwrap_or("Failed");
+    event(terms.job, Severity::Warning, reason, message.to_owned())
+}

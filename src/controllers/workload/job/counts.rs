@@ -1,0 +1,283 @@
+//! The accounts of a Job: which pods ended how, and which of them its status has counted.
+//!
+//! A pod that ended is noted in the status, then loses its finalizer, then moves from uncountedTerminatedPods to the counters.
+//!
+//! Keeps true: each pod counts once, whoever was interrupted at whatever point, also if the stores of the next leader lag
+//! behind the Job: then the live API says whether a pod still has its finalizer.
+
+use std::{
+    collections::{BTreeMap, HashMap, HashSet},
+    sync::Arc,
+};
+
+use k8s_openapi::{api::batch::v1::UncountedTerminatedPods, apimachinery::pkg::apis::meta::v1::ObjectMeta};
+
+use super::{
+    ends::{End, attempts, end, ended_at},
+    indexes::Indexes,
+    policy::{Verdict, judge},
+    terms::{FAILURES, Terms, count, is_tracked},
+};
+use crate::{
+    common::{pods, slim_pod::Pod},
+    framework::{
+        controller::{Answer, Context, Key, Question, Resource, Target},
+        store::version,
+    },
+};
+
+/// At most so many pods are uncounted at a time, so that the status stays small.
+const UNCOUNTED: usize = 500;
+/// Objects that an answered [`Question::List`] has at most.
+const PAGE: usize = 500;
+
+/// A pod that ended since the status was written.
+struct Ended {
+    pod: Arc<Pod>,
+    end: End,
+    verdict: Verdict,
+}
+
+/// The accounts after this pass.
+#[derive(Default)]
+pub(super) struct Counts {
+    indexed: bool,
+    /// Counted pods; of an indexed Job, completed indexes.
+    pub(super) succeeded: i32,
+    pub(super) failed: i32,
+    /// uids of pods in uncountedTerminatedPods.
+    pub(super) uncounted_succeeded: Vec<String>,
+    pub(super) uncounted_failed: Vec<String>,
+    pub(super) completed: Indexes,
+    pub(super) failed_indexes: Indexes,
+    /// Pods that lose their finalizers when the status is written.
+    pub(super) release: Vec<Arc<Pod>>,
+    /// The last failed pod of indexes that have no other yet: it remembers how often they failed.
+    pub(super) held: BTreeMap<i32, Arc<Pod>>,
+    /// Not noted yet: held, or too many.
+    later: Vec<Ended>,
+    /// A pod that failed the Job by its policy, and why.
+    pub(super) fatal: Option<String>,
+    /// What cannot be known yet.
+    pub(super) unsure: bool,
+}
+
+impl Counts {
+    /// The accounts of a Job whose pods are `all`. `Err` is what has to be asked first.
+    pub(super) fn balance(
+        context: &Context<'_>,
+        terms: &Terms<'_>,
+        all: &[Arc<Pod>],
+    ) -> Result<Self, Vec<Question>> {
+        let mut live =
+            Live { context, terms, version: version(&terms.job.metadata), questions: vec![], unsure: false };
+        let mut counts = Self::open(terms);
+        counts.settle(all, &mut live);
+        let ended = counts.take_in(terms, all, &mut live);
+        if !live.questions.is_empty() {
+            return Err(live.questions);
+        }
+        counts.unsure = live.unsure;
+        counts.fatal = ended.iter().find(|e| e.verdict == Verdict::FailJob).map(|e| {
+            let policy = terms.spec.pod_failure_policy.as_ref();
+            judge(policy, &e.pod).1
+        });
+        if counts.indexed {
+            counts.index(terms, all, &ended);
+        }
+        for ended in ended {
+            let held = terms.index(&ended.pod).and_then(|index| counts.held.get(&index));
+            if held.is_some_and(|pod| Arc::ptr_eq(pod, &ended.pod)) {
+                counts.later.push(ended);
+            } else {
+                counts.add_uncounted(ended);
+            }
+        }
+        Ok(counts)
+    }
+
+    /// What the status says.
+    fn open(terms: &Terms<'_>) -> Self {
+        let status = terms.status();
+        let notes = status.uncounted_terminated_pods.unwrap_or_default();
+        let below = terms.spec.completions.unwrap_or(0);
+        let indexes = |text: Option<String>| Indexes::parse(&text.unwrap_or_default(), below);
+        Self {
+            indexed: terms.is_indexed(),
+            succeeded: status.succeeded.unwrap_or(0),
+            failed: status.failed.unwrap_or(0),
+            uncounted_succeeded: notes.succeeded.unwrap_or_default(),
+            uncounted_failed: notes.failed.unwrap_or_default(),
+            completed: indexes(status.completed_indexes),
+            failed_indexes: indexes(status.failed_indexes),
+            ..Self::default()
+        }
+    }
+
+    /// Counts noted pods that have lost their finalizers.
+    fn settle(&mut self, all: &[Arc<Pod>], live: &mut Live<'_>) {
+        let known: HashMap<Option<&String>, bool> =
+            all.iter().map(|pod| (pod.metadata.uid.as_ref(), is_tracked(&pod.metadata))).collect();
+        let mut count = |notes: &mut Vec<String>, counter: &mut i32| {
+            let before = notes.len();
+            notes.retain(|uid| known.get(&Some(uid)).copied().unwrap_or_else(|| !live.has_lost(uid)));
+            *counter = counter.saturating_add(size(before - notes.len()));
+        };
+        count(&mut self.uncounted_succeeded, &mut self.succeeded);
+        count(&mut self.uncounted_failed, &mut self.failed);
+    }
+
+    /// The pods that ended and are not noted. Those that are noted are released (again).
+    fn take_in(&mut self, terms: &Terms<'_>, all: &[Arc<Pod>], live: &mut Live<'_>) -> Vec<Ended> {
+        let noted: HashSet<&String> = self.uncounted_succeeded.iter().chain(&self.uncounted_failed).collect();
+        let mut ended = Vec::new();
+        for pod in all.iter().filter(|p| is_tracked(&p.metadata)) {
+            if pod.metadata.uid.as_ref().is_some_and(|uid| noted.contains(uid)) {
+                self.release.push(pod.clone());
+                continue;
+            }
+            let Some(end) = end(terms, pod).filter(|_| live.is_tracked(pod)) else { continue };
+            let verdict = match end {
+                End::Failed => judge(terms.spec.pod_failure_policy.as_ref(), pod).0,
+                _ => Verdict::Count,
+            };
+            // An indexed Job that was made smaller has no use for the rest.
+            let end = if self.indexed && terms.index(pod).is_none() { End::Dropped } else { end };
+            ended.push(Ended { pod: pod.clone(), end, verdict });
+        }
+        ended
+    }
+
+    /// Completed and failed indexes, and the pods that are held for those that come again.
+    fn index(&mut self, terms: &Terms<'_>, all: &[Arc<Pod>], ended: &[Ended]) {
+        let of = |end: End| ended.iter().filter(move |e| e.end == end);
+        self.completed = self.completed.with(of(End::Succeeded).filter_map(|e| terms.index(&e.pod)));
+        self.succeeded = self.completed.total();
+        let Some(limit) = terms.spec.backoff_limit_per_index else { return };
+        let is_last = |e: &&Ended| match e.verdict {
+            Verdict::Ignore => false,
+            Verdict::FailIndex => true,
+            Verdict::Count | Verdict::FailJob => count(&e.pod, FAILURES) >= limit,
+        };
+        let failed = of(End::Failed).filter(is_last).filter_map(|e| terms.index(&e.pod));
+        let failed: Vec<i32> = failed.filter(|index| !self.completed.has(*index)).collect();
+        self.failed_indexes = self.failed_indexes.with(failed);
+        let active = all.iter().filter(|p| pods::is_active(p)).filter_map(|p| terms.index(p));
+        let settled = self.completed.and(&self.failed_indexes).with(active);
+        for failed in of(End::Failed).filter(|_| !terms.is_going()) {
+            let Some(index) = terms.index(&failed.pod).filter(|index| !settled.has(*index)) else { continue };
+            let rank = |pod: &Pod| (attempts(pod), ended_at(pod));
+            let held = self.held.entry(index).or_insert_with(|| failed.pod.clone());
+            if rank(&failed.pod) > rank(held) {
+                *held = failed.pod.clone();
+            }
+        }
+    }
+
+    fn add_uncounted(&mut self, ended: Ended) {
+        if self.uncounted_succeeded.len() + self.uncounted_failed.len() >= UNCOUNTED {
+            self.later.push(ended);
+            return;
+        }
+        let uid = ended.pod.metadata.uid.clone().unwrap_or_default();
+        match ended.end {
+            // The index in the status says enough.
+            End::Succeeded if self.indexed => {}
+            End::Succeeded => self.uncounted_succeeded.push(uid),
+            End::Failed if ended.verdict != Verdict::Ignore => self.uncounted_failed.push(uid),
+            End::Failed | End::Dropped => {}
+        }
+        self.release.push(ended.pod);
+    }
+
+    /// No index comes again: what was held is noted, too.
+    pub(super) fn close(&mut self) {
+        self.held.clear();
+        std::mem::take(&mut self.later).into_iter().for_each(|ended| self.add_uncounted(ended));
+    }
+
+    /// All pods (or indexes) that succeeded, counted or not.
+    pub(super) fn successes(&self) -> i32 {
+        let later = self.later.iter().filter(|e| e.end == End::Succeeded && !self.indexed).count();
+        self.succeeded.saturating_add(size(self.uncounted_succeeded.len() + later))
+    }
+
+    /// All failures that count, counted or not.
+    pub(super) fn failures(&self) -> i32 {
+        let counts = |e: &&Ended| e.end == End::Failed && e.verdict != Verdict::Ignore;
+        self.failed
+            .saturating_add(size(self.uncounted_failed.len() + self.later.iter().filter(counts).count()))
+    }
+
+    /// Whether nothing is left to be counted.
+    pub(super) fn is_settled(&self) -> bool {
+        let notes = self.uncounted_succeeded.len() + self.uncounted_failed.len();
+        notes == 0 && self.later.is_empty() && !self.unsure
+    }
+
+    pub(super) fn uncounted(&self) -> UncountedTerminatedPods {
+        let some = |uids: &Vec<String>| Some(uids.clone()).filter(|uids| !uids.is_empty());
+        UncountedTerminatedPods {
+            succeeded: some(&self.uncounted_succeeded),
+            failed: some(&self.uncounted_failed),
+        }
+    }
+}
+
+/// A length as the API has it.
+pub(super) fn size(count: usize) -> i32 {
+    i32::try_from(count).unwrap_or(i32::MAX)
+}
+
+/// Pods as they were when the Job was last written, or later.
+struct Live<'a> {
+    context: &'a Context<'a>,
+    terms: &'a Terms<'a>,
+    version: u64,
+    questions: Vec<Question>,
+    unsure: bool,
+}
+
+impl Live<'_> {
+    /// Whether a pod that the store shows with its finalizer has it.
+    fn is_tracked(&mut self, pod: &Pod) -> bool {
+        if self.context.stores.pods.has_seen(&Key::of_meta(&pod.metadata), self.version) {
+            return true;
+        }
+        let is_so = |live: &ObjectMeta| live.uid == pod.metadata.uid && is_tracked(live);
+        self.ask(Question::Get(Target::of(pod)), |answer| match answer {
+            Answer::Meta(live) => Some(is_so(live)),
+            Answer::Absent => Some(false),
+            _ => None,
+        })
+    }
+
+    /// Whether a noted pod that the store does not show has lost its finalizer.
+    fn has_lost(&mut self, uid: &str) -> bool {
+        if self.context.stores.pods.has_seen(&Key::default(), self.version) {
+            return true;
+        }
+        let namespace = self.terms.job.metadata.namespace.clone().unwrap_or_default();
+        let question = Question::List { resource: Resource::of::<Pod>(), namespace };
+        self.ask(question, |answer| match answer {
+            Answer::Metas(list) => match list.iter().find(|meta| meta.uid.as_deref() == Some(uid)) {
+                Some(live) => Some(!is_tracked(live)),
+                // Among so many pods the next change of one, which tells more, is not far.
+                None => (list.len() < PAGE).then_some(true),
+            },
+            _ => None,
+        })
+    }
+
+    fn ask(&mut self, question: Question, read: impl Fn(&Answer) -> Option<bool>) -> bool {
+        let Some(answer) = self.context.answers.get(&question) else {
+            if !self.questions.contains(&question) {
+                self.questions.push(question);
+            }
+            return false;
+        };
+        let known = read(answer);
+        self.unsure |= known.is_none();
+        known.unwrap_or(false)
+    }
+}

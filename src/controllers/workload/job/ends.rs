@@ -1,0 +1,85 @@
+//! How and when a Job's pod ended, and how long the next one is put off.
+//!
+//! Keeps true: delays are measured by the uptime, so a clock that steps does not stretch them (`ages.rs`).
+
+use std::time::Duration;
+
+use jiff::{SignedDuration, Timestamp};
+
+use super::terms::{FAILURES, IGNORED, Terms, count};
+use crate::{
+    common::{ages::Ages, pods, slim_pod::Pod},
+    framework::controller::{Context, Key},
+};
+
+/// After the first failure; doubles from there.
+const FIRST: Duration = Duration::from_secs(10);
+/// Never longer than this.
+const MOST: Duration = Duration::from_secs(600);
+
+/// How a pod ended.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub(super) enum End {
+    Succeeded,
+    Failed,
+    /// Its Job is deleted and cares no more.
+    Dropped,
+}
+
+/// How a pod ended, if it did.
+pub(super) fn end(terms: &Terms<'_>, pod: &Pod) -> Option<End> {
+    match pods::phase(pod) {
+        "Succeeded" => Some(End::Succeeded),
+        "Failed" => Some(End::Failed),
+        // Who never had a node is stopped by nobody, so it is not waited for.
+        _ if is_stopping(pod) && !(terms.waits_for_ends() && pods::node(pod).is_some()) => Some(End::Failed),
+        _ if terms.is_going() => Some(End::Dropped),
+        _ => None,
+    }
+}
+
+/// Whether a pod is being deleted and has not finished.
+pub(super) fn is_stopping(pod: &Pod) -> bool {
+    pod.metadata.deletion_timestamp.is_some() && !pods::is_finished(pod)
+}
+
+/// When a pod's last container finished; a pod without one ended when it was deleted.
+pub(super) fn ended_at(pod: &Pod) -> Timestamp {
+    let containers = pod.status.iter().flat_map(|s| s.container_statuses.iter().flatten());
+    let finished = containers.filter_map(|c| c.state.as_ref()?.terminated.as_ref()?.finished_at.as_ref());
+    let meta = &pod.metadata;
+    let grace = SignedDuration::from_secs(meta.deletion_grace_period_seconds.unwrap_or(0));
+    let deleted = || meta.deletion_timestamp.as_ref().and_then(|t| t.0.checked_sub(grace).ok());
+    let created = || meta.creation_timestamp.as_ref().map(|t| t.0);
+    finished.map(|t| t.0).max().or_else(deleted).or_else(created).unwrap_or_default()
+}
+
+/// How often the index of a failed pod has failed, this failure included, whether it counts or not.
+pub(super) fn attempts(pod: &Pod) -> i32 {
+    count(pod, FAILURES).saturating_add(count(pod, IGNORED)).saturating_add(1)
+}
+
+/// How long no pod is made after the failures since the last success.
+pub(super) fn pause(context: &Context<'_>, ages: &Ages, terms: &Terms<'_>, all: &[&Pod]) -> Duration {
+    let started = terms.job.status.as_ref().and_then(|s| s.start_time.as_ref()).map(|t| t.0);
+    let ended = |phase: &str| {
+        let ended = all.iter().filter(|p| pods::phase(p) == phase && p.metadata.deletion_timestamp.is_none());
+        ended.map(|p| ended_at(p)).collect::<Vec<_>>()
+    };
+    let since = ended("Succeeded").into_iter().max().max(started);
+    let failures: Vec<Timestamp> = ended("Failed").into_iter().filter(|at| Some(*at) >= since).collect();
+    let Some(last) = failures.iter().max() else { return Duration::ZERO };
+    left(context, ages, &Key::of_meta(&terms.job.metadata), *last, failures.len())
+}
+
+/// How long an index is left alone after its last pod failed.
+pub(super) fn pause_of_index(context: &Context<'_>, ages: &Ages, failed: &Pod) -> Duration {
+    let attempts = usize::try_from(attempts(failed)).unwrap_or(1);
+    left(context, ages, &Key::of_meta(&failed.metadata), ended_at(failed), attempts)
+}
+
+fn left(context: &Context<'_>, ages: &Ages, key: &Key, since: Timestamp, failures: usize) -> Duration {
+    let doublings = u32::try_from(failures.saturating_sub(1)).unwrap_or(u32::MAX).min(16);
+    let delay = (FIRST * 2_u32.pow(doublings)).min(MOST);
+    delay.saturating_sub(ages.of(context, key, since))
+}

@@ -1,0 +1,173 @@
+//! Which pods a running Job gets, and which it gives up.
+//!
+//! Keeps true: an index has one pod at a time; pods are made or given up in one pass, never both.
+
+use std::{cmp::Reverse, collections::HashSet, sync::Arc, time::Duration};
+
+use k8s_openapi::api::core::v1::{Container, EnvVar, EnvVarSource, ObjectFieldSelector};
+
+use super::{
+    counts::{Counts, size},
+    ends::{is_stopping, pause, pause_of_index},
+    policy::{Verdict, judge},
+    terms::{FAILURES, FINALIZER, IGNORED, INDEX, Terms, count},
+};
+use crate::{
+    common::{
+        ages::Ages,
+        pods::{self, NewPod},
+        slim_pod::Pod,
+    },
+    framework::controller::{Context, owned_by},
+    workload::replicaset::rank,
+};
+
+/// At most so many pods are made or given up in one pass.
+const BURST: i32 = 500;
+/// The longest beginning of a generated name.
+const BASE: usize = 58;
+
+/// What happens to a Job's pods.
+#[derive(Default)]
+pub(super) struct PodChanges {
+    /// Pods that are not needed; what becomes of them does not count.
+    pub(super) delete: Vec<Arc<Pod>>,
+    /// New pods.
+    pub(super) create: Vec<NewPod>,
+    /// How long to wait before there may be more.
+    pub(super) wait: Option<Duration>,
+}
+
+/// Brings the number of pods to what is still to be done.
+pub(super) fn manage(
+    context: &Context<'_>,
+    ages: &Ages,
+    terms: &Terms<'_>,
+    counts: &Counts,
+    all: &[Arc<Pod>],
+) -> PodChanges {
+    let active: Vec<&Arc<Pod>> = all.iter().filter(|p| pods::is_active(p)).collect();
+    let have = size(active.len());
+    let wanted = match terms.spec.completions {
+        // One success says that the work is done; who is at it still may finish.
+        None if counts.successes() > 0 => have,
+        None => terms.parallelism(),
+        Some(completions) => (completions - counts.successes()).min(terms.parallelism()).max(0),
+    };
+    let delete = surplus(context, terms, counts, active, have.saturating_sub(wanted));
+    if !delete.is_empty() {
+        return PodChanges { delete, ..PodChanges::default() };
+    }
+    let stopping = if terms.waits_for_ends() { all.iter().filter(|p| is_stopping(p)).count() } else { 0 };
+    let missing = (wanted - have - size(stopping)).min(BURST);
+    if missing <= 0 {
+        return PodChanges::default();
+    }
+    if terms.spec.backoff_limit_per_index.is_none() {
+        let all: Vec<&Pod> = all.iter().map(|p| &**p).collect();
+        let wait = pause(context, ages, terms, &all);
+        if !wait.is_zero() {
+            return PodChanges { wait: Some(wait), ..PodChanges::default() };
+        }
+    }
+    if terms.is_indexed() {
+        return indexed(context, ages, terms, counts, all, usize::try_from(missing).unwrap_or(0));
+    }
+    PodChanges { create: (0..missing).map(|_| pod(terms, None, None)).collect(), ..PodChanges::default() }
+}
+
+/// Pods that work on nothing or on what another does, and as many others as there are too many.
+fn surplus(
+    context: &Context<'_>,
+    terms: &Terms<'_>,
+    counts: &Counts,
+    mut active: Vec<&Arc<Pod>>,
+    least: i32,
+) -> Vec<Arc<Pod>> {
+    active.sort_by_cached_key(|p| Reverse(rank(p, 0, context.now)));
+    let mut taken = HashSet::new();
+    let is_useful = |pod: &&Arc<Pod>| {
+        let index = terms.index(pod).filter(|index| !counts.completed.has(*index));
+        !terms.is_indexed() || index.is_some_and(|index| taken.insert(index))
+    };
+    let (mut useful, mut rest): (Vec<_>, Vec<_>) = active.into_iter().partition(is_useful);
+    while size(rest.len()) < least.min(BURST) {
+        let Some(pod) = useful.pop() else { break };
+        rest.push(pod);
+    }
+    rest.into_iter().cloned().collect()
+}
+
+/// Pods for the first indexes that have none, unless they failed a short time ago.
+fn indexed(
+    context: &Context<'_>,
+    ages: &Ages,
+    terms: &Terms<'_>,
+    counts: &Counts,
+    all: &[Arc<Pod>],
+    missing: usize,
+) -> PodChanges {
+    let busy = |p: &&Arc<Pod>| pods::is_active(p) || (terms.waits_for_ends() && is_stopping(p));
+    let busy = all.iter().filter(busy).filter_map(|p| terms.index(p));
+    let settled = counts.completed.and(&counts.failed_indexes).with(busy);
+    let mut changes = PodChanges::default();
+    for index in settled.missing().take_while(|index| *index < terms.spec.completions.unwrap_or(0)) {
+        if changes.create.len() == missing {
+            break;
+        }
+        let failed = counts.held.get(&index);
+        let wait = failed.map_or(Duration::ZERO, |pod| pause_of_index(context, ages, pod));
+        if wait.is_zero() {
+            changes.create.push(pod(terms, Some(index), failed));
+        } else {
+            changes.wait = Some(changes.wait.map_or(wait, |least| least.min(wait)));
+        }
+    }
+    changes
+}
+
+/// A new pod: for an index, if there are any, on which another may have failed.
+fn pod(terms: &Terms<'_>, index: Option<i32>, failed: Option<&Arc<Pod>>) -> NewPod {
+    let meta = &terms.job.metadata;
+    let namespace = meta.namespace.as_deref().unwrap_or_default();
+    let mut pod = pods::from_template(&terms.spec.template, namespace, owned_by(terms.job));
+    let finalizers = pod.metadata.finalizers.get_or_insert_default();
+    if !finalizers.iter().any(|f| f == FINALIZER) {
+        finalizers.push(FINALIZER.into());
+    }
+    let Some(index) = index else { return pod };
+    let name = meta.name.as_deref().unwrap_or_default();
+    let end = format!("-{index}-");
+    let start: String = name.chars().take(BASE - end.len()).collect();
+    pod.metadata.generate_name = Some(start + &end);
+    pod.metadata.labels.get_or_insert_default().insert(INDEX.into(), index.to_string());
+    let annotations = pod.metadata.annotations.get_or_insert_default();
+    annotations.insert(INDEX.into(), index.to_string());
+    if terms.spec.backoff_limit_per_index.is_some() {
+        let policy = terms.spec.pod_failure_policy.as_ref();
+        let ignored = failed.is_some_and(|pod| judge(policy, pod).0 == Verdict::Ignore);
+        let times = |name, more: bool| failed.map_or(0, |pod| count(pod, name).saturating_add(more.into()));
+        annotations.insert(FAILURES.into(), times(FAILURES, !ignored).to_string());
+        if times(IGNORED, ignored) > 0 {
+            annotations.insert(IGNORED.into(), times(IGNORED, ignored).to_string());
+        }
+    }
+    if let Some(spec) = &mut pod.spec {
+        spec.hostname = Some(format!("{name}-{index}"));
+        spec.init_containers.iter_mut().flatten().chain(&mut spec.containers).for_each(tell_index);
+    }
+    pod
+}
+
+/// Sets JOB_COMPLETION_INDEX, unless the template does.
+fn tell_index(container: &mut Container) {
+    const NAME: &str = "JOB_COMPLETION_INDEX";
+    let variables = container.env.get_or_insert_default();
+    if variables.iter().any(|v| v.name == NAME) {
+        return;
+    }
+    let field =
+        ObjectFieldSelector { field_path: format!("metadata.labels['{INDEX}']"), ..Default::default() };
+    let source = EnvVarSource { field_ref: Some(field), ..Default::default() };
+    variables.push(EnvVar { name: NAME.into(), value_from: Some(source), ..Default::default() });
+}

@@ -1,0 +1,149 @@
+//! `podFailurePolicy` and `successPolicy`: which rule a failed pod, or the set of completed indexes, matches first.
+
+use k8s_openapi::api::batch::v1::{
+    PodFailurePolicy, PodFailurePolicyOnExitCodesRequirement, PodFailurePolicyOnPodConditionsPattern,
+    SuccessPolicy,
+};
+
+use super::indexes::Indexes;
+use crate::{
+    common::{
+        pods,
+        slim_pod::{ContainerStatus, Pod},
+    },
+    framework::controller::Key,
+};
+
+/// What the first rule that fits says of a failed pod.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub(super) enum Verdict {
+    /// It counts against the back-off limits, as without a rule.
+    Count,
+    /// It does not count.
+    Ignore,
+    /// Its index has failed for good.
+    FailIndex,
+    /// The whole Job has.
+    FailJob,
+}
+
+/// Judges a failed pod; the text says which rule fitted.
+pub(super) fn judge(policy: Option<&PodFailurePolicy>, pod: &Pod) -> (Verdict, String) {
+    let rules = policy.into_iter().flat_map(|p| &p.rules).enumerate();
+    for (place, rule) in rules {
+        let why = match (&rule.on_exit_codes, &rule.on_pod_conditions) {
+            (Some(codes), _) => exit(codes, pod),
+            (None, Some(patterns)) => condition(patterns, pod),
+            (None, None) => None,
+        };
+        let verdict = match rule.action.as_str() {
+            "Count" => Verdict::Count,
+            "Ignore" => Verdict::Ignore,
+            "FailIndex" => Verdict::FailIndex,
+            "FailJob" => Verdict::FailJob,
+            // An action of a later version.
+            _ => continue,
+        };
+        if let Some(why) = why {
+            return (verdict, format!("{why} matching {} rule at index {place}", rule.action));
+        }
+    }
+    (Verdict::Count, String::new())
+}
+
+fn exit(codes: &PodFailurePolicyOnExitCodesRequirement, pod: &Pod) -> Option<String> {
+    let status = pod.status.as_ref()?;
+    let containers = status.container_statuses.iter().chain(&status.init_container_statuses).flatten();
+    let code = |c: &ContainerStatus| Some(c.state.as_ref()?.terminated.as_ref()?.exit_code);
+    let fits = |(container, code): &(&ContainerStatus, i32)| {
+        let named = codes.container_name.as_ref().is_none_or(|name| *name == container.name);
+        let listed = codes.values.contains(code);
+        *code != 0 && named && (codes.operator == "In" && listed || codes.operator == "NotIn" && !listed)
+    };
+    let (container, code) = containers.filter_map(|c| Some((c, code(c)?))).find(fits)?;
+    let key = Key::of_meta(&pod.metadata);
+    Some(format!("Container {} for pod {key} failed with exit code {code}", container.name))
+}
+
+fn condition(patterns: &[PodFailurePolicyOnPodConditionsPattern], pod: &Pod) -> Option<String> {
+    let fits = |pattern: &&PodFailurePolicyOnPodConditionsPattern| {
+        let wanted = pattern.status.as_deref().unwrap_or("True");
+        pods::condition(pod, &pattern.type_).is_some_and(|c| c.status == wanted)
+    };
+    let found = patterns.iter().find(fits)?;
+    Some(format!("Pod {} has condition {}", Key::of_meta(&pod.metadata), found.type_))
+}
+
+/// Whether the completed indexes are enough, and by which rule.
+pub(super) fn suffices(policy: Option<&SuccessPolicy>, completed: &Indexes) -> Option<String> {
+    let enough = |rule: &k8s_openapi::api::batch::v1::SuccessPolicyRule| {
+        let wanted = rule.succeeded_indexes.as_ref().map(|text| Indexes::parse(text, i32::MAX));
+        match (&wanted, rule.succeeded_count) {
+            (None, None) => false,
+            (None, Some(count)) => completed.total() >= count,
+            (Some(wanted), count) => completed.common(wanted) >= count.unwrap_or(wanted.total()),
+        }
+    };
+    let place = policy.filter(|_| completed.total() > 0)?.rules.iter().position(enough)?;
+    Some(format!("Matched rules at index {place}"))
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::{Value, json};
+
+    use super::*;
+
+    #[test]
+    fn failed_pods() {
+        let check = |rules: Value, expect: Verdict, why: &str| {
+            let status = json!({"conditions": [{"type": "DisruptionTarget", "status": "True"}],
+                "containerStatuses": [
+                    {"name": "log", "state": {"terminated": {"exitCode": 0}}},
+                    {"name": "main", "state": {"terminated": {"exitCode": 42}}}],
+                "initContainerStatuses": [{"name": "init", "state": {"terminated": {"exitCode": 3}}}]});
+            let pod = json!({"metadata": {"name": "p", "namespace": "ns"}, "status": status});
+            let policy: PodFailurePolicy = serde_json::from_value(json!({"rules": rules})).unwrap();
+            let found = judge(Some(&policy), &serde_json::from_value(pod).unwrap());
+            assert_eq!(found, (expect, why.to_owned()), "{rules}");
+        };
+        let exit = |operator: &str, values: &[i32], container: Option<&str>| {
+            let codes = json!({"operator": operator, "values": values, "containerName": container});
+            json!([{"action": "FailJob", "onExitCodes": codes}])
+        };
+        let main = "Container main for pod ns/p failed with exit code 42 matching FailJob rule at index 0";
+        let init = "Container init for pod ns/p failed with exit code 3 matching FailJob rule at index 0";
+        check(json!([]), Verdict::Count, "");
+        check(exit("In", &[1, 42], None), Verdict::FailJob, main);
+        check(exit("In", &[1], None), Verdict::Count, "");
+        check(exit("NotIn", &[1], None), Verdict::FailJob, main);
+        // Success is no failure, whatever the list says.
+        check(exit("NotIn", &[1], Some("log")), Verdict::Count, "");
+        check(exit("NotIn", &[42], None), Verdict::FailJob, init);
+        check(exit("Near", &[42], None), Verdict::Count, "");
+        let on = |kind: &str, status: &str| json!([{"type": kind, "status": status}]);
+        let disrupted = "Pod ns/p has condition DisruptionTarget matching Ignore rule at index 1";
+        check(
+            json!([{"action": "FailJob", "onPodConditions": on("DisruptionTarget", "False")},
+                {"action": "Ignore", "onPodConditions": on("DisruptionTarget", "True")}]),
+            Verdict::Ignore,
+            disrupted,
+        );
+    }
+
+    #[test]
+    fn success() {
+        let check = |rule: Value, completed: &str, expect: bool| {
+            let policy: SuccessPolicy = serde_json::from_value(json!({"rules": [rule]})).unwrap();
+            let found = suffices(Some(&policy), &Indexes::parse(completed, 100));
+            assert_eq!(found.is_some(), expect, "{rule} {completed}");
+        };
+        check(json!({"succeededCount": 2}), "4", false);
+        check(json!({"succeededCount": 2}), "4,9", true);
+        check(json!({"succeededIndexes": "1-3"}), "1,2,9", false);
+        check(json!({"succeededIndexes": "1-3"}), "0-5", true);
+        check(json!({"succeededIndexes": "1-4", "succeededCount": 3}), "1,3,5", false);
+        check(json!({"succeededIndexes": "1-4", "succeededCount": 2}), "1,3,5", true);
+        check(json!({}), "1", false);
+    }
+}

@@ -1,0 +1,87 @@
+//! StatefulSets: replicas with names, volumes and an order of their own.
+//!
+//! Keeps true: at most one pod of an ordinal at any time, whatever order things happen in (a pod's name is its ordinal's,
+//! and a pod is only replaced when it is gone); with OrderedReady a pod is created only after those before it are
+//! available, and deleted only after those behind it are gone. Leaves to others: deleting claims, host names in DNS.
+
+mod claims;
+mod identity;
+mod kind;
+mod member;
+mod pass;
+mod rollout;
+mod status;
+#[cfg(test)]
+mod tests;
+
+use k8s_openapi::api::apps::v1::StatefulSet;
+
+use crate::{
+    common::{
+        backoff::Backoff,
+        history::{History, Revised},
+        ownership, select,
+        slim_pod::Pod,
+    },
+    framework::{
+        controller::{Context, Controller, Key, Plan, controller_of},
+        store::{Change, Index, Stores},
+    },
+};
+
+/// The controller, and which of its pods have failed.
+#[derive(Default)]
+pub(crate) struct StatefulSets {
+    failed: Backoff,
+}
+
+impl Controller for StatefulSets {
+    fn keys(&self, stores: &Stores) -> Vec<Key> {
+        stores.stateful_sets.keys()
+    }
+
+    fn wake(&self, stores: &Stores, change: &Change) -> Vec<Key> {
+        match change {
+            Change::StatefulSet(d) => vec![d.key()],
+            Change::Pod(d) => {
+                let keys = ownership::owners(d, "StatefulSet");
+                let orphan = d.new.as_ref().filter(|p| controller_of(&p.metadata).is_none());
+                keys.into_iter().chain(orphan.iter().flat_map(|p| adopters(stores, p))).collect()
+            }
+            Change::ControllerRevision(d) => ownership::owners(d, "StatefulSet"),
+            Change::PersistentVolumeClaim(d) => claims::sets(stores, &d.key()),
+            _ => Vec::new(),
+        }
+    }
+
+    fn reconcile(&self, context: &Context<'_>, key: &Key) -> Plan {
+        let Some(set) = context.stores.stateful_sets.get(key) else {
+            self.failed.forget(key);
+            return Plan::none();
+        };
+        reconcile(context, &set, &self.failed).unwrap_or_else(|first| first)
+    }
+}
+
+/// Whether a pod is one of the set's.
+fn is_member(set: &StatefulSet, pod: &Pod) -> bool {
+    let selected = set.selector().is_some_and(|s| select::matches(s, pod.labels()));
+    selected && identity::ordinal(set, &pod.metadata).is_some()
+}
+
+/// Sets that might adopt a pod without an owner.
+fn adopters(stores: &Stores, orphan: &Pod) -> Vec<Key> {
+    let sets = stores.stateful_sets.within(orphan.metadata.namespace.as_deref().unwrap_or_default());
+    sets.iter().filter(|set| is_member(set, orphan)).map(|set| Key::of_meta(&set.metadata)).collect()
+}
+
+/// Decides the next steps of a set. `Err` is what has to be done (or asked) before anything else.
+fn reconcile(context: &Context<'_>, set: &StatefulSet, failed: &Backoff) -> Result<Plan, Plan> {
+    let history = History::of(context, set)?;
+    let store = &context.stores.pods;
+    let owned = store.by(Index::Owner, set.metadata.uid.as_deref().unwrap_or_default());
+    let orphans = store.by(Index::Orphan, set.metadata.namespace.as_deref().unwrap_or_default());
+    let pods = ownership::claim(context, set, |p| is_member(set, p), owned, orphans)?;
+    let Some(pass) = pass::Pass::new(context, set, &history, failed, &pods) else { return Ok(Plan::none()) };
+    Ok(pass.run())
+}

@@ -1,0 +1,134 @@
+//! The PersistentVolumeClaims of a StatefulSet's pods.
+//!
+//! Keeps true: a claim is there before its pod; a claim that is on its way out is never given to a new pod; who owns a
+//! claim says when it goes (persistentVolumeClaimRetentionPolicy). Leaves to others: deleting claims (the garbage
+//! collector), binding them.
+
+use std::sync::Arc;
+
+use k8s_openapi::{
+    api::{apps::v1::StatefulSet, core::v1::PersistentVolumeClaim},
+    apimachinery::pkg::apis::meta::v1::OwnerReference,
+};
+use serde_json::json;
+
+use super::{
+    identity::{self, claim_names, claim_templates},
+    kind::{announce, spec},
+};
+use crate::{
+    common::{ownership, slim_pod::Pod},
+    framework::{
+        controller::{Action, Context, Key, Resource, controller_of, json, owned_by},
+        store::Stores,
+    },
+};
+
+/// What a new pod's claims need.
+pub(super) enum Claims {
+    /// These are to be created, then the pod.
+    Create(Vec<Action>),
+    /// One of them is about to be deleted: the pod has to wait.
+    Going,
+}
+
+/// Whether a claim is one of the set's, by its name.
+pub(super) fn is_of(set: &StatefulSet, claim: &str) -> bool {
+    let Some(ordinal) = claim.rsplit_once('-').and_then(|(_, n)| n.parse().ok()) else { return false };
+    claim_names(set, ordinal).any(|(_, name)| name == claim)
+}
+
+fn found(stores: &Stores, set: &StatefulSet, name: &str) -> Option<Arc<PersistentVolumeClaim>> {
+    stores.pvcs.named(set.metadata.namespace.as_deref().unwrap_or_default(), name)
+}
+
+/// What the claims of an ordinal need before its pod can be created; `pod` is the one that there is already.
+pub(super) fn prepare(stores: &Stores, set: &StatefulSet, ordinal: i32, pod: Option<&Pod>) -> Claims {
+    let mut create = Vec::new();
+    for (template, (_, name)) in claim_templates(set).iter().zip(claim_names(set, ordinal)) {
+        match found(stores, set, &name) {
+            None => create.push(creation(set, template, &name, ordinal)),
+            Some(claim) if is_leaving(&claim, set, ordinal, pod) => return Claims::Going,
+            Some(_) => {}
+        }
+    }
+    Claims::Create(create)
+}
+
+/// Whether a claim is being deleted, or will be: it belongs to a pod of this ordinal that is no more.
+fn is_leaving(claim: &PersistentVolumeClaim, set: &StatefulSet, ordinal: i32, pod: Option<&Pod>) -> bool {
+    let name = identity::pod_name(set, ordinal);
+    let uid = pod.and_then(|p| p.metadata.uid.as_deref());
+    let mut owners = claim.metadata.owner_references.iter().flatten();
+    claim.metadata.deletion_timestamp.is_some()
+        || owners.any(|o| o.kind == "Pod" && o.name == name && Some(o.uid.as_str()) != uid)
+}
+
+fn creation(set: &StatefulSet, template: &PersistentVolumeClaim, name: &str, ordinal: i32) -> Action {
+    let mut claim = template.clone();
+    let labels = claim.metadata.labels.get_or_insert_default();
+    labels.extend(spec(set).selector.match_labels.clone().unwrap_or_default());
+    claim.metadata.name = Some(name.into());
+    claim.metadata.namespace = set.metadata.namespace.clone();
+    claim.metadata.owner_references = owner(set, None).map(|o| vec![o]);
+    claim.status = None;
+    let pod = identity::pod_name(set, ordinal);
+    let owner = set.metadata.name.as_deref().unwrap_or_default();
+    Action::Create {
+        resource: Resource::of::<PersistentVolumeClaim>(),
+        object: json(&claim),
+        announce: Some(announce(
+            set,
+            ("SuccessfulCreate", format!("create Claim {{}} Pod {pod} in StatefulSet {owner} success")),
+            (
+                "FailedCreate",
+                format!("create Claim {name} for Pod {pod} in StatefulSet {owner} failed error: {{}}"),
+            ),
+        )),
+        exists_ok: false,
+    }
+}
+
+/// Who should own the claims of a pod: `condemned` is the pod when it is too many. Nobody: they stay for ever.
+fn owner(set: &StatefulSet, condemned: Option<&Pod>) -> Option<OwnerReference> {
+    let policy = spec(set).persistent_volume_claim_retention_policy.as_ref();
+    let deletes = |when: Option<&String>| when.is_some_and(|w| w == "Delete");
+    match condemned {
+        Some(pod) if deletes(policy.and_then(|p| p.when_scaled.as_ref())) => Some(owned_by(pod)),
+        _ => deletes(policy.and_then(|p| p.when_deleted.as_ref())).then(|| owned_by(set)),
+    }
+}
+
+/// Gives the claims of a pod to whom the retention policy says; a claim that somebody else controls is left alone.
+pub(super) fn hand_over(
+    context: &Context<'_>,
+    set: &StatefulSet,
+    ordinal: i32,
+    pod: &Pod,
+    condemned: bool,
+) -> Vec<Action> {
+    let wanted = owner(set, condemned.then_some(pod));
+    let ours = |o: &OwnerReference| {
+        (o.kind == "StatefulSet" && Some(&o.uid) == set.metadata.uid.as_ref())
+            || (o.kind == "Pod" && o.name == identity::pod_name(set, ordinal))
+    };
+    let mut actions = Vec::new();
+    for claim in claim_names(set, ordinal).filter_map(|(_, name)| found(context.stores, set, &name)) {
+        let have = claim.metadata.owner_references.as_deref().unwrap_or_default();
+        let (own, others): (Vec<_>, Vec<_>) = have.iter().partition(|o| ours(o));
+        let same = own.iter().map(|o| &o.uid).eq(wanted.iter().map(|o| &o.uid));
+        let foreign = controller_of(&claim.metadata).is_some_and(|o| !ours(o));
+        if same || foreign || claim.metadata.deletion_timestamp.is_some() {
+            continue;
+        }
+        let all: Vec<&OwnerReference> = others.into_iter().chain(&wanted).collect();
+        actions.push(ownership::references(&*claim, json!(all)));
+    }
+    actions
+}
+
+/// The sets of a namespace whose claim this is.
+pub(super) fn sets(stores: &Stores, claim: &Key) -> Vec<Key> {
+    let sets = stores.stateful_sets.within(&claim.namespace);
+    sets.iter().filter(|set| is_of(set, &claim.name)).map(|set| Key::of_meta(&set.metadata)).collect()
+}

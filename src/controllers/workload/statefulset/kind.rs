@@ -1,0 +1,22 @@
+//! The spec of a StatefulSet, and its events.
+
+use std::sync::LazyLock;
+
+use k8s_openapi::api::apps::v1::{StatefulSet, StatefulSetSpec};
+
+use crate::framework::controller::{Announce, reference};
+
+/// A set's spec.
+pub(super) fn spec(set: &StatefulSet) -> &StatefulSetSpec {
+    static NONE: LazyLock<StatefulSetSpec> = LazyLock::new(StatefulSetSpec::default);
+    set.spec.as_ref().unwrap_or(&NONE)
+}
+
+/// Events about the set, of what is done to its pods and claims.
+pub(super) fn announce(
+    set: &StatefulSet,
+    done: (&'static str, String),
+    failed: (&'static str, String),
+) -> Announce {
+    Announce { about: reference(set), done: (done.0, done.1.into()), failed: (failed.0, failed.1.into()) }
+}

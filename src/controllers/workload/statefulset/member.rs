@@ -1,0 +1,53 @@
+//! A pod of a StatefulSet, and what is asked of it often.
+
+use std::sync::Arc;
+
+use jiff::SignedDuration;
+use k8s_openapi::api::apps::v1::StatefulSet;
+
+use super::{identity, kind::spec};
+use crate::{
+    common::{pods, slim_pod::Pod},
+    framework::controller::{Context, Plan, elapsed},
+};
+
+/// How long a running pod may be unready before it counts as stuck.
+const RECOVERY: SignedDuration = SignedDuration::from_secs(60);
+
+/// One replica.
+pub(super) struct Member {
+    pub(super) pod: Arc<Pod>,
+    pub(super) ordinal: i32,
+    /// Running, and ready for minReadySeconds.
+    pub(super) available: bool,
+    /// Running, and unready for less than [`RECOVERY`].
+    pub(super) recovering: bool,
+    /// Being deleted.
+    pub(super) going: bool,
+}
+
+impl Member {
+    /// Looks at a pod; asks to look again when it becomes available or stuck.
+    pub(super) fn new(
+        context: &Context<'_>,
+        set: &StatefulSet,
+        pod: &Arc<Pod>,
+        plan: &mut Plan,
+    ) -> Option<Self> {
+        let ordinal = identity::ordinal(set, &pod.metadata)?;
+        let least = spec(set).min_ready_seconds.unwrap_or(0);
+        let running = pods::phase(pod) == "Running";
+        let due = pods::available_at(pod, least, context.now).filter(|_| running);
+        let available = due.is_some_and(|at| at <= context.now);
+        let changed = pods::condition(pod, "Ready").and_then(|ready| ready.last_transition_time.as_ref());
+        // The node's clock may be ahead.
+        let lately = changed.filter(|at| context.now.duration_since(at.0).abs() < RECOVERY);
+        let stuck =
+            lately.filter(|_| running && due.is_none()).and_then(|at| at.0.checked_add(RECOVERY).ok());
+        for at in due.into_iter().chain(stuck).filter(|at| *at > context.now) {
+            plan.requeue_in(elapsed(context.now, at));
+        }
+        let going = pod.metadata.deletion_timestamp.is_some();
+        Some(Self { pod: pod.clone(), ordinal, available, recovering: stuck.is_some(), going })
+    }
+}

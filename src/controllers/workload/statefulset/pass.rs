@@ -1,0 +1,288 @@
+//! One pass over one StatefulSet: first its replicas, then those that are too many, then the update.
+
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
+
+use k8s_openapi::{
+    api::apps::v1::{ControllerRevision, RollingUpdateStatefulSetStrategy, StatefulSet, StatefulSetSpec},
+    apimachinery::pkg::apis::meta::v1::ObjectMeta,
+};
+use serde_json::json;
+
+use super::{
+    claims::{self, Claims},
+    identity,
+    kind::{announce, spec},
+    member::Member,
+    rollout::{self, Replica},
+    status,
+};
+use crate::{
+    common::{
+        backoff::Backoff,
+        history::{self, History, Revised},
+        pods,
+        slim_pod::Pod,
+    },
+    framework::controller::{
+        Action, Announce, Context, Key, Plan, Resource, Severity, Target, delete_announced, event, json,
+        update,
+    },
+};
+
+/// At most this many creates or deletes in one pass.
+const BURST: usize = 500;
+
+pub(super) struct Pass<'a> {
+    context: &'a Context<'a>,
+    set: &'a StatefulSet,
+    history: &'a History,
+    failed: &'a Backoff,
+    /// The revision of the part of the set that is not updated.
+    current: &'a ControllerRevision,
+    newest: &'a ControllerRevision,
+    /// In the order of their ordinals.
+    pods: Vec<Member>,
+    plan: Plan,
+}
+
+impl<'a> Pass<'a> {
+    /// None if there is no revision: that is so only while the set is being deleted.
+    pub(super) fn new(
+        context: &'a Context<'a>,
+        set: &'a StatefulSet,
+        history: &'a History,
+        failed: &'a Backoff,
+        pods: &[Arc<Pod>],
+    ) -> Option<Self> {
+        let newest = history.newest()?;
+        let current = set.status.as_ref().and_then(|s| history.named(s.current_revision.as_deref()?));
+        let mut plan = Plan::none();
+        let mut pods: Vec<Member> =
+            pods.iter().filter_map(|p| Member::new(context, set, p, &mut plan)).collect();
+        pods.sort_by_key(|m| m.ordinal);
+        Some(Self { context, set, history, failed, current: current.unwrap_or(newest), newest, pods, plan })
+    }
+
+    fn spec(&self) -> &'a StatefulSetSpec {
+        spec(self.set)
+    }
+
+    fn is_ordered(&self) -> bool {
+        self.spec().pod_management_policy.as_deref() != Some("Parallel")
+    }
+
+    /// The rules of a rolling update; none if pods are updated when somebody deletes them.
+    fn rolling(&self) -> Option<RollingUpdateStatefulSetStrategy> {
+        let strategy = self.spec().update_strategy.clone().unwrap_or_default();
+        (strategy.type_.as_deref() != Some("OnDelete")).then(|| strategy.rolling_update.unwrap_or_default())
+    }
+
+    /// The first ordinal, the first one that is updated, and the first one behind the last.
+    fn bounds(&self) -> (i32, i32, i32) {
+        let start = identity::start(self.spec());
+        let partition = self.rolling().and_then(|r| r.partition).unwrap_or(0);
+        let end = start.saturating_add(self.spec().replicas.unwrap_or(1));
+        (start, start.saturating_add(partition), end)
+    }
+
+    pub(super) fn run(mut self) -> Plan {
+        self.report();
+        if self.set.metadata.deletion_timestamp.is_none() {
+            let halted = !self.establish() && self.is_ordered();
+            if halted || !self.shrink() {
+                self.roll(halted);
+            }
+            let in_use = |r: &ControllerRevision| {
+                let name = history::name(r);
+                name == history::name(self.current)
+                    || self.pods.iter().any(|m| identity::revision(&m.pod) == name)
+            };
+            self.plan.actions.extend(self.history.truncate(self.set.limit(), in_use));
+        }
+        self.plan
+    }
+
+    /// The status tells of the pods as they are, so it goes out before they change.
+    fn report(&mut self) {
+        let names = (history::name(self.current), history::name(self.newest));
+        let status = status::of(self.set, &self.pods, names.0, names.1, self.rolling().is_some());
+        if self.set.status.as_ref() != Some(&status) {
+            self.plan.act(update(&StatefulSet { status: Some(status), ..self.set.clone() }, "status"));
+        }
+    }
+
+    /// Creates what is missing and replaces what has ended; in order, if that is asked for. True if all replicas are
+    /// there (and, in order, available).
+    fn establish(&mut self) -> bool {
+        let (start, _, end) = self.bounds();
+        let (mut claimed, mut created, mut complete) = (Vec::new(), Vec::new(), true);
+        let (mut fixes, mut waits) = (Vec::new(), Vec::new());
+        let known: BTreeMap<i32, &Member> = self.pods.iter().map(|m| (m.ordinal, m)).collect();
+        for ordinal in start..end {
+            let done = match known.get(&ordinal) {
+                Some(member) if !member.going && pods::is_finished(&member.pod) => {
+                    let wait = self.patience(member);
+                    if wait.is_zero() {
+                        fixes.extend([self.recreating(&member.pod), self.delete(&member.pod)]);
+                    } else {
+                        waits.push(wait);
+                    }
+                    false
+                }
+                Some(member) => self.keep(member, &mut fixes),
+                None => {
+                    if let Claims::Create(claims) =
+                        claims::prepare(self.context.stores, self.set, ordinal, None)
+                    {
+                        claimed.extend(claims);
+                        created.push(self.create(ordinal));
+                    }
+                    false
+                }
+            };
+            complete &= done;
+            if (!done && self.is_ordered()) || created.len() >= BURST {
+                break;
+            }
+        }
+        waits.into_iter().for_each(|wait| self.plan.requeue_in(wait));
+        for batch in [fixes, claimed, created] {
+            self.batch(batch);
+        }
+        complete
+    }
+
+    /// How long a pod that has ended stays. One whose successor will have another template is not held against that.
+    fn patience(&self, member: &Member) -> Duration {
+        if identity::revision(&member.pod) != history::name(self.revision(member.ordinal)) {
+            return Duration::ZERO;
+        }
+        let (set, pod) = (Key::of_meta(&self.set.metadata), identity::pod_name(self.set, member.ordinal));
+        self.failed.next(&set, &pod, self.context.uptime)
+    }
+
+    /// The revision that a new pod of this ordinal is of.
+    fn revision(&self, ordinal: i32) -> &'a ControllerRevision {
+        let (_, first_updated, _) = self.bounds();
+        if ordinal < first_updated { self.current } else { self.newest }
+    }
+
+    /// Keeps one replica as it should be. True if those behind it need not wait for it.
+    fn keep(&self, member: &Member, actions: &mut Vec<Action>) -> bool {
+        let pod = &*member.pod;
+        if member.going {
+            return !self.is_ordered();
+        }
+        if pods::phase(pod) == "Pending"
+            && let Claims::Create(claims) =
+                claims::prepare(self.context.stores, self.set, member.ordinal, Some(pod))
+        {
+            actions.extend(claims);
+        }
+        let labels = identity::missing_labels(self.set, pod, member.ordinal);
+        if !labels.is_empty() {
+            let patch = json!({"metadata": {"uid": pod.metadata.uid, "labels": labels}});
+            actions.push(Action::Patch { target: Target::of(pod), subresource: "", patch });
+        }
+        actions.extend(claims::hand_over(self.context, self.set, member.ordinal, pod, false));
+        member.available || !self.is_ordered()
+    }
+
+    /// Deletes pods that are too many: all at once, or from the end, one after the other. True if there are any.
+    fn shrink(&mut self) -> bool {
+        let (start, _, end) = self.bounds();
+        let condemned: Vec<&Member> =
+            self.pods.iter().rev().filter(|m| !(start..end).contains(&m.ordinal)).collect();
+        let mut victims: Vec<&Member> = condemned.iter().copied().filter(|m| !m.going).take(BURST).collect();
+        if self.is_ordered() {
+            let first = condemned.first().filter(|m| !m.going);
+            // A pod that does not serve waits until those before it do: they may need it.
+            let halted = |m: &Member| {
+                !m.available && condemned.iter().any(|other| !other.available && other.ordinal < m.ordinal)
+            };
+            victims = first.into_iter().copied().filter(|m| !halted(m)).collect();
+        }
+        let handed = victims
+            .iter()
+            .flat_map(|m| claims::hand_over(self.context, self.set, m.ordinal, &m.pod, true))
+            .collect();
+        let found = !condemned.is_empty();
+        let deletes = victims.iter().map(|m| self.delete(&m.pod)).collect();
+        self.batch(handed);
+        self.batch(deletes);
+        found && self.is_ordered()
+    }
+
+    /// Deletes pods of old revisions, as the strategy allows; their successors will be new.
+    fn roll(&mut self, broken_only: bool) {
+        let Some(rolling) = self.rolling() else { return };
+        let (start, first, end) = self.bounds();
+        let newest = history::name(self.newest);
+        // A pod that has ended is as good as missing.
+        let counts = |m: &&Member| (start..end).contains(&m.ordinal) && !pods::is_finished(&m.pod);
+        let inside = self.pods.iter().filter(counts);
+        let replicas: Vec<Replica> = inside
+            .map(|m| Replica {
+                ordinal: m.ordinal,
+                // In order, Kubernetes waits for an unready pod for ever; here only until it is stuck.
+                stale: m.ordinal >= first
+                    && identity::revision(&m.pod) != newest
+                    && !(m.recovering && self.is_ordered()),
+                available: m.available,
+                going: m.going,
+            })
+            .collect();
+        let total = self.spec().replicas.unwrap_or(1);
+        let limit =
+            rolling.max_unavailable.as_ref().and_then(|m| pods::scaled(m, total, true)).unwrap_or(1).max(1);
+        // In order, those that are missing wait for the very pods that are looked at here.
+        let present = i32::try_from(replicas.len()).unwrap_or(total);
+        let missing = if self.is_ordered() { 0 } else { total - present };
+        let chosen = rollout::replace(&replicas, missing, limit, broken_only);
+        let victims = self.pods.iter().filter(|m| chosen.contains(&m.ordinal));
+        let deletes = victims.map(|m| self.delete(&m.pod)).collect();
+        self.batch(deletes);
+    }
+
+    fn batch(&mut self, actions: Vec<Action>) {
+        if !actions.is_empty() {
+            self.plan.act(Action::Batch(actions));
+        }
+    }
+
+    fn create(&self, ordinal: i32) -> Action {
+        let pod = identity::pod(self.set, self.revision(ordinal), ordinal);
+        Action::Create {
+            resource: Resource::of::<Pod>(),
+            object: json(&pod),
+            announce: Some(self.told("create", ("SuccessfulCreate", "FailedCreate"), &pod.metadata)),
+            exists_ok: false,
+        }
+    }
+
+    fn delete(&self, pod: &Pod) -> Action {
+        delete_announced(pod, Some(self.told("delete", ("SuccessfulDelete", "FailedDelete"), &pod.metadata)))
+    }
+
+    fn told(&self, verb: &str, reasons: (&'static str, &'static str), pod: &ObjectMeta) -> Announce {
+        let set = self.set.metadata.name.as_deref().unwrap_or_default();
+        let name = pod.name.as_deref().unwrap_or_default();
+        announce(
+            self.set,
+            (reasons.0, format!("{verb} Pod {{}} in StatefulSet {set} successful")),
+            (reasons.1, format!("{verb} Pod {name} in StatefulSet {set} failed error: {{}}")),
+        )
+    }
+
+    fn recreating(&self, pod: &Pod) -> Action {
+        let (reason, what) = match pods::phase(pod) {
+            "Failed" => ("RecreatingFailedPod", "failed"),
+            _ => ("RecreatingTerminatedPod", "terminated"),
+        };
+        let name = |meta: &ObjectMeta| meta.name.clone().unwrap_or_default();
+        let namespace = self.set.metadata.namespace.as_deref().unwrap_or_default();
+        let (set, pod) = (name(&self.set.metadata), name(&pod.metadata));
+        let text = format!("StatefulSet {namespace}/{set} is recreating {what} Pod {pod}");
+        event(self.set, Severity::Warning, reason, text)
+    }
+}

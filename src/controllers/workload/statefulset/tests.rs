@@ -1,0 +1,337 @@
+//! StatefulSets in a small cluster where things happen in any order.
+
+use std::sync::Arc;
+
+use k8s_openapi::api::{
+    apps::v1::{ControllerRevision, StatefulSet},
+    core::v1::PersistentVolumeClaim,
+};
+use rand::Rng;
+use serde_json::{Value, json};
+
+use super::*;
+use crate::{
+    common::{pods, slim_pod::Pod},
+    framework::testing::{merge, meta, world::World},
+};
+
+fn template(image: &str) -> Value {
+    json!({"metadata": {"labels": {"app": "web"}}, "spec": {"containers": [{"name": "c", "image": image}]}})
+}
+
+fn set(replicas: i32, extra: Value) -> Value {
+    let mut value = json!({"metadata": meta("web"), "spec": {"replicas": replicas, "revisionHistoryLimit": 10,
+        "serviceName": "web", "podManagementPolicy": "OrderedReady", "selector": {"matchLabels": {"app": "web"}},
+        "updateStrategy": {"type": "RollingUpdate", "rollingUpdate": {"partition": 0}},
+        "template": template("web:1")}});
+    merge(&mut value, &extra);
+    value
+}
+
+fn to(image: &str) -> Value {
+    json!({"spec": {"template": template(image)}})
+}
+
+fn act(controller: &StatefulSets, world: &mut World) -> bool {
+    world.reconcile(|context| controller.reconcile(context, &Key::new("ns", "web")))
+}
+
+/// Runs the cluster with a new controller until nothing changes.
+fn settle(world: &mut World, check: impl Fn(&World)) {
+    let controller = StatefulSets::default();
+    world.settle(|world| act(&controller, world), check);
+}
+
+/// Name, image and readiness of the pods.
+fn pods(world: &World) -> Vec<(String, String, bool)> {
+    let view = |p: &Arc<Pod>| {
+        let image = p.spec.as_ref().unwrap().containers[0].image.clone().unwrap();
+        (p.metadata.name.clone().unwrap(), image, pods::is_ready(p) && pods::is_active(p))
+    };
+    world.all::<Pod>().iter().map(view).collect()
+}
+
+fn all(ordinals: std::ops::Range<i32>, image: &str) -> Vec<(String, String, bool)> {
+    ordinals.map(|n| (format!("web-{n}"), image.to_owned(), true)).collect()
+}
+
+fn status(world: &World) -> k8s_openapi::api::apps::v1::StatefulSetStatus {
+    world.all::<StatefulSet>()[0].status.clone().unwrap()
+}
+
+fn ready(world: &World) -> usize {
+    pods(world).iter().filter(|p| p.2).count()
+}
+
+#[test]
+fn never_two_pods_of_an_ordinal_whatever_happens() {
+    for seed in 0..60 {
+        let mut world = World::new(seed);
+        world.prompt = false;
+        world.broken = vec!["broken"];
+        let policy = if seed % 2 == 0 { "OrderedReady" } else { "Parallel" };
+        let rolling = json!({"rollingUpdate": {"maxUnavailable": 1 + seed % 3}});
+        world.apply::<StatefulSet>(set(
+            3,
+            json!({"spec": {"podManagementPolicy": policy, "updateStrategy": rolling}}),
+        ));
+        let alone = |world: &World| {
+            let running = world.running();
+            let mut names = running.clone();
+            names.dedup();
+            assert_eq!(running, names, "seed {seed}");
+        };
+        let controller = StatefulSets::default();
+        for _ in 0..400 {
+            match world.dice.random_range(0..40) {
+                0 => {
+                    let replicas = world.dice.random_range(0..6);
+                    world.edit::<StatefulSet>("web", &json!({"spec": {"replicas": replicas}}));
+                }
+                1 => {
+                    let image = ["web:1", "web:2", "broken"][world.dice.random_range(0..3)];
+                    world.edit::<StatefulSet>("web", &to(image));
+                }
+                2 => {
+                    let name = format!("web-{}", world.dice.random_range(0..6));
+                    world.delete("Pod", &Key::new("ns", name), None, None).unwrap();
+                }
+                3 => world.mishap(),
+                4..14 => _ = act(&controller, &mut world),
+                14..26 => _ = world.kubelet(),
+                _ => _ = world.deliver(),
+            }
+            world.pass_time(100);
+            alone(&world);
+        }
+        // Whatever state that left, the last word counts.
+        world.edit::<StatefulSet>("web", &to("web:3"));
+        world.edit::<StatefulSet>("web", &json!({"spec": {"replicas": 4}}));
+        settle(&mut world, alone);
+        assert_eq!(pods(&world), all(0..4, "web:3"), "seed {seed}");
+        let status = status(&world);
+        assert_eq!(status.current_revision, status.update_revision, "seed {seed}");
+        assert_eq!((status.replicas, status.ready_replicas, status.updated_replicas), (4, Some(4), Some(4)));
+    }
+}
+
+#[test]
+fn order_is_kept() {
+    for seed in 0..30 {
+        let mut world = World::new(seed);
+        world.apply::<StatefulSet>(set(4, json!({"spec": {"ordinals": {"start": 2}}})));
+        // A pod comes when all before it are ready, so at most one is not.
+        let in_order = |w: &World| {
+            let pods = pods(w);
+            let names: Vec<String> = (2..).take(pods.len()).map(|n| format!("web-{n}")).collect();
+            assert!(pods.iter().map(|p| &p.0).eq(&names), "seed {seed}: {pods:?}");
+            assert!(pods.iter().filter(|p| !p.2).count() <= 1, "seed {seed}: {pods:?}");
+        };
+        settle(&mut world, in_order);
+        assert_eq!(pods(&world), all(2..6, "web:1"));
+        world.edit::<StatefulSet>("web", &json!({"spec": {"replicas": 1}}));
+        settle(&mut world, in_order);
+        assert_eq!(pods(&world), all(2..3, "web:1"));
+        let deleted: Vec<&String> =
+            world.events.iter().filter(|e| e.starts_with("SuccessfulDelete")).collect();
+        let expect =
+            [5, 4, 3].map(|n| format!("SuccessfulDelete delete Pod web-{n} in StatefulSet web successful"));
+        assert!(deleted.into_iter().eq(&expect), "{:?}", world.events);
+    }
+}
+
+#[test]
+fn updates_go_from_the_end_and_keep_pods_available() {
+    for seed in 0..40 {
+        let mut world = World::new(seed);
+        let (policy, unavailable) =
+            [("OrderedReady", 1), ("Parallel", 1), ("Parallel", 2)][seed as usize % 3];
+        let strategy = json!({"rollingUpdate": {"maxUnavailable": unavailable, "partition": 1}});
+        world.apply::<StatefulSet>(set(
+            5,
+            json!({"spec": {"podManagementPolicy": policy, "updateStrategy": strategy}}),
+        ));
+        settle(&mut world, |_| {});
+        world.edit::<StatefulSet>("web", &to("web:2"));
+        settle(&mut world, |w| assert!(ready(w) >= 5 - unavailable, "seed {seed}: {:?}", pods(w)));
+        let updated = [all(0..1, "web:1"), all(1..5, "web:2")].concat();
+        assert_eq!(pods(&world), updated, "seed {seed}");
+        assert_ne!(status(&world).current_revision, status(&world).update_revision);
+        // What is deleted comes back as what it was.
+        for name in ["web-0", "web-3"] {
+            world.delete("Pod", &Key::new("ns", name), None, None).unwrap();
+        }
+        settle(&mut world, |_| {});
+        assert_eq!(pods(&world), updated, "seed {seed}");
+        world.edit::<StatefulSet>(
+            "web",
+            &json!({"spec": {"updateStrategy": {"rollingUpdate": {"partition": 0}}}}),
+        );
+        settle(&mut world, |_| {});
+        assert_eq!(pods(&world), all(0..5, "web:2"));
+        assert_eq!(status(&world).current_revision, status(&world).update_revision);
+    }
+}
+
+#[test]
+fn a_corrected_template_repairs_a_stuck_rollout() {
+    for (policy, first) in [("OrderedReady", "web:1"), ("OrderedReady", "broken"), ("Parallel", "broken")] {
+        let mut world = World::new(3);
+        world.broken = vec!["broken"];
+        world.apply::<StatefulSet>(set(
+            3,
+            json!({"spec": {"podManagementPolicy": policy, "template": template(first)}}),
+        ));
+        settle(&mut world, |_| {});
+        world.edit::<StatefulSet>("web", &to("broken"));
+        settle(&mut world, |_| {});
+        assert_eq!(ready(&world), if first == "broken" { 0 } else { 2 }, "{policy} {first}");
+        world.edit::<StatefulSet>("web", &to("web:2"));
+        settle(&mut world, |_| {});
+        assert_eq!(pods(&world), all(0..3, "web:2"), "{policy} {first}");
+    }
+}
+
+#[test]
+fn an_ordered_update_waits_a_minute_for_a_pod_that_is_unready() {
+    let (mut world, controller) = (World::new(4), StatefulSets::default());
+    world.apply::<StatefulSet>(set(3, json!({})));
+    settle(&mut world, |_| {});
+    let unready = json!({"type": "Ready", "status": "False", "lastTransitionTime": world.now});
+    world.edit::<Pod>("web-1", &json!({"status": {"conditions": [unready]}}));
+    world.edit::<StatefulSet>("web", &to("web:2"));
+    let mut going_after = |seconds: i64| -> Vec<String> {
+        world.pass_time(seconds * 1000);
+        for _ in 0..5 {
+            act(&controller, &mut world);
+        }
+        let going = world.all::<Pod>().into_iter().filter(|pod| !pods::is_active(pod));
+        going.map(|pod| pod.metadata.name.clone().unwrap()).collect()
+    };
+    assert_eq!(going_after(59), [""; 0]);
+    assert_eq!(going_after(2), ["web-1"]);
+}
+
+#[test]
+fn on_delete_waits_for_the_user() {
+    let mut world = World::new(1);
+    world.apply::<StatefulSet>(set(
+        2,
+        json!({"spec": {"updateStrategy": {"type": "OnDelete", "rollingUpdate": null}}}),
+    ));
+    settle(&mut world, |_| {});
+    world.edit::<StatefulSet>("web", &to("web:2"));
+    settle(&mut world, |_| {});
+    assert_eq!(pods(&world), all(0..2, "web:1"));
+    world.delete("Pod", &Key::new("ns", "web-1"), None, None).unwrap();
+    settle(&mut world, |_| {});
+    assert_eq!(pods(&world), [all(0..1, "web:1"), all(1..2, "web:2")].concat());
+}
+
+#[test]
+fn revisions_are_kept_reused_and_limited() {
+    let mut world = World::new(1);
+    world.apply::<StatefulSet>(set(1, json!({"spec": {"revisionHistoryLimit": 2}})));
+    let numbers = |w: &World| {
+        let mut numbers: Vec<i64> = w.all::<ControllerRevision>().iter().map(|r| r.revision).collect();
+        numbers.sort_unstable();
+        numbers
+    };
+    for image in ["web:1", "web:2", "web:1", "web:3", "web:4", "web:5"] {
+        world.edit::<StatefulSet>("web", &to(image));
+        settle(&mut world, |_| {});
+    }
+    // The third is the first one again, with a new number.
+    assert_eq!(numbers(&world), [4, 5, 6]);
+    let newest = world.all::<ControllerRevision>().into_iter().find(|r| r.revision == 6).unwrap();
+    let data = newest.data.clone().unwrap().0;
+    assert_eq!(data["spec"]["template"]["$patch"], "replace");
+    assert_eq!(data["spec"]["template"]["spec"]["containers"][0]["image"], "web:5");
+    assert_eq!(newest.metadata.name, status(&world).update_revision);
+}
+
+#[test]
+fn a_taken_name_changes_the_hash() {
+    let mut world = World::new(5);
+    world.apply::<StatefulSet>(set(1, json!({})));
+    let name =
+        format!("web-{}", pods::template_hash(&kind::spec(&world.all::<StatefulSet>()[0]).template, None));
+    world.apply::<ControllerRevision>(json!({"metadata": meta(&name), "revision": 7, "data": {}}));
+    settle(&mut world, |_| {});
+    assert_eq!((ready(&world), status(&world).collision_count), (1, Some(1)));
+}
+
+#[test]
+fn each_pod_has_its_name_and_its_claims() {
+    let claims = json!([{"metadata": {"name": "data"}, "spec": {"accessModes": ["ReadWriteOnce"]}}]);
+    let check = |deleted: &str, scaled: &str, owner: Option<&str>, kept: &[&str]| {
+        let mut world = World::new(2);
+        let policy = json!({"whenDeleted": deleted, "whenScaled": scaled});
+        let extra =
+            json!({"spec": {"volumeClaimTemplates": claims, "persistentVolumeClaimRetentionPolicy": policy}});
+        world.apply::<StatefulSet>(set(2, extra));
+        settle(&mut world, |_| {});
+        let claims = |w: &World| w.all::<PersistentVolumeClaim>();
+        let names =
+            |w: &World| claims(w).iter().map(|c| c.metadata.name.clone().unwrap()).collect::<Vec<_>>();
+        assert_eq!(names(&world), ["data-web-0", "data-web-1"]);
+        let owners = claims(&world)[0].metadata.owner_references.clone().unwrap_or_default();
+        assert_eq!(owners.first().map(|o| o.kind.as_str()), owner, "{deleted} {scaled}");
+        let pod = &world.all::<Pod>()[1];
+        let labels = pod.labels().unwrap();
+        assert_eq!(labels["statefulset.kubernetes.io/pod-name"], "web-1");
+        assert_eq!(labels["apps.kubernetes.io/pod-index"], "1");
+        let inner = pod.spec.clone().unwrap();
+        assert_eq!(json!([inner.hostname, inner.subdomain]), json!(["web-1", "web"]));
+        let volume = inner.volumes.unwrap().remove(0);
+        assert_eq!(
+            (volume.name, volume.persistent_volume_claim.unwrap().claim_name),
+            ("data".into(), "data-web-1".into())
+        );
+        world.edit::<StatefulSet>("web", &json!({"spec": {"replicas": 1}}));
+        settle(&mut world, |_| {});
+        assert_eq!(names(&world), kept, "{deleted} {scaled}");
+        world.edit::<StatefulSet>("web", &json!({"spec": {"replicas": 3}}));
+        settle(&mut world, |_| {});
+        assert_eq!((ready(&world), names(&world).len()), (3, 3));
+    };
+    check("Retain", "Retain", None, &["data-web-0", "data-web-1"]);
+    check("Retain", "Delete", None, &["data-web-0"]);
+    check("Delete", "Retain", Some("StatefulSet"), &["data-web-0", "data-web-1"]);
+    check("Delete", "Delete", Some("StatefulSet"), &["data-web-0"]);
+}
+
+#[test]
+fn failed_pods_are_recreated() {
+    let mut world = World::new(4);
+    world.apply::<StatefulSet>(set(2, json!({})));
+    settle(&mut world, |_| {});
+    while !world.all::<Pod>().iter().any(|p| pods::is_finished(p)) {
+        world.mishap();
+    }
+    settle(&mut world, |_| {});
+    assert_eq!(pods(&world), all(0..2, "web:1"));
+    assert!(
+        world
+            .events
+            .iter()
+            .any(|e| e.starts_with("RecreatingFailedPod StatefulSet ns/web is recreating failed Pod web-"))
+    );
+}
+
+#[test]
+fn pods_that_fail_again_and_again_wait() {
+    let (controller, mut world) = (StatefulSets::default(), World::new(4));
+    world.apply::<StatefulSet>(set(1, json!({})));
+    for _ in 0..400 {
+        while act(&controller, &mut world) {}
+        world.kubelet();
+        while world.all::<Pod>().iter().any(|p| pods::is_active(p) && pods::node(p).is_some()) {
+            world.mishap();
+        }
+        world.pass_time(100);
+    }
+    // In 40 s: at once, then after 1, 2, 4, 8 and 16 s.
+    let recreated = world.events.iter().filter(|e| e.starts_with("RecreatingFailedPod")).count();
+    assert_eq!(recreated, 6, "{:?}", world.events);
+}
