@@ -1,5 +1,7 @@
-//! Whether a pod that was bound to this node is taken. Pure. Keeps true: upstream's reasons (`OutOfcpu`,
-//! `NodeAffinity`, …) and texts. The scheduler checks more, and earlier; this is the last word.
+//! Pod admission: whether this node accepts a pod that is bound to it. Pure.
+//!
+//! The scheduler has already checked more than this, but the kubelet has the final say. Reasons (`OutOfcpu`,
+//! `NodeAffinity`, …) and messages are upstream's.
 
 use std::{collections::BTreeSet, sync::Arc};
 
@@ -17,23 +19,23 @@ use crate::{
     pressure::Pressure,
 };
 
-/// The address that stands for all of the node's.
+/// The wildcard address of a host port.
 const ALL: &str = "0.0.0.0";
 
-/// Whether a pod is critical: static or of a system priority. Critical pods are never evicted, and admitted under any
-/// pressure.
+/// Whether a pod is critical: static, or of a system priority. Critical pods are never evicted and are admitted under
+/// any node pressure.
 #[must_use]
 pub(crate) fn is_critical(pod: &Pod) -> bool {
     is_static(pod) || spec(pod).priority.is_some_and(|priority| priority >= CRITICAL_PRIORITY)
 }
 
-/// The rejection during a shutdown of the node.
+/// The rejection of a pod during a node shutdown.
 pub(crate) fn leaving() -> Failure {
     let message = "Pod was rejected: Pod was rejected as the node is shutting down.".to_owned();
     Failure { reason: "NodeShutdown".into(), message }
 }
 
-/// The rejection under these pressures, if any. MemoryPressure rejects only BestEffort pods.
+/// The rejection of a pod under these pressure conditions, if any. MemoryPressure rejects only BestEffort pods.
 #[must_use]
 pub(crate) fn under_pressure(pod: &Pod, pressures: &BTreeSet<Pressure>) -> Option<Failure> {
     if pressures.is_empty() || is_critical(pod) {
@@ -56,7 +58,7 @@ pub(crate) fn under_pressure(pod: &Pod, pressures: &BTreeSet<Pressure>) -> Optio
     Some(Failure { reason: "Evicted".into(), message })
 }
 
-/// Why the pod is not taken; `None` when it is.
+/// The reason for rejecting the pod; `None` if it is admitted.
 #[must_use]
 pub(crate) fn check(pod: &Pod, others: &[Arc<Pod>], allocatable: &List, node: &Node) -> Option<Failure> {
     let wanted = spec(pod);
@@ -96,11 +98,11 @@ fn short(name: &str, requested: i64, used: i64, capacity: i64) -> Failure {
     Failure { reason: format!("OutOf{name}"), message }
 }
 
-/// A port on the node's own addresses.
+/// A host port that a container requests.
 struct HostPort {
     protocol: String,
     port: i32,
-    /// `0.0.0.0` for all.
+    /// `0.0.0.0` for all addresses of the node.
     address: String,
 }
 
@@ -112,7 +114,7 @@ impl HostPort {
     }
 }
 
-/// The host ports of all containers that run together.
+/// The host ports of a pod's regular containers and sidecars.
 fn host_ports(spec: &PodSpec) -> Vec<HostPort> {
     let sidecars = inits(spec).iter().filter(|one| is_sidecar(one));
     let ports = spec.containers.iter().chain(sidecars).flat_map(|container| container.ports.iter().flatten());
@@ -161,7 +163,7 @@ mod tests {
     }
 
     #[test]
-    fn pressure_keeps_pods_out() {
+    fn node_pressure_rejects_pods() {
         let check = |value: serde_json::Value, pressures: &[Pressure], refused: bool| {
             let mut pod = pod(value);
             pod.metadata.resource_version = Some("1".into());

@@ -1,6 +1,8 @@
-//! Calls that may never return, because they touch a volume whose server is away. Keeps true: such a call has a thread
-//! of its own that nobody joins, so it stops neither other pods nor the kubelet's exit; however often callers try again,
-//! each has one thread on a volume, and all together [`MOST`].
+//! File system calls that may never return, such as those on an NFS volume whose server is unreachable.
+//!
+//! Invariants:
+//! - Each call runs on a detached thread, so it blocks neither other pods nor the kubelet's exit.
+//! - Retries do not pile up: a volume has at most one thread per caller and [`MOST`] threads in total.
 
 use std::{
     io,
@@ -18,11 +20,12 @@ use tokio::{
     time::timeout,
 };
 
-/// Time limit of a few system calls that a pod waits for.
+/// Timeout for a few system calls that a pod's start depends on.
 pub(crate) const LIMIT: Duration = Duration::from_secs(30);
-/// Time limit of a call whose result can be done without.
+/// Timeout for a call whose result is optional.
 pub(crate) const BRIEF: Duration = Duration::from_secs(2);
-/// Threads on one volume: pods that share a path of the node come and go, and each may leave one behind.
+/// Maximum number of threads per volume. Successive pods may share a host path, and each may leave a hung thread
+/// behind.
 const MOST: usize = 8;
 
 /// A call that has not returned.
@@ -32,7 +35,8 @@ struct Call {
     since: Instant,
 }
 
-/// All calls of the process: a thread outlives the kubelet's context, which is replaced with the client certificate.
+/// The pending calls of the whole process. A thread can outlive the kubelet's context, which is rebuilt when the
+/// client certificate is rotated.
 static CALLS: Mutex<Vec<Call>> = Mutex::new(Vec::new());
 static RETURNED: Notify = Notify::const_new();
 
@@ -40,14 +44,14 @@ fn calls() -> MutexGuard<'static, Vec<Call>> {
     CALLS.lock()
 }
 
-/// The right to one thread, for as long as it lives.
+/// A caller's permit to run one thread on a volume; released on drop.
 struct Turn {
     volume: PathBuf,
     caller: String,
 }
 
 impl Turn {
-    /// A turn, or the age of the call that is in the way.
+    /// Takes a permit, or returns the age of the pending call that prevents it.
     fn take(volume: &Path, caller: &str) -> Result<Self, Duration> {
         let mut calls = calls();
         let here: Vec<&Call> = calls.iter().filter(|call| call.volume == volume).collect();
@@ -88,15 +92,16 @@ impl Drop for SetOnDrop {
 
 fn silent(limit: Duration) -> io::Error {
     let text = format!(
-        "no answer in {limit:?}: it is busy with many files, or a network file system whose server is away"
+        "no response within {limit:?}: the volume has very many files, or its file server is unreachable"
     );
     io::Error::new(io::ErrorKind::TimedOut, text)
 }
 
-/// Does `work` on a volume, after the caller's earlier work there. Its flag is set once nobody waits for it any more.
+/// Runs `work` on its own thread, after the caller's previous call on this volume has returned. The flag passed to
+/// `work` is set once the caller has stopped waiting.
 ///
 /// # Errors
-/// When it takes longer than `limit`; at once when the call that is in the way has taken so long.
+/// When the call exceeds `limit`; immediately if the previous call has already exceeded it.
 pub(crate) async fn call<T: Send + 'static>(
     volume: &Path,
     caller: &str,
@@ -124,7 +129,7 @@ mod tests {
 
     const SHORT: Duration = Duration::from_millis(10);
 
-    /// Gives up on a call that hangs until the answer is dropped; `None` when it got no thread.
+    /// Times out on a call that hangs until the returned sender is dropped; `None` if the call got no thread.
     async fn hang(volume: &str, caller: &str) -> Option<mpsc::Sender<()>> {
         let (hold, held) = mpsc::channel();
         let error = call(Path::new(volume), caller, SHORT, move |_| while held.recv().is_ok() {}).await;
@@ -137,7 +142,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_call_that_hangs_costs_its_caller_one_thread() {
+    async fn a_hung_call_uses_one_thread_per_caller() {
         let first = hang("/away", "a").await.unwrap();
         for _ in 0..3 {
             assert!(hang("/away", "a").await.is_none());
@@ -148,7 +153,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn callers_that_come_and_go_leave_few_threads() {
+    async fn threads_per_volume_are_limited() {
         let mut stuck = Vec::new();
         for pod in 0..3 * MOST {
             stuck.extend(hang("/shared", &pod.to_string()).await);
@@ -160,7 +165,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn work_learns_that_nobody_waits() {
+    async fn work_sees_that_it_was_abandoned() {
         let (hold, held) = mpsc::channel::<()>();
         let (tell, told) = mpsc::channel();
         let work = move |abandoned: &AtomicBool| {

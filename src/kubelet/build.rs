@@ -1,4 +1,4 @@
-//! Compiles the subset of the CSI that the kubelet speaks, without `protoc`, and its server side for the test driver.
+//! Generates the CSI client, and the server side for the test driver, without `protoc`.
 
 use std::{env, error::Error, fs, path::PathBuf};
 

@@ -1,6 +1,8 @@
-//! Pods' control groups, v1 and v2. Keeps true: a pod's group has its limits before anything runs in it, and
-//! is removed with the pod; all pods together leave the machine what is reserved. Containers' own groups are the
-//! runtime's.
+//! The cgroups of pods, for cgroup v1 and v2. The container runtime manages the cgroups of containers.
+//!
+//! Invariants:
+//! - A pod's cgroup has its limits before any process runs in it, and is removed with the pod.
+//! - The parent cgroup of all pods excludes the reserved resources.
 
 pub(crate) mod figures;
 pub(crate) mod names;
@@ -27,7 +29,7 @@ pub use names::{Driver, Names};
 const MOUNT: &str = "/sys/fs/cgroup";
 const CLASSES: [Qos; 3] = [Qos::Guaranteed, Qos::Burstable, Qos::BestEffort];
 
-/// Limits of a control group; 0 is no limit.
+/// Limits of a cgroup; 0 means no limit.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct Limits {
     shares: i64,
@@ -43,19 +45,19 @@ fn limits(spec: &PodSpec) -> Limits {
     }
 }
 
-/// The hierarchies of this machine.
+/// The cgroup hierarchies of this machine.
 #[derive(Debug, Clone)]
 pub struct Cgroups {
     names: Names,
-    /// Where they are mounted.
+    /// Their mount point.
     mount: PathBuf,
     unified: bool,
-    /// Mounted v1 controllers' directories.
+    /// The directories of the mounted v1 controllers.
     controllers: Vec<PathBuf>,
 }
 
 impl Cgroups {
-    /// Finds the hierarchies.
+    /// Detects the cgroup version and the mounted controllers.
     #[must_use]
     pub fn detect(names: &Names) -> Self {
         Self::at(Path::new(MOUNT), names)
@@ -70,31 +72,31 @@ impl Cgroups {
         Self { names: names.clone(), mount: mount.to_owned(), unified, controllers }
     }
 
-    /// Whether the machine has one hierarchy for all controllers (v2).
+    /// Whether the machine uses cgroup v2.
     #[must_use]
     pub fn is_unified(&self) -> bool {
         self.unified
     }
 
-    /// Whether a group's memory and swap together have a limit.
+    /// Whether the kernel accounts swap for this cgroup.
     pub(crate) fn limits_swap(&self, path: &str) -> bool {
         let files = ["memory.memsw.limit_in_bytes", "memory.swap.max"];
         self.directories(path).iter().any(|group| files.iter().any(|file| group.join(file).exists()))
     }
 
-    /// Makes the pod's group with its limits.
+    /// Creates the pod's cgroup, or updates its limits.
     ///
     /// # Errors
-    /// When the hierarchy is not writable, or systemd refuses.
+    /// When the hierarchy is not writable, or systemd refuses the request.
     pub async fn create(&self, uid: &str, spec: &PodSpec) -> io::Result<()> {
         let path = self.names.pod(resources::qos(spec), uid);
         metrics::cgroup("create", self.write(&path, limits(spec))).await
     }
 
-    /// Makes the group above all pods, which holds them together below what they may have.
+    /// Creates the parent cgroup of all pods and limits it to these resources.
     ///
     /// # Errors
-    /// When the hierarchy is not writable, or pods take more already.
+    /// When the hierarchy is not writable, or the pods already use more.
     pub(crate) async fn enclose(&self, all: &resources::List) -> io::Result<()> {
         let limits = Limits {
             shares: cpu_shares(resources::amount(Some(all), "cpu")),
@@ -112,7 +114,7 @@ impl Cgroups {
         }
     }
 
-    /// What the kernel says of a group.
+    /// The kernel's statistics of a cgroup.
     pub(crate) fn figures(&self, path: &str) -> Figures {
         figures::read(&self.directories(path))
     }
@@ -122,7 +124,7 @@ impl Cgroups {
         figures::usage(&self.directories(path)).map(|usage| usage.working_set)
     }
 
-    /// The memory usage of a container, whatever its pod's class.
+    /// The memory usage of a container; the pod's QoS class need not be known.
     pub(crate) fn container_memory(&self, uid: &str, id: &str) -> Option<figures::Usage> {
         let groups = CLASSES.map(|qos| self.names.container(&self.names.pod(qos, uid), id));
         groups.iter().find_map(|group| figures::usage(&self.directories(group)))
@@ -134,7 +136,7 @@ impl Cgroups {
         groups.find_map(|group| fs::read_to_string(group.join("pids.current")).ok()?.trim().parse().ok())
     }
 
-    /// A process in a group.
+    /// The PID of any process in a cgroup.
     pub(crate) fn process(&self, path: &str) -> Option<i32> {
         let mut groups = self.directories(path).into_iter();
         groups.find_map(|group| {
@@ -168,7 +170,7 @@ impl Cgroups {
     fn create_v2(&self, path: &str, limits: Limits) -> io::Result<()> {
         let mut group = self.mount.clone();
         for part in path.trim_matches('/').split('/') {
-            // Controllers reach a group only when every group above passes them on.
+            // A controller is available in a cgroup only if every ancestor enables it.
             let control = group.join("cgroup.subtree_control");
             for controller in ["+cpu", "+memory", "+pids", "+io", "+cpuset"] {
                 let _ = fs::write(&control, controller);
@@ -183,7 +185,8 @@ impl Cgroups {
         fs::write(group.join("memory.max"), memory)
     }
 
-    /// Sets the share of the two lower classes: burstable as much as its pods ask for, best effort least.
+    /// Sets the CPU shares of the QoS cgroups: the sum of its pods' requests for Burstable, the minimum for
+    /// BestEffort.
     pub(crate) async fn weigh_classes(&self, burstable_milli_cpu: i64) {
         for (class, milli_cpu) in [(Qos::Burstable, burstable_milli_cpu), (Qos::BestEffort, 0)] {
             let (path, shares) = (self.names.class(class), cpu_shares(milli_cpu));
@@ -215,7 +218,7 @@ impl Cgroups {
         self.controllers.iter().map(|controller| controller.join(below)).collect()
     }
 
-    /// Removes the pod's group in every hierarchy, with the empty groups that the runtime left in it.
+    /// Removes the pod's cgroup from every hierarchy, including empty child cgroups that the runtime left behind.
     ///
     /// # Errors
     /// When the cgroup still has processes. They are killed, so a retry can succeed.
@@ -255,7 +258,7 @@ fn remove_tree(directory: &Path) -> io::Result<()> {
 /// Kills processes that the runtime has lost track of, such as a `runc init` whose start timed out.
 fn kill_all(directory: &Path) {
     let pids = fs::read_to_string(directory.join("cgroup.procs")).unwrap_or_default();
-    // A process of another PID namespace is listed as 0, which would mean the kubelet's own group.
+    // A process in another PID namespace is listed as 0, and signalling 0 would kill the kubelet's own process group.
     for pid in pids.lines().filter_map(|pid| pid.parse().ok()).filter(|pid| *pid > 0) {
         let _ = kill(Pid::from_raw(pid), Signal::SIGKILL);
     }
@@ -273,7 +276,7 @@ mod tests {
     }
 
     #[test]
-    fn a_process_that_is_left_in_a_group_is_killed() {
+    fn leftover_processes_are_killed() {
         use std::os::unix::process::ExitStatusExt;
         let pod = tempfile::tempdir().unwrap();
         let mut left = std::process::Command::new("sleep").arg("30").spawn().unwrap();
@@ -284,7 +287,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn all_pods_together_leave_what_is_reserved() {
+    async fn the_pods_cgroup_excludes_reserved_resources() {
         let folder = tempfile::tempdir().unwrap();
         let file = folder.path().join("config.yaml");
         let text = "apiVersion: kubelet.config.k8s.io/v1beta1\nkind: KubeletConfiguration\n\
@@ -296,7 +299,7 @@ mod tests {
         let config = Config::new(<Command as clap::Parser>::parse_from(arguments).flags).unwrap();
         let capacity = serde_json::from_value(serde_json::json!({"cpu": "4", "memory": "8Gi"})).unwrap();
         let all = machine::enforceable(&config, &capacity);
-        // 3 CPUs as a weight, never as a quota; 6 GiB, since what eviction keeps free must be within reach.
+        // 3 CPUs as a weight, never as a quota. 6 GiB, because pods must be able to reach the eviction threshold.
         let v1 = [
             ("cpu/w1/kubepods/cpu.shares", "3072"),
             ("cpu/w1/kubepods/cpu.cfs_quota_us", "-1"),

@@ -1,6 +1,9 @@
-//! The seam to the API server: the few requests that pods need. Keeps true: "not found" is an answer, not an
-//! error; a pod is changed or deleted only if it is still the same pod (uid); no error says anything of what a
-//! Secret holds. Watching is left to `manager`.
+//! The API requests that pods need, behind a trait that tests can replace. Watches are started in `lib.rs`.
+//!
+//! Invariants:
+//! - "Not found" is a result, not an error.
+//! - A pod is patched or deleted only if its UID still matches.
+//! - No error contains Secret data.
 
 pub(crate) mod mirrors;
 mod secrets;
@@ -24,36 +27,36 @@ use crate::{
     pod::{name, namespace, spec, uid},
 };
 
-/// What pods need from the API server.
+/// The API server, as far as running pods requires it.
 #[async_trait]
 pub trait Cluster: Send + Sync + 'static {
-    /// A ConfigMap, if there is one.
+    /// Gets a ConfigMap; `None` if it does not exist.
     async fn config_map(&self, namespace: &str, name: &str) -> Result<Option<ConfigMap>>;
-    /// A Secret, if there is one.
+    /// Gets a Secret; `None` if it does not exist.
     async fn secret(&self, namespace: &str, name: &str) -> Result<Option<Secret>>;
-    /// A PersistentVolumeClaim, if there is one.
+    /// Gets a PersistentVolumeClaim; `None` if it does not exist.
     async fn claim(&self, namespace: &str, name: &str) -> Result<Option<PersistentVolumeClaim>>;
-    /// A PersistentVolume, if there is one.
+    /// Gets a PersistentVolume; `None` if it does not exist.
     async fn volume(&self, name: &str) -> Result<Option<PersistentVolume>>;
-    /// The CSIDriver object of a driver, if there is one.
+    /// The cached CSIDriver object of a driver, if it has one.
     async fn csi_driver(&self, name: &str) -> Option<Arc<CSIDriver>>;
-    /// A VolumeAttachment, if there is one for this node.
+    /// Gets a VolumeAttachment; `None` if it does not exist or belongs to another node.
     async fn attachment(&self, name: &str) -> Result<Option<VolumeAttachment>>;
-    /// The runtime handler of a RuntimeClass, if there is such a class.
+    /// Gets the handler of a RuntimeClass; `None` if the class does not exist.
     async fn runtime_handler(&self, class: &str) -> Result<Option<String>>;
-    /// All Services, for the variables that point at them.
+    /// All cached Services, for the service environment variables.
     fn services(&self) -> Vec<Arc<Service>>;
-    /// A token of the pod's service account, bound to the pod, with a good part of its life still to come.
+    /// A service account token bound to the pod. It is cached and renewed well before it expires.
     async fn token(&self, pod: &Pod, audience: Option<&str>, seconds: i64) -> Result<String>;
-    /// Patches the status; the pod as it is then, or `None` when there is no such pod any more.
+    /// Patches the pod's status and returns the updated pod; `None` if the pod no longer exists.
     async fn patch_status(&self, pod: &Pod, patch: &Value) -> Result<Option<Pod>>;
-    /// Changes the status of a claim by a merge patch.
+    /// Applies a merge patch to the status of a claim.
     async fn patch_claim_status(&self, claim: &PersistentVolumeClaim, patch: &Value) -> Result<()>;
-    /// Deletes the pod for good. A pod that is gone, or another of the same name, counts as deleted.
+    /// Deletes the pod with a grace period of zero. Succeeds if the pod is already deleted or replaced.
     async fn delete(&self, pod: &Pod) -> Result<()>;
 }
 
-/// The API server.
+/// The implementation of [`Cluster`] for a real API server.
 pub struct Remote {
     kube: kube::Client,
     services: client::Informer<Service>,
@@ -62,7 +65,7 @@ pub struct Remote {
 }
 
 impl Remote {
-    /// Requests through `kube`, Services and CSIDrivers from informers.
+    /// Sends requests through `kube`, and reads Services and CSIDrivers from informers.
     #[must_use]
     pub fn new(
         kube: kube::Client,
@@ -77,7 +80,7 @@ impl Remote {
     }
 }
 
-/// Whether the API server answered with this HTTP code.
+/// Whether the API server responded with this HTTP status code.
 pub(crate) fn answered(error: &kube::Error, code: u16) -> bool {
     matches!(error, kube::Error::Api(status) if status.code == code)
 }
@@ -112,7 +115,7 @@ impl Cluster for Remote {
         let api: Api<VolumeAttachment> = Api::all(self.kube.clone());
         match api.get(name).await {
             Ok(attachment) => Ok(Some(attachment)),
-            // A node may read its own only, and one that is not there is nobody's.
+            // The node authorizer responds 403 for a VolumeAttachment that does not exist.
             Err(error) if answered(&error, 404) || answered(&error, 403) => Ok(None),
             Err(error) => Err(Error::api(format!("get volumeattachment {name}"))(error)),
         }
@@ -158,7 +161,7 @@ impl Cluster for Remote {
         let params = PatchParams::default();
         match self.pods(pod).patch_status(name(pod), &params, &Patch::Strategic(patch)).await {
             Ok(pod) => Ok(Some(pod)),
-            // 409: another pod has this name by now (the uid in the patch differs).
+            // 409: the pod was replaced by another of the same name (the UID in the patch differs).
             Err(error) if answered(&error, 404) || answered(&error, 409) => Ok(None),
             Err(error) => Err(Error::api(format!("patch the status of pod {}", name(pod)))(error)),
         }
@@ -179,7 +182,7 @@ impl Cluster for Remote {
     }
 }
 
-/// Deletes a pod for good, at once.
+/// Deletes a pod with a grace period of zero.
 async fn delete(api: &Api<Pod>, pod: &Pod) -> Result<()> {
     let preconditions = Preconditions { uid: pod.metadata.uid.clone(), resource_version: None };
     let params = DeleteParams {

@@ -1,5 +1,4 @@
-//! Flags and the `KubeletConfiguration` file, made into one validated `Config`. Keeps true: a flag wins over
-//! the file. Reading it is left to others.
+//! Merges the flags and the `KubeletConfiguration` file into a validated [`Config`]. A flag overrides the file.
 
 mod file;
 mod pulls;
@@ -22,173 +21,174 @@ use file::File;
 /// The kubelet's flags, with upstream's names.
 #[derive(clap::Args, Debug, Clone)]
 pub struct Flags {
-    /// A KubeletConfiguration file (kubelet.config.k8s.io/v1beta1).
+    /// Path to a KubeletConfiguration file (kubelet.config.k8s.io/v1beta1).
     #[arg(long)]
     pub config: Option<PathBuf>,
-    /// The kubeconfig of this node; written by TLS bootstrap when it does not exist.
+    /// Path to the node's kubeconfig. TLS bootstrap creates it if it does not exist.
     #[arg(long)]
     pub kubeconfig: PathBuf,
-    /// A kubeconfig with a bootstrap token, used when --kubeconfig does not exist yet.
+    /// Path to a kubeconfig with a bootstrap token, used if --kubeconfig does not exist or has expired.
     #[arg(long)]
     pub bootstrap_kubeconfig: Option<PathBuf>,
-    /// The node's name; the machine's host name by default.
+    /// The node name; defaults to the machine's hostname.
     #[arg(long)]
     pub hostname_override: Option<String>,
-    /// The node's addresses, separated by commas.
+    /// Comma-separated IP addresses of the node.
     #[arg(long, value_delimiter = ',')]
     pub node_ip: Vec<IpAddr>,
-    /// The container runtime's socket.
+    /// The CRI endpoint of the container runtime, as unix:///path.
     #[arg(long)]
     pub container_runtime_endpoint: Option<String>,
-    /// Where pods' volumes and the kubelet's own state lie.
+    /// Directory for pod volumes and kubelet state.
     #[arg(long, default_value = "/var/lib/kubelet")]
     pub root_dir: PathBuf,
-    /// Where the kubelet's certificates lie.
+    /// Directory for the kubelet's TLS certificates.
     #[arg(long, default_value = "/var/lib/kubelet/pki")]
     pub cert_dir: PathBuf,
-    /// The resolver configuration that pods inherit.
+    /// The resolver configuration file that pods inherit.
     #[arg(long)]
     pub resolv_conf: Option<PathBuf>,
-    /// Labels of the node, as key=value.
+    /// Labels to set on the node, as comma-separated key=value pairs.
     #[arg(long, value_delimiter = ',')]
     pub node_labels: Vec<String>,
-    /// Taints that a new node gets, as key=value:effect.
+    /// Taints to register the node with, as comma-separated key=value:effect.
     #[arg(long, value_delimiter = ',')]
     pub register_with_taints: Vec<String>,
-    /// Whether the node registers itself.
+    /// Register the node with the API server.
     #[arg(long, num_args = 0..=1, default_value_t = true, default_missing_value = "true", require_equals = true, action = ArgAction::Set)]
     pub register_node: bool,
-    /// The cgroup under which all pods' cgroups are made.
+    /// The parent cgroup of all pod cgroups.
     #[arg(long)]
     pub cgroup_root: Option<String>,
     /// The cgroup driver, cgroupfs or systemd, for container runtimes that do not report theirs.
     #[arg(long)]
     pub cgroup_driver: Option<String>,
-    /// The pause image, which is never removed; the runtime's own configuration says which one is used.
+    /// The pause image, which image garbage collection keeps. The runtime's own configuration selects the image that
+    /// pods use.
     #[arg(long)]
     pub pod_infra_container_image: Option<String>,
-    /// Above this percentage of disk usage, unused images are removed. 100 turns it off.
+    /// Disk usage in percent above which unused images are removed; 100 disables image garbage collection.
     #[arg(long)]
     pub image_gc_high_threshold: Option<u64>,
-    /// Unused images are removed until disk usage is down to this percentage.
+    /// Disk usage in percent at which image garbage collection stops.
     #[arg(long)]
     pub image_gc_low_threshold: Option<u64>,
-    /// An unused image is kept for so long at least.
+    /// Minimum age of an unused image before it is garbage collected.
     #[arg(long, value_parser = serve::flags::duration)]
     pub minimum_image_ttl_duration: Option<Duration>,
     /// Limits of image pulls.
     #[command(flatten)]
     pub pulls: pulls::PullFlags,
-    /// A folder with manifests of static pods, or one such file.
+    /// Path to a directory of static pod manifests, or to a single manifest.
     #[arg(long)]
     pub pod_manifest_path: Option<PathBuf>,
-    /// Where the CNI configuration is written (Trireme's own flag; empty: a network plugin writes its own).
+    /// Directory to write the CNI configuration to; empty if a network plugin writes its own (Trireme only).
     #[arg(long)]
     pub cni_conf_dir: Option<std::ffi::OsString>,
-    /// Where host-local keeps its leases (Trireme's own flag).
+    /// Directory for the IP allocations of the host-local CNI plugin (Trireme only).
     #[arg(long, default_value = "/var/lib/cni/networks")]
     pub cni_data_dir: PathBuf,
-    /// A file whose content is the node's boot id (Trireme's own flag; for hosts that share a kernel).
+    /// File that contains the node's boot ID, for hosts that share a kernel (Trireme only).
     #[arg(long)]
     pub boot_id_file: Option<PathBuf>,
 }
 
-/// Everything the kubelet is told, checked.
+/// The validated configuration of the kubelet.
 #[derive(Debug, Clone)]
 pub struct Config {
-    /// The node's name.
+    /// The node name.
     pub node: String,
-    /// The node's addresses.
+    /// The node's IP addresses.
     pub ips: Vec<IpAddr>,
     /// The kubeconfig of this node.
     pub kubeconfig: PathBuf,
     /// The kubeconfig with the bootstrap token.
     pub bootstrap_kubeconfig: Option<PathBuf>,
-    /// The runtime's socket.
+    /// The CRI endpoint.
     pub runtime_endpoint: String,
-    /// The kubelet's own directory.
+    /// `--root-dir`.
     pub root: PathBuf,
-    /// Its certificates.
+    /// `--cert-dir`.
     pub certs: PathBuf,
-    /// Pods' logs.
+    /// `podLogsDir`.
     pub logs: PathBuf,
-    /// What pods inherit as resolver configuration.
+    /// The resolver configuration file that pods inherit.
     pub resolv_conf: PathBuf,
-    /// Addresses of the cluster's DNS.
+    /// Addresses of the cluster DNS.
     pub cluster_dns: Vec<String>,
-    /// The cluster's domain.
+    /// The cluster domain.
     pub cluster_domain: String,
-    /// Labels for the node.
+    /// Labels to set on the node.
     pub labels: BTreeMap<String, String>,
-    /// Taints for a new node.
+    /// Taints to register the node with.
     pub taints: Vec<Taint>,
-    /// Whether to register.
+    /// Whether the kubelet creates its Node object.
     pub register: bool,
-    /// Names of pods' control groups, by the cgroup driver. A driver that the container runtime reports replaces this one.
+    /// The cgroup driver and root. A driver that the container runtime reports takes precedence.
     pub cgroups: Names,
-    /// Where to write the CNI configuration.
+    /// Directory to write the CNI configuration to, if any.
     pub cni_conf: Option<PathBuf>,
-    /// Where host-local keeps its leases.
+    /// Directory for the IP allocations of host-local.
     pub cni_data: PathBuf,
-    /// Whose content is the boot id.
+    /// File that contains the boot ID.
     pub boot_id_file: PathBuf,
-    /// Where the HTTPS server listens.
+    /// Bind address of the HTTPS server.
     pub address: String,
-    /// Its port.
+    /// Port of the HTTPS server.
     pub port: u16,
-    /// Where /healthz listens in plain HTTP; port 0 for nowhere.
+    /// Address and port of `/healthz` over plain HTTP; port 0 disables it.
     pub healthz: (String, u16),
-    /// Serving certificate and key, when given.
+    /// Serving certificate and key, if configured.
     pub tls: Option<(PathBuf, PathBuf)>,
-    /// Whether the serving certificate is asked for by CSR.
+    /// Whether the serving certificate is requested by a CSR.
     pub server_bootstrap: bool,
-    /// Whether the client certificate is renewed.
+    /// Whether the client certificate is rotated.
     pub rotate: bool,
-    /// Who signs the certificates of clients.
+    /// The CA that verifies client certificates.
     pub client_ca: Option<PathBuf>,
-    /// Whether requests without identity are let through to authorisation.
+    /// Whether anonymous requests are passed on to authorization.
     pub anonymous: bool,
-    /// Whether everybody authenticated may do everything.
+    /// Whether the authorization mode is `AlwaysAllow`.
     pub always_allow: bool,
-    /// How often the node's status is looked at.
+    /// How often the node status is computed.
     pub status_update: Duration,
-    /// How often it is sent even if nothing changed.
+    /// How often the node status is sent if it has not changed.
     pub status_report: Duration,
-    /// The length of the node's Lease in seconds.
+    /// Duration of the node Lease, in seconds.
     pub lease_seconds: i32,
-    /// How many pods fit.
+    /// Maximum number of pods.
     pub max_pods: i64,
-    /// When the node is under pressure.
+    /// Eviction thresholds.
     pub thresholds: Thresholds,
     /// `evictionPressureTransitionPeriod`: how long a pressure condition stays True after the last threshold was met.
     pub pressure_transition: Duration,
     /// `evictionMaxPodGracePeriod`: limit of the grace period for evictions by a soft threshold, seconds.
     pub eviction_grace: i64,
-    /// Grace periods of pods at a shutdown of the node.
+    /// Grace periods of pods at a node shutdown.
     pub shutdown: Groups,
-    /// Whether all pods together are held below what the node has less what is reserved.
+    /// Whether node allocatable is enforced on the parent cgroup of all pods.
     pub enforce_allocatable: bool,
-    /// Resources that pods may not have, by name.
+    /// `kubeReserved` and `systemReserved`, by resource name.
     pub reserved: BTreeMap<String, Vec<Quantity>>,
-    /// Where the manifests of static pods lie.
+    /// Path to the static pod manifests.
     pub static_pods: Option<PathBuf>,
-    /// When unused images are removed.
+    /// Thresholds of image garbage collection.
     pub image_limits: ImageLimits,
-    /// Limits of image pulls, and who may use a pulled image.
+    /// Limits of image pulls, and the credential verification policy.
     pub pulls: crate::pulls::Settings,
-    /// The pause image, where somebody names it to the kubelet.
+    /// The pause image, if a flag names it.
     pub pause_image: Option<String>,
-    /// A container's log is rotated at this size in bytes.
+    /// Size in bytes at which a container log is rotated.
     pub log_size: u64,
-    /// So many log files are kept.
+    /// Maximum number of log files per container.
     pub log_files: usize,
-    /// Whether containers without a seccomp profile get the runtime's default one.
+    /// Whether containers without a seccomp profile get `RuntimeDefault`.
     pub seccomp_default: bool,
-    /// Sysctls that pods may set although they touch other pods; a `*` at the end stands for any rest.
+    /// `allowedUnsafeSysctls`; a trailing `*` is a wildcard.
     pub unsafe_sysctls: Vec<String>,
-    /// Whether the kernel may kill one process of a container alone when memory runs out.
+    /// Whether the OOM killer may kill a single process instead of the whole container.
     pub single_process_oom_kill: bool,
-    /// The cloud's name of this node.
+    /// The node's ID at its cloud provider.
     pub provider_id: Option<String>,
 }
 
@@ -196,7 +196,7 @@ fn wrong(text: impl Into<String>) -> Error {
     Error::Config(text.into())
 }
 
-/// Only sysctls that a namespace keeps apart can be allowed: any other would change the whole node.
+/// Only namespaced sysctls can be allowed, because any other would affect the whole node.
 fn unsafe_sysctls(patterns: Vec<String>) -> Result<Vec<String>> {
     let patterns: Vec<String> = patterns.iter().map(|pattern| crate::pod::sysctl_name(pattern)).collect();
     match patterns.iter().find(|pattern| crate::pod::sysctl_namespace(pattern).is_none()) {
@@ -306,10 +306,10 @@ fn cgroups(flags: &Flags, file: &File) -> Result<Names> {
 }
 
 impl Config {
-    /// Checks flags and file.
+    /// Reads the configuration file and validates it together with the flags.
     ///
     /// # Errors
-    /// Names the flag or field that is wrong and what was expected.
+    /// Names the invalid flag or field and the expected value.
     pub fn new(flags: Flags) -> Result<Self> {
         let file = file::read(flags.config.as_deref())?;
         let mut taints = file.register_with_taints.clone();
@@ -377,7 +377,7 @@ impl Config {
         })
     }
 
-    /// Where every pod has a directory.
+    /// The directory that holds one directory per pod.
     #[must_use]
     pub fn pods(&self) -> PathBuf {
         self.root.join("pods")

@@ -1,4 +1,4 @@
-//! What all parts of one kubelet share: configuration, seams, and what is known of the node.
+//! The state that all parts of a kubelet share: configuration, clients, and the latest Node object.
 
 use std::sync::Arc;
 
@@ -18,46 +18,46 @@ use crate::{
     samples::Samples,
 };
 
-/// The kubelet's shared parts; use it in an `Arc`.
+/// Shared state of a kubelet; used in an `Arc`.
 pub struct Context {
-    /// What it was told.
+    /// The validated configuration.
     pub config: Config,
     /// The container runtime.
     pub runtime: Arc<dyn Runtime>,
     /// The API server.
     pub cluster: Arc<dyn Cluster>,
-    /// Drivers of volumes.
+    /// The registered CSI drivers and their volumes.
     pub csi: Arc<Csi>,
-    /// Events.
+    /// Sends events to the API server.
     pub recorder: Recorder,
-    /// Control groups.
+    /// The machine's cgroup hierarchies.
     pub cgroups: Cgroups,
-    /// `containerd://1.6.20`, as the node's status has it.
+    /// Name and version of the runtime for the node status, such as `containerd://1.6.20`.
     pub runtime_version: String,
-    /// How the runtime and the kubelet's own loop are.
+    /// Health of the runtime, the node and the sync loop.
     pub health: Health,
-    /// The node's addresses and runtime.
+    /// The node's addresses and runtime name.
     pub host: Host,
-    /// What the machine has.
+    /// The node's capacity.
     pub capacity: List,
-    /// What pods may have of it.
+    /// The node's allocatable resources.
     pub allocatable: List,
-    /// What containers and the machine used a moment ago.
+    /// The latest resource usage of the containers and the machine.
     pub samples: Samples,
     /// Limits and records of image pulls.
     pub pulls: Pulls,
-    /// The node object as it was last seen.
+    /// The latest known Node object.
     pub node: RwLock<Option<Arc<Node>>>,
 }
 
 impl Context {
-    /// The node object as it was last seen.
+    /// The latest known Node object; `None` before registration.
     #[must_use]
     pub fn node(&self) -> Option<Arc<Node>> {
         self.node.read().clone()
     }
 
-    /// Remembers the node object, unless a newer one is known: a watch may lag behind the answers to patches.
+    /// Stores the Node object unless a newer one is known: the watch may lag behind the responses to patches.
     pub fn set_node(&self, node: Arc<Node>) {
         let version = |node: &Node| {
             node.metadata
@@ -74,7 +74,7 @@ impl Context {
         }
     }
 
-    /// Records an event about the node, once its object is known.
+    /// Records an event about the node; does nothing before registration.
     pub(crate) fn node_event(&self, kind: EventType, reason: &str, message: String) {
         if let Some(node) = self.node() {
             self.recorder.event(&client::reference(node.as_ref()), kind, reason, message);

@@ -1,7 +1,9 @@
-//! Drivers of the Container Storage Interface (CSI) on this node, and what they have mounted.
+//! The Container Storage Interface (CSI) drivers on this node and the volumes that they have mounted. `volume::csi`
+//! builds the requests for a pod's volume.
 //!
-//! Keeps true: a driver that hangs or is away holds up nothing but the volumes that are its own; what was mounted is
-//! undone in the reverse order, also by the next kubelet. What a pod's volume needs is left to `volume`.
+//! Invariants:
+//! - A driver that hangs or is unavailable delays only its own volumes.
+//! - Mounts are undone in reverse order, also after a kubelet restart.
 
 pub(crate) mod announce;
 mod driver;
@@ -31,28 +33,28 @@ use usage::{Claim, Published};
 
 use crate::{Error, error::Result};
 
-/// The node's part of the CSI (`csi.v1`), generated from `csi.proto`.
+/// The CSI node service (`csi.v1`), generated from `csi.proto`.
 #[expect(missing_docs, clippy::all, clippy::pedantic, reason = "generated code")]
 pub mod proto {
     tonic::include_proto!("csi.v1");
 }
 
-/// The protocol by which plug-ins register, generated from `registration.proto`.
+/// The plugin registration protocol, generated from `registration.proto`.
 #[expect(unreachable_pub, clippy::pedantic, reason = "generated code")]
 mod registration {
     tonic::include_proto!("pluginregistration");
 }
 
-/// Time limit of a call.
+/// Timeout of a call to a driver.
 pub const LIMIT: Duration = Duration::from_secs(120);
-/// Time to wait for a driver that is not there: it registers again soon after a restart of the kubelet or its own.
+/// How long to wait for an unregistered driver. A driver registers again shortly after it or the kubelet restarts.
 const PATIENCE: Duration = Duration::from_secs(5);
 
-/// Pause before the second attempt of a call that failed; each further pause is twice as long, up to [`RETRY_MOST`].
+/// Initial backoff after a failed call; it doubles up to [`RETRY_MOST`].
 const RETRY_FIRST: Duration = Duration::from_millis(500);
 const RETRY_MOST: Duration = Duration::from_secs(122);
 
-/// A driver and the socket in `plugins_registry` that it registered by.
+/// A driver and its registration socket in `plugins_registry`.
 struct Known {
     socket: PathBuf,
     driver: Arc<Driver>,
@@ -60,23 +62,23 @@ struct Known {
 
 /// The drivers and their volumes on this node.
 pub struct Csi {
-    /// The kubelet's own directory.
+    /// The kubelet's root directory.
     root: PathBuf,
     limit: Duration,
     drivers: RwLock<BTreeMap<String, Known>>,
-    /// A driver came.
+    /// Notified when a driver registers.
     came: Notify,
     /// Volumes that must stay attached to this node.
     pub(crate) in_use: InUse,
-    /// Locks of the volumes that pods share, by name; the value says whether this process has had the volume staged.
+    /// One lock per shared volume, by unique name; the value is whether this process has staged the volume.
     turns: Mutex<HashMap<String, Arc<tokio::sync::Mutex<bool>>>>,
-    /// Locks of the pods' volumes, by path.
+    /// One lock per pod volume, by target path.
     busy: Mutex<HashMap<PathBuf, Arc<tokio::sync::Mutex<()>>>>,
-    /// Volumes that this process has had published, by path.
+    /// Volumes that this process has published, by target path.
     published: Mutex<BTreeMap<PathBuf, Published>>,
-    /// The latest usage of the volumes of claims.
+    /// The latest volume usage, by claim.
     usage: Mutex<BTreeMap<Claim, Usage>>,
-    /// A pod gave volumes back.
+    /// Notified when a pod's volumes have been unpublished.
     freed: Notify,
 }
 
@@ -85,7 +87,7 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 }
 
 impl Csi {
-    /// The volumes from the kubelet's directory, without any driver yet. `limit` is the time limit of a call.
+    /// Loads the records of staged volumes from the root directory. `limit` is the timeout of a call to a driver.
     #[must_use]
     pub fn new(root: &Path, limit: Duration) -> Arc<Self> {
         let in_use = InUse::default();
@@ -117,7 +119,7 @@ impl Csi {
         drivers.get(name).map(|known| known.driver.clone())
     }
 
-    /// The driver of this name, once it has registered.
+    /// The driver of this name; waits briefly for it to register.
     pub(crate) async fn driver(&self, name: &str) -> Result<Arc<Driver>> {
         let until = Instant::now() + PATIENCE;
         loop {
@@ -138,7 +140,7 @@ impl Csi {
         self.came.notify_waiters();
     }
 
-    /// Forgets the driver that registered by this socket, unless it has registered by another one since.
+    /// Removes the driver that registered through this socket, unless it has since registered through another.
     fn deregister(&self, socket: &Path) -> Option<String> {
         let mut drivers = self.drivers.write();
         let name = drivers.iter().find(|(_, known)| known.socket == socket).map(|(name, _)| name.clone())?;

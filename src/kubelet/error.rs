@@ -1,80 +1,80 @@
-//! What can go wrong in the node agent, by cause.
+//! The kubelet's error type.
 
 use std::path::{Path, PathBuf};
 
-/// An error of the kubelet. Its text says what failed, on what and what to do; the cause is its source.
+/// An error of the kubelet. The message names the operation and its object; the cause is the source.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    /// A flag or the configuration file is wrong.
+    /// A flag or the configuration file is invalid.
     #[error("{0}")]
     Config(String),
     /// A file or directory could not be read, written or mounted.
     #[error("cannot {action} {path}")]
     File {
-        /// What was tried, as an infinitive.
+        /// The operation, as an infinitive.
         action: &'static str,
-        /// On which path.
+        /// The affected path.
         path: PathBuf,
-        /// Why it failed.
+        /// The cause.
         #[source]
         source: std::io::Error,
     },
-    /// The API server refused or could not be reached.
-    #[error("{action}: the API server did not do it")]
+    /// The API server rejected a request or was unreachable.
+    #[error("{action}: the API request failed")]
     Api {
-        /// What was asked for.
+        /// The request.
         action: String,
-        /// Its answer.
+        /// The cause.
         #[source]
         source: Box<client::RequestError>,
     },
-    /// The API server's answer holds something secret and cannot be read.
+    /// A response with secret content could not be decoded.
     #[error("{what} cannot be read: {why}")]
     Secret {
-        /// Which object.
+        /// The requested object.
         what: String,
-        /// What is wrong, without a byte of the content.
+        /// The reason, without any of the content.
         why: String,
     },
-    /// The shared client crate failed.
+    /// The API client could not be created.
     #[error("cannot set up the API client from {path}")]
     Client {
         /// The kubeconfig.
         path: PathBuf,
-        /// Why.
+        /// The cause.
         #[source]
         source: Box<dyn std::error::Error + Send + Sync>,
     },
     /// The container runtime failed.
     #[error("container runtime: {0}")]
     Runtime(#[from] crate::runtime::RuntimeError),
-    /// A key, certificate or signing request could not be made or read.
+    /// A key, certificate or signing request could not be created or read.
     #[error("{action}")]
     Certificate {
-        /// What was tried.
+        /// The operation.
         action: String,
-        /// Why it failed.
+        /// The cause.
         #[source]
         source: Box<dyn std::error::Error + Send + Sync>,
     },
     /// The HTTPS server could not start.
     #[error("the kubelet's server on {address} failed")]
     Serve {
-        /// Where it listens.
+        /// The listen address.
         address: String,
-        /// Why.
+        /// The cause.
         #[source]
         source: Box<dyn std::error::Error + Send + Sync>,
     },
-    /// A volume could not be set up; the text is the one of the event.
+    /// A volume could not be set up; the text becomes the message of an event.
     #[error("{0}")]
     Volume(String),
-    /// A CSI driver refused a call, or did not answer it.
+    /// A call to a CSI driver failed or timed out.
     #[error("{text}")]
     Driver {
-        /// The driver, the call and what the driver says.
+        /// The driver, the call and the driver's message.
         text: String,
-        /// The code of the answer.
+        /// The gRPC status code.
         code: tonic::Code,
     },
 }
@@ -103,7 +103,7 @@ impl Error {
         move |source| Self::Certificate { action, source: source.into() }
     }
 
-    /// Whether a driver has done nothing and will do nothing: with these codes it may still be at work.
+    /// Whether a driver's operation has definitely failed. After any of the listed codes it may still be in progress.
     pub(crate) fn is_final(&self) -> bool {
         use tonic::Code::{Aborted, Cancelled, DeadlineExceeded, ResourceExhausted, Unavailable, Unknown};
         let may_go_on = [Aborted, Cancelled, DeadlineExceeded, ResourceExhausted, Unavailable, Unknown];

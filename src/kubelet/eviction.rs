@@ -1,7 +1,9 @@
-//! Node-pressure eviction: terminates pods before the node runs out of memory, disk or process IDs. Keeps true: dead
-//! containers and unused images are removed before a pod is evicted for disk space; one pod is evicted at a time, and the
-//! next check waits until its containers are removed; pods that exceed their own disk limits are evicted whatever the
-//! node has left.
+//! Node-pressure eviction: terminates pods before the node runs out of memory, disk space or process IDs.
+//!
+//! Invariants:
+//! - Dead containers and unused images are removed before a pod is evicted for disk space.
+//! - Pods are evicted for pressure one at a time; the next check waits until the pod's containers are removed.
+//! - Pods that exceed their own storage limits are evicted regardless of node pressure.
 
 mod level;
 mod rank;
@@ -50,8 +52,8 @@ struct Evictor {
     tracker: Tracker,
     /// UIDs of evicted pods that are still terminating.
     evicted: HashSet<String>,
-    /// Time of the next check of pods' own disk limits: measuring them takes at most a tenth of the time, to spare the
-    /// disk.
+    /// Time of the next check of pods' storage limits. To spare the disk, measuring takes at most a tenth of the
+    /// time.
     count_at: Instant,
 }
 
@@ -139,7 +141,7 @@ impl Evictor {
         tokio::time::sleep(SETTLE).await;
     }
 
-    /// Evicts the pods that exceed their own limits of disk space.
+    /// Evicts the pods that exceed their own ephemeral storage limits.
     async fn evict_greedy(&mut self) -> Vec<String> {
         let begun = Instant::now();
         if begun < self.count_at {

@@ -18,26 +18,26 @@ use crate::{
     runtime::{Result, cri, docker, label},
 };
 
-/// How often the disk is looked at.
+/// Interval of the disk usage check.
 const PERIOD: Duration = Duration::from_secs(300);
-/// And when first: by then there is a Node that an event can be about.
+/// Delay of the first check, so that the Node exists for its events.
 const FIRST: Duration = Duration::from_secs(20);
-/// A file in the root directory with the names of further images to keep, one a line. Not every runtime can pin images.
+/// A file in the root directory that lists further images to keep, one per line. Not every runtime can pin images.
 const PINNED: &str = "pinned-images";
 
-/// Since when an image is known, and when it was used last.
+/// When an image was first seen and last used.
 #[derive(Debug, Clone, Copy)]
 struct Known {
     first: Instant,
     used: Option<Instant>,
 }
 
-/// What was seen of images, by id. It begins anew with the kubelet, as upstream's.
+/// The usage history of images, by ID. As upstream, it does not survive a kubelet restart.
 #[derive(Debug, Default)]
 struct Memory(BTreeMap<String, Known>);
 
 impl Memory {
-    /// Takes in which images are there; `names` has those that are in use, by any of their names.
+    /// Records the current images. `names` lists the images in use, by any of their names.
     fn see(&mut self, images: &[cri::Image], names: &BTreeSet<String>, now: Instant) {
         self.0.retain(|id, _| images.iter().any(|image| image.id == *id));
         for image in images {
@@ -48,7 +48,7 @@ impl Memory {
         }
     }
 
-    /// The images that may be removed, the one that is missed least first.
+    /// The images that may be removed, least recently used first.
     fn unused<'a>(&self, images: &'a [cri::Image], least_age: Duration, now: Instant) -> Vec<&'a cri::Image> {
         let mut all: Vec<_> = images.iter().filter_map(|one| Some((*self.0.get(&one.id)?, one))).collect();
         all.retain(|(known, _)| known.used != Some(now) && now.duration_since(known.first) >= least_age);
@@ -69,7 +69,7 @@ pub struct Images {
 }
 
 impl Images {
-    /// No image has been seen yet.
+    /// Starts with an empty usage history.
     #[must_use]
     pub fn new(context: Arc<Context>) -> Arc<Self> {
         Arc::new(Self { context, memory: Mutex::default() })
@@ -137,7 +137,7 @@ impl Images {
     }
 }
 
-/// The images of all containers and of pause processes, and the pinned ones, by whatever name the runtime has for them.
+/// The images to keep: those of containers, the pause image and the pinned ones, by name or ID.
 async fn in_use(context: &Context) -> Result<BTreeSet<String>> {
     let containers = context.runtime.list_containers(None).await?;
     let mut names: BTreeSet<String> = containers.into_iter().flat_map(used_by).collect();
@@ -175,7 +175,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn who_goes_first() {
+    fn candidates_are_ranked() {
         let image = |id: &str, tag: &str, pinned| cri::Image {
             id: id.into(),
             repo_tags: vec![tag.into()],

@@ -1,7 +1,7 @@
-//! The node agent: runs the pods that are bound to its node.
+//! The kubelet: runs the pods that are bound to its node.
 //!
-//! `run` puts the parts together; `pod` decides and acts for one pod, `manager` keeps all of them, `node`
-//! tells the API server about the machine, `server` answers it, `runtime` is the seam to the container runtime.
+//! [`run`] starts all parts. `manager` tracks the node's pods, `pod` runs one of them, `node` maintains the Node and
+//! its Lease, `server` serves the kubelet API, and `runtime` is the client of the container runtime.
 
 mod admit;
 mod blocking;
@@ -56,18 +56,19 @@ use crate::{
     static_pods::Manifests,
 };
 
-/// Between two tries to reach the runtime or the API server at the start.
+/// Retry interval for reaching the runtime or the API server at startup.
 const RETRY: Duration = Duration::from_millis(300);
 
-/// Runs a kubelet until `stop`. Containers go on when it ends, and are adopted when it starts again.
+/// Runs a kubelet until `stop` is cancelled. Containers keep running when it exits and are adopted at the next start.
 ///
 /// # Errors
-/// When flags or files are wrong, or a listener cannot be opened.
+/// When a flag or file is invalid, or a listener cannot be opened.
 pub async fn run(flags: Flags, stop: CancellationToken) -> Result<()> {
     let mut config = Config::new(flags)?;
     let found = stop.run_until_cancelled(node::address::settle(&config.ips, &config.node)).await;
     config.ips = found.unwrap_or_default();
-    // Nothing that the kubelet starts should be killed before it; without the capability it stays as it is.
+    // The OOM killer should take pods before the kubelet. Without CAP_SYS_RESOURCE the write fails, which is
+    // harmless.
     let _ = std::fs::write("/proc/self/oom_score_adj", "-999");
     while !stop.is_cancelled() {
         tokio::select! {
@@ -77,7 +78,7 @@ pub async fn run(flags: Flags, stop: CancellationToken) -> Result<()> {
             },
             () = stop.cancelled() => return Ok(()),
         }
-        // Returns early when the client certificate was renewed: everything is connected anew.
+        // Returns after a rotation of the client certificate, so that all connections are reopened.
         Box::pin(once(&config, &stop)).await?;
     }
     Ok(())
@@ -95,7 +96,7 @@ async fn once(config: &Config, stop: &CancellationToken) -> Result<()> {
     reserved::enforce(&context).await;
     let manager = Manager::new(context.clone());
     let inner = stop.child_token();
-    // Static pods run before there is an API server: it may be one of them.
+    // Static pods start before the API server is contacted, because it may be one of them.
     let mut manifests = Manifests::new(config.static_pods.clone(), config.node.clone());
     manager.run_statics(&manifests.pods()).await;
     tasks.spawn(static_pods::keep(manifests, manager.clone()));
@@ -148,23 +149,23 @@ async fn connect(config: &Config) -> Result<Client> {
     client.map_err(|error| Error::Client { path: path.clone(), source: error.into() })
 }
 
-/// Waits for the runtime; `NAME://VERSION`.
+/// Waits until the runtime responds, and returns `NAME://VERSION`.
 async fn version(runtime: &dyn Runtime) -> String {
     loop {
         match runtime.version().await {
             Ok(answer) => return format!("{}://{}", answer.runtime_name, answer.runtime_version),
-            Err(error) => tracing::warn!(%error, "the container runtime does not answer yet"),
+            Err(error) => tracing::warn!(%error, "waiting for the container runtime"),
         }
         tokio::time::sleep(RETRY).await;
     }
 }
 
-/// Takes the runtime's cgroup driver: with another one, every pod would fail with an error that does not name the cause.
+/// Adopts the runtime's cgroup driver. With a different one, every pod would fail with a misleading error.
 async fn with_driver(mut config: Config, runtime: &dyn Runtime, version: &str) -> Config {
     version.split("://").next().unwrap_or_default().clone_into(&mut config.cgroups.runtime);
     match runtime.cgroup_driver().await {
         Ok(driver) => config.cgroups.driver = driver.unwrap_or(config.cgroups.driver),
-        Err(error) => tracing::warn!(%error, "cannot ask the container runtime for its cgroup driver"),
+        Err(error) => tracing::warn!(%error, "cannot get the cgroup driver from the container runtime"),
     }
     config
 }
@@ -201,7 +202,7 @@ fn context(
     }
 }
 
-/// Registers this node, or waits until somebody has.
+/// Registers this node or, with `--register-node=false`, waits until the Node exists.
 async fn own_node(context: &Context, client: &Client) -> Node {
     loop {
         let result = if context.config.register {
@@ -222,7 +223,7 @@ fn by_name(field: &str, name: &str) -> watcher::Config {
     watcher::Config::default().fields(&format!("{field}={name}"))
 }
 
-/// Follows the own Node; its pod CIDRs become the CNI configuration.
+/// Watches this node's Node object and writes the CNI configuration for its pod CIDRs.
 fn watch_node(context: &Arc<Context>, client: &Client, changed: &Arc<Notify>, tasks: &mut JoinSet<()>) {
     let (of, changed) = (context.clone(), changed.clone());
     let take = move |node: Arc<Node>| {
@@ -259,7 +260,7 @@ fn keep_node(context: &Arc<Context>, client: &Client, changed: &Arc<Notify>, tas
     });
 }
 
-/// Takes drivers in that register, once the cluster has a place to say so.
+/// Creates the CSINode, then registers CSI drivers.
 async fn follow_plugins(context: Arc<Context>, kube: kube::Client) {
     let remote = csi::announce::Remote { kube, node: context.config.node.clone() };
     while let Err(error) = remote.begin(&context.node().unwrap_or_default()).await {
@@ -269,7 +270,7 @@ async fn follow_plugins(context: Arc<Context>, kube: kube::Client) {
     csi::watch(context.csi.clone(), Arc::new(remote)).await;
 }
 
-/// Follows the pods of this node. The answer is ready when all are known.
+/// Watches the pods of this node. The returned future completes after the initial list.
 fn follow_pods(
     context: &Arc<Context>,
     client: &Client,
@@ -281,7 +282,7 @@ fn follow_pods(
     let manager = manager.clone();
     let (send, receive) = tokio::sync::oneshot::channel();
     tasks.spawn(async move {
-        // A container that starts before its Services are known would lack their variables.
+        // A container that started before the Services are listed would lack their environment variables.
         services.synced().await;
         let mut own = JoinSet::new();
         let of = manager.clone();

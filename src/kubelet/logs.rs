@@ -1,5 +1,5 @@
 //! Reads container logs with all options of `kubectl logs`. A follower continues across a rotation without losing or
-//! repeating lines. `pod` decides where a log is.
+//! repeating lines.
 
 mod files;
 mod lines;
@@ -25,25 +25,25 @@ pub(crate) use files::{link, remove, remove_pod, sweep};
 use lines::Lines;
 use record::Record;
 
-/// How long a follower waits before it looks for more.
+/// Polling interval of a follower.
 const POLL: Duration = Duration::from_millis(100);
-/// A block of a file read backwards.
+/// Block size for reading a file backwards.
 const BLOCK: u64 = 64 << 10;
-/// Enough of a record to parse it. Docker's have up to 16 KiB of text, and escape a byte as up to six.
+/// Maximum size of a record. Docker's hold up to 16 KiB of text, and JSON escapes a byte as up to six.
 const RECORD: usize = 128 << 10;
 
-/// What of a log is wanted.
+/// The options of a log request.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Options {
-    /// Only so many lines from the end.
+    /// Number of lines from the end.
     pub tail: Option<usize>,
-    /// Only lines since then.
+    /// Skip lines before this time.
     pub since: Option<Timestamp>,
-    /// Each line with its time.
+    /// Prefix each line with its timestamp.
     pub timestamps: bool,
-    /// Go on until the container ends.
+    /// Keep streaming until the container exits.
     pub follow: bool,
-    /// Stop after so many bytes.
+    /// Maximum number of bytes.
     pub limit: Option<usize>,
     /// Only this stream (`stdout`, `stderr`).
     pub stream: Option<String>,
@@ -53,10 +53,11 @@ fn first_record(bytes: &[u8]) -> &[u8] {
     bytes[..bytes.len().min(RECORD)].split(|byte| *byte == b'\n').next().unwrap_or_default()
 }
 
-/// Where the last `lines` lines of a file of this length begin: after the piece that ends the line before them.
+/// The offset of the last `lines` lines of a file. A line may consist of several partial records.
 async fn tail_start(file: &mut File, length: u64, lines: usize) -> std::io::Result<u64> {
     let (mut end, mut found) = (length, 0_usize);
-    // The first record of the block that was read before, or its end, and where later records begin.
+    // `head`: the first, possibly incomplete record of the previously read block. `later`: the offset of the next
+    // record.
     let (mut head, mut later) = (Vec::new(), length);
     while end > 0 {
         let start = end.saturating_sub(BLOCK);
@@ -71,7 +72,7 @@ async fn tail_start(file: &mut File, length: u64, lines: usize) -> std::io::Resu
             if position >= length {
                 continue;
             }
-            // An unfinished line at the end of the file is a line, too.
+            // An unfinished line at the end of the file also counts.
             if !Record::parse(first_record(&block[at..])).is_some_and(|record| record.partial)
                 || later == length
             {
@@ -88,7 +89,7 @@ async fn tail_start(file: &mut File, length: u64, lines: usize) -> std::io::Resu
     Ok(0)
 }
 
-/// Reads a log into `send` up to where it ends now, or while `alive` says so when following.
+/// Streams a log into `send`: up to its current end or, when following, for as long as `alive` returns true.
 ///
 /// # Errors
 /// When the file cannot be opened or read.
@@ -145,7 +146,7 @@ where
         if next.is_some() {
             continue;
         }
-        // What was written before the end is read once more.
+        // After the container has exited, the file is read once more for its last output.
         last_look = !alive().await;
         if !last_look {
             tokio::time::sleep(POLL).await;
@@ -153,7 +154,7 @@ where
     }
 }
 
-/// Where to continue if the log was rotated; `file` has been read to its end.
+/// The file to continue with if the log was rotated; `file` has been read to its end.
 async fn continuation(path: &Path, file: &mut File) -> Option<File> {
     use std::os::unix::fs::MetadataExt;
     let (here, there) = (file.metadata().await.ok()?, tokio::fs::metadata(path).await.ok()?);
@@ -308,7 +309,7 @@ mod tests {
     }
 
     #[test]
-    fn last_words() {
+    fn last_lines_are_limited() {
         let file = tempfile::NamedTempFile::new().unwrap();
         let text: String = (0..10).map(|n| format!("2026-11-23T10:00:00Z stdout F {n}\n")).collect();
         fs::write(file.path(), text).unwrap();

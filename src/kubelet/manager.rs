@@ -1,6 +1,9 @@
-//! Which pods run here. Keeps true: one task per pod uid; a pod is taken only if it fits; containers whose
-//! pod the API server does not know are killed once the pods are known; changes in the runtime reach the
-//! pod's task within a second. What happens to one pod is left to `pod`.
+//! The pod manager: tracks the pods of this node and runs one worker for each.
+//!
+//! Invariants:
+//! - There is one worker per pod UID, and a pod runs only if it passes admission.
+//! - Orphaned pods, which the API server does not know, are killed, but only after the initial list of pods.
+//! - A change in the runtime reaches the pod's worker within a second.
 
 use std::{
     collections::{BTreeMap, HashMap, HashSet},
@@ -36,13 +39,13 @@ use crate::{
 mod resizes;
 mod statics;
 
-/// How often the runtime is listed.
+/// Interval of listing all sandboxes and containers (upstream's PLEG).
 const RELIST: Duration = Duration::from_secs(1);
-/// Pause before a pod that could not be removed is removed again.
+/// Retry interval for removing an orphaned pod.
 const KILL_AGAIN: Duration = Duration::from_secs(5);
 /// Interval of [`Manager::until`].
 const POLL: Duration = Duration::from_millis(100);
-/// How often logs are looked at for rotation.
+/// Interval of the log rotation check.
 const ROTATE: Duration = Duration::from_secs(10);
 
 /// A pod that was found by name.
@@ -54,17 +57,17 @@ pub struct Manager {
     context: Arc<Context>,
     pods: Mutex<HashMap<String, Handle>>,
     tasks: Mutex<JoinSet<()>>,
-    /// The CPU that burstable pods request together, in thousandths.
+    /// The sum of the CPU requests of Burstable pods, in millicores.
     burstable: watch::Sender<i64>,
-    /// Pods that the API server does not know and that are being removed.
+    /// UIDs of the orphaned pods that are being removed.
     killed: Arc<Mutex<HashSet<String>>>,
     changed: Notify,
-    /// What the API server shows of this node's static pods.
+    /// The mirror pods of this node.
     mirrors: Mutex<Vec<Arc<Pod>>>,
 }
 
 impl Manager {
-    /// No pods yet.
+    /// Creates a manager without pods.
     #[must_use]
     pub fn new(context: Arc<Context>) -> Arc<Self> {
         let (burstable, changes) = watch::channel(0);
@@ -82,13 +85,13 @@ impl Manager {
         })
     }
 
-    /// All pods as they are now.
+    /// The current state of all pods.
     #[must_use]
     pub fn snapshots(&self) -> Vec<Snapshot> {
         self.handles().into_values().map(|handle| handle.snapshot()).collect()
     }
 
-    /// A pod by name: the newest, since one that was deleted by force may still be ending beside its replacement.
+    /// The newest pod of this name. A force-deleted pod may still be terminating next to its replacement.
     #[must_use]
     pub fn find(&self, of: &str, called: &str) -> Option<Snapshot> {
         let named =
@@ -99,14 +102,14 @@ impl Manager {
         })
     }
 
-    /// Sends an input to the task of a pod, if there is one.
+    /// Sends an input to a pod's worker, if it has one.
     pub(crate) fn tell(&self, uid: &str, input: Input) {
         if let Some(handle) = self.handles().get(uid) {
             handle.send(input);
         }
     }
 
-    /// Sends an input to the tasks of all pods.
+    /// Sends an input to all pod workers.
     pub(crate) fn tell_all(&self, input: impl Fn() -> Input) {
         self.handles().values().for_each(|handle| handle.send(input()));
     }
@@ -128,7 +131,7 @@ impl Manager {
         self.pods.lock().clone()
     }
 
-    /// Takes in a change of the pods that are bound to this node.
+    /// Handles a watch event for a pod that is bound to this node.
     pub fn on_change(&self, change: &Change<Pod>) {
         if shown(change.latest()).is_some() {
             return self.mirrored(change);
@@ -164,10 +167,10 @@ impl Manager {
         while tasks.try_join_next().is_some() {}
         tasks.spawn(driver.run());
         drop(pods);
-        tracing::debug!(pod = name(&pod), uid = id, "pod taken up");
+        tracing::debug!(pod = name(&pod), uid = id, "started the pod worker");
     }
 
-    /// Pods that ran here before this process started were admitted then.
+    /// Runs admission. A pod that has already started was admitted before the kubelet restarted.
     fn reject(&self, pod: &Pod, others: &[Snapshot]) -> Option<Failure> {
         let status = pod.status.as_ref();
         let known = status.is_some_and(|status| status.start_time.is_some());
@@ -191,12 +194,12 @@ impl Manager {
         self.burstable.send_replace(milli);
     }
 
-    /// Listens to the runtime, forgets finished pods, kills strangers and rotates logs until `stop`.
+    /// Follows the runtime's state, drops finished workers, kills orphaned pods and rotates logs until `stop`.
     pub async fn run(self: Arc<Self>, synced: impl Future<Output = ()>, stop: CancellationToken) {
         let mut synced = std::pin::pin!(synced);
         let mut is_synced = false;
         let (send, mut events) = mpsc::channel(256);
-        // They end with this function.
+        // These tasks are aborted when this function returns.
         let mut beside = JoinSet::new();
         beside.spawn(listen(self.context.runtime.clone(), send));
         beside.spawn(self.clone().keep_logs());
@@ -216,7 +219,7 @@ impl Manager {
                 },
             }
         }
-        // Containers live on without us: a stopped kubelet kills nothing.
+        // Only the workers stop; containers keep running.
         let mut tasks = std::mem::take(&mut *self.tasks.lock());
         tasks.shutdown().await;
     }
@@ -231,10 +234,10 @@ impl Manager {
         let lists = async { tokio::try_join!(runtime.list_sandboxes(None), runtime.list_containers(None)) };
         let (sandboxes, containers) = match metrics::relist(lists).await {
             Ok(lists) => lists,
-            Err(error) => return tracing::warn!(%error, "cannot list what runs"),
+            Err(error) => return tracing::warn!(%error, "cannot list sandboxes and containers"),
         };
         let mut prints = fingerprints(&sandboxes, &containers);
-        // A pod may have left nothing but files, when the machine lost its power or something was still mounted.
+        // After a power loss or a failed unmount, only a pod's directory may be left.
         for uid in volume::pods(&self.context) {
             prints.entry(uid).or_default();
         }
@@ -244,9 +247,9 @@ impl Manager {
             match handles.get(uid) {
                 Some(handle) if known.get(uid) != Some(print) => handle.send(Input::Look),
                 Some(_) => {}
-                // Before all pods are known, nobody is a stranger.
+                // Orphans cannot be identified before the initial list of pods.
                 None if !is_synced => {}
-                // Twice in a row: a pod that has just ended is not a stranger.
+                // A pod must be seen without a worker twice in a row, because its worker may have just finished.
                 None if !strangers.insert(uid.clone()) => self.kill(uid, &sandboxes, &containers).await,
                 None => {}
             }
@@ -265,7 +268,7 @@ impl Manager {
         pods.retain(|_, handle| !handle.is_closed());
     }
 
-    /// Removes everything of a pod that the API server does not know.
+    /// Removes the containers, cgroup, logs and volumes of an orphaned pod.
     async fn kill(&self, uid: &str, sandboxes: &[cri::PodSandbox], containers: &[cri::Container]) {
         let killed = self.killed.clone();
         if !killed.lock().insert(uid.to_owned()) {
@@ -289,14 +292,14 @@ impl Manager {
                 volume::remove_all(&context, &uid).await
             };
             if let Err(error) = done.await {
-                tracing::warn!(uid, error = error.chain(), "cannot remove all of the pod, trying again");
+                tracing::warn!(uid, error = error.chain(), "cannot remove the orphaned pod, trying again");
                 tokio::time::sleep(KILL_AGAIN).await;
             }
             killed.lock().remove(&uid);
         });
     }
 
-    /// Rotates logs, for as long as it is polled.
+    /// Rotates logs until dropped.
     async fn keep_logs(self: Arc<Self>) {
         let mut rotate = tokio::time::interval(ROTATE);
         rotate.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -322,14 +325,13 @@ impl Manager {
     }
 }
 
-/// Where a container instance's log lies.
+/// The path of a container instance's log.
 #[must_use]
 pub fn log_path(context: &Context, pod: &Pod, container: &str, restarts: u32) -> std::path::PathBuf {
     crate::pod::sandbox::log_dir(&context.config, pod).join(container).join(format!("{restarts}.log"))
 }
 
-/// Hands on in which pods something happened, for as long as it is polled. The runtime may be silent for long, and its
-/// stream ends when it is started again.
+/// Forwards the pod UIDs of the runtime's container events until dropped, and resubscribes after a runtime restart.
 async fn listen(runtime: Arc<dyn Runtime>, pods: mpsc::Sender<String>) {
     loop {
         match runtime.events().await {
@@ -341,7 +343,7 @@ async fn listen(runtime: Arc<dyn Runtime>, pods: mpsc::Sender<String>) {
                 }
             }
             Err(RuntimeError::Unimplemented { .. }) => return,
-            Err(error) => tracing::debug!(%error, "the runtime does not tell its events"),
+            Err(error) => tracing::debug!(%error, "cannot subscribe to container events"),
         }
         tokio::time::sleep(RELIST).await;
     }
@@ -361,7 +363,7 @@ async fn kill(context: &Context, sandboxes: &[String], containers: &[cri::Contai
     Ok(())
 }
 
-/// A number per pod that changes when the state of anything of it does.
+/// A hash per pod UID that changes whenever one of its sandboxes or containers changes state.
 fn fingerprints(sandboxes: &[cri::PodSandbox], containers: &[cri::Container]) -> BTreeMap<String, u64> {
     use std::hash::{DefaultHasher, Hash, Hasher};
     let one = |id: &str, state: i32| {
@@ -382,7 +384,7 @@ fn fingerprints(sandboxes: &[cri::PodSandbox], containers: &[cri::Container]) ->
     prints
 }
 
-/// Keeps the shares of the classes of pods as their pods need them.
+/// Updates the CPU shares of the QoS cgroups when the pods' requests change.
 async fn weigh_classes(context: Arc<Context>, mut burstable: watch::Receiver<i64>) {
     while burstable.changed().await.is_ok() {
         let milli = *burstable.borrow_and_update();
@@ -396,7 +398,7 @@ mod tests {
     use crate::runtime::fake::Fake;
 
     #[tokio::test]
-    async fn a_runtime_that_was_started_again_is_listened_to_again() {
+    async fn events_resume_after_a_runtime_restart() {
         let runtime = Fake::default();
         for uid in ["before", "after"] {
             let (send, events) = mpsc::channel(1);

@@ -1,5 +1,5 @@
-//! How long the kubelet's own work takes, under upstream's names. Counted for the process, as there is one kubelet in it;
-//! `/metrics` shows it.
+//! The kubelet's operation counters and latencies for `/metrics`, under upstream's names. They are global, because a
+//! process runs one kubelet.
 
 use std::{
     sync::LazyLock,
@@ -13,9 +13,9 @@ use prometheus_client::{
     registry::Registry,
 };
 
-/// Seconds, for work that takes milliseconds as a rule.
+/// Buckets in seconds for operations that usually take milliseconds.
 const SHORT: [f64; 11] = [0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0];
-/// Seconds, for work that may include pulling images.
+/// Buckets in seconds for operations that may include image pulls.
 const LONG: [f64; 14] = [0.1, 0.25, 0.5, 1.0, 2.0, 3.0, 5.0, 10.0, 20.0, 30.0, 60.0, 120.0, 300.0, 600.0];
 
 #[derive(Clone, Debug, Hash, PartialEq, Eq, EncodeLabelSet)]
@@ -73,7 +73,7 @@ static METRICS: LazyLock<Metrics> = LazyLock::new(|| Metrics {
     storage: Family::new_with_constructor(long),
 });
 
-/// All of them, with those of the process and of its requests to the API server.
+/// A registry with these metrics and those of the process and the API client.
 pub(crate) fn registry() -> Registry {
     let (mut registry, all) = (serve::metrics::registry(), &*METRICS);
     client::register(&mut registry);
@@ -114,7 +114,7 @@ pub(crate) async fn call<T, E>(name: &str, call: impl Future<Output = Result<T, 
     answer
 }
 
-/// Measures a change of control groups: `create`, `update` or `destroy`.
+/// Measures a cgroup operation: `create` or `destroy`.
 pub(crate) async fn cgroup<T>(name: &'static str, change: impl Future<Output = T>) -> T {
     let begun = Instant::now();
     let done = change.await;
@@ -122,7 +122,7 @@ pub(crate) async fn cgroup<T>(name: &'static str, change: impl Future<Output = T
     done
 }
 
-/// Measures a list of everything that runs, and the time since the one before.
+/// Measures a relist and the interval since the previous one.
 pub(crate) async fn relist<T>(list: impl Future<Output = T>) -> T {
     let begun = Instant::now();
     let before = METRICS.relisted.lock().replace(begun);
@@ -134,12 +134,12 @@ pub(crate) async fn relist<T>(list: impl Future<Output = T>) -> T {
     done
 }
 
-/// A pod runs, so long after it was seen first.
+/// Records the time from first seeing a pod until it runs.
 pub(crate) fn started(took: Duration) {
     METRICS.starts.observe(took.as_secs_f64());
 }
 
-/// Measures a piece of a pod's work: `sync` or `kill`.
+/// Measures an operation of a pod worker: `sync` or `kill`.
 pub(crate) async fn work<T>(name: &'static str, work: impl Future<Output = T>) -> T {
     let begun = Instant::now();
     let done = work.await;

@@ -1,5 +1,4 @@
-//! The machine as a Node: its address, its certificates, its status, its Lease, its network configuration, what
-//! it uses. Keeps true: upstream's condition types, reasons and texts. Pods are left to `pod` and `manager`.
+//! The machine as a Node: its address, certificates, status, Lease, CNI configuration and resource usage.
 
 pub(crate) mod address;
 pub(crate) mod certificates;

@@ -1,5 +1,5 @@
-//! Pods on this node: what is known of one (`view`), what to do next (`machine`, pure), who does it
-//! (`driver`), and what the API is told (`status`, pure). Which pods there are is left to `manager`.
+//! Runs one pod: `view` reads its state from the runtime, `machine` decides what to do (pure), `driver` does it, and
+//! `status` computes its API status (pure).
 
 pub mod clock;
 pub mod container;
@@ -29,7 +29,7 @@ use k8s_openapi::api::core::v1::{Container, Pod, PodSpec};
 
 pub(crate) use isolation::{sysctl_name, sysctl_namespace};
 
-/// The pod's specification; an empty one cannot occur on an object that the API server admitted.
+/// The pod's spec. The API server never admits a pod without one.
 pub(crate) fn spec(pod: &Pod) -> std::borrow::Cow<'_, PodSpec> {
     pod.spec.as_ref().map_or_else(Default::default, std::borrow::Cow::Borrowed)
 }
@@ -46,22 +46,21 @@ pub(crate) fn namespace(pod: &Pod) -> &str {
     pod.metadata.namespace.as_deref().unwrap_or("default")
 }
 
-/// `NAME_NAMESPACE(UID)`, as the kubelet's texts name a pod.
+/// `NAME_NAMESPACE(UID)`, the form that upstream's messages use.
 pub(crate) fn full_name(pod: &Pod) -> String {
     format!("{}_{}({})", name(pod), namespace(pod), uid(pod))
 }
 
-/// The init containers.
 pub(crate) fn inits(spec: &PodSpec) -> &[Container] {
     spec.init_containers.as_deref().unwrap_or_default()
 }
 
-/// A container of the pod by name, init containers too.
+/// A regular or init container by name.
 pub(crate) fn find<'a>(spec: &'a PodSpec, name: &str) -> Option<&'a Container> {
     inits(spec).iter().chain(&spec.containers).find(|container| container.name == name)
 }
 
-/// A container of the pod by name, ephemeral ones too.
+/// A regular, init or ephemeral container by name.
 pub(crate) fn find_any<'a>(spec: &'a PodSpec, name: &str) -> Option<Cow<'a, Container>> {
     let ephemeral = || ephemeral::all(spec).iter().find(|one| one.name == name);
     find(spec, name).map(Cow::Borrowed).or_else(|| ephemeral().map(|one| Cow::Owned(ephemeral::plain(one))))

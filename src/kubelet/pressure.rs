@@ -1,8 +1,7 @@
-//! Eviction signals and thresholds, and the thresholds of image garbage collection.
+//! Eviction signals and thresholds.
 //!
-//! Keeps true: an empty `evictionHard` means upstream's defaults; otherwise signals that it does not name have no hard
-//! threshold, unless `mergeDefaultEvictionSettings` is set. Leaves to others: measuring, evicting, and the node's
-//! conditions.
+//! An empty `evictionHard` means upstream's defaults. Otherwise, signals that it does not name have no hard
+//! threshold, unless `mergeDefaultEvictionSettings` is set.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -126,7 +125,7 @@ impl Least {
     pub fn of(self, total: u64) -> u64 {
         match self {
             Self::Units(least) => least,
-            // Both ends mean that nobody looks.
+            // 0 % and 100 % both disable the threshold.
             Self::Percent(least) if least <= 0.0 || least >= 100.0 => 0,
             Self::Percent(least) => (total as f64 * least / 100.0).ceil() as u64,
         }
@@ -196,7 +195,7 @@ impl Thresholds {
         }
         let read = |field: &str, name: &str, text: &str| {
             let least = Least::parse(text);
-            least.ok_or_else(|| format!("{field}: {name}: \"{text}\" is no quantity or percentage"))
+            least.ok_or_else(|| format!("{field}: {name}: \"{text}\" is not a quantity or percentage"))
         };
         let mut all = Vec::new();
         for (name, signal, default) in SIGNALS {
@@ -238,21 +237,20 @@ impl Thresholds {
     }
 }
 
-/// When images are removed.
+/// Thresholds of image garbage collection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ImageLimits {
     high: u64,
     low: u64,
-    /// An image is kept for so long at least.
+    /// Minimum age of an image before it may be removed.
     pub(crate) least_age: Duration,
 }
 
 impl ImageLimits {
-    /// Above `high` percent of the disk, images are removed until `low` is reached, but none that has not been there for
-    /// `least_age`.
+    /// Above `high` percent of disk usage, images older than `least_age` are removed until usage is down to `low`.
     ///
     /// # Errors
-    /// When these are no percentages, or the low one is not below the high one.
+    /// When `high` exceeds 100, or `low` is not below `high`.
     pub fn new(high: u64, low: u64, least_age: Duration) -> std::result::Result<Self, String> {
         match (high, low) {
             (101.., _) => Err(format!("--image-gc-high-threshold={high}: must be between 0 and 100")),
@@ -263,7 +261,7 @@ impl ImageLimits {
         }
     }
 
-    /// How many bytes are to be freed of such a disk. A high threshold of 100 means that nobody looks.
+    /// The number of bytes to free on this disk. A high threshold of 100 disables garbage collection.
     #[must_use]
     pub fn excess(self, free: u64, total: u64) -> u64 {
         let part = |percent: u64| u128::from(total) * u128::from(percent) / 100;
@@ -313,12 +311,12 @@ mod tests {
     }
 
     #[test]
-    fn mistakes_are_named() {
+    fn invalid_thresholds_are_reported() {
         let soft = Settings { soft: [("memory.available", "1Gi")].into(), ..Settings::default() };
         for (settings, expect) in [
             (
                 hard(&[("nodefs.available", "much")]),
-                "evictionHard: nodefs.available: \"much\" is no quantity or percentage",
+                "evictionHard: nodefs.available: \"much\" is not a quantity or percentage",
             ),
             (hard(&[("nodefs.free", "1%")]), "evictionHard: unrecognized eviction signal \"nodefs.free\""),
             (
@@ -347,7 +345,7 @@ mod tests {
     }
 
     #[test]
-    fn how_much_is_freed() {
+    fn excess_follows_the_thresholds() {
         let check = |high: u64, low: u64, free: u64, expect: u64| {
             let limits = ImageLimits::new(high, low, Duration::ZERO).unwrap();
             assert_eq!(limits.excess(free, 1000), expect, "{high} {low} {free}");

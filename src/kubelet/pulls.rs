@@ -39,7 +39,7 @@ pub struct Settings {
 }
 
 impl Settings {
-    /// Who may use an image. `recorded` is `None` for an image that the kubelet has not pulled.
+    /// The access to an image. `recorded` is `None` for an image that the kubelet has not pulled.
     fn access(&self, reference: &str, recorded: Option<Access>) -> Access {
         let is_exempt = match self.policy {
             Policy::NeverVerify => return Access::everyone(),
@@ -80,7 +80,7 @@ impl Pulls {
         Self { settings: settings.clone(), queue: Queue::new(settings.limits), records }
     }
 
-    /// Who may use an image on the node without pulling it.
+    /// Which pods may use an image on the node without pulling it.
     pub(crate) fn access(&self, reference: &str, image: &cri::Image) -> Access {
         self.settings.access(reference, self.records.access(image))
     }
@@ -91,7 +91,7 @@ impl Pulls {
         self.write(move |records| records.begin(&intent).map(|()| intent)).await
     }
 
-    /// Records the end of a pull: the ID of the image and who may use it, unless the pull has failed.
+    /// Records the end of a pull: the image ID and the access to grant, unless the pull failed.
     pub(crate) async fn finish(&self, intent: Intent, pulled: Option<(String, Access)>) -> io::Result<()> {
         self.write(move |records| records.finish(&intent, pulled)).await
     }
@@ -101,7 +101,7 @@ impl Pulls {
         self.write(move |records| records.prune(&images, std::time::SystemTime::now())).await
     }
 
-    /// Writes wait for the disk, which a pull keeps busy.
+    /// Runs a write on a blocking thread, because it syncs a disk that pulls keep busy.
     async fn write<T: Send + 'static>(
         &self,
         work: impl FnOnce(&Records) -> io::Result<T> + Send + 'static,

@@ -1,8 +1,8 @@
-//! Keeps pods away from the memory and CPU time that `kubeReserved` and `systemReserved` set aside.
+//! Enforces node allocatable: keeps pods from using the resources of `kubeReserved` and `systemReserved`.
 
 use crate::{context::Context, node::machine};
 
-/// Limits the cgroup of all pods to the node's capacity less what is reserved.
+/// Limits the parent cgroup of all pods to the node's capacity minus the reserved resources.
 pub(crate) async fn enforce(context: &Context) {
     if !context.config.enforce_allocatable {
         return;

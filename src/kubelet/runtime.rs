@@ -1,5 +1,4 @@
-//! The seam to the container runtime. Keeps true: every call names what it acted on when it fails, and a
-//! "not found" of the runtime can be told from a failure. Deciding what to call is left to `pod`.
+//! The container runtime behind a trait, with a CRI client and an in-memory fake for tests.
 
 mod cri_client;
 pub(crate) mod docker;
@@ -13,25 +12,25 @@ use crate::cgroup::names::Driver;
 pub use ::cri;
 pub use cri_client::Cri;
 
-/// Labels and annotations by which a kubelet finds its own sandboxes and containers again.
+/// Labels and annotations by which a restarted kubelet identifies its sandboxes and containers.
 pub mod label {
     /// The pod's name.
     pub const POD_NAME: &str = "io.kubernetes.pod.name";
     /// The pod's namespace.
     pub const POD_NAMESPACE: &str = "io.kubernetes.pod.namespace";
-    /// The pod's uid.
+    /// The pod's UID.
     pub const POD_UID: &str = "io.kubernetes.pod.uid";
-    /// The container's name in the pod's specification.
+    /// The container's name in the pod spec.
     pub const CONTAINER_NAME: &str = "io.kubernetes.container.name";
-    /// Annotation: hash of the container's specification.
+    /// Annotation: hash of the container spec.
     pub const CONTAINER_HASH: &str = "io.kubernetes.container.hash";
-    /// Annotation: how often the container was started again before this one.
+    /// Annotation: the restart count.
     pub const RESTART_COUNT: &str = "io.kubernetes.container.restartCount";
     /// Annotation: the path of the termination message in the container.
     pub const TERMINATION_PATH: &str = "io.kubernetes.container.terminationMessagePath";
     /// Annotation: `File` or `FallbackToLogsOnError`.
     pub const TERMINATION_POLICY: &str = "io.kubernetes.container.terminationMessagePolicy";
-    /// Annotation: the pod's termination grace in seconds, for containers whose pod object is gone.
+    /// Annotation: the termination grace period in seconds, used when the pod's API object no longer exists.
     pub const POD_GRACE: &str = "io.kubernetes.pod.terminationGracePeriod";
     /// Annotation: comma-separated IDs of the images that a container mounts. Lists of containers show no mounts.
     pub const VOLUME_IMAGES: &str = "io.trireme.container.volumeImages";
@@ -45,7 +44,7 @@ pub enum RuntimeError {
     NotFound {
         /// The CRI call.
         call: &'static str,
-        /// The runtime's own words.
+        /// The runtime's message.
         message: String,
     },
     /// The runtime does not implement the call.
@@ -54,53 +53,53 @@ pub enum RuntimeError {
         /// The CRI call.
         call: &'static str,
     },
-    /// Nobody answers on the runtime's socket.
+    /// The runtime's socket is unreachable.
     #[error("{call}: cannot reach the container runtime: {message}; is it running?")]
     Unavailable {
         /// The CRI call.
         call: &'static str,
-        /// What the transport said.
+        /// The transport error.
         message: String,
     },
-    /// The call took longer than allowed.
+    /// The call timed out.
     #[error("{call}: {message}")]
     Deadline {
         /// The CRI call.
         call: &'static str,
-        /// The runtime's own words.
+        /// The runtime's message.
         message: String,
     },
-    /// The runtime refused or failed.
+    /// The runtime returned any other error.
     #[error("rpc error: code = {code} desc = {message}")]
     Failed {
         /// The CRI call.
         call: &'static str,
-        /// gRPC's name for the cause.
+        /// The name of the gRPC status code.
         code: &'static str,
-        /// The runtime's own words.
+        /// The runtime's message.
         message: String,
     },
 }
 
 impl RuntimeError {
-    /// Whether the thing acted on does not exist (any more).
+    /// Whether the sandbox, container or image does not exist.
     #[must_use]
     pub fn is_not_found(&self) -> bool {
         matches!(self, Self::NotFound { .. })
     }
 }
 
-/// What a runtime can do beyond the least that every runtime does.
+/// Optional features of a runtime.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub struct Features {
-    /// It honours `supplementalGroupsPolicy`.
+    /// Whether it supports `supplementalGroupsPolicy`.
     pub supplemental_groups_policy: bool,
     /// The features of each runtime handler; the default one has no name.
     pub handlers: Vec<cri::RuntimeHandler>,
 }
 
 impl Features {
-    /// What a handler can do; one that the runtime does not list can do nothing more.
+    /// The features of a handler; one that the runtime does not list has none.
     #[must_use]
     pub fn of(&self, handler: &str) -> cri::RuntimeHandlerFeatures {
         let found = self.handlers.iter().find(|one| one.name == handler);
@@ -111,18 +110,18 @@ impl Features {
 /// Result of a runtime call.
 pub type Result<T> = std::result::Result<T, RuntimeError>;
 
-/// What the kubelet asks of a container runtime. One method per CRI call that it uses.
+/// A container runtime, with one method per CRI call that the kubelet uses.
 #[async_trait]
 pub trait Runtime: Send + Sync + 'static {
     /// Name and version of the runtime.
     async fn version(&self) -> Result<cri::VersionResponse>;
     /// The runtime's own conditions: `RuntimeReady`, `NetworkReady`.
     async fn status(&self) -> Result<Vec<cri::RuntimeCondition>>;
-    /// What the runtime and its handlers can do.
+    /// The optional features of the runtime and its handlers.
     async fn features(&self) -> Result<Features>;
-    /// Makes and starts a sandbox by a runtime handler (empty: the default one); answers its id.
+    /// Creates and starts a sandbox with a runtime handler (empty for the default), and returns its ID.
     async fn run_sandbox(&self, config: cri::PodSandboxConfig, handler: &str) -> Result<String>;
-    /// Stops a sandbox, kills what still runs in it and frees its address. Idempotent.
+    /// Stops a sandbox, kills its containers and releases its IP address. Idempotent.
     async fn stop_sandbox(&self, id: &str) -> Result<()>;
     /// Removes a stopped sandbox with its containers. Idempotent.
     async fn remove_sandbox(&self, id: &str) -> Result<()>;
@@ -130,7 +129,7 @@ pub trait Runtime: Send + Sync + 'static {
     async fn sandbox_status(&self, id: &str) -> Result<cri::PodSandboxStatus>;
     /// All sandboxes, or those of one pod.
     async fn list_sandboxes(&self, pod_uid: Option<&str>) -> Result<Vec<cri::PodSandbox>>;
-    /// Makes a container in a sandbox; answers its id.
+    /// Creates a container in a sandbox and returns its ID.
     async fn create_container(
         &self,
         sandbox: &str,
@@ -145,11 +144,11 @@ pub trait Runtime: Send + Sync + 'static {
     async fn remove_container(&self, id: &str) -> Result<()>;
     /// All containers, or those of one pod.
     async fn list_containers(&self, pod_uid: Option<&str>) -> Result<Vec<cri::Container>>;
-    /// Everything about one container.
+    /// The full status of a container.
     async fn container_status(&self, id: &str) -> Result<cri::ContainerStatus>;
-    /// Gives a running container other resources.
+    /// Updates the resources of a running container.
     async fn update_resources(&self, id: &str, resources: cri::LinuxContainerResources) -> Result<()>;
-    /// Asks for a new log file after rotation.
+    /// Reopens the container's log file after a rotation.
     async fn reopen_log(&self, id: &str) -> Result<()>;
     /// Runs a command in a container and collects its output. `timeout` in seconds, 0 for none.
     async fn exec_sync(&self, id: &str, command: Vec<String>, timeout: i64) -> Result<cri::ExecSyncResponse>;
@@ -165,7 +164,7 @@ pub trait Runtime: Send + Sync + 'static {
     async fn list_images(&self) -> Result<Vec<cri::Image>>;
     /// The image if it is on the node.
     async fn image_status(&self, image: &str) -> Result<Option<cri::Image>>;
-    /// Pulls an image; answers its reference.
+    /// Pulls an image and returns its reference.
     async fn pull_image(
         &self,
         image: &str,
@@ -174,13 +173,13 @@ pub trait Runtime: Send + Sync + 'static {
     ) -> Result<String>;
     /// Removes an image under all its names. Idempotent.
     async fn remove_image(&self, image: &str) -> Result<()>;
-    /// The image of pause processes, where the runtime names it; others mark it as pinned.
+    /// The pause image, if the runtime reports it. Other runtimes mark it as pinned.
     async fn sandbox_image(&self) -> Result<Option<String>> {
         Ok(None)
     }
-    /// Where images lie and how much they take.
+    /// Location and usage of the image file systems.
     async fn image_fs(&self) -> Result<Vec<cri::FilesystemUsage>>;
-    /// A stream of pod uids in which something happened, where the runtime has one.
+    /// The pod UIDs of container events, if the runtime supports them.
     async fn events(&self) -> Result<mpsc::Receiver<String>>;
     /// The runtime's cgroup driver, if it reports one.
     async fn cgroup_driver(&self) -> Result<Option<Driver>> {
@@ -188,7 +187,7 @@ pub trait Runtime: Send + Sync + 'static {
     }
 }
 
-/// A time of the CRI: nanoseconds since the epoch, 0 for never.
+/// Converts a CRI timestamp: nanoseconds since the epoch, or 0 for unset.
 #[must_use]
 pub fn time_of(nanoseconds: i64) -> Option<Timestamp> {
     (nanoseconds > 0).then(|| Timestamp::from_nanosecond(i128::from(nanoseconds)).ok()).flatten()

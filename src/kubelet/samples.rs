@@ -1,5 +1,7 @@
-//! What containers and the machine used a moment ago. Keeps true: the use of CPUs is an average over some ten seconds,
-//! however often and by whomever it is asked for; the runtime's own is that since somebody last asked the runtime.
+//! Periodic samples of the resource usage of the containers and the machine.
+//!
+//! CPU rates are averaged over the sampling period. The runtime's own rate covers the time since any client last
+//! queried it, so it is not used.
 
 use std::{
     collections::HashMap,
@@ -19,25 +21,25 @@ use crate::{
     runtime::{Result, Runtime, cri, label},
 };
 
-/// Between two samples.
+/// The sampling period.
 pub(crate) const PERIOD: Duration = Duration::from_secs(10);
-/// Where nobody takes samples regularly, one as old as this is replaced when it is asked for.
+/// Maximum age of a sample; an older one is replaced on request.
 const OLD: Duration = Duration::from_secs(25);
 
-/// One look at everything.
+/// The resource usage at one point in time.
 #[derive(Clone, Debug)]
 pub(crate) struct Sample {
     pub(crate) at: Timestamp,
-    /// By the container's id, without labels and annotations; their `usage_nano_cores` is the average since the sample before.
+    /// By container ID, without attributes. `usage_nano_cores` is the average since the previous sample.
     pub(crate) containers: HashMap<String, cri::ContainerStats>,
-    /// The machine's CPU time in nanoseconds, and its use in billionths of a CPU.
+    /// The machine's CPU time in nanoseconds, and its usage in nanocores.
     pub(crate) node: Option<(u64, Option<u64>)>,
 }
 
 /// Reads the memory usage of a container from its cgroup, by pod UID and container ID.
 type ReadMemory = Box<dyn Fn(&str, &str) -> Option<Usage> + Send + Sync>;
 
-/// The last sample.
+/// Holds the latest sample.
 #[derive(Default)]
 pub struct Samples {
     last: Mutex<Option<(Instant, Arc<Sample>)>>,
@@ -61,24 +63,24 @@ impl Samples {
         Some(())
     }
 
-    /// Takes samples for as long as it is polled.
+    /// Takes samples until dropped.
     pub(crate) async fn keep(&self, runtime: &dyn Runtime) {
         let mut ticks = interval(PERIOD);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
             ticks.tick().await;
             if let Err(error) = self.take(runtime, Duration::ZERO).await {
-                tracing::warn!(%error, "cannot read what containers use");
+                tracing::warn!(%error, "cannot read container statistics");
             }
         }
     }
 
-    /// The last sample.
+    /// The latest sample, or a new one if that is too old.
     pub(crate) async fn last(&self, runtime: &dyn Runtime) -> Result<Arc<Sample>> {
         self.take(runtime, OLD).await
     }
 
-    /// The last sample if it is younger than this, or a new one.
+    /// The latest sample if it is younger than `old`, or else a new one.
     async fn take(&self, runtime: &dyn Runtime, old: Duration) -> Result<Arc<Sample>> {
         let mut last = self.last.lock().await;
         if let Some((_, sample)) = last.as_ref().filter(|(at, _)| at.elapsed() < old) {
@@ -96,7 +98,7 @@ impl Samples {
     }
 }
 
-/// Processor time that was spent since the machine started, in nanoseconds.
+/// CPU time used since boot, in nanoseconds.
 #[must_use]
 pub(crate) fn cpu() -> Option<u64> {
     let spent = KernelStats::current().ok()?.total;
@@ -105,18 +107,18 @@ pub(crate) fn cpu() -> Option<u64> {
     Some(ticks * (1_000_000_000 / procfs::ticks_per_second()))
 }
 
-/// A figure of the runtime.
+/// Unwraps an optional CRI number.
 pub(crate) fn number(value: Option<&cri::UInt64Value>) -> Option<u64> {
     value.map(|value| value.value)
 }
 
-/// The average use of CPUs, in billionths, between two states of a counter of nanoseconds.
+/// The average CPU usage in nanocores between two readings of a nanosecond counter.
 pub(crate) fn rate(before: u64, after: u64, passed: Duration) -> Option<u64> {
     let spent = u128::from(after.checked_sub(before)?);
     u64::try_from((spent * 1_000_000_000).checked_div(passed.as_nanos())?).ok()
 }
 
-/// A sample of these figures; `before` is the last one, and how long ago it was taken.
+/// Builds a sample; `before` is the previous one with its age.
 fn sample(
     containers: Vec<cri::ContainerStats>,
     node: Option<u64>,
@@ -185,7 +187,7 @@ pub(crate) mod tests {
         let passed = Duration::from_secs(10);
         let next = vec![
             stats("a", Some((12 * second, 1))),
-            // Counts from the beginning again, was not there before, was not measured.
+            // A counter that was reset, a new container, and one without statistics.
             stats("b", Some((8, 1))),
             stats("c", Some((second, 1))),
             stats("d", None),

@@ -1,6 +1,6 @@
-//! The kubelet's HTTPS API on port 10250, and /healthz in plain HTTP on loopback. Keeps true: every request
-//! is authenticated (client certificate or token) and authorised through the API server before a handler
-//! sees it. Streams are left to `stream`, identities to `access`.
+//! The kubelet's HTTPS API on port 10250, and `/healthz` over plain HTTP on loopback.
+//!
+//! Every HTTPS request is authenticated and authorized by `access` before it reaches a handler.
 
 mod access;
 mod container_logs;
@@ -30,7 +30,7 @@ use crate::{Error, context::Context, error::Result, manager::Manager, node::cert
 
 pub use metrics::{container_metrics, resource_metrics};
 
-/// What handlers share.
+/// The state that handlers share.
 pub(crate) struct App {
     context: Arc<Context>,
     manager: Arc<Manager>,
@@ -44,7 +44,7 @@ fn problem(source: impl Into<Box<dyn std::error::Error + Send + Sync>>, address:
     Error::Serve { address: address.to_owned(), source: source.into() }
 }
 
-/// `/healthz`: whether a restart of the kubelet could help.
+/// `/healthz`: fails when restarting the kubelet could help.
 fn health(context: &Arc<Context>) -> Router {
     let (pods, runtime) = (context.clone(), context.clone());
     let checks = serve::health::Checks::new()
@@ -159,12 +159,12 @@ async fn configz(State(app): Shared) -> Response {
     .into_response()
 }
 
-/// A plain text answer.
+/// A plain text response.
 fn text(status: StatusCode, message: impl Into<String>) -> Response {
     (status, [(header::CONTENT_TYPE, "text/plain; charset=utf-8")], message.into()).into_response()
 }
 
-/// The named container's newest instance, or the answer that says why there is none.
+/// The newest instance of a container, or a 404 response.
 fn instance(
     app: &App,
     namespace: &str,

@@ -1,6 +1,7 @@
-//! Graceful node shutdown: terminates pods in the order of their priority before the machine shuts down. Keeps true: the
-//! shutdown waits until the last pod has terminated or its grace period is over; meanwhile the node is NotReady and
-//! rejects pods; a cancelled shutdown restores both.
+//! Graceful node shutdown: terminates pods in order of priority before the machine shuts down.
+//!
+//! The shutdown is delayed until the last pod has terminated or its grace period has expired. Meanwhile the node is
+//! NotReady and rejects new pods; cancelling the shutdown reverts both.
 
 mod logind;
 pub(crate) mod plan;

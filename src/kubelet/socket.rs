@@ -1,5 +1,5 @@
-//! gRPC over unix sockets: the container runtime's and those of plug-ins. Keeps true: the connection is made with the first
-//! call, and again by itself when the server was restarted.
+//! gRPC over Unix sockets, for the container runtime and plugins. A channel connects on the first call and reconnects
+//! after a server restart.
 
 use std::path::Path;
 

@@ -1,5 +1,6 @@
-//! Static pods: manifests in a folder of the node, which run without an API server. Keeps true: a manifest that cannot be
-//! read is named in the log and stops no pod, neither another's nor the one that it described before.
+//! Static pods: manifests in a directory on the node, which run without an API server.
+//!
+//! An invalid manifest is logged and stops no pod, not even the one that it described before.
 
 use std::{
     collections::BTreeMap,
@@ -16,21 +17,21 @@ use sha2::{Digest, Sha256};
 
 use crate::manager::Manager;
 
-/// How often the manifests are looked at.
+/// Polling interval of the manifests.
 const PERIOD: Duration = Duration::from_secs(1);
-/// Where a pod comes from: what upstream's kubelet writes, and tools look for.
+/// The annotation for a pod's source, which tools use to recognize static pods.
 const SOURCE: &str = "kubernetes.io/config.source";
 const SEEN: &str = "kubernetes.io/config.seen";
-/// The hash of the manifest, which is also the pod's uid.
+/// The annotation for the manifest's hash, which is also the pod's UID.
 pub(crate) const HASH: &str = "kubernetes.io/config.hash";
 
-/// A manifest and the pod that it describes, or described last.
+/// A manifest and the pod of its last valid version.
 struct Manifest {
     text: String,
     pod: Option<Arc<Pod>>,
 }
 
-/// What is in the folder, or the one file.
+/// The manifests in a directory, or a single manifest.
 pub(crate) struct Manifests {
     path: Option<PathBuf>,
     node: String,
@@ -38,7 +39,7 @@ pub(crate) struct Manifests {
 }
 
 impl Manifests {
-    /// Of a path; without one there are no static pods.
+    /// Without a path there are no static pods.
     pub(crate) fn new(path: Option<PathBuf>, node: String) -> Self {
         Self { path, node, known: BTreeMap::new() }
     }
@@ -49,7 +50,7 @@ impl Manifests {
             match texts(path) {
                 Ok(texts) => self.take_in(texts),
                 Err(error) => {
-                    tracing::warn!(path = %path.display(), %error, "cannot read static pods, keeping those that are known");
+                    tracing::warn!(path = %path.display(), %error, "cannot read static pods, keeping the current ones");
                 }
             }
         }
@@ -67,7 +68,7 @@ impl Manifests {
             let pod = match parse(&text, &path, &self.node) {
                 Ok(pod) => Some(Arc::new(pod)),
                 Err(why) => {
-                    tracing::error!(path = %path.display(), why, "this manifest describes no static pod");
+                    tracing::error!(path = %path.display(), why, "invalid static pod manifest");
                     before
                 }
             };
@@ -76,7 +77,7 @@ impl Manifests {
     }
 }
 
-/// The content of all manifests. Hidden files are none: editors keep half-written ones in them.
+/// Reads all manifests. Hidden files are skipped, because editors use them for temporary copies.
 fn texts(path: &Path) -> io::Result<BTreeMap<PathBuf, String>> {
     let files = match fs::read_dir(path) {
         Ok(entries) => {
@@ -99,7 +100,8 @@ fn texts(path: &Path) -> io::Result<BTreeMap<PathBuf, String>> {
 
 /// The pod of a manifest, with the defaults that its mirror gets from the API server.
 fn parse(text: &str, file: &Path, node: &str) -> Result<Pod, String> {
-    // Modes of files are octal: Kubernetes reads YAML 1.1. A snippet of the manifest may hold a secret.
+    // Kubernetes parses YAML 1.1, where file modes such as 0440 are octal. Errors omit the snippet, which may hold a
+    // secret.
     let options = serde_saphyr::options! { legacy_octal_numbers: true };
     let mut value: Value = serde_saphyr::from_str_with_options(text, options)
         .map_err(|error| error.without_snippet().to_string())?;
@@ -134,7 +136,7 @@ fn parse(text: &str, file: &Path, node: &str) -> Result<Pod, String> {
     }
     let spec = pod.spec.get_or_insert_default();
     spec.node_name = Some(node.to_owned());
-    // Nobody but the node's administrator takes it away.
+    // Static pods are not evicted by taints.
     let always = Toleration {
         effect: Some("NoExecute".into()),
         operator: Some("Exists".into()),
@@ -150,7 +152,7 @@ fn hash(parts: &[&str]) -> String {
     hex::encode(&digest[..16])
 }
 
-/// Has the manager run what the manifests describe, for as long as it is polled.
+/// Passes the current manifests to the manager until dropped.
 pub(crate) async fn keep(mut manifests: Manifests, manager: Arc<Manager>) {
     let mut period = tokio::time::interval(PERIOD);
     loop {

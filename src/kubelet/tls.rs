@@ -11,7 +11,7 @@ use rustls::{ClientConfig, pki_types::ServerName};
 use tokio::net::TcpStream;
 use tokio_rustls::{TlsConnector, client::TlsStream};
 
-/// A TLS stream to a server that nobody verified.
+/// A TLS stream to an unverified server.
 pub(crate) struct Stream(TokioIo<TlsStream<TcpStream>>);
 
 impl Connection for Stream {
@@ -54,7 +54,7 @@ impl hyper::rt::Write for Stream {
     }
 }
 
-/// Connects with TLS without verifying anything.
+/// A connector that skips certificate verification.
 #[derive(Clone)]
 pub(crate) struct Insecure(Arc<ClientConfig>);
 

@@ -1,6 +1,9 @@
-//! A pod's volumes. Keeps true: setting up is idempotent (it is repeated for live updates and after a
-//! restart), payloads change atomically, tearing down leaves no mount behind; whatever may lie on a network file system
-//! is touched only through `blocking`. One row of `KINDS` per kind.
+//! Sets up and tears down a pod's volumes; `KINDS` has one row per volume type.
+//!
+//! Invariants:
+//! - Setup is idempotent, because it is repeated for content updates and after a restart.
+//! - Content changes atomically, and teardown leaves no mount behind.
+//! - Paths that may be on a network file system are accessed only through `blocking`.
 
 mod atomic;
 mod claim;
@@ -43,17 +46,17 @@ use tree::Rights;
 pub struct Mounted {
     /// Its name in the pod.
     pub name: String,
-    /// The path on the node: a folder, a file or a block device; empty for an image.
+    /// The path on the node: a directory, a file or a block device; empty for an image.
     pub path: PathBuf,
     /// Whether containers must not write.
     pub read_only: bool,
-    /// Whether it is the pod's own, so that the runtime may label it for the pod.
+    /// Whether the runtime may relabel it for SELinux.
     pub managed: bool,
-    /// Whether it is set up again from time to time, because its content follows API objects.
+    /// Whether it is refreshed periodically, because its content follows API objects.
     pub live: bool,
 }
 
-/// What a kind needs to set a volume up.
+/// The inputs for setting up one volume.
 pub(crate) struct Setup<'a> {
     pub(crate) context: &'a Context,
     pub(crate) pod: &'a Pod,
@@ -65,7 +68,7 @@ pub(crate) struct Setup<'a> {
 }
 
 impl Setup<'_> {
-    /// Does work on the volume's files at `path`, which may hang.
+    /// Runs file operations on `path`, which may hang, on a separate thread.
     async fn touch<T: Send + 'static>(
         &self,
         path: &Path,
@@ -77,7 +80,7 @@ impl Setup<'_> {
         done.map_err(Error::file("reach", path))?
     }
 
-    /// Checks a path of the node by its type, or makes it.
+    /// Checks or creates a host path according to its type.
     async fn prepare(&self, path: &Path, kind: Option<&str>) -> Result<()> {
         let Some(kind) = kind.filter(|kind| !kind.is_empty()).map(str::to_owned) else { return Ok(()) };
         self.touch(path, blocking::LIMIT, move |path, _| host_path::prepare(path, &kind)).await
@@ -86,9 +89,9 @@ impl Setup<'_> {
 
 type SetUp = for<'a> fn(Setup<'a>) -> BoxFuture<'a, Result<Mounted>>;
 
-/// A kind of volume.
+/// A volume type.
 struct Kind {
-    /// The directory's name, as upstream's plug-ins have it.
+    /// The name of upstream's volume plugin, used as a directory name.
     plugin: &'static str,
     applies: fn(&Volume) -> bool,
     set_up: SetUp,
@@ -158,25 +161,26 @@ fn kind(volume: &Volume) -> Result<&'static Kind> {
     })
 }
 
-/// Sets all volumes of a pod up.
+/// Sets up all volumes of a pod.
 ///
 /// # Errors
-/// The first volume that failed, in the words of upstream's `FailedMount` event.
+/// The first failure, in the wording of upstream's `FailedMount` event.
 pub async fn set_up(context: &Context, pod: &Pod, ips: &[String]) -> Result<Vec<Mounted>> {
     futures::future::try_join_all(each(context, pod, ips, |_| true)?).await
 }
 
-/// Brings volumes whose content follows API objects up to date.
+/// Refreshes the volumes whose content follows API objects.
 ///
 /// # Errors
-/// The first volume that failed. It keeps its content and stops no other: a token must be renewed on a full disk, too.
+/// The first failure. That volume keeps its content and the others are still refreshed, so that tokens are renewed
+/// even on a full disk.
 pub(crate) async fn refresh(context: &Context, pod: &Pod, ips: &[String], known: &[Mounted]) -> Result<()> {
     let is_live = |volume: &Volume| known.iter().any(|one| one.live && one.name == volume.name);
     let done = futures::future::join_all(each(context, pod, ips, is_live)?).await;
     done.into_iter().try_for_each(|one| one.map(drop))
 }
 
-/// The work for each wanted volume.
+/// One setup future for each selected volume.
 fn each<'a>(
     context: &'a Context,
     pod: &'a Pod,
@@ -203,7 +207,7 @@ fn each<'a>(
 fn empty_dir(setup: &Setup<'_>) -> Result<Mounted> {
     let source = setup.volume.empty_dir.clone().unwrap_or_default();
     let in_memory = source.medium.as_deref() == Some("Memory");
-    // The mount table comes first: a container may have mounted a network file system on the directory.
+    // The mount table is checked first, because a container may have mounted a network file system on the directory.
     if has_run(setup.pod) && (is_mounted(&setup.directory) || (!in_memory && setup.directory.exists())) {
         return Ok(mounted(setup, false));
     }
@@ -226,13 +230,13 @@ pub(crate) fn mounted(setup: &Setup<'_>, read_only: bool) -> Mounted {
     Mounted { name, path, read_only, managed: true, live: false }
 }
 
-/// Gives the files to the pod's fsGroup.
+/// Applies the pod's fsGroup to the files.
 fn own_by_group(path: &Path, pod: &Pod, rights: Rights) -> Result<()> {
     let Some(group) = group(pod) else { return Ok(()) };
     tree::give(path, group, rights, &AtomicBool::new(false)).map_err(Error::file("change the group of", path))
 }
 
-/// Whether containers of the pod have used its volumes: then what they made of modes and groups is theirs.
+/// Whether a container of the pod has run. After that, the modes and groups of its files are left alone.
 fn has_run(pod: &Pod) -> bool {
     let status = pod.status.as_ref();
     let lists = status.map(|status| [&status.init_container_statuses, &status.container_statuses]);
@@ -266,7 +270,7 @@ async fn image(setup: Setup<'_>) -> Result<Mounted> {
 }
 
 async fn export_of(setup: &Setup<'_>, export: &NFSVolumeSource, options: &[String]) -> Result<Mounted> {
-    // A look at the directory itself would wait for a server that is away.
+    // A `stat` of the directory would hang if the server is unreachable.
     if !is_mounted(&setup.directory) {
         make_dir(&setup.directory, 0o750)?;
         nfs::mount(export, options, &setup.directory).await.map_err(Error::Volume)?;
@@ -274,7 +278,7 @@ async fn export_of(setup: &Setup<'_>, export: &NFSVolumeSource, options: &[Strin
     Ok(Mounted { managed: false, ..mounted(setup, export.read_only == Some(true)) })
 }
 
-/// A volume that outlives the pod. Only a link to it lies in the pod's directory, or a mount.
+/// Sets up the PersistentVolume of a claim. The pod's directory holds only a symlink to it or a mount.
 async fn persistent(setup: Setup<'_>) -> Result<Mounted> {
     let (pod, cluster) = (setup.pod, &setup.context.cluster);
     let Some(reference) = Reference::new(pod, setup.volume) else {
@@ -291,7 +295,7 @@ async fn persistent(setup: Setup<'_>) -> Result<Mounted> {
     let node = setup.context.node().unwrap_or_default();
     let place = claim::place_of(&reference, &claim, &volume, &node).map_err(Error::Volume)?;
     let link = &setup.directory;
-    let noted = |path: &Path| local::note(link, path).map_err(Error::file("note the use of", path));
+    let noted = |path: &Path| local::note(link, path).map_err(Error::file("record the use of", path));
     let mut mounted = Mounted { read_only: reference.read_only, ..mounted(&setup, false) };
     match place {
         Place::Nfs(export, options) => {
@@ -327,18 +331,18 @@ async fn persistent(setup: Setup<'_>) -> Result<Mounted> {
     Ok(mounted)
 }
 
-/// The folder of a volume of the built-in provisioner, made at its first use.
+/// The directory of a volume of the built-in provisioner, created on first use.
 async fn provisioned(setup: &Setup<'_>, name: &str) -> Result<PathBuf> {
     let (root, name, link) = (setup.context.config.root.clone(), name.to_owned(), setup.directory.clone());
     let folder = local::folder(&root, &name);
     let take = move |folder: &Path, _: &AtomicBool| {
-        local::take(&root, &name, &link).map_err(Error::file("make the folder of local volume", folder))
+        local::take(&root, &name, &link).map_err(Error::file("create the directory of local volume", folder))
     };
     setup.touch(&folder, blocking::LIMIT, take).await
 }
 
-/// Gives a persistent volume to the pod's fsGroup, as fsGroupChangePolicy says. The walk has no time limit, since there
-/// may be millions of files; it ends when the pod is deleted.
+/// Applies the pod's fsGroup to a persistent volume according to fsGroupChangePolicy. The walk has no timeout,
+/// because there may be millions of files; it stops when the pod is deleted.
 async fn share(setup: &Setup<'_>, path: &Path) -> Result<()> {
     let Some(group) = group(setup.pod) else { return Ok(()) };
     let policy = spec(setup.pod).security_context.as_ref().and_then(|one| one.fs_group_change_policy.clone());
@@ -352,7 +356,7 @@ async fn share(setup: &Setup<'_>, path: &Path) -> Result<()> {
     setup.touch(path, Duration::MAX, give).await
 }
 
-/// Mounts a tmpfs, once.
+/// Mounts a tmpfs unless the path is already a mount point.
 pub(crate) fn tmpfs(path: &Path, size: Option<i128>, mode: u32) -> Result<()> {
     if is_mounted(path) {
         return Ok(());
@@ -374,17 +378,17 @@ pub(crate) fn scratch(context: &Context, pod: &Pod) -> BTreeMap<String, (u64, u6
     };
     let spec = spec(pod);
     let volumes = spec.volumes.iter().flatten().filter(on_disk);
-    // What a container has mounted on the directory is not on the node's disk, and may hang.
+    // A file system that a container has mounted on the directory is not on the node's disk, and may hang.
     let own = volumes.filter(|one| !is_mounted(&base.join(&one.name)));
     own.filter_map(|one| Some((one.name.clone(), size(&base.join(&one.name))?))).collect()
 }
 
-/// The claim behind a pod's volume, if there is one.
+/// The name of the claim behind a pod's volume, if it has one.
 pub(crate) fn claim_name(pod: &Pod, volume: &Volume) -> Option<String> {
     Reference::new(pod, volume).map(|reference| reference.name)
 }
 
-/// Claims of a pod on paths of the node, with these paths.
+/// The pod's claims that are backed by local or hostPath volumes, with their paths.
 pub(crate) fn claims(context: &Context, pod: &Pod) -> Vec<(String, PathBuf)> {
     let links = local::links(&context.config.pod_dir(uid(pod))).unwrap_or_default();
     let spec = spec(pod);
@@ -397,7 +401,7 @@ pub(crate) fn size(path: &Path) -> Option<(u64, u64)> {
     tree::size(path).ok()
 }
 
-/// Volumes of pods by plug-in, with how many of them are set up: those of pods whose sandbox is there.
+/// The desired and actual number of volumes by plugin. A volume counts as set up if its pod has a ready sandbox.
 pub(crate) fn counts<'a>(pods: impl Iterator<Item = (&'a Pod, bool)>) -> BTreeMap<String, [usize; 2]> {
     let mut counts: BTreeMap<String, [usize; 2]> = BTreeMap::new();
     for (pod, ready) in pods {
@@ -411,25 +415,25 @@ pub(crate) fn counts<'a>(pods: impl Iterator<Item = (&'a Pod, bool)>) -> BTreeMa
     counts
 }
 
-/// The uids of all pods that have files here.
+/// The UIDs of all pods that have a directory on this node.
 pub(crate) fn pods(context: &Context) -> Vec<String> {
     let entries = fs::read_dir(context.config.pods()).into_iter().flatten().flatten();
     entries.map(|entry| entry.file_name().to_string_lossy().into_owned()).collect()
 }
 
-/// Unmounts everything below the pod's directory and removes what lies there. What is still mounted after all is not
-/// entered: it is a volume's, and may outlive the pod.
+/// Unmounts and removes the pod's volumes. A mount that remains is never entered, because its data may outlive the
+/// pod.
 ///
 /// # Errors
 /// When a driver fails, a mount is still in use, or a directory cannot be removed.
 pub(crate) async fn tear_down(context: &Arc<Context>, uid: &str) -> Result<()> {
-    // Parts of volumes would keep them busy.
+    // subPath mounts would keep their volumes busy.
     in_folder(context, uid, |folder| mountpoints::unmount(&folder.join("volume-subpaths"))).await?;
     context.csi.unmount(uid).await?;
     in_folder(context, uid, clear).await
 }
 
-/// Does work in a pod's directory. Past the time limit it goes on, and the next try finds it done.
+/// Runs `work` on a pod's directory. After a timeout it continues in the background, for the next attempt to find.
 async fn in_folder(context: &Context, uid: &str, work: fn(&Path) -> Result<()>) -> Result<()> {
     let folder = context.config.pod_dir(uid);
     let own = folder.clone();

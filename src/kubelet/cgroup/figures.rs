@@ -1,8 +1,8 @@
-//! What the kernel says of a control group beside what the runtime tells, from the files of both versions.
+//! Cgroup statistics that the container runtime does not report, read from the files of cgroup v1 or v2.
 
 use std::{fs, path::PathBuf};
 
-/// How often a group was held back because its CPU quota was spent.
+/// CFS throttling: how often a cgroup exhausted its CPU quota.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) struct Throttling {
     pub(crate) periods: u64,
@@ -10,14 +10,14 @@ pub(crate) struct Throttling {
     pub(crate) nanoseconds: u64,
 }
 
-/// Parts of a group's memory, in bytes.
+/// Page cache and swap of a cgroup, in bytes.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) struct Memory {
     pub(crate) cache: u64,
     pub(crate) swap: u64,
 }
 
-/// A group's memory usage in bytes.
+/// The memory usage of a cgroup, in bytes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Usage {
     pub(crate) total: u64,
@@ -26,10 +26,10 @@ pub(crate) struct Usage {
     pub(crate) rss: Option<u64>,
 }
 
-/// What a group has read from a disk and written to it.
+/// The I/O of a cgroup on one block device.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct Disk {
-    /// `/dev/sda`, or the numbers of a device without a name.
+    /// `/dev/sda`, or `MAJOR:MINOR` for a device without a name.
     pub(crate) device: String,
     pub(crate) reads: u64,
     pub(crate) read_bytes: u64,
@@ -37,7 +37,7 @@ pub(crate) struct Disk {
     pub(crate) written_bytes: u64,
 }
 
-/// All figures of a group; what a machine does not count is left out.
+/// All statistics of a cgroup. Those that the kernel does not account are absent.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct Figures {
     pub(crate) throttling: Option<Throttling>,
@@ -45,7 +45,7 @@ pub(crate) struct Figures {
     pub(crate) disks: Vec<Disk>,
 }
 
-/// The number behind a key, one to a line.
+/// The value of a `KEY NUMBER` line.
 fn value(text: &str, key: &str) -> Option<u64> {
     text.lines().find_map(|line| line.strip_prefix(key)?.strip_prefix(' ')?.trim().parse().ok())
 }
@@ -63,14 +63,14 @@ impl Throttling {
 }
 
 impl Memory {
-    /// From `memory.stat`; v2 has swap in a file of its own.
+    /// From `memory.stat`; v2 reports swap in a separate file.
     fn parse(text: &str, swap: Option<u64>) -> Option<Self> {
         let cache = value(text, "total_cache").or_else(|| value(text, "file"))?;
         Some(Self { cache, swap: swap.or_else(|| value(text, "total_swap")).unwrap_or(0) })
     }
 }
 
-/// From `io.stat`: a device to a line, `8:0 rbytes=1 wbytes=2 rios=3 wios=4 …`.
+/// Parses v2's `io.stat`, one device per line: `8:0 rbytes=1 wbytes=2 rios=3 wios=4 …`.
 fn unified(text: &str) -> Vec<Disk> {
     let disk = |line: &str| {
         let (device, rest) = line.split_once(' ')?;
@@ -85,7 +85,7 @@ fn unified(text: &str) -> Vec<Disk> {
     text.lines().filter_map(disk).collect()
 }
 
-/// From the two files of v1: `8:0 Read 1`, for bytes and for operations.
+/// Parses v1's two files, for bytes and for operations: `8:0 Read 1`.
 fn separate(bytes: &str, operations: &str) -> Vec<Disk> {
     let mut disks: Vec<Disk> = Vec::new();
     for (text, is_bytes) in [(bytes, true), (operations, false)] {
@@ -112,7 +112,7 @@ fn separate(bytes: &str, operations: &str) -> Vec<Disk> {
     disks
 }
 
-/// `/dev/sda` for `8:0`.
+/// Replaces a device number such as `8:0` with its name, `/dev/sda`.
 fn named(mut disk: Disk) -> Disk {
     let facts = fs::read_to_string(format!("/sys/dev/block/{}/uevent", disk.device)).unwrap_or_default();
     if let Some(name) = facts.lines().find_map(|line| line.strip_prefix("DEVNAME=")) {
@@ -121,7 +121,7 @@ fn named(mut disk: Disk) -> Disk {
     disk
 }
 
-/// The memory usage of a group, from the first of its directories that has the memory controller.
+/// The memory usage of a cgroup, from the first of its directories that has the memory controller.
 pub(super) fn usage(directories: &[PathBuf]) -> Option<Usage> {
     directories.iter().find_map(|group| {
         let read = |file: &str| fs::read_to_string(group.join(file)).ok();
@@ -134,10 +134,10 @@ pub(super) fn usage(directories: &[PathBuf]) -> Option<Usage> {
     })
 }
 
-/// The figures of a group, which has a directory for each controller or one for all.
+/// Reads the statistics of a cgroup, which has one directory per controller (v1) or a single one (v2).
 pub(super) fn read(directories: &[PathBuf]) -> Figures {
     let read = |file: &str| directories.iter().find_map(|group| fs::read_to_string(group.join(file)).ok());
-    // The empty v2 hierarchy beside v1 controllers has a file of this name too, without these figures.
+    // On hybrid hosts the empty v2 hierarchy also has a `cpu.stat`, without the throttling counters.
     let throttling = directories
         .iter()
         .find_map(|group| Throttling::parse(&fs::read_to_string(group.join("cpu.stat")).ok()?));

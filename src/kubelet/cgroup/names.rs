@@ -1,21 +1,21 @@
-//! Names of pods' control groups, as each cgroup driver has them.
+//! The cgroup paths of pods and containers under each cgroup driver.
 
 use std::fmt::Write;
 
 use crate::pod::qos::Qos;
 
-/// A cgroup driver: `cgroupfs` makes control groups in the file system, `systemd` as its slices and scopes.
+/// A cgroup driver. The kubelet and the container runtime must use the same one.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub enum Driver {
-    /// `cgroupfs`.
+    /// Creates cgroups directly in the cgroup file system.
     #[default]
     Cgroupfs,
-    /// `systemd`.
+    /// Creates cgroups as systemd slices and scopes.
     Systemd,
 }
 
 impl Driver {
-    /// The driver of this name, if it is one.
+    /// Parses the value of `cgroupDriver`.
     pub(crate) fn named(name: &str) -> Option<Self> {
         match name {
             "cgroupfs" => Some(Self::Cgroupfs),
@@ -25,34 +25,34 @@ impl Driver {
     }
 }
 
-/// Where pods' groups are, below the hierarchies' roots.
+/// Builds cgroup paths, relative to the root of a hierarchy.
 #[derive(Debug, Clone, Default)]
 pub struct Names {
     /// The cgroup driver of the kubelet and the container runtime.
     pub(crate) driver: Driver,
-    /// The group above all pods' groups; empty: the hierarchies' roots.
+    /// `cgroupRoot`; empty for the root of the hierarchy.
     pub(crate) root: String,
-    /// The container runtime's name, on which the names of containers' groups depend.
+    /// The name of the container runtime, which determines the names of container cgroups.
     pub(crate) runtime: String,
 }
 
 impl Names {
-    /// The group of all pods.
+    /// The parent cgroup of all pods.
     pub(crate) fn all(&self) -> String {
         self.below_root(&["kubepods"])
     }
 
-    /// The group of a class's pods; guaranteed ones have none of their own.
+    /// The cgroup of a QoS class. Guaranteed pods are direct children of `kubepods`.
     pub(crate) fn class(&self, qos: Qos) -> String {
         self.below_root(parts(qos))
     }
 
-    /// A pod's group.
+    /// The cgroup of a pod.
     pub(crate) fn pod(&self, qos: Qos, uid: &str) -> String {
         self.below_root(&[parts(qos), &[&format!("pod{uid}")]].concat())
     }
 
-    /// The group that the runtime makes for a container in a pod's group.
+    /// The cgroup that the runtime creates for a container inside the pod's cgroup.
     pub(crate) fn container(&self, pod: &str, id: &str) -> String {
         match (self.driver, self.runtime.as_str()) {
             (Driver::Cgroupfs, "cri-o") => format!("{pod}/crio-{id}"),
@@ -70,7 +70,7 @@ impl Names {
         match self.driver {
             Driver::Cgroupfs => parts.for_each(|part| _ = write!(path, "/{part}")),
             Driver::Systemd => {
-                // A slice lies below those whose names it begins with, so a dash within a part would divide it.
+                // systemd nests slices by the dashes in their names, so dashes within a component are replaced.
                 let mut slice = String::new();
                 for part in parts {
                     let dash = if slice.is_empty() { "" } else { "-" };

@@ -1,5 +1,5 @@
-//! Pods' control groups as slices of systemd. With the systemd cgroup driver only systemd writes limits: it resets those that
-//! others write.
+//! Pod cgroups as systemd slices. With the systemd cgroup driver, limits must be set through systemd, which resets
+//! values that are written directly.
 
 use zbus::{Connection, Error, Result, zvariant::Value};
 
@@ -13,7 +13,7 @@ async fn systemd() -> Result<SystemdProxy<'static>> {
     SystemdProxy::new(&Connection::system().await?).await
 }
 
-/// The unit of a group: the last part of its path.
+/// The unit name of a cgroup: the last component of its path.
 fn unit(path: &str) -> &str {
     path.rsplit('/').next().unwrap_or(path)
 }
@@ -23,7 +23,7 @@ fn is(error: &Error, name: &str) -> bool {
     found.strip_prefix("org.freedesktop.systemd1.") == Some(name)
 }
 
-/// Makes the slice of a group with these limits, or gives them to the one that is there.
+/// Creates the slice with these limits, or updates the limits of an existing one.
 pub(super) async fn set(path: &str, limits: Limits) -> Result<()> {
     let (systemd, unit, limits) = (systemd().await?, unit(path), properties(limits));
     let fixed = [
@@ -40,12 +40,12 @@ pub(super) async fn set(path: &str, limits: Limits) -> Result<()> {
     }
 }
 
-/// Sets the share of a slice.
+/// Sets the CPU weight of a slice.
 pub(super) async fn weigh(path: &str, shares: i64) -> Result<()> {
     systemd().await?.set_unit_properties(unit(path), true, &vec![weight(shares)]).await
 }
 
-/// Stops a slice, if it is there.
+/// Stops a slice, if it exists.
 pub(super) async fn stop(path: &str) -> Result<()> {
     match systemd().await?.stop_unit(unit(path), "replace").await {
         Err(error) if is(&error, "NoSuchUnit") => Ok(()),
@@ -57,7 +57,7 @@ fn weight(shares: i64) -> (&'static str, Value<'static>) {
     ("CPUWeight", cpu_weight(shares).unsigned_abs().into())
 }
 
-/// Limits in systemd's terms, which knows both versions of control groups.
+/// Limits as unit properties; systemd translates them for either cgroup version.
 fn properties(limits: Limits) -> Properties<'static> {
     let or_none = |limit: i64| u64::try_from(limit).ok().filter(|limit| *limit > 0).unwrap_or(u64::MAX);
     vec![
@@ -67,8 +67,8 @@ fn properties(limits: Limits) -> Properties<'static> {
     ]
 }
 
-/// Microseconds per second. systemd counts in percent of a CPU, and containers may not have more than their pod: a part of a
-/// percent is a whole one.
+/// A CPU quota in microseconds per second, rounded up to systemd's granularity of 1 % of a CPU, because a container's
+/// quota must not exceed its pod's.
 fn per_second(quota: i64) -> i64 {
     const PERCENT: i64 = 10_000;
     let exact = quota.saturating_mul(1_000_000) / CPU_PERIOD;

@@ -1,5 +1,8 @@
-//! Mirror pods: what the API server shows of this node's static pods. Keeps true: a mirror shows the pod that runs now,
-//! or is made anew; a pod that somebody made at the API server is never replaced by one.
+//! Mirror pods, which represent this node's static pods in the API.
+//!
+//! Invariants:
+//! - A mirror pod that does not match the running static pod is recreated.
+//! - A regular pod of the same name is never replaced by a mirror pod.
 
 use k8s_openapi::{
     api::core::v1::{Node, Pod},
@@ -18,34 +21,34 @@ use crate::{
     pod::{name, namespace, uid},
 };
 
-/// On a mirror pod: the hash of the static pod that it shows.
+/// The annotation of a mirror pod that holds the hash of its static pod.
 const MIRROR: &str = "kubernetes.io/config.mirror";
 
-/// Whether a pod comes from this node itself: the API server gives each of its own a version.
+/// Whether a pod comes from a local manifest. Only pods from the API server have a resourceVersion.
 #[must_use]
 pub(crate) fn is_static(pod: &Pod) -> bool {
     pod.metadata.resource_version.is_none()
 }
 
-/// The hash of the static pod that this one shows, if it is a mirror.
+/// The hash of the static pod that this pod mirrors, if it is a mirror pod.
 #[must_use]
 pub(crate) fn shown(pod: &Pod) -> Option<&String> {
     pod.metadata.annotations.as_ref()?.get(MIRROR)
 }
 
-/// Whether the mirror shows this static pod, and will go on doing so.
+/// Whether the mirror pod matches this static pod and is not being deleted.
 #[must_use]
 pub(crate) fn shows(mirror: &Pod, pod: &Pod) -> bool {
     mirror.metadata.deletion_timestamp.is_none() && shown(mirror) == pod.metadata.uid.as_ref()
 }
 
-/// Sends a static pod's status to its mirror. The answer is the static pod with the status that the API server shows:
-/// where the mirror had to be made, that lacks everything, and the next patch has it all.
+/// Patches the status of a static pod's mirror, and returns the static pod with the mirror's status. A newly created
+/// mirror has an empty status, so the next patch sends all fields.
 pub(super) async fn patch_status(kube: &Client, pod: &Pod, patch: &Value) -> Result<Pod> {
     let api: Api<Pod> = Api::namespaced(kube.clone(), namespace(pod));
     let found = match api.get(name(pod)).await {
         Ok(found) => Some(found),
-        // A node may not know of a pod that does not exist.
+        // The node authorizer responds 403 for a pod that does not exist.
         Err(error) if answered(&error, 404) || answered(&error, 403) => None,
         Err(error) => return Err(Error::api(format!("get mirror pod {}", name(pod)))(error)),
     };
@@ -57,8 +60,11 @@ pub(super) async fn patch_status(kube: &Client, pod: &Pod, patch: &Value) -> Res
             sent.map_err(Error::api(format!("patch the status of mirror pod {}", name(pod))))?
         }
         Some(other) if shown(&other).is_none() => {
-            let why = "it has a pod of this name that is not this node's static pod";
-            return Err(Error::Config(format!("the API server cannot show static pod {}: {why}", name(pod))));
+            let why = "a pod of this name exists and is not a mirror pod";
+            return Err(Error::Config(format!(
+                "cannot create the mirror of static pod {}: {why}",
+                name(pod)
+            )));
         }
         found => {
             if let Some(old) = found {

@@ -1,5 +1,7 @@
-//! Requests whose answers are secret. Keeps true: the content reaches no log and no error text. The client
-//! library quotes an answer that it cannot decode, so these answers are taken as text and decoded here.
+//! Requests for Secrets and service account tokens.
+//!
+//! The client library quotes a response that it cannot decode. These responses are therefore read as text and decoded
+//! here, so that their content never reaches a log or an error.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -18,11 +20,11 @@ use serde_json::Value;
 use super::answered;
 use crate::{Error, error::Result};
 
-/// A Secret, if there is one.
+/// Gets a Secret; `None` if it does not exist.
 pub(super) async fn get(kube: &Client, namespace: &str, name: &str) -> Result<Option<Secret>> {
     let what = format!("secret {namespace}/{name}");
     let plain = |letter: char| letter.is_ascii_alphanumeric() || letter == '-' || letter == '.';
-    // A name with anything else in it would be another path.
+    // Any other character could change the request path.
     if !name.chars().all(plain) {
         return Ok(None);
     }
@@ -37,10 +39,10 @@ pub(super) async fn get(kube: &Client, namespace: &str, name: &str) -> Result<Op
 }
 
 fn read(text: &str) -> std::result::Result<Secret, String> {
-    let value: Value = serde_json::from_str(text).map_err(|_| "the answer is not JSON".to_owned())?;
+    let value: Value = serde_json::from_str(text).map_err(|_| "the response is not JSON".to_owned())?;
     let mut data = BTreeMap::new();
     for (key, value) in value["data"].as_object().into_iter().flatten() {
-        // Some tools wrap base64, and it means the same.
+        // Some tools wrap base64 across lines.
         let text = value.as_str().unwrap_or_default().split_ascii_whitespace().collect::<String>();
         let bytes = STANDARD.decode(text).map_err(|_| format!("the value of key \"{key}\" is not base64"))?;
         data.insert(key.clone(), ByteString(bytes));
@@ -53,7 +55,7 @@ fn read(text: &str) -> std::result::Result<Secret, String> {
     })
 }
 
-/// Requests a token of a service account; answers it with its life.
+/// Requests a service account token, and returns it with its lifetime.
 pub(super) async fn token(
     kube: &Client,
     accounts: &str,
@@ -73,7 +75,7 @@ pub(super) async fn token(
     let life = answer["spec"]["expirationSeconds"].as_u64().or(asked);
     match answer["status"]["token"].as_str() {
         Some(token) => Ok((token.to_owned(), Duration::from_secs(life.unwrap_or(3600)))),
-        None => Err(Error::Secret { what, why: "the answer holds no token".into() }),
+        None => Err(Error::Secret { what, why: "the response has no token".into() }),
     }
 }
 
@@ -82,7 +84,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_secret_is_read_or_kept() {
+    fn secrets_are_decoded_and_never_quoted() {
         let secret = read(r#"{"data": {"a": "c2Vz\n  YW1l", "b": null}, "metadata": {"name": 1}}"#).unwrap();
         let data = secret.data.unwrap();
         assert_eq!((data["a"].0.as_slice(), data["b"].0.len()), (&b"sesame"[..], 0));

@@ -1,5 +1,8 @@
-//! Tokens of service accounts that pods use. Keeps true: a token is renewed when four fifths of its life are over,
-//! by a clock that nobody sets; while the API server is away, the old one serves as long as it is valid.
+//! The cache of service account tokens.
+//!
+//! Invariants:
+//! - A token is renewed after 80 % of its lifetime, measured on the monotonic clock.
+//! - While the API server is unreachable, the old token is used until it expires.
 
 use std::{
     collections::HashMap,
@@ -10,10 +13,10 @@ use parking_lot::{Mutex, MutexGuard};
 
 use crate::error::Result;
 
-/// A token is not used longer than this, however long it lives.
+/// A token is renewed after this time, whatever its lifetime.
 const MOST: Duration = Duration::from_secs(24 * 3600);
 
-/// The pod's uid, the audience, and the seconds of life that were asked for.
+/// Pod UID, audience and requested lifetime in seconds.
 type Key = (String, Option<String>, i64);
 
 #[derive(Debug, Clone)]
@@ -33,7 +36,6 @@ impl Known {
     }
 }
 
-/// The tokens in use.
 #[derive(Debug, Default)]
 pub(super) struct Tokens(Mutex<HashMap<Key, Known>>);
 
@@ -42,7 +44,7 @@ impl Tokens {
         self.0.lock()
     }
 
-    /// The token that is known, or a new one by `ask`, which answers it with its life.
+    /// Returns the cached token, or awaits `ask` for a new token and its lifetime.
     pub(super) async fn get(
         &self,
         key: Key,
@@ -52,7 +54,7 @@ impl Tokens {
         if let Some(known) = known.as_ref().filter(|known| known.is_fresh()) {
             return Ok(known.token.clone());
         }
-        // The life counts from before the request: the API server may have been slow to answer.
+        // The lifetime is counted from before the request, because the response may be slow.
         let asked = Instant::now();
         match (ask.await, known.filter(Known::is_valid)) {
             (Ok((token, life)), _) => {
@@ -62,7 +64,11 @@ impl Tokens {
                 Ok(token)
             }
             (Err(error), Some(known)) => {
-                tracing::warn!(pod = key.0, error = error.chain(), "the old token serves on");
+                tracing::warn!(
+                    pod = key.0,
+                    error = error.chain(),
+                    "cannot renew the token, using the old one"
+                );
                 Ok(known.token)
             }
             (Err(error), None) => Err(error),

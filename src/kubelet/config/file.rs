@@ -1,5 +1,7 @@
-//! The `KubeletConfiguration` file. Keeps true: a field that does not exist upstream is an error that names it, and
-//! one that exists and is not acted on is named in a warning.
+//! Parses the `KubeletConfiguration` file.
+//!
+//! A field that does not exist upstream is an error. A field that exists upstream but is not implemented here is
+//! logged in a warning.
 
 use std::{
     collections::BTreeMap,
@@ -13,7 +15,7 @@ use serde_json::Value;
 use super::wrong;
 use crate::{Error, error::Result, shutdown::plan::Group};
 
-/// All fields of upstream's KubeletConfiguration: anything else in a file is a mistake.
+/// All fields of upstream's KubeletConfiguration.
 const FIELDS: &str = "kind apiVersion enableServer staticPodPath podLogsDir syncFrequency fileCheckFrequency httpCheckFrequency \
 staticPodURL staticPodURLHeader address port readOnlyPort tlsCertFile tlsPrivateKeyFile tlsCipherSuites tlsMinVersion \
 tlsCurvePreferences rotateCertificates serverTLSBootstrap authentication authorization registryPullQPS registryBurst \
@@ -37,7 +39,7 @@ enableProfilingHandler enableDebugFlagsHandler seccompDefault memoryThrottlingFa
 tracing localStorageCapacityIsolation containerRuntimeEndpoint imageServiceEndpoint failCgroupV1 userNamespaces \
 bootIDFile";
 
-/// Fields whose value is what this kubelet does without them.
+/// Fields that are not implemented, with the value that matches this kubelet's fixed behaviour.
 const MET: [(&str, &str); 12] = [
     ("kind", "KubeletConfiguration"),
     ("apiVersion", "kubelet.config.k8s.io/v1beta1"),
@@ -53,7 +55,7 @@ const MET: [(&str, &str); 12] = [
     ("contentType", "application/json"),
 ];
 
-/// The fields of the file that this kubelet acts on. Those that only say what it does anyway are listed in `MET`.
+/// The fields that this kubelet implements.
 #[derive(Debug, Default, Deserialize, Serialize)]
 #[serde(default, rename_all = "camelCase")]
 pub(super) struct File {
@@ -116,10 +118,10 @@ pub(super) struct File {
     pub(super) pulls: super::pulls::Fields,
 }
 
-/// What the file says; nothing without one.
+/// Reads the file; without a path, all fields are unset.
 ///
 /// # Errors
-/// When it cannot be read, or is no KubeletConfiguration.
+/// When the file cannot be read or is not a KubeletConfiguration.
 pub(super) fn read(path: Option<&Path>) -> Result<File> {
     let Some(path) = path else { return Ok(File::default()) };
     let text = std::fs::read_to_string(path).map_err(Error::file("read the configuration file", path))?;
@@ -142,15 +144,12 @@ fn parse(text: &str) -> std::result::Result<File, String> {
     let ignored = ignored(fields);
     if !ignored.is_empty() {
         let fields = ignored.join(", ");
-        tracing::warn!(
-            fields,
-            "these fields of the configuration are accepted, but this kubelet does not act on them"
-        );
+        tracing::warn!(fields, "ignoring configuration fields that this kubelet does not implement");
     }
     serde_json::from_value(value).map_err(|error| error.to_string())
 }
 
-/// The fields that ask for something that this kubelet does not do.
+/// The fields that request behaviour that this kubelet does not implement.
 fn ignored(fields: &serde_json::Map<String, Value>) -> Vec<&str> {
     let done = serde_json::to_value(File::default()).unwrap_or_default();
     let is_unset = |value: &Value| match value {
@@ -190,7 +189,7 @@ mod tests {
     }
 
     #[test]
-    fn fields_that_are_not_acted_on_are_named() {
+    fn unimplemented_fields_are_reported() {
         let text = format!(
             "{HEAD}staticPodPath: /etc/kubernetes/manifests\nmaxPods: 20\nshutdownGracePeriod: 0s\nfailSwapOn: true\n\
              cgroupsPerQOS: true\nlogging: {{}}\nmemorySwap: {{swapBehavior: LimitedSwap}}\n"

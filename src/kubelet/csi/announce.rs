@@ -1,5 +1,6 @@
-//! The node's drivers in the API: its CSINode, and the Node's topology labels and node IDs. Keeps true: only the driver that
-//! came or went is changed; a label that says otherwise is not overwritten.
+//! Publishes the node's CSI drivers in the API: in its CSINode, and as topology labels and node IDs on the Node.
+//!
+//! Only the entries of the driver that registered or deregistered change. A conflicting label is an error.
 
 use std::collections::BTreeMap;
 
@@ -20,15 +21,15 @@ use serde_json::{Value, json};
 use super::{Announce, proto::NodeGetInfoResponse};
 use crate::{Error, error::Result};
 
-/// The annotation of a Node with the IDs that drivers know it by.
+/// The Node annotation that maps each driver to its ID for the node.
 const NODE_IDS: &str = "csi.volume.kubernetes.io/nodeid";
-/// Tries when others write the CSINode, too.
+/// Attempts to write the CSINode when it conflicts with other writers.
 const TRIES: usize = 5;
 
-/// Tells the API server.
+/// The implementation of [`Announce`] for a real API server.
 pub(crate) struct Remote {
     pub(crate) kube: Client,
-    /// The node's name.
+    /// The node name.
     pub(crate) node: String,
 }
 
@@ -37,7 +38,7 @@ fn is_conflict(error: &kube::Error) -> bool {
 }
 
 impl Remote {
-    /// Makes the CSINode or changes it until it says what it has to.
+    /// Creates or updates the CSINode with `change`, retrying on conflicts.
     async fn keep(&self, node: &Node, change: impl Fn(&mut CSINodeSpec)) -> Result<()> {
         let api: Api<CSINode> = Api::all(self.kube.clone());
         for attempt in 1.. {
@@ -59,7 +60,7 @@ impl Remote {
         Ok(())
     }
 
-    /// Makes the CSINode if there is none: the scheduler and attachers look for it.
+    /// Creates the CSINode if it does not exist; the scheduler and attachers need it.
     pub(crate) async fn begin(&self, node: &Node) -> Result<()> {
         self.keep(node, |_| ()).await
     }
@@ -97,7 +98,7 @@ fn segments(info: &NodeGetInfoResponse) -> BTreeMap<&String, &String> {
     info.accessible_topology.iter().flat_map(|topology| &topology.segments).collect()
 }
 
-/// The driver's row in the CSINode.
+/// The driver's entry in the CSINode.
 fn row(driver: &str, info: &NodeGetInfoResponse) -> CSINodeDriver {
     let keys: Vec<String> = segments(info).into_keys().cloned().collect();
     let count = i32::try_from(info.max_volumes_per_node).unwrap_or(i32::MAX);
@@ -109,7 +110,7 @@ fn row(driver: &str, info: &NodeGetInfoResponse) -> CSINodeDriver {
     }
 }
 
-/// Takes the driver's row out, unless it is this one: a row cannot be changed, only replaced.
+/// Removes the driver's entry unless it equals `row`. Entries are immutable and can only be replaced.
 fn remove_other(spec: &mut CSINodeSpec, driver: &str, row: Option<&CSINodeDriver>) {
     spec.drivers.retain(|known| known.name != driver || Some(known) == row);
 }
@@ -120,7 +121,7 @@ fn add(spec: &mut CSINodeSpec, row: &CSINodeDriver) {
     }
 }
 
-/// The changes of the Node, as a merge patch.
+/// The merge patch for the Node's labels and node IDs; `None` if nothing changes.
 fn node_patch(
     meta: &ObjectMeta,
     driver: &str,

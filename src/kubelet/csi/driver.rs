@@ -1,5 +1,5 @@
-//! One driver's node service. Keeps true: a call ends after a while, whatever the driver does; an error names the call and
-//! has the text of the driver.
+//! A client for the node service of one CSI driver. Every call has a timeout, and an error names the call and
+//! includes the driver's message.
 
 use std::{collections::BTreeSet, path::Path, time::Duration};
 
@@ -10,7 +10,7 @@ use crate::{Error, error::Result, socket};
 
 pub(crate) use node_service_capability::rpc::Type as Ability;
 
-/// A driver that has registered itself.
+/// A registered driver.
 #[derive(Clone, Debug)]
 pub(crate) struct Driver {
     name: String,
@@ -20,7 +20,7 @@ pub(crate) struct Driver {
     pub(super) info: proto::NodeGetInfoResponse,
 }
 
-/// The answer to a call, if it comes in time.
+/// Awaits a call with a timeout, and names the driver and the call in the error.
 pub(super) async fn within<T>(
     limit: Duration,
     name: &str,
@@ -37,7 +37,7 @@ pub(super) async fn within<T>(
     })
 }
 
-/// A method per call: it clones the client, which is cheap, gives the call a deadline, and names it in the error.
+/// Calls a method of the node service with a deadline. Cloning the client is cheap.
 macro_rules! call {
     ($driver:expr, $method:ident, $name:literal, $message:expr) => {{
         let mut request = Request::new($message);
@@ -48,7 +48,7 @@ macro_rules! call {
 }
 
 impl Driver {
-    /// Asks a driver who it is on this node and what it can do.
+    /// Connects to a driver and queries its node info and capabilities.
     pub(super) async fn meet(name: &str, socket: &Path, limit: Duration) -> Result<Self> {
         let node = NodeClient::new(socket::channel(socket));
         let mut driver = Self {
@@ -60,7 +60,7 @@ impl Driver {
         };
         driver.info = call!(driver, node_get_info, "NodeGetInfo", proto::NodeGetInfoRequest {})?;
         if driver.info.node_id.is_empty() {
-            return Err(Error::Volume(format!("{name}: NodeGetInfo: the answer has no node_id")));
+            return Err(Error::Volume(format!("{name}: NodeGetInfo: the response has no node_id")));
         }
         let all = call!(
             driver,
@@ -74,12 +74,11 @@ impl Driver {
         Ok(driver)
     }
 
-    /// Its name.
     pub(crate) fn name(&self) -> &str {
         &self.name
     }
 
-    /// Whether the driver says that it can do this.
+    /// Whether the driver reports this capability.
     pub(crate) fn can(&self, ability: Ability) -> bool {
         self.abilities.contains(&i32::from(ability))
     }

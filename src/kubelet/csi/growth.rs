@@ -1,13 +1,13 @@
-//! Claims whose volumes have grown: external-resizer makes the volume larger, the node the file system in it. Pure.
+//! Volume expansion: external-resizer grows the volume, then the node grows its file system. Pure.
 
 use api::rules::storage::capacity;
 use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim};
 use serde_json::{Value, json};
 
-/// Conditions that are over when the file system has grown.
+/// The claim conditions that are removed once the file system has grown.
 const PENDING: [&str; 2] = ["FileSystemResizePending", "Resizing"];
 
-/// The size in bytes that the file system must grow to.
+/// The size in bytes that the file system must grow to; `None` if no expansion is pending.
 pub(crate) fn missing(claim: &PersistentVolumeClaim, volume: &PersistentVolume) -> Option<i64> {
     let known = claim.status.as_ref()?.capacity.as_ref()?.get("storage")?.0.parse().ok()?;
     let wanted = capacity(volume);
@@ -17,7 +17,7 @@ pub(crate) fn missing(claim: &PersistentVolumeClaim, volume: &PersistentVolume) 
     Some(wanted.value())
 }
 
-/// The claim's status after the growth, as a merge patch.
+/// The merge patch for the claim's status after the expansion.
 pub(crate) fn done(claim: &PersistentVolumeClaim, volume: &PersistentVolume) -> Value {
     let size = volume.spec.as_ref().and_then(|spec| spec.capacity.as_ref()?.get("storage"));
     let conditions = claim.status.iter().flat_map(|status| status.conditions.iter().flatten());

@@ -1,5 +1,6 @@
-//! Volumes that must stay attached to this node: `volumesInUse` of its status. Keeps true: a volume is in it before
-//! anything of it is mounted, and until the last trace is undone; the attach/detach controller relies on that.
+//! `status.volumesInUse` of the Node: the volumes that must stay attached.
+//!
+//! A volume is listed before it is staged and until it is unstaged. The attach/detach controller relies on this.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -8,14 +9,14 @@ use tokio::sync::Notify;
 
 use super::{lock, record::Record};
 
-/// The holder of a staged volume, beside the uids of pods.
+/// The holder name for the staging mount; all other holders are pod UIDs.
 const STAGED: &str = "";
 
-/// Volumes and who holds them.
+/// The volumes in use, with their holders.
 #[derive(Default)]
 pub(crate) struct InUse {
     holders: Mutex<BTreeMap<String, BTreeSet<String>>>,
-    /// The list changed.
+    /// Notified when the list changes.
     pub(crate) changed: Notify,
 }
 
@@ -30,30 +31,30 @@ impl InUse {
         }
     }
 
-    /// A pod wants the volume.
+    /// Marks the volume as needed by a pod.
     pub(crate) fn hold(&self, volume: &str, pod: &str) {
         self.change(|all| _ = all.entry(volume.to_owned()).or_default().insert(pod.to_owned()));
     }
 
-    /// A pod has given all its volumes back.
+    /// Releases all volumes of a pod.
     pub(super) fn release(&self, pod: &str) {
         self.change(|all| all.values_mut().for_each(|holders| _ = holders.remove(pod)));
     }
 
-    /// The volume is staged, or may be.
+    /// Marks the volume as staged, or possibly staged.
     pub(super) fn staged(&self, record: &Record) {
         if !record.attachment.is_empty() {
             self.hold(&record.unique_name(), STAGED);
         }
     }
 
-    /// The volume is unstaged.
+    /// Marks the volume as unstaged.
     pub(super) fn unstaged(&self, record: &Record) {
         let name = record.unique_name();
         self.change(|all| _ = all.get_mut(&name).map(|holders| holders.remove(STAGED)));
     }
 
-    /// The volumes' names, in order.
+    /// The unique names of the volumes, sorted.
     pub(crate) fn list(&self) -> Vec<String> {
         lock(&self.holders).keys().cloned().collect()
     }
@@ -64,7 +65,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_volume_is_in_use_from_the_first_wish_to_the_last_trace() {
+    fn a_volume_is_in_use_until_it_is_unstaged() {
         let record = |attachment: &str| Record {
             driver_name: "d".into(),
             volume_handle: "v".into(),

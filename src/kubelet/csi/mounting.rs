@@ -1,5 +1,8 @@
-//! Mounting volumes by their drivers, and undoing it. Keeps true: a volume is unstaged only when no pod on the node has it
-//! any more, and never while another pod gets it; whatever fails is tried again, by its pod or by [`Csi::keep`].
+//! Stages, publishes, unpublishes and unstages volumes through their drivers.
+//!
+//! Invariants:
+//! - A volume is unstaged only when no pod on the node uses it, and never while it is being staged for another pod.
+//! - Every failed call is retried, by the pod's worker or by [`Csi::keep`].
 
 use std::{
     collections::{BTreeMap, HashMap, HashSet},
@@ -16,12 +19,12 @@ use super::{
 };
 use crate::{Error, error::Result};
 
-/// Time between two searches for volumes that no pod uses; one follows the end of each pod, too.
+/// Interval of the search for unused staged volumes. It also runs after each pod's teardown.
 const SWEEP: Duration = Duration::from_secs(5);
 
 type Texts = HashMap<String, String>;
 
-/// A volume that a pod is to have.
+/// A request to mount a volume for a pod.
 pub(crate) struct Wanted {
     pub(crate) pod: String,
     pub(crate) record: Record,
@@ -29,11 +32,11 @@ pub(crate) struct Wanted {
     pub(crate) claim: Option<Claim>,
     pub(crate) capability: proto::VolumeCapability,
     pub(crate) read_only: bool,
-    /// Whether no other pod may have it (ReadWriteOncePod).
+    /// Whether the access mode is ReadWriteOncePod.
     pub(crate) alone: bool,
-    /// The driver's answer when it attached the volume.
+    /// The publish context from the VolumeAttachment.
     pub(crate) publish_context: Texts,
-    /// The volume's attributes, and the fields of the pod that the driver asks for.
+    /// The volume's attributes; `about_pod` has the pod fields that the driver requests.
     pub(crate) attributes: Texts,
     pub(crate) about_pod: Texts,
     pub(crate) stage_secrets: Texts,
@@ -49,18 +52,18 @@ impl Csi {
         record::published_folder(&self.pod(pod), spec_name)
     }
 
-    /// Whether the pod has had the volume of this name, or nearly.
+    /// Whether the pod has a record for this volume, so that it is or may be published.
     pub(crate) fn is_known(&self, pod: &str, spec_name: Option<&str>) -> bool {
         spec_name.is_some_and(|name| record::is_known(&self.folder(pod, name)))
     }
 
-    /// The path of the pod's volume of this name, if this process has had it mounted.
+    /// The target path of the pod's volume, if this process has published it.
     pub(crate) fn published(&self, pod: &str, spec_name: &str) -> Option<PathBuf> {
         let target = record::target(&self.folder(pod, spec_name));
         lock(&self.published).contains_key(&target).then_some(target)
     }
 
-    /// The lock that is held while a driver mounts or unmounts the volume at this path.
+    /// The lock that is held while a driver publishes or unpublishes this target path.
     fn busy(&self, target: &Path) -> Arc<tokio::sync::Mutex<()>> {
         lock(&self.busy).entry(target.to_owned()).or_default().clone()
     }
@@ -69,12 +72,12 @@ impl Csi {
         lock(&self.turns).entry(record.unique_name()).or_default().clone()
     }
 
-    /// Has the volume mounted for the pod; answers where. A caller may give up, when its pod is deleted: the call goes on,
-    /// and whatever undoes it waits.
+    /// Stages and publishes the volume, and returns its target path. If the caller is cancelled because its pod is
+    /// deleted, the call continues, and the unmount waits for it.
     pub(crate) async fn mount(self: &Arc<Self>, driver: &Arc<Driver>, wanted: Wanted) -> Result<PathBuf> {
         let (this, driver) = (self.clone(), driver.clone());
         let work = tokio::spawn(async move { this.mount_now(&driver, wanted).await });
-        work.await.unwrap_or_else(|error| Err(Error::Volume(format!("mounting ended early: {error}"))))
+        work.await.unwrap_or_else(|error| Err(Error::Volume(format!("the mount task failed: {error}"))))
     }
 
     async fn mount_now(&self, driver: &Driver, wanted: Wanted) -> Result<PathBuf> {
@@ -95,7 +98,7 @@ impl Csi {
             staging = match self.stage(driver, &wanted, &mut is_staged).await {
                 Ok(staging) => staging,
                 Err(error) => {
-                    // The volume was not published: without the record, nobody asks the driver to unpublish it.
+                    // The volume was not published. Removing the record prevents a needless NodeUnpublishVolume.
                     if is_new {
                         found.forget().map_err(Error::file("remove the record in", &folder))?;
                     }
@@ -116,10 +119,10 @@ impl Csi {
         let busy = self.busy(&target);
         let _busy = busy.lock().await;
         if !record::is_known(&folder) {
-            return Err(Error::Volume("the pod has given its volumes back".into()));
+            return Err(Error::Volume("the pod's volumes have been torn down".into()));
         }
         if let Err(error) = driver.publish(request).await {
-            // The volume was never mounted, and a driver may refuse for ever to unmount it.
+            // The volume was never published, and a driver may keep refusing to unpublish it.
             if is_new && error.is_final() {
                 found.forget().map_err(Error::file("remove the record in", &folder))?;
             }
@@ -139,7 +142,7 @@ impl Csi {
         Ok(())
     }
 
-    /// The path at which the driver has staged the volume for all pods, if it stages volumes.
+    /// Stages the volume if the driver supports staging, and returns the staging path.
     async fn stage(&self, driver: &Driver, wanted: &Wanted, is_staged: &mut bool) -> Result<Option<PathBuf>> {
         let folder = record::staged_folder(&self.root, &wanted.record);
         let staging = record::staging(&folder);
@@ -149,7 +152,7 @@ impl Csi {
             wanted.record.write(&folder).map_err(Error::file("write a record to", &folder))?;
             self.in_use.staged(&wanted.record);
             if stages {
-                record::make_staging(&folder).map_err(Error::file("make directory", &staging))?;
+                record::make_staging(&folder).map_err(Error::file("create directory", &staging))?;
                 let request = proto::NodeStageVolumeRequest {
                     volume_id: wanted.record.volume_handle.clone(),
                     publish_context: wanted.publish_context.clone(),
@@ -171,7 +174,7 @@ impl Csi {
         Ok(stages.then_some(staging))
     }
 
-    /// Has the file system in a volume grown to its size.
+    /// Grows the volume's file system to `bytes`.
     pub(crate) async fn expand(
         &self,
         driver: &Driver,
@@ -195,10 +198,10 @@ impl Csi {
         driver.expand(request).await
     }
 
-    /// Has everything unmounted that drivers have mounted for the pod.
+    /// Unpublishes all CSI volumes of the pod.
     ///
     /// # Errors
-    /// The first failure, after all drivers were asked.
+    /// The first failure, after all drivers have been called.
     pub(crate) async fn unmount(&self, pod: &str) -> Result<()> {
         let folder = self.pod(pod);
         let all = record::published(&folder).map_err(Error::file("read", &folder))?;
@@ -233,7 +236,7 @@ impl Csi {
                     tasks.spawn(async move { (this.unstage(&found).await, found) });
                 }
             }
-            // A volume that is due and was not tried is in use again.
+            // A volume whose retry was due but did not start is in use again.
             retries.retain(|folder, (until, _)| busy.contains(folder) || *until > Instant::now());
             let next = retries
                 .iter()
@@ -257,7 +260,7 @@ impl Csi {
         }
     }
 
-    /// Staged volumes that no pod has. Whatever cannot be read counts as used.
+    /// Staged volumes that no pod uses. If the pods' records cannot be read, a volume counts as used.
     fn unused(&self) -> Vec<Found> {
         let mut staged = record::staged(&self.root).unwrap_or_default();
         staged.retain(|found| self.is_unused(&found.record));

@@ -1,6 +1,8 @@
-//! Plug-ins that register with the kubelet: sockets in its folder `plugins_registry`, as node-driver-registrar makes them.
-//! Keeps true: a socket that comes back is a new plug-in, and one that is removed takes its driver along; a plug-in that
-//! hangs or is refused holds up no other.
+//! Plugin registration: watches `plugins_registry` for the sockets that node-driver-registrar creates.
+//!
+//! Invariants:
+//! - A recreated socket is a new plugin, and removing a socket deregisters its driver.
+//! - A plugin that hangs or is rejected does not delay the others.
 
 use std::{
     collections::BTreeMap,
@@ -25,32 +27,32 @@ use super::{
 };
 use crate::{Error, error::Result, socket};
 
-/// The folder below the kubelet's directory.
+/// The registration directory, below the kubelet's root directory.
 const FOLDER: &str = "plugins_registry";
-/// Time between two looks at the folder.
+/// Polling interval of the directory.
 const LOOK: Duration = Duration::from_secs(1);
-/// Depth of the sockets in the folder, at most.
+/// Maximum depth of a socket in the directory.
 const DEPTH: usize = 3;
-/// Time limit for a plug-in's answer to GetInfo.
+/// Timeout of a call to the registration service.
 const ANSWER: Duration = Duration::from_secs(10);
-/// Time that the API server may be away while a driver registers.
+/// How long a registration is retried while the API server is unreachable.
 const ABSENCE: Duration = Duration::from_secs(60);
 
-/// Tells the cluster which drivers this node has.
+/// Publishes the node's drivers to the cluster.
 #[async_trait]
 pub trait Announce: Send + Sync + 'static {
-    /// The driver is there and says this of the node, or it is gone.
+    /// Publishes a driver with its node info, or removes it if `info` is `None`.
     async fn announce(&self, driver: &str, info: Option<&NodeGetInfoResponse>) -> Result<()>;
 }
 
-/// Tells one socket from the next at the same path.
+/// Device, inode and ctime, which distinguish successive sockets at the same path.
 type Identity = (u64, u64, i64, i64);
 
-/// Follows the sockets until dropped.
+/// Registers and deregisters plugins until dropped.
 pub async fn watch(csi: Arc<Csi>, announce: Arc<dyn Announce>) {
     let folder = csi.root.join(FOLDER);
     if let Err(error) = fs::create_dir_all(&folder) {
-        tracing::error!(folder = %folder.display(), %error, "plug-ins cannot register: the folder cannot be made");
+        tracing::error!(folder = %folder.display(), %error, "cannot create the plugin registration directory");
     }
     let registry = Arc::new(Registry { csi, announce, turn: tokio::sync::Mutex::default() });
     let mut known: BTreeMap<PathBuf, (Identity, AbortHandle)> = BTreeMap::new();
@@ -91,12 +93,12 @@ fn find(folder: &Path, depth: usize, found: &mut BTreeMap<PathBuf, Identity>) {
 struct Registry {
     csi: Arc<Csi>,
     announce: Arc<dyn Announce>,
-    /// Lock of the announcements: each one tells the state at its own time, so that the last one is right.
+    /// Serializes announcements. Each one reads the current state under this lock, so the last one is correct.
     turn: tokio::sync::Mutex<()>,
 }
 
 impl Registry {
-    /// Registers a plug-in, however long it takes. `before` registered the one that had this path.
+    /// Registers a plugin, retrying without limit. `before` is the task of the previous socket at this path.
     async fn add(self: Arc<Self>, path: PathBuf, before: Option<AbortHandle>) {
         if let Some(before) = before {
             self.remove(&path, &before).await;
@@ -127,7 +129,7 @@ impl Registry {
         self.csi.register(path, Arc::new(driver));
         let begun = Instant::now();
         let mut told = self.tell(&info.name).await;
-        // A plug-in that is refused gives up and starts anew, which no short absence of the API server is worth.
+        // A rejected plugin restarts, so a short outage of the API server is waited out instead.
         while matches!(told, Err(Error::Api { .. })) && begun.elapsed() < ABSENCE {
             tokio::time::sleep(RETRY_FIRST).await;
             told = self.tell(&info.name).await;
@@ -153,7 +155,7 @@ impl Registry {
             tracing::warn!(
                 driver = name,
                 error = error.chain(),
-                "cannot take the driver from the CSINode, trying again"
+                "cannot remove the driver from the CSINode, trying again"
             );
             tokio::time::sleep(delay).await;
             delay = (delay * 2).min(RETRY_MOST);
@@ -167,7 +169,7 @@ impl Registry {
     }
 }
 
-/// Whether the kubelet can do something with the plug-in.
+/// Validates the plugin's type, name and versions.
 fn check(info: &PluginInfo, path: &Path) -> std::result::Result<(), String> {
     let PluginInfo { r#type: kind, name, supported_versions: versions, .. } = info;
     if kind != "CSIPlugin" {
@@ -190,7 +192,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn which_plugins_are_taken() {
+    fn plugins_are_validated() {
         let check = |kind: &str, name: &str, versions: &[&str], expect: Option<&str>| {
             let versions = versions.iter().map(|one| (*one).to_owned()).collect();
             let info = PluginInfo {

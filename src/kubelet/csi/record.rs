@@ -1,6 +1,9 @@
-//! Records of the volumes of CSI drivers on disk, at the same paths as upstream's kubelet. Keeps true: a record is written
-//! before the driver is called and removed after it has undone everything, so a kubelet that was killed at any moment
-//! finds all that is left to undo; a folder that a driver may have mounted something in is never emptied.
+//! On-disk records of CSI volumes, at the same paths as those of upstream's kubelet.
+//!
+//! Invariants:
+//! - A record is written before the driver is called and removed after the driver has undone its work, so a kubelet
+//!   that was killed at any point finds everything that is left to undo.
+//! - A directory in which a driver may have mounted something is never emptied.
 
 use std::{
     fs, io,
@@ -9,11 +12,11 @@ use std::{
 
 use serde::{Deserialize, Serialize};
 
-/// The file beside a mount.
+/// The record's file name, next to the mount point.
 const FILE: &str = "vol_data.json";
-/// Below the kubelet's directory: a folder per driver, in it one per volume.
+/// Relative to the root directory: one directory per driver, with one directory per volume.
 const STAGED: &str = "plugins/kubernetes.io/csi";
-/// Below a pod's directory: a folder per volume.
+/// Relative to a pod's directory: one directory per volume.
 const PUBLISHED: &str = "volumes/kubernetes.io~csi";
 
 /// A volume and its driver.
@@ -22,10 +25,10 @@ const PUBLISHED: &str = "volumes/kubernetes.io~csi";
 pub(crate) struct Record {
     pub(crate) driver_name: String,
     pub(crate) volume_handle: String,
-    /// The name of the VolumeAttachment, if the driver wants volumes attached.
+    /// The name of the VolumeAttachment, if the driver requires attachment.
     #[serde(rename = "attachmentID", skip_serializing_if = "String::is_empty")]
     pub(crate) attachment: String,
-    /// The PersistentVolume's name, or that of the volume in the pod.
+    /// The name of the PersistentVolume, or of the inline volume in the pod.
     #[serde(rename = "specVolID", skip_serializing_if = "String::is_empty")]
     pub(crate) spec_name: String,
     #[serde(skip_serializing_if = "String::is_empty")]
@@ -49,14 +52,14 @@ impl Record {
         (&self.driver_name, &self.volume_handle) == (&other.driver_name, &other.volume_handle)
     }
 
-    /// Writes it into the folder, as a whole or not at all.
+    /// Writes the record atomically into the directory.
     pub(super) fn write(&self, folder: &Path) -> io::Result<()> {
         fs::create_dir_all(folder)?;
         crate::whole::write(&folder.join(FILE), &serde_json::to_vec(self)?)
     }
 }
 
-/// A record and the folder that it lies in.
+/// A record and its directory.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Found {
     pub(super) folder: PathBuf,
@@ -69,16 +72,16 @@ impl Found {
         target(&self.folder)
     }
 
-    /// Removes the record, after which nothing is known of the mount.
+    /// Removes the record; the kubelet will not unmount the volume afterwards.
     pub(super) fn forget(&self) -> io::Result<()> {
         unless_gone(fs::remove_file(self.folder.join(FILE)))
     }
 
-    /// Removes what staging has left; fails if something is still mounted or lies there.
+    /// Removes the staging directory and the record; fails if the directory is still mounted or not empty.
     pub(super) fn remove_staged(&self) -> io::Result<()> {
         unless_gone(fs::remove_dir(staging(&self.folder)))?;
         self.forget()?;
-        // Without the record nobody would try again: a folder that stays does no harm.
+        // Without the record there is no retry, but a leftover directory is harmless.
         let _ = fs::remove_file(self.folder.join(format!("{FILE}.new")));
         let _ = fs::remove_dir(&self.folder);
         Ok(())
@@ -92,7 +95,7 @@ fn unless_gone(result: io::Result<()>) -> io::Result<()> {
     }
 }
 
-/// The folder of a volume that all pods of the node share.
+/// The directory of a staged volume, which all pods of the node share.
 pub(super) fn staged_folder(root: &Path, record: &Record) -> PathBuf {
     root.join(STAGED).join(&record.driver_name).join(api::rules::storage::digest(&record.volume_handle))
 }
@@ -102,7 +105,7 @@ pub(super) fn staging(folder: &Path) -> PathBuf {
     folder.join("globalmount")
 }
 
-/// Makes that path beside its record, without a look at what is there: it may be a mount whose server is away.
+/// Creates the staging path without a `stat`, which could hang on a mount whose server is unreachable.
 pub(super) fn make_staging(folder: &Path) -> io::Result<()> {
     match fs::create_dir(staging(folder)) {
         Err(error) if error.kind() == io::ErrorKind::AlreadyExists => Ok(()),
@@ -110,7 +113,7 @@ pub(super) fn make_staging(folder: &Path) -> io::Result<()> {
     }
 }
 
-/// The folder of a pod's volume.
+/// The directory of a pod's volume.
 pub(super) fn published_folder(pod: &Path, spec_name: &str) -> PathBuf {
     pod.join(PUBLISHED).join(spec_name)
 }
@@ -119,12 +122,12 @@ pub(super) fn target(folder: &Path) -> PathBuf {
     folder.join("mount")
 }
 
-/// Whether a driver has been told to publish the volume of this folder.
+/// Whether the directory has a record, so that the driver may have mounted the volume.
 pub(super) fn is_known(folder: &Path) -> bool {
     folder.join(FILE).exists()
 }
 
-/// All volumes that drivers have been told to stage.
+/// The records of all staged volumes.
 pub(super) fn staged(root: &Path) -> io::Result<Vec<Found>> {
     let mut all = Vec::new();
     for driver in list(&root.join(STAGED))? {
@@ -133,12 +136,12 @@ pub(super) fn staged(root: &Path) -> io::Result<Vec<Found>> {
     Ok(all)
 }
 
-/// The volumes of a pod that drivers have been told to publish.
+/// The records of a pod's published volumes.
 pub(super) fn published(pod: &Path) -> io::Result<Vec<Found>> {
     records(&pod.join(PUBLISHED))
 }
 
-/// Other pods that have the volume.
+/// The UIDs of the pods that have a record for the volume.
 pub(super) fn users(pods: &Path, record: &Record) -> io::Result<Vec<String>> {
     let mut users = Vec::new();
     for pod in list(pods)? {
@@ -159,7 +162,7 @@ fn records(folder: &Path) -> io::Result<Vec<Found>> {
         match serde_json::from_slice(&text) {
             Ok(record) => all.push(Found { folder, record }),
             Err(error) => {
-                tracing::warn!(folder = %folder.display(), %error, "{FILE} cannot be read: its driver is not called");
+                tracing::warn!(folder = %folder.display(), %error, "cannot parse {FILE}, skipping the volume");
             }
         }
     }
@@ -184,7 +187,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn records_tell_what_is_left() {
+    fn records_list_the_remaining_mounts() {
         let place = tempfile::tempdir().unwrap();
         let (root, pods) = (place.path(), place.path().join("pods"));
         let record = Record { driver_name: "d.io".into(), volume_handle: "v/1".into(), ..Record::default() };
@@ -197,12 +200,12 @@ mod tests {
         let is_known = |uid: &str| is_known(&published_folder(&pods.join(uid), "pv1"));
         assert!(is_known("u1") && !is_known("u2"));
 
-        // A mount that a driver has left looks like a folder that is not empty.
+        // A mount that a driver left behind looks like a non-empty directory.
         let found = &staged(root).unwrap()[0];
         fs::create_dir_all(staging(&folder).join("data")).unwrap();
         assert!(found.remove_staged().is_err());
         fs::remove_dir(staging(&folder).join("data")).unwrap();
-        // A kubelet that was killed has left half a record.
+        // A killed kubelet left a partial record.
         fs::write(folder.join(format!("{FILE}.new")), "{").unwrap();
         found.remove_staged().unwrap();
         assert!(staged(root).unwrap().is_empty() && !folder.exists());

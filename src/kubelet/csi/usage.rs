@@ -1,4 +1,5 @@
-//! Usage of the volumes of claims, from NodeGetVolumeStats. Keeps true: nobody who reads the metrics waits for a driver.
+//! Volume usage from NodeGetVolumeStats. It is polled in the background, so a metrics request never waits for a
+//! driver.
 
 use std::{sync::Arc, time::Duration};
 
@@ -8,24 +9,24 @@ use super::{
     record::{self, Record},
 };
 
-/// Time between two rounds of questions.
+/// Polling interval.
 const PERIOD: Duration = Duration::from_secs(60);
-/// Time limit of an answer; a later one counts for nothing.
+/// Timeout of NodeGetVolumeStats.
 const ANSWER: Duration = Duration::from_secs(10);
 
-/// Namespace and name.
+/// Namespace and name of a claim.
 pub(super) type Claim = (String, String);
 
-/// A question to a driver about the volume of a claim.
+/// A claim, the name of its driver, and the request to send.
 type Question = (Claim, String, NodeGetVolumeStatsRequest);
 
-/// A volume that a pod has.
+/// A volume that is published for a pod.
 pub(super) struct Published {
     pub(super) record: Record,
     pub(super) claim: Option<Claim>,
 }
 
-/// The capacity of a volume: available, total and used.
+/// The usage of a volume, as available, total and used.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Usage {
     /// In bytes.
@@ -45,13 +46,13 @@ impl Usage {
 }
 
 impl Csi {
-    /// The volumes of claims, as they were a moment ago.
+    /// The latest usage of each claim's volume.
     #[must_use]
     pub fn usage(&self) -> Vec<(Claim, Usage)> {
         lock(&self.usage).iter().map(|(claim, usage)| (claim.clone(), *usage)).collect()
     }
 
-    /// Asks the drivers from time to time, until dropped.
+    /// Polls the drivers until dropped.
     pub async fn measure(self: Arc<Self>) {
         loop {
             let asked = self.requests().into_iter().map(|request| self.ask(request));
@@ -88,7 +89,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_drivers_answer() {
+    fn usage_is_parsed() {
         let one = |unit: Unit, total| VolumeUsage { available: 1, total, used: -1, unit: unit.into() };
         let usage = Usage::new(&[one(Unit::Inodes, 5), one(Unit::Bytes, 9)]);
         assert_eq!(usage, Usage { bytes: Some([1, 9, 0]), inodes: Some([1, 5, 0]) });

@@ -1,6 +1,8 @@
-//! Eviction thresholds over time: pressure conditions, and the threshold that requires an eviction now. Pure. Keeps true:
-//! a condition stays True for the transition period after its last threshold was met; a soft threshold requires an
-//! eviction only after its grace period.
+//! Tracks eviction thresholds over time: the pressure conditions, and the threshold that requires an eviction. Pure.
+//!
+//! Invariants:
+//! - A condition stays True for the transition period after its last threshold was met.
+//! - A soft threshold requires an eviction only after its grace period.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -31,7 +33,7 @@ pub(super) struct Finding {
 /// State between checks.
 #[derive(Debug, Default)]
 pub(super) struct Tracker {
-    /// Thresholds that were met at the last check, by index, with the time since when.
+    /// Thresholds that were met at the last check, by index, with the time at which they were first met.
     met: BTreeMap<usize, Duration>,
     /// Time at which each pressure was last observed.
     last: BTreeMap<Pressure, Duration>,
@@ -73,7 +75,7 @@ mod tests {
     use crate::pressure::{Settings, Thresholds};
 
     #[test]
-    fn pressure_comes_at_once_and_goes_late() {
+    fn pressure_is_set_at_once_and_cleared_after_the_transition_period() {
         let settings = Settings {
             hard: [("memory.available", "100"), ("nodefs.available", "10%")].into(),
             soft: [("memory.available", "200")].into(),
@@ -84,7 +86,7 @@ mod tests {
         let thresholds = Thresholds::new(&settings).unwrap().list(false);
         let mut tracker = Tracker::default();
         let (memory, disk) = (Pressure::Memory, Pressure::Disk);
-        // Second, available memory and disk; then the conditions and the threshold that requires an eviction.
+        // Time in seconds, available memory and disk; then the expected conditions and the threshold that is due.
         for (second, free_memory, free_disk, pressures, due) in [
             (0, 300, 50, &[][..], None),
             (10, 150, 50, &[memory], None),

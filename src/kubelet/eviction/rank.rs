@@ -1,5 +1,7 @@
-//! The order of eviction, and its messages. Pure. Keeps true: upstream's order (usage above requests, then lower
-//! priority, then the amount above requests) and messages; critical pods are never evicted.
+//! Ranks pods for eviction and words the eviction messages, both as upstream does. Pure.
+//!
+//! The order is: usage above requests, then lower priority, then the amount above requests. Critical pods are never
+//! evicted.
 
 use std::{cmp::Reverse, collections::BTreeMap, sync::Arc};
 
@@ -251,7 +253,7 @@ mod tests {
     }
 
     #[test]
-    fn who_goes_first() {
+    fn candidates_are_ranked() {
         let one = |name: &str, priority, memory: &str, used: Option<PodUse>| Candidate {
             pod: pod(
                 name,
@@ -286,7 +288,7 @@ mod tests {
     }
 
     #[test]
-    fn people_are_told_why() {
+    fn eviction_messages_match_upstream() {
         let one = Candidate {
             pod: pod("a", 0, json!({"requests": {"memory": "64Mi"}}), json!([])),
             used: Some(used(100, 0, 0, 0)),

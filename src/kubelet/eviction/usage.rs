@@ -1,4 +1,4 @@
-//! Measures the available resources of the node and the usage of its pods. Leaves decisions to `level` and `rank`.
+//! Measures the available resources of the node and the usage of its pods.
 
 use std::{os::unix::fs::MetadataExt, path::Path, sync::Arc};
 
@@ -69,7 +69,7 @@ pub(super) async fn levels(context: &Context, pods: &[Snapshot]) -> (Levels, Dis
 pub(crate) async fn of(context: &Arc<Context>, pods: Vec<Snapshot>) -> Vec<Candidate> {
     let sample = context.samples.last(context.runtime.as_ref()).await.ok();
     let mut candidates = Vec::new();
-    // A task for each pod: a kubelet that stops waits for the one that runs.
+    // One blocking task per pod, so that a stopping kubelet waits for at most one pod's measurement.
     for pod in pods {
         let (context, sample) = (context.clone(), sample.clone());
         let measure = move || Candidate {

@@ -1,6 +1,8 @@
-//! The files of container logs: rotation, and the links by which log collectors find them. Keeps true: a log
-//! keeps its name until the runtime writes to a new one, so nothing is written where nobody reads; of the old ones
-//! all but the newest are compressed, and each is there whole until its compressed form is.
+//! Container log files: rotation, and the symlinks in `/var/log/containers` for log collectors.
+//!
+//! Invariants:
+//! - If the runtime cannot reopen a log, the file keeps its name, so no output goes to a rotated file.
+//! - All rotated files but the newest are compressed; each is removed only once its compressed form is complete.
 
 use std::{
     fs::{self, File},
@@ -18,12 +20,11 @@ use crate::{
     pod::{name, namespace, sandbox::log_dir},
 };
 
-/// Moves a log that has become too large away and lets the runtime begin a new one; of the old ones so many are
-/// kept that there are `files` with the new one. A log that is missing is begun anew, too. Docker cannot reopen a
-/// log: unless it rotates the log itself, the log is copied and truncated.
+/// Rotates a log that has reached `size`, keeping `files` files including the new one. A missing log is reopened.
+/// Docker cannot reopen a log, so unless it rotates the log itself, the file is copied and truncated.
 ///
 /// # Errors
-/// When files cannot be renamed, or the runtime does not reopen the log: it then has its old name again.
+/// When a file cannot be renamed, or the runtime does not reopen the log. The rename is then undone.
 pub async fn rotate<E: std::fmt::Display>(
     path: &Path,
     size: u64,
@@ -59,7 +60,7 @@ async fn blocking(work: impl FnOnce() -> Result<()> + Send + 'static) -> Result<
     tokio::task::spawn_blocking(work).await.map_err(Error::other)?
 }
 
-/// The file of Docker that a log's path links to.
+/// Docker's log file, if the log path is a symlink to one.
 fn dockers_log(path: &Path) -> Option<PathBuf> {
     fs::read_link(path).ok().filter(|target| target.to_string_lossy().ends_with("-json.log"))
 }
@@ -79,7 +80,7 @@ fn copy_and_truncate(log: &Path, aside: &Path) -> Result<()> {
     io::copy(&mut from, &mut to).and_then(|_| from.set_len(0)).inspect_err(|_| drop(fs::remove_file(aside)))
 }
 
-/// The newest of a log's former files, which is not compressed.
+/// The newest rotated file of a log, which is not compressed.
 pub(super) fn newest_rotated(path: &Path) -> Option<PathBuf> {
     rotated(path).into_iter().max()
 }
@@ -90,10 +91,9 @@ fn with_end(path: &Path, end: &str) -> PathBuf {
     name.into()
 }
 
-/// Removes the oldest of a log's former files but for `keep`, and compresses the others. The newest stays as it is for
-/// those who have not read it to its end.
+/// Keeps the newest `keep` rotated files and compresses all but the newest, which followers may still be reading.
 fn tidy(path: &Path, keep: usize) -> Result<()> {
-    // A compression that was interrupted leaves its beginning, or the file that it had done with.
+    // An interrupted compression leaves a temporary file, or the original next to its compressed form.
     let is_left =
         |file: &PathBuf| file.extension().is_some_and(|end| end == "tmp") || with_end(file, ".gz").exists();
     let (left, mut old): (Vec<_>, Vec<_>) = rotated(path).into_iter().partition(is_left);
@@ -112,7 +112,7 @@ fn compress(file: &Path) -> Result<()> {
     to.set_permissions(from.metadata()?.permissions())?;
     let mut encoder = GzEncoder::new(to, Compression::default());
     let written = io::copy(&mut from, &mut encoder).and_then(|_| encoder.finish());
-    // Half a file would take the last of a disk that is nearly full.
+    // A partial file would use up the rest of a nearly full disk.
     written.inspect_err(|_| drop(fs::remove_file(&part)))?;
     fs::rename(part, with_end(file, ".gz"))?;
     fs::remove_file(file)
@@ -131,18 +131,18 @@ fn rotated(path: &Path) -> Vec<PathBuf> {
     entries.filter(is_ours).collect()
 }
 
-/// Beside the pods' logs: `/var/log/containers` as a rule.
+/// The symlink directory next to the pod logs, by default `/var/log/containers`.
 fn links(config: &Config) -> PathBuf {
     config.logs.with_file_name("containers")
 }
 
-/// The log of a container instance, and its link.
+/// The paths of a container instance's log and of its symlink.
 fn paths(config: &Config, pod: &Pod, container: &str, restarts: u32, id: &str) -> (PathBuf, PathBuf) {
     let log = log_dir(config, pod).join(container).join(format!("{restarts}.log"));
     (log, links(config).join(format!("{}_{}_{container}-{id}.log", name(pod), namespace(pod))))
 }
 
-/// Removes the log of a container instance, with its former files and its link.
+/// Removes the log of a container instance, with its rotated files and its symlink.
 pub(crate) fn remove(config: &Config, pod: &Pod, container: &str, restarts: u32, id: &str) {
     let (log, link) = paths(config, pod, container, restarts, id);
     for file in rotated(&log).into_iter().chain([log, link]) {
@@ -160,7 +160,7 @@ pub(crate) async fn remove_pod(config: &Config, uid: &str) {
     }
 }
 
-/// Makes the link of a container instance's log.
+/// Creates the symlink to a container instance's log.
 pub(crate) fn link(config: &Config, pod: &Pod, container: &str, restarts: u32, id: &str) {
     let (log, link) = paths(config, pod, container, restarts, id);
     let made = fs::create_dir_all(links(config)).and_then(|()| symlink(log, &link));
@@ -172,7 +172,7 @@ pub(crate) fn link(config: &Config, pod: &Pod, container: &str, restarts: u32, i
     }
 }
 
-/// Removes the links of logs that are gone.
+/// Removes dangling symlinks to pod logs.
 pub(crate) fn sweep(config: &Config) {
     for entry in fs::read_dir(links(config)).into_iter().flatten().flatten() {
         let link = entry.path();
@@ -208,7 +208,7 @@ mod tests {
         assert_eq!(rotated(&log).len(), 1);
         fs::remove_file(&log).unwrap();
         rotate(&log, 3, 2, works()).await.unwrap();
-        assert_eq!(fs::read_to_string(&log).unwrap(), "new", "a lost log is begun anew");
+        assert_eq!(fs::read_to_string(&log).unwrap(), "new", "a missing log is reopened");
     }
 
     #[tokio::test]

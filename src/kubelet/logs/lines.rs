@@ -1,21 +1,22 @@
-//! Lines out of the records of a container log. Keeps true: a line that the runtime cut into pieces comes out whole,
-//! byte by byte, with the time of its beginning; pieces of the other stream do not get into it.
+//! Reassembles lines from the partial records of a container log.
+//!
+//! A line keeps the timestamp of its first record, and records of stdout and stderr are never mixed.
 
 use jiff::Timestamp;
 
 use super::{Options, record::Record};
 
-/// A line without end is handed on in parts of this size.
+/// An unterminated line is emitted in chunks of this size.
 const PART: usize = 1 << 20;
 
-/// A line of which not all pieces have come.
+/// A line whose final record has not been read yet.
 struct Open {
     stream: String,
     wanted: bool,
     text: Vec<u8>,
 }
 
-/// Puts lines together.
+/// Assembles and filters lines.
 pub(super) struct Lines {
     options: Options,
     open: Vec<Open>,
@@ -40,7 +41,7 @@ impl Lines {
         Open { stream: record.stream.to_owned(), wanted, text }
     }
 
-    /// Takes a record in, with its line feed; what is to be shown now.
+    /// Consumes one record, and returns the bytes that are ready for output.
     pub(super) fn take(&mut self, record: &[u8]) -> Vec<u8> {
         let Some(record) = Record::parse(record.strip_suffix(b"\n").unwrap_or(record)) else {
             return Vec::new();
@@ -63,7 +64,7 @@ impl Lines {
         open.text
     }
 
-    /// What has come of lines that have no end yet.
+    /// Returns the buffered text of unterminated lines.
     pub(super) fn unfinished(&mut self) -> Vec<u8> {
         self.open.iter_mut().flat_map(|open| std::mem::take(&mut open.text)).collect()
     }
@@ -81,7 +82,7 @@ mod tests {
     }
 
     #[test]
-    fn lines_are_shown_as_asked() {
+    fn options_filter_lines() {
         let record = "2026-11-23T10:00:00.000000001Z stdout F hello world\n";
         let since = |time: &str| Options { since: Some(time.parse().unwrap()), ..Options::default() };
         for (options, expect) in [
@@ -99,14 +100,14 @@ mod tests {
     }
 
     #[test]
-    fn pieces_make_one_line_with_one_time() {
+    fn partial_records_form_one_line() {
         let records = ["1 stdout P a ", "2 stdout P b", "3 stderr F other", "4 stdout F c", "5 stdout P end"];
         let options = Options { timestamps: true, ..Options::default() };
         assert_eq!(shown(&records, options), "3 other\n1 a bc\n5 end");
     }
 
     #[test]
-    fn a_letter_may_lie_in_two_pieces() {
+    fn a_character_may_span_two_records() {
         let mut lines = Lines::new(Options::default());
         assert!(lines.take(b"1 stdout P \xc3\n").is_empty());
         assert_eq!(lines.take(b"1 stdout F \xa9\n"), "é\n".as_bytes());

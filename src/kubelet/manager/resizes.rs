@@ -1,5 +1,5 @@
-//! Admission of in-place resizes. Keeps true: of all deferred resizes the most important one is admitted first; one that
-//! does not fit does not block others.
+//! Admission of in-place resizes. Deferred resizes are admitted in order of importance, and one that does not fit
+//! does not block the others.
 
 use std::{cmp::Reverse, sync::Arc, time::Duration};
 
@@ -16,7 +16,7 @@ use crate::{
     },
 };
 
-/// Upstream's order of resizes: priority, QoS class, and the time since when they are deferred.
+/// Upstream's order of resizes: by priority, QoS class, and how long they have been deferred.
 fn place(pod: &Pod, waits_since: Option<Duration>) -> (Reverse<i32>, u8, Duration) {
     let spec = spec(pod);
     let class = match qos(&spec) {
@@ -47,7 +47,7 @@ fn unfit(pod: &Pod, all: &[Snapshot], allocatable: &List, node: &Node) -> Option
         all.iter().filter(|one| !one.over).partition(|one| uid(&one.pod) == uid(pod));
     let own_place = place(pod, own.first().and_then(|one| one.waits_since));
     others.sort_by_key(|one| place(&one.pod, one.waits_since));
-    // What this pod holds counts against those before it: else each of two resizes would wait for the other.
+    // This pod's allocation counts against the resizes ahead of it; otherwise two resizes could wait for each other.
     let mut taken: Vec<Arc<Pod>> = others.iter().chain(&own).map(|one| one.held.clone()).collect();
     let check = |pod: &Pod, taken: &[Arc<Pod>]| {
         admit::check(pod, taken, allocatable, node).filter(|failure| failure.reason.starts_with("OutOf"))
@@ -84,7 +84,7 @@ mod tests {
         Arc::new(serde_json::from_value(value).unwrap())
     }
 
-    /// A pod with `held` allocated CPUs that requests `wanted`; `waits_since`: second since when it is deferred.
+    /// A pod with `held` CPUs allocated that requests `wanted`, deferred since second `waits_since`.
     fn one(name: &str, priority: i32, held: &str, wanted: &str, waits_since: Option<u64>) -> Snapshot {
         Snapshot {
             pod: pod(name, priority, wanted),
@@ -97,7 +97,7 @@ mod tests {
     }
 
     #[test]
-    fn the_more_important_are_served_first() {
+    fn important_resizes_are_admitted_first() {
         let node: List = [("cpu", "10"), ("pods", "110")]
             .map(|(name, text)| (name.to_owned(), Quantity(text.into())))
             .into();
@@ -116,7 +116,7 @@ mod tests {
         check(vec![one("a", 0, "1", "6", Some(5))], one("x", 0, "1", "6", Some(1)), None);
         check(vec![one("a", 0, "1", "6", Some(5))], one("x", 9, "1", "6", None), None);
         check(vec![one("a", 9, "1", "99", Some(5))], one("x", 0, "1", "6", Some(1)), None);
-        // One that waits for what this pod holds lets it shrink, and grow.
+        // A resize that waits for this pod's allocation does not keep this pod from shrinking or growing.
         check(vec![one("a", 9, "1", "8", Some(1))], one("x", 0, "5", "4", None), None);
         check(vec![one("a", 9, "1", "8", Some(1))], one("x", 0, "5", "6", None), None);
         let message = infeasible(&pod("x", 0, "11"), &node).unwrap().message;

@@ -1,6 +1,8 @@
-//! Static pods among the pods of this node, and the mirrors by which the API server shows them. Keeps true: two pods of
-//! one name never run at once; what the API server shows of a static pod is what the pod's task takes as known, so it
-//! sends whatever a new mirror lacks.
+//! Runs static pods and tracks their mirror pods.
+//!
+//! Invariants:
+//! - Two static pods of the same name never run at the same time.
+//! - A worker computes status patches against the mirror's status, so a recreated mirror gets the full status.
 
 use std::sync::Arc;
 
@@ -27,7 +29,7 @@ impl Manager {
         all.filter(|(_, pod)| is_static(pod)).collect()
     }
 
-    /// Runs these static pods and no others. One whose manifest changed starts when its predecessor has ended.
+    /// Runs exactly these static pods. A pod whose manifest changed starts after its predecessor has terminated.
     pub(crate) async fn run_statics(&self, wanted: &[Arc<Pod>]) {
         self.forget_finished();
         let known = self.statics();
@@ -46,15 +48,12 @@ impl Manager {
             let is_needed =
                 wanted.iter().chain(known.iter().map(|(_, pod)| pod)).any(|pod| is_same(pod, &mirror));
             if !is_needed && let Err(error) = self.context.cluster.delete(&mirror).await {
-                tracing::warn!(
-                    error = error.chain(),
-                    "cannot delete the mirror of a static pod that has ended"
-                );
+                tracing::warn!(error = error.chain(), "cannot delete the mirror of a removed static pod");
             }
         }
     }
 
-    /// Takes in what the API server shows of a static pod.
+    /// Handles a watch event for a mirror pod.
     pub(super) fn mirrored(&self, change: &Change<Pod>) {
         let Some(newest) = change.new.as_ref().or(change.old.as_ref()) else { return };
         let mut mirrors = self.mirrors.lock();

@@ -1,5 +1,5 @@
-//! The node's address when --node-ip does not give one, found as upstream finds it: what the node's name stands
-//! for, if it is an address of this machine, else the address of the interface with the default route.
+//! Detects the node's IP address if `--node-ip` is not set. As upstream, it is the address that the node name
+//! resolves to, if that is local, or else the address of the interface with the default route.
 
 use std::{
     net::{IpAddr, Ipv4Addr, ToSocketAddrs},
@@ -8,15 +8,15 @@ use std::{
 
 use procfs::net::RouteEntry;
 
-/// Interfaces that lead to containers, never to other hosts.
+/// Name prefixes of container network interfaces.
 const INNER: [&str; 5] = ["cni", "veth", "docker", "br-", "kube"];
-/// How often to look until the network is up.
+/// Retry interval until the network is up.
 const RETRY: Duration = Duration::from_secs(2);
 
-/// An interface's name with an address of it.
+/// An interface name and one of its addresses.
 type Local = (String, IpAddr);
 
-/// The node's addresses: those that are given, else the one that is found. Waits until there is one.
+/// The configured addresses, or else the detected one. Waits until the machine has an address.
 pub(crate) async fn settle(given: &[IpAddr], node: &str) -> Vec<IpAddr> {
     let given: Vec<IpAddr> = given.iter().copied().filter(|ip| !ip.is_unspecified()).collect();
     if !given.is_empty() {
@@ -58,7 +58,7 @@ fn choose(named: &[IpAddr], local: &[Local], routes: &[RouteEntry]) -> Option<Ip
     let of = |wanted: &dyn Fn(&str) -> bool| {
         local.iter().find(|(name, ip)| wanted(name) && fine(ip)).map(|(_, ip)| *ip)
     };
-    // A cluster without a way out has no default route.
+    // An air-gapped machine may have no default route.
     by_name.or_else(|| of(&|name| Some(name) == device)).or_else(|| of(&outer))
 }
 
@@ -67,7 +67,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn name_then_default_route_then_what_there_is() {
+    fn address_comes_from_name_then_default_route_then_any_interface() {
         let route = |iface: &str, destination: Ipv4Addr, metrics| RouteEntry {
             iface: iface.into(),
             destination,
@@ -98,7 +98,7 @@ mod tests {
             assert_eq!(choose(&named, &local, &routes), expect.map(|ip| ip.parse().unwrap()), "{named:?}");
         };
         check(&["192.168.1.1"], &[&slow], Some("192.168.1.1"));
-        // Debian's /etc/hosts has the name on loopback; a name server may know another machine by it.
+        // Debian's /etc/hosts maps the hostname to loopback, and DNS may resolve it to another machine.
         check(&["127.0.1.1", "10.0.0.99"], &[&lan, &slow], Some("10.0.0.1"));
         check(&[], &[&slow, &quick], Some("192.168.1.1"));
         check(&[], &[&lan], Some("10.0.0.1"));

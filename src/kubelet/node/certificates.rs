@@ -1,7 +1,8 @@
-//! The kubelet's identity: TLS bootstrap with a token, renewal of the client certificate, and the serving
-//! certificate by signing request. Keeps true: keys are made here, never leave the machine, and lie in files
-//! of mode 0600; a file is replaced as a whole; a node whose certificate ended while it was away bootstraps again,
-//! and its pods go on meanwhile. Approving is the controller manager's.
+//! The kubelet's certificates: TLS bootstrap, client certificate rotation, and the serving certificate by CSR.
+//!
+//! Invariants:
+//! - Private keys are generated here, never leave the machine, and are written atomically with mode 0600.
+//! - A node whose certificate expired while it was offline bootstraps again; its containers keep running.
 
 use std::{
     fs,
@@ -25,20 +26,20 @@ use x509_parser::{certificate::X509Certificate, extensions::GeneralName, time::A
 
 use crate::{Config, Error, error::Result};
 
-/// How often a pending request is looked at.
+/// Polling interval of a pending CSR.
 const POLL: Duration = Duration::from_millis(250);
-/// Between two tries to get a certificate.
+/// Retry interval for the first certificate.
 const RETRY: Duration = Duration::from_secs(2);
-/// Between two tries to renew one.
+/// Retry interval for a renewal.
 const RENEW: Duration = Duration::from_secs(10);
-/// A request that takes longer is lost: the network may have been away.
+/// Timeout of an API request, in case the connection was lost silently.
 const CALL: Duration = Duration::from_secs(10);
-/// How long a request may wait for its approval.
+/// Timeout for the approval of a CSR.
 const APPROVAL: Duration = Duration::from_secs(900);
-/// How often the machine's clock is compared with a certificate's end.
+/// Interval of comparing the wall clock with a certificate's expiry.
 const LOOK: Duration = Duration::from_secs(60);
 
-/// A certificate's purpose.
+/// Signer, key usage and file name of one kind of certificate.
 struct Purpose {
     signer: &'static str,
     usage: &'static str,
@@ -59,10 +60,10 @@ impl Purpose {
     }
 }
 
-/// Renewals that failed, of client and serving certificates.
+/// Failed renewals of the client and the serving certificate.
 static FAILURES: [AtomicU64; 2] = [AtomicU64::new(0), AtomicU64::new(0)];
 
-/// The purpose of each certificate, for how many seconds it is still valid, and how often its renewal failed.
+/// For each certificate: its kind, the seconds until it expires, and the number of failed renewals.
 pub(crate) fn state(config: &Config) -> [(&'static str, Option<i64>, u64); 2] {
     let left = |purpose: &Purpose| {
         let (_, end) = lifetime(&purpose.current(config)).ok()?;
@@ -78,7 +79,7 @@ pub(crate) fn serving_file(config: &Config) -> PathBuf {
     SERVING.current(config)
 }
 
-/// Whether the kubeconfig exists and its certificate, if it is one of ours, has not ended.
+/// Whether the kubeconfig exists and its client certificate, if the kubelet manages it, has not expired.
 fn is_usable(config: &Config) -> bool {
     let current = CLIENT.current(config);
     config.kubeconfig.exists() && (!current.exists() || is_valid(&current))
@@ -88,12 +89,12 @@ fn is_valid(path: &Path) -> bool {
     lifetime(path).is_ok_and(|(_, end)| end > Timestamp::now())
 }
 
-/// Makes sure that the kubeconfig exists and its certificate is valid; bootstraps otherwise.
+/// Runs TLS bootstrap unless the kubeconfig exists and its certificate is valid.
 ///
 /// # Errors
-/// When there is neither a usable kubeconfig nor a bootstrap kubeconfig, or `stop` comes first.
+/// When there is neither a usable kubeconfig nor a bootstrap kubeconfig, or `stop` is cancelled first.
 pub(crate) async fn bootstrap(config: &Config, stop: &CancellationToken) -> Result<()> {
-    // Looked at each time: it may be the machine's clock that was wrong, and is not any more.
+    // Checked on every attempt: the certificate may only have seemed expired because the clock was wrong.
     while !is_usable(config) {
         match bootstrap_once(config).await {
             Ok(()) => return Ok(()),
@@ -112,7 +113,7 @@ async fn bootstrap_once(config: &Config) -> Result<()> {
     let Some(from) = &config.bootstrap_kubeconfig else {
         let path = config.kubeconfig.display();
         return Err(Error::Config(format!(
-            "--kubeconfig {path} does not exist or has expired, and there is no --bootstrap-kubeconfig to make it"
+            "--kubeconfig {path} does not exist or has expired, and there is no --bootstrap-kubeconfig to create it"
         )));
     };
     let client = client::connect(from, "kubelet").await;
@@ -133,7 +134,7 @@ fn is_unauthorized(error: &Error) -> bool {
     matches!(error, Error::Api { source, .. } if source.code() == Some(401))
 }
 
-/// The kubeconfig that points at the current certificate, with the cluster of the bootstrap kubeconfig.
+/// Writes a kubeconfig with the current client certificate and the cluster of the bootstrap kubeconfig.
 fn write_kubeconfig(config: &Config, from: &Path) -> Result<()> {
     let read = client::kubeconfig_file(from)
         .map_err(|error| Error::Client { path: from.to_owned(), source: error.into() })?;
@@ -152,23 +153,23 @@ fn write_kubeconfig(config: &Config, from: &Path) -> Result<()> {
         "current-context": "default-context",
         "users": [{"name": "default-auth", "user": {"client-certificate": certificate, "client-key": certificate}}],
     });
-    // JSON is YAML.
+    // JSON is valid YAML.
     let text = serde_json::to_string_pretty(&value).map_err(Error::certificate("write the kubeconfig"))?;
     write_private(&config.kubeconfig, text.as_bytes())
 }
 
 fn write_private(path: &Path, bytes: &[u8]) -> Result<()> {
     if let Some(parent) = path.parent() {
-        fs::create_dir_all(parent).map_err(Error::file("make directory", parent))?;
+        fs::create_dir_all(parent).map_err(Error::file("create directory", parent))?;
     }
     crate::whole::write_private(path, bytes).map_err(Error::file("write", path))
 }
 
-/// Asks for a certificate, waits for it and makes it the current one.
+/// Creates a CSR, waits for the certificate and makes it the current one.
 async fn request(config: &Config, kube: &kube::Client, purpose: &Purpose, names: Vec<String>) -> Result<()> {
     let key = KeyPair::generate().map_err(Error::certificate("generate a key"))?;
     let pem =
-        signing_request(&config.node, names, &key).map_err(Error::certificate("make a signing request"))?;
+        signing_request(&config.node, names, &key).map_err(Error::certificate("create a signing request"))?;
     let wanted = CertificateSigningRequest {
         metadata: kube::api::ObjectMeta { generate_name: Some("csr-".into()), ..Default::default() },
         spec: CertificateSigningRequestSpec {
@@ -186,7 +187,7 @@ async fn request(config: &Config, kube: &kube::Client, purpose: &Purpose, names:
         .map_err(Error::api("create a CertificateSigningRequest"))?;
     let name = made.metadata.name.unwrap_or_default();
     let certificate = tokio::time::timeout(APPROVAL, signed(&api, &name)).await;
-    let certificate = certificate.map_err(|_| refused(&name, "nobody approved it within 15 minutes"))??;
+    let certificate = certificate.map_err(|_| refused(&name, "it was not approved within 15 minutes"))??;
     let mut pair = certificate;
     pair.extend_from_slice(key.serialize_pem().as_bytes());
     let stamp = Timestamp::now().strftime("%Y-%m-%d-%H-%M-%S").to_string();
@@ -242,7 +243,7 @@ async fn signed(api: &Api<CertificateSigningRequest>, name: &str) -> Result<Vec<
     }
 }
 
-/// What `read` finds in the file's first certificate.
+/// Applies `read` to the first certificate in the file.
 fn inspect<T>(path: &Path, read: impl FnOnce(&X509Certificate<'_>) -> T) -> Result<T> {
     let chain = serve::pem::certs(path).map_err(Error::certificate(format!("read {}", path.display())))?;
     let first =
@@ -252,13 +253,13 @@ fn inspect<T>(path: &Path, read: impl FnOnce(&X509Certificate<'_>) -> T) -> Resu
     Ok(read(&parsed))
 }
 
-/// From when to when a certificate is valid.
+/// The certificate's `notBefore` and `notAfter`.
 fn lifetime(path: &Path) -> Result<(Timestamp, Timestamp)> {
     let at = |time: ASN1Time| Timestamp::from_second(time.timestamp()).unwrap_or(Timestamp::MAX);
     inspect(path, |parsed| (at(parsed.validity().not_before), at(parsed.validity().not_after)))
 }
 
-/// Whether a certificate is for all these names and addresses.
+/// Whether the certificate's SANs include all these names and addresses.
 fn covers(path: &Path, names: &[String]) -> bool {
     let listed = inspect(path, |parsed| {
         let list = parsed.subject_alternative_name().ok().flatten().map(|list| &list.value.general_names);
@@ -275,15 +276,15 @@ fn covers(path: &Path, names: &[String]) -> bool {
     listed.is_ok_and(|listed| names.iter().all(|name| listed.contains(name)))
 }
 
-/// How long a certificate need not be renewed: until about four fifths of its life are over.
+/// The time until renewal, which is due at 80 % of the certificate's lifetime.
 fn left((from, to): (Timestamp, Timestamp), now: Timestamp) -> Duration {
     let life = to.duration_since(from);
     let due = from.saturating_add(life / 5 * 4).unwrap_or(to);
     Duration::try_from(due.duration_since(now)).unwrap_or_default()
 }
 
-/// Waits until the certificate should be renewed. A clock that is set back must not delay that, and one that was
-/// wrong at the start counts as soon as it is right.
+/// Waits until the certificate should be renewed. Setting the clock back does not delay the renewal, and setting it
+/// forward takes effect within [`LOOK`].
 async fn due(path: &Path) {
     let left = || lifetime(path).map_or(Duration::ZERO, |life| left(life, Timestamp::now()));
     let (begun, first) = (Instant::now(), left());
@@ -296,8 +297,8 @@ async fn due(path: &Path) {
     }
 }
 
-/// Renews the client certificate when its time comes; with the bootstrap token when it has ended or is refused.
-/// Returns when there is a new one (the connection has to be made again), never without rotation.
+/// Renews the client certificate when it is due; with the bootstrap token if it has expired or is rejected. Returns
+/// once there is a new certificate, so that the caller reconnects. Never returns if rotation is disabled.
 pub(crate) async fn renew_client(config: &Config, kube: &kube::Client) {
     let current = CLIENT.current(config);
     if !config.rotate || !current.exists() {
@@ -308,7 +309,7 @@ pub(crate) async fn renew_client(config: &Config, kube: &kube::Client) {
     let mut refused = false;
     loop {
         if is_valid(&current) && lifetime(&current).ok() != known {
-            return tracing::info!("somebody has put another client certificate there");
+            return tracing::info!("the client certificate was replaced externally");
         }
         let result = match refused || !is_valid(&current) {
             true => bootstrap_once(config).await,
@@ -326,7 +327,7 @@ pub(crate) async fn renew_client(config: &Config, kube: &kube::Client) {
     }
 }
 
-/// Keeps the serving certificate valid. Signals `first` once there is one.
+/// Obtains and renews the serving certificate. Cancels `first` once a valid one exists.
 pub(crate) async fn keep_serving(
     config: Config,
     kube: kube::Client,
@@ -338,7 +339,7 @@ pub(crate) async fn keep_serving(
         let serves = is_valid(&current);
         if serves {
             first.cancel();
-            // The node may have another address than when it was made.
+            // The node's address may have changed since the certificate was issued.
             if covers(&current, &names) {
                 due(&current).await;
             }
@@ -378,7 +379,7 @@ mod tests {
     }
 
     #[test]
-    fn errors_of_a_kubeconfig_keep_its_credentials() {
+    fn kubeconfig_errors_do_not_leak_credentials() {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("bootstrap.conf");
         let begin = "apiVersion: v1\nkind: Config\nusers:\n- name: a\n  user:\n    token: sesame\n";

@@ -1,7 +1,7 @@
-//! The node's CNI configuration, once it has a pod CIDR. Keeps true: the file appears as a whole; pods reach
-//! themselves through their Service (hairpin); addresses come from a data directory of this node; a bridge from an
-//! earlier range takes the new one (`forceAddress`); a node whose kernel does not pass pods' packets as Services need it
-//! is not ready.
+//! Writes the node's CNI configuration once it has a pod CIDR, and enables the sysctls that it needs.
+//!
+//! `hairpinMode` lets a pod reach itself through its Service, and `forceAddress` moves an existing bridge to a new
+//! CIDR. The node is not ready until the kernel forwards packets and applies netfilter to bridged traffic.
 
 use std::{fs, io::ErrorKind, net::IpAddr, path::Path, time::Duration};
 
@@ -10,18 +10,18 @@ use tokio::process::Command;
 
 use crate::{Config, Error, error::Result};
 
-/// The file's name; low enough to come first.
+/// The runtime uses the first file in lexical order.
 const FILE: &str = "10-trireme.conflist";
 /// The bridge of the node's pods.
 const BRIDGE: &str = "cni0";
-/// Ethernet's MTU, and the most that pods get: other nodes may have no jumbo frames.
+/// Ethernet's MTU, and the maximum for pods, because other nodes may not have jumbo frames.
 const MTU: u64 = 1500;
-/// The kernel's network settings.
+/// The network sysctls.
 const SETTINGS: &str = "/proc/sys/net";
-/// Without this setting the answer of an endpoint to a pod of the same node goes around the proxy's rules, and comes from
-/// an address that the pod never asked. It exists once `br_netfilter` is loaded.
+/// Without this sysctl, replies from an endpoint on the same node bypass the proxy's NAT and arrive from the wrong
+/// address. It exists once `br_netfilter` is loaded.
 const BRIDGES: &str = "bridge/bridge-nf-call-iptables";
-/// Time limit of modprobe.
+/// Timeout of modprobe.
 const LOAD: Duration = Duration::from_secs(10);
 
 /// The conflist for these CIDRs.
@@ -51,8 +51,8 @@ fn conflist(cidrs: &[String], data: &Path, mtu: u64) -> Value {
     })
 }
 
-/// The MTU of new pods: that of the interface with the node's address, as with kubenet. Pods that run keep theirs, and new
-/// ones get the same until none is left: a bridge silently drops frames above a port's MTU.
+/// The MTU of new pods: that of the interface with the node's address, as with kubenet. While pods with another MTU
+/// are running, new pods get theirs, because a bridge silently drops frames above a port's MTU.
 fn mtu(interfaces: &[Value], node: &[IpAddr]) -> u64 {
     let least = |wanted: &dyn Fn(&Value) -> bool| {
         interfaces.iter().filter(|one| wanted(one)).filter_map(|one| one["mtu"].as_u64()).min()
@@ -69,14 +69,14 @@ fn interfaces() -> Option<Vec<Value>> {
     serde_json::from_slice(&shown.ok()?.stdout).ok()
 }
 
-/// Writes the configuration if it is not there already.
+/// Writes the configuration unless it is up to date.
 ///
 /// # Errors
 /// When the directory is not writable.
 pub(crate) fn configure(config: &Config, cidrs: &[String]) -> Result<()> {
     let Some(directory) = &config.cni_conf else { return Ok(()) };
-    fs::create_dir_all(directory).map_err(Error::file("make directory", directory))?;
-    fs::create_dir_all(&config.cni_data).map_err(Error::file("make directory", &config.cni_data))?;
+    fs::create_dir_all(directory).map_err(Error::file("create directory", directory))?;
+    fs::create_dir_all(&config.cni_data).map_err(Error::file("create directory", &config.cni_data))?;
     let file = directory.join(FILE);
     let known = fs::read_to_string(&file).unwrap_or_default();
     // A failure of `ip` must not change the MTU.
@@ -91,7 +91,7 @@ pub(crate) fn configure(config: &Config, cidrs: &[String]) -> Result<()> {
     Ok(())
 }
 
-/// Loads `br_netfilter` where the bridge needs it; [`forward`] tells when that did not work.
+/// Loads `br_netfilter` if the bridge needs it. A failure is reported by [`forward`].
 pub(crate) async fn load_module(config: &Config) {
     if config.cni_conf.is_some() && !Path::new(SETTINGS).join(BRIDGES).exists() {
         let loaded = Command::new("modprobe").arg("br_netfilter").kill_on_drop(true).status();
@@ -99,8 +99,8 @@ pub(crate) async fn load_module(config: &Config) {
     }
 }
 
-/// Lets the kernel forward, and show the proxy's rules what passes the bridge. The answer is why the node is not ready,
-/// if that fails. Another network plug-in looks after its own needs.
+/// Enables IP forwarding and netfilter for bridged traffic, unless another network plugin is used. On failure,
+/// returns the reason why the node is not ready.
 pub(crate) fn forward(config: &Config) -> Option<String> {
     config.cni_conf.as_ref().and_then(|_| enable_all(Path::new(SETTINGS)).err())
 }
@@ -153,13 +153,13 @@ mod tests {
     }
 
     #[test]
-    fn the_kernel_forwards_or_the_reason_is_told() {
+    fn sysctls_are_enabled_or_the_failure_is_explained() {
         let settings = tempfile::tempdir().unwrap();
         let (forwarding, bridges) = (settings.path().join("ipv4/ip_forward"), settings.path().join(BRIDGES));
         fs::create_dir(settings.path().join("ipv4")).unwrap();
         fs::write(&forwarding, "0\n").unwrap();
         assert!(enable_all(settings.path()).unwrap_err().contains("run 'modprobe br_netfilter'"));
-        // A folder is what not even root can write.
+        // Not even root can write to a directory as to a file.
         fs::create_dir_all(&bridges).unwrap();
         let advice = "run 'sysctl net.bridge.bridge-nf-call-iptables=1'";
         assert!(enable_all(settings.path()).unwrap_err().contains(advice));
@@ -167,7 +167,7 @@ mod tests {
         fs::write(&bridges, "0\n").unwrap();
         assert_eq!(enable_all(settings.path()), Ok(()));
         assert_eq!([&forwarding, &bridges].map(|file| fs::read_to_string(file).unwrap()), ["1", "1"]);
-        // What is set is not written: /proc/sys may be read-only in a container.
+        // A sysctl that is already set is not written: /proc/sys may be read-only in a container.
         fs::write(&bridges, "1\n").unwrap();
         assert_eq!(enable_all(settings.path()), Ok(()));
         assert_eq!(fs::read_to_string(&bridges).unwrap(), "1\n");

@@ -1,6 +1,7 @@
-//! Health of the node: container runtime, network, pressure, shutdown, and the kubelet's own sync loop. Keeps true: a single
-//! failed check does not make the node NotReady (containers survive a restart of containerd); timeouts are upstream's.
-//! Leaves calls of the runtime to `status`, endpoints to `server`.
+//! Health of the node: container runtime, network, pressure, shutdown, and the kubelet's own sync loop.
+//!
+//! A single failed check does not make the node NotReady, because containers survive a restart of containerd. The
+//! timeouts are upstream's.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -14,28 +15,28 @@ use crate::{
     runtime::{self, RuntimeError, cri},
 };
 
-/// So long may the runtime be silent before the node is not ready (upstream's `maxWaitForContainerRuntime`).
+/// How long the runtime may be unreachable before the node is NotReady (upstream's `maxWaitForContainerRuntime`).
 const SILENT: Duration = Duration::from_secs(30);
-/// So long may it say that it is not ready: upstream looks this often.
+/// How long the runtime may report that it is not ready; upstream checks at this interval.
 const UNREADY: Duration = Duration::from_secs(5);
-/// So long may a loop or the runtime hang before `/healthz` fails (upstream's two resyncs).
+/// How long the sync loop or the runtime may hang before `/healthz` fails (upstream's two resync periods).
 const HANGING: Duration = Duration::from_secs(120);
 
-/// What the node's loops leave here for its status and for `/healthz`.
+/// Health state that the kubelet's loops record for the node status and `/healthz`.
 #[derive(Debug, Default)]
 pub struct Health(Mutex<Facts>);
 
 #[derive(Debug, Default)]
 struct Facts {
-    /// The last turn of the pods' loop.
+    /// The last iteration of the sync loop.
     turned: Option<Instant>,
-    /// The last look that found everything ready.
+    /// The last check that found the runtime ready.
     good: Option<Instant>,
-    /// Since when the present trouble lasts, and its kind.
+    /// When the current runtime problem began, and how long it is tolerated.
     trouble: Option<(Instant, Duration)>,
-    /// Since when calls to the runtime run into their deadline.
+    /// When calls to the runtime began to time out.
     hanging: Option<Instant>,
-    /// Why the kernel does not pass pods' packets.
+    /// Why the kernel cannot forward pod traffic.
     network: Option<String>,
     /// Current pressure conditions.
     pressures: BTreeSet<Pressure>,
@@ -50,12 +51,12 @@ impl Health {
         f(&mut self.0.lock())
     }
 
-    /// The pods' loop has gone round once more.
+    /// Records an iteration of the sync loop.
     pub fn turned(&self) {
         self.with(|facts| facts.turned = Some(Instant::now()));
     }
 
-    /// Takes in a look at the runtime. The answer is why the node is not ready, if it is not.
+    /// Records the result of a runtime status check, and returns why the node is not ready, if it is not.
     pub(crate) fn looked(&self, answer: &runtime::Result<Vec<cri::RuntimeCondition>>) -> Option<String> {
         self.with(|facts| {
             let trouble = facts.looked(answer, Instant::now());
@@ -68,12 +69,12 @@ impl Health {
         })
     }
 
-    /// Whether the last look found trouble, also if it does not count yet.
+    /// Whether the last runtime check failed, even if the failure is still tolerated.
     pub(crate) fn is_troubled(&self) -> bool {
         self.with(|facts| facts.trouble.is_some())
     }
 
-    /// Sets why the kernel does not pass pods' packets, if it does not.
+    /// Records why the kernel cannot forward pod traffic, or that it can.
     pub(crate) fn set_network(&self, trouble: Option<String>) {
         let before = self.with(|facts| std::mem::replace(&mut facts.network, trouble.clone()));
         if let Some(text) = trouble.filter(|text| before.as_ref() != Some(text)) {
@@ -111,15 +112,15 @@ impl Health {
         self.with(|facts| facts.leaving)
     }
 
-    /// An error when the pods' loop stands still.
+    /// Fails when the sync loop is stuck.
     pub(crate) fn sync_loop(&self) -> Result<(), String> {
         let since = self.with(|facts| facts.turned);
-        stuck(since, "the loop over this node's pods has not gone round")
+        stuck(since, "the pod sync loop has been stuck")
     }
 
-    /// An error when the runtime takes calls and does not answer them.
+    /// Fails when the runtime accepts calls but does not respond.
     pub(crate) fn runtime(&self) -> Result<(), String> {
-        stuck(self.with(|facts| facts.hanging), "the container runtime has not answered")
+        stuck(self.with(|facts| facts.hanging), "the container runtime has not responded")
     }
 }
 
@@ -150,14 +151,14 @@ impl Facts {
         };
         let same = self.trouble.filter(|(_, kind)| *kind == patience);
         let (since, _) = *self.trouble.insert(same.unwrap_or((now, patience)));
-        // A runtime that fails in turns of both kinds is not ready either.
+        // A runtime that alternates between both kinds of failure is not ready either.
         let bearable = now.duration_since(since) < patience
             && self.good.is_some_and(|good| now.duration_since(good) < SILENT + UNREADY);
         (!bearable).then_some(text)
     }
 }
 
-/// What the runtime itself says is wrong, in upstream's words.
+/// The problem that the runtime reports, in upstream's wording.
 fn trouble(conditions: &[cri::RuntimeCondition]) -> Option<String> {
     let find = |kind: &str| conditions.iter().find(|one| one.r#type == kind);
     let unready = |what: &str, one: &cri::RuntimeCondition| {
@@ -175,8 +176,7 @@ fn trouble(conditions: &[cri::RuntimeCondition]) -> Option<String> {
 mod tests {
     use super::*;
 
-    /// Looks once a second for as long as each phase says; the answer is the second in which the node was first
-    /// not ready.
+    /// Checks once a second through the phases, and returns the second in which the node first became NotReady.
     fn first_unready(phases: &[(&str, u64)]) -> Option<u64> {
         let (mut facts, begin, mut second) = (Facts::default(), Instant::now(), 0);
         for (phase, seconds) in phases {
@@ -202,7 +202,7 @@ mod tests {
     }
 
     #[test]
-    fn a_restart_of_the_runtime_is_no_trouble() {
+    fn a_runtime_restart_keeps_the_node_ready() {
         for (phases, expect) in [
             (&[("good", 10), ("down", 29), ("good", 9)][..], None),
             (&[("good", 10), ("down", 60)], Some(40)),
@@ -229,7 +229,7 @@ mod tests {
     }
 
     #[test]
-    fn only_what_hangs_is_unhealthy() {
+    fn only_hangs_fail_healthz() {
         let health = Health::default();
         assert_eq!((health.sync_loop(), health.runtime()), (Ok(()), Ok(())));
         let Some(long_ago) = Instant::now().checked_sub(HANGING + Duration::from_secs(5)) else { return };
@@ -237,8 +237,8 @@ mod tests {
         health.with(|facts| facts.looked(&hangs, long_ago));
         health.looked(&hangs);
         health.with(|facts| facts.turned = Some(long_ago));
-        assert_eq!(health.runtime().unwrap_err(), "the container runtime has not answered for 125 s");
-        assert!(health.sync_loop().unwrap_err().starts_with("the loop over this node's pods"));
+        assert_eq!(health.runtime().unwrap_err(), "the container runtime has not responded for 125 s");
+        assert!(health.sync_loop().unwrap_err().starts_with("the pod sync loop"));
         health.turned();
         health.looked(&Err(RuntimeError::Unavailable { call: "status", message: "refused".into() }));
         assert_eq!((health.sync_loop(), health.runtime()), (Ok(()), Ok(())));

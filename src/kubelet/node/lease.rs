@@ -1,6 +1,8 @@
-//! The node's Lease in kube-node-lease, the heartbeat. Keeps true: renewed every quarter of its length, over
-//! a connection of its own, and made again when it is gone; its time only moves forward, whatever the machine's
-//! clock does, for a node whose renewals seem to lie in the past counts as dead.
+//! The node's heartbeat: its Lease in `kube-node-lease`.
+//!
+//! Invariants:
+//! - The Lease is renewed every quarter of its duration, over a dedicated connection, and recreated if deleted.
+//! - `renewTime` only moves forward, even if the clock is set back; otherwise the node would be considered dead.
 
 use std::time::{Duration, Instant};
 
@@ -19,7 +21,7 @@ use kube::{
 
 use crate::cluster::answered;
 
-/// Renews until dropped. `seconds` is the Lease's length.
+/// Renews the Lease until dropped. `seconds` is its duration.
 pub(crate) async fn renew(kube: kube::Client, node: String, seconds: i32, object: impl Fn() -> Option<Node>) {
     let api: Api<Lease> = Api::namespaced(kube, "kube-node-lease");
     let period = Duration::from_millis(u64::try_from(seconds).unwrap_or(40) * 250);
@@ -29,7 +31,7 @@ pub(crate) async fn renew(kube: kube::Client, node: String, seconds: i32, object
     interval.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     loop {
         interval.tick().await;
-        // A renewal that hangs must not cost the next one.
+        // The timeout keeps a hung renewal from delaying the next one.
         let elapsed = renewed.elapsed();
         match tokio::time::timeout(period, once(&api, &node, seconds, known.take(), elapsed, object())).await
         {
@@ -38,12 +40,12 @@ pub(crate) async fn renew(kube: kube::Client, node: String, seconds: i32, object
                 tracing::warn!(error = %client::RequestError::from(error), "cannot renew the node's lease");
                 interval.reset_after(Duration::from_millis(200).min(period));
             }
-            Err(_) => tracing::warn!("renewing the node's lease took too long"),
+            Err(_) => tracing::warn!("renewing the node's lease timed out"),
         }
     }
 }
 
-/// The time of a renewal: now, but always later than the one before by what has passed since.
+/// The next `renewTime`: now, but at least `elapsed` after the previous one.
 fn next(before: Option<Timestamp>, elapsed: Duration, now: Timestamp) -> Timestamp {
     let elapsed = SignedDuration::try_from(elapsed).unwrap_or_default().max(SignedDuration::from_micros(1));
     before.and_then(|before| before.checked_add(elapsed).ok()).map_or(now, |least| least.max(now))
@@ -88,13 +90,14 @@ async fn once(
         return api.create(&PostParams::default(), &lease).await;
     };
     lease.spec = Some(spec);
-    // A node that was deleted and registered again has another uid; the garbage collector looks at it.
+    // A Node that was deleted and registered again has a new UID; with the old one the Lease would be garbage
+    // collected.
     if let Some(owner) = owner {
         lease.metadata.owner_references = Some(vec![owner]);
     }
     match api.replace(node, &PostParams::default(), &lease).await {
         Err(error) if answered(&error, 404) || answered(&error, 409) => {
-            tracing::debug!("the node's lease changed under us");
+            tracing::debug!("the node's lease was modified or deleted concurrently");
             Err(error)
         }
         other => other,

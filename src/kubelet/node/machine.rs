@@ -1,5 +1,4 @@
-//! What the machine is and has, read from the kernel. Keeps true: allocatable is capacity less what is reserved and
-//! what eviction keeps free, never below zero; all pods together are held below capacity less what is reserved.
+//! The machine's capacity, allocatable resources and system info, read from the kernel.
 
 use std::{fs, path::Path};
 
@@ -35,7 +34,7 @@ pub(crate) fn inodes(path: &Path) -> Option<(u64, u64)> {
     (stat.files() > 0).then(|| (stat.files_available(), stat.files()))
 }
 
-/// How many CPUs a list like `0-3,8` names.
+/// The number of CPUs in a list such as `0-3,8`.
 fn listed(cpus: &str) -> Option<usize> {
     let ranges = cpus.trim().split(',').map(|range| {
         let (first, last) = range.split_once('-').unwrap_or((range, range));
@@ -45,7 +44,7 @@ fn listed(cpus: &str) -> Option<usize> {
     ranges.sum::<Option<usize>>().filter(|count| *count > 0)
 }
 
-/// The machine's CPUs, whatever this process itself may use of them.
+/// The number of online CPUs, regardless of this process's affinity.
 #[must_use]
 pub(crate) fn cpus() -> usize {
     let online = fs::read_to_string("/sys/devices/system/cpu/online").ok();
@@ -53,7 +52,7 @@ pub(crate) fn cpus() -> usize {
     online.and_then(|text| listed(&text)).unwrap_or_else(own)
 }
 
-/// Everything the machine has.
+/// The node's capacity.
 #[must_use]
 pub(crate) fn capacity(config: &Config) -> List {
     let cpus = cpus();
@@ -72,7 +71,7 @@ pub(crate) fn capacity(config: &Config) -> List {
     .collect()
 }
 
-/// What pods may ask for: capacity less what is reserved and what eviction keeps free.
+/// Capacity minus reserved resources and hard eviction thresholds, never below zero.
 #[must_use]
 pub(crate) fn allocatable(config: &Config, capacity: &List) -> List {
     less(capacity, |name, total| {
@@ -86,7 +85,8 @@ pub(crate) fn allocatable(config: &Config, capacity: &List) -> List {
     })
 }
 
-/// What all pods together can take: they may use what eviction keeps free until it acts.
+/// The limit for all pods together: capacity minus reserved resources. Pods must be able to reach the eviction
+/// thresholds.
 #[must_use]
 pub(crate) fn enforceable(config: &Config, capacity: &List) -> List {
     less(capacity, |name, _| reserved(config, name))
@@ -96,7 +96,7 @@ fn reserved(config: &Config, name: &str) -> i128 {
     config.reserved.get(name).into_iter().flatten().filter_map(|one| milli(&one.0)).sum()
 }
 
-/// Each amount less what `taken` says of it, in thousandths.
+/// Subtracts `taken(name, amount)` from each resource; amounts are in thousandths.
 fn less(capacity: &List, taken: impl Fn(&str, i128) -> i128) -> List {
     let one = |(name, total): (&String, &Quantity)| {
         let milli = milli(&total.0).unwrap_or(0);
@@ -154,7 +154,7 @@ mod tests {
     }
 
     #[test]
-    fn reserved_amounts_come_off() {
+    fn reserved_amounts_are_subtracted() {
         let quantity = |text: &str| Quantity(text.to_owned());
         let capacity: List = [("cpu", "4"), ("memory", "8Gi"), ("pods", "110")]
             .map(|(name, text)| (name.to_owned(), quantity(text)))

@@ -1,13 +1,12 @@
-//! Which file has the resolvers that pods inherit when no flag names one.
+//! Selects the resolver configuration that pods inherit if none is configured.
 
 use std::{fs, net::IpAddr, path::PathBuf};
 
-/// The usual file.
 const USUAL: &str = "/etc/resolv.conf";
-/// systemd-resolved's real resolvers.
+/// The upstream servers of systemd-resolved.
 const RESOLVED: &str = "/run/systemd/resolve/resolv.conf";
 
-/// The usual file, or systemd-resolved's own where that names only its stub, which a pod cannot reach.
+/// `/etc/resolv.conf`, or systemd-resolved's own file if that lists only the loopback stub, which pods cannot reach.
 #[must_use]
 pub(crate) fn file() -> PathBuf {
     let stub =

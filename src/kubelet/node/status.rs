@@ -1,6 +1,6 @@
-//! The Node object: registering it and keeping its status true. Keeps true: upstream's conditions and texts;
-//! a status is sent when something changed or the report period is over, as a patch that touches only what
-//! is the kubelet's own. Not-ready becomes ready as soon as the runtime says so.
+//! Registers the Node and keeps its status up to date, with upstream's conditions and messages.
+//!
+//! The status is sent when it changes or the report period has passed, as a patch of the kubelet's own fields.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -21,18 +21,18 @@ use serde_json::{Value, json};
 use super::{cni, machine};
 use crate::{Error, cluster::answered, context::Context, error::Result, pressure::Pressure, runtime};
 
-/// How often a node that is not ready looks again.
+/// Interval of runtime checks while the runtime is not ready.
 const EAGER: Duration = Duration::from_millis(200);
-/// How often a ready node looks at its runtime.
+/// Interval of runtime checks while it is ready.
 const CALM: Duration = Duration::from_secs(2);
-/// A list of images that takes longer is left for the next time.
+/// Timeout for listing images; after it, the previous list is kept.
 const LIST: Duration = Duration::from_secs(5);
-/// Why a node that has just registered is not ready.
+/// The Ready message of a node that has just registered.
 const STARTING: &str = "container runtime status check may not have completed yet";
-/// So many images are listed, the largest first.
+/// Maximum number of images in the status; the largest are listed.
 const IMAGES: usize = 50;
 
-/// The labels that every node has.
+/// The configured labels and the well-known ones.
 fn labels(context: &Context) -> BTreeMap<String, String> {
     let mut labels = context.config.labels.clone();
     for (key, value) in [
@@ -54,10 +54,10 @@ fn addresses(context: &Context) -> Vec<NodeAddress> {
     ips.chain([host]).collect()
 }
 
-/// Makes the Node, or brings the labels of an existing one up to date.
+/// Creates the Node, or updates the labels of an existing one.
 ///
 /// # Errors
-/// When the API server cannot be reached or refuses.
+/// When the API server is unreachable or rejects the request.
 pub(crate) async fn register(context: &Context, kube: &kube::Client) -> Result<Node> {
     let api: Api<Node> = Api::all(kube.clone());
     let name = &context.config.node;
@@ -84,13 +84,13 @@ pub(crate) async fn register(context: &Context, kube: &kube::Client) -> Result<N
             Ok(node)
         }
         Err(error) if answered(&error, 409) => relabel(context, &api).await,
-        // Admission, which may refuse a label, comes before the check whether the Node exists.
+        // Admission may reject a label before the API server checks whether the Node exists.
         Err(error) if answered(&error, 403) && api.get(name).await.is_ok() => relabel(context, &api).await,
         Err(error) => Err(Error::api(format!("register node {name}"))(error)),
     }
 }
 
-/// Sets the labels of the existing Node. A label that is refused must not take a working node out of service.
+/// Updates the labels of the existing Node. A rejected label must not take a working node out of service.
 async fn relabel(context: &Context, api: &Api<Node>) -> Result<Node> {
     let (name, patch) = (&context.config.node, json!({"metadata": {"labels": labels(context)}}));
     let failed = Error::api(format!("update the labels of node {name}"));
@@ -98,7 +98,7 @@ async fn relabel(context: &Context, api: &Api<Node>) -> Result<Node> {
         Err(error) if answered(&error, 403) || answered(&error, 422) => {
             tracing::error!(
                 error = failed(error).chain(),
-                "the node keeps its labels: correct --node-labels"
+                "the node's labels were rejected: correct --node-labels"
             );
             api.get(name).await.map_err(Error::api("get this node"))
         }
@@ -106,10 +106,10 @@ async fn relabel(context: &Context, api: &Api<Node>) -> Result<Node> {
     }
 }
 
-/// A condition's kind, whether it holds, its reason and text.
+/// Type, status, reason and message of a condition.
 type Fact = (&'static str, bool, &'static str, String);
 
-/// What the runtime and the kernel say about the node.
+/// The node's current conditions.
 fn facts(context: &Context, trouble: Option<String>) -> Vec<Fact> {
     let pressures = context.health.pressures();
     let pressure = |kind: Pressure, yes: (&'static str, &str), no: (&'static str, &str)| -> Fact {
@@ -179,7 +179,7 @@ fn status(
     }
 }
 
-/// Keeps the status true until dropped. `changed` wakes it early (the Node got its CIDR, say).
+/// Updates the node status until dropped. `changed` triggers an update, for example when the Node gets its CIDR.
 pub(crate) async fn keep(context: &Context, kube: &kube::Client, changed: &tokio::sync::Notify) {
     let api: Api<Node> = Api::all(kube.clone());
     let mut reported: Option<tokio::time::Instant> = None;
@@ -225,7 +225,7 @@ pub(crate) async fn keep(context: &Context, kube: &kube::Client, changed: &tokio
 
 async fn send(api: &Api<Node>, name: &str, new: &NodeStatus) -> Result<Node> {
     let mut value = serde_json::to_value(new).unwrap_or(Value::Null);
-    // Addresses merge by type: several of one type, or an old one, need the list as a whole.
+    // Addresses merge by type, so the list is replaced to allow several of one type and to remove old ones.
     if let Some(addresses) = value.get_mut("addresses").and_then(Value::as_array_mut) {
         addresses.insert(0, json!({"$patch": "replace"}));
     }

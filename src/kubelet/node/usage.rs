@@ -1,5 +1,4 @@
-//! What the whole machine uses, as the kernel counts it. Keeps true: the figures mean what upstream's root control
-//! group means, on both kinds of control groups. What containers use is the runtime's to say.
+//! Resource usage of the whole machine. The values correspond to upstream's for the root cgroup, on cgroup v1 and v2.
 
 use std::{fs, path::Path};
 
@@ -11,13 +10,13 @@ use super::machine::meminfo;
 /// Memory in bytes.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Memory {
-    /// All there is.
+    /// Installed memory.
     pub(crate) total: u64,
-    /// Taken, caches too.
+    /// Used memory, including the page cache.
     pub(crate) used: u64,
-    /// Taken and not easily given back.
+    /// The working set: used memory without inactive page cache.
     pub(crate) working: u64,
-    /// Programs' own.
+    /// Anonymous memory (RSS).
     pub(crate) resident: u64,
 }
 
@@ -30,7 +29,7 @@ pub(crate) fn memory() -> Option<Memory> {
     Some(Memory { total, used, working, resident: meminfo("AnonPages:").unwrap_or(0) })
 }
 
-/// The filesystem of a path, as `/stats/summary` has it.
+/// The file system statistics of a path, in the format of `/stats/summary`.
 #[must_use]
 pub(crate) fn filesystem(path: &Path, now: &str) -> Option<Value> {
     let stat = statvfs(path).ok()?;
@@ -46,7 +45,7 @@ pub(crate) fn filesystem(path: &Path, now: &str) -> Option<Value> {
     }))
 }
 
-/// The machine's interfaces and their bytes; the one with the default route stands for all.
+/// Network statistics of all interfaces; the top-level values are those of the default route's interface.
 #[must_use]
 pub(crate) fn network(now: &str) -> Option<Value> {
     let devices = procfs::net::dev_status().ok()?;
@@ -65,7 +64,7 @@ pub(crate) fn network(now: &str) -> Option<Value> {
     Some(all)
 }
 
-/// How many processes there may be, and are.
+/// The maximum and the current number of processes.
 #[must_use]
 pub(crate) fn processes() -> Option<(u64, u64)> {
     let limit = |file: &str| fs::read_to_string(file).ok()?.trim().parse::<u64>().ok();

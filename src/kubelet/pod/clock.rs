@@ -1,5 +1,7 @@
-//! The two clocks by which pods are judged. Keeps true: waits are measured on one that nobody can set; the
-//! wall clock only says what people read, and how old things are that a process before this one began.
+//! The two clocks of the pod state machine.
+//!
+//! All waits use the monotonic clock. The wall clock is only for timestamps in the API and for the age of pods that
+//! started before this process.
 
 use std::{
     sync::LazyLock,
@@ -10,12 +12,12 @@ use jiff::Timestamp;
 
 static START: LazyLock<Instant> = LazyLock::new(Instant::now);
 
-/// A moment on both clocks.
+/// A point in time on both clocks.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Now {
-    /// The time since this process first asked for it.
+    /// Monotonic time since the first reading in this process.
     pub steady: Duration,
-    /// The wall clock, which somebody may set back or forward at any time.
+    /// The wall clock, which may jump in either direction.
     pub wall: Timestamp,
 }
 
@@ -26,7 +28,7 @@ impl Now {
         Self { steady: START.elapsed(), wall: Timestamp::now() }
     }
 
-    /// How long ago a moment of the wall clock was; nothing when it lies in the future.
+    /// The time since a wall-clock timestamp; zero if it is in the future.
     #[must_use]
     pub fn since(self, earlier: Timestamp) -> Duration {
         Duration::try_from(self.wall.duration_since(earlier)).unwrap_or_default()

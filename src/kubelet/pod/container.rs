@@ -1,6 +1,6 @@
-//! A container as the runtime wants it: command, environment, mounts, resources, security. Keeps true: the
-//! labels and annotations by which it is adopted after a restart of the kubelet. Pure but for the checks of
-//! `runAsNonRoot` against the image, and the list of the machine's CPUs.
+//! Builds the CRI configuration of a container: command, environment, mounts, resources and security context.
+//!
+//! Its labels and annotations let a restarted kubelet adopt the container.
 
 use std::{
     collections::{BTreeMap, HashMap},
@@ -25,7 +25,7 @@ use crate::{
     volume::Mounted,
 };
 
-/// Hash of the part of a specification whose change restarts a container: its name and image.
+/// Hash of the fields whose change restarts a container: its name and image.
 #[must_use]
 pub fn hash(container: &Container) -> String {
     let image = container.image.as_deref().unwrap_or_default();
@@ -33,32 +33,32 @@ pub fn hash(container: &Container) -> String {
     hex::encode(&digest[..4])
 }
 
-/// What a container is made of, besides its specification.
+/// The inputs of a container's configuration besides its spec.
 pub struct Parts<'a> {
-    /// How often it was started before.
+    /// The restart count of the new instance.
     pub restarts: u32,
-    /// The image, as the runtime has it.
+    /// The image status from the runtime.
     pub image: &'a cri::Image,
-    /// Its variables.
+    /// The resolved environment.
     pub variables: &'a Variables,
     /// The pod's volumes.
     pub volumes: &'a [Mounted],
-    /// The images that it mounts, by volume name.
+    /// The images of its image volumes, by volume name.
     pub volume_images: &'a BTreeMap<String, cri::ImageSpec>,
     /// The pod's /etc/hosts on the node.
     pub hosts_file: Option<PathBuf>,
-    /// The node's file for the termination message.
+    /// The host file for the termination message.
     pub message_file: PathBuf,
-    /// Whether the runtime can mount recursively read-only.
+    /// Whether the runtime supports recursive read-only mounts.
     pub recursive_read_only: bool,
-    /// The container instance whose processes it shall see beside its own.
+    /// The ID of the container whose PID namespace an ephemeral container joins.
     pub target: Option<String>,
 }
 
-/// The configuration of a container.
+/// The CRI configuration of a container.
 ///
 /// # Errors
-/// `CreateContainerConfigError` where the specification cannot be met on this node.
+/// `CreateContainerConfigError` if the spec cannot be satisfied on this node.
 pub async fn config(
     context: &Context,
     pod: &Pod,
@@ -123,7 +123,7 @@ fn annotations(spec: &PodSpec, container: &Container, parts: &Parts<'_>) -> Hash
     .collect()
 }
 
-/// A container's resources in the runtime's terms.
+/// A container's resources in CRI form.
 pub(super) fn linux_resources(
     context: &Context,
     pod: &Pod,
@@ -142,8 +142,8 @@ pub(super) fn linux_resources(
     }
 }
 
-/// Control files of cgroup v2 that the runtime has no field for. Without this one the kernel kills one process of a
-/// container, and leaves the others to work without it.
+/// Cgroup v2 settings that have no CRI field. Without `memory.oom.group`, the OOM killer kills one process and leaves
+/// the rest of the container running.
 fn unified(is_unified: bool, single_process_oom_kill: bool) -> HashMap<String, String> {
     let whole = is_unified && !single_process_oom_kill;
     whole.then(|| ("memory.oom.group".to_owned(), "1".to_owned())).into_iter().collect()
@@ -197,7 +197,7 @@ fn security(
     })
 }
 
-/// The pod's namespaces, and the processes of another container where that has some of its own.
+/// The pod's namespaces; with a target that has its own PID namespace, that namespace is joined.
 fn namespaces(context: &Context, pod: &Pod, target: Option<&str>) -> cri::NamespaceOption {
     let of_pod = sandbox::namespaces(pod, &context.config);
     match target {
@@ -210,7 +210,7 @@ fn namespaces(context: &Context, pod: &Pod, target: Option<&str>) -> cri::Namesp
     }
 }
 
-/// Paths of /proc and /sys that containers must not see: they tell of other containers and of the machine.
+/// Paths that are masked because they leak information about other containers and the machine.
 const MASKED: [&str; 12] = [
     "/proc/asound",
     "/proc/acpi",
@@ -225,7 +225,7 @@ const MASKED: [&str; 12] = [
     "/sys/firmware",
     "/sys/devices/virtual/powercap",
 ];
-/// And those they must not change.
+/// Paths that are mounted read-only.
 const READ_ONLY: [&str; 5] = ["/proc/bus", "/proc/fs", "/proc/irq", "/proc/sys", "/proc/sysrq-trigger"];
 /// The kernel's directory with `cpu0`, `cpu1` and so on.
 const CPUS: &str = "/sys/devices/system/cpu";
@@ -266,13 +266,13 @@ fn check_not_root(user: Option<i64>, container: &Container, image: &cri::Image) 
     Err(Failure { reason: "CreateContainerConfigError".into(), message })
 }
 
-/// The cgroup of the pod, for those who look at it.
+/// The path of the pod's cgroup.
 #[must_use]
 pub fn pod_cgroup(context: &Context, pod: &Pod) -> String {
     context.config.cgroups.pod(resources::qos(&spec(pod)), uid(pod))
 }
 
-/// The pod's /etc/hosts.
+/// The content of the pod's /etc/hosts.
 #[must_use]
 pub fn hosts_file(pod: &Pod, ips: &[String], cluster_domain: &str) -> String {
     let (host, domain) = sandbox::hostname(pod, cluster_domain);

@@ -14,12 +14,12 @@ use serde_json::Value;
 
 use crate::{pulls::Identity, runtime::cri};
 
-/// Docker pads its base64, others do not.
+/// Docker pads its base64; other tools do not.
 const BASE64: GeneralPurpose = GeneralPurpose::new(
     &STANDARD,
     GeneralPurposeConfig::new().with_decode_padding_mode(DecodePaddingMode::Indifferent),
 );
-/// The name of docker's own registry in its configuration; images call it `docker.io`.
+/// Docker Hub's name in Docker's configuration; image references use `docker.io`.
 const DEFAULT: &str = "index.docker.io";
 
 /// An entry of a pull secret or of the node's file.
@@ -50,7 +50,7 @@ impl Keyring {
         )
     }
 
-    /// Takes a pull secret's entries in; false when it is none.
+    /// Adds the entries of a pull secret; returns false if the Secret is not one.
     pub(super) fn add(&mut self, secret: &Secret) -> bool {
         let data = secret.data.as_ref();
         let read = |key: &str| {
@@ -80,7 +80,7 @@ impl Keyring {
     }
 }
 
-/// `HOST[:PORT][/PATH]`: without scheme, and without the version that docker's own registry has in its path.
+/// Normalizes a server to `HOST[:PORT][/PATH]`, without the scheme and the API version.
 fn key(server: &str) -> String {
     let server = server.trim_start_matches("https://").trim_start_matches("http://");
     let (host, path) = server.split_once('/').unwrap_or((server, ""));
@@ -97,7 +97,7 @@ fn auth(entry: &Value) -> cri::AuthConfig {
     cri::AuthConfig { username, password, identity_token: text("identitytoken"), ..Default::default() }
 }
 
-/// An image's name with its registry, as runtimes read it.
+/// Qualifies an image reference with its registry, as runtimes do.
 fn with_registry(image: &str) -> String {
     match image.split_once('/') {
         Some((DEFAULT, path)) => format!("docker.io/{path}"),
@@ -122,7 +122,7 @@ fn matches(key: &str, image: &str) -> bool {
         && labels.iter().zip(of).all(|(pattern, label)| label_matches(pattern, label))
 }
 
-/// `*` is any part of a label, `?` any letter of it.
+/// Matches one DNS label; `*` matches any characters and `?` a single one.
 fn label_matches(pattern: &str, label: &str) -> bool {
     if !pattern.contains(['*', '?']) {
         return pattern == label;

@@ -1,6 +1,9 @@
-//! One task per pod that does what its machine says. Keeps true: work of one pod runs at the same time, each
-//! piece once; the machine hears of finished work only together with a look at the runtime that began after
-//! it, so a stale view never looks like a lost container. Which pods there are is left to `manager`.
+//! The pod worker: one task per pod that executes the commands of its state machine.
+//!
+//! Invariants:
+//! - Different operations of a pod run concurrently, but the same operation never runs twice at once.
+//! - The state machine learns that an operation has finished only together with a runtime view that was read
+//!   afterwards, so a stale view never looks like a lost container.
 
 use std::{sync::Arc, time::Duration};
 
@@ -28,47 +31,47 @@ use crate::{context::Context, error::Result, metrics, runtime, volume::Mounted};
 mod resizing;
 mod work;
 
-/// Why a pod's wanted resources do not fit on this node beside the other pods; `None` when they do.
+/// Admission of a resize: returns why the pod's new resources do not fit on the node, or `None` if they do.
 pub type Unfit = Arc<dyn Fn(&Pod) -> Option<Failure> + Send + Sync>;
 
-/// How often volumes that follow API objects are brought up to date.
+/// Refresh interval of volumes with content from the API.
 const REFRESH: Duration = Duration::from_secs(30);
-/// After a failed look or status patch, and after a patch that had to be repeated.
+/// Delay after a failed runtime query, and after a status patch that failed or had to be repeated.
 const RETRY: Duration = Duration::from_secs(1);
 
-/// What a pod's task is told.
+/// A message to a pod worker.
 #[derive(Debug)]
 pub enum Input {
-    /// For the machine.
+    /// An event for the state machine.
     Event(Event),
-    /// Something may have changed in the runtime.
+    /// The pod's state in the runtime may have changed.
     Look,
-    /// A look at the runtime ended; so much work had finished when it began.
+    /// A new runtime view, and the number of operations that had finished before it was read.
     Looked(usize, runtime::Result<View>),
-    /// Work ended.
+    /// An operation has finished.
     Finished(Slot, std::result::Result<(), Failure>),
-    /// The API server has (or does not have) the status.
+    /// The result of a status patch.
     Patched(Result<Option<Box<Pod>>>),
 }
 
-/// What others may see of a pod.
+/// A pod's state, as its worker publishes it.
 #[derive(Debug, Clone)]
 pub struct Snapshot {
     /// The API object with its newest status.
     pub pod: Arc<Pod>,
     /// The pod with its allocated resources, which differ from the spec during a resize.
     pub held: Arc<Pod>,
-    /// Time since when its resize is deferred, on the monotonic clock.
+    /// When its resize was first deferred, on the monotonic clock.
     pub waits_since: Option<Duration>,
-    /// The runtime's view.
+    /// Its sandboxes and containers in the runtime.
     pub view: View,
-    /// Whether it holds no resources any more.
+    /// Whether it has terminated and no longer holds resources.
     pub over: bool,
     /// Whether the API server has its terminal phase.
     pub reported: bool,
 }
 
-/// A pod's task, seen from outside.
+/// The handle of a pod worker.
 #[derive(Clone)]
 pub struct Handle {
     send: UnboundedSender<Input>,
@@ -76,26 +79,26 @@ pub struct Handle {
 }
 
 impl Handle {
-    /// Tells the pod's task something.
+    /// Sends a message to the worker.
     pub fn send(&self, input: Input) {
-        // A task that has ended needs to know nothing.
+        // A worker that has finished needs no more input.
         let _ = self.send.send(input);
     }
 
-    /// Whether the pod's task has ended.
+    /// Whether the worker has finished.
     #[must_use]
     pub fn is_closed(&self) -> bool {
         self.send.is_closed()
     }
 
-    /// What is known of the pod now.
+    /// The pod's current state.
     #[must_use]
     pub fn snapshot(&self) -> Snapshot {
         self.snapshot.read().clone()
     }
 }
 
-/// Makes a pod's task; run it with [`Driver::run`].
+/// Creates a pod worker; start it with [`Driver::run`].
 #[must_use]
 pub fn new(context: Arc<Context>, unfit: Unfit, pod: Arc<Pod>) -> (Handle, Driver) {
     let (send, receive) = unbounded_channel();
@@ -130,18 +133,18 @@ pub fn new(context: Arc<Context>, unfit: Unfit, pod: Arc<Pod>) -> (Handle, Drive
     (handle, driver)
 }
 
-/// What every piece of work of one pod may use.
+/// State that all operations of one pod share.
 #[derive(Clone)]
 struct Shared {
     context: Arc<Context>,
     unfit: Unfit,
     send: UnboundedSender<Input>,
     volumes: Arc<Mutex<Vec<Mounted>>>,
-    /// The pod is on its way out: nobody waits for its volumes any more.
+    /// Cancelled when the pod begins to terminate, which aborts volume setup and image pulls.
     ending: CancellationToken,
 }
 
-/// A pod's task.
+/// A pod worker.
 pub struct Driver {
     shared: Shared,
     receive: UnboundedReceiver<Input>,
@@ -153,18 +156,18 @@ pub struct Driver {
     looking: bool,
     look_again: bool,
     patching: bool,
-    /// The version of the pod that the watch delivered last.
+    /// The resourceVersion of the pod that the watch delivered last.
     watched: u64,
-    /// The last status patch, until the API server has the status.
+    /// The last status patch, until the API server has applied it.
     last_patch: Option<Value>,
     retry_at: Option<Instant>,
     over: bool,
-    /// When a pod that has never run was taken up.
+    /// When the kubelet first saw a new pod, for the start latency metric.
     taken_up: Option<Instant>,
 }
 
 impl Driver {
-    /// Runs until nothing is left of the pod.
+    /// Runs until the pod is completely removed.
     pub async fn run(mut self) {
         self.look();
         let now = self.state.pod.clone();
@@ -260,7 +263,7 @@ impl Driver {
                 }
             }
             Err(error) => {
-                tracing::warn!(pod = %super::full_name(&self.state.pod), %error, "cannot look at the pod");
+                tracing::warn!(pod = %super::full_name(&self.state.pod), %error, "cannot get the pod's state from the runtime");
                 self.look_again = true;
                 self.retry_at = Some(Instant::now() + RETRY);
             }
@@ -287,7 +290,7 @@ impl Driver {
         if host_network { self.shared.context.host.ips.clone() } else { own }
     }
 
-    /// After every input: probes, the status and what others see follow the state.
+    /// Brings the probes, the snapshot and the API status in line with the state.
     fn settle(&mut self) {
         self.probes.sync(&self.state, &self.shared.context, &self.shared.send);
         let new = status::of(&self.state, &self.shared.context.host, Now::read().wall);
@@ -317,7 +320,7 @@ impl Driver {
     }
 
     fn send_status(&mut self, new: &PodStatus) {
-        // Before the first look the state knows nothing that the API server does not know better.
+        // No status is sent before the first runtime view, because it would be less accurate than the stored one.
         if self.patching
             || self.state.is_deleting()
             || !self.state.seen
@@ -329,7 +332,8 @@ impl Driver {
         let patch = status::patch(uid(&self.state.pod), &old, new);
         let last = std::mem::replace(&mut self.last_patch, patch.clone());
         let Some(patch) = patch else { return };
-        // A status that the API server or a webhook stores in another form stays due, however often it is sent.
+        // If the API server or a webhook normalizes the status, the same patch is due again, so repetitions are
+        // delayed.
         if last.as_ref() == Some(&patch) {
             self.retry_at = Some(Instant::now() + RETRY);
         }
@@ -348,10 +352,10 @@ impl Driver {
                 self.event(Event::Pod(Arc::from(pod)))
             }
             Ok(Some(_)) => {}
-            // The watch will tell that the pod is gone; until then there is nobody to report to.
+            // The pod was deleted, and the watch will report that.
             Ok(None) => self.retry_at = Some(Instant::now() + RETRY),
             Err(error) => {
-                tracing::warn!(pod = %super::full_name(&self.state.pod), error = error.chain(), "status not sent");
+                tracing::warn!(pod = %super::full_name(&self.state.pod), error = error.chain(), "cannot update the pod status");
                 self.retry_at = Some(Instant::now() + RETRY);
             }
         }
@@ -428,13 +432,13 @@ fn version(pod: &Pod) -> u64 {
     client::version(&pod.metadata)
 }
 
-/// Whether the watch, going from version `before` to `watched`, is still behind the `known` answer to a status patch.
-/// A watch goes backwards only after a restore of the store, and then the older pod is the current one.
+/// Whether the watch, moving from version `before` to `watched`, is still behind the `known` response to a status
+/// patch. A watch moves backwards only after a restore of the store, and then the older pod is the current one.
 fn lags(watched: u64, before: u64, known: u64) -> bool {
     (before..known).contains(&watched)
 }
 
-/// Tells people about a pod or one of its containers.
+/// Records an event about a pod or one of its containers.
 pub(crate) fn tell(
     context: &Context,
     pod: &Pod,

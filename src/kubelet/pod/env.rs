@@ -1,6 +1,5 @@
-//! A container's environment: variables from values, ConfigMaps, Secrets, files, pod fields, resources and
-//! Services, and the expansion of `$(NAME)`. Keeps true: later definitions win, an unresolvable reference
-//! stays as it is written. Reads only `Cluster` and, through `env_file`, volumes.
+//! A container's environment: variables from values, ConfigMaps, Secrets, files, pod fields, resources and Services,
+//! and the expansion of `$(NAME)`. Later definitions override earlier ones.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -18,10 +17,10 @@ pub fn expand(text: &str, variables: &Variables) -> String {
     replace(text, variables, &mut Vec::new())
 }
 
-/// Expands a path, where an unknown name is an error.
+/// Expands a path; an undefined variable is an error.
 ///
 /// # Errors
-/// Names the variable that is missing.
+/// Names the undefined variable.
 pub fn expand_strictly(text: &str, variables: &Variables) -> Result<String, String> {
     let mut missing = Vec::new();
     let path = replace(text, variables, &mut missing);
@@ -54,7 +53,7 @@ fn replace(text: &str, variables: &Variables, missing: &mut Vec<String>) -> Stri
     out
 }
 
-/// Looks a name up in variables.
+/// The value of a variable.
 #[must_use]
 pub fn value<'a>(variables: &'a Variables, name: &str) -> Option<&'a str> {
     variables.iter().rev().find(|(key, _)| key == name).map(|(_, value)| value.as_str())
@@ -81,10 +80,10 @@ pub struct Source<'a> {
     pub volumes: &'a [Mounted],
 }
 
-/// A container's whole environment.
+/// Resolves a container's environment.
 ///
 /// # Errors
-/// `CreateContainerConfigError` where a ConfigMap, Secret, file or key is missing and not optional.
+/// `CreateContainerConfigError` if a required ConfigMap, Secret, file or key is missing.
 pub async fn variables(source: &Source<'_>, container: &Container) -> Result<Variables, Failure> {
     let mut result = Variables::new();
     let links = spec(source.pod).enable_service_links.unwrap_or(true);
@@ -119,7 +118,7 @@ async fn config_map(source: &Source<'_>, name: &str) -> Result<Option<Data>, Fai
 async fn secret(source: &Source<'_>, name: &str) -> Result<Option<Data>, Failure> {
     let found = source.cluster.secret(namespace(source.pod), name).await;
     let found = found.map_err(|error| config_error(error.chain()))?;
-    // Runtimes hand variables on in JSON, which has no other bytes than text.
+    // Runtimes pass variables on as JSON, which requires valid UTF-8.
     let text = |bytes: Vec<u8>| String::from_utf8_lossy(&bytes).into_owned();
     Ok(found.map(|secret| {
         secret.data.unwrap_or_default().into_iter().map(|(key, bytes)| (key, text(bytes.0))).collect()
@@ -218,7 +217,7 @@ async fn referred(
     }
 }
 
-/// A pod field by its path, as the downward API has it.
+/// The value of a downward API field path.
 #[must_use]
 pub fn field(pod: &Pod, path: &str, ips: &[String], host: &Host) -> Option<String> {
     let metadata = &pod.metadata;
@@ -247,7 +246,7 @@ pub fn field(pod: &Pod, path: &str, ips: &[String], host: &Host) -> Option<Strin
     })
 }
 
-/// `a['b']` as `(a, b)`.
+/// Splits `a['b']` into `(a, b)`.
 fn subscript(path: &str) -> Option<(&str, &str)> {
     let (map, key) = path.strip_suffix("']")?.split_once("['")?;
     Some((map, key))
@@ -258,7 +257,7 @@ fn lines(map: Option<&BTreeMap<String, String>>) -> String {
     lines.collect::<Vec<_>>().join("\n")
 }
 
-/// Variables that point at Services: those of the pod's namespace, and the master's from `default`.
+/// The service environment variables: for the Services of the pod's namespace, and for `default/kubernetes`.
 #[must_use]
 pub fn service_variables(services: &[Arc<Service>], of: &str, links: bool) -> Variables {
     let mut chosen: BTreeMap<&str, &Service> = BTreeMap::new();

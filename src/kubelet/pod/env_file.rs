@@ -1,5 +1,8 @@
-//! Variables from a file that a container wrote into a volume (`fileKeyRef`), in lines of `NAME='value'`. Keeps true:
-//! only a regular file inside the volume is read, whatever links lead to it; no error contains a byte of the file.
+//! Variables from a file in a volume (`fileKeyRef`), with lines of the form `NAME='value'`.
+//!
+//! Invariants:
+//! - Only a regular file inside the volume is read, whatever symlinks lead to it.
+//! - No error contains any of the file's content.
 
 use std::{
     fs::File,
@@ -11,11 +14,11 @@ use std::{
 use k8s_openapi::api::core::v1::FileKeySelector;
 use nix::fcntl::{OFlag, OpenHow, ResolveFlag, openat2};
 
-/// The largest file in bytes: a container must not decide how much memory the kubelet uses.
+/// Maximum file size in bytes, so that a container cannot exhaust the kubelet's memory.
 const LIMIT: u64 = 1 << 20;
 const BLANKS: [char; 2] = [' ', '\t'];
 
-/// The selected value; `None` where an optional file or key is missing. An empty value counts as missing, as upstream.
+/// The selected value; `None` if an optional file or key is missing. An empty value counts as missing, as upstream.
 pub(super) fn value(volume: &Path, selector: &FileKeySelector) -> Result<Option<String>, String> {
     let (key, optional) = (&selector.key, selector.optional == Some(true));
     let file = format!("file \"{}\" of volume \"{}\"", selector.path, selector.volume_name);
@@ -27,7 +30,7 @@ pub(super) fn value(volume: &Path, selector: &FileKeySelector) -> Result<Option<
     match find(&text, key).map_err(|why| format!("cannot parse env {file}: {why}"))? {
         "" if optional => Ok(None),
         "" => Err(format!("key \"{key}\" is missing or empty in env {file}")),
-        // The runtime's own refusal may quote the value.
+        // The runtime's own error could quote the value.
         value if value.contains('\0') => Err(format!("key \"{key}\" has a NUL byte in env {file}")),
         value => Ok(Some(value.to_owned())),
     }
@@ -48,7 +51,7 @@ fn read(volume: &Path, path: &Path) -> io::Result<String> {
     Ok(String::from_utf8_lossy(&bytes).replace("\r\n", "\n"))
 }
 
-/// The first value of a key; empty without one. Later lines are not checked.
+/// The first value of a key, or empty if there is none. Later lines are not checked.
 fn find<'a>(text: &'a str, key: &str) -> Result<&'a str, String> {
     let mut rest = text;
     while !rest.is_empty() {
@@ -78,7 +81,7 @@ fn skip_comment(text: &str) -> Option<&str> {
     (line.is_empty() || line.starts_with('#')).then_some(next)
 }
 
-/// Name and value of the assignment that the text begins with, and the text after it.
+/// Parses the assignment at the start of the text into name, value and remaining text.
 fn assignment(text: &str) -> Result<(&str, &str, &str), &'static str> {
     const FORM: &str = "expected NAME='value', with single quotes";
     let (name, after) = text.split_once('=').ok_or(FORM)?;

@@ -1,14 +1,13 @@
-//! Ephemeral containers, as `kubectl debug` adds them to a running pod. Pure. Keeps true: they are started once, and
-//! neither the pod's phase nor its readiness depends on them.
+//! Ephemeral containers, which `kubectl debug` adds to a running pod. They start once and affect neither the pod's
+//! phase nor its readiness.
 
 use k8s_openapi::api::core::v1::{Container, EphemeralContainer, PodSpec};
 
-/// The pod's ephemeral containers.
 pub(crate) fn all(spec: &PodSpec) -> &[EphemeralContainer] {
     spec.ephemeral_containers.as_deref().unwrap_or_default()
 }
 
-/// The container that an ephemeral one is. What the API server lets nobody set is left out.
+/// Converts an ephemeral container to a regular one, without the fields that the API server forbids.
 pub(super) fn plain(of: &EphemeralContainer) -> Container {
     let of = of.clone();
     Container {
@@ -31,7 +30,7 @@ pub(super) fn plain(of: &EphemeralContainer) -> Container {
     }
 }
 
-/// The container whose processes an ephemeral one shall see, if it names one.
+/// The `targetContainerName` of an ephemeral container, if it has one.
 pub(super) fn target<'a>(spec: &'a PodSpec, name: &str) -> Option<&'a str> {
     let one = all(spec).iter().find(|one| one.name == name);
     one.and_then(|one| one.target_container_name.as_deref()).filter(|name| !name.is_empty())
@@ -44,7 +43,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn whose_processes_are_seen() {
+    fn target_container_is_resolved() {
         let check = |target: serde_json::Value, expect: Option<&str>| {
             let debugger = json!({"name": "d", "image": "i", "targetContainerName": target});
             let spec = json!({"containers": [{"name": "web"}], "ephemeralContainers": [debugger]});

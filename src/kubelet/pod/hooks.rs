@@ -1,6 +1,6 @@
-//! Actions against a container: exec, HTTP GET, TCP, gRPC health. Probes and lifecycle hooks use them. Keeps
-//! true: an action ends by its time-out; a container that said no can be told from one that could not be
-//! asked. Thresholds and events are left to the callers.
+//! The handlers of probes and lifecycle hooks: exec, HTTP GET, TCP and gRPC health.
+//!
+//! Every handler has a timeout, and a failed check is distinguished from one that could not be run.
 
 use std::time::Duration;
 
@@ -18,28 +18,28 @@ use tonic_prost::ProstCodec;
 
 use crate::runtime::{Runtime, RuntimeError};
 
-/// So much of an answer's body is read for the message of a failed probe.
+/// Maximum size of a response body or command output in a probe's message.
 const BODY_LIMIT: usize = 10 << 10;
 
-/// So many redirects are followed.
+/// Maximum number of redirects.
 const REDIRECTS: usize = 10;
-/// The runtime ends a command by itself; if it does not answer so long after that, it is not waited for.
+/// The runtime enforces the timeout of a command; this is how much longer the kubelet waits for its response.
 const RUNTIME_DELAY: Duration = Duration::from_secs(1);
 
-/// How an action ended, with a text.
+/// The result of a handler, with a message.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Outcome {
-    /// The container says that all is well.
+    /// The check succeeded.
     Fine(String),
-    /// It counts as well, and people should look at it.
+    /// The check counts as a success, but a warning event is recorded.
     Warning(String),
-    /// The container says no, or does not answer in time.
+    /// The check failed or timed out.
     Failed(String),
-    /// The container could not be asked: this says nothing about it.
+    /// The check could not be run, which says nothing about the container.
     Unknown(String),
 }
 
-/// In whose name a request is made.
+/// The origin of an HTTP request, which selects its User-Agent.
 #[derive(Debug, Clone, Copy)]
 pub enum Caller {
     /// A probe.
@@ -48,14 +48,14 @@ pub enum Caller {
     Lifecycle,
 }
 
-/// An HTTP server's answer.
+/// An HTTP response.
 #[derive(Debug)]
 pub struct Answer {
     status: StatusCode,
     body: String,
 }
 
-/// A port by number or by name.
+/// Resolves a port number or name.
 #[must_use]
 pub fn port(container: &Container, port: &IntOrString) -> Option<u16> {
     let number = match port {
@@ -68,7 +68,7 @@ pub fn port(container: &Container, port: &IntOrString) -> Option<u16> {
     u16::try_from(number).ok().filter(|port| *port > 0)
 }
 
-/// Runs a command in a container; it fails when its exit code is not 0, and when it takes too long.
+/// Runs a command in a container. It fails on a non-zero exit code or a timeout.
 pub async fn exec(runtime: &dyn Runtime, id: &str, command: &[String], limit: Duration) -> Outcome {
     let seconds = i64::try_from(limit.as_secs()).unwrap_or(i64::MAX).max(1);
     let timed_out = || Outcome::Failed(format!("command {:?} timed out", command.join(" ")));
@@ -85,7 +85,7 @@ pub async fn exec(runtime: &dyn Runtime, id: &str, command: &[String], limit: Du
     }
 }
 
-/// What a probe makes of an HTTP answer.
+/// The probe result for an HTTP response.
 #[must_use]
 pub fn judge(answer: Result<Answer, String>) -> Outcome {
     match answer {
@@ -103,7 +103,7 @@ pub fn judge(answer: Result<Answer, String>) -> Outcome {
 /// An HTTP GET that follows redirects on the same host. Certificates are not verified, as upstream.
 ///
 /// # Errors
-/// When nobody answers in time, in the words of Go's client.
+/// When the request fails or times out, in the wording of Go's HTTP client.
 pub async fn http_get(
     container: &Container,
     pod_ip: &str,
@@ -143,7 +143,7 @@ async fn follow(url: &str, headers: &[HTTPHeader], caller: Caller) -> Result<Ans
     Err(format!("stopped after {REDIRECTS} redirects"))
 }
 
-/// Where a redirect leads, seen from the page that it came from.
+/// Resolves a redirect's Location against the URL of the request.
 fn target(from: &Uri, location: &str) -> Option<Uri> {
     let location = location.split('#').next().unwrap_or_default();
     if let Some(rest) = location.strip_prefix("//") {
@@ -176,7 +176,7 @@ fn target(from: &Uri, location: &str) -> Option<Uri> {
     Uri::from_parts(uri).ok()
 }
 
-/// The headers of a request. The action's own replace the defaults, and an empty one leaves its default out.
+/// The headers of a request. A configured header replaces the default, and an empty value removes it.
 fn with_defaults(headers: &[HTTPHeader], caller: Caller) -> Vec<(&str, &str)> {
     let agent = match caller {
         Caller::Probe => "kube-probe/1.35",
@@ -213,7 +213,7 @@ async fn get(url: &Uri, headers: &[HTTPHeader], caller: Caller) -> Result<(Answe
     Ok((Answer { status, body }, location))
 }
 
-/// The innermost cause, which says what the network said.
+/// The innermost cause, which is the network error.
 fn root(error: &dyn std::error::Error) -> String {
     let mut error = error;
     while let Some(source) = error.source() {
@@ -222,7 +222,7 @@ fn root(error: &dyn std::error::Error) -> String {
     error.to_string()
 }
 
-/// Connects and closes.
+/// Opens and closes a TCP connection.
 pub async fn tcp(address: &str, port: u16, limit: Duration) -> Outcome {
     match tokio::time::timeout(limit, TcpStream::connect((address, port))).await {
         Ok(Ok(_)) => Outcome::Fine(String::new()),
@@ -238,17 +238,17 @@ struct HealthRequest {
     service: String,
 }
 
-/// Its answer.
+/// The response of `grpc.health.v1.Health/Check`.
 #[derive(Clone, PartialEq, prost::Message)]
 struct HealthResponse {
     #[prost(int32, tag = "1")]
     status: i32,
 }
 
-/// The names of a service's states, by number.
+/// The names of the `ServingStatus` values, by number.
 const SERVING_STATUS: [&str; 4] = ["UNKNOWN", "SERVING", "NOT_SERVING", "SERVICE_UNKNOWN"];
 
-/// Asks a service for its health by gRPC's own protocol for it.
+/// Calls the gRPC health checking protocol.
 pub async fn grpc(address: &str, port: u16, service: &str, limit: Duration) -> Outcome {
     let host = if address.contains(':') { format!("[{address}]") } else { address.to_owned() };
     let within = format!("within {limit:?}");

@@ -1,5 +1,7 @@
-//! Image volumes: which ones a container mounts, and which runtimes can mount them. Pure. Keeps true: a runtime that
-//! would ignore the image or its subPath is refused. The CRI reports no such feature, so the version decides.
+//! Image volumes: which ones a container mounts, and which runtimes can mount them. Pure.
+//!
+//! An older runtime would silently ignore the image or its subPath. The CRI does not report this feature, so the
+//! runtime's version decides.
 
 use k8s_openapi::api::core::v1::{Container, ImageVolumeSource, PodSpec, VolumeMount};
 
@@ -16,12 +18,12 @@ pub(super) fn of<'a>(spec: &'a PodSpec, container: &Container) -> Vec<(&'a str, 
     volumes.filter_map(|volume| Some((volume.name.as_str(), volume.image.as_ref()?))).collect()
 }
 
-/// The beginning of the message of a volume's failed pull.
+/// The message prefix for a failed pull of a volume's image.
 pub(super) fn prefix(volume: &str) -> String {
     format!("image volume \"{volume}\": ")
 }
 
-/// The image that the message of a failed pull is about: a volume's, or else the container's.
+/// The image that a pull error refers to: a volume's, or else the container's.
 pub(super) fn failed_image(spec: &PodSpec, container: &Container, message: &str) -> String {
     let volume = of(spec, container).into_iter().find(|(name, _)| message.starts_with(&prefix(name)));
     volume.map_or(&container.image, |(_, source)| &source.reference).clone().unwrap_or_default()

@@ -13,29 +13,29 @@ use super::{
 };
 use crate::{context::Context, pulls::Access, runtime::cri};
 
-/// What an image needed.
+/// How an image became available.
 pub enum Got {
-    /// It was there already.
+    /// It was already on the node.
     Present(cri::Image),
-    /// It was pulled in this time, not counting the wait for other pulls.
+    /// It was pulled; the duration excludes the wait for other pulls.
     Pulled(cri::Image, Duration),
 }
 
-/// When to pull, with upstream's default: always for `latest` or no tag.
+/// The pull policy, with upstream's default: Always for `latest` or no tag.
 fn policy<'a>(specified: Option<&'a str>, image: &str) -> &'a str {
     specified.unwrap_or_else(|| api::schema::defaults::pod::pull_policy(image))
 }
 
-/// The name with its tag, as the runtime wants it.
+/// Adds `:latest` to a reference without tag or digest.
 fn normalized(image: &str) -> String {
     let last = image.rsplit('/').next().unwrap_or(image);
     if last.contains(':') || image.contains('@') { image.to_owned() } else { format!("{image}:latest") }
 }
 
-/// The image of a container or volume, pulled if the policy asks for it.
+/// Returns the image of a container or volume, pulling it if the policy requires that.
 ///
 /// # Errors
-/// `ErrImagePull`, `ErrImageNeverPull` or `ImageInspectError`, with the runtime's own words.
+/// `ErrImagePull`, `ErrImageNeverPull` or `ImageInspectError`, with the runtime's message.
 pub async fn ensure(
     context: &Context,
     pod: &Pod,
@@ -56,7 +56,7 @@ pub async fn ensure(
     if let Some((found, _)) = cached.filter(|(_, access)| access.allows(&identities)) {
         return Ok(Got::Present(found.clone()));
     }
-    // The message does not reveal whether somebody else's image is on the node.
+    // The message does not reveal whether another tenant's image is on the node.
     if policy == "Never" {
         let text = format!("Container image \"{image}\" is not present with pull policy of Never");
         return Err(failure("ErrImageNeverPull", text));
@@ -102,7 +102,7 @@ async fn pull_and_record(
     pulled.map(|(found, _)| found).map_err(|why| failed(&why))
 }
 
-/// Pulls with each of the credentials until one is accepted, or anonymously without any. Returns who may use the image.
+/// Pulls with each credential until one is accepted, or anonymously if there is none. Returns the access to record.
 async fn pull(
     context: &Context,
     image: &str,
@@ -124,7 +124,7 @@ async fn pull(
     Err(if errors.len() == 1 { errors.remove(0) } else { format!("[{}]", errors.join(", ")) })
 }
 
-/// What the pod's pull secrets know. One that is missing or unreadable does not hide the others.
+/// The credentials from the pod's pull secrets. A missing or invalid Secret is reported and skipped.
 async fn keyring(context: &Context, pod: &Pod) -> Keyring {
     let mut keyring = Keyring::default();
     let mut missing: Vec<&str> = Vec::new();

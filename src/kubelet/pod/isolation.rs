@@ -1,5 +1,7 @@
-//! Isolation that a pod asks for. Keeps true: it is given, or the pod is refused with upstream's reason and
-//! words; nothing that the node or its runtime cannot do is left out in silence.
+//! Checks the isolation features that a pod requests: sysctls, AppArmor, RuntimeClass, user namespaces and more.
+//!
+//! A feature that the node or its runtime lacks is never dropped silently: the pod is rejected with upstream's reason
+//! and message.
 
 use std::path::Path;
 
@@ -8,15 +10,15 @@ use k8s_openapi::api::core::v1::{AppArmorProfile, Container, Pod, PodSpec};
 use super::{inits, machine::Failure, spec};
 use crate::{context::Context, runtime::cri};
 
-/// Why there is no sandbox.
+/// Why a sandbox cannot be created.
 pub(super) enum Refusal {
-    /// This node never runs the pod.
+    /// This node can never run the pod.
     Never(Failure),
-    /// Somebody could not be asked: to be tried again.
+    /// The runtime or the API server could not be queried; the check is retried.
     NotNow(String),
 }
 
-/// Sysctls that touch only the pod itself, by the namespace that keeps them apart.
+/// Upstream's safe sysctls, which affect only the pod itself.
 const SAFE_SYSCTLS: [&str; 12] = [
     "kernel.shm_rmid_forced",
     "net.ipv4.ip_local_port_range",
@@ -31,10 +33,10 @@ const SAFE_SYSCTLS: [&str; 12] = [
     "net.ipv4.tcp_syncookies",
     "net.ipv4.tcp_wmem",
 ];
-/// Prefixes of the sysctls that every IPC namespace has for itself.
+/// Prefixes of the sysctls of the IPC namespace.
 const OF_IPC: [&str; 4] = ["kernel.shm", "kernel.msg", "kernel.sem", "fs.mqueue."];
 
-/// A sysctl's name with dots between its parts. With slashes there, a dot belongs to a part.
+/// Converts a sysctl name to dot notation. In slash notation, a dot is part of a component.
 #[must_use]
 pub(crate) fn sysctl_name(name: &str) -> String {
     match name.find(['.', '/']).map(|at| name.as_bytes()[at]) {
@@ -50,7 +52,7 @@ pub(crate) fn sysctl_name(name: &str) -> String {
     }
 }
 
-/// The namespace that keeps a sysctl apart, as texts name it.
+/// The kernel namespace of a sysctl, as error messages name it; `None` if it is not namespaced.
 #[must_use]
 pub(crate) fn sysctl_namespace(name: &str) -> Option<&'static str> {
     if name.starts_with("net.") {
@@ -118,14 +120,14 @@ fn host_has_app_armor() -> bool {
     std::fs::read_to_string(file).is_ok_and(|text| text.trim() == "Y")
 }
 
-/// The failure of a pod without sandbox.
+/// The `FailedCreatePodSandBox` failure.
 #[must_use]
 pub(super) fn no_sandbox(why: &str) -> Failure {
     let message = format!("Failed to create pod sandbox: {why}");
     Failure { reason: "FailedCreatePodSandBox".into(), message }
 }
 
-/// Whether the runtime refused a sandbox because it has no such handler: the words of containerd, CRI-O and cri-dockerd.
+/// Whether a sandbox failed for an unknown runtime handler, by the messages of containerd, CRI-O and cri-dockerd.
 #[must_use]
 pub(super) fn is_unknown_handler(handler: &str, message: &str) -> bool {
     let words = [
@@ -147,10 +149,10 @@ async fn handler(context: &Context, spec: &PodSpec) -> Result<String, Refusal> {
         .ok_or_else(|| Refusal::Never(no_sandbox(&format!("runtimeclass.node.k8s.io \"{class}\" not found"))))
 }
 
-/// Checks that this node can isolate the pod as it asks; answers the runtime handler to run it with.
+/// Checks that this node supports the isolation that the pod requests, and returns its runtime handler.
 ///
 /// # Errors
-/// Why it cannot, or cannot tell now.
+/// When a feature is unsupported, or the check could not be completed.
 pub(super) async fn check(context: &Context, pod: &Pod) -> Result<String, Refusal> {
     let spec = spec(pod);
     let refused = sysctls(&spec, &context.config.unsafe_sysctls)
@@ -182,10 +184,10 @@ pub(super) async fn check(context: &Context, pod: &Pod) -> Result<String, Refusa
     Ok(handler)
 }
 
-/// Whether the pod's runtime handler can mount recursively read-only; asked only if a mount needs to know.
+/// Whether the pod's runtime handler supports recursive read-only mounts; queried only if a mount requests one.
 ///
 /// # Errors
-/// When the runtime or the API server cannot be asked.
+/// When the runtime or the API server cannot be queried.
 pub(super) async fn has_recursive_read_only(
     context: &Context,
     pod: &Pod,
@@ -203,7 +205,7 @@ pub(super) async fn has_recursive_read_only(
     Ok(features.of(&handler).recursive_read_only_mounts)
 }
 
-/// An AppArmor profile in the runtime's terms, with its old spelling for older runtimes.
+/// An AppArmor profile in CRI form, and in the deprecated string form for older runtimes.
 #[must_use]
 pub(super) fn app_armor_for_runtime(
     profile: Option<AppArmorProfile>,

@@ -1,7 +1,9 @@
-//! What to do next for one pod: `step(state, event, now) → commands`, without I/O or clock. Keeps true:
-//! a container is started only in a ready sandbox with its volumes there, never twice at once; a healthy
-//! container is never restarted; the final delete is asked for only when every process is dead and the
-//! volumes are gone; no wait depends on the wall clock. Performing commands is left to `driver`.
+//! The pod state machine: `step(state, event, now)` returns the commands for `driver`, without I/O or a clock.
+//!
+//! Invariants:
+//! - A container starts only in a ready sandbox with its volumes set up, and never twice at once.
+//! - A healthy container is never restarted.
+//! - The API object is deleted only after all processes have exited and the volumes are unmounted.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -30,28 +32,28 @@ const CRASH_MOST: Duration = Duration::from_secs(300);
 const RETRY_FIRST: Duration = Duration::from_millis(500);
 const RETRY_MOST: Duration = Duration::from_secs(20);
 
-/// Everything that decides about a pod.
+/// The state of one pod.
 #[derive(Debug, Clone)]
 pub struct State {
     /// The API object.
     pub pod: Arc<Pod>,
-    /// The runtime's view.
+    /// Its sandboxes and containers in the runtime.
     pub view: View,
-    /// Whether the runtime has been looked at since this process started.
+    /// Whether a runtime view has been received since this process started.
     pub seen: bool,
-    /// Health by container instance id.
+    /// Probe results by container ID.
     pub health: BTreeMap<String, Health>,
     /// Failed starts by container name.
     pub retries: BTreeMap<String, Retry>,
-    /// Containers that wait for their crash back-off, and how long it is.
+    /// Containers in CrashLoopBackOff, with their current delay.
     pub crashing: BTreeMap<String, Duration>,
-    /// The resources that running instances have, by id.
+    /// The actuated resources of running instances, by container ID.
     pub enacted: BTreeMap<String, ResourceRequirements>,
     /// Why the resources of the spec cannot be allocated yet (PodResizePending).
     pub unfit: Option<Retry>,
-    /// The resources that this is about, by container.
+    /// The requested resources that `unfit` refers to, by container.
     refused: BTreeMap<String, ResourceRequirements>,
-    /// Time since when a resize is pending, on the monotonic clock.
+    /// When the resize was first deferred, on the monotonic clock.
     waits_since: Duration,
     /// Why allocated resources could not be actuated (PodResizeInProgress).
     pub resize_retry: Option<Retry>,
@@ -59,19 +61,19 @@ pub struct State {
     pub is_resizing: bool,
     /// Allocated resources by container.
     pub allocated: BTreeMap<String, ResourceRequirements>,
-    /// The generation of the pod that asked for them.
+    /// The pod generation that requested the allocated resources.
     pub allocated_in: Option<i64>,
-    /// The pod on its way out.
+    /// Set once the pod is terminating.
     pub ending: Option<Ending>,
-    /// When the machine took the pod up.
+    /// When this state was created.
     pub since: Now,
-    /// When to step again at the latest, on the monotonic clock.
+    /// The latest time for the next step, on the monotonic clock.
     pub wake: Option<Duration>,
-    /// Volumes are set up.
+    /// Whether the volumes are set up.
     pub volumes: bool,
-    /// Volumes and cgroups are gone.
+    /// Whether the volumes and cgroups are removed.
     pub torn_down: bool,
-    /// Whether the kubelet terminated the pod for the node's sake (DisruptionTarget).
+    /// Whether the kubelet terminated the pod by eviction or node shutdown (DisruptionTarget).
     pub disrupted: bool,
     /// Whether containers and files are removed as soon as the pod has terminated, not when it is deleted.
     unneeded: bool,
@@ -79,15 +81,15 @@ pub struct State {
     sandbox_retry: Option<Retry>,
     teardown_retry: Option<Retry>,
     crashes: BTreeMap<String, containers::Crash>,
-    /// How long the pod had been active when the machine took it up.
+    /// How long the pod had been active when this state was created.
     age: Duration,
-    /// When an instance was first seen dead, by id.
+    /// When an instance was first seen exited, by container ID.
     ends: BTreeMap<String, Duration>,
-    /// Instances that are stopped in order to be started again, whatever they exit with.
+    /// Instances that are being stopped for a restart, which happens regardless of their exit code.
     again: BTreeSet<String>,
     /// Instances whose preStop hook was started.
     hooked: BTreeSet<String>,
-    /// When a stopped instance is killed, by id.
+    /// The deadline for SIGKILL of each stopping instance, by container ID.
     kills: BTreeMap<String, Duration>,
     /// Failed stops of instances and sandboxes.
     kill_retries: BTreeMap<Slot, Retry>,
@@ -95,7 +97,7 @@ pub struct State {
     stopped: BTreeSet<String>,
     /// The resources of containers that are being started, by name.
     launched: BTreeMap<String, ResourceRequirements>,
-    /// What the resize under way changes.
+    /// The changes of the resize in progress.
     resizing: Vec<Change>,
     busy: BTreeSet<Slot>,
     gone: bool,
@@ -104,7 +106,7 @@ pub struct State {
 }
 
 impl State {
-    /// A pod that has just been seen.
+    /// The initial state of a pod.
     #[must_use]
     pub fn new(pod: Arc<Pod>, now: Now) -> Self {
         let start = pod.status.as_ref().and_then(|status| status.start_time.as_ref());
@@ -156,33 +158,33 @@ impl State {
         resize::held(&self.pod, &self.allocated)
     }
 
-    /// Time since when a resize is deferred, on the monotonic clock.
+    /// When a pending resize was first deferred, on the monotonic clock.
     #[must_use]
     pub fn waits_since(&self) -> Option<Duration> {
         self.unfit.as_ref().filter(|retry| retry.failure.reason == "Deferred").map(|_| self.waits_since)
     }
 
-    /// Whether this work is under way.
+    /// Whether this operation is in progress.
     #[must_use]
     pub fn is_busy(&self, slot: &Slot) -> bool {
         self.busy.contains(slot)
     }
 
-    /// Whether no process of the pod is alive and none can be started any more.
+    /// Whether the pod is terminating, has no live process, and has no start in progress.
     #[must_use]
     pub fn is_dead(&self) -> bool {
         let starting = self.busy.iter().any(|slot| matches!(slot, Slot::Start(_) | Slot::Sandbox));
         self.ending.is_some() && self.seen && !starting && self.view.alive().next().is_none()
     }
 
-    /// Whether the API server has the terminal phase. Before that the containers are the only record of it.
+    /// Whether the API server has the terminal phase. Until then, the exited containers are the only record of it.
     #[must_use]
     pub fn is_reported(&self) -> bool {
         let phase = self.pod.status.as_ref().and_then(|status| status.phase.as_deref());
         matches!(phase, Some("Succeeded" | "Failed"))
     }
 
-    /// Whether the final delete is under way or done: there is nobody to report to any more.
+    /// Whether the API object is deleted or being deleted, so that status updates are pointless.
     #[must_use]
     pub fn is_deleting(&self) -> bool {
         self.deleted || self.gone || self.busy.contains(&Slot::Delete)
@@ -219,7 +221,7 @@ fn after(previous: Option<&Retry>, failure: Failure, now: Now) -> Retry {
     Retry { failure, until: now.steady + delay, delay }
 }
 
-/// Takes an event in and says what to do now.
+/// Applies an event to the state and returns the commands to execute.
 pub fn step(state: &mut State, event: Event, now: Now) -> Vec<Command> {
     let mut out = Vec::new();
     take_in(state, event, now, &mut out);
@@ -288,8 +290,8 @@ fn see(state: &mut State, view: View, now: Now) {
     }
 }
 
-/// After a restart of the kubelet, a container that the API server knows as ready stays so until its probe
-/// says otherwise: a new kubelet must not take endpoints away. It has the resources that were enacted last.
+/// Restores readiness and actuated resources from the pod's status after a kubelet restart. A ready container stays
+/// ready until its probe fails, so that the restart does not remove endpoints.
 fn seed(state: &mut State) {
     let status = state.pod.status.clone().unwrap_or_default();
     let known = status.container_statuses.into_iter().flatten();
@@ -300,7 +302,7 @@ fn seed(state: &mut State) {
         state.health.insert(id.clone(), health);
         state.enacted.insert(id, known.resources.unwrap_or_default());
     }
-    // Sandboxes of pods that ended long ago are not stopped again: a node may have thousands.
+    // The sandboxes of pods that terminated earlier are not stopped again, because a node may have thousands.
     if state.is_reported() && state.pod.metadata.deletion_timestamp.is_none() {
         state.stopped.extend(state.view.sandboxes.iter().filter(|one| !one.ready).map(|one| one.id.clone()));
     }
@@ -329,7 +331,7 @@ fn done(state: &mut State, slot: Slot, failure: Option<Failure>, now: Now, out: 
             state.teardown_retry = failure.map(|failure| after(state.teardown_retry.as_ref(), failure, now));
         }
         Slot::Remove => {
-            // The remains of a pod without an API object are the manager's to remove.
+            // Without an API object, the manager removes any remains as an orphaned pod.
             state.removed = failure.is_none() || state.gone;
             let failure = failure.filter(|_| !state.removed);
             state.teardown_retry = failure.map(|failure| after(state.teardown_retry.as_ref(), failure, now));
@@ -354,7 +356,7 @@ fn probed(state: &mut State, id: &str, verdict: Verdict, now: Now, out: &mut Vec
     }
 }
 
-/// Stops an instance, or makes an earlier order more urgent.
+/// Stops an instance, or repeats an earlier stop with a shorter grace period.
 fn stop(
     state: &mut State,
     instance: &Instance,
@@ -379,7 +381,7 @@ fn begin(state: &mut State, slot: Slot, command: Command, out: &mut Vec<Command>
     }
 }
 
-// ---- a pod that should run
+// The step for a pod that is not terminating.
 
 fn run(state: &mut State, now: Now, out: &mut Vec<Command>) {
     let pod = state.pod.clone();

@@ -1,5 +1,5 @@
-//! What is mounted into a container: its volumes or parts of them, /etc/hosts, the file of its last words.
-//! Keeps true: a mount that cannot be made as it was asked for is an error, not another mount.
+//! The mounts of a container: volumes and subPaths, /etc/hosts, and the termination message file. A mount that cannot
+//! be made exactly as specified is an error.
 
 use std::path::{Component, Path, PathBuf};
 
@@ -71,7 +71,7 @@ pub(super) async fn all(
     Ok(result)
 }
 
-/// The block volumes that a container has as devices.
+/// The raw block volumes of a container.
 pub(super) fn devices(container: &Container, volumes: &[Mounted]) -> Result<Vec<cri::Device>, Failure> {
     let device = |wanted: &VolumeDevice| {
         let volume = volumes.iter().find(|volume| volume.name == wanted.name).ok_or_else(|| {
@@ -123,7 +123,7 @@ fn image_mount(
     })
 }
 
-/// The volume's directory, or the part of it that is asked for.
+/// The host path of a mount: the volume's directory, or a bind mount of its subPath.
 async fn source(
     pod: &Pod,
     container: &Container,
@@ -144,7 +144,7 @@ async fn source(
     })
 }
 
-/// Whether a mount is read-only with everything that is mounted below it.
+/// Resolves the mount's `recursiveReadOnly` mode.
 fn recursive_read_only(wanted: &VolumeMount, supported: bool) -> Result<bool, Failure> {
     let refuse = |why: &str| {
         let volume = &wanted.name;
@@ -200,7 +200,7 @@ mod tests {
     }
 
     #[test]
-    fn read_only_with_what_is_below() {
+    fn recursive_read_only_is_resolved() {
         let check = |mode: &str, read_only: bool, supported: bool, expect: Result<bool, &str>| {
             let mount = VolumeMount {
                 name: "v".into(),

@@ -1,6 +1,8 @@
-//! Liveness, readiness and startup probes: one task per probe of a running container, so none waits for
-//! another. Keeps true: a verdict is sent only when a threshold is crossed; a probe that could not be made
-//! counts as none; readiness and liveness wait for the startup probe. What a verdict means is left to `machine`.
+//! Liveness, readiness and startup probes. Each probe has its own task, so that none delays another.
+//!
+//! Invariants:
+//! - A verdict is sent only when a threshold is reached; a probe that could not be run does not count.
+//! - Readiness and liveness probes start after the startup probe has succeeded.
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
@@ -69,7 +71,7 @@ pub struct Probes {
 }
 
 impl Probes {
-    /// Starts the probes that should run and ends those that should not.
+    /// Starts the probes that should run and aborts the others.
     pub fn sync(&mut self, state: &State, context: &Arc<Context>, send: &UnboundedSender<Input>) {
         let wanted = wanted(state);
         self.running.retain(|key, task| {
@@ -105,7 +107,7 @@ fn address(state: &State, context: &Context) -> String {
     own.or(context.host.ips.first().cloned()).unwrap_or("127.0.0.1".into())
 }
 
-/// Liveness and startup end with the pod; readiness goes on until its containers are dead.
+/// Liveness and startup probes stop when the pod terminates; readiness probes continue until the container exits.
 fn wanted(state: &State) -> Vec<(Instance, Container, Kind)> {
     let spec = spec(&state.pod);
     let sidecars = inits(&spec).iter().filter(|init| is_sidecar(init));
@@ -218,8 +220,8 @@ impl Work {
     }
 }
 
-/// Counts successes and failures in a row; answers when the opinion changes, and again on every further
-/// threshold of failures so that a failing container is not forgotten.
+/// Counts consecutive results. Reports when the verdict changes, and again after each further `failureThreshold`
+/// failures, so that a container that keeps failing is acted on again.
 struct Thresholds {
     success: i32,
     failure: i32,

@@ -1,5 +1,5 @@
-//! Requests and limits as numbers: QoS class, CPU shares and quota, OOM score. Pure arithmetic
-//! with upstream's constants; writing them anywhere is left to `cgroup` and the container runtime.
+//! Requests and limits as numbers: pod totals, CPU shares and quota, and the OOM score. Pure, with upstream's
+//! constants.
 
 use std::collections::BTreeMap;
 
@@ -19,7 +19,7 @@ const MAX_SHARES: i64 = 262_144;
 /// The kernel's smallest CFS quota in microseconds.
 const MIN_QUOTA: i64 = 1_000;
 
-/// A resource list as in the API.
+/// A `ResourceList` of the API.
 pub type List = BTreeMap<String, Quantity>;
 
 /// A named amount in thousandths (milli-CPU, thousandths of bytes); 0 when absent.
@@ -53,7 +53,7 @@ fn limits(container: &Container) -> Option<&List> {
     container.resources.as_ref().and_then(limited)
 }
 
-/// What the pod itself asks for, above its containers.
+/// The pod-level requests or limits.
 fn of_pod(spec: &PodSpec, of: fn(&ResourceRequirements) -> Option<&List>) -> Option<&List> {
     spec.resources.as_ref().and_then(of)
 }
@@ -84,8 +84,8 @@ pub fn qos(spec: &PodSpec) -> Qos {
     }
 }
 
-/// What the pod needs of a resource, in thousandths: what it asks for itself, or else the larger of its
-/// containers together (with sidecars) and any init container with the sidecars before it; plus overhead.
+/// The pod's effective request in thousandths, plus overhead. It is the pod-level request if set, or else the larger
+/// of all containers with sidecars, and any init container with the sidecars before it.
 #[must_use]
 pub fn pod_request(spec: &PodSpec, name: &str) -> i64 {
     let overhead = amount(spec.overhead.as_ref(), name);
@@ -98,7 +98,7 @@ pub fn pod_request(spec: &PodSpec, name: &str) -> i64 {
     }
 }
 
-/// The pod's limit of a resource in thousandths: its own, or its containers' when each has one.
+/// The pod's limit in thousandths: the pod-level limit, or the containers' total if each has a limit.
 #[must_use]
 pub fn pod_limit(spec: &PodSpec, name: &str) -> Option<i64> {
     let overhead = amount(spec.overhead.as_ref(), name);
@@ -157,8 +157,8 @@ pub fn oom_score(pod: &Pod, container: &Container, node_memory: i64) -> i64 {
     }
 }
 
-/// The memory in bytes by which a container is judged: its request, with its part of what the pod asks for
-/// beyond its containers. A sidecar counts no less than the smallest container that it serves.
+/// The memory request in bytes for a container's OOM score: its own, plus an equal share of the pod-level request
+/// that no container claims. A sidecar counts at least as much as the smallest regular container.
 fn memory_share(spec: &PodSpec, container: &Container) -> i64 {
     let request = |one: &Container| units(requests(one), "memory");
     let running =
@@ -170,8 +170,8 @@ fn memory_share(spec: &PodSpec, container: &Container) -> i64 {
     request(container).max(served.unwrap_or(0)).saturating_add(part)
 }
 
-/// A container's CPU request and limit in milli-CPU. The pod's limit holds for a container without its own;
-/// without a request the limit is the request, as admission defaults it.
+/// A container's CPU request and limit in millicores. The pod-level limit applies to a container without its own, and
+/// a missing request defaults to the limit.
 #[must_use]
 pub fn container_cpu(spec: &PodSpec, container: &Container) -> (i64, i64) {
     let limit = match amount(limits(container), "cpu") {
@@ -191,8 +191,8 @@ pub fn container_memory_limit(spec: &PodSpec, container: &Container) -> i64 {
     }
 }
 
-/// A value for `resourceFieldRef`: `limits.cpu` and its kin, divided by the divisor, rounded up.
-/// Where the container has no limit, the node's allocatable is the limit.
+/// The value of a `resourceFieldRef` such as `limits.cpu`, divided by the divisor and rounded up. A missing limit
+/// defaults to the node's allocatable.
 #[must_use]
 pub fn field(container: &Container, resource: &str, divisor: &str, allocatable: &List) -> Option<String> {
     let (kind, name) = resource.split_once('.')?;
@@ -235,7 +235,7 @@ mod tests {
     }
 
     #[test]
-    fn a_pod_needs_its_largest_moment() {
+    fn a_pod_requests_its_peak() {
         let pod = spec(serde_json::json!({
             "initContainers": [
                 {"name": "side", "restartPolicy": "Always", "resources": {"requests": {"cpu": "100m"}}},
@@ -246,7 +246,7 @@ mod tests {
     }
 
     #[test]
-    fn a_pod_may_ask_for_itself() {
+    fn pod_level_resources_apply() {
         let spec = spec(serde_json::json!({
             "resources": {"requests": {"memory": "300Mi"}, "limits": {"cpu": "2", "memory": "400Mi"}},
             "containers": [{"name": "a", "resources": {"requests": {"cpu": "500m", "memory": "100Mi"}}},

@@ -1,5 +1,4 @@
-//! A pod's sandbox as the runtime wants it: names, cgroup, DNS, ports, namespaces. Pure but for reading the
-//! resolver configuration. Running it is left to `driver`.
+//! Builds the CRI configuration of a pod sandbox: hostname, cgroup, DNS, ports and namespaces.
 
 use std::{collections::HashMap, path::PathBuf};
 
@@ -14,13 +13,13 @@ use crate::{
 /// The kernel's limit of a host name.
 const HOSTNAME_LIMIT: usize = 63;
 
-/// Where a pod's logs lie.
+/// The directory of a pod's logs.
 #[must_use]
 pub fn log_dir(config: &Config, pod: &Pod) -> PathBuf {
     config.logs.join(format!("{}_{}_{}", namespace(pod), name(pod), uid(pod)))
 }
 
-/// The labels by which a pod's sandbox and containers are found again.
+/// The CRI labels that identify a pod's sandboxes and containers.
 #[must_use]
 pub fn labels(pod: &Pod) -> HashMap<String, String> {
     let mut labels: HashMap<String, String> =
@@ -75,10 +74,10 @@ pub fn config(pod: &Pod, node: &Config, attempt: u32) -> cri::PodSandboxConfig {
 fn linux(pod: &Pod, spec: &PodSpec, node: &Config) -> cri::LinuxPodSandboxConfig {
     let context = spec.security_context.clone().unwrap_or_default();
     let of_pod = inits(spec).iter().chain(&spec.containers).map(|one| &one.security_context);
-    // A debugging container may be the first that is privileged: the runtime looks here then, too.
+    // An ephemeral container may be the only privileged one, and the runtime requires a privileged sandbox for it.
     let mut contexts = of_pod.chain(ephemeral::all(spec).iter().map(|one| &one.security_context));
     let privileged = contexts.any(|one| one.as_ref().is_some_and(|one| one.privileged == Some(true)));
-    // The pause process gets the default profile always: the pod's own may forbid what it needs.
+    // The pause process always gets the default profile, because the pod's own may forbid calls that it needs.
     let seccomp = cri::SecurityProfile {
         profile_type: cri::security_profile::ProfileType::RuntimeDefault.into(),
         localhost_ref: String::new(),
@@ -112,7 +111,7 @@ pub fn groups(spec: &PodSpec) -> Vec<i64> {
     context.fs_group.into_iter().chain(context.supplemental_groups.unwrap_or_default()).collect()
 }
 
-/// Whether the groups that the image gives a user count beside those.
+/// `supplementalGroupsPolicy` in CRI form: whether the image's group memberships are merged in.
 #[must_use]
 pub fn groups_policy(spec: &PodSpec) -> i32 {
     let policy = spec.security_context.as_ref().and_then(|one| one.supplemental_groups_policy.as_deref());
@@ -122,7 +121,7 @@ pub fn groups_policy(spec: &PodSpec) -> i32 {
     }
 }
 
-/// An SELinux context in the runtime's terms.
+/// SELinux options in CRI form.
 #[must_use]
 pub fn selinux(options: Option<&SELinuxOptions>) -> Option<cri::SeLinuxOption> {
     let options = options?.clone();
@@ -155,7 +154,7 @@ pub fn namespaces(pod: &Pod, node: &Config) -> cri::NamespaceOption {
     }
 }
 
-/// A seccomp profile in the runtime's terms.
+/// A seccomp profile in CRI form.
 #[must_use]
 pub fn seccomp(profile: Option<&SeccompProfile>, node: &Config) -> cri::SecurityProfile {
     use cri::security_profile::ProfileType;

@@ -1,6 +1,6 @@
-//! The pod's status as the API shows it, worked out from the machine's state. Pure. Keeps true: upstream's
-//! phases, condition types and reasons; a condition's transition time moves only when its status does.
-//! Sending it is left to `driver`.
+//! Computes a pod's API status from the machine's state, with upstream's phases, conditions and reasons. Pure.
+//!
+//! A condition's transition time changes only when its status does.
 
 use std::time::Duration;
 
@@ -22,16 +22,16 @@ use super::{
     view::{Instance, Run},
 };
 
-/// What a status needs to know about the node.
+/// The facts about the node that a pod status includes.
 #[derive(Debug, Clone, Default)]
 pub struct Host {
     /// The node's addresses.
     pub ips: Vec<String>,
-    /// The runtime's name, for container ids.
+    /// The runtime's name, the prefix of container IDs.
     pub runtime: String,
 }
 
-/// The pod's status now.
+/// The pod's current status.
 #[must_use]
 pub fn of(state: &State, host: &Host, now: Timestamp) -> PodStatus {
     let spec = spec(&state.pod);
@@ -48,7 +48,8 @@ pub fn of(state: &State, host: &Host, now: Timestamp) -> PodStatus {
     let ephemerals: Vec<_> = ephemerals.collect();
     let phase = phase(state, &statuses, &old);
     let failure = match state.ending.as_ref().map(|ending| &ending.cause) {
-        // The phase becomes Failed only after the last container has exited: a replacement would run beside it.
+        // The phase becomes Failed only after the last container has exited; otherwise a replacement would run next
+        // to it.
         Some(Cause::Failed(failure)) if state.is_dead() => Some(failure),
         _ => None,
     };
@@ -130,7 +131,7 @@ fn container(
     let done = newest.is_some_and(|one| one.run == Run::Exited && one.exit_code == 0);
     let ready = if init && !is_sidecar(container) { done } else { health.ready };
     let prior = prior(state, &container.name);
-    // Containers of a terminated pod may have been removed from the runtime: their last status counts.
+    // The containers of a terminated pod may have been removed from the runtime, so their last status is kept.
     let was = |field: fn(ContainerStatus) -> Option<String>| {
         prior.clone().filter(|_| state.ending.is_some()).and_then(field)
     };
@@ -164,7 +165,7 @@ fn container(
     }
 }
 
-/// An ephemeral container's status; nobody waits for it to be ready.
+/// The status of an ephemeral container, which is never ready.
 fn debugging(state: &State, host: &Host, of: &Container) -> ContainerStatus {
     ContainerStatus { ready: false, started: None, ..container(state, host, of, "ContainerCreating", false) }
 }
@@ -176,7 +177,7 @@ fn prior(state: &State, name: &str) -> Option<ContainerStatus> {
     lists.into_iter().flatten().flatten().find(|one| one.name == name).cloned()
 }
 
-/// The state of a container that ran or runs: while it waits for its restart, its end is the last state.
+/// State and last state of a container that has run. While it waits for a restart, its exit is the last state.
 fn present(
     state: &State,
     host: &Host,
@@ -197,7 +198,7 @@ fn present(
     (terminated(host, newest), last)
 }
 
-/// The state of a container of which the runtime has nothing: what the API knew of it if the pod is ending.
+/// State and last state of a container without an instance. A terminating pod keeps the state from its API status.
 fn absent(
     state: &State,
     host: &Host,
@@ -242,7 +243,7 @@ fn pending(state: &State, container: &Container, waiting: &str) -> ContainerStat
     ContainerState { waiting: Some(waiting), ..ContainerState::default() }
 }
 
-/// The error itself is shown once; as soon as the API server has it, the back-off is shown.
+/// Whether the status already shows ErrImagePull, after which it changes to ImagePullBackOff.
 fn retry_is_old(state: &State, name: &str) -> bool {
     let shown = prior(state, name).and_then(|prior| prior.state).and_then(|shown| shown.waiting);
     let reason = shown.and_then(|waiting| waiting.reason);
@@ -348,7 +349,7 @@ fn conditions(
     result
 }
 
-/// The condition DisruptionTarget: by it a Job can ignore the failure.
+/// The DisruptionTarget condition, by which a Job's pod failure policy can ignore the failure.
 fn disruption(state: &State, status: &PodStatus, old: &PodStatus, now: Timestamp) -> Option<PodCondition> {
     let is_over = status.phase.as_deref() == Some("Failed");
     (state.disrupted && is_over).then(|| PodCondition {
@@ -358,7 +359,7 @@ fn disruption(state: &State, status: &PodStatus, old: &PodStatus, now: Timestamp
     })
 }
 
-/// The conditions that are there only while a resize waits or is under way.
+/// The conditions that exist only while a resize is pending or in progress.
 const RESIZE: [&str; 2] = ["PodResizePending", "PodResizeInProgress"];
 
 fn resizing(state: &State, old: &PodStatus, now: Timestamp) -> Vec<PodCondition> {
@@ -377,7 +378,7 @@ fn resizing(state: &State, old: &PodStatus, now: Timestamp) -> Vec<PodCondition>
     holding.map(one).collect()
 }
 
-/// Containers and sidecars that are not ready: a pod serves only when both can.
+/// The names of the containers and sidecars that are not ready.
 fn unready<'a>(spec: &PodSpec, status: &'a PodStatus) -> Vec<&'a str> {
     let is_side = |name: &str| inits(spec).iter().any(|init| init.name == name && is_sidecar(init));
     let sidecars = status.init_container_statuses.iter().flatten().filter(|one| is_side(&one.name));
@@ -425,8 +426,8 @@ fn condition(
     }
 }
 
-/// The strategic-merge patch from one status to another; `None` when nothing differs. Only what changed is
-/// sent, so it never conflicts with what others write into the status.
+/// The strategic merge patch from one status to another; `None` if they are equal. It contains only the changes, so
+/// it does not overwrite fields that other components set.
 #[must_use]
 pub fn patch(uid: &str, old: &PodStatus, new: &PodStatus) -> Option<Value> {
     let (old, new) = (fields(old), fields(new));
@@ -455,7 +456,7 @@ fn fields(status: &PodStatus) -> Map<String, Value> {
     }
 }
 
-/// Conditions merge by type: one that lost its reason or message must say so.
+/// Conditions merge by type, so a removed reason or message needs an explicit null.
 fn changed_conditions(old: Option<&Value>, new: &Value) -> Value {
     let list = |value: Option<&Value>| value.and_then(Value::as_array).cloned().unwrap_or_default();
     let old = list(old);

@@ -1,5 +1,5 @@
-//! The words of the machine: what happens to a pod (`Event`), what is to be done (`Command`), which work must
-//! not run twice (`Slot`), and what is remembered about failures and the end. No behaviour.
+//! The types of the pod state machine: its events and commands, and its records of operations, failures and
+//! termination.
 
 use std::{sync::Arc, time::Duration};
 
@@ -7,72 +7,72 @@ use k8s_openapi::api::core::v1::{Pod, ResourceRequirements};
 
 use super::view::View;
 
-/// A piece of work that must not run twice at once.
+/// Identifies an operation, so that it never runs twice at once.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Slot {
-    /// Setting volumes up.
+    /// Setting up the volumes.
     Volumes,
-    /// Making the sandbox.
+    /// Creating the sandbox.
     Sandbox,
     /// Starting the container of this name.
     Start(String),
-    /// Running the preStop hook of the container instance of this id, while others are stopped.
+    /// Running the preStop hook of the sidecar with this ID while other containers stop.
     PreStop(String),
-    /// Stopping the container instance of this id.
+    /// Stopping the container with this ID.
     Stop(String),
-    /// Giving running containers other resources.
+    /// Updating the resources of running containers.
     Resize,
-    /// Stopping the sandbox of this id.
+    /// Stopping the sandbox with this ID.
     StopSandbox(String),
     /// Unmounting volumes, removing cgroups.
     Teardown,
-    /// The final delete at the API server.
+    /// Deleting the API object.
     Delete,
-    /// Removing all traces.
+    /// Removing containers, sandboxes and directories.
     Remove,
 }
 
-/// What the driver is asked to do.
+/// An instruction for the pod worker.
 #[derive(Debug, Clone, PartialEq)]
 pub enum Command {
-    /// Set all volumes up.
+    /// Set up all volumes.
     Volumes,
-    /// Make a sandbox.
+    /// Create a sandbox.
     Sandbox {
-        /// How many the pod had before.
+        /// The number of earlier sandboxes of the pod.
         attempt: u32,
     },
     /// Pull, create and start a container, and run its postStart hook.
     Start {
-        /// Its name.
+        /// The container name.
         name: String,
-        /// How often it was started before.
+        /// The restart count of the new instance.
         restarts: u32,
-        /// In which sandbox.
+        /// The sandbox ID.
         sandbox: String,
     },
-    /// Run a container's preStop hook before its turn to stop has come.
+    /// Run a sidecar's preStop hook before the sidecar is stopped.
     PreStop {
-        /// Its name.
+        /// The container name.
         name: String,
-        /// The instance.
+        /// The container ID.
         id: String,
-        /// Seconds for the hook.
+        /// Timeout of the hook, in seconds.
         grace: i64,
     },
     /// Allocate the resources of the spec on the node; the result is [`Event::Allocated`].
     Allocate,
-    /// Give running containers what the specification asks for now.
+    /// Apply the allocated resources to running containers.
     Resize(Vec<Change>),
     /// Stop a container: preStop hook, TERM, KILL.
     Stop {
-        /// Its name.
+        /// The container name.
         name: String,
-        /// The instance.
+        /// The container ID.
         id: String,
         /// Whether its preStop hook is still to be run.
         hook: bool,
-        /// Seconds for hook and TERM together.
+        /// Grace period in seconds for the hook and SIGTERM together.
         grace: i64,
         /// The text of the `Killing` event.
         message: String,
@@ -83,55 +83,55 @@ pub enum Command {
     Forget(String),
     /// Unmount volumes, remove cgroups.
     Teardown,
-    /// Delete the API object for good.
+    /// Delete the API object with a grace period of zero.
     Delete,
     /// Remove containers, sandboxes and directories.
     Remove,
-    /// Tell people.
+    /// Record an event about the pod.
     Event {
-        /// Whether they should worry.
+        /// Whether its type is Warning.
         warning: bool,
-        /// CamelCase.
+        /// Its reason, in CamelCase.
         reason: &'static str,
-        /// A sentence.
+        /// Its message.
         message: String,
     },
-    /// Nothing is left of the pod.
+    /// The pod is completely removed, and the worker exits.
     Finished,
 }
 
-/// A running container whose resources differ from its specification.
+/// A running container whose resources differ from the allocated ones.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Change {
-    /// Its name.
+    /// The container name.
     pub name: String,
-    /// The instance.
+    /// The container ID.
     pub id: String,
-    /// What it has.
+    /// The actuated resources.
     pub from: ResourceRequirements,
-    /// What it shall have.
+    /// The allocated resources.
     pub to: ResourceRequirements,
-    /// Whether its resize policy asks for a restart.
+    /// Whether its resize policy requires a restart.
     pub restart: bool,
 }
 
-/// Why a piece of work failed: a reason as in a waiting container's state, and a text.
+/// Why an operation failed, in the form of a waiting container's state.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Failure {
     /// `ErrImagePull`, `CreateContainerConfigError`, …
     pub reason: String,
-    /// What happened.
+    /// A message for people.
     pub message: String,
 }
 
-/// What happened.
+/// An input of the state machine.
 #[derive(Debug)]
 pub enum Event {
-    /// The API object changed (or the machine has just started).
+    /// The API object changed, or the worker has just started.
     Pod(Arc<Pod>),
-    /// The API object is gone.
+    /// The API object was removed.
     Gone,
-    /// The node does not take the pod, or throws it out.
+    /// The node rejects the pod.
     Reject(Failure),
     /// The kubelet terminates the pod: eviction or shutdown.
     Terminate {
@@ -142,30 +142,30 @@ pub enum Event {
         /// Whether the pod gets the condition DisruptionTarget.
         disruption: bool,
     },
-    /// DiskPressure: remove dead containers, and everything of a terminated pod.
+    /// DiskPressure: remove dead containers, and all remains of a terminated pod.
     Reclaim,
     /// Result of an allocation: the reason why it failed, if it did.
     Allocated(Option<Failure>),
-    /// The runtime was looked at.
+    /// A new view of the pod in the runtime.
     Seen(View),
-    /// Work ended; with the runtime's view afterwards.
+    /// An operation has finished.
     Done(Slot, Result<(), Failure>, Option<View>),
-    /// A probe changed its mind about a container instance.
+    /// A probe has a new verdict for the container with this ID.
     Probe(String, Verdict),
     /// Time has passed.
     Tick,
 }
 
-/// What probes think of a container instance.
+/// The result of a probe that has reached its threshold.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Verdict {
     /// The startup probe succeeded.
     Started,
     /// The readiness probe crossed a threshold.
     Ready(bool),
-    /// The liveness probe failed often enough; the grace it asks for.
+    /// The liveness probe failed; with the probe's own grace period, if any.
     Unhealthy(Option<i64>),
-    /// The startup probe failed often enough; the grace it asks for.
+    /// The startup probe failed; with the probe's own grace period, if any.
     NeverStarted(Option<i64>),
 }
 
@@ -178,36 +178,36 @@ pub struct Health {
     pub ready: bool,
 }
 
-/// Work that failed and is tried again.
+/// A failed operation that waits for its retry.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Retry {
     /// Why it failed.
     pub failure: Failure,
-    /// Not before, on the monotonic clock.
+    /// The earliest time of the retry, on the monotonic clock.
     pub until: Duration,
     pub(super) delay: Duration,
 }
 
-/// Why a pod ends.
+/// Why a pod terminates.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Cause {
-    /// Somebody deleted it.
+    /// It has a deletion timestamp.
     Deleted,
-    /// Its API object vanished.
+    /// Its API object was removed.
     Gone,
-    /// Its containers ran to their end.
+    /// Its containers have completed.
     Completed,
-    /// The node gave it up.
+    /// The kubelet rejected, evicted or terminated it.
     Failed(Failure),
 }
 
-/// A pod on its way out.
+/// The termination of a pod.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Ending {
     /// Cause of the termination.
     pub cause: Cause,
-    /// When its last container is killed, on the monotonic clock.
+    /// The end of the grace period, on the monotonic clock.
     pub until: Duration,
-    /// Seconds that its containers were given.
+    /// The grace period in seconds.
     pub grace: i64,
 }

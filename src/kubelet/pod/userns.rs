@@ -1,5 +1,8 @@
-//! Ranges of user and group ids for pods with users of their own. Keeps true: no two pods on the node share an
-//! id, and a pod keeps its range as long as its directory exists; the file is laid out as upstream's.
+//! UID and GID ranges for pods with `hostUsers: false`, stored in upstream's file format.
+//!
+//! Invariants:
+//! - No two pods on the node share an ID.
+//! - A pod keeps its range for as long as its directory exists.
 
 use std::{
     collections::BTreeSet,
@@ -12,7 +15,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::runtime::cri;
 
-/// So many ids each pod gets. The first range is the host's own.
+/// The number of IDs per pod. The first range belongs to the host.
 const LENGTH: u32 = 65_536;
 
 static ASSIGNING: Mutex<()> = Mutex::new(());
@@ -40,7 +43,7 @@ fn read(file: &Path) -> Option<Mappings> {
     serde_json::from_slice(&fs::read(file).ok()?).ok()
 }
 
-/// The pod's user namespace in the runtime's terms, if it was given a range. `pods` holds all pods' directories.
+/// The pod's user namespace in CRI form, if it has a range. `pods` is the directory of all pods.
 #[must_use]
 pub(super) fn of(pods: &Path, uid: &str) -> Option<cri::UserNamespace> {
     let known = read(&file(pods, uid))?;
@@ -56,10 +59,10 @@ pub(super) fn of(pods: &Path, uid: &str) -> Option<cri::UserNamespace> {
     })
 }
 
-/// Gives the pod the lowest free range, unless it has one.
+/// Assigns the lowest free range to the pod, unless it has one.
 ///
 /// # Errors
-/// When the pod's directory cannot be written, or all ranges are taken.
+/// When the pod's directory is not writable, or all ranges are taken.
 pub(super) fn assign(pods: &Path, uid: &str) -> io::Result<()> {
     let _one_at_a_time = ASSIGNING.lock();
     let own = file(pods, uid);

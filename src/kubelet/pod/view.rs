@@ -1,5 +1,7 @@
-//! What the runtime says about one pod, in the terms that decisions need. Keeps true: which instance is the
-//! newest does not depend on the clock, which may have been set back between two of them.
+//! A pod's sandboxes and containers as the runtime reports them.
+//!
+//! Instances are ordered by attempt number, not by time, because the clock may have been set back between two of
+//! them.
 
 use std::path::Path;
 
@@ -10,78 +12,78 @@ use crate::{
     runtime::{self, Runtime, cri, label, time_of},
 };
 
-/// A sandbox.
+/// A pod sandbox.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Sandbox {
-    /// The runtime's id.
+    /// The sandbox ID.
     pub id: String,
-    /// How many sandboxes the pod had before.
+    /// The number of earlier sandboxes of the pod.
     pub attempt: u32,
-    /// Whether it can carry containers.
+    /// Whether containers can run in it.
     pub ready: bool,
-    /// When it was made.
+    /// Creation time.
     pub created_at: Option<Timestamp>,
     /// The pod's addresses; empty on the host network.
     pub ips: Vec<String>,
 }
 
-/// What a container's process does.
+/// The state of a container instance.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Run {
-    /// Made, not started.
+    /// Created but not started.
     Created,
-    /// Alive.
+    /// The process is running.
     Running,
-    /// Dead.
+    /// The process has exited.
     Exited,
     /// The runtime cannot tell.
     Unknown,
 }
 
-/// A container instance.
+/// A container instance: one run of a container of the spec.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Instance {
-    /// The runtime's id.
+    /// The container ID.
     pub id: String,
-    /// The container's name in the pod's specification.
+    /// The container's name in the pod spec.
     pub name: String,
-    /// The sandbox it runs in.
+    /// The ID of its sandbox.
     pub sandbox: String,
-    /// How often the container was started again before this instance.
+    /// The restart count.
     pub restarts: u32,
-    /// What its process does.
+    /// The state of its process.
     pub run: Run,
-    /// When it was made.
+    /// Creation time.
     pub created_at: Option<Timestamp>,
-    /// When it was started.
+    /// Start time.
     pub started_at: Option<Timestamp>,
-    /// When it ended.
+    /// Exit time.
     pub finished_at: Option<Timestamp>,
-    /// How it ended.
+    /// The exit code, once it has exited.
     pub exit_code: i32,
     /// `Completed`, `Error`, `OOMKilled`, …
     pub reason: String,
     /// The termination message.
     pub message: String,
-    /// The image as it was asked for.
+    /// The image reference that it was created with.
     pub image: String,
     /// The image by digest.
     pub image_id: String,
-    /// Hash of the specification it was made from.
+    /// Hash of the container spec that it was created from.
     pub hash: String,
 }
 
-/// Everything the runtime has of one pod, newest first.
+/// All sandboxes and containers of one pod, newest first.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct View {
     /// Its sandboxes.
     pub sandboxes: Vec<Sandbox>,
-    /// Its containers; only among those of one name does the order mean anything.
+    /// Its containers; the order is meaningful only among instances of the same name.
     pub containers: Vec<Instance>,
 }
 
 impl View {
-    /// Brings the newest to the front: every sandbox and every instance has a higher number than the one before.
+    /// Sorts newest first, by attempt number.
     fn sort(&mut self) {
         self.sandboxes.sort_by_key(|one| std::cmp::Reverse((one.attempt, one.created_at)));
         self.containers.sort_by_key(|one| std::cmp::Reverse((one.restarts, one.created_at)));
@@ -93,7 +95,7 @@ impl View {
         self.sandboxes.first()
     }
 
-    /// The newest sandbox if it can carry containers.
+    /// The newest sandbox, if it is ready.
     #[must_use]
     pub fn ready_sandbox(&self) -> Option<&Sandbox> {
         self.sandbox().filter(|sandbox| sandbox.ready)
@@ -105,10 +107,10 @@ impl View {
         self.containers.iter().find(|instance| instance.name == name)
     }
 
-    /// The id of a container's instance that runs.
+    /// The ID of a container's running instance.
     ///
     /// # Errors
-    /// When none does, in the words of a waiting ephemeral container's status.
+    /// When none is running; the text goes into the status of the waiting ephemeral container.
     pub fn target(&self, name: &str) -> Result<String, String> {
         let running = self.newest(name).filter(|instance| instance.run == Run::Running);
         running.map(|one| one.id.clone()).ok_or_else(|| format!("unable to find target container {name}"))
@@ -128,7 +130,7 @@ impl View {
 /// Reads a pod's view from the runtime.
 ///
 /// # Errors
-/// When the runtime cannot be asked.
+/// When the runtime cannot be queried.
 pub async fn look(runtime: &dyn Runtime, uid: &str, host_network: bool) -> runtime::Result<View> {
     let (sandboxes, containers) =
         tokio::try_join!(runtime.list_sandboxes(Some(uid)), runtime.list_containers(Some(uid)))?;
@@ -204,13 +206,13 @@ fn instance(sandbox: &str, status: cri::ContainerStatus, message: String) -> Ins
     }
 }
 
-/// A termination message is at most this long, as upstream.
+/// Maximum size of a termination message, as upstream.
 const MESSAGE_LIMIT: u64 = 4096;
-/// From the log at most this much is taken for it.
+/// Maximum size of a termination message that is taken from the log.
 const LOG_LIMIT: usize = 2048;
 const LOG_LINES: usize = 80;
 
-/// The end of the termination message's file: the kubelet's own, or a volume that the pod has mounted in its place.
+/// The end of the termination message file. The pod may have mounted a volume in its place, which could hang.
 async fn message_file(uid: &str, file: &Path) -> Option<String> {
     if file.ancestors().nth(2).is_some_and(|all| all.ends_with(Path::new(uid).join("containers"))) {
         return tail_of(file, MESSAGE_LIMIT);
@@ -236,7 +238,7 @@ async fn termination_message(uid: &str, status: &cri::ContainerStatus) -> String
     }
 }
 
-/// The end of a file: the last words are the ones that matter.
+/// The last `limit` bytes of a file.
 fn tail_of(path: &Path, limit: u64) -> Option<String> {
     use std::io::{Read, Seek, SeekFrom};
     let mut file = std::fs::File::open(path).ok()?;
@@ -253,7 +255,7 @@ mod tests {
     use crate::runtime::fake::Fake;
 
     #[tokio::test]
-    async fn the_newest_is_so_by_any_clock() {
+    async fn instance_order_ignores_the_clock() {
         let runtime = Fake::default();
         let sandbox = runtime.run_sandbox(cri::PodSandboxConfig::default(), "").await.unwrap();
         let config = |attempt: u32| cri::ContainerConfig {
@@ -276,7 +278,7 @@ mod tests {
     }
 
     #[test]
-    fn the_last_words_count() {
+    fn termination_messages_keep_their_end() {
         let file = tempfile::NamedTempFile::new().unwrap();
         std::fs::write(file.path(), "first last").unwrap();
         assert_eq!(tail_of(file.path(), 4).as_deref(), Some("last"));

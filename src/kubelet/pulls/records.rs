@@ -16,7 +16,7 @@ use sha2::{Digest, Sha256};
 
 /// A file is pruned only after this time, which is longer than any pull.
 const SETTLED: Duration = Duration::from_secs(2 * 3600);
-/// The most credentials that are recorded for an image. Those that are dropped have to pull it again.
+/// Maximum number of credentials recorded per image. A pod with a dropped one has to pull the image again.
 const MOST: usize = 100;
 
 /// Registry credentials, as far as they are recorded.
@@ -39,7 +39,7 @@ impl Identity {
     }
 }
 
-/// Who may use an image; by default nobody.
+/// Which pods may use an image; none by default.
 #[derive(Clone, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
 pub(crate) struct Access {
     /// Whether it was pulled without a pod's credentials.
@@ -105,7 +105,7 @@ impl Records {
         Self { pulling: root.join("pulling"), pulled: root.join("pulled"), writing: Mutex::default() }
     }
 
-    /// Who may use an image; `None` if the kubelet has not pulled it.
+    /// The recorded access to an image; `None` if the kubelet has not pulled it.
     pub(super) fn access(&self, image: &cri::Image) -> Option<Access> {
         // Intents first: `finish` writes the record before it deletes the intent.
         let is_pending = self.intents().any(|intent| intent.may_have_pulled(image));

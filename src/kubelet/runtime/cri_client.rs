@@ -1,5 +1,5 @@
-//! The CRI v1 over a unix socket. Keeps true: a call has a deadline of its own, and the connection is made
-//! again by itself after the runtime was restarted. Retrying a call is left to its caller.
+//! The CRI v1 client, over a Unix socket. Every call has a deadline and none is retried here. The client reconnects
+//! after a restart of the runtime.
 
 use std::{
     collections::HashMap,
@@ -15,13 +15,13 @@ use super::{Features, Result, Runtime, RuntimeError, cri, docker, label};
 use crate::{cgroup::names::Driver, metrics};
 use ::cri::{image_service_client::ImageServiceClient, runtime_service_client::RuntimeServiceClient};
 
-/// Deadline of a call that only looks or starts something small (upstream's `runtimeRequestTimeout`).
+/// The default deadline (upstream's `runtimeRequestTimeout`).
 const SHORT: Duration = Duration::from_secs(120);
-/// Making a sandbox includes the network plug-ins.
+/// Creating a sandbox includes running the CNI plugins.
 const SANDBOX: Duration = Duration::from_secs(240);
-/// A pull goes on as long as it makes progress; the runtime watches that.
+/// The runtime itself cancels a pull that makes no progress.
 const PULL: Duration = Duration::from_secs(3600);
-/// Lists on a full node are larger than gRPC's 4 MiB.
+/// List responses on a full node exceed gRPC's default of 4 MiB.
 const MESSAGE_LIMIT: usize = 16 << 20;
 
 /// A client of a CRI runtime's unix socket.
@@ -109,10 +109,10 @@ fn configured_driver(config: &serde_json::Value) -> Option<Driver> {
 }
 
 fn missing(call: &'static str) -> RuntimeError {
-    RuntimeError::Failed { call, code: "Internal", message: "the runtime's answer has no status".into() }
+    RuntimeError::Failed { call, code: "Internal", message: "the runtime's response has no status".into() }
 }
 
-/// One line per call: clone the client (cheap), send with a deadline, name the call in the error.
+/// Calls a CRI method with a deadline, records metrics, and names the call in the error. Cloning the client is cheap.
 macro_rules! call {
     ($client:expr, $method:ident, $limit:expr, $message:expr) => {
         metrics::call(stringify!($method), $client.clone().$method(within($message, $limit)))
@@ -286,7 +286,7 @@ impl Runtime for Cri {
         let mut client = self.runtime.clone();
         let answer = client.get_container_events(cri::GetEventsRequest {}).await;
         let mut stream = answer.map_err(failure("get_container_events"))?.into_inner();
-        // The first message decides whether the call is implemented at all.
+        // An Unimplemented error arrives with the first message.
         let first = stream.message().await.map_err(failure("get_container_events"))?;
         let (sender, receiver) = mpsc::channel(256);
         tokio::spawn(async move {
@@ -311,7 +311,7 @@ impl Runtime for Cri {
                 cri::CgroupDriver::Systemd => Driver::Systemd,
                 cri::CgroupDriver::Cgroupfs => Driver::Cgroupfs,
             })),
-            // containerd before 2.0 lacks the call, and has the answer in its verbose status.
+            // containerd before 2.0 lacks this call, but its verbose status includes the driver.
             Err(RuntimeError::Unimplemented { .. }) => {
                 let answer = call!(self.runtime, status, SHORT, cri::StatusRequest { verbose: true })?;
                 Ok(configured_driver(&answer.config()))

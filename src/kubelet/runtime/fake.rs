@@ -1,5 +1,5 @@
-//! A container runtime in memory, for tests. Keeps true: the same rules as a real one (a container needs a
-//! ready sandbox, a removed thing is not found), and a script of failures per call. Runs no processes.
+//! An in-memory container runtime for tests, with scripted failures. It runs no processes, but enforces a real
+//! runtime's rules, such as that a container needs a ready sandbox.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -17,7 +17,7 @@ pub struct Fake {
     inner: Mutex<Inner>,
 }
 
-/// How the stop of a container or a sandbox, or the pull of an image, goes wrong.
+/// How a container stop, sandbox stop or image pull fails.
 #[derive(Debug, Clone, Copy)]
 pub enum Jam {
     /// The call fails at once.
@@ -60,35 +60,35 @@ impl Fake {
         self.inner.lock()
     }
 
-    /// Lets the next call of this name fail with the message.
+    /// Makes the next call of this name fail with the message.
     pub fn fail(&self, call: &'static str, message: &str) {
         self.lock().failures.push_back((call, message.to_owned()));
     }
 
-    /// Lets every command in a container hang from now on.
+    /// Makes every later `exec_sync` hang.
     pub fn hang(&self) {
         self.lock().hangs = true;
     }
 
-    /// Lets every stop of this container or sandbox, or pull of this image, go wrong until [`Self::recover`]. A container
-    /// goes on running. A sandbox is no longer ready, as containerd's when its network cannot be torn down.
+    /// Makes every stop of this container or sandbox, or pull of this image, fail until [`Self::recover`]. A
+    /// container keeps running. A sandbox becomes not ready, as in containerd when its network cannot be torn down.
     pub fn jam(&self, id: &str, jam: Jam) {
         self.lock().jams.insert(id.to_owned(), jam);
     }
 
-    /// Ends all jams.
+    /// Clears all failures that [`Self::jam`] has set.
     pub fn recover(&self) {
         let mut inner = self.lock();
         inner.jams.clear();
         std::mem::take(&mut inner.recovered).cancel();
     }
 
-    /// Gives whoever listens this stream of events, after those that were given before.
+    /// Queues an event stream for the next call of `events`.
     pub fn tell(&self, events: mpsc::Receiver<String>) {
         self.lock().events.push_back(events);
     }
 
-    /// The calls so far that changed something.
+    /// The mutating calls so far.
     #[must_use]
     pub fn calls(&self) -> Vec<String> {
         self.lock().calls.clone()

@@ -1,4 +1,5 @@
-//! Who may ask the kubelet what: whom the API server allows it. Streams need `create`.
+//! Authentication and authorization of kubelet API requests, delegated to the API server. Streaming requests need the
+//! verb `create`.
 
 use std::sync::Arc;
 
@@ -15,7 +16,7 @@ use futures::future::OptionFuture;
 use super::{App, text};
 use crate::Config;
 
-/// Paths with rights of their own; all others need `nodes/proxy`.
+/// Paths with their own subresource; all others need `nodes/proxy`.
 const SUBRESOURCES: [(&str, &[&str]); 8] = [
     ("/stats", &["stats"]),
     ("/metrics", &["metrics"]),
@@ -27,13 +28,13 @@ const SUBRESOURCES: [(&str, &[&str]); 8] = [
     ("/configz", &["configz", "proxy"]),
 ];
 
-/// Knows who asks, and whether the API server allows it.
+/// Authenticates and authorizes requests.
 pub(super) struct Access {
     reviews: Reviews,
     config: Config,
 }
 
-/// The verb of a request, and the subresources of nodes that allow it: the narrow one is asked for first.
+/// The verb of a request, and the node subresources that allow it, the narrowest first.
 fn attributes(method: &Method, path: &str) -> (&'static str, &'static [&'static str]) {
     let begins = |prefix: &str| path == prefix || path.starts_with(&format!("{prefix}/"));
     let stream = ["/exec", "/attach", "/portForward", "/run"].into_iter().any(begins);
@@ -73,7 +74,7 @@ fn token(request: &Request) -> Option<String> {
     value.strip_prefix("Bearer ").map(str::to_owned)
 }
 
-/// Lets a request through, or answers 401 or 403; 500 when the API server cannot be asked.
+/// Passes a request on, or responds 401 or 403; 500 if the API server cannot be queried.
 pub(super) async fn check(State(app): State<Arc<App>>, request: Request<Body>, next: Next) -> Response {
     let (certified, token) = (app.access.certified(&request), token(&request));
     let user = match certified {

@@ -1,4 +1,4 @@
-//! `/containerLogs`: the options of `kubectl logs` made into a stream of the log file.
+//! `/containerLogs`: streams a container's log with the options of `kubectl logs`.
 
 use std::sync::Arc;
 
@@ -73,7 +73,7 @@ pub(super) async fn serve(State(app): Shared, Path(named): Named, Query(pairs): 
     }
     let (send, receive) = tokio::sync::mpsc::channel::<Bytes>(64);
     let id = instance.id.clone();
-    // The reader ends by itself when the receiver is gone or the container has ended.
+    // The reader exits when the client disconnects or the container exits.
     tokio::spawn(async move {
         let app: Arc<App> = app;
         let alive = || {

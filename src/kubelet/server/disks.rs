@@ -1,5 +1,6 @@
-//! Disk usage of pods for `/stats/summary`: their claims, emptyDir volumes on disk and ephemeral storage. Keeps true:
-//! files are walked in the background, at most a tenth of the time; a request only reads the last result.
+//! Disk usage of pods for `/stats/summary`: their claims, emptyDir volumes on disk and ephemeral storage.
+//!
+//! Files are walked in the background, at most a tenth of the time. A request only reads the last result.
 
 use std::{
     collections::{BTreeMap, HashMap},
@@ -66,7 +67,7 @@ fn filesystem(path: &Path) -> Option<Usage> {
     Some(Usage { bytes: Some(used(machine::disk(path)?)), inodes: machine::inodes(path).map(used) })
 }
 
-/// Usage of the claims of these pods: of those on paths of the node that answer, and of those that drivers measure.
+/// Usage of these pods' claims: local and hostPath volumes that respond, and volumes that CSI drivers measure.
 pub(super) async fn claims(context: &Context, pods: &[Snapshot]) -> Claims {
     let mut paths = BTreeMap::new();
     for one in pods.iter().filter(|one| !one.over) {
@@ -79,7 +80,7 @@ pub(super) async fn claims(context: &Context, pods: &[Snapshot]) -> Claims {
     local.chain(context.csi.usage()).collect()
 }
 
-/// Usage of the filesystem that a path is on, if it answers.
+/// Usage of the file system that a path is on; `None` if it does not respond.
 pub(super) async fn of_path(path: PathBuf) -> Option<Usage> {
     let own = path.clone();
     blocking::call(&path, "statistics", blocking::BRIEF, move |_| filesystem(&own)).await.ok()?

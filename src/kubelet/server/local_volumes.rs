@@ -1,4 +1,4 @@
-//! `DELETE /local-volumes/NAME`: the provisioner `trireme.io/local` has this node remove a volume's folder.
+//! `DELETE /local-volumes/NAME`: removes a volume's directory on behalf of the `trireme.io/local` provisioner.
 
 use std::time::Duration;
 

@@ -1,5 +1,5 @@
-//! Figures as Prometheus scrapes them, under upstream's names: `/metrics` (the kubelet itself), `/metrics/resource`
-//! (what metrics-server reads) and `/metrics/cadvisor` (what dashboards read).
+//! Prometheus metrics under upstream's names: `/metrics` for the kubelet itself, `/metrics/resource` for
+//! metrics-server, and `/metrics/cadvisor` for container dashboards.
 
 use std::fmt::{Display, Write};
 
@@ -28,7 +28,7 @@ use crate::{
     volume,
 };
 
-/// A page in Prometheus' text form.
+/// A response in Prometheus' text format.
 #[derive(Default)]
 struct Page(String);
 
@@ -38,7 +38,7 @@ impl Page {
         let _ = writeln!(self.0, "# TYPE {name} {kind}");
     }
 
-    /// Adds a page of OpenMetrics, which names a counter without its samples' `_total` and has a line for its end.
+    /// Appends OpenMetrics text, converting it: counter names get `_total`, and `# EOF` is dropped.
     fn open_metrics(&mut self, text: &str) {
         for line in text.lines() {
             match line.strip_prefix("# TYPE ").and_then(|line| line.split_once(' ')) {
@@ -71,7 +71,7 @@ fn seconds(nanoseconds: u64) -> String {
     format!("{}.{:09}", nanoseconds / 1_000_000_000, nanoseconds % 1_000_000_000)
 }
 
-/// When the runtime measured.
+/// The runtime's timestamp of the measurement, in milliseconds.
 fn measured(one: &Used) -> Option<i64> {
     one.stats.cpu.as_ref().map(|cpu| cpu.timestamp / 1_000_000)
 }
@@ -110,7 +110,7 @@ pub(super) async fn own(State(app): Shared) -> Response {
         let name = format!("kubelet_certificate_manager_{purpose}_ttl_seconds");
         page.metric(&name, "gauge");
         page.sample(&name, &[], left.map_or("+Inf".into(), |left| left.to_string()), None);
-        // Upstream names the two after different parts of the kubelet.
+        // Upstream's names for the two counters do not follow one pattern.
         let name = match purpose {
             "client" => "kubelet_certificate_manager_client_expiration_renew_errors",
             _ => "kubelet_server_expiration_renew_errors",
@@ -150,7 +150,7 @@ pub(super) async fn resource(State(app): Shared) -> Response {
     answer(resource_metrics(&app.context, &app.manager).await)
 }
 
-/// What metrics-server reads: the node, and what runs on it.
+/// The text of `/metrics/resource`: CPU and memory of the node, its pods and their containers.
 pub async fn resource_metrics(context: &Context, manager: &Manager) -> String {
     let mut page = Page::default();
     let now = Timestamp::now().as_millisecond();
@@ -164,7 +164,7 @@ pub async fn resource_metrics(context: &Context, manager: &Manager) -> String {
     let failed = u8::from(sample.is_err());
     match sample {
         Ok(sample) => of_pods(&mut page, &usage::pods(context, manager, &sample)),
-        Err(error) => tracing::warn!(%error, "cannot read what containers use"),
+        Err(error) => tracing::warn!(%error, "cannot read container statistics"),
     }
     page.metric("resource_scrape_error", "gauge");
     page.sample("resource_scrape_error", &[], failed, None);
@@ -212,10 +212,10 @@ pub(super) async fn cadvisor(State(app): Shared) -> Response {
     }
 }
 
-/// What dashboards read, under cAdvisor's names.
+/// The text of `/metrics/cadvisor`.
 ///
 /// # Errors
-/// When the runtime does not say what containers use.
+/// When the runtime does not return container statistics.
 pub async fn container_metrics(context: &Context, manager: &Manager) -> runtime::Result<String> {
     let sample = context.samples.last(context.runtime.as_ref()).await?;
     let pods = usage::pods_in_detail(context, manager, &sample);
@@ -271,7 +271,7 @@ const CONTAINER: [(&str, &str, Figure); 15] = [
     ("container_last_seen", "gauge", |one| Some((measured(one)? / 1000).to_string())),
 ];
 
-/// The metrics of all containers; `whole` has those of the machine, which is the control group `/`.
+/// The metrics of all containers; `whole` has those of the machine, which is reported as the cgroup `/`.
 fn of_containers(page: &mut Page, pods: &[UsedPod], whole: &[(&str, Option<String>)]) {
     for (metric, kind, figure) in CONTAINER {
         page.metric(metric, kind);
@@ -288,7 +288,7 @@ fn of_containers(page: &mut Page, pods: &[UsedPod], whole: &[(&str, Option<Strin
     }
 }
 
-/// cAdvisor's labels of a container, with one more in its place in the alphabet.
+/// cAdvisor's labels of a container; `more` is inserted in alphabetical order.
 fn labels<'a>(pod: &'a Pod, one: &'a Used, more: Option<(&'a str, &'a str)>) -> Vec<(&'a str, &'a str)> {
     let container = [("container", one.instance.name.as_str())].into_iter().chain(more);
     let rest = [

@@ -1,4 +1,4 @@
-//! `/stats/summary`: what the node, its pods and their containers use, as one JSON document.
+//! `/stats/summary`: the resource usage of the node, its pods and their containers as one JSON document.
 
 use std::path::Path;
 
@@ -25,7 +25,7 @@ use crate::{
     samples::{Sample, number},
 };
 
-/// An object without the fields that nobody measured.
+/// Removes the null fields of an object.
 fn known(mut value: Value) -> Value {
     if let Value::Object(fields) = &mut value {
         fields.retain(|_, field| !field.is_null());
@@ -33,7 +33,7 @@ fn known(mut value: Value) -> Value {
     value
 }
 
-/// `/stats/summary`; with `only_cpu_and_memory` what every reader of metrics asks for, which costs least.
+/// `/stats/summary`. With `only_cpu_and_memory`, the more expensive network and disk statistics are skipped.
 pub(super) async fn summary(State(app): Shared, Query(query): Pairs) -> Response {
     let (context, manager) = (&app.context, &app.manager);
     let sample = match context.samples.last(context.runtime.as_ref()).await {

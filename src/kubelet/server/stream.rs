@@ -1,5 +1,5 @@
-//! exec, attach and port-forward: the runtime names a URL, and the upgraded connection's bytes go to it as
-//! they are. Keeps true: a protocol that the runtime does not speak is refused without an upgrade.
+//! exec, attach and port-forward: proxies the upgraded connection to the streaming URL that the runtime returns. A
+//! protocol that the runtime does not support is rejected before the upgrade.
 
 use axum::{
     body::Body,
@@ -13,7 +13,7 @@ use tokio::net::TcpStream;
 use super::{Named, Pairs, Shared, flag, instance, text};
 use crate::runtime::cri;
 
-/// Sub-protocols that containerd's streaming server does not have.
+/// Subprotocols that containerd's streaming server does not support.
 const UNSUPPORTED: [&str; 2] = ["v5.channel.k8s.io", "SPDY/3.1+portforward.k8s.io"];
 
 fn is_refused(request: &Request) -> bool {
@@ -88,7 +88,10 @@ pub(super) async fn port_forward(
 
 async fn tunnel(request: Request, url: crate::runtime::Result<String>) -> Response {
     if is_refused(&request) {
-        return text(StatusCode::BAD_REQUEST, "the container runtime does not speak this WebSocket protocol");
+        return text(
+            StatusCode::BAD_REQUEST,
+            "the container runtime does not support this WebSocket protocol",
+        );
     }
     let url = match url {
         Ok(url) => url,
@@ -112,7 +115,7 @@ fn target(url: &str) -> Option<(String, &str)> {
     }
 }
 
-/// Sends the request on with its upgrade headers; once both sides have switched, copies bytes.
+/// Forwards the request with its upgrade headers, then copies bytes in both directions.
 async fn connect(
     mut request: Request,
     url: &str,
@@ -122,7 +125,7 @@ async fn connect(
     stream.set_nodelay(true)?;
     let (mut sender, connection) =
         hyper::client::conn::http1::handshake::<_, Body>(TokioIo::new(stream)).await?;
-    // Ends with the connection, which both sides' upgrade takes over.
+    // This task ends when the connection is closed or upgraded.
     tokio::spawn(connection.with_upgrades());
     let mut onward = http::Request::builder().method(request.method().clone()).uri(path);
     for (name, value) in

@@ -1,6 +1,7 @@
-//! What runs here and what it uses: the runtime's figures joined with the pods they belong to. Keeps true: only
-//! containers that run and have figures are listed; an ended one beside its successor would be counted twice, and
-//! readers such as metrics-server drop a pod in which anything uses nothing.
+//! Joins the runtime's container statistics with the pods of this node.
+//!
+//! Only running containers with statistics are listed. An exited instance would be counted next to its successor, and
+//! metrics-server drops a pod in which any container reports zero usage.
 
 use std::{collections::HashMap, sync::Arc, time::Duration};
 
@@ -21,27 +22,27 @@ use crate::{
 pub(super) struct Used {
     pub(super) instance: Instance,
     pub(super) stats: cri::ContainerStats,
-    /// The image as the pod asks for it.
+    /// The image reference from the pod spec.
     pub(super) image: String,
-    /// Its control group.
+    /// Its cgroup path.
     pub(super) group: String,
     pub(super) kernel: Figures,
-    /// Its limits of memory in bytes and of CPU time in microseconds of each period; 0 for none.
+    /// Its memory limit in bytes and CPU limit in millicores; 0 for none.
     pub(super) limits: [i64; 2],
 }
 
-/// A pod with what runs of it.
+/// A pod with its running containers.
 pub(super) struct UsedPod {
     pub(super) pod: Arc<Pod>,
     pub(super) containers: Vec<Used>,
-    /// Its control group.
+    /// Its cgroup path.
     pub(super) group: String,
-    /// Its interfaces; none on the host's network.
+    /// Its network interfaces; empty on the host network.
     pub(super) network: Vec<DeviceStatus>,
 }
 
 impl Used {
-    /// Processor time in nanoseconds.
+    /// CPU time in nanoseconds.
     pub(super) fn cpu(&self) -> u64 {
         let cpu = self.stats.cpu.as_ref();
         number(cpu.and_then(|cpu| cpu.usage_core_nano_seconds.as_ref())).unwrap_or(0)
@@ -59,7 +60,7 @@ impl UsedPod {
         self.containers.iter().map(Used::cpu).sum()
     }
 
-    /// The use of CPUs in billionths, once it is known of all containers.
+    /// CPU usage in nanocores, once it is known for all containers.
     pub(super) fn rate(&self) -> Option<u64> {
         let rates =
             self.containers.iter().map(|one| number(one.stats.cpu.as_ref()?.usage_nano_cores.as_ref()));
@@ -71,12 +72,12 @@ impl UsedPod {
     }
 }
 
-/// All pods of this node that have not ended, in the order of their names.
+/// All pods that have not terminated, sorted by namespace and name.
 pub(super) fn pods(context: &Context, manager: &Manager, sample: &Sample) -> Vec<UsedPod> {
     join(manager.snapshots(), &sample.containers, &context.config.cgroups)
 }
 
-/// As [`pods`], with what the kernel says of their control groups and networks.
+/// As [`pods`], with cgroup and network statistics from the kernel.
 pub(super) fn pods_in_detail(context: &Context, manager: &Manager, sample: &Sample) -> Vec<UsedPod> {
     let mut pods = pods(context, manager, sample);
     for pod in &mut pods {
@@ -100,8 +101,8 @@ fn interfaces(process: i32) -> Option<Vec<DeviceStatus>> {
     Some(devices)
 }
 
-/// The figures of a container, if it has any. One that started since the last sample but one has its average use since
-/// then, if that was long enough ago to say something.
+/// The statistics of a container, if it has any. A container that started after the previous sample gets its average
+/// CPU usage since its start, if it has run for at least half a period.
 fn figures(stats: &cri::ContainerStats, started: Option<Timestamp>) -> Option<cri::ContainerStats> {
     let mut stats = stats.clone();
     stats.memory.as_ref()?.working_set_bytes.as_ref()?;
@@ -179,7 +180,7 @@ pub(super) mod tests {
         }
     }
 
-    /// A pod with an ended init container, and one that was restarted.
+    /// A pod with a completed init container and a restarted container.
     pub(crate) fn example() -> Vec<UsedPod> {
         let pod = serde_json::json!({"metadata": {"name": "web", "namespace": "shop", "uid": "u"}, "spec": {
             "initContainers": [{"name": "setup", "image": "box:1"}], "containers": [{"name": "web", "image": "web:2"}]}});
@@ -219,7 +220,7 @@ pub(super) mod tests {
     }
 
     #[test]
-    fn only_what_runs_is_listed() {
+    fn only_running_containers_are_listed() {
         let pods = example();
         let ids: Vec<&str> = pods[0].containers.iter().map(|one| one.instance.id.as_str()).collect();
         assert_eq!((ids, pods[0].cpu(), pods[0].memory()), (vec!["new"], 1_500_000_000, 4096));

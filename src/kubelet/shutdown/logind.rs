@@ -1,5 +1,5 @@
-//! systemd-logind over D-Bus: the signal PrepareForShutdown, and inhibitor locks, which delay a shutdown up to
-//! InhibitDelayMaxSec. Knows nothing of pods.
+//! systemd-logind over D-Bus: the PrepareForShutdown signal, and inhibitor locks, which delay a shutdown up to
+//! InhibitDelayMaxSec.
 
 use std::{fs, io, path::Path, time::Duration};
 

@@ -1,5 +1,5 @@
-//! Order and grace periods of pods at a node shutdown. Pure. Keeps true: pods of lower priority terminate first; no pod
-//! takes longer than its group's period.
+//! Order and grace periods of pods at a node shutdown. Pods of lower priority terminate first, and no pod gets longer
+//! than its group's period. Pure.
 
 use std::time::Duration;
 
@@ -80,7 +80,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_less_important_end_first() {
+    fn lower_priorities_terminate_first() {
         let seconds = Duration::from_secs;
         let group =
             |priority, shutdown_grace_period_seconds| Group { priority, shutdown_grace_period_seconds };

@@ -1,7 +1,7 @@
-//! A kubelet's pods on a real containerd, in a network namespace without a way out, with an API server made
-//! of a map. Needs root, containerd, runc, the CNI plug-ins and busybox; says so when something is missing.
+//! Runs pods on a real containerd, in an isolated network namespace and with an in-memory API server. Requires root,
+//! containerd, runc, the CNI plugins and busybox.
 
-#![expect(clippy::unwrap_used, reason = "a test may end at the first surprise")]
+#![expect(clippy::unwrap_used, reason = "tests panic on unexpected errors")]
 
 #[path = "support/api.rs"]
 mod api;
@@ -44,14 +44,14 @@ use machine::Machine;
 use node::{Kubelet, context_at, until};
 use serde_json::json;
 
-/// Time limit of every wait.
+/// Timeout of every wait.
 const PATIENCE: Duration = Duration::from_secs(120);
 
 fn context(machine: &Machine, api: &Arc<Api>) -> Arc<Context> {
     context_with(machine, api, "")
 }
 
-/// With more fields of the KubeletConfiguration.
+/// A context with additional KubeletConfiguration fields.
 fn context_with(machine: &Machine, api: &Arc<Api>, more: &str) -> Arc<Context> {
     let socket = format!("unix://{}", machine.socket().display());
     let runtime = Arc::new(Cri::new(&socket).unwrap());
@@ -184,7 +184,7 @@ async fn log_is_there(context: &Context, api: &Api) {
     assert_eq!(receive.recv().await.unwrap(), "started hello from the map\n");
 }
 
-/// Of the pod's two containers one has ended.
+/// Only the running container has metrics; the init container has exited.
 async fn figures_are_there(context: &Context, manager: &Manager) {
     let resource = kubelet::resource_metrics(context, manager).await;
     let containers = kubelet::container_metrics(context, manager).await.unwrap();

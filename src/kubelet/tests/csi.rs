@@ -1,7 +1,6 @@
-//! Volumes of CSI drivers without containers: a kubelet with a runtime in memory, and the test driver on real sockets with
-//! real mounts. Needs root.
+//! CSI volumes, with the fake runtime and the test driver on real sockets with real mounts. Requires root.
 
-#![expect(clippy::unwrap_used, reason = "a test may end at the first surprise")]
+#![expect(clippy::unwrap_used, reason = "tests panic on unexpected errors")]
 
 #[path = "support/api.rs"]
 mod api;
@@ -27,7 +26,7 @@ use tokio::{sync::mpsc, task::JoinSet};
 const NAME: &str = "folders.example.com";
 const SOON: Duration = Duration::from_secs(15);
 
-/// The announcements of drivers to the cluster.
+/// Records the announcements of drivers.
 #[derive(Default)]
 struct Told(Mutex<Vec<String>>);
 
@@ -40,7 +39,7 @@ impl csi::Announce for Told {
     }
 }
 
-/// A node's folder with a driver.
+/// A node directory with a running driver.
 struct World {
     folder: tempfile::TempDir,
     api: Arc<Api>,
@@ -68,7 +67,7 @@ impl World {
         self.folder.path().join(path)
     }
 
-    /// A registrar, and what the kubelet tells it.
+    /// Starts a registrar, and returns the registration statuses that it receives.
     fn register(
         &self,
         kind: &str,
@@ -81,7 +80,7 @@ impl World {
         answers
     }
 
-    /// A new kubelet; the cluster says that every volume in use is attached.
+    /// A new kubelet context; every volume in use is reported as attached.
     fn context(&self, tasks: &mut JoinSet<()>) -> Arc<Context> {
         let context = context_at(self.folder.path(), "", &[], self.runtime.clone(), &self.api);
         tasks.spawn(csi::watch(context.csi.clone(), Arc::new(Told::default())));
@@ -107,7 +106,7 @@ impl World {
         text.lines().filter(|line| line.starts_with(of)).map(str::to_owned).collect()
     }
 
-    /// Lets the driver hang or fail, or be well again.
+    /// Injects a hang or failure into a call, or clears it.
     fn trouble(&self, call: &str, text: Option<&str>) {
         fs::create_dir_all(self.at("data/faults")).unwrap();
         let file = self.at("data/faults").join(call);
@@ -152,17 +151,17 @@ fn claiming(name: &str, claim: &str) -> Pod {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn drivers_come_and_go() {
+async fn drivers_register_and_deregister() {
     let world = World::new(json!({}));
     let context = context_at(world.folder.path(), "", &[], world.runtime.clone(), &world.api);
     let (told, mut tasks, mut registrar) = (Arc::new(Told::default()), JoinSet::new(), JoinSet::new());
     tasks.spawn(csi::watch(context.csi.clone(), told.clone()));
-    let said = |count: usize| until("told", SOON, move || told.0.lock().len() == count);
+    let said = |count: usize| until("the announcement", SOON, move || told.0.lock().len() == count);
     let mut answers = world.register("CSIPlugin", &mut registrar);
     assert_eq!(answers.recv().await, Some(Ok(())));
     let refused = world.register("DRAPlugin", &mut registrar).recv().await.unwrap().unwrap_err();
     assert!(refused.starts_with("no handler registered for plugin type: DRAPlugin"), "{refused}");
-    // The registrar is started again: a new socket of the same name.
+    // A restarted registrar creates a new socket of the same name.
     let mut answers = world.register("CSIPlugin", &mut registrar);
     assert_eq!(answers.recv().await, Some(Ok(())));
     said.clone()(3).await;
@@ -171,7 +170,7 @@ async fn drivers_come_and_go() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_volume_is_mounted_and_given_back() {
+async fn a_volume_is_mounted_and_unmounted() {
     let world = World::new(json!({"podInfoOnMount": true, "tokenRequests": [{"audience": "vault"}]}));
     let (mut registrar, mut first, mut second) = (JoinSet::new(), JoinSet::new(), JoinSet::new());
     let _answers = world.register("CSIPlugin", &mut registrar);
@@ -213,7 +212,7 @@ async fn a_volume_is_mounted_and_given_back() {
     kubelet.stop().await;
     first.shutdown().await;
 
-    // A new kubelet finds on disk what is to be undone.
+    // A new kubelet finds the records of the mounts on disk.
     let context = world.context(&mut second);
     assert_eq!(context.csi.volumes_in_use().len(), 1);
     let kubelet = Kubelet::start(&context, vec![world.api.pod("two").unwrap()]);
@@ -243,7 +242,7 @@ async fn a_driver_that_hangs_holds_up_its_own_pods_only() {
     let kubelet = Kubelet::start(&context, all.map(|pod| world.api.put(pod)).into());
     until("others run", SOON, || world.is_running("plain") && world.is_running("own")).await;
     assert!(world.calls("NodePublishVolume")[0].contains("csi-"), "an inline volume's handle");
-    // Nobody waits for a volume of a pod that is deleted.
+    // Deleting a pod does not wait for its volume setup.
     kubelet.delete(&context, &world.api, "doomed").await;
     assert!(!world.is_running("stuck"));
     world.trouble("NodeStageVolume", None);
@@ -264,9 +263,9 @@ async fn a_driver_that_hangs_holds_up_its_own_pods_only() {
     kubelet.stop().await;
 }
 
-/// Some drivers do not know a volume any more that they have refused, and say so whenever it is to be undone.
+/// Some drivers fail every attempt to unstage or unpublish a volume that they have refused.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_pod_whose_volume_is_refused_can_go() {
+async fn a_pod_whose_volume_is_refused_can_be_deleted() {
     let world = World::new(json!({"attachRequired": true}));
     let (mut registrar, mut tasks) = (JoinSet::new(), JoinSet::new());
     let _answers = world.register("CSIPlugin", &mut registrar);
@@ -279,7 +278,9 @@ async fn a_pod_whose_volume_is_refused_can_go() {
         let before = world.calls(refused).len();
         let kubelet = Kubelet::start(&context, vec![world.api.put(claiming("refused", "a"))]);
         until("tried", SOON, || world.calls(refused).len() > before).await;
-        tokio::time::timeout(SOON, kubelet.delete(&context, &world.api, "refused")).await.expect("it goes");
+        tokio::time::timeout(SOON, kubelet.delete(&context, &world.api, "refused"))
+            .await
+            .expect("the pod is deleted");
         kubelet.stop().await;
         world.trouble(refused, None);
         if refused == "NodeStageVolume" {

@@ -1,7 +1,7 @@
-//! The kubelet on disks that are full or do not answer, with a runtime in memory: it names the cause, keeps what was
-//! written before, serves other pods, and goes on once there is space.
+//! The kubelet on full or hung disks, with the fake runtime: it reports the cause, keeps existing data, serves other
+//! pods, and recovers once there is space.
 
-#![expect(clippy::unwrap_used, reason = "a test may end at the first surprise")]
+#![expect(clippy::unwrap_used, reason = "tests panic on unexpected errors")]
 
 #[path = "support/api.rs"]
 mod api;
@@ -55,7 +55,7 @@ impl Drop for Disk {
     }
 }
 
-/// Takes all but `left` bytes of the folder's file system, until the answer is dropped.
+/// Fills the directory's file system except for `left` bytes, until the returned file is dropped.
 fn fill(folder: &Path, left: u64) -> fs::File {
     let mut filler = tempfile::tempfile_in(folder).unwrap();
     while filler.write_all(&[0; 4096]).is_ok() {}
@@ -90,7 +90,7 @@ async fn an_update_of_a_volume_waits_for_space() {
     for (source, key, value) in [(map, "greeting", &api.greeting), (secret, "password", &api.password)] {
         let pod = pod("p", source, "");
         let folder = set_up_volumes(&context, &pod, &[]).await.unwrap().remove(0).path;
-        // A Secret has a file system of its own.
+        // A Secret volume has its own tmpfs.
         if key == "password" {
             mount(None::<&str>, &folder, None::<&str>, MsFlags::MS_REMOUNT, Some("size=4m")).unwrap();
         }
@@ -117,7 +117,7 @@ async fn rotation_on_a_full_disk_loses_no_log() {
     let disk = Disk::small();
     let log = disk.at("0.log");
     let reopen = async || fs::File::create(&log).map(drop);
-    // Bytes that no compression makes smaller.
+    // Incompressible data.
     let old: Vec<u8> = std::iter::repeat_with(rand::random::<u8>).take(LARGE).collect();
     fs::write(disk.at("0.log.20200101-000000"), &old).unwrap();
     fs::write(&log, "second").unwrap();
@@ -130,7 +130,7 @@ async fn rotation_on_a_full_disk_loses_no_log() {
     assert!(contents == [&b""[..], &old[..], &b"second"[..]]);
 
     drop(full);
-    // A name has the second of its rotation.
+    // Rotated names have a resolution of one second, so this avoids a collision.
     fs::rename(disk.at(&files[2]), disk.at("0.log.20200102-000000")).unwrap();
     fs::write(&log, "third").unwrap();
     rotate(&log, 1, 5, reopen()).await.unwrap();
@@ -171,13 +171,13 @@ fn threads() -> usize {
         .count()
 }
 
-/// A FUSE mount whose server never reads stands in for NFS. The runtime has one thread, as the kubelet's has.
+/// A FUSE mount whose server never reads stands in for NFS. Tokio is single-threaded here, as in the kubelet.
 #[tokio::test]
 #[ignore = "needs root"]
-async fn a_volume_that_does_not_answer_costs_its_pods_only() {
+async fn a_hung_volume_affects_only_its_pods() {
     let server = fs::File::options().read(true).write(true).open("/dev/fuse").expect("this test needs FUSE");
     let away = Disk::new("fuse", &format!("fd={},rootmode=40000,user_id=0,group_id=0", server.as_raw_fd()));
-    // The server's end fails all calls, so that a frozen kubelet is a failed test.
+    // Closing the server fails all pending calls, so a frozen kubelet fails the test instead of hanging it.
     let (done, ended) = mpsc::channel::<()>();
     let server = std::thread::spawn(move || (ended.recv_timeout(4 * PATIENCE), server).0);
     let (folder, api) = (tempfile::tempdir().unwrap(), Arc::new(Api::default()));
@@ -201,7 +201,7 @@ async fn a_volume_that_does_not_answer_costs_its_pods_only() {
     }
     kubelet.stop().await;
     until("one thread for each is left", PATIENCE, || threads() == 3).await;
-    done.send(()).expect("the kubelet stood still");
+    done.send(()).expect("the kubelet was frozen");
     server.join().unwrap().unwrap();
     until("they end with the server", PATIENCE, || threads() == 0).await;
 }

@@ -1,6 +1,7 @@
-//! Writes a set of files so that a reader sees either the old set or the new: a directory per version, and
-//! `..data` as a link that is renamed over the old one, as upstream's atomic writer lays them out. Keeps true: a write that
-//! fails leaves no version behind, and the next one completes what is missing.
+//! Writes a set of files so that a reader sees either the old set or the new one. As in upstream's atomic writer,
+//! each version is a directory, and the `..data` symlink is replaced by a rename.
+//!
+//! A failed write leaves no partial version behind, and the next write completes any missing links.
 
 use std::{
     collections::BTreeMap,
@@ -17,7 +18,7 @@ pub(super) type Files = BTreeMap<String, (Vec<u8>, u32)>;
 
 const LINK: &str = "..data";
 
-/// Makes `directory` show exactly these files; true when something changed.
+/// Makes `directory` contain exactly these files; returns true if anything changed.
 pub(super) fn write(directory: &Path, files: &Files) -> Result<bool> {
     for path in files.keys() {
         check(path)?;
@@ -38,7 +39,7 @@ fn publish(directory: &Path, files: &Files) -> Result<()> {
         uuid::Uuid::new_v4().simple()
     );
     let target = directory.join(&version);
-    fs::create_dir(&target).map_err(Error::file("make directory", &target))?;
+    fs::create_dir(&target).map_err(Error::file("create directory", &target))?;
     super::files::chmod(&target, 0o755)?;
     for (path, (content, mode)) in files {
         write_file(&target.join(path), content, *mode)?;
@@ -86,14 +87,14 @@ fn count(directory: &Path) -> usize {
 
 fn write_file(path: &Path, content: &[u8], mode: u32) -> Result<()> {
     if let Some(parent) = path.parent() {
-        fs::create_dir_all(parent).map_err(Error::file("make directory", parent))?;
+        fs::create_dir_all(parent).map_err(Error::file("create directory", parent))?;
     }
     let mut file = fs::File::create(path).map_err(Error::file("write", path))?;
     file.write_all(content).map_err(Error::file("write", path))?;
     file.set_permissions(fs::Permissions::from_mode(mode)).map_err(Error::file("change the mode of", path))
 }
 
-/// A link per first path element, and none for elements that are gone; true when one was missing.
+/// Keeps one symlink per top-level name and removes stale ones; returns true if one was missing.
 fn link_names(directory: &Path, files: &Files) -> Result<bool> {
     let names: std::collections::BTreeSet<&str> =
         files.keys().map(|path| path.split('/').next().unwrap_or(path)).collect();

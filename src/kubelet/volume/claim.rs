@@ -1,5 +1,6 @@
-//! Which persistent volume stands behind a volume of a pod, and whether the pod may have it on this node. Pure. Keeps
-//! true: a pod gets only a volume that is bound to its claim from both sides, so nobody gets another's data.
+//! Resolves a pod's volume to its PersistentVolume, and checks that the pod may use it on this node. Pure.
+//!
+//! The claim and the volume must be bound to each other, so a pod never gets another claim's data.
 
 use api::rules::placement::{on_node, selects};
 use k8s_openapi::{
@@ -15,9 +16,9 @@ use k8s_openapi::{
 pub(super) struct Reference {
     pub(super) name: String,
     pub(super) read_only: bool,
-    /// Whether the claim lives and dies with the pod.
+    /// Whether it is the claim of a generic ephemeral volume.
     is_ephemeral: bool,
-    /// Whether a container asks for it as a device.
+    /// Whether a container uses it as a raw block device.
     pub(super) is_device: bool,
 }
 
@@ -41,7 +42,7 @@ fn is_device(pod: &Pod, volume: &str) -> bool {
     all.any(|container| container.volume_devices.iter().flatten().any(|device| device.name == volume))
 }
 
-/// Where a persistent volume's files are.
+/// The source of a persistent volume.
 #[derive(Debug, PartialEq)]
 pub(super) enum Place {
     HostPath(HostPathVolumeSource),
@@ -55,8 +56,8 @@ fn namespaced(metadata: &ObjectMeta) -> String {
     format!("{}/{}", part(&metadata.namespace), part(&metadata.name))
 }
 
-/// The name of the volume that the claim is bound to. `started` says whether the pod has had it before: a claim
-/// that is being deleted stays until its last pod has ended.
+/// The name of the volume that the claim is bound to. `started` is whether the pod already uses it: a claim that is
+/// being deleted remains usable for such pods.
 pub(super) fn volume_of<'a>(
     pod: &Pod,
     reference: &Reference,
@@ -76,7 +77,7 @@ pub(super) fn volume_of<'a>(
     }
     let phase = claim.status.as_ref().and_then(|status| status.phase.as_deref());
     let volume = claim.spec.as_ref().and_then(|spec| spec.volume_name.as_deref());
-    // The phase follows the binding, a moment later.
+    // The phase is updated shortly after the binding.
     let is_bound =
         phase == Some("Bound") || (phase == Some("Pending") && api::rules::storage::is_bound(claim));
     match volume.filter(|volume| !volume.is_empty() && is_bound) {
@@ -85,7 +86,7 @@ pub(super) fn volume_of<'a>(
     }
 }
 
-/// Where the volume's files are, if it belongs to the claim and can be reached from the node.
+/// The volume's source, if it is bound to the claim and accessible from the node.
 pub(super) fn place_of(
     reference: &Reference,
     claim: &PersistentVolumeClaim,

@@ -1,6 +1,7 @@
-//! Volumes of CSI drivers: the requests to a driver for a volume and the pod that wants it. Keeps true: nothing is mounted
-//! before the volume is attached, where its driver wants that, and before the node's status says that it is in use.
-//! Calling the driver, and undoing it, is left to `crate::csi`.
+//! Builds the CSI requests for a pod's volume; `crate::csi` calls the driver.
+//!
+//! If the driver requires attachment, a volume is mounted only after the node's status lists it as attached and in
+//! use.
 
 use std::{collections::HashMap, sync::Arc, time::Duration};
 
@@ -32,13 +33,13 @@ use volume_capability::{AccessType, access_mode::Mode};
 
 type Texts = HashMap<String, String>;
 
-/// Time that a volume may take to be attached; then the pod gets an event, and the wait begins again.
+/// Timeout for attaching a volume. After it the pod gets an event, and the wait starts again.
 const ATTACH: Duration = Duration::from_secs(123);
-/// Time between two looks at the node's status meanwhile.
+/// Polling interval of the node's status during that wait.
 const LOOK: Duration = Duration::from_millis(100);
-/// The service account's tokens in a volume's context, or in its secrets.
+/// The key of the service account tokens in a volume's context or secrets.
 const TOKENS: &str = "csi.storage.k8s.io/serviceAccount.tokens";
-/// A token's life in seconds unless the CSIDriver says otherwise.
+/// Default lifetime of a token, in seconds.
 const TOKEN_LIFE: i64 = 3600;
 
 fn failure<T>(text: impl Into<String>) -> Result<T> {
@@ -50,7 +51,7 @@ fn policy(driver: Option<&CSIDriver>) -> CSIDriverSpec {
     driver.map(|driver| driver.spec.clone()).unwrap_or_default()
 }
 
-/// Whether the driver says that its volumes can be used like this.
+/// Checks that the driver supports this volume lifecycle mode.
 fn check_mode(driver: &str, policy: &CSIDriverSpec, mode: &str) -> Result<()> {
     let only = ["Persistent".to_owned()];
     let modes = policy.volume_lifecycle_modes.as_deref().filter(|modes| !modes.is_empty()).unwrap_or(&only);
@@ -62,7 +63,7 @@ fn check_mode(driver: &str, policy: &CSIDriverSpec, mode: &str) -> Result<()> {
     }
 }
 
-/// A claim's volume, and what its driver says of itself.
+/// A claim's volume with its driver and CSIDriver settings.
 struct Disk<'a> {
     driver: &'a Arc<Driver>,
     own: Option<&'a CSIDriver>,
@@ -73,7 +74,7 @@ struct Disk<'a> {
     read_only: bool,
 }
 
-/// A volume that outlives the pod.
+/// Sets up a CSI PersistentVolume.
 pub(super) async fn persistent(
     setup: &Setup<'_>,
     reference: &Reference,
@@ -151,8 +152,8 @@ impl Disk<'_> {
         })
     }
 
-    /// Lets the file system grow to the volume's size; `false` where the driver says that it cannot in this state, which keeps
-    /// no pod from starting.
+    /// Grows the file system to the volume's size. Returns `false` if the driver cannot do so in the volume's current
+    /// state, which does not keep the pod from starting.
     async fn grow(&self, setup: &Setup<'_>, record: &Record, bytes: i64) -> Result<bool> {
         let (context, pod) = (setup.context, setup.pod);
         let secrets = secrets(setup, self.source.node_expand_secret_ref.as_ref()).await?;
@@ -175,7 +176,7 @@ impl Disk<'_> {
     }
 }
 
-/// A volume that a driver makes for the pod alone.
+/// Sets up an inline ephemeral CSI volume.
 pub(super) async fn inline(setup: Setup<'_>) -> Result<Mounted> {
     let source = setup.volume.csi.clone().unwrap_or_default();
     let (csi, pod) = (&setup.context.csi, setup.pod);
@@ -213,7 +214,7 @@ pub(super) async fn inline(setup: Setup<'_>) -> Result<Mounted> {
         publish_secrets,
     };
     let path = csi.mount(&driver, wanted).await?;
-    // The pod's own volume is as good as one that is mounted once.
+    // For fsGroup, an inline volume counts as ReadWriteOnce.
     let own = PersistentVolumeSpec { access_modes: Some(vec!["ReadWriteOnce".into()]), ..once };
     let fs_type = source.fs_type.as_deref().unwrap_or_default();
     let groups = !driver.can(Ability::VolumeMountGroup) && gives_group(&policy, fs_type, &own);
@@ -236,7 +237,7 @@ fn modes(volume: &PersistentVolumeSpec) -> impl Iterator<Item = &str> {
     volume.access_modes.iter().flatten().map(String::as_str)
 }
 
-/// The access mode and type of the volume, in the CSI's terms.
+/// The access mode and type of the volume in CSI form.
 fn capability(
     setup: &Setup<'_>,
     driver: &Driver,
@@ -256,7 +257,7 @@ fn capability(
     }
 }
 
-/// `precise`: whether the driver tells one pod on a node from several.
+/// `precise`: whether the driver has the SINGLE_NODE_MULTI_WRITER capability.
 fn access(mode: Option<&str>, precise: bool) -> Mode {
     match (mode, precise) {
         (Some("ReadOnlyMany"), _) => Mode::MultiNodeReaderOnly,
@@ -267,7 +268,7 @@ fn access(mode: Option<&str>, precise: bool) -> Mode {
     }
 }
 
-/// Whether the kubelet gives the volume's files to the pod's fsGroup.
+/// Whether the kubelet applies the pod's fsGroup to the volume.
 fn gives_group(policy: &CSIDriverSpec, fs_type: &str, volume: &PersistentVolumeSpec) -> bool {
     match policy.fs_group_policy.as_deref() {
         Some("None") => false,
@@ -289,7 +290,7 @@ async fn secrets(setup: &Setup<'_>, reference: Option<&SecretReference>) -> Resu
     }
 }
 
-/// The fields of the pod that the driver asks for: for the volume's context, and for its secrets.
+/// The pod information and tokens that the driver requests, split into volume context and secrets.
 async fn about(setup: &Setup<'_>, policy: &CSIDriverSpec, is_ephemeral: bool) -> Result<(Texts, Texts)> {
     let (pod, mut context, mut secrets) = (setup.pod, Texts::new(), Texts::new());
     if policy.pod_info_on_mount == Some(true) {
@@ -331,7 +332,7 @@ fn ends_at(token: &str) -> Option<Timestamp> {
     Timestamp::from_second(claims["exp"].as_i64()?).ok()
 }
 
-/// Waits until the volume is attached to this node; the attachment's name, and what the driver says of it.
+/// Waits until the volume is attached to this node, and returns the attachment's name and publish context.
 async fn attached(setup: &Setup<'_>, record: &Record) -> Result<(String, Texts)> {
     let context = setup.context;
     let volume = csi_volume(&record.driver_name, &record.volume_handle);
@@ -355,8 +356,8 @@ async fn attached(setup: &Setup<'_>, record: &Record) -> Result<(String, Texts)>
     }
 }
 
-/// Whether the attach/detach controller lets the node use the volume: it does not detach what the same version of the status
-/// has in use.
+/// Whether the volume is both attached and in use in one version of the node's status. The attach/detach controller
+/// does not detach such a volume.
 fn is_attached(node: &Node, volume: &str) -> bool {
     node.status.as_ref().is_some_and(|status| {
         status.volumes_in_use.iter().flatten().any(|name| name == volume)
@@ -369,7 +370,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn how_a_volume_is_used() {
+    fn access_modes_are_translated() {
         for (mode, plain, precise) in [
             (None, Mode::SingleNodeWriter, Mode::SingleNodeWriter),
             (Some("ReadWriteOnce"), Mode::SingleNodeWriter, Mode::SingleNodeMultiWriter),
@@ -382,7 +383,7 @@ mod tests {
     }
 
     #[test]
-    fn whose_files_are_given_to_the_group() {
+    fn fs_group_policy_decides() {
         let check = |policy: Option<&str>, fs_type: &str, mode: &str, expect: bool| {
             let fs_group_policy = policy.map(str::to_owned);
             let policy = CSIDriverSpec { fs_group_policy, ..CSIDriverSpec::default() };
@@ -399,7 +400,7 @@ mod tests {
     }
 
     #[test]
-    fn a_volume_is_used_only_when_both_sides_know() {
+    fn a_volume_must_be_attached_and_in_use() {
         let check = |in_use: &[&str], attached: &[&str], expect: bool| {
             let attached: Vec<Value> =
                 attached.iter().map(|name| json!({"name": name, "devicePath": ""})).collect();
@@ -413,7 +414,7 @@ mod tests {
     }
 
     #[test]
-    fn the_end_of_a_token() {
+    fn token_expiry_is_parsed() {
         let token = format!("e30.{}.x", URL_SAFE_NO_PAD.encode(r#"{"exp": 1800000000}"#));
         assert_eq!(ends_at(&token).unwrap().to_string(), "2027-01-15T08:00:00Z");
         assert_eq!(ends_at("a-token"), None);

@@ -1,4 +1,4 @@
-//! Folders that are made for volumes, and their modes.
+//! Creates volume directories and sets their modes.
 
 use std::{fs, os::unix::fs::PermissionsExt, path::Path};
 
@@ -6,7 +6,7 @@ use crate::{Error, error::Result};
 
 pub(crate) fn make_dir(path: &Path, mode: u32) -> Result<()> {
     if !path.exists() {
-        fs::create_dir_all(path).map_err(Error::file("make directory", path))?;
+        fs::create_dir_all(path).map_err(Error::file("create directory", path))?;
         chmod(path, mode)?;
     }
     Ok(())

@@ -1,11 +1,11 @@
-//! A path of the node itself, checked or made by its type.
+//! hostPath volumes.
 
 use std::{fs, os::unix::fs::FileTypeExt, path::Path};
 
 use super::files::chmod;
 use crate::{Error, error::Result};
 
-/// Checks the path by its type, or makes it.
+/// Checks or creates the path according to its hostPath type.
 pub(super) fn prepare(path: &Path, kind: &str) -> Result<()> {
     let found = fs::metadata(path).ok().map(|metadata| metadata.file_type());
     let check = |fine: bool, what: &str| match fine {
@@ -14,11 +14,11 @@ pub(super) fn prepare(path: &Path, kind: &str) -> Result<()> {
     };
     match kind {
         "DirectoryOrCreate" if found.is_none() => {
-            fs::create_dir_all(path).map_err(Error::file("make directory", path))?;
+            fs::create_dir_all(path).map_err(Error::file("create directory", path))?;
             chmod(path, 0o755)
         }
         "FileOrCreate" if found.is_none() => {
-            fs::File::create(path).map(drop).map_err(Error::file("make file", path))?;
+            fs::File::create(path).map(drop).map_err(Error::file("create file", path))?;
             chmod(path, 0o644)
         }
         "Directory" | "DirectoryOrCreate" => check(found.is_some_and(|kind| kind.is_dir()), "a directory"),

@@ -1,6 +1,8 @@
-//! Folders of the provisioner `trireme.io/local`, below the kubelet's own directory. Keeps true: a folder is removed
-//! only while no pod uses it, and nobody can mount it from the moment in which its removal begins. Which pods use one
-//! is written in links in their directories, so a restart of the kubelet changes nothing.
+//! The volume directories of the `trireme.io/local` provisioner, below the kubelet's root directory.
+//!
+//! Invariants:
+//! - A directory is removed only while no pod uses it, and cannot be mounted once its removal has begun.
+//! - Usage is recorded as symlinks in the pods' directories, so it survives a kubelet restart.
 
 use std::{
     collections::BTreeMap,
@@ -15,31 +17,31 @@ use parking_lot::Mutex;
 
 use super::tree;
 
-/// The folder below the kubelet's directory that holds the volumes' folders.
+/// The parent of all volume directories, below the root directory.
 const FOLDER: &str = "local-volumes";
-/// In it, folders that are not ready yet and folders that are being removed. No volume has such a name.
+/// Subdirectories for volumes that are being created or removed. Neither is a valid volume name.
 const NEW: &str = ".new";
 const REMOVED: &str = ".removed";
-/// The links of a pod's persistent volumes, below its directory.
+/// The symlinks to a pod's persistent volumes, below the pod's directory.
 pub(super) const LINKS: &str = "volumes/kubernetes.io~persistent-claim";
 
-/// Using and removing a folder take turns.
+/// Serializes taking and removing a volume directory.
 static CHANGING: Mutex<()> = Mutex::new(());
 
-/// The folder's name, if the volume was made by the provisioner.
+/// The directory name, if the volume was created by this provisioner.
 pub(super) fn name<'a>(volume: &PersistentVolume, path: &'a str) -> Option<&'a str> {
     let by = volume.metadata.annotations.as_ref().and_then(|all| all.get(PROVISIONED_BY));
     let name = path.strip_prefix(LOCAL_VOLUMES)?.strip_prefix('/')?;
     (by.is_some_and(|by| by == LOCAL_PROVISIONER) && is_name(name)).then_some(name)
 }
 
-/// Whether this can name a volume's folder: one path element that begins with no dot.
+/// Whether this is a valid directory name: one path component that does not start with a dot.
 #[must_use]
 pub(crate) fn is_name(name: &str) -> bool {
     api::meta::name::dns1123_subdomain(name).is_empty()
 }
 
-/// Notes at `link` that a pod uses the path.
+/// Records with a symlink at `link` that a pod uses the path.
 pub(super) fn note(link: &Path, path: &Path) -> io::Result<()> {
     if fs::read_link(link).is_ok_and(|known| known == path) {
         return Ok(());
@@ -51,8 +53,8 @@ pub(super) fn note(link: &Path, path: &Path) -> io::Result<()> {
     symlink(path, link)
 }
 
-/// The paths that a pod uses, by the names of its volumes. The directory tells which entries are links: the others are
-/// mounts, and a look at one could hang.
+/// The paths that a pod uses, by volume name. The entry type comes from `readdir`, because the other entries are
+/// mounts, and a `stat` of one could hang.
 pub(super) fn links(pod: &Path) -> io::Result<BTreeMap<String, PathBuf>> {
     let links = list(&pod.join(LINKS))?.into_iter();
     let links = links.filter(|entry| entry.file_type().is_ok_and(|kind| kind.is_symlink()));
@@ -61,12 +63,12 @@ pub(super) fn links(pod: &Path) -> io::Result<BTreeMap<String, PathBuf>> {
     Ok(links.filter_map(read).collect())
 }
 
-/// The folder of this name.
+/// The directory of the volume with this name.
 pub(crate) fn folder(root: &Path, name: &str) -> PathBuf {
     root.join(FOLDER).join(name)
 }
 
-/// Lets a pod use the folder of this name, and makes it if it is the first to do so.
+/// Records that a pod uses the volume, and creates its directory on first use.
 pub(super) fn take(root: &Path, name: &str, link: &Path) -> io::Result<PathBuf> {
     let _turn = CHANGING.lock();
     let (all, folder) = (root.join(FOLDER), folder(root, name));
@@ -74,7 +76,7 @@ pub(super) fn take(root: &Path, name: &str, link: &Path) -> io::Result<PathBuf> 
     if !folder.exists() {
         fs::create_dir_all(&all)?;
         fs::set_permissions(&all, fs::Permissions::from_mode(0o750))?;
-        // With its mode from the first moment on: a crash would leave the volume closed to most users.
+        // The directory appears with its final mode; otherwise a crash could leave it inaccessible to most users.
         let fresh = all.join(NEW).join(name);
         fs::create_dir_all(&fresh)?;
         fs::set_permissions(&fresh, fs::Permissions::from_mode(0o777))?;
@@ -83,23 +85,23 @@ pub(super) fn take(root: &Path, name: &str, link: &Path) -> io::Result<PathBuf> 
     Ok(folder)
 }
 
-/// Why a folder is still there.
+/// Why a volume directory was not removed.
 #[derive(Debug)]
 pub(crate) enum Kept {
-    /// The pod of this uid uses it.
+    /// The pod with this UID uses it.
     InUse(String),
     /// It could not be removed.
     Failed(io::Error),
 }
 
-/// Removes the folder of this name with everything in it.
+/// Removes a volume's directory with its content.
 ///
 /// # Errors
-/// When a pod uses it, or it cannot be removed as a whole: then another call goes on.
+/// When a pod uses it, or the removal fails partway; the next call then continues.
 pub(crate) fn remove(root: &Path, pods: &Path, name: &str) -> Result<(), Kept> {
     let all = root.join(FOLDER);
     let (folder, doomed) = (all.join(name), all.join(REMOVED).join(name));
-    // What an earlier call left behind is in the way of the new name. It may be much, so no lock is held.
+    // The remains of an earlier call would block the rename. Removing them may be slow, so the lock is not held.
     tree::remove(&doomed).map_err(Kept::Failed)?;
     {
         let _turn = CHANGING.lock();
@@ -114,7 +116,7 @@ pub(crate) fn remove(root: &Path, pods: &Path, name: &str) -> Result<(), Kept> {
     tree::remove(&doomed).map_err(Kept::Failed)
 }
 
-/// A pod that uses the folder.
+/// The UID of a pod that uses the directory.
 fn user(pods: &Path, folder: &Path) -> io::Result<Option<String>> {
     for pod in list(pods)? {
         if links(&pod.path())?.values().any(|target| target == folder) {
@@ -166,11 +168,11 @@ mod tests {
         fs::write(folder.join("file"), "x").unwrap();
         assert_eq!(take(root, "pvc-1", &link).unwrap(), folder);
         assert!(matches!(remove(root, &pods, "pvc-1"), Err(Kept::InUse(pod)) if pod == "uid-1"));
-        assert!(remove(root, &pods, "pvc-2").is_ok(), "what never was there is removed");
+        assert!(remove(root, &pods, "pvc-2").is_ok(), "removing a missing volume succeeds");
 
         tree::remove(&pods.join("uid-1")).unwrap();
         assert_eq!(fs::read_to_string(folder.join("file")).unwrap(), "x");
-        // As if the kubelet had been killed while it removed a folder of this name.
+        // As if the kubelet had been killed while removing a directory of this name.
         let removed = root.join(FOLDER).join(REMOVED);
         fs::create_dir_all(removed.join("pvc-1/half")).unwrap();
         remove(root, &pods, "pvc-1").unwrap();

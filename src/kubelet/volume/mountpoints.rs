@@ -1,5 +1,6 @@
-//! What is mounted where on this node. Keeps true: unmounting what a pod sees of a volume leaves the volume's own
-//! mounts alone. The table is the calling thread's, for tests that have a mount namespace of their own.
+//! Reads the mount table and unmounts a pod's mounts, without affecting mounts inside the volumes themselves.
+//!
+//! The table is that of the calling thread, because tests run in their own mount namespace.
 
 use std::{
     fs,
@@ -17,7 +18,7 @@ fn all() -> Result<Vec<PathBuf>> {
     Ok(places.map(|path| PathBuf::from(path.replace("\\040", " "))).collect())
 }
 
-/// Whether something is mounted exactly here.
+/// Whether the path is a mount point.
 pub(super) fn is_mounted(path: &Path) -> bool {
     all().is_ok_and(|all| all.iter().any(|one| one == path))
 }
@@ -30,10 +31,10 @@ pub(super) fn unmount(directory: &Path) -> Result<()> {
     let mut below = all()?;
     below.retain(|path| path.starts_with(directory));
     below.sort_by_key(|path| std::cmp::Reverse(path.as_os_str().len()));
-    // A part of a volume shares its mounts with the volume: without this they would be unmounted there, too.
+    // A subPath mount is a peer of its volume. Unless it is made private, unmounts would propagate to the volume.
     for path in below.iter().filter(|path| below.iter().any(|one| one != *path && one.starts_with(path))) {
         mount(None::<&str>, path, None::<&str>, MsFlags::MS_PRIVATE, None::<&str>)
-            .map_err(Error::errno("separate from its volume", path))?;
+            .map_err(Error::errno("disable mount propagation for", path))?;
     }
     for path in &below {
         umount2(path, MntFlags::UMOUNT_NOFOLLOW | MntFlags::MNT_DETACH)

@@ -1,5 +1,7 @@
-//! Exports of NFS servers, mounted by mount(8) and its helper. Keeps true: a mount that nobody waits for is killed
-//! together with its helper, and the next one on the same directory begins only when both are gone.
+//! NFS volumes, mounted by mount(8) and its helper.
+//!
+//! An abandoned mount command is killed together with its helper, and the next one on the same directory starts only
+//! after both have exited.
 
 use std::{
     io,
@@ -22,12 +24,12 @@ use crate::blocking;
 const HELPER: &str = "/sbin/mount.nfs";
 const MISSING: &str = "mount.nfs is not installed on this node: install the package nfs-common (Debian, Ubuntu), \
 nfs-utils (Fedora, Red Hat, Arch) or nfs-client (SUSE)";
-/// A server that does not answer keeps the pod waiting so long; then it is tried again.
+/// Timeout of the mount command, after which it is retried.
 const LIMIT: Duration = Duration::from_secs(60);
-/// Time between two looks at a running mount.
+/// Polling interval of a running mount command.
 const POLL: Duration = Duration::from_millis(10);
 
-/// Options that mount(8) acts on itself, by their prefixes: it would do something other than mount an export.
+/// Prefixes of options that would make mount(8) do something other than mount an export.
 const OPERATIONS: [&str; 9] =
     ["bind", "rbind", "move", "remount", "loop", "verity.", "helper=", "uhelper=", "x-mount."];
 
@@ -97,7 +99,7 @@ async fn run(mut command: Command, target: &Path) -> io::Result<Output> {
             }
             std::thread::sleep(POLL);
         }
-        // The helper has the pipe, too: its end is the end of both.
+        // The helper holds the pipe too, so its EOF means that both have exited.
         child.wait_with_output()
     };
     blocking::call(target, "mount", LIMIT, run).await?
@@ -108,7 +110,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_mount_is_told() {
+    fn mount_arguments() {
         let check = |server: &str, read_only: bool, options: &[&str], expect: &str| {
             let export =
                 NFSVolumeSource { server: server.into(), path: "/data".into(), read_only: Some(read_only) };
@@ -145,7 +147,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_mount_that_is_given_up_takes_its_helper_along() {
+    async fn an_abandoned_mount_is_killed_with_its_helper() {
         let target = tempfile::tempdir().unwrap();
         let shell = |script: &str| {
             let mut command = Command::new("sh");

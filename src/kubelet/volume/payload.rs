@@ -1,5 +1,5 @@
-//! Volumes whose files come from the API: ConfigMaps, Secrets, service-account tokens, pod fields. Keeps
-//! true: secrets lie in memory only (tmpfs). How old a token may get is decided in `cluster`.
+//! Volumes whose files come from the API: ConfigMaps, Secrets, service account tokens and the downward API. Secrets
+//! and tokens are written only to tmpfs.
 
 use std::collections::BTreeMap;
 
@@ -14,9 +14,9 @@ use crate::{
     pod::{env, find, namespace, resources, spec},
 };
 
-/// Modes of files unless the volume says otherwise.
+/// Default file mode.
 const MODE: i32 = 0o644;
-/// A token's life in seconds unless the volume says otherwise.
+/// Default lifetime of a token, in seconds.
 const TOKEN_LIFE: i64 = 3600;
 
 type Data = BTreeMap<String, Vec<u8>>;
@@ -25,7 +25,7 @@ fn mode(own: Option<i32>, default: Option<i32>) -> u32 {
     u32::try_from(own.or(default).unwrap_or(MODE)).unwrap_or(0o644) & 0o7777
 }
 
-/// A reference to an object: what it is called in texts, its name, and whether it may be missing.
+/// A reference to a ConfigMap or Secret; `kind` is for error messages.
 struct Reference<'a> {
     kind: &'static str,
     name: &'a str,
@@ -191,7 +191,7 @@ fn check_supported(part: &VolumeProjection) -> Result<()> {
     Err(Error::Volume(format!("projected source {source} is not supported: use a {instead} source")))
 }
 
-/// A pod that runs as somebody else must be able to read its token, and nobody else.
+/// With an fsGroup, the token is readable only by its owner and that group.
 fn token_mode(setup: &Setup<'_>, default: Option<i32>) -> u32 {
     let context = spec(setup.pod).security_context.clone().unwrap_or_default();
     if context.fs_group.is_some() { 0o640 } else { mode(None, default) }

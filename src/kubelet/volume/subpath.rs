@@ -1,6 +1,9 @@
-//! Mounting a part of a volume. Keeps true: the part lies inside the volume, whatever links a container put
-//! there: the path is resolved by the kernel below the volume's root, and what was resolved is bound. A mount of
-//! something that has been replaced since, as files of a ConfigMap are, is not used again.
+//! subPath mounts.
+//!
+//! Invariants:
+//! - A subPath never escapes its volume, whatever symlinks a container creates: the kernel resolves it below the
+//!   volume's root, and the resolved file descriptor is bind-mounted.
+//! - A mount whose source has since been replaced, as ConfigMap files are, is not reused.
 
 use std::{
     ffi::OsStr,
@@ -27,17 +30,17 @@ fn at(root: &OwnedFd, path: &Path) -> nix::Result<OwnedFd> {
     openat2(root, path, how)
 }
 
-/// Makes a directory as open as the volume's root is: whoever may write there may write here.
+/// Creates a directory with the mode of the volume's root.
 fn make(parent: &OwnedFd, name: &OsStr, mode: Mode) -> nix::Result<()> {
     mkdirat(parent, name, mode)?;
-    // The process's umask took bits away.
+    // The umask has cleared some of the bits.
     let how = OpenHow::new()
         .flags(OFlag::O_DIRECTORY | OFlag::O_NOFOLLOW | OFlag::O_CLOEXEC)
         .resolve(ResolveFlag::RESOLVE_BENEATH | ResolveFlag::RESOLVE_NO_SYMLINKS);
     fchmod(openat2(parent, name, how)?, mode)
 }
 
-/// Opens the part, making directories that are missing.
+/// Opens the subPath, creating missing directories.
 fn resolve(root: &OwnedFd, sub: &Path) -> nix::Result<OwnedFd> {
     let mode = Mode::from_bits_truncate(fstat(root)?.st_mode & 0o2777);
     let mut so_far = PathBuf::new();
@@ -55,10 +58,10 @@ fn resolve(root: &OwnedFd, sub: &Path) -> nix::Result<OwnedFd> {
     at(root, if so_far.as_os_str().is_empty() { Path::new(".") } else { &so_far })
 }
 
-/// Binds `sub` of the volume at `target` for the pod of this uid, and answers the target.
+/// Bind-mounts `sub` of the volume at `target` for the pod with this UID, and returns the target.
 ///
 /// # Errors
-/// When the part escapes the volume or cannot be mounted, or the volume does not answer.
+/// When the subPath escapes the volume or cannot be mounted, or the volume does not respond.
 pub(crate) async fn bind(pod: &str, volume: &Path, sub: PathBuf, target: PathBuf) -> Result<PathBuf> {
     let root = volume.to_owned();
     let bind = move |abandoned: &AtomicBool| bind_now(&root, &sub, &target, abandoned);
@@ -72,8 +75,8 @@ pub(super) fn bind_now(volume: &Path, sub: &Path, target: &Path, abandoned: &Ato
     let root = open(volume, OFlag::O_PATH | OFlag::O_DIRECTORY | OFlag::O_CLOEXEC, Mode::empty())
         .map_err(Error::errno("open", volume))?;
     let part = resolve(&root, sub).map_err(Error::errno("resolve a subPath of", volume))?;
-    let found = fstat(&part).map_err(Error::errno("look at a subPath of", volume))?;
-    // The pod may be gone by the time that the volume answers.
+    let found = fstat(&part).map_err(Error::errno("stat a subPath of", volume))?;
+    // The pod may have been deleted by the time the volume responds.
     if abandoned.load(Ordering::Relaxed) {
         return Err(Error::errno("bind a subPath at", target)(Errno::ECANCELED));
     }
@@ -83,16 +86,16 @@ pub(super) fn bind_now(volume: &Path, sub: &Path, target: &Path, abandoned: &Ato
             return Ok(target.to_owned());
         }
         unmount(target)?;
-        // What is there now may be a folder where a file was, or the other way round.
+        // The source may have changed from a file to a directory, or the reverse.
         let _ = fs::remove_file(target).or_else(|_| fs::remove_dir(target));
     }
     let is_dir = SFlag::from_bits_truncate(found.st_mode) & SFlag::S_IFMT == SFlag::S_IFDIR;
     let parent = if is_dir { Some(target) } else { target.parent() };
     if let Some(parent) = parent {
-        fs::create_dir_all(parent).map_err(Error::file("make directory", parent))?;
+        fs::create_dir_all(parent).map_err(Error::file("create directory", parent))?;
     }
     if !is_dir {
-        fs::File::create(target).map_err(Error::file("make", target))?;
+        fs::File::create(target).map_err(Error::file("create", target))?;
     }
     let source = PathBuf::from(format!("/proc/self/fd/{}", part.as_raw_fd()));
     mount(Some(&source), target, None::<&str>, MsFlags::MS_BIND | MsFlags::MS_REC, None::<&str>)
@@ -108,7 +111,7 @@ mod tests {
     use crate::volume::chmod;
 
     #[test]
-    fn folders_are_as_open_as_the_volume() {
+    fn created_directories_have_the_volumes_mode() {
         let volume = tempfile::tempdir().unwrap();
         chmod(volume.path(), 0o2777).unwrap();
         let root = open(volume.path(), OFlag::O_PATH | OFlag::O_DIRECTORY, Mode::empty()).unwrap();

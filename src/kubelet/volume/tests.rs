@@ -1,4 +1,4 @@
-//! What a pod's end does to the volumes that outlive it. With real mounts, in a mount namespace of each test's own.
+//! Tests that a pod's teardown leaves persistent data intact, with real mounts in a private mount namespace.
 
 use std::os::unix::fs::symlink;
 
@@ -9,7 +9,7 @@ use nix::{
 
 use super::*;
 
-/// Runs the test where its mounts are seen by nobody else and vanish with it; mounts are shared, as systemd has it.
+/// Runs the test in its own mount namespace, on a shared mount as under systemd.
 fn in_own_namespace(test: impl FnOnce(&Path) + Send + 'static) {
     assert!(nix::unistd::geteuid().is_root(), "this test mounts file systems: run it as root");
     let place = tempfile::tempdir().unwrap();
@@ -37,7 +37,7 @@ fn a_pods_end_leaves_its_volumes_alone() {
         let (data, pod) = (place.join("data"), place.join("pods/uid-1"));
         fs::create_dir_all(data.join("part")).unwrap();
         fs::create_dir_all(data.join("part/disk")).unwrap();
-        // A disk of its own inside the volume.
+        // A separate file system inside the volume.
         tmpfs(&data.join("part/disk"), None, 0o755).unwrap();
         for file in ["file", "part/file", "part/disk/file"] {
             fs::write(data.join(file), "x").unwrap();
@@ -49,7 +49,7 @@ fn a_pods_end_leaves_its_volumes_alone() {
         subpath::bind_now(&data, Path::new("part"), &target, &AtomicBool::new(false)).unwrap();
         assert!(pod.join("volume-subpaths/data/c/0/disk/file").exists());
 
-        // What the kernel does not let go is not entered: as if nothing could be unmounted.
+        // As if the unmounts had failed: removal must not enter a mount.
         for part in ["volumes", "volume-subpaths"] {
             let error = remove(&pod.join(part)).unwrap_err().chain();
             assert!(error.ends_with("something is still mounted in it"), "{error}");

@@ -1,6 +1,8 @@
-//! Trees of files that containers may change at any time. Keeps true: no link is followed and no mount below the root
-//! is entered, so what lies outside is neither removed nor given away; how deep a container nests folders costs
-//! no stack.
+//! Removes, measures and changes the group of directory trees that containers may modify concurrently.
+//!
+//! Invariants:
+//! - No symlink is followed and no mount below the root is entered, so files outside the tree are never affected.
+//! - Deep nesting cannot overflow the stack.
 
 use std::{
     collections::BTreeSet,
@@ -20,7 +22,7 @@ use nix::{
     unistd::{UnlinkatFlags, unlinkat},
 };
 
-/// Folders with this bit give their group to what is made in them.
+/// New files in a directory with this bit inherit its group.
 const SETGID: u32 = 0o2000;
 
 fn open(parent: impl AsFd, name: &OsStr, flags: OFlag) -> nix::Result<OwnedFd> {
@@ -35,20 +37,20 @@ fn root(path: &Path) -> nix::Result<OwnedFd> {
     openat2(AT_FDCWD, path, how)
 }
 
-/// Another name for what is open, whatever stands at its path by now.
+/// A path to an open file that stays valid if the file is renamed or replaced.
 fn by(file: &OwnedFd) -> PathBuf {
     PathBuf::from(format!("/proc/self/fd/{}", file.as_raw_fd()))
 }
 
-/// Nothing there is as good as removed.
+/// Treats ENOENT as success.
 fn unless_gone(result: nix::Result<()>) -> nix::Result<()> {
     if result == Err(Errno::ENOENT) { Ok(()) } else { result }
 }
 
-/// Removes a folder, a file or a link with everything below it.
+/// Removes a directory, file or symlink recursively.
 ///
 /// # Errors
-/// When something cannot be removed, above all because something is mounted there: that is left as it is.
+/// When an entry cannot be removed, usually because it is a mount point, which is left untouched.
 pub(super) fn remove(path: &Path) -> io::Result<()> {
     remove_all(path).map_err(|error| match error.raw_os_error() {
         Some(code) if code == Errno::EXDEV as i32 => {
@@ -75,7 +77,7 @@ fn remove_all(path: &Path) -> io::Result<()> {
     Ok(unless_gone(unlinkat(&parent, name, UnlinkatFlags::RemoveDir))?)
 }
 
-/// Removes what lies in the folder; folders in its folders come up into it. True when there was something.
+/// Removes one level of the directory, moving deeper directories up into it. Returns true if it had any entries.
 fn empty(top: &OwnedFd) -> io::Result<bool> {
     let mut found = false;
     for entry in fs::read_dir(by(top))? {
@@ -95,7 +97,7 @@ fn empty(top: &OwnedFd) -> io::Result<bool> {
     Ok(found)
 }
 
-/// Removes a file or link; a folder is opened instead, unless something is mounted there.
+/// Removes a file or symlink. A directory is opened instead, which fails for a mount point.
 fn unlink(parent: &OwnedFd, name: &OsStr) -> nix::Result<Option<OwnedFd>> {
     match unlinkat(parent, name, UnlinkatFlags::NoRemoveDir) {
         Ok(()) | Err(Errno::ENOENT) => Ok(None),
@@ -104,7 +106,7 @@ fn unlink(parent: &OwnedFd, name: &OsStr) -> nix::Result<Option<OwnedFd>> {
     }
 }
 
-/// What a group may do with files that it is given.
+/// The permissions that the fsGroup gets.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Rights {
     Read,
@@ -122,16 +124,16 @@ impl Rights {
     }
 }
 
-/// Whether the root looks as if everything in it had been given to the group before.
+/// Whether the root already has the group and its permissions (`OnRootMismatch`).
 pub(super) fn is_given(path: &Path, group: u32, rights: Rights) -> bool {
     let wanted = rights.of(true);
     fs::metadata(path).is_ok_and(|root| root.gid() == group && root.mode() & wanted == wanted)
 }
 
-/// Gives everything to a group. The root comes last, so that it tells of the whole tree.
+/// Applies a group to the whole tree. The root is changed last, so that it shows whether the walk completed.
 ///
 /// # Errors
-/// When a group or mode cannot be changed, or when `stop` was set meanwhile.
+/// When a group or mode cannot be changed, or `stop` is set.
 pub(super) fn give(path: &Path, group: u32, rights: Rights, stop: &AtomicBool) -> io::Result<()> {
     let top = root(path)?;
     let mut ways = vec![(fs::read_dir(by(&top))?, top)];
@@ -147,7 +149,7 @@ pub(super) fn give(path: &Path, group: u32, rights: Rights, stop: &AtomicBool) -
         };
         let name = entry?.file_name();
         let found = match open(&*folder, &name, OFlag::O_PATH) {
-            // Removed meanwhile, or another file system with an owner of its own.
+            // The entry was removed concurrently, or is a mount point.
             Err(Errno::ENOENT | Errno::EXDEV) => continue,
             other => other?,
         };
@@ -182,10 +184,10 @@ pub(super) fn size(path: &Path) -> io::Result<(u64, u64)> {
     let mut links = BTreeSet::new();
     let mut folders = vec![PathBuf::from(".")];
     while let Some(path) = folders.pop() {
-        // Removed since, or a mount point.
+        // The directory was removed concurrently, or is a mount point.
         let Ok(folder) = open(&top, path.as_os_str(), OFlag::O_DIRECTORY) else { continue };
         for entry in fs::read_dir(by(&folder))?.flatten() {
-            // Opening stops before a mount point; asking by name would enter it, and could hang there.
+            // `open` stops at a mount point, whereas a `stat` by name would enter it and could hang.
             let Ok(file) = open(&folder, &entry.file_name(), OFlag::O_PATH) else { continue };
             let Ok(found) = fs::File::from(file).metadata() else { continue };
             if found.dev() != device || (found.nlink() > 1 && !found.is_dir() && !links.insert(found.ino())) {
@@ -231,7 +233,7 @@ mod tests {
     }
 
     #[test]
-    fn a_tree_is_measured_without_what_lies_outside() {
+    fn size_counts_only_the_tree() {
         let place = tempfile::tempdir().unwrap();
         let at = |path: &str| place.path().join(path);
         fs::create_dir_all(at("tree/a/b")).unwrap();

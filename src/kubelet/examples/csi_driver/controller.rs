@@ -1,4 +1,4 @@
-//! The controller service: volumes are made, attached to one node at a time, and grow on demand.
+//! The controller service of the test driver: creates volumes, attaches each to one node at a time, and expands them.
 
 use std::{fs, io};
 

@@ -1,6 +1,7 @@
-//! A small CSI driver for tests: a volume is a folder of the machine, mounted by binding it. Keeps true: every call is written
-//! down in the file `calls` of its data folder before it is done; a file `faults/CALL` there with the word `hang` lets
-//! that call hang, one with any other text lets it fail with that text.
+//! A small CSI driver for tests, whose volumes are bind-mounted directories.
+//!
+//! Every call is logged to the file `calls` in the data directory before it runs. A file `faults/CALL` with the text
+//! `hang` makes that call hang; any other text makes it fail with that text.
 
 use std::{
     fs::{self, OpenOptions},
@@ -33,18 +34,18 @@ use registration::{
     registration_server::{Registration, RegistrationServer},
 };
 
-/// The label by which nodes tell where they are.
+/// The topology label of nodes.
 pub(crate) const TOPOLOGY: &str = "folders.example.com/machine";
 
-/// The driver on one node, or beside the controller's sidecars.
+/// The driver on one node, or next to the controller's sidecars.
 #[derive(Clone)]
 pub(crate) struct Driver {
     pub(crate) name: String,
-    /// Its ID of the node.
+    /// The driver's ID for the node.
     pub(crate) node: String,
-    /// The folder with a folder per volume; all nodes share it.
+    /// The data directory, which all nodes share.
     pub(crate) data: PathBuf,
-    /// Volumes per node; 0 for any number.
+    /// Maximum volumes per node; 0 for no limit.
     pub(crate) most: i64,
 }
 
@@ -55,7 +56,7 @@ pub(crate) fn failed(what: &'static str) -> impl Fn(io::Error) -> Status {
 }
 
 impl Driver {
-    /// Serves what sidecars and kubelets call, until dropped.
+    /// Serves the identity, controller and node services until dropped.
     pub(crate) async fn serve(self: Arc<Self>, socket: PathBuf) {
         let server = Server::builder()
             .add_service(IdentityServer::from_arc(self.clone()))
@@ -64,7 +65,7 @@ impl Driver {
         server.serve_with_incoming(listen(&socket)).await.unwrap();
     }
 
-    /// Writes a call down; then it may hang or fail.
+    /// Logs a call, then applies any injected fault.
     pub(crate) async fn begin<T: std::fmt::Debug>(
         &self,
         call: &str,
@@ -81,7 +82,7 @@ impl Driver {
         }
     }
 
-    /// The folder of a volume.
+    /// The directory of a volume.
     pub(crate) fn folder(&self, volume: &str) -> Result<PathBuf, Status> {
         let folder = self.data.join("volumes").join(volume);
         match !volume.is_empty() && !volume.contains('/') && folder.is_dir() {
@@ -160,7 +161,7 @@ impl csi::node_server::Node for Driver {
         let request = self.begin("NodePublishVolume", request).await?;
         let mut source = PathBuf::from(&request.staging_target_path);
         if request.staging_target_path.is_empty() {
-            // A volume that is the pod's alone.
+            // An inline ephemeral volume.
             source = self.data.join("volumes").join(&request.volume_id);
             fs::create_dir_all(&source).map_err(failed("make the volume"))?;
         }
@@ -245,7 +246,7 @@ pub(crate) struct Registrar {
     pub(crate) kind: String,
     pub(crate) name: String,
     pub(crate) endpoint: PathBuf,
-    /// The kubelet's answer.
+    /// Receives the kubelet's registration status.
     pub(crate) told: tokio::sync::mpsc::UnboundedSender<Result<(), String>>,
 }
 

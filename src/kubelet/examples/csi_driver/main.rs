@@ -1,7 +1,7 @@
 //! The test driver as a program, to be run beside the usual sidecars: `csi_driver --endpoint /csi/csi.sock --node w1
 //! --data /srv/volumes`.
 
-#![expect(clippy::unwrap_used, reason = "a test driver may end at the first surprise")]
+#![expect(clippy::unwrap_used, reason = "the test driver panics on unexpected errors")]
 
 mod controller;
 mod driver;
@@ -18,16 +18,16 @@ struct Flags {
     endpoint: PathBuf,
     #[arg(long, default_value = "folders.example.com")]
     name: String,
-    /// Its ID of the node.
+    /// The driver's ID for the node.
     #[arg(long)]
     node: String,
-    /// A folder that all nodes share.
+    /// A data directory that all nodes share.
     #[arg(long)]
     data: PathBuf,
-    /// Volumes per node; 0 for any number.
+    /// Maximum volumes per node; 0 for no limit.
     #[arg(long, default_value_t = 0)]
     max_volumes: i64,
-    /// A socket in the kubelet's folder plugins_registry, where no node-driver-registrar runs.
+    /// Registration socket to create in the kubelet's plugins_registry, in place of node-driver-registrar.
     #[arg(long)]
     register: Option<PathBuf>,
 }

@@ -1,5 +1,8 @@
-//! Actuation of in-place resizes. Keeps true: the limits of the pod's cgroup are never below those of its containers,
-//! neither before nor after; no memory limit is set below the current usage, which would kill the container.
+//! Actuation of in-place resizes.
+//!
+//! Invariants:
+//! - The limits of the pod's cgroup are never below those of its containers.
+//! - No memory limit is set below the current usage, which would kill the container.
 
 use std::{path::PathBuf, sync::Arc};
 
@@ -17,7 +20,7 @@ use super::{
 use crate::{context::Context, error::Error};
 
 fn larger(one: Option<&List>, other: Option<&List>) -> Option<List> {
-    // A missing limit is larger than any.
+    // A missing limit means unlimited.
     let (one, other) = (one?, other?);
     let mut result = one.clone();
     for name in ["cpu", "memory"] {
@@ -32,7 +35,7 @@ fn larger(one: Option<&List>, other: Option<&List>) -> Option<List> {
     Some(result)
 }
 
-/// The specification with the larger of the old and the new limits.
+/// The spec with the larger of the old and the new limits.
 fn widest(spec: &PodSpec, changes: &[Change]) -> PodSpec {
     let mut spec = spec.clone();
     let all = spec.init_containers.iter_mut().flatten().chain(&mut spec.containers);
@@ -94,11 +97,11 @@ pub(super) async fn run(shared: Shared, pod: Arc<Pod>, changes: Vec<Change>) -> 
 async fn update(shared: &Shared, pod: &Pod, container: &Container, id: &str) -> Result<(), Failure> {
     let context = &shared.context;
     let mut resources = container::linux_resources(context, pod, container);
-    // To the runtime, 0 means "as it is".
+    // In the CRI, 0 means "unchanged".
     if resources.cpu_quota == 0 {
         resources.cpu_quota = -1;
     }
-    // The runtime would keep the old limit of memory and swap together, which may be below the new one of memory.
+    // The runtime would keep the old memory+swap limit, which may be below the new memory limit.
     if context.cgroups.limits_swap(&container::pod_cgroup(context, pod)) {
         resources.memory_swap_limit_in_bytes = resources.memory_limit_in_bytes;
     }

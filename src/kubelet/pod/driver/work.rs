@@ -1,5 +1,6 @@
-//! The pieces of work of one pod: volumes, sandbox, starting and stopping containers, removal. Keeps true:
-//! each says what failed with upstream's event and reason. When to do them is decided in `machine`.
+//! The operations of a pod worker: set up volumes, create the sandbox, start and stop containers, tear down.
+//!
+//! Failures are reported with upstream's events and reasons.
 
 use std::{
     collections::BTreeMap,
@@ -30,9 +31,9 @@ use crate::{
 
 type Outcome = Result<(), Failure>;
 
-/// After a preStop hook a container still gets this many seconds, as upstream.
+/// Minimum grace period in seconds after a preStop hook, as upstream.
 const LEAST_GRACE: i64 = 2;
-/// A postStart hook may take as long as it wants; this only ends one that hangs for ever.
+/// A postStart hook has no timeout upstream; this limit only ends one that hangs.
 const HOOK_LIMIT: Duration = Duration::from_secs(3600);
 
 fn failure(reason: &str, message: impl Into<String>) -> Failure {
@@ -82,39 +83,39 @@ fn no_sandbox(shared: &Shared, pod: &Pod, message: &str) -> Failure {
     failure
 }
 
-/// Gives the pod up: this node will never run it as its specification demands.
+/// Fails the pod, because this node can never satisfy its spec.
 fn refuse(shared: &Shared, pod: &Pod, refused: Failure) -> Failure {
     tell(&shared.context, pod, None, true, &refused.reason, refused.message.clone());
     let _ = shared.send.send(Input::Event(Event::Reject(refused.clone())));
     refused
 }
 
-/// Directories and cgroup, before anything runs.
+/// Creates the pod's directories, user ID range and cgroup.
 async fn prepare(shared: &Shared, pod: &Pod) -> crate::error::Result<()> {
     let context = &shared.context;
     let directories = [context.config.pod_dir(uid(pod)), sandboxes::log_dir(&context.config, pod)];
     for directory in directories {
-        fs::create_dir_all(&directory).map_err(Error::file("make directory", &directory))?;
+        fs::create_dir_all(&directory).map_err(Error::file("create directory", &directory))?;
     }
     if spec(pod).host_users == Some(false) {
         let directory = context.config.pod_dir(uid(pod));
         userns::assign(&context.config.pods(), uid(pod))
             .map_err(Error::file("assign user ids in", &directory))?;
     }
-    // The limits may have failed at the start, and on cgroup v1 systemd deletes empty cgroups that it does not know.
+    // Enforcement may have failed at startup, and on cgroup v1 systemd deletes empty cgroups that it does not know.
     crate::reserved::enforce(context).await;
     let group = PathBuf::from(container::pod_cgroup(context, pod));
     let made = context.cgroups.create(uid(pod), &spec(pod)).await;
-    made.map_err(Error::file("make cgroup", &group))
+    made.map_err(Error::file("create cgroup", &group))
 }
 
-/// Starting a container.
+/// The operation that starts a container.
 pub(super) struct Start {
     pub(super) name: String,
     pub(super) restarts: u32,
     pub(super) sandbox: String,
     pub(super) ips: Vec<String>,
-    /// The container instance whose processes this one shall see.
+    /// The ID of the container whose PID namespace an ephemeral container joins.
     pub(super) target: Result<Option<String>, String>,
 }
 
@@ -156,7 +157,7 @@ impl Start {
             isolation::has_recursive_read_only(context, pod, container).await.map_err(config_error)?;
         let (hosts_file, message_file) =
             self.files(shared, pod).map_err(|error| config_error(error.chain()))?;
-        // The pod's group follows a resize that needed this start.
+        // If a resize restarted this container, the pod's cgroup gets its final limits now.
         let _ = context.cgroups.create(uid(pod), &spec(pod)).await;
         let parts = Parts {
             restarts: self.restarts,
@@ -169,7 +170,7 @@ impl Start {
             recursive_read_only,
             target,
         };
-        // A subPath of a volume that does not answer must not hold up the pod's deletion.
+        // A subPath on a hung volume must not delay the pod's deletion.
         let config = tokio::select! {
             biased;
             config = container::config(context, pod, container, &parts) => config?,
@@ -253,17 +254,17 @@ impl Start {
         }
     }
 
-    /// The pod's /etc/hosts (none on the host's network without aliases) and the termination message's file.
+    /// Prepares the pod's /etc/hosts, the termination message file and the log directory; returns the two files.
     fn files(&self, shared: &Shared, pod: &Pod) -> crate::error::Result<(Option<PathBuf>, PathBuf)> {
         let config = &shared.context.config;
         let directory = config.pod_dir(uid(pod));
         let own = directory.join("containers").join(&self.name);
-        fs::create_dir_all(&own).map_err(Error::file("make directory", &own))?;
+        fs::create_dir_all(&own).map_err(Error::file("create directory", &own))?;
         let message = own.join(uuid::Uuid::new_v4().simple().to_string());
-        fs::File::create(&message).map_err(Error::file("make", &message))?;
+        fs::File::create(&message).map_err(Error::file("create", &message))?;
         volume::chmod(&message, 0o666)?;
         let logs = sandboxes::log_dir(config, pod).join(&self.name);
-        fs::create_dir_all(&logs).map_err(Error::file("make directory", &logs))?;
+        fs::create_dir_all(&logs).map_err(Error::file("create directory", &logs))?;
         let hosts = directory.join("etc-hosts");
         let text = if spec(pod).host_network == Some(true) {
             let mut text = fs::read_to_string("/etc/hosts").unwrap_or_default();
@@ -276,7 +277,8 @@ impl Start {
         } else {
             container::hosts_file(pod, &self.ips, &config.cluster_domain)
         };
-        // Running containers have this very file, and a write empties it first: for good, if the disk is full.
+        // Running containers have this file mounted. A rewrite truncates it first, and on a full disk it would stay
+        // empty.
         if !fs::read_to_string(&hosts).is_ok_and(|known| known == text) {
             fs::write(&hosts, text).map_err(Error::file("write", &hosts))?;
         }
@@ -315,7 +317,7 @@ async fn run_hook(
             };
         }
         if let Some(get) = &hook.http_get {
-            // Only the connection counts: a hook tells something and asks nothing.
+            // As upstream, a hook fails only if the request does; the status code is ignored.
             return hooks::http_get(container, ip, get, hooks::Caller::Lifecycle, limit).await.map(drop);
         }
         if let Some(sleep) = &hook.sleep {
@@ -326,7 +328,7 @@ async fn run_hook(
     tokio::time::timeout(limit, action).await.unwrap_or_else(|_| Err("the grace period is over".into()))
 }
 
-/// Stopping a container.
+/// The operation that stops a container.
 pub(super) struct Stop {
     pub(super) name: String,
     pub(super) id: String,
@@ -349,7 +351,7 @@ impl Stop {
         stopped.map_err(|error| not_killed(&shared, &pod, "KillContainer", &name, &error))
     }
 
-    /// Runs the preStop hook, if there is one and time for it.
+    /// Runs the preStop hook, if there is one and the grace period allows it.
     pub(super) async fn prepare(self, shared: Shared, pod: Arc<Pod>) -> Outcome {
         let spec = spec(&pod);
         let container = find_any(&spec, &self.name);
@@ -382,7 +384,7 @@ fn not_killed(shared: &Shared, pod: &Pod, action: &str, target: &str, error: &Ru
     failure("FailedKillPod", message)
 }
 
-/// Removes a dead instance with its log, which the runtime leaves.
+/// Removes a dead container instance and its log, which the runtime does not remove.
 pub(super) async fn forget(shared: Shared, pod: Arc<Pod>, instance: Instance) {
     crate::logs::remove(&shared.context.config, &pod, &instance.name, instance.restarts, &instance.id);
     let _ = shared.context.runtime.remove_container(&instance.id).await;

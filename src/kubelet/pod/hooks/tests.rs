@@ -1,4 +1,4 @@
-//! Actions against servers of the test's own: which answers count, and which say nothing.
+//! Tests of the probe and hook handlers against local servers.
 
 use std::{convert::Infallible, net::SocketAddr, time::Instant};
 
@@ -11,7 +11,7 @@ use tokio::net::TcpListener;
 use super::*;
 use crate::runtime::fake::Fake;
 
-/// Pages that redirect, as the path says, and a health service.
+/// Responds or redirects depending on the path.
 async fn page(request: Request<Incoming>) -> Result<Response<Full<Bytes>>, Infallible> {
     let port = request.uri().authority().and_then(|authority| authority.port_u16());
     let host = request.headers().get("host").and_then(|host| host.to_str().ok()).unwrap_or_default();
@@ -48,7 +48,7 @@ async fn serve() -> SocketAddr {
 }
 
 #[tokio::test]
-async fn the_end_of_the_redirects_decides() {
+async fn the_last_redirect_decides() {
     let address = serve().await;
     let redirected = "Probe terminated redirects, Response body: text";
     for (path, expect) in [
@@ -116,7 +116,7 @@ fn locations_are_relative_to_their_page() {
 }
 
 #[tokio::test]
-async fn a_runtime_that_fails_says_nothing_about_the_container() {
+async fn a_runtime_error_is_an_unknown_result() {
     let runtime = Fake::default();
     let command = ["true".to_owned()];
     let limit = Duration::from_secs(1);
@@ -131,7 +131,7 @@ async fn a_runtime_that_fails_says_nothing_about_the_container() {
     assert!(begun.elapsed() < Duration::from_secs(4));
 }
 
-/// A gRPC server that answers every health check with `state`, or does not know the service when it is negative.
+/// A gRPC server that answers every health check with `state`, or with Unimplemented if `state` is negative.
 async fn health_server(state: i32) -> SocketAddr {
     use prost::Message;
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
@@ -163,7 +163,7 @@ async fn health_server(state: i32) -> SocketAddr {
 }
 
 #[tokio::test]
-async fn a_grpc_service_says_how_it_is() {
+async fn grpc_health_is_checked() {
     let limit = Duration::from_secs(5);
     for (state, expect) in [
         (1, Outcome::Fine("service healthy".into())),

@@ -1,5 +1,8 @@
-//! The containers of a pod that should run. Keeps true: init containers run in their order, and all of them
-//! again in a new sandbox; what was stopped to be restarted is started again whatever it exits with.
+//! Starts and restarts the containers of a pod that is not terminating.
+//!
+//! Invariants:
+//! - Init containers run in order, and all of them run again in a new sandbox.
+//! - A container that was stopped for a restart is restarted regardless of its exit code.
 
 use std::time::Duration;
 
@@ -14,17 +17,17 @@ use crate::pod::{
     view::{Instance, Run},
 };
 
-/// A container that ran this long is no longer crashing.
+/// The crash backoff is reset once a container has run this long.
 const CRASH_RESET: Duration = Duration::from_secs(600);
 
-/// A container's last restart.
+/// The backoff state of a container's last restart.
 #[derive(Debug, Clone)]
 pub(super) struct Crash {
     delay: Duration,
     updated: Duration,
 }
 
-/// Whether a dead container of this exit code is started again by its policy.
+/// Whether the restart policy restarts a container that exited with this code.
 fn restarts(spec: &PodSpec, container: &Container, exit_code: i32) -> bool {
     let init = inits(spec).iter().any(|init| init.name == container.name);
     let of_pod = spec.restart_policy.as_deref().unwrap_or("Always");
@@ -57,7 +60,7 @@ fn is_over(state: &State, spec: &PodSpec, container: &Container, instance: &Inst
         && !restarts(spec, container, instance.exit_code)
 }
 
-/// Whether the pod has run to its end: every container is dead for good, or an init container is.
+/// Whether the pod has completed: all containers have exited without restart, or an init container has failed.
 pub(super) fn are_complete(state: &State, spec: &PodSpec) -> bool {
     let over = |one: &Container| state.view.newest(&one.name).is_some_and(|at| is_over(state, spec, one, at));
     let failed = |init: &Container| {
@@ -69,7 +72,7 @@ pub(super) fn are_complete(state: &State, spec: &PodSpec) -> bool {
         || matches!(phase, Some("Succeeded" | "Failed"))
 }
 
-/// Starts what should run in the sandbox and does not, and removes what nobody needs any more.
+/// Starts the containers that should be running, and removes old instances.
 pub(super) fn run(state: &mut State, spec: &PodSpec, sandbox: &str, now: Now, out: &mut Vec<Command>) {
     start_ephemerals(state, spec, sandbox, now, out);
     if run_inits(state, spec, sandbox, now, out) {
@@ -80,7 +83,7 @@ pub(super) fn run(state: &mut State, spec: &PodSpec, sandbox: &str, now: Now, ou
     forget_old(state, spec, 1, out);
 }
 
-/// Starts each ephemeral container once, also beside init containers: these may be what somebody looks into.
+/// Starts each ephemeral container once, even while init containers run, because those may be the debugging target.
 fn start_ephemerals(state: &mut State, spec: &PodSpec, sandbox: &str, now: Now, out: &mut Vec<Command>) {
     for name in ephemeral::all(spec).iter().map(|one| &one.name) {
         let retry = state.retries.get(name).cloned();
@@ -91,7 +94,7 @@ fn start_ephemerals(state: &mut State, spec: &PodSpec, sandbox: &str, now: Now, 
     }
 }
 
-/// Starts init containers in their order; true when the containers' turn has come.
+/// Starts init containers in order; returns true once the regular containers may start.
 fn run_inits(state: &mut State, spec: &PodSpec, sandbox: &str, now: Now, out: &mut Vec<Command>) -> bool {
     let here =
         |one: &Instance| one.sandbox == sandbox && spec.containers.iter().any(|main| main.name == one.name);
@@ -120,7 +123,7 @@ fn run_inits(state: &mut State, spec: &PodSpec, sandbox: &str, now: Now, out: &m
     true
 }
 
-/// Starts a container that should run and does not.
+/// Starts or restarts a container if it should be running.
 fn keep_running(
     state: &mut State,
     spec: &PodSpec,
@@ -137,7 +140,7 @@ fn keep_running(
     let newest = state.view.newest(&container.name).cloned();
     if let Some(instance) = &newest {
         let here = instance.sandbox == sandbox;
-        // An init container prepares its own sandbox: the end of one in an earlier sandbox says nothing.
+        // An init container must run in each sandbox, so its exit in an earlier sandbox does not count.
         let counts = here || !inits(spec).iter().any(|init| init.name == container.name);
         match instance.run {
             Run::Running if here => return changed(state, container, instance, now, out),
@@ -147,7 +150,7 @@ fn keep_running(
             Run::Exited | Run::Created => {}
         }
     }
-    // The runtime keeps the name of an instance that was made and never started, so it counts, too.
+    // The runtime reserves the name of an instance that was created but never started, so it counts as an attempt.
     let restarts = newest.map_or(0, |one| one.restarts + 1);
     let (name, sandbox) = (container.name.clone(), sandbox.to_owned());
     let allocated = state.allocated.get(&name).cloned();
@@ -155,7 +158,7 @@ fn keep_running(
     begin(state, slot, Command::Start { name, restarts, sandbox }, out);
 }
 
-/// Takes in how a start ended.
+/// Records the result of a start.
 pub(super) fn started(state: &mut State, name: String, failure: Option<Failure>, now: Now) {
     let id = state.view.newest(&name).map(|instance| instance.id.clone());
     if let (Some(id), Some(resources)) = (id, state.launched.remove(&name)) {
@@ -170,8 +173,7 @@ pub(super) fn started(state: &mut State, name: String, failure: Option<Failure>,
     }
 }
 
-/// Stops an instance so that the container starts anew, unless its policy is `Never`: then its rules decide, by the
-/// exit code.
+/// Stops an instance for a restart. With the policy `Never`, the container's restart rules decide by the exit code.
 pub(super) fn restart(
     state: &mut State,
     instance: &Instance,
@@ -197,7 +199,7 @@ fn changed(state: &mut State, container: &Container, instance: &Instance, now: N
     }
 }
 
-/// The crash back-off: the first restart at once, then 10 s doubling to 5 min, forgotten after 10 min.
+/// The crash backoff: the first restart is immediate, then 10 s doubling to 5 min, reset after 10 min.
 fn may_restart(
     state: &mut State,
     container: &Container,
@@ -226,7 +228,7 @@ fn may_restart(
     true
 }
 
-/// Removes dead instances of containers. Beside the newest one `kept` are left, for `logs --previous` and the last state.
+/// Removes dead instances, except the newest and `kept` older ones for `logs --previous` and `lastState`.
 pub(super) fn forget_old(state: &State, spec: &PodSpec, kept: usize, out: &mut Vec<Command>) {
     for container in inits(spec).iter().chain(&spec.containers) {
         let old = state.view.of(&container.name).enumerate().skip(1).filter(|(place, one)| match one.run {

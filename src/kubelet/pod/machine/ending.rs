@@ -1,5 +1,5 @@
-//! A pod on its way out: its containers are stopped first, then its sidecars one after another, all within one
-//! grace period; the final delete comes last.
+//! Pod termination. Containers stop first, then the sidecars one by one, all within one grace period. The API object
+//! is deleted last.
 
 use std::time::Duration;
 
@@ -8,10 +8,10 @@ use k8s_openapi::api::core::v1::PodSpec;
 use super::{Cause, Command, Ending, Slot, State, begin, stop};
 use crate::pod::{clock::Now, find_any, inits, resources::is_sidecar, spec, view::Instance};
 
-/// A container is given this many seconds even when others have used the grace period up.
+/// Minimum grace period in seconds, even if earlier containers have used up the pod's.
 pub(super) const LEAST_GRACE: i64 = 2;
 
-/// Notes why and how the pod ends; a shorter grace than before counts.
+/// Marks the pod as terminating. A later call can only shorten the grace period.
 pub(super) fn begin_end(state: &mut State, cause: Cause, grace: Option<i64>, now: Now) {
     let of_pod = spec(&state.pod).termination_grace_period_seconds.unwrap_or(30);
     let grace = grace.unwrap_or(of_pod).max(1);
@@ -28,7 +28,7 @@ pub(super) fn begin_end(state: &mut State, cause: Cause, grace: Option<i64>, now
     }
 }
 
-/// Stops what runs, then takes the sandbox, the volumes and at last the API object away, each when the one before is done.
+/// The step for a terminating pod: stops containers, then sandboxes, then removes volumes, then the API object.
 pub(super) fn end(state: &mut State, now: Now, out: &mut Vec<Command>) {
     let Some(ending) = state.ending.clone() else { return };
     stop_all(state, &ending, now, out);
@@ -68,13 +68,13 @@ pub(super) fn end(state: &mut State, now: Now, out: &mut Vec<Command>) {
     }
 }
 
-/// A sidecar's place in the order of their definition; `None` for every other container.
+/// A sidecar's index among the init containers; `None` for any other container.
 fn place(spec: &PodSpec, name: &str) -> Option<usize> {
     inits(spec).iter().position(|init| init.name == name && is_sidecar(init))
 }
 
-/// Stops the containers at once and the sidecars after them, the last defined first. Sidecars' preStop hooks
-/// run meanwhile. When the grace period is over, whoever is left is stopped.
+/// Stops the regular containers together, then the sidecars in reverse order. The sidecars' preStop hooks run in the
+/// meantime. When the grace period expires, all remaining containers are stopped.
 fn stop_all(state: &mut State, ending: &Ending, now: Now, out: &mut Vec<Command>) {
     let pod = state.pod.clone();
     let spec = spec(&pod);

@@ -1,5 +1,5 @@
-//! Stops of containers and sandboxes that failed. Keeps true: each is tried again with a back-off until it succeeds or
-//! there is nothing left to stop, whether the pod runs or ends.
+//! Retries of failed container and sandbox stops. Each is retried with backoff until it succeeds or its target has
+//! disappeared, whether or not the pod is terminating.
 
 use super::{Command, Failure, Slot, State, after, begin, ending::LEAST_GRACE};
 use crate::pod::clock::Now;
@@ -17,7 +17,7 @@ pub(super) fn done(state: &mut State, slot: Slot, failure: Option<Failure>, now:
     }
 }
 
-/// Repeats the stops whose back-off is over.
+/// Retries the stops whose backoff has expired.
 pub(super) fn retry(state: &mut State, now: Now, out: &mut Vec<Command>) {
     for (slot, retry) in state.kill_retries.clone() {
         match repetition(state, &slot, now) {
@@ -28,7 +28,7 @@ pub(super) fn retry(state: &mut State, now: Now, out: &mut Vec<Command>) {
     }
 }
 
-/// The command that repeats a stop, without hook and event, and with the rest of its grace period.
+/// The command that retries a stop: without hook and event, and with the remaining grace period.
 fn repetition(state: &State, slot: &Slot, now: Now) -> Option<Command> {
     match slot {
         Slot::Stop(id) => {

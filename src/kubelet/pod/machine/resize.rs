@@ -1,7 +1,8 @@
-//! In-place resize. Keeps true: resources are allocated on the node before they are actuated, and containers start with
-//! the allocated ones; the status shows as `resources` what the runtime has been given; a container with the resize
-//! policy RestartContainer is restarted; each new request is judged at once, and one that is pending does not hold up
-//! what was allocated before it.
+//! The state machine of in-place resizes: resources are first allocated on the node, then actuated.
+//!
+//! Invariants:
+//! - Containers start with their allocated resources, and the status reports the actuated ones as `resources`.
+//! - Each new request goes through admission at once; a pending one does not delay an earlier allocation.
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
@@ -112,7 +113,7 @@ fn is_behind(state: &State, container: &Container) -> bool {
         })
 }
 
-/// Whether the node is to be asked for the resources of the spec now. What is infeasible stays so.
+/// Whether to attempt the allocation now. An infeasible request is not retried.
 fn is_due(state: &mut State, now: Now) -> bool {
     match state.unfit.clone() {
         Some(_) if state.refused != wanted(&state.pod) => true,
@@ -130,7 +131,7 @@ pub(super) fn run(state: &mut State, spec: &PodSpec, now: Now, out: &mut Vec<Com
     if !resizable(spec).any(asks) {
         state.unfit = None;
     } else if is_due(state, now) {
-        // The answer may change what is allocated, and brings the next step.
+        // The result may change the allocation, and it triggers the next step.
         return out.push(Command::Allocate);
     }
     actuate(state, &crate::pod::spec(&state.held()), now, out);
@@ -172,7 +173,8 @@ pub(super) fn answered(state: &mut State, failure: Option<Failure>, now: Now, ou
     state.refused = wanted;
 }
 
-/// An event about a resize, with upstream's message: about the spec if it was refused, else about what is allocated.
+/// A resize event with upstream's message. It lists the spec's resources if they were refused, else the allocated
+/// ones.
 fn tell(state: &State, reason: &'static str, what: &str, error: Option<&str>) -> Command {
     let (pod, generation) = match reason {
         "ResizeInfeasible" | "ResizeDeferred" => (state.pod.clone(), state.pod.metadata.generation),
@@ -195,7 +197,7 @@ fn tell(state: &State, reason: &'static str, what: &str, error: Option<&str>) ->
     Command::Event { warning: error.is_some(), reason, message }
 }
 
-/// Takes in how a resize ended, and restarts the containers whose policy asks for that.
+/// Records the result of a resize, and restarts the containers whose resize policy requires it.
 pub(super) fn done(state: &mut State, failure: Option<Failure>, now: Now, out: &mut Vec<Command>) {
     let changes = std::mem::take(&mut state.resizing);
     if let Some(failure) = &failure

@@ -1,4 +1,4 @@
-//! What the machine decides, step by step: an event goes in, commands come out.
+//! Tests of the pod state machine: an event goes in, commands come out.
 
 use super::*;
 use crate::pod::view::Sandbox;
@@ -51,7 +51,7 @@ fn view(containers: Vec<Instance>) -> View {
     View { sandboxes: vec![sandbox], containers }
 }
 
-/// A pod whose volumes are there and of which the runtime has these containers.
+/// A pod with its volumes set up, a ready sandbox and these containers.
 fn running(pod: Arc<Pod>, containers: Vec<Instance>) -> (State, Vec<Command>) {
     let mut state = State::new(pod.clone(), at(0));
     step(&mut state, Event::Pod(pod), at(0));
@@ -143,7 +143,7 @@ fn restart_policies_decide_the_end() {
 }
 
 #[test]
-fn a_deleted_pod_is_deleted_for_good_only_when_all_is_gone() {
+fn the_api_object_is_deleted_after_teardown() {
     let (mut state, _) = running(simple(), vec![instance("c", 0, Run::Running, 0, at(0))]);
     let mut deleted = (*simple()).clone();
     deleted.metadata.deletion_timestamp = serde_json::from_str("\"2026-01-01T00:00:00Z\"").unwrap();
@@ -218,7 +218,7 @@ fn init_containers_run_again_in_a_new_sandbox() {
 }
 
 #[test]
-fn a_container_that_was_made_and_never_started_is_made_anew() {
+fn a_created_but_unstarted_container_is_recreated() {
     let made = instance("c", 0, Run::Created, 0, at(0));
     assert_eq!(running(simple(), vec![made.clone()]).1, [start("c", 1)]);
     let (_, commands) = running(simple(), vec![instance("c", 1, Run::Running, 0, at(1)), made]);
@@ -236,7 +236,7 @@ fn the_wall_clock_may_be_set_back() {
 }
 
 #[test]
-fn a_restart_is_one_whatever_the_exit_code() {
+fn a_probe_restart_ignores_the_exit_code() {
     let spec = serde_json::json!({"restartPolicy": "OnFailure", "containers": [{"name": "c", "image": "i"}]});
     let (mut state, _) = running(pod(spec), vec![instance("c", 0, Run::Running, 0, at(0))]);
     step(&mut state, Event::Probe("c-0".into(), Verdict::Unhealthy(None)), at(1));
@@ -305,7 +305,7 @@ fn sized(amount: &str, policy: &str) -> Arc<Pod> {
 }
 
 #[test]
-fn other_resources_are_set_aside_then_given_then_shown() {
+fn a_resize_is_allocated_then_actuated_then_reported() {
     let begin = |policy: &str| {
         let up = view(vec![instance("c", 0, Run::Running, 0, at(0))]);
         let (mut state, _) = running(sized("1", policy), vec![]);
@@ -325,7 +325,7 @@ fn other_resources_are_set_aside_then_given_then_shown() {
     assert_eq!(has(&state), (cpu("1"), cpu("1")));
     assert!(step(&mut state, Event::Tick, at(3)).is_empty());
     assert_eq!(names(&step(&mut state, Event::Tick, at(4))), ["Allocate"]);
-    assert!(step(&mut state, refused("Deferred"), at(4)).is_empty(), "said once");
+    assert!(step(&mut state, refused("Deferred"), at(4)).is_empty(), "the event is recorded once");
     // A container that starts while the resize is deferred gets the allocated resources.
     assert_eq!(
         serde_json::to_value(&state.held().spec.as_ref().unwrap().containers[0].resources).unwrap(),
@@ -379,7 +379,7 @@ fn an_infeasible_resize_holds_up_no_other() {
     assert_eq!(names(&ask(&mut state, 4, "2")), ["Allocate"]);
     assert_eq!(names(&step(&mut state, Event::Allocated(None), at(2))), ["ResizeStarted", "Resize"]);
 
-    // What is allocated is tried again and completed while a later request is pending.
+    // An allocated resize is retried and completed while a later request is pending.
     assert_eq!(names(&ask(&mut state, 5, "99")), ["Allocate"]);
     step(&mut state, infeasible(), at(2));
     step(&mut state, Event::Done(Slot::Resize, Err(failure("Error")), None), at(3));
@@ -397,7 +397,7 @@ fn an_infeasible_resize_holds_up_no_other() {
 }
 
 #[test]
-fn what_was_set_aside_outlives_the_kubelet() {
+fn allocations_survive_a_kubelet_restart() {
     let mut pod = (*sized("4", "NotRequired")).clone();
     let container = serde_json::json!({"name": "c", "containerID": "containerd://c-0", "image": "i", "imageID": "i",
         "ready": true, "restartCount": 0, "resources": cpu("1"), "allocatedResources": {"cpu": "2"}});
@@ -407,7 +407,7 @@ fn what_was_set_aside_outlives_the_kubelet() {
 }
 
 #[test]
-fn who_is_evicted_leaves_nothing_behind() {
+fn an_evicted_pod_is_removed_completely() {
     let (mut state, _) = running(simple(), vec![instance("c", 0, Run::Running, 0, at(0))]);
     let failure = Failure { reason: "Evicted".into(), message: "why".into() };
     let commands = step(&mut state, Event::Terminate { failure, grace: 0, disruption: true }, at(1));

@@ -1,4 +1,4 @@
-//! What the API is told of a pod in each state.
+//! Tests of the pod status in each state.
 
 use super::*;
 use crate::pod::{

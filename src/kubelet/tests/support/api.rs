@@ -1,4 +1,4 @@
-//! An API server of one map: enough for pods' statuses and deletes, and for what their containers refer to.
+//! An in-memory API server for pod statuses and deletes, and for the objects that test pods refer to.
 
 use std::{collections::HashMap, sync::Arc};
 
@@ -11,20 +11,19 @@ use kubelet::{Result, cluster::Cluster};
 use parking_lot::Mutex;
 use serde_json::{Value, json};
 
-/// An API server of one map: enough for pods' statuses and deletes.
 pub(crate) struct Api {
     pods: Mutex<HashMap<String, Pod>>,
-    /// What the ConfigMap `settings` says.
+    /// The value in the ConfigMap `settings`.
     pub(crate) greeting: Mutex<String>,
-    /// What the Secret `keys` says.
+    /// The value in the Secret `keys`.
     pub(crate) password: Mutex<String>,
-    /// Where the volume of the claim `data` is on the node.
+    /// The local path of the volume of the claim `data`.
     pub(crate) data: Mutex<String>,
-    /// The specification of the CSIDriver of all other claims' volumes.
+    /// The CSIDriver spec for the volumes of all other claims.
     pub(crate) driver: Mutex<Value>,
     /// The sizes of the volumes and of their claims.
     pub(crate) sizes: Mutex<(&'static str, String)>,
-    /// The number of status patches that were accepted and not kept; `None` while they are kept.
+    /// If set, status patches are accepted but discarded, and counted here.
     pub(crate) ignored: Mutex<Option<u32>>,
 }
 

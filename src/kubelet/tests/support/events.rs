@@ -15,7 +15,8 @@ pub(crate) struct Events {
 }
 
 impl Events {
-    /// Records the Events of a context that is not in use yet. A repeated Event is a new one here: its patch finds nothing.
+    /// Captures the Events of a context that is not shared yet. Patches get a 404, so a repeated Event is created
+    /// again.
     pub(crate) async fn of(context: &mut Arc<Context>) -> Self {
         let all = Arc::new(Mutex::new(Vec::new()));
         let kept = all.clone();
@@ -27,7 +28,7 @@ impl Events {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let mut config =
             kube::Config::new(format!("http://{}", listener.local_addr().unwrap()).parse().unwrap());
-        // The machine need not have any certificate authority.
+        // The test machine may have no CA certificates.
         config.root_cert = Some(Vec::new());
         let mut tasks = JoinSet::new();
         tasks.spawn(async move { axum::serve(listener, routes).await.unwrap() });

@@ -88,7 +88,7 @@ async fn logs_and_their_links_last_as_long_as_their_containers() {
     machine.kill_container(&id(&api, "web"));
     let second = until_linked("web", 1).await;
 
-    // A new kubelet has no back-off for `web`, and `lost` was deleted while none ran.
+    // A new kubelet has no backoff for `web`, and `lost` was deleted while no kubelet ran.
     kubelet.stop().await;
     machine.kill_container(&id(&api, "web"));
     let kubelet = Kubelet::start(&context, vec![api.pod("web").unwrap()]);

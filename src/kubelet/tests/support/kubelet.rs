@@ -1,4 +1,4 @@
-//! A kubelet for one test, with an API server made of a map.
+//! A kubelet for one test, with the in-memory API server.
 
 use std::{
     collections::HashMap,
@@ -25,7 +25,7 @@ struct Cli {
     flags: Flags,
 }
 
-/// All of it in one folder. `more`: fields of the KubeletConfiguration.
+/// A context whose files are all in `folder`. `more` has additional KubeletConfiguration fields.
 pub(crate) fn context_at(
     folder: &Path,
     more: &str,
@@ -99,10 +99,10 @@ impl Kubelet {
         deleted
     }
 
-    /// Deletes a pod, and waits until nothing of it is left.
+    /// Deletes a pod, and waits until it is completely removed.
     pub(crate) async fn delete(&self, context: &Context, api: &Api, name: &str) {
         let deleted = self.mark_deleted(api, name, 5);
-        until("pod deleted for good", Duration::from_secs(120), || api.pod(name).is_none()).await;
+        until("the API object is deleted", Duration::from_secs(120), || api.pod(name).is_none()).await;
         let uid = deleted.metadata.uid.as_deref().unwrap();
         assert!(context.runtime.list_sandboxes(Some(uid)).await.unwrap().iter().all(|one| one.state != 0));
         let directory = context.config.pod_dir(uid);

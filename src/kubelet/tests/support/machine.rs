@@ -1,5 +1,4 @@
-//! A host for one test: a network namespace, a containerd of its own with two tiny images. Keeps true: all
-//! of it is gone when the value is dropped.
+//! A test host: a network namespace and a private containerd with two tiny images, all removed on drop.
 
 use std::{
     fs,
@@ -11,7 +10,6 @@ use std::{
 use serde_json::json;
 use sha2::{Digest, Sha256};
 
-/// The host.
 pub(crate) struct Machine {
     name: String,
     directory: tempfile::TempDir,
@@ -35,7 +33,7 @@ fn sh(script: &str) -> String {
 }
 
 impl Machine {
-    /// Starts it, or says what is missing.
+    /// Starts the host; panics with advice if a dependency is missing.
     pub(crate) fn start() -> Self {
         Self::with_disk(None)
     }
@@ -64,12 +62,11 @@ impl Machine {
         machine
     }
 
-    /// Its directory.
     pub(crate) fn directory(&self) -> &Path {
         self.directory.path()
     }
 
-    /// Its name, also the root of its cgroups.
+    /// The name of its network namespace and root cgroup.
     pub(crate) fn name(&self) -> &str {
         &self.name
     }
@@ -121,7 +118,7 @@ fn start_containerd(name: &str, directory: &Path) -> Child {
         at("containerd.sock"),
         at("cni"),
     );
-    // The handler `runc-2` differs from the default one by the folder of runc's state.
+    // The handler `runc-2` differs from the default one only in runc's state directory.
     let runtimes = "plugins.\"io.containerd.grpc.v1.cri\".containerd.runtimes";
     let kind = "runtime_type = \"io.containerd.runc.v2\"";
     let handlers = format!(

@@ -28,7 +28,7 @@ fn filling(mib: u32, volume: Value) -> Value {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_node_that_is_short_evicts_pods() {
+async fn memory_and_disk_pressure_evict_pods() {
     let machine = Machine::start();
     let root = machine.directory().join("kubelet");
     std::fs::create_dir_all(&root).unwrap();
@@ -73,7 +73,7 @@ async fn a_node_that_is_short_evicts_pods() {
     kubelet.stop().await;
 }
 
-/// A pod with so many processes; it is ready when all of them run.
+/// A pod with this number of processes; it is ready once all of them run.
 fn forking(processes: usize, priority: i32) -> Value {
     let script = format!("{} echo > /tmp/forked; wait", "sleep 1000 & ".repeat(processes));
     let probe =
@@ -83,7 +83,7 @@ fn forking(processes: usize, priority: i32) -> Value {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_node_that_is_short_of_process_ids_evicts_pods() {
+async fn pid_pressure_evicts_pods() {
     let machine = Machine::start();
     let api = Arc::new(Api::default());
     // The threshold exceeds any `pid_max`, so it is met whatever else runs on the machine.

@@ -17,7 +17,7 @@ use crate::{api::Api, context_at, trouble::pod};
 async fn a_private_image_is_only_for_pods_with_credentials() {
     let folder = tempfile::tempdir().unwrap();
     let (api, runtime) = (Arc::new(Api::default()), Arc::new(Fake::with_images(&["r.io/preloaded:1"])));
-    // Every call has a kubelet that was just started.
+    // Each call uses a new context, as after a kubelet restart.
     let get = async |image: &str, policy: &str, secret: &str| {
         let context = context_at(folder.path(), "", &[], runtime.clone(), &api);
         let pod = pod("p", json!({"containers": [], "imagePullSecrets": [{"name": secret}]}));

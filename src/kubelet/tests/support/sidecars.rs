@@ -1,4 +1,4 @@
-//! Sidecars as real containers: the order of their start and end, their part in readiness, and a pod that completes.
+//! Sidecars on a real containerd: start and stop order, readiness, and pod completion.
 
 use std::{fs, sync::Arc};
 
@@ -14,8 +14,8 @@ use crate::{
     until, until_runtime_is_ready,
 };
 
-/// A container that writes its start and its end to a journal. Its end takes a moment, so that containers that are
-/// stopped together end in another order.
+/// A container that logs its start and exit to a journal. It exits after `pause`, so containers that were stopped at
+/// the same time would exit in a different order.
 fn writing(name: &str, pause: &str) -> Value {
     let script = format!(
         "trap 'sleep {pause}; echo -{name} >> /work/journal; exit 0' TERM; echo +{name} >> /work/journal; sleep 1000 & wait"

@@ -28,7 +28,7 @@ fn writer() -> Value {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_a_pod_wrote_is_there_for_the_next() {
+async fn data_outlives_its_pod() {
     let machine = Machine::start();
     let api = Arc::new(Api::default());
     "/var/lib/kubelet/local-volumes/pv1".clone_into(&mut api.data.lock());
@@ -49,7 +49,7 @@ async fn what_a_pod_wrote_is_there_for_the_next() {
     assert_eq!(fs::read_to_string(volume.join("count")).unwrap(), "x\n");
     assert_eq!(fs::read_to_string(volume.join("inner/part/file")).unwrap(), "y\n");
 
-    // A pod that vanished while no kubelet ran leaves files behind, and they go without its volume.
+    // The files of a pod that was deleted while no kubelet ran are removed, but its volume's data is not.
     kubelet.stop().await;
     let left = context.config.pod_dir("gone").join("volumes/kubernetes.io~persistent-claim");
     fs::create_dir_all(&left).unwrap();

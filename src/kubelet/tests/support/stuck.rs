@@ -1,5 +1,5 @@
-//! Pods that the runtime cannot stop, with a runtime in memory: they stay until they have really ended, and cost no
-//! other pod anything. A status that the API server does not keep costs it few requests.
+//! Pods that the fake runtime cannot stop: they remain until they have really terminated, without delaying other
+//! pods. Also the rate of status patches that the API server discards.
 
 use std::{process::Command, sync::Arc, time::Duration};
 
@@ -29,7 +29,7 @@ struct Node {
     _place: Place,
 }
 
-/// The node's folder. Its cgroups are real, and have the folder's name.
+/// The node's directory. Its cgroups are real and are named after it.
 struct Place(tempfile::TempDir);
 
 impl Place {
@@ -78,7 +78,7 @@ impl Node {
         self.runtime.calls().into_iter().filter(is_stop).collect()
     }
 
-    /// One pod starts and another ends, while `stuck` keeps its object and its files.
+    /// Checks that one pod can start and another terminate while `stuck` keeps its API object and files.
     async fn others_go_on(&self) {
         let new = Arc::new(self.api.put(pod("new", plain())));
         self.kubelet.manager.on_change(&Change { old: None, new: Some(new) });
@@ -182,7 +182,7 @@ async fn a_pull_that_hangs_does_not_keep_its_pod() {
     node.kubelet.stop().await;
 }
 
-/// A StatefulSet replaces a pod that was deleted by force: logs and exec must reach the replacement.
+/// When a StatefulSet replaces a force-deleted pod, logs and exec must reach the replacement.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_name_means_the_newest_pod() {
     let node = Node::start(plain()).await;

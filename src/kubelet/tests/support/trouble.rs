@@ -1,5 +1,5 @@
-//! A pod on its node's bad days: its sandbox dies while no kubelet runs, its ConfigMap and resources change. And
-//! pods that ask for what the node cannot do, which must not run without it.
+//! Pods on a real containerd through a resize, a ConfigMap change and the loss of their sandbox; and pods that
+//! request unsupported isolation, which must not run.
 
 use std::sync::Arc;
 
@@ -31,7 +31,7 @@ fn app(size: u32) -> Value {
     })
 }
 
-/// Its liveness probe leaves a process behind that holds the probe's output open.
+/// A pod whose liveness probe leaves a process behind that keeps the probe's output open.
 fn stuck() -> Value {
     json!({
         "nodeName": "t1", "terminationGracePeriodSeconds": 1,
@@ -63,7 +63,7 @@ fn cpu_limit(api: &Api) -> Option<String> {
     Some(status(api).resources?.limits?.get("cpu")?.0.clone())
 }
 
-/// The CPU quota and the memory limit that the kernel holds a container to.
+/// The CPU quota and memory limit in a container's cgroup.
 async fn limits(context: &Context, id: &str) -> (u64, u64) {
     let files = "cpu/cpu.cfs_quota_us memory/memory.limit_in_bytes cpu.max memory.max";
     let script = format!("cd /sys/fs/cgroup; cat {files} 2>/dev/null; true");
@@ -80,7 +80,7 @@ async fn a_pod_survives_its_sandbox() {
     until_runtime_is_ready(&context).await;
     let pods = [("app", app(1)), ("stuck", stuck())];
     let kubelet = Kubelet::start(&context, pods.map(|(name, spec)| api.put(pod(name, spec))).into());
-    // First: it is ready only until its liveness probe ends it.
+    // Checked first, because the container is ready only until its liveness probe kills it.
     until("a probe that hangs stops no other", PATIENCE, || status_of(&api, "stuck").ready).await;
     until("the pod is ready", PATIENCE, || status(&api).ready).await;
     assert_eq!(limits(&context, &id(&api)).await, (10_000, 64 << 20));
@@ -111,7 +111,7 @@ async fn a_pod_survives_its_sandbox() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_the_node_cannot_isolate_does_not_run() {
+async fn pods_with_unsupported_isolation_are_rejected() {
     let machine = Machine::start();
     let api = Arc::new(Api::default());
     let context = context(&machine, &api);
