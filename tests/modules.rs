@@ -21,7 +21,7 @@ const CIRCLES: &[(&str, usize)] = &[
     ("src/client", 2),
     ("src/controllers", 2),
     ("src/host", 2),
-    ("src/kubelet", 29),
+    ("src/kubelet", 5),
     ("src/proxy", 2),
     ("src/scheduler", 2),
 ];

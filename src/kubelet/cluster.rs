@@ -24,7 +24,7 @@ use serde_json::Value;
 use crate::{
     Error,
     error::Result,
-    pod::{name, namespace, spec, uid},
+    podspec::{name, namespace, spec, uid},
 };
 
 /// The API server, as far as running pods requires it.

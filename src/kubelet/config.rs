@@ -1,7 +1,11 @@
 //! Merges the flags and the `KubeletConfiguration` file into a validated [`Config`]. A flag overrides the file.
 
 mod file;
+mod image_limits;
 mod pulls;
+mod resolver;
+pub(crate) mod shutdown_groups;
+pub(crate) mod thresholds;
 
 use std::{collections::BTreeMap, net::IpAddr, path::PathBuf, time::Duration};
 
@@ -11,12 +15,13 @@ use serde_json::Value;
 
 use crate::{
     Error,
-    cgroup::names::{Driver, Names},
     error::Result,
-    pressure::{ImageLimits, Settings, Thresholds},
-    shutdown::plan::Groups,
+    os::cgroup::names::{Driver, Names},
 };
 use file::File;
+use image_limits::ImageLimits;
+use shutdown_groups::Groups;
+use thresholds::{Settings, Thresholds};
 
 /// The kubelet's flags, with upstream's names.
 #[derive(clap::Args, Debug, Clone)]
@@ -198,8 +203,9 @@ fn wrong(text: impl Into<String>) -> Error {
 
 /// Only namespaced sysctls can be allowed, because any other would affect the whole node.
 fn unsafe_sysctls(patterns: Vec<String>) -> Result<Vec<String>> {
-    let patterns: Vec<String> = patterns.iter().map(|pattern| crate::pod::sysctl_name(pattern)).collect();
-    match patterns.iter().find(|pattern| crate::pod::sysctl_namespace(pattern).is_none()) {
+    let patterns: Vec<String> =
+        patterns.iter().map(|pattern| crate::podspec::sysctl::sysctl_name(pattern)).collect();
+    match patterns.iter().find(|pattern| crate::podspec::sysctl::sysctl_namespace(pattern).is_none()) {
         Some(one) => Err(wrong(format!("allowedUnsafeSysctls: \"{one}\" is not known to be namespaced"))),
         None => Ok(patterns),
     }
@@ -238,7 +244,7 @@ fn labels(flags: &Flags) -> Result<BTreeMap<String, String>> {
 fn reserved(file: &File) -> Result<BTreeMap<String, Vec<Quantity>>> {
     let mut all: BTreeMap<String, Vec<Quantity>> = BTreeMap::new();
     for (name, text) in file.kube_reserved.iter().chain(&file.system_reserved) {
-        if crate::pod::resources::milli(text).is_none() {
+        if crate::podspec::resources::milli(text).is_none() {
             return Err(wrong(format!("reserved resource {name}: \"{text}\" is not a quantity")));
         }
         all.entry(name.clone()).or_default().push(Quantity(text.clone()));
@@ -249,7 +255,7 @@ fn reserved(file: &File) -> Result<BTreeMap<String, Vec<Quantity>>> {
 /// The size in bytes at which a container's log is rotated.
 fn log_size(file: &File) -> Result<u64> {
     let text = file.container_log_max_size.as_deref().unwrap_or("10Mi");
-    let size = crate::pod::resources::milli(text).and_then(|milli| u64::try_from(milli / 1000).ok());
+    let size = crate::podspec::resources::milli(text).and_then(|milli| u64::try_from(milli / 1000).ok());
     size.ok_or_else(|| wrong(format!("containerLogMaxSize: \"{text}\" is not a quantity")))
 }
 
@@ -345,7 +351,7 @@ impl Config {
             root: flags.root_dir,
             certs: flags.cert_dir,
             logs: file.pod_logs_dir.unwrap_or("/var/log/pods".into()),
-            resolv_conf: flags.resolv_conf.or(file.resolv_conf).unwrap_or_else(crate::node::resolver::file),
+            resolv_conf: flags.resolv_conf.or(file.resolv_conf).unwrap_or_else(crate::config::resolver::file),
             cluster_dns: file.cluster_dns,
             cluster_domain: file.cluster_domain.unwrap_or("cluster.local".into()),
             taints,

@@ -7,16 +7,24 @@ use k8s_openapi::api::core::v1::Node;
 use parking_lot::RwLock;
 
 use crate::{
-    cgroup::Cgroups,
     cluster::Cluster,
     config::Config,
     csi::Csi,
     node::health::Health,
-    pod::{resources::List, status::Host},
+    os::cgroup::Cgroups,
+    podspec::resources::List,
     pulls::Pulls,
-    runtime::Runtime,
-    samples::Samples,
+    runtime::{Runtime, samples::Samples},
 };
+
+/// The facts about the node that pod statuses and the downward API include.
+#[derive(Debug, Clone, Default)]
+pub struct Host {
+    /// The node's addresses.
+    pub ips: Vec<String>,
+    /// The runtime's name, the prefix of container IDs.
+    pub runtime: String,
+}
 
 /// Shared state of a kubelet; used in an `Arc`.
 pub struct Context {
@@ -84,6 +92,6 @@ impl Context {
     /// The node's memory in bytes.
     #[must_use]
     pub fn memory(&self) -> i64 {
-        crate::pod::resources::units(Some(&self.capacity), "memory")
+        crate::podspec::resources::units(Some(&self.capacity), "memory")
     }
 }

@@ -11,6 +11,7 @@ pub(crate) mod growth;
 mod in_use;
 mod mounting;
 mod plugins;
+pub mod proto;
 pub(crate) mod record;
 mod usage;
 
@@ -21,23 +22,17 @@ use std::{
     time::Duration,
 };
 
-use parking_lot::{Mutex, MutexGuard, RwLock};
+use parking_lot::{Mutex, RwLock};
 use tokio::{sync::Notify, time::Instant};
 
-pub(crate) use driver::{Ability, Driver};
+pub(crate) use driver::{Capability, Driver};
 pub(crate) use in_use::InUse;
-pub(crate) use mounting::Wanted;
+pub(crate) use mounting::MountRequest;
 pub use plugins::{Announce, watch};
 pub use usage::Usage;
 use usage::{Claim, Published};
 
 use crate::{Error, error::Result};
-
-/// The CSI node service (`csi.v1`), generated from `csi.proto`.
-#[expect(missing_docs, clippy::all, clippy::pedantic, reason = "generated code")]
-pub mod proto {
-    tonic::include_proto!("csi.v1");
-}
 
 /// The plugin registration protocol, generated from `registration.proto`.
 #[expect(unreachable_pub, clippy::pedantic, reason = "generated code")]
@@ -48,14 +43,14 @@ mod registration {
 /// Timeout of a call to a driver.
 pub const LIMIT: Duration = Duration::from_secs(120);
 /// How long to wait for an unregistered driver. A driver registers again shortly after it or the kubelet restarts.
-const PATIENCE: Duration = Duration::from_secs(5);
+const REGISTRATION_WAIT: Duration = Duration::from_secs(5);
 
-/// Initial backoff after a failed call; it doubles up to [`RETRY_MOST`].
+/// Initial backoff after a failed call; it doubles up to [`RETRY_MAX`].
 const RETRY_FIRST: Duration = Duration::from_millis(500);
-const RETRY_MOST: Duration = Duration::from_secs(122);
+const RETRY_MAX: Duration = Duration::from_secs(122);
 
 /// A driver and its registration socket in `plugins_registry`.
-struct Known {
+struct Registered {
     socket: PathBuf,
     driver: Arc<Driver>,
 }
@@ -65,13 +60,13 @@ pub struct Csi {
     /// The kubelet's root directory.
     root: PathBuf,
     limit: Duration,
-    drivers: RwLock<BTreeMap<String, Known>>,
+    drivers: RwLock<BTreeMap<String, Registered>>,
     /// Notified when a driver registers.
-    came: Notify,
+    registered: Notify,
     /// Volumes that must stay attached to this node.
     pub(crate) in_use: InUse,
     /// One lock per shared volume, by unique name; the value is whether this process has staged the volume.
-    turns: Mutex<HashMap<String, Arc<tokio::sync::Mutex<bool>>>>,
+    staging_locks: Mutex<HashMap<String, Arc<tokio::sync::Mutex<bool>>>>,
     /// One lock per pod volume, by target path.
     busy: Mutex<HashMap<PathBuf, Arc<tokio::sync::Mutex<()>>>>,
     /// Volumes that this process has published, by target path.
@@ -80,10 +75,6 @@ pub struct Csi {
     usage: Mutex<BTreeMap<Claim, Usage>>,
     /// Notified when a pod's volumes have been unpublished.
     freed: Notify,
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock()
 }
 
 impl Csi {
@@ -98,9 +89,9 @@ impl Csi {
             root: root.to_owned(),
             limit,
             drivers: RwLock::default(),
-            came: Notify::new(),
+            registered: Notify::new(),
             in_use,
-            turns: Mutex::default(),
+            staging_locks: Mutex::default(),
             busy: Mutex::default(),
             published: Mutex::default(),
             usage: Mutex::default(),
@@ -121,13 +112,13 @@ impl Csi {
 
     /// The driver of this name; waits briefly for it to register.
     pub(crate) async fn driver(&self, name: &str) -> Result<Arc<Driver>> {
-        let until = Instant::now() + PATIENCE;
+        let until = Instant::now() + REGISTRATION_WAIT;
         loop {
-            let came = self.came.notified();
+            let registered = self.registered.notified();
             if let Some(driver) = self.known(name) {
                 return Ok(driver);
             }
-            if tokio::time::timeout_at(until, came).await.is_err() {
+            if tokio::time::timeout_at(until, registered).await.is_err() {
                 let text = format!("driver name {name} not found in the list of registered CSI drivers");
                 return Err(Error::Volume(text));
             }
@@ -136,8 +127,8 @@ impl Csi {
 
     fn register(&self, socket: &Path, driver: Arc<Driver>) {
         let mut drivers = self.drivers.write();
-        drivers.insert(driver.name().to_owned(), Known { socket: socket.to_owned(), driver });
-        self.came.notify_waiters();
+        drivers.insert(driver.name().to_owned(), Registered { socket: socket.to_owned(), driver });
+        self.registered.notify_waiters();
     }
 
     /// Removes the driver that registered through this socket, unless it has since registered through another.

@@ -5,6 +5,7 @@
 //! - Pods are evicted for pressure one at a time; the next check waits until the pod's containers are removed.
 //! - Pods that exceed their own storage limits are evicted regardless of node pressure.
 
+pub(crate) mod image_gc;
 mod level;
 mod rank;
 mod usage;
@@ -18,18 +19,18 @@ use std::{
 use client::EventType;
 
 use crate::{
+    config::thresholds::{Pressure, Threshold},
     context::Context,
-    image_gc::Images,
     manager::Manager,
     pod::{
         clock::Now,
-        driver::{Input, Snapshot, tell},
-        full_name,
+        driver::{Input, Snapshot},
+        events::record_event,
         machine::{Event, Failure},
-        spec, uid,
     },
-    pressure::{Pressure, Threshold},
+    podspec::{full_name, spec, uid},
 };
+use image_gc::Images;
 use level::{Levels, Tracker};
 use rank::{Candidate, Disks};
 pub(crate) use rank::{PodUse, Space};
@@ -58,12 +59,12 @@ struct Evictor {
 }
 
 /// Runs the checks until dropped.
-pub(crate) async fn keep(context: Arc<Context>, manager: Arc<Manager>, images: Arc<Images>) {
+pub(crate) async fn run(context: Arc<Context>, manager: Arc<Manager>, images: Arc<Images>) {
     let thresholds = context.config.thresholds.list(context.config.enforce_allocatable);
     let (tracker, evicted, count_at) = (Tracker::default(), HashSet::new(), Instant::now());
     let mut evictor = Evictor { context, manager, images, thresholds, tracker, evicted, count_at };
     loop {
-        let gone = evictor.look().await;
+        let gone = evictor.check().await;
         if gone.is_empty() {
             tokio::time::sleep(PERIOD).await;
         } else {
@@ -75,27 +76,27 @@ pub(crate) async fn keep(context: Arc<Context>, manager: Arc<Manager>, images: A
 impl Evictor {
     fn pods(&self) -> Vec<Snapshot> {
         let mut pods = self.manager.snapshots();
-        pods.retain(|one| !one.over && !self.evicted.contains(uid(&one.pod)));
+        pods.retain(|one| !one.terminated && !self.evicted.contains(uid(&one.pod)));
         pods
     }
 
     async fn levels(&mut self) -> (Levels, Disks, Option<Threshold>) {
         let (levels, disks) = usage::levels(&self.context, &self.manager.snapshots()).await;
         let transition = self.context.config.pressure_transition;
-        let found = self.tracker.look(&self.thresholds, &levels, transition, Now::read().steady);
-        self.context.health.press(found.pressures);
+        let found = self.tracker.check(&self.thresholds, &levels, transition, Now::read().monotonic);
+        self.context.health.set_pressures(found.pressures);
         (levels, disks, found.due)
     }
 
     /// Runs one check. Returns the UIDs of the pods that it evicted.
-    async fn look(&mut self) -> Vec<String> {
+    async fn check(&mut self) -> Vec<String> {
         let known: HashSet<String> =
             self.manager.snapshots().iter().map(|one| uid(&one.pod).to_owned()).collect();
         self.evicted.retain(|uid| known.contains(uid));
         let (mut levels, mut disks, mut due) = self.levels().await;
-        let greedy = self.evict_greedy().await;
-        if !greedy.is_empty() {
-            return greedy;
+        let over_limit = self.evict_over_limit().await;
+        if !over_limit.is_empty() {
+            return over_limit;
         }
         let Some(threshold) = due else { return Vec::new() };
         self.announce(&threshold);
@@ -133,7 +134,7 @@ impl Evictor {
 
     /// Removes dead containers and unused images.
     async fn reclaim(&self) {
-        self.manager.tell_all(|| Input::Event(Event::Reclaim));
+        self.manager.broadcast(|| Input::Event(Event::Reclaim));
         tokio::time::sleep(SETTLE).await;
         if let Err(error) = self.images.remove_unused().await {
             tracing::warn!(%error, "cannot remove unused images");
@@ -142,7 +143,7 @@ impl Evictor {
     }
 
     /// Evicts the pods that exceed their own ephemeral storage limits.
-    async fn evict_greedy(&mut self) -> Vec<String> {
+    async fn evict_over_limit(&mut self) -> Vec<String> {
         let begun = Instant::now();
         if begun < self.count_at {
             return Vec::new();
@@ -155,10 +156,10 @@ impl Evictor {
         let pods = usage::of(&self.context, limited).await;
         self.count_at = Instant::now() + begun.elapsed() * 10;
         let excess = |one: &Candidate| rank::excess(&one.pod, one.used.as_ref()?);
-        let greedy = pods.iter().filter(|one| !crate::admit::is_critical(&one.pod));
-        let greedy: Vec<_> = greedy.filter_map(|one| Some((one, excess(one)?))).collect();
+        let over_limit = pods.iter().filter(|one| !crate::manager::admission::is_critical(&one.pod));
+        let over_limit: Vec<_> = over_limit.filter_map(|one| Some((one, excess(one)?))).collect();
         let mut evicted = Vec::new();
-        for (one, (signal, message)) in greedy {
+        for (one, (signal, message)) in over_limit {
             self.context.health.evicted(signal);
             evicted.push(self.evict(one, message, 0, false));
         }
@@ -168,10 +169,10 @@ impl Evictor {
     fn evict(&mut self, one: &Candidate, message: String, grace: i64, disruption: bool) -> String {
         let id = uid(&one.pod).to_owned();
         tracing::warn!(pod = %full_name(&one.pod), why = message, "evicting a pod");
-        tell(&self.context, &one.pod, None, true, EVICTED, message.clone());
+        record_event(&self.context, &one.pod, None, true, EVICTED, message.clone());
         let failure = Failure { reason: EVICTED.into(), message };
-        self.manager.tell(&id, Input::Event(Event::Terminate { failure, grace, disruption }));
-        self.manager.tell(&id, Input::Event(Event::Reclaim));
+        self.manager.send(&id, Input::Event(Event::Terminate { failure, grace, disruption }));
+        self.manager.send(&id, Input::Event(Event::Reclaim));
         self.evicted.insert(id.clone());
         id
     }

@@ -3,32 +3,23 @@
 //! [`run`] starts all parts. `manager` tracks the node's pods, `pod` runs one of them, `node` maintains the Node and
 //! its Lease, `server` serves the kubelet API, and `runtime` is the client of the container runtime.
 
-mod admit;
-mod blocking;
-mod cgroup;
 pub mod cluster;
 mod config;
 pub mod context;
 pub mod csi;
 mod error;
 mod eviction;
-mod image_gc;
 pub mod logs;
 pub mod manager;
 mod metrics;
 mod node;
+mod os;
 pub mod pod;
-pub mod pressure;
+pub mod podspec;
 mod pulls;
-mod reserved;
 pub mod runtime;
-mod samples;
 mod server;
 mod shutdown;
-mod socket;
-mod static_pods;
-mod systemd;
-mod tls;
 mod volume;
 pub mod whole;
 
@@ -41,19 +32,21 @@ use parking_lot::RwLock;
 use tokio::{sync::Notify, task::JoinSet};
 use tokio_util::sync::CancellationToken;
 
-pub use cgroup::{Cgroups, Driver, Names};
 pub use config::{Config, Flags};
 pub use error::{Error, Result};
-pub use image_gc::Images;
+pub use eviction::image_gc::Images;
 pub use node::health::Health;
+pub use os::cgroup::{Cgroups, Driver, Names};
 pub use pulls::Pulls;
-pub use samples::Samples;
+pub use runtime::samples::Samples;
 pub use server::{container_metrics, resource_metrics};
 pub use volume::set_up as set_up_volumes;
 
 use crate::{
-    cluster::Remote, context::Context, manager::Manager, pod::status::Host, runtime::Runtime,
-    static_pods::Manifests,
+    cluster::Remote,
+    context::{Context, Host},
+    manager::{Manager, manifests::Manifests},
+    runtime::Runtime,
 };
 
 /// Retry interval for reaching the runtime or the API server at startup.
@@ -93,13 +86,13 @@ async fn once(config: &Config, stop: &CancellationToken) -> Result<()> {
     let services: Api<Service> = Api::all(client.kube());
     let services = Informer::start(services, watcher::Config::default(), &mut tasks, |_| {});
     let context = Arc::new(context(config, &client, runtime, &version, services.clone(), &mut tasks));
-    reserved::enforce(&context).await;
+    node::reserved::enforce(&context).await;
     let manager = Manager::new(context.clone());
     let inner = stop.child_token();
     // Static pods start before the API server is contacted, because it may be one of them.
     let mut manifests = Manifests::new(config.static_pods.clone(), config.node.clone());
     manager.run_statics(&manifests.pods()).await;
-    tasks.spawn(static_pods::keep(manifests, manager.clone()));
+    tasks.spawn(manager::manifests::run(manifests, manager.clone()));
     let (registered, following) = tokio::sync::oneshot::channel();
     let following = async move {
         match following.await {
@@ -108,8 +101,8 @@ async fn once(config: &Config, stop: &CancellationToken) -> Result<()> {
         }
     };
     let managing = tokio::spawn(manager.clone().run(following, inner.clone()));
-    keep_free(&context, &manager, &mut tasks);
-    tasks.spawn(context.csi.clone().keep());
+    start_eviction(&context, &manager, &mut tasks);
+    tasks.spawn(context.csi.clone().unstage_unused());
     tasks.spawn(context.csi.clone().measure());
     let Some(node) = stop.run_until_cancelled(Box::pin(own_node(&context, &client))).await else {
         let _ = managing.await;
@@ -119,7 +112,7 @@ async fn once(config: &Config, stop: &CancellationToken) -> Result<()> {
     let changed = Arc::new(Notify::new());
     watch_node(&context, &client, &changed, &mut tasks);
     keep_node(&context, &client, &changed, &mut tasks);
-    tasks.spawn(shutdown::keep(context.clone(), manager.clone(), changed.clone()));
+    tasks.spawn(shutdown::run(context.clone(), manager.clone(), changed.clone()));
     tasks.spawn(follow_plugins(context.clone(), client.kube()));
     let _ = registered.send(follow_pods(&context, &client, &manager, services, &mut tasks));
     let kube = client.kube();
@@ -135,12 +128,12 @@ async fn once(config: &Config, stop: &CancellationToken) -> Result<()> {
 }
 
 /// Starts sampling, image garbage collection and node-pressure eviction.
-pub fn keep_free(context: &Arc<Context>, manager: &Arc<Manager>, tasks: &mut JoinSet<()>) {
+pub fn start_eviction(context: &Arc<Context>, manager: &Arc<Manager>, tasks: &mut JoinSet<()>) {
     let of = context.clone();
-    tasks.spawn(async move { of.samples.keep(of.runtime.as_ref()).await });
+    tasks.spawn(async move { of.samples.run(of.runtime.as_ref()).await });
     let images = Images::new(context.clone());
-    tasks.spawn(images.clone().keep());
-    tasks.spawn(eviction::keep(context.clone(), manager.clone(), images));
+    tasks.spawn(images.clone().run());
+    tasks.spawn(eviction::run(context.clone(), manager.clone(), images));
 }
 
 async fn connect(config: &Config) -> Result<Client> {
@@ -251,7 +244,7 @@ fn watch_node(context: &Arc<Context>, client: &Client, changed: &Arc<Notify>, ta
 
 fn keep_node(context: &Arc<Context>, client: &Client, changed: &Arc<Notify>, tasks: &mut JoinSet<()>) {
     let (of, kube, notify) = (context.clone(), client.kube(), changed.clone());
-    tasks.spawn(async move { node::status::keep(&of, &kube, &notify).await });
+    tasks.spawn(async move { node::status::run(&of, &kube, &notify).await });
     let of = context.clone();
     let kube = client.separate().map_or_else(|_| client.kube(), |client| client.kube());
     tasks.spawn(async move {

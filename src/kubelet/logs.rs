@@ -21,7 +21,7 @@ use tokio::{
 };
 
 pub use files::rotate;
-pub(crate) use files::{link, remove, remove_pod, sweep};
+pub(crate) use files::{link, log_dir, remove, remove_pod, sweep};
 use lines::Lines;
 use record::Record;
 

@@ -16,28 +16,31 @@ use client::Change;
 use k8s_openapi::api::core::v1::{Node, Pod};
 use parking_lot::Mutex;
 use tokio::{
-    sync::{Notify, mpsc, watch},
+    sync::{mpsc, watch},
     task::JoinSet,
     time::{Instant, MissedTickBehavior},
 };
 use tokio_util::sync::CancellationToken;
 
 use crate::{
-    Error, admit,
+    Error,
     cluster::mirrors::shown,
     context::Context,
     logs, metrics,
     pod::{
         driver::{self, Handle, Input, Snapshot},
+        events::record_event,
         machine::{Event, Failure},
-        name, namespace, resources, spec, uid,
     },
+    podspec::{name, namespace, resources, spec, uid},
     runtime::{self, Runtime, RuntimeError, cri, label},
     volume,
 };
 
+pub(crate) mod admission;
+pub(crate) mod manifests;
 mod resizes;
-mod statics;
+mod static_pods;
 
 /// Interval of listing all sandboxes and containers (upstream's PLEG).
 const RELIST: Duration = Duration::from_secs(1);
@@ -47,9 +50,6 @@ const KILL_AGAIN: Duration = Duration::from_secs(5);
 const POLL: Duration = Duration::from_millis(100);
 /// Interval of the log rotation check.
 const ROTATE: Duration = Duration::from_secs(10);
-
-/// A pod that was found by name.
-pub type Found = Snapshot;
 
 /// The pods of this node.
 pub struct Manager {
@@ -61,7 +61,6 @@ pub struct Manager {
     burstable: watch::Sender<i64>,
     /// UIDs of the orphaned pods that are being removed.
     killed: Arc<Mutex<HashSet<String>>>,
-    changed: Notify,
     /// The mirror pods of this node.
     mirrors: Mutex<Vec<Arc<Pod>>>,
 }
@@ -72,7 +71,7 @@ impl Manager {
     pub fn new(context: Arc<Context>) -> Arc<Self> {
         let (burstable, changes) = watch::channel(0);
         let mut tasks = JoinSet::new();
-        tasks.spawn(weigh_classes(context.clone(), changes));
+        tasks.spawn(set_qos_shares(context.clone(), changes));
         Arc::new_cyclic(|this| Self {
             this: this.clone(),
             context,
@@ -80,7 +79,6 @@ impl Manager {
             tasks: Mutex::new(tasks),
             burstable,
             killed: Arc::default(),
-            changed: Notify::new(),
             mirrors: Mutex::default(),
         })
     }
@@ -103,14 +101,14 @@ impl Manager {
     }
 
     /// Sends an input to a pod's worker, if it has one.
-    pub(crate) fn tell(&self, uid: &str, input: Input) {
+    pub(crate) fn send(&self, uid: &str, input: Input) {
         if let Some(handle) = self.handles().get(uid) {
             handle.send(input);
         }
     }
 
     /// Sends an input to all pod workers.
-    pub(crate) fn tell_all(&self, input: impl Fn() -> Input) {
+    pub(crate) fn broadcast(&self, input: impl Fn() -> Input) {
         self.handles().values().for_each(|handle| handle.send(input()));
     }
 
@@ -139,7 +137,7 @@ impl Manager {
         let old_uid = change.old.as_ref().map(|pod| uid(pod).to_owned());
         let new_uid = change.new.as_ref().map(|pod| uid(pod).to_owned());
         if let Some(old) = old_uid.filter(|old| Some(old) != new_uid.as_ref()) {
-            self.tell(&old, Input::Event(Event::Gone));
+            self.send(&old, Input::Event(Event::Gone));
         }
         if let Some(pod) = &change.new {
             self.update(pod.clone());
@@ -151,13 +149,14 @@ impl Manager {
         if let Some(handle) = pods.get(uid(&pod)) {
             return handle.send(Input::Event(Event::Pod(pod)));
         }
-        let others: Vec<Snapshot> = pods.values().map(Handle::snapshot).filter(|one| !one.over).collect();
+        let others: Vec<Snapshot> =
+            pods.values().map(Handle::snapshot).filter(|one| !one.terminated).collect();
         let rejected = self.reject(&pod, &others);
         let this = self.this.clone();
         let unfit = Arc::new(move |pod: &Pod| this.upgrade().and_then(|manager| manager.unfit(pod)));
         let (handle, driver) = driver::new(self.context.clone(), unfit, pod.clone());
         if let Some(failure) = rejected {
-            driver::tell(&self.context, &pod, None, true, &failure.reason, failure.message.clone());
+            record_event(&self.context, &pod, None, true, &failure.reason, failure.message.clone());
             handle.send(Input::Event(Event::Reject(failure)));
         }
         pods.insert(uid(&pod).to_owned(), handle);
@@ -178,17 +177,22 @@ impl Manager {
             return None;
         }
         let node = self.context.node();
-        let others: Vec<Arc<Pod>> = others.iter().map(|one| one.held.clone()).collect();
+        let others: Vec<Arc<Pod>> = others.iter().map(|one| one.allocated.clone()).collect();
         let check = || {
-            admit::check(pod, &others, &self.context.allocatable, node.as_deref().unwrap_or(&Node::default()))
+            admission::check(
+                pod,
+                &others,
+                &self.context.allocatable,
+                node.as_deref().unwrap_or(&Node::default()),
+            )
         };
         let health = &self.context.health;
-        let leaving = health.is_leaving().then(admit::leaving);
-        leaving.or_else(|| admit::under_pressure(pod, &health.pressures())).or_else(check)
+        let shutting_down = health.is_shutting_down().then(admission::shutting_down);
+        shutting_down.or_else(|| admission::under_pressure(pod, &health.pressures())).or_else(check)
     }
 
     fn weigh(&self, others: &[Snapshot], new: &Pod) {
-        let pods = others.iter().map(|one| one.held.as_ref()).chain([new]);
+        let pods = others.iter().map(|one| one.allocated.as_ref()).chain([new]);
         let burstable = pods.filter(|pod| resources::qos(&spec(pod)) == resources::Qos::Burstable);
         let milli = burstable.map(|pod| resources::pod_request(&spec(pod), "cpu")).sum();
         self.burstable.send_replace(milli);
@@ -205,17 +209,16 @@ impl Manager {
         beside.spawn(self.clone().keep_logs());
         let mut relist = tokio::time::interval(RELIST);
         let mut known = BTreeMap::new();
-        let mut strangers = HashSet::new();
+        let mut orphans = HashSet::new();
         relist.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
-            self.context.health.turned();
+            self.context.health.record_sync();
             tokio::select! {
                 () = stop.cancelled() => break,
                 () = &mut synced, if !is_synced => is_synced = true,
-                () = self.changed.notified() => {}
-                _ = relist.tick() => self.relist(&mut known, &mut strangers, is_synced).await,
+                _ = relist.tick() => self.relist(&mut known, &mut orphans, is_synced).await,
                 Some(uid) = events.recv() => if let Some(handle) = self.handles().get(&uid) {
-                    handle.send(Input::Look);
+                    handle.send(Input::Inspect);
                 },
             }
         }
@@ -227,7 +230,7 @@ impl Manager {
     async fn relist(
         &self,
         known: &mut BTreeMap<String, u64>,
-        strangers: &mut HashSet<String>,
+        orphans: &mut HashSet<String>,
         is_synced: bool,
     ) {
         let runtime = &self.context.runtime;
@@ -245,21 +248,21 @@ impl Manager {
         let handles = self.handles();
         for (uid, print) in &prints {
             match handles.get(uid) {
-                Some(handle) if known.get(uid) != Some(print) => handle.send(Input::Look),
+                Some(handle) if known.get(uid) != Some(print) => handle.send(Input::Inspect),
                 Some(_) => {}
                 // Orphans cannot be identified before the initial list of pods.
                 None if !is_synced => {}
                 // A pod must be seen without a worker twice in a row, because its worker may have just finished.
-                None if !strangers.insert(uid.clone()) => self.kill(uid, &sandboxes, &containers).await,
+                None if !orphans.insert(uid.clone()) => self.kill(uid, &sandboxes, &containers).await,
                 None => {}
             }
         }
         for uid in known.keys().filter(|uid| !prints.contains_key(*uid)) {
             if let Some(handle) = handles.get(uid) {
-                handle.send(Input::Look);
+                handle.send(Input::Inspect);
             }
         }
-        strangers.retain(|uid| prints.contains_key(uid) && !handles.contains_key(uid));
+        orphans.retain(|uid| prints.contains_key(uid) && !handles.contains_key(uid));
         *known = prints;
     }
 
@@ -328,7 +331,7 @@ impl Manager {
 /// The path of a container instance's log.
 #[must_use]
 pub fn log_path(context: &Context, pod: &Pod, container: &str, restarts: u32) -> std::path::PathBuf {
-    crate::pod::sandbox::log_dir(&context.config, pod).join(container).join(format!("{restarts}.log"))
+    crate::logs::log_dir(&context.config, pod).join(container).join(format!("{restarts}.log"))
 }
 
 /// Forwards the pod UIDs of the runtime's container events until dropped, and resubscribes after a runtime restart.
@@ -385,10 +388,10 @@ fn fingerprints(sandboxes: &[cri::PodSandbox], containers: &[cri::Container]) ->
 }
 
 /// Updates the CPU shares of the QoS cgroups when the pods' requests change.
-async fn weigh_classes(context: Arc<Context>, mut burstable: watch::Receiver<i64>) {
+async fn set_qos_shares(context: Arc<Context>, mut burstable: watch::Receiver<i64>) {
     while burstable.changed().await.is_ok() {
         let milli = *burstable.borrow_and_update();
-        context.cgroups.weigh_classes(milli).await;
+        context.cgroups.set_qos_shares(milli).await;
     }
 }
 
@@ -403,7 +406,7 @@ mod tests {
         for uid in ["before", "after"] {
             let (send, events) = mpsc::channel(1);
             send.try_send(uid.to_owned()).unwrap();
-            runtime.tell(events);
+            runtime.queue_events(events);
         }
         let (send, mut pods) = mpsc::channel(4);
         listen(Arc::new(runtime), send).await;

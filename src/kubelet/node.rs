@@ -6,6 +6,6 @@ pub(crate) mod cni;
 pub(crate) mod health;
 pub(crate) mod lease;
 pub(crate) mod machine;
-pub(crate) mod resolver;
+pub(crate) mod reserved;
 pub(crate) mod status;
 pub(crate) mod usage;

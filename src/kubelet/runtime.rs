@@ -3,12 +3,13 @@
 mod cri_client;
 pub(crate) mod docker;
 pub mod fake;
+pub(crate) mod samples;
 
 use async_trait::async_trait;
 use jiff::Timestamp;
 use tokio::sync::mpsc;
 
-use crate::cgroup::names::Driver;
+use crate::os::cgroup::names::Driver;
 pub use ::cri;
 pub use cri_client::Cri;
 

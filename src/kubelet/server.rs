@@ -3,6 +3,7 @@
 //! Every HTTPS request is authenticated and authorized by `access` before it reaches a handler.
 
 mod access;
+mod app;
 mod container_logs;
 mod disks;
 mod local_volumes;
@@ -15,8 +16,7 @@ use std::{sync::Arc, time::Duration};
 
 use axum::{
     Json, Router,
-    extract::{Path, Query, State},
-    http::{StatusCode, header},
+    extract::State,
     middleware,
     response::{IntoResponse, Response},
     routing::{any, delete, get},
@@ -28,17 +28,8 @@ use tokio_util::sync::CancellationToken;
 
 use crate::{Error, context::Context, error::Result, manager::Manager, node::certificates};
 
+use app::{App, Shared};
 pub use metrics::{container_metrics, resource_metrics};
-
-/// The state that handlers share.
-pub(crate) struct App {
-    context: Arc<Context>,
-    manager: Arc<Manager>,
-    access: access::Access,
-    disks: disks::Disks,
-}
-
-type Shared = State<Arc<App>>;
 
 fn problem(source: impl Into<Box<dyn std::error::Error + Send + Sync>>, address: &str) -> Error {
     Error::Serve { address: address.to_owned(), source: source.into() }
@@ -112,15 +103,16 @@ async fn https(
     let listener = TcpListener::bind(&address).await.map_err(|error| problem(error, &address))?;
     let access = access::Access::new(client.kube(), config.clone());
     let disks = disks::Disks::default();
-    let app = Arc::new(App { context: context.clone(), manager: manager.clone(), access, disks });
-    let serving = serve::https(listener, tls, router(app.clone()), stop.clone(), Duration::from_secs(1));
+    let app = Arc::new(App { context: context.clone(), manager: manager.clone(), disks });
+    let serving =
+        serve::https(listener, tls, router(app.clone(), access), stop.clone(), Duration::from_secs(1));
     tokio::select! {
         served = Box::pin(serving) => served.map_err(|error| problem(error, &address)),
-        never = app.disks.keep(context, manager) => match never {},
+        never = app.disks.run(context, manager) => match never {},
     }
 }
 
-fn router(app: Arc<App>) -> Router {
+fn router(app: Arc<App>, access: access::Access) -> Router {
     Router::new()
         .route("/pods", get(pods))
         .route("/configz", get(configz))
@@ -135,7 +127,7 @@ fn router(app: Arc<App>) -> Router {
         .route("/portForward/{namespace}/{pod}", any(stream::port_forward))
         .with_state(app.clone())
         .merge(health(&app.context))
-        .layer(middleware::from_fn_with_state(app, access::check))
+        .layer(middleware::from_fn_with_state(Arc::new(access), access::check))
 }
 
 async fn pods(State(app): Shared) -> Response {
@@ -157,39 +149,4 @@ async fn configz(State(app): Shared) -> Response {
         "reserved": reserved,
     }}))
     .into_response()
-}
-
-/// A plain text response.
-fn text(status: StatusCode, message: impl Into<String>) -> Response {
-    (status, [(header::CONTENT_TYPE, "text/plain; charset=utf-8")], message.into()).into_response()
-}
-
-/// The newest instance of a container, or a 404 response.
-fn instance(
-    app: &App,
-    namespace: &str,
-    pod: &str,
-    container: &str,
-) -> std::result::Result<(crate::manager::Found, crate::pod::view::Instance), Box<Response>> {
-    let Some(found) = app.manager.find(namespace, pod) else {
-        return Err(Box::new(text(StatusCode::NOT_FOUND, format!("pod \"{pod}\" not found"))));
-    };
-    match found.view.newest(container).cloned() {
-        Some(instance) => Ok((found, instance)),
-        None => Err(Box::new(text(
-            StatusCode::NOT_FOUND,
-            format!("container {container} not found in pod {pod}_{namespace}"),
-        ))),
-    }
-}
-
-type Named = Path<(String, String, String)>;
-type Pairs = Query<Vec<(String, String)>>;
-
-fn value<'a>(pairs: &'a [(String, String)], name: &str) -> Option<&'a str> {
-    pairs.iter().find(|(key, _)| key == name).map(|(_, value)| value.as_str())
-}
-
-fn flag(pairs: &[(String, String)], name: &str) -> bool {
-    value(pairs, name).is_some_and(|value| value == "true" || value == "1")
 }

@@ -4,7 +4,6 @@
 //! NotReady and rejects new pods; cancelling the shutdown reverts both.
 
 mod logind;
-pub(crate) mod plan;
 
 use std::{sync::Arc, time::Duration};
 
@@ -17,8 +16,8 @@ use crate::{
     pod::{
         driver::{Input, Snapshot},
         machine::{Event, Failure},
-        spec, uid,
     },
+    podspec::{spec, uid},
 };
 use logind::Logind;
 
@@ -28,7 +27,7 @@ const RETRY: Duration = Duration::from_secs(10);
 const REPORT: Duration = Duration::from_secs(2);
 
 /// Handles shutdowns until dropped. `changed` triggers an update of the node's status.
-pub(crate) async fn keep(context: Arc<Context>, manager: Arc<Manager>, changed: Arc<Notify>) {
+pub(crate) async fn run(context: Arc<Context>, manager: Arc<Manager>, changed: Arc<Notify>) {
     let wanted = context.config.shutdown.total();
     if wanted.is_zero() {
         return;
@@ -54,8 +53,8 @@ async fn follow(
     let mut lock = Some(logind.lock().await?);
     loop {
         let begins = logind.next().await?;
-        tell(context, if begins { "shutdown event" } else { "shutdown cancelled" });
-        context.health.shut_down(begins);
+        report(context, if begins { "shutdown event" } else { "shutdown cancelled" });
+        context.health.set_shutting_down(begins);
         changed.notify_one();
         if begins {
             end_pods(context, manager).await;
@@ -66,7 +65,7 @@ async fn follow(
     }
 }
 
-fn tell(context: &Context, what: &str) {
+fn report(context: &Context, what: &str) {
     let message = format!("Shutdown manager detected {what}");
     tracing::info!("{message}");
     context.node_event(EventType::Normal, "NodeShutdown", message);
@@ -75,7 +74,7 @@ fn tell(context: &Context, what: &str) {
 /// Terminates all pods, one priority group after another.
 async fn end_pods(context: &Context, manager: &Manager) {
     let mut pods = manager.snapshots();
-    pods.retain(|one| !one.over);
+    pods.retain(|one| !one.terminated);
     let all: Vec<String> = pods.iter().map(|one| uid(&one.pod).to_owned()).collect();
     let priority = |one: &Snapshot| spec(&one.pod).priority.unwrap_or(0);
     for (period, pods) in context.config.shutdown.divide(pods, priority) {
@@ -87,10 +86,10 @@ async fn end_pods(context: &Context, manager: &Manager) {
                 message: "Pod was terminated in response to imminent node shutdown.".into(),
             };
             let end = Event::Terminate { failure, grace, disruption: true };
-            manager.tell(uid(&one.pod), Input::Event(end));
+            manager.send(uid(&one.pod), Input::Event(end));
         }
         let pods: Vec<String> = pods.iter().map(|one| uid(&one.pod).to_owned()).collect();
-        if !manager.until(&pods, period, |one| one.over).await {
+        if !manager.until(&pods, period, |one| one.terminated).await {
             tracing::warn!(
                 seconds = period.as_secs(),
                 "pods have not terminated within the grace period of their group"

@@ -30,13 +30,14 @@ use k8s_openapi::api::core::v1::{NFSVolumeSource, Pod, Volume};
 use nix::mount::{MsFlags, mount};
 
 use crate::{
-    Error, blocking,
+    Error,
     context::Context,
     error::Result,
     metrics,
-    pod::{image_volume, namespace, spec, uid},
+    os::blocking,
+    podspec::{image_volume, namespace, spec, uid},
 };
-use claim::{Place, Reference};
+use claim::{Reference, Source};
 pub(crate) use files::{chmod, make_dir};
 use mountpoints::is_mounted;
 use tree::Rights;
@@ -214,14 +215,14 @@ fn empty_dir(setup: &Setup<'_>) -> Result<Mounted> {
     make_dir(&setup.directory, 0o755)?;
     match source.medium.as_deref().unwrap_or_default() {
         "Memory" => {
-            let limit = source.size_limit.and_then(|size| crate::pod::resources::milli(&size.0));
+            let limit = source.size_limit.and_then(|size| crate::podspec::resources::milli(&size.0));
             tmpfs(&setup.directory, limit.map(|milli| milli / 1000), 0o1777)?;
         }
         "" => {}
         other => return Err(Error::Volume(format!("unknown storage medium \"{other}\""))),
     }
     chmod(&setup.directory, 0o777)?;
-    own_by_group(&setup.directory, setup.pod, Rights::Write)?;
+    apply_fs_group(&setup.directory, setup.pod, Rights::Write)?;
     Ok(mounted(setup, false))
 }
 
@@ -231,7 +232,7 @@ pub(crate) fn mounted(setup: &Setup<'_>, read_only: bool) -> Mounted {
 }
 
 /// Applies the pod's fsGroup to the files.
-fn own_by_group(path: &Path, pod: &Pod, rights: Rights) -> Result<()> {
+fn apply_fs_group(path: &Path, pod: &Pod, rights: Rights) -> Result<()> {
     let Some(group) = group(pod) else { return Ok(()) };
     tree::give(path, group, rights, &AtomicBool::new(false)).map_err(Error::file("change the group of", path))
 }
@@ -293,26 +294,26 @@ async fn persistent(setup: Setup<'_>) -> Result<Mounted> {
     let name = claim::volume_of(pod, &reference, &claim, started).map_err(Error::Volume)?;
     let volume = cluster.volume(name).await?.ok_or_else(|| missing("persistentvolume", name))?;
     let node = setup.context.node().unwrap_or_default();
-    let place = claim::place_of(&reference, &claim, &volume, &node).map_err(Error::Volume)?;
+    let place = claim::source_of(&reference, &claim, &volume, &node).map_err(Error::Volume)?;
     let link = &setup.directory;
     let noted = |path: &Path| local::note(link, path).map_err(Error::file("record the use of", path));
     let mut mounted = Mounted { read_only: reference.read_only, ..mounted(&setup, false) };
     match place {
-        Place::Nfs(export, options) => {
+        Source::Nfs(export, options) => {
             let read_only = export.read_only == Some(true) || reference.read_only;
             let export = NFSVolumeSource { read_only: Some(read_only), ..export };
             return export_of(&setup, &export, &options).await;
         }
-        Place::Csi(source) => {
+        Source::Csi(source) => {
             return csi::persistent(&setup, &reference, &claim, &volume, &source).await;
         }
-        Place::HostPath(source) => {
+        Source::HostPath(source) => {
             mounted.path = PathBuf::from(&source.path);
             setup.prepare(&mounted.path, source.type_.as_deref()).await?;
             noted(&mounted.path)?;
             mounted.managed = false;
         }
-        Place::Local(path) => {
+        Source::Local(path) => {
             mounted.path = match local::name(&volume, &path) {
                 Some(name) => provisioned(&setup, name).await?,
                 None => PathBuf::from(&path),

@@ -18,7 +18,7 @@ use super::{answered, delete};
 use crate::{
     Error,
     error::Result,
-    pod::{name, namespace, uid},
+    podspec::{name, namespace, uid},
 };
 
 /// The annotation of a mirror pod that holds the hash of its static pod.

@@ -9,26 +9,26 @@ use std::{
     time::{Duration, Instant},
 };
 
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 
 use crate::error::Result;
 
 /// A token is renewed after this time, whatever its lifetime.
-const MOST: Duration = Duration::from_secs(24 * 3600);
+const MAX_AGE: Duration = Duration::from_secs(24 * 3600);
 
 /// Pod UID, audience and requested lifetime in seconds.
 type Key = (String, Option<String>, i64);
 
 #[derive(Debug, Clone)]
-struct Known {
+struct Cached {
     token: String,
     asked: Instant,
     life: Duration,
 }
 
-impl Known {
+impl Cached {
     fn is_fresh(&self) -> bool {
-        self.asked.elapsed() < (self.life * 4 / 5).min(MOST)
+        self.asked.elapsed() < (self.life * 4 / 5).min(MAX_AGE)
     }
 
     fn is_valid(&self) -> bool {
@@ -37,30 +37,26 @@ impl Known {
 }
 
 #[derive(Debug, Default)]
-pub(super) struct Tokens(Mutex<HashMap<Key, Known>>);
+pub(super) struct Tokens(Mutex<HashMap<Key, Cached>>);
 
 impl Tokens {
-    fn lock(&self) -> MutexGuard<'_, HashMap<Key, Known>> {
-        self.0.lock()
-    }
-
     /// Returns the cached token, or awaits `ask` for a new token and its lifetime.
     pub(super) async fn get(
         &self,
         key: Key,
         ask: impl Future<Output = Result<(String, Duration)>>,
     ) -> Result<String> {
-        let known = self.lock().get(&key).cloned();
+        let known = self.0.lock().get(&key).cloned();
         if let Some(known) = known.as_ref().filter(|known| known.is_fresh()) {
             return Ok(known.token.clone());
         }
         // The lifetime is counted from before the request, because the response may be slow.
         let asked = Instant::now();
-        match (ask.await, known.filter(Known::is_valid)) {
+        match (ask.await, known.filter(Cached::is_valid)) {
             (Ok((token, life)), _) => {
-                let mut all = self.lock();
+                let mut all = self.0.lock();
                 all.retain(|_, known| known.is_valid());
-                all.insert(key, Known { token: token.clone(), asked, life });
+                all.insert(key, Cached { token: token.clone(), asked, life });
                 Ok(token)
             }
             (Err(error), Some(known)) => {
@@ -94,9 +90,9 @@ mod tests {
         assert!(tokens.get(key(2), broken()).await.is_err());
         let age = |life: u64| {
             let asked = Instant::now().checked_sub(Duration::from_secs(500)).unwrap();
-            Known { token: "old".into(), asked, life: Duration::from_secs(life) }
+            Cached { token: "old".into(), asked, life: Duration::from_secs(life) }
         };
-        tokens.lock().insert(key(3), age(600));
+        tokens.0.lock().insert(key(3), age(600));
         assert_eq!(tokens.get(key(3), broken()).await.unwrap(), "old");
         assert_eq!(tokens.get(key(3), new("new", 600_000)).await.unwrap(), "new");
     }

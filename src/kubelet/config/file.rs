@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use super::wrong;
-use crate::{Error, error::Result, shutdown::plan::Group};
+use crate::{Error, config::shutdown_groups::Group, error::Result};
 
 /// All fields of upstream's KubeletConfiguration.
 const FIELDS: &str = "kind apiVersion enableServer staticPodPath podLogsDir syncFrequency fileCheckFrequency httpCheckFrequency \

@@ -39,7 +39,7 @@ fn is_conflict(error: &kube::Error) -> bool {
 
 impl Remote {
     /// Creates or updates the CSINode with `change`, retrying on conflicts.
-    async fn keep(&self, node: &Node, change: impl Fn(&mut CSINodeSpec)) -> Result<()> {
+    async fn update(&self, node: &Node, change: impl Fn(&mut CSINodeSpec)) -> Result<()> {
         let api: Api<CSINode> = Api::all(self.kube.clone());
         for attempt in 1.. {
             let old = api.get_opt(&self.node).await;
@@ -62,7 +62,7 @@ impl Remote {
 
     /// Creates the CSINode if it does not exist; the scheduler and attachers need it.
     pub(crate) async fn begin(&self, node: &Node) -> Result<()> {
-        self.keep(node, |_| ()).await
+        self.update(node, |_| ()).await
     }
 }
 
@@ -76,8 +76,8 @@ impl Announce for Remote {
             patched.map_err(Error::api(format!("update the labels of node {}", self.node)))?;
         }
         let row = info.map(|info| row(driver, info));
-        self.keep(&node, |spec| remove_other(spec, driver, row.as_ref())).await?;
-        self.keep(&node, |spec| row.iter().for_each(|row| add(spec, row))).await
+        self.update(&node, |spec| remove_other(spec, driver, row.as_ref())).await?;
+        self.update(&node, |spec| row.iter().for_each(|row| add(spec, row))).await
     }
 }
 

@@ -6,9 +6,9 @@ use std::{collections::BTreeSet, path::Path, time::Duration};
 use tonic::{Code, Request, Response, Status, transport::Channel};
 
 use super::proto::{self, node_client::NodeClient, node_service_capability};
-use crate::{Error, error::Result, socket};
+use crate::{Error, error::Result, os::socket};
 
-pub(crate) use node_service_capability::rpc::Type as Ability;
+pub(crate) use node_service_capability::rpc::Type as Capability;
 
 /// A registered driver.
 #[derive(Clone, Debug)]
@@ -49,7 +49,7 @@ macro_rules! call {
 
 impl Driver {
     /// Connects to a driver and queries its node info and capabilities.
-    pub(super) async fn meet(name: &str, socket: &Path, limit: Duration) -> Result<Self> {
+    pub(super) async fn connect(name: &str, socket: &Path, limit: Duration) -> Result<Self> {
         let node = NodeClient::new(socket::channel(socket));
         let mut driver = Self {
             name: name.to_owned(),
@@ -79,7 +79,7 @@ impl Driver {
     }
 
     /// Whether the driver reports this capability.
-    pub(crate) fn can(&self, ability: Ability) -> bool {
+    pub(crate) fn can(&self, ability: Capability) -> bool {
         self.abilities.contains(&i32::from(ability))
     }
 

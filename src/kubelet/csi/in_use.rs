@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
-use super::{lock, record::Record};
+use super::record::Record;
 
 /// The holder name for the staging mount; all other holders are pod UIDs.
 const STAGED: &str = "";
@@ -22,7 +22,7 @@ pub(crate) struct InUse {
 
 impl InUse {
     fn change(&self, change: impl FnOnce(&mut BTreeMap<String, BTreeSet<String>>)) {
-        let mut holders = lock(&self.holders);
+        let mut holders = self.holders.lock();
         let before = holders.len();
         change(&mut holders);
         holders.retain(|_, holders| !holders.is_empty());
@@ -56,7 +56,7 @@ impl InUse {
 
     /// The unique names of the volumes, sorted.
     pub(crate) fn list(&self) -> Vec<String> {
-        lock(&self.holders).keys().cloned().collect()
+        self.holders.lock().keys().cloned().collect()
     }
 }
 

@@ -2,7 +2,7 @@
 //!
 //! Invariants:
 //! - A volume is unstaged only when no pod on the node uses it, and never while it is being staged for another pod.
-//! - Every failed call is retried, by the pod's worker or by [`Csi::keep`].
+//! - Every failed call is retried, by the pod's worker or by [`Csi::unstage_unused`].
 
 use std::{
     collections::{BTreeMap, HashMap, HashSet},
@@ -14,7 +14,7 @@ use std::{
 use tokio::{task::JoinSet, time::Instant};
 
 use super::{
-    Ability, Claim, Csi, Driver, Published, RETRY_FIRST, RETRY_MOST, lock, proto,
+    Capability, Claim, Csi, Driver, Published, RETRY_FIRST, RETRY_MAX, proto,
     record::{self, Found, Record},
 };
 use crate::{Error, error::Result};
@@ -25,7 +25,7 @@ const SWEEP: Duration = Duration::from_secs(5);
 type Texts = HashMap<String, String>;
 
 /// A request to mount a volume for a pod.
-pub(crate) struct Wanted {
+pub(crate) struct MountRequest {
     pub(crate) pod: String,
     pub(crate) record: Record,
     /// Namespace and name of its claim, if it has one.
@@ -60,27 +60,31 @@ impl Csi {
     /// The target path of the pod's volume, if this process has published it.
     pub(crate) fn published(&self, pod: &str, spec_name: &str) -> Option<PathBuf> {
         let target = record::target(&self.folder(pod, spec_name));
-        lock(&self.published).contains_key(&target).then_some(target)
+        self.published.lock().contains_key(&target).then_some(target)
     }
 
     /// The lock that is held while a driver publishes or unpublishes this target path.
     fn busy(&self, target: &Path) -> Arc<tokio::sync::Mutex<()>> {
-        lock(&self.busy).entry(target.to_owned()).or_default().clone()
+        self.busy.lock().entry(target.to_owned()).or_default().clone()
     }
 
-    fn turn(&self, record: &Record) -> Arc<tokio::sync::Mutex<bool>> {
-        lock(&self.turns).entry(record.unique_name()).or_default().clone()
+    fn staging_lock(&self, record: &Record) -> Arc<tokio::sync::Mutex<bool>> {
+        self.staging_locks.lock().entry(record.unique_name()).or_default().clone()
     }
 
     /// Stages and publishes the volume, and returns its target path. If the caller is cancelled because its pod is
     /// deleted, the call continues, and the unmount waits for it.
-    pub(crate) async fn mount(self: &Arc<Self>, driver: &Arc<Driver>, wanted: Wanted) -> Result<PathBuf> {
+    pub(crate) async fn mount(
+        self: &Arc<Self>,
+        driver: &Arc<Driver>,
+        wanted: MountRequest,
+    ) -> Result<PathBuf> {
         let (this, driver) = (self.clone(), driver.clone());
         let work = tokio::spawn(async move { this.mount_now(&driver, wanted).await });
         work.await.unwrap_or_else(|error| Err(Error::Volume(format!("the mount task failed: {error}"))))
     }
 
-    async fn mount_now(&self, driver: &Driver, wanted: Wanted) -> Result<PathBuf> {
+    async fn mount_now(&self, driver: &Driver, wanted: MountRequest) -> Result<PathBuf> {
         let folder = self.folder(&wanted.pod, &wanted.record.spec_name);
         let target = record::target(&folder);
         let found = Found { folder: folder.clone(), record: wanted.record.clone() };
@@ -91,8 +95,8 @@ impl Csi {
         if wanted.record.is_ephemeral() {
             note()?;
         } else {
-            let turn = self.turn(&wanted.record);
-            let mut is_staged = turn.lock().await;
+            let staging_lock = self.staging_lock(&wanted.record);
+            let mut is_staged = staging_lock.lock().await;
             self.check_alone(&wanted)?;
             note()?;
             staging = match self.stage(driver, &wanted, &mut is_staged).await {
@@ -128,11 +132,11 @@ impl Csi {
             }
             return Err(error);
         }
-        lock(&self.published).insert(target.clone(), published);
+        self.published.lock().insert(target.clone(), published);
         Ok(target)
     }
 
-    fn check_alone(&self, wanted: &Wanted) -> Result<()> {
+    fn check_alone(&self, wanted: &MountRequest) -> Result<()> {
         let pods = self.root.join("pods");
         let users = record::users(&pods, &wanted.record).map_err(Error::file("read", &pods))?;
         if wanted.alone && users.iter().any(|uid| *uid != wanted.pod) {
@@ -143,10 +147,15 @@ impl Csi {
     }
 
     /// Stages the volume if the driver supports staging, and returns the staging path.
-    async fn stage(&self, driver: &Driver, wanted: &Wanted, is_staged: &mut bool) -> Result<Option<PathBuf>> {
+    async fn stage(
+        &self,
+        driver: &Driver,
+        wanted: &MountRequest,
+        is_staged: &mut bool,
+    ) -> Result<Option<PathBuf>> {
         let folder = record::staged_folder(&self.root, &wanted.record);
         let staging = record::staging(&folder);
-        let stages = driver.can(Ability::StageUnstageVolume);
+        let stages = driver.can(Capability::StageUnstageVolume);
         if !*is_staged {
             let is_new = !record::is_known(&folder);
             wanted.record.write(&folder).map_err(Error::file("write a record to", &folder))?;
@@ -185,7 +194,7 @@ impl Csi {
         secrets: Texts,
     ) -> Result<()> {
         let staging = driver
-            .can(Ability::StageUnstageVolume)
+            .can(Capability::StageUnstageVolume)
             .then(|| record::staging(&record::staged_folder(&self.root, record)));
         let request = proto::NodeExpandVolumeRequest {
             volume_id: record.volume_handle.clone(),
@@ -217,15 +226,15 @@ impl Csi {
         let target = found.target();
         let busy = self.busy(&target);
         let _busy = busy.lock().await;
-        lock(&self.published).remove(&target);
+        self.published.lock().remove(&target);
         driver.unpublish(&found.record.volume_handle, &target).await?;
         found.forget().map_err(Error::file("remove the record in", &found.folder))?;
-        lock(&self.busy).remove(&target);
+        self.busy.lock().remove(&target);
         Ok(())
     }
 
     /// Unstages volumes that no pod uses any more, until dropped.
-    pub async fn keep(self: Arc<Self>) {
+    pub async fn unstage_unused(self: Arc<Self>) {
         let (mut tasks, mut busy) = (JoinSet::new(), HashSet::new());
         let mut retries: BTreeMap<PathBuf, (Instant, Duration)> = BTreeMap::new();
         loop {
@@ -249,7 +258,7 @@ impl Csi {
                 () = tokio::time::sleep_until(next.map_or(sweep, |next| next.min(sweep))) => {}
                 Some(Ok((result, found))) = tasks.join_next() => {
                     busy.remove(&found.folder);
-                    let delay = retries.remove(&found.folder).map_or(RETRY_FIRST, |(_, delay)| (delay * 2).min(RETRY_MOST));
+                    let delay = retries.remove(&found.folder).map_or(RETRY_FIRST, |(_, delay)| (delay * 2).min(RETRY_MAX));
                     if let Err(error) = result {
                         let volume = found.record.unique_name();
                         tracing::warn!(volume, error = error.chain(), "UnmountDevice failed, trying again");
@@ -274,21 +283,22 @@ impl Csi {
     async fn unstage(&self, found: &Found) -> Result<()> {
         let record = &found.record;
         let driver = self.driver(&record.driver_name).await?;
-        let turn = self.turn(record);
-        let mut is_staged = turn.lock().await;
+        let staging_lock = self.staging_lock(record);
+        let mut is_staged = staging_lock.lock().await;
         if !self.is_unused(record) {
             return Ok(());
         }
         *is_staged = false;
-        if driver.can(Ability::StageUnstageVolume) {
+        if driver.can(Capability::StageUnstageVolume) {
             driver.unstage(&record.volume_handle, &record::staging(&found.folder)).await?;
         }
         found.remove_staged().map_err(Error::file("remove", &found.folder))?;
         self.in_use.unstaged(record);
         drop(is_staged);
-        drop(turn);
-        lock(&self.turns)
-            .retain(|_, turn| Arc::strong_count(turn) > 1 || turn.try_lock().is_ok_and(|is| *is));
+        drop(staging_lock);
+        self.staging_locks.lock().retain(|_, staging_lock| {
+            Arc::strong_count(staging_lock) > 1 || staging_lock.try_lock().is_ok_and(|is| *is)
+        });
         Ok(())
     }
 }

@@ -20,23 +20,23 @@ use tokio::{
 };
 
 use super::{
-    Csi, Driver, RETRY_FIRST, RETRY_MOST,
+    Csi, Driver, RETRY_FIRST, RETRY_MAX,
     driver::within,
     proto::NodeGetInfoResponse,
     registration::{InfoRequest, PluginInfo, RegistrationStatus, registration_client::RegistrationClient},
 };
-use crate::{Error, error::Result, socket};
+use crate::{Error, error::Result, os::socket};
 
 /// The registration directory, below the kubelet's root directory.
 const FOLDER: &str = "plugins_registry";
 /// Polling interval of the directory.
-const LOOK: Duration = Duration::from_secs(1);
+const POLL: Duration = Duration::from_secs(1);
 /// Maximum depth of a socket in the directory.
 const DEPTH: usize = 3;
 /// Timeout of a call to the registration service.
-const ANSWER: Duration = Duration::from_secs(10);
+const TIMEOUT: Duration = Duration::from_secs(10);
 /// How long a registration is retried while the API server is unreachable.
-const ABSENCE: Duration = Duration::from_secs(60);
+const API_OUTAGE: Duration = Duration::from_secs(60);
 
 /// Publishes the node's drivers to the cluster.
 #[async_trait]
@@ -54,7 +54,7 @@ pub async fn watch(csi: Arc<Csi>, announce: Arc<dyn Announce>) {
     if let Err(error) = fs::create_dir_all(&folder) {
         tracing::error!(folder = %folder.display(), %error, "cannot create the plugin registration directory");
     }
-    let registry = Arc::new(Registry { csi, announce, turn: tokio::sync::Mutex::default() });
+    let registry = Arc::new(Registry { csi, announce, announcing: tokio::sync::Mutex::default() });
     let mut known: BTreeMap<PathBuf, (Identity, AbortHandle)> = BTreeMap::new();
     let mut tasks = JoinSet::new();
     loop {
@@ -72,7 +72,7 @@ pub async fn watch(csi: Arc<Csi>, announce: Arc<dyn Announce>) {
             tasks.spawn(async move { registry.remove(&path, &task).await });
         }
         while tasks.try_join_next().is_some() {}
-        tokio::time::sleep(LOOK).await;
+        tokio::time::sleep(POLL).await;
     }
 }
 
@@ -94,7 +94,7 @@ struct Registry {
     csi: Arc<Csi>,
     announce: Arc<dyn Announce>,
     /// Serializes announcements. Each one reads the current state under this lock, so the last one is correct.
-    turn: tokio::sync::Mutex<()>,
+    announcing: tokio::sync::Mutex<()>,
 }
 
 impl Registry {
@@ -107,40 +107,40 @@ impl Registry {
         while let Err(error) = self.register(&path).await {
             tracing::warn!(socket = %path.display(), error = error.chain(), "RegisterPlugin failed, trying again");
             tokio::time::sleep(delay).await;
-            delay = (delay * 2).min(RETRY_MOST);
+            delay = (delay * 2).min(RETRY_MAX);
         }
     }
 
     async fn register(&self, path: &Path) -> Result<()> {
         let mut plugin = RegistrationClient::new(socket::channel(path));
-        let info = within(ANSWER, "plugin", "GetInfo", plugin.get_info(InfoRequest {})).await?;
-        let result = self.take(path, &info).await;
+        let info = within(TIMEOUT, "plugin", "GetInfo", plugin.get_info(InfoRequest {})).await?;
+        let result = self.admit(path, &info).await;
         let error = result.as_ref().err().map(Error::chain).unwrap_or_default();
         let status = RegistrationStatus { plugin_registered: result.is_ok(), error };
-        let told = plugin.notify_registration_status(status);
-        let told = within(ANSWER, &info.name, "NotifyRegistrationStatus", told).await;
-        result.and(told.map(drop))
+        let published = plugin.notify_registration_status(status);
+        let published = within(TIMEOUT, &info.name, "NotifyRegistrationStatus", published).await;
+        result.and(published.map(drop))
     }
 
-    async fn take(&self, path: &Path, info: &PluginInfo) -> Result<()> {
+    async fn admit(&self, path: &Path, info: &PluginInfo) -> Result<()> {
         check(info, path).map_err(Error::Volume)?;
         let endpoint = if info.endpoint.is_empty() { path } else { Path::new(&info.endpoint) };
-        let driver = Driver::meet(&info.name, endpoint, self.csi.limit).await?;
+        let driver = Driver::connect(&info.name, endpoint, self.csi.limit).await?;
         self.csi.register(path, Arc::new(driver));
         let begun = Instant::now();
-        let mut told = self.tell(&info.name).await;
+        let mut published = self.publish(&info.name).await;
         // A rejected plugin restarts, so a short outage of the API server is waited out instead.
-        while matches!(told, Err(Error::Api { .. })) && begun.elapsed() < ABSENCE {
+        while matches!(published, Err(Error::Api { .. })) && begun.elapsed() < API_OUTAGE {
             tokio::time::sleep(RETRY_FIRST).await;
-            told = self.tell(&info.name).await;
+            published = self.publish(&info.name).await;
         }
-        match &told {
+        match &published {
             Ok(()) => {
                 tracing::info!(driver = info.name, endpoint = %endpoint.display(), "CSI driver registered")
             }
             Err(_) => drop(self.csi.deregister(path)),
         }
-        told
+        published
     }
 
     async fn remove(&self, path: &Path, task: &AbortHandle) {
@@ -151,19 +151,19 @@ impl Registry {
         let Some(name) = self.csi.deregister(path) else { return };
         tracing::info!(driver = name, "CSI driver deregistered");
         let mut delay = RETRY_FIRST;
-        while let Err(error) = self.tell(&name).await {
+        while let Err(error) = self.publish(&name).await {
             tracing::warn!(
                 driver = name,
                 error = error.chain(),
                 "cannot remove the driver from the CSINode, trying again"
             );
             tokio::time::sleep(delay).await;
-            delay = (delay * 2).min(RETRY_MOST);
+            delay = (delay * 2).min(RETRY_MAX);
         }
     }
 
-    async fn tell(&self, name: &str) -> Result<()> {
-        let _turn = self.turn.lock().await;
+    async fn publish(&self, name: &str) -> Result<()> {
+        let _turn = self.announcing.lock().await;
         let driver = self.csi.known(name);
         self.announce.announce(name, driver.as_ref().map(|driver| &driver.info)).await
     }

@@ -4,7 +4,7 @@
 use std::{sync::Arc, time::Duration};
 
 use super::{
-    Ability, Csi, lock,
+    Capability, Csi,
     proto::{NodeGetVolumeStatsRequest, VolumeUsage, volume_usage::Unit},
     record::{self, Record},
 };
@@ -12,13 +12,13 @@ use super::{
 /// Polling interval.
 const PERIOD: Duration = Duration::from_secs(60);
 /// Timeout of NodeGetVolumeStats.
-const ANSWER: Duration = Duration::from_secs(10);
+const TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Namespace and name of a claim.
 pub(super) type Claim = (String, String);
 
 /// A claim, the name of its driver, and the request to send.
-type Question = (Claim, String, NodeGetVolumeStatsRequest);
+type Query = (Claim, String, NodeGetVolumeStatsRequest);
 
 /// A volume that is published for a pod.
 pub(super) struct Published {
@@ -49,7 +49,7 @@ impl Csi {
     /// The latest usage of each claim's volume.
     #[must_use]
     pub fn usage(&self) -> Vec<(Claim, Usage)> {
-        lock(&self.usage).iter().map(|(claim, usage)| (claim.clone(), *usage)).collect()
+        self.usage.lock().iter().map(|(claim, usage)| (claim.clone(), *usage)).collect()
     }
 
     /// Polls the drivers until dropped.
@@ -57,19 +57,19 @@ impl Csi {
         loop {
             let asked = self.requests().into_iter().map(|request| self.ask(request));
             let found = futures::future::join_all(asked).await;
-            *lock(&self.usage) = found.into_iter().flatten().collect();
+            *self.usage.lock() = found.into_iter().flatten().collect();
             tokio::time::sleep(PERIOD).await;
         }
     }
 
-    async fn ask(&self, (claim, driver, request): Question) -> Option<(Claim, Usage)> {
-        let driver = self.known(&driver).filter(|driver| driver.can(Ability::GetVolumeStats))?;
-        let answer = tokio::time::timeout(ANSWER, driver.usage(request)).await.ok()?.ok()?;
+    async fn ask(&self, (claim, driver, request): Query) -> Option<(Claim, Usage)> {
+        let driver = self.known(&driver).filter(|driver| driver.can(Capability::GetVolumeStats))?;
+        let answer = tokio::time::timeout(TIMEOUT, driver.usage(request)).await.ok()?.ok()?;
         Some((claim, Usage::new(&answer)))
     }
 
-    fn requests(&self) -> Vec<Question> {
-        let published = lock(&self.published);
+    fn requests(&self) -> Vec<Query> {
+        let published = self.published.lock();
         let claimed = published.iter().filter_map(|(path, one)| Some((path, one, one.claim.clone()?)));
         let request = |(path, one, claim): (&std::path::PathBuf, &Published, Claim)| {
             let staging = record::staging(&record::staged_folder(&self.root, &one.record));

@@ -9,7 +9,7 @@ use std::{
     time::Duration,
 };
 
-use crate::pressure::{Pressure, Signal, Threshold};
+use crate::config::thresholds::{Pressure, Signal, Threshold};
 
 /// Available and total amount of a resource.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -41,7 +41,7 @@ pub(super) struct Tracker {
 
 impl Tracker {
     /// Evaluates the levels at a time of the monotonic clock.
-    pub(super) fn look(
+    pub(super) fn check(
         &mut self,
         thresholds: &[Threshold],
         levels: &Levels,
@@ -72,7 +72,7 @@ impl Tracker {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::pressure::{Settings, Thresholds};
+    use crate::config::thresholds::{Settings, Thresholds};
 
     #[test]
     fn pressure_is_set_at_once_and_cleared_after_the_transition_period() {
@@ -106,11 +106,11 @@ mod tests {
             let levels =
                 [(Signal::Memory, level(free_memory, 1000)), (Signal::Nodefs, level(free_disk, 100))];
             let now = Duration::from_secs(second);
-            let found = tracker.look(&thresholds, &levels.into(), Duration::from_secs(60), now);
+            let found = tracker.check(&thresholds, &levels.into(), Duration::from_secs(60), now);
             let acted = found.due.map(|one| (one.signal, one.grace.is_none()));
             assert_eq!((found.pressures, acted), (pressures.iter().copied().collect(), due), "at {second} s");
         }
-        let found = tracker.look(&thresholds, &Levels::new(), Duration::ZERO, Duration::from_secs(141));
+        let found = tracker.check(&thresholds, &Levels::new(), Duration::ZERO, Duration::from_secs(141));
         assert_eq!(found, Finding { pressures: BTreeSet::new(), due: None }, "nothing measured");
     }
 }

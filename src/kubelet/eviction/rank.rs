@@ -9,12 +9,12 @@ use api::meta::quantity::Quantity;
 use k8s_openapi::api::core::v1::{Container, Pod};
 
 use crate::{
-    admit::is_critical,
-    pod::{
+    config::thresholds::{Signal, Threshold},
+    manager::admission::is_critical,
+    podspec::{
         resources::{amount, limit_together, pod_request, units},
         spec,
     },
-    pressure::{Signal, Threshold},
 };
 
 use super::level::Level;
@@ -229,7 +229,7 @@ pub(super) fn excess(pod: &Pod, used: &PodUse) -> Option<(&'static str, String)>
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::pressure::Least;
+    use crate::config::thresholds::Amount;
     use serde_json::{Value, json};
 
     const MIB: u64 = 1 << 20;
@@ -294,7 +294,7 @@ mod tests {
             used: Some(used(100, 0, 0, 0)),
         };
         let threshold =
-            Threshold { signal: Signal::Memory, least: Least::Units(100 * MIB), grace: None, reclaim: None };
+            Threshold { signal: Signal::Memory, least: Amount::Units(100 * MIB), grace: None, reclaim: None };
         let level = Level { free: 50 * MIB + 1024, total: 1 << 30 };
         assert_eq!(
             message(&one, &threshold, Some(level)),

@@ -3,17 +3,19 @@
 use std::{os::unix::fs::MetadataExt, path::Path, sync::Arc};
 
 use crate::{
+    config::thresholds::Signal,
     context::Context,
+    logs::log_dir,
     node::{machine, usage},
-    pod::{
-        driver::Snapshot,
+    pod::driver::Snapshot,
+    podspec::{
         resources::{qos, units},
-        sandbox::log_dir,
         spec, uid,
     },
-    pressure::Signal,
-    runtime::cri,
-    samples::{Sample, number},
+    runtime::{
+        cri,
+        samples::{Sample, number},
+    },
     volume,
 };
 

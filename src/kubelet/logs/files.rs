@@ -17,8 +17,14 @@ use k8s_openapi::api::core::v1::Pod;
 
 use crate::{
     config::Config,
-    pod::{name, namespace, sandbox::log_dir},
+    podspec::{name, namespace, uid},
 };
+
+/// The directory of a pod's logs.
+#[must_use]
+pub(crate) fn log_dir(config: &Config, pod: &Pod) -> PathBuf {
+    config.logs.join(format!("{}_{}_{}", namespace(pod), name(pod), uid(pod)))
+}
 
 /// Rotates a log that has reached `size`, keeping `files` files including the new one. A missing log is reopened.
 /// Docker cannot reopen a log, so unless it rotates the log itself, the file is copied and truncated.

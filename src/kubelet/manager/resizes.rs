@@ -7,10 +7,9 @@ use k8s_openapi::api::core::v1::{Node, Pod};
 
 use super::Manager;
 use crate::{
-    admit,
-    pod::{
-        driver::Snapshot,
-        machine::Failure,
+    manager::admission,
+    pod::{driver::Snapshot, machine::Failure},
+    podspec::{
         resources::{List, Qos, amount, pod_request, qos},
         spec, uid,
     },
@@ -44,13 +43,13 @@ fn unfit(pod: &Pod, all: &[Snapshot], allocatable: &List, node: &Node) -> Option
         return Some(failure);
     }
     let (own, mut others): (Vec<&Snapshot>, Vec<&Snapshot>) =
-        all.iter().filter(|one| !one.over).partition(|one| uid(&one.pod) == uid(pod));
+        all.iter().filter(|one| !one.terminated).partition(|one| uid(&one.pod) == uid(pod));
     let own_place = place(pod, own.first().and_then(|one| one.waits_since));
     others.sort_by_key(|one| place(&one.pod, one.waits_since));
     // This pod's allocation counts against the resizes ahead of it; otherwise two resizes could wait for each other.
-    let mut taken: Vec<Arc<Pod>> = others.iter().chain(&own).map(|one| one.held.clone()).collect();
+    let mut taken: Vec<Arc<Pod>> = others.iter().chain(&own).map(|one| one.allocated.clone()).collect();
     let check = |pod: &Pod, taken: &[Arc<Pod>]| {
-        admit::check(pod, taken, allocatable, node).filter(|failure| failure.reason.starts_with("OutOf"))
+        admission::check(pod, taken, allocatable, node).filter(|failure| failure.reason.starts_with("OutOf"))
     };
     for (index, one) in others.iter().enumerate() {
         if one.waits_since.is_some() && place(&one.pod, one.waits_since) < own_place {
@@ -88,9 +87,9 @@ mod tests {
     fn one(name: &str, priority: i32, held: &str, wanted: &str, waits_since: Option<u64>) -> Snapshot {
         Snapshot {
             pod: pod(name, priority, wanted),
-            held: pod(name, priority, held),
+            allocated: pod(name, priority, held),
             view: View::default(),
-            over: false,
+            terminated: false,
             reported: false,
             waits_since: waits_since.map(Duration::from_secs),
         }

@@ -37,7 +37,7 @@ const CALL: Duration = Duration::from_secs(10);
 /// Timeout for the approval of a CSR.
 const APPROVAL: Duration = Duration::from_secs(900);
 /// Interval of comparing the wall clock with a certificate's expiry.
-const LOOK: Duration = Duration::from_secs(60);
+const CLOCK_CHECK: Duration = Duration::from_secs(60);
 
 /// Signer, key usage and file name of one kind of certificate.
 struct Purpose {
@@ -284,7 +284,7 @@ fn left((from, to): (Timestamp, Timestamp), now: Timestamp) -> Duration {
 }
 
 /// Waits until the certificate should be renewed. Setting the clock back does not delay the renewal, and setting it
-/// forward takes effect within [`LOOK`].
+/// forward takes effect within [`CLOCK_CHECK`].
 async fn due(path: &Path) {
     let left = || lifetime(path).map_or(Duration::ZERO, |life| left(life, Timestamp::now()));
     let (begun, first) = (Instant::now(), left());
@@ -293,7 +293,7 @@ async fn due(path: &Path) {
         if rest.is_zero() {
             return;
         }
-        tokio::time::sleep(rest.min(LOOK)).await;
+        tokio::time::sleep(rest.min(CLOCK_CHECK)).await;
     }
 }
 

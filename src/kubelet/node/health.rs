@@ -11,16 +11,16 @@ use std::{
 use parking_lot::Mutex;
 
 use crate::{
-    pressure::Pressure,
+    config::thresholds::Pressure,
     runtime::{self, RuntimeError, cri},
 };
 
 /// How long the runtime may be unreachable before the node is NotReady (upstream's `maxWaitForContainerRuntime`).
-const SILENT: Duration = Duration::from_secs(30);
+const UNREACHABLE_LIMIT: Duration = Duration::from_secs(30);
 /// How long the runtime may report that it is not ready; upstream checks at this interval.
-const UNREADY: Duration = Duration::from_secs(5);
+const UNREADY_LIMIT: Duration = Duration::from_secs(5);
 /// How long the sync loop or the runtime may hang before `/healthz` fails (upstream's two resync periods).
-const HANGING: Duration = Duration::from_secs(120);
+const HANG_LIMIT: Duration = Duration::from_secs(120);
 
 /// Health state that the kubelet's loops record for the node status and `/healthz`.
 #[derive(Debug, Default)]
@@ -29,7 +29,7 @@ pub struct Health(Mutex<Facts>);
 #[derive(Debug, Default)]
 struct Facts {
     /// The last iteration of the sync loop.
-    turned: Option<Instant>,
+    record_sync: Option<Instant>,
     /// The last check that found the runtime ready.
     good: Option<Instant>,
     /// When the current runtime problem began, and how long it is tolerated.
@@ -41,120 +41,119 @@ struct Facts {
     /// Current pressure conditions.
     pressures: BTreeSet<Pressure>,
     /// Whether the node is shutting down.
-    leaving: bool,
+    shutting_down: bool,
     /// Number of evictions by signal.
     evictions: BTreeMap<&'static str, u64>,
 }
 
 impl Health {
-    fn with<T>(&self, f: impl FnOnce(&mut Facts) -> T) -> T {
-        f(&mut self.0.lock())
-    }
-
     /// Records an iteration of the sync loop.
-    pub fn turned(&self) {
-        self.with(|facts| facts.turned = Some(Instant::now()));
+    pub fn record_sync(&self) {
+        self.0.lock().record_sync = Some(Instant::now());
     }
 
     /// Records the result of a runtime status check, and returns why the node is not ready, if it is not.
-    pub(crate) fn looked(&self, answer: &runtime::Result<Vec<cri::RuntimeCondition>>) -> Option<String> {
-        self.with(|facts| {
-            let trouble = facts.looked(answer, Instant::now());
-            let leaving = facts.leaving.then(|| "node is shutting down".to_owned());
-            let all: Vec<String> = trouble.into_iter().chain(facts.network.clone()).chain(leaving).collect();
-            match all.len() {
-                0 | 1 => all.into_iter().next(),
-                _ => Some(format!("[{}]", all.join(", "))),
-            }
-        })
+    pub(crate) fn runtime_checked(
+        &self,
+        answer: &runtime::Result<Vec<cri::RuntimeCondition>>,
+    ) -> Option<String> {
+        let mut facts = self.0.lock();
+        let trouble = facts.runtime_checked(answer, Instant::now());
+        let shutting_down = facts.shutting_down.then(|| "node is shutting down".to_owned());
+        let all: Vec<String> =
+            trouble.into_iter().chain(facts.network.clone()).chain(shutting_down).collect();
+        match all.len() {
+            0 | 1 => all.into_iter().next(),
+            _ => Some(format!("[{}]", all.join(", "))),
+        }
     }
 
     /// Whether the last runtime check failed, even if the failure is still tolerated.
-    pub(crate) fn is_troubled(&self) -> bool {
-        self.with(|facts| facts.trouble.is_some())
+    pub(crate) fn has_failed_check(&self) -> bool {
+        self.0.lock().trouble.is_some()
     }
 
     /// Records why the kernel cannot forward pod traffic, or that it can.
     pub(crate) fn set_network(&self, trouble: Option<String>) {
-        let before = self.with(|facts| std::mem::replace(&mut facts.network, trouble.clone()));
+        let before = std::mem::replace(&mut self.0.lock().network, trouble.clone());
         if let Some(text) = trouble.filter(|text| before.as_ref() != Some(text)) {
             tracing::error!("the node is not ready: {text}");
         }
     }
 
     /// Sets the pressure conditions.
-    pub(crate) fn press(&self, pressures: BTreeSet<Pressure>) {
-        self.with(|facts| facts.pressures = pressures);
+    pub(crate) fn set_pressures(&self, pressures: BTreeSet<Pressure>) {
+        self.0.lock().pressures = pressures;
     }
 
     /// Current pressure conditions.
     pub(crate) fn pressures(&self) -> BTreeSet<Pressure> {
-        self.with(|facts| facts.pressures.clone())
+        self.0.lock().pressures.clone()
     }
 
     /// Counts an eviction.
     pub(crate) fn evicted(&self, signal: &'static str) {
-        self.with(|facts| *facts.evictions.entry(signal).or_default() += 1);
+        *self.0.lock().evictions.entry(signal).or_default() += 1;
     }
 
     /// Number of evictions by signal.
     pub(crate) fn evictions(&self) -> BTreeMap<&'static str, u64> {
-        self.with(|facts| facts.evictions.clone())
+        self.0.lock().evictions.clone()
     }
 
     /// Sets whether the node is shutting down.
-    pub(crate) fn shut_down(&self, leaving: bool) {
-        self.with(|facts| facts.leaving = leaving);
+    pub(crate) fn set_shutting_down(&self, shutting_down: bool) {
+        self.0.lock().shutting_down = shutting_down;
     }
 
     /// Whether the node is shutting down.
-    pub(crate) fn is_leaving(&self) -> bool {
-        self.with(|facts| facts.leaving)
+    pub(crate) fn is_shutting_down(&self) -> bool {
+        self.0.lock().shutting_down
     }
 
     /// Fails when the sync loop is stuck.
     pub(crate) fn sync_loop(&self) -> Result<(), String> {
-        let since = self.with(|facts| facts.turned);
+        let since = self.0.lock().record_sync;
         stuck(since, "the pod sync loop has been stuck")
     }
 
     /// Fails when the runtime accepts calls but does not respond.
     pub(crate) fn runtime(&self) -> Result<(), String> {
-        stuck(self.with(|facts| facts.hanging), "the container runtime has not responded")
+        stuck(self.0.lock().hanging, "the container runtime has not responded")
     }
 }
 
 fn stuck(since: Option<Instant>, what: &str) -> Result<(), String> {
-    match since.map(|since| since.elapsed()).filter(|for_long| *for_long > HANGING) {
+    match since.map(|since| since.elapsed()).filter(|for_long| *for_long > HANG_LIMIT) {
         Some(for_long) => Err(format!("{what} for {} s", for_long.as_secs())),
         None => Ok(()),
     }
 }
 
 impl Facts {
-    fn looked(
+    fn runtime_checked(
         &mut self,
         answer: &runtime::Result<Vec<cri::RuntimeCondition>>,
         now: Instant,
     ) -> Option<String> {
         let hangs = matches!(answer, Err(RuntimeError::Deadline { .. }));
         self.hanging = if hangs { self.hanging.or(Some(now)) } else { None };
-        let (text, patience) = match answer {
-            Err(_) => ("container runtime is down".to_owned(), SILENT),
+        let (text, limit) = match answer {
+            Err(_) => ("container runtime is down".to_owned(), UNREACHABLE_LIMIT),
             Ok(conditions) => match trouble(conditions) {
-                Some(text) => (text, UNREADY),
+                Some(text) => (text, UNREADY_LIMIT),
                 None => {
                     (self.good, self.trouble) = (Some(now), None);
                     return None;
                 }
             },
         };
-        let same = self.trouble.filter(|(_, kind)| *kind == patience);
-        let (since, _) = *self.trouble.insert(same.unwrap_or((now, patience)));
+        let same = self.trouble.filter(|(_, kind)| *kind == limit);
+        let (since, _) = *self.trouble.insert(same.unwrap_or((now, limit)));
         // A runtime that alternates between both kinds of failure is not ready either.
-        let bearable = now.duration_since(since) < patience
-            && self.good.is_some_and(|good| now.duration_since(good) < SILENT + UNREADY);
-        (!bearable).then_some(text)
+        let tolerated = now.duration_since(since) < limit
+            && self.good.is_some_and(|good| now.duration_since(good) < UNREACHABLE_LIMIT + UNREADY_LIMIT);
+        (!tolerated).then_some(text)
     }
 }
 
@@ -192,7 +191,7 @@ mod tests {
                         Ok(vec![ready("RuntimeReady", true), ready("NetworkReady", network == "good")])
                     }
                 };
-                if facts.looked(&answer, begin + Duration::from_secs(second)).is_some() {
+                if facts.runtime_checked(&answer, begin + Duration::from_secs(second)).is_some() {
                     return Some(second);
                 }
                 second += 1;
@@ -224,7 +223,7 @@ mod tests {
             cri::RuntimeCondition { r#type: "RuntimeReady".into(), status: true, ..Default::default() };
         for trouble in [None, Some("no br_netfilter".to_owned()), None] {
             health.set_network(trouble.clone());
-            assert_eq!(health.looked(&Ok(vec![ready.clone()])), trouble);
+            assert_eq!(health.runtime_checked(&Ok(vec![ready.clone()])), trouble);
         }
     }
 
@@ -232,15 +231,15 @@ mod tests {
     fn only_hangs_fail_healthz() {
         let health = Health::default();
         assert_eq!((health.sync_loop(), health.runtime()), (Ok(()), Ok(())));
-        let Some(long_ago) = Instant::now().checked_sub(HANGING + Duration::from_secs(5)) else { return };
+        let Some(long_ago) = Instant::now().checked_sub(HANG_LIMIT + Duration::from_secs(5)) else { return };
         let hangs = Err(RuntimeError::Deadline { call: "status", message: "timeout".into() });
-        health.with(|facts| facts.looked(&hangs, long_ago));
-        health.looked(&hangs);
-        health.with(|facts| facts.turned = Some(long_ago));
+        health.0.lock().runtime_checked(&hangs, long_ago);
+        health.runtime_checked(&hangs);
+        health.0.lock().record_sync = Some(long_ago);
         assert_eq!(health.runtime().unwrap_err(), "the container runtime has not responded for 125 s");
         assert!(health.sync_loop().unwrap_err().starts_with("the pod sync loop"));
-        health.turned();
-        health.looked(&Err(RuntimeError::Unavailable { call: "status", message: "refused".into() }));
+        health.record_sync();
+        health.runtime_checked(&Err(RuntimeError::Unavailable { call: "status", message: "refused".into() }));
         assert_eq!((health.sync_loop(), health.runtime()), (Ok(()), Ok(())));
     }
 }

@@ -8,8 +8,8 @@ use serve::version::architecture;
 
 use crate::{
     Config,
-    pod::resources::{List, milli},
-    pressure::Signal,
+    config::thresholds::Signal,
+    podspec::resources::{List, milli},
 };
 
 pub(super) fn meminfo(key: &str) -> Option<u64> {

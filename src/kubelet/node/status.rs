@@ -19,12 +19,14 @@ use kube::{
 use serde_json::{Value, json};
 
 use super::{cni, machine};
-use crate::{Error, cluster::answered, context::Context, error::Result, pressure::Pressure, runtime};
+use crate::{
+    Error, cluster::answered, config::thresholds::Pressure, context::Context, error::Result, runtime,
+};
 
 /// Interval of runtime checks while the runtime is not ready.
-const EAGER: Duration = Duration::from_millis(200);
+const FAST_POLL: Duration = Duration::from_millis(200);
 /// Interval of runtime checks while it is ready.
-const CALM: Duration = Duration::from_secs(2);
+const SLOW_POLL: Duration = Duration::from_secs(2);
 /// Timeout for listing images; after it, the previous list is kept.
 const LIST: Duration = Duration::from_secs(5);
 /// The Ready message of a node that has just registered.
@@ -180,7 +182,7 @@ fn status(
 }
 
 /// Updates the node status until dropped. `changed` triggers an update, for example when the Node gets its CIDR.
-pub(crate) async fn keep(context: &Context, kube: &kube::Client, changed: &tokio::sync::Notify) {
+pub(crate) async fn run(context: &Context, kube: &kube::Client, changed: &tokio::sync::Notify) {
     let api: Api<Node> = Api::all(kube.clone());
     let mut reported: Option<tokio::time::Instant> = None;
     let mut images = Vec::new();
@@ -192,7 +194,7 @@ pub(crate) async fn keep(context: &Context, kube: &kube::Client, changed: &tokio
         }
         context.health.set_network(cni::forward(&context.config));
         let answer = context.runtime.status().await;
-        let trouble = context.health.looked(&answer);
+        let trouble = context.health.runtime_checked(&answer);
         if answer.is_ok()
             && due
             && let Ok(Ok(list)) = tokio::time::timeout(LIST, image_list(context)).await
@@ -213,8 +215,8 @@ pub(crate) async fn keep(context: &Context, kube: &kube::Client, changed: &tokio
                 Err(error) => tracing::warn!(error = error.chain(), "cannot send the node's status"),
             }
         }
-        let calm = CALM.min(context.config.status_update);
-        let pause = if context.health.is_troubled() { EAGER } else { calm };
+        let calm = SLOW_POLL.min(context.config.status_update);
+        let pause = if context.health.has_failed_check() { FAST_POLL } else { calm };
         tokio::select! {
             () = tokio::time::sleep(pause) => {}
             () = changed.notified() => {}

@@ -16,7 +16,7 @@ static START: LazyLock<Instant> = LazyLock::new(Instant::now);
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Now {
     /// Monotonic time since the first reading in this process.
-    pub steady: Duration,
+    pub monotonic: Duration,
     /// The wall clock, which may jump in either direction.
     pub wall: Timestamp,
 }
@@ -25,7 +25,7 @@ impl Now {
     /// Reads both clocks.
     #[must_use]
     pub fn read() -> Self {
-        Self { steady: START.elapsed(), wall: Timestamp::now() }
+        Self { monotonic: START.elapsed(), wall: Timestamp::now() }
     }
 
     /// The time since a wall-clock timestamp; zero if it is in the future.

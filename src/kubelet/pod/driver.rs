@@ -7,7 +7,6 @@
 
 use std::{sync::Arc, time::Duration};
 
-use client::EventType;
 use k8s_openapi::api::core::v1::{Pod, PodStatus};
 use parking_lot::{Mutex, RwLock};
 use serde_json::Value;
@@ -20,13 +19,20 @@ use tokio_util::sync::CancellationToken;
 
 use super::{
     clock::Now,
-    ephemeral,
-    machine::{Command, Event, Failure, Slot, State, step},
+    events::record_event,
+    machine::{Command, Event, Failure, Operation, State, step},
     probe::Probes,
-    spec, status, uid,
-    view::{View, look},
+    status,
+    view::{View, inspect},
 };
-use crate::{context::Context, error::Result, metrics, runtime, volume::Mounted};
+use crate::{
+    context::Context,
+    error::Result,
+    metrics,
+    podspec::{ephemeral, spec, uid},
+    runtime,
+    volume::Mounted,
+};
 
 mod resizing;
 mod work;
@@ -45,11 +51,11 @@ pub enum Input {
     /// An event for the state machine.
     Event(Event),
     /// The pod's state in the runtime may have changed.
-    Look,
+    Inspect,
     /// A new runtime view, and the number of operations that had finished before it was read.
-    Looked(usize, runtime::Result<View>),
+    Inspected(usize, runtime::Result<View>),
     /// An operation has finished.
-    Finished(Slot, std::result::Result<(), Failure>),
+    Finished(Operation, std::result::Result<(), Failure>),
     /// The result of a status patch.
     Patched(Result<Option<Box<Pod>>>),
 }
@@ -60,13 +66,13 @@ pub struct Snapshot {
     /// The API object with its newest status.
     pub pod: Arc<Pod>,
     /// The pod with its allocated resources, which differ from the spec during a resize.
-    pub held: Arc<Pod>,
+    pub allocated: Arc<Pod>,
     /// When its resize was first deferred, on the monotonic clock.
     pub waits_since: Option<Duration>,
     /// Its sandboxes and containers in the runtime.
     pub view: View,
     /// Whether it has terminated and no longer holds resources.
-    pub over: bool,
+    pub terminated: bool,
     /// Whether the API server has its terminal phase.
     pub reported: bool,
 }
@@ -106,29 +112,35 @@ pub fn new(context: Arc<Context>, unfit: Unfit, pod: Arc<Pod>) -> (Handle, Drive
     let is_new = pod.status.as_ref().is_none_or(|status| status.start_time.is_none());
     let snapshot = Snapshot {
         pod,
-        held: state.held(),
+        allocated: state.allocated_pod(),
         waits_since: None,
         view: View::default(),
-        over: false,
+        terminated: false,
         reported: false,
     };
     let handle = Handle { send: send.clone(), snapshot: Arc::new(RwLock::new(snapshot)) };
     let driver = Driver {
-        shared: Shared { context, unfit, send, volumes: Arc::default(), ending: CancellationToken::new() },
+        shared: Shared {
+            context,
+            unfit,
+            send,
+            volumes: Arc::default(),
+            termination: CancellationToken::new(),
+        },
         receive,
         snapshot: handle.snapshot.clone(),
         state,
         tasks: JoinSet::new(),
         probes: Probes::default(),
         finished: Vec::new(),
-        looking: false,
-        look_again: false,
+        inspecting: false,
+        inspect_again: false,
         patching: false,
         watched,
         last_patch: None,
         retry_at: None,
         over: false,
-        taken_up: is_new.then(Instant::now),
+        first_seen: is_new.then(Instant::now),
     };
     (handle, driver)
 }
@@ -141,7 +153,7 @@ struct Shared {
     send: UnboundedSender<Input>,
     volumes: Arc<Mutex<Vec<Mounted>>>,
     /// Cancelled when the pod begins to terminate, which aborts volume setup and image pulls.
-    ending: CancellationToken,
+    termination: CancellationToken,
 }
 
 /// A pod worker.
@@ -152,9 +164,9 @@ pub struct Driver {
     state: State,
     tasks: JoinSet<()>,
     probes: Probes,
-    finished: Vec<(Slot, std::result::Result<(), Failure>)>,
-    looking: bool,
-    look_again: bool,
+    finished: Vec<(Operation, std::result::Result<(), Failure>)>,
+    inspecting: bool,
+    inspect_again: bool,
     patching: bool,
     /// The resourceVersion of the pod that the watch delivered last.
     watched: u64,
@@ -163,13 +175,13 @@ pub struct Driver {
     retry_at: Option<Instant>,
     over: bool,
     /// When the kubelet first saw a new pod, for the start latency metric.
-    taken_up: Option<Instant>,
+    first_seen: Option<Instant>,
 }
 
 impl Driver {
     /// Runs until the pod is completely removed.
     pub async fn run(mut self) {
-        self.look();
+        self.inspect();
         let now = self.state.pod.clone();
         self.event(Event::Pod(now));
         let mut refresh = tokio::time::interval_at(Instant::now() + REFRESH, REFRESH);
@@ -192,7 +204,7 @@ impl Driver {
     }
 
     fn wake(&self) -> Instant {
-        let machine = self.state.wake.map(|wake| Instant::now() + wake.saturating_sub(Now::read().steady));
+        let machine = self.state.wake.map(|wake| Instant::now() + wake.saturating_sub(Now::read().monotonic));
         let times = machine.into_iter().chain(self.retry_at);
         times.min().unwrap_or_else(|| Instant::now() + Duration::from_secs(3600))
     }
@@ -200,8 +212,8 @@ impl Driver {
     fn tick(&mut self) {
         if self.retry_at.is_some_and(|time| time <= Instant::now()) {
             self.retry_at = None;
-            if self.look_again || !self.finished.is_empty() {
-                self.look();
+            if self.inspect_again || !self.finished.is_empty() {
+                self.inspect();
             }
         }
         self.event(Event::Tick);
@@ -216,12 +228,12 @@ impl Driver {
                 }
             }
             Input::Event(event) => self.event(event),
-            Input::Look => self.look(),
-            Input::Finished(slot, result) => {
-                self.finished.push((slot, result));
-                self.look();
+            Input::Inspect => self.inspect(),
+            Input::Finished(operation, result) => {
+                self.finished.push((operation, result));
+                self.inspect();
             }
-            Input::Looked(count, view) => self.looked(count, view),
+            Input::Inspected(count, view) => self.inspected(count, view),
             Input::Patched(result) => self.patched(result),
         }
     }
@@ -230,41 +242,41 @@ impl Driver {
         for command in step(&mut self.state, event, Now::read()) {
             self.perform(command);
         }
-        if self.state.ending.is_some() {
-            self.shared.ending.cancel();
+        if self.state.termination.is_some() {
+            self.shared.termination.cancel();
         }
     }
 
-    fn look(&mut self) {
-        if self.looking {
-            self.look_again = true;
+    fn inspect(&mut self) {
+        if self.inspecting {
+            self.inspect_again = true;
             return;
         }
-        (self.looking, self.look_again) = (true, false);
+        (self.inspecting, self.inspect_again) = (true, false);
         let (shared, pod, count) = (self.shared.clone(), self.state.pod.clone(), self.finished.len());
         self.tasks.spawn(async move {
             let host_network = spec(&pod).host_network == Some(true);
-            let view = look(shared.context.runtime.as_ref(), uid(&pod), host_network).await;
-            let _ = shared.send.send(Input::Looked(count, view));
+            let view = inspect(shared.context.runtime.as_ref(), uid(&pod), host_network).await;
+            let _ = shared.send.send(Input::Inspected(count, view));
         });
     }
 
-    fn looked(&mut self, count: usize, view: runtime::Result<View>) {
-        self.looking = false;
+    fn inspected(&mut self, count: usize, view: runtime::Result<View>) {
+        self.inspecting = false;
         match view {
             Ok(view) => {
                 self.event(Event::Seen(view));
                 let done: Vec<_> = self.finished.drain(..count.min(self.finished.len())).collect();
-                for (slot, result) in done {
-                    self.event(Event::Done(slot, result, None));
+                for (operation, result) in done {
+                    self.event(Event::Done(operation, result));
                 }
-                if self.look_again || !self.finished.is_empty() {
-                    self.look();
+                if self.inspect_again || !self.finished.is_empty() {
+                    self.inspect();
                 }
             }
             Err(error) => {
-                tracing::warn!(pod = %super::full_name(&self.state.pod), %error, "cannot get the pod's state from the runtime");
-                self.look_again = true;
+                tracing::warn!(pod = %crate::podspec::full_name(&self.state.pod), %error, "cannot get the pod's state from the runtime");
+                self.inspect_again = true;
                 self.retry_at = Some(Instant::now() + RETRY);
             }
         }
@@ -272,14 +284,15 @@ impl Driver {
 
     fn refresh(&mut self) {
         let known = self.shared.volumes.lock().clone();
-        if self.state.ending.is_some() || !self.state.volumes || !known.iter().any(|volume| volume.live) {
+        if self.state.termination.is_some() || !self.state.volumes || !known.iter().any(|volume| volume.live)
+        {
             return;
         }
-        let (shared, pod, ips) = (self.shared.clone(), self.state.held(), self.ips());
+        let (shared, pod, ips) = (self.shared.clone(), self.state.allocated_pod(), self.ips());
         self.tasks.spawn(async move {
             let refresh = crate::volume::refresh(&shared.context, &pod, &ips, &known);
-            if let Some(Err(error)) = shared.ending.run_until_cancelled(refresh).await {
-                tell(&shared.context, &pod, None, true, "FailedMount", error.chain());
+            if let Some(Err(error)) = shared.termination.run_until_cancelled(refresh).await {
+                record_event(&shared.context, &pod, None, true, "FailedMount", error.chain());
             }
         });
     }
@@ -292,10 +305,12 @@ impl Driver {
 
     /// Brings the probes, the snapshot and the API status in line with the state.
     fn settle(&mut self) {
-        self.probes.sync(&self.state, &self.shared.context, &self.shared.send);
+        let send = self.shared.send.clone();
+        self.probes
+            .sync(&self.state, &self.shared.context, move |event| drop(send.send(Input::Event(event))));
         let new = status::of(&self.state, &self.shared.context.host, Now::read().wall);
         if new.phase.as_deref() == Some("Running")
-            && let Some(since) = self.taken_up.take()
+            && let Some(since) = self.first_seen.take()
         {
             metrics::started(since.elapsed());
         }
@@ -313,9 +328,9 @@ impl Driver {
         if snapshot.view != self.state.view {
             snapshot.view = self.state.view.clone();
         }
-        snapshot.held = self.state.held();
+        snapshot.allocated = self.state.allocated_pod();
         snapshot.waits_since = self.state.waits_since();
-        snapshot.over = self.state.is_dead();
+        snapshot.terminated = self.state.is_dead();
         snapshot.reported = self.state.is_reported();
     }
 
@@ -355,7 +370,7 @@ impl Driver {
             // The pod was deleted, and the watch will report that.
             Ok(None) => self.retry_at = Some(Instant::now() + RETRY),
             Err(error) => {
-                tracing::warn!(pod = %super::full_name(&self.state.pod), error = error.chain(), "cannot update the pod status");
+                tracing::warn!(pod = %crate::podspec::full_name(&self.state.pod), error = error.chain(), "cannot update the pod status");
                 self.retry_at = Some(Instant::now() + RETRY);
             }
         }
@@ -364,10 +379,10 @@ impl Driver {
     fn perform(&mut self, command: Command) {
         let shared = self.shared.clone();
         // Containers run with the allocated resources, even if the spec has changed since.
-        let pod = self.state.held();
+        let pod = self.state.allocated_pod();
         match command {
             Command::Event { warning, reason, message } => {
-                tell(&shared.context, &pod, None, warning, reason, message);
+                record_event(&shared.context, &pod, None, warning, reason, message);
             }
             Command::Finished => self.over = true,
             Command::Forget(id) => {
@@ -379,51 +394,55 @@ impl Driver {
                 let new = status::of(&self.state, &shared.context.host, Now::read().wall);
                 let old = pod.status.clone().unwrap_or_default();
                 let patch = status::patch(uid(&pod), &old, &new);
-                self.spawn(Slot::Delete, work::delete(shared, pod, patch));
+                self.spawn(Operation::Delete, work::delete(shared, pod, patch));
             }
-            Command::Volumes => self.spawn(Slot::Volumes, work::volumes(shared, pod, self.ips())),
-            Command::Sandbox { attempt } => self.spawn(Slot::Sandbox, work::sandbox(shared, pod, attempt)),
+            Command::Volumes => self.spawn(Operation::Volumes, work::volumes(shared, pod, self.ips())),
+            Command::Sandbox { attempt } => {
+                self.spawn(Operation::Sandbox, work::sandbox(shared, pod, attempt))
+            }
             Command::Start { name, restarts, sandbox } => {
                 let ips = self.ips();
                 let pod_spec = spec(&pod);
                 let target = ephemeral::target(&pod_spec, &name).map(|target| self.state.view.target(target));
                 let target = target.transpose();
                 let start = work::Start { name: name.clone(), restarts, sandbox, ips, target };
-                self.spawn(Slot::Start(name), start.run(shared, pod.clone()));
+                self.spawn(Operation::Start(name), start.run(shared, pod.clone()));
             }
             Command::PreStop { name, id, grace } => {
                 let stop = work::Stop { name, id: id.clone(), hook: true, grace, ips: self.ips() };
-                self.spawn(Slot::PreStop(id), stop.prepare(shared, pod));
+                self.spawn(Operation::PreStop(id), stop.prepare(shared, pod));
             }
             Command::Stop { name, id, hook, grace, message } => {
                 let stop = work::Stop { name, id: id.clone(), hook, grace, ips: self.ips() };
-                self.spawn(Slot::Stop(id), stop.run(shared, pod, message));
+                self.spawn(Operation::Stop(id), stop.run(shared, pod, message));
             }
             Command::Allocate => {
                 let failure = (shared.unfit)(&self.state.pod);
                 self.event(Event::Allocated(failure));
             }
-            Command::Resize(changes) => self.spawn(Slot::Resize, resizing::run(shared, pod, changes)),
+            Command::Resize(changes) => self.spawn(Operation::Resize, resizing::run(shared, pod, changes)),
             Command::StopSandbox(id) => {
-                self.spawn(Slot::StopSandbox(id.clone()), work::stop_sandbox(shared, pod, id));
+                self.spawn(Operation::StopSandbox(id.clone()), work::stop_sandbox(shared, pod, id));
             }
-            Command::Teardown => self.spawn(Slot::Teardown, work::tear_down(shared, pod)),
-            Command::Remove => self.spawn(Slot::Remove, work::remove(shared, pod, self.state.view.clone())),
+            Command::Teardown => self.spawn(Operation::Teardown, work::tear_down(shared, pod)),
+            Command::Remove => {
+                self.spawn(Operation::Remove, work::remove(shared, pod, self.state.view.clone()))
+            }
         }
     }
 
-    fn spawn<F>(&mut self, slot: Slot, work: F)
+    fn spawn<F>(&mut self, operation: Operation, work: F)
     where
         F: Future<Output = std::result::Result<(), Failure>> + Send + 'static,
     {
         let send = self.shared.send.clone();
-        let kind = match slot {
-            Slot::Volumes | Slot::Sandbox | Slot::Start(_) | Slot::Resize => "sync",
+        let kind = match operation {
+            Operation::Volumes | Operation::Sandbox | Operation::Start(_) | Operation::Resize => "sync",
             _ => "kill",
         };
         self.tasks.spawn(async move {
             let result = metrics::work(kind, work).await;
-            let _ = send.send(Input::Finished(slot, result));
+            let _ = send.send(Input::Finished(operation, result));
         });
     }
 }
@@ -436,31 +455,6 @@ fn version(pod: &Pod) -> u64 {
 /// patch. A watch moves backwards only after a restore of the store, and then the older pod is the current one.
 fn lags(watched: u64, before: u64, known: u64) -> bool {
     (before..known).contains(&watched)
-}
-
-/// Records an event about a pod or one of its containers.
-pub(crate) fn tell(
-    context: &Context,
-    pod: &Pod,
-    container: Option<&str>,
-    warning: bool,
-    reason: &str,
-    message: impl Into<String>,
-) {
-    let mut about = client::reference(pod);
-    if let Some(name) = container {
-        let spec = spec(pod);
-        let is_init = super::inits(&spec).iter().any(|init| init.name == name);
-        let is_ephemeral = ephemeral::all(&spec).iter().any(|one| one.name == name);
-        let list = match (is_init, is_ephemeral) {
-            (true, _) => "initContainers",
-            (_, true) => "ephemeralContainers",
-            _ => "containers",
-        };
-        about.field_path = Some(format!("spec.{list}{{{name}}}"));
-    }
-    let kind = if warning { EventType::Warning } else { EventType::Normal };
-    context.recorder.event(&about, kind, reason, message);
 }
 
 #[cfg(test)]

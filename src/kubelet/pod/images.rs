@@ -1,20 +1,23 @@
 //! Makes an image available to a pod. An image on the node is used without contacting a registry if the pull policy allows
 //! it and the pod has credentials that the image was pulled with. The back-off between pulls is in `machine`.
 
+mod credentials;
+
 use std::time::{Duration, Instant};
 
 use k8s_openapi::api::core::v1::Pod;
 
-use super::{
-    credentials::{Credential, Keyring},
-    driver::tell,
-    machine::Failure,
-    namespace, spec,
+use super::{events::record_event, machine::Failure};
+use crate::{
+    context::Context,
+    podspec::{namespace, spec},
+    pulls::Access,
+    runtime::cri,
 };
-use crate::{context::Context, pulls::Access, runtime::cri};
+use credentials::{Credential, Keyring};
 
 /// How an image became available.
-pub enum Got {
+pub enum Availability {
     /// It was already on the node.
     Present(cri::Image),
     /// It was pulled; the duration excludes the wait for other pulls.
@@ -43,7 +46,7 @@ pub async fn ensure(
     reference: &str,
     pull_policy: Option<&str>,
     sandbox: &cri::PodSandboxConfig,
-) -> Result<Got, Failure> {
+) -> Result<Availability, Failure> {
     let image = normalized(reference);
     let (policy, present) = (policy(pull_policy, &image), inspect(context, &image).await?);
     let cached = present.as_ref().filter(|_| policy != "Always");
@@ -54,19 +57,19 @@ pub async fn ensure(
     };
     let identities: Vec<_> = credentials.iter().filter_map(|one| one.identity.clone()).collect();
     if let Some((found, _)) = cached.filter(|(_, access)| access.allows(&identities)) {
-        return Ok(Got::Present(found.clone()));
+        return Ok(Availability::Present(found.clone()));
     }
     // The message does not reveal whether another tenant's image is on the node.
     if policy == "Never" {
         let text = format!("Container image \"{image}\" is not present with pull policy of Never");
         return Err(failure("ErrImageNeverPull", text));
     }
-    tell(context, pod, Some(container), false, "Pulling", format!("Pulling image \"{reference}\""));
+    record_event(context, pod, Some(container), false, "Pulling", format!("Pulling image \"{reference}\""));
     credentials.extend(Keyring::of_node(&context.config.root.join("config.json")).credentials(&image));
     let _slot = context.pulls.queue.admit().await;
     let begun = Instant::now();
     let pulled = pull_and_record(context, &image, present.as_ref(), credentials, sandbox).await?;
-    Ok(Got::Pulled(pulled, begun.elapsed()))
+    Ok(Availability::Pulled(pulled, begun.elapsed()))
 }
 
 fn failure(reason: &str, message: String) -> Failure {
@@ -141,7 +144,7 @@ async fn keyring(context: &Context, pod: &Pod) -> Keyring {
         let text = format!(
             "Unable to retrieve some image pull secrets ({names}); attempting to pull the image may not succeed."
         );
-        tell(context, pod, None, true, "FailedToRetrieveImagePullSecret", text);
+        record_event(context, pod, None, true, "FailedToRetrieveImagePullSecret", text);
     }
     keyring
 }

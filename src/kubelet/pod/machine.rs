@@ -13,24 +13,25 @@ use std::{
 
 use k8s_openapi::api::core::v1::{Container, Pod, PodSpec, ResourceRequirements};
 
-pub use super::terms::{Cause, Change, Command, Ending, Event, Failure, Health, Retry, Slot, Verdict};
 use super::{
     clock::Now,
-    spec,
     view::{Instance, Run, View},
 };
+use crate::podspec::spec;
+pub use types::{Cause, Change, Command, Event, Failure, Health, Operation, Retry, Termination, Verdict};
 
 mod containers;
-mod ending;
 mod kills;
 mod resize;
+mod termination;
+mod types;
 
-use ending::begin_end;
+use termination::begin_termination;
 
 const CRASH_FIRST: Duration = Duration::from_secs(10);
-const CRASH_MOST: Duration = Duration::from_secs(300);
+const CRASH_MAX: Duration = Duration::from_secs(300);
 const RETRY_FIRST: Duration = Duration::from_millis(500);
-const RETRY_MOST: Duration = Duration::from_secs(20);
+const RETRY_MAX: Duration = Duration::from_secs(20);
 
 /// The state of one pod.
 #[derive(Debug, Clone)]
@@ -48,7 +49,7 @@ pub struct State {
     /// Containers in CrashLoopBackOff, with their current delay.
     pub crashing: BTreeMap<String, Duration>,
     /// The actuated resources of running instances, by container ID.
-    pub enacted: BTreeMap<String, ResourceRequirements>,
+    pub actuated: BTreeMap<String, ResourceRequirements>,
     /// Why the resources of the spec cannot be allocated yet (PodResizePending).
     pub unfit: Option<Retry>,
     /// The requested resources that `unfit` refers to, by container.
@@ -64,7 +65,7 @@ pub struct State {
     /// The pod generation that requested the allocated resources.
     pub allocated_in: Option<i64>,
     /// Set once the pod is terminating.
-    pub ending: Option<Ending>,
+    pub termination: Option<Termination>,
     /// When this state was created.
     pub since: Now,
     /// The latest time for the next step, on the monotonic clock.
@@ -92,14 +93,14 @@ pub struct State {
     /// The deadline for SIGKILL of each stopping instance, by container ID.
     kills: BTreeMap<String, Duration>,
     /// Failed stops of instances and sandboxes.
-    kill_retries: BTreeMap<Slot, Retry>,
+    kill_retries: BTreeMap<Operation, Retry>,
     /// Sandboxes whose stop succeeded. One that is merely not ready may still have its network.
     stopped: BTreeSet<String>,
     /// The resources of containers that are being started, by name.
     launched: BTreeMap<String, ResourceRequirements>,
     /// The changes of the resize in progress.
     resizing: Vec<Change>,
-    busy: BTreeSet<Slot>,
+    busy: BTreeSet<Operation>,
     gone: bool,
     deleted: bool,
     removed: bool,
@@ -117,7 +118,7 @@ impl State {
             health: BTreeMap::new(),
             retries: BTreeMap::new(),
             crashing: BTreeMap::new(),
-            enacted: BTreeMap::new(),
+            actuated: BTreeMap::new(),
             unfit: None,
             refused: BTreeMap::new(),
             waits_since: Duration::ZERO,
@@ -125,7 +126,7 @@ impl State {
             is_resizing: false,
             allocated: resize::allocated(&pod),
             allocated_in: pod.metadata.generation,
-            ending: None,
+            termination: None,
             since: now,
             wake: None,
             volumes: false,
@@ -154,8 +155,8 @@ impl State {
 
     /// The pod with its allocated resources, which differ from the spec while a resize is pending.
     #[must_use]
-    pub fn held(&self) -> Arc<Pod> {
-        resize::held(&self.pod, &self.allocated)
+    pub fn allocated_pod(&self) -> Arc<Pod> {
+        resize::allocated_pod(&self.pod, &self.allocated)
     }
 
     /// When a pending resize was first deferred, on the monotonic clock.
@@ -166,15 +167,16 @@ impl State {
 
     /// Whether this operation is in progress.
     #[must_use]
-    pub fn is_busy(&self, slot: &Slot) -> bool {
-        self.busy.contains(slot)
+    pub fn is_busy(&self, operation: &Operation) -> bool {
+        self.busy.contains(operation)
     }
 
     /// Whether the pod is terminating, has no live process, and has no start in progress.
     #[must_use]
     pub fn is_dead(&self) -> bool {
-        let starting = self.busy.iter().any(|slot| matches!(slot, Slot::Start(_) | Slot::Sandbox));
-        self.ending.is_some() && self.seen && !starting && self.view.alive().next().is_none()
+        let starting =
+            self.busy.iter().any(|operation| matches!(operation, Operation::Start(_) | Operation::Sandbox));
+        self.termination.is_some() && self.seen && !starting && self.view.alive().next().is_none()
     }
 
     /// Whether the API server has the terminal phase. Until then, the exited containers are the only record of it.
@@ -187,14 +189,14 @@ impl State {
     /// Whether the API object is deleted or being deleted, so that status updates are pointless.
     #[must_use]
     pub fn is_deleting(&self) -> bool {
-        self.deleted || self.gone || self.busy.contains(&Slot::Delete)
+        self.deleted || self.gone || self.busy.contains(&Operation::Delete)
     }
 
     /// A container's health; one without a startup probe counts as started while it runs.
     #[must_use]
     pub fn health_of(&self, container: &Container, instance: &Instance) -> Health {
         let known = self.health.get(&instance.id).copied().unwrap_or_default();
-        let running = instance.run == Run::Running && !self.is_busy(&Slot::Start(instance.name.clone()));
+        let running = instance.run == Run::Running && !self.is_busy(&Operation::Start(instance.name.clone()));
         let started = running && (container.startup_probe.is_none() || known.started);
         Health { started, ready: started && (container.readiness_probe.is_none() || known.ready) }
     }
@@ -205,7 +207,7 @@ impl State {
 
     fn due(&mut self, retry: &Option<Retry>, now: Now) -> bool {
         match retry {
-            Some(retry) if retry.until > now.steady => {
+            Some(retry) if retry.until > now.monotonic => {
                 self.wake_at(retry.until);
                 false
             }
@@ -216,57 +218,52 @@ impl State {
 
 fn after(previous: Option<&Retry>, failure: Failure, now: Now) -> Retry {
     let image = failure.reason == "ErrImagePull";
-    let (first, most) = if image { (CRASH_FIRST, CRASH_MOST) } else { (RETRY_FIRST, RETRY_MOST) };
+    let (first, most) = if image { (CRASH_FIRST, CRASH_MAX) } else { (RETRY_FIRST, RETRY_MAX) };
     let delay = previous.map_or(first, |previous| (previous.delay * 2).clamp(first, most));
-    Retry { failure, until: now.steady + delay, delay }
+    Retry { failure, until: now.monotonic + delay, delay }
 }
 
 /// Applies an event to the state and returns the commands to execute.
 pub fn step(state: &mut State, event: Event, now: Now) -> Vec<Command> {
     let mut out = Vec::new();
-    take_in(state, event, now, &mut out);
+    apply(state, event, now, &mut out);
     state.wake = None;
     if !state.seen {
         return out;
     }
     kills::retry(state, now, &mut out);
-    if state.ending.is_none() {
+    if state.termination.is_none() {
         run(state, now, &mut out);
     }
-    if state.ending.is_some() {
-        ending::end(state, now, &mut out);
+    if state.termination.is_some() {
+        termination::end(state, now, &mut out);
     }
     out
 }
 
-fn take_in(state: &mut State, event: Event, now: Now, out: &mut Vec<Command>) {
+fn apply(state: &mut State, event: Event, now: Now, out: &mut Vec<Command>) {
     match event {
         Event::Pod(pod) => {
             state.pod = pod;
             let grace = state.pod.metadata.deletion_grace_period_seconds;
             if state.pod.metadata.deletion_timestamp.is_some() {
-                begin_end(state, Cause::Deleted, grace, now);
+                begin_termination(state, Cause::Deleted, grace, now);
             }
         }
         Event::Gone => {
             state.gone = true;
-            begin_end(state, Cause::Gone, state.pod.metadata.deletion_grace_period_seconds, now);
+            begin_termination(state, Cause::Gone, state.pod.metadata.deletion_grace_period_seconds, now);
         }
-        Event::Reject(failure) => begin_end(state, Cause::Failed(failure), None, now),
+        Event::Reject(failure) => begin_termination(state, Cause::Failed(failure), None, now),
         Event::Terminate { failure, grace, disruption } => {
             state.disrupted = disruption;
-            begin_end(state, Cause::Failed(failure), Some(grace), now);
+            begin_termination(state, Cause::Failed(failure), Some(grace), now);
         }
-        Event::Reclaim if state.ending.is_some() => state.unneeded = true,
+        Event::Reclaim if state.termination.is_some() => state.unneeded = true,
         Event::Reclaim => containers::forget_old(state, &spec(&state.pod), 0, out),
-        Event::Allocated(failure) => resize::answered(state, failure, now, out),
+        Event::Allocated(failure) => resize::allocation_done(state, failure, now, out),
         Event::Seen(view) => see(state, view, now),
-        Event::Done(slot, result, view) => {
-            if let Some(view) = view {
-                see(state, view, now);
-            }
-            done(state, slot, result.err(), now, out);
-        }
+        Event::Done(operation, result) => done(state, operation, result.err(), now, out),
         Event::Probe(id, verdict) => probed(state, &id, verdict, now, out),
         Event::Tick => {}
     }
@@ -280,13 +277,13 @@ fn see(state: &mut State, view: View, now: Now) {
     }
     let known = |id: &String| state.view.containers.iter().any(|instance| instance.id == *id);
     state.health.retain(|id, _| known(id));
-    state.enacted.retain(|id, _| known(id));
+    state.actuated.retain(|id, _| known(id));
     state.ends.retain(|id, _| known(id));
     state.kills.retain(|id, _| known(id));
     state.again.retain(known);
     state.hooked.retain(known);
     for dead in state.view.containers.iter().filter(|instance| instance.run == Run::Exited) {
-        state.ends.entry(dead.id.clone()).or_insert(now.steady);
+        state.ends.entry(dead.id.clone()).or_insert(now.monotonic);
     }
 }
 
@@ -300,7 +297,7 @@ fn seed(state: &mut State) {
         let id = id.split_once("://").map_or("", |(_, id)| id).to_owned();
         let health = Health { started: known.started == Some(true), ready: known.ready };
         state.health.insert(id.clone(), health);
-        state.enacted.insert(id, known.resources.unwrap_or_default());
+        state.actuated.insert(id, known.resources.unwrap_or_default());
     }
     // The sandboxes of pods that terminated earlier are not stopped again, because a node may have thousands.
     if state.is_reported() && state.pod.metadata.deletion_timestamp.is_none() {
@@ -308,29 +305,29 @@ fn seed(state: &mut State) {
     }
 }
 
-fn done(state: &mut State, slot: Slot, failure: Option<Failure>, now: Now, out: &mut Vec<Command>) {
-    state.busy.remove(&slot);
-    match slot {
-        Slot::Volumes => {
+fn done(state: &mut State, operation: Operation, failure: Option<Failure>, now: Now, out: &mut Vec<Command>) {
+    state.busy.remove(&operation);
+    match operation {
+        Operation::Volumes => {
             state.volumes = failure.is_none();
             state.volume_retry = failure.map(|failure| after(state.volume_retry.as_ref(), failure, now));
         }
-        Slot::Sandbox => {
+        Operation::Sandbox => {
             state.sandbox_retry = failure.map(|failure| after(state.sandbox_retry.as_ref(), failure, now));
         }
-        Slot::Start(name) => containers::started(state, name, failure, now),
-        Slot::Resize => resize::done(state, failure, now, out),
-        Slot::PreStop(_) => {}
-        Slot::Stop(_) | Slot::StopSandbox(_) => kills::done(state, slot, failure, now),
-        Slot::Teardown => {
+        Operation::Start(name) => containers::started(state, name, failure, now),
+        Operation::Resize => resize::done(state, failure, now, out),
+        Operation::PreStop(_) => {}
+        Operation::Stop(_) | Operation::StopSandbox(_) => kills::done(state, operation, failure, now),
+        Operation::Teardown => {
             state.torn_down = failure.is_none();
             state.teardown_retry = failure.map(|failure| after(state.teardown_retry.as_ref(), failure, now));
         }
-        Slot::Delete => {
+        Operation::Delete => {
             state.deleted = failure.is_none();
             state.teardown_retry = failure.map(|failure| after(state.teardown_retry.as_ref(), failure, now));
         }
-        Slot::Remove => {
+        Operation::Remove => {
             // Without an API object, the manager removes any remains as an orphaned pod.
             state.removed = failure.is_none() || state.gone;
             let failure = failure.filter(|_| !state.removed);
@@ -350,7 +347,7 @@ fn probed(state: &mut State, id: &str, verdict: Verdict, now: Now, out: &mut Vec
         Verdict::Unhealthy(grace) => ("liveness", grace),
         Verdict::NeverStarted(grace) => ("startup", grace),
     };
-    if instance.run == Run::Running && state.ending.is_none() {
+    if instance.run == Run::Running && state.termination.is_none() {
         let message = format!("Container {} failed {what} probe, will be restarted", instance.name);
         containers::restart(state, &instance, grace, message, now, out);
     }
@@ -365,18 +362,18 @@ fn stop(
     now: Now,
     out: &mut Vec<Command>,
 ) {
-    let kill = now.steady + Duration::from_secs(grace.unsigned_abs());
+    let kill = now.monotonic + Duration::from_secs(grace.unsigned_abs());
     if state.kills.get(&instance.id).is_none_or(|known| kill + Duration::from_secs(1) <= *known) {
         state.kills.insert(instance.id.clone(), kill);
-        state.busy.insert(Slot::Stop(instance.id.clone()));
+        state.busy.insert(Operation::Stop(instance.id.clone()));
         let hook = state.hooked.insert(instance.id.clone());
         let (name, id) = (instance.name.clone(), instance.id.clone());
         out.push(Command::Stop { name, id, hook, grace, message });
     }
 }
 
-fn begin(state: &mut State, slot: Slot, command: Command, out: &mut Vec<Command>) {
-    if state.busy.insert(slot) {
+fn begin(state: &mut State, operation: Operation, command: Command, out: &mut Vec<Command>) {
+    if state.busy.insert(operation) {
         out.push(command);
     }
 }
@@ -389,20 +386,20 @@ fn run(state: &mut State, now: Now, out: &mut Vec<Command>) {
     if let Some(failure) = overdue(state, &spec, now) {
         let message = failure.message.clone();
         out.push(Command::Event { warning: false, reason: "DeadlineExceeded", message });
-        return begin_end(state, Cause::Failed(failure), None, now);
+        return begin_termination(state, Cause::Failed(failure), None, now);
     }
     if containers::are_complete(state, &spec) {
-        return begin_end(state, Cause::Completed, None, now);
+        return begin_termination(state, Cause::Completed, None, now);
     }
     let retry = state.volume_retry.clone();
     if !state.volumes && state.due(&retry, now) {
-        begin(state, Slot::Volumes, Command::Volumes, out);
+        begin(state, Operation::Volumes, Command::Volumes, out);
     }
     let Some(sandbox) = state.view.ready_sandbox().map(|sandbox| sandbox.id.clone()) else {
         return need_sandbox(state, now, out);
     };
     // cri-dockerd lists a sandbox as ready before it has written the pod's resolv.conf.
-    if !state.volumes || state.busy.contains(&Slot::Sandbox) {
+    if !state.volumes || state.busy.contains(&Operation::Sandbox) {
         return;
     }
     containers::run(state, &spec, &sandbox, now, out);
@@ -411,9 +408,9 @@ fn run(state: &mut State, now: Now, out: &mut Vec<Command>) {
 
 fn overdue(state: &mut State, spec: &PodSpec, now: Now) -> Option<Failure> {
     let limit = Duration::from_secs(spec.active_deadline_seconds?.unsigned_abs());
-    let active = state.age + now.steady.saturating_sub(state.since.steady);
+    let active = state.age + now.monotonic.saturating_sub(state.since.monotonic);
     if active < limit {
-        state.wake_at(now.steady + (limit - active));
+        state.wake_at(now.monotonic + (limit - active));
         return None;
     }
     let message = "Pod was active on the node longer than the specified deadline".to_owned();
@@ -427,7 +424,7 @@ fn need_sandbox(state: &mut State, now: Now, out: &mut Vec<Command>) {
         stop(state, instance, 1, message, now, out);
     }
     let retry = state.sandbox_retry.clone();
-    if !alive.is_empty() || !state.due(&retry, now) || state.busy.contains(&Slot::Sandbox) {
+    if !alive.is_empty() || !state.due(&retry, now) || state.busy.contains(&Operation::Sandbox) {
         return;
     }
     let attempt = state.view.sandbox().map(|sandbox| (sandbox.attempt + 1, sandbox.id.clone()));
@@ -436,10 +433,10 @@ fn need_sandbox(state: &mut State, now: Now, out: &mut Vec<Command>) {
             let message = "Pod sandbox changed, it will be killed and re-created.".to_owned();
             out.push(Command::Event { warning: false, reason: "SandboxChanged", message });
         }
-        begin(state, Slot::StopSandbox(old.clone()), Command::StopSandbox(old.clone()), out);
+        begin(state, Operation::StopSandbox(old.clone()), Command::StopSandbox(old.clone()), out);
     }
     let attempt = attempt.map_or(0, |(attempt, _)| attempt);
-    begin(state, Slot::Sandbox, Command::Sandbox { attempt }, out);
+    begin(state, Operation::Sandbox, Command::Sandbox { attempt }, out);
 }
 
 #[cfg(test)]

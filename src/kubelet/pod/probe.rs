@@ -4,26 +4,26 @@
 //! - A verdict is sent only when a threshold is reached; a probe that could not be run does not count.
 //! - Readiness and liveness probes start after the startup probe has succeeded.
 
+pub mod handlers;
+mod tls;
+
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use k8s_openapi::api::core::v1::{Container, Pod, Probe};
 use tokio::{
-    sync::mpsc::UnboundedSender,
     task::{AbortHandle, JoinSet},
     time::Instant,
 };
 
 use super::{
-    driver::Input,
-    find, hooks,
-    hooks::Outcome,
-    inits,
     machine::{Event, State, Verdict},
-    resources::is_sidecar,
-    spec,
     view::{Instance, Run},
 };
-use crate::context::Context;
+use crate::{
+    context::Context,
+    podspec::{find, inits, resources::is_sidecar, spec},
+};
+use handlers::Outcome;
 
 /// The three kinds, in the order in which upstream checks them.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -71,8 +71,13 @@ pub struct Probes {
 }
 
 impl Probes {
-    /// Starts the probes that should run and aborts the others.
-    pub fn sync(&mut self, state: &State, context: &Arc<Context>, send: &UnboundedSender<Input>) {
+    /// Starts the probes that should run and aborts the others. Verdicts go to `report`.
+    pub fn sync(
+        &mut self,
+        state: &State,
+        context: &Arc<Context>,
+        report: impl Fn(Event) + Clone + Send + 'static,
+    ) {
         let wanted = wanted(state);
         self.running.retain(|key, task| {
             let keep = wanted.iter().any(|(instance, _, kind)| *key == (instance.id.clone(), *kind));
@@ -97,7 +102,7 @@ impl Probes {
                 probe,
                 kind,
             };
-            self.running.insert(key, self.tasks.spawn(work.run(send.clone())));
+            self.running.insert(key, self.tasks.spawn(work.run(report.clone())));
         }
     }
 }
@@ -119,9 +124,9 @@ fn wanted(state: &State) -> Vec<(Instance, Container, Kind)> {
         let started = state.health_of(container, instance).started;
         for kind in Kind::ALL {
             let now = match kind {
-                Kind::Startup => !started && state.ending.is_none(),
+                Kind::Startup => !started && state.termination.is_none(),
                 Kind::Readiness => started,
-                Kind::Liveness => started && state.ending.is_none(),
+                Kind::Liveness => started && state.termination.is_none(),
             };
             if now && kind.of(container).is_some() && find(&spec, &container.name).is_some() {
                 result.push((instance.clone(), container.clone(), kind));
@@ -146,7 +151,7 @@ fn seconds(value: Option<i32>, default: u64) -> Duration {
 }
 
 impl Work {
-    async fn run(self, send: UnboundedSender<Input>) {
+    async fn run(self, report: impl Fn(Event)) {
         self.initial_delay().await;
         let period = seconds(self.probe.period_seconds, 10).max(Duration::from_secs(1));
         let mut interval = tokio::time::interval_at(Instant::now(), period);
@@ -157,15 +162,15 @@ impl Work {
             let outcome = self.probe_once().await;
             self.complain(&outcome);
             let fine = match outcome {
-                Outcome::Fine(_) | Outcome::Warning(_) => true,
+                Outcome::Success(_) | Outcome::Warning(_) => true,
                 Outcome::Failed(_) => false,
                 Outcome::Unknown(_) => continue,
             };
             let Some(fine) = thresholds.count(fine) else { continue };
             let verdict = self.kind.verdict(fine, self.probe.termination_grace_period_seconds);
             let Some(verdict) = verdict else { continue };
-            let event = Event::Probe(self.instance.id.clone(), verdict);
-            if send.send(Input::Event(event)).is_err() || matches!(verdict, Verdict::Started) {
+            report(Event::Probe(self.instance.id.clone(), verdict));
+            if matches!(verdict, Verdict::Started) {
                 return;
             }
         }
@@ -182,39 +187,41 @@ impl Work {
     fn complain(&self, outcome: &Outcome) {
         let kind = self.kind.title();
         let (reason, text) = match outcome {
-            Outcome::Fine(_) => return,
+            Outcome::Success(_) => return,
             Outcome::Warning(message) => ("ProbeWarning", format!("{kind} probe warning: {message}")),
             Outcome::Failed(message) => ("Unhealthy", format!("{kind} probe failed: {message}")),
             Outcome::Unknown(message) => {
                 ("Unhealthy", format!("{kind} probe errored and resulted in unknown state: {message}"))
             }
         };
-        super::driver::tell(&self.context, &self.pod, Some(&self.container.name), true, reason, text);
+        super::events::record_event(&self.context, &self.pod, Some(&self.container.name), true, reason, text);
     }
 
     async fn probe_once(&self) -> Outcome {
         let limit = seconds(self.probe.timeout_seconds, 1).max(Duration::from_secs(1));
         if let Some(exec) = &self.probe.exec {
             let command = exec.command.clone().unwrap_or_default();
-            return hooks::exec(self.context.runtime.as_ref(), &self.instance.id, &command, limit).await;
+            return handlers::exec(self.context.runtime.as_ref(), &self.instance.id, &command, limit).await;
         }
         if let Some(get) = &self.probe.http_get {
-            let caller = hooks::Caller::Probe;
-            return hooks::judge(hooks::http_get(&self.container, &self.pod_ip, get, caller, limit).await);
+            let caller = handlers::Caller::Probe;
+            return handlers::judge(
+                handlers::http_get(&self.container, &self.pod_ip, get, caller, limit).await,
+            );
         }
         if let Some(tcp) = &self.probe.tcp_socket {
-            let Some(port) = hooks::port(&self.container, &tcp.port) else {
+            let Some(port) = handlers::port(&self.container, &tcp.port) else {
                 return Outcome::Unknown(format!("couldn't parse port {:?}", tcp.port));
             };
             let host = tcp.host.as_deref().filter(|host| !host.is_empty()).unwrap_or(&self.pod_ip);
-            return hooks::tcp(host, port, limit).await;
+            return handlers::tcp(host, port, limit).await;
         }
         if let Some(grpc) = &self.probe.grpc {
             let Ok(port) = u16::try_from(grpc.port) else {
                 return Outcome::Unknown(format!("invalid port {}", grpc.port));
             };
             let service = grpc.service.as_deref().unwrap_or_default();
-            return hooks::grpc(&self.pod_ip, port, service, limit).await;
+            return handlers::grpc(&self.pod_ip, port, service, limit).await;
         }
         Outcome::Unknown("missing probe handler".into())
     }

@@ -15,21 +15,17 @@ use k8s_openapi::{
 use serde_json::{Map, Value, json};
 
 use super::{
-    ephemeral, full_name, image_volume, inits,
-    machine::{Cause, Retry, Slot, State},
-    resources::{is_sidecar, qos},
-    spec,
+    machine::{Cause, Operation, Retry, State},
     view::{Instance, Run},
 };
-
-/// The facts about the node that a pod status includes.
-#[derive(Debug, Clone, Default)]
-pub struct Host {
-    /// The node's addresses.
-    pub ips: Vec<String>,
-    /// The runtime's name, the prefix of container IDs.
-    pub runtime: String,
-}
+use crate::{
+    context::Host,
+    podspec::{
+        ephemeral, full_name, image_volume, inits,
+        resources::{is_sidecar, qos},
+        spec,
+    },
+};
 
 /// The pod's current status.
 #[must_use]
@@ -44,10 +40,11 @@ pub fn of(state: &State, host: &Host, now: Timestamp) -> PodStatus {
         inits(&spec).iter().map(|one| container(state, host, one, "PodInitializing", true)).collect();
     let statuses: Vec<_> =
         spec.containers.iter().map(|one| container(state, host, one, waiting, false)).collect();
-    let ephemerals = ephemeral::all(&spec).iter().map(|one| debugging(state, host, &ephemeral::plain(one)));
+    let ephemerals =
+        ephemeral::all(&spec).iter().map(|one| ephemeral_status(state, host, &ephemeral::plain(one)));
     let ephemerals: Vec<_> = ephemerals.collect();
     let phase = phase(state, &statuses, &old);
-    let failure = match state.ending.as_ref().map(|ending| &ending.cause) {
+    let failure = match state.termination.as_ref().map(|termination| &termination.cause) {
         // The phase becomes Failed only after the last container has exited; otherwise a replacement would run next
         // to it.
         Some(Cause::Failed(failure)) if state.is_dead() => Some(failure),
@@ -89,7 +86,7 @@ fn ips(state: &State, spec: &PodSpec, host: &Host) -> Vec<PodIP> {
         (Some(true), None) | (_, None) => Vec::new(),
         (_, Some(sandbox)) => sandbox.ips.clone(),
     };
-    if own.is_empty() && (state.ending.is_some() || !state.seen) {
+    if own.is_empty() && (state.termination.is_some() || !state.seen) {
         return state.pod.status.as_ref().and_then(|status| status.pod_ips.clone()).unwrap_or_default();
     }
     own.into_iter().map(|ip| PodIP { ip }).collect()
@@ -116,12 +113,12 @@ fn container(
     init: bool,
 ) -> ContainerStatus {
     let instances: Vec<&Instance> = state.view.of(&container.name).collect();
-    let starting = state.is_busy(&Slot::Start(container.name.clone()));
+    let starting = state.is_busy(&Operation::Start(container.name.clone()));
     let newest = instances.first().copied();
     let visible = newest.filter(|one| one.run != Run::Created && !(starting && one.run == Run::Running));
     let (current, last) = match visible {
-        Some(one) => present(state, host, container, one, &instances[1..]),
-        None if newest.is_none() => absent(state, host, container, waiting),
+        Some(one) => state_of_instance(state, host, container, one, &instances[1..]),
+        None if newest.is_none() => state_without_instance(state, host, container, waiting),
         None => {
             let last = instances.get(1).map(|one| terminated(host, one));
             (pending(state, container, waiting), last)
@@ -133,11 +130,11 @@ fn container(
     let prior = prior(state, &container.name);
     // The containers of a terminated pod may have been removed from the runtime, so their last status is kept.
     let was = |field: fn(ContainerStatus) -> Option<String>| {
-        prior.clone().filter(|_| state.ending.is_some()).and_then(field)
+        prior.clone().filter(|_| state.termination.is_some()).and_then(field)
     };
-    let enacted = newest.and_then(|one| state.enacted.get(&one.id)).cloned();
+    let actuated = newest.and_then(|one| state.actuated.get(&one.id)).cloned();
     let allocated = state.allocated.get(&container.name).or(container.resources.as_ref()).cloned();
-    let resources = container.resources.as_ref().and_then(|_| enacted.or(allocated.clone()));
+    let resources = container.resources.as_ref().and_then(|_| actuated.or(allocated.clone()));
     let image = newest
         .map(|one| one.image.clone())
         .filter(|image| !image.is_empty() && !image.starts_with("sha256:"));
@@ -166,7 +163,7 @@ fn container(
 }
 
 /// The status of an ephemeral container, which is never ready.
-fn debugging(state: &State, host: &Host, of: &Container) -> ContainerStatus {
+fn ephemeral_status(state: &State, host: &Host, of: &Container) -> ContainerStatus {
     ContainerStatus { ready: false, started: None, ..container(state, host, of, "ContainerCreating", false) }
 }
 
@@ -178,7 +175,7 @@ fn prior(state: &State, name: &str) -> Option<ContainerStatus> {
 }
 
 /// State and last state of a container that has run. While it waits for a restart, its exit is the last state.
-fn present(
+fn state_of_instance(
     state: &State,
     host: &Host,
     container: &Container,
@@ -192,14 +189,14 @@ fn present(
         return (ContainerState { running: Some(running), ..ContainerState::default() }, last);
     }
     let waits = state.crashing.contains_key(&container.name) || state.retries.contains_key(&container.name);
-    if waits && state.ending.is_none() {
+    if waits && state.termination.is_none() {
         return (pending(state, container, "ContainerCreating"), Some(terminated(host, newest)));
     }
     (terminated(host, newest), last)
 }
 
 /// State and last state of a container without an instance. A terminating pod keeps the state from its API status.
-fn absent(
+fn state_without_instance(
     state: &State,
     host: &Host,
     container: &Container,
@@ -208,10 +205,10 @@ fn absent(
     let prior = prior(state, &container.name);
     let known = prior.as_ref().and_then(|prior| prior.state.clone()).unwrap_or_default();
     let last = prior.as_ref().and_then(|prior| prior.last_state.clone());
-    if known.terminated.is_some() && state.ending.is_some() {
+    if known.terminated.is_some() && state.termination.is_some() {
         return (known, last);
     }
-    if known.running.is_some() && state.seen && state.ending.is_some() {
+    if known.running.is_some() && state.seen && state.termination.is_some() {
         let id = prior.and_then(|prior| prior.container_id);
         let message = "The container could not be located when the pod was terminated".to_owned();
         let lost = ContainerStateTerminated {
@@ -283,7 +280,7 @@ fn phase(state: &State, mains: &[ContainerStatus], old: &PodStatus) -> &'static 
         Some("Succeeded") => return "Succeeded",
         _ => {}
     }
-    let cause = state.ending.as_ref().map(|ending| &ending.cause);
+    let cause = state.termination.as_ref().map(|termination| &termination.cause);
     if matches!(cause, Some(Cause::Failed(_))) && state.is_dead() {
         return "Failed";
     }

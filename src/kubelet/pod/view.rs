@@ -8,7 +8,7 @@ use std::path::Path;
 use jiff::Timestamp;
 
 use crate::{
-    blocking,
+    os::blocking,
     runtime::{self, Runtime, cri, label, time_of},
 };
 
@@ -131,12 +131,12 @@ impl View {
 ///
 /// # Errors
 /// When the runtime cannot be queried.
-pub async fn look(runtime: &dyn Runtime, uid: &str, host_network: bool) -> runtime::Result<View> {
+pub async fn inspect(runtime: &dyn Runtime, uid: &str, host_network: bool) -> runtime::Result<View> {
     let (sandboxes, containers) =
         tokio::try_join!(runtime.list_sandboxes(Some(uid)), runtime.list_containers(Some(uid)))?;
     let mut view = View::default();
     for sandbox in sandboxes {
-        view.sandboxes.push(look_sandbox(runtime, sandbox, host_network).await?);
+        view.sandboxes.push(inspect_sandbox(runtime, sandbox, host_network).await?);
     }
     for container in containers {
         match runtime.container_status(&container.id).await {
@@ -153,7 +153,7 @@ pub async fn look(runtime: &dyn Runtime, uid: &str, host_network: bool) -> runti
     Ok(view)
 }
 
-async fn look_sandbox(
+async fn inspect_sandbox(
     runtime: &dyn Runtime,
     sandbox: cri::PodSandbox,
     host_network: bool,

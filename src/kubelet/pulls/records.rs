@@ -17,7 +17,7 @@ use sha2::{Digest, Sha256};
 /// A file is pruned only after this time, which is longer than any pull.
 const SETTLED: Duration = Duration::from_secs(2 * 3600);
 /// Maximum number of credentials recorded per image. A pod with a dropped one has to pull the image again.
-const MOST: usize = 100;
+const MAX_CREDENTIALS: usize = 100;
 
 /// Registry credentials, as far as they are recorded.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
@@ -65,7 +65,7 @@ impl Access {
         self.public |= new.public;
         self.credentials.retain(|known| !new.credentials.contains(known));
         self.credentials.splice(..0, new.credentials);
-        self.credentials.truncate(MOST);
+        self.credentials.truncate(MAX_CREDENTIALS);
     }
 }
 

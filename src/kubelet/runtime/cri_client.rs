@@ -12,7 +12,7 @@ use tokio::sync::mpsc;
 use tonic::{Code, Request, Status, transport::Channel};
 
 use super::{Features, Result, Runtime, RuntimeError, cri, docker, label};
-use crate::{cgroup::names::Driver, metrics};
+use crate::{metrics, os::cgroup::names::Driver};
 use ::cri::{image_service_client::ImageServiceClient, runtime_service_client::RuntimeServiceClient};
 
 /// The default deadline (upstream's `runtimeRequestTimeout`).
@@ -38,7 +38,7 @@ impl Cri {
     /// When the endpoint is not a unix socket's address.
     pub fn new(endpoint: &str) -> std::result::Result<Self, crate::Error> {
         let path = socket_path(endpoint)?;
-        let channel = crate::socket::channel(&path);
+        let channel = crate::os::socket::channel(&path);
         let runtime = RuntimeServiceClient::new(channel.clone()).max_decoding_message_size(MESSAGE_LIMIT);
         let images = ImageServiceClient::new(channel).max_decoding_message_size(MESSAGE_LIMIT);
         Ok(Self { runtime, images })

@@ -56,47 +56,43 @@ impl Fake {
         Self { inner: Mutex::new(Inner { images, ..Inner::default() }) }
     }
 
-    fn lock(&self) -> MutexGuard<'_, Inner> {
-        self.inner.lock()
-    }
-
     /// Makes the next call of this name fail with the message.
     pub fn fail(&self, call: &'static str, message: &str) {
-        self.lock().failures.push_back((call, message.to_owned()));
+        self.inner.lock().failures.push_back((call, message.to_owned()));
     }
 
     /// Makes every later `exec_sync` hang.
     pub fn hang(&self) {
-        self.lock().hangs = true;
+        self.inner.lock().hangs = true;
     }
 
     /// Makes every stop of this container or sandbox, or pull of this image, fail until [`Self::recover`]. A
     /// container keeps running. A sandbox becomes not ready, as in containerd when its network cannot be torn down.
     pub fn jam(&self, id: &str, jam: Jam) {
-        self.lock().jams.insert(id.to_owned(), jam);
+        self.inner.lock().jams.insert(id.to_owned(), jam);
     }
 
     /// Clears all failures that [`Self::jam`] has set.
     pub fn recover(&self) {
-        let mut inner = self.lock();
+        let mut inner = self.inner.lock();
         inner.jams.clear();
         std::mem::take(&mut inner.recovered).cancel();
     }
 
     /// Queues an event stream for the next call of `events`.
-    pub fn tell(&self, events: mpsc::Receiver<String>) {
-        self.lock().events.push_back(events);
+    pub fn queue_events(&self, events: mpsc::Receiver<String>) {
+        self.inner.lock().events.push_back(events);
     }
 
     /// The mutating calls so far.
     #[must_use]
     pub fn calls(&self) -> Vec<String> {
-        self.lock().calls.clone()
+        self.inner.lock().calls.clone()
     }
 
     /// Ends the newest container of this name as if its process had exited.
     pub fn exit(&self, name: &str, code: i32) {
-        let mut inner = self.lock();
+        let mut inner = self.inner.lock();
         let newest = inner.containers.values_mut().filter(|(_, status)| is_named(status, name));
         if let Some((_, status)) = newest.max_by_key(|(_, status)| status.created_at) {
             status.state = cri::ContainerState::ContainerExited.into();
@@ -107,7 +103,7 @@ impl Fake {
     }
 
     fn begin(&self, call: &'static str, on: &str) -> Result<MutexGuard<'_, Inner>> {
-        let mut inner = self.lock();
+        let mut inner = self.inner.lock();
         inner.calls.push(format!("{call} {on}"));
         match inner.failures.iter().position(|(name, _)| *name == call) {
             Some(at) => {
@@ -228,7 +224,7 @@ impl Runtime for Fake {
     }
 
     async fn sandbox_status(&self, id: &str) -> Result<cri::PodSandboxStatus> {
-        let inner = self.lock();
+        let inner = self.inner.lock();
         let sandbox = inner.sandboxes.get(id).ok_or_else(|| not_found("sandbox_status", id))?;
         let network = cri::PodSandboxNetworkStatus { ip: "10.244.0.9".into(), additional_ips: vec![] };
         Ok(cri::PodSandboxStatus {
@@ -244,7 +240,7 @@ impl Runtime for Fake {
     }
 
     async fn list_sandboxes(&self, pod_uid: Option<&str>) -> Result<Vec<cri::PodSandbox>> {
-        let inner = self.lock();
+        let inner = self.inner.lock();
         Ok(inner.sandboxes.values().filter(|one| has_uid(&one.labels, pod_uid)).cloned().collect())
     }
 
@@ -288,7 +284,7 @@ impl Runtime for Fake {
     async fn stop_container(&self, id: &str, timeout: i64) -> Result<()> {
         let jammed = self.begin("stop_container", &format!("{id} {timeout}"))?.jammed("stop_container", id);
         jammed.await?;
-        self.lock().finish(id, 143);
+        self.inner.lock().finish(id, 143);
         Ok(())
     }
 
@@ -298,7 +294,7 @@ impl Runtime for Fake {
     }
 
     async fn list_containers(&self, pod_uid: Option<&str>) -> Result<Vec<cri::Container>> {
-        let inner = self.lock();
+        let inner = self.inner.lock();
         let all = inner.containers.values().filter(|(_, status)| has_uid(&status.labels, pod_uid));
         Ok(all
             .map(|(sandbox, status)| cri::Container {
@@ -316,7 +312,7 @@ impl Runtime for Fake {
     }
 
     async fn container_status(&self, id: &str) -> Result<cri::ContainerStatus> {
-        let inner = self.lock();
+        let inner = self.inner.lock();
         let found = inner.containers.get(id).map(|(_, status)| status.clone());
         found.ok_or_else(|| not_found("container_status", id))
     }
@@ -336,7 +332,7 @@ impl Runtime for Fake {
         _timeout: i64,
     ) -> Result<cri::ExecSyncResponse> {
         self.begin("exec_sync", &format!("{id} {}", command.join(" "))).map(drop)?;
-        let hangs = self.lock().hangs;
+        let hangs = self.inner.lock().hangs;
         if hangs {
             std::future::pending::<()>().await;
         }
@@ -360,12 +356,12 @@ impl Runtime for Fake {
     }
 
     async fn list_images(&self) -> Result<Vec<cri::Image>> {
-        let images = self.lock().images.clone();
+        let images = self.inner.lock().images.clone();
         Ok(images.into_iter().map(|tag| image(&tag)).collect())
     }
 
     async fn image_status(&self, name: &str) -> Result<Option<cri::Image>> {
-        Ok(self.lock().images.iter().any(|tag| tag == name).then(|| image(name)))
+        Ok(self.inner.lock().images.iter().any(|tag| tag == name).then(|| image(name)))
     }
 
     async fn pull_image(
@@ -376,7 +372,7 @@ impl Runtime for Fake {
     ) -> Result<String> {
         let jammed = self.begin("pull_image", image)?.jammed("pull_image", image);
         jammed.await?;
-        self.lock().images.push(image.to_owned());
+        self.inner.lock().images.push(image.to_owned());
         Ok(format!("sha256:{image}"))
     }
 
@@ -390,7 +386,7 @@ impl Runtime for Fake {
     }
 
     async fn events(&self) -> Result<mpsc::Receiver<String>> {
-        let events = self.lock().events.pop_front();
+        let events = self.inner.lock().events.pop_front();
         events.ok_or(RuntimeError::Unimplemented { call: "get_container_events" })
     }
 }

@@ -13,7 +13,7 @@ use axum::{
 use client::{Attributes, Reviews, User};
 use futures::future::OptionFuture;
 
-use super::{App, text};
+use super::app::text;
 use crate::Config;
 
 /// Paths with their own subresource; all others need `nodes/proxy`.
@@ -75,15 +75,15 @@ fn token(request: &Request) -> Option<String> {
 }
 
 /// Passes a request on, or responds 401 or 403; 500 if the API server cannot be queried.
-pub(super) async fn check(State(app): State<Arc<App>>, request: Request<Body>, next: Next) -> Response {
-    let (certified, token) = (app.access.certified(&request), token(&request));
+pub(super) async fn check(State(access): State<Arc<Access>>, request: Request<Body>, next: Next) -> Response {
+    let (certified, token) = (access.certified(&request), token(&request));
     let user = match certified {
         Some(user) => Some(user),
-        None => OptionFuture::from(token.map(|token| app.access.reviews.user(token))).await.flatten(),
+        None => OptionFuture::from(token.map(|token| access.reviews.user(token))).await.flatten(),
     };
     let user = match user {
         Some(user) => user,
-        None if app.access.config.anonymous && !request.headers().contains_key(header::AUTHORIZATION) => {
+        None if access.config.anonymous && !request.headers().contains_key(header::AUTHORIZATION) => {
             User { name: "system:anonymous".into(), groups: vec!["system:unauthenticated".into()] }
         }
         None => return text(StatusCode::UNAUTHORIZED, "Unauthorized"),
@@ -91,7 +91,7 @@ pub(super) async fn check(State(app): State<Arc<App>>, request: Request<Body>, n
     let (verb, subresources) = attributes(request.method(), request.uri().path());
     let name = &user.name;
     for subresource in subresources {
-        match app.access.allows(&user, verb, subresource).await {
+        match access.allows(&user, verb, subresource).await {
             Some(true) => return next.run(request).await,
             Some(false) => {}
             None => {

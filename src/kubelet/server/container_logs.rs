@@ -12,7 +12,7 @@ use futures::StreamExt;
 use jiff::{SignedDuration, Timestamp};
 use tokio_stream::wrappers::ReceiverStream;
 
-use super::{App, Named, Pairs, Shared, flag, text, value};
+use super::app::{App, Named, Pairs, Shared, flag, text, value};
 use crate::{logs, manager::log_path, pod::view::Run, runtime::docker};
 
 fn options(pairs: &[(String, String)]) -> Result<logs::Options, String> {

@@ -16,13 +16,14 @@ use parking_lot::Mutex;
 use serde_json::{Value, json};
 
 use crate::{
-    blocking,
     context::Context,
     csi::Usage,
     eviction::{self, PodUse, Space},
     manager::Manager,
     node::machine,
-    pod::{driver::Snapshot, namespace, spec, uid},
+    os::blocking,
+    pod::driver::Snapshot,
+    podspec::{namespace, spec, uid},
     volume,
 };
 
@@ -51,7 +52,7 @@ impl Disks {
     }
 
     /// Measures until dropped.
-    pub(super) async fn keep(&self, context: &Arc<Context>, manager: &Manager) -> Infallible {
+    pub(super) async fn run(&self, context: &Arc<Context>, manager: &Manager) -> Infallible {
         loop {
             let begun = Instant::now();
             let found = measure(context, manager).await;
@@ -70,7 +71,7 @@ fn filesystem(path: &Path) -> Option<Usage> {
 /// Usage of these pods' claims: local and hostPath volumes that respond, and volumes that CSI drivers measure.
 pub(super) async fn claims(context: &Context, pods: &[Snapshot]) -> Claims {
     let mut paths = BTreeMap::new();
-    for one in pods.iter().filter(|one| !one.over) {
+    for one in pods.iter().filter(|one| !one.terminated) {
         for (claim, path) in volume::claims(context, &one.pod) {
             paths.insert((namespace(&one.pod).to_owned(), claim), path);
         }
@@ -88,7 +89,7 @@ pub(super) async fn of_path(path: PathBuf) -> Option<Usage> {
 
 async fn measure(context: &Arc<Context>, manager: &Manager) -> HashMap<String, PodDisks> {
     let mut pods = manager.snapshots();
-    pods.retain(|one| !one.over);
+    pods.retain(|one| !one.terminated);
     let claims = claims(context, &pods).await;
     let pods = eviction::pod_usage(context, pods).await;
     let (root, at) = (filesystem(&context.config.root).unwrap_or_default(), Timestamp::now().to_string());

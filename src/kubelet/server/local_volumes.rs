@@ -8,10 +8,10 @@ use axum::{
     response::Response,
 };
 
-use super::{Shared, text};
+use super::app::{Shared, text};
 use crate::{
-    blocking,
-    volume::local::{self, Kept},
+    os::blocking,
+    volume::local::{self, RemoveError},
 };
 
 pub(super) async fn remove(State(app): Shared, Path(name): Path<String>) -> Response {
@@ -23,10 +23,10 @@ pub(super) async fn remove(State(app): Shared, Path(name): Path<String>) -> Resp
     let remove = move |_: &_| local::remove(&config.root, &config.pods(), &of);
     match blocking::call(&folder, "provisioner", Duration::MAX, remove).await {
         Ok(Ok(())) => text(StatusCode::OK, ""),
-        Ok(Err(Kept::InUse(pod))) => {
+        Ok(Err(RemoveError::InUse(pod))) => {
             text(StatusCode::CONFLICT, format!("local volume \"{name}\" is used by the pod with uid {pod}"))
         }
-        Ok(Err(Kept::Failed(error))) => failed(&name, &error),
+        Ok(Err(RemoveError::Failed(error))) => failed(&name, &error),
         Err(error) => failed(&name, &error),
     }
 }

@@ -12,19 +12,22 @@ use jiff::Timestamp;
 use k8s_openapi::api::core::v1::Pod;
 
 use super::{
-    Shared, disks, text,
+    app::{Shared, text},
+    disks,
     usage::{self, Used, UsedPod},
 };
 use crate::{
-    cgroup::figures::Disk,
     context::Context,
     csi::Usage,
     manager::Manager,
     metrics,
     node::{certificates, machine, usage as node},
-    pod::{name, namespace, resources::CPU_PERIOD},
-    runtime,
-    samples::{self, number},
+    os::cgroup::figures::Disk,
+    podspec::{name, namespace, resources::CPU_PERIOD},
+    runtime::{
+        self,
+        samples::{self, number},
+    },
     volume,
 };
 
@@ -97,8 +100,8 @@ pub(super) async fn own(State(app): Shared) -> Response {
         page.sample("kubelet_evictions", &[("eviction_signal", signal)], count, None);
     }
     of_volumes(&mut page, &disks::claims(&app.context, &snapshots).await);
-    let pods = snapshots.iter().filter(|one| !one.over);
-    let pods = pods.map(|one| (&*one.held, one.view.ready_sandbox().is_some()));
+    let pods = snapshots.iter().filter(|one| !one.terminated);
+    let pods = pods.map(|one| (&*one.allocated, one.view.ready_sandbox().is_some()));
     page.metric("volume_manager_total_volumes", "gauge");
     for (plugin, counts) in volume::counts(pods) {
         for (state, count) in ["desired_state_of_world", "actual_state_of_world"].iter().zip(counts) {

@@ -12,17 +12,19 @@ use jiff::Timestamp;
 use serde_json::{Value, json};
 
 use super::{
-    Pairs, Shared,
+    app::{Pairs, Shared, flag, text},
     disks::PodDisks,
-    flag, text,
     usage::{self, Used, UsedPod},
 };
 use crate::{
     context::Context,
     node::usage as node,
-    pod::{name, namespace, uid},
-    runtime::{cri, time_of},
-    samples::{Sample, number},
+    podspec::{name, namespace, uid},
+    runtime::{
+        cri,
+        samples::{Sample, number},
+        time_of,
+    },
 };
 
 /// Removes the null fields of an object.

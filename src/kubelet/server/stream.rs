@@ -10,7 +10,7 @@ use axum::{
 use hyper_util::rt::TokioIo;
 use tokio::net::TcpStream;
 
-use super::{Named, Pairs, Shared, flag, instance, text};
+use super::app::{Named, Pairs, Shared, flag, instance, text};
 use crate::runtime::cri;
 
 /// Subprotocols that containerd's streaming server does not support.
@@ -59,8 +59,8 @@ pub(super) async fn attach(
         Ok(found) => found,
         Err(answer) => return *answer,
     };
-    let spec = crate::pod::spec(&found.pod);
-    let tty = crate::pod::find_any(&spec, &named.2).is_some_and(|container| container.tty == Some(true));
+    let spec = crate::podspec::spec(&found.pod);
+    let tty = crate::podspec::find_any(&spec, &named.2).is_some_and(|container| container.tty == Some(true));
     let wanted = cri::AttachRequest {
         container_id: one.id,
         tty,

@@ -10,12 +10,15 @@ use k8s_openapi::api::core::v1::{Container, Pod, PodSpec};
 use procfs::net::DeviceStatus;
 
 use crate::{
-    cgroup::{figures::Figures, names::Names},
     context::Context,
     manager::Manager,
-    pod::{driver::Snapshot, find_any, namespace, resources, spec, uid, view::Instance},
-    runtime::cri,
-    samples::{PERIOD, Sample, number, rate},
+    os::cgroup::{figures::Figures, names::Names},
+    pod::{driver::Snapshot, view::Instance},
+    podspec::{find_any, namespace, resources, spec, uid},
+    runtime::{
+        cri,
+        samples::{PERIOD, Sample, number, rate},
+    },
 };
 
 /// A running container.
@@ -129,7 +132,7 @@ fn join(
 ) -> Vec<UsedPod> {
     let mut pods: Vec<UsedPod> = snapshots
         .into_iter()
-        .filter(|snapshot| !snapshot.over)
+        .filter(|snapshot| !snapshot.terminated)
         .map(|snapshot| {
             let spec = spec(&snapshot.pod);
             let group = names.pod(resources::qos(&spec), uid(&snapshot.pod));
@@ -158,7 +161,7 @@ pub(super) mod tests {
     use super::*;
     use crate::{
         pod::view::{Run, View},
-        samples::tests::stats,
+        runtime::samples::tests::stats,
     };
 
     fn instance(id: &str, name: &str, run: Run) -> Instance {
@@ -193,8 +196,14 @@ pub(super) mod tests {
             ],
         };
         let pod: Arc<Pod> = Arc::new(serde_json::from_value(pod).unwrap());
-        let snapshot =
-            Snapshot { held: pod.clone(), pod, waits_since: None, view, over: false, reported: false };
+        let snapshot = Snapshot {
+            allocated: pod.clone(),
+            pod,
+            waits_since: None,
+            view,
+            terminated: false,
+            reported: false,
+        };
         let figures = [
             ("old", Some((9, 9))),
             ("init", None),

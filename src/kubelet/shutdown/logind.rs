@@ -6,7 +6,7 @@ use std::{fs, io, path::Path, time::Duration};
 use futures::StreamExt;
 use zbus::{Connection, zvariant::OwnedFd};
 
-use crate::systemd::SystemdProxy;
+use crate::os::systemd::SystemdProxy;
 
 /// Drop-in file that raises InhibitDelayMaxSec.
 const DROP_IN: &str = "/etc/systemd/logind.conf.d/99-kubelet.conf";

@@ -44,7 +44,7 @@ fn is_device(pod: &Pod, volume: &str) -> bool {
 
 /// The source of a persistent volume.
 #[derive(Debug, PartialEq)]
-pub(super) enum Place {
+pub(super) enum Source {
     HostPath(HostPathVolumeSource),
     Local(String),
     Nfs(NFSVolumeSource, Vec<String>),
@@ -87,12 +87,12 @@ pub(super) fn volume_of<'a>(
 }
 
 /// The volume's source, if it is bound to the claim and accessible from the node.
-pub(super) fn place_of(
+pub(super) fn source_of(
     reference: &Reference,
     claim: &PersistentVolumeClaim,
     volume: &PersistentVolume,
     node: &Node,
-) -> Result<Place, String> {
+) -> Result<Source, String> {
     let name = volume.metadata.name.as_deref().unwrap_or_default();
     let spec = volume.spec.clone().unwrap_or_default();
     let bound = spec.claim_ref.and_then(|claim| claim.uid);
@@ -123,12 +123,12 @@ pub(super) fn place_of(
     }
     let options = spec.mount_options.unwrap_or_default();
     if let Some(csi) = spec.csi {
-        return Ok(Place::Csi(Box::new(csi)));
+        return Ok(Source::Csi(Box::new(csi)));
     }
     let place = match (spec.nfs, spec.host_path, spec.local) {
-        (Some(nfs), ..) => return Ok(Place::Nfs(nfs, options)),
-        (_, Some(path), _) => Place::HostPath(path),
-        (.., Some(local)) => Place::Local(local.path),
+        (Some(nfs), ..) => return Ok(Source::Nfs(nfs, options)),
+        (_, Some(path), _) => Source::HostPath(path),
+        (.., Some(local)) => Source::Local(local.path),
         _ => return Err(format!("no volume plugin matched persistentvolume \"{name}\"")),
     };
     match options.is_empty() {
@@ -211,11 +211,11 @@ mod tests {
             Reference::new(&pod, &serde_json::from_value(volume).unwrap()).unwrap()
         };
         let reference = pod(json!([]));
-        let check = |change: Value, expect: Result<Place, &str>| {
+        let check = |change: Value, expect: Result<Source, &str>| {
             let mut volume = json!({"metadata": {"name": "pv1"}, "spec": {"claimRef": {"uid": "c1"}}});
             merge(&mut volume["spec"], &change);
             let volume = serde_json::from_value(volume).unwrap();
-            match (place_of(&reference, &claim(json!({})), &volume, &node), expect) {
+            match (source_of(&reference, &claim(json!({})), &volume, &node), expect) {
                 (Err(got), Err(expect)) => assert!(got.contains(expect), "{got}"),
                 (got, expect) => assert_eq!(got.as_ref().ok(), expect.as_ref().ok(), "{got:?}"),
             }
@@ -224,7 +224,7 @@ mod tests {
             let terms = json!([{"matchExpressions": [{"key": "zone", "operator": "In", "values": [zone]}]}]);
             json!({"local": {"path": "/srv"}, "nodeAffinity": {"required": {"nodeSelectorTerms": terms}}})
         };
-        check(zone("a"), Ok(Place::Local("/srv".into())));
+        check(zone("a"), Ok(Source::Local("/srv".into())));
         check(zone("b"), Err("no matching NodeSelectorTerms"));
         let local = json!({"path": "/srv"});
         check(json!({"local": local, "claimRef": {"uid": "c2"}}), Err("\"c2\", the claim's uid \"c1\""));
@@ -238,25 +238,25 @@ mod tests {
         let csi =
             CSIPersistentVolumeSource { driver: "d".into(), volume_handle: "h".into(), ..Default::default() };
         let source = json!({"csi": {"driver": "d", "volumeHandle": "h"}, "mountOptions": ["noexec"]});
-        check(source, Ok(Place::Csi(Box::new(csi))));
+        check(source, Ok(Source::Csi(Box::new(csi))));
         let nfs = NFSVolumeSource { path: "/e".into(), server: "s".into(), read_only: None };
         let options = vec!["soft".to_owned()];
         let source = json!({"nfs": {"path": "/e", "server": "s"}, "mountOptions": options});
-        check(source, Ok(Place::Nfs(nfs, options)));
+        check(source, Ok(Source::Nfs(nfs, options)));
         let path = HostPathVolumeSource { path: "/srv".into(), type_: Some("Directory".into()) };
-        check(json!({"hostPath": {"path": "/srv", "type": "Directory"}}), Ok(Place::HostPath(path)));
+        check(json!({"hostPath": {"path": "/srv", "type": "Directory"}}), Ok(Source::HostPath(path)));
         let device = pod(json!([{"name": "data", "devicePath": "/dev/x"}]));
         let volume = json!({"spec": {"claimRef": {"uid": "c1"}, "local": local}});
         let volume = serde_json::from_value(volume).unwrap();
-        let refused = place_of(&device, &claim(json!({})), &volume, &node).unwrap_err();
+        let refused = source_of(&device, &claim(json!({})), &volume, &node).unwrap_err();
         assert!(refused.ends_with("has volumeMode Filesystem, but is specified in volumeDevices"));
         let block = |source: Value| {
             let mut spec = json!({"claimRef": {"uid": "c1"}, "volumeMode": "Block"});
             merge(&mut spec, &source);
             let volume = serde_json::from_value(json!({"spec": spec})).unwrap();
-            place_of(&device, &claim(json!({})), &volume, &node)
+            source_of(&device, &claim(json!({})), &volume, &node)
         };
-        assert_eq!(block(json!({"local": {"path": "/dev/sdb"}})), Ok(Place::Local("/dev/sdb".into())));
+        assert_eq!(block(json!({"local": {"path": "/dev/sdb"}})), Ok(Source::Local("/dev/sdb".into())));
         assert!(block(json!({"hostPath": {"path": "/srv"}})).unwrap_err().contains("type does not support"));
     }
 }

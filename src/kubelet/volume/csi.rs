@@ -24,10 +24,12 @@ use super::{Mounted, Setup, claim::Reference, group, has_run, share};
 use crate::{
     Error,
     csi::{
-        Ability, Driver, Wanted, growth, proto::VolumeCapability, proto::volume_capability, record::Record,
+        Capability, Driver, MountRequest, growth,
+        proto::{VolumeCapability, volume_capability},
+        record::Record,
     },
     error::Result,
-    pod::{name, namespace, spec, uid},
+    podspec::{name, namespace, spec, uid},
 };
 use volume_capability::{AccessType, access_mode::Mode};
 
@@ -36,7 +38,7 @@ type Texts = HashMap<String, String>;
 /// Timeout for attaching a volume. After it the pod gets an event, and the wait starts again.
 const ATTACH: Duration = Duration::from_secs(123);
 /// Polling interval of the node's status during that wait.
-const LOOK: Duration = Duration::from_millis(100);
+const POLL: Duration = Duration::from_millis(100);
 /// The key of the service account tokens in a volume's context or secrets.
 const TOKENS: &str = "csi.storage.k8s.io/serviceAccount.tokens";
 /// Default lifetime of a token, in seconds.
@@ -111,11 +113,12 @@ pub(super) async fn persistent(
         }
     };
     let fs_type = source.fs_type.as_deref().unwrap_or_default();
-    let groups = !driver.can(Ability::VolumeMountGroup) && gives_group(&disk.policy, fs_type, &disk.spec);
+    let groups =
+        !driver.can(Capability::VolumeMountGroup) && applies_fs_group(&disk.policy, fs_type, &disk.spec);
     if groups && !read_only && !reference.is_device && !has_run(pod) {
         share(setup, &path).await?;
     }
-    let grows = driver.can(Ability::ExpandVolume);
+    let grows = driver.can(Capability::ExpandVolume);
     if grows
         && !read_only
         && let Some(bytes) = growth::missing(claim, volume)
@@ -129,7 +132,7 @@ pub(super) async fn persistent(
 
 impl Disk<'_> {
     /// The request to mount the volume, once it is attached.
-    async fn wanted(&self, setup: &Setup<'_>, mut record: Record) -> Result<Wanted> {
+    async fn wanted(&self, setup: &Setup<'_>, mut record: Record) -> Result<MountRequest> {
         let mut publish_context = Texts::new();
         if attaches(self.own) {
             (record.attachment, publish_context) = attached(setup, &record).await?;
@@ -137,7 +140,7 @@ impl Disk<'_> {
         let (about_pod, tokens) = about(setup, &self.policy, false).await?;
         let mut publish_secrets = secrets(setup, self.source.node_publish_secret_ref.as_ref()).await?;
         publish_secrets.extend(tokens);
-        Ok(Wanted {
+        Ok(MountRequest {
             pod: uid(setup.pod).to_owned(),
             record,
             claim: None,
@@ -200,7 +203,7 @@ pub(super) async fn inline(setup: Setup<'_>) -> Result<Mounted> {
         volume_lifecycle_mode: "Ephemeral".into(),
         ..Record::default()
     };
-    let wanted = Wanted {
+    let wanted = MountRequest {
         pod: uid(pod).to_owned(),
         record,
         claim: None,
@@ -217,7 +220,7 @@ pub(super) async fn inline(setup: Setup<'_>) -> Result<Mounted> {
     // For fsGroup, an inline volume counts as ReadWriteOnce.
     let own = PersistentVolumeSpec { access_modes: Some(vec!["ReadWriteOnce".into()]), ..once };
     let fs_type = source.fs_type.as_deref().unwrap_or_default();
-    let groups = !driver.can(Ability::VolumeMountGroup) && gives_group(&policy, fs_type, &own);
+    let groups = !driver.can(Capability::VolumeMountGroup) && applies_fs_group(&policy, fs_type, &own);
     if groups && !read_only && !has_run(pod) {
         share(&setup, &path).await?;
     }
@@ -244,13 +247,13 @@ fn capability(
     volume: &PersistentVolumeSpec,
     fs_type: Option<&str>,
 ) -> VolumeCapability {
-    let group = group(setup.pod).filter(|_| driver.can(Ability::VolumeMountGroup));
+    let group = group(setup.pod).filter(|_| driver.can(Capability::VolumeMountGroup));
     let mount = volume_capability::MountVolume {
         fs_type: fs_type.unwrap_or_default().to_owned(),
         mount_flags: volume.mount_options.clone().unwrap_or_default(),
         volume_mount_group: group.map(|group| group.to_string()).unwrap_or_default(),
     };
-    let mode = access(modes(volume).next(), driver.can(Ability::SingleNodeMultiWriter));
+    let mode = access(modes(volume).next(), driver.can(Capability::SingleNodeMultiWriter));
     VolumeCapability {
         access_type: Some(AccessType::Mount(mount)),
         access_mode: Some(volume_capability::AccessMode { mode: mode.into() }),
@@ -269,7 +272,7 @@ fn access(mode: Option<&str>, precise: bool) -> Mode {
 }
 
 /// Whether the kubelet applies the pod's fsGroup to the volume.
-fn gives_group(policy: &CSIDriverSpec, fs_type: &str, volume: &PersistentVolumeSpec) -> bool {
+fn applies_fs_group(policy: &CSIDriverSpec, fs_type: &str, volume: &PersistentVolumeSpec) -> bool {
     match policy.fs_group_policy.as_deref() {
         Some("None") => false,
         Some("File") => true,
@@ -346,7 +349,7 @@ async fn attached(setup: &Setup<'_>, record: &Record) -> Result<(String, Texts)>
                 record.driver_name, record.volume_handle
             ));
         }
-        tokio::time::sleep(LOOK).await;
+        tokio::time::sleep(POLL).await;
     }
     let attachment = context.cluster.attachment(&name).await?;
     let attachment = attachment.filter(|one| one.metadata.deletion_timestamp.is_none());
@@ -389,7 +392,7 @@ mod tests {
             let policy = CSIDriverSpec { fs_group_policy, ..CSIDriverSpec::default() };
             let access_modes = Some(vec![mode.to_owned()]);
             let volume = PersistentVolumeSpec { access_modes, ..PersistentVolumeSpec::default() };
-            assert_eq!(gives_group(&policy, fs_type, &volume), expect, "{policy:?} {fs_type} {mode}");
+            assert_eq!(applies_fs_group(&policy, fs_type, &volume), expect, "{policy:?} {fs_type} {mode}");
         };
         check(None, "ext4", "ReadWriteOnce", true);
         check(None, "", "ReadWriteOnce", false);

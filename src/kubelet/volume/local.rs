@@ -87,7 +87,7 @@ pub(super) fn take(root: &Path, name: &str, link: &Path) -> io::Result<PathBuf> 
 
 /// Why a volume directory was not removed.
 #[derive(Debug)]
-pub(crate) enum Kept {
+pub(crate) enum RemoveError {
     /// The pod with this UID uses it.
     InUse(String),
     /// It could not be removed.
@@ -98,22 +98,22 @@ pub(crate) enum Kept {
 ///
 /// # Errors
 /// When a pod uses it, or the removal fails partway; the next call then continues.
-pub(crate) fn remove(root: &Path, pods: &Path, name: &str) -> Result<(), Kept> {
+pub(crate) fn remove(root: &Path, pods: &Path, name: &str) -> Result<(), RemoveError> {
     let all = root.join(FOLDER);
     let (folder, doomed) = (all.join(name), all.join(REMOVED).join(name));
     // The remains of an earlier call would block the rename. Removing them may be slow, so the lock is not held.
-    tree::remove(&doomed).map_err(Kept::Failed)?;
+    tree::remove(&doomed).map_err(RemoveError::Failed)?;
     {
         let _turn = CHANGING.lock();
-        if let Some(pod) = user(pods, &folder).map_err(Kept::Failed)? {
-            return Err(Kept::InUse(pod));
+        if let Some(pod) = user(pods, &folder).map_err(RemoveError::Failed)? {
+            return Err(RemoveError::InUse(pod));
         }
         if folder.exists() {
-            fs::create_dir_all(all.join(REMOVED)).map_err(Kept::Failed)?;
-            fs::rename(&folder, &doomed).map_err(Kept::Failed)?;
+            fs::create_dir_all(all.join(REMOVED)).map_err(RemoveError::Failed)?;
+            fs::rename(&folder, &doomed).map_err(RemoveError::Failed)?;
         }
     }
-    tree::remove(&doomed).map_err(Kept::Failed)
+    tree::remove(&doomed).map_err(RemoveError::Failed)
 }
 
 /// The UID of a pod that uses the directory.
@@ -167,7 +167,7 @@ mod tests {
         assert_eq!(fs::metadata(&folder).unwrap().permissions().mode() & 0o7777, 0o777);
         fs::write(folder.join("file"), "x").unwrap();
         assert_eq!(take(root, "pvc-1", &link).unwrap(), folder);
-        assert!(matches!(remove(root, &pods, "pvc-1"), Err(Kept::InUse(pod)) if pod == "uid-1"));
+        assert!(matches!(remove(root, &pods, "pvc-1"), Err(RemoveError::InUse(pod)) if pod == "uid-1"));
         assert!(remove(root, &pods, "pvc-2").is_ok(), "removing a missing volume succeeds");
 
         tree::remove(&pods.join("uid-1")).unwrap();

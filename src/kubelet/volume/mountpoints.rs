@@ -15,7 +15,13 @@ fn all() -> Result<Vec<PathBuf>> {
     let table = Path::new("/proc/thread-self/mountinfo");
     let text = fs::read_to_string(table).map_err(Error::file("read", table))?;
     let places = text.lines().filter_map(|line| line.split(' ').nth(4));
-    Ok(places.map(|path| PathBuf::from(path.replace("\\040", " "))).collect())
+    Ok(places.map(unescape).collect())
+}
+
+/// Reverses the kernel's escapes in a path, which the `procfs` crate leaves in place. The backslash must come last.
+fn unescape(path: &str) -> PathBuf {
+    let escapes = [(r"\040", " "), (r"\011", "\t"), (r"\012", "\n"), (r"\134", r"\")];
+    escapes.iter().fold(path.to_owned(), |path, (code, letter)| path.replace(code, letter)).into()
 }
 
 /// Whether the path is a mount point.
@@ -41,4 +47,14 @@ pub(super) fn unmount(directory: &Path) -> Result<()> {
             .map_err(Error::errno("unmount", path))?;
     }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn paths_are_unescaped_once() {
+        assert_eq!(unescape(r"/a\040b\011c\012d\134040"), Path::new("/a b\tc\nd\\040"));
+    }
 }

@@ -18,7 +18,7 @@ use nix::{
     unistd::Pid,
 };
 
-use crate::blocking;
+use crate::os::blocking;
 
 /// Where mount(8) looks for its helpers.
 const HELPER: &str = "/sbin/mount.nfs";

@@ -7,11 +7,16 @@ use k8s_openapi::api::core::v1::{
     DownwardAPIVolumeFile, KeyToPath, ServiceAccountTokenProjection, VolumeProjection,
 };
 
-use super::{Mounted, Setup, atomic, atomic::Files, make_dir, mounted, own_by_group, tmpfs, tree::Rights};
+use super::{
+    Mounted, Setup, apply_fs_group,
+    atomic::{self, Files},
+    make_dir, mounted, tmpfs,
+    tree::Rights,
+};
 use crate::{
     Error,
     error::Result,
-    pod::{env, find, namespace, resources, spec},
+    podspec::{downward, find, namespace, resources, spec},
 };
 
 /// Default file mode.
@@ -83,7 +88,7 @@ fn pick(
 
 fn finish(setup: &Setup<'_>, files: &Files) -> Result<Mounted> {
     if atomic::write(&setup.directory, files)? {
-        own_by_group(&setup.directory, setup.pod, Rights::Read)?;
+        apply_fs_group(&setup.directory, setup.pod, Rights::Read)?;
     }
     Ok(Mounted { live: true, ..mounted(setup, true) })
 }
@@ -132,7 +137,7 @@ fn fields(
     let spec = spec(setup.pod);
     for item in items {
         let value = if let Some(field) = &item.field_ref {
-            env::field(setup.pod, &field.field_path, setup.ips, &setup.context.host)
+            downward::field(setup.pod, &field.field_path, setup.ips, &setup.context.host.ips)
         } else if let Some(field) = &item.resource_field_ref {
             let container = field.container_name.as_deref().and_then(|name| find(&spec, name));
             let divisor = field.divisor.as_ref().map_or("1", |divisor| divisor.0.as_str());

@@ -21,7 +21,7 @@ use nix::{
 };
 
 use super::mountpoints::{is_mounted, unmount};
-use crate::{Error, blocking, error::Result};
+use crate::{Error, error::Result, os::blocking};
 
 fn at(root: &OwnedFd, path: &Path) -> nix::Result<OwnedFd> {
     let how = OpenHow::new()

@@ -4,7 +4,7 @@ use std::{fs, io};
 
 use tonic::{Request, Response, Status};
 
-use crate::driver::{Answer, Driver, TOPOLOGY, csi, failed};
+use super::driver::{Answer, Driver, TOPOLOGY, csi, failed};
 
 fn unless_gone(result: io::Result<()>) -> io::Result<()> {
     match result {

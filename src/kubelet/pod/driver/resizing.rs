@@ -9,15 +9,19 @@ use std::{path::PathBuf, sync::Arc};
 use k8s_openapi::api::core::v1::{Container, Pod, PodSpec, ResourceRequirements};
 
 use super::{
-    super::{
-        container, find,
-        machine::{Change, Failure},
+    super::machine::{Change, Failure},
+    Shared,
+};
+use crate::{
+    context::Context,
+    error::Error,
+    pod::cri_config::container,
+    podspec::{
+        find,
         resources::{List, amount, container_memory_limit, pod_limit},
         spec, uid,
     },
-    Shared,
 };
-use crate::{context::Context, error::Error};
 
 fn larger(one: Option<&List>, other: Option<&List>) -> Option<List> {
     // A missing limit means unlimited.

@@ -13,18 +13,22 @@ use std::{
 use k8s_openapi::api::core::v1::{Container, LifecycleHandler, Pod};
 use serde_json::Value;
 
-use super::{
-    super::{
-        container::{self, Parts},
-        env, find_any, full_name, hooks, image_volume, images, isolation,
-        machine::{Event, Failure},
-        sandbox as sandboxes, spec, uid, userns,
-        view::{Instance, View},
-    },
-    Input, Shared, tell,
-};
+use super::{Input, Shared};
 use crate::{
     error::Error,
+    logs::log_dir,
+    pod::{
+        cri_config::{
+            container::{self, Parts},
+            env, isolation, sandbox as sandboxes, userns,
+        },
+        events::record_event,
+        images,
+        machine::{Event, Failure},
+        probe::handlers,
+        view::{Instance, View},
+    },
+    podspec::{find_any, full_name, image_volume, spec, uid},
     runtime::{RuntimeError, cri},
     volume,
 };
@@ -32,7 +36,7 @@ use crate::{
 type Outcome = Result<(), Failure>;
 
 /// Minimum grace period in seconds after a preStop hook, as upstream.
-const LEAST_GRACE: i64 = 2;
+const MIN_GRACE: i64 = 2;
 /// A postStart hook has no timeout upstream; this limit only ends one that hangs.
 const HOOK_LIMIT: Duration = Duration::from_secs(3600);
 
@@ -42,7 +46,7 @@ fn failure(reason: &str, message: impl Into<String>) -> Failure {
 
 pub(super) async fn volumes(shared: Shared, pod: Arc<Pod>, ips: Vec<String>) -> Outcome {
     let set_up = volume::set_up(&shared.context, &pod, &ips);
-    let Some(done) = shared.ending.run_until_cancelled(set_up).await else {
+    let Some(done) = shared.termination.run_until_cancelled(set_up).await else {
         return Err(failure("FailedMount", "the pod is being deleted"));
     };
     match done {
@@ -52,7 +56,7 @@ pub(super) async fn volumes(shared: Shared, pod: Arc<Pod>, ips: Vec<String>) -> 
         }
         Err(error) => {
             let text = error.chain();
-            tell(&shared.context, &pod, None, true, "FailedMount", text.clone());
+            record_event(&shared.context, &pod, None, true, "FailedMount", text.clone());
             Err(failure("FailedMount", text))
         }
     }
@@ -79,13 +83,13 @@ pub(super) async fn sandbox(shared: Shared, pod: Arc<Pod>, attempt: u32) -> Outc
 
 fn no_sandbox(shared: &Shared, pod: &Pod, message: &str) -> Failure {
     let failure = isolation::no_sandbox(message);
-    tell(&shared.context, pod, None, true, &failure.reason, failure.message.clone());
+    record_event(&shared.context, pod, None, true, &failure.reason, failure.message.clone());
     failure
 }
 
 /// Fails the pod, because this node can never satisfy its spec.
 fn refuse(shared: &Shared, pod: &Pod, refused: Failure) -> Failure {
-    tell(&shared.context, pod, None, true, &refused.reason, refused.message.clone());
+    record_event(&shared.context, pod, None, true, &refused.reason, refused.message.clone());
     let _ = shared.send.send(Input::Event(Event::Reject(refused.clone())));
     refused
 }
@@ -93,7 +97,7 @@ fn refuse(shared: &Shared, pod: &Pod, refused: Failure) -> Failure {
 /// Creates the pod's directories, user ID range and cgroup.
 async fn prepare(shared: &Shared, pod: &Pod) -> crate::error::Result<()> {
     let context = &shared.context;
-    let directories = [context.config.pod_dir(uid(pod)), sandboxes::log_dir(&context.config, pod)];
+    let directories = [context.config.pod_dir(uid(pod)), log_dir(&context.config, pod)];
     for directory in directories {
         fs::create_dir_all(&directory).map_err(Error::file("create directory", &directory))?;
     }
@@ -103,7 +107,7 @@ async fn prepare(shared: &Shared, pod: &Pod) -> crate::error::Result<()> {
             .map_err(Error::file("assign user ids in", &directory))?;
     }
     // Enforcement may have failed at startup, and on cgroup v1 systemd deletes empty cgroups that it does not know.
-    crate::reserved::enforce(context).await;
+    crate::node::reserved::enforce(context).await;
     let group = PathBuf::from(container::pod_cgroup(context, pod));
     let made = context.cgroups.create(uid(pod), &spec(pod)).await;
     made.map_err(Error::file("create cgroup", &group))
@@ -129,7 +133,7 @@ impl Start {
                 "ErrImagePull" => format!("Error: {}", failure.reason),
                 _ => format!("Error: {}", failure.message),
             };
-            tell(&shared.context, &pod, Some(&self.name), true, "Failed", text);
+            record_event(&shared.context, &pod, Some(&self.name), true, "Failed", text);
         }
         result
     }
@@ -174,18 +178,32 @@ impl Start {
         let config = tokio::select! {
             biased;
             config = container::config(context, pod, container, &parts) => config?,
-            () = shared.ending.cancelled() => return Err(config_error("the pod is being deleted".into())),
+            () = shared.termination.cancelled() => return Err(config_error("the pod is being deleted".into())),
         };
         let created = context.runtime.create_container(&self.sandbox, config, sandbox_config).await;
         let id = created.map_err(|error| failure("CreateContainerError", error.to_string()))?;
-        tell(context, pod, Some(&self.name), false, "Created", format!("Created container: {}", self.name));
+        record_event(
+            context,
+            pod,
+            Some(&self.name),
+            false,
+            "Created",
+            format!("Created container: {}", self.name),
+        );
         context
             .runtime
             .start_container(&id)
             .await
             .map_err(|error| failure("RunContainerError", error.to_string()))?;
         crate::logs::link(&context.config, pod, &self.name, self.restarts, &id);
-        tell(context, pod, Some(&self.name), false, "Started", format!("Started container {}", self.name));
+        record_event(
+            context,
+            pod,
+            Some(&self.name),
+            false,
+            "Started",
+            format!("Started container {}", self.name),
+        );
         self.post_start(shared, pod, container, &id).await
     }
 
@@ -222,25 +240,25 @@ impl Start {
         let about = Some(self.name.as_str());
         // A pull may take an hour, and the pod's terminal phase waits for every start.
         let pull = images::ensure(&shared.context, pod, &self.name, name, policy, sandbox);
-        let got = shared.ending.run_until_cancelled(pull).await;
+        let got = shared.termination.run_until_cancelled(pull).await;
         match got.ok_or_else(|| failure("ErrImagePull", "context canceled"))? {
-            Ok(images::Got::Present(image)) => {
+            Ok(images::Availability::Present(image)) => {
                 let text = format!("Container image \"{name}\" already present on machine");
-                tell(&shared.context, pod, about, false, "Pulled", text);
+                record_event(&shared.context, pod, about, false, "Pulled", text);
                 Ok(image)
             }
-            Ok(images::Got::Pulled(image, took)) => {
+            Ok(images::Availability::Pulled(image, took)) => {
                 let (took, total) = (took.as_millis(), begun.elapsed().as_millis());
                 let size = image.size;
                 let text = format!(
                     "Successfully pulled image \"{name}\" in {took}ms ({total}ms including waiting). Image size: {size} bytes."
                 );
-                tell(&shared.context, pod, about, false, "Pulled", text);
+                record_event(&shared.context, pod, about, false, "Pulled", text);
                 Ok(image)
             }
             Err(error) => {
                 if error.reason == "ErrImagePull" {
-                    tell(
+                    record_event(
                         &shared.context,
                         pod,
                         about,
@@ -255,7 +273,7 @@ impl Start {
     }
 
     /// Prepares the pod's /etc/hosts, the termination message file and the log directory; returns the two files.
-    fn files(&self, shared: &Shared, pod: &Pod) -> crate::error::Result<(Option<PathBuf>, PathBuf)> {
+    fn files(&self, shared: &Shared, pod: &Pod) -> crate::error::Result<(PathBuf, PathBuf)> {
         let config = &shared.context.config;
         let directory = config.pod_dir(uid(pod));
         let own = directory.join("containers").join(&self.name);
@@ -263,7 +281,7 @@ impl Start {
         let message = own.join(uuid::Uuid::new_v4().simple().to_string());
         fs::File::create(&message).map_err(Error::file("create", &message))?;
         volume::chmod(&message, 0o666)?;
-        let logs = sandboxes::log_dir(config, pod).join(&self.name);
+        let logs = log_dir(config, pod).join(&self.name);
         fs::create_dir_all(&logs).map_err(Error::file("create directory", &logs))?;
         let hosts = directory.join("etc-hosts");
         let text = if spec(pod).host_network == Some(true) {
@@ -282,7 +300,7 @@ impl Start {
         if !fs::read_to_string(&hosts).is_ok_and(|known| known == text) {
             fs::write(&hosts, text).map_err(Error::file("write", &hosts))?;
         }
-        Ok((Some(hosts), message))
+        Ok((hosts, message))
     }
 
     async fn post_start(&self, shared: &Shared, pod: &Pod, container: &Container, id: &str) -> Outcome {
@@ -293,7 +311,14 @@ impl Start {
             return Ok(());
         };
         tracing::debug!(pod = %full_name(pod), container = self.name, message, "postStart hook failed");
-        tell(&shared.context, pod, Some(&self.name), true, "FailedPostStartHook", "PostStartHook failed");
+        record_event(
+            &shared.context,
+            pod,
+            Some(&self.name),
+            true,
+            "FailedPostStartHook",
+            "PostStartHook failed",
+        );
         let grace = spec(pod).termination_grace_period_seconds.unwrap_or(30);
         let _ = shared.context.runtime.stop_container(id, grace).await;
         Err(failure("PostStartHookError", message))
@@ -311,14 +336,16 @@ async fn run_hook(
     let action = async {
         if let Some(exec) = &hook.exec {
             let command = exec.command.clone().unwrap_or_default();
-            return match hooks::exec(shared.context.runtime.as_ref(), id, &command, limit).await {
-                hooks::Outcome::Fine(_) | hooks::Outcome::Warning(_) => Ok(()),
-                hooks::Outcome::Failed(message) | hooks::Outcome::Unknown(message) => Err(message),
+            return match handlers::exec(shared.context.runtime.as_ref(), id, &command, limit).await {
+                handlers::Outcome::Success(_) | handlers::Outcome::Warning(_) => Ok(()),
+                handlers::Outcome::Failed(message) | handlers::Outcome::Unknown(message) => Err(message),
             };
         }
         if let Some(get) = &hook.http_get {
             // As upstream, a hook fails only if the request does; the status code is ignored.
-            return hooks::http_get(container, ip, get, hooks::Caller::Lifecycle, limit).await.map(drop);
+            return handlers::http_get(container, ip, get, handlers::Caller::Lifecycle, limit)
+                .await
+                .map(drop);
         }
         if let Some(sleep) = &hook.sleep {
             tokio::time::sleep(Duration::from_secs(u64::try_from(sleep.seconds).unwrap_or(0))).await;
@@ -341,12 +368,12 @@ impl Stop {
     pub(super) async fn run(self, shared: Shared, pod: Arc<Pod>, message: String) -> Outcome {
         let begun = Instant::now();
         if !message.is_empty() {
-            tell(&shared.context, &pod, Some(&self.name), false, "Killing", message);
+            record_event(&shared.context, &pod, Some(&self.name), false, "Killing", message);
         }
         let (name, id, grace) = (self.name.clone(), self.id.clone(), self.grace);
         self.prepare(shared.clone(), pod.clone()).await?;
         let used = i64::try_from(begun.elapsed().as_secs()).unwrap_or(0);
-        let left = if grace <= 1 { grace } else { (grace - used).max(LEAST_GRACE) };
+        let left = if grace <= 1 { grace } else { (grace - used).max(MIN_GRACE) };
         let stopped = shared.context.runtime.stop_container(&id, left).await;
         stopped.map_err(|error| not_killed(&shared, &pod, "KillContainer", &name, &error))
     }
@@ -364,7 +391,14 @@ impl Stop {
         let ip = self.ips.first().cloned().unwrap_or_default();
         if let Err(message) = run_hook(&shared, container, &self.id, &ip, hook, limit).await {
             tracing::debug!(pod = %full_name(&pod), container = self.name, message, "preStop hook failed");
-            tell(&shared.context, &pod, Some(&self.name), true, "FailedPreStopHook", "PreStopHook failed");
+            record_event(
+                &shared.context,
+                &pod,
+                Some(&self.name),
+                true,
+                "FailedPreStopHook",
+                "PreStopHook failed",
+            );
         }
         Ok(())
     }
@@ -380,7 +414,7 @@ fn not_killed(shared: &Shared, pod: &Pod, action: &str, target: &str, error: &Ru
     tracing::warn!(pod = %full_name(pod), action, error, "killing failed, trying again");
     let message =
         format!("error killing pod: failed to {action:?} for {target:?} with {action}Error: {error:?}");
-    tell(&shared.context, pod, None, true, "FailedKillPod", message.clone());
+    record_event(&shared.context, pod, None, true, "FailedKillPod", message.clone());
     failure("FailedKillPod", message)
 }
 
@@ -414,7 +448,7 @@ pub(super) async fn delete(shared: Shared, pod: Arc<Pod>, patch: Option<Value>) 
 
 pub(super) async fn remove(shared: Shared, pod: Arc<Pod>, view: View) -> Outcome {
     remove_runtime(&shared, &view).await.map_err(|error| failure("FailedRemove", error.to_string()))?;
-    let _ = tokio::fs::remove_dir_all(sandboxes::log_dir(&shared.context.config, &pod)).await;
+    let _ = tokio::fs::remove_dir_all(log_dir(&shared.context.config, &pod)).await;
     if let Err(error) = volume::remove_all(&shared.context, uid(&pod)).await {
         tracing::warn!(pod = %full_name(&pod), error = error.chain(), "cannot remove all files of the pod");
     }

@@ -8,13 +8,13 @@ use std::time::Duration;
 
 use k8s_openapi::api::core::v1::{Container, PodSpec};
 
-use super::{CRASH_FIRST, CRASH_MOST, Command, Failure, Slot, State, after, begin, stop};
-use crate::pod::{
-    clock::Now,
-    container, ephemeral, find, full_name, inits,
-    resources::is_sidecar,
-    spec,
-    view::{Instance, Run},
+use super::{CRASH_FIRST, CRASH_MAX, Command, Failure, Operation, State, after, begin, stop};
+use crate::{
+    pod::{
+        clock::Now,
+        view::{Instance, Run},
+    },
+    podspec::{container_hash, ephemeral, find, full_name, inits, resources::is_sidecar, spec},
 };
 
 /// The crash backoff is reset once a container has run this long.
@@ -89,7 +89,7 @@ fn start_ephemerals(state: &mut State, spec: &PodSpec, sandbox: &str, now: Now, 
         let retry = state.retries.get(name).cloned();
         if state.view.newest(name).is_none() && state.due(&retry, now) {
             let start = Command::Start { name: name.clone(), restarts: 0, sandbox: sandbox.to_owned() };
-            begin(state, Slot::Start(name.clone()), start, out);
+            begin(state, Operation::Start(name.clone()), start, out);
         }
     }
 }
@@ -132,9 +132,9 @@ fn keep_running(
     now: Now,
     out: &mut Vec<Command>,
 ) {
-    let slot = Slot::Start(container.name.clone());
+    let operation = Operation::Start(container.name.clone());
     let retry = state.retries.get(&container.name).cloned();
-    if state.busy.contains(&slot) || !state.due(&retry, now) {
+    if state.busy.contains(&operation) || !state.due(&retry, now) {
         return;
     }
     let newest = state.view.newest(&container.name).cloned();
@@ -155,14 +155,14 @@ fn keep_running(
     let (name, sandbox) = (container.name.clone(), sandbox.to_owned());
     let allocated = state.allocated.get(&name).cloned();
     state.launched.insert(name.clone(), allocated.or(container.resources.clone()).unwrap_or_default());
-    begin(state, slot, Command::Start { name, restarts, sandbox }, out);
+    begin(state, operation, Command::Start { name, restarts, sandbox }, out);
 }
 
 /// Records the result of a start.
 pub(super) fn started(state: &mut State, name: String, failure: Option<Failure>, now: Now) {
     let id = state.view.newest(&name).map(|instance| instance.id.clone());
     if let (Some(id), Some(resources)) = (id, state.launched.remove(&name)) {
-        state.enacted.entry(id).or_insert(resources);
+        state.actuated.entry(id).or_insert(resources);
     }
     match failure {
         Some(failure) => {
@@ -192,7 +192,7 @@ pub(super) fn restart(
 }
 
 fn changed(state: &mut State, container: &Container, instance: &Instance, now: Now, out: &mut Vec<Command>) {
-    if instance.hash != container::hash(container) {
+    if instance.hash != container_hash(container) {
         let message = format!("Container {} definition changed, will be restarted", container.name);
         restart(state, instance, None, message, now, out);
         state.again.insert(instance.id.clone());
@@ -207,11 +207,11 @@ fn may_restart(
     now: Now,
     out: &mut Vec<Command>,
 ) -> bool {
-    let ended = state.ends.get(&instance.id).copied().unwrap_or(now.steady);
+    let ended = state.ends.get(&instance.id).copied().unwrap_or(now.monotonic);
     let name = container.name.clone();
     let known = state.crashes.get(&name).filter(|crash| ended.saturating_sub(crash.updated) < CRASH_RESET);
     let delay = match known.map(|crash| crash.delay) {
-        Some(delay) if now.steady < ended + delay => {
+        Some(delay) if now.monotonic < ended + delay => {
             state.wake_at(ended + delay);
             if state.crashing.insert(name.clone(), delay).is_none() {
                 let pod = full_name(&state.pod);
@@ -220,11 +220,11 @@ fn may_restart(
             }
             return false;
         }
-        Some(delay) => (delay * 2).min(CRASH_MOST),
+        Some(delay) => (delay * 2).min(CRASH_MAX),
         None => CRASH_FIRST,
     };
     state.crashing.remove(&name);
-    state.crashes.insert(name, Crash { delay, updated: now.steady });
+    state.crashes.insert(name, Crash { delay, updated: now.monotonic });
     true
 }
 

@@ -1,43 +1,43 @@
 //! Retries of failed container and sandbox stops. Each is retried with backoff until it succeeds or its target has
 //! disappeared, whether or not the pod is terminating.
 
-use super::{Command, Failure, Slot, State, after, begin, ending::LEAST_GRACE};
+use super::{Command, Failure, Operation, State, after, begin, termination::MIN_GRACE};
 use crate::pod::clock::Now;
 
 /// Records the result of a stop.
-pub(super) fn done(state: &mut State, slot: Slot, failure: Option<Failure>, now: Now) {
-    let previous = state.kill_retries.remove(&slot);
-    match (failure, slot) {
-        (Some(failure), slot) => {
-            drop(state.kill_retries.insert(slot, after(previous.as_ref(), failure, now)))
+pub(super) fn done(state: &mut State, operation: Operation, failure: Option<Failure>, now: Now) {
+    let previous = state.kill_retries.remove(&operation);
+    match (failure, operation) {
+        (Some(failure), operation) => {
+            drop(state.kill_retries.insert(operation, after(previous.as_ref(), failure, now)))
         }
-        (None, Slot::Stop(id)) => drop(state.kills.remove(&id)),
-        (None, Slot::StopSandbox(id)) => drop(state.stopped.insert(id)),
+        (None, Operation::Stop(id)) => drop(state.kills.remove(&id)),
+        (None, Operation::StopSandbox(id)) => drop(state.stopped.insert(id)),
         (None, _) => {}
     }
 }
 
 /// Retries the stops whose backoff has expired.
 pub(super) fn retry(state: &mut State, now: Now, out: &mut Vec<Command>) {
-    for (slot, retry) in state.kill_retries.clone() {
-        match repetition(state, &slot, now) {
-            Some(command) if state.due(&Some(retry), now) => begin(state, slot, command, out),
+    for (operation, retry) in state.kill_retries.clone() {
+        match repetition(state, &operation, now) {
+            Some(command) if state.due(&Some(retry), now) => begin(state, operation, command, out),
             Some(_) => {}
-            None => drop(state.kill_retries.remove(&slot)),
+            None => drop(state.kill_retries.remove(&operation)),
         }
     }
 }
 
 /// The command that retries a stop: without hook and event, and with the remaining grace period.
-fn repetition(state: &State, slot: &Slot, now: Now) -> Option<Command> {
-    match slot {
-        Slot::Stop(id) => {
+fn repetition(state: &State, operation: &Operation, now: Now) -> Option<Command> {
+    match operation {
+        Operation::Stop(id) => {
             let name = state.view.alive().find(|one| one.id == *id)?.name.clone();
-            let left = state.kills.get(id).map_or(0, |kill| kill.saturating_sub(now.steady).as_secs());
-            let grace = i64::try_from(left).unwrap_or(i64::MAX).max(LEAST_GRACE);
+            let left = state.kills.get(id).map_or(0, |kill| kill.saturating_sub(now.monotonic).as_secs());
+            let grace = i64::try_from(left).unwrap_or(i64::MAX).max(MIN_GRACE);
             Some(Command::Stop { name, id: id.clone(), hook: false, grace, message: String::new() })
         }
-        Slot::StopSandbox(id) => {
+        Operation::StopSandbox(id) => {
             state.view.sandboxes.iter().any(|one| one.id == *id).then(|| Command::StopSandbox(id.clone()))
         }
         _ => None,

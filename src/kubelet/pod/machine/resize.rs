@@ -9,12 +9,13 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 use k8s_openapi::api::core::v1::{Container, Pod, PodSpec, ResourceRequirements};
 use serde_json::json;
 
-use super::{Change, Command, Failure, Retry, Slot, State, after, begin, containers};
-use crate::pod::{
-    clock::Now,
-    inits,
-    resources::{amount, is_sidecar},
-    view::Run,
+use super::{Change, Command, Failure, Operation, Retry, State, after, begin, containers};
+use crate::{
+    pod::{clock::Now, view::Run},
+    podspec::{
+        inits,
+        resources::{amount, is_sidecar},
+    },
 };
 
 /// The resources that can change while a container runs.
@@ -47,8 +48,8 @@ pub(super) fn allocated(pod: &Pod) -> Allocated {
 }
 
 /// The pod with the allocated resources in place of the spec's.
-pub(super) fn held(pod: &Arc<Pod>, allocated: &Allocated) -> Arc<Pod> {
-    let spec = crate::pod::spec(pod);
+pub(super) fn allocated_pod(pod: &Arc<Pod>, allocated: &Allocated) -> Arc<Pod> {
+    let spec = crate::podspec::spec(pod);
     let differs = |one: &Container| {
         allocated.get(&one.name).is_some_and(|have| *have != one.resources.clone().unwrap_or_default())
     };
@@ -71,7 +72,7 @@ fn resizable(spec: &PodSpec) -> impl Iterator<Item = &Container> {
 
 /// The resources of the spec.
 fn wanted(pod: &Pod) -> Allocated {
-    let spec = crate::pod::spec(pod);
+    let spec = crate::podspec::spec(pod);
     resizable(&spec).map(|one| (one.name.clone(), one.resources.clone().unwrap_or_default())).collect()
 }
 
@@ -91,10 +92,12 @@ fn needs_restart(container: &Container, name: &str) -> bool {
 
 fn change(state: &State, container: &Container) -> Option<Change> {
     let instance = state.view.newest(&container.name).filter(|one| one.run == Run::Running)?;
-    if state.busy.contains(&Slot::Start(container.name.clone())) || state.kills.contains_key(&instance.id) {
+    if state.busy.contains(&Operation::Start(container.name.clone()))
+        || state.kills.contains_key(&instance.id)
+    {
         return None;
     }
-    let from = state.enacted.get(&instance.id).cloned().unwrap_or_default();
+    let from = state.actuated.get(&instance.id).cloned().unwrap_or_default();
     let to = container.resources.clone().unwrap_or_default();
     let changed: Vec<&str> = CHANGEABLE.into_iter().filter(|name| differs(name, &from, &to)).collect();
     let restart = changed.iter().any(|name| needs_restart(container, name));
@@ -105,8 +108,8 @@ fn change(state: &State, container: &Container) -> Option<Change> {
 /// Whether a container does not have its new resources yet.
 fn is_behind(state: &State, container: &Container) -> bool {
     let wanted = container.resources.clone().unwrap_or_default();
-    let has_other = |id: &String| state.enacted.get(id).is_some_and(|has| differ(has, &wanted));
-    state.busy.contains(&Slot::Start(container.name.clone()))
+    let has_other = |id: &String| state.actuated.get(id).is_some_and(|has| differ(has, &wanted));
+    state.busy.contains(&Operation::Start(container.name.clone()))
         || state.view.newest(&container.name).is_some_and(|one| match one.run {
             Run::Running => has_other(&one.id),
             _ => state.again.contains(&one.id),
@@ -134,53 +137,53 @@ pub(super) fn run(state: &mut State, spec: &PodSpec, now: Now, out: &mut Vec<Com
         // The result may change the allocation, and it triggers the next step.
         return out.push(Command::Allocate);
     }
-    actuate(state, &crate::pod::spec(&state.held()), now, out);
+    actuate(state, &crate::podspec::spec(&state.allocated_pod()), now, out);
 }
 
 fn actuate(state: &mut State, spec: &PodSpec, now: Now, out: &mut Vec<Command>) {
     let changes: Vec<Change> = resizable(spec).filter_map(|container| change(state, container)).collect();
     if !changes.is_empty() {
         let retry = state.resize_retry.clone();
-        if !state.busy.contains(&Slot::Resize) && state.due(&retry, now) {
+        if !state.busy.contains(&Operation::Resize) && state.due(&retry, now) {
             state.resizing.clone_from(&changes);
-            begin(state, Slot::Resize, Command::Resize(changes), out);
+            begin(state, Operation::Resize, Command::Resize(changes), out);
         }
     } else if state.is_resizing && !resizable(spec).any(|container| is_behind(state, container)) {
         state.is_resizing = false;
-        out.push(tell(state, "ResizeCompleted", "completed", None));
+        out.push(resize_event(state, "ResizeCompleted", "completed", None));
     }
 }
 
 /// Handles the result of an allocation.
-pub(super) fn answered(state: &mut State, failure: Option<Failure>, now: Now, out: &mut Vec<Command>) {
+pub(super) fn allocation_done(state: &mut State, failure: Option<Failure>, now: Now, out: &mut Vec<Command>) {
     let Some(failure) = failure else {
         (state.allocated, state.unfit, state.resize_retry) = (wanted(&state.pod), None, None);
         state.allocated_in = state.pod.metadata.generation;
         state.is_resizing = true;
-        return out.push(tell(state, "ResizeStarted", "started", None));
+        return out.push(resize_event(state, "ResizeStarted", "started", None));
     };
     let wanted = wanted(&state.pod);
     if state.refused != wanted
         || state.unfit.as_ref().is_none_or(|known| known.failure.reason != failure.reason)
     {
         let event = if failure.reason == "Infeasible" { "ResizeInfeasible" } else { "ResizeDeferred" };
-        out.push(tell(state, event, &failure.reason, Some(&failure.message)));
+        out.push(resize_event(state, event, &failure.reason, Some(&failure.message)));
     }
     if state.waits_since().is_none() {
-        state.waits_since = now.steady;
+        state.waits_since = now.monotonic;
     }
-    state.unfit = Some(Retry { failure, until: now.steady + WAIT, delay: WAIT });
+    state.unfit = Some(Retry { failure, until: now.monotonic + WAIT, delay: WAIT });
     state.refused = wanted;
 }
 
 /// A resize event with upstream's message. It lists the spec's resources if they were refused, else the allocated
 /// ones.
-fn tell(state: &State, reason: &'static str, what: &str, error: Option<&str>) -> Command {
+fn resize_event(state: &State, reason: &'static str, what: &str, error: Option<&str>) -> Command {
     let (pod, generation) = match reason {
         "ResizeInfeasible" | "ResizeDeferred" => (state.pod.clone(), state.pod.metadata.generation),
-        _ => (state.held(), state.allocated_in),
+        _ => (state.allocated_pod(), state.allocated_in),
     };
-    let spec = crate::pod::spec(&pod);
+    let spec = crate::podspec::spec(&pod);
     let list = |containers: Vec<&Container>| -> Vec<_> {
         let one = |one: &Container| json!({"name": one.name, "resources": one.resources.clone().unwrap_or_default()});
         containers.into_iter().map(one).collect()
@@ -203,7 +206,7 @@ pub(super) fn done(state: &mut State, failure: Option<Failure>, now: Now, out: &
     if let Some(failure) = &failure
         && state.resize_retry.as_ref().is_none_or(|known| known.failure != *failure)
     {
-        out.push(tell(state, "ResizeError", "error", Some(&failure.message)));
+        out.push(resize_event(state, "ResizeError", "error", Some(&failure.message)));
     }
     state.resize_retry = failure.map(|failure| after(state.resize_retry.as_ref(), failure, now));
     if state.resize_retry.is_some() {
@@ -215,7 +218,7 @@ pub(super) fn done(state: &mut State, failure: Option<Failure>, now: Now, out: &
             let message = format!("Container {} resize requires restart", change.name);
             containers::restart(state, &instance, None, message, now, out);
         } else {
-            state.enacted.insert(change.id, change.to);
+            state.actuated.insert(change.id, change.to);
         }
     }
 }

@@ -8,7 +8,7 @@ fn wall(seconds: u64) -> jiff::Timestamp {
 }
 
 fn at(seconds: u64) -> Now {
-    Now { steady: Duration::from_secs(seconds), wall: wall(seconds) }
+    Now { monotonic: Duration::from_secs(seconds), wall: wall(seconds) }
 }
 
 fn pod(spec: serde_json::Value) -> Arc<Pod> {
@@ -36,7 +36,7 @@ fn instance(name: &str, restarts: u32, run: Run, exit_code: i32, time: Now) -> I
         message: String::new(),
         image: "i".into(),
         image_id: "sha256:i".into(),
-        hash: crate::pod::container::hash(&container),
+        hash: crate::podspec::container_hash(&container),
     }
 }
 
@@ -51,13 +51,18 @@ fn view(containers: Vec<Instance>) -> View {
     View { sandboxes: vec![sandbox], containers }
 }
 
+/// Completes an operation as the driver does: first the runtime's view, then the result.
+fn finish(state: &mut State, operation: Operation, view: View, now: Now) -> Vec<Command> {
+    [step(state, Event::Seen(view), now), step(state, Event::Done(operation, Ok(())), now)].concat()
+}
+
 /// A pod with its volumes set up, a ready sandbox and these containers.
 fn running(pod: Arc<Pod>, containers: Vec<Instance>) -> (State, Vec<Command>) {
     let mut state = State::new(pod.clone(), at(0));
     step(&mut state, Event::Pod(pod), at(0));
     step(&mut state, Event::Seen(View::default()), at(0));
-    step(&mut state, Event::Done(Slot::Volumes, Ok(()), None), at(0));
-    let commands = step(&mut state, Event::Done(Slot::Sandbox, Ok(()), Some(view(containers))), at(0));
+    step(&mut state, Event::Done(Operation::Volumes, Ok(())), at(0));
+    let commands = finish(&mut state, Operation::Sandbox, view(containers), at(0));
     (state, commands)
 }
 
@@ -73,8 +78,8 @@ fn sandbox_and_volumes_are_made_at_once_and_once() {
     assert_eq!(commands, [Command::Volumes, Command::Sandbox { attempt: 0 }]);
     assert!(step(&mut state, Event::Tick, at(1)).is_empty());
     // cri-dockerd lists the sandbox as ready while it is still being set up.
-    assert!(step(&mut state, Event::Done(Slot::Volumes, Ok(()), Some(view(Vec::new()))), at(1)).is_empty());
-    assert_eq!(step(&mut state, Event::Done(Slot::Sandbox, Ok(()), None), at(1)), [start("c", 0)]);
+    assert!(finish(&mut state, Operation::Volumes, view(Vec::new()), at(1)).is_empty());
+    assert_eq!(step(&mut state, Event::Done(Operation::Sandbox, Ok(())), at(1)), [start("c", 0)]);
 }
 
 #[test]
@@ -89,25 +94,22 @@ fn a_healthy_container_is_adopted() {
     let mut state = State::new(simple(), at(0));
     let seen = view(vec![instance("c", 3, Run::Running, 0, at(0))]);
     assert_eq!(step(&mut state, Event::Seen(seen), at(1)), [Command::Volumes]);
-    assert!(step(&mut state, Event::Done(Slot::Volumes, Ok(()), None), at(1)).is_empty());
+    assert!(step(&mut state, Event::Done(Operation::Volumes, Ok(())), at(1)).is_empty());
 }
 
 #[test]
 fn the_first_crash_restarts_at_once_and_the_second_waits() {
     let (mut state, _) = running(simple(), vec![]);
-    step(
+    finish(
         &mut state,
-        Event::Done(
-            Slot::Start("c".into()),
-            Ok(()),
-            Some(view(vec![instance("c", 0, Run::Running, 0, at(0))])),
-        ),
+        Operation::Start("c".into()),
+        view(vec![instance("c", 0, Run::Running, 0, at(0))]),
         at(0),
     );
     let dead = |restarts, time| view(vec![instance("c", restarts, Run::Exited, 1, at(time))]);
     assert_eq!(step(&mut state, Event::Seen(dead(0, 1)), at(1)), [start("c", 1)]);
-    step(&mut state, Event::Done(Slot::Start("c".into()), Ok(()), Some(dead(1, 2))), at(2));
-    assert_eq!(state.wake, Some(at(12).steady));
+    finish(&mut state, Operation::Start("c".into()), dead(1, 2), at(2));
+    assert_eq!(state.wake, Some(at(12).monotonic));
     assert!(state.crashing.contains_key("c"));
     assert!(step(&mut state, Event::Tick, at(11)).is_empty());
     assert_eq!(step(&mut state, Event::Tick, at(12)), [start("c", 2)]);
@@ -134,7 +136,7 @@ fn restart_policies_decide_the_end() {
         let pod =
             pod(serde_json::json!({"restartPolicy": policy, "containers": [{"name": "c", "image": "i"}]}));
         let (state, _) = running(pod, vec![instance("c", 0, Run::Exited, code, at(0))]);
-        assert_eq!(state.ending.is_some(), ends, "{policy} {code}");
+        assert_eq!(state.termination.is_some(), ends, "{policy} {code}");
     };
     check("Always", 0, false);
     check("OnFailure", 0, true);
@@ -157,20 +159,20 @@ fn the_api_object_is_deleted_after_teardown() {
     };
     assert_eq!(step(&mut state, Event::Pod(Arc::new(deleted)), at(1)), [stop]);
     let dead = view(vec![instance("c", 0, Run::Exited, 143, at(2))]);
-    let commands = step(&mut state, Event::Done(Slot::Stop("c-0".into()), Ok(()), Some(dead.clone())), at(2));
+    let commands = finish(&mut state, Operation::Stop("c-0".into()), dead.clone(), at(2));
     assert_eq!(commands, [Command::StopSandbox("s".into())]);
     let mut stopped = dead;
     stopped.sandboxes[0].ready = false;
-    let commands = step(&mut state, Event::Done(Slot::StopSandbox("s".into()), Ok(()), Some(stopped)), at(3));
+    let commands = finish(&mut state, Operation::StopSandbox("s".into()), stopped, at(3));
     assert_eq!(commands, [Command::Teardown]);
-    assert_eq!(step(&mut state, Event::Done(Slot::Teardown, Ok(()), None), at(3)), [Command::Delete]);
-    assert!(step(&mut state, Event::Done(Slot::Delete, Ok(()), None), at(3)).is_empty());
+    assert_eq!(step(&mut state, Event::Done(Operation::Teardown, Ok(())), at(3)), [Command::Delete]);
+    assert!(step(&mut state, Event::Done(Operation::Delete, Ok(())), at(3)).is_empty());
     assert_eq!(step(&mut state, Event::Gone, at(3)), [Command::Remove]);
-    assert_eq!(step(&mut state, Event::Done(Slot::Remove, Ok(()), None), at(3)), [Command::Finished]);
+    assert_eq!(step(&mut state, Event::Done(Operation::Remove, Ok(())), at(3)), [Command::Finished]);
 }
 
-fn refused(slot: Slot) -> Event {
-    Event::Done(slot, Err(Failure { reason: "Failed".into(), message: "why".into() }), None)
+fn refused(operation: Operation) -> Event {
+    Event::Done(operation, Err(Failure { reason: "Failed".into(), message: "why".into() }))
 }
 
 #[test]
@@ -180,7 +182,7 @@ fn an_unhealthy_container_is_stopped_once_unless_that_fails() {
     let stop = Command::Stop { name: "c".into(), id: "c-0".into(), hook: true, grace: 30, message };
     assert_eq!(step(&mut state, Event::Probe("c-0".into(), Verdict::Unhealthy(None)), at(1)), [stop]);
     assert!(step(&mut state, Event::Probe("c-0".into(), Verdict::Unhealthy(None)), at(2)).is_empty());
-    assert!(step(&mut state, refused(Slot::Stop("c-0".into())), at(3)).is_empty());
+    assert!(step(&mut state, refused(Operation::Stop("c-0".into())), at(3)).is_empty());
     assert_eq!(stops(&step(&mut state, Event::Tick, at(4))), [("c", 27)]);
 }
 
@@ -188,7 +190,7 @@ fn an_unhealthy_container_is_stopped_once_unless_that_fails() {
 fn a_deadline_ends_the_pod() {
     let spec = serde_json::json!({"activeDeadlineSeconds": 10, "containers": [{"name": "c", "image": "i"}]});
     let (mut state, _) = running(pod(spec), vec![instance("c", 0, Run::Running, 0, at(0))]);
-    assert_eq!(state.wake, Some(at(10).steady));
+    assert_eq!(state.wake, Some(at(10).monotonic));
     let commands = step(&mut state, Event::Tick, at(10));
     assert!(matches!(
         &commands[..],
@@ -230,7 +232,7 @@ fn the_wall_clock_may_be_set_back() {
     let mut state = State::new(simple(), at(1000));
     step(&mut state, Event::Seen(View::default()), at(1000));
     let failure = || Failure { reason: "FailedMount".into(), message: String::new() };
-    step(&mut state, Event::Done(Slot::Volumes, Err(failure()), None), at(1000));
+    step(&mut state, Event::Done(Operation::Volumes, Err(failure())), at(1000));
     let back = Now { wall: wall(0), ..at(1001) };
     assert_eq!(step(&mut state, Event::Tick, back), [Command::Volumes]);
 }
@@ -241,9 +243,9 @@ fn a_probe_restart_ignores_the_exit_code() {
     let (mut state, _) = running(pod(spec), vec![instance("c", 0, Run::Running, 0, at(0))]);
     step(&mut state, Event::Probe("c-0".into(), Verdict::Unhealthy(None)), at(1));
     let dead = view(vec![instance("c", 0, Run::Exited, 0, at(2))]);
-    let commands = step(&mut state, Event::Done(Slot::Stop("c-0".into()), Ok(()), Some(dead)), at(2));
+    let commands = finish(&mut state, Operation::Stop("c-0".into()), dead, at(2));
     assert_eq!(commands, [start("c", 1)]);
-    assert!(state.ending.is_none());
+    assert!(state.termination.is_none());
 }
 
 fn stops(commands: &[Command]) -> Vec<(&str, i64)> {
@@ -275,14 +277,15 @@ fn sidecars_stop_last_in_reverse_order_within_one_grace_period() {
     let mut after = |event: Event, time: u64, expect: &[(&str, i64)]| {
         assert_eq!(stops(&step(&mut state, event, at(time))), expect, "{time}");
     };
-    let stopped =
-        |name: &str, rest: &[&str]| Event::Done(Slot::Stop(format!("{name}-0")), Ok(()), Some(alive(rest)));
+    let stopped = |name: &str| Event::Done(Operation::Stop(format!("{name}-0")), Ok(()));
     after(Event::Gone, 10, &[("b", -1), ("c", 20)]);
-    after(Event::Done(Slot::PreStop("b-0".into()), Ok(()), None), 11, &[]);
-    after(stopped("c", &["a", "b"]), 15, &[("b", 15)]);
+    after(Event::Done(Operation::PreStop("b-0".into()), Ok(())), 11, &[]);
+    after(Event::Seen(alive(&["a", "b"])), 15, &[("b", 15)]);
+    after(stopped("c"), 15, &[]);
     after(Event::Tick, 29, &[]);
     after(Event::Tick, 30, &[("a", 2)]);
-    after(stopped("b", &["a"]), 31, &[]);
+    after(Event::Seen(alive(&["a"])), 31, &[]);
+    after(stopped("b"), 31, &[]);
 }
 
 /// Commands by name, events by reason.
@@ -309,14 +312,14 @@ fn a_resize_is_allocated_then_actuated_then_reported() {
     let begin = |policy: &str| {
         let up = view(vec![instance("c", 0, Run::Running, 0, at(0))]);
         let (mut state, _) = running(sized("1", policy), vec![]);
-        step(&mut state, Event::Done(Slot::Start("c".into()), Ok(()), Some(up)), at(1));
+        finish(&mut state, Operation::Start("c".into()), up, at(1));
         assert!(step(&mut state, Event::Pod(sized("1000m", policy)), at(2)).is_empty());
         assert_eq!(names(&step(&mut state, Event::Pod(sized("2", policy)), at(2))), ["Allocate"]);
         state
     };
     let has = |state: &State| {
         let to = |resources| serde_json::to_value(resources).unwrap();
-        (to(&state.enacted["c-0"]), to(&state.allocated["c"]))
+        (to(&state.actuated["c-0"]), to(&state.allocated["c"]))
     };
     let refused =
         |reason: &str| Event::Allocated(Some(Failure { reason: reason.into(), message: "why".into() }));
@@ -328,16 +331,16 @@ fn a_resize_is_allocated_then_actuated_then_reported() {
     assert!(step(&mut state, refused("Deferred"), at(4)).is_empty(), "the event is recorded once");
     // A container that starts while the resize is deferred gets the allocated resources.
     assert_eq!(
-        serde_json::to_value(&state.held().spec.as_ref().unwrap().containers[0].resources).unwrap(),
+        serde_json::to_value(&state.allocated_pod().spec.as_ref().unwrap().containers[0].resources).unwrap(),
         cpu("1")
     );
     assert_eq!(names(&step(&mut state, Event::Allocated(None), at(6))), ["ResizeStarted", "Resize"]);
     assert_eq!(has(&state), (cpu("1"), cpu("2")));
     let failed =
-        || Event::Done(Slot::Resize, Err(Failure { reason: "Error".into(), message: "why".into() }), None);
+        || Event::Done(Operation::Resize, Err(Failure { reason: "Error".into(), message: "why".into() }));
     assert_eq!(names(&step(&mut state, failed(), at(7))), ["ResizeError"]);
     assert_eq!(names(&step(&mut state, Event::Tick, at(8))), ["Resize"]);
-    let commands = step(&mut state, Event::Done(Slot::Resize, Ok(()), None), at(9));
+    let commands = step(&mut state, Event::Done(Operation::Resize, Ok(())), at(9));
     let [Command::Event { reason: "ResizeCompleted", message, .. }] = &commands[..] else {
         panic!("{commands:?}")
     };
@@ -349,13 +352,13 @@ fn a_resize_is_allocated_then_actuated_then_reported() {
 
     let mut state = begin("RestartContainer");
     assert_eq!(names(&step(&mut state, Event::Allocated(None), at(2))), ["ResizeStarted", "Resize"]);
-    let commands = step(&mut state, Event::Done(Slot::Resize, Ok(()), None), at(3));
+    let commands = step(&mut state, Event::Done(Operation::Resize, Ok(())), at(3));
     assert_eq!(stops(&commands), [("c", 30)]);
     let dead = view(vec![instance("c", 0, Run::Exited, 0, at(4))]);
-    let commands = step(&mut state, Event::Done(Slot::Stop("c-0".into()), Ok(()), Some(dead)), at(4));
+    let commands = finish(&mut state, Operation::Stop("c-0".into()), dead, at(4));
     assert_eq!(commands, [start("c", 1)]);
     let up = view(vec![instance("c", 1, Run::Running, 0, at(5))]);
-    let commands = step(&mut state, Event::Done(Slot::Start("c".into()), Ok(()), Some(up)), at(5));
+    let commands = finish(&mut state, Operation::Start("c".into()), up, at(5));
     assert_eq!(names(&commands), ["ResizeCompleted"]);
 }
 
@@ -370,7 +373,7 @@ fn an_infeasible_resize_holds_up_no_other() {
     let infeasible = || Event::Allocated(Some(failure("Infeasible")));
     let (mut state, _) = running(sized("1", "NotRequired"), vec![]);
     let up = view(vec![instance("c", 0, Run::Running, 0, at(0))]);
-    step(&mut state, Event::Done(Slot::Start("c".into()), Ok(()), Some(up)), at(1));
+    finish(&mut state, Operation::Start("c".into()), up, at(1));
     for (generation, amount) in [(2, "99"), (3, "98")] {
         assert_eq!(names(&ask(&mut state, generation, amount)), ["Allocate"]);
         assert_eq!(names(&step(&mut state, infeasible(), at(2))), ["ResizeInfeasible"]);
@@ -382,13 +385,13 @@ fn an_infeasible_resize_holds_up_no_other() {
     // An allocated resize is retried and completed while a later request is pending.
     assert_eq!(names(&ask(&mut state, 5, "99")), ["Allocate"]);
     step(&mut state, infeasible(), at(2));
-    step(&mut state, Event::Done(Slot::Resize, Err(failure("Error")), None), at(3));
-    let host = crate::pod::status::Host { ips: Vec::new(), runtime: "r".into() };
+    step(&mut state, Event::Done(Operation::Resize, Err(failure("Error"))), at(3));
+    let host = crate::context::Host { ips: Vec::new(), runtime: "r".into() };
     let conditions = crate::pod::status::of(&state, &host, wall(3)).conditions.unwrap();
     let about = |kind: &str| conditions.iter().find(|one| one.type_ == kind).unwrap().observed_generation;
     assert_eq!((about("PodResizePending"), about("PodResizeInProgress")), (Some(5), Some(4)));
     assert_eq!(names(&step(&mut state, Event::Tick, at(9))), ["Resize"]);
-    let commands = step(&mut state, Event::Done(Slot::Resize, Ok(()), None), at(9));
+    let commands = step(&mut state, Event::Done(Operation::Resize, Ok(())), at(9));
     let [Command::Event { reason: "ResizeCompleted", message, .. }] = &commands[..] else {
         panic!("{commands:?}")
     };
@@ -418,18 +421,15 @@ fn an_evicted_pod_is_removed_completely() {
         view.sandboxes[0].ready = false;
         view
     };
-    let commands = step(&mut state, Event::Done(Slot::Stop("c-0".into()), Ok(()), Some(dead())), at(2));
+    let commands = finish(&mut state, Operation::Stop("c-0".into()), dead(), at(2));
     assert_eq!(names(&commands), ["StopSandbox"], "it may still have its network");
-    let commands = step(&mut state, Event::Done(Slot::StopSandbox("s".into()), Ok(()), None), at(2));
+    let commands = step(&mut state, Event::Done(Operation::StopSandbox("s".into()), Ok(())), at(2));
     assert_eq!(names(&commands), ["Teardown"]);
-    assert!(
-        step(&mut state, Event::Done(Slot::Teardown, Ok(()), None), at(3)).is_empty(),
-        "not reported yet"
-    );
+    assert!(step(&mut state, Event::Done(Operation::Teardown, Ok(())), at(3)).is_empty(), "not reported yet");
     let mut failed = (*simple()).clone();
     failed.status = serde_json::from_value(serde_json::json!({"phase": "Failed"})).unwrap();
     assert_eq!(names(&step(&mut state, Event::Pod(Arc::new(failed)), at(4))), ["Remove"]);
-    assert!(step(&mut state, refused(Slot::Remove), at(4)).is_empty());
+    assert!(step(&mut state, refused(Operation::Remove), at(4)).is_empty());
     assert_eq!(names(&step(&mut state, Event::Tick, at(5))), ["Remove"]);
 }
 
@@ -441,11 +441,12 @@ fn an_ephemeral_container_starts_once_and_ends_with_the_others() {
     let (mut state, commands) = running(pod(spec), vec![main(Run::Running)]);
     assert_eq!(commands, [start("d", 0)]);
     let with = |run, debugger| view(vec![main(run), instance("d", 0, debugger, 1, at(1))]);
-    let started = Event::Done(Slot::Start("d".into()), Ok(()), Some(with(Run::Running, Run::Running)));
-    assert!(step(&mut state, started, at(1)).is_empty());
+    assert!(
+        finish(&mut state, Operation::Start("d".into()), with(Run::Running, Run::Running), at(1)).is_empty()
+    );
     assert!(step(&mut state, Event::Seen(with(Run::Running, Run::Exited)), at(900)).is_empty());
     step(&mut state, Event::Seen(with(Run::Running, Run::Running)), at(901));
-    begin_end(&mut state, Cause::Deleted, None, at(901));
+    begin_termination(&mut state, Cause::Deleted, None, at(901));
     let commands = step(&mut state, Event::Tick, at(901));
     let stopped = commands.iter().filter_map(|command| match command {
         Command::Stop { name, grace, .. } => Some((name.as_str(), *grace)),
@@ -474,7 +475,7 @@ fn a_containers_rules_and_policy_come_before_the_pods() {
             serde_json::json!({"restartPolicy": of_pod, "containers": [{"name": "main", "image": "i"}]});
         spec[list] = serde_json::json!([{"name": "c", "image": "i", "restartPolicy": own, "restartPolicyRules": [rule]}]);
         let (state, commands) = running(pod(spec.clone()), vec![instance("c", 0, Run::Exited, code, at(0))]);
-        let shown = status::of(&state, &status::Host::default(), wall(1)).phase;
+        let shown = status::of(&state, &crate::context::Host::default(), wall(1)).phase;
         assert_eq!(shown.as_deref(), Some(phase), "{code} {spec}");
         assert_eq!(
             commands.contains(&start("c", 1)),

@@ -18,7 +18,8 @@ fn state(run: Option<Run>) -> State {
         "metadata": {"name": "p", "namespace": "n", "uid": "u", "generation": 1},
         "spec": {"containers": [{"name": "c", "image": "i"}]}}))
     .unwrap();
-    let now = |seconds: i64| Now { steady: Duration::from_secs(seconds.unsigned_abs()), wall: at(seconds) };
+    let now =
+        |seconds: i64| Now { monotonic: Duration::from_secs(seconds.unsigned_abs()), wall: at(seconds) };
     let mut state = State::new(Arc::new(pod), now(0));
     let sandbox = Sandbox {
         id: "s".into(),

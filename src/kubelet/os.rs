@@ -1,0 +1,6 @@
+//! Wrappers for the operating system: cgroups, systemd, Unix sockets, and file system calls that may hang.
+
+pub(crate) mod blocking;
+pub(crate) mod cgroup;
+pub(crate) mod socket;
+pub(crate) mod systemd;

@@ -1,0 +1,328 @@
+//! The cgroups of pods, for cgroup v1 and v2. The container runtime manages the cgroups of containers.
+//!
+//! Invariants:
+//! - A pod's cgroup has its limits before any process runs in it, and is removed with the pod.
+//! - The parent cgroup of all pods excludes the reserved resources.
+
+pub(crate) mod figures;
+pub(crate) mod names;
+mod slice;
+
+use std::{
+    fs, io,
+    path::{Path, PathBuf},
+};
+
+use k8s_openapi::api::core::v1::PodSpec;
+use nix::{
+    sys::signal::{Signal, kill},
+    unistd::Pid,
+};
+
+use crate::{
+    metrics,
+    podspec::resources::{self, CPU_PERIOD, Qos, cpu_quota, cpu_shares, cpu_weight},
+};
+use figures::Figures;
+pub use names::{Driver, Names};
+
+const MOUNT: &str = "/sys/fs/cgroup";
+const CLASSES: [Qos; 3] = [Qos::Guaranteed, Qos::Burstable, Qos::BestEffort];
+
+/// Limits of a cgroup; 0 means no limit.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+struct Limits {
+    shares: i64,
+    quota: i64,
+    memory: i64,
+}
+
+fn limits(spec: &PodSpec) -> Limits {
+    Limits {
+        shares: cpu_shares(resources::pod_request(spec, "cpu")),
+        quota: resources::pod_limit(spec, "cpu").map_or(0, cpu_quota),
+        memory: resources::pod_limit(spec, "memory").map_or(0, |milli| milli / 1000),
+    }
+}
+
+/// The cgroup hierarchies of this machine.
+#[derive(Debug, Clone)]
+pub struct Cgroups {
+    names: Names,
+    /// Their mount point.
+    mount: PathBuf,
+    unified: bool,
+    /// The directories of the mounted v1 controllers.
+    controllers: Vec<PathBuf>,
+}
+
+impl Cgroups {
+    /// Detects the cgroup version and the mounted controllers.
+    #[must_use]
+    pub fn detect(names: &Names) -> Self {
+        Self::at(Path::new(MOUNT), names)
+    }
+
+    fn at(mount: &Path, names: &Names) -> Self {
+        let unified = mount.join("cgroup.controllers").exists();
+        let entries = fs::read_dir(mount).into_iter().flatten().flatten();
+        let real = entries.filter(|entry| entry.file_type().is_ok_and(|kind| kind.is_dir()));
+        let v1 = real.filter(|entry| entry.path().join("cgroup.procs").exists());
+        let controllers = if unified { Vec::new() } else { v1.map(|entry| entry.path()).collect() };
+        Self { names: names.clone(), mount: mount.to_owned(), unified, controllers }
+    }
+
+    /// Whether the machine uses cgroup v2.
+    #[must_use]
+    pub fn is_unified(&self) -> bool {
+        self.unified
+    }
+
+    /// Whether the kernel accounts swap for this cgroup.
+    pub(crate) fn limits_swap(&self, path: &str) -> bool {
+        let files = ["memory.memsw.limit_in_bytes", "memory.swap.max"];
+        self.directories(path).iter().any(|group| files.iter().any(|file| group.join(file).exists()))
+    }
+
+    /// Creates the pod's cgroup, or updates its limits.
+    ///
+    /// # Errors
+    /// When the hierarchy is not writable, or systemd refuses the request.
+    pub async fn create(&self, uid: &str, spec: &PodSpec) -> io::Result<()> {
+        let path = self.names.pod(resources::qos(spec), uid);
+        metrics::cgroup("create", self.write(&path, limits(spec))).await
+    }
+
+    /// Creates the parent cgroup of all pods and limits it to these resources.
+    ///
+    /// # Errors
+    /// When the hierarchy is not writable, or the pods already use more.
+    pub(crate) async fn limit_all_pods(&self, all: &resources::List) -> io::Result<()> {
+        let limits = Limits {
+            shares: cpu_shares(resources::amount(Some(all), "cpu")),
+            quota: 0,
+            memory: resources::units(Some(all), "memory"),
+        };
+        self.write(&self.names.all(), limits).await
+    }
+
+    async fn write(&self, path: &str, limits: Limits) -> io::Result<()> {
+        match self.names.driver {
+            Driver::Systemd => slice::set(path, limits).await.map_err(io::Error::other),
+            Driver::Cgroupfs if self.unified => self.create_v2(path, limits),
+            Driver::Cgroupfs => self.create_v1(path, limits),
+        }
+    }
+
+    /// The kernel's statistics of a cgroup.
+    pub(crate) fn figures(&self, path: &str) -> Figures {
+        figures::read(&self.directories(path))
+    }
+
+    /// The working set of a cgroup: its memory without inactive page cache.
+    pub(crate) fn working_set(&self, path: &str) -> Option<u64> {
+        figures::usage(&self.directories(path)).map(|usage| usage.working_set)
+    }
+
+    /// The memory usage of a container; the pod's QoS class need not be known.
+    pub(crate) fn container_memory(&self, uid: &str, id: &str) -> Option<figures::Usage> {
+        let groups = CLASSES.map(|qos| self.names.container(&self.names.pod(qos, uid), id));
+        groups.iter().find_map(|group| figures::usage(&self.directories(group)))
+    }
+
+    /// Number of processes and threads in a cgroup and its children.
+    pub(crate) fn processes(&self, path: &str) -> Option<u64> {
+        let mut groups = self.directories(path).into_iter();
+        groups.find_map(|group| fs::read_to_string(group.join("pids.current")).ok()?.trim().parse().ok())
+    }
+
+    /// The PID of any process in a cgroup.
+    pub(crate) fn process(&self, path: &str) -> Option<i32> {
+        let mut groups = self.directories(path).into_iter();
+        groups.find_map(|group| {
+            fs::read_to_string(group.join("cgroup.procs")).ok()?.lines().next()?.parse().ok()
+        })
+    }
+
+    fn create_v1(&self, path: &str, limits: Limits) -> io::Result<()> {
+        for controller in &self.controllers {
+            let group = controller.join(path.trim_start_matches('/'));
+            match controller.file_name().and_then(|name| name.to_str()) {
+                Some("cpu" | "cpu,cpuacct") => {
+                    fs::create_dir_all(&group)?;
+                    fs::write(group.join("cpu.shares"), limits.shares.to_string())?;
+                    let quota = if limits.quota > 0 { limits.quota } else { -1 };
+                    fs::write(group.join("cpu.cfs_period_us"), CPU_PERIOD.to_string())?;
+                    fs::write(group.join("cpu.cfs_quota_us"), quota.to_string())?;
+                }
+                Some("memory") => {
+                    fs::create_dir_all(&group)?;
+                    let limit = if limits.memory > 0 { limits.memory } else { -1 };
+                    fs::write(group.join("memory.limit_in_bytes"), limit.to_string())?;
+                }
+                Some("pids") => fs::create_dir_all(&group)?,
+                _ => {}
+            }
+        }
+        Ok(())
+    }
+
+    fn create_v2(&self, path: &str, limits: Limits) -> io::Result<()> {
+        let mut group = self.mount.clone();
+        for part in path.trim_matches('/').split('/') {
+            // A controller is available in a cgroup only if every ancestor enables it.
+            let control = group.join("cgroup.subtree_control");
+            for controller in ["+cpu", "+memory", "+pids", "+io", "+cpuset"] {
+                let _ = fs::write(&control, controller);
+            }
+            group.push(part);
+            fs::create_dir_all(&group)?;
+        }
+        fs::write(group.join("cpu.weight"), cpu_weight(limits.shares).to_string())?;
+        let quota = if limits.quota > 0 { limits.quota.to_string() } else { "max".into() };
+        fs::write(group.join("cpu.max"), format!("{quota} {CPU_PERIOD}"))?;
+        let memory = if limits.memory > 0 { limits.memory.to_string() } else { "max".into() };
+        fs::write(group.join("memory.max"), memory)
+    }
+
+    /// Sets the CPU shares of the QoS cgroups: the sum of its pods' requests for Burstable, the minimum for
+    /// BestEffort.
+    pub(crate) async fn set_qos_shares(&self, burstable_milli_cpu: i64) {
+        for (class, milli_cpu) in [(Qos::Burstable, burstable_milli_cpu), (Qos::BestEffort, 0)] {
+            let (path, shares) = (self.names.class(class), cpu_shares(milli_cpu));
+            match self.names.driver {
+                Driver::Systemd => {
+                    if let Err(error) = slice::weigh(&path, shares).await {
+                        tracing::warn!(%error, path, "cannot set the weight of a slice");
+                    }
+                }
+                Driver::Cgroupfs => self.weigh(&path, shares),
+            }
+        }
+    }
+
+    fn weigh(&self, path: &str, shares: i64) {
+        for directory in self.directories(path) {
+            let _ = match self.unified {
+                true => fs::write(directory.join("cpu.weight"), cpu_weight(shares).to_string()),
+                false => write_if_there(&directory.join("cpu.shares"), shares),
+            };
+        }
+    }
+
+    fn directories(&self, path: &str) -> Vec<PathBuf> {
+        let below = path.trim_start_matches('/');
+        if self.unified {
+            return vec![self.mount.join(below)];
+        }
+        self.controllers.iter().map(|controller| controller.join(below)).collect()
+    }
+
+    /// Removes the pod's cgroup from every hierarchy, including empty child cgroups that the runtime left behind.
+    ///
+    /// # Errors
+    /// When the cgroup still has processes. They are killed, so a retry can succeed.
+    pub async fn remove(&self, uid: &str) -> io::Result<()> {
+        metrics::cgroup("destroy", self.destroy(uid)).await
+    }
+
+    async fn destroy(&self, uid: &str) -> io::Result<()> {
+        for qos in CLASSES {
+            let path = self.names.pod(qos, uid);
+            if self.names.driver == Driver::Systemd {
+                slice::stop(&path).await.map_err(io::Error::other)?;
+            }
+            for directory in self.directories(&path) {
+                remove_tree(&directory)?;
+            }
+        }
+        Ok(())
+    }
+}
+
+fn write_if_there(file: &Path, value: i64) -> io::Result<()> {
+    if file.exists() { fs::write(file, value.to_string()) } else { Ok(()) }
+}
+
+fn remove_tree(directory: &Path) -> io::Result<()> {
+    let Ok(entries) = fs::read_dir(directory) else { return Ok(()) };
+    for entry in entries.flatten().filter(|entry| entry.file_type().is_ok_and(|kind| kind.is_dir())) {
+        remove_tree(&entry.path())?;
+    }
+    match fs::remove_dir(directory) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+        other => other.inspect_err(|_| kill_all(directory)),
+    }
+}
+
+/// Kills processes that the runtime has lost track of, such as a `runc init` whose start timed out.
+fn kill_all(directory: &Path) {
+    let pids = fs::read_to_string(directory.join("cgroup.procs")).unwrap_or_default();
+    // A process in another PID namespace is listed as 0, and signalling 0 would kill the kubelet's own process group.
+    for pid in pids.lines().filter_map(|pid| pid.parse().ok()).filter(|pid| *pid > 0) {
+        let _ = kill(Pid::from_raw(pid), Signal::SIGKILL);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{Config, Flags, node::machine};
+
+    #[derive(clap::Parser)]
+    struct Command {
+        #[command(flatten)]
+        flags: Flags,
+    }
+
+    #[test]
+    fn leftover_processes_are_killed() {
+        use std::os::unix::process::ExitStatusExt;
+        let pod = tempfile::tempdir().unwrap();
+        let mut left = std::process::Command::new("sleep").arg("30").spawn().unwrap();
+        fs::create_dir(pod.path().join("container")).unwrap();
+        fs::write(pod.path().join("container/cgroup.procs"), format!("0\n{}\n", left.id())).unwrap();
+        assert!(remove_tree(pod.path()).is_err());
+        assert_eq!(left.wait().unwrap().signal(), Some(Signal::SIGKILL as i32));
+    }
+
+    #[tokio::test]
+    async fn the_pods_cgroup_excludes_reserved_resources() {
+        let folder = tempfile::tempdir().unwrap();
+        let file = folder.path().join("config.yaml");
+        let text = "apiVersion: kubelet.config.k8s.io/v1beta1\nkind: KubeletConfiguration\n\
+            kubeReserved: {cpu: 500m, memory: 1Gi}\nsystemReserved: {cpu: 500m, memory: 1Gi}\n\
+            evictionHard: {memory.available: 1Gi}\n";
+        fs::write(&file, text).unwrap();
+        let file = format!("--config={}", file.display());
+        let arguments = ["kubelet", "--kubeconfig=/nonexistent", "--hostname-override=n", file.as_str()];
+        let config = Config::new(<Command as clap::Parser>::parse_from(arguments).flags).unwrap();
+        let capacity = serde_json::from_value(serde_json::json!({"cpu": "4", "memory": "8Gi"})).unwrap();
+        let all = machine::enforceable(&config, &capacity);
+        // 3 CPUs as a weight, never as a quota. 6 GiB, because pods must be able to reach the eviction threshold.
+        let v1 = [
+            ("cpu/w1/kubepods/cpu.shares", "3072"),
+            ("cpu/w1/kubepods/cpu.cfs_quota_us", "-1"),
+            ("memory/w1/kubepods/memory.limit_in_bytes", "6442450944"),
+        ];
+        let v2 = [
+            ("w1/kubepods/cpu.weight", "118"),
+            ("w1/kubepods/cpu.max", "max 100000"),
+            ("w1/kubepods/memory.max", "6442450944"),
+        ];
+        for (marks, expect) in
+            [(&["cpu/cgroup.procs", "memory/cgroup.procs"][..], v1), (&["cgroup.controllers"][..], v2)]
+        {
+            let mount = tempfile::tempdir().unwrap();
+            for mark in marks.iter().map(|mark| mount.path().join(mark)) {
+                fs::create_dir_all(mark.parent().unwrap()).unwrap();
+                fs::write(mark, "").unwrap();
+            }
+            let names = Names { driver: Driver::Cgroupfs, root: "/w1".into(), ..Names::default() };
+            Cgroups::at(mount.path(), &names).limit_all_pods(&all).await.unwrap();
+            for (file, value) in expect {
+                assert_eq!(fs::read_to_string(mount.path().join(file)).unwrap(), value, "{file}");
+            }
+        }
+    }
+}

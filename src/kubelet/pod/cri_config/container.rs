@@ -1,0 +1,312 @@
+//! Builds the CRI configuration of a container: command, environment, mounts, resources and security context.
+//!
+//! Its labels and annotations let a restarted kubelet adopt the container.
+
+use std::{
+    collections::{BTreeMap, HashMap},
+    fs,
+    path::{Path, PathBuf},
+};
+
+use k8s_openapi::api::core::v1::{Container, Pod, PodSpec, SecurityContext};
+
+use super::{
+    env::{self, Variables},
+    isolation, mounts, sandbox,
+};
+use crate::{
+    context::Context,
+    pod::machine::Failure,
+    podspec::{
+        container_hash,
+        resources::{self, CPU_PERIOD},
+        spec, uid,
+    },
+    runtime::{cri, label},
+    volume::Mounted,
+};
+
+/// The inputs of a container's configuration besides its spec.
+pub struct Parts<'a> {
+    /// The restart count of the new instance.
+    pub restarts: u32,
+    /// The image status from the runtime.
+    pub image: &'a cri::Image,
+    /// The resolved environment.
+    pub variables: &'a Variables,
+    /// The pod's volumes.
+    pub volumes: &'a [Mounted],
+    /// The images of its image volumes, by volume name.
+    pub volume_images: &'a BTreeMap<String, cri::ImageSpec>,
+    /// The pod's /etc/hosts on the node.
+    pub hosts_file: PathBuf,
+    /// The host file for the termination message.
+    pub message_file: PathBuf,
+    /// Whether the runtime supports recursive read-only mounts.
+    pub recursive_read_only: bool,
+    /// The ID of the container whose PID namespace an ephemeral container joins.
+    pub target: Option<String>,
+}
+
+/// The CRI configuration of a container.
+///
+/// # Errors
+/// `CreateContainerConfigError` if the spec cannot be satisfied on this node.
+pub async fn config(
+    context: &Context,
+    pod: &Pod,
+    container: &Container,
+    parts: &Parts<'_>,
+) -> Result<cri::ContainerConfig, Failure> {
+    let security = security(context, pod, container, parts)?;
+    let mounts = mounts::all(context, pod, container, parts).await?;
+    let expand = |text: &String| env::expand(text, parts.variables);
+    let spec = spec(pod);
+    let envs =
+        parts.variables.iter().map(|(key, value)| cri::KeyValue { key: key.clone(), value: value.clone() });
+    let mut labels = HashMap::new();
+    for key in [label::POD_NAME, label::POD_NAMESPACE, label::POD_UID] {
+        labels.insert(key.to_owned(), sandbox::labels(pod).remove(key).unwrap_or_default());
+    }
+    labels.insert(label::CONTAINER_NAME.into(), container.name.clone());
+    let metadata = cri::ContainerMetadata { name: container.name.clone(), attempt: parts.restarts };
+    let image = cri::ImageSpec {
+        image: parts.image.id.clone(),
+        user_specified_image: container.image.clone().unwrap_or_default(),
+        ..Default::default()
+    };
+    let linux = cri::LinuxContainerConfig {
+        resources: Some(linux_resources(context, pod, container)),
+        security_context: Some(security),
+    };
+    Ok(cri::ContainerConfig {
+        metadata: Some(metadata),
+        image: Some(image),
+        command: container.command.iter().flatten().map(expand).collect(),
+        args: container.args.iter().flatten().map(expand).collect(),
+        working_dir: container.working_dir.clone().unwrap_or_default(),
+        envs: envs.collect(),
+        mounts,
+        devices: mounts::devices(container, parts.volumes)?,
+        labels,
+        annotations: annotations(&spec, container, parts),
+        log_path: format!("{}/{}.log", container.name, parts.restarts),
+        stdin: container.stdin.unwrap_or(false),
+        stdin_once: container.stdin_once.unwrap_or(false),
+        tty: container.tty.unwrap_or(false),
+        linux: Some(linux),
+    })
+}
+
+fn annotations(spec: &PodSpec, container: &Container, parts: &Parts<'_>) -> HashMap<String, String> {
+    let path = container.termination_message_path.as_deref().unwrap_or("/dev/termination-log");
+    let policy = container.termination_message_policy.as_deref().unwrap_or("File");
+    let grace = spec.termination_grace_period_seconds.unwrap_or(30);
+    let images: Vec<&str> = parts.volume_images.values().map(|one| one.image.as_str()).collect();
+    [
+        (label::CONTAINER_HASH, container_hash(container)),
+        (label::RESTART_COUNT, parts.restarts.to_string()),
+        (label::TERMINATION_PATH, path.to_owned()),
+        (label::TERMINATION_POLICY, policy.to_owned()),
+        (label::POD_GRACE, grace.to_string()),
+    ]
+    .into_iter()
+    .chain((!images.is_empty()).then(|| (label::VOLUME_IMAGES, images.join(","))))
+    .map(|(key, value)| (key.to_owned(), value))
+    .collect()
+}
+
+/// A container's resources in CRI form.
+pub(crate) fn linux_resources(
+    context: &Context,
+    pod: &Pod,
+    container: &Container,
+) -> cri::LinuxContainerResources {
+    let spec = spec(pod);
+    let (request, limit) = resources::container_cpu(&spec, container);
+    cri::LinuxContainerResources {
+        cpu_period: CPU_PERIOD,
+        cpu_quota: resources::cpu_quota(limit),
+        cpu_shares: resources::cpu_shares(request),
+        memory_limit_in_bytes: resources::container_memory_limit(&spec, container),
+        oom_score_adj: resources::oom_score(pod, container, context.memory()),
+        unified: unified(context.cgroups.is_unified(), context.config.single_process_oom_kill),
+        ..Default::default()
+    }
+}
+
+/// Cgroup v2 settings that have no CRI field. Without `memory.oom.group`, the OOM killer kills one process and leaves
+/// the rest of the container running.
+fn unified(is_unified: bool, single_process_oom_kill: bool) -> HashMap<String, String> {
+    let whole = is_unified && !single_process_oom_kill;
+    whole.then(|| ("memory.oom.group".to_owned(), "1".to_owned())).into_iter().collect()
+}
+
+fn security(
+    context: &Context,
+    pod: &Pod,
+    container: &Container,
+    parts: &Parts<'_>,
+) -> Result<cri::LinuxContainerSecurityContext, Failure> {
+    let (spec, image) = (spec(pod), parts.image);
+    let own = container.security_context.clone().unwrap_or_default();
+    let of_pod = spec.security_context.clone().unwrap_or_default();
+    let user = own.run_as_user.or(of_pod.run_as_user);
+    if own.run_as_non_root.or(of_pod.run_as_non_root) == Some(true) {
+        check_not_root(user, container, image)?;
+    }
+    let privileged = own.privileged == Some(true);
+    let image_user = image.uid.as_ref().map(|uid| uid.value);
+    let user_id = user.or(image_user);
+    let username = if user_id.is_none() { image.username.clone() } else { String::new() };
+    let group =
+        own.run_as_group.or(of_pod.run_as_group).filter(|_| user_id.is_some() || !username.is_empty());
+    let profile = own.seccomp_profile.as_ref().or(of_pod.seccomp_profile.as_ref());
+    let (apparmor, apparmor_profile) = isolation::app_armor_for_runtime(isolation::app_armor(pod, container));
+    let hidden = !privileged && own.proc_mount.as_deref() != Some("Unmasked");
+    let (masked_paths, readonly_paths) = match hidden {
+        true => (masked(Path::new(CPUS)), Vec::from(READ_ONLY.map(String::from))),
+        false => (Vec::new(), Vec::new()),
+    };
+    Ok(cri::LinuxContainerSecurityContext {
+        capabilities: Some(capabilities(&own)),
+        privileged,
+        namespace_options: Some(namespaces(context, pod, parts.target.as_deref())),
+        selinux_options: sandbox::selinux(own.se_linux_options.as_ref().or(of_pod.se_linux_options.as_ref())),
+        run_as_user: user_id.map(|value| cri::Int64Value { value }),
+        run_as_group: group.map(|value| cri::Int64Value { value }),
+        run_as_username: username,
+        readonly_rootfs: own.read_only_root_filesystem.unwrap_or(false),
+        supplemental_groups: sandbox::groups(&spec),
+        supplemental_groups_policy: sandbox::groups_policy(&spec),
+        no_new_privs: own.allow_privilege_escalation == Some(false),
+        masked_paths,
+        readonly_paths,
+        seccomp: Some(sandbox::seccomp(profile, &context.config)),
+        apparmor,
+        #[expect(deprecated, reason = "containerd before 1.6 and CRI-O before 1.24 read only this field")]
+        apparmor_profile,
+        ..Default::default()
+    })
+}
+
+/// The pod's namespaces; with a target that has its own PID namespace, that namespace is joined.
+fn namespaces(context: &Context, pod: &Pod, target: Option<&str>) -> cri::NamespaceOption {
+    let of_pod = sandbox::namespaces(pod, &context.config);
+    match target {
+        Some(target) if of_pod.pid() == cri::NamespaceMode::Container => cri::NamespaceOption {
+            pid: cri::NamespaceMode::Target.into(),
+            target_id: target.to_owned(),
+            ..of_pod
+        },
+        _ => of_pod,
+    }
+}
+
+/// Paths that are masked because they leak information about other containers and the machine.
+const MASKED: [&str; 12] = [
+    "/proc/asound",
+    "/proc/acpi",
+    "/proc/interrupts",
+    "/proc/kcore",
+    "/proc/keys",
+    "/proc/latency_stats",
+    "/proc/timer_list",
+    "/proc/timer_stats",
+    "/proc/sched_debug",
+    "/proc/scsi",
+    "/sys/firmware",
+    "/sys/devices/virtual/powercap",
+];
+/// Paths that are mounted read-only.
+const READ_ONLY: [&str; 5] = ["/proc/bus", "/proc/fs", "/proc/irq", "/proc/sys", "/proc/sysrq-trigger"];
+/// The kernel's directory with `cpu0`, `cpu1` and so on.
+const CPUS: &str = "/sys/devices/system/cpu";
+
+/// [`MASKED`], and the throttling counters of the CPUs that have them: they reveal the load of other containers.
+fn masked(cpus: &Path) -> Vec<String> {
+    let entries = fs::read_dir(cpus).into_iter().flatten().flatten();
+    let counters = entries.map(|cpu| cpu.path().join("thermal_throttle")).filter(|path| path.exists());
+    MASKED.into_iter().map(String::from).chain(counters.map(|path| path.display().to_string())).collect()
+}
+
+fn capabilities(own: &SecurityContext) -> cri::Capability {
+    let capabilities = own.capabilities.clone().unwrap_or_default();
+    cri::Capability {
+        add_capabilities: capabilities.add.unwrap_or_default(),
+        drop_capabilities: capabilities.drop.unwrap_or_default(),
+        add_ambient_capabilities: Vec::new(),
+    }
+}
+
+fn check_not_root(user: Option<i64>, container: &Container, image: &cri::Image) -> Result<(), Failure> {
+    let root = "container's runAsUser breaks non-root policy";
+    let message = match (user, image.uid.as_ref().map(|uid| uid.value)) {
+        (Some(0), _) => format!("{root} (container: {})", container.name),
+        (Some(_), _) => return Ok(()),
+        (None, Some(0)) => "container has runAsNonRoot and image will run as root".to_owned(),
+        (None, Some(_)) => return Ok(()),
+        (None, None) if image.username.is_empty() => {
+            "container has runAsNonRoot and image will run as root".to_owned()
+        }
+        (None, None) => {
+            let name = &image.username;
+            format!(
+                "container has runAsNonRoot and image has non-numeric user ({name}), cannot verify user is non-root"
+            )
+        }
+    };
+    Err(Failure { reason: "CreateContainerConfigError".into(), message })
+}
+
+/// The path of the pod's cgroup.
+#[must_use]
+pub fn pod_cgroup(context: &Context, pod: &Pod) -> String {
+    context.config.cgroups.pod(resources::qos(&spec(pod)), uid(pod))
+}
+
+/// The content of the pod's /etc/hosts.
+#[must_use]
+pub fn hosts_file(pod: &Pod, ips: &[String], cluster_domain: &str) -> String {
+    let (host, domain) = sandbox::hostname(pod, cluster_domain);
+    let mut text = String::from(
+        "# Kubernetes-managed hosts file.\n127.0.0.1\tlocalhost\n::1\tlocalhost ip6-localhost ip6-loopback\n\
+         fe00::0\tip6-localnet\nfe00::0\tip6-mcastprefix\nfe00::1\tip6-allnodes\nfe00::2\tip6-allrouters\n",
+    );
+    for ip in ips {
+        match &domain {
+            Some(domain) => text.push_str(&format!("{ip}\t{host}.{domain}\t{host}\n")),
+            None => text.push_str(&format!("{ip}\t{host}\n")),
+        }
+    }
+    let pod_spec = spec(pod);
+    let aliases = pod_spec.host_aliases.as_deref().unwrap_or_default();
+    if !aliases.is_empty() {
+        text.push_str("\n# Entries added by HostAliases.\n");
+    }
+    for alias in aliases {
+        text.push_str(&format!("{}\t{}\n", alias.ip, alias.hostnames.clone().unwrap_or_default().join("\t")));
+    }
+    text
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn throttling_counters_are_masked_where_they_exist() {
+        let cpus = tempfile::tempdir().unwrap();
+        let counters = cpus.path().join("cpu0/thermal_throttle");
+        fs::create_dir_all(&counters).unwrap();
+        fs::create_dir(cpus.path().join("cpu1")).unwrap();
+        assert_eq!(masked(cpus.path()).split_off(MASKED.len()), [counters.display().to_string()]);
+    }
+
+    #[test]
+    fn a_container_is_killed_as_a_whole_where_the_kernel_can() {
+        let group = |is_unified, single| unified(is_unified, single).get("memory.oom.group").cloned();
+        assert_eq!(group(true, false).as_deref(), Some("1"));
+        assert_eq!((group(true, true), group(false, false)), (None, None));
+    }
+}

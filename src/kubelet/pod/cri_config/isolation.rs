@@ -1,0 +1,248 @@
+//! Checks the isolation features that a pod requests: sysctls, AppArmor, RuntimeClass, user namespaces and more.
+//!
+//! A feature that the node or its runtime lacks is never dropped silently: the pod is rejected with upstream's reason
+//! and message.
+
+use std::path::Path;
+
+use k8s_openapi::api::core::v1::{AppArmorProfile, Container, Pod, PodSpec};
+
+use crate::{
+    context::Context,
+    pod::machine::Failure,
+    podspec::{
+        inits, spec,
+        sysctl::{sysctl_name, sysctl_namespace},
+    },
+    runtime::cri,
+};
+
+/// Why a sandbox cannot be created.
+pub(crate) enum Refusal {
+    /// This node can never run the pod.
+    Never(Failure),
+    /// The runtime or the API server could not be queried; the check is retried.
+    NotNow(String),
+}
+
+/// Upstream's safe sysctls, which affect only the pod itself.
+const SAFE_SYSCTLS: [&str; 12] = [
+    "kernel.shm_rmid_forced",
+    "net.ipv4.ip_local_port_range",
+    "net.ipv4.ip_local_reserved_ports",
+    "net.ipv4.ip_unprivileged_port_start",
+    "net.ipv4.ping_group_range",
+    "net.ipv4.tcp_fin_timeout",
+    "net.ipv4.tcp_keepalive_intvl",
+    "net.ipv4.tcp_keepalive_probes",
+    "net.ipv4.tcp_keepalive_time",
+    "net.ipv4.tcp_rmem",
+    "net.ipv4.tcp_syncookies",
+    "net.ipv4.tcp_wmem",
+];
+
+fn sysctls(spec: &PodSpec, allowed: &[String]) -> Option<Failure> {
+    let listed = |name: &str| {
+        SAFE_SYSCTLS.contains(&name)
+            || allowed.iter().any(|pattern| match pattern.strip_suffix('*') {
+                Some(prefix) => name.starts_with(prefix),
+                None => name == pattern,
+            })
+    };
+    let trouble = |name: &str| match sysctl_namespace(name).filter(|_| listed(name)) {
+        Some(of @ "Net") if spec.host_network == Some(true) => Some(of),
+        Some(of @ "IPC") if spec.host_ipc == Some(true) => Some(of),
+        Some(_) => None,
+        None => Some(""),
+    };
+    let wanted = spec.security_context.iter().flat_map(|context| context.sysctls.iter().flatten());
+    let mut names = wanted.map(|sysctl| sysctl_name(&sysctl.name));
+    names.find_map(|name| {
+        let why = match trouble(&name)? {
+            "" => "not allowlisted".to_owned(),
+            namespace => format!("not allowed with host {namespace} enabled"),
+        };
+        let message = format!("forbidden sysctl: \"{name}\" {why}");
+        Some(Failure { reason: "SysctlForbidden".into(), message })
+    })
+}
+
+/// A container's AppArmor profile: its own, the one of its deprecated annotation, or the pod's.
+#[must_use]
+pub(crate) fn app_armor(pod: &Pod, container: &Container) -> Option<AppArmorProfile> {
+    let own = container.security_context.as_ref().and_then(|context| context.app_armor_profile.clone());
+    let key = format!("container.apparmor.security.beta.kubernetes.io/{}", container.name);
+    let annotation = pod.metadata.annotations.as_ref().and_then(|all| all.get(&key));
+    let profile = |kind: &str, file: Option<&str>| AppArmorProfile {
+        type_: kind.to_owned(),
+        localhost_profile: file.map(str::to_owned),
+    };
+    let old = annotation.and_then(|text| match text.strip_prefix("localhost/") {
+        Some(file) => Some(profile("Localhost", Some(file))),
+        None if text == "runtime/default" => Some(profile("RuntimeDefault", None)),
+        None if text == "unconfined" => Some(profile("Unconfined", None)),
+        None => None,
+    });
+    let of_pod = || spec(pod).security_context.as_ref().and_then(|context| context.app_armor_profile.clone());
+    own.or(old).or_else(of_pod)
+}
+
+fn without_app_armor(pod: &Pod) -> Option<Failure> {
+    let spec = spec(pod);
+    let mut all = inits(&spec).iter().chain(&spec.containers);
+    let asked = all.any(|one| app_armor(pod, one).is_some_and(|profile| profile.type_ != "Unconfined"));
+    let message = "Cannot enforce AppArmor: AppArmor is not enabled on the host".to_owned();
+    asked.then(|| Failure { reason: "AppArmor".into(), message })
+}
+
+fn host_has_app_armor() -> bool {
+    let file = Path::new("/sys/module/apparmor/parameters/enabled");
+    std::fs::read_to_string(file).is_ok_and(|text| text.trim() == "Y")
+}
+
+/// The `FailedCreatePodSandBox` failure.
+#[must_use]
+pub(crate) fn no_sandbox(why: &str) -> Failure {
+    let message = format!("Failed to create pod sandbox: {why}");
+    Failure { reason: "FailedCreatePodSandBox".into(), message }
+}
+
+/// Whether a sandbox failed for an unknown runtime handler, by the messages of containerd, CRI-O and cri-dockerd.
+#[must_use]
+pub(crate) fn is_unknown_handler(handler: &str, message: &str) -> bool {
+    let words = [
+        "no runtime for",
+        "failed to find runtime handler",
+        &format!("RuntimeHandler {handler:?} not supported"),
+    ];
+    !handler.is_empty() && words.iter().any(|words| message.contains(words))
+}
+
+/// The runtime handler of the pod's RuntimeClass; empty for the default one.
+async fn handler(context: &Context, spec: &PodSpec) -> Result<String, Refusal> {
+    let Some(class) = spec.runtime_class_name.as_deref().filter(|name| !name.is_empty()) else {
+        return Ok(String::new());
+    };
+    let found = context.cluster.runtime_handler(class).await;
+    let found = found.map_err(|error| Refusal::NotNow(error.chain()))?;
+    found
+        .ok_or_else(|| Refusal::Never(no_sandbox(&format!("runtimeclass.node.k8s.io \"{class}\" not found"))))
+}
+
+/// Checks that this node supports the isolation that the pod requests, and returns its runtime handler.
+///
+/// # Errors
+/// When a feature is unsupported, or the check could not be completed.
+pub(crate) async fn check(context: &Context, pod: &Pod) -> Result<String, Refusal> {
+    let spec = spec(pod);
+    let refused = sysctls(&spec, &context.config.unsafe_sysctls)
+        .or_else(|| without_app_armor(pod).filter(|_| !host_has_app_armor()));
+    if let Some(failure) = refused {
+        return Err(Refusal::Never(failure));
+    }
+    let handler = handler(context, &spec).await?;
+    let policy = spec.security_context.as_ref().and_then(|one| one.supplemental_groups_policy.as_deref());
+    let (strict, own_users) = (policy == Some("Strict"), spec.host_users == Some(false));
+    if !strict && !own_users {
+        return Ok(handler);
+    }
+    let features = context.runtime.features().await;
+    let features = features.map_err(|error| Refusal::NotNow(error.to_string()))?;
+    if strict && !features.supplemental_groups_policy {
+        let message = "SupplementalGroupsPolicy=Strict is not supported in this node".to_owned();
+        return Err(Refusal::Never(Failure {
+            reason: "SupplementalGroupsPolicyNotSupported".into(),
+            message,
+        }));
+    }
+    if own_users && !features.of(&handler).user_namespaces {
+        let why = format!(
+            "can't set `spec.hostUsers: false`, RuntimeClass handler \"{handler}\" does not support user namespaces"
+        );
+        return Err(Refusal::Never(no_sandbox(&why)));
+    }
+    Ok(handler)
+}
+
+/// Whether the pod's runtime handler supports recursive read-only mounts; queried only if a mount requests one.
+///
+/// # Errors
+/// When the runtime or the API server cannot be queried.
+pub(crate) async fn has_recursive_read_only(
+    context: &Context,
+    pod: &Pod,
+    container: &Container,
+) -> Result<bool, String> {
+    let asks = |mode: &Option<String>| mode.as_deref().is_some_and(|mode| mode != "Disabled");
+    if !container.volume_mounts.iter().flatten().any(|mount| asks(&mount.recursive_read_only)) {
+        return Ok(false);
+    }
+    let handler = handler(context, &spec(pod)).await.map_err(|refusal| match refusal {
+        Refusal::Never(failure) => failure.message,
+        Refusal::NotNow(message) => message,
+    })?;
+    let features = context.runtime.features().await.map_err(|error| error.to_string())?;
+    Ok(features.of(&handler).recursive_read_only_mounts)
+}
+
+/// An AppArmor profile in CRI form, and in the deprecated string form for older runtimes.
+#[must_use]
+pub(crate) fn app_armor_for_runtime(
+    profile: Option<AppArmorProfile>,
+) -> (Option<cri::SecurityProfile>, String) {
+    use cri::security_profile::ProfileType;
+    let Some(profile) = profile else { return (None, String::new()) };
+    let file = profile.localhost_profile.unwrap_or_default();
+    let (kind, old) = match profile.type_.as_str() {
+        "RuntimeDefault" => (ProfileType::RuntimeDefault, "runtime/default".to_owned()),
+        "Localhost" => (ProfileType::Localhost, format!("localhost/{file}")),
+        _ => (ProfileType::Unconfined, "unconfined".to_owned()),
+    };
+    (Some(cri::SecurityProfile { profile_type: kind.into(), localhost_ref: file }), old)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn pod(value: serde_json::Value) -> Pod {
+        serde_json::from_value(serde_json::json!({"metadata": {"name": "a"}, "spec": value})).unwrap()
+    }
+
+    #[test]
+    fn only_safe_or_allowed_sysctls() {
+        let allowed = ["net.core.*".to_owned(), "kernel.msgmax".to_owned()];
+        let check = |name: &str, host: bool, expect: Option<&str>| {
+            let pod = pod(serde_json::json!({"containers": [], "hostNetwork": host, "hostIPC": host,
+                "securityContext": {"sysctls": [{"name": name, "value": "1"}]}}));
+            let failure = sysctls(&spec(&pod), &allowed).map(|failure| failure.message);
+            assert_eq!(failure.as_deref(), expect, "{name}");
+        };
+        check("kernel.shm_rmid_forced", false, None);
+        check("net/ipv4/tcp_syncookies", false, None);
+        check("net.core.somaxconn", false, None);
+        check("kernel.msgmax", false, None);
+        check("kernel.msgmni", false, Some("forbidden sysctl: \"kernel.msgmni\" not allowlisted"));
+        check("vm.swappiness", false, Some("forbidden sysctl: \"vm.swappiness\" not allowlisted"));
+        check(
+            "net.core.somaxconn",
+            true,
+            Some("forbidden sysctl: \"net.core.somaxconn\" not allowed with host Net enabled"),
+        );
+        check(
+            "kernel.msgmax",
+            true,
+            Some("forbidden sysctl: \"kernel.msgmax\" not allowed with host IPC enabled"),
+        );
+    }
+
+    #[test]
+    fn app_armor_profiles() {
+        let pod = pod(serde_json::json!({"securityContext": {"appArmorProfile": {"type": "RuntimeDefault"}},
+            "containers": [{"name": "a"}, {"name": "b", "securityContext":
+                {"appArmorProfile": {"type": "Localhost", "localhostProfile": "x"}}}]}));
+        let of = |at: usize| app_armor_for_runtime(app_armor(&pod, &spec(&pod).containers[at])).1;
+        assert_eq!((of(0).as_str(), of(1).as_str()), ("runtime/default", "localhost/x"));
+        assert_eq!(without_app_armor(&pod).unwrap().reason, "AppArmor");
+    }
+}

@@ -1,0 +1,255 @@
+//! The mounts of a container: volumes and subPaths, /etc/hosts, and the termination message file. A mount that cannot
+//! be made exactly as specified is an error.
+
+use std::path::{Component, Path, PathBuf};
+
+use k8s_openapi::api::core::v1::{Container, Pod, VolumeDevice, VolumeMount};
+
+use super::{container::Parts, env, userns};
+use crate::{
+    context::Context,
+    pod::machine::Failure,
+    podspec::{spec, uid},
+    runtime::{cri, docker},
+    volume::{Mounted, subpath},
+};
+
+fn failure(message: String) -> Failure {
+    Failure { reason: "CreateContainerConfigError".into(), message }
+}
+
+/// All mounts of a container.
+pub(crate) async fn all(
+    context: &Context,
+    pod: &Pod,
+    container: &Container,
+    parts: &Parts<'_>,
+) -> Result<Vec<cri::Mount>, Failure> {
+    let mut result = Vec::new();
+    for (index, wanted) in container.volume_mounts.iter().flatten().enumerate() {
+        if let Some(image) = parts.volume_images.get(&wanted.name) {
+            result.push(image_mount(wanted, image, parts.variables)?);
+            continue;
+        }
+        let volume = parts.volumes.iter().find(|volume| volume.name == wanted.name);
+        let Some(volume) = volume else {
+            let (volume, name) = (&wanted.name, &container.name);
+            return Err(failure(format!(
+                "cannot find volume \"{volume}\" to mount into container \"{name}\""
+            )));
+        };
+        let place = Path::new("volume-subpaths").join(&wanted.name).join(&container.name);
+        let place = context.config.pod_dir(uid(pod)).join(place).join(index.to_string());
+        let source = source(pod, container, parts, wanted, volume, place).await?;
+        result.push(cri::Mount {
+            container_path: wanted.mount_path.clone(),
+            host_path: source.to_string_lossy().into_owned(),
+            readonly: wanted.read_only == Some(true) || volume.read_only,
+            selinux_relabel: volume.managed,
+            propagation: propagation(wanted).into(),
+            recursive_read_only: recursive_read_only(wanted, parts.recursive_read_only)?,
+            ..Default::default()
+        });
+    }
+    let has = |path: &str, list: &[cri::Mount]| list.iter().any(|mount| mount.container_path == path);
+    if !has("/etc/hosts", &result) {
+        result.push(file_mount("/etc/hosts", &parts.hosts_file));
+    }
+    let message_path = container.termination_message_path.as_deref().unwrap_or("/dev/termination-log");
+    if !has(message_path, &result) {
+        result.push(file_mount(message_path, &parts.message_file));
+    }
+    if spec(pod).host_users == Some(false)
+        && let Some(users) = userns::of(&context.config.pods(), uid(pod))
+    {
+        for mount in &mut result {
+            mount.uid_mappings.clone_from(&users.uids);
+            mount.gid_mappings.clone_from(&users.gids);
+        }
+    }
+    if context.host.runtime == docker::NAME {
+        docker::check_mounts(&result).map_err(failure)?;
+    }
+    Ok(result)
+}
+
+/// The raw block volumes of a container.
+pub(crate) fn devices(container: &Container, volumes: &[Mounted]) -> Result<Vec<cri::Device>, Failure> {
+    let device = |wanted: &VolumeDevice| {
+        let volume = volumes.iter().find(|volume| volume.name == wanted.name).ok_or_else(|| {
+            let (volume, name) = (&wanted.name, &container.name);
+            failure(format!("cannot find volume \"{volume}\" to pass into container \"{name}\""))
+        })?;
+        Ok(cri::Device {
+            container_path: wanted.device_path.clone(),
+            host_path: volume.path.to_string_lossy().into_owned(),
+            permissions: if volume.read_only { "r" } else { "mrw" }.into(),
+        })
+    };
+    container.volume_devices.iter().flatten().map(device).collect()
+}
+
+fn propagation(wanted: &VolumeMount) -> cri::MountPropagation {
+    match wanted.mount_propagation.as_deref() {
+        Some("HostToContainer") => cri::MountPropagation::PropagationHostToContainer,
+        Some("Bidirectional") => cri::MountPropagation::PropagationBidirectional,
+        _ => cri::MountPropagation::PropagationPrivate,
+    }
+}
+
+/// The mount's `subPath` or expanded `subPathExpr`; empty for the whole volume.
+fn sub_path(wanted: &VolumeMount, variables: &env::Variables) -> Result<String, Failure> {
+    match &wanted.sub_path_expr {
+        Some(text) if !text.is_empty() => env::expand_strictly(text, variables).map_err(failure),
+        _ => Ok(wanted.sub_path.clone().unwrap_or_default()),
+    }
+}
+
+/// The mount of an image volume. Runtimes refuse one that is writable or has a host path.
+fn image_mount(
+    wanted: &VolumeMount,
+    image: &cri::ImageSpec,
+    variables: &env::Variables,
+) -> Result<cri::Mount, Failure> {
+    let sub = sub_path(wanted, variables)?;
+    if Path::new(&sub).components().any(|part| matches!(part, Component::RootDir | Component::ParentDir)) {
+        let volume = &wanted.name;
+        return Err(failure(format!("the subPath of volumeMount \"{volume}\" must stay inside the volume")));
+    }
+    Ok(cri::Mount {
+        container_path: wanted.mount_path.clone(),
+        readonly: true,
+        image: Some(image.clone()),
+        image_sub_path: sub,
+        ..Default::default()
+    })
+}
+
+/// The host path of a mount: the volume's directory, or a bind mount of its subPath.
+async fn source(
+    pod: &Pod,
+    container: &Container,
+    parts: &Parts<'_>,
+    wanted: &VolumeMount,
+    volume: &Mounted,
+    place: PathBuf,
+) -> Result<PathBuf, Failure> {
+    let sub = sub_path(wanted, parts.variables)?;
+    if sub.is_empty() {
+        return Ok(volume.path.clone());
+    }
+    subpath::bind(uid(pod), &volume.path, sub.into(), place).await.map_err(|error| {
+        let (volume, name, why) = (&wanted.name, &container.name, error.chain());
+        failure(format!(
+            "failed to prepare subPath for volumeMount \"{volume}\" of container \"{name}\": {why}"
+        ))
+    })
+}
+
+/// Resolves the mount's `recursiveReadOnly` mode.
+fn recursive_read_only(wanted: &VolumeMount, supported: bool) -> Result<bool, Failure> {
+    let refuse = |why: &str| {
+        let volume = &wanted.name;
+        let text = format!("volume \"{volume}\" requested recursive read-only mode, but it is {why}");
+        Err(failure(format!("failed to resolve recursive read-only mode: {text}")))
+    };
+    let mode = wanted.recursive_read_only.as_deref().unwrap_or("Disabled");
+    if mode == "Disabled" {
+        return Ok(false);
+    }
+    if wanted.read_only != Some(true) {
+        return refuse("not read-only");
+    }
+    match wanted.mount_propagation.as_deref() {
+        None | Some("None") => {}
+        Some(other) => return refuse(&format!("not compatible with propagation \"{other}\"")),
+    }
+    if mode == "Enabled" && !supported {
+        return refuse("not supported by the runtime");
+    }
+    Ok(supported)
+}
+
+fn file_mount(inside: &str, outside: &Path) -> cri::Mount {
+    cri::Mount {
+        container_path: inside.to_owned(),
+        host_path: outside.to_string_lossy().into_owned(),
+        selinux_relabel: true,
+        ..Default::default()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn block_volumes_are_devices() {
+        let check = |name: &str, read_only: bool, expect: Result<&str, &str>| {
+            let wanted = VolumeDevice { name: name.into(), device_path: "/dev/x".into() };
+            let container =
+                Container { name: "c".into(), volume_devices: Some(vec![wanted]), ..Container::default() };
+            let volume =
+                Mounted { name: "v".into(), path: "/dev/sdb".into(), read_only, managed: true, live: false };
+            let got = devices(&container, &[volume]);
+            let got = got
+                .map(|all| format!("{} {} {}", all[0].host_path, all[0].container_path, all[0].permissions));
+            assert_eq!(got.as_deref().map_err(|failure| failure.message.as_str()), expect);
+        };
+        check("v", false, Ok("/dev/sdb /dev/x mrw"));
+        check("v", true, Ok("/dev/sdb /dev/x r"));
+        check("w", true, Err("cannot find volume \"w\" to pass into container \"c\""));
+    }
+
+    #[test]
+    fn recursive_read_only_is_resolved() {
+        let check = |mode: &str, read_only: bool, supported: bool, expect: Result<bool, &str>| {
+            let mount = VolumeMount {
+                name: "v".into(),
+                read_only: Some(read_only),
+                recursive_read_only: Some(mode.into()),
+                ..VolumeMount::default()
+            };
+            let got = recursive_read_only(&mount, supported).map_err(|failure| failure.message);
+            let expect = expect.map_err(|why| {
+                format!("failed to resolve recursive read-only mode: volume \"v\" requested recursive read-only mode, but it is {why}")
+            });
+            assert_eq!(got, expect, "{mode}");
+        };
+        check("Disabled", false, true, Ok(false));
+        check("IfPossible", true, false, Ok(false));
+        check("IfPossible", true, true, Ok(true));
+        check("Enabled", true, true, Ok(true));
+        check("Enabled", true, false, Err("not supported by the runtime"));
+        check("IfPossible", false, true, Err("not read-only"));
+    }
+
+    #[test]
+    fn images_are_mounted_read_only_without_a_host_path() {
+        let image = cri::ImageSpec { image: "sha256:1".into(), ..Default::default() };
+        let variables = vec![("A".to_owned(), "etc".to_owned()), ("UP".to_owned(), "..".to_owned())];
+        for (path, expression, expect) in [
+            ("", "", Some("")),
+            ("usr/lib", "", Some("usr/lib")),
+            ("", "$(A)/ssl", Some("etc/ssl")),
+            ("", "$(UP)/x", None),
+            ("", "$(B)", None),
+            ("/etc", "", None),
+        ] {
+            let wanted = VolumeMount {
+                mount_path: "/data".into(),
+                sub_path: Some(path.into()),
+                sub_path_expr: Some(expression.into()),
+                ..VolumeMount::default()
+            };
+            let expect = expect.map(|sub| cri::Mount {
+                container_path: "/data".into(),
+                readonly: true,
+                image: Some(image.clone()),
+                image_sub_path: sub.into(),
+                ..Default::default()
+            });
+            assert_eq!(image_mount(&wanted, &image, &variables).ok(), expect, "{path}{expression}");
+        }
+    }
+}

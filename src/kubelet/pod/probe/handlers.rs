@@ -1,0 +1,297 @@
+//! The handlers of probes and lifecycle hooks: exec, HTTP GET, TCP and gRPC health.
+//!
+//! Every handler has a timeout, and a failed check is distinguished from one that could not be run.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use http::{StatusCode, Uri, header::LOCATION, uri::PathAndQuery};
+use http_body_util::{BodyExt, Empty, Limited};
+use hyper_util::{client::legacy::Client, rt::TokioExecutor};
+use k8s_openapi::{
+    api::core::v1::{Container, HTTPGetAction, HTTPHeader},
+    apimachinery::pkg::util::intstr::IntOrString,
+};
+use tokio::net::TcpStream;
+use tonic::{Code, client::Grpc, transport::Endpoint};
+use tonic_prost::ProstCodec;
+
+use crate::runtime::{Runtime, RuntimeError};
+
+/// Maximum size of a response body or command output in a probe's message.
+const BODY_LIMIT: usize = 10 << 10;
+
+/// Maximum number of redirects.
+const REDIRECTS: usize = 10;
+/// The runtime enforces the timeout of a command; this is how much longer the kubelet waits for its response.
+const RUNTIME_DELAY: Duration = Duration::from_secs(1);
+
+/// The result of a handler, with a message.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Outcome {
+    /// The check succeeded.
+    Success(String),
+    /// The check counts as a success, but a warning event is recorded.
+    Warning(String),
+    /// The check failed or timed out.
+    Failed(String),
+    /// The check could not be run, which says nothing about the container.
+    Unknown(String),
+}
+
+/// The origin of an HTTP request, which selects its User-Agent.
+#[derive(Debug, Clone, Copy)]
+pub enum Caller {
+    /// A probe.
+    Probe,
+    /// A postStart or preStop hook.
+    Lifecycle,
+}
+
+/// An HTTP response.
+#[derive(Debug)]
+pub struct Answer {
+    status: StatusCode,
+    body: String,
+}
+
+/// Resolves a port number or name.
+#[must_use]
+pub fn port(container: &Container, port: &IntOrString) -> Option<u16> {
+    let number = match port {
+        IntOrString::Int(number) => *number,
+        IntOrString::String(name) => {
+            let named = container.ports.iter().flatten().find(|one| one.name.as_deref() == Some(name));
+            named.map(|one| one.container_port).or_else(|| name.parse().ok())?
+        }
+    };
+    u16::try_from(number).ok().filter(|port| *port > 0)
+}
+
+/// Runs a command in a container. It fails on a non-zero exit code or a timeout.
+pub async fn exec(runtime: &dyn Runtime, id: &str, command: &[String], limit: Duration) -> Outcome {
+    let seconds = i64::try_from(limit.as_secs()).unwrap_or(i64::MAX).max(1);
+    let timed_out = || Outcome::Failed(format!("command {:?} timed out", command.join(" ")));
+    let running = runtime.exec_sync(id, command.to_vec(), seconds);
+    match tokio::time::timeout(limit + RUNTIME_DELAY, running).await {
+        Ok(Ok(answer)) => {
+            let mut text = String::from_utf8_lossy(&answer.stdout).into_owned();
+            text.push_str(&String::from_utf8_lossy(&answer.stderr));
+            text.truncate(text.floor_char_boundary(BODY_LIMIT));
+            if answer.exit_code == 0 { Outcome::Success(text) } else { Outcome::Failed(text) }
+        }
+        Ok(Err(RuntimeError::Deadline { .. })) | Err(_) => timed_out(),
+        Ok(Err(error)) => Outcome::Unknown(error.to_string()),
+    }
+}
+
+/// The probe result for an HTTP response.
+#[must_use]
+pub fn judge(answer: Result<Answer, String>) -> Outcome {
+    match answer {
+        Ok(Answer { status, body }) if status.is_success() => Outcome::Success(body),
+        Ok(Answer { status, body }) if status.is_redirection() => {
+            Outcome::Warning(format!("Probe terminated redirects, Response body: {body}"))
+        }
+        Ok(Answer { status, .. }) => {
+            Outcome::Failed(format!("HTTP probe failed with statuscode: {}", status.as_u16()))
+        }
+        Err(message) => Outcome::Failed(message),
+    }
+}
+
+/// An HTTP GET that follows redirects on the same host. Certificates are not verified, as upstream.
+///
+/// # Errors
+/// When the request fails or times out, in the wording of Go's HTTP client.
+pub async fn http_get(
+    container: &Container,
+    pod_ip: &str,
+    action: &HTTPGetAction,
+    caller: Caller,
+    limit: Duration,
+) -> Result<Answer, String> {
+    let Some(port) = port(container, &action.port) else {
+        return Err(format!("couldn't parse port {:?}", action.port));
+    };
+    let host = action.host.as_deref().filter(|host| !host.is_empty()).unwrap_or(pod_ip);
+    let scheme = action.scheme.as_deref().unwrap_or("HTTP").to_lowercase();
+    let path = action.path.as_deref().filter(|path| !path.is_empty()).unwrap_or("/");
+    let bracketed = if host.contains(':') { format!("[{host}]") } else { host.to_owned() };
+    let slash = if path.starts_with('/') { "" } else { "/" };
+    let url = format!("{scheme}://{bracketed}:{port}{slash}{path}");
+    let headers = action.http_headers.as_deref().unwrap_or_default();
+    match tokio::time::timeout(limit, follow(&url, headers, caller)).await {
+        Ok(answer) => answer.map_err(|error| format!("Get \"{url}\": {error}")),
+        Err(_) => Err(format!(
+            "Get \"{url}\": context deadline exceeded (Client.Timeout exceeded while awaiting headers)"
+        )),
+    }
+}
+
+async fn follow(url: &str, headers: &[HTTPHeader], caller: Caller) -> Result<Answer, String> {
+    let mut url: Uri = url.parse().map_err(|error: http::uri::InvalidUri| error.to_string())?;
+    for _ in 0..=REDIRECTS {
+        let (answer, location) = get(&url, headers, caller).await?;
+        let Some(location) = location.filter(|_| answer.status.is_redirection()) else { return Ok(answer) };
+        let next = target(&url, &location).ok_or_else(|| format!("invalid Location \"{location}\""))?;
+        if next.host() != url.host() {
+            return Ok(answer);
+        }
+        url = next;
+    }
+    Err(format!("stopped after {REDIRECTS} redirects"))
+}
+
+/// Resolves a redirect's Location against the URL of the request.
+fn target(from: &Uri, location: &str) -> Option<Uri> {
+    let location = location.split('#').next().unwrap_or_default();
+    if let Some(rest) = location.strip_prefix("//") {
+        return format!("{}://{rest}", from.scheme_str()?).parse().ok();
+    }
+    if location.contains("://") {
+        return location.parse().ok();
+    }
+    let (path, query) =
+        location.split_once('?').map_or((location, None), |(path, query)| (path, Some(query)));
+    let folder = from.path().rsplit_once('/').map_or("", |(folder, _)| folder);
+    let path = match path {
+        "" => from.path().to_owned(),
+        _ if path.starts_with('/') => path.to_owned(),
+        _ => format!("{folder}/{path}"),
+    };
+    let mut parts: Vec<&str> = Vec::new();
+    for part in path.split('/').skip(1) {
+        match part {
+            ".." => drop(parts.pop()),
+            "." => {}
+            part => parts.push(part),
+        }
+    }
+    let end = if path.ends_with("/..") || path.ends_with("/.") { "/" } else { "" };
+    let query = query.map_or_else(String::new, |query| format!("?{query}"));
+    let whole: PathAndQuery = format!("/{}{end}{query}", parts.join("/")).parse().ok()?;
+    let mut uri = from.clone().into_parts();
+    uri.path_and_query = Some(whole);
+    Uri::from_parts(uri).ok()
+}
+
+/// The headers of a request. A configured header replaces the default, and an empty value removes it.
+fn with_defaults(headers: &[HTTPHeader], caller: Caller) -> Vec<(&str, &str)> {
+    let agent = match caller {
+        Caller::Probe => "kube-probe/1.35",
+        Caller::Lifecycle => "kube-lifecycle/1.35",
+    };
+    let mut all: Vec<(&str, &str)> =
+        headers.iter().map(|one| (one.name.as_str(), one.value.as_str())).collect();
+    for (default, value) in [("user-agent", agent), ("accept", "*/*")] {
+        match headers.iter().find(|one| one.name.eq_ignore_ascii_case(default)) {
+            None => all.push((default, value)),
+            Some(own) if own.value.is_empty() => all.retain(|(name, _)| !name.eq_ignore_ascii_case(default)),
+            Some(_) => {}
+        }
+    }
+    all
+}
+
+async fn get(url: &Uri, headers: &[HTTPHeader], caller: Caller) -> Result<(Answer, Option<String>), String> {
+    let mut request = http::Request::get(url).header("connection", "close");
+    for (name, value) in with_defaults(headers, caller) {
+        request = request.header(name, value);
+    }
+    let request = request.body(Empty::<Bytes>::new()).map_err(|error| error.to_string())?;
+    let sent = if url.scheme_str() == Some("https") {
+        Client::builder(TokioExecutor::new()).build(crate::pod::probe::tls::insecure()).request(request).await
+    } else {
+        Client::builder(TokioExecutor::new()).build_http().request(request).await
+    };
+    let answer = sent.map_err(|error| root(&error))?;
+    let status = answer.status();
+    let location = answer.headers().get(LOCATION).and_then(|value| value.to_str().ok()).map(str::to_owned);
+    let body = Limited::new(answer.into_body(), BODY_LIMIT).collect().await;
+    let body = body.map(|body| String::from_utf8_lossy(&body.to_bytes()).into_owned()).unwrap_or_default();
+    Ok((Answer { status, body }, location))
+}
+
+/// The innermost cause, which is the network error.
+fn root(error: &dyn std::error::Error) -> String {
+    let mut error = error;
+    while let Some(source) = error.source() {
+        error = source;
+    }
+    error.to_string()
+}
+
+/// Opens and closes a TCP connection.
+pub async fn tcp(address: &str, port: u16, limit: Duration) -> Outcome {
+    match tokio::time::timeout(limit, TcpStream::connect((address, port))).await {
+        Ok(Ok(_)) => Outcome::Success(String::new()),
+        Ok(Err(error)) => Outcome::Failed(format!("dial tcp {address}:{port}: connect: {error}")),
+        Err(_) => Outcome::Failed(format!("dial tcp {address}:{port}: i/o timeout")),
+    }
+}
+
+/// The request of `grpc.health.v1.Health/Check`.
+#[derive(Clone, PartialEq, prost::Message)]
+struct HealthRequest {
+    #[prost(string, tag = "1")]
+    service: String,
+}
+
+/// The response of `grpc.health.v1.Health/Check`.
+#[derive(Clone, PartialEq, prost::Message)]
+struct HealthResponse {
+    #[prost(int32, tag = "1")]
+    status: i32,
+}
+
+/// The names of the `ServingStatus` values, by number.
+const SERVING_STATUS: [&str; 4] = ["UNKNOWN", "SERVING", "NOT_SERVING", "SERVICE_UNKNOWN"];
+
+/// Calls the gRPC health checking protocol.
+pub async fn grpc(address: &str, port: u16, service: &str, limit: Duration) -> Outcome {
+    let host = if address.contains(':') { format!("[{address}]") } else { address.to_owned() };
+    let within = format!("within {limit:?}");
+    let connect = async {
+        let endpoint = Endpoint::from_shared(format!("http://{host}:{port}"))?;
+        endpoint.user_agent("kube-probe/1.35")?.connect().await
+    };
+    let connected = tokio::time::timeout(limit, connect).await;
+    let channel = match connected {
+        Ok(Ok(channel)) => channel,
+        Ok(Err(error)) => {
+            let text = format!("failed to connect service \"{host}:{port}\" {within}: {}", root(&error));
+            return Outcome::Failed(format!("timeout: {text}"));
+        }
+        Err(_) => {
+            let text = format!("timeout: failed to connect service \"{host}:{port}\" {within}");
+            return Outcome::Failed(text);
+        }
+    };
+    let ask = async {
+        let mut client = Grpc::new(channel);
+        client.ready().await.map_err(|error| tonic::Status::unavailable(error.to_string()))?;
+        let request = tonic::Request::new(HealthRequest { service: service.to_owned() });
+        let codec = ProstCodec::<HealthRequest, HealthResponse>::default();
+        let path = PathAndQuery::from_static("/grpc.health.v1.Health/Check");
+        client.unary(request, path, codec).await
+    };
+    match tokio::time::timeout(limit, ask).await {
+        Ok(Ok(answer)) => match usize::try_from(answer.get_ref().status) {
+            Ok(1) => Outcome::Success("service healthy".into()),
+            other => {
+                let state = other.ok().and_then(|at| SERVING_STATUS.get(at)).unwrap_or(&"UNKNOWN");
+                Outcome::Failed(format!("service unhealthy (responded with \"{state}\")"))
+            }
+        },
+        Ok(Err(status)) if status.code() == Code::Unimplemented => Outcome::Failed(format!(
+            "error: this server does not implement the grpc health protocol (grpc.health.v1.Health): {}",
+            status.message()
+        )),
+        Ok(Err(status)) => Outcome::Failed(format!("error: health rpc probe failed: {}", status.message())),
+        Err(_) => Outcome::Failed(format!("timeout: health rpc did not complete {within}")),
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,58 @@
+//! Pure functions of a pod's API object, which all other modules share.
+
+pub(crate) mod downward;
+pub(crate) mod ephemeral;
+pub(crate) mod image_volume;
+pub mod qos;
+pub mod resources;
+pub(crate) mod sysctl;
+
+use std::borrow::Cow;
+
+use k8s_openapi::api::core::v1::{Container, Pod, PodSpec};
+use sha2::{Digest, Sha256};
+
+/// The pod's spec. The API server never admits a pod without one.
+pub(crate) fn spec(pod: &Pod) -> Cow<'_, PodSpec> {
+    pod.spec.as_ref().map_or_else(Default::default, Cow::Borrowed)
+}
+
+pub(crate) fn uid(pod: &Pod) -> &str {
+    pod.metadata.uid.as_deref().unwrap_or_default()
+}
+
+pub(crate) fn name(pod: &Pod) -> &str {
+    pod.metadata.name.as_deref().unwrap_or_default()
+}
+
+pub(crate) fn namespace(pod: &Pod) -> &str {
+    pod.metadata.namespace.as_deref().unwrap_or("default")
+}
+
+/// `NAME_NAMESPACE(UID)`, the form that upstream's messages use.
+pub(crate) fn full_name(pod: &Pod) -> String {
+    format!("{}_{}({})", name(pod), namespace(pod), uid(pod))
+}
+
+pub(crate) fn inits(spec: &PodSpec) -> &[Container] {
+    spec.init_containers.as_deref().unwrap_or_default()
+}
+
+/// A regular or init container by name.
+pub(crate) fn find<'a>(spec: &'a PodSpec, name: &str) -> Option<&'a Container> {
+    inits(spec).iter().chain(&spec.containers).find(|container| container.name == name)
+}
+
+/// A regular, init or ephemeral container by name.
+pub(crate) fn find_any<'a>(spec: &'a PodSpec, name: &str) -> Option<Cow<'a, Container>> {
+    let ephemeral = || ephemeral::all(spec).iter().find(|one| one.name == name);
+    find(spec, name).map(Cow::Borrowed).or_else(|| ephemeral().map(|one| Cow::Owned(ephemeral::plain(one))))
+}
+
+/// Hash of the fields whose change restarts a container: its name and image.
+#[must_use]
+pub(crate) fn container_hash(container: &Container) -> String {
+    let image = container.image.as_deref().unwrap_or_default();
+    let digest = Sha256::digest(format!("{}\0{image}", container.name));
+    hex::encode(&digest[..4])
+}

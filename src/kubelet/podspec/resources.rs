@@ -1,0 +1,272 @@
+//! Requests and limits as numbers: pod totals, CPU shares and quota, and the OOM score. Pure, with upstream's
+//! constants.
+
+use std::collections::BTreeMap;
+
+use k8s_openapi::{
+    api::core::v1::{Container, Pod, PodSpec, ResourceRequirements},
+    apimachinery::pkg::api::resource::Quantity,
+};
+
+pub use super::qos::Qos;
+pub use api::{meta::quantity::milli, rules::resources::is_sidecar};
+
+/// The length of a CFS period in microseconds.
+pub const CPU_PERIOD: i64 = 100_000;
+/// The kernel's smallest CPU shares.
+const MIN_SHARES: i64 = 2;
+const MAX_SHARES: i64 = 262_144;
+/// The kernel's smallest CFS quota in microseconds.
+const MIN_QUOTA: i64 = 1_000;
+
+/// A `ResourceList` of the API.
+pub type List = BTreeMap<String, Quantity>;
+
+/// A named amount in thousandths (milli-CPU, thousandths of bytes); 0 when absent.
+#[must_use]
+pub fn amount(list: Option<&List>, name: &str) -> i64 {
+    let quantity = list.and_then(|list| list.get(name)).and_then(|quantity| milli(&quantity.0));
+    i64::try_from(quantity.unwrap_or(0)).unwrap_or(i64::MAX)
+}
+
+/// A named amount in whole units, rounded up.
+#[must_use]
+pub fn units(list: Option<&List>, name: &str) -> i64 {
+    let quantity = list.and_then(|list| list.get(name)).and_then(|quantity| milli(&quantity.0));
+    let whole = quantity.map_or(0, |milli| milli.div_euclid(1000) + i128::from(milli.rem_euclid(1000) != 0));
+    i64::try_from(whole).unwrap_or(i64::MAX)
+}
+
+fn requested(resources: &ResourceRequirements) -> Option<&List> {
+    resources.requests.as_ref()
+}
+
+fn limited(resources: &ResourceRequirements) -> Option<&List> {
+    resources.limits.as_ref()
+}
+
+fn requests(container: &Container) -> Option<&List> {
+    container.resources.as_ref().and_then(requested)
+}
+
+fn limits(container: &Container) -> Option<&List> {
+    container.resources.as_ref().and_then(limited)
+}
+
+/// The pod-level requests or limits.
+fn of_pod(spec: &PodSpec, of: fn(&ResourceRequirements) -> Option<&List>) -> Option<&List> {
+    spec.resources.as_ref().and_then(of)
+}
+
+/// The pod's QoS class, from its own CPU and memory, or else from its containers'.
+#[must_use]
+pub fn qos(spec: &PodSpec) -> Qos {
+    let (mut any, mut guaranteed) = (false, true);
+    let mut weigh = |requests: Option<&List>, limits: Option<&List>| {
+        for name in ["cpu", "memory"] {
+            let (request, limit) = (amount(requests, name), amount(limits, name));
+            any |= request > 0 || limit > 0;
+            guaranteed &= limit > 0 && (request == 0 || request == limit);
+        }
+    };
+    let (own_requests, own_limits) = (of_pod(spec, requested), of_pod(spec, limited));
+    if ["cpu", "memory"].iter().any(|name| amount(own_requests, name) > 0 || amount(own_limits, name) > 0) {
+        weigh(own_requests, own_limits);
+    } else {
+        for container in spec.init_containers.iter().flatten().chain(&spec.containers) {
+            weigh(requests(container), limits(container));
+        }
+    }
+    match (any, guaranteed) {
+        (false, _) => Qos::BestEffort,
+        (true, true) => Qos::Guaranteed,
+        (true, false) => Qos::Burstable,
+    }
+}
+
+/// The pod's effective request in thousandths, plus overhead. It is the pod-level request if set, or else the larger
+/// of all containers with sidecars, and any init container with the sidecars before it.
+#[must_use]
+pub fn pod_request(spec: &PodSpec, name: &str) -> i64 {
+    let overhead = amount(spec.overhead.as_ref(), name);
+    if let Some(own) = of_pod(spec, requested).filter(|list| list.contains_key(name)) {
+        return amount(Some(own), name).saturating_add(overhead);
+    }
+    match (pod_amount(spec, name, requests), amount(of_pod(spec, limited), name)) {
+        (0, limit) => limit.saturating_add(overhead),
+        (sum, _) => sum.saturating_add(overhead),
+    }
+}
+
+/// The pod's limit in thousandths: the pod-level limit, or the containers' total if each has a limit.
+#[must_use]
+pub fn pod_limit(spec: &PodSpec, name: &str) -> Option<i64> {
+    let overhead = amount(spec.overhead.as_ref(), name);
+    let own = amount(of_pod(spec, limited), name);
+    if own > 0 {
+        return Some(own.saturating_add(overhead));
+    }
+    let all = spec.init_containers.iter().flatten().chain(&spec.containers);
+    let limited = all.clone().count() > 0 && all.clone().all(|container| amount(limits(container), name) > 0);
+    limited.then(|| pod_amount(spec, name, limits).saturating_add(overhead))
+}
+
+/// Sum of the containers' limits in thousandths; containers without a limit add nothing.
+#[must_use]
+pub fn limit_together(spec: &PodSpec, name: &str) -> i64 {
+    pod_amount(spec, name, limits)
+}
+
+fn pod_amount(spec: &PodSpec, name: &str, of: fn(&Container) -> Option<&List>) -> i64 {
+    api::rules::resources::peak_of(spec, |container| amount(of(container), name))
+}
+
+/// CPU shares for an amount of milli-CPU.
+#[must_use]
+pub fn cpu_shares(milli_cpu: i64) -> i64 {
+    (milli_cpu.saturating_mul(1024) / 1000).clamp(MIN_SHARES, MAX_SHARES)
+}
+
+/// The v2 weight that corresponds to v1 shares.
+#[must_use]
+pub fn cpu_weight(shares: i64) -> i64 {
+    (1 + (shares - 2).max(0) * 9999 / 262_142).clamp(1, 10_000)
+}
+
+/// CFS quota in microseconds per period for a limit of milli-CPU; 0 for no limit.
+#[must_use]
+pub fn cpu_quota(milli_cpu: i64) -> i64 {
+    if milli_cpu <= 0 { 0 } else { (milli_cpu.saturating_mul(CPU_PERIOD) / 1000).max(MIN_QUOTA) }
+}
+
+/// A container's OOM score adjustment.
+#[must_use]
+pub fn oom_score(pod: &Pod, container: &Container, node_memory: i64) -> i64 {
+    let spec = crate::podspec::spec(pod);
+    if spec.priority.is_some_and(|priority| priority >= api::rules::placement::CRITICAL_PRIORITY) {
+        return -997;
+    }
+    match qos(&spec) {
+        Qos::Guaranteed => -997,
+        Qos::BestEffort => 1000,
+        Qos::Burstable => {
+            let request = i128::from(memory_share(&spec, container));
+            let share = 1000 * request / i128::from(node_memory.max(1));
+            i64::try_from((1000 - share).clamp(3, 999)).unwrap_or(999)
+        }
+    }
+}
+
+/// The memory request in bytes for a container's OOM score: its own, plus an equal share of the pod-level request
+/// that no container claims. A sidecar counts at least as much as the smallest regular container.
+fn memory_share(spec: &PodSpec, container: &Container) -> i64 {
+    let request = |one: &Container| units(requests(one), "memory");
+    let running =
+        || spec.init_containers.iter().flatten().filter(|one| is_sidecar(one)).chain(&spec.containers);
+    let sum = running().map(request).fold(0, i64::saturating_add);
+    let beyond = units(of_pod(spec, requested), "memory").saturating_sub(sum).max(0);
+    let part = beyond / i64::try_from(running().count().max(1)).unwrap_or(1);
+    let served = if is_sidecar(container) { spec.containers.iter().map(request).min() } else { None };
+    request(container).max(served.unwrap_or(0)).saturating_add(part)
+}
+
+/// A container's CPU request and limit in millicores. The pod-level limit applies to a container without its own, and
+/// a missing request defaults to the limit.
+#[must_use]
+pub fn container_cpu(spec: &PodSpec, container: &Container) -> (i64, i64) {
+    let limit = match amount(limits(container), "cpu") {
+        0 => amount(of_pod(spec, limited), "cpu"),
+        own => own,
+    };
+    let explicit = requests(container).is_some_and(|list| list.contains_key("cpu"));
+    (if explicit { amount(requests(container), "cpu") } else { limit }, limit)
+}
+
+/// A container's memory limit in bytes, or the pod's; 0 for none.
+#[must_use]
+pub fn container_memory_limit(spec: &PodSpec, container: &Container) -> i64 {
+    match units(limits(container), "memory") {
+        0 => units(of_pod(spec, limited), "memory"),
+        own => own,
+    }
+}
+
+/// The value of a `resourceFieldRef` such as `limits.cpu`, divided by the divisor and rounded up. A missing limit
+/// defaults to the node's allocatable.
+#[must_use]
+pub fn field(container: &Container, resource: &str, divisor: &str, allocatable: &List) -> Option<String> {
+    let (kind, name) = resource.split_once('.')?;
+    let own = match kind {
+        "limits" => limits(container),
+        "requests" => requests(container),
+        _ => return None,
+    };
+    let value = match own.and_then(|list| list.get(name)) {
+        Some(quantity) => milli(&quantity.0)?,
+        None if kind == "limits" => i128::from(amount(Some(allocatable), name)),
+        None => 0,
+    };
+    let divisor = milli(divisor).filter(|divisor| *divisor > 0).unwrap_or(1000);
+    let whole = value.div_euclid(divisor) + i128::from(value.rem_euclid(divisor) != 0);
+    Some(whole.to_string())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn spec(value: serde_json::Value) -> PodSpec {
+        serde_json::from_value(value).unwrap()
+    }
+
+    #[test]
+    fn quality_of_service() {
+        let check = |resources: serde_json::Value, expect: Qos| {
+            let pod = spec(serde_json::json!({"containers": [{"name": "a", "resources": resources}]}));
+            assert_eq!(qos(&pod), expect);
+        };
+        check(serde_json::json!({}), Qos::BestEffort);
+        check(serde_json::json!({"requests": {"cpu": "1"}}), Qos::Burstable);
+        check(serde_json::json!({"limits": {"cpu": "1", "memory": "1Gi"}}), Qos::Guaranteed);
+        check(
+            serde_json::json!({"limits": {"cpu": "1", "memory": "1Gi"}, "requests": {"cpu": "500m", "memory": "1Gi"}}),
+            Qos::Burstable,
+        );
+    }
+
+    #[test]
+    fn a_pod_requests_its_peak() {
+        let pod = spec(serde_json::json!({
+            "initContainers": [
+                {"name": "side", "restartPolicy": "Always", "resources": {"requests": {"cpu": "100m"}}},
+                {"name": "big", "resources": {"requests": {"cpu": "2"}}}],
+            "containers": [{"name": "a", "resources": {"requests": {"cpu": "500m"}}}]
+        }));
+        assert_eq!(pod_request(&pod, "cpu"), 2100);
+    }
+
+    #[test]
+    fn pod_level_resources_apply() {
+        let spec = spec(serde_json::json!({
+            "resources": {"requests": {"memory": "300Mi"}, "limits": {"cpu": "2", "memory": "400Mi"}},
+            "containers": [{"name": "a", "resources": {"requests": {"cpu": "500m", "memory": "100Mi"}}},
+                {"name": "b", "resources": {"limits": {"cpu": "1"}}}]}));
+        let (mib, of) = (1 << 20, |at: usize| &spec.containers[at]);
+        assert_eq!((qos(&spec), pod_request(&spec, "cpu")), (Qos::Burstable, 500));
+        assert_eq!(pod_request(&spec, "memory"), 300 * mib * 1000);
+        assert_eq!(
+            (pod_limit(&spec, "cpu"), pod_limit(&spec, "memory")),
+            (Some(2000), Some(400 * mib * 1000))
+        );
+        assert_eq!((container_cpu(&spec, of(0)), container_cpu(&spec, of(1))), ((500, 2000), (1000, 1000)));
+        assert_eq!(container_memory_limit(&spec, of(0)), 400 * mib);
+        let pod = Pod { spec: Some(spec.clone()), ..Pod::default() };
+        assert_eq!((oom_score(&pod, of(0), 1000 * mib), oom_score(&pod, of(1), 1000 * mib)), (800, 900));
+    }
+
+    #[test]
+    fn cpu_numbers() {
+        assert_eq!((cpu_shares(0), cpu_shares(1000), cpu_quota(500), cpu_quota(1)), (2, 1024, 50_000, 1000));
+        assert_eq!((cpu_weight(2), cpu_weight(1024), cpu_weight(262_144)), (1, 39, 10_000));
+    }
+}

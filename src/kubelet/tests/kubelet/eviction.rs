@@ -1,0 +1,114 @@
+//! Node-pressure eviction with real containers, on a small tmpfs as nodefs, and for process IDs.
+
+use std::{sync::Arc, time::Duration};
+
+use k8s_openapi::api::core::v1::PodStatus;
+use serde_json::{Value, json};
+use tokio::task::JoinSet;
+
+use crate::support::{
+    Kubelet, TIMEOUT, api::Api, context_with, events::Events, machine::Machine, phase, pod, status_of, until,
+    until_runtime_is_ready,
+};
+
+/// A pod that writes `mib` MiB to a volume and then sleeps.
+fn filling(mib: u32, volume: Value) -> Value {
+    let fill = format!("busybox dd if=/dev/zero of=/work/file bs=1M count={mib}; sleep 1000");
+    json!({
+        "nodeName": "t1", "terminationGracePeriodSeconds": 1,
+        "containers": [{"name": "c", "image": "test.local/box:1", "command": ["sh", "-c", fill],
+            "volumeMounts": [{"name": "work", "mountPath": "/work"}]}],
+        "volumes": [{"name": "work", "emptyDir": volume}]
+    })
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn memory_and_disk_pressure_evict_pods() {
+    let machine = Machine::start();
+    let root = machine.directory().join("kubelet");
+    std::fs::create_dir_all(&root).unwrap();
+    let flags = nix::mount::MsFlags::empty();
+    nix::mount::mount(Some("tmpfs"), &root, Some("tmpfs"), flags, Some("size=100m")).unwrap();
+    let api = Arc::new(Api::default());
+    // 300 MiB of the node's 8 GiB are not reserved: the limit of all pods together.
+    let more =
+        "evictionHard: {nodefs.available: 40%, memory.available: 200Mi}\nsystemReserved: {memory: 7892Mi}\n";
+    let context = context_with(&machine, &api, more);
+    until_runtime_is_ready(&context).await;
+
+    let memory = json!({"medium": "Memory"});
+    let pods = [
+        ("modest", filling(1, json!({}))),
+        ("greedy", filling(70, json!({}))),
+        ("beyond", filling(5, json!({"sizeLimit": "2Mi"}))),
+        ("hungry", filling(150, memory)),
+    ];
+    let kubelet = Kubelet::start(&context, pods.map(|(name, spec)| api.put(pod(name, spec))).into());
+    let mut tasks = JoinSet::new();
+    kubelet::start_eviction(&context, &kubelet.manager, &mut tasks);
+    let status = |name: &str| api.pod(name).and_then(|pod| pod.status).unwrap_or_default();
+    let failed = |status: &PodStatus| status.phase.as_deref() == Some("Failed");
+    for (name, text, disrupted) in [
+        ("beyond", "Usage of EmptyDir volume \"work\" exceeds the limit \"2Mi\". ", false),
+        ("hungry", "The node was low on resource: memory. Threshold quantity: 200Mi, available: ", true),
+        ("greedy", "The node was low on resource: ephemeral-storage. Threshold quantity: ", true),
+    ] {
+        until(name, TIMEOUT, || failed(&status(name))).await;
+        let status = status(name);
+        assert_eq!(status.reason.as_deref(), Some("Evicted"));
+        assert!(status.message.as_deref().is_some_and(|message| message.starts_with(text)), "{status:?}");
+        let conditions = status.conditions.unwrap_or_default();
+        assert_eq!(conditions.iter().any(|one| one.type_ == "DisruptionTarget"), disrupted, "{name}");
+    }
+    let files = context.config.pod_dir(api.pod("greedy").unwrap().metadata.uid.as_deref().unwrap());
+    until("nothing is left of it", TIMEOUT, || !files.exists()).await;
+    tokio::time::sleep(Duration::from_secs(12)).await;
+    assert_eq!(status("modest").phase.as_deref(), Some("Running"), "{:?}", status("modest"));
+    tasks.shutdown().await;
+    kubelet.stop().await;
+}
+
+/// A pod with this number of processes; it is ready once all of them run.
+fn forking(processes: usize, priority: i32) -> Value {
+    let script = format!("{} echo > /tmp/forked; wait", "sleep 1000 & ".repeat(processes));
+    let probe =
+        json!({"exec": {"command": ["cat", "/tmp/forked"]}, "periodSeconds": 1, "timeoutSeconds": 60});
+    json!({"nodeName": "t1", "priority": priority,
+        "containers": [{"name": "c", "image": "test.local/box:1", "command": ["sh", "-c", script], "startupProbe": probe}]})
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn pid_pressure_evicts_pods() {
+    let machine = Machine::start();
+    let api = Arc::new(Api::default());
+    // The threshold exceeds any `pid_max`, so it is met whatever else runs on the machine.
+    let mut context = context_with(&machine, &api, "evictionHard: {pid.available: 1G}\n");
+    let events = Events::of(&mut context).await;
+    until_runtime_is_ready(&context).await;
+    let pods = [("few", 1, 0), ("many", 20, 0), ("important", 40, 100), ("critical", 1, 2_000_000_000)];
+    let specs = pods.map(|(name, processes, priority)| api.put(pod(name, forking(processes, priority))));
+    let kubelet = Kubelet::start(&context, specs.into());
+    until("all run", TIMEOUT, || pods.iter().all(|(name, ..)| status_of(&api, name).ready)).await;
+    let mut tasks = JoinSet::new();
+    kubelet::start_eviction(&context, &kubelet.manager, &mut tasks);
+    until("three evictions", TIMEOUT, || events.warnings("Evicted").len() >= 3).await;
+    let evicted = events.warnings("Evicted");
+    assert_eq!(evicted.iter().map(|(name, _)| name).collect::<Vec<_>>(), ["many", "few", "important"]);
+    for (name, message) in evicted {
+        until(&name, TIMEOUT, || phase(&api, &name) == "Failed").await;
+        let text = "The node was low on resource: pids. Threshold quantity: 1G, available: ";
+        assert!(message.starts_with(text), "{message}");
+        let status = api.pod(&name).unwrap().status.unwrap();
+        assert_eq!((status.reason.as_deref(), status.message), (Some("Evicted"), Some(message)));
+        assert!(status.conditions.unwrap().iter().any(|one| one.type_ == "DisruptionTarget"));
+    }
+
+    let late = Arc::new(api.put(pod("late", forking(1, 0))));
+    kubelet.manager.on_change(&client::Change { old: None, new: Some(late) });
+    until("a new pod is rejected", TIMEOUT, || phase(&api, "late") == "Failed").await;
+    let message = api.pod("late").unwrap().status.unwrap().message.unwrap();
+    assert_eq!(message, "Pod was rejected: The node had condition: [PIDPressure]. ");
+    assert_eq!(phase(&api, "critical"), "Running");
+    tasks.shutdown().await;
+    kubelet.stop().await;
+}

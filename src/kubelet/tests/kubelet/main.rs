@@ -1,0 +1,17 @@
+//! Tests of the kubelet with an in-memory API server, on a real containerd or on the fake runtime.
+//!
+//! They require root, containerd, runc, the CNI plugins and busybox. The tests in `disk` count the threads of the
+//! process, so they are ignored by default and run by themselves with `--ignored`.
+#![expect(clippy::unwrap_used, reason = "tests panic on unexpected errors")]
+
+mod csi;
+mod disk;
+mod eviction;
+mod host;
+mod lifecycle;
+mod pulls;
+mod recovery;
+mod sidecars;
+mod storage;
+mod stuck;
+mod support;

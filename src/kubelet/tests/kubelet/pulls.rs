@@ -1,0 +1,46 @@
+//! Images that were pulled with a pod's credentials, with a runtime in memory.
+
+use std::sync::Arc;
+
+use kubelet::{
+    pod::images::{Availability, ensure},
+    runtime::{
+        cri,
+        fake::{Fake, Jam},
+    },
+};
+use serde_json::json;
+
+use crate::support::{api::Api, context_at, pod};
+
+#[tokio::test]
+async fn a_private_image_is_only_for_pods_with_credentials() {
+    let folder = tempfile::tempdir().unwrap();
+    let (api, runtime) = (Arc::new(Api::default()), Arc::new(Fake::with_images(&["r.io/preloaded:1"])));
+    // Each call uses a new context, as after a kubelet restart.
+    let get = async |image: &str, policy: &str, secret: &str| {
+        let context = context_at(folder.path(), "", &[], runtime.clone(), &api);
+        let pod = pod("p", json!({"containers": [], "imagePullSecrets": [{"name": secret}]}));
+        match ensure(&context, &pod, "c", image, Some(policy), &cri::PodSandboxConfig::default()).await {
+            Ok(Availability::Present(_)) => "present".to_owned(),
+            Ok(Availability::Pulled(..)) => "pulled".to_owned(),
+            Err(failure) => failure.reason,
+        }
+    };
+    assert_eq!(get("r.io/private:1", "IfNotPresent", "registry").await, "pulled");
+    assert_eq!(get("r.io/public:1", "IfNotPresent", "").await, "pulled");
+    for image in ["r.io/private:1", "r.io/public:1", "r.io/preloaded:1"] {
+        runtime.jam(image, Jam::Fails);
+    }
+    for (image, policy, secret, expect) in [
+        ("r.io/private:1", "IfNotPresent", "", "ErrImagePull"),
+        ("r.io/private:1", "Never", "", "ErrImageNeverPull"),
+        ("r.io/private:1", "Never", "registry", "present"),
+        ("r.io/private:1", "IfNotPresent", "registry", "present"),
+        ("r.io/public:1", "Never", "", "present"),
+        ("r.io/preloaded:1", "Always", "", "ErrImagePull"),
+        ("r.io/preloaded:1", "IfNotPresent", "", "present"),
+    ] {
+        assert_eq!(get(image, policy, secret).await, expect, "{image} {policy} {secret}");
+    }
+}

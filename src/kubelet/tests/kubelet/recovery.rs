@@ -1,0 +1,146 @@
+//! Pods on a real containerd through a resize, a ConfigMap change and the loss of their sandbox; and pods that
+//! request unsupported isolation, which must not run.
+
+use std::sync::Arc;
+
+use client::Change;
+use k8s_openapi::api::core::v1::ContainerStatus;
+use kubelet::context::Context;
+use serde_json::{Value, json};
+
+use crate::support::{
+    Kubelet, TIMEOUT, api::Api, context, machine::Machine, output, pod, status_of, until,
+    until_runtime_is_ready,
+};
+
+fn app(size: u32) -> Value {
+    let limits = json!({"cpu": format!("{}m", 100 * size), "memory": format!("{}Mi", 64 * size)});
+    json!({
+        "nodeName": "t1", "terminationGracePeriodSeconds": 1,
+        "initContainers": [{"name": "setup", "image": "test.local/box:1", "command": ["sh", "-c", "echo x >> /work/count"],
+            "volumeMounts": [{"name": "work", "mountPath": "/work"}]}],
+        "containers": [{
+            "name": "app", "image": "test.local/box:1", "command": ["sleep", "100000"],
+            "resources": {"limits": limits, "requests": {"cpu": "10m", "memory": "1Mi"}},
+            "volumeMounts": [{"name": "work", "mountPath": "/work"},
+                {"name": "settings", "mountPath": "/greeting", "subPath": "greeting"}]}],
+        "volumes": [{"name": "work", "emptyDir": {}}, {"name": "settings", "configMap": {"name": "settings"}}]
+    })
+}
+
+/// A pod whose liveness probe leaves a process behind that keeps the probe's output open.
+fn stuck() -> Value {
+    json!({
+        "nodeName": "t1", "terminationGracePeriodSeconds": 1,
+        "containers": [{
+            "name": "stuck", "image": "test.local/box:1", "command": ["sleep", "100000"],
+            "livenessProbe": {"exec": {"command": ["sh", "-c", "sleep 1000 & sleep 1000"]}, "failureThreshold": 1, "periodSeconds": 1},
+            "readinessProbe": {"exec": {"command": ["true"]}, "periodSeconds": 1}}]
+    })
+}
+
+fn status(api: &Api) -> ContainerStatus {
+    status_of(api, "app")
+}
+
+fn id(api: &Api) -> String {
+    status(api).container_id.unwrap_or_default().replace("containerd://", "")
+}
+
+fn cpu_limit(api: &Api) -> Option<String> {
+    Some(status(api).resources?.limits?.get("cpu")?.0.clone())
+}
+
+/// The CPU quota and memory limit in a container's cgroup.
+async fn limits(context: &Context, id: &str) -> (u64, u64) {
+    let files = "cpu/cpu.cfs_quota_us memory/memory.limit_in_bytes cpu.max memory.max";
+    let script = format!("cd /sys/fs/cgroup; cat {files} 2>/dev/null; true");
+    let text = output(context, id, &["sh", "-c", &script]).await;
+    let mut numbers = text.lines().map(|line| line.split(' ').next().unwrap().parse().unwrap());
+    (numbers.next().unwrap(), numbers.next().unwrap())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_pod_survives_its_sandbox() {
+    let machine = Machine::start();
+    let api = Arc::new(Api::default());
+    let context = context(&machine, &api);
+    until_runtime_is_ready(&context).await;
+    let pods = [("app", app(1)), ("stuck", stuck())];
+    let kubelet = Kubelet::start(&context, pods.map(|(name, spec)| api.put(pod(name, spec))).into());
+    // Checked first, because the container is ready only until its liveness probe kills it.
+    until("a probe that hangs stops no other", TIMEOUT, || status_of(&api, "stuck").ready).await;
+    until("the pod is ready", TIMEOUT, || status(&api).ready).await;
+    assert_eq!(limits(&context, &id(&api)).await, (10_000, 64 << 20));
+
+    let mut resized = api.pod("app").unwrap();
+    resized.spec = serde_json::from_value(app(2)).unwrap();
+    let resized = Arc::new(api.put(resized));
+    kubelet.manager.on_change(&Change { old: Some(resized.clone()), new: Some(resized) });
+    until("the new limit is enacted", TIMEOUT, || cpu_limit(&api).as_deref() == Some("200m")).await;
+    assert_eq!(limits(&context, &id(&api)).await, (20_000, 128 << 20));
+    assert_eq!(status(&api).restart_count, 0);
+    until("and ends", TIMEOUT, || status_of(&api, "stuck").restart_count > 0).await;
+
+    kubelet.stop().await;
+    *api.greeting.lock() = "changed".into();
+    for sandbox in context.runtime.list_sandboxes(None).await.unwrap() {
+        machine.kill_container(&sandbox.id);
+    }
+    let kubelet = Kubelet::start(&context, vec![api.pod("app").unwrap()]);
+    until("the pod is back", TIMEOUT, || {
+        let status = status(&api);
+        status.ready && status.restart_count == 1
+    })
+    .await;
+    assert_eq!(output(&context, &id(&api), &["cat", "/work/count"]).await, "x\nx");
+    assert_eq!(output(&context, &id(&api), &["cat", "/greeting"]).await, "changed");
+    kubelet.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn pods_with_unsupported_isolation_are_rejected() {
+    let machine = Machine::start();
+    let api = Arc::new(Api::default());
+    let context = context(&machine, &api);
+    until_runtime_is_ready(&context).await;
+    let with = |extra: Value| {
+        let mut spec = json!({"nodeName": "t1", "containers": [{"name": "c", "image": "test.local/box:1", "command": ["sleep", "9"]}]});
+        spec.as_object_mut().unwrap().extend(extra.as_object().unwrap().clone());
+        spec
+    };
+    let sandbox = "FailedCreatePodSandBox";
+    let sysctl = json!([{"name": "kernel.msgmax", "value": "65536"}]);
+    let all = [
+        (
+            "no-class",
+            json!({"runtimeClassName": "missing"}),
+            sandbox,
+            "runtimeclass.node.k8s.io \"missing\" not found",
+        ),
+        ("no-handler", json!({"runtimeClassName": "strange"}), sandbox, "nobody-has-it"),
+        ("users", json!({"hostUsers": false}), sandbox, "does not support user namespaces"),
+        (
+            "sysctl",
+            json!({"securityContext": {"sysctls": sysctl}}),
+            "SysctlForbidden",
+            "\"kernel.msgmax\" not allowlisted",
+        ),
+        (
+            "groups",
+            json!({"securityContext": {"supplementalGroupsPolicy": "Strict"}}),
+            "SupplementalGroupsPolicyNotSupported",
+            "Strict",
+        ),
+    ];
+    let pods = all.iter().map(|(name, extra, ..)| api.put(pod(name, with(extra.clone())))).collect();
+    let kubelet = Kubelet::start(&context, pods);
+    for (name, _, reason, text) in all {
+        let status = || api.pod(name).and_then(|pod| pod.status).unwrap_or_default();
+        until(name, TIMEOUT, || status().phase.as_deref() == Some("Failed")).await;
+        assert_eq!(status().reason.as_deref(), Some(reason));
+        assert!(status().message.is_some_and(|message| message.contains(text)), "{:?}", status());
+    }
+    assert!(context.runtime.list_containers(None).await.unwrap().is_empty());
+    kubelet.stop().await;
+}

@@ -1,0 +1,194 @@
+//! Pods that the fake runtime cannot stop: they remain until they have really terminated, without delaying other
+//! pods. Also the rate of status patches that the API server discards.
+
+use std::{process::Command, sync::Arc, time::Duration};
+
+use client::Change;
+use kubelet::{
+    context::Context,
+    runtime::fake::{Fake, Jam},
+};
+use serde_json::{Value, json};
+
+use crate::support::{Kubelet, TIMEOUT, api::Api, context_at, events::Events, phase, pod, until};
+
+/// A kubelet with the pods `stuck` and `other`, both running.
+struct Node {
+    context: Arc<Context>,
+    api: Arc<Api>,
+    runtime: Arc<Fake>,
+    events: Events,
+    kubelet: Kubelet,
+    _place: Place,
+}
+
+/// The node's directory. Its cgroups are real and are named after it.
+struct Place(tempfile::TempDir);
+
+impl Place {
+    fn name(&self) -> String {
+        self.0.path().file_name().unwrap().to_string_lossy().into_owned()
+    }
+}
+
+impl Drop for Place {
+    fn drop(&mut self) {
+        let script =
+            format!("find /sys/fs/cgroup -depth -type d -path '*/{}*' -exec rmdir {{}} +", self.name());
+        let _ = Command::new("sh").args(["-c", &script]).output();
+    }
+}
+
+fn plain() -> Value {
+    json!({"nodeName": "t1", "containers": [{"name": "c", "image": "i"}]})
+}
+
+impl Node {
+    async fn start(stuck: Value) -> Self {
+        let place = Place(tempfile::Builder::new().prefix("trk").tempdir().unwrap());
+        let (api, runtime) = (Arc::new(Api::default()), Arc::new(Fake::with_images(&["i"])));
+        let arguments = [format!("--cgroup-root={}", place.name())];
+        let mut context = context_at(place.0.path(), "", &arguments, runtime.clone(), &api);
+        let events = Events::of(&mut context).await;
+        let pods = [("stuck", stuck), ("other", plain())].map(|(name, spec)| api.put(pod(name, spec)));
+        let kubelet = Kubelet::start(&context, pods.into());
+        until("both run", TIMEOUT, || ["stuck", "other"].iter().all(|name| phase(&api, name) == "Running"))
+            .await;
+        Self { context, api, runtime, events, kubelet, _place: place }
+    }
+
+    fn found(&self) -> kubelet::pod::driver::Snapshot {
+        self.kubelet.manager.find("default", "stuck").unwrap()
+    }
+
+    fn container(&self, name: &str) -> String {
+        self.found().view.newest(name).unwrap().id.clone()
+    }
+
+    /// The calls to stop this container or sandbox.
+    fn stops(&self, id: &str) -> Vec<String> {
+        let is_stop = |call: &String| call.starts_with("stop_") && call.split(' ').nth(1) == Some(id);
+        self.runtime.calls().into_iter().filter(is_stop).collect()
+    }
+
+    /// Checks that one pod can start and another terminate while `stuck` keeps its API object and files.
+    async fn others_go_on(&self) {
+        let new = Arc::new(self.api.put(pod("new", plain())));
+        self.kubelet.manager.on_change(&Change { old: None, new: Some(new) });
+        until("a new pod runs", TIMEOUT, || phase(&self.api, "new") == "Running").await;
+        self.kubelet.delete(&self.context, &self.api, "other").await;
+        let stuck = self.api.pod("stuck").expect("the pod has not ended");
+        assert!(self.context.config.pod_dir(&stuck.metadata.uid.unwrap()).exists());
+    }
+
+    async fn until_event(&self, text: &str) {
+        let expect = ("stuck".to_owned(), format!("error killing pod: {text}"));
+        until("the event", TIMEOUT, || self.events.warnings("FailedKillPod").contains(&expect)).await;
+    }
+
+    async fn ends_after_recovery(&self) {
+        self.runtime.recover();
+        until("the pod is deleted", TIMEOUT, || self.api.pod("stuck").is_none()).await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_status_that_is_not_kept_is_sent_again_after_a_pause() {
+    let node = Node::start(plain()).await;
+    *node.api.ignored.lock() = Some(0);
+    let begun = std::time::Instant::now();
+    let new = Arc::new(node.api.put(pod("new", plain())));
+    node.kubelet.manager.on_change(&Change { old: None, new: Some(new) });
+    until("the tenth patch", TIMEOUT, || *node.api.ignored.lock() >= Some(10)).await;
+    assert!(begun.elapsed() >= Duration::from_secs(1), "{:?}", begun.elapsed());
+    *node.api.ignored.lock() = None;
+    until("the status is kept", TIMEOUT, || phase(&node.api, "new") == "Running").await;
+    node.kubelet.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_container_that_cannot_be_stopped_keeps_its_pod() {
+    let node = Node::start(plain()).await;
+    let id = node.container("c");
+    node.runtime.jam(&id, Jam::Fails);
+    let begun = std::time::Instant::now();
+    node.kubelet.mark_deleted(&node.api, "stuck", 30);
+    until("the third try", TIMEOUT, || node.stops(&id).len() >= 3).await;
+    assert!(begun.elapsed() >= Duration::from_millis(1500), "tries have a back-off");
+    let error = "rpc error: code = Unknown desc = jammed";
+    node.until_event(&format!(r#"failed to "KillContainer" for "c" with KillContainerError: "{error}""#))
+        .await;
+    node.others_go_on().await;
+    assert_eq!(phase(&node.api, "stuck"), "Running");
+    node.ends_after_recovery().await;
+    node.kubelet.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_stop_that_hangs_keeps_its_pod_but_no_sidecar() {
+    let mut spec = plain();
+    spec["initContainers"] = json!([{"name": "side", "image": "i", "restartPolicy": "Always"}]);
+    let node = Node::start(spec).await;
+    let (id, side) = (node.container("c"), node.container("side"));
+    node.runtime.jam(&id, Jam::Hangs);
+    node.kubelet.mark_deleted(&node.api, "stuck", 3);
+    until("the grace period is over", TIMEOUT, || !node.stops(&side).is_empty()).await;
+    assert_eq!(node.stops(&side), [format!("stop_container {side} 2")]);
+    node.others_go_on().await;
+    assert_eq!((phase(&node.api, "stuck").as_str(), node.stops(&id).len()), ("Running", 1));
+    node.ends_after_recovery().await;
+    let error = "stop_container: jammed";
+    node.until_event(&format!(r#"failed to "KillContainer" for "c" with KillContainerError: "{error}""#))
+        .await;
+    node.kubelet.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_sandbox_whose_network_stays_keeps_its_pod() {
+    for (jam, tries, error) in
+        [(Jam::Fails, 2, "rpc error: code = Unknown desc = jammed"), (Jam::Hangs, 1, "stop_sandbox: jammed")]
+    {
+        let node = Node::start(plain()).await;
+        let found = node.found();
+        let (id, uid) = (&found.view.sandboxes[0].id, found.pod.metadata.uid.as_deref().unwrap());
+        node.runtime.jam(id, jam);
+        node.kubelet.mark_deleted(&node.api, "stuck", 30);
+        until("tries", TIMEOUT, || node.stops(id).len() >= tries || node.api.pod("stuck").is_none()).await;
+        node.others_go_on().await;
+        node.ends_after_recovery().await;
+        let text = format!(r#"failed to "KillPodSandbox" for "{uid}" with KillPodSandboxError: "{error}""#);
+        node.until_event(&text).await;
+        node.kubelet.stop().await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_pull_that_hangs_does_not_keep_its_pod() {
+    let node = Node::start(plain()).await;
+    node.runtime.jam("slow:1", Jam::Hangs);
+    let spec = json!({"nodeName": "t1", "containers": [{"name": "c", "image": "slow:1"}]});
+    let new = Arc::new(node.api.put(pod("pulling", spec)));
+    node.kubelet.manager.on_change(&Change { old: None, new: Some(new) });
+    until("the pull", TIMEOUT, || node.runtime.calls().iter().any(|call| call == "pull_image slow:1")).await;
+    node.kubelet.mark_deleted(&node.api, "pulling", 30);
+    until("the pod is deleted", TIMEOUT, || node.api.pod("pulling").is_none()).await;
+    node.kubelet.stop().await;
+}
+
+/// When a StatefulSet replaces a force-deleted pod, logs and exec must reach the replacement.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_name_means_the_newest_pod() {
+    let node = Node::start(plain()).await;
+    for minute in 0..8 {
+        let old = node.found();
+        node.runtime.jam(&node.container("c"), Jam::Hangs);
+        let mut new = pod("stuck", plain());
+        new.metadata.creation_timestamp =
+            serde_json::from_value(json!(format!("2026-01-01T00:0{minute}:00Z"))).unwrap();
+        let new = Arc::new(node.api.put(new));
+        node.kubelet.manager.on_change(&Change { old: Some(old.pod), new: Some(new.clone()) });
+        assert_eq!(node.found().pod.metadata.uid, new.metadata.uid);
+        until("the replacement runs", TIMEOUT, || node.found().view.alive().count() == 1).await;
+    }
+    node.kubelet.stop().await;
+}
