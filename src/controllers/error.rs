@@ -1,4 +1,4 @@
-//! Why a controller manager does not run.
+//! Errors that stop the controller manager.
 
 use std::path::PathBuf;
 

@@ -1,4 +1,4 @@
-//! The command line, with kube-controller-manager's flag names, and the checked configuration that it becomes.
+//! Command-line flags, named as in kube-controller-manager, and the validated configuration.
 
 use std::{collections::BTreeMap, path::PathBuf, time::Duration};
 

@@ -1,4 +1,4 @@
-//! What runs controllers: the trait, informer stores, work queues, and the executor of their plans.
+//! The controller framework: the trait, informer stores, work queues, and the executor of plans.
 
 pub(crate) mod controller;
 pub(crate) mod executor;

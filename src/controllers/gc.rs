@@ -1,8 +1,9 @@
-//! The garbage collector: what is owned goes when its owners have gone.
+//! The garbage collector: deletes objects whose owners no longer exist. The API server sets the `foregroundDeletion`
+//! and `orphan` finalizers that it acts on.
 //!
-//! Keeps true: nothing is deleted because of a cache alone. Before a delete the live API has said that every owner
-//! is absent (or is another object under the same name), and the delete carries the uid and version that were
-//! looked at. Leaves to others: setting the finalizers `foregroundDeletion` and `orphan` (the API server).
+//! Invariants:
+//! - An owner counts as absent only after a live read finds no object of that name and UID.
+//! - A delete has the observed UID and resource version as preconditions.
 
 mod graph;
 #[cfg(test)]

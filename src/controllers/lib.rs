@@ -1,12 +1,13 @@
-//! The controllers: make what is what was asked for.
+//! The controller manager: reconciles actual state with desired state.
 //!
 //! ```text
 //! informers ─► Stores ─► Controller::wake ─► work queue ─► Controller::reconcile ─► Plan ─► runner ─► API server
 //! ```
 //!
-//! Keeps true: controllers decide and never act, the runner acts and never decides; only the elected leader
-//! writes, through a client fenced by its epoch; a standby's stores are as full as the leader's. Leaves to others:
-//! scheduling, running pods, and everything that the API server does by itself.
+//! Invariants:
+//! - Controllers only compute plans, and the runner only executes them.
+//! - Only the elected leader writes, through a client fenced by its epoch.
+//! - A standby keeps its informer stores in sync, as the leader does.
 
 mod common;
 mod error;

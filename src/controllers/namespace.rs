@@ -1,8 +1,8 @@
-//! The namespace controller: empties a namespace that is being deleted, then lets it go.
+//! The namespace controller: deletes the contents of a terminating namespace, then finalizes it.
 //!
-//! Keeps true: a namespace goes only after a list of every resource that the server has now came back empty; pods
-//! go before what they may need to stop in peace. Leaves to others: refusing new objects in a namespace that is
-//! going (the API server), stopping pods (kubelets).
+//! Invariants:
+//! - A namespace is finalized only after a list of every currently served resource was empty.
+//! - Pods are deleted before the objects that they may need for a graceful shutdown.
 
 use std::{collections::BTreeMap, time::Duration};
 

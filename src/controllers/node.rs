@@ -1,4 +1,4 @@
-//! Controllers of nodes: are they alive, what may run on them, which pod addresses are theirs.
+//! Node controllers: health monitoring, taint eviction, pod CIDR allocation and pod garbage collection.
 
 pub(crate) mod eviction;
 pub(crate) mod ipam;

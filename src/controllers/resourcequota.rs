@@ -1,7 +1,7 @@
-//! ResourceQuotas: keeps `status.used` up to date.
+//! The resourcequota controller: keeps `status.used` up to date. The API server enforces the limits.
 //!
-//! Keeps true: the status is updated only if the quota has not changed since the count began. The API server writes the
-//! quota with every object that adds usage, so no such object is missed. Leaves to others: enforcing the limits.
+//! The status is written only if the quota has not changed since counting began. The API server updates the quota for
+//! every object that adds usage, so no such object is missed.
 
 use std::{
     collections::{BTreeSet, HashMap},

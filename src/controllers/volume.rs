@@ -1,8 +1,8 @@
-//! Persistent volumes: binding them to claims, making, growing and removing local ones, attaching them to nodes, and
-//! keeping volumes and claims while in use.
+//! Persistent volume controllers: binding, attaching, in-use protection, and the lifecycle of local volumes.
 //!
-//! Keeps true: a volume has one claim at most; data is deleted only when the live API says that the volume's claim is
-//! gone, and the volume's policy is Delete.
+//! Invariants:
+//! - A volume is bound to at most one claim.
+//! - Data is deleted only if the reclaim policy is Delete and a live read confirms that the claim no longer exists.
 
 pub(crate) mod attach;
 pub(crate) mod binder;

@@ -1,6 +1,7 @@
-//! Ages of states, also on machines whose clocks step.
+//! Ages of states, robust against steps of the wall clock.
 //!
-//! Keeps true: only the first look at a time compares it with this machine's clock; from then on the uptime counts.
+//! A timestamp is compared with the wall clock only when it is first observed. After that, its age grows with the
+//! uptime.
 
 use std::{collections::HashMap, time::Duration};
 

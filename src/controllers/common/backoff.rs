@@ -1,5 +1,5 @@
-//! How soon a failed pod is replaced: at once, then after 1 s, 2 s, 4 s … at most 5 min, as long as a kubelet waits
-//! before it restarts a container.
+//! Backoff for replacing failed pods: no delay at first, then 1 s, 2 s, 4 s … up to 5 min, the kubelet's maximum
+//! restart delay.
 
 use std::{collections::HashMap, time::Duration};
 

@@ -1,7 +1,8 @@
-//! ControllerRevisions: the templates that a StatefulSet or DaemonSet has had.
+//! ControllerRevisions: the template history of a StatefulSet or DaemonSet.
 //!
-//! Keeps true: each template has one revision, and the newest template's number is the highest (so an undo gives an old
-//! revision a new number); a revision that a pod still has is never removed.
+//! Invariants:
+//! - Each template has one revision. The current template has the highest number, so a rollback renumbers a revision.
+//! - A revision that a pod still uses is never deleted.
 
 use std::sync::Arc;
 

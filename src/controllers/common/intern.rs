@@ -1,6 +1,4 @@
-//! Values that many objects have alike, held once.
-//!
-//! Keeps true: a value is shared only with an equal one, never changes, and is freed with its last holder.
+//! Interning: equal values of many objects share one immutable allocation, which is freed with its last reference.
 
 use std::{
     any::{Any, TypeId},

@@ -1,7 +1,8 @@
-//! Owners and their children: who belongs to whom, adoption and release.
+//! Controller references: finding, adopting and releasing an owner's dependents.
 //!
-//! Keeps true: a child is adopted only by an owner that, asked at this moment, exists with the same uid and is not
-//! being deleted; a child has one controller at most.
+//! Invariants:
+//! - An owner adopts only after a live read shows that it exists with the same UID and is not being deleted.
+//! - A dependent has at most one controller.
 
 use std::sync::Arc;
 

@@ -1,7 +1,7 @@
-//! What controllers ask about pods and pod templates.
+//! Predicates and helpers for pods and pod templates.
 //!
-//! Keeps true: the hash of a template depends on its content only, never on field order or this program's version
-//! of a map type (it is part of names that outlive the process).
+//! Invariants:
+//! - A template's hash depends only on its content, not on field order or map type, because it is part of object names.
 
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::{

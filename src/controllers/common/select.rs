@@ -1,6 +1,4 @@
-//! Label selectors, mostly of the object form.
-//!
-//! Keeps true: a selector that cannot be understood matches nothing (never everything).
+//! Label selector matching. An invalid selector matches nothing.
 
 use std::collections::BTreeMap;
 

@@ -1,9 +1,9 @@
-//! A pod as the controller manager keeps it: Kubernetes' field names, and only the fields that controllers read. A
-//! controller that needs another field adds it here. What the pods of one template have alike is held once,
-//! the labels too: they are in [`Pod::labels`], and never in `metadata.labels`.
+//! The cached form of a pod: only the fields that controllers read, under Kubernetes' names. Add fields as needed. Data
+//! common to the pods of a template is shared, including labels: use [`Pod::labels`], not `metadata.labels`.
 //!
-//! Keeps true: finalizers, owner references and conditions stay whole, because merge patches write them back as lists.
-//! Nothing else of a stored pod may be written back; new pods are made as [`v1::Pod`].
+//! Invariants:
+//! - Finalizers, owner references and conditions are kept complete, because merge patches replace whole lists.
+//! - No other field of a cached pod may be written back. New pods are built as [`v1::Pod`].
 
 #[cfg(test)]
 mod tests;

@@ -1,8 +1,7 @@
-//! What a reconciler may see and ask for.
+//! The inputs and outputs of a reconciler.
 //!
-//! Keeps true: a reconciler is a function of a [`Context`] (informer stores, the time, what it asked the API
-//! server before) and a [`Key`]; it returns a [`Plan`] and touches nothing else. Leaves to others: performing the
-//! plan, retries and waiting for one's own writes to show up (`runner.rs`).
+//! A reconciler is a pure function from a [`Context`] (informer stores, the time, earlier query results) and a [`Key`]
+//! to a [`Plan`]. `runner.rs` executes the plan, retries, and waits for the stores to reflect the writes.
 
 use std::{borrow::Cow, collections::HashMap, time::Duration};
 

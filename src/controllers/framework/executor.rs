@@ -1,7 +1,8 @@
-//! The only place that talks to the API server: performs actions, answers questions.
+//! Executes actions and queries against the API server. Retrying a reconciliation is the runner's job.
 //!
-//! Keeps true: a create whose answer was lost is tried again under the same name, so it never makes two objects;
-//! every action reports what the stores must show before its author may decide again. Leaves to others: retries.
+//! Invariants:
+//! - A create whose response was lost is repeated under the same name, so it never creates two objects.
+//! - Each action reports what the stores must reflect before its key is reconciled again.
 
 mod discovery;
 mod inventory;

@@ -1,4 +1,4 @@
-//! Counts and usage of objects, for quotas: they limit kinds without an informer, and fields that no store keeps.
+//! Object counts and usage for quotas, which can limit kinds that have no informer and fields that no store caches.
 
 use api::{
     Object,

@@ -1,4 +1,4 @@
-//! The resource behind an `apiVersion` and `kind` that somebody wrote into an object.
+//! Maps the `apiVersion` and `kind` of an object reference to an API resource.
 
 use crate::framework::{
     controller::{Answer, Context, Question, Resource},

@@ -1,4 +1,4 @@
-//! `workqueue_*`, as dashboards for Kubernetes expect them.
+//! The `workqueue_*` metrics, under upstream's names.
 
 use std::time::Duration;
 

@@ -1,7 +1,7 @@
-//! What the three metrics APIs are asked, and what they may answer: `metrics.k8s.io` (usage of pods),
-//! `custom.metrics.k8s.io` (metrics of objects) and `external.metrics.k8s.io` (metrics of anything else).
+//! Queries and responses of the three metrics APIs: `metrics.k8s.io` (pod usage), `custom.metrics.k8s.io` (metrics of
+//! objects) and `external.metrics.k8s.io` (metrics from outside the cluster).
 //!
-//! Keeps true: whoever answers them may be anybody's program, so what cannot be a measurement is refused as a whole.
+//! Third-party adapters serve these APIs, so a response with an invalid measurement is rejected as a whole.
 
 use std::{collections::BTreeMap, time::Duration};
 

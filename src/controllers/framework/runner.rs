@@ -1,9 +1,10 @@
-//! The only doer: work queues, workers, retries, and waiting for one's own writes.
+//! Runs the controllers: work queues, workers, and retries with exponential backoff.
 //!
-//! Keeps true: one key of a controller is worked on by one worker at a time, and not before the stores show what
-//! the last pass wrote (so a stale cache never makes anything twice); writes go through the leader's fenced client
-//! only; a failed pass comes back after a delay that doubles; a pass that waits for a metrics API, which may be
-//! anybody's program, holds no worker. Leaves to others: every decision.
+//! Invariants:
+//! - A key is reconciled by one worker at a time, and only after the stores reflect the previous pass's writes, so a
+//!   stale cache never causes a duplicate.
+//! - All writes use the leader's fenced client.
+//! - A pass that waits for a metrics API, which a third party may serve, does not occupy a worker.
 
 #[cfg(test)]
 mod tests;

@@ -1,6 +1,4 @@
-//! The informer stores that reconcilers read, with the indexes they need.
-//!
-//! Leaves to others: keeping objects and indexes, and filling them from watches (`client`).
+//! The informer stores that reconcilers read, and their indexes. The `client` crate implements the stores and watches.
 
 use std::{fmt::Debug, sync::Arc};
 

@@ -1,7 +1,6 @@
-//! The table of controllers: what they are called, and how they are made.
+//! The table of controllers: their names and constructors.
 //!
-//! Keeps true: a controller runs when `--controllers` wants it and the flags that it needs are given. Leaves to others:
-//! running them (`runner.rs`).
+//! A controller runs if `--controllers` enables it and its required flags are set.
 
 use std::sync::Arc;
 

@@ -1,4 +1,4 @@
-//! What the table tests of all controllers share.
+//! Helpers for the controllers' table tests.
 
 pub(crate) mod world;
 

@@ -1,7 +1,6 @@
-//! Who owns whom, over all objects of the cluster.
+//! The ownership graph of all objects, built from watch events.
 //!
-//! Keeps true: the graph is what the watches have delivered, edges by uid; an owner that was never seen has
-//! dependents here, but is no node.
+//! Edges are keyed by UID. An owner that was never observed can have dependents but has no node.
 
 use std::{
     collections::{HashMap, HashSet},

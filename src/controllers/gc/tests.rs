@@ -1,4 +1,4 @@
-//! Tables for the garbage collector.
+//! Table tests of the garbage collector.
 
 use std::{collections::HashMap, sync::Arc};
 

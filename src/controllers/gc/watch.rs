@@ -1,7 +1,9 @@
-//! Feeds the garbage collector with the metadata of every resource that has no store of its own.
+//! Metadata watches that feed the garbage collector, for resources that have no informer store.
 //!
-//! Keeps true: every deletable resource that discovery shows is watched soon after it appears (CRDs too), and left
-//! when it is gone; what a new list does not show any more is reported as deleted.
+//! Invariants:
+//! - Every deletable resource in discovery, including custom ones, is watched soon after it appears, until it is
+//!   removed.
+//! - An object that is missing from a relist is reported as deleted.
 
 use std::{
     collections::{BTreeSet, HashMap},

@@ -1,6 +1,8 @@
-//! Cluster-role aggregation: roles whose rules are those of all roles with certain labels.
+//! ClusterRole aggregation: fills a role with the rules of all roles that its selectors match.
 //!
-//! Keeps true: a role never aggregates itself; the rules' order does not depend on the order of events.
+//! Invariants:
+//! - A role never aggregates itself.
+//! - The order of the rules does not depend on the order of events.
 
 use k8s_openapi::api::rbac::v1::{ClusterRole, PolicyRule};
 use serde_json::json;

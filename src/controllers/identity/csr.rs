@@ -1,7 +1,8 @@
-//! Certificate signing requests: what is in one, and who may have which certificate.
+//! CertificateSigningRequests: parsing, and the rules for issuing certificates.
 //!
-//! Keeps true: approving and signing judge the same parsed request; the request's own wishes for being a CA or for
-//! other extensions never reach a certificate.
+//! Invariants:
+//! - Approval and signing check the same parsed request.
+//! - A requested CA flag or other extra extension is never copied into a certificate.
 
 pub(crate) mod approving;
 pub(crate) mod cleaning;

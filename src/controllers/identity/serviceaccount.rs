@@ -1,8 +1,8 @@
-//! What every namespace has: the ServiceAccount `default`, and the ConfigMap `kube-root-ca.crt` by which its pods
-//! know the API server.
+//! Maintains the ServiceAccount `default` and the ConfigMap `kube-root-ca.crt` in every namespace.
 //!
-//! Keeps true: both come back when deleted, and the CA is corrected when changed; nothing is made in a namespace
-//! that is going.
+//! Invariants:
+//! - Both are recreated when deleted, and a modified CA bundle is restored.
+//! - Nothing is created in a terminating namespace.
 
 use k8s_openapi::{
     api::core::v1::{ConfigMap, Namespace, ServiceAccount},

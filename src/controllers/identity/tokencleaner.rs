@@ -1,7 +1,8 @@
-//! The token cleaner: deletes bootstrap tokens that have expired.
+//! The token cleaner: deletes expired bootstrap tokens.
 //!
-//! Keeps true: a token is expired here exactly when the API server refuses it as expired; only the version that was
-//! looked at is deleted, so a token that was just extended stays.
+//! Invariants:
+//! - Expiry is determined exactly as in the API server.
+//! - Only the observed resource version is deleted, so a token that was just extended is kept.
 
 use std::time::Duration;
 

@@ -1,8 +1,9 @@
-//! The serviceaccount-token controller: fills Secrets of type `kubernetes.io/service-account-token` with a token that
-//! lasts as long as the Secret.
+//! The serviceaccount-token controller: populates Secrets of type `kubernetes.io/service-account-token` with a token
+//! that is valid as long as the Secret exists.
 //!
-//! Keeps true: a Secret whose account is absent (asked of the live API) or is another one of the same name is deleted;
-//! a token that is there is never replaced.
+//! Invariants:
+//! - A Secret is deleted if its ServiceAccount is missing (confirmed by a live read) or was recreated.
+//! - An existing token is never replaced.
 
 use std::sync::Arc;
 

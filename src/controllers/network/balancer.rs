@@ -1,10 +1,10 @@
-//! Load balancers without a cloud: Services of type LoadBalancer get the addresses of the nodes, where kube-proxy
-//! forwards their ports.
+//! Load balancers without a cloud provider: LoadBalancer Services get the nodes' addresses, where kube-proxy forwards
+//! their ports. Services with another loadBalancerClass are ignored. There are no external resources, so no finalizer
+//! is needed. The API server clears the status when the type changes.
 //!
-//! Keeps true: a port of the nodes is used once, by the host, a hostPort, a node port or the oldest Service that requests
-//! it; a Service gets an address only with all of its ports. Services with another loadBalancerClass are ignored. Without
-//! external resources, no finalizer is needed. Leaves to others: forwarding (kube-proxy), and clearing the status when
-//! the type changes (the API server).
+//! Invariants:
+//! - Each port on the nodes has one user: the host, a hostPort, a node port, or the oldest Service that requests it.
+//! - A Service gets an address only if all its ports are available.
 
 use std::{
     collections::{BTreeSet, HashMap, HashSet},

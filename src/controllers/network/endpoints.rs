@@ -1,7 +1,8 @@
-//! Which pods stand behind a Service: EndpointSlices, and the older Endpoints.
+//! The endpoints of Services: EndpointSlices and the legacy Endpoints.
 //!
-//! Keeps true: a pod that is not ready, or is going, is never `ready` in either (unless the Service publishes such
-//! addresses); a pod that has run to its end is in neither.
+//! Invariants:
+//! - An unready or terminating pod is never `ready`, unless the Service sets `publishNotReadyAddresses`.
+//! - A pod in a terminal phase is not listed.
 
 pub(crate) mod legacy;
 pub(crate) mod mirroring;

@@ -1,8 +1,9 @@
-//! Taint eviction: a pod that does not tolerate a NoExecute taint of its node goes, at once or when its toleration
-//! runs out.
+//! Taint eviction: deletes a pod that does not tolerate a NoExecute taint of its node, or whose toleration expires.
 //!
-//! Keeps true: the deletion is only begun here (a kubelet finishes it); a taint that goes in time cancels it; the
-//! time counts from when the taint was added, also under a new leader.
+//! Invariants:
+//! - Deletion is graceful: the kubelet completes it.
+//! - Removing the taint in time cancels the eviction.
+//! - Toleration time counts from when the taint was added, even after a leader change.
 
 use std::{collections::HashMap, time::Duration};
 

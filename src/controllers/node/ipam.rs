@@ -1,8 +1,7 @@
-//! Node IPAM: every node gets a range of pod addresses of its own.
+//! Node IPAM: allocates a pod CIDR to each node.
 //!
-//! Keeps true: no range is given twice. Allocation asks the API server which ranges are taken (a consistent read),
-//! adds those that this process has just given, and writes under the leader's epoch: a deposed leader, however
-//! late, cannot write any more once its successor's first read has begun.
+//! No CIDR is allocated twice. The allocator gets the used CIDRs by a consistent read, adds its own recent allocations,
+//! and writes under the leader's epoch. A deposed leader therefore cannot write once its successor has started reading.
 
 use std::{
     collections::HashMap,

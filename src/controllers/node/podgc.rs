@@ -1,7 +1,7 @@
-//! Pod garbage collection: pods that no kubelet will ever finish, and what is said of those that stay after all.
+//! Pod garbage collection: deletes pods that no kubelet will clean up, and updates the status of those that remain.
 //!
-//! Keeps true: a pod is removed by force only if its node is absent from the live API and was for a while, or is
-//! declared out of service, or if the pod never had a node; otherwise only a kubelet may say that it has stopped.
+//! Only a kubelet can confirm that a pod has stopped. An unfinished pod is therefore force-deleted only if it was never
+//! scheduled, its node is marked out of service, or its node has been missing for a while and a live read confirms it.
 
 use std::{collections::HashMap, sync::Arc, time::Duration};
 

@@ -1,4 +1,4 @@
-//! The status of quotas for given objects.
+//! Table tests of quota status.
 
 use super::*;
 use crate::framework::testing::{NOON, at, context, load, meta};

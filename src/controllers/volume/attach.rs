@@ -1,9 +1,10 @@
-//! Attaching volumes of CSI drivers to the nodes of their pods, and detaching them: a VolumeAttachment is the order, and
-//! external-attacher carries it out.
+//! The attach/detach controller for CSI volumes: manages the VolumeAttachments that external-attacher acts on.
 //!
-//! Keeps true: a volume that one node may use at a time is attached to one only; none is detached from a node that may have
-//! it mounted, unless that node is known or taken to be dead. A node uses a volume only if the same version of its status has
-//! it in `volumesAttached` and `volumesInUse`, and here it is taken from the one only if it is not in the other.
+//! Invariants:
+//! - A single-node volume is attached to at most one node.
+//! - A volume that may be mounted is not detached, unless its node is known or presumed to be down.
+//! - A node uses a volume only if one version of its status lists it in both `volumesAttached` and `volumesInUse`. This
+//!   controller removes it from the former only if it is absent from the latter.
 
 use std::{
     collections::{BTreeMap, HashMap},

@@ -1,7 +1,6 @@
-//! The binder: claims get volumes, volumes that lost their claim are reclaimed.
+//! The persistent volume binder: binds claims and reclaims released volumes.
 //!
-//! Keeps true: whatever may give a waiting claim its volume wakes that claim. A key with a namespace is a claim's, one
-//! without is a volume's.
+//! Any change that could let a pending claim bind enqueues that claim. Namespaced keys are claims; others are volumes.
 
 use api::rules::storage::{
     SELECTED_NODE, annotation, claim_of, class_of_claim, class_of_volume, is_bound, volume_name,

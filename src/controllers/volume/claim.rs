@@ -1,8 +1,9 @@
-//! What a claim needs: the volume that suits it best, or one made for it.
+//! Reconciles a claim: binds the best matching volume, or has one provisioned.
 //!
-//! Keeps true: first the volume says whose it is, then the claim which one it has, so that no two claims get the same
-//! one; a pass makes one step, and the change that it makes brings the next. A claim that had a volume never gets
-//! another.
+//! Invariants:
+//! - The volume's `claimRef` is written before the claim's `volumeName`, so two claims never get the same volume.
+//! - Each pass takes one step, whose write triggers the next pass.
+//! - A claim is never rebound to another volume.
 
 use api::rules::storage::{
     BIND_COMPLETED, BOUND_BY_CONTROLLER, DEFAULT_CLASS, SELECTED_NODE, annotation, capacity, claim_of,

@@ -1,6 +1,6 @@
-//! Generic ephemeral volumes: claims that are made for a pod and go with it.
+//! Generic ephemeral volumes: creates claims that are owned by a pod and deleted with it.
 //!
-//! Keeps true: a claim of that name that is not the pod's is never taken for it.
+//! An existing claim of the same name is never used unless the pod owns it.
 
 use k8s_openapi::{
     api::core::v1::{PersistentVolumeClaim, PersistentVolumeClaimTemplate},

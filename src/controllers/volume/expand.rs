@@ -1,7 +1,9 @@
-//! Claims of local volumes that ask for more. A folder has no size, so nothing happens on the node.
+//! Expansion of local volumes. A directory has no size, so nothing changes on the node. CSI volumes are expanded by
+//! external-resizer.
 //!
-//! Keeps true: first the volume grows, then the claim's status; no volume becomes larger than its node's disk. Volumes
-//! of CSI drivers are left to external-resizer.
+//! Invariants:
+//! - The volume's capacity is updated before the claim's status.
+//! - A volume is never expanded beyond the size of its node's disk.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! Flags of the controllers of volumes, with upstream's names.
+//! Flags of the volume controllers, with upstream's names.
 
 use std::time::Duration;
 

@@ -1,6 +1,6 @@
-//! Protection: a claim that pods use, and a volume that a claim has, stay until they are free, even if deleted.
+//! In-use protection: finalizers delay the deletion of claims that pods use and of bound volumes.
 //!
-//! Keeps true: a claim goes only if no pod with a node uses it, by a picture of the pods that is as new as the API's.
+//! A claim's finalizer is removed only if no scheduled pod uses it, according to an up-to-date view of the pods.
 
 use std::time::Duration;
 

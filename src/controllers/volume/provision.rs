@@ -1,7 +1,7 @@
-//! Making volumes for claims: folders on nodes' disks here, everything else by provisioners of others.
+//! Dynamic provisioning: creates local volumes and delegates other classes to external provisioners.
 //!
-//! Keeps true: a local volume lies on the node that the scheduler selected for the claim's first pod, and is named
-//! after the claim's uid, so it is made once. The folder itself is made by that node's kubelet at the first mount.
+//! A local volume is placed on the node that the scheduler selected for the claim's first pod. It is named after the
+//! claim's UID, so it is created only once. The kubelet creates the directory at the first mount.
 
 use std::time::Duration;
 

@@ -1,7 +1,8 @@
-//! What a volume needs: its phase, and when its claim is gone, what its reclaim policy says.
+//! Reconciles a volume: updates its phase, and applies its reclaim policy after its claim is deleted.
 //!
-//! Keeps true: a volume counts as released only if the live API says that its claim is gone; a local volume is deleted
-//! after its folder, and outlives it only if its node was removed.
+//! Invariants:
+//! - A volume is released only after a live read confirms that its claim no longer exists.
+//! - A local volume is deleted after its directory, unless its node was removed.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! What comes of claims, volumes, classes and nodes when all controllers of volumes have done their work.
+//! Tests of the state that the volume controllers converge to, for given claims, volumes, classes and nodes.
 
 mod world;
 

@@ -1,11 +1,11 @@
-//! The HorizontalPodAutoscaler controller: as many replicas as the metrics of a target ask for.
+//! The HorizontalPodAutoscaler controller: scales a target according to its metrics.
 //!
 //! ```text
 //! scale of the target ─► metrics propose (groups, replicas) ─► the largest ─► behavior limits ─► scale
 //! ```
 //!
-//! Keeps true: nothing is scaled by a metric that could not be read, and nothing down while one of several could not.
-//! Leaves to others: measuring (the metrics APIs), removing the right pods (the target's controller).
+//! Invariants:
+//! - A metric that could not be read never causes scaling, and blocks a scale-down by the other metrics.
 
 mod behavior;
 pub(crate) mod flags;

@@ -1,7 +1,7 @@
-//! CronJobs: a Job at each time of a schedule.
+//! The CronJob controller: creates a Job at each scheduled time. `api::rules::cron` parses the schedules.
 //!
-//! Keeps true: a run is made once, whoever was interrupted: its Job is called after the minute, and the last run is what
-//! the status and the Jobs say. Leaves to others: running the Jobs (`job`), reading schedules (`api::rules::cron`).
+//! A run is created only once, even after a crash: its Job is named after the scheduled minute, and the last run is
+//! derived from both the status and the existing Jobs.
 
 mod runs;
 #[cfg(test)]

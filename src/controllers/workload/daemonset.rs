@@ -1,7 +1,8 @@
-//! DaemonSets: one pod on each node that should have one.
+//! The DaemonSet controller: runs one pod on each eligible node. The scheduler binds the pods.
 //!
-//! Keeps true: a node gets a new pod only when the old one is gone (or, with maxSurge, beside it); what is too many is
-//! deleted, the oldest stays. Leaves to others: binding the pods to their nodes (the scheduler).
+//! Invariants:
+//! - Without `maxSurge`, a node gets a new pod only after the old one is removed.
+//! - Of duplicate pods on a node, the oldest is kept.
 
 mod kind;
 mod node;

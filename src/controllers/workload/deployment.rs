@@ -1,8 +1,9 @@
-//! The deployment controller: ReplicaSets for a Deployment's templates, and the way from one to the next.
+//! The Deployment controller: manages one ReplicaSet per template and rolls out from one to the next.
 //!
-//! Keeps true: never more than `replicas + maxSurge` replicas are asked for, and a rolling update never asks for
-//! so few that fewer than `replicas - maxUnavailable` could be available; one ReplicaSet per template, however
-//! often it comes back; revisions only grow. Leaves to others: pods (`replicaset.rs`).
+//! Invariants:
+//! - The ReplicaSets never total more than `replicas + maxSurge` replicas.
+//! - A rolling update never scales down so far that fewer than `replicas - maxUnavailable` pods could be available.
+//! - A template that returns reuses its ReplicaSet. Revisions only increase.
 
 mod annotations;
 mod rollout;

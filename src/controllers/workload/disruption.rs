@@ -1,8 +1,9 @@
-//! The disruption controller: how many pods of a PodDisruptionBudget may be evicted now.
+//! The disruption controller: computes a PodDisruptionBudget's `disruptionsAllowed`, which the API server decrements
+//! for each eviction.
 //!
-//! Keeps true: a budget that cannot be judged allows nothing; a pod whose eviction was granted does not count as healthy
-//! until it is gone, or two minutes have passed without its deletion. Leaves to others: granting evictions, which takes
-//! from `disruptionsAllowed` (the API server).
+//! Invariants:
+//! - A budget that cannot be evaluated allows no disruptions.
+//! - A pod whose eviction was granted counts as unhealthy until it is deleted, or for two minutes if it is not.
 
 mod scale;
 #[cfg(test)]

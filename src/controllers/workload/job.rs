@@ -1,8 +1,8 @@
-//! Jobs: pods that run until enough of them have succeeded.
+//! The Job controller: runs pods until enough of them have succeeded.
 //!
-//! Keeps true: what the status counts is written before the finalizers go, and these before a pod is made or given up; a
-//! Job ends when its last pod has stopped and is counted. Leaves to others: making Jobs by the clock (`cronjob`), and
-//! removing them when they are done (`ttl.rs`).
+//! Invariants:
+//! - The status is written before pod finalizers are removed, and those are removed before pods are created or deleted.
+//! - A Job finishes only after its last pod has stopped and been counted.
 
 mod conditions;
 mod counts;

@@ -1,8 +1,8 @@
-//! ReplicaSets and ReplicationControllers: as many pods of a template as asked for.
+//! The ReplicaSet and ReplicationController controllers: maintain the desired number of pods of a template.
 //!
-//! Keeps true: creates and deletes are counted against a view that contains one's own earlier ones (the runner
-//! holds a key back until it does); the pods deleted first are those that serve least. Leaves to others: which
-//! template (`deployment`), where pods run (the scheduler).
+//! Invariants:
+//! - Pods are counted only after the stores reflect earlier creates and deletes. The runner delays the key until then.
+//! - A scale-down deletes the least available pods first.
 
 use std::{cmp::Reverse, collections::HashMap, sync::Arc};
 

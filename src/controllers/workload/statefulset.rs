@@ -1,8 +1,9 @@
-//! StatefulSets: replicas with names, volumes and an order of their own.
+//! The StatefulSet controller: replicas with stable names, their own volumes, and ordering.
 //!
-//! Keeps true: at most one pod of an ordinal at any time, whatever order things happen in (a pod's name is its ordinal's,
-//! and a pod is only replaced when it is gone); with OrderedReady a pod is created only after those before it are
-//! available, and deleted only after those behind it are gone. Leaves to others: deleting claims, host names in DNS.
+//! Invariants:
+//! - An ordinal has at most one pod: the name contains the ordinal, and a pod is replaced only after it is removed.
+//! - With OrderedReady, a pod is created only after all lower ordinals are available, and a scale-down deletes it only
+//!   after all higher ordinals are removed.
 
 mod claims;
 mod identity;

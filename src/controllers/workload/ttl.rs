@@ -1,6 +1,6 @@
-//! TTL after finished: Jobs are deleted `ttlSecondsAfterFinished` after they ended, with their pods.
+//! The TTL-after-finished controller: deletes a Job and its pods `ttlSecondsAfterFinished` after it finishes.
 //!
-//! Keeps true: only the very version of a Job that was looked at is deleted, so a TTL that was just made longer holds.
+//! Only the observed resource version is deleted, so a TTL that was just extended is honored.
 
 use std::time::Duration;
 

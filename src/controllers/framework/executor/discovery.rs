@@ -1,4 +1,4 @@
-//! What the API server serves, asked of the API server itself.
+//! API discovery: the resources that the API server currently serves.
 
 use std::collections::BTreeSet;
 

@@ -1,4 +1,4 @@
-//! Counts or measures the objects of a collection.
+//! Counts the objects of a collection or sums their quota usage.
 
 use api::{Object, rules::resources::Amounts};
 use http::Method;

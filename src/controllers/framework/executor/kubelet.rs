@@ -1,4 +1,4 @@
-//! What only a node's kubelet can do, requested through the API server.
+//! Requests to a node's kubelet, sent through the API server.
 
 use super::{Api, Done, Failure, JSON};
 use crate::framework::controller::{Event, Severity};

@@ -1,4 +1,4 @@
-//! The subresource `scale` of any kind, and the metrics by which replicas are chosen.
+//! Requests to the `scale` subresource of any kind and to the metrics APIs.
 
 use std::{collections::HashMap, sync::Arc, time::Duration};
 

@@ -1,4 +1,4 @@
-//! The autoscaler's desk beside metrics APIs that hang, in paused time.
+//! Tests of the autoscaler's work queue with unresponsive metrics APIs, on a paused clock.
 
 use clap::Parser;
 use k8s_openapi::api::autoscaling::v2::HorizontalPodAutoscaler;

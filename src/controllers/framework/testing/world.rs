@@ -1,5 +1,4 @@
-//! A small cluster for property tests: an API server in memory, watches that may lag, kubelets that act when the dice
-//! say so.
+//! A simulated cluster for property tests: an in-memory API server, lagging watches, and kubelets that act at random.
 
 use std::{
     collections::{BTreeMap, HashMap, VecDeque},

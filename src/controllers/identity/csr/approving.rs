@@ -1,8 +1,9 @@
-//! The csrapproving controller: kubelets get their certificates without a person.
+//! The csrapproving controller: approves kubelets' certificate requests automatically.
 //!
-//! Keeps true: a client certificate is approved only for somebody whom RBAC allows to have it. A serving certificate
-//! is approved only for the node that asks, and only where its CA vouches for kubelets alone: the addresses in it are
-//! those that the kubelet itself reports, so whoever trusts that CA must look at the node's name, as the API server does.
+//! Invariants:
+//! - A client certificate is approved only if RBAC authorizes the requester.
+//! - A serving certificate is approved only for the requesting node, and only if its CA signs for kubelets alone. Its
+//!   addresses are self-reported, so clients of that CA must verify the node name, as the API server does.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! The csrcleaner controller: requests that nobody needs any more.
+//! The csrcleaner controller: deletes obsolete CertificateSigningRequests.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! The CAs of the four signers: one for all, or one each.
+//! Flags for the CAs of the four signers: one shared CA, or one per signer.
 
 use std::{collections::BTreeMap, path::PathBuf};
 

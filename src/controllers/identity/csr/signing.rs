@@ -1,7 +1,8 @@
-//! The csrsigning controller: makes certificates of approved requests.
+//! The csrsigning controller: issues certificates for approved requests.
 //!
-//! Keeps true: a certificate says what its signer's rules allow and nothing that the request merely wished for; it
-//! is not valid for longer than its CA. The CA's key never leaves this file's `Authority`.
+//! Invariants:
+//! - A certificate contains only what its signer's rules allow, and expires no later than its CA.
+//! - The CA's private key never leaves `Authority`.
 
 use std::{collections::BTreeMap, time::Duration};
 

@@ -1,5 +1,5 @@
-//! The subject of a certificate, as it was asked for. `rcgen` has names with one organization at most, and each
-//! organization is a group in Kubernetes.
+//! Preserves the requested subject of a certificate. `rcgen` supports only one organization per name, but Kubernetes
+//! uses one for each group.
 
 use rcgen::{KeyPair, SigningKey};
 use x509_parser::prelude::{FromDer, X509Certificate};

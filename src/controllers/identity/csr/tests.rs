@@ -1,4 +1,4 @@
-//! Requests as kubelets make them, and as they must not be.
+//! Tests with valid kubelet requests and with requests that must be refused.
 
 use std::{collections::HashMap, sync::LazyLock, time::Duration};
 

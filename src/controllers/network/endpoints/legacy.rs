@@ -1,7 +1,6 @@
-//! The endpoints controller: one Endpoints object per Service, for clients that know nothing newer.
+//! The endpoints controller: one Endpoints object per Service, of the same name, for clients without EndpointSlices.
 //!
-//! Keeps true: the object has the Service's name; at most 1000 addresses, ready ones first, and an annotation that
-//! says so when there were more.
+//! It holds at most 1000 addresses, ready ones first. An annotation marks a truncated object.
 
 use std::collections::BTreeMap;
 

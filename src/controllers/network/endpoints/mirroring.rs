@@ -1,8 +1,9 @@
-//! The endpointslicemirroring controller: hand-made Endpoints of Services without a selector become slices, since
-//! proxies read only those.
+//! The endpointslicemirroring controller: mirrors the user-managed Endpoints of Services without a selector to
+//! EndpointSlices, because proxies read only slices.
 //!
-//! Keeps true: slices that somebody wrote by hand are never touched; the mirror goes with the Endpoints, with the Service,
-//! and when the Service gets a selector.
+//! Invariants:
+//! - User-managed slices are never modified.
+//! - Mirrored slices are deleted with the Endpoints or the Service, and when the Service gets a selector.
 
 use std::{collections::BTreeMap, net::IpAddr};
 

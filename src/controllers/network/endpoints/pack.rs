@@ -1,7 +1,8 @@
-//! Endpoints spread over slices, whoever found them.
+//! Distributes endpoints over EndpointSlices.
 //!
-//! Keeps true: every endpoint is in exactly one slice, no slice has more than 100, and a change of one endpoint rewrites
-//! one slice (full repacking would make every node's proxy read everything again).
+//! Invariants:
+//! - Each endpoint is in exactly one slice, and a slice has at most 100.
+//! - A change to one endpoint rewrites one slice. Repacking would make every node's proxy reread all of them.
 
 use std::collections::BTreeMap;
 

@@ -1,5 +1,5 @@
-//! The endpointslice controller: slices with the pods that a Service selects. Leaves to others: slices that somebody
-//! else manages.
+//! The endpointslice controller: maintains slices for the pods that a Service selects. Slices of other managers are
+//! ignored.
 
 use std::net::IpAddr;
 

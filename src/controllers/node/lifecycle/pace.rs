@@ -1,7 +1,7 @@
-//! The brakes against mass eviction: when a node that is not ready may get its NoExecute taint.
+//! Rate limits on NoExecute taints for unready nodes, to prevent mass eviction.
 //!
-//! When many nodes look dead at once, the fault is more likely in the network or the control plane, and their pods are
-//! still running. Zones and rates are upstream's.
+//! When many nodes appear to fail at once, the network or the control plane is the likelier cause, and their pods are
+//! still running. Zones and rates follow upstream.
 
 use std::{sync::Arc, time::Duration};
 

@@ -1,4 +1,4 @@
-//! Timing with a clock that the test moves.
+//! Timing tests of the node lifecycle controller, on a manual clock.
 
 use jiff::SignedDuration;
 use k8s_openapi::api::coordination::v1::Lease;

@@ -1,5 +1,5 @@
-//! A small API server for the controllers of volumes: everybody decides by the same picture, then all act in turn, and
-//! who was too late is refused.
+//! A fake API server for the volume controllers. All of them plan from one snapshot, then their plans are applied in
+//! turn, and stale writes are rejected.
 
 use std::collections::HashMap;
 

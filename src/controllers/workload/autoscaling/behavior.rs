@@ -1,7 +1,9 @@
-//! How far and how fast a recommendation is followed.
+//! Scaling behavior: limits how far and how fast a recommendation is applied.
 //!
-//! Keeps true: never outside of minimum and maximum; when replicas are removed, there are never fewer than the highest
-//! recommendation of the stabilization window; no policy's change is exceeded within its period.
+//! Invariants:
+//! - The result is within `minReplicas` and `maxReplicas`.
+//! - A scale-down never goes below the highest recommendation in the stabilization window.
+//! - The change that a policy allows per period is never exceeded.
 
 use std::{cmp::Ordering, collections::VecDeque, time::Duration};
 

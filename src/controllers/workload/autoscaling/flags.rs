@@ -1,4 +1,4 @@
-//! How often autoscalers look, and how cautious they are.
+//! Flags of the autoscaler, with upstream's names.
 
 use std::time::Duration;
 

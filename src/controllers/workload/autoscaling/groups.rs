@@ -1,6 +1,6 @@
-//! Which pods of a target count, and what they request.
+//! Classifies a target's pods for metric calculations and sums their requests.
 //!
-//! Keeps true: a pod that starts does not look idle, and does not look busy with what it does once.
+//! A starting pod counts neither as idle nor, because of its start-up load, as busy.
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 

@@ -1,7 +1,7 @@
-//! What each metric of an autoscaler proposes.
+//! Computes the replica count that each metric of an autoscaler proposes.
 //!
-//! Keeps true: only what can be a fresh measurement of the target's own pods counts; a metric that says anything else
-//! proposes nothing and says why.
+//! Only fresh, plausible measurements of the target's own pods count. Otherwise the metric yields a reason instead of a
+//! proposal.
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 

@@ -1,7 +1,8 @@
-//! How many replicas bring a metric to its target.
+//! Computes the replica count that brings a metric to its target.
 //!
-//! Keeps true: pods of which nothing is known never make a change larger, and never turn its direction; whole numbers
-//! are counted with, so no rounding of fractions makes a pod more.
+//! Invariants:
+//! - Pods without metrics never enlarge a change or reverse its direction.
+//! - Arithmetic uses integers, so a rounding error never adds a replica.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,4 +1,4 @@
-//! What an autoscaler says of itself: status, conditions, events.
+//! The status, conditions and events of an autoscaler.
 
 use jiff::Timestamp;
 use k8s_openapi::{

@@ -1,4 +1,4 @@
-//! Whose pods are whose: two autoscalers over the same pods would scale against each other.
+//! Detects autoscalers that select the same pods and would therefore work against each other.
 
 use std::{collections::HashMap, sync::Arc};
 

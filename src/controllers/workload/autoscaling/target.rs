@@ -1,6 +1,6 @@
-//! What is known of an autoscaler's target: its scale, its pods, and what its metrics propose.
+//! Reads an autoscaler's target: its scale, its pods, and the proposals of its metrics.
 //!
-//! Keeps true: metrics are asked for only where they can change anything, and all at once.
+//! Metrics are queried all at once, and only if they can affect the result.
 
 use std::sync::Arc;
 

@@ -1,4 +1,4 @@
-//! Autoscalers over a Deployment of ready pods, and metrics APIs that say all kinds of things.
+//! Tests of autoscalers for a Deployment of ready pods, with valid and invalid responses from the metrics APIs.
 
 use std::collections::{BTreeMap, HashMap};
 

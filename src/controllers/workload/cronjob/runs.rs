@@ -1,7 +1,9 @@
-//! Which run of a CronJob is due, and when the next one is.
+//! Computes the due run and the next run of a CronJob.
 //!
-//! Keeps true: of several missed runs only the last is made up for; after a clock was put back, what has run does not run
-//! again, and the schedule does not wait until the clock shows the old time.
+//! Invariants:
+//! - Of several missed runs, only the latest is started.
+//! - After the clock is set back, past runs are not repeated, and the schedule does not stall until the clock catches
+//!   up.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! Tables for single passes: a CronJob and its Jobs in, what is done out.
+//! Table tests of single passes: a CronJob and its Jobs in, actions out.
 
 use std::collections::HashMap;
 

@@ -1,6 +1,6 @@
-//! Which nodes a DaemonSet's pods belong on, and what ties a pod to its node.
+//! Node eligibility for a DaemonSet, and pinning a pod to its node.
 //!
-//! Keeps true: who is let onto a node here is let there by the scheduler, too: both read `api::rules::placement`.
+//! The scheduler agrees on eligibility, because both use `api::rules::placement`.
 
 use api::rules::placement::{passes, wants};
 use k8s_openapi::api::core::v1::{

@@ -1,4 +1,4 @@
-//! One pass over one DaemonSet: first every node as it should be, then the update.
+//! One reconciliation of a DaemonSet: creates and deletes pods for each node, then advances the rolling update.
 
 use std::{collections::BTreeMap, sync::Arc};
 

@@ -1,4 +1,4 @@
-//! DaemonSets in a small cluster where things happen in any order.
+//! DaemonSet tests in a simulated cluster with random event order.
 
 use std::sync::Arc;
 

@@ -1,7 +1,8 @@
-//! Which pods of a DaemonSet are replaced next, because their template is an old one.
+//! Rolling update of a DaemonSet: selects the outdated pods to replace next.
 //!
-//! Keeps true: no more than maxUnavailable nodes are without a pod that serves on account of an update, no more than
-//! maxSurge have two; where the old pod does not serve anyway, it is replaced at once.
+//! Invariants:
+//! - An update leaves at most `maxUnavailable` nodes without an available pod, and at most `maxSurge` with two pods.
+//! - An outdated pod that is already unavailable is replaced immediately.
 
 use std::sync::Arc;
 

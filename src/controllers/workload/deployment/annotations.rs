@@ -1,4 +1,4 @@
-//! The annotations by which a Deployment and its ReplicaSets remember revisions and sizes.
+//! The annotations that record revisions and replica counts on a Deployment and its ReplicaSets.
 
 use k8s_openapi::{
     api::apps::v1::{Deployment, ReplicaSet},

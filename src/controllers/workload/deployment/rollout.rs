@@ -1,4 +1,4 @@
-//! From the old template to the new one: step by step, or all at once.
+//! The RollingUpdate and Recreate strategies.
 
 use k8s_openapi::api::apps::v1::ReplicaSet;
 

@@ -1,5 +1,4 @@
-//! Changing the size of a deployment that has several ReplicaSets: in proportion, so that a rollout that stands
-//! half way (or is paused) stays half way.
+//! Proportional scaling of a Deployment with several ReplicaSets, which preserves the progress of a rollout.
 
 use std::cmp::Reverse;
 

@@ -1,4 +1,4 @@
-//! What a Deployment reports: counts, and the conditions Available, Progressing and ReplicaFailure.
+//! Deployment status: replica counts, and the conditions Available, Progressing and ReplicaFailure.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! Tables for single steps, and a simulation that plays deployment, ReplicaSets and kubelets in random orders.
+//! Table tests of single steps, and a simulation that runs the Deployment, ReplicaSets and kubelets in random order.
 
 use std::collections::HashMap;
 

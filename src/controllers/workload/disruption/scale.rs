@@ -1,4 +1,4 @@
-//! How many pods there should be: the sum of what the controllers of some pods are scaled to.
+//! The expected pod count of a budget: the sum of the scales of its pods' controllers.
 
 use std::{collections::BTreeMap, sync::Arc};
 

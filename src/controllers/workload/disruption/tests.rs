@@ -1,4 +1,4 @@
-//! Budgets over the pods of Deployments, others and nobody.
+//! Tests of budgets for pods of Deployments, pods of other controllers, and unmanaged pods.
 
 use std::collections::HashMap;
 

@@ -1,7 +1,7 @@
-//! A Job's conditions, and whether and why it ends.
+//! Job conditions: whether a Job finishes, and for which reason.
 //!
-//! Keeps true: what has been decided stays: SuccessCriteriaMet leads to Complete and FailureTarget to Failed, with the same
-//! reason and message, when the last pod has stopped.
+//! An outcome is final. When the last pod has stopped, SuccessCriteriaMet leads to Complete and FailureTarget to
+//! Failed, with the same reason and message.
 
 use jiff::Timestamp;
 use k8s_openapi::{

@@ -1,9 +1,8 @@
-//! The accounts of a Job: which pods ended how, and which of them its status has counted.
+//! Counts the finished pods of a Job.
 //!
-//! A pod that ended is noted in the status, then loses its finalizer, then moves from uncountedTerminatedPods to the counters.
-//!
-//! Keeps true: each pod counts once, whoever was interrupted at whatever point, also if the stores of the next leader lag
-//! behind the Job: then the live API says whether a pod still has its finalizer.
+//! A finished pod is added to `uncountedTerminatedPods`, then loses its finalizer, then moves to the counters. Each pod
+//! is counted exactly once, even after a crash at any step. If a new leader's stores lag behind the Job, a live read
+//! shows whether a pod still has its finalizer.
 
 use std::{
     collections::{BTreeMap, HashMap, HashSet},

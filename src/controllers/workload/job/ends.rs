@@ -1,6 +1,6 @@
-//! How and when a Job's pod ended, and how long the next one is put off.
+//! The outcome and finish time of a Job's pod, and the backoff before its replacement.
 //!
-//! Keeps true: delays are measured by the uptime, so a clock that steps does not stretch them (`ages.rs`).
+//! Delays are measured in uptime, so a step of the wall clock does not extend them (`ages.rs`).
 
 use std::time::Duration;
 

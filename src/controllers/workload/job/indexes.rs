@@ -1,6 +1,6 @@
-//! Sets of completion indexes, and the text that they are in a Job's status: `1,3-5,7`.
+//! Sets of completion indexes, and their text form in a Job's status: `1,3-5,7`.
 //!
-//! Keeps true: ranges are in order and never touch, so equal sets have equal texts; text that is no index is no member.
+//! Ranges are sorted and never adjacent, so equal sets have equal text. Parsing skips invalid entries.
 
 use std::fmt;
 

@@ -1,6 +1,8 @@
-//! Which pods a running Job gets, and which it gives up.
+//! Selects the pods to create or delete for a running Job.
 //!
-//! Keeps true: an index has one pod at a time; pods are made or given up in one pass, never both.
+//! Invariants:
+//! - An index has one pod at a time.
+//! - A pass creates pods or deletes them, never both.
 
 use std::{cmp::Reverse, collections::HashSet, sync::Arc, time::Duration};
 

@@ -1,7 +1,7 @@
-//! Pods with the finalizer of a Job that is gone, or that let go of them: nobody else would take it off.
+//! Removes the Job tracking finalizer from pods whose Job was deleted or has released them.
 //!
-//! Keeps true: a pod loses its finalizer here only when the live API says that its Job is gone. The key of such a pod is
-//! `pod/NAME` in its namespace, which no Job can be called.
+//! A Job counts as deleted only after a live read confirms it. The queue key of such a pod is `pod/NAME` in its
+//! namespace, which is not a valid Job name.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! A Job whose controller is killed between any two of its actions, while its successors see everything late.
+//! A simulation that kills the Job controller between any two actions and gives its successors stale caches.
 
 use std::{
     collections::{BTreeSet, HashMap},

@@ -1,4 +1,4 @@
-//! What a Job asks for, with what holds where it says nothing, and the marks that its pods carry.
+//! A Job's spec with defaults applied, and the metadata that marks its pods.
 
 use k8s_openapi::{
     api::batch::v1::{Job, JobSpec, JobStatus},

@@ -1,4 +1,4 @@
-//! Tables for single passes: a Job and its pods in, what is done out.
+//! Table tests of single passes: a Job and its pods in, actions out.
 
 use std::collections::HashMap;
 

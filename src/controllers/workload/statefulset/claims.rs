@@ -1,8 +1,8 @@
 //! The PersistentVolumeClaims of a StatefulSet's pods.
 //!
-//! Keeps true: a claim is there before its pod; a claim that is on its way out is never given to a new pod; who owns a
-//! claim says when it goes (persistentVolumeClaimRetentionPolicy). Leaves to others: deleting claims (the garbage
-//! collector), binding them.
+//! Invariants:
+//! - A claim is created before its pod, and a new pod never gets a terminating claim.
+//! - Owner references implement `persistentVolumeClaimRetentionPolicy`. The garbage collector deletes the claims.
 
 use std::sync::Arc;
 

@@ -1,6 +1,6 @@
-//! What a StatefulSet's pods and claims are called, and what each pod is made of.
+//! The names of a StatefulSet's pods and claims, and the construction of its pods.
 //!
-//! Keeps true: a pod's name follows from its set and ordinal alone, so the API server never has two pods of one ordinal.
+//! A pod's name depends only on its set and ordinal, so the API server rejects a second pod for an ordinal.
 
 use std::collections::BTreeMap;
 

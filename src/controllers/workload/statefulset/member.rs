@@ -1,4 +1,4 @@
-//! A pod of a StatefulSet, and what is asked of it often.
+//! A pod of a StatefulSet, with common predicates.
 
 use std::sync::Arc;
 

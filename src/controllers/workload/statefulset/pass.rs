@@ -1,4 +1,4 @@
-//! One pass over one StatefulSet: first its replicas, then those that are too many, then the update.
+//! One reconciliation of a StatefulSet: maintains its replicas, deletes excess pods, then advances the rolling update.
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 

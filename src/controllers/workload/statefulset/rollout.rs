@@ -1,8 +1,9 @@
-//! Which pods of a StatefulSet are replaced next, because their template is an old one.
+//! Rolling update of a StatefulSet: selects the outdated pods to replace next.
 //!
-//! Keeps true: no more than maxUnavailable pods are unavailable on account of an update; the highest ordinal goes first;
-//! a pod of an old template that does not serve anyway is replaced without waiting for it, so that a corrected template
-//! repairs a rollout that was stuck.
+//! Invariants:
+//! - An update makes at most `maxUnavailable` pods unavailable, starting with the highest ordinal.
+//! - An outdated pod that is already unavailable is replaced without waiting, so a corrected template repairs a stuck
+//!   rollout.
 
 /// A pod, as far as an update is concerned.
 #[derive(Clone, Copy, Debug)]

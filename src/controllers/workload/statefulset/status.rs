@@ -1,4 +1,4 @@
-//! What a StatefulSet reports.
+//! Computes the status of a StatefulSet.
 
 use k8s_openapi::api::apps::v1::{StatefulSet, StatefulSetStatus};
 

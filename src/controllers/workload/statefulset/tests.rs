@@ -1,4 +1,4 @@
-//! StatefulSets in a small cluster where things happen in any order.
+//! StatefulSet tests in a simulated cluster with random event order.
 
 use std::sync::Arc;
 

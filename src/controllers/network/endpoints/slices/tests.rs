@@ -1,4 +1,4 @@
-//! Tables for slices.
+//! Table tests of the endpointslice controller.
 
 use std::collections::HashMap;
 
