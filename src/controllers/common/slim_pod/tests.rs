@@ -123,7 +123,7 @@ fn a_pod_takes_little_memory() {
     // A process of its own, because other tests allocate meanwhile.
     if std::env::var_os(ALONE).is_none() {
         let mut alone = Command::new(std::env::current_exe().unwrap());
-        alone.args(["--exact", "slim::tests::a_pod_takes_little_memory"]).env(ALONE, "1");
+        alone.args(["--exact", std::thread::current().name().unwrap()]).env(ALONE, "1");
         let said = String::from_utf8(alone.output().unwrap().stdout).unwrap();
         return assert!(said.contains("ok. 1 passed"), "{said}");
     }
