@@ -354,13 +354,6 @@ impl Status {
         self.details.as_deref()
     }
 
-    /// The same failure with another HTTP status code.
-    #[must_use]
-    pub fn with_code(mut self, code: u16) -> Self {
-        self.code = code;
-        self
-    }
-
     /// The same failure with these details.
     #[must_use]
     pub fn with_details(mut self, details: Details) -> Self {
