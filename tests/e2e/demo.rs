@@ -68,10 +68,10 @@ impl Demo {
         only().is_some()
     }
 
-    /// Notes a time or a size; `close` judges all of them.
-    pub(crate) fn note(&self, what: &str, value: f64, unit: &'static str, target: f64) {
-        println!("      {what}: {value:.2} {unit} (target {target} {unit})");
-        self.measures.borrow_mut().push(Measure { what: what.into(), value, unit, target });
+    /// Records a measurement, which `close` checks against its limit.
+    pub(crate) fn record(&self, measure: Measure) {
+        println!("      {measure}");
+        self.measures.borrow_mut().push(measure);
     }
 
     /// Writes while something happens: the longest time between two acknowledged writes, and how many there were.
@@ -86,16 +86,16 @@ impl Demo {
     }
 
     pub(crate) fn seconds(&self, what: &str, value: Duration, target: f64) {
-        self.note(what, value.as_secs_f64(), "s", target);
+        self.record(Measure::seconds(what, value.as_secs_f64(), target));
     }
 
-    /// Prints all measurements, and fails when one is above five times its target.
+    /// Prints all measurements, and fails if one is above its limit.
     pub(crate) fn close(&self) {
         let measures = self.measures.borrow();
         println!("=== measurements");
         measures.iter().for_each(|m| println!("{m}"));
         let missed: Vec<String> = measures.iter().filter(|m| m.missed()).map(ToString::to_string).collect();
-        assert!(missed.is_empty(), "above five times the target:\n{}", missed.join("\n"));
+        assert!(missed.is_empty(), "too far above the target:\n{}", missed.join("\n"));
     }
 
     /// kubectl, which must succeed; its output without the space around it.

@@ -1,22 +1,32 @@
-//! Times and sizes that the project promises, and how far above them is too far.
+//! Measured times and memory sizes, compared with the project's targets.
 
 use std::fmt;
 
 use crate::demo::Demo;
 
-/// A busy machine may be this much slower than the target.
-const SLACK: f64 = 5.0;
+/// The factor by which a time may exceed its target, because the machine may be busy. Memory gets no slack.
+const TIME_SLACK: f64 = 5.0;
 
 pub(crate) struct Measure {
-    pub(crate) what: String,
-    pub(crate) value: f64,
-    pub(crate) unit: &'static str,
-    pub(crate) target: f64,
+    what: String,
+    value: f64,
+    unit: &'static str,
+    target: f64,
+    /// The test fails above this value.
+    limit: f64,
 }
 
 impl Measure {
+    pub(crate) fn seconds(what: &str, value: f64, target: f64) -> Self {
+        Self { what: what.into(), value, unit: "s", target, limit: target * TIME_SLACK }
+    }
+
+    fn megabytes(what: &str, value: f64, target: f64) -> Self {
+        Self { what: what.into(), value, unit: "MB", target, limit: target }
+    }
+
     pub(crate) fn missed(&self) -> bool {
-        self.value > self.target * SLACK
+        self.value > self.limit
     }
 }
 
@@ -27,7 +37,7 @@ impl fmt::Display for Measure {
             false if self.missed() => "MISSED",
             false => "above its target",
         };
-        let Self { what, value, unit, target } = self;
+        let Self { what, value, unit, target, .. } = self;
         write!(f, "{what:<52} {value:>9.2} {unit:<3} target {target:>7} {unit:<3} {verdict}")
     }
 }
@@ -51,6 +61,15 @@ pub(crate) fn memory(demo: &Demo) {
             chaos::Role::Master => (&MASTER, 150.0),
             chaos::Role::Worker => (&WORKER, 60.0),
         };
-        demo.note(&format!("memory of {} (Pss)", host.name), megabytes(&host.name, names), "MB", target);
+        let what = format!("memory of {} (Pss)", host.name);
+        demo.record(Measure::megabytes(&what, megabytes(&host.name, names), target));
     }
+}
+
+#[test]
+fn only_times_get_slack() {
+    assert!(!Measure::seconds("a gap", 5.0, 1.0).missed());
+    assert!(Measure::seconds("a gap", 5.1, 1.0).missed());
+    assert!(!Measure::megabytes("a master", 150.0, 150.0).missed());
+    assert!(Measure::megabytes("a master", 151.0, 150.0).missed());
 }
