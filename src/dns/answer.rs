@@ -1,4 +1,4 @@
-//! The answer to a question about the cluster, after the Kubernetes DNS specification 1.1.
+//! Answers queries for cluster names, following the Kubernetes DNS specification 1.1. Pure.
 //!
 //! | name | answers |
 //! |---|---|
@@ -8,8 +8,8 @@
 //! | `A-B-C-D.NS.pod.DOMAIN` | that address |
 //! | reverse names | services, endpoints of headless services |
 //!
-//! Keeps true: a name that exists but has no such record is no error (NODATA); one that does not exist, nor
-//! anything below it, is NXDOMAIN, and so is a headless service without ready endpoints. Pure.
+//! Invariants: a name that exists but has no record of the requested type gets NODATA. A name that does not
+//! exist and has no subdomains gets NXDOMAIN, and so does a headless Service without ready endpoints.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
@@ -18,36 +18,36 @@ use hickory_server::proto::rr::{Name, RData, Record, RecordType};
 
 use crate::index::{Endpoint, Index, Port, Target};
 
-/// How long answers may be kept, in seconds; also for "there is no such name".
+/// TTL of answers, including negative ones, in seconds.
 pub(crate) const TTL: u32 = 5;
-/// Version of the specification.
+/// Version of the Kubernetes DNS specification.
 const SCHEMA: &str = "1.1.0";
 const SRV_WEIGHT: u16 = 100;
 
-/// What is asked.
+/// The question section of a DNS query.
 #[derive(Clone, Debug)]
 pub struct Question {
     /// The name as the client wrote it.
     pub name: Name,
-    /// The kind of record.
+    /// The record type.
     pub kind: RecordType,
 }
 
-/// What is answered.
+/// The result of a lookup.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Answer {
-    /// Records, and others that the client will ask for next.
+    /// The name has records of the requested type.
     Found {
-        /// The answer.
+        /// The answer section.
         records: Vec<Record>,
-        /// Addresses of names in the answer.
+        /// The additional section: addresses of the names in the answer.
         additional: Vec<Record>,
     },
     /// The name exists, but has no such record.
     NoData,
     /// The name does not exist.
     NoName,
-    /// Not a name of the cluster.
+    /// The name is outside the cluster's zones.
     Foreign,
 }
 
@@ -57,7 +57,7 @@ pub fn answer(index: &Index, domain: &str, question: &Question) -> Answer {
     resolve(&Zone { index, domain, question }, true)
 }
 
-/// The zone's SOA, which goes with [`Answer::NoData`] and [`Answer::NoName`].
+/// The zone's SOA record, which is sent with [`Answer::NoData`] and [`Answer::NoName`].
 #[must_use]
 pub fn authority(domain: &str) -> Option<Record> {
     let (zone, server) = (name(domain)?, name(&format!("ns.dns.{domain}"))?);
@@ -134,7 +134,7 @@ impl Zone<'_> {
         Self::found(record.into_iter().collect())
     }
 
-    /// The name server is the service that people find it by.
+    /// The records of the zone's name server: those of the Service `kube-system/kube-dns`.
     fn server(&self) -> Answer {
         match self.index.target("kube-system", "kube-dns") {
             Some(Target::Addresses(addresses, _)) => self.addresses(addresses.iter().copied()),
@@ -184,7 +184,7 @@ impl Zone<'_> {
         }
     }
 
-    /// `_PROTO.SVC…` exists if a port is below it.
+    /// `_PROTO.SVC…` exists if the Service has a port with that protocol.
     fn below(&self, target: &Target, rest: &[&str]) -> Answer {
         let [protocol] = rest else { return Answer::NoName };
         let has = |ports: &[Port]| ports.iter().any(|p| protocol.strip_prefix('_') == Some(&p.protocol));
@@ -250,7 +250,7 @@ impl Zone<'_> {
         if records.is_empty() { Answer::NoData } else { Answer::Found { records, additional } }
     }
 
-    /// An alias and, if it leads to another name of the cluster, what that stands for.
+    /// A CNAME record and, if its target is another cluster name, the target's records.
     fn alias(&self, other: &str, follow: bool) -> Answer {
         let Some(target) = name(other.trim_end_matches('.')) else { return Answer::NoData };
         let mut records = vec![self.record(RData::CNAME(CNAME(target.clone())))];
@@ -287,7 +287,7 @@ fn address_data(address: IpAddr) -> (RecordType, RData) {
     }
 }
 
-/// The address that a complete reverse name stands for.
+/// Parses the address of a complete reverse-lookup name.
 fn reverse_address(text: &str) -> Option<IpAddr> {
     if let Some(octets) = text.strip_suffix(".in-addr.arpa") {
         let parts: Vec<&str> = octets.rsplit('.').collect();
@@ -343,7 +343,7 @@ mod tests {
         Arc::new(serde_json::from_value(slice).unwrap())
     }
 
-    /// Records as `DATA` each, then `+ DATA` for additional ones; or the kind of nothing.
+    /// Formats each record as `DATA` and each additional record as `+ DATA`, or names the negative answer.
     fn ask(index: &Index, name: &str, kind: RecordType) -> Vec<String> {
         let question = Question { name: Name::from_ascii(name).unwrap(), kind };
         match answer(index, "cluster.local", &question) {

@@ -1,4 +1,4 @@
-//! The command line, checked.
+//! The DNS server's flags and their validation.
 
 use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
@@ -6,39 +6,40 @@ use std::time::Duration;
 
 use crate::Error;
 
-/// Flags of the cluster's name server.
+/// Flags of the cluster DNS server.
 #[derive(clap::Args, Debug, Clone)]
 pub struct Flags {
-    /// The cluster's domain.
+    /// DNS domain of the cluster.
     #[arg(long, default_value = "cluster.local")]
     pub domain: String,
-    /// Address to answer on, by UDP and TCP.
+    /// IP address to listen on for UDP and TCP queries.
     #[arg(long, default_value = "0.0.0.0")]
     pub bind_address: IpAddr,
-    /// Port to answer on.
+    /// Port to listen on for UDP and TCP queries.
     #[arg(long, default_value_t = 53)]
     pub port: u16,
     /// Kubeconfig file; without one, the pod's service account is used.
     #[arg(long)]
     pub kubeconfig: Option<PathBuf>,
-    /// Resolvers for foreign names, `ADDRESS[:PORT]` or a file like /etc/resolv.conf; none: such names are refused.
+    /// Upstream resolvers for names outside the cluster, each `ADDRESS[:PORT]` or a file like
+    /// /etc/resolv.conf. If unset, queries for such names are refused.
     #[arg(long, value_delimiter = ',', env = "DNS_FORWARD")]
     pub forward: Vec<String>,
-    /// Port of /health; 0: none.
+    /// Port for /health; 0 disables it.
     #[arg(long, default_value_t = 8080)]
     pub health_port: u16,
-    /// Port of /ready, /readyz and /livez; 0: none.
+    /// Port for /ready, /readyz and /livez; 0 disables it.
     #[arg(long, default_value_t = 8181)]
     pub ready_port: u16,
-    /// Port of /metrics; 0: none.
+    /// Port for /metrics; 0 disables it.
     #[arg(long, default_value_t = 9153)]
     pub metrics_port: u16,
-    /// How long to go on answering, not ready, after being told to stop.
+    /// How long to keep answering queries after a shutdown signal, while reporting not ready.
     #[arg(long, default_value = "5s", value_parser = serve::flags::duration)]
     pub lameduck: Duration,
 }
 
-/// The checked configuration.
+/// The validated configuration.
 #[derive(Clone, Debug)]
 pub struct Config {
     pub(crate) domain: String,
@@ -49,7 +50,7 @@ pub struct Config {
     pub(crate) lameduck: Duration,
 }
 
-/// Ports of the side servers.
+/// Ports of the health, readiness and metrics servers.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Ports {
     pub(crate) health: u16,
@@ -58,7 +59,7 @@ pub(crate) struct Ports {
 }
 
 impl Config {
-    /// Checks everything.
+    /// Validates the flags.
     pub fn new(flags: Flags) -> Result<Self, Error> {
         let domain = flags.domain.trim_matches('.').to_ascii_lowercase();
         if domain.is_empty() || hickory_server::proto::rr::Name::from_ascii(&domain).is_err() {
@@ -79,7 +80,8 @@ impl Config {
     }
 }
 
-/// What systemd-resolved forwards to itself, where /etc/resolv.conf names only its stub on 127.0.0.53.
+/// Lists the upstream resolvers of systemd-resolved, on hosts whose /etc/resolv.conf has only its stub
+/// 127.0.0.53.
 const RESOLVED: &str = "/run/systemd/resolve/resolv.conf";
 
 fn resolvers(text: &str) -> Result<Vec<SocketAddr>, Error> {
@@ -94,8 +96,8 @@ fn resolvers(text: &str) -> Result<Vec<SocketAddr>, Error> {
     address.map(|a| vec![a]).ok_or_else(wrong)
 }
 
-/// The resolvers of a file, without those on loopback: in a pod that is this server itself, and questions would go
-/// round for ever. `real` is read when there are no others.
+/// Parses the resolvers of a resolv.conf file. Loopback addresses are skipped: in a pod they are this server,
+/// so queries would loop. Falls back to the file content from `real` if no resolver remains.
 fn listed(content: &str, real: impl FnOnce() -> String) -> Vec<SocketAddr> {
     let servers = |content: &str| -> Vec<IpAddr> {
         let lines = content.lines().filter_map(|line| line.trim().strip_prefix("nameserver"));

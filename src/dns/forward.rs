@@ -1,7 +1,7 @@
-//! Passes questions about foreign names on to other resolvers.
+//! Forwards queries for names outside the cluster to upstream resolvers.
 //!
-//! Keeps true: a reply is taken only from the resolver that was asked and only if it answers the question asked;
-//! a question that nobody answers in time fails, it does not hang.
+//! Invariants: a reply is accepted only from the queried resolver, and only if it matches the query. A query
+//! without a reply fails after a timeout.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -10,11 +10,11 @@ use hickory_server::proto::op::Message;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpStream, UdpSocket};
 
-/// How long one resolver may take.
-const PATIENCE: Duration = Duration::from_secs(2);
-const LARGEST: usize = 65_535;
+/// Timeout of a query to one resolver.
+const QUERY_TIMEOUT: Duration = Duration::from_secs(2);
+const MAX_MESSAGE_SIZE: usize = 65_535;
 
-/// The resolvers, tried in order.
+/// The upstream resolvers, tried in order.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Forward(pub(crate) Vec<SocketAddr>);
 
@@ -23,10 +23,10 @@ impl Forward {
         self.0.is_empty()
     }
 
-    /// The reply to `request` (a whole message), or `None` when no resolver gives one.
+    /// The reply to `request`, a complete DNS message; `None` if no resolver replies.
     pub(crate) async fn ask(&self, request: &[u8], over_tcp: bool) -> Option<Message> {
         for server in &self.0 {
-            match tokio::time::timeout(PATIENCE, exchange(*server, request, over_tcp)).await {
+            match tokio::time::timeout(QUERY_TIMEOUT, exchange(*server, request, over_tcp)).await {
                 Ok(Ok(reply)) => return Some(reply),
                 Ok(Err(error)) => tracing::debug!(%server, %error, "a resolver failed"),
                 Err(_) => tracing::debug!(%server, "a resolver did not answer"),
@@ -38,7 +38,7 @@ impl Forward {
 
 async fn exchange(server: SocketAddr, request: &[u8], over_tcp: bool) -> std::io::Result<Message> {
     let mut request = request.to_vec();
-    // A number that nobody can guess, and a port of its own: a forged reply has to match both.
+    // Use a random query ID and a new source port: a spoofed reply has to match both.
     let id: [u8; 2] = rand::random();
     let place = request.get_mut(..2).ok_or_else(|| std::io::Error::other("the request is too short"))?;
     place.copy_from_slice(&id);
@@ -59,7 +59,7 @@ async fn by_udp(server: SocketAddr, request: &[u8]) -> std::io::Result<Vec<u8>> 
     let socket = UdpSocket::bind(any).await?;
     socket.connect(server).await?;
     socket.send(request).await?;
-    let mut buffer = vec![0; LARGEST];
+    let mut buffer = vec![0; MAX_MESSAGE_SIZE];
     let length = socket.recv(&mut buffer).await?;
     buffer.truncate(length);
     Ok(buffer)

@@ -1,7 +1,7 @@
-//! What names mean: services and their endpoints, as DNS sees them.
+//! An index of Services and their endpoints, by name and by IP address. It does not handle DNS messages.
 //!
-//! Keeps true: the index shows each service as it is after the last change told, wherever slice and service
-//! arrive in which order; addresses lead back to names. Knows nothing of DNS messages.
+//! Invariants: the index reflects the latest event for each Service, whether the Service or its
+//! EndpointSlices arrive first. Indexed addresses map back to their names.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::net::IpAddr;
@@ -26,19 +26,19 @@ pub(crate) struct Port {
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Endpoint {
     pub(crate) address: IpAddr,
-    /// First label of its own name: its host name, or its address with dashes.
+    /// First label of the endpoint's DNS name: its hostname, or its address with dashes.
     pub(crate) label: String,
     pub(crate) ports: Vec<Port>,
 }
 
-/// What a service's name stands for.
+/// What a Service's name resolves to.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Target {
-    /// Its own addresses.
+    /// The cluster IPs and ports.
     Addresses(Vec<IpAddr>, Vec<Port>),
-    /// Its endpoints.
+    /// The endpoints of a headless Service.
     Headless(Vec<Endpoint>),
-    /// Another name.
+    /// The target of an ExternalName Service.
     External(String),
 }
 
@@ -53,17 +53,17 @@ struct Known {
 #[derive(Clone, Debug, Default)]
 pub struct Index {
     known: BTreeMap<Key, Known>,
-    /// Names of addresses: service, and label for endpoints.
+    /// For reverse lookups: the Services of each address, with the endpoint's label if it is an endpoint.
     reverse: HashMap<IpAddr, BTreeSet<(Key, Option<String>)>>,
 }
 
 impl Index {
-    /// A service came, changed or went.
+    /// Records that a Service was added, updated or deleted (`None`).
     pub fn service(&mut self, namespace: &str, name: &str, service: Option<Arc<Service>>) {
         self.change((namespace.to_owned(), name.to_owned()), |known| known.service = service);
     }
 
-    /// A slice came, changed or went; `old` tells which service it was about.
+    /// Records that an EndpointSlice was added, updated or deleted. `old` identifies its previous Service.
     pub fn slice(&mut self, old: Option<&Arc<EndpointSlice>>, new: Option<&Arc<EndpointSlice>>) {
         if let Some((key, name)) = old.and_then(|s| about(s)) {
             self.change(key, |known| drop(known.slices.remove(&name)));
@@ -100,7 +100,7 @@ impl Index {
         self.known.get(&(namespace.to_owned(), name.to_owned()))?.target.as_ref()
     }
 
-    /// Whether any service lives there.
+    /// Whether the namespace has a Service.
     pub(crate) fn has_namespace(&self, namespace: &str) -> bool {
         let from = (namespace.to_owned(), String::new());
         self.known

@@ -1,11 +1,10 @@
-//! Cluster DNS: answers names of services and pods.
+//! Cluster DNS: resolves the names of Services and pods, and forwards other queries to upstream resolvers.
 //!
 //! ```text
-//! informers ─► Index ─► answer(index, question) ─► UDP and TCP      foreign names ─► other resolvers
+//! informers ─► Index ─► answer(index, question) ─► UDP and TCP      external names ─► upstream resolvers
 //! ```
 //!
-//! Keeps true: an answer is what the API last told; while the API is away, what was known goes on being answered.
-//! Leaves to others: resolving the world's names.
+//! Invariants: answers reflect the last state received from the API server, even while it is unreachable.
 
 mod answer;
 mod flags;
@@ -38,21 +37,21 @@ pub use crate::answer::{Answer, Question, answer, authority};
 pub use crate::flags::{Config, Flags};
 pub use crate::index::Index;
 
-/// A TCP client that is silent for this long is cut off.
+/// Idle timeout of a TCP connection.
 const TCP_TIMEOUT: Duration = Duration::from_secs(10);
-/// Responses of one TCP connection that may wait.
+/// Maximum number of queued responses per TCP connection.
 const TCP_BUFFER: usize = 32;
 
-/// Why the name server could not start or go on.
+/// Why the DNS server failed.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    /// A flag is wrong.
+    /// A flag is invalid.
     #[error("{what}")]
     Config {
         /// What is wrong.
         what: String,
     },
-    /// The file with resolvers cannot be read.
+    /// A resolv.conf file cannot be read.
     #[error("cannot read resolvers from {}: check --forward", path.display())]
     Resolvers {
         /// The file.
@@ -60,7 +59,7 @@ pub enum Error {
         /// The operating system's reason.
         source: std::io::Error,
     },
-    /// A port is not to be had.
+    /// A port cannot be bound.
     #[error("cannot listen on {address}: is another server running there, and may this user use the port?")]
     Listen {
         /// The address.
@@ -68,7 +67,7 @@ pub enum Error {
         /// The operating system's reason.
         source: std::io::Error,
     },
-    /// The API cannot be reached at all.
+    /// The API client cannot be created.
     #[error("cannot use the API server")]
     Client {
         /// The reason.
@@ -76,7 +75,7 @@ pub enum Error {
     },
 }
 
-/// Runs the name server until `stop`, then answers for a little longer while others learn of it.
+/// Runs the DNS server until `stop` is cancelled, and then for the `--lameduck` period.
 pub async fn run(flags: Flags, stop: CancellationToken) -> Result<(), Error> {
     let config = Config::new(flags)?;
     let client = match &config.kubeconfig {
@@ -96,12 +95,12 @@ pub async fn run(flags: Flags, stop: CancellationToken) -> Result<(), Error> {
     side_servers(&config, &handler.synced, &stop, registry, &mut tasks).await?;
     let mut server = Server::new(handler.clone());
     listen(&mut server, config.listen).await?;
-    tracing::info!(address = %config.listen, domain = config.domain, "answering");
+    tracing::info!(address = %config.listen, domain = config.domain, "serving DNS");
     follow(&client, &handler, &mut tasks);
     stop.cancelled().await;
     tokio::time::sleep(config.lameduck).await;
     if let Err(error) = server.shutdown_gracefully().await {
-        tracing::debug!(%error, "a connection did not end well");
+        tracing::debug!(%error, "a connection ended with an error");
     }
     tasks.shutdown().await;
     Ok(())
@@ -130,7 +129,7 @@ fn follow(client: &client::Client, handler: &server::Handler, tasks: &mut JoinSe
     tasks.spawn(async move {
         tokio::join!(services.synced(), slices.synced());
         synced.store(true, Ordering::Release);
-        tracing::info!(services = services.len(), "knows the cluster's services");
+        tracing::info!(services = services.len(), "synced Services");
     });
 }
 
@@ -154,8 +153,8 @@ async fn side_servers(
         std::future::ready(answer)
     };
     let known =
-        move || if is_ready() { Ok(()) } else { Err("services are not known yet, or stopping".to_owned()) };
-    // CoreDNS's paths for those who come from there, Kubernetes' own for everybody else.
+        move || if is_ready() { Ok(()) } else { Err("Services not synced yet, or shutting down".to_owned()) };
+    // Serve both CoreDNS's health paths and the standard Kubernetes ones.
     let checks = serve::health::router(serve::health::Checks::new().ready("kubernetes", known));
     let health = Router::new().route("/health", get(|| std::future::ready("OK")));
     let servers = [

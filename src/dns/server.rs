@@ -1,7 +1,7 @@
-//! Between the DNS library and the pure answers.
+//! The request handler, which connects the DNS library to the lookups in `answer`.
 //!
-//! Keeps true: until everything that existed at the start is known, questions fail (SERVFAIL), so that nobody is
-//! told that a name does not exist only because we have not heard of it; foreign names are passed on or refused.
+//! Invariants: queries get SERVFAIL until the informers have synced, so an existing name never gets NXDOMAIN.
+//! Queries for names outside the cluster are forwarded or refused.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -25,22 +25,22 @@ use crate::answer::{Answer, Question, answer, authority};
 use crate::forward::Forward;
 use crate::index::Index;
 
-/// Largest reply by UDP that crosses any network in one piece.
+/// Maximum size of a UDP reply; it avoids IP fragmentation on any network.
 const PAYLOAD: u16 = 1232;
 
-/// Label of a response.
+/// Metric label of a response.
 #[derive(Clone, Debug, Hash, PartialEq, Eq, EncodeLabelSet)]
 pub(crate) struct Rcode {
     rcode: String,
 }
 
-/// Label of a request.
+/// Metric label of a request.
 #[derive(Clone, Debug, Hash, PartialEq, Eq, EncodeLabelSet)]
 pub(crate) struct Kind {
     r#type: String,
 }
 
-/// Metrics under the names that CoreDNS made known.
+/// Metrics, with the names that CoreDNS uses.
 #[derive(Clone)]
 pub(crate) struct Metrics {
     requests: Family<Kind, Counter>,
@@ -58,15 +58,19 @@ impl Metrics {
             forwarded: Counter::default(),
         };
         let m = metrics.clone();
-        registry.register("coredns_dns_requests", "Questions, by the type of record", m.requests);
-        registry.register("coredns_dns_responses", "Answers, by the response code", m.responses);
-        registry.register("coredns_dns_request_duration_seconds", "Time to answer", m.duration);
-        registry.register("coredns_forward_requests", "Questions passed on", m.forwarded);
+        registry.register("coredns_dns_requests", "DNS requests by record type", m.requests);
+        registry.register("coredns_dns_responses", "DNS responses by response code", m.responses);
+        registry.register("coredns_dns_request_duration_seconds", "Request latency", m.duration);
+        registry.register(
+            "coredns_forward_requests",
+            "Requests forwarded to upstream resolvers",
+            m.forwarded,
+        );
         metrics
     }
 }
 
-/// What the server answers from; cheap to clone.
+/// The state from which queries are answered; cheap to clone.
 #[derive(Clone)]
 pub(crate) struct Handler {
     pub(crate) index: Arc<RwLock<Index>>,
@@ -76,7 +80,7 @@ pub(crate) struct Handler {
     pub(crate) metrics: Metrics,
 }
 
-/// A response without its envelope.
+/// The response code and records of a response.
 #[derive(Debug, Default)]
 struct Reply {
     code: Option<ResponseCode>,
@@ -156,7 +160,7 @@ impl Handler {
         }
     }
 
-    /// An alias to a foreign name is of use to a simple client only with that name's addresses.
+    /// Adds the addresses of a CNAME target outside the cluster, because stub resolvers do not follow CNAMEs.
     async fn follow(&self, records: &mut Vec<Record>, kind: RecordType) {
         let [Record { data: RData::CNAME(target), .. }] = records.as_slice() else { return };
         if kind == RecordType::CNAME || self.forward.is_empty() {
@@ -172,7 +176,7 @@ impl Handler {
     }
 }
 
-/// Addresses in another order each time, so that clients that take the first share the load. Aliases stay first.
+/// Varies the order of address records, to spread clients that use the first one. CNAME records stay first.
 fn rotate(records: &mut [Record]) {
     let first =
         records.iter().position(|r| matches!(r.data, RData::A(_) | RData::AAAA(_))).unwrap_or(records.len());

@@ -1,20 +1,22 @@
-//! The chains with hooks and what they share: the part of the rules that depends on options alone, not on services.
+//! The base chains and the chains that they share. These rules depend only on the options, not on Services.
+//! Pure.
 //!
-//! Keeps true: node ports are open on the chosen addresses only, and never on loopback. Pure.
+//! Invariants: node ports are open only on the configured addresses, and never on loopback.
 
 use crate::rules::{MARK, Options};
 use crate::table::{Table, network_set};
 
-/// Name of the table that a host has instead of that for Services, when another program proxies them.
+/// Name of the table that replaces the Service table when another program proxies Services.
 pub(crate) const POD_TABLE: &str = "trireme-pod-network";
-/// A chain of our table for Services that the table of upstream's kube-proxy, which has the same name, lacks.
+/// A chain that identifies our Service table: the table of upstream's kube-proxy has the same name, but not
+/// this chain.
 pub(crate) const OWN_CHAIN: &str = "unknown-ports";
 
-/// TCP's segments fit this node's routes, the overlay's among them, whatever MTU a pod has: the ICMP message that tells a
-/// sender of a packet too large is often filtered, or never sent.
+/// Clamps the TCP MSS to the MTU of the route, including the overlay's, regardless of the pod's MTU. Path MTU
+/// discovery is unreliable: its ICMP messages are often filtered or never sent.
 const CLAMP: &str = "tcp flags syn tcp option maxseg size set rt mtu";
 
-/// The chains with hooks, and those they share.
+/// The commands that create the base chains and the chains that they share.
 pub(crate) fn base(options: &Options) -> Vec<String> {
     let local = "fib daddr type local ip daddr != 127.0.0.0/8";
     let networks = network_set(options.node_port_networks.iter().copied());

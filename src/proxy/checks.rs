@@ -1,8 +1,8 @@
-//! The health checks of load balancers (`healthCheckNodePort`): whether this node has endpoints of a Service that
-//! keeps its clients' addresses.
+//! Serves `healthCheckNodePort`, which tells a load balancer whether this node has endpoints of a Service
+//! with `externalTrafficPolicy: Local`. The Service's own traffic is handled in `rules`.
 //!
-//! Keeps true: a port is open as long as its Service asks for it, on the addresses that node ports are open on; the
-//! answer is 200 only with a ready endpoint here, as upstream has it. Which rules lead there is left to `rules`.
+//! Invariants: a port is open while its Service specifies it, on the same addresses as node ports. As in
+//! upstream, the status is 200 only if this node has a ready endpoint.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{Ipv4Addr, SocketAddrV4};
@@ -22,14 +22,14 @@ use tokio_util::sync::{CancellationToken, DropGuard};
 
 use crate::health::Health;
 
-/// A Service's port for checks, and how many ready endpoints it has on this node.
+/// A Service's health check port, and the number of its ready endpoints on this node.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Check {
     port: u16,
     endpoints: usize,
 }
 
-/// The checks that Services ask for. `own`: this node's name.
+/// The health checks that the Services specify. `own` is this node's name.
 pub(crate) fn plan(
     services: &[Arc<Service>],
     slices: &[Arc<EndpointSlice>],
@@ -72,7 +72,7 @@ struct Open {
 pub(crate) struct Checks {
     health: Health,
     open: BTreeMap<NamespacedName, Open>,
-    /// What could not be opened, so that it is said once.
+    /// Addresses that could not be bound, so that each failure is logged once.
     refused: BTreeSet<SocketAddrV4>,
     tasks: JoinSet<()>,
 }
@@ -82,7 +82,7 @@ impl Checks {
         Self { health, open: BTreeMap::new(), refused: BTreeSet::new(), tasks: JoinSet::new() }
     }
 
-    /// Opens, closes and updates until the ports are as `wanted`.
+    /// Opens, closes and updates the ports to match `wanted`.
     pub(crate) async fn sync(&mut self, wanted: &BTreeMap<NamespacedName, Check>, addresses: &[Ipv4Addr]) {
         while self.tasks.try_join_next().is_some() {}
         let places = |check: &Check| -> BTreeSet<SocketAddrV4> {

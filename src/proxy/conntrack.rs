@@ -1,9 +1,10 @@
-//! Deletes remembered UDP connections that go to endpoints that are gone.
+//! Deletes the conntrack entries of UDP flows to removed endpoints.
 //!
-//! UDP has no end of a connection, so a client that keeps sending from one port would be sent to the same dead
-//! endpoint for ever. Keeps true: only connections to addresses and node ports of services are touched, and only
-//! if their endpoint is not one of the service's present ones. Talks to the kernel by netlink, in the network
-//! namespace of the calling thread; blocks for as long as the kernel takes.
+//! UDP has no connection teardown, so a client that keeps its source port would otherwise reach the removed
+//! endpoint forever. Calls use netlink in the network namespace of the calling thread, and block.
+//!
+//! Invariants: an entry is deleted only if its destination is a Service address or node port, and its
+//! endpoint is not a current endpoint of that Service.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -12,29 +13,29 @@ use std::net::{Ipv4Addr, SocketAddrV4};
 use crate::netlink::{Socket, attribute, attributes};
 use crate::ruleset::Udp;
 
-/// Subsystem 1 (connection tracking), messages get and delete.
+/// Netlink message types of subsystem 1 (conntrack).
 const GET: u16 = 0x101;
 const DELETE: u16 = 0x102;
-/// Attributes of a connection.
+/// Netlink attributes of a conntrack entry.
 const ORIGINAL: u16 = 1;
 const REPLY: u16 = 2;
 const ID: u16 = 12;
 const ZONE: u16 = 18;
 const IPPROTO_UDP: u8 = 17;
 
-/// One remembered connection.
+/// A conntrack entry.
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct Flow {
     protocol: u8,
-    /// Where the client sent to.
+    /// The original destination, before DNAT.
     wanted: SocketAddrV4,
-    /// Who answers.
+    /// The source of replies: the endpoint.
     answers: SocketAddrV4,
-    /// The attributes by which the kernel finds it again.
+    /// The attributes that identify the entry in a delete request.
     identity: Vec<u8>,
 }
 
-/// Deletes the stale ones; tells how many.
+/// Deletes stale entries and returns their number. `local` holds the addresses of this node.
 pub fn clean(udp: &Udp, local: &BTreeSet<Ipv4Addr>) -> io::Result<usize> {
     if udp.services.is_empty() && udp.node_ports.is_empty() {
         return Ok(0);
@@ -43,7 +44,7 @@ pub fn clean(udp: &Udp, local: &BTreeSet<Ipv4Addr>) -> io::Result<usize> {
     let stale = socket.dump(GET, &[], |body| flow(body).filter(|flow| is_stale(flow, udp, local)))?;
     for flow in &stale {
         match socket.request(DELETE, &flow.identity) {
-            // It has expired meanwhile.
+            // The entry has expired since the dump.
             Err(error) if error.raw_os_error() == Some(nix::libc::ENOENT) => {}
             other => other?,
         }

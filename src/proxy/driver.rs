@@ -1,8 +1,8 @@
-//! Follows Services, EndpointSlices and Nodes, and brings rules, routes and tracked connections up to date.
+//! Watches Services, EndpointSlices and Nodes, and syncs rules, routes and conntrack entries.
 //!
-//! Invariants: the first change after a pause is applied at once, later ones at most `min_sync_period` later; rules and
-//! routes do not wait for each other; whatever fails is tried again; stale UDP connections are deleted after the rules are
-//! in place.
+//! Invariants: the first change after an idle period is applied at once, later ones at most `min_sync_period`
+//! later. Rules and routes are synced independently. Failures are retried. Stale UDP conntrack entries are
+//! deleted after the rules are applied.
 
 use std::collections::BTreeSet;
 use std::net::Ipv4Addr;
@@ -27,10 +27,10 @@ use crate::routes::{self, Routes};
 use crate::ruleset::{Ruleset, Udp};
 use crate::{Config, Options, base, conntrack, host_ports, rules, sysctl};
 
-/// Pause after a failure.
+/// Retry interval after a failure.
 const RETRY: Duration = Duration::from_secs(1);
 
-/// Follows the cluster and keeps the kernel up to date.
+/// Watches the cluster and keeps the kernel up to date.
 pub(crate) struct Driver {
     config: Config,
     services: Informer<Service>,
@@ -75,7 +75,7 @@ impl Driver {
         };
         let (on_node, routes) = (notifier(), nodes_changed.clone());
         let nodes = Informer::start(Api::all(kube), all(), tasks, move |change: Change<Node>| {
-            if concerns_us(&change) {
+            if affects_proxy(&change) {
                 on_node();
                 routes.notify_one();
             }
@@ -96,7 +96,7 @@ impl Driver {
         }
     }
 
-    /// Until dropped.
+    /// Runs until dropped.
     pub(crate) async fn run(mut self) {
         let config = &self.config;
         let routes = Routes::new(&config.hostname)
@@ -113,7 +113,8 @@ impl Driver {
         );
     }
 
-    /// `replaced` is notified when the whole table was made: whatever removed it has removed other rules, too.
+    /// Notifies `replaced` after recreating the whole table: the program that removed it may have removed
+    /// other rules too.
     async fn keep_rules(&mut self, replaced: &Notify) {
         tokio::join!(self.services.synced(), self.slices.synced(), self.nodes.synced());
         loop {
@@ -130,7 +131,7 @@ impl Driver {
         }
     }
 
-    /// Brings the rules up to date; false when that has to be tried again.
+    /// Syncs the rules; returns false if the sync must be retried.
     async fn sync(&mut self, replaced: &Notify) -> bool {
         let started = Instant::now();
         let own = self.nodes.get("", &self.config.hostname);
@@ -213,22 +214,23 @@ impl Driver {
     }
 }
 
-/// Warns when iptables keeps the pods of different nodes apart, which nothing else reports.
+/// Warns when iptables drops traffic between pods of different nodes, which nothing else reports.
 async fn watch_firewall(period: Duration) {
     let mut drops = false;
     loop {
         let dropped_before = std::mem::replace(&mut drops, drops_forwarded().await);
         if drops && !dropped_before {
             tracing::warn!(
-                "iptables drops what is forwarded (Docker sets that), so pods of different nodes reach each other \
-                 only if its chain FORWARD accepts their addresses; trireme agent adds such rules on hosts that it runs on"
+                "iptables drops forwarded packets (Docker sets this policy), so pods on different nodes can connect \
+                 only if the FORWARD chain accepts their addresses; trireme agent adds such rules on its hosts"
             );
         }
         tokio::time::sleep(period).await;
     }
 }
 
-/// The options as they are on this node. A host that is no node (a master) has node ports on all its addresses.
+/// The effective options for this node. A host without a Node object (a master) opens node ports on all its
+/// addresses.
 fn options(config: &Config, own: Option<&Node>) -> Options {
     let mut options = config.options.clone();
     let address = own.filter(|_| config.primary).and_then(routes::internal_ip);
@@ -236,17 +238,17 @@ fn options(config: &Config, own: Option<&Node>) -> Options {
     options
 }
 
-/// The local addresses that node ports are open on; the unspecified one for all.
+/// The local addresses on which node ports are open; 0.0.0.0 means all.
 fn node_port_addresses(options: &Options, local: &BTreeSet<Ipv4Addr>) -> Vec<Ipv4Addr> {
     let open =
         |address: &&Ipv4Addr| options.node_port_networks.iter().any(|network| network.contains(*address));
     let found: Vec<Ipv4Addr> = local.iter().filter(open).copied().collect();
-    // A node behind address translation does not have its own address.
+    // The address of a node behind NAT is not a local address.
     if found.is_empty() { vec![Ipv4Addr::UNSPECIFIED] } else { found }
 }
 
-/// Heartbeats of nodes change nothing for us.
-fn concerns_us(change: &Change<Node>) -> bool {
+/// Whether a Node update affects rules or routes. Heartbeats do not.
+fn affects_proxy(change: &Change<Node>) -> bool {
     change.differs(|node| {
         let addresses = node.status.as_ref().and_then(|status| status.addresses.as_ref());
         (&node.spec, addresses, &node.metadata.labels, &node.metadata.deletion_timestamp)

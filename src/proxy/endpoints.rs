@@ -1,7 +1,8 @@
-//! Which endpoints of a service port get traffic on this node.
+//! Selects the endpoints of a Service port that receive traffic from this node. Pure.
 //!
-//! Keeps true: an endpoint that is not ready gets traffic only when none is ready and it still serves while it
-//! terminates; a preference (same node, same zone) never leaves a service without endpoints that it has. Pure.
+//! Invariants: terminating endpoints that are still serving receive traffic only if no endpoint is ready;
+//! other unready endpoints never do. A topology preference (same node or zone) is ignored if it would leave
+//! no endpoints.
 
 use std::collections::BTreeSet;
 use std::net::{Ipv4Addr, SocketAddrV4};
@@ -12,20 +13,20 @@ use k8s_openapi::api::discovery::v1::{Endpoint, EndpointSlice};
 /// This node.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct NodeView {
-    /// Its name.
+    /// The node's name.
     pub name: String,
     /// Value of its zone label.
     pub zone: Option<String>,
 }
 
-/// Where traffic of a service port may go.
+/// The selected endpoints of a Service port.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Targets {
-    /// For policy `Cluster`.
+    /// For the traffic policy `Cluster`.
     pub(crate) cluster: BTreeSet<SocketAddrV4>,
-    /// For policy `Local`.
+    /// For the traffic policy `Local`.
     pub(crate) local: BTreeSet<SocketAddrV4>,
-    /// Whether any endpoint, wherever it is, could serve.
+    /// Whether a usable endpoint exists on any node.
     pub(crate) any: bool,
 }
 
@@ -104,7 +105,7 @@ fn candidates<'a>(slices: &[&'a EndpointSlice], (name, protocol): (&str, &str)) 
     found
 }
 
-/// Narrows to the endpoints that are preferred for this node, where that leaves any.
+/// Narrows the endpoints to those preferred for this node, unless none would remain.
 fn near<'a>(
     service: &Service,
     all: Vec<&'a Candidate<'a>>,
@@ -130,7 +131,8 @@ fn uses_hints(service: &Service) -> bool {
         || annotation("service.kubernetes.io/topology-mode").is_some_and(|m| m.eq_ignore_ascii_case("auto"))
 }
 
-/// Endpoints hinted for `here`; none when some endpoint has no hint, for then the hints are being made.
+/// The endpoints with a topology hint for `here`. Hints are ignored while any endpoint lacks one, because
+/// they are still being assigned.
 fn hinted<'a>(
     all: &[&'a Candidate<'a>],
     hints: fn(&'a Candidate<'a>) -> Option<Vec<&'a str>>,

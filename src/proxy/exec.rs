@@ -1,7 +1,7 @@
 //! Runs the programs that change the kernel: `nft`, `ip`, `bridge` and `portmap`.
 //!
-//! No shell is involved. Arguments are constants, names of interfaces, or addresses that were parsed and formatted again;
-//! no text of an API object is one.
+//! No shell is involved. Arguments are constants, interface names, or addresses that were parsed and
+//! formatted again. Text from an API object is never passed as an argument.
 
 use std::process::Stdio;
 
@@ -14,14 +14,15 @@ use crate::Error;
 const LINES: usize = 4;
 const LINE_LENGTH: usize = 200;
 
-/// Runs a program of this Debian package with `input` on its stdin, and returns its stdout.
+/// Runs a program with `input` on its stdin, and returns its stdout. `package` is the Debian package to
+/// suggest if the program cannot be run.
 pub(crate) async fn run(mut command: Command, package: &'static str, input: &str) -> Result<String, Error> {
     let program = command.as_std().get_program().to_string_lossy().into_owned();
     let failed = |source| Error::Run { program: program.clone(), package, source };
     command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).kill_on_drop(true);
     let mut child = command.spawn().map_err(failed)?;
     let stdin = child.stdin.take();
-    // A program that exits before it has read everything prints the reason, which is the better error.
+    // Ignore write errors: a program that exits early prints the reason, which is the more useful error.
     let write = async { stdin?.write_all(input.as_bytes()).await.ok() };
     let output = tokio::join!(write, child.wait_with_output()).1.map_err(failed)?;
     if output.status.success() {
@@ -33,7 +34,7 @@ pub(crate) async fn run(mut command: Command, package: &'static str, input: &str
     Err(Error::Refused { message: if message.is_empty() { output.status.to_string() } else { message } })
 }
 
-/// The first lines, truncated, and without those by which nft underlines a word.
+/// The first lines of the output, truncated, and without the lines in which nft underlines a word.
 fn summary(printed: &str) -> String {
     let lines = printed.lines().map(str::trim).filter(|line| line.chars().any(char::is_alphanumeric));
     let lines: Vec<String> = lines.take(LINES).map(|line| line.chars().take(LINE_LENGTH).collect()).collect();

@@ -1,4 +1,4 @@
-//! The command line and the configuration file, brought together and checked.
+//! Merges and validates kube-proxy's flags and configuration file.
 
 use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
@@ -12,62 +12,64 @@ use serve::flags::{ConfigError, invalid};
 
 use crate::sysctl::{self, Conntrack, Parameter};
 
-/// Flags with upstream's names; those that are ours say so. A flag that is given wins over the file.
+/// Flags of kube-proxy. They have upstream's names unless marked "Trireme only", and override the
+/// configuration file.
 #[derive(clap::Args, Debug, Clone)]
 pub struct Flags {
-    /// Kubeconfig file with which to reach the API server.
+    /// Path to the kubeconfig file for connecting to the API server.
     #[arg(long)]
     pub kubeconfig: Option<PathBuf>,
     /// Configuration file (kind KubeProxyConfiguration, kubeproxy.config.k8s.io/v1alpha1).
     #[arg(long)]
     pub config: Option<PathBuf>,
-    /// Name of this node instead of the host name.
+    /// Node name to use instead of the hostname.
     #[arg(long)]
     pub hostname_override: Option<String>,
-    /// Addresses of pods; traffic to services from elsewhere is masqueraded.
+    /// CIDR range of the cluster's pods. Traffic to a cluster IP from outside this range is masqueraded.
     #[arg(long)]
     pub cluster_cidr: Option<String>,
-    /// Ours: addresses of services, for which a route is kept.
+    /// Trireme only: CIDR range of the Services' cluster IPs, for which the proxy maintains a route.
     #[arg(long)]
     pub service_cluster_ip_range: Option<Ipv4Net>,
-    /// Must be nftables.
+    /// Proxy mode; only nftables is supported.
     #[arg(long)]
     pub proxy_mode: Option<String>,
-    /// Local addresses that node ports are open on: networks, or `primary` for the node's own address (default).
+    /// CIDR ranges of the local addresses that accept NodePort connections, or `primary` for the node's
+    /// primary address (default).
     #[arg(long, value_delimiter = ',')]
     pub nodeport_addresses: Vec<String>,
-    /// Address of the health server.
+    /// IP address and port for the health check server to listen on.
     #[arg(long)]
     pub healthz_bind_address: Option<String>,
-    /// Address of the metrics server.
+    /// IP address and port for the metrics server to listen on.
     #[arg(long)]
     pub metrics_bind_address: Option<String>,
-    /// Longest time between two syncs (default 30s).
+    /// Maximum interval between two syncs of the rules (default 30s).
     #[arg(long, alias = "nftables-sync-period", value_parser = serve::flags::duration)]
     pub iptables_sync_period: Option<Duration>,
-    /// Shortest time between two changes of rules; the first change is made at once (default 100ms).
+    /// Minimum interval between two syncs of the rules; the first change is applied at once (default 100ms).
     #[arg(long, alias = "nftables-min-sync-period", value_parser = serve::flags::duration)]
     pub iptables_min_sync_period: Option<Duration>,
-    /// Masquerade everything that goes through a service.
+    /// Masquerade (SNAT) all traffic to Services.
     #[arg(long, num_args = 0..=1, default_missing_value = "true", default_value = "false", require_equals = true, action = ArgAction::Set)]
     pub masquerade_all: bool,
-    /// Ours: masquerade traffic of pods that leaves the cluster.
+    /// Trireme only: masquerade pod traffic that leaves the cluster.
     #[arg(long, num_args = 0..=1, default_missing_value = "true", default_value = "false", require_equals = true, action = ArgAction::Set)]
     pub masquerade_pods: bool,
-    /// Ours: prefer the ready endpoint on the same node for all services.
+    /// Trireme only: prefer ready endpoints on the same node for all Services.
     #[arg(long, num_args = 0..=1, default_missing_value = "true", default_value = "false", require_equals = true, action = ArgAction::Set)]
     pub prefer_same_node: bool,
-    /// Ours: keep routes to the pods of other nodes. Disable it where a network plugin does so.
+    /// Trireme only: maintain routes to the pods of other nodes. Disable it if a network plugin does this.
     #[arg(long, num_args = 0..=1, default_missing_value = "true", default_value = "true", require_equals = true, action = ArgAction::Set)]
     pub manage_routes: bool,
-    /// Ours: make the rules for Services. Disable it where another program does so (Cilium, upstream's kube-proxy);
-    /// the health and metrics servers then have no default address.
+    /// Trireme only: maintain the rules for Services. Disable it if another program does this (Cilium,
+    /// upstream's kube-proxy); the health check and metrics servers then have no default address.
     #[arg(long, num_args = 0..=1, default_missing_value = "true", default_value = "true", require_equals = true, action = ArgAction::Set)]
     pub proxy_services: bool,
-    /// Ours: enforce NetworkPolicies. Disable it where a network plugin does so (Calico, Cilium).
+    /// Trireme only: enforce NetworkPolicies. Disable it if a network plugin does this (Calico, Cilium).
     #[arg(long, num_args = 0..=1, default_missing_value = "true", default_value = "true", require_equals = true, action = ArgAction::Set)]
     pub enforce_network_policy: bool,
-    /// Remove all rules and routes of this program, and end.
+    /// Remove all rules and routes of this proxy, and exit.
     #[arg(long, num_args = 0..=1, default_missing_value = "true", default_value = "false", require_equals = true, action = ArgAction::Set)]
     pub cleanup: bool,
     /// Connection tracking.
@@ -75,13 +77,13 @@ pub struct Flags {
     pub conntrack: Conntrack,
 }
 
-/// The checked configuration.
+/// The validated configuration.
 #[derive(Clone, Debug)]
 pub struct Config {
     pub(crate) kubeconfig: Option<PathBuf>,
     pub(crate) hostname: String,
     pub(crate) options: crate::Options,
-    /// Whether node ports are open on the node's own address, beside the networks in `options`.
+    /// Whether node ports are open on the node's primary address, in addition to the networks in `options`.
     pub(crate) primary: bool,
     pub(crate) service_cidr: Option<Ipv4Net>,
     pub(crate) healthz: Option<SocketAddr>,
@@ -95,7 +97,7 @@ pub struct Config {
     pub(crate) cleanup: bool,
 }
 
-/// What we read of a KubeProxyConfiguration.
+/// The supported fields of a KubeProxyConfiguration.
 #[derive(Debug, Default, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 struct File {
@@ -117,7 +119,7 @@ struct ConnectionFile {
 }
 
 impl Config {
-    /// Reads the file, if there is one, and checks everything.
+    /// Reads the configuration file, if there is one, and validates all settings.
     pub fn new(flags: Flags) -> Result<Self, ConfigError> {
         let file: File = serve::flags::file(flags.config.as_deref())?;
         let mode = some(flags.proxy_mode.or(file.mode)).unwrap_or_else(|| "nftables".to_owned());
@@ -137,7 +139,7 @@ impl Config {
             masquerade_pods: flags.masquerade_pods,
             prefer_same_node: flags.prefer_same_node,
         };
-        // Another proxy needs these ports, and load balancers must not take this program's health for that one's.
+        // Leave the default ports to the other proxy, so that load balancers check its health and not ours.
         let wanted = |text: Option<String>| Some(text).filter(|text| flags.proxy_services || text.is_some());
         let healthz = wanted(flags.healthz_bind_address.or(file.healthz_bind_address));
         let metrics = wanted(flags.metrics_bind_address.or(file.metrics_bind_address));
@@ -173,32 +175,32 @@ fn host_name() -> String {
     std::fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default().trim().to_lowercase()
 }
 
-/// Of a list for both address families, the one for IPv4.
+/// The IPv4 network of a dual-stack list.
 fn first_network(text: &str) -> Result<Ipv4Net, ConfigError> {
     let parsed = text.split(',').find_map(|t| t.trim().parse().ok());
     parsed.ok_or_else(|| {
-        invalid(&format!("--cluster-cidr {text} is wrong"), "expected an IPv4 network such as 10.244.0.0/16")
+        invalid(&format!("invalid --cluster-cidr {text}"), "expected an IPv4 network such as 10.244.0.0/16")
     })
 }
 
-/// The networks in a list that may also have `primary`, which only the node's object explains.
+/// Parses the IPv4 networks of a list. Skips `primary`, which is resolved later from the Node object.
 fn networks(texts: &[String]) -> Result<Vec<Ipv4Net>, ConfigError> {
     let wanted = texts.iter().filter(|t| *t != "primary" && !t.contains(':'));
     let parsed = wanted.map(|text| {
         text.parse().map_err(|_| {
-            invalid(&format!("--nodeport-addresses {text} is wrong"), "expected networks such as 10.0.0.0/8")
+            invalid(&format!("invalid --nodeport-addresses {text}"), "expected networks such as 10.0.0.0/8")
         })
     });
     parsed.collect()
 }
 
-/// `ADDRESS`, `ADDRESS:PORT`, or port 0 for none.
+/// Parses `ADDRESS` or `ADDRESS:PORT`. Port 0 disables the server.
 fn address(text: Option<String>, default: &str, port: u16) -> Result<Option<SocketAddr>, ConfigError> {
     let text = some(text).unwrap_or_else(|| format!("{default}:{port}"));
     let whole = text.parse::<SocketAddr>().ok();
     let parsed = whole.or_else(|| Some(SocketAddr::new(text.parse::<IpAddr>().ok()?, port)));
     let parsed =
-        parsed.ok_or_else(|| invalid(&format!("bind address {text} is wrong"), "expected ADDRESS:PORT"))?;
+        parsed.ok_or_else(|| invalid(&format!("invalid bind address {text}"), "expected ADDRESS:PORT"))?;
     Ok(Some(parsed).filter(|a| a.port() != 0))
 }
 

@@ -1,7 +1,7 @@
-//! `/healthz` and `/livez` for load balancers and probes, and the metrics' server.
+//! `/healthz` and `/livez` for load balancers and probes, and the metrics server.
 //!
-//! Keeps true: healthy means that what was learned is in the kernel, or has been waiting for less than
-//! [`PATIENCE`]; `/healthz` (not `/livez`) also says no when the node is going away.
+//! Invariants: the proxy is healthy while no change has waited [`MAX_SYNC_DELAY`] or longer to be applied.
+//! `/healthz`, unlike `/livez`, also fails while the node is being deleted.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -19,20 +19,20 @@ use prometheus_client::metrics::histogram::{Histogram, exponential_buckets};
 use prometheus_client::registry::Registry;
 use serde_json::json;
 
-/// A change that waits for longer than this is a problem.
-const PATIENCE: Duration = Duration::from_secs(60);
+/// The proxy is unhealthy once a change has been pending for this long.
+const MAX_SYNC_DELAY: Duration = Duration::from_secs(60);
 /// Taint of the cluster autoscaler on nodes that it is about to delete.
-const DOOMED: &str = "ToBeDeletedByClusterAutoscaler";
+const DELETION_TAINT: &str = "ToBeDeletedByClusterAutoscaler";
 
 #[derive(Debug)]
 struct Facts {
-    /// A change waits since then.
+    /// When the oldest pending change arrived.
     waiting: Option<Instant>,
     updated: Option<Timestamp>,
     eligible: bool,
 }
 
-/// What the health endpoints answer from; cheap to clone.
+/// The state behind the health endpoints; cheap to clone.
 #[derive(Clone, Debug)]
 pub(crate) struct Health(Arc<Mutex<Facts>>);
 
@@ -45,27 +45,28 @@ impl Health {
         f(&mut self.0.lock())
     }
 
-    /// A change was learned.
+    /// Records that a change is pending.
     pub(crate) fn queued(&self) {
         self.with(|f| f.waiting = f.waiting.or_else(|| Some(Instant::now())));
     }
 
-    /// All that was learned is in the kernel.
+    /// Records that all changes have been applied.
     pub(crate) fn updated(&self) {
         self.with(|f| (f.waiting, f.updated) = (None, Some(Timestamp::now())));
     }
 
-    /// Looks at this node's object.
+    /// Records whether this node is being deleted.
     pub(crate) fn node(&self, node: Option<&Node>) {
         let taints = |n: &Node| n.spec.as_ref().and_then(|s| s.taints.clone()).unwrap_or_default();
-        let doomed =
-            |n: &Node| n.metadata.deletion_timestamp.is_some() || taints(n).iter().any(|t| t.key == DOOMED);
-        self.with(|f| f.eligible = !node.is_some_and(doomed));
+        let is_being_deleted = |n: &Node| {
+            n.metadata.deletion_timestamp.is_some() || taints(n).iter().any(|t| t.key == DELETION_TAINT)
+        };
+        self.with(|f| f.eligible = !node.is_some_and(is_being_deleted));
     }
 
-    /// Whether the kernel has what was learned, or soon will.
+    /// Whether no change has been pending for too long.
     pub(crate) fn is_healthy(&self) -> bool {
-        self.with(|facts| facts.waiting.is_none_or(|since| since.elapsed() < PATIENCE))
+        self.with(|facts| facts.waiting.is_none_or(|since| since.elapsed() < MAX_SYNC_DELAY))
     }
 
     pub(crate) fn router(&self) -> Router {
@@ -118,21 +119,25 @@ impl Metrics {
         let m = metrics.clone();
         registry.register(
             "kubeproxy_sync_proxy_rules_duration_seconds",
-            "Time to bring rules to the kernel",
+            "Duration of a sync of the proxy rules",
             m.sync,
         );
         registry.register(
             "kubeproxy_sync_proxy_rules_last_timestamp_seconds",
-            "When that was last done",
+            "Time of the last sync of the proxy rules",
             m.last,
         );
         registry.register(
             "kubeproxy_sync_proxy_rules_nftables_sync_failures",
-            "How often it failed",
+            "Failed syncs of the proxy rules",
             m.failures,
         );
-        registry.register("kubeproxy_sync_proxy_rules_services", "Services known", m.services);
-        registry.register("kubeproxy_sync_proxy_rules_endpointslices", "EndpointSlices known", m.endpoints);
+        registry.register("kubeproxy_sync_proxy_rules_services", "Number of Services", m.services);
+        registry.register(
+            "kubeproxy_sync_proxy_rules_endpointslices",
+            "Number of EndpointSlices",
+            m.endpoints,
+        );
         registry.register(
             "kubeproxy_conntrack_reconciler_deleted_entries",
             "Stale UDP connections deleted",
@@ -140,10 +145,14 @@ impl Metrics {
         );
         registry.register(
             "trireme_network_policy_sync_duration_seconds",
-            "Time to bring the rules for NetworkPolicies to the kernel",
+            "Duration of a sync of the NetworkPolicy rules",
             m.policies,
         );
-        registry.register("trireme_network_policy_sync_failures", "How often it failed", m.policy_failures);
+        registry.register(
+            "trireme_network_policy_sync_failures",
+            "Failed syncs of the NetworkPolicy rules",
+            m.policy_failures,
+        );
         metrics
     }
 }
@@ -166,7 +175,7 @@ mod tests {
         health.updated();
         health.node(Some(&node(json!({}))));
         assert_eq!(health.answer(true).status(), 200);
-        health.node(Some(&node(json!({"taints": [{"key": super::DOOMED, "effect": "NoSchedule"}]}))));
+        health.node(Some(&node(json!({"taints": [{"key": super::DELETION_TAINT, "effect": "NoSchedule"}]}))));
         assert_eq!(health.answer(true).status(), 503);
         assert_eq!(health.answer(false).status(), 200);
     }

@@ -1,8 +1,9 @@
 //! Restores the rules for pods' `hostPort`s after the ruleset was flushed.
 //!
-//! The CNI plugin `portmap` makes these rules once, when the container runtime creates a pod's network. The runtime's CNI
-//! library keeps the arguments and the result of that call in a file, from which the call is repeated here; `portmap`
-//! adds no rule twice. This works with every network plugin that leaves hostPorts to `portmap`.
+//! The CNI plugin `portmap` creates these rules once, when the container runtime sets up a pod's network. The
+//! runtime's CNI library caches the arguments and the result of that call in a file, and this module repeats
+//! the call from that file; `portmap` is idempotent. This works with every network plugin that uses `portmap`
+//! for hostPorts.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -15,16 +16,16 @@ use tokio::sync::Notify;
 
 use crate::{Error, exec};
 
-/// The directories of those files: that of containerd and CRI-O, that of cri-dockerd.
+/// The CNI cache directories: of containerd and CRI-O, and of cri-dockerd.
 const RESULTS: [&str; 2] = ["/var/lib/cni/results", "/var/lib/cni/cache/results"];
 /// Where the plugin is installed: by upstream, by Debian, by Fedora.
 const PLUGINS: [&str; 3] = ["/opt/cni/bin/portmap", "/usr/lib/cni/portmap", "/usr/libexec/cni/portmap"];
-/// Pause between a failure and the next attempt.
+/// Retry interval after a failure.
 const RETRY: Duration = Duration::from_secs(5);
-/// Time in which a runtime that has deleted a pod's hostPorts also deletes its interface.
+/// The time that a runtime may take between deleting a pod's hostPort rules and deleting its interface.
 const TEARDOWN: Duration = Duration::from_secs(1);
 
-/// A file of the CNI library.
+/// A cache file of the CNI library.
 #[derive(Deserialize)]
 #[serde(rename_all = "camelCase")]
 struct Record {
@@ -71,7 +72,7 @@ impl Call {
         })
     }
 
-    /// Whether the pod still has its network on this host. Records outlive a reboot.
+    /// Whether the pod's network still exists on this host. Cache files outlive a reboot.
     fn is_current(&self) -> bool {
         let exists = |name: &String| nix::net::if_::if_nametoindex(name.as_str()).is_ok();
         !self.host_interfaces.is_empty() && self.host_interfaces.iter().all(exists)
@@ -109,7 +110,7 @@ async fn restore() -> Result<(), Error> {
     for call in &calls {
         outcome = outcome.and(call.run("ADD").await);
     }
-    // The rules of a pod that was deleted meanwhile would take its port from the next pod.
+    // Remove the rules of pods that were deleted meanwhile: they would block the port for the next pod.
     tokio::time::sleep(TEARDOWN).await;
     for call in calls.iter().filter(|call| !call.is_current()) {
         outcome = outcome.and(call.run("DEL").await);

@@ -1,4 +1,4 @@
-//! Rules in the kernel: nftables from Services, EndpointSlices and NetworkPolicies, and the routes that pods need.
+//! kube-proxy: programs nftables rules for Services and NetworkPolicies, and the routes that pods need.
 //!
 //! ```text
 //! informers ─► rules::plan ──► Ruleset ─► quarantine ─► nft: one transaction ─► conntrack: stale UDP
@@ -6,9 +6,11 @@
 //! informer ──► routes::plan ─► Changes ─► ip
 //! ```
 //!
-//! Invariants: a connection to a Service reaches a ready endpoint or is refused; a removed endpoint gets no new
-//! connection once its slice has changed; no object can fail the rules of another; the rules change atomically, come
-//! back when another program removes them, and stay when this one exits.
+//! Invariants:
+//! - A connection to a Service reaches a ready endpoint or is refused.
+//! - An endpoint gets no new connections once it is removed from its EndpointSlice.
+//! - An object whose rules are rejected does not affect the rules of other objects.
+//! - Rules change atomically, are restored when another program removes them, and stay when the proxy exits.
 
 mod base;
 mod checks;
@@ -49,13 +51,13 @@ pub use crate::ruleset::{Ruleset, TABLE, Udp};
 pub use crate::sysctl::Conntrack;
 pub use crate::table::Table;
 
-/// Why the proxy could not start or go on.
+/// Why the proxy failed.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    /// A flag or the configuration file is wrong.
+    /// A flag or the configuration file is invalid.
     #[error(transparent)]
     Config(#[from] serve::flags::ConfigError),
-    /// A port is not to be had.
+    /// A port cannot be bound.
     #[error(
         "cannot listen on {address}: is another kube-proxy running here? Choose another address with {flag}"
     )]
@@ -67,7 +69,7 @@ pub enum Error {
         /// The operating system's reason.
         source: std::io::Error,
     },
-    /// The API cannot be reached at all.
+    /// The API client cannot be created.
     #[error("cannot use the API server")]
     Client {
         /// The reason.
@@ -83,15 +85,16 @@ pub enum Error {
         /// The operating system's reason.
         source: std::io::Error,
     },
-    /// The kernel or a tool refused what was asked.
+    /// The kernel or a tool rejected a request.
     #[error("refused: {message}")]
     Refused {
-        /// What the tool said.
+        /// The tool's error message.
         message: String,
     },
 }
 
-/// Runs the proxy until `stop`; the rules stay. With `--cleanup`, removes them and returns.
+/// Runs the proxy until `stop` is cancelled, and leaves the rules in place. With `--cleanup`, removes them
+/// and returns.
 pub async fn run(flags: Flags, stop: CancellationToken) -> Result<(), Error> {
     let config = Config::new(flags)?;
     if config.cleanup {
@@ -100,7 +103,7 @@ pub async fn run(flags: Flags, stop: CancellationToken) -> Result<(), Error> {
         }
         return routes::cleanup().await;
     }
-    let why = "the API server is reached with it";
+    let why = "the proxy needs it to connect to the API server";
     let missing = || serve::flags::invalid("--kubeconfig is required", why);
     let path = config.kubeconfig.clone().ok_or_else(missing)?;
     remove_unwanted_tables(&config).await?;
@@ -140,7 +143,7 @@ pub async fn run(flags: Flags, stop: CancellationToken) -> Result<(), Error> {
     followed.unwrap_or(Ok(()))
 }
 
-/// Removes the tables of an earlier start with other flags.
+/// Removes tables left by an earlier run with different flags.
 async fn remove_unwanted_tables(config: &Config) -> Result<(), Error> {
     if !config.enforce_network_policy {
         nft::remove(policy::TABLE).await?;

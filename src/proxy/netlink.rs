@@ -14,7 +14,7 @@ use nix::sys::time::{TimeVal, TimeValLike};
 const REQUEST: u16 = 0x1;
 const ACK: u16 = 0x4;
 const DUMP: u16 = 0x300;
-/// Types of the messages that end an answer.
+/// Types of the messages that end a response.
 const ERROR: u16 = 2;
 const DONE: u16 = 3;
 
@@ -30,7 +30,7 @@ impl Socket {
         Ok(Self(socket))
     }
 
-    /// Lists objects; `read` gets the attributes of each and returns what is to be kept.
+    /// Lists objects. `read` gets the attributes of each object, and returns the value to collect, if any.
     pub(crate) fn dump<T>(
         &self,
         kind: u16,
@@ -75,7 +75,7 @@ impl Socket {
     }
 }
 
-/// The result in an error message; 0 is an acknowledgement.
+/// Checks the code of an error message; 0 is an acknowledgement.
 fn check(body: &[u8]) -> io::Result<()> {
     let code = body.first_chunk::<4>().map_or(0, |c| i32::from_ne_bytes(*c));
     if code == 0 { Ok(()) } else { Err(io::Error::from_raw_os_error(-code)) }
@@ -96,7 +96,7 @@ fn messages(mut rest: &[u8]) -> impl Iterator<Item = Message<'_>> {
     })
 }
 
-/// Attributes with their number, value and the bytes of both.
+/// Iterates over attributes, yielding the number, the value and the complete encoding of each.
 pub(crate) fn attributes(mut rest: &[u8]) -> impl Iterator<Item = (u16, &[u8], &[u8])> {
     std::iter::from_fn(move || {
         let length = usize::from(u16::from_ne_bytes(*rest.first_chunk()?));

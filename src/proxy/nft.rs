@@ -1,4 +1,4 @@
-//! Applies rules to the kernel with the `nft` program: the difference when the last state is known, else all.
+//! Applies a table with the `nft` program: incrementally if the previous state is known, otherwise in full.
 //!
 //! Invariants: each call is one transaction; after a failure nothing is assumed about the kernel, and the next call
 //! replaces the whole table. Acts in the network namespace of the calling thread.
@@ -26,14 +26,14 @@ const RULE_CHAIN: u16 = 2;
 #[derive(Debug, Default)]
 pub struct Kernel {
     applied: Option<Table>,
-    /// The kernel's handle of that table. A table that is loaded from a saved ruleset gets another one.
+    /// The kernel's handle of the table. It changes when the table is reloaded from a saved ruleset.
     handle: Option<u64>,
 }
 
-/// What applying did.
+/// How much of a table was applied.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Applied {
-    /// The kernel had it all.
+    /// The table was already up to date.
     Nothing,
     /// Only what changed.
     Difference,
@@ -42,7 +42,7 @@ pub enum Applied {
 }
 
 impl Kernel {
-    /// Applies a new state of the table, always the same one.
+    /// Applies a new state of the table. Every call must pass a table with the same name.
     pub async fn apply(&mut self, rules: Table) -> Result<Applied, Error> {
         let (text, done) = match self.applied.take() {
             Some(old) if old.base == rules.base => (rules.difference(&old), Applied::Difference),
@@ -60,7 +60,8 @@ impl Kernel {
         Ok(done)
     }
 
-    /// Whether the table was neither deleted, flushed nor replaced; otherwise the next [`Kernel::apply`] replaces it.
+    /// Whether the table is intact: not deleted, flushed or replaced. If it is not, the next
+    /// [`Kernel::apply`] recreates it.
     pub fn check(&mut self) -> bool {
         let is_intact =
             |table: &Table| self.handle.is_some() && handle(table.name, table.main) == self.handle;
@@ -76,7 +77,8 @@ impl Kernel {
     }
 }
 
-/// The handle of a table, if it has this chain with rules in it. By netlink, which is cheap enough to do every second.
+/// The handle of a table, if its `chain` exists and has rules. Uses netlink, which is cheap enough to poll
+/// every second.
 pub(crate) fn handle(table: &str, chain: &str) -> Option<u64> {
     let socket = Socket::open().ok()?;
     let filter = [string_attribute(RULE_TABLE, table)?, string_attribute(RULE_CHAIN, chain)?].concat();
@@ -89,13 +91,13 @@ pub(crate) fn handle(table: &str, chain: &str) -> Option<u64> {
     socket.dump(GET_TABLE, &[], read).ok()?.pop()
 }
 
-/// Has nft and the kernel check a table without applying it.
+/// Validates a table with `nft --check`, without applying it.
 pub async fn validate(table: &Table) -> Result<(), Error> {
     run(&["--check", "-f", "-"], &table.render()).await.map(drop)
 }
 
-/// Whether iptables drops what is forwarded unless a rule there accepts it, as Docker has it. No rule of ours can change
-/// that: a packet has to pass both.
+/// Whether the policy of iptables' FORWARD chain is DROP, as Docker sets it. Our rules cannot override that
+/// policy, because a packet must pass both tables.
 pub async fn drops_forwarded() -> bool {
     let chain = run(&["list", "chain", "ip", "filter", "FORWARD"], "").await;
     chain.is_ok_and(|chain| chain.contains("policy drop;"))

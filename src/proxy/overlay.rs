@@ -1,7 +1,8 @@
-//! The way to pods of nodes in other networks: VXLAN, for the routers between know no pods.
+//! A VXLAN overlay for reaching pods on nodes in other subnets, because the routers in between have no routes
+//! to pods.
 //!
-//! Nothing is learned or asked for on it: the address that the other end has on the overlay's link layer follows from the
-//! node's address, so that every node can tell it of every other.
+//! The overlay uses neither MAC learning nor ARP. A node's MAC address is derived from its IP address, so
+//! every node can compute it for every other node.
 
 use std::net::Ipv4Addr;
 
@@ -13,14 +14,14 @@ use crate::{
     routes::{PROTOCOL, ip, run},
 };
 
-/// The interface.
+/// Name of the VXLAN interface.
 pub(crate) const DEVICE: &str = "trireme-vxlan";
 /// VXLAN's port (IANA).
 const PORT: &str = "4789";
-/// Tells this overlay from others on the same port.
+/// The VXLAN network identifier (VNI), which separates this overlay from others on the same port.
 const ID: &str = "213";
 
-/// Routes the pods of a node in another network through the overlay.
+/// Routes the pod CIDR of a node in another subnet through the overlay.
 pub(crate) async fn route(pods: Ipv4Net, node: Ipv4Addr) -> Result<(), Error> {
     if !exists() {
         create(node).await?;
@@ -37,14 +38,14 @@ fn exists() -> bool {
     nix::net::if_::if_nametoindex(DEVICE).is_ok()
 }
 
-/// Makes the interface above the one that leads to another node.
+/// Creates the VXLAN interface on top of the interface that leads to `node`.
 async fn create(node: Ipv4Addr) -> Result<(), Error> {
     let answer = ip(&["-j", "-4", "route", "get", &node.to_string()]).await?;
     let way: Value = serde_json::from_str(&answer).unwrap_or_default();
     let text = |key: &str| way.pointer(&format!("/0/{key}")).and_then(Value::as_str);
     let address: Option<Ipv4Addr> = text("prefsrc").and_then(|address| address.parse().ok());
     let (Some(below), Some(address)) = (text("dev").filter(|dev| *dev != "lo"), address) else {
-        return Err(Error::Refused { message: format!("no route leads to {node}") });
+        return Err(Error::Refused { message: format!("no route to {node}") });
     };
     let (local, link) = (address.to_string(), link_address(address));
     let words = [
@@ -69,8 +70,9 @@ async fn create(node: Ipv4Addr) -> Result<(), Error> {
     ip(&["link", "set", DEVICE, "up"]).await.map(drop)
 }
 
-/// Has what this node itself sends to pods come from an address among its own pods': the answers take the overlay, too. A
-/// node that has just joined learns of its pods' addresses later than of others.
+/// Gives the interface an address from this node's pod CIDR, so that replies to the node's own traffic return
+/// through the overlay. This is a separate step because a new node may see other nodes' pod CIDRs before its
+/// own.
 pub(crate) async fn address(own: Ipv4Net) -> Result<(), Error> {
     ip(&["address", "replace", &own.network().to_string(), "dev", DEVICE]).await.map(drop)
 }
@@ -83,7 +85,7 @@ pub(crate) async fn cleanup() -> Result<(), Error> {
     Ok(())
 }
 
-/// A node's address on the overlay's link layer: a locally administered one.
+/// A node's MAC address in the overlay, from the locally administered range.
 fn link_address(node: Ipv4Addr) -> String {
     let [a, b, c, d] = node.octets();
     format!("02:00:{a:02x}:{b:02x}:{c:02x}:{d:02x}")

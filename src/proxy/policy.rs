@@ -1,8 +1,8 @@
 //! NetworkPolicies: watches policies, pods and namespaces, and keeps the node's nftables table up to date.
 //!
-//! Keeps true: pods are watched, and the table exists, only while this host is a node and the cluster has a policy;
-//! Services and policies are synced independently. A change is synced at once, the next one after a pause in proportion
-//! to the duration of the sync. The table stays when the program ends.
+//! Invariants: pods are watched, and the table exists, only while this host is a node and the cluster has a
+//! policy. Services and policies are synced independently. A change is synced at once, and the next one after
+//! a pause proportional to the duration of that sync. The table stays when the proxy exits.
 //!
 //! Latency: a policy applies to running pods and their open connections after the next sync. Traffic of a new pod that a
 //! policy selects is dropped from the moment it is bound to this node, before its containers run, until its address is
@@ -34,9 +34,9 @@ use crate::quarantine::Quarantine;
 /// Retry interval after a failure.
 const RETRY: Duration = Duration::from_secs(1);
 /// Pause after a sync, as a multiple of its duration: limits the CPU usage.
-const SHARE: u32 = 4;
-/// Time without a first list before a warning is logged.
-const PATIENCE: Duration = Duration::from_secs(30);
+const PAUSE_FACTOR: u32 = 4;
+/// Interval between warnings while the initial lists are missing.
+const WARNING_PERIOD: Duration = Duration::from_secs(30);
 
 /// Enforces NetworkPolicies on this host.
 pub(crate) struct Enforcer {
@@ -44,14 +44,14 @@ pub(crate) struct Enforcer {
     name: String,
     sync_period: Duration,
     policies: Informer<NetworkPolicy>,
-    /// This host's node, if it is one.
+    /// This host's Node object, if it has one.
     node: Informer<Node>,
     changed: Arc<Notify>,
     metrics: Metrics,
     recorder: Recorder,
 }
 
-/// Informers of pods and namespaces; they end when this is dropped.
+/// Informers for pods and namespaces; they stop when this is dropped.
 struct Selected {
     pods: Informer<Pod>,
     namespaces: Informer<Namespace>,
@@ -119,7 +119,7 @@ impl Enforcer {
             let started = Instant::now();
             let done = self.sync(&selected, &mut kernel, &mut quarantine).await;
             self.metrics.policies.observe(started.elapsed().as_secs_f64());
-            tokio::time::sleep(if done { started.elapsed() * SHARE } else { RETRY }).await;
+            tokio::time::sleep(if done { started.elapsed() * PAUSE_FACTOR } else { RETRY }).await;
             if done {
                 tokio::select! {
                     biased;
@@ -151,10 +151,10 @@ impl Enforcer {
     /// Waits for the first lists, and logs a warning while they are missing: until then no policy is enforced.
     async fn synced(&self, what: &str, lists: impl Future) {
         tokio::pin!(lists);
-        while tokio::time::timeout(PATIENCE, &mut lists).await.is_err() {
+        while tokio::time::timeout(WARNING_PERIOD, &mut lists).await.is_err() {
             tracing::warn!(
                 "cannot enforce NetworkPolicies yet: the API server does not list {what}. Is this proxy's user bound to \
-                 the ClusterRole trireme:network-policy? --enforce-network-policy=false leaves policies to others"
+                 the ClusterRole trireme:network-policy? --enforce-network-policy=false disables enforcement"
             );
         }
     }

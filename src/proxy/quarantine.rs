@@ -1,8 +1,10 @@
-//! Keeps one object from failing the rules of all others. A table is applied in one transaction; when nft refuses it,
-//! the objects at fault are found by bisection with `nft --check`, left out, and reported in the log and by an Event.
+//! Keeps one bad object from blocking the rules of all others. A table is applied in one transaction. If nft
+//! rejects it, the objects at fault are found by bisection with `nft --check`, excluded, and reported in the
+//! log and by an Event.
 //!
-//! Invariants: no object is blamed while nft refuses the table without objects, too; of two objects that are refused
-//! only together, the newer one is left out; an object is checked again when it changes, and after [`RECHECK`].
+//! Invariants: no object is excluded if nft also rejects the table without any objects. Of two objects that
+//! are rejected only together, the newer one is excluded. An object is checked again when it changes, and
+//! after [`RECHECK`].
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -15,27 +17,27 @@ use crate::Error;
 use crate::nft::{Applied, Kernel, validate};
 use crate::table::Table;
 
-/// The cause of a refusal may also be in another object, such as an EndpointSlice.
+/// Interval for rechecking an unchanged object: the cause may be in another object, such as an EndpointSlice.
 const RECHECK: Duration = Duration::from_secs(30);
 
 /// A kind of object from which rules are made.
 pub(crate) trait Source: Resource<DynamicType = ()> {
-    /// What it means to users that an object is left out.
+    /// The effect of excluding an object, as reported to users.
     const CONSEQUENCE: &str;
 
-    /// Why the object's rules would be too many to make at all, if they would.
+    /// An error message if the object would produce too many rules.
     fn excess(&self) -> Option<String> {
         None
     }
 }
 
-/// An object that is left out.
+/// An excluded object.
 struct Entry {
     resource_version: Option<String>,
     checked: Instant,
 }
 
-/// The objects that are left out of one table.
+/// The objects that are excluded from one table.
 pub(crate) struct Quarantine {
     entries: BTreeMap<NamespacedName, Entry>,
     recorder: Recorder,
@@ -65,7 +67,7 @@ impl Quarantine {
         Ok((kernel.apply(table).await?, value))
     }
 
-    /// The objects that are not left out, oldest first.
+    /// The objects that are not excluded, oldest first.
     async fn admit<K: Source>(
         &mut self,
         mut objects: Vec<Arc<K>>,
@@ -94,7 +96,7 @@ impl Quarantine {
         Ok(admitted)
     }
 
-    /// The objects that nft accepts together; the others are left out.
+    /// Returns the objects that nft accepts together, and excludes the others.
     async fn bisect<K: Source>(
         &mut self,
         objects: &[Arc<K>],

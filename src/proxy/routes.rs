@@ -1,8 +1,8 @@
 //! Routes to the pods of other nodes and to services.
 //!
-//! Invariants: our routes carry a protocol number of their own, and no other route is ever replaced or removed; a Node
-//! can get a route only for its own part of the pod network. Pods of a node in another network are reached through the
-//! overlay.
+//! Invariants: our routes have their own protocol number, and no other route is ever replaced or removed. A
+//! Node can get a route only for its own part of the pod network. Pods of a node in another subnet are
+//! reached through the overlay.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
@@ -21,7 +21,7 @@ use crate::{Error, exec, overlay};
 
 /// Longest time between two syncs: the kernel drops the routes of an interface that goes down.
 const PERIOD: Duration = Duration::from_secs(10);
-/// Pause after a failure, and between two syncs.
+/// Retry interval after a failure, and minimum interval between two syncs.
 const RETRY: Duration = Duration::from_secs(1);
 const PAUSE: Duration = Duration::from_millis(100);
 /// Marks our routes in the kernel (see rt_protos; numbers above 200 are free).
@@ -29,7 +29,7 @@ pub(crate) const PROTOCOL: &str = "213";
 /// Interfaces that lead to containers, never to other hosts.
 const INNER: [&str; 5] = ["lo", "cni", "veth", "docker", "br-"];
 
-/// A route as the kernel has it.
+/// An existing route in the kernel.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
 pub(crate) struct Present {
     dst: String,
@@ -55,7 +55,7 @@ impl Present {
         self.dev.as_deref() == Some(overlay::DEVICE)
     }
 
-    /// Whether it leads straight to other hosts.
+    /// Whether the route is for a directly connected subnet with other hosts.
     fn is_direct(&self) -> bool {
         let inner = |dev: &String| INNER.iter().any(|prefix| dev.starts_with(prefix));
         self.gateway.is_none()
@@ -69,11 +69,11 @@ impl Present {
     }
 }
 
-/// Where a route leads.
+/// The next hop of a route.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Way {
     Via(Ipv4Addr),
-    /// To a node that routers lie before.
+    /// Through the overlay, to a node in another subnet.
     Overlay(Ipv4Addr),
     Dev(String),
 }
@@ -85,7 +85,7 @@ pub(crate) enum Change {
     Remove(Ipv4Net),
 }
 
-/// The changes that make the routes fit the nodes, and the reasons why some node gets no route.
+/// The route changes that the nodes require, and a warning for each route that cannot be set.
 #[derive(Debug, Default)]
 struct Plan {
     changes: Vec<Change>,
@@ -103,20 +103,20 @@ pub struct Routes {
 }
 
 impl Routes {
-    /// No routes yet, for the node with this name.
+    /// Creates an empty set of routes for the node named `own`.
     #[must_use]
     pub fn new(own: &str) -> Self {
         Self { own: own.to_owned(), ..Self::default() }
     }
 
-    /// With routes to other nodes' parts of this pod network.
+    /// Adds routes to the pod CIDRs of other nodes within this pod network.
     #[must_use]
     pub fn to_pods(self, pods: Option<Ipv4Net>) -> Self {
         Self { pods, ..self }
     }
 
-    /// With a route to this Service network, unless another route covers it: the kernel refuses a connection without a
-    /// route before any rule sees it.
+    /// Adds a route to this Service network, unless another route covers it. Without a route, the kernel
+    /// refuses a connection before any rule sees it.
     #[must_use]
     pub fn to_services(self, services: Option<Ipv4Net>) -> Self {
         Self { services: services.map(|network| network.trunc()), ..self }
@@ -147,7 +147,7 @@ impl Routes {
         }
     }
 
-    /// Brings the kernel's routes to what the nodes ask for; returns the number of changes.
+    /// Syncs the kernel's routes with the nodes, and returns the number of changes.
     pub async fn sync(&mut self, nodes: &[Arc<Node>]) -> Result<usize, Error> {
         if self.pods.is_none() {
             overlay::cleanup().await?;
@@ -160,7 +160,7 @@ impl Routes {
         self.warnings = warnings;
         let mut outcome = Ok(());
         for change in &changes {
-            // One unreachable node must not cost the others their routes.
+            // Continue after a failure: one unreachable node must not block the routes to the others.
             outcome = outcome.and(perform(change).await);
         }
         let is_over = |change: &Change| matches!(change, Change::Add(_, Way::Overlay(_)));
@@ -207,8 +207,8 @@ impl Routes {
         plan
     }
 
-    /// The routes to other nodes' pods. A node writes its own addresses, and may choose its podCIDR when it registers:
-    /// where ranges overlap, this node and then the oldest one keeps its own.
+    /// The routes to other nodes' pods. A node reports its own addresses and may choose its podCIDR when it
+    /// registers, so ranges can overlap. This node's range wins, and then the oldest node's.
     fn pod_routes(
         &self,
         nodes: &[Arc<Node>],
@@ -241,7 +241,7 @@ impl Routes {
     }
 }
 
-/// The one of these disjoint networks that overlaps `range`: it can only be a neighbour in their order.
+/// The network in `disjoint` that overlaps `range`. Only its neighbours in sort order need checking.
 fn overlapping(disjoint: &BTreeSet<Ipv4Net>, range: Ipv4Net) -> Option<&Ipv4Net> {
     let before = disjoint.range(..range).next_back().filter(|other| other.contains(&range));
     before.or(disjoint.range(range..).next().filter(|other| range.contains(*other)))
@@ -257,17 +257,17 @@ impl Present {
     }
 }
 
-/// The addresses of a node's pods.
+/// A node's pod CIDR.
 fn pods(node: &Node) -> Option<Ipv4Net> {
     node.spec.as_ref()?.pod_cidr.as_deref()?.parse().ok().map(|range: Ipv4Net| range.trunc())
 }
 
-/// Whether a node is in a network that this one is in.
+/// Whether a node is in a directly connected subnet.
 fn is_near(node: Ipv4Addr, present: &[Present]) -> bool {
     present.iter().any(|route| route.is_direct() && route.network().is_some_and(|n| n.contains(&node)))
 }
 
-/// The node's own address in the cluster.
+/// The node's InternalIP address.
 pub(crate) fn internal_ip(node: &Node) -> Option<Ipv4Addr> {
     let addresses = node.status.as_ref()?.addresses.as_deref()?;
     let mut internal =
@@ -275,12 +275,12 @@ pub(crate) fn internal_ip(node: &Node) -> Option<Ipv4Addr> {
     internal.find(|a: &Ipv4Addr| !a.is_unspecified() && !a.is_multicast() && !a.is_broadcast())
 }
 
-/// Whether somebody else's route leads to the services already.
+/// Whether another program's route already covers the Service network.
 fn covered(network: Ipv4Net, present: &[Present]) -> bool {
     present.iter().any(|r| !r.is_ours() && r.network().is_some_and(|n| n.contains(&network)))
 }
 
-/// The interface to other hosts: the one on a network with nodes, else the first on any network.
+/// The interface to other hosts: the one in a subnet with nodes, or else the first in any subnet.
 fn main_interface(nodes: &[Arc<Node>], present: &[Present]) -> Option<String> {
     let outer = || present.iter().filter(|route| route.is_direct());
     let addresses: Vec<Ipv4Addr> = nodes.iter().filter_map(|n| internal_ip(n)).collect();
@@ -298,10 +298,11 @@ async fn present() -> Result<Vec<Present>, Error> {
     let text = ip(&["-4", "-j", "route", "show", "table", "main"]).await?;
     let text = if text.trim().is_empty() { "[]".to_owned() } else { text };
     serde_json::from_str(&text)
-        .map_err(|e| Error::Refused { message: format!("ip route show is not readable: {e}") })
+        .map_err(|e| Error::Refused { message: format!("cannot parse the output of ip route show: {e}") })
 }
 
-/// `add` fails where a route exists, also one that another program has made since the plan.
+/// Applies a change. `add` fails if the route exists, which protects a route that another program added after
+/// planning.
 async fn perform(change: &Change) -> Result<(), Error> {
     let (verb, network, way) = match change {
         Change::Add(network, Way::Overlay(node)) => return overlay::route(*network, *node).await,

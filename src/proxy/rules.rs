@@ -1,15 +1,17 @@
-//! From services and endpoints to rules.
+//! Computes nftables rules from Services and their endpoints. Pure.
 //!
-//! A packet to a service's address and port is found in one map lookup, goes to the service's chain, from there
-//! by chance (or by the client's affinity) to an endpoint's chain, and is given the endpoint's address:
+//! One map lookup sends a packet for a Service's address and port to the Service's chain. That chain picks an
+//! endpoint's chain at random, or by session affinity, and the endpoint's chain does the DNAT:
 //! ```text
 //! hooks ─► services ─► map service-ips ───────────► service-… ─► endpoint-… (dnat)
 //!                  └─► map service-nodeports ─► external-… ─┘
 //! hooks ─► no-endpoint-services ─► reject        postrouting ─► masquerade what is marked
 //! ```
 //!
-//! Keeps true: nothing but node ports is open on the node's own addresses, and those not on loopback; a service
-//! without endpoints refuses at once. Pure. IPv4 only: dual-stack services are served by their IPv4 address.
+//! IPv4 only: a dual-stack Service is served on its IPv4 address.
+//!
+//! Invariants: only node ports are open on the node's own addresses, and never on loopback. Connections to a
+//! Service without endpoints are rejected at once.
 
 use std::collections::{BTreeSet, HashMap};
 use std::net::{Ipv4Addr, SocketAddrV4};
@@ -25,20 +27,20 @@ use crate::quarantine::Source;
 use crate::ruleset::{Map, Ruleset};
 use crate::table::{network_set, unique};
 
-/// Mark of packets whose source address must become the node's.
+/// Mark of packets to masquerade.
 pub(crate) const MARK: &str = "0x4000";
 const DEFAULT_AFFINITY_SECONDS: i32 = 10800;
 /// Length of the longest prefix and suffix of a name: "endpoint-", "__255.255.255.255/65535".
 const REST_OF_NAME: usize = 9 + 23;
-/// Most combinations of an external address and a port in one Service. Each is an element in every node's memory.
+/// Maximum number of external address and port combinations in one Service. Each takes memory on every node.
 const MOST_FRONTENDS: usize = 65_536;
 
-/// What an administrator chooses.
+/// The settings that affect the rules.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Options {
-    /// Addresses of pods.
+    /// CIDR range of the cluster's pods.
     pub cluster_cidr: Option<Ipv4Net>,
-    /// Local networks that node ports are open on; empty: all.
+    /// Local networks on which node ports are open; empty means all.
     pub node_port_networks: Vec<Ipv4Net>,
     /// Masquerade all traffic to services.
     pub masquerade_all: bool,
@@ -102,7 +104,7 @@ fn cluster_ip(spec: &ServiceSpec) -> Option<Ipv4Addr> {
     spec.cluster_ips.iter().flatten().chain(&spec.cluster_ip).find_map(|address| address.parse().ok())
 }
 
-/// Whether we serve it: it has an address, and nobody else claims it.
+/// Whether this proxy serves the Service: it has a cluster IP, and is not assigned to another proxy.
 fn ours(service: &Service) -> bool {
     let foreign = service
         .metadata
@@ -124,14 +126,14 @@ struct Port<'a> {
     address: Ipv4Addr,
     port: u16,
     node_port: Option<u16>,
-    /// External addresses.
+    /// External IPs.
     external: BTreeSet<Ipv4Addr>,
-    /// Addresses of a load balancer.
+    /// Load balancer IPs.
     balanced: BTreeSet<Ipv4Addr>,
 }
 
 impl<'a> Port<'a> {
-    /// `cluster_ips`: those of all Services, which no Service can take as an external address.
+    /// `cluster_ips` holds the cluster IPs of all Services, which no Service may use as an external IP.
     fn new(
         service: &'a Service,
         port: &ServicePort,
@@ -218,7 +220,7 @@ impl<'a> Port<'a> {
         }
     }
 
-    /// What packets to the cluster address go through: from outside the pods' network they are masqueraded.
+    /// The chain for packets to the cluster IP. It masquerades those from outside the pod network.
     fn cluster_ip_chain(&self, rules: &mut Ruleset, options: &Options, local: bool) -> String {
         let balance = self.balance_chain(rules, local);
         let condition = match (options.masquerade_all, options.cluster_cidr) {
@@ -232,12 +234,12 @@ impl<'a> Port<'a> {
         name
     }
 
-    /// What packets to node ports and external addresses go through.
+    /// The chain for packets to node ports and external addresses.
     fn external_chain(&self, rules: &mut Ruleset, options: &Options, local: bool) -> String {
         let name = format!("external-{}", self.id);
         let mut lines = Vec::new();
         if local {
-            // Pods and the node itself are inside, so their traffic may go anywhere.
+            // Traffic from pods and from the node itself is internal, so it may go to endpoints on any node.
             if !self.targets.cluster.is_empty() {
                 let anywhere = self.balance_chain(rules, false);
                 lines.extend(options.cluster_cidr.map(|pods| format!("ip saddr {pods} goto {anywhere}")));
@@ -256,8 +258,8 @@ impl<'a> Port<'a> {
         name
     }
 
-    /// What packets to a load balancer's address go through first when only some clients may use it. The address
-    /// itself counts as such a client: a node that holds it reaches itself from there.
+    /// The chain that enforces `loadBalancerSourceRanges`. A load balancer IP is also an allowed source,
+    /// because a node that holds the IP connects to it from that address.
     fn guard_chain(&self, rules: &mut Ruleset, verdict: &str) -> Option<String> {
         let ranges = self.spec.load_balancer_source_ranges.as_ref().filter(|ranges| !ranges.is_empty())?;
         self.balanced.first()?;
@@ -269,7 +271,7 @@ impl<'a> Port<'a> {
         Some(format!("goto {name}"))
     }
 
-    /// The chain that picks an endpoint; made on first use.
+    /// The chain that picks an endpoint; created on first use.
     fn balance_chain(&self, rules: &mut Ruleset, local: bool) -> String {
         let (prefix, targets) =
             if local { ("local", &self.targets.local) } else { ("service", &self.targets.cluster) };
@@ -315,7 +317,7 @@ impl<'a> Port<'a> {
         format!("affinity-{}__{}/{}", self.id, target.ip(), target.port())
     }
 
-    /// Seconds that a client is remembered, if clients are.
+    /// The session affinity timeout in seconds; `None` without session affinity.
     fn affinity(&self) -> Option<u32> {
         if self.spec.session_affinity.as_deref() != Some("ClientIP") {
             return None;
@@ -326,7 +328,8 @@ impl<'a> Port<'a> {
     }
 }
 
-/// Addresses of a load balancer that wants packets to keep them.
+/// The Service's load balancer IPs, except those with `ipMode: Proxy`, whose traffic must go to the load
+/// balancer.
 fn balancer_ips(service: &Service) -> BTreeSet<Ipv4Addr> {
     let balancer = service.status.as_ref().and_then(|s| s.load_balancer.as_ref());
     let ingress = balancer.into_iter().flat_map(|b| b.ingress.iter().flatten());

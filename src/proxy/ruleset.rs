@@ -15,11 +15,11 @@ pub(crate) enum Map {
     ServiceIps,
     /// Protocol, node port → verdict.
     ServiceNodePorts,
-    /// What has no endpoints, by address.
+    /// Service ports without endpoints, by address.
     NoEndpointServices,
-    /// What has no endpoints, by node port.
+    /// Service ports without endpoints, by node port.
     NoEndpointNodePorts,
-    /// All cluster addresses, to refuse ports that no service has.
+    /// All cluster IPs, for rejecting connections to ports that a Service does not have.
     ClusterIps,
 }
 
@@ -55,7 +55,7 @@ impl Map {
     }
 }
 
-/// Endpoints of everything that is served over UDP, to find connections that go elsewhere.
+/// The current endpoints of all UDP Service ports, for finding stale conntrack entries.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Udp {
     /// By address and port of the service.
@@ -64,12 +64,12 @@ pub struct Udp {
     pub node_ports: BTreeMap<u16, BTreeSet<SocketAddrV4>>,
 }
 
-/// Everything that the kernel should do for services.
+/// The desired kernel state for Services.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Ruleset {
     /// The table.
     pub table: Table,
-    /// What is served over UDP.
+    /// The endpoints of UDP ports.
     pub udp: Udp,
 }
 

@@ -1,5 +1,6 @@
-//! The kernel parameters that Services need: forwarding, and the size and timeouts of connection tracking. One that
-//! cannot be set is a warning, since `/proc/sys` is read-only in containers and in part outside the first network namespace.
+//! Sets the sysctls that Services need: forwarding, and the size and timeouts of connection tracking. A
+//! failure is only a warning, because `/proc/sys` is read-only in containers, and partly so outside the
+//! initial network namespace.
 
 use std::path::Path;
 use std::time::Duration;
@@ -12,17 +13,17 @@ use serde::{Deserialize, Deserializer};
 #[derive(clap::Args, Clone, Debug, Default, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct Conntrack {
-    /// Connections to track per CPU core; 0 leaves the kernel's limit as it is (default 32768).
+    /// Maximum number of connections to track per CPU core; 0 keeps the kernel's limit (default 32768).
     #[arg(long = "conntrack-max-per-core")]
     max_per_core: Option<u64>,
-    /// Least number of connections to track, whatever the number of cores (default 131072).
+    /// Minimum size of the conntrack table, regardless of the number of cores (default 131072).
     #[arg(long = "conntrack-min")]
     min: Option<u64>,
-    /// Idle timeout of established TCP connections; 0 leaves it as it is (default 24h).
+    /// Idle timeout of established TCP connections; 0 keeps the kernel's value (default 24h).
     #[arg(long = "conntrack-tcp-timeout-established", value_parser = serve::flags::duration)]
     #[serde(deserialize_with = "duration")]
     tcp_established_timeout: Option<Duration>,
-    /// Idle timeout of TCP connections in the state CLOSE_WAIT; 0 leaves it as it is (default 1h).
+    /// Idle timeout of TCP connections in the CLOSE_WAIT state; 0 keeps the kernel's value (default 1h).
     #[arg(long = "conntrack-tcp-timeout-close-wait", value_parser = serve::flags::duration)]
     #[serde(deserialize_with = "duration")]
     tcp_close_wait_timeout: Option<Duration>,
@@ -48,14 +49,14 @@ fn duration<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<Duratio
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Value {
     Exactly(u64),
-    /// A larger value, which an administrator or the kernel has chosen, stays.
+    /// A larger current value, set by an administrator or the kernel, is kept.
     AtLeast(u64),
 }
 
 /// The name of a parameter, and its value.
 pub(crate) type Parameter = (&'static str, Value);
 
-/// The parameters for a machine with this number of cores. Flags win over the file.
+/// The parameters for a machine with this number of cores. Flags override the file.
 pub(crate) fn plan(flags: &Conntrack, file: &Conntrack, cores: u64) -> Vec<Parameter> {
     let per_core = flags.max_per_core.or(file.max_per_core).unwrap_or(32_768);
     let least = flags.min.or(file.min).unwrap_or(131_072);

@@ -1,8 +1,8 @@
-//! An nftables table as data, as a script, and as a script that changes one into another.
+//! An nftables table as data, rendered as a complete script or as an incremental one. This module handles
+//! nft's syntax, not Services or policies.
 //!
-//! Keeps true: each script is one transaction, so traffic sees the old rules or the new ones; the difference does not
-//! touch unchanged parts, nor elements that the kernel itself has added to a set. Knows nft's syntax, nothing of services
-//! or policies.
+//! Invariants: each script is one transaction, so traffic sees either the old rules or the new ones. An
+//! incremental script touches neither unchanged parts nor elements that the kernel has added to a set.
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
@@ -34,7 +34,7 @@ pub(crate) struct Set {
 pub struct Table {
     /// Name of the table, of family `ip`.
     pub(crate) name: &'static str,
-    /// A chain that always has rules: by it the table is checked.
+    /// A chain that always has rules, used to check that the table is intact.
     pub(crate) main: &'static str,
     /// Commands for the base chains and those that they jump to; they depend on the options only.
     pub(crate) base: Vec<String>,
@@ -157,7 +157,8 @@ pub(crate) fn removal(table: &str) -> String {
     format!("add table ip {table}\ndelete table ip {table}\n")
 }
 
-/// A readable name for chains and sets, unique even if it is truncated. `room`: length of the caller's prefix and suffix.
+/// A readable name for a chain or set, unique even if truncated. `room` is the length of the caller's prefix
+/// and suffix.
 pub(crate) fn unique(name: &str, room: usize) -> String {
     let hash =
         name.bytes().fold(0xcbf2_9ce4_8422_2325u64, |h, b| (h ^ u64::from(b)).wrapping_mul(0x0100_0000_01b3));

@@ -1,4 +1,4 @@
-//! From NetworkPolicies, pods and namespaces to the rules of one node.
+//! Computes the rules of one node from NetworkPolicies, pods and namespaces. Pure.
 //!
 //! Two chains see every forwarded packet: one for the policies of the sending pod, one for those of the receiving pod.
 //! ```text
@@ -8,8 +8,9 @@
 //! Pods that are selected by the same policies share a chain. The peers of a rule are a set, shared by all rules with the
 //! same selectors.
 //!
-//! Keeps true: a packet passes if both chains accept it; they see the pods' own addresses, after the DNAT of a Service
-//! and before masquerading; replies pass; traffic of the node itself is not forwarded and therefore never filtered. Pure.
+//! Invariants: a packet passes if both chains accept it. The chains see the pods' own addresses, after the
+//! DNAT of a Service and before masquerading. Replies always pass. The node's own traffic is not forwarded,
+//! so it is never filtered.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
@@ -30,10 +31,10 @@ use crate::table::{Table, network_set, unique};
 pub(crate) const TABLE: &str = "trireme-network-policy";
 /// Set of addresses whose traffic is dropped until the addresses of new pods are known.
 const HELD: &str = "held";
-/// Set of isolated pods as sender and receiver: a pod can always reach itself.
+/// Set that pairs the address of each isolated pod with itself, because a pod can always reach itself.
 const SELVES: &str = "selves";
-/// Most combinations of a rule's peers and ports that are written out. Beyond it the ports get a chain of their own, so
-/// that the size of the table is the sum of both numbers, not their product.
+/// Maximum number of peer and port combinations that a rule is expanded to. Above it the ports get their own
+/// chain, so that the table grows with the sum of both numbers and not with their product.
 const MOST_COMBINATIONS: usize = 16;
 
 /// The node whose rules are planned.
@@ -65,7 +66,7 @@ impl Side {
         }
     }
 
-    /// Address fields of a packet: that of the selected pod, that of its peer.
+    /// The packet's address fields for the selected pod and for its peer.
     fn fields(self) -> (&'static str, &'static str) {
         match self {
             Self::Ingress => ("ip daddr", "ip saddr"),
@@ -77,8 +78,8 @@ impl Side {
         format!("{}-pods", self.name())
     }
 
-    /// Whether a policy applies to this direction. The API server sets policyTypes; without them upstream's defaults
-    /// count.
+    /// Whether a policy applies to this direction. The API server sets policyTypes; if they are missing,
+    /// upstream's defaults apply.
     fn concerns(self, policy: &NetworkPolicy) -> bool {
         let Some(spec) = &policy.spec else { return false };
         match (spec.policy_types.as_deref().unwrap_or_default(), self) {
@@ -109,7 +110,8 @@ impl Source for NetworkPolicy {
     const CONSEQUENCE: &str = "The NetworkPolicy isolates its pods on this node and allows nothing";
 }
 
-/// All policies, those that are not `admitted` without their rules: leaving one out entirely would open its pods.
+/// All policies, with the rules removed from those that are not `admitted`. Omitting such a policy would end
+/// the isolation of its pods.
 pub(crate) fn restricted(
     all: &[Arc<NetworkPolicy>],
     admitted: &[Arc<NetworkPolicy>],
@@ -184,15 +186,15 @@ fn base() -> Vec<String> {
     [(Side::Egress, "filter"), (Side::Ingress, "filter + 1")].into_iter().flat_map(chain).collect()
 }
 
-/// Pods by address. If two have the same one, the pod that is not being deleted counts: the other has released its
-/// address.
+/// Pods by address. If two pods have the same address, the one that is not terminating wins: the other has
+/// released the address.
 fn owners<'a>(placed: &[&'a Pod]) -> BTreeMap<Ipv4Addr, &'a Pod> {
     let mut sorted = placed.to_vec();
-    sorted.sort_by_key(|pod| (!pod.facts.is_ending, &pod.metadata.namespace, &pod.metadata.name));
+    sorted.sort_by_key(|pod| (!pod.facts.is_terminating, &pod.metadata.namespace, &pod.metadata.name));
     sorted.into_iter().filter_map(|pod| Some((pod.facts.address?, pod))).collect()
 }
 
-/// All pods with addresses of their own, by namespace; no hostNetwork and no terminated pods.
+/// Pods by namespace, without hostNetwork pods and terminated pods.
 struct Cluster<'a> {
     pods: BTreeMap<&'a str, Vec<&'a Pod>>,
     namespaces: &'a [Arc<Namespace>],
@@ -201,7 +203,7 @@ struct Cluster<'a> {
 impl<'a> Cluster<'a> {
     fn new(pods: &'a [Arc<Pod>], namespaces: &'a [Arc<Namespace>]) -> Self {
         let mut by_namespace: BTreeMap<&str, Vec<&Pod>> = BTreeMap::new();
-        for pod in pods.iter().filter(|pod| pod.facts.is_apart) {
+        for pod in pods.iter().filter(|pod| pod.facts.has_own_address) {
             let namespace = pod.metadata.namespace.as_deref().unwrap_or_default();
             by_namespace.entry(namespace).or_default().push(pod);
         }
@@ -300,7 +302,7 @@ fn chain(table: &mut Table, cluster: &Cluster<'_>, side: Side, policy: &Policy<'
     name
 }
 
-/// A rule from a match, which is empty for all packets, and the rest.
+/// Joins a match, which is empty to match all packets, and the rest of a rule.
 fn rule(condition: &str, rest: &str) -> String {
     if condition.is_empty() { rest.to_owned() } else { format!("{condition} {rest}") }
 }

@@ -1,6 +1,6 @@
 //! The fields of a pod that policies need: labels, node, address and named ports.
 //!
-//! Keeps true: no other fields stay in memory, since every node watches all pods of the cluster.
+//! No other fields are kept in memory, because every node watches all pods of the cluster.
 
 use std::borrow::Cow;
 use std::net::Ipv4Addr;
@@ -34,9 +34,9 @@ pub(crate) struct Facts {
     /// Named ports.
     pub(crate) ports: Box<[NamedPort]>,
     /// Whether the pod has, or will get, an address of its own: no hostNetwork, not terminated.
-    pub(crate) is_apart: bool,
+    pub(crate) has_own_address: bool,
     /// Whether it is being deleted.
-    pub(crate) is_ending: bool,
+    pub(crate) is_terminating: bool,
 }
 
 /// The decoded fields of a pod.
@@ -101,8 +101,8 @@ impl From<Wire> for Pod {
             ports: ports
                 .map(|mut p| (std::mem::take(&mut p.name), protocol(&mut p), p.container_port))
                 .collect(),
-            is_apart: !spec.host_network && !finished,
-            is_ending: metadata.deletion_timestamp.is_some(),
+            has_own_address: !spec.host_network && !finished,
+            is_terminating: metadata.deletion_timestamp.is_some(),
         };
         let ObjectMeta { name, namespace, uid, resource_version, labels, .. } = metadata;
         let metadata = ObjectMeta { name, namespace, uid, resource_version, labels, ..ObjectMeta::default() };
@@ -165,7 +165,7 @@ mod tests {
             let pod: Pod = serde_json::from_value(pod).unwrap();
             assert!(pod.metadata.annotations.is_none() && pod.label("app") == Some("a"));
             let address = pod.facts.address.map(|a| a.to_string());
-            assert_eq!((address.as_deref(), pod.facts.is_apart, pod.facts.ports.len()), expect);
+            assert_eq!((address.as_deref(), pod.facts.has_own_address, pod.facts.ports.len()), expect);
         };
         let port = json!([{"ports": [{"name": "http", "containerPort": 80}, {"containerPort": 81}]}]);
         let ip = json!({"podIP": "10.0.0.1", "podIPs": [{"ip": "fd00::1"}, {"ip": "10.0.0.1"}]});

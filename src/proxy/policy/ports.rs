@@ -1,6 +1,6 @@
-//! The ports of a policy's rule as matches of nftables.
+//! Converts the ports of a NetworkPolicy rule to nftables matches. Pure.
 //!
-//! Keeps true: ranges of one match do not overlap, since the kernel refuses such sets. Pure.
+//! Invariants: the ranges of one match do not overlap, because the kernel rejects such sets.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -45,12 +45,13 @@ pub(crate) fn read(ports: Option<&[NetworkPolicyPort]>) -> Option<Ports> {
         .into_iter()
         .flat_map(|(protocol, ranges)| merged(ranges).into_iter().map(move |range| written(&protocol, range)))
         .collect();
-    // Not `meta l4proto`: in ranges nft 1.0 converts the byte order of its one byte, which Linux 7.3 refuses.
+    // Avoid `meta l4proto`: in ranges, nft 1.0 adds a byte order conversion of this one-byte field, which
+    // Linux 7.3 rejects.
     let numbers = (!all.is_empty()).then(|| format!("ip protocol . th dport {{ {} }}", all.join(", ")));
     Some(Ports { numbers, names })
 }
 
-/// Whether a container's port can have this name. It becomes part of the name of a set.
+/// Whether this is a valid name for a container port. The name becomes part of a set's name.
 fn is_port_name(name: &str) -> bool {
     name.len() <= 15 && name.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'-')
 }

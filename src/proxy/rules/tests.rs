@@ -28,7 +28,7 @@ fn rules(service: &Value, endpoints: &Value) -> Ruleset {
     plan(&[service], &[slice], &node, &options)
 }
 
-/// The text without the base, and with the service's id shortened.
+/// The table's script, without the static parts and the table's name.
 fn text(rules: &Ruleset) -> String {
     rules.table.difference(&rules.table.frame()).replace(" ip kube-proxy", "")
 }

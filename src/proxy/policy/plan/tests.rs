@@ -8,7 +8,7 @@ fn read<T: serde::de::DeserializeOwned>(value: Value) -> Arc<T> {
     Arc::new(serde_json::from_value(value).unwrap())
 }
 
-/// A pod of `shop` unless its name says otherwise, with its name as label `app`.
+/// A pod in namespace `shop`, unless `name` is `NAMESPACE/NAME`. Its label `app` is its name.
 fn pod(name: &str, node: &str, address: &str) -> Value {
     let (namespace, name) = name.split_once('/').unwrap_or(("shop", name));
     let ports = json!([{"name": "http", "containerPort": 8080}]);
@@ -30,7 +30,7 @@ fn table(policies: &[Value], pods: &[Value]) -> Table {
     plan(&policies, &pods, &["shop", "ops"].map(namespace), &here)
 }
 
-/// The text without the frame and without hashes.
+/// The table's script, without the static parts and the hashes in names.
 fn text(table: &Table) -> String {
     let text = table.difference(&table.frame()).replace(&format!(" ip {TABLE}"), "");
     let is_hash = |part: &&str| part.len() == 16 && part.chars().all(|c| c.is_ascii_hexdigit());

@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 
 use crate::world::{World, wait};
 
-// Few values, so that objects collide: the extremes, and what overlaps, touches, or is not IPv4.
+// Few values, so that objects collide: extreme, overlapping, adjacent and IPv6 ones.
 const ADDRESSES: &[&str] =
     &["10.244.1.2", "10.244.1.3", "10.96.0.1", "192.0.2.1", "1.0.0.0", "255.255.255.255", "2001:db8::1"];
 const NETWORKS: &[&str] = &[

@@ -1,6 +1,6 @@
-//! Real traffic through real rules, in network namespaces of the test's own that lead nowhere else.
+//! Sends real traffic through real rules, in isolated network namespaces.
 //!
-//! Needs root, `nft` and `ip`; without them it fails, it does not skip.
+//! Needs root, `nft` and `ip`. Without them the tests fail; they are not skipped.
 
 #![allow(clippy::unwrap_used, reason = "a test may panic")]
 

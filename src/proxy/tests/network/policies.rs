@@ -94,7 +94,7 @@ fn selected_pods_take_what_policies_allow() {
 
 /// Policies see the addresses of endpoint and client behind a Service.
 #[test]
-fn services_hide_nobody() {
+fn policies_see_addresses_behind_a_service() {
     let (world, mut kernel, mut policies) = (served(), Kernel::default(), Kernel::default());
     let port = json!({"port": 80, "protocol": "TCP", "nodePort": 30080});
     let service = read(json!({"metadata": {"name": "web", "namespace": "default"},

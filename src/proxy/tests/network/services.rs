@@ -18,7 +18,7 @@ fn rules(spec: Value, endpoints: &[(&str, &str)], options: &Options) -> Table {
 }
 
 fn ruleset(spec: Value, endpoints: &[(&str, &str)], options: &Options) -> Ruleset {
-    // What a load balancer's controller would have written.
+    // The status that a load balancer controller would write.
     let balancer = json!({"ingress": [{"ip": BALANCED}]});
     let status = if spec["type"] == "LoadBalancer" { json!({"loadBalancer": balancer}) } else { json!({}) };
     let service =
@@ -83,7 +83,7 @@ fn connections_reach_endpoints_and_only_those() {
     world.refused("a", "10.96.0.5:81");
     world.refused("out", "10.96.0.5:81");
     world.refused("node", "10.96.0.5:81");
-    // Pods see each other's addresses; whoever comes from outside comes as the node.
+    // Pods see each other's addresses; external clients are masqueraded to the node's address.
     let seen: BTreeSet<String> = (0..24).map(|_| world.ask("a", "10.96.0.5:80").unwrap()).collect();
     assert!(seen.contains("b 10.244.1.2"), "{seen:?}");
     assert!(world.ask("out", "10.96.0.5:80").unwrap().ends_with("10.244.1.1"));
@@ -212,7 +212,7 @@ fn a_firewall_that_keeps_pods_apart_is_seen() {
     let world = World::new();
     let drops = || world.inside("node", || wait(drops_forwarded()));
     assert!(!drops());
-    // As iptables -P FORWARD makes it.
+    // The same chain as `iptables -P FORWARD` creates.
     for (policy, expect) in [("drop", true), ("accept", false)] {
         let chain = format!("{{ type filter hook forward priority 0; policy {policy}; }}");
         nft(&world, &format!("add table ip filter; add chain ip filter FORWARD {chain}"));
@@ -249,7 +249,8 @@ fn routes_follow_the_nodes() {
     assert_eq!(sync(2), 0, "{}", routes());
 }
 
-/// Two nodes with a router between them that knows no pods; each has one pod, whose MTU is 1500.
+/// Two nodes with a router between them that has no routes to pods. Each node has one pod, with an MTU of
+/// 1500.
 #[test]
 fn pods_are_reached_across_routers() {
     let world = World::of(&["one", "two", "router", "a", "b"]);
@@ -269,7 +270,7 @@ fn pods_are_reached_across_routers() {
     for host in ["one", "two", "router"] {
         world.inside(host, || std::fs::write("/proc/sys/net/ipv4/ip_forward", "1").unwrap());
     }
-    // As in a cloud: larger packets are lost on their way to it, and no ICMP message says so.
+    // As in a cloud, larger packets to this node are dropped without an ICMP message.
     world.ip(&format!("-n {} link set eth0 mtu 1400", world.name("two")));
     let nodes = hosts.map(|(host, number)| {
         let address = json!([{"type": "InternalIP", "address": format!("10.9{number}.0.1")}]);
@@ -277,14 +278,14 @@ fn pods_are_reached_across_routers() {
             "status": {"addresses": address}});
         Arc::new(serde_json::from_value(node).unwrap())
     });
-    // A node knows others before itself when it has just joined.
+    // A node that has just joined sees other Nodes before its own.
     assert_eq!(world.inside("one", || wait(pod_routes("one").sync(&nodes[1..]))).unwrap(), 1);
     for (host, changes) in [("one", 0), ("two", 1)] {
         assert_eq!(world.inside(host, || wait(pod_routes(host).sync(&nodes))).unwrap(), changes);
         assert_eq!(world.inside(host, || wait(pod_routes(host).sync(&nodes))).unwrap(), 0);
     }
     world.serve_tcp("b", 80);
-    // As the node itself: by its address on the overlay, so that the answer comes back over it.
+    // The node's own traffic comes from its overlay address, so that the reply returns through the overlay.
     assert_eq!(world.ask("one", "10.244.2.7:80").unwrap(), "b 10.244.1.0");
     for (from, address, to) in [("a", "10.244.1.7:81", "b"), ("b", "10.244.2.7:81", "a")] {
         let listener = world.inside(from, || TcpListener::bind(address).unwrap());

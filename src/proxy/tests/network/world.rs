@@ -1,4 +1,4 @@
-//! A node with two pods, and a host outside, as network namespaces that lead nowhere else.
+//! A node with two pods, and an external host, as isolated network namespaces.
 //!
 //! ```text
 //! outside 10.90.0.99 ─┐
@@ -22,7 +22,7 @@ pub(crate) fn wait<T>(work: impl Future<Output = T>) -> T {
     tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap().block_on(work)
 }
 
-/// A node with two pods, and a host outside; all gone when dropped.
+/// A node with two pods, and an external host. Dropping it removes the namespaces.
 pub(crate) struct World {
     prefix: String,
     hosts: &'static [&'static str],
@@ -58,8 +58,8 @@ impl World {
         world.ip(&format!("-n {} route add 10.96.0.0/12 via 10.90.0.21", world.name("out")));
         world.inside("node", || {
             std::fs::write("/proc/sys/net/ipv4/ip_forward", "1").unwrap();
-            // Packets from outside to a service leave by the interface they came from; without this, the node
-            // would tell the sender to go there directly.
+            // Packets from outside to a Service leave by the interface that they came in on. Without this
+            // setting, the node would send ICMP redirects.
             std::fs::write("/proc/sys/net/ipv4/conf/all/send_redirects", "0").unwrap();
             std::fs::write("/proc/sys/net/ipv4/conf/eth0/send_redirects", "0").unwrap();
             let _ = std::fs::write("/proc/sys/net/bridge/bridge-nf-call-iptables", "1");
@@ -95,7 +95,7 @@ impl World {
         self.ip(&format!("-n {peer} link set {peer_dev} up"));
     }
 
-    /// Runs `work` in a thread that lives in the host's namespace.
+    /// Runs `work` in a thread in the host's network namespace.
     pub(crate) fn inside<T: Send>(&self, host: &str, work: impl FnOnce() -> T + Send) -> T {
         let path = format!("/run/netns/{}", self.name(host));
         let enter = move || {
@@ -139,7 +139,7 @@ impl World {
         });
     }
 
-    /// What a TCP client on `host` is answered.
+    /// Connects from `host` by TCP, and returns the response.
     pub(crate) fn ask(&self, host: &str, to: &str) -> std::io::Result<String> {
         let to: SocketAddr = to.parse().unwrap();
         self.inside(host, || {
