@@ -1,5 +1,5 @@
-//! `trireme all` with the real binary: a store and an API server in one process, as kubectl sees them, and how such a
-//! process ends.
+//! Tests `trireme all` with the real binary: a store and an API server in one process, used through kubectl,
+//! and how the process exits.
 
 #![allow(clippy::unwrap_used, reason = "a test may panic")]
 
@@ -11,7 +11,7 @@ use std::process::{Child, Command, ExitStatus, Output, Stdio};
 use std::time::{Duration, Instant};
 
 const TRIREME: &str = env!("CARGO_BIN_EXE_trireme");
-/// How long the process may take to start or to end.
+/// Timeout for the process to start or exit.
 const PATIENCE: Duration = Duration::from_secs(30);
 
 /// A master's folder and ports.
@@ -22,7 +22,7 @@ struct Master {
     api: u16,
 }
 
-/// A process, ended with the test.
+/// A child process that is killed on drop.
 struct Running(Child);
 
 impl Drop for Running {
@@ -85,8 +85,8 @@ impl Master {
     fn wait_ready(&self, running: &mut Running) {
         let begun = Instant::now();
         while self.kubectl(&["get", "--raw", "/readyz"]).stdout != b"ok" {
-            assert!(running.0.try_wait().unwrap().is_none(), "it has ended");
-            assert!(begun.elapsed() < PATIENCE, "it is not ready");
+            assert!(running.0.try_wait().unwrap().is_none(), "the process has exited");
+            assert!(begun.elapsed() < PATIENCE, "the API server is not ready");
             std::thread::sleep(Duration::from_millis(50));
         }
     }
@@ -99,19 +99,19 @@ fn all(components: &[Vec<String>]) -> Command {
     command
 }
 
-/// Waits until the process has ended.
+/// Waits until the process has exited.
 fn end(running: &mut Running) -> ExitStatus {
     let begun = Instant::now();
     loop {
         if let Some(status) = running.0.try_wait().unwrap() {
             return status;
         }
-        assert!(begun.elapsed() < PATIENCE, "it does not end");
+        assert!(begun.elapsed() < PATIENCE, "the process does not exit");
         std::thread::sleep(Duration::from_millis(20));
     }
 }
 
-/// What a process says that ends by itself, with an error.
+/// Runs a process that must exit with an error, and returns its error output.
 fn failure(components: &[Vec<String>]) -> String {
     let ended = all(components).output().unwrap();
     let text = String::from_utf8_lossy(&ended.stderr).into_owned();
@@ -136,9 +136,9 @@ fn a_master_in_one_process_starts_stops_and_keeps_what_it_has() {
     assert_eq!(kept.stdout, b"b", "{kept:?}");
 }
 
-/// As kubeadm writes it for each master: members that came later, or only this one.
+/// kubeadm writes a different `--initial-cluster` on each master, so the flag may differ from the membership.
 #[test]
-fn the_other_members_that_flags_name_count_at_the_first_start_only() {
+fn initial_cluster_is_ignored_after_the_first_start() {
     let master = Master::new();
     let mut running = master.start();
     master.wait_ready(&mut running);
@@ -158,7 +158,7 @@ fn when_one_component_cannot_run_all_end() {
     let text = failure(&[master.store(), master.apiserver()]);
     assert!(text.contains(&format!("cannot listen on 127.0.0.1:{}", master.api)), "{text}");
     drop(taken);
-    // The store was closed as it should be.
+    // The store was shut down cleanly.
     let mut running = master.start();
     master.wait_ready(&mut running);
 }

@@ -1,5 +1,5 @@
-//! The store as its clients see it that we did not write: the commands of Debian's etcdctl, and the locks and elections of the
-//! `etcd-client` crate.
+//! Tests the store with third-party clients: the commands of Debian's etcdctl, and the locks and elections of
+//! the `etcd-client` crate.
 
 #![allow(clippy::unwrap_used, reason = "a test may panic")]
 
@@ -16,10 +16,10 @@ use etcd_client::{
 };
 use tokio::time::timeout;
 
-/// What must come, comes within this.
+/// Timeout for anything that is expected to happen.
 const SOON: Duration = Duration::from_secs(10);
 
-/// A store of one member, ended with the test.
+/// A single-member store that is killed on drop.
 struct Store {
     child: Child,
     port: u16,
@@ -45,7 +45,7 @@ impl Store {
             ])
             .arg(format!("--listen-peer-urls=http://127.0.0.1:{peer}"))
             .arg(format!("--initial-cluster=default=http://127.0.0.1:{peer}"))
-            // As a script may say it.
+            // Flags can also be given as environment variables, as for etcd.
             .env("ETCD_LISTEN_CLIENT_URLS", format!("http://127.0.0.1:{port}"))
             .stderr(Stdio::null())
             .spawn()
@@ -77,7 +77,7 @@ impl Store {
             .expect("etcdctl must be installed: apt-get install etcd-client")
     }
 
-    /// Waits for a line of a command that goes on until it is ended. `doing` is done again and again.
+    /// Runs a long-lived etcdctl command until it prints `expect`, and meanwhile repeats the command `doing`.
     async fn etcdctl_until(&self, words: &str, expect: &str, doing: &str) {
         let mut child = self.begin(words);
         let output = BufReader::new(child.stdout.take().unwrap());
@@ -95,7 +95,7 @@ impl Store {
         assert!(seen.await.unwrap(), "etcdctl {words} never said {expect:?}");
     }
 
-    /// What etcdctl prints; it must succeed.
+    /// Runs etcdctl, which must succeed, and returns its output.
     fn etcdctl(&self, words: &str, input: &str) -> String {
         let mut child = self.begin(words);
         child.stdin.take().unwrap().write_all(input.as_bytes()).unwrap();
@@ -137,7 +137,7 @@ async fn etcdctl_runs_its_commands() {
     check("defrag", "", "Finished defragmenting");
     let file = store.folder.path().join("saved.db").display().to_string();
     check(&format!("snapshot save {file}"), "", "Snapshot saved");
-    // What the file holds is not etcd's database, which etcdctl would look into by itself.
+    // The file is not an etcd database, so `etcdctl snapshot status` cannot read it.
     let status =
         Command::new(env!("CARGO_BIN_EXE_trireme")).args(["store", "snapshot", "status", &file]).output();
     assert!(status.unwrap().status.success());
@@ -216,16 +216,16 @@ async fn a_lock_has_one_holder() {
     let client = store.client().await.unwrap();
     let lock = async |mut client: Client| client.lock("name", None).await.unwrap().key().to_vec();
     let first = lock(client.clone()).await;
-    // Who gives up waiting is in nobody's way.
+    // A client that stops waiting does not block later ones.
     assert!(timeout(Duration::from_millis(200), lock(client.clone())).await.is_err());
     let second = tokio::spawn(lock(client.clone()));
     tokio::time::sleep(Duration::from_millis(200)).await;
-    assert!(!second.is_finished(), "two hold it");
+    assert!(!second.is_finished(), "two clients hold the lock");
     client.clone().unlock(first.clone()).await.unwrap();
-    let second = timeout(SOON, second).await.expect("the next one has it").unwrap();
+    let second = timeout(SOON, second).await.expect("the next client gets the lock").unwrap();
     assert_ne!(first, second);
     client.clone().unlock(second).await.unwrap();
-    timeout(SOON, lock(client.clone())).await.expect("it is free");
+    timeout(SOON, lock(client.clone())).await.expect("the lock is free");
 }
 
 #[tokio::test]
@@ -233,7 +233,7 @@ async fn a_lock_that_is_given_up_at_any_moment_leaves_no_key() {
     let store = Store::start().await;
     let mut client = store.client().await.unwrap();
     client.lock("name", None).await.unwrap();
-    // From before the lease is granted to after the key is written.
+    // Cancel the call at times that range from before the lease is granted to after the key is written.
     for wait in (0..40).map(|step| Duration::from_micros(250 * step)) {
         assert!(timeout(wait, client.lock("name", None)).await.is_err());
     }
@@ -243,7 +243,7 @@ async fn a_lock_that_is_given_up_at_any_moment_leaves_no_key() {
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
     };
-    // A key that was left would stay for the 60 s of its lease.
+    // A leaked key would stay for the 60 s of its lease.
     timeout(3 * SOON, holder_alone).await.expect("only the holder has a key");
 }
 
@@ -254,7 +254,7 @@ async fn a_call_that_is_given_up_never_removes_the_key_of_a_holder_with_its_leas
     let lease = client.lease_grant(600, None).await.unwrap().id();
     let with_lease = || Some(LockOptions::new().with_lease(lease));
     for wait in (0..20).map(|step| Duration::from_micros(250 * step)) {
-        // A retry gets the lock, then the holder asks again.
+        // A retry gets the lock, and then the holder requests it again.
         let _ = timeout(wait, client.lock("name", with_lease())).await;
         let key = client.lock("name", with_lease()).await.unwrap().key().to_vec();
         let _ = timeout(wait, client.lock("name", with_lease())).await;
@@ -293,7 +293,7 @@ async fn an_election_has_one_leader() {
     assert_eq!(next(&mut seen).await, "two");
     let late = client.proclaim("late", options()).await.unwrap_err().to_string();
     assert!(late.contains("election: not leader"), "{late}");
-    // Who dies gives way.
+    // A leader whose lease is revoked loses the leadership.
     client.lease_revoke(two).await.unwrap();
     assert!(client.leader("name").await.is_err());
 }

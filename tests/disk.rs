@@ -1,5 +1,5 @@
-//! The store's data directory when it is not what it should be, with the real binary: full, somebody else's, not a
-//! directory, in use. The member says what is wrong and what to do, and what was acknowledged is still there.
+//! Tests the real binary with a data directory that is full, belongs to another cluster, is not a directory,
+//! or is in use. The member must report the problem and a remedy, and must not lose acknowledged writes.
 
 #![allow(clippy::unwrap_used, reason = "a test may panic")]
 
@@ -13,10 +13,10 @@ use std::time::{Duration, Instant};
 
 use apiserver::store::{Etcd, EtcdConfig, Kv, Op, Range, Txn};
 
-/// How long a member may take to start or to end.
+/// Timeout for a member to start or exit.
 const PATIENCE: Duration = Duration::from_secs(30);
 
-/// A store of one member, ended with the test.
+/// A single-member store that is killed on drop.
 struct Member {
     child: Child,
     log: PathBuf,
@@ -38,7 +38,8 @@ impl Member {
     /// Starts a member on a data directory; its log goes to a file in `logs`.
     fn start(logs: &Path, data: &Path, extra: &[&str]) -> Self {
         let (client, peer, metrics) = (free_url(), free_url(), free_url());
-        // What makes the cluster's id, so it stays the same over restarts. Nobody calls a member that is alone.
+        // The cluster ID is derived from this address, so it must not change on restart. A single member gets
+        // no peer connections.
         let address = "http://127.0.0.1:1";
         let log = logs.join("store.log");
         let child = Command::new(env!("CARGO_BIN_EXE_trireme"))
@@ -58,7 +59,7 @@ impl Member {
         std::fs::read_to_string(&self.log).unwrap()
     }
 
-    /// Whether it has stopped for want of space, and says where it lacks what.
+    /// Whether the log says that the member waits for disk space, with the error and the directory.
     fn waits(&self, data: &Path) -> bool {
         let log = self.log();
         let mut lines = log.lines().filter(|line| line.contains("this member waits until there is space"));
@@ -73,20 +74,20 @@ impl Member {
         let begun = Instant::now();
         while kv.range(Range { key: "a".into(), ..Range::default() }).await.is_err() {
             assert!(self.child.try_wait().unwrap().is_none(), "it ended: {}", self.log());
-            assert!(begun.elapsed() < PATIENCE, "it does not answer: {}", self.log());
+            assert!(begun.elapsed() < PATIENCE, "the member does not respond: {}", self.log());
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
         kv
     }
 
-    /// Waits until it has ended by itself, with an error; what it said.
+    /// Waits until the member exits with an error, and returns its log.
     fn failure(mut self) -> String {
         let begun = Instant::now();
         let status = loop {
             if let Some(status) = self.child.try_wait().unwrap() {
                 break status;
             }
-            assert!(begun.elapsed() < PATIENCE, "it goes on: {}", self.log());
+            assert!(begun.elapsed() < PATIENCE, "the member does not exit: {}", self.log());
             std::thread::sleep(Duration::from_millis(20));
         };
         assert_eq!(status.code(), Some(1), "{}", self.log());
@@ -105,7 +106,7 @@ async fn get(kv: &Etcd, key: &str) -> Option<Vec<u8>> {
     page.kvs.first().map(|kv| kv.value.to_vec())
 }
 
-/// Bytes that no compression makes smaller.
+/// Incompressible bytes.
 fn noise(seed: usize) -> Vec<u8> {
     let mut state = seed as u64 + 1;
     let step = || {
@@ -115,7 +116,7 @@ fn noise(seed: usize) -> Vec<u8> {
     std::iter::repeat_with(step).take(64 << 10).collect()
 }
 
-/// A file system of some MiB in memory, unmounted with the test.
+/// A small in-memory file system that is unmounted on drop.
 struct Disk(tempfile::TempDir);
 
 impl Disk {
@@ -162,7 +163,8 @@ async fn a_full_disk_stops_the_member_until_there_is_space_and_loses_nothing() {
         assert!(acknowledged < 1000, "the disk is never full");
     }
     assert!(acknowledged > 20, "{acknowledged}");
-    // To the last byte, and nothing is kept back: what takes no space in the state still takes some in the log.
+    // Fill the disk completely, including the reserved space. A delete needs no space in the state, but does
+    // in the log.
     let begun = Instant::now();
     while !member.waits(&data) {
         let _ = std::fs::remove_file(data.join("ballast"));
@@ -170,16 +172,16 @@ async fn a_full_disk_stops_the_member_until_there_is_space_and_loses_nothing() {
         let key = "x".repeat(1 << 20);
         let _ = kv.txn(Txn { then: vec![Op::Delete { key }], ..Txn::default() }).await;
         assert!(member.child.try_wait().unwrap().is_none(), "it ended: {}", member.log());
-        assert!(begun.elapsed() < PATIENCE, "it goes on with a state that it cannot keep: {}", member.log());
+        assert!(begun.elapsed() < PATIENCE, "the member ignores the full disk: {}", member.log());
     }
-    // A start with no space is not half a start either.
+    // A member that starts on a full disk also waits for space.
     drop(member);
     disk.fill();
     let mut member = Member::start(logs.path(), &data, &[]);
     let begun = Instant::now();
     while !member.waits(&data) {
         assert!(member.child.try_wait().unwrap().is_none(), "it ended: {}", member.log());
-        assert!(begun.elapsed() < PATIENCE, "it starts without a disk: {}", member.log());
+        assert!(begun.elapsed() < PATIENCE, "the member starts on a full disk: {}", member.log());
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
     disk.grow(256);
@@ -189,11 +191,12 @@ async fn a_full_disk_stops_the_member_until_there_is_space_and_loses_nothing() {
     }
     let begun = Instant::now();
     while !put(&kv, "after", vec![1]).await {
-        assert!(begun.elapsed() < PATIENCE, "writes are not taken again: {}", member.log());
+        assert!(begun.elapsed() < PATIENCE, "writes are still rejected: {}", member.log());
     }
 }
 
-/// Some hundred entries of the log are larger than the disk, and many thousand stay if only their number counts.
+/// A few hundred of these log entries would fill the disk, so the log must be purged by size and not only by
+/// count.
 #[tokio::test]
 #[ignore = "needs root"]
 async fn a_log_of_large_objects_does_not_fill_the_disk() {

@@ -1,6 +1,6 @@
-//! Which modules of a crate use which others: where many use each other in a circle, none can be read by itself.
+//! Limits import cycles between the modules of a crate: no module in a cycle can be understood on its own.
 //!
-//! Keeps true: what only tests use does not count, and neither does what a macro's braces hide.
+//! Imports in test code and inside macro invocations do not count.
 
 use petgraph::{algo::tarjan_scc, graph::DiGraph};
 use std::{
@@ -13,8 +13,8 @@ use syn::{
     visit::{self, Visit},
 };
 
-/// How many modules of a crate may use each other in a circle, at most. The numbers only shrink.
-const CIRCLES: &[(&str, usize)] = &[
+/// Maximum number of modules in an import cycle, by crate. The numbers may only be lowered.
+const CYCLES: &[(&str, usize)] = &[
     ("raft", 4),
     ("src/api", 23),
     ("src/apiserver", 63),
@@ -26,34 +26,34 @@ const CIRCLES: &[(&str, usize)] = &[
     ("src/scheduler", 2),
 ];
 
-/// A module by its path from the crate's root, which is the empty one.
+/// A module's path from the crate root. The root has the empty path.
 type Module = Vec<String>;
 
 #[test]
-fn few_modules_use_each_other_in_a_circle() {
+fn import_cycles_stay_small() {
     let mut wrong = Vec::new();
-    for (krate, limit) in CIRCLES {
+    for (krate, limit) in CYCLES {
         let modules = modules(&Path::new(env!("CARGO_MANIFEST_DIR")).join(krate));
         assert!(modules.len() > 3, "{krate} has modules");
-        let circle = largest_circle(&modules);
-        if circle.len() > *limit || circle.len() + 2 < *limit {
+        let cycle = largest_cycle(&modules);
+        if cycle.len() > *limit || cycle.len() + 2 < *limit {
             wrong.push(format!(
-                "{krate}: {limit} in the list, and these are {}: {}",
-                circle.len(),
-                circle.join(", ")
+                "{krate}: the limit is {limit}, and the largest cycle has {} modules: {}",
+                cycle.len(),
+                cycle.join(", ")
             ));
         }
     }
-    assert!(wrong.is_empty(), "move what closes the circle, or lower the number:\n  {}", wrong.join("\n  "));
+    assert!(wrong.is_empty(), "break the cycle, or lower the limit:\n  {}", wrong.join("\n  "));
 }
 
 #[test]
-fn circles_are_found() {
+fn cycles_are_found() {
     let check = |files: &[(&str, &str)], expect: &[&str]| {
         let module = |(path, text): &(&str, &str)| {
             (path.split('/').map(String::from).collect(), used(&syn::parse_file(text).expect("Rust")))
         };
-        assert_eq!(largest_circle(&files.iter().map(module).collect()), expect, "{files:?}");
+        assert_eq!(largest_cycle(&files.iter().map(module).collect()), expect, "{files:?}");
     };
     check(&[("a", "use crate::{b::X, c};"), ("b", "fn f() -> crate::a::Y {}"), ("c", "")], &["a", "b"]);
     check(
@@ -64,8 +64,8 @@ fn circles_are_found() {
     check(&[("a", "#[cfg(test)] mod tests { use crate::b::X; }"), ("b", "use crate::a;")], &[]);
 }
 
-/// The modules that use each other, the most there are.
-fn largest_circle(modules: &BTreeMap<Module, BTreeSet<Module>>) -> Vec<String> {
+/// The modules of the largest import cycle.
+fn largest_cycle(modules: &BTreeMap<Module, BTreeSet<Module>>) -> Vec<String> {
     let known: Vec<&Module> = modules.keys().collect();
     let place = |module: &Module| known.binary_search(&module).ok();
     let leads = |module: &Module, path: &Module| {
@@ -77,13 +77,13 @@ fn largest_circle(modules: &BTreeMap<Module, BTreeSet<Module>>) -> Vec<String> {
     });
     let uses: Vec<(usize, usize)> = uses.filter(|(from, to)| from != to).collect();
     let graph = DiGraph::<(), (), usize>::from_edges(uses);
-    let circles = tarjan_scc(&graph).into_iter().filter(|modules| modules.len() > 1);
-    let mut largest = circles.max_by_key(Vec::len).unwrap_or_default();
+    let cycles = tarjan_scc(&graph).into_iter().filter(|modules| modules.len() > 1);
+    let mut largest = cycles.max_by_key(Vec::len).unwrap_or_default();
     largest.sort_unstable();
     largest.into_iter().map(|node| known[node.index()].join("::")).collect()
 }
 
-/// A path as it is written in a module, from the crate's root; empty for one that leads elsewhere.
+/// Resolves a path written in `module` to a path from the crate root; empty if it refers to another crate.
 fn absolute(module: &Module, path: &Module, modules: &BTreeMap<Module, BTreeSet<Module>>) -> Module {
     let up = path.iter().take_while(|part| *part == "super").count();
     let below = |parent: &[String], rest: &[String]| [parent, rest].concat();
@@ -96,7 +96,7 @@ fn absolute(module: &Module, path: &Module, modules: &BTreeMap<Module, BTreeSet<
     }
 }
 
-/// All modules of a crate but those for tests, each with the paths that it uses.
+/// All modules of a crate except test modules, each with the paths that it uses.
 fn modules(krate: &Path) -> BTreeMap<Module, BTreeSet<Module>> {
     let mut found = BTreeMap::new();
     let mut next = vec![(Module::new(), krate.join("lib.rs"), krate.to_path_buf())];
@@ -123,7 +123,7 @@ fn modules(krate: &Path) -> BTreeMap<Module, BTreeSet<Module>> {
 fn used(file: &syn::File) -> BTreeSet<Module> {
     let mut paths = Paths::default();
     paths.visit_file(file);
-    // What is imported may be a module, and the paths that begin with it go on there.
+    // Expand paths that start with an imported name, which may be a module.
     let longer = |path: &Module| {
         let imported = paths.imported.get(path.first()?)?;
         Some([imported, &path[1..]].concat())

@@ -1,17 +1,17 @@
-//! The code's own rules, checked like everything else: what a file opens with, how long it may get, which crate may
-//! know which, what the code map names. Compilers and clippy check the rest.
+//! Checks the project's rules for source files: headers, file length, dependencies between crates, and the
+//! code map.
 
 use std::collections::BTreeSet;
 use std::fs;
 use std::path::{Path, PathBuf};
 
-/// Longest file, in lines.
+/// Maximum length of a file, in lines.
 const LINES: usize = 500;
 
-/// Files that are longer, with the length that they must not exceed. The list only shrinks.
+/// Files that exceed the maximum, each with its own limit. Entries may only be lowered or removed.
 const RATCHET: &[(&str, usize)] = &[];
 
-/// Files that a program writes: nobody reads them from top to bottom.
+/// Generated files, which are exempt from these rules.
 const GENERATED: &[&str] = &["/testdata/", "/generated", "src/api/schema/table"];
 
 /// Which crates of the workspace each crate may depend on.
@@ -32,7 +32,7 @@ const ARROWS: &[(&str, &[&str])] = &[
     ("src/dns", &["api", "client", "serve"]),
 ];
 
-/// What must not stand in a file, and what to do instead. Written in halves, or this file would break its own rule.
+/// Forbidden words, and what to do instead. Each is split in two, or this file would break the rule.
 const BANNED: &[(&str, &str)] = &[
     (concat!("FIX", "ME"), "fix it, or open an issue"),
     (concat!("TO", "DO"), "do it, or open an issue"),
@@ -42,9 +42,9 @@ const BANNED: &[(&str, &str)] = &[
 ];
 
 #[test]
-fn every_file_says_what_it_keeps_true() {
+fn every_file_has_a_header() {
     let silent = |(path, text): &(String, String)| (!text.starts_with("//!")).then(|| path.clone());
-    none(sources().iter().filter_map(silent), "open the file with //! and what it keeps true");
+    none(sources().iter().filter_map(silent), "start the file with a //! comment that says what it is for");
 }
 
 #[test]
@@ -53,7 +53,7 @@ fn files_stay_short() {
         let (lines, limit) = (text.lines().count(), limit(path));
         (lines > limit).then(|| format!("{path}: {lines} lines, at most {limit}"))
     };
-    none(sources().iter().filter_map(long), "split by what the parts keep true");
+    none(sources().iter().filter_map(long), "split the file by responsibility");
 }
 
 #[test]
@@ -104,17 +104,17 @@ fn nothing_banned() {
             }
         }
     }
-    none(found.into_iter(), "these words stay out of the code");
+    none(found.into_iter(), "these words are not allowed in the code");
 }
 
 #[test]
-fn only_libraries_hand_on_everything() {
+fn only_crate_roots_have_glob_re_exports() {
     let hands_on = |(path, text): &(String, String)| {
         let all =
             text.lines().any(|l| l.trim_start().starts_with("pub use ") && l.trim_end().ends_with("::*;"));
         (all && !path.ends_with("/lib.rs")).then(|| path.clone())
     };
-    none(sources().iter().filter_map(hands_on), "name what is handed on");
+    none(sources().iter().filter_map(hands_on), "list the re-exported items by name");
 }
 
 #[test]
@@ -129,7 +129,7 @@ fn arrows_point_one_way() {
             }
         }
     }
-    none(wrong.into_iter(), "components reach each other over the wire only");
+    none(wrong.into_iter(), "components may communicate only through their network APIs");
 }
 
 #[test]
@@ -171,7 +171,7 @@ fn scripts_say_what_they_do() {
     none(silent.into_iter(), "open the script with a comment: what it is for");
 }
 
-/// Files that are no crate's root and that no `mod` names.
+/// Files that are neither a crate root nor declared by a `mod` item.
 fn orphans(files: &[(String, String)]) -> Vec<String> {
     let by_path: BTreeSet<String> = files.iter().flat_map(|(parent, text)| by_path(parent, text)).collect();
     let named = |path: &str| {
@@ -184,21 +184,21 @@ fn orphans(files: &[(String, String)]) -> Vec<String> {
     files.iter().map(|(path, _)| path).filter(|path| !is_root(path) && !named(path)).cloned().collect()
 }
 
-/// Whether cargo finds a file by itself: a library, a program, a build script, a test, an example.
+/// Whether cargo discovers the file by itself, as a library, binary, build script, test or example.
 fn is_root(path: &str) -> bool {
     let (folder, file) = path.rsplit_once('/').unwrap_or(("", path));
     let of_many = |folder: &str| matches!(name(folder), "tests" | "examples");
     matches!(file, "lib.rs" | "main.rs" | "build.rs") || (of_many(folder) && file != "mod.rs")
 }
 
-/// Whether the modules that a file names lie in this folder.
+/// Whether the modules that the file `parent` declares are in `folder`.
 fn may_name(parent: &str, folder: &str) -> bool {
     let (own, file) = parent.rsplit_once('/').unwrap_or(("", parent));
     let beside = is_root(parent) || file == "mod.rs";
     if beside { own == folder } else { parent.strip_suffix(".rs") == Some(folder) }
 }
 
-/// The files that a file names with `#[path = "…"]`, from the workspace's folder.
+/// The files that a file includes with `#[path = "…"]`, relative to the workspace root.
 fn by_path<'t>(parent: &'t str, text: &'t str) -> impl Iterator<Item = String> + 't {
     let paths = text.lines().filter_map(|line| line.trim().strip_prefix("#[path = \"")?.strip_suffix("\"]"));
     paths.map(move |path| {
@@ -213,7 +213,7 @@ fn by_path<'t>(parent: &'t str, text: &'t str) -> impl Iterator<Item = String> +
     })
 }
 
-/// The module that a line names: `pub(crate) mod name;`.
+/// The module that a line such as `pub(crate) mod name;` declares.
 fn declared(line: &str) -> Option<&str> {
     let line = line.trim();
     let rest = match line.strip_prefix("pub") {
@@ -223,7 +223,7 @@ fn declared(line: &str) -> Option<&str> {
     rest.strip_prefix("mod ")?.strip_suffix(';')
 }
 
-/// All source files of the workspace with their text, generated ones left out.
+/// The path and text of every source file in the workspace, except generated ones.
 fn sources() -> Vec<(String, String)> {
     let mut found = Vec::new();
     for folder in ["src", "raft", "chaos", "tests"] {
@@ -245,7 +245,7 @@ fn collect(folder: &Path, found: &mut Vec<PathBuf>) {
     }
 }
 
-/// The names in a manifest's table of dependencies; those for tests may point anywhere.
+/// The names in a manifest's `[dependencies]`. Dev-dependencies are not restricted.
 fn dependencies(manifest: &str) -> Vec<String> {
     let table = manifest.split("\n[").find(|t| t.starts_with("dependencies]")).unwrap_or_default();
     let key = |line: &str| line.split(['.', '=', ' ']).next().unwrap_or_default().to_string();

@@ -91,7 +91,7 @@ impl Drop for Adapter {
     }
 }
 
-/// Applies APIServices, by their names, and waits until they are Available.
+/// Applies the APIServices with these names, and waits until they are Available.
 fn register(demo: &Demo, names: &[&str]) {
     let manifest = |name: &&str| {
         let (version, group) = name.split_once('.').expect("the name is VERSION.GROUP");

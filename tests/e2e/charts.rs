@@ -1,5 +1,5 @@
-//! An operator as people install one: its chart, with Helm 4. It has hooks that make certificates, webhooks that default,
-//! check and convert, a definition too large for a client-side apply, and an API that the API server aggregates.
+//! Installs an operator's chart with Helm 4. The chart has hooks that create certificates, mutating,
+//! validating and conversion webhooks, a CRD too large for client-side apply, and an aggregated API.
 
 use std::process::Command;
 
@@ -21,7 +21,8 @@ pub(crate) fn operator(demo: &Demo) {
     let chart = format!("{OPERATOR}/chart");
     helm(demo, &["install", "pages", &chart, "--create-namespace", "--wait", "--timeout=2m"]);
 
-    // Written in the old version, defaulted by the new one's webhook, converted to be stored and to be seen.
+    // The object is written in the old version, defaulted by the new version's webhook, and converted for
+    // storage and for reading.
     demo.apply(PAGE);
     text(demo, "Hello");
     let spec = |version: &str| {
@@ -40,7 +41,7 @@ pub(crate) fn operator(demo: &Demo) {
 
     helm(demo, &["test", "pages"]);
     helm(demo, &["upgrade", "pages", &chart, "--set=replicas=1", "--wait", "--timeout=2m"]);
-    change("Hello again").expect("the operator that is left takes it");
+    change("Hello again").expect("the remaining operator accepts the change");
     text(demo, "Hello again");
     helm(demo, &["rollback", "pages", "1", "--wait", "--timeout=2m"]);
     let replicas = ["get", "deployment", "pages", "-n", "pages", "-o", "jsonpath={.status.readyReplicas}"];
@@ -48,7 +49,7 @@ pub(crate) fn operator(demo: &Demo) {
 
     demo.kubectl(&["delete", "page", "home"]);
     helm(demo, &["uninstall", "pages", "--wait", "--timeout=1m"]);
-    // Helm leaves what lies in a chart's folder `crds` to its user.
+    // Helm does not delete the CRDs from a chart's `crds` folder.
     let definitions = ["get", "crd", "-o", "jsonpath={.items[*].metadata.name}"];
     assert_eq!(demo.kubectl(&definitions), "pages.tests.trireme.local");
     demo.kubectl(&["delete", "crd/pages.tests.trireme.local", "namespace/pages", "--timeout=60s"]);
@@ -63,7 +64,7 @@ fn text(demo: &Demo, expected: &str) {
     });
 }
 
-/// Helm, which must succeed.
+/// Runs Helm, which must succeed.
 fn helm(demo: &Demo, words: &[&str]) {
     let mut command = Command::new(client("helm"));
     command.arg("--kubeconfig").arg(demo.sandbox.kubeconfig()).args(["--namespace", "pages"]).args(words);

@@ -1,4 +1,4 @@
-"""What a program with Kubernetes' official Python client does, on the cluster that KUBECONFIG names."""
+"""Exercises Kubernetes' official Python client against the cluster that KUBECONFIG names."""
 
 import faulthandler
 
@@ -38,7 +38,7 @@ def ready_pods(core):
 
 
 def inside(core, pod):
-    """Asks a pod by exec, through two ports forwarded over one WebSocket, and for its log."""
+    """Tests exec, two ports forwarded over one WebSocket, and logs."""
     words = ["sh", "-c", "echo this is $((6*7)); echo hello >/proc/1/fd/1"]
     said = stream(core.connect_get_namespaced_pod_exec, pod, "default", command=words, stdout=True, stderr=True)
     assert said == "this is 42\n", said
@@ -48,7 +48,7 @@ def inside(core, pod):
     assert said == "up\n", said
     forwarded = portforward(core.connect_get_namespaced_pod_portforward, pod, "default", ports="8080,8081")
     pages = {8080: f"web:1 {pod}\n", 8081: "second\n"}
-    # A port's end of stream is not waited for: the library tells of none if answering the WebSocket's end fails.
+    # Do not wait for a port's end of stream: the library reports none if its reply to the WebSocket close fails.
     for port in pages:
         forwarded.socket(port).sendall(b"GET / HTTP/1.0\r\n\r\n")
     for port, page in pages.items():
@@ -59,7 +59,7 @@ def inside(core, pod):
 
 
 def applied(api):
-    """Two managers apply one ConfigMap: they share it until they disagree."""
+    """Two field managers apply one ConfigMap; different values for one field conflict."""
     maps = dynamic.DynamicClient(api).resources.get(api_version="v1", kind="ConfigMap")
 
     def apply(manager, data, force=False):
@@ -78,7 +78,7 @@ def applied(api):
 
 
 def main():
-    # The library's streams wait without a limit.
+    # The library's streams have no timeout.
     faulthandler.dump_traceback_later(180, exit=True)
     api = config.new_client_from_config()
     core, apps = client.CoreV1Api(api), client.AppsV1Api(api)

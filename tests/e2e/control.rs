@@ -1,4 +1,4 @@
-//! The control plane loses what leads: scheduler, controller manager, whole masters. Somebody else goes on.
+//! Failover after the loss of the active scheduler, the active controller manager, or a whole master.
 
 use std::time::{Duration, Instant};
 
@@ -17,7 +17,7 @@ pub(crate) fn scheduler(demo: &Demo) {
     demo.kubectl(&["delete", "pods", "-l", "app=bound", "--wait=false"]);
 }
 
-/// From now until a new pod has a node. kubectl's own time counts, which is for it to be fast.
+/// The time until a new pod is bound. It includes kubectl's own run time.
 fn bound(demo: &Demo, name: &str) -> Duration {
     let start = Instant::now();
     demo.kubectl(&["run", name, "--image=demo.local/web:1", "--labels=app=bound"]);
@@ -47,12 +47,13 @@ pub(crate) fn active(demo: &Demo, role: &str) -> String {
             _ => demo.sandbox.controller_manager()?,
         };
         let runs = |host: &String| matches!(demo.sandbox.state(host, role), Ok(chaos::State::Running(_)));
-        Ok(holder.filter(runs).ok_or_else(|| "nobody leads, or the one that did is dead".into()))
+        Ok(holder.filter(runs).ok_or_else(|| "the Lease has no holder, or its holder is dead".into()))
     })
     .0
 }
 
-/// The leader's master goes while a client writes; then, the first being back, one that does not lead.
+/// Powers off the master of the store's leader while a client writes. When it is back, does the same with a
+/// follower.
 pub(crate) fn masters_poweroff(demo: &Demo) {
     workloads::create_database(demo);
     let first = stores::leader(demo);
@@ -68,8 +69,8 @@ pub(crate) fn masters_poweroff(demo: &Demo) {
 fn lose(demo: &Demo, master: &str, which: &str) {
     let (gap, writes) = demo.written(master, || {
         demo.sandbox.poweroff(master).expect("the master can be switched off");
-        // Long enough for the elections of the store and of whatever led on that master. A write that was under way
-        // may be answered with an error although it happened.
+        // Retry until the store and the components that led on that master have new leaders. A write in
+        // flight may get an error even though it was committed.
         demo.wait("a new pod accepted", || {
             let words = ["run", master, "--image=demo.local/web:1", "--labels=app=during"];
             let done = demo.sandbox.kubectl(&words).map_err(|e| chaos::api::text(&e));

@@ -1,5 +1,5 @@
-//! A CSI driver on both workers: a volume is attached, mounted, moves with its pod, grows, and is given back. The test does
-//! what a driver's sidecars do: external-provisioner's volume, external-attacher's answer, external-resizer's new size.
+//! A CSI driver on both workers: a volume is attached, mounted, moved with its pod, expanded and released.
+//! The test plays the driver's sidecars: external-provisioner, external-attacher and external-resizer.
 
 use std::fs;
 use std::path::Path;
@@ -54,7 +54,7 @@ struct Driver(Child);
 
 impl Driver {
     fn start(demo: &Demo, node: &str, data: &Path) -> Self {
-        // `cargo test` builds examples beside the folder of tests.
+        // `cargo test` builds examples into a sibling of the test binary's folder.
         let program =
             std::env::current_exe().expect("the test has a path").with_file_name("../examples/csi_driver");
         assert!(program.exists(), "{} is missing: cargo test --workspace --no-run", program.display());

@@ -1,24 +1,25 @@
-//! Partitions: a master or a worker that lives, but that nobody can talk to, and what happens when the cable is back.
+//! Network partitions: a running master or worker is disconnected, and then reconnected.
 
 use std::time::{Duration, Instant};
 
 use crate::demo::Demo;
 use crate::stores;
 
-/// The store leader's master is cut off from everybody, the balancer too, while a client writes.
+/// Disconnects the master of the store's leader from all hosts, including the load balancer, while a client
+/// writes.
 pub(crate) fn master(demo: &Demo) {
     let old = stores::leader(demo);
     let mut took = Duration::ZERO;
     let (gap, writes) = demo.written("cut", || {
         let start = Instant::now();
         demo.sandbox.partition(std::slice::from_ref(&old)).expect("the master can be cut off");
-        // The old leader may still say that it leads, so ask the others.
+        // The old leader may still report itself as leader, so query the other members.
         demo.wait("another store leader", || {
             let others = stores::leaders(demo).into_iter().filter(|m| *m != old).collect::<Vec<_>>();
             Ok(if others.len() == 1 { Ok(()) } else { Err(format!("{others:?} lead")) })
         });
         took = start.elapsed();
-        // Whatever of the elected components was on that master is elsewhere now.
+        // Any component that led on that master must have failed over.
         demo.kubectl(&["scale", "deployment", "web", "--replicas=4"]);
         demo.wait_web(4, "");
         demo.sandbox.heal().expect("the cable can be put back");
@@ -32,12 +33,12 @@ pub(crate) fn master(demo: &Demo) {
         let leaders = stores::leaders(demo);
         Ok(if leaders.len() == 1 { Ok(leaders) } else { Err(format!("{leaders:?} lead")) })
     });
-    println!("      {} leads; {old} follows what it missed", leaders[0]);
+    println!("      {} leads; {old} is catching up", leaders[0]);
     demo.kubectl(&["scale", "deployment", "web", "--replicas=3"]);
     demo.wait_web(3, "");
 }
 
-/// A worker is cut off: its pods are replaced, although they live; when the cable is back, they go.
+/// Disconnects a worker. Its pods are replaced although they still run, and are removed after it reconnects.
 pub(crate) fn worker(demo: &Demo) {
     demo.kubectl(&["scale", "deployment", "web", "--replicas=4"]);
     demo.wait_web(4, "");
@@ -48,16 +49,16 @@ pub(crate) fn worker(demo: &Demo) {
     demo.wait_web(4, "w2");
     demo.seconds("replacements Ready after a worker's partition", start.elapsed(), 40.0);
     let old: Vec<_> = demo.web().into_iter().filter(|p| p.node == "w2").collect();
-    assert_eq!(old.len(), lost.len(), "the old pods stay, because nobody knows what became of them: {old:?}");
+    assert_eq!(old.len(), lost.len(), "the old pods stay, because their state is unknown: {old:?}");
     assert!(old.iter().all(|p| p.terminating), "the old pods are Terminating: {old:?}");
     let running = lost.iter().flat_map(|p| &p.containers).all(|c| runs(demo, c));
-    assert!(running, "nobody could tell the worker to stop its containers");
+    assert!(running, "the disconnected worker keeps its containers running");
     let start = Instant::now();
     demo.sandbox.heal().expect("the cable can be put back");
     demo.wait_nodes(&["w1", "w2"]);
     demo.wait_web(4, "");
     println!(
-        "      Ready again and cleaned up {:.1} s after the cable was back",
+        "      Ready again and cleaned up {:.1} s after the partition was healed",
         start.elapsed().as_secs_f64()
     );
     let left: Vec<_> = lost.iter().flat_map(|p| &p.containers).filter(|c| runs(demo, c)).collect();

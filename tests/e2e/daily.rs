@@ -1,12 +1,12 @@
-//! What operators do: ask why a pod does not run, read events, see what is used, empty a node and take it back.
+//! Daily operations: finding out why a pod is pending, events, `kubectl top`, drain and uncordon.
 
 use crate::demo::Demo;
 use crate::rollout::polled;
 
-/// More than any node has.
+/// A pod that requests more CPU than any node has.
 const GREEDY: &str = r#"{"spec":{"containers":[{"name":"greedy","image":"demo.local/web:1","resources":{"requests":{"cpu":"1000"}}}]}}"#;
 
-/// It would take every CPU, and gets a fifth of one.
+/// A busy loop that is limited to a fifth of a CPU.
 const BURNER: &str = r#"{"spec":{"containers":[{"name":"burner","image":"demo.local/web:1","command":["sh","-c","while :; do :; done"],"resources":{"limits":{"cpu":"200m"}}}]}}"#;
 
 const BUDGET: &str = "
@@ -34,7 +34,7 @@ pub(crate) fn why_it_does_not_fit(demo: &Demo) {
     demo.kubectl(&["delete", "pod", "greedy", "--wait=true"]);
 }
 
-/// A pod's life, as its events tell it.
+/// The events of a pod's startup.
 pub(crate) fn events(demo: &Demo) {
     let pod = demo.web().remove(0);
     let selector = format!("involvedObject.name={}", pod.name);
@@ -67,7 +67,7 @@ pub(crate) fn drain(demo: &Demo) {
     demo.wait_web(4, "");
     assert!(on(demo, "w2") > 0, "the scheduler spreads the pods over both workers");
     demo.apply(BUDGET);
-    // The second node has all four pods: only the budget keeps some of them serving.
+    // The second node then has all four pods, so only the PodDisruptionBudget keeps some of them serving.
     let (asked, failed) = polled(demo, || {
         drain_one(demo, "w1", "w2");
         drain_one(demo, "w2", "w1");

@@ -1,4 +1,4 @@
-//! What every chapter uses: the sandbox, kubectl, waiting, measurements.
+//! Helpers for all chapters: the sandbox, kubectl, waiting and measurements.
 
 use std::cell::RefCell;
 use std::fmt::Debug;
@@ -11,24 +11,24 @@ use chaos::{Result, Sandbox, Steps};
 
 use crate::measure::Measure;
 
-/// How long a condition may take that has no target of its own.
+/// Timeout for a condition that has no target of its own.
 const LIMIT: Duration = Duration::from_secs(90);
 
 /// busybox's own `wget -T` crashes in Debian's static build, so `timeout` ends a request that hangs.
 pub(crate) const GET: [&str; 7] = ["timeout", "2", "busybox", "wget", "-q", "-O", "-"];
 
-/// For work on one chapter: only those are told whose titles contain one of these words (a list with commas), on
-/// the cluster that is there, which stays.
+/// The comma-separated words of `TRIREME_CHAPTERS`. If set, only chapters whose titles contain one of them
+/// run, on the existing cluster, which is kept afterwards.
 pub(crate) fn only() -> Option<String> {
     std::env::var("TRIREME_CHAPTERS").ok().filter(|words| !words.is_empty())
 }
 
-/// Where `tests/run` has put a client that users have, or a library of one.
+/// The path of a third-party client or client library that `tests/run` has downloaded.
 pub(crate) fn client(name: &str) -> PathBuf {
     let folder =
         std::env::var("TRIREME_CLIENTS").expect("TRIREME_CLIENTS names a folder: tests/run makes it");
     let path = Path::new(&folder).join(name);
-    assert!(path.exists(), "{} is missing: tests/run brings it", path.display());
+    assert!(path.exists(), "{} is missing: tests/run downloads it", path.display());
     path
 }
 
@@ -63,7 +63,7 @@ impl Demo {
         println!("--- {title}: {:.1} s", start.elapsed().as_secs_f64());
     }
 
-    /// Whether only some chapters are told.
+    /// Whether only some chapters are selected.
     pub(crate) fn is_partial(&self) -> bool {
         only().is_some()
     }
@@ -74,8 +74,8 @@ impl Demo {
         self.measures.borrow_mut().push(measure);
     }
 
-    /// Writes while something happens: the longest time between two acknowledged writes, and how many there were.
-    /// Fails when one of them is not there afterwards.
+    /// Writes continuously while `work` runs. Returns the longest gap between two acknowledged writes, and
+    /// their number. Fails if an acknowledged write is missing afterwards.
     pub(crate) fn written(&self, name: &str, work: impl FnOnce()) -> (Duration, usize) {
         let written = chaos::writing(&self.sandbox, name, || {
             work();
@@ -98,7 +98,7 @@ impl Demo {
         assert!(missed.is_empty(), "too far above the target:\n{}", missed.join("\n"));
     }
 
-    /// kubectl, which must succeed; its output without the space around it.
+    /// Runs kubectl, which must succeed, and returns its trimmed output.
     pub(crate) fn kubectl(&self, words: &[&str]) -> String {
         let done = self.sandbox.kubectl(words);
         done.unwrap_or_else(|e| panic!("kubectl {}: {}", words.join(" "), api::text(&e))).trim().to_string()
@@ -123,7 +123,8 @@ impl Demo {
         });
     }
 
-    /// kubectl in the balancer's host against one API server; it must succeed. The whole output.
+    /// Runs kubectl on the load balancer's host against one API server, and returns its output. It must
+    /// succeed.
     pub(crate) fn kubectl_on(&self, server: &str, words: &[&str]) -> String {
         let mut command = self.sandbox.command("lb", "kubectl").expect("there is a balancer");
         command.arg("--kubeconfig").arg(self.sandbox.kubeconfig()).args(["--server", server]).args(words);
@@ -133,7 +134,7 @@ impl Demo {
         String::from_utf8_lossy(&done.stdout).into_owned()
     }
 
-    /// What one API server says to `/readyz`, or why it says nothing.
+    /// The response of one API server to `/readyz`, or the error.
     pub(crate) fn get_readyz(&self, server: &str) -> String {
         let mut command = self.sandbox.command("lb", "kubectl").expect("there is a balancer");
         command.arg("--kubeconfig").arg(self.sandbox.kubeconfig());
@@ -150,7 +151,7 @@ impl Demo {
         self.kubectl(&["apply", "-f", &file.display().to_string()]);
     }
 
-    /// Waits for a condition; how long it took.
+    /// Waits for a condition, and returns its value and the time that it took.
     pub(crate) fn wait<T: Debug>(
         &self,
         what: &str,
@@ -168,7 +169,8 @@ impl Demo {
         self.wait("a list of pods", || self.cluster.pods("default", "app=web").map(Ok)).0
     }
 
-    /// Waits until exactly `count` pods of the app are ready and none is on its way out, other than on `except`.
+    /// Waits until the app has exactly `count` pods, all ready and none terminating. Pods on the node
+    /// `except` are ignored.
     pub(crate) fn wait_web(&self, count: usize, except: &str) -> Duration {
         self.wait(&format!("{count} ready pods"), || {
             let pods = self.cluster.pods("default", "app=web")?;
@@ -190,14 +192,15 @@ impl Demo {
         .1
     }
 
-    /// One HTTP request from inside a host; the answer, or nothing when there was none within two seconds.
+    /// Sends one HTTP request from a host. Returns the response body, or `None` if there is none within two
+    /// seconds.
     pub(crate) fn get(&self, host: &str, url: &str) -> Option<String> {
         let mut command = self.sandbox.command(host, "busybox").expect("the host exists");
         let done = command.args(GET).arg(url).output().expect("busybox runs");
         done.status.success().then(|| String::from_utf8_lossy(&done.stdout).trim().to_string())
     }
 
-    /// The service address of the demo app.
+    /// The cluster IP of the demo app.
     pub(crate) fn address(&self) -> String {
         self.kubectl(&["get", "service", "web", "-o", "jsonpath={.spec.clusterIP}"])
     }

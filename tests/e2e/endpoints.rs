@@ -1,4 +1,5 @@
-//! API servers come and go: `default/kubernetes` leads to those that live, and one more is only one more process.
+//! The endpoints of `default/kubernetes` follow the running API servers, and adding an API server takes only
+//! starting a process.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -9,11 +10,11 @@ use std::time::{Duration, Instant};
 use crate::demo::Demo;
 use crate::held::pid;
 
-/// The host of the additional API server, and its URL.
+/// The host of the additional API server, and its address.
 const HOST: &str = "w1";
 const ADDRESS: &str = "10.90.0.21";
 const MASTERS: [&str; 3] = ["10.90.0.11", "10.90.0.12", "10.90.0.13"];
-/// Seconds after which nobody is led to a dead API server any more.
+/// Seconds within which a dead API server must be removed from the endpoints.
 const LIMIT: f64 = 5.0;
 
 pub(crate) fn dead(demo: &Demo) {
@@ -33,13 +34,13 @@ pub(crate) fn dead(demo: &Demo) {
     println!("      back in default/kubernetes {:.2} s after its start", took.as_secs_f64());
 }
 
-/// Within the limit by its own right: five times as long would be no promise at all.
+/// Enforces the limit itself, without the usual slack for a busy machine.
 fn gone(demo: &Demo, what: &str, took: Duration) {
     demo.seconds(what, took, LIMIT);
     assert!(took.as_secs_f64() <= LIMIT, "{what}: {:.2} s, promised are {LIMIT} s", took.as_secs_f64());
 }
 
-/// Waits until both forms of the endpoints lead to exactly these.
+/// Waits until the Endpoints and the EndpointSlices have exactly these addresses.
 fn wait(demo: &Demo, addresses: &[&str]) -> Duration {
     let wanted: BTreeSet<&str> = addresses.iter().copied().collect();
     let start = Instant::now();
@@ -55,7 +56,7 @@ fn wait(demo: &Demo, addresses: &[&str]) -> Duration {
     start.elapsed()
 }
 
-/// A process that ends with its owner.
+/// A child process that is killed on drop.
 struct Server(Child);
 
 impl Drop for Server {
@@ -65,7 +66,7 @@ impl Drop for Server {
     }
 }
 
-/// A fourth API server on a host that is no master: certificates from the shared folder, flags of a master.
+/// Starts a fourth API server on a worker, with a master's flags and certificates from the shared folder.
 pub(crate) fn another(demo: &Demo) {
     let folder = demo.sandbox.kubeconfig().with_file_name("further");
     certificates(demo, &folder);
@@ -87,7 +88,7 @@ pub(crate) fn another(demo: &Demo) {
     gone(demo, "further API server out of default/kubernetes", wait(demo, &MASTERS));
 }
 
-/// What is written through the new one is read through an old one at once, and the other way round.
+/// A write through the new API server is visible through an old one at once, and vice versa.
 fn reads_and_writes(demo: &Demo, url: &str) {
     let count = "jsonpath={.data.count}";
     demo.kubectl_on(url, &["create", "configmap", "further", "--from-literal=count=1"]);
@@ -110,7 +111,7 @@ fn certificates(demo: &Demo, folder: &Path) {
     assert!(done.success, "{}", done.errors);
 }
 
-/// Started as m1's API server was, with its own certificates and address.
+/// Starts an API server with m1's command line, but its own certificates and address.
 fn start_server(demo: &Demo, folder: &Path) -> Child {
     let line = fs::read(format!("/proc/{}/cmdline", pid(demo, "m1", "apiserver"))).expect("it runs");
     let line = String::from_utf8_lossy(&line).into_owned();

@@ -1,4 +1,4 @@
-//! Pods, processes, kubelets and workers that go, and come back.
+//! Recovery from the loss of pods, container processes, kubelets and workers.
 
 use std::time::Instant;
 
@@ -34,7 +34,7 @@ pub(crate) fn killed_kubelet(demo: &Demo) {
     let url = format!("http://{}/", demo.address());
     assert!(demo.get("m1", &url).is_some(), "containers live on without their kubelet");
     demo.sandbox.start(&node, "kubelet").expect("the kubelet starts");
-    // It works again when it runs something new; only then is it fair to look at the old ones.
+    // Check the old pods only after the kubelet has started a new one, which shows that it is working again.
     let overrides = format!(r#"{{"spec":{{"nodeName":"{node}"}}}}"#);
     let words = ["run", "after", "--image=demo.local/web:1", "--labels=app=after", "--overrides", &overrides];
     demo.kubectl(&words);
@@ -61,7 +61,7 @@ pub(crate) fn worker_poweroff(demo: &Demo) {
     demo.wait_web(4, "w2");
     demo.seconds("replacements Ready after a worker's power-off", start.elapsed(), 40.0);
     let old: Vec<PodView> = demo.web().into_iter().filter(|p| p.node == "w2").collect();
-    assert_eq!(names(&old), lost, "the old pods stay, because nobody knows what became of them");
+    assert_eq!(names(&old), lost, "the old pods stay, because their state is unknown");
     assert!(old.iter().all(|p| p.terminating), "the old pods are Terminating: {old:?}");
     demo.wait_nodes(&["w1"]);
     demo.sandbox.poweron("w2").expect("w2 can be switched on");

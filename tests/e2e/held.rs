@@ -1,7 +1,8 @@
-//! A write that is on its way and does not arrive: packets of one process to the balancer are lost until released.
+//! Delays a write in flight: the packets of one process to the load balancer are dropped until they are
+//! released.
 //!
-//! Keeps true: only connections that exist when it begins are held, the one by which the process renews its Lease
-//! is left alone, and what was sent meanwhile is sent again by the kernel afterwards, also for a paused process.
+//! Only connections that exist at the start are held, except the one on which the process renews its Lease.
+//! After the release the kernel retransmits the data, even for a paused process.
 
 use std::io::Write;
 use std::process::Stdio;
@@ -11,12 +12,12 @@ use chaos::State;
 use crate::demo::Demo;
 
 const TABLE: &str = "inet held";
-/// A packet without data is shorter, with all options of TCP.
+/// A packet without payload is shorter than this, even with all TCP options.
 const DATA: u32 = 120;
-/// A Lease is renewed every half a second.
+/// Milliseconds of silence that rule out the Lease's connection: a Lease is renewed every half second.
 const RENEWAL: u64 = 700;
 
-/// Packets that are being lost; they are not lost any more when this ends.
+/// Drops the packets of some connections for as long as it exists.
 pub(crate) struct Held<'a> {
     demo: &'a Demo,
     host: String,
@@ -29,7 +30,7 @@ struct Connection {
     port: u16,
     /// Bytes that were not acknowledged yet.
     unsent: u64,
-    /// Milliseconds since it sent something.
+    /// Milliseconds since data was last sent.
     quiet: u64,
 }
 
@@ -49,7 +50,7 @@ impl<'a> Held<'a> {
         held
     }
 
-    /// The balancer's host does not take what comes from these ports with data in it.
+    /// Makes the load balancer's host drop packets with payload from these ports.
     fn lose(&self) {
         let address = self.demo.sandbox.host(&self.host).expect("the host exists").address;
         let ports = self.ports.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ");
@@ -62,7 +63,7 @@ impl<'a> Held<'a> {
         );
     }
 
-    /// Waits until the process has sent something that did not arrive.
+    /// Waits until the process has sent data that is not acknowledged.
     pub(crate) fn sent(&self) {
         self.demo.wait("a write on its way", || {
             let all = connections(self.demo, &self.host, self.pid);

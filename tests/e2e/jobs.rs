@@ -1,4 +1,4 @@
-//! Jobs: in parallel, by index, failing for good, and by the clock.
+//! Jobs: parallel, indexed and permanently failing ones, and a CronJob.
 
 use crate::demo::Demo;
 
@@ -54,7 +54,7 @@ pub(crate) fn all(demo: &Demo) {
     assert_eq!(done("failed", "failing", reason), "BackoffLimitExceeded");
     demo.kubectl(&["create", "job", "by-hand", "--from=cronjob/tick"]);
     assert_eq!(done("complete", "by-hand", ".status.succeeded"), "1");
-    // The next minute begins within a minute.
+    // The CronJob is due within a minute.
     demo.kubectl(&["wait", "--for=jsonpath={.status.lastScheduleTime}", "cronjob/tick", "--timeout=90s"]);
     demo.wait("a scheduled Job that is complete", || {
         let path = r#"jsonpath={range .items[?(@.status.succeeded==1)]}{.metadata.name}{" "}{end}"#;

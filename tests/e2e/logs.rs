@@ -1,9 +1,9 @@
-//! `kubectl logs` as people use it: following, the run before this one, the end, the last seconds.
+//! `kubectl logs` with `--follow`, `--previous`, `--tail` and `--since`.
 
 use crate::demo::Demo;
 use crate::session::Session;
 
-/// Says which run this is, and ends when it is told to.
+/// A pod that logs a line that identifies each run of its container, and exits on SIGTERM.
 const TALKER: &str = r#"
 apiVersion: v1
 kind: Pod
@@ -25,13 +25,13 @@ pub(crate) fn all(demo: &Demo) {
     demo.kubectl(&["delete", "pod", "talker", "--wait=false"]);
 }
 
-/// Lets the container say something. The runtime copies it to the log a moment later.
+/// Writes a line to the container's stdout. The runtime copies it to the log a moment later.
 fn say(demo: &Demo, line: &str) {
     let command = format!("echo {line} > /proc/1/fd/1");
     demo.kubectl(&["exec", "talker", "--", "sh", "-c", &command]);
 }
 
-/// Lines appear while it follows, and it ends when the container does; the first run's whole log.
+/// `logs -f` prints new lines, and exits with the container. Returns the whole log of the first run.
 fn follow(demo: &Demo) -> String {
     let following = Session::piped(demo, &["logs", "-f", "talker"]);
     following.sees(demo, "run ");
@@ -39,7 +39,7 @@ fn follow(demo: &Demo) -> String {
         say(demo, line);
         following.sees(demo, &format!("{line}\n"));
     }
-    // All that runs in a container is killed with its first process: whoever ends that must be gone by then.
+    // All processes of a container die with its PID 1, so the exec's shell must exit before the kill.
     let end = "(sleep 1; kill 1) >/dev/null 2>&1 &";
     demo.kubectl(&["exec", "talker", "--", "sh", "-c", end]);
     let (status, text) = following.ends(demo);
@@ -61,7 +61,7 @@ fn previous(demo: &Demo, first: &str) {
     assert_eq!(before, first.trim(), "--previous shows the run before this one");
 }
 
-/// `--tail` and `--since` choose from the end.
+/// `--tail` and `--since` select the end of the log.
 fn ends(demo: &Demo) {
     say(demo, "old");
     demo.wait_prints(&["logs", "--tail=1", "talker"], "old");

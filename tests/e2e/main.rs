@@ -1,8 +1,10 @@
-//! The demo, end to end: what the manual promises, on a cluster of its own with real containers.
+//! End-to-end tests of what the manual promises, each on its own cluster with real containers.
 //!
-//! Keeps true: every step waits for a condition, never for time; every time that the project promises is measured
-//! and printed, and fails only above five times its target (quiet benchmarks hold the targets themselves).
-//! Needs root, kubectl, etcdctl and the packages of `deploy/up`: `tests/run` sees to that.
+//! Every step waits for a condition, never for a fixed time. Promised times and memory sizes are measured and
+//! printed. A time fails only above five times its target, because the machine may be busy; the benchmarks
+//! check the targets themselves. Memory fails above its target.
+//!
+//! Needs root, kubectl, etcdctl and the packages of `deploy/up`; `tests/run` installs the tools.
 
 use std::path::{Path, PathBuf};
 
@@ -37,7 +39,7 @@ mod workloads;
 
 use demo::Demo;
 
-/// Of a cluster: its name and its port.
+/// The name and port of each cluster.
 const PARTS: (&str, u16) = ("e2e", 16443);
 const ONE_PROCESS: (&str, u16) = ("e2e-one", 16444);
 const MASTER_NODES: (&str, u16) = ("e2e-masters", 16445);
@@ -63,9 +65,9 @@ fn one_process_per_host() {
     on_a_cluster(ONE_PROCESS, shape, |demo| {
         demo.chapter("one process: reach", reach::from_everywhere);
         demo.chapter("one process: pod start", tools::pod_start);
-        demo.chapter("one process: a worker's dies", failures::killed_kubelet);
-        demo.chapter("one process: the store leader's stops", one_process::stopped);
-        demo.chapter("one process: the store leader's dies", one_process::killed);
+        demo.chapter("one process: killed on a worker", failures::killed_kubelet);
+        demo.chapter("one process: stopped on the store's leader", one_process::stopped);
+        demo.chapter("one process: killed on the store's leader", one_process::killed);
         masters(demo);
     });
 }
@@ -96,7 +98,7 @@ fn on_a_cluster((name, port): (&str, u16), shape: fn(Spec) -> Spec, chapters: im
     }
 }
 
-/// What people do with a cluster that is well.
+/// Everyday use of a healthy cluster.
 fn tools(demo: &Demo) {
     demo.chapter("reach", reach::from_everywhere);
     demo.chapter("network policies", network::policies);
@@ -129,7 +131,7 @@ fn tools(demo: &Demo) {
     demo.chapter("pod start", tools::pod_start);
 }
 
-/// What fails, one after the other, and who goes on.
+/// Failures of pods, components and workers, one at a time.
 fn failures(demo: &Demo) {
     demo.chapter("a deleted pod comes back", failures::deleted_pod);
     demo.chapter("a killed process comes back", failures::killed_process);
@@ -144,15 +146,15 @@ fn failures(demo: &Demo) {
     demo.chapter("a worker is cut off", cut::worker);
 }
 
-/// The store's leader fails in every way while a client writes.
+/// The store's leader is paused, partitioned and powered off while a client writes.
 fn masters(demo: &Demo) {
     demo.chapter("the store's leader is paused", paused::store);
     demo.chapter("the store's leader is cut off", cut::master);
     demo.chapter("the store's leader loses its power", control::masters_poweroff);
 }
 
-/// The cluster, a new one unless only some chapters are told; what is left of a failed start stays for people to
-/// look at.
+/// Starts a new cluster, or reuses the running one if only some chapters are selected. After a failed start
+/// the sandbox stays for inspection.
 fn up(root: &Path, name: &str, spec: Spec) -> Sandbox {
     if demo::only().is_none() {
         Sandbox::down(root, name).expect("what an earlier run left can be removed");

@@ -1,8 +1,8 @@
-//! Monitoring: the metrics that the rules and dashboards of kubernetes-mixin ask for.
+//! Checks the metrics that the rules and dashboards of kubernetes-mixin use.
 
 use crate::demo::Demo;
 
-/// Pages, and metrics that have samples there in a cluster on which something has happened.
+/// Metrics endpoints, each with the metrics that must have samples in a cluster that has been used.
 const PAGES: [(&str, &[&str]); 3] = [
     (
         "/metrics",

@@ -18,7 +18,7 @@ spec:
   ingress: [{from: [{podSelector: {matchLabels: {role: client}}}], ports: [{port: 8080}]}]
 ";
 
-/// A pod without egress that sends requests from its first moment on.
+/// A pod whose egress is denied, and that sends requests as soon as it starts.
 const SEALED: &str = r#"
 apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy
@@ -36,7 +36,7 @@ spec:
     command: [sh, -c, "for i in 1 2 3 4 5; do timeout 1 wget -q -O - http://ADDRESS/ && exit 1; done; exit 0"]
 "#;
 
-/// A Service that keeps its clients' addresses. Its only pod is on w1.
+/// A Service that preserves client addresses. Its only pod is on w1.
 const LOCAL: &str = r#"
 apiVersion: v1
 kind: Service

@@ -1,10 +1,10 @@
-//! Masters whose store, API server, scheduler and controllers are one process (`deploy/up --one-process`): that one stops
-//! or dies where the store's leader is, while a client writes.
+//! Masters that run the store, API server, scheduler and controllers in one process (`deploy/up
+//! --one-process`). The process of the store's leader is stopped or killed while a client writes.
 
 use crate::demo::Demo;
 use crate::stores;
 
-/// Longest gap in writes that a planned stop may leave, and one that nobody planned, in seconds.
+/// Targets for the gap in writes after a graceful stop and after a kill, in seconds.
 const STOPPED: f64 = 0.5;
 const KILLED: f64 = 1.5;
 
@@ -22,9 +22,9 @@ fn ends(demo: &Demo, how: &str, target: f64, end: impl FnOnce(&str)) {
         end(&leader);
         demo.wait("another leader", || {
             let now = demo.sandbox.store_leader();
-            Ok(now.filter(|now| *now != leader).ok_or_else(|| "nobody leads".into()))
+            Ok(now.filter(|now| *now != leader).ok_or_else(|| "no new leader".into()))
         });
-        // Who schedules and who runs the controllers may have gone as well.
+        // The active scheduler and controller manager may have run in that process too.
         demo.kubectl(&["scale", "deployment", "web", "--replicas=4"]);
         demo.wait_web(4, "");
     });

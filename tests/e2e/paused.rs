@@ -1,10 +1,9 @@
-//! Leaders that are paused (SIGSTOP), replaced, and resumed: they can write nothing on the strength of what they
-//! were.
+//! Fencing: a leader that is paused (SIGSTOP), replaced and resumed cannot write anymore.
 //!
-//! For each elected component a write is caught on its way: the leader has decided and sent it, the network has
-//! lost it. The world changes so that the write is wrong now, the leader is paused, another one leads, and then the
-//! packets come through. Only the fence can refuse such a write: it is well-formed, and nothing that it names has
-//! changed. That it did arrive and was refused is counted by the API servers.
+//! For each elected component, the test holds back one of the leader's writes in the network. It then changes
+//! the cluster so that the write is obsolete, pauses the leader, waits for a new one, and releases the
+//! packets. Only fencing can reject this write: it is well-formed, and the objects that it names have not
+//! changed. The API servers' metrics show that it arrived and was rejected.
 
 use std::time::{Duration, Instant};
 
@@ -13,7 +12,7 @@ use crate::demo::Demo;
 use crate::held::{Held, pid};
 use crate::stores;
 
-/// An elected component, and what it writes that nobody wants any more.
+/// An elected component, and the steps that produce a stale write from it.
 struct Stale {
     component: &'static str,
     lease: &'static str,
@@ -21,13 +20,13 @@ struct Stale {
     refused: &'static [&'static str],
     /// Makes the component write something once, so that the connection for it exists.
     warm: fn(&Demo),
-    /// Makes it write what is caught.
+    /// Triggers the write that is held back.
     cause: fn(&Demo),
-    /// Makes that wrong.
+    /// Makes that write obsolete.
     change: fn(&Demo),
-    /// Fails when the write was done.
+    /// Fails if the stale write was applied.
     check: fn(&Demo),
-    /// Goes back to how it was, which the new leader must do.
+    /// Checks that the new leader works, and restores the initial state.
     after: fn(&Demo),
 }
 
@@ -71,7 +70,7 @@ pub(crate) fn controller_manager(demo: &Demo) {
                 wait_slices(demo, 0);
             },
             cause: |demo| service(demo, "create"),
-            // Who learned of the service afterwards has nothing to do.
+            // The next leader never sees the Service, so it has nothing to do.
             change: |demo| service(demo, "delete"),
             check: |demo| assert_eq!(slices(demo), 0, "a deposed controller manager made endpoints"),
             after: |demo| {
@@ -93,7 +92,7 @@ fn stale(demo: &Demo, stale: &Stale) {
     let held = Held::begin(demo, &old, component);
     (stale.cause)(demo);
     held.sent();
-    // Now, while nobody else leads: the next leader must not do what the last one tried, and hide it.
+    // Make the change before the failover, or the next leader would do the same write and hide the stale one.
     (stale.change)(demo);
     demo.sandbox.pause(&old, component).expect("the leader can be paused");
     let start = Instant::now();
@@ -151,7 +150,7 @@ fn service(demo: &Demo, verb: &str) {
     };
 }
 
-/// How many EndpointSlices lead to the service.
+/// The number of EndpointSlices of the Service.
 fn slices(demo: &Demo) -> usize {
     let words = ["get", "endpointslices", "-l", "kubernetes.io/service-name=stale", "-o", "name"];
     demo.kubectl(&words).lines().count()
@@ -181,7 +180,7 @@ fn wait_bound(demo: &Demo, name: &str) {
     });
 }
 
-/// The store's leader is paused while a client writes; when it is resumed, it follows, and has what the others have.
+/// Pauses the store's leader while a client writes. After it resumes, it must follow and catch up.
 pub(crate) fn store(demo: &Demo) {
     let old = stores::leader(demo);
     let process = pid(demo, &old, "store");

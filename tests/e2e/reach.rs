@@ -1,4 +1,4 @@
-//! The demo app by service address, by name and by NodePort, from nodes, masters, pods and a host beside the cluster.
+//! Reaches the demo app by cluster IP, DNS name and NodePort, from nodes, masters, pods and an external host.
 
 use crate::demo::Demo;
 

@@ -1,4 +1,4 @@
-//! Scaling, a rolling update while a client polls, and back.
+//! Scaling, and a rolling update and rollback while a client polls.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -27,7 +27,7 @@ pub(crate) fn update_and_back(demo: &Demo) {
     assert!(history.lines().any(|l| l.starts_with('3')), "the roll-back is revision 3:\n{history}");
 }
 
-/// Waits until only this version answers and nothing is on its way out.
+/// Waits until only this version responds and no pod is terminating.
 fn settled(demo: &Demo, version: &str) {
     demo.wait_web(3, "");
     let url = format!("http://{}/", demo.address());
@@ -37,7 +37,8 @@ fn settled(demo: &Demo, version: &str) {
     }
 }
 
-/// Polls the service from both workers while `work` goes on: (requests, failed ones).
+/// Polls the Service from both workers while `work` runs. Returns the numbers of all requests and of failed
+/// ones.
 pub(crate) fn polled(demo: &Demo, work: impl FnOnce()) -> (u32, u32) {
     let url = format!("http://{}/", demo.address());
     let stop = AtomicBool::new(false);

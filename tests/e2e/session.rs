@@ -1,6 +1,6 @@
-//! A kubectl that goes on: what it has printed so far, what is typed into it, how it ends.
+//! An interactive kubectl process: its input, its output so far, and its exit status.
 //!
-//! Keeps true: it ends with its owner, also when the test fails; nobody waits for it without a limit.
+//! Invariants: the process is killed on drop, even if the test fails. Every wait has a timeout.
 
 use std::io::{Read, Write};
 use std::process::{Child, Command, ExitStatus, Stdio};
@@ -10,7 +10,7 @@ use parking_lot::Mutex;
 
 use crate::demo::Demo;
 
-/// The window that a terminal begins with.
+/// The initial size of a terminal, in rows and columns.
 pub(crate) const WINDOW: &str = "41 123";
 
 /// A running kubectl.
@@ -27,8 +27,8 @@ impl Session {
         Self::start(command)
     }
 
-    /// kubectl on a terminal of its own, whose name and window it prints first. `script` gives it the terminal,
-    /// and ends as kubectl does.
+    /// kubectl on its own terminal, whose name and size are printed first. The program `script` provides the
+    /// terminal, and exits with kubectl's status.
     pub(crate) fn terminal(demo: &Demo, words: &str) -> Self {
         let kubeconfig = demo.sandbox.kubeconfig();
         let line = format!(
@@ -50,13 +50,13 @@ impl Session {
         ];
         for pipe in pipes {
             let printed = printed.clone();
-            // Ends when the child does.
+            // The thread ends when the child exits.
             std::thread::spawn(move || collect(pipe, &printed));
         }
         Self { child, printed }
     }
 
-    /// Everything that it has printed.
+    /// The output so far.
     pub(crate) fn text(&self) -> String {
         let printed = self.printed.lock();
         String::from_utf8_lossy(&printed).into_owned()
@@ -68,7 +68,7 @@ impl Session {
         pipe.write_all(format!("{line}\n").as_bytes()).expect("kubectl reads what is typed");
     }
 
-    /// Waits until it has printed this.
+    /// Waits until the output contains `text`.
     pub(crate) fn sees(&self, demo: &Demo, text: &str) {
         demo.wait(&format!("{text:?} on the screen"), || {
             let there = self.text();
@@ -84,7 +84,7 @@ impl Session {
         name.expect("it was just seen").to_string()
     }
 
-    /// Waits until it has ended by itself.
+    /// Waits until kubectl exits, and returns its status and output.
     pub(crate) fn ends(mut self, demo: &Demo) -> (ExitStatus, String) {
         let child = &mut self.child;
         let (status, _) = demo.wait("the end of kubectl", || {

@@ -1,13 +1,17 @@
-//! The store's members: who leads, whether all three answer, whether all three hold the same.
+//! Checks of the store's members: leadership, health and identical data.
 
 use crate::demo::Demo;
 
 /// The master whose store member leads.
 pub(crate) fn leader(demo: &Demo) -> String {
-    demo.wait("a store leader", || Ok(demo.sandbox.store_leader().ok_or("nobody says it leads".into()))).0
+    demo.wait("a store leader", || {
+        Ok(demo.sandbox.store_leader().ok_or("no member reports itself as leader".into()))
+    })
+    .0
 }
 
-/// All masters whose store member says that it leads; during a partition an old leader may be among them.
+/// All masters whose store member reports itself as leader. During a partition, an old leader may be among
+/// them.
 pub(crate) fn leaders(demo: &Demo) -> Vec<String> {
     let leads = |text: String| text.lines().any(|l| l.trim() == "etcd_server_is_leader 1");
     let says = |m: &&str| demo.get(m, "http://127.0.0.1:2381/metrics").is_some_and(leads);
@@ -22,8 +26,8 @@ pub(crate) fn healthy(demo: &Demo) {
     });
 }
 
-/// Waits until the same is in all three: asked at one revision, because Leases are renewed all the time and the
-/// members are asked one after the other.
+/// Waits until all three members have the same data. Their hashes are compared at one revision, because
+/// Leases are renewed all the time and the members are queried one after another.
 pub(crate) fn agree(demo: &Demo) {
     healthy(demo);
     let ((hash, revision), _) = demo.wait("the same hash on all three members", || {

@@ -1,11 +1,11 @@
-//! People inside containers: `exec -it` and `run -it` on a real terminal, `attach` with input and output.
+//! Interactive sessions: `exec -it` and `run -it` on a real terminal, and `attach` with input and output.
 
 use std::process::Command;
 
 use crate::demo::Demo;
 use crate::session::{Session, WINDOW};
 
-/// Repeats what it is told.
+/// A pod that echoes its input.
 const ECHO: &str = r#"
 apiVersion: v1
 kind: Pod
@@ -26,7 +26,7 @@ pub(crate) fn all(demo: &Demo) {
     run(demo);
 }
 
-/// A shell in a pod: a terminal of the same size, that follows the window, and gives back the exit code.
+/// A shell in a pod: its terminal has the client's size and follows resizes, and its exit code is passed on.
 fn exec(demo: &Demo, pod: &str) {
     let mut shell = Session::terminal(demo, &format!("exec -it {pod} -- sh"));
     let device = shell.device(demo);
@@ -42,7 +42,8 @@ fn exec(demo: &Demo, pod: &str) {
     assert_eq!(status.code(), Some(7), "the exit code comes through: {text}");
 }
 
-/// Asks for the window's size until it is this: kubectl tells of it as soon as it can, which is after the start.
+/// Polls the terminal's size until it is `expect`, because kubectl sends the size only after the session has
+/// started.
 fn size(demo: &Demo, shell: &mut Session, expect: &str) {
     demo.wait(&format!("a window of {expect}"), || {
         shell.type_line("stty size");
@@ -51,14 +52,14 @@ fn size(demo: &Demo, shell: &mut Session, expect: &str) {
     });
 }
 
-/// Two visits to the same process: it hears both, and goes on when the first visitor leaves.
+/// Attaches twice to the same process, which reads both inputs and survives the first detach.
 fn attach(demo: &Demo) {
     demo.apply(ECHO);
     demo.kubectl(&["wait", "--for=condition=Ready", "pod/echo", "--timeout=60s"]);
     for word in ["first", "second"] {
         let mut visit = Session::piped(demo, &["attach", "-i", "echo"]);
         demo.wait("an answer of the process", || {
-            // What is said before the connection is made is heard after it.
+            // Input that is typed before the connection exists is delivered afterwards.
             visit.type_line(word);
             let text = visit.text();
             Ok(if text.contains(&format!("heard {word}")) { Ok(()) } else { Err(text) })
@@ -69,11 +70,11 @@ fn attach(demo: &Demo) {
     demo.kubectl(&["delete", "pod", "echo", "--wait=false"]);
 }
 
-/// A pod for one conversation: made, talked to, gone.
+/// `kubectl run -it --rm` creates a pod for one session, and then deletes it.
 fn run(demo: &Demo) {
     let words = "run box -it --rm --restart=Never --image=demo.local/web:1 --command -- sh";
     let mut shell = Session::terminal(demo, words);
-    // The prompt itself may have been printed before kubectl was there to see it.
+    // The prompt may have been printed before kubectl attached.
     demo.wait("an answer of the new shell", || {
         shell.type_line("echo $((6*7)) is it");
         let text = shell.text();

@@ -1,4 +1,4 @@
-//! What people do with kubectl all day: logs, exec, cp, port-forward, create, run, debug, apply.
+//! Everyday kubectl commands: logs, exec, cp, port-forward, create, run, debug, apply.
 
 use std::io::{BufRead, BufReader};
 use std::process::{Child, Command, Stdio};
@@ -36,7 +36,7 @@ fn copy(demo: &Demo, pod: &str) {
     assert!(std::fs::read(&back).expect("it was copied") == bytes, "a file must come back as it went");
 }
 
-/// A child process that ends with its owner.
+/// A child process that is killed on drop.
 struct Running(Child);
 
 impl Drop for Running {
@@ -51,7 +51,7 @@ fn forward(demo: &Demo, pod: &str) {
     let words = ["--kubeconfig", &kubeconfig, "port-forward", pod, ":8080"];
     let child = Command::new("kubectl").args(words).stdout(Stdio::piped()).spawn().expect("kubectl runs");
     let mut running = Running(child);
-    // The pipe stays open: kubectl ends when it cannot print its second line.
+    // Keep the pipe open: kubectl exits if it cannot print its second line.
     let mut printed = BufReader::new(running.0.stdout.take().expect("it is piped"));
     let mut line = String::new();
     printed.read_line(&mut line).expect("it is text");
@@ -109,7 +109,7 @@ pub(crate) fn python(demo: &Demo) {
     succeeds(command.env("KUBECONFIG", demo.sandbox.kubeconfig()));
 }
 
-/// From `kubectl run` to Running, the image being there.
+/// Measures the time from `kubectl run` to Running, with the image already on the node.
 pub(crate) fn pod_start(demo: &Demo) {
     for number in 1..=3 {
         let name = format!("quick-{number}");

@@ -1,7 +1,8 @@
-//! The tour with several kubectls: the one in the PATH, Debian's, which is the oldest, and the one of Kubernetes 1.35.
-//! With `TRIREME_EVERY_KUBECTL` also those beside the first, `kubectl.1.*`.
+//! Runs the manual's tour with three kubectls: the one in the PATH, Debian's (the oldest) and that of
+//! Kubernetes 1.35. With `TRIREME_EVERY_KUBECTL`, it also uses every `kubectl.1.*` next to the one in the
+//! PATH.
 //!
-//! Keeps true: the versions that ran are printed, and without the first three it fails.
+//! The test prints the versions that ran, and fails if one of the three is missing.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -10,7 +11,7 @@ use std::time::{Duration, Instant};
 
 use crate::demo::{Demo, client};
 
-/// Tried at the same time; kubectl needs a whole core to start.
+/// Number of kubectls that run at once; each needs a whole core to start.
 const PARALLEL: usize = 2;
 
 /// A command of the manual's tour, and what it must achieve.
@@ -74,7 +75,7 @@ fn the_manual_shows_the_tour() {
     );
 }
 
-/// One kubectl; its own objects have its version in their names.
+/// One kubectl. The names of the objects that it creates include its version.
 struct Kubectl {
     path: PathBuf,
     version: String,
@@ -121,7 +122,7 @@ fn found(kubeconfig: &Path) -> BTreeMap<String, Kubectl> {
     all.into_iter().map(with_version).collect()
 }
 
-/// `1.32.3`, as it says itself.
+/// The version that this kubectl reports, such as `1.32.3`.
 fn version(path: &Path) -> String {
     let done = Command::new(path).args(["version", "--client", "-o", "yaml"]).output();
     let done = done.unwrap_or_else(|e| panic!("cannot run {}: {e}", path.display()));
@@ -131,14 +132,14 @@ fn version(path: &Path) -> String {
 }
 
 impl Kubectl {
-    /// Runs it; it must succeed.
+    /// Runs this kubectl, which must succeed.
     fn run(&self, words: &str) -> String {
         self.words(&words.split(' ').collect::<Vec<_>>())
     }
 
     fn words(&self, words: &[&str]) -> String {
         let mut command = Command::new(&self.path);
-        // The discovery cache of one version is not for another.
+        // Each version needs its own discovery cache.
         let cache = self.kubeconfig.with_file_name(format!("cache-{}", self.version));
         command.arg("--kubeconfig").arg(&self.kubeconfig).arg("--cache-dir").arg(cache);
         let done = command.args(words).output().expect("kubectl runs");

@@ -1,4 +1,5 @@
-//! Databases with disks of their own, ephemeral volumes, agents on every node, static pods, and a shop that grows under load.
+//! Workloads: StatefulSets with volumes, ephemeral volumes, DaemonSets, static pods, and autoscaling under
+//! load.
 
 use std::time::{Duration, Instant};
 
@@ -90,18 +91,19 @@ spec:
     command: [busybox, sh, -c, "while :; do busybox wget -q -O /dev/null http://shop || busybox sleep 1; done"]
 "#;
 
-/// Waits until a replica runs that finds on its disk that it has started so many times.
+/// Waits until a replica runs whose volume has recorded `times` starts.
 fn started(demo: &Demo, replica: usize, times: usize) {
     let name = format!("db-{replica}");
     demo.wait("the replica and its disk", || {
         let words = ["exec", &name, "--", "busybox", "cat", "/data/starts"];
-        // While it is replaced there is nothing to execute in.
+        // exec fails while the pod is being replaced.
         let text = demo.sandbox.kubectl(&words).unwrap_or_else(|error| chaos::api::text(&error));
         Ok(if text.lines().eq(vec![name.as_str(); times]) { Ok(()) } else { Err(text) })
     });
 }
 
-/// Starts the database and writes a record to each of its three disks, which no replica writes by itself.
+/// Starts the database and writes a record to each of its three volumes. The replicas never write it
+/// themselves.
 pub(crate) fn create_database(demo: &Demo) {
     demo.apply(DATABASE);
     for replica in 0..3 {
@@ -126,8 +128,8 @@ fn rolled_out(demo: &Demo, image: &str) {
     demo.kubectl(&["rollout", "status", "statefulset/db", "--timeout=120s"]);
 }
 
-/// Deletes a pod, and waits for the next one of its name. kubectl's own wait never ends if that comes between its two
-/// lists, of which the second goes by the name alone.
+/// Deletes a pod, and waits for its replacement with the same name. kubectl's own wait would hang if the
+/// replacement appeared between its two lists, because the second list matches by name only.
 fn replace(demo: &Demo, pod: &str) {
     let uid = ["get", "pod", pod, "-o", "jsonpath={.metadata.uid}"];
     let first = demo.kubectl(&uid);
@@ -204,7 +206,8 @@ pub(crate) fn agents(demo: &Demo) {
     demo.kubectl(&["delete", "daemonset/agent", "--timeout=60s"]);
 }
 
-/// A manifest in a worker's folder runs; its mirror pod shows it, comes back when it is deleted, and goes with the file.
+/// A static pod runs from a manifest on a worker. Its mirror pod is recreated when deleted, and removed with
+/// the manifest.
 pub(crate) fn static_pod(demo: &Demo) {
     let folder = demo.sandbox.host("w1").expect("the worker exists").folder.join("manifests");
     let manifest = r#"{apiVersion: v1, kind: Pod, metadata: {name: fixed, labels: {app: fixed}},

@@ -3,11 +3,11 @@
 control_plane=node-role.kubernetes.io/control-plane
 observer=h4 # the master on which checks of the whole cluster run
 
-dedicated() { # dedicated [HOST]: the command with which a master joins that runs no ordinary pods
+dedicated() { # dedicated [HOST]: prints the join command for a master that runs no ordinary pods
     echo "$(on "${1:-h1}" trireme token create --master) --dedicated"
 }
 
-# Dedicated masters h1, h4 and h5, which carry the endpoint's address, and the workers h2 and h3 with an app.
+# Dedicated masters h1, h4 and h5 with the endpoint as their virtual IP, and the workers h2 and h3 with an app.
 five_hosts() {
     local host
     hosts h1 h2 h3 h4 h5
@@ -78,7 +78,7 @@ app() {
     return 1
 }
 
-answers() { # answers HOST: the app, to that host at the address that DNS gives a pod there
+answers() { # answers HOST: a pod on the host resolves the app's Service, and the host reaches that address
     local pod service
     pod=$(on h1 kubectl get pods -l app=web --field-selector "spec.nodeName=$1" -o name | head -1)
     service=$(on h1 kubectl exec "$pod" -- nslookup web.default.svc.cluster.local | sed -n '/^Name/,$s/^Address: //p')
@@ -89,16 +89,16 @@ ready() { # ready NUMBER: that many workers are Ready
     [ "$(on h1 kubectl get nodes --selector "!$control_plane" --no-headers | grep -c ' Ready ')" = "$1" ]
 }
 
-well() { # nothing is wrong with the cluster
+well() { # trireme doctor reports no problem
     on $observer trireme doctor
 }
 
-writes() { # writes HOST FLAG…: something new, through the endpoint
+writes() { # writes HOST FLAG…: creates a ConfigMap through the endpoint
     on "$1" kubectl --kubeconfig /etc/kubernetes/admin.conf create configmap "written-$EPOCHREALTIME" "${@:2}"
 }
 
-# requests FILE RATE URL [OPTION…]: becomes a client beside the hosts that sends RATE requests a second, and writes a line with
-# the status of each. The URL has a range such as [1-100000].
+# requests FILE RATE URL [OPTION…]: becomes a client on the hosts' network that sends RATE requests a second, and writes
+# the status of each on a line. The URL has a range such as [1-100000].
 requests() {
     exec ip netns exec $switch stdbuf -oL curl --silent --insecure --rate "$2/s" --max-time 5 --output /dev/null \
         --write-out '%{http_code} %{errormsg}\n' "${@:4}" "$3" >"$work/$1"
@@ -126,7 +126,7 @@ app_polled() { # app_polled HOST COMMAND…: meanwhile the demo app answers ever
     answered app 20 "http://${address[$1]}:30080/?[1-100000]" -- "${@:2}"
 }
 
-renews() { # renews HOST: its node's Lease
+renews() { # renews HOST: the host's kubelet renews its Lease
     local before
     before=$(renewal "$1") && until_true 20 eval "renewal $1 | grep -vF $before"
 }
@@ -135,11 +135,11 @@ renewal() {
     on $observer kubectl --namespace kube-node-lease get lease "$1" --output 'jsonpath={.spec.renewTime}{"\n"}'
 }
 
-private() { # private HOST: only root enters the folders with its keys
+private() { # private HOST: only root can access the host's key directories
     [ "$(on "$1" stat -c %a /etc/kubernetes/pki /etc/kubernetes/pki/etcd | sort -u)" = 700 ]
 }
 
-json() { # json CONDITION COMMAND…: its output is JSON, of which that is true in Python as `it`
+json() { # json CONDITION COMMAND…: the Python CONDITION holds for the command's JSON output, named `it`
     python3 -c "import json, sys; it = json.load(sys.stdin); assert $1, it" < <("${@:2}")
 }
 

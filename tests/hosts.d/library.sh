@@ -1,5 +1,5 @@
 # Sourced, not run. Whole Debian hosts on this machine: each is a container of systemd-nspawn with its own systemd, files and
-# address, on a network without a way out. They are removed when the script exits. A complete script, to run as root:
+# address, on an isolated network. They are removed when the script exits. A complete script, to run as root:
 #
 #     . tests/hosts.d/library.sh                  # TRIREME_BIN names the binary; the default is target/release/trireme
 #     with_packages docker.io                     # optional: more Debian packages for the hosts that follow
@@ -78,7 +78,7 @@ until_true() { # until_true SECONDS COMMAND…
     done
 }
 
-refused() { # refused TEXT COMMAND…: fails, and says why
+refused() { # refused TEXT COMMAND…: the command must fail and print TEXT
     local text="$1"
     shift
     ! "$@" >"$work/refused" 2>&1 && grep -F "$text" "$work/refused" || { cat "$work/refused"; return 1; }
@@ -96,13 +96,13 @@ each() { # each FUNCTION HOST…: calls it for all hosts at once
 
 # Files
 
-prepare() { # what hosts need from Debian
+prepare() { # installs the tools for running hosts, and fetches Debian's files
     install_packages "$work/packages.log" \
         $(missing_packages systemd-container debootstrap binutils bc curl procps iproute2 util-linux) &&
         (flock 9 && debian_files) 9>"$debian.lock"
 }
 
-debian_files() { # what a server has after Debian's installer and one apt-get install
+debian_files() { # builds the root file system of a minimal Debian server
     local packages="$HOST_PACKAGES openssh-client openssh-server" scratch="$debian.new" mirror
     [ "$(cat "$debian/packages" 2>/dev/null)" = "$packages" ] && return 0
     rm -rf "$debian" "$debian"+* "$scratch"
@@ -141,7 +141,7 @@ make_layer() { # make_layer FOLDER PACKAGE…
     ) 9>"$1.lock"
 }
 
-make_package() { # of the binary under test, uncompressed, unless the last one is still current
+make_package() { # packages the binary under test, uncompressed, unless the last package is current
     local inputs
     inputs=$(stat --dereference --format '%n %s %y' "$bin" "$repository/deploy/package") || return 1
     if [ ! -e "$package" ] || [ "$(cat "$output/inputs")" != "$inputs" ]; then
@@ -159,7 +159,7 @@ hosts() { # [deb=/shared/FILE.deb] hosts HOST…
     step "install $*" each install_trireme "$@"
 }
 
-network() { # the switch
+network() { # creates the switch that connects the hosts
     [ ! -e "/run/netns/$switch" ] || return 0
     ip netns add $switch && ip -n $switch link set lo up && ip -n $switch link add br0 type bridge &&
         ip -n $switch link set br0 up && ip -n $switch address add $gateway/24 dev br0
@@ -173,8 +173,8 @@ plug_in() { # plug_in HOST
     } && ip -n $switch link set "$1" master br0 up
 }
 
-# Runs in a mount namespace of its own, which ends with the host. Where this machine has its controllers in cgroup v1, the
-# host gets them there, too, before its systemd starts: a kernel gives each controller to one hierarchy only.
+# Runs in its own mount namespace, which ends with the host. If this machine has its controllers in cgroup v1, they are
+# mounted as v1 in the host too, before its systemd starts: the kernel binds each controller to one hierarchy only.
 machine='
     set -e
     host=$1 folder=$2 shared=$3 kubectl=$4
@@ -290,7 +290,7 @@ join_node() {
         on "$1" kubectl --kubeconfig /etc/kubernetes/kubelet.conf wait --for=condition=DiskPressure=False "node/$1" --timeout=20s
 }
 
-remove() { # everything that the script has started
+remove() { # removes everything that the script has started
     local host pid group
     for host in $(booted); do
         is_off "$host" >/dev/null || { pid=$(init_of "$host"); kill -KILL "$(<"$work/$host/pid")" "$pid"; echo "$pid"; }

@@ -27,7 +27,7 @@ import (
 // service is the name of the operator's Service, and of the Secret with its certificate.
 const service = "pages"
 
-// createCertificates makes the serving certificate, which stays when the chart is upgraded.
+// createCertificates creates the serving certificate, which is kept when the chart is upgraded.
 func createCertificates(ctx context.Context, users client.Client, namespace string) error {
 	certificate, key, err := selfSigned(fmt.Sprintf("%s.%s.svc", service, namespace))
 	if err != nil {
@@ -74,7 +74,7 @@ func selfSigned(name string) (certificate, key []byte, err error) {
 	return out[0].Bytes(), out[1].Bytes(), nil
 }
 
-// patchCertificates tells the API server whom to trust wherever it calls the operator.
+// patchCertificates sets the CA bundle in every object through which the API server calls the operator.
 func patchCertificates(ctx context.Context, users client.Client, namespace string) error {
 	var secret corev1.Secret
 	if err := users.Get(ctx, client.ObjectKey{Namespace: namespace, Name: service}, &secret); err != nil {

@@ -1,5 +1,5 @@
-// Command operator is an operator as people write them with controller-runtime: a custom resource, Page, becomes a
-// ConfigMap. It has admission and conversion webhooks and serves an API of its own beside them. Its tests run it on
+// Command operator is a typical controller-runtime operator: it reconciles a custom resource, Page, into a
+// ConfigMap. It has admission and conversion webhooks and serves an aggregated API. Its tests run it against
 // Trireme's store and API server, which envtest starts; chart/ installs it in a cluster.
 package main
 
@@ -19,7 +19,7 @@ import (
 	"sigs.k8s.io/controller-runtime/pkg/webhook"
 )
 
-// verbs are what the command can be told to do, in the namespace where it runs.
+// verbs are the subcommands. Each works in the namespace that the operator runs in.
 var verbs = map[string]func(ctx context.Context, scheme *runtime.Scheme, namespace string) error{
 	"serve":               serve,
 	"create-certificates": withClient(createCertificates),
@@ -63,7 +63,7 @@ func withClient(
 	}
 }
 
-// serve runs the controller where it leads, and everywhere the webhooks and the API.
+// serve runs the webhooks and the API on every replica, and the controller on the leader.
 func serve(ctx context.Context, scheme *runtime.Scheme, namespace string) error {
 	config, err := ctrl.GetConfig()
 	if err != nil {

@@ -11,7 +11,7 @@ import (
 
 var older = schema.GroupVersion{Group: groupVersion.Group, Version: "v1beta1"}
 
-// OlderPage is a page as v1beta1 had it: the text was called message, and there was no language.
+// OlderPage is version v1beta1 of Page. Its text is called message, and it has no language.
 type OlderPage struct {
 	metav1.TypeMeta   `json:",inline"`
 	metav1.ObjectMeta `json:"metadata,omitempty"`
@@ -19,12 +19,12 @@ type OlderPage struct {
 	Status            PageStatus    `json:"status,omitempty"`
 }
 
-// OlderPageSpec is what the user wants.
+// OlderPageSpec is the desired state of an OlderPage.
 type OlderPageSpec struct {
 	Message string `json:"message"`
 }
 
-// language is the annotation that keeps what v1beta1 has no field for.
+// language is the annotation that preserves the language in v1beta1, which has no such field.
 const language = "tests.trireme.local/language"
 
 // DeepCopyObject implements runtime.Object.

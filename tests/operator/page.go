@@ -17,7 +17,7 @@ import (
 
 var groupVersion = schema.GroupVersion{Group: "tests.trireme.local", Version: "v1"}
 
-// Page is a text that a ConfigMap is to hold.
+// Page is a text that the operator copies into a ConfigMap.
 type Page struct {
 	metav1.TypeMeta   `json:",inline"`
 	metav1.ObjectMeta `json:"metadata,omitempty"`
@@ -25,13 +25,13 @@ type Page struct {
 	Status            PageStatus `json:"status,omitempty"`
 }
 
-// PageSpec is what the user wants.
+// PageSpec is the desired state of a Page.
 type PageSpec struct {
 	Text     string `json:"text"`
 	Language string `json:"language,omitempty"`
 }
 
-// PageStatus is what the operator has done.
+// PageStatus is the observed state of a Page.
 type PageStatus struct {
 	ConfigMap          string `json:"configMap,omitempty"`
 	ObservedGeneration int64  `json:"observedGeneration,omitempty"`
@@ -72,7 +72,7 @@ func addToScheme(scheme *runtime.Scheme) {
 	metav1.AddToGroupVersion(scheme, older)
 }
 
-// reconciler keeps each page's ConfigMap, by server-side apply.
+// reconciler maintains each page's ConfigMap with server-side apply.
 type reconciler struct {
 	client.Client
 	name string
@@ -101,7 +101,7 @@ func (r *reconciler) Reconcile(ctx context.Context, request ctrl.Request) (ctrl.
 	return ctrl.Result{}, r.Status().Update(ctx, &page)
 }
 
-// webhooks default and check pages.
+// webhooks default and validate pages.
 type webhooks struct{}
 
 func (webhooks) Default(_ context.Context, page *Page) error {
@@ -129,7 +129,7 @@ func (webhooks) ValidateDelete(_ context.Context, page *Page) (admission.Warning
 	return nil, nil
 }
 
-// addTo makes a manager run the operator: its controller, and both webhooks.
+// addTo registers the controller and both webhooks with a manager.
 func addTo(manager ctrl.Manager, name string) error {
 	err := ctrl.NewControllerManagedBy(manager).Named(name).For(&Page{}).Owns(&corev1.ConfigMap{}).
 		Complete(&reconciler{manager.GetClient(), name})

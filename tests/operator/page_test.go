@@ -22,7 +22,7 @@ import (
 	"sigs.k8s.io/controller-runtime/pkg/webhook"
 )
 
-// An operator that two processes run: the one that leads is stopped, the other goes on.
+// TestOperator runs two replicas of the operator, stops the leader, and expects the other one to take over.
 func TestOperator(t *testing.T) {
 	log.SetLogger(zap.New(zap.WriteTo(testWriter{t}), zap.StacktraceLevel(zapcore.PanicLevel)))
 	scheme := runtime.NewScheme()

@@ -20,7 +20,7 @@ const (
 	summariesPath    = "/apis/" + summariesVersion
 )
 
-// Summary says how many pages a namespace has. Nobody stores it: it is computed when somebody asks.
+// Summary reports the number of pages in a namespace. It is computed for each request and never stored.
 type Summary struct {
 	metav1.TypeMeta   `json:",inline"`
 	metav1.ObjectMeta `json:"metadata"`
@@ -35,14 +35,14 @@ type SummaryList struct {
 	Items           []Summary `json:"items"`
 }
 
-// summaries is an API that the API server aggregates: it asks here as its front proxy, and says for whom.
+// summaries is an aggregated API. The API server calls it as the front proxy, and passes the user in headers.
 type summaries struct {
 	pages      client.Reader
 	authority  *x509.CertPool
 	frontProxy []string
 }
 
-// newSummaries learns from the cluster whose certificates the front proxy shows.
+// newSummaries reads the front proxy's CA from the cluster.
 func newSummaries(ctx context.Context, manager ctrl.Manager) (*summaries, error) {
 	var published corev1.ConfigMap
 	key := client.ObjectKey{Namespace: "kube-system", Name: "extension-apiserver-authentication"}

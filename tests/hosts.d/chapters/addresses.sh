@@ -1,6 +1,6 @@
 # Hosts restart with other addresses: workers follow, masters are moved, with and without a virtual IP.
 
-readdress() { # readdress HOST ADDRESS: it loses its power, and boots with that address
+readdress() { # readdress HOST ADDRESS: the host loses power, and boots with that address
     lose_power "$1" && ip -n "$switch-$1" -4 address flush dev eth0 && address[$1]=$2 &&
         ip -n "$switch-$1" address add "$2/24" dev eth0 && boot "$1"
 }
@@ -10,11 +10,11 @@ works() { # works HOST: its Node has the new address, and the API server verifie
         on h1 kubectl get --raw "/api/v1/nodes/$1/proxy/healthz"
 }
 
-routes() { # routes HOST OTHER: to the other host's pods
+routes() { # routes HOST OTHER: HOST has a route to the pods of OTHER
     on "$1" ip route | grep "^10\.244\..* via ${address[$2]} "
 }
 
-told() { # told MASTER
+told() { # told MASTER: the master's log, doctor and status all recommend trireme move
     until_true 30 eval "on $1 journalctl -u trireme | grep -F 'trireme move'" &&
         refused "trireme move" on "$1" trireme doctor && on "$1" trireme status | grep -F "trireme move"
 }

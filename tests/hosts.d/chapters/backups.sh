@@ -1,4 +1,4 @@
-# Backups happen by themselves, leave space on their disk, and the cluster goes back to any second.
+# Backups run automatically and leave free space on their disk; the cluster is restored to a point in time.
 
 now() { date -u +%FT%T.%3NZ; }
 backups() { on h1 sh -c "ls /var/backups/trireme/${1:-*}/backups"; }
@@ -6,7 +6,7 @@ doctor() { on h1 trireme doctor 2>&1 || true; } # a single master is always repo
 has() { [ "$(on h1 kubectl get secrets --output name | xargs)" = "$*" ]; }
 back_to() { on h1 trireme reset --force && on h1 trireme restore --to-time "$1"; }
 
-replace_key() { # the Secrets that were written so far can no longer be read
+replace_key() { # replaces the encryption key: the Secrets written so far can no longer be read
     on h1 sed -i -E "s|(secret: ).*|\1$key|" /etc/kubernetes/pki/encryption-config.yaml &&
         on h1 systemctl restart trireme && until_true 30 on h1 kubectl get --raw /readyz
 }

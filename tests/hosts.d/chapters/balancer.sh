@@ -1,6 +1,6 @@
-# A cluster behind an operator's own balancer, known by name. A worker shuts down gracefully and joins again in other roles.
+# A cluster behind an external load balancer with a DNS name. A worker shuts down gracefully and rejoins in other roles.
 
-# An operator's own balancer, on h3.
+# An external load balancer, on h3.
 balancer="defaults
   mode tcp
   timeout connect 1s
@@ -11,7 +11,7 @@ listen api
   server h1 ${address[h1]}:6443 check inter 500ms rise 1
   server h4 ${address[h4]}:6443 check inter 500ms rise 1"
 
-# A name server on the hosts' switch, which knows one name.
+# A DNS server on the hosts' switch, with a single record.
 outside='
 import socket
 server = socket.socket(type=socket.SOCK_DGRAM)
@@ -25,7 +25,7 @@ while True:
     record = bytes([0xC0, 12, 0, 1, 0, 1, 0, 0, 0, 60, 0, 4, 192, 0, 2, 7])
     server.sendto(head + question + record * found, client)'
 
-names() { # names HOST…: they know the balancer from /etc/hosts, and have that name server
+names() { # names HOST…: these hosts get the balancer's name in /etc/hosts, and use that DNS server
     local host
     serve python3 -c "$outside"
     for host in "$@"; do
@@ -33,19 +33,19 @@ names() { # names HOST…: they know the balancer from /etc/hosts, and have that
     done
 }
 
-# A pod that takes longer to end than the five seconds that logind waits by default.
+# A pod that takes longer to terminate than the five seconds that logind waits by default.
 slow='{"apiVersion": "v1", "kind": "Pod", "metadata": {"name": "slow"}, "spec": {
     "volumes": [{"name": "host", "hostPath": {"path": "/var/tmp"}}],
     "containers": [{"name": "slow", "image": "trireme.local/pause:1", "volumeMounts": [{"name": "host", "mountPath": "/host"}],
         "command": ["/bin/sh", "-c", "trap \"sleep 7; touch /host/ended; exit 3\" TERM; sleep 3600 & wait"]}]}}'
 
-shut_down() { # shut_down HOST, through logind, when its kubelet has asked for time
+shut_down() { # shut_down HOST: powers it off through logind, once its kubelet holds an inhibitor lock
     on "$1" sh -c 'echo "shutdownGracePeriod: 30s" >>/var/lib/kubelet/config.yaml && systemctl restart kubelet' &&
         until_true 30 eval "on $1 systemd-inhibit --list | grep '^kubelet .* delay'" &&
         on h1 kubectl exec slow -- true && on "$1" systemctl poweroff --no-block && until_true 150 is_off "$1"
 }
 
-ended() { # ended HOST: the slow pod has had its time there, and the cluster was told before the host went off
+ended() { # ended HOST: the slow pod got its grace period, and its status was reported before the power-off
     local pod='{.status.phase} {.status.reason} {.status.containerStatuses[0].state.terminated.exitCode}'
     pod+=' {.status.conditions[?(@.type=="DisruptionTarget")].reason}: {.status.message}'
     on h1 kubectl get pod slow --output "jsonpath=$pod" | tee /dev/stderr |
@@ -71,7 +71,7 @@ step "it resolves a name outside the cluster" until_true 60 eval \
 step "h2 shuts down" shut_down h2
 step "its pod has ended in its own time, and is reported" ended h2
 step "h2 comes back" eval 'boot h2 && until_true 60 ready 1'
-# Each time the cluster still has what h2 was before: a node that is Ready, a master in cluster-info.
+# At each join the cluster still has the records of h2's previous role: a Ready Node, or a master in cluster-info.
 step "h2 is reset, and joins at once under another name" eval 'on h2 trireme reset --force && on h2 $join --name other'
 step "then as a master" eval 'on h2 trireme reset --force && on h2 $master &&
     until_true 30 eval "on h1 kubectl --namespace kube-public get configmap cluster-info --output yaml | grep h2="'

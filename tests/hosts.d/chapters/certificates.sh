@@ -1,19 +1,19 @@
 # Masters restart, certificates are renewed and the CAs are rotated while the API is polled.
 
-restarted() { # one master after the other
+restarted() { # restarts one master after the other
     local host
     for host in h1 h4 h5; do
         on $host systemctl restart trireme && until_true 30 well || return 1
     done
 }
 
-renewed() { # all certificates of a master, in use by its servers
+renewed() { # all certificates of a master are renewed, and its servers use them
     local old
     old=$(on h4 sha256sum /etc/kubernetes/pki/apiserver.crt) && on h4 trireme certs renew && sleep 8 &&
         [ "$(on h4 sha256sum /etc/kubernetes/pki/apiserver.crt)" != "$old" ] && on h4 trireme certs && well
 }
 
-# A certificate of h4 as it is 80 days before its end. The agent looks soon after its start, and then once an hour.
+# A certificate of h4 that expires in 80 days. The agent checks soon after it starts, and then hourly.
 aged() {
     local pki=/etc/kubernetes/pki
     local file=$pki/front-proxy-client
@@ -25,11 +25,11 @@ aged() {
         until_true 60 on h4 openssl x509 -in $file.crt -noout -checkend $((300 * 24 * 3600)) && until_true 30 well
 }
 
-authority() { # authority HOST FILE: whose certificate that is
+authority() { # authority HOST FILE: prints the certificate's issuer
     on "$1" cat "$2" | openssl x509 -noout -issuer | sed 's/.*= *//'
 }
 
-rotated() { # new authorities for the cluster: every certificate is theirs
+rotated() { # the cluster gets new CAs, which sign every certificate
     on h1 trireme certs rotate-ca --ssh "$ssh" || return 1
     local new host
     new=$(authority h1 /etc/kubernetes/pki/ca.crt) && [ "$new" != kubernetes ] || return 1
@@ -38,7 +38,7 @@ rotated() { # new authorities for the cluster: every certificate is theirs
     on h1 kubectl --kubeconfig /root/former.conf get nodes && well
 }
 
-finished() { # what the former authorities have signed opens nothing any more
+finished() { # certificates of the old CAs are no longer accepted
     on h1 trireme certs rotate-ca --finish --ssh "$ssh" && well &&
         refused "unknown certificate authority" on h1 kubectl --kubeconfig /root/former.conf get nodes
 }

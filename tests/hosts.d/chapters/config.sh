@@ -2,7 +2,7 @@
 
 config=/etc/trireme/config.yaml flags=/etc/trireme/flags
 
-# As an editor on Windows saves it: with a byte-order mark and CRLF.
+# A file as a Windows editor saves it, with a byte-order mark and CRLF.
 first=$'\xef\xbb\xbf'$(sed 's/$/\r/' <<'EOT'
 # The first master.
 pod-network: 10.50.0.0/16

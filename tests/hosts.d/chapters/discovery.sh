@@ -1,6 +1,7 @@
 # Hosts with two interfaces find the right address, verify the cluster, and finish interrupted commands.
 
-# The default route leads away from the other hosts, as with Vagrant. All hosts have the same address there.
+# The default route uses a NAT interface that does not reach the other hosts, as in Vagrant. All hosts have the same
+# address on it.
 second_interface() { # second_interface HOST
     on "$1" sh -ec 'ip link add eth1 type veth peer name outside; ip link set outside up; ip link set eth1 up
         ip address add 10.93.0.15/24 dev eth1; ip route add default via 10.93.0.254'

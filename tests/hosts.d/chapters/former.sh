@@ -16,7 +16,7 @@ versions() { # the installed package of each host
     for host in $(booted); do on $host dpkg-query -W trireme; done
 }
 
-stays() { # stays TEXT: going back is refused for that reason, and no host is changed
+stays() { # stays TEXT: a downgrade is refused with that message, and no host is changed
     versions >"$work/versions" && refused "$1" on h1 trireme upgrade --ssh "$ssh" /shared/former.deb &&
         versions | diff "$work/versions" -
 }

@@ -5,7 +5,7 @@ first_pod() {
         k wait --for=condition=Ready pod/first --timeout=90s && k delete pod first --wait=false
 }
 
-idle_memory() { # of all processes of Trireme on h1, cluster DNS included
+idle_memory() { # the memory of all Trireme processes on h1, cluster DNS included
     local kilobytes
     kilobytes=$(on h1 sh -c 'for pid in $(pgrep -x trireme); do cat /proc/$pid/smaps_rollup; done' |
         awk '/^Pss:/ { sum += $2 } END { print sum }')
@@ -40,7 +40,7 @@ as_master() { # as_master HOST
     join_node "$1" $master
 }
 
-declined() { # at a terminal
+declined() { # the confirmation prompt is declined at a terminal
     on h4 sysctl net.ipv4.ip_forward=0 || return 1
     { until_true 60 grep -F "Go on?" "$work/refused" >&2 && echo n; } |
         refused "nothing was changed" on h4 script -qec "$join" /dev/null &&

@@ -13,15 +13,15 @@ revoked() {
         on h1 trireme token revoke "$id" && refused "does not take the token" on h3 $line
 }
 
-too_new() { # too_new WORD…: a join line, typed with this build as if it were of Kubernetes 1.99
+too_new() { # too_new WORD…: runs a join command with this build posing as Kubernetes 1.99
     local version
     version=$(dpkg-deb --field "$package" Kubernetes-Version) &&
         on h3 sh -c "sed 's/$version/v1.99.0/g' /usr/bin/trireme >/var/tmp/trireme && chmod 755 /var/tmp/trireme" &&
         refused "too far from" on h3 /var/tmp/trireme "${@:2}"
 }
 
-# taken TEXT HOST COMMAND…: h3 is refused with that host's address. A route makes it one that a router may translate to h3's,
-# which only the cluster knows to be taken.
+# taken TEXT HOST COMMAND…: h3 cannot join with that host's address. A route makes the address look like a NAT address
+# of h3, so only the cluster can detect the conflict.
 taken() {
     local route=("${address[$2]}" via 10.92.0.254) done=0
     on h3 ip route add "${route[@]}" && refused "$1" on h3 "${@:3}" --address "${address[$2]}" || done=1

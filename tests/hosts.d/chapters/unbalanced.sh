@@ -1,10 +1,10 @@
 # A cluster without a balancer: each worker balances over the masters itself, and its firewall drops forwarded packets.
 
-accepts() { # accepts HOST NUMBER: so many rules for pods are in iptables' chain FORWARD
+accepts() { # accepts HOST NUMBER: iptables' FORWARD chain has that number of rules for pods
     [ "$(on "$1" iptables --wait 5 -S FORWARD | grep -c 'comment "\?trireme"\? ')" = "$2" ]
 }
 
-moved() { # moved HOST: its connections to the API lead to others than h1
+moved() { # moved HOST: the host's API connections go to masters other than h1
     local open
     open=$(ip netns exec "$switch-$1" ss -Htn state established dport = :6443)
     ! grep -F "${address[h1]}:" <<<"$open" && grep -E "(${address[h4]}|${address[h5]}):" <<<"$open"
@@ -23,7 +23,7 @@ step "an address twice is refused" refused "stands twice" on h3 ${join/$all/$all
 join=${join/$all/${address[h2]}:6443,$all}
 step "h3: trireme join, past an address that does not answer" join_node h3 $join
 step "h2 knows the later masters" until_true 30 on h2 grep -F "${address[h5]}:6443" /etc/trireme/haproxy.cfg
-# Debian's own HAProxy runs, too; the brackets keep the shell's own command line out.
+# Debian's own HAProxy runs too. The brackets keep pgrep from matching the shell's own command line.
 step "and its former balancer has ended" until_true 10 on h2 sh -c '[ "$(pgrep -fc "[/]etc/trireme/haproxy.cfg")" = 2 ]'
 for host in h2 h3; do step "$host drops forwarded packets, as with Docker" on $host iptables --wait 5 -P FORWARD DROP; done
 step "those of pods are accepted" until_true 30 eval 'accepts h2 2 && accepts h3 2'

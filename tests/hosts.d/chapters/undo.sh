@@ -44,7 +44,7 @@ EOF
         k patch pv "$(field pvc/data .spec.volumeName)" --patch '{"spec": {"persistentVolumeReclaimPolicy": "Retain"}}'
 }
 
-says() { # says TEXT COMMAND…: succeeds, and prints that
+says() { # says TEXT COMMAND…: the command must succeed and print TEXT
     "${@:2}" | tee "$work/said" && grep -qE "$1" "$work/said"
 }
 

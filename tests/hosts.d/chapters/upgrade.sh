@@ -11,7 +11,7 @@ other_packages() {
         relabelled far 's/^Kubernetes-Version: .*/Kubernetes-Version: v1.99.0/'
 }
 
-halted() { # h2's kubelet does not come up again: the upgrade ends there, and h3 keeps its process
+halted() { # h2's kubelet fails to restart: the upgrade stops there, and h3 keeps its process
     local folder=/run/systemd/system/kubelet.service.d before
     before=$(on h3 systemctl show --property MainPID kubelet) &&
         on h2 sh -c "mkdir -p $folder && printf '[Service]\nExecStart=\nExecStart=/bin/false\n' >$folder/dead.conf" &&

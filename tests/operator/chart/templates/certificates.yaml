@@ -1,5 +1,5 @@
-# Hooks, as many public charts have them: a Job makes the certificate before anything is installed, another one tells the
-# API server whom to trust when everything is there.
+# Helm hooks, as in many public charts: one Job creates the certificate before the installation, and another one sets
+# the CA bundles after it.
 apiVersion: v1
 kind: ServiceAccount
 metadata:

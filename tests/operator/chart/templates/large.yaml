@@ -1,4 +1,4 @@
-# Larger than the annotation that a client-side apply writes may be, as some public definitions are.
+# A CRD that exceeds the size limit of client-side apply's annotation, as some public CRDs do.
 apiVersion: apiextensions.k8s.io/v1
 kind: CustomResourceDefinition
 metadata: {name: archives.tests.trireme.local}

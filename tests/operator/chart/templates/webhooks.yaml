@@ -1,4 +1,4 @@
-# envtest reads this file, too, as it stands: what Helm fills in is quoted.
+# envtest reads this file without rendering it, so Helm's template expressions are quoted.
 apiVersion: admissionregistration.k8s.io/v1
 kind: MutatingWebhookConfiguration
 metadata:
