@@ -1,13 +1,13 @@
-//! The back-off of a broken watch: client-go's, with a lower cap.
+//! Backoff for restarting a broken watch: the same as client-go's, with a lower cap.
 
 use kube::runtime::{utils::Backoff, watcher::DefaultBackoff};
 use std::time::Duration;
 
-/// The longest pause. With client-go's minute, a node that is back from a partition is Ready long before its proxy has
-/// current routes and endpoints.
+/// The maximum delay. With client-go's cap of one minute, a node that recovers from a partition becomes Ready
+/// long before its proxy has current routes and endpoints.
 const LONGEST: Duration = Duration::from_secs(8);
 
-/// Pauses between the attempts of a watch.
+/// The delays between attempts to restart a watch.
 #[derive(Default)]
 pub struct WatchBackoff(DefaultBackoff);
 
@@ -15,7 +15,7 @@ impl Iterator for WatchBackoff {
     type Item = Duration;
 
     fn next(&mut self) -> Option<Duration> {
-        // The cap has a jitter of its own, or all clients would return at once.
+        // The cap has its own jitter, so that clients do not all reconnect at once.
         Some(self.0.next()?.min(LONGEST.mul_f64(rand::random_range(0.5..=1.0))))
     }
 }

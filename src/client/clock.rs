@@ -1,17 +1,17 @@
-//! The seam through which components see time, so that tests decide it.
+//! The components' source of time, which tests can replace.
 //!
-//! Two clocks: the machine's says what time it is and may step (a time server came back, a virtual machine was moved);
-//! the other only runs forward and is the one for "how long".
+//! The wall clock may jump, for example after an NTP correction or a VM migration. Use the monotonic clock to
+//! measure durations.
 
 use jiff::Timestamp;
 use std::time::{Duration, Instant};
 
-/// Tells the time.
+/// A wall clock and a monotonic clock.
 pub trait Clock: Send + Sync {
-    /// Now, for what others read. It may be earlier than it was a moment ago.
+    /// The wall-clock time, for timestamps that other processes read. It may move backwards.
     fn now(&self) -> Timestamp;
 
-    /// How long this clock has been running; never goes back and never jumps.
+    /// The monotonic time since this clock was created.
     fn uptime(&self) -> Duration;
 }
 

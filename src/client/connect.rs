@@ -1,7 +1,7 @@
-//! The connection: kube's client, made from a kubeconfig, and a fenced copy of it for an elected leader.
+//! The API server client: a kube-rs client built from a kubeconfig, and a fenced copy for an elected leader.
 //!
-//! Keeps true: who was cut off knows it seconds after the network is back. A watch is silent for minutes where nothing
-//! changes, and the other side may have given the connection up meanwhile: kernels ask each other whether it is there.
+//! TCP keepalive detects a dead connection within seconds after a partition heals. Without it, an idle watch
+//! could wait for minutes on a connection that the server has already dropped.
 
 use crate::{EPOCH_HEADER, Error, Leadership, metrics::Counted};
 use http::{HeaderName, HeaderValue, header::USER_AGENT};
@@ -15,13 +15,13 @@ use rustls::crypto::CryptoProvider;
 use std::{path::Path, time::Duration};
 use tower::{BoxError, ServiceBuilder, retry::RetryLayer};
 
-/// A host that is gone must be noticed before a lease of two seconds runs out.
+/// An unreachable host must be detected before a two-second Lease expires.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// After how long of silence the other side's kernel is asked, and how often and how many times without an answer.
-const SILENCE: (Duration, Duration, u32) = (Duration::from_secs(5), Duration::from_secs(1), 5);
-/// What was sent is acknowledged by then, or the connection is given up.
-const UNACKNOWLEDGED: Duration = Duration::from_secs(10);
+/// TCP keepalive: idle time, probe interval and number of probes.
+const TCP_KEEPALIVE: (Duration, Duration, u32) = (Duration::from_secs(5), Duration::from_secs(1), 5);
+/// `TCP_USER_TIMEOUT`: the connection is closed if sent data stays unacknowledged for this long.
+const TCP_USER_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// A client of the API server; cheap to clone.
 #[derive(Clone)]
@@ -40,8 +40,8 @@ pub async fn connect(path: &Path, agent: &str) -> Result<Client, Error> {
     Client::new(config, agent)
 }
 
-/// Reads a kubeconfig file. The error of a malformed one says where, not what: the parser quotes the lines around a
-/// mistake, and they hold tokens and keys.
+/// Reads a kubeconfig file. The error for a malformed file gives only the line number, because the parser's
+/// message quotes the surrounding lines, which may contain tokens and keys.
 pub fn kubeconfig_file(path: &Path) -> Result<Kubeconfig, Error> {
     Kubeconfig::read_from(path).map_err(|source| {
         let path = path.display().to_string();
@@ -77,7 +77,7 @@ impl Client {
         Ok(Self { kube, config })
     }
 
-    /// The library's client, for `kube::Api`.
+    /// The kube-rs client, for `kube::Api`.
     #[must_use]
     pub fn kube(&self) -> kube::Client {
         self.kube.clone()
@@ -89,7 +89,7 @@ impl Client {
         &self.config
     }
 
-    /// A client whose every write fails once the given leadership is over (409 Conflict).
+    /// A client whose writes fail with 409 Conflict once the given leadership has ended.
     pub fn fenced(&self, leadership: &Leadership) -> Result<Self, Error> {
         let mut config = self.config.clone();
         let value = HeaderValue::from_str(&leadership.claim())
@@ -98,27 +98,28 @@ impl Client {
         Self::build(config)
     }
 
-    /// A client for other work of the same component that should not share connections with this one,
-    /// such as lease renewals, which must never wait behind bulk requests.
+    /// A copy of this client with its own connections, for requests such as Lease renewals that must not
+    /// queue behind bulk requests.
     pub fn separate(&self) -> Result<Self, Error> {
         Self::build(self.config.clone())
     }
 }
 
-/// The library's client as it makes it itself, but for the connection, whose settings it keeps to itself.
+/// Builds the client as kube-rs does, but with our own TCP connector, because kube-rs does not expose the TCP
+/// settings.
 fn over_tcp(config: &Config) -> kube::Result<kube::Client> {
     if CryptoProvider::get_default().is_none() {
-        // Somebody else may have been faster.
+        // Fails only if another thread has just installed a provider.
         let _ = rustls::crypto::aws_lc_rs::default_provider().install_default();
     }
     let mut tcp = HttpConnector::new();
     tcp.enforce_http(false);
     tcp.set_nodelay(true);
-    let (silence, interval, times) = SILENCE;
+    let (silence, interval, times) = TCP_KEEPALIVE;
     tcp.set_keepalive(Some(silence));
     tcp.set_keepalive_interval(Some(interval));
     tcp.set_keepalive_retries(Some(times));
-    tcp.set_tcp_user_timeout(Some(UNACKNOWLEDGED));
+    tcp.set_tcp_user_timeout(Some(TCP_USER_TIMEOUT));
     let mut connector = TimeoutConnector::new(config.rustls_https_connector_with_connector(tcp)?);
     connector.set_connect_timeout(config.connect_timeout);
     connector.set_write_timeout(config.write_timeout);

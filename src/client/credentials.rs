@@ -1,4 +1,5 @@
-//! Credentials that change while a component runs: a kubeconfig that is still to be made, certificates that are renewed.
+//! Credentials that change while a component runs: a kubeconfig that does not exist yet, and renewed
+//! certificates.
 
 use crate::kubeconfig_file;
 use std::{
@@ -10,32 +11,33 @@ use std::{
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 
-/// How often the files are looked at: a certificate is renewed long before it ends.
-const LOOK: Duration = Duration::from_secs(60);
-/// How often it is looked whether a kubeconfig is there.
-const WAIT: Duration = Duration::from_millis(200);
-/// A wait is told of every so many looks.
-const TELL: u32 = 50;
+/// How often the credential files are checked. Certificates are renewed long before they expire.
+const RENEWAL_POLL: Duration = Duration::from_secs(60);
+/// How often to check whether a missing kubeconfig has appeared.
+const CREATION_POLL: Duration = Duration::from_millis(200);
+/// The number of checks between log messages while waiting.
+const LOG_EVERY: u32 = 50;
 
-/// Returns when a kubeconfig is there: on a node that joins, the kubelet makes it.
+/// Waits until the kubeconfig exists. On a joining node, the kubelet creates it.
 pub async fn made(path: &Path) {
     for look in 0_u32.. {
         if path.exists() {
             return;
         }
-        if look % TELL == 0 {
-            tracing::info!(path = %path.display(), "waiting for the kubeconfig, which is not there yet");
+        if look % LOG_EVERY == 0 {
+            tracing::info!(path = %path.display(), "waiting for the kubeconfig to be created");
         }
-        sleep(WAIT).await;
+        sleep(CREATION_POLL).await;
     }
 }
 
-/// Returns when a kubeconfig, or a certificate or token that it names, is another one: connections are to be made anew.
+/// Waits until the kubeconfig, or a certificate or token file that it references, changes. The caller should
+/// then reconnect.
 pub async fn renewed(path: &Path) {
     let known = contents(path);
     loop {
-        sleep(LOOK).await;
-        // What cannot be read now is being replaced.
+        sleep(RENEWAL_POLL).await;
+        // An unreadable file is assumed to be in the middle of being replaced.
         let now = contents(path);
         if now.is_some() && now != known {
             return tracing::info!(path = %path.display(), "the credentials have changed");
@@ -43,10 +45,11 @@ pub async fn renewed(path: &Path) {
     }
 }
 
-/// Runs a component until `stop`, and anew whenever its credentials have changed: a leader hands its lease over before.
+/// Runs a component until `stop`, and restarts it whenever its credentials change. A leader releases its
+/// Lease before the restart.
 ///
 /// # Errors
-/// What `run` gives.
+/// Returns the error of `run`.
 pub async fn with_credentials<E, F: Future<Output = Result<(), E>>>(
     path: PathBuf,
     stop: CancellationToken,
@@ -63,7 +66,7 @@ pub async fn with_credentials<E, F: Future<Output = Result<(), E>>>(
     }
 }
 
-/// The kubeconfig and all files that it names, if they can be read.
+/// The contents of the kubeconfig and of all files that it references; `None` if any is unreadable.
 fn contents(path: &Path) -> Option<Vec<Vec<u8>>> {
     let users = kubeconfig_file(path).ok()?.auth_infos;
     let named = users.into_iter().filter_map(|user| user.auth_info).flat_map(|user| {
@@ -92,12 +95,12 @@ mod tests {
             let config = config.clone();
             async move { renewed(&config).await }
         });
-        sleep(LOOK * 3).await;
+        sleep(RENEWAL_POLL * 3).await;
         fs::remove_file(&certificate).unwrap();
-        sleep(LOOK * 3).await;
+        sleep(RENEWAL_POLL * 3).await;
         assert!(!waiting.is_finished());
         fs::write(&certificate, "two").unwrap();
-        tokio::time::timeout(LOOK * 2, waiting).await.unwrap().unwrap();
+        tokio::time::timeout(RENEWAL_POLL * 2, waiting).await.unwrap().unwrap();
     }
 
     #[tokio::test(start_paused = true)]
@@ -115,9 +118,9 @@ mod tests {
             }
         };
         let renew = async {
-            sleep(LOOK / 2).await;
+            sleep(RENEWAL_POLL / 2).await;
             fs::write(&config, r#"{"apiVersion": "v1", "kind": "Config", "users": []}"#).unwrap();
-            sleep(LOOK * 2).await;
+            sleep(RENEWAL_POLL * 2).await;
             assert_eq!(rounds.get(), 2);
             stop.cancel();
         };

@@ -1,8 +1,9 @@
-//! Objects of lists and watches, decoded one by one: one that this build cannot read costs that object only.
+//! Decodes the objects of lists and watches one by one, so that an undecodable object does not affect the
+//! others.
 //!
-//! Keeps true: an object that cannot be decoded is still known by its metadata, as far as that can be read; what is
-//! said about it names the field and never its content. The text of an object is read as it came, which needs a watch
-//! event's type before its object: API servers write it so.
+//! An undecodable object is still identified by its readable metadata. Errors name the field but never its
+//! content. Objects are parsed from their raw JSON, which requires a watch event's `type` to precede its
+//! `object`, as it does in API server responses.
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use kube::{Resource, core::DynamicResourceScope};
@@ -10,21 +11,21 @@ use serde::{Deserialize, Deserializer, de::DeserializeOwned};
 use serde_json::{Value, value::RawValue};
 use std::{borrow::Cow, fmt};
 
-/// An object as it came, without `managedFields`. Use it as the type of a [`kube::Api`] that lists or watches.
+/// A received object, without `managedFields`. Use it as the type of a [`kube::Api`] that lists or watches.
 #[derive(Clone, Debug)]
 pub enum Decoded<K> {
-    /// As it should be.
+    /// Decoded successfully.
     Object(K),
-    /// Not readable as a `K`.
-    Odd(Box<Odd>),
+    /// Could not be decoded as a `K`.
+    Undecodable(Box<Undecodable>),
 }
 
 /// An object that could not be decoded.
 #[derive(Clone, Debug)]
-pub struct Odd {
-    /// What could be read of its metadata: the fields that say who it is, whose, and whether it is going.
+pub struct Undecodable {
+    /// The readable part of its metadata: identity, ownership and deletion state.
     pub meta: ObjectMeta,
-    /// The field at which decoding ended, e.g. `spec.selector.app`.
+    /// The field at which decoding failed, e.g. `spec.selector.app`.
     pub field: String,
 }
 
@@ -35,13 +36,13 @@ impl<'de, K: DeserializeOwned> Deserialize<'de> for Decoded<K> {
         let json = shorter.as_deref().unwrap_or(json.get());
         Ok(match serde_json::from_str(json) {
             Ok(object) => Self::Object(object),
-            Err(error) => Self::Odd(Box::new(Odd::new(json, &error))),
+            Err(error) => Self::Undecodable(Box::new(Undecodable::new(json, &error))),
         })
     }
 }
 
-/// The text of an object with `null` for its `metadata.managedFields`, if it has them. No component reads them, and
-/// decoding would allocate a map for every field that has fields.
+/// Replaces `metadata.managedFields`, if present, with `null` in an object's JSON. No component reads them,
+/// and decoding them would allocate a map for every nested field.
 fn without_managed_fields(json: &str) -> Option<String> {
     #[derive(Deserialize)]
     struct Object<'a> {
@@ -61,7 +62,7 @@ fn without_managed_fields(json: &str) -> Option<String> {
 
 impl<K: Resource> Resource for Decoded<K> {
     type DynamicType = K::DynamicType;
-    // An `Api` of this type can then be made for every `K`, in a namespace or not.
+    // Allows both namespaced and cluster-wide `Api`s for every `K`.
     type Scope = DynamicResourceScope;
 
     fn metadata_api() -> bool {
@@ -87,26 +88,26 @@ impl<K: Resource> Resource for Decoded<K> {
     fn meta(&self) -> &ObjectMeta {
         match self {
             Self::Object(object) => object.meta(),
-            Self::Odd(odd) => &odd.meta,
+            Self::Undecodable(undecodable) => &undecodable.meta,
         }
     }
 
     fn meta_mut(&mut self) -> &mut ObjectMeta {
         match self {
             Self::Object(object) => object.meta_mut(),
-            Self::Odd(odd) => &mut odd.meta,
+            Self::Undecodable(undecodable) => &mut undecodable.meta,
         }
     }
 }
 
-impl Odd {
+impl Undecodable {
     fn new(json: &str, error: &serde_json::Error) -> Self {
         let object: Value = serde_json::from_str(json).unwrap_or_default();
         Self { meta: metadata(&object["metadata"]), field: field(json, error) }
     }
 }
 
-/// Reads metadata field by field; what cannot be read is left out.
+/// Decodes metadata field by field, skipping invalid fields.
 #[must_use]
 pub fn metadata(json: &Value) -> ObjectMeta {
     fn read<T: DeserializeOwned>(json: &Value, field: &str) -> Option<T> {
@@ -129,7 +130,7 @@ pub fn metadata(json: &Value) -> ObjectMeta {
     }
 }
 
-/// A step from an object or list into it.
+/// One segment of a JSON path.
 enum Step {
     Key(String),
     Index(usize),
@@ -144,7 +145,7 @@ impl fmt::Display for Step {
     }
 }
 
-/// The path of the field at which `error` arose in `json`. The library's own text would quote the value.
+/// The path of the field at which `error` occurred in `json`. serde's own message would quote the value.
 fn field(json: &str, error: &serde_json::Error) -> String {
     let line: usize = json.split_inclusive('\n').take(error.line().saturating_sub(1)).map(str::len).sum();
     let end = (line + error.column()).min(json.len());
@@ -175,7 +176,7 @@ fn field(json: &str, error: &serde_json::Error) -> String {
     path.iter().map(ToString::to_string).collect::<String>().trim_matches('.').to_owned()
 }
 
-/// Where the string that begins at `at` ends; `json` is valid.
+/// The position of the closing quote of the string that starts at `at`. `json` must be valid.
 fn closing_quote(json: &[u8], mut at: usize) -> usize {
     while at + 1 < json.len() && json[at] != b'"' {
         at += if json[at] == b'\\' { 2 } else { 1 };
@@ -203,30 +204,35 @@ mod tests {
     fn a_list_keeps_all_but_the_odd_one() {
         let items = [
             service("good", "/spec/type", json!("ClusterIP")),
-            service("odd", "/spec/selector/app", json!(null)),
+            service("undecodable", "/spec/selector/app", json!(null)),
         ];
         let list = json!({"kind": "ServiceList", "apiVersion": "v1", "metadata": {"resourceVersion": "9"}, "items": items});
         let list: ObjectList<Decoded<Service>> = serde_json::from_str(&list.to_string()).unwrap();
         assert!(
             matches!(&list.items[0], Decoded::Object(good) if good.metadata.name.as_deref() == Some("good"))
         );
-        let Decoded::Odd(odd) = &list.items[1] else { panic!("decoded a null selector") };
-        assert_eq!((odd.meta.name.as_deref(), odd.meta.uid.as_deref()), (Some("odd"), Some("u")));
-        assert_eq!(odd.field, "spec.selector.app");
+        let Decoded::Undecodable(undecodable) = &list.items[1] else { panic!("decoded a null selector") };
+        assert_eq!(
+            (undecodable.meta.name.as_deref(), undecodable.meta.uid.as_deref()),
+            (Some("undecodable"), Some("u"))
+        );
+        assert_eq!(undecodable.field, "spec.selector.app");
     }
 
     #[test]
     fn a_watch_event_is_named_by_its_field_and_not_quoted() {
         let check = |pointer: &str, value: Value, expect: &str| {
             for pretty in [false, true] {
-                let object = service("odd", pointer, value.clone());
+                let object = service("undecodable", pointer, value.clone());
                 let object = if pretty { format!("{object:#}") } else { object.to_string() };
                 let event = format!("{{\"type\":\"ADDED\",\"object\":{object}}}");
                 let event: WatchEvent<Decoded<Service>> = serde_json::from_str(&event).unwrap();
-                let WatchEvent::Added(Decoded::Odd(odd)) = event else { panic!("{pointer} was decoded") };
-                assert_eq!(odd.field, expect);
-                assert_eq!(odd.meta.resource_version.as_deref(), Some("7"));
-                assert!(!format!("{odd:?}").contains("hunter2"));
+                let WatchEvent::Added(Decoded::Undecodable(undecodable)) = event else {
+                    panic!("{pointer} was decoded")
+                };
+                assert_eq!(undecodable.field, expect);
+                assert_eq!(undecodable.meta.resource_version.as_deref(), Some("7"));
+                assert!(!format!("{undecodable:?}").contains("hunter2"));
             }
         };
         check("/spec/ports/1/port", json!("hunter2"), "spec.ports[1].port");

@@ -1,9 +1,9 @@
 //! Leader election over a Lease, with an epoch that fences the leader's writes.
 //!
-//! Keeps true: `lead` runs only while this process holds the Lease as far as it can know, and its future is
-//! dropped before the Lease can have passed to somebody else by the holder's own clock; a clean stop gives the
-//! Lease up, so that a standby takes over at once. What this cannot keep true (a paused process does not know
-//! that it was paused) the API server does: it refuses writes that claim an epoch that is over.
+//! Invariants:
+//! - `lead` runs only while this process holds the Lease. Its future is dropped before the Lease expires by
+//!   the holder's clock. A paused process cannot notice expiry, so the API server also rejects stale epochs.
+//! - A clean shutdown releases the Lease, so that a standby takes over at once.
 
 mod hold;
 
@@ -26,20 +26,20 @@ use parking_lot::Mutex;
 use tokio::{sync::oneshot, time::Instant};
 use tokio_util::sync::CancellationToken;
 
-/// The annotation of a Lease by which its holder asks the API server for an epoch, and where it finds it.
+/// The Lease annotation in which the holder requests an epoch and the API server returns it.
 const EPOCH: &str = "trireme.local/epoch";
 
-/// The terms of an election.
+/// The settings of a leader election.
 #[derive(Clone, Debug)]
 pub struct ElectionConfig {
     /// Namespace of the Lease, usually `kube-system`.
     pub namespace: String,
     /// Name of the Lease, e.g. `kube-scheduler`.
     pub name: String,
-    /// Unique name of this candidate: host name and something random.
+    /// Unique name of this candidate: the host name and a random suffix.
     pub identity: String,
-    /// A Lease that was not renewed for this long is free; whole seconds. A holder whose renewals take long asks for
-    /// more.
+    /// The Lease expires after this long without renewal, in whole seconds. A holder whose renewals are slow
+    /// requests a longer duration.
     pub lease: Duration,
     /// A leader that could not renew for this long steps down; shorter than `lease`.
     pub renew: Duration,
@@ -48,7 +48,8 @@ pub struct ElectionConfig {
 }
 
 impl ElectionConfig {
-    /// The cluster's usual terms (lease 2 s, step down after 1.5 s, renew every 0.5 s) for component `name`.
+    /// The default settings for component `name`: lease duration 2 s, renew deadline 1.5 s, retry period 0.5
+    /// s.
     #[must_use]
     pub fn new(name: &str, host: &str) -> Self {
         Self {
@@ -84,9 +85,9 @@ impl Leadership {
     }
 }
 
-/// Takes part in the election until `stop`. Each time this candidate wins, `lead` is called with a fenced client
-/// and runs until it returns, leadership is lost (its future is dropped), or `stop`. Returns after giving up a
-/// held Lease. Keep caches outside `lead`, so that a standby is warm.
+/// Takes part in the election until `stop`. Each time this candidate wins, `lead` is called with a fenced
+/// client and runs until it returns, leadership is lost (its future is dropped), or `stop`. Returns after
+/// giving up a held Lease. Keep caches outside `lead`, so that a standby is warm.
 pub async fn elect<F, Fut>(
     config: ElectionConfig,
     client: Client,
@@ -115,7 +116,7 @@ where
         };
         drop(campaign);
         if held {
-            // It only fails with the thread, and then the Lease runs out by itself.
+            // Fails only if the election thread has died. The Lease then expires on its own.
             let _ = lane.run(candidate.clone().release()).await;
         } else {
             tracing::warn!(claim = leadership.claim(), "lost leadership, back to standby");
@@ -129,12 +130,12 @@ where
 struct Candidate {
     config: ElectionConfig,
     api: Api<Lease>,
-    /// For reading: a Lease that cannot be decoded is free, and whoever takes it mends it.
+    /// For reads. An undecodable Lease counts as free, and the candidate that acquires it overwrites it.
     stored: Api<Decoded<Lease>>,
     pace: Mutex<Pace>,
 }
 
-/// What a candidate knows of the Lease: its content, and when it was first seen like this (own clock).
+/// The last observed Lease, and when this version was first seen by the local clock.
 #[derive(Clone, Debug)]
 struct Observed {
     lease: Lease,
@@ -150,7 +151,7 @@ impl Candidate {
         Ok(self.stored.get_opt(&self.config.name).await?.map(lease))
     }
 
-    /// Wins the Lease, says so, and holds it until it is lost.
+    /// Acquires the Lease, reports it through `won`, and renews it until it is lost.
     async fn campaign(self: Arc<Self>, won: oneshot::Sender<Lease>) {
         let held = self.win().await;
         if won.send(held.lease.clone()).is_ok() {
@@ -158,7 +159,8 @@ impl Candidate {
         }
     }
 
-    /// Waits until the Lease is ours. Follows the Lease by watch, so that a release is seen at once.
+    /// Waits until this candidate has acquired the Lease. Watches the Lease, so that a release is seen at
+    /// once.
     async fn win(&self) -> Held {
         let fields = format!("metadata.name={}", self.config.name);
         let events = watcher::watcher(self.stored.clone(), watcher::Config::default().fields(&fields));
@@ -175,7 +177,7 @@ impl Candidate {
                         tracing::debug!(error = %RequestError::from(error), "did not get the lease")
                     }
                 }
-                // Whoever got it, the Lease says so; look at it before trying again.
+                // Read the Lease to learn its current holder before retrying.
                 if let Ok(current) = self.read().await {
                     observe(&mut observed, current);
                 }
@@ -193,7 +195,7 @@ impl Candidate {
         }
     }
 
-    /// How long the Lease is still somebody else's, by this process's own clock.
+    /// The time until another holder's Lease expires, by the local clock.
     fn free_in(&self, observed: Option<&Observed>, now: Instant) -> Duration {
         let Some(observed) = observed else { return Duration::ZERO };
         let spec = observed.lease.spec.as_ref();
@@ -229,7 +231,8 @@ impl Candidate {
         Ok(self.held(lease, sent, term))
     }
 
-    /// Gives the Lease up, as a courtesy to the standbys: errors do not matter, it runs out by itself.
+    /// Releases the Lease so that a standby can take over sooner. Errors are ignored, because the Lease
+    /// expires anyway.
     async fn release(self: Arc<Self>) {
         let attempt = async {
             if let Some(mut lease) = self.read().await?.filter(|lease| self.holds(lease))
@@ -256,7 +259,8 @@ impl Candidate {
         holder == Some(self.config.identity.as_str())
     }
 
-    /// Other API servers have no epochs: there, the number of changes of holder says which term this is.
+    /// The term that `lease` represents. Other API servers assign no epochs, so `leaseTransitions` is the
+    /// fallback.
     fn leadership(&self, lease: &Lease) -> Leadership {
         let given = lease.metadata.annotations.as_ref().and_then(|all| all.get(EPOCH)?.parse().ok());
         let changes = || lease.spec.as_ref().and_then(|s| s.lease_transitions);
@@ -271,11 +275,11 @@ impl Candidate {
 fn lease(stored: Decoded<Lease>) -> Lease {
     match stored {
         Decoded::Object(lease) => lease,
-        Decoded::Odd(odd) => Lease { metadata: odd.meta, spec: None },
+        Decoded::Undecodable(undecodable) => Lease { metadata: undecodable.meta, spec: None },
     }
 }
 
-/// Takes in the Lease as it is now; its age counts from when it was first seen like this.
+/// Records the current Lease. Its age counts from when this version was first seen.
 fn observe(observed: &mut Option<Observed>, lease: Option<Lease>) {
     let Some(lease) = lease else {
         *observed = None;

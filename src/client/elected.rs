@@ -1,7 +1,8 @@
-//! The shell of a component of which one process is active: scheduler, controller manager.
+//! The common main loop of the leader-elected components: scheduler and controller manager.
 //!
-//! Keeps true: a process is ready, and a candidate, only once its informers are synced; health and metrics are served
-//! until its Lease is released.
+//! Invariants:
+//! - A process becomes ready and joins the election only after its informers have synced.
+//! - Health and metrics are served until the Lease has been released.
 
 use crate::{Client, ElectionConfig, ElectionFlags, Error, Leadership, Reviews, SyncState};
 use prometheus_client::{
@@ -13,7 +14,7 @@ use serve::{flags::ConfigError, health::Checks};
 use std::{path::Path, sync::Arc};
 use tokio_util::sync::CancellationToken;
 
-/// Why an elected component could not start or go on.
+/// Why a leader-elected component failed.
 #[derive(Debug, thiserror::Error)]
 pub enum ElectedError {
     /// The port, the serving certificate or the client CA is not usable.
@@ -22,7 +23,7 @@ pub enum ElectedError {
         /// The reason.
         source: serve::Error,
     },
-    /// The API cannot be reached at all.
+    /// The API server client could not be set up.
     #[error("cannot use the API server")]
     Client {
         /// The reason.
@@ -34,7 +35,7 @@ pub enum ElectedError {
 #[derive(Clone, Debug)]
 pub struct Elected {
     name: &'static str,
-    /// `None`: always active.
+    /// `None` disables leader election: the process is always active.
     pub election: Option<ElectionConfig>,
     /// Where health and metrics are served, and the name of this machine.
     pub status: serve::Status,
@@ -49,14 +50,14 @@ impl Elected {
         Ok(Self { name, election: flags.config(name, &status.host)?, status })
     }
 
-    /// Connects under the component's name.
+    /// Creates a client with the component's name as User-Agent.
     pub async fn connect(&self, kubeconfig: &Path) -> Result<Client, ElectedError> {
         crate::connect(kubeconfig, self.name).await.map_err(|source| ElectedError::Client { source })
     }
 }
 
-/// Serves health and the metrics of `registry` until `stop`. `lead` is called for every term with that term's client,
-/// and its future is dropped when the term ends.
+/// Runs the election, and serves health and the metrics of `registry`, until `stop`. `lead` is called for
+/// every term with that term's client, and its future is dropped when the term ends.
 pub async fn run_elected<F, Fut>(
     config: &Elected,
     client: Client,
@@ -96,7 +97,7 @@ where
     };
     serving_stop.cancel();
     if let Err(error) = server.await {
-        tracing::warn!(%error, "the server of health and metrics failed");
+        tracing::warn!(%error, "the health and metrics server failed");
     }
     result.map_err(|source| ElectedError::Client { source })
 }
@@ -123,12 +124,12 @@ fn leader_gauge(config: &Elected, registry: &mut Registry) -> Gauge {
     let name = config.election.as_ref().map_or_else(|| config.name.to_owned(), |e| e.name.clone());
     let family = Family::<Lease, Gauge>::default();
     let gauge: Gauge = family.get_or_create(&Lease { name }).clone();
-    let help = "Whether this process leads, by the name of the lease";
+    let help = "Whether this process is the leader, by lease name";
     registry.register("leader_election_master_status", help, family);
     gauge
 }
 
-/// Shows in the metrics that this process leads, until dropped.
+/// Sets the leader gauge until dropped.
 struct Leading(Gauge);
 
 impl Leading {

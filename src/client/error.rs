@@ -1,8 +1,9 @@
-//! What went wrong with a request, in words that may be logged.
+//! Request errors that are safe to log.
 
 use std::{error::Error as StdError, fmt};
 
-/// An error of the client library that never quotes an answer: the library's own text does, and answers hold secrets.
+/// A kube-rs error that never quotes the response body. kube-rs's own message does, and bodies may contain
+/// secrets.
 pub struct RequestError(kube::Error);
 
 impl From<kube::Error> for RequestError {
@@ -22,7 +23,7 @@ impl RequestError {
 impl fmt::Display for RequestError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match &self.0 {
-            // Something between here and the API server answered, in a language of its own.
+            // The body is not a Status, so it came from a proxy or load balancer.
             kube::Error::Api(status) if status.reason == "Failed to parse error data" => {
                 write!(f, "HTTP status {} without a reason", status.code)
             }
@@ -30,12 +31,12 @@ impl fmt::Display for RequestError {
             kube::Error::SerdeError(error) => {
                 write!(
                     f,
-                    "cannot decode the answer: it is wrong at line {} column {}",
+                    "cannot decode the response: invalid data at line {} column {}",
                     error.line(),
                     error.column()
                 )
             }
-            kube::Error::FromUtf8(_) => f.write_str("cannot decode the answer: it is not UTF-8"),
+            kube::Error::FromUtf8(_) => f.write_str("cannot decode the response: invalid UTF-8"),
             other => other.fmt(f),
         }
     }
@@ -69,7 +70,7 @@ mod tests {
             assert!(error.source().is_none());
         };
         let wrong = serde_json::from_str::<i32>("\"hunter2\"").unwrap_err();
-        check(kube::Error::SerdeError(wrong), "cannot decode the answer: it is wrong at line 1 column 9");
+        check(kube::Error::SerdeError(wrong), "cannot decode the response: invalid data at line 1 column 9");
         let page = Status::failure("<html>hunter2</html>", "Failed to parse error data").with_code(502);
         check(kube::Error::Api(page.boxed()), "HTTP status 502 without a reason");
         assert_eq!(RequestError(kube::Error::LinesCodecMaxLineLengthExceeded).code(), None);

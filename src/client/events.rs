@@ -1,7 +1,7 @@
-//! Events: what a component tells people about an object.
+//! The Event recorder.
 //!
-//! Keeps true: telling never blocks or fails the teller; the same message about the same object becomes one
-//! Event with a count. Events are best effort: when the API server is away for long, the oldest are dropped.
+//! Recording never blocks or fails the caller. Repeats of a message about the same object become one Event
+//! with a count. Delivery is best effort: Events are dropped during a long API server outage.
 
 use crate::{Client, RequestError};
 use jiff::Timestamp;
@@ -19,16 +19,16 @@ use std::{
 };
 use tokio::{sync::mpsc, task::JoinSet};
 
-/// Events that wait to be sent; beyond this new ones are dropped.
+/// The capacity of the send queue. New Events are dropped while it is full.
 const BACKLOG: usize = 1000;
-/// Distinct messages whose counts are remembered.
+/// The maximum number of distinct messages whose counts are cached.
 const REMEMBERED: usize = 4096;
-/// A message that was not repeated for this long starts a new Event.
+/// When the cache is full, messages that were not repeated for this long are evicted.
 const FORGET_AFTER: Duration = Duration::from_secs(10 * 60);
-/// Tries to send one Event.
+/// The maximum number of attempts to send one Event.
 const TRIES: u32 = 5;
 
-/// Whether people should worry.
+/// The `type` of an Event.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum EventType {
     /// Something expected happened.
@@ -48,13 +48,13 @@ impl EventType {
     }
 }
 
-/// A component's voice; cheap to clone.
+/// Records a component's Events; cheap to clone.
 #[derive(Clone)]
 pub struct Recorder {
-    sender: mpsc::Sender<Told>,
+    sender: mpsc::Sender<Pending>,
 }
 
-struct Told {
+struct Pending {
     about: ObjectReference,
     kind: EventType,
     reason: String,
@@ -75,7 +75,7 @@ struct Sent {
     last: Instant,
 }
 
-/// A reference to `object`, as Events and owner-like fields name it.
+/// An `ObjectReference` to `object`, e.g. for an Event's `involvedObject`.
 pub fn reference<K: Resource>(object: &K) -> ObjectReference
 where
     K::DynamicType: Default,
@@ -102,20 +102,20 @@ impl Recorder {
         };
         let mut writer = Writer { kube: client.kube(), source, host: host.to_owned(), sent: HashMap::new() };
         tasks.spawn(async move {
-            while let Some(told) = receiver.recv().await {
-                writer.write(told).await;
+            while let Some(pending) = receiver.recv().await {
+                writer.write(pending).await;
             }
         });
         Self { sender }
     }
 
-    /// A recorder that tells nobody; for tests.
+    /// A recorder that discards all Events, for tests.
     #[must_use]
     pub fn silent() -> Self {
         Self { sender: mpsc::channel(1).0 }
     }
 
-    /// Tells people about an object. Returns at once.
+    /// Records an Event about an object. Returns at once.
     pub fn event(
         &self,
         about: &ObjectReference,
@@ -123,8 +123,8 @@ impl Recorder {
         reason: impl Into<String>,
         message: impl Into<String>,
     ) {
-        let told = Told { about: about.clone(), kind, reason: reason.into(), message: message.into() };
-        if let Err(error) = self.sender.try_send(told) {
+        let pending = Pending { about: about.clone(), kind, reason: reason.into(), message: message.into() };
+        if let Err(error) = self.sender.try_send(pending) {
             tracing::debug!(%error, "dropped an event");
         }
     }
@@ -138,21 +138,21 @@ struct Writer {
 }
 
 impl Writer {
-    async fn write(&mut self, told: Told) {
+    async fn write(&mut self, pending: Pending) {
         let key = Key {
-            uid: told.about.uid.clone().unwrap_or_default(),
-            field: told.about.field_path.clone().unwrap_or_default(),
-            reason: told.reason.clone(),
-            message: told.message.clone(),
+            uid: pending.about.uid.clone().unwrap_or_default(),
+            field: pending.about.field_path.clone().unwrap_or_default(),
+            reason: pending.reason.clone(),
+            message: pending.message.clone(),
         };
         let now = Timestamp::now();
         self.forget_old();
         for attempt in 1..=TRIES {
-            match self.send(&told, &key, now).await {
+            match self.send(&pending, &key, now).await {
                 Ok(()) => return,
-                // Refused for good: the namespace is going away, or this component may not.
+                // Permanent rejection, e.g. the namespace is terminating or permission is denied.
                 Err(kube::Error::Api(status)) if status.code < 500 && status.code != 429 => {
-                    tracing::debug!(reason = told.reason, message = status.message, "event refused");
+                    tracing::debug!(reason = pending.reason, message = status.message, "event refused");
                     return;
                 }
                 Err(error) => {
@@ -164,8 +164,8 @@ impl Writer {
         }
     }
 
-    async fn send(&mut self, told: &Told, key: &Key, now: Timestamp) -> kube::Result<()> {
-        let namespace = told.about.namespace.as_deref().filter(|n| !n.is_empty()).unwrap_or("default");
+    async fn send(&mut self, pending: &Pending, key: &Key, now: Timestamp) -> kube::Result<()> {
+        let namespace = pending.about.namespace.as_deref().filter(|n| !n.is_empty()).unwrap_or("default");
         let api: Api<Event> = Api::namespaced(self.kube.clone(), namespace);
         if let Some(sent) = self.sent.get_mut(key) {
             let patch = serde_json::json!({ "count": sent.count + 1, "lastTimestamp": Time(now) });
@@ -178,25 +178,25 @@ impl Writer {
                 Err(error) => return Err(error),
             };
         }
-        let event = self.first(told, namespace, now);
+        let event = self.first(pending, namespace, now);
         let name = event.metadata.name.clone().unwrap_or_default();
         api.create(&PostParams::default(), &event).await?;
         self.sent.insert(key.clone(), Sent { name, count: 1, last: Instant::now() });
         Ok(())
     }
 
-    fn first(&self, told: &Told, namespace: &str, now: Timestamp) -> Event {
-        let object = told.about.name.clone().unwrap_or_default();
+    fn first(&self, pending: &Pending, namespace: &str, now: Timestamp) -> Event {
+        let object = pending.about.name.clone().unwrap_or_default();
         Event {
             metadata: ObjectMeta {
                 name: Some(format!("{object}.{:016x}", now.as_nanosecond())),
                 namespace: Some(namespace.to_owned()),
                 ..Default::default()
             },
-            involved_object: told.about.clone(),
-            reason: Some(told.reason.clone()),
-            message: Some(told.message.clone()),
-            type_: Some(told.kind.as_str().to_owned()),
+            involved_object: pending.about.clone(),
+            reason: Some(pending.reason.clone()),
+            message: Some(pending.message.clone()),
+            type_: Some(pending.kind.as_str().to_owned()),
             source: Some(self.source.clone()),
             reporting_component: self.source.component.clone(),
             reporting_instance: Some(self.host.clone()),

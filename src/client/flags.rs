@@ -1,4 +1,4 @@
-//! Flags that scheduler and controller manager share, with upstream's names: leader election and serving.
+//! The leader election and serving flags of the scheduler and controller manager, with upstream's names.
 
 use crate::ElectionConfig;
 use clap::ArgAction;
@@ -9,19 +9,19 @@ use std::{
     time::Duration,
 };
 
-/// Flags of leader election. They are optional so that a configuration file can supply what is not given.
+/// Leader election flags. They are optional so that a configuration file can supply the missing values.
 #[derive(clap::Args, Debug, Clone, Default)]
 pub struct ElectionFlags {
-    /// Be active only while holding the election Lease (default true).
+    /// Enable leader election: be active only while holding the Lease (default true).
     #[arg(long, num_args = 0..=1, default_missing_value = "true", require_equals = true, action = ArgAction::Set)]
     pub leader_elect: Option<bool>,
-    /// How long the Lease lasts without renewal (default 2s).
+    /// Duration after which the Lease expires unless renewed (default 2s).
     #[arg(long, value_parser = serve::flags::duration)]
     pub leader_elect_lease_duration: Option<Duration>,
-    /// A leader that could not renew for this long steps down (default 1.5s).
+    /// Duration after which a leader that cannot renew the Lease steps down (default 1.5s).
     #[arg(long, value_parser = serve::flags::duration)]
     pub leader_elect_renew_deadline: Option<Duration>,
-    /// Time between renewals (default 500ms).
+    /// Interval between attempts to acquire or renew the Lease (default 500ms).
     #[arg(long, value_parser = serve::flags::duration)]
     pub leader_elect_retry_period: Option<Duration>,
     /// Name of the Lease (default: the component's name).
@@ -33,10 +33,10 @@ pub struct ElectionFlags {
 }
 
 impl ElectionFlags {
-    /// The election of `component` on `host`, unless it is disabled.
+    /// The election settings for `component` on `host`; `None` if leader election is disabled.
     ///
     /// # Errors
-    /// When a leader could not renew its Lease, or would step down only after it is free.
+    /// When the retry period, renew deadline and lease duration are not strictly increasing.
     pub fn config(self, component: &str, host: &str) -> Result<Option<ElectionConfig>, ConfigError> {
         if self.leader_elect == Some(false) {
             return Ok(None);
@@ -57,31 +57,32 @@ impl ElectionFlags {
     }
 }
 
-/// Flags of the server of health and metrics, except `--secure-port`, whose default is the component's.
+/// Flags of the health and metrics server, except `--secure-port`, whose default differs by component.
 #[derive(clap::Args, Debug, Clone)]
 pub struct ServingFlags {
-    /// Address for that port.
+    /// IP address to listen on for --secure-port.
     #[arg(long, default_value = "0.0.0.0")]
     pub bind_address: IpAddr,
-    /// Serving certificate; without one, a self-signed one is made.
+    /// Serving certificate for HTTPS. If unset, a self-signed certificate is generated.
     #[arg(long, requires = "tls_private_key_file")]
     pub tls_cert_file: Option<PathBuf>,
-    /// Key of the serving certificate.
+    /// Private key for --tls-cert-file.
     #[arg(long, requires = "tls_cert_file")]
     pub tls_private_key_file: Option<PathBuf>,
-    /// CA of client certificates that may read /metrics; without one, only this host may.
+    /// CA whose client certificates may read /metrics. If unset, loopback clients may read it instead. Bearer
+    /// tokens that the API server authorizes are accepted in both cases.
     #[arg(long)]
     pub client_ca_file: Option<PathBuf>,
-    /// Accepted for compatibility; /metrics is open to client certificates of --client-ca-file.
+    /// Ignored; accepted for compatibility. Bearer tokens are authenticated through --kubeconfig.
     #[arg(long)]
     pub authentication_kubeconfig: Option<PathBuf>,
-    /// Accepted for compatibility; /metrics is open to client certificates of --client-ca-file.
+    /// Ignored; accepted for compatibility. Bearer tokens are authorized through --kubeconfig.
     #[arg(long)]
     pub authorization_kubeconfig: Option<PathBuf>,
 }
 
 impl ServingFlags {
-    /// The server on this machine's `port`; none for port 0.
+    /// The settings of the health and metrics server on `port`. Port 0 disables the server.
     #[must_use]
     pub fn status(self, port: u16) -> serve::Status {
         serve::Status {

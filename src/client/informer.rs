@@ -1,10 +1,11 @@
-//! An informer: a local copy of a collection that follows the API server's watch.
+//! Informers: local caches of a collection, kept current by list and watch.
 //!
-//! Keeps true: after [`Informer::synced`] the copy has held at least everything that existed when it started and can be
-//! decoded; every difference, also one found only by listing again after a broken watch, is reported exactly once as a
-//! [`Change`], after the copy shows it. An object that can no longer be decoded stays as it last could.
+//! Invariants:
+//! - After [`Informer::synced`], the cache has seen every decodable object that existed at the start.
+//! - Every [`Change`], including one found by a relist, is reported exactly once, after the cache is updated.
+//! - An object that becomes undecodable keeps its last decodable state.
 
-use crate::{Decoded, NamespacedName, Odd, RequestError, Store, WatchBackoff};
+use crate::{Decoded, NamespacedName, RequestError, Store, Undecodable, WatchBackoff};
 use futures::StreamExt;
 use kube::{
     Api, Resource,
@@ -17,17 +18,17 @@ use serde::de::DeserializeOwned;
 use std::{collections::HashMap, fmt::Debug, hash::Hash, sync::Arc};
 use tokio::{sync::watch, task::JoinSet};
 
-/// One object's difference: added (`old` is none), changed (both), or deleted (`new` is none).
+/// A change to one object: added (`old` is `None`), updated (both set), or deleted (`new` is `None`).
 #[derive(Clone, Debug)]
 pub struct Change<K> {
-    /// What the copy showed before.
+    /// The object before the change.
     pub old: Option<Arc<K>>,
-    /// What it shows now.
+    /// The object after the change.
     pub new: Option<Arc<K>>,
 }
 
 impl<K> Change<K> {
-    /// The newest known state, also of a deleted object.
+    /// The latest known state, even if the object was deleted.
     #[must_use]
     pub fn latest(&self) -> &Arc<K> {
         self.new.as_ref().or(self.old.as_ref()).expect("a change has an old or a new side")
@@ -42,7 +43,7 @@ impl<K> Change<K> {
         NamespacedName::of(&**self.latest())
     }
 
-    /// Old and new, where there is one.
+    /// The old and new states, skipping a missing one.
     pub fn both(&self) -> impl Iterator<Item = &Arc<K>> {
         self.old.iter().chain(self.new.iter())
     }
@@ -53,25 +54,25 @@ impl<K> Change<K> {
     }
 }
 
-/// Whether the first complete list of an informer has arrived, whatever its kind.
+/// Whether an informer of any kind has received its initial list.
 #[derive(Clone)]
 pub struct SyncState(watch::Receiver<bool>);
 
 impl SyncState {
-    /// Waits until it has.
+    /// Waits until the informer has synced.
     pub async fn wait(&self) {
-        // The sender goes away only with the informer's task, that is at shutdown.
+        // The sender is dropped only with the informer's task, at shutdown.
         let _ = self.0.clone().wait_for(|synced| *synced).await;
     }
 
-    /// Whether it has by now.
+    /// Whether the informer has synced.
     #[must_use]
     pub fn is_synced(&self) -> bool {
         *self.0.borrow()
     }
 }
 
-/// A shared local copy of a collection; cheap to clone.
+/// A shared local cache of a collection; cheap to clone.
 pub struct Informer<K> {
     objects: Store<K>,
     synced: SyncState,
@@ -88,8 +89,8 @@ where
     K: Resource + Clone + DeserializeOwned + Debug + Send + Sync + 'static,
     K::DynamicType: Default,
 {
-    /// Starts following `api` with the selectors of `config`; `on_change` is called for each difference, in
-    /// order, from the informer's own task (it must not block). The task ends with the set that owns it.
+    /// Starts watching `api` with the selectors of `config`. The informer's task calls `on_change` for each
+    /// change, in order, so `on_change` must not block. The task ends when `tasks` is dropped.
     pub fn start(
         api: Api<K>,
         config: watcher::Config,
@@ -103,7 +104,7 @@ where
 }
 
 impl<K> Informer<K> {
-    /// An informer that shows these objects and follows nothing; for tests and for pure functions.
+    /// An informer with fixed contents and no watch, for tests and pure functions.
     pub fn fixed(objects: impl IntoIterator<Item = K>) -> Self
     where
         K: Resource,
@@ -144,7 +145,7 @@ impl<K> Informer<K> {
         self.objects.get(name)
     }
 
-    /// All objects. Keep an index by `on_change` instead of calling this per item.
+    /// All objects. For repeated lookups, maintain an index in `on_change` instead.
     #[must_use]
     pub fn list(&self) -> Vec<Arc<K>> {
         self.objects.all()
@@ -156,14 +157,14 @@ impl<K> Informer<K> {
         self.objects.count()
     }
 
-    /// Whether there are none.
+    /// Whether the cache is empty.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.len() == 0
     }
 }
 
-/// As [`Informer::start`], into a store that the caller has made and reads.
+/// Like [`Informer::start`], but fills a store that the caller provides.
 pub fn inform<K, I>(
     store: Store<K, I>,
     api: Api<K>,
@@ -199,7 +200,7 @@ where
     SyncState(synced)
 }
 
-/// The same collection, whose objects are decoded one by one.
+/// Converts `api` to one that decodes objects individually.
 pub(crate) fn item_by_item<K: Resource>(api: Api<K>) -> Api<Decoded<K>>
 where
     K::DynamicType: Default,
@@ -211,7 +212,7 @@ where
     }
 }
 
-/// Why a watch ended, without quoting what came.
+/// Describes a watch error without quoting the response.
 fn interruption(error: watcher::Error) -> String {
     use watcher::Error::{InitialListFailed, WatchFailed, WatchStartFailed};
     match error {
@@ -225,8 +226,8 @@ fn interruption(error: watcher::Error) -> String {
 struct Follower<K, I, F> {
     store: Store<K, I>,
     listing: Vec<Arc<K>>,
-    /// The versions in which objects could not be decoded, so that each is reported once.
-    odd: HashMap<NamespacedName, Option<String>>,
+    /// The resourceVersions of undecodable objects, so that each version is logged only once.
+    undecodable: HashMap<NamespacedName, Option<String>>,
     on_change: F,
 }
 
@@ -235,10 +236,10 @@ where
     K::DynamicType: Default,
 {
     fn new(store: Store<K, I>, on_change: F) -> Self {
-        Self { store, listing: Vec::new(), odd: HashMap::new(), on_change }
+        Self { store, listing: Vec::new(), undecodable: HashMap::new(), on_change }
     }
 
-    /// Takes in one watch event; true when a complete list has just been taken in.
+    /// Applies one watch event. Returns true if the event completed a list.
     fn handle(&mut self, event: Event<Decoded<K>>) -> bool {
         match event {
             Event::Init => self.listing.clear(),
@@ -259,9 +260,9 @@ where
             }
             Event::Delete(item) => {
                 let name = NamespacedName::of(&item);
-                self.odd.remove(&name);
+                self.undecodable.remove(&name);
                 let old = self.store.remove_by_meta(item.meta());
-                // The last state travels with the event; it may be newer than what the copy showed.
+                // The event carries the final state, which may be newer than the cached one.
                 let last =
                     |old| if let Decoded::Object(object) = item { self.store.compact(object) } else { old };
                 if let Some(old) = old.map(last) {
@@ -272,7 +273,7 @@ where
         false
     }
 
-    /// The stored object, if it is the listed version: a second list then does not double the memory.
+    /// The cached object, if it has the listed version. Reusing it keeps a relist from doubling memory use.
     fn unchanged(&self, item: &Decoded<K>) -> Option<Arc<K>> {
         let known = self.store.get(&NamespacedName::of(item))?;
         let (old, new) = (known.meta(), item.meta());
@@ -280,36 +281,36 @@ where
         same.then_some(known)
     }
 
-    /// The object that the copy should show for an item: itself or, if it cannot be decoded, what is known of it.
+    /// The object to cache for `item`: the decoded object or, if decoding failed, the last cached state.
     fn take(&mut self, item: Decoded<K>) -> Option<Arc<K>> {
         let name = NamespacedName::of(&item);
         match item {
             Decoded::Object(object) => {
-                self.odd.remove(&name);
+                self.undecodable.remove(&name);
                 Some(self.store.compact(object))
             }
-            Decoded::Odd(odd) => {
-                self.report(&name, &odd);
-                self.store.get(&name).filter(|known| known.meta().uid == odd.meta.uid)
+            Decoded::Undecodable(undecodable) => {
+                self.report(&name, &undecodable);
+                self.store.get(&name).filter(|known| known.meta().uid == undecodable.meta.uid)
             }
         }
     }
 
-    /// Names the object and the field, never the content: it may be a Secret.
-    fn report(&mut self, name: &NamespacedName, odd: &Odd) {
-        let version = odd.meta.resource_version.clone();
-        if self.odd.insert(name.clone(), version.clone()) != Some(version) {
+    /// Logs an undecodable object by name and field, never by content: it may be a Secret.
+    fn report(&mut self, name: &NamespacedName, undecodable: &Undecodable) {
+        let version = undecodable.meta.resource_version.clone();
+        if self.undecodable.insert(name.clone(), version.clone()) != Some(version) {
             let kind = K::kind(&K::DynamicType::default()).into_owned();
-            tracing::warn!(kind, %name, field = odd.field, "ignoring an object that cannot be decoded");
+            tracing::warn!(kind, %name, field = undecodable.field, "ignoring an object that cannot be decoded");
         }
     }
 
-    /// Makes the list that has just ended the copy, and reports what differs.
+    /// Replaces the cache with the completed list and reports the differences.
     fn replace(&mut self) {
         let listed = std::mem::take(&mut self.listing);
         let before = self.store.replace(&listed);
         for (name, old) in &before {
-            // A deleted object that was made again under its name is two changes.
+            // An object that was deleted and recreated under the same name yields two changes.
             if self.store.get(name).is_none_or(|new| new.meta().uid != old.meta().uid) {
                 (self.on_change)(Change { old: Some(old.clone()), new: None });
             }
@@ -341,8 +342,8 @@ mod tests {
         Decoded::Object(ConfigMap { metadata: meta(name, uid, version), ..Default::default() })
     }
 
-    fn odd(name: &str, uid: &str, version: &str) -> Decoded<ConfigMap> {
-        Decoded::Odd(Box::new(Odd { meta: meta(name, uid, version), field: "data.a".into() }))
+    fn undecodable(name: &str, uid: &str, version: &str) -> Decoded<ConfigMap> {
+        Decoded::Undecodable(Box::new(Undecodable { meta: meta(name, uid, version), field: "data.a".into() }))
     }
 
     fn show(object: Option<&Arc<ConfigMap>>) -> String {
@@ -375,12 +376,12 @@ mod tests {
         check(vec![Event::Apply(map("a", "1", "3"))], &["a 1>3"]);
         check(list(vec![map("a", "1", "3"), map("b", "9", "5")]), &["b ->5", "b 2>-"]);
         check(vec![Event::Delete(map("a", "1", "6")), Event::Delete(map("x", "7", "7"))], &["a 6>-"]);
-        // What cannot be decoded costs itself only, and stays as it was known.
-        check(list(vec![odd("a", "1", "8"), map("b", "9", "5"), map("c", "3", "8")]), &["c ->8"]);
-        check(vec![Event::Apply(odd("b", "9", "9")), Event::Apply(odd("d", "4", "9"))], &[]);
-        check(list(vec![odd("b", "9", "9"), map("c", "3", "8")]), &[]);
+        // An undecodable object keeps its cached state and does not affect the others.
+        check(list(vec![undecodable("a", "1", "8"), map("b", "9", "5"), map("c", "3", "8")]), &["c ->8"]);
+        check(vec![Event::Apply(undecodable("b", "9", "9")), Event::Apply(undecodable("d", "4", "9"))], &[]);
+        check(list(vec![undecodable("b", "9", "9"), map("c", "3", "8")]), &[]);
         check(vec![Event::Apply(map("b", "9", "10"))], &["b 5>10"]);
-        check(list(vec![odd("b", "other", "11"), map("c", "3", "8")]), &["b 10>-"]);
-        check(vec![Event::Delete(odd("c", "3", "12"))], &["c 8>-"]);
+        check(list(vec![undecodable("b", "other", "11"), map("c", "3", "8")]), &["b 10>-"]);
+        check(vec![Event::Delete(undecodable("c", "3", "12"))], &["c 8>-"]);
     }
 }

@@ -1,4 +1,4 @@
-//! A thread with a runtime of its own, for work that must not wait behind anything else in the process.
+//! A dedicated thread and runtime for work that must not queue behind other tasks of the process.
 
 use std::{io, thread};
 use tokio::{
@@ -7,39 +7,39 @@ use tokio::{
 };
 use tokio_util::task::AbortOnDropHandle;
 
-/// The thread's nice value. Raising a priority needs a right (`CAP_SYS_NICE`); without it the thread is like others.
+/// The thread's nice value. Without `CAP_SYS_NICE` the thread keeps the default priority.
 const NICE: i32 = -10;
 
-/// The thread, until dropped.
+/// A handle to the thread. Dropping it stops the thread.
 pub(crate) struct Lane {
     runtime: Handle,
-    /// Its end ends the thread.
+    /// Dropping this sender stops the thread.
     _alive: oneshot::Sender<()>,
 }
 
 impl Lane {
-    /// Starts a thread of this name.
     pub(crate) fn start(name: &str) -> io::Result<Self> {
         let runtime = Builder::new_current_thread().enable_all().build()?;
         let handle = runtime.handle().clone();
         let (alive, ended) = oneshot::channel::<()>();
         thread::Builder::new().name(name.into()).spawn(move || {
             if let Err(error) = rustix::process::setpriority_process(None, NICE) {
-                tracing::debug!(%error, "the thread of the election runs without a raised priority");
+                tracing::debug!(%error, "cannot raise the priority of the leader election thread");
             }
-            // The other half is only ever dropped.
+            // The sender never sends; it is only dropped.
             let _ = runtime.block_on(ended);
         })?;
         Ok(Self { runtime: handle, _alive: alive })
     }
 
-    /// Calls `make` as the thread's runtime: what it spawns (a client's connections) lives there.
+    /// Calls `make` in the thread's runtime context, so that the tasks it spawns (client connections) run
+    /// there.
     pub(crate) fn within<T>(&self, make: impl FnOnce() -> T) -> T {
         let _guard = self.runtime.enter();
         make()
     }
 
-    /// Works on the thread until done or dropped.
+    /// Spawns `work` on the thread. Dropping the handle aborts it.
     pub(crate) fn run<T: Send + 'static>(
         &self,
         work: impl Future<Output = T> + Send + 'static,

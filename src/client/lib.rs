@@ -1,9 +1,9 @@
-//! How every component talks to the API server: a connection, informers, a work queue, leader election, events; and
-//! what several of them must read alike.
+//! The API client of every component: connection, informers, work queue, leader election and Events.
 //!
-//! Keeps true: everything a component knows of the cluster it learned through the API over TLS; what an
-//! informer shows only moves forward; a component that lost an election writes nothing on the strength of it.
-//! Leaves to others: what to decide (the components) and what is allowed (the API server).
+//! Invariants:
+//! - A component learns the cluster's state only through the API, over TLS.
+//! - An informer's cache never goes back to an older state.
+//! - A component that has lost leadership cannot write as the leader.
 
 mod backoff;
 mod clock;
@@ -26,7 +26,7 @@ pub use backoff::WatchBackoff;
 pub use clock::{Clock, System};
 pub use connect::{Client, connect, in_cluster, kubeconfig_file};
 pub use credentials::{made, renewed, with_credentials};
-pub use decode::{Decoded, Odd, metadata};
+pub use decode::{Decoded, Undecodable, metadata};
 pub use elect::{ElectionConfig, Leadership, elect};
 pub use elected::{Elected, ElectedError, run_elected};
 pub use error::RequestError;
@@ -44,7 +44,7 @@ pub const EPOCH_HEADER: &str = "trireme-epoch";
 /// Why the API could not be reached or used.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    /// The kubeconfig file is missing, unreadable or wrong.
+    /// The kubeconfig file is missing, unreadable or invalid.
     #[error("cannot use kubeconfig {path}: check that the file exists and names a cluster and a user")]
     Kubeconfig {
         /// The file.
@@ -52,17 +52,17 @@ pub enum Error {
         /// What is wrong with it.
         source: kube::config::KubeconfigError,
     },
-    /// The kubeconfig file is no kubeconfig.
-    #[error("cannot use kubeconfig {path}: line {line} is wrong")]
+    /// The kubeconfig file cannot be parsed.
+    #[error("cannot use kubeconfig {path}: invalid content at line {line}")]
     Malformed {
         /// The file.
         path: String,
-        /// Where; 0 when it is wrong as a whole.
+        /// The line of the error; 0 if unknown.
         line: u64,
     },
     /// This process does not seem to run in a pod.
     #[error(
-        "cannot find the in-cluster service account: is this a pod with automountServiceAccountToken? Otherwise give --kubeconfig"
+        "cannot find the in-cluster service account: is this a pod with automountServiceAccountToken? Otherwise set --kubeconfig"
     )]
     InCluster {
         /// What is missing.
@@ -74,8 +74,8 @@ pub enum Error {
         /// The client library's reason.
         source: kube::Error,
     },
-    /// No thread for the election.
-    #[error("cannot start a thread for the election: is a limit of processes or memory reached?")]
+    /// The election thread could not be started.
+    #[error("cannot start the leader election thread: check the process and memory limits")]
     Thread {
         /// The operating system's reason.
         source: std::io::Error,

@@ -1,4 +1,4 @@
-//! `rest_client_*`: what this process has asked of API servers, under client-go's names.
+//! The `rest_client_*` metrics of this process's API requests, with client-go's names.
 
 use futures::{FutureExt, future::BoxFuture};
 use http::{Request, Response};
@@ -13,7 +13,7 @@ use std::{
     time::Instant,
 };
 
-/// Seconds, as client-go's.
+/// client-go's histogram buckets, in seconds.
 const BUCKETS: [f64; 12] = [0.005, 0.025, 0.1, 0.25, 0.5, 1.0, 2.0, 4.0, 8.0, 15.0, 30.0, 60.0];
 
 static METRICS: LazyLock<Metrics> = LazyLock::new(|| Metrics {

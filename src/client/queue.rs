@@ -1,7 +1,7 @@
-//! A work queue of names: an item that is added while it waits or is worked on is worked on once more, never
-//! twice at a time; failed items come back after a delay that doubles.
+//! A deduplicating work queue, like client-go's.
 //!
-//! Leaves to others what an item means. Dropping the queue wakes everybody who waits.
+//! An item is never processed by two workers at once. An item that is added while being processed is
+//! processed once more. Failed items are requeued with exponential backoff.
 
 use std::{
     collections::{BTreeMap, HashMap, VecDeque, hash_map::Entry},
@@ -17,9 +17,9 @@ use tokio::{sync::Notify, time::Instant};
 /// The delays between tries of a failing item.
 #[derive(Clone, Copy, Debug)]
 pub struct Backoff {
-    /// After the first failure; doubles from there.
+    /// The delay after the first failure. It doubles with each further failure.
     pub first: Duration,
-    /// Never longer than this.
+    /// The maximum delay.
     pub most: Duration,
 }
 
@@ -45,9 +45,9 @@ struct Inner<T> {
 #[derive(Debug)]
 struct State<T> {
     ready: VecDeque<T>,
-    /// Since when each item waits.
+    /// When each waiting item was added.
     waiting: HashMap<T, Instant>,
-    /// How long each item had waited.
+    /// The items being processed, and how long each had waited.
     working: HashMap<T, Duration>,
     delayed: BTreeMap<(Instant, u64), T>,
     due: HashMap<T, (Instant, u64)>,
@@ -83,13 +83,13 @@ impl<T: Clone + Eq + Hash + Debug> WorkQueue<T> {
         Self { inner: Arc::new(Inner { state: Mutex::new(state), wake: Notify::new(), backoff }) }
     }
 
-    /// Queues `item`, unless it waits already.
+    /// Queues `item`, unless it is already queued.
     pub fn add(&self, item: T) {
         self.with(|state| state.add(item));
         self.inner.wake.notify_one();
     }
 
-    /// Queues `item` after `delay`; the earlier of two delays counts.
+    /// Queues `item` after `delay`. If it is already scheduled, the earlier time wins.
     pub fn add_after(&self, item: T, delay: Duration) {
         if delay.is_zero() {
             return self.add(item);
@@ -98,7 +98,7 @@ impl<T: Clone + Eq + Hash + Debug> WorkQueue<T> {
         self.inner.wake.notify_one();
     }
 
-    /// Queues a failed `item` after its next delay.
+    /// Requeues a failed `item` after its backoff delay.
     pub fn add_rate_limited(&self, item: T) {
         let backoff = self.inner.backoff;
         let delay = self.with(|state| {
@@ -110,7 +110,7 @@ impl<T: Clone + Eq + Hash + Debug> WorkQueue<T> {
         self.add_after(item, delay);
     }
 
-    /// Forgets the failures of `item`: its next failure starts with the first delay.
+    /// Resets the backoff of `item`.
     pub fn forget(&self, item: &T) {
         self.with(|state| state.failures.remove(item));
     }
@@ -121,13 +121,13 @@ impl<T: Clone + Eq + Hash + Debug> WorkQueue<T> {
         self.with(|state| state.failures.get(item).copied().unwrap_or_default())
     }
 
-    /// The next item, which is then being worked on until [`Self::done`]. Waits for one.
+    /// Waits for the next item. The item counts as being processed until [`Self::done`].
     pub async fn get(&self) -> T {
         loop {
             let notified = self.inner.wake.notified();
             let next_due = match self.with(State::take) {
                 Ok(item) => {
-                    // Another worker may sleep through what is left.
+                    // Wake another worker, in case more items are ready.
                     self.inner.wake.notify_one();
                     return item;
                 }
@@ -142,7 +142,7 @@ impl<T: Clone + Eq + Hash + Debug> WorkQueue<T> {
         }
     }
 
-    /// Ends the work on `item`; it is queued again if it was added meanwhile.
+    /// Marks `item` as processed. It is queued again if it was added in the meantime.
     pub fn done(&self, item: &T) {
         let again = self.with(|state| {
             state.working.remove(item);
@@ -153,13 +153,13 @@ impl<T: Clone + Eq + Hash + Debug> WorkQueue<T> {
         }
     }
 
-    /// How long an item that is being worked on had waited.
+    /// How long an item that is being processed had waited in the queue.
     #[must_use]
     pub fn waited(&self, item: &T) -> Duration {
         self.with(|state| state.working.get(item).copied().unwrap_or_default())
     }
 
-    /// How many items wait, delayed ones not counted.
+    /// The number of queued items, excluding delayed ones.
     #[must_use]
     pub fn len(&self) -> usize {
         self.with(|state| state.waiting.len())

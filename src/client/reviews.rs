@@ -1,7 +1,6 @@
-//! Delegated authentication and authorisation: what the API server says of a token, and of what its owner may do.
+//! Delegated authentication and authorization, by TokenReview and SubjectAccessReview.
 //!
-//! Keeps true: nothing is allowed that a TokenReview and a SubjectAccessReview did not allow; answers are remembered for a
-//! short while.
+//! A request is allowed only if both reviews succeed. Results are cached briefly.
 
 use std::{
     collections::HashMap,
@@ -22,13 +21,13 @@ use sha2::{Digest, Sha256};
 
 use crate::RequestError;
 
-/// How long an answer counts (upstream's cacheAuthorizedTTL is 5 min, for refusals 30 s).
+/// Cache TTLs for positive and negative results. Upstream's are 5 min and 30 s.
 const ALLOWED: Duration = Duration::from_secs(120);
 const REFUSED: Duration = Duration::from_secs(10);
-/// Limit of remembered answers.
-const MOST: usize = 1024;
+/// The maximum number of cached results.
+const CACHE_SIZE: usize = 1024;
 
-/// Somebody who asks.
+/// An authenticated user.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Default)]
 pub struct User {
     /// The user's name.
@@ -37,10 +36,10 @@ pub struct User {
     pub groups: Vec<String>,
 }
 
-/// Attributes of a request, as a SubjectAccessReview has them.
+/// The request attributes of a SubjectAccessReview.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub enum Attributes {
-    /// With a subresource of a node.
+    /// A request for a subresource of a node.
     Node {
         /// The verb.
         verb: &'static str,
@@ -49,7 +48,7 @@ pub enum Attributes {
         /// The subresource.
         subresource: &'static str,
     },
-    /// With a path of a component.
+    /// A request for a non-resource URL.
     Path {
         /// The verb.
         verb: &'static str,
@@ -58,24 +57,24 @@ pub enum Attributes {
     },
 }
 
-/// Values with the time until which they count.
-type Memory<K, V> = Mutex<HashMap<K, (Instant, V)>>;
+/// Cached values with their expiry times.
+type Cache<K, V> = Mutex<HashMap<K, (Instant, V)>>;
 
-/// Asks the API server, with a memory.
+/// A caching client for TokenReviews and SubjectAccessReviews.
 pub struct Reviews {
     kube: kube::Client,
-    tokens: Memory<[u8; 32], Option<User>>,
-    answers: Memory<(User, Attributes), bool>,
+    tokens: Cache<[u8; 32], Option<User>>,
+    answers: Cache<(User, Attributes), bool>,
 }
 
-fn remembered<K: std::hash::Hash + Eq, V: Clone>(memory: &Memory<K, V>, key: &K) -> Option<V> {
+fn remembered<K: std::hash::Hash + Eq, V: Clone>(memory: &Cache<K, V>, key: &K) -> Option<V> {
     let memory = memory.lock();
     memory.get(key).filter(|(until, _)| *until > Instant::now()).map(|(_, value)| value.clone())
 }
 
-fn remember<K: std::hash::Hash + Eq, V>(memory: &Memory<K, V>, key: K, value: V, good: bool) {
+fn remember<K: std::hash::Hash + Eq, V>(memory: &Cache<K, V>, key: K, value: V, good: bool) {
     let mut memory = memory.lock();
-    if memory.len() >= MOST {
+    if memory.len() >= CACHE_SIZE {
         memory.clear();
     }
     memory.insert(key, (Instant::now() + if good { ALLOWED } else { REFUSED }, value));
@@ -107,13 +106,13 @@ fn spec(user: &User, attributes: &Attributes) -> SubjectAccessReviewSpec {
 }
 
 impl Reviews {
-    /// Nothing is remembered yet.
+    /// Creates a client with empty caches.
     #[must_use]
     pub fn new(kube: kube::Client) -> Self {
         Self { kube, tokens: Mutex::default(), answers: Mutex::default() }
     }
 
-    /// The user of a token, by a TokenReview.
+    /// Authenticates a token with a TokenReview.
     pub async fn user(&self, token: String) -> Option<User> {
         let key: [u8; 32] = Sha256::digest(&token).into();
         if let Some(known) = remembered(&self.tokens, &key) {
@@ -133,7 +132,7 @@ impl Reviews {
         user
     }
 
-    /// Whether somebody may do something; `None` when the API server cannot be asked.
+    /// Whether `user` is authorized for the request; `None` if the review request fails.
     pub async fn allows(&self, user: &User, attributes: Attributes) -> Option<bool> {
         let question = (user.clone(), attributes);
         if let Some(known) = remembered(&self.answers, &question) {
@@ -150,13 +149,13 @@ impl Reviews {
                 Some(allowed)
             }
             Err(error) => {
-                tracing::warn!(error = %RequestError::from(error), "cannot ask the API server for authorisation");
+                tracing::warn!(error = %RequestError::from(error), "SubjectAccessReview failed");
                 None
             }
         }
     }
 
-    /// Tells by a token whether its owner may read a component's metrics.
+    /// Returns a function that checks whether a bearer token may read `/metrics`.
     pub fn of_metrics(self) -> impl Fn(String) -> BoxFuture<'static, bool> + Send + Sync {
         let reviews = Arc::new(self);
         move |token| {

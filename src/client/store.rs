@@ -1,7 +1,8 @@
-//! The objects of one kind that an informer has delivered, by name and by the indexes that their readers need.
+//! The object store behind an informer (`informer.rs`), with lookup by name and by secondary indexes.
 //!
-//! Keeps true: an index finds exactly the objects that a scan would find; `observed` never runs ahead of what the
-//! store holds. Leaves to others: filling it from a watch (`informer.rs`).
+//! Invariants:
+//! - An index finds exactly the objects that a scan would find.
+//! - `observed` never runs ahead of the store's contents.
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use kube::Resource;
@@ -24,7 +25,7 @@ pub struct NamespacedName {
 }
 
 impl NamespacedName {
-    /// Names an object.
+    /// Creates a name from its parts.
     pub fn new(namespace: impl Into<String>, name: impl Into<String>) -> Self {
         Self { namespace: namespace.into(), name: name.into() }
     }
@@ -50,14 +51,13 @@ impl fmt::Display for NamespacedName {
     }
 }
 
-/// A resourceVersion as a number: revisions of the store are comparable, and are so by Kubernetes' own rules
-/// since 1.35.
+/// The resourceVersion as a number. Kubernetes allows resourceVersions to be compared since 1.35.
 #[must_use]
 pub fn version(meta: &ObjectMeta) -> u64 {
     meta.resource_version.as_deref().and_then(|v| v.parse().ok()).unwrap_or(0)
 }
 
-/// Gives the index entries of an object: which index, and the value under which it is found there.
+/// Returns an object's index entries as pairs of index and value.
 pub type Indexer<K, I> = fn(&K) -> Vec<(I, String)>;
 
 type Objects<K> = BTreeMap<Arc<NamespacedName>, Arc<K>>;
@@ -96,7 +96,7 @@ impl<K, I> Store<K, I> {
         Self { inner: Arc::new(RwLock::new(inner)), transform }
     }
 
-    /// An object in the form in which informers keep it here: transformed, and without spare capacity.
+    /// Prepares an object for caching: applies the transform and drops spare capacity.
     pub fn compact(&self, mut object: K) -> Arc<K>
     where
         K: Clone,
@@ -104,7 +104,7 @@ impl<K, I> Store<K, I> {
         if let Some(transform) = self.transform {
             transform(&mut object);
         }
-        // Decoded lists have grown by doubling, and their items are large. A clone has exact sizes.
+        // Decoded vectors grow by doubling and have large items. A clone allocates exact sizes.
         Arc::new(object.clone())
     }
 
@@ -149,12 +149,12 @@ impl<K, I> Store<K, I> {
 }
 
 impl<K: Resource, I: Eq + Hash> Store<K, I> {
-    /// Puts an object in; returns what was there.
+    /// Inserts an object and returns the previous one.
     pub fn put(&self, object: Arc<K>) -> Option<Arc<K>> {
         self.write().put(object)
     }
 
-    /// Takes an object out; `gone` is its last state, whose version is the deletion's.
+    /// Removes an object. `gone` is its final state, with the resourceVersion of the deletion.
     pub fn remove(&self, gone: &K) -> Option<Arc<K>> {
         self.remove_by_meta(gone.meta())
     }
@@ -171,7 +171,7 @@ impl<K: Resource, I: Eq + Hash> Store<K, I> {
         Some(old)
     }
 
-    /// Replaces all objects in one step; returns what was there.
+    /// Replaces all objects atomically and returns the previous ones.
     pub(crate) fn replace(&self, listed: &[Arc<K>]) -> Objects<K> {
         let mut inner = self.write();
         let before = std::mem::take(&mut inner.objects);
@@ -189,7 +189,7 @@ impl<K: Resource, I: Eq + Hash> Store<K, I> {
         keys.into_iter().flatten().filter_map(|key| inner.objects.get(key).cloned()).collect()
     }
 
-    /// Whether a write of this version has arrived here.
+    /// Whether the store has observed the write with resourceVersion `written`.
     pub fn has_seen(&self, key: &NamespacedName, written: u64) -> bool {
         let inner = self.read();
         inner.observed >= written || inner.objects.get(key).is_some_and(|o| version(o.meta()) >= written)
@@ -207,7 +207,7 @@ impl<K: Resource, I: Eq + Hash> Store<K, I> {
 impl<K: Resource, I: Eq + Hash> Inner<K, I> {
     fn put(&mut self, object: Arc<K>) -> Option<Arc<K>> {
         let name = NamespacedName::of(&*object);
-        // Indexes share the name that is there already.
+        // Reuse the existing key, which the indexes share.
         let known = self.objects.get_key_value(&name).map(|(key, _)| key.clone());
         let key = known.unwrap_or_else(|| Arc::new(name));
         self.observed = self.observed.max(version(object.meta()));

@@ -1,5 +1,5 @@
-//! The container runtime interface (`runtime.v1`): messages and gRPC clients, generated from `cri.proto`. The kubelet runs
-//! pods with them, and the commands that set up and reset a host query the runtime.
+//! The container runtime interface (`runtime.v1`): messages and gRPC clients, generated from `cri.proto`. The
+//! kubelet runs pods with them, and the commands that set up and reset a host query the runtime.
 
 #[expect(missing_docs, clippy::all, clippy::pedantic, reason = "generated code")]
 mod generated {

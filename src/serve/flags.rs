@@ -1,5 +1,5 @@
-//! Command-line values in the forms that Kubernetes and etcd accept, configuration files, and what can be wrong with
-//! either.
+//! Parsing of flag values in the formats of Kubernetes and etcd, loading of configuration files, and the
+//! errors of both.
 
 use serde::de::DeserializeOwned;
 use std::{
@@ -10,12 +10,12 @@ use std::{
 /// Why a component's configuration cannot be used.
 #[derive(Debug, thiserror::Error)]
 pub enum ConfigError {
-    /// A flag or a field of the configuration file is wrong.
+    /// A flag or a field of the configuration file is invalid.
     #[error("{what}: {why}")]
     Value {
-        /// What is wrong.
+        /// The flag or field.
         what: String,
-        /// Why.
+        /// Why it is invalid.
         why: String,
     },
     /// The configuration file cannot be read.
@@ -28,21 +28,21 @@ pub enum ConfigError {
     },
 }
 
-/// A wrong flag or field.
+/// The error for an invalid flag or field.
 #[must_use]
 pub fn invalid(what: &str, why: &str) -> ConfigError {
     ConfigError::Value { what: what.to_owned(), why: why.to_owned() }
 }
 
-/// What the configuration file says, if there is one.
+/// Parses the configuration file, or returns the default if `path` is `None`.
 ///
 /// # Errors
-/// When it cannot be read, or is not what it should be.
+/// When the file cannot be read or parsed.
 pub fn file<T: DeserializeOwned + Default>(path: Option<&Path>) -> Result<T, ConfigError> {
     let Some(path) = path else { return Ok(T::default()) };
     let text = std::fs::read_to_string(path)
         .map_err(|source| ConfigError::File { path: path.to_owned(), source })?;
-    // A snippet of the file may hold a key.
+    // Omit the parser's snippet of the file, which may contain a private key.
     serde_saphyr::from_str(&text).map_err(|error| {
         invalid(&format!("{} is not usable", path.display()), &error.without_snippet().to_string())
     })

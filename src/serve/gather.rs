@@ -1,8 +1,9 @@
-//! Gathers the frames of an HTTP/2 connection into few writes.
+//! Coalesces the frames of an HTTP/2 connection into fewer writes.
 //!
-//! The library flushes after every frame of some size, and a task that has a frame wakes the connection's task ahead of
-//! all others: a change that many watchers are told of would cost a TLS record and a system call for each of them, here, in
-//! the balancer and in the client. Keeps true: bytes wait for other tasks that are ready to run, never for a timer.
+//! The HTTP/2 library flushes after every larger frame, and tokio runs the woken connection task ahead of all
+//! others. Without coalescing, an event for many watchers costs a TLS record and a system call per watcher in
+//! the server, the load balancer and the client. Buffered bytes wait only for runnable tasks, never for a
+//! timer.
 
 use std::{
     future::poll_fn,
@@ -19,9 +20,9 @@ use tokio::{
     time::Instant,
 };
 
-/// Bytes that are held back, at most: what TLS takes at once.
+/// The buffer limit: the most that TLS accepts in one write.
 const MOST: usize = 64 << 10;
-/// Bytes that have waited for so long wait for no more.
+/// The buffer is flushed once its oldest bytes have waited this long.
 const LONGEST: Duration = Duration::from_millis(2);
 
 /// A stream that [`gathering`] flushes.
@@ -29,17 +30,17 @@ pub(crate) struct Gathered<S>(Arc<Mutex<Wire<S>>>);
 
 struct Wire<S> {
     stream: S,
-    /// Has no memory while the connection is silent.
+    /// The buffered bytes. Holds no allocation while the connection is idle.
     held: Vec<u8>,
-    /// How much of it the stream has taken.
+    /// How many bytes of `held` have been written to the stream.
     sent: usize,
-    /// When the first of it came.
+    /// When the first byte was buffered.
     since: Instant,
-    /// Whether some came in this turn of the task.
+    /// Whether bytes were buffered during the current poll of the task.
     grown: bool,
 }
 
-/// Does the work of a connection, and sends what it has written as soon as a turn of its task adds nothing.
+/// Drives a connection's future, and flushes the buffer as soon as a poll adds nothing to it.
 pub(crate) async fn gathering<S, F>(stream: S, work: impl FnOnce(Gathered<S>) -> F)
 where
     S: AsyncWrite + Unpin,
@@ -52,7 +53,7 @@ where
         let done = work.as_mut().poll(cx);
         let mut wire = own.wire();
         if done.is_pending() && std::mem::take(&mut wire.grown) && wire.since.elapsed() < LONGEST {
-            // A task that wakes itself goes behind the others that are ready.
+            // A task that wakes itself is queued behind the other runnable tasks.
             cx.waker().wake_by_ref();
         } else if let Poll::Ready(Err(error)) = wire.flush(cx) {
             tracing::trace!(%error, "connection ended");
@@ -110,7 +111,7 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for Gathered<S> {
     }
 
     fn poll_flush(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        // An upgraded connection outlives the work that it came from.
+        // An upgraded connection outlives the `gathering` future, so it must flush for itself.
         let is_alone = Arc::strong_count(&self.0) == 1;
         if is_alone { self.wire().flush(cx) } else { Poll::Ready(Ok(())) }
     }

@@ -1,5 +1,7 @@
-//! `/healthz`, `/livez` and `/readyz` with named checks, in the form that Kubernetes' probes and people read:
-//! `ok`, or one line per check with `?verbose`; a single check at `/readyz/NAME`; `?exclude=NAME` leaves one out.
+//! `/healthz`, `/livez` and `/readyz` with named checks, in Kubernetes' format.
+//!
+//! The response is `ok`, or one line per check with `?verbose`. `/readyz/NAME` runs a single check, and
+//! `?exclude=NAME` skips one.
 
 use axum::{
     Router,
@@ -13,7 +15,7 @@ use std::sync::Arc;
 /// A named condition: `Err` says in a few words what is wrong.
 pub type Check = (&'static str, Box<dyn Fn() -> Result<(), String> + Send + Sync>);
 
-/// The checks behind each endpoint. `healthz` serves the same checks as `livez` plus nothing else.
+/// The checks behind each endpoint. `/healthz` runs the same checks as `/livez`.
 #[derive(Default)]
 pub struct Checks {
     live: Vec<Check>,
@@ -21,7 +23,7 @@ pub struct Checks {
 }
 
 impl Checks {
-    /// No checks beside `ping`: healthy as long as it answers.
+    /// Only the `ping` check, which always passes.
     #[must_use]
     pub fn new() -> Self {
         Self::default()
@@ -38,7 +40,7 @@ impl Checks {
         self
     }
 
-    /// Adds a check to `/readyz`: no requests should come here while it fails.
+    /// Adds a check to `/readyz`: the process should receive no traffic while it fails.
     #[must_use]
     pub fn ready(
         mut self,

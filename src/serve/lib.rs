@@ -1,10 +1,9 @@
-//! How every component listens: HTTPS with client certificates, graceful drain, health checks, metrics; and what
-//! flags and configuration files have in common.
+//! The server side of every component: HTTPS, graceful drain, health checks, metrics, and helpers for flags.
+//! Authentication and authorization against the Kubernetes API are left to the caller.
 //!
-//! Keeps true: a request reaches [`Routes`] with the [`Peer`] it came from, and a certificate in that was
-//! verified against the listener's client CA; a listener that is told to stop answers what it has begun; a
-//! replaced certificate file is used by the next connection. Knows nothing of Kubernetes; who a peer may be and
-//! what it may do is decided by its users.
+//! Invariants: [`Routes`] gets each request with its [`Peer`], whose certificate was verified against the
+//! client CA. A stopping listener finishes requests in flight. New connections use a replaced certificate
+//! file.
 
 pub mod flags;
 mod gather;
@@ -32,22 +31,22 @@ pub enum Error {
     /// A PEM file is missing or unreadable.
     #[error("cannot read {what} file {}: check that it exists and that this user may read it", path.display())]
     Read {
-        /// What the file should hold.
+        /// The expected content, e.g. "certificate".
         what: &'static str,
         /// The file.
         path: PathBuf,
         /// The operating system's reason.
         source: std::io::Error,
     },
-    /// A PEM file holds nothing usable.
+    /// A PEM file does not contain the expected item.
     #[error("{} holds no usable {what}: expected PEM", path.display())]
     Parse {
-        /// What the file should hold.
+        /// The expected content, e.g. "certificate".
         what: &'static str,
         /// The file.
         path: PathBuf,
     },
-    /// Certificate and key do not make a TLS configuration.
+    /// The certificate and key do not form a valid TLS configuration.
     #[error("cannot use certificate {} for TLS", path.display())]
     Tls {
         /// The certificate file.
@@ -63,7 +62,7 @@ pub enum Error {
         /// The TLS library's reason.
         source: rustls::server::VerifierBuilderError,
     },
-    /// The port is not to be had.
+    /// The address cannot be bound.
     #[error("cannot listen on {address}: is this component running here already? Choose another port")]
     Listen {
         /// The address.
@@ -71,8 +70,8 @@ pub enum Error {
         /// The operating system's reason.
         source: std::io::Error,
     },
-    /// No certificate was given and none could be made.
-    #[error("cannot make a self-signed serving certificate: give a certificate and its key")]
+    /// No certificate was given, and generating a self-signed one failed.
+    #[error("cannot generate a self-signed serving certificate: provide a certificate and its key")]
     SelfSigned {
         /// The reason.
         source: std::io::Error,

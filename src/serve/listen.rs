@@ -1,5 +1,5 @@
-//! The accept loops. One task per connection, all owned by the loop: it returns only when every connection has
-//! ended or the grace period is over.
+//! The accept loops. Each loop owns one task per connection, and returns only when every connection has ended
+//! or the grace period is over.
 
 use crate::{Error, Peer, Tls, gather::gathering};
 use axum::{Router, body::Body, extract::Request, response::Response};
@@ -21,19 +21,19 @@ use tower::Service;
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Pause after a failed accept (usually: out of file descriptors), so that the loop does not spin.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
-/// HTTP/2 keep-alive: a dead client's connection ends after the sum of both.
+/// HTTP/2 keep-alive interval and timeout. A dead client's connection is closed after their sum.
 const KEEP_ALIVE: (Duration, Duration) = (Duration::from_secs(30), Duration::from_secs(15));
 
-/// Time for its first request that a connection has which comes while a server is closing.
+/// How long a connection that is accepted during shutdown may take to send its first request.
 const FIRST_REQUEST: Duration = Duration::from_millis(250);
 
 /// An HTTP service: a [`Router`], or one handler for all paths.
 pub trait Routes: Clone + Send + Sync + 'static {
-    /// The answer to a request of a peer.
+    /// Handles a request from `peer`.
     fn answer(&self, peer: Peer, request: Request) -> Answer;
 }
 
-/// A response that is being worked on.
+/// The future of a response.
 pub type Answer = Pin<Box<dyn Future<Output = Response> + Send>>;
 
 /// A router's handlers find the [`Peer`] in the request's extensions.
@@ -48,12 +48,13 @@ impl Routes for Router {
     }
 }
 
-/// How a server ends. With one token for both, it does so at once.
+/// The two phases of a server's shutdown. With the same token for both, the server stops accepting at once.
 #[derive(Clone, Debug)]
 pub struct Ending {
-    /// Clients are asked to connect anew, which balancers lead elsewhere soon; who comes here all the same is served.
+    /// Draining: clients are asked to reconnect, so that the load balancer can move them to another server.
+    /// New connections are still served.
     pub closing: CancellationToken,
-    /// Nobody is let in any more.
+    /// No new connections are accepted.
     pub closed: CancellationToken,
 }
 
@@ -94,7 +95,7 @@ pub async fn https(
     .await
 }
 
-/// Serves `router` in the clear until `stop`; for health and metrics on loopback.
+/// Serves `router` over plain HTTP until `stop`, for health and metrics on loopback.
 pub async fn http(listener: TcpListener, router: Router, stop: CancellationToken) -> Result<(), Error> {
     accept(listener, stop.into(), Duration::from_secs(1), move |stream, address, stop| {
         connection(stream, Peer::new(address, Vec::new()), router.clone(), stop)

@@ -1,4 +1,4 @@
-//! `/metrics`: a registry of metrics in the text form that Prometheus scrapes, with those that every process has.
+//! `/metrics` in Prometheus' text format, including the standard process metrics.
 
 use axum::{
     Router,
@@ -30,11 +30,11 @@ pub fn registry() -> Registry {
     build
         .get_or_create(&[("git_version", crate::version::git_version()), ("major", "1"), ("minor", "35")])
         .set(1);
-    registry.register("kubernetes_build_info", "Version of Kubernetes whose API this is", build);
+    registry.register("kubernetes_build_info", "The Kubernetes version that this build implements", build);
     registry
 }
 
-/// `process_*`, as Prometheus' client libraries have them.
+/// Collects the standard `process_*` metrics of Prometheus' client libraries.
 #[derive(Debug)]
 struct Own;
 

@@ -1,4 +1,4 @@
-//! Who is at the other end of a connection, as far as TLS proved it.
+//! The remote end of a connection and its TLS identity.
 
 use rustls::pki_types::CertificateDer;
 use sha2::{Digest, Sha256};
@@ -22,7 +22,7 @@ pub struct Identity {
     pub common_name: String,
     /// O, in order: the groups.
     pub organizations: Vec<String>,
-    /// The certificate's end, in seconds since 1970.
+    /// The certificate's expiry, as a Unix timestamp.
     pub expires: i64,
     /// SHA-256 of the certificate.
     pub fingerprint: [u8; 32],

@@ -1,4 +1,4 @@
-//! Certificates and keys from PEM files. Leaves their meaning to the caller.
+//! Loads certificates and keys from PEM files.
 
 use crate::Error;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, pem::PemObject};
@@ -30,7 +30,7 @@ pub fn roots(path: &Path) -> Result<rustls::RootCertStore, Error> {
     Ok(roots)
 }
 
-/// The bytes of a PEM file, with an error that says what it should have held.
+/// Reads a PEM file. `what` names the expected content for the error message.
 pub fn read(path: &Path, what: &'static str) -> Result<Vec<u8>, Error> {
     std::fs::read(path).map_err(|source| Error::Read { what, path: path.into(), source })
 }

@@ -1,8 +1,8 @@
-//! `/healthz`, `/livez`, `/readyz` and `/metrics` of a component that serves nothing else, over HTTPS.
+//! An HTTPS server for components that serve only `/healthz`, `/livez`, `/readyz` and `/metrics`.
 //!
-//! Keeps true: health is open to everybody; metrics only to a client certificate of the configured CA or, without
-//! such a CA, to this host, and to tokens whose owners the API server allows it. A self-signed
-//! certificate lives in memory only.
+//! Health endpoints need no authentication. `/metrics` accepts bearer tokens that the API server authorizes,
+//! and client certificates of the configured CA. Without a CA, it accepts loopback clients instead. A
+//! self-signed certificate is kept in memory only.
 
 use std::{
     ffi::CStr, fs::File, io::Write, net::SocketAddr, os::fd::AsRawFd, path::PathBuf, pin::Pin, sync::Arc,
@@ -24,15 +24,15 @@ use crate::{Error, Peer, ServerTls, Tls, health, https, metrics};
 
 const GRACE: Duration = Duration::from_secs(2);
 
-/// Tells whether the owner of a token may read metrics.
+/// Checks whether a bearer token may read metrics.
 pub type Tokens = Arc<dyn Fn(String) -> Pin<Box<dyn Future<Output = bool> + Send>> + Send + Sync>;
 
-/// Where and as whom a component shows its health and metrics.
+/// The settings of a component's health and metrics server.
 #[derive(Clone, Debug, Default)]
 pub struct Status {
-    /// Nowhere when `None`.
+    /// The listen address; `None` disables the server.
     pub listen: Option<SocketAddr>,
-    /// Serving certificate and key; without them a certificate is made for `host`.
+    /// Serving certificate and key. If unset, a self-signed certificate is generated for `host`.
     pub certificate: Option<(PathBuf, PathBuf)>,
     /// CA of the client certificates that may read metrics.
     pub client_ca: Option<PathBuf>,
@@ -107,7 +107,7 @@ async fn allow(
     (StatusCode::UNAUTHORIZED, "Unauthorized\n").into_response()
 }
 
-/// A certificate and its key in files that only this process can open and that end with it, however it ends.
+/// A certificate and its key in anonymous in-memory files (memfd), which vanish even if the process crashes.
 struct Temporary {
     certificate: File,
     key: File,
@@ -172,7 +172,7 @@ mod tests {
         let _ = rustls::crypto::aws_lc_rs::default_provider().install_default();
         let made = Temporary::self_signed("m1").unwrap();
         for _ in 0..2 {
-            // Twice: each reader starts at the beginning.
+            // Each open of the paths reads from the start, so the files can be loaded again.
             let files = [&made.certificate, &made.key].map(Temporary::path);
             let [certificate, key] = files;
             Tls::server(ServerTls::new(certificate, key)).unwrap();

@@ -1,5 +1,5 @@
-//! A server's TLS configuration that follows its files: a certificate that was renewed on disk is used by the
-//! next connection within [`CHECK_EVERY`]. A broken new file keeps the old configuration and is logged.
+//! A server TLS configuration that reloads its files. New connections use a renewed certificate within
+//! [`CHECK_EVERY`]. If a new file is invalid, the error is logged and the old configuration stays in use.
 
 use crate::{Error, pem};
 use rustls::{ServerConfig, server::WebPkiClientVerifier};
@@ -11,17 +11,17 @@ use std::{
 
 use parking_lot::Mutex;
 
-/// How often the files' times are looked at, at most.
+/// The minimum interval between checks of the files' modification times.
 const CHECK_EVERY: Duration = Duration::from_secs(5);
 
-/// What a TLS listener is made of.
+/// The files and options of a TLS listener.
 #[derive(Clone, Debug)]
 pub struct ServerTls {
     /// PEM chain, leaf first.
     pub cert_file: PathBuf,
     /// PEM private key of the leaf.
     pub key_file: PathBuf,
-    /// Files of CAs that may vouch for clients; none: client certificates are not asked for.
+    /// CA files for verifying clients. If empty, no client certificate is requested.
     pub client_ca_files: Vec<PathBuf>,
     /// Refuse a connection without a client certificate (needs `client_ca_files`).
     pub require_client_cert: bool,
@@ -116,7 +116,7 @@ impl Tls {
             Ok(config) => (state.config, state.stamp) = (Arc::new(config), stamp),
             Err(error) => tracing::warn!(
                 error = &error as &dyn std::error::Error,
-                "the changed certificate is not usable, the old one stays"
+                "cannot load the changed certificate, keeping the previous one"
             ),
         }
     }

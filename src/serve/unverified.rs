@@ -1,6 +1,6 @@
-//! TLS clients with their own verification of server certificates. [`unverified`] accepts every certificate, for probes,
-//! hooks and the proxy to pods and services: it encrypts, but does not authenticate the server. Never for the API server,
-//! nor for secrets.
+//! TLS clients with their own verification of server certificates. [`unverified`] accepts every certificate,
+//! for probes, hooks and the proxy to pods and services: it encrypts, but does not authenticate the server.
+//! Never for the API server, nor for secrets.
 
 use rustls::{
     ClientConfig, DigitallySignedStruct, Error, SignatureScheme,
@@ -16,8 +16,8 @@ pub fn unverified() -> Arc<ClientConfig> {
     Arc::new(judged(|_, _, _, _| Ok(())))
 }
 
-/// A client configuration that accepts the certificates that `judge` accepts. Its arguments are the certificate, the
-/// intermediates, the server name and the time.
+/// A client configuration that accepts the certificates that `judge` accepts. Its arguments are the
+/// certificate, the intermediates, the server name and the time.
 pub fn judged<F>(judge: F) -> ClientConfig
 where
     F: Fn(&CertificateDer<'_>, &[CertificateDer<'_>], &ServerName<'_>, UnixTime) -> Result<(), Error>

@@ -1,4 +1,4 @@
-//! The version that every component reports: that of Kubernetes, with Trireme's own as build metadata.
+//! The version that every component reports: the Kubernetes version, with Trireme's own as build metadata.
 
 use std::sync::OnceLock;
 
@@ -7,7 +7,7 @@ pub const KUBERNETES: &str = "v1.35.0";
 
 static VERSION: OnceLock<String> = OnceLock::new();
 
-/// Names the build. The binary does, so that a new commit compiles no library again.
+/// Sets the build metadata. The binary calls this, so that a new commit does not recompile the libraries.
 pub fn set_build(build: &str) {
     VERSION.get_or_init(|| format!("{KUBERNETES}+trireme.{build}"));
 }
@@ -18,7 +18,7 @@ pub fn git_version() -> &'static str {
     VERSION.get().map_or(KUBERNETES, String::as_str)
 }
 
-/// Go's name of this build's architecture, as labels, images and `/version` have it.
+/// This build's architecture in Go's naming (`GOARCH`), as used by labels, images and `/version`.
 #[must_use]
 pub fn architecture() -> &'static str {
     match std::env::consts::ARCH {

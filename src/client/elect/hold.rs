@@ -1,5 +1,6 @@
-//! Holding a Lease: renewals overlap when answers are slow, and the Lease is asked for longer, so that a busy machine
-//! keeps its leader. On a quiet one the configured duration holds, and with it the time until a standby takes over.
+//! Lease renewal. When responses are slow, renewals overlap and request a longer lease duration, so that a
+//! busy machine keeps its leader. Otherwise the configured duration applies, and failover is as fast as
+//! configured.
 
 use super::Candidate;
 use crate::RequestError;
@@ -10,25 +11,25 @@ use kube::api::PostParams;
 use std::time::Duration;
 use tokio::time::{Instant, sleep_until};
 
-/// Renewals under way at once.
+/// The maximum number of renewals in flight.
 const OVERLAPPING: usize = 4;
-/// The longest Lease that slow renewals lead to; upstream's usual one.
+/// The cap on the extended lease duration, equal to upstream's default.
 const LONGEST: Duration = Duration::from_secs(15);
-/// A Lease lasts for so many of the slowest recent renewals more.
+/// The lease duration is extended by this multiple of the slowest recent renewal's latency.
 const SPARE: u32 = 8;
-/// What was slow counts half after this long.
+/// The recorded latency decays by half in this time.
 const HALF_LIFE: Duration = Duration::from_secs(5);
 
 /// A Lease that this process holds.
 pub(super) struct Held {
     pub(super) lease: Lease,
-    /// Until then nobody else takes it.
+    /// No other candidate can acquire the Lease before this time.
     pub(super) until: Instant,
     /// When to renew it.
     next: Instant,
 }
 
-/// How long renewals have lately taken.
+/// The latency of recent renewals.
 #[derive(Debug, Default)]
 pub(super) struct Pace {
     slowest: Option<(Duration, Instant)>,
@@ -45,21 +46,21 @@ impl Pace {
         self.slowest = Some((took.max(self.slowness(now)), now));
     }
 
-    /// How long a Lease should last that lasts `lease` while answers take less than `quick`.
+    /// The lease duration to request: `lease` while latency is below `quick`, otherwise longer.
     fn term(&self, lease: Duration, quick: Duration, now: Instant) -> Duration {
         let slowness = self.slowness(now);
         if slowness < quick { lease } else { (lease + slowness * SPARE).min(LONGEST.max(lease)) }
     }
 }
 
-/// A duration as a Lease states it.
+/// A duration as `leaseDurationSeconds`: rounded up, at least 1.
 pub(super) fn seconds(term: Duration) -> i32 {
     i32::try_from(term.as_millis().div_ceil(1000).max(1)).unwrap_or(i32::MAX)
 }
 
 enum Outcome {
     Renewed(Held),
-    /// Ours, but newer than what the renewal was based on: the answer to an earlier one was lost.
+    /// The Lease is still ours, but the renewal used a stale version because an earlier response was lost.
     Behind(Lease),
     Lost,
     Failed,
@@ -67,25 +68,25 @@ enum Outcome {
 
 impl Candidate {
     fn saw(&self, took: Duration) {
-        // Beyond the deadline the leadership was lost, however much more it was.
+        // Cap the sample at the renew deadline: any longer delay loses leadership equally.
         let took = took.min(self.config.renew);
         self.pace.lock().saw(took, Instant::now());
     }
 
-    /// How long the Lease should last now.
+    /// The lease duration to request now.
     pub(super) fn term(&self) -> Duration {
         let pace = self.pace.lock();
         pace.term(self.config.lease, self.config.retry / 2, Instant::now())
     }
 
-    /// A Lease that was asked for at `sent`, for `term`.
+    /// The deadlines of a Lease that was requested at `sent` with duration `term`.
     pub(super) fn held(&self, lease: Lease, sent: Instant, term: Duration) -> Held {
         let margin = self.config.lease.saturating_sub(self.config.renew);
         let pause = self.config.retry.mul_f64(term.div_duration_f64(self.config.lease));
         Held { lease, until: sent + term.saturating_sub(margin), next: sent + pause }
     }
 
-    /// Renews until the Lease may be somebody else's.
+    /// Renews the Lease until it is lost or may have expired.
     pub(super) async fn hold(&self, mut held: Held) {
         let mut attempts = FuturesUnordered::new();
         let mut next = held.next;
@@ -108,10 +109,10 @@ impl Candidate {
                 },
                 () = sleep_until(held.until) => return self.saw(self.config.renew),
                 () = sleep_until(next), if attempts.len() < OVERLAPPING => {
-                    // A thread that wakes up late is as bad as an answer that comes late.
+                    // Scheduling delay of this thread counts as latency too.
                     self.saw(next.elapsed());
                     attempts.push(self.renewal(held.lease.clone()));
-                    // An answer that is not there by then may never come: an API server died with the request.
+                    // Retry without waiting for the response: its API server may have died.
                     next = Instant::now() + self.config.retry / 2;
                 }
             }
@@ -143,7 +144,7 @@ impl Candidate {
                 Outcome::Failed
             }
             Err(_) => {
-                tracing::debug!("renewing the lease takes too long");
+                tracing::debug!("lease renewal timed out");
                 Outcome::Failed
             }
         }

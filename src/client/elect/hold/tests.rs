@@ -1,4 +1,4 @@
-//! A Lease behind an API server whose answers take as long as the test says.
+//! Tests of Lease renewal against a fake API server with configurable latency.
 
 use super::*;
 use crate::ElectionConfig;
@@ -8,12 +8,12 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 
-/// The stored Lease, and how it is served.
+/// The fake API server's Lease and behaviour.
 struct Server {
     lease: Value,
     version: u64,
     delay: Duration,
-    /// Requests whose answers are lost.
+    /// The number of responses still to drop.
     losing: usize,
 }
 
@@ -67,7 +67,7 @@ fn world(holder: &str) -> (Shared, Candidate) {
     (server, Candidate::new(config, api))
 }
 
-/// For how long the Lease is held, a minute at most.
+/// The number of seconds for which the candidate keeps the Lease, at most 60.
 async fn holds(server: &Shared, candidate: &Candidate) -> u64 {
     let lease = serde_json::from_value(server.lock().lease.clone()).unwrap();
     let start = Instant::now();
