@@ -1,7 +1,7 @@
-//! The catalog: every resource that can be served, built-in (const rows in `catalog/GROUP.rs`) or custom.
+//! The catalog of every resource that can be served: built-in (const rows in `catalog/GROUP.rs`) or custom.
 //!
-//! Keeps true: rows are the list of `api-resources.tsv` (a test compares), in the order in which Kubernetes
-//! prefers groups and versions. Whether a resource is served (`--runtime-config`) is left to the API server.
+//! The rows match `api-resources.tsv` (checked by a test) and are in Kubernetes' order of group and version
+//! preference. The API server decides which resources are enabled (`--runtime-config`).
 
 use std::sync::{Arc, OnceLock};
 
@@ -36,7 +36,7 @@ pub use verbs::Verbs;
 pub(crate) struct Sub {
     name: &'static str,
     verbs: Verbs,
-    /// The HTTP methods of a subresource that is connected to; empty for others.
+    /// The HTTP methods of a connect subresource such as `exec`; empty for others.
     connect: &'static [&'static str],
     /// Group, version and kind of its body; empty: the parent's.
     gvk: (&'static str, &'static str, &'static str),
@@ -74,7 +74,7 @@ pub(crate) struct Col {
     pub(crate) description: &'static str,
     /// 0: always shown; 1: with `-o wide`.
     pub(crate) priority: i32,
-    /// The cell.
+    /// Computes the cell.
     pub(crate) cell: CellFn,
 }
 
@@ -88,9 +88,9 @@ pub(crate) struct Row {
     namespaced: bool,
     verbs: Verbs,
     subs: &'static [Sub],
-    /// Where objects are kept below `/registry/`; empty: under the plural.
+    /// The key prefix below `/registry/`; empty means the plural.
     prefix: &'static str,
-    /// The group and version that is stored; empty: this one.
+    /// The storage group and version; empty means the row's own.
     storage: (&'static str, &'static str),
     columns: &'static [Col],
     on: bool,
@@ -163,7 +163,7 @@ impl Row {
         self
     }
 
-    /// Where objects are kept. What cannot be watched is computed or only asked, never stored.
+    /// The key prefix. Resources without the watch verb are virtual and never stored.
     fn key(&self) -> &'static str {
         match self.prefix {
             _ if !self.verbs.contains(Verbs::WATCH) => "",
@@ -207,16 +207,16 @@ const GROUPS: &[&[GroupRows]] = &[
 pub struct Subresource {
     /// `status`, `scale`, `log`, ….
     pub name: String,
-    /// What it offers; empty for one that is connected to (`exec`), see `connect`.
+    /// The supported verbs; empty for a connect subresource such as `exec`, see `connect`.
     pub verbs: Verbs,
-    /// The HTTP methods of a subresource that is connected to.
+    /// The HTTP methods of a connect subresource.
     pub connect: Vec<&'static str>,
     /// The type of its body (`autoscaling/v1 Scale`, `v1 PodExecOptions`).
     pub gvk: GroupVersionKind,
 }
 
 impl Subresource {
-    /// The verbs as discovery lists them: those of a connected one follow from its HTTP methods.
+    /// The verbs listed in discovery. For a connect subresource they are derived from its HTTP methods.
     pub fn discovery_verbs(&self) -> Vec<&'static str> {
         if self.connect.is_empty() {
             return self.verbs.names().collect();
@@ -257,7 +257,7 @@ pub struct Column {
     pub description: String,
     /// 0: always shown; greater: with `-o wide`.
     pub priority: i32,
-    /// The cell.
+    /// The source of the cell's value.
     pub cell: Cell,
 }
 
@@ -276,19 +276,19 @@ pub struct Resource {
     pub singular: String,
     /// The kind of a list.
     pub list_kind: String,
-    /// What kubectl users may type instead.
+    /// Short names for kubectl, such as `po`.
     pub short_names: Vec<String>,
-    /// Groups of resources that kubectl users may name (`all`).
+    /// The categories that it belongs to, such as `all`.
     pub categories: Vec<String>,
     /// Whether objects live in namespaces.
     pub namespaced: bool,
-    /// What can be done with it.
+    /// The supported verbs.
     pub verbs: Verbs,
     /// Its subresources.
     pub subresources: Vec<Subresource>,
     /// What `kubectl get` shows.
     pub columns: Vec<Column>,
-    /// The store key's prefix below `/registry/` (`services/specs`); empty for what is not stored.
+    /// The key prefix below `/registry/` (`services/specs`); empty for virtual resources.
     pub prefix: String,
     /// The type that is stored.
     pub storage: GroupVersionKind,
@@ -300,11 +300,11 @@ pub struct Resource {
     pub custom: bool,
     /// Further fields that field selectors may name, as dotted paths (`selectableFields` of a CRD).
     pub selectable: Vec<String>,
-    /// Where a custom resource with a `scale` has its replicas.
+    /// The field paths of a custom resource's `scale` subresource.
     pub scaling: Option<Scaling>,
-    /// What it shares with the other versions of its CustomResourceDefinition.
+    /// The data shared by all versions of its CustomResourceDefinition.
     pub family: Option<Arc<Family>>,
-    /// What its clients are told when it is deprecated.
+    /// The warning sent to clients if this version is deprecated.
     pub deprecation: Option<String>,
 }
 
@@ -334,7 +334,7 @@ impl Resource {
         self.is_kind(&self.storage.group, &self.storage.version, &self.storage.kind)
     }
 
-    /// Whether this is that kind in that version.
+    /// Whether this resource has the given group, version and kind.
     pub fn is_kind(&self, group: &str, version: &str, kind: &str) -> bool {
         self.kind == kind && self.version == version && is_same_group(&self.group, group)
     }
@@ -406,13 +406,13 @@ pub struct Catalog {
 }
 
 impl Catalog {
-    /// Every resource of a kube-apiserver, also those that are off by default.
+    /// Every resource of kube-apiserver, including those that are disabled by default.
     pub fn builtin() -> Self {
         static BUILTIN: OnceLock<Catalog> = OnceLock::new();
         BUILTIN.get_or_init(|| Self::new(resources(GROUPS).collect())).clone()
     }
 
-    /// As [`Catalog::builtin`], with the resources of metrics-server, which need no server of their own here.
+    /// [`Catalog::builtin`] plus the resources of metrics-server, which the API server serves itself.
     pub fn complete() -> Self {
         let added = resources(&[node::METRICS]);
         Self::new(Self::builtin().iter().cloned().chain(added).collect())
@@ -425,14 +425,14 @@ impl Catalog {
         Self { resources: Arc::new(resources), by_plural: Arc::new(by_plural), by_kind: Arc::new(by_kind) }
     }
 
-    /// This catalog's built-in resources and these custom ones instead of any that it had.
+    /// A copy of this catalog with its custom resources replaced by `custom`.
     #[must_use]
     pub fn with(&self, custom: impl IntoIterator<Item = Arc<Resource>>) -> Self {
         let builtin = self.resources.iter().filter(|r| !r.custom).cloned();
         Self::new(builtin.chain(custom).collect())
     }
 
-    /// This catalog with only the resources that satisfy a condition (what is served).
+    /// A copy of this catalog with only the resources that `keep` accepts, e.g. the enabled ones.
     #[must_use]
     pub fn only(&self, keep: impl Fn(&Resource) -> bool) -> Self {
         Self::new(self.resources.iter().filter(|r| keep(r)).cloned().collect())
@@ -453,12 +453,12 @@ impl Catalog {
         self.by_plural.get(group, plural).iter()
     }
 
-    /// The resource of a group in the version that its group prefers.
+    /// A resource in its preferred version.
     pub fn preferred(&self, group: &str, plural: &str) -> Option<&Arc<Resource>> {
         self.versions(group, plural).next()
     }
 
-    /// A resource in the version that its objects are stored in.
+    /// A resource in its storage version.
     pub fn stored(&self, group: &str, plural: &str) -> Option<&Arc<Resource>> {
         self.versions(group, plural).find(|r| r.is_storage()).or_else(|| self.preferred(group, plural))
     }

@@ -1,7 +1,8 @@
-//! Common Expression Language (CEL) as the API server has it: rules of custom resources, match conditions, policies.
+//! Common Expression Language (CEL) for CRD validation rules, match conditions and admission policies.
 //!
-//! Keeps true: an expression is checked before it is kept, so that evaluation meets only mistakes of values; evaluation
-//! ends within a budget. Parser and interpreter are recursive: what is deep runs in a thread with a large stack.
+//! Invariants:
+//! - Expressions are type-checked at compile time, and every evaluation is bounded by a cost budget.
+//! - Deeply nested expressions run on a thread with a large stack, because parser and interpreter recurse.
 
 pub mod associative;
 mod budget;
@@ -34,13 +35,13 @@ use values::Input;
 
 pub use library::authorization;
 
-/// Size limit of an expression, characters, and how deep it may nest.
+/// The limits of an expression's length in characters and of its nesting depth.
 const LONGEST: usize = 100_000;
 const DEEPEST: u16 = 250;
-/// Expressions up to this depth are evaluated on the caller's stack, of which threads have 2 MB: a step of the interpreter
-/// takes 30 kB in a debug build, less in others.
+/// Expressions up to this depth are evaluated on the caller's 2 MB stack. One interpreter frame takes 30 kB
+/// in a debug build, less in a release build.
 const SHALLOW: usize = if cfg!(debug_assertions) { 16 } else { 40 };
-/// Opening characters of an expression that is parsed on the caller's stack, at most.
+/// The maximum number of nesting characters in an expression that is parsed on the caller's stack.
 const OPENINGS: usize = 40;
 
 /// Cost limit of one evaluation, as in Kubernetes.
@@ -58,19 +59,19 @@ pub struct Program {
     patterns: Literals,
     /// The type of its result.
     pub gives: Type,
-    /// The most that an evaluation can cost, if the sizes of its variables are known.
+    /// The estimated worst-case cost, if the sizes of its variables are known.
     pub cost: u64,
 }
 
 /// Why an evaluation has no result.
 #[derive(Clone, Debug, PartialEq, thiserror::Error)]
 pub enum Failure {
-    /// The expression does not fit the values: `no such key: a`.
+    /// A runtime error, such as `no such key: a`.
     #[error("{0}")]
     Error(String),
-    /// It took longer than one evaluation may.
+    /// The evaluation exceeded its cost limit.
     #[error("operation cancelled: actual cost limit exceeded")]
-    Dear,
+    CostLimit,
 }
 
 fn parser() -> PrattParser {
@@ -81,14 +82,15 @@ fn too_deep() -> String {
     format!("ERROR: <input>:-1:0: expression recursion limit exceeded: {DEEPEST}")
 }
 
-/// The most signs in a row, as in `!!a`: the parser does not count them as nested.
+/// The longest run of unary operators, as in `!!a`. The parser's depth limit does not count them.
 fn signs(text: &str) -> usize {
     let signs = text.split(|c: char| !matches!(c, '!' | '-') && !c.is_whitespace());
     signs.map(|signs| signs.matches(['!', '-']).count()).max().unwrap_or_default()
 }
 
 impl Program {
-    /// Compiles an expression that may use `variables`, all of any type but those of [`authorization`].
+    /// Compiles an expression that may use `variables`. They have type `dyn`, except those of
+    /// [`authorization`].
     ///
     /// # Errors
     /// A message when the expression is invalid or unsupported.
@@ -98,7 +100,7 @@ impl Program {
         Self::typed(expression, &variables, None)
     }
 
-    /// Compiles an expression that may use `variables` of these types, all of which are values of `schema` or none.
+    /// Compiles an expression with typed `variables`. If `schema` is given, it describes all of them.
     ///
     /// # Errors
     /// As [`Program::compile`].
@@ -120,7 +122,7 @@ impl Program {
             true => Self::read(expression, variables, schema),
             false => deep(|| Self::read(expression, variables, schema)),
         }?;
-        // The caller's thread knows what the other patterns of the object weigh.
+        // Compile patterns on the caller's thread, which tracks the total size of the object's patterns.
         let patterns = Literals::new(expand::patterns(&program.expression));
         Ok(Self { patterns: patterns.map_err(|why| format!("ERROR: <input>:-1:0: {why}"))?, ..program })
     }
@@ -164,7 +166,7 @@ impl Program {
     /// Evaluates the expression to a bool.
     ///
     /// # Errors
-    /// A message when evaluation fails, or the result is no bool.
+    /// A message when evaluation fails or the result is not a bool.
     pub fn holds(&self, variables: &[(&str, &dyn Input)]) -> Result<bool, String> {
         match self.evaluate(variables)? {
             Value::Bool(holds) => Ok(holds),
@@ -175,9 +177,9 @@ impl Program {
     /// Evaluates the expression.
     ///
     /// # Errors
-    /// A message when evaluation fails, or JSON has no such value.
+    /// A message when evaluation fails or the result cannot be represented as JSON.
     pub fn evaluate(&self, variables: &[(&str, &dyn Input)]) -> Result<Value, String> {
-        // The others are not converted: an object may be large.
+        // Convert only the variables in use, because objects may be large.
         let used = variables.iter().filter(|(name, _)| self.uses(name));
         let values: Vec<_> = used.map(|(name, value)| (*name, value.value())).collect();
         let values: Vec<_> = values.iter().map(|(name, value)| (*name, value.as_ref())).collect();
@@ -185,10 +187,10 @@ impl Program {
         result.json().map_err(|error| error.to_string())
     }
 
-    /// Evaluates the expression with variables that are converted already, and takes what that cost from the budget.
+    /// Evaluates the expression with already converted variables, and subtracts its cost from `budget`.
     ///
     /// # Errors
-    /// When evaluation fails, takes too long, or gives something that only functions can use.
+    /// When evaluation fails, exceeds the cost limit, or yields an opaque value.
     pub fn run(&self, variables: &[(&str, &dyn Val)], budget: &mut u64) -> Result<cel::Value, Failure> {
         let variables = Variables(variables);
         let allowed = PER_CALL.min(*budget);
@@ -205,7 +207,7 @@ impl Program {
         };
         *budget -= allowed - left.unwrap_or_default();
         match result {
-            _ if left.is_none() => Err(Failure::Dear),
+            _ if left.is_none() => Err(Failure::CostLimit),
             result => result.map_err(|error| Failure::Error(words(&error))),
         }
     }
@@ -220,7 +222,7 @@ impl VariableResolver for Variables<'_> {
     }
 }
 
-/// A mistake of an evaluation as cel-go says it.
+/// An evaluation error in cel-go's wording.
 fn words(error: &ExecutionError) -> String {
     match error {
         ExecutionError::NoSuchKey(key) => format!("no such key: {key}"),
@@ -246,15 +248,15 @@ fn words(error: &ExecutionError) -> String {
 /// Line and column, from 1.
 type Position = (isize, isize);
 
-/// Where the parts with these mistakes are. Only errors of the parser come with positions, so it gets the expression once
-/// more, with an error behind it.
+/// Finds the source positions of type errors. The parser exposes positions only with a syntax error, so the
+/// expression is parsed again with one appended.
 fn places(text: &str, mistakes: Vec<checker::Mistake>) -> Vec<(Position, String)> {
     let errors = parser().parse(&format!("{text}\n)")).err().map(|errors| errors.errors).unwrap_or_default();
     let source = errors.into_iter().find_map(|error| error.source_info);
     let place = |id: u64| {
         let (start, _) = source.as_ref()?.offset_for(macros::origin(id))?;
         let mut start = usize::try_from(start).ok()?;
-        // A function is where its parentheses open.
+        // A call is reported at its opening parenthesis.
         let behind = text.get(start..)?.trim_start_matches(|c: char| c.is_alphanumeric() || c == '_');
         if behind.starts_with('(') {
             start = text.len() - behind.len();
@@ -272,7 +274,7 @@ fn source_line(text: &str, line: isize) -> Option<&str> {
     text.split('\n').nth(usize::try_from(line - 1).ok()?)
 }
 
-/// Mistakes with the lines that they are in.
+/// Formats errors with their source lines, as cel-go does.
 fn explain(text: &str, mut mistakes: Vec<(Position, String)>) -> String {
     mistakes.sort();
     let explain = |((line, column), why): (Position, String)| {

@@ -1,8 +1,7 @@
-//! The vocabulary of the API: objects, the catalog of kinds, schemas, patches, selectors, errors.
+//! The data model of the API: objects, the catalog of kinds, schemas, patches, selectors and errors.
 //!
-//! Everything here is a pure function or a table: no I/O, no async, no clock except `meta::time::now`. Names and
-//! texts are those of Kubernetes 1.35. Who may do what, where objects are kept and how requests arrive is
-//! left to the crates above.
+//! Everything here is a pure function or a table: no I/O, no async, no clock except `meta::time::now`. Names
+//! and messages are those of Kubernetes 1.35. Authorization, storage and HTTP belong to other crates.
 
 pub mod catalog;
 pub mod cel;
@@ -21,5 +20,5 @@ pub use meta::object::Object;
 pub use meta::status::Status;
 pub use schema::Schema;
 
-/// What every fallible operation on behalf of a request returns: the error is the answer to the client.
+/// The result of an operation on behalf of a request. The error is the response to the client.
 pub type Result<T> = std::result::Result<T, Status>;

@@ -1,7 +1,7 @@
 //! Patches: pure functions from an object and a patch to the patched object.
 //!
-//! Keeps true: an original is never changed in place, so a failed patch changes nothing. Server-side apply,
-//! what a user may change and conflicts between writers are left to the API server.
+//! The original is never modified, so a failed patch changes nothing. Authorization and retries on write
+//! conflicts are left to the API server.
 
 pub mod json;
 pub mod managed;

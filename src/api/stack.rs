@@ -1,7 +1,7 @@
-//! Room for libraries that recurse as deep as their input nests: a thread's stack has 2 MB, and its overflow ends the
-//! process.
+//! A large stack for libraries that recurse as deeply as their input nests. Normal threads have 2 MB, and a
+//! stack overflow aborts the process.
 
-/// Stack that suffices for the deepest expression or pattern, bytes.
+/// A stack size in bytes that suffices for the deepest expression or pattern.
 const STACK: usize = 64 << 20;
 
 /// Runs `work` in a thread with a large stack.

@@ -1,7 +1,7 @@
 //! Tables (meta.k8s.io/v1): what `kubectl get` shows.
 //!
-//! Keeps true: column names, order, priorities and cells are those of kubectl's users' habit. Pure functions of
-//! the object and the time.
+//! Column names, order, priorities and cells match upstream's. Cells are pure functions of the object and the
+//! time.
 
 use jiff::Timestamp;
 use serde_json::{Map, Value, json};
@@ -28,7 +28,7 @@ pub(crate) mod workloads;
 /// Computes a cell.
 pub type CellFn = fn(&Object, Timestamp) -> Value;
 
-/// How much of each object goes with its row.
+/// How much of each object is included in its row.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum IncludeObject {
     /// Nothing.
@@ -36,12 +36,12 @@ pub enum IncludeObject {
     /// `PartialObjectMetadata`: type and metadata.
     #[default]
     Metadata,
-    /// All of it.
+    /// The whole object.
     Object,
 }
 
 impl IncludeObject {
-    /// From the `includeObject` query parameter; `None` when it is not one of those.
+    /// Parses the `includeObject` query parameter; `None` for an unknown value.
     pub fn from_query(text: &str) -> Option<Self> {
         match text {
             "" | "Metadata" => Some(Self::Metadata),
@@ -126,7 +126,7 @@ fn cell(column: &Column, object: &Object, now: Timestamp) -> Value {
     }
 }
 
-/// A cell of a custom resource: the first value that is found, where it is of the column's type.
+/// A custom resource's cell: the first value at the path, if it has the column's type.
 fn custom_cell(column: &Column, path: &JsonPath, object: &Object, now: Timestamp) -> Value {
     let found = path.find_in(object);
     let Some(first) = found.first() else { return Value::Null };
@@ -145,7 +145,7 @@ fn custom_cell(column: &Column, path: &JsonPath, object: &Object, now: Timestamp
 }
 
 impl Column {
-    /// The name column, as every custom resource has it first.
+    /// The name column, which comes first for every custom resource.
     pub fn name_column() -> Self {
         Self::from(&NAME)
     }
@@ -161,7 +161,7 @@ impl Column {
     /// A column from an entry of a CRD's `additionalPrinterColumns`.
     ///
     /// # Errors
-    /// A text that says what is wrong with its `jsonPath`.
+    /// A message when its `jsonPath` is invalid.
     pub fn from_printer(entry: &Value) -> std::result::Result<Self, String> {
         let field = |name: &str| cells::str_of(entry, name).to_owned();
         let priority = i32::try_from(cells::int_of(entry, "priority")).unwrap_or_default();

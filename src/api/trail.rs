@@ -1,13 +1,15 @@
-//! Where a walk through a tree is: links on the stack, written out only when there is something to report.
+//! The current path of a tree traversal, as a linked list on the stack. It is formatted only to report an
+//! error.
 
 use std::borrow::Cow;
 
 use crate::meta::field::Path;
 
-/// Unknown fields of one object that are reported, at most, and duplicate ones: Kubernetes' limit.
+/// The maximum number of unknown or duplicate fields reported per object, as in Kubernetes.
 pub(crate) const MOST_REPORTED: usize = 100;
 
-/// Bytes of a name in a path, at most: more than any valid key has. Each mistake below a name repeats it.
+/// Names in paths are truncated to this many bytes, more than any valid key, because every error below a name
+/// repeats it.
 const LONGEST_NAME: usize = 320;
 
 fn shortened(name: &str) -> Cow<'_, str> {
@@ -17,16 +19,16 @@ fn shortened(name: &str) -> Cow<'_, str> {
     }
 }
 
-/// The way from the root to the value at hand.
+/// The path from the root to the current value.
 #[derive(Clone, Copy)]
 pub(crate) enum Trail<'a> {
-    /// The object itself, below a path.
+    /// The root object, at the given path.
     Root(&'a Path),
-    /// A field of the value before.
+    /// A field of the parent value.
     Field(&'a Trail<'a>, &'a str),
-    /// An item of the list before.
+    /// An item of the parent list.
     Index(&'a Trail<'a>, usize),
-    /// An entry of the map before.
+    /// An entry of the parent map.
     Key(&'a Trail<'a>, &'a str),
 }
 
@@ -41,7 +43,7 @@ impl Trail<'_> {
         }
     }
 
-    /// Adds the path to those that are reported, unless there are enough.
+    /// Adds the path to `paths`, unless the reporting limit is reached.
     pub(crate) fn report(&self, paths: &mut Vec<String>) {
         if paths.len() < MOST_REPORTED {
             paths.push(self.path().as_str().to_owned());

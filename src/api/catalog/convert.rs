@@ -1,7 +1,7 @@
-//! Conversion between the versions of the few built-in kinds that are served in two.
+//! Conversion between the versions of the few built-in kinds that are served in two versions.
 //!
-//! Keeps true: there and back again loses nothing. Versions that differ in name only are relabelled. What an
-//! old version has no field for travels in the annotations that upstream uses (in the newer version's form).
+//! A round trip is lossless. Versions with the same shape only change `apiVersion`. Fields that an older
+//! version lacks are kept in the same annotations as upstream, in the newer version's format.
 
 use serde_json::{Map, Value, json};
 

@@ -1,4 +1,4 @@
-//! The core group, and its events under their second name.
+//! The core group, and the same Events in `events.k8s.io`.
 
 use super::{ANY_METHOD, GET_POST, GroupRows, Row, SCALE, STATUS, Sub, Verbs};
 use crate::table::{cluster, core as columns, events, nodes, pods};

@@ -1,6 +1,7 @@
-//! What the versions of a custom resource have in common, and how an object gets from one to another: by its version's
-//! name alone (conversion strategy None), each schema leaving out what it does not know. With the strategy Webhook an
-//! object keeps its version here: whoever can call the webhook converts.
+//! The data shared by the versions of a custom resource, and conversion between them.
+//!
+//! With the conversion strategy `None`, conversion changes `apiVersion` and prunes by the target schema. With
+//! `Webhook`, this module leaves the version unchanged, and the API server calls the webhook.
 
 use std::sync::Arc;
 
@@ -14,18 +15,18 @@ use crate::{Object, schema::Schema};
 pub struct Family {
     /// The schema of each version, served or not.
     pub schemas: Vec<(String, Arc<Schema>)>,
-    /// The fields that selectors of one version or another may name, as dotted paths.
+    /// The selectable fields of all versions, as dotted paths.
     pub selectable: Vec<String>,
     /// `spec.conversion.webhook` of the definition, if the strategy is Webhook.
     pub webhook: Option<Value>,
 }
 
-/// Where a kind keeps what a Scale shows, as dotted paths.
+/// The dotted paths of the fields that a Scale exposes.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Scaling {
-    /// The replicas that are wanted.
+    /// The desired replica count.
     pub replicas: String,
-    /// The replicas that there are.
+    /// The observed replica count.
     pub status: String,
     /// The selector of the pods; empty without one.
     pub selector: String,
@@ -38,7 +39,7 @@ impl Family {
 }
 
 impl Resource {
-    /// Whether clients find it: a custom resource's storage version may be one that is not served.
+    /// Whether the version is served. A custom resource's storage version may not be.
     pub fn is_served(&self) -> bool {
         !self.custom || self.verbs != Verbs::NONE
     }
@@ -55,7 +56,7 @@ impl Resource {
         schemas.iter().find(|(name, _)| name == version).map(|(name, schema)| (name.as_str(), &**schema))
     }
 
-    /// Removes from an object what a version does not know.
+    /// Removes the fields that the schema of `version` does not declare.
     pub fn prune(&self, object: &mut Object, version: &str) {
         let Some(schema) = self.family.as_ref().and_then(|family| family.schema(version)) else { return };
         let mut value = std::mem::take(object).into_value();
@@ -63,9 +64,11 @@ impl Resource {
         *object = Object::try_from(value).unwrap_or_default();
     }
 
-    /// Brings an object of a custom resource, in whatever version it is, to what its schema says today, and into a
-    /// version unless a webhook converts. Whether that changed anything. Objects of built-in kinds are brought into their one form: others, and
-    /// older versions, store other forms.
+    /// Prunes and defaults a custom resource by its own version's current schema, then converts it to
+    /// `version` unless the CRD uses a webhook. Returns whether the object changed.
+    ///
+    /// Objects of built-in kinds are only normalized, because other API servers and older releases may have
+    /// stored them in a different form.
     pub fn convert(&self, object: &mut Object, version: &str) -> bool {
         let Some(family) = &self.family else {
             return self.schema.as_ref().is_some_and(|schema| schema.settle(object));
@@ -122,16 +125,16 @@ mod tests {
         };
         check(json!({"a": "1", "d": "2"}), "v1", json!({"a": "1", "d": "2"}), false);
         check(json!({"a": "1", "old": "2"}), "v1", json!({"a": "1", "d": "x"}), true);
-        // Defaults are those of the version that was stored.
+        // The defaults of the stored version apply.
         check(json!({"a": "1", "b": "2"}), "v2", json!({"a": "1", "d": "x"}), true);
-        // A webhook's objects keep their version.
+        // With a conversion webhook, the version is left unchanged.
         let webhook = Some(json!({"conversionReviewVersions": ["v1"]}));
         let family = Family { webhook, ..Family::clone(resource.family.as_ref().unwrap()) };
         let converted = Resource { family: Some(Arc::new(family)), ..resource.clone() };
         let mut kept = Object::new("example.com/v1", "Thing");
         assert!(!converted.convert(&mut kept, "v2") && kept.api_version() == "example.com/v1");
         let mut pod = Object::new("v1", "Pod");
-        // A built-in kind has a form and keeps its version.
+        // A built-in kind is normalized and keeps its version.
         assert!(pods.convert(&mut pod, "v2") && pod.api_version() == "v1" && pod.get("spec").is_some());
         assert!(!pods.convert(&mut pod, "v2"));
     }

@@ -1,4 +1,4 @@
-//! What extends and steers the API server itself.
+//! Resources that extend and configure the API server itself.
 
 use super::{GroupRows, Row, STATUS};
 use crate::table::policy as columns;

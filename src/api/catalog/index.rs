@@ -1,4 +1,4 @@
-//! Resources by group and name: a request looks up a dozen of them.
+//! An index of resources by group and name, because one request makes about a dozen lookups.
 
 use std::sync::Arc;
 

@@ -1,4 +1,4 @@
-//! What kinds and resources are called.
+//! Group, version, kind and resource names.
 
 use std::fmt;
 
@@ -89,8 +89,8 @@ pub(super) fn api_version(group: &str, version: &str) -> String {
     if group.is_empty() { version.to_owned() } else { format!("{group}/{version}") }
 }
 
-/// Whether two names of groups are equal. The core group's name is empty, and `==` would call `memcmp` with its dangling
-/// pointer, on which glibc's AVX-512 code is slow.
+/// Whether two names of groups are equal. The core group's name is empty, and `==` would call `memcmp` with
+/// its dangling pointer, on which glibc's AVX-512 code is slow.
 pub fn is_same_group(one: &str, other: &str) -> bool {
     one.len() == other.len() && one.bytes().eq(other.bytes())
 }

@@ -1,4 +1,4 @@
-//! Services' surroundings: ingresses, policies, addresses, endpoint slices.
+//! Ingresses, NetworkPolicies, IP addresses and EndpointSlices.
 
 use super::{GroupRows, Row, STATUS};
 use crate::table::network as columns;

@@ -1,4 +1,4 @@
-//! Scheduling, leases, runtime classes, and what nodes and pods use.
+//! Scheduling, Leases, RuntimeClasses, and node and pod metrics.
 
 use super::{GroupRows, Row, Verbs};
 use crate::table::{cluster as columns, nodes};
@@ -39,7 +39,7 @@ pub(super) const GROUPS: &[GroupRows] = &[
 
 const READ: Verbs = Verbs::GET.or(Verbs::LIST);
 
-/// The group metrics.k8s.io, as metrics-server serves it. Computed from kubelets' figures, never stored.
+/// The group metrics.k8s.io, as metrics-server serves it. Computed from kubelet statistics, never stored.
 pub(super) const METRICS: &[GroupRows] = &[GroupRows {
     group: "metrics.k8s.io",
     version: "v1beta1",

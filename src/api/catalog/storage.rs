@@ -49,7 +49,7 @@ const TEMPLATES: Row = Row::new("ResourceClaimTemplate", "resourceclaimtemplates
 const SLICES: Row = Row::new("ResourceSlice", "resourceslices").cluster().columns(columns::DEVICE_SLICES);
 const GROUP: &str = "resource.k8s.io";
 
-/// `v1beta1` has another shape and is kept apart: there is no conversion for it.
+/// `v1beta1` has a different shape and no conversion, so it is stored under separate prefixes.
 const OLD: [&str; 4] = [
     "resource.k8s.io/v1beta1/deviceclasses",
     "resource.k8s.io/v1beta1/resourceclaims",

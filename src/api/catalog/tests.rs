@@ -1,10 +1,10 @@
-//! The catalog against the list of resources of a real 1.35 API server.
+//! Compares the catalog with the resource list of a real 1.35 API server.
 
 use super::*;
 
 const FACTS: &str = include_str!("../testdata/api-resources.tsv");
 
-/// A row in the notation of the facts.
+/// A resource as a line of `api-resources.tsv`.
 fn line(r: &Resource) -> String {
     let verbs: Vec<_> = r.verbs.names().collect();
     let sub = |s: &Subresource| {

@@ -1,5 +1,5 @@
-//! Lists whose items have an identity (`x-kubernetes-list-type` is `set` or `map`): equal in any order, and a sum has no
-//! item twice.
+//! Lists with `x-kubernetes-list-type` `set` or `map`: equality ignores order, and concatenation merges
+//! duplicates.
 
 use std::{collections::HashMap, sync::Arc};
 
@@ -17,16 +17,16 @@ use super::values::Boxed;
 #[derive(Clone, Debug)]
 struct Associative<'v> {
     items: CelList<'v>,
-    /// The fields that tell items apart; none in a set.
+    /// The key fields of a map list; empty for a set.
     keys: Arc<[String]>,
 }
 
-/// A set, or a list of objects that the fields `keys` tell apart.
+/// A set, or a map list whose items are identified by the fields `keys`.
 pub fn associative<'v>(items: impl Iterator<Item = Boxed<'v>>, keys: Arc<[String]>) -> Boxed<'v> {
     Box::new(Associative { items: CelList::from(items.collect::<Vec<_>>()), keys })
 }
 
-/// A value as text, the same for equal values.
+/// A canonical string for a value: equal values give equal strings.
 fn text(value: &dyn Val) -> String {
     let json = cel::Value::try_from(value).ok().and_then(|value| value.json().ok());
     json.map_or_else(
@@ -51,7 +51,7 @@ impl Associative<'_> {
         }
     }
 
-    /// Items in the order of their identities.
+    /// The items, sorted by key.
     fn sorted<'b, 'w>(&self, items: &'b [Boxed<'w>]) -> Vec<(String, &'b Boxed<'w>)> {
         let mut items: Vec<_> = items.iter().map(|item| (self.identity(item.as_ref()), item)).collect();
         items.sort_by(|(a, _), (b, _)| a.cmp(b));
@@ -142,7 +142,7 @@ impl<'v> Val for Associative<'v> {
 }
 
 impl Adder for Associative<'_> {
-    /// Items stay in their places; of two objects with the same keys the later one counts.
+    /// Items keep their positions. Of two objects with the same keys, the later one wins.
     fn add<'b, 'w>(&'b self, other: &(dyn Val + 'w)) -> Result<CowVal<'b, 'w>, ExecutionError>
     where
         Self: 'w,

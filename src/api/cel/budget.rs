@@ -1,8 +1,8 @@
-//! Runtime cost of an evaluation. A unit of cost is one step of the interpreter, as in Kubernetes: a variable, a field, a
-//! function; long texts and large lists cost more.
+//! The runtime cost budget of an evaluation. As in Kubernetes, one unit is one interpreter step: a variable,
+//! a field access or a call. Long strings and large lists cost more.
 //!
-//! Keeps true: each loop and each function that reads a large value pays before it goes on, and fails when nothing is
-//! left.
+//! Loops and functions that read large values are charged before they run, and fail once the budget is
+//! exhausted.
 
 use std::cell::Cell;
 
@@ -14,25 +14,25 @@ use cel::{
     },
 };
 
-/// The function that pays; no expression can spell its name.
+/// The internal function that charges the budget. Its name is not valid in user expressions.
 pub(super) const COST: &str = "@cost";
-/// Characters of a text that are read for one unit of cost.
+/// String characters read per unit of cost.
 const READ: u64 = 10;
 
 thread_local! {
-    /// Cost left to the evaluation in this thread. The interpreter passes no context to functions.
+    /// The remaining budget of this thread's evaluation. The interpreter passes no context to functions.
     static LEFT: Cell<u64> = const { Cell::new(0) };
 }
 
-/// Evaluates with a budget; returns also what is left of it, `None` when it did not suffice.
+/// Runs `work` with a budget. Also returns the remainder, or `None` if the budget was exceeded.
 pub(super) fn spend<T>(budget: u64, work: impl FnOnce() -> T) -> (T, Option<u64>) {
-    // One more, so that nothing left can be told from just enough.
+    // Add one to distinguish an exceeded budget from an exactly used one.
     let before = LEFT.replace(budget.saturating_add(1));
     let result = work();
     (result, LEFT.replace(before).checked_sub(1))
 }
 
-/// `@cost(value, price)` is the value.
+/// `@cost(value, price)` charges `price` and the cost of reading `value`, and returns `value`.
 pub(super) fn pay<'b, 'v>(mut arguments: Vec<CowVal<'b, 'v>>) -> Result<CowVal<'b, 'v>, ExecutionError> {
     let price = arguments.pop();
     let price =
@@ -44,7 +44,7 @@ pub(super) fn pay<'b, 'v>(mut arguments: Vec<CowVal<'b, 'v>>) -> Result<CowVal<'
     take(0).map(|()| value)
 }
 
-/// Pays a price; an error if that leaves nothing.
+/// Charges `price`, and fails if the budget is exhausted.
 pub(super) fn take(price: u64) -> Result<(), ExecutionError> {
     LEFT.set(LEFT.get().saturating_sub(price));
     match LEFT.get() {
@@ -53,7 +53,7 @@ pub(super) fn take(price: u64) -> Result<(), ExecutionError> {
     }
 }
 
-/// Takes from what is left what it costs to read a value.
+/// Subtracts the cost of reading `value` from `left`.
 fn read(value: &dyn Val, left: &mut u64) {
     let mut take = |size: usize, per: u64| *left = left.saturating_sub(size as u64 / per);
     if let Some(text) = value.downcast_ref::<CelString>() {

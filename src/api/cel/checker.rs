@@ -1,5 +1,5 @@
-//! Whether an expression makes sense, before it is ever evaluated: every name is declared, every function has a form for
-//! the types it is called with. Texts are those of cel-go.
+//! The type checker: every name must be declared, and every call must match an overload. Error messages are
+//! those of cel-go.
 
 use std::collections::HashMap;
 
@@ -11,7 +11,7 @@ use super::{
     types::{Known, Type},
 };
 
-/// Names of types, which are values, too.
+/// Type names, which are also values.
 const TYPES: [&str; 12] = [
     "bool",
     "bytes",
@@ -27,10 +27,10 @@ const TYPES: [&str; 12] = [
     "uint",
 ];
 
-/// A mistake in the part of the expression that has this ID.
+/// A type error and the ID of its expression node.
 pub(super) type Mistake = (u64, String);
 
-/// Types of the parts of an expression, by their IDs.
+/// The types of expression nodes, by ID.
 pub(super) type Types = HashMap<u64, Type>;
 
 struct Checker<'a> {
@@ -39,11 +39,11 @@ struct Checker<'a> {
     known: Known,
     types: Types,
     mistakes: Vec<Mistake>,
-    /// Whether items of lists may be of several types: only what is formatted.
+    /// Whether list literals may mix types, which is allowed only in the arguments of `format`.
     mixed: bool,
 }
 
-/// Checks an expression that may use these variables; returns the types of its parts.
+/// Type-checks an expression with these variables, and returns the types of its nodes.
 pub(super) fn check(expression: &IdedExpr, variables: &[(&str, Type)]) -> Result<Types, Vec<Mistake>> {
     let mut checker = Checker {
         variables: variables.to_vec(),
@@ -63,7 +63,7 @@ pub(super) fn check(expression: &IdedExpr, variables: &[(&str, Type)]) -> Result
     Ok(types)
 }
 
-/// The name that an expression spells, as `optional.of`.
+/// The qualified name that an expression denotes, such as `optional.of`.
 pub(super) fn qualified_name(expression: &Expr) -> Option<String> {
     match expression {
         Expr::Ident(name) => Some(name.clone()),
@@ -81,7 +81,8 @@ impl<'a> Checker<'a> {
             Expr::Literal(value) => literal(value),
             Expr::Ident(name) => self.name(name).unwrap_or_else(|| self.undeclared(expression.id, name)),
             Expr::Select(select) => {
-                // `google.protobuf.Duration` and `authorizer.requestResource` are names as a whole.
+                // `google.protobuf.Duration` and `authorizer.requestResource` are single names, not field
+                // selections.
                 let qualified = qualified_name(&expression.expr).and_then(|name| self.name(&name));
                 qualified.unwrap_or_else(|| {
                     let field = self.field(expression.id, &select.operand, &select.field, false);
@@ -132,7 +133,7 @@ impl<'a> Checker<'a> {
         variable.map(|(_, kind)| kind.clone()).or_else(|| TYPES.contains(&name).then_some(Type::Type))
     }
 
-    /// The type of an item: what an optional one is, if it is there.
+    /// The type of an item in a literal. For an optional item (`?x`), this is the wrapped type.
     fn given(&mut self, id: u64, kind: Type, optional: bool) -> Type {
         match self.known.resolve(&kind) {
             _ if !optional => kind,
@@ -142,7 +143,7 @@ impl<'a> Checker<'a> {
         }
     }
 
-    /// Items of a list are all of one type.
+    /// Unifies an item's type with that of the preceding items.
     fn join(&mut self, id: u64, before: Option<Type>, kind: Type) -> Type {
         let Some(before) = before else { return kind };
         if self.known.fit(&[(before.clone(), kind.clone())]) {
@@ -252,7 +253,7 @@ impl<'a> Checker<'a> {
         })
     }
 
-    /// A type as a message shows it: what could be any is dyn.
+    /// Formats a type for an error message, with unbound type parameters as `dyn`.
     fn shown(&self, kind: &Type) -> String {
         fn settle(kind: Type) -> Type {
             match kind {
@@ -315,7 +316,7 @@ fn literal(value: &LiteralValue) -> Type {
     }
 }
 
-/// A declared type with types of this call in place of its letters.
+/// Instantiates a declared type with this call's type parameters, numbered from `first`.
 fn renamed(kind: &Type, first: usize) -> Type {
     let inner = |of: &Type| Box::new(renamed(of, first));
     match kind {

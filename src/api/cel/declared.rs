@@ -4,14 +4,14 @@ use std::{collections::HashMap, sync::LazyLock};
 
 use super::types::Type;
 
-/// One form of a function: `(string).indexOf(string, int) int`.
+/// One overload of a function: `(string).indexOf(string, int) int`.
 #[derive(Debug)]
 pub(super) struct Function {
-    /// Whether it is called on a value, its first argument.
+    /// Whether it is a member function, whose first argument is the receiver.
     pub(super) member: bool,
     pub(super) takes: Vec<Type>,
     pub(super) gives: Type,
-    /// How many letters its types have.
+    /// The number of type parameters.
     pub(super) any: usize,
 }
 
@@ -25,7 +25,7 @@ static FUNCTIONS: LazyLock<HashMap<&str, Vec<Function>>> = LazyLock::new(|| {
     functions
 });
 
-/// The forms of a function.
+/// The overloads of a function.
 pub(super) fn function(name: &str) -> Option<(&'static str, &'static [Function])> {
     FUNCTIONS.get_key_value(name).map(|(name, forms)| (*name, forms.as_slice()))
 }

@@ -1,7 +1,8 @@
-//! Estimated cost of an expression: the most that an evaluation can take, whatever the values are. Kubernetes refuses
-//! definitions whose rules could cost too much. The numbers are those of cel-go and of Kubernetes' own functions, so that a
-//! definition that is refused there is refused here, and no other. Only macros with two variables, which expand in another
-//! way here, may cost a little more.
+//! Static estimate of an expression's worst-case cost.
+//!
+//! Kubernetes rejects CRDs whose rules could cost too much. The numbers are those of cel-go and Kubernetes'
+//! libraries, so the same CRDs are rejected here. Only two-variable macros, which expand differently here,
+//! may cost slightly more.
 
 mod functions;
 
@@ -17,11 +18,11 @@ use functions::Call;
 
 /// Cost of reading a character.
 const READ: f64 = 0.1;
-/// Cost of making a list, and a map.
+/// The base cost of creating a list or a map.
 const LIST: u64 = 10;
 const MAP: u64 = 30;
 
-/// Characters, bytes, items or entries of a value: the least and the most.
+/// The minimum and maximum size of a value, in characters, bytes, items or entries.
 #[derive(Clone, Copy, Debug)]
 struct Size(u64, u64);
 
@@ -44,12 +45,12 @@ impl Size {
         Self(self.0.saturating_mul(other.0), self.1.saturating_mul(other.1))
     }
 
-    /// Cost of going through the value once.
+    /// The cost of traversing the value once.
     fn read(self, each: f64) -> u64 {
         (self.1 as f64 * each).ceil() as u64
     }
 
-    /// Length of a text of this size in which one text is replaced by another.
+    /// The size of a string of this size after replacing `from` with `to`.
     fn replaced(self, from: Self, to: Self) -> Self {
         let length = |own: u64, from: u64, to: u64, stays: bool| match from {
             0 => own.saturating_add(1).saturating_mul(to).saturating_add(own),
@@ -60,22 +61,23 @@ impl Size {
     }
 }
 
-/// The place in the schema where a value comes from.
+/// The schema node that a value comes from.
 #[derive(Clone, Copy, Debug)]
 enum Place<'a> {
-    /// None: the expression makes the value. What is within is looked for at the root, as in Kubernetes.
+    /// The expression constructs the value. Its children are looked up from the schema root, as in
+    /// Kubernetes.
     Made,
     At(&'a Field),
     Unknown,
 }
 
-/// Estimate of an expression: its cost, and the size and place of its value.
+/// The estimate for an expression: its cost, and the size and schema node of its value.
 #[derive(Clone, Copy, Debug)]
 struct Known<'a> {
     cost: u64,
     size: Option<Size>,
     place: Place<'a>,
-    /// Sizes of keys and values, if the expression makes a list or a map.
+    /// The sizes of keys and values, if the expression constructs a list or a map.
     entries: Option<(Size, Size)>,
 }
 
@@ -88,7 +90,7 @@ impl Known<'_> {
         self.size.unwrap_or(Size::UNKNOWN)
     }
 
-    /// Sizes of what is in this value or in another one.
+    /// The key and value sizes that cover both this value and `other`.
     fn entries_or(&self, other: &Self) -> Option<(Size, Size)> {
         let (own, other) = self.entries.zip(other.entries)?;
         Some((own.0.or(other.0), own.1.or(other.1)))
@@ -99,11 +101,11 @@ struct Estimate<'a> {
     types: &'a Types,
     /// The type of `self` and `oldSelf`.
     root: &'a Field,
-    /// Variables of loops, the innermost last.
+    /// Comprehension variables, the innermost last.
     variables: Vec<(&'a str, Known<'a>)>,
 }
 
-/// The most that evaluating an expression can cost, where `self` is a value of `root`.
+/// The worst-case cost of an expression in which `self` has the schema `root`.
 pub(super) fn cost(expression: &IdedExpr, types: &Types, root: &Field) -> u64 {
     Estimate { types, root, variables: Vec::new() }.value(expression).cost
 }
@@ -162,7 +164,7 @@ impl<'a> Estimate<'a> {
         Known { size, ..known }
     }
 
-    /// The size of a value by its place, or by its type.
+    /// The size of a value from its schema node or, failing that, from its type.
     fn placed(&self, expression: &IdedExpr, place: Place<'_>) -> Option<Size> {
         match place {
             Place::At(field) => Some(Size(0, field.most)),
@@ -183,7 +185,7 @@ impl<'a> Estimate<'a> {
         let before = range.cost.saturating_add(start.cost);
         self.variables.push((&loops.accu_var, start));
         if is_binding(loops) {
-            // Kubernetes binds neither of these to a variable.
+            // Kubernetes expands these macros without a binding, so the binding adds no cost.
             let own = loops.accu_var == TARGET || calls(&loops.accu_init, &[KEY, VALUE]);
             let before = if own { start.cost } else { before };
             let result = self.value(&loops.result);
@@ -271,7 +273,7 @@ fn literal(value: &LiteralValue) -> Size {
     }
 }
 
-/// Whether values of a type are all of one size.
+/// Whether values of the type have a fixed size.
 fn is_scalar(kind: &Type) -> bool {
     match kind {
         Type::Optional(of) => is_scalar(of),
@@ -280,7 +282,7 @@ fn is_scalar(kind: &Type) -> bool {
     }
 }
 
-/// Whether a loop only names a value.
+/// Whether a comprehension only binds a variable and never iterates.
 fn is_binding(loops: &ComprehensionExpr) -> bool {
     let never =
         matches!(&loops.loop_cond.expr, Expr::Literal(LiteralValue::Boolean(go_on)) if !go_on.inner());

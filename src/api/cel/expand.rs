@@ -1,4 +1,4 @@
-//! The parts of an expression, and how it is made to pay for what takes long: see [`budget`](super::budget).
+//! Traversal of expression trees, and instrumentation with cost accounting: see [`budget`](super::budget).
 
 use std::collections::BTreeSet;
 
@@ -10,7 +10,7 @@ use super::{
     types::Type,
 };
 
-/// The expressions directly within one.
+/// The direct children of an expression.
 pub(super) fn parts(expression: &IdedExpr) -> Vec<&IdedExpr> {
     match &expression.expr {
         Expr::Unspecified | Expr::Ident(_) | Expr::Literal(_) => Vec::new(),
@@ -67,7 +67,7 @@ pub(super) fn names(expression: &IdedExpr) -> BTreeSet<String> {
     names
 }
 
-/// The patterns that an expression spells out.
+/// The literal regular expressions in an expression.
 pub(super) fn patterns(expression: &IdedExpr) -> BTreeSet<&str> {
     let (mut patterns, mut open) = (BTreeSet::new(), vec![expression]);
     while let Some(part) = open.pop() {
@@ -83,7 +83,7 @@ pub(super) fn patterns(expression: &IdedExpr) -> BTreeSet<&str> {
     patterns
 }
 
-/// How deep an expression is. Does not recurse itself: who evaluates one asks first.
+/// The depth of an expression. Iterative, because callers use it to decide whether recursion is safe.
 pub(super) fn depth(expression: &IdedExpr) -> usize {
     let (mut deepest, mut open) = (0, vec![(expression, 1)]);
     while let Some((expression, depth)) = open.pop() {
@@ -93,11 +93,11 @@ pub(super) fn depth(expression: &IdedExpr) -> usize {
     deepest
 }
 
-/// Functions that take as long for a large value as for a small one.
+/// Functions whose cost does not depend on the size of their arguments.
 const QUICK: [&str; 12] =
     ["size", "dyn", "type", "hasValue", "value", "or", "orValue", "_[_]", "_[?_]", "_?_:_", "@key", "@value"];
 
-/// Makes loops and functions say what they cost.
+/// Inserts `@cost` calls into loops and function calls.
 pub(super) fn meter(expression: &mut IdedExpr, types: &Types) {
     parts_mut(expression).into_iter().for_each(|part| meter(part, types));
     match &mut expression.expr {
@@ -123,7 +123,7 @@ fn target_id(call: &CallExpr) -> u64 {
 }
 
 fn is_large(expression: &IdedExpr, types: &Types) -> bool {
-    // The interpreter knows the sum of a loop by its name.
+    // The interpreter recognizes the accumulator by name, so it must not be wrapped.
     if matches!(&expression.expr, Expr::Literal(_))
         || matches!(&expression.expr, Expr::Ident(n) if n.starts_with('@'))
     {
@@ -144,7 +144,7 @@ fn is_large(expression: &IdedExpr, types: &Types) -> bool {
     })
 }
 
-/// A loop pays for each round where the interpreter does not look for the form of `map` and `filter`.
+/// Charges each iteration, without changing the shape by which the interpreter recognizes `map` and `filter`.
 fn each_round(loops: &mut ComprehensionExpr) {
     let price = price(&loops.loop_cond) + price(&loops.loop_step);
     if !matches!(loops.loop_cond.expr, Expr::Literal(_)) {
@@ -160,7 +160,7 @@ fn each_round(loops: &mut ComprehensionExpr) {
     }
 }
 
-/// How many steps an expression takes, but for loops within it, which pay for themselves.
+/// The number of steps in an expression, excluding nested loops, which are charged separately.
 fn price(expression: &IdedExpr) -> i64 {
     let own = i64::from(matches!(&expression.expr, Expr::Ident(_) | Expr::Select(_) | Expr::Call(_)));
     match &expression.expr {

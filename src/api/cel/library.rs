@@ -1,4 +1,4 @@
-//! Functions that CEL has in Kubernetes and not elsewhere. What they take and give stands in `functions.txt`.
+//! Kubernetes' CEL libraries. The function signatures are in `functions.txt`.
 
 pub mod authorization;
 mod formats;
@@ -31,7 +31,7 @@ type Declared = std::result::Result<(), DeclarationError>;
 static ENVIRONMENT: LazyLock<Arc<Env>> = LazyLock::new(|| {
     let mut environment = Env::default().with_stdlib();
     environment.set_error_on_duplicate_map_keys(false);
-    // The only error is that a function is there already: tests call them all.
+    // Fails only on a duplicate declaration. The tests call every function.
     let _ = declare(&mut environment);
     Arc::new(environment)
 });
@@ -41,7 +41,7 @@ pub(super) fn environment() -> Arc<Env> {
     ENVIRONMENT.clone()
 }
 
-/// Whether a function that reads a text can do so; `true` for all others.
+/// Whether `text` is a valid literal for `matches`, `duration` or `timestamp`; `true` for other functions.
 pub(super) fn takes(function: &str, text: &str) -> bool {
     let read = match function {
         "matches" => return Pattern::is_well_formed(text),

@@ -1,4 +1,4 @@
-//! Macros that the parser does not know, written out: those of optional values, those with two variables, and `sortBy`.
+//! Expands the macros that the parser lacks: optional-value macros, two-variable comprehensions and `sortBy`.
 
 use cel::common::ast::{
     CallExpr, ComprehensionExpr, EntryExpr, Expr, IdedEntryExpr, IdedExpr, ListExpr, LiteralValue,
@@ -7,12 +7,12 @@ use cel::common::ast::{
 
 use super::{checker::Mistake, expand::parts_mut};
 
-/// Parts that are written in place of a macro have its ID in the lower bits, by which they are found in the source.
+/// Generated nodes keep the macro call's ID in this many low bits, so that errors can point to the source.
 const MADE: u64 = 32;
-/// The sum of a loop, as the parser calls it: the interpreter knows loops that make lists by it.
+/// The parser's name for the accumulator. The interpreter recognizes list-building loops by this name.
 const RESULT: &str = "@result";
 const PAIR: &str = "@pair";
-/// Functions that macros with two variables become.
+/// The internal functions that two-variable macros expand to.
 pub(super) const PAIRS: &str = "@pairs";
 pub(super) const KEY: &str = "@key";
 pub(super) const VALUE: &str = "@value";
@@ -21,19 +21,19 @@ pub(super) const TARGET: &str = "@target";
 /// Variable that holds the receiver of `sortBy`.
 const SORTED: &str = "@sorted";
 
-/// The ID that the parser gave the part of the expression from which another one was made.
+/// The ID of the source node from which a node was generated.
 pub(super) fn origin(id: u64) -> u64 {
     id & ((1 << MADE) - 1)
 }
 
-/// Writes out macros, the innermost first.
+/// Expands macros, the innermost first.
 #[derive(Default)]
 pub(super) struct Macros {
     made: u64,
     pub(super) mistakes: Vec<Mistake>,
 }
 
-/// A call that may be a macro: its ID, its target and what it is given.
+/// A call that may be a macro: its ID, receiver and arguments.
 struct Call {
     id: u64,
     target: IdedExpr,
@@ -102,7 +102,8 @@ impl Macros {
         self.part(of, Expr::Call(CallExpr { func_name: name.to_owned(), target, args }))
     }
 
-    /// An expression with a variable: a loop over nothing, whose sum the variable is.
+    /// Binds `name` to `value` in `result`, as a comprehension over an empty list whose accumulator is
+    /// `name`.
     fn bind(&mut self, of: u64, name: &str, value: IdedExpr, result: IdedExpr) -> IdedExpr {
         let bound = ComprehensionExpr {
             iter_range: self.part(of, Expr::List(ListExpr::default())),
@@ -160,7 +161,7 @@ impl Macros {
         self.each(of, range, variable, [init, go_on, step])
     }
 
-    /// A loop over a range from its first sum, its condition and its step.
+    /// Builds a comprehension from its initial accumulator, condition and step.
     fn each(
         &mut self,
         of: u64,
@@ -181,7 +182,8 @@ impl Macros {
         self.part(of, Expr::Comprehension(Box::new(loops)))
     }
 
-    /// The pairs of the target, and what the call is given with its variables bound to the parts of one.
+    /// The receiver as a list of pairs, and the call's arguments with both variables bound to one pair's
+    /// parts.
     fn pairs(&mut self, call: Call) -> (u64, IdedExpr, Vec<IdedExpr>) {
         let Call { id, target, variables, rest } = call;
         let mut bound = Vec::new();

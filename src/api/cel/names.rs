@@ -1,4 +1,4 @@
-//! Names of fields as identifiers of expressions: what CEL reserves or does not allow is escaped.
+//! Escaping of field names that are reserved or invalid as CEL identifiers.
 
 use std::borrow::Cow;
 
@@ -27,12 +27,12 @@ const RESERVED: [&str; 21] = [
     "while",
 ];
 
-/// Characters and their escapes. The first row comes first in escaping and last in unescaping, since the others have its
-/// characters.
+/// Characters and their escapes. `__` is escaped first and unescaped last, because the other escapes contain
+/// it.
 const ESCAPES: [(&str, &str); 4] =
     [("__", "__underscores__"), ("/", "__slash__"), ("-", "__dash__"), (".", "__dot__")];
 
-/// The identifier of a field; `None` if expressions cannot name it.
+/// The escaped identifier for a field; `None` if the field is not accessible from CEL.
 pub fn escaped(name: &str) -> Option<Cow<'_, str>> {
     if RESERVED.contains(&name) {
         return Some(format!("__{name}__").into());
@@ -48,7 +48,7 @@ pub fn escaped(name: &str) -> Option<Cow<'_, str>> {
     (first && characters.all(|c| c.is_ascii_alphanumeric() || c == '_')).then_some(name)
 }
 
-/// The field of an identifier.
+/// The field name for an escaped identifier.
 pub fn unescaped(identifier: &str) -> String {
     let inner = identifier.strip_prefix("__").and_then(|rest| rest.strip_suffix("__"));
     if let Some(word) = inner.filter(|word| RESERVED.contains(word)) {

@@ -1,4 +1,4 @@
-//! Errors of syntax, as cel-go words them where an expression should begin and does not.
+//! Syntax errors in cel-go's wording, for an unexpected token where an expression should start.
 
 use super::{Position, source_line};
 
@@ -6,8 +6,8 @@ use super::{Position, source_line};
 const BEGINNINGS: &str = "{'[', '{', '(', '.', '-', '!', 'true', 'false', 'null', NUM_FLOAT, NUM_INT, NUM_UINT, STRING, \
                           BYTES, IDENTIFIER}";
 
-/// The parser's errors in cel-go's words, with columns in characters, which it counts in bytes. What it finds behind a token
-/// that it did not expect is often no mistake.
+/// Rewrites the parser's errors in cel-go's wording, and converts columns from bytes to characters. Errors
+/// after an unexpected token are often spurious.
 pub(super) fn errors(text: &str, found: impl Iterator<Item = (Position, String)>) -> Vec<(Position, String)> {
     let mut errors = Vec::new();
     for ((line, column), why) in found {

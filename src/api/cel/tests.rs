@@ -1,4 +1,4 @@
-//! Expressions, and what Kubernetes makes of them.
+//! Tests that expressions evaluate as they do in Kubernetes.
 
 use std::sync::Arc;
 
@@ -64,7 +64,7 @@ fn variables_of_an_expression() {
     assert_eq!(variables.map(|name| program.uses(name)), [true, true, false]);
 }
 
-/// An authority that allows everything but deleting, and repeats the check in its reason.
+/// An authorizer that allows everything except delete, and echoes the check in its reason.
 #[derive(Debug)]
 struct Lenient;
 
@@ -108,7 +108,7 @@ fn checks_of_permissions() {
     check("authorizer.path('').check('get').allowed()", Err("path must not be empty"));
     check(
         "authorizer.serviceAccount('a', 'b:c').path('/').check('get').allowed()",
-        Err("no namespace and name"),
+        Err("not a valid service account"),
     );
     check("authorizer.path('/').allowed()", Err("no matching overload for 'allowed'"));
     check("authorizer.nonsense == 1", Err("does not support field selection"));
@@ -117,7 +117,7 @@ fn checks_of_permissions() {
     assert!(Program::compile("authorizer.path('/').check('get').allowed()", &["object"]).is_err());
 }
 
-/// Recorded answers of Kubernetes' own libraries: `testdata/expressions.txt`.
+/// Compares with results recorded from Kubernetes' own libraries in `testdata/expressions.txt`.
 #[test]
 fn libraries() {
     let mut wrong = Vec::new();
@@ -134,7 +134,7 @@ fn libraries() {
     assert!(wrong.is_empty(), "{}", wrong.join("\n"));
 }
 
-/// Loops pay for their rounds, functions for what they read.
+/// Loops are charged per iteration, and functions by the size of their input.
 #[test]
 fn evaluation_ends() {
     let run = |expression: &str, size: i64| {
@@ -152,7 +152,7 @@ fn evaluation_ends() {
         "self.all(x, self.exists_one(y, x == y))",
         "!self.exists(x, self.all(y, x != y)) || true",
     ] {
-        assert_eq!(run(expression, 500), Err(Failure::Dear), "{expression}");
+        assert_eq!(run(expression, 500), Err(Failure::CostLimit), "{expression}");
     }
 }
 
@@ -187,9 +187,9 @@ fn an_evaluation_pays_for_each_pattern_from_a_value_once() {
     let first = priced(none, &same);
     assert_eq!(first.0, Ok(true.into()));
     assert_eq!(priced(none, &same), first, "what other evaluations have compiled changes no cost");
-    assert_eq!(priced(none, &(0..1000).map(heavy).collect()).0, Err(Failure::Dear));
+    assert_eq!(priced(none, &(0..1000).map(heavy).collect()).0, Err(Failure::CostLimit));
     let unknown = json!(vec![r"\p{Foo}"; 10_000]);
-    assert_eq!(priced(none, &unknown).0, Err(Failure::Dear));
+    assert_eq!(priced(none, &unknown).0, Err(Failure::CostLimit));
     for literal in ["self.matches(P)", "matches(self, P)", "self.find(P)", "self.findAll(P, 1)"] {
         let (result, cost) = priced(&literal.replace('P', &format!("r'{}'", heavy(0))), &json!("a"));
         assert!(result.is_ok() && cost < 10, "{literal}: {result:?} for {cost}");
@@ -200,5 +200,5 @@ fn an_evaluation_pays_for_each_pattern_from_a_value_once() {
 fn a_search_pays_for_text_times_pattern() {
     let own = json!({"text": "a".repeat(100_000), "short": "b".repeat(40), "long": "b".repeat(4_000)});
     assert_eq!(priced("self.text.matches(self.short)", &own).0, Ok(false.into()));
-    assert_eq!(priced("self.text.matches(self.long)", &own).0, Err(Failure::Dear));
+    assert_eq!(priced("self.text.matches(self.long)", &own).0, Err(Failure::CostLimit));
 }

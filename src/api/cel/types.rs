@@ -1,37 +1,37 @@
-//! Types of CEL as expressions are checked against: `map(string, int)`, and which of them fit each other.
+//! CEL types for the type checker, such as `map(string, int)`, and their assignability.
 
 use std::{collections::BTreeMap, fmt, sync::Arc};
 
-/// A type. Strings, lists and maps of a schema know how large they can be: that says what a rule may cost.
+/// A CEL type. The size limits for cost estimates are in `Field`.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Type {
     /// Known only when the expression is evaluated.
     Dyn,
-    /// What a mistake has, so that it is reported once.
+    /// The type of an expression with an error, which suppresses follow-up errors.
     Error,
     /// The type of `null`.
     Null,
     /// `true` and `false`.
     Bool,
-    /// Whole numbers of 64 bits.
+    /// Signed 64-bit integers.
     Int,
-    /// The same without a sign.
+    /// Unsigned 64-bit integers.
     Uint,
-    /// Other numbers.
+    /// 64-bit floating-point numbers.
     Double,
-    /// Texts.
+    /// Unicode strings.
     String,
     /// Bytes.
     Bytes,
     /// Points in time.
     Timestamp,
-    /// Lengths of time.
+    /// Durations.
     Duration,
     /// The type of types.
     Type,
     /// A type of a library, such as `kubernetes.Quantity`.
     Opaque(Arc<str>),
-    /// What may be missing.
+    /// An optional value.
     Optional(Box<Type>),
     /// Lists by the type of their items.
     List(Box<Type>),
@@ -48,27 +48,27 @@ pub enum Type {
 pub struct Object {
     /// Its name in messages.
     pub name: String,
-    /// By the names that expressions use.
+    /// The fields, by escaped name.
     pub fields: BTreeMap<String, Field>,
 }
 
-/// A value of a schema.
+/// The type and size limits of a schema node.
 #[derive(Clone, Debug)]
 pub struct Field {
     /// Its type.
     pub kind: Type,
-    /// The most characters, bytes, items or entries it can have; 0 for what has no size.
+    /// The maximum size in characters, bytes, items or entries; 0 for types without a size.
     pub most: u64,
-    /// Bytes of its shortest JSON.
+    /// The minimum size of its JSON, in bytes.
     pub shortest: u64,
-    /// Of a list or a map: its values.
+    /// The items of a list, or the values of a map.
     pub values: Option<Arc<Field>>,
-    /// Of a map: its keys.
+    /// The keys of a map.
     pub keys: Option<Arc<Field>>,
 }
 
 impl Field {
-    /// A value in expressions whose cost is not estimated.
+    /// A field without size limits, for expressions whose cost is not estimated.
     pub fn new(kind: Type) -> Self {
         Self::sized(kind, 0, 0)
     }
@@ -88,15 +88,15 @@ impl Field {
 }
 
 impl PartialEq for Object {
-    /// Objects of different places are different, as in Kubernetes.
+    /// Object types from different schema paths are distinct, as in Kubernetes.
     fn eq(&self, other: &Self) -> bool {
         self.name == other.name
     }
 }
 
 impl Type {
-    /// Reads a type as [`functions.txt`](super::declared) has it, and returns what is behind it. Capital letters stand
-    /// for any type.
+    /// Parses a type in the syntax of [`functions.txt`](super::declared), and returns it with the remaining
+    /// text. Capital letters are type parameters.
     pub(super) fn read(text: &str) -> Option<(Self, &str)> {
         let end = text.find(|c: char| !c.is_alphanumeric() && c != '.' && c != '_').unwrap_or(text.len());
         let (name, mut rest) = text.split_at(end);
@@ -141,7 +141,8 @@ impl Type {
         matches!(self, Self::Dyn | Self::Error)
     }
 
-    /// Whether null is a value of it: upstream's types for objects, not those for texts and numbers.
+    /// Whether `null` is assignable to this type. As upstream, it is for object-like types, not for strings
+    /// or numbers.
     fn takes_null(&self) -> bool {
         matches!(
             self,
@@ -154,7 +155,7 @@ impl Type {
         )
     }
 
-    /// Whether this says no more than the other, with which it fits.
+    /// Whether this type is at least as general as the compatible type `other`.
     fn is_general(&self, other: &Self) -> bool {
         match (self, other) {
             (Self::Dyn | Self::Any(_), _) => true,
@@ -201,19 +202,19 @@ pub(super) struct Known {
 }
 
 impl Known {
-    /// A type that may be any one.
+    /// Allocates an unbound type parameter.
     pub(super) fn fresh(&mut self) -> Type {
         self.types.push(None);
         Type::Any(self.types.len() - 1)
     }
 
-    /// So many types that may be any one each; returns the first number.
+    /// Allocates `count` unbound type parameters, and returns the number of the first.
     pub(super) fn more(&mut self, count: usize) -> usize {
         self.types.resize(self.types.len() + count, None);
         self.types.len() - count
     }
 
-    /// Whether values of both types fit each other everywhere; learns nothing where they do not.
+    /// Unifies all pairs of types. On failure, the substitutions are rolled back.
     pub(super) fn fit(&mut self, pairs: &[(Type, Type)]) -> bool {
         self.before.clear();
         let fit = pairs.iter().all(|(a, b)| self.fits(a, b));
@@ -265,7 +266,7 @@ impl Known {
         }
     }
 
-    /// The type with all that is known filled in.
+    /// Applies the current substitutions to a type.
     pub(super) fn resolve(&self, kind: &Type) -> Type {
         let inner = |of: &Type| Box::new(self.resolve(of));
         match kind {

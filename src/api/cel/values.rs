@@ -1,4 +1,4 @@
-//! JSON as values of CEL. Texts are borrowed.
+//! Converts JSON to CEL values. Strings are borrowed.
 
 use cel::common::{
     types::{CelBool, CelDouble, CelInt, CelList, CelMap, CelMapKey, CelNull, CelString},
@@ -27,7 +27,7 @@ impl Input for Boxed<'static> {
     }
 }
 
-/// Converts JSON of no known schema: whole numbers become ints.
+/// Converts JSON without a schema. Integers become `int`.
 pub fn plain(value: &Value) -> Boxed<'_> {
     match value {
         Value::Null => Box::new(CelNull),
@@ -39,7 +39,7 @@ pub fn plain(value: &Value) -> Boxed<'_> {
     }
 }
 
-/// A number as it is written.
+/// Converts a JSON integer to `int`, and any other number to `double`.
 pub fn number(number: &Number) -> Boxed<'static> {
     match number.as_i64() {
         Some(whole) => Box::new(CelInt::from(whole)),

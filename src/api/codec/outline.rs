@@ -1,5 +1,5 @@
-//! Parts of an object's JSON, read without a tree: whoever wants a label of a Pod need not pay for its containers and its
-//! `managedFields`.
+//! Reads selected fields of an object's JSON without building a tree, so that reading a Pod's labels does not
+//! decode its containers and `managedFields`.
 
 use std::borrow::Cow;
 use std::fmt::{self, Formatter};
@@ -8,7 +8,7 @@ use serde::de::{DeserializeSeed, Deserializer, Error as _, IgnoredAny, MapAccess
 use serde_json::{Value, value::RawValue};
 use smallvec::{SmallVec, smallvec};
 
-/// The fields to read, each after the one that it lies in.
+/// The fields to read, parents before their children.
 #[derive(Debug, Default)]
 pub(crate) struct Outline(Vec<Field>);
 
@@ -16,21 +16,21 @@ pub(crate) struct Outline(Vec<Field>);
 struct Field {
     path: &'static str,
     name: &'static str,
-    /// The number of the field that it lies in.
+    /// The index of the parent field.
     parent: Option<usize>,
-    /// Whether it is read whole, or only the fields in it.
+    /// Whether the entire value is captured, or only selected children.
     whole: bool,
 }
 
 /// The JSON of an outline's fields in one object.
 pub(crate) struct Parts<'o, 'j> {
     outline: &'o Outline,
-    /// By the numbers of the fields; empty for those that are not read whole.
+    /// Indexed like the outline's fields; `None` for fields that are not captured.
     found: SmallVec<[Option<&'j str>; 16]>,
 }
 
 impl Outline {
-    /// The fields at these dotted paths, of which none lies in another.
+    /// An outline of these dotted paths. No path may be a prefix of another.
     pub(crate) fn of(paths: impl IntoIterator<Item = &'static str>) -> Self {
         let mut outline = Self::default();
         for path in paths {
@@ -53,8 +53,8 @@ impl Outline {
         self.0.iter().position(|field| field.path == path)
     }
 
-    /// The fields of an object; `None` when the bytes are no JSON object, when one of these fields comes twice, or when
-    /// something else than an object is where some of them would lie.
+    /// Reads the fields from an object. Returns `None` if `json` is not an object, if a selected field is
+    /// duplicated, or if the parent of one is not an object.
     pub(crate) fn read<'j>(&self, json: &'j [u8]) -> Option<Parts<'_, 'j>> {
         let mut parts = Parts { outline: self, found: smallvec![None; self.0.len()] };
         let mut deserializer = serde_json::Deserializer::from_slice(json);
@@ -79,7 +79,7 @@ impl<'j> Parts<'_, 'j> {
     }
 }
 
-/// A text as it is, and the JSON of what is neither a text nor null.
+/// A string's content, `None` for null, or the JSON of any other value.
 pub(crate) fn text(value: &Value) -> Option<Cow<'_, str>> {
     match value {
         Value::Null => None,
@@ -88,7 +88,7 @@ pub(crate) fn text(value: &Value) -> Option<Cow<'_, str>> {
     }
 }
 
-/// Reads the fields that lie in one.
+/// Reads the children of one field.
 struct Within<'p, 'o, 'j> {
     parts: &'p mut Parts<'o, 'j>,
     parent: Option<usize>,
@@ -116,7 +116,7 @@ impl<'j> Visitor<'j> for Within<'_, '_, 'j> {
             match fields.iter().position(|field| field.parent == parent && field.name == name) {
                 None => _ = map.next_value::<IgnoredAny>()?,
                 Some(number) if parts.found[number].is_some() => {
-                    return Err(A::Error::custom("a field comes twice"));
+                    return Err(A::Error::custom("duplicate field"));
                 }
                 Some(number) if fields[number].whole => {
                     parts.found[number] = Some(map.next_value::<&RawValue>()?.get())

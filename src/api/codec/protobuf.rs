@@ -1,7 +1,7 @@
-//! Kubernetes' protobuf, which Go clients speak for built-in kinds: objects are read and written by the table of types.
+//! Kubernetes' protobuf encoding, which Go clients use for built-in kinds. It is driven by the type table.
 //!
-//! An object is `k8s\0` and a `runtime.Unknown` with its type and its message. Messages that JSON shows inline have
-//! tags such as `1.3` in the table: field 3 of the message in field 1.
+//! An object is `k8s\0` followed by a `runtime.Unknown` with its type and message. Messages that are inlined
+//! in JSON have tags such as `1.3` in the table: field 3 of the message in field 1.
 
 mod message;
 mod read;
@@ -19,19 +19,19 @@ pub const TYPE: &str = "application/vnd.kubernetes.protobuf";
 pub const STREAM_TYPE: &str = "application/vnd.kubernetes.protobuf;stream=watch";
 /// The first bytes of an object.
 const MAGIC: &[u8] = b"k8s\0";
-/// Depth of nested messages that are read and written, at most.
+/// The maximum nesting depth of messages.
 const DEEPEST: usize = 64;
-/// Metadata of an object, of which a PartialObjectMetadata has nothing else.
+/// The type of ObjectMeta, the only content of a PartialObjectMetadata.
 const METADATA: &str = "apimachinery.pkg.apis.meta.v1.ObjectMeta";
 
-/// Types whose message is not the table's.
+/// Types with a custom encoding that the type table does not describe.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Special {
     /// Seconds and nanoseconds.
     Time { micro: bool },
-    /// The text.
+    /// The quantity as a string.
     Quantity,
-    /// Which of both, the number, the text.
+    /// A discriminator, the integer and the string.
     IntOrString,
     /// Any JSON.
     Json,
@@ -39,7 +39,7 @@ enum Special {
     SchemaOrArray,
     /// A boolean in field 1, a JSONSchemaProps in field 2.
     SchemaOrBool,
-    /// A JSONSchemaProps in field 1, texts in field 2.
+    /// A JSONSchemaProps in field 1, strings in field 2.
     SchemaOrTexts,
     /// A message without fields.
     Empty,
@@ -62,7 +62,7 @@ impl Special {
     }
 }
 
-/// The type of a schema within a definition.
+/// The JSONSchemaProps type.
 fn schema_type() -> Option<&'static Type> {
     crate::schema::types::table().named("apiextensions-apiserver.pkg.apis.apiextensions.v1.JSONSchemaProps")
 }

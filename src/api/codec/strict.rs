@@ -1,4 +1,4 @@
-//! Parsing that says which fields came twice, as `fieldValidation=Strict` wants to know it. The last one wins.
+//! Parsing that reports duplicate fields, for `fieldValidation=Strict`. The last duplicate wins.
 
 use std::{
     collections::HashSet,
@@ -15,10 +15,10 @@ use crate::{
     trail::{MOST_REPORTED, Trail},
 };
 
-/// Fields of one map, at most.
+/// The maximum number of fields in one map.
 const MOST_FIELDS: usize = 1 << 20;
 
-/// A field's name, with its line in a format that has lines.
+/// A field's name, with its line number if the format provides one.
 #[derive(Debug)]
 pub struct Name {
     /// The name.
@@ -33,7 +33,7 @@ impl From<String> for Name {
     }
 }
 
-/// An object's JSON, and what to say about its duplicate fields (`duplicate field "spec.containers[0].name"`).
+/// Parses an object, with a message for each duplicate field (`duplicate field "spec.containers[0].name"`).
 ///
 /// # Errors
 /// 400 when the bytes are not JSON or not a JSON object.
@@ -42,20 +42,20 @@ pub fn from_json(bytes: &[u8]) -> Result<(Object, Vec<String>)> {
     Ok((Object::try_from(value)?, duplicates))
 }
 
-/// As [`from_json`], for any JSON.
+/// Like [`from_json`], for any JSON value.
 ///
 /// # Errors
-/// Those of the format.
+/// When the bytes are not JSON.
 pub fn from_slice(bytes: &[u8]) -> serde_json::Result<(Value, Vec<String>)> {
     let mut deserializer = serde_json::Deserializer::from_slice(bytes);
     let read = value::<String, _>(&mut deserializer)?;
     deserializer.end().map(|()| read)
 }
 
-/// A value from any format, whose names are `K`, and what to say about its duplicate fields.
+/// Parses a value of any format whose keys deserialize as `K`, with a message for each duplicate field.
 ///
 /// # Errors
-/// Those of the format.
+/// Returns the deserializer's error.
 pub fn value<'de, K: Deserialize<'de> + Into<Name>, D: Deserializer<'de>>(
     deserializer: D,
 ) -> std::result::Result<(Value, Vec<String>), D::Error> {
@@ -75,7 +75,8 @@ struct Strict<'a, K> {
 }
 
 impl<K> Strict<'_, K> {
-    /// Notes that a field is there already: as Go's JSON library says it, or as its YAML library does.
+    /// Records a duplicate field, in the wording of Go's YAML library if there is a line, else of its JSON
+    /// library.
     fn repeated(&mut self, name: &str, line: Option<u64>) {
         if self.duplicates.len() >= MOST_REPORTED {
             return;
@@ -146,7 +147,7 @@ impl<'de, K: Deserialize<'de> + Into<Name>> Visitor<'de> for Strict<'_, K> {
         let mut fields = Map::new();
         while let Some(name) = map.next_key::<K>()? {
             let Name { text: name, line } = name.into();
-            // serde_json would take its value for something else when it reads the object again.
+            // serde_json treats these names specially, and would misread the object when parsing it again.
             if name.starts_with("$serde_json::private::") {
                 return Err(A::Error::custom(format!("invalid field name {name:?}")));
             }

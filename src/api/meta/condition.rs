@@ -10,7 +10,8 @@ pub fn holds(object: &Object, kind: &str) -> bool {
     object.list_at("status.conditions").iter().any(|c| c["type"] == kind && c["status"] == "True")
 }
 
-/// Sets a condition; its lastTransitionTime changes with its status only. A new one goes to `place` in the list, or to its end.
+/// Sets a condition. `lastTransitionTime` changes only when the status does. A new condition is inserted at
+/// index `place`, or at the end if the list is shorter.
 pub fn set(object: &mut Object, place: usize, kind: &str, holds: bool, reason: &str, message: &str) {
     let status = if holds { "True" } else { "False" };
     let mut conditions = object.list_at("status.conditions").to_vec();

@@ -1,12 +1,12 @@
-//! Field paths and field errors, with the texts of apimachinery's `field` package.
+//! Field paths and field errors, with the messages of apimachinery's `field` package.
 
 use std::fmt;
 
 use serde_json::Value;
 use smallvec::SmallVec;
 
-/// Where in an object something is: `spec.containers[0].env[x]`. Short paths take no allocation: validation makes one for
-/// every field that it looks at.
+/// A field path such as `spec.containers[0].env[x]`. Short paths do not allocate, because validation builds
+/// one for every field.
 #[derive(Clone, Default, PartialEq, Eq)]
 pub struct Path(SmallVec<[u8; 64]>);
 
@@ -63,7 +63,7 @@ impl fmt::Debug for Path {
     }
 }
 
-/// What kind of mistake a field error is.
+/// The type of a field error.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum ErrorType {
     /// A referenced value does not exist.
@@ -74,7 +74,7 @@ pub enum ErrorType {
     Duplicate,
     /// The value is malformed.
     Invalid,
-    /// The value is not one of those that are known.
+    /// The value is not one of the supported values.
     NotSupported,
     /// The value is well-formed but not allowed here.
     Forbidden,
@@ -86,7 +86,7 @@ pub enum ErrorType {
     TooMany,
     /// The list has too few items.
     TooFew,
-    /// Something else failed while the field was looked at.
+    /// An internal error occurred during validation.
     Internal,
     /// The value's JSON type is wrong.
     TypeInvalid,
@@ -128,16 +128,16 @@ impl ErrorType {
     }
 }
 
-/// One mistake in one field of an object.
+/// A validation error in one field of an object.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct FieldError {
-    /// What kind of mistake.
+    /// The type of error.
     pub kind: ErrorType,
-    /// Where.
+    /// The field's path.
     pub field: String,
-    /// The offending value; `None` where the text does not show it.
+    /// The offending value; `None` if the message omits it.
     pub value: Option<Value>,
-    /// What would be right; may be empty.
+    /// An explanation; may be empty.
     pub detail: String,
 }
 

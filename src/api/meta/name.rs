@@ -1,6 +1,7 @@
-//! Names: what apimachinery's `validation` package accepts, in its words. An empty list means valid.
+//! Name validation with the rules and messages of apimachinery's `validation` package. An empty list means
+//! valid.
 //!
-//! Hand-written scanners, no regular expressions: they run on every write and every selector.
+//! The checks use no regular expressions, because they run on every write and every selector.
 
 use std::net::IpAddr;
 
@@ -110,7 +111,7 @@ pub fn label_value(value: &str) -> Vec<String> {
     errors
 }
 
-/// A name that can stand in a URL path (RBAC objects): not `.` or `..`, no `/` or `%`.
+/// A name that is valid as a URL path segment (RBAC objects): not `.` or `..`, no `/` or `%`.
 pub fn path_segment(value: &str) -> Vec<String> {
     if value == "." || value == ".." {
         return vec![format!("may not be '{value}'")];
@@ -142,7 +143,7 @@ pub fn fully_qualified(value: &str) -> Vec<String> {
     }
 }
 
-/// An IP address in the one form that it has: the name of an IPAddress.
+/// An IP address in canonical form (the name of an IPAddress).
 pub fn ip_address(value: &str) -> Vec<String> {
     let octets = value.split('.').filter(|octet| octet.parse::<u8>().is_ok()).count();
     let text = match value.parse::<IpAddr>() {
@@ -208,7 +209,8 @@ pub fn env_var_name(value: &str) -> Vec<String> {
     vec![pattern(text, "^[ -<>-~]+$", &[])]
 }
 
-/// A name made of `metadata.generateName`: the base, cut to 58 characters, and five random ones.
+/// Generates a name from `metadata.generateName`: the base, truncated to 58 characters, plus five random
+/// ones.
 pub fn generate(base: &str) -> String {
     generate_with(base, rand::random())
 }
@@ -250,7 +252,7 @@ fn max_length(max: usize) -> String {
     format!("must be no more than {max} characters")
 }
 
-/// The same for parts of labels, in newer words.
+/// The length error for label keys and values, which upstream now words in bytes.
 fn max_bytes(max: usize) -> String {
     format!("must be no more than {max} bytes")
 }

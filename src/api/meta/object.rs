@@ -1,7 +1,6 @@
 //! `Object`: one API object as a JSON tree, with accessors for the metadata that every kind has.
 //!
-//! Keeps true: accessors never copy and never fail; a field of the wrong type reads as absent. Whether a
-//! tree is valid for its kind is left to `schema`.
+//! Accessors never copy and never fail: a field of the wrong type reads as absent. Validation is in `schema`.
 
 use bytes::Bytes;
 use serde::{Serialize, Serializer};
@@ -9,7 +8,7 @@ use serde_json::{Map, Value};
 
 use crate::{Result, Status};
 
-/// An API object: a JSON object, as it is stored and sent. Its text begins with `kind`, `apiVersion` and `metadata`.
+/// An API object as stored and sent. It is serialized with `kind`, `apiVersion` and `metadata` first.
 #[derive(Clone, Debug, Default, PartialEq, serde::Deserialize)]
 #[serde(transparent)]
 pub struct Object(pub Map<String, Value>);
@@ -67,7 +66,7 @@ impl Object {
         serde_json::to_vec(self).expect("a JSON tree with string keys always serialises").into()
     }
 
-    /// How this object's JSON begins: `{"kind":"Pod","apiVersion":"v1",`, where anything follows.
+    /// The prefix of this object's JSON if more fields follow, e.g. `{"kind":"Pod","apiVersion":"v1",`.
     pub fn opening(&self) -> Vec<u8> {
         let mut text = Vec::with_capacity(64);
         text.push(b'{');
@@ -131,7 +130,7 @@ impl Object {
         self.meta("deletionTimestamp").and_then(Value::as_str)
     }
 
-    /// `metadata.deletionGracePeriodSeconds`, seconds.
+    /// `metadata.deletionGracePeriodSeconds`.
     pub fn deletion_grace_period_seconds(&self) -> Option<i64> {
         self.meta("deletionGracePeriodSeconds").and_then(Value::as_i64)
     }
@@ -177,7 +176,7 @@ impl Object {
         self.owner_references().find(|r| r.get("controller") == Some(&Value::Bool(true)))
     }
 
-    /// `metadata` for writing; made when it is absent.
+    /// Mutable access to `metadata`, which is created if absent.
     pub fn metadata_mut(&mut self) -> &mut Map<String, Value> {
         map_in(&mut self.0, "metadata")
     }
@@ -210,7 +209,7 @@ impl Object {
         }
     }
 
-    /// The value at a dotted path (`spec.nodeName`). List items are not addressed: take the list.
+    /// The value at a dotted path (`spec.nodeName`). Paths cannot index into lists.
     pub fn get(&self, path: &str) -> Option<&Value> {
         let (mut map, mut path) = (&self.0, path);
         while let Some((field, rest)) = first_field(path) {
@@ -253,7 +252,7 @@ impl Object {
         self.get(path).and_then(Value::as_object)
     }
 
-    /// Sets the value at a dotted path; objects on the way are made, anything else on the way is replaced.
+    /// Sets the value at a dotted path. Parents that are missing or are not objects become objects.
     pub fn set(&mut self, path: &str, value: impl Into<Value>) {
         let (mut map, mut path) = (&mut self.0, path);
         while let Some((field, rest)) = first_field(path) {
@@ -262,7 +261,7 @@ impl Object {
         map.insert(path.into(), value.into());
     }
 
-    /// Adds an item to the list at a dotted path; anything else there is replaced by a list.
+    /// Appends to the list at a dotted path. A missing or non-list value is replaced by a new list.
     pub fn push(&mut self, path: &str, item: Value) {
         match self.get_mut(path) {
             Some(Value::Array(items)) => items.push(item),
@@ -313,7 +312,7 @@ impl From<Object> for Value {
     }
 }
 
-/// The JSON type of a value, as error texts name it.
+/// The JSON type of a value, as named in error messages.
 pub fn type_name(value: &Value) -> &'static str {
     match value {
         Value::Null => "null",
@@ -331,14 +330,14 @@ pub(crate) fn malformed(error: &serde_json::Error) -> Status {
     Status::bad_request(format!("couldn't get version/kind; json parse error: {why}"))
 }
 
-/// The first field of a dotted path, and the rest; `None` for a path of one field. `split_once` takes several times as long
-/// for such short texts, and a write follows hundreds of paths.
+/// Splits a dotted path at its first dot; `None` for a single field. `split_once` is several times slower on
+/// such short strings, and one write follows hundreds of paths.
 pub fn first_field(path: &str) -> Option<(&str, &str)> {
     let dot = path.bytes().position(|byte| byte == b'.')?;
     Some((&path[..dot], &path[dot + 1..]))
 }
 
-/// The map in a field; whatever else was there is replaced by an empty one.
+/// The map in a field. A missing or non-map value is replaced by an empty map.
 fn map_in<'m>(map: &'m mut Map<String, Value>, field: &str) -> &'m mut Map<String, Value> {
     if !map.get(field).is_some_and(Value::is_object) {
         map.insert(field.into(), Map::new().into());

@@ -1,12 +1,12 @@
-//! Quantities (`100m`, `1Gi`, `0.5`, `1e3`): parsed, compared, added, and written as Kubernetes writes them.
+//! Quantities (`100m`, `1Gi`, `0.5`, `1e3`): parsing, arithmetic and formatting as in Kubernetes.
 //!
-//! Keeps true: a value is exact to 10⁻⁹, which is all that Kubernetes keeps (smaller parts are rounded up).
+//! Values are exact to 10⁻⁹, which is Kubernetes' precision. Smaller fractions are rounded up.
 
 use std::{borrow::Cow, cmp::Ordering, fmt, str::FromStr};
 
 use serde_json::Value;
 
-/// How a quantity was written, and so how it is written again.
+/// The notation of a quantity, which is preserved for formatting.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Format {
     /// Powers of 1000: `n u m k M G T P E`.
@@ -28,10 +28,10 @@ pub struct Quantity {
 /// The text is not a quantity.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ParseError {
-    /// It does not look like one.
+    /// The syntax is invalid.
     #[error("quantities must match the regular expression '^([+-]?[0-9.]+)([eEinumkKMGTP]*[-+]?[0-9]*)$'")]
     Format,
-    /// It looks like one, but there is no such suffix (`1Kii`, `1e`).
+    /// The suffix is unknown (`1Kii`, `1e`).
     #[error("unable to parse quantity's suffix")]
     Suffix,
 }
@@ -39,7 +39,7 @@ pub enum ParseError {
 const NANO: i128 = 1_000_000_000;
 /// Binary values are capped where Kubernetes caps them: at 2⁶³-1.
 const MAX_BINARY: i128 = i64::MAX as i128 * NANO;
-/// Other values are capped where the sum of two still fits.
+/// Other values are capped so that the sum of two cannot overflow.
 const MAX: i128 = 10_i128.pow(37);
 const DECIMAL: [(&str, i32); 10] =
     [("n", -9), ("u", -6), ("m", -3), ("", 0), ("k", 3), ("M", 6), ("G", 9), ("T", 12), ("P", 15), ("E", 18)];
@@ -56,12 +56,12 @@ impl Quantity {
         Self { nano: i128::from(value) * NANO, format: Format::DecimalSi }
     }
 
-    /// Thousandths, as CPUs are counted.
+    /// From thousandths, the unit of CPU requests.
     pub fn from_milli(milli: i64) -> Self {
         Self { nano: i128::from(milli) * (NANO / 1000), format: Format::DecimalSi }
     }
 
-    /// Billionths, as the use of CPUs is measured.
+    /// From billionths, the unit of CPU usage.
     pub fn from_nano(nano: i64) -> Self {
         Self { nano: i128::from(nano), format: Format::DecimalSi }
     }
@@ -101,14 +101,14 @@ impl Quantity {
         i32::try_from(self.nano.signum()).expect("a sign")
     }
 
-    /// The sum; the format is this one's unless this is zero.
+    /// The sum, in the format of `self`, or of `other` if `self` is zero.
     #[must_use]
     pub fn add(&self, other: &Self) -> Self {
         let format = if self.is_zero() { other.format } else { self.format };
         Self { nano: (self.nano + other.nano).clamp(-MAX, MAX), format }
     }
 
-    /// The difference; the format is this one's unless this is zero.
+    /// The difference, in the format of `self`, or of `other` if `self` is zero.
     #[must_use]
     pub fn sub(&self, other: &Self) -> Self {
         self.add(&Self { nano: -other.nano, format: other.format })
@@ -131,7 +131,7 @@ impl Quantity {
         }
     }
 
-    /// What is small or no whole number has no binary suffix: it would lose something.
+    /// Values below 1024 and fractions are written in decimal, because a binary suffix would lose precision.
     fn write_binary(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         if self.nano.abs() < 1024 * NANO || !self.is_whole() {
             return self.write_decimal(f, false);
@@ -157,14 +157,14 @@ fn saturate(n: i128) -> i64 {
     i64::try_from(n).unwrap_or(if n < 0 { i64::MIN } else { i64::MAX })
 }
 
-/// A quantity's text, taken apart.
+/// The parsed components of a quantity string.
 struct Parts<'t> {
     negative: bool,
-    /// Digits before the point, without leading zeros, and behind it.
+    /// The digits before the decimal point, without leading zeros, and after it.
     whole: &'t str,
     fraction: &'t str,
     format: Format,
-    /// Of ten, or of two for binary suffixes.
+    /// The exponent: of ten, or of two for binary suffixes.
     power: i32,
 }
 
@@ -182,12 +182,12 @@ impl<'t> Parts<'t> {
         Ok(Self { negative: text.starts_with('-'), whole, fraction, format, power })
     }
 
-    /// Whether Kubernetes writes this text again as it came, instead of the canonical form; `smallest` is the
+    /// Whether Kubernetes preserves this spelling instead of writing the canonical form. `smallest` is the
     /// power of ten to which values are rounded.
     fn is_kept(&self, smallest: i32) -> bool {
         let digits = self.whole.len().max(1) + self.fraction.len();
         if self.format == Format::BinarySi {
-            // Of an odd multiple of eight or less, nothing can go into the suffix.
+            // Kubernetes treats a number that is not a multiple of 8 as already canonical.
             let odd = self.whole.parse::<u64>().is_ok_and(|n| n % 8 != 0);
             return self.fraction.is_empty() && odd && digits + (self.power * 3 / 10) as usize <= 14;
         }
@@ -202,7 +202,7 @@ impl<'t> Parts<'t> {
     }
 
     fn quantity(&self) -> Quantity {
-        // More digits than these cannot matter: what is larger is capped, what is smaller is rounded up.
+        // Further digits cannot matter: larger values are capped, and smaller fractions are rounded up.
         let kept = self.fraction.len().min(27_usize.min(37_usize.saturating_sub(self.whole.len())));
         let lost = self.fraction[kept..].bytes().any(|b| b != b'0');
         let digits = self.whole.bytes().chain(self.fraction[..kept].bytes());
@@ -286,8 +286,8 @@ impl Ord for Quantity {
     }
 }
 
-/// A quantity in thousandths, rounded up; `None` when the text is no quantity. Unlike [`Quantity::milli_value`] it
-/// holds any number of bytes.
+/// Parses a quantity to thousandths, rounded up; `None` if invalid. Unlike [`Quantity::milli_value`], the
+/// result does not saturate for large byte counts.
 #[must_use]
 pub fn milli(text: &str) -> Option<i128> {
     text.trim().parse::<Quantity>().ok().map(|quantity| ceil_div(quantity.nano, NANO / 1000))
@@ -296,15 +296,15 @@ pub fn milli(text: &str) -> Option<i128> {
 /// A JSON quantity (a string or a number) as Kubernetes writes it.
 ///
 /// # Errors
-/// When it is none.
+/// When the value is not a quantity.
 pub fn canonical(value: &Value) -> Result<String, ParseError> {
     written(value, -9)
 }
 
-/// As [`canonical`], for an amount of a resource, of which Kubernetes keeps thousandths.
+/// Like [`canonical`], for resource amounts, which Kubernetes rounds to thousandths.
 ///
 /// # Errors
-/// When it is no quantity.
+/// When the value is not a quantity.
 pub fn resource(value: &Value) -> Result<String, ParseError> {
     written(value, -3)
 }
@@ -374,7 +374,7 @@ mod tests {
         }
     }
 
-    /// Answers of Kubernetes' own library, but for the plus sign, which it repeats.
+    /// The expected values come from Kubernetes' own library, except that it preserves a plus sign.
     #[test]
     fn a_spelling_is_kept_where_kubernetes_keeps_it() {
         for (text, expect, resource) in [

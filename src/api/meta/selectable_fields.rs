@@ -1,4 +1,4 @@
-//! Which fields of which kind a field selector may name, and what their values are.
+//! The fields that field selectors support for each kind, and how their values are read.
 
 use std::{borrow::Cow, collections::BTreeMap};
 
@@ -9,7 +9,7 @@ use crate::{
     meta::selector::FieldSelector,
 };
 
-/// One field: its name in selectors, where it is, and what an absent value reads as.
+/// A selectable field: its name in selectors, its path in the object, and its value when absent.
 struct Field(&'static str, &'static str, &'static str);
 
 const fn same(path: &'static str) -> Field {
@@ -26,7 +26,7 @@ const PODS: &[Field] = &[
     same("status.podIP"),
     same("status.nominatedNodeName"),
 ];
-/// Who reported an event: its source, or what newer clients write instead.
+/// The component that reported an Event. Newer clients set `reportingComponent` instead.
 const SOURCE: &str = "source.component";
 const EVENTS: &[Field] = &[
     same("involvedObject.kind"),
@@ -41,7 +41,7 @@ const EVENTS: &[Field] = &[
     Field("source", SOURCE, ""),
     same("type"),
 ];
-/// The fields of events.k8s.io and those of the core group, in whose form events are stored.
+/// Maps the fields of events.k8s.io to those of the core group, in which Events are stored.
 const EVENTS_V1: &[(&str, &str)] = &[
     ("metadata.name", "metadata.name"),
     ("metadata.namespace", "metadata.namespace"),
@@ -94,7 +94,7 @@ pub fn selectable<'a>(resource: &'a Resource, object: &'a Object) -> Vec<(&'a st
     values(resource, |path| outline::text(object.get(path)?))
 }
 
-/// As [`selectable`], of an object that has this text at each path.
+/// Like [`selectable`], but reads the value at each path with `text`.
 fn values<'a>(
     resource: &'a Resource,
     text: impl Fn(&str) -> Option<Cow<'a, str>>,
@@ -110,7 +110,7 @@ fn values<'a>(
         let value = value.or_else(|| if *path == SOURCE { text("reportingComponent") } else { None });
         values.push((*name, value.unwrap_or(Cow::Borrowed(absent))));
     }
-    // An object is found by the selectors of every version.
+    // Include the selectable fields of every version of the CRD.
     for path in resource.family.as_ref().map_or(&resource.selectable, |family| &family.selectable) {
         values.push((path.as_str(), text(path).unwrap_or_default()));
     }
@@ -143,7 +143,7 @@ impl<'a> Selectable<'a> {
     }
 }
 
-/// A reader of the [`Selectable`] in stored objects of a built-in kind, which parses nothing else of them.
+/// Reads the [`Selectable`] of stored objects of a built-in kind without parsing the rest.
 #[derive(Debug)]
 pub struct Selectables {
     outline: Outline,
@@ -159,12 +159,13 @@ impl Selectables {
         Self { outline: Outline::of(paths), opening }
     }
 
-    /// The `kind` and `apiVersion` with which their JSON begins: [`Object::opening`].
+    /// The `kind` and `apiVersion` prefix of the objects' JSON: see [`Object::opening`].
     pub fn opening(&self) -> &[u8] {
         &self.opening
     }
 
-    /// The [`Selectable`] of a stored value; `None` for a custom resource, and for JSON that API servers did not write.
+    /// The [`Selectable`] of a stored value; `None` for a custom resource, and for JSON that API servers did
+    /// not write.
     pub fn read<'a>(&self, resource: &'a Resource, json: &'a [u8]) -> Option<Selectable<'a>> {
         let parts = if resource.custom { None } else { self.outline.read(json) };
         let parts = parts.filter(|parts| parts.json(VERSION).is_none())?;
@@ -177,10 +178,10 @@ impl Selectables {
     }
 }
 
-/// Reads a selector for the resource that a request names; its fields are then those of [`selectable`].
+/// Parses a field selector for the requested resource, and maps its fields to those of [`selectable`].
 ///
 /// # Errors
-/// 400 for what is no selector, and for fields that cannot be selected by.
+/// 400 for a malformed selector or an unsupported field.
 pub fn selector(requested: &Resource, stored: &Resource, text: &str) -> Result<FieldSelector> {
     let mut selector = FieldSelector::parse(text)?;
     if requested.group == "events.k8s.io" {
@@ -197,7 +198,7 @@ fn unsupported(field: &str) -> Status {
     Status::bad_request(format!("field label not supported: {field}"))
 }
 
-/// Checks that every field a selector names can be selected by, in kube-apiserver's words.
+/// Rejects unsupported fields with kube-apiserver's messages.
 fn check(resource: &Resource, selector: &FieldSelector) -> Result<()> {
     for term in selector.terms() {
         let field = term.field.as_str();

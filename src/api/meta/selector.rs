@@ -1,6 +1,6 @@
-//! Label and field selectors: parsing with Kubernetes' grammar and texts, and matching.
+//! Label and field selectors, with Kubernetes' grammar and error messages.
 //!
-//! Keeps true: a parsed selector matches without allocating. Which fields a kind offers is left to `fields`.
+//! Matching never allocates. The fields that each kind supports are in `selectable_fields`.
 
 use std::{collections::BTreeMap, fmt};
 
@@ -78,9 +78,9 @@ impl Operator {
 pub struct Requirement {
     /// The label's key.
     pub key: String,
-    /// How it is compared.
+    /// The comparison.
     pub operator: Operator,
-    /// With what; sorted, without duplicates.
+    /// The values to compare with; sorted, without duplicates.
     pub values: Vec<String>,
 }
 
@@ -91,7 +91,7 @@ impl Requirement {
         Self { key: key.to_owned(), operator, values }
     }
 
-    /// The mistakes in this requirement, as `labels.NewRequirement` words them.
+    /// Validates this requirement with the messages of `labels.NewRequirement`.
     fn errors(&self) -> Vec<FieldError> {
         let mut errors = Vec::new();
         let (path, values) = (Path::root(), Path::new("values"));
@@ -179,8 +179,8 @@ impl LabelSelector {
         Ok(Self { requirements, nothing: false })
     }
 
-    /// Reads the object form: `{matchLabels, matchExpressions}`. An absent (null) selector matches nothing, an
-    /// empty one everything, as `metav1.LabelSelectorAsSelector` has it.
+    /// Reads the object form: `{matchLabels, matchExpressions}`. An absent (null) selector matches nothing,
+    /// an empty one everything, as `metav1.LabelSelectorAsSelector` has it.
     ///
     /// # Errors
     /// 400 when an operator, key or value is malformed.
@@ -259,7 +259,8 @@ impl fmt::Display for LabelSelector {
     }
 }
 
-/// Whether a typed selector selects these labels: [`LabelSelector::from_typed`] for a single use, without allocating.
+/// Whether a typed selector selects these labels: [`LabelSelector::from_typed`] for a single use, without
+/// allocating.
 pub fn matches(selector: &meta::LabelSelector, labels: Option<&Labels>) -> bool {
     terms(selector).all(|(key, operator, values)| {
         let value = labels.and_then(|labels| labels.get(key)).map(String::as_str);

@@ -1,6 +1,6 @@
-//! Every error that the API gives, in one list: reason, code, message (meta/v1 Status).
+//! API errors (meta/v1 Status): reason, HTTP status code and message.
 //!
-//! Keeps true: the JSON is what kube-apiserver sends. HTTP status codes are known here only.
+//! The JSON matches kube-apiserver's. Reasons are mapped to HTTP status codes only here.
 
 use std::fmt;
 
@@ -11,7 +11,7 @@ use crate::{
     meta::field::FieldError,
 };
 
-/// Why a request failed, in one word that clients act on.
+/// The machine-readable reason for a failure.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[allow(missing_docs)] // The names are the documentation: meta/v1 StatusReason.
 pub enum Reason {
@@ -66,18 +66,18 @@ impl Reason {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Cause {
-    /// A word for machines: `FieldValueRequired`.
+    /// A machine-readable reason, such as `FieldValueRequired`.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub reason: String,
-    /// A text for people.
+    /// A human-readable message.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub message: String,
-    /// The field, where it is about one.
+    /// The path of the offending field, if any.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub field: String,
 }
 
-/// What a failure is about.
+/// Details of a failure, such as the affected object.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
 pub struct Details {
@@ -87,7 +87,7 @@ pub struct Details {
     /// The object's API group.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub group: String,
-    /// The object's kind, or its resource where upstream says so.
+    /// The object's kind or, for some reasons, its resource, as upstream.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub kind: String,
     /// The object's uid.
@@ -96,7 +96,7 @@ pub struct Details {
     /// Causes in detail.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub causes: Vec<Cause>,
-    /// After how many seconds a retry makes sense.
+    /// The number of seconds to wait before retrying.
     #[serde(skip_serializing_if = "is_zero")]
     pub retry_after_seconds: u32,
 }
@@ -106,14 +106,14 @@ fn is_zero<N: Default + PartialEq>(n: &N) -> bool {
     *n == N::default()
 }
 
-/// The answer to a request that failed; also the error type of everything that serves requests.
+/// The response to a failed request, and the error type of all request handling.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Status {
     code: u16,
     reason: Reason,
     message: String,
     details: Option<Box<Details>>,
-    /// `metadata.continue`: where a list whose page expired can go on.
+    /// `metadata.continue`: a token to resume a list whose continue token has expired.
     next: Option<Box<str>>,
 }
 
@@ -181,7 +181,8 @@ impl Status {
         Self { code: reason.code(), reason, message: message.into(), details: None, next: None }
     }
 
-    /// The body of a successful answer that has no object (a deletion): about which object, with its uid.
+    /// The body of a successful response without an object, such as a deletion. It names the object and its
+    /// uid.
     pub fn success(gr: &GroupResource, name: &str, uid: &str) -> Self {
         let details = Details { uid: uid.into(), ..about(&gr.group, &gr.resource, name) };
         let details = Some(details.into());
@@ -199,7 +200,7 @@ impl Status {
         status.with_details(Details::default())
     }
 
-    /// 409: an object of this name is there already.
+    /// 409: an object with this name already exists.
     pub fn already_exists(gr: &GroupResource, name: &str) -> Self {
         Self::new(Reason::AlreadyExists, format!("{gr} {name:?} already exists")).of(gr, name)
     }
@@ -223,7 +224,7 @@ impl Status {
         Self::conflict(gr, name, text)
     }
 
-    /// 422: the object has mistakes.
+    /// 422: the object failed validation.
     pub fn invalid(gk: &GroupKind, name: &str, errors: Vec<FieldError>) -> Self {
         let mut texts: Vec<String> = Vec::with_capacity(errors.len());
         let mut causes = Vec::with_capacity(errors.len());
@@ -245,7 +246,7 @@ impl Status {
         Self::new(Reason::Invalid, message).with_details(details)
     }
 
-    /// 400: the request makes no sense.
+    /// 400: the request is malformed.
     pub fn bad_request(message: impl Into<String>) -> Self {
         Self::new(Reason::BadRequest, message)
     }
@@ -260,18 +261,18 @@ impl Status {
         Self::new(Reason::Forbidden, text).of(gr, name)
     }
 
-    /// 401: nobody knows who is asking.
+    /// 401: the request is not authenticated.
     pub fn unauthorized() -> Self {
         Self::new(Reason::Unauthorized, "Unauthorized")
     }
 
-    /// 405: this path does not have this method.
+    /// 405: the path does not support this method.
     pub fn method_not_allowed() -> Self {
         let text = "the server does not allow this method on the requested resource";
         Self::new(Reason::MethodNotAllowed, text).with_details(Details::default())
     }
 
-    /// 405: this resource does not have this verb.
+    /// 405: the resource does not support this verb.
     pub fn method_not_supported(gr: &GroupResource, verb: &str) -> Self {
         let text = format!("{verb} is not supported on resources of kind \"{gr}\"");
         Self::new(Reason::MethodNotAllowed, text).of(gr, "")
@@ -289,7 +290,7 @@ impl Status {
         Self::new(Reason::UnsupportedMediaType, format!("{text}: {types}"))
     }
 
-    /// 406: the client accepts nothing that can be sent.
+    /// 406: none of the client's accepted media types is available.
     pub fn not_acceptable(available: &[&str]) -> Self {
         let types = available.join(", ");
         Self::new(Reason::NotAcceptable, format!("only the following media types are accepted: {types}"))
@@ -300,7 +301,7 @@ impl Status {
         Self::new(Reason::Expired, message)
     }
 
-    /// 410: it was here and will not come back.
+    /// 410: the resource is no longer available.
     pub fn gone(message: impl Into<String>) -> Self {
         Self::new(Reason::Gone, message)
     }
@@ -310,24 +311,24 @@ impl Status {
         Self::new(Reason::TooManyRequests, message).retry_after(retry_after_seconds)
     }
 
-    /// 503: it cannot be served now.
+    /// 503: the service is temporarily unavailable.
     pub fn service_unavailable(message: impl Into<String>) -> Self {
         Self::new(Reason::ServiceUnavailable, message)
     }
 
-    /// 504: it took too long; the outcome is not known.
+    /// 504: the request timed out, and its outcome is unknown.
     pub fn timeout(message: impl fmt::Display, retry_after_seconds: u32) -> Self {
         Self::new(Reason::Timeout, format!("Timeout: {message}")).retry_after(retry_after_seconds)
     }
 
-    /// 500: it could not be completed in time; the client may try again.
+    /// 500: the operation could not be completed in time; the client may retry.
     pub fn server_timeout(gr: &GroupResource, verb: &str, retry_after_seconds: u32) -> Self {
         let text = "could not be completed at this time, please try again.";
         let status = Self::new(Reason::ServerTimeout, format!("The {verb} operation against {gr} {text}"));
         status.of(gr, "").retry_after(retry_after_seconds)
     }
 
-    /// 500: a fault of ours.
+    /// 500: an internal error.
     pub fn internal(message: impl fmt::Display) -> Self {
         let cause = Cause { message: message.to_string(), ..Cause::default() };
         let details = Details { causes: vec![cause], ..Details::default() };
@@ -339,17 +340,17 @@ impl Status {
         self.code
     }
 
-    /// The reason, for machines.
+    /// The machine-readable reason.
     pub fn reason(&self) -> Reason {
         self.reason
     }
 
-    /// The message, for people.
+    /// The human-readable message.
     pub fn message(&self) -> &str {
         &self.message
     }
 
-    /// What it is about.
+    /// The details, if any.
     pub fn details(&self) -> Option<&Details> {
         self.details.as_deref()
     }
@@ -369,7 +370,7 @@ impl Status {
         self
     }
 
-    /// The same failure with a token with which the list can go on.
+    /// The same failure with a continue token to resume the list.
     #[must_use]
     pub fn with_continue(mut self, token: &str) -> Self {
         self.next = Some(token.into());

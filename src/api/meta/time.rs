@@ -1,5 +1,5 @@
-//! Points in time as the API writes them: RFC 3339 in UTC, to the second (`metav1.Time`) or microsecond
-//! (`metav1.MicroTime`); and durations as kubectl shows them.
+//! Timestamps in the API's format: RFC 3339 in UTC, to the second (`metav1.Time`) or microsecond
+//! (`metav1.MicroTime`). Also durations as kubectl shows them.
 
 use jiff::{
     Timestamp,
@@ -34,8 +34,8 @@ pub fn parse(text: &str) -> Option<Timestamp> {
     (b.len() >= 20 && b[4] == b'-' && b[10] == b'T').then(|| text.parse().ok())?
 }
 
-/// The time zone of this name, spelt as IANA does. What the machine's list lacks (it may have none, or no old names) is
-/// in the program.
+/// Looks up a time zone by its exact IANA name. Falls back to the bundled database, because the host's may be
+/// missing or lack old names.
 pub fn zone(name: &str) -> Option<TimeZone> {
     let zones = [tz::db().get(name), TimeZoneDatabase::bundled().get(name)];
     zones.into_iter().flatten().find(|zone| zone.iana_name() == Some(name))

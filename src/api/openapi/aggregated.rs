@@ -1,7 +1,7 @@
 //! The part of `/openapi/v2` that an extension API server contributes.
 //!
-//! Keeps true: a part describes its own group and version only, and replaces nothing. One with a dangling reference or a
-//! malformed schema is refused, because kubectl would refuse the whole merged document for it.
+//! A part describes only its own group and version, and overwrites nothing. A part with a dangling reference
+//! or a malformed schema is rejected, because kubectl would otherwise reject the whole merged document.
 
 use std::collections::BTreeMap;
 
@@ -9,9 +9,9 @@ use serde_json::{Map, Value};
 
 const DEFINITIONS: &str = "#/definitions/";
 const KINDS: &str = "x-kubernetes-group-version-kind";
-/// Prefixes of Kubernetes' own types, of which every server has a copy: the first one serves all.
+/// Prefixes of Kubernetes' own types. Every server publishes them, and only the first copy is kept.
 const SHARED: [&str; 2] = ["io.k8s.api.", "io.k8s.apimachinery."];
-/// Size limit of all copies of shared parameters in a part, bytes.
+/// The limit in bytes for all inlined shared parameters of a part.
 const INLINED: usize = 8 << 20;
 
 /// The paths of one group and version, and the definitions that they refer to.
@@ -56,8 +56,8 @@ impl Part {
         Ok(part)
     }
 
-    /// Adds the part to a v2 document, unless that describes one of its paths already (`metrics.k8s.io`). Definitions
-    /// whose names are taken get a suffix, as upstream: `_v2`, `_v3`.
+    /// Adds the part to a v2 document, unless the document already has one of its paths (`metrics.k8s.io`).
+    /// Conflicting definition names get a suffix, as upstream: `_v2`, `_v3`.
     pub fn add_to(&self, document: &mut Value) {
         if self.paths.keys().any(|path| document["paths"].get(path).is_some()) {
             return;
@@ -83,7 +83,7 @@ impl Part {
         }
     }
 
-    /// New names of the definitions whose own are taken.
+    /// New names for the definitions whose names conflict with `taken`.
     fn renamed(&self, taken: &Value) -> BTreeMap<String, String> {
         let is_shared = |name: &str| SHARED.iter().any(|prefix| name.starts_with(*prefix));
         let is_free = |name: &String| taken.get(name).is_none() && !self.definitions.contains_key(name);
@@ -120,7 +120,8 @@ fn references(value: &mut Value, visit: &mut dyn FnMut(&mut String)) {
     }
 }
 
-/// Whether kubectl can make a model of it: a reference or at most one known type, and items for every array.
+/// Whether kubectl can parse the schema: it needs a reference or at most one known type, and items for every
+/// array.
 fn is_schema(schema: &Value) -> bool {
     let typed = match schema["type"].as_str() {
         _ if schema["$ref"].is_string() => schema["type"].is_null() && schema["properties"].is_null(),

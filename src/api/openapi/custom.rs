@@ -1,5 +1,5 @@
-//! A CRD's schema as a document publishes it: what Kubernetes' extensions mean is said in words of OpenAPI too, and
-//! version 2 gets what it has words for.
+//! Converts a CRD's schema for publishing. Kubernetes' extensions are also expressed in standard OpenAPI, and
+//! keywords that v2 lacks are removed for v2.
 
 use serde_json::{Map, Value, json};
 
@@ -10,12 +10,13 @@ const EMBEDDED: &str = "x-kubernetes-embedded-resource";
 
 type Schema = Map<String, Value>;
 
-/// The schema of a kind. `resource`: the fields of every resource, which take the places of the CRD's own.
+/// The published schema of a kind. `resource` holds the fields common to all resources, which override the
+/// CRD's.
 pub(super) fn publish(schema: Option<Value>, flavor: Flavor, resource: &Schema) -> Value {
     let object = json!({"type": "object"});
     let Some(mut schema) = schema else { return object };
     if flavor == Flavor::V2 && schema[PRESERVE] == true {
-        // Clients of version 2 refuse all fields but those that are named.
+        // v2 clients reject undeclared fields, so declare none.
         return object;
     }
     visit(&mut schema, &|part| {
@@ -33,7 +34,7 @@ pub(super) fn publish(schema: Option<Value>, flavor: Flavor, resource: &Schema) 
     schema
 }
 
-/// Changes a schema, then those of its fields, items and other values.
+/// Applies `change` to a schema, then recursively to its properties, items and additional properties.
 fn visit(schema: &mut Value, change: &dyn Fn(&mut Schema)) {
     let Some(map) = schema.as_object_mut() else { return };
     change(map);
@@ -49,7 +50,7 @@ fn is(map: &Schema, word: &str) -> bool {
     map.get(word) == Some(&Value::Bool(true))
 }
 
-/// Says what may be an integer or a string, unless the schema says so itself.
+/// Expresses `x-kubernetes-int-or-string` as `anyOf`, unless the schema already does.
 fn unfold(map: &mut Schema) {
     if !is(map, "x-kubernetes-int-or-string") {
         return;
@@ -68,7 +69,7 @@ fn unfold(map: &mut Schema) {
     }
 }
 
-/// Adds the fields that every resource has to the schema of one within another.
+/// Adds the common resource fields to the schema of an embedded resource.
 fn embed(map: &mut Schema, resource: &Schema) {
     extend(map, resource);
     if let Value::Array(required) = map.entry("required").or_insert_with(|| json!([])) {
@@ -86,7 +87,7 @@ fn extend(map: &mut Schema, resource: &Schema) {
     }
 }
 
-/// Leaves out what version 2 has no word for; what then cannot be described accepts all.
+/// Removes the keywords that v2 lacks. A schema that v2 cannot express then accepts any value.
 fn downgrade(map: &mut Schema) {
     for word in ["allOf", "anyOf", "oneOf", "not", "default"] {
         map.remove(word);

@@ -30,7 +30,7 @@ impl Flavor {
     }
 }
 
-/// The definitions of a document: those that were asked for, and all that they refer to.
+/// The definitions of a document: the requested ones and all that they reference.
 pub(super) struct Definitions {
     flavor: Flavor,
     pub(super) all: BTreeMap<String, Value>,
@@ -41,7 +41,7 @@ impl Definitions {
         Self { flavor, all: BTreeMap::new() }
     }
 
-    /// A reference to the definition of a kind, which is added with all that it needs.
+    /// A reference to a kind's definition, which is added along with its dependencies.
     pub(super) fn kind(&mut self, gvk: &GroupVersionKind, custom: Option<&Resource>) -> Option<Value> {
         if let Some(resource) =
             custom.filter(|r| r.custom && r.group == gvk.group && r.version == gvk.version)
@@ -98,7 +98,7 @@ impl Definitions {
         Value::Object(out)
     }
 
-    /// A type that is no struct: version 3 says what version 2 cannot.
+    /// The schema of a non-struct type. v3 uses `oneOf`, which v2 lacks.
     fn whole(&mut self, shape: &Shape) -> Map<String, Value> {
         let value = match (shape, self.flavor) {
             (Shape::String("quantity"), Flavor::V3) => {
@@ -130,7 +130,7 @@ impl Definitions {
         }
     }
 
-    /// An item or value: in version 3 a reference is wrapped, so that a default can stand beside it.
+    /// The schema of a list item or map value. v3 wraps a reference in `allOf` so that it can have a default.
     fn nested(&mut self, shape: &Shape) -> Value {
         let inner = self.shape(shape);
         match (shape, self.flavor) {
@@ -210,7 +210,8 @@ impl Definitions {
         out
     }
 
-    /// A reference to a type of meta/v1 with a text beside it, which version 3 has no place for in the reference.
+    /// A reference to a meta/v1 type with a description. v3 allows no siblings of `$ref`, so it is wrapped in
+    /// `allOf`.
     fn described(&mut self, name: &str, text: String) -> Value {
         let mut reference = self.meta(name);
         if self.flavor == Flavor::V3 {
@@ -221,7 +222,7 @@ impl Definitions {
     }
 }
 
-/// These two go with every group and version.
+/// The kind in every group and version, for the two meta/v1 kinds that all groups share.
 fn every_group(kind: &str) -> Vec<Value> {
     let catalog = crate::Catalog::builtin();
     let groups = catalog.group_versions();

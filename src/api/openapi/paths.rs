@@ -1,8 +1,8 @@
-//! The paths of a resource and what can be done there, in a form that both versions are written from.
+//! The paths and operations of a resource, in a form shared by the v2 and v3 writers.
 
 use crate::{GroupVersionKind, Resource, Verbs, catalog::Subresource};
 
-/// What a request body is.
+/// The type of a request body.
 #[derive(Clone, Debug, PartialEq)]
 pub(super) enum Body {
     None,
@@ -12,12 +12,12 @@ pub(super) enum Body {
     Patch,
 }
 
-/// What a successful response is.
+/// The type of a successful response.
 #[derive(Clone, Debug, PartialEq)]
 pub(super) enum Answer {
     Object(GroupVersionKind),
     Status,
-    /// Whatever the other end of a connection says.
+    /// Unstructured output, such as a log or a proxied response.
     Text,
 }
 
@@ -104,13 +104,13 @@ const DELETE: &[Parameter] = &[
 const VERSION: Parameter =
     ("resourceVersion", "string", "How fresh the data must be, or where a watch starts.");
 const SELECT: &[Parameter] = &[
-    ("continue", "string", "The token of the previous part of a list that was limited."),
+    ("continue", "string", "The continue token from the previous page of a list."),
     ("fieldSelector", "string", "Restricts the list to objects whose fields match."),
     ("labelSelector", "string", "Restricts the list to objects whose labels match."),
-    ("limit", "integer", "The largest number of objects in one answer."),
+    ("limit", "integer", "The maximum number of objects in one response."),
     VERSION,
     ("resourceVersionMatch", "string", "How resourceVersion is applied to a list: NotOlderThan or Exact."),
-    ("sendInitialEvents", "boolean", "Whether a watch starts with the objects that are there."),
+    ("sendInitialEvents", "boolean", "Whether a watch starts with the existing objects."),
     ("timeoutSeconds", "integer", "How long a list or watch may take, in seconds."),
 ];
 const WATCH: &[Parameter] = &[
@@ -229,7 +229,7 @@ impl<'a> Builder<'a> {
         self.push(format!("{}/{{name}}", self.base()), operations);
     }
 
-    /// Kinds whose deletion is graceful are answered with the object.
+    /// Whether a delete returns the object instead of a Status.
     fn returns_deleted(&self) -> bool {
         let kinds = [
             "Pod",

@@ -1,6 +1,7 @@
-//! A v2 document as protobuf: gnostic's `openapi.v2.Document`, which kubectl before 1.27 asks for.
+//! Encodes a v2 document as gnostic's protobuf `openapi.v2.Document`, which kubectl before 1.27 requests.
 //!
-//! Field numbers are those of gnostic's openapiv2/OpenAPIv2.proto. Only what our documents contain is written.
+//! Field numbers are those of gnostic's openapiv2/OpenAPIv2.proto. Only what our documents contain is
+//! written.
 
 use serde_json::{Map, Value};
 
@@ -37,7 +38,7 @@ impl Message {
         }
     }
 
-    /// `Any`: its YAML, and JSON is YAML.
+    /// Writes an `Any`, which holds YAML. JSON is valid YAML.
     fn any(&mut self, tag: u32, value: Option<&Value>) {
         if let Some(value) = value {
             let mut any = Message::default();
@@ -46,7 +47,7 @@ impl Message {
         }
     }
 
-    /// Named messages: one field for each entry.
+    /// Writes one name-value entry of a map.
     fn named(&mut self, tag: u32, name: &str, value: &Message) {
         let mut entry = Message::default();
         entry.bytes(1, name.as_bytes());
@@ -54,7 +55,7 @@ impl Message {
         self.message(tag, &entry);
     }
 
-    /// Everything that starts with `x-`.
+    /// Writes the vendor extensions (`x-…`).
     fn extensions(&mut self, tag: u32, map: &Map<String, Value>) {
         for (name, value) in map.iter().filter(|(name, _)| name.starts_with("x-")) {
             let mut any = Message::default();
@@ -184,7 +185,7 @@ fn body_parameter(parameter: &Map<String, Value>) -> Message {
     out
 }
 
-/// A path parameter; in a query parameter all numbers from 5 on are one higher.
+/// A path or query parameter. Query parameters need `shift` 1, because their tags from 5 on are one higher.
 fn simple_parameter(parameter: &Map<String, Value>, shift: u32) -> Message {
     let mut out = Message::default();
     out.flag(1, parameter.get("required"));

@@ -11,7 +11,7 @@ use crate::{Catalog, Resource};
 const PRODUCES: &[&str] = &["application/json", "application/yaml"];
 const STREAMS: &[&str] = &["application/json", "application/yaml", "application/json;stream=watch"];
 
-/// What a PATCH may carry. Custom resources have no strategic merge.
+/// The patch media types. Custom resources do not support strategic merge.
 pub(super) const PATCHES: &[&str] = &[
     "application/json-patch+json",
     "application/merge-patch+json",

@@ -12,7 +12,8 @@ use super::{
 };
 use crate::{Catalog, Resource};
 
-/// The index at `/openapi/v3`: a relative URL per group and version, with a hash that changes with the document.
+/// The index at `/openapi/v3`: a relative URL per group and version, with a hash that changes with the
+/// document.
 pub fn index(catalog: &Catalog) -> Value {
     let mut all = Map::new();
     for (group, version) in catalog.group_versions() {
@@ -24,7 +25,7 @@ pub fn index(catalog: &Catalog) -> Value {
     json!({"paths": all})
 }
 
-/// The same for the same catalog of the same release, on every API server.
+/// A hash that is equal on all API servers with the same release and catalog.
 fn fingerprint(catalog: &Catalog, group: &str, version: &str) -> u64 {
     let mut hasher = DefaultHasher::new();
     env!("CARGO_PKG_VERSION").hash(&mut hasher);

@@ -1,4 +1,4 @@
-//! JSON patch (RFC 6902), with Kubernetes' limits and texts.
+//! JSON patch (RFC 6902), with Kubernetes' limits and error messages.
 
 use serde_json::Value;
 
@@ -10,10 +10,10 @@ pub const MAX_OPERATIONS: usize = 10_000;
 /// A patched object may not grow beyond what a request may carry, in bytes of JSON.
 const MAX_BYTES: usize = 3 * 1024 * 1024;
 
-/// As deep as a patched object may nest: what JSON bodies may and what is read back from the store can.
+/// The maximum nesting depth of a patched object. The JSON parser accepts no more from requests or the store.
 const DEEPEST: usize = 127;
 
-/// The object after all operations of a patch, or none.
+/// Applies all operations of a patch atomically.
 ///
 /// # Errors
 /// 400 when the patch is malformed, 413 when it is too long, 422 when an operation does not apply.
@@ -30,7 +30,7 @@ pub fn json(original: &Value, patch: &Value) -> Result<Value> {
         )
     })?;
     let mut patched = original.clone();
-    // Every copy can double an object, so its size is looked at after each.
+    // Each copy can double the object, so check its size after every operation.
     for (i, operation) in parsed.0.chunks(1).enumerate() {
         json_patch::patch_unsafe(&mut patched, operation).map_err(|e| unprocessable(&e, i))?;
         check_depth(&patched, operation)?;
@@ -41,7 +41,8 @@ pub fn json(original: &Value, patch: &Value) -> Result<Value> {
     Ok(patched)
 }
 
-/// Operations put values into each other, so what arrived must be looked at where it lies now.
+/// Checks the depth of the operation's value at its destination, because operations can nest values in each
+/// other.
 fn check_depth(patched: &Value, operation: &[json_patch::PatchOperation]) -> Result<()> {
     use json_patch::PatchOperation::{Remove, Test};
     let Some(operation) = operation.first().filter(|o| !matches!(o, Remove(_) | Test(_))) else {
@@ -49,7 +50,7 @@ fn check_depth(patched: &Value, operation: &[json_patch::PatchOperation]) -> Res
     };
     let path = operation.path();
     let above = path.tokens().count();
-    // What went to the end of a list (`-`) is its last item.
+    // A value appended to a list (`-`) is now its last item.
     let end = path.parent().filter(|_| path.as_str().ends_with("/-")).and_then(|list| {
         patched.pointer(list.as_str()).and_then(Value::as_array).and_then(|items| items.last())
     });
@@ -60,7 +61,7 @@ fn check_depth(patched: &Value, operation: &[json_patch::PatchOperation]) -> Res
     Err(Status::bad_request(format!("the patched object nests deeper than {DEEPEST} levels")))
 }
 
-/// Whether lists and maps lie at most so many deep in each other; looks no deeper than that.
+/// Whether the value nests at most `levels` deep. Recurses no further than that.
 fn nests_within(value: &Value, levels: usize) -> bool {
     let inside = |v: &Value| levels > 0 && nests_within(v, levels - 1);
     match value {
@@ -75,7 +76,7 @@ fn check_size(value: &Value) -> Result<()> {
     if fits(value, &mut left) { Ok(()) } else { Err(Status::too_large(format!("limit is {MAX_BYTES}"))) }
 }
 
-/// Whether a value's JSON is (about) no longer than what is left.
+/// Subtracts the approximate JSON size of `value` from `left`; false if it does not fit.
 fn fits(value: &Value, left: &mut usize) -> bool {
     let own = match value {
         Value::String(s) => s.len() + 2,

@@ -1,8 +1,9 @@
 //! Field management (`metadata.managedFields`) and server-side apply.
 //!
-//! Keeps true: a changed field is owned by the manager that changed it, alone; an applied field is owned by all managers
-//! that apply the same value; a field that its manager no longer applies is removed unless another manager owns it.
-//! Managers own no field that their requests cannot change. Defaults and later changes by the server have no manager.
+//! Invariants:
+//! - The manager that changes a field becomes its only owner. Managers that apply the same value share it.
+//! - A field that its manager no longer applies is removed, unless another manager owns it.
+//! - Managers own only fields that their requests can change. Defaults and server changes have no manager.
 
 use std::sync::OnceLock;
 
@@ -133,8 +134,8 @@ fn empty(schema: Option<&Schema>, like: &Object) -> Object {
     object
 }
 
-/// Updates the `managedFields` of an object that replaces `live` (`None`: that is created). Without a change they stay as
-/// they were.
+/// Updates the `managedFields` of `new`, which replaces `live` (`None` on create). They stay as they were if
+/// no field changes.
 pub fn update(schema: Option<&Schema>, live: Option<&Object>, new: &mut Object, writer: &Writer<'_>) {
     let given = new.metadata_mut().remove(LIST);
     let stored = live.and_then(|live| live.get("metadata.managedFields"));
@@ -190,12 +191,12 @@ fn set(object: &mut Object, entries: Vec<Entry>) {
     }
 }
 
-/// The live object (`None`: there is none yet) with a configuration merged into it, without the fields that its manager
-/// applied before and no manager owns now.
+/// Merges an applied configuration into `live` (`None` on create). Removes the fields that the manager no
+/// longer applies and that no other manager owns.
 ///
 /// # Errors
-/// 409 when others own fields that would change, unless `force` takes them over; 500, as Kubernetes has it, when the
-/// configuration does not fit its type.
+/// 409 when other managers own fields that would change, unless `force` is set. 500, as in Kubernetes, when
+/// the configuration does not match its type.
 pub fn apply(
     schema: Option<&Schema>,
     live: Option<&Object>,
@@ -247,7 +248,7 @@ pub fn apply(
     Ok(merged)
 }
 
-/// The versions beside this one in which managers own fields.
+/// The API versions other than `version` in which managers own fields.
 pub fn versions_beside(object: &Object, version: &str) -> Vec<String> {
     let entries = object.list_at("metadata.managedFields").iter();
     let others = entries.filter_map(|entry| entry["apiVersion"].as_str()).filter(|other| *other != version);
@@ -257,11 +258,11 @@ pub fn versions_beside(object: &Object, version: &str) -> Vec<String> {
     versions
 }
 
-/// What an apply changes for managers of another version, where fields have other names: `before` and `after` are the object
-/// in that version, `merged` is what [`apply`] returned. They lose the fields that change.
+/// Removes the fields that an apply changes from the managers of another version, whose field names differ.
+/// `before` and `after` are the object in that version, and `merged` is the result of [`apply`].
 ///
 /// # Errors
-/// 409 when they own fields that would change, unless `force` takes them over.
+/// 409 when those managers own fields that would change, unless `force` is set.
 pub fn apply_beside(
     schema: Option<&Schema>,
     (before, after): (&Object, &Object),
@@ -286,7 +287,8 @@ pub fn apply_beside(
 /// Merges a configuration into an object, as an apply without a manager does.
 ///
 /// # Errors
-/// A message when the configuration does not fit its type, or would replace an atomic list or object as a whole.
+/// A message when the configuration does not fit its type, or would replace an atomic list or object as a
+/// whole.
 pub fn merge(
     schema: Option<&Schema>,
     object: &mut Object,
@@ -325,22 +327,22 @@ fn fits(view: View<'_>, config: &Object) -> Result<()> {
     Err(Status::new(Reason::Unknown, format!("failed to create typed patch object ({about}): {why}")))
 }
 
-/// Whether the managedFields of two objects are the same but for their times.
+/// Whether two objects have the same managedFields, ignoring timestamps.
 pub fn has_same(one: &Object, other: &Object) -> bool {
     const PATH: &str = "metadata.managedFields";
     fn rest(entry: &Value) -> impl Iterator<Item = (&String, &Value)> {
         entry.as_object().into_iter().flatten().filter(|(name, _)| *name != "time")
     }
     let (one, other) = (one.list_at(PATH), other.list_at(PATH));
-    // The list is sorted by time, so equal entries may stand at different places.
+    // The list is sorted by time, so equal entries may be at different positions.
     let known = |entry: &Value| other.iter().any(|other| rest(entry).eq(rest(other)));
     one == other || one.len() == other.len() && one.iter().all(known)
 }
 
-/// Whether two objects are the same but for some of their metadata.
-pub fn is_same_but(one: &Object, other: &Object, aside: &[&str]) -> bool {
+/// Whether two objects are equal, ignoring the metadata fields in `ignored`.
+pub fn is_same_but(one: &Object, other: &Object, ignored: &[&str]) -> bool {
     let body = |(name, _): &(&String, &Value)| *name != "metadata";
-    let metadata = |(name, _): &(&String, &Value)| !aside.contains(&name.as_str());
+    let metadata = |(name, _): &(&String, &Value)| !ignored.contains(&name.as_str());
     let [ours, theirs] = [one, other].map(|object| object.map_at("metadata").into_iter().flatten());
     one.0.iter().filter(body).eq(other.0.iter().filter(body))
         && ours.filter(metadata).eq(theirs.filter(metadata))

@@ -1,8 +1,8 @@
-//! Strategic merge patch: a merge patch that knows which lists are maps by key, and its directives
-//! (`$patch`, `$retainKeys`, `$setElementOrder/…`, `$deleteFromPrimitiveList/…`).
+//! Strategic merge patch: a merge patch that merges lists by key, with the directives `$patch`,
+//! `$retainKeys`, `$setElementOrder/…` and `$deleteFromPrimitiveList/…`.
 //!
-//! Keeps true: the order of a patched list is that of upstream: as `$setElementOrder` says; else what the patch
-//! names comes in the patch's order, before what only the server has unless that stood in front of it.
+//! Lists are ordered as upstream: by `$setElementOrder`, or else in the patch's order. Patched items come
+//! before server-only items, unless those preceded them in the original.
 
 use serde_json::{Map, Value};
 
@@ -20,7 +20,7 @@ const RETAIN: &str = "$retainKeys";
 const ORDER: &str = "$setElementOrder/";
 const DELETE: &str = "$deleteFromPrimitiveList/";
 
-/// What is accepted where strategic merge is not.
+/// The patch types for kinds that do not support strategic merge.
 const OTHERS: &[&str] =
     &["application/json-patch+json", "application/merge-patch+json", "application/apply-patch+yaml"];
 
@@ -97,13 +97,13 @@ fn merge_value(
             let field = field.expect("it has a strategy");
             merge_list(old, patch, field, owner).map(|list| Some(list.into()))
         }
-        // A list that is replaced is taken as it is: an item that is a directive becomes an empty one.
+        // A replacing list is taken verbatim, so a directive item ends up as an empty item.
         (Value::Array(_), Value::Array(_)) => Ok(Some(patch.clone())),
         _ => Ok(cleaned(patch)),
     }
 }
 
-/// A map of structs has the struct's type one level further down.
+/// The struct type of a map's values.
 fn map_values(shape: &Shape) -> Option<&'static Type> {
     match shape {
         Shape::Map(values) => values.target(),
@@ -151,7 +151,8 @@ fn retain_keys(original: &mut Json, patch: &Json) -> Result<()> {
     Ok(())
 }
 
-/// What is no list has nothing to delete from a list, but null deletes it.
+/// `$deleteFromPrimitiveList`: removes the values from a list. Null removes the field; other non-lists are
+/// ignored.
 fn delete_scalars(original: &mut Json, name: &str, values: &Value) {
     match (original.get_mut(name), values) {
         (_, Value::Null) => drop(original.remove(name)),
@@ -201,8 +202,8 @@ fn merge_scalars(old: Vec<Value>, patch: &[Value]) -> Vec<Value> {
     ordered(merged, patch, &old, "")
 }
 
-/// Items with `$patch`: delete removes an item of the original, replace all of them. Returns what is left of
-/// the original and of the patch.
+/// Applies items with `$patch`: `delete` removes one item of the original, `replace` removes all. Returns the
+/// remaining items of the original and of the patch.
 fn apply_item_directives(
     mut old: Vec<Value>,
     patch: &[Value],
@@ -262,7 +263,8 @@ fn set_order(
     Ok(())
 }
 
-/// Whether the items of a patch come in the order of a list. Several may have the same key: each has its own place.
+/// Whether the patch's items appear in the order of `order`. Items with the same key each need their own
+/// entry.
 fn follows(patch: &[Value], order: &[Value], key: &str) -> bool {
     let mut places = order.iter();
     order.is_empty()
@@ -272,7 +274,7 @@ fn follows(patch: &[Value], order: &[Value], key: &str) -> bool {
             .all(|item| places.any(|place| position(std::slice::from_ref(place), item, key).is_some()))
 }
 
-/// The server's list after a patch's deletions; new items have taken the places that became free.
+/// The server's list after the patch's deletions, with new items filling the freed slots.
 fn as_left(before: &[Value], patch: &[Value], key: &str) -> Vec<Value> {
     let (deleted, new): (Vec<_>, Vec<_>) = patch.iter().cloned().partition(|item| item.get(PATCH).is_some());
     let mut left: Vec<_> = before
@@ -288,7 +290,7 @@ fn as_left(before: &[Value], patch: &[Value], key: &str) -> Vec<Value> {
     left
 }
 
-/// Where an item is in a list, by key or (without one) by value.
+/// The index of an item in a list, by merge key or, without one, by value.
 fn position(list: &[Value], item: &Value, key: &str) -> Option<usize> {
     if key.is_empty() {
         return list.iter().position(|other| other == item);
@@ -297,7 +299,7 @@ fn position(list: &[Value], item: &Value, key: &str) -> Option<usize> {
     list.iter().position(|other| other.get(key) == Some(id))
 }
 
-/// The list in the order of a patch, with what the patch does not name where the server had it.
+/// Sorts the list in the patch's order. Items that the patch does not name keep their server order.
 fn ordered(list: Vec<Value>, patch: &[Value], server: &[Value], key: &str) -> Vec<Value> {
     let mut merged = Vec::with_capacity(list.len());
     let (named, others) = list.into_iter().partition(|item| position(patch, item, key).is_some());
@@ -313,7 +315,7 @@ fn ordered(list: Vec<Value>, patch: &[Value], server: &[Value], key: &str) -> Ve
     merged
 }
 
-/// The items in an order; by insertion where it does not know all of them: those go before what is there then.
+/// Sorts items by `order`. If it lacks some, an insertion sort puts those before all items sorted so far.
 fn sorted(list: Vec<Value>, order: &[Value], key: &str) -> Vec<Value> {
     let place = |item: Value| (position(order, &item, key), item);
     let mut list: Vec<_> = list.into_iter().map(place).collect();
@@ -337,8 +339,8 @@ fn without_directive(patch: &Json) -> Json {
         .collect()
 }
 
-/// A value of a patch that has no counterpart: nulls delete nothing, and a map with `$patch` is left out. Other
-/// directives stay as fields, as in Kubernetes: unknown ones in a struct, values of the wrong type in a map.
+/// Cleans a patch value that has no counterpart in the original: nulls and maps with `$patch` are dropped. As
+/// in Kubernetes, other directives stay, and count as unknown fields in a struct or mistyped values in a map.
 fn cleaned(value: &Value) -> Option<Value> {
     Some(match value {
         Value::Object(map) if map.get(PATCH).is_some_and(|p| !p.is_null()) => return None,

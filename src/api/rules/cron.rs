@@ -1,11 +1,11 @@
-//! The schedule of a CronJob: five fields or a name, and when it comes.
+//! CronJob schedules: parsing of five fields or a macro such as `@daily`, and computing run times.
 //!
-//! Keeps true: a run is an instant at which the clocks of its time zone show what the fields say. A time that a change of
-//! clocks skips has no run, one that it repeats has two, as upstream has it. The texts of errors are upstream's.
+//! Schedules match wall-clock time in their time zone. As upstream, a time that daylight saving skips has no
+//! run, and a repeated time has two. Error messages are upstream's.
 
 use jiff::{SignedDuration, Timestamp, civil::Date, tz::TimeZone};
 
-/// A field of a schedule: its least and greatest number, and the names of the numbers from the least one on.
+/// A field's minimum, its maximum, and the names of its values starting at the minimum.
 type Bounds = (u32, u32, &'static [&'static str]);
 
 const FIELDS: [Bounds; 5] = [(0, 59, &[]), (0, 23, &[]), (1, 31, &[]), (1, 12, MONTHS), (0, 6, DAYS)];
@@ -24,22 +24,22 @@ const NAMED: &[(&str, &str)] = &[
 /// Days that are searched for a run: 29 February can be eight years away.
 const HORIZON: usize = 366 * 9;
 
-/// When something runs again and again.
+/// A parsed cron schedule.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Schedule {
-    /// The zone that an old schedule names itself: `TZ=Europe/Rome 0 1 * * *`.
+    /// The time zone of the deprecated prefix syntax: `TZ=Europe/Rome 0 1 * * *`.
     zone: Option<TimeZone>,
     rule: Rule,
 }
 
 #[derive(Clone, Debug, PartialEq)]
 enum Rule {
-    /// `@every 90s`: so many seconds after the last run.
+    /// `@every 90s`: the interval in seconds.
     Every(i64),
     Fields([Field; 5]),
 }
 
-/// The numbers of a field that fit, as bits; whether it is a plain `*`.
+/// The matching values of a field as a bit set, and whether the field is a plain `*`.
 #[derive(Clone, Copy, Debug, PartialEq)]
 struct Field {
     bits: u64,
@@ -53,7 +53,7 @@ impl Field {
 }
 
 impl Schedule {
-    /// Reads a schedule as cron does, with the names that stand for common ones.
+    /// Parses a cron schedule, including macros such as `@daily`.
     pub fn parse(text: &str) -> Result<Self, String> {
         let (zone, text) = match text.split_once(' ') {
             Some((zone, rest)) if zone.starts_with("TZ=") || zone.starts_with("CRON_TZ=") => {
@@ -67,7 +67,7 @@ impl Schedule {
         Ok(Self { zone, rule: rule(text)? })
     }
 
-    /// The first run after a time. None: it never comes.
+    /// The first run after `after`; `None` if the schedule never matches.
     #[must_use]
     pub fn next(&self, after: Timestamp, zone: &TimeZone) -> Option<Timestamp> {
         let fields = match &self.rule {
@@ -90,7 +90,7 @@ impl Schedule {
         None
     }
 
-    /// The last run after one time and not after another.
+    /// The last run that is later than `after` and no later than `until`.
     #[must_use]
     pub fn latest(&self, after: Timestamp, until: Timestamp, zone: &TimeZone) -> Option<Timestamp> {
         let fields = match &self.rule {
@@ -134,13 +134,14 @@ fn local(minute: i64, zone: &TimeZone) -> Option<jiff::civil::DateTime> {
     instant(minute).map(|at| zone.to_datetime(at))
 }
 
-/// The minutes that a day has in a zone.
+/// The start and end of a day in a time zone, in minutes since 1970.
 fn span(date: Date, zone: &TimeZone) -> Option<(i64, i64)> {
     let start = |date: Date| date.to_zoned(zone.clone()).ok().map(|z| minute(z.timestamp()));
     Some((start(date)?, start(date.tomorrow().ok()?)?))
 }
 
-/// Whether a schedule has this day. Where both kinds of days are chosen, either will do.
+/// Whether the schedule matches the date. If both day of month and day of week are restricted, either may
+/// match.
 fn on([_, _, days, months, weekdays]: &[Field; 5], date: Date) -> bool {
     let by_day = days.has(date.day());
     let by_weekday = weekdays.has(date.weekday().to_sunday_zero_offset());
@@ -175,7 +176,7 @@ fn rule(text: &str) -> Result<Rule, String> {
     ]))
 }
 
-/// The seconds of a duration as Go writes it: `1h30m`, `90s`. Less than a second is one.
+/// Parses a Go duration (`1h30m`, `90s`) to seconds, with a minimum of one.
 fn every(duration: &str) -> Option<i64> {
     const UNITS: &[(&str, f64)] =
         &[("ns", 1e-9), ("us", 1e-6), ("ms", 1e-3), ("s", 1.0), ("m", 60.0), ("h", 3600.0)];
@@ -187,7 +188,7 @@ fn every(duration: &str) -> Option<i64> {
         sum += rest[..number].parse::<f64>().ok()? * seconds;
         rest = &rest[number + unit..];
     }
-    // A century is as good as never, and far from where numbers end.
+    // Cap at about a century, which is effectively never and cannot overflow.
     (!duration.is_empty()).then(|| sum.clamp(1.0, 3e9) as i64)
 }
 
@@ -296,9 +297,9 @@ mod tests {
         check("@every 1h30m", "UTC", noon, &["2026-01-01T13:30:00Z", "2026-01-01T15:00:00Z"]);
         check("0 0 29 2 *", "UTC", noon, &["2028-02-29T00:00:00Z"]);
         check("0 0 31 2 *", "UTC", noon, &[]);
-        // Days of the month or of the week, where both are given: Friday the 2nd, Monday the 5th.
+        // With both day of month and day of week, either matches: Friday the 2nd, Monday the 5th.
         check("0 0 2 * MON", "UTC", noon, &["2026-01-02T00:00:00Z", "2026-01-05T00:00:00Z"]);
-        // With a step over all, it is both at once.
+        // With `*` as the day of week, the stepped day of month must match.
         check("0 0 */2 * *", "UTC", noon, &["2026-01-03T00:00:00Z"]);
         check("30 9 * * *", "Asia/Kolkata", noon, &["2026-01-02T04:00:00Z"]);
         check("TZ=Asia/Kolkata 30 9 * * *", "UTC", noon, &["2026-01-02T04:00:00Z"]);
@@ -306,7 +307,7 @@ mod tests {
         let spring = "2026-03-28T12:00:00Z";
         check("30 2 * * *", "Europe/Rome", spring, &["2026-03-30T00:30:00Z"]);
         check("0 3 * * *", "Europe/Rome", spring, &["2026-03-29T01:00:00Z"]);
-        // They go from 3:00 back to 2:00 on 25 October: there are two.
+        // Clocks go from 3:00 back to 2:00 on 25 October: 2:30 occurs twice.
         let autumn = "2026-10-24T12:00:00Z";
         check("30 2 * * *", "Europe/Rome", autumn, &["2026-10-25T00:30:00Z", "2026-10-25T01:30:00Z"]);
     }

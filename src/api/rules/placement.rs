@@ -1,7 +1,7 @@
-//! Which nodes a pod may run on: taints and tolerations, node selectors, node affinity.
+//! Which nodes a pod may run on: taints and tolerations, node selectors and required node affinity.
 //!
-//! Keeps true: what cannot be understood (an operator, a number) is never satisfied. Leaves to others: preferences,
-//! and everything that depends on what runs on a node.
+//! An unknown operator or an invalid number never matches. Preferences, and rules that depend on a node's
+//! other pods, are left to the scheduler.
 
 use std::collections::BTreeMap;
 
@@ -12,7 +12,7 @@ use k8s_openapi::api::core::v1::{
 /// Lowest priority of critical pods: that of `system-cluster-critical`.
 pub const CRITICAL_PRIORITY: i32 = 2_000_000_000;
 
-/// Whether a toleration covers a taint.
+/// Whether a toleration matches a taint.
 pub fn tolerates(toleration: &Toleration, taint: &Taint) -> bool {
     let effect = toleration.effect.as_deref().unwrap_or_default();
     let key = toleration.key.as_deref().unwrap_or_default();
@@ -29,18 +29,17 @@ pub fn tolerates(toleration: &Toleration, taint: &Taint) -> bool {
     }
 }
 
-/// Whether one of the tolerations covers the taint.
+/// Whether any of the tolerations matches the taint.
 pub fn tolerated(tolerations: &[Toleration], taint: &Taint) -> bool {
     tolerations.iter().any(|t| tolerates(t, taint))
 }
 
-/// Whether no taint with one of these effects keeps away who has these tolerations.
+/// Whether every taint with one of `effects` is tolerated.
 pub fn passes(taints: &[Taint], effects: &[&str], tolerations: &[Toleration]) -> bool {
     taints.iter().filter(|t| effects.contains(&t.effect.as_str())).all(|t| tolerated(tolerations, t))
 }
 
-/// Whether a node, given by name and labels, has what a pod requires of nodes: by its node selector and by its node
-/// affinity.
+/// Whether a node, given by name and labels, matches the pod's node selector and required node affinity.
 pub fn wants(pod: &PodSpec, name: &str, labels: &BTreeMap<String, String>) -> bool {
     let affinity = pod.affinity.as_ref().and_then(|a| a.node_affinity.as_ref());
     let required = affinity.and_then(|a| a.required_during_scheduling_ignored_during_execution.as_ref());
@@ -48,7 +47,7 @@ pub fn wants(pod: &PodSpec, name: &str, labels: &BTreeMap<String, String>) -> bo
         && required.is_none_or(|selector| selects(selector, name, labels))
 }
 
-/// Asks something of a node's name and labels.
+/// Calls a predicate with a node's name and labels.
 pub fn on_node(node: &Node, ask: impl Fn(&str, &BTreeMap<String, String>) -> bool) -> bool {
     let (meta, empty) = (&node.metadata, BTreeMap::new());
     ask(meta.name.as_deref().unwrap_or_default(), meta.labels.as_ref().unwrap_or(&empty))

@@ -1,7 +1,7 @@
-//! ResourceQuotas: the usage of an object, and which quotas count it. The API server adds the usage when the object is
-//! written, the quota controller recounts it: both use these functions.
+//! ResourceQuota usage and scopes. The API server charges usage on writes, and the quota controller
+//! recalculates it; both use these functions.
 //!
-//! Names of resources are those of `count/…`: `pods`, `deployments.apps`.
+//! Resources are named as in `count/…`: `pods`, `deployments.apps`.
 
 use crate::{
     Object,
@@ -20,11 +20,11 @@ const SERVICES: &str = "services";
 const DEVICE_CLAIMS: &str = "resourceclaims.resource.k8s.io";
 /// Resources that quotas also limit by their plain name.
 const PLAIN: [&str; 4] = ["configmaps", "replicationcontrollers", "resourcequotas", "secrets"];
-/// Infix between the name of a StorageClass and what is limited for its claims.
+/// Separates the StorageClass name from the resource name in a per-class quota.
 const OF_CLASS: &str = ".storageclass.storage.k8s.io/";
 /// Suffix to the name of a DeviceClass for the number of its devices.
 const DEVICES: &str = ".deviceclass.resource.k8s.io/devices";
-/// The most devices that one allocation holds, and so the worst case of a request for all of a class.
+/// The maximum number of devices in one allocation, which is charged for `allocationMode: All`.
 const ALL_DEVICES: i64 = 32;
 
 /// The resource whose objects count towards a name in `spec.hard`.
@@ -35,7 +35,7 @@ pub fn counted(name: &str) -> &str {
         None if PLAIN.contains(&name) => name,
         None if name == CLAIMS || name == "requests.storage" || name.contains(OF_CLASS) => CLAIMS,
         None if name.ends_with(DEVICES) => DEVICE_CLAIMS,
-        // After the classes, whose names may begin alike.
+        // Checked after the classes, because a class name may start with `services.`.
         None if name == SERVICES || name.starts_with("services.") => SERVICES,
         None => PODS,
     }
@@ -98,7 +98,7 @@ fn compute(field: &str, amounts: Amounts, used: &mut Amounts) {
     }
 }
 
-/// Limited compute resources that some containers do not specify, with the names of these containers: `cpu for: a,b`.
+/// The limited compute resources that some containers omit, with those containers' names: `cpu for: a,b`.
 #[must_use]
 pub fn unspecified<'a>(pod: &Object, limited: impl Iterator<Item = &'a str>) -> Vec<String> {
     const DEMANDED: [&str; 6] =
@@ -150,8 +150,8 @@ fn claim(claim: &Object, used: &mut Amounts) {
     }
 }
 
-/// The most devices of each class that one request of a ResourceClaim may get. Of its alternatives only one is
-/// allocated, but nobody knows yet which.
+/// The maximum number of devices per class that one request of a ResourceClaim may get. Only one alternative
+/// is allocated, but which one is not known yet.
 fn devices(request: &Value) -> Amounts {
     let alternatives = request["firstAvailable"].as_array().into_iter().flatten();
     let mut most = Amounts::new();

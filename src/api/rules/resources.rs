@@ -1,7 +1,7 @@
-//! Requests and limits of a pod, summed over its containers: one sum for validation, LimitRanges, quotas, the
-//! scheduler and the kubelet.
+//! A pod's total requests and limits, shared by validation, LimitRanges, quotas, the scheduler and the
+//! kubelet.
 //!
-//! Keeps true: a sum is the pod's peak: all containers and sidecars together, or one init container with the sidecars
+//! The total is the pod's peak: all containers and sidecars together, or one init container with the sidecars
 //! that started before it.
 
 use crate::meta::quantity::Quantity;
@@ -14,7 +14,8 @@ type Json = Map<String, Value>;
 /// Quantities by resource name.
 pub type Amounts = BTreeMap<String, Quantity>;
 
-/// What is summed over containers. Each component keeps the representation that is fastest for it.
+/// An amount that is summed over containers. Each component implements it with its own fastest
+/// representation.
 pub trait Total: Clone + Default {
     /// Adds `more` to this.
     fn increase(&mut self, more: Self);
@@ -45,7 +46,7 @@ impl Total for Amounts {
     }
 }
 
-/// The peak of a pod's containers. `inits` are in their order, each with whether it is a sidecar.
+/// The peak usage of a pod's containers. `inits` are in start order, each with a flag for sidecars.
 fn peak<T: Total>(inits: impl Iterator<Item = (T, bool)>, mains: impl Iterator<Item = T>) -> T {
     let (mut running, mut highest) = (T::default(), T::default());
     for (amount, stays) in inits {
@@ -83,7 +84,7 @@ pub fn amounts(list: Option<&Json>) -> Amounts {
     list.into_iter().flatten().filter_map(read).collect()
 }
 
-/// The `requests` or `limits` of a container, or of a pod as a whole.
+/// The `requests` or `limits` of a container, or the pod-level ones of a pod spec.
 #[must_use]
 pub fn of(owner: &Json, field: &str) -> Amounts {
     amounts(owner.get("resources").and_then(|resources| resources.get(field)).and_then(Value::as_object))
@@ -102,7 +103,7 @@ pub fn of_containers(spec: &Json, field: &str) -> Amounts {
     peak(inits, containers(spec, "containers").map(|container| of(container, field)))
 }
 
-/// The `requests` or `limits` of a pod's spec without its overhead: those of the pod as a whole replace the sum over its
+/// The `requests` or `limits` of a pod spec without overhead. Pod-level resources override the sum over
 /// containers.
 #[must_use]
 pub fn without_overhead(spec: &Json, field: &str) -> Amounts {
@@ -116,7 +117,7 @@ pub fn without_overhead(spec: &Json, field: &str) -> Amounts {
 pub fn of_pod(spec: &Json, field: &str) -> Amounts {
     let mut total = without_overhead(spec, field);
     let mut overhead = amounts(spec.get("overhead").and_then(Value::as_object));
-    // Overhead makes no limit where there is none.
+    // Overhead is added only to limits that are set.
     overhead.retain(|name, _| field == "requests" || total.contains_key(name));
     add(&mut total, overhead);
     total

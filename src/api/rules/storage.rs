@@ -1,7 +1,7 @@
-//! Persistent volumes and their claims, as the binder, the scheduler and kubelets must read them alike.
+//! PersistentVolume and claim rules shared by the volume binder, the scheduler and the kubelet.
 //!
-//! Keeps true: a volume is of use to a claim only if it is as large as the claim wants, of its class and volume mode,
-//! and offers all of its access modes. Who binds them, and when, is left to the controllers and the scheduler.
+//! A volume matches a claim only if it is large enough, has the same class and volume mode, and offers all
+//! requested access modes. Binding itself is left to the controllers and the scheduler.
 
 use std::{fmt, sync::Arc};
 
@@ -15,13 +15,13 @@ use k8s_openapi::{
 };
 use sha2::{Digest, Sha256};
 
-/// On a claim: the node that its first pod goes to.
+/// Annotation of a claim: the node that the scheduler selected for its first pod.
 pub const SELECTED_NODE: &str = "volume.kubernetes.io/selected-node";
-/// On a claim and its volume: the binder chose one for the other, nobody asked for exactly this.
+/// Annotation of a claim or volume: the binder chose the binding, not a user.
 pub const BOUND_BY_CONTROLLER: &str = "pv.kubernetes.io/bound-by-controller";
-/// On a claim: it has its volume.
+/// Annotation of a claim: binding is complete.
 pub const BIND_COMPLETED: &str = "pv.kubernetes.io/bind-completed";
-/// The provisioner of classes whose volumes somebody makes by hand.
+/// The provisioner of classes without dynamic provisioning.
 pub const NO_PROVISIONER: &str = "kubernetes.io/no-provisioner";
 /// Annotation of the default StorageClass, used for claims without a class.
 pub const DEFAULT_CLASS: &str = "storageclass.kubernetes.io/is-default-class";
@@ -29,9 +29,9 @@ pub const DEFAULT_CLASS: &str = "storageclass.kubernetes.io/is-default-class";
 pub const PROVISIONED_BY: &str = "pv.kubernetes.io/provisioned-by";
 /// Built-in provisioner of local volumes.
 pub const LOCAL_PROVISIONER: &str = "trireme.io/local";
-/// Directory of these volumes in their `spec.local.path`; a kubelet with another root directory maps it below that.
+/// The parent directory in these volumes' `spec.local.path`. A kubelet with another root directory remaps it.
 pub const LOCAL_VOLUMES: &str = "/var/lib/kubelet/local-volumes";
-/// The label by which a local volume says on which node it is.
+/// The node label in a local volume's node affinity.
 pub const HOSTNAME: &str = "kubernetes.io/hostname";
 
 /// Annotation of claims and volumes with the name of their class; older than the field storageClassName.
@@ -49,13 +49,13 @@ pub fn attachment_name(driver: &str, handle: &str, node: &str) -> String {
     format!("csi-{}", digest(format!("{handle}{driver}{node}")))
 }
 
-/// The SHA-256 of a text or of bytes in hexadecimal digits. Names derived from volumes end with it.
+/// The hex SHA-256 of the input, used as the suffix of names derived from volumes.
 #[must_use]
 pub fn digest(text: impl AsRef<[u8]>) -> String {
     hex::encode(Sha256::digest(text))
 }
 
-/// Whether volumes of a driver are attached to nodes before they are mounted there: unless its CSIDriver says otherwise.
+/// Whether a driver's volumes must be attached before mounting. True unless its CSIDriver says otherwise.
 #[must_use]
 pub fn attaches(driver: Option<&CSIDriver>) -> bool {
     driver.is_none_or(|driver| driver.spec.attach_required != Some(false))
@@ -67,7 +67,7 @@ pub fn annotation<'a>(meta: &'a ObjectMeta, key: &str) -> Option<&'a str> {
     meta.annotations.as_ref()?.get(key).map(String::as_str)
 }
 
-/// The class that a claim names; `None` where it leaves that to the cluster.
+/// The class that a claim names; `None` if it uses the cluster's default.
 #[must_use]
 pub fn named_class(claim: &PersistentVolumeClaim) -> Option<&str> {
     annotation(&claim.metadata, CLASS)
@@ -88,31 +88,31 @@ pub fn class_of_volume(volume: &PersistentVolume) -> &str {
         .unwrap_or_default()
 }
 
-/// Whether volumes of a class are chosen when it is known where their first pod runs.
+/// Whether the class has the binding mode `WaitForFirstConsumer`.
 #[must_use]
 pub fn waits_for_consumer(class: &StorageClass) -> bool {
     class.volume_binding_mode.as_deref() == Some("WaitForFirstConsumer")
 }
 
-/// The name of the volume that a claim has, or wants.
+/// The claim's `spec.volumeName`, if set.
 #[must_use]
 pub fn volume_name(claim: &PersistentVolumeClaim) -> Option<&str> {
     claim.spec.as_ref()?.volume_name.as_deref().filter(|name| !name.is_empty())
 }
 
-/// Whether a claim has its volume.
+/// Whether a claim is fully bound.
 #[must_use]
 pub fn is_bound(claim: &PersistentVolumeClaim) -> bool {
     volume_name(claim).is_some() && annotation(&claim.metadata, BIND_COMPLETED).is_some()
 }
 
-/// The claim that a volume is for.
+/// The volume's `spec.claimRef`.
 #[must_use]
 pub fn claim_of(volume: &PersistentVolume) -> Option<&ObjectReference> {
     volume.spec.as_ref()?.claim_ref.as_ref()
 }
 
-/// Whether a volume is for this claim and no other: by name, and by uid once it has one.
+/// Whether the volume's `claimRef` refers to this claim: by name, and by uid if set.
 #[must_use]
 pub fn is_for(volume: &PersistentVolume, claim: &PersistentVolumeClaim) -> bool {
     let meta = &claim.metadata;
@@ -124,14 +124,14 @@ pub fn is_for(volume: &PersistentVolume, claim: &PersistentVolumeClaim) -> bool 
     })
 }
 
-/// Why a volume does not suit a claim.
+/// Why a volume does not match a claim.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Mismatch {
-    /// It is too small.
+    /// The volume is too small.
     Size,
-    /// It is of another class.
+    /// The storage class differs.
     Class,
-    /// It does not offer an access mode.
+    /// The volume lacks a requested access mode.
     AccessModes,
     /// One is a file system, the other a block device.
     VolumeMode,
@@ -158,21 +158,22 @@ pub fn capacity(volume: &PersistentVolume) -> Quantity {
     capacity.and_then(|q| q.0.parse().ok()).unwrap_or_default()
 }
 
-/// The size of the file system with the kubelet's root directory, and so with local volumes, if the node reports it.
+/// The size of the file system with the kubelet's root directory, and so with local volumes, if the node
+/// reports it.
 #[must_use]
 pub fn local_disk(node: &Node) -> Option<Quantity> {
     let size = node.status.as_ref()?.capacity.as_ref()?.get("ephemeral-storage")?;
     size.0.parse::<Quantity>().ok().filter(|size| !size.is_zero())
 }
 
-/// Whether the built-in provisioner makes a claim's volume on a disk of this size. Other volumes do not count: a
-/// directory reserves no space.
+/// Whether the built-in provisioner accepts the claim on a disk of this size. Existing volumes do not count,
+/// because a directory reserves no space.
 #[must_use]
 pub fn fits_disk(claim: &PersistentVolumeClaim, size: Quantity) -> bool {
     requested(claim) <= size
 }
 
-/// How much a claim asks for.
+/// The storage size that a claim requests.
 #[must_use]
 pub fn requested(claim: &PersistentVolumeClaim) -> Quantity {
     let resources = claim.spec.as_ref().and_then(|s| s.resources.as_ref());
@@ -180,7 +181,7 @@ pub fn requested(claim: &PersistentVolumeClaim) -> Quantity {
     size.and_then(|q| q.0.parse().ok()).unwrap_or_default()
 }
 
-/// Whether a volume gives a claim what it asks for.
+/// Checks that a volume satisfies a claim.
 pub fn suits(volume: &PersistentVolume, claim: &PersistentVolumeClaim) -> Result<(), Mismatch> {
     let (Some(has), Some(wants)) = (&volume.spec, &claim.spec) else { return Err(Mismatch::Size) };
     let mode = |mode: &Option<String>| mode.clone().unwrap_or_else(|| "Filesystem".to_owned());
@@ -200,13 +201,13 @@ pub fn suits(volume: &PersistentVolume, claim: &PersistentVolumeClaim) -> Result
     checks.into_iter().find(|(holds, _)| !holds).map_or(Ok(()), |(_, mismatch)| Err(mismatch))
 }
 
-/// The volume to take for a claim among those that nobody has: the smallest that suits, then the first by name.
+/// The best unbound volume for a claim: the smallest match, with ties broken by name.
 pub fn smallest<'a>(
     volumes: impl Iterator<Item = &'a Arc<PersistentVolume>>,
     claim: &PersistentVolumeClaim,
 ) -> Option<&'a Arc<PersistentVolume>> {
     let selector = match claim.spec.as_ref().and_then(|s| s.selector.as_ref()) {
-        // A selector that cannot be understood selects nothing.
+        // An invalid selector matches nothing.
         Some(selector) => LabelSelector::from_value(serde_json::to_value(selector).ok().as_ref()).ok()?,
         None => LabelSelector::everything(),
     };
@@ -229,7 +230,7 @@ fn is_available(volume: &PersistentVolume) -> bool {
 pub struct Claimed {
     /// The claim's name; it is in the pod's namespace.
     pub name: String,
-    /// Whether the claim is made for the pod, and ends with it.
+    /// Whether the claim belongs to a generic ephemeral volume, and so is created and deleted with the pod.
     pub ephemeral: bool,
 }
 

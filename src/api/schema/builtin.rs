@@ -1,7 +1,7 @@
-//! Built-in kinds: what Go's typed decoding does to an object, done by table.
+//! Emulates Go's typed decoding of built-in kinds, driven by the type table.
 //!
-//! Keeps true: what the table does not know is left out, a null field is as good as none, quantities, times and
-//! bytes are written canonically. Defaults that depend on other fields are left to strategies.
+//! Unknown and null fields are dropped, and quantities, times and bytes are canonicalized. Defaults that
+//! depend on other fields are left to the API server's strategies.
 
 use serde_json::{Map, Value};
 
@@ -18,7 +18,8 @@ use crate::{
     trail::Trail,
 };
 
-/// Required fields that are defaulted later, that upstream accepts without, or of which the rules for metadata say more.
+/// Required fields that are not enforced here: they are defaulted later, optional upstream, or checked by
+/// metadata validation.
 const NOT_REQUIRED: &[(&str, &str)] = &[
     ("OwnerReference", "apiVersion"),
     ("OwnerReference", "kind"),
@@ -37,7 +38,7 @@ const NOT_REQUIRED: &[(&str, &str)] = &[
     ("TokenRequest", "audience"),
 ];
 
-/// Required numbers that may not be zero, and what Kubernetes says then.
+/// Required numbers that must not be zero, with Kubernetes' error message.
 const NOT_ZERO: &[(&str, &str, &str)] = &[
     ("HorizontalPodAutoscalerSpec", "maxReplicas", "must be greater than 0"),
     ("HPAScalingPolicy", "periodSeconds", "must be greater than zero"),
@@ -98,7 +99,7 @@ pub(super) fn default(t: &Type, value: &mut Value) {
             normalize(&field.shape, value);
         }
     }
-    // An empty string is what Go leaves out again.
+    // Skip empty-string defaults, which Go omits when serializing.
     for field in t.fields.iter().filter(|field| !matches!(field.default, "" | "\"\"")) {
         if !map.contains_key(field.name)
             && let Ok(default) = serde_json::from_str(field.default)
@@ -154,7 +155,7 @@ pub(super) fn validate(t: &Type, object: &Map<String, Value>, path: &Path) -> Ve
     errors
 }
 
-/// Fails with the first value of a wrong type, in the words of Go's decoder.
+/// Fails on the first value of a wrong type, with the message of Go's decoder.
 pub(super) fn decode(t: &'static Type, value: &Value) -> Result<()> {
     let Some(object) = value.as_object() else { return Ok(()) };
     walk_type(t, object, &Trail::Root(&Path::root()), &mut |problem| match problem.go_error() {
@@ -167,12 +168,12 @@ pub(super) fn decode(t: &'static Type, value: &Value) -> Result<()> {
     })
 }
 
-/// Something wrong with a field of a type.
+/// An invalid or missing field.
 struct Problem<'a> {
     owner: &'a Type,
     shape: &'a Shape,
     value: Option<&'a Value>,
-    /// For a value that is of the right type: what it must be.
+    /// The violated rule, if the value has the right type.
     rule: Option<&'static str>,
     at: Trail<'a>,
 }
@@ -191,9 +192,7 @@ impl Problem<'_> {
                 return FieldError::invalid(&path, value.clone(), no_quantity(value));
             }
             Shape::String("byte") if value.is_string() => "must be base64",
-            Shape::String("date-time" | "micro-time") if value.is_string() => {
-                "must be a time as RFC 3339 has it"
-            }
+            Shape::String("date-time" | "micro-time") if value.is_string() => "must be an RFC 3339 timestamp",
             Shape::String("int-or-string") => "must be an integer or a string",
             other => {
                 let text = format!("must be of type {}: {:?}", json_type(other), object::type_name(value));
@@ -203,7 +202,7 @@ impl Problem<'_> {
         FieldError::invalid(&path, value.clone(), expected)
     }
 
-    /// `None` for a missing field and a wrong value: Go's decoder does not mind.
+    /// The error of Go's decoder; `None` for missing fields and rule violations, which it accepts.
     fn go_error(&self) -> Option<String> {
         let value = self.value.filter(|_| self.rule.is_none())?;
         let text = value.as_str().unwrap_or_default();

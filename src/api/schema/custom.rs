@@ -1,7 +1,7 @@
-//! Custom kinds: a structural OpenAPI v3 schema, compiled once, that prunes, defaults and validates.
+//! The compiled structural OpenAPI v3 schema of a custom kind, for pruning, defaulting and validation.
 //!
-//! Keeps true: texts are those of apiextensions-apiserver; a word that a schema does not use takes no memory, since a
-//! cluster has thousands of nodes for each of its definitions.
+//! Error messages are those of apiextensions-apiserver. Unused keywords take no memory, because each CRD may
+//! have thousands of schema nodes.
 
 use serde_json::Value;
 
@@ -28,11 +28,11 @@ pub(super) use embedded::FIELDS;
 /// The schema of a kind.
 #[derive(Debug)]
 pub(super) struct Root {
-    /// As the definition has it: JSON.
+    /// The schema's JSON from the CRD.
     source: Box<str>,
-    /// Whether there may be resources within an object.
+    /// Whether the schema may contain embedded resources.
     embeds: bool,
-    /// The mistakes of a stored schema.
+    /// The errors that were ignored in a stored schema.
     pub(super) ignored: Box<[FieldError]>,
     pub(super) node: Node,
 }
@@ -40,7 +40,7 @@ pub(super) struct Root {
 /// A schema, or a part of one.
 #[derive(Debug, Default)]
 pub(super) struct Node {
-    /// Its type; empty for what may be anything.
+    /// The `type` keyword; empty if any type is allowed.
     pub(super) kind: &'static str,
     nullable: bool,
     pub(super) int_or_string: bool,
@@ -57,7 +57,7 @@ pub(super) struct Node {
     pub(super) map_keys: Box<[Box<str>]>,
     pub(super) default: Option<Box<Value>>,
     rules: Option<Box<Rules>>,
-    /// Whether there are rules in CEL here or below.
+    /// Whether this node or a descendant has CEL rules.
     ruled: bool,
 }
 
@@ -76,7 +76,7 @@ pub(super) enum Additional {
     Values(Node),
 }
 
-/// What restricts the values of a type. Most nodes have none.
+/// The value constraints of a node. Most nodes have none.
 #[derive(Debug, Default)]
 struct Rules {
     options: Box<[Value]>,
@@ -87,7 +87,7 @@ struct Rules {
     exclusive_minimum: bool,
     exclusive_maximum: bool,
     multiple_of: Option<f64>,
-    /// Least and most of: characters, items, properties.
+    /// The limits on the number of characters, items and properties.
     length: Range,
     count: Range,
     size: Range,
@@ -103,13 +103,13 @@ struct Rules {
 struct Validation {
     text: Box<str>,
     program: Program,
-    /// Whether it compares with the old value; `optional` says that it is asked without one, too.
+    /// Whether the rule uses `oldSelf`. With `optional`, it also runs when there is no old value.
     transition: bool,
     optional: bool,
     message: Box<str>,
     expression: Option<Program>,
     reason: ErrorType,
-    /// The field that is to blame, below the value.
+    /// The `fieldPath` at which a failure is reported, relative to the value.
     field: Box<str>,
 }
 
@@ -119,7 +119,7 @@ struct Range {
     max: Option<usize>,
 }
 
-/// The words of [`Rules`].
+/// The keywords stored in [`Rules`].
 const RULES: [&str; 20] = [
     "enum",
     "pattern",
@@ -144,22 +144,22 @@ const RULES: [&str; 20] = [
 ];
 const VALIDATIONS: &str = "x-kubernetes-validations";
 
-/// What compiling a schema finds.
+/// The state and errors of a schema compilation.
 #[derive(Default)]
 struct Compiler {
     errors: Vec<FieldError>,
     /// Errors of validation rules, and their estimated costs.
     rules: Vec<FieldError>,
     costs: costs::Costs,
-    /// Whether the root is compiled already.
+    /// Whether compilation has descended below the root.
     inside: bool,
-    /// The outermost list around whose items have no identity: their old values are not known.
+    /// The outermost enclosing list whose items cannot be correlated with old values.
     apart: Option<Path>,
-    /// Size limits of the lists and maps around.
+    /// The size limits of the enclosing lists and maps.
     limits: Vec<Option<usize>>,
 }
 
-/// Mistakes after which the rules are not asked: they would meet values that they do not expect.
+/// Errors that skip CEL validation, because the rules would see unexpected values.
 const BLOCKING: [ErrorType; 5] = [
     ErrorType::NotSupported,
     ErrorType::Required,
@@ -169,8 +169,8 @@ const BLOCKING: [ErrorType; 5] = [
 ];
 
 impl Root {
-    /// Compiles a schema that was checked when its definition was written: what cannot be used in it (an older server
-    /// was less strict) restricts nothing.
+    /// Compiles a stored schema. Invalid parts, which an older and less strict server may have accepted, are
+    /// ignored.
     pub(super) fn new(schema: &Value) -> Self {
         let mut compiler = Compiler::default();
         let node = compiler.node(schema, &Path::root());
@@ -183,10 +183,10 @@ impl Root {
         Self { embeds, source: source.into(), ignored: Box::default(), node }
     }
 
-    /// Compiles a schema.
+    /// Validates and compiles a schema.
     ///
     /// # Errors
-    /// All that makes it not structural, patterns that are no regular expressions, defaults that do not fit.
+    /// When it is not structural, or has invalid patterns or defaults.
     pub(super) fn checked(schema: &Value, path: &Path) -> Result<Self, Vec<FieldError>> {
         let mut compiler = Compiler { errors: structural::check(schema, path), ..Compiler::default() };
         let node = compiler.node(schema, path);
@@ -210,18 +210,18 @@ impl Root {
         &self.source
     }
 
-    /// Removes what the schema does not know; type and metadata are known in every object.
+    /// Removes unknown fields. `apiVersion`, `kind` and `metadata` are always known.
     pub(super) fn prune(&self, object: &mut Value, removed: &mut Vec<String>) {
         prune::whole_numbers(object);
         self.node.prune_fields(object, &Trail::Root(&Path::root()), true, removed);
     }
 
-    /// Fills in defaults and removes nulls where null is no value. Whether that changed anything.
+    /// Applies defaults and removes nulls from non-nullable fields. Returns whether anything changed.
     pub(super) fn default(&self, object: &mut Value) -> bool {
         self.node.fill(object)
     }
 
-    /// As [`crate::Schema::refresh`]. Metadata is the API server's own and as it wrote it.
+    /// See [`crate::Schema::refresh`]. Metadata is skipped, because the API server wrote it.
     pub(super) fn refresh(&self, object: &mut Value) -> bool {
         let metadata = object.as_object_mut().and_then(|map| map.remove("metadata"));
         let mut removed = Vec::new();
@@ -233,8 +233,8 @@ impl Root {
         changed
     }
 
-    /// The mistakes in an object. What is as it was in the old one is none, whatever the schema says today: or an object
-    /// that was right once could not even lose its last finalizer.
+    /// Validates an object. Errors in unchanged values are ignored (ratcheting). Otherwise a stricter schema
+    /// could block even the removal of a finalizer.
     pub(super) fn validate(&self, new: &Value, old: Option<&Value>, path: &Path) -> Vec<FieldError> {
         let mut errors = Vec::new();
         check::value(&self.node, new, old, &Trail::Root(path), &mut errors);
@@ -315,7 +315,7 @@ impl Compiler {
         node
     }
 
-    /// The keys of a list that is a map have a value in every item.
+    /// Checks that the keys of a map list are not nullable.
     fn keys(&mut self, list: &Node, path: &Path) {
         let Some(items) = list.items.as_deref() else { return };
         for key in list.map_keys.iter().filter(|key| items.property(key).is_some_and(|key| key.nullable)) {
@@ -348,7 +348,7 @@ impl Compiler {
         }
     }
 
-    /// Compiles the rules in CEL, which need to know what is below.
+    /// Compiles a node's CEL rules. Its children must be compiled first.
     fn validations(&mut self, node: &mut Node, rules: &Value, root: bool, path: &Path) {
         let count =
             self.limits.iter().try_fold(1, |count: u64, limit| Some(count.saturating_mul((*limit)? as u64)));
@@ -392,7 +392,7 @@ impl Node {
         Some(&self.properties[found].1)
     }
 
-    /// The schema of a field: its own, or that of all others.
+    /// The schema of a field, from `properties` or else `additionalProperties`.
     fn field(&self, name: &str) -> Option<&Node> {
         match (self.property(name), self.additional.as_deref()) {
             (Some(node), _) | (None, Some(Additional::Values(node))) => Some(node),

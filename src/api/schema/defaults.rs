@@ -1,8 +1,8 @@
-//! Default values as a table: a path and the JSON that stands there when the client left it out.
+//! Default values as a table of paths and the JSON to use when the field is absent.
 //!
-//! A path is fields joined by dots. `items[]` goes into every item of a list. `field!` makes the object `field`
-//! when it is absent; without the mark an absent parent has no defaults. The order of rows counts: a later row
-//! sees what an earlier one filled in.
+//! A path is fields joined by dots. `items[]` descends into every item of a list. `field!` creates the object
+//! `field` if it is absent; otherwise an absent parent gets no defaults. Rows apply in order, so a row sees
+//! the defaults of earlier ones.
 
 pub mod pod;
 

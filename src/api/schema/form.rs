@@ -1,25 +1,25 @@
-//! The one form that Kubernetes' Go types give an object of a built-in kind.
+//! Normalizes built-in objects to the form that Kubernetes' Go types produce.
 //!
-//! Absent, null, empty and zero are one value in a plain field, and four behind a pointer; null in a map or a list is
-//! the zero of its values. Keeps true: two objects that are the same to Kubernetes are the same tree.
+//! Absent, null, empty and zero are equivalent in a plain field, but distinct behind a pointer. Null in a map
+//! or list becomes the zero value. Objects that are equal in Kubernetes normalize to the same tree.
 
 use serde_json::{Map, Value};
 
 use super::types::{Field, Shape, Type, Zero};
 
-/// The zero time. Go writes it as null, which only Go reads as a time again; this text everybody does.
+/// The zero time. Go writes it as null, which only Go parses as a time; every client can parse this string.
 const NEVER: &str = "0001-01-01T00:00:00Z";
 
-/// Whether fields that Kubernetes writes even when they are zero are there.
+/// Whether to include the fields that Kubernetes serializes even when they are zero.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Zeros {
-    /// Left out, so that defaults can take their places.
+    /// Omit them, so that defaults can apply.
     Open,
-    /// There, as in everything that is stored and sent.
+    /// Include them, as in all stored and served objects.
     Written,
 }
 
-/// Brings an object into its form; whether that changed anything. What the table does not know stays.
+/// Normalizes an object and returns whether it changed. Unknown fields are kept.
 pub(super) fn settle(t: &Type, map: &mut Map<String, Value>, zeros: Zeros) -> bool {
     let mut changed = false;
     map.retain(|name, value| {
@@ -76,7 +76,7 @@ fn is_set(field: &Field, value: &Value, zeros: Zeros) -> bool {
     !zero || field.zero == Zero::Kept || field.always && zeros == Zeros::Written
 }
 
-/// What a value is that nobody has set.
+/// The zero value of a shape.
 fn zero(shape: &Shape, zeros: Zeros) -> Value {
     match shape {
         Shape::Any | Shape::Object => Value::Null,
@@ -166,7 +166,7 @@ mod tests {
         assert_eq!(map["roleRef"], json!({"apiGroup": "", "kind": "Role", "name": ""}));
     }
 
-    /// What Go's JSON says of every kind when nothing is set.
+    /// Compares with Go's JSON for the zero value of every kind.
     #[test]
     fn kinds_are_as_empty_as_those_of_go() {
         let lines = include_str!("../testdata/zeros.tsv").lines().filter(|line| !line.starts_with('#'));

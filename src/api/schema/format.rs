@@ -1,5 +1,4 @@
-//! The string formats of OpenAPI that Kubernetes checks, as loosely as it does. A format that is not known fits
-//! everything.
+//! The OpenAPI string formats, checked as leniently as in Kubernetes. Unknown formats accept every string.
 
 use std::net::{Ipv4Addr, Ipv6Addr};
 
@@ -10,7 +9,7 @@ use base64::{
 
 use crate::meta::{name, time};
 
-/// Formats that say something, although nothing is checked.
+/// Formats that are recognized but not checked.
 const UNCHECKED: [&str; 10] =
     ["creditcard", "double", "float", "int32", "int64", "isbn", "isbn10", "isbn13", "password", "rgbcolor"];
 const CHECKED: [&str; 21] = [
@@ -42,7 +41,7 @@ pub fn is_known(format: &str) -> bool {
     CHECKED.contains(&format) || UNCHECKED.contains(&format)
 }
 
-/// Whether a text is of this format.
+/// Whether a string is valid for this format.
 pub(crate) fn fits(format: &str, text: &str) -> bool {
     match format {
         "ipv4" => ipv4(text),
@@ -65,7 +64,7 @@ pub(crate) fn fits(format: &str, text: &str) -> bool {
     }
 }
 
-/// Where a text stops being base64, as Go counts: line breaks do not matter, nor do the last bits.
+/// The offset at which Go reports invalid base64. Line breaks and trailing bits are ignored.
 pub(super) fn base64_fault(text: &str) -> Option<usize> {
     // Characters of the last group of four, and padding that must still come.
     let (mut group, mut padding, mut ended) = (0, 0, false);
@@ -88,7 +87,7 @@ pub(super) fn base64_fault(text: &str) -> Option<usize> {
     }
 }
 
-/// Base64 in one line, with the last bits that everybody accepts.
+/// Canonicalizes base64: removes line breaks and clears trailing bits, which strict decoders reject.
 pub(super) fn one_line(text: &mut String) {
     const LENIENT: GeneralPurpose =
         GeneralPurpose::new(&alphabet::STANDARD, PAD.with_decode_allow_trailing_bits(true));
@@ -114,7 +113,7 @@ fn cidr(text: &str) -> bool {
     address.parse::<Ipv4Addr>().is_ok() && bits <= 32 || address.parse::<Ipv6Addr>().is_ok() && bits <= 128
 }
 
-/// Leading zeros are taken for decimal, as Kubernetes always did.
+/// Octets with leading zeros are read as decimal, as Kubernetes always has.
 fn ipv4(text: &str) -> bool {
     let parts: Vec<_> = text.split('.').collect();
     let byte = |part: &&str| part.bytes().all(|b| b.is_ascii_digit()) && part.parse::<u8>().is_ok();
@@ -173,7 +172,7 @@ fn go_duration(text: &str) -> bool {
     !text.is_empty()
 }
 
-/// The bytes of a text of the format `byte`.
+/// Decodes a string of the format `byte`.
 pub(super) fn bytes(text: &str) -> Option<Vec<u8>> {
     STANDARD.decode(text).ok()
 }
@@ -191,14 +190,14 @@ const UNITS: [(&[&str], f64); 8] = [
     (&["w", "wk", "week"], 7.0 * 24.0 * 3600.0 * SECOND),
 ];
 
-/// Nanoseconds of a unit. Longer names may have any end: `seconds`.
+/// The nanoseconds of a unit. Names longer than two letters match as prefixes: `seconds`.
 fn unit(name: &str) -> Option<f64> {
     let name = name.to_lowercase();
     let is_known = |known: &&str| *known == name || known.chars().count() > 2 && name.starts_with(known);
     UNITS.iter().find(|(names, _)| names.iter().any(is_known)).map(|(_, nanoseconds)| *nanoseconds)
 }
 
-/// Nanoseconds of a text of the format `duration`.
+/// Parses a string of the format `duration` to nanoseconds.
 pub(super) fn nanoseconds(text: &str) -> Option<i64> {
     let (mut rest, mut sum) = (text.trim_start_matches(['-', '+']), 0.0);
     while !rest.is_empty() && rest != "0" {
@@ -228,7 +227,7 @@ mod tests {
 
     #[test]
     fn formats() {
-        // What the official server takes and refuses.
+        // Values that kube-apiserver accepts and rejects.
         for (format, good, bad) in [
             ("ipv4", &["10.0.0.1", "01.2.3.4"][..], &["10.0.0.256", "1.2.3", "::1"][..]),
             ("ipv6", &["::1", "::ffff:1.2.3.4"], &["1.2.3.4", "fe80::1%eth0"]),
@@ -250,7 +249,7 @@ mod tests {
         assert!(fits("anything", ""));
     }
 
-    /// Answers of Go's `base64.StdEncoding`.
+    /// The expected values come from Go's `base64.StdEncoding`.
     #[test]
     fn base64_as_go_reads_it() {
         for (text, fault, line) in [

@@ -1,8 +1,8 @@
-//! The patterns of schemas and of CEL: regular expressions in Go's syntax, with Go's words for their mistakes.
+//! Regular expressions of schemas and CEL, with Go's syntax and error messages.
 //!
-//! Keeps true: every pattern of a user is compiled here, and only after its weight is known and paid. The weight is an
-//! upper estimate of the compiled size in bytes, plus as much for work that leaves nothing behind. It follows from the
-//! text alone, so that all API servers take and refuse the same.
+//! Every user-supplied pattern is compiled here, and only after its weight has been charged to a limit. The
+//! weight is an upper estimate of the compiled size in bytes, plus an equivalent for compile-time work. It
+//! depends only on the pattern's text, so all API servers accept the same patterns.
 
 mod class;
 mod scan;
@@ -20,16 +20,16 @@ use regex::{Regex, RegexBuilder};
 use crate::stack;
 use syntax::Translated;
 
-/// Weight limit of all different patterns of one object.
+/// The limit on the total weight of one object's distinct patterns.
 const TOGETHER: usize = 128 << 20;
-/// Weight of the patterns that are compiled before those that nobody holds are forgotten.
+/// Unused patterns are evicted from the cache each time this much weight has been compiled.
 const REMEMBERED: usize = 32 << 20;
-/// Size limit of the states that a search remembers, bytes per thread.
+/// The size limit of the lazy DFA cache, in bytes per thread.
 const SCRATCH: usize = 256 << 10;
 /// Patterns up to this depth are compiled on the caller's stack.
 const SHALLOW: usize = 12;
 
-/// A pattern, as it was written and compiled. Cheap to clone.
+/// A compiled pattern and its source. Cheap to clone.
 #[derive(Clone, Debug)]
 pub struct Pattern(Arc<Compiled>);
 
@@ -47,7 +47,7 @@ struct Patterns {
     weight: usize,
 }
 
-/// The patterns of the process, so that each is in memory once; the weight is that since the last were forgotten.
+/// The process-wide pattern cache. Its weight counts the patterns compiled since the last eviction.
 static KNOWN: LazyLock<Mutex<Patterns>> = LazyLock::new(Mutex::default);
 
 thread_local! {
@@ -55,9 +55,10 @@ thread_local! {
     static OBJECT: RefCell<Option<Patterns>> = const { RefCell::new(None) };
 }
 
-/// Runs the check of one object, whose patterns share a limit wherever they stand: in schemas or in expressions.
+/// Runs the validation of one object. All its patterns, in schemas and in CEL expressions, share one weight
+/// limit.
 pub fn together<T>(check: impl FnOnce() -> T) -> T {
-    /// The state before, which a panic has to bring back, too.
+    /// Restores the previous state on drop, also after a panic.
     struct Before(Option<Patterns>);
     impl Drop for Before {
         fn drop(&mut self) {
@@ -94,7 +95,7 @@ impl Patterns {
         Ok(pattern)
     }
 
-    /// Adds a pattern of the process; returns the forgotten ones, which are freed without the lock.
+    /// Caches a pattern. Returns the evicted ones, so that they can be freed outside the lock.
     fn remember(&mut self, pattern: &Pattern) -> Vec<Pattern> {
         self.add(pattern);
         self.weight += pattern.0.weight;
@@ -108,10 +109,11 @@ impl Patterns {
 }
 
 impl Pattern {
-    /// Compiles a pattern of a definition.
+    /// Compiles a pattern from an API object.
     ///
     /// # Errors
-    /// Go's message for an invalid pattern; within [`together`], also when the object's patterns are too large.
+    /// Go's message for an invalid pattern; within [`together`], also when the object's patterns are too
+    /// large.
     pub fn new(text: &str) -> Result<Self, String> {
         OBJECT.with_borrow_mut(|object| match object {
             Some(object) => object.compile(text),
@@ -119,7 +121,7 @@ impl Pattern {
         })
     }
 
-    /// Compiles a pattern if `pay` takes its weight. The weight is the same for one that is compiled already.
+    /// Compiles a pattern if `pay` accepts its weight. A cached pattern is charged the same weight.
     pub(crate) fn paid(text: &str, pay: impl FnOnce(usize) -> Result<(), String>) -> Result<Self, String> {
         let known = || KNOWN.lock();
         let found = known().by_text.get(text).cloned();
@@ -137,17 +139,17 @@ impl Pattern {
         Ok(pattern)
     }
 
-    /// Whether a text has the syntax of a pattern; nothing is compiled.
+    /// Whether a pattern is syntactically valid, without compiling it.
     pub(crate) fn is_well_formed(text: &str) -> bool {
         syntax::translate(text).is_ok()
     }
 
-    /// As it was written.
+    /// The pattern's source.
     pub fn as_str(&self) -> &str {
         &self.0.text
     }
 
-    /// Whether it is somewhere in the text.
+    /// Whether the pattern matches anywhere in `text`.
     pub fn is_match(&self, text: &str) -> bool {
         self.0.regex.is_match(text)
     }
@@ -160,11 +162,11 @@ impl Pattern {
 
 fn build(translated: &Translated<'_>, text: &str) -> Result<Regex, String> {
     let mut builder = RegexBuilder::new(&translated.text);
-    // The translation has limited the depth. The size limit holds an estimate that is too low to its word.
+    // Translation has already limited the depth. The size limit guards against an underestimated weight.
     builder.nest_limit(u32::MAX).size_limit(2 * translated.weight).dfa_size_limit(SCRATCH);
     builder.build().map_err(|error| match error {
         regex::Error::CompiledTooBig(_) => scan::mistake(scan::TOO_LARGE, text),
-        // The names of Unicode classes are all that the translation leaves to the library.
+        // Unicode class names are the only thing that translation leaves the regex crate to check.
         _ => {
             let unknown = translated.names.iter().find(|(name, _)| !class::exists(name));
             scan::mistake(scan::BAD_RANGE, unknown.map_or(text, |(_, written)| written))

@@ -1,5 +1,5 @@
-//! Whether a CRD's schema is structural: every value has a type of its own, the words that combine schemas only restrict
-//! it further, and nothing costs more than one pass over an object. Texts are those of apiextensions-apiserver.
+//! Checks that a CRD's schema is structural: every value has a type, `allOf`, `anyOf`, `oneOf` and `not` only
+//! add constraints, and validation needs one pass. Error messages are those of apiextensions-apiserver.
 
 use serde_json::{Map, Value, json};
 
@@ -10,10 +10,10 @@ mod topology;
 type Errors = Vec<FieldError>;
 
 pub(super) const TYPES: [&str; 6] = ["array", "boolean", "integer", "number", "object", "string"];
-/// Words of JSON Schema that would take more than one pass, or another document.
+/// JSON Schema keywords that would need several passes or another document.
 const UNSUPPORTED: [&str; 6] =
     ["$ref", "additionalItems", "definitions", "dependencies", "id", "patternProperties"];
-/// What the schemas below `allOf`, `anyOf`, `oneOf` and `not` must leave to the schema around them, and how it is said.
+/// Keywords that are forbidden inside `allOf`, `anyOf`, `oneOf` and `not`, with the wording of the error.
 const OUTSIDE: [(&str, &str); 13] = [
     ("type", "empty"),
     ("title", "empty"),
@@ -30,7 +30,7 @@ const OUTSIDE: [(&str, &str); 13] = [
     ("x-kubernetes-preserve-unknown-fields", "false"),
 ];
 
-/// Where a schema stands.
+/// The position of a schema node.
 #[derive(Clone, Copy, PartialEq)]
 enum Place {
     Root,
@@ -40,13 +40,13 @@ enum Place {
 
 #[derive(Default)]
 struct Found {
-    /// Whether there are words that Kubernetes has no form for: it looks at `words` only.
+    /// Whether the schema has unsupported keywords. Kubernetes then reports only the errors in `words`.
     unsupported: bool,
     words: Errors,
     structure: Errors,
 }
 
-/// The mistakes in a schema.
+/// All structural errors in a schema.
 pub(super) fn check(schema: &Value, path: &Path) -> Errors {
     let mut found = Found::default();
     walk(schema, Place::Root, path, &mut found);
@@ -54,7 +54,7 @@ pub(super) fn check(schema: &Value, path: &Path) -> Errors {
     [found.words, structure].concat()
 }
 
-/// Whether a word says anything: absent, null, false and empty are the same to Go.
+/// Whether a keyword is set. Go treats absent, null, false and empty alike.
 fn has(schema: &Value, word: &str) -> bool {
     match &schema[word] {
         Value::Null | Value::Bool(false) => false,
@@ -92,7 +92,7 @@ fn walk(schema: &Value, place: Place, path: &Path, found: &mut Found) {
     combinations(schema, path, found);
 }
 
-/// Words that are wrong wherever they stand.
+/// Checks for keywords that are invalid at any position.
 fn words(schema: &Value, path: &Path, found: &mut Found) {
     let errors = &mut found.words;
     for word in UNSUPPORTED.iter().filter(|word| has(schema, word)) {
@@ -158,12 +158,12 @@ fn typed(schema: &Value, place: Place, path: &Path, errors: &mut Errors) {
     }
 }
 
-/// A type that must be another: a missing one is required, a wrong one is invalid.
+/// The error for an unexpected `type`: Required if it is missing, otherwise Invalid.
 fn wanted(at: &Path, kind: &str, text: &str) -> FieldError {
     if kind.is_empty() { FieldError::required(at, text) } else { FieldError::invalid(at, kind, text) }
 }
 
-/// A whole object: its type and metadata are the API server's.
+/// Checks the schema of a resource, whose `apiVersion`, `kind` and `metadata` are defined by the API server.
 fn resource(schema: &Value, place: Place, path: &Path, errors: &mut Errors) {
     let at = |name: &str| path.child("properties").key(name);
     for (name, expected) in [("kind", "string"), ("apiVersion", "string"), ("metadata", "object")] {
@@ -209,8 +209,8 @@ fn names_only(metadata: &Map<String, Value>) -> bool {
     })
 }
 
-/// The schemas below `allOf`, `anyOf`, `oneOf` and `not`. Types may stand there in one case: as the documentation writes
-/// what is an integer or a string.
+/// Checks the schemas inside `allOf`, `anyOf`, `oneOf` and `not`. They may set `type` only in the documented
+/// int-or-string pattern.
 fn combinations(schema: &Value, path: &Path, found: &mut Found) {
     let either = json!([{"type": "integer"}, {"type": "string"}]);
     for word in ["allOf", "anyOf", "oneOf"] {

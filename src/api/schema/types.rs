@@ -1,11 +1,12 @@
-//! The table of every built-in type: fields, protobuf tags, list keys, patch strategies, defaults, texts.
+//! The table of built-in types: fields, protobuf tags, list keys, patch strategies, defaults and
+//! descriptions.
 //!
-//! Keeps true: parsed once, from text that lives in the program; nothing is copied. `examples/generate.rs`
-//! makes the text, `tests/table.rs` compares it with its sources and with a real API server's OpenAPI.
+//! It is parsed once from embedded text, without copying strings. `examples/generate` generates the text, and
+//! `tests/table.rs` compares it with its sources and with a real API server's OpenAPI document.
 
 use std::{collections::HashMap, sync::OnceLock};
 
-/// Kubernetes' own types, and behind them those of metrics-server, which are written by hand.
+/// Kubernetes' generated types, followed by metrics-server's, which are not generated.
 const TEXT: &str = concat!(include_str!("k8s.tsv"), include_str!("metrics.tsv"));
 
 /// A type: a definition of Kubernetes' OpenAPI, without `io.k8s.` before its name.
@@ -19,7 +20,7 @@ pub struct Type {
     pub kinds: Vec<(&'static str, &'static str, &'static str)>,
     /// Whether values are replaced as a whole (`x-kubernetes-map-type: atomic`).
     pub atomic: bool,
-    /// For a type without fields: what its values are.
+    /// The shape of a type without fields.
     pub whole: Option<Shape>,
     /// Escaped, see [`text`].
     pub description: &'static str,
@@ -36,7 +37,8 @@ impl Type {
         self.fields.get(*self.by_name.get(name)?)
     }
 
-    /// The fields that every object has: structs without pointers, and values that are written even when zero.
+    /// The fields that every object has: structs without pointers, and values that are written even when
+    /// zero.
     pub fn always(&self) -> impl Iterator<Item = &Field> {
         self.always.iter().map(|i| &self.fields[*i])
     }
@@ -47,11 +49,11 @@ impl Type {
 pub struct Field {
     /// The JSON name.
     pub name: &'static str,
-    /// What values are.
+    /// The type of its values.
     pub shape: Shape,
     /// The protobuf tag; `1.3` for tag 3 in a message under tag 1.
     pub tag: &'static str,
-    /// Whether it must be there.
+    /// Whether the field is required.
     pub required: bool,
     /// `atomic`, `set`, `map`, `granular` or empty.
     pub list_type: &'static str,
@@ -61,33 +63,34 @@ pub struct Field {
     pub patch_strategy: &'static str,
     /// The key by which strategic merge finds an item.
     pub patch_key: &'static str,
-    /// JSON, or empty.
+    /// The default as JSON; empty if there is none.
     pub default: &'static str,
-    /// What becomes of a zero or an empty value.
+    /// How a zero or empty value is treated.
     pub zero: Zero,
-    /// Whether every object has the field: a struct without a pointer, or a value that is written even when zero.
+    /// Whether every object has the field: a struct without a pointer, or a value that is written even when
+    /// zero.
     pub always: bool,
     /// Escaped, see [`text`].
     pub description: &'static str,
 }
 
-/// What a zero or an empty value of a field is to Kubernetes.
+/// How Kubernetes treats a zero or empty value of a field.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Zero {
-    /// The same as none, and left out.
+    /// Equivalent to unset, and omitted.
     Omitted,
-    /// The same as none, but written.
+    /// Equivalent to unset, but serialized.
     Written,
-    /// A value: the field is a pointer.
+    /// Distinct from unset, because the field is a pointer.
     Kept,
 }
 
-/// What a value is.
+/// The type of a value.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Shape {
-    /// Anything.
+    /// Any JSON value.
     Any,
-    /// An object of anything.
+    /// A free-form object.
     Object,
     /// A string; with its OpenAPI format, or empty.
     String(&'static str),
@@ -99,7 +102,7 @@ pub enum Shape {
     Boolean,
     /// A list.
     List(Box<Shape>),
-    /// An object whose values are all alike.
+    /// A map with values of one type.
     Map(Box<Shape>),
     /// A type of the table.
     Ref(usize),
@@ -114,7 +117,8 @@ impl Shape {
         }
     }
 
-    /// This shape, or what stands behind a reference to a type without fields.
+    /// Resolves a reference to a type without fields to that type's shape. Other shapes are returned
+    /// unchanged.
     pub(super) fn resolve(&self) -> &Shape {
         match self.target().and_then(|t| t.whole.as_ref()) {
             Some(whole) => whole,
@@ -137,7 +141,7 @@ impl Table {
         self.by_name.get(name).map(|i| &self.types[*i])
     }
 
-    /// The type of a kind. The options of a deletion are a kind of every group and version.
+    /// The type of a kind. DeleteOptions exists in every group and version.
     pub fn kind(&'static self, group: &str, version: &str, kind: &str) -> Option<&'static Type> {
         if kind == "DeleteOptions" {
             return self.named("apimachinery.pkg.apis.meta.v1.DeleteOptions");
@@ -157,7 +161,7 @@ pub fn table() -> &'static Table {
     TABLE.get_or_init(parse)
 }
 
-/// A description with its line breaks.
+/// Unescapes a description.
 pub fn text(escaped: &str) -> String {
     let mut out = String::with_capacity(escaped.len());
     let mut chars = escaped.chars();
@@ -215,8 +219,8 @@ fn parse() -> Table {
     Table { types, by_name, by_kind }
 }
 
-/// Whether Go writes the field of an object in which nothing is set. What it writes as null is as good as absent, but
-/// not where other clients index a list or demand a required time.
+/// Whether Go serializes the field even when it is unset. Fields that Go writes as null count as absent,
+/// except lists that clients index and required times.
 fn is_always_there(field: &Field, types: &[Type]) -> bool {
     let shape = match field.shape {
         Shape::Ref(i) => types[i].whole.as_ref().unwrap_or(&field.shape),
@@ -238,7 +242,7 @@ fn kind(text: &'static str) -> Option<(&'static str, &'static str, &'static str)
     Some((parts.next()?, parts.next()?, parts.next()?))
 }
 
-/// Types whose JSON is not what their Rust or Go type says; some get formats of their own here.
+/// The shape of a type without fields. Types with custom JSON, such as Quantity, get their own formats here.
 fn whole_shape(name: &str, text: &'static str, names: &HashMap<&str, usize>) -> Option<Shape> {
     match name.rsplit('.').next() {
         Some("Quantity") => Some(Shape::String("quantity")),

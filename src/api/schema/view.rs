@@ -1,5 +1,5 @@
-//! Types as merging needs them: atomic or granular, declared fields, keys of list items. One view of the built-in table and
-//! of the schemas of custom kinds.
+//! A common view of built-in and custom schemas for merging: atomic or granular, declared fields, and list
+//! keys.
 
 use serde_json::Value;
 
@@ -25,7 +25,7 @@ enum Of<'s> {
     Struct(&'static Type),
     Map(&'static Shape),
     List(&'static Shape, Keys<'s>),
-    /// A schema of a custom kind; whether it has `apiVersion`, `kind` and `metadata`.
+    /// A node of a custom schema, and whether it has `apiVersion`, `kind` and `metadata`.
     Custom(&'s Node, bool),
 }
 
@@ -47,9 +47,9 @@ pub enum Scalar {
 pub enum Keys<'s> {
     /// The whole value: the list is a set.
     Values,
-    /// Some fields of the item.
+    /// The key fields of a built-in type, separated by commas.
     Builtin(&'static str),
-    /// Some fields of the item.
+    /// The key fields of a custom schema.
     Custom(&'s [Box<str>]),
 }
 

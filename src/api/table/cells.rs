@@ -1,4 +1,4 @@
-//! What cells of many kinds have in common.
+//! Helpers for the columns and cells of many kinds.
 
 use jiff::Timestamp;
 use serde_json::{Map, Value};
@@ -66,7 +66,7 @@ pub(super) fn plain(value: &Value) -> String {
     value.as_str().map_or_else(|| value.to_string(), str::to_owned)
 }
 
-/// The scalar at a path as text, or another text when it is absent or empty.
+/// The scalar at a path as a string, or `absent` if it is missing or empty.
 pub(super) fn or(object: &Object, path: &str, absent: &str) -> Value {
     match object.get(path) {
         None | Some(Value::Null) => absent.into(),
@@ -126,13 +126,13 @@ pub(super) fn is_true(object: &Object, kind: &str) -> bool {
     condition(object, kind).is_some_and(|c| str_of(c, "status") == "True")
 }
 
-/// Texts joined by commas, or another text when there are none.
+/// The strings joined by commas, or `absent` if there are none.
 pub(super) fn join_or(texts: impl IntoIterator<Item = String>, absent: &str) -> String {
     let all: Vec<_> = texts.into_iter().collect();
     if all.is_empty() { absent.to_owned() } else { all.join(",") }
 }
 
-/// The first few texts, and how many more there are.
+/// The first `few` strings, followed by the number of remaining ones.
 pub(super) fn first_few(all: &[String], few: usize) -> String {
     match all {
         [] => NONE.to_owned(),

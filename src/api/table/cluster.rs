@@ -1,4 +1,4 @@
-//! Volumes, storage classes, CSI, certificates, priority and runtime classes, devices.
+//! Table columns for volumes, storage classes, CSI, certificates, priority and runtime classes, and devices.
 
 use serde_json::Value;
 
@@ -93,10 +93,12 @@ pub(crate) const VOLUME_ATTRIBUTES_CLASSES: &[Col] =
 
 pub(crate) const VOLUME_ATTACHMENTS: &[Col] = &[
     NAME,
-    text("Attacher", "The driver that attaches.", |o, _| or(o, "spec.attacher", "")),
+    text("Attacher", "The driver that attaches the volume.", |o, _| or(o, "spec.attacher", "")),
     text("PV", "The volume.", |o, _| or(o, "spec.source.persistentVolumeName", "")),
     text("Node", "The node.", |o, _| or(o, "spec.nodeName", "")),
-    text("Attached", "Whether it is attached.", |o, _| o.bool_at("status.attached").to_string().into()),
+    text("Attached", "Whether the volume is attached.", |o, _| {
+        o.bool_at("status.attached").to_string().into()
+    }),
     AGE,
 ];
 
@@ -105,7 +107,7 @@ pub(crate) const CSI_DRIVERS: &[Col] = &[
     text("AttachRequired", "Whether volumes need an attach operation.", |o, _| {
         or(o, "spec.attachRequired", "true")
     }),
-    text("PodInfoOnMount", "Whether the driver wants to know the pod.", |o, _| {
+    text("PodInfoOnMount", "Whether the driver needs pod information.", |o, _| {
         or(o, "spec.podInfoOnMount", "false")
     }),
     text("StorageCapacity", "Whether capacity is considered when scheduling.", |o, _| {
@@ -115,7 +117,7 @@ pub(crate) const CSI_DRIVERS: &[Col] = &[
         let requests = o.list_at("spec.tokenRequests").iter();
         join_or(requests.map(|t| str_of(t, "audience").to_owned()), UNSET).into()
     }),
-    text("RequiresRepublish", "Whether volumes are published again and again.", |o, _| {
+    text("RequiresRepublish", "Whether volumes are republished periodically.", |o, _| {
         or(o, "spec.requiresRepublish", "false")
     }),
     text("Modes", "Persistent or ephemeral.", |o, _| {
@@ -133,19 +135,21 @@ pub(crate) const CSI_NODES: &[Col] = &[
 pub(crate) const CSI_CAPACITIES: &[Col] = &[
     NAME,
     text("StorageClassName", "The class.", |o, _| or(o, "storageClassName", "")),
-    text("Capacity", "What is free.", |o, _| or(o, "capacity", UNSET)),
+    text("Capacity", "The available capacity.", |o, _| or(o, "capacity", UNSET)),
 ];
 
 pub(crate) const SIGNING_REQUESTS: &[Col] = &[
     NAME,
     AGE,
-    text("SignerName", "Who is asked to sign.", |o, _| or(o, "spec.signerName", NONE)),
+    text("SignerName", "The requested signer.", |o, _| or(o, "spec.signerName", NONE)),
     text("Requestor", "Who asked.", |o, _| or(o, "spec.username", "")),
-    text("RequestedDuration", "For how long.", |o, _| match o.i64_at("spec.expirationSeconds") {
-        None => NONE.into(),
-        Some(seconds) => time::human_duration(seconds).into(),
+    text("RequestedDuration", "The requested lifetime of the certificate.", |o, _| {
+        match o.i64_at("spec.expirationSeconds") {
+            None => NONE.into(),
+            Some(seconds) => time::human_duration(seconds).into(),
+        }
     }),
-    text("Condition", "What became of it.", |o, _| request_status(o).into()),
+    text("Condition", "The state of the request.", |o, _| request_status(o).into()),
 ];
 
 fn request_status(request: &Object) -> String {
@@ -181,11 +185,11 @@ pub(crate) const PRIORITY_CLASSES: &[Col] = &[
 ];
 
 pub(crate) const RUNTIME_CLASSES: &[Col] =
-    &[NAME, text("Handler", "The runtime's name for it.", |o, _| or(o, "handler", "")), AGE];
+    &[NAME, text("Handler", "The name of the runtime handler.", |o, _| or(o, "handler", "")), AGE];
 
 pub(crate) const DEVICE_CLAIMS: &[Col] = &[
     NAME,
-    text("State", "What became of the claim.", |o, _| {
+    text("State", "The state of the claim.", |o, _| {
         let mut states = Vec::new();
         if o.deletion_timestamp().is_some() {
             states.push("deleted");

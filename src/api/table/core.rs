@@ -1,4 +1,4 @@
-//! The rest of the core group.
+//! Table columns for the core kinds that have no file of their own.
 
 use jiff::Timestamp;
 use serde_json::Value;

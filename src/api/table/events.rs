@@ -1,4 +1,4 @@
-//! Events, in both of their versions.
+//! Table columns for Events, in both API groups.
 
 use jiff::Timestamp;
 use serde_json::Value;

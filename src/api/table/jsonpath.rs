@@ -42,7 +42,7 @@ impl JsonPath {
     /// Parses a path, with or without braces around it and `$` or `.` before it.
     ///
     /// # Errors
-    /// A text that says what is malformed.
+    /// A message when the path is malformed.
     pub fn parse(text: &str) -> Result<Self, String> {
         let inner = text.trim();
         let inner = inner.strip_prefix('{').and_then(|t| t.strip_suffix('}')).unwrap_or(inner);

@@ -1,4 +1,4 @@
-//! Ingresses, policies, addresses, endpoint slices.
+//! Table columns for Ingresses, NetworkPolicies, IP addresses and EndpointSlices.
 
 use jiff::Timestamp;
 use serde_json::Value;

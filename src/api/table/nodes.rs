@@ -1,4 +1,4 @@
-//! Nodes, leases, and what nodes and pods use.
+//! Table columns for Nodes, Leases, and node and pod metrics.
 
 use serde_json::Value;
 
@@ -62,14 +62,12 @@ pub(crate) const LEASES: &[Col] = &[
     AGE,
 ];
 
-/// In the columns of metrics-server.
+/// The same columns as metrics-server.
 pub(crate) const USAGE: &[Col] = &[
     NAME,
     quantity(text("cpu", "The CPUs in use.", |o, _| used(o, "cpu"))),
     quantity(text("memory", "The memory of the working set.", |o, _| used(o, "memory"))),
-    duration(text("Window", "The time over which the use of CPUs is an average.", |o, _| {
-        or(o, "window", "")
-    })),
+    duration(text("Window", "The interval over which CPU usage is averaged.", |o, _| or(o, "window", ""))),
 ];
 
 const fn quantity(mut col: Col) -> Col {

@@ -1,4 +1,4 @@
-//! Pods: the status that kubectl users know, computed from phase, containers and deletion.
+//! Table columns for Pods. The status is computed from the phase, the containers and the deletion state.
 
 use jiff::Timestamp;
 use serde_json::Value;
@@ -25,7 +25,7 @@ pub(crate) const PODS: &[Col] = &[
     AGE,
     wide(text("IP", "The address of the pod.", |o, _| or(o, "status.podIP", NONE))),
     wide(text("Node", "The node the pod runs on.", |o, _| or(o, "spec.nodeName", NONE))),
-    wide(text("Nominated Node", "The node that room is being made on for the pod.", |o, _| {
+    wide(text("Nominated Node", "The node nominated for the pod by preemption.", |o, _| {
         or(o, "status.nominatedNodeName", NONE)
     })),
     wide(text("Readiness Gates", "How many of the pod's readiness gates are true.", gates)),
@@ -77,7 +77,7 @@ fn summary(pod: &Object) -> Summary {
     s
 }
 
-/// Looks at the init containers; whether one of them still has to finish.
+/// Summarizes the init containers, and returns whether the pod is still initializing.
 fn initialize(pod: &Object, s: &mut Summary, sidecars: &mut Summary) -> bool {
     let specs = pod.list_at("spec.initContainers");
     for (i, status) in pod.list_at("status.initContainerStatuses").iter().enumerate() {
@@ -107,7 +107,7 @@ fn initialize(pod: &Object, s: &mut Summary, sidecars: &mut Summary) -> bool {
     false
 }
 
-/// Looks at the containers, from the last to the first: the first one's reason wins.
+/// Summarizes the containers in reverse order, so that the first container's reason wins.
 fn run(pod: &Object, s: &mut Summary) {
     let mut running = false;
     for status in pod.list_at("status.containerStatuses").iter().rev() {

@@ -1,4 +1,4 @@
-//! Roles, disruption budgets, admission, API services, flow control.
+//! Table columns for RBAC, disruption budgets, admission, APIServices and flow control.
 
 use jiff::Timestamp;
 use serde_json::Value;
@@ -98,10 +98,8 @@ pub(crate) const FLOW_SCHEMAS: &[Col] = &[
     text("PriorityLevel", "The priority level of the requests.", |o, _| {
         or(o, "spec.priorityLevelConfiguration.name", "")
     }),
-    number("MatchingPrecedence", "The lower, the earlier it is tried.", |o, _| {
-        int(o, "spec.matchingPrecedence")
-    }),
-    text("DistinguisherMethod", "How flows are told apart.", |o, _| {
+    number("MatchingPrecedence", "Lower values are matched first.", |o, _| int(o, "spec.matchingPrecedence")),
+    text("DistinguisherMethod", "How flows are distinguished.", |o, _| {
         or(o, "spec.distinguisherMethod.type", NONE)
     }),
     AGE,
@@ -114,13 +112,11 @@ pub(crate) const FLOW_SCHEMAS: &[Col] = &[
 pub(crate) const PRIORITY_LEVELS: &[Col] = &[
     NAME,
     text("Type", "Limited or exempt.", |o, _| or(o, "spec.type", "")),
-    text("NominalConcurrencyShares", "Its part of the concurrency.", |o, _| {
+    text("NominalConcurrencyShares", "The share of the concurrency limit.", |o, _| {
         let exempt = or(o, "spec.exempt.nominalConcurrencyShares", NONE);
         or(o, "spec.limited.nominalConcurrencyShares", exempt.as_str().unwrap_or(NONE))
     }),
-    text("Queues", "How many queues it has.", |o, _| {
-        or(o, "spec.limited.limitResponse.queuing.queues", NONE)
-    }),
+    text("Queues", "The number of queues.", |o, _| or(o, "spec.limited.limitResponse.queuing.queues", NONE)),
     text("HandSize", "How many queues a flow may use.", |o, _| {
         or(o, "spec.limited.limitResponse.queuing.handSize", NONE)
     }),

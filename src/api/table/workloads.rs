@@ -1,4 +1,4 @@
-//! Workloads: deployments, sets, jobs, autoscalers.
+//! Table columns for workloads and autoscalers.
 
 use jiff::Timestamp;
 use serde_json::Value;
@@ -89,7 +89,7 @@ pub(crate) const REVISIONS: &[Col] = &[
 pub(crate) const JOBS: &[Col] = &[
     NAME,
     text("Status", "Status of the job.", |o, _| job_status(o).into()),
-    text("Completions", "Succeeded and wanted pods.", |o, _| {
+    text("Completions", "Succeeded and desired pods.", |o, _| {
         let succeeded = o.i64_at("status.succeeded").unwrap_or_default();
         match (o.i64_at("spec.completions"), o.i64_at("spec.parallelism").unwrap_or_default()) {
             (Some(wanted), _) => format!("{succeeded}/{wanted}").into(),
@@ -149,7 +149,7 @@ pub(crate) const CRON_JOBS: &[Col] = &[
     })),
 ];
 
-const REFERENCE: Col = text("Reference", "What is scaled.", |o, _| {
+const REFERENCE: Col = text("Reference", "The scale target.", |o, _| {
     format!("{}/{}", o.str_at("spec.scaleTargetRef.kind"), o.str_at("spec.scaleTargetRef.name")).into()
 });
 const MIN_PODS: Col =
@@ -162,7 +162,7 @@ const UNSET_PODS: &str = super::cells::UNSET;
 pub(crate) const AUTOSCALERS: &[Col] = &[
     NAME,
     REFERENCE,
-    text("Targets", "Current and wanted metrics.", |o, _| targets(o).into()),
+    text("Targets", "Current and target metrics.", |o, _| targets(o).into()),
     MIN_PODS,
     MAX_PODS,
     REPLICAS,
@@ -172,7 +172,7 @@ pub(crate) const AUTOSCALERS: &[Col] = &[
 pub(crate) const AUTOSCALERS_V1: &[Col] = &[
     NAME,
     REFERENCE,
-    text("Targets", "Current and wanted CPU utilization.", |o, _| {
+    text("Targets", "Current and target CPU utilization.", |o, _| {
         let percent = |path| o.i64_at(path).map_or_else(|| UNKNOWN.to_owned(), |n| format!("{n}%"));
         let current = percent("status.currentCPUUtilizationPercentage");
         format!("cpu: {current}/{}", percent("spec.targetCPUUtilizationPercentage")).into()
@@ -195,7 +195,7 @@ fn targets(autoscaler: &Object) -> String {
     if more > 0 { format!("{joined} + {more} more...") } else { joined }
 }
 
-/// One metric: resources are named, others are not, as upstream shows them.
+/// Formats one metric. As upstream, only resource metrics are shown with their name.
 fn target(spec: &Value, status: Option<&Value>) -> String {
     let kind = str_of(spec, "type");
     let field = match kind {

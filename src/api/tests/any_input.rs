@@ -1,4 +1,4 @@
-//! Whatever comes in: no panic, and what is written reads back the same.
+//! Property tests: no input causes a panic, and encoded values round-trip.
 
 use api::{
     Object, Schema,
@@ -16,7 +16,7 @@ use proptest::prelude::{Just, Strategy, any, prop, prop_assert_eq, prop_oneof, p
 use proptest::test_runner::{Config, RngSeed};
 use serde_json::{Map, Value, json};
 
-/// JSON trees made of the words that patches and pods are made of.
+/// JSON trees built from the field names of patches and pods.
 fn tree() -> impl Strategy<Value = Value> {
     let words = [
         "spec",
@@ -63,7 +63,8 @@ proptest! {
             let canonical = quantity.to_string();
             let again: Quantity = canonical.parse().expect("canonical forms parse");
             prop_assert_eq!(again, quantity);
-            // A binary quantity that is written without a suffix is read back as a decimal one: 62.5Ki, 64000, 64k.
+            // A binary quantity that is written without a suffix is read back as a decimal one: 62.5Ki,
+            // 64000, 64k.
             let becomes_decimal = text.ends_with('i') && canonical.ends_with("000");
             if !becomes_decimal {
                 prop_assert_eq!(again.to_string(), canonical);

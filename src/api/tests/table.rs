@@ -15,10 +15,10 @@ mod generate;
 /// `Definition, field, patch strategy, merge key, list type, list map keys` of every list of a real server.
 const MERGE_KEYS: &str = include_str!("../testdata/merge-keys.tsv");
 
-/// What the whole OpenAPI document of a real server says, in short.
+/// The digest of a real server's OpenAPI document.
 const SERVER: &str = include_str!("../testdata/server.tsv");
 
-/// That document, for those who have it.
+/// The full document, which may be absent.
 const SWAGGER: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../../shared/facts/swagger-1.35.json");
 
 #[test]
@@ -33,7 +33,7 @@ fn committed_table_is_what_the_generator_makes() {
 
 #[test]
 fn committed_digest_is_that_of_the_document() {
-    // The comparisons below need the digest only; this one is for those who have the document.
+    // The other tests need only the digest. This one is skipped without the full document.
     let Ok(document) = std::fs::read(SWAGGER) else { return };
     let document: Value = serde_json::from_slice(&document).expect("the document is JSON");
     let advice = format!("run `cargo run -p api --example generate -- {SWAGGER}`");
@@ -85,7 +85,7 @@ fn ours(shape: &Shape) -> String {
     }
 }
 
-/// Lines of the digest of one sort, split into columns.
+/// The digest's lines of one type, split into columns.
 fn lines(sort: &str) -> impl Iterator<Item = Vec<&'static str>> {
     SERVER.lines().map(|line| line.split('\t').collect::<Vec<_>>()).filter(move |line| line[0] == sort)
 }

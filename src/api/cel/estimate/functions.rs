@@ -4,21 +4,21 @@ use cel::common::ast::{CallExpr, Expr, LiteralValue, operators};
 
 use super::{Known, LIST, Place, READ, Size, Type};
 
-/// Cost of a character of a regular expression: one expression has four or so.
+/// The cost per character of a regular expression, assuming about four characters per element.
 const PATTERN: f64 = 0.25;
-/// Cost of asking an authorizer.
+/// The cost of an authorization check.
 const CHECK: u64 = 350_000;
 /// Bytes of an IP address.
 const ADDRESS: Size = Size(4, 16);
-/// Characters of the longest expression of a named format.
+/// The length of the longest regular expression of a named format.
 const FORMAT: f64 = 128.0;
 
-/// Cost beside that of the arguments, and the size of the result if it does not follow from its type.
+/// A call's cost excluding its arguments, and the result's size if its type does not imply one.
 type Cost = (u64, Option<Size>);
 
-/// A call whose arguments are estimated.
+/// A call whose arguments have been estimated.
 pub(super) struct Call<'a> {
-    /// With its library: `sets.contains`.
+    /// The qualified name, such as `sets.contains`.
     pub(super) name: &'a str,
     pub(super) target: Option<(Known<'a>, &'a Type)>,
     pub(super) arguments: Vec<Known<'a>>,
@@ -39,7 +39,7 @@ impl Call<'_> {
         self.arguments.get(argument).map_or(Size::UNKNOWN, Known::size)
     }
 
-    /// An argument that is written as a number.
+    /// The value of an argument that is an integer literal.
     fn number(&self, argument: usize) -> Option<u64> {
         match &self.source.args.get(argument)?.expr {
             Expr::Literal(LiteralValue::Int(number)) => Some(number.inner().cast_unsigned()),

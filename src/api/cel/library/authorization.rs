@@ -1,6 +1,6 @@
-//! `authorizer`: expressions that look at what somebody may do. Who decides is the caller's.
+//! The `authorizer` library, for authorization checks in expressions. The caller supplies the authorizer.
 //!
-//! Keeps true: a check costs so much that an evaluation has room for two, as in Kubernetes.
+//! As in Kubernetes, a check costs so much that one evaluation can make at most two.
 
 use std::{fmt::Debug, sync::Arc};
 
@@ -15,12 +15,12 @@ use crate::{cel::budget, meta::name};
 /// Cost of a check.
 const PRICE: u64 = 350_000;
 
-/// The variable that asks for the user of the request.
+/// The variable for checks as the requesting user.
 pub const AUTHORIZER: &str = "authorizer";
-/// The variable that asks about the resource of the request.
+/// The variable for checks on the requested resource.
 pub const REQUEST_RESOURCE: &str = "authorizer.requestResource";
 
-/// The type of such a variable.
+/// The type name of an authorizer variable.
 pub(in crate::cel) fn kind(variable: &str) -> Option<&'static str> {
     match variable {
         AUTHORIZER => Some(Authorizer::named().name()),
@@ -29,9 +29,9 @@ pub(in crate::cel) fn kind(variable: &str) -> Option<&'static str> {
     }
 }
 
-/// Decides on checks for the user of a request.
+/// Authorizes checks on behalf of the requesting user.
 pub trait Authority: Debug + Send + Sync {
-    /// The answer to a check; may take a while.
+    /// Authorizes a check. May block.
     fn decide(&self, check: &Check) -> Decision;
 }
 
@@ -39,9 +39,9 @@ pub trait Authority: Debug + Send + Sync {
 #[derive(Clone, Debug, Default, PartialEq)]
 #[allow(missing_docs)] // The names are those of a SubjectAccessReview.
 pub struct Check {
-    /// Namespace and name of the service account that is to act instead of the user.
+    /// Namespace and name of a service account to check instead of the user.
     pub account: Option<(String, String)>,
-    /// The path, for a request to no resource.
+    /// The path of a non-resource request.
     pub path: Option<String>,
     pub verb: String,
     pub group: String,
@@ -64,7 +64,7 @@ pub struct Decision {
     pub error: String,
 }
 
-/// A check as far as an expression has described it.
+/// A check that an expression is still building.
 #[derive(Clone, Debug)]
 struct Draft {
     authority: Arc<dyn Authority>,
@@ -131,7 +131,7 @@ pub(super) fn declare(environment: &mut Env) -> Result<(), DeclarationError> {
     cel::add_member_overload!(environment, fn error: (Own<Decision>) -> CelString)
 }
 
-/// A text that must not be empty.
+/// Returns the string, or an error if it is empty.
 fn given(what: &str, text: &CelString<'_>) -> Result<String, ExecutionError> {
     match text.inner() {
         "" => Err(ExecutionError::function_error(what, format!("{what} must not be empty"))),
@@ -151,7 +151,7 @@ fn service_account(
 ) -> Result<Own<Authorizer>, ExecutionError> {
     let (namespace, name) = (namespace.inner(), name.inner());
     if !name::dns1123_label(namespace).is_empty() || !name::dns1123_subdomain(name).is_empty() {
-        let why = format!("{namespace:?} and {name:?} are no namespace and name of a service account");
+        let why = format!("{namespace:?} and {name:?} are not a valid service account namespace and name");
         return Err(ExecutionError::function_error("serviceAccount", why));
     }
     let account = (namespace.to_owned(), name.to_owned());

@@ -1,4 +1,4 @@
-//! Named formats: `format.dns1123Label().validate('web')` has the mistakes, if there are any.
+//! Named formats: `format.dns1123Label().validate('web')` returns the validation errors, if any.
 
 use cel::{
     Env,

@@ -64,7 +64,7 @@ fn sum<'b, 'v>(arguments: Vec<CowVal<'b, 'v>>) -> Result<CowVal<'b, 'v>> {
     Ok(CowVal::Owned(sum))
 }
 
-/// The item that no other comes before, or after.
+/// The minimum or maximum item, depending on `side`.
 fn outermost<'b, 'v>(arguments: &[CowVal<'b, 'v>], name: &str, side: Ordering) -> Result<CowVal<'b, 'v>> {
     let mut items = items(arguments).iter();
     let mut found = items.next().ok_or_else(|| failed(name, format!("{name} called on empty list")))?;

@@ -117,7 +117,7 @@ fn is_link_local_unicast(ip: &Ip) -> CelBool {
     local.into()
 }
 
-/// As Go has it: private addresses are global, too.
+/// As in Go, private addresses count as global unicast.
 fn is_global_unicast(ip: &Ip) -> CelBool {
     let broadcast = matches!(ip.0, IpAddr::V4(ip) if ip.is_broadcast());
     let other = ip.0.is_unspecified() || ip.0.is_loopback() || ip.0.is_multicast() || broadcast;

@@ -1,4 +1,4 @@
-//! Values of Kubernetes' types: opaque, but for the functions that know them.
+//! Opaque CEL values for Kubernetes' library types.
 
 use std::{any::Any, fmt::Debug};
 
@@ -7,12 +7,12 @@ use cel::common::{
     value::{StaticVal, Val},
 };
 
-/// A Rust type that is a type of its own in expressions.
+/// A Rust type that is exposed as an opaque CEL type.
 pub(super) trait Named: Clone + Debug + PartialEq + Send + Sync + 'static {
     fn named() -> &'static Type;
 }
 
-/// A value of such a type.
+/// A CEL value of an opaque type.
 #[derive(Clone, Debug)]
 pub(super) struct Own<T>(pub(super) T);
 

@@ -1,4 +1,4 @@
-//! Lists and maps as pairs of an index or a key and a value, for macros with two variables. A pair is a map of one entry.
+//! Lists and maps as index-value or key-value pairs, for two-variable macros. A pair is a map with one entry.
 
 use std::collections::HashMap;
 
@@ -49,7 +49,7 @@ fn value<'b, 'v>(arguments: Vec<CowVal<'b, 'v>>) -> Result<CowVal<'b, 'v>> {
     Ok(CowVal::Owned(entry(&arguments)?.1.clone_as_boxed()))
 }
 
-/// One map of several.
+/// Merges a list of maps into one. A duplicate key is an error.
 fn merged<'b, 'v>(arguments: Vec<CowVal<'b, 'v>>) -> Result<CowVal<'b, 'v>> {
     let maps = arguments.first().and_then(|maps| maps.downcast_ref::<CelList<'v>>());
     let mut all = HashMap::new();

@@ -45,7 +45,7 @@ fn sign(amount: &Amount) -> CelInt {
     i64::from(amount.0.sign()).into()
 }
 
-/// The amount as an integer, where it is one and fits.
+/// The amount as an `i64`, if it is an integer in range.
 fn whole(amount: &Amount) -> Option<i64> {
     let value = amount.0.value();
     let same = amount.0.is_whole() && Quantity::new(value).cmp(&amount.0) == Ordering::Equal;

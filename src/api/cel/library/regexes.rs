@@ -1,7 +1,7 @@
 //! `matches`, `find` and `findAll`.
 //!
-//! Keeps true: a pattern that the expression spells out is compiled with it. One that comes from a value is paid for once
-//! in each evaluation, whether the process has it compiled or not, so that the cost does not depend on other requests.
+//! Literal patterns are compiled with the expression. A pattern from a runtime value is charged once per
+//! evaluation, even if it is cached, so that the cost does not depend on other requests.
 
 use std::{
     cell::RefCell,
@@ -18,13 +18,13 @@ use cel::{
 use super::{Declared, Result, failed};
 use crate::{cel::budget, schema::pattern::Pattern};
 
-/// Weight of a pattern that is compiled for one unit of cost.
+/// The pattern weight that is compiled per unit of cost.
 const COMPILED: usize = 32;
-/// Characters of a text and of a pattern whose search costs one unit, as in Kubernetes.
+/// String and pattern characters per unit of search cost, as in Kubernetes.
 const TEXT: u64 = 10;
 const PATTERN: u64 = 4;
 
-/// The patterns that an expression spells out, sorted.
+/// The literal patterns of an expression, sorted.
 #[derive(Clone, Debug, Default)]
 pub(in crate::cel) struct Literals(Arc<[Pattern]>);
 
@@ -34,7 +34,7 @@ impl Literals {
     }
 }
 
-/// The patterns that an evaluation does not have to pay for again.
+/// The patterns whose compilation is not charged again in this evaluation.
 #[derive(Default)]
 struct Paid {
     literals: Literals,
@@ -42,7 +42,7 @@ struct Paid {
 }
 
 thread_local! {
-    /// Those of the evaluation in this thread. The interpreter passes no context to functions.
+    /// The patterns of this thread's evaluation. The interpreter passes no context to functions.
     static PAID: RefCell<Paid> = RefCell::default();
 }
 
@@ -77,10 +77,10 @@ pub(super) fn declare(environment: &mut Env) -> Declared {
         name = "findAll")
 }
 
-/// Pays for a search in a text, and gives its pattern.
+/// Charges for a search in `text`, and returns the compiled pattern.
 fn search(text: &CelString<'_>, pattern: &CelString<'_>) -> Result<Pattern> {
     let size = |text: &CelString<'_>| text.inner().chars().count() as u64;
-    // The first reading of the text is paid for already, as that of any function's argument.
+    // The first pass over the string was already charged, as for any function argument.
     let readings = size(pattern).div_ceil(PATTERN).saturating_sub(1);
     budget::take((size(text) + 1).div_ceil(TEXT).saturating_mul(readings))?;
     PAID.with_borrow_mut(|paid| paid.pattern(pattern.inner())).map_err(|why| failed("matches", why))
@@ -100,7 +100,7 @@ fn find_all(text: &CelString<'_>, pattern: &CelString<'_>) -> Result<CelList<'st
     find_some(text, pattern, &CelInt::from(-1))
 }
 
-/// At most so many; all where the number is negative.
+/// Returns at most `most` matches, or all if `most` is negative.
 fn find_some(text: &CelString<'_>, pattern: &CelString<'_>, most: &CelInt) -> Result<CelList<'static>> {
     let pattern = search(text, pattern)?;
     let most = usize::try_from(*most.inner()).unwrap_or(usize::MAX);

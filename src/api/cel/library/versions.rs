@@ -11,7 +11,7 @@ use super::{
     own::{Own, named},
 };
 
-/// A version; what it says of its build makes no difference.
+/// A version that is compared without its build metadata.
 #[derive(Clone, Debug)]
 struct Precedence(Version);
 
@@ -38,7 +38,7 @@ pub(super) fn declare(environment: &mut Env) -> Declared {
     cel::add_member_overload!(environment, fn compare_to: (Semver, Semver) -> CelInt)
 }
 
-/// `v1.02` is `1.2.0`, for who wants it normalized.
+/// Normalizes a version: `v1.02` becomes `1.2.0`.
 fn normalized(text: &str) -> String {
     let text = text.strip_prefix('v').unwrap_or(text);
     let end = text.find(['-', '+']).unwrap_or(text.len());

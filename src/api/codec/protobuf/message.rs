@@ -1,6 +1,6 @@
 //! A message under construction.
 
-/// The bytes of a message; fields stand in the order in which they are added.
+/// The bytes of a message, with fields in the order in which they are added.
 #[derive(Debug, Default)]
 pub(crate) struct Message(pub(crate) Vec<u8>);
 
@@ -13,7 +13,7 @@ impl Message {
         self.0.push(n as u8);
     }
 
-    /// An integer or a boolean.
+    /// Appends an integer or boolean field.
     pub(crate) fn number(&mut self, tag: u32, n: u64) {
         self.varint(u64::from(tag) << 3);
         self.varint(n);
@@ -24,7 +24,7 @@ impl Message {
         self.0.extend_from_slice(&n.to_le_bytes());
     }
 
-    /// A text or bytes.
+    /// Appends a string or bytes field.
     pub(crate) fn bytes(&mut self, tag: u32, bytes: &[u8]) {
         self.varint(u64::from(tag) << 3 | 2);
         self.varint(bytes.len() as u64);

@@ -1,5 +1,5 @@
-//! Bodies of Go clients → JSON. Go writes fields that have no pointer even when they are zero; the schema knows them and
-//! leaves them out again.
+//! Decodes protobuf request bodies to JSON. Go encodes non-pointer fields even when they are zero, and the
+//! schema removes those again.
 
 use base64::{Engine, prelude::BASE64_STANDARD};
 use jiff::Timestamp;
@@ -15,9 +15,9 @@ use crate::{
 /// Parses an object.
 ///
 /// # Errors
-/// 400 when the bytes are no object of a built-in kind.
+/// 400 when the bytes are not an object of a built-in kind.
 pub fn read(bytes: &[u8]) -> Result<Object> {
-    let broken = || Status::bad_request("the body is not what Kubernetes' protobuf encoding makes");
+    let broken = || Status::bad_request("the body is not valid Kubernetes protobuf");
     let envelope = bytes.strip_prefix(MAGIC).ok_or_else(broken)?;
     let (mut version, mut kind, mut raw) = (String::new(), String::new(), &[][..]);
     for item in Items(envelope) {
@@ -56,7 +56,7 @@ enum Wire<'a> {
     Fixed32,
 }
 
-/// The fields of a message; `None` for bytes that are none.
+/// Iterates over a message's fields, and yields `None` for malformed bytes.
 struct Items<'a>(&'a [u8]);
 
 impl<'a> Iterator for Items<'a> {
@@ -113,7 +113,7 @@ fn varint(bytes: &mut &[u8]) -> Option<u64> {
     None
 }
 
-/// Reads a message's fields. Messages that JSON shows inline have tags such as `1.3`: `prefix` is their own.
+/// Reads a message's fields. `prefix` is the tag path of a message that is inlined in JSON: `1` for `1.3`.
 fn message(ty: &Type, prefix: &str, bytes: &[u8], out: &mut Map<String, Value>, depth: usize) -> Option<()> {
     if depth > DEEPEST {
         return None;
@@ -180,7 +180,7 @@ fn value(shape: &Shape, wire: Wire<'_>, depth: usize) -> Option<Value> {
     }
 }
 
-/// The value of a message.
+/// Decodes a message, including the types with a custom encoding.
 fn special(ty: &Type, bytes: &[u8], depth: usize) -> Option<Value> {
     let schema = |bytes| special(schema_type()?, bytes, depth + 1);
     let Some(special) = Special::of(ty) else {
@@ -218,7 +218,7 @@ fn special(ty: &Type, bytes: &[u8], depth: usize) -> Option<Value> {
     }
 }
 
-/// The zero time is an absent one.
+/// Decodes a time. The zero time becomes null.
 fn time(micro: bool, bytes: &[u8]) -> Option<Value> {
     if bytes.is_empty() {
         return Some(Value::Null);
@@ -233,7 +233,7 @@ fn raw(bytes: &[u8]) -> Option<Value> {
     if json.is_empty() { Some(Value::Null) } else { serde_json::from_slice(json).ok() }
 }
 
-/// The texts, bytes or messages of a field.
+/// All strings, bytes or messages with the tag `wanted`.
 fn all_at(bytes: &[u8], wanted: u64) -> Option<Vec<&[u8]>> {
     let mut found = Vec::new();
     for item in Items(bytes) {
@@ -271,7 +271,8 @@ mod tests {
 
     use super::*;
 
-    /// Written by client-go's serializer; the object is what Go's JSON says of it, with empty lists for null.
+    /// The bodies come from client-go's serializer. The expected objects are Go's JSON, with empty lists for
+    /// null.
     #[test]
     fn a_zero_behind_a_pointer_is_a_value() {
         let check = |body: &str, expect: Value| {

@@ -1,5 +1,5 @@
-//! Objects, lists and watch events for Go clients. Fields that an object does not have are left out: Go reads them as the
-//! zeros that they are.
+//! Encodes objects, lists and watch events as protobuf. Absent fields are omitted, and Go reads them as zero
+//! values.
 
 use std::collections::BTreeMap;
 
@@ -13,10 +13,10 @@ use crate::{
     schema::types::{Shape, Type, table},
 };
 
-/// Seconds of the zero time, which is an empty message.
+/// The Unix time of Go's zero time, which is encoded as an empty message.
 const NEVER: i64 = -62_135_596_800;
 
-/// An object, list or Status with its type; `None` for kinds that have no message.
+/// Encodes an object, list or Status with its envelope; `None` for kinds without a protobuf message.
 pub fn write(value: &Value) -> Option<Vec<u8>> {
     let fields = value.as_object()?;
     let text = |name: &str| fields.get(name).and_then(Value::as_str).unwrap_or_default();
@@ -38,7 +38,7 @@ impl Body {
         let (group, number) = version.split_once('/').unwrap_or(("", version));
         match (group, kind) {
             ("meta.k8s.io", "PartialObjectMetadata") => Some(Self::Metadata),
-            // The table has their JSON; Go's message of a Duration is no text.
+            // The table describes only their JSON: in protobuf, a Duration is not a string.
             ("metrics.k8s.io", _) => None,
             _ => table().kind(group, number, kind).map(Self::Typed),
         }
@@ -59,7 +59,7 @@ impl Body {
     }
 }
 
-/// A list, item by item: the trees of thousands of objects are never there at once.
+/// Encodes a list item by item, so that thousands of objects are never held as JSON trees at once.
 #[derive(Debug)]
 pub struct List {
     version: String,
@@ -107,7 +107,7 @@ fn envelope(version: &str, kind: &str, body: &Message) -> Vec<u8> {
     out.0
 }
 
-/// An event as a watch sends it: its length in four bytes, then a WatchEvent with the object as [`write()`] makes it.
+/// A watch frame: a four-byte length, then a WatchEvent with the object as encoded by [`write()`].
 pub fn event(kind: &str, object: &[u8]) -> Vec<u8> {
     let (mut raw, mut event) = (Message::default(), Message::default());
     raw.bytes(1, object);
@@ -126,7 +126,7 @@ fn message(t: &Type, fields: &Map<String, Value>, out: &mut Message, depth: usiz
     nest(inline, out, depth);
 }
 
-/// A field whose tag begins where the message begins that is being written.
+/// A field with its tag path relative to the message being written.
 struct Part<'a> {
     tag: &'static str,
     shape: &'a Shape,
@@ -141,7 +141,7 @@ fn add<'a>(
 ) {
     match part.tag.split_once('.') {
         Some((first, tag)) => inline.entry(first).or_default().push(Part { tag, ..part }),
-        // The fields apiVersion and kind have no tag: they stand in the envelope.
+        // apiVersion and kind have no tag, because they are in the envelope.
         None => {
             if let Ok(tag) = part.tag.parse() {
                 put(tag, part.shape, part.value, out, depth);
@@ -150,7 +150,7 @@ fn add<'a>(
     }
 }
 
-/// Writes the messages whose fields JSON shows inline.
+/// Writes the nested messages that are inlined in JSON.
 fn nest(messages: BTreeMap<&str, Vec<Part<'_>>>, out: &mut Message, depth: usize) {
     for (tag, parts) in messages {
         let (mut inner, mut below) = (Message::default(), BTreeMap::new());
@@ -204,7 +204,7 @@ fn single(tag: u32, shape: &Shape, value: &Value, out: &mut Message, depth: usiz
             inner.bytes(1, value.to_string().as_bytes());
             out.message(tag, &inner);
         }
-        // An item or a map's value that is null is the zero of its type.
+        // A null item or map value is encoded as the zero value of its type.
         _ => out.bytes(tag, &[]),
     }
 }
@@ -262,7 +262,7 @@ mod tests {
     use super::super::read;
     use super::*;
 
-    /// A value that has every field of a type, with a small number of each kind of thing.
+    /// A sample value with every field of a type set.
     fn full(shape: &Shape, name: &str, depth: usize) -> Value {
         if let Some(t) = shape.target() {
             return match Special::of(t) {

@@ -1,5 +1,5 @@
-//! What the OpenAPI document of a real API server says, small enough to be committed: a line for every type and
-//! every operation. The document itself is 4 MB; the tests compare our own documents with these lines.
+//! A digest of a real API server's 4 MB OpenAPI document, small enough to commit: one line per type and per
+//! operation. The tests compare our own documents with it.
 
 use std::collections::BTreeSet;
 use std::fmt::Write as _;
@@ -10,10 +10,10 @@ use serde_json::{Map, Value};
 pub(crate) const KNOWN: &[(&str, &str)] =
     &[("api.events.v1.Event", "eventTime"), ("apimachinery.pkg.apis.meta.v1.WatchEvent", "object")];
 
-/// Definitions that differ for it, or that go with every group there is, served or not.
+/// Definitions that are not hashed: they contain such a field, or list every API group, served or not.
 pub(crate) const SKIPPED: &[&str] = &["api.events.v1.Event", "apimachinery.pkg.apis.meta.v1.DeleteOptions"];
 
-/// The name by which definitions are told apart.
+/// A definition's name without the `io.k8s.` prefix.
 pub(crate) fn short(name: &str) -> &str {
     name.trim_start_matches("io.k8s.")
 }
@@ -63,7 +63,7 @@ pub(crate) struct Field<'a> {
     pub(crate) text: String,
 }
 
-/// The hash of all texts, and the shapes, sorted by name.
+/// The hash of the fields' descriptions, followed by their shapes, sorted by name.
 pub(crate) fn fields_columns(of: &str, mut fields: Vec<Field<'_>>) -> String {
     fields.retain(|field| !KNOWN.contains(&(of, field.name)));
     fields.sort_by_key(|field| field.name);
@@ -80,7 +80,7 @@ pub(crate) fn fields_columns(of: &str, mut fields: Vec<Field<'_>>) -> String {
     columns
 }
 
-/// The hash of what a definition says without its texts, and without what we leave out on purpose.
+/// The hash of a definition without its descriptions and the parts that we omit on purpose.
 pub(crate) fn definition_hash(name: &str, definition: &Value) -> String {
     if SKIPPED.contains(&name) { "-".to_owned() } else { hash(&canonical(&bare(definition.clone()))) }
 }
@@ -112,7 +112,7 @@ fn canonical(value: &Value) -> String {
     }
 }
 
-/// FNV-1a: it is to notice differences, nobody gains by making two texts look the same.
+/// FNV-1a. The hash only detects accidental differences, so it need not be cryptographic.
 fn hash(text: &str) -> String {
     let step = |hash: u64, byte: u8| (hash ^ u64::from(byte)).wrapping_mul(0x0100_0000_01b3);
     format!("{:016x}", text.bytes().fold(0xcbf2_9ce4_8422_2325, step))

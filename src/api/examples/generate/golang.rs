@@ -1,7 +1,7 @@
-//! How Kubernetes' Go types hold each field, which neither k8s-openapi nor k8s-pb says: behind a pointer, written
-//! even when it is zero, or left out then. Read from the published modules that Kubernetes' own clients use.
+//! Reads from Kubernetes' Go modules whether each field is a pointer, is always serialized, or is omitted
+//! when zero. Neither k8s-openapi nor k8s-pb has this information.
 //!
-//! Needs `go`, and so only whoever moves the version does: the tests take this column from the committed table.
+//! Needs `go`, so it runs only for a version upgrade. The tests take this column from the committed table.
 
 use std::{collections::BTreeMap, fs, io, path::Path, process::Command};
 
@@ -14,7 +14,7 @@ const MODULES: [&str; 4] = ["api", "apimachinery", "apiextensions-apiserver", "k
 /// `pointer`, `always` or empty, by definition (`api.core.v1.Pod`) and JSON name.
 pub(crate) type Zeros = BTreeMap<(String, String), String>;
 
-/// The column of a table that was made before.
+/// Reads this column from the committed table.
 #[allow(dead_code)] // For the test that includes this file.
 pub(crate) fn committed(table: &str) -> Zeros {
     let (mut zeros, mut definition) = (Zeros::new(), "");
@@ -30,10 +30,10 @@ pub(crate) fn committed(table: &str) -> Zeros {
     zeros
 }
 
-/// Reads the Go modules; go downloads what is not there yet.
+/// Reads the Go modules, downloading them if necessary.
 ///
 /// # Errors
-/// When there is no `go`, or a source cannot be read.
+/// When `go` is missing or a source cannot be read.
 pub(crate) fn read() -> io::Result<Zeros> {
     let modules = MODULES.map(|module| format!("k8s.io/{module}@{VERSION}"));
     let output = Command::new("go").args(["mod", "download", "-json"]).args(modules).output()?;
@@ -65,7 +65,7 @@ fn parse(package: &str, text: &str, structs: &mut Structs) {
         if let Some(name) = line.strip_prefix("type ").and_then(|l| l.strip_suffix(" struct {")) {
             current = Some(format!("{package}.{name}"));
         } else if let Some((name, older)) = line.strip_prefix("type ").and_then(|l| l.split_once(" v1.")) {
-            // The same as in v1 of its group: as if it embedded that.
+            // An alias of the group's v1 type: treat it as embedding that type.
             let name = format!("{package}.{}", name.trim_end_matches(" ="));
             structs.insert(name, vec![(String::new(), format!("v1.{older}"), false)]);
         } else if line == "}" {
@@ -83,7 +83,7 @@ fn parse(package: &str, text: &str, structs: &mut Structs) {
     }
 }
 
-/// The fields that JSON shows in a struct, those of embedded ones included.
+/// Collects a struct's JSON fields, including those of embedded structs.
 fn flatten(definition: &str, from: &str, structs: &Structs, zeros: &mut Zeros) {
     let package = from.rsplit_once('.').map_or("", |(package, _)| package);
     for (json, kind, omitted) in structs.get(from).into_iter().flatten() {

@@ -1,11 +1,9 @@
-//! Makes `schema/k8s.tsv` from the sources of two published crates: `k8s-openapi` (types, required, texts) and
-//! `k8s-pb` (protobuf tags, and the Go markers in its comments: list types, keys, patch strategies, defaults), and
-//! of Kubernetes' Go modules (`golang.rs`).
+//! Generates `schema/k8s.tsv` by parsing, line by line, the regular sources of `k8s-openapi` (types, required
+//! fields, descriptions), `k8s-pb` (protobuf tags, Go markers) and Kubernetes' Go modules (`golang.rs`).
 //!
-//! Run by hand when the version moves: `cargo run -p api --example generate`, with the OpenAPI document of a real
-//! API server (`kubectl get --raw /openapi/v2`) as its argument to make `testdata/server.tsv` from that as well.
-//! Not a build script, because on a fresh machine neither source is there at build time. Both sources are machine-written and regular, so lines
-//! are read, not Rust.
+//! Run `cargo run -p api --example generate` after a version upgrade. Pass the output of
+//! `kubectl get --raw /openapi/v2` as a file to regenerate `testdata/server.tsv` too. This is not a build
+//! script because a fresh machine lacks the sources at build time.
 
 pub(crate) mod digest;
 pub(crate) mod golang;
@@ -42,8 +40,8 @@ fn write(file: &Path, text: &str) -> io::Result<()> {
     fs::write(file, text)
 }
 
-/// The source folders of k8s-openapi and k8s-pb, as cargo knows them. Where they were never needed, cargo fetches
-/// them now: what nothing compiles is not there yet on a fresh machine.
+/// The source folders of k8s-openapi and k8s-pb. Cargo fetches them if necessary, because a fresh machine has
+/// only the crates that were compiled.
 pub(crate) fn sources() -> Option<(PathBuf, PathBuf)> {
     known_sources("--offline").or_else(|| known_sources("--locked"))
 }
@@ -61,10 +59,10 @@ fn known_sources(how: &str) -> Option<(PathBuf, PathBuf)> {
     Some(found).filter(|(openapi, pb)| openapi.exists() && pb.exists())
 }
 
-/// The whole table.
+/// Generates the table.
 ///
 /// # Errors
-/// When a source cannot be read or is not as regular as it was.
+/// When a source cannot be read or has an unexpected format.
 pub(crate) fn table(openapi: &Path, pb: &Path, zeros: &golang::Zeros) -> io::Result<String> {
     let messages = messages(pb)?;
     let mut types = BTreeMap::new();
@@ -75,7 +73,7 @@ pub(crate) fn table(openapi: &Path, pb: &Path, zeros: &golang::Zeros) -> io::Res
     }
     let lists: Vec<_> = types.values().filter_map(|t| list_type(t, &messages)).collect();
     types.extend(lists.into_iter().map(|t| (t.name.clone(), t)));
-    let mut out = String::from("# Made by examples/generate.rs from k8s-openapi and k8s-pb. Do not edit.\n");
+    let mut out = String::from("# Made by examples/generate from k8s-openapi and k8s-pb. Do not edit.\n");
     for t in types.values() {
         write_type(&mut out, t, &messages, zeros);
     }
@@ -242,7 +240,8 @@ impl<'a> Parser<'a> {
     }
 }
 
-/// `api.core.v1.PodSpec` of a Rust path; packages whose names have dashes lose them in Rust.
+/// Converts a Rust path to a definition name such as `api.core.v1.PodSpec`, restoring dashes in package
+/// names.
 fn definition_name(path: &str) -> String {
     path.replace("apiextensions_apiserver", "apiextensions-apiserver")
         .replace("kube_aggregator", "kube-aggregator")
@@ -314,7 +313,7 @@ fn write_type(out: &mut String, t: &Definition, messages: &Messages, zeros: &gol
     writeln!(out, "T\t{name}\t{}\t{atomic}\t{whole}\t{description}", kinds.join(",")).expect("to a string");
     let required = t.schema.list("required");
     for (json, schema) in t.schema.fields("properties") {
-        // An object's type stands beside its message.
+        // apiVersion and kind are in the envelope, not in the message.
         let typed = !t.kinds.is_empty() && matches!(json.as_str(), "apiVersion" | "kind");
         let field = if typed { None } else { message_field(messages, &t.name, json) }.unwrap_or_default();
         // k8s-openapi makes these required for its own convenience.

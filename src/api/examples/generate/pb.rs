@@ -109,7 +109,7 @@ fn resolve(package: &str, kind: &str) -> Option<String> {
     Some(package.join("."))
 }
 
-/// The text of a comment without markers, as Kubernetes' generator joins it: paragraphs by empty lines.
+/// A comment's text without markers, joined into paragraphs as Kubernetes' generator does.
 pub(crate) fn prose(doc: &[String]) -> String {
     let mut out = String::new();
     for line in doc.iter().map(|l| l.trim()).take_while(|l| *l != "---").filter(|l| !l.starts_with('+')) {
@@ -122,7 +122,7 @@ pub(crate) fn prose(doc: &[String]) -> String {
             out.push_str(line);
         }
     }
-    // prost makes links of bare addresses.
+    // prost wraps bare URLs in angle brackets.
     out.trim().replace("<http", "http").replace('>', "")
 }
 

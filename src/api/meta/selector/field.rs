@@ -1,4 +1,4 @@
-//! Field selectors: equality of fields. Which fields a kind offers is left to `fields`.
+//! Field selectors, which compare fields for equality. The supported fields are in `selectable_fields`.
 
 use std::fmt;
 
@@ -9,7 +9,7 @@ use crate::{Result, Status};
 pub struct FieldTerm {
     /// The field's path (`spec.nodeName`).
     pub field: String,
-    /// Whether it must equal the value, or must not.
+    /// True for `=`, false for `!=`.
     pub equal: bool,
     /// The value.
     pub value: String,
@@ -51,17 +51,17 @@ impl FieldSelector {
         &self.terms
     }
 
-    /// The same conditions and one more: that a field has this value.
+    /// Adds the condition `field=value`.
     #[must_use]
     pub fn and(mut self, field: &str, value: &str) -> Self {
         self.terms.push(FieldTerm { field: field.to_owned(), equal: true, value: value.to_owned() });
         self
     }
 
-    /// The same conditions on fields of other names.
+    /// Maps every field name through `name`.
     ///
     /// # Errors
-    /// What `name` makes of a field that it does not know.
+    /// Returns the error of `name`.
     pub fn renamed(mut self, name: impl Fn(&str) -> Result<String>) -> Result<Self> {
         for term in &mut self.terms {
             term.field = name(&term.field)?;
@@ -79,7 +79,7 @@ impl FieldSelector {
         self.terms.iter().all(|term| term.matches(field(&term.field)))
     }
 
-    /// The value that a field must have, where the selector says so (`metadata.name=x`).
+    /// The value that the selector requires a field to equal, if any (`metadata.name=x`).
     pub fn required(&self, field: &str) -> Option<&str> {
         self.terms.iter().find(|t| t.equal && t.field == field).map(|t| t.value.as_str())
     }

@@ -1,4 +1,4 @@
-//! The grammar of label selectors, with apimachinery's texts.
+//! The label selector parser, with apimachinery's error messages.
 
 use super::{Operator, Requirement, joined};
 use crate::meta::{
@@ -38,7 +38,7 @@ impl<'a> Parser<'a> {
         Self { tokens, at: 0 }
     }
 
-    /// The next token where `in` and `notin` are words like any other.
+    /// The next token, treating `in` and `notin` as identifiers.
     fn peek(&self) -> (Token, &'a str) {
         match self.raw() {
             (Token::In | Token::NotIn, literal) => (Token::Word, literal),

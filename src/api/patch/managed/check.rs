@@ -1,4 +1,5 @@
-//! Type checks of an applied configuration: undeclared fields, values of other types, duplicate items of a list.
+//! Type checks of an applied configuration: undeclared fields, values of other types, duplicate items of a
+//! list.
 
 use serde_json::Value;
 
@@ -11,7 +12,7 @@ use crate::{
     schema::view::{Kind, Parts, Scalar, View},
 };
 
-/// All mistakes in an applied object.
+/// Collects all type errors in an applied object.
 pub(super) fn check_fields(view: View<'_>, map: &Fields, at: &str, mistakes: &mut Vec<String>) {
     for (name, value) in map {
         let at = format!("{at}.{name}");

@@ -1,5 +1,5 @@
-//! The annotation `last-applied-configuration` of client-side apply: kubectl may take over its fields, and server-side
-//! apply keeps it up to date, so that users can return to client-side apply.
+//! The annotation `last-applied-configuration` of client-side apply: kubectl may take over its fields, and
+//! server-side apply keeps it up to date, so that users can return to client-side apply.
 
 use serde_json::Value;
 
@@ -12,7 +12,7 @@ use crate::{Object, schema::view::View};
 /// Manager of `kubectl apply --server-side`.
 const KUBECTL: &str = "kubectl";
 const ANNOTATION: &str = "kubectl.kubernetes.io/last-applied-configuration";
-/// Size limit of the annotation, bytes: that of all annotations together.
+/// The annotation's size limit in bytes, which is the limit for all annotations together.
 const MOST: usize = 256 << 10;
 
 /// Fields of the last client-side apply that have not changed since.

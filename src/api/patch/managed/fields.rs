@@ -1,8 +1,8 @@
 //! Sets of fields in the format of `managedFields` (FieldsV1): a tree of JSON objects.
 //!
-//! A key is a path element: `f:NAME` a field, `k:{…}` a list item by its keys, `v:…` an item by its value, `i:N` by its
-//! index. Its value holds the path elements below it. An element is a member of the set if its value is empty or contains
-//! `.`. Keeps true: every element is a member or has members below it.
+//! A key is a path element: `f:NAME` a field, `k:{…}` a list item by its keys, `v:…` an item by its value,
+//! `i:N` by its index. Its value holds the path elements below it. An element is a member of the set if its
+//! value is empty or contains `.`. Every element is a member or has members below it.
 
 use serde_json::{Map, Value};
 
@@ -111,7 +111,7 @@ fn collect(fields: &Fields, prefix: &str, paths: &mut Vec<String>) {
     elements(fields).for_each(|(key, below)| collect(below, &at(key), paths));
 }
 
-/// A key as part of such a path.
+/// Formats one key as an element of a field path.
 pub(super) fn path_element(key: &str) -> String {
     match key.split_once(':') {
         Some(("f", name)) => format!(".{name}"),

@@ -1,6 +1,6 @@
-//! Cases with the results of Kubernetes' own library, `testdata/managed.txt`. A case is the history of an object: a line
-//! with a request (`apply` or `update`, with `!` for `force`; the manager and its subresource; the body) is followed by
-//! the resulting object or the error. `testdata/managed-random.txt` has histories that were drawn at random.
+//! Compares with results recorded from Kubernetes' own library. Each case in `testdata/managed.txt` is an
+//! object's history: a request line (`apply` or `update`, with `!` for `force`; manager and subresource;
+//! body) is followed by the resulting object or error. `testdata/managed-random.txt` has random histories.
 
 use std::sync::Arc;
 

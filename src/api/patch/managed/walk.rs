@@ -23,11 +23,12 @@ impl Difference {
     }
 }
 
-/// Fields that no manager owns, by name: whole where nothing is below the name, or else only those below it.
+/// A tree of the fields that no manager owns. A leaf excludes the whole field; an inner node only its listed
+/// children.
 #[derive(Clone, Copy, Default)]
 pub(super) struct Unowned(pub(super) &'static [(&'static str, Unowned)]);
 
-/// Compares an object with an older one, but for the unowned fields.
+/// Compares an object with an older one, ignoring the unowned fields.
 pub(super) fn compare_fields(view: View<'_>, old: &Fields, new: &Fields, unowned: Unowned) -> Difference {
     let mut difference = Difference::default();
     let added = new.keys().filter(|name| !old.contains_key(*name));
@@ -78,8 +79,8 @@ fn compare_items(view: View<'_>, old: &[Value], new: &[Value], difference: &mut 
     }
 }
 
-/// How two values of one type merge. If both are null or empty, one replaces the other: null and empty are different
-/// values.
+/// How two values of one type merge. If both are null or empty, one replaces the other: null and empty are
+/// different values.
 fn parts(view: View<'_>, one: &Value, other: &Value) -> Parts {
     match (view.parts(one), view.parts(other)) {
         _ if is_empty(one) && is_empty(other) => Parts::None,
@@ -183,7 +184,8 @@ fn merge(view: View<'_>, live: &mut Value, applied: &Value) {
     }
 }
 
-/// Merges list items. Applied items keep their order in the configuration; other items keep their places between them.
+/// Merges list items. Applied items keep their order in the configuration; other items keep their places
+/// between them.
 fn merge_items(view: View<'_>, live: &mut Vec<Value>, applied: &[Value]) {
     let wanted: Vec<String> = applied.iter().map(|item| key(view, item)).collect();
     let old = std::mem::take(live);

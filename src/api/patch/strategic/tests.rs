@@ -28,7 +28,7 @@ fn lists_merge_by_key() {
         pod(json!([{"name": "b", "image": "2"}])),
         pod(json!([{"name": "a", "image": "1"}, {"name": "b", "image": "2"}])),
     );
-    // A new item goes before what only the server has.
+    // A new item goes before server-only items.
     check(
         "Pod",
         pod(two.clone()),
@@ -126,7 +126,7 @@ fn order_is_set() {
     assert!(apply("Pod", &pod(four), &disorder).unwrap_err().starts_with("400: The order in patch list"));
 }
 
-/// Answers of Kubernetes' own library.
+/// The expected values come from Kubernetes' own library.
 #[test]
 fn several_items_of_one_key_and_other_rarities() {
     let ports = |list: Value| json!({"spec": {"ports": list}});
@@ -150,7 +150,7 @@ fn several_items_of_one_key_and_other_rarities() {
         json!({"spec": {"$setElementOrder/containers": []}}),
         names(&["a", "b"]),
     );
-    // What is deleted and made again goes before what the patch does not name.
+    // A deleted and re-added item goes before the items that the patch does not name.
     let again = pod(json!([{"name": "b", "$patch": "delete"}, {"name": "b"}]));
     check("Pod", names(&["a", "b", "c"]), again, names(&["b", "a", "c"]));
     let replaced = json!({"spec": {"tolerations": [{"$patch": "replace"}, {"key": "b"}]}});

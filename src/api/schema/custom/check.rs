@@ -1,6 +1,6 @@
-//! Validation of a value by a compiled schema, in Kubernetes' words.
+//! Validates a value against a compiled schema, with Kubernetes' error messages.
 //!
-//! Keeps true: a value that is as it was in the old object is right, whatever the schema says today.
+//! A value that is unchanged from the old object is always accepted (validation ratcheting).
 
 use std::collections::HashMap;
 
@@ -14,10 +14,10 @@ use crate::meta::{
 
 type Errors = Vec<FieldError>;
 
-/// Mistakes after which no further value is looked at: an object may have a million.
+/// Validation stops after this many errors, because an object could have a million.
 const MOST_ERRORS: usize = 1000;
 
-/// All mistakes in a value.
+/// Collects all errors in a value.
 pub(super) fn value(node: &Node, value: &Value, old: Option<&Value>, at: &Trail<'_>, errors: &mut Errors) {
     let before = errors.len();
     if before >= MOST_ERRORS {
@@ -72,7 +72,7 @@ fn has_type(node: &Node, value: &Value) -> bool {
     }
 }
 
-/// Integers that Go's int64 does not hold are numbers.
+/// The JSON type name. Integers beyond Go's int64 count as `number`.
 fn type_name(value: &Value) -> &'static str {
     if value.is_u64() && !value.is_i64() { "number" } else { object::type_name(value) }
 }
@@ -154,7 +154,7 @@ fn list(node: &Node, items: &[Value], old: Option<&Vec<Value>>, at: &Trail<'_>, 
     }
     if let Some(of) = &node.items {
         for (i, item) in items.iter().enumerate() {
-            // Items of a map are known by their keys; those of other lists have no identity.
+            // Only the items of a map list can be correlated with old ones, by their keys.
             let same = |other: &&Value| node.list == List::Map && key(node, other) == key(node, item);
             let old = old.and_then(|old| old.iter().find(same));
             value(of, item, old, &Trail::Index(at, i), errors);
@@ -166,7 +166,7 @@ fn list(node: &Node, items: &[Value], old: Option<&Vec<Value>>, at: &Trail<'_>, 
     }
 }
 
-/// What an item of a set or a map is known by.
+/// The identity of an item in a set or map list.
 pub(super) fn key(node: &Node, item: &Value) -> Value {
     if node.list == List::Set {
         return item.clone();
@@ -175,7 +175,7 @@ pub(super) fn key(node: &Node, item: &Value) -> Value {
     Value::Object(keys.collect())
 }
 
-/// Items of a set, and keys of a list that is a map, are unique; each that is not is reported once.
+/// Reports each duplicate item of a set, or duplicate key of a map list, once.
 fn duplicates(node: &Node, items: &[Value], at: &Trail<'_>) -> Errors {
     let mut errors = Vec::new();
     if node.list == List::Atomic {
@@ -224,7 +224,7 @@ fn fields(node: &Node, map: &Fields, old: Option<&Fields>, at: &Trail<'_>, error
     }
 }
 
-/// The mistakes of a value by each of several schemas.
+/// The errors of a value against each of several schemas.
 fn each(nodes: &[Node], of: &Value, at: &Trail<'_>) -> Vec<Errors> {
     let mistakes = |node| {
         let mut errors = Vec::new();
@@ -234,7 +234,7 @@ fn each(nodes: &[Node], of: &Value, at: &Trail<'_>) -> Vec<Errors> {
     nodes.iter().map(mistakes).collect()
 }
 
-/// The mistakes by the schema that comes closest.
+/// The errors of the schema with the fewest.
 fn closest(each: Vec<Errors>) -> Errors {
     each.into_iter().min_by_key(Vec::len).unwrap_or_default()
 }

@@ -6,7 +6,7 @@ use crate::meta::field::{FieldError, Path};
 const PER_RULE: u64 = 10_000_000;
 /// Limit for all expressions of a schema.
 const PER_SCHEMA: u64 = 100_000_000;
-/// Number of expressions with an error of their own when the whole schema exceeds its limit: the most expensive ones.
+/// When the whole schema exceeds its limit, this many of the most expensive expressions are reported.
 const NAMED: usize = 4;
 
 /// Estimated costs of all expressions.

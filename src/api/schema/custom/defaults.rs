@@ -1,4 +1,4 @@
-//! Whether the defaults in a schema fit it.
+//! Validates the defaults in a schema against that schema.
 
 use serde_json::Value;
 
@@ -7,17 +7,18 @@ use crate::meta::field::{FieldError, Path};
 
 type Errors = Vec<FieldError>;
 
-/// Where a schema stands.
+/// The position of a schema node.
 #[derive(Clone, Copy, PartialEq)]
 pub(super) enum Place {
     Root,
-    /// In the type or the metadata of a resource.
+    /// Within the `apiVersion`, `kind` or `metadata` of a resource.
     Metadata,
     Field,
 }
 
 impl Node {
-    /// Checks the root: the object, its type and its name have no defaults, since clients must give them.
+    /// Checks that the root is not nullable, and that `apiVersion`, `kind` and `metadata` have no defaults,
+    /// because clients must set them.
     pub(super) fn check_root(&self, path: &Path, errors: &mut Errors) {
         if self.nullable {
             errors
@@ -32,7 +33,7 @@ impl Node {
                     errors.push(FieldError::forbidden(&at.child("default"), text));
                 }
             };
-            // Whether the schema is structural says the same of the metadata itself.
+            // The structural check already covers `metadata` itself.
             if field != "metadata" {
                 forbid(node, &at);
             }
@@ -40,8 +41,8 @@ impl Node {
         }
     }
 
-    /// Defaults are stored as they stand: they must fit without the defaults within them. Those of additional properties
-    /// are not looked at: Kubernetes has always taken them.
+    /// Validates defaults as written, without applying nested defaults. Defaults of `additionalProperties`
+    /// are not checked, because Kubernetes has always accepted them.
     pub(super) fn check_defaults(&self, place: Place, path: &Path, errors: &mut Errors) {
         if let Some(default) = &self.default {
             let at = path.child("default");
@@ -65,7 +66,7 @@ impl Node {
     fn misfits(&self, default: &Value, place: Place) -> Errors {
         let (root, mut pruned, mut unknown, mut errors) =
             (Path::root(), default.clone(), Vec::new(), Vec::new());
-        // Metadata has more fields than a schema says.
+        // Metadata may have fields that the schema does not declare.
         if place != Place::Metadata {
             self.prune(&mut pruned, &Trail::Root(&root), &mut unknown);
         }
@@ -80,7 +81,7 @@ impl Node {
     }
 }
 
-/// A mistake within the value at a path.
+/// Prefixes an error's field with the path `at`.
 fn below(at: &Path, mistake: FieldError) -> FieldError {
     let field = match mistake.field.as_str() {
         "<nil>" => at.to_string(),

@@ -1,5 +1,5 @@
-//! Resources within an object, and the object as one: their type and metadata have the types and forms that they have
-//! everywhere, whatever the schema says.
+//! Checks `apiVersion`, `kind` and `metadata` of a custom resource and its embedded resources. These fields
+//! have fixed types and formats, regardless of the schema.
 
 use serde_json::{Map, Value};
 
@@ -19,7 +19,7 @@ use crate::{
 };
 
 type Fields = Map<String, Value>;
-/// A check of a text; returns the mistakes.
+/// Validates a string and returns the errors.
 type Rule = fn(&str) -> Vec<String>;
 
 /// The fields that every resource has.
@@ -29,7 +29,7 @@ pub(super) fn object_meta() -> Option<&'static Type> {
     table().named("apimachinery.pkg.apis.meta.v1.ObjectMeta")
 }
 
-/// Why a value is no metadata, in the words of Go's decoder.
+/// The error of Go's decoder if the value is not a valid ObjectMeta.
 fn no_metadata(value: &Value) -> Option<String> {
     if !value.is_object() && !value.is_null() {
         let got = builtin::go_name(value);
@@ -55,7 +55,7 @@ impl Root {
 }
 
 impl Node {
-    /// The first type or metadata of a resource within a value that is of a wrong type.
+    /// The first mistyped `apiVersion`, `kind` or `metadata` of an embedded resource in the value.
     fn misfit(&self, value: &Value, at: &Trail<'_>) -> Option<FieldError> {
         match value {
             Value::Object(map) => map.iter().find_map(|(name, field)| {
@@ -112,7 +112,7 @@ fn wrong_type(field: &str, text: &str) -> Option<String> {
     (!why.is_empty()).then(|| format!("may have mixed case, but should otherwise match: {why}"))
 }
 
-/// Names, labels and annotations: who makes objects of them later would be refused.
+/// Validates names, labels and annotations, so that objects can later be created from the embedded resource.
 fn metadata(map: &Fields, at: &Path, errors: &mut Vec<FieldError>) {
     let mut check = |at: &Path, text: &str, mistakes: Vec<String>| {
         errors.extend(mistakes.into_iter().map(|why| FieldError::invalid(at, text, why)));

@@ -1,11 +1,11 @@
-//! Defaulting: absent fields get their default, and a null where null is no value counts as absent.
+//! Defaulting: absent fields get their default. Null in a non-nullable field counts as absent.
 
 use serde_json::{Map, Value};
 
 use super::Node;
 
 impl Node {
-    /// Whether anything changed.
+    /// Applies defaults and returns whether anything changed.
     pub(super) fn fill(&self, value: &mut Value) -> bool {
         match value {
             Value::Object(map) => self.fill_fields(map),

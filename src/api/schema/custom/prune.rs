@@ -1,4 +1,4 @@
-//! Pruning: what a schema does not know is left out.
+//! Pruning: removes the fields that a schema does not declare.
 
 use serde_json::Value;
 
@@ -18,7 +18,7 @@ impl Node {
         }
     }
 
-    /// `resource`: whether this is a whole object, whose type and metadata every schema knows.
+    /// Prunes an object's fields. With `resource`, `apiVersion`, `kind` and `metadata` count as declared.
     pub(super) fn prune_fields(
         &self,
         value: &mut Value,
@@ -70,7 +70,7 @@ pub(super) fn whole_numbers(value: &mut Value) {
     }
 }
 
-/// A floating-point number that is an integer, where every integer has one of its own.
+/// Converts a float to an integer if it has no fraction and is in the exactly representable range.
 pub(super) fn whole(value: &Value) -> Option<i64> {
     const EXACT: f64 = 9_007_199_254_740_991.0;
     let number = value.as_f64().filter(|n| value.is_f64() && n.fract() == 0.0 && n.abs() <= EXACT)?;

@@ -1,4 +1,4 @@
-//! The CronTab of the documentation, and every word of the schema language.
+//! Tests with the CronTab from Kubernetes' documentation, and of every schema keyword.
 
 use serde_json::{Value, json};
 
@@ -255,7 +255,7 @@ fn defaulting() {
 
 #[test]
 fn schemas_that_are_not_structural() {
-    /// The mistakes of a schema, and of none below `ok`.
+    /// Asserts the validation errors of a schema.
     fn check(schema: &Value, expect: &[&str]) {
         let errors = Schema::from_open_api(schema, &Path::new("s")).err().unwrap_or_default();
         let mut texts: Vec<_> = errors.iter().map(ToString::to_string).collect();
@@ -292,8 +292,8 @@ fn schemas_that_are_not_structural() {
     }
 }
 
-/// `testdata/objects.txt` has the schema of a spec, then specs, `=>`, and what Kubernetes makes of them: the spec that is
-/// stored, or the mistakes, or why it is no object; behind `?` the fields that it does not know.
+/// `testdata/objects.txt` has the schema of a spec, then lines of `SPEC => RESULT` recorded from Kubernetes.
+/// The result is the stored spec, the validation errors or a decoding error. Unknown fields follow a `?`.
 #[test]
 fn objects_become_what_kubernetes_makes_of_them() {
     let mut lines = include_str!("testdata/objects.txt").lines().skip(2);
@@ -319,7 +319,7 @@ fn outcome(schema: &Schema, mut object: Value) -> String {
     schema.default(&mut object);
     let mut mistakes =
         schema.validate(&object, &Path::root()).iter().map(ToString::to_string).collect::<Vec<_>>();
-    // The file leaves out that rules were not asked.
+    // The file omits the error that says CEL rules were skipped.
     mistakes.retain(|text| !text.starts_with("<nil>: Invalid value: null: some validation rules"));
     mistakes.sort();
     let text = if mistakes.is_empty() { object["spec"].to_string() } else { mistakes.join(" | ") };
@@ -353,7 +353,7 @@ fn metadata_of_resources_within_an_object() {
     check(json!("x"), text);
 }
 
-/// Schemas of a property, and what the official server says about them behind its path.
+/// Property schemas and kube-apiserver's errors for them, without the property's path.
 const PROPERTIES: &[(&str, &[&str])] = &[
     ("{}", &[".type: Required value: must not be empty for specified object fields"]),
     (r#"{"x-kubernetes-preserve-unknown-fields": true}"#, &[]),
@@ -426,7 +426,7 @@ const PROPERTIES: &[(&str, &[&str])] = &[
         r#"{"type": "string", "x-kubernetes-validations": [{"message": "x"}]}"#,
         &[".x-kubernetes-validations[0].rule: Required value: rule is not specified"],
     ),
-    // Defaults of additional properties are taken as they are, and those of metadata may say more than the schema.
+    // Defaults of additional properties are not checked, and metadata defaults may have undeclared fields.
     (r#"{"type": "object", "additionalProperties": {"type": "string", "default": 1}}"#, &[]),
     (
         r#"{"type": "object", "x-kubernetes-embedded-resource": true, "properties": {

@@ -1,5 +1,5 @@
-//! An object as the CEL rules of its schema see it: the types of its fields, and their values as these types. Rules
-//! cannot see unknown fields, even where they are preserved.
+//! Maps schemas to CEL types, and objects to CEL values of those types. Rules cannot see unknown fields, even
+//! preserved ones.
 
 use std::{borrow::Cow, collections::BTreeMap, sync::Arc};
 
@@ -15,12 +15,12 @@ use crate::cel::{
     values::{self, Boxed},
 };
 
-/// Bytes of the longest text, and of the longest list without its brackets, that fit into a request.
+/// The size in bytes of the longest string, or list without its brackets, that fits in a request.
 const TEXT: u64 = validations::REQUEST - 2;
 
 impl Node {
-    /// The type of its values, if rules can see them. `resource` says that it is an object with a type and a name. Sizes
-    /// are those that Kubernetes assumes.
+    /// The node's CEL type, if rules can see it, with the sizes that Kubernetes assumes. `resource` marks an
+    /// object with `apiVersion`, `kind` and `metadata`.
     pub(super) fn seen(&self, name: &str, resource: bool) -> Option<Field> {
         let most = |range: fn(&Rules) -> Range| {
             let most = self.rules.as_deref().and_then(|rules| range(rules).max);
@@ -67,14 +67,14 @@ impl Node {
         })
     }
 
-    /// Bytes of the longest text that an `enum` allows.
+    /// The length in bytes of the longest `enum` value.
     fn longest_option(&self) -> Option<u64> {
         let options = &self.rules.as_deref()?.options;
         let longest = options.iter().map(|option| option.as_str().map_or(0, str::len)).max()?;
         u64::try_from(longest).ok()
     }
 
-    /// The type of an object, and the bytes of its shortest JSON: that with nothing but required fields.
+    /// An object's CEL type, and the size of its shortest JSON, which has only the required fields.
     fn object(&self, name: &str, resource: bool) -> (Object, u64) {
         let mut fields: BTreeMap<String, Field> = BTreeMap::new();
         let mut shortest = 2;
@@ -106,7 +106,7 @@ impl Node {
         self.rules.as_deref().map_or("", |rules| &rules.format)
     }
 
-    /// A value as rules see it.
+    /// Converts a value to CEL.
     pub(super) fn value<'a>(&self, value: &'a Value, resource: bool) -> Boxed<'a> {
         match value {
             Value::Number(number) if self.kind == "number" => {
@@ -137,7 +137,7 @@ impl Node {
         associative(items, keys.collect())
     }
 
-    /// A field that is null is not there.
+    /// Converts an object's fields to CEL. Null fields count as absent.
     fn fields<'a>(&self, map: &'a Map<String, Value>, resource: bool) -> Boxed<'a> {
         let given = map.iter().filter(|(_, value)| !value.is_null());
         let fields = given.filter_map(|(name, value)| {
@@ -160,7 +160,7 @@ impl Node {
     }
 }
 
-/// A text of a format that has a type of its own.
+/// Converts a string whose format has its own CEL type.
 fn formatted(format: &str, text: &str) -> Option<Boxed<'static>> {
     Some(match format {
         "byte" => Box::new(CelBytes::from(format::bytes(text)?)),

@@ -1,6 +1,6 @@
-//! `x-kubernetes-validations`: rules in CEL, compiled with the schema that they are in.
+//! `x-kubernetes-validations`: CEL rules, compiled together with their schema.
 //!
-//! Keeps true: what an update leaves as it was breaks no rule, except for rules about what may change.
+//! On update, a value that is unchanged can violate only transition rules (validation ratcheting).
 
 use cel::common::types::CelOptional;
 use serde_json::Value;
@@ -17,7 +17,7 @@ use crate::{
 
 type Errors = Vec<FieldError>;
 
-/// Size limit of a request, bytes: more values of a schema than fit into it there cannot be.
+/// The request size limit in bytes, which bounds the number of values in an object.
 pub(super) const REQUEST: u64 = 3 << 20;
 const OLD: &str = "oldSelf";
 const REASONS: [(&str, ErrorType); 4] = [
@@ -100,7 +100,7 @@ fn one(node: &Node, own: &Field, rule: &Value, at: &Path, errors: &mut Errors) -
     })
 }
 
-/// The error of an expression, with its rule as Kubernetes shows it.
+/// The error for an invalid expression, with its rule formatted as in Kubernetes.
 fn wrong(rule: &Value, at: &Path, why: &str) -> FieldError {
     let text = |word: &str| Value::from(rule[word].as_str().unwrap_or_default());
     let shown = [
@@ -121,14 +121,15 @@ fn wrong(rule: &Value, at: &Path, why: &str) -> FieldError {
     }
 }
 
-/// Surroundings of a part of a schema.
+/// The context of a schema node.
 #[derive(Clone, Copy)]
 pub(super) struct Around<'a> {
-    /// Where the rules are.
+    /// The path of the node.
     pub(super) path: &'a Path,
     /// The list whose items cannot be correlated with old ones.
     pub(super) apart: Option<&'a Path>,
-    /// How many values of this part an object can have; `None` where a list or a map has no limit.
+    /// The maximum number of this node's values in an object; `None` if an enclosing list or map is
+    /// unbounded.
     pub(super) count: Option<u64>,
 }
 
@@ -167,7 +168,8 @@ impl Node {
         compiled.collect()
     }
 
-    /// Evaluates all rules for an object; updates have its old state. `same` says that only metadata has changed.
+    /// Evaluates all rules for an object; updates have its old state. `same` says that only metadata has
+    /// changed.
     pub(super) fn ask(
         &self,
         new: &Value,
@@ -180,7 +182,7 @@ impl Node {
         let _ = asked.value(self, new, old, same, at);
     }
 
-    /// The field at a path such as `.a['b.c']`, as the end of a field path: `.a[b.c]` where `a` is a map.
+    /// Resolves a rule's `fieldPath` such as `.a['b.c']` to a field path suffix: `.a[b.c]` if `a` is a map.
     fn below(&self, path: &str) -> Option<String> {
         let (mut node, mut rest, mut below) = (self, path, String::new());
         while !rest.is_empty() {
@@ -298,10 +300,10 @@ impl Asked<'_> {
                 }
                 Ok(_) => self.fails(node, at, "no such overload", rule),
                 Err(Failure::Error(why)) => self.fails(node, at, &why, rule),
-                Err(Failure::Dear) => {
+                Err(Failure::CostLimit) => {
                     let text = format!(
                         "'{}': no further validation rules will be run due to call cost exceeds limit for rule: {}",
-                        Failure::Dear,
+                        Failure::CostLimit,
                         rule.name()
                     );
                     self.errors.push(FieldError::invalid(&at.path(), node.kind, text));
@@ -331,7 +333,8 @@ impl Validation {
         if self.message.is_empty() { &self.text } else { &self.message }
     }
 
-    /// Message of a rule that does not hold: that of messageExpression if it is one line, or `message`, or the rule.
+    /// Message of a rule that does not hold: that of messageExpression if it is one line, or `message`, or
+    /// the rule.
     fn words(&self, variables: &[(&str, &dyn cel::common::value::Val)], budget: &mut u64) -> String {
         let made = self.expression.as_ref().and_then(|expression| expression.run(variables, budget).ok());
         if let Some(cel::Value::String(made)) = made

@@ -1,4 +1,4 @@
-//! The defaults of a pod's spec: in a Pod, a static one included, and in a workload's template.
+//! Defaults of a pod spec, for Pods (including static pods) and for pod templates.
 
 use super::{Row, fill, fill_map, visit, visit_map};
 use crate::{Object, rules::resources::of_containers};
@@ -6,7 +6,7 @@ use serde_json::{Map, Value, json};
 
 type Json = Map<String, Value>;
 
-/// The lists of containers, in the order in which Kubernetes looks at them.
+/// The container lists, in the order in which Kubernetes visits them.
 pub const CONTAINERS: [&str; 3] = ["initContainers", "containers", "ephemeralContainers"];
 
 /// Defaults of a pod's spec, relative to it.
@@ -81,7 +81,8 @@ fn default_container(container: &mut Json) {
     default_policy(container, "image", "imagePullPolicy");
 }
 
-/// Fills in a Pod: a template's defaults, and those that would make a template differ from what its author wrote.
+/// Defaults a Pod: the template defaults, plus those that apply only to Pods so that templates stay as
+/// written.
 pub fn default_pod(pod: &mut Object) {
     default_template(pod, "spec");
     fill(pod, "spec", &[("enableServiceLinks", "true")]);
@@ -114,7 +115,7 @@ pub fn default_pod(pod: &mut Object) {
     });
 }
 
-/// A port on the host's network is the host's.
+/// With `hostNetwork`, `hostPort` defaults to `containerPort`.
 fn default_host_port(port: &mut Json) {
     let unset = port.get("hostPort").is_none_or(|port| port.is_null() || *port == 0);
     if let Some(number) = port.get("containerPort").cloned().filter(|_| unset) {
@@ -122,7 +123,7 @@ fn default_host_port(port: &mut Json) {
     }
 }
 
-/// `serviceAccount` is the old name of `serviceAccountName`: both are shown.
+/// Keeps `serviceAccountName` and its deprecated alias `serviceAccount` equal.
 fn default_accounts(spec: &mut Json) {
     let get =
         |name: &str| spec.get(name).and_then(Value::as_str).filter(|v| !v.is_empty()).map(str::to_owned);
@@ -139,7 +140,8 @@ fn default_policy(map: &mut Json, image: &str, policy: &str) {
     }
 }
 
-/// The default `imagePullPolicy`. An image without a tag or digest, or with the tag `latest`, may change under its name.
+/// The default `imagePullPolicy`. An image without a tag or digest, or with the tag `latest`, may change
+/// under its name.
 pub fn pull_policy(image: &str) -> &'static str {
     let last = image.rsplit('/').next().unwrap_or_default();
     let (name, digest) = last.split_once('@').map_or((last, false), |(name, _)| (name, true));
@@ -147,7 +149,7 @@ pub fn pull_policy(image: &str) -> &'static str {
     if may_change { "Always" } else { "IfNotPresent" }
 }
 
-/// A limit without a request asks for what it limits.
+/// A missing request defaults to the limit.
 fn default_requests(resources: &mut Json) {
     let Some(Value::Object(limits)) = resources.get("limits").cloned() else { return };
     let requests = resources.entry("requests").or_insert_with(|| json!({}));

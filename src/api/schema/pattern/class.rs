@@ -1,5 +1,5 @@
-//! Classes of characters: Go's syntax in Rust's, and their weights. `\d`, `\s` and `\w` are ASCII in Go; brackets do not
-//! nest there, and `&&`, `~~` and `--` are no operators.
+//! Translates character classes from Go's syntax to Rust's, and computes their weights. In Go, `\d`, `\s` and
+//! `\w` are ASCII-only, brackets do not nest, and `&&`, `~~` and `--` are not operators.
 
 use std::{collections::BTreeMap, fmt::Write};
 
@@ -7,8 +7,8 @@ use regex::Regex;
 
 use super::scan::{BAD_RANGE, character, mistake, next, skip, taken};
 
-/// Compiled sizes, bytes: an empty class, a range within ASCII, another character, another range, what a negation adds,
-/// and the most that Unicode classes take.
+/// Compiled sizes in bytes of: an empty class, an ASCII range, a non-ASCII character, a non-ASCII range, a
+/// negation, and the largest Unicode classes.
 const EMPTY: usize = 64;
 const ASCII: usize = 8;
 const SINGLE: usize = 160;
@@ -17,10 +17,10 @@ pub(super) const NEGATION: usize = 1024;
 const UNICODE: usize = 48 << 10;
 /// Ranges of the largest Unicode class.
 const UNICODE_RANGES: usize = 800;
-/// All codes.
+/// The number of Unicode code points.
 const CODES: usize = 0x11_0000;
 
-/// A class that nothing is in: Rust has no surrogates.
+/// A class that matches nothing. It replaces surrogates, which Rust does not support.
 const NOTHING: &str = "[a&&b]";
 const PERL: [(char, &str); 3] = [('d', "0-9"), ('s', r"\t\n\f\r "), ('w', "0-9A-Za-z_")];
 const POSIX: [&str; 14] = [
@@ -31,12 +31,12 @@ const POSIX: [&str; 14] = [
 /// The Unicode classes of a pattern: their plain names, and how each was written.
 pub(super) type Names<'a> = BTreeMap<String, &'a str>;
 
-/// Whether the library knows a Unicode class.
+/// Whether the regex crate knows a Unicode class.
 pub(super) fn exists(name: &str) -> bool {
     Regex::new(&format!(r"\p{{{name}}}{{0}}")).is_ok()
 }
 
-/// A class while it is read.
+/// A class that is being parsed.
 #[derive(Default)]
 pub(super) struct Class<'a> {
     /// The class in Rust's syntax, without its brackets.
@@ -44,9 +44,9 @@ pub(super) struct Class<'a> {
     pub(super) names: Names<'a>,
     size: usize,
     ranges: usize,
-    /// The library sorts all ranges again for each one more.
+    /// The work of sorting: the regex crate re-sorts all ranges for each added one.
     sorting: usize,
-    /// The library looks at each code to find its other cases.
+    /// The number of code points, each of which the regex crate visits for case folding.
     codes: usize,
 }
 
@@ -54,11 +54,11 @@ impl<'a> Class<'a> {
     /// Compiled size, bytes.
     pub(super) fn size(&self, fold: bool) -> usize {
         let unicode = if self.names.is_empty() { 0 } else { UNICODE };
-        // Other cases double the ranges, and those of `k` and `s` are no ASCII.
+        // Case folding doubles the ranges, and `k` and `s` also fold to non-ASCII characters.
         EMPTY + unicode + if fold { 2 * (self.size + SINGLE) } else { self.size }
     }
 
-    /// Weight of what the library does once, however often the class is repeated.
+    /// The weight of compile-time work that is done once, however often the class is repeated.
     pub(super) fn work(&self, fold: bool) -> usize {
         self.sorting + if fold { self.codes / 2 } else { 0 }
     }
@@ -89,7 +89,7 @@ impl<'a> Class<'a> {
         self.count(size, 1, (high - low + 1) as usize);
     }
 
-    /// Reads a class in brackets. `names_end` says whether a text still has a `:]`.
+    /// Parses a bracketed class. `names_end` returns whether the remaining text contains `:]`.
     pub(super) fn brackets(
         &mut self,
         rest: &mut &'a str,

@@ -1,15 +1,15 @@
-//! The smallest parts of a pattern in Go's syntax: characters, escaped or not, and counts. Each function takes its part
-//! from the front of `rest`.
+//! Scans the tokens of a pattern in Go's syntax: characters, escapes and repeat counts. Each function
+//! consumes its token from the front of `rest`.
 
 pub(super) const TOO_LARGE: &str = "expression too large";
 pub(super) const BAD_RANGE: &str = "invalid character class range";
 
-/// Bytes of a pattern that an error repeats, at most.
+/// The maximum number of pattern bytes quoted in an error.
 const SHOWN: usize = 256;
 /// Escaped letters that stand for a control character.
 const CONTROLS: [(char, u32); 6] = [('a', 7), ('t', 9), ('n', 10), ('v', 11), ('f', 12), ('r', 13)];
 
-/// An error as Go words it: the reason and the part to blame.
+/// An error in Go's wording: the reason and the offending part.
 pub(super) fn mistake(why: &str, part: &str) -> String {
     let more = if part.len() > SHOWN { "..." } else { "" };
     format!("error parsing regexp: {why}: `{}{more}`", &part[..part.floor_char_boundary(SHOWN)])
@@ -26,12 +26,12 @@ pub(super) fn next(rest: &mut &str) -> Option<char> {
     Some(c)
 }
 
-/// Takes a prefix if it is there.
+/// Consumes `prefix` if present.
 pub(super) fn skip(rest: &mut &str, prefix: &str) -> bool {
     rest.strip_prefix(prefix).map(|behind| *rest = behind).is_some()
 }
 
-/// The code of a character. It is no `char`, since Go lets an escape name a surrogate.
+/// Scans a code point. It is a `u32` because Go allows escaped surrogates.
 pub(super) fn character(rest: &mut &str) -> Result<u32, String> {
     let start = *rest;
     if !skip(rest, r"\") {
@@ -40,7 +40,7 @@ pub(super) fn character(rest: &mut &str) -> Result<u32, String> {
     let c = next(rest).ok_or_else(|| mistake("trailing backslash at end of expression", ""))?;
     let octal = rest.chars().take(2).take_while(|c| c.is_digit(8)).count();
     let code = match c {
-        // One digit but 0 would refer to a group.
+        // A single nonzero digit would be a backreference.
         '0'..='7' if c == '0' || octal > 0 => {
             *rest = &rest[octal..];
             u32::from_str_radix(&taken(start, rest)[1..], 8).ok()
@@ -69,7 +69,7 @@ fn hexadecimal(rest: &mut &str) -> Option<u32> {
     code
 }
 
-/// The least and the most of `*`, `+`, `?`, `{2}`, `{2,}` or `{2,3}`. Nothing is taken of a brace that is itself.
+/// Scans the minimum and maximum of `*`, `+`, `?`, `{2}`, `{2,}` or `{2,3}`. A literal brace is not consumed.
 pub(super) fn counts(rest: &mut &str) -> Option<(usize, Option<usize>)> {
     let mut ahead = *rest;
     let counts = match next(&mut ahead)? {

@@ -1,7 +1,7 @@
-//! A pattern in Go's syntax becomes one in Rust's, and is weighed on the way.
+//! Translates a pattern from Go's syntax to Rust's and computes its weight, in one pass without recursion.
 //!
-//! Keeps true: one pass without recursion. No text of the user passes unread, so that nothing has a meaning that only Rust
-//! gives it. Groups capture nothing, and flags are written on each part that they concern.
+//! No input is copied unparsed, so Rust-only syntax never takes effect. Groups become non-capturing, and
+//! flags are repeated on each part that they affect.
 
 use std::fmt::Write;
 
@@ -14,15 +14,15 @@ use super::{
 const LONGEST: usize = 64 << 10;
 /// Weight limit of a pattern: enough for the largest class, repeated as often as Go allows.
 const HEAVIEST: usize = 56 << 20;
-/// Go's limits: of the depth, and of a repeat count times those around it.
+/// Go's limits on nesting depth and on the product of nested repeat counts.
 const DEEPEST: usize = 1000;
 const REPEAT: usize = 1000;
-/// Weights: of any pattern, of a byte of its translation, and of a state of its automaton.
+/// The base weight of a pattern, and the weights per translated byte and per automaton state.
 const BASE: usize = 16 << 10;
 const BYTE: usize = 8;
 const STATE: usize = 32;
 
-/// Escapes that match between characters, and what they are in Rust.
+/// Zero-width assertions and their Rust equivalents.
 const BOUNDARIES: [(&str, &str); 4] =
     [(r"\A", r"\A"), (r"\z", r"\z"), (r"\b", r"(?-u:\b)"), (r"\B", r"(?-u:\B)")];
 
@@ -51,7 +51,7 @@ struct Part {
     /// Compiled size, bytes.
     size: usize,
     depth: usize,
-    /// The largest product of repeat counts within each other; 0 without any.
+    /// The largest product of nested repeat counts; 0 without repetition.
     times: usize,
     is_repetition: bool,
 }
@@ -60,7 +60,7 @@ struct Part {
 #[derive(Default)]
 struct Group {
     flags: Flags,
-    /// The last part, which a repetition would take, and all before it.
+    /// The last part, to which a repetition would apply, and all parts before it.
     last: Option<Part>,
     before: Part,
     alternatives: usize,
@@ -82,19 +82,19 @@ impl Group {
 struct Translator<'a> {
     whole: &'a str,
     rest: &'a str,
-    /// Bytes from the last `:]` to the end: without it, each `[:` would search all that follows.
+    /// The distance from the last `:]` to the end. It saves each `[:` from searching the rest of the pattern.
     last_name: usize,
     text: String,
     group: Group,
     around: Vec<Group>,
-    /// Weight beside the compiled size.
+    /// The weight of compile-time work, in addition to the compiled size.
     work: usize,
     names: Names<'a>,
 }
 
 pub(super) fn translate(whole: &str) -> Result<Translated<'_>, String> {
     if whole.len() > LONGEST {
-        return Err(mistake(&format!("{TOO_LARGE} (it may have {LONGEST} bytes)"), whole));
+        return Err(mistake(&format!("{TOO_LARGE} (the limit is {LONGEST} bytes)"), whole));
     }
     let last_name = whole.rfind(":]").map_or(usize::MAX, |at| whole.len() - at);
     let mut translator = Translator { whole, rest: whole, last_name, ..Translator::default() };
@@ -133,7 +133,7 @@ impl<'a> Translator<'a> {
             Some('|') => {
                 self.group.settle();
                 self.group.before.size += 2 * STATE;
-                // The library unites alternatives that are classes one by one.
+                // The regex crate merges alternatives that are classes one at a time.
                 self.group.alternatives += 1;
                 self.work += self.group.alternatives / 4;
                 self.text.push('|');
@@ -195,7 +195,7 @@ impl<'a> Translator<'a> {
         self.names.extend(class.names);
     }
 
-    /// Repeats the last part. The operator began at `start`, and one directly before it at `earlier`.
+    /// Repeats the last part. The operator begins at `start`, and a directly preceding one at `earlier`.
     fn repeat(
         &mut self,
         (least, most): (usize, Option<usize>),
@@ -217,10 +217,10 @@ impl<'a> Translator<'a> {
         if last.times > REPEAT {
             return Err(mistake("invalid repeat count", taken(start, self.rest)));
         }
-        // Beyond the limit the size need not be exact, and so cannot overflow.
+        // Clamp at the limit to avoid overflow: larger sizes need not be exact.
         last.size = ((last.size + 2 * STATE) * count.max(1) + STATE).min(HEAVIEST);
         last.depth += 1;
-        // Flags may stand between two operators.
+        // Two repetitions can follow each other if flags separate them.
         if std::mem::replace(&mut last.is_repetition, true) {
             self.text.insert_str(last.start, "(?:");
             self.text.push(')');
@@ -260,7 +260,7 @@ impl<'a> Translator<'a> {
         let inner = std::mem::replace(&mut self.group, outer).settle();
         self.group.last = Some(Part { size: inner.size + STATE, depth: inner.depth + 1, ..inner });
         self.text.push(')');
-        // The library goes through a group again for each one around it.
+        // The regex crate traverses a group once more for each enclosing group.
         self.work += self.text.len() - inner.start;
         Ok(())
     }

@@ -1,10 +1,11 @@
-//! Patterns beside Go's answers, and their limits.
+//! Tests of patterns against Go's results, and of their limits.
 
 use serde_json::{Value, json};
 
 use super::*;
 
-/// Recorded answers of Go's `regexp`, one list a line: a pattern and its error, or a pattern, a text and all matches.
+/// Results recorded from Go's `regexp`, one list per line: a pattern and its error, or a pattern, a string
+/// and all matches.
 #[test]
 fn patterns_mean_what_they_mean_in_go() {
     let mut wrong = Vec::new();
@@ -71,7 +72,7 @@ fn patterns_beyond_the_limits_are_refused_before_they_are_compiled() {
     }
 }
 
-/// The library's limit is twice the weight, so that a part that takes more than estimated still compiles.
+/// The regex crate's size limit is twice the weight, so that an underestimated part still compiles.
 #[test]
 fn weights_cover_the_compiled_size() {
     let parts = r"a é . (?s:.) \w \W [^a] [^é] [à-\x{10fffe}] (?i:k) (?i:[a-z]) (?i:[à-ӿ]) (a|bc|) a* \b \pL \PL \pC \p{Ll}
@@ -86,7 +87,7 @@ fn weights_cover_the_compiled_size() {
     }
 }
 
-/// A pattern of 50 MiB by its weight, which compiles at once: the class is a small one.
+/// A pattern with a weight of 50 MiB that compiles quickly, because its class is small.
 fn heavy(number: usize) -> String {
     format!(r"^{number}\p{{Zl}}{{1000}}")
 }

@@ -1,4 +1,5 @@
-//! `x-kubernetes-list-type`, `x-kubernetes-list-map-keys` and `x-kubernetes-map-type`: how lists and objects are merged.
+//! `x-kubernetes-list-type`, `x-kubernetes-list-map-keys` and `x-kubernetes-map-type`: how lists and objects
+//! are merged.
 
 use std::collections::BTreeSet;
 
@@ -48,7 +49,7 @@ pub(super) fn check(schema: &Value, path: &Path, errors: &mut Errors) {
     }
 }
 
-/// Items of a set are compared as a whole.
+/// Checks that the items of a set are atomic.
 fn set(items: &Value, at: &Path, errors: &mut Errors) {
     let (word, whole) = match kind(items) {
         "object" => (MAP, items[MAP] == "atomic"),
@@ -61,7 +62,7 @@ fn set(items: &Value, at: &Path, errors: &mut Errors) {
     }
 }
 
-/// Items of a map are found by scalar fields that every item has.
+/// Checks that the keys of a map list are scalar fields that every item has.
 fn map(schema: &Value, path: &Path, errors: &mut Errors) {
     let (items, at) = (&schema["items"], path.child("items"));
     if !has(schema, KEYS) {

@@ -1,4 +1,5 @@
-//! Recorded answers of Kubernetes' own libraries: `testdata/rules.txt`, `testdata/fields.txt` and `testdata/costs.txt`.
+//! Compares with results recorded from Kubernetes' own libraries in `testdata/rules.txt`,
+//! `testdata/fields.txt` and `testdata/costs.txt`.
 
 use serde_json::{Value, json};
 
@@ -12,7 +13,7 @@ fn parse(text: &str) -> Value {
     serde_json::from_str(text).unwrap_or_else(|error| panic!("{text}: {error}"))
 }
 
-/// The mistakes in the schema of a spec or, when there are none, in the spec.
+/// The errors in the schema of a spec or, if it is valid, in the spec itself.
 fn mistakes(spec: &Value, old: &Value, new: &Value) -> Vec<String> {
     let schema = json!({"type": "object", "properties": {"spec": spec}});
     let errors = match Schema::from_open_api(&schema, &Path::root()) {
@@ -46,7 +47,7 @@ fn what_rules_see() {
         let mut schema = schema.clone();
         schema["x-kubernetes-validations"] = json!([{"rule": rule}]);
         let mut found = mistakes(&schema, &Value::Null, &spec);
-        // The rule itself stands before what is wrong with it.
+        // Strip the rule that precedes the error message.
         for text in &mut found {
             if let Some((_, why)) = text.split_once("\"OptionalOldSelf\":null}: ") {
                 *text = why.to_owned();
