@@ -1,5 +1,5 @@
-//! Work that may keep a thread for long. On a small machine the server has one for all requests, among them the renewals of
-//! leases: these move to another thread meanwhile.
+//! Runs CPU-heavy work without stalling other tasks. On a small machine one thread serves all requests,
+//! including Lease renewals, so other tasks move to another thread for the duration.
 
 use std::{future::poll_fn, pin::Pin};
 use tokio::{
@@ -7,14 +7,14 @@ use tokio::{
     task::block_in_place,
 };
 
-/// Does work; if it may be `long`, other tasks move to another thread meanwhile.
+/// Runs `work`. If `long` is set, other tasks move to another thread until it returns.
 pub(crate) fn run<T>(long: bool, work: impl FnOnce() -> T) -> T {
     let can_block =
         || Handle::try_current().is_ok_and(|tokio| tokio.runtime_flavor() == RuntimeFlavor::MultiThread);
     if long && can_block() { block_in_place(work) } else { work() }
 }
 
-/// As [`run`], for each step of a future.
+/// Like [`run`], for each poll of a future.
 pub(crate) fn poll<F: Future>(long: bool, mut work: Pin<&mut F>) -> impl Future<Output = F::Output> {
     poll_fn(move |context| run(long, || work.as_mut().poll(context)))
 }

@@ -1,5 +1,4 @@
-//! Common Expression Language (CEL) in admission and authorization: what its expressions may use, and conditions for a
-//! request.
+//! CEL (Common Expression Language) `matchConditions` for admission and authorization, and their variables.
 
 use api::cel::{
     authorization::{AUTHORIZER, REQUEST_RESOURCE},
@@ -30,15 +29,15 @@ impl Conditions {
         Self(texts.map(|text| Program::compile(text.unwrap_or_default(), variables)).collect())
     }
 
-    /// Whether all hold.
+    /// Whether all conditions are true.
     ///
     /// # Errors
-    /// A message when one fails and none is false.
+    /// When a condition fails to evaluate and no other condition is false.
     pub(crate) fn hold(&self, variables: &[(&str, &dyn Input)]) -> Result<bool, String> {
         let holds =
             |condition: &Result<Program, String>| condition.as_ref().map_err(Clone::clone)?.holds(variables);
         let verdicts: Vec<Result<bool, String>> = self.0.iter().map(holds).collect();
-        // A false condition decides, even if others fail.
+        // A false condition takes precedence over errors in other conditions.
         if verdicts.contains(&Ok(false)) {
             return Ok(false);
         }

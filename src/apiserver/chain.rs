@@ -1,18 +1,18 @@
-//! The path of every request, in order:
+//! The handler chain. Every request passes these steps in order:
 //!
-//! 1. a panic becomes a 500, whatever caused it;
-//! 2. an audit id, given back in `Audit-Id`; metrics and a line in the log;
-//! 3. verb and resource are read from method and URL;
-//! 4. the gate: requests wait until the server has read the store (429), health checks excepted;
-//! 5. authentication (401), after which nothing sees the credentials any more;
-//! 6. the audit log, which also has the requests that the other steps refuse;
-//! 7. impersonation, where the real user may (403);
-//! 8. priority and fairness: a request waits for its turn (429), watches and streams excepted;
-//! 9. authorisation (403);
-//! 10. a time limit (504), watches and streams excepted;
-//! 11. dispatch: a path of the server itself, a subresource's own handler, or a verb.
+//! 1. panic recovery (500);
+//! 2. an audit ID, returned in `Audit-Id`; metrics and a log line;
+//! 3. parsing of the verb and resource from method and URL;
+//! 4. the gate: requests other than health checks wait until the watch cache is filled (429);
+//! 5. authentication (401), after which the credentials are removed from the request;
+//! 6. auditing, which also records the requests that other steps reject;
+//! 7. impersonation, if the authenticated user is allowed to impersonate (403);
+//! 8. priority and fairness (429), except for watches and streams;
+//! 9. authorization (403);
+//! 10. the request timeout (504), except for watches and streams;
+//! 11. dispatch to a non-resource path, a subresource handler or a verb.
 //!
-//! Nothing behind a step sees a request that the step refused; `unread` disposes of its body.
+//! A rejected request never reaches later steps; `unread` discards its body.
 
 mod dispatch;
 mod gate;
@@ -48,7 +48,7 @@ const AUDIT_ID: HeaderName = HeaderName::from_static("audit-id");
 const FLOW_SCHEMA: HeaderName = HeaderName::from_static("x-kubernetes-pf-flowschema-uid");
 const PRIORITY_LEVEL: HeaderName = HeaderName::from_static("x-kubernetes-pf-prioritylevel-uid");
 
-/// Requests being worked on.
+/// The requests in flight.
 #[derive(Default)]
 struct InFlight {
     reads: AtomicUsize,
@@ -56,7 +56,7 @@ struct InFlight {
     flows: Flows,
 }
 
-/// Everything the server serves, behind the chain.
+/// The server's root HTTP handler.
 #[derive(Clone)]
 pub(crate) struct Chain {
     server: Arc<Server>,
@@ -149,7 +149,7 @@ async fn gated(
     }
     let answer = handle(chain, peer, info, verb, request).await;
     let code = answer.as_ref().map_or_else(Status::code, |response| response.status().as_u16());
-    // Roles and tokens only ever grant access: without them a permission is certain, a refusal is not.
+    // Roles and tokens only grant access, so with an unfilled cache an allow is reliable but a denial is not.
     if is_early_probe && (code == StatusCode::UNAUTHORIZED || code == StatusCode::FORBIDDEN) {
         return Err(gate::not_filled());
     }
@@ -201,14 +201,14 @@ async fn handle(
     Ok(response)
 }
 
-/// Whether a request lasts as long as its client wants.
+/// Whether a request is a watch or a stream, which has no timeout.
 fn long_running(info: &RequestInfo) -> bool {
     info.verb == "watch"
         || matches!(info.subresource.as_str(), "log" | "exec" | "attach" | "portforward" | "proxy")
 }
 
 impl InFlight {
-    /// Waits for the request's turn, and tells which FlowSchema and priority level it has.
+    /// Waits until the request may run. Also returns the UIDs of its FlowSchema and priority level.
     async fn enter(
         &self,
         server: &Server,
@@ -225,7 +225,7 @@ impl InFlight {
             let slot = Slot { flight: self, reads, _seats: seats };
             let before = slot.count().fetch_add(1, Ordering::Relaxed);
             server.metrics().inflight(reads, before + 1);
-            // Administrators get in always, to see what the matter is.
+            // `system:masters` is exempt, so that administrators can diagnose an overload.
             if !is_fair && limit > 0 && before >= limit && !user.in_group(MASTERS) {
                 return Err(flow::too_many_requests());
             }
@@ -235,7 +235,7 @@ impl InFlight {
     }
 }
 
-/// A place among the requests in flight, until it is dropped.
+/// Counts a request as in flight until dropped.
 struct Slot<'a> {
     flight: &'a InFlight,
     reads: bool,

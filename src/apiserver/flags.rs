@@ -1,7 +1,7 @@
-//! The command line, under kube-apiserver's names, and the validated configuration made from it.
+//! The kube-apiserver flags, and the validated [`Config`] built from them.
 //!
-//! A [`Config`] is complete and consistent: whoever holds one need not check it again. Files are only named
-//! here, their users read them.
+//! A [`Config`] is complete and consistent, so callers need not validate it again. It holds only the paths of
+//! files; the modules that use the files read them.
 
 pub(crate) mod audit;
 pub(crate) mod authorization;
@@ -18,10 +18,10 @@ use std::{
     time::Duration,
 };
 
-/// Why the flags cannot be used.
+/// An invalid flag or combination of flags.
 #[derive(Debug, thiserror::Error)]
 pub enum Invalid {
-    /// A value.
+    /// A flag has an invalid value.
     #[error("--{flag}: {why}")]
     Value {
         /// The flag.
@@ -29,14 +29,14 @@ pub enum Invalid {
         /// The reason.
         why: String,
     },
-    /// The authorizers are given twice.
+    /// Authorization is configured both by file and by flags.
     #[error(
         "--authorization-config can not be specified when --authorization-mode or --authorization-webhook-* flags are defined"
     )]
     Authorization,
 }
 
-/// kube-apiserver's flags, as far as this server has what they govern.
+/// The kube-apiserver flags that this server supports.
 #[derive(clap::Args, Debug, Clone)]
 pub struct Flags {
     /// The port on which to serve HTTPS with authentication and authorization.
@@ -48,68 +48,71 @@ pub struct Flags {
     /// The IP address on which to advertise the apiserver to members of the cluster.
     #[arg(long)]
     pub advertise_address: Option<IpAddr>,
-    /// The store's servers (scheme://ip:port), comma separated.
+    /// Comma-separated list of store (etcd) servers to connect to (scheme://ip:port).
     #[arg(long, value_delimiter = ',')]
     pub etcd_servers: Vec<String>,
     /// CA file used to verify the store's servers.
     #[arg(long)]
     pub etcd_cafile: Option<PathBuf>,
-    /// Client certificate for the store.
+    /// TLS client certificate file for connections to the store.
     #[arg(long)]
     pub etcd_certfile: Option<PathBuf>,
-    /// Key of the client certificate for the store.
+    /// Private key file for --etcd-certfile.
     #[arg(long)]
     pub etcd_keyfile: Option<PathBuf>,
-    /// Between pings on connections to the store, and how long each may take; with a real etcd not less than its
-    /// --grpc-keepalive-min-time.
+    /// Interval and timeout of keepalive pings on connections to the store. With etcd as the store, it must
+    /// be at least etcd's --grpc-keepalive-min-time.
     #[arg(long, default_value = "250ms", value_parser = serve::flags::duration)]
     pub etcd_keepalive_interval: Duration,
     /// The prefix to prepend to all resource paths in the store.
     #[arg(long, default_value = "/registry")]
     pub etcd_prefix: String,
-    /// How often history older than this is compacted away; 0 leaves compaction to others.
+    /// Interval of compaction requests, which discard store history older than one interval. 0 disables
+    /// compaction by this API server.
     #[arg(long, default_value = "5m", value_parser = serve::flags::duration)]
     pub etcd_compaction_interval: Duration,
-    /// CAs that may vouch for clients.
+    /// CA bundle used to verify client certificates.
     #[arg(long)]
     pub client_ca_file: Option<PathBuf>,
-    /// The server's certificate.
+    /// File containing the x509 certificate for HTTPS.
     #[arg(long, requires = "tls_private_key_file")]
     pub tls_cert_file: Option<PathBuf>,
-    /// The key of --tls-cert-file.
+    /// Private key file for --tls-cert-file.
     #[arg(long, requires = "tls_cert_file")]
     pub tls_private_key_file: Option<PathBuf>,
-    /// Where the server's certificate and key are (apiserver.crt, apiserver.key) unless --tls-cert-file names them.
+    /// Directory containing apiserver.crt and apiserver.key. Ignored if --tls-cert-file is set.
     #[arg(long, default_value = "/var/run/kubernetes")]
     pub cert_dir: PathBuf,
-    /// Client certificate for kubelets.
+    /// TLS client certificate file for connections to kubelets.
     #[arg(long)]
     pub kubelet_client_certificate: Option<PathBuf>,
-    /// Key of the client certificate for kubelets.
+    /// Private key file for --kubelet-client-certificate.
     #[arg(long)]
     pub kubelet_client_key: Option<PathBuf>,
-    /// CA that verifies kubelets.
+    /// CA file used to verify the serving certificates of kubelets.
     #[arg(long)]
     pub kubelet_certificate_authority: Option<PathBuf>,
-    /// Kinds of node addresses to try for kubelets, best first.
+    /// Node address types to use for kubelet connections, in order of preference.
     #[arg(long, value_delimiter = ',', default_value = "InternalIP,Hostname,ExternalIP")]
     pub kubelet_preferred_address_types: Vec<String>,
-    /// Public or private keys that verify service-account tokens; may be given several times.
+    /// File with public or private keys used to verify service account tokens. May be repeated.
     #[arg(long)]
     pub service_account_key_file: Vec<PathBuf>,
-    /// The private key that signs service-account tokens.
+    /// File with the private key used to sign service account tokens.
     #[arg(long)]
     pub service_account_signing_key_file: Option<PathBuf>,
-    /// Identifier of the issuer; the first signs, all are accepted.
+    /// Issuer (iss claim) of service account tokens. May be repeated: the first is used for new tokens, and
+    /// all are accepted.
     #[arg(long, default_value = "https://kubernetes.default.svc.cluster.local")]
     pub service_account_issuer: Vec<String>,
-    /// Give the tokens of pods a year instead of an hour, for programs that read them only once.
+    /// Extend the expiration of projected service account tokens from one hour to one year, for clients that
+    /// do not reload their token.
     #[arg(long, default_value_t = true, num_args = 0..=1, default_missing_value = "true", require_equals = true, action = clap::ArgAction::Set)]
     pub service_account_extend_token_expiration: bool,
-    /// Longest validity of a requested service-account token.
+    /// Maximum validity of a service account token issued for a TokenRequest.
     #[arg(long, value_parser = serve::flags::duration)]
     pub service_account_max_token_expiration: Option<Duration>,
-    /// Identifiers of the API; defaults to the issuer.
+    /// Token audiences that this API server accepts. Defaults to --service-account-issuer.
     #[arg(long, value_delimiter = ',')]
     pub api_audiences: Vec<String>,
     /// A CIDR from which to assign service cluster IPs.
@@ -121,16 +124,18 @@ pub struct Flags {
     /// Accept bootstrap tokens (Secrets of type bootstrap.kubernetes.io/token in kube-system).
     #[arg(long, default_value_t = false, num_args = 0..=1, default_missing_value = "true", require_equals = true, action = ArgAction::Set)]
     pub enable_bootstrap_token_auth: bool,
-    /// Admission plug-ins to enable beside the default ones.
+    /// Admission plugins to enable in addition to the default ones.
     #[arg(long, value_delimiter = ',')]
     pub enable_admission_plugins: Vec<String>,
-    /// Admission plug-ins to disable although they are on by default.
+    /// Admission plugins to disable, even if they are enabled by default.
     #[arg(long, value_delimiter = ',')]
     pub disable_admission_plugins: Vec<String>,
-    /// CAs that may vouch for front proxies.
+    /// CA bundle used to verify the client certificates of front proxies before their request headers are
+    /// trusted.
     #[arg(long)]
     pub requestheader_client_ca_file: Option<PathBuf>,
-    /// Common names of front proxies; empty allows all that --requestheader-client-ca-file vouches for.
+    /// Common names allowed in front proxy client certificates. If empty, any certificate signed by a CA in
+    /// --requestheader-client-ca-file is allowed.
     #[arg(long, value_delimiter = ',')]
     pub requestheader_allowed_names: Vec<String>,
     /// Headers to inspect for user names.
@@ -145,7 +150,7 @@ pub struct Flags {
     /// Client certificate that proves this server's identity to aggregated API servers.
     #[arg(long)]
     pub proxy_client_cert_file: Option<PathBuf>,
-    /// Key of --proxy-client-cert-file.
+    /// Private key file for --proxy-client-cert-file.
     #[arg(long)]
     pub proxy_client_key_file: Option<PathBuf>,
     /// tolerationSeconds of the toleration for notReady:NoExecute that is added by default.
@@ -157,34 +162,37 @@ pub struct Flags {
     /// key=value pairs that enable or disable built-in APIs: api/all, api/ga, api/beta, api/alpha, GROUP/VERSION[/RESOURCE].
     #[arg(long, value_delimiter = ',')]
     pub runtime_config: Vec<String>,
-    /// Requests without credentials are system:anonymous instead of refused.
+    /// Treat requests without credentials as user system:anonymous instead of rejecting them.
     #[arg(long, default_value_t = true, num_args = 0..=1, default_missing_value = "true", require_equals = true, action = ArgAction::Set)]
     pub anonymous_auth: bool,
-    /// Serve requests by FlowSchemas and priority levels, which share the sum of the next two flags, not by these two limits.
+    /// Enable API Priority and Fairness. The priority levels then share the sum of --max-requests-inflight
+    /// and --max-mutating-requests-inflight, instead of the two limits applying separately.
     #[arg(long, default_value_t = true, num_args = 0..=1, default_missing_value = "true", require_equals = true, action = ArgAction::Set)]
     pub enable_priority_and_fairness: bool,
-    /// Most non-mutating requests in flight at a time; 0 for no limit.
+    /// Maximum number of non-mutating requests in flight. 0 means no limit.
     #[arg(long, default_value_t = 400)]
     pub max_requests_inflight: usize,
-    /// Most mutating requests in flight at a time; 0 for no limit.
+    /// Maximum number of mutating requests in flight. 0 means no limit.
     #[arg(long, default_value_t = 200)]
     pub max_mutating_requests_inflight: usize,
-    /// How long a request may take, watches and streams excepted.
+    /// Timeout for requests. Does not apply to watches and streaming requests such as exec and logs.
     #[arg(long, default_value = "1m", value_parser = serve::flags::duration)]
     pub request_timeout: Duration,
-    /// Shortest time after which a watch without timeoutSeconds is ended; the longest is twice that.
+    /// Minimum number of seconds that a watch without timeoutSeconds stays open. The actual timeout is
+    /// between this value and twice this value.
     #[arg(long, default_value_t = 1800)]
     pub min_request_timeout: u64,
-    /// Time between /readyz failing and the end of serving, so that balancers notice.
+    /// Time to keep serving during shutdown after /readyz starts to fail, so that load balancers can stop
+    /// sending traffic.
     #[arg(long, default_value = "0s", value_parser = serve::flags::duration)]
     pub shutdown_delay_duration: Duration,
     /// Allow privileged containers.
     #[arg(long, default_value_t = true, num_args = 0..=1, default_missing_value = "true", require_equals = true, action = ArgAction::Set)]
     pub allow_privileged: bool,
-    /// Reconciler of the endpoints of the service default/kubernetes: lease or none.
+    /// Endpoint reconciler for the default/kubernetes Service: lease or none.
     #[arg(long, default_value = "lease")]
     pub endpoint_reconciler_type: String,
-    /// How long events are kept.
+    /// Amount of time to retain events.
     #[arg(long, default_value = "1h", value_parser = serve::flags::duration)]
     pub event_ttl: Duration,
     /// The file containing configuration for encryption providers to be used for storing secrets in the store.
@@ -199,7 +207,7 @@ pub struct Flags {
     /// Auditing.
     #[command(flatten)]
     pub audit: audit::AuditFlags,
-    /// Tokens of other issuers.
+    /// OpenID Connect authentication.
     #[command(flatten)]
     pub oidc: oidc::OidcFlags,
 }
@@ -207,17 +215,17 @@ pub struct Flags {
 /// A validated configuration.
 #[derive(Debug, Clone)]
 pub struct Config {
-    /// The flags it was made from; values that need no parsing are read here.
+    /// The original flags. Values that need no parsing are read from here.
     pub flags: Flags,
-    /// The address other members of the cluster reach this server by.
+    /// The address at which other members of the cluster reach this server.
     pub advertise_address: IpAddr,
-    /// Service cluster IPs come from here.
+    /// The range of Service cluster IPs.
     pub service_cidr: IpNet,
     /// First and last NodePort.
     pub node_ports: (u16, u16),
     /// Audiences of this API.
     pub audiences: Vec<String>,
-    /// Store prefix without a slash at its end.
+    /// The key prefix in the store, without a trailing slash.
     pub prefix: String,
     /// Parsed `--runtime-config`.
     pub runtime: Vec<(String, bool)>,
@@ -245,7 +253,7 @@ impl TryFrom<Flags> for Config {
 }
 
 impl Config {
-    /// The files of the server's certificate and of its key.
+    /// The paths of the serving certificate and its private key.
     #[must_use]
     pub fn certificate(&self) -> (PathBuf, PathBuf) {
         let named = self.flags.tls_cert_file.clone().zip(self.flags.tls_private_key_file.clone());
@@ -253,7 +261,7 @@ impl Config {
         named.unwrap_or_else(|| (folder.join("apiserver.crt"), folder.join("apiserver.key")))
     }
 
-    /// Whether an admission plug-in that is on or off by default runs.
+    /// Whether an admission plugin is enabled, given the flags and its default.
     #[must_use]
     pub fn admission_enabled(&self, name: &str, by_default: bool) -> bool {
         let has = |list: &[String]| list.iter().any(|n| n == name);
@@ -261,7 +269,7 @@ impl Config {
             && (by_default || has(&self.flags.enable_admission_plugins))
     }
 
-    /// Whether `--runtime-config` leaves a built-in resource served. The most specific entry wins.
+    /// Whether a built-in resource is enabled by `--runtime-config`. The most specific entry wins.
     #[must_use]
     pub fn serves(&self, group_version: &str, plural: &str, by_default: bool) -> bool {
         let version = group_version.rsplit('/').next().unwrap_or_default();
@@ -290,7 +298,7 @@ fn service_cidr(flags: &Flags) -> Result<IpNet, Invalid> {
     let text = flags.service_cluster_ip_range.split(',').next().unwrap_or_default();
     let net: IpNet = text.parse().map_err(|_| Invalid::Value {
         flag: "service-cluster-ip-range",
-        why: format!("\"{text}\" is no CIDR, expected for example 10.96.0.0/12"),
+        why: format!("\"{text}\" is not a CIDR, expected for example 10.96.0.0/12"),
     })?;
     Ok(net.trunc())
 }
@@ -299,7 +307,7 @@ fn node_ports(text: &str) -> Result<(u16, u16), Invalid> {
     let parsed = text.split_once('-').and_then(|(a, b)| Some((a.parse().ok()?, b.parse().ok()?)));
     parsed.filter(|(first, last): &(u16, u16)| 0 < *first && first <= last).ok_or_else(|| Invalid::Value {
         flag: "service-node-port-range",
-        why: format!("\"{text}\" is no port range, expected for example 30000-32767"),
+        why: format!("\"{text}\" is not a port range, expected for example 30000-32767"),
     })
 }
 
@@ -335,7 +343,7 @@ fn check_modes(flags: &AuthorizationFlags) -> Result<(), Invalid> {
     let (flag, why) = match (seen.contains("Webhook"), &flags.authorization_webhook_config_file) {
         (true, None) => ("authorization-mode", "mode Webhook needs --authorization-webhook-config-file"),
         (false, Some(_)) => {
-            ("authorization-webhook-config-file", "it needs --authorization-mode with Webhook")
+            ("authorization-webhook-config-file", "requires --authorization-mode to include Webhook")
         }
         _ => return Ok(()),
     };
@@ -353,7 +361,7 @@ pub(crate) mod tests {
         flags: Flags,
     }
 
-    /// Flags as a test wants them.
+    /// Parses the minimal command line plus `extra`.
     pub(crate) fn flags(extra: &[&str]) -> Flags {
         let base = ["kube-apiserver", "--tls-cert-file=x", "--tls-private-key-file=y"];
         Line::try_parse_from(base.iter().chain(extra)).unwrap().flags
@@ -389,18 +397,18 @@ pub(crate) mod tests {
         );
         check(
             &["--authorization-webhook-config-file=x"],
-            "--authorization-webhook-config-file: it needs --authorization-mode with Webhook",
+            "--authorization-webhook-config-file: requires --authorization-mode to include Webhook",
         );
         let both = "--authorization-config can not be specified when --authorization-mode or --authorization-webhook-* flags are defined";
         check(&["--authorization-config=x", "--authorization-mode=RBAC"], both);
         check(&["--authorization-config=x", "--authorization-webhook-version=v1"], both);
         check(
             &["--service-node-port-range=9-3"],
-            "--service-node-port-range: \"9-3\" is no port range, expected for example 30000-32767",
+            "--service-node-port-range: \"9-3\" is not a port range, expected for example 30000-32767",
         );
         check(
             &["--service-cluster-ip-range=10.0.0.0/40"],
-            "--service-cluster-ip-range: \"10.0.0.0/40\" is no CIDR, expected for example 10.96.0.0/12",
+            "--service-cluster-ip-range: \"10.0.0.0/40\" is not a CIDR, expected for example 10.96.0.0/12",
         );
     }
 

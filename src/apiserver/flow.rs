@@ -1,9 +1,8 @@
-//! API priority and fairness: nobody's requests keep everybody else's waiting.
+//! API Priority and Fairness: prevents one client's requests from starving all others.
 //!
-//! A FlowSchema says which priority level a request belongs to, and which flow there. Each level has its share of the
-//! requests that are served at a time; those for which it has no seat wait, and its flows take turns.
-//!
-//! Keeps true: exempt requests never wait; seats are given back however a request ends.
+//! A FlowSchema assigns each request to a priority level and a flow. Each level has a share of the server's
+//! concurrency, counted in seats. Requests without a seat are queued, and a level serves its flows
+//! round-robin. Exempt requests never wait, and seats are released however a request ends.
 
 pub(crate) mod counts;
 pub(crate) mod dangling;
@@ -30,13 +29,13 @@ use crate::{
 
 const GROUP: &str = "flowcontrol.apiserver.k8s.io";
 const KINDS: [&str; 2] = ["flowschemas", "prioritylevelconfigurations"];
-/// The level of requests that match no schema.
-const REST: &str = "catch-all";
-/// A list of more objects than this takes more than one seat, but never more than [`WIDEST`].
+/// The mandatory FlowSchema and level for requests that match no other schema.
+const CATCH_ALL: &str = "catch-all";
+/// A list request takes one seat per this many objects, up to [`WIDEST`] seats.
 const OBJECTS_PER_SEAT: usize = 100;
 const WIDEST: usize = 10;
-/// The part of `--request-timeout` that a request may spend waiting.
-const PATIENCE: u32 = 4;
+/// A request may be queued for `--request-timeout` divided by this number.
+const QUEUE_TIMEOUT_DIVISOR: u32 = 4;
 
 /// The current FlowSchemas and levels.
 #[derive(Default)]
@@ -47,7 +46,7 @@ pub(crate) struct Flows {
 
 #[derive(Default)]
 struct Plan {
-    /// The first that matches counts.
+    /// Sorted by precedence; the first match wins.
     schemas: Vec<Row>,
     levels: BTreeMap<String, Arc<Level>>,
 }
@@ -61,11 +60,11 @@ struct Row {
     waiting: Gauge,
 }
 
-/// The answer's headers with the UIDs of the FlowSchema and the priority level.
+/// The response header values with the UIDs of the FlowSchema and the priority level.
 pub(crate) type Ids = [HeaderValue; 2];
 
 impl Flows {
-    /// Waits until the request may be served. Its schema and level are told in any case.
+    /// Waits until the request may run. Returns the UIDs of its schema and level even if it is rejected.
     pub(crate) async fn enter(
         &self,
         server: &Server,
@@ -80,10 +79,10 @@ impl Flows {
             row.dispatched.inc();
             return (ids, Ok(None));
         };
-        let patience = server.config().flags.request_timeout / PATIENCE;
+        let max_wait = server.config().flags.request_timeout / QUEUE_TIMEOUT_DIVISOR;
         let width = width(info, || objects(server, info));
         let waiting = Waiting::new(&row.waiting);
-        let seats = level.enter(row.schema.flow(user, info), width, patience).await;
+        let seats = level.enter(row.schema.flow(user, info), width, max_wait).await;
         drop(waiting);
         if seats.is_ok() {
             row.dispatched.inc();
@@ -95,7 +94,7 @@ impl Flows {
         (ids, seats.map(Some))
     }
 
-    /// The plan for what the watch cache holds now.
+    /// The plan for the FlowSchemas and levels currently in the watch cache.
     fn plan(&self, server: &Server) -> Arc<Plan> {
         let shards = || KINDS.map(|plural| server.cache().shard(&server.resource(GROUP, plural)));
         self.plan.get(shards, |[schemas, levels], before| {
@@ -109,8 +108,9 @@ impl Flows {
 }
 
 impl Plan {
-    /// The mandatory objects count as Kubernetes has them, changed or deleted; all that clusters start with while there
-    /// are none at all. Levels that were there before keep their requests.
+    /// Builds a plan. `exempt` and `catch-all` always have their default spec, even if edited or deleted. If
+    /// a kind has no objects at all, all its defaults apply. Levels that exist in `before` keep their running
+    /// and queued requests.
     fn new(
         schemas: &[Arc<Object>],
         levels: &[Arc<Object>],
@@ -119,7 +119,7 @@ impl Plan {
         counts: &Counts,
     ) -> Self {
         let complete = |found: &[Arc<Object>], usual: Vec<Object>| -> Vec<Arc<Object>> {
-            let is_mandatory = |one: &Object| matches!(one.name(), "exempt" | REST);
+            let is_mandatory = |one: &Object| matches!(one.name(), "exempt" | CATCH_ALL);
             let own = found.iter().filter(|one| !is_mandatory(one)).cloned();
             let usual =
                 usual.into_iter().filter(|one| found.is_empty() || is_mandatory(one)).map(|mut one| {
@@ -150,7 +150,7 @@ impl Plan {
         let schemas = complete(schemas, bootstrap::flow::schemas());
         let mut schemas: Vec<Schema> = schemas.iter().filter_map(|object| Schema::read(object)).collect();
         schemas.sort_by(|one, other| one.order().cmp(&other.order()));
-        // A schema whose level does not exist is passed over.
+        // Ignore schemas whose level does not exist.
         schemas.retain(|schema| levels.iter().any(|level| level.name() == schema.level()));
         let row = |schema: Schema| Row {
             level: limited.get(schema.level()).cloned(),
@@ -163,7 +163,7 @@ impl Plan {
     }
 }
 
-/// 429 for a request that is not served now.
+/// The 429 error for a rejected request.
 pub(crate) fn too_many_requests() -> Status {
     Status::too_many_requests("too many requests, please try again later", 1)
 }
@@ -173,7 +173,7 @@ fn shares(level: &Object) -> f64 {
     number("spec.limited.nominalConcurrencyShares") + number("spec.exempt.nominalConcurrencyShares")
 }
 
-/// A level's part of all seats, rounded up, and of what may wait; and how many of its seats it lends.
+/// A level's seats (its share of `total`, rounded up) and queue limits, and the number of seats it can lend.
 fn limits(level: &Object, total: usize, all: f64) -> (Limits, usize) {
     let number = |path: &str| {
         let found = level.i64_at(&format!("spec.limited.{path}"));
@@ -192,7 +192,7 @@ fn limits(level: &Object, total: usize, all: f64) -> (Limits, usize) {
     (limits, seats * number("lendablePercent").unwrap_or_default().min(100) / 100)
 }
 
-/// Seats that a request takes: lists by the number of objects that there are, unless they are for one of them.
+/// The number of seats that a request takes: by object count for a list without a name, otherwise 1.
 fn width(info: &RequestInfo, objects: impl FnOnce() -> usize) -> usize {
     if info.verb != "list" || !info.name.is_empty() {
         return 1;
@@ -217,7 +217,7 @@ impl Refusal {
     }
 }
 
-/// Counts a request among those that wait, until it is dropped.
+/// Counts a request as queued until dropped.
 struct Waiting<'a>(&'a Gauge);
 
 impl<'a> Waiting<'a> {
@@ -266,8 +266,8 @@ mod tests {
         };
         let plan = Plan::new(&[schema("a", "mine"), schema("b", "gone")], &own, &pool, Some(&plan), &counts);
         let names: Vec<&str> = plan.schemas.iter().map(|row| row.schema.name.as_str()).collect();
-        assert_eq!(names, ["exempt", "a", REST]);
-        // The other shares are those of catch-all.
+        assert_eq!(names, ["exempt", "a", CATCH_ALL]);
+        // The remaining 5 shares belong to catch-all.
         let expect = Limits { seats: 450, borrowed: 600, ..Limits::default() };
         assert_eq!(limits(&own[0], 600, 20.0), (expect, 0));
     }

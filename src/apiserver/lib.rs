@@ -1,9 +1,9 @@
-//! The API server: the only gateway to the store.
+//! The API server: the only component that connects to the store.
 //!
-//! It keeps no state of its own: everything it knows is in the store, its watch cache is a copy. Several run
-//! side by side and a client may switch between them at any request: reads without a resourceVersion see every
-//! write acknowledged before they began, on whichever server. It leaves what a kind *means* to `strategy`, who
-//! may do what to `authn`, `authz` and `admission`, and bytes and revisions to the store.
+//! The server is stateless: the watch cache is only a copy of the store. Several servers run side by side and
+//! a client may switch between them at any request, because a read without a resourceVersion sees every write
+//! that any server acknowledged before the read began. Kind-specific logic is in `strategy`; access control
+//! is in `authn`, `authz` and `admission`.
 
 mod background;
 mod blocking;

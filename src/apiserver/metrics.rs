@@ -1,4 +1,4 @@
-//! What is counted, under upstream's names.
+//! The server's Prometheus metrics, under upstream's names.
 
 pub(crate) mod requests;
 
@@ -30,7 +30,7 @@ struct Unavailable {
     reason: &'static str,
 }
 
-/// Seconds that a client certificate is still valid: from half an hour to a year.
+/// Histogram buckets for the remaining lifetime of client certificates, in seconds: half an hour to a year.
 const EXPIRATION: [f64; 14] = [
     0.0,
     1_800.0,
@@ -51,12 +51,12 @@ const EXPIRATION: [f64; 14] = [
 /// The server's metrics.
 pub(crate) struct Metrics {
     registry: Arc<Registry>,
-    /// Requests that were answered.
+    /// Completed requests.
     pub(crate) requests: Requests,
-    /// Requests in flight, the changing ones first.
+    /// Requests in flight: mutating, then read-only.
     inflight: [Gauge; 2],
     expirations: Histogram,
-    /// APIServices that are not available: now, and how often they ceased to be.
+    /// Whether each APIService is unavailable now; `lost` counts the transitions to unavailable.
     unavailable: Family<Named, Gauge>,
     lost: Family<Unavailable, Counter>,
     /// Watches being served.
@@ -65,7 +65,7 @@ pub(crate) struct Metrics {
     pub(crate) audit: audit::Counts,
     /// Authorization.
     pub(crate) authorization: Authorization,
-    /// The files that configure authentication, authorization and encryption.
+    /// Reloads of the authentication, authorization and encryption configuration files.
     pub(crate) files: [Reloads; 3],
     /// Encryption at rest.
     pub(crate) encryption: encryption::Counts,
@@ -85,7 +85,7 @@ impl Metrics {
         registry.register("apiserver_client_certificate_expiration_seconds", help, expirations.clone());
         let help = "APIServices which are marked as unavailable";
         registry.register("aggregator_unavailable_apiservice", help, unavailable.clone());
-        let help = "Times that APIServices became unavailable, by the reason";
+        let help = "Number of times APIServices became unavailable, by reason";
         registry.register("aggregator_unavailable_apiservice", help, lost.clone());
         registry.register("apiserver_current_inflight_requests", "Requests in flight", inflight.clone());
         registry.register("apiserver_longrunning_requests", "Watches being served", watchers.clone());
@@ -123,12 +123,13 @@ impl Metrics {
         }
     }
 
-    /// A request was authenticated by a certificate that ends then, in seconds since 1970.
+    /// Records the expiry (`end`, Unix seconds) of a client certificate that authenticated a request.
     pub(crate) fn certificate(&self, end: i64) {
         self.expirations.observe((end - jiff::Timestamp::now().as_second()) as f64);
     }
 
-    /// The APIServices that there are, with the reason why one is not available and whether it was before.
+    /// Records the state of all APIServices. Each item is the name, the reason if it is unavailable, and
+    /// whether it was available before.
     pub(crate) fn api_services<'a>(&self, all: impl Iterator<Item = (&'a str, Option<&'static str>, bool)>) {
         self.unavailable.clear();
         for (name, reason, was_available) in all {
@@ -140,12 +141,12 @@ impl Metrics {
         }
     }
 
-    /// Notes how many requests are in flight.
+    /// Records the number of requests in flight.
     pub(crate) fn inflight(&self, reads: bool, count: usize) {
         self.inflight[usize::from(reads)].set(count as i64);
     }
 
-    /// The scrape.
+    /// The response for `/metrics`.
     pub(crate) fn render(&self) -> Response {
         serve::metrics::render(&self.registry)
     }

@@ -1,4 +1,5 @@
-//! Objects ↔ the bytes in the store, and linearizable reads of one object. `verbs::target` writes.
+//! Encoding and decoding of stored objects, and linearizable reads of one object. Writes are in
+//! `verbs::target`.
 
 use crate::{
     crd::conversion,
@@ -9,7 +10,7 @@ use api::{Object, catalog::Resource, meta::status::Status, patch::managed};
 use bytes::Bytes;
 use serde_json::Value;
 
-/// Refuses a value that is encrypted and that no provider reads.
+/// Fails if the value is encrypted and no configured provider can decrypt it.
 pub(crate) fn readable(kv: &KeyValue) -> api::Result<()> {
     match &kv.form {
         Form::Unreadable(why) => {
@@ -19,16 +20,16 @@ pub(crate) fn readable(kv: &KeyValue) -> api::Result<()> {
     }
 }
 
-/// What the store holds, as an object with its resourceVersion.
+/// Decodes a stored value and sets its resourceVersion.
 pub(crate) fn decode(kv: &KeyValue) -> api::Result<Object> {
     readable(kv)?;
     let mut object = Object::from_slice(&kv.value)
-        .map_err(|error| Status::internal(format!("key {} holds no JSON object: {error}", kv.key)))?;
+        .map_err(|error| Status::internal(format!("key {} is not a JSON object: {error}", kv.key)))?;
     object.set_resource_version(&kv.mod_revision.to_string());
     Ok(object)
 }
 
-/// An object as it is stored: without what only the answer carries.
+/// Encodes an object for the store, without the fields that appear only in responses.
 pub(crate) fn encode(object: &Object) -> Bytes {
     let unstored = ["resourceVersion", "selfLink"];
     let metadata = object.0.get("metadata").and_then(Value::as_object);
@@ -42,14 +43,14 @@ pub(crate) fn encode(object: &Object) -> Bytes {
     object.to_bytes()
 }
 
-/// Whether a write would change nothing but times in managedFields.
+/// Whether a write would change only the timestamps in managedFields.
 pub(crate) fn is_same(new: &Object, current: &Object) -> bool {
     let aside = ["resourceVersion", "selfLink", "managedFields"];
     managed::is_same_but(new, current, &aside) && managed::has_same(new, current)
 }
 
-/// Reads an object, linearizably: from the cache when it has caught up, from the store otherwise. Also returns
-/// its revision.
+/// Reads an object and its revision linearizably: from the watch cache if it has caught up, else from the
+/// store.
 pub(crate) async fn read(
     server: &Server,
     r: &Resource,
@@ -77,7 +78,7 @@ pub(crate) async fn read_store(
     Ok((current(server, r, namespace, name, &kv).await?, kv.mod_revision))
 }
 
-/// What the store holds of an object.
+/// Reads an object's raw key-value pair from the store.
 pub(crate) async fn fetch(
     server: &Server,
     r: &Resource,
@@ -88,7 +89,7 @@ pub(crate) async fn fetch(
     found.ok_or_else(|| Status::not_found(&r.group_resource(), name))
 }
 
-/// What the store holds, as an object in the version of `r`.
+/// Decodes a stored value and converts it to the version of `r`.
 pub(crate) async fn current(
     server: &Server,
     r: &Resource,
@@ -101,7 +102,7 @@ pub(crate) async fn current(
     if r.webhook().is_none() {
         return Ok(object);
     }
-    // A state that somebody has read in this version needs no call.
+    // The cache entry may already hold this conversion, which saves a webhook call.
     let cached = server.cache().get(r, namespace, name).filter(|entry| entry.revision == kv.mod_revision);
     match cached {
         Some(entry) => conversion::state(server, r, &entry).await,

@@ -1,4 +1,4 @@
-//! The server's life: store, caches, bootstrap, serving; and the orderly end of it.
+//! The server's lifecycle: connect to the store, fill the caches, bootstrap, serve, and shut down gracefully.
 
 use crate::{
     aggregator,
@@ -21,52 +21,53 @@ use std::{net::SocketAddr, sync::Arc, time::Duration};
 use tokio::{net::TcpListener, task::JoinSet};
 use tokio_util::sync::CancellationToken;
 
-/// How long requests may go on after serving has ended.
+/// How long in-flight requests may continue after the server stops accepting connections.
 const DRAIN: Duration = Duration::from_secs(10);
 /// Pause between attempts to bootstrap.
 const RETRY: Duration = Duration::from_millis(500);
 
-/// Why the server could not start or go on.
+/// Why the server failed to start or to keep serving.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     /// A flag's value cannot be used.
     #[error("the API server's configuration cannot be used")]
     Config(#[from] Invalid),
-    /// The port cannot be listened on.
+    /// The port cannot be bound.
     #[error(
         "cannot listen on {address}: is the port taken by another process, or the address not of this host?"
     )]
     Listen {
-        /// Where.
+        /// The bind address and port.
         address: SocketAddr,
-        /// The system's reason.
+        /// The I/O error.
         source: std::io::Error,
     },
-    /// Certificates or the listener.
+    /// The serving certificates or the listener failed.
     #[error("cannot serve HTTPS")]
     Serve(#[from] serve::Error),
-    /// Keys or certificates for authentication.
+    /// The keys or certificates for authentication are invalid.
     #[error("cannot set up authentication")]
     Authentication(#[from] authn::Error),
-    /// The authorizers' configuration.
+    /// The authorization configuration is invalid.
     #[error("cannot set up authorization")]
     Authorization(#[from] authz::Error),
-    /// The audit policy or a backend of the audit log.
+    /// The audit policy or an audit backend is invalid.
     #[error("cannot set up the audit log")]
     Audit(#[from] audit::Error),
-    /// The configuration of encryption at rest.
+    /// The configuration of encryption at rest is invalid.
     #[error("cannot set up encryption at rest")]
     Encryption(#[from] FileError),
-    /// The store's certificates or endpoints.
+    /// The certificates or endpoints for the store are invalid.
     #[error("cannot set up the connection to the store")]
     Store(#[from] store::SetupError),
 }
 
-/// Runs an API server on the store named by its flags, until `stop`. A member of the store that runs in this process is
-/// found in `in_process`.
+/// Runs an API server against the store in `--etcd-servers`, until `stop`. A store member that runs in this
+/// process is reached through `in_process`.
 ///
 /// # Errors
-/// When the configuration, a file or the port cannot be used. A store that is not there is waited for.
+/// When the configuration, a file or the port cannot be used. An unreachable store is not an error: the
+/// server waits for it.
 pub async fn run(flags: Flags, in_process: InProcess, stop: CancellationToken) -> Result<(), Error> {
     let kv = Etcd::new(EtcdConfig {
         endpoints: flags.etcd_servers.clone(),
@@ -132,14 +133,14 @@ pub async fn run_on(flags: Flags, kv: Arc<dyn Kv>, stop: CancellationToken) -> R
     Ok(result?)
 }
 
-/// Everything the client certificates may be vouched for by: the cluster's CA and the front proxies'. Who is
-/// which is decided by the authenticator.
+/// The CAs that TLS accepts client certificates from: the cluster's and the front proxies'. The authenticator
+/// later checks which of them signed a certificate.
 fn client_cas(config: &Config) -> Vec<std::path::PathBuf> {
     let flags = &config.flags;
     [&flags.client_ca_file, &flags.requestheader_client_ca_file].into_iter().flatten().cloned().collect()
 }
 
-/// What must be done once the store answers, before the server says that it is ready.
+/// Bootstraps once the watch cache is filled, marks the server ready, then runs the endpoint reconciler.
 async fn start(server: Arc<Server>, stop: CancellationToken) {
     if stop.run_until_cancelled(server.filled()).await.is_none() {
         return;
@@ -159,7 +160,7 @@ async fn start(server: Arc<Server>, stop: CancellationToken) {
     masters::run(server, stop).await;
 }
 
-/// Compacts history that every cache has left behind, as upstream's API servers do.
+/// Compacts the store up to the revision that the cache had one interval ago, as upstream's API servers do.
 async fn compaction(server: Arc<Server>, stop: CancellationToken) {
     let interval = server.config().flags.etcd_compaction_interval;
     if interval.is_zero() {
@@ -171,13 +172,14 @@ async fn compaction(server: Arc<Server>, stop: CancellationToken) {
         if last > 0
             && let Err(error) = server.kv().compact(last).await
         {
-            tracing::debug!(%error, revision = last, "not compacted, another server may have been first");
+            tracing::debug!(%error, revision = last, "compaction failed, perhaps already done by another server");
         }
         last = now;
     }
 }
 
-/// Waits for `stop`, lets the balancers notice, then ends serving.
+/// Waits for `stop`, fails `/readyz` for the shutdown delay so that load balancers notice, then stops
+/// serving.
 async fn end(server: &Server, stop: &CancellationToken, accept: &CancellationToken) {
     stop.cancelled().await;
     server.stopping().cancel();

@@ -1,9 +1,9 @@
-//! The state every request shares: configuration, store, watch cache, catalog, and the way to the objects for
-//! the server's own parts (authorisation, admission, bootstrap, controllers inside the server).
+//! State shared by all requests (configuration, store, watch cache, catalog), and object access for the
+//! server's own modules (authorization, admission, bootstrap, background controllers).
 //!
-//! [`Server::cached_get`] and [`Server::cached_list`] never wait and may lag behind; [`Server::get`] sees every
-//! write that was acknowledged before it began. The writing methods act as the server itself: defaults and
-//! validation apply, authorisation and admission do not.
+//! [`Server::cached_get`] and [`Server::cached_list`] never wait and may be stale. [`Server::get`] sees every
+//! write that was acknowledged before the call. The write methods act as the server itself: defaults and
+//! validation apply, authorization and admission do not.
 
 use crate::{
     audit::Auditor,
@@ -47,16 +47,16 @@ pub(crate) struct Server {
     policies: crate::admission::Policies,
     served: tokio::sync::watch::Sender<u64>,
     event_lease: tokio::sync::Mutex<Option<(i64, Instant)>>,
-    /// Set as soon as the server is asked to stop: `/readyz` fails from then on.
+    /// Cancelled when shutdown begins. `/readyz` fails from then on.
     stopping: CancellationToken,
-    /// Set when serving ends: watches end with it.
+    /// Cancelled when the server stops serving. Watches end then.
     draining: CancellationToken,
-    /// Set when bootstrap is done: `/readyz` may succeed from then on.
+    /// Cancelled when bootstrap is done. `/readyz` may succeed from then on.
     started: CancellationToken,
 }
 
 impl Server {
-    /// A server over a store; the cache is started by `run`.
+    /// Creates the server state. `run` starts the watch cache.
     ///
     /// # Errors
     /// When the configuration of encryption at rest cannot be used.
@@ -98,7 +98,6 @@ impl Server {
         }))
     }
 
-    /// The validated configuration.
     pub(crate) fn config(&self) -> &Config {
         &self.config
     }
@@ -108,7 +107,7 @@ impl Server {
         self.catalog.read().clone()
     }
 
-    /// Replaces the catalog (a CRD came, changed or went).
+    /// Replaces the catalog after a CRD was created, updated or deleted.
     pub(crate) fn set_catalog(&self, catalog: Arc<Catalog>) {
         self.cache.register(&catalog);
         *self.catalog.write() = catalog;
@@ -117,29 +116,28 @@ impl Server {
     /// A built-in resource in its storage version.
     ///
     /// # Panics
-    /// When there is no such built-in resource: a misspelt constant.
+    /// When there is no such built-in resource, which means that the caller misspelled a constant.
     pub(crate) fn resource(&self, group: &str, plural: &str) -> Arc<Resource> {
         let catalog = self.catalog();
         let resource = catalog.stored(group, plural).cloned();
         resource.unwrap_or_else(|| panic!("{plural}.{group} is not in the built-in catalog"))
     }
 
-    /// The watch cache.
     pub(crate) fn cache(&self) -> &Arc<WatchCache> {
         &self.cache
     }
 
-    /// Raw keys.
+    /// Direct key-value access to the store.
     pub(crate) fn kv(&self) -> &dyn store::Kv {
         &*self.kv
     }
 
-    /// The authenticator; `None` only before `run` has made it.
+    /// `None` only until `run` has called [`Server::secure`].
     pub(crate) fn authenticator(&self) -> Option<&Authenticator> {
         self.authenticator.get()
     }
 
-    /// The authorizer; `None` only before `run` has made it.
+    /// `None` only until `run` has called [`Server::secure`].
     pub(crate) fn authorizer(&self) -> Option<&Arc<Authorizer>> {
         self.authorizer.get()
     }
@@ -155,22 +153,21 @@ impl Server {
         self.encryption.as_ref()
     }
 
-    /// The audit policy and its backends, if there is an audit log.
+    /// The audit policy and its backends, if auditing is enabled.
     pub(crate) fn auditor(&self) -> Option<&Arc<Auditor>> {
         self.auditor.get()
     }
 
-    /// Begins the audit log, once.
+    /// Enables auditing. Only the first call has an effect.
     pub(crate) fn record(&self, auditor: Arc<Auditor>) {
         let _ = self.auditor.set(auditor);
     }
 
-    /// What is counted.
     pub(crate) fn metrics(&self) -> &Metrics {
         &self.metrics
     }
 
-    /// The OpenAPI documents made so far.
+    /// The cache of generated OpenAPI documents.
     pub(crate) fn documents(&self) -> &crate::system::openapi::Documents {
         &self.documents
     }
@@ -200,12 +197,12 @@ impl Server {
         &self.policies
     }
 
-    /// The revision of custom resources' definitions that this server serves; 0 before it has looked for any.
+    /// The CRD revision that the catalog reflects; 0 until the CRDs have been read for the first time.
     pub(crate) fn served(&self) -> &tokio::sync::watch::Sender<u64> {
         &self.served
     }
 
-    /// Whether the watch cache has its first list, and the custom resources defined in it are served.
+    /// Whether the watch cache has finished its initial list and the CRDs in that list are served.
     pub(crate) fn is_filled(&self) -> bool {
         *self.served.borrow() > 0
     }
@@ -216,17 +213,17 @@ impl Server {
         let _ = self.served.subscribe().wait_for(|served| *served > 0).await;
     }
 
-    /// Cancelled as soon as the server is asked to stop.
+    /// Cancelled when shutdown begins.
     pub(crate) fn stopping(&self) -> &CancellationToken {
         &self.stopping
     }
 
-    /// Cancelled when serving ends, after balancers had time to notice.
+    /// Cancelled when the server stops serving, after `--shutdown-delay-duration`.
     pub(crate) fn draining(&self) -> &CancellationToken {
         &self.draining
     }
 
-    /// Cancelled (sic) when bootstrap is done.
+    /// Cancelled when bootstrap is done. The token serves as a one-time signal.
     pub(crate) fn started(&self) -> &CancellationToken {
         &self.started
     }
@@ -241,8 +238,8 @@ impl Server {
         self.cache.list(r, namespace.unwrap_or_default()).0.iter().map(|entry| entry.object()).collect()
     }
 
-    /// Revision of the last change of a resource that the watch cache has seen: an index built from
-    /// [`Server::cached_list`] is up to date while this stays the same.
+    /// The revision of the last change to a resource in the watch cache. An index built from
+    /// [`Server::cached_list`] is up to date until this revision changes.
     pub(crate) fn cached_version(&self, r: &Resource) -> u64 {
         self.cache.version(r)
     }
@@ -257,7 +254,7 @@ impl Server {
         verbs::create::as_server(self, r, object).await
     }
 
-    /// A store lease that ends when Events made now are to be forgotten; one for all Events of a minute.
+    /// A store lease that expires after `--event-ttl`. All Events created within one minute share a lease.
     pub(crate) async fn event_lease(&self) -> Result<i64, store::KvError> {
         const SHARED: Duration = Duration::from_secs(60);
         let mut lease = self.event_lease.lock().await;
@@ -271,8 +268,8 @@ impl Server {
         Ok(id)
     }
 
-    /// Reads, changes and writes an object as the server itself, again until nobody else was faster. An
-    /// unchanged object is not written.
+    /// Reads, modifies and writes an object as the server itself, retrying on conflict. An unchanged object
+    /// is not written.
     pub(crate) async fn update_with(
         &self,
         r: &Resource,
@@ -283,7 +280,7 @@ impl Server {
         verbs::update::as_server(self, r, namespace, name, &f).await
     }
 
-    /// Deletes an object as the server itself: at once, whatever its kind's grace is, but finalizers are kept.
+    /// Deletes an object as the server itself, without a grace period. Finalizers still apply.
     pub(crate) async fn delete(
         &self,
         r: &Resource,
@@ -295,17 +292,15 @@ impl Server {
     }
 }
 
-/// What must hold of an object for its deletion.
+/// Preconditions for deleting an object.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Preconditions {
-    /// Its uid.
     pub(crate) uid: Option<String>,
-    /// Its resourceVersion.
     pub(crate) resource_version: Option<String>,
 }
 
 impl Preconditions {
-    /// Checks them against an object, with upstream's texts, which name the kind and not the resource.
+    /// Checks the preconditions. The messages are upstream's, which name the kind rather than the resource.
     pub(crate) fn check(&self, r: &Resource, object: &Object) -> api::Result<()> {
         let fail = |what: &str, wanted: &str, found: &str, perhaps: &str| {
             let why = format!(

@@ -1,4 +1,4 @@
-//! Where an authorised request goes.
+//! Routes an authorized request to its handler.
 
 use super::gate;
 use crate::{
@@ -52,7 +52,7 @@ pub(super) async fn dispatch(
     verbs::serve(server, user, info, resource, request).await
 }
 
-/// A path of an extension API server or of this one.
+/// Serves a non-resource path, locally or by proxying to an extension API server.
 async fn non_resource(
     server: &Arc<Server>,
     user: &UserInfo,
@@ -69,15 +69,15 @@ async fn non_resource(
     }
 }
 
-/// Whether a request is for a document that CustomResourceDefinitions or APIServices change.
+/// Whether a request is for a discovery or OpenAPI document, which depend on CRDs and APIServices.
 fn lists_kinds(info: &RequestInfo) -> bool {
     matches!(info.path.trim_start_matches('/').split('/').next(), Some("apis" | "openapi"))
 }
 
-/// Names that cannot be one part of a key are refused before anything looks for them. (A list's name comes
-/// from its field selector and is only compared.)
+/// Rejects names and namespaces that are not valid key segments, before any lookup. The name in a list
+/// request is exempt: it comes from the field selector and is only compared.
 fn parameters(info: &RequestInfo) -> api::Result<()> {
-    // What is proxied may have any path, below the part that is ours.
+    // The part of the path after `/proxy/` belongs to the proxy's target and may contain anything.
     if info.path.contains("//") && info.path.split("/proxy/").next().is_some_and(|own| own.contains("//")) {
         return Err(Status::not_found_path());
     }

@@ -1,16 +1,18 @@
-//! Holds requests back while the server does not know the cluster's state.
+//! Delays requests until the watch cache is filled.
 //!
-//! Authentication, authorization, admission, discovery and the verbs read the watch cache and the catalog without
-//! waiting. An empty cache looks like an empty cluster to all of them, so the wait is here, in front of them.
+//! Authentication, authorization, admission, discovery and the verbs read the watch cache and the catalog
+//! without waiting. They would mistake an empty cache for an empty cluster, so requests wait here, before
+//! those steps.
 
 use crate::{protocol::request::RequestInfo, server::Server};
 use api::meta::status::Status;
 use std::time::Duration;
 use tokio::time::timeout;
 
-/// How long a request waits before its client is told to retry.
+/// How long a request waits before it gets 429.
 const WAIT: Duration = Duration::from_secs(2);
-/// How long discovery waits for the latest definitions. It must also work while the store is unavailable.
+/// How long discovery waits for the latest CRDs and APIServices. Short, because discovery must also work
+/// while the store is unavailable.
 const DISCOVERY_WAIT: Duration = Duration::from_secs(1);
 
 /// 429 with `Retry-After`, as upstream's watch cache answers while it initializes.

@@ -1,4 +1,4 @@
-//! Impersonation: a user who may acts as somebody else, as named in the request's headers.
+//! User impersonation: an authorized user acts as the user named in the `Impersonate-*` headers.
 
 use crate::{
     authn::UserInfo,
@@ -12,12 +12,12 @@ use std::sync::Arc;
 
 const EXTRA: &str = "impersonate-extra-";
 
-/// Whether a request has any header of impersonation.
+/// Whether a request has any `Impersonate-*` header.
 pub(super) fn is_asked(headers: &HeaderMap) -> bool {
     headers.keys().any(|name| name.as_str().starts_with("impersonate-"))
 }
 
-/// The user a request acts as.
+/// Authorizes the impersonation and returns the user that the request acts as.
 pub(super) async fn user(
     server: &Server,
     user: Arc<UserInfo>,
@@ -59,7 +59,8 @@ pub(super) async fn user(
     Ok(other.into())
 }
 
-/// A service account's name brings its groups when none are named.
+/// Authorizes impersonating the user name. A service account gets its default groups if the request names
+/// none.
 async fn permit_name(server: &Server, user: &UserInfo, other: &mut UserInfo) -> api::Result<()> {
     let Some((namespace, name)) = crate::authn::split_account(&other.name) else {
         return permit(server, user, ("", "users", ""), &other.name).await;

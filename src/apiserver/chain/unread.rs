@@ -1,6 +1,7 @@
-//! The rest of a body that nobody has read, because its request was refused. HTTP/1 can only skip it by closing the
-//! connection, and a socket that is closed with data to come is reset: a client that is still sending never sees the
-//! answer. So the rest is read and thrown away first, as Go's server does.
+//! Drains the unread body of a rejected request, as Go's HTTP server does.
+//!
+//! HTTP/1 can skip a body only by closing the connection. Closing a socket with unread data resets it, so a
+//! client that is still sending would never see the response.
 
 use crate::protocol::body::LIMIT;
 use axum::{body::Body, extract::Request, response::Response};
@@ -15,15 +16,16 @@ use std::{
 };
 use tokio::sync::oneshot;
 
-/// How long an answer waits for the rest.
-const PATIENCE: Duration = Duration::from_secs(5);
+/// How long the response is delayed to drain the body.
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Where a body turns up that was dropped before its end.
+/// Receives the request body if the handler drops it before its end.
 pub(super) struct Unread(Option<oneshot::Receiver<Body>>);
 
 impl Unread {
-    /// Follows the body of a request. HTTP/2 ends one stream without harm, what follows an upgrade is no body, and a
-    /// client that expects `100 Continue` sends nothing unless somebody reads.
+    /// Tracks the body of a request, except where draining is unnecessary: HTTP/2 can reset a single stream,
+    /// the data after an upgrade is not a body, and a client that expects `100 Continue` has not sent the
+    /// body yet.
     pub(super) fn of(request: &mut Request) -> Self {
         let waits =
             || [header::UPGRADE, header::EXPECT].iter().any(|name| request.headers().contains_key(name));
@@ -32,21 +34,21 @@ impl Unread {
         }
         let (back, rest) = oneshot::channel();
         let body = std::mem::take(request.body_mut());
-        *request.body_mut() = Body::new(Lent { body, back: Some(back) });
+        *request.body_mut() = Body::new(TrackedBody { body, back: Some(back) });
         Self(Some(rest))
     }
 
-    /// Throws the rest away, or has the answer say that the connection ends. A body that is still in use, by a proxy,
-    /// is left to it.
+    /// Drains the rest of the body, or sets `Connection: close` if that fails. A body that a proxy is still
+    /// reading is left alone.
     pub(super) async fn discard(self, response: &mut Response) {
         let Some(rest) = self.0.and_then(|mut rest| rest.try_recv().ok()) else { return };
-        if tokio::time::timeout(PATIENCE, ends(rest)).await != Ok(true) {
+        if tokio::time::timeout(DRAIN_TIMEOUT, ends(rest)).await != Ok(true) {
             response.headers_mut().insert(header::CONNECTION, HeaderValue::from_static("close"));
         }
     }
 }
 
-/// Whether a body ends within the size that an accepted one may have.
+/// Drains a body. Returns whether it ended within the request size limit.
 async fn ends(mut body: Body) -> bool {
     let mut read = 0_u64;
     while read.saturating_add(body.size_hint().lower()) <= LIMIT as u64 {
@@ -59,13 +61,13 @@ async fn ends(mut body: Body) -> bool {
     false
 }
 
-/// A body that goes back when it is dropped before its end.
-struct Lent {
+/// A body that is sent back to [`Unread`] when dropped before its end.
+struct TrackedBody {
     body: Body,
     back: Option<oneshot::Sender<Body>>,
 }
 
-impl http_body::Body for Lent {
+impl http_body::Body for TrackedBody {
     type Data = Bytes;
     type Error = axum::Error;
 
@@ -89,10 +91,10 @@ impl http_body::Body for Lent {
     }
 }
 
-impl Drop for Lent {
+impl Drop for TrackedBody {
     fn drop(&mut self) {
         if let Some(back) = self.back.take() {
-            // The receiver is gone once the response has been sent.
+            // The receiver is dropped once the response has been sent.
             let _ = back.send(std::mem::take(&mut self.body));
         }
     }
@@ -103,7 +105,7 @@ mod tests {
     use super::*;
     use futures::{StreamExt, stream};
 
-    /// A body of unknown length: so many kilobytes, then its end or silence.
+    /// A body of unknown length: `count` KiB, after which it ends or, with `silence`, hangs.
     fn chunks(count: usize, silence: bool) -> Body {
         let data =
             stream::repeat_with(|| Ok::<_, std::io::Error>(Bytes::from_static(&[0; 1024]))).take(count);

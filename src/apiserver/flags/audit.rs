@@ -26,31 +26,32 @@ pub struct AuditFlags {
     /// Format of saved audits. "legacy" indicates 1-line text format for each event, "json" structured json format.
     #[arg(long, value_enum, default_value_t = Format::Json)]
     pub audit_log_format: Format,
-    /// Strategy for sending audit events. Blocking should hold up server responses until the event is written, batch writes
-    /// in the background.
+    /// Strategy for writing audit events. "blocking" delays the response until the event is written; "batch"
+    /// buffers events and writes them asynchronously.
     #[arg(long, value_enum, default_value_t = Mode::Blocking)]
     pub audit_log_mode: Mode,
     /// Whether rotated log files are compressed using gzip.
     #[arg(long, default_value_t = false, num_args = 0..=1, default_missing_value = "true", require_equals = true, action = ArgAction::Set)]
     pub audit_log_compress: bool,
-    /// The queue of the log.
+    /// Batching and truncation of the log backend.
     #[command(flatten)]
     pub audit_log_queue: LogQueue,
     /// Path to a kubeconfig formatted file that defines the audit webhook configuration.
     #[arg(long)]
     pub audit_webhook_config_file: Option<PathBuf>,
-    /// Strategy for sending audit events to the webhook, as --audit-log-mode.
+    /// Strategy for sending audit events to the webhook. Takes the same values as --audit-log-mode.
     #[arg(long, value_enum, default_value_t = Mode::Batch)]
     pub audit_webhook_mode: Mode,
     /// The amount of time to wait before retrying the first failed request.
     #[arg(long, default_value = "10s", value_parser = serve::flags::duration)]
     pub audit_webhook_initial_backoff: Duration,
-    /// The queue of the webhook.
+    /// Batching and truncation of the webhook backend.
     #[command(flatten)]
     pub audit_webhook_queue: WebhookQueue,
 }
 
-/// The flags of a backend's queue. Those of log and webhook differ by their names and by the defaults of a batch.
+/// Defines a backend's batching and truncation flags. The log and the webhook differ only in flag names and
+/// batch defaults.
 macro_rules! queue_flags {
     ($(#[$doc:meta])* $name:ident, $flag:literal, $wait:literal, $throttled:literal, $rate:literal, $burst:literal) => {
         $(#[$doc])*
@@ -62,7 +63,7 @@ macro_rules! queue_flags {
             /// The maximum size of a batch. Only used in batch mode.
             #[arg(id = concat!($flag, "-size"), long = concat!($flag, "-batch-max-size"), default_value_t = 400)]
             size: usize,
-            /// The amount of time to wait before force writing the batch that hadn't reached the max size. Only used in batch mode.
+            /// Maximum time to wait before writing a batch that is not full. Only used in batch mode.
             #[arg(id = concat!($flag, "-wait"), long = concat!($flag, "-batch-max-wait"), default_value = $wait, value_parser = serve::flags::duration)]
             wait: Duration,
             /// Whether batching throttling is enabled. Only used in batch mode.
@@ -71,7 +72,7 @@ macro_rules! queue_flags {
             /// Maximum average number of batches per second. Only used in batch mode.
             #[arg(id = concat!($flag, "-rate"), long = concat!($flag, "-batch-throttle-qps"), default_value_t = $rate)]
             rate: f64,
-            /// Maximum number of requests sent at the same moment if ThrottleQPS was not utilized before. Only used in batch mode.
+            /// Maximum number of batches sent in a burst above the average rate. Only used in batch mode.
             #[arg(id = concat!($flag, "-burst"), long = concat!($flag, "-batch-throttle-burst"), default_value_t = $burst)]
             burst: u32,
             /// Whether event and batch truncating is enabled.
@@ -80,14 +81,14 @@ macro_rules! queue_flags {
             /// Maximum size of the batch sent to the underlying backend, in bytes. A larger batch is split.
             #[arg(id = concat!($flag, "-batch-bytes"), long = concat!($flag, "-truncate-max-batch-size"), default_value_t = 10 << 20)]
             batch_bytes: usize,
-            /// Maximum size of an event, in bytes. A larger one loses its request and response objects; if this does not help, it
-            /// is discarded.
+            /// Maximum size of an event, in bytes. The request and response objects are removed from a larger
+            /// event; if it is still too large, it is discarded.
             #[arg(id = concat!($flag, "-event-bytes"), long = concat!($flag, "-truncate-max-event-size"), default_value_t = 100 << 10)]
             event_bytes: usize,
         }
 
         impl $name {
-            /// The queue of a backend in this mode.
+            /// The queue settings for a backend in `mode`.
             pub(crate) fn queue(&self, mode: Mode) -> Queue {
                 let pace = match mode {
                     Mode::Batch => Pace {
@@ -105,10 +106,10 @@ macro_rules! queue_flags {
 }
 
 queue_flags!(
-    /// The queue of the log.
+    /// Batching and truncation of the log backend.
     LogQueue, "audit-log", "0s", false, 0.0, 0
 );
 queue_flags!(
-    /// The queue of the webhook.
+    /// Batching and truncation of the webhook backend.
     WebhookQueue, "audit-webhook", "30s", true, 10.0, 15
 );

@@ -1,4 +1,4 @@
-//! The flags of authorization: modes with one webhook by flags, or all authorizers by a file.
+//! Authorization flags: either a list of modes with at most one webhook, or a configuration file.
 
 use std::{path::PathBuf, time::Duration};
 
@@ -10,8 +10,8 @@ pub struct AuthorizationFlags {
     /// --authorization-config is not used.
     #[arg(long, value_delimiter = ',')]
     pub authorization_mode: Vec<String>,
-    /// File with an AuthorizationConfiguration: ordered authorizers, several webhooks among them. It is read again when it
-    /// changes.
+    /// File with an AuthorizationConfiguration: an ordered list of authorizers, which may include several
+    /// webhooks. The file is reloaded when it changes.
     #[arg(long)]
     pub authorization_config: Option<PathBuf>,
     /// File with webhook configuration in kubeconfig format, used with --authorization-mode=Webhook.
@@ -30,7 +30,7 @@ pub struct AuthorizationFlags {
 }
 
 impl AuthorizationFlags {
-    /// Whether a flag is given that says what only the file may say.
+    /// Whether any flag that conflicts with `--authorization-config` is set.
     pub(super) fn has_more_than_a_file(&self) -> bool {
         !self.authorization_mode.is_empty()
             || self.authorization_webhook_config_file.is_some()

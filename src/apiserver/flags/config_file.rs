@@ -1,4 +1,4 @@
-//! Configuration files that flags name: one object in YAML, in which every field must be known.
+//! Loads the configuration files named by flags. Each holds one YAML object; unknown fields are errors.
 
 mod reload;
 
@@ -14,21 +14,21 @@ pub enum FileError {
     /// The file cannot be read.
     #[error("--{flag}: cannot read {}", path.display())]
     Read {
-        /// The flag that names it.
+        /// The flag that names the file.
         flag: &'static str,
         /// The file.
         path: PathBuf,
-        /// The system's reason.
+        /// The I/O error.
         source: std::io::Error,
     },
-    /// The file holds no valid object of its kind.
-    #[error("--{flag}: {} is no valid {kind}: {why}", path.display())]
+    /// The file does not contain a valid object of the expected kind.
+    #[error("--{flag}: {} is not a valid {kind}: {why}", path.display())]
     Invalid {
-        /// The flag that names it.
+        /// The flag that names the file.
         flag: &'static str,
         /// The file.
         path: PathBuf,
-        /// The kind that it must hold.
+        /// The expected kind.
         kind: &'static str,
         /// The field, and what is wrong with it.
         why: String,
@@ -39,7 +39,7 @@ pub enum FileError {
 pub(crate) struct Kind {
     /// The flag that names the file.
     pub(crate) flag: &'static str,
-    /// All apiVersions that are understood, the best first.
+    /// The supported apiVersions, the preferred one first.
     pub(crate) versions: &'static [&'static str],
     pub(crate) name: &'static str,
 }
@@ -52,7 +52,7 @@ struct Type {
 }
 
 impl Kind {
-    /// Reads a file and has `parse` make something of it.
+    /// Reads a file and passes its text to `parse`.
     pub(crate) fn load<T>(
         &self,
         path: &Path,
@@ -66,14 +66,14 @@ impl Kind {
         parse(&text).map_err(|why| self.invalid(path, why))
     }
 
-    /// The error of a file that holds no valid object.
+    /// The error for a file with invalid content.
     pub(crate) fn invalid(&self, path: &Path, why: String) -> FileError {
         FileError::Invalid { flag: self.flag, path: path.to_owned(), kind: self.name, why }
     }
 
-    /// Parses the object, apart from its apiVersion, kind and metadata.
+    /// Checks apiVersion and kind, then deserializes the other fields except metadata.
     pub(crate) fn parse<T: DeserializeOwned>(&self, text: &str) -> Result<T, String> {
-        // A snippet of the file may hold a key.
+        // Errors must not quote the file, which may contain secret keys.
         let parsed = serde_saphyr::from_str(text);
         let mut file: Value = parsed.map_err(|error| error.without_snippet().to_string())?;
         let found: Type = fields(file.clone())?;
@@ -90,7 +90,7 @@ impl Kind {
     }
 }
 
-/// A value as `T`. A field that is `null` counts as absent. The error says what is wrong, without the value.
+/// Deserializes a value, treating `null` fields as absent. The error omits the offending value.
 pub(crate) fn fields<T: DeserializeOwned>(mut value: Value) -> Result<T, String> {
     if let Some(fields) = value.as_object_mut() {
         fields.retain(|_, value| !value.is_null());
@@ -98,7 +98,7 @@ pub(crate) fn fields<T: DeserializeOwned>(mut value: Value) -> Result<T, String>
     serde_json::from_value(value).map_err(|error| without_value(&error.to_string()))
 }
 
-/// `invalid type: string "secret", expected a map` without the text in quotation marks.
+/// Removes the quoted value from an error such as `invalid type: string "secret", expected a map`.
 fn without_value(error: &str) -> String {
     match (error.find(" \""), error.rfind("\", expected")) {
         (Some(begin), Some(end)) if begin < end => format!("{}{}", &error[..begin], &error[end + 1..]),
@@ -111,7 +111,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn errors_tell_no_value() {
+    fn errors_omit_values() {
         const FILE: Kind = Kind { flag: "--file", name: "Thing", versions: &["v1"] };
         let check = |rest: &str, expect: &str| {
             let text = format!("apiVersion: v1\nkind: Thing\n{rest}");

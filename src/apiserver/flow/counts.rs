@@ -24,7 +24,7 @@ struct Level {
     priority_level: String,
 }
 
-/// The metrics.
+/// Request counts, queue lengths and seat limits.
 #[derive(Clone, Default)]
 pub(crate) struct Counts {
     dispatched: Family<Flow, Counter>,
@@ -34,7 +34,7 @@ pub(crate) struct Counts {
 }
 
 impl Counts {
-    /// Adds them to a server's metrics.
+    /// Registers the metrics.
     pub(crate) fn register(&self, registry: &mut Registry) {
         // The library adds `_total` to counters.
         registry.register(
@@ -59,14 +59,14 @@ impl Counts {
         );
     }
 
-    /// The counter of a schema's requests that were served.
+    /// The counter of a schema's dispatched requests.
     pub(super) fn dispatched(&self, level: &str, schema: &str) -> Counter {
         self.dispatched
             .get_or_create(&Flow { priority_level: level.into(), flow_schema: schema.into() })
             .clone()
     }
 
-    /// The number of a level's requests that wait.
+    /// The gauge of a level's queued requests.
     pub(super) fn waiting(&self, level: &str) -> Gauge {
         self.waiting.get_or_create(&Level { priority_level: level.into() }).clone()
     }

@@ -1,4 +1,4 @@
-//! The condition Dangling of FlowSchemas: whether the priority level that one names is missing.
+//! Maintains the Dangling condition of FlowSchemas: whether the referenced priority level is missing.
 
 use std::sync::Arc;
 
@@ -12,7 +12,7 @@ const DANGLING: &str = "Dangling";
 
 /// Sets the condition until `stop`.
 pub(crate) async fn follow(server: Arc<Server>, stop: CancellationToken) {
-    // Before the bootstrap objects are there, all schemas would dangle for a moment.
+    // Wait for bootstrap, or schemas could be marked dangling just before their levels are created.
     if stop.run_until_cancelled(server.started().cancelled()).await.is_none() {
         return;
     }
@@ -28,7 +28,7 @@ fn level(schema: &Object) -> &str {
     schema.str_at("spec.priorityLevelConfiguration.name")
 }
 
-/// The FlowSchema with its condition.
+/// Sets the Dangling condition of a FlowSchema.
 fn checked(mut schema: Object, found: bool) -> Object {
     let (reason, so) =
         if found { ("Found", "and it exists") } else { ("NotFound", "but there is no such object") };
@@ -45,7 +45,7 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn a_level_that_is_missing_is_told() {
+    fn a_missing_level_is_reported() {
         let schema =
             json!({"metadata": {"name": "a"}, "spec": {"priorityLevelConfiguration": {"name": "gone"}}});
         let schema = checked(Object::try_from(schema).unwrap(), false);

@@ -1,7 +1,8 @@
-//! A priority level: so many seats, and requests that wait for one. Its flows take turns.
+//! A priority level: a number of seats, and per-flow queues that are served round-robin.
 //!
-//! Keeps true: a level gets its own seats whatever others do; beyond them it borrows what others lend while they do not
-//! need it.
+//! Invariants:
+//! - A level can always use its own seats, whatever other levels do.
+//! - Beyond those, it borrows only lendable seats, and only while the server has free seats.
 
 use std::{
     collections::{HashMap, VecDeque},
@@ -15,14 +16,14 @@ use std::{
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::oneshot;
 
-/// How much a level takes.
+/// The concurrency and queue limits of a level.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Limits {
-    /// Seats for requests that are being served.
+    /// The level's own seats.
     pub(super) seats: usize,
-    /// Seats of others that it may borrow.
+    /// Maximum number of seats borrowed from other levels.
     pub(super) borrowed: usize,
-    /// Requests that may wait, all together and of one flow. 0 refuses at once.
+    /// Maximum number of queued requests, in total and (`flow`) per flow. 0 rejects instead of queuing.
     pub(super) waiting: usize,
     pub(super) flow: usize,
 }
@@ -31,7 +32,7 @@ pub(super) struct Limits {
 #[derive(Debug, Default)]
 pub(super) struct Pool {
     pub(super) total: AtomicUsize,
-    /// Those that may be lent.
+    /// The number of seats that levels may lend.
     pub(super) lendable: AtomicUsize,
     used: AtomicUsize,
     borrowed: AtomicUsize,
@@ -60,7 +61,7 @@ struct Waiter {
     seats: oneshot::Sender<Seats>,
 }
 
-/// Seats of a level, until they are dropped.
+/// Seats held by a running request, released on drop.
 #[derive(Debug)]
 pub(crate) struct Seats {
     level: Arc<Level>,
@@ -73,7 +74,7 @@ impl Drop for Seats {
     }
 }
 
-/// Why a request gets no seat, in upstream's words for its metric.
+/// Why a request was rejected: the values of upstream's `reason` metric label.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Refusal {
     ConcurrencyLimit,
@@ -82,7 +83,7 @@ pub(super) enum Refusal {
 }
 
 impl Level {
-    /// A level without seats, until it is given limits.
+    /// A level with no seats until its limits are set.
     pub(super) fn new(pool: Arc<Pool>) -> Arc<Self> {
         Arc::new(Self { pool, state: Mutex::default() })
     }
@@ -91,7 +92,7 @@ impl Level {
         self.state.lock()
     }
 
-    /// Changes the limits; who may go on now does.
+    /// Changes the limits and dispatches the queued requests that now fit.
     pub(super) fn set(self: &Arc<Self>, limits: Limits) {
         self.clone().give(|level, state| {
             let used = state.used;
@@ -101,12 +102,12 @@ impl Level {
         });
     }
 
-    /// Waits for seats, no longer than `patience`.
+    /// Waits for `width` seats, at most for `timeout`.
     pub(super) async fn enter(
         self: &Arc<Self>,
         flow: &str,
         width: usize,
-        patience: Duration,
+        timeout: Duration,
     ) -> Result<Seats, Refusal> {
         let seats = {
             let mut state = self.lock();
@@ -118,13 +119,13 @@ impl Level {
             state.queue(flow, width)?
         };
         let mut place = Place { level: self, seats: Some(seats) };
-        match tokio::time::timeout(patience, place.seats.as_mut().expect("until it is dropped")).await {
+        match tokio::time::timeout(timeout, place.seats.as_mut().expect("until it is dropped")).await {
             Ok(Ok(seats)) => Ok(seats),
             _ => Err(Refusal::TimeOut),
         }
     }
 
-    /// Whether a request of this width can be served now. One that is wider than the whole level is served alone.
+    /// Whether a request of `width` seats can run now. A request wider than the whole level runs alone.
     fn has_room(&self, state: &State, width: usize) -> bool {
         let (own, used) = (state.limits.seats, state.used + width);
         let borrows = || {
@@ -136,7 +137,7 @@ impl Level {
         used <= own || state.used == 0 && own > 0 || borrows()
     }
 
-    /// Notes how many seats are used now.
+    /// Sets the level's number of used seats and updates the pool's totals.
     fn count(&self, state: &mut State, used: usize) {
         let borrowed = |used: usize| used.saturating_sub(state.limits.seats);
         for (sum, before, now) in
@@ -148,7 +149,7 @@ impl Level {
         state.used = used;
     }
 
-    /// Changes something, and hands out the seats that are free then.
+    /// Applies `change` to the state, then hands free seats to queued requests.
     fn give(self: Arc<Self>, change: impl FnOnce(&Self, &mut State)) {
         let mut given = Vec::new();
         let mut state = self.lock();
@@ -159,12 +160,12 @@ impl Level {
             given.push((waiter.seats, Seats { level: self.clone(), width: waiter.width }));
         }
         drop(state);
-        // Seats that nobody waits for any more come back by themselves.
+        // If the request was cancelled, the send fails and dropping the seats releases them.
         given.into_iter().for_each(|(waiter, seats)| drop(waiter.send(seats)));
     }
 }
 
-/// A place in a queue. When it is given up, the requests behind it may go on.
+/// A request's position in a queue. Dropping it lets the requests behind it proceed.
 struct Place<'a> {
     level: &'a Arc<Level>,
     seats: Option<oneshot::Receiver<Seats>>,
@@ -187,7 +188,7 @@ impl State {
             state.waiting >= state.limits.waiting || own >= state.limits.flow
         };
         if is_full(self) {
-            self.forget_the_gone();
+            self.remove_cancelled();
             if is_full(self) {
                 return Err(Refusal::QueueFull);
             }
@@ -202,8 +203,8 @@ impl State {
         Ok(receiver)
     }
 
-    /// Removes requests whose clients have gone or whose patience has ended.
-    fn forget_the_gone(&mut self) {
+    /// Removes queued requests that were cancelled or timed out.
+    fn remove_cancelled(&mut self) {
         for queue in self.flows.values_mut() {
             queue.retain(|waiter| !waiter.seats.is_closed());
         }
@@ -212,7 +213,7 @@ impl State {
         self.waiting = self.flows.values().map(VecDeque::len).sum();
     }
 
-    /// The waiting request whose turn it is, if there is room for it.
+    /// Dequeues the next request in round-robin order, if enough seats are free for it.
     fn next(&mut self, has_room: impl Fn(&Self, usize) -> bool) -> Option<Waiter> {
         loop {
             let front = self.flows.get(self.turns.front()?)?.front()?;
@@ -226,7 +227,7 @@ impl State {
             self.waiting -= 1;
             match (queue.is_empty(), is_gone) {
                 (true, _) => drop(self.flows.remove(&flow)),
-                // A request that has gone took no turn.
+                // A cancelled request does not use up its flow's turn.
                 (false, true) => self.turns.push_front(flow),
                 (false, false) => self.turns.push_back(flow),
             }
@@ -256,7 +257,7 @@ mod tests {
         [state.used, state.waiting, state.flows.len(), state.turns.len()]
     }
 
-    /// Polls a request once, so that it stands in its queue.
+    /// Polls a request once, so that it is queued.
     fn begin<T>(request: &mut std::pin::Pin<Box<impl Future<Output = T>>>) -> Option<T> {
         use futures::FutureExt;
         request.now_or_never()
@@ -283,16 +284,16 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn nobody_waits_for_ever_and_queues_end() {
+    async fn waits_and_queues_are_bounded() {
         let level = level(2, 3, 2);
         let wide = level.enter("a", 5, LONG).await.unwrap();
-        let patience = Duration::from_millis(50);
-        let mut waiting = ["a", "a", "b"].map(|flow| Box::pin(level.enter(flow, 1, patience)));
+        let timeout = Duration::from_millis(50);
+        let mut waiting = ["a", "a", "b"].map(|flow| Box::pin(level.enter(flow, 1, timeout)));
         assert!(waiting.iter_mut().all(|request| begin(request).is_none()));
-        assert_eq!(level.enter("b", 1, patience).await.err(), Some(Refusal::QueueFull));
+        assert_eq!(level.enter("b", 1, timeout).await.err(), Some(Refusal::QueueFull));
         let [first, second, third] = waiting;
         assert_eq!(first.await.err(), Some(Refusal::TimeOut));
-        // The others are given up by their clients: their places are free.
+        // Cancelling the other requests frees their queue positions.
         drop((second, third));
         let mut last = Box::pin(level.enter("a", 2, LONG));
         assert!(begin(&mut last).is_none());
@@ -325,7 +326,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_place_that_is_given_up_blocks_nobody() {
+    async fn a_cancelled_request_does_not_block_the_queue() {
         let level = level(3, 9, 9);
         let _one = level.enter("a", 1, LONG).await.unwrap();
         let mut wide = Box::pin(level.enter("a", 3, LONG));

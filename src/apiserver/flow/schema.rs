@@ -1,4 +1,4 @@
-//! Which FlowSchema a request matches, and which flow it belongs to there. Pure.
+//! Matches requests against FlowSchemas and computes their flow distinguisher.
 
 use api::Object;
 use serde::Deserialize;
@@ -46,7 +46,7 @@ struct Rule {
     non_resource_rules: Vec<Paths>,
 }
 
-/// One of the three is there, as `kind` says.
+/// Exactly one field is set, according to the subject's `kind`.
 #[derive(Debug, Default, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
 struct Subject {
@@ -85,7 +85,7 @@ fn has(list: &[String], wanted: &str) -> bool {
 }
 
 impl Schema {
-    /// Reads an object; `None` if it is none.
+    /// Parses a FlowSchema; `None` if its spec is malformed.
     pub(super) fn read(object: &Object) -> Option<Self> {
         let spec = object.get("spec").cloned().unwrap_or(Value::Null);
         Some(Self {
@@ -100,7 +100,7 @@ impl Schema {
         (self.spec.matching_precedence, &self.name)
     }
 
-    /// Name of its priority level.
+    /// The name of the schema's priority level.
     pub(super) fn level(&self) -> &str {
         &self.spec.priority_level_configuration.name
     }

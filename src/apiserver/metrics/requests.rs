@@ -1,7 +1,9 @@
-//! `apiserver_request_*`: requests by upstream's labels.
+//! The `apiserver_request_*` metrics, with upstream's labels.
 //!
-//! Keeps true: of what does not exist only verb and code are told, as anybody may ask for any number of things; the series
-//! of a custom resource end with it.
+//! Invariants:
+//! - Requests for unknown resources are labeled only by verb and code, so clients cannot create unbounded
+//!   series.
+//! - The series of a custom resource are removed with its CRD.
 
 use crate::protocol::request::RequestInfo;
 use prometheus_client::{
@@ -16,7 +18,7 @@ use std::{
 
 use parking_lot::RwLock;
 
-/// Seconds, as upstream's; dashboards ask for some of them by name.
+/// Upstream's duration buckets, in seconds. Dashboards select some of them by their `le` value.
 const BUCKETS: [f64; 23] = [
     0.005, 0.025, 0.05, 0.1, 0.2, 0.4, 0.6, 0.8, 1.0, 1.25, 1.5, 2.0, 3.0, 4.0, 5.0, 6.0, 8.0, 10.0, 15.0,
     20.0, 30.0, 45.0, 60.0,
@@ -46,16 +48,17 @@ type Durations = Family<Labels, Histogram, fn() -> Histogram>;
 struct Series {
     answered: Answered,
     count: Counter,
-    /// All of the time, and that without [`waiting`]. Watches last as long as their clients want: theirs say nothing.
+    /// Total duration, and duration excluding [`waiting`]. `None` for watches, whose duration depends on the
+    /// client.
     seconds: Option<[Histogram; 2]>,
 }
 
-/// All requests.
+/// The request metrics.
 pub(crate) struct Requests {
     counts: Family<Answered, Counter>,
     durations: [Durations; 2],
     terminations: Family<Answered, Counter>,
-    /// By the texts of their labels, so that a request needs no labels of its own.
+    /// Keyed by the joined label values, so that a request need not allocate a label set.
     series: RwLock<foldhash::HashMap<String, Series>>,
 }
 
@@ -63,7 +66,8 @@ tokio::task_local! {
     static WAITED: Cell<Duration>;
 }
 
-/// Does what a request has to wait for although this server is not to blame: webhooks, and requests that came before.
+/// Runs `work` and excludes its time from the SLI duration. Used for webhooks and priority-and-fairness
+/// queues.
 pub(crate) async fn waiting<T>(work: impl Future<Output = T>) -> T {
     let begun = Instant::now();
     let result = work.await;
@@ -71,7 +75,7 @@ pub(crate) async fn waiting<T>(work: impl Future<Output = T>) -> T {
     result
 }
 
-/// Does the work of a request, and tells how much of it was [`waiting`].
+/// Runs a request and also returns the time it spent in [`waiting`].
 pub(crate) async fn measured<T>(work: impl Future<Output = T>) -> (T, Duration) {
     WAITED.scope(Cell::default(), async { (work.await, WAITED.with(Cell::get)) }).await
 }
@@ -92,17 +96,17 @@ impl Requests {
             requests.counts.clone(),
         );
         let [all, own] = requests.durations.clone();
-        let help = "Seconds until the answer began, by verb and resource";
+        let help = "Seconds until the start of the response, by verb and resource";
         registry.register("apiserver_request_duration_seconds", help, all);
-        let help = "The same without the time of webhooks and of waiting for priority and fairness";
+        let help = "Response latency in seconds, excluding webhooks and priority-and-fairness queues";
         registry.register("apiserver_request_sli_duration_seconds", help, own);
         let help = "Requests that were terminated in self-defense";
         registry.register("apiserver_request_terminations", help, requests.terminations.clone());
         requests
     }
 
-    /// Counts a request that was answered after `took`, of which it `waited` a part; `known` says that it is for a
-    /// resource that exists, `verb` is [`reported`].
+    /// Records a completed request. `took` is its total duration and its duration excluding [`waiting`];
+    /// `known` is whether the resource exists; `verb` comes from [`reported`].
     pub(crate) fn observe(
         &self,
         verb: &str,
@@ -126,7 +130,7 @@ impl Requests {
         count(known.entry(labels).or_insert_with_key(|labels| self.begin(labels)));
     }
 
-    /// Counts a request that was given up: too late, or one too many.
+    /// Counts a request that timed out or was rejected because of overload.
     pub(crate) fn terminated(&self, verb: &str, info: &RequestInfo, known: bool, code: u16) {
         self.terminations.get_or_create(&answered(&labels(verb, info, known, code))).inc();
     }
@@ -142,7 +146,7 @@ impl Requests {
         }
     }
 
-    /// Ends the series of a resource that is gone.
+    /// Removes the series of a resource that is no longer served.
     pub(crate) fn forget(&self, group: &str, resource: &str) {
         let mut known = self.series.write();
         known.retain(|_, Series { answered, .. }| {
@@ -157,7 +161,7 @@ impl Requests {
     }
 }
 
-/// The verb that metrics have: the HTTP method, but LIST, WATCH and APPLY.
+/// The `verb` label: the HTTP method, except for LIST, WATCH and APPLY.
 pub(crate) fn reported(info: &RequestInfo, applies: bool) -> &'static str {
     match info.verb {
         "get" | "head" => "GET",
@@ -196,9 +200,9 @@ fn labels(verb: &str, info: &RequestInfo, known: bool, code: u16) -> String {
     };
     let [group, version, resource, subresource] =
         [&info.group, &info.version, &info.resource, &info.subresource].map(String::as_str);
-    let told = if known { [group, version, resource, subresource, scope] } else { [""; 5] };
+    let attributes = if known { [group, version, resource, subresource, scope] } else { [""; 5] };
     let mut text = String::with_capacity(96);
-    for label in [verb].iter().chain(&told) {
+    for label in [verb].iter().chain(&attributes) {
         text.push_str(label);
         text.push('\0');
     }
@@ -237,7 +241,7 @@ mod tests {
         assert_eq!(requests.series.read().len(), 1);
     }
 
-    /// Series that the rules of kubernetes-mixin select.
+    /// Checks the series that the rules of kubernetes-mixin select.
     #[test]
     fn rules_find_their_series() {
         let mut registry = Registry::default();
@@ -268,7 +272,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn others_time_is_told_apart() {
+    async fn waiting_time_is_measured_separately() {
         let work = async {
             waiting(std::future::ready(())).await;
             std::thread::sleep(Duration::from_millis(2));

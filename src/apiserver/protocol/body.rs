@@ -1,7 +1,8 @@
-//! Request bodies: size, content type, JSON, YAML or protobuf, unknown and duplicate fields.
+//! Reads and decodes request bodies: size limit, content type (JSON, YAML, protobuf), unknown and duplicate
+//! fields.
 //!
-//! Nothing that a client sends can do more than give it an error: sizes are limited before they are read, and
-//! fields that no schema knows are dropped, reported as `fieldValidation` asks.
+//! Malformed input only ever causes an error response. Sizes are limited before parsing. Fields that are not
+//! in the schema are dropped, and reported according to `fieldValidation`.
 
 mod yaml;
 
@@ -21,15 +22,15 @@ use http::{HeaderMap, header};
 use http_body_util::BodyExt;
 use std::sync::Arc;
 
-/// The largest body taken, bytes.
+/// Maximum size of a request body, in bytes.
 pub(crate) const LIMIT: usize = 3 << 20;
-/// How much of a larger one is read only to be thrown away.
+/// How many bytes of an oversized body are drained before giving up.
 const DISCARDED: usize = 32 << 20;
-/// What object bodies may be.
+/// The supported content types for objects.
 const TYPES: &[&str] = &["application/json", "application/yaml", protobuf::TYPE];
 
-/// Reads a whole body. One that is too large is read on for a while and thrown away: a client that is still
-/// sending would not see the answer.
+/// Reads a whole body. An oversized body is drained up to `DISCARDED` bytes, because a client that is still
+/// sending would not see the response.
 pub(crate) async fn read(mut body: Body) -> api::Result<Bytes> {
     let mut bytes = BytesMut::new();
     let mut size = 0;
@@ -47,17 +48,17 @@ pub(crate) async fn read(mut body: Body) -> api::Result<Bytes> {
     if size > LIMIT { Err(Status::too_large(format!("limit is {LIMIT}"))) } else { Ok(bytes.freeze()) }
 }
 
-/// The media type of a body, without parameters; JSON when not said.
+/// The media type of a body, without parameters. Defaults to JSON.
 pub(crate) fn content_type(headers: &HeaderMap) -> String {
     let value = headers.get(header::CONTENT_TYPE).and_then(|v| v.to_str().ok()).unwrap_or_default();
     let essence = value.split(';').next().unwrap_or_default().trim().to_ascii_lowercase();
     if essence.is_empty() { TYPES[0].to_string() } else { essence }
 }
 
-/// Errors about duplicate fields of a body, in the words of the Go library that reads its format.
+/// Duplicate-field errors of a body, worded like those of the Go library that parses its format.
 #[derive(Debug, Default)]
 pub(crate) enum Duplicates {
-    /// None are known.
+    /// No duplicates were found, or the format does not report them.
     #[default]
     None,
     /// Errors of a JSON object.
@@ -69,7 +70,7 @@ pub(crate) enum Duplicates {
 }
 
 impl Duplicates {
-    /// One text each.
+    /// One message per duplicate field.
     pub(crate) fn texts(&self) -> &[String] {
         match self {
             Self::None => &[],
@@ -77,7 +78,7 @@ impl Duplicates {
         }
     }
 
-    /// The causes with which a Status refuses the body.
+    /// The messages with which strict field validation rejects the body.
     pub(crate) fn refusal(&self) -> Vec<String> {
         match self {
             Self::Yaml(texts) if !texts.is_empty() => {
@@ -88,7 +89,6 @@ impl Duplicates {
     }
 }
 
-/// Parses a body.
 pub(crate) fn parse(headers: &HeaderMap, bytes: &Bytes) -> api::Result<(Object, Duplicates)> {
     match content_type(headers).as_str() {
         "application/json" => strict::from_json(bytes).map(|(o, texts)| (o, Duplicates::Json(texts))),
@@ -110,7 +110,7 @@ pub(crate) fn configuration(bytes: &Bytes) -> api::Result<(Object, Duplicates)> 
     read.map(|(object, texts)| (object, Duplicates::Yaml(texts)))
 }
 
-/// What a request's body must be: the resource's kind, or its subresource's.
+/// The expected type of a request's body: the kind of the resource or of its subresource.
 struct Wanted {
     gvk: GroupVersionKind,
     custom: bool,
@@ -129,7 +129,7 @@ impl Wanted {
     }
 }
 
-/// Reads an object of the request's kind: right apiVersion and kind, unknown fields dropped and reported.
+/// Decodes an object of the request's kind. Checks apiVersion and kind; drops and reports unknown fields.
 pub(crate) fn decode(ctx: &Context, bytes: &Bytes) -> api::Result<Object> {
     let wanted = Wanted::of(ctx);
     let unrecognized = |status: Status| match status.reason() {
@@ -161,14 +161,14 @@ fn summary(bytes: &[u8]) -> String {
     }
 }
 
-/// An object of a custom resource must say what it is.
+/// The error for a custom resource without `kind`.
 fn kindless(bytes: &[u8]) -> Status {
     const SHOWN: usize = 1024;
     let (head, more) = (&bytes[..bytes.len().min(SHOWN)], if bytes.len() > SHOWN { " ..." } else { "" });
     Status::bad_request(format!("Object 'Kind' is missing in '{}{more}'", String::from_utf8_lossy(head)))
 }
 
-/// As [`decode`], for an object that a patch made.
+/// Like [`decode`], for the result of a patch.
 pub(crate) fn check(ctx: &Context, object: Object, duplicates: &Duplicates) -> api::Result<Object> {
     check_as(ctx, &Wanted::of(ctx), object, duplicates)
 }
@@ -183,14 +183,15 @@ fn check_as(
     let mut value = object.into_value();
     if let Some(schema) = &wanted.schema {
         match schema.decode(&value) {
-            // Any JSON is right where Go has an interface {} (defaults and examples in a CRD's schema).
+            // A Go `interface {}` field (defaults and examples in a CRD's schema) accepts any JSON.
             Err(status) if !status.message().ends_with("of type interface {}") => return Err(status),
             _ => {}
         }
     }
     let unknown = wanted.schema.as_ref().map(|s| s.prune(&mut value)).unwrap_or_default();
     let unknown: Vec<String> = unknown.iter().map(|path| format!("unknown field \"{path}\"")).collect();
-    // Only where Go reads JSON into the type itself, it finds both at once.
+    // Match upstream's order: unknown fields come first only when Go decodes JSON directly into a built-in
+    // type.
     let after = matches!(duplicates, Duplicates::Json(_)) && !wanted.custom;
     let all = |duplicates: Vec<String>| match after {
         true => [unknown.clone(), duplicates].concat(),
@@ -215,10 +216,10 @@ fn cannot(kind: &str, version: &str, wanted: &Wanted, why: &str) -> Status {
     Status::bad_request(format!("{kind} in version {version:?} cannot be handled as a {expected}: {why}"))
 }
 
-/// What older clients call a kind: kubectl 1.20 evicts in the version that was then.
+/// Older apiVersions that are still accepted for a kind: kubectl 1.20 sends Evictions as `policy/v1beta1`.
 const OLDER_NAMES: &[(&str, &str)] = &[("Eviction", "policy/v1beta1")];
 
-/// Sets absent apiVersion and kind, refuses wrong ones.
+/// Fills in a missing apiVersion and kind, and rejects wrong ones.
 fn typed(wanted: &Wanted, object: &mut Object) -> api::Result<()> {
     let (version, kind) = (wanted.gvk.api_version(), wanted.gvk.kind.as_str());
     if wanted.custom && object.kind().is_empty() {

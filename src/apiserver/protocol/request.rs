@@ -1,20 +1,20 @@
-//! What a request asks for: verb, resource and query, read once from method and URL.
+//! [`RequestInfo`]: the verb, resource and query of a request, parsed once from its method and URL.
 //!
-//! `router` makes it, everything behind it (authorisation, admission, the verbs) only reads it. The rules are
-//! those of upstream's request info: <https://kubernetes.io/docs/reference/access-authn-authz/authorization/>.
+//! `request_info` builds it; authorization, admission and the verbs only read it. The attributes are
+//! upstream's: <https://kubernetes.io/docs/reference/access-authn-authz/authorization/>.
 
 use crate::audit::trail::Trail;
 use std::{borrow::Cow, collections::BTreeMap};
 
-/// What one request asks for.
+/// The attributes of one request.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct RequestInfo {
-    /// get, list, watch, create, update, patch, delete, deletecollection; for paths that are no resources the
-    /// HTTP method in lower case.
+    /// One of get, list, watch, create, update, patch, delete and deletecollection. For a non-resource path,
+    /// the HTTP method in lower case.
     pub(crate) verb: &'static str,
     /// Whether the path names a resource (`/api/v1/...`, `/apis/GROUP/VERSION/...`).
     pub(crate) is_resource: bool,
-    /// The path as it came, without the query.
+    /// The path as received, without the query.
     pub(crate) path: String,
     /// API group, empty for the core group.
     pub(crate) group: String,
@@ -22,12 +22,12 @@ pub(crate) struct RequestInfo {
     pub(crate) version: String,
     /// The plural, e.g. `pods`.
     pub(crate) resource: String,
-    /// e.g. `status`, empty when there is none.
+    /// The subresource, e.g. `status`; empty when there is none.
     pub(crate) subresource: String,
     /// Namespace, empty when the path has none.
     pub(crate) namespace: String,
     /// Object name, empty for collections. For list and watch with the field selector `metadata.name=x` it is
-    /// `x`, so that authorisation by name works.
+    /// `x`, so that authorization by name works.
     pub(crate) name: String,
     /// What follows the subresource in the path (proxy), without the leading slash.
     pub(crate) rest: String,
@@ -38,13 +38,13 @@ pub(crate) struct RequestInfo {
 }
 
 impl RequestInfo {
-    /// Whether nothing is changed by this request.
+    /// Whether the verb is non-mutating.
     pub(crate) fn read_only(&self) -> bool {
         matches!(self.verb, "get" | "list" | "watch" | "head" | "options")
     }
 }
 
-/// Whether an entry of `nonResourceURLs`, which may end with `*`, is for a path.
+/// Whether a path matches an entry of `nonResourceURLs`, which may end with `*`.
 pub(crate) fn url_matches(pattern: &str, path: &str) -> bool {
     pattern.strip_suffix('*').map_or(pattern == path, |start| path.starts_with(start))
 }
@@ -58,7 +58,7 @@ pub(crate) struct Query {
 }
 
 impl Query {
-    /// Reads a query string; nothing in it can fail, undecodable parts stay as they are.
+    /// Parses a query string. Never fails: invalid escapes are kept as they are.
     pub(crate) fn parse(raw: &str) -> Self {
         let mut values: BTreeMap<String, Vec<String>> = BTreeMap::new();
         for pair in raw.split('&').filter(|p| !p.is_empty()) {
@@ -79,7 +79,7 @@ impl Query {
         self.values.get(name).map_or(&[], Vec::as_slice)
     }
 
-    /// Whether a boolean parameter is set: present and not `false` or `0`, as upstream's conversion has it.
+    /// Whether a boolean parameter is set: present and not `false` or `0`, as in upstream.
     pub(crate) fn flag(&self, name: &str) -> bool {
         self.values
             .get(name)
@@ -88,7 +88,7 @@ impl Query {
     }
 }
 
-/// Decodes percent escapes, and `+` as a space where `plus` says so.
+/// Decodes percent escapes and, if `plus` is set, `+` as a space.
 pub(crate) fn decode(text: &str, plus: bool) -> Cow<'_, str> {
     let bytes = text.as_bytes();
     if !bytes.iter().any(|byte| matches!(byte, b'%' | b'+')) {

@@ -1,5 +1,5 @@
-//! Method and URL → [`RequestInfo`], by upstream's rules. Whether what is asked for exists is decided later, by
-//! the catalog: authorisation comes first.
+//! Parses method and URL into a [`RequestInfo`], by upstream's rules. Whether the resource exists is checked
+//! later, after authorization.
 
 use crate::protocol::request::{Query, RequestInfo, decode};
 use api::meta::selector::FieldSelector;
@@ -9,7 +9,6 @@ use smallvec::SmallVec;
 /// The segments of a path; a subresource of a namespaced object has eight.
 type Parts<T> = SmallVec<[T; 8]>;
 
-/// Reads method and URL.
 pub(crate) fn parse(method: &Method, uri: &Uri) -> RequestInfo {
     let info = RequestInfo {
         verb: lower(method),

@@ -1,8 +1,8 @@
-//! Answers: what the client accepts, and objects, lists and errors in that form.
+//! Content negotiation, and encoding of objects, lists and errors as responses.
 //!
-//! Bytes that are finished already (from the watch cache) go out as they are; only tables, metadata-only
-//! answers, YAML, protobuf and versions other than the stored one are made per request. Errors are always JSON, which
-//! every client reads by its content type.
+//! JSON that the watch cache has already encoded is sent as it is. Only tables, metadata-only responses,
+//! YAML, protobuf and non-storage versions are encoded per request. Errors are always JSON; clients decode
+//! them by their content type.
 
 use crate::{protocol::table, verbs::Context};
 use api::{
@@ -18,20 +18,20 @@ use http_body::Body as _;
 use serde_json::{Value, json};
 use std::sync::Arc;
 
-/// What can be sent.
+/// The supported response media types.
 const AVAILABLE: &[&str] = &["application/json", "application/yaml", protobuf::TYPE];
 /// The media type of JSON.
 pub(crate) const JSON: &str = "application/json";
 
-/// How objects are shown.
+/// The representation of objects in a response: the `as=` parameter of the Accept header.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) enum Shape {
-    /// As they are.
+    /// The full objects.
     #[default]
     Plain,
     /// As rows of a table, in this version of meta.k8s.io.
     Table(&'static str),
-    /// Their metadata only.
+    /// PartialObjectMetadata, in this version of meta.k8s.io.
     Partial(&'static str),
 }
 
@@ -44,17 +44,15 @@ pub(crate) enum Format {
     Protobuf,
 }
 
-/// What the client accepts best.
+/// The result of content negotiation.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Accept {
-    /// How objects are shown.
     pub(crate) shape: Shape,
-    /// The encoding.
     pub(crate) format: Format,
 }
 
-/// Reads the Accept header: the first alternative (by quality, then order) that can be sent. Custom resources have no
-/// protobuf but for their metadata.
+/// Picks the best supported alternative of the Accept header, by quality and then by order. Custom resources
+/// support protobuf only for metadata-only responses.
 pub(crate) fn negotiate(headers: &HeaderMap, custom: bool) -> api::Result<Accept> {
     let available = if custom { &AVAILABLE[..2] } else { AVAILABLE };
     let mut wanted: Vec<(u32, Accept)> = Vec::new();
@@ -110,7 +108,7 @@ pub(crate) fn error(status: &Status) -> Response {
     response
 }
 
-/// Finished bytes.
+/// A response with an already encoded body.
 pub(crate) fn raw(code: StatusCode, content_type: &'static str, body: Bytes) -> Response {
     let mut response = Response::new(Body::from(body));
     *response.status_mut() = code;
@@ -119,7 +117,8 @@ pub(crate) fn raw(code: StatusCode, content_type: &'static str, body: Bytes) -> 
     response
 }
 
-/// The answer to a HEAD request: the body's length without the body, which HTTP/2 would send.
+/// The response to a HEAD request: sets `Content-Length` and removes the body, which HTTP/2 would otherwise
+/// send.
 pub(crate) fn head(mut response: Response) -> Response {
     if let Some(length) = std::mem::take(response.body_mut()).size_hint().exact() {
         response.headers_mut().entry(header::CONTENT_LENGTH).or_insert(length.into());
@@ -140,13 +139,13 @@ pub(crate) fn value(accept: Accept, code: StatusCode, value: &Value) -> Response
     }
 }
 
-/// A Status that is no error.
+/// A Status with `status: Success`.
 pub(crate) fn success(ctx: &Context, name: &str, uid: &str) -> Response {
     let status = Status::success(&ctx.resource.group_resource(), name, uid);
     value(ctx.accept, StatusCode::OK, &serde_json::to_value(status).unwrap_or_default())
 }
 
-/// One object in the storage version, as the client wants it.
+/// Responds with an object, converted from the storage version to the requested version and format.
 pub(crate) fn object(ctx: &Context, code: StatusCode, object: Object) -> api::Result<Response> {
     let object = ctx.present(object)?;
     let shown = match ctx.accept.shape {
@@ -166,7 +165,7 @@ pub(crate) fn object(ctx: &Context, code: StatusCode, object: Object) -> api::Re
     Ok(value(ctx.accept, code, &shown))
 }
 
-/// The bytes of one object in the storage version, as the client wants it.
+/// Like [`object`], for encoded JSON, which is sent unchanged if it needs no conversion.
 pub(crate) fn bytes(ctx: &Context, bytes: Bytes) -> api::Result<Response> {
     if ctx.plain() {
         return Ok(raw(StatusCode::OK, JSON, bytes));
@@ -183,7 +182,7 @@ pub(crate) fn partial(object: &Object, version: &str) -> Value {
     })
 }
 
-/// The kind of a list, as the client wants it, with its apiVersion.
+/// The apiVersion and kind of a list in the given shape.
 pub(crate) fn list_type(shape: Shape, r: &Resource) -> (String, String) {
     match shape {
         Shape::Partial(version) => (format!("meta.k8s.io/{version}"), "PartialObjectMetadataList".into()),

@@ -1,11 +1,12 @@
-//! Tables for a request: the api crate's table with the list's metadata, in the version asked for.
+//! Table responses: adds list metadata and the requested meta.k8s.io version to the table from the `api`
+//! crate.
 
 use crate::protocol::request::Query;
 use api::{Object, Resource, meta::status::Status, table::IncludeObject};
 use serde_json::Value;
 use std::sync::Arc;
 
-/// A table of objects that are in the version asked for already.
+/// Renders a table. The objects must already be in the requested API version.
 pub(crate) fn render(
     resource: &Resource,
     query: &Query,

@@ -1,23 +1,25 @@
-//! What a client should know although its request is fine: one `Warning` header each, whoever on the request's way has
-//! noticed it. A patch that is applied again after a lost race warns once.
+//! Collects the warnings of a request and sends each as a `Warning` header. Duplicates are dropped, so a
+//! patch that is retried after a conflict warns only once.
 
 use http::{HeaderMap, HeaderValue};
 
 use parking_lot::Mutex;
 
-/// Characters of all warnings from which on they are truncated, as in Kubernetes: clients and proxies limit headers.
-const MOST: usize = 4096;
-/// Number of warnings, at most: Python's and Rust's HTTP clients refuse a response with more than 100 headers.
+/// Total number of characters above which warnings are truncated, as in Kubernetes: clients and proxies limit
+/// header sizes.
+const MAX_TOTAL_CHARS: usize = 4096;
+/// Maximum number of warnings: Python's and Rust's HTTP clients reject a response with more than 100 headers.
 pub(crate) const MOST_HEADERS: usize = 80;
-/// Characters of a truncated warning.
+/// Length of a truncated warning, in characters.
 const TRUNCATED: usize = 256;
 
-/// The warnings as they are if they fit; otherwise the beginnings of the first ones.
+/// Returns the warnings unchanged if they fit. Otherwise truncates each and drops those beyond the total
+/// limit.
 fn fitting(mut texts: Vec<String>) -> Vec<String> {
-    if texts.iter().map(|text| text.chars().count()).sum::<usize>() > MOST {
+    if texts.iter().map(|text| text.chars().count()).sum::<usize>() > MAX_TOTAL_CHARS {
         let mut written = 0;
         texts.retain_mut(|text| {
-            let fits = written < MOST;
+            let fits = written < MAX_TOTAL_CHARS;
             *text = text.chars().take(TRUNCATED).collect();
             written += text.chars().count();
             fits
@@ -31,7 +33,7 @@ fn fitting(mut texts: Vec<String>) -> Vec<String> {
 pub(crate) struct Warnings(Mutex<Vec<String>>);
 
 impl Warnings {
-    /// Adds a warning, unless it is there already.
+    /// Adds a warning, unless it is a duplicate or the limit is reached.
     pub(crate) fn add(&self, text: String) {
         let mut texts = self.0.lock();
         if texts.len() < MOST_HEADERS && !texts.contains(&text) {
@@ -39,7 +41,7 @@ impl Warnings {
         }
     }
 
-    /// Moves the warnings into an answer's headers.
+    /// Moves the warnings into the response headers.
     pub(crate) fn send(&self, headers: &mut HeaderMap) {
         let texts = std::mem::take(&mut *self.0.lock());
         for text in fitting(texts) {

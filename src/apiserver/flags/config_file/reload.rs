@@ -1,4 +1,4 @@
-//! Configuration files that are read again when they change, and what is counted about it under upstream's names.
+//! Reloads configuration files when they change, and exports upstream's reload metrics.
 
 use std::{path::Path, sync::Arc, time::Duration};
 
@@ -10,7 +10,7 @@ use prometheus_client::{
 };
 use tokio_util::sync::CancellationToken;
 
-/// How often a file is looked at.
+/// How often a file is checked for changes.
 const POLL: Duration = Duration::from_secs(10);
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
@@ -23,7 +23,7 @@ struct Config {
     hash: String,
 }
 
-/// Metrics of one file.
+/// The reload metrics of one file.
 #[derive(Clone, Default)]
 pub(crate) struct Reloads {
     reloads: Family<Reload, Counter>,
@@ -32,18 +32,18 @@ pub(crate) struct Reloads {
 }
 
 impl Reloads {
-    /// Adds them to a server's metrics; `what` the file configures is part of their names.
+    /// Registers the metrics. `what` is part of their names, for example `authorization`.
     pub(crate) fn register(&self, registry: &mut Registry, what: &str) {
         let name = |metric: &str| format!("apiserver_{what}_config_controller_{metric}");
         // The library adds `_total` to counters.
         registry.register(
             name("automatic_reloads"),
-            format!("Times that the {what} configuration was read again, by status"),
+            format!("Number of automatic reloads of the {what} configuration, by status"),
             self.reloads.clone(),
         );
         registry.register(
             name("automatic_reload_last_timestamp_seconds"),
-            format!("When the {what} configuration was last read again, by status"),
+            format!("Time of the last automatic reload of the {what} configuration, by status"),
             self.last.clone(),
         );
         registry.register(
@@ -65,18 +65,18 @@ impl Reloads {
     }
 }
 
-/// Settings that a configuration file holds.
+/// A component that is configured by a reloadable file.
 #[async_trait::async_trait]
 pub(crate) trait Configured: Send + Sync {
-    /// The file; `None` if flags decide alone.
+    /// The file, or `None` if the component is configured by flags only.
     fn file(&self) -> Option<&Path>;
 
-    /// Reads the file and uses it. After an error nothing has changed.
+    /// Reads and applies the file. On error, the previous configuration stays in use.
     async fn load(&self, path: &Path) -> Result<(), String>;
 }
 
-/// Reads a file again whenever it changes, until `stop`. After an error it is read again and again: what it names, such as a
-/// kubeconfig or an issuer, may be mended without a change of the file.
+/// Reloads a file whenever it changes, until `stop`. A failed reload is retried on every poll, because the
+/// cause may be fixed outside the file, for example in a kubeconfig or at an issuer.
 pub(crate) async fn follow(what: Arc<dyn Configured>, reloads: Reloads, stop: CancellationToken) {
     let Some(path) = what.file() else { return };
     let mut known = std::fs::read(path).unwrap_or_default();
@@ -89,20 +89,20 @@ pub(crate) async fn follow(what: Arc<dyn Configured>, reloads: Reloads, stop: Ca
             Ok(()) => {
                 reloads.reloaded(true);
                 reloads.uses(&now);
-                tracing::info!(%path, "the configuration has changed and is in use");
+                tracing::info!(%path, "reloaded the configuration file");
                 (known, before) = (now, String::new());
             }
             Err(error) if error == before => {}
             Err(error) => {
                 reloads.reloaded(false);
-                tracing::error!(%path, error, "the configuration has changed, the old one stays in use");
+                tracing::error!(%path, error, "cannot reload the file, keeping the old configuration");
                 before = error;
             }
         }
     }
 }
 
-/// Waits until a file holds something else than `known`, and returns it; `None` at `stop`.
+/// Waits until the file's content differs from `known` and returns it, or `None` on `stop`.
 async fn changed(path: &Path, known: &[u8], stop: &CancellationToken) -> Option<Vec<u8>> {
     loop {
         stop.run_until_cancelled(tokio::time::sleep(POLL)).await?;

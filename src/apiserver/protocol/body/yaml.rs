@@ -1,16 +1,16 @@
-//! YAML as Kubernetes reads it: YAML 1.1, where `0644` is octal, and a mode of files.
+//! Parses YAML as Kubernetes does: YAML 1.1, in which a file mode such as `0644` is octal.
 
 use api::{Object, codec::strict, meta::status::Status};
 use bytes::Bytes;
 use serde::Deserialize;
 use serde_saphyr::{Error, Spanned, budget::BudgetBreach, options::DuplicateKeyPolicy};
 
-/// Values of a document with its aliases expanded, at most.
-const MOST_VALUES: usize = 250_000;
-/// Anchors around each other each keep a copy of their text: so many copies of a whole document, at most.
+/// Maximum number of values in a document after alias expansion.
+const MAX_VALUES: usize = 250_000;
+/// Each nested anchor keeps a copy of its text. All copies together may take this multiple of the size limit.
 const COPIES: usize = 4;
 
-/// A field's name and where it is.
+/// A field name with its position in the document.
 #[derive(Deserialize)]
 #[serde(transparent)]
 struct Name(Spanned<String>);
@@ -21,10 +21,11 @@ impl From<Name> for strict::Name {
     }
 }
 
-/// An object, and what to say about its duplicate fields: `line 5: key "a" already set in map`. With its aliases
-/// expanded it may have `limit` bytes of text.
+/// Parses an object and reports its duplicate fields (`line 5: key "a" already set in map`). After alias
+/// expansion the document may have at most `limit` bytes of text.
 pub(super) fn read(bytes: &Bytes, limit: usize) -> api::Result<(Object, Vec<String>)> {
-    // Clients send what they apply as JSON, whose own parser is faster. Only that of YAML knows the lines of mistakes.
+    // Clients usually send apply patches as JSON, which the JSON parser reads faster. On errors or
+    // duplicates, fall back to the YAML parser, which reports line numbers.
     if let Some(read) = strict::from_json(bytes).ok().filter(|(_, duplicates)| duplicates.is_empty()) {
         return Ok(read);
     }
@@ -33,10 +34,11 @@ pub(super) fn read(bytes: &Bytes, limit: usize) -> api::Result<(Object, Vec<Stri
     let options = serde_saphyr::options! {
         duplicate_keys: DuplicateKeyPolicy::PassThrough,
         legacy_octal_numbers: true,
-        // The parser counts what an alias stands for each time, before it is copied. So their number does no harm.
+        // The parser charges each alias expansion to the budget before copying, so the number of aliases
+        // needs no limit.
         budget: serde_saphyr::budget! {
             max_total_scalar_bytes: limit,
-            max_nodes: MOST_VALUES,
+            max_nodes: MAX_VALUES,
             max_recorded_anchor_bytes: COPIES * limit,
             enforce_alias_anchor_ratio: false,
         },
@@ -50,19 +52,19 @@ pub(super) fn read(bytes: &Bytes, limit: usize) -> api::Result<(Object, Vec<Stri
                 "yaml: document contains excessive aliasing or is too large: with its aliases expanded it exceeds \
                  the limit of {limit}"
             ),
-            // The line with the mistake may hold a secret, and errors are in the audit log.
+            // Omit the snippet: it may contain a secret, and errors appear in the audit log.
             None => error.without_snippet().to_string(),
         })
     })?;
     Ok((Object::try_from(value)?, duplicates))
 }
 
-/// The size limit that an error is about, if any.
+/// The size limit that a parse error reports as exceeded, if any.
 fn exceeded(error: &Error, limit: usize) -> Option<String> {
     match error.without_snippet() {
         Error::AliasError { error, .. } => exceeded(error, limit),
         Error::Budget { breach: BudgetBreach::ScalarBytes { .. }, .. } => Some(format!("{limit} bytes")),
-        Error::Budget { breach: BudgetBreach::Nodes { .. }, .. } => Some(format!("{MOST_VALUES} values")),
+        Error::Budget { breach: BudgetBreach::Nodes { .. }, .. } => Some(format!("{MAX_VALUES} values")),
         Error::Budget {
             breach: BudgetBreach::RecordedAnchorBytes { .. } | BudgetBreach::RecordedAnchorEvents { .. },
             ..

@@ -306,7 +306,7 @@ async fn a_wrong_policy_ends_the_start() {
     assert_eq!(
         found,
         format!(
-            "cannot set up the audit log\n--audit-policy-file: {path} is no valid Policy: rules[1].level: Unsupported value: \"Everything\": supported values: \"None\", \"Metadata\", \"Request\", \"RequestResponse\"\n"
+            "cannot set up the audit log\n--audit-policy-file: {path} is not a valid Policy: rules[1].level: Unsupported value: \"Everything\": supported values: \"None\", \"Metadata\", \"Request\", \"RequestResponse\"\n"
         )
     );
     let found = Api::refusal(Arc::new(Memory::new()), &["--audit-policy-file=/absent.yaml"]).await;

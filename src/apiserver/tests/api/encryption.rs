@@ -193,7 +193,7 @@ async fn a_wrong_configuration_ends_the_start() {
     let found = Api::refusal(Arc::new(Memory::new()), &[&flag]).await;
     let why = "resources[0].providers[0].aesgcm.keys[0].secret: Invalid value: \"REDACTED\": secret is not of the expected length";
     assert!(
-        found.contains(&format!("encryption.yaml is no valid EncryptionConfiguration: {why}")),
+        found.contains(&format!("encryption.yaml is not a valid EncryptionConfiguration: {why}")),
         "{found}"
     );
     assert!(!found.contains("c2VjcmV0"));
