@@ -1,8 +1,11 @@
-//! The aggregation layer: requests for the groups of an APIService with a Service go to its extension API server.
+//! The aggregation layer: proxies requests for an APIService's group and version to its extension API server.
 //!
-//! Keeps true: requests are authorised first; the extension API server gets the user in the `X-Remote-` headers,
-//! authenticated by the front proxy's client certificate, and no credentials; built-in groups are never delegated, except
-//! `metrics.k8s.io`, which an installed metrics-server serves while it is Available.
+//! Invariants:
+//! - Requests are authorized before they are proxied.
+//! - The extension API server gets the user in `X-Remote-*` headers, with the proxy client certificate, and
+//!   never the user's credentials.
+//! - Built-in groups are never proxied, except `metrics.k8s.io` while an installed metrics-server is
+//!   Available.
 
 mod availability;
 mod discovery;
@@ -25,7 +28,7 @@ use self::known::Behind;
 use crate::{authn::UserInfo, flags::Flags, protocol::request::RequestInfo, server::Server, tunnel, webhook};
 
 const GROUP: &str = "apiregistration.k8s.io";
-/// Type of the condition.
+/// The condition type of an APIService.
 const AVAILABLE: &str = "Available";
 /// The group that this server serves itself while no metrics-server is available.
 const METRICS: &str = "metrics.k8s.io";
@@ -50,8 +53,9 @@ pub(crate) fn serving(server: &Server, info: &RequestInfo) -> Option<Arc<Object>
     gives_way(server, group, version, available).then_some(service)
 }
 
-/// The groups and versions of extension API servers for discovery. One that has not been checked yet is listed as
-/// unavailable: to clients such as the namespace controller, a missing group has no objects.
+/// The groups and versions of extension API servers, for discovery. An unchecked one is listed as unavailable
+/// rather than omitted, because clients such as the namespace controller assume that a missing group has no
+/// objects.
 pub(crate) fn listed(server: &Server) -> Vec<Behind> {
     let mut all = server.aggregated().list();
     for service in server.cached_list(&server.resource(GROUP, "apiservices"), None) {
@@ -106,7 +110,7 @@ async fn send(
     tunnel::forward_to_service(server, behind, path, request).await
 }
 
-/// The request headers of a front proxy for a user.
+/// The front proxy headers that identify a user.
 fn identity(user: &UserInfo, flags: &Flags) -> HeaderMap {
     let mut headers = HeaderMap::new();
     let mut add = |name: Option<String>, value: &str| {

@@ -1,9 +1,9 @@
-//! ClusterIPs and NodePorts: never given twice, however many API servers race.
+//! Allocates ClusterIPs and NodePorts. No value is allocated twice, even by concurrent API servers.
 //!
-//! An address is an IPAddress object (as upstream since 1.33), a port is a key `/registry/trireme/nodeports/PORT`.
-//! Either is created by the Service's own transaction under the condition that it does not exist: the loser of a
-//! race picks again, a failed write leaves nothing behind. [`prepare`] and [`release`] say what to add to the
-//! transaction; `repair.rs` heals what was broken by hand.
+//! An address is an IPAddress object (as in upstream since 1.33); a port is the key
+//! `/registry/trireme/nodeports/PORT`. The Service's own transaction creates the key if it does not exist, so
+//! the loser of a race picks again and a failed write leaks nothing. [`prepare`] and [`release`] return the
+//! operations for that transaction; `repair.rs` fixes allocations after manual changes.
 
 mod plan;
 mod ports;
@@ -23,10 +23,10 @@ use crate::server::Server;
 use crate::store::keys;
 use crate::store::{self, Compare, Extra, KeyValue, Op};
 
-/// How often a value is chosen before giving up: each attempt learns of one more that is taken.
+/// Maximum number of allocation attempts. Each failed attempt excludes one more value.
 const ATTEMPTS: usize = 64;
 
-/// What one key stands for.
+/// An allocated address or port. Each has one key in the store.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Claim {
     Address(std::net::IpAddr),
@@ -51,7 +51,7 @@ impl Claim {
         }
     }
 
-    /// Whether the stored value says that this service has it.
+    /// Whether the key's stored value names this Service as its owner.
     fn belongs_to(&self, value: &[u8], service: &Object) -> bool {
         match self {
             Claim::Address(_) => {
@@ -62,7 +62,7 @@ impl Claim {
     }
 }
 
-/// Prefix of the keys of taken NodePorts.
+/// The key prefix of allocated NodePorts.
 pub(crate) fn ports_prefix(config: &Config) -> String {
     format!("{}/trireme/nodeports/", config.prefix)
 }
@@ -99,10 +99,12 @@ fn address_object(ip: std::net::IpAddr, service: &Object) -> Object {
     Object::try_from(object).unwrap_or_default()
 }
 
-/// What a create or update of a Service writes beside it; fills the allocated values into `new`.
+/// Allocates addresses and ports for a created or updated Service and sets them in `new`. Returns the
+/// operations to add to the Service's transaction.
 ///
 /// # Errors
-/// 422 with upstream's texts when a wanted address or port is taken or out of range, 500 when none is left.
+/// 422 with upstream's messages when a requested address or port is taken or out of range, or when the range
+/// is full.
 pub(crate) async fn prepare(server: &Server, new: &mut Object, old: Option<&Object>) -> api::Result<Extra> {
     let mut taken = Taken { server, seen: Vec::new() };
     for _ in 0..ATTEMPTS {
@@ -111,7 +113,7 @@ pub(crate) async fn prepare(server: &Server, new: &mut Object, old: Option<&Obje
             plan::plan(&mut filled, old, server.config(), &taken).map_err(|error| refuse(new, error))?;
         let mut extra = Extra::default();
         if let Some(claim) = claim_all(server, &plan, &filled, &mut extra).await? {
-            // The choice was made on what the cache knew: choose again, knowing better.
+            // The cache was stale and the value is taken: exclude it and choose again.
             taken.seen.push(claim);
             continue;
         }
@@ -124,7 +126,7 @@ pub(crate) async fn prepare(server: &Server, new: &mut Object, old: Option<&Obje
     Err(Status::server_timeout(&server.resource("", "services").group_resource(), "allocate", 1))
 }
 
-/// Adds all claims of the plan, or returns one that was chosen and turns out to be taken.
+/// Adds all claims of the plan to `extra`, or returns an automatically chosen claim that is already taken.
 async fn claim_all(
     server: &Server,
     plan: &plan::Plan,
@@ -135,7 +137,7 @@ async fn claim_all(
         let key = wanted.claim.key(server);
         let (found, _) = store::get(server.kv(), &key).await?;
         match found {
-            // A repair or an earlier attempt has it already for this very service.
+            // A repair pass or an earlier attempt has already allocated the value to this Service.
             Some(kv) if wanted.claim.belongs_to(&kv.value, service) => {
                 extra.compare.push(Compare::ModRevision { key, revision: kv.mod_revision });
             }
@@ -152,7 +154,7 @@ async fn claim_all(
     Ok(None)
 }
 
-/// What a deletion of a Service writes beside it.
+/// The operations that release a deleted Service's allocations, to add to its transaction.
 pub(crate) async fn release(server: &Server, old: &Object) -> api::Result<Extra> {
     let mut extra = Extra::default();
     for claim in plan::claims_of(old) {
@@ -171,7 +173,7 @@ async fn give_back(server: &Server, claim: &Claim, service: &Object, extra: &mut
     Ok(())
 }
 
-/// What this server knows to be taken: its cache, which may lag behind, and what it ran into.
+/// The values known to be allocated: from the watch cache, which may be stale, and from failed attempts.
 struct Taken<'a> {
     server: &'a Server,
     seen: Vec<Claim>,

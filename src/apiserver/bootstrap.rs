@@ -1,8 +1,10 @@
-//! What every cluster starts with: system namespaces, RBAC's bootstrap policy, the system's priority classes, the
-//! priority levels of requests, the default ServiceCIDR, and the ConfigMap that tells extension API servers whom to trust.
+//! Creates the objects that every cluster starts with: system namespaces, the RBAC bootstrap policy, priority
+//! classes, priority levels and FlowSchemas, the default ServiceCIDR, and the ConfigMap
+//! `extension-apiserver-authentication`.
 //!
-//! [`reconcile()`] may be called by three servers at once and again at every start: an object that is there is completed,
-//! never reset. Users' edits stay, and `rbac.authorization.kubernetes.io/autoupdate: "false"` keeps a role as it is.
+//! [`reconcile()`] runs at every start, possibly on several servers at once. It adds missing parts to an
+//! existing object and keeps users' edits. A role with `rbac.authorization.kubernetes.io/autoupdate: "false"`
+//! is left alone.
 
 pub(crate) mod cluster_roles;
 mod controllers;
@@ -19,67 +21,72 @@ use futures::{StreamExt, TryStreamExt};
 
 use crate::server::Server;
 
-/// Objects written at the same time.
+/// Maximum number of concurrent writes.
 const AT_ONCE: usize = 16;
 
-/// One family of bootstrap objects.
-struct Family {
+/// The bootstrap objects of one resource.
+struct ObjectSet {
     group: &'static str,
     plural: &'static str,
     objects: fn(&Server) -> Vec<Object>,
-    /// What an existing object becomes; the same object when nothing is missing.
+    /// Adds missing parts to an existing object. Returns it unchanged if nothing is missing.
     complete: fn(Object, &Object) -> Object,
 }
 
 const RBAC: &str = "rbac.authorization.k8s.io";
 
-/// In this order: namespaces before what lives in them, roles before their bindings.
-const FAMILIES: &[Family] = &[
-    Family { group: "", plural: "namespaces", objects: |_| objects::namespaces(), complete: keep },
-    Family { group: RBAC, plural: "clusterroles", objects: |_| cluster_roles(), complete: reconcile::role },
-    Family {
+/// In creation order: namespaces before namespaced objects, roles before their bindings.
+const OBJECT_SETS: &[ObjectSet] = &[
+    ObjectSet { group: "", plural: "namespaces", objects: |_| objects::namespaces(), complete: keep },
+    ObjectSet {
+        group: RBAC,
+        plural: "clusterroles",
+        objects: |_| cluster_roles(),
+        complete: reconcile::role,
+    },
+    ObjectSet {
         group: RBAC,
         plural: "clusterrolebindings",
         objects: |_| cluster_bindings(),
         complete: reconcile::binding,
     },
-    Family {
+    ObjectSet {
         group: RBAC,
         plural: "roles",
         objects: |_| policy::ROLES.iter().map(|row| row.to_object()).collect(),
         complete: reconcile::role,
     },
-    Family {
+    ObjectSet {
         group: RBAC,
         plural: "rolebindings",
         objects: |_| policy::BINDINGS.iter().map(|row| row.to_object()).collect(),
         complete: reconcile::binding,
     },
-    Family {
+    ObjectSet {
         group: "scheduling.k8s.io",
         plural: "priorityclasses",
         objects: |_| objects::priority_classes(),
         complete: keep,
     },
-    Family {
+    ObjectSet {
         group: "flowcontrol.apiserver.k8s.io",
         plural: "prioritylevelconfigurations",
         objects: |_| flow::levels(),
         complete: keep,
     },
-    Family {
+    ObjectSet {
         group: "flowcontrol.apiserver.k8s.io",
         plural: "flowschemas",
         objects: |_| flow::schemas(),
         complete: keep,
     },
-    Family {
+    ObjectSet {
         group: "networking.k8s.io",
         plural: "servicecidrs",
         objects: |server| vec![objects::service_cidr(server.config())],
         complete: objects::ready_cidr,
     },
-    Family {
+    ObjectSet {
         group: "",
         plural: "configmaps",
         objects: |server| vec![objects::authentication(server.config())],
@@ -101,20 +108,20 @@ fn cluster_bindings() -> Vec<Object> {
     system.chain(controllers::CONTROLLERS.iter().map(controllers::Row::binding)).collect()
 }
 
-/// Brings all bootstrap objects into being. An error leaves the rest undone; calling again is safe.
+/// Creates or completes all bootstrap objects. Stops at the first error and is safe to call again.
 pub(crate) async fn reconcile(server: &Arc<Server>) -> api::Result<()> {
-    for family in FAMILIES {
-        let objects = (family.objects)(server);
+    for set in OBJECT_SETS {
+        let objects = (set.objects)(server);
         futures::stream::iter(objects)
             .map(Ok)
-            .try_for_each_concurrent(AT_ONCE, |wanted| ensure(server, family, wanted))
+            .try_for_each_concurrent(AT_ONCE, |wanted| ensure(server, set, wanted))
             .await?;
     }
     Ok(())
 }
 
-async fn ensure(server: &Server, family: &Family, wanted: Object) -> api::Result<()> {
-    let resource = server.resource(family.group, family.plural);
+async fn ensure(server: &Server, set: &ObjectSet, wanted: Object) -> api::Result<()> {
+    let resource = server.resource(set.group, set.plural);
     let (namespace, name) = (wanted.namespace().to_owned(), wanted.name().to_owned());
     if server.cached_get(&resource, &namespace, &name).is_none() {
         match server.create(&resource, wanted.clone()).await {
@@ -124,12 +131,12 @@ async fn ensure(server: &Server, family: &Family, wanted: Object) -> api::Result
         }
     }
     let cached = server.cached_get(&resource, &namespace, &name);
-    if cached.is_some_and(|existing| (family.complete)((*existing).clone(), &wanted) == *existing) {
+    if cached.is_some_and(|existing| (set.complete)((*existing).clone(), &wanted) == *existing) {
         return Ok(());
     }
-    let complete = |existing: Object| Ok((family.complete)(existing, &wanted));
+    let complete = |existing: Object| Ok((set.complete)(existing, &wanted));
     match server.update_with(&resource, &namespace, &name, complete).await {
-        // Deleted in between: by whoever may do that; the next start brings it back.
+        // A user deleted the object concurrently. The next start recreates it.
         Err(error) if error.reason() == Reason::NotFound => Ok(()),
         done => done.map(drop),
     }

@@ -1,9 +1,11 @@
-//! CustomResourceDefinitions, on every API server by its own watch: what they make is served by the very code that
-//! serves built-in kinds.
+//! The CRD controller. Every API server watches CustomResourceDefinitions and adds their resources to its
+//! catalog, where the same code serves them as built-in kinds. Writes are conditional, so no leader is
+//! needed.
 //!
-//! Keeps true: a definition's resources are served while it holds its names, on every API server before it is called
-//! Established; who holds a name keeps it; a definition that is deleted takes its objects with it. Every server does all
-//! of this at once: writes are conditional, so that they agree.
+//! Invariants:
+//! - A CRD is served while it holds its names, and by every API server before it becomes Established.
+//! - A CRD never loses an accepted name to another CRD.
+//! - Deleting a CRD deletes its objects.
 
 pub(crate) mod conversion;
 mod names;
@@ -28,14 +30,14 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 use tokio_util::sync::CancellationToken;
 
 const CLEANUP: &str = "customresourcecleanup.apiextensions.k8s.io";
-/// So many objects of a definition that is being deleted are deleted at the same time.
+/// Maximum number of concurrent deletions of a terminating CRD's objects.
 const AT_ONCE: usize = 16;
 /// Pause before a failed step is tried again.
 const RETRY: Duration = Duration::from_millis(300);
-/// Pause after another server was faster.
+/// Maximum random backoff after a write conflict with another server.
 const RACE: Duration = Duration::from_millis(10);
 
-/// Follows the definitions until `stop`.
+/// Watches and reconciles CRDs until `stop`.
 pub(crate) async fn follow(server: Arc<Server>, stop: CancellationToken) {
     let definitions = server.resource("apiextensions.k8s.io", "customresourcedefinitions");
     let Some(shard) = server.cache().shard(&definitions) else { return };
@@ -48,7 +50,7 @@ pub(crate) async fn follow(server: Arc<Server>, stop: CancellationToken) {
         let (entries, version, mut cursor) = follower.shard.snapshot("");
         blocking::run(true, || follower.read(&entries, version));
         follower.install().await;
-        // A revision of 0 says that nothing is served yet.
+        // At least 1, because 0 means that the CRDs have not been read yet.
         let served = version.max(1);
         follower.server.served().send_if_modified(|at| std::mem::replace(at, served) != served);
         let Next { pause, served } = follower.settle().await;
@@ -65,12 +67,12 @@ pub(crate) async fn follow(server: Arc<Server>, stop: CancellationToken) {
     }
 }
 
-/// What there is to wait for, beside the next change of a definition.
+/// When to reconcile again even if no CRD changes.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
 struct Next {
-    /// Something is to be tried again after this time.
+    /// Retry after this time.
     pause: Option<Duration>,
-    /// Other API servers have yet to serve this revision of the definitions.
+    /// Retry once all other API servers serve this CRD revision.
     served: Option<u64>,
 }
 
@@ -80,7 +82,8 @@ impl Next {
     }
 }
 
-/// What is known of a definition: its schema is in the resources alone, which takes a tenth of the parsed object.
+/// The state of one CRD. The schema is kept only in `resources`, at a tenth of the memory of the parsed
+/// object.
 #[derive(Clone, Debug)]
 struct Known {
     name: String,
@@ -89,18 +92,18 @@ struct Known {
     group: String,
     wanted: Names,
     held: Names,
-    /// Why it does not hold all names it wants; `None` also before anything was decided.
+    /// The message of a name conflict. `None` if there is none, or if the names have not been decided yet.
     conflict: Option<String>,
     accepted: bool,
     established: bool,
-    /// It is being deleted.
-    ending: bool,
-    guarded: bool,
+    /// Whether the CRD is being deleted.
+    is_terminating: bool,
+    has_finalizer: bool,
     resources: Vec<Arc<Resource>>,
 }
 
 impl Known {
-    /// Reads a definition; its resources are those of its last state, where they are the same.
+    /// Reads a CRD. Reuses the resources of `before` if nothing that affects them has changed.
     fn read(definition: &Object, revision: u64, before: Option<&Known>) -> Self {
         let conditions = definition.list_at("status.conditions").iter();
         let refusal = conditions.filter(|c| c["type"] == "NamesAccepted" && c["status"] == "False");
@@ -114,14 +117,14 @@ impl Known {
             conflict: refusal.filter_map(|c| c["message"].as_str()).map(str::to_owned).next(),
             accepted: api::meta::condition::holds(definition, "NamesAccepted"),
             established: api::meta::condition::holds(definition, "Established"),
-            ending: definition.deletion_timestamp().is_some(),
-            guarded: definition.finalizers().any(|f| f == CLEANUP),
+            is_terminating: definition.deletion_timestamp().is_some(),
+            has_finalizer: definition.finalizers().any(|f| f == CLEANUP),
             resources: Vec::new(),
         };
         let same = |b: &&Known| {
             b.generation == known.generation
                 && b.held == known.held
-                && b.ending == known.ending
+                && b.is_terminating == known.is_terminating
                 && b.is_served()
         };
         if known.is_served() {
@@ -137,11 +140,11 @@ impl Known {
         self.accepted || self.established
     }
 
-    /// Whether its names have to be decided.
-    fn is_open(&self, taken: &Taken) -> bool {
+    /// Whether the CRD's accepted names, conflict or finalizer need an update.
+    fn needs_names(&self, taken: &Taken) -> bool {
         let (names, conflict) = names::decide(&self.wanted, &self.held, taken);
         let decided = self.accepted || self.conflict.is_some();
-        !self.guarded || !decided || names != self.held || conflict.map(|c| c.message) != self.conflict
+        !self.has_finalizer || !decided || names != self.held || conflict.map(|c| c.message) != self.conflict
     }
 }
 
@@ -149,12 +152,13 @@ struct Follower {
     server: Arc<Server>,
     definitions: Arc<Resource>,
     shard: Arc<Shard>,
-    /// By uid.
+    /// By the CRD's UID.
     known: BTreeMap<String, Known>,
 }
 
 impl Follower {
-    /// Takes over the definitions as they are at `version`. Own writes that the cache does not have yet are kept.
+    /// Updates the known CRDs from the cache at `version`. Keeps this server's own writes that the cache
+    /// lacks yet.
     fn read(&mut self, entries: &[Arc<Entry>], version: u64) {
         let mut before = std::mem::take(&mut self.known);
         for entry in entries {
@@ -166,7 +170,7 @@ impl Follower {
         }
     }
 
-    /// Serves what holds its names: groups by their names, their versions as Kubernetes prefers them.
+    /// Puts the served CRDs into the catalog, sorted by group name and then by Kubernetes' version priority.
     async fn install(&self) {
         let mut all: Vec<_> = self.known.values().flat_map(|known| &known.resources).cloned().collect();
         all.sort_by_cached_key(|r| {
@@ -185,7 +189,7 @@ impl Follower {
         }
     }
 
-    /// Names of a group that others than this definition hold.
+    /// The names in this CRD's group that belong to built-in resources or other CRDs.
     fn taken(&self, uid: &str) -> Taken {
         let mut taken = Taken::default();
         let Some(own) = self.known.get(uid) else { return taken };
@@ -204,9 +208,10 @@ impl Follower {
         taken
     }
 
-    /// Does what definitions need: names, conditions, finalizer, removal of objects.
+    /// Reconciles all CRDs: names, conditions, the finalizer, and the deletion of objects.
     async fn settle(&mut self) -> Next {
-        let open = |(uid, known): &(&String, &Known)| !known.ending && known.is_open(&self.taken(uid));
+        let open =
+            |(uid, known): &(&String, &Known)| !known.is_terminating && known.needs_names(&self.taken(uid));
         if self.known.iter().any(|known| open(&known)) {
             return match self.name_all().await {
                 Ok(()) => Next::after(RACE / 10),
@@ -214,15 +219,15 @@ impl Follower {
                     Next::after(RACE.mul_f64(rand::random()))
                 }
                 Err(status) => {
-                    tracing::debug!(%status, "a definition got no names, trying again");
+                    tracing::debug!(%status, "cannot update the accepted names of a CRD, retrying");
                     Next::after(RETRY)
                 }
             };
         }
         let mut next = Next::default();
         for known in self.known.values() {
-            let done = match (known.ending, known.established) {
-                (true, _) if known.guarded => self.clean_up(known).await,
+            let done = match (known.is_terminating, known.established) {
+                (true, _) if known.has_finalizer => self.clean_up(known).await,
                 (false, false) if known.accepted => match masters::serve(&self.server, known.revision) {
                     true => self.establish(known).await,
                     false => {
@@ -233,16 +238,16 @@ impl Follower {
                 _ => Ok(()),
             };
             if let Err(status) = done {
-                // The others do not wait for it.
-                tracing::debug!(name = known.name, %status, "a definition is not settled, trying again");
+                // One failing CRD must not block the others.
+                tracing::debug!(name = known.name, %status, "cannot reconcile the CRD, retrying");
                 next.pause = Some(RETRY);
             }
         }
         next
     }
 
-    /// Decides the names of all definitions that wait for it, one after the other. Servers that decide at the same time
-    /// are told apart by a key that every decision changes.
+    /// Decides the names of all pending CRDs, one at a time. Every decision also writes a shared key, so
+    /// concurrent decisions by different servers conflict.
     async fn name_all(&mut self) -> api::Result<()> {
         let key = format!("{}/trireme/names", self.server.config().prefix);
         let (decided, _) = store::get(self.server.kv(), &key).await?;
@@ -253,7 +258,8 @@ impl Follower {
         let waiting: Vec<String> = self.known.keys().cloned().collect();
         for uid in waiting {
             let taken = self.taken(&uid);
-            let Some(known) = self.known.get(&uid).filter(|k| !k.ending && k.is_open(&taken)) else {
+            let Some(known) = self.known.get(&uid).filter(|k| !k.is_terminating && k.needs_names(&taken))
+            else {
                 continue;
             };
             let scope = Scope::server(&self.server, &self.definitions, "");
@@ -275,7 +281,7 @@ impl Follower {
         self.write(known, establish).await
     }
 
-    /// Deletes the objects of a definition that is being deleted, then lets it go.
+    /// Deletes the objects of a terminating CRD, then removes its cleanup finalizer.
     async fn clean_up(&self, known: &Known) -> api::Result<()> {
         if let Some(r) = known.resources.iter().find(|r| r.is_storage()) {
             self.server.cache().fresh().await?;
@@ -290,7 +296,7 @@ impl Follower {
             objects.try_for_each_concurrent(AT_ONCE, delete).await?;
             self.server.cache().fresh().await?;
             if !self.server.cache().list(r, "").0.is_empty() {
-                return Err(Status::service_unavailable("objects wait for their finalizers"));
+                return Err(Status::service_unavailable("custom resources still have finalizers"));
             }
         }
         let release = |mut current: Object| {
@@ -314,8 +320,8 @@ impl Follower {
     }
 }
 
-/// Gives a definition its names and the finalizer that keeps it until its objects are gone, unless another definition
-/// got names since `decided`.
+/// Sets a CRD's accepted names and cleanup finalizer. Fails with a conflict if names were decided for another
+/// CRD after the revision `decided`.
 struct Accept<'a> {
     server: &'a Server,
     taken: &'a Taken,
@@ -339,7 +345,7 @@ impl Change for Accept<'_> {
         }
         let (last, _) = store::get(self.server.kv(), self.key).await?;
         if last.map_or(0, |kv| kv.mod_revision) != self.decided {
-            return Err(Status::new(Reason::Conflict, "another definition got names"));
+            return Err(Status::new(Reason::Conflict, "names were accepted for another CRD concurrently"));
         }
         let extra = Extra {
             compare: vec![Compare::ModRevision { key: self.key.to_owned(), revision: self.decided }],

@@ -1,8 +1,10 @@
-//! Encryption at rest: a layer of the store that encrypts what is written and decrypts what is read, for the resources
-//! that `--encryption-provider-config` names.
+//! Encryption at rest: a wrapper around the store that encrypts and decrypts the values of the resources
+//! listed in `--encryption-provider-config`.
 //!
-//! Keeps true: nothing above the layer sees an encrypted value, nothing below it sees the plain one; a value that no
-//! provider reads spoils no other; neither keys nor values are in a log or an error.
+//! Invariants:
+//! - Callers see only plaintext; the store sees only the providers' output.
+//! - A value that cannot be decrypted does not affect other values.
+//! - Logs and errors contain neither encryption keys nor values.
 
 mod cipher;
 mod config;
@@ -32,13 +34,13 @@ use tokio_util::sync::CancellationToken;
 
 pub(crate) use counts::Counts;
 
-/// Time between two looks at the KMS plug-ins.
+/// Interval between status checks of the KMS plugins.
 const POLL: Duration = Duration::from_secs(5);
 
 /// The providers of each resource.
 pub(crate) struct Encryption {
     path: PathBuf,
-    /// Store prefix with a slash at its end.
+    /// The store prefix, with a trailing slash.
     root: String,
     /// Group and plural of the built-in resources, by their prefix in the store.
     builtin: foldhash::HashMap<String, (String, String)>,
@@ -47,7 +49,7 @@ pub(crate) struct Encryption {
 }
 
 impl Encryption {
-    /// Reads the configuration. `prefix` is that of all keys in the store.
+    /// Reads the configuration file. `prefix` is the prefix of all keys in the store.
     pub(crate) fn new(path: &Path, prefix: &str, counts: Counts) -> Result<Arc<Self>, FileError> {
         let place = |r: &Arc<api::Resource>| {
             (r.prefix.trim_matches('/').to_owned(), (r.group.clone(), r.plural.clone()))
@@ -61,7 +63,7 @@ impl Encryption {
         }))
     }
 
-    /// A store whose values are encrypted.
+    /// Wraps a store so that its values are encrypted.
     pub(crate) fn over(self: &Arc<Self>, kv: Arc<dyn Kv>) -> Arc<dyn Kv> {
         Arc::new(Encrypted { kv, encryption: self.clone() })
     }
@@ -70,7 +72,7 @@ impl Encryption {
         self.rules.read().clone()
     }
 
-    /// Looks after the KMS plug-ins, until `stop`.
+    /// Polls the status of the KMS plugins until `stop`.
     pub(crate) async fn poll(self: Arc<Self>, stop: CancellationToken) {
         stop.run_until_cancelled(async {
             loop {
@@ -83,12 +85,13 @@ impl Encryption {
         .await;
     }
 
-    /// The health of the KMS plug-ins; an error says what is wrong.
+    /// The health of the KMS plugins: the first error, if any.
     pub(crate) fn health(&self) -> Result<(), String> {
         self.rules().iter().flat_map(Rule::plugins).try_for_each(|plugin| plugin.health())
     }
 
-    /// Group and plural of the resource that a key belongs to; custom resources lie below `GROUP/PLURAL`.
+    /// The group and plural of the resource that a key belongs to. Custom resources are stored under
+    /// `GROUP/PLURAL`.
     fn resource<'a>(&'a self, key: &'a str) -> Option<(&'a str, &'a str)> {
         let key = key.strip_prefix(&self.root)?;
         let (first, rest) = key.split_once('/')?;
@@ -100,7 +103,7 @@ impl Encryption {
         }
     }
 
-    /// The value to store under a key.
+    /// Encrypts the value for `key` if the key's resource is configured for encryption.
     async fn seal(&self, key: &str, value: Bytes) -> KvResult<Bytes> {
         let Some((group, plural)) = self.resource(key) else { return Ok(value) };
         let rules = self.rules();
@@ -117,7 +120,7 @@ impl Encryption {
         sealed.map_err(|why| KvError::Encryption(format!("unable to transform key {key:?}: {why}")))
     }
 
-    /// Turns what is stored into what was written.
+    /// Decrypts a stored value in place, and records whether it is current, outdated or unreadable.
     async fn open(&self, kv: &mut KeyValue) {
         let Some((group, plural)) = self.resource(&kv.key) else { return };
         let rules = self.rules();
@@ -139,11 +142,11 @@ impl Encryption {
     }
 }
 
-/// Decrypts keys and values that were read from a copy of the store, with the providers of a configuration file. A value
-/// that no provider can decrypt is returned as it is.
+/// Decrypts values from a copy of the store, using the providers of a configuration file. A value that no
+/// provider can decrypt is returned unchanged.
 ///
 /// # Errors
-/// When the file is not usable.
+/// When the configuration file is unreadable or invalid.
 pub async fn decrypt(file: PathBuf, stored: Vec<(String, Bytes)>) -> Result<Vec<(String, Bytes)>, String> {
     let encryption = Encryption::new(&file, "/registry", Counts::default()).map_err(|why| why.to_string())?;
     let mut plain = Vec::new();
@@ -214,15 +217,15 @@ impl Kv for Encrypted {
 
     async fn watch(&self, prefix: &str, from: u64) -> KvResult<WatchStream> {
         let encryption = self.encryption.clone();
-        let watch = self.kv.watch(prefix, from).await?.then(move |mut said| {
+        let watch = self.kv.watch(prefix, from).await?.then(move |mut message| {
             let encryption = encryption.clone();
             async move {
-                if let Ok(Watched::Events(events)) = &mut said {
+                if let Ok(Watched::Events(events)) = &mut message {
                     for kv in events.iter_mut().filter_map(|event| event.value.as_mut()) {
                         encryption.open(kv).await;
                     }
                 }
-                said
+                message
             }
         });
         Ok(watch.boxed())

@@ -1,7 +1,9 @@
-//! `metrics.k8s.io`: what nodes and pods use, as metrics-server serves it, computed when asked for.
+//! The resource metrics API (`metrics.k8s.io`): CPU and memory usage of nodes and pods, in metrics-server's
+//! format.
 //!
-//! Kubelets measure, and make a rate of the CPU time themselves: any API server can answer from what they say now. Keeps
-//! true: a kubelet speaks only for its own node and the pods that are bound to it. What has no figures is left out.
+//! Usage is fetched on demand. Kubelets compute the CPU rate themselves, so any API server can respond
+//! without keeping history. A kubelet's data is used only for its own node and the pods bound to that node.
+//! Nodes and pods without data are omitted.
 
 mod kubelets;
 mod summary;
@@ -14,29 +16,29 @@ use serde_json::{Map, Value};
 
 pub(crate) use kubelets::Kubelets;
 
-/// Whether a resource is one of these, which the store does not hold.
+/// Whether a resource belongs to `metrics.k8s.io` and is therefore not in the store.
 pub(crate) fn is(resource: &Resource) -> bool {
     resource.group == "metrics.k8s.io" && !resource.custom
 }
 
-/// There are no figures of that name.
+/// The NotFound error for a node or pod without metrics.
 pub(crate) fn missing(resource: &Resource, namespace: &str, name: &str) -> Status {
     let name = if resource.namespaced { format!("{namespace}/{name}") } else { name.to_owned() };
     Status::not_found(&GroupResource::new(&resource.group, &resource.singular), &name)
 }
 
-/// A node, or a pod that runs.
+/// A node or a running pod whose metrics are requested.
 pub(crate) struct Subject<'e> {
     /// `NAME` or `NAMESPACE/NAME`.
     key: &'e str,
     uid: &'e str,
     labels: Map<String, Value>,
-    /// The node whose kubelet knows.
+    /// The node whose kubelet reports the usage.
     node: &'e str,
 }
 
 impl<'e> Subject<'e> {
-    /// From what field selectors may ask for; `None` for a pod that does not run.
+    /// Builds a subject from an object's selectable fields. `None` for a pod that is not running.
     pub(crate) fn new(
         resource: &Resource,
         key: &'e str,
@@ -51,14 +53,14 @@ impl<'e> Subject<'e> {
         (!node.is_empty()).then_some(Self { key, uid, labels, node })
     }
 
-    /// Whether a pod is the one that its kubelet means, and not its namesake of a moment ago. Kubelets of Kubernetes know
-    /// static pods by a hash instead of the uid that their objects have.
+    /// Whether the kubelet's `uid` refers to this pod rather than to an earlier pod of the same name.
+    /// Upstream kubelets report static pods under a hash (without dashes) instead of the mirror pod's UID.
     fn is_same(&self, uid: &str) -> bool {
         self.uid == uid || !uid.contains('-')
     }
 }
 
-/// The usage of these nodes; `kubelet` fetches a node's summary.
+/// The metrics objects of these nodes or pods. `kubelet` fetches a node's summary.
 pub(crate) async fn figures<F>(
     kubelets: &Kubelets,
     resource: &Resource,

@@ -1,7 +1,8 @@
-//! The condition Available of all APIServices, and the automanaged APIServices of groups that this server serves itself.
+//! Maintains the Available condition of all APIServices, and the automanaged APIServices of locally served
+//! groups.
 //!
-//! Every API server checks all APIServices and updates changed conditions, as upstream does. Keeps true: a server that
-//! does not respond delays no other check.
+//! As in upstream, every API server checks all APIServices and writes conditions that changed. The checks run
+//! concurrently, so an unresponsive server does not delay the others.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -27,18 +28,18 @@ use crate::{
     server::{Preconditions, Server},
 };
 
-/// Interval at which changes of APIServices are noticed.
-const LOOK: Duration = Duration::from_millis(500);
-/// Interval of checks while all APIServices are available.
-const AGAIN: Duration = Duration::from_secs(10);
-/// Interval of checks while one is not.
-const SOON: Duration = Duration::from_secs(2);
+/// Interval at which the watch cache is polled for changed APIServices.
+const POLL: Duration = Duration::from_millis(500);
+/// Interval between checks while all APIServices are available.
+const HEALTHY_INTERVAL: Duration = Duration::from_secs(10);
+/// Interval between checks while any APIService is unavailable.
+const UNHEALTHY_INTERVAL: Duration = Duration::from_secs(2);
 /// Interval at which a server's `/openapi/v2` is requested: it is large and rarely changes.
 const REFRESH: Duration = Duration::from_secs(60);
 /// Timeout of a check.
-const PATIENCE: Duration = Duration::from_secs(5);
+const TIMEOUT: Duration = Duration::from_secs(5);
 /// Size limit of a response, bytes.
-const LARGEST: usize = 4 << 20;
+const MAX_RESPONSE: usize = 4 << 20;
 
 /// Label of automanaged APIServices: `onstart` for built-in groups, `true` for those of custom resources.
 const AUTOMANAGED: &str = "kube-aggregator.kubernetes.io/automanaged";
@@ -59,15 +60,16 @@ pub(crate) async fn follow(server: Arc<Server>, stop: CancellationToken) {
         let version = server.cached_version(&resource);
         if version != seen || Instant::now() >= next {
             let Some(all) = stop.run_until_cancelled(look(&server, &resource)).await else { return };
-            (seen, next) = (version, Instant::now() + if all { AGAIN } else { SOON });
+            (seen, next) =
+                (version, Instant::now() + if all { HEALTHY_INTERVAL } else { UNHEALTHY_INTERVAL });
         }
-        if stop.run_until_cancelled(tokio::time::sleep(LOOK)).await.is_none() {
+        if stop.run_until_cancelled(tokio::time::sleep(POLL)).await.is_none() {
             return;
         }
     }
 }
 
-/// Result of a check: the condition Available.
+/// The result of a check, as the fields of the Available condition.
 #[derive(Clone, Debug, PartialEq)]
 struct Found {
     available: bool,
@@ -94,8 +96,8 @@ async fn look(server: &Server, resource: &Resource) -> bool {
     });
     let looks = join_all(looks).await;
     let was_available = services.iter().map(|service| holds(service, AVAILABLE));
-    let told = looks.iter().zip(was_available).map(|((name, reason, _), was)| (*name, *reason, was));
-    server.metrics().api_services(told);
+    let states = looks.iter().zip(was_available).map(|((name, reason, _), was)| (*name, *reason, was));
+    server.metrics().api_services(states);
     let all = looks.iter().all(|(_, reason, _)| reason.is_none());
     let behind = looks.into_iter().filter_map(|(name, _, behind)| Some((name.to_owned(), behind?)));
     let behind = behind.filter(|(_, one)| gives_way(server, &one.group, &one.version, one.available));
@@ -121,7 +123,7 @@ async fn probe(server: &Server, service: &Object) -> (Found, Option<Behind>) {
         }
         Ok(list) => {
             behind.resources = Arc::new(list);
-            // Many extension API servers publish no OpenAPI document: that is no failure.
+            // Many extension API servers publish no OpenAPI document, so errors are ignored.
             let index = Box::pin(ask(server, service, "/openapi/v3"));
             let (index, ()) = join(index, Box::pin(refresh(server, service, &mut behind))).await;
             let index = index.unwrap_or_default();
@@ -133,7 +135,7 @@ async fn probe(server: &Server, service: &Object) -> (Found, Option<Behind>) {
     (found, Some(behind))
 }
 
-/// Renews a server's part of `/openapi/v2` when that is due. After a failure the last part stays.
+/// Refreshes a server's part of `/openapi/v2` every `REFRESH`. On failure the previous part is kept.
 async fn refresh(server: &Server, service: &Object, behind: &mut Behind) {
     if behind.requested.is_some_and(|at| at.elapsed() < REFRESH) {
         return;
@@ -141,14 +143,14 @@ async fn refresh(server: &Server, service: &Object, behind: &mut Behind) {
     behind.requested = Some(Instant::now());
     let document = ask(server, service, "/openapi/v2").await.map_err(|found| found.message);
     match document.and_then(|document| Part::new(&document, &behind.group, &behind.version)) {
-        // The merged document shares the part that it was made from.
+        // Keep the existing `Arc` if nothing changed, because the merged document shares it.
         Ok(part) if behind.part.as_deref() == Some(&part) => {}
         Ok(part) => behind.part = Some(Arc::new(part)),
         Err(why) => tracing::debug!(name = service.name(), why, "OpenAPI v2 document not merged"),
     }
 }
 
-/// Response of an extension API server to a GET, or why it is not available.
+/// Sends a GET to an extension API server. Returns the JSON response, or why the server is unavailable.
 async fn ask(server: &Server, service: &Object, path: &str) -> Result<Value, Found> {
     let (namespace, name) = (service.str_at("spec.service.namespace"), service.str_at("spec.service.name"));
     if server.cached_get(&server.resource("", "services"), namespace, name).is_none() {
@@ -174,13 +176,13 @@ async fn ask(server: &Server, service: &Object, path: &str) -> Result<Value, Fou
         if answer.status() != StatusCode::OK {
             return Err(missing(format!("bad status from {url}: {}", answer.status().as_u16())));
         }
-        let body = axum::body::to_bytes(answer.into_body(), LARGEST).await;
+        let body = axum::body::to_bytes(answer.into_body(), MAX_RESPONSE).await;
         let body = body.map_err(|error| missing(error.to_string()))?;
-        serde_json::from_slice(&body).map_err(|error| missing(format!("no JSON: {error}")))
+        serde_json::from_slice(&body).map_err(|error| missing(format!("invalid JSON: {error}")))
     };
-    tokio::time::timeout(PATIENCE, asking)
+    tokio::time::timeout(TIMEOUT, asking)
         .await
-        .unwrap_or_else(|_| Err(missing(format!("no answer within {} s", PATIENCE.as_secs()))))
+        .unwrap_or_else(|_| Err(missing(format!("no answer within {} s", TIMEOUT.as_secs()))))
 }
 
 fn condition_of(service: &Object) -> Option<&Value> {
@@ -195,7 +197,7 @@ fn differs(service: &Object, found: &Found) -> bool {
     })
 }
 
-/// The APIService with its new condition; conditions of other types stay.
+/// Sets the Available condition and keeps all other conditions.
 fn conditioned(mut service: Object, found: &Found) -> Object {
     if differs(&service, found) {
         set(&mut service, 0, AVAILABLE, found.available, found.reason, &found.message);
@@ -212,13 +214,13 @@ async fn register(server: &Server, resource: &Resource) {
     let groups = catalog.group_versions();
     for (at, (group, version)) in groups.iter().enumerate() {
         let name = format!("{version}.{group}");
-        // metrics-server brings an APIService of this name.
+        // metrics-server installs its own APIService under this name.
         if !names.contains(name.as_str()) && *group != METRICS {
             let custom = catalog.iter().any(|r| r.custom && r.group == *group);
             let service = local(&name, group, version, custom, at);
             let made = server.create(resource, service).await;
             if let Err(error) = made.map(drop) {
-                tracing::debug!(name, %error, "APIService not created, another server may have been first");
+                tracing::debug!(name, %error, "APIService not created, perhaps already done by another server");
             }
         }
         served.insert(name);
@@ -231,7 +233,7 @@ async fn register(server: &Server, resource: &Resource) {
     for service in gone {
         let only = Preconditions { uid: Some(service.uid().to_owned()), resource_version: None };
         if let Err(error) = server.delete(resource, "", service.name(), only).await {
-            tracing::debug!(name = service.name(), %error, "APIService not deleted, another server may have been first");
+            tracing::debug!(name = service.name(), %error, "APIService not deleted, perhaps already done by another server");
         }
     }
 }

@@ -1,4 +1,4 @@
-//! Discovery documents of extension API servers, converted to aggregated discovery. Pure.
+//! Converts the discovery documents of extension API servers to the aggregated discovery format.
 
 use std::collections::HashSet;
 
@@ -28,7 +28,8 @@ fn described_resources(group: &str, version: &str, list: &Value) -> Vec<Value> {
         json!({"group": or("group", group), "version": or("version", version), "kind": or("kind", "")})
     };
     let name = |resource: &Value| resource["name"].as_str().unwrap_or_default().to_owned();
-    // Metrics adapters list `pods/METRIC` without `pods`. Such a parent has no kind, and clients show only what is below it.
+    // Metrics adapters list `pods/METRIC` without `pods`. Add such a parent without a kind, so that clients
+    // show only its subresources.
     let mut listed: HashSet<String> = all().map(name).collect();
     let unlisted = all().filter_map(|sub| {
         let parent = sub["name"].as_str()?.split_once('/')?.0;

@@ -1,4 +1,4 @@
-//! Groups and versions of extension API servers, by their last discovery document.
+//! A cache of the groups and versions of extension API servers, from their latest discovery documents.
 
 use std::{collections::BTreeMap, sync::Arc, time::Instant};
 
@@ -14,13 +14,13 @@ pub(crate) struct Behind {
     /// `groupPriorityMinimum` and `versionPriority`.
     pub(super) priority: (i64, i64),
     pub(crate) available: bool,
-    /// Its last APIResourceList.
+    /// The server's latest APIResourceList.
     pub(super) resources: Arc<Value>,
-    /// Path of its OpenAPI document, from its own `/openapi/v3`.
+    /// The path of the server's OpenAPI v3 document, from its `/openapi/v3` index.
     pub(crate) schema: Option<String>,
-    /// Its part of `/openapi/v2`, from its last usable document.
+    /// The server's part of `/openapi/v2`, from its latest valid document.
     pub(crate) part: Option<Arc<Part>>,
-    /// When that document was last requested; `None` if not since the server became available.
+    /// When `/openapi/v2` was last requested; `None` if not since the server became available.
     pub(super) requested: Option<Instant>,
 }
 

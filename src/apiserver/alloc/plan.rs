@@ -1,5 +1,5 @@
-//! What a write of a Service takes and gives back. Pure: reads the Service before and after and what is known to
-//! be taken, fills in the new one, and says which claims its transaction must make.
+//! Plans the allocations of a Service write, without I/O. From the old and new Service and the values known
+//! to be taken, it fills in the new Service and returns the claims to make and to release.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 use super::{Claim, ports, range};
 use crate::flags::Config;
 
-/// What is known to be taken.
+/// The addresses and ports known to be allocated.
 pub(super) trait Taken {
     /// Whether the address is taken.
     fn address(&self, ip: IpAddr) -> bool;
@@ -23,20 +23,20 @@ pub(super) trait Taken {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Wanted {
     pub(super) claim: Claim,
-    /// The user asked for exactly this value.
+    /// Whether the user requested this exact value.
     pub(super) explicit: bool,
-    /// The field an error is about.
+    /// The field path for error messages.
     pub(super) path: Path,
 }
 
-/// What a write takes and gives back.
+/// The claims that a write makes and releases.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Plan {
     pub(super) claim: Vec<Wanted>,
     pub(super) release: Vec<Claim>,
 }
 
-/// Everything a service holds.
+/// All addresses and ports allocated to a Service.
 pub(super) fn claims_of(service: &Object) -> Vec<Claim> {
     let addresses = addresses(service).into_iter().map(Claim::Address);
     addresses.chain(ports::of(service).into_iter().map(Claim::Port)).collect()
@@ -56,7 +56,7 @@ fn addresses(service: &Object) -> Vec<IpAddr> {
     all
 }
 
-/// Plans a write. `new` repeats what it keeps of `old`: the strategy has seen to that.
+/// Plans a write. The Service strategy has already copied the retained values from `old` into `new`.
 pub(super) fn plan(
     new: &mut Object,
     old: Option<&Object>,
@@ -69,7 +69,7 @@ pub(super) fn plan(
     let same = |old: &Object| {
         ["spec.ipFamilies", "spec.ipFamilyPolicy"].iter().all(|field| old.get(field) == new.get(field))
     };
-    // What was accepted once stays.
+    // IP families that an update leaves unchanged are not validated again.
     if new.str_at("spec.type") != "ExternalName" && !old.is_some_and(same) {
         families(new, config.service_cidr.addr().is_ipv6())?;
     }
@@ -110,7 +110,7 @@ fn cluster_ip(
             ip.to_string()
         }
         text => {
-            // Text that is no address is validation's business.
+            // Validation reports a value that is not an IP address.
             if let Ok(ip) = text.parse() {
                 explicit_address(new, ip, config, held, plan)?;
             }
@@ -124,8 +124,8 @@ fn cluster_ip(
     Ok(())
 }
 
-/// The families of the service's addresses: the cluster has one. A service without addresses whose endpoints are made by
-/// hand may have both.
+/// Defaults and checks the Service's IP families. The cluster is single-stack, but a headless Service without
+/// a selector may list both families.
 fn families(new: &mut Object, v6: bool) -> Result<(), FieldError> {
     const BOTH: &str = "RequireDualStack";
     let (own, other) = if v6 { ("IPv6", "IPv4") } else { ("IPv4", "IPv6") };
@@ -239,7 +239,7 @@ fn explicit_port(
 ) -> Result<(), FieldError> {
     let Some(number) = port else { return Ok(()) };
     let claim = Claim::Port(number);
-    // One service may use a port twice, for two protocols.
+    // A Service may use the same port for two protocols.
     if held.contains(&claim) || plan.claim.iter().any(|wanted| wanted.claim == claim) {
         return Ok(());
     }

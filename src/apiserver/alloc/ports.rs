@@ -1,4 +1,4 @@
-//! The node ports of a Service. Pure.
+//! Pure functions that read the node ports of a Service.
 
 use std::collections::BTreeSet;
 

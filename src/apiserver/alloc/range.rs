@@ -1,14 +1,15 @@
-//! Choosing from a range: upstream's split into a lower band for values that people pick and an upper band for
-//! values that the allocator picks, so that the two seldom meet. Pure but for the random start given in.
+//! Picks free values from a range. As in upstream, the range has a lower static band for values that users
+//! request and an upper dynamic band for the allocator, so that the two rarely collide. The caller supplies
+//! the randomness.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 use ipnet::IpNet;
 
-/// Ranges larger than this are used in part: 2^64 addresses are enough.
+/// Only the first 2^64 addresses of a larger range are used.
 const LARGEST: u128 = 1 << 64;
 
-/// The address so many after the network's own.
+/// The network address plus `offset`.
 pub(super) fn nth(net: &IpNet, offset: u128) -> IpAddr {
     match net.network() {
         IpAddr::V4(base) => {
@@ -19,12 +20,12 @@ pub(super) fn nth(net: &IpNet, offset: u128) -> IpAddr {
     }
 }
 
-/// The first usable address: the API's own service.
+/// The first usable address, which belongs to the Service `default/kubernetes`.
 pub(crate) fn first_address(net: &IpNet) -> IpAddr {
     nth(net, 1)
 }
 
-/// Offsets of the usable addresses: neither the network's own nor, in IPv4, the broadcast one.
+/// The first and last usable offset: excludes the network address and, in IPv4, the broadcast address.
 fn usable(net: &IpNet) -> (u128, u128) {
     let bits = u32::from(net.max_prefix_len() - net.prefix_len());
     let size = 1_u128.checked_shl(bits).unwrap_or(LARGEST).min(LARGEST);
@@ -32,7 +33,7 @@ fn usable(net: &IpNet) -> (u128, u128) {
     (1, last)
 }
 
-/// Whether a service may have the address.
+/// Whether the address is a usable address of the range.
 pub(super) fn contains(net: &IpNet, ip: IpAddr) -> bool {
     let (first, last) = usable(net);
     let offset = match (net.network(), ip) {
@@ -45,12 +46,13 @@ pub(super) fn contains(net: &IpNet, ip: IpAddr) -> bool {
     net.contains(&ip) && offset.is_some_and(|offset| (first..=last).contains(&offset))
 }
 
-/// How many of so many values are left to people: a sixteenth, at least 16, at most 256; none of a small range.
+/// The size of the static band: `size / step`, clamped to `smallest..=largest`; 0 for a range below
+/// `smallest`.
 fn static_band(size: u128, smallest: u128, largest: u128, step: u128) -> u128 {
     if size < smallest { 0 } else { (size / step).clamp(smallest, largest) }
 }
 
-/// A free value of `first..=last`: first from the upper band, starting at a random place, then from the lower.
+/// A free value in `first..=last`. Searches the dynamic band from a random start, then the static band.
 fn choose(first: u128, last: u128, band: u128, random: u64, taken: impl Fn(u128) -> bool) -> Option<u128> {
     let around = |from: u128, to: u128| {
         let size = (to + 1).saturating_sub(from);

@@ -1,5 +1,5 @@
-//! Heals allocations: an address or port that a Service has without its key gets the key, a key without a Service
-//! goes away. Nothing breaks them in normal work; a restored backup or `kubectl delete ipaddress` does.
+//! Repairs Service allocations: recreates missing keys of addresses and ports, and deletes keys that no
+//! Service uses. Normal operation needs no repair; a restored backup or `kubectl delete ipaddress` does.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -15,10 +15,11 @@ use crate::store::{self, Compare, Op, Range, Txn, prefix_end};
 
 /// Time between two passes.
 const EVERY: Duration = Duration::from_secs(180);
-/// Keys younger than this may belong to a Service that this server has not seen yet, seconds.
+/// Minimum age of an IPAddress before it is released, in seconds. A newer one may belong to a Service that is
+/// not in the cache yet.
 const GRACE: i64 = 60;
 
-/// Repairs at start and from time to time, until `stop`. Several servers may do it at once.
+/// Runs a repair pass at startup and then periodically, until `stop`. Safe to run on several servers at once.
 pub(crate) async fn run(server: Arc<Server>, stop: CancellationToken) {
     let mut ticks = tokio::time::interval(EVERY);
     loop {
@@ -50,13 +51,13 @@ pub(crate) async fn pass(server: &Server) -> api::Result<()> {
     orphan_ports(server, &held).await
 }
 
-/// Gives the service the key of what it has, if nobody has it.
+/// Recreates the key of a Service's claim if the key is missing.
 async fn restore(server: &Server, claim: &Claim, service: &Object) -> api::Result<()> {
     let key = claim.key(server);
     let (found, _) = store::get(server.kv(), &key).await?;
     match found {
         None => {
-            // The service must still have it: its own key is compared, too.
+            // Also compare the Service's revision, so that a claim it has since released is not restored.
             let resource = server.resource("", "services");
             let own =
                 crate::store::keys::key(server.config(), &resource, service.namespace(), service.name());
@@ -90,7 +91,7 @@ fn orphan(address: &Object, held: &BTreeMap<String, Vec<Claim>>) -> bool {
     managed && old && !used
 }
 
-/// Deletes the key unless the service really has it.
+/// Deletes the claim's key unless the Service in the store still uses it.
 async fn forget(server: &Server, claim: &Claim, service: &str) -> api::Result<()> {
     let key = claim.key(server);
     let (Some(kv), _) = store::get(server.kv(), &key).await? else { return Ok(()) };
@@ -109,7 +110,7 @@ async fn forget(server: &Server, claim: &Claim, service: &str) -> api::Result<()
         Compare::ModRevision { key: own, revision: stored.map_or(0, |kv| kv.mod_revision) },
     ];
     server.kv().txn(Txn { compare, then: vec![Op::Delete { key }], otherwise: Vec::new() }).await?;
-    tracing::info!(service, ?claim, "released an allocation that nobody uses");
+    tracing::info!(service, ?claim, "released an unused allocation");
     Ok(())
 }
 
@@ -122,7 +123,7 @@ async fn orphan_ports(server: &Server, held: &BTreeMap<String, Vec<Claim>>) -> a
         let service = String::from_utf8_lossy(&kv.value).into_owned();
         let claim = Claim::Port(port);
         if !held.get(&service).is_some_and(|claims| claims.contains(&claim)) {
-            // Compares the service's own key: one that was just created is not robbed.
+            // `forget` checks the Service in the store, so a newly created Service keeps its port.
             forget(server, &claim, &service).await?;
         }
     }

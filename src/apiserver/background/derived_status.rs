@@ -1,4 +1,5 @@
-//! Status fields that follow from the objects themselves, or from others. All API servers set them, with the same result.
+//! Maintains status fields that are computed from API objects alone. Every API server computes the same
+//! result, so no leader is needed.
 
 use crate::server::Server;
 use api::{Object, Resource};
@@ -9,8 +10,8 @@ use tokio_util::sync::CancellationToken;
 /// Pause before a failed write is tried again.
 const RETRY: Duration = Duration::from_secs(1);
 
-/// Brings all objects of the first resource to the status that `derive` gives them, until `stop`; again whenever an object
-/// of one of the resources changes. A status that is right is not written.
+/// Keeps the status of every object of `resources[0]` equal to the result of `derive`, until `stop`.
+/// Reconciles whenever an object of any of the resources changes, and writes only objects that differ.
 pub(crate) async fn follow<const N: usize>(
     server: &Server,
     resources: [Arc<Resource>; N],
@@ -23,7 +24,7 @@ pub(crate) async fn follow<const N: usize>(
     }
     let shards: Vec<_> = resources.iter().filter_map(|resource| server.cache().shard(resource)).collect();
     loop {
-        // Before the objects are read: what changes meanwhile is noticed.
+        // Take the cursors before reading the objects, so that no change is missed.
         let mut cursors: Vec<_> = shards.iter().map(|shard| shard.snapshot("\0").2).collect();
         let mut failed = false;
         for object in server.cached_list(resource, None) {

@@ -1,9 +1,9 @@
-//! Which API servers are alive, what they serve, and the Service `default/kubernetes` that leads to them.
+//! Tracks the live API servers and maintains the endpoints of the Service `default/kubernetes`.
 //!
-//! Each server holds two keys on a store lease of three seconds and renews it every second: `masterleases/ADDRESS`, to
-//! which every server keeps the endpoints equal, and `trireme/servers/ADDRESS:PORT` with the revision of the custom
-//! resources' definitions that it serves. A server that dies is gone when its lease ends; one that stops takes its keys
-//! away itself. Without a store nothing changes: endpoints that were right stay.
+//! Each server holds two keys on a 3 s store lease, renewed every second. `masterleases/ADDRESS` puts it in
+//! the endpoints; `trireme/servers/ADDRESS:PORT` holds the CRD revision that it serves. The keys are removed
+//! when the lease expires, or at once on a clean shutdown. While the store is unavailable, the endpoints stay
+//! unchanged.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -21,26 +21,26 @@ use crate::flags::Config;
 use crate::server::Server;
 use crate::store::{KvError, KvResult, Op, Range, Txn, prefix_end};
 
-/// Seconds a master lives in the endpoints without a sign of life.
+/// TTL of the lease, in seconds.
 const LEASE: i64 = 3;
-/// Time between two signs of life.
-const EVERY: Duration = Duration::from_secs(1);
-/// Time between two looks into the watch cache for servers that came or went.
-const LOOK: Duration = Duration::from_millis(100);
+/// Interval between lease renewals.
+const RENEW_INTERVAL: Duration = Duration::from_secs(1);
+/// Interval at which the watch cache is polled for servers that joined or left.
+const POLL: Duration = Duration::from_millis(100);
 
-/// Where servers say what they serve, below the store's prefix.
+/// Key prefix, below the store prefix, under which each server publishes the CRD revision that it serves.
 const SERVERS: &str = "trireme/servers/";
 
 fn prefix(config: &Config) -> String {
     format!("{}/masterleases/", config.prefix)
 }
 
-/// The name of this server among all.
+/// This server's unique name: `ADDRESS:PORT`.
 fn name(config: &Config) -> String {
     format!("{}:{}", config.advertise_address, config.flags.secure_port)
 }
 
-/// Whether all other living servers serve the definitions as they were at a revision.
+/// Whether all other live servers serve the CRDs as of `revision` or later.
 pub(crate) fn serve(server: &Server, revision: u64) -> bool {
     let own = name(server.config());
     let reached = |said: &[u8]| {
@@ -61,14 +61,14 @@ pub(crate) async fn all_serve(server: &Server, revision: u64) {
     }
 }
 
-/// What servers do for all of them together, until `stop`: signs of life, the endpoints of `default/kubernetes` (unless
-/// `--endpoint-reconciler-type=none`) and the repair of allocations. Starts after bootstrap.
+/// Runs the lease renewal, the endpoint reconciler (unless `--endpoint-reconciler-type=none`) and the repair
+/// of Service allocations, until `stop`. Starts after bootstrap.
 pub(crate) async fn run(server: Arc<Server>, stop: CancellationToken) {
     let repair = alloc::repair::run(server.clone(), stop.clone());
     tokio::join!(repair, announce(&server, &stop));
 }
 
-/// The names of all living servers, as the watch cache has them.
+/// The names of all live servers, from the watch cache.
 fn servers(server: &Server) -> Vec<String> {
     server.cache().others(SERVERS).into_iter().map(|(name, _)| name).collect()
 }
@@ -76,26 +76,27 @@ fn servers(server: &Server) -> Vec<String> {
 /// Waits until the set of live API servers changes. It polls: following the cache would wake it on every write.
 async fn others_than(server: &Server, known: &[String]) {
     while servers(server) == known {
-        tokio::time::sleep(LOOK).await;
+        tokio::time::sleep(POLL).await;
     }
 }
 
-/// What this server has written about itself.
+/// The lease and the CRD revision that this server last wrote to the store.
 #[derive(Default)]
 struct Presence {
-    /// 0: nothing that is still there.
+    /// 0 if there is no lease or it has expired.
     lease: i64,
     served: u64,
 }
 
-/// Says that this server is alive, keeps it in the endpoints, and dead ones out of them.
+/// Renews this server's lease and keeps the endpoints equal to the set of live servers.
 async fn announce(server: &Server, stop: &CancellationToken) {
     let mut presence = Presence::default();
     let mut served = server.served().subscribe();
-    let mut ticks = tokio::time::interval(EVERY);
+    let mut ticks = tokio::time::interval(RENEW_INTERVAL);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-    // Some errors last as long as the server, such as that of an address that endpoints may not have.
-    let mut told = None;
+    // Log each error only once: some are permanent, such as an advertise address that is invalid for
+    // Endpoints.
+    let mut last_error = None;
     let mut known = servers(server);
     loop {
         let is_due = tokio::select! {
@@ -113,20 +114,20 @@ async fn announce(server: &Server, stop: &CancellationToken) {
         }
         if is_due && in_endpoints(server.config()) {
             let problem = reconcile(server).await.err().map(|error| error.message().to_owned());
-            if let Some(error) = problem.as_ref().filter(|_| problem != told) {
+            if let Some(error) = problem.as_ref().filter(|_| problem != last_error) {
                 tracing::warn!(error, "could not reconcile the endpoints of default/kubernetes");
             }
-            told = problem;
+            last_error = problem;
         }
     }
-    // A clean stop: out of the endpoints now, not in three seconds.
+    // On a clean shutdown, leave the endpoints now instead of when the lease expires.
     let goodbye = async {
         let _ = server.kv().lease_revoke(presence.lease).await;
         if in_endpoints(server.config()) {
             let _ = reconcile(server).await;
         }
     };
-    let _ = tokio::time::timeout(EVERY, goodbye).await;
+    let _ = tokio::time::timeout(RENEW_INTERVAL, goodbye).await;
 }
 
 fn in_endpoints(config: &Config) -> bool {
@@ -159,7 +160,7 @@ async fn beat(server: &Server, presence: &mut Presence) -> KvResult<()> {
     Ok(())
 }
 
-/// Addresses of all masters with a living lease.
+/// The addresses of all API servers with an unexpired lease.
 async fn alive(server: &Server) -> KvResult<BTreeSet<IpAddr>> {
     let key = prefix(server.config());
     let end = Some(prefix_end(&key));
@@ -171,7 +172,7 @@ async fn alive(server: &Server) -> KvResult<BTreeSet<IpAddr>> {
 async fn reconcile(server: &Server) -> api::Result<()> {
     let masters = alive(server).await?;
     if masters.is_empty() {
-        // Nobody to lead to: better old endpoints than none.
+        // Stale endpoints are better than none.
         return Ok(());
     }
     let config = server.config();
@@ -193,7 +194,7 @@ async fn reconcile(server: &Server) -> api::Result<()> {
     .await
 }
 
-/// Creates the object, or changes the existing one. What the cache shows to be right is not touched.
+/// Creates the object or updates the existing one. Writes nothing if the cached object is already correct.
 async fn ensure(
     server: &Server,
     group: &str,

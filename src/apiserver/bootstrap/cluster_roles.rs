@@ -1,6 +1,6 @@
 //! The ClusterRoles that every cluster starts with, except those of the controllers (`controllers.rs`).
 //!
-//! Names, labels and permissions are upstream's, so that people's bindings to them keep their meaning.
+//! Names, labels and permissions are upstream's, so that users' bindings to them grant the same access.
 
 use super::policy::{
     ALL_VERBS, APPS, AUTHENTICATION, AUTHORIZATION, AUTOSCALING, BATCH, CERTIFICATES, COORDINATION, CORE,
@@ -8,7 +8,7 @@ use super::policy::{
     STORAGE, WRITE, cluster_role, named, part, rule, sum, urls,
 };
 
-/// What a node may do, before the Node authorizer narrows it to its own objects.
+/// The permissions of a node. The Node authorizer restricts them to the node's own objects.
 pub(crate) const NODE: &[RuleRow] = &[
     rule(&["create"], AUTHENTICATION, &["tokenreviews"]),
     rule(&["create"], AUTHORIZATION, &["localsubjectaccessreviews", "subjectaccessreviews"]),
@@ -181,7 +181,7 @@ const SCHEDULER: &[RuleRow] = &[
     rule(&["patch", "update"], RESOURCE, &["resourceclaims", "resourceclaims/status"]),
 ];
 
-/// The ClusterRoles that are not of a controller.
+/// All bootstrap ClusterRoles except those of the controllers.
 pub(crate) const CLUSTER_ROLES: &[RoleRow] = &[
     cluster_role("cluster-admin", &[rule(&["*"], &["*"], &["*"]), urls(&["*"], &["*"])]),
     cluster_role(
@@ -243,7 +243,7 @@ pub(crate) const CLUSTER_ROLES: &[RoleRow] = &[
     ),
     part("system:aggregate-to-edit", "edit", EDIT),
     part("system:aggregate-to-view", "view", VIEW),
-    // That of metrics-server's manifests.
+    // The same role as in metrics-server's manifests.
     part("system:aggregated-metrics-reader", "view", &[rule(READ, METRICS, &["nodes", "pods"])]),
     cluster_role("system:node", NODE),
     cluster_role(
@@ -361,8 +361,8 @@ pub(crate) const CLUSTER_ROLES: &[RoleRow] = &[
         ],
     ),
     cluster_role("system:kube-scheduler", SCHEDULER),
-    // Permissions for enforcing NetworkPolicies, which upstream's kube-proxy does not do: its role system:node-proxier
-    // stays as it is.
+    // Permissions for enforcing NetworkPolicies. Upstream's kube-proxy does not enforce them, so this is a
+    // separate role and `system:node-proxier` stays identical to upstream's.
     cluster_role(
         "trireme:network-policy",
         &[

@@ -1,8 +1,8 @@
-//! Roles of the controllers, one per controller under upstream's names `system:controller:NAME`.
+//! The controllers' roles, one per controller, under upstream's names `system:controller:NAME`.
 //!
-//! Each is bound to upstream's service account `kube-system/NAME` and to `system:kube-controller-manager`: our
-//! controllers share that one identity, an upstream controller manager may run with one account each. The sum
-//! of the rows is what the controller manager can do, nothing beyond it.
+//! Each role is bound to the user `system:kube-controller-manager`, which all of Trireme's controllers share,
+//! and to the service account `kube-system/NAME`, which an upstream controller manager may use. The
+//! controllers have only the permissions listed here.
 
 use api::Object;
 
@@ -11,7 +11,7 @@ use super::policy::{
     READ, RECORD_EVENTS, RoleRow, RuleRow, STORAGE, Who, cluster_role, named, rule,
 };
 
-/// One controller: its name and what it may do.
+/// One controller's name, binding subjects and role.
 pub(crate) struct Row {
     name: &'static str,
     subject: &'static [Who],
@@ -313,7 +313,7 @@ impl Row {
         self.role.to_object()
     }
 
-    /// Its ClusterRoleBinding.
+    /// The controller's ClusterRoleBinding.
     pub(crate) fn binding(&self) -> Object {
         BindingRow { name: self.name, namespace: "", role: self.name, subjects: self.subject }.to_object()
     }

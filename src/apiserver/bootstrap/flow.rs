@@ -1,4 +1,4 @@
-//! The priority levels and flow schemas that every cluster starts with: those of Kubernetes.
+//! Kubernetes' default PriorityLevelConfigurations and FlowSchemas.
 
 use api::Object;
 use serde_json::{Value, json};
@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 enum Who {
     Group(&'static str),
     User(&'static str),
-    /// A service account in kube-system, or all of them.
+    /// A service account in kube-system; `*` matches all of them.
     Account(&'static str),
 }
 
@@ -34,7 +34,7 @@ const LEADERS: &[Who] =
 const NODES: &[Who] = &[Group("system:nodes")];
 const EVERYBODY: &[Who] = &[Group("system:authenticated"), Group("system:unauthenticated")];
 
-/// Name, precedence, priority level, what tells flows apart, rules.
+/// Name, matching precedence, priority level, distinguisher method, rules.
 const SCHEMAS: &[(&str, i64, &str, &str, &[Rule])] = &[
     ("exempt", 1, "exempt", "", &[(&[Group("system:masters")], All)]),
     ("probes", 2, "exempt", "", &[(EVERYBODY, Probes)]),
@@ -77,7 +77,6 @@ fn object(kind: &str, name: &str, spec: Value) -> Object {
     Object::try_from(object).unwrap_or_default()
 }
 
-/// The PriorityLevelConfigurations.
 pub(crate) fn levels() -> Vec<Object> {
     let level = |name: &str, spec: Value| object("PriorityLevelConfiguration", name, spec);
     let queued = LEVELS.iter().map(|(name, shares, lendable, queues, hand)| {
@@ -93,7 +92,6 @@ pub(crate) fn levels() -> Vec<Object> {
     queued.chain([level("exempt", exempt), level("catch-all", rest)]).collect()
 }
 
-/// The FlowSchemas.
 pub(crate) fn schemas() -> Vec<Object> {
     let schema = |(name, precedence, level, by, rules): &(&str, i64, &str, &str, &[Rule])| {
         let mut spec =

@@ -1,4 +1,4 @@
-//! The bootstrap objects that are not RBAC's.
+//! The bootstrap objects other than those of RBAC and flow control.
 
 use std::path::Path;
 
@@ -71,7 +71,7 @@ pub(super) fn service_cidr(config: &Config) -> Object {
     }))
 }
 
-/// Its condition may have been dropped at creation, where status does not count.
+/// Sets the Ready condition if it is missing, because a create request ignores the status.
 pub(super) fn ready_cidr(mut existing: Object, wanted: &Object) -> Object {
     if existing.list_at("status.conditions").is_empty() {
         existing.set("status.conditions", wanted.list_at("status.conditions").to_vec());
@@ -79,7 +79,7 @@ pub(super) fn ready_cidr(mut existing: Object, wanted: &Object) -> Object {
     existing
 }
 
-/// kube-system/extension-apiserver-authentication: whom extension API servers may trust, and for what.
+/// The ConfigMap from which extension API servers read the client CAs and the front proxy settings.
 pub(super) fn authentication(config: &Config) -> Object {
     let flags = &config.flags;
     let mut data = serde_json::Map::new();
@@ -108,7 +108,7 @@ pub(super) fn authentication(config: &Config) -> Object {
     }))
 }
 
-/// The keys that this server knows are set to what it knows; others stay.
+/// Overwrites the data keys that this server sets and keeps all others.
 pub(super) fn same_data(mut existing: Object, wanted: &Object) -> Object {
     let mut data = existing.map_at("data").cloned().unwrap_or_default();
     data.extend(wanted.map_at("data").cloned().unwrap_or_default());

@@ -1,8 +1,8 @@
-//! The bootstrap policy as tables: their rows, the Roles and all bindings. The ClusterRoles are in
-//! `cluster_roles.rs`.
+//! The RBAC bootstrap policy as tables: the row types, the Roles and all bindings.
 //!
-//! Names, labels and permissions are upstream's, so that people's bindings to them keep their meaning. Roles of
-//! the controllers are in `controllers.rs`; writing all this to the cluster is `reconcile.rs`.
+//! Names, labels and permissions are upstream's, so that users' bindings to them grant the same access. The
+//! ClusterRoles are in `cluster_roles.rs` and `controllers.rs`; `reconcile.rs` merges the policy into
+//! existing objects.
 
 use api::Object;
 use serde_json::{Value, json};
@@ -28,7 +28,7 @@ pub(crate) struct RoleRow {
     pub(crate) rules: &'static [RuleRow],
     /// This role is part of the aggregated role of that name.
     pub(crate) aggregate_to: Option<&'static str>,
-    /// This role is the sum of all roles that aggregate to it.
+    /// Whether this role's rules are the union of all roles that aggregate to it.
     pub(crate) aggregated: bool,
 }
 
@@ -133,7 +133,7 @@ const AUTHENTICATED: Who = Who::Group("system:authenticated");
 const CONTROLLER_MANAGER_USER: Who = Who::User("system:kube-controller-manager");
 const SCHEDULER_USER: Who = Who::User("system:kube-scheduler");
 
-/// The ClusterRoleBindings that are not of a controller.
+/// All bootstrap ClusterRoleBindings except those of the controllers.
 pub(crate) const CLUSTER_BINDINGS: &[BindingRow] = &[
     bind("cluster-admin", &[Who::Group("system:masters")]),
     bind("system:monitoring", &[Who::Group("system:monitoring")]),
@@ -147,9 +147,9 @@ pub(crate) const CLUSTER_BINDINGS: &[BindingRow] = &[
     bind("system:kube-scheduler", &[SCHEDULER_USER]),
     bind("system:volume-scheduler", &[SCHEDULER_USER]),
     bind("system:service-account-issuer-discovery", &[Who::Group("system:serviceaccounts")]),
-    // Nodes get their rights from the Node authorizer, which narrows them; upstream keeps the empty binding.
+    // No subjects, as in upstream: nodes get their permissions from the Node authorizer.
     bind("system:node", &[]),
-    // kubeadm's group for administrators that can be revoked, unlike system:masters.
+    // kubeadm's group for administrators. Unlike `system:masters`, its access can be revoked.
     BindingRow {
         name: "kubeadm:cluster-admins",
         namespace: "",
@@ -243,7 +243,7 @@ pub(crate) const BINDINGS: &[BindingRow] = &[
 ];
 
 impl RuleRow {
-    /// As a `PolicyRule`; lists that do not apply are left out, as upstream stores them.
+    /// As a `PolicyRule`. Empty lists are omitted, as in upstream.
     pub(crate) fn to_json(self) -> Value {
         let lists = [
             ("apiGroups", self.groups),
@@ -280,8 +280,8 @@ fn object(value: Value) -> Object {
 }
 
 impl RoleRow {
-    /// As a ClusterRole or Role. An aggregated role's rules are the sum of its parts' rules, so that it works
-    /// before the aggregation controller has run.
+    /// As a ClusterRole or Role. An aggregated role gets its parts' rules here, so that it works before the
+    /// aggregation controller has run.
     pub(crate) fn to_object(self) -> Object {
         let kind = if self.namespace.is_empty() { "ClusterRole" } else { "Role" };
         let mut role = json!({

@@ -1,4 +1,5 @@
-//! Completing bootstrap roles and bindings that exist: what is missing is added, nothing is taken away. Pure.
+//! Pure functions that add missing rules and subjects to existing bootstrap roles and bindings. They never
+//! remove anything.
 
 use api::Object;
 use serde_json::Value;
@@ -7,14 +8,14 @@ use crate::authz::{missing, rules_in};
 
 const AUTOUPDATE: &str = "rbac.authorization.kubernetes.io/autoupdate";
 
-/// The role with the wanted rules it does not cover yet.
+/// Adds the wanted rules that the role does not cover yet.
 pub(super) fn role(existing: Object, wanted: &Object) -> Object {
     if protected(&existing) {
         return existing;
     }
     let mut role = with_metadata(existing, wanted);
     if let Some(aggregation) = wanted.get("aggregationRule") {
-        // The rules are the aggregation controller's.
+        // The aggregation controller manages the rules of this role.
         if role.get("aggregationRule").is_none_or(Value::is_null) {
             role.set("aggregationRule", aggregation.clone());
         }
@@ -28,7 +29,8 @@ pub(super) fn role(existing: Object, wanted: &Object) -> Object {
     role
 }
 
-/// The binding with the wanted subjects it lacks. Another role than the wanted one is the user's decision.
+/// Adds the wanted subjects that the binding lacks. A binding that a user has pointed at another role is left
+/// alone.
 pub(super) fn binding(existing: Object, wanted: &Object) -> Object {
     if protected(&existing) || existing.str_at("roleRef.name") != wanted.str_at("roleRef.name") {
         return existing;

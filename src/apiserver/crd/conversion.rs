@@ -1,8 +1,10 @@
-//! Objects of custom resources in other versions: by name where the conversion strategy is None, by the definition's webhook
-//! where it is Webhook. The one place that calls it.
+//! Converts custom resources between versions: by changing apiVersion (strategy None) or by calling the CRD's
+//! webhook (strategy Webhook). No other module calls conversion webhooks.
 //!
-//! Keeps true: only objects that are not in the wanted version are sent; no lock is held during a call; a failed call fails
-//! its own request alone; a state that was read in a version is not sent for that version again.
+//! Invariants:
+//! - Only objects in another version are sent, and no lock is held during a call.
+//! - A failed call fails only its own request.
+//! - A cached revision of an object is converted to each version only once.
 
 mod review;
 
@@ -31,24 +33,24 @@ use parking_lot::Mutex;
 
 /// Timeout of a call.
 const TIMEOUT: Duration = Duration::from_secs(30);
-/// A call has objects of so many bytes at most: a long list is sent in several.
-const MOST: usize = 8 << 20;
-/// The versions of `ConversionReview` that are spoken.
+/// Maximum bytes of objects in one call. A longer list is split into several calls.
+const MAX_BATCH_BYTES: usize = 8 << 20;
+/// The supported versions of `ConversionReview`.
 const REVIEWS: [&str; 2] = ["v1", "v1beta1"];
 
-/// The webhooks that convert.
+/// The conversion webhooks of all CRDs.
 #[derive(Debug, Default)]
 pub(crate) struct Conversions {
-    /// By the prefix of their resource.
+    /// By the resource's key prefix.
     hooks: Mutex<HashMap<String, Arc<Hook>>>,
-    /// Held while it is decided who converts what, not while it is done.
+    /// Held while objects are assigned to calls, but not during the calls.
     claims: Mutex<()>,
 }
 
 #[derive(Debug)]
 struct Hook {
     config: Value,
-    /// Its endpoint, or the error in its `clientConfig`.
+    /// The endpoint, or the error in `clientConfig`.
     endpoint: Result<Endpoint, String>,
     review: &'static str,
 }
@@ -77,13 +79,13 @@ impl Conversions {
         Some(hook)
     }
 
-    /// A definition was deleted.
+    /// Drops the webhook of a deleted CRD.
     pub(crate) fn forget(&self, r: &Resource) {
         self.hooks.lock().remove(&r.prefix);
     }
 }
 
-/// An object of a custom resource in one of its versions.
+/// Converts a custom resource to `version`.
 pub(crate) async fn object(
     server: &Server,
     r: &Resource,
@@ -97,7 +99,7 @@ pub(crate) async fn object(
         r.convert(&mut object, version);
         return Ok(object);
     }
-    // Boxed, to keep the future small for all who need no webhook.
+    // Boxed, to keep the future small in the common case without a webhook.
     let mut converted = Box::pin(objects(server, r, version, vec![object])).await?;
     converted.pop().ok_or_else(|| Status::internal("a conversion lost its object"))
 }
@@ -106,7 +108,7 @@ fn is_in(object: &Object, r: &Resource, version: &str) -> bool {
     object.api_version().strip_prefix(&r.group).and_then(|rest| rest.strip_prefix('/')) == Some(version)
 }
 
-/// Objects of a custom resource in one of its versions: one call of the webhook for all that are not in it.
+/// Converts custom resources to `version` by webhook. Objects already in that version are not sent.
 pub(crate) async fn objects(
     server: &Server,
     r: &Resource,
@@ -116,7 +118,7 @@ pub(crate) async fn objects(
     let Some(hook) = server.conversions().hook(r) else { return Ok(objects) };
     let others = objects.iter().enumerate().filter(|(_, object)| !is_in(object, r, version));
     let others: Vec<(usize, Bytes)> = others.map(|(place, object)| (place, object.to_bytes())).collect();
-    for batch in batches(&others, MOST) {
+    for batch in batches(&others, MAX_BATCH_BYTES) {
         let sent: Vec<&Object> = batch.iter().map(|(place, _)| &objects[*place]).collect();
         let texts: Vec<Bytes> = batch.iter().map(|(_, text)| text.clone()).collect();
         let converted = call(server, &hook, &format!("{}/{version}", r.group), &sent, &texts).await;
@@ -133,7 +135,7 @@ pub(crate) async fn objects(
     Ok(objects)
 }
 
-/// What is sent in one call each: texts of so many bytes at most, or one.
+/// Splits encoded objects into batches of at most `most` bytes. A larger object is a batch of its own.
 fn batches(mut rest: &[(usize, Bytes)], most: usize) -> impl Iterator<Item = &[(usize, Bytes)]> {
     std::iter::from_fn(move || {
         let mut size = 0;
@@ -163,7 +165,7 @@ async fn call(
     review::read(hook.review, &uid, wanted, sent, &answer)
 }
 
-/// The state of a cached object in the version of `r`, if that takes no call.
+/// A cached object in the version of `r`, or `None` if that needs a webhook call.
 pub(crate) fn at_hand(r: &Resource, entry: &Arc<Entry>) -> Option<Object> {
     if r.webhook().is_some() {
         return match entry.image(&r.group_version()) {
@@ -178,7 +180,7 @@ pub(crate) fn at_hand(r: &Resource, entry: &Arc<Entry>) -> Option<Object> {
     Some(object)
 }
 
-/// The state of a cached object in the version of `r`.
+/// A cached object in the version of `r`, calling the webhook if necessary.
 pub(crate) async fn state(server: &Server, r: &Resource, entry: &Arc<Entry>) -> api::Result<Object> {
     match at_hand(r, entry) {
         Some(object) => Ok(object),
@@ -186,7 +188,8 @@ pub(crate) async fn state(server: &Server, r: &Resource, entry: &Arc<Entry>) -> 
     }
 }
 
-/// Cached objects as they are in the version of `r`, where a webhook converts; without one as they are.
+/// Converts cache entries to the version of `r` if the resource has a webhook; otherwise returns them
+/// unchanged.
 pub(crate) async fn entries(
     server: &Arc<Server>,
     r: &Arc<Resource>,
@@ -209,7 +212,8 @@ async fn images(
         _ => None,
     };
     let images = || entries.iter().map(image).collect::<Option<Vec<_>>>();
-    // The call of somebody else may fail for one of his objects: then there is another for these alone.
+    // First join calls that are in flight. Such a call may fail because of another request's objects, so the
+    // second round makes its own call.
     for joins in [true, false] {
         if let Some(images) = images() {
             return Ok(images);
@@ -220,11 +224,11 @@ async fn images(
         }
         join_all(others).await;
     }
-    // Without images, the definition had no webhook when these objects were read.
+    // Conversions are still missing if the CRD had no webhook when these objects were cached.
     images().ok_or_else(|| Status::server_timeout(&r.group_resource(), "list", 1))
 }
 
-/// The calls of others that convert some of these objects, and a new one for the rest.
+/// Returns the in-flight calls that convert some of these entries, and a new call for the rest.
 fn claim(
     server: &Arc<Server>,
     r: &Arc<Resource>,

@@ -1,14 +1,16 @@
-//! Which definition holds which names of its group, and the conditions that say so.
+//! Resolves name conflicts between the CRDs of a group and sets their conditions, with Kubernetes' reasons
+//! and messages.
 //!
-//! Keeps true: a name belongs to the definition that holds it (`status.acceptedNames`) until that definition gives it up
-//! or is gone, whoever asks for it later; an established definition stays established. Reasons and texts are Kubernetes'.
+//! Invariants:
+//! - A name in `status.acceptedNames` belongs to that CRD until the CRD releases it or is deleted.
+//! - An established CRD stays established.
 
 use api::Object;
 use api::meta::condition::holds;
 use serde_json::{Map, Value, json};
 use std::collections::BTreeSet;
 
-/// What a definition's objects are called.
+/// The names of a CRD's resource and kind.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Names {
     pub(super) plural: String,
@@ -20,7 +22,7 @@ pub(super) struct Names {
 }
 
 impl Names {
-    /// The names that a definition asks for. One that was stored before there were defaults lacks some.
+    /// The names in `spec.names`, with defaults for a CRD that was stored without them.
     pub(super) fn wanted(definition: &Object) -> Self {
         let mut names = Self::read(definition, "spec.names");
         let defaults = [names.kind.to_lowercase(), format!("{}List", names.kind)];
@@ -67,7 +69,7 @@ impl Names {
     }
 }
 
-/// Names of a group that others hold.
+/// The names in a group that other resources hold.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Taken {
     resources: BTreeSet<String>,
@@ -75,7 +77,8 @@ pub(super) struct Taken {
 }
 
 impl Taken {
-    /// Plural, singular and short names are one family of names, kinds and kinds of lists another.
+    /// Adds a resource's names. Plural, singular and short names conflict with each other, as do kinds and
+    /// list kinds.
     pub(super) fn add(&mut self, names: &Names) {
         let resources = [&names.plural, &names.singular].into_iter().chain(&names.short_names);
         self.resources.extend(resources.filter(|name| !name.is_empty()).cloned());
@@ -84,14 +87,14 @@ impl Taken {
     }
 }
 
-/// Why a definition does not get all names that it asks for.
+/// Why a CRD does not get all its requested names.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Conflict {
     pub(super) reason: &'static str,
     pub(super) message: String,
 }
 
-/// The names that a definition holds from now on.
+/// The names that a CRD holds from now on, and the conflict if it does not get all of them.
 pub(super) fn decide(wanted: &Names, held: &Names, taken: &Taken) -> (Names, Option<Conflict>) {
     let mut now = Names { categories: wanted.categories.clone(), ..held.clone() };
     let mut conflict = None;
@@ -130,7 +133,7 @@ pub(super) fn decide(wanted: &Names, held: &Names, taken: &Taken) -> (Names, Opt
     (now, kinds.or(short).or(conflict))
 }
 
-/// The definition with the names that it gets.
+/// Updates a CRD's accepted names and conditions.
 pub(super) fn accept(mut definition: Object, taken: &Taken) -> Object {
     let wanted = Names::wanted(&definition);
     let held = Names::read(&definition, "status.acceptedNames");
@@ -156,7 +159,7 @@ pub(super) fn accept(mut definition: Object, taken: &Taken) -> Object {
     definition
 }
 
-/// The definition as one whose objects every API server serves.
+/// Sets Established if the names are accepted. Call only once every API server serves the CRD.
 pub(super) fn establish(mut definition: Object) -> Object {
     if holds(&definition, "NamesAccepted") {
         let text = "the initial names have been accepted";
@@ -185,7 +188,7 @@ mod tests {
     }
 
     #[test]
-    fn who_holds_a_name_keeps_it() {
+    fn accepted_names_are_kept() {
         let mut taken = Taken::default();
         taken.add(&names("things", "Thing", &["th"]));
         let none = Names::default();
@@ -210,7 +213,7 @@ mod tests {
         assert_eq!(check(&short, &free, Some(("ShortNamesConflict", both))), free);
         let singular = Names { singular: "th".into(), ..free.clone() };
         check(&singular, &none, Some(("SingularConflict", r#""th" is already in use"#)));
-        // A name that it holds already, whatever others say.
+        // Names that the CRD already holds never conflict.
         let own = names("things", "Thing", &["th"]);
         assert_eq!(check(&own, &own, None), own);
     }
@@ -230,7 +233,7 @@ mod tests {
         assert_eq!(accept(accepted.clone(), &Taken::default()), accepted, "nothing new is no change");
         let established = establish(accepted);
         assert!(holds(&established, "Established"));
-        // Later names that are taken change nothing for who is established.
+        // Requesting a taken name later does not revoke Established.
         let mut taken = Taken::default();
         taken.add(&names("others", "Other", &["ot"]));
         let mut greedy = established.clone();

@@ -1,4 +1,4 @@
-//! A CustomResourceDefinition → the resources that it makes, one for each version.
+//! Builds the catalog resources of a CustomResourceDefinition, one per version.
 
 use super::names::Names;
 use api::{
@@ -9,7 +9,8 @@ use api::{
 use serde_json::Value;
 use std::{cmp::Reverse, sync::Arc};
 
-/// The resources of a definition under the names that it holds: its served versions, best first, and the stored one.
+/// A CRD's resources under its accepted names: the served versions and the storage version, in priority
+/// order.
 pub(super) fn resources(definition: &Object, names: &Names) -> Vec<Arc<Resource>> {
     let versions = definition.list_at("spec.versions");
     let family = Arc::new(Family {
@@ -36,7 +37,7 @@ fn resource(
     let verbs = match (version["served"] == true, definition.deletion_timestamp()) {
         (false, _) => Verbs::NONE,
         (true, None) => Verbs::ALL,
-        // Its objects are being deleted: new ones would have to go as well.
+        // The CRD is terminating and its objects are being deleted, so no new ones may be created.
         (true, Some(_)) => Verbs::ALL.without(Verbs::CREATE),
     };
     let schema = family.schemas.iter().find(|(of, _)| of == name(version));
@@ -46,7 +47,7 @@ fn resource(
         kind: names.kind.clone(),
         plural: names.plural.clone(),
         singular: names.singular.clone(),
-        // Without one of its own, for want of a better name.
+        // Default to `<Kind>List` if no list kind was accepted.
         list_kind: Some(names.list_kind.clone())
             .filter(|n| !n.is_empty())
             .unwrap_or_else(|| format!("{}List", names.kind)),
@@ -72,8 +73,7 @@ fn name(version: &Value) -> &str {
     version["name"].as_str().unwrap_or_default()
 }
 
-/// Order of versions as Kubernetes prefers them: GA before beta before alpha, newer before older, then all others by
-/// their names.
+/// Kubernetes' version priority: GA before beta before alpha, newer before older, then all others by name.
 pub(super) fn rank(name: &str) -> (u8, u32, u32, Reverse<String>) {
     let other = || (0, 0, 0, Reverse(name.to_owned()));
     let Some(rest) = name.strip_prefix('v') else { return other() };
@@ -104,7 +104,7 @@ fn schema(definition: &Object, version: &Value) -> Option<(String, Arc<Schema>)>
             version = name(version),
             mistakes = schema.ignored().len(),
             first = ?first.to_string(),
-            "a stored schema has mistakes; what does not compile is not enforced: correct the definition"
+            "a stored CRD schema has errors; its invalid parts are not enforced until the CRD is fixed"
         );
     }
     Some((name(version).to_owned(), Arc::new(schema)))
@@ -137,14 +137,15 @@ fn subresources(group: &str, version: &str, kind: &str, definition: &Value) -> V
 
 fn columns(version: &Value) -> Vec<Column> {
     let own = version["additionalPrinterColumns"].as_array().filter(|own| !own.is_empty());
-    // Kubernetes shows no column behind one whose path it cannot read.
+    // Like Kubernetes, omit a column with an invalid path and all columns after it.
     let own = own.map(|own| own.iter().map_while(|column| Column::from_printer(column).ok()).collect());
     let mut columns = vec![Column::name_column()];
     columns.extend(own.unwrap_or_else(|| vec![Column::age_column()]));
     columns
 }
 
-/// What clients of a deprecated version are told: the definition's own words, or which version to use instead.
+/// The warning for a deprecated version: the CRD's `deprecationWarning`, or a default that names a newer
+/// version.
 fn deprecation(definition: &Object, version: &Value) -> Option<String> {
     if version["deprecated"] != true {
         return None;

@@ -1,4 +1,4 @@
-//! A definition's life on a server without a listener: what it leaves behind when it is gone.
+//! Tests, on a server without a listener, that a deleted CRD leaves no objects, watches or memory behind.
 
 use super::*;
 use crate::{

@@ -1,4 +1,4 @@
-//! The ciphers of encryption at rest, in the formats in which Kubernetes stores their output. Errors never hold data.
+//! The ciphers for encryption at rest, with Kubernetes' storage formats. Errors never contain data.
 
 use aws_lc_rs::{
     aead::{AES_128_GCM, AES_192_GCM, AES_256_GCM, Aad, LessSafeKey, NONCE_LEN, Nonce, UnboundKey},
@@ -11,27 +11,28 @@ use aws_lc_rs::{
 };
 use crypto_secretbox::{AeadInPlace, KeyInit, XSalsa20Poly1305};
 
-/// Length of a block of AES, and of its initialization vector.
+/// Length of an AES block and of the IV.
 const BLOCK: usize = 16;
-/// Length of the nonce of secretbox, and of its tag.
+/// Lengths of secretbox's nonce and tag.
 const LONG_NONCE: usize = 24;
 const TAG: usize = 16;
-/// Length of a seed for AES-GCM, and of what it is expanded with.
+/// Length of a seed, and of the HKDF `info` from which a value's AES-GCM key is derived.
 pub(super) const SEED: usize = 32;
 
 /// A cipher with its key.
 pub(super) enum Cipher {
-    /// AES-CBC with PKCS#7 padding: IV, ciphertext. Nothing authenticates the data.
+    /// AES-CBC with PKCS#7 padding: IV, ciphertext. The data is not authenticated.
     AesCbc(Box<PaddedBlockEncryptingKey>, Box<PaddedBlockDecryptingKey>),
-    /// AES-GCM: nonce, ciphertext, tag. The key in the store is authenticated with the data.
+    /// AES-GCM: nonce, ciphertext, tag. The value's store key is the additional authenticated data.
     AesGcm(LessSafeKey),
     /// NaCl's secretbox, XSalsa20 and Poly1305: nonce, tag, ciphertext.
     Secretbox(Box<XSalsa20Poly1305>),
-    /// AES-GCM with a key of its own for every value, made of this seed: what the key is made with, then as AES-GCM.
+    /// AES-GCM with a key per value, derived from this seed by HKDF: the random `info`, then the AES-GCM
+    /// format.
     Seeded([u8; SEED]),
 }
 
-/// Why a value cannot be decrypted or encrypted, in the words that Go's libraries have for it.
+/// An encryption or decryption error, worded like those of Go's libraries.
 pub(super) type Failure = &'static str;
 
 const FORGED: Failure = "cipher: message authentication failed";
@@ -91,7 +92,7 @@ impl Cipher {
         }
     }
 
-    /// Decrypts what is stored under `key`.
+    /// Decrypts the value that is stored under `key`.
     pub(super) fn open(&self, key: &[u8], stored: &[u8]) -> Result<Vec<u8>, Failure> {
         match self {
             Self::AesCbc(_, cipher) => {
@@ -138,7 +139,7 @@ impl KeyType for Length {
     }
 }
 
-/// The cipher for one value.
+/// Derives the cipher for one value.
 fn expand(seed: &[u8; SEED], info: &[u8; SEED]) -> Result<Cipher, Failure> {
     let mut key = [0; SEED];
     let prk = Prk::new_less_safe(HKDF_SHA256, seed);
@@ -151,8 +152,8 @@ mod tests {
     use super::*;
     use base64::{Engine, prelude::BASE64_STANDARD};
 
-    /// The value `{"a":1}` under the key `/registry/secrets/a/b`, encrypted by Python's cryptography and PyNaCl with a key
-    /// of the bytes 0, 1, 2 … and a nonce of the bytes 1.
+    /// The value `{"a":1}` under the store key `/registry/secrets/a/b`, encrypted by Python's cryptography
+    /// and PyNaCl. The encryption key is the bytes 0, 1, 2 …; every byte of the nonce is 1.
     const KNOWN: &[(&str, &str)] = &[
         ("aescbc", "AQEBAQEBAQEBAQEBAQEBAbfeQ6tKnCCNQuHyuZhYYPI="),
         ("aesgcm", "AQEBAQEBAQEBAQEBDOGEF1K0FTIoRniaiDM/GGw9GiejhMQ="),

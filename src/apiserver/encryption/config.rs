@@ -1,4 +1,5 @@
-//! The EncryptionConfiguration: which resources are encrypted, and by which providers. Messages never hold a key.
+//! Parses the EncryptionConfiguration: which resources are encrypted by which providers. Errors never contain
+//! a key.
 
 use super::{
     cipher::Cipher,
@@ -71,7 +72,7 @@ struct Kms {
     _cache_size: Option<i64>,
 }
 
-/// Makes a cipher of a key; `None` if its length is wrong.
+/// Creates a cipher from a key; `None` if the key has the wrong length.
 type Make = fn(&[u8]) -> Option<Cipher>;
 
 /// Reads a configuration file.
@@ -192,7 +193,7 @@ impl Keys {
     }
 }
 
-/// Checks the name of a key or a plug-in: a colon ends it in stored values.
+/// Validates the name of a key or plugin. It must not contain a colon, which ends the name in stored values.
 fn checked(path: &Path, name: &str) -> Result<(), FieldError> {
     match name {
         "" => Err(FieldError::required(&path.child("name"), "")),

@@ -25,7 +25,7 @@ struct Direction {
     transformer_prefix: String,
 }
 
-/// The metrics.
+/// Counters and latencies of value transformations.
 #[derive(Clone)]
 pub(crate) struct Counts {
     transformations: Family<Transformation, Counter>,
@@ -46,7 +46,7 @@ fn status(is_ok: bool) -> &'static str {
 }
 
 impl Counts {
-    /// Adds them to a server's metrics.
+    /// Registers the metrics.
     pub(crate) fn register(&self, registry: &mut Registry) {
         // The library adds `_total` to counters.
         registry.register(
@@ -61,7 +61,7 @@ impl Counts {
         );
     }
 
-    /// Notes a transformation. The name of the key is no part of the label.
+    /// Records a transformation. The `transformer_prefix` label omits the key name.
     pub(super) fn transformed(
         &self,
         transformation_type: &'static str,

@@ -1,8 +1,9 @@
-//! A key management service behind the API `kms v2`: a plug-in on a unix socket encrypts a seed, from which every value's
-//! own key is made here.
+//! The KMS v2 provider: a plugin on a Unix socket encrypts a seed, and this server derives a key per value
+//! from it.
 //!
-//! Keeps true: a seed is in no log and not stored in the clear; a value is readable as long as the plug-in decrypts its
-//! seed, and a seed that was decrypted once is remembered.
+//! Invariants:
+//! - A seed is never logged or stored in plaintext.
+//! - A value is readable as long as the plugin can decrypt its seed. Decrypted seeds are cached.
 
 use super::cipher::{Cipher, SEED};
 use bytes::Bytes;
@@ -21,11 +22,11 @@ use tonic::{
 };
 use tonic_prost::ProstCodec;
 
-/// Time for which a seed encrypts new values after the plug-in has stopped answering.
+/// How long a seed may encrypt new values after the plugin's last successful status check.
 const VALID: Duration = Duration::from_secs(180);
-/// Pause before a plug-in that has failed to decrypt a seed is asked again.
+/// Backoff after the plugin failed to decrypt a seed.
 const PAUSE: Duration = Duration::from_secs(4);
-/// Number of seeds to remember.
+/// Maximum number of cached seeds.
 const SEEDS: usize = 1000;
 /// `encryptedDEKSourceType`: the source is a seed for HKDF.
 const HKDF_SEED: i32 = 1;
@@ -94,7 +95,7 @@ struct EncryptResponse {
     annotations: BTreeMap<String, Vec<u8>>,
 }
 
-/// The seed of new values.
+/// The seed used to encrypt new values.
 #[derive(Clone)]
 struct Seed {
     cipher: Arc<Cipher>,
@@ -103,7 +104,7 @@ struct Seed {
     confirmed: Instant,
 }
 
-/// A plug-in.
+/// A client of one KMS plugin.
 pub(super) struct Plugin {
     name: String,
     prefix: Vec<u8>,
@@ -112,12 +113,13 @@ pub(super) struct Plugin {
     seed: Mutex<Option<Arc<Seed>>>,
     known: Mutex<HashMap<[u8; 32], Arc<Cipher>>>,
     health: Mutex<Result<(), String>>,
-    /// Why the last seed was not decrypted, and when: others would wait as long for the same answer.
+    /// The time and error of the last failed decryption. During the backoff, other reads fail with it at once
+    /// instead of each waiting for the timeout.
     failure: Mutex<Option<(Instant, String)>>,
 }
 
 impl Plugin {
-    /// The plug-in behind a unix socket. Connects lazily.
+    /// A client for the plugin at a Unix socket. Connects lazily.
     pub(super) fn new(name: &str, endpoint: Endpoint, timeout: Duration) -> Self {
         // The authority that gRPC servers expect on a unix socket.
         let endpoint = endpoint.origin(http::Uri::from_static("http://localhost"));
@@ -137,7 +139,7 @@ impl Plugin {
         &self.prefix
     }
 
-    /// The plug-in's health as of the last [`Plugin::poll`]; an error says what is wrong.
+    /// The plugin's health as of the last [`Plugin::poll`].
     pub(super) fn health(&self) -> Result<(), String> {
         self.health.lock().clone()
     }
@@ -156,15 +158,15 @@ impl Plugin {
             answer.map(tonic::Response::into_inner).map_err(|status| status.message().to_owned())
         };
         let answer = tokio::time::timeout(self.timeout, call).await;
-        let answer = answer.unwrap_or_else(|_| Err("it does not answer in time".into()));
+        let answer = answer.unwrap_or_else(|_| Err("the request timed out".into()));
         answer.map_err(|why| format!("KMS plug-in {:?}: {why}", self.name))
     }
 
-    /// Asks for the plug-in's health and key, and has a new seed encrypted when the key has changed.
+    /// Checks the plugin's status, and generates a new seed if its key ID has changed.
     pub(super) async fn poll(&self) {
         let result = self.refresh().await.map(drop);
         if let Err(why) = &result {
-            tracing::warn!(why, "encryption at rest depends on a KMS plug-in that does not work");
+            tracing::warn!(why, "a KMS plugin for encryption at rest is unhealthy");
         }
         *self.health.lock() = result;
     }
@@ -184,15 +186,15 @@ impl Plugin {
         }
         let seed = match self.seed().filter(|seed| seed.envelope.key_id == key_id) {
             Some(seed) => Seed { confirmed: Instant::now(), ..Seed::clone(&seed) },
-            None => self.sow().await?,
+            None => self.new_seed().await?,
         };
         let seed = Arc::new(seed);
         *self.seed.lock() = Some(seed.clone());
         Ok(seed)
     }
 
-    /// A new seed, encrypted by the plug-in.
-    async fn sow(&self) -> Result<Seed, String> {
+    /// Generates a seed and has the plugin encrypt it.
+    async fn new_seed(&self) -> Result<Seed, String> {
         let seed: [u8; SEED] = rand::random();
         let uid = uuid::Uuid::new_v4().to_string();
         let request = EncryptRequest { plaintext: seed.to_vec(), uid };
@@ -227,7 +229,7 @@ impl Plugin {
         Ok(EncryptedObject { encrypted_data, ..seed.envelope.clone() }.encode_to_vec())
     }
 
-    /// Decrypts a value; also whether its key is not the one of new values.
+    /// Decrypts a value. Also returns whether it is outdated, that is, not encrypted the way new values are.
     pub(super) async fn open(&self, key: &[u8], stored: &[u8]) -> Result<(Bytes, bool), String> {
         let object = EncryptedObject::decode(stored).map_err(|_| "the stored data is no EncryptedObject")?;
         let digest = digest(&object);
@@ -252,7 +254,7 @@ impl Plugin {
         Ok((value.into(), is_outdated))
     }
 
-    /// The cipher whose seed or key a plug-in has encrypted.
+    /// Has the plugin decrypt an object's seed or key, and returns the resulting cipher.
     async fn decrypt(&self, object: &EncryptedObject) -> Result<Cipher, String> {
         let request = DecryptRequest {
             ciphertext: object.encrypted_dek_source.clone(),

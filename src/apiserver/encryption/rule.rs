@@ -1,5 +1,5 @@
-//! Which resources an entry of the configuration is for, and what its providers make of a value: the first one writes, all
-//! read.
+//! One entry of the EncryptionConfiguration: the resources it matches and its providers. The first provider
+//! encrypts; all of them can decrypt.
 
 use super::{cipher::Cipher, kms::Plugin};
 use bytes::Bytes;
@@ -8,7 +8,8 @@ use std::sync::Arc;
 /// The first bytes of every encrypted value.
 const ENCRYPTED: &[u8] = b"k8s:enc:";
 
-/// A resource of the configuration, or all of a group (`*.apps`, `*.` for the core group), or all (`*.*`).
+/// A resource pattern: one resource, all of a group (`*.apps`, `*.` for the core group), or all resources
+/// (`*.*`).
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Pattern {
     plural: String,
@@ -45,9 +46,9 @@ impl Pattern {
 
 /// A provider with one key.
 pub(super) enum Transformer {
-    /// Values as they are.
+    /// No encryption.
     Identity,
-    /// The prefix of its values, and the cipher.
+    /// A locally configured key: the prefix of its values, and the cipher.
     Local(Box<[u8]>, Cipher),
     /// A key management service.
     Kms(Arc<Plugin>),
@@ -59,7 +60,7 @@ pub(super) struct Rule {
     pub(super) transformers: Vec<Transformer>,
 }
 
-/// A value as it was before it was stored, and whether it would be stored differently today.
+/// A decrypted value, and whether it is outdated (the current configuration would store it differently).
 pub(super) type Opened = (Bytes, bool);
 
 impl Transformer {
@@ -81,7 +82,7 @@ impl Transformer {
         Ok([self.prefix(), &sealed].concat().into())
     }
 
-    /// Decrypts the part of a value behind the prefix.
+    /// Decrypts the part of a value after the prefix.
     async fn open(&self, key: &[u8], value: &Bytes) -> Result<Opened, String> {
         let rest = &value[self.prefix().len()..];
         match self {
@@ -102,7 +103,7 @@ impl Rule {
         self.transformers.first().map_or(b"", Transformer::prefix)
     }
 
-    /// The prefix that a value has; empty where it is stored as it is.
+    /// The provider prefix of a stored value; empty if no provider's prefix matches.
     pub(super) fn prefix_of(&self, value: &[u8]) -> &[u8] {
         let prefixes = self.transformers.iter().map(Transformer::prefix);
         prefixes
@@ -111,7 +112,7 @@ impl Rule {
             .unwrap_or_default()
     }
 
-    /// A value as it is stored under `key`.
+    /// Encrypts a value with the first provider.
     pub(super) async fn seal(&self, key: &str, value: &Bytes) -> Result<Bytes, String> {
         match self.transformers.first() {
             Some(first) => first.seal(key.as_bytes(), value).await,
@@ -119,7 +120,7 @@ impl Rule {
         }
     }
 
-    /// A value that is stored under `key`.
+    /// Decrypts a value with the first provider that succeeds.
     pub(super) async fn open(&self, key: &str, value: &Bytes) -> Result<Opened, String> {
         let mut failure = None;
         for (index, transformer) in self.transformers.iter().enumerate() {
@@ -135,7 +136,7 @@ impl Rule {
     }
 }
 
-/// Reads a value that is stored as it is.
+/// Reads an unencrypted value. Fails if the value is encrypted.
 pub(super) fn open_plain(value: &Bytes) -> Result<Opened, String> {
     match value.starts_with(ENCRYPTED) {
         true => Err("identity transformer tried to read encrypted data".into()),

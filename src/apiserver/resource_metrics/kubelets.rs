@@ -1,5 +1,9 @@
-//! Asks kubelets for their summaries, all at the same time. Keeps true: however many clients ask, a kubelet is asked
-//! once; one that hangs, fails or talks nonsense costs its own figures and a short wait.
+//! Fetches and caches the kubelets' summaries, concurrently.
+//!
+//! Invariants:
+//! - Concurrent clients share one request per kubelet.
+//! - A kubelet that hangs, fails or returns invalid data loses only its own metrics, and delays the response
+//!   by at most the timeout.
 
 use std::{
     collections::{BTreeSet, HashMap},
@@ -13,23 +17,23 @@ use parking_lot::Mutex;
 
 use super::summary::Summary;
 
-/// How long an answer counts. Kubelets measure every 10 s.
+/// How long a summary is cached. Kubelets sample every 10 s.
 const FRESH: Duration = Duration::from_secs(5);
-/// How long a kubelet may take.
+/// Timeout of a request to a kubelet.
 const LIMIT: Duration = Duration::from_secs(3);
-/// Kubelets asked at the same time.
+/// Maximum number of concurrent requests.
 const AT_ONCE: usize = 256;
 
-/// The last answers.
+/// The latest summary of each kubelet, by node name.
 #[derive(Default)]
 pub(crate) struct Kubelets(Mutex<HashMap<String, Arc<Slot>>>);
 
-/// Held while the kubelet is asked, so that others wait for the same answer.
+/// Locked during the request to the kubelet, so that other clients wait for the same response.
 type Slot = tokio::sync::Mutex<Option<Answer>>;
 
 struct Answer {
     at: Instant,
-    /// Nothing for a kubelet that did not give one.
+    /// `None` if the request failed.
     summary: Option<Arc<Summary>>,
 }
 
@@ -40,7 +44,7 @@ impl Answer {
 }
 
 impl Kubelets {
-    /// The summaries of these nodes, by node; of those that gave one.
+    /// The summaries of these nodes, by node name. Nodes whose kubelet failed are omitted.
     pub(super) async fn summaries<F>(
         &self,
         nodes: BTreeSet<String>,
@@ -58,7 +62,7 @@ impl Kubelets {
         asked.buffer_unordered(AT_ONCE).filter_map(std::future::ready).collect().await
     }
 
-    /// The places of these nodes' answers. Old answers that nobody waits for are forgotten.
+    /// The cache slots of these nodes. Also evicts expired slots that are not in use.
     fn slots(&self, nodes: BTreeSet<String>) -> Vec<(String, Arc<Slot>)> {
         let mut all = self.0.lock();
         all.retain(|_, slot| {
@@ -69,7 +73,7 @@ impl Kubelets {
     }
 }
 
-/// The last answer, or a new one.
+/// Returns the cached summary if it is fresh, and fetches a new one otherwise.
 async fn summary<F>(slot: &Slot, ask: impl FnOnce() -> F) -> Option<Arc<Summary>>
 where
     F: Future<Output = Option<Summary>>,
@@ -87,12 +91,12 @@ async fn ask(node: &str, answer: impl Future<Output = api::Result<Bytes>>) -> Op
     let why = match tokio::time::timeout(LIMIT, answer).await {
         Ok(Ok(answer)) => match Summary::parse(&answer) {
             Ok(summary) => return Some(summary),
-            Err(error) => format!("its answer is no summary: {error}"),
+            Err(error) => format!("invalid summary: {error}"),
         },
         Ok(Err(status)) => status.message().to_owned(),
         Err(_) => format!("no answer within {LIMIT:?}"),
     };
-    tracing::warn!(node, why, "the kubelet does not say what its node uses");
+    tracing::warn!(node, why, "cannot get resource metrics from the kubelet");
     None
 }
 

@@ -1,4 +1,4 @@
-//! A kubelet's `/stats/summary`, and the objects that are made of its figures. Pure.
+//! Parses a kubelet's `/stats/summary` and converts it to NodeMetrics and PodMetrics objects.
 
 use std::collections::HashMap;
 
@@ -13,7 +13,7 @@ use serde_json::{Value, json};
 
 use super::Subject;
 
-/// The time over which kubelets take the average of CPU use.
+/// The window over which kubelets average CPU usage.
 const WINDOW: &str = "10s";
 
 /// The usage of a node and its pods.
@@ -28,14 +28,14 @@ pub(super) struct Summary {
 #[derive(Debug, PartialEq)]
 pub(super) struct PodUsage {
     pub(super) uid: String,
-    /// By name; `None` for one that was not measured twice yet.
+    /// By container name. `None` until a container has the two samples that a CPU rate needs.
     containers: Vec<(String, Option<Usage>)>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(super) struct Usage {
     at: Timestamp,
-    /// Billionths of a CPU.
+    /// CPU usage in nanocores.
     cpu: i64,
     /// Bytes of the working set.
     memory: i64,
@@ -98,7 +98,7 @@ impl Figures {
 }
 
 impl Summary {
-    /// Reads what a kubelet answered.
+    /// Parses a kubelet's response.
     pub(super) fn parse(answer: &[u8]) -> serde_json::Result<Self> {
         let answer: Answer = serde_json::from_slice(answer)?;
         let pods = answer.pods.into_iter().map(|Pod { pod_ref, containers }| {
@@ -114,7 +114,8 @@ pub(super) fn of_node(resource: &Resource, node: &Subject<'_>, usage: &Usage) ->
     object(resource, node, usage.at, json!({"usage": amounts(usage)}))
 }
 
-/// The `PodMetrics` of a pod; none until all its containers have figures, which would look like little use.
+/// The `PodMetrics` of a pod. `None` until all its containers have metrics, because partial data would
+/// understate the usage.
 pub(super) fn of_pod(resource: &Resource, pod: &Subject<'_>, used: &PodUsage) -> Option<Object> {
     let containers: Option<Vec<(&str, Usage)>> =
         used.containers.iter().map(|(name, usage)| Some((name.as_str(), (*usage)?))).collect();
@@ -130,7 +131,7 @@ fn amounts(usage: &Usage) -> Value {
     json!({"cpu": cpu.to_string(), "memory": memory.to_string()})
 }
 
-/// The figures under the name and the labels of what they are about.
+/// A metrics object with the name and labels of its node or pod.
 fn object(resource: &Resource, of: &Subject<'_>, at: Timestamp, figures: Value) -> Option<Object> {
     let mut object = Object::new(&resource.group_version(), &resource.kind);
     let (namespace, name) = of.key.split_once('/').unwrap_or(("", of.key));
@@ -155,7 +156,7 @@ mod tests {
     use api::Catalog;
     use serde_json::Map;
 
-    /// A kubelet's answer with one pod, whose containers have these figures.
+    /// A summary with one pod that has these containers.
     fn summary(containers: Value) -> Summary {
         let node = json!({"nodeName": "w1", "cpu": {"time": "2026-01-01T00:00:05.5Z", "usageNanoCores": 156_340_000,
             "usageCoreNanoSeconds": 7}, "memory": {"time": "2026-01-01T00:00:05Z", "workingSetBytes": 3_956_736}});
@@ -173,7 +174,7 @@ mod tests {
         Resource::clone(Catalog::complete().preferred("metrics.k8s.io", plural).unwrap())
     }
 
-    /// Without the time of the request.
+    /// The object without its creationTimestamp, which is the time of the request.
     fn shown(object: Option<Object>) -> Option<Value> {
         let mut object = object?;
         object.metadata_mut().remove("creationTimestamp").expect("a time");
@@ -207,7 +208,8 @@ mod tests {
             json!([container("a", 3, 2_000_000_000.into(), (5 << 20).into())]),
             Some(json!([usage("a", "2", "5Mi")])),
         );
-        // A container that has just begun, one that nobody measured, an impossible figure, a pod without containers.
+        // No metrics for: a container with one sample, one with none, a negative value, a pod without
+        // containers.
         check(json!([container("a", 3, 7.into(), 7.into()), container("b", 4, Value::Null, 7.into())]), None);
         check(json!([{"name": "a"}]), None);
         check(json!([container("a", 3, (-1).into(), 7.into())]), None);

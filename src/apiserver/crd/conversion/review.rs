@@ -6,7 +6,7 @@ use serde_json::{Map, Value, json};
 
 const KIND: &str = "ConversionReview";
 
-/// The body of a call that asks for objects in another version.
+/// The request body that asks to convert `objects` to the apiVersion `wanted`.
 pub(super) fn body(review: &str, uid: &str, wanted: &str, objects: &[Bytes]) -> Bytes {
     let head = json!({"uid": uid, "desiredAPIVersion": wanted}).to_string();
     let mut text =
@@ -22,11 +22,11 @@ fn group_version(review: &str) -> String {
     format!("apiextensions.k8s.io/{review}")
 }
 
-/// The converted objects of a response, in the order in which they were sent. Their metadata is what it was, but for labels
-/// and annotations.
+/// The converted objects of a response, in the order sent. The webhook may change only labels and
+/// annotations; all other metadata is restored.
 ///
 /// # Errors
-/// What follows "conversion webhook for TYPE" in the message.
+/// The text that follows "conversion webhook for TYPE" in the error message.
 pub(super) fn read(
     review: &str,
     uid: &str,
@@ -55,7 +55,7 @@ fn accepted(review: &str, uid: &str, answer: &[u8]) -> Result<Vec<Value>, String
     };
     let (version, kind) = (text(&answer, "/apiVersion"), text(&answer, "/kind"));
     let expected = group_version(review);
-    // Webhooks of the time of v1beta1 return neither their type nor the uid.
+    // v1beta1 webhooks need not return apiVersion, kind or the UID.
     let strict = review != "v1beta1";
     if strict && (version != expected || kind != KIND) {
         return Err(format!(
@@ -79,11 +79,11 @@ fn accepted(review: &str, uid: &str, answer: &[u8]) -> Result<Vec<Value>, String
     match response.get_mut("convertedObjects").map(Value::take) {
         Some(Value::Array(objects)) => Ok(objects),
         None | Some(Value::Null) => Ok(Vec::new()),
-        Some(_) => Err("response.convertedObjects is no list".to_owned()),
+        Some(_) => Err("response.convertedObjects is not a list".to_owned()),
     }
 }
 
-/// A converted object with the metadata of the one that was sent.
+/// Validates a converted object and restores the metadata of the original.
 fn checked(converted: Value, sent: &Object, wanted: &str) -> Result<Object, String> {
     let mut converted = Object::try_from(converted).map_err(|status| status.message().to_owned())?;
     if converted.api_version() != wanted {
