@@ -1,8 +1,8 @@
-//! Admission: what the cluster makes of a write (mutating), and whether it lets it happen (validating).
+//! Admission control: the mutating and validating phases of a write.
 //!
-//! A table of plug-ins in upstream's order; each is a file, its decision a pure function where it can be. The
-//! verbs call [`admit`] between defaulting and validation and [`validate`] after it, for creations, updates
-//! (patches too), deletions and connects. Writes of the server itself do not come here.
+//! The built-in plugins are listed in a table in upstream's order, one file each. The verbs call [`admit`]
+//! between defaulting and validation, and [`validate`] afterwards, for creates, updates, patches, deletes and
+//! connects. The server's own writes skip admission.
 
 mod certificates;
 mod default_class;
@@ -39,10 +39,11 @@ use crate::verbs::Scope;
 pub(crate) use policy::Policies;
 pub(crate) use webhook::{Record, Webhooks};
 
-/// The group of webhook configurations and policies, which neither webhooks nor policies get to see.
+/// The group of webhook configurations and admission policies. Its objects are exempt from webhooks and
+/// policies.
 const GROUP: &str = "admissionregistration.k8s.io";
 
-/// What is about to happen.
+/// The operation of a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Operation {
     Create,
@@ -51,18 +52,18 @@ pub(crate) enum Operation {
     Connect,
 }
 
-/// A write on its way to the store.
+/// The attributes of a write under admission.
 pub(crate) struct Review<'a> {
-    /// The objects here are in the version of its `resource`.
+    /// The request's scope. `object` and `old` are in the version of its `resource`.
     pub(crate) scope: &'a Scope<'a>,
-    /// The scope's user: writes without one are not reviewed.
+    /// The requesting user. Writes without a user skip admission.
     pub(crate) user: &'a UserInfo,
     pub(crate) operation: Operation,
     /// Empty for a creation whose name is generated, and for deletions of collections.
     pub(crate) name: &'a str,
-    /// The object as it will be; `None` for deletions.
+    /// The new object; `None` for deletions.
     pub(crate) object: Option<&'a mut Object>,
-    /// The object as it is; `None` for creations.
+    /// The existing object; `None` for creations.
     pub(crate) old: Option<&'a Object>,
 }
 
@@ -77,13 +78,13 @@ impl Review<'_> {
         self.scope.resource.plural == plural && api::catalog::is_same_group(&self.scope.resource.group, group)
     }
 
-    /// The name of the object, also where the request has none.
+    /// The name in the request, or else the object's own name.
     fn object_name(&self) -> &str {
         let own = self.object.as_ref().map(|object| object.name()).unwrap_or_default();
         if self.name.is_empty() { own } else { self.name }
     }
 
-    /// Whether the user may do something else, too.
+    /// Whether the requesting user is authorized for an additional action.
     async fn allows(&self, ask: &Ask<'_>) -> bool {
         match self.scope.server.authorizer() {
             Some(authorizer) => authorizer.allows(self.user, ask).await,
@@ -91,14 +92,14 @@ impl Review<'_> {
         }
     }
 
-    /// Tells the client something although the write is fine.
+    /// Adds a warning to the response.
     fn warn(&self, text: String) {
         if let Some(warnings) = self.scope.warnings {
             warnings.add(text);
         }
     }
 
-    /// As [`Review::forbidden`], with another reason and its code.
+    /// Like [`Review::forbidden`], with the given Status reason and its HTTP code.
     fn denied(&self, reason: Reason, why: &str) -> Status {
         let forbidden = self.forbidden(why);
         let details = forbidden.details().cloned().unwrap_or_default();
@@ -113,21 +114,21 @@ impl Review<'_> {
     }
 }
 
-/// A plug-in; both halves do nothing unless overridden.
+/// An admission plugin. Both phases do nothing by default.
 trait Plugin: Sync {
-    /// May change the object.
+    /// The mutating phase.
     fn admit(&self, _review: &mut Review<'_>) -> impl Future<Output = api::Result<()>> + Send {
         std::future::ready(Ok(()))
     }
 
-    /// Sees the object as it will be stored.
+    /// The validating phase, with the object as it will be stored.
     fn validate(&self, _review: &Review<'_>) -> impl Future<Output = api::Result<()>> + Send {
         std::future::ready(Ok(()))
     }
 }
 
-/// [`Plugin`] as a trait object. The bounds that `async_trait` adds make rustc prove anew for each method that the whole
-/// server is `Sync`, which takes it a second each time.
+/// [`Plugin`] as a trait object. Written by hand because `async_trait`'s bounds make rustc prove that the
+/// whole server is `Sync` again for each method, which takes a second each time.
 trait DynPlugin: Sync {
     fn admit<'a>(&'a self, review: &'a mut Review<'_>) -> BoxFuture<'a, api::Result<()>>;
     fn validate<'a>(&'a self, review: &'a Review<'_>) -> BoxFuture<'a, api::Result<()>>;
@@ -143,7 +144,7 @@ impl<P: Plugin> DynPlugin for P {
     }
 }
 
-/// One plug-in: its name in `--enable-admission-plugins`, whether it is on without being named there.
+/// A plugin's registration: its name in `--enable-admission-plugins`, its default, and its resources.
 struct Row {
     name: &'static str,
     by_default: bool,
@@ -151,7 +152,7 @@ struct Row {
     plugin: &'static dyn DynPlugin,
 }
 
-/// The resources for which a plug-in is called, in whichever group; none for all.
+/// The resources, in any group, for which a plugin is called. Empty means all.
 type Plurals = &'static [&'static str];
 
 const ALL: Plurals = &[];
@@ -167,9 +168,9 @@ const fn off(name: &'static str, plurals: Plurals, plugin: &'static dyn DynPlugi
     Row { name, by_default: false, plurals, plugin }
 }
 
-/// All plug-ins, in the order in which they run; policies and webhooks run after them, and ResourceQuota with the transaction.
-/// CertificateRequester and RBACEscalation do what upstream does in the registry of their kinds, because only admission
-/// knows the user; Effect has no counterpart.
+/// All plugins, in execution order. Policies and webhooks run after them; ResourceQuota is part of the
+/// write's transaction. CertificateRequester and RBACEscalation are registry logic upstream; here they are
+/// plugins because only admission knows the user. Effect has no upstream counterpart.
 const PLUGINS: &[Row] = &[
     on("NamespaceLifecycle", ALL, &namespace_lifecycle::NamespaceLifecycle),
     on("LimitRanger", &["pods", "persistentvolumeclaims"], &limit_ranger::LimitRanger),
@@ -198,7 +199,7 @@ const PLUGINS: &[Row] = &[
     on("PodTopologyLabels", PODS, &pod_topology_labels::PodTopologyLabels),
 ];
 
-/// Names that cannot be disabled: without them anybody could become anybody.
+/// Plugins that cannot be disabled, because they prevent privilege escalation.
 const ALWAYS: &[&str] = &["CertificateRequester", "RBACEscalation"];
 
 /// The plug-ins that are called for a write.
@@ -211,7 +212,7 @@ fn enabled<'a>(scope: &Scope<'a>) -> impl Iterator<Item = &'static dyn DynPlugin
     PLUGINS.iter().filter(concerns).filter(runs).map(|row| row.plugin)
 }
 
-/// The mutating half, before validation.
+/// Runs the mutating phase, before validation.
 pub(crate) async fn admit(review: &mut Review<'_>) -> api::Result<()> {
     let server = review.scope.server;
     if server.encryption().is_some() {
@@ -238,7 +239,7 @@ async fn run(review: &mut Review<'_>) -> api::Result<()> {
     Ok(())
 }
 
-/// The validating half, after validation. Nothing is changed any more.
+/// Runs the validating phase, after validation. Does not change the object.
 pub(crate) async fn validate(review: &mut Review<'_>) -> api::Result<()> {
     for plugin in enabled(review.scope) {
         plugin.validate(review).await?;

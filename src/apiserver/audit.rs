@@ -1,7 +1,7 @@
-//! Audit: who did what, when and with what result, as events of `audit.k8s.io/v1`.
+//! Auditing: records requests as `audit.k8s.io/v1` events.
 //!
-//! A policy says how much is recorded of a request ([`policy`]), its [`Trail`] gathers it, and the backends write it: a
-//! log file, a webhook. Without a policy there are no trails, and nothing is copied.
+//! The [`policy`] sets each request's level, the request's [`Trail`] collects the data, and the backends (log
+//! file, webhook) write the events. Without a policy, no data is collected.
 
 mod backend;
 pub(crate) mod body;
@@ -27,29 +27,29 @@ use trail::Trail;
 pub(crate) use backend::{Format, Mode, Pace, Queue};
 pub(crate) use counts::Counts;
 
-/// Size of a log file before it is rotated where no flag gives one, MiB.
+/// Default size at which the log file is rotated, in MiB.
 const LOG_SIZE: u64 = 100;
 
 /// Why the audit log cannot be set up.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    /// The policy.
+    /// The policy file is unreadable or invalid.
     #[error(transparent)]
     Policy(#[from] FileError),
-    /// The log file.
+    /// The log file cannot be opened.
     #[error("--audit-log-path: cannot open {}", path.display())]
     Log {
         /// The file.
         path: PathBuf,
-        /// The system's reason.
+        /// The I/O error.
         source: std::io::Error,
     },
-    /// The webhook's kubeconfig.
+    /// The webhook's kubeconfig is unreadable or invalid.
     #[error("--audit-webhook-config-file: cannot use {}", path.display())]
     Webhook {
         /// The file.
         path: PathBuf,
-        /// The fault in the file.
+        /// The cause.
         source: Box<dyn std::error::Error + Send + Sync>,
     },
 }
@@ -62,7 +62,8 @@ pub(crate) struct Auditor {
 }
 
 impl Auditor {
-    /// Opens the backends that the flags name; `None` if there is nothing to record. Their tasks write until `stop`.
+    /// Opens the configured backends and spawns their writers, which run until `stop`. `None` without a
+    /// policy or without backends.
     pub(crate) async fn new(
         flags: &AuditFlags,
         counts: Counts,
@@ -92,7 +93,7 @@ impl Auditor {
         Ok(Some(Arc::new(Self { policy, backends, counts })))
     }
 
-    /// The trail of a request that comes in.
+    /// Starts the audit record of a new request.
     pub(crate) fn trail(self: &Arc<Self>, id: &str) -> Trail {
         Trail::new(self.clone(), id)
     }

@@ -1,8 +1,10 @@
-//! Who makes a request: front-proxy headers, client certificate, bearer token, or nobody (anonymous).
+//! Authentication: by front proxy headers, client certificate or bearer token, or as the anonymous user.
+//! Permissions are checked in `authz`; impersonation follows in `chain`.
 //!
-//! Keeps true: a user comes only from something that was verified on this request (certificate chain,
-//! signature, secret); no credential is ever logged or put into an error. What the user may do is `authz`'s.
-//! Impersonation happens in the chain, after this and by permission of the authorizer.
+//! Invariants:
+//! - An identity comes only from a credential verified for this request (certificate chain, signature,
+//!   secret).
+//! - Credentials never appear in logs or errors.
 
 mod account;
 mod bearer;
@@ -31,25 +33,26 @@ use crate::server::Server;
 /// Why the authenticator cannot be set up.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    /// A certificate file.
+    /// A CA or key file cannot be read.
     #[error("cannot set up the authentication of clients")]
     Files(#[from] serve::Error),
-    /// A file with service-account keys.
+    /// A service account key file is invalid.
     #[error(
         "{path} holds no usable service-account key: expected a PEM file with an ECDSA (P-256, P-384) or RSA key, PKCS#8 if private"
     )]
     Key {
         /// The file.
         path: String,
-        /// The library's reason.
+        /// The parse error.
         source: jsonwebtoken::errors::Error,
     },
-    /// Both CA files vouch for the same: everybody with a client certificate could pose as anybody.
+    /// The client CA and the front proxy CA overlap, which would let any certificate holder claim any
+    /// identity.
     #[error(
         "--requestheader-client-ca-file and --client-ca-file must not hold the same CA: give the front proxies a CA of their own"
     )]
     SameCa,
-    /// Other issuers of tokens.
+    /// The configuration of external JWT issuers is invalid.
     #[error(transparent)]
     Issuers(#[from] jwt::Error),
 }
@@ -58,11 +61,11 @@ pub enum Error {
 #[derive(Clone, Debug)]
 pub(crate) struct Accepted {
     pub(crate) user: Arc<UserInfo>,
-    /// The audiences it is good for, among those asked for.
+    /// The requested audiences for which the token is valid.
     pub(crate) audiences: Vec<String>,
 }
 
-/// Finds out who makes a request.
+/// Determines the user of a request.
 pub(crate) struct Authenticator {
     /// Weak, because the server owns its authenticator.
     server: Weak<Server>,
@@ -98,7 +101,7 @@ impl Authenticator {
         })
     }
 
-    /// The other issuers whose tokens are accepted.
+    /// The external JWT issuers.
     pub(crate) fn issuers(&self) -> &Arc<jwt::Issuers> {
         &self.issuers
     }
@@ -130,7 +133,7 @@ impl Authenticator {
         }
     }
 
-    /// Removes what only authentication may see: credentials, and a front proxy's word, believed or not.
+    /// Removes credentials and front proxy headers, trusted or not, so that later steps cannot see them.
     pub(crate) fn forget_credentials(&self, headers: &mut HeaderMap) {
         headers.remove(AUTHORIZATION);
         if let Some(proxies) = &self.proxies {
@@ -138,8 +141,8 @@ impl Authenticator {
         }
     }
 
-    /// Who a bearer token stands for, if it is good for one of the audiences. The error says why not, for
-    /// TokenReview; it never holds the token.
+    /// Authenticates a bearer token for at least one of `audiences`. The error is the reason for a
+    /// TokenReview and never contains the token.
     pub(crate) async fn review(&self, token: &str, audiences: &[String]) -> Result<Accepted, String> {
         let server = self.server.upgrade().ok_or("the server is stopping")?;
         if bootstrap::looks_like(token) {

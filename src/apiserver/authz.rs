@@ -1,8 +1,9 @@
-//! Authorization: the authorizers of `--authorization-mode` or `--authorization-config`, asked in order until one decides.
+//! Authorization: runs the authorizers of `--authorization-mode` or `--authorization-config` in order until
+//! one decides.
 //!
-//! Decides only; it changes nothing and reads only the watch cache, so it waits for webhooks alone, never for the store.
-//! Members of system:masters may do everything, whatever webhooks say. Escalation checks on RBAC writes are admission's
-//! (`admission/rbac_escalation.rs`), which asks [`Authorizer::rules_of`].
+//! It writes nothing and reads only the watch cache, so it may wait for webhooks but never for the store.
+//! Members of `system:masters` bypass all authorizers, including webhooks. Privilege escalation checks on
+//! RBAC writes are in `admission/rbac_escalation.rs`, which uses [`Authorizer::rules_of`].
 
 mod ask;
 mod chain;
@@ -31,7 +32,7 @@ use chain::Chain;
 use config::{Builtin, Mode};
 use verdict::{Decision, Verdict};
 
-/// Authorises a request; a denial is a 403 with upstream's message, and a 500 where an authorizer failed.
+/// Authorizes a request. A denial is a 403 with upstream's message, or a 500 if an authorizer failed.
 pub(crate) async fn authorize(server: &Server, user: &UserInfo, info: &RequestInfo) -> api::Result<()> {
     let authorizer = server.authorizer().ok_or_else(not_yet)?;
     let verdict = authorizer.decide(user, &Ask::of(info)).await;
@@ -46,7 +47,7 @@ pub(crate) async fn authorize(server: &Server, user: &UserInfo, info: &RequestIn
     refusal.map_or(Ok(()), Err)
 }
 
-/// 503 while the authorizers are not initialised yet.
+/// The 503 error for requests that arrive before the authorizers are initialized.
 pub(crate) fn not_yet() -> Status {
     Status::service_unavailable("the API server is starting, try again")
 }
@@ -70,12 +71,12 @@ impl Authorizer {
         })
     }
 
-    /// The authorizers and their file.
+    /// The reloadable list of authorizers.
     pub(crate) fn chain(&self) -> &Arc<Chain> {
         &self.chain
     }
 
-    /// Whether the user may do it, and why.
+    /// Decides whether the user may perform the action, with a reason.
     pub(crate) async fn decide(&self, user: &UserInfo, ask: &Ask<'_>) -> Verdict {
         if user.in_group(MASTERS) {
             return Verdict::allow("");
@@ -105,7 +106,7 @@ impl Authorizer {
         Verdict { decision: Decision::NoOpinion, reason: reasons.join(", "), error: errors.join(", ") }
     }
 
-    /// Shorthand for own checks on behalf of a user.
+    /// Like [`Authorizer::decide`], without the reason. For the server's own permission checks.
     pub(crate) async fn allows(&self, user: &UserInfo, ask: &Ask<'_>) -> bool {
         self.decide(user, ask).await.is_allowed()
     }
@@ -119,7 +120,7 @@ impl Authorizer {
         }
     }
 
-    /// Why rules do not say all that the user may do; empty if they do.
+    /// Why the user's RBAC rules are an incomplete list of permissions; empty if they are complete.
     pub(crate) fn beyond_rules(&self, user: &UserInfo) -> Vec<String> {
         let steps = self.chain.steps();
         let authorizers = steps.iter().filter_map(|step| match step.mode {
@@ -130,8 +131,8 @@ impl Authorizer {
         authorizers.map(|name| format!("{name} authorizer does not support user rule resolution")).collect()
     }
 
-    /// All RBAC rules that apply to the user in the namespace (empty: cluster-wide ones only), and the errors
-    /// met on the way (roles that do not exist).
+    /// All RBAC rules that apply to the user in the namespace (only cluster-wide ones if it is empty), and an
+    /// error for each missing role.
     pub(crate) fn rules_of(&self, user: &UserInfo, namespace: &str) -> (Vec<Arc<Vec<Rule>>>, Vec<String>) {
         match self.server.upgrade() {
             Some(server) => self.rbac.index(&server).rules_of(user, namespace),
@@ -140,7 +141,7 @@ impl Authorizer {
     }
 }
 
-/// The 403 of a request that nobody allowed, in upstream's words.
+/// The 403 error for a request that no authorizer allowed, with upstream's message.
 fn forbidden(user: &UserInfo, info: &RequestInfo, reason: &str) -> Status {
     let message = refusal(user, &Ask::of(info), reason);
     if !info.is_resource {

@@ -1,7 +1,7 @@
-//! Certificate signing requests: who asked is recorded, and approving or signing needs leave for the signer.
+//! Admission plugins for CertificateSigningRequests. Approving or signing requires permission on the signer.
 //!
-//! Requester: `spec.username`, `uid`, `groups` and `extra`, by which the controllers decide, are written once, by
-//! the create verb, from the request's user, and never changed. The others are upstream's plug-ins.
+//! `Requester` keeps `spec.username`, `uid`, `groups` and `extra` immutable: the create verb sets them from
+//! the requesting user, and the controllers rely on them. The other plugins are upstream's.
 
 use api::meta::field::{FieldError, Path};
 use api::{Object, Status};
@@ -19,7 +19,7 @@ use crate::authz::Ask;
 const GROUP: &str = "certificates.k8s.io";
 const PLURAL: &str = "certificatesigningrequests";
 const CLIENT_SIGNER: &str = "kubernetes.io/kube-apiserver-client";
-const WHO: [&str; 4] = ["spec.username", "spec.uid", "spec.groups", "spec.extra"];
+const REQUESTER_FIELDS: [&str; 4] = ["spec.username", "spec.uid", "spec.groups", "spec.extra"];
 
 pub(crate) struct Requester;
 pub(crate) struct Approval;
@@ -40,7 +40,7 @@ impl Plugin for Requester {
 }
 
 fn keep(request: &mut Object, old: Option<&Object>) {
-    for field in WHO {
+    for field in REQUESTER_FIELDS {
         match old.and_then(|old| old.get(field)) {
             Some(value) => request.set(field, value.clone()),
             None => {
@@ -62,7 +62,7 @@ impl Plugin for Approval {
     }
 }
 
-/// Who may write the status may sign; approving and denying take the subresource for it.
+/// Rejects a status update that changes Approved or Denied, which requires the `approval` subresource.
 fn undecided(review: &Review<'_>, old: &Object, new: &Object) -> api::Result<()> {
     let Some(kind) = ["Approved", "Denied"].into_iter().find(|kind| of_type(old, kind) != of_type(new, kind))
     else {
@@ -92,7 +92,7 @@ impl Plugin for Signing {
     }
 }
 
-/// Whether the certificate or the failure is set by this update: only a signer may.
+/// Whether an update changes the certificate or the Failed condition, which only a signer may do.
 fn is_signed(old: &Object, new: &Object) -> bool {
     old.get("status.certificate") != new.get("status.certificate")
         || of_type(old, "Failed") != of_type(new, "Failed")
@@ -124,7 +124,7 @@ impl Plugin for SubjectRestriction {
     }
 }
 
-/// Common name and organizations that a CertificateSigningRequest asks for.
+/// The common name and organizations in a CertificateSigningRequest's subject.
 pub(super) fn subject(request: &Object) -> Option<(String, Vec<String>)> {
     let pem = BASE64_STANDARD.decode(request.str_at("spec.request")).ok()?;
     let der = CertificateSigningRequestDer::from_pem_slice(&pem).ok()?;

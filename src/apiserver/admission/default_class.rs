@@ -14,10 +14,10 @@ pub(super) struct DefaultClass {
     /// Group and plural of the objects, and of their classes.
     objects: (&'static str, &'static str),
     classes: (&'static str, &'static str),
-    /// The field that names the class, and the annotation that it replaced.
+    /// The field that names the class, and the deprecated annotation with the same purpose.
     field: &'static str,
     annotation: &'static str,
-    /// The annotation of default classes.
+    /// The annotation that marks a class as the default.
     marker: &'static str,
 }
 
@@ -43,7 +43,7 @@ impl Plugin for DefaultClass {
             return Ok(());
         }
         let (server, catalog) = (review.scope.server, review.scope.server.catalog());
-        // `--runtime-config` may have switched the classes off.
+        // `--runtime-config` may have disabled the class resource.
         let classes = catalog.stored(self.classes.0, self.classes.1);
         if let (Some(object), Some(classes)) = (review.object.as_deref_mut(), classes) {
             self.choose(object, &server.cached_list(classes, None));
@@ -53,7 +53,8 @@ impl Plugin for DefaultClass {
 }
 
 impl DefaultClass {
-    /// Sets the field to the newest default class. An empty name stays: it asks for no class.
+    /// Sets an unset field to the newest default class. An empty string is kept, because it explicitly means
+    /// no class.
     fn choose(&self, object: &mut Object, classes: &[Arc<Object>]) {
         let named = object.get(self.field).is_some_and(|name| !name.is_null());
         if named || object.annotation(self.annotation).is_some() {

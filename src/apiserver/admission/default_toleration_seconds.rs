@@ -1,4 +1,5 @@
-//! DefaultTolerationSeconds: a pod stays on a node that fails for a while, and not for ever.
+//! DefaultTolerationSeconds: adds time-limited tolerations for the `not-ready` and `unreachable` NoExecute
+//! taints to pods that have none.
 
 use api::Object;
 use serde_json::{Value, json};

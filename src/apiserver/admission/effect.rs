@@ -1,4 +1,5 @@
-//! Kinds that are stored and have no effect yet, and what their writers are told. A row goes when its kind works.
+//! Effect: warns users who write a kind that is stored but not implemented yet. Remove a kind's row once it
+//! is.
 
 use super::{Operation, Plugin, Review};
 use crate::authn::{UserInfo, split_account};
@@ -24,7 +25,7 @@ const UNALLOCATED: &str = "is stored but this version of Trireme allocates no de
 const ONE_RANGE: &str =
     "is stored but this version of Trireme allocates from --service-cluster-ip-range only";
 
-/// Group, kind and the end of its warning.
+/// Group, kind, and the warning text that follows the kind.
 const ROWS: &[(&str, &str, &str)] = &[
     ("networking.k8s.io", "ServiceCIDR", ONE_RANGE),
     ("resource.k8s.io", "DeviceClass", UNALLOCATED),
@@ -33,7 +34,7 @@ const ROWS: &[(&str, &str, &str)] = &[
     ("resource.k8s.io", "ResourceSlice", UNALLOCATED),
 ];
 
-/// The warning for somebody who writes an object that will have no effect.
+/// The warning for a write of an object that will have no effect.
 fn missing(resource: &Resource, name: &str, user: &UserInfo) -> Option<String> {
     let (_, kind, text) = ROWS.iter().find(|row| row.0 == resource.group && row.1 == resource.kind)?;
     // The default ServiceCIDR shows the range that is in use.
@@ -41,7 +42,7 @@ fn missing(resource: &Resource, name: &str, user: &UserInfo) -> Option<String> {
     (!works && !resource.custom && !is_component(user)).then(|| format!("{kind} {text}"))
 }
 
-/// Whether a part of the system itself writes.
+/// Whether the user is a system component. Components get no warning.
 fn is_component(user: &UserInfo) -> bool {
     match split_account(&user.name) {
         Some((namespace, _)) => namespace == "kube-system",
@@ -55,7 +56,7 @@ mod tests {
     use api::{Catalog, GroupVersionKind};
 
     #[test]
-    fn who_writes_in_vain_is_told() {
+    fn users_are_warned_about_unimplemented_kinds() {
         let catalog = Catalog::builtin();
         let check = |version: &str, kind: &str, user: &str, expect: Option<&str>| {
             let gvk = GroupVersionKind::from_api_version(version, kind);

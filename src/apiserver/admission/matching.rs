@@ -32,7 +32,7 @@ struct Rule {
     scope: String,
 }
 
-/// What a request does.
+/// The attributes of a request that rules match on.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Action<'a> {
     /// `CREATE`, `UPDATE`, `DELETE` or `CONNECT`.
@@ -48,8 +48,8 @@ impl Matcher {
         Self::new(webhook, "rules")
     }
 
-    /// Parses the `matchConstraints` of a policy or the `matchResources` of a binding: without rules they match
-    /// everything.
+    /// Parses the `matchConstraints` of a policy or the `matchResources` of a binding. Without rules, all
+    /// resources match.
     pub(super) fn of_policy(resources: &Value) -> Self {
         let mut matcher = Self::new(resources, "resourceRules");
         if matcher.rules.is_empty() {
@@ -75,8 +75,8 @@ impl Matcher {
         }
     }
 
-    /// The first of the versions of a resource that matches a rule, if excludeResourceRules match none; with matchPolicy
-    /// Exact only the first counts, that of the request.
+    /// The first version of a resource that matches a rule, unless any version matches excludeResourceRules.
+    /// With matchPolicy Exact, only the request's own version (the first) is considered.
     pub(super) fn wants<'r, V: Iterator<Item = &'r Resource>>(
         &self,
         action: Action<'_>,
@@ -142,7 +142,7 @@ pub(super) struct Inputs {
 }
 
 impl Inputs {
-    /// Takes the objects out of the request of an `AdmissionReview`: expressions have them as variables of their own.
+    /// Moves the objects out of an `AdmissionReview` request, because CEL exposes them as separate variables.
     pub(super) fn new(mut request: Value, authorizer: [Boxed<'static>; 2]) -> Self {
         let mut take = |field: &str| request.get_mut(field).map(Value::take).unwrap_or_default();
         Self { object: take("object"), old: take("oldObject"), request, authorizer }

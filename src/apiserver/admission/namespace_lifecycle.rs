@@ -1,5 +1,5 @@
-//! NamespaceLifecycle: nothing is created in a namespace that is missing or being deleted, and the system's own
-//! namespaces stay.
+//! NamespaceLifecycle: rejects new objects in a missing or terminating namespace, and the deletion of system
+//! namespaces.
 
 use api::meta::status::Status;
 
@@ -28,7 +28,7 @@ impl Plugin for NamespaceLifecycle {
         let namespaces = review.scope.server.resource("", "namespaces");
         let terminating = match review.scope.server.cached_get(&namespaces, "", review.scope.namespace) {
             Some(namespace) => namespace.str_at("status.phase") == "Terminating",
-            // Another server may have made it a moment ago.
+            // The cache may not have a new namespace yet.
             None => {
                 let namespace = review.scope.server.get(&namespaces, "", review.scope.namespace).await?;
                 namespace.str_at("status.phase") == "Terminating"

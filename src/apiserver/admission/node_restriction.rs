@@ -1,6 +1,6 @@
-//! NodeRestriction: what a node may write into the objects the Node authorizer lets it touch: its own Node
-//! without labels and taints that steer pods, its own Lease and CSINode, the status of its own pods, mirror
-//! pods that refer to nothing, tokens for pods that run on it.
+//! NodeRestriction: limits the content of the writes that the Node authorizer allows. A node may write its
+//! own Node (except taints and restricted labels), Lease and CSINode, the status of its own pods, mirror pods
+//! without references to other objects, and token requests for its own pods.
 
 use std::collections::BTreeSet;
 
@@ -13,7 +13,7 @@ use crate::authz::refs::{self, Kind};
 
 pub(crate) struct NodeRestriction;
 
-/// Labels outside the kubelet's own namespaces that it may set on its Node.
+/// Labels outside `KUBELET_NAMESPACES` that a kubelet may set on its Node.
 const KUBELET_LABELS: [&str; 10] = [
     "beta.kubernetes.io/arch",
     "beta.kubernetes.io/instance-type",
@@ -99,7 +99,8 @@ fn node_uid(review: &Review<'_>, node: &str) -> String {
     review.scope.server.cached_get(&nodes, "", node).map(|node| node.uid().to_owned()).unwrap_or_default()
 }
 
-/// A mirror pod shows what a node runs on its own account: it may not give the node access to anything.
+/// Checks a new mirror pod. The node defines its content, so it must not give the node access to other
+/// objects.
 fn mirror_pod(pod: &Object, node: &str, node_uid: &str) -> Decided {
     demand(pod.annotation(MIRROR).is_some(), || {
         format!("pod does not have {MIRROR:?} annotation, node {node:?} can only create mirror pods")
@@ -168,7 +169,7 @@ async fn eviction(review: &Review<'_>, node: &str) -> api::Result<()> {
     }
 }
 
-/// From the cache, or from the store when the cache may lag behind.
+/// Gets an object from the cache, or from the store on a cache miss.
 async fn find(review: &Review<'_>, plural: &str, namespace: &str, name: &str) -> api::Result<Object> {
     let resource = review.scope.server.resource("", plural);
     match review.scope.server.cached_get(&resource, namespace, name) {
@@ -260,7 +261,7 @@ async fn token(review: &Review<'_>, node: &str) -> api::Result<()> {
     token_for(&pod, &drivers, request, node, &bound("uid")).map_err(|reason| review.forbidden(reason))
 }
 
-/// The CSIDrivers of a pod's volumes: some want tokens of its service account.
+/// The CSIDrivers of a pod's volumes, which may request service account tokens with their own audiences.
 async fn drivers(review: &Review<'_>, pod: &Object) -> Vec<Object> {
     let inline = pod.list_at("spec.volumes").iter().filter_map(|volume| volume["csi"]["driver"].as_str());
     let mut names: BTreeSet<String> = inline.map(str::to_owned).collect();
@@ -297,7 +298,7 @@ fn token_for(pod: &Object, drivers: &[Object], request: &Object, node: &str, uid
     }
 }
 
-/// Audiences that the pod's own volumes do not name.
+/// The requested audiences that are not in the pod's projected volumes.
 fn foreign<'a>(pod: &'a Object, request: &'a Object) -> impl Iterator<Item = &'a str> {
     let all = request.list_at("spec.audiences").iter().filter_map(Value::as_str);
     all.filter(|audience| !audience.is_empty() && !has_audience(pod, audience))
@@ -314,7 +315,7 @@ fn has_audience(pod: &Object, audience: &str) -> bool {
     })
 }
 
-/// Whether one of the drivers wants tokens for this audience.
+/// Whether one of the drivers lists this audience in `spec.tokenRequests`.
 fn wants(drivers: &[Object], audience: &str) -> bool {
     let mut requests = drivers.iter().flat_map(|driver| driver.list_at("spec.tokenRequests"));
     requests.any(|request| request["audience"].as_str() == Some(audience))
@@ -333,7 +334,7 @@ fn resource_slice(review: &Review<'_>, node: &str) -> Decided {
     }
 }
 
-/// A node asks for certificates in its own name only.
+/// A node may request kubelet certificates only for its own name.
 fn signing_request(review: &Review<'_>, node: &str) -> Decided {
     let Some(request) = review.object.as_deref().filter(|_| review.operation == Operation::Create) else {
         return Ok(());

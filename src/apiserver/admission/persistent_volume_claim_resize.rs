@@ -1,4 +1,4 @@
-//! PersistentVolumeClaimResize: a claim grows only if its class says that its volumes can.
+//! PersistentVolumeClaimResize: a claim may be expanded only if its StorageClass sets `allowVolumeExpansion`.
 
 use api::{Object, meta::quantity::Quantity};
 use serde_json::Value;

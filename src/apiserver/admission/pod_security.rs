@@ -1,7 +1,8 @@
-//! PodSecurity: a namespace's labels say how much its pods may ask of a node. Pods that ask for more are refused or
-//! warned about, workloads whose pods will be refused are warned about. Nobody is exempt.
+//! PodSecurity: applies the Pod Security Standards that a namespace's labels select. Violating pods are
+//! rejected, warned about or audited, depending on the mode; workloads are never rejected. There are no
+//! exemptions.
 //!
-//! Everything here is a pure function of namespace and pod; this file asks for both.
+//! The checks are pure functions of the policy and the pod. This file looks up their inputs.
 
 mod checks;
 mod pod;
@@ -19,7 +20,7 @@ use std::collections::BTreeMap;
 
 pub(crate) struct PodSecurity;
 
-/// The kinds with a pod's template: group, plural, where it is.
+/// The kinds with a pod template: group, plural, and the template's path.
 const TEMPLATES: &[(&str, &str, &str)] = &[
     ("", "podtemplates", "template"),
     ("", "replicationcontrollers", "spec.template"),
@@ -31,11 +32,11 @@ const TEMPLATES: &[(&str, &str, &str)] = &[
     ("batch", "jobs", "spec.template"),
 ];
 
-/// Subresources of pods that change nothing of what is checked.
+/// Pod subresources that cannot change any checked field.
 const HARMLESS: &[&str] = &["attach", "binding", "eviction", "exec", "log", "portforward", "proxy", "status"];
 
-/// So many pods of a namespace are looked at when its labels change.
-const MOST_PODS: usize = 3000;
+/// Maximum number of existing pods checked when a namespace's labels change.
+const MAX_PODS: usize = 3000;
 
 impl Plugin for PodSecurity {
     async fn validate(&self, review: &Review<'_>) -> api::Result<()> {
@@ -69,12 +70,12 @@ impl Plugin for PodSecurity {
     }
 }
 
-/// What the namespace of the request demands.
+/// The policy of the request's namespace.
 async fn demanded(review: &Review<'_>) -> api::Result<Policy> {
     let namespaces = review.scope.server.resource("", "namespaces");
     Ok(match review.scope.server.cached_get(&namespaces, "", review.scope.namespace) {
         Some(namespace) => Policy::of(&namespace).0,
-        // Another server may have made it a moment ago.
+        // The cache may not have a new namespace yet.
         None => Policy::of(&review.scope.server.get(&namespaces, "", review.scope.namespace).await?).0,
     })
 }
@@ -92,7 +93,7 @@ fn would_violate(pod: Pod<'_>, demand: Demand) -> Option<String> {
     (!found.is_empty()).then(|| format!("would violate PodSecurity \"{demand}\": {}", details(&found)))
 }
 
-/// Adds an annotation for the audit log, if the request is in it.
+/// Adds an audit annotation, if the request is being audited.
 fn annotate(review: &Review<'_>, name: &str, value: impl FnOnce() -> Option<String>) {
     if let Some(record) = review.scope.record.filter(|record| record.is_audited())
         && let Some(value) = value()
@@ -108,7 +109,7 @@ fn pod_at<'a>(object: &'a Object, at: &str) -> Option<Pod<'a>> {
     Some(Pod { annotations, spec: object.map_at(&path("spec"))? })
 }
 
-/// Whether an update of a pod can make a difference: other images, other containers.
+/// Whether a pod update changes its containers or images, and so needs a new check.
 fn changes(new: &Object, old: &Object) -> bool {
     let images = |pod: &Object| -> Vec<(Option<Value>, Option<Value>)> {
         let containers = pod_at(pod, "").into_iter().flat_map(Pod::containers);
@@ -123,7 +124,8 @@ fn details(found: &[Violation]) -> String {
     texts.collect::<Vec<_>>().join(", ")
 }
 
-/// A namespace's labels are right, or as wrong as they were; who makes them stricter hears which pods miss them.
+/// Rejects new errors in a namespace's PodSecurity labels. If the enforce level gets stricter, warns about
+/// existing pods that violate it.
 async fn namespace(review: &Review<'_>, namespace: &Object) -> api::Result<()> {
     let (policy, mistakes) = Policy::of(namespace);
     let (before, known) = review.old.map(Policy::of).unwrap_or_default();
@@ -133,7 +135,7 @@ async fn namespace(review: &Review<'_>, namespace: &Object) -> api::Result<()> {
     let (now, old) = (policy.enforce, before.enforce);
     let relaxed = now.version == old.version && now.level <= old.level;
     if review.old.is_some() && now != old && now.level != Level::Privileged && !relaxed {
-        // Also the pod that was made a moment ago.
+        // Wait for the cache, so that recently created pods are included.
         review.scope.server.cache().fresh().await?;
         let pods = review.scope.server.resource("", "pods");
         let (pods, _) = review.scope.server.cache().list(&pods, namespace.name());
@@ -144,11 +146,11 @@ async fn namespace(review: &Review<'_>, namespace: &Object) -> api::Result<()> {
     Ok(())
 }
 
-/// What is said of the pods that a namespace has already: one line for each set of reasons.
+/// The warnings about a namespace's existing pods: one line for each set of reasons.
 fn existing(namespace: &str, pods: impl ExactSizeIterator<Item = Object>, demand: Demand) -> Vec<String> {
     let mut found: BTreeMap<String, Vec<String>> = BTreeMap::new();
     let all = pods.len();
-    for pod in pods.take(MOST_PODS) {
+    for pod in pods.take(MAX_PODS) {
         let violations = pod_at(&pod, "").map(|pod| violations(pod, demand)).unwrap_or_default();
         let reasons: Vec<&str> = violations.iter().map(|v| v.reason.as_str()).collect();
         if !reasons.is_empty() {
@@ -156,9 +158,9 @@ fn existing(namespace: &str, pods: impl ExactSizeIterator<Item = Object>, demand
         }
     }
     let mut texts = Vec::new();
-    if all > MOST_PODS {
+    if all > MAX_PODS {
         texts.push(format!(
-            "new PodSecurity enforce level only checked against the first {MOST_PODS} of {all} existing pods"
+            "new PodSecurity enforce level only checked against the first {MAX_PODS} of {all} existing pods"
         ));
     }
     if !found.is_empty() {

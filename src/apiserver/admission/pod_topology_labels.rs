@@ -1,5 +1,5 @@
-//! PodTopologyLabels: a pod that gets a node gets the node's zone and region as labels, so that its containers can
-//! read them (downward API).
+//! PodTopologyLabels: copies the node's zone and region labels to a pod when it is bound, so that its
+//! containers can read them through the downward API.
 
 use api::Object;
 

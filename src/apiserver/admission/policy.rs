@@ -1,7 +1,10 @@
 //! ValidatingAdmissionPolicies and MutatingAdmissionPolicies with their bindings.
 //!
-//! Keeps true: policies, bindings and webhook configurations are never judged by policies, so that a bad policy can always
-//! be repaired; a policy without a binding has no effect; expressions run in a thread of their own.
+//! Invariants:
+//! - Policies never apply to policies, bindings or webhook configurations, so a bad policy can always be
+//!   fixed.
+//! - A policy without a binding has no effect.
+//! - Expressions are evaluated on a blocking thread.
 
 mod definition;
 pub(crate) mod expression;
@@ -24,7 +27,7 @@ use std::sync::Arc;
 pub(crate) use known::Policies;
 pub(super) use mutate::Round;
 
-/// Annotation of the audit log with the validations that failed, for action Audit.
+/// The audit annotation that lists failed validations, for the action Audit.
 const FAILURES: &str = "validation.policy.admission.k8s.io/validation_failure";
 
 /// A binding that matches a write.
@@ -90,7 +93,7 @@ async fn find(review: &Review<'_>, catalog: &Catalog, params: Params<'_>) -> Res
     params::required(reference, shown)
 }
 
-/// The policies that have bindings; none if their plug-in is off, or their kind is not served.
+/// The policies that have bindings. Empty if their plugin is disabled or their kind is not served.
 fn current(review: &Review<'_>, mutating: bool) -> Arc<[Bound]> {
     let (server, policies) = (review.scope.server, review.scope.server.policies());
     let (known, plugin, policies, bindings) = match mutating {
@@ -152,7 +155,7 @@ pub(super) async fn validate(review: &Review<'_>) -> api::Result<()> {
     if known.is_empty() {
         return Ok(());
     }
-    // Boxed, to keep the future small for the writes that no policy is for.
+    // Boxed, to keep the future small when there are no policies.
     Box::pin(judge_all(review, &known)).await
 }
 
@@ -211,7 +214,7 @@ async fn namespace_object(review: &Review<'_>) -> api::Result<Value> {
     Ok(home.map_or(Value::Null, |home| Object::clone(&home).into_value()))
 }
 
-/// Evaluates expressions in a thread that may be busy for a while.
+/// Evaluates the cases on a blocking thread, because expressions can be slow.
 async fn evaluate<C: Send + 'static, V: Send + 'static>(
     cases: Vec<C>,
     judge: fn(&C) -> V,
@@ -226,8 +229,8 @@ async fn evaluate<C: Send + 'static, V: Send + 'static>(
     judged.await.map_err(|error| Status::internal(format!("admission policies were not evaluated: {error}")))
 }
 
-/// Does with the failures of a policy what its binding says: `audited` gets those for action Audit. Returns the refusal
-/// for action Deny.
+/// Applies a binding's validationActions to a policy's failures. Audit appends to `audited`; Deny returns the
+/// error.
 fn act(
     review: &Review<'_>,
     bound: &Bound,
@@ -268,7 +271,7 @@ fn failures(bound: &Bound, binding: &Binding, failures: &[Failure]) -> impl Iter
     })
 }
 
-/// The answer to a request that a policy denies.
+/// The error for a request that a policy denies.
 fn refusal(review: &Review<'_>, bound: &Bound, binding: &Binding, failure: &Failure) -> Status {
     let (policy, binding) = (&bound.policy.name, &binding.name);
     let why = format!(

@@ -1,4 +1,4 @@
-//! Priority: a pod's `priorityClassName` becomes its `priority`; only one class is the default one.
+//! Priority: sets a pod's `priority` from its `priorityClassName`, and allows only one default PriorityClass.
 
 use std::sync::Arc;
 
@@ -9,7 +9,7 @@ use super::{Operation, Plugin, Review};
 pub(crate) struct Priority;
 
 const GROUP: &str = "scheduling.k8s.io";
-/// The system's classes: known even before bootstrap has written them.
+/// The system PriorityClasses, which resolve even before bootstrap has created them.
 const SYSTEM: [(&str, i64); 2] =
     [("system-node-critical", 2_000_001_000), ("system-cluster-critical", 2_000_000_000)];
 
@@ -30,7 +30,7 @@ impl Plugin for Priority {
         let mut classes = review.scope.server.cached_list(&resource, None);
         let Some(pod) = review.object.as_deref_mut() else { return Ok(()) };
         let name = pod.str_at("spec.priorityClassName");
-        // Somebody may have made it a moment ago.
+        // The cache may not have a new class yet.
         if !name.is_empty()
             && !classes.iter().any(|class| class.name() == name)
             && let Ok(class) = review.scope.server.get(&resource, "", name).await
@@ -58,7 +58,7 @@ impl Plugin for Priority {
     }
 }
 
-/// An update need not repeat what was computed at the pod's creation.
+/// Keeps the fields computed at the pod's creation if an update omits them.
 fn keep(pod: &mut Object, old: &Object) {
     for field in ["spec.priority", "spec.preemptionPolicy"] {
         if let (None, Some(value)) = (pod.get(field), old.get(field)) {
@@ -103,7 +103,7 @@ fn resolve(pod: &mut Object, classes: &[Arc<Object>]) -> Result<(), String> {
     Ok(())
 }
 
-/// The default class; the lowest when (by a race) there are several.
+/// The default class. If a race has left several, the one with the lowest value.
 fn default_class(classes: &[Arc<Object>]) -> Option<&Arc<Object>> {
     let defaults = classes.iter().filter(|class| class.bool_at("globalDefault"));
     defaults.min_by_key(|class| class.i64_at("value").unwrap_or_default())

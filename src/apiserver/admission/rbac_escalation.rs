@@ -1,6 +1,8 @@
-//! Nobody hands out more than they have: writing a role needs its permissions (or the verb `escalate`), binding
-//! one needs them too (or the verb `bind`). An admission policy shows its `params` in messages, so that its writer must
-//! be able to read them. Upstream does this in the registry of these kinds.
+//! RBACEscalation: prevents privilege escalation, as upstream does in the registries of these kinds.
+//!
+//! Writing a role requires holding its permissions or the verb `escalate`; binding a role requires its
+//! permissions or the verb `bind`. An admission policy can reveal its `params` in messages, so its author
+//! must be able to read them.
 
 use api::meta::status::Status;
 use api::{GroupVersionKind, Object};
@@ -77,7 +79,8 @@ async fn check_binding(review: &Review<'_>, new: &Object) -> api::Result<()> {
     }
 }
 
-/// Whether the user may read objects of a policy's `paramKind`; of all kinds, if it is unknown.
+/// Whether the user may read objects of a policy's `paramKind`. An unknown kind requires access to all
+/// resources.
 async fn reads(review: &Review<'_>, policy: Option<&Object>, ask: Ask<'_>) -> bool {
     let text = |field: &str| policy.map_or("", |policy| policy.str_at(field));
     let kind =
@@ -181,7 +184,7 @@ mod tests {
     }
 
     #[test]
-    fn unchanged_parts_need_no_leave() {
+    fn unchanged_fields_need_no_permission() {
         let object = |value: Value| Object(value.as_object().unwrap().clone());
         let role = object(json!({"rules": [{"verbs": ["get"]}]}));
         let mut labelled = role.clone();

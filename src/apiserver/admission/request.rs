@@ -1,4 +1,5 @@
-//! The request of an `AdmissionReview`, for webhooks and expressions: for whom it is, and the changed object that comes back.
+//! Builds the `AdmissionReview` request for webhooks and policies, matches it against them, and validates the
+//! mutated objects that they return.
 
 use super::{
     Operation, Review,
@@ -33,7 +34,8 @@ fn kind(r: &Resource, subresource: &str) -> GroupVersionKind {
     own.filter(|gvk| gvk.kind != r.kind).unwrap_or_else(|| r.gvk())
 }
 
-/// Whether the objects of a write are of the resource's kind, and not of a subresource's (Scale, PodExecOptions).
+/// Whether the write's objects have the resource's own kind, rather than a subresource's (Scale,
+/// PodExecOptions).
 pub(super) fn is_whole(review: &Review<'_>) -> bool {
     kind(review.scope.resource, review.scope.subresource) == review.scope.resource.gvk()
 }
@@ -48,7 +50,7 @@ pub(super) async fn convert(
     if is_whole(review) { verbs::converted(review.scope.server, object, from, to).await } else { Ok(object) }
 }
 
-/// The request with the objects in the version `sent`, without its uid.
+/// The `AdmissionReview` request, without its `uid`, with the objects converted to the version `sent`.
 pub(super) async fn of(review: &Review<'_>, sent: &Resource) -> api::Result<Value> {
     let of = |r: &Resource| {
         let kind = kind(r, review.scope.subresource);
@@ -103,7 +105,8 @@ pub(super) async fn of(review: &Review<'_>, sent: &Resource) -> api::Result<Valu
     Ok(request)
 }
 
-/// The user of a request. Its checks block: they are for threads that may.
+/// Backs the CEL variable `authorizer` for the requesting user. Its checks block, so use it only on blocking
+/// threads.
 struct Requester {
     authorizer: Arc<Authorizer>,
     user: UserInfo,
@@ -111,7 +114,7 @@ struct Requester {
 }
 
 impl Requester {
-    /// For threads of the runtime that calls this.
+    /// Captures the current Tokio runtime, on which the checks will run.
     fn new(authorizer: &Arc<Authorizer>, user: &UserInfo) -> Self {
         Self { authorizer: authorizer.clone(), user: user.clone(), runtime: Handle::current() }
     }
@@ -144,7 +147,7 @@ impl Authority for Requester {
     }
 }
 
-/// The variables of expressions for a request that [`of`] has made.
+/// The CEL variables for a request built by [`of`].
 pub(super) fn inputs(review: &Review<'_>, request: Value) -> api::Result<Inputs> {
     let authorizer = review.scope.server.authorizer().ok_or_else(not_yet)?;
     let authority: Arc<dyn Authority> = Arc::new(Requester::new(authorizer, review.user));
@@ -160,7 +163,7 @@ pub(super) fn inputs(review: &Review<'_>, request: Value) -> api::Result<Inputs>
     Ok(Inputs::new(request, authorization::variables(&authority, check)))
 }
 
-/// All versions of a resource, that of the request first.
+/// All versions of a resource, starting with the requested one.
 fn versions<'a>(catalog: &'a Catalog, asked: &'a Resource) -> impl Iterator<Item = &'a Resource> {
     let others = catalog.iter().map(AsRef::as_ref).filter(move |r: &&Resource| {
         r.storage == asked.storage && r.plural == asked.plural && r.gvk() != asked.gvk()
@@ -213,10 +216,11 @@ pub(super) fn schema(review: &Review<'_>, sent: &Resource, object: &Object) -> O
     Schema::builtin(&gvk.group, &gvk.version, &gvk.kind)
 }
 
-/// An object as a webhook or a policy changed it, decoded and defaulted again, in its storage version. Identity and system metadata stay.
+/// Decodes and defaults an object that a webhook or policy has mutated, and converts it to the storage
+/// version. System metadata is restored from `before`.
 ///
 /// # Errors
-/// A message when it is no valid object of its kind any more, or another one.
+/// When the object is no longer valid for its kind, or its identity has changed.
 pub(super) async fn accept(
     review: &Review<'_>,
     sent: &Resource,
@@ -234,7 +238,7 @@ pub(super) async fn accept(
         [object.api_version(), object.kind(), object.namespace(), name].map(str::to_owned)
     };
     if identity(&new) != identity(before) || (new.name().is_empty() && !before.name().is_empty()) {
-        return Err("apiVersion, kind, name and namespace must stay".into());
+        return Err("apiVersion, kind, name and namespace must not change".into());
     }
     for field in ["uid", "resourceVersion", "generation", "creationTimestamp", "deletionTimestamp"] {
         match before.get(&format!("metadata.{field}")) {

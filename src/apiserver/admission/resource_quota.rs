@@ -1,8 +1,9 @@
-//! ResourceQuota: the usage of an object is added to the quotas of its namespace in the object's own transaction, so that
+//! ResourceQuota: adds an object's usage to its namespace's quotas in the object's own transaction, so that
 //! concurrent requests cannot exceed them. The quota controller subtracts released usage.
 //!
-//! Keeps true: every write that adds usage also writes the quota. The controller updates a quota only if it has not
-//! changed since the count began, so it never misses such a write.
+//! Invariants:
+//! - Every write that adds usage also writes the quota. The controller updates a quota only if it has not
+//!   changed since the count began, so it never misses such a write.
 
 use crate::{
     registry,
@@ -24,8 +25,8 @@ use std::{
 };
 use tokio::sync::{Mutex, MutexGuard};
 
-/// Locks by namespace: objects that count towards the same quotas are created one after the other. Of concurrent
-/// transactions only one would succeed, and all others would have to be retried.
+/// Locks, by hash of the namespace, that serialize writes counted by the same quotas. Otherwise only one of
+/// the concurrent transactions would succeed and all others would have to retry.
 static TURNS: [Mutex<()>; 64] = [const { Mutex::const_new(()) }; 64];
 
 /// Takes the lock of a namespace, if one of its quotas limits the resource.
@@ -47,14 +48,14 @@ pub(crate) async fn turn(
     Some(TURNS[turn].lock().await)
 }
 
-/// The quotas of a namespace as the watch cache has them, by name.
+/// The quotas of a namespace from the watch cache, sorted by name.
 fn quotas(server: &Server, namespace: &str) -> Vec<Arc<Object>> {
     let mut quotas = server.cached_list(&server.resource("", "resourcequotas"), Some(namespace));
     quotas.sort_unstable_by(|a, b| a.name().cmp(b.name()));
     quotas
 }
 
-/// The updates of quotas that belong to the write of an object.
+/// The quota updates to add to the transaction that writes an object.
 ///
 /// # Errors
 /// 403 when a quota would be exceeded.

@@ -1,6 +1,6 @@
-//! ServiceAccount: every pod runs as a service account that exists, with a token it can use.
+//! ServiceAccount: defaults a pod's service account, checks that it exists, and mounts a token for it.
 //!
-//! The token itself is made by the kubelet's TokenRequest for the projected volume added here.
+//! This plugin adds only the projected volume. The kubelet requests the token itself with a TokenRequest.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,9 +17,9 @@ pub(crate) struct ServiceAccount;
 const TOKEN_PATH: &str = "/var/run/secrets/kubernetes.io/serviceaccount";
 const VOLUME_PREFIX: &str = "kube-api-access-";
 const MIRROR: &str = "kubernetes.io/config.mirror";
-/// Seconds a projected token lives: one hour and seven seconds, so that it is told from requested ones.
+/// Lifetime of the projected token, in seconds. The extra 7 s distinguish it from tokens that users request.
 const TOKEN_SECONDS: i64 = 3607;
-/// How often the default account is looked for, and the shortest pause between two looks; the longest is twice that.
+/// Number of lookups of the default account. The pause between them is random, from `PAUSE` to twice that.
 const ATTEMPTS: u32 = 10;
 const PAUSE: Duration = Duration::from_millis(100);
 
@@ -36,7 +36,7 @@ impl Plugin for ServiceAccount {
             pod.set("spec.serviceAccountName", "default");
         }
         let name = pod.str_at("spec.serviceAccountName").to_owned();
-        // The old name of the field, kept equal.
+        // Keep the deprecated alias of the field in sync.
         pod.set("spec.serviceAccount", name.as_str());
         let account = find(review, &name).await?;
         if let Some(pod) = review.object.as_deref_mut() {
@@ -46,8 +46,8 @@ impl Plugin for ServiceAccount {
     }
 }
 
-/// Finds the account: in the cache, or in the store, because it may be younger than what this server has seen. The default
-/// account of a new namespace is on its way: a controller makes it.
+/// Gets the account from the cache, or from the store on a cache miss. Retries for the default account, which
+/// a controller creates shortly after the namespace.
 async fn find(review: &Review<'_>, name: &str) -> api::Result<Arc<Object>> {
     let accounts = review.scope.server.resource("", "serviceaccounts");
     let attempts = if name == "default" { ATTEMPTS } else { 1 };
@@ -75,7 +75,8 @@ async fn find(review: &Review<'_>, name: &str) -> api::Result<Arc<Object>> {
     }
 }
 
-/// What a mirror pod (made by a node, outside all control) must not have.
+/// Rejects a mirror pod that refers to tokens, service accounts or Secrets: the node alone controls its
+/// content.
 fn check_mirror(pod: &Object) -> Result<(), String> {
     let tokens = pod.list_at("spec.volumes").iter().flat_map(sources);
     if tokens.into_iter().any(|source| source.get("serviceAccountToken").is_some()) {
@@ -94,7 +95,7 @@ fn sources(volume: &Value) -> Vec<&Value> {
     list.into_iter().flatten().collect()
 }
 
-/// Adds what the account gives to a pod: its token and its image pull secrets.
+/// Adds the account's token volume and image pull secrets to a pod.
 fn equip(pod: &mut Object, account: &Object, volume_name: &str) {
     if wants_token(pod, account) {
         mount_token(pod, volume_name);
@@ -128,7 +129,7 @@ fn mount_token(pod: &mut Object, fresh_name: &str) {
     }
 }
 
-/// Mounts the token unless something else is mounted at its place.
+/// Mounts the token unless its path already has a mount. Returns whether a mount was added.
 fn mount(container: &mut Value, volume: &str) -> bool {
     let Some(container) = container.as_object_mut() else { return false };
     let mounts = container.entry("volumeMounts").or_insert_with(|| json!([]));

@@ -1,4 +1,5 @@
-//! StorageObjectInUseProtection: new volumes and claims carry the finalizer that keeps them while they are in use.
+//! StorageObjectInUseProtection: adds the protection finalizer to new PersistentVolumes and claims, so that
+//! they are not removed while in use.
 
 use serde_json::Value;
 

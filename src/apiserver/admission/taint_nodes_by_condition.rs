@@ -1,4 +1,5 @@
-//! TaintNodesByCondition: a new node takes no pods until the node controller has seen it ready.
+//! TaintNodesByCondition: taints a new node as `not-ready`, so that no pods are scheduled until the node
+//! controller sees it Ready.
 
 use api::Object;
 use serde_json::{Value, json};

@@ -1,5 +1,6 @@
-//! Refuses writes while an object that admission decides by cannot be decrypted, for example because the KMS plugin was
-//! not up when the server read the store. The watch cache shows such an object as empty, which would skip its checks.
+//! Rejects writes while an object that admission depends on cannot be decrypted, for example because the KMS
+//! plugin was down when the server read the store. The watch cache shows such an object as empty, which would
+//! skip its checks.
 
 use api::{catalog::Catalog, meta::status::Status};
 
@@ -27,7 +28,7 @@ pub(super) fn check(
     config: &Config,
 ) -> api::Result<()> {
     for resource in RULES.iter().filter_map(|(group, plural)| catalog.stored(group, plural)) {
-        // Namespaces, and the objects in one, restrict only that namespace.
+        // A Namespace, LimitRange or ResourceQuota affects only its own namespace.
         let applies = |key: &String| resource.group == GROUP || key.split('/').next() == Some(namespace);
         let damaged = cache.shard(resource).map(|shard| shard.damaged()).unwrap_or_default();
         if let Some(key) = damaged.into_iter().find(applies) {

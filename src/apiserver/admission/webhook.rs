@@ -1,8 +1,10 @@
-//! Admission webhooks, mutating and validating.
+//! Mutating and validating admission webhooks.
 //!
-//! Keeps true: webhook configurations are never sent to webhooks, so a broken one can always be repaired; within a
-//! request a webhook is not called twice with the same body, even when a conflict makes the server plan the change again;
-//! a call ends within its timeout, and a patch cannot change the identity of the object.
+//! Invariants:
+//! - Webhook configurations are never sent to webhooks, so a broken one can always be fixed.
+//! - A request never calls a webhook twice with the same body, even when the write is retried after a
+//!   conflict.
+//! - A call ends within its timeout, and a patch cannot change the identity of the object.
 
 mod answer;
 mod hook;
@@ -65,7 +67,8 @@ fn hooks(review: &Review<'_>, mutating: bool) -> Arc<[Arc<Hook>]> {
     review.scope.server.webhooks().current(review.scope.server, mutating)
 }
 
-/// Calls a webhook; `None` if its conditions do not hold, or if the call failed and failurePolicy is Ignore.
+/// Calls a webhook. `None` if its matchConditions are false, or if the call failed and failurePolicy is
+/// Ignore.
 async fn ask(
     review: &Review<'_>,
     hook: &Arc<Hook>,
@@ -88,7 +91,8 @@ async fn ask(
         None => {
             // Boxed, to keep the future small for the writes that match no webhook.
             let answer = Box::pin(call(review.scope.server, hook, request, mutates));
-            // Validating webhooks are called at the same time: all of them together are waited for.
+            // Validating webhooks run in parallel, so `validate` measures their waiting time once for all of
+            // them.
             let answer = if mutates { waiting(answer).await } else { answer.await };
             if let Some(record) = review.scope.record {
                 record.keep(&hook.id, digest, answer.clone());
@@ -114,10 +118,10 @@ async fn holds(review: &Review<'_>, hook: &Arc<Hook>, request: &Value) -> api::R
     if !hook.conditions.uses(AUTHORIZER) {
         return Ok(hook.conditions.hold(&inputs.variables()));
     }
-    // Authorizers may be outside of this server: only some threads may wait for them.
+    // An `authorizer` check may block on an authorization webhook, so evaluate on a blocking thread.
     let hook = hook.clone();
     let holds = tokio::task::spawn_blocking(move || hook.conditions.hold(&inputs.variables()));
-    Ok(holds.await.unwrap_or_else(|error| Err(format!("they were not evaluated: {error}"))))
+    Ok(holds.await.unwrap_or_else(|error| Err(format!("evaluation failed: {error}"))))
 }
 
 /// Applies failurePolicy to a failed call.
@@ -156,7 +160,8 @@ pub(super) async fn validate(review: &Review<'_>) -> api::Result<()> {
     waiting(join_all(calls)).await.into_iter().collect()
 }
 
-/// Calls of mutating webhooks for a write, with those to repeat for reinvocationPolicy IfNeeded.
+/// The first round of mutating webhook calls for a write. Tracks the webhooks to reinvoke (reinvocationPolicy
+/// IfNeeded).
 #[derive(Default)]
 pub(super) struct Round {
     /// Whether a webhook changed the object.
@@ -182,7 +187,8 @@ impl Round {
         Ok(round)
     }
 
-    /// Reinvokes webhooks whose object has changed since their call; `changed`: plug-ins changed it, too.
+    /// Reinvokes the webhooks whose result was modified after their call. With `changed`, plugins or policies
+    /// have modified the object since the first round, so all reinvocable webhooks run.
     pub(super) async fn second(self, review: &mut Review<'_>, changed: bool) -> api::Result<()> {
         for hook in if changed { self.called } else { self.again } {
             change(review, &hook).await?;
@@ -191,7 +197,8 @@ impl Round {
     }
 }
 
-/// Calls a mutating webhook and applies its patch. Whether the object changed; `None` if the webhook was not called.
+/// Calls a mutating webhook and applies its patch. Returns whether the object changed, or `None` if the
+/// webhook was skipped.
 async fn change(review: &mut Review<'_>, hook: &Arc<Hook>) -> api::Result<Option<bool>> {
     let catalog = review.scope.server.catalog();
     let Some(sent) = request::matches(review, &hook.matcher, &catalog).await? else { return Ok(None) };
@@ -207,15 +214,17 @@ async fn change(review: &mut Review<'_>, hook: &Arc<Hook>) -> api::Result<Option
     Ok(Some(changed))
 }
 
-/// The object with a webhook's patch.
+/// Applies a webhook's patch to the object.
 async fn patched(review: &Review<'_>, name: &str, sent: &Resource, patch: &Value) -> api::Result<Object> {
     let Some(object) = review.object.as_deref() else {
         return Err(Status::internal(format!(
             "admission webhook {name:?} attempted to modify the object, which is not supported for this operation"
         )));
     };
-    let spoilt = |why: &str| Status::internal(format!("admission webhook {name:?} spoils the object: {why}"));
+    let invalid_patch =
+        |why: &str| Status::internal(format!("admission webhook {name:?} returned an invalid patch: {why}"));
     let before = request::convert(review, object.clone(), review.scope.resource, sent).await?;
-    let after = api::patch::json(&before.clone().into_value(), patch).map_err(|s| spoilt(s.message()))?;
-    request::accept(review, sent, &before, after).await.map_err(|why| spoilt(&why))
+    let after =
+        api::patch::json(&before.clone().into_value(), patch).map_err(|s| invalid_patch(s.message()))?;
+    request::accept(review, sent, &before, after).await.map_err(|why| invalid_patch(&why))
 }

@@ -1,7 +1,9 @@
-//! A backend of the audit log: a bounded queue of events and the task that writes them.
+//! An audit backend: a queue of events and the task that writes them.
 //!
-//! Keeps true: the queue has a limit of events and of bytes; in mode `batch` nobody waits for it, events that do not fit
-//! are lost and counted; in the blocking modes a request waits until its event is written.
+//! Invariants:
+//! - The queue is bounded both in events and in bytes.
+//! - In `batch` mode requests never wait; events that do not fit are dropped and counted.
+//! - In the blocking modes a request waits until its event is written.
 
 use super::{counts::Counts, event::Event};
 use bytes::Bytes;
@@ -12,23 +14,23 @@ use tokio::{
 };
 use tokio_util::sync::CancellationToken;
 
-/// Size limit of the events in a queue, KiB.
+/// Maximum total size of the events in a queue, in KiB.
 const SPACE: u32 = 64 << 10;
-/// Time limit for writing the queued events when the server ends.
-const GOODBYE: Duration = Duration::from_secs(5);
+/// Timeout for flushing the queue at shutdown.
+const FLUSH_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// The mode of a backend (`--audit-log-mode`): the moment at which a request may go on.
+/// Whether requests wait for a backend (`--audit-log-mode`, `--audit-webhook-mode`).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
 pub enum Mode {
-    /// At once: its events are written in the background.
+    /// Buffer events and write them asynchronously.
     Batch,
-    /// After its event was written, or could not be.
+    /// Block the request until its event is written or the write has failed.
     Blocking,
-    /// After its event was written; a request whose event RequestReceived cannot be written fails.
+    /// Like blocking, but fail the request if its RequestReceived event cannot be written.
     BlockingStrict,
 }
 
-/// Form of the events.
+/// The output format of events.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
 pub enum Format {
     /// Structured JSON.
@@ -40,14 +42,14 @@ pub enum Format {
 /// A destination of events.
 #[async_trait::async_trait]
 pub(super) trait Sink: Send {
-    /// Writes events. It gives up soon when `stop` is cancelled.
+    /// Writes events. Must return promptly once `stop` is cancelled.
     async fn write(&mut self, events: Vec<Bytes>, stop: &CancellationToken) -> Result<(), String>;
 }
 
-/// Batches of events: their size and their pace.
+/// Batching and throttling settings.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Pace {
-    /// Events in a batch, at most.
+    /// Maximum number of events in a batch.
     pub(crate) size: usize,
     /// Time that a batch waits for more events.
     pub(crate) wait: Duration,
@@ -56,19 +58,19 @@ pub(crate) struct Pace {
 }
 
 impl Pace {
-    /// Writes what there is, at once.
+    /// Writes queued events immediately, without waiting for a full batch.
     pub(crate) const PROMPT: Pace = Pace { size: 400, wait: Duration::ZERO, throttle: None };
 }
 
 /// Limits of a queue.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Queue {
-    /// Events that wait, at most.
+    /// Maximum number of queued events.
     pub(crate) length: usize,
     pub(crate) pace: Pace,
-    /// Bytes of a write, unless one event has more.
+    /// Maximum bytes per write. A single larger event is written alone.
     pub(crate) batch: usize,
-    /// Bytes of an event.
+    /// Maximum bytes per event.
     pub(crate) event: usize,
 }
 
@@ -78,19 +80,19 @@ struct Item {
     _space: OwnedSemaphorePermit,
 }
 
-/// The queue of a backend.
+/// The sending side of a backend's queue.
 pub(super) struct Backend {
     name: &'static str,
     mode: Mode,
     format: Format,
-    /// Bytes of an event, at most.
+    /// Maximum bytes per event.
     longest: usize,
     queue: mpsc::Sender<Item>,
     space: Arc<Semaphore>,
     counts: Counts,
 }
 
-/// The task of a backend.
+/// The task that writes a backend's queued events to its sink.
 pub(super) struct Writer {
     name: &'static str,
     queue: mpsc::Receiver<Item>,
@@ -99,7 +101,7 @@ pub(super) struct Writer {
     counts: Counts,
 }
 
-/// A backend.
+/// Creates a backend's queue and writer.
 pub(super) fn backend(
     name: &'static str,
     (mode, format): (Mode, Format),
@@ -114,13 +116,14 @@ pub(super) fn backend(
     (backend, Writer { name, queue: receiver, limits, sink, counts: counts.clone() })
 }
 
-/// KiB of the queue's space that an event takes.
+/// The KiB that an event counts against the queue's size limit.
 fn size(text: &Bytes) -> u32 {
     u32::try_from(text.len() / 1024 + 1).unwrap_or(SPACE).min(SPACE)
 }
 
 impl Backend {
-    /// The event in the form that this backend writes, without its objects if it is too long; `None` if it still is.
+    /// Encodes an event in the backend's format. An oversized event loses its objects; `None` if it is still
+    /// too large.
     pub(super) fn render(&self, event: &Event) -> Option<Bytes> {
         let render = |event: &Event| match self.format {
             Format::Json => event.json(),
@@ -135,12 +138,13 @@ impl Backend {
         text
     }
 
-    /// Whether a request must fail whose event is not written.
+    /// Whether a failed write must fail the request.
     pub(super) fn is_strict(&self) -> bool {
         self.mode == Mode::BlockingStrict
     }
 
-    /// Hands an event over as the mode demands it; whether it was not lost.
+    /// Queues an event and, in the blocking modes, waits for the write. Returns `false` if the event was
+    /// lost.
     pub(super) async fn send(&self, text: Bytes) -> bool {
         if self.mode == Mode::Batch {
             return self.offer(text);
@@ -155,7 +159,7 @@ impl Backend {
         sent && done.await.unwrap_or(false)
     }
 
-    /// Hands an event over without waiting; whether there was room for it.
+    /// Queues an event without waiting. Returns `false` if the queue is full.
     pub(super) fn offer(&self, text: Bytes) -> bool {
         let space = self.space.clone().try_acquire_many_owned(size(&text)).ok();
         let item = space.map(|space| Item { text, written: None, _space: space });
@@ -168,7 +172,7 @@ impl Backend {
 }
 
 impl Writer {
-    /// Writes events until `stop`, and then those that are left.
+    /// Writes events until `stop`, then flushes the queue.
     pub(super) async fn run(mut self, stop: CancellationToken) {
         let mut throttle = self.limits.pace.throttle.map(|(rate, burst)| Throttle::new(rate, burst));
         let mut end = None;
@@ -180,7 +184,7 @@ impl Writer {
             let texts: Vec<Bytes> = items.iter().map(|item: &Item| item.text.clone()).collect();
             let late = async {
                 stop.cancelled().await;
-                tokio::time::sleep_until(*end.get_or_insert_with(|| Instant::now() + GOODBYE)).await;
+                tokio::time::sleep_until(*end.get_or_insert_with(|| Instant::now() + FLUSH_TIMEOUT)).await;
             };
             let write = async {
                 for batch in batches(&texts, self.limits.batch) {
@@ -190,7 +194,7 @@ impl Writer {
             };
             let result = tokio::select! {
                 result = write => result,
-                () = late => Err("the server ends".into()),
+                () = late => Err("the server is shutting down".into()),
             };
             if let Err(error) = &result {
                 self.counts.lost(self.name, items.len() as u64);
@@ -202,7 +206,7 @@ impl Writer {
         }
     }
 
-    /// Waits for the events of one write; false when there will be none.
+    /// Collects the next batch. Returns `false` once the queue is closed and empty.
     async fn collect(&mut self, items: &mut Vec<Item>, stop: &CancellationToken) -> bool {
         let Pace { size, wait, .. } = self.limits.pace;
         let queue = &mut self.queue;
@@ -220,7 +224,7 @@ impl Writer {
     }
 }
 
-/// The events in groups of at most `limit` bytes; one that is longer is alone.
+/// Splits events into batches of at most `limit` bytes. A larger event is a batch of its own.
 fn batches(mut texts: &[Bytes], limit: usize) -> Vec<&[Bytes]> {
     let mut batches = Vec::new();
     while !texts.is_empty() {
@@ -235,7 +239,7 @@ fn batches(mut texts: &[Bytes], limit: usize) -> Vec<&[Bytes]> {
     batches
 }
 
-/// A limit of the writes per second, with a burst.
+/// A token bucket that limits writes per second.
 struct Throttle {
     rate: f64,
     burst: f64,
@@ -266,7 +270,7 @@ mod tests {
 
     use parking_lot::Mutex;
 
-    /// Keeps what is written, unless it is broken.
+    /// A sink that records every write, and fails it if the flag is set.
     struct Kept(Arc<Mutex<Vec<Vec<Bytes>>>>, bool);
 
     #[async_trait::async_trait]
@@ -341,7 +345,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_full_queue_holds_nobody_up() {
+    async fn a_full_queue_does_not_block() {
         let (backend, _writer, _) = start(Mode::Batch, 2, Pace::PROMPT, false);
         let large = Bytes::from(vec![b'x'; 40 << 20]);
         for (text, expect) in [("a".into(), true), (large.clone(), true), (large, false), ("b".into(), false)]
@@ -358,7 +362,7 @@ mod tests {
         let file = tempfile::NamedTempFile::new().unwrap();
         std::fs::write(&file, "{apiVersion: audit.k8s.io/v1, kind: Policy, rules: [{level: Metadata}]}")
             .unwrap();
-        // Nothing runs the writers, so the first backend never answers.
+        // The writers are not running, so the blocking backend never completes.
         let (log, _hanging, _) = start(Mode::Blocking, 4, Pace::PROMPT, false);
         let (webhook, writer, _) = start(Mode::Batch, 4, Pace::PROMPT, false);
         let backends = [log, webhook].map(|backend| Backend { longest: usize::MAX, ..backend }).into();

@@ -1,5 +1,5 @@
-//! Bodies of responses and sessions of upgraded connections for the audit log: when one ends, the request has reached the
-//! stage ResponseComplete.
+//! Detects the end of a response body or of an upgraded connection, which is the audit stage
+//! ResponseComplete.
 
 use super::trail::{LARGEST, Trail};
 use axum::body::Body;
@@ -13,13 +13,13 @@ use std::{
 
 use parking_lot::Mutex;
 
-/// A body that an event waits for.
+/// A response body that emits the ResponseComplete event when dropped.
 pub(super) struct Recorded {
     body: Body,
     trail: Trail,
     code: u16,
     wants_object: bool,
-    /// The body as far as it was sent; `None` when it is too large for an event.
+    /// A copy of the body sent so far; `None` once it is too large for an event.
     seen: Option<BytesMut>,
 }
 
@@ -64,7 +64,8 @@ impl Drop for Recorded {
     }
 }
 
-/// The session of an upgraded connection, as an extension of the response 101. It ends when its task drops it.
+/// An extension of a 101 response that delays the ResponseComplete event until the connection's task drops
+/// it.
 #[derive(Clone, Default)]
 pub(crate) struct Session(Arc<Mutex<Option<Recorded>>>);
 

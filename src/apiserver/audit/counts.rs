@@ -17,7 +17,7 @@ struct OfLevel {
     level: String,
 }
 
-/// The counters.
+/// Counters of audit events, errors, levels and rejected requests.
 #[derive(Clone, Default)]
 pub(crate) struct Counts {
     events: Counter,
@@ -27,7 +27,7 @@ pub(crate) struct Counts {
 }
 
 impl Counts {
-    /// Adds them to a server's metrics.
+    /// Registers the metrics.
     pub(crate) fn register(&self, registry: &mut Registry) {
         // The library adds `_total` to counters.
         registry.register(

@@ -6,12 +6,12 @@ use serde::Serialize;
 use serde_json::Value;
 use std::{collections::BTreeMap, fmt::Write};
 
-/// A point in a request's life that has an event.
+/// A stage of request handling at which an event is generated.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Stage {
     /// The request is authenticated and not handled yet.
     RequestReceived,
-    /// The header of the response is sent, the body is still to come: only for requests that last, like watches.
+    /// The response headers are sent, but not the body. Only for long-running requests such as watches.
     ResponseStarted,
     /// The response is complete.
     ResponseComplete,
@@ -89,7 +89,7 @@ impl From<&RequestInfo> for ObjectRef {
     }
 }
 
-/// An event, in the order in which Kubernetes writes the fields.
+/// An audit event, with its fields in Kubernetes' order.
 #[derive(Clone, Debug, Default, PartialEq, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub(super) struct Event {

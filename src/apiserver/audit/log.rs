@@ -1,5 +1,5 @@
-//! The log backend: a file that is rotated by size, or standard output. Rotated files are `NAME-TIME.EXTENSION` beside it,
-//! with `.gz` at the end when they are compressed.
+//! The log backend: standard output, or a file that is rotated by size. Rotated files stay in the same
+//! directory as `NAME-TIME.EXTENSION`, plus `.gz` if compressed.
 
 use super::backend::Sink;
 use api::meta::time;
@@ -17,18 +17,18 @@ use std::{
 use parking_lot::Mutex;
 use tokio_util::sync::CancellationToken;
 
-/// Form of the time in the name of a rotated file.
+/// Format of the timestamp in the name of a rotated file.
 const TIME: &str = "%Y-%m-%dT%H-%M-%S.%3f";
 const DAY: Duration = Duration::from_secs(24 * 60 * 60);
-/// End of a compressed file's name.
+/// File name suffix of a compressed file.
 const GZIP: &str = ".gz";
 
-/// Limits of a log file, and of the rotated files that are kept.
+/// Rotation and retention settings.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Limits {
-    /// Bytes of a file.
+    /// Maximum size of a file, in bytes.
     pub(super) size: u64,
-    /// Days that a rotated file is kept, 0 for ever.
+    /// Days to keep a rotated file; 0 for no limit.
     pub(super) days: u32,
     /// Number of rotated files that are kept, 0 for all.
     pub(super) backups: usize,
@@ -36,7 +36,7 @@ pub(super) struct Limits {
     pub(super) compress: bool,
 }
 
-/// A log that is open.
+/// An open audit log.
 pub(super) struct Log(Arc<Mutex<Output>>);
 
 enum Output {
@@ -70,7 +70,7 @@ impl Log {
                 let file = append(path)?;
                 let size = file.metadata()?.len();
                 let files = Arc::new(Files { path: path.to_owned(), limits, compressing: Mutex::default() });
-                files.look_after();
+                files.clean_up();
                 Output::Rotated(Rotated { files, file, size })
             }
         };
@@ -136,19 +136,19 @@ impl Rotated {
         let (start, end) = self.files.name();
         let name = format!("{start}{}{end}", time::now().strftime(TIME));
         match fs::rename(path, path.with_file_name(name)) {
-            // Somebody has moved or removed it: a new one is begun all the same.
+            // The file was moved or removed externally. Start a new one anyway.
             Err(error) if error.kind() == io::ErrorKind::NotFound => {}
             done => done?,
         }
         self.file = append(path)?;
         self.size = 0;
-        self.files.look_after();
+        self.files.clean_up();
         Ok(())
     }
 }
 
 impl Files {
-    /// Parts of the log's name, around the time of a rotated file.
+    /// The prefix and suffix around the timestamp in a rotated file's name.
     fn name(&self) -> (String, String) {
         let part = |part: Option<&std::ffi::OsStr>| part.unwrap_or_default().to_string_lossy().into_owned();
         let extension = part(self.path.extension());
@@ -166,7 +166,7 @@ impl Files {
     }
 
     /// Removes rotated files that are too old or too many, and compresses the others in the background.
-    fn look_after(self: &Arc<Self>) {
+    fn clean_up(self: &Arc<Self>) {
         for name in outdated(self.rotated(), self.limits, time::now()) {
             if let Err(error) = fs::remove_file(self.path.with_file_name(&name)) {
                 tracing::warn!(name, %error, "a rotated audit log cannot be removed");
@@ -189,7 +189,8 @@ impl Files {
     }
 }
 
-/// Replaces a file by a compressed one, which has another name until it is complete: it would count as a rotated file.
+/// Replaces a file with a compressed one. Writes to a `.tmp` name first, so that a partial file is not
+/// counted as a rotated file.
 fn compress(file: &Path) -> io::Result<()> {
     let with = |end: &str| {
         let mut name = file.as_os_str().to_owned();
@@ -205,14 +206,14 @@ fn compress(file: &Path) -> io::Result<()> {
     fs::remove_file(file)
 }
 
-/// The time in the name of a rotated file; `None` if it is none of this log.
+/// The timestamp in a rotated file's name; `None` if the name does not belong to this log.
 fn rotated_at(name: &str, (start, end): &(String, String)) -> Option<jiff::Timestamp> {
     let time = name.strip_suffix(GZIP).unwrap_or(name).strip_prefix(start)?.strip_suffix(end)?;
     let time = jiff::civil::DateTime::strptime(TIME, time).ok()?;
     Some(time.to_zoned(jiff::tz::TimeZone::UTC).ok()?.timestamp())
 }
 
-/// The rotated files that are not kept.
+/// The rotated files that exceed the age or count limit.
 fn outdated(mut found: Vec<(jiff::Timestamp, String)>, limits: Limits, now: jiff::Timestamp) -> Vec<String> {
     found.sort_by(|a, b| b.cmp(a));
     let is_old = |at: jiff::Timestamp| {

@@ -1,4 +1,4 @@
-//! The audit policy: which requests are recorded, and how much of them. The first rule that matches a request decides.
+//! The audit policy: which requests are recorded, and at which level. The first matching rule applies.
 
 use super::event::Stage;
 use crate::{
@@ -13,7 +13,7 @@ use std::fmt;
 
 const FILE: Kind = Kind { flag: "audit-policy-file", versions: &["audit.k8s.io/v1"], name: "Policy" };
 
-/// A level: the part of a request that is recorded.
+/// How much of a request is recorded.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Level {
     /// Nothing.
@@ -21,9 +21,9 @@ pub(crate) enum Level {
     None,
     /// User, verb, resource, time and result.
     Metadata,
-    /// The object of the request, too.
+    /// Metadata and the request body.
     Request,
-    /// The object of the response, too.
+    /// Metadata, the request body and the response body.
     RequestResponse,
 }
 
@@ -40,7 +40,7 @@ impl fmt::Display for Level {
     }
 }
 
-/// Kinds of one API group, by the names that they have in URLs.
+/// A rule's resources in one API group, by plural name.
 #[derive(Debug, Default, Deserialize)]
 #[serde(default, deny_unknown_fields, rename_all = "camelCase")]
 struct Resources {
@@ -49,7 +49,7 @@ struct Resources {
     resource_names: Vec<String>,
 }
 
-/// A rule as it stands in the file. Empty lists match everything.
+/// A rule as written in the file. Empty lists match everything.
 #[derive(Debug, Default, Deserialize)]
 #[serde(default, deny_unknown_fields, rename_all = "camelCase")]
 struct Rule {
@@ -65,7 +65,7 @@ struct Rule {
     omit_managed_fields: Option<bool>,
 }
 
-/// The file without its rules.
+/// The top level of the file, with the rules still unparsed.
 #[derive(Debug, Default, Deserialize)]
 #[serde(default, deny_unknown_fields, rename_all = "camelCase")]
 struct Head {
@@ -74,11 +74,11 @@ struct Head {
     rules: Vec<Value>,
 }
 
-/// The level and the stages that a policy gives a request.
+/// The result of evaluating the policy for a request.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Decision {
     pub(super) level: Level,
-    /// Stages without an event.
+    /// The stages for which no event is generated.
     pub(super) omitted: Vec<Stage>,
     /// Leave `managedFields` out of objects.
     pub(super) omit_managed_fields: bool,
@@ -114,7 +114,7 @@ impl Policy {
         Ok(Self { rules })
     }
 
-    /// The level and the stages of a request. `user` is `None` where authentication failed.
+    /// Evaluates the policy for a request. `user` is `None` if authentication failed.
     pub(crate) fn decide(&self, user: Option<&UserInfo>, info: &RequestInfo) -> Decision {
         let first = self.rules.iter().find(|(rule, _)| rule.matches(user, info));
         first.map(|(_, decision)| decision.clone()).unwrap_or_default()
@@ -132,7 +132,7 @@ fn stages(path: &Path, names: &[String]) -> Result<Vec<Stage>, FieldError> {
 }
 
 impl Rule {
-    /// Checks the rule and reads what it demands.
+    /// Validates the rule and returns its level and omitted stages.
     fn decision(&self, path: &Path) -> Result<Decision, FieldError> {
         let level = LEVELS.iter().find(|(name, _)| *name == self.level).map(|(_, level)| *level);
         let level = level.ok_or_else(|| match self.level.as_str() {

@@ -1,7 +1,8 @@
-//! The record of one request for the audit log. Whoever handles the request adds what it finds out; the chain says when a
-//! stage is reached.
+//! The audit record of one request. Handlers add details to it; the handler chain reports each stage.
 //!
-//! Keeps true: without an audit policy nothing is copied or kept; objects larger than [`LARGEST`] are left out.
+//! Invariants:
+//! - Without an audit policy, nothing is copied or retained.
+//! - Objects larger than [`LARGEST`] are omitted.
 
 use super::{
     Auditor,
@@ -30,12 +31,13 @@ use parking_lot::Mutex;
 
 /// Size limit of an object in an event, bytes.
 pub(super) const LARGEST: usize = 4 << 20;
-/// Size limit of a response that may be a Status worth reading.
+/// Maximum size of a response that is buffered to check whether it is a Status.
 const SMALL: u64 = 64 << 10;
 /// Length limit of a user agent.
-const LONGEST: usize = 1024;
+const MAX_USER_AGENT: usize = 1024;
 
-/// The record of a request; empty where there is no audit policy, or where it wants nothing of the request.
+/// The audit record of a request. It records nothing if there is no audit policy or the request's level is
+/// None.
 #[derive(Clone, Default)]
 pub(crate) struct Trail(Option<Arc<Record>>);
 
@@ -49,15 +51,16 @@ struct Record {
 
 struct Case {
     decision: Decision,
-    /// The stage that the response is: ResponseStarted, and nothing more, where authentication failed.
+    /// The request's final stage: ResponseStarted if authentication failed, otherwise ResponseComplete.
     last: Stage,
     /// The fields that all events of the request share.
     event: Mutex<Event>,
-    /// Whether its last event was written.
+    /// Whether the final event was generated.
     is_over: AtomicBool,
 }
 
-/// A client that goes away ends the work on its request, which may have changed something.
+/// Emits the final event if the client disconnected early. That cancels the request, but it may already have
+/// made changes.
 impl Drop for Record {
     fn drop(&mut self) {
         let Some(case) = self.case.get().filter(|case| !case.is_over.load(Ordering::Relaxed)) else { return };
@@ -93,7 +96,7 @@ impl Trail {
         Some((record, record.case.get()?))
     }
 
-    /// Notes who makes the request: stage RequestReceived.
+    /// Records the authenticated user and emits the RequestReceived event.
     ///
     /// # Errors
     /// When the event cannot be written and the mode is `blocking-strict`.
@@ -112,7 +115,7 @@ impl Trail {
         }
     }
 
-    /// Notes that authentication failed.
+    /// Records that authentication failed.
     pub(crate) fn unauthenticated(&self, info: &RequestInfo, peer: &Peer, parts: &Parts) {
         self.begin(None, info, peer, parts, Stage::ResponseStarted);
     }
@@ -148,7 +151,7 @@ impl Trail {
         });
     }
 
-    /// Whether there are events of the request.
+    /// Whether the request is being audited.
     pub(crate) fn is_open(&self) -> bool {
         self.case().is_some()
     }
@@ -159,7 +162,7 @@ impl Trail {
         }
     }
 
-    /// Notes as whom the user acts.
+    /// Records the impersonated user.
     pub(crate) fn impersonated(&self, user: &UserInfo) {
         self.note(|_, event| event.impersonated_user = Some(User::from(user)));
     }
@@ -171,7 +174,7 @@ impl Trail {
         });
     }
 
-    /// Notes the object in the request's body: the first one, where a change is planned again.
+    /// Records the object in the request body. If a write is retried, the first object is kept.
     pub(crate) fn object(&self, object: &Object) {
         self.note(|decision, event| {
             if let Some(reference) = &mut event.object_ref {
@@ -192,7 +195,7 @@ impl Trail {
         });
     }
 
-    /// Notes the patch in the request's body.
+    /// Records the patch in the request body.
     pub(crate) fn patch(&self, patch: &Value) {
         self.note(|decision, event| {
             if decision.level >= Level::Request {
@@ -201,7 +204,7 @@ impl Trail {
         });
     }
 
-    /// Notes that the handler panicked.
+    /// Emits the Panic event.
     pub(crate) async fn panicked(&self, why: &str) {
         let Some((record, case)) = self.case() else { return };
         let status = json!({
@@ -214,7 +217,7 @@ impl Trail {
         record.write(case, Stage::Panic, Some(status), None).await;
     }
 
-    /// Notes the response; `lasts` says that its body has no end of its own, as that of a watch.
+    /// Records the response. `lasts` is set for long-running requests such as watches.
     pub(crate) async fn answered(&self, response: Response, lasts: bool) -> Response {
         let Some((record, case)) = self.case() else { return response };
         let (mut parts, body) = response.into_parts();
@@ -256,7 +259,8 @@ impl Trail {
         Response::from_parts(parts, body)
     }
 
-    /// Notes the end of a body that was sent piece by piece. `seen` is the body, `None` where it is too large.
+    /// Emits the ResponseComplete event at the end of a streamed body. `seen` is the body, or `None` if it
+    /// was too large.
     pub(super) fn ended(&self, code: u16, wants_object: bool, seen: Option<&[u8]>) {
         let Some((record, case)) = self.case().filter(|(_, case)| case.last == Stage::ResponseComplete)
         else {
@@ -273,7 +277,7 @@ impl Trail {
 }
 
 impl Record {
-    /// The event of a stage for each backend; none where the policy omits the stage.
+    /// Encodes a stage's event for each backend. Empty if the policy omits the stage.
     fn texts(
         &self,
         case: &Case,
@@ -291,7 +295,7 @@ impl Record {
         event.stage = stage.name();
         event.stage_timestamp = time::format_micro(time::now());
         if let Some(status) = status {
-            // An error that was noted before the response says more.
+            // Fields recorded earlier, such as an authentication failure's message, take precedence.
             let noted = event.response_status.take();
             let mut fields = status.as_object().cloned().unwrap_or_default();
             fields.extend(noted.as_ref().and_then(Value::as_object).cloned().unwrap_or_default());
@@ -303,9 +307,10 @@ impl Record {
         texts.filter_map(|(backend, text)| Some((backend, text?))).collect()
     }
 
-    /// Writes the event of a stage; false when the request must fail because of it.
+    /// Writes a stage's event. Returns `false` if the request must fail because the write did.
     async fn write(&self, case: &Case, stage: Stage, status: Option<Value>, object: Option<Value>) -> bool {
-        // All backends get it before the first is waited for: the client may go away meanwhile.
+        // Queue the event on all backends before waiting for any, because a client disconnect cancels this
+        // future.
         let sends = self.texts(case, stage, status, object).into_iter().map(|(backend, text)| async move {
             let backend = &self.auditor.backends[backend];
             let rejects = !backend.send(text).await && backend.is_strict() && stage == Stage::RequestReceived;
@@ -331,7 +336,7 @@ impl Decision {
     }
 }
 
-/// An object as it was sent: JSON or protobuf.
+/// Decodes a response body from JSON or protobuf.
 fn parse(body: &[u8]) -> Option<Value> {
     let binary = || api::codec::protobuf::read(body).ok().map(Object::into_value);
     serde_json::from_slice(body).ok().or_else(binary)
@@ -355,7 +360,7 @@ fn contains(text: &[u8], part: &[u8]) -> bool {
     text.windows(part.len()).any(|window| window == part)
 }
 
-/// The addresses that a request came over: those that proxies name, then that of the connection.
+/// The request's source IPs: those in `X-Forwarded-For` and `X-Real-IP`, then the peer address.
 fn source_ips(peer: &Peer, parts: &Parts) -> Vec<String> {
     let named =
         |name: &str| parts.headers.get(name).and_then(|value| value.to_str().ok()).unwrap_or_default();
@@ -374,14 +379,14 @@ fn user_agent(headers: &HeaderMap) -> String {
     let mut text = headers
         .get(header::USER_AGENT)
         .map_or_else(String::new, |value| String::from_utf8_lossy(value.as_bytes()).into_owned());
-    if text.len() > LONGEST {
-        text.truncate(text.floor_char_boundary(LONGEST));
+    if text.len() > MAX_USER_AGENT {
+        text.truncate(text.floor_char_boundary(MAX_USER_AGENT));
         text.push_str("...TRUNCATED");
     }
     text
 }
 
-/// The method by which a client tried to authenticate.
+/// The message for a failed authentication, with the methods that the client tried.
 fn attempted(peer: &Peer, parts: &Parts) -> String {
     let scheme = parts.headers.get(header::AUTHORIZATION).and_then(|value| value.to_str().ok());
     let scheme = scheme.and_then(|value| value.split_whitespace().next()).unwrap_or_default().to_lowercase();

@@ -1,4 +1,4 @@
-//! The webhook backend: events go to a remote service as an `EventList`, again for a while where it fails.
+//! The webhook backend: posts events as an `EventList`, and retries with exponential backoff.
 
 use super::backend::Sink;
 use crate::webhook::remote::Remote;
@@ -6,19 +6,18 @@ use bytes::Bytes;
 use std::{path::Path, time::Duration};
 use tokio_util::sync::CancellationToken;
 
-/// Attempts to send a request, at most.
+/// Maximum number of attempts per batch.
 const ATTEMPTS: u32 = 5;
-/// Growth of the pause between two attempts.
+/// The factor by which the backoff grows after each attempt.
 const GROWTH: f64 = 1.5;
 
-/// A remote service.
 pub(super) struct Webhook {
     remote: Remote,
     backoff: Duration,
 }
 
 impl Webhook {
-    /// The service that a kubeconfig names.
+    /// Reads the webhook's kubeconfig.
     pub(super) async fn open(
         file: &Path,
         backoff: Duration,
@@ -35,7 +34,7 @@ impl Sink for Webhook {
         for attempt in 1.. {
             let Err((why, may_help)) = self.remote.post(list.clone()).await else { return Ok(()) };
             if !may_help || attempt >= ATTEMPTS || stop.is_cancelled() {
-                return Err(format!("the audit webhook takes no events: {why}"));
+                return Err(format!("cannot send events to the audit webhook: {why}"));
             }
             stop.run_until_cancelled(tokio::time::sleep(pause)).await;
             pause = pause.mul_f64(GROWTH);

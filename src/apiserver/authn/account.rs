@@ -1,8 +1,8 @@
-//! Service-account tokens: who a verified token stands for, as long as what it is bound to exists.
+//! Authenticates service account tokens.
 //!
-//! Signatures are remembered for a short while (verifying costs far more than looking up), but the account and
-//! the pod, secret or node are looked at on every request: deleting one ends its tokens at once. A token that lives in
-//! a Secret is good only while the Secret holds it.
+//! Verified signatures are cached briefly, because verification is expensive. The service account and the
+//! bound pod, Secret or node are checked on every request, so deleting one invalidates its tokens at once. A
+//! legacy token is valid only while its Secret contains it.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -18,14 +18,15 @@ use super::keys::{Claims, Keys, Lasting, Ref, Token, check_claims};
 use super::{Accepted, UserInfo, account_groups, split_account};
 use crate::server::Server;
 
-/// How long a verified signature is remembered.
-const REMEMBERED: Duration = Duration::from_secs(10);
-/// Signatures remembered at most; the map is emptied when it is full.
-const KEPT: usize = 8192;
-/// An object that is being deleted still counts for so many seconds, so that a pod can finish its work.
+/// How long a verified signature is cached.
+const CACHE_TTL: Duration = Duration::from_secs(10);
+/// Maximum number of cached signatures. A full cache is cleared.
+const CACHE_SIZE: usize = 8192;
+/// Seconds after an object's deletionTimestamp for which its tokens stay valid, so that a pod can finish its
+/// work.
 const DELETION_LEEWAY: i64 = 60;
 
-/// A token whose signature is right.
+/// A token with a valid signature.
 struct Verified {
     at: Instant,
     token: Token,
@@ -37,12 +38,11 @@ struct Verified {
 pub(crate) struct Accounts {
     keys: Arc<Keys>,
     issuers: Vec<String>,
-    /// By the digests of their texts.
+    /// By the token's SHA-256 digest.
     verified: Mutex<HashMap<[u8; 32], Arc<Verified>>>,
 }
 
 impl Accounts {
-    /// With these keys, for these issuers.
     pub(crate) fn new(keys: Arc<Keys>, issuers: Vec<String>) -> Self {
         Self { keys, issuers, verified: Mutex::default() }
     }
@@ -51,7 +51,7 @@ impl Accounts {
         &self.keys
     }
 
-    /// The user of a token that is good for one of the audiences now.
+    /// Authenticates a token for at least one of `audiences`.
     pub(crate) async fn user(
         &self,
         server: &Server,
@@ -67,7 +67,8 @@ impl Accounts {
         Ok(Accepted { user: verified.user.clone(), audiences })
     }
 
-    /// The audiences for which a token is good that is bound to its account, and perhaps to a pod, secret or node.
+    /// Validates a bound token and returns its matching audiences. It is bound to a service account, and
+    /// optionally to a pod, Secret or node.
     async fn bound(
         &self,
         server: &Server,
@@ -93,7 +94,8 @@ impl Accounts {
         Ok(audiences)
     }
 
-    /// The audiences for which a token is good that lives in a Secret. It names none, which means the API server's.
+    /// Validates a legacy Secret-based token and returns its matching audiences. It has no `aud` claim, so it
+    /// is valid only for the API server's audiences.
     async fn lasting(
         &self,
         server: &Server,
@@ -110,7 +112,7 @@ impl Accounts {
             (&claims.namespace, Ref { name: claims.account.clone(), uid: claims.uid.clone() });
         let secrets = server.resource("", "secrets");
         let holds = |secret: &Object| secret.deletion_timestamp().is_none() && is_kept(secret, token);
-        // The cache may lag behind another server that filled the Secret a moment ago.
+        // Another server may have just written the Secret, so check the store on a cache miss.
         if !server.cached_get(&secrets, namespace, &claims.secret).is_some_and(|secret| holds(&secret))
             && !server.get(&secrets, namespace, &claims.secret).await.is_ok_and(|secret| holds(&secret))
         {
@@ -123,14 +125,14 @@ impl Accounts {
     fn verified(&self, token: &str) -> Option<Arc<Verified>> {
         let key: [u8; 32] = Sha256::digest(token).into();
         let mut verified = self.verified.lock();
-        if let Some(known) = verified.get(&key).filter(|known| known.at.elapsed() < REMEMBERED) {
+        if let Some(known) = verified.get(&key).filter(|known| known.at.elapsed() < CACHE_TTL) {
             return Some(known.clone());
         }
         drop(verified);
         let token = self.keys.verify(token)?;
         let known = Arc::new(Verified { at: Instant::now(), user: user(&token).into(), token });
         verified = self.verified.lock();
-        if verified.len() >= KEPT {
+        if verified.len() >= CACHE_SIZE {
             verified.clear();
         }
         verified.insert(key, known.clone());
@@ -138,7 +140,7 @@ impl Accounts {
     }
 }
 
-/// Audiences of a token that names none of them: those wanted that are the API server's.
+/// The audiences of a token that is valid only for the API server: the intersection of `wanted` and `own`.
 pub(super) fn for_api_server(wanted: &[String], own: &[String]) -> Result<Vec<String>, String> {
     let audiences: Vec<String> = wanted.iter().filter(|audience| own.contains(audience)).cloned().collect();
     match audiences.is_empty() {
@@ -150,12 +152,12 @@ pub(super) fn for_api_server(wanted: &[String], own: &[String]) -> Result<Vec<St
 /// Whether a Secret's data holds this token.
 fn is_kept(secret: &Object, token: &str) -> bool {
     let kept = BASE64_STANDARD.decode(secret.str_at("data.token")).unwrap_or_default();
-    // Digests, so that the time it takes says nothing about how much of a guess was right.
+    // Compare digests, so that timing reveals nothing about the token.
     !kept.is_empty() && Sha256::digest(kept) == Sha256::digest(token)
 }
 
-/// Whether the object a token is bound to is there. The cache may lag behind another server that made it a
-/// moment ago, so "no" is asked again of the store; only holders of a signed token can cause that read.
+/// Checks that the object a token is bound to exists. A cache miss is confirmed in the store, because another
+/// server may have just created the object. Only a validly signed token can cause that read.
 async fn alive(
     server: &Server,
     plural: &str,

@@ -1,17 +1,17 @@
-//! Bearer tokens: the `Authorization` header, and signatures of JSON Web Tokens. Pure.
+//! Parses the `Authorization` header and verifies the signatures of JSON Web Tokens.
 
 use http::{HeaderMap, header::AUTHORIZATION};
 use jsonwebtoken::{Algorithm, DecodingKey, Validation};
 use serde::de::DeserializeOwned;
 
-/// What the header says.
+/// The parsed `Authorization` header.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum Header<'a> {
-    /// There is none.
+    /// The request has no such header.
     Absent,
     /// `Bearer TOKEN`.
     Token(&'a str),
-    /// Anything else: a scheme nobody here knows, an empty token, several headers.
+    /// Anything else: an unsupported scheme, an empty token, several headers.
     Unusable,
 }
 
@@ -42,7 +42,8 @@ pub(crate) fn token(headers: &HeaderMap) -> Header<'_> {
     }
 }
 
-/// Whether a text is visible ASCII. A fold, unlike `all`, checks many bytes at once, and a token has a thousand.
+/// Whether a string is non-empty visible ASCII. `fold`, unlike `all`, is vectorized, and tokens are about 1
+/// kB long.
 fn is_token(text: &str) -> bool {
     text.bytes().fold(!text.is_empty(), |is_token, byte| is_token & byte.is_ascii_graphic())
 }

@@ -1,5 +1,6 @@
-//! Bootstrap tokens: Secrets `bootstrap-token-ID` of kube-system, with which a new node asks for its first
-//! certificate. Reads the secret linearizably: a revoked token is refused by every server at once.
+//! Bootstrap tokens, with which a new node requests its first certificate. Each is a Secret
+//! `bootstrap-token-ID` in kube-system. The Secret is read linearizably, so every server rejects a revoked
+//! token at once.
 
 use api::Object;
 use base64::Engine;
@@ -20,7 +21,7 @@ fn split(token: &str) -> Option<(&str, &str)> {
     let fits = |text: &str, length: usize| {
         text.len() == length && text.bytes().all(|b| b.is_ascii_digit() || b.is_ascii_lowercase())
     };
-    // Upstream's secrets have 16 characters; longer ones carry more entropy and are as good.
+    // Upstream's secrets have 16 characters. Longer ones have more entropy and are also accepted.
     let long = secret.len() > 16 && secret.len() <= 64 && fits(secret, secret.len());
     (fits(id, 6) && (fits(secret, 16) || long)).then_some((id, secret))
 }
@@ -33,14 +34,14 @@ pub(crate) async fn user(server: &Server, token: &str) -> Option<UserInfo> {
     check(&object, id, secret, Timestamp::now())
 }
 
-/// The user whom the secret lets in, or `None`.
+/// Checks a token against its Secret and returns the user, or `None`.
 fn check(object: &Object, id: &str, secret: &str, now: Timestamp) -> Option<UserInfo> {
     let data = |key: &str| {
         let encoded = object.map_at("data")?.get(key)?.as_str()?;
         String::from_utf8(BASE64_STANDARD.decode(encoded).ok()?).ok()
     };
     let stored = data("token-secret")?;
-    // Digests, so that the time taken says nothing about the secret.
+    // Compare digests, so that timing reveals nothing about the secret.
     let same = Sha256::digest(&stored) == Sha256::digest(secret) && !stored.is_empty();
     let usable = object.str_at("type") == "bootstrap.kubernetes.io/token"
         && object.deletion_timestamp().is_none()

@@ -1,6 +1,6 @@
-//! Which CA vouches for a client certificate. TLS has verified it once, at the handshake; this tells client CA
-//! and front-proxy CA apart, and notices a certificate that expires during a long connection or a CA file that
-//! was replaced.
+//! Verifies a client certificate against one CA file. The TLS handshake has already verified it against all
+//! CAs; this check distinguishes the client CA from the front proxy CA, and notices an expired certificate or
+//! a replaced CA file during a long-lived connection.
 
 use std::collections::HashMap;
 use std::path::{Path, PathBuf};
@@ -16,12 +16,12 @@ use serve::Peer;
 
 use super::Error;
 
-/// How long a verdict about a certificate, and the CA file's time stamp, are believed.
-const BELIEVED: Duration = Duration::from_secs(10);
-/// Verdicts kept at most; the map is emptied when it is full.
-const KEPT: usize = 4096;
+/// How long a verification result and the CA file's modification time are cached.
+const CACHE_TTL: Duration = Duration::from_secs(10);
+/// Maximum number of cached results. A full cache is cleared.
+const CACHE_SIZE: usize = 4096;
 
-/// A CA file.
+/// A CA bundle that is reloaded when its file changes.
 pub(crate) struct Ca {
     path: PathBuf,
     state: Mutex<State>,
@@ -56,7 +56,7 @@ impl Ca {
         Ok(Self { path: path.into(), state: Mutex::new(state) })
     }
 
-    /// Whether the peer's chain of certificates ends at this CA now.
+    /// Whether the peer's certificate chain is currently valid and signed by this CA.
     pub(crate) fn trusts(&self, peer: &Peer) -> bool {
         let Some(((leaf, intermediates), identity)) = peer.certificates.split_first().zip(peer.identity())
         else {
@@ -66,12 +66,12 @@ impl Ca {
         let mut state = self.state.lock();
         self.refresh(&mut state);
         if let Some((at, verdict)) = state.verdicts.get(&key)
-            && at.elapsed() < BELIEVED
+            && at.elapsed() < CACHE_TTL
         {
             return *verdict;
         }
         let verdict = state.verifier.verify_client_cert(leaf, intermediates, UnixTime::now()).is_ok();
-        if state.verdicts.len() >= KEPT {
+        if state.verdicts.len() >= CACHE_SIZE {
             state.verdicts.clear();
         }
         state.verdicts.insert(key, (Instant::now(), verdict));
@@ -79,7 +79,7 @@ impl Ca {
     }
 
     fn refresh(&self, state: &mut State) {
-        if state.checked.elapsed() < BELIEVED {
+        if state.checked.elapsed() < CACHE_TTL {
             return;
         }
         state.checked = Instant::now();
@@ -94,7 +94,7 @@ impl Ca {
             }
             Err(error) => tracing::warn!(
                 error = &error as &dyn std::error::Error,
-                "the changed CA file is not usable, the old CAs stay"
+                "cannot reload the CA file, keeping the old CAs"
             ),
         }
     }
@@ -103,7 +103,7 @@ impl Ca {
         self.state.lock().roots.clone()
     }
 
-    /// Whether a CA key is in both files.
+    /// Whether both bundles contain a CA with the same public key.
     pub(crate) fn shares_a_root_with(&self, other: &Ca) -> bool {
         let (own, others) = (self.roots(), other.roots());
         own.roots.iter().any(|root| {

@@ -1,4 +1,5 @@
-//! Users whom a front proxy vouches for by headers. The headers of anybody else mean nothing.
+//! Request header authentication. The headers are trusted only from a peer with a front proxy client
+//! certificate.
 
 use std::collections::BTreeMap;
 
@@ -9,14 +10,14 @@ use super::{Error, UserInfo, certificate::Ca};
 use crate::flags::Flags;
 use crate::protocol::request::decode;
 
-/// The front proxies we believe.
+/// The CA, allowed names and headers of trusted front proxies.
 pub(crate) struct FrontProxy {
     ca: Ca,
     names: Vec<String>,
     headers: Headers,
 }
 
-/// Which headers carry what, in lower case.
+/// The configured header names, in lower case.
 struct Headers {
     user: Vec<String>,
     groups: Vec<String>,
@@ -38,7 +39,7 @@ impl FrontProxy {
         }))
     }
 
-    /// Their CA.
+    /// The CA that signs front proxy certificates.
     pub(crate) fn ca(&self) -> &Ca {
         &self.ca
     }
@@ -47,8 +48,8 @@ impl FrontProxy {
     pub(crate) fn user(&self, peer: &Peer, headers: &HeaderMap) -> Option<UserInfo> {
         let common_name = &peer.identity()?.common_name;
         let name = self.headers.first(headers, &self.headers.user)?;
-        let believed = self.names.is_empty() || self.names.contains(common_name);
-        (believed && self.ca.trusts(peer)).then(|| self.headers.user(name, headers))
+        let is_allowed = self.names.is_empty() || self.names.contains(common_name);
+        (is_allowed && self.ca.trusts(peer)).then(|| self.headers.user(name, headers))
     }
 
     /// Removes the headers that a front proxy may set.

@@ -1,7 +1,9 @@
-//! Tokens of other issuers, by OpenID Connect: people's ID tokens, tokens of other clusters and of build systems.
+//! Authenticates JWTs from external OpenID Connect issuers, such as identity providers, other clusters and CI
+//! systems.
 //!
-//! Keeps true: a user comes only from claims that one of the issuer's published keys has signed, for one of the
-//! configured audiences; no error holds a token.
+//! Invariants:
+//! - A user comes only from claims signed by one of the issuer's published keys, for a configured audience.
+//! - Errors never contain a token.
 
 mod claims;
 mod config;
@@ -26,16 +28,16 @@ use crate::flags::{
     config_file::{Configured, FileError},
 };
 
-/// Longer tokens are not looked at.
-const LONGEST: usize = 64 * 1024;
+/// Maximum token length, in bytes. Longer tokens are not parsed.
+const MAX_TOKEN: usize = 64 * 1024;
 
 /// Why the issuers cannot be used.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    /// Their file.
+    /// The `--authentication-config` file is unreadable or invalid.
     #[error(transparent)]
     File(#[from] FileError),
-    /// The --oidc flags.
+    /// The `--oidc-*` flags are invalid.
     #[error("{0}")]
     Flags(String),
 }
@@ -71,17 +73,17 @@ impl Issuers {
         self.loaded().anonymous.clone()
     }
 
-    /// The user of a token; `None` if it is of none of these issuers.
+    /// Authenticates a token. `None` if it is not from any of these issuers.
     pub(crate) async fn user(&self, token: &str) -> Option<Result<UserInfo, String>> {
         #[derive(Deserialize)]
         struct Claims {
             iss: String,
         }
         let loaded = self.loaded();
-        if loaded.issuers.is_empty() || token.len() > LONGEST {
+        if loaded.issuers.is_empty() || token.len() > MAX_TOKEN {
             return None;
         }
-        // Only to find the issuer, whose keys must then have signed it.
+        // The unverified claims only select the issuer, which then verifies the signature.
         let Claims { iss } = dangerous::insecure_decode_claims(token).ok()?;
         let issuer = loaded.issuers.iter().find(|issuer| issuer.keys.issuer == iss)?;
         let user = issuer.user(token).await;

@@ -1,7 +1,8 @@
-//! The service-account keys: signing and verifying tokens (JWT, ES256/ES384/RS256) and publishing the public
-//! halves. Pure but for reading the files once at start.
+//! The service account keys: signs and verifies tokens (JWT with ES256, ES384 or RS256) and publishes the
+//! public keys. The key files are read once, at startup.
 //!
-//! A token's algorithm is fixed by the key that verifies it, never by the token: `none` and HMAC do not exist.
+//! The verifying key determines the algorithm, never the token, so `none` and HMAC tokens are always
+//! rejected.
 
 use jsonwebtoken::jwk::{AlgorithmParameters, EllipticCurve, Jwk, PublicKeyUse, ThumbprintHash};
 use jsonwebtoken::{Algorithm, DecodingKey, EncodingKey, Header};
@@ -11,17 +12,17 @@ use serde_json::{Value, json};
 use super::{Error, bearer};
 use crate::flags::Flags;
 
-/// How far another master's clock may be ahead when its fresh token is checked.
+/// How many seconds the issuing server's clock may be ahead.
 const CLOCK_SKEW: i64 = 10;
-/// Longer tokens are not even looked at.
-const LONGEST: usize = 16 * 1024;
+/// Maximum token length, in bytes. Longer tokens are not parsed.
+const MAX_TOKEN: usize = 16 * 1024;
 
 /// The claims of a service-account token.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Claims {
     #[serde(deserialize_with = "one_or_many")]
     pub(crate) aud: Vec<String>,
-    /// Seconds since 1970.
+    /// Expiry, in Unix seconds.
     pub(crate) exp: i64,
     pub(crate) iat: i64,
     pub(crate) iss: String,
@@ -34,10 +35,11 @@ pub(crate) struct Claims {
     pub(crate) sub: String,
 }
 
-/// Who issued the tokens that live in Secrets, before tokens ended by themselves.
+/// The issuer of legacy Secret-based tokens.
 const LASTING_ISSUER: &str = "kubernetes/serviceaccount";
 
-/// The claims of a token that lives in a Secret of type `kubernetes.io/service-account-token`: no end, no audience.
+/// The claims of a legacy token, stored in a Secret of type `kubernetes.io/service-account-token`. It has no
+/// expiry and no audience.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Lasting {
     pub(crate) iss: String,
@@ -52,17 +54,17 @@ pub(crate) struct Lasting {
     pub(crate) uid: String,
 }
 
-/// A token of a service account whose signature is good.
+/// A service account token with a valid signature.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
 #[serde(untagged)]
 pub(crate) enum Token {
-    /// Good for a while, for somebody.
+    /// A token from a TokenRequest, with an expiry and audiences.
     Bound(Box<Claims>),
-    /// Good while its Secret holds it.
+    /// A legacy token, valid while its Secret contains it.
     Lasting(Lasting),
 }
 
-/// What the token is bound to.
+/// The `kubernetes.io` claim: the objects that the token is bound to.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Private {
     pub(crate) namespace: String,
@@ -73,12 +75,13 @@ pub(crate) struct Private {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) secret: Option<Ref>,
     pub(crate) serviceaccount: Ref,
-    /// When clients should have asked for a new one, for tokens that live longer than promised.
+    /// For a token with extended expiration: the originally requested expiry, by which clients should have
+    /// renewed it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) warnafter: Option<i64>,
 }
 
-/// One object.
+/// A reference to a bound object.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Ref {
     pub(crate) name: String,
@@ -157,21 +160,21 @@ impl Keys {
         Ok(())
     }
 
-    /// Signs; `None` without a signing key.
+    /// Signs a token; `None` without a signing key.
     pub(crate) fn sign(&self, claims: &Claims) -> Option<String> {
         let (id, algorithm, key) = self.signer.as_ref()?;
         let header = Header { typ: None, kid: Some(id.clone()), ..Header::new(*algorithm) };
         jsonwebtoken::encode(&header, claims, key).ok()
     }
 
-    /// A token that one of the keys signed. Says nothing about times, audience or issuer.
+    /// Verifies a token's signature. Does not check times, audience or issuer.
     pub(crate) fn verify(&self, token: &str) -> Option<Token> {
-        if token.len() > LONGEST {
+        if token.len() > MAX_TOKEN {
             return None;
         }
         let header = jsonwebtoken::decode_header(token).ok()?;
         let named = |key: &&PublicKey| header.kid.as_ref().is_none_or(|id| *id == key.id);
-        // Another implementation may number the same keys differently: a foreign id is no reason to refuse.
+        // Other implementations derive key IDs differently, so try all keys if the ID is unknown.
         let known = self.public.iter().any(|key| named(&key));
         let candidates = self.public.iter().filter(|key| !known || named(key));
         let mut candidates = candidates.filter(|key| key.algorithm == header.alg);
@@ -216,7 +219,7 @@ fn algorithm_of(jwk: &Jwk) -> Algorithm {
 }
 
 impl Lasting {
-    /// Whether it was issued as one, for the account that it names.
+    /// Whether the token has the legacy issuer, a subject that matches its account, and all required claims.
     pub(crate) fn is_consistent(&self) -> bool {
         self.iss == LASTING_ISSUER
             && self.sub == super::account_user(&self.namespace, &self.account)
@@ -224,7 +227,7 @@ impl Lasting {
     }
 }
 
-/// What is wrong with a token's times, issuer or audience; otherwise the audiences it is good for.
+/// Checks a token's issuer, times and audience. Returns the wanted audiences for which it is valid.
 pub(crate) fn check_claims(
     claims: &Claims,
     issuers: &[String],

@@ -1,4 +1,4 @@
-//! OIDC discovery: the documents with which others verify service-account tokens without asking this server.
+//! OIDC discovery documents, which let external systems verify service account tokens without a TokenReview.
 
 use axum::response::Response;
 use bytes::Bytes;

@@ -1,4 +1,4 @@
-//! Who makes a request, as the rest of the server sees it. Nothing here says how it was proved.
+//! The identity of a request's user, independent of the authentication method.
 
 use std::collections::BTreeMap;
 
@@ -7,35 +7,35 @@ use std::collections::BTreeMap;
 pub(crate) struct UserInfo {
     /// The user name, e.g. `kubernetes-admin`, `system:node:w1`, `system:serviceaccount:default:web`.
     pub(crate) name: String,
-    /// An identifier that stays with the user when the name is given to somebody else; may be empty.
+    /// A unique ID that distinguishes successive users of the same name; may be empty.
     pub(crate) uid: String,
     /// Groups, `system:authenticated` or `system:unauthenticated` included.
     pub(crate) groups: Vec<String>,
-    /// Facts from the authenticator, e.g. `authentication.kubernetes.io/pod-name`.
+    /// Additional attributes from the authenticator, e.g. `authentication.kubernetes.io/pod-name`.
     pub(crate) extra: BTreeMap<String, Vec<String>>,
 }
 
-/// Group of every user that proved who it is.
+/// The group of all authenticated users.
 pub(crate) const AUTHENTICATED: &str = "system:authenticated";
-/// Group of everybody else.
+/// The group of anonymous users.
 pub(crate) const UNAUTHENTICATED: &str = "system:unauthenticated";
-/// Group whose members may do anything, without asking RBAC.
+/// The group whose members bypass authorization.
 pub(crate) const MASTERS: &str = "system:masters";
 /// Group of nodes.
 pub(crate) const NODES: &str = "system:nodes";
-/// The name of a request without credentials.
+/// The user name of a request without credentials.
 pub(crate) const ANONYMOUS: &str = "system:anonymous";
 
 const NODE_PREFIX: &str = "system:node:";
 const ACCOUNT_PREFIX: &str = "system:serviceaccount:";
 
 impl UserInfo {
-    /// A request without credentials.
+    /// The user of a request without credentials.
     pub(crate) fn anonymous() -> Self {
         Self { name: ANONYMOUS.into(), groups: vec![UNAUTHENTICATED.into()], ..Self::default() }
     }
 
-    /// A user that proved to have this name and these groups.
+    /// An authenticated user with this name and these groups.
     pub(crate) fn authenticated(name: impl Into<String>, groups: Vec<String>) -> Self {
         let mut user = Self { name: name.into(), groups, ..Self::default() };
         user.mark_authenticated();
@@ -55,7 +55,8 @@ impl UserInfo {
         self.groups.iter().any(|own| own == group)
     }
 
-    /// If this is a node's own identity: the node's name (empty when a member of system:nodes has no node name).
+    /// The node name, if the user is in `system:nodes`. Empty if the user name lacks the `system:node:`
+    /// prefix.
     pub(crate) fn node(&self) -> Option<&str> {
         self.in_group(NODES).then(|| self.name.strip_prefix(NODE_PREFIX).unwrap_or_default())
     }

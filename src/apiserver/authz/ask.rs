@@ -1,30 +1,30 @@
-//! What authorizers are asked.
+//! The request attributes that authorizers evaluate.
 
 use crate::{authn::user::UserInfo, protocol::request::RequestInfo};
 use api::meta::selector::{FieldSelector, LabelSelector, Operator};
 use serde_json::{Value, json};
 
-/// What is asked for: a request's attributes, or those of an access review.
+/// The attributes of a request or of an access review.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Ask<'a> {
     pub(crate) verb: &'a str,
     pub(crate) is_resource: bool,
     pub(crate) path: &'a str,
     pub(crate) group: &'a str,
-    /// The API version; only webhooks look at it.
+    /// The API version. Only webhooks use it.
     pub(crate) version: &'a str,
     pub(crate) resource: &'a str,
     pub(crate) subresource: &'a str,
     pub(crate) namespace: &'a str,
     pub(crate) name: &'a str,
-    /// The field selector of a request for several objects as text.
+    /// The unparsed field selector of a list, watch or deletecollection request.
     pub(crate) field_selector: &'a str,
-    /// The label selector of a request for several objects as text.
+    /// The unparsed label selector of a list, watch or deletecollection request.
     pub(crate) label_selector: &'a str,
 }
 
 impl<'a> Ask<'a> {
-    /// What a request asks for.
+    /// The attributes of a request.
     pub(crate) fn of(info: &'a RequestInfo) -> Self {
         let selects = matches!(info.verb, "list" | "watch" | "deletecollection");
         let selector = |name| info.query.get(name).filter(|_| selects).unwrap_or_default();
@@ -43,12 +43,12 @@ impl<'a> Ask<'a> {
         }
     }
 
-    /// A verb on a named resource; fill in the rest with `..`.
+    /// A verb on a resource. Set other fields with struct update syntax.
     pub(crate) fn resource(verb: &'a str, group: &'a str, resource: &'a str) -> Self {
         Self { verb, is_resource: true, group, resource, ..Self::default() }
     }
 
-    /// The value a field selector demands of a field, if it demands one exactly.
+    /// The value that the field selector requires `field` to equal, if any.
     pub(crate) fn selects(&self, field: &str) -> Option<&'a str> {
         self.field_selector.split(',').find_map(|term| {
             let (name, value) = term.split_once('=')?;
@@ -57,7 +57,7 @@ impl<'a> Ask<'a> {
         })
     }
 
-    /// The same as the `spec` of a SubjectAccessReview, with all texts, be they empty.
+    /// The attributes as the `spec` of a SubjectAccessReview. Empty strings are included.
     pub(crate) fn spec(&self, user: &UserInfo) -> Value {
         let mut spec =
             json!({"user": user.name, "groups": user.groups, "uid": user.uid, "extra": user.extra});
@@ -80,7 +80,8 @@ impl<'a> Ask<'a> {
     }
 }
 
-/// The requirements of a field selector; none of one that cannot be read, which asks for more.
+/// The requirements of a field selector. An invalid selector yields none, which is safe: it requests broader
+/// access.
 fn fields(selector: &str) -> Vec<Value> {
     let parsed = FieldSelector::parse(selector).unwrap_or_default();
     let operator = |equal| if equal { "In" } else { "NotIn" };
@@ -90,7 +91,7 @@ fn fields(selector: &str) -> Vec<Value> {
         .collect()
 }
 
-/// The same of a label selector, without comparisons of numbers, which reviews do not have.
+/// The requirements of a label selector, except `>` and `<`, which a SubjectAccessReview cannot express.
 fn labels(selector: &str) -> Vec<Value> {
     let parsed = LabelSelector::parse(selector).unwrap_or_default();
     let requirement = |one: &api::meta::selector::Requirement| {

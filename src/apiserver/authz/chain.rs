@@ -1,4 +1,4 @@
-//! The configured authorizers in their order, and the file that may change them.
+//! The ordered list of authorizers, and its reload from `--authorization-config`.
 
 use super::{
     config::{self, Mode, Step},
@@ -19,20 +19,20 @@ use parking_lot::RwLock;
 /// Why the authorizers cannot be used.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    /// Their file.
+    /// The `--authorization-config` file is unreadable or invalid.
     #[error(transparent)]
     File(#[from] FileError),
-    /// The kubeconfig of the webhook by flags.
+    /// The kubeconfig in `--authorization-webhook-config-file` is unreadable or invalid.
     #[error("--authorization-webhook-config-file: cannot use {}", path.display())]
     Webhook {
         /// The file.
         path: PathBuf,
-        /// The fault in the file.
+        /// The cause.
         source: Box<dyn std::error::Error + Send + Sync>,
     },
 }
 
-/// The authorizers.
+/// The authorizers, in order.
 pub(crate) struct Chain {
     file: Option<PathBuf>,
     steps: RwLock<Arc<[Step]>>,
@@ -56,7 +56,8 @@ impl Chain {
         self.steps.read().clone()
     }
 
-    /// Uses other webhooks, and another order. The rest stays: a typing error does not take everybody's rights.
+    /// Applies a reloaded configuration. It may change webhooks and the order, but not the set of built-in
+    /// authorizers, so that a typo cannot lock all users out.
     fn replace(&self, steps: Vec<Step>) -> Result<(), String> {
         let builtin = |steps: &[Step]| -> BTreeSet<_> {
             let builtin = steps.iter().filter_map(|step| match step.mode {

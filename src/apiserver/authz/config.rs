@@ -33,19 +33,19 @@ const FILE: Kind = Kind {
     name: "AuthorizationConfiguration",
 };
 
-/// How long permissions of a webhook are kept unless the configuration says so.
+/// Default TTL of a webhook's cached "authorized" responses.
 const AUTHORIZED: Duration = Duration::from_secs(300);
-/// The same of its other answers.
+/// Default TTL of a webhook's cached "unauthorized" responses.
 const UNAUTHORIZED: Duration = Duration::from_secs(30);
-/// Longest time limit of a webhook, which one by flags has.
-const SLOWEST: Duration = Duration::from_secs(30);
-/// Conditions of a webhook, at most.
+/// Maximum timeout of a webhook, and the timeout of a webhook configured by flags.
+const MAX_TIMEOUT: Duration = Duration::from_secs(30);
+/// Maximum number of matchConditions per webhook.
 const CONDITIONS: usize = 64;
 
 /// One of the authorizers.
 pub(super) struct Step {
     pub(super) mode: Mode<Webhook>,
-    /// How often it has allowed, and denied.
+    /// The counters of allowed and denied requests.
     pub(super) counters: [Counter; 2],
 }
 
@@ -71,7 +71,7 @@ const BUILTIN: [(&str, Builtin); 4] = [
     ("AlwaysDeny", Builtin::AlwaysDeny),
 ];
 
-/// An authorizer as it is configured.
+/// A validated authorizer configuration, before a webhook's kubeconfig is read.
 struct Plan {
     name: String,
     kind: &'static str,
@@ -140,7 +140,7 @@ pub(super) async fn load(path: &Path, counts: &Counts) -> Result<Vec<Step>, File
     Ok(steps)
 }
 
-/// The authorizers of the flags.
+/// Builds the authorizers from the flags.
 pub(super) async fn from_flags(
     flags: &AuthorizationFlags,
     counts: &Counts,
@@ -163,7 +163,7 @@ fn by_flags(flags: &AuthorizationFlags) -> Settings {
     Settings {
         file: flags.authorization_webhook_config_file.clone().unwrap_or_default(),
         version: format!("{GROUP}/{version}"),
-        timeout: SLOWEST,
+        timeout: MAX_TIMEOUT,
         authorized: flags.authorization_webhook_cache_authorized_ttl.unwrap_or(AUTHORIZED),
         unauthorized: flags.authorization_webhook_cache_unauthorized_ttl.unwrap_or(UNAUTHORIZED),
         denies_failures: false,
@@ -194,7 +194,7 @@ fn read(text: &str) -> Result<Vec<Plan>, String> {
     Ok(plans)
 }
 
-/// An authorizer that comes after others.
+/// Validates an authorizer. `others` are the authorizers before it.
 fn plan(one: Authorizer, others: &[Plan]) -> Result<Plan, String> {
     let Authorizer { r#type: kind, name, webhook } = one;
     if let Some(why) = name::dns1123_subdomain(&name).first() {
@@ -205,9 +205,9 @@ fn plan(one: Authorizer, others: &[Plan]) -> Result<Plan, String> {
     }
     let (kind, mode) = match (BUILTIN.iter().find(|(known, _)| *known == kind), webhook) {
         (Some((kind, _)), _) if others.iter().any(|other| other.kind == *kind) => {
-            return Err(format!("type: {kind} is there already, only {WEBHOOK} may be repeated"));
+            return Err(format!("type: {kind} is already configured, only {WEBHOOK} may be repeated"));
         }
-        (Some((kind, _)), Some(_)) => return Err(format!("webhook: an authorizer of type {kind} has none")),
+        (Some((kind, _)), Some(_)) => return Err(format!("webhook: not allowed for type {kind}")),
         (Some((kind, one)), None) => (*kind, Mode::Builtin(*one)),
         (None, _) if kind != WEBHOOK => {
             let known = BUILTIN.map(|(known, _)| known).join(", ");
@@ -227,8 +227,10 @@ fn settings(from: Remote) -> Result<Settings, String> {
         (_, true) => usual,
         (_, false) => given,
     };
-    if from.timeout.is_zero() || from.timeout > SLOWEST {
-        return Err(format!("timeout: it is required, and must be greater than 0s and at most {SLOWEST:?}"));
+    if from.timeout.is_zero() || from.timeout > MAX_TIMEOUT {
+        return Err(format!(
+            "timeout: it is required, and must be greater than 0s and at most {MAX_TIMEOUT:?}"
+        ));
     }
     let version =
         one_of("subjectAccessReviewVersion", &from.subject_access_review_version, &["v1", "v1beta1"])?;
@@ -259,7 +261,7 @@ fn kubeconfig(from: Connection) -> Result<PathBuf, String> {
     match (from.r#type.as_str(), from.kube_config_file) {
         ("KubeConfigFile", Some(file)) if file.is_absolute() => Ok(file),
         ("KubeConfigFile", _) => Err("kubeConfigFile: an absolute path is required".into()),
-        // It would call this server itself.
+        // The webhook would be this API server itself.
         ("InClusterConfig", _) => {
             Err("type: InClusterConfig is not allowed for kube-apiserver, expected KubeConfigFile".into())
         }
@@ -329,7 +331,7 @@ mod tests {
     const WEBHOOK: &str = "{type: Webhook, name: w, webhook: {timeout: 3s, subjectAccessReviewVersion: v1, \
         failurePolicy: Deny, connectionInfo: {type: KubeConfigFile, kubeConfigFile: /w.conf}}}";
 
-    /// The settings of a webhook with more fields.
+    /// Parses a webhook with the additional fields `more`.
     fn webhook(more: &str) -> Result<Settings, String> {
         let one = WEBHOOK.replace("}}}", &format!("}}, {more}}}}}"));
         let mode = read(&format!("{HEAD}authorizers: [{one}]"))?.remove(0).mode;
@@ -379,10 +381,13 @@ mod tests {
         check("", "at least one authorization mode");
         check("{type: RBAC}", "authorizers[0].name: \"\" is invalid");
         check("{type: ABAC, name: a}", "type: \"ABAC\" is not supported, expected Webhook, Node, RBAC");
-        check("{type: RBAC, name: a}, {type: RBAC, name: b}", "authorizers[1].type: RBAC is there already");
+        check(
+            "{type: RBAC, name: a}, {type: RBAC, name: b}",
+            "authorizers[1].type: RBAC is already configured",
+        );
         check("{type: RBAC, name: a}, {type: Node, name: a}", "authorizers[1].name: \"a\" is taken");
         check("{type: Webhook, name: a}", "webhook: it is required");
-        check(&WEBHOOK.replace("type: Webhook", "type: RBAC"), "an authorizer of type RBAC has none");
+        check(&WEBHOOK.replace("type: Webhook", "type: RBAC"), "webhook: not allowed for type RBAC");
         check(&WEBHOOK.replace("timeout: 3s, ", ""), "webhook.timeout: it is required");
         check(&WEBHOOK.replace("3s", "31s"), "at most 30s");
         check(&WEBHOOK.replace("3s", "3 s"), "invalid duration");

@@ -30,7 +30,7 @@ struct Condition {
     name: String,
 }
 
-/// The metrics.
+/// Counters and latencies of authorization decisions and webhooks.
 #[derive(Clone)]
 pub(crate) struct Counts {
     decisions: Family<Decided, Counter>,
@@ -58,7 +58,7 @@ impl Default for Counts {
 }
 
 impl Counts {
-    /// Adds them to a server's metrics.
+    /// Registers the metrics.
     pub(crate) fn register(&self, registry: &mut Registry) {
         // The library adds `_total` to counters.
         registry.register(
@@ -93,7 +93,7 @@ impl Counts {
         );
     }
 
-    /// The counters of what an authorizer allows and denies.
+    /// An authorizer's counters of allowed and denied requests.
     pub(super) fn decisions(&self, kind: &'static str, name: &str) -> [Counter; 2] {
         ["allowed", "denied"].map(|decision| {
             let labels = Decided { r#type: kind, name: name.to_owned(), decision };
@@ -101,7 +101,7 @@ impl Counts {
         })
     }
 
-    /// Notes a request to a webhook. `fails_open` says that other authorizers decide if it failed.
+    /// Records a webhook call. `fails_open` is whether later authorizers decide after a failure.
     pub(super) fn asked(&self, name: &str, result: &'static str, took: Duration, fails_open: bool) {
         let labels = Asked { name: name.to_owned(), result };
         self.evaluations.get_or_create(&labels).inc();
@@ -111,7 +111,8 @@ impl Counts {
         }
     }
 
-    /// Notes that matchConditions kept a request from a webhook: as they do not hold, or could not be evaluated.
+    /// Records that a webhook was skipped because its matchConditions were false or, with `failed`, could not
+    /// be evaluated.
     pub(super) fn excluded(&self, name: &str, failed: bool) {
         let labels = Condition { r#type: "Webhook", name: name.to_owned() };
         let counters = if failed { &self.errors } else { &self.exclusions };

@@ -1,8 +1,9 @@
-//! The Node authorizer: a node may read what pods bound to it need, and write its own Node, Lease and CSINode.
+//! The Node authorizer: a node may read the objects that its pods need, and write its own Node, Lease and
+//! CSINode.
 //!
-//! The graph node → pod → object is not kept but walked: a question names one object, and only pods of that
-//! object's namespace can lead to it. What a node may do at all is [`NODE`]; what it may *write into*
-//! its objects is admission's (`admission/node_restriction.rs`).
+//! The graph node → pod → object is not stored but walked per request: a request names one object, and only
+//! pods in that object's namespace can refer to it. [`NODE`] lists a node's overall permissions.
+//! `admission/node_restriction.rs` restricts the content of its writes.
 
 use std::sync::Arc;
 
@@ -14,13 +15,13 @@ use crate::authn::UserInfo;
 use crate::bootstrap::{cluster_roles::NODE, policy::RuleRow};
 use crate::server::Server;
 
-/// What the authorizer reads; the watch cache, or a test's objects.
+/// The objects that the authorizer reads: the watch cache, or a test fixture.
 pub(crate) trait View {
     /// An object of a built-in resource.
     fn get(&self, group: &str, plural: &str, namespace: &str, name: &str) -> Option<Arc<Object>>;
     /// Whether a pod is bound to a node.
     fn is_bound(&self, node: &str, namespace: &str, name: &str) -> bool;
-    /// Pods of a node in a namespace; in all when it is empty.
+    /// The pods of a node in a namespace, or in all namespaces if it is empty.
     fn pods(&self, node: &str, namespace: &str) -> Box<dyn Iterator<Item = Object>>;
 }
 
@@ -32,13 +33,14 @@ impl View for Cached<'_> {
         self.0.cached_get(self.0.catalog().stored(group, plural)?, namespace, name)
     }
 
-    /// The pod is not parsed: kubelets ask for each of theirs.
+    /// Does not parse the pod, because kubelets request each of their pods.
     fn is_bound(&self, node: &str, namespace: &str, name: &str) -> bool {
         let pod = self.0.cache().get(&self.0.resource("", "pods"), namespace, name);
         pod.is_some_and(|pod| pod.field("spec.nodeName") == node)
     }
 
-    /// Each is parsed when its turn comes, and not kept: the nodes' requests together would keep every pod of the cluster.
+    /// Parses pods lazily and does not cache them, or the nodes' requests would keep every pod parsed in
+    /// memory.
     fn pods(&self, node: &str, namespace: &str) -> Box<dyn Iterator<Item = Object>> {
         let (mut pods, _) = self.0.cache().list(&self.0.resource("", "pods"), namespace);
         pods.retain(|pod| pod.field("spec.nodeName") == node);
@@ -54,7 +56,7 @@ fn no(reason: impl Into<String>) -> Verdict {
     Verdict::no_opinion(reason)
 }
 
-/// Decides for nodes; has no opinion about anybody else.
+/// Authorizes nodes. Has no opinion about other users.
 pub(crate) fn authorize(view: &dyn View, user: &UserInfo, ask: &Ask<'_>) -> Verdict {
     let Some(node) = user.node() else { return no("") };
     if node.is_empty() {
@@ -131,7 +133,8 @@ fn reaches(view: &dyn View, node: &str, ask: &Ask<'_>) -> bool {
     }
 }
 
-/// Pods bound to the node whose references count: a mirror pod's do not, the node made it up itself.
+/// The pods bound to the node, except mirror pods: the node creates those itself, so they must not grant
+/// access.
 fn bound(view: &dyn View, node: &str, namespace: &str) -> impl Iterator<Item = Object> + use<> {
     view.pods(node, namespace).filter(|pod| pod.annotation("kubernetes.io/config.mirror").is_none())
 }
@@ -146,8 +149,8 @@ fn volume_reaches(view: &dyn View, node: &str, volume: &str) -> bool {
     !claim.is_empty() && pod_refers(view, node, namespace, Kind::Claim, claim)
 }
 
-/// Whether a volume of the node's pods needs a Secret. Anyone can name any volume in a claim: only the volume's own
-/// `claimRef` binds it.
+/// Whether a PersistentVolume used by the node's pods needs the Secret. A claim can name any volume, so only
+/// the volume's `claimRef` proves the binding.
 fn volume_refers(view: &dyn View, node: &str, namespace: &str, secret: &str) -> bool {
     let volume_of = |pod: &Object, name: &str| {
         let claim = view.get("", "persistentvolumeclaims", pod.namespace(), name)?;
@@ -191,7 +194,7 @@ fn lease(node: &str, ask: &Ask<'_>) -> Verdict {
     if ask.namespace != "kube-node-lease" {
         return no("can only access leases in the \"kube-node-lease\" system namespace");
     }
-    // The name of a new lease is in its body: NodeRestriction looks at it.
+    // The name of a new Lease is in the request body; NodeRestriction checks it.
     if ask.verb != "create" && ask.name != node {
         return no("can only access node lease with the same name as the requesting node");
     }
@@ -217,7 +220,7 @@ fn resource_slice(view: &dyn View, node: &str, ask: &Ask<'_>) -> Verdict {
         return no("cannot authorize ResourceSlice subresources");
     }
     match ask.verb {
-        // The node of a new slice is in its body: NodeRestriction checks it.
+        // The node of a new slice is in the request body; NodeRestriction checks it.
         "create" => yes(),
         "get" | "update" | "patch" | "delete" if reaches(view, node, ask) => yes(),
         "get" | "update" | "patch" | "delete" => unrelated(node),

@@ -1,7 +1,6 @@
-//! RBAC: roles and bindings as an index from subject to rules.
+//! The RBAC authorizer: an index from subject to rules, built from roles and bindings.
 //!
-//! The index is a pure function of the four kinds' objects; it is built again when one of them has changed in
-//! the watch cache (their versions there say so), and shared by all requests until then.
+//! All requests share the index. It is rebuilt when any of the four RBAC kinds changes in the watch cache.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -17,7 +16,7 @@ use crate::watchcache::Derived;
 const GROUP: &str = "rbac.authorization.k8s.io";
 const KINDS: [&str; 4] = ["roles", "clusterroles", "rolebindings", "clusterrolebindings"];
 
-/// The index for what the watch cache holds now.
+/// The index for the current contents of the watch cache.
 #[derive(Default)]
 pub(crate) struct Rbac(Derived<Index, 4>);
 
@@ -33,12 +32,12 @@ impl Rbac {
 /// Rules granted to one subject by one binding.
 #[derive(Debug)]
 struct Grant {
-    /// Where it holds; `None` everywhere.
+    /// The namespace in which the grant applies; `None` for cluster-wide.
     namespace: Option<String>,
     rules: Option<Arc<Vec<Rule>>>,
     /// `ClusterRoleBinding "x" of ClusterRole "y" to User "z"`.
     through: String,
-    /// What is wrong when `rules` is `None`.
+    /// The error message for a missing role, used when `rules` is `None`.
     missing: String,
 }
 
@@ -98,7 +97,7 @@ impl Index {
         own.chain(groups).map(Arc::as_ref).filter(holds)
     }
 
-    /// Whether a binding allows it; the reason says which.
+    /// Allows the request if a binding grants it. The reason names the binding.
     pub(crate) fn authorize(&self, user: &UserInfo, ask: &Ask<'_>) -> Verdict {
         let mut missing = Vec::new();
         for grant in self.grants(user, ask.namespace) {
@@ -118,7 +117,7 @@ impl Index {
         })
     }
 
-    /// All rules that hold for the user in the namespace, and the roles that could not be found.
+    /// All rules that apply to the user in the namespace, and an error for each missing role.
     pub(crate) fn rules_of(&self, user: &UserInfo, namespace: &str) -> (Vec<Arc<Vec<Rule>>>, Vec<String>) {
         let mut rules = Vec::new();
         let mut missing = Vec::new();
@@ -132,7 +131,7 @@ impl Index {
     }
 }
 
-/// The rules of a Role or ClusterRole; one that cannot be read grants nothing.
+/// The rules of a Role or ClusterRole. A malformed rule grants nothing.
 pub(crate) fn rules_in(role: &Object) -> Vec<Rule> {
     let rules = role.get("rules").and_then(Value::as_array);
     let read = |rule: &Value| serde_json::from_value(rule.clone()).unwrap_or_default();
@@ -150,7 +149,7 @@ fn through(binding: &Object, role_kind: &str, role: &str, subject: &str) -> Stri
     }
 }
 
-/// Whether the subject is a group, the name to match, and how reasons show it.
+/// Returns whether the subject is a group, the name to match, and its description for reasons.
 fn subject_of(subject: &Value, binding_namespace: &str) -> Option<(bool, String, String)> {
     let text = |field: &str| subject.get(field).and_then(Value::as_str).unwrap_or_default();
     let name = text("name");

@@ -1,5 +1,5 @@
-//! What a pod refers to: secrets, config maps, claims. The edges of the Node authorizer's graph, and what
-//! NodeRestriction forbids in a mirror pod. Pure.
+//! The objects that a pod refers to, such as Secrets, ConfigMaps and claims. These are the edges of the Node
+//! authorizer's graph; NodeRestriction forbids them in mirror pods.
 
 use api::Object;
 use serde_json::Value;
@@ -16,7 +16,7 @@ pub(crate) enum Kind {
 
 const CONTAINERS: [&str; 3] = ["spec.containers", "spec.initContainers", "spec.ephemeralContainers"];
 
-/// (volume field, field in it that names a secret).
+/// Volume sources that name a Secret, with the path to the name.
 const SECRET_VOLUMES: &[(&str, &[&str])] = &[
     ("secret", &["secretName"]),
     ("azureFile", &["secretName"]),
@@ -37,7 +37,7 @@ pub(crate) fn refers(pod: &Object, kind: Kind, name: &str) -> bool {
     found
 }
 
-/// Whether the pod refers to anything at all, its service account included.
+/// The kind of the pod's first reference to any object, including its service account.
 pub(crate) fn refers_to_something(pod: &Object) -> Option<Kind> {
     let mut first = None;
     visit(pod, &mut |kind, _| first = first.or(Some(kind)));
@@ -115,8 +115,9 @@ fn text<'a>(value: &'a Value, path: &[&str]) -> &'a str {
     path.iter().try_fold(value, |value, field| value.get(field)).and_then(Value::as_str).unwrap_or_default()
 }
 
-/// The Secrets of a PersistentVolume that a kubelet needs, and whether the claim's namespace is the default for their
-/// own. `controllerPublishSecretRef` and `controllerExpandSecretRef` are for the CSI driver's controller alone.
+/// The Secret references of a PersistentVolume that a kubelet needs, and whether their namespace defaults to
+/// the claim's. `controllerPublishSecretRef` and `controllerExpandSecretRef` are only for the CSI driver's
+/// controller.
 const VOLUME_SECRETS: &[(&str, bool)] = &[
     ("spec.cephfs.secretRef", true),
     ("spec.cinder.secretRef", false),

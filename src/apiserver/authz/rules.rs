@@ -1,7 +1,7 @@
-//! One RBAC policy rule: what it allows, and whether a set of rules covers another.
+//! RBAC policy rules: whether a rule allows a request, and whether a set of rules covers another.
 //!
-//! Pure: knows neither users nor bindings (those are in `rbac.rs`) nor where rules come from.
-//! The semantics are those of `rbac.authorization.k8s.io/v1 PolicyRule`.
+//! The semantics are those of `rbac.authorization.k8s.io/v1 PolicyRule`. Users and bindings are handled in
+//! `rbac.rs`.
 
 use serde::Deserialize;
 
@@ -43,7 +43,7 @@ impl Rule {
             && (self.resource_names.is_empty() || any(&self.resource_names, |name| name == ask.name))
     }
 
-    /// The rule cut into pieces of one verb, group, resource and name each.
+    /// Splits the rule into single permissions of one verb, group, resource and name each.
     fn pieces(&self) -> impl Iterator<Item = Piece<'_>> {
         let urls = self
             .verbs
@@ -65,7 +65,7 @@ impl Rule {
     }
 }
 
-/// The smallest thing a rule can grant.
+/// A single permission.
 #[derive(Clone, Copy, Debug)]
 enum Piece<'a> {
     Resource { verb: &'a str, group: &'a str, resource: &'a str, name: Option<&'a str> },
@@ -90,7 +90,7 @@ fn resource_matches(rule: &str, resource: &str, subresource: &str) -> bool {
     }
 }
 
-/// Whether one rule grants the piece. A wildcard is covered only by a wildcard.
+/// Whether one rule grants the permission. A wildcard is covered only by a wildcard.
 fn grants(rule: &Rule, piece: Piece<'_>) -> bool {
     let has = |list: &[String], wanted: &str| any(list, |item| item == "*" || item == wanted);
     match piece {
@@ -112,7 +112,7 @@ fn url_covers(owned: &str, wanted: &str) -> bool {
     owned == wanted || owned.strip_suffix('*').is_some_and(|prefix| wanted.starts_with(prefix))
 }
 
-/// The rules of `wanted` that `owned` does not cover completely: what an author would gain by writing them.
+/// The rules of `wanted` that `owned` does not fully cover. Granting them would be a privilege escalation.
 pub(crate) fn missing<'a>(owned: &[Rule], wanted: &'a [Rule]) -> Vec<&'a Rule> {
     let covered = |rule: &Rule| rule.pieces().all(|piece| owned.iter().any(|rule| grants(rule, piece)));
     wanted.iter().filter(|rule| !covered(rule)).collect()

@@ -1,7 +1,9 @@
-//! An authorizer outside of this server, which gets a SubjectAccessReview by HTTP and returns its verdict.
+//! The webhook authorizer: posts a SubjectAccessReview to a remote service.
 //!
-//! Keeps true: a verdict takes no longer than `timeout`; whatever the service does, the result is its verdict or that of
-//! failurePolicy; answers that failed are not kept.
+//! Invariants:
+//! - A decision takes at most `timeout`.
+//! - If the call fails in any way, failurePolicy decides.
+//! - Failures are not cached.
 
 mod cache;
 mod review;
@@ -24,10 +26,10 @@ use std::{
 
 /// Size limit of a response, bytes.
 const LIMIT: usize = 3 << 20;
-/// Pause before a request is repeated, once, for a service that restarts.
+/// Delay before the single retry, which covers a restart of the service.
 const PAUSE: Duration = Duration::from_millis(100);
 
-/// A webhook as it is configured.
+/// The configuration of a webhook.
 #[derive(Debug)]
 pub(super) struct Settings {
     /// The kubeconfig that names the service.
@@ -35,16 +37,16 @@ pub(super) struct Settings {
     /// `authorization.k8s.io/v1` or `…/v1beta1`.
     pub(super) version: String,
     pub(super) timeout: Duration,
-    /// How long permissions are kept.
+    /// TTL of cached "authorized" responses.
     pub(super) authorized: Duration,
-    /// How long other answers are kept.
+    /// TTL of cached "unauthorized" responses.
     pub(super) unauthorized: Duration,
     /// Whether failurePolicy is Deny.
     pub(super) denies_failures: bool,
     pub(super) conditions: Conditions,
 }
 
-/// A webhook.
+/// A webhook's client and response cache.
 pub(super) struct Webhook {
     name: String,
     settings: Settings,
@@ -64,7 +66,7 @@ impl Webhook {
         Ok(Self { name, settings, remote, cache: Cache::default(), counts })
     }
 
-    /// The verdict on a request with this spec of a SubjectAccessReview.
+    /// Authorizes a request, given as the spec of a SubjectAccessReview.
     pub(super) async fn authorize(&self, spec: Value) -> Verdict {
         match self.settings.conditions.hold(&[("request", &spec)]) {
             Ok(true) => {}
@@ -75,7 +77,8 @@ impl Webhook {
             Err(why) => {
                 self.counts.excluded(&self.name, true);
                 let failed = self.failed(&format!("matchConditions: {why}"));
-                // One that was not to be asked for certain has not failed either.
+                // Unless failurePolicy is Deny, skip the webhook without reporting an error: it may not have
+                // applied anyway.
                 return if self.settings.denies_failures { failed } else { Verdict::default() };
             }
         }
@@ -108,7 +111,7 @@ impl Webhook {
         let (result, answer) = match tokio::time::timeout(timeout, self.exchange(body)).await {
             Ok(Ok(verdict)) => ("success", Ok(verdict)),
             Ok(Err(why)) => ("error", Err(why)),
-            Err(_) => ("timeout", Err(format!("it does not answer within {timeout:?}"))),
+            Err(_) => ("timeout", Err(format!("no response within {timeout:?}"))),
         };
         self.counts.asked(&self.name, result, begun.elapsed(), !denies_failures);
         answer
@@ -122,7 +125,7 @@ impl Webhook {
         }
         let response = answer.map_err(|(why, _)| why)?.into_body();
         let response = Limited::new(response, LIMIT).collect().await;
-        let response = response.map_err(|error| format!("its answer ends early: {error}"))?;
+        let response = response.map_err(|error| format!("cannot read the response: {error}"))?;
         review::read(&response.to_bytes(), &self.settings.version)
     }
 }

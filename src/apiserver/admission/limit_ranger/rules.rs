@@ -39,7 +39,7 @@ pub(super) fn fill(pod: &mut Object, ranges: &[Arc<Object>]) {
     }
 }
 
-/// Sets the defaults of one limit on a container; returns what the annotation says of them.
+/// Applies one limit's defaults to a container. Returns the notes for the annotation.
 fn fill_container(container: &mut Json, what: &str, limit: &Json) -> Vec<String> {
     let name = container.get("name").and_then(Value::as_str).unwrap_or_default().to_owned();
     let defaults = [("defaultRequest", "requests", "request"), ("default", "limits", "limit")];
@@ -100,7 +100,8 @@ fn check(limit: &Json, kind: &str, [requests, limits]: &[Amounts; 2], mistakes: 
     }
 }
 
-/// A minimum requires the first amount of `asked` to be set (the request), a maximum the last (the limit).
+/// Checks `min` and `max`. A minimum requires the first entry of `asked` (the request) to be set, a maximum
+/// the last (the limit).
 fn check_bounds(limit: &Json, kind: &str, asked: &[(&str, &Amounts)], mistakes: &mut Vec<String>) {
     for (name, least) in amounts_of(limit, "min") {
         let asked: Vec<_> = asked.iter().map(|(what, amounts)| (*what, amounts.get(&name))).collect();

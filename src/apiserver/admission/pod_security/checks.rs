@@ -1,4 +1,4 @@
-//! The checks of the levels, as Kubernetes' Pod Security Standards have them, in the order of its messages.
+//! The checks of the Pod Security Standards, in the order in which Kubernetes reports them.
 
 use super::{
     pod::{Json, Offenders, Pod, items, map, named, plural, quoted, security, text},
@@ -7,22 +7,22 @@ use super::{
 use serde_json::Value;
 use std::collections::BTreeSet;
 
-/// What a pod does that a level forbids.
+/// A violation of one check.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Violation {
-    /// In a few words.
+    /// A short summary.
     pub(super) reason: String,
-    /// Which containers, which values.
+    /// The offending containers and values.
     pub(super) detail: String,
 }
 
-/// The last version that changed a check: later ones and the latest are the same.
+/// The last minor version that changed a check. Later versions and `latest` behave the same.
 const NEWEST: u32 = 35;
 const ALWAYS: u32 = 0;
 const NEVER: u32 = u32::MAX;
 
-/// One check: its level, the versions (`v1.N`) that have it, and from which version on the restricted level has a
-/// stricter one in its place.
+/// One check: its level, the minor version that introduced it, and the minor version from which the
+/// restricted level replaces it with a stricter check.
 struct Check {
     level: Level,
     since: u32,
@@ -62,7 +62,7 @@ const CHECKS: &[Check] = &[
     restricted(19, seccomp_is_set),
 ];
 
-/// Everything that a pod does and `demand` forbids.
+/// All of a pod's violations of the level and version in `demand`.
 pub(super) fn violations(pod: Pod<'_>, demand: Demand) -> Vec<Violation> {
     let minor = match demand.version {
         Version::Latest => NEWEST,
@@ -79,7 +79,7 @@ fn violation(reason: impl Into<String>, detail: impl Into<String>) -> Option<Vio
     Some(Violation { reason: reason.into(), detail: detail.into() })
 }
 
-/// The text of a value that is not among those allowed.
+/// A matcher that returns a value's text if it is not in `allowed`.
 fn other_than<'a>(allowed: &'a [&str]) -> impl Fn(&Value) -> Option<String> + 'a {
     move |value| {
         let text = value.as_str().unwrap_or_default();
@@ -91,7 +91,7 @@ fn is_true(value: &Value) -> Option<String> {
     (*value == Value::Bool(true)).then(String::new)
 }
 
-/// Before there was a field for it, annotations named the profile of each container.
+/// Checks the `appArmorProfile` fields and the older per-container annotations.
 fn app_armor(pod: Pod<'_>, _: u32) -> Option<Violation> {
     const ANNOTATION: &str = "container.apparmor.security.beta.kubernetes.io/";
     let found = Offenders::find(pod, "appArmorProfile", |profile| {
@@ -132,7 +132,7 @@ const USUAL_CAPABILITIES: [&str; 13] = [
     "SYS_CHROOT",
 ];
 
-/// The containers that add capabilities beyond those allowed, in the words of a detail.
+/// The violation detail for containers that add capabilities other than `allowed`.
 fn adds(pod: Pod<'_>, allowed: &[&str]) -> Option<String> {
     let extra = |container: &Json| -> Vec<String> {
         let added = security(container, "capabilities.add").and_then(Value::as_array);
@@ -199,7 +199,8 @@ fn uses(reason: &str, what: &str, names: &[&str], thing: &str, values: &str) -> 
     })
 }
 
-/// The kubelet asks, from the node's place in the network, whatever host a probe names.
+/// Forbids `host` in probes and lifecycle hooks, because the kubelet would connect to that host from the
+/// node's network.
 fn probed_hosts(pod: Pod<'_>, _: u32) -> Option<Violation> {
     let hosts = |container: &Json| -> Vec<String> {
         let probes = ["livenessProbe", "readinessProbe", "startupProbe"].map(|probe| map(container, probe));
@@ -320,7 +321,7 @@ fn must_set(containers: &[&str], reason: &str, what: &str) -> Option<Violation> 
     violation(reason, format!("pod or {who} must set securityContext.{what}"))
 }
 
-/// Sysctls that are the pod's own, and the version that first allowed them.
+/// The safe sysctls, each with the minor version that first allowed it.
 const SYSCTLS: &[(&str, u32)] = &[
     ("kernel.shm_rmid_forced", ALWAYS),
     ("net.ipv4.ip_local_port_range", ALWAYS),

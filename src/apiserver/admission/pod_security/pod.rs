@@ -1,4 +1,4 @@
-//! A pod as the checks see it: its containers of every sort, and who set a forbidden value.
+//! Helpers for the checks: access to a pod's containers and security contexts, and formatting of violations.
 
 use serde_json::{Map, Value};
 use std::collections::BTreeSet;
@@ -13,13 +13,13 @@ pub(super) struct Pod<'a> {
 }
 
 impl<'a> Pod<'a> {
-    /// All containers: those that run first, those that stay, those for debugging.
+    /// All containers: init, regular and ephemeral.
     pub(super) fn containers(self) -> impl Iterator<Item = &'a Json> {
         let lists = ["initContainers", "containers", "ephemeralContainers"];
         lists.into_iter().flat_map(move |list| items(self.spec, list))
     }
 
-    /// Whatever has a security context: the pod, then its containers.
+    /// The owners of security contexts: the pod's spec, then its containers.
     pub(super) fn contexts(self) -> impl Iterator<Item = &'a Json> {
         std::iter::once(self.spec).chain(self.containers())
     }
@@ -29,7 +29,8 @@ impl<'a> Pod<'a> {
         self.containers().filter(|container| f(container)).map(|container| text(container, "name")).collect()
     }
 
-    /// Whether root in the pod is nobody on the node.
+    /// Whether the pod runs in a user namespace (`hostUsers: false`), in which root is unprivileged on the
+    /// node.
     pub(super) fn has_users_of_its_own(self) -> bool {
         self.spec.get("hostUsers") == Some(&Value::Bool(false))
     }
@@ -74,7 +75,7 @@ pub(super) fn plural(what: &str, count: usize) -> String {
     if count == 1 { what.to_owned() } else { format!("{what}s") }
 }
 
-/// A value that the pod's security context, or those of its containers, must not have: who has it, and which.
+/// The forbidden values of one security context field, and whether the pod or which containers set them.
 pub(super) struct Offenders<'a> {
     pod: bool,
     containers: Vec<&'a str>,
@@ -82,7 +83,7 @@ pub(super) struct Offenders<'a> {
 }
 
 impl<'a> Offenders<'a> {
-    /// Looks at `path` of the security contexts; `bad` gives the text of a forbidden value.
+    /// Checks `path` in all security contexts. `bad` returns the text of a forbidden value.
     pub(super) fn find(pod: Pod<'a>, path: &str, bad: impl Fn(&Value) -> Option<String>) -> Self {
         let mut values = BTreeSet::new();
         let mut offends = |owner: &Json| {
@@ -96,7 +97,7 @@ impl<'a> Offenders<'a> {
         Self { pod: by_pod, containers, values }
     }
 
-    /// `pod and containers "a", "b"`, or nothing.
+    /// `pod and containers "a", "b"`, or `None` if there are no offenders.
     pub(super) fn who(&self) -> Option<String> {
         let containers = || named("container", &self.containers);
         match (self.pod, self.containers.is_empty()) {

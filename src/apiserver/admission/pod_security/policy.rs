@@ -1,5 +1,5 @@
-//! The policy of a namespace for its pods: a level and a version of it for each mode, from the labels
-//! `pod-security.kubernetes.io/…`.
+//! A namespace's PodSecurity policy: a level and a version for each mode, from its
+//! `pod-security.kubernetes.io/…` labels.
 
 use api::{
     Object,
@@ -18,7 +18,7 @@ pub(super) enum Level {
     Restricted,
 }
 
-/// The Kubernetes version whose definition of a level counts: `v1.N`, or the newest one.
+/// The Kubernetes version whose definition of a level applies: `v1.N` or `latest`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) enum Version {
     #[default]
@@ -26,15 +26,15 @@ pub(super) enum Version {
     Minor(u32),
 }
 
-/// A level as it was in a version.
+/// A level at a specific version.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Demand {
     pub(super) level: Level,
     pub(super) version: Version,
 }
 
-/// The levels of a namespace: a pod that violates `enforce` is refused, one that violates `warn` gives a warning, and one that
-/// violates `audit` an annotation in the audit log.
+/// The levels of a namespace. Violating `enforce` rejects the pod, `warn` adds a warning, and `audit` adds an
+/// audit annotation.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Policy {
     pub(super) enforce: Demand,
@@ -79,8 +79,8 @@ impl Version {
 }
 
 impl Policy {
-    /// The policy of a namespace, and the mistakes in its labels. What cannot be read is enforced as strictly as can
-    /// be, and not warned about.
+    /// The policy of a namespace, and the errors in its labels. An invalid `enforce` level counts as
+    /// restricted; an invalid `warn` or `audit` level as privileged.
     pub(super) fn of(namespace: &Object) -> (Self, Vec<FieldError>) {
         let mut errors = Vec::new();
         let mut level = |mode: &str| {
@@ -107,7 +107,7 @@ impl Policy {
         };
         let mut warned =
             Demand { level: warn.flatten().unwrap_or_default(), version: versions.1.unwrap_or_default() };
-        // Without a word about warnings they are about what is enforced, which workloads are not refused for.
+        // Without a `warn` label, warn at the enforced level, because `enforce` does not apply to workloads.
         if warn.is_none() && enforce.flatten().is_some_and(|level| level > Level::Privileged) {
             warned = Demand { level: enforced.level, version: versions.1.unwrap_or(enforced.version) };
         }

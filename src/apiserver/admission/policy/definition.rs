@@ -30,9 +30,9 @@ pub(super) struct Policy {
 /// A mutation by the type of its patch.
 #[derive(Debug)]
 pub(super) enum Mutation {
-    /// An expression that makes a configuration to merge.
+    /// An expression that returns an apply configuration to merge.
     ApplyConfiguration(Expression),
-    /// An expression that makes a list of patches.
+    /// An expression that returns a list of JSON Patch operations.
     JsonPatch(Expression),
 }
 
@@ -56,7 +56,7 @@ pub(super) struct Binding {
     pub(super) actions: Vec<String>,
 }
 
-/// Which objects a binding gives its policy as `params`.
+/// A binding's `paramRef`: the objects that its policy gets as `params`.
 #[derive(Debug)]
 pub(super) struct ParamRef {
     pub(super) name: String,

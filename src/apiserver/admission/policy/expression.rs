@@ -1,4 +1,4 @@
-//! Compiled expressions of a policy, and the variables that are evaluated for them. Pure.
+//! Compiles and evaluates the CEL expressions of a policy, including its composited `variables`.
 
 use super::source;
 use crate::cel::Program;
@@ -12,14 +12,14 @@ use std::{
     time::{Duration, Instant},
 };
 
-/// What expressions of policies may use, beside `variables`, and `params` where the policy has a `paramKind`.
+/// The CEL variables of every policy expression, besides `variables` and, with a `paramKind`, `params`.
 const INPUTS: [&str; 4] = ["object", "oldObject", "request", "namespaceObject"];
-/// The same for all but messages.
+/// The authorizer variables, available everywhere except in a messageExpression.
 const PERMISSIONS: [&str; 2] = [AUTHORIZER, REQUEST_RESOURCE];
 const PARAMS: &str = "params";
 const VARIABLES: &str = "variables";
 
-/// Time for all expressions of a policy in one request.
+/// Time limit for all expressions of a policy in one request.
 const LIMIT: Duration = Duration::from_secs(2);
 const EXHAUSTED: &str =
     "validation failed due to running out of cost budget, no further validation rules will be run";
@@ -52,7 +52,7 @@ impl Variables {
         known
     }
 
-    /// What matchConditions may use: everything but composited variables.
+    /// The variables available to matchConditions: all except composited variables.
     pub(crate) fn inputs(&self) -> Vec<&'static str> {
         INPUTS.into_iter().chain(self.has_params.then_some(PARAMS)).chain(PERMISSIONS).collect()
     }
@@ -67,7 +67,7 @@ impl Variables {
         self.compile_with(text, self.inputs())
     }
 
-    /// Compiles a messageExpression, which may not look at what somebody may do.
+    /// Compiles a messageExpression, which may not use `authorizer`.
     pub(crate) fn message(&self, text: &str) -> Expression {
         let inputs = self.inputs().into_iter().filter(|name| !PERMISSIONS.contains(name));
         self.compile_with(text, inputs.collect())
@@ -116,7 +116,7 @@ impl<'a> Evaluation<'a> {
     /// Evaluates an expression.
     ///
     /// # Errors
-    /// A message when it fails, or a variable that it needs.
+    /// When the expression, or a variable that it needs, fails to evaluate.
     pub(super) fn of(&mut self, expression: &Expression) -> Result<Value, String> {
         for position in self.needed(expression) {
             if !self.known.contains_key(&position) {
@@ -130,21 +130,21 @@ impl<'a> Evaluation<'a> {
         self.evaluate(expression)
     }
 
-    /// Positions of the variables that an expression uses, also through others, in the order of evaluation.
+    /// Positions of the variables that an expression uses, directly or indirectly, in evaluation order.
     fn needed(&self, expression: &Expression) -> Vec<usize> {
         let mut needed: Vec<bool> = vec![false; self.variables.composited.len()];
         expression.uses.iter().for_each(|position| needed[*position] = true);
         for position in (0..needed.len()).rev().filter(|_| !expression.uses.is_empty()) {
             if needed[position] {
-                // A variable uses earlier ones alone.
+                // A variable can use only earlier ones, so one backward pass is enough.
                 self.variables.composited[position].1.uses.iter().for_each(|used| needed[*used] = true);
             }
         }
         (0..needed.len()).filter(|position| needed[*position]).collect()
     }
 
-    /// Evaluates an expression whose variables are known. One that failed is absent, so that an expression that does not
-    /// come to it succeeds.
+    /// Evaluates an expression whose variables are already evaluated. A failed variable is left out, so the
+    /// expression fails only if it actually reads that variable.
     fn evaluate(&self, expression: &Expression) -> Result<Value, String> {
         if self.begun.elapsed() > LIMIT {
             return Err(EXHAUSTED.into());

@@ -1,4 +1,4 @@
-//! What a ValidatingAdmissionPolicy makes of one request. Pure.
+//! Evaluates a ValidatingAdmissionPolicy for one request, without I/O.
 
 use super::{
     definition::{Policy, Validation},
@@ -7,10 +7,10 @@ use super::{
 use api::{cel::values::Input, meta::status::Reason};
 use serde_json::Value;
 
-/// Size limit of the text that a messageExpression makes, bytes.
-const LONGEST: usize = 5 << 10;
+/// Maximum size of a messageExpression's result, in bytes.
+const MAX_MESSAGE: usize = 5 << 10;
 
-/// A validation that does not hold, or an error that failurePolicy Fail makes one.
+/// A failed validation, or an evaluation error under failurePolicy Fail.
 #[derive(Clone, Debug, PartialEq)]
 pub(super) struct Failure {
     /// Position among the validations; 0 for errors elsewhere.
@@ -82,14 +82,15 @@ pub(super) fn failed(expression: &Expression, why: &str) -> String {
     format!("expression '{}' resulted in error: {why}", expression.text)
 }
 
-/// The message of a validation that does not hold: that of messageExpression if it is one line of text.
+/// The message of a failed validation: the result of messageExpression if it is a single non-empty line,
+/// otherwise `message` or a default.
 fn message(validation: &Validation, evaluation: &mut Evaluation<'_>) -> String {
     let made =
         validation.message_expression.as_ref().and_then(|expression| match evaluation.of(expression) {
             Ok(Value::String(text)) => Some(text.trim().to_owned()),
             _ => None,
         });
-    match made.filter(|text| !text.is_empty() && text.len() <= LONGEST && !text.contains('\n')) {
+    match made.filter(|text| !text.is_empty() && text.len() <= MAX_MESSAGE && !text.contains('\n')) {
         Some(text) => text,
         None if validation.message.is_empty() => {
             format!("failed expression: {}", validation.expression.text.trim())
@@ -137,8 +138,9 @@ mod tests {
             &[(1, "too many", Reason::Forbidden)],
             &[],
         );
-        let told = json!({"message": "m", "messageExpression": "'got ' + string(object.spec.replicas)"});
-        check(with(told), &[(1, "got 3", Reason::Invalid)], &[]);
+        let with_expression =
+            json!({"message": "m", "messageExpression": "'got ' + string(object.spec.replicas)"});
+        check(with(with_expression), &[(1, "got 3", Reason::Invalid)], &[]);
         for bad in ["''", r"'a\nb'", "1", "object.missing"] {
             check(with(json!({"message": "m", "messageExpression": bad})), &[(1, "m", Reason::Invalid)], &[]);
         }

@@ -1,4 +1,4 @@
-//! Compiled policies, kept between requests. A change of a policy compiles that policy alone.
+//! A cache of compiled policies. When a policy changes, only that policy is recompiled.
 
 use super::definition::{Binding, Bound, Policy};
 use crate::blocking;
@@ -17,7 +17,7 @@ pub(crate) struct Policies {
     pub(super) mutating: Known,
 }
 
-/// The policies of a kind.
+/// The compiled policies of one kind, validating or mutating.
 #[derive(Debug, Default)]
 pub(super) struct Known(Mutex<State>);
 
@@ -31,7 +31,7 @@ struct State {
 }
 
 impl Known {
-    /// The policies of these revisions; `read` returns policies and bindings if they are others than last time.
+    /// The policies and bindings at these revisions. Calls `read` only if the revisions have changed.
     pub(super) fn at(
         &self,
         versions: (u64, u64),

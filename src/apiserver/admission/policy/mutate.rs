@@ -1,4 +1,4 @@
-//! MutatingAdmissionPolicies: what their expressions make of an object, and when they are evaluated again.
+//! MutatingAdmissionPolicies: applies their mutations, and reinvokes them if needed.
 
 use super::{
     Applied, Seen, applied, current,
@@ -17,12 +17,13 @@ use api::{
 use serde_json::Value;
 use std::sync::Arc;
 
-/// The evaluations of policies for a write, with those to repeat for reinvocationPolicy IfNeeded.
+/// The first round of mutating policies for a write. Tracks the policies to reinvoke (reinvocationPolicy
+/// IfNeeded).
 #[derive(Default)]
 pub(crate) struct Round {
     /// Whether a policy changed the object.
     pub(crate) changed: bool,
-    /// Policies with the object that they left.
+    /// The reinvocable policies, each with the object as it was after that policy ran.
     again: Vec<(Bound, Option<Object>)>,
 }
 
@@ -35,7 +36,7 @@ impl Round {
         }
         let known = current(review, true);
         for bound in known.iter() {
-            // Boxed, to keep the future small for the writes that no policy is for.
+            // Boxed, to keep the future small when there are no policies.
             let Some(changed) = Box::pin(mutate(review, bound)).await? else { continue };
             round.changed |= changed;
             if bound.policy.is_reinvoked {
@@ -45,7 +46,7 @@ impl Round {
         Ok(round)
     }
 
-    /// Evaluates policies again whose object has changed since.
+    /// Reinvokes the policies whose result has been modified since they ran.
     pub(crate) async fn second(self, review: &mut Review<'_>) -> api::Result<()> {
         for (bound, left) in self.again {
             if review.object.as_deref() != left.as_ref() {
@@ -56,7 +57,8 @@ impl Round {
     }
 }
 
-/// Evaluates a policy for all its bindings. Whether the object changed; `None` if the policy does not match.
+/// Evaluates a policy for all its bindings. Returns whether the object changed, or `None` if the policy does
+/// not match.
 async fn mutate(review: &mut Review<'_>, bound: &Bound) -> api::Result<Option<bool>> {
     let catalog = review.scope.server.catalog();
     let (mut matched, mut changed) = (false, false);
@@ -102,11 +104,11 @@ async fn every(
     let namespace = Arc::new(namespace_object(review).await.map_err(text)?);
     for params in params {
         for position in 0..bound.policy.mutations.len() {
-            // A mutation sees what those before it changed.
+            // Each mutation sees the result of the previous ones.
             let request = request::of(review, sent).await.map_err(text)?;
             let inputs = Arc::new(request::inputs(review, request).map_err(text)?);
             let seen = Seen { inputs, namespace: namespace.clone(), params: params.clone() };
-            // The conditions of the policy may not hold.
+            // Skip the remaining mutations if the policy's matchConditions are false.
             if !one(review, bound, sent, seen, position).await? {
                 break;
             }
@@ -165,7 +167,7 @@ impl Case {
 }
 
 impl Mutation {
-    /// The object with the value of the expression applied.
+    /// Applies the expression's result to the object.
     fn apply(&self, schema: Option<&Schema>, before: &Object, value: &Value) -> Result<Value, String> {
         match (self, value) {
             (Mutation::JsonPatch(_), Value::Array(_)) => {

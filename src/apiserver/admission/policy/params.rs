@@ -1,4 +1,4 @@
-//! Where the objects are that a binding gives its policy as `params`. Pure.
+//! Resolves the resource and namespace of the objects that a binding passes to its policy as `params`.
 
 use super::definition::{Binding, ParamRef, Policy};
 use api::{Catalog, Resource};
@@ -12,10 +12,11 @@ pub(super) struct Params<'a> {
     pub(super) reference: &'a ParamRef,
 }
 
-/// Where the `params` are for a request in a namespace; `None` if the policy or the binding has none.
+/// Locates the `params` for a request in the namespace `requested`. `None` if the policy or the binding has
+/// none.
 ///
 /// # Errors
-/// A message when policy or binding are misconfigured.
+/// When the policy or the binding is misconfigured.
 pub(super) fn of<'a>(
     catalog: &'a Catalog,
     policy: &Policy,
@@ -43,7 +44,7 @@ pub(super) fn of<'a>(
     Ok(Some(Params { resource, namespace, reference }))
 }
 
-/// Applies parameterNotFoundAction: without `params` the policy is not evaluated, or fails.
+/// Applies parameterNotFoundAction if no `params` were found: Allow skips the policy, Deny fails.
 pub(super) fn required(reference: &ParamRef, found: Vec<Value>) -> Result<Vec<Value>, String> {
     match found.is_empty() && !reference.may_lack {
         true => Err(misconfigured("no params found for policy binding with `Deny` parameterNotFoundAction")),

@@ -1,9 +1,9 @@
-//! The source text of an expression: which variables it uses, and the literals of mutations in a form that the
-//! interpreter knows. Pure.
+//! Works on the source text of CEL expressions: finds the variables and fields they use, and rewrites the
+//! typed literals of mutations into a form that the interpreter supports.
 
 use api::cel::names::unescaped;
 
-/// A piece of an expression; white space and comments are none.
+/// A token of an expression. Whitespace and comments are skipped.
 #[derive(Clone, Copy, Debug, PartialEq)]
 struct Token<'a> {
     kind: Kind,
@@ -62,7 +62,7 @@ fn string(text: &str, raw: bool) -> usize {
     text.len()
 }
 
-/// Whether the token at `i` is a name by itself, not a field of something.
+/// Whether the token at `i` is a top-level identifier rather than a field selection.
 fn is_root(tokens: &[Token<'_>], i: usize) -> bool {
     tokens[i].kind == Kind::Name && (i == 0 || tokens[i - 1].text != ".")
 }
@@ -80,16 +80,16 @@ pub(super) fn variables(source: &str) -> Vec<(&str, usize)> {
     roots.filter_map(used).collect()
 }
 
-/// A step from a value into it.
+/// One step of an access path.
 #[derive(Clone, Debug, PartialEq)]
 pub(super) enum Step {
-    /// Into a field, with the offset of the operator.
+    /// A field selection, with the offset of the operator.
     Field(String, usize),
-    /// Into an item of a list or a map.
+    /// An index into a list or a map.
     Item,
 }
 
-/// The ways from these variables that an expression goes by fields and indices.
+/// The access paths (fields and indices) in an expression that start at one of the variables `roots`.
 pub(super) fn paths(source: &str, roots: &[&str]) -> Vec<Vec<Step>> {
     let tokens = tokens(source);
     let is = |i: usize, text: &str| tokens.get(i).is_some_and(|token| token.text == text);
@@ -120,20 +120,20 @@ pub(super) fn paths(source: &str, roots: &[&str]) -> Vec<Vec<Step>> {
     (0..tokens.len()).filter(is_one).map(path).collect()
 }
 
-/// What a bracket that is open belongs to.
+/// The context of an unclosed bracket.
 #[derive(Clone, Copy, PartialEq)]
 enum Open {
     /// `Object{…}` or `JSONPatch{…}`, before the name of a field.
     Fields,
-    /// The same, behind the name.
+    /// `Object{…}` or `JSONPatch{…}`, in the value of a field.
     Value,
     /// The argument of `jsonpatch.escapeKey`.
     Key,
     Other,
 }
 
-/// Writes the typed literals of mutations as maps, whose values are `dyn` since maps have values of one type, and
-/// `jsonpatch.escapeKey` as replacements.
+/// Rewrites the typed literals of mutations as maps, and `jsonpatch.escapeKey` as `replace` calls. Values are
+/// wrapped in `dyn()`, because all values of a map must have one type.
 pub(super) fn plain(source: &str) -> String {
     let tokens = tokens(source);
     let (mut text, mut open, mut copied, mut i) = (String::new(), Vec::new(), 0, 0);
@@ -194,7 +194,7 @@ pub(super) fn plain(source: &str) -> String {
     text + &source[copied..]
 }
 
-/// A mistake at an offset in an expression, in the words of CEL's compiler.
+/// Formats an error at an offset of an expression, as CEL's compiler does.
 pub(super) fn error(source: &str, at: usize, why: &str) -> String {
     let before = &source[..at];
     let start = before.rfind('\n').map_or(0, |end| end + 1);

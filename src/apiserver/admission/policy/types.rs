@@ -1,4 +1,5 @@
-//! Type checking of ValidatingAdmissionPolicies: fields that the kinds they match do not have. Sets their status.
+//! Type checking of ValidatingAdmissionPolicies: reports, in a policy's status, the fields that its
+//! expressions use but the matched kinds lack.
 
 use super::source::{self, Step};
 use crate::{admission::GROUP, background::derived_status, server::Server};
@@ -10,8 +11,8 @@ use serde_json::{Value, json};
 use std::sync::Arc;
 use tokio_util::sync::CancellationToken;
 
-/// Types to check an expression with, at most.
-const MOST: usize = 10;
+/// Maximum number of kinds that an expression is checked against.
+const MAX_KINDS: usize = 10;
 
 /// Sets the status of policies until `stop`.
 pub(crate) async fn follow(server: Arc<Server>, stop: CancellationToken) {
@@ -25,7 +26,7 @@ fn is_checked(policy: &Object) -> bool {
         && policy.i64_at("status.observedGeneration") == Some(policy.generation())
 }
 
-/// The policy with the status of its generation; one that is being deleted stays as it is.
+/// Sets `status.typeChecking` for the policy's current generation, unless the policy is being deleted.
 fn checked(catalog: &Catalog, mut policy: Object) -> Object {
     if !is_checked(&policy) && policy.deletion_timestamp().is_none() {
         let warnings = warnings(catalog, &policy);
@@ -62,7 +63,7 @@ fn warnings(catalog: &Catalog, policy: &Object) -> Vec<Value> {
     warnings
 }
 
-/// The resources that a policy names; wildcards name none.
+/// The resources that a policy names explicitly. Wildcards are ignored.
 fn resources<'c>(catalog: &'c Catalog, policy: &Object) -> Vec<&'c Resource> {
     let mut found: Vec<&Resource> = Vec::new();
     for rule in policy.list_at("spec.matchConstraints.resourceRules") {
@@ -77,11 +78,11 @@ fn resources<'c>(catalog: &'c Catalog, policy: &Object) -> Vec<&'c Resource> {
         found.extend(named.map(AsRef::as_ref));
     }
     found.dedup_by_key(|r| r.gvk());
-    found.truncate(MOST);
+    found.truncate(MAX_KINDS);
     found
 }
 
-/// Fields of `object` and `oldObject` that an expression uses and the type has not.
+/// An error for each field of `object` or `oldObject` that an expression uses but the schema lacks.
 fn mistakes(object: View<'_>, expression: &str) -> Vec<String> {
     let mut mistakes = Vec::new();
     for steps in source::paths(expression, &["object", "oldObject"]) {

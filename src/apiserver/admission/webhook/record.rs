@@ -1,5 +1,5 @@
-//! Responses of webhooks during one request. After a conflict a change is planned again: identical calls are answered
-//! from here, and a webhook that failed is not called again.
+//! Caches the webhook responses of one request. When a write is retried after a conflict, identical calls are
+//! served from this cache, and a webhook that failed is not called again.
 
 use super::answer::Answer;
 use crate::audit::trail::Trail;
@@ -7,10 +7,11 @@ use std::collections::HashMap;
 
 use parking_lot::Mutex;
 
-/// ID of a webhook and digest of the request; `None` for a failed call, which counts for all later requests.
+/// The webhook's ID and the digest of the call's request. `None` marks a failed call and matches any later
+/// request.
 type Key = (String, Option<[u8; 32]>);
 
-/// Responses of webhooks, and the way to the audit log.
+/// The webhook responses and the audit record of one request.
 #[derive(Debug, Default)]
 pub(crate) struct Record {
     answers: Mutex<HashMap<Key, Result<Answer, String>>>,
@@ -18,7 +19,7 @@ pub(crate) struct Record {
 }
 
 impl Record {
-    /// The record of a request with this trail.
+    /// An empty record that writes audit annotations to `trail`.
     pub(crate) fn new(trail: &Trail) -> Self {
         Self { trail: trail.clone(), ..Self::default() }
     }
@@ -40,7 +41,7 @@ impl Record {
         answers.insert((webhook.to_owned(), question), answer);
     }
 
-    /// Whether the audit log has events of the request.
+    /// Whether the request is being audited.
     pub(crate) fn is_audited(&self) -> bool {
         self.trail.is_open()
     }
@@ -56,7 +57,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn who_is_asked_again() {
+    fn identical_and_failed_calls_are_not_repeated() {
         let record = Record::default();
         let answer = Ok(Answer::default());
         record.keep("c/a.b", [1; 32], answer.clone());

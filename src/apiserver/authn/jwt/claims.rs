@@ -1,4 +1,4 @@
-//! From a token's claims to a user: claim mappings and validation rules. Pure.
+//! Maps a token's claims to a user, and applies the claim and user validation rules.
 
 use api::cel::Program;
 use serde_json::{Value, json};
@@ -8,7 +8,7 @@ use crate::authn::user::UserInfo;
 /// Where an attribute of the user comes from.
 #[derive(Debug)]
 pub(super) enum Source {
-    /// A claim, and what comes before its value.
+    /// A claim, and the prefix for its value.
     Claim { name: String, prefix: String },
     /// An expression over `claims`.
     Expression(Program),
@@ -18,7 +18,7 @@ pub(super) enum Source {
 #[derive(Debug)]
 pub(super) struct Rule {
     pub(super) program: Program,
-    /// Message for a token that breaks the rule.
+    /// The error message if the expression is false.
     pub(super) message: String,
 }
 
@@ -29,7 +29,7 @@ pub(super) struct Mapping {
     pub(super) groups: Option<Source>,
     pub(super) uid: Option<Source>,
     pub(super) extra: Vec<(String, Program)>,
-    /// Claims that must have this text.
+    /// Required claims and their values.
     pub(super) required: Vec<(String, String)>,
     /// Rules over `claims`.
     pub(super) claims: Vec<Rule>,
@@ -38,7 +38,7 @@ pub(super) struct Mapping {
 }
 
 impl Mapping {
-    /// The user of verified claims, or why there is none.
+    /// Maps verified claims to a user. Fails if a mapping or a validation rule does.
     pub(super) fn user(&self, claims: &Value) -> Result<UserInfo, String> {
         for (name, wanted) in &self.required {
             match claims.get(name) {
@@ -105,7 +105,7 @@ impl Source {
             (Value::String(text), _) if text.is_empty() => Ok(text),
             (Value::String(text), _) => Ok(format!("{}{text}", self.prefix())),
             (Value::Null, Self::Claim { name, .. }) => Err(format!("claim {name} not present in ID token")),
-            _ => Err("it is no text".into()),
+            _ => Err("it is not a string".into()),
         }
     }
 
@@ -115,7 +115,7 @@ impl Source {
     }
 }
 
-/// A text or a list of them, without empty ones.
+/// A string or a list of strings as a list, without empty strings.
 fn texts(value: &Value) -> Result<Vec<String>, String> {
     let all = match value {
         Value::Null => &[][..],
@@ -124,6 +124,6 @@ fn texts(value: &Value) -> Result<Vec<String>, String> {
     };
     let texts = all.iter().map(|one| one.as_str().map(str::to_owned));
     let texts: Option<Vec<String>> = texts.collect();
-    let texts = texts.ok_or("it is neither a text nor a list of texts")?;
+    let texts = texts.ok_or("it is neither a string nor a list of strings")?;
     Ok(texts.into_iter().filter(|text| !text.is_empty()).collect())
 }

@@ -24,7 +24,7 @@ const FILE: Kind = Kind {
     name: "AuthenticationConfiguration",
 };
 
-/// Signing algorithms of a file's issuers: all with a public key.
+/// The signing algorithms allowed for issuers in a configuration file: all asymmetric.
 const ALGORITHMS: [Algorithm; 8] = [
     Algorithm::RS256,
     Algorithm::RS384,
@@ -153,7 +153,7 @@ pub(super) fn from_flags(flags: &Flags) -> Result<Option<Issuer>, String> {
     for pair in &flags.oidc_required_claim {
         let (claim, value) = pair
             .split_once('=')
-            .ok_or_else(|| format!("--oidc-required-claim: {pair:?} is no pair, expected key=value"))?;
+            .ok_or_else(|| format!("--oidc-required-claim: {pair:?} is invalid, expected key=value"))?;
         rules.push(ClaimRule { claim: claim.into(), required_value: value.into(), ..ClaimRule::default() });
     }
     let jwt = Jwt {
@@ -235,7 +235,8 @@ fn issuer(jwt: Jwt, algorithms: &[Algorithm]) -> Result<Issuer, String> {
     Ok(Issuer { keys, audiences: from.audiences, algorithms: algorithms.to_vec(), mapping })
 }
 
-/// One attribute of the user; `None` when it is not mapped. A claim's prefix must be said, be it empty.
+/// The mapping of one user attribute; `None` if it is not mapped. With `prefixed`, a claim needs an explicit
+/// prefix, which may be empty.
 fn source(name: &str, from: Attribute, prefixed: bool) -> Result<Option<Source>, String> {
     let at = |why: &str| format!("claimMappings.{name}: {why}");
     match (from.claim.is_empty(), from.expression.is_empty(), from.prefix) {
@@ -247,7 +248,7 @@ fn source(name: &str, from: Attribute, prefixed: bool) -> Result<Option<Source>,
             Ok(Some(Source::Claim { name: from.claim, prefix: prefix.unwrap_or_default() }))
         }
         (false, true, None) => Err(at("prefix is required when claim is set; it can be an empty string")),
-        (false, true, Some(_)) => Err(at("it has no prefix")),
+        (false, true, Some(_)) => Err(at("prefix is not allowed")),
         _ => Err(at("expression can't be set together with claim or prefix, nor prefix without claim")),
     }
 }
@@ -275,9 +276,10 @@ fn check_url(url: &str) -> Result<(), String> {
     }
 }
 
-/// Anybody can write anybody's address into a profile: who is known by it must have it verified.
+/// Requires a check of `email_verified` if the user name uses `claims.email`, because users can often set any
+/// address in their profile.
 fn check_email(mappings: &Mappings, rules: &[ClaimRule]) -> Result<(), String> {
-    // `claims.email`, `claims.?email`, `claims["email"]`, however they are spaced.
+    // Matches `claims.email`, `claims.?email` and `claims["email"]`, with any whitespace.
     let names_email = |text: &str| {
         let text =
             text.replace(|c: char| c.is_whitespace() || "?()".contains(c), "").replace(['"', '\''], ".");
@@ -297,18 +299,18 @@ fn check_email(mappings: &Mappings, rules: &[ClaimRule]) -> Result<(), String> {
     }
 }
 
-/// Keys of `extra` are `DOMAIN/PATH`, and Kubernetes keeps its own domains.
+/// Keys of `extra` must be `DOMAIN/PATH`, and the Kubernetes domains are reserved.
 fn check_key(key: &str) -> Result<(), String> {
     let Some((domain, path)) =
         key.split_once('/').filter(|(domain, path)| !domain.is_empty() && !path.is_empty())
     else {
         return Err("key must be a domain-prefixed path (such as \"acme.io/foo\")".into());
     };
-    let is_kept = ["kubernetes.io", "k8s.io"]
+    let is_reserved = ["kubernetes.io", "k8s.io"]
         .iter()
         .any(|kept| domain == *kept || domain.strip_suffix(kept).is_some_and(|rest| rest.ends_with('.')));
-    match (key.to_lowercase() == key, is_kept) {
-        (false, _) => Err(format!("key must be lowercase, as {path:?} and its domain")),
+    match (key.to_lowercase() == key, is_reserved) {
+        (false, _) => Err(format!("key must be lowercase, both {path:?} and its domain")),
         (true, true) => Err(format!("{domain} and its subdomains are reserved for Kubernetes' use")),
         (true, false) => Ok(()),
     }
@@ -348,7 +350,7 @@ mod tests {
         check(
             plain,
             json!({"sub": "jane", "groups": 1}),
-            Err("groups: it is neither a text nor a list of texts"),
+            Err("groups: it is neither a string nor a list of strings"),
         );
         check(plain, json!({}), Err("username: claim sub not present in ID token"));
         check(plain, json!({"sub": ""}), Err("username: it is empty"));

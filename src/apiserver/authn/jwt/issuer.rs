@@ -1,4 +1,4 @@
-//! One issuer: which of its tokens are good now, and for whom.
+//! Validates the tokens of one external issuer and maps them to users.
 
 use std::sync::Arc;
 
@@ -16,7 +16,7 @@ const CLOCK_SKEW: f64 = 300.0;
 #[derive(Debug, Default)]
 pub(super) struct Loaded {
     pub(super) issuers: Vec<Issuer>,
-    /// Instead of `--anonymous-auth`.
+    /// If set, overrides `--anonymous-auth`.
     pub(super) anonymous: Option<Anonymous>,
 }
 
@@ -43,7 +43,7 @@ struct Condition {
 }
 
 impl Anonymous {
-    /// For all paths or none.
+    /// Enables or disables anonymous access for all paths.
     pub(crate) fn anywhere(enabled: bool) -> Self {
         Self { enabled, conditions: Vec::new() }
     }
@@ -55,7 +55,8 @@ impl Anonymous {
 }
 
 impl Loaded {
-    /// The same once all issuers have given their keys: a mistyped URL locks nobody out.
+    /// Fetches the keys of all issuers, so that a reload with a mistyped URL fails instead of locking users
+    /// out.
     pub(super) async fn answering(self) -> Result<Self, String> {
         for issuer in &self.issuers {
             issuer.keys.refresh().await?;
@@ -65,7 +66,7 @@ impl Loaded {
 }
 
 impl Issuer {
-    /// The user of a token that names this issuer.
+    /// Authenticates a token whose `iss` claim names this issuer.
     pub(super) async fn user(&self, token: &str) -> Result<UserInfo, String> {
         let header = jsonwebtoken::decode_header(token).map_err(|_| "malformed jwt")?;
         if !self.algorithms.contains(&header.alg) {

@@ -1,4 +1,5 @@
-//! The keys that an issuer publishes: found by OpenID Connect discovery, asked for again when a token names another.
+//! An issuer's public keys: found by OpenID Connect discovery, and fetched again when no known key verifies a
+//! token.
 
 use std::{sync::Arc, time::Duration};
 
@@ -19,13 +20,13 @@ use crate::{authn::bearer, webhook};
 const TIMEOUT: Duration = Duration::from_secs(10);
 /// Size limit of a document, bytes.
 const LIMIT: usize = 1 << 20;
-/// Least time between two looks at the keys: anybody can name a key that does not exist.
+/// Minimum interval between fetches, because any client can trigger one with an unknown key ID.
 const PAUSE: Duration = Duration::from_secs(1);
 
 /// An issuer's keys.
 #[derive(Debug)]
 pub(super) struct Published {
-    /// Claim `iss`, and base of the discovery document's URL.
+    /// The `iss` claim, and the base of the default discovery URL.
     pub(super) issuer: String,
     discovery: String,
     tls: Arc<ClientConfig>,
@@ -33,7 +34,7 @@ pub(super) struct Published {
     asked: Arc<Mutex<Option<Instant>>>,
 }
 
-/// The part of the discovery document that counts here.
+/// The fields of the discovery document that are used here.
 #[derive(Deserialize)]
 struct Document {
     issuer: String,
@@ -41,7 +42,8 @@ struct Document {
 }
 
 impl Published {
-    /// `authority` are the CA certificates (PEM) for the issuer's server, or the host's own if it is empty.
+    /// `authority` is the PEM CA bundle for the issuer's server. If it is empty, the host's root CAs are
+    /// used.
     pub(super) fn new(issuer: String, discovery: Option<String>, authority: &str) -> Result<Self, String> {
         let bundle = Some(BASE64_STANDARD.encode(authority)).filter(|bundle| !bundle.is_empty());
         let tls = Arc::new(webhook::trusting(bundle.as_deref())?);
@@ -55,18 +57,18 @@ impl Published {
         })
     }
 
-    /// The claims of a token that one of the keys signed. Says nothing about times or audiences.
+    /// Verifies a token's signature and returns its claims. Does not check times or audiences.
     pub(super) async fn verify(self: &Arc<Self>, token: &str, header: &Header) -> Result<Value, String> {
         if let Some(claims) = self.known(token, header) {
             return Ok(claims);
         }
         let mut asked = self.asked.clone().lock_owned().await;
-        // Others may have asked in the meantime.
+        // Another request may have fetched the keys while this one waited for the lock.
         if let Some(claims) = self.known(token, header) {
             return Ok(claims);
         }
         if asked.is_none_or(|at| at.elapsed() >= PAUSE) {
-            // The task outlives a client that gives up, so the keys of a slow issuer arrive for the next one.
+            // Fetch in a separate task, so that a slow issuer's keys still arrive if the client disconnects.
             let this = self.clone();
             let refresh = tokio::spawn(async move {
                 let found = this.refresh().await;
@@ -78,7 +80,7 @@ impl Published {
         self.known(token, header).ok_or_else(|| "failed to verify signature".into())
     }
 
-    /// Asks for the keys.
+    /// Fetches the keys.
     pub(super) async fn refresh(&self) -> Result<(), String> {
         let found = self.fetch().await?;
         *self.keys.write() = Arc::new(found);
@@ -100,7 +102,7 @@ impl Published {
                 self.discovery, document.issuer, self.issuer
             ));
         }
-        // Keys of kinds that are unknown here are no reason to do without the others.
+        // Skip keys of unsupported types instead of rejecting the whole set.
         let mut found: Value = self.get(&document.jwks_uri).await?;
         let keys =
             found.get_mut("keys").and_then(Value::as_array_mut).map(std::mem::take).unwrap_or_default();
@@ -109,7 +111,7 @@ impl Published {
 
     async fn get<T: serde::de::DeserializeOwned>(&self, url: &str) -> Result<T, String> {
         let got = tokio::time::timeout(TIMEOUT, self.exchange(url)).await;
-        let got = got.unwrap_or_else(|_| Err("it does not answer".into()));
+        let got = got.unwrap_or_else(|_| Err("the request timed out".into()));
         got.and_then(|body| serde_json::from_slice(&body).map_err(|error| format!("invalid JSON: {error}")))
             .map_err(|why| format!("get {url}: {why}"))
     }

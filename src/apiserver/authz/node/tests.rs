@@ -206,7 +206,7 @@ fn what_a_node_may_write() {
 }
 
 #[test]
-fn others_are_none_of_its_business() {
+fn other_users_get_no_opinion() {
     let ask = Ask::resource("get", "", "secrets");
     let check = |name: &str, groups: &[&str], expect: &str| {
         let groups = groups.iter().map(|g| (*g).to_owned()).collect();

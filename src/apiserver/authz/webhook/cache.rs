@@ -1,6 +1,4 @@
-//! Answers of a webhook, kept for a while.
-//!
-//! Keeps true: there are never more than twice [`MOST`]; the oldest go first.
+//! A TTL cache of webhook responses. It holds at most twice [`GENERATION_SIZE`] entries and evicts the oldest first.
 
 use crate::authz::verdict::Verdict;
 use std::{
@@ -10,35 +8,36 @@ use std::{
 
 use parking_lot::Mutex;
 
-/// Answers in a generation.
-const MOST: usize = 4096;
-/// Longest reason of an answer that is kept, bytes.
-const LONGEST: usize = 1024;
+/// Maximum number of entries per generation.
+const GENERATION_SIZE: usize = 4096;
+/// A response whose reason is longer than this many bytes is not cached.
+const MAX_REASON: usize = 1024;
 
-/// The digest of a question.
+/// The digest of a SubjectAccessReview's spec.
 pub(super) type Key = [u8; 32];
 type Generation = HashMap<Key, (Instant, Verdict)>;
 
-/// Two generations of answers: when the young one is full, the old one is dropped.
+/// Two generations of entries. When the new one is full, the old one is dropped.
 #[derive(Default)]
 pub(super) struct Cache(Mutex<[Generation; 2]>);
 
 impl Cache {
-    /// The answer to a question, unless it has ended by `now`.
+    /// The cached verdict, unless it has expired by `now`.
     pub(super) fn get(&self, key: &Key, now: Instant) -> Option<Verdict> {
         let generations = self.0.lock();
         let (end, verdict) = generations.iter().find_map(|generation| generation.get(key))?;
         (now < *end).then(|| verdict.clone())
     }
 
-    /// Keeps an answer for so long.
+    /// Caches a verdict with the TTL `time`.
     pub(super) fn keep(&self, key: Key, verdict: &Verdict, now: Instant, time: Duration) {
-        let Some(end) = now.checked_add(time).filter(|_| !time.is_zero() && verdict.reason.len() <= LONGEST)
+        let Some(end) =
+            now.checked_add(time).filter(|_| !time.is_zero() && verdict.reason.len() <= MAX_REASON)
         else {
             return;
         };
         let mut generations = self.0.lock();
-        if generations[0].len() >= MOST {
+        if generations[0].len() >= GENERATION_SIZE {
             generations[1] = std::mem::take(&mut generations[0]);
         }
         generations[0].insert(key, (end, verdict.clone()));
@@ -50,12 +49,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn answers_end() {
+    fn entries_expire() {
         let (cache, now) = (Cache::default(), Instant::now());
         let second = Duration::from_secs(1);
         cache.keep([1; 32], &Verdict::allow("so"), now, second);
         cache.keep([2; 32], &Verdict::allow("so"), now, Duration::ZERO);
-        cache.keep([3; 32], &Verdict::allow("so".repeat(LONGEST)), now, second);
+        cache.keep([3; 32], &Verdict::allow("so".repeat(MAX_REASON)), now, second);
         assert_eq!(cache.get(&[1; 32], now), Some(Verdict::allow("so")));
         assert_eq!(cache.get(&[1; 32], now + second), None);
         assert_eq!((cache.get(&[2; 32], now), cache.get(&[3; 32], now)), (None, None));
@@ -69,8 +68,9 @@ mod tests {
             key[..8].copy_from_slice(&number.to_le_bytes());
             key
         };
-        (0..=2 * MOST).for_each(|n| cache.keep(key(n), &Verdict::default(), now, Duration::from_secs(1)));
+        (0..=2 * GENERATION_SIZE)
+            .for_each(|n| cache.keep(key(n), &Verdict::default(), now, Duration::from_secs(1)));
         let kept = |number| cache.get(&key(number), now).is_some();
-        assert!(!kept(0) && !kept(MOST - 1) && kept(MOST) && kept(2 * MOST));
+        assert!(!kept(0) && !kept(GENERATION_SIZE - 1) && kept(GENERATION_SIZE) && kept(2 * GENERATION_SIZE));
     }
 }

@@ -1,4 +1,4 @@
-//! SubjectAccessReviews as webhooks get and return them. Pure.
+//! Encodes and decodes the SubjectAccessReviews of authorization webhooks.
 
 use crate::authz::verdict::Verdict;
 use bytes::Bytes;
@@ -18,7 +18,7 @@ pub(super) fn body(mut spec: Value, version: &str) -> Bytes {
     json!({"apiVersion": version, "kind": KIND, "spec": spec}).to_string().into()
 }
 
-/// Removes fields without a value, as Kubernetes leaves them out.
+/// Removes empty fields, which Kubernetes omits too.
 fn drop_empty(value: &mut Value) {
     let Some(fields) = value.as_object_mut() else { return };
     fields.values_mut().for_each(drop_empty);
@@ -46,23 +46,23 @@ struct Status {
     reason: Option<String>,
 }
 
-/// The verdict of a response.
+/// Decodes the verdict from a response.
 ///
 /// # Errors
-/// A message when it is no valid review of this version.
+/// When the response is not a valid SubjectAccessReview of this version.
 pub(super) fn read(response: &[u8], version: &str) -> Result<Verdict, String> {
-    // The response may be anything, and of any length: errors do not quote it.
+    // Errors do not quote the response, which is untrusted and may be long.
     let invalid = |error: serde_json::Error| {
-        format!("it answers no valid {KIND}, see line {} column {}", error.line(), error.column())
+        format!("the response is not a valid {KIND}, see line {} column {}", error.line(), error.column())
     };
     let review: Review = serde_json::from_slice(response).map_err(invalid)?;
     if (review.api_version.as_str(), review.kind.as_str()) != (version, KIND) {
-        return Err(format!("it answers another kind or version than {KIND} of {version}"));
+        return Err(format!("the response is not a {KIND} of {version}"));
     }
     let status = review.status.unwrap_or_default();
     let reason = status.reason.unwrap_or_default();
     match (status.allowed == Some(true), status.denied == Some(true)) {
-        (true, true) => Err("it both allows and denies".into()),
+        (true, true) => Err("the response both allows and denies".into()),
         (true, false) => Ok(Verdict::allow(reason)),
         (false, true) => Ok(Verdict::deny(reason)),
         (false, false) => Ok(Verdict::no_opinion(reason)),
@@ -106,7 +106,7 @@ mod tests {
         check(json!({"allowed": null, "reason": null}), Ok(Verdict::no_opinion("")));
         check(Value::Null, Ok(Verdict::no_opinion("")));
         check(json!({"allowed": true, "denied": true}), Err("both allows and denies"));
-        check(json!({"allowed": "yes"}), Err("it answers no valid SubjectAccessReview, see line 1"));
+        check(json!({"allowed": "yes"}), Err("the response is not a valid SubjectAccessReview, see line 1"));
         for wrong in
             ["", "<html>", "{}", "[]", r#"{"apiVersion":"v1","kind":"Pod","status":{"allowed":true}}"#]
         {

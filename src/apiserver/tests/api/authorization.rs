@@ -190,7 +190,7 @@ authorizers:
     assert_eq!((get(&jane, "services").await.0, get(&api.admin, "events").await.0), (200, 200));
     assert!(!hanging.is_finished(), "nobody else waits");
     let (code, text) = hanging.await.unwrap();
-    assert!(code == 500 && text.contains("it does not answer within 1s"), "{text}");
+    assert!(code == 500 && text.contains("no response within 1s"), "{text}");
     assert!(begun.elapsed() < Duration::from_secs(5), "{:?}", begun.elapsed());
 
     assert_eq!(get(&jane, "configmaps").await.0, 403);

@@ -236,7 +236,10 @@ async fn failures(hooks: &Hooks) {
     hooks.forget("validating").await;
     hooks.register("mutating", &[("rename", json!({}))]).await;
     let (code, answer) = hooks.create("moved", json!({})).await;
-    assert!(code == 500 && answer["message"].as_str().unwrap().contains("namespace must stay"), "{answer}");
+    assert!(
+        code == 500 && answer["message"].as_str().unwrap().contains("namespace must not change"),
+        "{answer}"
+    );
     hooks.forget("mutating").await;
 }
 
