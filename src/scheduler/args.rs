@@ -1,6 +1,8 @@
-//! What `pluginConfig` tells plug-ins, with upstream's defaults and limits.
+//! Plug-in arguments from `pluginConfig`, with upstream's defaults and limits.
 //!
-//! Keeps true: arguments that were read are valid; without any, every plug-in does what upstream's does.
+//! Invariants:
+//! - Parsed arguments are valid.
+//! - Without arguments, every plug-in behaves like upstream's.
 
 use std::time::Duration;
 
@@ -42,7 +44,7 @@ const READERS: &[(&str, Read)] = &[
 ];
 
 impl Args {
-    /// Takes over the arguments of one plug-in.
+    /// Parses, validates and stores the arguments of one plug-in.
     pub(crate) fn set(&mut self, plugin: &str, mut value: Value) -> Result<(), String> {
         if value.is_null() {
             return Ok(());
@@ -77,14 +79,14 @@ fn within(field: &str, value: i64, [min, max]: [i64; 2]) -> Result<(), String> {
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(rename_all = "camelCase", default, deny_unknown_fields)]
 pub(crate) struct FitArgs {
-    /// Extended resources that may be missing on a node.
+    /// Extended resources that the filter does not check.
     pub(crate) ignored_resources: Vec<String>,
-    /// The same by what stands before the slash of their names.
+    /// Resource groups (the part of a name before the slash) that the filter does not check.
     pub(crate) ignored_resource_groups: Vec<String>,
     pub(crate) scoring_strategy: Strategy,
 }
 
-/// How the use of a node's resources becomes its score.
+/// How a node's resource utilization is turned into its score.
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(rename_all = "camelCase", default, deny_unknown_fields)]
 pub(crate) struct Strategy {
@@ -96,12 +98,12 @@ pub(crate) struct Strategy {
 
 #[derive(Clone, Copy, Debug, Default, Deserialize, PartialEq)]
 pub(crate) enum StrategyKind {
-    /// Emptier nodes first.
+    /// Prefers the least utilized nodes.
     #[default]
     LeastAllocated,
-    /// Fuller nodes first.
+    /// Prefers the most utilized nodes.
     MostAllocated,
-    /// By the shape.
+    /// Scores by the function in `requestedToCapacityRatio.shape`.
     RequestedToCapacityRatio,
 }
 
@@ -176,7 +178,7 @@ impl FitArgs {
         }
     }
 
-    /// Whether nodes need not have the extended resource.
+    /// Whether the filter skips this extended resource.
     pub(crate) fn ignores(&self, resource: &str) -> bool {
         let group = resource.split_once('/').map(|(group, _)| group);
         self.ignored_resources.iter().any(|name| name == resource)
@@ -222,13 +224,13 @@ pub(crate) struct SpreadArgs {
     pub(crate) defaulting_type: Defaulting,
 }
 
-/// Where the constraints of pods without any come from.
+/// The source of default constraints for pods that define none.
 #[derive(Clone, Copy, Debug, Default, Deserialize, PartialEq)]
 pub(crate) enum Defaulting {
-    /// Upstream's: over hosts and zones, as a wish.
+    /// Upstream's built-in defaults: soft spreading over hosts and zones.
     #[default]
     System,
-    /// The configuration.
+    /// The list in `defaultConstraints`.
     List,
 }
 
@@ -265,9 +267,10 @@ impl SpreadArgs {
 #[derive(Clone, Debug, Deserialize)]
 #[serde(rename_all = "camelCase", default, deny_unknown_fields)]
 pub(crate) struct InterPodArgs {
-    /// What a pod's required affinity counts when a later pod is placed.
+    /// Score weight of an existing pod's required affinity term that matches the incoming pod.
     pub(crate) hard_pod_affinity_weight: i64,
-    /// Pods without wishes about others are not drawn or repelled by those of others.
+    /// Ignore the preferred terms of existing pods unless the incoming pod has inter-pod affinity terms
+    /// itself.
     pub(crate) ignore_preferred_terms_of_existing_pods: bool,
 }
 
@@ -287,7 +290,7 @@ impl InterPodArgs {
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(rename_all = "camelCase", default, deny_unknown_fields)]
 pub(crate) struct AffinityArgs {
-    /// Counts for every pod, besides its own.
+    /// Applied to every pod in addition to its own node affinity.
     #[serde(deserialize_with = "known")]
     pub(crate) added_affinity: Option<NodeAffinity>,
 }
@@ -305,8 +308,8 @@ impl AffinityArgs {
     }
 }
 
-/// `DefaultPreemptionArgs`: how many nodes are tried at least. The share of nodes is 0 by default, not upstream's 10 %:
-/// each try copies the snapshot.
+/// `DefaultPreemptionArgs`: the minimum number of candidate nodes. The percentage defaults to 0, not to
+/// upstream's 10, because each dry run copies the snapshot.
 #[derive(Clone, Debug, Deserialize)]
 #[serde(rename_all = "camelCase", default, deny_unknown_fields)]
 pub(crate) struct PreemptionArgs {
@@ -332,7 +335,7 @@ impl PreemptionArgs {
         }
     }
 
-    /// How many candidates are enough, of so many nodes.
+    /// The number of preemption candidates to look for in a cluster with `nodes` nodes.
     pub(crate) fn candidates(&self, nodes: usize) -> usize {
         let number = |value: i64| usize::try_from(value).unwrap_or(0);
         let share = nodes * number(self.min_candidate_nodes_percentage) / 100;
@@ -354,7 +357,7 @@ impl Default for VolumeArgs {
 }
 
 impl VolumeArgs {
-    /// Volumes that are not there by then are given up on their node.
+    /// How long to wait for a pod's volumes to be bound before its node is released.
     pub(crate) const fn timeout(&self) -> Duration {
         Duration::from_secs(self.bind_timeout_seconds)
     }
@@ -369,7 +372,7 @@ fn weight<'de, D: Deserializer<'de>>(deserializer: D) -> Result<i64, D::Error> {
     i64::deserialize(deserializer).map(|weight| if weight == 0 { 1 } else { weight })
 }
 
-/// An object of the API, of whose fields the library would skip those that it does not know.
+/// Deserializes an API object and rejects unknown fields, which the API types would silently drop.
 fn known<'de, D: Deserializer<'de>, T: DeserializeOwned + Serialize>(deserializer: D) -> Result<T, D::Error> {
     let value = Value::deserialize(deserializer)?;
     let object: T = serde_json::from_value(value.clone()).map_err(D::Error::custom)?;

@@ -1,8 +1,8 @@
-//! The decision: which node a pod goes to, or why none.
+//! The scheduling cycle: selects a node for a pod, or explains why none fits. The driver acts on the result.
 //!
-//! Keeps true: the same snapshot, pod and options give the same answer; a node that is chosen passes every
-//! filter, also with the pods counted for which a preemption is making room there. Acting on it is the driver's
-//! business.
+//! Invariants:
+//! - The same snapshot, pod and options give the same decision.
+//! - The selected node passes every filter, both with and without the pods that are nominated to it.
 
 use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
@@ -12,44 +12,44 @@ use crate::pod::PodInfo;
 use crate::profile::{Profile, Rule};
 use crate::snapshot::{NodeInfo, Snapshot};
 
-/// Up to this many nodes, all are looked at.
-const ALWAYS_LOOK_AT: usize = 100;
+/// The search never stops before this many nodes fit, so small clusters are searched completely.
+const MIN_FEASIBLE_NODES: usize = 100;
 
-/// What a decision may vary by besides its input.
+/// The inputs of a decision that vary from one cycle to the next.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Options {
-    /// Where the round over the nodes starts.
+    /// Index of the first node to evaluate.
     pub start: usize,
-    /// Chooses among equally good nodes.
+    /// Breaks ties between nodes with the same score.
     pub tie: u64,
 }
 
-/// The answer.
+/// The result of a scheduling cycle.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Decision {
-    /// Goes here.
+    /// A node was selected.
     Node {
         /// The node's name.
         name: String,
-        /// How many nodes were looked at.
+        /// Number of nodes evaluated.
         evaluated: usize,
     },
-    /// Fits nowhere at present.
+    /// No node fits at present.
     Unschedulable(Diagnosis),
 }
 
-/// Why a pod fits nowhere.
+/// Why a pod is unschedulable.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Diagnosis {
-    /// How many nodes there are.
+    /// Number of nodes in the cluster.
     pub nodes: usize,
-    /// Each node's first refusal.
+    /// The first rejection on each node.
     pub(crate) rejected: Vec<(String, Rejection)>,
-    /// No node was asked: the pod can run nowhere now.
+    /// The pod was rejected before any node was filtered (upstream's PreFilter).
     pub(crate) not_admitted: bool,
 }
 
-/// One node's refusal.
+/// A plug-in's rejection of one node.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Rejection {
     pub(crate) plugin: &'static str,
@@ -57,13 +57,13 @@ pub(crate) struct Rejection {
 }
 
 impl Diagnosis {
-    /// The rules that refused, by upstream's names.
+    /// Names of the plug-ins that rejected a node.
     #[must_use]
     pub fn plugins(&self) -> BTreeSet<&'static str> {
         self.rejected.iter().map(|(_, r)| r.plugin).collect()
     }
 
-    /// The text of the `FailedScheduling` event, without what preemption says.
+    /// The message of the `FailedScheduling` event, without the part about preemption.
     #[must_use]
     pub fn message(&self) -> String {
         if self.nodes == 0 {
@@ -81,7 +81,7 @@ impl Diagnosis {
     }
 }
 
-/// `2 Insufficient cpu, 1 node(s) were unschedulable`.
+/// Counts equal reasons: `2 Insufficient cpu, 1 node(s) were unschedulable`.
 pub(crate) fn tally<'a>(reasons: impl Iterator<Item = &'a Cow<'static, str>>) -> String {
     let mut counts: BTreeMap<&str, usize> = BTreeMap::new();
     for reason in reasons {
@@ -92,24 +92,24 @@ pub(crate) fn tally<'a>(reasons: impl Iterator<Item = &'a Cow<'static, str>>) ->
     lines.join(", ")
 }
 
-/// The rules prepared for one pod.
+/// The plug-ins of a profile, prepared for one pod.
 pub(crate) struct Rules<'a> {
     rules: Vec<(Rule, Box<dyn Plugin + 'a>)>,
     context: Context<'a>,
     percentage: usize,
 }
 
-/// Nodes that a pod was tried on.
+/// The result of filtering nodes for a pod.
 #[derive(Default)]
 pub(crate) struct Search<'a> {
     pub(crate) fitting: Vec<&'a NodeInfo>,
-    /// Nobody asks for them once a node fits.
+    /// Recorded only until a node fits: rejections are needed only for unschedulable pods.
     rejected: Vec<(&'a NodeInfo, Rejection)>,
     pub(crate) evaluated: usize,
 }
 
 impl Search<'_> {
-    /// The refusals, by the node's name.
+    /// The rejections, by node name.
     pub(crate) fn rejected(self) -> Vec<(String, Rejection)> {
         self.rejected.into_iter().map(|(node, rejection)| (node.name().to_owned(), rejection)).collect()
     }
@@ -126,14 +126,13 @@ impl<'a> Rules<'a> {
         self.rules.iter().filter(|(rule, _)| rule.filters).map(|(rule, plugin)| (rule.row.name, &**plugin))
     }
 
-    /// Whether the pod may run anywhere now.
+    /// Runs the checks that do not depend on a node (upstream's PreFilter).
     fn admit(&self) -> Result<(), Rejection> {
         self.filters()
             .try_for_each(|(name, rule)| rule.admit().map_err(|reject| Rejection { plugin: name, reject }))
     }
 
-    /// Whether the pod may run on the node as it is, and also once the more important pods that wait for room on
-    /// it have come.
+    /// Filters the node twice: with the higher-priority pods that are nominated to it, and as it is now.
     pub(crate) fn filter(&self, node: &NodeInfo) -> Result<(), Rejection> {
         let coming = self.context.snapshot.nominated_before(self.context.pod, node.name());
         if !coming.is_empty() {
@@ -152,7 +151,8 @@ impl<'a> Rules<'a> {
         })
     }
 
-    /// Looks for nodes that the pod fits on, from `start` on, and says how many it tried; `Err`: there is none.
+    /// Searches for feasible nodes from index `start`. Returns them and the number of nodes evaluated; `Err`
+    /// if none fits.
     pub(crate) fn find(&self, start: usize) -> Result<(Vec<&'a NodeInfo>, usize), Diagnosis> {
         let snapshot = self.context.snapshot;
         let nodes = snapshot.topology().nodes();
@@ -201,16 +201,17 @@ impl<'a> Rules<'a> {
     }
 }
 
-/// How many fitting nodes are enough, of `all`; `percentage` 0: by their number.
+/// The number of feasible nodes at which the search stops. A `percentage` of 0 adapts to the cluster size
+/// `all`.
 fn enough(all: usize, percentage: usize) -> usize {
-    if all <= ALWAYS_LOOK_AT {
+    if all <= MIN_FEASIBLE_NODES {
         return all;
     }
     let percent = if percentage == 0 { 50usize.saturating_sub(all / 125).max(5) } else { percentage };
-    (all * percent / 100).max(ALWAYS_LOOK_AT)
+    (all * percent / 100).max(MIN_FEASIBLE_NODES)
 }
 
-/// Decides where `pod` goes, by the rules of its profile.
+/// Selects a node for `pod` with the plug-ins of its profile.
 #[must_use]
 pub fn decide(snapshot: &Snapshot, pod: &PodInfo, profile: &Profile, options: Options) -> Decision {
     let mut rules = Rules::new(snapshot, pod, profile);
@@ -226,7 +227,7 @@ pub fn decide(snapshot: &Snapshot, pod: &PodInfo, profile: &Profile, options: Op
     }
 }
 
-/// The name of the node with the highest score; `tie` chooses among several.
+/// The name of the node with the highest score; `tie` breaks ties.
 pub(crate) fn best(nodes: &[&NodeInfo], scores: &[i64], tie: u64) -> String {
     let max = scores.iter().copied().max().unwrap_or(0);
     let winners: Vec<&&NodeInfo> =

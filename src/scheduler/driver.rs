@@ -1,7 +1,10 @@
-//! The only doer: feeds the state from informers, runs the loop while leading, binds, reports, preempts.
+//! The scheduler's I/O: feeds the state from informers and, while leading, binds pods, reports failures and
+//! preempts.
 //!
-//! Keeps true: everything written in a term of leadership goes through that term's fenced client; a standby's
-//! state is as fresh as a leader's; a pod whose binding failed is forgotten and tried again.
+//! Invariants:
+//! - Every write of a leadership term uses that term's fenced client.
+//! - A standby's state is as current as the leader's.
+//! - A pod whose binding failed is no longer assumed and is retried.
 
 mod extenders;
 mod volumes;
@@ -31,9 +34,9 @@ use crate::preempt::Plan;
 use crate::state::{Act, Settings, State};
 pub(crate) use extenders::Extenders;
 
-/// Requests under way at once.
+/// Maximum number of concurrent API requests.
 const MAX_REQUESTS: usize = 100;
-/// Wakes up at least this often, for nothing.
+/// The loop wakes at least this often, even when idle.
 const LONGEST_SLEEP: Duration = Duration::from_secs(30);
 
 /// The scheduler; cheap to clone.
@@ -49,7 +52,7 @@ struct Inner {
     recorders: BTreeMap<String, Recorder>,
     extenders: Extenders,
     requests: Arc<Semaphore>,
-    /// Claims, volumes or classes changed.
+    /// Signals changes to claims, volumes and other storage objects.
     volumes: watch::Sender<()>,
 }
 
@@ -92,7 +95,7 @@ impl Driver {
         self.0.wake.notify_one();
     }
 
-    /// Starts to follow the cluster.
+    /// Starts the informers.
     pub(crate) fn follow(&self, client: &Client, tasks: &mut JoinSet<()>) -> Vec<SyncState> {
         let kube = client.kube();
         let config = watcher::Config::default;
@@ -114,7 +117,8 @@ impl Driver {
             me.change(|state, now| service(state, &c, now));
         });
         if self.state().settings.gang_scheduling {
-            // Nobody waits for this one: where Workloads are not served, only their own pods stay pending.
+            // Startup does not wait for this informer: if Workloads are not served, only pods that refer to
+            // one stay pending.
             let me = self.clone();
             Informer::start(Api::all(kube.clone()), config(), tasks, move |c| {
                 me.change(|state, now| state.workload(&c, now));
@@ -146,7 +150,7 @@ impl Driver {
         ]
     }
 
-    /// Follows a kind that pods' volumes depend on.
+    /// Starts an informer for a storage kind.
     fn follow_storage<K>(
         &self,
         kube: &kube::Client,
@@ -231,7 +235,7 @@ impl Driver {
         }
     }
 
-    /// An event about a pod, in the name of the scheduler that `by` asks for.
+    /// Records an event about the pod `about`, with the scheduler name of the pod `by` as its source.
     fn tell(&self, by: &PodInfo, about: &PodInfo, kind: EventType, reason: &str, message: impl Into<String>) {
         if let Some(recorder) = self.0.recorders.get(by.scheduler_name()) {
             recorder.event(&reference(&**about.pod()), kind, reason, message);
@@ -374,7 +378,7 @@ fn condition(kind: &str, status: &str, reason: &str, message: &str) -> Value {
     })
 }
 
-/// What to write into the pod's status; `None` when it says so already.
+/// The status patch for an unschedulable pod; `None` if the status is already up to date.
 fn unschedulable_patch(pod: &Pod, message: &str, nominated: Option<&str>) -> Option<Value> {
     let status = pod.status.as_ref();
     let current = status.and_then(|s| s.conditions.as_ref()?.iter().find(|c| c.type_ == "PodScheduled"));
@@ -386,7 +390,7 @@ fn unschedulable_patch(pod: &Pod, message: &str, nominated: Option<&str>) -> Opt
     }
     let mut condition = condition("PodScheduled", "False", "Unschedulable", message);
     if let (Some(fields), Some(_)) = (condition.as_object_mut(), refused) {
-        // The status stays, so the time of its last change does, too.
+        // The condition's status is unchanged, so `lastTransitionTime` must not change.
         fields.remove("lastTransitionTime");
     }
     let mut status = json!({"conditions": [condition]});
@@ -413,7 +417,7 @@ mod tests {
     use crate::testing::pod;
 
     #[test]
-    fn the_condition_is_written_when_it_says_something_new() {
+    fn the_condition_is_written_only_when_it_changes() {
         let fresh = pod("p").build();
         let patch = unschedulable_patch(&fresh, "why", Some("w1")).unwrap();
         assert_eq!(patch["status"]["conditions"][0]["reason"], "Unschedulable");

@@ -1,4 +1,4 @@
-//! What can happen in the cluster that may let a pod fit that did not fit before.
+//! Cluster events that may make an unschedulable pod schedulable.
 
 use std::sync::Arc;
 
@@ -8,29 +8,29 @@ use crate::pod::PodInfo;
 use crate::snapshot::NodeInfo;
 use crate::storage::ClaimKey;
 
-/// Something happened.
+/// A change in the cluster.
 #[derive(Clone, Debug)]
 pub enum Event {
-    /// A node came.
+    /// A node was added.
     NodeAdded(Arc<NodeInfo>),
     /// A node's labels, taints, capacity or cordon changed.
     NodeChanged(Arc<NodeInfo>, Arc<NodeInfo>),
-    /// A pod is on a node now.
+    /// A pod was assigned to a node.
     PodAssigned(Arc<PodInfo>),
-    /// A pod on a node changed its labels or what it asks for.
+    /// The labels or requests of an assigned pod changed.
     PodChanged(Arc<PodInfo>, Arc<PodInfo>),
-    /// A pod left its node, or an assumption was taken back.
+    /// A pod was removed from its node, or is no longer assumed.
     PodRemoved(Arc<PodInfo>),
-    /// This claim came, changed or went.
+    /// This claim was added, updated or deleted.
     Claim(ClaimKey),
-    /// A volume or a class came, changed or went.
+    /// A volume or a StorageClass was added, updated or deleted.
     Volumes,
-    /// A namespace's labels, a service or a budget changed.
+    /// A namespace's labels, a Service or a PodDisruptionBudget changed.
     Other,
 }
 
 impl Event {
-    /// The event of a node that changed; `None` when nothing changed that scheduling looks at.
+    /// The event for a node update; `None` if no field that affects scheduling changed.
     pub(crate) fn of_node(old: Option<&Arc<Node>>, new: &Arc<Node>) -> Option<Self> {
         let info = |node: &Arc<Node>| Arc::new(NodeInfo::from_node(node.clone()));
         let Some(old) = old else { return Some(Self::NodeAdded(info(new))) };
@@ -41,7 +41,7 @@ impl Event {
         (!same).then(|| Self::NodeChanged(info(old), info(new)))
     }
 
-    /// The node that came or changed, as it is now.
+    /// The current state of the added or changed node.
     pub(crate) fn node(&self) -> Option<&NodeInfo> {
         match self {
             Self::NodeAdded(node) | Self::NodeChanged(_, node) => Some(node),

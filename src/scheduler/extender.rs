@@ -1,7 +1,10 @@
-//! Extenders: programs of others that have a say in where pods go, in the wire form of upstream's `extender/v1`.
+//! Scheduler extenders: requests and responses in the format of upstream's `extender/v1`. No I/O: the driver
+//! makes the calls.
 //!
-//! Keeps true: a node that an extender did not get to see is never chosen on its word; what it leaves is filtered again
-//! by our own rules, because the cluster changes while it thinks. Pure: asking is the driver's business.
+//! Invariants:
+//! - An extender can only select among the nodes that were sent to it.
+//! - The nodes that it accepts are filtered again by the plug-ins, because the cluster may change during the
+//!   call.
 
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
@@ -20,22 +23,22 @@ use crate::preempt::{Candidate, Plan};
 use crate::profile::Profile;
 use crate::snapshot::Snapshot;
 
-/// Stands for all extenders where a plug-in's name is expected.
+/// The plug-in name under which all extenders' rejections are recorded.
 pub(crate) const NAME: &str = "extender";
-/// The best score that an extender gives.
+/// The maximum score of an extender.
 const BEST: i64 = 10;
 const TIMEOUT: Duration = Duration::from_secs(5);
 
-/// A checked extender.
+/// A validated extender configuration.
 #[derive(Clone, Debug)]
 pub(crate) struct Extender {
     pub(crate) file: ExtenderFile,
-    /// Longest time of one call.
+    /// Timeout of one call.
     pub(crate) timeout: Duration,
 }
 
 impl Extender {
-    /// Checks the extenders of a configuration.
+    /// Validates the extenders of a configuration.
     pub(crate) fn all(files: Vec<ExtenderFile>) -> Result<Vec<Self>, ConfigError> {
         let binders = files.iter().filter(|file| !file.bind_verb.is_empty()).count();
         if binders > 1 {
@@ -49,7 +52,7 @@ impl Extender {
         .collect()
     }
 
-    /// `Err`: the field that is wrong, and why.
+    /// `Err` holds the invalid field and the reason.
     fn new(file: ExtenderFile) -> Result<Self, (String, String)> {
         let wrong = |field: &str, why: String| Err((field.to_owned(), why));
         let uri: Option<http::Uri> = file.url_prefix.parse().ok();
@@ -79,7 +82,7 @@ impl Extender {
         Ok(Self { file, timeout: timeout.filter(|timeout| !timeout.is_zero()).unwrap_or(TIMEOUT) })
     }
 
-    /// Whether it has a say about the pod.
+    /// Whether the extender is interested in the pod, according to `managedResources`.
     pub(crate) fn concerns(&self, pod: &PodInfo) -> bool {
         let managed = &self.file.managed_resources;
         managed.is_empty() || managed.iter().any(|resource| pod.requests.other.contains_key(&resource.name))
@@ -97,7 +100,7 @@ impl Extender {
         json!({"Pod": **pod.pod(), field: candidates.iter().map(node).collect::<Value>()})
     }
 
-    /// The candidates that an `ExtenderPreemptionResult` leaves, with its victims.
+    /// The candidates that an `ExtenderPreemptionResult` keeps, with the victims that it names.
     pub(crate) fn preemption_result(
         &self,
         sent: &[Candidate],
@@ -110,12 +113,12 @@ impl Extender {
         {
             let candidate = sent.iter().find(|candidate| candidate.plan.node == *node);
             let candidate =
-                candidate.ok_or_else(|| claims(format!("node {node:?}, which is no candidate")))?;
+                candidate.ok_or_else(|| claims(format!("node {node:?}, which is not a candidate")))?;
             let victim = |pod: &Value| {
                 let uid = field(pod, "UID").and_then(Value::as_str).unwrap_or_default();
                 let found = candidate.lesser.iter().find(|pod| pod.uid() == uid).cloned();
                 found.ok_or_else(|| {
-                    claims(format!("victim {uid:?}, which is no pod of lower priority on {node}"))
+                    claims(format!("victim {uid:?}, which is not a lower-priority pod on {node}"))
                 })
             };
             let pods = field(chosen, "Pods").and_then(Value::as_array).into_iter().flatten();
@@ -133,7 +136,7 @@ impl Extender {
         Ok(left)
     }
 
-    /// Extended resources that nodes need not have, because it looks after them.
+    /// The managed resources marked `ignoredByScheduler`, which the resource filter skips.
     pub(crate) fn ignored(&self) -> impl Iterator<Item = String> {
         self.file
             .managed_resources
@@ -143,10 +146,10 @@ impl Extender {
     }
 }
 
-/// What extenders have said about the nodes that a pod fits on.
+/// The extenders' filter results and scores for a pod's feasible nodes.
 #[derive(Debug, Default)]
 pub(crate) struct Judgement {
-    /// Nodes that none has refused.
+    /// Nodes that no extender has rejected.
     pub(crate) nodes: Vec<Arc<Node>>,
     rejected: Vec<(String, Rejection)>,
     scores: HashMap<String, i64>,
@@ -156,13 +159,13 @@ fn name(node: &Node) -> &str {
     node.metadata.name.as_deref().unwrap_or_default()
 }
 
-/// A field, also with other capitals: Go reads them so, and extenders rely on it.
+/// Looks up a field case-insensitively, as Go's JSON decoder does; extenders rely on that.
 fn field<'a>(object: &'a Value, name: &str) -> Option<&'a Value> {
     let found = object.as_object()?.iter().find(|(key, _)| key.eq_ignore_ascii_case(name));
     found.map(|(_, value)| value).filter(|value| !value.is_null())
 }
 
-/// The error that an answer tells.
+/// Returns the `Error` field of a response as `Err`.
 pub(crate) fn refusal(answer: &Value) -> Result<(), String> {
     match field(answer, "Error").and_then(Value::as_str) {
         Some(why) if !why.is_empty() => Err(why.to_owned()),
@@ -186,7 +189,7 @@ impl Judgement {
         json!({"Pod": pod, "Nodes": {"metadata": {}, "items": nodes}, "NodeNames": null})
     }
 
-    /// Takes over an `ExtenderFilterResult`.
+    /// Applies an `ExtenderFilterResult`.
     pub(crate) fn filter(&mut self, extender: &Extender, answer: &Value) -> Result<(), String> {
         refusal(answer)?;
         let url = &extender.file.url_prefix;
@@ -211,14 +214,14 @@ impl Judgement {
             });
             let reasons =
                 smallvec![why.unwrap_or_else(|| "node(s) were refused by an extender".to_owned()).into()];
-            // Removing pods cannot help: which of them stand in an extender's way is not known.
+            // Preemption cannot help: the scheduler does not know which pods caused the extender's rejection.
             let reject = Reject { reasons, resolvable: false };
             self.rejected.push((name(&node).to_owned(), Rejection { plugin: NAME, reject }));
         }
         Ok(())
     }
 
-    /// Takes over a `HostPriorityList`.
+    /// Adds the scores of a `HostPriorityList`.
     pub(crate) fn prioritize(&mut self, extender: &Extender, answer: &Value) -> Result<(), String> {
         let hosts = answer.as_array().ok_or("expected a list of Host and Score")?;
         for host in hosts {
@@ -231,7 +234,7 @@ impl Judgement {
         Ok(())
     }
 
-    /// Decides among the nodes that are left, as they are now.
+    /// Selects one of the remaining nodes, after filtering them again against the current snapshot.
     pub(crate) fn decide(self, snapshot: &Snapshot, pod: &PodInfo, profile: &Profile, tie: u64) -> Decision {
         let mut rules = Rules::new(snapshot, pod, profile);
         let search = rules.search(self.nodes.iter().filter_map(|node| snapshot.node(name(node))), usize::MAX);
@@ -249,7 +252,7 @@ impl Judgement {
     }
 }
 
-/// Names of the nodes that an answer leaves.
+/// Names of the nodes that a filter response accepts.
 fn left(answer: &Value) -> Option<HashSet<&str>> {
     if let Some(names) = field(answer, "NodeNames").and_then(Value::as_array) {
         return Some(names.iter().filter_map(Value::as_str).collect());
@@ -297,7 +300,7 @@ mod tests {
     }
 
     #[test]
-    fn other_pods_go_on_while_an_extender_thinks() {
+    fn other_pods_are_scheduled_during_an_extender_call() {
         let mut state = State::new(configured(FILE).unwrap());
         let add = |state: &mut State, name: &str, resource: &str| {
             let pod = pod(name).set(&format!("/spec/containers/0/resources/requests/{resource}"), "1");

@@ -1,6 +1,6 @@
-//! The configuration file as people write it: KubeSchedulerConfiguration of kubescheduler.config.k8s.io/v1.
+//! The configuration file's format: KubeSchedulerConfiguration of kubescheduler.config.k8s.io/v1.
 //!
-//! Keeps true: a field that upstream does not have is an error. Leaves to others: what the values mean.
+//! A field that upstream does not have is an error. Other modules validate the values.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -13,7 +13,7 @@ use serve::flags::{ConfigError, invalid};
 const VERSION: &str = "kubescheduler.config.k8s.io/v1";
 const KIND: &str = "KubeSchedulerConfiguration";
 
-/// The whole file. Fields of upstream's that have no meaning here are [`IgnoredAny`].
+/// The whole file. Upstream fields that have no effect here are [`IgnoredAny`].
 #[derive(Debug, Default, Deserialize)]
 #[serde(rename_all = "camelCase", default, deny_unknown_fields)]
 pub(crate) struct File {
@@ -80,19 +80,19 @@ pub(crate) enum ExtensionPoint {
     PreBind,
     Bind,
     PostBind,
-    /// All points that a plug-in has.
+    /// Every extension point that a plug-in implements.
     MultiPoint,
 }
 
 impl ExtensionPoint {
-    /// Its name in the file.
+    /// The extension point's name in the file.
     pub(crate) fn name(self) -> String {
         let name = format!("{self:?}");
         name[..1].to_lowercase() + &name[1..]
     }
 }
 
-/// What changes at one extension point.
+/// The plug-ins enabled and disabled at one extension point.
 #[derive(Debug, Default, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub(crate) struct PluginSet {
@@ -136,7 +136,7 @@ pub(crate) struct ExtenderFile {
     pub(crate) ignorable: bool,
 }
 
-/// Data are PEM in base64 and win over the file of the same name.
+/// An extender's `tlsConfig`. The `*_data` fields are base64-encoded PEM and override the `*_file` fields.
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(rename_all = "camelCase", default, deny_unknown_fields)]
 pub(crate) struct TlsFile {
@@ -150,7 +150,7 @@ pub(crate) struct TlsFile {
     pub(crate) ca_data: String,
 }
 
-/// A resource that an extender looks after.
+/// An extended resource that an extender manages.
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(rename_all = "camelCase", default, deny_unknown_fields)]
 pub(crate) struct ManagedResource {

@@ -1,4 +1,4 @@
-//! The command line and the configuration file, brought together and checked.
+//! Command-line flags and the configuration file, merged and validated.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -12,30 +12,31 @@ use crate::profile::{Profiles, percentage_of_nodes};
 use crate::queue::Backoff;
 use crate::state::Settings;
 
-/// Flags with upstream's names. A flag that is given wins over the configuration file.
+/// Command-line flags, named as in upstream's kube-scheduler. A flag overrides the configuration file.
 #[derive(clap::Args, Debug, Clone)]
 pub struct Flags {
-    /// Kubeconfig file with which to reach the API server.
+    /// Path to the kubeconfig file for connecting to the API server.
     #[arg(long)]
     pub kubeconfig: Option<PathBuf>,
-    /// Configuration file (kind KubeSchedulerConfiguration, kubescheduler.config.k8s.io/v1).
+    /// Path to a KubeSchedulerConfiguration file (kubescheduler.config.k8s.io/v1).
     #[arg(long)]
     pub config: Option<PathBuf>,
-    /// Features that are off by default: GangScheduling=true binds the pods of a Workload's pod group together.
+    /// Feature gates, as NAME=true or NAME=false. GangScheduling (off by default) binds the pods of a
+    /// Workload's pod group all at once or not at all.
     #[arg(long, value_delimiter = ',', value_parser = feature_gate)]
     pub feature_gates: Vec<(String, bool)>,
     /// Leader election.
     #[command(flatten)]
     pub election: ElectionFlags,
-    /// Port for /healthz and /metrics over HTTPS; 0: none.
+    /// HTTPS port for /healthz and /metrics; 0 disables it.
     #[arg(long, default_value_t = 10259)]
     pub secure_port: u16,
-    /// Serving of health and metrics.
+    /// Health and metrics endpoints.
     #[command(flatten)]
     pub serving: ServingFlags,
 }
 
-/// The checked configuration.
+/// The validated configuration.
 #[derive(Clone, Debug)]
 pub struct Config {
     pub(crate) kubeconfig: PathBuf,
@@ -44,12 +45,13 @@ pub struct Config {
 }
 
 impl Config {
-    /// Reads the file, if there is one, and checks everything.
+    /// Reads the configuration file, if there is one, and validates it together with the flags.
     pub fn new(flags: Flags) -> Result<Self, ConfigError> {
         let file = File::read(flags.config.as_deref())?;
         let kubeconfig = flags.kubeconfig.clone().or_else(|| file.client_connection.kubeconfig.clone());
-        let kubeconfig = kubeconfig
-            .ok_or_else(|| invalid("--kubeconfig is required", "the API server is reached with it"))?;
+        let kubeconfig = kubeconfig.ok_or_else(|| {
+            invalid("--kubeconfig is required", "the scheduler needs it to connect to the API server")
+        })?;
         let election = election(flags.election, &file.leader_election)?;
         let gangs = flags.feature_gates.iter().rfind(|(name, _)| name == "GangScheduling");
         Ok(Self {
@@ -60,16 +62,17 @@ impl Config {
     }
 }
 
-/// `NAME=true` or `NAME=false`. `GenericWorkload` is accepted because upstream wants it beside `GangScheduling`.
+/// Parses `NAME=true` or `NAME=false`. `GenericWorkload` is accepted because upstream requires it for
+/// `GangScheduling`.
 fn feature_gate(text: &str) -> Result<(String, bool), String> {
     let (name, value) = text.trim().split_once('=').ok_or("expected NAME=true or NAME=false")?;
     if !["GangScheduling", "GenericWorkload"].contains(&name) {
         return Err(format!("unrecognized feature gate: {name}"));
     }
-    Ok((name.to_owned(), value.parse().map_err(|_| format!("{name} is true or false, not {value:?}"))?))
+    Ok((name.to_owned(), value.parse().map_err(|_| format!("{name} must be true or false, not {value:?}"))?))
 }
 
-/// What the file says about decisions.
+/// Validates the file's scheduling settings: profiles, extenders and backoff.
 pub(crate) fn settings(file: File) -> Result<Settings, ConfigError> {
     let default = Backoff::default();
     let seconds = |given: Option<u64>, default| given.map_or(default, Duration::from_secs);
@@ -94,12 +97,12 @@ pub(crate) fn settings(file: File) -> Result<Settings, ConfigError> {
     Ok(Settings { profiles, extenders: extenders.into(), backoff, gang_scheduling: false })
 }
 
-/// The flags of the election, completed from the file.
+/// The leader election flags, with unset values taken from the file.
 fn election(flags: ElectionFlags, file: &ElectionFile) -> Result<ElectionFlags, ConfigError> {
     let pick = |flag: Option<Duration>, text: &Option<String>| match (flag, text) {
         (None, Some(text)) => serve::flags::duration(text)
             .map(Some)
-            .map_err(|why| invalid("a duration under leaderElection is wrong", &why)),
+            .map_err(|why| invalid("invalid duration in leaderElection", &why)),
         _ => Ok(flag),
     };
     let namespace = flags.leader_elect_resource_namespace.or_else(|| file.resource_namespace.clone());
@@ -159,7 +162,7 @@ mod tests {
     }
 
     #[test]
-    fn the_file_fills_what_flags_leave() {
+    fn the_file_supplies_unset_flags() {
         let file = tempfile::NamedTempFile::new().unwrap();
         std::fs::write(
             file.path(),

@@ -1,7 +1,9 @@
 //! Gang scheduling: the pods of a Workload's pod group are bound together or not at all.
 //!
-//! Invariants: no pod is tried before its pod group exists and has `minCount` pods; none is bound before so many have a
-//! node; what an incomplete gang has reserved is released after [`TIMEOUT`].
+//! Invariants:
+//! - No pod is tried before its pod group exists and has `minCount` pods.
+//! - No pod is bound before `minCount` pods of its group have a node.
+//! - The reservations of an incomplete gang are released after [`TIMEOUT`].
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -69,7 +71,7 @@ impl<B> Gangs<B> {
         pods
     }
 
-    /// Counts a pod. Returns the UIDs of its gang if it completes that.
+    /// Adds a pod to its gang. Returns the UIDs of the gang if this pod brings it to `minCount`.
     pub(crate) fn join(&mut self, pod: &PodInfo) -> Vec<String> {
         let Some(key) = Key::of(pod.pod()) else { return Vec::new() };
         let quorum = self.min_count(&key);
@@ -78,7 +80,7 @@ impl<B> Gangs<B> {
         if completes { members.iter().cloned().collect() } else { Vec::new() }
     }
 
-    /// Stops counting a pod. Returns its binding if that waited.
+    /// Removes a pod from its gang. Returns the pod's waiting binding, if any.
     pub(crate) fn leave(&mut self, pod: &Pod) -> Option<B> {
         let (key, uid) = (Key::of(pod)?, pod.metadata.uid.as_ref()?);
         let members = self.members.get_mut(&key)?;
@@ -103,7 +105,7 @@ impl<B> Gangs<B> {
         Err(format!("waiting for minCount pods of pod group {:?}: it needs {quorum}", key.group))
     }
 
-    /// Takes the binding of a pod that is assumed, and returns those that may be made now.
+    /// Holds the binding of an assumed pod, and returns the bindings that may proceed now.
     pub(crate) fn permit(
         &mut self,
         pod: &PodInfo,
@@ -122,13 +124,13 @@ impl<B> Gangs<B> {
         Vec::new()
     }
 
-    /// Gives up the bindings whose deadline has passed.
+    /// Removes and returns the bindings whose deadline has passed.
     pub(crate) fn expire(&mut self, now: Duration) -> Vec<B> {
         let expired = self.waiting.extract_if(.., |_, (deadline, _)| *deadline <= now);
         expired.flat_map(|(_, (_, bindings))| bindings.into_values()).collect()
     }
 
-    /// Gives up the bindings that cannot be made any more.
+    /// Removes and returns the bindings that are no longer possible.
     pub(crate) fn withdraw(&mut self, is_void: impl Fn(&B) -> bool) -> Vec<B> {
         let mut void = Vec::new();
         for (_, bindings) in self.waiting.values_mut() {
@@ -181,7 +183,7 @@ mod tests {
         pod
     }
 
-    /// Runs the loop until it rests; compares the beginnings of what it does.
+    /// Runs the loop until it is idle, and compares each action with an expected prefix.
     #[track_caller]
     fn check(state: &mut State, now: Duration, expect: &[&str]) {
         let done: Vec<String> = std::iter::from_fn(|| state.step(0, now))

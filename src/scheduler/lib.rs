@@ -1,12 +1,14 @@
-//! The scheduler: which node a pod runs on.
+//! The scheduler: assigns pods to nodes.
 //!
 //! ```text
 //! informers ─► State { Snapshot, Queue } ─► cycle::decide ─► Driver: bind │ report │ preempt │ ask extenders
 //! ```
 //!
-//! Keeps true: no node is promised more than it has; a pod is never lost between queue, assumption and binding;
-//! only the elected leader writes, through a client that is fenced by its epoch; a standby is as warm as the
-//! leader. Leaves to others: starting pods (the kubelet) and what a binding means (the API server).
+//! Invariants:
+//! - The pods assigned to a node never request more than the node can allocate.
+//! - A pod is never lost between being queued, assumed and bound.
+//! - Only the elected leader writes, through a client that is fenced by its epoch.
+//! - A standby's caches are as current as the leader's.
 
 mod args;
 mod cycle;
@@ -46,21 +48,21 @@ pub use crate::queue::{Backoff, Lengths, Queue};
 pub use crate::resources::Resources;
 pub use crate::snapshot::{NodeInfo, Snapshot};
 
-/// Why the scheduler could not start or go on.
+/// Why the scheduler failed to start or stopped.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    /// A flag or the configuration file is wrong.
+    /// A flag or the configuration file is invalid.
     #[error(transparent)]
     Config(#[from] serve::flags::ConfigError),
-    /// Connecting, serving or the election failed.
+    /// Connecting to the API server, serving or leader election failed.
     #[error(transparent)]
     Elected(#[from] client::ElectedError),
     /// An extender's connection cannot be set up.
     #[error("cannot use extender {url}: {why}: check its urlPrefix and tlsConfig")]
     Extender {
-        /// Its URL.
+        /// The extender's URL.
         url: String,
-        /// What is wrong.
+        /// The reason.
         why: String,
     },
 }

@@ -16,7 +16,7 @@ pub(crate) struct Attempt {
     profile: String,
 }
 
-/// Label of a part of the queue.
+/// Label that names a sub-queue.
 #[derive(Clone, Debug, Hash, PartialEq, Eq, EncodeLabelSet)]
 pub(crate) struct Part {
     queue: &'static str,
@@ -74,32 +74,32 @@ impl Metrics {
         metrics
     }
 
-    /// One attempt has ended.
+    /// Records a finished scheduling attempt.
     pub(crate) fn attempt(&self, result: &'static str, profile: &str, seconds: f64) {
         let labels = Attempt { result, profile: profile.to_owned() };
         self.attempts.get_or_create(&labels).inc();
         self.durations.get_or_create(&labels).observe(seconds);
     }
 
-    /// A decision has taken so long.
+    /// Records the duration of a scheduling decision.
     pub(crate) fn decided(&self, seconds: f64) {
         self.algorithm.observe(seconds);
     }
 
-    /// A pod is bound, this long after it came and after so many attempts.
+    /// Records a bound pod: the time since it was first queued, and its number of attempts.
     pub(crate) fn bound(&self, seconds: f64, attempts: u32) {
         self.sli.observe(seconds);
         self.tries.observe(f64::from(attempts));
     }
 
-    /// A preemption was planned.
+    /// Records a planned preemption.
     #[expect(clippy::cast_precision_loss, reason = "a node holds few pods")]
     pub(crate) fn preempted(&self, victims: usize) {
         self.preemptions.inc();
         self.victims.observe(victims as f64);
     }
 
-    /// The queue is this long.
+    /// Records the lengths of the sub-queues.
     pub(crate) fn queue(&self, lengths: Lengths) {
         let parts = [
             ("active", lengths.active),

@@ -1,8 +1,8 @@
-//! The rules of scheduling, one file each, and the table of them.
+//! The scheduling plug-ins, one file each, and their table.
 //!
-//! Keeps true: a rule sees only the snapshot and the pod, and holds no state between decisions. A rule is
-//! prepared once per decision (where it works out what all nodes share), then asked node by node.
-//! Leaves to others: the order of events, time, and the API.
+//! A plug-in is prepared once per decision, which computes the state that all nodes share, and is then called
+//! for each node. It sees only the snapshot and the pod: it keeps no state between decisions and knows
+//! nothing of event order, time or the API.
 
 mod affinity;
 mod image;
@@ -23,7 +23,7 @@ use crate::event::Event;
 use crate::pod::PodInfo;
 pub(crate) use rule::{Context, MAX_SCORE, Plugin, Reject, Row};
 
-/// All rules: cheap filters first.
+/// All plug-ins, with the cheap filters first.
 pub(crate) const ROWS: &[Row] = &[
     Row { name: "NodeUnschedulable", weight: 0, prepare: unschedulable::prepare, hint: unschedulable::hint },
     Row { name: "NodeName", weight: 0, prepare: name::prepare, hint: name::hint },
@@ -51,7 +51,7 @@ pub(crate) const ROWS: &[Row] = &[
     Row { name: "ImageLocality", weight: 1, prepare: image::prepare, hint: never },
 ];
 
-/// For rules that reject nothing.
+/// The queueing hint of plug-ins that only score.
 fn never(_event: &Event, _pod: &PodInfo) -> bool {
     false
 }

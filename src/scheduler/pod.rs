@@ -1,6 +1,6 @@
-//! A pod with everything the plug-ins ask for worked out once.
+//! A pod with the values that plug-ins need, computed once.
 //!
-//! Keeps true: what is derived here depends on the pod alone, so it stays right until the pod changes.
+//! The values depend only on the pod, so they stay valid until the pod changes.
 
 use std::collections::BTreeSet;
 use std::sync::{Arc, LazyLock};
@@ -13,13 +13,13 @@ use k8s_openapi::api::core::v1::{
 use crate::resources::{self, Resources};
 use crate::selector::{Labels, Selector};
 
-/// The scheduler of pods that ask for none.
+/// The scheduler of pods without a `schedulerName`.
 pub(crate) const DEFAULT_SCHEDULER: &str = "default-scheduler";
 
 static NO_LABELS: LazyLock<Labels> = LazyLock::new(Labels::new);
 static NO_SPEC: LazyLock<PodSpec> = LazyLock::new(PodSpec::default);
 
-/// A port that a pod takes on its node.
+/// A host port of a pod.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct HostPort {
     /// Address, or `0.0.0.0` for every address.
@@ -31,7 +31,7 @@ pub struct HostPort {
 }
 
 impl HostPort {
-    /// Whether both cannot exist on one node.
+    /// Whether the two ports conflict on one node.
     pub(crate) fn conflicts(&self, other: &Self) -> bool {
         let any = |a: &str| a == "0.0.0.0";
         self.port == other.port
@@ -46,7 +46,7 @@ pub(crate) struct Term {
     namespaces: BTreeSet<String>,
     namespace_selector: Selector,
     selector: Selector,
-    /// Label of nodes whose value names a domain.
+    /// The node label whose value is the topology domain.
     pub(crate) topology_key: String,
     /// Weight of a preferred term, 0 for a required one.
     pub(crate) weight: i64,
@@ -75,12 +75,12 @@ impl Term {
         }
     }
 
-    /// Whether the term speaks of pods in a namespace, which has these labels.
+    /// Whether the term applies to a namespace with these labels.
     pub(crate) fn covers(&self, namespace: &str, labels: &Labels) -> bool {
         self.namespaces.contains(namespace) || self.namespace_selector.matches(labels)
     }
 
-    /// Whether the term speaks of `pod`, whose namespace has these labels.
+    /// Whether the term matches `pod`, whose namespace has these labels.
     pub(crate) fn matches(&self, pod: &PodInfo, namespace_labels: &Labels) -> bool {
         self.covers(pod.namespace(), namespace_labels) && self.selector.matches(pod.labels())
     }
@@ -124,7 +124,7 @@ impl Terms {
         }
     }
 
-    /// Whether the pod has no wish about other pods.
+    /// Whether the pod has no inter-pod affinity or anti-affinity terms.
     pub(crate) fn is_empty(&self) -> bool {
         self.required.is_empty()
             && self.required_anti.is_empty()
@@ -133,24 +133,23 @@ impl Terms {
     }
 }
 
-/// A pod and what follows from it.
+/// A pod and the values derived from it.
 #[derive(Clone, Debug)]
 pub struct PodInfo {
     pod: Arc<Pod>,
-    /// What it asks for.
+    /// Effective resource requests.
     pub(crate) requests: Resources,
-    /// The same with defaults for containers without requests.
+    /// Requests for scoring, with defaults for containers that have none.
     pub(crate) scored: Resources,
-    /// Ports it takes on its node.
     pub(crate) ports: Vec<HostPort>,
-    /// Its wishes about other pods.
+    /// Inter-pod affinity and anti-affinity terms.
     pub(crate) terms: Terms,
-    /// Claims that it uses.
+    /// The PersistentVolumeClaims that the pod uses.
     pub(crate) claims: Vec<Claimed>,
 }
 
 impl PodInfo {
-    /// Works out what the plug-ins need.
+    /// Computes the derived values.
     #[must_use]
     pub fn new(pod: Arc<Pod>) -> Self {
         let (requests, scored) = resources::of_pod(&pod);
@@ -163,30 +162,30 @@ impl PodInfo {
         Self { requests, scored, ports, terms, claims, pod }
     }
 
-    /// The pod itself.
+    /// The API object.
     #[must_use]
     pub fn pod(&self) -> &Arc<Pod> {
         &self.pod
     }
 
-    /// Its unique id.
+    /// The pod's UID.
     #[must_use]
     pub fn uid(&self) -> &str {
         self.pod.metadata.uid.as_deref().unwrap_or_default()
     }
 
-    /// Its namespace.
+    /// The pod's namespace.
     #[must_use]
     pub fn namespace(&self) -> &str {
         self.pod.metadata.namespace.as_deref().unwrap_or_default()
     }
 
-    /// Namespace and name of one of its claims.
+    /// Namespace and name of one of the pod's claims.
     pub(crate) fn claim_key(&self, claim: &Claimed) -> (String, String) {
         (self.namespace().to_owned(), claim.name.clone())
     }
 
-    /// Its name.
+    /// The pod's name.
     #[must_use]
     pub fn name(&self) -> &str {
         self.pod.metadata.name.as_deref().unwrap_or_default()
@@ -196,7 +195,7 @@ impl PodInfo {
         self.pod.metadata.labels.as_ref().unwrap_or(&NO_LABELS)
     }
 
-    /// Kind and unique id of its controller.
+    /// Kind and UID of the pod's controller.
     pub(crate) fn controller(&self) -> Option<(&str, &str)> {
         let mut owners = self.pod.metadata.owner_references.iter().flatten();
         owners.find(|o| o.controller == Some(true)).map(|o| (o.kind.as_str(), o.uid.as_str()))
@@ -206,23 +205,23 @@ impl PodInfo {
         self.pod.spec.as_ref().unwrap_or(&NO_SPEC)
     }
 
-    /// The node it is bound to.
+    /// The node that the pod is bound to.
     #[must_use]
     pub fn node_name(&self) -> Option<&str> {
         self.spec().node_name.as_deref().filter(|n| !n.is_empty())
     }
 
-    /// The node that a preemption made room on for it.
+    /// `status.nominatedNodeName`, which preemption sets.
     pub(crate) fn nominated(&self) -> Option<&str> {
         self.pod.status.as_ref()?.nominated_node_name.as_deref().filter(|n| !n.is_empty())
     }
 
-    /// The scheduler that it asks for.
+    /// `spec.schedulerName`, or the default scheduler.
     pub(crate) fn scheduler_name(&self) -> &str {
         self.spec().scheduler_name.as_deref().filter(|name| !name.is_empty()).unwrap_or(DEFAULT_SCHEDULER)
     }
 
-    /// Higher goes first.
+    /// The pod's priority; higher is scheduled first.
     #[must_use]
     pub fn priority(&self) -> i32 {
         self.spec().priority.unwrap_or(0)
@@ -232,22 +231,22 @@ impl PodInfo {
         self.spec().tolerations.as_deref().unwrap_or(&[])
     }
 
-    /// Whether somebody still holds it back.
+    /// Whether the pod has scheduling gates.
     pub(crate) fn gated(&self) -> bool {
         self.spec().scheduling_gates.as_ref().is_some_and(|g| !g.is_empty())
     }
 
-    /// Whether it is being deleted.
+    /// Whether the pod is being deleted.
     pub(crate) fn terminating(&self) -> bool {
         self.pod.metadata.deletion_timestamp.is_some()
     }
 
-    /// Whether it has ended, so that it holds nothing on its node.
+    /// Whether the pod is in a terminal phase, and so uses no node resources.
     pub(crate) fn finished(&self) -> bool {
         matches!(self.pod.status.as_ref().and_then(|s| s.phase.as_deref()), Some("Succeeded" | "Failed"))
     }
 
-    /// Whether `newer` may fit where this one did not.
+    /// Whether `newer` differs from this version in a way that affects scheduling.
     pub(crate) fn schedules_differently(&self, newer: &Self) -> bool {
         self.spec() != newer.spec()
             || self.labels() != newer.labels()

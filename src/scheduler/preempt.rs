@@ -1,8 +1,9 @@
-//! Preemption: which less important pods must go so that a pod fits.
+//! Preemption: selects the lower-priority pods to delete so that a pod fits. No I/O: the driver deletes them.
 //!
-//! Keeps true: every victim is less important than the pod; without the victims the pod fits on the node; no
-//! victim is taken that could stay; disruption budgets are violated only when there is no other way. Pure:
-//! deleting the victims is the driver's business.
+//! Invariants:
+//! - Every victim has a lower priority than the pod.
+//! - The pod fits on the node without the victims, and no victim could be spared.
+//! - A PodDisruptionBudget is violated only if there is no alternative.
 
 use std::borrow::Cow;
 use std::cmp::Reverse;
@@ -16,26 +17,27 @@ use crate::pod::PodInfo;
 use crate::profile::Profile;
 use crate::snapshot::{NodeInfo, Snapshot};
 
-/// Room can be made.
+/// A preemption plan.
 #[derive(Clone, Debug)]
 pub(crate) struct Plan {
-    /// On this node.
+    /// The node to nominate.
     pub(crate) node: String,
-    /// By deleting these.
+    /// The pods to delete.
     pub(crate) victims: Vec<Arc<PodInfo>>,
 }
 
-/// A node on which room can be made.
+/// A node on which preemption would make the pod fit.
 #[derive(Clone, Debug)]
 pub(crate) struct Candidate {
     pub(crate) plan: Plan,
-    /// Victims whose disruption budgets allow no more.
+    /// Number of victims whose deletion violates a PodDisruptionBudget.
     pub(crate) violations: usize,
-    /// All less important pods of the node: an extender may choose other victims among them.
+    /// All lower-priority pods on the node: an extender may choose other victims among them.
     pub(crate) lesser: Vec<Arc<PodInfo>>,
 }
 
-/// Looks for room for a pod that fits nowhere; `Err` says why there is none, as it goes into the event.
+/// Finds the preemption candidates for an unschedulable pod. If there are none, `Err` is the message for the
+/// event.
 pub(crate) fn candidates(
     snapshot: &Snapshot,
     pod: &PodInfo,
@@ -46,7 +48,8 @@ pub(crate) fn candidates(
     let enough = profile.args.preemption.candidates(diagnosis.nodes);
     let mut refusals: Vec<Cow<'static, str>> = Vec::new();
     let mut candidates = Vec::new();
-    // Copied at the first node with less important pods: most pods that fit nowhere find none.
+    // The snapshot is copied only at the first node with lower-priority pods: most unschedulable pods find
+    // none.
     let mut trial = Cow::Borrowed(snapshot);
     for (name, rejection) in &diagnosis.rejected {
         let Some(node) = snapshot.node(name).filter(|_| rejection.reject.resolvable) else {
@@ -71,7 +74,7 @@ pub(crate) fn candidates(
     Ok(candidates)
 }
 
-/// The plan that costs least.
+/// The plan with the lowest cost.
 pub(crate) fn best(candidates: Vec<Candidate>) -> Result<Plan, String> {
     let best = candidates.into_iter().min_by_key(cost);
     best.map(|c| c.plan).ok_or_else(|| "preemption: no candidate node for preemption.".to_owned())
@@ -90,11 +93,12 @@ fn eligible(snapshot: &Snapshot, pod: &PodInfo) -> Result<(), String> {
     Ok(())
 }
 
-/// Fewest violated budgets, then the least important victims, then the fewest, then the youngest.
+/// Prefers the fewest budget violations, then the lowest victim priorities, then the fewest victims, then the
+/// most recently started.
 fn cost(candidate: &Candidate) -> (usize, i32, i64, usize, Reverse<Option<Timestamp>>) {
     let victims = &candidate.plan.victims;
     let highest = victims.iter().map(|v| v.priority()).max().unwrap_or(i32::MIN);
-    // Shifted so that each victim costs something, also with a negative priority.
+    // Priorities are offset so that every victim adds to the sum, even with a negative priority.
     let sum = victims.iter().map(|v| i64::from(v.priority()) - i64::from(i32::MIN)).sum();
     let oldest = victims.iter().filter(|v| v.priority() == highest).map(|v| started(v)).min().flatten();
     (candidate.violations, highest, sum, victims.len(), Reverse(oldest))
@@ -104,8 +108,8 @@ fn started(pod: &PodInfo) -> Option<Timestamp> {
     pod.pod().status.as_ref()?.start_time.as_ref().map(|t| t.0)
 }
 
-/// The victims that make room on one node: all less important pods, but those that can stay after all. Leaves the trial
-/// as it was.
+/// Selects the victims on one node: removes all lower-priority pods, then adds back each one that still
+/// leaves the pod enough resources. Restores `trial` before returning.
 fn clear(
     trial: &mut Cow<'_, Snapshot>,
     pod: &PodInfo,
@@ -204,7 +208,7 @@ mod tests {
     }
 
     #[test]
-    fn the_least_important_go_and_no_more_than_needed() {
+    fn victims_are_the_fewest_lowest_priority_pods() {
         let snapshot = cluster(&[
             pod("a").cpu("1").priority(1).on("w1"),
             pod("b").cpu("1").priority(5).on("w1"),

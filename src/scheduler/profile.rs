@@ -1,7 +1,8 @@
-//! Profiles: which plug-ins decide about the pods that ask for a scheduler by its name, with which weights and
-//! arguments.
+//! Scheduling profiles: the plug-ins, weights and arguments for each `schedulerName`.
 //!
-//! Keeps true: what a configuration does not mention is as upstream has it; no two profiles have one name.
+//! Invariants:
+//! - Settings that the configuration omits have upstream's defaults.
+//! - Profile names are unique.
 
 #[cfg(test)]
 mod tests;
@@ -16,15 +17,15 @@ use crate::file::{ExtensionPoint, PluginFile, PluginSet, ProfileFile};
 use crate::plugins::{ROWS, Row};
 use crate::pod::{DEFAULT_SCHEDULER, PodInfo};
 
-/// A plug-in that upstream enables by default, and the extension points that it has.
+/// A plug-in that upstream enables by default, and its extension points.
 type Known = (&'static str, &'static [ExtensionPoint]);
 
 const FILTER: &[ExtensionPoint] = &[ExtensionPoint::PreFilter, ExtensionPoint::Filter];
 const BOTH: &[ExtensionPoint] =
     &[ExtensionPoint::PreFilter, ExtensionPoint::Filter, ExtensionPoint::PreScore, ExtensionPoint::Score];
 
-/// All of them, cheap filters first. Those without a row in [`ROWS`] are done elsewhere: gates and order by the queue,
-/// gangs, preemption and binding by files of their own.
+/// All plug-ins, with the cheap filters first. Those that are not in [`ROWS`] are implemented elsewhere:
+/// scheduling gates and sorting in the queue; gang scheduling, preemption and binding in their own modules.
 const PLUGINS: &[Known] = &[
     ("SchedulingGates", &[ExtensionPoint::PreEnqueue]),
     ("PrioritySort", &[ExtensionPoint::QueueSort]),
@@ -57,16 +58,16 @@ const PLUGINS: &[Known] = &[
     ("DefaultBinder", &[ExtensionPoint::Bind]),
 ];
 
-/// Plug-ins that upstream has and this scheduler has not: disabling them changes nothing.
+/// Upstream plug-ins that this scheduler lacks. Disabling them is accepted and has no effect.
 const ABSENT: &[&str] = &["DynamicResources", "NodeDeclaredFeatures"];
 
-/// One rule of a profile.
+/// A plug-in as one profile configures it.
 #[derive(Clone, Copy)]
 pub(crate) struct Rule {
     pub(crate) row: &'static Row,
-    /// Whether it may refuse nodes.
+    /// Whether the plug-in is enabled as a filter.
     pub(crate) filters: bool,
-    /// How much its score counts; 0: not at all.
+    /// The weight of its score; 0 disables scoring.
     pub(crate) weight: i64,
 }
 
@@ -75,11 +76,11 @@ pub(crate) struct Rule {
 pub struct Profile {
     pub(crate) rules: Vec<Rule>,
     pub(crate) args: Args,
-    /// Percentage of nodes that have to fit before the search ends; 0: by the size of the cluster.
+    /// `percentageOfNodesToScore`; 0 adapts to the size of the cluster.
     pub(crate) percentage: usize,
-    /// Whether less important pods may be deleted for a pod that fits nowhere.
+    /// Whether preemption is enabled.
     pub(crate) preempts: bool,
-    /// Whether a pod waits for its pod group, where the feature gate is on.
+    /// Whether the GangScheduling plug-in is enabled. It also needs its feature gate.
     pub(crate) gangs: bool,
     /// Whether a pod waits for its claims to be bound.
     pub(crate) binds_volumes: bool,
@@ -126,14 +127,15 @@ impl Profile {
         }
     }
 
-    /// Whether the rules' hints, which do not know the arguments, tell all events that may help a refused pod.
+    /// Whether the queueing hints report every event that may help a rejected pod. Hints do not see the
+    /// plug-in arguments, so they miss events if resources are ignored.
     pub(crate) fn has_exact_hints(&self) -> bool {
         self.args.fit.ignored_resources.is_empty() && self.args.fit.ignored_resource_groups.is_empty()
     }
 }
 
-/// The plug-ins at an extension point, in their order, with their weights. What is enabled at the point itself comes
-/// first, then what `multiPoint` enables, then the defaults; enabled wins over disabled.
+/// The plug-ins at an extension point, with their weights, in order: those enabled at the point itself, those
+/// enabled by `multiPoint`, then the defaults. `enabled` overrides `disabled`.
 fn enabled(plugins: &BTreeMap<ExtensionPoint, PluginSet>, point: ExtensionPoint) -> Vec<(&'static str, i64)> {
     let (own, multi) = (plugins.get(&point), plugins.get(&ExtensionPoint::MultiPoint));
     let off = |set: Option<&PluginSet>, name: &str| {
@@ -169,8 +171,8 @@ impl Default for Profiles {
 }
 
 impl Profiles {
-    /// Checks the profiles of a configuration. `percentage` holds for those that have none of their own; `ignored` are
-    /// extended resources that only extenders look at.
+    /// Validates the profiles of a configuration. `percentage` is the default for `percentageOfNodesToScore`;
+    /// `ignored` lists the extended resources that only extenders check.
     pub(crate) fn new(
         files: Vec<ProfileFile>,
         percentage: usize,
@@ -197,7 +199,7 @@ impl Profiles {
         Ok(Self(profiles))
     }
 
-    /// The profile of the scheduler that a pod asks for.
+    /// The profile for the pod's `schedulerName`.
     pub(crate) fn of(&self, pod: &PodInfo) -> Option<&Arc<Profile>> {
         self.0.get(pod.scheduler_name())
     }
@@ -246,7 +248,7 @@ fn profile(
     Ok(Profile::of(&file.plugins, args, own.unwrap_or(percentage)))
 }
 
-/// A valid `percentageOfNodesToScore`, of the object at `path`.
+/// Validates the `percentageOfNodesToScore` of the object at `path`.
 pub(crate) fn percentage_of_nodes(path: &str, value: i64) -> Result<usize, ConfigError> {
     usize::try_from(value).ok().filter(|value| *value <= 100).ok_or_else(|| {
         let why = format!("Invalid value: {value}: not in valid range [0, 100]");
@@ -272,10 +274,10 @@ fn check_plugins(point: ExtensionPoint, set: &PluginSet) -> Result<(), String> {
     set.disabled.iter().filter(unknown).try_for_each(|plugin| exists(&plugin.name).map(drop))
 }
 
-/// The extension points of a plug-in that exists.
+/// The extension points of a plug-in; an error if the plug-in is unknown.
 fn exists(name: &str) -> Result<&'static [ExtensionPoint], String> {
     PLUGINS.iter().find(|(known, _)| *known == name).map(|(_, points)| *points).ok_or_else(|| {
         let names: Vec<&str> = PLUGINS.iter().map(|(name, _)| *name).collect();
-        format!("plugin {name:?} does not exist: there are {}", names.join(", "))
+        format!("plugin {name:?} does not exist: the available plugins are {}", names.join(", "))
     })
 }

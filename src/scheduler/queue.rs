@@ -1,9 +1,11 @@
-//! The pods that wait: ready to be tried, waiting out a back-off, or until something happens that may help them.
+//! The scheduling queue: pending pods that are active, in backoff, unschedulable or gated. Time is a
+//! parameter.
 //!
-//! Keeps true: a pod is in exactly one place from when it is added until it is removed or done, so none is ever
-//! lost; among the ready, the more important goes first, then the one that waited longer; a pod that failed waits
-//! twice as long each time, by default 1 s, then 2, 4, 8, at most 10 s; what happened while a pod was being tried
-//! counts as if it came after. Time is a parameter. Knows neither nodes nor the API.
+//! Invariants:
+//! - From when a pod is added until it is removed, it is in exactly one state, so no pod is lost.
+//! - Active pods are ordered by priority, then by waiting time.
+//! - The backoff doubles with each failure: by default 1 s, 2 s, 4 s, 8 s, at most 10 s.
+//! - An event during a pod's scheduling attempt counts as if it came after the attempt.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeSet, HashMap};
@@ -14,23 +16,23 @@ use crate::event::Event;
 use crate::plugins::ROWS;
 use crate::pod::PodInfo;
 
-/// Nothing is left waiting for longer than this without another try.
+/// An unschedulable pod is retried after this time even without an event.
 const FLUSH_AFTER: Duration = Duration::from_secs(5 * 60);
 
-/// Order among the ready: priority, time of arrival, then number.
+/// Sort key of active pods: priority, time of becoming active, then sequence number.
 type Rank = (Reverse<i32>, Duration, u64);
 
-/// Where a pod is.
+/// The state of a pod in the queue.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Place {
     Ready(Rank),
-    /// Until this time.
+    /// In backoff until this time.
     Backoff(Duration),
-    /// Since this time, until something helps.
+    /// Unschedulable since this time, waiting for an event.
     Waiting(Duration),
     /// Held back by a scheduling gate.
     Gated,
-    /// Being decided about or bound.
+    /// Being scheduled or bound.
     InFlight,
 }
 
@@ -39,18 +41,18 @@ struct Entry {
     pod: Arc<PodInfo>,
     place: Place,
     attempts: u32,
-    /// When it came first.
+    /// When the pod was first added.
     added: Duration,
-    /// Earliest next try.
+    /// Earliest time of the next attempt.
     not_before: Duration,
-    /// Rules that refused it in the last try.
+    /// Plug-ins that rejected the pod in its last attempt.
     refused_by: BTreeSet<&'static str>,
     number: u64,
-    /// The number of events before its last try; `None` if the pod itself has changed since.
+    /// The event count at the start of the last attempt; `None` if the pod has changed since.
     tried_after: Option<u64>,
 }
 
-/// How long a pod waits after its first failure, and at most.
+/// The initial and the maximum backoff of a pod.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Backoff {
     pub(crate) first: Duration,
@@ -70,20 +72,20 @@ impl Backoff {
     }
 }
 
-/// How many pods are where.
+/// The number of pods in each sub-queue.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Lengths {
     /// Ready to be tried.
     pub active: usize,
-    /// Waiting out a back-off.
+    /// In backoff.
     pub backoff: usize,
-    /// Waiting for something to help.
+    /// Unschedulable, waiting for an event.
     pub unschedulable: usize,
-    /// Held back by a gate.
+    /// Held back by a scheduling gate.
     pub gated: usize,
 }
 
-/// The queue. Times are since an origin of the caller's choice.
+/// The scheduling queue. Times are durations since an origin that the caller chooses.
 #[derive(Debug, Default)]
 pub struct Queue {
     pods: HashMap<String, Entry>,
@@ -103,7 +105,7 @@ impl Queue {
         Self { waits, ..Self::default() }
     }
 
-    /// A pod that is not bound came or changed.
+    /// Adds or updates an unbound pod.
     pub fn set(&mut self, pod: Arc<PodInfo>, now: Duration) {
         let uid = pod.uid().to_owned();
         let Some(entry) = self.pods.get_mut(&uid) else { return self.insert(uid, pod, now) };
@@ -136,20 +138,21 @@ impl Queue {
         if gated { self.place(&uid, Place::Gated) } else { self.requeue(&uid, now) }
     }
 
-    /// A pod went, or is bound.
+    /// Removes a pod that was deleted or bound.
     pub fn remove(&mut self, uid: &str) {
         self.leave(uid);
         self.pods.remove(uid);
     }
 
-    /// The next pod to try; it is in flight until one of the calls below.
+    /// Takes the next pod to schedule. It stays in flight until `unschedulable`, `failed` or `remove` is
+    /// called.
     pub fn pop(&mut self, now: Duration) -> Option<Arc<PodInfo>> {
         self.flush(now);
         let uid = self.ready.first()?.1.clone();
         self.take(uid)
     }
 
-    /// The next pod to try of those that are `wanted`.
+    /// Takes the next pod for which `wanted` is true.
     pub(crate) fn pop_if(
         &mut self,
         now: Duration,
@@ -169,13 +172,14 @@ impl Queue {
         Some(entry.pod.clone())
     }
 
-    /// The pod fits nowhere, because of these rules.
+    /// Records that the plug-ins in `refused_by` found the pod unschedulable.
     pub fn unschedulable(&mut self, uid: &str, refused_by: BTreeSet<&'static str>, now: Duration) {
         let (waits, events) = (self.waits, self.events);
         let Some(entry) = self.in_flight(uid) else { return };
         entry.not_before = now + waits.after(entry.attempts);
         entry.refused_by = refused_by;
-        // Any event during the try counts: the rules that refuse it were not known then.
+        // Any event during the attempt causes a retry: the rejecting plug-ins were not yet known, so their
+        // hints did not run.
         match (entry.pod.gated(), entry.tried_after != Some(events)) {
             (true, _) => self.place(uid, Place::Gated),
             (_, true) => self.requeue(uid, now),
@@ -183,7 +187,8 @@ impl Queue {
         }
     }
 
-    /// Something failed that has nothing to do with where the pod fits; it is tried again after a back-off.
+    /// Records an error that is unrelated to fit, such as a failed binding. The pod is retried after a
+    /// backoff.
     pub fn failed(&mut self, uid: &str, now: Duration) {
         let waits = self.waits;
         let Some(entry) = self.in_flight(uid) else { return };
@@ -191,14 +196,15 @@ impl Queue {
         if entry.pod.gated() { self.place(uid, Place::Gated) } else { self.requeue(uid, now) }
     }
 
-    /// Tries a waiting pod again after its back-off: its victims were not deleted, so no event will come.
+    /// Retries an unschedulable pod after its backoff. For pods whose victims were not deleted, so that no
+    /// event will come.
     pub(crate) fn retry(&mut self, uid: &str, now: Duration) {
         if self.pods.get(uid).is_some_and(|entry| matches!(entry.place, Place::Waiting(_))) {
             self.requeue(uid, now);
         }
     }
 
-    /// Puts everything that was in flight back: a new term of leadership starts.
+    /// Requeues all pods in flight, at the start of a leadership term.
     pub fn recover(&mut self, now: Duration) {
         let lost = self.pods.iter().filter(|(_, e)| e.place == Place::InFlight);
         for uid in lost.map(|(uid, _)| uid.clone()).collect::<Vec<_>>() {
@@ -210,7 +216,7 @@ impl Queue {
         self.pods.get_mut(uid).filter(|e| e.place == Place::InFlight)
     }
 
-    /// Something happened: pods that it may help are tried again.
+    /// Requeues the unschedulable pods that the event may help.
     pub fn event(&mut self, event: &Event, now: Duration) {
         self.events += 1;
         let waiting = self.waiting.iter().map(|(_, uid)| uid);
@@ -220,7 +226,7 @@ impl Queue {
         }
     }
 
-    /// Makes a pod ready at once if this plug-in has refused it.
+    /// Activates a pod without backoff if `plugin` rejected it.
     pub(crate) fn activate(&mut self, uid: &str, plugin: &str, now: Duration) {
         let Some(entry) = self.pods.get_mut(uid) else { return };
         if matches!(entry.place, Place::Waiting(_)) && entry.refused_by.contains(plugin) {
@@ -229,7 +235,7 @@ impl Queue {
         }
     }
 
-    /// When [`Queue::pop`] may have something new without anything happening.
+    /// The next time at which a timer makes a pod available to [`Queue::pop`].
     #[must_use]
     pub fn next_wake(&self) -> Option<Duration> {
         let backoff = self.backoff.first().map(|(until, _)| *until);
@@ -237,13 +243,13 @@ impl Queue {
         backoff.into_iter().chain(waiting).min()
     }
 
-    /// When the pod came first, and how often it was tried.
+    /// When the pod was first added, and its number of attempts.
     #[must_use]
     pub fn history(&self, uid: &str) -> Option<(Duration, u32)> {
         self.pods.get(uid).map(|e| (e.added, e.attempts))
     }
 
-    /// How many pods are where.
+    /// The number of pods in each sub-queue.
     #[must_use]
     pub fn lengths(&self) -> Lengths {
         Lengths {
@@ -265,7 +271,7 @@ impl Queue {
         }
     }
 
-    /// Ready, or in back-off if it is too early.
+    /// Moves a pod to the active queue, or to backoff if its backoff has not expired.
     fn requeue(&mut self, uid: &str, now: Duration) {
         let Some(entry) = self.pods.get(uid) else { return };
         let place = if entry.not_before > now {
@@ -292,7 +298,7 @@ impl Queue {
         }
     }
 
-    /// The only place where places change.
+    /// Moves a pod to another state. All state changes go through this function.
     fn place(&mut self, uid: &str, place: Place) {
         self.leave(uid);
         let Some(entry) = self.pods.get_mut(uid) else { return };
@@ -313,7 +319,8 @@ impl Queue {
     }
 }
 
-/// A pod that no rule refused (there were no nodes) is helped by anything.
+/// Whether the event may make the pod schedulable. If no rejecting plug-in is recorded (as without nodes),
+/// any event may.
 fn helps(event: &Event, entry: &Entry) -> bool {
     let refused = |name: &str| entry.refused_by.contains(name);
     entry.refused_by.is_empty() || ROWS.iter().any(|row| refused(row.name) && (row.hint)(event, &entry.pod))
@@ -348,7 +355,7 @@ mod tests {
     }
 
     #[test]
-    fn events_wake_only_whom_they_help() {
+    fn events_requeue_only_pods_that_they_may_help() {
         let mut queue = Queue::default();
         queue.set(pod("p").cpu("2").info(), at(0));
         queue.pop(at(0)).unwrap();
@@ -373,7 +380,7 @@ mod tests {
     }
 
     #[test]
-    fn what_happens_during_a_try_counts() {
+    fn events_during_an_attempt_cause_a_retry() {
         let mut queue = Queue::default();
         queue.set(pod("p").cpu("1").info(), at(0));
         queue.pop(at(0)).unwrap();

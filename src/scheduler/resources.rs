@@ -1,8 +1,9 @@
-//! What a pod asks for and what a node has, as numbers.
+//! Pod requests and node allocatable resources, as integers.
 //!
-//! Keeps true: a pod's request covers its worst moment: all containers and sidecars together, or one init
-//! container beside the sidecars started before it, plus overhead; while a resize is under way, the larger of
-//! what is asked and what is held, and what is held if the resize is infeasible.
+//! A pod's effective request is its peak plus its overhead. The peak is the larger of all containers and
+//! sidecars together, and any init container with the sidecars started before it. During a resize, the larger
+//! of the desired and the allocated requests counts; if the resize is infeasible, only the allocated requests
+//! count.
 
 use std::collections::BTreeMap;
 
@@ -12,19 +13,19 @@ use k8s_openapi::api::core::v1::{Container, Pod, PodSpec};
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 use serde::Deserialize;
 
-/// A resource list as Kubernetes writes it.
+/// A Kubernetes `ResourceList`.
 pub(crate) type List = BTreeMap<String, Quantity>;
 
 fn milli(text: &str) -> i64 {
     text.parse::<Amount>().map_or(0, |amount| amount.milli_value())
 }
 
-/// A quantity in whole units, rounded up. What is no quantity was refused at admission and counts as zero.
+/// A quantity in whole units, rounded up. An invalid quantity counts as zero; the API server rejects those.
 pub(crate) fn whole(text: &str) -> i64 {
     text.parse::<Amount>().map_or(0, |amount| amount.value())
 }
 
-/// A resource, as [`Resources::get`] finds it without comparing names of the common ones.
+/// A resource name. The common ones have variants, so that [`Resources::get`] needs no string comparison.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq)]
 #[serde(from = "String")]
 pub(crate) enum Name {
@@ -59,7 +60,7 @@ pub struct Resources {
 }
 
 impl Resources {
-    /// Reads a resource list; `pods` is not a resource that a pod asks for and is left out.
+    /// Parses a resource list, except `pods`, which a pod cannot request.
     pub(crate) fn from_list(list: &List) -> Self {
         let mut all = Self::default();
         for (name, Quantity(text)) in list {
@@ -86,12 +87,10 @@ impl Resources {
         }
     }
 
-    /// Adds `more` to this.
     pub(crate) fn add(&mut self, more: &Self) {
         self.combine(more, i64::saturating_add);
     }
 
-    /// Takes `less` away from this.
     pub(crate) fn subtract(&mut self, less: &Self) {
         self.combine(less, i64::saturating_sub);
         self.other.retain(|_, amount| *amount != 0);
@@ -118,11 +117,11 @@ impl Total for Resources {
     }
 }
 
-/// The share of scoring that a container without requests gets: a tenth of a CPU and 200 MiB, as upstream.
+/// For scoring, a container without requests counts as 100m CPU and 200 MiB, as upstream.
 const DEFAULT_MILLI_CPU: i64 = 100;
 const DEFAULT_MEMORY: i64 = 200 << 20;
 
-/// What a pod asks for, and the same with defaults for containers that ask for no CPU or memory (for scores).
+/// A pod's effective requests, and its requests for scoring, which use defaults for missing CPU and memory.
 pub(crate) fn of_pod(pod: &Pod) -> (Resources, Resources) {
     let Some(spec) = &pod.spec else { return Default::default() };
     let held = Held::new(pod);
@@ -150,7 +149,7 @@ fn total(spec: &PodSpec, request: impl Fn(&Container) -> Resources) -> Resources
     running
 }
 
-/// Requests of the pod as a whole replace the sum over its containers.
+/// Pod-level requests replace the sum over the containers.
 fn override_with_pod_level(sum: &mut Resources, spec: &PodSpec) {
     let Some(list) = spec.resources.as_ref().and_then(|r| r.requests.as_ref()) else { return };
     let level = Resources::from_list(list);
@@ -162,10 +161,11 @@ fn override_with_pod_level(sum: &mut Resources, spec: &PodSpec) {
     }
 }
 
-/// What the node has given to each container so far, which counts until a resize to less is done.
+/// The resources allocated to each container, which count until a downward resize has finished.
 struct Held<'a> {
     containers: BTreeMap<&'a str, Resources>,
-    /// Whether the node has refused the spec's requests for good: they would make it look full.
+    /// Whether the kubelet has marked the resize infeasible. The spec's requests are then ignored: they would
+    /// make the node look full.
     is_infeasible: bool,
 }
 

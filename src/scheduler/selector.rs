@@ -1,6 +1,6 @@
 //! Label selectors, compiled once and matched often.
 //!
-//! Keeps true: an absent selector matches nothing, an empty one everything, as in Kubernetes.
+//! As in Kubernetes, a missing selector matches nothing and an empty one matches everything.
 
 pub(crate) use api::meta::selector::Labels;
 use api::meta::selector::{LabelSelector, Operator};
@@ -30,7 +30,7 @@ impl Selector {
         labels.iter().fold(Self(LabelSelector::everything()), |all, (key, value)| all.and(key, value, true))
     }
 
-    /// The same selector that also wants label `key` to be (`equal`) or not to be `value`.
+    /// Adds the requirement that label `key` equals `value`, or, without `equal`, that it does not.
     pub(crate) fn and(self, key: &str, value: &str, equal: bool) -> Self {
         let operator = if equal { Operator::In } else { Operator::NotIn };
         Self(self.0.and(key, operator, &[value.to_owned()]))

@@ -1,8 +1,10 @@
-//! What the scheduler believes about nodes and the pods on them.
+//! The scheduler's cache of nodes and their pods. Copies are cheap: nodes are copy-on-write.
 //!
-//! Keeps true: a node's sums equal the sums over its pods; a pod is counted on at most one node; an assumed pod
-//! (decided, but not yet seen bound) counts as if it were bound, until it is seen, gone or forgotten. Copies are
-//! cheap: nodes are shared until changed. Who tells it what happened, and when to assume, is the driver's business.
+//! Invariants:
+//! - A node's totals equal the sums over its pods.
+//! - A pod is counted on at most one node.
+//! - An assumed pod (scheduled, but not yet observed as bound) counts as bound until it is observed, deleted
+//!   or forgotten.
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
@@ -23,47 +25,45 @@ pub struct NodeInfo {
     pub(crate) name: Arc<str>,
     node: Option<Arc<Node>>,
     labels: Labels,
-    /// The values of the labels that [`KEYS`] name, to have them at hand.
+    /// Cached values of the labels in [`KEYS`].
     pub(crate) domains: [Option<Arc<str>>; KEYS.len()],
     taints: Vec<Taint>,
     unschedulable: bool,
-    /// Pods by unique id.
+    /// Pods by UID.
     pub(crate) pods: BTreeMap<String, Arc<PodInfo>>,
-    /// Sum of what its pods ask for.
+    /// Sum of the pods' requests.
     pub(crate) requested: Resources,
-    /// The same with defaults for containers without requests.
+    /// Sum of the requests for scoring, with defaults for containers that have none.
     pub(crate) scored: Resources,
-    /// What it offers.
     pub(crate) allocatable: Resources,
-    /// How many pods it takes.
+    /// Allocatable number of pods.
     pub(crate) max_pods: i64,
-    /// Size of each image it has, in bytes, under every name.
+    /// Size in bytes of each image on the node, under each of the image's names.
     pub(crate) images: HashMap<Arc<str>, i64>,
 }
 
 impl NodeInfo {
-    /// Its name.
+    /// The node's name.
     #[must_use]
     pub fn name(&self) -> &str {
         &self.name
     }
 
-    /// The node as the API has it.
+    /// The API object; `None` if only pods bound to the node are known.
     pub(crate) fn object(&self) -> Option<&Arc<Node>> {
         self.node.as_ref()
     }
 
-    /// Its labels.
     pub(crate) fn labels(&self) -> &Labels {
         &self.labels
     }
 
-    /// The size of its disk for local volumes.
+    /// The size of the node's disk for local volumes.
     pub(crate) fn disk(&self) -> Option<api::meta::quantity::Quantity> {
         self.node.as_deref().and_then(api::rules::storage::local_disk)
     }
 
-    /// Its domain by a topology key.
+    /// The node's domain for a topology key.
     pub(crate) fn domain(&self, key: &str) -> Option<&str> {
         match KEYS.iter().position(|known| *known == key) {
             Some(i) => self.domains[i].as_deref(),
@@ -71,12 +71,11 @@ impl NodeInfo {
         }
     }
 
-    /// Its taints.
     pub(crate) fn taints(&self) -> &[Taint] {
         &self.taints
     }
 
-    /// Whether `kubectl cordon` closed it.
+    /// Whether the node is cordoned.
     pub(crate) fn unschedulable(&self) -> bool {
         self.unschedulable
     }
@@ -85,7 +84,7 @@ impl NodeInfo {
         Self { name: name.into(), ..Self::default() }
     }
 
-    /// A node as its object describes it, without pods.
+    /// Builds the entry for a node, without pods.
     pub(crate) fn from_node(node: Arc<Node>) -> Self {
         let mut info = Self::new(node.metadata.name.as_deref().unwrap_or_default());
         info.set_node(node);
@@ -116,7 +115,7 @@ impl NodeInfo {
         self.labels = labels;
     }
 
-    /// Counts a pod, in place of the one that it was.
+    /// Adds a pod, replacing and returning its previous version.
     pub(crate) fn add(&mut self, pod: Arc<PodInfo>) -> Option<Arc<PodInfo>> {
         let old = self.remove(pod.uid());
         self.requested.add(&pod.requests);
@@ -133,13 +132,13 @@ impl NodeInfo {
     }
 }
 
-/// A budget of allowed disruptions.
+/// A PodDisruptionBudget.
 #[derive(Clone, Debug)]
 pub(crate) struct Budget {
     pub(crate) namespace: String,
     pub(crate) selector: Selector,
     pub(crate) allowed: i32,
-    /// Pods that were disrupted and are counted already.
+    /// `status.disruptedPods`: evictions that `allowed` already accounts for.
     pub(crate) disrupted: Vec<String>,
 }
 
@@ -148,11 +147,11 @@ pub(crate) struct Budget {
 pub struct Snapshot {
     nodes: IndexMap<String, Arc<NodeInfo>>,
     topology: Topology,
-    /// Node of every counted pod, by unique id.
+    /// The node of every bound or assumed pod, by pod UID.
     places: HashMap<String, String>,
-    /// Pods decided but not yet seen bound.
+    /// Pods that are scheduled but not yet observed as bound.
     assumed: HashMap<String, Arc<PodInfo>>,
-    /// Pods for which a preemption makes room, by unique id.
+    /// Nominated pods with their nodes, by pod UID.
     nominated: BTreeMap<String, (String, Arc<PodInfo>)>,
     namespaces: BTreeMap<String, Labels>,
     services: BTreeMap<(String, String), Selector>,
@@ -168,18 +167,18 @@ impl Snapshot {
         self.nodes_from(0)
     }
 
-    /// One round over the nodes that exist, from the `start`th on.
+    /// Iterates once over all existing nodes, starting at index `start` and wrapping around.
     pub(crate) fn nodes_from(&self, start: usize) -> impl Iterator<Item = &NodeInfo> {
         let (before, after) = self.nodes.as_slice().split_at(start % self.nodes.len().max(1));
         after.values().chain(before.values()).filter(|n| n.node.is_some()).map(Arc::as_ref)
     }
 
-    /// Pods and nodes, counted.
+    /// Pod and node counts per topology domain.
     pub(crate) fn topology(&self) -> &Topology {
         &self.topology
     }
 
-    /// One node.
+    /// Looks up an existing node by name.
     #[must_use]
     pub fn node(&self, name: &str) -> Option<&NodeInfo> {
         self.nodes.get(name).filter(|n| n.node.is_some()).map(Arc::as_ref)
@@ -189,7 +188,7 @@ impl Snapshot {
         self.namespaces.get(namespace).unwrap_or(&NO_LABELS)
     }
 
-    /// Selectors of the services in front of `pod`.
+    /// Selectors of the Services that select `pod`.
     pub(crate) fn services_of<'a>(&'a self, pod: &'a PodInfo) -> impl Iterator<Item = &'a Selector> {
         let first = (pod.namespace().to_owned(), String::new());
         let mine =
@@ -201,7 +200,7 @@ impl Snapshot {
         self.budgets.values()
     }
 
-    /// Pods other than `pod`, at least as important, for which room on `node` is being made.
+    /// The other pods nominated to `node` whose priority is at least that of `pod`.
     pub(crate) fn nominated_before(&self, pod: &PodInfo, node: &str) -> Vec<Arc<PodInfo>> {
         let others = self.nominated.iter().filter(|(uid, (name, other))| {
             name == node && uid.as_str() != pod.uid() && other.priority() >= pod.priority()
@@ -209,14 +208,14 @@ impl Snapshot {
         others.map(|(_, (_, other))| other.clone()).collect()
     }
 
-    /// Pods less important than `pod` for which room on `node` is being made.
+    /// The pods nominated to `node` whose priority is lower than that of `pod`.
     pub(crate) fn nominated_after(&self, pod: &PodInfo, node: &str) -> Vec<Arc<PodInfo>> {
         let others =
             self.nominated.values().filter(|(name, other)| name == node && other.priority() < pod.priority());
         others.map(|(_, other)| other.clone()).collect()
     }
 
-    /// Uids of all nominated pods.
+    /// UIDs of all nominated pods.
     pub(crate) fn nominees(&self) -> impl Iterator<Item = &str> {
         self.nominated.keys().map(String::as_str)
     }
@@ -226,7 +225,7 @@ impl Snapshot {
         self.nominated.get(uid).map(|(node, _)| node.as_str())
     }
 
-    /// Remembers or forgets (`None`) that room for `pod` is being made on a node.
+    /// Sets or clears (`None`) the nominated node of `pod`.
     pub(crate) fn nominate(&mut self, pod: &Arc<PodInfo>, node: Option<&str>) {
         match node {
             Some(node) => {
@@ -238,7 +237,7 @@ impl Snapshot {
         }
     }
 
-    /// Changes a node and what is counted of it.
+    /// Applies a change to a node's entry and to the topology counts.
     fn edit<T>(&mut self, name: &str, change: impl FnOnce(&mut NodeInfo, &mut Topology) -> T) -> T {
         if !self.nodes.contains_key(name) {
             self.nodes.insert_sorted(name.to_owned(), Arc::new(NodeInfo::new(name)));
@@ -260,13 +259,13 @@ impl Snapshot {
         });
     }
 
-    /// A node came or changed.
+    /// Adds or updates a node.
     pub fn set_node(&mut self, node: Arc<Node>) {
         let name = node.metadata.name.clone().unwrap_or_default();
         self.edit_node(&name, |info| info.set_node(node));
     }
 
-    /// A node went; pods bound to it stay counted until they go, too.
+    /// Removes a node. Pods bound to it stay counted until they are deleted.
     pub fn remove_node(&mut self, name: &str) {
         self.edit_node(name, |info| {
             info.node = None;
@@ -274,7 +273,7 @@ impl Snapshot {
         });
     }
 
-    /// A bound pod came or changed.
+    /// Adds or updates a bound pod.
     pub fn set_pod(&mut self, pod: Arc<PodInfo>) {
         let Some(node) = pod.node_name().map(str::to_owned) else { return };
         self.assumed.remove(pod.uid());
@@ -308,7 +307,7 @@ impl Snapshot {
         })
     }
 
-    /// A pod went.
+    /// Removes a pod.
     pub fn remove_pod(&mut self, uid: &str) -> Option<Arc<PodInfo>> {
         self.assumed.remove(uid);
         self.nominated.remove(uid);
@@ -323,13 +322,13 @@ impl Snapshot {
         self.place(bound, node);
     }
 
-    /// Takes an assumption back; a pod that was seen bound meanwhile stays.
+    /// Reverts an assumed pod. A pod that has since been observed as bound stays.
     pub fn forget(&mut self, uid: &str) -> Option<Arc<PodInfo>> {
         self.assumed.remove(uid)?;
         self.take(uid)
     }
 
-    /// Whether the pod is decided but not yet seen bound.
+    /// Whether the pod is scheduled but not yet observed as bound.
     #[must_use]
     pub fn is_assumed(&self, uid: &str) -> bool {
         self.assumed.contains_key(uid)
@@ -340,12 +339,12 @@ impl Snapshot {
         self.places.contains_key(uid)
     }
 
-    /// All pods decided but not yet seen bound.
+    /// UIDs of all assumed pods.
     pub(crate) fn assumed(&self) -> Vec<String> {
         self.assumed.keys().cloned().collect()
     }
 
-    /// A namespace came, changed or went (`None`).
+    /// Sets a namespace's labels; `None` removes the namespace.
     pub(crate) fn set_namespace(&mut self, name: &str, labels: Option<Labels>) {
         match labels {
             Some(labels) => self.namespaces.insert(name.to_owned(), labels),
@@ -353,7 +352,7 @@ impl Snapshot {
         };
     }
 
-    /// A service came or changed.
+    /// Adds or updates a Service.
     pub(crate) fn set_service(&mut self, service: &Service) {
         let selector = service.spec.as_ref().and_then(|s| s.selector.as_ref());
         let selector = selector.map(Selector::from_map).unwrap_or_default();
@@ -361,12 +360,11 @@ impl Snapshot {
             .insert(key(service.metadata.namespace.as_ref(), service.metadata.name.as_ref()), selector);
     }
 
-    /// A service went.
     pub(crate) fn remove_service(&mut self, namespace: &str, name: &str) {
         self.services.remove(&(namespace.to_owned(), name.to_owned()));
     }
 
-    /// A disruption budget came or changed.
+    /// Adds or updates a PodDisruptionBudget.
     pub(crate) fn set_budget(&mut self, budget: &PodDisruptionBudget) {
         let key = key(budget.metadata.namespace.as_ref(), budget.metadata.name.as_ref());
         let status = budget.status.as_ref();
@@ -385,12 +383,12 @@ impl Snapshot {
         &self.storage
     }
 
-    /// Claims and volumes, to change them.
     pub(crate) fn storage_mut(&mut self) -> &mut Storage {
         Arc::make_mut(&mut self.storage)
     }
 
-    /// Chooses what the pod's claims get on a node that fits. `None`: all have their volumes.
+    /// Selects and reserves volumes for the pod's claims on a feasible node. `None` if all claims already
+    /// have volumes.
     pub(crate) fn choose_volumes(&mut self, pod: &PodInfo, node: &str) -> Option<Vec<(ClaimKey, Choice)>> {
         let needs = self.storage.needs(pod).ok().filter(|needs| !needs.is_met())?;
         let info = self.node(node)?;
@@ -399,7 +397,6 @@ impl Snapshot {
         Some(chosen)
     }
 
-    /// A disruption budget went.
     pub(crate) fn remove_budget(&mut self, namespace: &str, name: &str) {
         self.budgets.remove(&(namespace.to_owned(), name.to_owned()));
     }

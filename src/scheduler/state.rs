@@ -1,7 +1,9 @@
-//! The snapshot and the queue together: how they follow what informers tell, and one step of the loop.
+//! The snapshot and the queue together: informer event handlers and one step of the scheduling loop. No I/O;
+//! time is a parameter.
 //!
-//! Keeps true: a pod that is not bound and is ours is in the queue or assumed, never both; whatever changes the
-//! snapshot is told to the queue. No I/O; time is a parameter.
+//! Invariants:
+//! - An unbound pod of this scheduler is either waiting in the queue or assumed, never both.
+//! - The queue is notified of every change to the snapshot.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -24,46 +26,46 @@ use crate::queue::{Backoff, Queue};
 use crate::snapshot::Snapshot;
 use crate::storage::{Choice, ClaimKey};
 
-/// What one step of the loop asks for.
+/// An action for the driver: the result of one step of the loop.
 #[derive(Debug)]
 pub(crate) enum Act {
-    /// Bind the pod; it is assumed already.
+    /// Bind the pod, which is already assumed.
     Bind {
         pod: Arc<PodInfo>,
         node: String,
-        /// What its claims get, if it has to wait for them.
+        /// The volumes selected for the pod's claims, if the binding must wait for them.
         volumes: Option<Vec<(ClaimKey, Choice)>>,
     },
-    /// Say why it fits nowhere, and make room if there is a plan.
+    /// Report the pod as unschedulable, and preempt if there is a plan.
     Refuse { pod: Arc<PodInfo>, message: String, plan: Option<Plan> },
-    /// Ask extenders about these nodes; no other pod that concerns one is decided about meanwhile.
+    /// Call the extenders for these nodes. Other pods that need an extender wait until the call returns.
     Consult { pod: Arc<PodInfo>, nodes: Vec<Arc<Node>> },
-    /// Ask extenders about the victims of these candidates, then refuse the pod.
+    /// Let the extenders review the preemption candidates, then report the pod as unschedulable.
     Preempt { pod: Arc<PodInfo>, message: String, candidates: Vec<Candidate> },
-    /// Nothing yet: the pod is assumed, and waits for its gang.
+    /// No action yet: the pod is assumed and waits for its gang.
     Wait,
 }
 
-/// What a configuration says about decisions.
+/// The scheduling settings of a configuration.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Settings {
     pub(crate) profiles: Profiles,
     pub(crate) extenders: Arc<[Extender]>,
     pub(crate) backoff: Backoff,
-    /// The feature gate of that name.
+    /// The `GangScheduling` feature gate.
     pub(crate) gang_scheduling: bool,
 }
 
-/// Everything the scheduler knows.
+/// The scheduler's whole in-memory state.
 #[derive(Debug, Default)]
 pub(crate) struct State {
     pub(crate) snapshot: Snapshot,
     pub(crate) queue: Queue,
     pub(crate) settings: Settings,
     gangs: Gangs<Act>,
-    /// What is decided about the pods of gangs, and not yet begun.
+    /// Actions for the pods of gangs that the driver has not yet taken.
     decided: VecDeque<Act>,
-    /// Whether extenders are being asked.
+    /// Whether an extender call is in progress.
     consulting: bool,
     start: usize,
 }
@@ -84,12 +86,12 @@ impl State {
         Self { queue: Queue::new(settings.backoff), settings, ..Self::default() }
     }
 
-    /// The profile that decides about the pod; `None`: it is another scheduler's.
+    /// The pod's profile; `None` if the pod belongs to another scheduler.
     pub(crate) fn profile(&self, pod: &PodInfo) -> Option<&Arc<Profile>> {
         self.settings.profiles.of(pod)
     }
 
-    /// A pod came, changed or went.
+    /// Handles an added, updated or deleted pod.
     pub(crate) fn pod(&mut self, old: Option<&Arc<Pod>>, new: Option<&Arc<Pod>>, now: Duration) {
         let replaced = |old: &Arc<Pod>| new.is_none_or(|new| new.metadata.uid != old.metadata.uid);
         if let Some(old) = old.filter(|old| replaced(old)) {
@@ -123,7 +125,7 @@ impl State {
         }
     }
 
-    /// Releases the node of a binding that has waited for its gang; returns its pod.
+    /// Releases the node reserved by a binding that was waiting for its gang, and returns the pod.
     fn unreserve(&mut self, binding: Act, now: Duration) -> Option<Arc<PodInfo>> {
         let Act::Bind { pod, .. } = binding else { return None };
         self.not_bound(pod.uid(), now);
@@ -150,7 +152,7 @@ impl State {
         }
     }
 
-    /// A node came, changed or went.
+    /// Handles an added, updated or deleted node.
     pub(crate) fn node(&mut self, old: Option<&Arc<Node>>, new: Option<&Arc<Node>>, now: Duration) {
         match (old, new) {
             (_, Some(new)) => {
@@ -173,7 +175,7 @@ impl State {
         }
     }
 
-    /// A claim came, changed or went.
+    /// Handles a PersistentVolumeClaim event.
     pub(crate) fn claim(&mut self, change: &Change<PersistentVolumeClaim>, now: Duration) {
         let meta = &change.latest().metadata;
         let key = (meta.namespace.clone().unwrap_or_default(), meta.name.clone().unwrap_or_default());
@@ -181,51 +183,52 @@ impl State {
         self.queue.event(&Event::Claim(key), now);
     }
 
-    /// A volume came, changed or went.
+    /// Handles a PersistentVolume event.
     pub(crate) fn volume(&mut self, change: &Change<PersistentVolume>, now: Duration) {
         let name = change.latest().metadata.name.clone().unwrap_or_default();
         self.snapshot.storage_mut().set_volume(&name, change.new.as_ref());
         self.queue.event(&Event::Volumes, now);
     }
 
-    /// A class came, changed or went.
+    /// Handles a StorageClass event.
     pub(crate) fn class(&mut self, change: &Change<StorageClass>, now: Duration) {
         let name = change.latest().metadata.name.clone().unwrap_or_default();
         self.snapshot.storage_mut().set_class(&name, change.new.as_ref());
         self.queue.event(&Event::Volumes, now);
     }
 
-    /// A node's CSI drivers came, changed or went.
+    /// Handles a CSINode event.
     pub(crate) fn csi_node(&mut self, change: &Change<CSINode>, now: Duration) {
         put(&mut self.snapshot.storage_mut().csi.nodes, name(change), change);
         self.queue.event(&Event::Volumes, now);
     }
 
-    /// A CSIDriver came, changed or went.
+    /// Handles a CSIDriver event.
     pub(crate) fn csi_driver(&mut self, change: &Change<CSIDriver>, now: Duration) {
         put(&mut self.snapshot.storage_mut().csi.drivers, name(change), change);
         self.queue.event(&Event::Volumes, now);
     }
 
-    /// The space that a CSI driver has somewhere came, changed or went.
+    /// Handles a CSIStorageCapacity event.
     pub(crate) fn capacity(&mut self, change: &Change<CSIStorageCapacity>, now: Duration) {
         let key = (change.latest().metadata.namespace.clone().unwrap_or_default(), name(change));
         put(&mut self.snapshot.storage_mut().csi.capacities, key, change);
         self.queue.event(&Event::Volumes, now);
     }
 
-    /// A Workload came, changed or went.
+    /// Handles a Workload event.
     pub(crate) fn workload(&mut self, change: &Change<Workload>, now: Duration) {
         let pods = self.gangs.set_workload(NamespacedName::of(&**change.latest()), change.new.clone());
         pods.iter().for_each(|uid| self.queue.activate(uid, gang::NAME, now));
     }
 
-    /// Something else changed that rules look at.
+    /// Notifies the queue of another change that plug-ins depend on, such as a Service or a namespace's
+    /// labels.
     pub(crate) fn other(&mut self, now: Duration) {
         self.queue.event(&Event::Other, now);
     }
 
-    /// A new term of leadership: nothing that an earlier one began is under way.
+    /// Starts a new leadership term: discards all work that an earlier term left in progress.
     pub(crate) fn recover(&mut self, now: Duration) {
         for uid in self.snapshot.assumed() {
             self.snapshot.forget(&uid);
@@ -238,7 +241,7 @@ impl State {
         self.snapshot.nominees().for_each(|uid| self.queue.retry(uid, now));
     }
 
-    /// Decides about the next pod.
+    /// Schedules the next pod.
     pub(crate) fn step(&mut self, tie: u64, now: Duration) -> Option<Act> {
         self.expire_gangs(now);
         if let Some(act) = self.decided.pop_front() {
@@ -278,7 +281,7 @@ impl State {
         }
     }
 
-    /// What a decision asks for.
+    /// Applies a decision to the state and returns the resulting action.
     fn follow(&mut self, pod: Arc<PodInfo>, profile: &Profile, decision: Decision, now: Duration) -> Act {
         match decision {
             Decision::Node { name, evaluated } => {
@@ -310,7 +313,8 @@ impl State {
         }
     }
 
-    /// Extenders have answered; `Err`: one could not. `None`: there is nothing to do, or the pod is gone.
+    /// Continues with the extenders' result, which is `Err` if a call failed. Returns `None` after a failure
+    /// or if the pod has left the queue.
     pub(crate) fn judged(
         &mut self,
         pod: Arc<PodInfo>,
@@ -329,7 +333,8 @@ impl State {
         Some(self.follow(pod, &profile, decision, now))
     }
 
-    /// Pods that wait to be near another one need not wait until the binding is seen.
+    /// Notifies the queue as soon as a pod is assumed, so that pods with affinity to it need not wait for the
+    /// binding.
     fn assumed(&mut self, pod: &Arc<PodInfo>, node: &str, now: Duration) {
         let bound = self.snapshot.node(node).and_then(|n| n.pods.get(pod.uid())).cloned();
         self.queue.event(&Event::PodAssigned(bound.unwrap_or_else(|| pod.clone())), now);
@@ -338,7 +343,7 @@ impl State {
     fn refuse(&mut self, pod: Arc<PodInfo>, profile: &Profile, diagnosis: &Diagnosis, now: Duration) -> Act {
         let mut refused_by = diagnosis.plugins();
         if refused_by.contains(extender::NAME) || !profile.has_exact_hints() {
-            // Nobody knows what helps: anything may.
+            // No queueing hint is reliable here, so any event requeues the pod.
             refused_by.clear();
         }
         self.queue.unschedulable(pod.uid(), refused_by, now);
@@ -356,7 +361,8 @@ impl State {
         }
     }
 
-    /// Extenders have answered about victims. `None`: the pod is deleted or bound.
+    /// Continues with the preemption candidates that the extenders kept. `None` if the pod was deleted or
+    /// bound.
     pub(crate) fn judged_victims(
         &mut self,
         pod: Arc<PodInfo>,
@@ -368,7 +374,7 @@ impl State {
         Some(self.nominate(pod, message, candidates))
     }
 
-    /// Refuses a pod, and nominates it for the best candidate.
+    /// Reports a pod as unschedulable, and nominates it to the best candidate node.
     fn nominate(
         &mut self,
         pod: Arc<PodInfo>,
@@ -386,7 +392,7 @@ impl State {
         Act::Refuse { pod, message, plan: Some(plan) }
     }
 
-    /// The binding failed.
+    /// Handles a failed binding: releases the pod's reservations and requeues it.
     pub(crate) fn not_bound(&mut self, uid: &str, now: Duration) {
         self.queue.failed(uid, now);
         if let Some(pod) = self.snapshot.forget(uid) {

@@ -1,7 +1,9 @@
-//! Claims, volumes and classes, and which of them were chosen for whom but are not seen so yet.
+//! Cache of claims, volumes and StorageClasses, with the volume choices that informers do not show yet. The
+//! driver writes the choices to the API server.
 //!
-//! Keeps true: a volume is chosen for one claim at most; a claim that waits for its first pod is promised to one node,
-//! also while the promise is on its way to the API. Who writes the promises is the driver's business.
+//! Invariants:
+//! - A volume is reserved for at most one claim.
+//! - A `WaitForFirstConsumer` claim is reserved for one node, even while the write is in flight.
 
 mod csi;
 #[cfg(test)]
@@ -25,31 +27,31 @@ use crate::selector::Labels;
 /// Namespace and name of a claim.
 pub(crate) type ClaimKey = (String, String);
 
-/// Bound volumes are elsewhere.
+/// The node does not match the node affinity of a bound volume.
 const CONFLICT: &str = "node(s) had volume node affinity conflict";
-/// Nothing there for a claim that waits for its first pod.
+/// No volume can be bound or provisioned on the node for a `WaitForFirstConsumer` claim.
 const NOTHING: &str = "node(s) didn't find available persistent volumes to bind";
-/// The driver's free space there, or the node's disk, is too small for a new volume.
+/// The CSI driver's capacity for the node, or the node's disk, is too small for a new volume.
 const FULL: &str = "node(s) did not have enough free storage";
 const MISSING: &str = "node(s) unavailable due to one or more pvc(s) bound to non-existent pv(s)";
 
-/// What a claim gets.
+/// The volume selected for a claim.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Choice {
-    /// This volume, which exists.
+    /// An existing volume, by name.
     Volume(String),
-    /// One that is made for it on this node.
+    /// A volume to be provisioned on this node.
     MadeOn(String),
 }
 
-/// A choice, and the version of the object that says so, once it is written.
+/// A reserved choice and, once it is written, the resourceVersion of that write.
 #[derive(Clone, Debug)]
 struct Promise {
     choice: Choice,
     written: Option<u64>,
 }
 
-/// All that is known of volumes.
+/// The cache of storage objects.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Storage {
     claims: BTreeMap<ClaimKey, Arc<PersistentVolumeClaim>>,
@@ -60,18 +62,18 @@ pub(crate) struct Storage {
     pub(crate) csi: csi::Csi,
 }
 
-/// How far the claims of a pod that has its node are.
+/// The binding progress of an assumed pod's claims.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum Progress {
-    /// All have their volumes.
+    /// All claims are bound.
     Bound,
-    /// Some do not yet.
+    /// Some claims are not yet bound.
     Waiting,
-    /// It will not work on this node.
+    /// Binding cannot succeed on this node.
     Failed(String),
 }
 
-/// The version of an object as a number.
+/// An object's resourceVersion as a number.
 pub(crate) fn version(meta: &ObjectMeta) -> u64 {
     meta.resource_version.as_deref().and_then(|v| v.parse().ok()).unwrap_or(0)
 }
@@ -81,7 +83,7 @@ fn key(meta: &ObjectMeta) -> ClaimKey {
 }
 
 impl Storage {
-    /// A claim came, changed or went (`None`).
+    /// Adds, updates or removes (`None`) a claim.
     pub(crate) fn set_claim(&mut self, key: &ClaimKey, claim: Option<&Arc<PersistentVolumeClaim>>) {
         if claim.is_none_or(|claim| is_bound(claim)) {
             self.promises.remove(key);
@@ -92,7 +94,7 @@ impl Storage {
         };
     }
 
-    /// A volume came, changed or went (`None`).
+    /// Adds, updates or removes (`None`) a volume.
     pub(crate) fn set_volume(&mut self, name: &str, volume: Option<&Arc<PersistentVolume>>) {
         match volume {
             Some(volume) => self.volumes.insert(name.to_owned(), volume.clone()),
@@ -100,7 +102,7 @@ impl Storage {
         };
     }
 
-    /// A class came, changed or went (`None`).
+    /// Adds, updates or removes (`None`) a StorageClass.
     pub(crate) fn set_class(&mut self, name: &str, class: Option<&Arc<StorageClass>>) {
         match class {
             Some(class) => self.classes.insert(name.to_owned(), class.clone()),
@@ -108,17 +110,15 @@ impl Storage {
         };
     }
 
-    /// A claim.
     pub(crate) fn claim(&self, key: &ClaimKey) -> Option<&Arc<PersistentVolumeClaim>> {
         self.claims.get(key)
     }
 
-    /// A volume.
     pub(crate) fn volume(&self, name: &str) -> Option<&Arc<PersistentVolume>> {
         self.volumes.get(name)
     }
 
-    /// Remembers what was chosen.
+    /// Reserves the choices.
     pub(crate) fn promise(&mut self, chosen: &[(ClaimKey, Choice)]) {
         let promises = chosen
             .iter()
@@ -126,24 +126,25 @@ impl Storage {
         self.promises.extend(promises);
     }
 
-    /// A choice has been written, at this version.
+    /// Records the resourceVersion at which a choice was written.
     pub(crate) fn written(&mut self, key: &ClaimKey, version: u64) {
         if let Some(promise) = self.promises.get_mut(key) {
             promise.written = Some(version);
         }
     }
 
-    /// Forgets what was chosen for the claims of a pod.
+    /// Releases the reservations of a pod's claims.
     pub(crate) fn forget(&mut self, pod: &PodInfo) {
         pod.claims.iter().for_each(|claim| drop(self.promises.remove(&pod.claim_key(claim))));
     }
 
-    /// Forgets everything that was chosen.
+    /// Releases all reservations.
     pub(crate) fn forget_all(&mut self) {
         self.promises.clear();
     }
 
-    /// What a pod's claims ask of its node; `Err` says why it can have none now.
+    /// The constraints that a pod's claims put on its node. `Err` if the claims rule out every node at
+    /// present.
     pub(crate) fn needs(&self, pod: &PodInfo) -> Result<Needs<'_>, String> {
         let mut needs =
             Needs { storage: self, has: Vec::new(), node: None, open: Vec::new(), is_missing: false };
@@ -176,32 +177,34 @@ impl Storage {
         Ok(needs)
     }
 
-    /// How far the claims of a pod are that goes to this node.
+    /// The binding progress of the claims of a pod that is assumed on `node`.
     pub(crate) fn progress(&self, pod: &PodInfo, node: &str, labels: &Labels) -> Progress {
         let needs = match self.needs(pod) {
             Ok(needs) => needs,
             Err(why) => return Progress::Failed(why),
         };
-        // The volume of a claim that was bound just now may not be known yet.
+        // The volume of a claim that was just bound may not be in the cache yet.
         if !needs.is_missing
             && let Err(why) = needs.on(node, labels, None)
         {
             return Progress::Failed(why.to_owned());
         }
         if let Some(claim) = needs.open.first().and_then(|claim| claim.metadata.name.as_ref()) {
-            return Progress::Failed(format!("persistentvolumeclaim {claim:?} changed meanwhile"));
+            return Progress::Failed(format!(
+                "persistentvolumeclaim {claim:?} changed during volume binding"
+            ));
         }
         let keys = || pod.claims.iter().map(|claim| pod.claim_key(claim));
         if let Some(name) = keys().find(|key| self.is_withdrawn(key)).map(|key| key.1) {
             return Progress::Failed(format!(
-                "persistentvolumeclaim {name:?} gets no volume on node {node:?}"
+                "persistentvolumeclaim {name:?} could not get a volume on node {node:?}"
             ));
         }
         let bound = |key: ClaimKey| self.claims.get(&key).is_some_and(|claim| is_bound(claim));
         if !needs.is_missing && keys().all(bound) { Progress::Bound } else { Progress::Waiting }
     }
 
-    /// Whether somebody took back what was chosen for a claim, after it was written.
+    /// Whether a written choice was undone, for example by a provisioner that removed the selected node.
     fn is_withdrawn(&self, key: &ClaimKey) -> bool {
         let (Some(claim), Some(promise)) = (self.claims.get(key), self.promises.get(key)) else {
             return false;
@@ -219,7 +222,7 @@ impl Storage {
         }
     }
 
-    /// Volumes that no claim has, wants, or is promised.
+    /// Volumes that are not bound, pre-bound or reserved.
     fn free(&self) -> impl Iterator<Item = &Arc<PersistentVolume>> {
         let promised: BTreeSet<&str> = self
             .promises
@@ -234,16 +237,16 @@ impl Storage {
     }
 }
 
-/// What a pod's claims ask of its node.
+/// The constraints that a pod's claims put on its node.
 pub(crate) struct Needs<'a> {
     storage: &'a Storage,
-    /// Volumes that its claims have.
+    /// Volumes that are bound to the claims or reserved for them.
     pub(crate) has: Vec<&'a Arc<PersistentVolume>>,
-    /// Where volumes for it are being made.
+    /// The node on which volumes are already being provisioned for the pod.
     node: Option<&'a str>,
-    /// Claims that get a volume with the node.
+    /// Unbound `WaitForFirstConsumer` claims.
     open: Vec<&'a Arc<PersistentVolumeClaim>>,
-    /// A claim has a volume that does not exist.
+    /// Whether a claim is bound to a volume that does not exist.
     is_missing: bool,
 }
 
@@ -274,12 +277,13 @@ impl<'a> Needs<'a> {
         Ok(())
     }
 
-    /// Whether every claim has its volume, or nothing is claimed.
+    /// Whether every claim has its volume; also true without claims.
     pub(crate) fn is_met(&self) -> bool {
         self.open.is_empty() && self.node.is_none() && !self.is_missing
     }
 
-    /// What the open claims get on a node whose disk for local volumes has this size; `Err` says why it will not do.
+    /// Selects volumes for the unbound claims on a node. `disk` is the size of the node's disk for local
+    /// volumes; `Err` is the reason to reject the node.
     pub(crate) fn on(
         &self,
         node: &str,
@@ -311,7 +315,7 @@ impl<'a> Needs<'a> {
         Ok(chosen)
     }
 
-    /// One that exists, or one that can be made.
+    /// Selects an existing volume, or else provisioning on the node.
     fn choose(
         &self,
         claim: &PersistentVolumeClaim,
@@ -340,7 +344,7 @@ impl<'a> Needs<'a> {
     }
 }
 
-/// Whether a volume can be used on a node.
+/// Whether the node matches the volume's node affinity.
 fn reaches(volume: &PersistentVolume, node: &str, labels: &Labels) -> bool {
     let affinity = volume.spec.as_ref().and_then(|s| s.node_affinity.as_ref()?.required.as_ref());
     affinity.is_none_or(|required| api::rules::placement::selects(required, node, labels))

@@ -1,4 +1,4 @@
-//! Pods and nodes for tests, in a line each.
+//! Builders of pods and nodes for tests.
 
 use std::sync::Arc;
 
@@ -10,7 +10,7 @@ use crate::pod::PodInfo;
 use crate::snapshot::{NodeInfo, Snapshot};
 use crate::state::Settings;
 
-/// A pod in the making; its unique id is its name.
+/// A pod builder. The pod's UID equals its name.
 #[derive(Clone)]
 pub(crate) struct MakePod(pub(crate) Value);
 
@@ -73,7 +73,7 @@ impl MakePod {
     }
 }
 
-/// A node in the making.
+/// A node builder.
 pub(crate) struct MakeNode(Value);
 
 pub(crate) fn node(name: &str) -> MakeNode {
@@ -132,7 +132,7 @@ pub(crate) fn cluster(nodes: Vec<MakeNode>, pods: &[MakePod]) -> Snapshot {
     snapshot
 }
 
-/// What a configuration file says, given from its third line on.
+/// Parses a configuration file; `text` is the part after `apiVersion` and `kind`.
 pub(crate) fn configured(text: &str) -> Result<Settings, String> {
     let file = tempfile::NamedTempFile::new().expect("a file");
     let head = "apiVersion: kubescheduler.config.k8s.io/v1\nkind: KubeSchedulerConfiguration\n";

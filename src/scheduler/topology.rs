@@ -1,7 +1,8 @@
-//! Bound pods by equivalence class, counted per node and per topology domain, and nodes per domain and per image.
+//! Counts of bound pods by equivalence class, per node and topology domain, and of nodes per domain and
+//! image.
 //!
-//! Keeps true: the counts equal those over all nodes and the pods on them. Rules about other pods ask here, so that a
-//! decision takes no longer the more nodes there are.
+//! The counts always equal a recount over all nodes and their pods. Inter-pod plug-ins use them so that the
+//! time of a decision does not grow with the number of nodes.
 
 use std::collections::BTreeMap;
 use std::hash::{Hash, Hasher};
@@ -17,10 +18,10 @@ pub(crate) const HOSTNAME: &str = "kubernetes.io/hostname";
 pub(crate) const ZONE: &str = "topology.kubernetes.io/zone";
 const REGION: &str = "topology.kubernetes.io/region";
 
-/// Topology keys by which pods are counted all the time; by others, when a rule asks.
+/// Topology keys with incrementally maintained counts. Counts for other keys are computed on demand.
 pub(crate) const KEYS: [&str; 3] = [HOSTNAME, ZONE, REGION];
 
-/// Classes with more domains are looked up at each node; those of others are added up first.
+/// A class in more domains than this is looked up for each node; smaller classes are summed in advance.
 const FEW: usize = 100;
 
 /// Counts by name: of a node, an image, or the value of a topology key.
@@ -34,7 +35,7 @@ fn add(counts: &mut Counts, name: &Arc<str>, amount: i64) {
     }
 }
 
-/// The name as it is in memory already.
+/// Returns the interned copy of `name`, if there is one.
 fn shared(counts: &Counts, name: Arc<str>) -> Arc<str> {
     counts.get_key_value(&name).map_or(name, |(known, _)| known.clone())
 }
@@ -57,46 +58,46 @@ impl Domains {
     }
 }
 
-/// A pod as a key: equal to those that no rule about other pods tells apart from it.
+/// The key of an equivalence class: pods are equal if no inter-pod plug-in can distinguish them.
 #[derive(Clone, Debug)]
-struct Alike(Arc<PodInfo>);
+struct ClassKey(Arc<PodInfo>);
 
-impl Alike {
+impl ClassKey {
     fn seen(&self) -> (&Labels, Option<(&str, &str)>, bool) {
         (self.0.labels(), self.0.controller(), self.0.terminating())
     }
 }
 
-impl Hash for Alike {
+impl Hash for ClassKey {
     fn hash<H: Hasher>(&self, state: &mut H) {
         self.seen().hash(state);
     }
 }
 
-impl PartialEq for Alike {
+impl PartialEq for ClassKey {
     fn eq(&self, other: &Self) -> bool {
         self.seen() == other.seen() && self.0.terms == other.0.terms
     }
 }
 
-impl Eq for Alike {}
+impl Eq for ClassKey {}
 
 /// The pods of an equivalence class.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Class {
-    /// Their number on each node.
+    /// Number of pods on each node.
     pub(crate) nodes: Counts,
     domains: Domains,
 }
 
 /// Classes by namespace.
-type Classes = BTreeMap<String, HashMap<Alike, Arc<Class>>>;
+type Classes = BTreeMap<String, HashMap<ClassKey, Arc<Class>>>;
 
-/// Everything that is counted.
+/// All pod and node counts.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Topology {
-    /// Pods with wishes about other pods.
-    wishing: Classes,
+    /// Pods with inter-pod affinity or anti-affinity terms.
+    with_affinity: Classes,
     others: Classes,
     nodes: i64,
     /// Nodes in each domain.
@@ -108,11 +109,11 @@ pub(crate) struct Topology {
 }
 
 impl Topology {
-    /// Counts a pod in (`amount` 1) or out (-1), on a node with these labels.
+    /// Adds (`amount` 1) or subtracts (-1) a pod on `node`.
     pub(crate) fn count_pod(&mut self, pod: &Arc<PodInfo>, node: &NodeInfo, amount: i64) {
-        let all = if pod.terms.is_empty() { &mut self.others } else { &mut self.wishing };
+        let all = if pod.terms.is_empty() { &mut self.others } else { &mut self.with_affinity };
         let classes = all.entry(pod.namespace().to_owned()).or_default();
-        let key = Alike(pod.clone());
+        let key = ClassKey(pod.clone());
         let class = Arc::make_mut(classes.entry(key.clone()).or_default());
         add(&mut class.nodes, &node.name, amount);
         class.domains.add(node, amount);
@@ -124,7 +125,7 @@ impl Topology {
         }
     }
 
-    /// Makes names that many nodes have the same in memory, which saves room and time.
+    /// Interns the domain and image names that many nodes share, which saves memory and time.
     pub(crate) fn share_names(&self, node: &mut NodeInfo) {
         for (value, counts) in node.domains.iter_mut().zip(&self.domains.0) {
             *value = value.take().map(|value| shared(counts, value));
@@ -133,7 +134,7 @@ impl Topology {
         node.images = images.map(|(name, size)| (shared(&self.images, name), size)).collect();
     }
 
-    /// Counts a node that exists, with its pods, in (`amount` 1) or out (-1).
+    /// Adds (`amount` 1) or subtracts (-1) a node and its pods. Of a deleted node, only the pods are counted.
     pub(crate) fn count_node(&mut self, node: &NodeInfo, amount: i64) {
         node.pods.values().for_each(|pod| self.count_pod(pod, node, amount));
         if node.object().is_none() {
@@ -156,28 +157,28 @@ impl Topology {
         self.images.get(name).copied().unwrap_or(0)
     }
 
-    /// The nodes in each domain, if every node is known to be in one.
+    /// Node counts per domain; `None` unless `key` is in [`KEYS`] and every node has that label.
     pub(crate) fn domains(&self, key: &str) -> Option<&Counts> {
         let i = KEYS.iter().position(|known| *known == key)?;
         (self.labelled[i] == self.nodes).then(|| &self.domains.0[i])
     }
 
-    /// A pod of each class in these namespaces, and the class.
+    /// Each class in the selected namespaces, with a representative pod.
     pub(crate) fn classes(
         &self,
         namespaces: impl Fn(&str) -> bool,
     ) -> impl Iterator<Item = (&PodInfo, &Class)> {
-        let all = self.wishing.iter().chain(&self.others).filter(move |(name, _)| namespaces(name));
+        let all = self.with_affinity.iter().chain(&self.others).filter(move |(name, _)| namespaces(name));
         all.flat_map(|(_, classes)| classes).map(|(pod, class)| (&*pod.0, &**class))
     }
 
-    /// The same for the classes whose pods have wishes about others.
-    pub(crate) fn wishing(&self) -> impl Iterator<Item = (&PodInfo, &Class)> {
-        self.wishing.values().flatten().map(|(pod, class)| (&*pod.0, &**class))
+    /// Each class with inter-pod affinity or anti-affinity terms, with a representative pod.
+    pub(crate) fn with_affinity(&self) -> impl Iterator<Item = (&PodInfo, &Class)> {
+        self.with_affinity.values().flatten().map(|(pod, class)| (&*pod.0, &**class))
     }
 }
 
-/// The pods of some classes per domain, each times a weight.
+/// Weighted pod counts per domain, summed over several classes.
 #[derive(Default)]
 pub(crate) struct Tally<'a> {
     large: Vec<(&'a Counts, i64)>,
@@ -194,7 +195,7 @@ impl<'a> Tally<'a> {
         }
     }
 
-    /// The same for the pods on some nodes only.
+    /// Adds the pods of a class that are on `wanted` nodes.
     pub(crate) fn add_nodes(
         &mut self,
         snapshot: &'a Snapshot,
@@ -250,7 +251,7 @@ mod tests {
         made.set("/spec/affinity/podAntiAffinity/requiredDuringSchedulingIgnoredDuringExecution", term)
     }
 
-    /// The same from all nodes and their pods, by application and domain.
+    /// Recounts the pods of all nodes, by application and domain.
     fn recounted(snapshot: &Snapshot, key: &str) -> BTreeMap<(String, String), i64> {
         let mut all = BTreeMap::new();
         for node in snapshot.nodes() {
@@ -301,9 +302,9 @@ mod tests {
                 prop_assert!(snapshot.topology().domains(key).is_none_or(|_| everywhere));
             }
             let places = |class: &Class| class.nodes.keys().cloned().collect::<Vec<_>>();
-            let wishing: BTreeSet<_> = snapshot.topology().wishing().flat_map(|(_, class)| places(class)).collect();
+            let with_affinity: BTreeSet<_> = snapshot.topology().with_affinity().flat_map(|(_, class)| places(class)).collect();
             for node in snapshot.nodes().filter(|node| node.pods.values().any(|pod| !pod.terms.is_empty())) {
-                prop_assert!(wishing.contains(node.name()));
+                prop_assert!(with_affinity.contains(node.name()));
             }
         }
     }

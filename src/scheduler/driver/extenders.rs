@@ -1,7 +1,9 @@
-//! Calls of extenders.
+//! HTTP calls to scheduler extenders.
 //!
-//! Keeps true: a call ends within its timeout; an answer has a size limit; what an extender that is ignorable does wrong
-//! holds no pod back; an extender that binds is believed only once the API server shows the binding.
+//! Invariants:
+//! - Every call has a timeout, and every response a size limit.
+//! - A failure of an ignorable extender does not block a pod.
+//! - A binding by an extender counts only once the API server shows it.
 
 use std::error::Error as StdError;
 use std::sync::Arc;
@@ -25,10 +27,10 @@ use crate::pod::PodInfo;
 use crate::preempt::Candidate;
 use crate::state::Act;
 
-/// Size limit of an answer, bytes; larger for requests that are large themselves.
+/// Size limit of a response, in bytes. Large requests get a higher limit.
 const LIMIT: usize = 3 << 20;
 
-/// All extenders, connected.
+/// The clients of all extenders.
 pub(crate) struct Extenders(Vec<Connected>);
 
 struct Connected {
@@ -36,13 +38,13 @@ struct Connected {
     client: Client,
 }
 
-/// The settings of an extender's connection, as those of an API server: they are the same.
+/// An extender's connection settings as a kubeconfig, which has the same fields.
 fn kubeconfig(extender: &Extender) -> Value {
     let file = &extender.file;
     let tls = file.tls_config.clone().unwrap_or_default();
     let TlsFile { insecure, server_name, cert_file, key_file, ca_file, cert_data, key_data, ca_data } = tls;
     let given = |text: String| (!text.is_empty()).then_some(text);
-    // As upstream has it: HTTPS without a CA means without verification.
+    // As upstream: `enableHTTPS` without a CA skips certificate verification.
     let unverified = insecure || (file.enable_https && ca_file.is_empty() && ca_data.is_empty());
     json!({
         "clusters": [{"name": "extender", "cluster": {
@@ -81,11 +83,11 @@ impl Connected {
         Ok(Self { extender: extender.clone(), client })
     }
 
-    /// The result of a call; `None` for the error of an extender that is ignorable.
+    /// Turns the error of an ignorable extender into `None`.
     fn heeded<T>(&self, result: Result<T, String>) -> Result<Option<T>, String> {
         match result {
             Err(why) if self.extender.file.ignorable => {
-                tracing::warn!(why, "an extender is ignored, because its configuration says ignorable");
+                tracing::warn!(why, "skipping a failed extender that is marked ignorable");
                 Ok(None)
             }
             result => result.map(Some),
@@ -112,11 +114,11 @@ impl Connected {
         }
         let body = Limited::new(answer.into_body(), limit).collect().await.map_err(|error| root(&*error))?;
         serde_json::from_slice(&body.to_bytes())
-            .map_err(|error| format!("the extender's answer is no valid JSON: {error}"))
+            .map_err(|error| format!("the extender's response is not valid JSON: {error}"))
     }
 }
 
-/// The first cause, which says most.
+/// The root cause of an error, which is the most specific message.
 fn root(error: &dyn StdError) -> String {
     let mut cause = error;
     while let Some(source) = cause.source() {
@@ -131,7 +133,7 @@ impl Extenders {
         each.into_iter().collect::<Result<_, _>>().map(Self)
     }
 
-    /// Those that have a say about the pod by this verb.
+    /// The extenders that implement this verb and are interested in the pod.
     fn with<'a>(
         &'a self,
         pod: &PodInfo,
@@ -141,8 +143,7 @@ impl Extenders {
         all.map(move |one| (one, verb(&one.extender))).filter(|(_, verb)| !verb.is_empty())
     }
 
-    /// Asks about the nodes that a pod fits on: one extender after the other which nodes will do, then all at once which
-    /// are good.
+    /// Calls the filter verb of each extender in turn, then all prioritize verbs concurrently.
     pub(super) async fn judge(&self, pod: &PodInfo, nodes: Vec<Arc<Node>>) -> Result<Judgement, String> {
         let mut judgement = Judgement::new(nodes);
         for (one, verb) in self.with(pod, |extender| &extender.file.filter_verb) {
@@ -158,14 +159,14 @@ impl Extenders {
             let answers = join_all(calls).await;
             for ((one, _), answer) in asked.iter().zip(answers) {
                 if let Err(why) = answer.and_then(|answer| judgement.prioritize(&one.extender, &answer)) {
-                    tracing::warn!(why, "an extender's scores do not count");
+                    tracing::warn!(why, "ignoring the scores of a failed extender");
                 }
             }
         }
         Ok(judgement)
     }
 
-    /// Asks one extender after the other which of the candidates for preemption will do.
+    /// Passes the preemption candidates through the preempt verb of each extender in turn.
     pub(super) async fn judge_victims(
         &self,
         pod: &PodInfo,
@@ -182,7 +183,7 @@ impl Extenders {
         Ok(candidates)
     }
 
-    /// Has the pod bound by the extender that binds it; `None`: none does.
+    /// Binds the pod through an extender; `None` if no extender binds this pod.
     pub(super) async fn bind(
         &self,
         client: &Client,
@@ -200,7 +201,7 @@ impl Extenders {
 }
 
 impl Driver {
-    /// Asks extenders; what is to be done then.
+    /// Calls the extenders for a pod and returns the next action.
     pub(super) async fn consult(
         &self,
         pod: Arc<PodInfo>,

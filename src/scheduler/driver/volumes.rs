@@ -1,6 +1,9 @@
-//! Volumes of pods that have a node: says what was chosen for their claims, and waits until these are bound.
+//! Volume binding for assumed pods: writes the volume or node selected for each claim, then waits until the
+//! claims are bound.
 //!
-//! Keeps true: a pod is bound only after its claims; a pod that goes meanwhile holds nothing back.
+//! Invariants:
+//! - A pod is bound only after its claims.
+//! - A pod that is deleted in the meantime releases its reservations.
 
 use std::time::Duration;
 
@@ -16,11 +19,12 @@ use super::Driver;
 use crate::pod::PodInfo;
 use crate::storage::{Choice, ClaimKey, Progress, version};
 
-/// How often to see whether the pod still exists when no volume changes.
-const LOOK: Duration = Duration::from_secs(5);
+/// Interval for checking that the pod still exists while no volume changes.
+const POD_CHECK_INTERVAL: Duration = Duration::from_secs(5);
 
 impl Driver {
-    /// Whether the pod can be bound: all its claims are. Otherwise it is back in the queue, or gone.
+    /// Binds the pod's claims. Returns `false` if that failed and the pod was requeued, or if the pod was
+    /// deleted.
     pub(super) async fn has_volumes(
         &self,
         client: &Client,
@@ -43,7 +47,7 @@ impl Driver {
         false
     }
 
-    /// Writes what was chosen.
+    /// Writes the selected volume or node of each claim to the API server.
     async fn choose(&self, client: &Client, chosen: Vec<(ClaimKey, Choice)>) -> Result<(), String> {
         for (key, choice) in chosen {
             let Ok(_permit) = self.0.requests.acquire().await else { return Ok(()) };
@@ -65,7 +69,7 @@ impl Driver {
         Ok(version(&claim.metadata))
     }
 
-    /// Only if the volume is as it was when it was chosen.
+    /// Pre-binds a volume to a claim. Fails if the volume has changed since it was selected.
     async fn give(&self, client: &Client, key: &ClaimKey, name: &str) -> kube::Result<u64> {
         let patch = {
             let state = self.state();
@@ -85,7 +89,7 @@ impl Driver {
         Ok(version(&volume.metadata))
     }
 
-    /// Waits until all claims are bound; `false`: the pod is gone.
+    /// Waits until all claims are bound; `false` if the pod was deleted.
     async fn volumes_bound(&self, pod: &PodInfo, node: &str) -> Result<bool, String> {
         let mut changes = self.0.volumes.subscribe();
         let Some(profile) = self.state().profile(pod).cloned() else { return Ok(false) };
@@ -101,11 +105,11 @@ impl Driver {
                 }
                 Some(Progress::Waiting) => {}
             }
-            let _ = timeout_at(limit.min(Instant::now() + LOOK), changes.changed()).await;
+            let _ = timeout_at(limit.min(Instant::now() + POD_CHECK_INTERVAL), changes.changed()).await;
         }
     }
 
-    /// `None`: nobody waits for the pod any more.
+    /// `None` if the pod is no longer assumed.
     fn progress(&self, pod: &PodInfo, node: &str) -> Option<Progress> {
         let mut state = self.state();
         if !state.snapshot.is_assumed(pod.uid()) {

@@ -1,7 +1,7 @@
-//! How many pods a second the scheduler decides about in a cluster of 5,000 nodes: `tests/bench scheduler`.
+//! Benchmark of scheduling decisions per second in a cluster of 5,000 nodes: `tests/bench scheduler`.
 //!
-//! Measures decisions alone, each with the pod then assumed on its node. Bindings are requests, which `tests/bench api` and
-//! `tests/bench cluster` measure.
+//! Measures only selecting a node and assuming the pod on it. Bindings are API requests, which `tests/bench
+//! api` and `tests/bench cluster` measure.
 
 use std::{
     sync::Arc,
@@ -20,17 +20,17 @@ const NODES: usize = 5_000;
 const ZONES: usize = 10;
 /// Pods of other applications that run on each node.
 const RUNNING: usize = 4;
-/// Pods that wait, for each second of a measurement: more than any goal.
+/// Pending pods per second of measurement; higher than every goal.
 const WAITING: u64 = 10_000;
 
-/// A kind of pods.
+/// A benchmark scenario: one kind of pod.
 struct Row {
     name: &'static str,
-    /// Decisions a second that the median should reach.
+    /// Target for the median, in decisions per second.
     goal: f64,
-    /// What their metadata have beside names and labels.
+    /// Pod metadata in addition to name and labels.
     metadata: fn() -> Value,
-    /// What their spec has beside a container.
+    /// Pod spec fields in addition to the container.
     spec: fn() -> Value,
 }
 
@@ -62,20 +62,20 @@ const ROWS: [Row; 5] = [
     },
 ];
 
-/// Measures the scheduler's decisions.
+/// Measures scheduling decisions per second.
 #[derive(Parser)]
 struct Arguments {
-    /// How often each row is measured.
+    /// Number of measurements per scenario.
     #[arg(long, default_value_t = 5)]
     rounds: usize,
-    /// How long each measurement takes.
+    /// Duration of each measurement, in seconds.
     #[arg(long, default_value_t = 2)]
     seconds: u64,
-    /// Kinds of pods to measure; all if none is named.
+    /// Scenarios to run: basic, replicas, anti-affinity, affinity, spread (default: all).
     rows: Vec<String>,
 }
 
-/// Other pods of the same application, by a topology.
+/// A term that selects the application's other pods within a topology domain.
 fn near(topology: &str) -> Value {
     json!({"topologyKey": topology, "labelSelector": {"matchLabels": {"app": "new"}}})
 }
@@ -122,7 +122,7 @@ fn cluster() -> Snapshot {
     snapshot
 }
 
-/// Decisions a second about these pods, one after the other, within a time.
+/// Schedules `pods` one by one for at most `time`, and returns the decisions per second.
 fn measure(mut snapshot: Snapshot, pods: &[Arc<PodInfo>], time: Duration) -> f64 {
     let (profile, mut start, mut decided) = (Profile::default(), 0, 0);
     let begun = Instant::now();
@@ -142,11 +142,11 @@ fn measure(mut snapshot: Snapshot, pods: &[Arc<PodInfo>], time: Duration) -> f64
 fn main() {
     let arguments = Arguments::parse();
     let time = Duration::from_secs(arguments.seconds);
-    println!("{NODES} nodes with {} pods; pods decided about in a second", NODES * RUNNING);
+    println!("{NODES} nodes with {} pods; scheduling decisions per second", NODES * RUNNING);
     println!("{:16} {:>8} {:>8} {:>8} {:>8}", "", "median", "least", "most", "goal");
     let wanted = |row: &Row| arguments.rows.is_empty() || arguments.rows.iter().any(|name| name == row.name);
     for Row { name, goal, metadata, spec } in ROWS.into_iter().filter(wanted) {
-        // Pods that repel each other are as many as nodes.
+        // With anti-affinity, only one pod fits on each node.
         let most = if name == "anti-affinity" { NODES as u64 } else { u64::MAX };
         let waiting = 0..most.min(WAITING * arguments.seconds);
         let pods: Vec<_> = waiting.map(|i| pod(&format!("new-{i}"), "new", metadata(), spec())).collect();

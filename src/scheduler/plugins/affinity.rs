@@ -1,4 +1,4 @@
-//! NodeAffinity: node selector, required and preferred node affinity; the profile may add some to every pod's.
+//! NodeAffinity: `nodeSelector`, required and preferred node affinity, and the profile's `addedAffinity`.
 
 use api::rules::placement::{selects, term_selects, wants};
 use k8s_openapi::api::core::v1::{NodeAffinity, PreferredSchedulingTerm};
@@ -17,12 +17,12 @@ fn of(pod: &PodInfo) -> Option<&NodeAffinity> {
     pod.spec().affinity.as_ref()?.node_affinity.as_ref()
 }
 
-/// Whether the node satisfies what the pod requires of nodes.
+/// Whether the node matches the pod's `nodeSelector` and required node affinity.
 pub(super) fn admits(pod: &PodInfo, node: &NodeInfo) -> bool {
     wants(pod.spec(), node.name(), node.labels())
 }
 
-/// Whether the pod says anything about nodes.
+/// Whether the pod has a `nodeSelector` or node affinity.
 pub(super) fn is_selective(pod: &PodInfo) -> bool {
     pod.spec().node_selector.as_ref().is_some_and(|s| !s.is_empty()) || of(pod).is_some()
 }
@@ -48,12 +48,12 @@ impl Plugin for Affinity<'_> {
     fn filter(&self, node: &NodeInfo) -> Result<(), Reject> {
         let added = self.added.and_then(|a| a.required_during_scheduling_ignored_during_execution.as_ref());
         if added.is_some_and(|added| !selects(added, node.name(), node.labels())) {
-            return Reject::for_good("node(s) didn't match scheduler-enforced node affinity");
+            return Reject::unresolvable("node(s) didn't match scheduler-enforced node affinity");
         }
         if admits(self.pod, node) {
             return Ok(());
         }
-        Reject::for_good("node(s) didn't match Pod's node affinity/selector")
+        Reject::unresolvable("node(s) didn't match Pod's node affinity/selector")
     }
 
     fn prescore(&mut self, _nodes: &[&NodeInfo]) -> bool {

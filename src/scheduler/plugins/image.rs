@@ -1,21 +1,22 @@
-//! ImageLocality: a node that has the pod's images starts it sooner.
+//! ImageLocality: prefers nodes that already have the pod's images.
 
 use std::collections::BTreeMap;
 
 use super::rule::{Context, MAX_SCORE, Plugin};
 use crate::snapshot::NodeInfo;
 
-/// Below this sum an image is as good as absent; above [`MAX_PER_CONTAINER`] more does not count. Bytes.
+/// Total image size, in bytes, below which a node scores 0. [`MAX_PER_CONTAINER`] caps the size that counts.
 const MIN: i64 = 23 << 20;
 const MAX_PER_CONTAINER: i64 = 1000 << 20;
 
 struct Images {
-    /// Share of nodes that have the image, so that a popular image does not fill one node. In thousandths.
+    /// Fraction of nodes that have each image, in thousandths. It scales the score, so that an image on few
+    /// nodes does not draw all pods to them.
     spread: BTreeMap<String, i64>,
     containers: i64,
 }
 
-/// A name as nodes list it: with a tag or a digest.
+/// The image name as node statuses list it: with a tag or a digest.
 fn full_name(image: &str) -> String {
     let last = image.rsplit('/').next().unwrap_or(image);
     if last.contains([':', '@']) { image.to_owned() } else { format!("{image}:latest") }

@@ -1,4 +1,4 @@
-//! InterPodAffinity: pods that want to be near other pods, or away from them.
+//! InterPodAffinity: affinity and anti-affinity between pods.
 
 use super::rule::{Context, MAX_SCORE, Plugin, Reject};
 use crate::args::InterPodArgs;
@@ -7,7 +7,7 @@ use crate::pod::{PodInfo, Term};
 use crate::snapshot::{NodeInfo, Snapshot};
 use crate::topology::{Class, Tally};
 
-/// Pods, or their weight, by topology key and domain.
+/// Pod counts or weights, by topology key and domain.
 #[derive(Default)]
 struct Pairs<'a>(Vec<(&'a str, Tally<'a>)>);
 
@@ -21,7 +21,7 @@ impl<'a> Pairs<'a> {
         self.0[at].1.add(snapshot, key, class, weight);
     }
 
-    /// What the node's domain holds, for each topology key; 0 for a node without the label.
+    /// The count in the node's domain, for each topology key; 0 if the node lacks the label.
     fn at(&self, node: &NodeInfo) -> impl Iterator<Item = i64> {
         self.0.iter().map(|(key, tally)| node.domain(key).map_or(0, |value| tally.at(value)))
     }
@@ -35,22 +35,22 @@ struct InterPod<'a> {
     snapshot: &'a Snapshot,
     pod: &'a PodInfo,
     args: &'a InterPodArgs,
-    /// Domains closed by the required anti-affinity of pods that run there.
+    /// Domains excluded by the required anti-affinity of existing pods.
     closed: Pairs<'a>,
-    /// Domains that hold pods which the required affinity asks for.
+    /// Domains with pods that match the incoming pod's required affinity.
     near: Pairs<'a>,
-    /// Domains that hold pods which the required anti-affinity forbids.
+    /// Domains with pods that match the incoming pod's required anti-affinity.
     far: Pairs<'a>,
     weights: Pairs<'a>,
 }
 
 pub(super) fn prepare<'a>(context: &Context<'a>) -> Option<Box<dyn Plugin + 'a>> {
     let Context { snapshot, pod, args } = *context;
-    if pod.terms.is_empty() && snapshot.topology().wishing().next().is_none() {
+    if pod.terms.is_empty() && snapshot.topology().with_affinity().next().is_none() {
         return None;
     }
     let [mut closed, mut near, mut far, weights]: [Pairs<'a>; 4] = Default::default();
-    for (other, class) in snapshot.topology().wishing() {
+    for (other, class) in snapshot.topology().with_affinity() {
         for term in other.terms.required_anti.iter().filter(|t| matches(snapshot, t, pod)) {
             closed.add(snapshot, &term.topology_key, class, 1);
         }
@@ -71,7 +71,7 @@ fn matches(snapshot: &Snapshot, term: &Term, pod: &PodInfo) -> bool {
     term.matches(pod, snapshot.namespace_labels(pod.namespace()))
 }
 
-/// The pods in the namespaces that any of the terms speaks of.
+/// The pod classes in the namespaces that any of the terms selects.
 fn covered<'a>(
     snapshot: &'a Snapshot,
     terms: [&'a [Term]; 2],
@@ -83,8 +83,9 @@ fn covered<'a>(
 }
 
 impl InterPod<'_> {
-    /// Whether the node is near the pods that the pod wants to be with. The first of a group that wants to be together may
-    /// go anywhere that has the labels.
+    /// Whether the node satisfies the pod's required affinity. If no existing pod matches but the pod matches
+    /// its own terms, any node with the topology labels passes, so that the first pod of a group can be
+    /// scheduled.
     fn near_enough(&self, node: &NodeInfo) -> bool {
         let terms = &self.pod.terms.required;
         if !self.near.is_empty() {
@@ -111,7 +112,7 @@ pub(super) fn hint(event: &Event, pod: &PodInfo) -> bool {
 impl<'a> Plugin for InterPod<'a> {
     fn filter(&self, node: &NodeInfo) -> Result<(), Reject> {
         if !self.near_enough(node) {
-            return Reject::for_good("node(s) didn't match pod affinity rules");
+            return Reject::unresolvable("node(s) didn't match pod affinity rules");
         }
         if self.far.at(node).any(|pods| pods > 0) {
             return Reject::new("node(s) didn't match pod anti-affinity rules");
@@ -137,7 +138,7 @@ impl<'a> Plugin for InterPod<'a> {
                 matching.for_each(|t| weigh(t, class, sign * t.weight));
             }
         }
-        for (other, class) in snapshot.topology().wishing() {
+        for (other, class) in snapshot.topology().with_affinity() {
             let theirs = &other.terms;
             for (terms, sign) in [(&theirs.preferred, 1), (&theirs.preferred_anti, -1)] {
                 let matching = terms.iter().filter(|t| matches(snapshot, t, self.pod));

@@ -1,4 +1,4 @@
-//! NodeName: a pod that names its node goes nowhere else.
+//! NodeName: a pod with `spec.nodeName` fits only on that node.
 
 use super::rule::{Context, Plugin, Reject};
 use crate::event::Event;
@@ -20,6 +20,6 @@ impl Plugin for Name<'_> {
         if node.name() == self.0 {
             return Ok(());
         }
-        Reject::for_good("node(s) didn't match the requested node name")
+        Reject::unresolvable("node(s) didn't match the requested node name")
     }
 }

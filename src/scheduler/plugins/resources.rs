@@ -1,4 +1,4 @@
-//! NodeResourcesFit (filter, and a score by how full the node gets) and NodeResourcesBalancedAllocation.
+//! NodeResourcesFit (filters by free resources, scores by utilization) and NodeResourcesBalancedAllocation.
 
 use super::rule::{Context, MAX_SCORE, Plugin, Reasons, Reject};
 use crate::args::{FitArgs, Strategy, StrategyKind, Weighted};
@@ -16,7 +16,7 @@ pub(super) fn prepare_fit<'a>(context: &Context<'a>) -> Option<Box<dyn Plugin + 
     Some(Box::new(Fit { pod: context.pod, args: &context.args.fit }))
 }
 
-/// What is missing on a node with these amounts, as reasons; and whether an empty node would do.
+/// Returns a reason for each insufficient resource, and whether the pod would fit on the empty node.
 fn missing(
     wanted: &Resources,
     requested: &Resources,
@@ -90,7 +90,8 @@ impl Plugin for Fit<'_> {
     }
 }
 
-/// The resources that count in a score: those that the node has. Of extended ones, only those that the pod asks for.
+/// The resources that count in a score: those that the node has. An extended resource counts only if the pod
+/// requests it.
 fn counted<'a>(
     resources: &'a Weighted,
     pod: &'a Resources,
@@ -101,7 +102,7 @@ fn counted<'a>(
     resources.0.iter().map(|resource| (&resource.name, resource.weight)).filter(move |(name, _)| counts(name))
 }
 
-/// The score of one resource of which so much is taken.
+/// The score of one resource, of which `taken` is requested.
 fn rate(strategy: &Strategy, taken: i64, allocatable: i64) -> i64 {
     let taken = taken.min(allocatable);
     let percent = |amount: i64| {
@@ -114,7 +115,7 @@ fn rate(strategy: &Strategy, taken: i64, allocatable: i64) -> i64 {
     }
 }
 
-/// The score at a utilization, on the straight line between the two points of the shape around it.
+/// The score at a utilization, interpolated linearly between the two nearest points of the shape.
 fn shaped(strategy: &Strategy, utilization: i64) -> i64 {
     let shape = &strategy.requested_to_capacity_ratio.shape;
     // Points have scores of 0 to 10.
@@ -136,7 +137,7 @@ struct Balanced<'a> {
     resources: &'a Weighted,
 }
 
-/// A pod that asks for nothing cannot unbalance a node.
+/// Skips pods without requests: they cannot unbalance a node.
 pub(super) fn prepare_balanced<'a>(context: &Context<'a>) -> Option<Box<dyn Plugin + 'a>> {
     let Context { pod, args, .. } = *context;
     let resources = &args.balanced.resources;
@@ -149,7 +150,7 @@ impl Plugin for Balanced<'_> {
         true
     }
 
-    /// The closer the used shares of all resources, the better.
+    /// Scores higher the more evenly the node's resources are utilized.
     #[expect(
         clippy::cast_precision_loss,
         clippy::cast_possible_truncation,
@@ -165,7 +166,7 @@ impl Plugin for Balanced<'_> {
     }
 }
 
-/// The standard deviation. Of two shares, it is half their distance.
+/// The standard deviation. For two values it is half their difference.
 #[expect(clippy::cast_precision_loss, reason = "few resources")]
 fn deviation(shares: impl Iterator<Item = f64> + Clone) -> f64 {
     let mut first = shares.clone();

@@ -1,6 +1,6 @@
-//! What a scheduling rule is.
+//! The interface of a scheduling plug-in.
 //!
-//! Keeps true: a rule sees only the snapshot and the pod, and holds no state between decisions.
+//! A plug-in sees only the snapshot and the pod, and keeps no state between decisions.
 
 use std::borrow::Cow;
 
@@ -11,22 +11,23 @@ use crate::event::Event;
 use crate::pod::PodInfo;
 use crate::snapshot::{NodeInfo, Snapshot};
 
-/// The best score of a node under one rule.
+/// The maximum normalized score of one plug-in.
 pub(crate) const MAX_SCORE: i64 = 100;
 
-/// What a decision is about.
+/// The input of a decision.
 #[derive(Clone, Copy)]
 pub(crate) struct Context<'a> {
     pub(crate) snapshot: &'a Snapshot,
     pub(crate) pod: &'a PodInfo,
-    /// What the pod's profile tells plug-ins.
+    /// The plug-in arguments of the pod's profile.
     pub(crate) args: &'a Args,
 }
 
-/// Texts as people read them in the event. Nearly always one, and thousands of nodes may have it: no allocation.
+/// Rejection reasons as they appear in the event. Stored inline: there is usually one, and thousands of nodes
+/// may have it.
 pub(crate) type Reasons = SmallVec<[Cow<'static, str>; 1]>;
 
-/// Why a node will not do.
+/// Why a node was rejected.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Reject {
     pub(crate) reasons: Reasons,
@@ -35,20 +36,20 @@ pub(crate) struct Reject {
 }
 
 impl Reject {
-    /// Removing pods may help.
+    /// A rejection that preemption may resolve (upstream's `Unschedulable`).
     pub(crate) fn new(reason: &'static str) -> Result<(), Self> {
         Err(Self { reasons: smallvec![reason.into()], resolvable: true })
     }
 
-    /// Removing pods cannot help.
-    pub(crate) fn for_good(reason: &'static str) -> Result<(), Self> {
+    /// A rejection that preemption cannot resolve (upstream's `UnschedulableAndUnresolvable`).
+    pub(crate) fn unresolvable(reason: &'static str) -> Result<(), Self> {
         Err(Self { reasons: smallvec![reason.into()], resolvable: false })
     }
 }
 
-/// One rule, prepared for one pod.
+/// A plug-in, prepared for one pod.
 pub(crate) trait Plugin {
-    /// Whether the pod may run anywhere now.
+    /// Checks that do not depend on a node (upstream's PreFilter). An error rejects all nodes.
     fn admit(&self) -> Result<(), Reject> {
         Ok(())
     }
@@ -58,33 +59,34 @@ pub(crate) trait Plugin {
         Ok(())
     }
 
-    /// Told which nodes are left, before scores are asked for; `false`: has nothing to say about them.
+    /// Called with the feasible nodes before scoring. Returning `false` skips this plug-in's scores.
     fn prescore(&mut self, _nodes: &[&NodeInfo]) -> bool {
         false
     }
 
-    /// How good the node is, on a scale of the rule's own.
+    /// The node's raw score, on the plug-in's own scale.
     fn score(&self, _node: &NodeInfo) -> i64 {
         0
     }
 
-    /// Brings the scores of all nodes to 0..=[`MAX_SCORE`], more is better.
+    /// Normalizes the scores of all nodes to 0..=[`MAX_SCORE`]; higher is better.
     fn normalize(&self, _nodes: &[&NodeInfo], _scores: &mut [i64]) {}
 }
 
-/// A rule of the family.
+/// An entry in the table of plug-ins.
 pub(crate) struct Row {
     /// Upstream's name.
     pub(crate) name: &'static str,
-    /// How much its score counts by default.
+    /// The default weight of its score.
     pub(crate) weight: i64,
-    /// The rule for one pod; `None`: it does not concern this pod.
+    /// Prepares the plug-in for one pod; `None` if it does not apply to the pod.
     pub(crate) prepare: for<'a> fn(&Context<'a>) -> Option<Box<dyn Plugin + 'a>>,
-    /// Whether the event may help a pod that this rule rejected. When in doubt: yes.
+    /// Queueing hint: whether the event may help a pod that this plug-in rejected. Returns `true` when in
+    /// doubt.
     pub(crate) hint: fn(&Event, &PodInfo) -> bool,
 }
 
-/// Scales scores so that the best is [`MAX_SCORE`]; `reverse`: the smallest is the best.
+/// Scales scores so that the highest is [`MAX_SCORE`]. With `reverse`, the lowest raw score is the best.
 pub(crate) fn scale(scores: &mut [i64], reverse: bool) {
     let max = scores.iter().copied().max().unwrap_or(0);
     for score in scores {

@@ -1,7 +1,8 @@
-//! PodTopologySpread: pods that belong together spread over nodes and zones.
+//! PodTopologySpread: spreads related pods over nodes and zones.
 //!
-//! A pod without constraints of its own that belongs to a controller or a Service gets the profile's, or the system's
-//! default: spread over hosts (skew 3) and zones (skew 5), as a wish.
+//! A pod that has no constraints but belongs to a controller or a Service gets the profile's default
+//! constraints, or else the system's: `ScheduleAnyway` over hosts (maximum skew 3) and zones (maximum skew
+//! 5).
 
 use std::collections::BTreeSet;
 
@@ -20,11 +21,11 @@ use crate::topology::{HOSTNAME, Tally, ZONE};
 /// Controllers whose pods are spread by default.
 const SPREAD_OWNERS: [&str; 3] = ["ReplicaSet", "ReplicationController", "StatefulSet"];
 
-/// Which pods count.
+/// The pods that a constraint counts.
 #[derive(Clone)]
 enum Peers {
     Selected(Selector),
-    /// Pods of the same controller, by its unique id.
+    /// Pods of the controller with this UID.
     Owned(String),
     /// Pods behind all these Services.
     Served(Vec<Selector>),
@@ -76,7 +77,7 @@ impl Constraint {
         Self { key, skew, min_domains: None, peers, hard: false, honor_affinity: true, honor_taints: false }
     }
 
-    /// Whether a policy may leave nodes out.
+    /// Whether `nodeAffinityPolicy` or `nodeTaintsPolicy` may exclude nodes.
     fn chooses_nodes(&self, pod: &PodInfo) -> bool {
         (self.honor_affinity && affinity::is_selective(pod)) || self.honor_taints
     }
@@ -93,7 +94,7 @@ struct Scope<'a, 'b> {
     snapshot: &'a Snapshot,
     pod: &'a PodInfo,
     constraint: &'b Constraint,
-    /// Labels that they have.
+    /// Topology keys that a node must have to be counted.
     keys: &'b [String],
 }
 
@@ -107,7 +108,7 @@ impl<'a> Scope<'a, '_> {
         !self.constraint.chooses_nodes(self.pod) && self.keys.iter().all(has_all)
     }
 
-    /// The pods that count.
+    /// The matching pods per domain.
     fn pods(&self) -> Tally<'a> {
         let (snapshot, pod, constraint) = (self.snapshot, self.pod, self.constraint);
         let every = self.is_every_node();
@@ -124,7 +125,7 @@ impl<'a> Scope<'a, '_> {
         pods
     }
 
-    /// The domains that there are.
+    /// The eligible domains.
     fn domains(&self) -> HashSet<&'a str> {
         let key = &self.constraint.key;
         if let Some(counts) = self.snapshot.topology().domains(key).filter(|_| self.is_every_node()) {
@@ -135,13 +136,13 @@ impl<'a> Scope<'a, '_> {
     }
 }
 
-/// A constraint that a node has to keep.
+/// A `DoNotSchedule` constraint.
 struct Hard<'a> {
     constraint: Constraint,
     pods: Tally<'a>,
-    /// The least number of pods in a domain.
+    /// The global minimum: the smallest number of matching pods in an eligible domain.
     least: i64,
-    /// Whether the pod counts itself.
+    /// Whether the incoming pod matches the constraint's selector.
     itself: bool,
 }
 
@@ -161,9 +162,9 @@ struct Spread<'a> {
     pod: &'a PodInfo,
     hard: Vec<Hard<'a>>,
     soft: Vec<Constraint>,
-    /// Whether nodes without one of the labels are left out of scoring.
+    /// Whether nodes that lack any of the topology keys are excluded from scoring.
     all_labels: bool,
-    /// For each soft constraint: the pods that count and the weight of one.
+    /// For each soft constraint: the matching pods per domain, and the weight of one pod.
     counts: Vec<(Tally<'a>, f64)>,
     ignored: BTreeSet<String>,
 }
@@ -232,7 +233,7 @@ impl Plugin for Spread<'_> {
     fn filter(&self, node: &NodeInfo) -> Result<(), Reject> {
         for Hard { constraint, pods, least, itself } in &self.hard {
             let Some(domain) = node.domain(&constraint.key) else {
-                return Reject::for_good(
+                return Reject::unresolvable(
                     "node(s) didn't match pod topology spread constraints (missing required label)",
                 );
             };
@@ -282,7 +283,8 @@ impl Plugin for Spread<'_> {
 }
 
 impl<'a> Spread<'a> {
-    /// The pods that count and the weight of one: the more domains are left, the more.
+    /// The matching pods per domain, and the weight of one pod, which grows with the number of domains among
+    /// the feasible nodes.
     #[expect(clippy::cast_precision_loss, reason = "node counts are small")]
     fn weigh(&self, constraint: &Constraint, nodes: &[&NodeInfo]) -> (Tally<'a>, f64) {
         let left = nodes.iter().filter(|n| !self.ignored.contains(n.name()));

@@ -12,7 +12,7 @@ struct Taints<'a> {
     tolerations: &'a [Toleration],
 }
 
-/// Whether no taint keeps the pod away from the node.
+/// Whether the pod tolerates the node's `NoSchedule` and `NoExecute` taints.
 pub(super) fn admits(node: &NodeInfo, tolerations: &[Toleration]) -> bool {
     passes(node.taints(), &["NoSchedule", "NoExecute"], tolerations)
 }
@@ -30,7 +30,7 @@ impl Plugin for Taints<'_> {
         if admits(node, self.tolerations) {
             return Ok(());
         }
-        Reject::for_good("node(s) had untolerated taint(s)")
+        Reject::unresolvable("node(s) had untolerated taint(s)")
     }
 
     fn prescore(&mut self, nodes: &[&NodeInfo]) -> bool {

@@ -1,4 +1,4 @@
-//! NodeUnschedulable: cordoned nodes take only pods that tolerate it.
+//! NodeUnschedulable: a cordoned node accepts only pods that tolerate the `unschedulable` taint.
 
 use api::rules::placement::tolerated;
 use k8s_openapi::api::core::v1::Taint;
@@ -34,6 +34,6 @@ impl Plugin for Unschedulable {
         if !node.unschedulable() || self.tolerated {
             return Ok(());
         }
-        Reject::for_good("node(s) were unschedulable")
+        Reject::unresolvable("node(s) were unschedulable")
     }
 }

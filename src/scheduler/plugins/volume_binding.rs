@@ -1,4 +1,4 @@
-//! VolumeBinding: a pod goes where its volumes are, or where they can be made.
+//! VolumeBinding: a pod fits only on nodes where its volumes are accessible or can be provisioned.
 
 use smallvec::smallvec;
 
@@ -34,6 +34,6 @@ impl Plugin for Binding<'_> {
 
     fn filter(&self, node: &NodeInfo) -> Result<(), Reject> {
         let Ok(needs) = &self.0 else { return self.admit() };
-        needs.on(node.name(), node.labels(), node.disk()).map_or_else(Reject::for_good, |_| Ok(()))
+        needs.on(node.name(), node.labels(), node.disk()).map_or_else(Reject::unresolvable, |_| Ok(()))
     }
 }

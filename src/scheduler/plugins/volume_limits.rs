@@ -1,4 +1,4 @@
-//! NodeVolumeLimits: a node takes as many volumes of a CSI driver as its CSINode says.
+//! NodeVolumeLimits: enforces the per-driver volume limits in a node's CSINode.
 
 use std::collections::{BTreeMap, BTreeSet};
 

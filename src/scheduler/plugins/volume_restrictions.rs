@@ -1,4 +1,4 @@
-//! VolumeRestrictions: a claim with the access mode ReadWriteOncePod is one pod's alone.
+//! VolumeRestrictions: only one pod at a time may use a ReadWriteOncePod claim.
 
 use super::rule::{Context, Plugin, Reject};
 use crate::event::Event;
@@ -38,14 +38,14 @@ pub(super) fn hint(event: &Event, pod: &PodInfo) -> bool {
 }
 
 impl Plugin for Restrictions<'_> {
-    /// Only where the other pod runs, removing it can help.
+    /// Preemption can help only on the node that runs the other pod.
     fn filter(&self, node: &NodeInfo) -> Result<(), Reject> {
         let why =
             "node has pod using PersistentVolumeClaim with the same name and ReadWriteOncePod access mode";
         let others = node.pods.values().filter(|other| other.uid() != self.pod.uid());
         match others.into_iter().any(|other| uses(other, &self.exclusive)) {
             true => Reject::new(why),
-            false if self.is_taken => Reject::for_good(why),
+            false if self.is_taken => Reject::unresolvable(why),
             false => Ok(()),
         }
     }

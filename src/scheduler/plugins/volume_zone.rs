@@ -1,4 +1,4 @@
-//! VolumeZone: volumes whose labels name a zone or region are used by the nodes in it.
+//! VolumeZone: a volume with a zone or region label restricts the pod to nodes in that zone or region.
 
 use std::sync::Arc;
 
@@ -9,12 +9,12 @@ use crate::event::Event;
 use crate::pod::PodInfo;
 use crate::snapshot::NodeInfo;
 
-/// The labels, and their older names.
+/// The zone and region labels, each with its deprecated name.
 const LABELS: [[&str; 2]; 2] = [
     ["topology.kubernetes.io/zone", "failure-domain.beta.kubernetes.io/zone"],
     ["topology.kubernetes.io/region", "failure-domain.beta.kubernetes.io/region"],
 ];
-/// Between the values of a volume that is in several.
+/// Separates the zones in the label of a multi-zone volume.
 const SEPARATOR: &str = "__";
 
 struct Zones<'a>(Vec<&'a Arc<PersistentVolume>>);
@@ -51,7 +51,7 @@ impl Plugin for Zones<'_> {
         if self.0.iter().all(|volume| reaches(volume, node)) {
             return Ok(());
         }
-        Reject::for_good("node(s) had no available volume zone")
+        Reject::unresolvable("node(s) had no available volume zone")
     }
 }
 

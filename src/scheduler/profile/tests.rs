@@ -1,4 +1,4 @@
-//! Configuration files as people write them, and where pods go then.
+//! Tests of configuration files and the placements that result from them.
 
 use serde_json::json;
 
@@ -8,7 +8,7 @@ use crate::testing::{MakePod, cluster, configured, node, pod};
 
 const GPU: &str = "/spec/containers/0/resources/requests/example.com~1gpu";
 
-/// Where the pod goes by the profile that it asks for, or why nowhere.
+/// Checks the node that the pod's profile selects, or the message if none fits.
 fn check(configuration: &str, snapshot: &Snapshot, pod: MakePod, expect: Result<&str, &str>) {
     let settings = configured(configuration).unwrap();
     let pod = pod.info();
@@ -81,7 +81,7 @@ fn plug_ins_are_switched_off_and_weighed() {
                  {name: DefaultBinder}]}";
     check(&plugins(again), &one, pod("p"), refused);
 
-    // The emptier node is tainted, softly.
+    // The less utilized node has a `PreferNoSchedule` taint.
     let soft = node("w1").taint("busy", "PreferNoSchedule");
     let two = cluster(vec![soft, node("w2")], &[pod("a").cpu("3").on("w2")]);
     check("", &two, pod("p").cpu("1"), Ok("w2"));

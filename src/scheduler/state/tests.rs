@@ -1,4 +1,4 @@
-//! The state under what informers report, step by step.
+//! Tests of the state, driven by informer events step by step.
 
 use std::time::Duration;
 
@@ -28,7 +28,7 @@ fn a_pod_is_bound_once() {
     state.node(None, Some(&node("w1").build()), NOW);
     add(&mut state, &pod("p"));
     assert_eq!(bound(&mut state), Some(("p".to_owned(), "w1".to_owned())));
-    // The informer is behind: it still shows the pod as it was.
+    // The informer lags: it still shows the pod as unbound.
     add(&mut state, &pod("p").label("a", "b"));
     assert!(state.step(0, NOW).is_none());
     add(&mut state, &pod("p").on("w1"));
@@ -66,7 +66,7 @@ fn others_pods_are_left_alone() {
 }
 
 #[test]
-fn a_preemption_that_deleted_nobody_is_begun_again() {
+fn a_preemption_that_deleted_no_victim_is_retried() {
     let interruptions: [fn(&mut State); 2] =
         [|state| state.recover(NOW), |state| state.queue.retry("vip", NOW)];
     for interrupt in interruptions {

@@ -1,5 +1,5 @@
-//! Limits and capacities of CSI drivers: the number of volumes that a node takes, and the nodes for which another one can be
-//! made.
+//! Limits and capacities of CSI drivers: how many volumes a node can attach, and for which nodes a new volume
+//! can be provisioned.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -21,14 +21,15 @@ pub(crate) struct Csi {
 }
 
 impl Csi {
-    /// The number of a driver's volumes that a node takes, if there is a limit.
+    /// The maximum number of a driver's volumes on a node, if there is a limit.
     pub(crate) fn limit(&self, node: &str, driver: &str) -> Option<usize> {
         let drivers = &self.nodes.get(node)?.spec.drivers;
         let count = drivers.iter().find(|one| one.name == driver)?.allocatable.as_ref()?.count?;
         usize::try_from(count).ok()
     }
 
-    /// Whether the class's driver has room for the claim where a node is; true for drivers that do not tell.
+    /// Whether the class's driver has capacity for the claim in the node's topology; true for drivers that do
+    /// not publish capacity.
     pub(super) fn has_room(
         &self,
         class: &StorageClass,
@@ -51,7 +52,7 @@ impl Csi {
 }
 
 impl Storage {
-    /// The driver of a claim's volume, and what tells the volume from others; also of one that is yet to be made.
+    /// The driver and a unique ID of a claim's volume, even if the volume is not yet provisioned.
     pub(crate) fn attachable(&self, key: &ClaimKey) -> Option<(&str, String)> {
         let claim = self.claims.get(key)?;
         let volume = api::rules::storage::volume_name(claim).and_then(|name| self.volumes.get(name));

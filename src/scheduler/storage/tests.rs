@@ -1,4 +1,4 @@
-//! Where pods with claims go, and what their claims get there.
+//! Tests of node and volume selection for pods with claims.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -11,7 +11,8 @@ use crate::profile::Profile;
 use crate::state::{Act, Settings, State};
 use crate::testing::{MakePod, merge, node, pod};
 
-/// Two nodes, the classes `later` (made on demand), `manual` (made by hand) and `now`, and these objects.
+/// Two nodes, the classes `later` (provisioned on demand), `manual` (static volumes) and `now`, and these
+/// objects.
 fn cluster(claims: &[(&str, Value)], volumes: &[(&str, Value)]) -> State {
     let mut state = State::new(Settings::default());
     for name in ["w1", "w2"] {
@@ -138,7 +139,7 @@ fn a_volume_that_exists_is_chosen_once() {
     }
     chosen.sort_by_key(|choice| format!("{choice:?}"));
     assert_eq!(chosen, ["v1", "v2"].map(|name| Choice::Volume(name.to_owned())));
-    // What was chosen for a pod that could not be bound is free again.
+    // A failed binding releases the volume that was reserved for the pod.
     state.not_bound("p", Duration::ZERO);
     assert!(matches!(state.step(0, Duration::from_secs(60)), Some(Act::Bind { .. })));
 }
@@ -181,7 +182,7 @@ fn a_pod_waits_for_its_volumes() {
 }
 
 #[test]
-fn what_drivers_say_of_nodes_counts() {
+fn csi_limits_and_capacities_are_enforced() {
     let of = |name: &str| (name.to_owned(), of_class("remote"));
     let names = ["a", "b", "c"].map(of);
     let claims = names.each_ref().map(|(name, claim)| (name.as_str(), claim.clone()));

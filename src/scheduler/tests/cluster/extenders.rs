@@ -1,4 +1,4 @@
-//! A configuration with two profiles and an extender, as a user writes it, and what pods get from it.
+//! Tests of a configuration file with two profiles and an extender.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,7 +13,7 @@ use crate::standin::{Api, Cluster};
 
 const GPU: &str = "example.com/gpu";
 
-/// An extender of the tests' own: what it answers, by verb, and what it was asked.
+/// A fake extender: its responses by verb, and the requests that it received.
 struct Extender {
     answers: Mutex<Value>,
     asked: Mutex<Vec<(String, Value)>>,
@@ -95,7 +95,7 @@ extenders:
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn extenders_have_a_say_about_their_pods_only() {
+async fn extenders_are_called_only_for_their_pods() {
     let cluster = Cluster::start().await;
     let (extender, url) = Extender::start(&cluster.api).await;
     ["w1", "w2", "w3"].iter().for_each(|name| cluster.node(name, "4"));
@@ -192,7 +192,7 @@ async fn an_extender_chooses_among_the_victims() {
     pod("urgent", 9, None);
     let file = configuration(&url);
     let (stop, running) = cluster.scheduler(&["--config", file.path().to_str().unwrap()]);
-    let why = "claims victim \"uid-least\", which is no pod of lower priority on w2";
+    let why = "claims victim \"uid-least\", which is not a lower-priority pod on w2";
     let why = format!("0/2 nodes are available: 2 Insufficient cpu. preemption: extender \"{url}\" {why}");
     cluster.event("FailedScheduling", &why).await;
     let (_, asked) = extender.asked.lock()[0].clone();

@@ -1,4 +1,5 @@
-//! The whole scheduler against a small stand-in for the API server: election, binding, conditions, take-over, extenders.
+//! Tests of the whole scheduler against a fake API server: leader election, binding, conditions, failover,
+//! extenders.
 
 #![allow(clippy::unwrap_used, reason = "a test may panic")]
 

@@ -1,4 +1,4 @@
-//! A small stand-in for the API server, and the scheduler in front of it.
+//! A small fake API server, and schedulers that connect to it.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -26,7 +26,7 @@ pub(crate) struct Data {
     pub(crate) epochs: BTreeMap<String, String>,
 }
 
-/// The stand-in: revisions are positions in the log.
+/// The fake API server. Revisions are positions in its log.
 pub(crate) struct Api {
     pub(crate) data: Mutex<Data>,
     length: watch::Sender<usize>,
@@ -129,7 +129,7 @@ impl Api {
         Body::from_stream(stream).into_response()
     }
 
-    /// A new holder of a Lease starts a new epoch, as our API server does it.
+    /// Replaces an object. A new holder of a Lease starts a new epoch, as in Trireme's API server.
     fn replace(&self, target: &Target, mut object: Value) -> Response {
         let Some(old) = self.get(&target.key()) else { return status(404, "NotFound") };
         if old["metadata"]["resourceVersion"] != object["metadata"]["resourceVersion"] {
@@ -214,7 +214,7 @@ struct Line {
     flags: scheduler::Flags,
 }
 
-/// A cluster with the stand-in API, and schedulers.
+/// A cluster of the fake API server and schedulers.
 pub(crate) struct Cluster {
     pub(crate) api: Arc<Api>,
     kubeconfig: tempfile::NamedTempFile,
@@ -260,7 +260,7 @@ impl Cluster {
         self.api.create("pods", "default", pod);
     }
 
-    /// Waits until something is so.
+    /// Waits until `found` returns a value.
     pub(crate) async fn until<T>(&self, what: &str, found: impl Fn(&Api) -> Option<T>) -> T {
         let mut length = self.api.length.subscribe();
         let wait = async {
