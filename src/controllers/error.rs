@@ -2,15 +2,15 @@
 
 use std::path::PathBuf;
 
-/// Why the controller manager could not start or go on.
+/// Why the controller manager failed to start or stopped.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    /// A flag is wrong.
+    /// A flag is invalid.
     #[error("{what}: {why}")]
     Flag {
-        /// Which.
+        /// The flag's name.
         what: &'static str,
-        /// What is wrong with it.
+        /// The reason.
         why: String,
     },
     /// A file that a flag names cannot be read.
@@ -35,10 +35,10 @@ pub enum Error {
         /// The reason.
         source: jsonwebtoken::errors::Error,
     },
-    /// The flags of the election contradict each other.
+    /// The leader election flags are inconsistent.
     #[error(transparent)]
     Config(#[from] serve::flags::ConfigError),
-    /// Connecting, serving or the election failed.
+    /// Connecting to the API server, serving or leader election failed.
     #[error(transparent)]
     Elected(#[from] client::ElectedError),
 }

@@ -14,121 +14,123 @@ use crate::{
     workload::autoscaling::flags::AutoscalerFlags,
 };
 
-/// Flags with upstream's names.
+/// Command-line flags, named as in upstream's kube-controller-manager.
 #[derive(clap::Args, Debug, Clone)]
 pub struct Flags {
-    /// Kubeconfig file with which to reach the API server.
+    /// Path to the kubeconfig file for connecting to the API server.
     #[arg(long)]
     pub kubeconfig: PathBuf,
     /// Leader election.
     #[command(flatten)]
     pub election: ElectionFlags,
-    /// Controllers to run: `*` is all that are on by default, `NAME` adds one, `-NAME` leaves one out.
+    /// Controllers to enable: `*` enables all that are on by default, `NAME` enables one, `-NAME` disables
+    /// one.
     #[arg(long, default_value = "*", value_delimiter = ',', allow_hyphen_values = true)]
     pub controllers: Vec<String>,
-    /// Range of pod addresses of the cluster (one of each family, comma separated).
+    /// CIDR range for pods in the cluster (comma separated, one per IP family).
     #[arg(long, value_delimiter = ',')]
     pub cluster_cidr: Vec<IpNet>,
-    /// Range of service addresses; accepted for compatibility.
+    /// CIDR range for Services. Accepted for compatibility; has no effect.
     #[arg(long)]
     pub service_cluster_ip_range: Option<String>,
-    /// Whether nodes get their ranges of pod addresses from here.
+    /// Allocate a pod CIDR from --cluster-cidr to each node.
     #[arg(long, default_value_t = false, num_args = 0..=1, default_missing_value = "true", require_equals = true, action = ArgAction::Set)]
     pub allocate_node_cidrs: bool,
-    /// Length of a node's prefix (IPv4: 24, IPv6: 64 unless given).
+    /// Mask size of each node's pod CIDR (default: 24 for IPv4, 64 for IPv6).
     #[arg(long)]
     pub node_cidr_mask_size: Option<u8>,
-    /// Length of a node's IPv4 prefix.
+    /// Mask size of each node's IPv4 pod CIDR. Overrides --node-cidr-mask-size.
     #[arg(long)]
     pub node_cidr_mask_size_ipv4: Option<u8>,
-    /// Length of a node's IPv6 prefix.
+    /// Mask size of each node's IPv6 pod CIDR. Overrides --node-cidr-mask-size.
     #[arg(long)]
     pub node_cidr_mask_size_ipv6: Option<u8>,
-    /// CA certificate with which requested certificates are signed.
+    /// CA certificate used to sign approved CertificateSigningRequests.
     #[arg(long, requires = "cluster_signing_key_file")]
     pub cluster_signing_cert_file: Option<PathBuf>,
-    /// Key of that CA.
+    /// Private key for --cluster-signing-cert-file.
     #[arg(long, requires = "cluster_signing_cert_file")]
     pub cluster_signing_key_file: Option<PathBuf>,
-    /// CAs of single signers.
+    /// Per-signer CAs.
     #[command(flatten)]
     pub signers: SignerFlags,
-    /// The longest life of a signed certificate.
+    /// Maximum validity period of signed certificates.
     #[arg(long, default_value = "8760h", value_parser = serve::flags::duration)]
     pub cluster_signing_duration: Duration,
-    /// CA bundle that pods get as kube-root-ca.crt.
+    /// CA bundle that is published to every namespace as the ConfigMap kube-root-ca.crt.
     #[arg(long)]
     pub root_ca_file: Option<PathBuf>,
-    /// Key that signs the tokens in Secrets of type kubernetes.io/service-account-token.
+    /// Private key used to sign the tokens in Secrets of type kubernetes.io/service-account-token.
     #[arg(long)]
     pub service_account_private_key_file: Option<PathBuf>,
-    /// Accepted for compatibility: all controllers use the one identity of this process.
+    /// Accepted for compatibility; has no effect. All controllers use the credentials from --kubeconfig.
     #[arg(long, default_value_t = false, num_args = 0..=1, default_missing_value = "true", require_equals = true, action = ArgAction::Set)]
     pub use_service_account_credentials: bool,
-    /// Accepted for compatibility: nodes are looked at exactly when something is due.
+    /// Accepted for compatibility; has no effect. Nodes are checked on changes and at deadlines, not
+    /// periodically.
     #[arg(long, default_value = "5s", value_parser = serve::flags::duration)]
     pub node_monitor_period: Duration,
-    /// A node that was silent for this long is unknown.
+    /// Time without a heartbeat after which a node's Ready condition is set to Unknown.
     #[arg(long, default_value = "50s", value_parser = serve::flags::duration)]
     pub node_monitor_grace_period: Duration,
-    /// The same for a node that never reported.
+    /// Time after which a new node that has never posted its status is set to Unknown.
     #[arg(long, default_value = "60s", value_parser = serve::flags::duration)]
     pub node_startup_grace_period: Duration,
-    /// Nodes per second and zone that may be emptied.
+    /// Number of failed nodes per second, in each zone, that are tainted so that their pods are evicted.
     #[arg(long, default_value_t = 0.1)]
     pub node_eviction_rate: f64,
-    /// The same in a large zone that is partly down.
+    /// Replaces --node-eviction-rate in an unhealthy zone that is large (see --large-cluster-size-threshold).
     #[arg(long, default_value_t = 0.01)]
     pub secondary_node_eviction_rate: f64,
-    /// The part of a zone's nodes that makes it partly down.
+    /// Fraction of not-ready nodes at which a zone is treated as unhealthy.
     #[arg(long, default_value_t = 0.55)]
     pub unhealthy_zone_threshold: f64,
-    /// More nodes than this make a zone large.
+    /// Number of nodes above which a zone is treated as large. Evictions stop in smaller unhealthy zones.
     #[arg(long, default_value_t = 50)]
     pub large_cluster_size_threshold: usize,
-    /// So many finished pods are kept; 0 keeps all.
+    /// Number of terminated pods to keep before the pod garbage collector deletes some; 0 keeps all.
     #[arg(long, default_value_t = 12_500)]
     pub terminated_pod_gc_threshold: usize,
-    /// How replicas are chosen by metrics.
+    /// Horizontal pod autoscaling.
     #[command(flatten)]
     pub autoscaler: AutoscalerFlags,
-    /// Deployments worked on at a time.
+    /// Number of Deployments that are synced concurrently.
     #[arg(long, default_value_t = 5)]
     pub concurrent_deployment_syncs: usize,
-    /// Jobs worked on at a time.
+    /// Number of Jobs that are synced concurrently.
     #[arg(long, default_value_t = 5)]
     pub concurrent_job_syncs: usize,
-    /// CronJobs worked on at a time.
+    /// Number of CronJobs that are synced concurrently.
     #[arg(long, default_value_t = 5)]
     pub concurrent_cron_job_syncs: usize,
-    /// Finished Jobs worked on at a time.
+    /// Number of finished Jobs that the TTL-after-finished controller syncs concurrently.
     #[arg(long, default_value_t = 5)]
     pub concurrent_ttl_after_finished_syncs: usize,
-    /// ReplicaSets worked on at a time.
+    /// Number of ReplicaSets that are synced concurrently.
     #[arg(long, default_value_t = 5)]
     pub concurrent_replicaset_syncs: usize,
-    /// ReplicationControllers worked on at a time.
+    /// Number of ReplicationControllers that are synced concurrently.
     #[arg(long, default_value_t = 5)]
     pub concurrent_rc_syncs: usize,
-    /// StatefulSets worked on at a time.
+    /// Number of StatefulSets that are synced concurrently.
     #[arg(long, default_value_t = 5)]
     pub concurrent_statefulset_syncs: usize,
-    /// DaemonSets worked on at a time.
+    /// Number of DaemonSets that are synced concurrently.
     #[arg(long, default_value_t = 2)]
     pub concurrent_daemonset_syncs: usize,
-    /// Services' Endpoints worked on at a time.
+    /// Number of Services whose Endpoints are synced concurrently.
     #[arg(long, default_value_t = 5)]
     pub concurrent_endpoint_syncs: usize,
-    /// Services' EndpointSlices worked on at a time.
+    /// Number of Services whose EndpointSlices are synced concurrently.
     #[arg(long, default_value_t = 5)]
     pub concurrent_service_endpoint_syncs: usize,
-    /// Endpoints mirrored at a time.
+    /// Number of Endpoints objects that are mirrored to EndpointSlices concurrently.
     #[arg(long, default_value_t = 5)]
     pub mirroring_concurrent_service_endpoint_syncs: usize,
-    /// Namespaces worked on at a time.
+    /// Number of namespaces that are synced concurrently.
     #[arg(long, default_value_t = 10)]
     pub concurrent_namespace_syncs: usize,
-    /// Objects that the garbage collector works on at a time.
+    /// Number of objects that the garbage collector syncs concurrently.
     #[arg(long, default_value_t = 20)]
     pub concurrent_gc_syncs: usize,
     /// Persistent volumes.
@@ -137,52 +139,52 @@ pub struct Flags {
     /// Number of ResourceQuotas that are synced concurrently.
     #[arg(long, default_value_t = 5)]
     pub concurrent_resource_quota_syncs: usize,
-    /// Period after which the usage of every ResourceQuota is counted again.
+    /// Interval at which the usage of every ResourceQuota is recalculated.
     #[arg(long, default_value = "5m", value_parser = serve::flags::duration)]
     pub resource_quota_sync_period: Duration,
-    /// Secrets with tokens worked on at a time.
+    /// Number of service account token Secrets that are synced concurrently.
     #[arg(long, default_value_t = 5)]
     pub concurrent_serviceaccount_token_syncs: usize,
-    /// Port for /healthz and /metrics over HTTPS; 0: none.
+    /// HTTPS port for /healthz and /metrics; 0 disables it.
     #[arg(long, default_value_t = 10257)]
     pub secure_port: u16,
-    /// Serving of health and metrics.
+    /// Health and metrics endpoints.
     #[command(flatten)]
     pub serving: ServingFlags,
-    /// Accepted for compatibility.
+    /// Accepted for compatibility; has no effect.
     #[arg(long)]
     pub requestheader_client_ca_file: Option<PathBuf>,
-    /// Accepted for compatibility.
+    /// Accepted for compatibility; has no effect.
     #[arg(long, default_value = "kubernetes")]
     pub cluster_name: String,
-    /// Accepted for compatibility.
+    /// Accepted for compatibility; has no effect.
     #[arg(long, default_value_t = 20.0)]
     pub kube_api_qps: f64,
-    /// Accepted for compatibility.
+    /// Accepted for compatibility; has no effect.
     #[arg(long, default_value_t = 30)]
     pub kube_api_burst: u32,
 }
 
-/// What the flags mean.
+/// The validated configuration.
 pub struct Config {
-    /// The flags themselves.
+    /// The flags as given.
     pub(crate) flags: Flags,
-    /// Election and serving.
+    /// Settings for leader election and the health and metrics endpoints.
     pub(crate) elected: Elected,
-    /// Pod address ranges, and the prefix length of a node's part.
+    /// The cluster's pod CIDRs, each with the mask size of a node's CIDR.
     pub(crate) ranges: Vec<(IpNet, u8)>,
-    /// When nodes are dead.
+    /// Grace periods and eviction rates of the node lifecycle controller.
     pub(crate) timing: Timing,
     /// CA bundle for pods.
     pub(crate) root_ca: Option<String>,
     /// The CA of each signer.
     pub(crate) authorities: BTreeMap<&'static str, Pair>,
-    /// The key of tokens that live in Secrets, as PEM.
+    /// PEM-encoded key that signs the tokens in service account token Secrets.
     pub(crate) token_key: Option<String>,
 }
 
 impl Config {
-    /// Checks flags, and reads the files that they name.
+    /// Validates the flags and reads the files that they name.
     pub fn new(flags: Flags) -> Result<Self, Error> {
         let read = |path: &PathBuf| {
             std::fs::read_to_string(path).map_err(|source| Error::File { path: path.clone(), source })
@@ -221,7 +223,7 @@ fn ranges(flags: &Flags) -> Result<Vec<(IpNet, u8)>, Error> {
         return Ok(Vec::new());
     }
     if flags.cluster_cidr.is_empty() {
-        return Err(wrong("--cluster-cidr", "--allocate-node-cidrs needs it, e.g. 10.244.0.0/16".into()));
+        return Err(wrong("--cluster-cidr", "required by --allocate-node-cidrs, e.g. 10.244.0.0/16".into()));
     }
     let sized = |net: &IpNet| {
         let (given, default, most) = match net {

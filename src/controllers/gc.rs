@@ -22,14 +22,14 @@ use crate::framework::{
     store::{Change, Stores},
 };
 
-/// How soon to look again at what could not be decided.
+/// Delay before retrying an object that could not be decided.
 const AGAIN: Duration = Duration::from_secs(5);
 
-/// The controller and its graph. Keys are uids.
+/// The controller and its ownership graph. Keys are UIDs.
 #[derive(Default)]
 pub(crate) struct GarbageCollector {
     graph: Mutex<Graph>,
-    /// What the last change woke; `wake` follows `observe` in the same thread.
+    /// UIDs that the last change affected. `wake` is called right after `observe`, on the same thread.
     woken: Mutex<Vec<String>>,
 }
 
@@ -61,7 +61,7 @@ impl GarbageCollector {
     }
 }
 
-/// Decides about one object.
+/// Computes the plan for one object.
 fn decide(graph: &mut Graph, context: &Context<'_>, uid: &str) -> Plan {
     let Some(node) = graph.node(uid).cloned() else { return Plan::none() };
     if node.is_orphaning() || node.is_foreground() {
@@ -94,7 +94,7 @@ fn later() -> Plan {
     Plan { requeue: Some(AGAIN), ..Plan::none() }
 }
 
-/// The live metadata of an object that must still be this one; `Err` is what to do instead.
+/// Reads an object's live metadata and checks its UID. `Err` is the plan to return instead.
 fn live<'a>(context: &'a Context<'_>, node: &Node, uid: &str) -> Result<&'a ObjectMeta, Plan> {
     let question = Question::Get(node.target());
     match context.answers.get(&question) {
@@ -118,7 +118,7 @@ fn with_owners(target: Target, version: Option<&String>, owners: &[&OwnerReferen
     Action::Patch { target, subresource: "", patch }
 }
 
-/// Takes the owner reference out of every dependent, then lets the owner go.
+/// Removes the owner reference from every dependent, then removes the owner's `orphan` finalizer.
 fn orphan(graph: &Graph, context: &Context<'_>, uid: &str, node: &Node) -> Plan {
     let meta = match live(context, node, uid) {
         Ok(meta) => meta,
@@ -135,13 +135,13 @@ fn orphan(graph: &Graph, context: &Context<'_>, uid: &str, node: &Node) -> Plan 
         }
         return Plan::of(actions);
     }
-    // The finalizer goes when the graph shows that no dependent is left.
+    // The finalizer is removed once the graph shows no dependents.
     let mut plan = Plan::of(vec![Action::Batch(actions)]);
     plan.requeue = Some(AGAIN);
     plan
 }
 
-/// Lets an owner go once nothing that blocks it is left.
+/// Removes the `foregroundDeletion` finalizer once no blocking dependent is left.
 fn foreground(graph: &Graph, context: &Context<'_>, uid: &str, node: &Node) -> Plan {
     if graph.dependent_nodes(uid).any(|d| d.blocks(uid)) {
         return Plan::none();
@@ -157,15 +157,15 @@ fn foreground(graph: &Graph, context: &Context<'_>, uid: &str, node: &Node) -> P
 
 #[derive(Default)]
 struct Owners {
-    /// Uids of owners that are there.
+    /// UIDs of owners that exist.
     solid: Vec<String>,
-    /// Uids of owners that are gone.
+    /// UIDs of owners that no longer exist.
     dangling: Vec<String>,
-    /// Uids of owners that wait for this object to go first.
+    /// UIDs of owners in foreground deletion, which wait for this object's deletion.
     waiting: Vec<String>,
 }
 
-/// Sorts an object's owners; asks the live API about those that the graph does not show.
+/// Classifies an object's owners. Owners that are not in the graph are read from the API server.
 fn sort_owners(graph: &mut Graph, context: &Context<'_>, node: &Node) -> Result<Owners, Plan> {
     let mut owners = Owners::default();
     let mut open = Vec::new();
@@ -206,11 +206,11 @@ fn ask_owner(
     node: &Node,
     owner: &OwnerReference,
 ) -> Result<Asked, Plan> {
-    // A kind that is not served (yet): nobody can say that the owner is gone.
+    // The kind is not served (yet), so the owner's absence cannot be verified.
     let Some(resource) = graph.resolve(owner) else { return Err(later()) };
     let namespace = if resource.namespaced { node.namespace() } else { "" };
     if resource.namespaced && namespace.is_empty() {
-        // A cluster-scoped object cannot be owned by a namespaced one; such a reference means nothing.
+        // A cluster-scoped object cannot have a namespaced owner; such a reference never causes a deletion.
         return Ok(Asked::There);
     }
     let question = Question::Get(Target { key: Key::new(namespace, owner.name.clone()), resource });
@@ -227,14 +227,15 @@ fn ask_owner(
     })
 }
 
-/// Some owner is gone or waiting: the object loses the reference, or goes.
+/// Handles an object with a deleted or waiting owner: removes those references if another owner exists, and
+/// otherwise deletes the object.
 fn act(graph: &Graph, context: &Context<'_>, uid: &str, node: &Node, owners: &Owners) -> Plan {
     let meta = match live(context, node, uid) {
         Ok(meta) if meta.deletion_timestamp.is_none() => meta,
         Ok(_) => return Plan::none(),
         Err(plan) => return plan,
     };
-    // Somebody changed its owners since: look again when the watch shows that.
+    // The owner references have changed: retry when the watch has caught up.
     if meta.owner_references.as_deref().unwrap_or_default() != node.owners() {
         return later();
     }
@@ -245,7 +246,8 @@ fn act(graph: &Graph, context: &Context<'_>, uid: &str, node: &Node, owners: &Ow
     }
     let has = |f: &str| meta.finalizers.iter().flatten().any(|x| x == f);
     let deep = !owners.waiting.is_empty() && !graph.dependents_of(uid).is_empty();
-    // Owner and dependent both wait: perhaps for each other, in a circle. This object steps out of it.
+    // An owner and a dependent are both in foreground deletion, possibly in a cycle. Clearing
+    // `blockOwnerDeletion` on this object breaks the cycle.
     let unblock = (deep && graph.dependent_nodes(uid).any(Node::is_foreground)).then(|| {
         let free = |r: &OwnerReference| OwnerReference { block_owner_deletion: Some(false), ..r.clone() };
         let free: Vec<OwnerReference> = node.owners().iter().map(free).collect();
@@ -260,7 +262,8 @@ fn act(graph: &Graph, context: &Context<'_>, uid: &str, node: &Node, owners: &Ow
     let delete = Action::Delete {
         target: node.target(),
         uid: Some(uid.to_owned()),
-        // The references that were looked at are still there after they were unblocked, in a newer version.
+        // Unblocking changes the resourceVersion but keeps the checked owners, so the precondition is omitted
+        // then.
         resource_version: meta.resource_version.clone().filter(|_| unblock.is_none()),
         propagation: Some(propagation),
         grace: None,

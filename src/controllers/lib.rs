@@ -112,7 +112,7 @@ impl Start<'_> {
     }
 }
 
-/// Follows, for the garbage collector, what has no store.
+/// Starts the garbage collector's metadata watches for resources without a store.
 fn follow_rest(
     collector: Arc<GarbageCollector>,
     runner: &Arc<Runner>,

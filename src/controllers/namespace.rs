@@ -17,10 +17,9 @@ use crate::framework::{
 };
 
 const FINALIZER: &str = "kubernetes";
-/// How soon to look again at what is left.
+/// Requeue delay while content remains.
 const AGAIN: Duration = Duration::from_millis(500);
 
-/// The controller; it keeps nothing.
 pub(crate) struct Namespaces;
 
 impl Controller for Namespaces {
@@ -41,7 +40,7 @@ impl Controller for Namespaces {
     }
 }
 
-/// What was found in a namespace.
+/// The remaining content of a namespace.
 #[derive(Default)]
 struct Content {
     found: Vec<(Resource, Vec<ObjectMeta>)>,
@@ -49,7 +48,7 @@ struct Content {
     failures: Vec<String>,
 }
 
-/// Decides what a namespace that is going still needs.
+/// Plans the next step in the deletion of a terminating namespace.
 pub(crate) fn reconcile(context: &Context<'_>, namespace: &Namespace) -> Plan {
     let finalizers = namespace.spec.as_ref().and_then(|s| s.finalizers.as_deref()).unwrap_or_default();
     if namespace.metadata.deletion_timestamp.is_none() || !finalizers.iter().any(|f| f == FINALIZER) {
@@ -77,7 +76,7 @@ impl Content {
     }
 }
 
-/// Lists everything, or says what has to be asked for that.
+/// Lists the namespace's content. `Err` holds the questions that must be answered first.
 fn look(context: &Context<'_>, name: &str) -> Result<Content, Vec<Question>> {
     let (resources, undiscovered) = match context.answers.get(&Question::Discover) {
         None => return Err(vec![Question::Discover]),
@@ -139,7 +138,7 @@ fn empty(context: &Context<'_>, namespace: &Namespace, content: &Content) -> Pla
 
 type Row = (&'static str, bool, &'static str, String);
 
-/// The five conditions, in upstream's words.
+/// The five deletion conditions, with upstream's reasons and messages.
 fn conditions_for(content: &Content) -> Vec<Row> {
     let pick = |bad: Option<String>, good: &str| (bad.is_some(), bad.unwrap_or_else(|| good.into()));
     let joined = |list: &[String]| (!list.is_empty()).then(|| list.join(", "));
@@ -267,7 +266,7 @@ mod tests {
         assert_eq!(plan.questions.len(), 1);
         answers.insert(Question::Discover, Answer::Resources(vec![], vec!["metrics.k8s.io/v1".into()]));
         let plan = reconcile(&context(&stores, &answers, at(NOON)), &namespace);
-        // A group that cannot be asked may hold content: the namespace stays.
+        // A group whose discovery failed may hold content, so the namespace is not finalized.
         assert!(matches!(&plan.actions[..], [Action::Update { subresource: "status", .. }]));
     }
 
@@ -289,7 +288,7 @@ mod tests {
     }
 
     #[test]
-    fn conditions_say_what_is_left() {
+    fn conditions_list_the_remaining_content() {
         let mut held = meta("a", true);
         held.finalizers = Some(vec!["example.com/x".into()]);
         let plan = run(true, &[(Resource::of::<Pod>(), vec![held])]);

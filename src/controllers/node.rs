@@ -1,15 +1,19 @@
-//! Node controllers: health monitoring, taint eviction, pod CIDR allocation and pod garbage collection.
+//! Node controllers: health monitoring, taint eviction, self-fencing, pod CIDR allocation and pod garbage collection.
 
 pub(crate) mod eviction;
+pub(crate) mod fencing;
 pub(crate) mod ipam;
 pub(crate) mod lifecycle;
 pub(crate) mod podgc;
 
 use k8s_openapi::api::core::v1::{Node, NodeCondition, Taint};
 
+/// The namespace of the nodes' Leases.
+const LEASES: &str = "kube-node-lease";
 pub(crate) const NOT_READY: &str = "node.kubernetes.io/not-ready";
 pub(crate) const UNREACHABLE: &str = "node.kubernetes.io/unreachable";
-/// Somebody has made sure that the node does not run: its pods and volumes can be given away.
+/// The taint by which an operator confirms that a node is shut down, so that its pods and volumes can be
+/// released.
 pub(crate) const OUT_OF_SERVICE: &str = "node.kubernetes.io/out-of-service";
 pub(crate) const NO_EXECUTE: &str = "NoExecute";
 pub(crate) const NO_SCHEDULE: &str = "NoSchedule";

@@ -148,7 +148,7 @@ fn ended(old: Option<&Pod>, new: &Pod) -> bool {
     is_finished(new) && old.is_some_and(|old| !is_finished(old))
 }
 
-/// Whether type or number of ports of a service changed, which may release node ports.
+/// Whether a Service's type or number of ports changed, which may release node ports.
 fn exposes_less(old: &Service, new: &Service) -> bool {
     let of = |service: &Service| {
         let spec = service.spec.as_ref();
@@ -230,7 +230,7 @@ fn find(context: &Context<'_>, name: &str) -> Result<Option<Resource>, Unknown> 
     }
 }
 
-/// Why discovery does not say whether a resource exists.
+/// Why it is not known whether a resource exists.
 enum Unknown {
     NotAsked,
     /// Discovery failed. Objects of the resource may exist, so their usage must not be set to zero.

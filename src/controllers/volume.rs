@@ -23,15 +23,14 @@ use crate::framework::{
     store::Watched,
 };
 
-/// On a volume that has to stay until what it stands for is deleted, also if somebody deletes it before.
+/// The finalizer that keeps a volume until its backing storage is deleted.
 const DELETER: &str = "kubernetes.io/pv-controller";
 
-/// The phase of a volume.
 fn phase(volume: &PersistentVolume) -> &str {
     volume.status.as_ref().and_then(|s| s.phase.as_deref()).unwrap_or_default()
 }
 
-/// Brings a volume to a phase, if it is not in it.
+/// A status update that sets a volume's phase; `None` if it is already in that phase.
 fn in_phase(volume: &PersistentVolume, wanted: &str, message: Option<&str>) -> Option<Action> {
     if phase(volume) == wanted {
         return None;
@@ -58,7 +57,7 @@ fn set_finalizer<K: Watched>(object: &K, name: &str, wanted: bool) -> Action {
     update(&object, "")
 }
 
-/// One action, if there is one.
+/// A plan with the action, if any.
 fn maybe(action: Option<Action>) -> Plan {
     Plan::of(action.into_iter().collect())
 }

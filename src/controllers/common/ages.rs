@@ -10,7 +10,7 @@ use parking_lot::{Mutex, MutexGuard};
 
 use crate::framework::controller::{Context, Key, elapsed};
 
-/// By object: since when something is so, how long that was at the first look, and the uptime then.
+/// By object: the timestamp, its age when first observed, and the uptime at that moment.
 #[derive(Default)]
 pub(crate) struct Ages(Mutex<HashMap<Key, (Timestamp, Duration, Duration)>>);
 
@@ -19,7 +19,7 @@ impl Ages {
         self.0.lock()
     }
 
-    /// How long ago `since` was. Another `since` than at the last look begins anew.
+    /// The age of the timestamp `since`. A different timestamp for the same key restarts the measurement.
     pub(crate) fn of(&self, context: &Context<'_>, key: &Key, since: Timestamp) -> Duration {
         let first = (since, elapsed(since, context.now), context.uptime);
         let mut known = self.known();
@@ -30,7 +30,7 @@ impl Ages {
         seen.1 + context.uptime.saturating_sub(seen.2)
     }
 
-    /// Forgets all but these objects.
+    /// Forgets the objects for which `keep` is false.
     pub(crate) fn retain(&self, keep: impl Fn(&Key) -> bool) {
         self.known().retain(|key, _| keep(key));
     }

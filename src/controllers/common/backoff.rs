@@ -10,12 +10,13 @@ use crate::framework::controller::Key;
 const FIRST: Duration = Duration::from_secs(1);
 const LONGEST: Duration = Duration::from_secs(5 * 60);
 
-/// By set and place in it: the uptime at the last replacement, and how long to wait after it.
+/// By owner and slot (an ordinal or a node): the uptime at the last replacement, and the delay before the
+/// next.
 #[derive(Default)]
 pub(crate) struct Backoff(Mutex<HashMap<(Key, String), (Duration, Duration)>>);
 
 impl Backoff {
-    /// How long to wait before a failed pod is replaced. Zero is: now, and this replacement counts.
+    /// The remaining delay before a failed pod is replaced. Zero means now, and records the replacement.
     pub(crate) fn next(&self, set: &Key, place: &str, uptime: Duration) -> Duration {
         let mut known = self.0.lock();
         known.retain(|_, (last, _)| uptime.saturating_sub(*last) < 2 * LONGEST);
@@ -31,7 +32,7 @@ impl Backoff {
         left
     }
 
-    /// Forgets a set.
+    /// Forgets the backoff of all pods of a StatefulSet or DaemonSet.
     pub(crate) fn forget(&self, set: &Key) {
         self.0.lock().retain(|(key, _), _| key != set);
     }

@@ -26,22 +26,22 @@ use crate::{
     },
 };
 
-/// The label by which a pod says of which revision it is.
+/// The pod label that names the pod's revision.
 pub(crate) const REVISION_LABEL: &str = "controller-revision-hash";
 
 /// A kind whose templates are kept as ControllerRevisions.
 pub(crate) trait Revised: Watched {
-    /// The label of its revisions that carries the template's hash.
+    /// The label on revisions that holds the template's hash.
     const HASH_LABEL: &'static str;
-    /// Which pods and revisions may be its own.
+    /// The selector for the owner's pods and revisions.
     fn selector(&self) -> Option<&LabelSelector>;
-    /// The template as it is now.
+    /// The current pod template.
     fn template(&self) -> Option<&PodTemplateSpec>;
-    /// So many old revisions are kept.
+    /// `spec.revisionHistoryLimit`.
     fn limit(&self) -> i32;
-    /// How often the name of a new revision was taken.
+    /// `status.collisionCount`: the number of name collisions of new revisions.
     fn collisions(&self) -> Option<i32>;
-    /// A copy whose status has this many collisions.
+    /// A copy with `status.collisionCount` set to `count`.
     fn collided(&self, count: i32) -> Self;
 }
 
@@ -81,14 +81,15 @@ revised! {
     StatefulSet: "controller.kubernetes.io/hash";
 }
 
-/// The revisions of an owner, in the order of their numbers.
+/// The revisions of an owner, sorted by revision number.
 #[derive(Debug)]
 pub(crate) struct History {
     revisions: Vec<Arc<ControllerRevision>>,
 }
 
 impl History {
-    /// The revisions of `owner`, the newest of them with its template. `Err` is what has to be done (or asked) first.
+    /// The revisions of `owner`, of which the newest has its current template. `Err` is a plan that must run
+    /// first.
     pub(crate) fn of<K: Revised>(context: &Context<'_>, owner: &K) -> Result<Self, Plan> {
         let (Some(template), Some(selector)) = (owner.template(), owner.selector()) else {
             return Err(Plan::none());
@@ -116,7 +117,7 @@ impl History {
         self.revisions.iter().find(|r| self::name(r) == name).map(|r| &**r)
     }
 
-    /// Deletes the oldest revisions beyond the limit; those in use do not count.
+    /// Deletes the oldest revisions beyond the limit; revisions in use do not count.
     pub(crate) fn truncate(&self, limit: i32, in_use: impl Fn(&ControllerRevision) -> bool) -> Vec<Action> {
         let old = &self.revisions[..self.revisions.len().saturating_sub(1)];
         let unused: Vec<_> = old.iter().filter(|r| !in_use(r)).collect();
@@ -125,7 +126,6 @@ impl History {
     }
 }
 
-/// A revision's name.
 pub(crate) fn name(revision: &ControllerRevision) -> &str {
     revision.metadata.name.as_deref().unwrap_or_default()
 }
@@ -134,13 +134,14 @@ fn created(revision: &ControllerRevision) -> (Option<jiff::Timestamp>, String) {
     (revision.metadata.creation_timestamp.as_ref().map(|t| t.0), name(revision).to_owned())
 }
 
-/// The template that a revision keeps.
+/// The pod template stored in a revision.
 pub(crate) fn template(revision: &ControllerRevision) -> Option<PodTemplateSpec> {
-    // The marker of the patch is no field of a template and is dropped here.
+    // Deserializing drops the `$patch` directive, which is not a template field.
     serde_json::from_value(revision.data.as_ref()?.0.pointer("/spec/template")?.clone()).ok()
 }
 
-/// Sees to it that the last revision is the owner's template: makes it, or numbers an old one anew.
+/// Ensures that the newest revision has the owner's template, by creating a revision or renumbering an old
+/// one.
 fn renew<K: Revised>(
     context: &Context<'_>,
     owner: &K,
@@ -159,7 +160,8 @@ fn renew<K: Revised>(
     }
 }
 
-/// Makes the revision; if its name is taken by another template, counts a collision, which changes the hash.
+/// Creates the revision. If another template has that name, increments the collision count, which changes the
+/// hash.
 fn create<K: Revised>(context: &Context<'_>, owner: &K, now: &PodTemplateSpec, number: i64) -> Action {
     let revision = make(owner, now, number);
     if context.stores.controller_revisions.get(&Key::of_meta(&revision.metadata)).is_some() {
@@ -178,7 +180,8 @@ fn make<K: Revised>(owner: &K, now: &PodTemplateSpec, number: i64) -> Controller
     let hash = pods::template_hash(now, owner.collisions().filter(|count| *count > 0));
     let mut labels = now.metadata.as_ref().and_then(|m| m.labels.clone()).unwrap_or_default();
     labels.insert(K::HASH_LABEL.into(), hash.clone());
-    // A strategic merge patch: sent to the owner as it is, it brings the template back. `kubectl rollout undo` does that.
+    // The data is a strategic merge patch that restores the template. `kubectl rollout undo` sends it to the
+    // owner unchanged.
     let mut template = json(now);
     template["$patch"] = json!("replace");
     ControllerRevision {

@@ -14,11 +14,11 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 /// One table for the process, because deserializers carry no context.
 static KNOWN: LazyLock<Mutex<Known>> = LazyLock::new(Mutex::default);
 
-/// A `T` that is read and written as a `T`.
+/// An interned `T`, serialized and deserialized like a plain `T`.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(crate) struct Shared<T>(Arc<T>);
 
-/// A value that equal objects can share. Its JSON stands in for a hash, which Kubernetes' types lack.
+/// A value that can be interned. Its JSON form is hashed, because Kubernetes' types do not implement `Hash`.
 pub(crate) trait Sharable: Any + Clone + PartialEq + Serialize + Send + Sync {}
 
 impl<T: Any + Clone + PartialEq + Serialize + Send + Sync> Sharable for T {}
@@ -29,11 +29,11 @@ impl<T: Sharable> Shared<T> {
     }
 }
 
-/// The values that somebody holds, or held, by their hashes.
+/// Weak references to the interned values, by hash.
 #[derive(Default)]
 struct Known {
     values: HashMap<u64, Weak<dyn Any + Send + Sync>>,
-    /// How many were held at the last sweep.
+    /// Number of live values at the last sweep.
     held: usize,
 }
 

@@ -26,7 +26,7 @@ pub(crate) fn owner_name(meta: &ObjectMeta, kind: &str) -> Option<String> {
     controller_of(meta).filter(|r| r.kind == kind).map(|r| r.name.clone())
 }
 
-/// Which objects of this kind control what changed, or did so before.
+/// The keys of the changed object's current and previous controller, if they are of this kind.
 pub(crate) fn owners<C: Watched>(delta: &Delta<C>, kind: &str) -> Vec<Key> {
     let namespace = delta.key().namespace;
     let names = delta.both().filter_map(|child| owner_name(child.metadata(), kind));
@@ -35,8 +35,8 @@ pub(crate) fn owners<C: Watched>(delta: &Delta<C>, kind: &str) -> Vec<Key> {
     keys
 }
 
-/// The children of `owner` among those it controls and those that nobody does. `Err` is what has to be done (or
-/// asked) first: adopt, release.
+/// The dependents of `owner` among `owned` and `orphans`. `Err` is a plan that must run first: a live read of
+/// the owner, adoptions or releases.
 pub(crate) fn claim<O: Watched, C: Watched>(
     context: &Context<'_>,
     owner: &O,
@@ -93,7 +93,7 @@ fn release<O: Watched, C: Watched>(owner: &O, child: &C) -> Action {
     references(child, json!(others))
 }
 
-/// Creates a pod of an owner that does not name its pods itself, with the owner's events.
+/// Creates a pod with a generated name, and records the outcome as an event on the owner.
 pub(crate) fn create<O: Watched>(owner: &O, object: serde_json::Value) -> Action {
     let announce = Announce {
         about: reference(owner),
@@ -103,7 +103,7 @@ pub(crate) fn create<O: Watched>(owner: &O, object: serde_json::Value) -> Action
     Action::Create { resource: Resource::of::<Pod>(), object, announce: Some(announce), exists_ok: false }
 }
 
-/// Deletes such a pod.
+/// Deletes a pod, and records the outcome as an event on the owner.
 pub(crate) fn delete<O: Watched>(owner: &O, pod: &Pod) -> Action {
     let announce = Announce {
         about: reference(owner),

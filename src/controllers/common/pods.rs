@@ -15,28 +15,27 @@ use serde_json::Value;
 
 use crate::common::slim_pod::{Condition, Pod};
 
-/// A pod that is to be created: it has all fields, unlike one of the store.
+/// A pod to be created. Unlike a cached pod, it has all fields.
 pub(crate) type NewPod = k8s_openapi::api::core::v1::Pod;
 
-/// The label that tells the pods of a Deployment's ReplicaSets apart.
+/// The label that distinguishes the pods of a Deployment's ReplicaSets.
 pub(crate) const HASH_LABEL: &str = "pod-template-hash";
 
-/// Letters that spell no words, as in Kubernetes' generated names.
+/// Kubernetes' alphabet for generated names: it has no vowels, so it spells no words.
 const ALPHABET: &[u8] = b"bcdfghjklmnpqrstvwxz2456789";
 
-/// A pod's phase.
 #[must_use]
 pub(crate) fn phase(pod: &Pod) -> &str {
     pod.status.as_ref().and_then(|s| s.phase.as_deref()).map_or("", String::as_str)
 }
 
-/// Whether a pod has run to its end.
+/// Whether a pod is in a terminal phase.
 #[must_use]
 pub(crate) fn is_finished(pod: &Pod) -> bool {
     matches!(phase(pod), "Succeeded" | "Failed")
 }
 
-/// Whether a pod counts as a replica: not finished and not going.
+/// Whether a pod counts as a replica: neither finished nor terminating.
 #[must_use]
 pub(crate) fn is_active(pod: &Pod) -> bool {
     !is_finished(pod) && pod.metadata.deletion_timestamp.is_none()
@@ -48,7 +47,7 @@ pub(crate) fn condition<'a>(pod: &'a Pod, kind: &str) -> Option<&'a Condition> {
     pod.status.as_ref()?.conditions.iter().flatten().find(|c| c.type_ == kind)
 }
 
-/// Since when a pod is ready, if it is.
+/// The time at which a pod became ready; `None` if it is not ready.
 #[must_use]
 pub(crate) fn ready_since(pod: &Pod) -> Option<Timestamp> {
     let ready = condition(pod, "Ready").filter(|c| c.status == "True")?;
@@ -61,17 +60,17 @@ pub(crate) fn created(pod: &Pod) -> Option<Timestamp> {
     pod.metadata.creation_timestamp.as_ref().map(|t| t.0)
 }
 
-/// Whether a pod is ready.
 #[must_use]
 pub(crate) fn is_ready(pod: &Pod) -> bool {
     ready_since(pod).is_some()
 }
 
-/// When a ready pod becomes available; a time that has passed means it is.
+/// When a ready pod becomes available. A time in the past means that it is available.
 #[must_use]
 pub(crate) fn available_at(pod: &Pod, min_ready_seconds: i32, now: Timestamp) -> Option<Timestamp> {
     let (since, least) = (ready_since(pod)?, SignedDuration::from_secs(min_ready_seconds.max(0).into()));
-    // A time that far ahead was written before a clock was put back; waiting for it could take hours.
+    // A timestamp this far in the future was written before a clock was set back; waiting for it could take
+    // hours.
     if since.duration_since(now) > least {
         return Some(now);
     }
@@ -84,7 +83,7 @@ pub(crate) fn node(pod: &Pod) -> Option<&str> {
     pod.spec.as_ref()?.node_name.as_deref().map(String::as_str).filter(|n| !n.is_empty())
 }
 
-/// A new pod from a template, for its controller; its name is made when it is created.
+/// A new pod from a template, owned by `owner`. Its name is generated at creation.
 #[must_use]
 pub(crate) fn from_template(template: &PodTemplateSpec, namespace: &str, owner: OwnerReference) -> NewPod {
     let meta = template.metadata.as_ref();
@@ -103,7 +102,7 @@ pub(crate) fn from_template(template: &PodTemplateSpec, namespace: &str, owner: 
     }
 }
 
-/// Whether two templates ask for the same pods, whatever their hash labels say.
+/// Whether two templates are equal, ignoring the `pod-template-hash` label.
 #[must_use]
 pub(crate) fn same_template(a: &PodTemplateSpec, b: &PodTemplateSpec) -> bool {
     let strip = |t: &PodTemplateSpec| {
@@ -117,8 +116,8 @@ pub(crate) fn same_template(a: &PodTemplateSpec, b: &PodTemplateSpec) -> bool {
     strip(a) == strip(b)
 }
 
-/// Fields of a pod template whose zero means the same as their absence (in Go they are no pointers). Other zeros, such
-/// as `runAsUser: 0` or `automountServiceAccountToken: false`, are choices.
+/// Pod template fields whose zero value is the same as unset (they are not pointers in Go). Other zero
+/// values, such as `runAsUser: 0` or `automountServiceAccountToken: false`, are significant.
 const ZERO_IS_ABSENT: &[&str] = &[
     "hostIPC",
     "hostNetwork",
@@ -130,10 +129,10 @@ const ZERO_IS_ABSENT: &[&str] = &[
     "stdinOnce",
     "tty",
 ];
-/// Fields that hold people's own keys, where an empty value is a value.
+/// Maps with user-defined keys, in which an empty value is significant.
 const OWN_KEYS: &[&str] = &["annotations", "labels", "matchLabels", "nodeSelector"];
 
-/// Takes out what means the same as nothing, so that equal templates look equal however they were written.
+/// Removes values that are equivalent to unset, so that equivalent templates compare equal.
 fn prune_empty(value: &mut Value) {
     match value {
         Value::Object(map) => {
@@ -142,7 +141,8 @@ fn prune_empty(value: &mut Value) {
                 .for_each(|(_, v)| prune_empty(v));
             map.retain(|key, v| match v {
                 Value::Null => false,
-                // An empty volume source (emptyDir: {}) or security context is a choice; empty metadata is not.
+                // An empty volume source (emptyDir: {}) or security context is significant; empty metadata is
+                // not.
                 Value::Object(m) => {
                     !(m.is_empty()
                         && (key == "metadata" || key == "resources" || OWN_KEYS.contains(&key.as_str())))
@@ -173,7 +173,7 @@ fn fnv1a(start: u32, bytes: &[u8]) -> u32 {
     bytes.iter().fold(start, |hash, b| (hash ^ u32::from(*b)).wrapping_mul(0x0100_0193))
 }
 
-/// A number, or a percentage of `total`; `None` when it is neither.
+/// Resolves a number or a percentage of `total`; `None` if the value is neither.
 #[must_use]
 pub(crate) fn scaled(value: &IntOrString, total: i32, round_up: bool) -> Option<i32> {
     match value {
@@ -248,7 +248,7 @@ mod tests {
         check("11:59:55", 0, "11:59:55");
         check("11:59:55", 10, "12:00:05");
         check("12:00:02", 10, "12:00:12");
-        // The clock was put back by a quarter of an hour since.
+        // The clock has since been set back by 15 minutes.
         check("12:15:00", 0, "12:00:00");
         check("12:15:00", 10, "12:00:00");
     }

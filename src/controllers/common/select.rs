@@ -5,14 +5,15 @@ use std::collections::BTreeMap;
 pub(crate) use api::meta::selector::{Labels, matches};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector;
 
-/// Whether a selector selects nothing in particular, that is: everything.
+/// Whether a selector has no requirements, and so matches everything.
 #[must_use]
 pub(crate) fn is_empty(selector: &LabelSelector) -> bool {
     selector.match_labels.as_ref().is_none_or(BTreeMap::is_empty)
         && selector.match_expressions.as_ref().is_none_or(Vec::is_empty)
 }
 
-/// The text form of a selector, for queries: `a=1,b in (2,3)`. Not everybody who gets it knows `a in (1)`.
+/// The string form of a selector, for queries: `a=1,b in (2,3)`. `matchLabels` use `=`, because some servers
+/// do not understand `a in (1)`.
 pub(crate) fn text(selector: &LabelSelector) -> api::Result<String> {
     let expressions = serde_json::json!({"matchExpressions": selector.match_expressions});
     let expressions = api::meta::selector::LabelSelector::from_value(Some(&expressions))?;
@@ -22,7 +23,7 @@ pub(crate) fn text(selector: &LabelSelector) -> api::Result<String> {
     Ok(parts.join(","))
 }
 
-/// Whether labels satisfy a selector that came as a text.
+/// Whether labels match a selector that was parsed from its string form.
 #[must_use]
 pub(crate) fn satisfies(selector: &api::meta::selector::LabelSelector, labels: Option<&Labels>) -> bool {
     selector.matches_by(|key| labels?.get(key).map(String::as_str))

@@ -22,7 +22,7 @@ use crate::common::intern::Shared;
 /// Prefixes of the annotations that controllers read.
 const ANNOTATIONS: [&str; 2] = ["batch.kubernetes.io/", "controller.kubernetes.io/"];
 
-/// Declares structs whose fields are named as in the API, and may be missing.
+/// Declares structs with the API's field names; missing fields get their defaults.
 macro_rules! parts {
     ($($(#[$doc:meta])* $name:ident { $($(#[$about:meta])* $field:ident: $kind:ty,)* })*) => {$(
         $(#[$doc])*
@@ -35,14 +35,14 @@ macro_rules! parts {
 }
 
 parts! {
-    /// A [`Pod`] as it comes.
+    /// The serialized form of a [`Pod`].
     Received {
         metadata: ObjectMeta,
         spec: Option<PodSpec>,
         status: Option<PodStatus>,
     }
     PodSpec {
-        /// Only until the pod is bound: that long, the pod of a DaemonSet names its node by it.
+        /// Kept only until the pod is bound: before that, a DaemonSet's pod names its node in its affinity.
         affinity: Option<Shared<Affinity>>,
         containers: Shared<Vec<Container>>,
         hostname: Option<String>,
@@ -51,14 +51,14 @@ parts! {
         resources: Option<Shared<v1::ResourceRequirements>>,
         subdomain: Option<Shared<String>>,
         tolerations: Option<Shared<Vec<v1::Toleration>>>,
-        /// Only those with a claim.
+        /// Only volumes that use a claim.
         volumes: Option<Vec<Volume>>,
     }
     Affinity {
         node_affinity: Option<v1::NodeAffinity>,
     }
     Container {
-        /// Tests of rollouts tell revisions apart by it.
+        /// Rollout tests identify revisions by the image.
         image: Option<String>,
         name: String,
         ports: Option<Vec<v1::ContainerPort>>,
@@ -72,9 +72,9 @@ parts! {
     }
     PodStatus {
         conditions: Option<Box<[Condition]>>,
-        /// Without containers in their first run, unless the pod is terminating.
+        /// Omits containers that have neither restarted nor terminated, unless the pod is terminating.
         container_statuses: Option<Vec<ContainerStatus>>,
-        /// As `container_statuses`.
+        /// Trimmed like `container_statuses`.
         init_container_statuses: Option<Vec<ContainerStatus>>,
         phase: Option<Shared<String>>,
         #[serde(rename = "podIP")]
@@ -84,7 +84,7 @@ parts! {
         reason: Option<Shared<String>>,
         start_time: Option<Time>,
     }
-    /// The fields of a [`Condition`] but for its lastTransitionTime.
+    /// The fields of a [`Condition`] except `lastTransitionTime`.
     Statement {
         last_probe_time: Option<Time>,
         message: Option<String>,
@@ -108,13 +108,13 @@ parts! {
     }
 }
 
-/// A stored pod.
+/// A cached pod.
 #[derive(Clone, Debug, PartialEq, Deserialize, Serialize)]
 #[serde(from = "Received", into = "Received")]
 pub(crate) struct Pod {
     /// Without labels (see [`Self::labels`]) and `generateName`, and with the [`ANNOTATIONS`] only.
     pub(crate) metadata: ObjectMeta,
-    /// Apart from the metadata, where even one label would take 600 bytes of each pod.
+    /// Kept outside the metadata, where even one label would cost 600 bytes per pod.
     labels: Option<Shared<Labels>>,
     pub(crate) spec: Option<PodSpec>,
     pub(crate) status: Option<PodStatus>,
@@ -133,7 +133,7 @@ impl From<Pod> for Received {
     }
 }
 
-/// A whole condition of a pod.
+/// A pod condition with all its fields.
 #[derive(Clone, Debug, PartialEq, Deserialize, Serialize)]
 #[serde(from = "v1::PodCondition", into = "v1::PodCondition")]
 pub(crate) struct Condition {
@@ -168,7 +168,8 @@ impl From<Condition> for v1::PodCondition {
         let Statement { last_probe_time, message, observed_generation, reason, status, type_ } =
             Statement::clone(&kept.statement);
         let last_transition_time = kept.last_transition_time;
-        // Every field is named, so that one that Kubernetes adds does not compile instead of being lost.
+        // Every field is listed, so that a field that Kubernetes adds causes a compile error instead of being
+        // lost.
         Self { last_probe_time, last_transition_time, message, observed_generation, reason, status, type_ }
     }
 }
@@ -200,7 +201,7 @@ impl Pod {
         self.labels.as_deref()
     }
 
-    /// Drops what no controller reads of this very pod.
+    /// Drops the data that no controller reads from a pod in this state.
     pub(crate) fn trim(&mut self) {
         let meta = &mut self.metadata;
         meta.generate_name = None;
@@ -216,7 +217,8 @@ impl Pod {
                 volumes.retain(|one| one.persistent_volume_claim.is_some() || one.ephemeral.is_some());
             }
         }
-        // Controllers read restarts, how containers ended, and whether those of a terminating pod still run.
+        // Controllers read restart counts, termination states, and whether a terminating pod's containers
+        // still run.
         if let Some(status) = self.status.as_mut().filter(|_| meta.deletion_timestamp.is_none()) {
             let has_ended =
                 |one: &ContainerStatus| one.state.as_ref().is_some_and(|s| s.terminated.is_some());
@@ -226,13 +228,13 @@ impl Pod {
         }
     }
 
-    /// The conditions, in the form in which they are changed and written back.
+    /// The conditions as API types, for changing and writing back.
     pub(crate) fn conditions(&self) -> Vec<v1::PodCondition> {
         let all = self.status.iter().flat_map(|status| status.conditions.iter().flatten());
         all.cloned().map(Into::into).collect()
     }
 
-    /// The claims that the pod uses, by the rule that the scheduler has, too.
+    /// The claims that the pod uses, by the same rule as in the scheduler.
     pub(crate) fn claimed(&self) -> Vec<Claimed> {
         let whole = |volume: &Volume| v1::Volume {
             ephemeral: volume.ephemeral.as_deref().cloned(),

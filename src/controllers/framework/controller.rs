@@ -18,17 +18,16 @@ use crate::framework::{
     store::{Change, Stores, Watched},
 };
 
-/// Names one object of the kind that a controller looks after; the namespace is empty for cluster-scoped kinds.
+/// The key of an object that a controller reconciles; the namespace is empty for cluster-scoped kinds.
 pub(crate) type Key = client::NamespacedName;
 
-/// A served resource, enough of it to build paths.
+/// An API resource, with the fields needed to build URL paths.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub(crate) struct Resource {
     /// API group, empty for the core group.
     pub(crate) group: Cow<'static, str>,
     /// API version.
     pub(crate) version: Cow<'static, str>,
-    /// Kind.
     pub(crate) kind: Cow<'static, str>,
     /// Plural name, as in paths.
     pub(crate) plural: Cow<'static, str>,
@@ -88,14 +87,12 @@ impl Resource {
 /// An object to act on.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub(crate) struct Target {
-    /// Its resource.
     pub(crate) resource: Resource,
-    /// Its name.
     pub(crate) key: Key,
 }
 
 impl Target {
-    /// The target that an object is.
+    /// The target that refers to `object`.
     pub(crate) fn of<K: Watched>(object: &K) -> Self {
         Self { resource: Resource::of::<K>(), key: Key::of_meta(object.metadata()) }
     }
@@ -115,55 +112,51 @@ pub(crate) enum Propagation {
 /// Severity of an event.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Severity {
-    /// Something normal happened.
     Normal,
-    /// Somebody should look.
     Warning,
 }
 
 /// An event to record about an object.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct Event {
-    /// What it is about.
+    /// The object that the event is about.
     pub(crate) about: ObjectReference,
     /// Normal or Warning.
     pub(crate) severity: Severity,
     /// Machine-readable reason.
     pub(crate) reason: &'static str,
-    /// Text for people.
+    /// Human-readable message.
     pub(crate) message: String,
 }
 
-/// What to announce, and to remember, about the outcome of a create or delete. `{}` in a text is the object's
-/// name (success) or the server's message (failure).
+/// The events to record for the outcome of a create or delete. `{}` in a message is replaced by the object's
+/// name (on success) or the server's error message (on failure).
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct Announce {
     /// The object that the events are about.
     pub(crate) about: ObjectReference,
-    /// Reason and text when it worked.
+    /// Reason and message on success.
     pub(crate) done: (&'static str, Cow<'static, str>),
-    /// Reason and text when it failed.
+    /// Reason and message on failure.
     pub(crate) failed: (&'static str, Cow<'static, str>),
 }
 
-/// One thing that a reconciler wants done.
+/// A write or an event that a reconciler requests.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) enum Action {
-    /// Create an object; a `generateName` gets its suffix from the runner, so that a lost answer can be retried
-    /// without making a second object.
+    /// Create an object. The executor expands `generateName` itself, so that it can retry after a lost
+    /// response without creating a second object.
     Create {
-        /// What it is.
         resource: Resource,
         /// The whole object.
         object: Value,
-        /// Events.
+        /// Events to record for the outcome.
         announce: Option<Announce>,
         /// Whether "already exists" is a success.
         exists_ok: bool,
     },
     /// Replace an object or a subresource; the object carries uid and resourceVersion.
     Update {
-        /// What.
         target: Target,
         /// Subresource or empty.
         subresource: &'static str,
@@ -172,7 +165,6 @@ pub(crate) enum Action {
     },
     /// Merge patch; preconditions are in its `metadata`.
     Patch {
-        /// What.
         target: Target,
         /// Subresource or empty.
         subresource: &'static str,
@@ -181,86 +173,72 @@ pub(crate) enum Action {
     },
     /// Delete with preconditions.
     Delete {
-        /// What.
         target: Target,
-        /// Only if it still has this uid.
+        /// Precondition: the object's UID.
         uid: Option<String>,
-        /// Only if it is still at this version.
+        /// Precondition: the object's resourceVersion.
         resource_version: Option<String>,
-        /// Dependents; `None` is the server's default.
+        /// Propagation policy; `None` is the server's default.
         propagation: Option<Propagation>,
         /// Grace period in seconds; `None` is the object's own.
         grace: Option<i64>,
-        /// Events.
+        /// Events to record for the outcome.
         announce: Option<Announce>,
     },
-    /// Delete everything of a resource in a namespace.
-    DeleteCollection {
-        /// Which.
-        resource: Resource,
-        /// Where.
-        namespace: String,
-    },
-    /// Delete something that a node's kubelet keeps.
+    /// Delete all objects of a resource in a namespace.
+    DeleteCollection { resource: Resource, namespace: String },
+    /// Send a DELETE request to a node's kubelet.
     DeleteAtNode {
-        /// The node.
         node: String,
-        /// The path at its kubelet, without the first slash.
+        /// The path in the kubelet's API, without the leading slash.
         path: String,
-        /// What a failure is told about.
+        /// The object that gets a warning event on failure.
         about: ObjectReference,
-        /// The reason that is told then.
+        /// The reason of that event.
         failed: &'static str,
     },
-    /// Scale an object, of any kind that can be scaled, if nobody else has done so.
+    /// Scale an object through its `scale` subresource, unless another client has changed its replicas.
     Scale {
-        /// What.
         target: Target,
-        /// Its replicas when that was decided.
+        /// The replica count on which the decision was based.
         from: i32,
-        /// The replicas that it is to have.
+        /// The desired replica count.
         to: i32,
     },
-    /// Independent actions, performed concurrently in batches of 1, 2, 4 … that stop at the first failure, so a
-    /// thousand creates that a quota refuses cost one request.
+    /// Independent actions, run concurrently in slow-start batches of 1, 2, 4 … that stop at the first
+    /// failure. A thousand creates that a quota rejects thus cost one request.
     Batch(Vec<Action>),
     /// Record an event.
     Event(Event),
 }
 
-/// A read of the live API that a decision needs; the answer comes with the next call of the same reconcile.
+/// A live read from the API server that a decision needs. The reconciler is called again with the answer.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(crate) enum Question {
     /// The object's metadata.
     Get(Target),
-    /// What an object is scaled to.
+    /// An object's `scale` subresource.
     Scale(Target),
-    /// Names of (some) objects of a resource in a namespace.
-    List {
-        /// Which.
-        resource: Resource,
-        /// Where.
-        namespace: String,
-    },
-    /// Texts at a JSON pointer in every object of a cluster-scoped resource (lists of texts are flattened).
+    /// Metadata of the objects of a resource in a namespace (first page only).
+    List { resource: Resource, namespace: String },
+    /// The strings at a JSON pointer in every object of a cluster-scoped resource. Lists of strings are
+    /// flattened.
     Texts {
-        /// Which.
         resource: Resource,
-        /// Where in each object.
+        /// JSON pointer into each object.
         pointer: &'static str,
     },
-    /// All resources that the server has now, with the verbs list and delete.
+    /// All served resources that support the verbs list and delete.
     Discover,
     /// The resource of a kind.
     Kind {
         /// API group, empty for the core group.
         group: String,
-        /// Which.
         kind: String,
     },
-    /// A SubjectAccessReview; the text is its spec as JSON.
+    /// A SubjectAccessReview; the string is its spec as JSON.
     Review(String),
-    /// What is measured.
+    /// A query to a metrics API.
     Metrics(Query),
     /// The usage of a collection's objects, or their number.
     Inventory(inventory::Query),
@@ -269,59 +247,58 @@ pub(crate) enum Question {
 /// The server's answer to a [`Question`].
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) enum Answer {
-    /// Not there (404).
+    /// Not found (404).
     Absent,
     /// The metadata of an object.
     Meta(Box<ObjectMeta>),
-    /// The uid of an object and its scale.
+    /// An object's UID and its `scale` subresource.
     Scale {
-        /// The object's uid.
         uid: String,
-        /// `spec.replicas`: how many there should be.
+        /// `spec.replicas`: the desired number.
         replicas: i32,
-        /// `status.replicas`: how many there are.
+        /// `status.replicas`: the observed number.
         observed: i32,
-        /// `status.selector`: whose pods they are; empty if the kind does not tell.
+        /// `status.selector`: selects the object's pods; empty if the kind has none.
         selector: String,
     },
     /// Metadata of objects; a few hundred at most.
     Metas(Vec<ObjectMeta>),
-    /// What [`Question::Texts`] found.
+    /// The result of [`Question::Texts`].
     Texts(Vec<String>),
     /// Resources, and the groups that could not be discovered.
     Resources(Vec<Resource>, Vec<String>),
-    /// Whether the review allowed it.
+    /// Whether the SubjectAccessReview allowed the request.
     Allowed(bool),
-    /// What was measured.
+    /// The result of a metrics query.
     Metrics(Vec<Reading>),
     /// The usage of a collection's objects, or their number.
     Inventory(Inventory),
-    /// The server said no, or could not be asked: a text for people.
+    /// The request failed or was rejected; holds the error message.
     Failed(String),
 }
 
-/// What a reconciler sees.
+/// The input of a reconciler.
 pub(crate) struct Context<'a> {
     /// The informer stores.
     pub(crate) stores: &'a Stores,
-    /// The time now, by a clock that may step: for what others read and what others wrote.
+    /// Wall-clock time, which may jump. Use it only for timestamps in API objects.
     pub(crate) now: Timestamp,
-    /// For how long this process has run: what "how long" is measured by.
+    /// Monotonic time since the process started. Use it to measure durations.
     pub(crate) uptime: Duration,
-    /// Message of the last failed [`Action::Batch`] for this key.
+    /// The error message of the action that failed in this key's previous pass, if any.
     pub(crate) failure: Option<&'a str>,
-    /// Answers so far.
+    /// Answers to the questions of earlier calls in this pass.
     pub(crate) answers: &'a HashMap<Question, Answer>,
 }
 
-/// What a reconciler wants.
+/// The output of a reconciler.
 #[derive(Debug, Default, PartialEq)]
 pub(crate) struct Plan {
-    /// In this order; the first failure ends the plan and the key comes back with back-off.
+    /// Executed in order. The first failure ends the plan, and the key is requeued with backoff.
     pub(crate) actions: Vec<Action>,
-    /// If not empty, nothing is performed: the reconcile is called again with these answered.
+    /// If not empty, no action is executed: the reconciler is called again with the answers.
     pub(crate) questions: Vec<Question>,
-    /// Look again after this long, also if nothing changes.
+    /// Reconcile again after this time, even if nothing changes.
     pub(crate) requeue: Option<Duration>,
 }
 
@@ -332,13 +309,13 @@ impl Plan {
         Self::default()
     }
 
-    /// Just these actions.
+    /// A plan with only these actions.
     #[must_use]
     pub(crate) fn of(actions: Vec<Action>) -> Self {
         Self { actions, ..Self::default() }
     }
 
-    /// First answer this.
+    /// A plan that only asks these questions.
     #[must_use]
     pub(crate) fn ask(questions: Vec<Question>) -> Self {
         Self { questions, ..Self::default() }
@@ -349,27 +326,27 @@ impl Plan {
         self.actions.push(action);
     }
 
-    /// Look again after this long at the latest (the shortest wins).
+    /// Reconcile again after this time at the latest; the shortest time wins.
     pub(crate) fn requeue_in(&mut self, after: Duration) {
         self.requeue = Some(self.requeue.map_or(after, |d| d.min(after)));
     }
 }
 
-/// One controller. Stateless ones implement three methods.
+/// A controller. Stateless controllers implement only `keys`, `wake` and `reconcile`.
 pub(crate) trait Controller: Send + Sync {
-    /// Sees every change, also on a standby; only for controllers that keep a picture of their own.
+    /// Called for every change, even on a standby. For controllers that keep their own state.
     fn observe(&self, _stores: &Stores, _change: &Change, _uptime: Duration) {}
 
-    /// A term as leader begins.
+    /// Called when a leadership term begins.
     fn begin(&self, _stores: &Stores, _uptime: Duration) {}
 
-    /// Everything that it looks after, to be looked at when a term begins.
+    /// All keys to reconcile when a leadership term begins.
     fn keys(&self, stores: &Stores) -> Vec<Key>;
 
-    /// Which keys a change concerns.
+    /// The keys to enqueue for a change.
     fn wake(&self, stores: &Stores, change: &Change) -> Vec<Key>;
 
-    /// Decides.
+    /// Computes the plan for one key.
     fn reconcile(&self, context: &Context<'_>, key: &Key) -> Plan;
 }
 
@@ -427,12 +404,12 @@ pub(crate) fn event<K: Watched>(
     Action::Event(Event { about: reference(about), severity, reason, message })
 }
 
-/// Delete this very object.
+/// Delete an object, with its UID as a precondition.
 pub(crate) fn delete<K: Watched>(object: &K) -> Action {
     delete_announced(object, None)
 }
 
-/// Delete this very object, with events for success and failure.
+/// Like [`delete`], with events for success and failure.
 pub(crate) fn delete_announced<K: Watched>(object: &K, announce: Option<Announce>) -> Action {
     Action::Delete {
         target: Target::of(object),
@@ -444,7 +421,7 @@ pub(crate) fn delete_announced<K: Watched>(object: &K, announce: Option<Announce
     }
 }
 
-/// Seconds from `since` until `now`, never negative.
+/// The time from `since` until `now`, or zero if `since` is later.
 #[must_use]
 pub(crate) fn elapsed(since: Timestamp, now: Timestamp) -> Duration {
     Duration::try_from(now.duration_since(since)).unwrap_or_default()

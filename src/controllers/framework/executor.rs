@@ -25,17 +25,17 @@ const JSON: &str = "application/json";
 const MERGE: &str = "application/merge-patch+json";
 const META: &str = "application/json;as=PartialObjectMetadata;g=meta.k8s.io;v=v1,application/json";
 const METAS: &str = "application/json;as=PartialObjectMetadataList;g=meta.k8s.io;v=v1,application/json";
-/// Requests of one batch under way at a time.
+/// Maximum concurrent requests of one batch.
 const PARALLEL: usize = 64;
-/// Groups asked at a time during discovery, lists at a time in a namespace.
+/// Maximum concurrent reads: of API groups during discovery, and of a plan's questions.
 const QUESTIONS: usize = 16;
 
-/// What the stores must show before the author of a write may look again.
+/// What the stores must reflect before the key that caused a write is reconciled again.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) enum Wait {
     /// This version, or a later one.
     Version(Resource, Key, u64),
-    /// The object gone, or going.
+    /// The object with this UID is deleted or terminating.
     Leaving(Resource, Key, String),
 }
 
@@ -71,12 +71,12 @@ impl Failure {
         matches!(self, Self::Refused { reason, .. } if reason == "AlreadyExists")
     }
 
-    /// A namespace that is going refuses everything new.
+    /// Whether the request was rejected because its namespace is terminating.
     pub(crate) fn is_terminating(&self) -> bool {
         self.code() == 403 && self.message().contains("because it is being terminated")
     }
 
-    /// What the server said.
+    /// The server's message, or the connection error.
     pub(crate) fn message(&self) -> String {
         match self {
             Self::Refused { message, .. } => message.clone(),
@@ -85,12 +85,12 @@ impl Failure {
     }
 }
 
-/// A connection, and a voice for events.
+/// An API client and an event recorder.
 #[derive(Clone)]
 pub(crate) struct Api {
     client: kube::Client,
     recorder: client::Recorder,
-    turns: Arc<scaling::Turns>,
+    turns: Arc<scaling::ApiLimits>,
 }
 
 type Done = Result<Vec<Wait>, Failure>;
@@ -121,7 +121,7 @@ impl Api {
         self.client.request::<Value>(request).await.map_err(failed)
     }
 
-    /// Performs one action; batches are done here, too.
+    /// Executes one action or batch.
     pub(crate) async fn perform(&self, action: Action) -> Done {
         match action {
             Action::Create { resource, object, announce, exists_ok } => {
@@ -136,7 +136,7 @@ impl Api {
                 let path = sub(&target, subresource);
                 match self.send(Method::PATCH, &path, MERGE, JSON, Some(&patch)).await {
                     Ok(object) => Ok(written(&target.resource, &object)),
-                    // Gone: there is nothing left to correct.
+                    // The object was deleted, so there is nothing to patch.
                     Err(failure) if failure.code() == 404 => Ok(Vec::new()),
                     Err(failure) => Err(failure),
                 }
@@ -160,7 +160,7 @@ impl Api {
         }
     }
 
-    /// Batches of 1, 2, 4 …; after a batch with a failure no other begins.
+    /// Runs slow-start batches of 1, 2, 4 … actions, and stops after a batch with a failure.
     async fn batch(&self, actions: Vec<Action>) -> Done {
         let mut waits = Vec::new();
         let mut left = actions.into_iter();
@@ -201,7 +201,7 @@ impl Api {
         }
         let mut outcome = self.send(Method::POST, &path, JSON, JSON, Some(&object)).await;
         if matches!(outcome, Err(Failure::Lost { .. })) && generated.is_some() {
-            // Nobody else can have made an object of this name: if it exists, the lost request made it.
+            // The name is random, so "already exists" means that the lost request created the object.
             outcome = match self.send(Method::POST, &path, JSON, JSON, Some(&object)).await {
                 Err(failure) if failure.already_exists() => Ok(object.clone()),
                 other => other,
@@ -215,7 +215,7 @@ impl Api {
             }
             Err(failure) if failure.already_exists() && exists_ok => Ok(Vec::new()),
             Err(failure) => {
-                // That is no news to anybody.
+                // Failures in a terminating namespace are expected and get no event.
                 if !failure.is_terminating() {
                     self.announce(announce, false, &failure.message());
                 }
@@ -291,7 +291,7 @@ impl Api {
         self.recorder.event(&event.about, kind, event.reason, event.message.clone());
     }
 
-    /// Answers questions, many at a time.
+    /// Answers questions concurrently.
     pub(crate) async fn ask(&self, questions: Vec<Question>) -> Vec<(Question, Answer)> {
         let one = |question: Question| async move {
             let answer = self.answer(&question).await;

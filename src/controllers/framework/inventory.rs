@@ -17,16 +17,16 @@ pub(crate) struct Query {
     pub(crate) path: String,
     /// Minimum resourceVersion of the list (NotOlderThan).
     pub(crate) since: String,
-    /// How the objects are measured, if their number is not enough.
+    /// Sums the objects' usage; `None` only counts them.
     pub(crate) meter: Option<Meter>,
 }
 
-/// Measures objects as they come, so that they are never held all at once.
+/// Sums usage page by page, so that the objects are never all in memory at once.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(crate) struct Meter {
-    /// Their resource, as quotas name it.
+    /// The objects' resource, by its name in quotas.
     pub(crate) resource: String,
-    /// The quota whose scopes say which of them count.
+    /// The ResourceQuota whose scopes select the objects that count.
     pub(crate) quota: Value,
 }
 
@@ -45,6 +45,6 @@ impl Meter {
 pub(crate) enum Inventory {
     /// Number of objects.
     Count(i64),
-    /// Their usage together.
+    /// Total usage of the objects.
     Used(Amounts),
 }

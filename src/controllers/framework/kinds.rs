@@ -5,17 +5,17 @@ use crate::framework::{
     store::Stores,
 };
 
-/// Why something is not known.
+/// Why a lookup has no result.
 #[derive(Debug, PartialEq)]
 pub(crate) enum Unknown {
-    /// The API server must say.
+    /// These questions must be answered first.
     Ask(Vec<Question>),
-    /// A text for people.
+    /// The lookup failed with this message.
     Failed(String),
 }
 
-/// The resource of a kind. Kinds with a store are known, others are asked for; the version does not matter, as all
-/// versions show the same objects.
+/// The resource of a kind. Kinds with a store are resolved locally, others through discovery. The version is
+/// ignored, because all versions serve the same objects.
 pub(crate) fn resource(context: &Context<'_>, api_version: &str, kind: &str) -> Result<Resource, Unknown> {
     let group = api_version.split_once('/').map_or("", |(group, _)| group);
     let known = Stores::resources().into_iter().find(|r| r.kind == kind && r.group == group);

@@ -68,7 +68,7 @@ impl Metrics {
         self.depth.get_or_create(&Labels::of(name)).set(i64::try_from(depth).unwrap_or(i64::MAX));
     }
 
-    /// Measures until dropped the work on an item that has waited so long.
+    /// Records an item's time in the queue, and times the work on it until the timer is dropped.
     pub(crate) fn work<'a>(&'a self, name: &'a str, waited: Duration) -> Timer<'a> {
         self.waits.get_or_create(&Labels::of(name)).observe(waited.as_secs_f64());
         Timer { metrics: self, name, since: Instant::now() }

@@ -11,7 +11,7 @@ use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use serde::{Deserialize, de::DeserializeOwned};
 use serde_json::Value;
 
-/// What a value is an average of, unless its answer says so.
+/// The averaging window of a metric whose response does not state one.
 const WINDOW: Duration = Duration::from_secs(60);
 /// What is escaped in a path or a query.
 const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~');
@@ -19,47 +19,46 @@ const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'
 /// The group of the custom metrics API.
 pub(crate) const CUSTOM: &str = "custom.metrics.k8s.io";
 
-/// What is to be known. Selectors are in their text form, empty for none.
+/// A metrics query. Selectors are in string form; an empty string means no selector.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(crate) enum Query {
-    /// What the containers of pods use.
+    /// Resource usage of the pods' containers.
     Usage {
-        /// Of the pods.
         namespace: String,
-        /// Which pods.
+        /// Label selector of the pods.
         selector: String,
     },
-    /// A metric of each of some pods.
+    /// A custom metric of each selected pod.
     Pods {
-        /// Of the pods.
         namespace: String,
-        /// Which pods.
+        /// Label selector of the pods.
         selector: String,
-        /// Its name.
+        /// The metric's name.
         metric: String,
-        /// Which of its series.
+        /// Label selector of the metric's series.
         series: String,
     },
-    /// A metric of one object.
+    /// A custom metric of one object.
     Object {
-        /// The autoscaler's namespace: that of the object, or the object itself.
+        /// The autoscaler's namespace: it contains the object, or is the object.
         namespace: String,
-        /// Plural and group of its resource, `ingresses.networking.k8s.io`; empty for a namespace.
+        /// The object's resource with its group, such as `ingresses.networking.k8s.io`; empty for a
+        /// namespace.
         resource: String,
         /// The object's name.
         name: String,
-        /// Its name.
+        /// The metric's name.
         metric: String,
-        /// Which of its series.
+        /// Label selector of the metric's series.
         series: String,
     },
-    /// A metric that belongs to no object.
+    /// An external metric, which belongs to no object.
     External {
-        /// Of who wants to know.
+        /// The autoscaler's namespace.
         namespace: String,
-        /// Its name.
+        /// The metric's name.
         metric: String,
-        /// Which of its series.
+        /// Label selector of the metric's series.
         series: String,
     },
 }
@@ -69,16 +68,16 @@ pub(crate) enum Query {
 pub(crate) struct Reading {
     /// Name of the pod or object; empty for external metrics.
     pub(crate) of: String,
-    /// When it was made.
+    /// Time of the measurement.
     pub(crate) at: Option<Timestamp>,
-    /// For how long until then.
+    /// Length of the measurement window, which ends at `at`.
     pub(crate) window: Duration,
-    /// Thousandths, by container and resource; what is no usage stands under empty names.
+    /// Milli-units by container and resource. A custom or external metric is stored under empty names.
     pub(crate) values: BTreeMap<String, BTreeMap<String, i64>>,
 }
 
 impl Reading {
-    /// What a container, or the whole pod, uses of a resource; nothing if that is not known of every container.
+    /// Usage of a resource by one container, or by the whole pod. `None` if a container has no value for it.
     pub(crate) fn usage(&self, container: Option<&str>, resource: &str) -> Option<i64> {
         if let Some(container) = container {
             return self.values.get(container)?.get(resource).copied();
@@ -87,14 +86,14 @@ impl Reading {
         each.reduce(|sum, one| Some(sum?.saturating_add(one?)))?
     }
 
-    /// The value of what is no usage.
+    /// The value of a custom or external metric.
     pub(crate) fn value(&self) -> i64 {
         self.usage(None, "").unwrap_or_default()
     }
 }
 
 impl Query {
-    /// The API group that is asked.
+    /// The API group that serves the query.
     pub(crate) fn api(&self) -> &'static str {
         match self {
             Self::Usage { .. } => "metrics.k8s.io",
@@ -130,7 +129,7 @@ impl Query {
         }
     }
 
-    /// Reads an answer; the error completes "the API answered …".
+    /// Parses a response. An error message continues the sentence "the API answered …".
     pub(crate) fn read(&self, answer: &Value) -> Result<Vec<Reading>, String> {
         match self {
             Self::Usage { .. } => items::<PodMetrics>(answer)?.into_iter().map(PodMetrics::reading).collect(),
@@ -162,7 +161,8 @@ struct List<T> {
 }
 
 fn items<T: DeserializeOwned>(answer: &Value) -> Result<Vec<T>, String> {
-    let list = List::deserialize(answer).map_err(|error| format!("what is no list of metrics: {error}"))?;
+    let list =
+        List::deserialize(answer).map_err(|error| format!("with an invalid list of metrics: {error}"))?;
     Ok(list.items.unwrap_or_default())
 }
 
@@ -234,7 +234,8 @@ fn single(of: String, at: Option<Timestamp>, window: Option<u32>, value: &Value)
     Ok(Reading { of, at, window, values })
 }
 
-/// A quantity in thousandths. Nothing that replicas can be chosen by is negative, or as large as that.
+/// Parses a quantity into milli-units. Negative and overflowing values are errors: they cannot be used for
+/// scaling.
 fn milli(value: &Value) -> Result<i64, String> {
     let text = value.as_str().map_or_else(|| value.to_string(), ToOwned::to_owned);
     let quantity: Quantity = text.parse().map_err(|_| format!("the value {text:?}, which is no quantity"))?;
@@ -302,7 +303,7 @@ mod tests {
         assert_eq!((reading.of.as_str(), reading.window), ("p", Duration::from_millis(15_500)));
         assert_eq!(reading.usage(None, "cpu"), Some(1002));
         assert_eq!(reading.usage(Some("a"), "memory"), Some(1_024_000));
-        // Of the other container that is not known.
+        // The other container has no value for memory.
         assert_eq!((reading.usage(None, "memory"), reading.usage(Some("c"), "cpu")), (None, None));
         let value = json!({"items": [{"describedObject": {"kind": "Pod", "name": "p"}, "metric": {"name": "packets"},
             "timestamp": "2026-01-01T12:00:00Z", "windowSeconds": 30, "value": "2500m"}]});
@@ -315,7 +316,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_measurement() {
+    fn invalid_responses_are_rejected() {
         let check = |answer: Value, expect: &str| {
             let why = external().read(&answer).unwrap_err();
             assert!(why.contains(expect), "{answer}: {why}");
@@ -326,7 +327,7 @@ mod tests {
         check(value(json!("NaN")), "no quantity");
         check(value(json!({})), "no quantity");
         check(json!({"items": [{}]}), "missing field `value`");
-        check(json!([1, 2]), "no list of metrics");
-        check(json!("garbage"), "no list of metrics");
+        check(json!([1, 2]), "invalid list of metrics");
+        check(json!("garbage"), "invalid list of metrics");
     }
 }

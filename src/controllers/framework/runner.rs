@@ -26,21 +26,23 @@ use crate::framework::{
     store::{Change, Stores},
 };
 
-/// How soon to see again whether own writes have arrived; their events usually come first.
-const PEEK: Duration = Duration::from_millis(20);
-/// After this long a write is taken as seen: its object may have come and gone between two lists.
+/// Interval for rechecking whether the stores reflect a key's writes. Usually their watch events wake the key
+/// sooner.
+const RECHECK_INTERVAL: Duration = Duration::from_millis(20);
+/// After this time a write counts as observed: its object may have been created and deleted between two
+/// lists.
 const PATIENCE: Duration = Duration::from_secs(30);
-/// Rounds of questions in one pass.
+/// Maximum rounds of questions in one pass.
 const ROUNDS: usize = 16;
 
-/// A controller that takes part.
+/// An enabled controller.
 pub(crate) struct Member {
     pub(crate) name: &'static str,
     pub(crate) workers: usize,
     pub(crate) controller: Arc<dyn Controller>,
 }
 
-/// What lasts over terms: stores and controllers. Queues last for a term.
+/// The stores and controllers, which outlive leadership terms. Work queues exist only during a term.
 pub(crate) struct Runner {
     pub(crate) stores: Stores,
     members: Vec<Member>,
@@ -54,7 +56,7 @@ impl Runner {
         Self { stores: Stores::default(), members, clock, metrics, term: RwLock::new(None) }
     }
 
-    /// Tells every controller of a change; wakes what it concerns while leading.
+    /// Notifies every controller of a change and, while leading, enqueues the affected keys.
     pub(crate) fn dispatch(&self, change: &Change) {
         let uptime = self.clock.uptime();
         let term = self.term.read();
@@ -70,18 +72,19 @@ impl Runner {
         }
     }
 
-    /// Works until dropped. The stores must have been filled.
+    /// Runs the workers until dropped. The stores must have synced.
     pub(crate) async fn lead(self: Arc<Self>, client: client::Client, host: String) {
         let queues: Vec<WorkQueue<Key>> = self.members.iter().map(|_| WorkQueue::default()).collect();
         let mut tasks = JoinSet::new();
-        // First the queues, then everything there is: a change in between is seen twice, never not at all.
+        // Install the queues before listing the keys, so that a change in between is seen twice rather than
+        // missed.
         let term = Term::begin(&self, queues.clone());
         let uptime = self.clock.uptime();
         for (member, queue) in self.members.iter().zip(&queues) {
             member.controller.begin(&self.stores, uptime);
             member.controller.keys(&self.stores).into_iter().for_each(|key| queue.add(key));
             let recorder = client::Recorder::new(&client, member.name, &host, &mut tasks);
-            let desk = Arc::new(Desk {
+            let pool = Arc::new(WorkerPool {
                 runner: self.clone(),
                 name: member.name,
                 controller: member.controller.clone(),
@@ -90,18 +93,18 @@ impl Runner {
                 memory: Mutex::default(),
                 workers: Arc::new(Semaphore::new(member.workers)),
             });
-            tasks.spawn(desk.work());
+            tasks.spawn(pool.work());
         }
         while let Some(ended) = tasks.join_next().await {
             if let Err(error) = ended {
-                tracing::error!(%error, "a worker ended");
+                tracing::error!(%error, "a controller task failed");
             }
         }
         drop(term);
     }
 }
 
-/// While it lives, changes wake keys.
+/// A leadership term. While this guard exists, changes enqueue keys.
 struct Term<'a>(&'a Runner);
 
 impl<'a> Term<'a> {
@@ -117,15 +120,15 @@ impl Drop for Term<'_> {
     }
 }
 
-/// What is remembered of a key between passes.
+/// The state kept for a key between passes.
 struct Memory {
     waits: Vec<Wait>,
     until: Instant,
     failure: Option<String>,
 }
 
-/// One controller's workers' place during a term.
-struct Desk {
+/// The work queue and workers of one controller during a leadership term.
+struct WorkerPool {
     runner: Arc<Runner>,
     name: &'static str,
     controller: Arc<dyn Controller>,
@@ -135,20 +138,20 @@ struct Desk {
     workers: Arc<Semaphore>,
 }
 
-/// One of a desk's workers, taken by a pass; none while the pass does without.
+/// The worker permit of a pass; `None` while the pass waits for a metrics API.
 type Worker = Option<OwnedSemaphorePermit>;
 
-impl Desk {
+impl WorkerPool {
     async fn work(self: Arc<Self>) {
         let mut passes = JoinSet::new();
         loop {
-            // The key first: an idle desk must leave its workers to passes that go on.
+            // Take the key before the permit: an idle loop must not hold a permit that a resuming pass needs.
             let key = self.queue.get().await;
             let Ok(worker) = self.workers.clone().acquire_owned().await else { return };
             passes.spawn(self.clone().pass(key, worker));
             while let Some(ended) = passes.try_join_next() {
                 if let Err(error) = ended {
-                    tracing::error!(controller = self.name, %error, "a pass did not come to its end");
+                    tracing::error!(controller = self.name, %error, "reconcile panicked or was cancelled");
                 }
             }
         }
@@ -163,7 +166,7 @@ impl Desk {
 
     async fn one(&self, key: &Key, worker: &mut Worker, timer: Timer<'_>) {
         if !self.has_seen_own_writes(key) {
-            return self.queue.add_after(key.clone(), PEEK);
+            return self.queue.add_after(key.clone(), RECHECK_INTERVAL);
         }
         let failure = self.remembered(key);
         let plan = self.decide(key, worker, failure.as_deref()).await;
@@ -178,12 +181,12 @@ impl Desk {
                 }
             }
             Err(error) => {
-                // A conflict means that somebody was faster; the newer object is on its way. In a namespace that is
-                // going there is nothing to be done.
+                // Both are expected: after a conflict the newer object is about to arrive, and a terminating
+                // namespace accepts no new objects.
                 if error.code() == 409 || error.is_terminating() {
-                    tracing::debug!(controller = self.name, %key, %error, "trying again");
+                    tracing::debug!(controller = self.name, %key, %error, "reconcile failed; retrying");
                 } else {
-                    tracing::warn!(controller = self.name, %key, error = &error as &dyn std::error::Error, "trying again");
+                    tracing::warn!(controller = self.name, %key, error = &error as &dyn std::error::Error, "reconcile failed; retrying");
                 }
                 self.runner.metrics.retried(self.name);
                 self.queue.add_rate_limited(key.clone());
@@ -192,7 +195,7 @@ impl Desk {
         drop(timer);
     }
 
-    /// Calls the reconciler until it asks nothing more.
+    /// Calls the reconciler until it has no more questions.
     async fn decide(&self, key: &Key, worker: &mut Worker, failure: Option<&str>) -> Plan {
         let mut answers: HashMap<Question, Answer> = HashMap::new();
         for _ in 0..ROUNDS {
@@ -215,7 +218,7 @@ impl Desk {
                 *worker = self.workers.clone().acquire_owned().await.ok();
             }
         }
-        tracing::error!(controller = self.name, %key, "asked too many questions; looking again later");
+        tracing::error!(controller = self.name, %key, "too many rounds of API reads in one reconcile; retrying later");
         Plan { requeue: Some(PATIENCE), ..Plan::none() }
     }
 

@@ -27,20 +27,21 @@ use crate::{
     framework::controller::{Key, Resource, controller_of},
 };
 
-/// What an index is about.
+/// The indexes of the stores.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(crate) enum Index {
-    /// uid of the controller that owns it.
+    /// UID of the object's controller.
     Owner,
     /// Namespace of an object that no controller owns.
     Orphan,
-    /// Node that a pod is bound to, or a volume attached.
+    /// Node that a pod is bound to or a volume is attached to.
     Node,
     /// Namespace and service (`ns/service`) that an EndpointSlice belongs to.
     Service,
-    /// Claim (`ns/claim`) that a pod uses, or that a PersistentVolume is for; empty for a volume that is for none.
+    /// Claim (`ns/claim`) that a pod uses or that a PersistentVolume's `claimRef` names; empty for an
+    /// unclaimed volume.
     Claim,
-    /// PersistentVolume that is attached.
+    /// PersistentVolume of a VolumeAttachment.
     Volume,
 }
 
@@ -56,16 +57,16 @@ pub(crate) trait Watched:
     + Sync
     + 'static
 {
-    /// Whether it lives in namespaces.
+    /// Whether the kind is namespaced.
     const NAMESPACED: bool;
 
     /// Drops fields before an object is stored.
     const TRANSFORM: Option<fn(&mut Self)> = None;
 
-    /// Its store.
+    /// The store of this kind.
     fn store(stores: &Stores) -> &Store<Self>;
 
-    /// A change of it, as all controllers see it.
+    /// Wraps a delta in the [`Change`] that controllers receive.
     fn change(delta: Delta<Self>) -> Change;
 
     /// The object's labels; the slim pod keeps them outside its metadata.
@@ -88,7 +89,7 @@ fn default_indexes(meta: &ObjectMeta) -> Vec<(Index, String)> {
 
 /// An object of any kind, or the metadata of one.
 pub(crate) trait Described: Send + Sync {
-    /// Its metadata.
+    /// The object's metadata.
     fn description(&self) -> &ObjectMeta;
 }
 
@@ -98,7 +99,7 @@ impl Described for ObjectMeta {
     }
 }
 
-/// Before and after.
+/// An object before and after a change.
 pub(crate) type Delta<K> = client::Change<K>;
 
 /// All objects of a kind that a watch has delivered.
@@ -107,15 +108,14 @@ pub(crate) type Store<K> = client::Store<K, Index>;
 /// A change of the metadata of an object of any resource, for the garbage collector.
 #[derive(Clone, Debug)]
 pub(crate) struct MetaDelta {
-    /// What it is.
     pub(crate) resource: Arc<Resource>,
-    /// Before and after.
+    /// The metadata before the change.
     pub(crate) old: Option<Arc<ObjectMeta>>,
-    /// After.
+    /// The metadata after the change.
     pub(crate) new: Option<Arc<ObjectMeta>>,
 }
 
-/// Kinds of which only a part is stored, and the field selector of that part.
+/// The field selector of a kind whose store holds only some of its objects.
 pub(crate) fn part_of(kind: &str) -> Option<&'static str> {
     match kind {
         "ConfigMap" => Some("metadata.name=kube-root-ca.crt"),
@@ -124,13 +124,14 @@ pub(crate) fn part_of(kind: &str) -> Option<&'static str> {
     }
 }
 
-/// Calls a macro with every kind that has a store: field, type, namespaced, indexes, transform and labels.
+/// Defines the stores. Each row has: field, type, whether namespaced, and optionally indexes, transform and
+/// labels.
 macro_rules! kinds {
     ($($field:ident: $kind:ident, $namespaced:literal $(, $indexes:expr)? $(=> $transform:expr, $labels:path)?;)*) => {
         /// One store per kind.
         pub(crate) struct Stores {
             $(
-                #[doc = concat!("All of kind ", stringify!($kind), ".")]
+                #[doc = concat!("The store of kind ", stringify!($kind), ".")]
                 pub(crate) $field: Store<$kind>,
             )*
             /// Secrets that are bootstrap tokens. A field selector names one type, so they have a watch of their own.
@@ -153,19 +154,19 @@ macro_rules! kinds {
         #[derive(Clone, Debug)]
         pub(crate) enum Change {
             $(
-                #[doc = concat!("Of a ", stringify!($kind), ".")]
+                #[doc = concat!("A change of a ", stringify!($kind), ".")]
                 $kind(Delta<$kind>),
             )*
-            /// Of a bootstrap token.
+            /// A change of a bootstrap token.
             BootstrapToken(Delta<Secret>),
             /// A change of the ConfigMap `kube-public/cluster-info`.
             ClusterInfo,
-            /// Of the metadata of something without a store.
+            /// A change of the metadata of an object that has no store.
             Meta(MetaDelta),
         }
 
         impl Change {
-            /// What changed, as the garbage collector sees it.
+            /// The resource and the old and new metadata, for the garbage collector.
             #[must_use]
             pub(crate) fn meta(&self) -> (Resource, Option<&ObjectMeta>, Option<&ObjectMeta>) {
                 match self {
@@ -174,14 +175,14 @@ macro_rules! kinds {
                         d.old.as_deref().map(k8s_openapi::Metadata::metadata),
                         d.new.as_deref().map(k8s_openapi::Metadata::metadata),
                     ),)*
-                    // The watch of all Secrets' metadata reports it, too.
+                    // The metadata watch of all Secrets already reports this change.
                     Change::BootstrapToken(_) => (Resource::of::<Secret>(), None, None),
                     Change::ClusterInfo => (Resource::of::<ConfigMap>(), None, None),
                     Change::Meta(d) => ((*d.resource).clone(), d.old.as_deref(), d.new.as_deref()),
                 }
             }
 
-            /// The object whose metadata is the new one of [`Self::meta`].
+            /// The object after the change; its metadata is the new metadata of [`Self::meta`].
             #[must_use]
             pub(crate) fn object(&self) -> Option<Arc<dyn Described>> {
                 match self {
@@ -193,7 +194,7 @@ macro_rules! kinds {
         }
 
         impl Stores {
-            /// See [`client::Store::has_seen`]; what has no store is never waited for.
+            /// See [`client::Store::has_seen`]. Always true for a resource without a store.
             #[must_use]
             pub(crate) fn has_seen(&self, resource: &Resource, key: &Key, written: u64) -> bool {
                 let partly = part_of(&resource.kind).is_some();
@@ -311,7 +312,7 @@ fn attachment_indexes(attachment: &VolumeAttachment) -> Vec<(Index, String)> {
     volume.into_iter().chain([(Index::Node, attachment.spec.node_name.clone())]).collect()
 }
 
-/// The label by which an EndpointSlice says whose it is.
+/// The label that names the Service of an EndpointSlice.
 pub(crate) const SERVICE_NAME: &str = "kubernetes.io/service-name";
 
 fn slice_indexes(slice: &EndpointSlice) -> Vec<(Index, String)> {

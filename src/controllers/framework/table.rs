@@ -17,8 +17,8 @@ use crate::{
     workload::{autoscaling, cronjob, daemonset, deployment, disruption, job, replicaset, statefulset, ttl},
 };
 
-/// One controller: upstream's name for `--controllers`, the name that its events come from (and its queue has), how
-/// many keys are worked on at a time, and how it is made; not at all if its flags are missing.
+/// One controller: its upstream name and alias for `--controllers`, the name of its event source and work
+/// queue, its number of workers, and its constructor, which returns `None` if required flags are missing.
 struct Row {
     name: &'static str,
     alias: &'static str,
@@ -27,7 +27,7 @@ struct Row {
     make: fn(&Parts) -> Made,
 }
 
-/// What controllers are made from.
+/// The inputs of the constructors.
 pub(crate) struct Parts<'a> {
     pub(crate) config: &'a Config,
     pub(crate) collector: &'a Arc<GarbageCollector>,
@@ -138,7 +138,8 @@ const CONTROLLERS: &[Row] = &[
         name: "persistentvolume-binder-controller",
         alias: "persistentvolume-binder",
         source: "persistentvolume-controller",
-        // A node that does not answer holds one up; a volume cannot be given twice, its version is compared.
+        // Several workers, because an unresponsive node blocks one. The resourceVersion precondition keeps a
+        // volume from being bound twice.
         workers: |_| 10,
         make: |p| {
             made(volume::binder::Binder { provisions: p.config.flags.volumes.enable_dynamic_provisioning })
@@ -228,7 +229,7 @@ const CONTROLLERS: &[Row] = &[
         make: |_| made(tokencleaner::TokenCleaner),
     },
     Row {
-        // In `*` for the same reason.
+        // Also in `*`, unlike upstream, because hosts join with bootstrap tokens.
         name: "bootstrap-signer-controller",
         alias: "bootstrapsigner",
         source: "bootstrap-signer",
@@ -262,10 +263,17 @@ const CONTROLLERS: &[Row] = &[
         make: |_| made(node::eviction::Eviction::default()),
     },
     Row {
+        name: "self-fencing-controller",
+        alias: "self-fencing",
+        source: "self-fencing-controller",
+        workers: |_| 4,
+        make: |_| made(node::fencing::Fencing::default()),
+    },
+    Row {
         name: "node-ipam-controller",
         alias: "nodeipam",
         source: "cidrAllocator",
-        // One at a time: a range that is being given must not be given again.
+        // One worker: concurrent syncs could allocate a CIDR twice.
         workers: |_| 1,
         make: |p| {
             if p.config.ranges.is_empty() {
@@ -337,7 +345,7 @@ fn token_secrets(parts: &Parts<'_>) -> Made {
     made(tokens::Tokens { signer, root_ca: parts.config.root_ca.clone() })
 }
 
-/// Whether `--controllers` wants this one.
+/// Whether `--controllers` enables this controller.
 fn is_wanted(list: &[String], row: &Row) -> bool {
     let named = |prefix: &str| {
         list.iter().any(|w| w.strip_prefix(prefix).is_some_and(|w| w == row.name || w == row.alias))
@@ -348,7 +356,8 @@ fn is_wanted(list: &[String], row: &Row) -> bool {
     named("") || list.iter().any(|w| w == "*")
 }
 
-/// Names of Kubernetes' controllers that have no row here. Existing command lines name them to turn them off.
+/// Upstream controllers that are not implemented here. Their names are accepted because existing command
+/// lines disable them.
 const ABSENT: &str = "bootstrapsigner bootstrap-signer-controller cloud-node-lifecycle cloud-node-lifecycle-controller \
     route node-route-controller ttl ttl-controller persistentvolume-expander persistentvolume-expander-controller \
     storage-version-gc storageversion-garbage-collector-controller resource-claim-controller resourceclaim-controller \
@@ -360,7 +369,7 @@ const ABSENT: &str = "bootstrapsigner bootstrap-signer-controller cloud-node-lif
 /// Checks the value of `--controllers`.
 ///
 /// # Errors
-/// With the first name that is not a controller of Kubernetes.
+/// Names the first entry that is not a Kubernetes controller.
 pub fn check_names(list: &[String]) -> Result<(), String> {
     let is_known = |name: &str| {
         let mut known =
@@ -373,7 +382,7 @@ pub fn check_names(list: &[String]) -> Result<(), String> {
     }
 }
 
-/// The controllers that take part, by the flags.
+/// Constructs the controllers that the flags enable.
 pub(crate) fn members(parts: &Parts<'_>) -> Result<Vec<Member>, Error> {
     let flags = &parts.config.flags;
     if let Err(mistake) = check_names(&flags.controllers) {
@@ -387,7 +396,10 @@ pub(crate) fn members(parts: &Parts<'_>) -> Result<Vec<Member>, Error> {
                 members.push(Member { name: row.source, workers, controller });
             }
             None => {
-                tracing::info!(controller = row.name, "not started: the flags that it needs are not given")
+                tracing::info!(
+                    controller = row.name,
+                    "controller not started: its required flags are not set"
+                )
             }
         }
     }

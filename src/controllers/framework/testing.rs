@@ -14,15 +14,15 @@ use crate::framework::{
     store::{Stores, Watched},
 };
 
-/// Noon, when tests happen unless they say otherwise.
+/// The default time of tests.
 pub(crate) const NOON: &str = "2026-01-01T12:00:00Z";
 
-/// A time.
+/// Parses a timestamp.
 pub(crate) fn at(text: &str) -> Timestamp {
     text.parse().unwrap()
 }
 
-/// The uptime that goes with a time, for tests whose clocks agree: the process began with the year.
+/// The uptime at `now` of a process that started at the beginning of the year, for tests without clock jumps.
 pub(crate) fn uptime(now: Timestamp) -> Duration {
     elapsed(at("2026-01-01T00:00:00Z"), now)
 }
@@ -40,7 +40,7 @@ pub(crate) fn cluster_meta(name: &str) -> Value {
     meta
 }
 
-/// Reads an object and puts it into its store.
+/// Deserializes an object and puts it into its store.
 pub(crate) fn load<K: Watched>(stores: &Stores, mut value: Value) -> K {
     value["apiVersion"] = json!(K::API_VERSION);
     value["kind"] = json!(K::KIND);
@@ -67,7 +67,7 @@ pub(crate) fn merge(into: &mut Value, patch: &Value) {
     }
 }
 
-/// A context without failure.
+/// A context without a previous failure.
 pub(crate) fn context<'a>(
     stores: &'a Stores,
     answers: &'a HashMap<Question, Answer>,
@@ -76,7 +76,7 @@ pub(crate) fn context<'a>(
     Context { stores, now, uptime: uptime(now), failure: None, answers }
 }
 
-/// An API server that answers each request by its path and query, whenever it likes.
+/// A fake API server that responds with the result of `answer`, called with each request's path and query.
 pub(crate) fn serving<F>(answer: impl Fn(String) -> F + Send + 'static) -> Api
 where
     F: Future<Output = Value> + Send + 'static,
@@ -91,7 +91,7 @@ where
     Api::new(kube::Client::new(service, "default"), client::Recorder::silent())
 }
 
-/// Runs a reconcile at noon; when it asks for the metadata of one of `live`, that object exists as named.
+/// Runs a reconciler at noon. Live reads find the objects in `live`, each with the UID `uid-NAME`.
 pub(crate) fn answered(stores: &Stores, live: &[Target], reconcile: impl Fn(&Context<'_>) -> Plan) -> Plan {
     let meta = |t: &Target| ObjectMeta {
         uid: Some(format!("uid-{}", t.key.name)),

@@ -16,10 +16,10 @@ use crate::framework::{
 
 pub(crate) const FOREGROUND: &str = "foregroundDeletion";
 pub(crate) const ORPHAN: &str = "orphan";
-/// Uids known to be gone that are remembered, so that a thousand dependents ask only once.
+/// Size of the cache of deleted UIDs, which spares each dependent of a deleted owner its own live read.
 const REMEMBERED: usize = 10_000;
 
-/// One object. It is the one that its store or watch holds, so the graph costs little beside them.
+/// One object. It is shared with its store or watch, so the graph needs little extra memory.
 #[derive(Clone)]
 pub(crate) struct Node {
     resource: Arc<Resource>,
@@ -59,32 +59,31 @@ impl Node {
         self.is_deleting() && self.meta().finalizers.iter().flatten().any(|f| f == finalizer)
     }
 
-    /// Whether this object keeps an owner from going before it.
+    /// Whether this object blocks the foreground deletion of `owner`.
     pub(crate) fn blocks(&self, owner: &str) -> bool {
         self.owners().iter().any(|r| r.uid == owner && r.block_owner_deletion == Some(true))
     }
 }
 
-/// The graph.
 #[derive(Default)]
 pub(crate) struct Graph {
     nodes: HashMap<Arc<str>, Node>,
     dependents: HashMap<String, HashSet<Arc<str>>>,
-    /// Those of the nodes, each held once.
+    /// The nodes' resources, interned.
     resources: HashSet<Arc<Resource>>,
-    /// Namespace (empty: wherever) and uid.
+    /// Owners known to be absent: namespace (empty for all namespaces) and UID.
     gone: HashSet<(String, String)>,
     kinds: HashMap<(String, String), Resource>,
     /// Number of discoveries that have begun.
     begun: u64,
-    /// The latest discovery all of whose resources are listed here.
+    /// Number of the latest discovery whose resources have all been listed.
     listed: u64,
-    /// By uid of an owner that waits for its dependents: the first discovery that began after its deletion.
+    /// By UID of an owner that waits for its dependents: the first discovery that began after its deletion.
     needed: HashMap<String, u64>,
 }
 
 impl Graph {
-    /// Takes in a change; returns the uids that should be looked at because of it.
+    /// Applies a change and returns the UIDs to reconcile.
     pub(crate) fn apply(
         &mut self,
         resource: Resource,
@@ -121,7 +120,7 @@ impl Graph {
             Some((key, before)) => (key.clone(), Some(before.clone())),
             None => (Arc::from(uid.as_str()), None),
         };
-        // Only a restore of the store brings an object back, and its owners may be back too.
+        // A deleted UID reappears only after a restore of the store, which may have restored its owners too.
         if before.is_none() && self.is_gone("", &uid) {
             self.gone.clear();
         }
@@ -148,7 +147,7 @@ impl Graph {
         if node.is_orphaning() {
             wake.push(uid.clone());
         }
-        // A dependent that begins to delete its own dependents may need its owner to look again.
+        // When a dependent starts terminating, its waiting owners must be reconciled again.
         if node.is_deleting() && !was(Node::is_deleting) {
             wake.extend(node.owners().iter().flat_map(|o| self.waiting(&o.uid)));
         }
@@ -165,7 +164,7 @@ impl Graph {
         }
     }
 
-    /// The owner, if it waits for its dependents to go.
+    /// The owner's UID, if it is in foreground or orphan deletion.
     fn waiting(&self, owner: &str) -> Option<String> {
         self.nodes.get(owner).filter(|n| n.is_foreground() || n.is_orphaning()).map(|_| owner.to_owned())
     }
@@ -182,14 +181,15 @@ impl Graph {
         self.dependents.get(uid).into_iter().flatten().filter_map(|d| self.nodes.get(d))
     }
 
-    /// The owner that a reference of `dependent` means. One in another namespace is none, whatever its uid says.
+    /// The owner that a reference of `dependent` points to. An object in another namespace does not count,
+    /// even if its UID matches.
     pub(crate) fn owner(&self, dependent: &Node, reference: &OwnerReference) -> Option<&Node> {
         let owner = self.nodes.get(reference.uid.as_str())?;
         let near = owner.namespace().is_empty() || owner.namespace() == dependent.namespace();
         (near && owner.meta().name.as_ref() == Some(&reference.name)).then_some(owner)
     }
 
-    /// Uids are never used twice: once gone, always gone. An empty namespace stands for all.
+    /// Caches that an owner is absent; UIDs are never reused. An empty namespace stands for all namespaces.
     pub(crate) fn remember_gone(&mut self, namespace: &str, uid: &str) {
         if self.gone.len() >= REMEMBERED {
             self.gone.clear();
@@ -197,7 +197,7 @@ impl Graph {
         self.gone.insert((namespace.to_owned(), uid.to_owned()));
     }
 
-    /// Whether dependents in this namespace need not ask for their owner again.
+    /// Whether the owner is known to be absent for dependents in this namespace.
     pub(crate) fn is_gone(&self, namespace: &str, uid: &str) -> bool {
         let is = |namespace: &str| self.gone.contains(&(namespace.to_owned(), uid.to_owned()));
         is("") || is(namespace)
@@ -228,7 +228,7 @@ impl Graph {
         self.kinds = resources.iter().map(|r| ((r.api_version(), r.kind.to_string()), r.clone())).collect();
     }
 
-    /// The resource that an owner reference means. Another version of a served kind is as good.
+    /// The resource of an owner reference. Falls back to another served version of the same kind.
     pub(crate) fn resolve(&self, reference: &OwnerReference) -> Option<Resource> {
         let key = (reference.api_version.clone(), reference.kind.clone());
         self.kinds.get(&key).cloned().or_else(|| {
@@ -237,7 +237,7 @@ impl Graph {
         })
     }
 
-    /// Everything that may need work when a term begins.
+    /// UIDs of the objects to reconcile when a leadership term begins.
     pub(crate) fn open(&self) -> Vec<String> {
         let unknown = |n: &Node| n.owners().iter().any(|o| self.owner(n, o).is_none_or(Node::is_foreground));
         let open = |n: &Node| n.is_foreground() || n.is_orphaning() || unknown(n);

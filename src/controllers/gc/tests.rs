@@ -136,7 +136,7 @@ fn an_owner_that_the_watch_has_not_shown_yet_is_asked_for() {
     other.uid = Some("another".into());
     world.live.insert(question.clone(), Answer::Meta(Box::new(other)));
     assert!(deleted(&world.run("pod")).is_some());
-    // A server that cannot say keeps everything.
+    // If the live read fails, nothing is deleted.
     let mut world = World::new();
     world.add::<Pod>(meta("pod", &[("ReplicaSet", "rs")]));
     world.live.insert(question, Answer::Failed("timeout".into()));
@@ -165,7 +165,7 @@ fn one_of_two_owners_gone_only_loses_the_reference() {
 }
 
 #[test]
-fn foreground_goes_from_the_leaves() {
+fn foreground_deletion_starts_at_the_leaves() {
     let mut world = World::new();
     world.add::<Deployment>(meta("d", &[]));
     world.add::<ReplicaSet>(meta("rs", &[("Deployment", "d")]));
@@ -193,7 +193,7 @@ fn orphans_stay() {
     let plan = world.run("rs");
     let [Action::Batch(list)] = &plan.actions[..] else { panic!("{plan:?}") };
     assert_eq!(list.len(), 1);
-    // The pod is free: now the owner may go.
+    // The pod is orphaned, so the owner's finalizer can be removed.
     let free = meta("pod", &[]);
     assert!(
         world
@@ -256,7 +256,7 @@ fn a_circle_is_broken() {
     };
     assert_eq!(patch["metadata"]["ownerReferences"][0]["blockOwnerDeletion"], false);
     assert_eq!(*propagation, Some(Propagation::Foreground));
-    // Nothing holds b any more, and then nothing holds the others.
+    // Once b is no longer blocked, the other pods are not either.
     let mut free = going(object(("c", "b")), FOREGROUND);
     free.owner_references.as_mut().unwrap()[0].block_owner_deletion = Some(false);
     world.add::<Pod>(free);
@@ -272,7 +272,7 @@ fn an_owner_in_another_namespace_is_absent() {
     world.add::<Pod>(meta("pod", &[("ReplicaSet", "rs")]));
     assert!(world.graph.open().contains(&"uid-pod".to_owned()));
     assert_eq!(deleted(&world.run("pod")), Some(("pod".into(), Some(Propagation::Background))));
-    // Where the owner lives, it has not gone.
+    // The owner still exists for dependents in its own namespace.
     let mut near = meta("near", &[("ReplicaSet", "rs")]);
     near.namespace = Some("other".into());
     world.add::<Pod>(near);

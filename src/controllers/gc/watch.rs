@@ -34,11 +34,11 @@ use crate::framework::{
     store::{Change, MetaDelta, Stores},
 };
 
-/// Between two looks at what the server serves.
+/// Interval between discoveries.
 const DISCOVER: Duration = Duration::from_secs(15);
-/// While something is missing.
+/// Interval between discoveries while some resource is not yet listed.
 const SOON: Duration = Duration::from_secs(1);
-/// Time between two checks whether an owner waits for a discovery, or may go on after it.
+/// Interval for checking whether an owner waits for a discovery, or may proceed after one.
 pub(super) const TICK: Duration = Duration::from_millis(250);
 /// How long groups and resources that cannot be read hold up foreground and orphan deletions. One broken conversion
 /// webhook or extension API server must not block them for ever.
@@ -57,7 +57,7 @@ struct Watch {
     _task: AbortOnDropHandle<()>,
 }
 
-/// Follows all resources until dropped. `tell` hears of every change.
+/// Watches all resources until dropped, and calls `tell` for every change.
 pub(crate) async fn follow(
     collector: Arc<GarbageCollector>,
     client: kube::Client,
@@ -71,7 +71,7 @@ pub(crate) async fn follow(
         let Ok((found, failed)) = api
             .discover()
             .await
-            .inspect_err(|error| tracing::debug!(%error, "cannot discover what to collect"))
+            .inspect_err(|error| tracing::debug!(%error, "API discovery for garbage collection failed"))
         else {
             failing_since = None;
             tokio::time::sleep(SOON).await;
@@ -102,7 +102,7 @@ pub(crate) async fn follow(
         if state == FirstList::Failed && is_listed {
             let unlisted = watches.iter().filter(|(_, watch)| *watch.list.borrow() == FirstList::Failed);
             let resources: Vec<String> = unlisted.map(|(resource, _)| resource.group_resource()).collect();
-            tracing::warn!(?resources, groups = ?failed, "collecting garbage without resources that cannot be listed");
+            tracing::warn!(?resources, groups = ?failed, "garbage collection continues without the resources that cannot be listed");
         }
         pause(&collector, if is_listed { DISCOVER } else { SOON }).await;
     }
@@ -141,14 +141,15 @@ async fn pause(collector: &GarbageCollector, longest: Duration) {
     }
 }
 
-/// Everything except what a store delivers anyway, and Events, which own nothing and go by themselves.
+/// Whether a resource needs a metadata watch. Fully cached resources do not, nor do Events, which own nothing
+/// and expire.
 fn needs_watch(resource: &Resource) -> bool {
     let partial = crate::framework::store::part_of(&resource.kind).is_some();
     let stored = Stores::resources().iter().any(|r| r.group == resource.group && r.plural == resource.plural);
     (!stored || partial) && resource.plural != "events"
 }
 
-/// One watch; reports every difference.
+/// Watches one resource and reports every change.
 async fn report(client: kube::Client, resource: Resource, list: Sender<FirstList>, tell: impl Fn(&Change)) {
     let described = ApiResource {
         group: resource.group.to_string(),
@@ -226,7 +227,7 @@ fn uid(meta: &ObjectMeta) -> String {
     meta.uid.clone().unwrap_or_default()
 }
 
-/// Only what the graph needs; that can be read also where other metadata cannot.
+/// Keeps only the fields that the graph needs. They can be decoded even if other metadata is malformed.
 fn slim(object: &Meta) -> Arc<ObjectMeta> {
     let meta = object.meta().clone();
     Arc::new(ObjectMeta {
@@ -270,7 +271,7 @@ mod tests {
     }
 
     #[test]
-    fn lists_report_what_is_gone() {
+    fn relists_report_deleted_objects() {
         let resource = Arc::new(Resource::of::<crate::common::slim_pod::Pod>());
         let mut follower = Follower { resource, known: HashMap::new(), listing: None };
         let mut check = |events: Vec<Event<Meta>>, expect: &[(bool, bool)]| {

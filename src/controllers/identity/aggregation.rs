@@ -15,7 +15,7 @@ use crate::{
     },
 };
 
-/// The controller; it keeps nothing.
+/// The ClusterRole aggregation controller.
 pub(crate) struct Aggregation;
 
 impl Controller for Aggregation {

@@ -21,7 +21,6 @@ pub(crate) const NAME: &str = "cluster-info";
 /// The key of a signature is this prefix and the token's ID.
 const PREFIX: &str = "jws-kubeconfig-";
 
-/// The controller.
 pub(crate) struct BootstrapSigner;
 
 impl Controller for BootstrapSigner {

@@ -23,21 +23,21 @@ pub(crate) const KUBELET_CLIENT: &str = "kubernetes.io/kube-apiserver-client-kub
 pub(crate) const KUBELET_SERVING: &str = "kubernetes.io/kubelet-serving";
 pub(crate) const LEGACY: &str = "kubernetes.io/legacy-unknown";
 
-/// What a request asks for.
+/// The parsed contents of a request.
 pub(crate) struct Parsed {
     pub(crate) params: CertificateSigningRequestParams,
-    /// The subject as it was asked for, in DER.
+    /// The requested subject, in DER.
     pub(crate) subject: Vec<u8>,
     pub(crate) common_name: String,
     pub(crate) organizations: Vec<String>,
     pub(crate) dns: Vec<String>,
     pub(crate) ips: Vec<IpAddr>,
-    /// Other kinds of names: e-mail, URI.
+    /// Number of other subject alternative names: email, URI.
     pub(crate) others: usize,
     pub(crate) usages: Vec<String>,
 }
 
-/// Reads a request; the error is a text for people.
+/// Parses a request; the error is a human-readable message.
 pub(crate) fn parse(csr: &CertificateSigningRequest) -> Result<Parsed, String> {
     let (_, pem) = parse_x509_pem(&csr.spec.request.0).map_err(|e| format!("not PEM: {e}"))?;
     let (_, request) =
@@ -48,7 +48,7 @@ pub(crate) fn parse(csr: &CertificateSigningRequest) -> Result<Parsed, String> {
     let organizations = texts(subject.iter_organization().filter_map(|a| a.as_str().ok()).collect());
     let params = CertificateSigningRequestParams::from_der(&pem.contents.as_slice().into())
         .map_err(|e| format!("cannot use the request: {e}"))?;
-    // Readers differ in which one they take for the user's name.
+    // Implementations disagree on which of several common names is the user name.
     if common_names.len() > 1 {
         return Err("more than one common name".into());
     }
@@ -81,13 +81,13 @@ impl Parsed {
         self.organizations == ["system:nodes"] && self.common_name.starts_with("system:node:")
     }
 
-    /// Usages are among `allowed` and contain `required`.
+    /// Whether the usages are a subset of `allowed` and include all of `required`.
     fn used_for(&self, required: &[&str], allowed: &[&str]) -> bool {
         self.usages.iter().all(|u| allowed.contains(&u.as_str()))
             && required.iter().all(|r| self.usages.iter().any(|u| u == r))
     }
 
-    /// Why this is not a kubelet's client certificate.
+    /// Why the request is not valid for a kubelet client certificate, if it is not.
     pub(crate) fn not_kubelet_client(&self) -> Option<&'static str> {
         match () {
             () if !self.is_node() => Some(
@@ -101,7 +101,7 @@ impl Parsed {
         }
     }
 
-    /// Why this is not a kubelet's serving certificate.
+    /// Why the request is not valid for a kubelet serving certificate, if it is not.
     pub(crate) fn not_kubelet_serving(&self) -> Option<&'static str> {
         match () {
             () if !self.is_node() => Some(

@@ -34,7 +34,7 @@ fn named(name: &str, namespace: &Key) -> ObjectMeta {
     ObjectMeta { name: Some(name.into()), namespace: Some(namespace.name.clone()), ..Default::default() }
 }
 
-/// Makes the ServiceAccount `default`.
+/// Creates the ServiceAccount `default`.
 pub(crate) struct ServiceAccounts;
 
 impl Controller for ServiceAccounts {

@@ -18,10 +18,9 @@ use crate::framework::{
 pub(crate) const NAMESPACE: &str = "kube-system";
 /// The type of their Secrets.
 pub(crate) const TYPE: &str = "bootstrap.kubernetes.io/token";
-/// Longest wait: the clock may step.
+/// Maximum requeue delay, because the wall clock may jump.
 pub(crate) const RECHECK: Duration = Duration::from_secs(600);
 
-/// The controller.
 pub(crate) struct TokenCleaner;
 
 impl Controller for TokenCleaner {
@@ -53,7 +52,7 @@ impl Controller for TokenCleaner {
     }
 }
 
-/// When a token has to be deleted, if ever. A time that cannot be parsed has passed.
+/// When a token expires, if ever. An unparsable time counts as expired.
 pub(crate) fn expiration(token: &Secret) -> Option<Timestamp> {
     if token.type_.as_deref() != Some(TYPE) || token.metadata.deletion_timestamp.is_some() {
         return None;

@@ -21,7 +21,7 @@ use crate::framework::{
 
 const ACCOUNT: &str = "kubernetes.io/service-account.name";
 const ACCOUNT_UID: &str = "kubernetes.io/service-account.uid";
-/// Who issues tokens that live in Secrets; the API server compares them with their Secret.
+/// The issuer of Secret-based tokens. The API server validates such tokens against their Secret.
 const ISSUER: &str = "kubernetes/serviceaccount";
 
 /// The key that signs tokens.
@@ -37,7 +37,7 @@ impl Signer {
             let key = EncodingKey::from_rsa_pem(pem.as_bytes())?;
             return Ok(Self { key, algorithm: Algorithm::RS256 });
         };
-        // Only the algorithm of its curve can read the key.
+        // The key parses only with the algorithm that matches its curve.
         let fits = |algorithm: &Algorithm| Jwk::from_encoding_key(&key, *algorithm).is_ok();
         let algorithm = [Algorithm::ES256, Algorithm::ES384].into_iter().find(fits);
         Ok(Self { key, algorithm: algorithm.unwrap_or(Algorithm::ES256) })
@@ -48,11 +48,9 @@ impl Signer {
     }
 }
 
-/// The controller.
 pub(crate) struct Tokens {
-    /// Signs them.
     pub(crate) signer: Signer,
-    /// The CA bundle that goes with a token, as PEM.
+    /// The PEM-encoded CA bundle that is stored with each token.
     pub(crate) root_ca: Option<String>,
 }
 
@@ -90,7 +88,7 @@ impl Controller for Tokens {
     }
 }
 
-/// Takes a Secret that is gone out of the accounts that list it.
+/// Removes a deleted Secret from the ServiceAccounts that list it.
 fn forgotten(context: &Context<'_>, secret: &Key) -> Plan {
     let names = |reference: &ObjectReference| reference.name.as_deref() == Some(&secret.name);
     let lists = |a: &Arc<ServiceAccount>| a.secrets.iter().flatten().any(names);
@@ -108,7 +106,8 @@ fn annotation<'a>(secret: &'a Secret, name: &str) -> Option<&'a String> {
     secret.metadata.annotations.as_ref()?.get(name).filter(|value| !value.is_empty())
 }
 
-/// The uid of the Secret's account, if that exists. The store may not show it yet, or not any more.
+/// The UID of the Secret's ServiceAccount, if it exists. Falls back to a live read, because the store may
+/// lag.
 fn uid(context: &Context<'_>, secret: &Secret, account: Key) -> Result<Option<String>, Plan> {
     let wanted = annotation(secret, ACCOUNT_UID);
     let fits = |uid: &String| wanted.is_none_or(|wanted| wanted == uid);
@@ -126,7 +125,7 @@ fn uid(context: &Context<'_>, secret: &Secret, account: Key) -> Result<Option<St
 }
 
 impl Tokens {
-    /// Adds what is missing, and corrects the CA.
+    /// Adds the missing fields to a Secret, and updates its CA bundle.
     fn fill(&self, old: &Secret, account: &str, uid: &str) -> Plan {
         let mut new = old.clone();
         new.metadata.annotations.get_or_insert_default().insert(ACCOUNT_UID.into(), uid.into());
@@ -151,7 +150,7 @@ impl Tokens {
             });
             match self.signer.sign(&claims) {
                 Ok(token) => drop(data.insert("token".into(), ByteString(token.into_bytes()))),
-                Err(error) => tracing::error!(%error, "cannot sign a token of a service account"),
+                Err(error) => tracing::error!(%error, "cannot sign a service account token"),
             }
         }
         Plan::of((new != *old).then(|| update(&new, "")).into_iter().collect())
@@ -182,7 +181,7 @@ mod tests {
         secret
     }
 
-    /// Reconciles; `live` is the uid of the account that the API server shows.
+    /// Reconciles; `live` is the ServiceAccount's UID on the API server.
     fn run(controller: &Tokens, stores: &Stores, live: Option<&str>) -> Plan {
         let target = Target { resource: Resource::of::<ServiceAccount>(), key: Key::new("ns", "robot") };
         let meta = |uid: &str| ObjectMeta { uid: Some(uid.into()), ..Default::default() };
@@ -222,7 +221,7 @@ mod tests {
     }
 
     #[test]
-    fn a_secret_goes_with_its_account() {
+    fn a_secret_is_deleted_with_its_account() {
         let check = |extra: Value, live: Option<&str>, goes: bool| {
             let stores = Stores::default();
             load::<Secret>(&stores, secret(&extra));

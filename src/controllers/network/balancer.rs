@@ -27,15 +27,15 @@ use crate::{
     node,
 };
 
-/// The loadBalancerClass of this controller; Services without a class are its own, too.
+/// The loadBalancerClass of this controller. It also handles Services without a class.
 const CLASS: &str = "trireme.io/node";
 /// Label that excludes a node.
 const EXCLUDED: &str = "node.kubernetes.io/exclude-from-external-load-balancers";
 /// Taint of nodes that the cluster autoscaler is about to delete.
-const DOOMED: &str = "ToBeDeletedByClusterAutoscaler";
+const AUTOSCALER_TAINT: &str = "ToBeDeletedByClusterAutoscaler";
 /// Time for a new Service to get endpoints before the event UnAvailableLoadBalancer.
 const PATIENCE: Duration = Duration::from_secs(10);
-/// Ports of a node that no Service may take, with their owners.
+/// Host ports that no Service may use, each with its user.
 const HOST: &[(&str, i32, &str)] = &[
     ("TCP", 22, "SSH"),
     ("TCP", 10250, "the kubelet"),
@@ -43,7 +43,6 @@ const HOST: &[(&str, i32, &str)] = &[
     ("UDP", 4789, "the pods' network"),
 ];
 
-/// The controller.
 #[derive(Default)]
 pub(crate) struct Balancer {
     /// Last error of each Service: an event is recorded only when it changes.
@@ -57,7 +56,7 @@ impl Controller for Balancer {
 
     fn wake(&self, stores: &Stores, change: &Change) -> Vec<Key> {
         match change {
-            // Other Services may wait for its ports.
+            // Other Services may be waiting for this Service's ports.
             Change::Service(d) if d.differs(|service| (&service.spec, &service.metadata.uid)) => {
                 let mut keys = self.keys(stores);
                 keys.push(d.key());
@@ -143,11 +142,11 @@ fn protocol(port: &ServicePort) -> &str {
     port.protocol.as_deref().unwrap_or("TCP")
 }
 
-/// The address of a node, unless it is excluded or not ready. IPv4 only, as kube-proxy.
+/// The address of a node, unless it is excluded or not ready. IPv4 only, like kube-proxy.
 fn address(node: &Node) -> Option<Ipv4Addr> {
     let labels = node.metadata.labels.as_ref();
     let excluded = labels.is_some_and(|labels| labels.contains_key(EXCLUDED))
-        || node::taints(node).iter().any(|taint| taint.key == DOOMED)
+        || node::taints(node).iter().any(|taint| taint.key == AUTOSCALER_TAINT)
         || node.metadata.deletion_timestamp.is_some();
     let addresses = node.status.as_ref()?.addresses.iter().flatten().filter(|a| a.type_ == "InternalIP");
     let mut addresses = addresses.filter_map(|a| a.address.parse().ok());
@@ -197,7 +196,7 @@ fn addresses(stores: &Stores, service: &Service) -> Result<BTreeSet<Ipv4Addr>, S
     }
 }
 
-/// The conflict over a Service's port on all nodes, if there is one.
+/// Describes a conflict that makes one of the Service's ports unavailable on all nodes, if there is one.
 fn taken(stores: &Stores, service: &Service) -> Option<String> {
     let age = |service: &Service| {
         let created = service.metadata.creation_timestamp.as_ref().map(|at| at.0);

@@ -30,10 +30,10 @@ use crate::{
 /// The label of objects that belong to a Service without a cluster IP.
 pub(crate) const HEADLESS: &str = "service.kubernetes.io/headless";
 
-/// The label that says who looks after a slice.
+/// The label that names the controller that manages a slice.
 const MANAGED_BY: &str = "endpointslice.kubernetes.io/managed-by";
 
-/// The Service of a slice that `manager` looks after.
+/// The Service of a slice, if `manager` manages the slice.
 fn service_of(slice: &EndpointSlice, manager: &str) -> Option<Key> {
     let labels = slice.metadata.labels.as_ref()?;
     let service =
@@ -41,7 +41,7 @@ fn service_of(slice: &EndpointSlice, manager: &str) -> Option<Key> {
     Some(Key::new(slice.metadata.namespace.as_deref().unwrap_or_default(), service))
 }
 
-/// The slices of a Service that `manager` looks after.
+/// The slices of a Service that `manager` manages.
 fn slices_of(stores: &Stores, service: &Key, manager: &str) -> Vec<EndpointSlice> {
     let all = stores.slices.by(Index::Service, &service.to_string());
     let is_ours =
@@ -49,7 +49,7 @@ fn slices_of(stores: &Stores, service: &Key, manager: &str) -> Vec<EndpointSlice
     all.into_iter().filter(is_ours).map(|s| (*s).clone()).collect()
 }
 
-/// A port as a pod serves it.
+/// A Service port, resolved to a pod's target port.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Port {
     pub(crate) name: String,
@@ -70,7 +70,7 @@ pub(crate) fn is_headless(spec: &ServiceSpec) -> bool {
     spec.cluster_ip.as_deref() == Some("None")
 }
 
-/// Pods that the Service selects and that have an address and a life.
+/// The pods that the Service selects, that have an IP address and that are not in a terminal phase.
 pub(crate) fn selected(stores: &Stores, service: &Service, spec: &ServiceSpec) -> Vec<Arc<Pod>> {
     let Some(selector) = spec.selector.as_ref() else { return Vec::new() };
     let namespace = service.metadata.namespace.as_deref().unwrap_or_default();
@@ -91,7 +91,7 @@ pub(crate) fn addresses(pod: &Pod) -> Vec<IpAddr> {
     found
 }
 
-/// The Service's ports as this pod serves them; ports it does not have are left out.
+/// The Service's ports, resolved for this pod. Named ports that the pod lacks are omitted.
 pub(crate) fn ports(spec: &ServiceSpec, pod: &Pod) -> Vec<Port> {
     let mut found: Vec<Port> = spec.ports.iter().flatten().filter_map(|p| port(p, pod)).collect();
     found.sort();
@@ -122,14 +122,14 @@ fn named(pod: &Pod, name: &str, protocol: &str) -> Option<i32> {
         .next()
 }
 
-/// A pod's name in DNS, if the Service is the one that its subdomain names.
+/// A pod's DNS hostname, if its `subdomain` is the Service's name.
 pub(crate) fn hostname(service: &Service, pod: &Pod) -> Option<String> {
     let spec = pod.spec.as_ref()?;
     let hostname = spec.hostname.clone().filter(|h| !h.is_empty())?;
     (spec.subdomain.as_deref() == service.metadata.name.as_ref()).then_some(hostname)
 }
 
-/// Services that a changed pod stands behind, or stood.
+/// The Services that select a changed pod, before or after the change.
 pub(crate) fn services_of(stores: &Stores, delta: &Delta<Pod>) -> Vec<Key> {
     if delta.old.as_deref().zip(delta.new.as_deref()).is_some_and(|(a, b)| shows_the_same(a, b)) {
         return Vec::new();
@@ -143,7 +143,7 @@ pub(crate) fn services_of(stores: &Stores, delta: &Delta<Pod>) -> Vec<Key> {
     services.iter().filter(|s| wants(s)).map(|s| Key::of_meta(&s.metadata)).collect()
 }
 
-/// Whether two states of a pod are the same to everybody who uses it as an endpoint.
+/// Whether two versions of a pod produce the same endpoint.
 fn shows_the_same(a: &Pod, b: &Pod) -> bool {
     let view = |p: &Pod| {
         let spec = p.spec.as_ref();
@@ -159,7 +159,7 @@ fn shows_the_same(a: &Pod, b: &Pod) -> bool {
     a.labels() == b.labels() && a.metadata.uid == b.metadata.uid && view(a) == view(b)
 }
 
-/// Labels that the Service's own labels must not overwrite.
+/// The Service's labels to copy to its endpoints, without those that the controllers set themselves.
 pub(crate) fn service_labels(service: &Service) -> select::Labels {
     let mut labels = service.metadata.labels.clone().unwrap_or_default();
     labels.retain(|key, _| !key.starts_with("endpointslice.kubernetes.io/") && key != HEADLESS);

@@ -25,10 +25,11 @@ use crate::{
     },
 };
 
-/// The condition of a pod that is about to be deleted for a reason of its surroundings.
+/// The condition of a pod that is about to be deleted because of a disruption.
 pub(super) const DISRUPTION: &str = "DisruptionTarget";
 
-/// The controller; by pod uid, how long the taints had been there at which uptime, when the eviction became pending.
+/// The controller, with the pending evictions by pod UID: the age of the taints and the uptime when each was
+/// first seen.
 #[derive(Default)]
 pub(crate) struct Eviction {
     pending: Mutex<HashMap<String, (Duration, Duration)>>,
@@ -108,7 +109,7 @@ fn age(taints: &[&Taint], now: Timestamp) -> Duration {
     added.map(|added| elapsed(added, now)).unwrap_or_default()
 }
 
-/// For how long a pod with these tolerations bears all the taints; `None` is for ever.
+/// How long the tolerations tolerate all the taints; `None` means forever.
 fn bearing(taints: &[&Taint], tolerations: &[Toleration]) -> Option<Duration> {
     let mut least: Option<Duration> = None;
     for taint in taints {
@@ -136,7 +137,8 @@ fn evict(pod: &Pod, key: &Key, now: Timestamp) -> Vec<Action> {
     ]
 }
 
-/// Says in a pod's status why it is about to be deleted; `phase` where it will never be reported again.
+/// Sets a pod's DisruptionTarget condition. `phase` is given if no kubelet will report the pod's status
+/// again.
 pub(super) fn disrupted(
     pod: &Pod,
     reason: &str,
@@ -154,7 +156,7 @@ pub(super) fn disrupted(
     say(pod, condition, phase, now)
 }
 
-/// Puts a condition that begins now into a pod's status.
+/// A status patch that sets a condition, with `now` as its transition time.
 pub(super) fn say(pod: &Pod, mut condition: PodCondition, phase: Option<&str>, now: Timestamp) -> Action {
     condition.last_transition_time = Some(Time(now));
     let mut conditions = pod.conditions();
@@ -200,7 +202,7 @@ mod tests {
     }
 
     #[test]
-    fn who_goes_when() {
+    fn eviction_times() {
         let check = |taints: Value, tolerations: Value, now: &str, goes: bool, again: Option<u64>| {
             let plan = run(&Eviction::default(), &world(&taints, &tolerations), now);
             let deletes = plan.actions.iter().any(|a| matches!(a, Action::Delete { .. }));
@@ -232,7 +234,7 @@ mod tests {
     }
 
     #[test]
-    fn a_taint_that_goes_in_time_cancels() {
+    fn removing_the_taint_cancels_the_eviction() {
         let controller = Eviction::default();
         let stores = world(&unreachable(), &tolerating(Some(5)));
         assert!(run(&controller, &stores, "2026-01-01T12:00:01Z").requeue.is_some());

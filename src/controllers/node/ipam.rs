@@ -21,14 +21,14 @@ use crate::framework::{
     store::{Change, Stores},
 };
 
-/// The controller, and the ranges that it gave to nodes and has not yet seen there.
+/// The controller, with the CIDRs that it has allocated but not yet observed on their nodes.
 pub(crate) struct Ipam {
     cluster: Vec<(IpNet, u8)>,
     given: Mutex<HashMap<String, Vec<IpNet>>>,
 }
 
 impl Ipam {
-    /// Ranges of a size each, from the cluster's; one of each family at most.
+    /// `cluster` holds the cluster CIDRs, at most one per IP family, each with the node mask size.
     #[must_use]
     pub(crate) fn new(cluster: Vec<(IpNet, u8)>) -> Self {
         Self { cluster, given: Mutex::default() }
@@ -99,7 +99,7 @@ fn overlap(a: &IpNet, b: &IpNet) -> bool {
     a.contains(&b.network()) || b.contains(&a.network())
 }
 
-/// The first free range of every family; `None` when one has none left.
+/// The first free CIDR of each IP family; `None` if a family is exhausted.
 fn choose(cluster: &[(IpNet, u8)], taken: &[IpNet]) -> Option<Vec<IpNet>> {
     cluster.iter().map(|(net, size)| first_free(net, *size, taken)).collect()
 }
@@ -109,8 +109,8 @@ fn first_free(net: &IpNet, size: u8, taken: &[IpNet]) -> Option<IpNet> {
     let step = 1_u128.checked_shl(u32::from(bits - size))?;
     let count = 1_u128.checked_shl(u32::from(size.checked_sub(net.prefix_len())?))?;
     let start = number(net.network());
-    // A taken range rules out at most a handful of candidates, so this ends after `taken.len() + 1` tries unless
-    // ranges of other sizes were given by hand.
+    // Each allocated CIDR rules out one candidate, so this ends after `taken.len() + 1` tries unless larger
+    // CIDRs were assigned manually.
     (0..count).find_map(|i| {
         let candidate = IpNet::new(address(net.addr().is_ipv4(), start + i * step), size).ok()?;
         (!taken.iter().any(|t| overlap(t, &candidate))).then_some(candidate)

@@ -22,7 +22,7 @@ fn inventory(query: &Query, objects: &[Object]) -> Inventory {
     Inventory::Used(sum)
 }
 
-/// Answers a question; `there` has the objects by resource.
+/// Answers a question; `there` holds the existing objects by resource.
 fn answer(question: Question, there: &[(&str, Vec<Object>)]) -> (Question, Answer) {
     let answer = match &question {
         Question::Discover => Answer::Resources(
@@ -58,7 +58,7 @@ fn decide(controller: &ResourceQuotas, stores: &Stores, key: &Key, there: &[(&st
 }
 
 #[test]
-fn what_is_used_is_counted() {
+fn usage_is_counted() {
     let check = |hard: Value, there: &[(&str, Vec<Object>)], expect: Value| {
         let stores = Stores::default();
         let key = quota(&stores, hard.clone(), json!({}));
@@ -97,7 +97,7 @@ fn failed_discovery_frees_no_quota() {
 }
 
 #[test]
-fn what_is_right_is_left_alone() {
+fn a_current_status_is_not_rewritten() {
     let (stores, controller) = (Stores::default(), ResourceQuotas::new(Duration::from_secs(300)));
     let hard = json!({"secrets": "5"});
     let key = quota(&stores, hard.clone(), json!({"hard": hard, "used": {"secrets": "3"}}));
@@ -109,7 +109,7 @@ fn what_is_right_is_left_alone() {
 }
 
 #[test]
-fn who_is_woken() {
+fn changes_that_enqueue_a_quota() {
     let stores = Stores::default();
     let hard = json!({"pods": "5"});
     let key = quota(&stores, hard.clone(), json!({"hard": hard, "used": {"pods": "0"}}));

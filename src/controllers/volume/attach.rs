@@ -32,26 +32,26 @@ use crate::{
     node::{OUT_OF_SERVICE, ready, taints},
 };
 
-/// After this long, a node that does not answer is taken to be dead.
-const MOST_WAIT: Duration = Duration::from_secs(6 * 60);
+/// After this time, a volume is force-detached from a node that is not ready.
+const FORCE_DETACH_TIMEOUT: Duration = Duration::from_secs(6 * 60);
 const FAILED: &str = "FailedAttachVolume";
 
-/// The controller. A key is a volume's, so that one place decides where it is attached.
+/// The controller. Keys are volumes, so that one reconcile decides all attachments of a volume.
 pub(crate) struct Attacher {
-    /// Whether a volume is detached from a node that is taken to be dead.
+    /// Whether volumes are force-detached from unready nodes after the timeout.
     forces: bool,
-    /// The uptime since when a volume is wanted on a node no more, by the attachment's name.
+    /// The uptime at which each attachment became unneeded, by the attachment's name.
     unwanted: Mutex<HashMap<String, Duration>>,
-    /// Pods that were told that another node has their volume, by uid.
+    /// The pods that have received a Multi-Attach event, by UID, with the volume.
     told: Mutex<HashMap<String, Key>>,
 }
 
-/// A volume that is to be attached where pods need it.
+/// A volume that requires attachment.
 struct Disk<'a> {
     name: &'a str,
     source: &'a CSIPersistentVolumeSource,
     is_shared: bool,
-    /// Nodes with pods that need it.
+    /// The pods that need the volume, by node.
     pods: BTreeMap<String, Vec<Arc<Pod>>>,
 }
 
@@ -153,7 +153,7 @@ fn is_out_of_service(node: &Node) -> bool {
     taints(node).iter().any(|taint| taint.key == OUT_OF_SERVICE)
 }
 
-/// The volume, if its driver wants volumes attached.
+/// The volume, if its CSI driver requires attachment.
 fn disk<'a>(stores: &Stores, volume: &'a PersistentVolume) -> Option<Disk<'a>> {
     let source = source(volume)?;
     if !attaches(stores.csi_drivers.named("", &source.driver).as_deref()) {
@@ -174,7 +174,8 @@ fn disk<'a>(stores: &Stores, volume: &'a PersistentVolume) -> Option<Disk<'a>> {
     Some(Disk { name: volume.metadata.name.as_deref()?, source, is_shared, pods })
 }
 
-/// Replaces the volumes that a node is told that it may use, if nobody has changed its status since.
+/// Adds the volume to the node's `status.volumesAttached` or removes it, with the node's resourceVersion as a
+/// precondition.
 fn tell(node: &Node, volume: &str, has: bool) -> Option<Action> {
     let known = node.status.iter().flat_map(|status| status.volumes_attached.iter().flatten());
     let mut all: Vec<_> = known.filter(|one| one.name != volume).map(|one| json!(one)).collect();
@@ -195,7 +196,8 @@ fn tell_all(pods: &[Arc<Pod>], severity: Severity, reason: &'static str, text: &
     pods.iter().map(|pod| event(&**pod, severity, reason, text.to_owned())).collect()
 }
 
-/// Lets the node use the volume as soon as it is attached; tells its pods how that went.
+/// Lists the volume in the node's status once it is attached, and records success or failure as events on the
+/// pods.
 fn attached(
     stores: &Stores,
     disk: &Disk<'_>,
@@ -229,7 +231,7 @@ impl Attacher {
         guard(&self.unwanted)
     }
 
-    /// Orders what is missing, where it can be had.
+    /// Creates the missing VolumeAttachments, unless a single-node volume is attached elsewhere.
     fn attach(&self, key: &Key, disk: &Disk<'_>, known: &[Arc<VolumeAttachment>], plan: &mut Plan) {
         let mut taken: Vec<&str> = known.iter().map(|one| one.spec.node_name.as_str()).collect();
         let mut told = guard(&self.told);
@@ -269,7 +271,7 @@ impl Attacher {
         }
     }
 
-    /// Takes the order back as soon as the node does without the volume.
+    /// Deletes a VolumeAttachment once the node no longer uses the volume.
     fn detach(
         &self,
         context: &Context<'_>,
@@ -282,17 +284,17 @@ impl Attacher {
             let ours = attachment_name(&source.driver, &source.volume_handle, node);
             (csi_volume(&source.driver, &source.volume_handle), ours)
         });
-        // A VolumeAttachment of another name belongs to whoever made it.
+        // A VolumeAttachment with another name was not created by this controller.
         let is_ours = unique.as_ref().map_or(name.starts_with("csi-"), |(_, ours)| ours == name);
         if !is_ours || attachment.metadata.deletion_timestamp.is_some() {
             self.unwanted().remove(name);
             return;
         }
         let since = *self.unwanted().entry(name.to_owned()).or_insert(context.uptime);
-        let left = MOST_WAIT.saturating_sub(context.uptime.saturating_sub(since));
+        let left = FORCE_DETACH_TIMEOUT.saturating_sub(context.uptime.saturating_sub(since));
         let node = context.stores.nodes.named("", node);
         if node.is_none() && !left.is_zero() {
-            // A machine whose Node was deleted may live, and have the volume mounted still.
+            // A machine whose Node was deleted may still be running with the volume mounted.
             return plan.requeue_in(left);
         }
         if let Some((node, (unique, _))) = node.as_deref().zip(unique.as_ref()) {

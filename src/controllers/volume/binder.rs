@@ -13,7 +13,6 @@ use crate::framework::{
     store::{Change, Delta, Index, Stores},
 };
 
-/// The controller.
 pub(crate) struct Binder {
     /// `--enable-dynamic-provisioning`.
     pub(crate) provisions: bool,
@@ -47,7 +46,7 @@ impl Controller for Binder {
     }
 }
 
-/// The claim, and the volumes that it has, wants, or is promised.
+/// The claim, the volume that it names, and the volumes whose `claimRef` names it.
 fn of_claim(stores: &Stores, delta: &Delta<PersistentVolumeClaim>) -> Vec<Key> {
     let key = delta.key();
     let named = delta.both().filter_map(|claim| volume_name(claim)).map(|name| Key::new("", name));
@@ -58,7 +57,8 @@ fn of_claim(stores: &Stores, delta: &Delta<PersistentVolumeClaim>) -> Vec<Key> {
     keys
 }
 
-/// The volume, the claims that it is for, and if it is for none, those that wait for one like it.
+/// The volume and the claims in its `claimRef`; for an unclaimed volume, also the pending claims of its
+/// class.
 fn of_volume(stores: &Stores, delta: &Delta<PersistentVolume>) -> Vec<Key> {
     let mut keys = vec![delta.key()];
     for claim in delta.both().filter_map(|volume| claim_of(volume)) {
@@ -77,14 +77,15 @@ fn of_volume(stores: &Stores, delta: &Delta<PersistentVolume>) -> Vec<Key> {
     keys
 }
 
-/// Claims without a volume, some of them.
+/// The unbound claims for which `wanted` is true.
 fn waiting(stores: &Stores, wanted: impl Fn(&PersistentVolumeClaim) -> bool) -> Vec<Key> {
     let all = stores.pvcs.all();
     let waits = all.iter().filter(|claim| !is_bound(claim) && wanted(claim));
     waits.map(|claim| Key::of_meta(&claim.metadata)).collect()
 }
 
-/// Volumes on a node that wait for it to delete their data, and claims that are to get one there.
+/// The released volumes on a node, whose data it must delete, and the pending claims for which it is the
+/// selected node.
 fn on_node(stores: &Stores, delta: &Delta<Node>) -> Vec<Key> {
     let node = delta.latest();
     let hosts = provision::hostname(node);

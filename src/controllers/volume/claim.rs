@@ -23,7 +23,7 @@ use crate::framework::{
     store::{Index, Stores},
 };
 
-/// Decides what a claim needs.
+/// Plans the next step for a claim.
 pub(super) fn reconcile(context: &Context<'_>, claim: &PersistentVolumeClaim, provisions: bool) -> Plan {
     if annotation(&claim.metadata, BIND_COMPLETED).is_some() {
         return bound(context, claim);
@@ -50,7 +50,7 @@ fn told(
     Plan::of(vec![event(claim, severity, reason, text.into())])
 }
 
-/// A claim that has its volume.
+/// Reconciles a claim whose binding has completed.
 fn bound(context: &Context<'_>, claim: &PersistentVolumeClaim) -> Plan {
     let Some(name) = volume_name(claim) else {
         let text = "Bound claim has lost reference to PersistentVolume. Data on the volume is lost!";
@@ -65,7 +65,7 @@ fn bound(context: &Context<'_>, claim: &PersistentVolumeClaim) -> Plan {
                 let text = "Bound claim has lost its PersistentVolume. Data on the volume is lost!";
                 lost(claim, "ClaimLost", text)
             }
-            // It is there, and its change will come.
+            // The volume may exist but not be cached yet; its watch event will requeue the claim.
             Some(_) => Plan::none(),
         };
     };
@@ -86,7 +86,7 @@ fn lost(claim: &PersistentVolumeClaim, reason: &'static str, text: &str) -> Plan
     Plan::of(vec![update(&new, "status"), event(claim, Severity::Warning, reason, text.into())])
 }
 
-/// A claim that asks for a certain volume.
+/// Reconciles an unbound claim that names a volume.
 fn wanted(stores: &Stores, claim: &PersistentVolumeClaim, name: &str) -> Plan {
     let Some(volume) = stores.pvs.named("", name) else { return Plan::none() };
     match claim_of(&volume) {
@@ -109,8 +109,8 @@ fn class(stores: &Stores, claim: &PersistentVolumeClaim) -> Option<Arc<StorageCl
     stores.storage_classes.named("", class_of_claim(claim))
 }
 
-/// The volume that was promised to the claim, or the smallest that suits it. If the class waits for the first pod, the
-/// scheduler promises one.
+/// The volume that is pre-bound to the claim, or else the smallest matching one. With `WaitForFirstConsumer`,
+/// only the scheduler selects a volume, by pre-binding it.
 fn find(stores: &Stores, claim: &PersistentVolumeClaim) -> Option<Arc<PersistentVolume>> {
     let promised = stores.pvs.by(Index::Claim, &Key::of_meta(&claim.metadata).to_string());
     let fits = |volume: &&Arc<PersistentVolume>| {
@@ -127,7 +127,7 @@ fn find(stores: &Stores, claim: &PersistentVolumeClaim) -> Option<Arc<Persistent
     smallest(stores.pvs.by(Index::Claim, "").iter(), claim).cloned()
 }
 
-/// The next step to bind both.
+/// The next step in binding the claim and the volume to each other.
 fn bind(claim: &PersistentVolumeClaim, volume: &PersistentVolume) -> Plan {
     let known = claim_of(volume).and_then(|r| r.uid.as_deref()).is_some_and(|uid| !uid.is_empty());
     if !known {
@@ -154,11 +154,12 @@ fn bind(claim: &PersistentVolumeClaim, volume: &PersistentVolume) -> Plan {
 }
 
 fn mark(meta: &mut k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta, key: &str, value: &str) {
-    // Who set it first had a reason for the value.
+    // An existing value is kept: its writer set it deliberately.
     meta.annotations.get_or_insert_default().entry(key.into()).or_insert_with(|| value.into());
 }
 
-/// A claim's status with what its volume gives; `None` if it says so. How large a bound claim is, others change, too.
+/// The claim with the status Bound and the volume's properties; `None` if it is already bound. A bound
+/// claim's capacity is not reset, because resizers change it.
 fn holds(claim: &PersistentVolumeClaim, volume: &PersistentVolume) -> Option<PersistentVolumeClaim> {
     let old = claim.status.as_ref();
     if old.is_some_and(|s| s.phase.as_deref() == Some("Bound") && s.capacity.is_some()) {
@@ -173,7 +174,7 @@ fn holds(claim: &PersistentVolumeClaim, volume: &PersistentVolume) -> Option<Per
     Some(new)
 }
 
-/// No volume suits the claim: its class says what to do.
+/// Handles a claim without a matching volume, according to its StorageClass.
 fn without(context: &Context<'_>, claim: &PersistentVolumeClaim) -> Plan {
     let name = class_of_claim(claim);
     if name.is_empty() {
@@ -190,7 +191,7 @@ fn without(context: &Context<'_>, claim: &PersistentVolumeClaim) -> Plan {
     provision::provision(context, claim, &class)
 }
 
-/// A claim that left the class to the cluster gets the default one as soon as there is one.
+/// A claim without `storageClassName` gets the default class as soon as there is one.
 fn without_class(stores: &Stores, claim: &PersistentVolumeClaim) -> Plan {
     if let (None, Some(class)) = (named_class(claim), default_class(stores)) {
         let mut new = claim.clone();
@@ -201,7 +202,7 @@ fn without_class(stores: &Stores, claim: &PersistentVolumeClaim) -> Plan {
     told(claim, Severity::Normal, "FailedBinding", text)
 }
 
-/// The youngest of those that say that they are it.
+/// The newest StorageClass that is marked as the default.
 fn default_class(stores: &Stores) -> Option<Arc<StorageClass>> {
     let all = stores.storage_classes.all().into_iter();
     let default = all.filter(|class| annotation(&class.metadata, DEFAULT_CLASS) == Some("true"));

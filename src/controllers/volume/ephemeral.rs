@@ -18,7 +18,6 @@ use crate::{
     },
 };
 
-/// The controller; it keeps nothing.
 pub(crate) struct Ephemeral;
 
 impl Controller for Ephemeral {
@@ -29,7 +28,7 @@ impl Controller for Ephemeral {
     fn wake(&self, _: &Stores, change: &Change) -> Vec<Key> {
         match change {
             Change::Pod(d) if d.new.as_ref().is_some_and(|pod| wants_any(pod)) => vec![d.key()],
-            // It comes back as long as its pod is there.
+            // A deleted claim is recreated as long as its pod exists.
             Change::PersistentVolumeClaim(d) if d.new.is_none() => {
                 let pod = d.old.as_ref().and_then(|claim| owner_name(&claim.metadata, "Pod"));
                 pod.map(|name| Key::new(d.key().namespace, name)).into_iter().collect()
@@ -48,7 +47,7 @@ impl Controller for Ephemeral {
     }
 }
 
-/// Names and templates of the claims that a pod needs made.
+/// Names and templates of the claims for a pod's ephemeral volumes.
 fn wanted(pod: &Pod) -> impl Iterator<Item = (String, &PersistentVolumeClaimTemplate)> {
     let own = pod.metadata.name.as_deref().unwrap_or_default();
     let volumes = pod.spec.iter().flat_map(|s| s.volumes.iter().flatten());

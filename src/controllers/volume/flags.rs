@@ -4,26 +4,26 @@ use std::time::Duration;
 
 use clap::ArgAction;
 
-/// See `kube-controller-manager --help`.
+/// Volume controller flags, named as upstream.
 #[derive(clap::Args, Debug, Clone)]
 pub struct VolumeFlags {
-    /// Whether claims get volumes made for them, as their StorageClass says.
+    /// Enable dynamic provisioning of PersistentVolumes according to a claim's StorageClass.
     #[arg(long, default_value_t = true, num_args = 0..=1, default_missing_value = "true", require_equals = true, action = ArgAction::Set)]
     pub enable_dynamic_provisioning: bool,
-    /// Pods with generic ephemeral volumes worked on at a time.
+    /// Number of pods with generic ephemeral volumes that are synced concurrently.
     #[arg(long, default_value_t = 5)]
     pub concurrent_ephemeralvolume_syncs: usize,
-    /// Accepted for compatibility: claims and volumes are looked at when something changes.
+    /// Accepted for compatibility; has no effect. Claims and volumes are synced on changes, not periodically.
     #[arg(long, default_value = "15s", value_parser = serve::flags::duration)]
     pub pvclaimbinder_sync_period: Duration,
-    /// Whether a volume stays attached to a node that is not healthy for as long as it may be mounted there. Otherwise it is
-    /// detached after six minutes.
+    /// Never force-detach a volume that may still be mounted on an unhealthy node. By default such a volume
+    /// is detached after six minutes.
     #[arg(long, default_value_t = false, num_args = 0..=1, default_missing_value = "true", require_equals = true, action = ArgAction::Set)]
     pub disable_force_detach_on_timeout: bool,
-    /// Accepted for compatibility: attachments are looked at when something changes.
+    /// Accepted for compatibility; has no effect. Attachments are synced on changes, not periodically.
     #[arg(long, default_value = "1m", value_parser = serve::flags::duration)]
     pub attach_detach_reconcile_sync_period: Duration,
-    /// Accepted for compatibility, as the period.
+    /// Accepted for compatibility; has no effect.
     #[arg(long, default_value_t = false, num_args = 0..=1, default_missing_value = "true", require_equals = true, action = ArgAction::Set)]
     pub disable_attach_detach_reconcile_sync: bool,
 }

@@ -17,10 +17,10 @@ use crate::{
 
 const CLAIM: &str = "kubernetes.io/pvc-protection";
 const VOLUME: &str = "kubernetes.io/pv-protection";
-/// How soon to look again when the picture of the pods was behind.
+/// Retry delay when the pod cache is behind the API server.
 const AGAIN: Duration = Duration::from_millis(200);
 
-/// The finalizer that the object lacks, or has to lose.
+/// The update that adds the finalizer, or removes it from a terminating object that is no longer in use.
 fn next<K: Watched>(object: &K, finalizer: &str, is_free: impl FnOnce() -> bool) -> Option<Action> {
     let has = has_finalizer(object, finalizer);
     let leaves = object.metadata().deletion_timestamp.is_some();
@@ -80,7 +80,7 @@ impl Controller for Claims {
     }
 }
 
-/// The claims of a pod that are to go.
+/// The pod's claims that are terminating.
 fn leaving(stores: &Stores, pod: &Pod) -> Vec<Key> {
     let namespace = pod.metadata.namespace.as_deref().unwrap_or_default();
     let keys = pod.claimed().into_iter().map(|claim| Key::new(namespace, claim.name));
@@ -88,12 +88,12 @@ fn leaving(stores: &Stores, pod: &Pod) -> Vec<Key> {
     keys.filter(goes).collect()
 }
 
-/// A pod without a node gets none as long as its claim is being deleted.
+/// Only scheduled pods count: a pending pod is not scheduled while its claim is being deleted.
 fn is_used(stores: &Stores, claim: &Key) -> bool {
     stores.pods.by(Index::Claim, &claim.to_string()).iter().any(|pod| pods::node(pod).is_some())
 }
 
-/// Whether this process has seen every pod of the namespace as the API server has it now.
+/// Whether the cache has the current version of every pod that a live list of the namespace returns.
 fn knows_all_pods(context: &Context<'_>, namespace: &str) -> Result<bool, Plan> {
     let question = Question::List { resource: Resource::of::<Pod>(), namespace: namespace.into() };
     match context.answers.get(&question) {

@@ -22,13 +22,13 @@ use crate::framework::controller::{
     update,
 };
 
-/// By these annotations of a claim, external provisioners know what is theirs.
+/// The claim annotations that name the responsible external provisioner.
 const PROVISIONER: [&str; 2] =
     ["volume.kubernetes.io/storage-provisioner", "volume.beta.kubernetes.io/storage-provisioner"];
 /// Retry delay for a claim that is larger than every disk: a node with a larger one may join.
 const RETRY: Duration = Duration::from_secs(60);
 
-/// Has a volume made for a claim.
+/// Provisions a volume for a claim.
 pub(super) fn provision(context: &Context<'_>, claim: &PersistentVolumeClaim, class: &StorageClass) -> Plan {
     match class.provisioner.as_str() {
         LOCAL_PROVISIONER => local(context, claim, class),
@@ -43,7 +43,7 @@ fn failed(claim: &PersistentVolumeClaim, text: String) -> Plan {
     Plan::of(vec![event(claim, Severity::Warning, "ProvisioningFailed", text)])
 }
 
-/// Tells an external provisioner that it is its turn.
+/// Hands a claim to an external provisioner by annotating it.
 fn external(claim: &PersistentVolumeClaim, provisioner: &str) -> Plan {
     let mut new = claim.clone();
     let annotations = new.metadata.annotations.get_or_insert_default();
@@ -63,32 +63,29 @@ fn external(claim: &PersistentVolumeClaim, provisioner: &str) -> Plan {
     plan
 }
 
-/// What a folder on one node's disk cannot be.
+/// Why a directory on one node's disk cannot satisfy the claim, if it cannot.
 fn refusal(claim: &PersistentVolumeClaim, class: &StorageClass) -> Option<String> {
     let spec = claim.spec.as_ref()?;
     let modes = spec.access_modes.as_deref().unwrap_or_default();
     let shared = modes.iter().find(|mode| !matches!(mode.as_str(), "ReadWriteOnce" | "ReadWriteOncePod"));
     if let Some(mode) = shared {
-        return Some(format!("access mode {mode}: only ReadWriteOnce and ReadWriteOncePod are possible"));
+        return Some(format!("access mode {mode}: only ReadWriteOnce and ReadWriteOncePod are supported"));
     }
     let name = class.metadata.name.as_deref().unwrap_or_default();
     let checks = [
         (
             spec.volume_mode.as_deref() == Some("Block"),
-            "volumeMode Block: only Filesystem is possible".into(),
+            "volumeMode Block: only Filesystem is supported".into(),
         ),
-        (
-            spec.selector.is_some(),
-            "the claim has a selector, which only volumes that exist can satisfy".into(),
-        ),
-        (spec.data_source_ref.is_some(), "a new volume is empty, and the claim has a dataSource".into()),
+        (spec.selector.is_some(), "the claim has a selector, which only existing volumes can satisfy".into()),
+        (spec.data_source_ref.is_some(), "the claim has a dataSource, which is not supported".into()),
         (
             class.parameters.as_ref().is_some_and(|p| !p.is_empty()),
-            format!("StorageClass {name:?} has parameters, and there are none"),
+            format!("StorageClass {name:?} has parameters, which are not supported"),
         ),
         (
             class.mount_options.as_ref().is_some_and(|o| !o.is_empty()),
-            format!("StorageClass {name:?} has mountOptions, which a folder cannot have"),
+            format!("StorageClass {name:?} has mountOptions, which are not supported"),
         ),
     ];
     checks.into_iter().find(|(applies, _)| *applies).map(|(_, text)| text)
@@ -124,8 +121,8 @@ fn local(context: &Context<'_>, claim: &PersistentVolumeClaim, class: &StorageCl
     Plan::of(vec![Action::Create { resource, object, announce: Some(announce), exists_ok: true }])
 }
 
-/// The selected node stays unless another one has a disk that is large enough: scheduler and binder would pass the
-/// claim back and forth for ever.
+/// Handles a claim that is larger than its node's disk. The selected node is kept unless another node's disk
+/// is large enough; otherwise scheduler and binder would pass the claim back and forth forever.
 fn too_large(context: &Context<'_>, claim: &PersistentVolumeClaim, node: &str, size: Quantity) -> Plan {
     let (class, wanted) = (class_of_claim(claim), requested(claim));
     let text = format!(
@@ -183,12 +180,12 @@ fn volume(claim: &PersistentVolumeClaim, class: &StorageClass, host: &str) -> se
     })
 }
 
-/// The label by which local volumes name a node.
+/// The node's `kubernetes.io/hostname` label, by which local volumes refer to it.
 pub(super) fn hostname(node: &Node) -> Option<&str> {
     node.metadata.labels.as_ref()?.get(HOSTNAME).map(String::as_str)
 }
 
-/// The value of that label for the node that a local volume is on.
+/// The hostname label of the node that a local volume is on.
 pub(super) fn host_of(volume: &PersistentVolume) -> Option<&str> {
     let required = volume.spec.as_ref()?.node_affinity.as_ref()?.required.as_ref()?;
     let requirements = required.node_selector_terms.iter().flat_map(|t| t.match_expressions.iter().flatten());

@@ -24,12 +24,12 @@ use crate::{
     node::ready,
 };
 
-/// How soon to ask again for a claim that could not be asked for, or that this process has not seen yet.
+/// Retry delay when the live read of a claim failed, or the claim is not cached yet.
 const AGAIN: Duration = Duration::from_secs(1);
 
 const FAILED: &str = "VolumeFailedDelete";
 
-/// Decides what a volume needs.
+/// Plans the next step for a volume.
 pub(super) fn reconcile(context: &Context<'_>, volume: &PersistentVolume) -> Plan {
     if let Some(action) = deleter(volume) {
         return Plan::of(vec![action]);
@@ -47,7 +47,7 @@ pub(super) fn reconcile(context: &Context<'_>, volume: &PersistentVolume) -> Pla
     }
 }
 
-/// Whether what the volume stands for is deleted with it.
+/// Whether this controller deletes the volume's storage: a local volume with the reclaim policy Delete.
 fn is_ours_to_delete(volume: &PersistentVolume) -> bool {
     annotation(&volume.metadata, PROVISIONED_BY) == Some(LOCAL_PROVISIONER) && policy(volume) == "Delete"
 }
@@ -57,7 +57,7 @@ fn policy(volume: &PersistentVolume) -> &str {
     policy.unwrap_or("Retain")
 }
 
-/// The finalizer follows the policy, which people may change.
+/// Keeps the finalizer in line with the reclaim policy, which users may change.
 fn deleter(volume: &PersistentVolume) -> Option<Action> {
     let has = has_finalizer(volume, DELETER);
     let wanted = is_ours_to_delete(volume);
@@ -73,11 +73,12 @@ fn unclaimed(context: &Context<'_>, volume: &PersistentVolume) -> Plan {
     maybe(in_phase(volume, "Available", None))
 }
 
-/// The claim exists: it has this volume, will have it, or has another one.
+/// Handles a volume whose claim exists: the claim is bound to this volume, not yet bound, or bound to another
+/// one.
 fn claimed(context: &Context<'_>, volume: &PersistentVolume, claim: &PersistentVolumeClaim) -> Plan {
     match volume_name(claim) {
         Some(name) if Some(name) == volume.metadata.name.as_deref() => maybe(in_phase(volume, "Bound", None)),
-        // The claim's own pass binds both.
+        // Reconciling the claim completes the binding.
         None => Plan::none(),
         Some(_) if annotation(&volume.metadata, PROVISIONED_BY).is_some() && policy(volume) == "Delete" => {
             released(context, volume)
@@ -86,7 +87,8 @@ fn claimed(context: &Context<'_>, volume: &PersistentVolume, claim: &PersistentV
     }
 }
 
-/// Takes back that a volume is for a claim; who asked for it by name keeps the name.
+/// Unbinds a volume. If a user pre-bound it, the claim's name stays in `claimRef` and only the UID is
+/// cleared.
 fn freed(volume: &PersistentVolume) -> Action {
     let mut new = volume.clone();
     let by_us = new.metadata.annotations.as_mut().and_then(|a| a.remove(BOUND_BY_CONTROLLER)).is_some();
@@ -99,7 +101,8 @@ fn freed(volume: &PersistentVolume) -> Action {
     update(&new, "")
 }
 
-/// This process does not know the claim: data is only given up if the API server does not either.
+/// Handles a volume whose claim is not in the cache. It is released only if a live read confirms the claim's
+/// deletion.
 fn gone(context: &Context<'_>, volume: &PersistentVolume, key: Key, uid: &str) -> Plan {
     let question = Question::Get(Target { resource: Resource::of::<PersistentVolumeClaim>(), key });
     match context.answers.get(&question) {
@@ -126,23 +129,23 @@ fn released(context: &Context<'_>, volume: &PersistentVolume) -> Plan {
             );
             unable(volume, FAILED, &text)
         }
-        // It is kept, or whoever made it deletes it.
+        // The volume is retained, or its external provisioner deletes it.
         _ => Plan::none(),
     }
 }
 
-/// Nobody can do what the policy says; told once.
+/// Marks the volume as Failed, with one event, because its reclaim policy cannot be carried out.
 fn unable(volume: &PersistentVolume, reason: &'static str, text: &str) -> Plan {
     let Some(action) = in_phase(volume, "Failed", Some(text)) else { return Plan::none() };
     Plan::of(vec![action, event(volume, Severity::Warning, reason, text.into())])
 }
 
-/// Whether a node's kubelet has not been heard of lately.
+/// Whether a node's kubelet has stopped posting its status.
 pub(super) fn is_silent(node: &Node) -> bool {
     ready(node) == "Unknown"
 }
 
-/// First the folder, by the kubelet of its node; then the volume.
+/// Deletes the directory through the node's kubelet, then the volume.
 fn delete_local(context: &Context<'_>, volume: &PersistentVolume) -> Plan {
     let mut plan = Plan::none();
     let host = host_of(volume);
@@ -150,7 +153,7 @@ fn delete_local(context: &Context<'_>, volume: &PersistentVolume) -> Plan {
     if let Some(node) = nodes.iter().find(|n| host.is_some() && hostname(n) == host) {
         let name = node.metadata.name.clone().unwrap_or_default();
         if is_silent(node) {
-            // The node's return wakes the volume. Waiting for an answer would hold up others.
+            // The volume is requeued when the node returns. Waiting for a response would block a worker.
             let text = format!("node {name} does not answer; the volume's data is deleted when it is back");
             return Plan::of(vec![event(volume, Severity::Warning, FAILED, text)]);
         }

@@ -57,7 +57,7 @@ fn claims_get_volumes_that_exist() {
             (PV, "right", volume("1Gi", json!({}))),
         ],
         &["claim a Bound right", "volume large Available", "volume right Bound a"],
-        // Before the volumes were Available, there were none.
+        // This event is from before the volumes became Available.
         &["FailedBinding: no persistent volumes available for this claim and no storage class is set"],
     );
     let promised = json!({"claimRef": {"name": "a", "namespace": "ns"}, "storageClassName": "other"});
@@ -110,7 +110,7 @@ fn a_volume_has_one_claim() {
 }
 
 #[test]
-fn volumes_are_made() {
+fn volumes_are_provisioned() {
     let local = || ("StorageClass", "fast", class("trireme.io/local", "WaitForFirstConsumer"));
     let of_class = |spec: Value| {
         let mut claim = claim(json!({"storageClassName": "fast"}));
@@ -211,7 +211,7 @@ fn local_volumes_grow_up_to_their_disk() {
 }
 
 #[test]
-fn what_classes_say() {
+fn storage_classes_control_provisioning() {
     let of_class = || claim(json!({"storageClassName": "x"}));
     let immediate = |provisioner: &str| ("StorageClass", "x", class(provisioner, "Immediate"));
     let world = check(
@@ -269,7 +269,7 @@ fn volumes_without_their_claim() {
         }
         (PV, "v", volume)
     };
-    // Another claim of the same name has nothing to do with it.
+    // A new claim with the same name does not get the released volume.
     let other = (PVC, "a", claim(json!({"storageClassName": "none"})));
     check(&[left("Retain", false)], &["volume v Released a"], &[]);
     check(&[left("Retain", true)], &["volume v Released a"], &[]);
@@ -331,7 +331,7 @@ fn claims_without_their_volume() {
 }
 
 #[test]
-fn what_is_in_use_stays() {
+fn objects_in_use_are_protected() {
     let leaving = |finalizer: &str| json!({"deletionTimestamp": NOON, "finalizers": [finalizer]});
     let pod = |node: Value| {
         json!({"spec": {"containers": [], "nodeName": node,

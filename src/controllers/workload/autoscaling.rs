@@ -35,32 +35,34 @@ use crate::framework::{
     store::{Change, Stores},
 };
 
-/// Age until which an autoscaler is looked at more often: pods that were made with it get their first metrics meanwhile.
+/// Autoscalers younger than this are synced more often, because pods created with them get their first
+/// metrics in that time.
 const NEW: Duration = Duration::from_secs(30);
 const NEW_PERIOD: Duration = Duration::from_secs(5);
 
-/// The controller, and what it remembers for the length of a term.
+/// The controller and its state, which is reset in each leadership term.
 pub(crate) struct Autoscaling {
     flags: AutoscalerFlags,
     memory: Mutex<HashMap<Key, Memory>>,
     selectors: Selectors,
 }
 
-/// What is remembered of an autoscaler.
+/// The state kept for one autoscaler.
 #[derive(Default)]
 struct Memory {
     history: History,
-    /// The replicas before and after the scaling that the last pass wanted.
+    /// The replica counts before and after the scaling that the last pass attempted.
     tried: Option<(i32, i32)>,
 }
 
 impl Memory {
-    /// What was said about the last pass's scaling, if that failed.
+    /// The error of the last pass's scaling, if it failed. Also removes the failed change from the history.
     fn refusal(&mut self, failure: Option<&str>, current: i32) -> Option<String> {
         let (tried, failure) = (self.tried.take(), failure?);
         let (from, _) = tried.filter(|(_, to)| *to != current)?;
         self.history.refused();
-        // Somebody else may have been faster; then there is a new decision to be made, and nothing to complain about.
+        // If another client scaled the target first, there is no error to report: the decision is simply made
+        // again.
         (from == current).then(|| failure.to_owned())
     }
 }
@@ -86,7 +88,7 @@ impl Controller for Autoscaling {
     }
 
     fn begin(&self, _: &Stores, _: Duration) {
-        // Another leader may have scaled since.
+        // Another leader may have scaled in the meantime.
         self.memory().clear();
         self.selectors.clear();
     }
@@ -97,7 +99,7 @@ impl Controller for Autoscaling {
 
     fn wake(&self, _: &Stores, change: &Change) -> Vec<Key> {
         match change {
-            // Its status changes with every look at it, and the next look has its time.
+            // Ignore status updates: every sync causes one, and the next sync is already scheduled.
             Change::HorizontalPodAutoscaler(d) => match (&d.old, &d.new) {
                 (Some(old), Some(new)) if old.spec == new.spec => Vec::new(),
                 _ => vec![d.key()],
@@ -128,7 +130,7 @@ impl Controller for Autoscaling {
 }
 
 impl Autoscaling {
-    /// Decides, once everything is known.
+    /// Decides on scaling and status, once all reads are done.
     fn conclude(
         &self,
         context: &Context<'_>,
@@ -176,7 +178,7 @@ impl Autoscaling {
     }
 }
 
-/// The replicas that there should be, and why; nothing if nobody can tell.
+/// The desired replica count and the reason; `None` if it cannot be computed.
 fn wish(
     report: &mut Report<'_>,
     rules: &Rules<'_>,
@@ -211,7 +213,7 @@ fn wish(
     }
 }
 
-/// The largest proposal, and the metric that makes it. Where a metric could not be read, only more replicas count.
+/// The largest proposal and its metric. If any metric could not be read, a proposal to scale down is ignored.
 fn heed(report: &mut Report<'_>, current: i32, opinion: Opinion) -> Option<(i32, String)> {
     report.status.current_metrics = Some(opinion.statuses);
     for problem in &opinion.problems {

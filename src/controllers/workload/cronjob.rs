@@ -33,16 +33,15 @@ use crate::{
 };
 use runs::{credible, runs};
 
-/// The annotation of a Job that says for which time it was made.
+/// The Job annotation that holds its scheduled time.
 const SCHEDULED: &str = "batch.kubernetes.io/cronjob-scheduled-timestamp";
-/// A clock may step, so the time is looked at this often.
-const LOOK: Duration = Duration::from_secs(60);
+/// Maximum requeue delay, because the wall clock may jump.
+const MAX_REQUEUE_DELAY: Duration = Duration::from_secs(60);
 
-/// The controller.
 pub(crate) struct CronJobs {
-    /// The zone of schedules that name none.
+    /// The time zone of CronJobs without `spec.timeZone`.
     zone: TimeZone,
-    /// What the last pass complained of, so that it is said once.
+    /// The problems that the last pass reported, so that each causes only one event.
     said: Mutex<HashMap<Key, Vec<(&'static str, String)>>>,
 }
 
@@ -51,7 +50,7 @@ impl CronJobs {
         Self { zone, said: Mutex::default() }
     }
 
-    /// Events for what is new among the complaints.
+    /// Events for the problems that the previous pass did not report.
     fn say(
         &self,
         key: &Key,
@@ -103,11 +102,11 @@ impl Controller for CronJobs {
         if cron.metadata.deletion_timestamp.is_none() {
             pass.clean_up();
         }
-        // What is so comes first, then what follows from it.
+        // Write the observed status first; the next pass acts on it.
         if pass.status != cron.status.clone().unwrap_or_default() {
             let report = pass.report();
             pass.plan.actions.insert(0, report);
-            pass.plan.requeue_in(LOOK);
+            pass.plan.requeue_in(MAX_REQUEUE_DELAY);
             return pass.plan;
         }
         if cron.metadata.deletion_timestamp.is_none() && spec.suspend != Some(true) {
@@ -119,12 +118,12 @@ impl Controller for CronJobs {
     }
 }
 
-/// What a Job of a CronJob is called: after the minute of its run.
+/// The name of a run's Job: the CronJob's name and the scheduled minute.
 fn name(cron: &CronJob, run: Timestamp) -> String {
     format!("{}-{}", cron.metadata.name.as_deref().unwrap_or_default(), run.as_second().div_euclid(60))
 }
 
-/// The run that a Job was made for by this controller; others are made by hand.
+/// The scheduled time of a Job that this controller created; `None` for a manually created Job.
 fn run_of(cron: &CronJob, job: &Job) -> Option<Timestamp> {
     let text = job.metadata.annotations.as_ref()?.get(SCHEDULED)?;
     let run = text.parse().ok()?;
@@ -142,7 +141,7 @@ struct Pass<'a> {
 }
 
 impl<'a> Pass<'a> {
-    /// Brings the status up to date. `Err` is what has to be asked first.
+    /// Computes the current status. `Err` holds the questions that must be answered first.
     fn new(
         context: &'a Context<'a>,
         cron: &'a CronJob,
@@ -159,7 +158,7 @@ impl<'a> Pass<'a> {
         let runs = pass.jobs.iter().filter_map(|job| run_of(cron, job));
         let runs = runs.filter(|run| credible(*run, context.now) == *run).map(Time);
         let odd = |t: &Time| credible(t.0, context.now) != t.0;
-        // A CronJob made by a clock that was wrong begins now.
+        // If the creation time is far in the future, the clock was wrong: the schedule starts now.
         let before = pass.status.last_schedule_time.take();
         let before = before.or_else(|| cron.metadata.creation_timestamp.clone().filter(odd));
         let before = before.map(|t| Time(credible(t.0, context.now)));
@@ -172,7 +171,7 @@ impl<'a> Pass<'a> {
         self.plan.act(Action::Event(Event { about, severity: Severity::Normal, reason, message }));
     }
 
-    /// The Jobs under way: those of the list that have not ended, and those that it lacks.
+    /// Updates `status.active`: removes finished and missing Jobs, and adds running Jobs that it lacks.
     fn sync_active(&mut self) -> Result<(), Vec<Question>> {
         let (mut questions, mut active) = (Vec::new(), Vec::new());
         for known in self.status.active.take().unwrap_or_default() {
@@ -209,7 +208,7 @@ impl<'a> Pass<'a> {
         if questions.is_empty() { Ok(()) } else { Err(questions) }
     }
 
-    /// Whether a Job that the store does not show is gone: the store may lag, so the live API is asked.
+    /// Whether a Job that is not in the store was deleted. Uses a live read, because the store may lag.
     fn is_missing(&self, known: &ObjectReference, name: &str, questions: &mut Vec<Question>) -> bool {
         let namespace = self.cron.metadata.namespace.as_deref().unwrap_or_default();
         let job = Target { resource: Resource::of::<Job>(), key: Key::new(namespace, name) };
@@ -265,7 +264,7 @@ impl<'a> Pass<'a> {
         }
     }
 
-    /// Makes the Job that is due, and finds out when the next one is.
+    /// Creates the Job that is due, and requeues for the next run.
     fn run(&mut self, local: &TimeZone) {
         let zone = match self.spec.time_zone.as_deref() {
             None => Some(local.clone()),
@@ -291,10 +290,10 @@ impl<'a> Pass<'a> {
         let deadline = deadline.map(|seconds| Duration::from_secs(u64::try_from(seconds).unwrap_or(0)));
         let found = runs(&schedule, &zone, last, deadline, self.context.now);
         match found.next {
-            Some(next) => self.plan.requeue_in(elapsed(self.context.now, next).min(LOOK)),
+            Some(next) => self.plan.requeue_in(elapsed(self.context.now, next).min(MAX_REQUEUE_DELAY)),
             None => self
                 .complaints
-                .push(("InvalidSchedule", format!("invalid schedule: {text} : it never comes"))),
+                .push(("InvalidSchedule", format!("invalid schedule: {text} : it matches no future time"))),
         }
         if let Some(missed) = found.missed {
             let text = format!(
@@ -342,7 +341,7 @@ impl<'a> Pass<'a> {
                 done: ("SuccessfulCreate", "Created job {}".into()),
                 failed: ("FailedCreate", "Error creating job: {}".into()),
             }),
-            // Made by an earlier pass that was interrupted, or by somebody who wanted this name.
+            // The Job may exist from an interrupted pass, or a user may have taken its name.
             exists_ok: true,
         });
         self.status.last_schedule_time = Some(Time(run));

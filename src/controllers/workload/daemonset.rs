@@ -28,7 +28,7 @@ use crate::{
     node::taints,
 };
 
-/// The controller, and which of its pods have failed.
+/// The controller, with the backoff for replacing failed pods.
 #[derive(Default)]
 pub(crate) struct DaemonSets {
     failed: Backoff,
@@ -66,18 +66,18 @@ fn selects(set: &DaemonSet, pod: &Pod) -> bool {
     set.selector().is_some_and(|s| select::matches(s, pod.labels()))
 }
 
-/// Sets that might adopt a pod without an owner.
+/// The DaemonSets that might adopt an orphaned pod.
 fn adopters(stores: &Stores, orphan: &Pod) -> Vec<Key> {
     let sets = stores.daemon_sets.within(orphan.metadata.namespace.as_deref().unwrap_or_default());
     sets.iter().filter(|set| selects(set, orphan)).map(|set| Key::of_meta(&set.metadata)).collect()
 }
 
-/// Whether something about a node changed that decides who may run there; heartbeats do not.
+/// Whether a node's labels or taints changed. Heartbeats do not affect eligibility.
 fn is_news(delta: &Delta<Node>) -> bool {
     delta.differs(|node| (&node.metadata.labels, taints(node)))
 }
 
-/// Decides the next steps of a set. `Err` is what has to be done (or asked) before anything else.
+/// Plans the next steps for a DaemonSet. `Err` is a plan that must run first.
 fn reconcile(context: &Context<'_>, set: &DaemonSet, failed: &Backoff) -> Result<Plan, Plan> {
     if set.metadata.deletion_timestamp.is_some() {
         return Ok(Plan::none());

@@ -31,7 +31,7 @@ use crate::{
     },
 };
 
-/// The controller, and for how long rollouts have made no progress.
+/// The controller, with the time since each rollout last made progress.
 #[derive(Default)]
 pub(crate) struct Deployments {
     stuck: Ages,
@@ -53,7 +53,7 @@ impl Controller for Deployments {
                 }
                 keys
             }
-            // Recreate waits for the last old pod to go.
+            // The Recreate strategy waits for the deletion of the last old pod.
             Change::Pod(d) if d.new.is_none() => of_pod(stores, &d.latest().metadata),
             _ => Vec::new(),
         }
@@ -92,17 +92,17 @@ fn of_pod(stores: &Stores, pod: &ObjectMeta) -> Vec<Key> {
     deployment.into_iter().filter(recreates).collect()
 }
 
-/// Replicas that a ReplicaSet is asked for.
+/// A ReplicaSet's `spec.replicas`.
 pub(crate) fn wanted(set: &ReplicaSet) -> i32 {
     set.spec.as_ref().and_then(|s| s.replicas).unwrap_or(1)
 }
 
-/// Replicas that a ReplicaSet reports as available.
+/// A ReplicaSet's `status.availableReplicas`.
 pub(crate) fn available(set: &ReplicaSet) -> i32 {
     set.status.as_ref().and_then(|s| s.available_replicas).unwrap_or(0)
 }
 
-/// Replicas that a ReplicaSet reports at all.
+/// A ReplicaSet's `status.replicas`.
 fn actual(set: &ReplicaSet) -> i32 {
     set.status.as_ref().map_or(0, |s| s.replicas)
 }
@@ -116,8 +116,8 @@ fn is_recreate(spec: &DeploymentSpec) -> bool {
     spec.strategy.as_ref().and_then(|s| s.type_.as_deref()) == Some("Recreate")
 }
 
-/// One pass over one deployment: local copies that change as actions are planned, so that later steps see what
-/// earlier ones ask for.
+/// One reconciliation of a Deployment. Its local copies are updated as actions are planned, so that later
+/// steps see the effect of earlier ones.
 struct Pass<'a> {
     context: &'a Context<'a>,
     stuck: &'a Ages,
@@ -127,12 +127,12 @@ struct Pass<'a> {
     max_unavailable: i32,
     /// The ReplicaSet with the deployment's template.
     new: Option<ReplicaSet>,
-    /// All others, oldest first.
+    /// All other ReplicaSets, oldest first.
     old: Vec<ReplicaSet>,
     plan: Plan,
 }
 
-/// Decides the next step of a deployment.
+/// Plans the next step for a Deployment.
 fn reconcile(context: &Context<'_>, deployment: &Deployment, stuck: &Ages) -> Plan {
     let spec = spec(deployment);
     if select::is_empty(&spec.selector) {
@@ -181,7 +181,7 @@ fn selects_all(deployment: &Deployment) -> Plan {
     plan
 }
 
-/// The deployment's ReplicaSets, and what adopts or releases others.
+/// The Deployment's ReplicaSets. `Err` is a plan that must first adopt or release some.
 fn claim(context: &Context<'_>, deployment: &Deployment) -> Result<Vec<Arc<ReplicaSet>>, Plan> {
     let store = &context.stores.replica_sets;
     let meta = &deployment.metadata;
@@ -248,12 +248,13 @@ impl<'a> Pass<'a> {
         self.context.now
     }
 
-    /// The revision that the newest template should have: above all others.
+    /// The revision for the current template: one above all old revisions.
     fn next_revision(&self) -> i64 {
         self.old.iter().map(|s| annotations::revision(&s.metadata)).max().unwrap_or(0) + 1
     }
 
-    /// Brings the new ReplicaSet's annotations and revision up to date, or makes it. True when this pass is over.
+    /// Updates the new ReplicaSet's annotations and revision, or creates it if `create` is set. Returns
+    /// whether the pass must end.
     fn sync_new(&mut self, create: bool) -> bool {
         let revision = self.next_revision();
         if let Some(mut set) = self.new.take() {
@@ -287,7 +288,8 @@ impl<'a> Pass<'a> {
         let set = self.make_new(revision);
         let key = Key::of_meta(&set.metadata);
         if self.context.stores.replica_sets.get(&key).is_some() {
-            // Its name is taken by a ReplicaSet with another template (or of somebody else): another hash.
+            // The name is taken by a ReplicaSet with another template or owner: count a collision to change
+            // the hash.
             let mut status = self.status();
             status.collision_count = Some(status.collision_count.unwrap_or(0) + 1);
             self.put_status(status);
@@ -338,7 +340,8 @@ impl<'a> Pass<'a> {
         set
     }
 
-    /// How many replicas the new ReplicaSet, now at `current`, may have: as many as wanted, within the surge.
+    /// The size to which the new ReplicaSet may grow from `current`: the desired count, limited by
+    /// `maxSurge`.
     fn new_size(&self, current: i32) -> i32 {
         if is_recreate(self.spec()) {
             return self.desired;
@@ -351,7 +354,8 @@ impl<'a> Pass<'a> {
         current + (most - total).min(self.desired - current)
     }
 
-    /// True if it was not published yet: the deployment's version changes with it, so the pass is over.
+    /// Sets the Deployment's revision annotation. Returns whether it changed; that changes the
+    /// resourceVersion, so the pass must end.
     fn publish_revision(&mut self, revision: i64) -> bool {
         let stale = annotations::revision(&self.deployment.metadata) != revision;
         if stale {
@@ -360,7 +364,7 @@ impl<'a> Pass<'a> {
         stale
     }
 
-    /// Asks for `size` replicas of a ReplicaSet; true if that is a change of its size.
+    /// Scales a ReplicaSet to `size`. Returns whether its size changed.
     fn resize(&mut self, set: &mut ReplicaSet, size: i32) -> bool {
         let before = wanted(set);
         let annotated = annotations::set_sizes(&mut set.metadata, self.limits());
@@ -406,7 +410,7 @@ impl<'a> Pass<'a> {
     }
 }
 
-/// Oldest first, names decide among equals.
+/// Sort key: oldest first, then by name.
 fn creation(set: &ReplicaSet) -> (Option<Timestamp>, String) {
     (set.metadata.creation_timestamp.as_ref().map(|t| t.0), set.metadata.name.clone().unwrap_or_default())
 }
@@ -416,8 +420,8 @@ fn newest(set: &ReplicaSet) -> Reverse<(Option<Timestamp>, String)> {
     Reverse(creation(set))
 }
 
-/// How many replicas may be above and below the desired number: (surge, unavailable). Percentages round the surge
-/// up and the unavailable down; both zero would be a standstill, so one may then be unavailable.
+/// Resolves `maxSurge` and `maxUnavailable`. Percentages round the surge up and the unavailable count down.
+/// If both are zero, the rollout could not progress, so one pod may be unavailable.
 fn fence_posts(spec: &DeploymentSpec, desired: i32) -> (i32, i32) {
     if is_recreate(spec) {
         return (0, 0);

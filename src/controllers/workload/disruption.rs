@@ -29,9 +29,9 @@ use crate::{
     },
 };
 
-/// A pod whose eviction was granted is deleted within this time, or will not be.
+/// A pod that is not deleted within this time after its eviction was granted no longer counts as disrupted.
 const DELETION: Duration = Duration::from_secs(2 * 60);
-/// How soon to try again when a budget could not be judged.
+/// Retry delay when a budget could not be evaluated.
 const AGAIN: Duration = Duration::from_secs(5);
 const ALLOWED: &str = "DisruptionAllowed";
 
@@ -62,7 +62,8 @@ impl Controller for Disruption {
                 let budgets = stores.pdbs.within(&d.key().namespace);
                 budgets.iter().filter(|b| selects(b)).map(|b| Key::of_meta(&b.metadata)).collect()
             }
-            // The scale of the pods' controllers counts, and no pod need change with it.
+            // The expected pod count depends on the controllers' scale, which can change without any pod
+            // event.
             Change::Deployment(d) => scale::changed(stores, d),
             Change::ReplicaSet(d) => scale::changed(stores, d),
             Change::ReplicationController(d) => scale::changed(stores, d),
@@ -81,17 +82,17 @@ impl Controller for Disruption {
     }
 }
 
-/// No selector selects nothing, an empty one everything.
+/// A missing selector matches no pods; an empty one matches all.
 fn is_selected(budget: &PodDisruptionBudget, pod: &Pod) -> bool {
     let selector = budget.spec.as_ref().and_then(|s| s.selector.as_ref());
     selector.is_some_and(|selector| select::matches(selector, pod.labels()))
 }
 
-/// What a budget asks for, in numbers of pods.
+/// A budget's expected and desired healthy pod counts.
 struct Demand {
     expected: i32,
     healthy: i32,
-    /// Pods without a controller, where its scale counts.
+    /// Pods without a controller, if the budget depends on the controllers' scale.
     unmanaged: Vec<String>,
 }
 
@@ -118,7 +119,7 @@ fn reconcile(context: &Context<'_>, budget: &PodDisruptionBudget, ages: &Ages) -
         pod.metadata.deletion_timestamp.is_none() && !disrupted.contains_key(name) && pods::is_ready(pod)
     };
     let healthy = i32::try_from(pods.iter().filter(is_healthy).count()).unwrap_or(i32::MAX);
-    // Without expected pods nothing is allowed: the first ones may appear before this has looked again.
+    // Allow no disruptions while no pods are expected: the first pods may appear before the next reconcile.
     let spare = if demand.expected > 0 { (healthy - demand.healthy).max(0) } else { 0 };
     let mut status = PodDisruptionBudgetStatus {
         conditions: budget.status.as_ref().and_then(|s| s.conditions.clone()),
@@ -187,7 +188,7 @@ fn disrupted(
     expected
 }
 
-/// The status of a budget that allows nothing because nobody knows what it asks for.
+/// The status of a budget that could not be evaluated, which allows no disruptions.
 fn unjudged(context: &Context<'_>, budget: &PodDisruptionBudget, why: &str) -> PodDisruptionBudgetStatus {
     let mut status = budget.status.clone().unwrap_or_default();
     status.disruptions_allowed = 0;
@@ -218,7 +219,7 @@ fn set_condition(
     }
 }
 
-/// Writes the status if it is new.
+/// Writes the status if it changed, and returns whether it did.
 fn report(budget: &PodDisruptionBudget, plan: &mut Plan, status: PodDisruptionBudgetStatus) -> bool {
     if budget.status.as_ref() == Some(&status) {
         return false;
@@ -227,7 +228,7 @@ fn report(budget: &PodDisruptionBudget, plan: &mut Plan, status: PodDisruptionBu
     true
 }
 
-/// Events about a budget that probably does not do what its author thinks.
+/// Records events about a budget that is probably misconfigured.
 fn tell(budget: &PodDisruptionBudget, pods: &[Arc<Pod>], demand: &Demand, plan: &mut Plan) {
     if pods.is_empty() {
         plan.act(event(budget, Severity::Normal, "NoPods", "No matching pods found".into()));

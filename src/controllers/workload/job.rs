@@ -44,10 +44,10 @@ use ends::is_stopping;
 use manage::{PodChanges, manage};
 use terms::{Terms, is_tracked};
 
-/// How soon to look again at what cannot be known yet.
+/// Retry delay while a live read is inconclusive or the cache is behind.
 const AGAIN: Duration = Duration::from_secs(1);
 
-/// The controller, and how long ago Jobs began and pods failed.
+/// The controller, with the ages of Job starts and pod failures.
 #[derive(Default)]
 pub(crate) struct Jobs {
     started: Ages,
@@ -96,11 +96,11 @@ impl Controller for Jobs {
             let text = "Skipped Job sync because completion mode is unknown".to_owned();
             return Plan::of(vec![event(&*job, Severity::Warning, "UnknownCompletionMode", text)]);
         }
-        self.look_after(context, &terms)
+        self.sync_job(context, &terms)
     }
 }
 
-/// Takes the finalizers off what is left of the pods of a Job that has ended.
+/// Removes the tracking finalizer from the remaining pods of a finished Job.
 fn rest(context: &Context<'_>, job: &Job) -> Vec<Action> {
     if Terms::of(job).is_none_or(|terms| terms.is_foreign()) {
         return Vec::new();
@@ -114,7 +114,7 @@ fn batch(actions: Vec<Action>) -> Option<Action> {
     (!actions.is_empty()).then_some(Action::Batch(actions))
 }
 
-/// The Job's pods. `Err` is what has to be done or asked first.
+/// The Job's pods. `Err` is a plan that must run first.
 fn claim(context: &Context<'_>, terms: &Terms<'_>) -> Result<Vec<Arc<Pod>>, Plan> {
     let (meta, selector) = (&terms.job.metadata, terms.spec.selector.as_ref());
     let Some(selector) = selector.filter(|s| !select::is_empty(s)) else { return Err(Plan::none()) };
@@ -126,7 +126,7 @@ fn claim(context: &Context<'_>, terms: &Terms<'_>) -> Result<Vec<Arc<Pod>>, Plan
 }
 
 impl Jobs {
-    fn look_after(&self, context: &Context<'_>, terms: &Terms<'_>) -> Plan {
+    fn sync_job(&self, context: &Context<'_>, terms: &Terms<'_>) -> Plan {
         let all = match claim(context, terms) {
             Ok(all) => all,
             Err(first) => return first,
@@ -147,7 +147,7 @@ impl Jobs {
             counts.close();
         }
         let changes = match &ending {
-            _ if terms.is_going() => PodChanges::default(),
+            _ if terms.is_deleting() => PodChanges::default(),
             Some((Outcome::FailureTarget, ..)) => PodChanges::default(),
             None if !terms.is_suspended() => manage(context, &self.failed, terms, &counts, &all),
             _ => {
@@ -166,15 +166,16 @@ impl Jobs {
         }
         plan.actions.extend(events);
         plan.actions.extend(batch(counts.release.iter().map(|p| orphans::release(p)).collect()));
-        if matches!(ending, Some((Outcome::FailureTarget, ..))) && !terms.is_going() {
-            // These keep their finalizers: a pod that is stopped because the Job failed has failed, too.
+        if matches!(ending, Some((Outcome::FailureTarget, ..))) && !terms.is_deleting() {
+            // These pods keep their finalizers: a pod that is stopped because its Job failed counts as
+            // failed.
             plan.actions.extend(batch(active.iter().map(|p| ownership::delete(terms.job, p)).collect()));
         }
         apply(terms, &changes, &active, &mut plan);
         plan
     }
 
-    /// Whether the Job has been active for too long; when it will have been, it is looked at again.
+    /// Whether `activeDeadlineSeconds` has passed. If not, requeues for the deadline.
     fn is_late(&self, context: &Context<'_>, terms: &Terms<'_>, plan: &mut Plan) -> bool {
         let started = terms.job.status.as_ref().and_then(|s| s.start_time.as_ref());
         let deadline = terms.spec.active_deadline_seconds.filter(|_| !terms.is_suspended());
@@ -188,7 +189,8 @@ impl Jobs {
     }
 }
 
-/// Whether the Job has changed since the store showed it: it may be complete, and need no more pods.
+/// The plan to return instead of creating pods, unless a live read shows that the cached Job is current. A
+/// newer version may be complete.
 fn is_behind(context: &Context<'_>, terms: &Terms<'_>) -> Option<Plan> {
     let question = Question::Get(Target::of(terms.job));
     match context.answers.get(&question) {
@@ -198,12 +200,12 @@ fn is_behind(context: &Context<'_>, terms: &Terms<'_>) -> Option<Plan> {
     }
 }
 
-/// Makes the new pods, gives up others, and takes on those that were adopted.
+/// Creates and deletes pods, and adds the tracking finalizer to adopted pods.
 fn apply(terms: &Terms<'_>, changes: &PodChanges, active: &[&Arc<Pod>], plan: &mut Plan) {
     let is_deleted = |pod: &Arc<Pod>| changes.delete.iter().any(|d| Arc::ptr_eq(d, pod));
-    let is_new = |pod: &&&Arc<Pod>| !is_tracked(&pod.metadata) && !terms.is_going() && !is_deleted(pod);
+    let is_new = |pod: &&&Arc<Pod>| !is_tracked(&pod.metadata) && !terms.is_deleting() && !is_deleted(pod);
     plan.actions.extend(batch(active.iter().filter(is_new).map(|p| orphans::track(p)).collect()));
-    // Without its finalizer, a pod that is given up never counts as failed.
+    // Remove the finalizer first, so that a deleted excess pod does not count as failed.
     let tracked = changes.delete.iter().filter(|p| is_tracked(&p.metadata));
     plan.actions.extend(batch(tracked.map(|p| orphans::release(p)).collect()));
     plan.actions.extend(batch(changes.delete.iter().map(|p| ownership::delete(terms.job, p)).collect()));
@@ -265,7 +267,7 @@ fn report(
     (status, events)
 }
 
-/// The last words about a Job.
+/// Sets the completion time of a successful Job, and returns the final event.
 fn finish(
     context: &Context<'_>,
     terms: &Terms<'_>,
@@ -274,7 +276,7 @@ fn finish(
     status: &mut JobStatus,
 ) -> Action {
     if outcome == Outcome::SuccessCriteriaMet {
-        // A clock that was put back must not let it end before it began.
+        // The completion time must not precede the start time, even if the clock was set back.
         let started = status.start_time.as_ref().map_or(context.now, |t| t.0);
         status.completion_time = Some(Time(context.now.max(started)));
         return event(terms.job, Severity::Normal, "Completed", "Job completed".to_owned());

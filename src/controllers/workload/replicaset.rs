@@ -28,9 +28,9 @@ use crate::{
 /// At most this many creates or deletes in one pass.
 const BURST: usize = 500;
 
-/// What ReplicaSet and ReplicationController have in common, seen as a ReplicaSet's status.
+/// The common interface of ReplicaSet and ReplicationController. Both use a ReplicaSet's status type here.
 pub(crate) trait Replicated: Watched {
-    /// Replicas asked for.
+    /// `spec.replicas`.
     fn wanted(&self) -> i32;
     /// Seconds that a pod must be ready to count as available.
     fn min_ready(&self) -> i32;
@@ -38,11 +38,11 @@ pub(crate) trait Replicated: Watched {
     fn selects(&self, pod: &Pod) -> bool;
     /// Whether the selector selects everything.
     fn selects_all(&self) -> bool;
-    /// The pods' template.
+    /// The pod template.
     fn template(&self) -> Option<&PodTemplateSpec>;
-    /// What it reports.
+    /// The current status.
     fn reported(&self) -> ReplicaSetStatus;
-    /// A copy that reports this.
+    /// A copy with this status.
     fn reporting(&self, status: ReplicaSetStatus) -> Self;
 }
 
@@ -154,7 +154,7 @@ fn adopters<K: Replicated>(store: &Store<K>, orphan: &Pod) -> Vec<Key> {
     store.within(namespace).iter().filter(|k| wants(k)).map(|k| Key::of_meta(k.metadata())).collect()
 }
 
-/// Decides what a ReplicaSet or ReplicationController needs.
+/// Plans the pod changes and the status of a ReplicaSet or ReplicationController.
 pub(crate) fn reconcile<K: Replicated>(context: &Context<'_>, set: &K) -> Plan {
     let meta = set.metadata();
     if set.selects_all() {
@@ -189,7 +189,7 @@ fn size(count: usize) -> i32 {
     i32::try_from(count).unwrap_or(i32::MAX)
 }
 
-/// Creates or deletes the difference.
+/// Creates missing pods or deletes excess ones.
 fn manage<K: Replicated>(context: &Context<'_>, set: &K, active: &[Arc<Pod>]) -> Vec<Action> {
     let difference = size(active.len()) - set.wanted();
     let count = usize::try_from(difference.unsigned_abs()).unwrap_or(BURST).min(BURST);
@@ -205,7 +205,7 @@ fn manage<K: Replicated>(context: &Context<'_>, set: &K, active: &[Arc<Pod>]) ->
     victims(context, set, active, count).iter().map(|p| ownership::delete(set, p)).collect()
 }
 
-/// The pods to delete, those first that are missed least.
+/// The `count` pods to delete, in the order of [`rank`].
 fn victims<K: Replicated>(
     context: &Context<'_>,
     set: &K,
@@ -219,7 +219,7 @@ fn victims<K: Replicated>(
     ranked.into_iter().take(count).cloned().collect()
 }
 
-/// How many active pods of the same owner's owner (all ReplicaSets of a Deployment) each node runs.
+/// The number of active pods on each node, over all ReplicaSets of the same Deployment.
 fn neighbours<K: Replicated>(stores: &Stores, set: &K) -> HashMap<String, usize> {
     let meta = set.metadata();
     let mut related = vec![meta.uid.clone().unwrap_or_default()];
@@ -237,9 +237,9 @@ fn neighbours<K: Replicated>(stores: &Stores, set: &K) -> HashMap<String, usize>
 
 pub(crate) type Rank = (bool, u8, bool, i32, Reverse<usize>, u32, Reverse<i32>, u32, Option<String>);
 
-/// Smallest goes first: unassigned, pending, not ready, cheap by annotation, on crowded nodes, ready for a short
-/// time, often restarted, young. Among pods of about the same age the uid decides, that is chance: always taking the
-/// youngest would empty the zone that was filled last.
+/// Deletion order, lowest first: unassigned, pending, not ready, low deletion cost, on crowded nodes,
+/// recently ready, often restarted, young. Among pods of similar age the UID decides, which is effectively
+/// random: always deleting the youngest would empty the zone that was filled last.
 pub(crate) fn rank(pod: &Pod, crowd: usize, now: Timestamp) -> Rank {
     let phase = match pods::phase(pod) {
         "Pending" => 0,
@@ -265,7 +265,7 @@ pub(crate) fn rank(pod: &Pod, crowd: usize, now: Timestamp) -> Rank {
     )
 }
 
-/// An age in powers of two.
+/// An age on a logarithmic (base 2) scale.
 fn magnitude(since: Timestamp, now: Timestamp) -> u32 {
     elapsed(since, now).as_nanos().checked_ilog2().map_or(0, |power| power + 1)
 }
@@ -296,7 +296,7 @@ fn report<K: Replicated>(
     };
     status.conditions = conditions(context, set, size(active.len()), status.conditions);
     if status != old {
-        // The status tells of the pods as they are, so it goes out before they change.
+        // The status describes the current pods, so it is written before they are changed.
         plan.actions.insert(0, update(&set.reporting(status), "status"));
     }
 }
@@ -415,7 +415,7 @@ mod tests {
         crowded2["metadata"]["name"] = json!("crowded2");
         check(2, &[crowded, crowded2, young], 0, &["crowded"]);
         check(0, &[old], 0, &["old"]);
-        // Five hours and six are the same age; then the uid decides, not which one is younger.
+        // Five and six hours have the same magnitude, so the UID decides rather than the age.
         let near = |name: &str, hour: u8| pod(name, ready(&format!("2026-01-01T0{hour}:00:00Z")));
         check(1, &[near("a", 6), near("b", 7)], 0, &["a"]);
     }

@@ -16,7 +16,7 @@ use crate::{
     workload::job::finished,
 };
 
-/// The controller, and how long ago Jobs ended.
+/// The controller, with the time since each Job finished.
 #[derive(Default)]
 pub(crate) struct AfterFinished(Ages);
 
@@ -54,7 +54,7 @@ impl Controller for AfterFinished {
     }
 }
 
-/// For how long a Job that ended is kept, and when it ended.
+/// A finished Job's TTL and finish time.
 fn lifetime(job: &Job) -> Option<(Duration, Timestamp)> {
     let ttl = job.spec.as_ref()?.ttl_seconds_after_finished?;
     let ended = finished(job).filter(|_| job.metadata.deletion_timestamp.is_none())?;

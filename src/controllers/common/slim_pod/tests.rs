@@ -21,7 +21,7 @@ fn check(whole: Value, expect: Value) {
 }
 
 #[test]
-fn what_is_written_back_stays_whole() {
+fn lists_that_are_written_back_stay_complete() {
     let owner = json!({"apiVersion": "v1", "kind": "Node", "name": "n", "uid": "u"});
     let condition = json!({"type": "example.com/gate", "status": "False", "reason": "r", "message": "m",
         "lastProbeTime": NOON, "lastTransitionTime": NOON, "observedGeneration": 2});
@@ -81,7 +81,7 @@ fn container_statuses() {
     }
 }
 
-/// A running pod of one of ten Deployments, on one of a hundred nodes; no two began at the same time.
+/// A running pod of one of ten Deployments, on one of a hundred nodes. Each has a different start time.
 fn running(number: u32) -> String {
     let (set, time) =
         (format!("app-{}-794686fc5b", number % 10), jiff::Timestamp::from_second(number.into()));
@@ -108,19 +108,19 @@ fn running(number: u32) -> String {
     json!({"metadata": metadata, "spec": spec, "status": status}).to_string()
 }
 
-/// Bytes of this process's own memory.
+/// This process's anonymous resident memory, in bytes.
 fn resident() -> u32 {
     let status = std::fs::read_to_string("/proc/self/status").unwrap();
     let line = status.lines().find_map(|line| line.strip_prefix("RssAnon:")).unwrap();
     line.trim_end_matches("kB").trim().parse::<u32>().unwrap() * 1024
 }
 
-/// Store, indexes and the garbage collector's graph together, with the allocator's overhead.
+/// Measures the store, its indexes and the garbage collector's graph together, including allocator overhead.
 #[test]
 fn a_pod_takes_little_memory() {
     const ALONE: &str = "TRIREME_TEST_ALONE";
     const PODS: u32 = 10_000;
-    // A process of its own, because other tests allocate meanwhile.
+    // Runs in a separate process, because other tests allocate concurrently.
     if std::env::var_os(ALONE).is_none() {
         let mut alone = Command::new(std::env::current_exe().unwrap());
         alone.args(["--exact", std::thread::current().name().unwrap()]).env(ALONE, "1");

@@ -15,8 +15,8 @@ impl Api {
         self.send(Method::GET, path, JSON, JSON, None).await
     }
 
-    /// Every resource that can be listed and deleted, in the most preferred version of its group that has it; and the
-    /// versions whose resources could not be learned, as `GROUP/VERSION: why`.
+    /// Returns every resource that can be listed and deleted, in the most preferred version of its group that
+    /// serves it, and the group versions whose discovery failed, as `GROUP/VERSION: error`.
     pub(crate) async fn discover(&self) -> Result<(Vec<Resource>, Vec<String>), Failure> {
         let groups = self.read("/apis").await?;
         let groups: APIGroupList = serde_json::from_value(groups).unwrap_or_default();
@@ -73,7 +73,7 @@ fn versions(group: APIGroup) -> impl Iterator<Item = String> {
     all.into_iter()
 }
 
-/// Where the resources of a version are listed.
+/// The discovery path of a group version.
 fn root(version: &str) -> String {
     let root = if version == "v1" { "/api" } else { "/apis" };
     format!("{root}/{version}")
@@ -84,7 +84,7 @@ fn is_deletable(resource: &APIResource) -> bool {
     can("list") && can("delete")
 }
 
-/// The wanted resources of a version; subresources are none.
+/// The resources of a version for which `wanted` is true, without subresources.
 fn resources(
     version: &str,
     list: APIResourceList,
@@ -109,7 +109,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn discovery_keeps_what_is_wanted() {
+    fn discovery_filters_resources() {
         let check = |wanted: fn(&APIResource) -> bool, expect: &[&str]| {
             let list = json!({"groupVersion": "apps/v1", "resources": [
                 {"name": "deployments", "singularName": "", "namespaced": true, "kind": "Deployment", "verbs": ["list", "delete"]},

@@ -12,7 +12,7 @@ use crate::framework::{
     inventory::{Inventory, Query},
 };
 
-/// Objects that are held at a time. A pod takes tens of kilobytes as a [`Value`].
+/// Page size of lists. A pod takes tens of kilobytes as a [`Value`].
 const PAGE: usize = 250;
 
 impl Api {
@@ -35,7 +35,7 @@ impl Api {
         }
     }
 
-    /// A page of one object has the number of the others in `remainingItemCount`.
+    /// Lists with `limit=1` and adds `remainingItemCount`.
     async fn count(&self, path: &str) -> Result<Inventory, Failure> {
         let list = self.send(Method::GET, &format!("{path}&limit=1"), JSON, METAS, None).await?;
         let shown = list.get("items").and_then(Value::as_array).map_or(0, Vec::len);

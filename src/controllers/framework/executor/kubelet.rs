@@ -6,7 +6,7 @@ use http::{Method, Request};
 use k8s_openapi::api::core::v1::ObjectReference;
 
 impl Api {
-    /// DELETE of a path at a node's kubelet. Whatever is no success is told as a warning.
+    /// Sends DELETE to a path of a node's kubelet. A failure is recorded as a warning event.
     pub(super) async fn delete_at_node(
         &self,
         node: &str,

@@ -13,20 +13,22 @@ use crate::framework::{
     readings::{CUSTOM, Query},
 };
 
-/// A metrics API that takes longer is taken as broken.
-const PATIENCE: Duration = Duration::from_secs(10);
-/// Requests under way to one metrics API. Each holds a seat of the API server, which all controllers need.
+/// Timeout of a request to a metrics API.
+const METRICS_TIMEOUT: Duration = Duration::from_secs(10);
+/// Maximum concurrent requests to one metrics API. Each takes one of the API server's concurrency seats,
+/// which all controllers share.
 const OPEN: usize = 32;
-/// Tries to write a scale while the object's status keeps changing.
+/// Maximum attempts to update a scale; status updates of the object can cause conflicts.
 const TRIES: usize = 5;
-/// Versions of the custom metrics API that are understood. Many adapters register only one: prometheus-adapter's chart v1beta1.
+/// Supported versions of the custom metrics API. Many adapters register only one; prometheus-adapter's chart
+/// registers v1beta1.
 const CUSTOM_VERSIONS: [&str; 2] = ["custom.metrics.k8s.io/v1beta1", "custom.metrics.k8s.io/v1beta2"];
 
-/// The turns to ask each metrics API, so that one that hangs takes none of the others'.
+/// A concurrency limit for each metrics API, so that a hanging API does not block the others.
 #[derive(Default)]
-pub(super) struct Turns(Mutex<HashMap<&'static str, Arc<Semaphore>>>);
+pub(super) struct ApiLimits(Mutex<HashMap<&'static str, Arc<Semaphore>>>);
 
-impl Turns {
+impl ApiLimits {
     fn of(&self, api: &'static str) -> Arc<Semaphore> {
         let mut all = self.0.lock();
         all.entry(api).or_insert_with(|| Arc::new(Semaphore::new(OPEN))).clone()
@@ -46,7 +48,8 @@ impl Api {
         })
     }
 
-    /// Scales an object that is still scaled to `from`; whatever else changes about it meanwhile does not matter.
+    /// Scales an object if its replica count is still `from`. Concurrent changes to other fields cause a
+    /// retry.
     pub(super) async fn rescale(&self, target: &Target, from: i32, to: i32) -> Done {
         let path = sub(target, "scale");
         let mut tries = 1;
@@ -54,7 +57,7 @@ impl Api {
             let mut scale = self.send(Method::GET, &path, JSON, JSON, None).await?;
             let now = replicas(&scale, "spec");
             if now != from {
-                let message = format!("it is scaled to {now} by now, not to {from}");
+                let message = format!("the replica count has changed from {from} to {now}");
                 return Err(Failure::Refused {
                     verb: "update",
                     path,
@@ -79,13 +82,13 @@ impl Api {
             let path = query.path(&self.metrics_version(api).await?);
             self.send(Method::GET, &path, JSON, JSON, None).await.map_err(|failure| failure.message())
         };
-        match tokio::time::timeout(PATIENCE, answer).await {
+        match tokio::time::timeout(METRICS_TIMEOUT, answer).await {
             Ok(Ok(answer)) => match query.read(&answer) {
                 Ok(readings) => Answer::Metrics(readings),
                 Err(why) => Answer::Failed(format!("{api} answered {why}")),
             },
             Ok(Err(why)) => Answer::Failed(why),
-            Err(_) => Answer::Failed(format!("{api} did not answer within {PATIENCE:?}")),
+            Err(_) => Answer::Failed(format!("{api} did not answer within {METRICS_TIMEOUT:?}")),
         }
     }
 
@@ -119,7 +122,8 @@ mod tests {
     use super::*;
     use crate::framework::controller::{Key, Resource};
 
-    /// Answers requests in turn with a code and a body; nothing is no answer, ever. Also what was asked.
+    /// A fake API server that sends these responses in order (`None` never responds), and its log of
+    /// requests.
     fn server(answers: Vec<Option<(u16, Value)>>) -> (Api, Arc<Mutex<Vec<String>>>) {
         let (asked, answers) = (Arc::new(Mutex::new(Vec::new())), Arc::new(Mutex::new(answers.into_iter())));
         let log = asked.clone();
@@ -149,7 +153,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn scaling_is_tried_again_unless_somebody_else_scaled() {
+    async fn scaling_is_retried_unless_replicas_changed() {
         let check = async |answers: Vec<Option<(u16, Value)>>, expect: Result<usize, u16>| {
             let count = answers.len();
             let (api, asked) = server(answers);
@@ -211,7 +215,7 @@ mod tests {
             assert!(why.contains(expect), "{why}");
         };
         check(None, "external.metrics.k8s.io did not answer within 10s").await;
-        check(Some((200, json!("garbage"))), "external.metrics.k8s.io answered what is no list").await;
+        check(Some((200, json!("garbage"))), "external.metrics.k8s.io answered with an invalid list").await;
         check(Some((200, json!({"items": [{"value": "-1"}]}))), "negative").await;
         check(Some((503, json!("out of order"))), "out of order").await;
     }

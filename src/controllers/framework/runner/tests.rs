@@ -21,7 +21,8 @@ fn metric(kind: &str, name: &str) -> Value {
     json!({"type": kind, (kind.to_lowercase()): {"metric": {"name": name}, "target": target}})
 }
 
-/// The seconds of the first minute in which each metric is asked for. Only `sound` is answered.
+/// The seconds within the first minute at which each metric is queried. Only the metric `sound` gets a
+/// response.
 async fn asked(workers: usize, metrics: Vec<Value>) -> HashMap<String, Vec<u64>> {
     let (log, begun) = (Arc::new(Mutex::new(HashMap::<String, Vec<u64>>::new())), Instant::now());
     let shared = log.clone();
@@ -45,21 +46,23 @@ async fn asked(workers: usize, metrics: Vec<Value>) -> HashMap<String, Vec<u64>>
         let target = json!({"apiVersion": "apps/v1", "kind": "Deployment", "name": name});
         let spec = json!({"scaleTargetRef": target, "maxReplicas": 9, "metrics": [metric]});
         let mut autoscaler = json!({"metadata": meta(&name), "spec": spec});
-        // Without an age it has the usual period, whatever this machine's clock says.
+        // Without a creation time the autoscaler uses the normal sync period, regardless of this machine's
+        // clock.
         autoscaler["metadata"]["creationTimestamp"].take();
         load::<HorizontalPodAutoscaler>(&runner.stores, autoscaler);
         queue.add(Key::new("ns", name));
     }
     let controller = Arc::new(Autoscaling::new(Line::parse_from(["x"]).flags));
     let workers = Arc::new(Semaphore::new(workers));
-    let desk = Desk { runner, name: "test", controller, queue, api, memory: Mutex::default(), workers };
-    tokio::time::timeout(Duration::from_secs(59), Arc::new(desk).work()).await.unwrap_err();
+    let pool = WorkerPool { runner, name: "test", controller, queue, api, memory: Mutex::default(), workers };
+    tokio::time::timeout(Duration::from_secs(59), Arc::new(pool).work()).await.unwrap_err();
     log.lock().clone()
 }
 
 #[tokio::test(start_paused = true)]
 async fn metrics_that_hang_delay_no_other_autoscaler() {
-    // Workers, autoscalers whose external metric hangs, and the kind of the sound one's metric.
+    // Number of workers, number of autoscalers whose external metric hangs, and the type of the working
+    // metric.
     for (workers, hanging, kind) in [(5, 30, "External"), (1, 30, "External"), (5, 200, "Pods")] {
         let mut metrics = vec![metric("External", "hangs"); hanging];
         metrics.push(metric(kind, "sound"));

@@ -25,28 +25,28 @@ use crate::{
     },
 };
 
-/// A refusal of the API server.
+/// The API server rejected a write.
 #[derive(Debug)]
 pub(crate) struct Refused;
 
 pub(crate) struct World {
-    /// What controllers see.
+    /// The informer stores that controllers read.
     pub(crate) stores: Stores,
     pub(crate) now: Timestamp,
     pub(crate) dice: StdRng,
-    /// Reasons and texts.
+    /// Reason and message of each recorded event.
     pub(crate) events: Vec<String>,
     /// Whether changes reach the stores at once, or with [`World::deliver`].
     pub(crate) prompt: bool,
     /// Images whose containers never get ready.
     pub(crate) broken: Vec<&'static str>,
-    /// What there is, for reading.
+    /// The API server's current state, as typed stores.
     truth: Stores,
-    /// What there is, by kind and key.
+    /// The API server's current state, by kind and key.
     objects: BTreeMap<(String, Key), Value>,
-    /// Watch events under way, by kind: the object, and whether it is gone.
+    /// Undelivered watch events, by kind: the object, and whether it was deleted.
     late: BTreeMap<String, VecDeque<(Value, bool)>>,
-    /// Running containers: the uid of their pod, and its name.
+    /// Pods with running containers: names by UID.
     containers: BTreeMap<String, String>,
     version: u64,
 }
@@ -100,13 +100,13 @@ impl World {
         K::store(&self.truth).all()
     }
 
-    /// Puts an object in, as its user does.
+    /// Creates or replaces an object, as a user would.
     pub(crate) fn apply<K: Watched>(&mut self, mut object: Value) {
         object["kind"] = json!(K::KIND);
         self.write(object);
     }
 
-    /// Changes an object's spec, as its user does.
+    /// Patches an object's spec, as a user would.
     pub(crate) fn edit<K: Watched>(&mut self, name: &str, patch: &Value) {
         let namespace = if K::NAMESPACED { "ns" } else { "" };
         let mut object = self.objects[&(K::KIND.to_owned(), Key::new(namespace, name))].clone();
@@ -136,7 +136,7 @@ impl World {
         while self.prompt && self.deliver() {}
     }
 
-    /// Brings one watch event to the stores; false if there was none.
+    /// Delivers one watch event to the stores; false if there was none.
     pub(crate) fn deliver(&mut self) -> bool {
         let waiting: Vec<String> =
             self.late.iter().filter(|(_, l)| !l.is_empty()).map(|(k, _)| k.clone()).collect();
@@ -148,14 +148,14 @@ impl World {
         true
     }
 
-    /// Lets a controller look once. True if it did anything.
+    /// Runs one reconcile. Returns whether it had actions.
     pub(crate) fn reconcile(&mut self, reconcile: impl Fn(&Context<'_>) -> Plan) -> bool {
         let mut answers = HashMap::new();
         loop {
             let plan = reconcile(&context(&self.stores, &answers, self.now));
             if plan.questions.is_empty() {
                 let acts = !plan.actions.is_empty();
-                // A refusal ends the plan; the next pass sees why.
+                // A rejected write ends the plan; the next pass sees the cause.
                 let _ = self.perform(plan.actions);
                 return acts;
             }
@@ -239,7 +239,7 @@ impl World {
         Ok(name)
     }
 
-    /// Deletes an object; a pod that has a node is only marked, its kubelet finishes it.
+    /// Deletes an object. A bound pod is only marked as terminating; its kubelet completes the deletion.
     pub(crate) fn delete(
         &mut self,
         kind: &str,
@@ -262,7 +262,7 @@ impl World {
         Ok(())
     }
 
-    /// Pods that somebody could do something about: start them, end them.
+    /// Pods that the scheduler or a kubelet can start or terminate.
     fn open(&self) -> Vec<Arc<Pod>> {
         let waits = |p: &Arc<Pod>| {
             let image = p.spec.as_ref().and_then(|s| s.containers[0].image.clone()).unwrap_or_default();
@@ -312,7 +312,7 @@ impl World {
         self.write(value);
     }
 
-    /// The garbage collector deletes what all owners of are gone.
+    /// Deletes one object whose owners are all deleted, as the garbage collector does.
     pub(crate) fn collect(&mut self) -> bool {
         let uids: Vec<&Value> = self.objects.values().map(|o| &o["metadata"]["uid"]).collect();
         let lost = |o: &Value| {

@@ -22,14 +22,13 @@ use crate::framework::{
     store::{Change, Stores},
 };
 
-/// A node's addresses may be reported a moment after it asks for a certificate with them; the binding that lets it ask
-/// may be made a moment later, too.
+/// Retry delay. A node may report its addresses, and its role binding may be created, shortly after it
+/// requests a certificate.
 const AGAIN: Duration = Duration::from_secs(1);
 
-/// The controller.
 pub(crate) struct Approving {
-    /// Whether the CA of kubelets' serving certificates vouches for nothing else. Otherwise a person must approve them:
-    /// a node could ask for a certificate with the API server's address.
+    /// Whether the CA of kubelet serving certificates is used for nothing else. Otherwise they need manual
+    /// approval: a node could request a certificate for the API server's address.
     pub(crate) has_kubelet_ca: bool,
 }
 
@@ -77,11 +76,11 @@ fn client(context: &Context<'_>, csr: &CertificateSigningRequest, parsed: &Parse
             Some(_) => return Plan { requeue: Some(AGAIN), ..Plan::none() },
         }
     }
-    // The binding that allows it may be on its way: nothing else would bring this request back.
+    // The authorizing role binding may not exist yet, and its creation would not requeue this request.
     Plan { requeue: Some(AGAIN), ..Plan::none() }
 }
 
-/// May the requester create this subresource of certificatesigningrequests?
+/// A SubjectAccessReview of whether the requester may create this subresource of certificatesigningrequests.
 fn review(csr: &CertificateSigningRequest, subresource: &str) -> Question {
     let spec = json!({
         "user": csr.spec.username, "uid": csr.spec.uid, "groups": csr.spec.groups, "extra": csr.spec.extra,

@@ -15,7 +15,6 @@ use crate::framework::{
 const HOUR: Duration = Duration::from_secs(3600);
 const DAY: Duration = Duration::from_secs(24 * 3600);
 
-/// The controller; it keeps nothing.
 pub(crate) struct Cleaning;
 
 impl Controller for Cleaning {
@@ -40,7 +39,7 @@ impl Controller for Cleaning {
     }
 }
 
-/// How long a request stays.
+/// The time until a request is deleted.
 fn left(csr: &CertificateSigningRequest, now: Timestamp) -> Duration {
     let created = csr.metadata.creation_timestamp.as_ref().map_or(now, |t| t.0);
     let conditions = csr.status.iter().flat_map(|s| s.conditions.iter().flatten());

@@ -4,32 +4,34 @@ use std::{collections::BTreeMap, path::PathBuf};
 
 use super::{CLIENT, KUBELET_CLIENT, KUBELET_SERVING, LEGACY, signing::SIGNERS};
 
-/// Flags with upstream's names; each pair replaces `--cluster-signing-cert-file` and `-key-file` for its signer.
+/// Per-signer CA flags, named as upstream. Each pair overrides `--cluster-signing-cert-file` and
+/// `--cluster-signing-key-file` for its signer.
 #[derive(clap::Args, Debug, Clone, Default)]
 pub struct SignerFlags {
-    /// CA certificate for kubernetes.io/kubelet-serving. With a CA that vouches for nothing else, kubelets get their
-    /// serving certificates at once; otherwise somebody has to approve them.
+    /// CA certificate for the signer kubernetes.io/kubelet-serving. If this CA is used for nothing else,
+    /// kubelets' serving certificate requests are approved automatically; otherwise they need manual
+    /// approval.
     #[arg(long, requires = "cluster_signing_kubelet_serving_key_file")]
     pub cluster_signing_kubelet_serving_cert_file: Option<PathBuf>,
-    /// Key of that CA.
+    /// Private key for --cluster-signing-kubelet-serving-cert-file.
     #[arg(long, requires = "cluster_signing_kubelet_serving_cert_file")]
     pub cluster_signing_kubelet_serving_key_file: Option<PathBuf>,
-    /// CA certificate for kubernetes.io/kube-apiserver-client-kubelet.
+    /// CA certificate for the signer kubernetes.io/kube-apiserver-client-kubelet.
     #[arg(long, requires = "cluster_signing_kubelet_client_key_file")]
     pub cluster_signing_kubelet_client_cert_file: Option<PathBuf>,
-    /// Key of that CA.
+    /// Private key for --cluster-signing-kubelet-client-cert-file.
     #[arg(long, requires = "cluster_signing_kubelet_client_cert_file")]
     pub cluster_signing_kubelet_client_key_file: Option<PathBuf>,
-    /// CA certificate for kubernetes.io/kube-apiserver-client.
+    /// CA certificate for the signer kubernetes.io/kube-apiserver-client.
     #[arg(long, requires = "cluster_signing_kube_apiserver_client_key_file")]
     pub cluster_signing_kube_apiserver_client_cert_file: Option<PathBuf>,
-    /// Key of that CA.
+    /// Private key for --cluster-signing-kube-apiserver-client-cert-file.
     #[arg(long, requires = "cluster_signing_kube_apiserver_client_cert_file")]
     pub cluster_signing_kube_apiserver_client_key_file: Option<PathBuf>,
-    /// CA certificate for kubernetes.io/legacy-unknown.
+    /// CA certificate for the signer kubernetes.io/legacy-unknown.
     #[arg(long, requires = "cluster_signing_legacy_unknown_key_file")]
     pub cluster_signing_legacy_unknown_cert_file: Option<PathBuf>,
-    /// Key of that CA.
+    /// Private key for --cluster-signing-legacy-unknown-cert-file.
     #[arg(long, requires = "cluster_signing_legacy_unknown_cert_file")]
     pub cluster_signing_legacy_unknown_key_file: Option<PathBuf>,
 }
@@ -59,7 +61,7 @@ impl SignerFlags {
         certificate.as_ref().zip(key.as_ref())
     }
 
-    /// Certificate and key of each signer that has a CA, as PEM. `shared` is the CA of those without their own.
+    /// Reads the CA of each signer that has one. `shared` is the fallback for signers without their own CA.
     pub(crate) fn read<E>(
         &self,
         shared: Option<&Pair>,

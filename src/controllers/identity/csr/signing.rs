@@ -25,9 +25,9 @@ use crate::{
     },
 };
 
-/// Certificates are valid from a little earlier, for machines whose clocks are behind.
+/// Certificates are backdated by this much, to tolerate clock skew.
 const BACKDATE: Duration = Duration::from_secs(5 * 60);
-/// The shortest life that a request may ask for.
+/// Minimum validity period in seconds.
 const SHORTEST: i32 = 600;
 
 /// A certificate authority.
@@ -50,7 +50,7 @@ impl Authority {
     }
 }
 
-/// The controller: an authority per signer.
+/// The signing controller, with a CA for each signer.
 pub(crate) struct Signing {
     /// By signer name.
     pub(crate) authorities: BTreeMap<&'static str, Authority>,
@@ -58,7 +58,7 @@ pub(crate) struct Signing {
     pub(crate) duration: Duration,
 }
 
-/// The signers that exist.
+/// The built-in signers.
 pub(crate) const SIGNERS: &[&str] = &[CLIENT, KUBELET_CLIENT, KUBELET_SERVING, LEGACY];
 
 impl Controller for Signing {
@@ -102,7 +102,7 @@ fn failed(message: String, now: Timestamp) -> CertificateSigningRequestCondition
     }
 }
 
-/// Why this signer does not sign this request.
+/// Why the request violates the signer's rules, if it does.
 fn refusal(signer: &str, parsed: &Parsed) -> Option<String> {
     let client_auth = parsed.usages.iter().any(|u| u == "client auth");
     let reason = match signer {
@@ -160,7 +160,7 @@ fn since_epoch(seconds: i64) -> Duration {
 
 type Usages = (Vec<KeyUsagePurpose>, Vec<ExtendedKeyUsagePurpose>);
 
-/// Kubernetes' names of usages as X.509's.
+/// Converts Kubernetes' usage names to X.509 key usages and extended key usages.
 fn usages(names: &[String]) -> Result<Usages, String> {
     let (mut plain, mut extended) = Usages::default();
     for name in names {

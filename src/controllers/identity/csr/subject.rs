@@ -9,7 +9,7 @@ const BIT_STRING: u8 = 0x03;
 
 /// `certificate` (DER) with the subject `subject` (DER), signed again with the CA's key.
 pub(super) fn replaced(certificate: &[u8], subject: &[u8], key: &KeyPair) -> Result<Vec<u8>, String> {
-    let broken = |_| "cannot read the certificate that was just made".to_owned();
+    let broken = |_| "cannot parse the newly issued certificate".to_owned();
     let (_, parsed) = X509Certificate::from_der(certificate).map_err(broken)?;
     let (body, old) = (parsed.tbs_certificate.as_ref(), parsed.subject().as_raw());
     let (header, _) = lengths(body);
@@ -20,7 +20,7 @@ pub(super) fn replaced(certificate: &[u8], subject: &[u8], key: &KeyPair) -> Res
     let (start, length) = lengths(algorithm);
     let body = element(SEQUENCE, &content);
     let signature = key.sign(&body).map_err(|error| error.to_string())?;
-    // No bits of the last byte are unused.
+    // The leading 0 of a BIT STRING is the number of unused bits in its last byte.
     let signature = element(BIT_STRING, &[&[0], &signature[..]].concat());
     Ok(element(SEQUENCE, &[&body, &algorithm[..start + length], &signature].concat()))
 }
@@ -40,7 +40,7 @@ fn lengths(element: &[u8]) -> (usize, usize) {
     (2 + count, element[2..2 + count].iter().fold(0, |length, byte| length << 8 | usize::from(*byte)))
 }
 
-/// A DER element.
+/// Encodes a DER element.
 fn element(tag: u8, content: &[u8]) -> Vec<u8> {
     let length = content.len().to_be_bytes();
     let digits = &length[length.iter().take_while(|byte| **byte == 0).count()..];

@@ -52,7 +52,7 @@ fn stores(csr: Value) -> Stores {
     stores
 }
 
-/// Runs the approver; reviews of these subresources are allowed.
+/// Runs the approver, with the requester authorized for the subresources in `allowed`.
 fn approve(csr: Value, allowed: &[&str]) -> Plan {
     approve_by(&Approving { has_kubelet_ca: true }, csr, allowed)
 }
@@ -127,7 +127,7 @@ fn serving() {
     check(&[], json!({}), false);
     check(&["w1"], json!({"spec": {"username": "system:node:w2"}}), false);
     check(&["w1"], json!({"spec": {"groups": ["system:authenticated"]}}), false);
-    // The addresses are the node's own word: with a CA that others trust a person must approve.
+    // A node reports its own addresses, so a shared CA requires manual approval.
     let request = request("system:node:w1", "system:nodes", &["w1"], false);
     let shared = Approving { has_kubelet_ca: false };
     assert_eq!(approve_by(&shared, csr(KUBELET_SERVING, &request, json!({})), &[]), Plan::none());
@@ -177,7 +177,7 @@ fn signs_what_is_approved_and_nothing_more() {
     assert!(!certificate.is_ca(), "the request asked to be a CA");
     let extended = certificate.extended_key_usage().unwrap().unwrap().value;
     assert!(extended.client_auth && !extended.server_auth);
-    // Approved by a person, but against the signer's rules.
+    // Approved manually, but in violation of the signer's rules.
     let masters = request("system:node:w1", "system:masters", &[], false);
     let status = sign(csr(KUBELET_CLIENT, &masters, approved.clone()));
     assert_eq!(status["conditions"][1]["type"], "Failed");

@@ -22,14 +22,13 @@ use crate::{
 
 const OVER_CAPACITY: &str = "endpoints.kubernetes.io/over-capacity";
 const MANAGED_BY: &str = "endpoints.kubernetes.io/managed-by";
-/// Addresses in an Endpoints object.
+/// Maximum number of addresses in an Endpoints object.
 const CAPACITY: usize = 1000;
 
-/// The controller; it keeps nothing.
 pub(crate) struct Legacy;
 
 impl Controller for Legacy {
-    /// Endpoints, too: their Service may have been deleted while nobody looked.
+    /// Includes managed Endpoints: their Service may have been deleted while there was no leader.
     fn keys(&self, stores: &Stores) -> Vec<Key> {
         let left = stores.endpoints.all().into_iter().filter(|e| is_ours(&e.metadata));
         stores.services.keys().into_iter().chain(left.map(|e| Key::of_meta(&e.metadata))).collect()
@@ -49,7 +48,7 @@ impl Controller for Legacy {
     }
 }
 
-/// Decides what a Service's Endpoints should say.
+/// Plans the creation, update or deletion of a Service's Endpoints.
 pub(crate) fn reconcile(context: &Context<'_>, key: &Key) -> Plan {
     let existing = context.stores.endpoints.get(key);
     let Some(service) = context.stores.services.get(key) else {
@@ -112,13 +111,13 @@ fn subsets(stores: &Stores, service: &Service, spec: &ServiceSpec) -> (Vec<Endpo
             continue;
         }
         let ports = ports(spec, &pod);
-        // Without a port in common there is nothing to reach, except for a headless Service without ports.
+        // Skip a pod that serves none of the Service's ports, unless the Service has no ports (headless).
         if ports.is_empty() && spec.ports.as_ref().is_some_and(|p| !p.is_empty()) {
             continue;
         }
         found.extend(address(service, &pod).map(|a| (publish || pods::is_ready(&pod), ports, a)));
     }
-    // Ready ones first: they survive truncation.
+    // Ready addresses come first, so that they survive truncation.
     found.sort_by(|a, b| (!a.0, &a.2.ip).cmp(&(!b.0, &b.2.ip)));
     let truncated = found.len() > CAPACITY;
     found.truncate(CAPACITY);
@@ -229,7 +228,7 @@ mod tests {
     }
 
     #[test]
-    fn without_a_selector_somebody_else_writes_them() {
+    fn services_without_a_selector_are_skipped() {
         assert_eq!(run(&stores(1, true, &json!({"spec": {"selector": null}})))["other"], "None");
     }
 }

@@ -24,15 +24,14 @@ use crate::framework::{
 
 const MANAGER: &str = "endpointslicemirroring-controller.k8s.io";
 const SKIP: &str = "endpointslice.kubernetes.io/skip-mirror";
-/// Endpoints that were once used as a lock for elections.
+/// The annotation of Endpoints that serve as a legacy leader election lock.
 const LOCK: &str = "control-plane.alpha.kubernetes.io/leader";
-/// Annotations that speak of the Endpoints object itself.
+/// Annotations that describe the Endpoints object itself and are not mirrored.
 const OWN_ANNOTATIONS: &[&str] =
     &["kubectl.kubernetes.io/last-applied-configuration", "endpoints.kubernetes.io/last-change-trigger-time"];
-/// Addresses of a subset that are mirrored.
+/// Maximum number of mirrored addresses per subset.
 const MOST: usize = 1000;
 
-/// The controller; it keeps nothing.
 pub(crate) struct Mirroring;
 
 impl Controller for Mirroring {
@@ -60,7 +59,7 @@ impl Controller for Mirroring {
         };
         let (frame, mut wanted) = (frame(&endpoints), groups(&endpoints));
         if wanted.values().all(BTreeMap::is_empty) {
-            // A slice without endpoints says that there are none.
+            // An empty placeholder slice shows that there are no endpoints.
             wanted.insert("IPv4", Groups::new());
         }
         let mut plan = Plan::none();
@@ -97,14 +96,14 @@ fn frame(endpoints: &Endpoints) -> Frame {
     Frame { name, namespace, labels, annotations: Some(annotations), owner }
 }
 
-/// The endpoints of each family of addresses.
+/// The endpoints by IP family.
 fn groups(endpoints: &Endpoints) -> BTreeMap<&'static str, Groups> {
     let mut families: BTreeMap<&'static str, Groups> = BTreeMap::new();
     for subset in endpoints.subsets.iter().flatten() {
         let ready = subset.addresses.iter().flatten().map(|address| (address, true));
         let all = ready.chain(subset.not_ready_addresses.iter().flatten().map(|address| (address, false)));
         for (address, ready) in all.take(MOST) {
-            // What is no address leads nowhere.
+            // Skip invalid addresses.
             let Ok(ip) = address.ip.parse::<IpAddr>() else { continue };
             let groups = families.entry(if ip.is_ipv6() { "IPv6" } else { "IPv4" }).or_default();
             groups.entry(ports(subset)).or_default().push(endpoint(address, ready));
@@ -168,7 +167,7 @@ mod tests {
         Mirroring.reconcile(&context(stores, &answers, at(NOON)), &Key::new("ns", "db")).actions
     }
 
-    /// Performs creations; returns `family addresses ready-addresses` of each.
+    /// Applies the create actions, and returns `family addresses ready-addresses` for each.
     fn create(stores: &Stores, actions: Vec<Action>) -> Vec<String> {
         let mut shown = Vec::new();
         for (n, action) in actions.into_iter().enumerate() {
@@ -198,7 +197,7 @@ mod tests {
     }
 
     #[test]
-    fn the_mirror_goes_with_what_it_shows() {
+    fn mirrored_slices_are_deleted_with_their_source() {
         let stores = world(&json!({}), json!(null));
         create(&stores, run(&stores));
         let deletes =

@@ -17,7 +17,7 @@ use crate::{
     framework::controller::{Action, Resource, delete, json, update},
 };
 
-/// Endpoints in a slice.
+/// Maximum number of endpoints in a slice.
 const CAPACITY: usize = 100;
 
 /// Endpoints by the ports that they serve.
@@ -25,16 +25,16 @@ pub(super) type Groups = BTreeMap<Vec<Port>, Vec<Endpoint>>;
 
 /// What all slices of one owner have in common.
 pub(super) struct Frame {
-    /// What their names begin with.
+    /// The prefix of the slices' names.
     pub(super) name: String,
     pub(super) namespace: Option<String>,
     pub(super) labels: Labels,
-    /// `None` leaves them as they are.
+    /// `None` leaves the slices' annotations unchanged.
     pub(super) annotations: Option<BTreeMap<String, String>>,
     pub(super) owner: OwnerReference,
 }
 
-/// What makes an endpoint the same one over time.
+/// The identity of an endpoint across updates: its address and its target's UID.
 pub(super) fn identity(endpoint: &Endpoint) -> (Option<&String>, Option<&String>) {
     (endpoint.addresses.first(), endpoint.target_ref.as_ref().and_then(|r| r.uid.as_ref()))
 }
@@ -58,13 +58,13 @@ pub(super) fn pack(
         }
     }
     if wanted.is_empty() {
-        // One slice without endpoints says: there are none, rather than: nobody has looked.
+        // An empty placeholder slice distinguishes "no endpoints" from "not reconciled yet".
         wanted.insert(Vec::new(), Vec::new());
         by_ports.insert(Vec::new(), spare.pop().into_iter().collect());
     }
     for (ports, endpoints) in wanted {
         let mut slices = by_ports.remove(&ports).unwrap_or_default();
-        // A slice whose ports changed is used again rather than deleted.
+        // A slice whose ports changed is reused rather than deleted.
         if slices.is_empty() {
             slices.extend(spare.pop());
         }
@@ -72,7 +72,7 @@ pub(super) fn pack(
         let placeholder = filled.iter().all(|(_, endpoints)| endpoints.is_empty());
         for (at, (slice, endpoints)) in filled.into_iter().enumerate() {
             match slice {
-                // Empty slices go, except one when there are no endpoints at all.
+                // Empty slices are deleted, except one placeholder if there are no endpoints at all.
                 Some(empty) if endpoints.is_empty() && !(placeholder && at == 0) => {
                     actions.push(delete(&empty))
                 }
@@ -86,7 +86,7 @@ pub(super) fn pack(
 
 type Filled = Vec<(Option<EndpointSlice>, Vec<Endpoint>)>;
 
-/// Endpoints stay in the slice where they are; new ones go where there is room.
+/// Keeps endpoints in their current slices, and adds new ones to slices with free capacity.
 fn fill(existing: Vec<EndpointSlice>, endpoints: Vec<Endpoint>) -> Filled {
     let mut left: Vec<Option<Endpoint>> = endpoints.into_iter().map(Some).collect();
     let mut filled: Filled = Vec::new();
@@ -101,7 +101,7 @@ fn fill(existing: Vec<EndpointSlice>, endpoints: Vec<Endpoint>) -> Filled {
         filled.push((Some(slice), stay));
     }
     let mut rest = left.into_iter().flatten().peekable();
-    // Slices that change anyway, the fullest first, take the new ones.
+    // New endpoints go first to slices that change anyway, the fullest first.
     filled.sort_by_key(|(slice, stay)| {
         let same = slice.as_ref().is_some_and(|s| s.endpoints == *stay);
         (same, std::cmp::Reverse(stay.len()))

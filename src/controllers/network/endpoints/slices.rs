@@ -24,7 +24,6 @@ use crate::{
 const MANAGER: &str = "endpointslice-controller.k8s.io";
 const ZONE: &str = "topology.kubernetes.io/zone";
 
-/// The controller; it keeps nothing.
 pub(crate) struct Slices;
 
 impl Controller for Slices {
@@ -48,7 +47,7 @@ impl Controller for Slices {
     }
 }
 
-/// Services with pods on a node whose zone changed, or that came or went.
+/// The Services with pods on a node that was added or deleted, or whose zone changed.
 fn by_node(stores: &Stores, delta: &Delta<Node>) -> Vec<Key> {
     if delta.old.as_deref().zip(delta.new.as_deref()).is_some_and(|(a, b)| zone(a) == zone(b)) {
         return Vec::new();
@@ -67,7 +66,7 @@ fn zone(node: &Node) -> Option<&String> {
     node.metadata.labels.as_ref()?.get(ZONE)
 }
 
-/// Decides which slices a Service's pods need.
+/// Plans the changes to a Service's slices.
 pub(crate) fn reconcile(context: &Context<'_>, service: &Service) -> Plan {
     let Some(spec) = selecting(service) else { return Plan::none() };
     if service.metadata.deletion_timestamp.is_some() {
@@ -132,7 +131,7 @@ fn endpoint(
     let publish = spec.publish_not_ready_addresses == Some(true);
     let node = pods::node(pod).and_then(|n| stores.nodes.named("", n));
     if node.is_none() && !publish {
-        // The node is gone: nothing answers there, whatever the pod's status says.
+        // The pod's node does not exist, so the pod is unreachable regardless of its status.
         return None;
     }
     let (serving, terminating) = (pods::is_ready(pod), pod.metadata.deletion_timestamp.is_some());
@@ -161,8 +160,8 @@ fn is_ready(endpoint: &Endpoint) -> bool {
     endpoint.conditions.as_ref().and_then(|c| c.ready) == Some(true)
 }
 
-/// Says which nodes and zones each endpoint is meant for. All or none: a node whose endpoints had no hints among
-/// others that do would be sent elsewhere.
+/// Sets topology hints on all ready endpoints or on none. With partial hints, a node whose local endpoints
+/// lack them would send its traffic elsewhere.
 fn hint(distribution: Option<&str>, endpoints: &mut [Endpoint]) {
     let same_node = distribution == Some("PreferSameNode");
     let same_zone = matches!(distribution, Some("PreferClose" | "PreferSameZone"));

@@ -25,7 +25,7 @@ impl World {
         world
     }
 
-    /// A healthy node, unless the change says otherwise.
+    /// Adds a healthy node, with `change` merged into it.
     fn node(&self, name: &str, change: Value) {
         let status = json!({"conditions": [{"type": "Ready", "status": "True"}]});
         let mut node = json!({"metadata": {"name": name, "resourceVersion": "7"}, "status": status});
@@ -47,7 +47,7 @@ impl World {
         load::<VolumeAttachment>(&self.stores, object);
     }
 
-    /// The actions, a line each.
+    /// The planned actions, one line each.
     fn plan(&self) -> Vec<String> {
         let answers = HashMap::new();
         let seen =
@@ -134,7 +134,7 @@ fn dead_nodes_lose_their_volumes() {
     check(json!({"spec": {"taints": [taint]}}), 0, &["detach"]);
 }
 
-/// The machine may go on without its Node, and its kubelet needs time to unmount.
+/// The machine may keep running without its Node, and its kubelet needs time to unmount.
 #[test]
 fn a_node_that_was_deleted_keeps_its_volumes_for_a_while() {
     let mut world = World::new("ReadWriteOnce");
@@ -153,7 +153,7 @@ fn not_every_volume_is_attached_once() {
     assert_eq!(world.plan(), ["attach to \"n1\"", "attach to \"n2\""]);
     load::<CSIDriver>(&world.stores, json!({"metadata": {"name": "d"}, "spec": {"attachRequired": false}}));
     assert!(world.plan().is_empty());
-    // Somebody's own attachment is left alone.
+    // An attachment that a user created is left alone.
     world.attachment("n1", json!({"metadata": {"name": "mine"}}));
     assert!(world.plan().is_empty());
 }

@@ -23,7 +23,7 @@ use crate::{
 pub(super) struct World {
     pub(super) stores: Stores,
     version: u64,
-    /// Events, and what kubelets were told to delete.
+    /// The recorded events, and the delete requests sent to kubelets.
     pub(super) told: Vec<String>,
     /// Kubelets do not answer.
     pub(super) silent: bool,
@@ -108,7 +108,7 @@ impl World {
         }
     }
 
-    /// `false` ends a plan.
+    /// Applies an action; `false` ends the plan.
     fn act(&mut self, action: Action) -> bool {
         match action {
             Action::Create { resource, object, announce, .. } => {
@@ -153,7 +153,7 @@ impl World {
         true
     }
 
-    /// Until nothing changes any more.
+    /// Runs the controllers until nothing changes.
     pub(super) fn settle(&mut self) {
         let controllers: [&dyn Controller; 4] =
             [&Binder { provisions: true }, &protection::Claims, &protection::Volumes, &Ephemeral];
@@ -176,7 +176,7 @@ impl World {
         panic!("no end: {:?}", self.told);
     }
 
-    /// `claim a Bound v`, `volume v Bound ns/a`.
+    /// One line per object: `claim a Bound v`, `volume v Bound ns/a`.
     pub(super) fn shows(&self) -> Vec<String> {
         let line = |kind: &str, object: &Value, other: String| {
             let phase = object["status"]["phase"].as_str().unwrap_or("Pending").to_owned();

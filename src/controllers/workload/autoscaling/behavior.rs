@@ -9,9 +9,9 @@ use std::{cmp::Ordering, collections::VecDeque, time::Duration};
 
 use k8s_openapi::api::autoscaling::v2::{HPAScalingPolicy, HPAScalingRules};
 
-/// Longer ago than any window or period may reach.
+/// History older than this is dropped; no stabilization window or policy period is longer.
 const FORGOTTEN: Duration = Duration::from_secs(3600);
-/// An autoscaler that recommended nothing for this long begins anew.
+/// After this long without a recommendation, stabilization restarts from the current replica count.
 const SILENCE: Duration = Duration::from_secs(5 * 60);
 
 /// Reason and message of a condition.
@@ -34,29 +34,29 @@ const RISE: Why =
 const FALL: Why =
     ("ScaleDownLimit", "the desired replica count is decreasing faster than the maximum scale rate");
 
-/// What an autoscaler's author allows.
+/// An autoscaler's replica limits and `spec.behavior`.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Rules<'a> {
     pub(super) min: i32,
     pub(super) max: i32,
     pub(super) up: Option<&'a HPAScalingRules>,
     pub(super) down: Option<&'a HPAScalingRules>,
-    /// The stabilization window for scaling down, where `down` has none.
+    /// The default stabilization window for scaling down.
     pub(super) window: Duration,
 }
 
-/// How many replicas there shall be.
+/// The replica count after stabilization and limits.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(super) struct Verdict {
     pub(super) replicas: i32,
-    /// Whether recent recommendations counted.
+    /// The AbleToScale condition: whether stabilization changed the result.
     pub(super) able: Why,
-    /// Whether a limit counted, and which.
+    /// The ScalingLimited condition: whether a limit applied, and which.
     pub(super) limited: (bool, Why),
 }
 
 impl Rules<'_> {
-    /// Where the replicas must go without a look at any metric.
+    /// The nearest limit and the reason, if `current` is outside `min..=max`. No metric is needed then.
     pub(super) fn outside(&self, current: i32) -> Option<(i32, &'static str)> {
         if current > self.max {
             Some((self.max, "Current number of replicas above Spec.MaxReplicas"))
@@ -76,7 +76,7 @@ impl Rules<'_> {
     }
 }
 
-/// What an autoscaler recommended and did, by the uptime of this process.
+/// An autoscaler's recommendations and scale events, with the uptime of each.
 #[derive(Clone, Debug, Default)]
 pub(super) struct History {
     recommendations: VecDeque<(Duration, i32)>,
@@ -85,13 +85,14 @@ pub(super) struct History {
 }
 
 impl History {
-    /// Decides on a recommendation, and remembers it.
+    /// Records a recommendation, and applies stabilization and limits to it.
     pub(super) fn judge(&mut self, rules: &Rules<'_>, current: i32, wanted: i32, now: Duration) -> Verdict {
         for past in [&mut self.recommendations, &mut self.changes] {
             past.retain(|(at, _)| now.saturating_sub(*at) < FORGOTTEN);
         }
         if self.recommendations.back().is_none_or(|(at, _)| now.saturating_sub(*at) >= SILENCE) {
-            // Whoever decided before this process, or before the silence, had reasons that nobody knows any more.
+            // Earlier recommendations are unknown after a leader change or a long gap, so start from the
+            // current count.
             self.recommendations.push_back((now, current));
         }
         self.recommendations.push_back((now, wanted));
@@ -103,7 +104,7 @@ impl History {
         self.changes.push_back((now, change));
     }
 
-    /// Takes back the last change: it was refused.
+    /// Removes the last change, because the scale request failed.
     pub(super) fn refused(&mut self) {
         self.changes.pop_back();
     }
@@ -127,14 +128,14 @@ impl History {
         Verdict { replicas: limit, able, limited }
     }
 
-    /// The replicas as near to `stable` as rules allow, and what allows no more.
+    /// The allowed replica count nearest to `stable`, and the limit in that direction.
     fn limit(&self, rules: &Rules<'_>, current: i32, stable: i32, now: Duration) -> (i32, Why) {
         match stable.cmp(&current) {
             Ordering::Equal => (current, WITHIN),
             Ordering::Greater => {
                 let most = match rules.up {
                     Some(up) => self.reach(up, 1, current, now),
-                    // What there was before there was a behavior to choose.
+                    // Upstream's scale-up limit for autoscalers without `spec.behavior`.
                     None => current.saturating_mul(2).max(4),
                 };
                 let most = most.max(current);
@@ -150,7 +151,7 @@ impl History {
         }
     }
 
-    /// How far policies let the replicas go in a direction (1 or -1).
+    /// The furthest replica count that the policies allow in a direction (1 or -1).
     fn reach(&self, rules: &HPAScalingRules, direction: i64, current: i32, now: Duration) -> i32 {
         let select = rules.select_policy.as_deref().unwrap_or("Max");
         if select == "Disabled" {
@@ -216,7 +217,8 @@ mod tests {
     #[test]
     fn without_behavior() {
         let (ready, limit) = ("ReadyForNewScale", "ScaleUpLimit");
-        // Up: at once, to the double or to 4. Down: after five minutes without a higher recommendation.
+        // Scale-up is immediate, at most to double or to 4. Scale-down waits for five minutes without a
+        // higher recommendation.
         check(
             json!(null),
             json!(null),
@@ -234,7 +236,7 @@ mod tests {
             ],
         );
         check(json!(null), json!(null), 60, &[(0, 500, 100, "TooManyReplicas")]);
-        // A new leader knows nothing, and removes nothing at first.
+        // A new leader has no history, so it does not scale down at first.
         let held = "ScaleDownStabilized";
         check(json!(null), json!(null), 9, &[(0, 1, 9, held), (200, 1, 9, held), (300, 1, 1, ready)]);
     }

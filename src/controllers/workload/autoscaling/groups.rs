@@ -17,17 +17,17 @@ use crate::{
     framework::{controller::elapsed, readings::Reading},
 };
 
-/// How long pods take to become what they are.
+/// The start-up periods during which a pod's CPU samples may be ignored.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Startup {
-    /// For this long CPU samples from before a pod was ready do not count.
+    /// For this long after a pod starts, CPU samples from before it was ready are ignored.
     pub(super) initialization: Duration,
-    /// Who became unready within this time was not ready before.
+    /// A pod that became unready within this time of starting counts as never having been ready.
     pub(super) readiness: Duration,
 }
 
-/// Counts the pods that neither end nor have ended. `value` is what counts of a reading; `startup` is given where
-/// pods are busy with starting.
+/// Classifies the active pods as measured, unready or missing. `value` extracts the metric from a reading;
+/// `startup` is given for CPU, which start-up load distorts.
 pub(super) fn group_pods(
     pods: &[Arc<Pod>],
     readings: &BTreeMap<&str, &Reading>,
@@ -51,7 +51,7 @@ pub(super) fn group_pods(
     groups
 }
 
-/// Whether what was measured of a pod is, or may be, of the time before it was ready.
+/// Whether a reading may date from before the pod became ready.
 fn is_starting(pod: &Pod, reading: &Reading, startup: Startup, now: Timestamp) -> bool {
     let started = pod.status.as_ref().and_then(|s| s.start_time.as_ref());
     let (Some(started), Some(ready)) = (started, pods::condition(pod, "Ready")) else { return true };
@@ -63,7 +63,7 @@ fn is_starting(pod: &Pod, reading: &Reading, startup: Startup, now: Timestamp) -
     ready.status == "False" && elapsed(started.0, changed) < startup.readiness
 }
 
-/// The containers that run as long as their pod.
+/// A pod's regular containers and sidecars.
 pub(super) fn containers(pod: &Pod) -> impl Iterator<Item = &Container> {
     let spec = pod.spec.as_ref();
     let stays = |c: &&Container| c.restart_policy.as_deref() == Some("Always");
@@ -71,7 +71,7 @@ pub(super) fn containers(pod: &Pod) -> impl Iterator<Item = &Container> {
     spec.map(|s| &s.containers).into_iter().flatten().chain(sidecars)
 }
 
-/// What each pod, or one container of it, requests of a resource, in thousandths.
+/// Each active pod's request for a resource, or that of one of its containers, in milli-units.
 pub(super) fn requests(
     pods: &[Arc<Pod>],
     container: Option<&str>,
@@ -160,11 +160,11 @@ mod tests {
             let got = group(pod, Some(&day(measured)), Some(STARTUP));
             assert_eq!(got, expect, "started {started}, ready {ready} since {since}, measured {measured}");
         };
-        // Young: only what was measured while it was ready counts.
+        // Within the initialization period, only samples taken while the pod was ready count.
         check("11:58:00", ("True", "11:59:00"), "11:59:45", "measured");
         check("11:58:00", ("True", "11:59:00"), "11:59:20", "unready");
         check("11:58:00", ("False", "11:59:00"), "11:59:45", "unready");
-        // Older: unready from the beginning, or later.
+        // After that period, only pods that were never ready are ignored.
         check("11:00:00", ("False", "11:00:10"), "11:59:45", "unready");
         check("11:00:00", ("False", "11:30:00"), "11:59:45", "measured");
         check("11:00:00", ("True", "11:59:59"), "11:59:45", "measured");
@@ -172,7 +172,7 @@ mod tests {
     }
 
     #[test]
-    fn what_pods_request() {
+    fn pod_requests_are_summed() {
         let check = |spec: Value, container: Option<&str>, expect: Result<i64, &str>| {
             let got = requests(&[pod(&json!({"spec": spec}))], container, "cpu");
             assert_eq!(got.map(|all| all["p"]), expect.map_err(ToOwned::to_owned), "{spec}");

@@ -28,19 +28,20 @@ use crate::{
     },
 };
 
-/// What was measured longer ago says nothing about now. Clouds' own metrics may well be minutes late.
+/// Readings older than this are ignored. The limit is generous because cloud metrics can lag by minutes.
 const STALE: Duration = Duration::from_secs(10 * 60);
-/// No pod uses more than its node has; as many times that are believed, because windows are not measured exactly.
+/// Usage above this multiple of the node's capacity is implausible. The margin allows for inexact measurement
+/// windows.
 const POSSIBLE: i64 = 2;
 
-/// An autoscaler's target, as far as it matters for replicas.
+/// The state of an autoscaler's target that the replica calculation needs.
 pub(super) struct View<'a> {
     pub(super) context: &'a Context<'a>,
     pub(super) namespace: &'a str,
     pub(super) selector: &'a str,
-    /// The pods that it selects.
+    /// The pods that the selector matches.
     pub(super) pods: &'a [Arc<Pod>],
-    /// Replicas that there should be, and that there are.
+    /// The target's desired (`current`) and actual (`observed`) replica counts.
     pub(super) current: i32,
     pub(super) observed: i32,
     pub(super) tolerance: Tolerance,
@@ -51,7 +52,7 @@ pub(super) struct View<'a> {
 #[derive(Debug)]
 pub(super) struct Proposal {
     pub(super) replicas: i32,
-    /// The metric, for people.
+    /// A description of the metric for conditions and events.
     pub(super) metric: String,
     pub(super) status: MetricStatus,
 }
@@ -60,7 +61,7 @@ fn failed<T>(why: String) -> Result<T, Unknown> {
     Err(Unknown::Failed(why))
 }
 
-/// Says what for something was to be known.
+/// Prefixes a failure's message with the operation that failed.
 fn wanted_for(what: impl FnOnce() -> String) -> impl FnOnce(Unknown) -> Unknown {
     |unknown| match unknown {
         Unknown::Failed(why) => Unknown::Failed(format!("{}: {why}", what())),
@@ -69,7 +70,7 @@ fn wanted_for(what: impl FnOnce() -> String) -> impl FnOnce(Unknown) -> Unknown 
 }
 
 impl View<'_> {
-    /// What a metric proposes.
+    /// Computes the proposal of one metric.
     pub(super) fn propose(&self, spec: &MetricSpec) -> Result<Proposal, Unknown> {
         let mut status = MetricStatus { type_: spec.type_.clone(), ..Default::default() };
         let (replicas, metric) = if let Some(source) = &spec.resource {
@@ -105,7 +106,7 @@ impl View<'_> {
         Ok(Proposal { replicas, metric, status })
     }
 
-    /// A resource that pods, or one container of each, use.
+    /// The proposal of a Resource or ContainerResource metric.
     fn resource(
         &self,
         name: &str,
@@ -151,7 +152,7 @@ impl View<'_> {
         self.average(&groups::group_pods(&pods, &readings, of, startup, self.context.now), &goal)
     }
 
-    /// No pod uses more than its node has.
+    /// Rejects readings in which a pod uses far more than its node's capacity.
     fn check(
         &self,
         pods: &[Arc<Pod>],
@@ -227,7 +228,7 @@ impl View<'_> {
         Ok(all.into_iter().map(|reading| (reading.of.as_str(), reading)).collect())
     }
 
-    /// What one of the metrics APIs measured not long ago.
+    /// The readings of a query that are not stale.
     fn fresh(&self, query: Query, api: &str) -> Result<Vec<&Reading>, Unknown> {
         let question = Question::Metrics(query);
         let all = match self.context.answers.get(&question) {
@@ -241,9 +242,9 @@ impl View<'_> {
         let is_fresh = |at| elapsed(at, self.context.now) < STALE;
         let fresh: Vec<&Reading> = all.iter().filter(|reading| reading.at.is_none_or(is_fresh)).collect();
         match (all.iter().filter_map(|reading| reading.at).max(), fresh.is_empty()) {
-            (Some(newest), true) => {
-                failed(format!("the newest metrics from {api} metrics API are of {newest}"))
-            }
+            (Some(newest), true) => failed(format!(
+                "the newest metrics from {api} metrics API are stale: they date from {newest}"
+            )),
             (None, true) => failed(format!("no metrics returned from {api} metrics API")),
             (_, false) => Ok(fresh),
         }
@@ -263,7 +264,7 @@ impl View<'_> {
         Ok((replicas, MetricValueStatus { average_utilization: percent, average_value, value: None }))
     }
 
-    /// One value for all pods.
+    /// The proposal of an Object or External metric, which has one value for all pods.
     fn single(&self, value: i64, target: &MetricTarget) -> Result<(i32, MetricValueStatus), Unknown> {
         if let Some(share) = &target.average_value {
             let replicas = replicas::for_share(self.observed, value, milli(Some(share))?, self.tolerance);
@@ -285,7 +286,7 @@ impl View<'_> {
     }
 }
 
-/// The selector of a metric's series, as a text.
+/// The selector of a metric's series, in string form.
 fn series(metric: &MetricIdentifier) -> Result<String, Unknown> {
     let text = metric.selector.as_ref().map(select::text).transpose();
     text.map(Option::unwrap_or_default).map_err(|status| Unknown::Failed(status.to_string()))

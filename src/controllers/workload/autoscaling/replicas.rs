@@ -6,34 +6,34 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-/// By how much the ratio of a value to its target may differ from 1 without consequences.
+/// How far the ratio of a value to its target may deviate from 1 without causing scaling.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Tolerance {
     pub(super) down: f64,
     pub(super) up: f64,
 }
 
-/// What is known of a target's pods.
+/// A target's pods, grouped by the state of their metrics.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(super) struct PodGroups {
-    /// Thousandths, by pod.
+    /// Values in milli-units, by pod.
     pub(super) measured: BTreeMap<String, i64>,
-    /// Pods that have not been ready yet.
+    /// Pods that have not yet been ready.
     pub(super) unready: BTreeSet<String>,
     /// Pods without a value.
     pub(super) missing: BTreeSet<String>,
 }
 
-/// What the average over all pods should be.
+/// The target for the average over all pods.
 #[derive(Clone, Debug)]
 pub(super) enum Goal {
-    /// Percent of what each pod requests, in thousandths.
+    /// A percentage of the requests, and each pod's request in milli-units.
     Utilization(i64, BTreeMap<String, i64>),
-    /// Thousandths.
+    /// An average value in milli-units.
     Average(i64),
 }
 
-/// A value beside its target.
+/// The ratio of a value to its target.
 #[derive(Clone, Copy, Debug)]
 struct Ratio {
     value: i64,
@@ -50,7 +50,7 @@ impl Ratio {
         (1.0 - tolerance.down..=1.0 + tolerance.up).contains(&ratio)
     }
 
-    /// As many times `count`, rounded up.
+    /// The ratio times `count`, rounded up.
     fn of(self, count: usize) -> i32 {
         let (target, count) = (i128::from(self.target), i128::try_from(count).unwrap_or(i128::MAX));
         let product = i128::from(self.value).saturating_mul(count);
@@ -65,7 +65,7 @@ impl Goal {
         }
     }
 
-    /// The average of some pods, as the goal counts; nothing where there is nothing to divide by.
+    /// The pods' utilization or average value, in the goal's unit; `None` if the divisor is zero.
     pub(super) fn level(&self, measured: &BTreeMap<String, i64>) -> Option<i64> {
         let sum = |values: &mut dyn Iterator<Item = i64>| values.map(i128::from).sum::<i128>();
         let used = sum(&mut measured.values().copied());
@@ -79,7 +79,7 @@ impl Goal {
         level.map(|level| i64::try_from(level).unwrap_or(i64::MAX))
     }
 
-    /// What a pod uses, for all that is known, when others suggest that there are too many.
+    /// The usage assumed for a pod without metrics during a scale-down.
     fn assumed(&self, pod: &str) -> i64 {
         match self {
             Self::Utilization(target, requests) => {
@@ -91,7 +91,7 @@ impl Goal {
     }
 }
 
-/// The replicas for an average over pods; nothing if the average is not known.
+/// The replica count for a per-pod metric; `None` if the average is unknown.
 pub(super) fn for_pods(current: i32, groups: &PodGroups, goal: &Goal, tolerance: Tolerance) -> Option<i32> {
     let ratio = Ratio::new(goal.level(&groups.measured)?, goal.target());
     let (grows, shrinks) = (ratio.value > ratio.target, ratio.value < ratio.target);
@@ -113,18 +113,18 @@ pub(super) fn for_pods(current: i32, groups: &PodGroups, goal: &Goal, tolerance:
     Some(if grows { replicas.max(current) } else { replicas.min(current) })
 }
 
-/// The replicas for one value that all pods together bring to its target.
+/// The replica count for a metric with a `Value` target.
 pub(super) fn for_value(current: i32, ready: usize, value: i64, target: i64, tolerance: Tolerance) -> i32 {
     let ratio = Ratio::new(value, target);
     match current {
         0 => ratio.of(1),
-        // Pods that serve nothing yet say nothing about how many of them it takes.
+        // Without ready pods, the value does not show how many pods are needed.
         _ if ready == 0 || ratio.is_tolerated(tolerance) => current,
         _ => ratio.of(ready),
     }
 }
 
-/// The replicas for one value of which each pod takes its part.
+/// The replica count for a metric with an `AverageValue` target, which divides one value among all pods.
 pub(super) fn for_share(observed: i32, value: i64, target: i64, tolerance: Tolerance) -> i32 {
     let whole = Ratio::new(value, target.saturating_mul(observed.into()));
     if observed > 0 && whole.is_tolerated(tolerance) { observed } else { Ratio::new(value, target).of(1) }
@@ -138,7 +138,7 @@ mod tests {
 
     const USUAL: Tolerance = Tolerance { down: 0.1, up: 0.1 };
 
-    /// Values of the measured pods, and how many are not ready or missing; each requests 1000.
+    /// Values of the measured pods, and the numbers of unready and missing pods. Each pod requests 1000.
     fn groups(measured: &[i64], unready: usize, missing: usize) -> (PodGroups, BTreeMap<String, i64>) {
         let names = |kind: &str, count: usize| (0..count).map(|n| format!("{kind}{n}")).collect();
         let measured = measured.iter().enumerate().map(|(n, value)| (format!("m{n}"), *value)).collect();
@@ -161,20 +161,21 @@ mod tests {
         check(50, &[250, 250], (0, 0), 1);
         check(30, &[300, 500, 700], (0, 0), 5);
         check(100, &[100, 100, 100, 100, 100], (0, 0), 1);
-        // Within the tolerance, to the whole percent.
+        // Utilization is truncated to a whole percent before the tolerance applies.
         check(50, &[559, 559], (0, 0), 2);
         check(50, &[560, 560], (0, 0), 3);
         check(50, &[450, 450], (0, 0), 2);
         check(50, &[449, 449], (0, 0), 2);
         check(50, &[249, 449], (0, 0), 2);
-        // Growing, what is not ready or not known uses nothing.
+        // In a scale-up, unready pods and pods without metrics count as using nothing.
         check(50, &[1000, 1000], (1, 0), 4);
         check(30, &[300, 500, 700], (1, 0), 5);
         check(50, &[1000], (1, 0), 2);
         check(50, &[800], (2, 0), 3);
         check(50, &[1000, 1000], (0, 1), 4);
         check(50, &[1000], (1, 1), 3);
-        // Shrinking, what is not known uses all that it may, and what is not ready does not count.
+        // In a scale-down, pods without metrics count as using their full request, and unready pods are
+        // ignored.
         check(50, &[100, 100, 100], (0, 1), 3);
         check(50, &[100, 100], (0, 2), 4);
         check(50, &[100, 100, 100], (1, 0), 1);
@@ -237,7 +238,7 @@ mod tests {
     }
 
     proptest! {
-        /// Pods of which nothing is known only ever keep the replicas nearer to what they are.
+        /// Pods without metrics only ever move the result toward the current replica count.
         #[test]
         fn the_unknown_dampens(
             measured in prop::collection::vec(0_i64..5000, 1..8),

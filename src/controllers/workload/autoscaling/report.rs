@@ -14,7 +14,7 @@ pub(super) const ABLE: &str = "AbleToScale";
 pub(super) const ACTIVE: &str = "ScalingActive";
 pub(super) const LIMITED: &str = "ScalingLimited";
 
-/// A status in the making.
+/// The status and events that a pass builds up.
 pub(super) struct Report<'a> {
     autoscaler: &'a HorizontalPodAutoscaler,
     pub(super) status: HorizontalPodAutoscalerStatus,
@@ -46,7 +46,7 @@ impl<'a> Report<'a> {
         }
     }
 
-    /// Says that the target is scaled; it counts only if that works.
+    /// Records a successful rescale. It is written only if the scale action before it succeeds.
     pub(super) fn scaled(&mut self, replicas: i32, why: &str) {
         let text = format!("the HPA controller was able to update the target scale to {replicas}");
         self.set(ABLE, true, "SucceededRescale", text);
@@ -60,7 +60,7 @@ impl<'a> Report<'a> {
         self.events.push(event(self.autoscaler, Severity::Warning, reason, message));
     }
 
-    /// The events, and the status if it is new.
+    /// The events, and a status update if the status changed.
     pub(super) fn actions(self) -> Vec<Action> {
         let mut actions = self.events;
         if self.autoscaler.status.as_ref() != Some(&self.status) {

@@ -15,7 +15,8 @@ use crate::{
 pub(super) struct Selectors(Mutex<HashMap<Key, LabelSelector>>);
 
 impl Selectors {
-    /// Remembers a selector; returns all autoscalers that select any of its pods, if it is not the only one.
+    /// Records an autoscaler's selector. If more than one autoscaler selects any of its pods, returns them
+    /// all.
     pub(super) fn rivals(&self, key: &Key, selector: &LabelSelector, pods: &[Arc<Pod>]) -> Option<Vec<Key>> {
         let mut known = self.0.lock();
         known.insert(key.clone(), selector.clone());

@@ -22,45 +22,46 @@ use crate::{
     },
 };
 
-/// A target that was found.
+/// The observed state of a target.
 pub(super) struct Seen {
     pub(super) target: Target,
     pub(super) current: i32,
     pub(super) finding: Finding,
 }
 
-/// What speaks for how many replicas.
+/// The basis for the desired replica count.
 pub(super) enum Finding {
-    /// Somebody has scaled it to zero.
+    /// The target is scaled to zero, which disables autoscaling.
     Disabled,
-    /// It has fewer or more than it may have.
+    /// The replica count is outside the limits: the nearest limit, and the reason.
     Outside(i32, &'static str),
-    /// Its pods are not known, or not its alone: reasons of the condition and of the event, and a text for both.
+    /// The selector is missing, invalid or ambiguous: the reasons for the condition and the event, and their
+    /// message.
     NoPods { reason: &'static str, event: &'static str, why: String },
-    /// Its metrics say it.
+    /// The metrics' proposals.
     Measured(Opinion),
 }
 
-/// What all metrics say together.
+/// The combined result of all metrics.
 #[derive(Default)]
 pub(super) struct Opinion {
     /// How many metrics there are.
     pub(super) metrics: usize,
-    /// The most replicas that any proposes, and that metric.
+    /// The largest proposal and its metric.
     pub(super) best: Option<(i32, String)>,
-    /// One for each metric, without a value if there is none.
+    /// One status per metric; a failed metric's has no value.
     pub(super) statuses: Vec<MetricStatus>,
     pub(super) problems: Vec<Problem>,
 }
 
-/// A metric that proposes nothing.
+/// A metric that failed.
 pub(super) struct Problem {
     pub(super) reason: &'static str,
     pub(super) what: String,
     pub(super) why: String,
 }
 
-/// What the autoscaler's author allows.
+/// The autoscaler's replica limits and `spec.behavior`.
 pub(super) fn rules<'a>(flags: &AutoscalerFlags, autoscaler: &'a HorizontalPodAutoscaler) -> Rules<'a> {
     let spec = autoscaler.spec.as_ref();
     let behavior = spec.and_then(|s| s.behavior.as_ref());
@@ -83,7 +84,7 @@ fn tolerance(flags: &AutoscalerFlags, rules: &Rules<'_>) -> Tolerance {
     Tolerance { down: of(rules.down), up: of(rules.up) }
 }
 
-/// Looks at the target. The inner error says why its scale cannot be read.
+/// Reads the target's scale, pods and metrics. The inner error says why the scale cannot be read.
 pub(super) fn look(
     context: &Context<'_>,
     flags: &AutoscalerFlags,
@@ -125,7 +126,7 @@ pub(super) fn look(
     found(Finding::Measured(opinion(&view, metrics)?))
 }
 
-/// The target, the replicas that it should have, those that it has, and the selector of its pods.
+/// The target, its desired and actual replica counts, and its pod selector.
 fn scale<'a>(
     context: &'a Context<'_>,
     autoscaler: &HorizontalPodAutoscaler,
@@ -150,7 +151,7 @@ fn scale<'a>(
     }
 }
 
-/// The pods that the target's selector selects, if no other autoscaler does.
+/// The pods that the target's selector matches; an error if another autoscaler selects any of them.
 fn pods(
     context: &Context<'_>,
     selectors: &Selectors,
@@ -174,7 +175,7 @@ fn pods(
     Err(Finding::NoPods { reason: "AmbiguousSelector", event: "AmbiguousSelector", why })
 }
 
-/// What the metrics propose; the error is what must be asked first.
+/// The metrics' proposals. `Err` holds the questions that must be answered first.
 fn opinion(view: &View<'_>, metrics: &[MetricSpec]) -> Result<Opinion, Vec<Question>> {
     let mut opinion = Opinion { metrics: metrics.len(), ..Default::default() };
     let mut open: Vec<Question> = Vec::new();
@@ -188,7 +189,7 @@ fn opinion(view: &View<'_>, metrics: &[MetricSpec]) -> Result<Opinion, Vec<Quest
             }
             Err(Unknown::Ask(questions)) => open.extend(questions),
             Err(Unknown::Failed(why)) => {
-                // The place of a metric in the status is its place in the spec.
+                // Metrics have the same order in the status as in the spec.
                 opinion.statuses.push(MetricStatus { type_: metric.type_.clone(), ..Default::default() });
                 opinion.problems.push(problem(metric, why));
             }

@@ -34,7 +34,7 @@ struct World {
     failure: Option<&'static str>,
 }
 
-/// Readings of pods `p0`, `p1` … by one container.
+/// Readings for pods `p0`, `p1` …, each with one container.
 fn usage(cpu: &[i64], time: &str) -> Answer {
     let reading = |(n, cpu): (usize, &i64)| Reading {
         of: format!("p{n}"),
@@ -60,7 +60,7 @@ fn external(queue: &str, each: &str) -> Value {
 }
 
 impl World {
-    /// Pods that request 1000m each, on a node with 8 CPUs; between 1 and 10 of them.
+    /// Pods that request 1000m each, on a node with 8 CPUs; the autoscaler allows 1 to 10 replicas.
     fn new(replicas: i32, metrics: Value, measure: impl Fn(&Query) -> Answer + 'static) -> Self {
         let world = Self {
             stores: Stores::default(),
@@ -117,7 +117,8 @@ impl World {
         }
     }
 
-    /// Does what a pass at this time wants; returns the replicas, the reasons of the conditions and those of the events.
+    /// Runs a pass at this time and applies its plan. Returns the replicas and the reasons of the conditions
+    /// and events.
     fn pass(&mut self, now: &str) -> (i32, String, String) {
         let mut events = Vec::new();
         for action in self.plan("a", now).actions {
@@ -176,7 +177,7 @@ fn it_grows_at_once_and_shrinks_later() {
 }
 
 #[test]
-fn nothing_is_scaled_by_what_is_no_measurement() {
+fn invalid_metrics_cause_no_scaling() {
     let check = |measure: fn(&Query) -> Answer, expect: &str| {
         let mut world = World::new(2, json!([cpu(50)]), measure);
         let (replicas, conditions, events) = world.pass(NOON);
@@ -188,7 +189,7 @@ fn nothing_is_scaled_by_what_is_no_measurement() {
         );
         assert_eq!(message, expect);
         assert_eq!(world.status()["currentMetrics"], json!([{"type": "Resource"}]));
-        // It is said once, and looked at again in time.
+        // The status is written only once, and the autoscaler is requeued.
         let again = world.plan("a", "2026-01-01T12:00:15Z");
         assert!(!again.actions.iter().any(|action| matches!(action, Action::Update { .. })), "{again:?}");
         assert_eq!(again.requeue, Some(Duration::from_secs(15)));
@@ -202,7 +203,7 @@ fn nothing_is_scaled_by_what_is_no_measurement() {
     check(|_| Answer::Failed("out of order".into()), &format!("{fetch} out of order"));
     let none = "unable to get metrics for resource cpu: no metrics returned from resource metrics API";
     check(|_| Answer::Metrics(vec![]), none);
-    let old = "unable to get metrics for resource cpu: the newest metrics from resource metrics API are of 2026-01-01T11:50:00Z";
+    let old = "unable to get metrics for resource cpu: the newest metrics from resource metrics API are stale: they date from 2026-01-01T11:50:00Z";
     check(|_| usage(&[1000, 1000], "2026-01-01T11:50:00Z"), old);
     let absurd = "metrics.k8s.io says that Pod p0 uses more cpu than its node has";
     check(|_| usage(&[1_000_000, 1000], "2026-01-01T11:59:50Z"), absurd);
@@ -212,7 +213,8 @@ fn nothing_is_scaled_by_what_is_no_measurement() {
 
 #[test]
 fn the_largest_proposal_wins_and_a_failure_forbids_to_shrink() {
-    // Usage of the two pods, length of the queue with two for each; a negative one fails.
+    // The usage of both pods, and the length of a queue whose target is 2 per pod. A negative length makes
+    // the query fail.
     let check = |used: i64, queue: i64, expect: (i32, &str)| {
         let mut world = World::new(2, json!([cpu(50), external("queue", "2")]), move |query| match query {
             Query::External { .. } if queue < 0 => Answer::Failed("out of order".into()),
@@ -341,7 +343,7 @@ fn two_autoscalers_over_the_same_pods() {
 }
 
 #[test]
-fn a_refused_scaling_is_said_and_tried_again() {
+fn a_failed_scaling_is_reported_and_retried() {
     let mut world = World::new(2, json!([cpu(50)]), |_| usage(&[1000, 1000], "2026-01-01T11:59:50Z"));
     assert!(matches!(world.plan("a", NOON).actions[0], Action::Scale { from: 2, to: 4, .. }));
     world.failure = Some("not today");
@@ -352,8 +354,8 @@ fn a_refused_scaling_is_said_and_tried_again() {
         world.plan("a", "2026-01-01T12:00:15Z").actions[0],
         Action::Scale { from: 2, to: 4, .. }
     ));
-    // Somebody else was faster: no reason to complain.
-    (world.replicas, world.failure) = (3, Some("it is scaled to 3 by now, not to 2"));
+    // Another client scaled first, so no error is reported.
+    (world.replicas, world.failure) = (3, Some("the replica count has changed from 2 to 3"));
     let (replicas, _, events) = world.pass("2026-01-01T12:00:16Z");
     assert_eq!((replicas, events.as_str()), (4, "SuccessfulRescale"));
 }

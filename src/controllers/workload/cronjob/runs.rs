@@ -10,30 +10,30 @@ use std::time::Duration;
 use api::rules::cron::Schedule;
 use jiff::{SignedDuration, Timestamp, tz::TimeZone};
 
-/// A last run that lies further ahead than this was written by a clock that was wrong.
+/// A last run further in the future than this was recorded by a wrong clock.
 const AHEAD: SignedDuration = SignedDuration::from_mins(5);
 /// More missed runs than this are worth a warning.
 const MANY: usize = 100;
 
-/// What a schedule says at a time.
+/// The evaluation of a schedule at one point in time.
 #[derive(Debug, Default, PartialEq)]
 pub(super) struct Runs {
-    /// The run that has to begin now.
+    /// The run to start now.
     pub(super) due: Option<Timestamp>,
-    /// A run that is too late to begin.
+    /// A run whose starting deadline has passed.
     pub(super) missed: Option<Timestamp>,
-    /// Whether suspiciously many were missed.
+    /// Whether more than [`MANY`] runs were missed.
     pub(super) too_many: bool,
-    /// The next one. None: it never comes.
+    /// The next run; `None` if the schedule matches no future time.
     pub(super) next: Option<Timestamp>,
 }
 
-/// A time that was written, unless the clock by which that was done has been put back far since.
+/// Returns `written`, or `now` if `written` is so far in the future that the clock must have been set back.
 pub(super) fn credible(written: Timestamp, now: Timestamp) -> Timestamp {
     if written.duration_since(now) > AHEAD { now } else { written }
 }
 
-/// Looks for runs after the `last` one. `deadline`: how late a run may begin.
+/// Finds the runs after `last`. `deadline` is how late a run may start.
 pub(super) fn runs(
     schedule: &Schedule,
     zone: &TimeZone,
@@ -43,7 +43,7 @@ pub(super) fn runs(
 ) -> Runs {
     let next = schedule.next(now, zone);
     let Some(found) = schedule.latest(last, now, zone) else { return Runs { next, ..Runs::default() } };
-    // Whole seconds, or a deadline of zero would refuse every run.
+    // Compare whole seconds; otherwise a deadline of zero would reject every run.
     if deadline.is_some_and(|most| now.duration_since(found).as_secs() > seconds(most)) {
         return Runs { missed: Some(found), next, ..Runs::default() };
     }
@@ -55,7 +55,7 @@ pub(super) fn runs(
 }
 
 fn seconds(duration: Duration) -> i64 {
-    // Enough for any clock, and far from where times end.
+    // The cap exceeds any real deadline and keeps timestamp arithmetic from overflowing.
     i64::try_from(duration.as_secs()).unwrap_or(i64::MAX).min(100_000_000_000)
 }
 
@@ -65,7 +65,7 @@ mod tests {
     use crate::framework::testing::at;
 
     #[test]
-    fn what_is_due() {
+    fn due_and_missed_runs() {
         let check =
             |schedule: &str, last: &str, deadline: Option<u64>, now: &str, expect: (&str, &str, bool)| {
                 let schedule = Schedule::parse(schedule).unwrap();

@@ -18,7 +18,7 @@ fn cron(spec: Value, status: Value) -> Value {
     cron
 }
 
-/// A Job made for a run so many minutes after noon; `end`: its last condition.
+/// A Job scheduled `minute` minutes after noon; `end` is its last condition.
 fn job(minute: i64, end: &str) -> Value {
     let time = at(NOON) + jiff::SignedDuration::from_mins(minute);
     let mut job = json!({"metadata": meta(&format!("c-{}", MINUTE + minute)), "spec": {"template": {}},
@@ -39,7 +39,7 @@ fn active(minute: i64) -> Value {
     json!({"name": name, "uid": format!("uid-{name}")})
 }
 
-/// What a plan does, in short; Jobs are named by their minutes after noon.
+/// A summary of a plan's actions; Jobs are named by their minutes after noon.
 fn words(actions: &[Action]) -> Vec<String> {
     let minute = |name: &str| match name.rsplit('-').next().and_then(|n| n.parse::<i64>().ok()) {
         Some(minute) => (minute - MINUTE).to_string(),
@@ -92,7 +92,7 @@ fn runs_come_and_go() {
     let case = |status: Value, jobs: Vec<Value>, now| Case { spec: json!({}), status, jobs, now };
     check(case(last(), vec![], NOON), &[]);
     check(case(last(), vec![], LATER), &["create 1", "status active= last=12:01 success=never"]);
-    // The controller was killed before it could say that the run was made.
+    // The controller was killed after creating the Job but before updating the status.
     check(case(last(), vec![job(1, "")], LATER), &["status active=1 last=12:01 success=never"]);
     let running = json!({"lastScheduleTime": "2026-01-01T12:01:00Z", "active": [active(1)]});
     check(case(running.clone(), vec![job(1, "")], LATER), &[]);
@@ -102,7 +102,7 @@ fn runs_come_and_go() {
     );
     let lost = json!({"lastScheduleTime": NOON, "active": [active(-1)]});
     check(case(lost, vec![], NOON), &["status active= last=12:00 success=never", "event MissingJob"]);
-    // The clock was a year ahead when the last run was made.
+    // The clock was a year ahead at the last run.
     let odd = json!({"lastScheduleTime": "2027-01-01T12:00:00Z"});
     check(case(odd, vec![], NOON), &["status active= last=12:00 success=never"]);
     let mut by_hand = job(7, "");
@@ -111,7 +111,7 @@ fn runs_come_and_go() {
 }
 
 #[test]
-fn what_the_spec_says() {
+fn spec_fields_control_runs() {
     let running = || json!({"lastScheduleTime": NOON, "active": [active(0)]});
     let check = |spec: Value, expect: &[&str]| {
         check(Case { spec, status: running(), jobs: vec![job(0, "")], now: LATER }, expect);
@@ -171,7 +171,7 @@ fn history() {
 }
 
 #[test]
-fn a_job_says_what_it_was_made_for() {
+fn a_job_records_its_scheduled_time() {
     let check = |zone: Value, expect: &str| {
         let cron: CronJob = load(&Stores::default(), cron(json!({"timeZone": zone}), Value::Null));
         let (stores, answers) = (Stores::default(), HashMap::new());

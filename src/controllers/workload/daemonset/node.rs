@@ -14,7 +14,7 @@ use crate::{
 
 const NAME_FIELD: &str = "metadata.name";
 
-/// Taints that daemon pods tolerate: they are what makes a node work again, or must not leave it.
+/// Taints that all daemon pods tolerate, because daemons may be needed to repair a node or must stay on it.
 const TOLERATED: &[(&str, &str)] = &[
     (NOT_READY, NO_EXECUTE),
     (UNREACHABLE, NO_EXECUTE),
@@ -23,21 +23,21 @@ const TOLERATED: &[(&str, &str)] = &[
     ("node.kubernetes.io/pid-pressure", NO_SCHEDULE),
     ("node.kubernetes.io/unschedulable", NO_SCHEDULE),
 ];
-/// Tolerated by pods in the node's own network only.
+/// Tolerated only by pods with `hostNetwork`.
 const NO_NETWORK: (&str, &str) = ("node.kubernetes.io/network-unavailable", NO_SCHEDULE);
 
-/// What a node is to a DaemonSet.
+/// A node's eligibility for a DaemonSet.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Place {
-    /// It should have a pod.
+    /// The node should run a pod.
     Wanted,
-    /// It gets no pod, but one that it has may stay.
+    /// The node gets no new pod, but an existing one may stay.
     Kept,
-    /// It must have no pod.
+    /// The node must not run a pod.
     Unwanted,
 }
 
-/// What a node is to a DaemonSet whose pods are like this (with their tolerations).
+/// A node's eligibility for a pod spec that already has the daemon tolerations.
 pub(super) fn place(pod: &PodSpec, node: &Node) -> Place {
     let name = node.metadata.name.as_deref().unwrap_or_default();
     let named = pod.node_name.as_deref().is_none_or(|n| n.is_empty() || n == name);
@@ -65,14 +65,14 @@ pub(super) fn tolerate(pod: &mut PodSpec) {
             effect: Some((*effect).into()),
             ..Default::default()
         };
-        // One that ends after a time would let the pod be evicted.
+        // Replace any toleration with `tolerationSeconds`, which would let the pod be evicted.
         list.retain(|t| Toleration { toleration_seconds: None, ..t.clone() } != toleration);
         list.push(toleration);
     }
 }
 
-/// Ties a pod to a node, by its affinity: the scheduler still sees to resources and priorities. What else the pod
-/// requires of nodes was checked when the node was chosen.
+/// Pins a pod to a node with node affinity, so that the scheduler still handles resources and priority. This
+/// replaces the pod's own required affinity, which was checked when the node was selected.
 pub(super) fn tie(pod: &mut PodSpec, node: &str) {
     let name = NodeSelectorRequirement {
         key: NAME_FIELD.into(),
@@ -85,7 +85,7 @@ pub(super) fn tie(pod: &mut PodSpec, node: &str) {
         Some(NodeSelector { node_selector_terms: vec![term] });
 }
 
-/// The node that a pod runs on, or is tied to.
+/// The node that a pod is bound or pinned to.
 pub(super) fn of(pod: &Pod) -> Option<&str> {
     pods::node(pod).or_else(|| {
         let affinity = pod.spec.as_ref()?.affinity.as_ref()?.node_affinity.as_ref()?;

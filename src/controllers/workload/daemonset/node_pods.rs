@@ -5,14 +5,14 @@ use std::sync::Arc;
 use super::node::Place;
 use crate::common::slim_pod::Pod;
 
-/// A pod of the set, and what is asked of it often.
+/// A pod of the DaemonSet, with precomputed state.
 pub(super) struct DaemonPod {
     pub(super) pod: Arc<Pod>,
-    /// Of the newest revision.
+    /// Whether the pod has the newest revision.
     pub(super) updated: bool,
-    /// Ready for minReadySeconds.
+    /// Whether the pod has been ready for `minReadySeconds`.
     pub(super) available: bool,
-    /// Being deleted.
+    /// Whether the pod is terminating.
     pub(super) going: bool,
 }
 

@@ -35,10 +35,10 @@ pub(super) struct Pass<'a> {
     set: &'a DaemonSet,
     history: &'a History,
     failed: &'a Backoff,
-    /// A pod that is not tied to a node yet.
+    /// The pod to create, not yet pinned to a node.
     model: NewPod,
     nodes: Vec<NodePods>,
-    /// Pods that wait for a node that is no more.
+    /// Unscheduled pods that are pinned to a node that no longer exists.
     lost: Vec<Arc<Pod>>,
     plan: Plan,
 }
@@ -57,7 +57,7 @@ impl<'a> Pass<'a> {
         let mut by_node: BTreeMap<String, Vec<DaemonPod>> = BTreeMap::new();
         for pod in pods {
             let going = pod.metadata.deletion_timestamp.is_some();
-            // A pod that has ended and is deleted does not keep its successor waiting.
+            // A finished pod that is being deleted does not delay its replacement.
             if let Some(name) = node::of(&pod).filter(|_| !(going && pods::is_finished(&pod))) {
                 let name = name.to_owned();
                 by_node.entry(name).or_default().push(daemon(context, set, pod, hash, &mut plan));
@@ -98,7 +98,8 @@ impl<'a> Pass<'a> {
         self.plan
     }
 
-    /// Pods that are missing, too many, in the wrong place, or have ended. True if there are any.
+    /// Creates missing pods and deletes duplicate, misplaced and finished ones. Returns whether there were
+    /// any.
     fn manage(&mut self) -> bool {
         let mut step = Step { delete: std::mem::take(&mut self.lost), create: Vec::new() };
         let surges = self.rolling().0 > 0;
@@ -116,7 +117,7 @@ impl<'a> Pass<'a> {
         self.perform(step)
     }
 
-    /// One node that may have a pod: what has ended goes, and of several the oldest stays.
+    /// On a node that may run a pod, deletes finished pods and all but the oldest duplicate.
     fn tidy(&mut self, node_pods: &NodePods, surges: bool, delete: &mut Vec<Arc<Pod>>) {
         let (ended, live): (Vec<&DaemonPod>, Vec<&DaemonPod>) =
             node_pods.pods.iter().filter(|d| !d.going).partition(|d| pods::is_finished(&d.pod));
@@ -132,7 +133,7 @@ impl<'a> Pass<'a> {
         }
     }
 
-    /// Whether a pod that has ended is deleted now; a failed one may have to wait.
+    /// Whether to delete a finished pod now. Failed pods are subject to backoff.
     fn may_replace(&mut self, pod: &Pod, node: &str) -> bool {
         let pod_key = Key::of_meta(&pod.metadata);
         if pods::phase(pod) == "Succeeded" {
@@ -150,7 +151,7 @@ impl<'a> Pass<'a> {
         true
     }
 
-    /// How many pods there may be too many, and too few, during an update.
+    /// The resolved `maxSurge` and `maxUnavailable`.
     fn rolling(&self) -> (usize, usize) {
         let strategy = spec(self.set).update_strategy.as_ref();
         let rolling = strategy.and_then(|s| s.rolling_update.clone());
@@ -175,7 +176,7 @@ impl<'a> Pass<'a> {
         }
     }
 
-    /// True if there is something to do.
+    /// Adds the step's deletes and creates to the plan. Returns whether there were any.
     fn perform(&mut self, step: Step) -> bool {
         let deletes = step.delete.iter().map(|p| ownership::delete(self.set, p));
         let creates = step.create.iter().map(|node| ownership::create(self.set, json(&self.pod(node))));
@@ -194,7 +195,7 @@ impl<'a> Pass<'a> {
         pod
     }
 
-    /// The status tells of the pods as they are, so it goes out before they change.
+    /// The status describes the current pods, so it is written before they are changed.
     fn report(&mut self) {
         let count = |is: &dyn Fn(&&NodePods) -> bool| {
             i32::try_from(self.nodes.iter().filter(is).count()).unwrap_or(i32::MAX)
@@ -237,7 +238,7 @@ fn model(set: &DaemonSet, hash: &str) -> NewPod {
     pod
 }
 
-/// Looks at a pod; asks to look again when it becomes available.
+/// Computes a pod's state, and requeues for the time at which it becomes available.
 fn daemon(context: &Context<'_>, set: &DaemonSet, pod: Arc<Pod>, hash: &str, plan: &mut Plan) -> DaemonPod {
     let due = pods::available_at(&pod, spec(set).min_ready_seconds.unwrap_or(0), context.now);
     if let Some(at) = due.filter(|at| *at > context.now) {

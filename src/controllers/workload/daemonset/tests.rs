@@ -53,7 +53,7 @@ fn settle(controller: &DaemonSets, world: &mut World, check: impl Fn(&World)) {
     world.settle(|world| act(controller, world), check);
 }
 
-/// Node, image and readiness of the pods that are to stay, sorted.
+/// Node, image and readiness of the pods that are not terminating, sorted.
 fn pods(world: &World) -> Vec<(String, String, bool)> {
     let view = |p: &Arc<Pod>| {
         let image = p.spec.as_ref().unwrap().containers[0].image.clone().unwrap();
@@ -83,7 +83,7 @@ fn one_pod_on_each_node_that_should_have_one() {
         let now = status(&world);
         assert_eq!((now.desired_number_scheduled, now.current_number_scheduled, now.number_ready), (2, 2, 2));
         assert_eq!((now.number_available, now.updated_number_scheduled), (Some(2), Some(2)));
-        // A node comes, one is cordoned and tainted, one must not have pods any more.
+        // One node is added, one is cordoned and tainted, and one becomes ineligible.
         node(&mut world, "w3", json!({}));
         let cordoned = json!({"unschedulable": true, "taints": [
             {"key": "node.kubernetes.io/unschedulable", "effect": "NoSchedule"}, {"key": "a", "effect": "NoSchedule"}]});
@@ -114,7 +114,7 @@ fn updates_keep_nodes_served() {
         world.edit::<DaemonSet>("logs", &to("logs:2"));
         settle(&controller, &mut world, served);
         assert_eq!(pods(&world), on(&nodes, "logs:2"), "seed {seed}");
-        // A broken version stops early, and can be taken back.
+        // The rollout of a broken version stops early and can be rolled back.
         world.edit::<DaemonSet>("logs", &to("broken"));
         settle(&controller, &mut world, served);
         assert!(pods(&world).iter().any(|p| p.1 == "broken" && !p.2), "seed {seed}");

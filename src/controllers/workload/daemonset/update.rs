@@ -9,23 +9,24 @@ use std::sync::Arc;
 use super::node_pods::{DaemonPod, NodePods};
 use crate::common::slim_pod::Pod;
 
-/// What an update does next.
+/// The next step of an update.
 #[derive(Debug, Default)]
 pub(super) struct Step {
-    /// These pods are deleted; their nodes get new ones when they are gone.
+    /// Pods to delete. Their nodes get new pods once the deletion has completed.
     pub(super) delete: Vec<Arc<Pod>>,
-    /// These nodes get a new pod beside the old one.
+    /// Nodes that get a new pod alongside the old one.
     pub(super) create: Vec<String>,
 }
 
-/// The newest pod and the old one of a node; `None` where there are several of a sort: that is put right first.
+/// A node's updated pod and its outdated pod. `None` if there are duplicates of either, which are removed
+/// first.
 fn pair(node_pods: &NodePods) -> Option<(Option<&DaemonPod>, Option<&DaemonPod>)> {
     let (new, old): (Vec<&DaemonPod>, Vec<&DaemonPod>) =
         node_pods.pods.iter().filter(|p| !p.going).partition(|p| p.updated);
     (new.len() <= 1 && old.len() <= 1).then(|| (new.first().copied(), old.first().copied()))
 }
 
-/// Deletes old pods, as many as may be missing.
+/// Deletes outdated pods, up to `maxUnavailable`.
 pub(super) fn replace<'a>(nodes: impl Iterator<Item = &'a NodePods>, limit: usize) -> Step {
     let (mut unavailable, mut broken, mut serving) = (0, Vec::new(), Vec::new());
     for node_pods in nodes {
@@ -40,7 +41,8 @@ pub(super) fn replace<'a>(nodes: impl Iterator<Item = &'a NodePods>, limit: usiz
     Step { delete: broken, create: Vec::new() }
 }
 
-/// Creates new pods beside old ones, as many as there may be, and deletes old ones that are not needed any more.
+/// Creates updated pods alongside outdated ones, up to `maxSurge`, and deletes outdated pods that are no
+/// longer needed.
 pub(super) fn surge<'a>(nodes: impl Iterator<Item = &'a NodePods>, limit: usize) -> Step {
     let (mut surging, mut step, mut serving) = (0, Step::default(), Vec::new());
     for node_pods in nodes {

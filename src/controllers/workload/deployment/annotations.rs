@@ -21,7 +21,7 @@ const OWN: &[&str] = &[
     MAX,
     "deprecated.deployment.rollback.revision",
 ];
-/// Bytes of history that are kept.
+/// Maximum length of the revision history annotation, in bytes.
 const HISTORY_LIMIT: usize = 2000;
 
 fn number(meta: &ObjectMeta, name: &str) -> Option<i64> {
@@ -33,12 +33,12 @@ pub(super) fn revision(meta: &ObjectMeta) -> i64 {
     number(meta, REVISION).unwrap_or(0)
 }
 
-/// The number of replicas that the deployment wanted when the ReplicaSet was last sized.
+/// The Deployment's `spec.replicas` when the ReplicaSet was last scaled.
 pub(super) fn desired(meta: &ObjectMeta) -> Option<i32> {
     number(meta, DESIRED).and_then(|n| n.try_into().ok())
 }
 
-/// The most replicas that the deployment could have when the ReplicaSet was last sized.
+/// The Deployment's `spec.replicas` plus `maxSurge` when the ReplicaSet was last scaled.
 pub(super) fn max(meta: &ObjectMeta) -> Option<i32> {
     number(meta, MAX).and_then(|n| n.try_into().ok())
 }
@@ -48,7 +48,7 @@ fn put(meta: &mut ObjectMeta, name: &str, value: String) -> bool {
     annotations.insert(name.into(), value.clone()) != Some(value)
 }
 
-/// Notes desired and most replicas; true if that changed something.
+/// Sets the desired-replicas and max-replicas annotations. Returns whether they changed.
 pub(super) fn set_sizes(meta: &mut ObjectMeta, (desired, most): (i32, i32)) -> bool {
     let first = put(meta, DESIRED, desired.to_string());
     put(meta, MAX, most.to_string()) || first
@@ -61,8 +61,8 @@ pub(super) fn set_revision(deployment: &Deployment, revision: i64) -> Action {
     Action::Patch { target: Target::of(deployment), subresource: "", patch }
 }
 
-/// Gives a ReplicaSet the deployment's annotations and its revision; sizes only when it is being made. True if
-/// that changed something.
+/// Copies the Deployment's annotations to a ReplicaSet and sets its revision, and on creation its size
+/// annotations. Returns whether anything changed.
 pub(super) fn inherit(
     deployment: &Deployment,
     set: &mut ReplicaSet,
@@ -90,7 +90,7 @@ pub(super) fn inherit(
     changed
 }
 
-/// Adds a revision that a ReplicaSet once had to its history.
+/// Adds a ReplicaSet's previous revision to its history annotation.
 fn remember(meta: &mut ObjectMeta, old: i64) {
     let history = meta.annotations.as_ref().and_then(|a| a.get(HISTORY)).cloned().unwrap_or_default();
     let mut parts: Vec<String> = history.split(',').filter(|p| !p.is_empty()).map(Into::into).collect();

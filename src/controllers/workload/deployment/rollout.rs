@@ -17,7 +17,8 @@ impl Pass<'_> {
         self.sync_rollout_status();
     }
 
-    /// One step of a recreation: old ones to zero, wait until their pods are gone, then the new one.
+    /// One step of the Recreate strategy: scale the old ReplicaSets to zero, wait for their pods to
+    /// terminate, then scale up the new one.
     pub(super) fn recreate(&mut self) {
         if self.new.is_some() && self.sync_new(false) {
             return;
@@ -48,7 +49,7 @@ impl Pass<'_> {
         scaled
     }
 
-    /// Whether a pod of an old ReplicaSet may still run; a terminating one does.
+    /// Whether a pod of an old ReplicaSet may still be running, including terminating pods.
     fn old_pods_live(&self) -> bool {
         let store = &self.context.stores.pods;
         self.old.iter().any(|set| {
@@ -57,7 +58,7 @@ impl Pass<'_> {
         })
     }
 
-    /// Sizes the new ReplicaSet; true if that changed it.
+    /// Scales the new ReplicaSet. Returns whether its size changed.
     fn grow_new(&mut self) -> bool {
         let Some(mut set) = self.new.take() else { return false };
         let current = wanted(&set);
@@ -75,8 +76,8 @@ impl Pass<'_> {
         changed
     }
 
-    /// Takes replicas from old ReplicaSets: first those that are not available anyway, then as many available
-    /// ones as the new set's available ones allow.
+    /// Scales down old ReplicaSets: first their unavailable replicas, then as many available ones as
+    /// `maxUnavailable` allows.
     fn shrink_old(&mut self) -> bool {
         if self.old.iter().map(wanted).sum::<i32>() == 0 {
             return false;
@@ -90,7 +91,8 @@ impl Pass<'_> {
         let mut sizes: Vec<i32> = self.old.iter().map(wanted).collect();
         let before = sizes.clone();
         drop_unhealthy(&self.old, &mut sizes, most);
-        // Replicas that a ReplicaSet was already told to drop still look available until it reports again.
+        // A ReplicaSet that was just scaled down still reports the removed replicas as available until its
+        // status is updated.
         let available_now: i32 = self.all().map(|set| available(set).min(wanted(set))).sum();
         drop_healthy(&mut sizes, available_now - least);
         let mut old = std::mem::take(&mut self.old);
@@ -103,13 +105,13 @@ impl Pass<'_> {
         sizes != before
     }
 
-    /// Whether the whole deployment is as asked for, by its last reported status.
+    /// Whether the rollout is complete, according to the last written status.
     pub(super) fn is_complete(&self) -> bool {
         self.complete_in(&self.status())
     }
 }
 
-/// Takes up to `most` replicas that are wanted but not available, oldest sets first.
+/// Removes up to `most` unavailable replicas, from the oldest ReplicaSets first.
 fn drop_unhealthy(old: &[ReplicaSet], sizes: &mut [i32], most: i32) {
     let mut left = most;
     for (set, size) in old.iter().zip(sizes) {
@@ -119,7 +121,7 @@ fn drop_unhealthy(old: &[ReplicaSet], sizes: &mut [i32], most: i32) {
     }
 }
 
-/// Takes up to `most` replicas, oldest sets first.
+/// Removes up to `most` replicas, from the oldest ReplicaSets first.
 fn drop_healthy(sizes: &mut [i32], most: i32) {
     let mut left = most.max(0);
     for size in sizes {

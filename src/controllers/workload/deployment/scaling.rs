@@ -7,7 +7,7 @@ use k8s_openapi::api::apps::v1::ReplicaSet;
 use super::{Pass, annotations, available, creation, is_recreate, newest, wanted};
 
 impl Pass<'_> {
-    /// Whether somebody changed `spec.replicas` since the ReplicaSets were last sized.
+    /// Whether `spec.replicas` has changed since the ReplicaSets were last scaled.
     pub(super) fn is_scaling_event(&self) -> bool {
         let differs =
             |set: &ReplicaSet| annotations::desired(&set.metadata).is_some_and(|d| d != self.desired);
@@ -63,7 +63,7 @@ impl Pass<'_> {
             sizes.push(wanted(&sets[*i]) + share);
             added += share;
         }
-        // What rounding left over goes to the largest.
+        // The rounding remainder goes to the largest ReplicaSet.
         if let Some(first) = sizes.first_mut() {
             *first = (*first + to_add - added).max(0);
         }
@@ -74,7 +74,7 @@ impl Pass<'_> {
         }
     }
 
-    /// A ReplicaSet's part of `to_add` replicas, of which `added` are given away.
+    /// A ReplicaSet's share of `to_add` replicas, of which `added` are already distributed.
     fn share(&self, set: &ReplicaSet, to_add: i32, added: i32) -> i32 {
         if wanted(set) == 0 || to_add == 0 || to_add == added {
             return 0;
@@ -83,7 +83,7 @@ impl Pass<'_> {
         if to_add > 0 { fraction.min(left) } else { fraction.max(left) }
     }
 
-    /// By how much a ReplicaSet would grow if all grew alike.
+    /// A ReplicaSet's change in size if all ReplicaSets are scaled proportionally.
     fn fraction(&self, set: &ReplicaSet) -> i32 {
         if self.desired == 0 {
             return -wanted(set);
@@ -102,7 +102,7 @@ fn round(size: f64) -> i32 {
     size.round() as i32
 }
 
-/// The one ReplicaSet that gets the whole size: the only active one, or the newest when none is.
+/// The ReplicaSet that gets all replicas: the only active one, or the newest if none is active.
 fn only_one(sets: &[ReplicaSet], new_at: Option<usize>) -> Option<usize> {
     let active: Vec<usize> = (0..sets.len()).filter(|i| wanted(&sets[*i]) > 0).collect();
     match active.as_slice() {

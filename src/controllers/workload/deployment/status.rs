@@ -31,7 +31,8 @@ fn remove(status: &mut DeploymentStatus, kind: &str) {
     }
 }
 
-/// Puts a condition in, unless it already says this; the transition time moves only with the status.
+/// Sets a condition, unless its status and reason are unchanged. The transition time changes only with the
+/// status.
 fn set(status: &mut DeploymentStatus, mut condition: DeploymentCondition) {
     if let Some(current) = find(status, &condition.type_) {
         if current.status == condition.status && current.reason == condition.reason {
@@ -57,7 +58,7 @@ impl Pass<'_> {
         }
     }
 
-    /// The time after which no progress is a failure; `i32::MAX` seconds mean never.
+    /// `progressDeadlineSeconds`; `i32::MAX` means no deadline.
     fn deadline(&self) -> Option<Duration> {
         let seconds = self.spec().progress_deadline_seconds.filter(|s| *s != i32::MAX)?;
         Some(Duration::from_secs(u64::try_from(seconds).unwrap_or(0)))
@@ -86,7 +87,7 @@ impl Pass<'_> {
         status
     }
 
-    /// Known only when every ReplicaSet reports it.
+    /// The number of terminating replicas; `None` unless every ReplicaSet reports it.
     fn terminating(&self) -> Option<i32> {
         let of = |s: &ReplicaSet| s.status.as_ref().and_then(|s| s.terminating_replicas);
         self.all().map(of).sum()
@@ -100,13 +101,14 @@ impl Pass<'_> {
         self.plan.act(update(&self.deployment, "status"));
     }
 
-    /// Counts only; what a deployment that is paused, scaled or going reports.
+    /// Updates the status without evaluating progress, for a Deployment that is paused, being scaled or
+    /// terminating.
     pub(super) fn sync_status(&mut self) {
         let status = self.count();
         self.put_status(status);
     }
 
-    /// Counts and progress.
+    /// Updates the status, including the Progressing and ReplicaFailure conditions.
     pub(super) fn sync_rollout_status(&mut self) {
         let mut status = self.count();
         if self.deadline().is_none() {
@@ -142,7 +144,8 @@ impl Pass<'_> {
             if let Some(current) = find(status, PROGRESSING).filter(|c| c.status == "True") {
                 condition.last_transition_time.clone_from(&current.last_transition_time);
             }
-            // Replaced even if it says the same: the update time is what the deadline counts from.
+            // Replace the condition even if it is unchanged: the progress deadline counts from its update
+            // time.
             remove(status, PROGRESSING);
             set(status, condition);
         } else if self.timed_out(&old) {
@@ -174,7 +177,7 @@ impl Pass<'_> {
         Some(self.deadline()?.saturating_sub(passed))
     }
 
-    /// Nothing changes when a rollout is stuck, so somebody must look when its deadline passes.
+    /// Requeues for the progress deadline, because a stuck rollout causes no watch events.
     fn wait_for_deadline(&mut self, status: &DeploymentStatus) {
         let stuck = find(status, PROGRESSING)
             .filter(|c| !matches!(c.reason.as_deref(), Some(COMPLETE | TIMED_OUT | PAUSED)))
@@ -193,7 +196,8 @@ impl Pass<'_> {
         Some(condition)
     }
 
-    /// Notes pause and resume, so that waiting on a person is not counted as a stuck rollout. True if noted now.
+    /// Records a pause or resume in the Progressing condition, so that paused time does not count toward the
+    /// deadline. Returns whether the condition changed.
     pub(super) fn check_paused(&mut self) -> bool {
         if self.deadline().is_none() {
             return false;
@@ -233,7 +237,7 @@ impl Pass<'_> {
         let mut status = self.status();
         let name = made.metadata.name.clone().unwrap_or_default();
         if let Some(why) = self.context.failure {
-            // The last try failed: say so until one succeeds.
+            // The last attempt failed: report that until one succeeds.
             let text = format!("Failed to create new replica set {name:?}: {why}");
             self.plan.act(event(&self.deployment, Severity::Warning, "ReplicaSetCreateError", text.clone()));
             set(&mut status, self.condition(PROGRESSING, "False", "ReplicaSetCreateError", text));

@@ -45,7 +45,7 @@ fn fence_posts_round_in_favour_of_availability() {
     check(json!("100%"), json!("0%"), 4, (4, 0));
 }
 
-/// A world in which writes happen at once and everything else when the dice say so.
+/// A simulated cluster in which writes apply immediately and everything else happens in random order.
 struct World {
     stores: Stores,
     now: Timestamp,
@@ -201,7 +201,7 @@ impl World {
         }
     }
 
-    /// A kubelet does one thing: starts a pod, or finishes one that is going.
+    /// One kubelet step: starts a pod, or completes the deletion of a terminating one.
     fn kubelet(&mut self, broken: &str) -> bool {
         let todo = |p: &&Arc<Pod>| {
             p.metadata.deletion_timestamp.is_some() || (!pods::is_ready(p) && image(p) != broken)
@@ -221,7 +221,7 @@ impl World {
         true
     }
 
-    /// Lets everybody act in random order until nobody wants to; checks at every step.
+    /// Runs all actors in random order until all are idle, and calls `check` after every step.
     fn settle(&mut self, broken: &str, check: impl Fn(&Self)) {
         let mut idle = 0;
         let mut steps = 0;
@@ -298,14 +298,14 @@ fn rolling_updates_keep_their_promises_in_any_order() {
         world.edit(&to("web:2"));
         world.settle("", |w| {
             assert!(w.ready() >= replicas - unavailable, "seed {seed}: {} ready, {:?}", w.ready(), w.events);
-            // Pods follow what is asked for; a deletion that is asked for may lag behind a creation.
+            // Check the desired counts rather than the pods: a requested deletion may lag behind a creation.
             let asked: i32 = w.sets().iter().map(|s| wanted(s)).sum();
             assert!(asked <= replicas + surge, "seed {seed}: {asked} asked for, {:?}", w.events);
         });
         assert_eq!(world.images(), ["web:2"], "seed {seed}");
         assert_eq!(world.ready(), replicas);
         assert_eq!(world.revision(), 2);
-        // Back: the first template's ReplicaSet is used again, as the newest revision.
+        // Rollback: the first template's ReplicaSet is reused as the newest revision.
         world.edit(&to("web:1"));
         world.settle("", |_| {});
         assert_eq!((world.images(), world.revision(), world.sets().len()), (vec!["web:1".to_owned()], 3, 2));
@@ -348,7 +348,7 @@ fn scaling_in_the_middle_of_a_rollout_is_proportional() {
         assert_eq!(sizes(&world), [5, 8]);
         world.edit(&json!({"spec": {"replicas": 15}}));
         world.deploy();
-        // 13 of 13 become 18 of 18: the larger gets the larger part.
+        // The total grows from 13 to 18; the larger ReplicaSet gets the larger share.
         assert_eq!(sizes(&world), [7, 11], "{:?}", world.events);
         world.settle("", |_| {});
         assert_eq!((world.ready(), world.images()), (15, vec!["broken".to_owned()]));

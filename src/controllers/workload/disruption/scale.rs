@@ -19,7 +19,7 @@ use crate::{
     },
 };
 
-/// A kind whose scale the stores show.
+/// A kind whose scale can be read from the stores.
 pub(super) trait Scaled: Watched {
     fn replicas(&self) -> Option<i32>;
 }
@@ -36,7 +36,7 @@ macro_rules! scaled {
 
 scaled!(Deployment ReplicaSet ReplicationController StatefulSet);
 
-/// The budgets of a namespace, if something in it was scaled.
+/// All budgets of the namespace, if the object's replica count changed.
 pub(super) fn changed<K: Scaled>(stores: &Stores, delta: &Delta<K>) -> Vec<Key> {
     let replicas = |object: &Option<Arc<K>>| object.as_ref().map(|object| object.replicas());
     if replicas(&delta.old) == replicas(&delta.new) {
@@ -45,7 +45,7 @@ pub(super) fn changed<K: Scaled>(stores: &Stores, delta: &Delta<K>) -> Vec<Key> 
     stores.pdbs.within(&delta.key().namespace).iter().map(|budget| Key::of_meta(&budget.metadata)).collect()
 }
 
-/// The sum over the controllers of `pods`, and the names of pods that have none.
+/// The total scale of the controllers of `pods`, and the names of pods without a controller.
 pub(super) fn of(context: &Context<'_>, pods: &[Arc<Pod>]) -> Result<(i32, Vec<String>), Unknown> {
     let (mut scales, mut unmanaged, mut open) = (BTreeMap::new(), Vec::new(), Vec::new());
     for pod in pods {
@@ -75,7 +75,7 @@ pub(super) fn of(context: &Context<'_>, pods: &[Arc<Pod>]) -> Result<(i32, Vec<S
     Err(Unknown::Ask(open))
 }
 
-/// What a pod's controller, or the Deployment behind it, is scaled to; and its uid.
+/// The UID and scale of a pod's controller, or of the Deployment that owns that controller.
 fn one(context: &Context<'_>, namespace: &str, owner: &OwnerReference) -> Result<(String, i32), Unknown> {
     let stores = context.stores;
     let group = owner.api_version.split_once('/').map_or("", |(group, _)| group);
@@ -116,7 +116,7 @@ fn absent(owner: &OwnerReference) -> Unknown {
     Unknown::Failed(format!("found no {} {:?} that controls the pods", owner.kind, owner.name))
 }
 
-/// Any other kind may have a subresource `scale`.
+/// Reads the `scale` subresource of a controller of any other kind.
 fn asked(context: &Context<'_>, namespace: &str, owner: &OwnerReference) -> Result<(String, i32), Unknown> {
     let resource = kinds::resource(context, &owner.api_version, &owner.kind)?;
     let name = resource.group_resource();

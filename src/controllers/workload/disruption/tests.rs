@@ -52,7 +52,7 @@ impl World {
         Disruption::default().reconcile(&context(&self.stores, &self.answers, at(now)), &Key::new("ns", "b"))
     }
 
-    /// Writes the status that the controller wants, and returns it.
+    /// Applies the controller's status update and returns the status.
     fn status(&self, now: &str) -> Value {
         let plan = self.run(now);
         let written = plan.actions.iter().find_map(|action| match action {
@@ -96,7 +96,7 @@ fn numbers_and_percentages() {
 }
 
 #[test]
-fn a_status_that_says_it_already_is_not_written() {
+fn an_unchanged_status_is_not_written() {
     let world = World::new(&json!({"maxUnavailable": 1}), 4, 4);
     world.status(NOON);
     assert_eq!(world.run("2026-01-01T13:00:00Z"), Plan::none());
@@ -135,15 +135,15 @@ fn controllers_of_other_kinds() {
         "template": {}}}),
     );
     assert_eq!(database.status(NOON)["disruptionsAllowed"], 1);
-    // Without a scale nobody knows, and nothing is allowed.
+    // Without a scale the budget cannot be evaluated, so it allows no disruptions.
     let job = other(owner("batch/v1", "Job", "job"));
     let condition = &job.status(NOON)["conditions"][0];
     assert_eq!((&condition["status"], &condition["reason"]), (&json!("False"), &json!("SyncFailed")));
     assert_eq!(condition["message"], "jobs.batch does not implement the scale subresource");
-    // Pods of nobody are not expected by anybody.
+    // Pods without a controller do not count as expected.
     let alone = other(json!(null));
     assert_eq!(alone.status(NOON)["expectedPods"], 0);
-    // A kind of somebody else's is asked for.
+    // A custom kind is resolved through discovery.
     let mut widget = other(owner("example.com/v1", "Widget", "w"));
     let kind = Question::Kind { group: "example.com".into(), kind: "Widget".into() };
     assert_eq!(widget.run(NOON).questions, std::slice::from_ref(&kind));

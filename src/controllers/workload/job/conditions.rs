@@ -11,7 +11,7 @@ use k8s_openapi::{
 
 use super::{counts::Counts, policy::suffices, terms::Terms};
 
-/// How a Job ends, by the condition that says so first.
+/// A Job's outcome, named after its interim condition.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(super) enum Outcome {
     SuccessCriteriaMet,
@@ -19,7 +19,7 @@ pub(super) enum Outcome {
 }
 
 impl Outcome {
-    /// The condition while pods are still stopping, and when all have.
+    /// The interim condition, set while pods are terminating, and the terminal condition.
     pub(super) fn conditions(self) -> (&'static str, &'static str) {
         match self {
             Self::SuccessCriteriaMet => ("SuccessCriteriaMet", "Complete"),
@@ -37,7 +37,7 @@ pub(super) const FAILURES: &[&str] = &[
     "PodFailurePolicy",
 ];
 
-/// How a Job ends, the reason, and the message.
+/// A Job's outcome, with reason and message.
 pub(super) type Ending = (Outcome, String, String);
 
 /// The condition of this type, if it is true.
@@ -45,13 +45,13 @@ pub(super) fn is_true<'a>(status: &'a JobStatus, kind: &str) -> Option<&'a JobCo
     status.conditions.iter().flatten().find(|c| c.type_ == kind && c.status == "True")
 }
 
-/// The condition with which a Job has ended, Complete or Failed.
+/// The terminal condition of a finished Job: Complete or Failed.
 pub(crate) fn finished(job: &Job) -> Option<&JobCondition> {
     let status = job.status.as_ref()?;
     is_true(status, "Complete").or_else(|| is_true(status, "Failed"))
 }
 
-/// Sets a condition; whether that changed anything. One that is not there is false already.
+/// Sets a condition and returns whether it changed. A missing condition counts as false.
 pub(super) fn set(
     status: &mut JobStatus,
     kind: &str,
@@ -87,17 +87,17 @@ pub(super) fn set(
     changed
 }
 
-/// What the decision about a Job's end depends on, beside its accounts.
+/// The inputs to a Job's outcome besides its pod counts.
 pub(super) struct Facts {
-    /// Pods that run or will.
+    /// Number of active pods.
     pub(super) active: i32,
-    /// Restarts of containers in them.
+    /// Total container restarts of the active pods.
     pub(super) restarts: i32,
     /// Whether `activeDeadlineSeconds` have passed.
     pub(super) is_late: bool,
 }
 
-/// Whether a Job ends, and why.
+/// The Job's outcome, if it is decided.
 pub(super) fn ending(terms: &Terms<'_>, counts: &Counts, facts: &Facts) -> Option<Ending> {
     let status = terms.status();
     for outcome in [Outcome::SuccessCriteriaMet, Outcome::FailureTarget] {
@@ -119,7 +119,7 @@ pub(super) fn ending(terms: &Terms<'_>, counts: &Counts, facts: &Facts) -> Optio
     Some((outcome, reason.to_owned(), message))
 }
 
-/// Without a number of completions, one success speaks for all pods.
+/// Without `spec.completions`, one successful pod is enough.
 fn is_reached(terms: &Terms<'_>, counts: &Counts) -> bool {
     counts.successes() >= terms.spec.completions.unwrap_or(1)
 }
@@ -144,7 +144,8 @@ fn failure(terms: &Terms<'_>, counts: &Counts, facts: &Facts) -> Option<(&'stati
     Some((reason, message.to_owned()))
 }
 
-/// Whether pods failed too often, or containers that restart in their pods did.
+/// Whether pod failures, or container restarts with `restartPolicy: OnFailure`, have exhausted the backoff
+/// limit.
 fn is_exhausted(terms: &Terms<'_>, counts: &Counts, facts: &Facts) -> bool {
     let restarts = terms.spec.template.spec.as_ref().and_then(|s| s.restart_policy.as_deref());
     let restarts = if restarts == Some("OnFailure") { facts.restarts } else { 0 };

@@ -25,44 +25,45 @@ use crate::{
     },
 };
 
-/// At most so many pods are uncounted at a time, so that the status stays small.
+/// Maximum size of `uncountedTerminatedPods`, which keeps the status small.
 const UNCOUNTED: usize = 500;
-/// Objects that an answered [`Question::List`] has at most.
+/// Maximum number of objects in the answer to a [`Question::List`].
 const PAGE: usize = 500;
 
-/// A pod that ended since the status was written.
+/// A finished pod that the status does not record yet.
 struct Ended {
     pod: Arc<Pod>,
     end: End,
     verdict: Verdict,
 }
 
-/// The accounts after this pass.
+/// The Job's pod counts after this pass.
 #[derive(Default)]
 pub(super) struct Counts {
     indexed: bool,
-    /// Counted pods; of an indexed Job, completed indexes.
+    /// Number of succeeded pods; for an indexed Job, of completed indexes.
     pub(super) succeeded: i32,
     pub(super) failed: i32,
-    /// uids of pods in uncountedTerminatedPods.
+    /// UIDs of the pods in `uncountedTerminatedPods`.
     pub(super) uncounted_succeeded: Vec<String>,
     pub(super) uncounted_failed: Vec<String>,
     pub(super) completed: Indexes,
     pub(super) failed_indexes: Indexes,
-    /// Pods that lose their finalizers when the status is written.
+    /// Pods whose finalizer is removed after the status is written.
     pub(super) release: Vec<Arc<Pod>>,
-    /// The last failed pod of indexes that have no other yet: it remembers how often they failed.
+    /// The last failed pod of each index that has no replacement yet. It keeps its finalizer, because its
+    /// annotations hold the index's failure count.
     pub(super) held: BTreeMap<i32, Arc<Pod>>,
-    /// Not noted yet: held, or too many.
+    /// Finished pods that are not recorded yet, because they are held or `uncountedTerminatedPods` is full.
     later: Vec<Ended>,
-    /// A pod that failed the Job by its policy, and why.
+    /// The failure message, if a pod matched a `FailJob` rule.
     pub(super) fatal: Option<String>,
-    /// What cannot be known yet.
+    /// Whether a live read was inconclusive.
     pub(super) unsure: bool,
 }
 
 impl Counts {
-    /// The accounts of a Job whose pods are `all`. `Err` is what has to be asked first.
+    /// The counts of a Job whose pods are `all`. `Err` holds the questions that must be answered first.
     pub(super) fn balance(
         context: &Context<'_>,
         terms: &Terms<'_>,
@@ -95,7 +96,7 @@ impl Counts {
         Ok(counts)
     }
 
-    /// What the status says.
+    /// The counts in the Job's status.
     fn open(terms: &Terms<'_>) -> Self {
         let status = terms.status();
         let notes = status.uncounted_terminated_pods.unwrap_or_default();
@@ -113,7 +114,7 @@ impl Counts {
         }
     }
 
-    /// Counts noted pods that have lost their finalizers.
+    /// Moves uncounted pods whose finalizer has been removed to the counters.
     fn settle(&mut self, all: &[Arc<Pod>], live: &mut Live<'_>) {
         let known: HashMap<Option<&String>, bool> =
             all.iter().map(|pod| (pod.metadata.uid.as_ref(), is_tracked(&pod.metadata))).collect();
@@ -126,7 +127,8 @@ impl Counts {
         count(&mut self.uncounted_failed, &mut self.failed);
     }
 
-    /// The pods that ended and are not noted. Those that are noted are released (again).
+    /// The finished pods that are not yet in `uncountedTerminatedPods`. For those that are, the finalizer's
+    /// removal is repeated.
     fn take_in(&mut self, terms: &Terms<'_>, all: &[Arc<Pod>], live: &mut Live<'_>) -> Vec<Ended> {
         let noted: HashSet<&String> = self.uncounted_succeeded.iter().chain(&self.uncounted_failed).collect();
         let mut ended = Vec::new();
@@ -140,14 +142,15 @@ impl Counts {
                 End::Failed => judge(terms.spec.pod_failure_policy.as_ref(), pod).0,
                 _ => Verdict::Count,
             };
-            // An indexed Job that was made smaller has no use for the rest.
+            // An indexed Job that was scaled down ignores the pods of removed indexes.
             let end = if self.indexed && terms.index(pod).is_none() { End::Dropped } else { end };
             ended.push(Ended { pod: pod.clone(), end, verdict });
         }
         ended
     }
 
-    /// Completed and failed indexes, and the pods that are held for those that come again.
+    /// Updates the completed and failed indexes, and holds the last failed pod of each index that will be
+    /// retried.
     fn index(&mut self, terms: &Terms<'_>, all: &[Arc<Pod>], ended: &[Ended]) {
         let of = |end: End| ended.iter().filter(move |e| e.end == end);
         self.completed = self.completed.with(of(End::Succeeded).filter_map(|e| terms.index(&e.pod)));
@@ -163,7 +166,7 @@ impl Counts {
         self.failed_indexes = self.failed_indexes.with(failed);
         let active = all.iter().filter(|p| pods::is_active(p)).filter_map(|p| terms.index(p));
         let settled = self.completed.and(&self.failed_indexes).with(active);
-        for failed in of(End::Failed).filter(|_| !terms.is_going()) {
+        for failed in of(End::Failed).filter(|_| !terms.is_deleting()) {
             let Some(index) = terms.index(&failed.pod).filter(|index| !settled.has(*index)) else { continue };
             let rank = |pod: &Pod| (attempts(pod), ended_at(pod));
             let held = self.held.entry(index).or_insert_with(|| failed.pod.clone());
@@ -180,7 +183,7 @@ impl Counts {
         }
         let uid = ended.pod.metadata.uid.clone().unwrap_or_default();
         match ended.end {
-            // The index in the status says enough.
+            // `completedIndexes` already records this pod.
             End::Succeeded if self.indexed => {}
             End::Succeeded => self.uncounted_succeeded.push(uid),
             End::Failed if ended.verdict != Verdict::Ignore => self.uncounted_failed.push(uid),
@@ -189,19 +192,19 @@ impl Counts {
         self.release.push(ended.pod);
     }
 
-    /// No index comes again: what was held is noted, too.
+    /// Records the held pods too, because the Job is finishing and no index will be retried.
     pub(super) fn close(&mut self) {
         self.held.clear();
         std::mem::take(&mut self.later).into_iter().for_each(|ended| self.add_uncounted(ended));
     }
 
-    /// All pods (or indexes) that succeeded, counted or not.
+    /// Number of succeeded pods (or indexes), including uncounted ones.
     pub(super) fn successes(&self) -> i32 {
         let later = self.later.iter().filter(|e| e.end == End::Succeeded && !self.indexed).count();
         self.succeeded.saturating_add(size(self.uncounted_succeeded.len() + later))
     }
 
-    /// All failures that count, counted or not.
+    /// Number of failures that count against the backoff limit, including uncounted ones.
     pub(super) fn failures(&self) -> i32 {
         let counts = |e: &&Ended| e.end == End::Failed && e.verdict != Verdict::Ignore;
         self.failed
@@ -223,12 +226,12 @@ impl Counts {
     }
 }
 
-/// A length as the API has it.
+/// Converts a length to the API's integer type.
 pub(super) fn size(count: usize) -> i32 {
     i32::try_from(count).unwrap_or(i32::MAX)
 }
 
-/// Pods as they were when the Job was last written, or later.
+/// Reads pod state that is at least as new as the Job's resourceVersion, from the store or by a live read.
 struct Live<'a> {
     context: &'a Context<'a>,
     terms: &'a Terms<'a>,
@@ -238,7 +241,7 @@ struct Live<'a> {
 }
 
 impl Live<'_> {
-    /// Whether a pod that the store shows with its finalizer has it.
+    /// Whether a pod that has the finalizer in the store still has it.
     fn is_tracked(&mut self, pod: &Pod) -> bool {
         if self.context.stores.pods.has_seen(&Key::of_meta(&pod.metadata), self.version) {
             return true;
@@ -251,7 +254,7 @@ impl Live<'_> {
         })
     }
 
-    /// Whether a noted pod that the store does not show has lost its finalizer.
+    /// Whether an uncounted pod that is not in the store has lost its finalizer.
     fn has_lost(&mut self, uid: &str) -> bool {
         if self.context.stores.pods.has_seen(&Key::default(), self.version) {
             return true;
@@ -261,7 +264,8 @@ impl Live<'_> {
         self.ask(question, |answer| match answer {
             Answer::Metas(list) => match list.iter().find(|meta| meta.uid.as_deref() == Some(uid)) {
                 Some(live) => Some(!is_tracked(live)),
-                // Among so many pods the next change of one, which tells more, is not far.
+                // A full page is inconclusive. With this many pods, a watch event will soon bring the store
+                // up to date.
                 None => (list.len() < PAGE).then_some(true),
             },
             _ => None,

@@ -12,9 +12,9 @@ use crate::{
     framework::controller::{Context, Key},
 };
 
-/// After the first failure; doubles from there.
+/// Backoff after the first failure; it doubles with each further failure.
 const FIRST: Duration = Duration::from_secs(10);
-/// Never longer than this.
+/// Maximum backoff.
 const MOST: Duration = Duration::from_secs(600);
 
 /// How a pod ended.
@@ -22,7 +22,7 @@ const MOST: Duration = Duration::from_secs(600);
 pub(super) enum End {
     Succeeded,
     Failed,
-    /// Its Job is deleted and cares no more.
+    /// The pod's outcome is not counted, as when its Job is being deleted.
     Dropped,
 }
 
@@ -31,9 +31,9 @@ pub(super) fn end(terms: &Terms<'_>, pod: &Pod) -> Option<End> {
     match pods::phase(pod) {
         "Succeeded" => Some(End::Succeeded),
         "Failed" => Some(End::Failed),
-        // Who never had a node is stopped by nobody, so it is not waited for.
+        // An unscheduled pod has no kubelet to report a terminal phase, so it counts as failed at once.
         _ if is_stopping(pod) && !(terms.waits_for_ends() && pods::node(pod).is_some()) => Some(End::Failed),
-        _ if terms.is_going() => Some(End::Dropped),
+        _ if terms.is_deleting() => Some(End::Dropped),
         _ => None,
     }
 }
@@ -43,7 +43,8 @@ pub(super) fn is_stopping(pod: &Pod) -> bool {
     pod.metadata.deletion_timestamp.is_some() && !pods::is_finished(pod)
 }
 
-/// When a pod's last container finished; a pod without one ended when it was deleted.
+/// When a pod's last container finished. Falls back to the time of its deletion request, then of its
+/// creation.
 pub(super) fn ended_at(pod: &Pod) -> Timestamp {
     let containers = pod.status.iter().flat_map(|s| s.container_statuses.iter().flatten());
     let finished = containers.filter_map(|c| c.state.as_ref()?.terminated.as_ref()?.finished_at.as_ref());
@@ -59,7 +60,7 @@ pub(super) fn attempts(pod: &Pod) -> i32 {
     count(pod, FAILURES).saturating_add(count(pod, IGNORED)).saturating_add(1)
 }
 
-/// How long no pod is made after the failures since the last success.
+/// The remaining backoff before new pods are created, based on the failures since the last success.
 pub(super) fn pause(context: &Context<'_>, ages: &Ages, terms: &Terms<'_>, all: &[&Pod]) -> Duration {
     let started = terms.job.status.as_ref().and_then(|s| s.start_time.as_ref()).map(|t| t.0);
     let ended = |phase: &str| {
@@ -72,7 +73,7 @@ pub(super) fn pause(context: &Context<'_>, ages: &Ages, terms: &Terms<'_>, all: 
     left(context, ages, &Key::of_meta(&terms.job.metadata), *last, failures.len())
 }
 
-/// How long an index is left alone after its last pod failed.
+/// The remaining backoff of an index whose last pod failed.
 pub(super) fn pause_of_index(context: &Context<'_>, ages: &Ages, failed: &Pod) -> Duration {
     let attempts = usize::try_from(attempts(failed)).unwrap_or(1);
     left(context, ages, &Key::of_meta(&failed.metadata), ended_at(failed), attempts)

@@ -4,12 +4,12 @@
 
 use std::fmt;
 
-/// A set of numbers from zero on, as ranges with both ends.
+/// A set of non-negative integers, as inclusive ranges.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(super) struct Indexes(Vec<(i32, i32)>);
 
 impl Indexes {
-    /// Reads a status; indexes from `below` on are left out (an indexed Job may have been made smaller).
+    /// Parses the text form, dropping indexes from `below` on: an indexed Job may have been scaled down.
     pub(super) fn parse(text: &str, below: i32) -> Self {
         let range = |part: &str| {
             let (first, last) = part.split_once('-').unwrap_or((part, part));
@@ -31,12 +31,12 @@ impl Indexes {
         Self(merged)
     }
 
-    /// This set and more.
+    /// This set with `more` added.
     pub(super) fn with(&self, more: impl IntoIterator<Item = i32>) -> Self {
         Self::from_ranges(self.0.iter().copied().chain(more.into_iter().map(|i| (i, i))).collect())
     }
 
-    /// Everything that is in one of both.
+    /// The union of both sets.
     pub(super) fn and(&self, other: &Self) -> Self {
         Self::from_ranges(self.0.iter().chain(&other.0).copied().collect())
     }
@@ -50,13 +50,13 @@ impl Indexes {
         self.0.iter().map(|(first, last)| last - first + 1).sum()
     }
 
-    /// How many are in both.
+    /// The size of the intersection of both sets.
     pub(super) fn common(&self, other: &Self) -> i32 {
-        // Each number of either is counted once in the union, and those of both are missing there.
+        // Inclusion-exclusion: the union counts each common index only once.
         self.total() + other.total() - self.and(other).total()
     }
 
-    /// The numbers that are missing, in order.
+    /// The indexes that are not in the set, in ascending order.
     pub(super) fn missing(&self) -> impl Iterator<Item = i32> {
         let starts = std::iter::once(0).chain(self.0.iter().map(|(_, last)| last.saturating_add(1)));
         let ends = self.0.iter().map(|(first, _)| *first).chain([i32::MAX]);

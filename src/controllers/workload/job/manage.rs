@@ -24,23 +24,23 @@ use crate::{
     workload::replicaset::rank,
 };
 
-/// At most so many pods are made or given up in one pass.
+/// Maximum number of pods created or deleted in one pass.
 const BURST: i32 = 500;
-/// The longest beginning of a generated name.
+/// Maximum length of a `generateName` prefix.
 const BASE: usize = 58;
 
-/// What happens to a Job's pods.
+/// The pods to create and delete.
 #[derive(Default)]
 pub(super) struct PodChanges {
-    /// Pods that are not needed; what becomes of them does not count.
+    /// Excess pods; their outcome is not counted.
     pub(super) delete: Vec<Arc<Pod>>,
     /// New pods.
     pub(super) create: Vec<NewPod>,
-    /// How long to wait before there may be more.
+    /// The remaining backoff before more pods may be created.
     pub(super) wait: Option<Duration>,
 }
 
-/// Brings the number of pods to what is still to be done.
+/// Adjusts the number of active pods to the parallelism and the remaining completions.
 pub(super) fn manage(
     context: &Context<'_>,
     ages: &Ages,
@@ -51,7 +51,7 @@ pub(super) fn manage(
     let active: Vec<&Arc<Pod>> = all.iter().filter(|p| pods::is_active(p)).collect();
     let have = size(active.len());
     let wanted = match terms.spec.completions {
-        // One success says that the work is done; who is at it still may finish.
+        // Without `spec.completions`, one success means that the work is done; running pods may still finish.
         None if counts.successes() > 0 => have,
         None => terms.parallelism(),
         Some(completions) => (completions - counts.successes()).min(terms.parallelism()).max(0),
@@ -78,7 +78,8 @@ pub(super) fn manage(
     PodChanges { create: (0..missing).map(|_| pod(terms, None, None)).collect(), ..PodChanges::default() }
 }
 
-/// Pods that work on nothing or on what another does, and as many others as there are too many.
+/// The pods to delete: those with an invalid, completed or duplicate index, then others until there are
+/// `least`.
 fn surplus(
     context: &Context<'_>,
     terms: &Terms<'_>,
@@ -100,7 +101,7 @@ fn surplus(
     rest.into_iter().cloned().collect()
 }
 
-/// Pods for the first indexes that have none, unless they failed a short time ago.
+/// Pods for the lowest indexes that have none and are not in backoff.
 fn indexed(
     context: &Context<'_>,
     ages: &Ages,
@@ -128,7 +129,7 @@ fn indexed(
     changes
 }
 
-/// A new pod: for an index, if there are any, on which another may have failed.
+/// A new pod. An indexed Job passes its `index` and the last pod that `failed` on that index, if any.
 fn pod(terms: &Terms<'_>, index: Option<i32>, failed: Option<&Arc<Pod>>) -> NewPod {
     let meta = &terms.job.metadata;
     let namespace = meta.namespace.as_deref().unwrap_or_default();

@@ -21,10 +21,10 @@ use crate::{
 };
 
 const PREFIX: &str = "pod/";
-/// How soon to look again at what cannot be known yet.
+/// Retry delay when a live read does not confirm the Job's deletion.
 const AGAIN: Duration = Duration::from_secs(1);
 
-/// The key under which a pod is looked at, if it may be an orphan.
+/// The queue key of a pod that may be orphaned.
 pub(super) fn key_of(stores: &Stores, pod: &Pod) -> Option<Key> {
     let owner = controller_of(&pod.metadata);
     let is_ours = owner.is_none_or(|o| o.kind == "Job" && o.api_version.starts_with("batch/"));
@@ -37,13 +37,13 @@ pub(super) fn key_of(stores: &Stores, pod: &Pod) -> Option<Key> {
     (!lives).then(|| Key::new(key.namespace, format!("{PREFIX}{}", key.name)))
 }
 
-/// Pods that a Job leaves behind when it is gone.
+/// The keys of the tracked pods that a deleted Job left behind.
 pub(super) fn left_by(stores: &Stores, job: &Job) -> Vec<Key> {
     let pods = stores.pods.by(Index::Owner, job.metadata.uid.as_deref().unwrap_or_default());
     pods.iter().filter_map(|pod| key_of(stores, pod)).collect()
 }
 
-/// Jobs that would take a pod that nobody controls.
+/// The Jobs that would adopt a pod without a controller.
 pub(super) fn adopters(stores: &Stores, pod: &Pod) -> Vec<Key> {
     let namespace = pod.metadata.namespace.as_deref().unwrap_or_default();
     if controller_of(&pod.metadata).is_some() || !pods::is_active(pod) {
@@ -64,7 +64,7 @@ pub(super) fn adopters(stores: &Stores, pod: &Pod) -> Vec<Key> {
         .collect()
 }
 
-/// What becomes of an orphan; `None`: the key is that of a Job.
+/// The plan for an orphaned pod; `None` if the key is a Job's.
 pub(super) fn reconcile(context: &Context<'_>, key: &Key) -> Option<Plan> {
     let name = key.name.strip_prefix(PREFIX)?;
     let Some(pod) = context.stores.pods.named(&key.namespace, name) else { return Some(Plan::none()) };

@@ -14,20 +14,20 @@ use crate::{
     framework::controller::Key,
 };
 
-/// What the first rule that fits says of a failed pod.
+/// The action of the first rule that matches a failed pod.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(super) enum Verdict {
-    /// It counts against the back-off limits, as without a rule.
+    /// The failure counts against the backoff limits; also the default if no rule matches.
     Count,
-    /// It does not count.
+    /// The failure is not counted.
     Ignore,
-    /// Its index has failed for good.
+    /// The pod's index fails without further retries.
     FailIndex,
-    /// The whole Job has.
+    /// The whole Job fails.
     FailJob,
 }
 
-/// Judges a failed pod; the text says which rule fitted.
+/// Matches a failed pod against the policy. The message names the matching rule.
 pub(super) fn judge(policy: Option<&PodFailurePolicy>, pod: &Pod) -> (Verdict, String) {
     let rules = policy.into_iter().flat_map(|p| &p.rules).enumerate();
     for (place, rule) in rules {
@@ -41,7 +41,7 @@ pub(super) fn judge(policy: Option<&PodFailurePolicy>, pod: &Pod) -> (Verdict, S
             "Ignore" => Verdict::Ignore,
             "FailIndex" => Verdict::FailIndex,
             "FailJob" => Verdict::FailJob,
-            // An action of a later version.
+            // Skip unknown actions, which a later API version may add.
             _ => continue,
         };
         if let Some(why) = why {
@@ -74,7 +74,7 @@ fn condition(patterns: &[PodFailurePolicyOnPodConditionsPattern], pod: &Pod) -> 
     Some(format!("Pod {} has condition {}", Key::of_meta(&pod.metadata), found.type_))
 }
 
-/// Whether the completed indexes are enough, and by which rule.
+/// A message that names the first success rule that the completed indexes satisfy, if any.
 pub(super) fn suffices(policy: Option<&SuccessPolicy>, completed: &Indexes) -> Option<String> {
     let enough = |rule: &k8s_openapi::api::batch::v1::SuccessPolicyRule| {
         let wanted = rule.succeeded_indexes.as_ref().map(|text| Indexes::parse(text, i32::MAX));
@@ -117,7 +117,7 @@ mod tests {
         check(exit("In", &[1, 42], None), Verdict::FailJob, main);
         check(exit("In", &[1], None), Verdict::Count, "");
         check(exit("NotIn", &[1], None), Verdict::FailJob, main);
-        // Success is no failure, whatever the list says.
+        // Exit code 0 never matches, regardless of the listed values.
         check(exit("NotIn", &[1], Some("log")), Verdict::Count, "");
         check(exit("NotIn", &[42], None), Verdict::FailJob, init);
         check(exit("Near", &[42], None), Verdict::Count, "");

@@ -20,7 +20,7 @@ use crate::{
     },
 };
 
-/// The stores of one replica: how much of each log it has seen.
+/// The stores of one controller replica, and its position in each event log.
 #[derive(Default)]
 struct Replica {
     stores: Stores,
@@ -28,7 +28,7 @@ struct Replica {
     pods: usize,
 }
 
-/// The API server's objects, kubelets, and two controllers of which one leads.
+/// The API server's objects, the kubelets, and two controller replicas, of which one leads.
 struct World {
     truth: Stores,
     jobs: Vec<Delta<Job>>,
@@ -39,12 +39,12 @@ struct World {
     version: u64,
     now: Timestamp,
     dice: StdRng,
-    /// Pods that ended, or began to where that is enough, while they were tracked.
+    /// Pods that finished while tracked, including terminating pods if those count as failed.
     ended: BTreeSet<String>,
     counts_stopping: bool,
 }
 
-/// Why the rest of a plan is not performed.
+/// The rest of a plan was not executed.
 struct Stopped;
 
 fn write<K: Watched>(truth: &Stores, log: &mut Vec<Delta<K>>, version: &mut u64, mut object: Value) {
@@ -84,7 +84,7 @@ impl World {
         world
     }
 
-    /// Delivers changes: all, or as many as the dice say.
+    /// Delivers all pending changes, or a random number of them.
     fn watch(&mut self, all: bool) {
         for replica in &mut self.replicas {
             while replica.jobs < self.jobs.len() && (all || self.dice.random_bool(0.5)) {
@@ -139,7 +139,7 @@ impl World {
         }
     }
 
-    /// One pass of the controller. If it is killed, the other one leads, with what it has seen by then.
+    /// One pass of the leader. If it is killed, the other replica takes over with its possibly stale stores.
     fn pass(&mut self, mortal: bool) {
         let plan = self.decide(&Key::new("ns", "j"));
         let risk = if mortal { 0.2 } else { 0.0 };
@@ -217,7 +217,7 @@ impl World {
         }
     }
 
-    /// Pods end, well or not; deleted ones vanish when nothing holds them.
+    /// Pods succeed or fail at random; terminating pods are removed once they have no finalizers.
     fn kubelets(&mut self, good: f64) {
         for pod in self.truth.pods.all() {
             let going = pod.metadata.deletion_timestamp.is_some();
@@ -268,7 +268,7 @@ fn play(seed: u64) {
     assert!(finished(&job).is_some(), "seed {seed}: it ends: {status:?}");
     let counted = status.succeeded.unwrap_or(0) + status.failed.unwrap_or(0);
     assert_eq!(usize::try_from(counted), Ok(world.ended.len()), "seed {seed}: {status:?} {:?}", world.ended);
-    // Nothing is held back for ever.
+    // No pod keeps its finalizer forever.
     world.watch(true);
     world.pass(false);
     assert!(!world.truth.pods.all().iter().any(|p| is_tracked(&p.metadata)), "seed {seed}");

@@ -9,7 +9,7 @@ use crate::common::slim_pod::Pod;
 
 /// Keeps a pod until it is counted.
 pub(super) const FINALIZER: &str = "batch.kubernetes.io/job-tracking";
-/// Label and annotation: the index that a pod works on.
+/// Label and annotation: the pod's completion index.
 pub(super) const INDEX: &str = "batch.kubernetes.io/job-completion-index";
 /// Annotation: how often the pod's index had failed before.
 pub(super) const FAILURES: &str = "batch.kubernetes.io/job-index-failure-count";
@@ -29,7 +29,7 @@ impl<'a> Terms<'a> {
         job.spec.as_ref().map(|spec| Self { job, spec })
     }
 
-    /// Whether another controller looks after the Job.
+    /// Whether `spec.managedBy` names another controller.
     pub(super) fn is_foreign(&self) -> bool {
         self.spec.managed_by.as_deref().is_some_and(|manager| manager != MANAGER)
     }
@@ -42,7 +42,7 @@ impl<'a> Terms<'a> {
         self.spec.suspend == Some(true)
     }
 
-    pub(super) fn is_going(&self) -> bool {
+    pub(super) fn is_deleting(&self) -> bool {
         self.job.metadata.deletion_timestamp.is_some()
     }
 
@@ -54,7 +54,7 @@ impl<'a> Terms<'a> {
         self.spec.backoff_limit.unwrap_or(6)
     }
 
-    /// Whether a pod has failed, and is replaced, only when it has stopped; else when it begins to.
+    /// Whether a terminating pod counts as failed, and is replaced, only once it reaches a terminal phase.
     pub(super) fn waits_for_ends(&self) -> bool {
         self.spec.pod_failure_policy.is_some()
             || self.spec.pod_replacement_policy.as_deref() == Some("Failed")
@@ -64,7 +64,7 @@ impl<'a> Terms<'a> {
         self.job.status.clone().unwrap_or_default()
     }
 
-    /// The index that a pod works on, if the Job has it.
+    /// A pod's completion index, if it is valid for the Job.
     pub(super) fn index(&self, pod: &Pod) -> Option<i32> {
         let index = annotation(pod, INDEX)?.parse().ok()?;
         let below = self.spec.completions.unwrap_or(0);
@@ -76,12 +76,12 @@ fn annotation<'a>(pod: &'a Pod, name: &str) -> Option<&'a String> {
     pod.metadata.annotations.as_ref()?.get(name)
 }
 
-/// A number in a pod's annotation; without one, zero.
+/// The number in a pod's annotation, or zero.
 pub(super) fn count(pod: &Pod, name: &str) -> i32 {
     annotation(pod, name).and_then(|text| text.parse().ok()).unwrap_or(0)
 }
 
-/// Whether an object waits to be counted.
+/// Whether an object has the Job tracking finalizer.
 pub(super) fn is_tracked(meta: &ObjectMeta) -> bool {
     meta.finalizers.iter().flatten().any(|f| f == FINALIZER)
 }

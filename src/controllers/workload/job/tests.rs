@@ -35,7 +35,7 @@ fn pod(name: &str, phase: &str, extra: Value) -> Value {
     pod
 }
 
-/// What a plan does, in short.
+/// A summary of a plan's actions.
 fn words(actions: &[Action]) -> Vec<String> {
     let one = |action: &Action| match action {
         Action::Batch(list) => words(list),
@@ -56,7 +56,7 @@ fn words(actions: &[Action]) -> Vec<String> {
     actions.iter().flat_map(one).collect()
 }
 
-/// The fields of a status that say something, and the conditions that are true.
+/// A summary of a status: its non-empty fields and its true conditions.
 fn said(status: &Value) -> String {
     let mut words = Vec::new();
     for field in ["active", "succeeded", "failed", "terminating", "completedIndexes", "failedIndexes"] {
@@ -148,7 +148,7 @@ fn failures() {
     let none = || json!({});
     let failed = || pod("a", "Failed", none());
     check(none(), begun(none()), &[failed()], &["status failed:uid-a", "release a", "create j-"]);
-    // One that failed just now is not replaced at once.
+    // A pod that just failed is replaced only after a backoff.
     let finished = json!([{"name": "c", "state": {"terminated": {"exitCode": 1, "finishedAt": NOON}}}]);
     let fresh = pod("a", "Failed", json!({"status": {"containerStatuses": finished}}));
     check(none(), begun(none()), &[fresh], &["status failed:uid-a", "release a"]);
@@ -167,14 +167,14 @@ fn failures() {
         &[pod("b", "Running", deleted.clone())],
         &["status failed=1 terminating=1 failed:uid-b FailureTarget(BackoffLimitExceeded)", "release b"],
     );
-    // Where only the end counts, that is waited for.
+    // With `podReplacementPolicy: Failed`, a terminating pod is replaced only after it has stopped.
     check(
         json!({"podReplacementPolicy": "Failed"}),
         begun(none()),
         &[pod("b", "Running", deleted.clone())],
         &["status terminating=1"],
     );
-    // Without a node it never comes.
+    // An unscheduled pod never reaches a terminal phase, so the controller does not wait for it.
     let unbound =
         pod("b", "Pending", json!({"metadata": {"deletionTimestamp": NOON}, "spec": {"nodeName": null}}));
     check(
@@ -245,7 +245,7 @@ fn indexes() {
         &[pod("a:2", "Succeeded", none()), pod("b:3", "Running", none())],
         &["status active=1 succeeded=2 completedIndexes=0,2", "release a", "create j-1-"],
     );
-    // Two pods for one index, and one for an index that the Job does not have: those that serve least go.
+    // Two pods have the same index, and one has an index out of range: the least useful pods are deleted.
     check(
         indexed(none()),
         begun(json!({"active": 3})),
@@ -254,7 +254,7 @@ fn indexes() {
     );
     let limited =
         |most: Value| indexed(json!({"backoffLimitPerIndex": 1, "maxFailedIndexes": most, "parallelism": 1}));
-    // The failed pod is held until the next one can say how often the index failed.
+    // The failed pod keeps its finalizer until its replacement carries the index's failure count.
     check(
         limited(Value::Null),
         begun(none()),
@@ -348,6 +348,6 @@ fn orphans() {
     check(false, json!({}), live("uid-another"), &["release a"]);
     check(false, json!({}), Answer::Failed("timeout".into()), &[]);
     check(false, free(), Answer::Absent, &["release a"]);
-    // The Job takes it back.
+    // The Job adopts the pod again.
     check(true, free(), Answer::Absent, &[]);
 }

@@ -148,7 +148,7 @@ fn a_slice_is_rewritten_only_when_it_differs_and_holds_100() {
     // One pod becomes unready: one slice is written.
     load::<Pod>(&stores, pod("p7", "10.244.1.7", "n1", false, json!({})));
     assert_eq!(run(&stores, service(json!({}))).len(), 1);
-    // One more pod: it goes where there is room.
+    // A new pod is added to a slice with free capacity.
     load::<Pod>(&stores, pod("p7", "10.244.1.7", "n1", true, json!({})));
     load::<Pod>(&stores, pod("new", "10.244.9.9", "n1", true, json!({})));
     let written = created(&run(&stores, service(json!({}))));
@@ -159,7 +159,7 @@ fn a_slice_is_rewritten_only_when_it_differs_and_holds_100() {
 }
 
 #[test]
-fn headless_says_so() {
+fn headless_services_are_labelled() {
     let slices = created(&run(&stores(&[]), service(json!({"spec": {"clusterIP": "None"}}))));
     let labels = slices[0].metadata.labels.clone().unwrap();
     assert_eq!(labels.get(HEADLESS).map(String::as_str), Some(""));
