@@ -1,4 +1,5 @@
-//! The folder of programs that controller-runtime's envtest starts: a control plane for an operator's own tests.
+//! Sets up the directory of binaries from which controller-runtime's envtest starts a control plane for
+//! tests.
 
 use std::{
     env, fs,
@@ -8,10 +9,10 @@ use std::{
 
 use crate::{Error, files};
 
-/// The names by which envtest starts programs that are this one.
+/// The envtest binaries that are links to this binary.
 const OURS: [&str; 2] = ["etcd", "kube-apiserver"];
 
-/// Fills the folder, a common one by default, and prints its path.
+/// Creates the links in `folder`, or in the default directory, and prints its path.
 pub(crate) fn fill(folder: Option<PathBuf>) -> Result<(), Error> {
     let folder = folder.unwrap_or_else(|| {
         env::home_dir().unwrap_or_else(env::temp_dir).join(".local/share/trireme/envtest")
@@ -27,7 +28,7 @@ pub(crate) fn fill(folder: Option<PathBuf>) -> Result<(), Error> {
     files::print(&format!("{}\n", folder.display()))
 }
 
-/// The first file of that name in a `PATH`, which may have the folder itself.
+/// The first file called `name` in a `PATH`, skipping the directory `but`.
 fn find(path: &std::ffi::OsStr, name: &str, but: &Path) -> Option<PathBuf> {
     env::split_paths(path)
         .filter(|folder| folder != but)
@@ -35,7 +36,7 @@ fn find(path: &std::ffi::OsStr, name: &str, but: &Path) -> Option<PathBuf> {
         .find(|file| file.is_file())
 }
 
-/// Makes or replaces a link: tests that run at the same time always find one.
+/// Creates or replaces a link atomically, so that concurrent tests always find one.
 fn link(to: &Path, at: &Path) -> Result<(), Error> {
     let beside = files::beside(at);
     let done = symlink(to, &beside).and_then(|()| fs::rename(&beside, at));

@@ -1,58 +1,60 @@
-//! Everything that can go wrong for the operator's commands, by cause.
+//! The errors of `trireme admin`.
 
 use std::path::PathBuf;
 
-/// Why a command failed. The source (`std::error::Error::source`) says what the system answered.
+/// Why a command failed. `std::error::Error::source` returns the underlying error.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     /// A file or folder could not be read.
     #[error("cannot read {}: check that it exists and that this user may read it", path.display())]
     Read {
-        /// What was to be read.
+        /// The file or folder.
         path: PathBuf,
-        /// The system's answer.
+        /// The I/O error.
         source: std::io::Error,
     },
     /// A file or folder could not be written.
     #[error("cannot write {}: check the folder's owner and the free space", path.display())]
     Write {
-        /// What was to be written.
+        /// The file or folder.
         path: PathBuf,
-        /// The system's answer.
+        /// The I/O error.
         source: std::io::Error,
     },
-    /// Half of an authority is there: it is not replaced, because everything it signed would be worthless.
-    #[error("{} is missing although its other half is there: restore it from a backup, or remove both files to start a new cluster", path.display())]
+    /// Only a CA's certificate or only its key exists. The CA is not regenerated, because that would
+    /// invalidate all certificates that it has signed.
+    #[error("{} is missing, but a CA needs both its certificate and its key: restore the file from a backup, or remove \
+        both files to start a new cluster", path.display())]
     HalfAuthority {
-        /// The half that is missing.
+        /// The missing file.
         path: PathBuf,
     },
-    /// A file is not what its name says.
+    /// A file has invalid contents.
     #[error("{} is not {expected}: restore it from a backup", path.display())]
     Malformed {
         /// The file.
         path: PathBuf,
-        /// What it should be.
+        /// The expected contents.
         expected: &'static str,
     },
-    /// A certificate or key could not be made.
-    #[error("cannot make {what}")]
+    /// A certificate or key could not be generated.
+    #[error("cannot generate {what}")]
     Issue {
-        /// Which one.
+        /// The certificate or key.
         what: String,
-        /// The library's answer.
+        /// The error from rcgen.
         source: rcgen::Error,
     },
-    /// A text cannot stand in a certificate as a name.
+    /// A subject alternative name is invalid.
     #[error("{name:?} cannot be a name in a certificate: use a DNS name or an IP address")]
     BadName {
-        /// The text.
+        /// The invalid name.
         name: String,
     },
-    /// A token's end is no time that can be written.
-    #[error("--ttl ends after the year 9999: use 0 for a token that never expires")]
+    /// A token's expiration time is out of range.
+    #[error("--ttl reaches beyond the year 9999: use 0 for a token that never expires")]
     LongTtl,
-    /// The command was told to stop.
-    #[error("interrupted before it was done; run it again")]
+    /// The command was interrupted by a signal.
+    #[error("interrupted: run the command again")]
     Interrupted,
 }

@@ -1,4 +1,4 @@
-//! Files that are never half written: a new one is written beside its final name, synced and renamed.
+//! Atomic file writes: a temporary file in the same folder is written, synced and renamed.
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Write};
@@ -7,16 +7,16 @@ use std::path::{Path, PathBuf};
 
 use crate::Error;
 
-/// Who may read a file.
+/// The permissions of a file.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Mode {
-    /// The owner only: private keys, tokens, kubeconfigs.
+    /// Readable by the owner only: private keys, tokens, kubeconfigs.
     Secret = 0o600,
-    /// Everybody: certificates, public keys.
+    /// World-readable: certificates, public keys.
     Public = 0o644,
 }
 
-/// Writes a file as a whole, and makes its folder.
+/// Writes a file atomically, and creates its folder if needed.
 pub fn write(path: &Path, contents: &str, mode: Mode) -> Result<(), Error> {
     let failed = |source| Error::Write { path: path.to_path_buf(), source };
     let folder = path.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."));
@@ -26,7 +26,7 @@ pub fn write(path: &Path, contents: &str, mode: Mode) -> Result<(), Error> {
     File::open(folder).and_then(|f| f.sync_all()).map_err(failed)
 }
 
-/// A name for what is to replace a file.
+/// The path of the temporary file that will replace `path`.
 pub(crate) fn beside(path: &Path) -> PathBuf {
     let name = path.file_name().unwrap_or_default().to_string_lossy().into_owned();
     path.with_file_name(format!(".{name}.{}", std::process::id()))
@@ -49,7 +49,7 @@ pub(crate) fn read(path: &Path) -> Result<Option<String>, Error> {
     }
 }
 
-/// Prints a command's result. A reader that has ended, such as `head`, is no error.
+/// Prints a command's result. A broken pipe, as with `head`, is not an error.
 pub fn print(text: &str) -> Result<(), Error> {
     match io::stdout().write_all(text.as_bytes()) {
         Err(error) if error.kind() == io::ErrorKind::BrokenPipe => Ok(()),

@@ -1,6 +1,6 @@
-//! Kubeconfigs: a cluster, a user and a context in one file, with every certificate inside it.
+//! Kubeconfig files with one cluster, user and context, and embedded certificates.
 //!
-//! The format is `v1.Config` of kubectl's client library; only what our hosts need is written and read.
+//! The format is client-go's `v1.Config`. Only the fields that hosts need are written and read.
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
@@ -10,7 +10,7 @@ use std::path::Path;
 use crate::Error;
 use crate::files::{self, Mode};
 
-/// How a kubeconfig's user proves who it is.
+/// The credential of a kubeconfig's user.
 #[derive(Clone, PartialEq, Eq)]
 pub enum Credential {
     /// A client certificate and its key, PEM.
@@ -24,22 +24,22 @@ pub enum Credential {
     Token(String),
 }
 
-/// What a kubeconfig says.
+/// The contents of a kubeconfig.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Kubeconfig {
-    /// URL of the API server or of the balancer in front of it.
+    /// URL of the API server or its load balancer.
     pub endpoint: String,
-    /// The authorities that vouch for the endpoint, PEM.
+    /// The CA bundle that verifies the endpoint, PEM.
     pub authority: String,
     /// The user's name inside the file.
     pub user: String,
-    /// How the user proves who it is.
+    /// The user's credential.
     pub credential: Credential,
 }
 
 impl Kubeconfig {
-    /// The file's text. JSON is YAML, but people read kubeconfigs, so it is written as YAML by hand; every value
-    /// is quoted as a JSON string, which YAML reads the same way.
+    /// Formats the kubeconfig. JSON would be valid too, but YAML is easier to read. Values are quoted as JSON
+    /// strings, which YAML parses the same way.
     pub fn to_yaml(&self) -> String {
         let quoted = |text: &str| Value::from(text).to_string();
         let credential = match &self.credential {
@@ -61,12 +61,12 @@ impl Kubeconfig {
         )
     }
 
-    /// Writes the file, for its owner only.
+    /// Writes the file with mode 0600.
     pub fn write(&self, path: &Path) -> Result<(), Error> {
         files::write(path, &self.to_yaml(), Mode::Secret)
     }
 
-    /// The text of a file that names a cluster and no user.
+    /// Formats a kubeconfig with a cluster and no user.
     pub fn cluster(endpoint: &str, authority: &str) -> String {
         let cluster = json!({"server": endpoint, "certificate-authority-data": STANDARD.encode(authority)});
         let file =
@@ -74,7 +74,7 @@ impl Kubeconfig {
         file.to_string()
     }
 
-    /// Endpoint and authority of the first cluster in a file.
+    /// The server URL and CA bundle of the first cluster in a kubeconfig.
     pub fn parse_cluster(text: &str) -> Option<(String, String)> {
         let file: Value = serde_saphyr::from_str(text).ok()?;
         let text = |key: &str| file.pointer("/clusters/0/cluster")?.get(key)?.as_str();

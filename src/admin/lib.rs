@@ -1,9 +1,11 @@
-//! What an operator does to a cluster, one command each: certificates and kubeconfigs for a host, a kubeconfig
-//! for a person, the manifest of a bootstrap token.
+//! `trireme admin`: low-level tools that generate a host's certificates and kubeconfigs, a user's kubeconfig,
+//! and the manifest of a bootstrap token. They do not copy files to other hosts, start processes or call the
+//! API.
 //!
-//! Keeps true: a certificate authority or a service-account key that exists is never overwritten; private keys
-//! are written with mode 0600 and appear under their name only when complete; every command can be run again.
-//! Leaves to others: copying the shared folder to further hosts, starting processes, everything in the API.
+//! Invariants:
+//! - An existing CA or service account key is never overwritten.
+//! - Private keys are written atomically, with mode 0600.
+//! - Every command is idempotent.
 
 use std::net::IpAddr;
 use std::path::PathBuf;
@@ -31,31 +33,31 @@ pub use token::Token;
 /// `trireme admin …`
 #[derive(Args, Debug, Clone)]
 pub struct Flags {
-    /// What to do.
+    /// The subcommand.
     #[command(subcommand)]
     pub command: Command,
 }
 
-/// The operator's commands.
+/// The subcommands of `trireme admin`.
 #[derive(Subcommand, Debug, Clone)]
 pub enum Command {
-    /// Make what a host needs to prove who it is: certificates, keys and kubeconfigs. Existing authorities are
-    /// kept; certificates are made again when their names changed or their end is near.
+    /// Generate a host's certificates, keys and kubeconfigs. Existing CAs are kept; a certificate is reissued
+    /// if its names have changed or it expires soon.
     Pki(PkiFlags),
-    /// Write a kubeconfig with a client certificate of its own.
+    /// Write a kubeconfig with a client certificate.
     Kubeconfig(KubeconfigFlags),
     /// Print the manifest of the cluster's bootstrap token (a Secret in kube-system).
     Token(TokenFlags),
-    /// Fill a folder with what controller-runtime's envtest starts, and print its path: `export
+    /// Create a directory with the binaries for controller-runtime's envtest, and print its path: `export
     /// KUBEBUILDER_ASSETS=$(trireme admin envtest)`.
     Envtest {
-        /// The folder, instead of ~/.local/share/trireme/envtest.
+        /// Directory to create [default: ~/.local/share/trireme/envtest].
         #[arg(long)]
         dir: Option<PathBuf>,
     },
 }
 
-/// What a host does in the cluster.
+/// The role of a host in the cluster.
 #[derive(ValueEnum, Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Role {
     /// Store, kube-apiserver, kube-scheduler, kube-controller-manager and kube-proxy.
@@ -67,35 +69,35 @@ pub enum Role {
 /// Flags of `trireme admin pki`.
 #[derive(Args, Debug, Clone)]
 pub struct PkiFlags {
-    /// The host's folder: certificates go to DIR/pki, kubeconfigs to DIR.
+    /// Output directory: certificates go to DIR/pki, kubeconfigs to DIR.
     #[arg(long)]
     pub dir: PathBuf,
-    /// The folder with the authorities' keys, the service-account key and the bootstrap token; made when
-    /// missing. Every host of a cluster is made from the same one.
+    /// Directory with the CA keys, the service account key and the bootstrap token; created if missing. Use
+    /// the same directory for all hosts of a cluster.
     #[arg(long)]
     pub shared: PathBuf,
-    /// What the host does.
+    /// Role of the host.
     #[arg(long, value_enum)]
     pub role: Role,
-    /// The host's name.
+    /// Name of the host.
     #[arg(long)]
     pub name: String,
-    /// The host's addresses, the main one first.
+    /// IP addresses of the host, the primary one first.
     #[arg(long, value_delimiter = ',', required = true)]
     pub address: Vec<IpAddr>,
-    /// The URL of the balanced API endpoint.
+    /// URL of the load-balanced API endpoint.
     #[arg(long)]
     pub endpoint: String,
-    /// Further names and addresses of the API server, such as the balancer's.
+    /// Additional names and IP addresses for the API server's certificate, such as the load balancer's.
     #[arg(long, value_delimiter = ',')]
     pub san: Vec<String>,
-    /// The address of the service `kubernetes`.
+    /// Cluster IP of the Service `kubernetes`.
     #[arg(long, default_value = "10.96.0.1")]
     pub service_address: IpAddr,
-    /// The cluster's domain.
+    /// DNS domain of the cluster.
     #[arg(long, default_value = "cluster.local")]
     pub domain: String,
-    /// Make every certificate anew, not only those whose end is near.
+    /// Reissue all certificates, not only those that expire soon.
     #[arg(long)]
     pub renew: bool,
 }
@@ -103,19 +105,19 @@ pub struct PkiFlags {
 /// Flags of `trireme admin kubeconfig`.
 #[derive(Args, Debug, Clone)]
 pub struct KubeconfigFlags {
-    /// The folder with the authorities' keys.
+    /// Directory with the CA keys.
     #[arg(long)]
     pub shared: PathBuf,
-    /// The file to write.
+    /// Path of the kubeconfig to write.
     #[arg(long)]
     pub out: PathBuf,
-    /// The URL of the balanced API endpoint.
+    /// URL of the load-balanced API endpoint.
     #[arg(long)]
     pub endpoint: String,
-    /// Who the certificate is for.
+    /// User name in the client certificate.
     #[arg(long, default_value = "kubernetes-admin")]
     pub user: String,
-    /// A group of the user; repeat the flag for several.
+    /// Group of the user (repeatable).
     #[arg(long, default_value = "system:masters")]
     pub group: Vec<String>,
 }
@@ -123,16 +125,16 @@ pub struct KubeconfigFlags {
 /// Flags of `trireme admin token`.
 #[derive(Args, Debug, Clone)]
 pub struct TokenFlags {
-    /// The folder with the authorities' keys and the bootstrap token.
+    /// Directory with the CA keys and the bootstrap token.
     #[arg(long)]
     pub shared: PathBuf,
-    /// How long the cluster accepts the token; with 0 it never expires. Applying a new manifest renews it.
+    /// Time until the token expires; 0 means never. Applying a new manifest extends the token.
     #[arg(long, value_parser = serve::flags::duration, default_value = "24h")]
     pub ttl: Duration,
 }
 
-/// Does what the flags say. Needs no running cluster and never waits, so `stop` is only there because every
-/// component has it.
+/// Runs a subcommand. It needs no running cluster and never waits; it takes `stop` only because every
+/// component does.
 pub async fn run(flags: Flags, stop: CancellationToken) -> Result<(), Error> {
     let work = tokio::task::spawn_blocking(move || perform(flags.command));
     tokio::select! {

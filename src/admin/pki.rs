@@ -1,8 +1,10 @@
-//! Who may speak for whom: the authorities, and the certificates that each kind of host gets from them.
+//! The cluster's PKI: the CAs, and the certificates that they issue for each role. File names are kubeadm's.
 //!
-//! Keeps true: separate authorities (cluster, store, front proxy, kubelets as servers), so no kubelet's certificate opens
-//! the store or passes for the API server's; a host holds only the keys that its role uses; a certificate is made again
-//! when its names, its authority or its remaining life say so. Follows kubeadm's file names.
+//! Invariants:
+//! - The cluster, the store, the front proxy and kubelet serving certificates have separate CAs, so a
+//!   kubelet's certificate can neither access the store nor impersonate the API server.
+//! - A host gets only the keys that its role uses.
+//! - A certificate is reissued when its names or its CA change, or when it expires soon.
 
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
@@ -27,31 +29,32 @@ pub use rotation::{Files, new_authorities, without_former};
 /// former CA.
 pub const CROSS: &str = "ca-cross.crt";
 
-/// The configuration of encryption at rest, with its key; clusters from before there was one have no such file.
+/// The EncryptionConfiguration, with its key. Clusters created before encryption at rest do not have this
+/// file.
 pub const ENCRYPTION: &str = "encryption-config.yaml";
 
-/// A host to be made: see the flags of `trireme admin pki`.
+/// The host to generate certificates for. The fields are the flags of `trireme admin pki`.
 #[derive(Clone, Debug)]
 pub struct Host {
     /// The host's folder.
     pub dir: PathBuf,
-    /// The folder with the authorities.
+    /// The folder with the CAs.
     pub shared: PathBuf,
-    /// What the host does.
+    /// The host's role.
     pub role: Role,
     /// The host's name.
     pub name: String,
     /// The host's addresses, the main one first.
     pub addresses: Vec<IpAddr>,
-    /// URL of the balanced API endpoint.
+    /// URL of the load-balanced API endpoint.
     pub endpoint: String,
-    /// Further names of the API server.
+    /// Additional subject alternative names of the API server.
     pub sans: Vec<String>,
-    /// Address of the service `kubernetes`.
+    /// Cluster IP of the Service `kubernetes`.
     pub service_address: IpAddr,
     /// The cluster's domain.
     pub domain: String,
-    /// Make every certificate anew, not only those whose end is near.
+    /// Whether to reissue all certificates, not only those that expire soon.
     pub renew: bool,
 }
 
@@ -72,7 +75,7 @@ impl From<PkiFlags> for Host {
     }
 }
 
-/// Which authority signs.
+/// The CA that signs a certificate.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum By {
     Cluster,
@@ -81,7 +84,7 @@ pub(crate) enum By {
     Kubelets,
 }
 
-/// Which names a server answers to.
+/// The set of subject alternative names in a certificate.
 #[derive(Clone, Copy)]
 enum Names {
     None,
@@ -158,7 +161,7 @@ const MASTER: [Row; 7] = [
     },
 ];
 
-/// A kubeconfig with a client certificate: file, who has it, user, groups.
+/// The kubeconfigs with client certificates: file, role (`None` for all roles), user, group.
 const KUBECONFIGS: [(&str, Option<Role>, &str, &str); 4] = [
     ("admin.conf", Some(Role::Master), "kubernetes-admin", "system:masters"),
     ("controller-manager.conf", Some(Role::Master), "system:kube-controller-manager", ""),
@@ -166,7 +169,7 @@ const KUBECONFIGS: [(&str, Option<Role>, &str, &str); 4] = [
     ("proxy.conf", None, "system:kube-proxy", ""),
 ];
 
-/// Makes or completes everything in a host's folder.
+/// Generates a host's missing or outdated certificates and kubeconfigs.
 pub fn ensure_host(host: &Host) -> Result<(), Error> {
     let shared = Shared::ensure(&host.shared)?;
     shared.publish(&host.dir.join("pki"), host.role)?;
@@ -198,7 +201,7 @@ pub fn ca_hash(bundle: &str) -> Result<String, Error> {
     ca_certificates(bundle).next().map(|(hash, _)| hash).ok_or_else(malformed)
 }
 
-/// The certificates of a PEM bundle in DER, each after the hash by which kubeadm pins it: SHA-256 of its public key.
+/// The certificates of a PEM bundle as (hash, DER). The hash is kubeadm's pin: SHA-256 of the public key.
 pub fn ca_certificates(bundle: &str) -> impl Iterator<Item = (String, Vec<u8>)> {
     Pem::iter_from_buffer(bundle.as_bytes()).map_while(Result::ok).filter_map(|pem| {
         let digest = Sha256::digest(pem.parse_x509().ok()?.public_key().raw);
@@ -206,7 +209,8 @@ pub fn ca_certificates(bundle: &str) -> impl Iterator<Item = (String, Vec<u8>)> 
     })
 }
 
-/// When a certificate ends, in seconds since 1970: the first one of a PEM file, or one in DER.
+/// The expiration time of a certificate in Unix seconds. The input is DER, or PEM, of which the first
+/// certificate is used.
 #[must_use]
 pub fn end(certificate: &[u8]) -> Option<i64> {
     let pem = x509_parser::pem::parse_x509_pem(certificate).ok().map(|(_, pem)| pem.contents);
@@ -241,7 +245,7 @@ fn subject(host: &Host, row: &Row) -> Subject {
     }
 }
 
-/// Each group once, in the given order. An empty name stands for none.
+/// The groups without duplicates and empty names, in the given order.
 fn organizations(groups: &[String]) -> Vec<String> {
     let is_new = |(at, group): &(usize, &String)| !group.is_empty() && !groups[..*at].contains(group);
     groups.iter().enumerate().filter(is_new).map(|(_, group)| group.clone()).collect()
@@ -268,10 +272,10 @@ fn names(host: &Host, kind: Names) -> Vec<String> {
     names
 }
 
-/// A kubeconfig for a person or a program, with a client certificate of its own.
+/// Issues a client certificate for a user and returns a kubeconfig with it.
 ///
 /// # Errors
-/// When the folder has no authority's key.
+/// If a CA key is missing.
 pub fn user(authorities: &Path, endpoint: &str, user: &str, groups: &[String]) -> Result<Kubeconfig, Error> {
     issue_user(&Shared::ensure(authorities)?, endpoint, user, groups)
 }
@@ -292,7 +296,7 @@ fn issue_user(shared: &Shared, endpoint: &str, user: &str, groups: &[String]) ->
     })
 }
 
-/// Makes the kubeconfig at `path` for `user`, unless it is there and still good.
+/// Writes the kubeconfig of `user` to `path`, unless an up-to-date one exists.
 pub(crate) fn ensure_user(
     shared: &Shared,
     path: &Path,

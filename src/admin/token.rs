@@ -1,7 +1,7 @@
-//! The bootstrap token with which a new kubelet asks for its certificate.
+//! The bootstrap token with which a new kubelet requests its certificate.
 //!
-//! Format as Kubernetes documents it: `ID.SECRET`, six and sixteen characters of `a-z0-9`. It lies in the shared
-//! folder, readable by its owner only; the cluster knows it as Secret `bootstrap-token-ID` in kube-system.
+//! The format is Kubernetes': `ID.SECRET`, with 6 and 16 characters of `a-z0-9`. The token is stored in the
+//! shared folder with mode 0600, and in the cluster as the Secret `bootstrap-token-ID` in kube-system.
 
 use std::{path::Path, time::Duration};
 
@@ -27,7 +27,7 @@ impl std::fmt::Debug for Token {
 }
 
 impl Token {
-    /// The type of the Secrets that are tokens.
+    /// The type of bootstrap token Secrets.
     pub const SECRET_TYPE: &str = "bootstrap.kubernetes.io/token";
 
     /// The name of the Secret of the token with this ID.
@@ -35,7 +35,7 @@ impl Token {
         format!("bootstrap-token-{id}")
     }
 
-    /// The token in `shared/bootstrap-token`, made when there is none.
+    /// Reads `shared/bootstrap-token`, and creates it if it is missing.
     pub fn ensure(shared: &Path) -> Result<Self, Error> {
         let path = shared.join("bootstrap-token");
         if let Some(text) = files::read(&path)? {
@@ -46,12 +46,12 @@ impl Token {
         Ok(token)
     }
 
-    /// A new one, which no cluster knows yet.
+    /// Generates a new token.
     pub fn random() -> Self {
         Self { id: random(6), secret: random(16) }
     }
 
-    /// The part that is no secret.
+    /// The public part of the token.
     pub fn id(&self) -> &str {
         &self.id
     }
@@ -64,13 +64,13 @@ impl Token {
         valid.then(|| Self { id: id.into(), secret: secret.into() })
     }
 
-    /// `ID.SECRET`, as it stands in a kubeconfig.
+    /// The token as `ID.SECRET`.
     pub fn text(&self) -> String {
         format!("{}.{}", self.id, self.secret)
     }
 
-    /// The signature that a cluster which knows this token publishes for the kubeconfig in cluster-info: a JWS with
-    /// detached content (RFC 7515, appendix F).
+    /// This token's signature of the kubeconfig in cluster-info: a JWS with detached content (RFC 7515,
+    /// appendix F).
     pub fn signature(&self, content: &str) -> String {
         let header = BASE64_URL_SAFE_NO_PAD.encode(format!(r#"{{"alg":"HS256","kid":"{}"}}"#, self.id));
         let message = format!("{header}.{}", BASE64_URL_SAFE_NO_PAD.encode(content));
@@ -78,7 +78,7 @@ impl Token {
         format!("{header}..{}", BASE64_URL_SAFE_NO_PAD.encode(tag))
     }
 
-    /// The data of the Secret that makes the cluster accept the token for `ttl`; with zero, for ever.
+    /// The data of the token's Secret. The token expires after `ttl`, or never if `ttl` is zero.
     pub fn data(&self, ttl: Duration) -> Result<[(&'static str, String); 6], Error> {
         Ok([
             ("token-id", self.id.clone()),
@@ -90,7 +90,7 @@ impl Token {
         ])
     }
 
-    /// That Secret, in YAML.
+    /// The token's Secret as YAML.
     pub fn manifest(&self, ttl: Duration) -> Result<String, Error> {
         let data = self.data(ttl)?.map(|(key, value)| format!("  {key}: \"{value}\"\n")).concat();
         Ok(format!(
@@ -102,7 +102,8 @@ impl Token {
     }
 }
 
-/// A token's `expiration`. For none it is empty, not absent: `kubectl apply` would keep an earlier one.
+/// The `expiration` value. It is empty, not absent, for a token that never expires: otherwise `kubectl apply`
+/// would keep an earlier value.
 fn expiration(now: Timestamp, ttl: Duration) -> Result<String, Error> {
     if ttl.is_zero() {
         return Ok(String::new());

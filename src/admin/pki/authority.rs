@@ -1,4 +1,4 @@
-//! The authorities of a cluster and the service-account key: made once, then only read.
+//! A cluster's CAs and service account key. They are generated once and afterwards only read.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -10,7 +10,7 @@ use super::{By, CROSS, ENCRYPTION, leaf};
 use crate::files::{self, Mode};
 use crate::{Error, Role, Token};
 
-/// File (without its end) and name of each authority, in the order of `By`.
+/// The file name (without extension) and common name of each CA, in the order of `By`.
 pub(super) const AUTHORITIES: [(By, &str, &str); 4] = [
     (By::Cluster, "ca", "kubernetes"),
     (By::Store, "etcd/ca", "etcd-ca"),
@@ -18,36 +18,36 @@ pub(super) const AUTHORITIES: [(By, &str, &str); 4] = [
     (By::Kubelets, "kubelet-ca", "kubelet-ca"),
 ];
 
-/// How long an authority lives.
+/// The validity period of a CA.
 const LIFE: Duration = Duration::from_secs(10 * 365 * leaf::DAY);
 
-/// One authority: its certificate as PEM, and what signs with its key.
+/// A CA: its certificate as PEM, and an issuer with its key.
 pub(crate) struct Authority {
     by: By,
     pub(crate) certificate: String,
     pub(crate) issuer: Issuer<'static, KeyPair>,
 }
 
-/// Everything that all hosts of a cluster have in common.
+/// The folder with the CAs and keys that all hosts of a cluster share.
 pub(crate) struct Shared {
     folder: PathBuf,
     authorities: Vec<Authority>,
 }
 
 impl Shared {
-    /// Reads the shared folder, making what is missing.
+    /// Loads the shared folder, and generates missing files.
     pub(crate) fn ensure(folder: &Path) -> Result<Self, Error> {
         let authorities = AUTHORITIES
             .iter()
             .map(|(by, file, name)| authority(folder, *by, file, name))
             .collect::<Result<_, _>>()?;
-        // First: the service-account key shows that the cluster exists.
+        // This must come first: once the service account key exists, the cluster no longer counts as new.
         encryption(folder)?;
         service_account_key(folder)?;
         Ok(Self { folder: folder.into(), authorities })
     }
 
-    /// The token with which workers of the sandbox ask for their certificates.
+    /// The bootstrap token for the sandbox's workers.
     pub(crate) fn token(&self) -> Result<Token, Error> {
         Token::ensure(&self.folder)
     }
@@ -61,7 +61,7 @@ impl Shared {
         self.authorities.iter().find(|a| a.by == by).expect("AUTHORITIES has a row for every By")
     }
 
-    /// Copies to a host's folder what its role uses: a worker gets no key at all.
+    /// Copies the files that a role needs to a host's folder. A worker gets no private keys.
     pub(crate) fn publish(&self, pki: &Path, role: Role) -> Result<(), Error> {
         let (public, secret): (&[&str], &[&str]) = match role {
             Role::Master => (
@@ -72,7 +72,7 @@ impl Shared {
         };
         public.iter().try_for_each(|file| self.copy(pki, file, Mode::Public))?;
         secret.iter().try_for_each(|file| self.copy(pki, file, Mode::Secret))?;
-        // A host's own one may have newer keys.
+        // An existing EncryptionConfiguration is kept, because it may have newer keys.
         let encrypts = role == Role::Master && self.folder.join(ENCRYPTION).exists();
         if encrypts && !pki.join(ENCRYPTION).exists() {
             self.copy(pki, ENCRYPTION, Mode::Secret)?;
@@ -80,8 +80,9 @@ impl Shared {
         if role == Role::Master { self.publish_trust_in_kubelets(pki) } else { Ok(()) }
     }
 
-    /// What the API server trusts kubelets by: their authority, and the cluster's for certificates from before there
-    /// was one. It also looks at the node's name in them.
+    /// Writes the CA bundle with which the API server verifies kubelets: the kubelet CA, and the cluster CA
+    /// for certificates that predate the kubelet CA. The API server also checks the node name in the
+    /// certificate.
     fn publish_trust_in_kubelets(&self, pki: &Path) -> Result<(), Error> {
         let certificate = |by| self.authority(by).certificate.trim_end();
         let bundle = format!("{}\n{}\n", certificate(By::Kubelets), certificate(By::Cluster));
@@ -116,13 +117,13 @@ fn load(by: By, certificate: String, pem: &str, crt: PathBuf, key: PathBuf) -> R
     let key =
         KeyPair::from_pem(pem).map_err(|_| Error::Malformed { path: key, expected: "a private key" })?;
     let issuer = Issuer::from_ca_cert_pem(&certificate, key)
-        .map_err(|_| Error::Malformed { path: crt, expected: "an authority's certificate" })?;
+        .map_err(|_| Error::Malformed { path: crt, expected: "a CA certificate" })?;
     Ok(Authority { by, certificate, issuer })
 }
 
 fn make(by: By, name: &str, crt: &Path, key: &Path) -> Result<Authority, Error> {
     let Draft { params, key: pair, certificate } = Draft::new(name)?;
-    // The key first: a certificate without its key could never be completed.
+    // The key is written first, because a certificate without its key is useless.
     files::write(key, &pair.serialize_pem(), Mode::Secret)?;
     files::write(crt, &certificate, Mode::Public)?;
     Ok(Authority { by, certificate, issuer: Issuer::new(params, pair) })
@@ -137,7 +138,7 @@ pub(super) struct Draft {
 
 impl Draft {
     pub(super) fn new(name: &str) -> Result<Self, Error> {
-        let failed = |source| Error::Issue { what: format!("the authority {name}"), source };
+        let failed = |source| Error::Issue { what: format!("the CA {name}"), source };
         let mut params = CertificateParams::new(Vec::new()).map_err(failed)?;
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
         params.distinguished_name = leaf::name(name);
@@ -149,18 +150,18 @@ impl Draft {
         Ok(Self { params, key, certificate })
     }
 
-    /// The certificate of this CA signed by another CA: clients that trust only that one accept this one as an
+    /// Cross-signs this CA with `other`. Clients that trust only `other` then accept this CA as an
     /// intermediate.
     pub(super) fn signed_by(&self, other: &Authority) -> Result<String, Error> {
-        let failed = |source| Error::Issue { what: "the authority's second certificate".into(), source };
+        let failed = |source| Error::Issue { what: "the cross-signed CA certificate".into(), source };
         let mut params = self.params.clone();
         params.use_authority_key_identifier_extension = true;
         params.signed_by(&self.key, &other.issuer).map(|made| made.pem()).map_err(failed)
     }
 }
 
-/// Has a new cluster encrypt its Secrets. In one that exists all masters would need the key at the same moment: whoever
-/// runs it writes the file.
+/// Enables encryption of Secrets for a new cluster. In an existing cluster all masters would need the key at
+/// the same time, so that is left to the operator.
 fn encryption(folder: &Path) -> Result<(), Error> {
     let path = folder.join(ENCRYPTION);
     if path.exists() || folder.join("sa.key").exists() {
@@ -168,22 +169,14 @@ fn encryption(folder: &Path) -> Result<(), Error> {
     }
     let secret = BASE64_STANDARD.encode(rand::random::<[u8; 32]>());
     let text = format!(
-        "# Without this key nobody reads the cluster's Secrets. All masters have the same file.\n\
-         apiVersion: apiserver.config.k8s.io/v1\n\
-         kind: EncryptionConfiguration\n\
-         resources:\n\
-         - resources: [secrets]\n  \
-           providers:\n  \
-           - secretbox:\n      \
-               keys:\n      \
-               - name: key1\n        \
-                 secret: {secret}\n  \
-           - identity: {{}}\n"
+        "# The cluster's Secrets cannot be read without this key. All masters have the same file.\napiVersion: \
+         apiserver.config.k8s.io/v1\nkind: EncryptionConfiguration\nresources:\n- resources: [secrets]\n  providers:\n  \
+         - secretbox:\n      keys:\n      - name: key1\n        secret: {secret}\n  - identity: {{}}\n"
     );
     files::write(&path, &text, Mode::Secret)
 }
 
-/// The key that signs service-account tokens (ES256); its public half can always be made again.
+/// Ensures the key that signs service account tokens (ES256). The public key is regenerated if needed.
 fn service_account_key(folder: &Path) -> Result<(), Error> {
     let (key, public) = (folder.join("sa.key"), folder.join("sa.pub"));
     let pair = match files::read(&key)? {

@@ -1,23 +1,24 @@
-//! Several groups in a certificate: one attribute O for each, as `openssl req -subj /CN=ada/O=one/O=two` writes them.
+//! Certificates with several groups: one O attribute for each, as `openssl req -subj /CN=ada/O=one/O=two`
+//! writes them.
 //!
-//! rcgen keeps one value for each type of attribute, so they are appended to the subject of its certificate, which is then
-//! signed again. Keeps true: all other fields stay byte for byte as rcgen has written them.
+//! rcgen supports only one value per attribute type. The groups are therefore appended to the subject of
+//! rcgen's certificate, which is then signed again. All other fields stay byte for byte the same.
 
 use base64::{Engine, prelude::BASE64_STANDARD};
 use rcgen::{Error, SigningKey};
 use x509_parser::asn1_rs::{Any, FromDer};
 
-/// Tags of DER.
+/// DER tags.
 const BIT_STRING: u8 = 0x03;
 const UTF8_STRING: u8 = 0x0c;
 const SEQUENCE: u8 = 0x30;
 const SET: u8 = 0x31;
 /// The object identifier of O, 2.5.4.10, in DER.
 const ORGANIZATION: [u8; 5] = [0x06, 0x03, 0x55, 0x04, 0x0a];
-/// The subject's place in a `TBSCertificate` of version 3 (RFC 5280, section 4.1).
+/// The index of the subject in a version 3 `TBSCertificate` (RFC 5280, section 4.1).
 const SUBJECT: usize = 5;
 
-/// A certificate (DER) that `key` has signed, with these groups in its subject, as PEM.
+/// Adds `groups` to the subject of a DER certificate, signs it again with `key`, and returns it as PEM.
 pub(super) fn with_groups(
     certificate: &[u8],
     groups: &[String],
@@ -50,7 +51,8 @@ fn parts(sequence: &[u8]) -> Result<Vec<&[u8]>, Error> {
     Ok(found)
 }
 
-/// Tag, length and contents. A length of 128 or more follows the number of its bytes.
+/// Encodes tag, length and contents. A length of 128 or more uses the long form, which is prefixed with its
+/// size in bytes.
 fn element(tag: u8, contents: &[u8]) -> Vec<u8> {
     let digits: Vec<u8> = contents.len().to_be_bytes().into_iter().skip_while(|byte| *byte == 0).collect();
     match u8::try_from(contents.len()) {

@@ -1,4 +1,4 @@
-//! Certificates that end a chain: issuing one, and judging whether one on disk still serves.
+//! Leaf certificates: issuing them, and checking whether an existing one is up to date.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -15,16 +15,16 @@ use x509_parser::prelude::{FromDer, X509Certificate};
 use super::{Authority, groups::with_groups};
 use crate::Error;
 
-/// How long a certificate lives.
+/// The validity period of a certificate.
 const LIFE: Duration = Duration::from_secs(365 * DAY);
-/// A certificate with less life left than this is made again.
+/// A certificate is renewed this long before it expires.
 const RENEW_BEFORE: Duration = Duration::from_secs(90 * DAY);
-/// Clocks of a cluster differ by less than this.
+/// The tolerated clock skew between hosts.
 const CLOCK_SKEW: Duration = Duration::from_secs(600);
 /// In seconds.
 pub(super) const DAY: u64 = 24 * 3600;
 
-/// What a certificate may be used for on the wire.
+/// The extended key usage of a certificate.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Usage {
     Server,
@@ -42,7 +42,7 @@ impl Usage {
     }
 }
 
-/// What a certificate says about its holder.
+/// The identity and usage in a certificate.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Subject {
     pub(crate) common_name: String,
@@ -53,12 +53,12 @@ pub(crate) struct Subject {
     pub(crate) usage: Usage,
 }
 
-/// A fresh key and its certificate: (certificate, key), both PEM.
+/// Generates a key and issues its certificate. Returns (certificate, key), both PEM.
 pub(crate) fn issue(authority: &Authority, subject: &Subject) -> Result<(String, String), Error> {
     issue_for(authority, subject, LIFE)
 }
 
-/// The same with another length of life.
+/// Like [`issue`], with the given validity period.
 pub(super) fn issue_for(
     authority: &Authority,
     subject: &Subject,
@@ -98,13 +98,13 @@ fn san(text: &str) -> Result<SanType, Error> {
     }
 }
 
-/// From a little before now (clocks differ) until `life` later; the fields that rcgen wants them for.
+/// rcgen's `not_before` and `not_after` for a validity period of `life`, backdated for clock skew.
 pub(crate) fn validity<T: From<SystemTime>>(life: Duration) -> (T, T) {
     let start = SystemTime::now() - CLOCK_SKEW;
     (start.into(), (start + life).into())
 }
 
-/// Whether a certificate on disk still is what `issue` would make: key, authority, names, use, life.
+/// Whether an existing certificate matches its key, the CA and the subject, and does not expire soon.
 pub(crate) fn fresh(certificate: &str, key: &str, authority: &Authority, subject: &Subject) -> bool {
     let (Ok(key), Ok((_, pem))) = (KeyPair::from_pem(key), parse_x509_pem(certificate.as_bytes())) else {
         return false;
@@ -112,11 +112,11 @@ pub(crate) fn fresh(certificate: &str, key: &str, authority: &Authority, subject
     let Ok((_, there)) = X509Certificate::from_der(&pem.contents) else { return false };
     there.public_key().subject_public_key.data.as_ref() == key.der_bytes()
         && signed_by(&there, authority)
-        && says(&there, subject)
-        && lives(&there, SystemTime::now())
+        && matches_subject(&there, subject)
+        && outlasts_renewal(&there, SystemTime::now())
 }
 
-/// Whether the certificate carries the key identifier of the authority's key.
+/// Whether the certificate's authority key identifier is that of this CA.
 fn signed_by(certificate: &X509Certificate<'_>, authority: &Authority) -> bool {
     let Ok((_, pem)) = parse_x509_pem(authority.certificate.as_bytes()) else { return false };
     let Ok((_, ca)) = X509Certificate::from_der(&pem.contents) else { return false };
@@ -132,7 +132,7 @@ fn signed_by(certificate: &X509Certificate<'_>, authority: &Authority) -> bool {
     wanted.is_some() && wanted == claimed
 }
 
-fn says(certificate: &X509Certificate<'_>, subject: &Subject) -> bool {
+fn matches_subject(certificate: &X509Certificate<'_>, subject: &Subject) -> bool {
     let name = certificate.subject();
     let common = name.iter_common_name().next().and_then(|a| a.as_str().ok());
     let organizations: Vec<&str> = name.iter_organization().filter_map(|a| a.as_str().ok()).collect();
@@ -165,7 +165,7 @@ fn text(name: &GeneralName<'_>) -> Option<String> {
     }
 }
 
-fn lives(certificate: &X509Certificate<'_>, now: SystemTime) -> bool {
+fn outlasts_renewal(certificate: &X509Certificate<'_>, now: SystemTime) -> bool {
     let limit = now + RENEW_BEFORE;
     let seconds = limit.duration_since(SystemTime::UNIX_EPOCH).map_or(i64::MAX, |d| d.as_secs() as i64);
     certificate.validity().not_after.timestamp() > seconds

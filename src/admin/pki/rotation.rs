@@ -1,8 +1,9 @@
 //! Rotation of a cluster's certificate authorities.
 //!
-//! Keeps true: hosts trust the new CAs before these sign anything, and the former CAs until the rotation is finished;
-//! each stage is a complete set of files, so that it can be repeated. In a file with several certificates the first one
-//! belongs to the key.
+//! Invariants:
+//! - Hosts trust the new CAs before those sign anything, and the former CAs until the rotation is finished.
+//! - Each stage is a complete set of files, so it can be repeated.
+//! - In a file with several certificates, the first one matches the key.
 
 use std::{
     collections::BTreeMap,
@@ -19,7 +20,8 @@ pub type Files = BTreeMap<String, String>;
 
 const END: &str = "-----END CERTIFICATE-----";
 
-/// New CAs in two stages: first every host trusts them, then every host uses them.
+/// Generates new CAs and returns the files of two stages: first every host trusts them, then every host uses
+/// them.
 ///
 /// # Errors
 /// When a CA certificate or key is missing.

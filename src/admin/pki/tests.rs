@@ -1,4 +1,4 @@
-//! Hosts made into a temporary folder, twice.
+//! Tests that generate the certificates of hosts in a temporary folder.
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
@@ -119,7 +119,7 @@ fn a_user_has_all_groups_in_a_certificate_that_servers_accept() {
     check(&[""], &[]);
     check(&["builders"], &["builders"]);
     check(&["one", "cn=two,dc=org", "one", "prüfer"], &["one", "cn=two,dc=org", "prüfer"]);
-    // The lengths at which DER takes a further byte.
+    // The lengths at which the DER length encoding grows by a byte.
     let long = [127, 128, 255, 256].map(|length| "g".repeat(length));
     let long = long.each_ref().map(String::as_str);
     check(&long, &long);
@@ -223,7 +223,7 @@ fn a_foreign_certificate_is_replaced() {
 }
 
 /// Whether a client that trusts only `authority` accepts the serving certificate of a master's API server.
-fn believes(authority: &str, master: &Path) -> bool {
+fn trusts(authority: &str, master: &Path) -> bool {
     use rustls::{client::danger::ServerCertVerifier, pki_types::pem::PemObject};
     let certificates = |text: &str| -> Vec<rustls::pki_types::CertificateDer<'static>> {
         rustls::pki_types::CertificateDer::pem_slice_iter(text.as_bytes()).map(Result::unwrap).collect()
@@ -261,16 +261,16 @@ fn authorities_are_replaced_while_clients_know_the_former_or_the_new_one() {
     take(trust);
     assert_eq!(issued(), first, "the new authority is trusted, and not used yet");
     assert_eq!((count("ca.crt"), count("etcd/ca.crt"), count("kubelet-ca-bundle.crt")), (2, 2, 4));
-    assert!(believes(&former, &master.dir) && !believes(&new, &master.dir));
+    assert!(trusts(&former, &master.dir) && !trusts(&new, &master.dir));
 
     take(issue);
     assert_ne!(issued(), first);
-    assert!(believes(&former, &master.dir) && believes(&new, &master.dir));
+    assert!(trusts(&former, &master.dir) && trusts(&new, &master.dir));
 
     take(without_former(&shared).unwrap().expect("two are trusted"));
     assert_eq!((count("ca.crt"), count("etcd/ca.crt"), count("kubelet-ca-bundle.crt")), (1, 1, 2));
     assert_eq!(fs::read_to_string(shared.join("ca.crt")).unwrap().trim(), new.trim());
-    assert!(believes(&former, &master.dir), "a pod that has read the former one at its start goes on");
-    assert!(believes(&new, &master.dir));
+    assert!(trusts(&former, &master.dir), "a pod that has read the former one at its start goes on");
+    assert!(trusts(&new, &master.dir));
     assert!(without_former(&shared).unwrap().is_none());
 }
