@@ -1,7 +1,7 @@
-//! `trireme agent`: the upkeep of a running host. It follows the cluster's masters and settings, keeps the firewall open
-//! for pods, and records that the host's configuration works. On a master it also renews certificates, labels the Node,
-//! spreads cluster DNS, makes backups, applies add-ons, and keeps the history for `trireme doctor`. On a node it imports
-//! image archives.
+//! `trireme agent`: the background tasks of a running host. The agent tracks the cluster's masters and
+//! settings, keeps the firewall open for pods, and records that the host's configuration works. On a master
+//! it also renews certificates, labels the Node, spreads the DNS pods, makes backups, applies add-ons and
+//! records the history for `trireme doctor`. On a node it imports image archives.
 
 mod dns;
 mod images;
@@ -23,7 +23,7 @@ use crate::{
         api::{connect, endpoint},
         info::{self, ClusterInfo, name_masters},
         nodes,
-        store_members::Group,
+        store_members::StoreClient,
     },
     commands::certs,
     config::{
@@ -38,16 +38,17 @@ use crate::{
     status,
 };
 
-/// How often it is asked who the masters are, how they are, and what the firewall does.
-const MEMBERS: Duration = Duration::from_secs(10);
-/// How often certificates are looked at, and whether a cluster with a balancer has lost it.
-const SELDOM: Duration = Duration::from_secs(3600);
+/// The interval for checking the masters, their health, the firewall and this host's address.
+const POLL: Duration = Duration::from_secs(10);
+/// The interval for checking certificates, and for polling cluster-info on a worker without a local load
+/// balancer.
+const SLOW_POLL: Duration = Duration::from_secs(3600);
 
-/// Works until `stop`. In the unit of a master's kubelet (`is_kubelet`), it only imports images and records that
-/// the configuration works.
+/// Runs until `stop` is cancelled. In a master's kubelet unit (`is_kubelet`), it only imports images and
+/// records that the configuration works.
 ///
 /// # Errors
-/// When this host was not set up.
+/// If this host is not set up.
 pub async fn agent(is_kubelet: bool, stop: CancellationToken) -> Result<()> {
     let setup = Setup::read()?;
     let images = stop.run_until_cancelled(keep_images_imported(&setup.host));
@@ -56,7 +57,7 @@ pub async fn agent(is_kubelet: bool, stop: CancellationToken) -> Result<()> {
         return Ok(());
     }
     let is_master = setup.host.role == Role::Master;
-    // Side by side: without the store's majority, following the masters hangs.
+    // The loops run concurrently, because tracking the masters hangs while the store has no quorum.
     tokio::join!(
         stop.run_until_cancelled(end_probation(setup.unit())),
         stop.run_until_cancelled(keep_firewall_open(setup.cluster.settings.pod_network)),
@@ -78,40 +79,40 @@ async fn end_probation(unit: &str) {
 }
 
 async fn keep_firewall_open(pods: ipnet::Ipv4Net) {
-    let mut said = String::new();
+    let mut last_error = String::new();
     loop {
         // On another thread: iptables may wait for its lock, and the other loops share this task.
         if let Ok(done) = tokio::task::spawn_blocking(move || firewall::open(pods)).await {
-            warn_once(done, &mut said);
+            warn_once(done, &mut last_error);
         }
-        tokio::time::sleep(MEMBERS).await;
+        tokio::time::sleep(POLL).await;
     }
 }
 
 async fn watch_address() {
-    let mut said = String::new();
+    let mut last_error = String::new();
     loop {
-        tokio::time::sleep(MEMBERS).await;
+        tokio::time::sleep(POLL).await;
         if let Ok(done) = tokio::task::spawn_blocking(own_address::watch).await {
-            warn_once(done, &mut said);
+            warn_once(done, &mut last_error);
         }
     }
 }
 
 async fn keep_images_imported(host: &Host) {
-    let (mut said, mut is_first) = (String::new(), true);
+    let (mut last_error, mut is_first) = (String::new(), true);
     loop {
-        warn_once(images::import(host, std::mem::take(&mut is_first)).await, &mut said);
+        warn_once(images::import(host, std::mem::take(&mut is_first)).await, &mut last_error);
         tokio::time::sleep(images::PERIOD).await;
     }
 }
 
 async fn keep_manifests_applied() {
-    let (mut said, mut addons) = (String::new(), manifests::Addons::default());
+    let (mut last_error, mut addons) = (String::new(), manifests::Addons::default());
     loop {
-        // First, because the API server of this process has only just been started.
+        // Sleep first: the API server in this process has only just started.
         tokio::time::sleep(manifests::PERIOD).await;
-        warn_once(addons.tick().await, &mut said);
+        warn_once(addons.tick().await, &mut last_error);
     }
 }
 
@@ -119,61 +120,62 @@ async fn keep_history(is_master: bool) {
     if !is_master {
         return;
     }
-    let mut said = String::new();
+    let mut last_error = String::new();
     loop {
-        warn_once(status::note().await, &mut said);
-        tokio::time::sleep(MEMBERS).await;
+        warn_once(status::note().await, &mut last_error);
+        tokio::time::sleep(POLL).await;
     }
 }
 
-/// Logs a failure, unless it is the one that was `said` last: what fails is tried again soon.
-fn warn_once(done: Result<()>, said: &mut String) {
-    let failure = done.err().map(|error| error.whole()).unwrap_or_default();
-    if !failure.is_empty() && failure != *said {
+/// Logs an error unless it repeats `last_error`. The loops retry often, and would flood the log.
+fn warn_once(done: Result<()>, last_error: &mut String) {
+    let failure = done.err().map(|error| error.with_cause()).unwrap_or_default();
+    if !failure.is_empty() && failure != *last_error {
         tracing::warn!("{failure}");
     }
-    *said = failure;
+    *last_error = failure;
 }
 
 async fn follow(mut setup: Setup, stop: &CancellationToken) {
-    let (mut looked, mut said): (Option<Instant>, _) = (None, String::new());
-    let mut pause = MEMBERS;
+    let (mut looked, mut last_error): (Option<Instant>, _) = (None, String::new());
+    let mut pause = POLL;
     while stop.run_until_cancelled(tokio::time::sleep(pause)).await.is_some() {
         let work = async {
-            // A command may have changed it.
+            // A command may have changed the setup.
             setup = Setup::read()?;
             match setup.host.role {
                 Role::Master => master(&mut setup, &mut looked).await,
                 Role::Worker => worker(&mut setup).await,
             }
         };
-        // Without the store's majority requests hang, and the host's other components stop only after this one.
+        // The work must be cancellable: requests hang without a quorum, and the other components stop only
+        // after the agent.
         let Some(done) = stop.run_until_cancelled(Box::pin(work)).await else { break };
         let has_nothing_to_follow = setup.host.role == Role::Worker && setup.cluster.masters.is_empty();
-        pause = if done.is_ok() && has_nothing_to_follow { SELDOM } else { MEMBERS };
-        warn_once(done, &mut said);
+        pause = if done.is_ok() && has_nothing_to_follow { SLOW_POLL } else { POLL };
+        warn_once(done, &mut last_error);
     }
 }
 
 async fn master(setup: &mut Setup, looked: &mut Option<Instant>) -> Result<()> {
     let (mut done, names) = (follow_members(setup).await, setup.cluster.settings.tls_san.clone());
     done = done.and(tend_cluster(setup).await);
-    if names != setup.cluster.settings.tls_san || looked.is_none_or(|at| at.elapsed() > SELDOM) {
+    if names != setup.cluster.settings.tls_san || looked.is_none_or(|at| at.elapsed() > SLOW_POLL) {
         done = done.and(block_in_place(|| certs::renew(setup, false)));
         *looked = Some(Instant::now());
     }
     done
 }
 
-/// Takes over who the members of the store are now.
+/// Updates the local list of masters, and the load balancer, from the store's member list.
 async fn follow_members(setup: &mut Setup) -> Result<()> {
     let pki = setup.host.places.config.join("pki");
-    let masters = Group::reach(&pki, &[setup.host.address]).await?.masters().await?;
+    let masters = StoreClient::reach(&pki, &[setup.host.address]).await?.masters().await?;
     if masters == setup.cluster.masters {
         return Ok(());
     }
     let next = changed(setup, masters);
-    // Only what is written and in use counts as known: the rest is tried again.
+    // `setup` is updated only after all of this succeeds, so that a failure is retried.
     block_in_place(|| {
         balancer::configure(&next)?;
         if next.cluster.virtual_address.is_some() {
@@ -185,7 +187,8 @@ async fn follow_members(setup: &mut Setup) -> Result<()> {
     Ok(())
 }
 
-/// Publishes who the masters are, takes over the cluster's settings, labels this master's Node, and spreads DNS.
+/// Publishes the list of masters, saves the cluster's settings, labels this master's Node, and spreads the
+/// DNS pods.
 async fn tend_cluster(setup: &mut Setup) -> Result<()> {
     let config = setup.host.places.config.clone();
     let (client, endpoint) = (connect(&config.join("admin.conf")).await?, endpoint(&config)?);
@@ -197,10 +200,10 @@ async fn tend_cluster(setup: &mut Setup) -> Result<()> {
         }
         dns::spread(&client).await
     };
-    tokio::time::timeout(MEMBERS, Box::pin(work)).await.map_err(Error::api("reach the API"))?
+    tokio::time::timeout(POLL, Box::pin(work)).await.map_err(Error::api("reach the API"))?
 }
 
-/// Keeps the cluster's settings for this host's next start.
+/// Saves the cluster's settings for this host's next start.
 fn follow_settings(setup: &mut Setup, info: &ClusterInfo) -> Result<()> {
     let Some(settings) = info.settings.as_ref().filter(|settings| **settings != setup.cluster.settings)
     else {
@@ -211,7 +214,8 @@ fn follow_settings(setup: &mut Setup, info: &ClusterInfo) -> Result<()> {
     setup.write()
 }
 
-/// Takes over which masters the cluster names now. One that names none has a balancer, or does not do so yet.
+/// Updates a worker's list of masters from cluster-info. The list is empty if the cluster has an endpoint, or
+/// does not publish its masters yet.
 async fn worker(setup: &mut Setup) -> Result<()> {
     let (config, info) = (setup.host.places.config.clone(), info::of_host(&setup.host).await?);
     follow_settings(setup, &info)?;
@@ -229,7 +233,7 @@ async fn worker(setup: &mut Setup) -> Result<()> {
         })?;
         *setup = next;
     }
-    block_in_place(|| lead_to_balancer(&config, setup.unit()))
+    block_in_place(|| use_local_balancer(&config, setup.unit()))
 }
 
 fn changed(setup: &Setup, masters: Vec<Master>) -> Setup {
@@ -240,23 +244,24 @@ fn changed(setup: &Setup, masters: Vec<Master>) -> Setup {
     next
 }
 
-/// Has this worker's components use its own balancer. Those that joined with an earlier version use one master.
-fn lead_to_balancer(config: &Path, unit: &str) -> Result<()> {
+/// Points this worker's kubeconfigs at its local load balancer. Workers that joined with an earlier release
+/// use a single master.
+fn use_local_balancer(config: &Path, unit: &str) -> Result<()> {
     let mut is_new = false;
     for file in ["bootstrap-kubelet.conf", "kubelet.conf"].map(|file| config.join(file)) {
         let text = fs::read_to_string(&file).map_err(Error::file("read", &file))?;
-        if let Some(text) = led_to_balancer(&text) {
+        if let Some(text) = with_local_balancer(&text) {
             admin::write(&file, &text, Mode::Secret)?;
             is_new = true;
         }
     }
-    // Pods go on meanwhile. This process is part of the unit.
+    // `--no-block`, because this process is part of the unit. Pods keep running.
     let restart = || exec::run("systemctl", &["restart", "--no-block", unit]).map(drop);
     if is_new { restart() } else { Ok(()) }
 }
 
-/// The text of a kubeconfig with the balancer as its server, unless it has that.
-fn led_to_balancer(text: &str) -> Option<String> {
+/// The kubeconfig with the local load balancer as its server; `None` if it already has that server.
+fn with_local_balancer(text: &str) -> Option<String> {
     let (server, _) = Kubeconfig::parse_cluster(text)?;
     (server != balancer::LOCAL).then(|| text.replace(&server, balancer::LOCAL))
 }
@@ -276,7 +281,7 @@ mod tests {
             credential: Credential::Token("abcdef.0123456789abcdef".into()),
         };
         let ours = made(balancer::LOCAL).to_yaml();
-        assert_eq!(led_to_balancer(&made("https://10.0.0.1:6443").to_yaml()), Some(ours.clone()));
-        assert_eq!(led_to_balancer(&ours), None);
+        assert_eq!(with_local_balancer(&made("https://10.0.0.1:6443").to_yaml()), Some(ours.clone()));
+        assert_eq!(with_local_balancer(&ours), None);
     }
 }

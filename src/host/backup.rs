@@ -1,4 +1,5 @@
-//! Backups of a cluster: made on a schedule on each master, copied to an S3 bucket, and read back for any second.
+//! Cluster backups: made on a schedule on each master, copied to an S3 bucket, and restorable to any point in
+//! time.
 //!
 //! ```text
 //! store ── --archive-dir ──► DIR/CLUSTER/archive/ ─┐

@@ -1,9 +1,9 @@
-//! Everything that can go wrong with a host, by cause. A text says what failed and what to do; the source says what the
-//! system answered.
+//! The errors of host commands. The message says what failed and what to do; the source is the underlying
+//! error.
 
 use std::path::PathBuf;
 
-/// What a step on a host gives.
+/// The result of a step on a host.
 pub type Result<T> = std::result::Result<T, Error>;
 
 /// Why a step on a host failed.
@@ -12,11 +12,11 @@ pub enum Error {
     /// A file or folder could not be read or written.
     #[error("cannot {action} {}", path.display())]
     File {
-        /// read, write, make, remove …
+        /// The failed operation, such as `read` or `write`.
         action: &'static str,
         /// The file.
         path: PathBuf,
-        /// The system's answer.
+        /// The I/O error.
         source: std::io::Error,
     },
     /// A program could not be started at all.
@@ -24,45 +24,45 @@ pub enum Error {
     Program {
         /// The program.
         program: String,
-        /// The system's answer.
+        /// The I/O error.
         source: std::io::Error,
     },
     /// A program ran and failed.
     #[error("{command} failed: {message}")]
     Failed {
-        /// The whole command.
+        /// The command line.
         command: String,
-        /// What it said, shortened.
+        /// Its error output, shortened.
         message: String,
     },
-    /// The host cannot take part as it is. Nothing was changed.
+    /// Preflight checks failed. Nothing was changed.
     #[error("this host is not ready, and nothing was changed:\n{}", problems.join("\n"))]
     NotReady {
-        /// What is wrong, each with what to do.
+        /// The problems, each with its remedy.
         problems: Vec<String>,
     },
-    /// What was asked cannot be. Nothing was changed.
+    /// The command cannot proceed; the message is complete.
     #[error("{0}")]
     Refused(String),
-    /// Certificates or kubeconfigs could not be made.
+    /// Certificates or kubeconfigs could not be generated.
     #[error(transparent)]
     Admin(#[from] admin::Error),
-    /// The API could not be asked.
+    /// An API request failed.
     #[error("cannot {action}")]
     Api {
-        /// What was tried.
+        /// The failed operation.
         action: String,
         /// The client's error.
         source: Box<dyn std::error::Error + Send + Sync>,
     },
-    /// Something did not become true in time.
-    #[error("{what} did not happen within {seconds} s: {hint}")]
+    /// Waiting for a condition timed out.
+    #[error("timed out after {seconds} s waiting for {what}: {hint}")]
     Late {
-        /// What was waited for.
+        /// The condition.
         what: String,
-        /// How long.
+        /// The timeout.
         seconds: u64,
-        /// Where to look.
+        /// The last failure, and where to find details.
         hint: String,
     },
 }
@@ -77,8 +77,8 @@ impl Error {
         move |source| Self::File { action, path, source }
     }
 
-    /// Its text with that of its cause.
-    pub(crate) fn whole(&self) -> String {
+    /// The message followed by that of its direct cause.
+    pub(crate) fn with_cause(&self) -> String {
         match std::error::Error::source(self) {
             Some(source) => format!("{self}: {source}"),
             None => self.to_string(),
@@ -93,7 +93,7 @@ impl Error {
         let source = |source: E| -> Box<dyn std::error::Error + Send + Sync> {
             let source: Box<dyn std::error::Error + Send + Sync> = Box::new(source);
             match source.downcast::<kube::Error>() {
-                // The library's own text quotes whole answers.
+                // kube's own message would quote the whole response.
                 Ok(error) => Box::new(client::RequestError::from(*error)),
                 Err(source) => source,
             }

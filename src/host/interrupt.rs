@@ -1,7 +1,7 @@
 //! Interruption of a command by SIGINT or SIGTERM.
 //!
-//! Commands block, so each runs on a thread and a runtime of its own, which an interruption leaves to the process's
-//! exit. A short step is completed first, a long one is abandoned, and no further one begins.
+//! Commands block, so each runs on its own thread and runtime, which an interruption leaves running until the
+//! process exits. A short step is completed first, a long step is abandoned, and no new step starts.
 
 use std::{sync::Arc, time::Duration};
 
@@ -34,11 +34,11 @@ pub(crate) async fn run(
     let steps = Arc::new(steps);
     let mut result = spawn(steps.clone(), work)?;
     if let Some(result) = stop.run_until_cancelled(&mut result).await {
-        return result.map_err(Error::api("go on: this program has failed"))?;
+        return result.map_err(Error::api("continue: the command panicked"))?;
     }
     steps.halt();
     tokio::select! {
-        // A failure is no news: Ctrl-C also ends the programs that the step runs.
+        // An error is ignored here: Ctrl-C also kills the programs that the step runs.
         result = result => if let Ok(Ok(text)) = result { return Ok(text) },
         () = until(|| steps.position().is_parked) => {}
         () = sleep(STEP) => abandon().await,
@@ -74,8 +74,8 @@ fn interrupted(position: &Position) -> Error {
     Error::Refused(format!("interrupted{place}: run the same command again to finish it"))
 }
 
-/// Terminates the programs that this process has started. One that lived on, such as the store of `trireme recover`,
-/// would block the next run.
+/// Terminates this process's children. A surviving one, such as the store of `trireme recover`, would block
+/// the next run.
 pub(crate) async fn stop_children() {
     for child in children() {
         let _ = kill(child, Signal::SIGTERM);
@@ -100,8 +100,8 @@ async fn until(condition: impl Fn() -> bool) {
 mod tests {
     use super::*;
 
-    /// Interrupts a command of three steps in its second, which lasts for `time`. Returns the error and whether the
-    /// step was abandoned.
+    /// Interrupts a three-step command in its second step, which takes `time`. Returns the error and whether
+    /// the step was abandoned.
     async fn interrupt(time: Duration) -> (String, bool) {
         let (stop, mut is_abandoned) = (CancellationToken::new(), false);
         let signal = stop.clone();

@@ -1,7 +1,9 @@
-//! What runs on a host, with which flags, and how a host comes into a cluster and goes.
+//! Host management: which components run on a host with which flags, and the operator's commands such as
+//! `init` and `join`.
 //!
-//! Keeps true: everything can be refused with the reason before anything is changed; what is done on a host is done by
-//! systemd, containerd and the components themselves, so that nothing of it needs this program to go on.
+//! Invariants:
+//! - A command runs its checks, and gives the reason for a refusal, before it changes anything.
+//! - systemd, containerd and the components keep a host running; no command has to stay running.
 
 mod agent;
 mod backup;
@@ -64,84 +66,88 @@ pub use status::{Output, StatusFlags};
 pub use steps::{Say, Steps, print};
 pub use undo::past::Decrypt;
 
-/// What is typed on a host.
+/// The operator's commands, in the order of `--help`.
 #[derive(Subcommand, Clone, Debug)]
 pub enum Command {
-    /// Make this host the first master of a new cluster.
+    /// Create a cluster with this host as its first master.
     Init(Box<InitFlags>),
-    /// Make this host a worker or, with --master, a further master of a cluster.
+    /// Add this host to a cluster as a worker or, with --master, as another master.
     Join(Box<JoinFlags>),
-    /// Take this host out of its cluster in peace: pods move first, and the store's other members are told.
+    /// Drain this host and remove it from the cluster.
     Leave(LeaveFlags),
-    /// Give this host another address in the cluster.
+    /// Change this host's IP address in the cluster.
     Move(MoveFlags),
-    /// Take this host out of its cluster, whatever state that is in, and remove what the cluster has left on it.
+    /// Remove this host from the cluster without draining it, and delete its cluster data.
     Reset(ResetFlags),
-    /// Take another host, which is lost for good, out of the cluster.
+    /// Remove a permanently lost host from the cluster. Run this on a master.
     Remove {
-        /// Its name, as `trireme status` shows it.
+        /// Name of the host, as shown by `trireme status`.
         host: String,
     },
-    /// Check this host's configuration, or put it into effect.
+    /// Validate or apply this host's configuration.
     #[command(subcommand)]
     Config(ConfigCommand),
-    /// Make a master that has no kubelet a Node.
+    /// Turn a master that has no kubelet into a Node.
     #[command(subcommand)]
     Node(NodeCommand),
-    /// Show the cluster's hosts and who leads.
+    /// Show the cluster's hosts and the current leaders.
     Status(StatusFlags),
-    /// Say what is wrong with the cluster, where, since when, and what to do. Exits with 1 if anything is.
+    /// List the cluster's problems and how to fix them. Exits with 1 if there are any.
     Doctor {
-        /// How the problems are printed.
+        /// Output options.
         #[command(flatten)]
         flags: StatusFlags,
-        /// Instead, write this host's logs and the cluster's state to a .tar.gz file for a bug report, without secrets.
+        /// Write a support bundle instead: a .tar.gz file with this host's logs and the cluster's state, with
+        /// secrets removed.
         #[arg(long, value_name = "FILE", conflicts_with = "output")]
         bundle: Option<PathBuf>,
     },
-    /// Import container images on a node that reaches no registry.
+    /// Import container images on a node that has no registry access.
     #[command(subcommand)]
     Image(ImageCommand),
-    /// Install another version on all hosts, one after the other, masters first.
+    /// Upgrade or downgrade all hosts, one at a time, masters first.
     Upgrade(UpgradeFlags),
-    /// Save the whole cluster to a file, authorities and secrets included.
+    /// Back up the cluster, including its CA keys and Secrets.
     Backup(BackupFlags),
-    /// Make this host the first master of a cluster that begins with a saved one.
+    /// Restore a cluster from a backup, with this host as its first master.
     Restore(Box<RestoreFlags>),
-    /// Bring back what was deleted or changed in a namespace since a time, while the cluster runs.
+    /// Revert deletions and changes in a namespace since a given time, while the cluster runs.
     Undo(UndoFlags),
-    /// Go on with this master alone when the majority of masters is lost for good.
+    /// Continue the cluster with only this master after most masters are permanently lost.
     Recover(RecoverFlags),
-    /// Show when this host's certificates end.
+    /// Show when this host's certificates expire, renew them, or rotate the CAs.
     Certs {
-        /// What to do instead.
+        /// Without a subcommand, the certificates are listed.
         #[command(subcommand)]
         what: Option<CertsCommand>,
         /// Output format.
         #[arg(short, long, value_enum, default_value = "table")]
         output: Output,
     },
-    /// Make a kubeconfig for a user.
+    /// Create a kubeconfig for a user.
     Kubeconfig(KubeconfigFlags),
-    /// Run this host's components, as `trireme init` or `trireme join` has set it up: what its systemd unit does.
-    Run(RunFlags),
-    /// Tokens with which hosts join.
+    /// Manage the bootstrap tokens with which hosts join.
     Token {
-        /// What to do.
+        /// The subcommand.
         #[command(subcommand)]
         what: TokenCommand,
-        /// The kubeconfig of an administrator.
+        /// Path to an administrator's kubeconfig.
         #[arg(long, global = true, env = "KUBECONFIG", default_value = "/etc/kubernetes/admin.conf")]
         kubeconfig: PathBuf,
     },
+    /// Run this host's components as configured by `trireme init` or `trireme join`. The systemd units use
+    /// this command.
+    Run(RunFlags),
 }
 
 /// `trireme certs …`
 #[derive(Subcommand, Clone, Debug)]
 pub enum CertsCommand {
-    /// Make all certificates of this master anew while it runs. It does so by itself 90 days before their end.
+    /// Renew all certificates of this master without a restart. They are also renewed automatically 90 days
+    /// before they expire.
     Renew,
-    /// Replace the cluster's certificate authorities, host by host over ssh, while everything runs.
+    /// Replace the cluster's certificate authorities (CAs), one host at a time over SSH, while the cluster
+    /// runs.
     RotateCa(RotateFlags),
     /// Install the certificate authorities that `rotate-ca` sends.
     #[command(hide = true)]
@@ -151,21 +157,21 @@ pub enum CertsCommand {
 /// `trireme token …`
 #[derive(Subcommand, Clone, Debug)]
 pub enum TokenCommand {
-    /// Make a token, and print the line that is typed on a host that is to join.
+    /// Create a token and print the join command for a new host.
     Create {
-        /// How long it lives; with 0 it never expires.
+        /// Time until the token expires; 0 means never.
         #[arg(long, value_parser = serve::flags::duration, default_value = "24h")]
         ttl: Duration,
-        /// For a further master: this one hands on the cluster's authorities, sealed.
+        /// Print the join command for a master, and upload the cluster's CA keys to a Secret, encrypted.
         #[arg(long)]
         master: bool,
     },
-    /// Show the tokens that there are, without their secrets.
+    /// List the tokens, without their secrets.
     List,
-    /// End a token.
+    /// Delete a token.
     #[command(visible_alias = "delete")]
     Revoke {
-        /// The token, or the part before its dot.
+        /// The token, or its ID (the part before the dot).
         token: String,
     },
 }
@@ -173,7 +179,7 @@ pub enum TokenCommand {
 /// Runs a command. `stop` interrupts it; it can then be run again.
 ///
 /// # Errors
-/// With what is wrong and what to do.
+/// If the command fails. The message says what is wrong and what to do.
 pub async fn run(command: Command, decrypt: Decrypt, stop: CancellationToken) -> Result<()> {
     let work = move |steps, handle: &Handle| perform(command, decrypt, steps, handle);
     steps::print(&interrupt::run(Steps::printed(), &stop, work, interrupt::stop_children).await?)

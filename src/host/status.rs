@@ -1,4 +1,4 @@
-//! `trireme status` and `trireme doctor`: how the cluster is, and what is wrong with it.
+//! `trireme status` and `trireme doctor`: the cluster's state and its problems.
 //!
 //! ```text
 //! masters, nodes, leases ─► look::look ─► Report ─► table or JSON
@@ -39,12 +39,12 @@ pub struct StatusFlags {
     pub output: Output,
 }
 
-/// Forms of an answer.
+/// An output format.
 #[derive(Clone, Copy, Debug, Eq, PartialEq, ValueEnum)]
 pub enum Output {
-    /// For people.
+    /// Human-readable text.
     Table,
-    /// For programs.
+    /// JSON.
     Json,
 }
 
@@ -54,20 +54,20 @@ fn report(handle: &Handle) -> Result<Report> {
         error => error,
     })?;
     if setup.host.role == Role::Worker {
-        return Err(Error::Refused("a worker does not know the whole cluster: type this on a master".into()));
+        return Err(Error::Refused("a worker does not know the whole cluster: run this on a master".into()));
     }
     let mut report = handle.block_on(look(&setup));
     report.date(History::read(), &setup.host.name, Timestamp::now());
     Ok(report)
 }
 
-/// Looks at the masters, and notes since when they are as they are.
+/// Probes the masters, and records the findings in the history.
 pub(crate) async fn note() -> Result<()> {
-    let report = look::glance(&Setup::read()?).await;
+    let report = look::probe(&Setup::read()?).await;
     History::read().after(&report.findings(), Timestamp::now()).write()
 }
 
-/// How the cluster is.
+/// `trireme status`.
 pub(crate) fn status(flags: &StatusFlags, handle: &Handle) -> Result<String> {
     let report = report(handle)?;
     Ok(match flags.output {
@@ -79,7 +79,7 @@ pub(crate) fn status(flags: &StatusFlags, handle: &Handle) -> Result<String> {
     })
 }
 
-/// What is wrong; an error if anything is.
+/// `trireme doctor`. Returns an error if there are problems.
 pub(crate) fn doctor(flags: &StatusFlags, handle: &Handle) -> Result<String> {
     let mut problems = doctor::problems(&report(handle)?, Timestamp::now());
     let setup = Setup::read()?;
@@ -89,7 +89,7 @@ pub(crate) fn doctor(flags: &StatusFlags, handle: &Handle) -> Result<String> {
     problems.extend(doctor::of_backups(&setup.host.name, &backups));
     problems.extend(handle.block_on(addons(&setup)).iter().flat_map(doctor::of_addons));
     problems.extend(doctor::of_archives(&setup.host.name, image_folder::failures()));
-    // A note is no problem, and no part of the JSON.
+    // The kubectl note does not count as a problem, and is not part of the JSON output.
     let note = kubectl::note()
         .filter(|_| flags.output == Output::Table)
         .map(|note| format!("\n{note}"))
@@ -115,7 +115,7 @@ fn configuration(setup: &Setup) -> Option<doctor::Problem> {
     let rejected = Unit::of(&setup.host).iter().find_map(|unit| Trial::read(unit.name()).rejected);
     let mistakes =
         Sources::read().map(|files| check::listed(&check::mistakes(&files, setup, &check::by_component)));
-    doctor::of_configuration(&setup.host.name, rejected, &mistakes.unwrap_or_else(|error| error.whole()))
+    doctor::of_configuration(&setup.host.name, rejected, &mistakes.unwrap_or_else(|error| error.with_cause()))
 }
 
 /// The masters' records of add-ons. An API that does not answer is reported by another rule.
@@ -155,7 +155,7 @@ fn table(report: &Report, now: Timestamp) -> String {
         format!("{}\n", cells.collect::<String>().trim_end())
     };
     let leader =
-        |leader: &Leader| format!("{}: {}\n", leader.lease, leader.holder.as_deref().unwrap_or("nobody"));
+        |leader: &Leader| format!("{}: {}\n", leader.lease, leader.holder.as_deref().unwrap_or("no leader"));
     let failure = report.api_failure.iter().map(|why| format!("the API does not answer: {why}\n"));
     format!(
         "{}\nendpoint: {}\n{}{}{}",

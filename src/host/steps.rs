@@ -1,5 +1,4 @@
-//! Telling the person at the terminal what is going on: one line per step with its time, and what a long step
-//! waits for.
+//! Progress output: one line per step with its duration, and notes on what a slow step is waiting for.
 
 use std::{
     io::{self, Write},
@@ -8,10 +7,10 @@ use std::{
 
 use parking_lot::{Mutex, MutexGuard};
 
-/// After how long a step says what it waits for, and how often again.
+/// The delay before, and between, a step's waiting notes.
 const PATIENCE: Duration = Duration::from_secs(5);
 
-/// Prints a command's result. A reader that has ended, such as `head`, is no error.
+/// Prints a command's result. A broken pipe, as with `head`, is not an error.
 ///
 /// # Errors
 /// When the standard output cannot be written for another reason.
@@ -19,7 +18,8 @@ pub fn print(text: &str) -> crate::Result<()> {
     Ok(admin::print(text)?)
 }
 
-/// Prints a line of progress. A change of a host goes on when nobody reads it.
+/// Prints a progress line. Write errors are ignored, so that a closed output does not abort a change to the
+/// host.
 fn progress(line: &str) {
     let _ = writeln!(io::stdout(), "{line}");
 }
@@ -30,20 +30,20 @@ pub struct Steps {
     position: Mutex<Position>,
 }
 
-/// How far a command has come.
+/// The progress of a command.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Position {
-    /// The step that was begun last.
+    /// The most recently started step.
     pub(crate) step: Option<String>,
     /// Whether that step has succeeded.
     pub(crate) is_done: bool,
-    /// Whether no further step may begin.
+    /// Whether new steps are blocked.
     is_halted: bool,
-    /// Whether the command waits before such a step.
+    /// Whether the command's thread is parked before a blocked step.
     pub(crate) is_parked: bool,
 }
 
-/// What a running step may say.
+/// Prints the notes of a running step.
 pub struct Say {
     quiet: bool,
     last: Instant,
@@ -62,7 +62,7 @@ impl Steps {
         Self { quiet: true, position: Mutex::default() }
     }
 
-    /// The voice of a step that has no line of its own.
+    /// A printer for notes outside any step.
     #[must_use]
     pub fn say(&self) -> Say {
         Say { quiet: self.quiet, last: Instant::now() }
@@ -71,7 +71,7 @@ impl Steps {
     /// Performs a step.
     ///
     /// # Errors
-    /// What `work` gives.
+    /// The error of `work`.
     pub fn step<T, E>(
         &self,
         name: &str,
@@ -88,7 +88,7 @@ impl Steps {
         done
     }
 
-    /// Lets no further step begin: the command's thread waits there until the process exits.
+    /// Blocks new steps: the command's thread parks before the next one until the process exits.
     pub(crate) fn halt(&self) {
         self.lock().is_halted = true;
     }
@@ -115,14 +115,14 @@ impl Steps {
 }
 
 impl Say {
-    /// Says what the step waits for, if that takes long.
+    /// Prints what the step is waiting for, at most once every five seconds.
     pub fn waiting(&mut self, text: &str) {
         if self.last.elapsed() >= PATIENCE {
             self.note(text);
         }
     }
 
-    /// Says what the step has met.
+    /// Prints a note immediately.
     pub(crate) fn note(&mut self, text: &str) {
         if !self.quiet {
             progress(&format!("  …     {text}"));

@@ -5,7 +5,9 @@
 //! API ─────► Cluster::read ──┴─► plan::plan (pure, by the tables of kinds.rs) ─► Cluster::perform ─► API
 //! ```
 //!
-//! Invariants: nothing is deleted; objects created since stay; every write passes the API's admission and validation.
+//! Invariants:
+//! - Nothing is deleted, so objects created since the given time are kept.
+//! - Every write goes through the API server's admission and validation.
 
 pub(crate) mod cluster;
 mod kinds;

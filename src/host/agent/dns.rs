@@ -12,7 +12,7 @@ use crate::{
     cluster::{conflicts::conditions, nodes::takes_pods},
 };
 
-/// Deletes one DNS pod if all are on one node and another node could take one.
+/// Deletes one DNS pod if all run on one node and another node could run one.
 pub(super) async fn spread(client: &Client) -> Result<()> {
     let api: Api<Pod> = Api::namespaced(client.clone(), "kube-system");
     let pods = api.list(&ListParams::default().labels("k8s-app=kube-dns")).await;
@@ -46,8 +46,8 @@ fn surplus(pods: &[Pod]) -> Option<&Pod> {
     pods.iter().max_by_key(|pod| (pod.creation_timestamp(), pod.name_any())).filter(|_| is_crowded)
 }
 
-/// Whether a node takes pods and was not Ready when this pod was created. A replacement that the scheduler puts on the
-/// same node again is therefore left alone.
+/// Whether another node can run pods and became Ready after this pod was created. The time check prevents a
+/// loop if the scheduler puts the replacement on the same node again.
 fn is_new_place(node: &Node, pod: &Pod) -> bool {
     let ready_since =
         conditions(node).find(|one| one.type_ == "Ready").and_then(|one| one.last_transition_time.clone());

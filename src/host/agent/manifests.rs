@@ -1,7 +1,7 @@
 //! Keeps the objects of this master's manifests applied, by server-side apply. Nothing is ever deleted.
 //!
-//! An object is applied again only when its manifest or its resourceVersion has changed, so a pass over add-ons that
-//! are in place reads metadata and writes nothing. With an empty folder there are no passes.
+//! An object is applied again only when its manifest or its resourceVersion has changed, so a pass over
+//! up-to-date add-ons only reads metadata. An empty folder causes no passes.
 
 use std::{
     collections::{BTreeMap, HashMap, btree_map::Entry},
@@ -39,7 +39,7 @@ const ENDINGS: [&str; 3] = [".yaml", ".yml", ".json"];
 pub(super) const PERIOD: Duration = Duration::from_secs(2);
 /// How often objects are checked for drift, and the longest pause between retries.
 const RESYNC: Duration = Duration::from_secs(30);
-/// Longer than an admission webhook may take.
+/// The request timeout, longer than an admission webhook may take.
 const REQUEST: Duration = Duration::from_secs(35);
 
 /// The folder's files by relative path.
@@ -53,7 +53,7 @@ pub(super) struct Addons {
     applied: BTreeMap<String, (String, Option<String>)>,
     /// When the last pass ended; `None` if one is due.
     passed: Option<Instant>,
-    /// The pause after that pass. It grows from [`PERIOD`] while objects fail.
+    /// The delay until the next pass. It backs off from [`PERIOD`] while objects fail.
     pause: Duration,
 }
 
@@ -75,7 +75,7 @@ impl Addons {
         Ok(())
     }
 
-    /// Returns whether nothing has failed.
+    /// Applies the objects that are out of date. Returns whether there were no failures.
     async fn pass(&mut self) -> Result<bool> {
         let host = Setup::read()?.host;
         let client = connect(&host.places.config.join("admin.conf")).await?;
@@ -93,7 +93,8 @@ impl Addons {
                 stale.push((key, object));
             }
         }
-        // Only now: if another master's newer file caused the drift, its claim was published before.
+        // The records are read after the objects: if another master's newer file caused the drift, its claim
+        // is published by now.
         let mut records = in_time(Records::read(&client, &host)).await?;
         let former = records.0.get(&host.name).cloned().unwrap_or_default();
         plan.keep_claims_of_wrong_files(&former);
@@ -113,7 +114,7 @@ impl Addons {
         Ok(record.failures.is_empty())
     }
 
-    /// Whether the object is as this master has last applied it.
+    /// Whether the object is unchanged since this master last applied it.
     async fn is_current(&self, key: &str, object: &Object, kinds: &mut Kinds) -> bool {
         let applied = self.applied.get(key).filter(|(digest, _)| *digest == object.digest);
         let (Some((_, version)), Ok(api)) = (applied, kinds.api(object).await) else { return false };
@@ -145,7 +146,7 @@ async fn in_time<T>(request: impl Future<Output = Result<T>>) -> Result<T> {
     timeout(REQUEST, Box::pin(request)).await.map_err(Error::api("reach the API to apply manifests"))?
 }
 
-/// The server's reason, unless that may quote a Secret's value.
+/// The server's error message, unless it might quote a Secret's value.
 fn explain(error: kube::Error, object: &Object) -> String {
     let error = RequestError::from(error);
     match error.code() {
@@ -160,7 +161,8 @@ fn stamps(files: &Files) -> impl Iterator<Item = (&String, Stamp)> {
     files.iter().map(|(name, (stamp, _))| (name, *stamp))
 }
 
-/// The files of `folder`. One that is unchanged, or still being written, stays as it is `known`.
+/// Reads the files of `folder`. A file that is unchanged, or still being written, keeps its entry from
+/// `known`.
 fn read(folder: &Path, known: &Files, now: Timestamp) -> Result<Files> {
     let parse = |name: &str| match fs::read(folder.join(name)) {
         Ok(bytes) => Manifest::parse(&bytes),
@@ -178,7 +180,7 @@ fn read(folder: &Path, known: &Files, now: Timestamp) -> Result<Files> {
 /// The desired state from the manifest files.
 #[derive(Default)]
 struct Plan<'a> {
-    /// With their keys, in the order in which they are applied.
+    /// The objects with their keys, in apply order.
     objects: Vec<(String, &'a Object)>,
     claims: BTreeMap<String, Claim>,
     /// File and message.
@@ -210,7 +212,8 @@ impl<'a> Plan<'a> {
         plan
     }
 
-    /// A syntax error must not hand a file's objects to another master with an older version of them.
+    /// Keeps the claims of files with errors, so that a syntax error does not let another master's older
+    /// version win.
     fn keep_claims_of_wrong_files(&mut self, former: &Record) {
         for (key, claim) in &former.claims {
             if self.failures.iter().any(|(file, _)| *file == claim.file) {

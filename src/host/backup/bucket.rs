@@ -19,16 +19,16 @@ use ureq::{
 use super::{credentials, folder::Entry};
 use crate::{Error, Result, config::options::Options, machine::exec::shorten};
 
-/// How long the service may be silent.
+/// The timeout for connecting, and for each read and write.
 const SILENCE: Duration = Duration::from_secs(30);
-/// How long a signature is valid, which also allows for clocks that differ.
+/// The validity of a signature, long enough to tolerate clock skew.
 const SIGNATURE: Duration = Duration::from_secs(900);
 
 /// A folder of a bucket.
 #[derive(Clone)]
 pub(super) struct Bucket {
     s3: rusty_s3::Bucket,
-    /// Empty, or with a slash at its end.
+    /// Empty, or with a trailing slash.
     prefix: String,
     credentials: Credentials,
     agent: Agent,
@@ -40,7 +40,7 @@ impl Bucket {
         options.backup.s3_bucket.as_deref().map(|location| Self::open(location, options)).transpose()
     }
 
-    /// The folder `NAME[/PREFIX]` of the service that the options name. Nothing is requested yet.
+    /// Opens `NAME[/PREFIX]` at the configured service, without sending a request.
     pub(super) fn open(location: &str, options: &Options) -> Result<Self> {
         let backup = &options.backup;
         let location = location.trim_start_matches("s3://").trim_matches('/');
@@ -57,8 +57,8 @@ impl Bucket {
             .and_then(|url| rusty_s3::Bucket::new(url, style, name.to_owned(), region).ok());
         let s3 = s3.filter(|_| !name.is_empty()).ok_or_else(|| {
             Error::Refused(format!(
-                "the bucket {name:?} at {endpoint:?} has no URL: s3-bucket is NAME[/PREFIX], and s3-endpoint is a URL \
-                 such as https://s3.example.com:9000"
+                "the bucket {name:?} at {endpoint:?} is not a valid URL: s3-bucket is NAME[/PREFIX], and s3-endpoint is \
+                 a URL such as https://s3.example.com:9000"
             ))
         })?;
         let file = backup.s3_credentials_file.as_deref().unwrap_or(Path::new("/root/.aws/credentials"));
@@ -67,12 +67,12 @@ impl Bucket {
         Ok(if prefix.is_empty() { root } else { root.folder(prefix) })
     }
 
-    /// A folder in this one.
+    /// A subfolder.
     pub(super) fn folder(&self, name: &str) -> Self {
         Self { prefix: format!("{}{name}/", self.prefix), ..self.clone() }
     }
 
-    /// The address of a key, for people.
+    /// The `s3://` URL of a key, for messages.
     pub(super) fn address(&self, key: &str) -> String {
         format!("s3://{}/{}{key}", self.s3.name(), self.prefix)
     }
@@ -89,7 +89,7 @@ impl Bucket {
             let text = self.call("list", "", &action, None, ())?.body_mut().read_to_string();
             let text = text.map_err(|why| self.failure("list", "", why))?;
             let page = ListObjectsV2::parse_response(&text).map_err(|_| {
-                self.failure("list", "", "the answer is not that of an S3 service: check s3-endpoint")
+                self.failure("list", "", "the response is not from an S3 service: check s3-endpoint")
             })?;
             entries.extend(page.contents.into_iter().filter_map(|object| {
                 let key = object.key.strip_prefix(&self.prefix)?.to_owned();
@@ -139,7 +139,8 @@ impl Bucket {
     ) -> Result<Response<Body>> {
         let mut request = Request::builder().method(A::METHOD.to_str()).uri(action.sign(SIGNATURE).as_str());
         if let Some(size) = size {
-            // A service that refuses the upload can say why before the body is sent.
+            // With `Expect: 100-continue`, the service can reject the upload with a reason before the body is
+            // sent.
             request = request.header("content-length", size).header("expect", "100-continue");
         }
         let request = request.body(body).map_err(|why| self.failure(verb, key, why))?;
@@ -218,7 +219,7 @@ fn roots(file: Option<&Path>) -> Result<Vec<Certificate<'static>>> {
     Ok(found.iter().map(|der| Certificate::from_der(der).to_owned()).collect())
 }
 
-/// Whether a host is reached without the proxy, as Go reads `NO_PROXY`.
+/// Whether a host bypasses the proxy, by Go's rules for `NO_PROXY`.
 fn is_exempt(host: &str, no_proxy: &[String]) -> bool {
     let host = host.trim_matches(['[', ']']);
     let address = host.parse::<IpAddr>().ok();

@@ -1,12 +1,13 @@
-//! Encryption at rest across time. A past state may need keys that have been retired since; the backups made around that
-//! time have them.
+//! Encryption keys for past states. A past state may need keys that have since been retired; the backups from
+//! around that time contain them.
 
 use jiff::Timestamp;
 use serde_json::Value;
 
 use super::folder::Backup;
 
-/// The last backup before a time and the first one after it. A master makes one whenever its keys change.
+/// The last backup before `time` and the first one after it. A master makes a backup whenever its keys
+/// change.
 pub(crate) fn around<'a>(backups: &'a [Backup<'a>], time: Timestamp) -> &'a [Backup<'a>] {
     let after = backups.partition_point(|backup| backup.made <= time);
     &backups[after.saturating_sub(1)..backups.len().min(after + 1)]

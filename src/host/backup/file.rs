@@ -1,7 +1,7 @@
 //! The backup file: a whole cluster in one tar archive, readable by its owner only.
 //!
-//! It holds `backup.json`, then the certificate authorities and the encryption configuration below `pki/`, then `store.db`,
-//! which is what `etcdctl snapshot save` writes. A damaged file is refused before anything is changed.
+//! It holds `backup.json`, then the CAs and the EncryptionConfiguration below `pki/`, then `store.db` in the
+//! format of `etcdctl snapshot save`. A damaged file is rejected before anything is changed.
 
 use std::{
     collections::BTreeMap,
@@ -18,16 +18,16 @@ use tokio::runtime::Handle;
 
 use crate::{
     Error, Result,
-    cluster::{api::endpoint, ca_transfer, store_members::Group},
+    cluster::{api::endpoint, ca_transfer, store_members::StoreClient},
     config::{components::is_unbalanced, former::sum, settings::Settings, setup::Setup},
     machine::files::create_private,
 };
 
-/// The form of these files; a newer one is refused by its number.
+/// The format version. Files with a higher version are rejected.
 const FORMAT: u32 = 1;
 const CONTENTS: &str = "backup.json";
 const STORE: &str = "store.db";
-/// `backup.json` and an authority are text of a few thousand bytes.
+/// The size limit for `backup.json` and the CA files, which have a few kilobytes each.
 const MOST_TEXT: u64 = 1 << 20;
 
 /// The contents of `backup.json`.
@@ -39,13 +39,13 @@ pub(crate) struct Contents {
     pub(crate) endpoint: String,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) virtual_address: Option<IpAddr>,
-    /// The masters, if workers balance over them by themselves.
+    /// The masters' addresses, if the cluster has no endpoint.
     #[serde(default)]
     pub(crate) masters: Vec<IpAddr>,
-    /// The cluster-wide settings; the default in files that were written before there were any.
+    /// The cluster-wide settings. Backups of earlier releases lack them and get the defaults.
     #[serde(default)]
     pub(crate) settings: Settings,
-    /// The authorities' files, each with the SHA-256 of its text.
+    /// The paths of the CA files, each with the SHA-256 of its contents.
     pub(crate) pki: BTreeMap<String, String>,
 }
 
@@ -84,8 +84,8 @@ pub(crate) fn encryption(authorities: &Authorities) -> Option<&str> {
     authorities.iter().find(|(name, _)| name == admin::ENCRYPTION).map(|(_, text)| text.as_str())
 }
 
-/// Saves the cluster of this master to `part`, and renames that to `file` once it is complete. `has_space` is asked before
-/// each chunk. Returns the size.
+/// Writes a backup to `part`, and renames it to `file` when it is complete. `has_space` is called before each
+/// chunk. Returns the size.
 pub(crate) fn save(
     setup: &Setup,
     part: &Path,
@@ -112,11 +112,16 @@ fn write(setup: &Setup, part: &Path, has_space: impl Fn() -> Result<()>, handle:
     add(CONTENTS, &serde_json::to_vec_pretty(&contents).expect("Contents is plain data"))?;
     authorities.iter().try_for_each(|(file, text)| add(&format!("pki/{file}"), text.as_bytes()))?;
     let mut parts = handle.block_on(async {
-        Group::reach(&pki, &[&[setup.host.address], &masters(setup)[..]].concat()).await?.snapshot().await
+        StoreClient::reach(&pki, &[&[setup.host.address], &masters(setup)[..]].concat())
+            .await?
+            .snapshot()
+            .await
     })?;
     let mut header = header();
     let mut entry = tar.append_writer(&mut header, STORE).map_err(failed())?;
-    while let Some(part) = handle.block_on(parts.message()).map_err(Error::api("save the store's keys"))? {
+    while let Some(part) =
+        handle.block_on(parts.message()).map_err(Error::api("take a snapshot of the store"))?
+    {
         has_space()?;
         entry.write_all(&part.blob).map_err(failed())?;
     }
@@ -131,7 +136,7 @@ fn header() -> Header {
     header
 }
 
-/// Reads `backup.json` and the authorities, and copies the store's snapshot to `store` if that is given.
+/// Reads `backup.json` and the CA files, and copies the store's snapshot to `store` if given.
 pub(crate) fn unpack(file: &Path, store: Option<&Path>) -> Result<(Contents, Authorities)> {
     let damaged = |why: String| Error::Refused(format!("{} is no whole backup: {why}", file.display()));
     let broken = |error: io::Error| damaged(format!("{error}. Use another copy"));
@@ -144,14 +149,14 @@ pub(crate) fn unpack(file: &Path, store: Option<&Path>) -> Result<(Contents, Aut
         if path == STORE {
             let contents = contents.ok_or_else(|| damaged(format!("it has no {CONTENTS}")))?;
             if authorities.len() != contents.pki.len() {
-                return Err(damaged("authorities are missing. Use another copy".into()));
+                return Err(damaged("CA files are missing. Use another copy".into()));
             }
             let Some(store) = store else { return Ok((contents, authorities)) };
             let mut target = create_private(store)?;
             let size = entry.size();
             return match io::copy(&mut entry, &mut target) {
                 Ok(copied) if copied == size => Ok((contents, authorities)),
-                Ok(_) => Err(damaged("it ends early. Use another copy".into())),
+                Ok(_) => Err(damaged("it is truncated. Use another copy".into())),
                 Err(error) if error.kind() == io::ErrorKind::StorageFull => {
                     Err(Error::file("write", store)(error))
                 }
@@ -169,7 +174,7 @@ pub(crate) fn unpack(file: &Path, store: Option<&Path>) -> Result<(Contents, Aut
             _ => return Err(damaged(format!("{path} is not what was saved. Use another copy"))),
         }
     }
-    Err(damaged("it ends early. Use another copy".into()))
+    Err(damaged("it is truncated. Use another copy".into()))
 }
 
 fn parse(text: &str) -> std::result::Result<Contents, String> {

@@ -62,7 +62,7 @@ pub(crate) fn id(identity: &str) -> String {
     identity.chars().take(ID).collect()
 }
 
-/// Whether a name can be that of a cluster's folder.
+/// Whether a folder name is a valid cluster ID.
 pub(super) fn is_id(name: &str) -> bool {
     name.len() == ID && name.bytes().all(|byte| byte.is_ascii_hexdigit())
 }
@@ -79,13 +79,13 @@ pub(crate) fn backups(entries: &[Entry]) -> Vec<Backup<'_>> {
     found
 }
 
-/// A private temporary directory beside a path.
+/// Creates a private temporary directory next to a path.
 pub(crate) fn scratch(beside: &Path) -> Result<TempDir> {
     let parent = beside.parent().unwrap_or(Path::new("/"));
-    fs::create_dir_all(parent).map_err(Error::file("make", parent))?;
+    fs::create_dir_all(parent).map_err(Error::file("create", parent))?;
     let private = fs::Permissions::from_mode(0o700);
     let made = tempfile::Builder::new().prefix("scratch-").permissions(private).tempdir_in(parent);
-    made.map_err(Error::file("make a directory in", parent))
+    made.map_err(Error::file("create a directory in", parent))
 }
 
 impl Entry {
@@ -96,7 +96,7 @@ impl Entry {
         Some(Backup { entry: self, made, host })
     }
 
-    /// The member's folder that it is in, if it is a file of the archive.
+    /// The folder of the store member that this file belongs to, if it is an archive file.
     pub(super) fn member(&self) -> Option<&str> {
         let parts: Vec<&str> = self.key.split('/').collect();
         let is_plain = parts.iter().all(|part| !matches!(*part, "" | "." | ".."));
@@ -110,7 +110,7 @@ impl Folder {
         Self { id: id.into(), path: dir.join(id) }
     }
 
-    /// The folder of the cluster with these keys.
+    /// The folder of the cluster that `pki` belongs to.
     pub(crate) fn of(dir: &Path, pki: &Path) -> Result<Self> {
         let missing = || Error::file("read", pki.join(former::KEY))(ErrorKind::NotFound.into());
         Ok(Self::new(dir, &id(&former::identity(pki).ok_or_else(missing)?)))
@@ -120,18 +120,18 @@ impl Folder {
         self.path.join(ARCHIVE)
     }
 
-    /// Makes the folder if it is missing, and waits until no other process of this host writes backups to it.
+    /// Creates the folder if needed, and takes the lock that serializes this host's backups.
     pub(super) fn lock(&self, host: &str) -> Result<File> {
         let (backups, lock) = (self.path.join(BACKUPS), self.path.join(format!("{host}.lock")));
         DirBuilder::new()
             .recursive(true)
             .mode(0o700)
             .create(&backups)
-            .map_err(Error::file("make", backups))?;
+            .map_err(Error::file("create", backups))?;
         File::create(&lock).and_then(|file| file.lock().map(|()| file)).map_err(Error::file("lock", lock))
     }
 
-    /// All its files.
+    /// Lists all backups and archive files.
     pub(crate) fn entries(&self) -> Result<Vec<Entry>> {
         let mut found = Vec::new();
         for part in [BACKUPS, ARCHIVE] {
@@ -143,7 +143,7 @@ impl Folder {
     fn walk(&self, key: &str, found: &mut Vec<Entry>) -> io::Result<()> {
         let path = self.path.join(key);
         let metadata = match fs::metadata(&path) {
-            // The store renames and removes files meanwhile.
+            // The store renames and removes files concurrently.
             Err(error) if error.kind() == ErrorKind::NotFound => return Ok(()),
             metadata => metadata?,
         };
@@ -168,12 +168,12 @@ impl Folder {
 }
 
 impl Disk {
-    /// The free space that backups and the archive leave to everything else.
+    /// The free space that backups and the archive must not use.
     pub(crate) fn reserve(self) -> u64 {
         (self.total / 10).min(2 << 30)
     }
 
-    /// Half of a share of the file system: backups get one half, the archive the other.
+    /// Half of `percent` of the file system, in bytes: backups get one half, the archive the other.
     pub(crate) fn half_of(self, percent: u8) -> u64 {
         self.total / 200 * u64::from(percent)
     }

@@ -19,7 +19,7 @@ use crate::{
 /// How much later than planned a backup or the archive may be.
 const GRACE: Duration = Duration::from_secs(300);
 
-/// The outcome of the last attempts. It is kept in memory, so a full disk can be reported.
+/// The outcome of the last attempts. It is stored in `/run`, so that a full disk can still be reported.
 #[derive(Debug, Default, Deserialize, Serialize)]
 #[serde(default)]
 pub(super) struct Attempts {
@@ -39,17 +39,17 @@ pub(super) struct Failure {
 /// The state of a master's backups.
 #[derive(Debug, Default)]
 pub(crate) struct Health {
-    /// Whole lines, for a cluster with or without problems.
+    /// The summary lines, which are printed even if there are no problems.
     pub(crate) summary: String,
     /// The problems, each with its description, start time and remedy.
     pub(crate) problems: Vec<(String, Option<Timestamp>, &'static str)>,
 }
 
 impl Failure {
-    /// The series after another attempt.
+    /// The failure state after another attempt; `None` if it succeeded.
     pub(super) fn after<T>(earlier: Option<Self>, attempt: &Result<T>) -> Option<Self> {
         let since = earlier.map_or_else(Timestamp::now, |failure| failure.since);
-        attempt.as_ref().err().map(|error| Self { since, why: error.whole() })
+        attempt.as_ref().err().map(|error| Self { since, why: error.with_cause() })
     }
 }
 
@@ -85,7 +85,7 @@ pub(crate) fn examine(setup: &Setup) -> Health {
             }
         }
         Err(error) => Health {
-            problems: vec![(error.whole(), None, "check backup.dir in /etc/trireme/config.yaml")],
+            problems: vec![(error.with_cause(), None, "check backup.dir in /etc/trireme/config.yaml")],
             ..Health::default()
         },
     }
@@ -101,7 +101,7 @@ fn judge(entries: &[Entry], attempts: Attempts, policy: &Policy, has_bucket: boo
         facts.push("none are scheduled (backup.interval in /etc/trireme/config.yaml turns them on)".into());
         return Health { summary: facts.join(", "), problems };
     };
-    let retry = "remove the cause; the master tries again by itself, and trireme backup does so at once";
+    let retry = "fix the cause; the master retries automatically, and trireme backup retries immediately";
     if let Some(Failure { since, why }) = attempts.backup {
         problems.push((format!("scheduled backups fail: {why}"), Some(since), retry));
     } else if newest.is_some_and(|made| made < before(now, interval.saturating_add(GRACE))) {
@@ -111,7 +111,7 @@ fn judge(entries: &[Entry], attempts: Attempts, policy: &Policy, has_bucket: boo
             "see journalctl -u trireme, or run trireme backup",
         ));
     }
-    // A new master has its first base before its first backup.
+    // On a new master, the archive's first base snapshot is written before the first backup.
     let archived = entries.iter().filter(|entry| entry.member().is_some() && entry.size > 0);
     let archived = archived.map(|entry| entry.modified).max();
     if policy.archive.is_some() && archived.or(newest).is_some_and(|time| time < before(now, GRACE)) {

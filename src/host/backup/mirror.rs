@@ -1,7 +1,8 @@
-//! Copies a cluster's folder to its bucket, and a moment's files back.
+//! Uploads a cluster's folder to its bucket, and downloads the files for a point in time.
 //!
-//! An object cannot be appended to, so the archive's growing file is stored as numbered blocks, of which only the last
-//! is uploaded again. The bucket has its own retention: a file that is lost on a host stays there.
+//! S3 objects cannot be appended to, so the archive's growing file is stored as numbered blocks, and only the
+//! last block is uploaded again. The bucket has its own retention: a file that is lost on a host stays in the
+//! bucket.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -28,7 +29,7 @@ const BLOCK: u64 = 256 << 10;
 /// The steps that bring a bucket up to date, in their order.
 #[derive(Debug, Default)]
 struct Plan {
-    /// Objects beyond the retention. They go first, which frees space in a full bucket.
+    /// Objects past their retention. They are deleted first, to free space in a full bucket.
     expired: Vec<String>,
     uploads: Vec<Entry>,
     /// Blocks of files that are complete now.
@@ -39,13 +40,13 @@ struct Plan {
 pub(super) fn upload(folder: &Folder, bucket: &Bucket, host: &str, policy: &Policy) -> Result<()> {
     let remote = bucket.list()?;
     let plan = plan(&objects(&folder.entries()?), &remote, host, policy, Timestamp::now());
-    // Credentials that may not delete must not stop uploads.
+    // A delete error is returned last, so that credentials without delete permission do not block uploads.
     let expired = plan.expired.iter().try_for_each(|key| bucket.delete(key));
     for object in &plan.uploads {
         let (key, block) = split_block(&object.key).unwrap_or((&object.key, 0));
         let path = folder.path.join(key);
         let mut file = match File::open(&path) {
-            // The store has renamed or removed it. The next upload sees the result.
+            // The store has renamed or removed the file. The next upload picks up the result.
             Err(error) if error.kind() == ErrorKind::NotFound => continue,
             opened => opened.map_err(Error::file("read", &path))?,
         };
@@ -75,7 +76,7 @@ fn objects(files: &[Entry]) -> Vec<Entry> {
     objects
 }
 
-/// The file and the number of a block.
+/// Splits a block's key into its file and block number.
 fn split_block(key: &str) -> Option<(&str, u64)> {
     let (file, number) = key.rsplit_once('.')?;
     Some((file, number.parse().ok()?)).filter(|_| Files::is_growing(Path::new(file)))
@@ -108,7 +109,7 @@ fn plan(local: &[Entry], remote: &[Entry], host: &str, policy: &Policy, now: Tim
     }
 }
 
-/// Downloads the archive's files that hold a moment into a folder; `None` is the newest moment.
+/// Downloads the archive files needed for `time` into a folder; `None` means the latest time.
 pub(super) fn download(bucket: &Bucket, remote: &[Entry], time: Option<Timestamp>, to: &Path) -> Result<()> {
     for (key, objects) in needed(remote, time) {
         fetch(bucket, &objects, &to.join(key))?;
@@ -119,12 +120,12 @@ pub(super) fn download(bucket: &Bucket, remote: &[Entry], time: Option<Timestamp
 /// Writes objects into one private file, one after the other.
 pub(super) fn fetch(bucket: &Bucket, objects: &[&str], path: &Path) -> Result<()> {
     let parent = path.parent().unwrap_or(path);
-    fs::create_dir_all(parent).map_err(Error::file("make", parent))?;
+    fs::create_dir_all(parent).map_err(Error::file("create", parent))?;
     let mut file = create_private(path)?;
     objects.iter().try_for_each(|key| bucket.get(key, &mut file))
 }
 
-/// The files that hold a moment, each with its objects.
+/// The archive files needed for `time`, each with its objects.
 fn needed(remote: &[Entry], time: Option<Timestamp>) -> BTreeMap<&str, Vec<&str>> {
     let mut needed = BTreeMap::new();
     for objects in by_member(remote).into_values() {
@@ -132,7 +133,8 @@ fn needed(remote: &[Entry], time: Option<Timestamp>) -> BTreeMap<&str, Vec<&str>
         for key in objects.iter().map(|object| object.key.as_str()).collect::<BTreeSet<_>>() {
             files.entry(split_block(key).map_or(key, |(file, _)| file)).or_default().push(key);
         }
-        // Only the last file can be growing: blocks of others are left from an upload that was interrupted.
+        // Only the last file can still be growing. Blocks of other files are left over from an interrupted
+        // upload.
         let last = files.keys().next_back().copied();
         files.retain(|file, _| !Files::is_growing(Path::new(file)) || Some(*file) == last);
         let all = Files::new(files.keys().map(PathBuf::from));
@@ -160,7 +162,8 @@ mod tests {
         Timestamp::from_second(second).unwrap()
     }
 
-    /// Entries by short names: a number is the backup of that second, all else is in one member's folder.
+    /// Builds entries from short names: a number is the backup of that second; any other name is in one
+    /// member's folder.
     fn entries(names: &[(&str, u64)]) -> Vec<Entry> {
         let key = |name: &str| match name.parse() {
             Ok(second) => backup_key(at(second), "m1"),

@@ -1,4 +1,4 @@
-//! The section `backup` of a host's options, and the policy that follows from it.
+//! The `backup` section of a host's options, and the policy derived from it.
 
 use std::{
     num::NonZeroUsize,
@@ -19,25 +19,27 @@ const HEADING: &str = "Backups of a master (keys below `backup:` in /etc/trireme
 #[derive(clap::Args, Clone, Debug, Default, Deserialize, Serialize)]
 #[serde(default, deny_unknown_fields, rename_all = "kebab-case")]
 pub struct BackupOptions {
-    /// Time between two backups; 0 turns off backups and the archive [default: 12h].
+    /// Interval between backups; 0 turns off backups and the archive [default: 12h].
     #[arg(long = "backup-interval", help_heading = HEADING, value_name = "DURATION")]
     pub interval: Option<Period>,
     /// Number of backups that each master keeps [default: 14].
     #[arg(long = "backup-keep", help_heading = HEADING, value_name = "COUNT")]
     pub keep: Option<NonZeroUsize>,
-    /// How far back every second can be restored; 0 turns off the archive [default: 48h].
+    /// Retention of the continuous archive, which allows restoring to any point in time; 0 turns it off
+    /// [default: 48h].
     #[arg(long = "backup-archive-retention", help_heading = HEADING, value_name = "DURATION")]
     pub archive_retention: Option<Period>,
     /// Directory for backups and the archive [default: /var/backups/trireme].
     #[arg(long = "backup-dir", help_heading = HEADING, value_name = "DIR")]
     pub dir: Option<PathBuf>,
-    /// Share of that directory's file system above which the oldest files are removed early [default: 10].
+    /// Maximum share of the backup directory's file system to use; above it, the oldest files are deleted
+    /// early [default: 10].
     #[arg(long = "backup-max-disk-percent", help_heading = HEADING, value_name = "PERCENT")]
     pub max_disk_percent: Option<u8>,
     /// S3 bucket to which backups and the archive are copied.
     #[arg(long = "backup-s3-bucket", help_heading = HEADING, value_name = "NAME[/PREFIX]")]
     pub s3_bucket: Option<String>,
-    /// URL of the S3 service [default: that of AWS for the region].
+    /// URL of the S3 service [default: the AWS endpoint of the region].
     #[arg(long = "backup-s3-endpoint", help_heading = HEADING, value_name = "URL")]
     pub s3_endpoint: Option<String>,
     /// Region of the bucket [default: us-east-1].
@@ -47,10 +49,10 @@ pub struct BackupOptions {
     /// /root/.aws/credentials].
     #[arg(long = "backup-s3-credentials-file", help_heading = HEADING, value_name = "FILE")]
     pub s3_credentials_file: Option<PathBuf>,
-    /// CA certificates of the S3 service [default: those of the system].
+    /// CA certificates to verify the S3 service [default: the system's CAs].
     #[arg(long = "backup-s3-ca-file", help_heading = HEADING, value_name = "FILE")]
     pub s3_ca_file: Option<PathBuf>,
-    /// Time between two uploads: the most that the loss of all masters can cost [default: 1m].
+    /// Interval between uploads, which limits the data lost if all masters are lost [default: 1m].
     #[arg(long = "backup-s3-interval", help_heading = HEADING, value_name = "DURATION")]
     pub s3_interval: Option<Period>,
 }
@@ -61,7 +63,7 @@ pub(crate) struct Policy {
     /// The time between two backups; `None` if none are scheduled.
     pub(crate) interval: Option<Duration>,
     pub(crate) keep: usize,
-    /// How far back the archive reaches; `None` if there is none.
+    /// The archive's retention; `None` if the archive is off.
     pub(crate) archive: Option<Duration>,
     /// The share of the file system for backups and the archive together.
     pub(crate) disk_percent: u8,
@@ -101,14 +103,14 @@ impl BackupOptions {
         Policy {
             interval,
             keep: self.keep.map_or(14, NonZeroUsize::get),
-            // A restore takes the keys from a backup, so an archive alone is of no use.
+            // A restore takes the CAs from a backup, so the archive is useless without backups.
             archive: interval.and(Some(archive)).filter(|archive| !archive.is_zero()),
             disk_percent: self.max_disk_percent.unwrap_or(10).clamp(1, 100),
             pause: given(&self.s3_interval).unwrap_or(MINUTE).max(Duration::from_secs(1)),
         }
     }
 
-    /// The flags with which the store of the cluster with these keys writes its archive.
+    /// The store's `--archive-*` flags for the cluster that `pki` belongs to.
     pub(crate) fn store_flags(&self, settings: &Settings, pki: &Path) -> Vec<String> {
         let policy = self.policy(settings);
         let (Some(retention), Ok(folder)) = (policy.archive, Folder::of(self.dir(), pki)) else {

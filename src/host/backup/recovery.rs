@@ -1,7 +1,7 @@
-//! What a restore starts from: a backup file, or a moment of the archive on this host or in the bucket.
+//! The source of a restore: a backup file, or a point in time in the archive on this host or in the bucket.
 //!
-//! A moment takes its certificate authorities, endpoint and settings from the newest backup, because those are what the
-//! other hosts have now.
+//! A point-in-time restore takes the CAs, endpoint and settings from the newest backup, because the other
+//! hosts currently use those.
 
 use std::{
     collections::BTreeSet,
@@ -25,15 +25,15 @@ use crate::{
     config::{former, options::Options},
 };
 
-/// A saved cluster, checked and on this host.
+/// A saved cluster that is verified and available locally.
 pub(crate) struct Recovery {
     pub(crate) contents: Contents,
     pub(crate) authorities: Authorities,
     /// The time of the saved state.
     pub(crate) time: Timestamp,
-    /// The arguments of `trireme store` that make a data directory of it.
+    /// The arguments of `trireme store` that create a data directory from the saved state.
     pub(crate) tool: Vec<String>,
-    /// Holds what was unpacked and downloaded.
+    /// Holds the unpacked and downloaded files.
     _scratch: TempDir,
 }
 
@@ -46,7 +46,7 @@ struct Copies {
 }
 
 impl Recovery {
-    /// From a file, or from `s3://BUCKET/KEY`.
+    /// Loads a backup from a file, or from `s3://BUCKET/KEY`.
     pub(crate) fn of_file(file: &Path, options: &Options, scratch: TempDir) -> Result<Self> {
         let (store, copy) = (scratch.path().join("store.db"), scratch.path().join("backup.tar"));
         let object = file.to_str().and_then(|name| name.strip_prefix("s3://")?.split_once('/'));
@@ -58,7 +58,8 @@ impl Recovery {
         Ok(Self { time: contents.made, contents, authorities, tool, _scratch: scratch })
     }
 
-    /// From a moment of a cluster's archive; `None` is the newest one. The bucket is asked unless this host has the moment.
+    /// Loads a point in time from a cluster's archive; `None` means the latest. The bucket is used unless the
+    /// local archive covers that time.
     pub(crate) fn of_moment(
         time: Option<Timestamp>,
         cluster: Option<&str>,
@@ -121,8 +122,8 @@ fn places(dir: &Path, bucket: Option<&Bucket>) -> String {
 
 fn nothing_in(places: &str) -> Error {
     Error::Refused(format!(
-        "there is no backup in {places}: name the place with --backup-dir or --backup-s3-bucket, and the cluster with \
-         --cluster; or restore a file of trireme backup"
+        "there is no backup in {places}: give the location with --backup-dir or --backup-s3-bucket, and the cluster \
+         with --cluster; or restore a file written by trireme backup"
     ))
 }
 
@@ -131,12 +132,12 @@ impl Copies {
         [&self.remote[..], &self.local].concat()
     }
 
-    /// The bucket, for a key that is only there.
+    /// The bucket, if `key` has no local copy.
     fn bucket_of(&self, key: &str) -> Option<&Bucket> {
         self.bucket.as_ref().filter(|_| self.local.iter().all(|entry| entry.key != key))
     }
 
-    /// The newest backup's contents and keys, with the encryption keys of a moment.
+    /// The newest backup's contents and CAs, plus the encryption keys that were in use at `time`.
     fn keys(&self, time: Timestamp, scratch: &Path) -> Result<(Contents, Authorities)> {
         let open = |key: &str| {
             let path: PathBuf = match self.bucket_of(key) {
@@ -167,7 +168,7 @@ impl Copies {
         Ok((contents, authorities))
     }
 
-    /// Why a moment cannot be restored, and the backup that comes closest.
+    /// The error for a time that cannot be restored. It suggests the closest backup.
     fn unreachable(&self, error: &BackupError, time: Option<Timestamp>) -> Error {
         let all = self.all();
         let backups = backups(&all);

@@ -1,4 +1,4 @@
-//! Which backups and which files of the archive are no longer kept. Pure.
+//! Retention: pure functions that select the backups and archive files to delete.
 
 use std::{collections::BTreeMap, path::PathBuf};
 
@@ -7,8 +7,9 @@ use raft::backup::history::Files;
 
 use super::folder::{Backup, Entry, backups};
 
-/// The keys of a host's backups beyond the newest `keep` or beyond `bytes`; its newest always stays. Once it has `keep`,
-/// backups of other hosts go if they are older than all of those: such a host has left the cluster.
+/// The keys of a host's backups that exceed the count `keep` or the size `bytes`. Its newest backup is always
+/// kept. Once the host has `keep` backups, older backups of other hosts are included too, because those hosts
+/// have left the cluster.
 pub(super) fn surplus_backups<'a>(entries: &'a [Entry], host: &str, keep: usize, bytes: u64) -> Vec<&'a str> {
     let (own, others): (Vec<Backup<'_>>, Vec<Backup<'_>>) =
         backups(entries).into_iter().rev().partition(|backup| backup.host == host);
@@ -31,8 +32,8 @@ pub(super) fn by_member(entries: &[Entry]) -> BTreeMap<&str, Vec<&Entry>> {
     members
 }
 
-/// The folders that no member has written since a time: those of removed masters, and of the cluster before a restore.
-/// The folder that was written last always stays.
+/// The member folders not written to after `since`: those of removed masters, and those from before a
+/// restore. The most recently written folder is always kept.
 pub(super) fn abandoned_members(entries: &[Entry], since: Timestamp) -> Vec<&str> {
     let last = entries.iter().filter(|entry| entry.member().is_some()).map(|entry| entry.modified).max();
     let since = last.map_or(since, |last| last.min(since));
@@ -43,7 +44,7 @@ pub(super) fn abandoned_members(entries: &[Entry], since: Timestamp) -> Vec<&str
         .collect()
 }
 
-/// The keys of the archive that are needed only for moments before a time.
+/// The keys of the archive that are needed only for times before `since`.
 pub(super) fn outdated_archive(entries: &[Entry], since: Timestamp) -> Vec<String> {
     let abandoned = abandoned_members(entries, since);
     let outdated = |(member, files): (&str, Vec<&Entry>)| -> Vec<String> {

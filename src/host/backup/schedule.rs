@@ -1,5 +1,6 @@
-//! A master's schedule. The agent only watches the clock; each round of work is a process of its own (`trireme backup
-//! --scheduled`), so a slow disk or bucket neither delays the control plane's stop nor adds to its memory.
+//! A master's backup schedule. The agent only checks when work is due. Each round runs in a separate process
+//! (`trireme backup --scheduled`), so a slow disk or bucket neither delays the control plane's shutdown nor
+//! adds to its memory.
 
 use std::{fs, process::Stdio, time::Duration};
 
@@ -24,10 +25,10 @@ use crate::{
 
 /// How often the agent checks whether a backup is due.
 const TICK: Duration = Duration::from_secs(10);
-/// The longest that a round may take.
+/// The timeout of a round.
 const LIMIT: Duration = Duration::from_secs(3600);
 
-/// A master with its options.
+/// A master's backup configuration.
 pub(crate) struct Schedule {
     setup: Setup,
     options: Options,
@@ -35,7 +36,7 @@ pub(crate) struct Schedule {
     folder: Folder,
 }
 
-/// The agent's loop. It never ends on a master.
+/// The agent's backup loop. It returns immediately on a worker, and never on a master.
 pub(crate) async fn keep() {
     if !Setup::read().is_ok_and(|setup| setup.host.role == Role::Master) {
         return;
@@ -56,7 +57,7 @@ pub(crate) async fn keep() {
 }
 
 async fn round() -> std::result::Result<(), String> {
-    // This is the running program even after its package was upgraded.
+    // `/proc/self/exe` is the running binary even after a package upgrade.
     let mut command = Command::new("/proc/self/exe");
     command.arg0("trireme").args(["backup", "--scheduled"]).stdin(Stdio::null()).kill_on_drop(true);
     let ended =
@@ -71,14 +72,14 @@ async fn round() -> std::result::Result<(), String> {
 }
 
 impl Schedule {
-    /// That of this master.
+    /// Loads this master's schedule.
     pub(crate) fn read() -> Result<Self> {
         let (setup, options) = (Setup::read()?, Options::current());
         let folder = Folder::of(options.backup.dir(), &setup.host.places.config.join("pki"))?;
         Ok(Self { policy: options.backup.policy(&setup.cluster.settings), setup, options, folder })
     }
 
-    /// The pause after the round that is needed now; `None` if none is needed.
+    /// If a round is due now, the delay after it; otherwise `None`.
     fn pause_after_round(&self) -> Option<Duration> {
         self.policy.interval?;
         let repeats =
@@ -86,7 +87,7 @@ impl Schedule {
         if repeats { Some(self.policy.pause) } else { self.is_due().then_some(TICK) }
     }
 
-    /// Whether this master's newest backup is too old, or lacks the present keys, masters or settings.
+    /// Whether this master's newest backup is too old, or lacks the current keys, masters or settings.
     fn is_due(&self) -> bool {
         let is_current = || {
             let (entries, now) = (self.folder.entries().ok()?, Timestamp::now());
@@ -101,7 +102,8 @@ impl Schedule {
         is_current() != Some(true)
     }
 
-    /// Makes a backup, unless `if_due` and none is due; applies the retention; uploads. Returns where the backup is.
+    /// Makes a backup (with `if_due`, only if one is due), applies the retention, and uploads. Returns the
+    /// backup's locations.
     pub(crate) fn run(&self, if_due: bool, steps: &Steps, handle: &Handle) -> Result<Vec<String>> {
         let lock = self.folder.lock(&self.setup.host.name);
         let (saved, _lock) = match lock {
@@ -124,15 +126,15 @@ impl Schedule {
     /// Returns the new backup's key.
     fn save(&self, handle: &Handle) -> Result<String> {
         let host = &self.setup.host.name;
-        // Before as well: what has expired may take the space that is needed.
+        // Pruning also runs first, because expired files may occupy the space that the backup needs.
         self.prune()?;
         let (key, part) = (backup_key(Timestamp::now(), host), self.folder.path.join(format!("{host}.part")));
         let has_space = || {
             let disk = self.folder.disk();
             (disk.free >= disk.reserve()).then_some(()).ok_or_else(|| {
                 Error::Refused(format!(
-                    "the file system of {} has less than {} MB free, which backups leave to others: free space there, \
-                     or choose another backup.dir",
+                    "the file system of {} has less than {} MB free, the minimum for backups: free space \
+                     there, or choose another backup.dir",
                     self.folder.path.display(),
                     disk.reserve() >> 20
                 ))
@@ -146,19 +148,19 @@ impl Schedule {
         let (entries, policy) = (self.folder.entries()?, &self.policy);
         let bytes = self.folder.disk().half_of(policy.disk_percent);
         let mut keys = surplus_backups(&entries, &self.setup.host.name, policy.keep, bytes);
-        // The store applies the retention to the folder that it writes.
+        // The store applies the retention to its own folder; only abandoned folders are deleted here.
         let since = policy.archive.map(|retention| before(Timestamp::now(), retention));
         keys.extend(since.map(|since| abandoned_members(&entries, since)).unwrap_or_default());
         for path in keys.into_iter().map(|key| self.folder.path.join(key)) {
             files::remove(&path)?;
-            // A store's folder goes with that of its last member.
+            // The parent folder is removed with its last member folder.
             let _ =
                 path.parent().filter(|parent| parent.starts_with(self.folder.archive())).map(fs::remove_dir);
         }
         Ok(())
     }
 
-    /// Returns the cluster's folder in the bucket, if there is a bucket.
+    /// Uploads to the bucket, if one is configured. Returns the cluster's folder in it.
     fn upload(&self, steps: &Steps) -> Result<Option<Bucket>> {
         let Some(bucket) = Bucket::configured(&self.options)? else { return Ok(None) };
         let bucket = bucket.folder(&self.folder.id);

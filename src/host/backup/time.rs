@@ -1,4 +1,4 @@
-//! Times and durations as operators write and read them.
+//! Parsing and formatting of times and durations on the command line.
 
 use std::{str::FromStr, time::Duration};
 
@@ -35,7 +35,7 @@ impl From<Period> for String {
     }
 }
 
-/// For clap: a time that has passed.
+/// A clap value parser for a time in the past.
 pub(crate) fn past(text: &str) -> Result<Timestamp, String> {
     parse(text, Timestamp::now(), &TimeZone::system())
 }
@@ -53,12 +53,12 @@ fn parse(text: &str, now: Timestamp, zone: &TimeZone) -> Result<Timestamp, Strin
     }
 }
 
-/// The time so long before another; 1970 at the earliest.
+/// `time` minus `duration`, but not before 1970.
 pub(crate) fn before(time: Timestamp, duration: Duration) -> Timestamp {
     time.checked_sub(duration).unwrap_or_default().max(Timestamp::UNIX_EPOCH)
 }
 
-/// How long ago a time was, in its largest sensible unit.
+/// The age of `time`, in a readable unit.
 pub(crate) fn age(time: Timestamp, now: Timestamp) -> String {
     match (now.as_second() - time.as_second()).max(0) {
         seconds @ ..120 => format!("{seconds} s"),

@@ -1,8 +1,8 @@
-//! Add-ons: the manifests in a folder of each master, and how masters with different files agree.
+//! Add-ons: the manifests in a folder on each master, and how conflicts between masters are resolved.
 //!
-//! Each master publishes a [`Record`] of the objects in its files. Of several versions of an object, the one in the
-//! file that was modified last wins. All masters decide from the same records, so they never undo each other's
-//! writes, and a master that is down keeps its claims.
+//! Each master publishes a [`Record`] of the objects in its files. If an object has several versions, the one
+//! in the most recently modified file wins. All masters decide from the same records, so they never undo each
+//! other's writes, and a master that is down keeps its claims.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -17,7 +17,7 @@ use serde_json::json;
 
 use crate::{
     Error, Result,
-    cluster::store_members::Group,
+    cluster::store_members::StoreClient,
     config::components::{Host, Master},
 };
 
@@ -27,7 +27,8 @@ pub(crate) mod manifest;
 pub(crate) const FOLDER: &str = "/etc/trireme/manifests";
 /// The field manager of server-side apply, the same on all masters.
 pub(crate) const MANAGER: &str = "trireme-addons";
-/// The type and label of the Secrets that hold records. A digest of a manifest would let its reader guess passwords.
+/// The type and label of the Secrets that hold records. They are Secrets because a manifest's digest allows
+/// guessing the passwords in it.
 const RECORD: &str = "trireme.local/addons";
 
 /// A master's version of an object.
@@ -38,7 +39,7 @@ pub(crate) struct Claim {
     pub(crate) digest: String,
 }
 
-/// Something in a file that is not applied.
+/// An error in a manifest file.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub(crate) struct Failure {
     pub(crate) file: String,
@@ -46,7 +47,7 @@ pub(crate) struct Failure {
     pub(crate) since: Timestamp,
 }
 
-/// What one master has in its folder.
+/// The objects and errors in one master's folder.
 #[derive(Clone, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
 pub(crate) struct Record {
     /// By [`manifest::Object::key`].
@@ -68,10 +69,12 @@ pub(crate) struct Overridden<'a> {
 pub(crate) struct Records(pub(crate) BTreeMap<String, Record>);
 
 impl Records {
-    /// Reads the records on the master `host`. Those of former masters do not count.
+    /// Reads the records, on the master `host`. Records of former masters are ignored.
     pub(crate) async fn read(client: &Client, host: &Host) -> Result<Self> {
-        // The host's own list of masters lags, and a new master's claims count at once.
-        let masters = Group::reach(&host.places.config.join("pki"), &[host.address]).await?.masters().await?;
+        // The store is queried because the local list of masters lags, and a new master's claims must count
+        // immediately.
+        let masters =
+            StoreClient::reach(&host.places.config.join("pki"), &[host.address]).await?.masters().await?;
         let secrets = secrets(client).list(&ListParams::default().labels(RECORD)).await;
         let secrets = secrets.map_err(Error::api("read the masters' records of add-ons"))?.items;
         let record = |master: &Master| {

@@ -1,4 +1,4 @@
-//! What `init`, `join` and `token` do through the API.
+//! API clients and helpers for the host commands.
 
 use std::{fs, path::Path, time::Duration};
 
@@ -13,25 +13,25 @@ use serde_json::Value;
 
 use crate::{Error, Result, steps::Say};
 
-/// Where a master's components say what keeps them from their work.
-pub(crate) const JOURNAL: &str = "journalctl -u trireme says more";
-/// How long the cluster may take to do what it is waited for.
+/// The hint that points to the logs of a master's components.
+pub(crate) const JOURNAL: &str = "journalctl -u trireme has details";
+/// The timeout of [`wait`].
 const LIMIT: Duration = Duration::from_secs(120);
 const PAUSE: Duration = Duration::from_millis(100);
 
-/// A client by a kubeconfig.
+/// Creates a client from a kubeconfig.
 pub(crate) async fn connect(kubeconfig: &Path) -> Result<Client> {
     let client = client::connect(kubeconfig, "trireme").await;
     client.map(|client| client.kube()).map_err(Error::api(format!("use {}", kubeconfig.display())))
 }
 
-/// Where a kubeconfig leads, and with which credentials.
+/// Loads the server and credentials of a kubeconfig.
 pub(crate) async fn config(kubeconfig: &Path) -> Result<Config> {
     let known = client::connect(kubeconfig, "trireme").await;
     known.map(|client| client.config().clone()).map_err(Error::api(format!("use {}", kubeconfig.display())))
 }
 
-/// Where the API is, by the administrator's kubeconfig on this master.
+/// The API endpoint in this master's `admin.conf`.
 pub(crate) fn endpoint(config: &Path) -> Result<String> {
     let file = config.join("admin.conf");
     let text = fs::read_to_string(&file).map_err(Error::file("read", &file))?;
@@ -41,15 +41,15 @@ pub(crate) fn endpoint(config: &Path) -> Result<String> {
     })
 }
 
-/// A client that has no credentials yet and believes any certificate: only for what everybody may know.
-pub(crate) fn stranger(url: &str) -> Result<Client> {
+/// A client without credentials that does not verify the server. Use it only for public information.
+pub(crate) fn insecure_client(url: &str) -> Result<Client> {
     let mut config = Config::new(url.parse().map_err(Error::api(format!("call {url}")))?);
     config.accept_invalid_certs = true;
     client_of(config)
 }
 
-/// A client of the same cluster without credentials: only for what everybody may know.
-pub(crate) fn nobody(mut config: Config) -> Result<Client> {
+/// An anonymous client for the same cluster. Use it only for public information.
+pub(crate) fn anonymous(mut config: Config) -> Result<Client> {
     config.auth_info = AuthInfo::default();
     client_of(config)
 }
@@ -58,14 +58,14 @@ pub(crate) fn client_of(config: Config) -> Result<Client> {
     client::Client::new(config, "trireme").map(|client| client.kube()).map_err(Error::api("set up a client"))
 }
 
-/// A client by a kubeconfig that asks one API server and no other.
+/// Creates a client from a kubeconfig, but for the API server at `url`.
 pub(crate) async fn directly(kubeconfig: &Path, url: &str) -> Result<Client> {
     let mut config = config(kubeconfig).await?;
     config.cluster_url = url.parse().map_err(Error::api(format!("call {url}")))?;
     client_of(config)
 }
 
-/// Waits until `look` finds what is waited for; until then it says why not.
+/// Polls `look` until it succeeds or times out. Its errors are shown as progress notes.
 pub(crate) async fn wait<T>(
     what: &str,
     hint: &str,
@@ -86,10 +86,10 @@ pub(crate) async fn wait<T>(
     }
 }
 
-/// Waits until an API server is ready. `hint`: what to do if it never is.
+/// Waits until an API server is ready. `hint` is the advice on a timeout.
 pub(crate) async fn ready(kubeconfig: &Path, url: &str, hint: &str, say: &mut Say) -> Result<()> {
     let client = directly(kubeconfig, url).await?;
-    wait(&format!("an answer of the API at {url}"), hint, say, async || is_serving(&client).await).await
+    wait(&format!("the API at {url} to become ready"), hint, say, async || is_serving(&client).await).await
 }
 
 /// Whether an API server is ready; if not, why.
@@ -99,13 +99,13 @@ pub(crate) async fn is_serving(client: &Client) -> std::result::Result<(), Strin
     answer.map(drop).map_err(|error| client::RequestError::from(error).to_string())
 }
 
-/// Makes the objects of a manifest, or brings those that are there to what it says.
+/// Creates the objects of a manifest, or merge-patches those that exist.
 pub(crate) async fn apply(client: &Client, manifest: &str) -> Result<()> {
     for document in manifest.split("\n---\n") {
         let value: Value =
-            serde_saphyr::from_str(document).map_err(Error::api("read a manifest of this program"))?;
+            serde_saphyr::from_str(document).map_err(Error::api("parse a built-in manifest"))?;
         let object: DynamicObject =
-            serde_json::from_value(value).map_err(Error::api("read a manifest of this program"))?;
+            serde_json::from_value(value).map_err(Error::api("parse a built-in manifest"))?;
         apply_one(client, &object).await?;
     }
     Ok(())
@@ -114,9 +114,8 @@ pub(crate) async fn apply(client: &Client, manifest: &str) -> Result<()> {
 async fn apply_one(client: &Client, object: &DynamicObject) -> Result<()> {
     let name = object.metadata.name.clone().unwrap_or_default();
     let types = object.types.clone().unwrap_or_default();
-    let kind =
-        GroupVersionKind::try_from(&types).map_err(Error::api(format!("understand the kind of {name}")))?;
-    let action = format!("make {} {name}", types.kind);
+    let kind = GroupVersionKind::try_from(&types).map_err(Error::api(format!("parse the kind of {name}")))?;
+    let action = format!("create {} {name}", types.kind);
     let (resource, capabilities) = pinned_kind(client, &kind).await.map_err(Error::api(action.clone()))?;
     let api: Api<DynamicObject> = match (capabilities.scope, &object.metadata.namespace) {
         (Scope::Namespaced, Some(namespace)) => Api::namespaced_with(client.clone(), namespace, &resource),

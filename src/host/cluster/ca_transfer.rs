@@ -1,6 +1,6 @@
-//! The cluster's authorities, and its key of encryption at rest, on their way to a further master.
+//! Transfer of the cluster's CAs and encryption-at-rest key to a joining master.
 //!
-//! Keeps true: what the cluster keeps of them is sealed with a key that only the line has that is typed there.
+//! The files are uploaded to a Secret, encrypted with a key that exists only in the join command.
 
 use std::{collections::BTreeMap, fs, os::unix::fs::PermissionsExt, path::Path};
 
@@ -19,7 +19,7 @@ use crate::{Error, Result};
 /// kubeadm's name for the Secret.
 const NAME: &str = "kubeadm-certs";
 
-/// What every master has of the cluster, below `pki/`.
+/// The files below `pki/` that all masters share.
 const FILES: [&str; 12] = [
     "ca.crt",
     "ca.key",
@@ -35,11 +35,11 @@ const FILES: [&str; 12] = [
     "sa.pub",
 ];
 
-/// Files that not every cluster has: the cross-signed CA exists after the first rotation only, the configuration of
-/// encryption at rest in clusters that began with it.
+/// Files that not every cluster has: the cross-signed CA exists only after a rotation, and the
+/// EncryptionConfiguration only in clusters created with one.
 const OPTIONAL: [&str; 2] = [admin::CROSS, admin::ENCRYPTION];
 
-/// Files that a master has.
+/// The shared files that this master has.
 pub(crate) fn files(pki: &Path) -> impl Iterator<Item = &'static str> {
     FILES.into_iter().filter(|file| !OPTIONAL.contains(file) || pki.join(file).exists())
 }
@@ -49,14 +49,14 @@ pub(crate) fn is_shared(file: &str) -> bool {
     FILES.contains(&file)
 }
 
-/// Writes such a file below `pki/`, for its owner alone where it holds a key.
+/// Writes a shared file below `pki/`, with mode 0600 if it contains a key.
 pub(crate) fn write(pki: &Path, file: &str, text: &str) -> Result<()> {
     let is_secret = file.ends_with(".key") || file == admin::ENCRYPTION;
     let mode = if is_secret { admin::Mode::Secret } else { admin::Mode::Public };
     Ok(admin::write(&pki.join(file), text, mode)?)
 }
 
-/// Leaves the folders with keys to their owner alone, also those that an earlier version has made.
+/// Sets the folders with keys to mode 0700, including those created by earlier releases.
 pub(crate) fn protect(pki: &Path) -> Result<()> {
     for folder in [pki.to_owned(), pki.join("etcd")].into_iter().filter(|folder| folder.exists()) {
         let set = fs::set_permissions(&folder, fs::Permissions::from_mode(0o700));
@@ -65,7 +65,8 @@ pub(crate) fn protect(pki: &Path) -> Result<()> {
     Ok(())
 }
 
-/// Refuses to replace the keys of another cluster, which may be their only copy. `what` names where the new ones come from.
+/// Refuses to overwrite another cluster's keys, of which this may be the only copy. `what` names the source
+/// of the new keys.
 pub(crate) fn same_cluster(what: &str, new: &[(impl AsRef<str>, String)], pki: &Path) -> Result<()> {
     let key = new.iter().find(|(file, _)| file.as_ref() == "sa.key").map(|(_, key)| key);
     match key.zip(fs::read_to_string(pki.join("sa.key")).ok()) {
@@ -77,21 +78,21 @@ pub(crate) fn same_cluster(what: &str, new: &[(impl AsRef<str>, String)], pki: &
     }
 }
 
-/// What seals them.
+/// The AES key that encrypts the files: the value of `--certificate-key`.
 pub(crate) struct Key([u8; 32]);
 
 impl Key {
     pub(crate) fn random() -> Result<Self> {
         let mut key = [0; 32];
-        rand::fill(&mut key).map_err(Error::api("draw a random key"))?;
+        rand::fill(&mut key).map_err(Error::api("generate a random key"))?;
         Ok(Self(key))
     }
 
-    /// Reads what [`Key::text`] gives.
+    /// Parses the output of [`Key::text`].
     pub(crate) fn parse(text: &str) -> Result<Self> {
         hex::FromHex::from_hex(text.trim()).map(Self).map_err(|_| {
             Error::Refused(
-                "--certificate-key is not the one that trireme token create --master has printed".into(),
+                "--certificate-key is invalid: use the key that trireme token create --master prints".into(),
             )
         })
     }
@@ -107,7 +108,7 @@ impl Key {
     fn seal(&self, file: &str, text: &[u8]) -> Result<Vec<u8>> {
         let mut sealed = text.to_vec();
         let nonce = self.cipher()?.seal_in_place_append_tag(Aad::from(file), &mut sealed);
-        let nonce = nonce.map_err(Error::api(format!("seal {file}")))?;
+        let nonce = nonce.map_err(Error::api(format!("encrypt {file}")))?;
         Ok([&nonce.as_ref()[..], &sealed].concat())
     }
 
@@ -120,8 +121,8 @@ impl Key {
     }
 }
 
-/// Has the cluster keep this master's authorities for others, until the `token` ends. Lines that were printed before open
-/// nothing any more.
+/// Uploads this master's CAs, encrypted, to a Secret that is deleted with `token`. The keys in earlier join
+/// commands stop working.
 pub(crate) async fn publish(
     client: &Client,
     pki: &Path,
@@ -144,24 +145,24 @@ pub(crate) async fn publish(
         }
         made => made,
     };
-    made.map(drop).map_err(Error::api("keep the cluster's authorities for another master"))
+    made.map(drop).map_err(Error::api("upload the cluster's CAs for a new master"))
 }
 
-/// The authorities' files and what is in them.
+/// Downloads and decrypts the shared files. Returns their paths and contents.
 pub(crate) async fn fetch(client: &Client, key: &Key) -> Result<Vec<(&'static str, String)>> {
     let api: Api<Secret> = Api::namespaced(client.clone(), "kube-system");
-    let secret = api.get_opt(NAME).await.map_err(Error::api("get the cluster's authorities"))?;
+    let secret = api.get_opt(NAME).await.map_err(Error::api("download the cluster's CAs"))?;
     let data = secret.and_then(|secret| secret.data).ok_or_else(|| {
         Error::Refused(
-            "the cluster keeps no authorities for a new master: type trireme token create --master on one that it has".into(),
+            "the cluster has no uploaded CAs for a new master: run trireme token create --master on an existing master".into(),
         )
     })?;
     let open = |file: &'static str| {
         let text = data.get(&file.replace('/', "-")).and_then(|sealed| key.open(file, &sealed.0));
         text.map(|text| (file, text)).ok_or_else(|| {
             Error::Refused(
-                "--certificate-key does not open the cluster's authorities: trireme token create --master on a master \
-                 prints a new line"
+                "--certificate-key does not open the cluster's encrypted CAs: trireme token create --master on a master \
+                 prints a new join command"
                     .into(),
             )
         })
@@ -170,12 +171,12 @@ pub(crate) async fn fetch(client: &Client, key: &Key) -> Result<Vec<(&'static st
     FILES.into_iter().filter(kept).map(open).collect()
 }
 
-/// Deletes the Secret of [`publish`]: it contains the former CAs.
+/// Deletes the Secret of [`publish`], which contains the old CAs during a rotation.
 pub(crate) async fn withdraw(client: &Client) -> Result<()> {
     let api: Api<Secret> = Api::namespaced(client.clone(), "kube-system");
     match api.delete(NAME, &DeleteParams::default()).await {
         Err(kube::Error::Api(status)) if status.is_not_found() => Ok(()),
-        done => done.map(drop).map_err(Error::api("remove the former authorities that the cluster keeps")),
+        done => done.map(drop).map_err(Error::api("delete the uploaded copy of the old CAs")),
     }
 }
 

@@ -1,7 +1,8 @@
-//! The check that a master can connect to this host, before the host takes an address in the cluster.
+//! Checks that a master can connect to this host at an address, before the host uses that address in the
+//! cluster.
 //!
-//! This host listens on a port that its components will use, and asks an API server to connect to it. Only a
-//! connection that arrives here counts: from the master, the address may lead to another host.
+//! This host listens on a port that its components will use, and asks an API server to connect to it. The
+//! connection must arrive here: from the master, the address might route to another host.
 
 use std::{
     net::{IpAddr, Ipv4Addr, SocketAddr},
@@ -13,7 +14,7 @@ use tokio::{net::TcpListener, time::timeout};
 
 use crate::{Error, Result, config::components::Role, steps::Say};
 
-/// Longer than an API server tries to connect.
+/// Longer than the API server's connect timeout.
 const ANSWER: Duration = Duration::from_secs(15);
 /// How long after the API server's response its connection may still arrive.
 const LATE: Duration = Duration::from_millis(500);
@@ -25,7 +26,7 @@ pub(crate) async fn check(client: &Client, role: Role, address: IpAddr, say: &mu
         Role::Worker => 10250,
     };
     let listener = match TcpListener::bind((address, port)).await {
-        // A router translates the address to one of this host's.
+        // The address is not local: NAT translates it to one of this host's addresses.
         Err(_) => TcpListener::bind((Ipv4Addr::UNSPECIFIED, port)).await,
         bound => bound,
     };
@@ -37,15 +38,16 @@ pub(crate) async fn check(client: &Client, role: Role, address: IpAddr, say: &mu
         Some(false) => {
             return Err(Error::Refused(format!(
                 "a master cannot connect to this host at {to}, and nothing was changed. Give the address at which \
-                 masters reach this host with --address, or open the port in the firewall. --skip-address-check goes on \
-                 without this check"
+                 masters reach this host with --address, or open the port in the firewall. --skip-address-check skips \
+                 this check"
             )));
         }
     }
     Ok(())
 }
 
-/// Whether a connection to `to` arrives at the listener; `None` if the API server does not offer to make one.
+/// Whether a connection to `to` arrives at the listener; `None` if the API server does not support the
+/// callback.
 async fn arrives(client: &Client, listener: &TcpListener, to: SocketAddr) -> Result<Option<bool>> {
     let failed = || format!("ask a master to connect to {to}");
     let query = to.to_string().replace('[', "%5B").replace(']', "%5D");
@@ -66,7 +68,7 @@ mod tests {
     use tokio_util::sync::CancellationToken;
 
     use super::*;
-    use crate::cluster::api::stranger;
+    use crate::cluster::api::insecure_client;
 
     async fn listen() -> (TcpListener, SocketAddr) {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
@@ -74,7 +76,7 @@ mod tests {
         (listener, address)
     }
 
-    /// A client of an API server that connects where it is asked to, and responds with `code`.
+    /// A client for a mock API server that connects to the requested address and responds with `code`.
     async fn api_server(code: StatusCode) -> Client {
         let callback = async move |RawQuery(query): RawQuery| {
             TcpStream::connect(query.unwrap().trim_start_matches("to=")).await.unwrap();
@@ -83,7 +85,7 @@ mod tests {
         let (listener, address) = listen().await;
         let router = Router::new().route("/trireme/callback", post(callback));
         tokio::spawn(serve::http(listener, router, CancellationToken::new()));
-        stranger(&format!("http://{address}")).unwrap()
+        insecure_client(&format!("http://{address}")).unwrap()
     }
 
     #[tokio::test]

@@ -1,7 +1,8 @@
-//! Whether the name and the address of a host that joins are free.
+//! Checks that a joining host's name and address are not in use.
 //!
-//! Keeps true: a host's own stale Node or master entry does not block its rejoin; names and addresses that an earlier
-//! release does not publish count as free.
+//! Invariants:
+//! - A host's own stale Node or master entry does not block it from rejoining.
+//! - Names and addresses that an earlier release does not publish count as free.
 
 use std::{fs, net::IpAddr, path::Path, time::Duration};
 
@@ -20,18 +21,19 @@ use crate::{
     steps::Say,
 };
 
-/// How long the cluster may take to notice a reset: a node stays Ready for 50 s, a master in cluster-info for 10.
+/// How long the cluster may take to notice a reset: a Node stays Ready for 50 s, and a master stays in
+/// cluster-info for 10 s.
 const LAG: Duration = Duration::from_secs(75);
 const PAUSE: Duration = Duration::from_secs(1);
 
-/// A host that asks to join.
-pub(crate) struct Newcomer<'a> {
+/// A joining host.
+pub(crate) struct JoiningHost<'a> {
     pub(crate) role: Role,
     pub(crate) name: &'a str,
     pub(crate) address: IpAddr,
 }
 
-/// A name or an address that the cluster shows as another host's.
+/// A name or address that another host uses.
 struct Taken {
     /// The error message, with the remedy.
     why: String,
@@ -39,11 +41,17 @@ struct Taken {
     may_be_own: bool,
 }
 
-/// Refuses a name or an address that is taken. `client` has the bootstrap token, `nobody` no credentials.
-pub(crate) async fn check(new: &Newcomer<'_>, client: &Client, nobody: &Client, say: &mut Say) -> Result<()> {
+/// Rejects a name or address that is in use. `client` has the bootstrap token; `anonymous` has no
+/// credentials.
+pub(crate) async fn check(
+    new: &JoiningHost<'_>,
+    client: &Client,
+    anonymous: &Client,
+    say: &mut Say,
+) -> Result<()> {
     let (begun, machine, was_master) = (Instant::now(), this_machine(), Path::new(former::FILE).exists());
     loop {
-        let taken = match taken_by_master(new, &ClusterInfo::get(nobody).await?) {
+        let taken = match taken_by_master(new, &ClusterInfo::get(anonymous).await?) {
             Some(why) => Some(Taken { why, may_be_own: was_master }),
             None => nodes(client, new.name).await?.iter().find_map(|node| taken_by_node(new, &machine, node)),
         };
@@ -52,46 +60,46 @@ pub(crate) async fn check(new: &Newcomer<'_>, client: &Client, nobody: &Client, 
             return Err(Error::Refused(why));
         }
         say.waiting(
-            "its name or address is in use: if by this host before its reset, that ends within a minute",
+            "the name or address is in use; an entry from before this host's reset expires within a minute",
         );
         tokio::time::sleep(PAUSE).await;
     }
 }
 
-/// All nodes, or only the one of this name where the token may not list them.
+/// All nodes, or only the one with this name if the token is not permitted to list nodes.
 async fn nodes(client: &Client, name: &str) -> Result<Vec<Node>> {
     let api: Api<Node> = Api::all(client.clone());
     let found = match api.list(&ListParams::default()).await {
         Err(kube::Error::Api(status)) if status.code == 403 => api.get_opt(name).await.map(Vec::from_iter),
         listed => listed.map(|list| list.items),
     };
-    found.map_err(Error::api("ask for the cluster's nodes"))
+    found.map_err(Error::api("list the cluster's nodes"))
 }
 
-fn taken_by_master(new: &Newcomer<'_>, info: &ClusterInfo) -> Option<String> {
-    let Newcomer { role, name, address } = *new;
+fn taken_by_master(new: &JoiningHost<'_>, info: &ClusterInfo) -> Option<String> {
+    let JoiningHost { role, name, address } = *new;
     if info.virtual_address == Some(address) {
         return Some(format!("{address} is the cluster's endpoint: give this host another with --address"));
     }
-    // The store's members tell a master whether its name and address are taken.
+    // A joining master is checked against the store's member list instead.
     if role == Role::Master {
         return None;
     }
     if info.names.iter().any(|master| master == name) {
         return Some(format!(
-            "the cluster has a master {name} already: give this host another name with --name, or type trireme remove \
+            "the cluster has a master {name} already: give this host another name with --name, or run trireme remove \
              {name} on a master if that one is lost"
         ));
     }
     let unnamed = nameless(&info.masters);
     let master = &info.members.iter().chain(&unnamed).find(|master| master.address == address)?.name;
     Some(format!(
-        "the address {address} is taken by the master {master}: give this host another, with --address if it has one, or \
-         type trireme remove on a master if that one is lost"
+        "the address {address} is taken by the master {master}: give this host another, with --address if it has one, \
+         or run trireme remove on a master if that one is lost"
     ))
 }
 
-fn taken_by_node(new: &Newcomer<'_>, machine: &NodeSystemInfo, node: &Node) -> Option<Taken> {
+fn taken_by_node(new: &JoiningHost<'_>, machine: &NodeSystemInfo, node: &Node) -> Option<Taken> {
     let (status, name, address) = (node.status.as_ref()?, node.name_any(), new.address);
     // The same machine ID with another boot ID means this host after a reboot, or a clone of its disk.
     let alike = status.node_info.as_ref().filter(|info| info.machine_id == machine.machine_id);
@@ -112,7 +120,7 @@ fn taken_by_node(new: &Newcomer<'_>, machine: &NodeSystemInfo, node: &Node) -> O
     } else {
         return None;
     };
-    let why = format!("{why}, or type {removal} if that was this host");
+    let why = format!("{why}, or run {removal} if that was this host");
     Some(Taken { why, may_be_own: alike.is_some() })
 }
 
@@ -158,15 +166,15 @@ mod tests {
             Cluster { masters, virtual_address: Some([10, 0, 0, 100].into()), ..Cluster::default() };
         let info = ClusterInfo::new("https://10.0.0.100:6443", "authority", &cluster);
         let taken = |info: &ClusterInfo, role, name, last: u8| {
-            taken_by_master(&Newcomer { role, name, address: [10, 0, 0, last].into() }, info)
+            taken_by_master(&JoiningHost { role, name, address: [10, 0, 0, last].into() }, info)
         };
         expect(taken(&info, Role::Worker, "w1", 2), None);
         expect(taken(&info, Role::Worker, "m1", 2), Some("has a master m1 already"));
         expect(taken(&info, Role::Worker, "w1", 1), Some("10.0.0.1 is taken by the master m1"));
         expect(taken(&info, Role::Master, "m2", 100), Some("is the cluster's endpoint"));
-        // A master whose join has failed half way goes on.
+        // A master may resume a join that failed halfway.
         expect(taken(&info, Role::Master, "m1", 1), None);
-        // An earlier release shows addresses only where nobody balances.
+        // An earlier release publishes addresses only in a cluster without an endpoint.
         let earlier = ClusterInfo { members: Vec::new(), ..info };
         expect(taken(&earlier, Role::Worker, "w1", 1), None);
         let unbalanced = ClusterInfo { masters: vec![[10, 0, 0, 1].into()], ..earlier };
@@ -177,7 +185,7 @@ mod tests {
     fn a_masters_node_is_not_to_be_deleted_by_hand() {
         let node = json!({"metadata": {"name": "m1", "labels": {CONTROL_PLANE: ""}},
             "status": {"conditions": [{"type": "Ready", "status": "True"}]}});
-        let new = Newcomer { role: Role::Master, name: "m1", address: [10, 0, 0, 2].into() };
+        let new = JoiningHost { role: Role::Master, name: "m1", address: [10, 0, 0, 2].into() };
         let taken = taken_by_node(&new, &NodeSystemInfo::default(), &serde_json::from_value(node).unwrap());
         expect(taken.map(|taken| taken.why), Some("trireme remove m1"));
     }
@@ -194,7 +202,7 @@ mod tests {
             let status = json!({"addresses": [{"type": "InternalIP", "address": "10.0.0.1"}],
                 "conditions": [{"type": "Ready", "status": ready}], "nodeInfo": machine(same)});
             let node = serde_json::from_value(json!({"metadata": {"name": "w1"}, "status": status})).unwrap();
-            let new = Newcomer { role: Role::Worker, name, address: [10, 0, 0, last].into() };
+            let new = JoiningHost { role: Role::Worker, name, address: [10, 0, 0, last].into() };
             let taken = taken_by_node(&new, &machine(own), &node)?;
             assert_eq!(taken.may_be_own, own == rebooted);
             Some(taken.why)

@@ -1,7 +1,9 @@
 //! How a joining host finds its cluster and authenticates it.
 //!
-//! Invariants: of an unverified response, only the one certificate that the hash names is trusted; everything else
-//! comes from a connection that this certificate has authenticated; the token is sent only after that.
+//! Invariants:
+//! - From an unverified response, only the certificate that matches the hash is trusted.
+//! - Everything else is read over a connection that this certificate has authenticated.
+//! - The token is sent only after that.
 
 use std::{net::IpAddr, time::Duration};
 
@@ -18,35 +20,36 @@ use kube::{
 use crate::{
     Error, Result,
     cluster::{
-        api::{client_of, nobody, stranger},
+        api::{anonymous, client_of, insecure_client},
         info::{self, ClusterInfo},
     },
     commands::init,
     steps::Say,
 };
 
-/// Seconds by which clocks may differ.
+/// The tolerated clock skew, in seconds.
 const CLOCK_DIFFERENCE: i64 = 60;
 
-/// How long an address may take to show the cluster that is there.
+/// Timeout for discovery at one address.
 const ANSWER: Duration = Duration::from_secs(10);
 
-/// How often a wrong signature is read before it counts: the signer needs a moment after the kubeconfig has changed.
+/// The number of reads before an invalid signature is an error. The signer lags briefly after the kubeconfig
+/// changes.
 const SIGNATURE_TRIES: u32 = 4;
 const SIGNATURE_PAUSE: Duration = Duration::from_millis(300);
 
-/// The cluster, as a host with a bootstrap token reaches it.
+/// A discovered and authenticated cluster.
 pub(crate) struct Found {
     pub(crate) info: ClusterInfo,
     pub(crate) token: Token,
-    /// Where it is asked.
+    /// The URL that `client` uses.
     pub(crate) url: String,
     pub(crate) client: Client,
     /// A client without credentials, for cluster-info.
-    pub(crate) nobody: Client,
+    pub(crate) anonymous: Client,
 }
 
-/// The URLs of addresses as they are typed.
+/// Parses the comma-separated addresses of a join command into URLs.
 pub(crate) fn urls(addresses: &str) -> Result<Vec<String>> {
     let mut urls = Vec::new();
     for address in addresses.split(',').map(str::trim) {
@@ -67,11 +70,11 @@ pub(crate) fn urls(addresses: &str) -> Result<Vec<String>> {
 
 pub(crate) fn parse_token(text: &str) -> Result<Token> {
     Token::parse(text.trim()).ok_or_else(|| {
-        Error::Refused("--token is no bootstrap token, which looks like abcdef.0123456789abcdef".into())
+        Error::Refused("--token is not a bootstrap token such as abcdef.0123456789abcdef".into())
     })
 }
 
-/// The cluster at the first of these URLs where it is.
+/// Discovers the cluster at the first URL that works.
 pub(crate) async fn find(urls: &[String], token: &str, hash: &str, say: &mut Say) -> Result<Found> {
     let token = parse_token(token)?;
     let hash = hash.trim();
@@ -84,36 +87,40 @@ pub(crate) async fn find(urls: &[String], token: &str, hash: &str, say: &mut Say
                 return Ok(found);
             }
             Err(error) if urls.len() == 1 => return Err(error),
-            Err(error) => skipped.push(format!("{url}: {}", error.whole())),
+            Err(error) => skipped.push(format!("{url}: {}", error.with_cause())),
         }
     }
-    Err(Error::Refused(format!("none of these addresses leads to the cluster:\n{}", skipped.join("\n"))))
+    Err(Error::Refused(format!(
+        "cannot reach the cluster at any of these addresses:\n{}",
+        skipped.join("\n")
+    )))
 }
 
 /// Authenticates the cluster at a URL. The token is not sent yet.
 async fn discover(url: &str, token: &Token, hash: &str) -> Result<Found> {
-    let stranger = stranger(url)?;
-    check_clock(&stranger).await?;
-    let unverified = ClusterInfo::get(&stranger).await;
-    let unverified = unverified
-        .map_err(Error::api(format!("find a cluster at {url}: is that what trireme init has printed?")))?;
+    let insecure_client = insecure_client(url)?;
+    check_clock(&insecure_client).await?;
+    let unverified = ClusterInfo::get(&insecure_client).await;
+    let unverified = unverified.map_err(Error::api(format!(
+        "find a cluster at {url}: check it against the address that trireme init printed"
+    )))?;
     let certificate = pinned(url, &unverified.authority, hash)?;
     let mut config = any_api_server(url, &unverified.authority, token).await?;
     config.root_cert = Some(vec![certificate]);
-    let nobody = nobody(config)?;
-    let info = verified_info(url, &nobody, token).await?;
+    let anonymous = anonymous(config)?;
+    let info = verified_info(url, &anonymous, token).await?;
     let (url, config) = match info.masters.is_empty() {
-        // This host will use the endpoint, so it must lead to the cluster from here.
+        // This host will use the endpoint, so the client uses it too, which verifies that it is reachable.
         true => {
             (&*info.endpoint, bootstrap_config(&bootstrap(&info.endpoint, &info.authority, token)).await?)
         }
         false => (url, any_api_server(url, &info.authority, token).await?),
     };
-    Ok(Found { url: url.to_owned(), info, token: token.clone(), client: client_of(config)?, nobody })
+    Ok(Found { url: url.to_owned(), info, token: token.clone(), client: client_of(config)?, anonymous })
 }
 
-/// The certificate that the hash names. A bundle has two during a CA rotation, and anybody can add more to an
-/// unverified one.
+/// The certificate that matches the hash. A bundle has two during a CA rotation, and an attacker can add more
+/// to an unverified one.
 fn pinned(url: &str, bundle: &str, hash: &str) -> Result<Vec<u8>> {
     let found = admin::ca_certificates(bundle).find(|(found, _)| found.eq_ignore_ascii_case(hash));
     found.map(|(_, certificate)| certificate).ok_or_else(|| {
@@ -128,13 +135,13 @@ fn pinned(url: &str, bundle: &str, hash: &str) -> Result<Vec<u8>> {
 ///
 /// A missing signature is accepted, because earlier releases sign nothing. That allows no downgrade: only the
 /// authenticated cluster can leave the signature out.
-async fn verified_info(url: &str, nobody: &Client, token: &Token) -> Result<ClusterInfo> {
+async fn verified_info(url: &str, anonymous: &Client, token: &Token) -> Result<ClusterInfo> {
     for _ in 0..SIGNATURE_TRIES {
-        let found = info::read(nobody).await.map_err(|error| {
+        let found = info::read(anonymous).await.map_err(|error| {
             Error::Refused(format!(
                 "cannot verify the server at {url} with the CA that the hash names, so the token was not sent: {}. \
                  Check the address, and that nothing on the way terminates TLS",
-                error.whole()
+                error.with_cause()
             ))
         })?;
         if info::is_signed(&found, token) != Some(false) {
@@ -148,8 +155,8 @@ async fn verified_info(url: &str, nobody: &Client, token: &Token) -> Result<Clus
     )))
 }
 
-/// A configuration for the API server at a typed address. Its certificate may lack that address, but has the name
-/// `kubernetes`.
+/// A client configuration for an address from the command line. The server's certificate may lack that
+/// address, but always has the name `kubernetes`.
 async fn any_api_server(url: &str, authority: &str, token: &Token) -> Result<Config> {
     let mut config = bootstrap_config(&bootstrap(url, authority, token)).await?;
     config.tls_server_name = Some("kubernetes".into());
@@ -178,7 +185,7 @@ pub(crate) fn bootstrap(endpoint: &str, authority: &str, token: &Token) -> Kubec
     }
 }
 
-/// By how many seconds this host's clock is ahead of that of an API server, if the server says what time it is.
+/// The seconds by which this host's clock is ahead of an API server's, according to the `Date` header.
 async fn clock_difference(client: &Client) -> Option<i64> {
     let request = http::Request::get("/version").body(Body::empty()).ok()?;
     let answer = client.send(request).await.ok()?;
@@ -191,12 +198,13 @@ fn seconds_ahead(date: &str, now: Timestamp) -> Option<i64> {
     Some(now.as_second() - theirs.timestamp().as_second())
 }
 
-/// Whether the cluster takes the token.
+/// Checks that the cluster accepts the token.
 pub(crate) async fn try_token(found: &Found) -> Result<()> {
     let who: Api<SelfSubjectReview> = Api::all(found.client.clone());
     match who.create(&PostParams::default(), &SelfSubjectReview::default()).await {
         Err(kube::Error::Api(status)) if status.code == 401 => Err(Error::Refused(
-            "the cluster does not take the token: it is wrong or has expired. trireme token create on a master makes a new one"
+            "the cluster does not take the token: it is wrong or has expired. trireme token create on a master creates \
+             a new one"
                 .into(),
         )),
         asked => asked.map(drop).map_err(Error::api(format!("ask the cluster at {}", found.url))),

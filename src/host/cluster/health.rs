@@ -1,7 +1,8 @@
 //! Whether a host's components work after a restart.
 //!
-//! Keeps true: only what has happened since the restart counts, since a Node stays Ready for 40 s without its kubelet; no
-//! time of one host is compared with that of another.
+//! Invariants:
+//! - Only events after the restart count, because a Node stays Ready for a while without its kubelet.
+//! - Timestamps of different hosts are never compared.
 
 use std::{
     path::Path,
@@ -19,31 +20,31 @@ use crate::{
     steps::Say,
 };
 
-/// How long a process has to last: components that fail at their start end it sooner.
+/// How long a process must stay up. Components that fail at startup exit sooner.
 const STEADY: Duration = Duration::from_secs(3);
-/// After so many restarts by systemd, waiting does not help.
+/// The number of systemd restarts after which waiting is given up.
 const RESTARTS: u32 = 10;
-/// How long the API may take to show a Lease.
+/// Timeout for reading a Lease.
 const ANSWER: Duration = Duration::from_secs(5);
 
-/// Success, or the reason to go on waiting.
+/// Success, or the reason to keep waiting.
 type Verdict = std::result::Result<(), String>;
 
-/// A node's Lease, followed from the first look on.
+/// Tracks a node's Lease across polls.
 #[derive(Default)]
 pub(crate) struct Heartbeat {
     first: Option<Timestamp>,
 }
 
 impl Heartbeat {
-    /// Whether the kubelet has renewed it since the first look.
+    /// Succeeds once the kubelet has renewed the Lease since the first poll.
     pub(crate) async fn check(&mut self, kubeconfig: &Path, node: &str) -> Verdict {
         let asked = async {
             let leases: Api<Lease> = Api::namespaced(connect(kubeconfig).await?, "kube-node-lease");
             leases.get_opt(node).await.map_err(Error::api(format!("read the Lease of {node}")))
         };
         let answer = tokio::time::timeout(ANSWER, asked).await.map_err(|_| "the API does not answer")?;
-        let lease = answer.map_err(|error| error.whole())?;
+        let lease = answer.map_err(|error| error.with_cause())?;
         match self.has_moved(lease.and_then(|lease| lease.spec?.renew_time).map(|time| time.0)) {
             true => Ok(()),
             false => Err(format!("the kubelet of {node} has not renewed its Lease since the restart")),
@@ -55,7 +56,7 @@ impl Heartbeat {
     }
 }
 
-/// A unit, as systemd shows it.
+/// The state of a unit, from `systemctl show`.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 struct State {
     /// Its main process; 0 while there is none.
@@ -74,7 +75,7 @@ impl State {
     }
 }
 
-/// A unit, followed since its restart.
+/// Tracks a unit's state since its restart.
 struct Watch {
     first: State,
     last: State,
@@ -87,7 +88,7 @@ impl Watch {
         Self { first: state, last: state, since: now }
     }
 
-    /// Whether one process has lasted.
+    /// Whether the same process has been up for [`STEADY`].
     fn is_steady(&mut self, state: State, now: Instant) -> bool {
         if state != self.last {
             (self.last, self.since) = (state, now);
@@ -100,26 +101,26 @@ impl Watch {
     }
 }
 
-/// Waits until a unit that was just restarted `works`, in a process that has lasted.
+/// Waits until a restarted unit passes the check `works` and its process has stayed up.
 pub(crate) async fn settled(
     unit: &str,
     say: &mut Say,
     mut works: impl AsyncFnMut() -> Verdict,
 ) -> Result<()> {
-    let hint = format!("journalctl -u {} says more", unit.trim_end_matches(".service"));
+    let hint = format!("journalctl -u {} has details", unit.trim_end_matches(".service"));
     let mut watch = Watch::new(State::of(unit)?, Instant::now());
     let look = async || {
         let verdict = works().await;
-        let is_steady = watch.is_steady(State::of(unit).map_err(|error| error.whole())?, Instant::now());
+        let is_steady = watch.is_steady(State::of(unit).map_err(|error| error.with_cause())?, Instant::now());
         match is_steady {
             _ if watch.is_hopeless() => Ok(false),
             true => verdict.map(|()| true),
             false => Err(format!("{unit} has not run for {} s yet", STEADY.as_secs())),
         }
     };
-    match wait(&format!("a working {unit}"), &hint, say, look).await? {
+    match wait(&format!("{unit} to become healthy"), &hint, say, look).await? {
         true => Ok(()),
-        false => Err(Error::Refused(format!("{unit} has ended {RESTARTS} times since its restart: {hint}"))),
+        false => Err(Error::Refused(format!("{unit} has exited {RESTARTS} times since its restart: {hint}"))),
     }
 }
 

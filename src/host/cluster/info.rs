@@ -1,6 +1,8 @@
-//! `kube-public/cluster-info`: what everybody may read of a cluster, so that a host without any trust finds it.
+//! The ConfigMap `kube-public/cluster-info`: the public information with which a joining host discovers the
+//! cluster.
 //!
-//! Keeps true: in a cluster without a balancer it names all masters, those included that are away: workers follow it.
+//! In a cluster without an endpoint it lists all masters, including those that are down. Workers configure
+//! their local load balancers from that list.
 
 use std::net::{IpAddr, SocketAddr};
 
@@ -14,7 +16,7 @@ use serde_json::json;
 
 use crate::{
     Error, Result,
-    cluster::api::{config, connect, nobody},
+    cluster::api::{anonymous, config, connect},
     config::{
         components::{API_PORT, Cluster, Host, Master, Role, is_unbalanced},
         settings::Settings,
@@ -22,36 +24,37 @@ use crate::{
 };
 
 const NAME: &str = "cluster-info";
-/// The namespace that everybody may read from.
 const NAMESPACE: &str = "kube-public";
 
-/// Keys beside kubeadm's `kubeconfig`; the values are empty where a cluster has no such thing.
+/// Keys in addition to kubeadm's `kubeconfig`. A value is empty if it does not apply to the cluster.
 const VIRTUAL_ADDRESS: &str = "virtualAddress";
 const MASTERS: &str = "masters";
 const NAMES: &str = "masterNames";
 const MEMBERS: &str = "masterAddresses";
 const SETTINGS: &str = "settings";
 
-/// How a cluster presents itself.
+/// The contents of cluster-info.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub(crate) struct ClusterInfo {
     pub(crate) endpoint: String,
-    /// The certificate of its authority.
+    /// The cluster's CA bundle.
     pub(crate) authority: String,
-    /// The endpoint's address, if the masters carry it.
+    /// The masters' virtual IP, if the endpoint is one.
     pub(crate) virtual_address: Option<IpAddr>,
-    /// The masters, if nobody balances over them: each host has to do that by itself.
+    /// The masters' addresses, if the cluster has no endpoint and each worker runs a local load balancer.
     pub(crate) masters: Vec<IpAddr>,
-    /// The names of all masters, which no worker may have. Their certificates show them to everybody, too.
+    /// The names of all masters, which workers must not use. They are already public in the masters'
+    /// certificates.
     pub(crate) names: Vec<String>,
-    /// Names and addresses of all masters; their certificates show both anyway. Empty in earlier releases.
+    /// The names and addresses of all masters, which are also public in their certificates. Empty in earlier
+    /// releases.
     pub(crate) members: Vec<Master>,
     /// The cluster-wide settings. Clusters of earlier releases have none.
     pub(crate) settings: Option<Settings>,
 }
 
 impl ClusterInfo {
-    /// What a master knows.
+    /// Builds the information from a master's local state.
     pub(crate) fn new(endpoint: &str, authority: &str, cluster: &Cluster) -> Self {
         let masters = match is_unbalanced(endpoint, &cluster.masters) {
             true => cluster.masters.iter().map(|master| master.address).collect(),
@@ -72,7 +75,7 @@ impl ClusterInfo {
         }
     }
 
-    /// Reads it through a client that has no name: only `system:anonymous` may, as with kubeadm, and administrators.
+    /// Reads cluster-info. The client must be anonymous, as with kubeadm, or an administrator.
     pub(crate) async fn get(client: &Client) -> Result<Self> {
         Self::of(&read(client).await?)
     }
@@ -80,7 +83,8 @@ impl ClusterInfo {
     pub(crate) fn of(info: &ConfigMap) -> Result<Self> {
         Self::parse(info).ok_or_else(|| {
             Error::Refused(
-                "the ConfigMap kube-public/cluster-info names no cluster, or has invalid settings: trireme init makes it".into(),
+                "the ConfigMap kube-public/cluster-info names no cluster, or has invalid settings: trireme init creates \
+                 it".into(),
             )
         })
     }
@@ -89,7 +93,8 @@ impl ClusterInfo {
         let data = info.data.as_ref()?;
         let (endpoint, authority) = Kubeconfig::parse_cluster(data.get("kubeconfig")?)?;
         let list = |key: &str| data.get(key).into_iter().flat_map(|text| text.split_terminator(','));
-        // A master of an earlier release updates the names only.
+        // A master of an earlier release updates only the names, so addresses whose name is no longer listed
+        // are stale.
         let member = |text: &str| {
             let (name, address) =
                 text.split_once('=').filter(|(name, _)| list(NAMES).any(|one| one == *name))?;
@@ -120,7 +125,7 @@ impl ClusterInfo {
         json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": metadata, "data": data}).to_string()
     }
 
-    /// What is typed after `trireme join`.
+    /// The addresses for the `trireme join` command.
     pub(crate) fn addresses(&self) -> String {
         let typed = |address: &IpAddr| SocketAddr::new(*address, API_PORT).to_string();
         match self.masters.as_slice() {
@@ -130,11 +135,11 @@ impl ClusterInfo {
     }
 }
 
-/// Reads it with a host's own kubeconfig.
+/// Reads cluster-info with a host's own kubeconfig.
 pub(crate) async fn of_host(host: &Host) -> Result<ClusterInfo> {
     let client = match host.role {
         Role::Master => connect(&host.places.config.join("admin.conf")).await?,
-        Role::Worker => nobody(config(&host.places.config.join("kubelet.conf")).await?)?,
+        Role::Worker => anonymous(config(&host.places.config.join("kubelet.conf")).await?)?,
     };
     ClusterInfo::get(&client).await
 }
@@ -146,12 +151,14 @@ pub(crate) async fn change_settings(client: &Client, settings: &Settings) -> Res
     changed.map(drop).map_err(Error::api("change the settings in kube-public/cluster-info"))
 }
 
-/// Changes which masters are named, where others are. The rest stays: a rotation of authorities may be writing it.
+/// Updates the lists of masters if they have changed. Other keys are not written, because a CA rotation may
+/// be changing them.
 pub(crate) async fn name_masters(client: &Client, endpoint: &str, cluster: &Cluster) -> Result<()> {
     let old = ClusterInfo::get(client).await?;
     let new = ClusterInfo::new(endpoint, &old.authority, cluster);
     let mut data = json!({NAMES: new.names.join(","), MEMBERS: pairs(&new.members)});
-    // A master that takes the cluster for a balanced one leaves the addresses to those that know better.
+    // A master that sees the cluster as having an endpoint does not overwrite the addresses that other
+    // masters published.
     let has_moved = !new.masters.is_empty() && new.masters != old.masters;
     if has_moved {
         data[MASTERS] = joined(&new.masters).into();
@@ -160,10 +167,10 @@ pub(crate) async fn name_masters(client: &Client, endpoint: &str, cluster: &Clus
     }
     let patch = Patch::Merge(json!({"data": data}));
     let named = api(client).patch(NAME, &PatchParams::default(), &patch).await;
-    named.map(drop).map_err(Error::api("name the masters in kube-public/cluster-info"))
+    named.map(drop).map_err(Error::api("update the masters in kube-public/cluster-info"))
 }
 
-/// The ConfigMap as it is, with its signatures.
+/// The raw ConfigMap, including its signatures.
 pub(crate) async fn read(client: &Client) -> Result<ConfigMap> {
     api(client).get(NAME).await.map_err(Error::api("read kube-public/cluster-info"))
 }

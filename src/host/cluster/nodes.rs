@@ -16,8 +16,8 @@ use crate::{
     config::{options::CONTROL_PLANE, settings::NetworkPlugin, setup::Setup},
 };
 
-/// This host's Node once it is Ready; until then, what it waits for. Where the operator installs the network plug-in, it
-/// is enough that the Node has registered.
+/// Returns this host's Node once it is Ready, or else the reason to wait. If the operator installs the
+/// network plug-in, a registered Node is enough.
 pub(crate) async fn has_started(setup: &Setup) -> std::result::Result<Node, String> {
     let kubeconfig = setup.host.places.config.join("kubelet.conf");
     if !kubeconfig.exists() {
@@ -33,7 +33,7 @@ pub(crate) async fn has_started(setup: &Setup) -> std::result::Result<Node, Stri
     }
 }
 
-/// The message of a pressure condition that keeps pods from a Node.
+/// The message of a pressure condition that prevents scheduling to a Node.
 pub(crate) fn pressure(node: &Node) -> Option<String> {
     let one = conditions(node).find(|condition| condition.type_.ends_with("Pressure"))?;
     Some(one.message.clone().unwrap_or_else(|| one.type_.clone()))
@@ -46,7 +46,8 @@ pub(crate) fn takes_pods(node: &Node) -> bool {
     is_ready(node) && !is_tainted && spec.unschedulable != Some(true)
 }
 
-/// Gives a master's Node, if it has registered, the control plane's label. A kubelet may not set it.
+/// Adds the control-plane label to a master's Node, if the Node exists. A kubelet is not permitted to set
+/// that label.
 pub(crate) async fn label_master(client: &Client, name: &str) -> Result<()> {
     let (nodes, action) = (Api::<Node>::all(client.clone()), format!("label the Node {name}"));
     let node = nodes.get_opt(name).await.map_err(Error::api(action.clone()))?;

@@ -1,7 +1,9 @@
-//! Rolling changes of all hosts: masters first, this one as the last of those that are ready, then workers.
+//! Rolling changes across all hosts: first the masters, with this one last, then the workers.
 //!
-//! Keeps true: nothing is changed before every host has been reached; each host is changed only when all others are ready
-//! again, and when the kubelet of the worker before it has renewed its Lease.
+//! Invariants:
+//! - Nothing is changed until every host has been reached over SSH.
+//! - The next host is changed only when all hosts that were ready at the start are ready again, and the
+//!   previous host's kubelet has renewed its Lease.
 
 use std::{
     collections::BTreeSet,
@@ -23,8 +25,8 @@ use crate::{
 /// SSH access to the other hosts.
 #[derive(clap::Args, Clone, Debug)]
 pub struct Ssh {
-    /// Command that runs another command as root on a host; the host's address and that command are appended. It must not
-    /// prompt: all host keys have to be known.
+    /// Command to run commands as root on another host; the host's address and the remote command are
+    /// appended. It must not prompt, so all host keys must already be known.
     #[arg(long = "ssh", default_value = "ssh -o BatchMode=yes -l root")]
     pub command: String,
 }
@@ -36,7 +38,8 @@ pub(crate) struct Target {
     pub(crate) role: Role,
     /// Whether it runs a kubelet.
     is_node: bool,
-    /// `None` for this host. A node reports its own address, so it is never kept as text.
+    /// `None` for this host. Nodes report their own addresses, so the value is parsed before it is passed to
+    /// SSH.
     address: Option<IpAddr>,
 }
 
@@ -60,11 +63,12 @@ pub(crate) struct Rolling {
 }
 
 impl Rolling {
-    /// Lists the hosts and connects to each. `otherwise`: end of the error message, with an alternative command.
+    /// Lists the hosts and connects to each. `otherwise` is appended to error messages to suggest an
+    /// alternative command.
     pub(crate) fn begin(setup: &Setup, ssh: &Ssh, otherwise: &str, handle: &Handle) -> Result<Self> {
         if setup.host.role == Role::Worker {
             return Err(Error::Refused(format!(
-                "a worker does not know the other hosts: type this on a master{otherwise}"
+                "a worker does not know the other hosts: run this on a master{otherwise}"
             )));
         }
         let hosts = handle.block_on(hosts(setup))?;
@@ -72,8 +76,8 @@ impl Rolling {
         for target in targets.iter().filter(|target| target.address.is_some()) {
             execute(ssh, target, "true", io::empty()).map_err(|error| {
                 Error::Refused(format!(
-                    "{} cannot be reached as root, and nothing was changed: {error}. Let this host in there, or name \
-                     another way with --ssh{otherwise}",
+                    "{} cannot be reached as root, and nothing was changed: {error}. Set up SSH access from this host, \
+                     or give another command with --ssh{otherwise}",
                     target.name
                 ))
             })?;
@@ -89,8 +93,8 @@ impl Rolling {
         self.targets.iter().any(|target| target.role == Role::Master && target.is_node)
     }
 
-    /// Runs `work` for each host, and waits after each until all hosts are ready that were so before. Stops at the first
-    /// error, which names the host.
+    /// Runs `work` for each host, and after each waits until all initially ready hosts are ready again. Stops
+    /// at the first error, which names the host.
     pub(crate) fn each(
         &self,
         what: &str,
@@ -101,7 +105,8 @@ impl Rolling {
         for target in &self.targets {
             let done = steps.step(&format!("{} {what}", target.name), |say| {
                 work(target)?;
-                // The host's own word is not enough: an earlier version gives it while its kubelet is dead.
+                // The host's own report is not enough: earlier releases report success while the kubelet is
+                // dead.
                 let (admin, mut heartbeat) =
                     (self.setup.host.places.config.join("admin.conf"), Heartbeat::default());
                 let ready = async || {
@@ -110,7 +115,7 @@ impl Rolling {
                     }
                     self.check_ready().await
                 };
-                handle.block_on(wait("a healthy cluster", "trireme doctor says more", say, ready))
+                handle.block_on(wait("a healthy cluster", "trireme doctor has details", say, ready))
             });
             done.map_err(|error| Error::Refused(format!("{}: {error}", target.name)))?;
         }
@@ -125,8 +130,8 @@ impl Rolling {
     }
 }
 
-/// A host's place in the order of changes. A master that is down comes before those that are up: the change ends there unless
-/// it is ready afterwards, so that no restart costs the store its majority.
+/// The sort key of a host. Masters that are down come before those that are up: the change stops unless they
+/// become ready, so a restart never costs the store its quorum.
 fn turn(role: Role, is_own: bool, is_ready: bool) -> (bool, bool, bool) {
     let is_worker = role == Role::Worker;
     (is_worker, is_ready != is_worker, is_own)
@@ -135,7 +140,7 @@ fn turn(role: Role, is_own: bool, is_ready: bool) -> (bool, bool, bool) {
 async fn hosts(setup: &Setup) -> Result<Vec<HostReport>> {
     let report = status::look(setup).await;
     match report.api_failure {
-        Some(why) => Err(Error::Refused(format!("the API does not say which workers there are: {why}"))),
+        Some(why) => Err(Error::Refused(format!("cannot list the workers through the API: {why}"))),
         None => Ok(report.hosts),
     }
 }
@@ -146,7 +151,8 @@ fn ready(hosts: &[HostReport]) -> BTreeSet<String> {
     hosts.iter().filter(works).map(|host| host.name.clone()).collect()
 }
 
-/// The hosts in the order of changes. A worker whose address is invalid, or would lead to a master, is refused.
+/// The hosts in the order of changes. Rejects a worker whose reported address is invalid or belongs to a
+/// master.
 fn targets(setup: &Setup, hosts: &[HostReport]) -> Result<Vec<Target>> {
     let masters =
         hosts.iter().filter(|host| host.role == Role::Master).filter_map(|host| host.address.parse().ok());
@@ -191,14 +197,14 @@ pub(crate) fn execute(ssh: &Ssh, target: &Target, text: &str, mut input: impl Re
     let mut command = Command::new(program);
     command.args(arguments).stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::piped());
     let mut child = command.spawn().map_err(failed)?;
-    // If the command fails before it has read everything, its own error counts, not the broken pipe.
+    // If the command fails before reading all input, its own error is reported instead of the broken pipe.
     let sent = child.stdin.take().map_or(Ok(0), |mut pipe| io::copy(&mut input, &mut pipe));
     let done = child.wait_with_output().map_err(failed)?;
     match (done.status.success(), sent) {
         (true, Ok(_)) => Ok(()),
         (true, Err(source)) => Err(failed(source)),
         (false, _) => Err(Error::Failed {
-            command: "the command there".into(),
+            command: "the command on that host".into(),
             message: exec::shorten(&String::from_utf8_lossy(&done.stderr)),
         }),
     }

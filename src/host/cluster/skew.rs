@@ -2,7 +2,7 @@
 
 use crate::{Error, Result, config::components::Role};
 
-/// Refuses a host of version `own` beside masters of version `masters`, if they are too far apart.
+/// Rejects a host of version `own` if its skew from the masters' version is too large.
 pub(crate) fn check(role: Role, own: &str, masters: &str) -> Result<()> {
     let (allowed, rule) = match role {
         Role::Master => (-1..=1, "masters may differ by one minor version"),
@@ -13,7 +13,7 @@ pub(crate) fn check(role: Role, own: &str, masters: &str) -> Result<()> {
     match minor(own).zip(minor(masters)) {
         Some((own, masters)) if allowed.contains(&(own - masters)) => Ok(()),
         _ => Err(Error::Refused(format!(
-            "Kubernetes {own} is too far from the cluster's {masters}: {rule}. Use a release that is nearer"
+            "Kubernetes {own} is too far from the cluster's {masters}: {rule}. Use a release within that range"
         ))),
     }
 }

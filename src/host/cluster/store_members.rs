@@ -1,4 +1,4 @@
-//! The store's group, as a master that comes or goes changes it.
+//! A client for the store's membership and maintenance APIs.
 
 use std::{fs, net::IpAddr, path::Path, time::Duration};
 
@@ -13,17 +13,18 @@ use crate::{
     config::components::{Master, host_of, url},
 };
 
-/// How long a member may take to answer.
+/// Timeout for connecting to a member, and for each request.
 const ANSWER: Duration = Duration::from_secs(10);
 
-/// The group, through one of its members.
-pub(crate) struct Group {
+/// A connection to one member of the store.
+pub(crate) struct StoreClient {
     cluster: ClusterClient<Channel>,
     maintenance: MaintenanceClient<Channel>,
 }
 
-impl Group {
-    /// Reaches the first of these masters whose member answers for a majority, with a master's certificates.
+impl StoreClient {
+    /// Connects to the first of these masters whose member has a quorum, using the master certificates in
+    /// `pki`.
     pub(crate) async fn reach(pki: &Path, masters: &[IpAddr]) -> Result<Self> {
         let mut last = Error::Refused("the cluster names no master".into());
         for address in masters {
@@ -40,7 +41,7 @@ impl Group {
         Err(last)
     }
 
-    /// Connects to the member of a master, whether it has a majority or not.
+    /// Connects to a master's member, with or without a quorum.
     pub(crate) async fn connect(pki: &Path, master: IpAddr) -> Result<Self> {
         let read = |file: &str| fs::read(pki.join(file)).map_err(Error::file("read", pki.join(file)));
         let (cert, key) = (read("etcd/healthcheck-client.crt")?, read("etcd/healthcheck-client.key")?);
@@ -58,37 +59,38 @@ impl Group {
         })
     }
 
-    /// What the member itself says of the group.
+    /// The member's own status.
     pub(crate) async fn status(&mut self) -> Result<pb::StatusResponse> {
         let answer = self.maintenance.status(timed(pb::StatusRequest {})).await;
-        Ok(answer.map_err(Error::api("ask a member of the store how it is"))?.into_inner())
+        Ok(answer.map_err(Error::api("query the status of a store member"))?.into_inner())
     }
 
     /// etcd's alarms.
     pub(crate) async fn alarms(&mut self) -> Result<Vec<pb::AlarmMember>> {
         let answer = self.maintenance.alarm(timed(pb::AlarmRequest::default())).await;
-        Ok(answer.map_err(Error::api("ask the store for its alarms"))?.into_inner().alarms)
+        Ok(answer.map_err(Error::api("list the store's alarms"))?.into_inner().alarms)
     }
 
-    /// All keys as of now, as `etcdctl snapshot save` gets them.
+    /// Streams a snapshot of all keys, as `etcdctl snapshot save` does.
     pub(crate) async fn snapshot(&mut self) -> Result<Streaming<pb::SnapshotResponse>> {
         let answer = self.maintenance.snapshot(Request::new(pb::SnapshotRequest {})).await;
-        Ok(answer.map_err(Error::api("save the store's keys"))?.into_inner())
+        Ok(answer.map_err(Error::api("take a snapshot of the store"))?.into_inner())
     }
 
     pub(crate) async fn members(&mut self) -> Result<Vec<pb::Member>> {
         let answer = self.cluster.member_list(timed(pb::MemberListRequest { linearizable: true })).await;
-        Ok(answer.map_err(Error::api("ask the store for its members"))?.into_inner().members)
+        Ok(answer.map_err(Error::api("list the store's members"))?.into_inner().members)
     }
 
-    /// The masters whose members have started, by name.
+    /// The masters whose members have started, sorted by name.
     pub(crate) async fn masters(&mut self) -> Result<Vec<Master>> {
         let mut members = self.members().await?;
         members.retain(|member| !member.name.is_empty());
         Ok(named(&members))
     }
 
-    /// Adds a member that learns first, and votes when it has caught up. One that is there already is left alone.
+    /// Adds a member, which starts as a learner and becomes a voter when it has caught up. Does nothing if it
+    /// exists.
     pub(crate) async fn add(&mut self, address: IpAddr) -> Result<Vec<pb::Member>> {
         let members = self.members().await?;
         if find(&members, address).is_some() {
@@ -99,7 +101,7 @@ impl Group {
         Ok(answer.map_err(Error::api("add this master to the store's members"))?.into_inner().members)
     }
 
-    /// Gives the member of this name another address.
+    /// Updates the peer URL of the member with this name.
     pub(crate) async fn update(&mut self, name: &str, address: IpAddr) -> Result<()> {
         let member =
             self.members().await?.into_iter().find(|member| member.name == name).ok_or_else(|| {
@@ -115,7 +117,7 @@ impl Group {
         Ok(())
     }
 
-    /// Removes a member, unless it is the last one: then the answer is `false`.
+    /// Removes a member. Returns `false`, without removing it, if it is the last one.
     pub(crate) async fn remove(&mut self, address: IpAddr) -> Result<bool> {
         let members = self.members().await?;
         let Some(member) = find(&members, address) else { return Ok(true) };
@@ -127,7 +129,7 @@ impl Group {
     }
 }
 
-/// The masters of members, by name. A member that has never started has its address as its name.
+/// Converts members to masters, sorted by name. A member that has never started gets its address as its name.
 pub(crate) fn named(members: &[pb::Member]) -> Vec<Master> {
     let master = |member: &pb::Member| {
         let address = address(member)?;
@@ -139,19 +141,19 @@ pub(crate) fn named(members: &[pb::Member]) -> Vec<Master> {
     masters
 }
 
-/// A request that is answered in time or fails.
+/// A request with a timeout.
 fn timed<T>(message: T) -> Request<T> {
     let mut request = Request::new(message);
     request.set_timeout(ANSWER);
     request
 }
 
-/// Whether the member at an address counts for the majority; if not, why.
-pub(crate) async fn votes(group: &mut Group, address: IpAddr) -> std::result::Result<(), String> {
+/// Succeeds if the member at `address` is a voter; the error is the reason why not.
+pub(crate) async fn votes(group: &mut StoreClient, address: IpAddr) -> std::result::Result<(), String> {
     let members = group.members().await.map_err(|error| error.to_string())?;
     match find(&members, address) {
         Some(member) if !member.is_learner && !member.name.is_empty() => Ok(()),
-        _ => Err("its member learns what the others have".into()),
+        _ => Err("the store member is still catching up".into()),
     }
 }
 
@@ -160,7 +162,7 @@ pub(crate) fn find(members: &[pb::Member], address: IpAddr) -> Option<&pb::Membe
     members.iter().find(|member| member.peer_ur_ls.contains(&url(address, 2380)))
 }
 
-/// Where a member is.
+/// The address in a member's peer URL.
 pub(crate) fn address(member: &pb::Member) -> Option<IpAddr> {
     host_of(member.peer_ur_ls.first()?)?.parse().ok()
 }

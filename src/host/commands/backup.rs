@@ -1,4 +1,4 @@
-//! `trireme backup`: saves the whole cluster to a file, or to the place of scheduled backups.
+//! `trireme backup`: saves the cluster to a file, or to the directory of scheduled backups.
 
 use std::path::{Path, PathBuf};
 
@@ -13,9 +13,10 @@ use crate::{
 /// The flags of `trireme backup`.
 #[derive(clap::Args, Clone, Debug)]
 pub struct BackupFlags {
-    /// The file to write. Without it, the backup joins the scheduled ones, on this master and in the bucket.
+    /// File to write. If omitted, the backup is stored with the scheduled ones, on this master and in the S3
+    /// bucket.
     pub file: Option<PathBuf>,
-    /// Do only what the schedule asks for now. The master's agent runs this.
+    /// Do only the scheduled work that is due. The master's agent uses this flag.
     #[arg(long, hide = true, conflicts_with = "file")]
     pub scheduled: bool,
 }
@@ -44,8 +45,8 @@ fn to_file(setup: &Setup, file: &Path, steps: &Steps, handle: &Handle) -> Result
     let part = file.with_added_extension("part");
     let size = steps.step("save", |_| file::save(setup, &part, file, || Ok(()), handle))?;
     Ok(format!(
-        "\n{} has the whole cluster in {size} bytes, its secrets and authorities included: keep it where only you \
-         read it. trireme restore makes a first master of it.\n",
+        "\n{} holds the whole cluster in {size} bytes, including its Secrets and CA keys: keep it private. trireme \
+         restore creates a cluster from it.\n",
         file.display()
     ))
 }

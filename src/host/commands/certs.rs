@@ -1,6 +1,6 @@
-//! `trireme certs`: when this host's certificates end, and their renewal.
+//! `trireme certs`: lists the expiration times of this host's certificates, and renews them.
 //!
-//! Keeps true: an authority stays as it is; components take new certificates up while they run.
+//! Renewal never changes a CA. Components reload the new certificates without a restart.
 
 use std::{
     fs,
@@ -24,7 +24,7 @@ use crate::{
     machine::files::ROOT_KUBECONFIG,
 };
 
-/// A file and the end of the certificate in it.
+/// A certificate file and its expiration time.
 #[derive(Debug, Serialize)]
 struct Row {
     file: PathBuf,
@@ -32,7 +32,8 @@ struct Row {
     days: i64,
 }
 
-/// Makes the certificates and kubeconfigs of this master anew: all, or those whose end is near.
+/// Renews this master's certificates and kubeconfigs: `all` of them, or those that are outdated or expire
+/// soon.
 pub(crate) fn renew(setup: &Setup, all: bool) -> Result<()> {
     let config = &setup.host.places.config;
     let file = config.join("admin.conf");
@@ -40,7 +41,7 @@ pub(crate) fn renew(setup: &Setup, all: bool) -> Result<()> {
     let before = read()?;
     let mut endpoint = endpoint(config)?;
     if is_unbalanced(&endpoint, &setup.cluster.masters) {
-        // Earlier versions had all masters use the first one's API server.
+        // In earlier releases, all masters used the first master's API server.
         endpoint = url(setup.host.address, API_PORT);
     }
     admin::ensure_host(&admin::Host { renew: all, ..described(setup, &endpoint, &Options::current()) })?;
@@ -54,7 +55,8 @@ pub(crate) fn renew(setup: &Setup, all: bool) -> Result<()> {
     Ok(())
 }
 
-/// A master, for its certificates. The API server's has the cluster's additional names and those of this host's options.
+/// Describes a master for issuing its certificates. The API server's certificate gets the `tls-san` names of
+/// both the cluster and this host's options.
 pub(crate) fn described(setup: &Setup, endpoint: &str, options: &Options) -> admin::Host {
     let (host, settings) = (&setup.host, &setup.cluster.settings);
     let names = settings.tls_san.iter().chain(&options.tls_san).filter(|name| is_certificate_name(name));
@@ -80,17 +82,17 @@ pub(crate) fn issue_bootstrap(setup: &Setup) -> Result<()> {
     Ok(kubeconfig.write(&config.join("bootstrap-kubelet.conf"))?)
 }
 
-/// Renews all on request.
+/// `trireme certs renew`.
 pub(crate) fn renew_all() -> Result<String> {
     let setup = Setup::read()?;
     if setup.host.role == Role::Worker {
-        return Err(Error::Refused("the kubelet of a worker renews its certificates by itself".into()));
+        return Err(Error::Refused("the kubelet of a worker renews its certificates automatically".into()));
     }
     renew(&setup, true)?;
-    Ok("All certificates of this master are new. Its components use them within a minute; nothing restarts.\n".into())
+    Ok("All certificates of this master are renewed. Its components load them within a minute, without a restart.\n".into())
 }
 
-/// The certificates of this host, the one that ends first on top.
+/// Lists this host's certificates, sorted by expiration time.
 pub(crate) fn list(output: Output) -> Result<String> {
     let places = Places::standard();
     let mut rows = Vec::new();
@@ -130,11 +132,11 @@ fn collect(folder: &Path, now: Timestamp, rows: &mut Vec<Row>) -> Result<()> {
     Ok(())
 }
 
-/// The end of the certificate in a file, if there is one.
+/// The expiration time of the certificate in a file, if the file has one.
 fn end(file: &Path) -> Option<Timestamp> {
     let text = match file.extension()?.to_str()? {
         "crt" => fs::read_to_string(file).ok()?,
-        // The kubelet keeps older ones beside it.
+        // The kubelet keeps older certificates in the same folder.
         "pem" if file.file_stem()?.to_str()?.ends_with("-current") => fs::read_to_string(file).ok()?,
         "conf" => match Kubeconfig::parse(&fs::read_to_string(file).ok()?)?.credential {
             Credential::Certificate { certificate, .. } => certificate,

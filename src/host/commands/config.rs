@@ -1,4 +1,4 @@
-//! `trireme config`: checks a host's configuration, and puts it into effect.
+//! `trireme config`: validates and applies a host's configuration.
 
 use std::{
     net::Ipv4Addr,
@@ -24,19 +24,20 @@ use crate::{
     },
 };
 
-/// How long the API may take to show or change the settings.
+/// Timeout for reading and updating the cluster's settings.
 const ANSWER: Duration = Duration::from_secs(10);
 
 /// `trireme config …`
 #[derive(clap::Subcommand, Clone, Debug)]
 pub enum ConfigCommand {
-    /// Check /etc/trireme/config.yaml and /etc/trireme/flags, and name the line of each mistake. Nothing is changed.
+    /// Validate /etc/trireme/config.yaml and /etc/trireme/flags, and print each error with its line number.
+    /// Changes nothing.
     Check {
-        /// Check this file instead of /etc/trireme/config.yaml.
+        /// File to validate instead of /etc/trireme/config.yaml.
         file: Option<PathBuf>,
     },
-    /// Check the configuration and restart this host's components with it. On a master, the file's cluster options
-    /// become the cluster's. Pods keep running.
+    /// Validate the configuration and restart this host's components with it. On a master, the cluster
+    /// options in the file are also applied to the cluster. Pods keep running.
     Apply,
 }
 
@@ -65,7 +66,7 @@ fn check_files(file: Option<&Path>) -> Result<String> {
     Ok(format!("{notes}The configuration is valid.\n"))
 }
 
-/// What `init` would make of a host that is not set up.
+/// The setup that `init` would create, for validating on a host that is not set up.
 fn first_master(options: &Options) -> Setup {
     let name = options.name.as_deref().unwrap_or("master").trim().to_owned();
     Setup {
@@ -84,9 +85,9 @@ fn apply(steps: &Steps, handle: &Handle) -> Result<String> {
             handle.block_on(async { timeout(ANSWER, exchange(&setup, &options, &sources)).await });
         match exchanged.map_err(Error::api("reach the API")).flatten() {
             Ok((settings, changed)) => (setup.cluster.settings, is_changed) = (settings, changed),
-            // The new configuration may be what repairs the API.
+            // Continue: the new configuration may be the fix for the API.
             Err(error) => {
-                say.note(&format!("warning: {}; only this host's options are applied", error.whole()))
+                say.note(&format!("warning: {}; only this host's options are applied", error.with_cause()))
             }
         }
         Ok::<_, Error>(())
@@ -101,15 +102,15 @@ fn apply(steps: &Steps, handle: &Handle) -> Result<String> {
     }
     let others = match is_changed {
         true => {
-            "The cluster's settings have changed. Other masters take new certificate names by themselves; for any other \
-             setting, run trireme config apply on each other host.\n"
+            "The cluster's settings have changed. Other masters pick up new certificate names automatically; for any \
+             other setting, run trireme config apply on each other host.\n"
         }
         false => "",
     };
     Ok(format!("\n{} runs with its configuration.\n{others}", setup.host.name))
 }
 
-/// The cluster's settings after a master's options were applied to them, and whether that has changed them.
+/// Applies a master's options to the cluster's settings. Returns the settings and whether they changed.
 async fn exchange(setup: &Setup, options: &Options, sources: &Sources) -> Result<(Settings, bool)> {
     let settings =
         info::of_host(&setup.host).await?.settings.unwrap_or_else(|| setup.cluster.settings.clone());

@@ -1,4 +1,4 @@
-//! `trireme image`: container images for a node that reaches no registry.
+//! `trireme image`: imports container images on a node without registry access.
 
 use std::path::PathBuf;
 
@@ -21,7 +21,7 @@ pub(crate) fn image(ImageCommand::Import { archives }: &ImageCommand, steps: &St
     let node = Setup::exists().then(Setup::read).transpose()?.filter(|setup| setup.host.is_node());
     let Some(Setup { host, .. }) = node else {
         return Err(Error::Refused(format!(
-            "this host runs no pods yet: copy archives to {}, and they are imported when it does",
+            "this host runs no pods yet: copy archives to {}, and they will be imported when it becomes a node",
             image_folder::FOLDER
         )));
     };
@@ -29,7 +29,7 @@ pub(crate) fn image(ImageCommand::Import { archives }: &ImageCommand, steps: &St
     for archive in archives {
         match steps.step(&archive.display().to_string(), |_| image_folder::add(&host, archive)) {
             Ok(images) => crate::print(&images.iter().map(|name| format!("  {name}\n")).collect::<String>())?,
-            Err(error) => errors.push(error.whole()),
+            Err(error) => errors.push(error.with_cause()),
         }
     }
     if errors.is_empty() { Ok(String::new()) } else { Err(Error::Refused(errors.join("\n"))) }

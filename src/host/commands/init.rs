@@ -1,7 +1,7 @@
-//! `trireme init`: the first master of a cluster.
+//! `trireme init`: creates a cluster with this host as its first master.
 //!
-//! Keeps true: nothing is changed before everything was checked. What the cluster's certificates vouch for lies in
-//! `/etc/kubernetes/pki`, where kubeadm has it.
+//! Nothing is changed until all checks have passed. The CAs and certificates are in `/etc/kubernetes/pki`, as
+//! with kubeadm.
 
 use std::{
     fs,
@@ -43,7 +43,7 @@ pub struct InitFlags {
     pub options: Options,
 }
 
-/// The permissions of hosts, which a release may add to.
+/// The RBAC rules for hosts. Upgrades apply them again, because a release may add rules.
 pub(crate) const ROLES: &str = include_str!("../../../deploy/addons/bootstrap.yaml");
 
 /// Cluster DNS, for the default Service network and domain.
@@ -51,14 +51,14 @@ const DNS: &str = include_str!("../../../deploy/addons/dns.yaml");
 /// The default StorageClass.
 const STORAGE: &str = include_str!("../../../deploy/addons/storage.yaml");
 
-/// Has DNS ask the nodes' name servers for names outside the cluster.
+/// Makes cluster DNS forward external names to the nodes' name servers.
 const FORWARD: &str = "apiVersion: v1\nkind: ConfigMap\nmetadata: {name: kube-dns, namespace: kube-system}\n\
                        data: {forward: /etc/resolv.conf}\n";
 
-/// How long the first token lives.
+/// The TTL of the first bootstrap token.
 const DAY: Duration = Duration::from_secs(24 * 3600);
 
-/// Makes the master and waits until its API server is ready. Returns the lines to type on further hosts.
+/// Sets up the master and waits until its API server is ready. Returns the join commands for other hosts.
 pub(crate) fn init(flags: &InitFlags, steps: &Steps, runtime: &Handle) -> Result<String> {
     let job = Job::new(&["init"], &flags.options);
     let setup = job.resume()?.map_or_else(|| prepare(flags, &job, steps), Ok)?;
@@ -70,7 +70,7 @@ pub(crate) fn init(flags: &InitFlags, steps: &Steps, runtime: &Handle) -> Result
     Ok(joining + &kubectl::note().map(|note| format!("\n{note}")).unwrap_or_default())
 }
 
-/// Checks the host, and writes all that its components need to start.
+/// Checks the host, and writes the files that its components need to start.
 fn prepare(flags: &InitFlags, job: &Job, steps: &Steps) -> Result<Setup> {
     let request = Request::new(&flags.options)?;
     let options = &request.options;
@@ -96,7 +96,7 @@ fn prepare(flags: &InitFlags, job: &Job, steps: &Steps) -> Result<Setup> {
         preflight::changes(&setup, flags.consent, say)
     })?;
     setup.cluster.virtual_address = steps.step("the endpoint", |_| match options.endpoint {
-        Some(_) => carried(&endpoint),
+        Some(_) => virtual_ip(&endpoint),
         None => Ok(None),
     })?;
     steps.step("kernel modules and settings", |_| kernel::prepare())?;
@@ -109,15 +109,16 @@ fn prepare(flags: &InitFlags, job: &Job, steps: &Steps) -> Result<Setup> {
     Ok(setup)
 }
 
-/// The endpoint's address, if the masters are to carry it; then this host must have what that takes.
-pub(crate) fn carried(endpoint: &str) -> Result<Option<IpAddr>> {
+/// The virtual IP, if the endpoint is to become one. Fails if this host then lacks HAProxy or keepalived.
+pub(crate) fn virtual_ip(endpoint: &str) -> Result<Option<IpAddr>> {
     let address = balancer::unclaimed(endpoint)?;
     address.map_or(Ok(()), |_| preflight::balancer(Role::Master))?;
     Ok(address)
 }
 
-/// Waits until this master serves, makes what the cluster lacks, and says how further hosts come in. The endpoint comes last:
-/// who still has a balancer to put right finds everything else done.
+/// Waits for this master's API server, applies the add-ons and cluster-info, and returns the join commands.
+/// The endpoint is checked last, so that everything else is done if the operator's load balancer still needs
+/// fixing.
 pub(crate) fn open(
     setup: &Setup,
     endpoint: &str,
@@ -129,7 +130,7 @@ pub(crate) fn open(
     let (admin, authority) = (config.join("admin.conf"), config.join("pki/ca.crt"));
     let here = url(setup.host.address, API_PORT);
     steps.step("API server", |say| runtime.block_on(ready(&admin, &here, JOURNAL, say)))?;
-    let (invitation, key) = steps.step("cluster DNS, and how hosts join", |_| {
+    let (invitation, key) = steps.step("cluster DNS and join token", |_| {
         let authority = fs::read_to_string(&authority).map_err(Error::file("read", &authority))?;
         let info = ClusterInfo::new(endpoint, &authority, &setup.cluster).manifest();
         runtime.block_on(async {
@@ -142,31 +143,32 @@ pub(crate) fn open(
             Ok::<_, Error>((invitation, key))
         })
     })?;
-    let hint = "see that it leads to port 6443 of this host. Everything else is done: trireme token create [--master] \
-                then prints how hosts join";
+    let hint = "make sure that the endpoint forwards to port 6443 of this host. All other steps are done: trireme token \
+        create [--master] then prints the join command";
     steps.step("API at the endpoint", |say| runtime.block_on(ready(&admin, endpoint, hint, say)))?;
     let notes = node::await_node(setup, steps, runtime)?;
     Ok(format!(
-        "\nThe cluster serves at {endpoint}.{}\n{notes}\nWithin 24 hours, as root: add a worker\n\n  {}\n\nor a master\n\n  \
-         {}\n\nLater, trireme token create [--master] prints such a line.\n",
+        "\nThe cluster serves at {endpoint}.{}\n{notes}\nWithin 24 hours, as root: add a worker\n\n  {}\n\nor a \
+         master\n\n  {}\n\nLater, trireme token create [--master] prints a new join command.\n",
         for_kubectl(&admin),
         invitation.command(None),
         invitation.command(Some(&key))
     ))
 }
 
-/// The URL of the API.
+/// The URL of the API endpoint: the given `HOST[:PORT]`, or else `address`.
 pub(crate) fn endpoint(given: Option<&str>, address: IpAddr) -> Result<String> {
     let plain = given.map(|text| text.trim_start_matches("https://").trim_end_matches('/').to_owned());
     let text = plain.unwrap_or_else(|| std::net::SocketAddr::new(address, API_PORT).to_string());
-    let wrong = || Error::Refused(format!("{text:?} is no HOST or HOST:PORT, such as k8s.example.com:6443"));
+    let wrong = || Error::Refused(format!("{text:?} is not HOST or HOST:PORT, such as k8s.example.com:6443"));
     let uri: http::Uri = format!("https://{text}").parse().map_err(|_| wrong())?;
     let host =
         uri.host().filter(|host| !host.is_empty() && matches!(uri.path(), "" | "/")).ok_or_else(wrong)?;
     Ok(format!("https://{host}:{}", uri.port_u16().unwrap_or(API_PORT)))
 }
 
-/// The manifests of a new cluster. DNS reads where it forwards to at its start, so that comes first.
+/// The manifests of a new cluster. The forwarding ConfigMap comes first, because DNS reads it only at
+/// startup.
 fn addons(settings: &Settings, has_resolver: bool) -> Vec<String> {
     let usual = Settings::default();
     let address = |settings: &Settings| format!("clusterIP: {}", settings.dns_address());
@@ -175,7 +177,8 @@ fn addons(settings: &Settings, has_resolver: bool) -> Vec<String> {
     has_resolver.then_some(FORWARD).into_iter().chain([ROLES, &dns, STORAGE]).map(str::to_owned).collect()
 }
 
-/// Gives root's kubectl the cluster, unless it has one.
+/// Copies the admin kubeconfig for root's kubectl, unless root has a kubeconfig. Returns a hint for the
+/// operator.
 pub(crate) fn for_kubectl(admin: &Path) -> String {
     let target = Path::new(ROOT_KUBECONFIG);
     let copy = || {
@@ -233,7 +236,7 @@ mod tests {
     fn an_existing_balancer_is_used_and_not_replaced() {
         let (address, config) = (IpAddr::from([10, 0, 0, 1]), tempfile::tempdir().unwrap());
         let url = endpoint(Some("127.0.0.2:8443"), address).unwrap();
-        assert_eq!(carried(&url).unwrap(), None, "somebody has the address");
+        assert_eq!(virtual_ip(&url).unwrap(), None, "the address is in use");
         let mut setup = Setup::example(Role::Master);
         setup.host.places.config = config.path().into();
         let master = certs::described(&setup, &url, &Options::default());

@@ -1,7 +1,8 @@
-//! `trireme join`: a further worker, or the way in for a master.
+//! `trireme join`: adds a worker, and runs the steps that workers and masters share.
 //!
-//! Keeps true: the cluster is believed only when its certificate authority has the hash that was typed; nothing is changed
-//! before it has accepted the token.
+//! Invariants:
+//! - The cluster is trusted only if its CA matches the hash on the command line.
+//! - Nothing is changed until the cluster has accepted the token.
 
 use std::{fs, net::Ipv4Addr};
 
@@ -13,7 +14,7 @@ use crate::{
     cluster::{
         ca_transfer::{self, Key},
         callback,
-        conflicts::{self, Newcomer},
+        conflicts::{self, JoiningHost},
         discovery::{Found, bootstrap, find, parse_token, try_token, urls},
         info::ClusterInfo,
         skew,
@@ -33,20 +34,21 @@ use crate::{
 /// The flags of `trireme join`.
 #[derive(clap::Args, Clone, Debug)]
 pub struct JoinFlags {
-    /// Where the cluster's API is, as `trireme init` prints it. Of several addresses the first that answers is asked: the
-    /// cluster itself says where its masters are.
+    /// Address of the cluster's API, as printed by `trireme init`. If several are given, the first that
+    /// responds is used to discover the masters.
     #[arg(value_name = "HOST[:PORT],…")]
     pub addresses: String,
-    /// A bootstrap token of the cluster.
+    /// Bootstrap token of the cluster.
     #[arg(long)]
     pub token: String,
-    /// The hash of the cluster's certificate authority: `sha256:…`.
+    /// Hash of the cluster CA's public key: `sha256:…`.
     #[arg(long, value_name = "HASH")]
     pub discovery_token_ca_cert_hash: String,
-    /// Make it a master, not a worker.
+    /// Join as a master instead of a worker.
     #[arg(long, visible_alias = "control-plane", requires = "certificate_key")]
     pub master: bool,
-    /// For a master: the key to the cluster's authorities, as `trireme token create --master` prints it.
+    /// Key that decrypts the cluster's CA keys, as printed by `trireme token create --master`. Required with
+    /// --master.
     #[arg(long, value_name = "KEY")]
     pub certificate_key: Option<String>,
     /// Do not check that a master can connect to this host's address.
@@ -60,10 +62,10 @@ pub struct JoinFlags {
     pub options: Options,
 }
 
-/// Adds this host, and waits until it is ready. Returns a text for whoever has typed the command.
+/// Adds this host and waits until it is ready. Returns the message for the operator.
 pub(crate) fn join(flags: &JoinFlags, steps: &Steps, handle: &Handle) -> Result<String> {
     let role = if flags.master { Role::Master } else { Role::Worker };
-    // A new token may finish what an expired one has begun.
+    // The token is not part of the job, so that a new token can resume a join whose token has expired.
     let words = ["join", if flags.master { "master" } else { "worker" }, &flags.discovery_token_ca_cert_hash];
     let job = Job::new(&words, &flags.options);
     let setup = match job.resume()? {
@@ -83,22 +85,22 @@ pub(crate) fn join(flags: &JoinFlags, steps: &Steps, handle: &Handle) -> Result<
     Ok(text + &notes)
 }
 
-/// Checks the host and the cluster, and writes all that the host's components need to start.
+/// Checks the host and the cluster, and writes the files that the host's components need to start.
 fn prepare(flags: &JoinFlags, role: Role, job: &Job, steps: &Steps, handle: &Handle) -> Result<Setup> {
     let (urls, request) = (urls(&flags.addresses)?, Request::new(&flags.options)?);
-    // The address depends on where the cluster is found.
+    // The address is chosen later, because it depends on the route to the cluster.
     let mut host = request.host(role, Ipv4Addr::UNSPECIFIED.into())?;
     steps.step("checks", |say| {
         suits(role, &request.options)?;
         preflight::check(&host, say)
     })?;
-    let found = steps.step("the cluster, its authority and the token", |say| {
+    let found = steps.step("the cluster, its CA and the token", |say| {
         handle.block_on(async {
             let found = find(&urls, &flags.token, &flags.discovery_token_ca_cert_hash, say).await?;
             try_token(&found).await?;
             host.address = address::choose(request.options.address, Some(&found.url))?;
-            let new = Newcomer { role, name: &host.name, address: host.address };
-            conflicts::check(&new, &found.client, &found.nobody, say).await?;
+            let new = JoiningHost { role, name: &host.name, address: host.address };
+            conflicts::check(&new, &found.client, &found.anonymous, say).await?;
             let masters =
                 found.client.apiserver_version().await.map_err(Error::api("ask for the version"))?;
             skew::check(role, serve::version::KUBERNETES, &masters.git_version)?;
@@ -119,13 +121,13 @@ fn prepare(flags: &JoinFlags, role: Role, job: &Job, steps: &Steps, handle: &Han
     let Some(key) = flags.certificate_key.as_deref().filter(|_| flags.master) else {
         return worker(setup, &request, &found, job, steps);
     };
-    let authorities = steps.step("the cluster's authorities", |_| {
+    let authorities = steps.step("the cluster's CAs", |_| {
         handle.block_on(ca_transfer::fetch(&found.client, &Key::parse(key)?))
     })?;
     join_master::prepare(setup, &request, found.info, &authorities, job, steps, handle)
 }
 
-/// Refuses options of masters on a worker.
+/// Rejects master-only options on a worker.
 fn suits(role: Role, options: &Options) -> Result<()> {
     let of_masters = [("dedicated", options.dedicated), ("no-kubelet", options.no_kubelet)];
     match of_masters.iter().find(|(_, value)| role == Role::Worker && *value == Some(true)) {
@@ -136,7 +138,7 @@ fn suits(role: Role, options: &Options) -> Result<()> {
     }
 }
 
-/// Refuses an option `endpoint` that is not the cluster's.
+/// Rejects an `endpoint` option that differs from the cluster's endpoint.
 fn same_endpoint(options: &Options, info: &ClusterInfo, setup: &Setup) -> Result<()> {
     match options
         .endpoint
@@ -170,7 +172,7 @@ fn worker(mut setup: Setup, request: &Request, found: &Found, job: &Job, steps: 
     Ok(setup)
 }
 
-/// Gives the kubelet of an unfinished join the token of this run.
+/// Writes this run's token to the bootstrap kubeconfig of an unfinished join.
 fn replace_token(setup: &Setup, token: &str) -> Result<()> {
     let file = setup.host.places.config.join("bootstrap-kubelet.conf");
     let text = fs::read_to_string(&file).map_err(Error::file("read", &file))?;

@@ -1,7 +1,7 @@
-//! `trireme join --master`: a further master.
+//! `trireme join --master`: adds a master.
 //!
-//! Keeps true: it counts for the store's majority only when it has what the others have. Typed again after a
-//! failure before its start, it goes on where it was.
+//! The new member counts for the store's quorum only after it has caught up. If the command fails before the
+//! components start, running it again resumes the join.
 
 use std::net::IpAddr;
 
@@ -15,7 +15,7 @@ use crate::{
         api::{self, JOURNAL, connect, ready, wait},
         ca_transfer,
         info::ClusterInfo,
-        store_members::{self, Group},
+        store_members::{self, StoreClient},
     },
     commands::{certs, init, node},
     config::{
@@ -27,7 +27,7 @@ use crate::{
     machine::{files, kernel, preflight},
 };
 
-/// Writes all that the master needs to start, and adds its member to the store.
+/// Writes the files that the master needs to start, and adds its member to the store.
 pub(crate) fn prepare(
     mut setup: Setup,
     request: &Request,
@@ -52,16 +52,16 @@ pub(crate) fn prepare(
         }
         Ok::<_, Error>(admin::ensure_host(&certs::described(&setup, &endpoint, &request.options))?)
     })?;
-    // The slow part comes before the store waits for this member.
+    // This slow step runs before the member is added, so that the store does not wait for it.
     node::prepare(&setup, &request.options, steps)?;
-    let placed = steps.step("a place among the store's members", |_| {
+    let placed = steps.step("add the store member", |_| {
         handle.block_on(async {
             let known = match known.is_empty() {
                 true => masters(&connect(&config.join("admin.conf")).await?).await?,
                 false => known,
             };
-            let mut group = Group::reach(&pki, &known).await?;
-            vacant(&group.masters().await?, &name, address)?;
+            let mut group = StoreClient::reach(&pki, &known).await?;
+            check_no_conflict(&group.masters().await?, &name, address)?;
             let members = group.add(address).await?;
             let own = |one: Master| {
                 if one.address == address { Master { name: name.clone(), address } } else { one }
@@ -71,7 +71,7 @@ pub(crate) fn prepare(
         })
     });
     if matches!(placed, Err(Error::Refused(_))) {
-        // A host that is refused keeps no keys of the cluster.
+        // A rejected host must not keep the cluster's keys.
         files::remove_configuration(&config)?;
         unfinished::finish()?;
         if setup.host.node {
@@ -85,14 +85,14 @@ pub(crate) fn prepare(
     Ok(setup)
 }
 
-/// Waits until the started master's member votes and its API server is ready.
+/// Waits until this master's store member is a voter and its API server is ready.
 pub(crate) fn await_master(setup: &Setup, steps: &Steps, handle: &Handle) -> Result<String> {
     let (config, name, address) = (&setup.host.places.config, &setup.host.name, setup.host.address);
     let others: Vec<IpAddr> =
         setup.cluster.masters.iter().map(|master| master.address).filter(|other| *other != address).collect();
-    steps.step("its member votes", |say| {
-        let mut group = handle.block_on(Group::reach(&config.join("pki"), &others))?;
-        handle.block_on(wait("this master's vote", JOURNAL, say, async || {
+    steps.step("the store member is a voter", |say| {
+        let mut group = handle.block_on(StoreClient::reach(&config.join("pki"), &others))?;
+        handle.block_on(wait("this master's store member to become a voter", JOURNAL, say, async || {
             store_members::votes(&mut group, address).await
         }))
     })?;
@@ -104,13 +104,13 @@ pub(crate) fn await_master(setup: &Setup, steps: &Steps, handle: &Handle) -> Res
 }
 
 /// Refuses a name or an address that another master has.
-fn vacant(masters: &[Master], name: &str, address: IpAddr) -> Result<()> {
+fn check_no_conflict(masters: &[Master], name: &str, address: IpAddr) -> Result<()> {
     let Some(other) = masters.iter().find(|one| (one.name == name) != (one.address == address)) else {
         return Ok(());
     };
     Err(Error::Refused(format!(
-        "the cluster has a master {0} already, at {1}: give this one another --name or --address, or type trireme remove {0} \
-         on a master if that one is lost",
+        "the cluster has a master {0} already, at {1}: give this one another --name or --address, or run trireme remove \
+         {0} on a master if that one is lost",
         other.name, other.address
     )))
 }
@@ -124,17 +124,19 @@ async fn masters(client: &Client) -> Result<Vec<IpAddr>> {
     Ok(addresses.filter_map(|address| address.ip.parse().ok()).collect())
 }
 
-/// Takes this master out of the store's group, unless it is the last one: then the answer is `false`.
+/// Removes this master's member from the store. Returns `false`, without removing it, if it is the last
+/// member.
 pub(crate) fn leave(setup: &Setup, handle: &Handle) -> Result<bool> {
     let (pki, own) = (setup.host.places.config.join("pki"), setup.host.address);
-    // Its own member may be what is wrong with it.
+    // The other masters are tried too, because the local member may be broken.
     let others = setup.cluster.masters.iter().map(|master| master.address).filter(|address| *address != own);
     let all: Vec<IpAddr> = std::iter::once(own).chain(others).collect();
     handle.block_on(async {
-        let removed = Group::reach(&pki, &all).await?.remove(own).await;
-        // The leader may cut a removed member off before it has answered it: the others know the outcome.
+        let removed = StoreClient::reach(&pki, &all).await?.remove(own).await;
+        // The leader may disconnect a removed member before it replies, so the others are queried for the
+        // result.
         match removed {
-            Err(error) => Group::reach(&pki, &all[1..]).await.map_err(|_| error)?.remove(own).await,
+            Err(error) => StoreClient::reach(&pki, &all[1..]).await.map_err(|_| error)?.remove(own).await,
             removed => removed,
         }
     })

@@ -1,4 +1,4 @@
-//! `trireme kubeconfig`: a way in for a person or a program.
+//! `trireme kubeconfig`: issues a kubeconfig for a user or a program.
 
 use std::path::PathBuf;
 
@@ -9,28 +9,28 @@ use crate::{Error, Result, cluster::api::endpoint, commands::init, config::compo
 /// The flags of `trireme kubeconfig`.
 #[derive(clap::Args, Clone, Debug)]
 pub struct KubeconfigFlags {
-    /// The user's name, as bindings of roles have it.
+    /// User name, as used in RBAC bindings.
     pub user: String,
-    /// A group of the user, as bindings of roles have it; repeat the flag for several. system:masters may do anything.
+    /// Group of the user, as used in RBAC bindings (repeatable). The group system:masters has full access.
     #[arg(long)]
     pub group: Vec<String>,
-    /// The file to write, for its owner only. By default the standard output.
+    /// File to write, with mode 0600 [default: standard output].
     #[arg(long)]
     pub out: Option<PathBuf>,
-    /// The API's name or address, if the user reaches it by another one than hosts do.
+    /// Name or address of the API in the kubeconfig [default: the endpoint that the hosts use].
     #[arg(long, value_name = "HOST[:PORT]")]
     pub endpoint: Option<String>,
 }
 
-/// Makes a kubeconfig with a client certificate that lives for a year.
+/// Creates a kubeconfig with a client certificate that is valid for a year.
 pub(crate) fn kubeconfig(flags: &KubeconfigFlags) -> Result<String> {
     let config = Places::standard().config;
     let pki = config.join("pki");
     if !pki.join("ca.key").try_exists().map_err(Error::file("read", &pki))? {
-        return Err(Error::Refused("only a master can vouch for users: type this on one".into()));
+        return Err(Error::Refused("only masters have the CA key: run this on a master".into()));
     }
     if flags.user.trim().is_empty() {
-        return Err(Error::Refused("a user needs a name".into()));
+        return Err(Error::Refused("the user name is empty".into()));
     }
     let url = match &flags.endpoint {
         Some(given) => init::endpoint(Some(given), [0, 0, 0, 0].into())?,
@@ -39,7 +39,7 @@ pub(crate) fn kubeconfig(flags: &KubeconfigFlags) -> Result<String> {
     let made = admin::user(&pki, &url, &flags.user, &flags.group)?;
     let mut text = made.to_yaml();
     if flags.endpoint.is_some() {
-        // The API server's certificate does not have the other name, and always has this one.
+        // The API server's certificate may lack the given name, but always has the name `kubernetes`.
         let line = "    certificate-authority-data:";
         text = text.replacen(line, &format!("    tls-server-name: kubernetes\n{line}"), 1);
     }
@@ -47,7 +47,7 @@ pub(crate) fn kubeconfig(flags: &KubeconfigFlags) -> Result<String> {
         None => Ok(text),
         Some(file) => {
             admin::write(file, &text, Mode::Secret)?;
-            Ok(format!("{} is for {}, for a year.\n", file.display(), flags.user))
+            Ok(format!("Wrote {} for the user {}. It is valid for a year.\n", file.display(), flags.user))
         }
     }
 }

@@ -1,7 +1,9 @@
-//! `trireme leave`: a host goes without anybody missing it.
+//! `trireme leave`: drains a host and removes it from the cluster.
 //!
-//! Keeps true: a worker's pods run elsewhere before it stops; a master's vote is counted no more before it stops, and the
-//! last master stays.
+//! Invariants:
+//! - A node's pods are evicted before the host stops.
+//! - A master is removed from the store's members before it stops.
+//! - The last master cannot leave.
 
 use std::time::Duration;
 
@@ -17,7 +19,7 @@ use crate::{
     Error, Result, Steps,
     cluster::{
         api::{connect, endpoint},
-        store_members::Group,
+        store_members::StoreClient,
     },
     commands::{join_master, reset},
     config::{
@@ -27,21 +29,21 @@ use crate::{
     steps::Say,
 };
 
-/// Between looks at the pods that are still there.
+/// The polling interval while draining.
 const PAUSE: Duration = Duration::from_millis(500);
 
 /// The flags of `trireme leave`.
 #[derive(clap::Args, Clone, Debug)]
 pub struct LeaveFlags {
-    /// Do not ask.
+    /// Do not ask for confirmation.
     #[arg(short, long)]
     pub force: bool,
-    /// How long the host's pods may take to end; disruption budgets are respected.
+    /// Time limit for draining the node. PodDisruptionBudgets are respected.
     #[arg(long, value_parser = serve::flags::duration, default_value = "5m")]
     pub timeout: Duration,
 }
 
-/// Takes the host out, and returns a text for whoever has typed the command.
+/// Removes the host from the cluster. Returns the message for the operator.
 pub(crate) fn leave(flags: &LeaveFlags, steps: &Steps, handle: &Handle) -> Result<String> {
     if !Setup::exists() {
         return Err(Error::Refused("this host belongs to no cluster".into()));
@@ -51,10 +53,10 @@ pub(crate) fn leave(flags: &LeaveFlags, steps: &Steps, handle: &Handle) -> Resul
     reset::confirm(&setup, flags.force)?;
     let is_master = setup.host.role == Role::Master;
     if is_master {
-        handle.block_on(may_resign(&setup))?;
+        handle.block_on(check_may_leave(&setup))?;
     }
     if setup.host.is_node() {
-        steps.step("its pods move", |say| {
+        steps.step("drain the node", |say| {
             handle.block_on(async {
                 let client =
                     connect(&config.join(if is_master { "admin.conf" } else { "kubelet.conf" })).await?;
@@ -62,51 +64,51 @@ pub(crate) fn leave(flags: &LeaveFlags, steps: &Steps, handle: &Handle) -> Resul
             })
         })?;
     }
-    if is_master && !steps.step("leave the store's members", |_| join_master::leave(&setup, handle))? {
+    if is_master && !steps.step("remove the store member", |_| join_master::leave(&setup, handle))? {
         return Err(last_master());
     }
     let notes = reset::remove_all(&setup, steps, handle)?;
     Ok(format!("\n{name} has left the cluster.{notes}\n"))
 }
 
-/// Refuses, before any pod is evicted, a master that the cluster cannot do without.
-async fn may_resign(setup: &Setup) -> Result<()> {
+/// Fails if the cluster cannot work without this master. Runs before any pod is evicted.
+async fn check_may_leave(setup: &Setup) -> Result<()> {
     let (own, endpoint) = (setup.host.address.to_string(), endpoint(&setup.host.places.config)?);
     let is_here = host_of(&endpoint).is_some_and(|host| host == own);
     if setup.cluster.masters.len() > 1 && is_here && !is_unbalanced(&endpoint, &setup.cluster.masters) {
         return Err(Error::Refused(format!(
-            "all hosts reach the cluster at {endpoint}, which is on this master: without it they would be cut off, so it has \
-             to stay"
+            "all hosts reach the cluster at {endpoint}, which is on this master, so this master cannot leave"
         )));
     }
     let all: Vec<_> = setup.cluster.masters.iter().map(|master| master.address).collect();
-    let members = Group::reach(&setup.host.places.config.join("pki"), &all).await?.members().await?;
+    let members = StoreClient::reach(&setup.host.places.config.join("pki"), &all).await?.members().await?;
     if members.len() < 2 { Err(last_master()) } else { Ok(()) }
 }
 
 fn last_master() -> Error {
     Error::Refused(
-        "this is the last master: without it there is no cluster. trireme reset ends the cluster for good, trireme \
-         backup saves it before"
+        "this is the last master: it cannot leave. trireme reset deletes the cluster permanently; save it first with \
+         trireme backup"
             .into(),
     )
 }
 
-/// Has no pod start on a node any more, and waits until those that can run elsewhere have ended.
+/// Cordons a node, evicts its pods, and waits until they have terminated.
 async fn drain(client: &Client, node: &str, limit: Duration, say: &mut Say) -> Result<()> {
     let nodes: Api<Node> = Api::all(client.clone());
     let cordon = Patch::Merge(json!({"spec": {"unschedulable": true}}));
     match nodes.patch(node, &PatchParams::default(), &cordon).await {
         Err(kube::Error::Api(status)) if status.is_not_found() => return Ok(()),
-        cordoned => cordoned.map_err(Error::api(format!("keep new pods from {node}")))?,
+        cordoned => cordoned.map_err(Error::api(format!("cordon {node}")))?,
     };
     let begun = Instant::now();
     loop {
         let here = ListParams::default().fields(&format!("spec.nodeName={node}"));
-        let pods = Api::<Pod>::all(client.clone()).list(&here).await.map_err(Error::api("list its pods"))?;
+        let pods =
+            Api::<Pod>::all(client.clone()).list(&here).await.map_err(Error::api("list the node's pods"))?;
         let left: Vec<&Pod> = pods.items.iter().filter(|pod| moves(pod)).collect();
         let Some(first) = left.first() else { return Ok(()) };
-        let mut why = format!("{} is still ending", full_name(first));
+        let mut why = format!("{} is still terminating", full_name(first));
         for pod in left.iter().filter(|pod| pod.metadata.deletion_timestamp.is_none()) {
             if let Err(refused) = evict(client, pod).await? {
                 why = format!("{}: {refused}", full_name(pod));
@@ -114,9 +116,9 @@ async fn drain(client: &Client, node: &str, limit: Duration, say: &mut Say) -> R
         }
         if begun.elapsed() > limit {
             return Err(Error::Late {
-                what: format!("the end of {} pods", left.len()),
+                what: format!("{} pods to terminate", left.len()),
                 seconds: limit.as_secs(),
-                hint: format!("{why}. The node takes no new pods; undo that with kubectl uncordon {node}"),
+                hint: format!("{why}. The node stays cordoned; undo that with kubectl uncordon {node}"),
             });
         }
         say.waiting(&why);
@@ -124,7 +126,7 @@ async fn drain(client: &Client, node: &str, limit: Duration, say: &mut Say) -> R
     }
 }
 
-/// Asks for the end of a pod; a budget may refuse it for now.
+/// Requests a pod's eviction. The inner error means that a PodDisruptionBudget blocks it for now.
 async fn evict(client: &Client, pod: &Pod) -> Result<std::result::Result<(), String>> {
     let (Some(namespace), Some(name)) = (&pod.metadata.namespace, &pod.metadata.name) else {
         return Ok(Ok(()));
@@ -137,7 +139,7 @@ async fn evict(client: &Client, pod: &Pod) -> Result<std::result::Result<(), Str
     }
 }
 
-/// Whether a pod runs elsewhere when it has ended here: neither a DaemonSet's nor a static one, and not over yet.
+/// Whether a drain evicts this pod. DaemonSet pods, mirror pods and completed pods are skipped.
 fn moves(pod: &Pod) -> bool {
     let owned = pod.metadata.owner_references.iter().flatten().any(|owner| owner.kind == "DaemonSet");
     let mirror =

@@ -20,7 +20,7 @@ use crate::{
 pub enum NodeCommand {
     /// Start a kubelet on this master, so that it is a Node and runs pods. The control plane keeps running.
     Enable {
-        /// Taint the Node, so that only pods that tolerate the control plane run on it.
+        /// Taint the Node, so that only pods that tolerate the control-plane taint run on it.
         #[arg(long)]
         dedicated: bool,
         /// Consent to changes of the host.
@@ -74,7 +74,7 @@ pub(crate) fn prepare(setup: &Setup, options: &Options, steps: &Steps) -> Result
     Ok(admin::write(&setup.host.places.kubelet.join("config.yaml"), &config, Mode::Public)?)
 }
 
-/// Waits for this host's Node, unless it has no kubelet. Returns notes on what still keeps pods from it.
+/// Waits for this host's Node, if the host has a kubelet. Returns a note if the Node cannot run pods yet.
 pub(crate) fn await_node(setup: &Setup, steps: &Steps, handle: &Handle) -> Result<String> {
     if !setup.host.is_node() {
         return Ok(String::new());
@@ -82,7 +82,8 @@ pub(crate) fn await_node(setup: &Setup, steps: &Steps, handle: &Handle) -> Resul
     let node = steps.step("node Ready", |say| {
         handle.block_on(async {
             let started = async || nodes::has_started(setup).await;
-            let node = wait("this node Ready", "journalctl -u kubelet says more", say, started).await?;
+            let node =
+                wait("this node to become Ready", "journalctl -u kubelet has details", say, started).await?;
             if setup.host.role == Role::Master {
                 let client = connect(&setup.host.places.config.join("admin.conf")).await?;
                 nodes::label_master(&client, &setup.host.name).await?;
@@ -92,7 +93,7 @@ pub(crate) fn await_node(setup: &Setup, steps: &Steps, handle: &Handle) -> Resul
     })?;
     Ok(match nodes::pressure(&node) {
         Some(what) => format!(
-            "The Node takes no pods yet: {what}. Free some space, or set other thresholds (evictionHard in \
+            "The Node cannot run pods yet: {what}. Free some space, or set other thresholds (evictionHard in \
              /var/lib/kubelet/config.yaml).\n"
         ),
         None if !is_ready(&node) => {

@@ -1,4 +1,4 @@
-//! `trireme recover`: a cluster goes on with one master when the majority of them is lost for good.
+//! `trireme recover`: continues a cluster with one master after the store has permanently lost its quorum.
 
 use std::{
     net::{IpAddr, SocketAddr, TcpStream},
@@ -16,7 +16,7 @@ use crate::{
     Error, Result, Steps,
     cluster::{
         api::{endpoint, wait},
-        store_members::Group,
+        store_members::StoreClient,
     },
     commands::{init, reset},
     config::{
@@ -26,27 +26,27 @@ use crate::{
     machine::exec,
 };
 
-/// How long another master may take to show that it is there.
+/// Timeout for connecting to another master.
 const ANSWER: Duration = Duration::from_secs(3);
 
 /// The flags of `trireme recover`.
 #[derive(clap::Args, Clone, Debug)]
 pub struct RecoverFlags {
-    /// Do not ask.
+    /// Do not ask for confirmation.
     #[arg(short, long)]
     pub force: bool,
 }
 
-/// Makes this master the only one, with what its store has.
+/// Makes this master the store's only member, with its local data.
 pub(crate) fn recover(flags: &RecoverFlags, steps: &Steps, handle: &Handle) -> Result<String> {
     let mut setup = Setup::read()?;
     if setup.host.role == Role::Worker {
         return Err(Error::Refused(
-            "a worker has nothing of the cluster's state: type this on a master".into(),
+            "a worker does not have the cluster's state: run this on a master".into(),
         ));
     }
     let (address, config) = (setup.host.address, setup.host.places.config.clone());
-    steps.step("the majority is lost", |_| handle.block_on(lost(&setup)))?;
+    steps.step("check that quorum is lost", |_| handle.block_on(lost(&setup)))?;
     let endpoint = endpoint(&config)?;
     let host = host_of(&endpoint).unwrap_or_default();
     if setup
@@ -55,23 +55,23 @@ pub(crate) fn recover(flags: &RecoverFlags, steps: &Steps, handle: &Handle) -> R
         .iter()
         .any(|master| master.address != address && master.address.to_string() == host)
     {
-        // Everybody reaches the cluster at a master that is lost: this one takes its address over.
-        setup.cluster.virtual_address = init::carried(&endpoint)?;
+        // The endpoint is the address of a lost master, so this master takes it over as a virtual IP.
+        setup.cluster.virtual_address = init::virtual_ip(&endpoint)?;
     }
-    let what = "The cluster goes on with this master's data only: writes that have not reached it are lost. Type trireme \
-                reset on every other master before it is on the network again.";
+    let what = "The cluster continues with this master's data only: writes that have not reached it are lost. Run \
+        trireme reset on every other master before it is on the network again.";
     if !flags.force && !reset::confirmed(what)? {
         return Err(Error::Refused("nothing was changed".into()));
     }
     steps.step("stop", |_| exec::run("systemctl", &["stop", setup.unit()]))?;
-    let forced = steps.step("a store of one member", |say| {
+    let forced = steps.step("create a one-member store", |say| {
         let mut store = Running::start(&setup)?;
         let hint = "the lines above say why";
-        let alone = async || match Group::reach(&config.join("pki"), &[address]).await {
+        let alone = async || match StoreClient::reach(&config.join("pki"), &[address]).await {
             Ok(_) => Ok(()),
             Err(error) => Err(error.to_string()),
         };
-        handle.block_on(wait("an answer of the store", hint, say, alone))?;
+        handle.block_on(wait("the store to respond", hint, say, alone))?;
         store.stop()
     });
     if forced.is_ok() {
@@ -82,11 +82,11 @@ pub(crate) fn recover(flags: &RecoverFlags, steps: &Steps, handle: &Handle) -> R
     init::open(&setup, &endpoint, &[], steps, handle)
 }
 
-/// Refuses where the store has its majority, or where another master is there that could help to one.
+/// Fails if the store has a quorum, or if another master is reachable and could help restore one.
 async fn lost(setup: &Setup) -> Result<()> {
     let pki = setup.host.places.config.join("pki");
     let all: Vec<IpAddr> = setup.cluster.masters.iter().map(|master| master.address).collect();
-    if Group::reach(&pki, &all).await.is_ok() {
+    if StoreClient::reach(&pki, &all).await.is_ok() {
         return Err(Error::Refused("the store has its majority: there is nothing to recover from".into()));
     }
     let others = setup.cluster.masters.iter().filter(|master| master.address != setup.host.address);
@@ -96,14 +96,14 @@ async fn lost(setup: &Setup) -> Result<()> {
     match names.is_empty() {
         true => Ok(()),
         false => Err(Error::Refused(format!(
-            "{} still runs: bring back as many masters as make a majority, or type trireme reset there first and go on \
-             with this one alone",
+            "{} still runs: start enough masters for a quorum, or run trireme reset there first and then recover with \
+             this master alone",
             names.join(", ")
         ))),
     }
 }
 
-/// A store that is started by hand, once.
+/// A one-off store process with `--force-new-cluster`.
 struct Running(Child);
 
 impl Running {
@@ -121,13 +121,13 @@ impl Running {
     fn stop(&mut self) -> Result<()> {
         let id = Pid::from_raw(self.0.id().cast_signed());
         kill(id, Signal::SIGTERM).map_err(Error::api("stop the store"))?;
-        self.0.wait().map(drop).map_err(Error::api("wait for the store's end"))
+        self.0.wait().map(drop).map_err(Error::api("wait for the store to exit"))
     }
 }
 
 impl Drop for Running {
     fn drop(&mut self) {
-        // It has ended already, unless something failed.
+        // The process has already exited, unless a step failed.
         let _ = self.0.kill();
         let _ = self.0.wait();
     }

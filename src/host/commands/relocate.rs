@@ -1,6 +1,7 @@
-//! `trireme move`: gives a host another address in its cluster.
+//! `trireme move`: changes a host's address in its cluster.
 //!
-//! Every step can be repeated, and the store's member is found by its name, so that a second run finishes the first.
+//! Every step is idempotent, and the store member is looked up by name, so a second run completes an
+//! interrupted one.
 
 use std::{fs, net::IpAddr, path::Path, time::Duration};
 
@@ -14,7 +15,7 @@ use crate::{
         callback,
         info::ClusterInfo,
         nodes,
-        store_members::Group,
+        store_members::StoreClient,
     },
     commands::{certs, restart},
     config::{
@@ -28,16 +29,17 @@ use crate::{
     machine::{address, exec},
 };
 
-/// How long another master may take to show that it serves.
+/// Timeout for another master's readiness check.
 const ANSWER: Duration = Duration::from_secs(3);
 
 /// The flags of `trireme move`.
 #[derive(clap::Args, Clone, Debug)]
 pub struct MoveFlags {
-    /// New address of this host [default: the one that has replaced its former address].
+    /// New IP address of this host [default: detected automatically].
     #[arg(long)]
     pub address: Option<IpAddr>,
-    /// On a worker of a cluster without an endpoint: new address of a master, if none has kept its address.
+    /// New IP address of a master. Needed only on workers of a cluster without --endpoint, after the
+    /// addresses of all masters have changed.
     #[arg(long, value_name = "ADDRESS")]
     pub master: Option<IpAddr>,
     /// Do not check that another master can connect to the new address.
@@ -51,7 +53,7 @@ pub(crate) fn relocate(flags: &MoveFlags, steps: &Steps, handle: &Handle) -> Res
         return Err(Error::Refused("this host belongs to no cluster".into()));
     }
     let setup = Setup::read()?;
-    // Only such a worker has a list of masters that nothing else keeps up to date.
+    // Only such a worker keeps its own list of masters.
     if flags.master.is_some() && (setup.host.role == Role::Master || setup.cluster.masters.is_empty()) {
         return Err(Error::Refused(
             "--master is for workers of a cluster without an endpoint: run trireme move without it".into(),
@@ -63,7 +65,7 @@ pub(crate) fn relocate(flags: &MoveFlags, steps: &Steps, handle: &Handle) -> Res
     }
 }
 
-/// A worker takes its address when it starts.
+/// Moves a worker by restarting it: a worker detects its address at startup.
 fn worker(flags: &MoveFlags, mut setup: Setup, steps: &Steps, handle: &Handle) -> Result<String> {
     if let Some(master) = flags.master {
         setup.cluster.masters = nameless(&[master]);
@@ -94,13 +96,14 @@ fn master(flags: &MoveFlags, old: Setup, steps: &Steps, handle: &Handle) -> Resu
     let new = moved(&old, address);
     let (name, config) = (&new.host.name, &new.host.places.config);
     if address != old.host.address && address::is_local(old.host.address) {
-        // One of two masters must announce its move while it can still be reached. The change may then only be committed
-        // at the new address, so a failure does not count.
+        // With two masters, the member update must be sent while the old address is still reachable. It may
+        // commit only after the move, so an error is ignored.
         let _ = handle.block_on(update_member(&old, address));
     }
     steps.step("stop", |_| stop(&old))?;
     steps.step("certificates and kubeconfigs", |_| {
-        // The former address among the masters shows whether the endpoint is this master itself.
+        // The master list keeps the old address here, so that `renew` can tell whether the endpoint is this
+        // master.
         certs::renew(&Setup { host: new.host.clone(), ..moved(&old, old.host.address) }, false)?;
         redirect(&config.join("kubelet.conf"), &endpoint(config)?)?;
         if Options::current().address.is_some() {
@@ -110,28 +113,29 @@ fn master(flags: &MoveFlags, old: Setup, steps: &Steps, handle: &Handle) -> Resu
     })?;
     steps.step("start", |_| new.start())?;
     let masters = steps.step("the store's member", |say| {
-        let hint = "the store needs a majority: start the other masters and run trireme move again, or, if they have lost \
-                    their addresses too, run trireme recover here";
-        let update = async || update_member(&new, address).await.map_err(|error| error.whole());
-        handle.block_on(wait("the change of the member's address", hint, say, update))
+        let hint = "the store needs a majority: start the other masters and run trireme move again, or, if their \
+            addresses have changed too, run trireme recover here";
+        let update = async || update_member(&new, address).await.map_err(|error| error.with_cause());
+        handle.block_on(wait("the update of the member's address", hint, say, update))
     })?;
     let cluster = Cluster { masters, ..new.cluster.clone() };
     steps.step("cluster-info", |say| handle.block_on(publish(&new, &cluster, say)))?;
     let endpoint = endpoint(config)?;
     let has_own_balancer = cluster.virtual_address.is_none() && !is_unbalanced(&endpoint, &cluster.masters);
-    // With the operator's balancer, the kubelet may have to wait for the operator.
+    // With an external load balancer, the kubelet may not reach the API until the operator updates it.
     if new.host.node && !has_own_balancer {
         steps.step("node Ready", |say| handle.block_on(await_node(&new, say)))?;
     }
     Ok(format!("\n{name} is a master at {address}.\n{}", remaining(&cluster, &endpoint, address)))
 }
 
-/// The address that a master has now: the configured one, one in its former subnet, or that of its route to the cluster.
+/// Detects a master's new address: the configured one, one in its former subnet, or the source address of its
+/// route to the cluster.
 fn replacement(setup: &Setup) -> Result<IpAddr> {
-    let (old, carried) = (setup.host.address, setup.cluster.virtual_address);
+    let (old, virtual_ip) = (setup.host.address, setup.cluster.virtual_address);
     let kept =
         Options::current().address.into_iter().chain([old]).find(|address| address::is_local(*address));
-    match kept.or_else(|| address::beside(carried.unwrap_or(old))) {
+    match kept.or_else(|| address::beside(virtual_ip.unwrap_or(old))) {
         Some(address) => Ok(address),
         None => {
             address::choose(None, others(setup).next().map(|other| url(other.address, API_PORT)).as_deref())
@@ -149,20 +153,18 @@ fn check(setup: &Setup, address: IpAddr) -> Result<()> {
         (_, Some(other)) => {
             format!("is still the address of the master {0}: move or remove {0} first", other.name)
         }
-        (Some(carried), _) if carried == address => {
+        (Some(virtual_ip), _) if virtual_ip == address => {
             "is the cluster's virtual IP: give another --address".into()
         }
-        (Some(carried), _) if !address::shares_subnet(address, carried) => {
-            format!(
-                "is not in the subnet of the virtual IP {carried}, which every master must be able to carry"
-            )
+        (Some(virtual_ip), _) if !address::shares_subnet(address, virtual_ip) => {
+            format!("is not in the subnet of the virtual IP {virtual_ip}, which all masters must share")
         }
         _ => return Ok(()),
     };
     Err(Error::Refused(format!("{address} {why}")))
 }
 
-/// Has the first other master that serves connect to the address.
+/// Asks the first other ready master to connect to `address`.
 async fn check_reached(setup: &Setup, address: IpAddr, say: &mut Say) -> Result<()> {
     for other in others(setup) {
         let client =
@@ -203,10 +205,11 @@ fn redirect(file: &Path, server: &str) -> Result<()> {
     }
 }
 
-/// Gives this master's member the address, and returns all masters. Its own member is asked last: no leader reaches it.
+/// Updates the peer URL of this master's member, and returns all masters. The local member is tried last,
+/// because the leader cannot reach it yet.
 async fn update_member(setup: &Setup, address: IpAddr) -> Result<Vec<Master>> {
     let all: Vec<IpAddr> = others(setup).map(|other| other.address).chain([setup.host.address]).collect();
-    let mut group = Group::reach(&setup.host.places.config.join("pki"), &all).await?;
+    let mut group = StoreClient::reach(&setup.host.places.config.join("pki"), &all).await?;
     group.update(&setup.host.name, address).await?;
     group.masters().await
 }
@@ -228,10 +231,10 @@ async fn await_node(setup: &Setup, say: &mut Say) -> Result<()> {
         let has_it = addresses.iter().flatten().any(|one| one.address.parse() == Ok(setup.host.address));
         has_it.then_some(()).ok_or_else(|| "the Node still has its former address".to_owned())
     };
-    wait("the Node's new address", "journalctl -u kubelet says more", say, has_moved).await
+    wait("the Node's new address", "journalctl -u kubelet has details", say, has_moved).await
 }
 
-/// What does not follow a master by itself.
+/// Instructions for what the operator must update manually after a master has moved.
 fn remaining(cluster: &Cluster, endpoint: &str, address: IpAddr) -> String {
     let users = "Kubeconfigs that name its former address need the new one.\n";
     match cluster.masters.len() {
@@ -240,7 +243,8 @@ fn remaining(cluster: &Cluster, endpoint: &str, address: IpAddr) -> String {
             format!("Make sure that {endpoint} leads to that address.\n")
         }
         1 => format!(
-            "{users}Workers have no other master to learn it from. Run on each:\n\n  trireme move --master {address}\n"
+            "{users}Workers cannot discover it, because there is no other master. Run on each worker:\n\n  trireme move \
+             --master {address}\n"
         ),
         _ => users.into(),
     }
@@ -284,7 +288,7 @@ mod tests {
         assert!(told(1, "https://10.0.0.1:6443").contains("trireme move --master 10.0.0.1"));
         assert!(!told(3, "https://10.0.0.1:6443").contains("trireme move"));
         assert!(told(3, "https://api.test:6443").contains("https://api.test:6443 leads to"));
-        let carried = Cluster { virtual_address: Some(address(100)), ..setup(1).cluster };
-        assert_eq!(remaining(&carried, "https://10.0.0.100:6443", address(1)), "");
+        let virtual_ip = Cluster { virtual_address: Some(address(100)), ..setup(1).cluster };
+        assert_eq!(remaining(&virtual_ip, "https://10.0.0.100:6443", address(1)), "");
     }
 }

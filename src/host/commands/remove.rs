@@ -1,8 +1,8 @@
-//! `trireme remove`: takes a host that is lost for good out of the cluster, from a master.
+//! `trireme remove`: removes a permanently lost host from the cluster. Runs on a master.
 
 use crate::{
     Error, Result,
-    cluster::{api::connect, nodes, store_members::Group},
+    cluster::{api::connect, nodes, store_members::StoreClient},
     config::{components::Role, setup::Setup},
     status,
 };
@@ -11,29 +11,29 @@ use crate::{
 pub(crate) async fn remove(name: &str) -> Result<String> {
     let setup = Setup::read()?;
     if setup.host.role == Role::Worker {
-        return Err(Error::Refused("a worker cannot remove other hosts: type this on a master".into()));
+        return Err(Error::Refused("a worker cannot remove other hosts: run this on a master".into()));
     }
     let report = status::look(&setup).await;
     let host = report.hosts.iter().find(|host| host.name == name).ok_or_else(|| {
         Error::Refused(match &report.api_failure {
             Some(why) => {
-                format!("the API does not say whether {name} is a worker: {why}. trireme doctor says more")
+                format!("cannot query the API for the node {name}: {why}. trireme doctor has details")
             }
             None => format!("the cluster has no host {name}: trireme status shows its hosts"),
         })
     })?;
     if host.ready || host.store.is_some() {
-        return Err(Error::Refused(format!("{name} still answers: type trireme leave there")));
+        return Err(Error::Refused(format!("{name} still answers: run trireme leave there")));
     }
     let config = &setup.host.places.config;
     if host.role == Role::Master {
         let address = host.address.parse().map_err(Error::api(format!("read the address of {name}")))?;
-        Group::reach(&config.join("pki"), &[setup.host.address]).await?.remove(address).await?;
+        StoreClient::reach(&config.join("pki"), &[setup.host.address]).await?.remove(address).await?;
     }
     if host.node.is_some() {
         nodes::delete(&connect(&config.join("admin.conf")).await?, name).await?;
     }
     Ok(format!(
-        "{name} is removed. Should it come back, type trireme reset --force there before it joins again.\n"
+        "{name} is removed. If it comes back, run trireme reset --force there before it joins again.\n"
     ))
 }

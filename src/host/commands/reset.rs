@@ -1,4 +1,4 @@
-//! `trireme reset`: takes a host out of its cluster and removes what the cluster has left on it.
+//! `trireme reset`: removes a host from its cluster and deletes its cluster data.
 
 use std::{
     fs,
@@ -23,63 +23,64 @@ use crate::{
     status,
 };
 
-/// What Trireme writes to `/etc/trireme`, and the flags of components. Other files there are the operator's, and stay.
+/// The files in `/etc/trireme` that a reset deletes: those that Trireme writes, and `flags`. Other files are
+/// kept.
 const WRITTEN: [&str; 5] = ["host.json", "haproxy.cfg", "keepalived.conf", "rotation.json", "flags"];
-/// The directory of local volumes, in the kubelet's.
+/// The directory of local volumes, relative to the kubelet's root directory.
 const VOLUMES: &str = "local-volumes";
-/// How long another master may take to delete this one's Node.
+/// Timeout for deleting this master's Node through another master.
 const ANSWER: Duration = Duration::from_secs(5);
 
 /// The flags of `trireme reset`.
 #[derive(clap::Args, Clone, Debug)]
 pub struct ResetFlags {
-    /// Do not ask.
+    /// Do not ask for confirmation, and continue even if the store member cannot be removed.
     #[arg(short, long)]
     pub force: bool,
 }
 
-/// Takes the host out, and returns a text for whoever has typed the command.
+/// Resets the host. Returns the message for the operator.
 pub(crate) fn reset(flags: &ResetFlags, steps: &Steps, handle: &Handle) -> Result<String> {
     if !Setup::has_traces() {
         return Err(Error::Refused("this host belongs to no cluster: there is nothing to reset".into()));
     }
     let mut setup = match Setup::read() {
         Err(error) if Setup::exists() && !flags.force => return Err(error),
-        // Nothing was started yet, or nobody can read what.
+        // `host.json` was not written yet, or is unreadable.
         read => read.or_else(|_| Setup::guess())?,
     };
     confirm(&setup, flags.force)?;
     let left = match setup.host.role {
         Role::Master if Setup::exists() => {
-            steps.step("leave the store's members", |_| join_master::leave(&setup, handle))
+            steps.step("remove the store member", |_| join_master::leave(&setup, handle))
         }
         _ => Ok(true),
     };
     if matches!(left, Ok(false)) {
-        // It is the last master, even if this host has not noticed yet that others have left.
+        // This is the last master, even if the local list of masters is stale.
         setup.cluster.masters.clear();
     }
     if let (Err(error), false) = (&left, flags.force) {
         return Err(Error::Refused(format!(
-            "the store does not let this master go, and nothing was changed: {error}. trireme reset --force goes on all the \
-             same"
+            "cannot remove this master from the store, and nothing was changed: {error}. trireme reset --force \
+             continues anyway"
         )));
     }
     let mut notes = remove_all(&setup, steps, handle)?;
     if left.is_err() {
         notes += &format!(
-            " It is still a member of the store: type trireme remove {} on another master.",
+            " It is still a member of the store: run trireme remove {} on another master.",
             setup.host.name
         );
     }
-    Ok(format!("\nThis host belongs to no cluster any more.{notes}\n"))
+    Ok(format!("\nThis host no longer belongs to a cluster.{notes}\n"))
 }
 
-/// Asks whether the host may be taken out, unless that was said.
+/// Asks for confirmation, unless `force` is set.
 pub(crate) fn confirm(setup: &Setup, force: bool) -> Result<()> {
     let what = match setup.host.role {
         Role::Master if setup.cluster.masters.len() < 2 => {
-            "ALL data of the cluster, whose last master it is: trireme backup saves them"
+            "ALL data of the cluster, because it is the last master: save the data first with trireme backup"
         }
         Role::Master if setup.host.node => {
             "its pods, its copy of the cluster's data, and the keys of its CAs"
@@ -93,7 +94,7 @@ pub(crate) fn confirm(setup: &Setup, force: bool) -> Result<()> {
     }
 }
 
-/// Stops everything of the cluster on this host and removes what it has left. Returns notes on what remains.
+/// Stops the components and pods on this host and deletes their data. Returns notes on what was kept.
 pub(crate) fn remove_all(setup: &Setup, steps: &Steps, handle: &Handle) -> Result<String> {
     let (places, name) = (&setup.host.places, &setup.host.name);
     steps.step("stop", |_| setup.stop())?;
@@ -104,7 +105,7 @@ pub(crate) fn remove_all(setup: &Setup, steps: &Steps, handle: &Handle) -> Resul
             unmount_volumes(&places.kubelet)
         })?;
         if let Err(error) = node::unconfigure(setup) {
-            notes += &format!(" The runtime may keep its registries and proxy: {}.", error.whole());
+            notes += &format!(" The runtime may keep its registries and proxy: {}.", error.with_cause());
         }
         if !handle.block_on(delete_node(setup)) {
             notes += &format!(" Remove its node object with: kubectl delete node {name}");
@@ -113,7 +114,7 @@ pub(crate) fn remove_all(setup: &Setup, steps: &Steps, handle: &Handle) -> Resul
     steps.step("rules and routes", |_| {
         let program = std::env::current_exe().map_err(Error::file("find", "this program"))?;
         exec::run(&program.display().to_string(), &["kube-proxy", "--cleanup"])?;
-        // There is none before the first pod.
+        // The bridge does not exist until the first pod has run.
         let _ = exec::output("ip", &["link", "delete", "cni0"])?;
         firewall::close(setup.cluster.settings.pod_network)
     })?;
@@ -131,8 +132,8 @@ pub(crate) fn remove_all(setup: &Setup, steps: &Steps, handle: &Handle) -> Resul
     Ok(notes)
 }
 
-/// Has another master delete this master's Node. Returns whether there is nothing left to do: a worker may not delete
-/// its Node, and that of the last master ends with the cluster.
+/// Deletes this master's Node through another master. Returns `false` if the operator must delete it, as for
+/// a worker, which is not permitted to. The last master's Node is deleted with the cluster.
 async fn delete_node(setup: &Setup) -> bool {
     if setup.host.role == Role::Worker {
         return false;
@@ -156,7 +157,8 @@ fn remove_files(setup: &Setup) -> Result<()> {
     let cluster = former::identity(&places.config.join("pki"));
     files::remove_configuration(&places.config)?;
     request::forget_flags()?;
-    // Masters are reset before a restore, and a backup has no volumes.
+    // A master's local volumes are kept: masters are reset before a restore, and backups do not include
+    // volumes.
     let volumes = places.kubelet.join(VOLUMES);
     let keeps_volumes =
         setup.host.role == Role::Master && fs::read_dir(&volumes).is_ok_and(|mut all| all.next().is_some());
@@ -170,14 +172,14 @@ fn remove_files(setup: &Setup) -> Result<()> {
     paths.extend(["/var/lib/trireme", status::HISTORY].map(Into::into));
     paths.extend(WRITTEN.map(|file| Path::new("/etc/trireme").join(file)));
     paths.iter().try_for_each(|path| files::remove(path))?;
-    // It stays unless it is empty.
+    // This succeeds only if the directory is empty.
     let _ = fs::remove_dir("/etc/trireme");
     cluster.map_or(Ok(()), |cluster| former::remember(Path::new(former::FILE), &cluster))
 }
 
 pub(crate) fn confirmed(what: &str) -> Result<bool> {
     if !std::io::stdin().is_terminal() {
-        return Err(Error::Refused(format!("{what} There is no terminal for the question: use --force")));
+        return Err(Error::Refused(format!("{what} There is no terminal to confirm this: use --force")));
     }
     admin::print(&format!("{what} Go on? [y/N] "))?;
     std::io::stdout().flush().map_err(Error::file("write", "the terminal"))?;
@@ -186,12 +188,12 @@ pub(crate) fn confirmed(what: &str) -> Result<bool> {
     Ok(matches!(answer.trim(), "y" | "Y" | "yes"))
 }
 
-/// Unmounts what the kubelet has mounted.
+/// Unmounts everything below the kubelet's root directory.
 fn unmount_volumes(kubelet: &Path) -> Result<()> {
     let mounts = fs::read_to_string("/proc/self/mounts").map_err(Error::file("read", "/proc/self/mounts"))?;
     let below = |line: &str| {
         let target = line.split(' ').nth(1)?.replace("\\040", " ");
-        // The folder itself may be a disk of its own.
+        // The root directory itself may be a separate disk, which stays mounted.
         let within = Path::new(&target) != kubelet && Path::new(&target).starts_with(kubelet);
         within.then_some(target)
     };

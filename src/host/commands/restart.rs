@@ -8,7 +8,7 @@ use crate::{
         api::{directly, is_serving},
         health::{self, Heartbeat},
         nodes,
-        store_members::{self, Group},
+        store_members::{self, StoreClient},
     },
     config::{
         components::{API_PORT, Host, url},
@@ -45,7 +45,7 @@ pub(crate) fn one(unit: Unit, setup: &Setup, steps: &Steps, handle: &Handle) -> 
 async fn control_plane_works(host: &Host) -> std::result::Result<(), String> {
     let config = &host.places.config;
     let mut group =
-        Group::reach(&config.join("pki"), &[host.address]).await.map_err(|error| error.to_string())?;
+        StoreClient::reach(&config.join("pki"), &[host.address]).await.map_err(|error| error.to_string())?;
     store_members::votes(&mut group, host.address).await?;
     let client = directly(&config.join("admin.conf"), &url(host.address, API_PORT)).await;
     is_serving(&client.map_err(|error| error.to_string())?).await

@@ -1,5 +1,5 @@
-//! `trireme restore`: makes this host the first master of a cluster that starts from a backup, or from any
-//! second of the archive.
+//! `trireme restore`: makes this host the first master of a cluster restored from a backup, or from a point
+//! in time in the archive.
 
 use std::{
     fs,
@@ -14,7 +14,7 @@ use crate::{
     Consent, Error, Result, Steps,
     backup::{file::Contents, folder, recovery::Recovery, time},
     cluster::{
-        api::{endpoint, is_serving, stranger},
+        api::{endpoint, insecure_client, is_serving},
         ca_transfer,
         info::ClusterInfo,
     },
@@ -33,17 +33,19 @@ use crate::{
 /// The flags of `trireme restore`.
 #[derive(clap::Args, Clone, Debug)]
 pub struct RestoreFlags {
-    /// A backup: a file, or s3://BUCKET/KEY.
+    /// Backup to restore: a file, or s3://BUCKET/KEY.
     #[arg(required_unless_present = "to_time")]
     pub file: Option<PathBuf>,
-    /// Restore this moment from the archive, on this host or in the bucket: a time (2026-11-25T17:40:00Z, "2026-11-25
-    /// 18:40"), how long ago it was (15m), or "latest".
+    /// Point in time to restore from the continuous archive, on this host or in the S3 bucket: a time
+    /// (2026-11-25T17:40:00Z, "2026-11-25 18:40"), a duration before now (15m), or "latest".
     #[arg(long, value_name = "TIME", value_parser = goal, conflicts_with = "file")]
     pub to_time: Option<Goal>,
-    /// The cluster for --to-time, by the name of its folder [default: this host's last cluster, or the only one].
+    /// Cluster to restore with --to-time: the name of its folder in the backup directory [default: this
+    /// host's last cluster, or the only one].
     #[arg(long, value_name = "ID", conflicts_with = "file")]
     pub cluster: Option<String>,
-    /// Go on although this host was last a master of another cluster than the saved one.
+    /// Continue even if the backup belongs to a different cluster than the one this host was last a master
+    /// of.
     #[arg(long)]
     pub other_cluster: bool,
     /// Consent to changes of the host.
@@ -57,9 +59,9 @@ pub struct RestoreFlags {
 /// The value of `--to-time`.
 #[derive(Clone, Copy, Debug)]
 pub enum Goal {
-    /// The newest moment of the archive.
+    /// The latest point in the archive.
     Latest,
-    /// This time.
+    /// A specific time.
     Time(Timestamp),
 }
 
@@ -67,25 +69,26 @@ fn goal(text: &str) -> std::result::Result<Goal, String> {
     if text == "latest" { Ok(Goal::Latest) } else { time::past(text).map(Goal::Time) }
 }
 
-/// Makes this host the first master of a cluster that begins with what was saved.
+/// Restores the cluster with this host as its first master.
 pub(crate) fn restore(flags: &RestoreFlags, steps: &Steps, handle: &Handle) -> Result<String> {
-    // The words as typed: a relative time is another moment in each run.
+    // The job is identified by the raw arguments, because a relative time parses differently in each run.
     let words: Vec<String> = std::env::args().skip(1).collect();
     let job = Job::new(&words.iter().map(String::as_str).collect::<Vec<_>>(), &flags.options);
     let (setup, moment) = match job.resume()? {
-        Some(setup) => (setup, "the moment that the first run has restored".to_owned()),
+        Some(setup) => (setup, "the time that the first run restored".to_owned()),
         None => prepare(flags, &job, steps, handle)?,
     };
     steps.step("start", |_| setup.start())?;
     let joining = init::open(&setup, &endpoint(&setup.host.places.config)?, &[], steps, handle)?;
     unfinished::finish()?;
     Ok(format!(
-        "\nThe cluster is as it was at {moment}. Workers reconnect by themselves; other masters are to be reset and join \
+        "\nThe cluster is as it was at {moment}. Workers reconnect automatically; reset the other masters and join them \
          again.\n{joining}"
     ))
 }
 
-/// Checks the host, and writes the store and all else that its components need. Also returns the restored moment.
+/// Checks the host, and writes the store's data and the files that the components need. Also returns the
+/// restored time.
 fn prepare(flags: &RestoreFlags, job: &Job, steps: &Steps, handle: &Handle) -> Result<(Setup, String)> {
     let request = Request::new(&flags.options)?;
     // The address depends on the saved endpoint.
@@ -108,15 +111,15 @@ fn prepare(flags: &RestoreFlags, job: &Job, steps: &Steps, handle: &Handle) -> R
         request.check(&setup)?;
         preflight::changes(&setup, flags.consent, say)
     })?;
-    let carried = steps.step("the endpoint", |_| vacant(contents, authorities, handle))?;
+    let virtual_ip = steps.step("the endpoint", |_| check_endpoint_free(contents, authorities, handle))?;
     let (endpoint, virtual_address) = match contents.masters.contains(&address) {
-        // Workers try the former masters, of which this is one.
+        // This host was one of the former masters, whose addresses the workers still try.
         true => (url(address, API_PORT), None),
-        false => (contents.endpoint.clone(), carried),
+        false => (contents.endpoint.clone(), virtual_ip),
     };
     setup.cluster.virtual_address = virtual_address;
     if job.is_begun() {
-        // An interrupted run has left its store, which never served.
+        // An interrupted run left a store behind, which has never served requests.
         files::remove(&places.store)?;
     }
     steps.step("the store", |_| make_store(&setup.cluster, &setup.host, &saved.tool))?;
@@ -130,12 +133,12 @@ fn prepare(flags: &RestoreFlags, job: &Job, steps: &Steps, handle: &Handle) -> R
     });
     let made =
         made.and_then(|()| request.save()).and_then(|()| node::prepare(&setup, &request.options, steps));
-    // The next try makes it anew.
+    // On failure the store is removed, and the next attempt recreates it.
     made.inspect_err(|_| drop(fs::remove_dir_all(&places.store)))?;
     Ok((setup, saved.time.strftime("%Y-%m-%d %H:%M:%S UTC").to_string()))
 }
 
-/// Finds what the flags name, and brings it beside the store's directory.
+/// Locates the backup that the flags select, and unpacks it next to the store's directory.
 fn find(flags: &RestoreFlags, options: &Options, store: &Path) -> Result<Recovery> {
     let scratch = folder::scratch(store)?;
     match (&flags.file, flags.to_time) {
@@ -147,29 +150,34 @@ fn find(flags: &RestoreFlags, options: &Options, store: &Path) -> Result<Recover
     }
 }
 
-/// Makes sure that no cluster serves at the endpoint, nor at a master that workers try; the endpoint's address, if masters
-/// are to carry it.
-fn vacant(contents: &Contents, authorities: &[(String, String)], handle: &Handle) -> Result<Option<IpAddr>> {
-    let carried = init::carried(&contents.endpoint)?;
+/// Checks that no cluster is running at the endpoint or at the former masters' addresses. Returns the virtual
+/// IP, if the masters are to hold one.
+fn check_endpoint_free(
+    contents: &Contents,
+    authorities: &[(String, String)],
+    handle: &Handle,
+) -> Result<Option<IpAddr>> {
+    let virtual_ip = init::virtual_ip(&contents.endpoint)?;
     let urls = match contents.masters.as_slice() {
-        [] if carried.is_some() => Vec::new(),
+        [] if virtual_ip.is_some() => Vec::new(),
         [] => vec![contents.endpoint.clone()],
         masters => masters.iter().map(|address| url(*address, API_PORT)).collect(),
     };
     let saved = authorities.iter().find(|(file, _)| file == "ca.crt").map_or("", |(_, text)| text);
-    urls.iter().try_for_each(|url| handle.block_on(nobody_serves(url, saved)))?;
-    match (carried, contents.virtual_address) {
+    urls.iter().try_for_each(|url| handle.block_on(check_not_serving(url, saved)))?;
+    match (virtual_ip, contents.virtual_address) {
         (None, Some(address)) => Err(Error::Refused(format!(
-            "{address} was carried by the masters, and another host has it now or it is not of this host's network: free \
-             it, or restore on a host of that network"
+            "{address} was the cluster's virtual IP, and is now in use or outside this host's subnet: free it, or \
+             restore on a host in that subnet"
         ))),
-        _ => Ok(carried),
+        _ => Ok(virtual_ip),
     }
 }
 
-/// Refuses if a ready API server is there, which everybody may ask. `saved`: the backup's authorities.
-async fn nobody_serves(url: &str, saved: &str) -> Result<()> {
-    let client = stranger(url)?;
+/// Fails if a ready API server responds at `url`; the check needs no credentials. `saved` is the backup's CA
+/// bundle.
+async fn check_not_serving(url: &str, saved: &str) -> Result<()> {
+    let client = insecure_client(url)?;
     if is_serving(&client).await.is_err() {
         return Ok(());
     }
@@ -177,20 +185,21 @@ async fn nobody_serves(url: &str, saved: &str) -> Result<()> {
     Err(occupied(url, &shown, saved))
 }
 
-/// The refusal for a cluster that shows these authorities. Only the saved cluster itself is to be reset for its backup.
+/// The error for a running cluster with the CA bundle `shown`. It recommends a reset only if that is the
+/// backed-up cluster.
 fn occupied(url: &str, shown: &str, saved: &str) -> Error {
-    // During a rotation there are two.
+    // A bundle has two CAs during a rotation.
     let hashes = |bundle| admin::ca_certificates(bundle).map(|(hash, _)| hash).collect::<Vec<_>>();
     let (shown, saved) = (hashes(shown), hashes(saved));
     Error::Refused(match shown.iter().any(|hash| saved.contains(hash)) {
         true => format!(
-            "a cluster serves at {url}, and restoring would take its place: stop it first, with trireme reset on its \
+            "a cluster serves at {url}, and restoring would replace it: stop it first, with trireme reset on its \
              masters"
         ),
         false => format!(
             "a cluster serves at {url} without the backup's certificate authority: the backup is of another cluster, or \
-             older than a replacement of authorities. Use a backup of that cluster; only if this one is to take its place, \
-             type trireme reset on its masters first"
+             predates a CA rotation. Use a backup of the running cluster or, to replace that cluster, run trireme reset \
+             on its masters first"
         ),
     })
 }

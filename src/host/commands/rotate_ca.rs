@@ -1,7 +1,8 @@
 //! `trireme certs rotate-ca`: replaces the certificate authorities of a running cluster.
 //!
-//! Keeps true: every host trusts the new CAs before any host uses them, and the former CAs until `--finish`. An
-//! interrupted rotation continues when the command is run again.
+//! Invariants:
+//! - Every host trusts the new CAs before any host uses them, and trusts the former CAs until `--finish`.
+//! - An interrupted rotation continues when the command is run again.
 
 use std::{
     fs,
@@ -37,7 +38,7 @@ const TRUST: &str = "ca.crt";
 /// The flags of `trireme certs rotate-ca`.
 #[derive(clap::Args, Clone, Debug)]
 pub struct RotateFlags {
-    /// Stop trusting the former authorities: certificates and kubeconfigs that they signed are refused from then on.
+    /// Stop trusting the old CAs. Certificates and kubeconfigs that they signed are rejected from then on.
     #[arg(long)]
     pub finish: bool,
     /// SSH access to the other hosts.
@@ -45,7 +46,7 @@ pub struct RotateFlags {
     pub ssh: Ssh,
 }
 
-/// A stage: a change of all hosts.
+/// One stage of a rotation: the files to install on all hosts.
 #[derive(Debug, Deserialize, Serialize)]
 struct Stage {
     name: String,
@@ -68,24 +69,25 @@ pub(crate) fn rotate(flags: &RotateFlags, steps: &Steps, handle: &Handle) -> Res
     while let Some(stage) = stages.first() {
         perform(stage, &setup, &hosts, &flags.ssh, steps, handle).map_err(|error| {
             Error::Refused(format!(
-                "{error}. All hosts go on with what they have; type the command again to go on with the rotation"
+                "{error}. All hosts keep running with their current certificates; run the command again to resume the \
+                 rotation"
             ))
         })?;
         stages.remove(0);
         save(&stages)?;
     }
     Ok(match flags.finish {
-        true => "\nThe former authorities are not trusted any more.\n".into(),
+        true => "\nThe old CAs are no longer trusted.\n".into(),
         false => format!(
-            "\nAll {} hosts use new authorities, and trust the former ones still. Whoever has a kubeconfig needs a new one \
-             (trireme kubeconfig, or {}). Then end that trust:\n\n  trireme certs rotate-ca --finish\n",
+            "\nAll {} hosts use the new CAs, and still trust the old ones. Replace all users' kubeconfigs (trireme \
+             kubeconfig, or {}). Then stop trusting the old CAs:\n\n  trireme certs rotate-ca --finish\n",
             hosts.len(),
             setup.host.places.config.join("admin.conf").display()
         ),
     })
 }
 
-/// The remaining stages; those of a new rotation are saved before the first one starts.
+/// Returns the remaining stages. A new rotation's stages are saved before the first one starts.
 fn plan(pki: &Path, finish: bool) -> Result<Vec<Stage>> {
     let left = match fs::read_to_string(PLAN) {
         Ok(text) => serde_json::from_str::<Vec<Stage>>(&text).map_err(Error::api(format!("read {PLAN}")))?,
@@ -97,29 +99,27 @@ fn plan(pki: &Path, finish: bool) -> Result<Vec<Stage>> {
         (false, false, _) => left,
         (true, false, _) => {
             return Err(Error::Refused(
-                "the rotation that was begun here is not done: type trireme certs rotate-ca to go on with it"
+                "a rotation started on this master is incomplete: run trireme certs rotate-ca to resume it"
                     .into(),
             ));
         }
         (false, true, None) => {
             let [trust, issue] = admin::new_authorities(pki)?;
             vec![
-                Stage { name: "trusts both".into(), files: trust },
-                Stage { name: "uses the new".into(), files: issue },
+                Stage { name: "trusts the old and new CAs".into(), files: trust },
+                Stage { name: "uses the new CAs".into(), files: issue },
             ]
         }
         (false, true, Some(_)) => {
             return Err(Error::Refused(
-                "the former authorities are still trusted: type trireme certs rotate-ca --finish first, or, if a rotation \
-                 was interrupted on another master, go on with it there"
+                "the old CAs are still trusted: run trireme certs rotate-ca --finish first, or, if a rotation was \
+                 interrupted on another master, resume it there"
                     .into(),
             ));
         }
-        (true, true, Some(files)) => vec![Stage { name: "trusts only the new".into(), files }],
+        (true, true, Some(files)) => vec![Stage { name: "trusts only the new CAs".into(), files }],
         (true, true, None) => {
-            return Err(Error::Refused(
-                "no former authorities are trusted: there is nothing to finish".into(),
-            ));
+            return Err(Error::Refused("no old CAs are trusted: there is nothing to finish".into()));
         }
     };
     save(&stages)?;
@@ -176,10 +176,12 @@ fn delivery(stage: &Stage, target: &Target, token: &str) -> Delivery {
 pub(crate) fn take(steps: &Steps, handle: &Handle) -> Result<String> {
     let mut text = String::new();
     io::stdin().read_to_string(&mut text).map_err(Error::file("read", "the standard input"))?;
-    let wrong = |why: String| Error::Refused(format!("this is typed by trireme certs rotate-ca only: {why}"));
+    let wrong = |why: String| {
+        Error::Refused(format!("this command is only for use by trireme certs rotate-ca: {why}"))
+    };
     let delivery: Delivery = serde_json::from_str(&text).map_err(|error| wrong(error.to_string()))?;
     if let Some(file) = delivery.files.keys().find(|file| !ca_transfer::is_shared(file)) {
-        return Err(wrong(format!("{file} is no file of an authority")));
+        return Err(wrong(format!("{file} is not a CA file")));
     }
     let setup = Setup::read()?;
     let config = &setup.host.places.config;

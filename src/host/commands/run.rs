@@ -56,7 +56,7 @@ pub(crate) fn run(flags: &RunFlags) -> Result<Infallible> {
 fn configuration(unit: Unit, setup: &Setup) -> Sources {
     let mut trial = Trial::read(unit.name());
     let sources = match Sources::read() {
-        Err(error) => trial.reject(error.whole()).unwrap_or_default(),
+        Err(error) => trial.reject(error.with_cause()).unwrap_or_default(),
         Ok(files) => match check::mistakes(&files, setup, &check::by_component).as_slice() {
             [] => trial.start(files),
             mistakes => trial
@@ -74,6 +74,6 @@ fn configuration(unit: Unit, setup: &Setup) -> Sources {
 /// Logs a failure that must not keep the components from starting, such as a full disk.
 fn warn(done: Result<()>) {
     if let Err(error) = done {
-        tracing::warn!("{}", error.whole());
+        tracing::warn!("{}", error.with_cause());
     }
 }

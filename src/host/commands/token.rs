@@ -1,4 +1,4 @@
-//! Bootstrap tokens: with one, a host may ask for its place in the cluster, until the token ends.
+//! `trireme token`: bootstrap tokens, which let a host join the cluster until they expire.
 
 use std::time::{Duration, Instant};
 
@@ -17,22 +17,23 @@ use crate::{
     },
 };
 
-/// How long a new token's signature is waited for. Controllers of earlier releases sign nothing.
+/// Timeout for a new token's signature to appear in cluster-info. Controllers of earlier releases do not sign
+/// it.
 const SIGNING: Duration = Duration::from_secs(3);
 const PAUSE: Duration = Duration::from_millis(50);
 
-/// How a joining host knows the cluster.
-pub(crate) struct Invitation {
+/// The contents of a join command.
+pub(crate) struct JoinCommand {
     pub(crate) token: Token,
-    /// The token's Secret, as the owner of what is to be deleted with it.
+    /// An owner reference to the token's Secret, for objects that must be deleted with the token.
     pub(crate) secret: Option<OwnerReference>,
-    /// Where its API is.
+    /// The addresses of the API, separated by commas.
     pub(crate) addresses: String,
     pub(crate) ca_hash: String,
 }
 
-impl Invitation {
-    /// What is typed on the host that joins; for a master with the key to the cluster's authorities.
+impl JoinCommand {
+    /// The join command. For a master it includes the key that decrypts the cluster's CAs.
     pub(crate) fn command(&self, master: Option<&Key>) -> String {
         let (addresses, token, hash) = (&self.addresses, self.token.text(), &self.ca_hash);
         let worker =
@@ -44,8 +45,8 @@ impl Invitation {
     }
 }
 
-/// Makes a token that lives for `ttl`; with zero, for ever.
-pub(crate) async fn create(client: &Client, ttl: Duration) -> Result<Invitation> {
+/// Creates a token that expires after `ttl`, or never if `ttl` is zero.
+pub(crate) async fn create(client: &Client, ttl: Duration) -> Result<JoinCommand> {
     let token = Token::random();
     let data = token.data(ttl)?.map(|(key, value)| (key.to_owned(), ByteString(value.into_bytes())));
     let secret = Secret {
@@ -56,12 +57,12 @@ pub(crate) async fn create(client: &Client, ttl: Duration) -> Result<Invitation>
     };
     let api: Api<Secret> = Api::namespaced(client.clone(), "kube-system");
     let made = api.create(&PostParams::default(), &secret).await;
-    let secret = made.map_err(Error::api("make a bootstrap token"))?.owner_ref(&());
+    let secret = made.map_err(Error::api("create a bootstrap token"))?.owner_ref(&());
     let info = signed_info(client, &token).await?;
-    Ok(Invitation { token, secret, addresses: info.addresses(), ca_hash: admin::ca_hash(&info.authority)? })
+    Ok(JoinCommand { token, secret, addresses: info.addresses(), ca_hash: admin::ca_hash(&info.authority)? })
 }
 
-/// Reads cluster-info once the token has signed it, so that kubeadm can use the token at once.
+/// Reads cluster-info after it is signed with the token, so that kubeadm can use the token immediately.
 async fn signed_info(client: &Client, token: &Token) -> Result<ClusterInfo> {
     let begun = Instant::now();
     loop {
@@ -73,7 +74,7 @@ async fn signed_info(client: &Client, token: &Token) -> Result<ClusterInfo> {
     }
 }
 
-/// The tokens that there are, as a table: their secrets stay where they are.
+/// Lists the tokens as a table, without their secrets.
 pub(crate) async fn list(client: &Client) -> Result<String> {
     let api: Api<Secret> = Api::namespaced(client.clone(), "kube-system");
     let tokens = ListParams::default().fields(&format!("type={}", Token::SECRET_TYPE));
@@ -89,14 +90,14 @@ pub(crate) async fn list(client: &Client) -> Result<String> {
     Ok(format!("{:<8}EXPIRES\n{}", "TOKEN", rows.collect::<String>()))
 }
 
-/// Ends a token, by its whole text or by the part before the dot.
+/// Deletes a token, given as `ID.SECRET` or as `ID`.
 pub(crate) async fn revoke(client: &Client, token: &str) -> Result<()> {
     let id = token.split('.').next().unwrap_or_default();
     let api: Api<Secret> = Api::namespaced(client.clone(), "kube-system");
     match api.delete(&Token::secret_name(id), &DeleteParams::default()).await {
-        Err(kube::Error::Api(status)) if status.is_not_found() => Err(Error::Refused(format!(
-            "there is no token {id}: trireme token list shows those that there are"
-        ))),
-        done => done.map(drop).map_err(Error::api(format!("end the token {id}"))),
+        Err(kube::Error::Api(status)) if status.is_not_found() => {
+            Err(Error::Refused(format!("there is no token {id}: trireme token list shows all tokens")))
+        }
+        done => done.map(drop).map_err(Error::api(format!("delete the token {id}"))),
     }
 }

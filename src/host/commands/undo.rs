@@ -26,19 +26,19 @@ use crate::{
 /// The flags of `trireme undo`.
 #[derive(clap::Args, Clone, Debug)]
 pub struct UndoFlags {
-    /// Only these kinds or objects, such as secrets or deployment/web.
+    /// Restrict the undo to these kinds or objects, such as secrets or deployment/web.
     #[arg(value_name = "KIND[/NAME]")]
     pub only: Vec<String>,
-    /// The namespace.
+    /// Namespace in which to undo changes.
     #[arg(short, long)]
     pub namespace: String,
-    /// A time before the mistake (2026-11-25T17:40:00Z, "2026-11-25 18:40"), or how long ago that was (15m).
+    /// Time to go back to: a time (2026-11-25T17:40:00Z, "2026-11-25 18:40"), or a duration before now (15m).
     #[arg(long, value_name = "TIME|DURATION", value_parser = time::past)]
     pub since: Timestamp,
     /// Only show what would be done.
     #[arg(long)]
     pub dry_run: bool,
-    /// Do not ask.
+    /// Do not ask for confirmation.
     #[arg(short, long, conflicts_with = "dry_run")]
     pub yes: bool,
     /// The API server's EncryptionConfiguration, if it is not the one in /etc/kubernetes/pki.
@@ -46,7 +46,7 @@ pub struct UndoFlags {
     pub encryption_provider_config: Option<PathBuf>,
 }
 
-/// Undoes what the flags name. Fails if any object could not be brought back.
+/// Undoes the changes that the flags select. Fails if any object could not be restored.
 pub(crate) fn undo(flags: &UndoFlags, decrypt: Decrypt, steps: &Steps, handle: &Handle) -> Result<String> {
     let setup = Setup::read().ok().filter(|setup| setup.host.role == Role::Master);
     let setup = setup
@@ -99,8 +99,8 @@ fn read_past(flags: &UndoFlags, setup: &Setup, decrypt: Decrypt, handle: &Handle
     let folder = Folder::of(options.dir(), &pki)?;
     if !folder.archive().exists() {
         return Err(Error::Refused(format!(
-            "this master has no archive in {}, so it does not know the past. To start one, set backup.interval in \
-             /etc/trireme/config.yaml and run trireme config apply",
+            "this master has no archive in {}, so past states are not available. To enable the archive, set \
+             backup.interval in /etc/trireme/config.yaml and run trireme config apply",
             folder.path.display()
         )));
     }
@@ -119,7 +119,7 @@ fn read_past(flags: &UndoFlags, setup: &Setup, decrypt: Decrypt, handle: &Handle
     )))
 }
 
-/// The plan for the objects that the command line chooses.
+/// The plan for the objects that the command line selects.
 fn chosen(flags: &UndoFlags, cluster: &Cluster, past: &Objects, live: &Objects) -> Result<Vec<Step>> {
     let is_idle =
         |word: &&String| past.values().all(|object| cluster.choice(word, object) == Choice::Excluded);
@@ -152,7 +152,7 @@ fn shown(flags: &UndoFlags, planned: &[Step]) -> String {
 fn ask(count: usize, since: Timestamp) -> Result<()> {
     if !std::io::stdin().is_terminal() {
         return Err(Error::Refused(format!(
-            "nothing was changed: there is no terminal for the question. To go on, run undo with --since {since} --yes"
+            "nothing was changed: there is no terminal to confirm. To continue, run undo with --since {since} --yes"
         )));
     }
     match confirmed(&format!("{} to be written.", objects_are(count)))? {

@@ -1,7 +1,7 @@
-//! `trireme upgrade`: another version on every host, one after the other, masters first.
+//! `trireme upgrade`: installs another version on all hosts, one at a time, masters first.
 //!
-//! Keeps true: no host is touched before all others are as well as they were; what fails ends the upgrade there, and the
-//! former package goes the same way back.
+//! A host is upgraded only when all hosts that were ready at the start are ready again. A failure stops the
+//! upgrade. To roll back, the operator runs the same command with the previous package.
 
 use std::{
     fs::File,
@@ -32,10 +32,11 @@ use crate::{
 /// The flags of `trireme upgrade`.
 #[derive(clap::Args, Clone, Debug)]
 pub struct UpgradeFlags {
-    /// The Debian package to install. Without it, and with --here, this host goes over to the installed one.
+    /// Debian package to install. If omitted with --here, this host restarts with the version that is already
+    /// installed.
     #[arg(required_unless_present = "here")]
     pub package: Option<PathBuf>,
-    /// Only this host.
+    /// Upgrade only this host.
     #[arg(long)]
     pub here: bool,
     /// SSH access to the other hosts.
@@ -43,7 +44,7 @@ pub struct UpgradeFlags {
     pub ssh: Ssh,
 }
 
-/// Installs the package that comes in, and goes over to it.
+/// Shell script that installs the package from standard input and restarts the host's components with it.
 const INSTALL: &str = "set -e; file=$(mktemp); trap 'rm $file' EXIT; cat >$file; dpkg --install $file >&2; trireme upgrade --here";
 
 /// Upgrades all hosts, or this one.
@@ -61,7 +62,7 @@ pub(crate) fn upgrade(flags: &UpgradeFlags, steps: &Steps, handle: &Handle) -> R
     let is_understood =
         |has_master_node: bool| match unknown_to_format_1(&setup, has_master_node).filter(|_| is_old) {
             Some(what) => Err(Error::Refused(format!(
-                "{} cannot run this cluster, and nothing was changed: that release does not know {what}",
+                "{} cannot run this cluster, and nothing was changed: that release does not support {what}",
                 package.display()
             ))),
             None => Ok(()),
@@ -75,12 +76,13 @@ pub(crate) fn upgrade(flags: &UpgradeFlags, steps: &Steps, handle: &Handle) -> R
         install(&Target::here(&setup))?;
         return Ok(format!("\n{} runs {version}.\n", setup.host.name));
     }
-    let otherwise = ", or type trireme upgrade --here on each host, masters first";
+    let otherwise = ", or run trireme upgrade --here on each host, masters first";
     let hosts = Rolling::begin(&setup, &flags.ssh, otherwise, handle)?;
     is_understood(hosts.has_master_node())?;
     hosts.each(&format!("runs {version}"), steps, handle, install).map_err(|error| {
         Error::Refused(format!(
-            "{error}. The hosts after it are as they were. The former package goes the same way: trireme upgrade FORMER.deb"
+            "{error}. The hosts after it are as they were. To roll back, install the previous package: trireme upgrade \
+             FORMER.deb"
         ))
     })?;
     steps.step("cluster DNS", |_| {
@@ -89,7 +91,8 @@ pub(crate) fn upgrade(flags: &UpgradeFlags, steps: &Steps, handle: &Handle) -> R
     Ok(format!("\nAll {} hosts run {version}.\n", hosts.len()))
 }
 
-/// The version of Kubernetes that the masters run; this program's if they do not answer, as an upgrade may be the repair.
+/// The masters' Kubernetes version. Falls back to this binary's if they do not respond, because the upgrade
+/// may be the fix.
 async fn cluster_version(setup: &Setup) -> String {
     let kubeconfig = if setup.host.role == Role::Master { "admin.conf" } else { "kubelet.conf" };
     let asked = async {
@@ -100,7 +103,7 @@ async fn cluster_version(setup: &Setup) -> String {
     answer.unwrap_or_else(|| serve::version::KUBERNETES.to_owned())
 }
 
-/// The version of a package that is this program's, and the version of Kubernetes in it.
+/// Checks that a package is Trireme for this architecture. Returns its version and its Kubernetes version.
 fn examine(package: &Path) -> Result<(String, String)> {
     let (file, field) = (package.display(), |name| field(package, name));
     let found = format!("{} for {}", field("Package")?, field("Architecture")?);
@@ -108,7 +111,7 @@ fn examine(package: &Path) -> Result<(String, String)> {
     if found != wanted {
         return Err(Error::Refused(format!("{file} is {found}: give a package of {wanted}")));
     }
-    // The first packages do not name it.
+    // The earliest packages lack this field.
     let kubernetes = Some(field("Kubernetes-Version")?).filter(|version| !version.is_empty());
     Ok((field("Version")?, kubernetes.unwrap_or_else(|| "v1.35.0".into())))
 }
@@ -120,7 +123,7 @@ fn field(package: &Path, name: &str) -> Result<String> {
     exec::run("dpkg-deb", &words).map(|text| text.trim().to_owned())
 }
 
-/// What this cluster uses that releases without the field `Host-Format` would silently drop.
+/// A feature of this cluster that releases without the control field `Host-Format` would silently drop.
 fn unknown_to_format_1(setup: &Setup, has_master_node: bool) -> Option<&'static str> {
     let (settings, usual) = (&setup.cluster.settings, Settings::default());
     let networks = |of: &Settings| (of.pod_network, of.service_network, of.cluster_domain.clone());
@@ -137,7 +140,7 @@ fn unknown_to_format_1(setup: &Setup, has_master_node: bool) -> Option<&'static 
     used.into_iter().find_map(|(is_used, what)| is_used.then_some(what))
 }
 
-/// Rolls cluster DNS over to the image that the workers have now, unless the cluster has another DNS.
+/// Restarts cluster DNS so that it uses the nodes' new image, unless the cluster has another DNS.
 async fn restart_dns(kubeconfig: &Path) -> Result<()> {
     let deployments: Api<Deployment> = Api::namespaced(connect(kubeconfig).await?, "kube-system");
     match deployments.restart("kube-dns").await {
@@ -146,13 +149,13 @@ async fn restart_dns(kubeconfig: &Path) -> Result<()> {
     }
 }
 
-/// Restarts this host with the installed program, and installs what that brings: images, and the permissions of hosts.
+/// Restarts this host's components with the installed binary, and installs its images and RBAC rules.
 fn here(setup: &Setup, steps: &Steps, handle: &Handle) -> Result<String> {
     restart::all(setup, steps, handle)?;
     if setup.host.role == Role::Master {
         let (admin, server) =
             (setup.host.places.config.join("admin.conf"), url(setup.host.address, API_PORT));
-        steps.step("permissions of hosts", |_| {
+        steps.step("RBAC rules for hosts", |_| {
             handle.block_on(async { apply(&directly(&admin, &server).await?, init::ROLES).await })
         })?;
     }

@@ -1,11 +1,12 @@
-//! The balancer in front of the masters: HAProxy's and keepalived's configuration. In a cluster without one, each worker has
-//! an HAProxy of its own, which leads its kubelet and kube-proxy to the masters.
+//! The load balancer in front of the masters: HAProxy's and keepalived's configuration. keepalived assigns
+//! the virtual IP to one master whose HAProxy is running. In a cluster without an endpoint, each worker runs
+//! a local HAProxy for its kubelet and kube-proxy.
 //!
-//! HAProxy ends all connections to a server that it marks down, so that clients go on with another one. A server that shuts
-//! down answers its health checks with 404: it gets no new connections and finishes those it has. Timeouts of silence are a
-//! day long, for `kubectl logs -f` and `exec`. TCP keep-alive finds servers that are gone: a kernel acknowledges however
-//! busy its server is. Health checks find servers that are there and do not work.
-//! keepalived gives the endpoint's address to one master whose HAProxy runs.
+//! HAProxy closes all connections to a server that it marks down, so that clients reconnect to another. A
+//! server that is shutting down answers health checks with 404: it gets no new connections and finishes the
+//! existing ones. Idle timeouts are a day, for `kubectl logs -f` and `exec`. TCP keep-alive detects dead
+//! hosts, since a kernel acknowledges even when its server is busy. Health checks detect servers that are up
+//! but unhealthy.
 
 use std::{
     io::ErrorKind,
@@ -26,41 +27,41 @@ use crate::{
     machine::{address, exec},
 };
 
-/// How long an address that nobody has may take to say so: three questions of the kernel, one a second.
+/// Timeout for probing whether an address is unused. The kernel sends three ARP requests, one per second.
 const UNANSWERED: Duration = Duration::from_secs(5);
 
 /// HAProxy's configuration.
 pub struct Balancer {
-    /// Where it listens: `bind` lines without the keyword.
+    /// Listen addresses: `bind` lines without the keyword.
     pub binds: Vec<String>,
     /// The API servers: each one's name, and the rest of its `server` line.
     pub servers: Vec<(String, String)>,
-    /// The file of the authority that vouches for them.
+    /// The CA file that verifies the API servers.
     pub authority: PathBuf,
-    /// How soon a server is given up.
+    /// Timeouts and health check intervals.
     pub pace: Pace,
-    /// Further lines of the section `global`.
+    /// Additional lines for the `global` section.
     pub global: &'static str,
 }
 
-/// How soon a server is given up.
+/// The timeouts and health check intervals that decide how quickly a server is marked down.
 pub struct Pace {
-    /// When a connection ends to a server that acknowledges nothing, or takes no bytes: not for uploads of people, such as
-    /// `kubectl exec -i`, whose readers may stop for a while.
+    /// HAProxy's `tcp-ut`: closes a connection whose server stops acknowledging or accepting data. Unsuitable
+    /// for user streams such as `kubectl exec -i`, whose reader may pause.
     unacknowledged: Option<&'static str>,
     connect: &'static str,
     check: &'static str,
     keep_alive: &'static str,
     inter: &'static str,
-    /// Between checks when one has failed.
+    /// The check interval after a failed check.
     fast_inter: &'static str,
     down_inter: &'static str,
-    /// How many checks have to fail.
+    /// The number of failed checks that marks a server down.
     fall: u8,
 }
 
 impl Pace {
-    /// Right where no network lies between.
+    /// For servers on the same machine, without network latency.
     pub const ONE_MACHINE: Self = Self {
         unacknowledged: None,
         connect: "300ms",
@@ -71,7 +72,7 @@ impl Pace {
         down_inter: "300ms",
         fall: 3,
     };
-    /// On a master, for everybody: among its connections are a person's `kubectl exec` and `kubectl logs -f`.
+    /// For a master, which serves all clients, including users' `kubectl exec` and `kubectl logs -f`.
     const MASTER: Self = Self {
         unacknowledged: None,
         connect: "1s",
@@ -82,8 +83,8 @@ impl Pace {
         down_inter: "1s",
         fall: 3,
     };
-    /// On a worker, for its own components: they go on with another server where they were, so that a mistake costs little,
-    /// and silent connections end within a second of a master's power-off.
+    /// For a worker, which serves only its own components. They resume on another server, so a false alarm is
+    /// cheap. Connections close within a second of a master's power loss.
     const WORKER: Self = Self {
         unacknowledged: Some("1s"),
         connect: "500ms",
@@ -102,13 +103,13 @@ impl Balancer {
     pub fn config(&self) -> String {
         let Pace { unacknowledged, connect, check, keep_alive, inter, fast_inter, down_inter, fall } =
             &self.pace;
-        // HAProxy 2.6 does not take it from `default-server`.
+        // HAProxy 2.6 ignores `tcp-ut` in `default-server`.
         let limit = unacknowledged.map(|time| format!(" tcp-ut {time}")).unwrap_or_default();
         let lines = |keyword: &str, all: &[String], end: &str| {
             all.iter().map(|line| format!("  {keyword} {line}{end}\n")).collect::<String>()
         };
-        // All servers stand there once more without checks, for when no other is left: one that shuts down serves until
-        // it ends, and one that is too slow for the checks may still serve.
+        // Each server is listed again as an unchecked backup, for when all are marked down: a server that is
+        // shutting down serves until it exits, and one that is too slow for the checks may still serve.
         let checked = self.servers.iter().map(|(name, rest)| format!("{name} {rest}"));
         let unchecked =
             self.servers.iter().map(|(name, rest)| format!("{name}-unchecked {rest} no-check backup"));
@@ -132,8 +133,8 @@ impl Balancer {
     }
 }
 
-/// Where the components of a worker reach the API in a cluster without a balancer. Every API server's certificate has this
-/// address, in clusters of earlier versions, too.
+/// The URL of a worker's local load balancer, in a cluster without an endpoint. Every API server's
+/// certificate includes this address, also in clusters of earlier releases.
 pub(crate) const LOCAL: &str = "https://127.0.0.1:6443";
 
 fn servers(masters: &[Master]) -> Vec<(String, String)> {
@@ -142,14 +143,14 @@ fn servers(masters: &[Master]) -> Vec<(String, String)> {
     masters.iter().map(server).collect()
 }
 
-/// HAProxy on a master. It listens at an address that this master may not have now.
+/// HAProxy on a master. It binds the virtual IP even while another master holds it.
 fn of_master(address: IpAddr, masters: &[Master], host: &Host) -> Balancer {
     Balancer {
         binds: vec![format!("{} transparent", SocketAddr::new(address, API_PORT))],
         servers: servers(masters),
         authority: host.places.config.join("pki/ca.crt"),
         pace: Pace::MASTER,
-        // Connections that go through the old process when masters come or go end by themselves.
+        // After a reload for changed masters, the old process gets time to finish its connections.
         global: "  user haproxy\n  group haproxy\n  hard-stop-after 30m\n",
     }
 }
@@ -161,12 +162,13 @@ fn of_worker(masters: &[Master], host: &Host) -> Balancer {
         servers: servers(masters),
         authority: host.places.config.join("pki/ca.crt"),
         pace: Pace::WORKER,
-        // Only the worker's own components are connected. Those that still go through the old process miss its checks.
+        // The old process stops at once: it no longer runs health checks, and only the worker's components
+        // use it.
         global: "  user haproxy\n  group haproxy\n  hard-stop-after 1s\n",
     }
 }
 
-/// keepalived's configuration: a master that is silent for three quarters of a second loses the address.
+/// keepalived's configuration. A master that sends no VRRP advertisement for 0.75 s loses the virtual IP.
 fn keepalived(address: IpAddr, interface: &str) -> String {
     let id = match address {
         IpAddr::V4(address) => address.octets()[3],
@@ -188,17 +190,18 @@ pub(crate) const KEEPALIVED: &str = "trireme-keepalived.service";
 const HAPROXY_CONFIG: &str = "/etc/trireme/haproxy.cfg";
 const KEEPALIVED_CONFIG: &str = "/etc/trireme/keepalived.conf";
 
-/// What of a balancer runs on this host.
+/// The load balancer units that run on this host.
 fn parts(setup: &Setup) -> &'static [&'static str] {
     match setup.host.role {
         Role::Master if setup.cluster.virtual_address.is_some() => &[HAPROXY, KEEPALIVED],
-        // A worker knows the masters only where nobody else balances over them.
+        // A worker has a list of masters only in a cluster without an endpoint.
         Role::Worker if !setup.cluster.masters.is_empty() => &[HAPROXY],
         _ => &[],
     }
 }
 
-/// The units that this host needs, with their texts. Debian's own units of both programs stay the operator's.
+/// The names and contents of this host's load balancer units. Debian's own HAProxy and keepalived units are
+/// not touched.
 pub(crate) fn units(setup: &Setup) -> Vec<(&'static str, String)> {
     let unit = |what: &str, service: &str| {
         format!(
@@ -224,7 +227,7 @@ pub(crate) fn units(setup: &Setup) -> Vec<(&'static str, String)> {
     all.into_iter().filter(|(name, _)| parts(setup).contains(name)).collect()
 }
 
-/// Writes the configurations of what runs on this host.
+/// Writes the HAProxy and keepalived configurations that this host needs.
 pub(crate) fn configure(setup: &Setup) -> Result<()> {
     let (masters, host) = (&setup.cluster.masters, &setup.host);
     let balancer = match setup.cluster.virtual_address {
@@ -239,20 +242,21 @@ pub(crate) fn configure(setup: &Setup) -> Result<()> {
     Ok(admin::write(Path::new(HAPROXY_CONFIG), &balancer.config(), Mode::Public)?)
 }
 
-/// The endpoint's address, if it lies in this host's network and nobody has it: then the masters carry it themselves.
+/// The endpoint's address, if it is unused and in this host's subnet. It then becomes the masters' virtual
+/// IP.
 pub(crate) fn unclaimed(endpoint: &str) -> Result<Option<IpAddr>> {
     let host = host_of(endpoint).unwrap_or_default();
-    let addresses = (host.as_str(), API_PORT).to_socket_addrs().map_err(|error| {
-        Error::Refused(format!("--endpoint {host} is not known to this host's name servers: {error}"))
-    })?;
+    let addresses = (host.as_str(), API_PORT)
+        .to_socket_addrs()
+        .map_err(|error| Error::Refused(format!("cannot resolve --endpoint {host}: {error}")))?;
     let port = endpoint.parse().ok().and_then(|uri: http::Uri| uri.port_u16());
     for address in addresses.map(|address| address.ip()) {
         if address::is_neighbour(address)? && is_silent(address) {
             return match port {
                 Some(API_PORT) => Ok(Some(address)),
                 _ => Err(Error::Refused(format!(
-                    "nobody has {address}, so the masters would carry it, and they do that at port {API_PORT}: give \
-                     --endpoint {host}, or bring your balancer up first"
+                    "{address} is unused, so it would become a virtual IP of the masters, which requires port \
+                     {API_PORT}: use --endpoint {host}, or start your load balancer first"
                 ))),
             };
         }
@@ -261,7 +265,7 @@ pub(crate) fn unclaimed(endpoint: &str) -> Result<Option<IpAddr>> {
 }
 
 fn is_silent(address: IpAddr) -> bool {
-    // The kernel would go on for a while with whoever had it last.
+    // A stale neighbour cache entry would hide for a while that the address is unused.
     let _ = exec::output("ip", &["neighbour", "flush", "to", &address.to_string()]);
     let reached = TcpStream::connect_timeout(&SocketAddr::new(address, API_PORT), UNANSWERED);
     reached.is_err_and(|error| error.kind() == ErrorKind::HostUnreachable)
@@ -286,10 +290,10 @@ mod tests {
 
     #[test]
     fn who_runs_what() {
-        let check = |role: Role, carried: bool, masters: &[(&str, u8)], expect: &[&str]| {
-            let setup = setup(role, carried.then(|| address(100)), masters);
+        let check = |role: Role, virtual_ip: bool, masters: &[(&str, u8)], expect: &[&str]| {
+            let setup = setup(role, virtual_ip.then(|| address(100)), masters);
             let names: Vec<_> = units(&setup).into_iter().map(|(name, _)| name).collect();
-            assert_eq!(names, expect, "{role:?} {carried} {masters:?}");
+            assert_eq!(names, expect, "{role:?} {virtual_ip} {masters:?}");
         };
         check(Role::Master, true, &[("m1", 1)], &[HAPROXY, KEEPALIVED]);
         check(Role::Master, false, &[("m1", 1)], &[]);

@@ -50,7 +50,7 @@ impl fmt::Display for Mistake {
 }
 
 impl Objection {
-    /// The objection as a mistake of the line that sets its key, or else of the flag of that name.
+    /// Locates the objection: at the line that sets its key, or else at the flag of that name.
     pub(crate) fn in_file(&self, sources: &Sources) -> Mistake {
         let line = sources.line_of(self.key, &self.value);
         let place = line.map_or(Place::Option, |line| Place::Config(Some(line)));
@@ -58,24 +58,24 @@ impl Objection {
     }
 }
 
-/// A component's verdict on its command line.
+/// Validates a component's command line.
 pub(crate) type Parser<'a> = &'a dyn Fn(&[String]) -> std::result::Result<(), String>;
 
-/// Has the component itself parse its command line, without running it.
+/// Validates a command line with the component's own parser, without running the component.
 pub(crate) fn by_component(words: &[String]) -> std::result::Result<(), String> {
     let program = std::env::current_exe().map_err(|error| format!("cannot find this program: {error}"))?;
     let words = [&["all".to_owned(), "--check".to_owned()], words].concat();
-    let done = exec::output(&program.display().to_string(), &words).map_err(|error| error.whole())?;
+    let done = exec::output(&program.display().to_string(), &words).map_err(|error| error.with_cause())?;
     let said = done.errors.lines().map(str::trim).take_while(|line| !line.starts_with("Usage:"));
     let said: Vec<&str> = said.filter(|line| !line.is_empty() && !line.starts_with("For more")).collect();
     match done.success {
         true if done.text.is_empty() => Ok(()),
-        true => Err("--help and --version would end the component".into()),
+        true => Err("--help and --version would make the component exit".into()),
         false => Err(said.join(" ").trim_start_matches("error: ").to_owned()),
     }
 }
 
-/// The options of `config.yaml`, or the mistake at which the parser has stopped.
+/// The options of `config.yaml`, or the parse error.
 pub(crate) fn parse(sources: &Sources) -> std::result::Result<Options, Mistake> {
     sources.options().map_err(|(line, text)| Mistake { place: Place::Config(line), text })
 }
@@ -88,7 +88,8 @@ pub(crate) fn mistakes(sources: &Sources, setup: &Setup, parser: Parser<'_>) -> 
     }
 }
 
-/// All mistakes in options that come from these files or from flags, for a host that is or will be set up like this.
+/// All mistakes in `options`, which come from `sources` or from flags, for a host with this current or
+/// planned setup.
 pub(crate) fn of_options(
     options: &Options,
     sources: &Sources,
@@ -113,12 +114,12 @@ pub(crate) fn refusal(mistakes: &[Mistake]) -> Error {
     Error::Refused(format!("the configuration is invalid, and nothing was changed:\n{}", listed(mistakes)))
 }
 
-/// Mistakes, one a line.
+/// Formats mistakes, one per line.
 pub(crate) fn listed(mistakes: &[Mistake]) -> String {
     mistakes.iter().map(ToString::to_string).collect::<Vec<_>>().join("\n")
 }
 
-/// The parts of the files that have no mistakes: the valid lines of `flags`, and `config.yaml` whole or not at all.
+/// The valid parts of the files: the valid lines of `flags`, and `config.yaml` only if it has no mistakes.
 pub(crate) fn valid_part(mut sources: Sources, setup: &Setup, parser: Parser<'_>) -> Sources {
     while let Some(mistake) = mistakes(&sources, setup, parser).into_iter().next() {
         let before = sources.clone();
@@ -153,7 +154,8 @@ fn of_lines(sources: &Sources) -> impl Iterator<Item = Mistake> {
     })
 }
 
-/// What a component says of the flags that the files give it. The mistake is on the line of the flag that it names.
+/// Validates the flags that the files add to a component. The mistake is located at the flag that the error
+/// names.
 fn of_component(
     component: &Component,
     options: &Options,

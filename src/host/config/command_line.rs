@@ -1,5 +1,5 @@
-//! The command line of a component on a host: the flags of the components' table, overridden by those that the options
-//! imply, then by the lines of `/etc/trireme/flags`, then by the `…-arg` options.
+//! The command line of a component. In increasing precedence: the flags from the component table, those that
+//! the options imply, the lines of `/etc/trireme/flags`, and the `…-arg` options.
 
 use crate::config::{
     components::{Cluster, Component, Host},
@@ -7,7 +7,7 @@ use crate::config::{
     sources::Sources,
 };
 
-/// Flags that add to a list. Giving one of them keeps the values that the cluster depends on.
+/// List-valued flags that are appended instead of overridden, to keep the values that the cluster depends on.
 const ADDITIVE: [&str; 6] = [
     "--enable-admission-plugins",
     "--node-labels",
@@ -44,7 +44,7 @@ pub(crate) fn name(word: &str) -> Option<&str> {
 /// The earlier flags that the later ones do not set, followed by the later ones.
 fn overridden(earlier: Vec<String>, later: Vec<String>) -> Vec<String> {
     let is_set = |flag: &str| !ADDITIVE.contains(&flag) && later.iter().any(|word| name(word) == Some(flag));
-    // A word that is no flag is the value of the flag before it.
+    // A word that is not a flag is the value of the preceding flag.
     let mut keeps = true;
     let mut kept = earlier;
     kept.retain(|word| {

@@ -1,7 +1,7 @@
-//! The components of a host as a table: name, program, roles, flags.
+//! The table of a host's components: program, roles and flags.
 //!
-//! Keeps true: the sandbox and real hosts run the same table, so what is tested there runs here. Flags have their upstream
-//! names; where upstream's default is right for a host, the flag is left out.
+//! The sandbox and real hosts use the same table, so tests cover the flags that real hosts run with. Flags
+//! have their upstream names, and are omitted where upstream's default fits.
 
 use std::{
     net::IpAddr,
@@ -17,30 +17,32 @@ use crate::{
 
 /// The port of the API on every master.
 pub const API_PORT: u16 = 6443;
-/// What a host does in the cluster.
+/// The role of a host in the cluster.
 #[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Role {
     /// Store, API server, scheduler, controller manager.
     Master,
-    /// Containers.
+    /// Runs pods.
     Worker,
 }
 
-/// A cluster, as each of its hosts knows it.
+/// A host's local view of its cluster.
 #[derive(Clone, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Cluster {
-    /// Tells the store's members of this cluster from those of another one.
+    /// The store's `--initial-cluster-token`, which distinguishes this cluster's members from another's.
     pub token: String,
-    /// The masters that form the store's group when it is new. A worker knows them where it has to balance over them by itself.
+    /// The masters, which are the store's `--initial-cluster`. A worker has this list only if it runs a local
+    /// load balancer.
     pub masters: Vec<Master>,
-    /// Whether a host or a leader that is silent for seconds is given up: right where no network lies between.
+    /// Whether to use failure timeouts of a few seconds for nodes and leaders. Suitable when all hosts share
+    /// a machine.
     pub hasty: bool,
-    /// Whether this host's member came to a group that was there.
+    /// Whether this host joined an existing cluster (`--initial-cluster-state=existing`).
     #[serde(default)]
     pub joined: bool,
-    /// The endpoint's address, if the masters carry it themselves.
+    /// The masters' virtual IP, if the endpoint is one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub virtual_address: Option<IpAddr>,
     /// This host's copy of the cluster-wide settings.
@@ -48,7 +50,7 @@ pub struct Cluster {
     pub settings: Settings,
 }
 
-/// A master, as the others reach it.
+/// The name and address of a master.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub struct Master {
     /// Its name.
@@ -61,11 +63,11 @@ pub struct Master {
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Host {
-    /// Its name, which is its node's.
+    /// The host's name, which is also its Node's name.
     pub name: String,
-    /// Where the others reach it.
+    /// The address at which other hosts reach this one.
     pub address: IpAddr,
-    /// What it does.
+    /// The host's role.
     pub role: Role,
     /// Whether a master also runs a kubelet. Masters of earlier releases do not; see [`Self::is_node`].
     #[serde(default)]
@@ -73,11 +75,11 @@ pub struct Host {
     /// Its container runtime.
     #[serde(default)]
     pub runtime: Runtime,
-    /// Where its files are.
+    /// The host's paths.
     pub places: Places,
 }
 
-/// Where the files of a host are.
+/// The paths of a host's files.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Places {
@@ -91,27 +93,27 @@ pub struct Places {
     pub runtime: PathBuf,
     /// CNI's configuration, which the kubelet writes.
     pub cni: PathBuf,
-    /// The addresses that CNI has given to pods.
+    /// The directory where CNI records pod IP allocations.
     pub cni_data: PathBuf,
-    /// What is so where several hosts share a machine.
+    /// Set if several hosts share one machine, as in the sandbox.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub shared_machine: Option<SharedMachine>,
 }
 
-/// What a host has instead of a machine of its own.
+/// The per-host paths of a host that shares its machine with others.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub struct SharedMachine {
-    /// The control group above its pods.
+    /// The parent cgroup of its pods.
     pub cgroup: String,
-    /// What stands for the kernel's boot id.
+    /// The file that replaces the kernel's boot ID.
     pub boot_id: PathBuf,
     /// The logs of its pods.
     pub logs: PathBuf,
 }
 
 impl Places {
-    /// Those of a machine that is one host, as kubeadm has them.
+    /// The paths on a real host, the same as kubeadm's.
     #[must_use]
     pub fn standard() -> Self {
         Self {
@@ -126,11 +128,11 @@ impl Places {
     }
 }
 
-/// One of our components.
+/// A row of the component table.
 pub struct Component {
     /// The name of its program, as `ps` shows it.
     pub program: &'static str,
-    /// Who runs it.
+    /// The roles that run it.
     pub roles: &'static [Role],
     /// Its flags on a host.
     pub flags: fn(&Cluster, &Host) -> Vec<String>,
@@ -144,7 +146,7 @@ impl Component {
     }
 }
 
-/// All of them, in the order in which they start.
+/// All components, in start order.
 pub const COMPONENTS: [Component; 6] = [
     Component { program: "store", roles: &[Role::Master], flags: store },
     Component { program: "kube-apiserver", roles: &[Role::Master], flags: apiserver },
@@ -187,17 +189,17 @@ impl Host {
     }
 }
 
-/// A URL of an address, which stands in brackets when it is of IPv6.
+/// The HTTPS URL of an address and port. An IPv6 address is put in brackets.
 pub(crate) fn url(address: IpAddr, port: u16) -> String {
     format!("https://{}", std::net::SocketAddr::new(address, port))
 }
 
-/// Masters of which nothing but the address is known.
+/// Masters whose names are unknown. The address serves as the name.
 pub(crate) fn nameless(addresses: &[IpAddr]) -> Vec<Master> {
     addresses.iter().map(|address| Master { name: address.to_string(), address: *address }).collect()
 }
 
-/// Whether an endpoint is the own address of one of these masters: nobody balances over them.
+/// Whether the endpoint is a master's own address, which means that the cluster has no shared load balancer.
 pub(crate) fn is_unbalanced(endpoint: &str, masters: &[Master]) -> bool {
     masters.iter().any(|master| endpoint == url(master.address, API_PORT))
 }
@@ -233,7 +235,7 @@ fn store(cluster: &Cluster, host: &Host) -> Vec<String> {
 }
 
 fn apiserver(cluster: &Cluster, host: &Host) -> Vec<String> {
-    // Its own store member first: the others are for when that one is gone.
+    // The local store member comes first; the others are fallbacks.
     let mut masters: Vec<&Master> = cluster.masters.iter().collect();
     masters.sort_by_key(|master| master.name != host.name);
     let stores: Vec<_> = masters.iter().map(|master| url(master.address, 2379)).collect();
@@ -276,11 +278,11 @@ fn apiserver(cluster: &Cluster, host: &Host) -> Vec<String> {
         ]));
     }
     if !cluster.hasty {
-        // A balancer notices by its third health check.
+        // The delay gives a load balancer time for three health checks.
         words.extend(flags(&[("shutdown-delay-duration", "2s".into())]));
     }
     if cluster.virtual_address.is_some() {
-        // The port of the endpoint's address is the balancer's.
+        // HAProxy listens on the same port at the virtual IP.
         words.extend(flags(&[("bind-address", host.address.to_string())]));
     }
     if let Some(Failover { toleration, .. }) = failover(cluster) {
@@ -292,12 +294,12 @@ fn apiserver(cluster: &Cluster, host: &Host) -> Vec<String> {
     words
 }
 
-/// The timers after which pods leave a dead node, unless they are those of Kubernetes.
+/// The timers for evicting pods from a dead node; `None` for Kubernetes' defaults.
 fn failover(cluster: &Cluster) -> Option<Failover> {
     if cluster.hasty { Some(Failover { grace: 10, toleration: 5 }) } else { cluster.settings.failover() }
 }
 
-/// Flags of the two elected components that mean the same in both.
+/// The flags that the scheduler and the controller manager share.
 fn elected(cluster: &Cluster, host: &Host, kubeconfig: &str) -> Vec<String> {
     let mut words = flags(&[
         ("kubeconfig", host.config(kubeconfig)),
@@ -336,7 +338,8 @@ fn controller_manager(cluster: &Cluster, host: &Host) -> Vec<String> {
             ("node-monitor-period", "1s".into()),
         ]));
     }
-    // One CA for all of them is given by other flags, which upstream does not take together with these.
+    // Every signer is set explicitly: upstream rejects `--cluster-signing-cert-file` together with per-signer
+    // flags.
     let serving = if has_kubelet_ca(host) { "kubelet-ca" } else { "ca" };
     let signers = [
         ("kubelet-serving", serving),
@@ -351,10 +354,10 @@ fn controller_manager(cluster: &Cluster, host: &Host) -> Vec<String> {
     words
 }
 
-/// What the API server trusts kubelets by.
+/// The CA bundle with which the API server verifies kubelets.
 const KUBELET_TRUST: &str = "kubelet-ca-bundle.crt";
 
-/// Whether the host was made, or completed, since kubelets have a CA of their own.
+/// Whether the host has the separate kubelet CA, which earlier releases did not generate.
 fn has_kubelet_ca(host: &Host) -> bool {
     Path::new(&host.pki(KUBELET_TRUST)).exists()
 }
@@ -381,7 +384,7 @@ fn kubelet(cluster: &Cluster, host: &Host) -> Vec<String> {
 }
 
 fn proxy(cluster: &Cluster, host: &Host) -> Vec<String> {
-    // A worker that has joined with a token has no kubeconfig but the kubelet's.
+    // A worker that joined with a token has only the kubelet's kubeconfig.
     let own = host.places.config.join("proxy.conf").exists();
     let mut words = flags(&[
         ("kubeconfig", host.config(if own { "proxy.conf" } else { "kubelet.conf" })),
@@ -392,7 +395,7 @@ fn proxy(cluster: &Cluster, host: &Host) -> Vec<String> {
     if cluster.settings.network_plugin == NetworkPlugin::None {
         words.extend(["--manage-routes=false", "--enforce-network-policy=false"].map(String::from));
     } else if host.places.shared_machine.is_none() {
-        // The world does not know pods' addresses.
+        // Pod addresses are not routable outside the cluster.
         words.push("--masquerade-pods=true".into());
     }
     if !cluster.settings.service_proxy {

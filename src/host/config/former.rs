@@ -1,6 +1,7 @@
-//! The cluster that a host was last a master of, so that `trireme restore` knows another one's backup after a reset.
+//! A record of the cluster that this host was last a master of. It survives a reset, so that `trireme
+//! restore` can detect a backup of a different cluster.
 //!
-//! Keeps true: the note has nothing secret. It is the SHA-256 of `sa.pub`, which no rotation of authorities changes.
+//! The record is not secret: it is the SHA-256 of `sa.pub`, which a CA rotation does not change.
 
 use std::{fs, path::Path};
 
@@ -9,17 +10,17 @@ use sha2::{Digest, Sha256};
 
 use crate::{Error, Result};
 
-/// Where the note is.
+/// The path of the record.
 pub(crate) const FILE: &str = "/var/lib/trireme/former-cluster";
-/// The file below `pki/` that tells one cluster from another.
+/// The file below `pki/` that identifies a cluster.
 pub(crate) const KEY: &str = "sa.pub";
 
-/// SHA-256, as text.
+/// SHA-256 in hex.
 pub(crate) fn sum(bytes: &[u8]) -> String {
     hex::encode(Sha256::digest(bytes))
 }
 
-/// The cluster whose keys these are; a worker has none.
+/// The identity of the cluster that `pki` belongs to; `None` on a worker.
 pub(crate) fn identity(pki: &Path) -> Option<String> {
     fs::read(pki.join(KEY)).ok().map(|key| sum(&key))
 }
@@ -28,12 +29,13 @@ pub(crate) fn remember(file: &Path, identity: &str) -> Result<()> {
     Ok(admin::write(file, &format!("{identity}\n"), Mode::Public)?)
 }
 
-/// Refuses a backup with this identity if the note names another cluster.
+/// Rejects a backup with this identity if the record names a different cluster.
 pub(crate) fn check(file: &Path, identity: &str) -> Result<()> {
     match fs::read_to_string(file) {
         Ok(former) if former.trim() != identity => Err(Error::Refused(
-            "the backup is of another cluster than the one that this host was a master of, whose workers would not find \
-             theirs again. Nothing was changed: use that cluster's backup, or add --other-cluster if this one is meant"
+            "the backup is of another cluster than the one that this host was a master of, so that cluster's workers \
+             could not reconnect. Nothing was changed: use that cluster's backup, or add --other-cluster to restore \
+             this one anyway"
                 .into(),
         )),
         _ => Ok(()),

@@ -1,4 +1,5 @@
-//! The kubelet's configuration file. It is written once, when the host becomes a Node, and is then the operator's to edit.
+//! The kubelet's configuration file. It is written once, when the host becomes a Node; the operator may then
+//! edit it.
 
 use std::path::Path;
 
@@ -6,7 +7,7 @@ use serde_json::json;
 
 use crate::config::components::{Cluster, Host, Role, SharedMachine};
 
-/// The memory and processor time of a master that pods cannot have.
+/// The CPU and memory reserved for a master's control plane.
 const RESERVED: [(&str, &str); 2] = [("cpu", "200m"), ("memory", "512Mi")];
 
 /// The file's text, with the settings for which the kubelet has no flags. Pods inherit the name servers in `resolvers`.
@@ -27,7 +28,7 @@ pub fn kubelet_config(cluster: &Cluster, host: &Host, resolvers: &Path) -> Strin
         "staticPodPath": host.config("manifests"),
         "serverTLSBootstrap": true,
         "rotateCertificates": true,
-        // With the default of one, a registry that hangs would delay the pods of all others.
+        // With the default of one, a hanging registry would block pulls from all other registries.
         "maxParallelImagePulls": 5,
     });
     if cluster.hasty {
@@ -41,9 +42,9 @@ pub fn kubelet_config(cluster: &Cluster, host: &Host, resolvers: &Path) -> Strin
         config["kubeReserved"] = RESERVED.into_iter().collect();
     }
     if let Some(SharedMachine { logs, .. }) = &host.places.shared_machine {
-        // All hosts share the machine's disk, which is not theirs to keep a tenth of free.
+        // All hosts share the machine's disk, so the default threshold of 10 % free is not appropriate.
         config["evictionHard"] = json!({"memory.available": "100Mi", "nodefs.available": "1Gi"});
-        // What was imported into its runtimes can be pulled from nowhere.
+        // Image garbage collection is off, because imported images cannot be pulled again.
         config["imageGCHighThresholdPercent"] = 100.into();
         config["podLogsDir"] = json!(logs);
     }

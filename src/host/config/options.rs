@@ -18,7 +18,7 @@ use crate::{
 };
 
 const HOST: &str = "Options of this host (also keys of /etc/trireme/config.yaml)";
-const CLUSTER: &str = "Options of the cluster (set by init, learnt by join)";
+const CLUSTER: &str = "Options of the cluster (set by init; join reads them from the cluster)";
 const COMPONENT: &str = "Flags of components (repeatable, as in --kubelet-arg=--v=4)";
 
 /// The options of a host. `None` and an empty list mean that the option is not set.
@@ -28,10 +28,11 @@ pub struct Options {
     /// Name of this host in the cluster [default: the host name].
     #[arg(long, help_heading = HOST)]
     pub name: Option<String>,
-    /// Address at which other hosts reach this one [default: that of the route to the cluster].
+    /// IP address at which other hosts reach this one [default: the source address of the route to the
+    /// cluster].
     #[arg(long, help_heading = HOST)]
     pub address: Option<IpAddr>,
-    /// Taint this master's Node, so that only pods that tolerate the control plane run on it.
+    /// Taint this master's Node, so that only pods that tolerate the control-plane taint run on it.
     #[arg(long, help_heading = HOST, num_args = 0..=1, default_missing_value = "true", require_equals = true, action = ArgAction::Set)]
     pub dedicated: Option<bool>,
     /// Run no kubelet on this master: it is not a Node and needs no container runtime.
@@ -58,17 +59,17 @@ pub struct Options {
     /// Proxy for HTTPS requests to registries and buckets.
     #[arg(long, help_heading = HOST, value_name = "URL")]
     pub https_proxy: Option<String>,
-    /// Host, domain or network that is reached without the proxy (repeatable).
+    /// Host, domain or CIDR to reach without the proxy (repeatable).
     #[arg(long, help_heading = HOST, value_name = "HOST", value_delimiter = ',')]
     pub no_proxy: Vec<String>,
-    /// Settings of an image registry (repeatable; the key is `registries`): its name, then any of mirror=URL,
-    /// ca-file=FILE, username=NAME, password-file=FILE and plain-http, separated by commas.
+    /// Settings for an image registry (repeatable; `registries` in config.yaml): its name, then any of
+    /// mirror=URL, ca-file=FILE, username=NAME, password-file=FILE and plain-http, separated by commas.
     #[arg(long = "registry", alias = "registries", help_heading = HOST, value_name = "HOST[:PORT],…")]
     pub registries: Vec<Registry>,
 
-    /// Name or address at which hosts and users reach the API. It cannot change later. An unused address in the hosts'
-    /// subnet becomes a virtual IP of the masters; any other must lead to a load balancer of yours. Without it, each
-    /// worker balances over the masters itself.
+    /// Name or address at which hosts and users reach the API. It cannot change later. An unused address in
+    /// the hosts' subnet becomes a virtual IP of the masters; any other address must be your own load
+    /// balancer. If omitted, each worker runs a local load balancer for the masters.
     #[arg(long, help_heading = CLUSTER, value_name = "HOST[:PORT]")]
     pub endpoint: Option<String>,
     /// Address range of pods; each node gets a /24 of it. It cannot change later [default: 10.244.0.0/16].
@@ -83,32 +84,34 @@ pub struct Options {
     /// Additional name or address in the API servers' certificates (repeatable).
     #[arg(long, help_heading = CLUSTER, value_name = "NAME", value_delimiter = ',')]
     pub tls_san: Vec<String>,
-    /// Time within which pods leave a dead node: 30s or more, or "kubernetes" for its 350s [default: 40s].
+    /// Time within which the pods of a dead node are replaced: 30s or more, or "kubernetes" for upstream's
+    /// 350s [default: 40s].
     #[arg(long, help_heading = CLUSTER, value_name = "DURATION")]
     pub pod_failover: Option<String>,
     /// Network plug-in for pods [default: trireme].
     #[arg(long, help_heading = CLUSTER, value_enum)]
     pub network_plugin: Option<NetworkPlugin>,
-    /// Whether kube-proxy implements Services. Turn it off when the network plug-in does [default: true].
+    /// Whether kube-proxy implements Services. Turn it off if the network plug-in implements them [default:
+    /// true].
     #[arg(long, help_heading = CLUSTER, num_args = 0..=1, default_missing_value = "true", require_equals = true, action = ArgAction::Set)]
     pub service_proxy: Option<bool>,
 
-    /// Flag of the store.
+    /// Extra flag for the store.
     #[arg(long, help_heading = COMPONENT, value_name = "FLAG", allow_hyphen_values = true)]
     pub store_arg: Vec<String>,
-    /// Flag of the API server.
+    /// Extra flag for the API server.
     #[arg(long, help_heading = COMPONENT, value_name = "FLAG", allow_hyphen_values = true)]
     pub kube_apiserver_arg: Vec<String>,
-    /// Flag of the scheduler.
+    /// Extra flag for the scheduler.
     #[arg(long, help_heading = COMPONENT, value_name = "FLAG", allow_hyphen_values = true)]
     pub kube_scheduler_arg: Vec<String>,
-    /// Flag of the controller manager.
+    /// Extra flag for the controller manager.
     #[arg(long, help_heading = COMPONENT, value_name = "FLAG", allow_hyphen_values = true)]
     pub kube_controller_manager_arg: Vec<String>,
-    /// Flag of the kubelet.
+    /// Extra flag for the kubelet.
     #[arg(long, help_heading = COMPONENT, value_name = "FLAG", allow_hyphen_values = true)]
     pub kubelet_arg: Vec<String>,
-    /// Flag of kube-proxy.
+    /// Extra flag for kube-proxy.
     #[arg(long, help_heading = COMPONENT, value_name = "FLAG", allow_hyphen_values = true)]
     pub kube_proxy_arg: Vec<String>,
 
@@ -123,7 +126,7 @@ pub(crate) const CONTROL_PLANE: &str = "node-role.kubernetes.io/control-plane";
 /// The shortest failover time of pods, in seconds. With less, an ordinary restart of a kubelet would evict its pods.
 const QUICKEST_FAILOVER: u64 = 30;
 
-/// The value of `pod-failover`, in seconds; `None` for the timers of Kubernetes.
+/// Parses `pod-failover` into seconds; `None` for Kubernetes' defaults.
 pub(crate) fn failover_seconds(text: &str) -> Result<Option<u64>, String> {
     match serve::flags::duration(text).map(|time| time.as_secs()) {
         _ if text == "kubernetes" => Ok(None),
@@ -171,7 +174,7 @@ impl Options {
         })
     }
 
-    /// A cluster's settings with the failover time and the network's parts as these options set them.
+    /// `settings` with these options' `pod-failover`, `network-plugin` and `service-proxy` applied.
     pub(crate) fn changed(&self, settings: &Settings) -> Settings {
         let failover = self.pod_failover.as_deref().and_then(|text| failover_seconds(text).ok());
         Settings {

@@ -1,5 +1,6 @@
-//! What a host does when its address changes. A worker follows, unless its address is configured. A master's address
-//! is in its certificates and in the store's member list, so it waits for `trireme move`.
+//! Handling of a change of this host's IP address. A worker adopts the new address, unless its address is
+//! configured. A master needs `trireme move`, because its address is in its certificates and in the store's
+//! member list.
 
 use std::{
     fs,
@@ -20,7 +21,8 @@ use crate::{
     machine::{address, exec},
 };
 
-/// The host's address, once it was seen on an interface. One that a router translates never is, and is not lost.
+/// Records the host's address once it has been seen on an interface. A NAT address never appears on one, and
+/// must not count as lost.
 const SEEN: &str = "/var/lib/trireme/local-address";
 /// How long a starting master waits for its address, which DHCP may assign late.
 const PATIENCE: Duration = Duration::from_secs(15);
@@ -63,11 +65,11 @@ pub(crate) fn watch() -> Result<()> {
     }
 }
 
-/// What to do about a [`loss`].
+/// The advice for a [`loss`].
 pub(crate) const REMEDY: &str =
     "give the host that address again, or run trireme move [--address ADDRESS] on it";
 
-/// Says that the host has lost its address, if it has.
+/// An error message if the host's address is no longer on any interface.
 pub(crate) fn loss(host: &Host) -> Option<String> {
     is_lost(host).then(|| format!("this host's address {} is on none of its interfaces", host.address))
 }
@@ -80,8 +82,8 @@ fn was_seen(address: IpAddr) -> bool {
     fs::read_to_string(SEEN).is_ok_and(|seen| seen == address.to_string())
 }
 
-/// The address that replaces a worker's lost one: that of a connection to the cluster. A route alone is not enough,
-/// because during boot it may be that of another interface, which has come up first.
+/// A worker's new address: the source address of a connection to the cluster. A route lookup is not enough,
+/// because during boot it may return another interface that came up first.
 fn successor(setup: &Setup) -> Option<IpAddr> {
     if !is_lost(&setup.host) {
         return None;
@@ -94,7 +96,7 @@ fn successor(setup: &Setup) -> Option<IpAddr> {
         .find(|source| !source.is_loopback())
 }
 
-/// Where a worker reaches the API, beyond its own balancer.
+/// The API addresses that a worker connects to, bypassing its local load balancer.
 fn servers(setup: &Setup) -> Vec<SocketAddr> {
     if !setup.cluster.masters.is_empty() {
         return setup

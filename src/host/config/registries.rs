@@ -25,7 +25,7 @@ pub struct Registry {
     pub(crate) plain_http: bool,
 }
 
-/// The form of the flag: `NAME,KEY=VALUE,…`.
+/// Parses the flag's syntax: `NAME,KEY=VALUE,…`.
 impl FromStr for Registry {
     type Err = String;
 
@@ -51,7 +51,7 @@ impl FromStr for Registry {
     }
 }
 
-/// `HOST[:PORT]`, as image names begin. It is safe as the name of a folder.
+/// `HOST[:PORT]`, as at the start of an image name. It is safe to use as a folder name.
 #[derive(Clone, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
 #[serde(try_from = "String")]
 pub(crate) struct Name(String);
@@ -80,9 +80,9 @@ impl TryFrom<String> for Name {
 #[serde(try_from = "String", into = "String")]
 pub(crate) struct Mirror {
     pub(crate) url: String,
-    /// The entry of this name has the mirror's CA and credentials.
+    /// The name of the `registries` entry with the mirror's CA and credentials.
     pub(crate) name: Name,
-    /// Whether the URL leads below the API's root, as Harbor's `/v2/PROJECT` does.
+    /// Whether the URL includes an API path, such as Harbor's `/v2/PROJECT`.
     pub(crate) is_below_root: bool,
 }
 

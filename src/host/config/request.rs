@@ -1,4 +1,4 @@
-//! What `init`, `join` and `restore` are asked for: the options of `config.yaml`, overridden by the command's flags.
+//! The options of `init`, `join` and `restore`: those of `config.yaml`, overridden by the command's flags.
 
 use std::{fs, net::IpAddr, path::Path};
 
@@ -31,7 +31,7 @@ const KEPT_ELSEWHERE: [&str; 10] = [
     "network-plugin",
     "service-proxy",
 ];
-/// The record with which `reset` takes the added flags out of the file again.
+/// The record that lets `reset` remove the added flags from `config.yaml`.
 const ADDITION: &str = "/var/lib/trireme/config/added-flags.json";
 
 /// `config.yaml` before and after flags were added to it.
@@ -45,12 +45,12 @@ struct Addition {
 pub(crate) struct Request {
     pub(crate) options: Options,
     files: Sources,
-    /// The keys that flags set, with the values that result.
+    /// The keys that flags set, with their merged values.
     flags: Map<String, Value>,
 }
 
 impl Request {
-    /// Reads the host's files and puts the flags over them.
+    /// Reads the host's files and overrides them with the flags.
     pub(crate) fn new(flags: &Options) -> Result<Self> {
         let files = Sources::read()?;
         let of_file = check::parse(&files).map_err(|mistake| check::refusal(&[mistake]))?;
@@ -62,7 +62,7 @@ impl Request {
         Ok(Self { options, files, flags: all })
     }
 
-    /// This host in a role, at an address.
+    /// Describes this host with the given role and address.
     pub(crate) fn host(&self, role: Role, address: IpAddr) -> Result<Host> {
         Ok(self.options.host(role, address::name(self.options.name.clone())?, address))
     }
@@ -119,7 +119,7 @@ impl Addition {
     }
 }
 
-/// Takes the added flags out of `config.yaml`, unless the operator has edited it since.
+/// Removes the added flags from `config.yaml`, unless the operator has edited the file since.
 pub(crate) fn forget_flags() -> Result<()> {
     match Addition::current() {
         Some(Addition { before, .. }) if before.is_empty() => files::remove(Path::new(CONFIG)),
@@ -128,7 +128,7 @@ pub(crate) fn forget_flags() -> Result<()> {
     }
 }
 
-/// Sets keys, and within a section only the keys that are given.
+/// Merges `given` into `all`, recursing into sections.
 fn merge(all: &mut Map<String, Value>, given: &Map<String, Value>) {
     for (key, value) in given {
         match (all.get_mut(key), value) {

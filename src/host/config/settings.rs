@@ -6,7 +6,7 @@ use std::net::Ipv4Addr;
 use ipnet::Ipv4Net;
 use serde::{Deserialize, Serialize};
 
-/// Who connects pods to the network.
+/// The provider of the pod network.
 #[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize, clap::ValueEnum)]
 #[serde(rename_all = "lowercase")]
 pub enum NetworkPlugin {
@@ -16,7 +16,7 @@ pub enum NetworkPlugin {
     None,
 }
 
-/// The cluster-wide settings. The default is that of clusters that were made before there were any.
+/// The cluster-wide settings. The defaults describe clusters that were created before these settings existed.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 #[serde(default, rename_all = "camelCase")]
 pub struct Settings {
@@ -28,9 +28,9 @@ pub struct Settings {
     pub cluster_domain: String,
     /// Additional names and addresses in the API servers' certificates.
     pub tls_san: Vec<String>,
-    /// The time within which pods leave a dead node; `None` for the timers of Kubernetes.
+    /// The time within which the pods of a dead node are replaced; `None` for Kubernetes' defaults.
     pub pod_failover_seconds: Option<u64>,
-    /// Who connects pods to the network.
+    /// The provider of the pod network.
     pub network_plugin: NetworkPlugin,
     /// Whether kube-proxy writes the rules of Services.
     pub service_proxy: bool,
@@ -56,14 +56,14 @@ impl Default for Settings {
 /// The two timers that make up the failover time of pods, in seconds.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(crate) struct Failover {
-    /// How long a node may be silent before it is marked unreachable.
+    /// How long a node may miss heartbeats before it is marked unreachable.
     pub(crate) grace: u64,
     /// How long pods tolerate an unreachable node.
     pub(crate) toleration: u64,
 }
 
 impl Settings {
-    /// What `init` starts from.
+    /// The defaults for a new cluster.
     pub(crate) fn of_new_cluster() -> Self {
         Self { pod_failover_seconds: Some(40), scheduled_backups: true, ..Self::default() }
     }
@@ -82,8 +82,8 @@ impl Settings {
         Ipv4Addr::from_bits(self.service_network.network().to_bits().wrapping_add(offset))
     }
 
-    /// The timers for the failover time. A quarter of it is left for electing another controller manager, if the
-    /// dead node ran the active one, and for starting the replacements.
+    /// Splits the failover time into timers. A quarter is reserved for electing a new controller manager, in
+    /// case the dead node ran the active one, and for starting the replacement pods.
     pub(crate) fn failover(&self) -> Option<Failover> {
         self.pod_failover_seconds.map(|seconds| Failover { grace: seconds / 2, toleration: seconds / 4 })
     }

@@ -1,4 +1,4 @@
-//! What a host was set up as, and starting and stopping its units.
+//! A host's saved setup (`host.json`), and starting and stopping its systemd units.
 
 use std::{fs, path::Path};
 
@@ -17,12 +17,11 @@ use crate::{
     machine::{address, exec, files, kernel},
 };
 
-/// Where it is written down.
 const FILE: &str = "/etc/trireme/host.json";
-/// Where units are.
+/// The directory of systemd unit files.
 const UNITS: &str = "/etc/systemd/system";
 
-/// What a host was set up as.
+/// The contents of `host.json`.
 #[derive(Clone, Debug, Deserialize, Serialize)]
 pub(crate) struct Setup {
     pub(crate) cluster: Cluster,
@@ -35,7 +34,7 @@ impl Setup {
         Path::new(FILE).exists()
     }
 
-    /// Whether something of a cluster is here: a command that has failed half way leaves that, too.
+    /// Whether the host has any cluster files, including those of a command that failed halfway.
     pub(crate) fn has_traces() -> bool {
         Self::exists() || kernel::FILES.iter().any(|file| Path::new(file).exists())
     }
@@ -49,7 +48,7 @@ impl Setup {
         })
     }
 
-    /// What this host seems to be when that is not to be read any more.
+    /// Infers the setup from the installed units, for when `host.json` is missing or unreadable.
     pub(crate) fn guess() -> Result<Self> {
         let has = |unit: Unit| {
             Path::new(UNITS).join(unit.name()).symlink_metadata().is_ok_and(|file| file.is_file())
@@ -69,7 +68,7 @@ impl Setup {
         Unit::of(&self.host)[0].name()
     }
 
-    /// Writes down what this host is, and has systemd run it, now and at every start of the machine.
+    /// Saves the setup, writes the systemd units, and enables and starts them.
     pub(crate) fn start(&self) -> Result<()> {
         ca_transfer::protect(&self.host.places.config.join("pki"))?;
         self.write()?;
@@ -85,7 +84,7 @@ impl Setup {
         }
         exec::run("systemctl", &["daemon-reload"])?;
         if balances {
-            // One that runs already has an older configuration.
+            // A running HAProxy still has the old configuration.
             exec::run("systemctl", &["try-reload-or-restart", balancer::HAPROXY])?;
         }
         let names: Vec<&str> = units.iter().map(|(name, _)| *name).collect();
@@ -94,7 +93,8 @@ impl Setup {
 
     /// Stops and removes all units.
     pub(crate) fn stop(&self) -> Result<()> {
-        // The kubelet reaches the API until it has stopped. The virtual IP moves to another master before this one stops.
+        // The order matters: the kubelet needs the API until it has stopped, and the virtual IP must move to
+        // another master before this control plane stops.
         let names = [Unit::Worker.name(), balancer::KEEPALIVED, balancer::HAPROXY, Unit::ControlPlane.name()];
         for name in names {
             let file = Path::new(UNITS).join(name);
@@ -107,7 +107,7 @@ impl Setup {
         exec::run("systemctl", &["daemon-reload"]).map(drop)
     }
 
-    /// A host `m1` with the usual options, in a cluster of an earlier release.
+    /// A host `m1` with default options, in a cluster of an earlier release.
     #[cfg(test)]
     pub(crate) fn example(role: Role) -> Self {
         Self {

@@ -9,7 +9,7 @@ use crate::{Error, Result, config::options::Options};
 
 /// The configuration file.
 pub(crate) const CONFIG: &str = "/etc/trireme/config.yaml";
-/// Flags of components, one component a line: `kube-proxy --enforce-network-policy=false`.
+/// Extra flags of components, one component per line: `kube-proxy --enforce-network-policy=false`.
 pub(crate) const FLAGS: &str = "/etc/trireme/flags";
 /// The largest file that is read, in bytes.
 const LARGEST: u64 = 1 << 20;
@@ -42,16 +42,16 @@ impl Sources {
         Ok(Self { config: text(file)?, flags: text(Path::new(FLAGS))? })
     }
 
-    /// The options of `config.yaml`, or the line at which the parser has stopped and its message.
+    /// The options of `config.yaml`, or the line and message of the parse error.
     pub(crate) fn options(&self) -> std::result::Result<Options, (Option<usize>, String)> {
-        // A key without a value, as after commenting out all items of its list, is not set.
+        // A key without a value, as after commenting out all items of its list, counts as unset.
         let mut empty: Map<String, Value> = serde_saphyr::from_str(&self.config).unwrap_or_default();
         let known = serde_json::to_value(Options::default()).unwrap_or_default();
         empty.retain(|key, value| value.is_null() && known.get(key).is_some());
         let parsed =
             serde_saphyr::from_str::<Option<Options>>(&self.without(&empty).config).map_err(|error| {
                 let line = error.location().and_then(|place| usize::try_from(place.line()).ok());
-                // A snippet of the file may hold a password.
+                // The snippet is dropped, because it may contain a password.
                 let text = error.without_snippet().to_string();
                 // The parser either names the line before a tab, or does not mention the tab.
                 let is_cause = |index: &usize| text.contains("tab") || line == Some(index + 1);
@@ -98,13 +98,13 @@ impl Sources {
         all.extend(keys.clone());
         match edited.options().is_ok_and(|options| set_keys(&options) == all) {
             true => edited,
-            // The file is not written a key a line, for example as JSON.
+            // The file cannot be edited line by line, for example because it is JSON, so it is rewritten.
             false => Self { config: yaml(&all), ..edited },
         }
     }
 }
 
-/// The text of a file as an editor may have saved it: with a byte-order mark or CRLF line ends.
+/// Reads a text file, removing a byte-order mark and converting CRLF line ends. A missing file is empty.
 pub(crate) fn text(path: &Path) -> Result<String> {
     let refused = |why: &str| Error::Refused(format!("{} {why}", path.display()));
     let bytes = match fs::metadata(path) {
@@ -138,7 +138,7 @@ fn block<'a>(text: &'a str, key: &str) -> Option<(usize, Vec<&'a str>)> {
     Some((first, block))
 }
 
-/// The keys that are set in some options, with their values.
+/// The keys that are set in `options`, with their values.
 pub(crate) fn set_keys(options: &Options) -> Map<String, Value> {
     match serde_json::to_value(options) {
         Ok(Value::Object(keys)) => without_unset(keys),

@@ -1,5 +1,6 @@
-//! Which configuration a unit starts with. A changed configuration is on trial until the unit has run with it for a
-//! while; if it has mistakes, or the unit keeps failing with it, the unit starts with the last one that worked.
+//! Fallback to the last working configuration. A changed configuration is on trial until the unit has run
+//! with it for a while. If it is invalid, or the unit keeps failing with it, the unit starts with the last
+//! one that worked.
 
 use std::{fs, path::PathBuf, time::Duration};
 
@@ -11,9 +12,10 @@ use crate::{
     config::{options::Options, sources::Sources},
 };
 
-/// How long a unit has to run for its configuration to count as working. A component that rejects a flag ends sooner.
+/// How long a unit must run for its configuration to count as working. A component that rejects a flag exits
+/// sooner.
 pub(crate) const PROBATION: Duration = Duration::from_secs(10);
-/// How often a unit is started with a configuration that has not worked yet.
+/// The number of starts with an unproven configuration before falling back.
 const ATTEMPTS: u32 = 2;
 /// The units that keep a record.
 pub(crate) const UNITS: [&str; 2] = ["trireme.service", "kubelet.service"];
@@ -26,7 +28,7 @@ pub(crate) struct Trial {
     good: Option<Sources>,
     /// The configuration on trial, and how often the unit was started with it.
     tried: Option<(Sources, u32)>,
-    /// Why the unit does not run with the host's files as they were at its start.
+    /// Why the host's files were rejected at the unit's last start.
     pub(crate) rejected: Option<String>,
 }
 
@@ -48,7 +50,7 @@ impl Trial {
         Ok(admin::write(&Self::file(unit), &text, Mode::Secret)?)
     }
 
-    /// Makes the configuration that a unit has on trial its last good one.
+    /// Marks the configuration on trial as the last working one.
     pub(crate) fn confirm(unit: &str) -> Result<()> {
         let mut trial = Self::read(unit);
         if trial.pass() { trial.write(unit) } else { Ok(()) }
@@ -59,7 +61,7 @@ impl Trial {
         let good = self.good.get_or_insert_with(|| files.clone()).clone();
         let failures = self.tried.take().filter(|(tried, _)| *tried == files).map_or(0, |(_, starts)| starts);
         self.rejected = (failures >= ATTEMPTS).then(|| {
-            format!("the components ended {failures} times right after starting with the changed files")
+            format!("the components exited {failures} times right after starting with the changed files")
         });
         if files == good || self.rejected.is_some() {
             return good;

@@ -1,5 +1,5 @@
-//! The record of an `init`, `join` or `restore` that has begun to change this host and has not succeeded yet. With it,
-//! the same command finishes the job where it would otherwise refuse a host that is set up.
+//! The record of an `init`, `join` or `restore` that has started to change this host but has not succeeded
+//! yet. It lets the same command resume instead of rejecting the host as already set up.
 
 use std::{fs, path::Path};
 
@@ -19,7 +19,7 @@ const FILE: &str = "/var/lib/trireme/unfinished";
 pub(crate) struct Job(String);
 
 impl Job {
-    /// `words`: the command's name, and what else tells it from a different job.
+    /// `words` are the command's name and any other arguments that identify the job.
     pub(crate) fn new(words: &[&str], flags: &Options) -> Self {
         Self(former::sum(json!([words, flags]).to_string().as_bytes()))
     }
@@ -32,7 +32,7 @@ impl Job {
         fs::read_to_string(FILE).is_ok_and(|job| job == self.0)
     }
 
-    /// What the host was set up as, if an earlier run of this job has come that far.
+    /// The saved setup, if an earlier run of this job wrote one.
     pub(crate) fn resume(&self) -> Result<Option<Setup>> {
         (self.is_begun() && Setup::exists()).then(Setup::read).transpose()
     }

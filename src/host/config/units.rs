@@ -1,8 +1,9 @@
 //! The systemd units that run a host's components.
 //!
 //! Invariants:
-//! - A unit's command never changes. This program knows the components and their flags, so a new release brings its own.
-//! - A master's kubelet has a unit of its own, so that its restart or crash leaves the store running.
+//! - A unit's command line never changes. The binary computes the components' flags, so an upgrade needs no
+//!   new units.
+//! - A master's kubelet has its own unit, so that its restart or crash leaves the store running.
 
 use std::path::Path;
 
@@ -51,7 +52,8 @@ impl Unit {
         }
     }
 
-    /// The unit file. The kernel's OOM killer takes these processes last, because nothing is repaired without them.
+    /// The unit file. The OOM killer picks these processes last, because the host cannot recover without
+    /// them.
     pub(crate) fn text(self, program: &Path) -> String {
         let runtimes = "containerd.service cri-docker.service";
         let (what, after, flag, alias) = match self {

@@ -1,4 +1,4 @@
-//! Who this host is on its network, unless it is told: name, address, name servers.
+//! Detection of this host's name, address and name servers.
 
 use std::{
     fs,
@@ -11,10 +11,10 @@ use serde_json::Value;
 
 use crate::{Error, Result, machine::exec};
 
-/// Prefixes of the interfaces that lead to containers.
+/// Name prefixes of container network interfaces.
 const INNER: [&str; 4] = ["cni", "docker", "flannel", "trireme"];
 
-/// The host's name, as a node may have it.
+/// The given name or the hostname, in lowercase and validated as a node name.
 pub(crate) fn name(given: Option<String>) -> Result<String> {
     let read =
         || fs::read_to_string("/proc/sys/kernel/hostname").map_err(Error::file("read", "the host's name"));
@@ -30,11 +30,11 @@ pub(crate) fn name(given: Option<String>) -> Result<String> {
     )))
 }
 
-/// The address at which other hosts reach this one: the given one; else the source of the route `toward` a URL; else that
-/// of the default route's interface, or the only one there is.
+/// The address at which other hosts reach this one. In order of preference: `given`, the source address of
+/// the route to the URL `toward`, the address of the default route's interface, or the host's only address.
 pub(crate) fn choose(given: Option<IpAddr>, toward: Option<&str>) -> Result<IpAddr> {
     if let Some(address) = given {
-        // An address of another network may be translated to one of this host's.
+        // An address outside the local subnets is accepted, because it may be a NAT address of this host.
         if !is_local(address) && is_neighbour(address)? {
             return Err(Error::Refused(format!(
                 "--address {address} is not this host's, and may be another's: give one that ip address shows"
@@ -43,7 +43,7 @@ pub(crate) fn choose(given: Option<IpAddr>, toward: Option<&str>) -> Result<IpAd
         return Ok(address);
     }
     if let Some(server) = toward.and_then(resolve) {
-        // `ip` fails where no route leads.
+        // `ip` fails if there is no route.
         let routes = query(&["route", "get", &server.ip().to_string()]).unwrap_or_default();
         if let Some(source) = source(&routes).filter(|source| !source.is_loopback()) {
             return Ok(source);
@@ -51,7 +51,7 @@ pub(crate) fn choose(given: Option<IpAddr>, toward: Option<&str>) -> Result<IpAd
     }
     of_default_route(&query(&["-4", "route", "show", "default"])?, &assigned()?).ok_or_else(|| {
         Error::Refused(
-            "this host has no default route, and not just one address: name the one with --address".into(),
+            "this host has no default route, and no single address to use: choose one with --address".into(),
         )
     })
 }
@@ -134,7 +134,7 @@ pub(crate) fn interface(address: IpAddr) -> Result<String> {
     found.map(|one| one.interface).ok_or_else(missing)
 }
 
-/// Whether an interface has the address. It counts as present when `ip` cannot be asked.
+/// Whether an interface has the address. Returns `true` if `ip` fails.
 pub(crate) fn is_local(address: IpAddr) -> bool {
     assigned().ok().is_none_or(|all| all.iter().any(|one| one.address() == address))
 }
@@ -145,14 +145,14 @@ pub(crate) fn beside(other: IpAddr) -> Option<IpAddr> {
     assigned().ok()?.iter().find(is_beside).map(Assigned::address)
 }
 
-/// Whether the subnet of this host's address `own` has another address.
+/// Whether `other` is in the subnet of this host's address `own`.
 pub(crate) fn shares_subnet(own: IpAddr, other: IpAddr) -> bool {
     assigned().is_ok_and(|all| all.iter().any(|one| one.address() == own && one.subnet.contains(&other)))
 }
 
-/// Whether an address is another host's in a network that this one is in.
+/// Whether an address is in a directly connected subnet and is not this host's own.
 pub(crate) fn is_neighbour(address: IpAddr) -> Result<bool> {
-    // There is an error instead where no route leads.
+    // `ip` fails if there is no route.
     let routes = query(&["route", "get", &address.to_string()]).unwrap_or_default();
     let route = routes.get(0);
     Ok(route.is_some_and(|route| {
@@ -160,25 +160,25 @@ pub(crate) fn is_neighbour(address: IpAddr) -> Result<bool> {
     }))
 }
 
-/// What `ip` says.
+/// Runs `ip` and parses its JSON output.
 fn query(words: &[&str]) -> Result<Value> {
     let text = exec::run("ip", &[&["-j"], words].concat())?;
     Ok(serde_json::from_str(&text).unwrap_or_default())
 }
 
-/// The file with this host's name servers. systemd-resolved's own address, in `/etc/resolv.conf`, leads a pod back to
-/// itself.
+/// The `resolv.conf` with this host's upstream name servers. systemd-resolved's stub address in
+/// `/etc/resolv.conf` is a loopback address, which pods cannot use.
 pub(crate) fn resolvers() -> &'static Path {
     let real = Path::new("/run/systemd/resolve/resolv.conf");
     if real.exists() { real } else { Path::new("/etc/resolv.conf") }
 }
 
-/// Whether this host has a name server that pods can ask.
+/// Whether this host has a name server that pods can reach.
 pub(crate) fn has_resolver() -> bool {
     has_servers(&std::fs::read_to_string(resolvers()).unwrap_or_default())
 }
 
-/// Whether a file names name servers that pods can ask.
+/// Whether a `resolv.conf` lists a name server that is not on loopback.
 fn has_servers(text: &str) -> bool {
     let servers = text.lines().filter_map(|line| line.trim().strip_prefix("nameserver"));
     servers.map(str::trim).any(|server| server.parse::<IpAddr>().is_ok_and(|address| !address.is_loopback()))

@@ -1,8 +1,9 @@
 //! Prepares a machine for a network plugin that the operator installs.
 //!
-//! Network plugins install their programs into `/opt/cni/bin` and call the standard ones (`bridge`, `portmap`) beside
-//! them. Debian has those in `/usr/lib/cni`, the only directory that its containerd searches. A link makes both the same
-//! directory, and containerd's configuration stays the operator's.
+//! Network plugins install their programs into `/opt/cni/bin` and call the standard ones (`bridge`,
+//! `portmap`) from the same directory. Debian has those in `/usr/lib/cni`, the only directory that its
+//! containerd searches. A symlink makes both the same directory, so containerd's configuration needs no
+//! change.
 
 use std::{fs, os::unix::fs::symlink, path::Path};
 
@@ -32,7 +33,8 @@ pub(crate) fn configure(setup: &Setup) -> Result<()> {
     Ok(())
 }
 
-/// Makes `usual` a link to a searched directory, unless it is one of them. False if it has files of its own.
+/// Links `usual` to a searched directory, unless it is searched already. Returns `false` if `usual` is not
+/// empty.
 fn link(usual: &Path, searched: &[&Path]) -> Result<bool> {
     let real = usual.canonicalize().ok();
     let is_usual =

@@ -1,7 +1,7 @@
 //! The operator's consent to changes of a host's kernel and firewall.
 //!
-//! Keeps true: the changes are always listed, and no script waits for ever. Without a terminal nothing is asked, and a
-//! question that nobody answers, as under `ssh -t`, ends by itself.
+//! The changes are always listed, and a script never blocks: without a terminal there is no prompt, and an
+//! unanswered prompt, as under `ssh -t`, times out as a yes.
 
 use std::{
     io::{self, IsTerminal},
@@ -12,13 +12,13 @@ use std::{
 
 use crate::{Error, Result, steps::Say};
 
-/// Time for an answer.
+/// Timeout of the prompt.
 const PATIENCE: Duration = Duration::from_secs(20);
 
 /// The flag of the commands that set up a host.
 #[derive(clap::Args, Clone, Copy, Debug, Default)]
 pub struct Consent {
-    /// Load kernel modules, change sysctls and add firewall rules without asking at a terminal.
+    /// Load kernel modules, change sysctls and add firewall rules without asking for confirmation.
     #[arg(long, short)]
     pub yes: bool,
 }
@@ -42,8 +42,8 @@ impl Consent {
     }
 }
 
-/// Whether a terminal shows the question and can answer it. A background job that reads its terminal is stopped, and input
-/// that waits already is the rest of a script.
+/// Whether a user at a terminal can answer a prompt. A background job would be stopped when it reads its
+/// terminal, and input that is already pending is the rest of a script.
 fn is_attended() -> bool {
     let stat = procfs::process::Process::myself().and_then(|process| process.stat());
     let is_foreground = stat.is_ok_and(|stat| stat.pgrp == stat.tpgid);

@@ -1,4 +1,4 @@
-//! Running programs of the machine and saying clearly what they answered.
+//! Runs external programs, and turns their failures into clear errors.
 
 use std::ffi::OsStr;
 use std::io::Write;
@@ -6,7 +6,7 @@ use std::process::{Command, Stdio};
 
 use crate::{Error, Result};
 
-/// What a program printed.
+/// The output of a program.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Output {
     /// Its standard output.
@@ -17,12 +17,12 @@ pub struct Output {
     pub success: bool,
 }
 
-/// Runs a program to its end, whatever it answers. An error only when it cannot be started.
+/// Runs a program to completion, whatever its exit status. Fails only if it cannot be started.
 pub fn output<S: AsRef<OsStr>>(program: &str, arguments: &[S]) -> Result<Output> {
     finish(Command::new(program).args(arguments), program, "")
 }
 
-/// Runs a program that must succeed; its standard output.
+/// Runs a program that must succeed, and returns its standard output.
 pub fn run<S: AsRef<OsStr>>(program: &str, arguments: &[S]) -> Result<String> {
     feed(program, arguments, "")
 }
@@ -45,7 +45,7 @@ fn finish(command: &mut Command, program: &str, input: &str) -> Result<Output> {
     command.stdin(if input.is_empty() { Stdio::null() } else { Stdio::piped() });
     let mut child = command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().map_err(failed)?;
     if let Some(mut pipe) = child.stdin.take() {
-        // A program that does not read its input to the end says why on its standard error.
+        // A write error is ignored: a program that stops reading reports the reason on its standard error.
         let _ = pipe.write_all(input.as_bytes());
     }
     let done = child.wait_with_output().map_err(failed)?;
@@ -62,7 +62,7 @@ pub(crate) fn is_installed(program: &str) -> bool {
     folders.iter().any(|folder| std::path::Path::new(folder).join(program).is_file())
 }
 
-/// The beginning of a long text.
+/// Trims a text and truncates it to 600 characters.
 pub fn shorten(text: &str) -> String {
     let text = text.trim();
     match text.char_indices().nth(600) {

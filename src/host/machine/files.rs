@@ -12,10 +12,10 @@ use crate::{Error, Result, machine::kernel};
 /// The kubeconfig that root's kubectl uses.
 pub(crate) const ROOT_KUBECONFIG: &str = "/root/.kube/config";
 
-/// Makes an empty file that only its owner reads. A file of that name is removed first: it would keep its mode.
+/// Creates an empty file with mode 0600. An existing file is removed first, because it would keep its mode.
 ///
 /// # Errors
-/// When the file cannot be made.
+/// If the file cannot be created.
 pub fn create_private(path: &Path) -> Result<File> {
     let _ = fs::remove_file(path);
     File::options().write(true).create_new(true).mode(0o600).open(path).map_err(Error::file("write", path))
@@ -40,7 +40,7 @@ pub(crate) fn remove_with_empty_folder(path: &Path) -> Result<()> {
 pub(crate) fn remove_configuration(config: &Path) -> Result<()> {
     let names = ["admin", "controller-manager", "scheduler", "proxy", "kubelet", "bootstrap-kubelet"];
     let kubeconfigs = names.map(|name| config.join(format!("{name}.conf")));
-    // Root's kubectl has a copy, unless it was given another cluster since.
+    // Root's kubeconfig is removed only if it is still a copy of `admin.conf`.
     let admin = fs::read(&kubeconfigs[0]).ok();
     let copy =
         fs::read(ROOT_KUBECONFIG).is_ok_and(|copy| Some(copy) == admin).then(|| ROOT_KUBECONFIG.into());
@@ -48,7 +48,7 @@ pub(crate) fn remove_configuration(config: &Path) -> Result<()> {
     credentials.chain(kernel::FILES.map(Into::into)).try_for_each(|path| remove(&path))
 }
 
-/// Removes a file or a folder, if it is there. Of a disk of its own the folder stays, empty.
+/// Removes a file or folder if it exists. A mount point is emptied but stays.
 pub(crate) fn remove(path: &Path) -> Result<()> {
     let removed = if path.is_dir() { fs::remove_dir_all(path) } else { fs::remove_file(path) };
     match removed {

@@ -1,22 +1,24 @@
-//! Pods' packets in a firewall that drops what is forwarded, as Docker's and ufw's do.
+//! Allows pod traffic through a firewall that drops forwarded packets, as Docker's and ufw's rules do.
 //!
-//! Keeps true: iptables is changed only where its policy is DROP, and only by rules at the end of the chain FORWARD, so that
-//! an operator's own rules decide first. Chains of nftables' own configuration stay the operator's.
+//! Invariants:
+//! - iptables is changed only if the policy of FORWARD is DROP.
+//! - Rules are appended to the chain, so the operator's own rules take precedence.
+//! - Native nftables chains are never changed.
 
 use ipnet::Ipv4Net;
 use serde_json::Value;
 
 use crate::{Result, machine::exec};
 
-/// The line of `iptables -S FORWARD` for that policy.
+/// The line in `iptables -S FORWARD` for the policy DROP.
 const DROP: &str = "-P FORWARD DROP";
 
-/// Appends the rules that lack: a start of the machine or of the firewall loses them.
+/// Appends the missing rules. A reboot or a restart of the firewall loses them.
 pub(crate) fn open(pods: Ipv4Net) -> Result<()> {
     additions(&listing(), pods).iter().try_for_each(|words| iptables(words).map(drop))
 }
 
-/// Removes them.
+/// Removes the rules that [`open`] added.
 pub(crate) fn close(pods: Ipv4Net) -> Result<()> {
     removals(&listing(), pods).iter().try_for_each(|words| iptables(words).map(drop))
 }
@@ -35,7 +37,7 @@ fn announcement(listing: &str, pods: Ipv4Net) -> Option<String> {
     })
 }
 
-/// The chains that drop pods' packets and are the operator's to change.
+/// Warnings about nftables chains that drop pod traffic, which the operator must change.
 pub(crate) fn warnings(pods: Ipv4Net) -> Vec<String> {
     let chains = exec::run("nft", &["--json", "list", "chains"]).unwrap_or_default();
     findings(&listing(), &serde_json::from_str(&chains).unwrap_or_default(), pods)
@@ -50,7 +52,7 @@ fn listing() -> String {
     iptables("-S FORWARD").unwrap_or_default()
 }
 
-/// The rules as iptables lists them. The comment tells them from an operator's.
+/// The rules as iptables lists them. The comment distinguishes them from the operator's rules.
 fn rules(pods: Ipv4Net) -> [String; 2] {
     ["-s", "-d"].map(|side| format!("-A FORWARD {side} {pods} -m comment --comment trireme -j ACCEPT"))
 }
@@ -67,15 +69,15 @@ fn removals(listing: &str, pods: Ipv4Net) -> Vec<String> {
     rules(pods).iter().filter(|rule| has(listing, rule)).map(|rule| rule.replacen("-A", "-D", 1)).collect()
 }
 
-/// `chains`: the answer of `nft --json list chains`.
+/// The warnings for `chains`, the output of `nft --json list chains`.
 fn findings(listing: &str, chains: &Value, pods: Ipv4Net) -> Vec<String> {
-    let is_mended = has(listing, DROP);
+    let is_opened = has(listing, DROP);
     let left = |entry: &Value| {
         let field = |key: &str| entry["chain"][key].as_str();
         let family = field("family").filter(|family| ["ip", "inet"].contains(family))?;
         let chain = format!("{family} {} {}", field("table")?, field("name")?);
         let drops = field("hook")? == "forward" && field("policy")? == "drop";
-        (drops && !(is_mended && chain == "ip filter FORWARD")).then(|| {
+        (drops && !(is_opened && chain == "ip filter FORWARD")).then(|| {
             let rule = |side: &str| format!("nft add rule {chain} ip {side} {pods} accept");
             format!(
                 "nftables' chain {chain} drops forwarded packets, those between pods too. Add these rules, and put them \

@@ -41,7 +41,8 @@ impl Stamp {
     }
 }
 
-/// Whether a file of this name is read. Hidden files and other endings, such as editors' backups, are not.
+/// Whether a file with this name is read. Hidden files and other extensions, such as editor backups, are
+/// skipped.
 pub(crate) fn is_wanted(name: &str, endings: &[&str]) -> bool {
     let name = name.to_lowercase();
     !name.starts_with('.') && endings.iter().any(|ending| name.ends_with(ending))

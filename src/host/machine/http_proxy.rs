@@ -65,7 +65,7 @@ fn environment(cluster: &Cluster, subnet: IpNet, options: &Options) -> Option<St
     direct.push(format!(".{}", settings.cluster_domain));
     let networks = [settings.pod_network.into(), settings.service_network.into(), subnet];
     direct.extend(networks.iter().map(IpNet::to_string));
-    // The subnet stands for the hosts in it, so that a new master does not restart every runtime.
+    // Masters in the local subnet are not listed, so that adding a master does not restart every runtime.
     let far = cluster.masters.iter().map(|master| master.address).filter(|master| !subnet.contains(master));
     direct.extend(far.map(|address| address.to_string()).chain(options.no_proxy.iter().cloned()));
     let variables = [
@@ -77,7 +77,7 @@ fn environment(cluster: &Cluster, subnet: IpNet, options: &Options) -> Option<St
     Some(variables.into_iter().filter_map(line).collect())
 }
 
-/// A value as systemd reads it back, whatever it holds.
+/// Quotes a value for a systemd environment file.
 fn quoted(value: &str) -> String {
     format!("\"{}\"", value.replace('\\', "\\\\").replace('"', "\\\""))
 }

@@ -1,4 +1,5 @@
-//! An image archive of an operator: the output of `docker save`, or an OCI layout in a tar file, possibly compressed.
+//! An image archive supplied by the operator: the output of `docker save`, or an OCI layout in a tar file,
+//! possibly compressed.
 
 use std::{
     fs::File,
@@ -14,7 +15,8 @@ use crate::{
     machine::{exec, files},
 };
 
-/// The first bytes of a compressed file, and the program that decompresses it outside this process's memory.
+/// The magic bytes of each compression format, and the program that decompresses it outside this process's
+/// memory.
 const COMPRESSIONS: [(&[u8], &str); 4] =
     [(b"\x1f\x8b", "gzip"), (b"\x28\xb5\x2f\xfd", "zstd"), (b"\xfd7zXZ\0", "xz"), (b"BZh", "bzip2")];
 /// The largest table of contents that is read, in bytes.
@@ -99,7 +101,7 @@ fn tables_of_contents(mut file: impl Read + Seek) -> io::Result<(Value, Value)> 
     Ok((index, manifest))
 }
 
-/// A name with the registry that Docker leaves out.
+/// Qualifies an image name with the default registry, which Docker omits.
 fn qualified(name: &str) -> String {
     match name.split_once('/') {
         Some((host, _)) if host.contains(['.', ':']) || host == "localhost" => name.into(),
@@ -130,7 +132,7 @@ mod tests {
         gzip.finish().unwrap()
     }
 
-    /// The names or the error, and what the runtime was handed.
+    /// The names or the error, and the bytes that were passed to the runtime.
     fn opened(bytes: &[u8]) -> (String, Option<Vec<u8>>) {
         let folder = tempfile::tempdir().unwrap();
         let (archive, scratch) = (folder.path().join("a.tar"), folder.path().join("scratch"));
@@ -141,7 +143,7 @@ mod tests {
             Ok(())
         });
         assert!(!scratch.exists() && archive.exists());
-        (names.map_or_else(|error| error.whole(), |names| names.join(" ")), handed)
+        (names.map_or_else(|error| error.with_cause(), |names| names.join(" ")), handed)
     }
 
     #[test]

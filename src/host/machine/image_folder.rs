@@ -25,12 +25,12 @@ use crate::{
 pub(crate) const FOLDER: &str = "/var/lib/trireme-images";
 const ENDINGS: [&str; 8] = [".tar", ".tar.gz", ".tgz", ".tar.zst", ".tzst", ".tar.xz", ".txz", ".tar.bz2"];
 const STATE: &str = "/var/lib/trireme/image-archives.json";
-/// Held by the agent or the command that imports.
+/// The lock file, held by the agent or a command while it imports.
 const LOCK: &str = "/var/lib/trireme/image-archives.lock";
 const SCRATCH: &str = "/var/lib/trireme/image-archive.tar";
 /// The file in the kubelet's root directory that names images which it must keep.
 const PINNED: &str = "pinned-images";
-/// The pause before a retry is as long as the import has been failing, within these bounds.
+/// The bounds of the retry delay. Within them, the delay equals the time that the import has been failing.
 const RETRY: (SignedDuration, SignedDuration) = (SignedDuration::from_secs(5), SignedDuration::from_mins(30));
 
 /// The last import of an archive.
@@ -64,7 +64,7 @@ impl Import {
         self.stamp = stamp;
         match done {
             Ok(images) => self.images.clone_from(images),
-            Err(error) => self.failure = Some(Failure { message: error.whole(), since, tried: now }),
+            Err(error) => self.failure = Some(Failure { message: error.with_cause(), since, tried: now }),
         }
     }
 }
@@ -93,7 +93,7 @@ fn import(host: &Host, archive: &Path) -> Result<Vec<String>> {
     image_archive::open(archive, Path::new(SCRATCH), |tar| host.runtime.import(&host.places.runtime, tar))
 }
 
-/// Makes every archive due: the runtime may have lost its images.
+/// Marks every archive for import, because the runtime may have lost its images.
 pub(crate) fn start(host: &Host) -> Result<()> {
     change(host, |imports| {
         imports.values_mut().for_each(|import| import.stamp = Stamp::default());
@@ -101,7 +101,8 @@ pub(crate) fn start(host: &Host) -> Result<()> {
     })
 }
 
-/// Forgets removed archives and imports at most one. Returns whether it did, so that more may be waiting.
+/// Forgets removed archives and imports at most one. Returns whether an import was attempted, in which case
+/// more may be due.
 pub(crate) fn step(host: &Host) -> Result<bool> {
     if !Path::new(FOLDER).exists() && read().is_empty() {
         return Ok(false);
@@ -116,7 +117,9 @@ pub(crate) fn step(host: &Host) -> Result<bool> {
         let done = import(host, &Path::new(FOLDER).join(&archive));
         match &done {
             Ok(images) => tracing::info!(archive, images = images.join(" "), "imported an image archive"),
-            Err(error) => tracing::warn!(archive, error = error.whole(), "cannot import an image archive"),
+            Err(error) => {
+                tracing::warn!(archive, error = error.with_cause(), "cannot import an image archive")
+            }
         }
         imports.entry(archive).or_default().note(stamp, &done, Timestamp::now());
         Ok(true)

@@ -1,8 +1,10 @@
-//! The images that a host brings along, made without any registry or container tool: the pause container and cluster DNS
-//! for every cluster, the demo's web server in two versions for the sandbox.
+//! The built-in images, generated without a registry or container tool: the pause container and cluster DNS
+//! for every cluster, and two versions of the demo's web server for the sandbox. The formats are OCI image
+//! layout and image configuration 1.0, and POSIX ustar.
 //!
-//! Keeps true: the same inputs give the same bytes, and an archive under its final name is complete.
-//! Formats: OCI image layout and image configuration 1.0, POSIX ustar.
+//! Invariants:
+//! - The same inputs produce the same bytes.
+//! - An archive under its final name is complete.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -27,25 +29,25 @@ pub const DNS: &str = "trireme.local/dns:1";
 
 const BUSYBOX: &str = "/bin/busybox";
 
-/// Ends at once when told to, and reaps what its pod leaves.
+/// Exits immediately on SIGTERM or SIGINT, and reaps the pod's orphaned processes.
 const PAUSE_SCRIPT: &str = "trap 'exit 0' TERM INT; sleep 2147483647 & wait";
 
-/// Answers with version and host name; stops at once on TERM, what it is answering included.
+/// Serves the version and hostname. Exits immediately on SIGTERM, dropping requests in flight.
 const WEB_SCRIPT: &str = "mkdir -p /www && echo \"web:$VERSION $(hostname)\" > /www/index.html
 httpd -f -p 8080 -h /www & trap 'kill $!; exit 0' TERM INT; wait";
 
-/// Makes the archives that are missing or older than what they are made of, and hands each to `done` as soon as
-/// it is there, in order of need: no pod starts before `pause` is there, and the one with the binary takes longest.
+/// Generates missing or outdated archives, and passes each to `done` as soon as it exists. `pause` comes
+/// first, because no pod starts without it; the DNS image, which takes longest, comes last.
 ///
 /// # Errors
-/// When an archive cannot be made, or `done` fails.
+/// If an archive cannot be generated, or `done` fails.
 pub fn ensure<E: From<Error>>(
     folder: &Path,
     binary: &Path,
     demo: bool,
     mut done: impl FnMut(&Path) -> std::result::Result<(), E>,
 ) -> std::result::Result<(), E> {
-    fs::create_dir_all(folder).map_err(Error::file("make", folder))?;
+    fs::create_dir_all(folder).map_err(Error::file("create", folder))?;
     let busybox = Path::new(BUSYBOX);
     done(&fresh(&folder.join("pause.tar"), busybox, || shell(PAUSE, PAUSE_SCRIPT, &[]))?)?;
     if demo {
@@ -55,7 +57,7 @@ pub fn ensure<E: From<Error>>(
     done(&fresh(&folder.join("dns.tar"), binary, || dns(folder, binary))?)
 }
 
-/// The archive at `path`, made again when `input` is newer, or when this program is.
+/// The archive at `path`, regenerated if `input` or this program is newer.
 fn fresh(path: &Path, input: &Path, make: impl FnOnce() -> Result<Image>) -> Result<PathBuf> {
     let changed = |p: &Path| fs::metadata(p).and_then(|m| m.modified());
     let input = changed(input).map_err(Error::file("read", input))?;
@@ -69,7 +71,7 @@ fn fresh(path: &Path, input: &Path, make: impl FnOnce() -> Result<Image>) -> Res
     Ok(path.to_path_buf())
 }
 
-/// An image with a shell in which `script` runs.
+/// A BusyBox image that runs `script`.
 fn shell(name: &str, script: &str, environment: &[&str]) -> Result<Image> {
     let program = fs::read(BUSYBOX).map_err(Error::file("read", BUSYBOX))?;
     let mut tar = base();
@@ -81,7 +83,7 @@ fn shell(name: &str, script: &str, environment: &[&str]) -> Result<Image> {
     Ok(Image::new(name, tar, &["/bin/sh", "-c", script], environment))
 }
 
-/// The binary under test with the libraries that it is linked with.
+/// The DNS image: the `trireme` binary with its shared libraries.
 fn dns(folder: &Path, binary: &Path) -> Result<Image> {
     let mut tar = base();
     let stripped = folder.join(format!("dns.{}", std::process::id()));
@@ -99,7 +101,7 @@ fn dns(folder: &Path, binary: &Path) -> Result<Image> {
     Ok(Image::new(DNS, tar, &["/usr/bin/trireme", "dns"], &[]))
 }
 
-/// What every image has.
+/// The folders and files that all images share.
 fn base() -> Tar {
     let mut tar = Tar::default();
     for (folder, mode) in [("bin", 0o755), ("etc", 0o755), ("tmp", 0o1777), ("www", 0o755)] {

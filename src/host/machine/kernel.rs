@@ -1,4 +1,4 @@
-//! What the kernel must do on a host: modules and settings, now and after every start of the machine.
+//! The kernel modules and sysctls that a host needs, applied now and at every boot.
 
 use std::{
     fs,
@@ -9,18 +9,19 @@ use admin::Mode;
 
 use crate::{Error, Result, machine::exec};
 
-/// The modules, each with a folder that shows it. A `br_netfilter` that is built in has none in `/sys/module`.
+/// The modules, each with a folder that exists once it is loaded. A built-in `br_netfilter` has none in
+/// `/sys/module`.
 const MODULES: [(&str, &str); 3] = [
     ("overlay", "sys/module/overlay"),
     ("br_netfilter", "proc/sys/net/bridge"),
     ("nf_conntrack", "sys/module/nf_conntrack"),
 ];
 
-/// Traffic of pods is forwarded, and what goes over their bridge passes the rules of services.
+/// These enable forwarding of pod traffic, and pass bridged traffic through the Service rules.
 const SETTINGS: [(&str, &str); 2] =
     [("net.ipv4.ip_forward", "1"), ("net.bridge.bridge-nf-call-iptables", "1")];
 
-/// The files that say so at the next start.
+/// The files that apply the modules and sysctls at boot.
 pub(crate) const FILES: [&str; 2] = ["/etc/modules-load.d/trireme.conf", "/etc/sysctl.d/90-trireme.conf"];
 
 /// The changes that [`prepare`] makes to the kernel whose `/proc` and `/sys` are below `root`.

@@ -1,22 +1,24 @@
-//! Whether this host has a kubectl that fits the cluster. The cluster works without one, so this is only a note.
+//! Checks for a kubectl within the supported version skew. The cluster works without one, so the result is
+//! only a note.
 
 use serde_json::Value;
 use serve::version::KUBERNETES;
 
 use crate::machine::exec;
 
-/// A note if kubectl is missing or more than one minor version away, with where to get a fitting one.
+/// A note with a download command, if kubectl is missing or more than one minor version away.
 pub(crate) fn note() -> Option<String> {
     let printed = exec::output("kubectl", &["version", "--client", "--output=json"]).ok();
     let problem = problem(printed.map(|printed| printed.text).as_deref(), KUBERNETES)?;
     let (version, architecture) = (KUBERNETES.trim_start_matches('v'), serve::version::architecture());
     Some(format!(
-        "Note: {problem}. Install a fitting one:\n\n  curl -fLo /usr/local/bin/kubectl \
+        "Note: {problem}. Install a matching version:\n\n  curl -fLo /usr/local/bin/kubectl \
          https://dl.k8s.io/release/v{version}/bin/linux/{architecture}/kubectl && chmod 755 /usr/local/bin/kubectl\n"
     ))
 }
 
-/// `printed`: the output of `kubectl version`, if there is such a program.
+/// The problem with kubectl, if any. `printed` is the output of `kubectl version`; `None` if it is not
+/// installed.
 fn problem(printed: Option<&str>, cluster: &str) -> Option<String> {
     let Some(printed) = printed else { return Some("kubectl is not installed".into()) };
     let printed: Value = serde_json::from_str(printed).ok()?;

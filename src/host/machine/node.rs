@@ -1,4 +1,4 @@
-//! What a machine needs before its kubelet starts.
+//! Configuration of a machine's container runtime before its kubelet starts.
 
 use crate::{
     Result,
@@ -21,7 +21,7 @@ pub(crate) fn configure(setup: &Setup, options: &Options) -> Result<()> {
         }
         Runtime::Other => return registries.map(drop),
     };
-    // A failure of one must not lose the other's restart: the next run would find nothing changed.
+    // If one change fails, the other must still get its restart: the next run would find nothing changed.
     let changes = [registries, http_proxy::configure(unit, setup, options)];
     if changes.iter().any(|changed| matches!(changed, Ok(true))) {
         restart()?;

@@ -1,4 +1,4 @@
-//! Whether a machine can be a host of a cluster, found out before anything on it is changed.
+//! Preflight checks: whether a machine can become a host of a cluster. They change nothing.
 
 use std::{
     fs,
@@ -19,7 +19,7 @@ use crate::{
     steps::Say,
 };
 
-/// What a host needs, by role: a file, and the Debian package that has it.
+/// The required programs: roles, program, Debian package.
 const NEEDED: &[(&[Role], &str, &str)] = &[
     (&[Role::Master, Role::Worker], "nft", "nftables"),
     (&[Role::Master, Role::Worker], "ip", "iproute2"),
@@ -28,7 +28,7 @@ const NEEDED: &[(&[Role], &str, &str)] = &[
     (&[Role::Worker], "busybox", "busybox-static"),
 ];
 
-/// The ports that are listened on, by role.
+/// The ports that must be free, by role.
 const PORTS: &[(&[Role], &[u16])] = &[
     (&[Role::Master], &[2379, 2380, 2381, 6443, 10257, 10259]),
     (&[Role::Worker], &[10248, 10250]),
@@ -36,40 +36,40 @@ const PORTS: &[(&[Role], &[u16])] = &[
 ];
 const PROXY_PORTS: [u16; 2] = [10249, 10256];
 
-/// Megabytes without which a host fills up in its first days.
-const LEAST_ROOM: u64 = 2048;
+/// The minimum free disk space in MB. With less, a host fills up within days.
+const MIN_FREE_MB: u64 = 2048;
 
-/// What another Kubernetes leaves on a machine.
+/// Files that show another Kubernetes installation, each with the command that removes it.
 const OTHERS: [(&str, &str); 5] = [
     ("/etc/kubernetes/manifests/kube-apiserver.yaml", "kubeadm reset"),
     ("/var/lib/kubelet/config.yaml", "kubeadm reset"),
-    // It would have our unit run its kubelet.
+    // This drop-in would make our `kubelet.service` run kubeadm's kubelet.
     ("/usr/lib/systemd/system/kubelet.service.d/10-kubeadm.conf", "apt-get purge kubeadm kubelet"),
     ("/etc/rancher/k3s", "k3s-uninstall.sh or k3s-agent-uninstall.sh"),
     ("/etc/k0s", "k0s reset"),
 ];
 
-/// What a look at a machine finds.
+/// The facts that the checks read from a machine.
 #[derive(Clone, Debug, Default)]
 struct Machine {
     root: bool,
     systemd: bool,
-    /// Packages that lack.
+    /// Missing packages.
     packages: Vec<&'static str>,
     taken: Vec<u16>,
-    /// Free megabytes where data, images and logs will lie.
-    room: u64,
-    /// A file of another Kubernetes, and what removes that.
+    /// Free space in `/var/lib`, in MB, for data, images and logs.
+    free_mb: u64,
+    /// A file of another Kubernetes installation, and the command that removes it.
     other: Option<(&'static str, &'static str)>,
     runtime: Findings,
     has_swap: bool,
-    /// Whether the clock follows no time server.
+    /// Whether the clock is not synchronized by NTP.
     is_unsynchronized: bool,
-    /// Whether it knows no name server that pods can ask.
+    /// Whether the host has no name server that pods can reach.
     lacks_resolver: bool,
 }
 
-/// Fails with all that keeps this machine from being such a host, and warns of what may harm it later.
+/// Fails with all problems that prevent this machine from becoming `host`, and prints warnings.
 pub(crate) fn check(host: &Host, say: &mut Say) -> Result<()> {
     if Setup::exists() {
         return Err(Error::Refused(match Setup::read().is_ok_and(|setup| !setup.host.is_node()) {
@@ -77,7 +77,7 @@ pub(crate) fn check(host: &Host, say: &mut Say) -> Result<()> {
                 "this host belongs to a cluster already, as a master: trireme node enable makes it run pods"
                     .into()
             }
-            false => "this host belongs to a cluster already: trireme leave takes it out".into(),
+            false => "this host belongs to a cluster already: trireme leave removes it".into(),
         }));
     }
     if host.role == Role::Worker && Setup::has_traces() && host.places.config.join("pki/ca.key").exists() {
@@ -91,7 +91,7 @@ pub(crate) fn check(host: &Host, say: &mut Say) -> Result<()> {
     judge(&look(host, &roles.filter(has).collect::<Vec<_>>()), say)
 }
 
-/// The same for a running master that gets a kubelet.
+/// Like [`check`], for adding a kubelet to a running master.
 pub(crate) fn kubelet(host: &Host, say: &mut Say) -> Result<()> {
     let mut machine = look(host, &[Role::Worker]);
     machine.taken.retain(|port| !PROXY_PORTS.contains(port));
@@ -117,8 +117,8 @@ fn runtime(host: &Host) -> Findings {
     if host.is_node() { host.runtime.problems(&host.places.runtime) } else { Findings::default() }
 }
 
-/// Fails if this host lacks what a balancer takes: on masters also what carries the endpoint's address, on workers the port
-/// that masters have already.
+/// Fails if this host cannot run its load balancer. A master needs HAProxy and keepalived; a worker needs
+/// HAProxy and a free API port.
 pub(crate) fn balancer(role: Role) -> Result<()> {
     let (programs, ports): (&[_], &[_]) = match role {
         Role::Master => (&["haproxy", "keepalived"], &[]),
@@ -143,10 +143,10 @@ fn is_taken(port: &u16) -> bool {
 fn occupied(ports: &[u16]) -> Option<String> {
     let first = ports.first()?;
     let all: Vec<_> = ports.iter().map(ToString::to_string).collect();
-    Some(format!("ports are taken: {}. See who listens with: ss -tlnp sport = :{first}", all.join(", ")))
+    Some(format!("ports are in use: {}. Find the process with: ss -tlnp sport = :{first}", all.join(", ")))
 }
 
-/// Looks at what a host needs for the work of these roles.
+/// Inspects the machine for the requirements of these roles.
 fn look(host: &Host, wanted: &[Role]) -> Machine {
     let applies = |roles: &[Role]| roles.iter().any(|role| wanted.contains(role));
     let lacks = |(roles, file, package): &(&[Role], &str, &'static str)| {
@@ -160,9 +160,10 @@ fn look(host: &Host, wanted: &[Role]) -> Machine {
         systemd: Path::new("/run/systemd/system").exists(),
         packages: NEEDED.iter().filter_map(lacks).collect(),
         taken: ports.copied().filter(is_taken).collect(),
-        room: statvfs("/var/lib")
+        free_mb: statvfs("/var/lib")
             .map_or(0, |disk| disk.blocks_available() * disk.fragment_size() / (1 << 20)),
-        // An unfinished command has passed this check, and may have written a kubelet's configuration since.
+        // An unfinished command has already passed this check, and may since have written a kubelet
+        // configuration.
         other: other(Path::new("/")).filter(|_| !unfinished::exists()),
         runtime: runtime(host),
         lacks_resolver: !address::has_resolver(),
@@ -172,49 +173,55 @@ fn look(host: &Host, wanted: &[Role]) -> Machine {
     }
 }
 
-/// A file of another Kubernetes below `root`, and what removes that.
+/// A file of another Kubernetes installation below `root`, and the command that removes it.
 fn other(root: &Path) -> Option<(&'static str, &'static str)> {
     OTHERS.into_iter().find(|(file, _)| root.join(file.trim_start_matches('/')).exists())
 }
 
-/// What is wrong, each with what to do.
+/// The problems, each with its remedy.
 fn problems(machine: &Machine) -> Vec<String> {
     let mut found = Vec::new();
     if !machine.root {
         found.push("this user is not root: use sudo".to_owned());
     }
     if !machine.systemd {
-        found.push("systemd does not run here, and it is to run the cluster's components".to_owned());
+        found.push("systemd is not running, and is required to run the cluster's components".to_owned());
     }
     let packages = [&machine.packages[..], &machine.runtime.packages].concat();
     if !packages.is_empty() {
         found.push(missing(&packages));
     }
     if let Some((file, remove)) = machine.other {
-        found.push(format!("{file} is another Kubernetes': remove that first ({remove})"));
+        found.push(format!(
+            "{file} is another Kubernetes installation's file: remove that installation first ({remove})"
+        ));
     }
     found.extend(occupied(&machine.taken));
-    if machine.room < LEAST_ROOM {
-        found.push(format!("only {} MB are free in /var/lib: make room for {LEAST_ROOM}", machine.room));
+    if machine.free_mb < MIN_FREE_MB {
+        found.push(format!(
+            "only {} MB are free in /var/lib: at least {MIN_FREE_MB} MB are required",
+            machine.free_mb
+        ));
     }
     found.extend_from_slice(&machine.runtime.problems);
     found
 }
 
-/// What may be meant as it is, each with what to do otherwise.
+/// Conditions that may be intentional, each with its remedy.
 fn warnings(machine: &Machine) -> impl Iterator<Item = &'static str> {
     let all = [
         (
             machine.has_swap,
-            "swap is on, so Secrets may reach the disk and components may stall: swapoff -a, and /etc/fstab",
+            "swap is on, so Secrets may reach the disk and components may stall: run swapoff -a, and remove swap from \
+             /etc/fstab",
         ),
         (
             machine.is_unsynchronized,
-            "the clock follows no time server, and certificates and tokens depend on it: timedatectl set-ntp true",
+            "the clock is not synchronized, and certificates and tokens depend on it: timedatectl set-ntp true",
         ),
         (
             machine.lacks_resolver,
-            "/etc/resolv.conf has no name server but at loopback addresses, so pods find no names outside the cluster: add one",
+            "/etc/resolv.conf has no name server except on loopback, so pods cannot resolve external names: add one",
         ),
     ];
     all.into_iter().filter_map(|(holds, text)| holds.then_some(text))
@@ -231,21 +238,27 @@ mod tests {
             fs::create_dir_all(root.path().join(folder)).unwrap();
             let other = other(root.path());
             let machine =
-                Machine { root: true, systemd: true, room: LEAST_ROOM, other, ..Machine::default() };
+                Machine { root: true, systemd: true, free_mb: MIN_FREE_MB, other, ..Machine::default() };
             let found = problems(&machine).concat();
             assert!(expect.map_or(found.is_empty(), |part| found.contains(part)), "{folder}: {found}");
         };
-        // What a reset leaves.
+        // A reset leaves this folder behind.
         check("etc/kubernetes/manifests", None);
-        check("etc/kubernetes/manifests/kube-apiserver.yaml", Some("remove that first (kubeadm reset)"));
-        check("var/lib/kubelet/config.yaml", Some("/var/lib/kubelet/config.yaml is another Kubernetes'"));
+        check(
+            "etc/kubernetes/manifests/kube-apiserver.yaml",
+            Some("remove that installation first (kubeadm reset)"),
+        );
+        check(
+            "var/lib/kubelet/config.yaml",
+            Some("/var/lib/kubelet/config.yaml is another Kubernetes installation's file"),
+        );
         check("etc/rancher/k3s", Some("k3s-uninstall.sh"));
         check("etc/k0s", Some("k0s reset"));
     }
 
     #[test]
     fn every_problem_says_what_to_do() {
-        let good = Machine { root: true, systemd: true, room: LEAST_ROOM, ..Machine::default() };
+        let good = Machine { root: true, systemd: true, free_mb: MIN_FREE_MB, ..Machine::default() };
         let check = |machine: Machine, expect: &[&str]| {
             let found = problems(&machine);
             assert_eq!(found.len(), expect.len(), "{found:?}");
@@ -260,7 +273,7 @@ mod tests {
         let risky = Machine { has_swap: true, is_unsynchronized: true, lacks_resolver: true, ..good.clone() };
         assert_eq!((warnings(&good).count(), warnings(&risky).count()), (0, 3));
         check(risky, &[]);
-        check(Machine { room: 100, ..good.clone() }, &["only 100 MB"]);
+        check(Machine { free_mb: 100, ..good.clone() }, &["only 100 MB"]);
         check(Machine { taken: vec![6443, 2379], ..good.clone() }, &["6443, 2379"]);
         check(Machine { other: Some(("/etc/k0s", "k0s reset")), ..good.clone() }, &["(k0s reset)"]);
         let runtime =

@@ -6,7 +6,8 @@
 //! | CA | `certs.d/NAME/hosts.toml` | `/etc/docker/certs.d/NAME/trireme.crt` |
 //! | mirrors, plain HTTP | `certs.d/NAME/hosts.toml` | refused |
 //!
-//! All these files are read at each pull. Ours carry a mark, and a file without it is never replaced or removed.
+//! The runtime reads these files at each pull. Trireme's files contain a marker; a file without it is never
+//! replaced or removed.
 
 use std::{
     collections::BTreeMap,
@@ -39,7 +40,7 @@ const DOCKER_CERTIFICATES: &str = "/etc/docker/certs.d";
 /// The texts of files by the name of their registry.
 type Texts<'a> = BTreeMap<&'a str, String>;
 
-/// What is wrong with the entries on a node with this runtime: an entry's name, and why.
+/// The invalid entries for a node with this runtime, as (name, reason).
 pub(crate) fn objections(registries: &[Registry], runtime: Runtime) -> Vec<(&str, String)> {
     let objection = |index: usize, registry: &Registry| {
         if registries[..index].iter().any(|earlier| earlier.name == registry.name) {
@@ -163,7 +164,8 @@ fn hosts_file(registry: &Registry, all: &[Registry]) -> String {
         host["capabilities"] = value(toml_edit::Array::from_iter(["pull", "resolve"]));
         host.extend(own.and_then(ca));
         host.extend(mirror.is_below_root.then(|| ("override_path", value(true))));
-        // The kubelet chooses credentials by the image's name, and knows nothing of mirrors.
+        // The kubelet selects credentials by image name and is unaware of mirrors, so a mirror's credentials
+        // are set here.
         if let Some(login) = own.and_then(|own| login(own).ok()?) {
             host["header"] = Item::Table(Table::from_iter([("Authorization", format!("Basic {login}"))]));
         }
@@ -180,7 +182,7 @@ fn server(name: &Name) -> &str {
     }
 }
 
-/// Makes `texts` the only files of ours that are called `root/NAME/file`.
+/// Writes `texts` to `root/NAME/file`, and removes Trireme's other files with that pattern.
 fn sync(root: &Path, file: &str, texts: &Texts<'_>) -> Result<()> {
     let wanted: BTreeMap<PathBuf, _> =
         texts.iter().map(|(name, text)| (root.join(name).join(file), text)).collect();

@@ -47,7 +47,8 @@ impl Runtime {
             Self::Docker => docker::check(socket),
             Self::Other => {
                 let advice = "start it, or correct --container-runtime-endpoint";
-                let problem = socket::name(socket).err().map(|error| format!("{}: {advice}", error.whole()));
+                let problem =
+                    socket::name(socket).err().map(|error| format!("{}: {advice}", error.with_cause()));
                 Findings { problems: problem.into_iter().collect(), ..Findings::default() }
             }
         }
@@ -69,7 +70,8 @@ impl Runtime {
     pub(crate) fn update_images(self, socket: &Path, steps: &Steps) -> Result<()> {
         steps.step("images", |say| {
             let program = std::env::current_exe().map_err(Error::file("find", "this program"))?;
-            // A package's program has the time of its build, so an archive of the former release may look newer.
+            // A packaged binary has its build time as mtime, so an archive of the previous release may look
+            // newer.
             let _ = fs::remove_dir_all(ARCHIVES);
             let runtime = self.identify(socket)?;
             images::ensure(Path::new(ARCHIVES), &program, false, |archive| match runtime {
@@ -91,7 +93,7 @@ impl Runtime {
 
     /// Imports the images of an archive.
     pub(crate) fn import(self, socket: &Path, archive: &Path) -> Result<()> {
-        // An absolute path cannot be taken for an option.
+        // An absolute path cannot be mistaken for an option.
         let archive = std::path::absolute(archive).map_err(Error::file("find", archive))?;
         match self.identify(socket)? {
             Self::Containerd => containerd::import(socket, &archive),

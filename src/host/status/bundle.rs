@@ -1,9 +1,9 @@
 //! `trireme doctor --bundle FILE`: this host's logs and the cluster's state in one archive, for a bug report.
 //!
 //! Invariants:
-//! - Only what the tables below name is collected. Keys, kubeconfigs, Secrets and ConfigMaps are never read into it.
+//! - Only the sources in the tables below are collected. Keys, kubeconfigs, Secrets and ConfigMaps never are.
 //! - Everything passes through [`Redactor`]; a configuration file that cannot be parsed is left out.
-//! - A source that fails or hangs costs only its own file, which then holds the reason.
+//! - A source that fails or hangs affects only its own file, which then contains the error.
 
 use std::{
     fs,
@@ -86,7 +86,7 @@ enum Content {
     Objects(Value),
 }
 
-/// Writes the bundle. It works on a host that is not set up, too: a failed `init` is worth a report.
+/// Writes the bundle. This also works on a host that is not set up, for reports about a failed `init`.
 pub(crate) fn bundle(file: &Path, steps: &Steps, handle: &Handle) -> Result<String> {
     if !nix::unistd::geteuid().is_root() {
         return Err(Error::Refused("only root can read the logs and the configuration: use sudo".into()));
@@ -124,7 +124,10 @@ fn run(line: &str) -> String {
         words[0] = &own;
     }
     let output = exec::output("timeout", &[&["--verbose", "--kill-after=2", &limit], &words[..]].concat());
-    format!("# {line}\n{}", output.map_or_else(|error| error.whole(), |output| output.text + &output.errors))
+    format!(
+        "# {line}\n{}",
+        output.map_or_else(|error| error.with_cause(), |output| output.text + &output.errors)
+    )
 }
 
 fn configuration(places: &Places) -> impl Iterator<Item = (String, Content)> {
@@ -134,7 +137,8 @@ fn configuration(places: &Places) -> impl Iterator<Item = (String, Content)> {
         ("kubelet", places.kubelet.join("config.yaml")),
     ];
     files.into_iter().map(|(name, path): (&str, std::path::PathBuf)| {
-        let content = sources::text(&path).map_or_else(|e| Content::Text(e.whole()), Content::Configuration);
+        let content =
+            sources::text(&path).map_or_else(|e| Content::Text(e.with_cause()), Content::Configuration);
         (format!("config/{name}.json"), content)
     })
 }
@@ -155,7 +159,7 @@ async fn objects(host: &Host) -> Vec<(String, Content)> {
             let list = tokio::time::timeout(LIMIT / 2, Box::pin(list(kubeconfig, &url))).await;
             match list.map_err(Error::api(format!("list {url}"))).flatten() {
                 Ok(list) => (format!("cluster/{name}.json"), Content::Objects(list)),
-                Err(error) => (format!("cluster/{name}.error"), Content::Text(error.whole())),
+                Err(error) => (format!("cluster/{name}.error"), Content::Text(error.with_cause())),
             }
         })
     });
@@ -167,7 +171,8 @@ async fn list(kubeconfig: &Path, url: &str) -> Result<Value> {
     connect(kubeconfig).await?.request(request).await.map_err(Error::api(format!("list {url}")))
 }
 
-/// The files' texts. Fields are removed from all of them first, because the values found there are searched in the rest.
+/// Redacts the contents. Secret fields are removed from all files first, because their values are then
+/// searched for in the remaining text.
 fn redact(contents: Vec<(String, Content)>, mut redactor: Redactor) -> Vec<(String, String)> {
     let fields = |(name, content)| match content {
         Content::Text(text) => (name, Value::String(text)),

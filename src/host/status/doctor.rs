@@ -1,4 +1,5 @@
-//! What a report says that is wrong. Each rule names the host, since when, and what to do.
+//! The rules of `trireme doctor`, which turn a report into problems. Each problem has a place, a start time
+//! and a remedy.
 
 use std::fmt;
 
@@ -19,12 +20,13 @@ use crate::{
     machine::image_folder,
 };
 
-/// Certificates are renewed 90 days before their end: with less than this left, that has failed for long.
+/// Certificates are renewed 90 days before they expire. Fewer days left than this means that renewal has long
+/// been failing.
 const DAYS_LEFT: i64 = 60;
-/// A leader that has not renewed its lease for so long is gone, and nobody has taken over.
+/// A Lease that is not renewed for this long means that its leader is dead and has no successor.
 const LEASE_SECONDS: i64 = 30;
 
-/// Something that is wrong.
+/// A problem of the cluster.
 #[derive(Clone, Debug, Eq, PartialEq, Serialize)]
 pub(super) struct Problem {
     /// The host, or the part of the cluster.
@@ -41,7 +43,7 @@ impl fmt::Display for Problem {
     }
 }
 
-/// Everything that is wrong, the worst first.
+/// All problems in a report, the most severe first.
 pub(super) fn problems(report: &Report, now: Timestamp) -> Vec<Problem> {
     let of_hosts = report.hosts.iter().flat_map(|host| of_host(host, now));
     of_masters(report, now)
@@ -52,8 +54,8 @@ pub(super) fn problems(report: &Report, now: Timestamp) -> Vec<Problem> {
         .collect()
 }
 
-/// What is wrong with this host's configuration: `rejected` has why a unit did not start with it, `mistakes` what is
-/// invalid in the files now.
+/// The problem with this host's configuration, if any. `rejected` is why a unit did not start with it;
+/// `mistakes` lists the errors now in the files.
 pub(super) fn of_configuration(host: &str, rejected: Option<String>, mistakes: &str) -> Option<Problem> {
     let what = match rejected {
         Some(why) => format!("runs with its last working configuration: {why}"),
@@ -68,17 +70,17 @@ pub(super) fn of_configuration(host: &str, rejected: Option<String>, mistakes: &
     ))
 }
 
-/// What is wrong with the backups of this master.
+/// The problems with this master's backups.
 pub(super) fn of_backups(host: &str, backups: &Health) -> Vec<Problem> {
     backups.problems.iter().map(|(what, since, remedy)| problem(host, what, *since, *remedy)).collect()
 }
 
-/// This master has lost its address, which explains most other problems.
+/// Reports that this master has lost its address, which explains most other problems.
 pub(super) fn of_address(host: &Host) -> Option<Problem> {
     own_address::loss(host).map(|loss| problem(&host.name, loss, None, own_address::REMEDY))
 }
 
-/// A cluster in which no ordinary pod can run.
+/// Reports a cluster in which no Node can run ordinary pods.
 fn of_nodes(report: &Report) -> Option<Problem> {
     let mut nodes = report.hosts.iter().filter_map(|host| host.node.as_ref()).peekable();
     let remedy = match nodes.peek() {
@@ -124,7 +126,7 @@ fn problem(
     Problem { at: at.into(), what: what.into(), since, remedy: remedy.into() }
 }
 
-/// What only all masters together show.
+/// The store's problems: quorum and alarms.
 fn of_masters(report: &Report, now: Timestamp) -> Vec<Problem> {
     let masters: Vec<_> = report.hosts.iter().filter(|host| host.role == Role::Master).collect();
     let votes = masters.iter().filter(|master| master.store != Some("learner")).count();
@@ -135,21 +137,20 @@ fn of_masters(report: &Report, now: Timestamp) -> Vec<Problem> {
     if there < majority {
         found.push(problem(
             "store",
-            format!("{there} of {votes} members answer, {majority} are needed: nothing can be changed"),
+            format!("{there} of {votes} members answer, {majority} are needed for a quorum: writes fail"),
             since,
-            "bring masters back; if they are lost for good, type trireme recover on one that is left",
+            "bring masters back; if they are permanently lost, run trireme recover on a remaining master",
         ));
     } else if there == majority {
         let remedy = match there < votes {
             true => {
-                "bring the missing masters back, or type trireme remove HOST for those that are lost and join others"
+                "bring the missing masters back, or run trireme remove HOST for each lost master and join replacements"
             }
             false => {
-                "add masters, three in all or five: trireme token create --master prints what to type there"
+                "add masters to reach three or five: trireme token create --master prints the join command"
             }
         };
-        let what =
-            format!("{there} of {votes} members answer: when one more is lost, nothing can be changed");
+        let what = format!("{there} of {votes} members answer: when one more is lost, writes will fail");
         found.push(problem("store", what, since, remedy));
     }
     found.extend(report.alarms.iter().map(|alarm| {
@@ -163,10 +164,10 @@ fn of_masters(report: &Report, now: Timestamp) -> Vec<Problem> {
     found
 }
 
-/// What the API says of the cluster as a whole.
+/// Reports an unreachable API, or leader election Leases without a leader.
 fn of_api(report: &Report, now: Timestamp) -> Vec<Problem> {
     if let Some(why) = &report.api_failure {
-        let remedy = "see journalctl -u trireme on the masters, and whether the endpoint's balancer runs";
+        let remedy = "see journalctl -u trireme on the masters, and check the endpoint's load balancer";
         let since = report.history.since(Finding::NoApi, now);
         return vec![problem("API", format!("{} does not answer: {why}", report.endpoint), since, remedy)];
     }
@@ -175,12 +176,7 @@ fn of_api(report: &Report, now: Timestamp) -> Vec<Problem> {
         leader.holder.is_none() || now.as_second().saturating_sub(renewed) > LEASE_SECONDS
     });
     let gone = leaderless.map(|leader| {
-        problem(
-            leader.lease,
-            "nobody does its work",
-            leader.renewed,
-            "see journalctl -u trireme on the masters",
-        )
+        problem(leader.lease, "no active leader", leader.renewed, "see journalctl -u trireme on the masters")
     });
     gone.collect()
 }
@@ -193,7 +189,12 @@ fn of_host(host: &HostReport, now: Timestamp) -> Vec<Problem> {
         let remedy = format!("see journalctl -u {unit} there");
         found.push(problem(&host.name, format!("not ready: {message}"), host.since, remedy));
     } else if host.message.is_some() {
-        found.push(problem(&host.name, message, host.since, "make room there, or move pods away"));
+        found.push(problem(
+            &host.name,
+            message,
+            host.since,
+            "free resources on that host, or move pods to other nodes",
+        ));
     }
     if let Some(node) = host.node.as_ref().filter(|_| host.role == Role::Master && host.ready) {
         let message = node.message.as_deref().unwrap_or("no reason is known");
@@ -201,21 +202,28 @@ fn of_host(host: &HostReport, now: Timestamp) -> Vec<Problem> {
             let what = format!("its Node is not ready: {message}");
             found.push(problem(&host.name, what, node.since, "see journalctl -u kubelet there"));
         } else if node.message.is_some() {
-            found.push(problem(&host.name, message, node.since, "make room there, or move pods away"));
+            found.push(problem(
+                &host.name,
+                message,
+                node.since,
+                "free resources on that host, or move pods to other nodes",
+            ));
         }
     }
     let left = host.certificate_expires.map(|end| days(now, end));
     if let Some(left) = left.filter(|left| *left < DAYS_LEFT) {
         let remedy = match host.role {
-            Role::Master => "type trireme certs renew there",
+            Role::Master => "run trireme certs renew there",
             Role::Worker if left < 0 => {
-                "if it was away for so long, it cannot renew it: type trireme reset there, and join it again"
+                "an expired certificate cannot be renewed: run trireme reset there, and join the host again"
             }
-            Role::Worker => "see journalctl -u kubelet there: it renews it by itself",
+            Role::Worker => {
+                "see journalctl -u kubelet there: the kubelet should renew the certificate automatically"
+            }
         };
         let reserve = SignedDuration::from_hours(24 * DAYS_LEFT);
         let since = host.certificate_expires.and_then(|end| end.checked_sub(reserve).ok());
-        found.push(problem(&host.name, format!("its certificate ends in {left} days"), since, remedy));
+        found.push(problem(&host.name, format!("its certificate expires in {left} days"), since, remedy));
     }
     found
 }
@@ -276,7 +284,7 @@ mod tests {
         let old = of_host(&host("m1", leader, 59), at(0));
         assert_eq!(
             old[0].to_string().lines().next(),
-            Some("m1: its certificate ends in 59 days (since 1969-12-31T00:00:00Z)")
+            Some("m1: its certificate expires in 59 days (since 1969-12-31T00:00:00Z)")
         );
     }
 
@@ -315,7 +323,14 @@ mod tests {
         old.hosts[3].certificate_expires = Timestamp::from_second(24 * 3600).ok();
         old.leaders = vec![Leader { holder: None, ..lease }];
         old.alarms = vec!["NOSPACE of m1".into()];
-        check(&old, &["alarm NOSPACE of m1", "kube-scheduler: nobody", "w1: its certificate ends in 1 days"]);
+        check(
+            &old,
+            &[
+                "alarm NOSPACE of m1",
+                "kube-scheduler: no active leader",
+                "w1: its certificate expires in 1 days",
+            ],
+        );
         let deaf = Report { api_failure: Some("refused".into()), leaders: Vec::new(), ..good };
         check(&deaf, &["does not answer: refused"]);
     }

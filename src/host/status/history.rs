@@ -1,8 +1,8 @@
-//! Since when the masters are as they are. Each master's agent notes it on its own host, because the store cannot say when it
-//! has lost its majority.
+//! The start times of the masters' problems. Each master's agent records them locally, because the store
+//! cannot record when it lost its quorum.
 //!
-//! Keeps true: all times are of this host's clock; a time is that of the last look before the change, or of the first look
-//! after a start of the machine.
+//! All times are from this host's clock. A start time is that of the last probe before the change, or of the
+//! first probe after a boot.
 
 use std::{collections::BTreeMap, fs, path::Path};
 
@@ -12,17 +12,17 @@ use serde::{Deserialize, Serialize};
 
 use crate::Result;
 
-/// Where it is kept: in memory, as it is written every few seconds.
+/// The file is on tmpfs, because it is written every few seconds.
 pub(crate) const FILE: &str = "/run/trireme-history.json";
-/// Seconds without a look after which anything may have happened unseen.
+/// After this many seconds without a probe, the history is stale.
 const GAP: i64 = 120;
 
-/// What a look can find.
+/// A condition that a probe can find.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Finding<'a> {
     /// The master of this name is not ready.
     NotReady(&'a str),
-    /// So many of the store's members answer.
+    /// The number of store members that respond.
     Members(usize),
     Alarm(&'a str),
     /// The endpoint does not answer.
@@ -40,16 +40,16 @@ impl Finding<'_> {
     }
 }
 
-/// The findings of the last look, each with its beginning.
+/// The findings of the last probe, each with its start time.
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
 pub(super) struct History {
-    /// When that look was.
+    /// The time of the last probe.
     pub(super) looked: Option<Timestamp>,
     findings: BTreeMap<String, Timestamp>,
 }
 
 impl History {
-    /// What the agent has noted; nothing where it has not run.
+    /// Reads the agent's history; empty if the agent has not run.
     pub(super) fn read() -> Self {
         fs::read(FILE).ok().and_then(|text| serde_json::from_slice(&text).ok()).unwrap_or_default()
     }
@@ -59,13 +59,13 @@ impl History {
         Ok(admin::write(Path::new(FILE), &text, Mode::Public)?)
     }
 
-    /// Since when something is so that is found now; unknown if nobody has looked for long.
+    /// The start time of a current finding; `None` if the history is stale.
     pub(super) fn since(&self, finding: Finding<'_>, now: Timestamp) -> Option<Timestamp> {
         let looked = self.looked.filter(|looked| now.as_second() - looked.as_second() <= GAP)?;
         Some(self.findings.get(&finding.key()).copied().unwrap_or(looked))
     }
 
-    /// The history after a further look.
+    /// The history after another probe.
     pub(super) fn after(&self, found: &[Finding<'_>], now: Timestamp) -> Self {
         let begun = |finding: &Finding<'_>| (finding.key(), self.since(*finding, now).unwrap_or(now));
         Self { looked: Some(now), findings: found.iter().map(begun).collect() }

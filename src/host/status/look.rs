@@ -1,4 +1,5 @@
-//! Asking the masters, each by itself, and the API for everything else. What does not answer is part of the report.
+//! Collects a report: each master is queried directly, and the API for everything else. Failures are part of
+//! the report.
 
 use std::{net::IpAddr, path::PathBuf, time::Duration};
 
@@ -19,7 +20,7 @@ use crate::{
     cluster::{
         api::{connect, directly, is_serving},
         nodes::takes_pods,
-        store_members::{self, Group},
+        store_members::{self, StoreClient},
     },
     config::{
         components::{API_PORT, Master, Role, url},
@@ -27,18 +28,18 @@ use crate::{
     },
 };
 
-/// What has not answered by then counts as silent.
+/// The timeout of each query.
 pub(super) const ANSWER: Duration = Duration::from_secs(5);
 const KUBELET_PORT: u16 = 10250;
 const LEASES: [&str; 2] = ["kube-scheduler", "kube-controller-manager"];
 
-/// What masters, nodes and leases say now.
+/// Collects the full report of masters, nodes and Leases.
 pub(crate) async fn look(setup: &Setup) -> Report {
     let pki = setup.host.places.config.join("pki");
-    let members = async { Group::reach(&pki, &[setup.host.address]).await?.members().await };
+    let members = async { StoreClient::reach(&pki, &[setup.host.address]).await?.members().await };
     let known = match timeout(ANSWER, members).await {
         Ok(Ok(members)) => store_members::named(&members),
-        // Without a majority the store does not say who they are: this host's agent has written them down.
+        // Without a quorum the store cannot list its members, so the list that the agent saved is used.
         _ => setup.cluster.masters.clone(),
     };
     let masters = join_all(known.iter().map(|one| async move {
@@ -60,8 +61,8 @@ pub(crate) async fn look(setup: &Setup) -> Report {
     report
 }
 
-/// The part of it that is cheap enough to ask all the time, however many nodes there are.
-pub(super) async fn glance(setup: &Setup) -> Report {
+/// Collects the part of the report that is cheap enough to poll, regardless of the number of nodes.
+pub(super) async fn probe(setup: &Setup) -> Report {
     let masters = join_all(setup.cluster.masters.iter().map(|one| master(setup, one)));
     let api = async { is_serving(&connect(&admin(setup)).await.map_err(|error| error.to_string())?).await };
     let (hosts, api, alarms) = tokio::join!(masters, timeout(ANSWER, api), alarms(setup));
@@ -69,10 +70,10 @@ pub(super) async fn glance(setup: &Setup) -> Report {
     Report { hosts, alarms, api_failure, ..Report::default() }
 }
 
-/// A master: its store's member and its API server.
+/// Queries a master's store member and API server.
 async fn master(setup: &Setup, master: &Master) -> HostReport {
     let pki = setup.host.places.config.join("pki");
-    let member = async { Group::connect(&pki, master.address).await?.status().await };
+    let member = async { StoreClient::connect(&pki, master.address).await?.status().await };
     let server = async {
         let client = directly(&admin(setup), &url(master.address, API_PORT)).await?;
         let ready = http::Request::get("/readyz").body(Vec::new()).map_err(crate::Error::api("ask"))?;
@@ -106,7 +107,7 @@ async fn master(setup: &Setup, master: &Master) -> HostReport {
 async fn alarms(setup: &Setup) -> Vec<String> {
     let (pki, own) = (setup.host.places.config.join("pki"), setup.host.address);
     let ask = async {
-        let mut group = Group::connect(&pki, own).await?;
+        let mut group = StoreClient::connect(&pki, own).await?;
         let alarms = group.alarms().await?;
         let members = if alarms.is_empty() { Vec::new() } else { group.members().await? };
         let named = |id: u64| members.iter().find(|member| member.id == id).map(|member| member.name.clone());
@@ -119,7 +120,7 @@ async fn alarms(setup: &Setup) -> Vec<String> {
     timeout(ANSWER, ask).await.ok().and_then(Result::ok).unwrap_or_default()
 }
 
-/// The nodes and who leads, by the API.
+/// Reads the nodes and the leader election Leases from the API.
 async fn cluster(setup: &Setup) -> Result<(Vec<HostReport>, Vec<Leader>)> {
     let client = connect(&admin(setup)).await?;
     let nodes = Api::<Node>::all(client.clone()).list(&ListParams::default()).await;
@@ -173,12 +174,13 @@ async fn worker(node: &Node) -> HostReport {
     }
 }
 
-/// A node's text without the control characters that a terminal would act on.
+/// Replaces control characters in text that a node reported, so that a terminal does not interpret them.
 fn printable(text: &str) -> String {
     text.replace(char::is_control, " ")
 }
 
-/// When the certificate ends that a server shows. Nothing else is believed of it.
+/// The expiration time of a server's certificate. The certificate is not verified, and is used for nothing
+/// else.
 async fn expiry(address: IpAddr, port: u16) -> Option<Timestamp> {
     let shown = async {
         let stream = TcpStream::connect((address, port)).await.ok()?;
@@ -187,11 +189,11 @@ async fn expiry(address: IpAddr, port: u16) -> Option<Timestamp> {
         let end = admin::end(stream.get_ref().1.peer_certificates()?.first()?)?;
         Timestamp::from_second(end).ok()
     };
-    // Within the time for all nodes: a silent one must not hide the others.
+    // Shorter than the timeout for all nodes, so that an unreachable node does not hide the others.
     timeout(ANSWER / 2, shown).await.ok().flatten()
 }
 
-/// Where an administrator's kubeconfig is.
+/// The path of `admin.conf`.
 fn admin(setup: &Setup) -> PathBuf {
     setup.host.places.config.join("admin.conf")
 }

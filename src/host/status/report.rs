@@ -1,4 +1,4 @@
-//! What is known of a cluster.
+//! The report on a cluster that `trireme status` prints and `trireme doctor` examines.
 
 use jiff::Timestamp;
 use serde::Serialize;
@@ -6,17 +6,17 @@ use serde::Serialize;
 use super::history::{Finding, History};
 use crate::config::components::Role;
 
-/// How a cluster is.
+/// The state of a cluster.
 #[derive(Clone, Debug, Default, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub(crate) struct Report {
     pub(crate) endpoint: String,
     pub(crate) hosts: Vec<HostReport>,
-    /// Who schedules and who runs the controllers.
+    /// The leaders of the scheduler and the controller manager.
     pub(crate) leaders: Vec<Leader>,
     /// etcd's alarms, each with the member that has raised it.
     pub(crate) alarms: Vec<String>,
-    /// Why nodes and leases are not known: the API does not answer.
+    /// The API error, if nodes and Leases could not be read.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) api_failure: Option<String>,
     #[serde(skip)]
@@ -24,7 +24,7 @@ pub(crate) struct Report {
 }
 
 impl Report {
-    /// Adds a host that the API shows as a Node: as a worker, unless a master has its name.
+    /// Adds a Node: to the master with the same name, or else as a worker.
     pub(super) fn add_node(&mut self, host: HostReport) {
         match self.hosts.iter_mut().find(|master| master.role == Role::Master && master.name == host.name) {
             Some(master) => master.node = host.node,
@@ -32,12 +32,12 @@ impl Report {
         }
     }
 
-    /// How many of the store's members answer and vote.
+    /// The number of voting store members that respond.
     pub(super) fn members(&self) -> usize {
         self.hosts.iter().filter(|host| matches!(host.store, Some("leader" | "follower"))).count()
     }
 
-    /// What nobody but the history knows the beginning of.
+    /// The conditions whose start times only the history records.
     pub(super) fn findings(&self) -> Vec<Finding<'_>> {
         let down = self.hosts.iter().filter(|host| host.role == Role::Master && !host.ready);
         let mut found: Vec<_> = down.map(|master| Finding::NotReady(&master.name)).collect();
@@ -47,10 +47,10 @@ impl Report {
         found
     }
 
-    /// Takes the history of the master `own`, and from it since when masters are not ready.
+    /// Attaches the history of the master `own`, and fills in since when masters have not been ready.
     pub(super) fn date(&mut self, history: History, own: &str, now: Timestamp) {
         for master in self.hosts.iter_mut().filter(|host| host.role == Role::Master && !host.ready) {
-            // The history ends when its own master stops.
+            // If `own` is down, it stopped at about the time of its last probe.
             let stopped = history.looked.filter(|_| master.name == own);
             master.since = history.since(Finding::NotReady(&master.name), now).or(stopped);
         }
@@ -65,12 +65,12 @@ pub(crate) struct HostReport {
     pub(crate) address: String,
     pub(crate) role: Role,
     pub(crate) ready: bool,
-    /// Since when it is so, where the cluster knows that.
+    /// The time of the last transition, if known.
     pub(crate) since: Option<Timestamp>,
-    /// Why it is not ready, or what presses it.
+    /// Why the host is not ready, or the pressure that it is under.
     pub(crate) message: Option<String>,
     pub(crate) version: Option<String>,
-    /// The part of a master's store: leader, follower, learner.
+    /// The role of a master's store member: leader, follower or learner.
     pub(crate) store: Option<&'static str>,
     pub(crate) certificate_expires: Option<Timestamp>,
     /// Its Node, if it has one. For a master, the fields above describe the control plane.
@@ -122,7 +122,7 @@ pub(crate) struct Leader {
     pub(crate) renewed: Option<Timestamp>,
 }
 
-/// Whole days until a certificate ends.
+/// Whole days until a certificate expires.
 pub(crate) fn days(now: Timestamp, end: Timestamp) -> i64 {
     (end.as_second() - now.as_second()).div_euclid(24 * 3600)
 }

@@ -1,4 +1,4 @@
-//! The running cluster's side of an undo: reads a namespace through the API, and performs steps there.
+//! The API side of an undo: reads a namespace from the running cluster, and performs the planned steps.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -21,9 +21,9 @@ use super::{
 };
 use crate::{Error, Result, steps::Say};
 
-/// How long all steps together wait for deletions that are under way.
+/// The total time that all steps may wait for deletions in progress.
 const PATIENCE: Duration = Duration::from_secs(120);
-/// How often a write is repeated that raced with a controller.
+/// The number of attempts for a write that conflicts with a controller.
 const RACES: usize = 5;
 const MANAGER: &str = "trireme-undo";
 
@@ -31,7 +31,8 @@ const MANAGER: &str = "trireme-undo";
 pub(crate) struct Cluster {
     client: Client,
     namespace: String,
-    /// The resources of each `apiVersion` that past objects and their owners have. One that is not served has none.
+    /// The API resources of each `apiVersion` that past objects and their owners use. Unserved versions are
+    /// absent.
     served: BTreeMap<String, Vec<APIResource>>,
     /// The `apiVersion`s that cannot be discovered or listed, with the reasons.
     pub(crate) failures: BTreeMap<String, String>,
@@ -94,7 +95,7 @@ impl Cluster {
         }
     }
 
-    /// How a word of the command line, `KIND` or `KIND/NAME` as kubectl takes it, chooses a past object.
+    /// Whether a command-line argument, `KIND` or `KIND/NAME` as in kubectl, selects a past object.
     pub(crate) fn choice(&self, word: &str, object: &Value) -> Choice {
         let id = Id::of(object);
         let (kind, name) = word.split_once('/').map_or((word, None), |(kind, name)| (kind, Some(name)));
@@ -110,7 +111,7 @@ impl Cluster {
         }
     }
 
-    /// The present objects of the kinds that the past has. Past objects of a kind that cannot be listed are removed.
+    /// Lists the live objects of the kinds in `past`. Kinds that cannot be listed are removed from `past`.
     pub(crate) async fn read(&mut self, past: &mut Objects) -> Objects {
         let kinds: BTreeSet<_> =
             past.values().map(|one| (text(one, "/apiVersion").to_owned(), Id::of(one).kind)).collect();
@@ -134,7 +135,7 @@ impl Cluster {
         live
     }
 
-    /// Performs steps, and returns for each a remark or the reason of its failure. Owner references follow when all
+    /// Performs the steps, and returns a remark or an error for each. Owner references are set after all
     /// objects exist, so that the garbage collector never sees a dangling one.
     pub(crate) async fn perform(&self, steps: &[&Step], say: &mut Say) -> Vec<Outcome<String>> {
         let (deadline, mut outcomes) = (Instant::now() + PATIENCE, Vec::new());
@@ -143,13 +144,16 @@ impl Cluster {
         }
         for (step, outcome) in steps.iter().zip(&mut outcomes) {
             if let Ok(remark) = outcome {
-                *outcome = self.mend(step).await.map(|more| format!("{remark} {more}").trim().to_owned());
+                *outcome = self
+                    .restore_metadata(step)
+                    .await
+                    .map(|more| format!("{remark} {more}").trim().to_owned());
             }
         }
         outcomes
     }
 
-    /// Creates or replaces an object, whichever is needed now: controllers create some objects meanwhile.
+    /// Creates or replaces an object, depending on whether it exists now: a controller may have recreated it.
     async fn write(&self, step: &Step, deadline: Instant, say: &mut Say) -> Outcome<String> {
         let (collection, mut past) = (self.collection(&step.past)?, step.past.clone());
         let params = PostParams { field_manager: Some(MANAGER.into()), ..PostParams::default() };
@@ -169,8 +173,8 @@ impl Cluster {
                 Err(kube::Error::Api(status)) if status.code == 409 => refusal = status.message.clone(),
                 Err(error) => {
                     refusal = reason(error);
-                    let Some(yielding) = kinds::yielding(&past, &refusal) else { break };
-                    past = yielding;
+                    let Some(without_allocated) = kinds::without_allocated(&past, &refusal) else { break };
+                    past = without_allocated;
                 }
             }
         }
@@ -179,7 +183,7 @@ impl Cluster {
         Err(if is_immutable { format!("{refusal}. Delete the object, then run undo again") } else { refusal })
     }
 
-    /// The live object, once a deletion that is under way has ended.
+    /// The live object, after waiting for a deletion in progress to finish.
     async fn settled(&self, step: &Step, deadline: Instant, say: &mut Say) -> Outcome<Option<Value>> {
         loop {
             match self.get(&step.past, &step.id.name).await? {
@@ -195,8 +199,9 @@ impl Cluster {
         }
     }
 
-    /// Gives an object its owners by their present UIDs, and its field managers, so that their next apply has no conflict.
-    async fn mend(&self, step: &Step) -> Outcome<String> {
+    /// Restores an object's owner references, with the owners' current UIDs, and its managed fields, so that
+    /// the next server-side apply has no conflict.
+    async fn restore_metadata(&self, step: &Step) -> Outcome<String> {
         let (mut references, mut remark) = (Vec::new(), String::new());
         for mut reference in owners(&step.past).iter().cloned() {
             let id = Id::of_owner(&reference);
@@ -218,7 +223,7 @@ impl Cluster {
         let patched = self.call(self.collection(&step.past)?.patch(&step.id.name, &params, &patch)).await;
         patched
             .map(|_| remark)
-            .map_err(|error| format!("it is back, but without its owners: {}", reason(error)))
+            .map_err(|error| format!("restored, but without its owners: {}", reason(error)))
     }
 }
 

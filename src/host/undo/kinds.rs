@@ -1,11 +1,11 @@
-//! What undo knows about the built-in kinds: which objects and fields belong to controllers, and in which order objects
-//! return. Pure.
+//! Pure rules for the built-in kinds: which objects and fields controllers manage, and in which order objects
+//! are restored.
 
 use serde_json::{Value, json};
 
 use super::object::{Id, items, owners, set, text};
 
-/// Kinds whose objects a controller creates again, each with the kind of that controlling owner (empty: any).
+/// Kinds whose objects a controller recreates, each with the kind of the controlling owner (empty for any).
 const REGENERATED: [(&str, &str); 8] = [
     ("Pod", ""),
     ("ControllerRevision", ""),
@@ -17,9 +17,9 @@ const REGENERATED: [(&str, &str); 8] = [
     ("ResourceClaim", "Pod"),
 ];
 
-/// The order of kinds. Empty stands for all other built-in kinds. What pods use and what restricts them comes before
-/// workloads; custom resources follow, so that an operator finds their dependents; a quota refuses everything until its
-/// usage is known.
+/// The restore order. The empty string stands for all other built-in kinds. Objects that pods use or that
+/// restrict pods come before workloads. Custom resources follow, so that their operators find the dependents.
+/// ResourceQuotas are last, because a quota rejects everything until its usage is computed.
 const ORDER: [&str; 14] = [
     "Namespace",
     "PersistentVolume",
@@ -45,7 +45,7 @@ struct Fields {
     pointers: &'static [&'static str],
 }
 
-/// Fields that are generated again for a new object. An existing object keeps its own.
+/// Fields that the cluster regenerates for a recreated object. An existing object keeps its current values.
 const GENERATED: [Fields; 7] = [
     Fields {
         kind: "Deployment",
@@ -88,7 +88,7 @@ const GENERATED: [Fields; 7] = [
     },
 ];
 
-/// Fields that a new object gets back, but that cannot change in an existing one.
+/// Fields that are restored in a recreated object, but are immutable in an existing one.
 const ASSIGNED: [Fields; 2] = [
     Fields {
         kind: "Service",
@@ -111,7 +111,8 @@ fn is_pinned(pod: &Value) -> bool {
         .any(|entry| entry.pointer("/fieldsV1/f:spec/f:nodeName").is_some())
 }
 
-/// Whether an object is the cluster's own business. `service` is the Service of its name, if there was one.
+/// Whether the cluster manages an object, so that undo skips it. `service` is the past Service of the same
+/// name, if any.
 pub(super) fn is_regenerated(object: &Value, service: Option<&Value>) -> bool {
     let id = Id::of(object);
     let controller = owners(object).iter().find(|owner| owner["controller"] == true);
@@ -128,7 +129,7 @@ pub(super) fn is_regenerated(object: &Value, service: Option<&Value>) -> bool {
     }
 }
 
-/// Whether an object had run to its end, and would run again if it came back.
+/// Whether a Job or Pod had completed, and would run again if it were restored.
 pub(super) fn has_finished(object: &Value) -> bool {
     let is_final =
         |one: &Value| matches!(text(one, "/type"), "Complete" | "Failed") && one["status"] == "True";
@@ -139,14 +140,15 @@ pub(super) fn has_finished(object: &Value) -> bool {
     }
 }
 
-/// An object's place in the order.
+/// An object's index in [`ORDER`].
 pub(super) fn rank(id: &Id) -> usize {
     let place = |kind: &str| ORDER.iter().position(|listed| *listed == kind);
     let kind = if id.builtin().is_empty() { CUSTOM } else { id.builtin() };
     place(kind).or(place("")).unwrap_or_default()
 }
 
-/// A past object as it is created again, as yet without owners. The server drops the status where it is a subresource.
+/// A past object prepared for creation, without its owners for now. The server drops the status if it is a
+/// subresource.
 pub(super) fn recreated(past: &Value) -> Value {
     let mut object = past.clone();
     object["metadata"] = json!({});
@@ -173,9 +175,9 @@ pub(super) fn reverted(past: &Value, live: &Value) -> Value {
     object
 }
 
-/// A Service without the address or the node ports that the API server's refusal says are taken; `None` if the refusal is
-/// about something else.
-pub(super) fn yielding(past: &Value, refusal: &str) -> Option<Value> {
+/// The Service without the cluster IP or node ports that the API server's error reports as allocated; `None`
+/// for any other error.
+pub(super) fn without_allocated(past: &Value, refusal: &str) -> Option<Value> {
     let mut service = past.clone();
     if refusal.contains("IP is already allocated") {
         ["/spec/clusterIP", "/spec/clusterIPs"].into_iter().for_each(|field| set(&mut service, field, None));

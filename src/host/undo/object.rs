@@ -1,10 +1,10 @@
-//! API objects of any kind as JSON: their identity, their owners, and the fields in which two differ.
+//! Helpers for API objects as JSON: identity, owners and differences.
 
 use std::{collections::BTreeSet, fmt};
 
 use serde_json::Value;
 
-/// What names an object in its namespace across deletion and re-creation.
+/// The identity of an object in its namespace. Unlike the UID, it survives deletion and recreation.
 #[derive(Clone, Debug, Eq, Ord, PartialEq, PartialOrd)]
 pub(crate) struct Id {
     pub(crate) group: String,
@@ -33,7 +33,7 @@ impl Id {
         Self { group: group.into(), kind: text(value, "/kind").into(), name: name.into() }
     }
 
-    /// Its kind if that is built in, else an empty string: a custom resource may have the kind Service, too.
+    /// The kind if it is built in, otherwise an empty string: a custom resource may also be called Service.
     pub(super) fn builtin(&self) -> &str {
         let is_builtin = !self.group.contains('.') || self.group.ends_with(".k8s.io");
         if is_builtin { &self.kind } else { "" }
@@ -66,7 +66,7 @@ pub(crate) fn is_terminating(object: &Value) -> bool {
     !text(object, "/metadata/deletionTimestamp").is_empty()
 }
 
-/// Sets or removes the field at a JSON pointer. Setting makes missing parents.
+/// Sets or removes the field at a JSON pointer. Setting creates missing parents.
 pub(super) fn set(value: &mut Value, pointer: &str, new: Option<&Value>) {
     let Some((parent, key)) = pointer.rsplit_once('/') else { return };
     if new.is_some() && value.pointer(parent).is_none_or(Value::is_null) {
@@ -88,7 +88,8 @@ pub(super) fn differences(one: &Value, other: &Value, path: &str) -> Vec<String>
         _ if one == other => Vec::new(),
         (Value::Object(_), Value::Object(_) | Value::Null) | (Value::Null, Value::Object(_)) => {
             let keys: BTreeSet<String> = keys(one).into_iter().chain(keys(other)).collect();
-            // `emptyDir: {}` differs from no `emptyDir`, but empty annotations are no annotations.
+            // `emptyDir: {}` differs from an absent `emptyDir`, but empty annotations equal absent
+            // annotations.
             if keys.is_empty() && !["annotations", "labels", "data"].iter().any(|map| path.ends_with(map)) {
                 return vec![path.into()];
             }

@@ -32,11 +32,11 @@ const LAG: Duration = Duration::from_secs(3);
 /// Keys and values of the store.
 type Stored = Vec<(String, Bytes)>;
 
-/// The API server's decryption of stored values, with the providers of a configuration file. The program passes it in,
-/// because this crate does not depend on the API server.
+/// The API server's function that decrypts stored values with an EncryptionConfiguration file. The binary
+/// passes it in, because this crate does not depend on the API server.
 pub type Decrypt = fn(PathBuf, Stored) -> BoxFuture<'static, std::result::Result<Stored, String>>;
 
-/// A namespace as it was.
+/// The past state of a namespace.
 #[derive(Debug, Default)]
 pub(crate) struct Past {
     pub(crate) objects: Objects,
@@ -44,7 +44,7 @@ pub(crate) struct Past {
     pub(crate) unreadable: Vec<String>,
 }
 
-/// Where the past is read.
+/// The inputs for reading a past state.
 pub(crate) struct Source<'a> {
     pub(crate) folder: &'a Folder,
     /// The API server's EncryptionConfiguration, which need not exist.
@@ -72,7 +72,7 @@ impl Source<'_> {
         Ok(sorted(stored, namespace))
     }
 
-    /// The present configuration with the keys of that time.
+    /// The current EncryptionConfiguration, plus the keys that were in use at `time`.
     fn encryption_at(&self, time: Timestamp) -> Result<Option<String>> {
         let entries = self.folder.entries()?;
         let backups = backups(&entries);
@@ -85,7 +85,8 @@ impl Source<'_> {
     }
 }
 
-/// Whether a key can be that of the namespace, of an object in it, or of a volume. Only the value tells for sure.
+/// Whether a key may belong to the namespace, an object in it, or a PersistentVolume. Only the value is
+/// conclusive.
 fn may_belong(key: &str, namespace: &str) -> bool {
     key.rsplit('/').nth(1) == Some(namespace)
         || key.strip_prefix("/registry/namespaces/") == Some(namespace)

@@ -1,4 +1,4 @@
-//! From the objects of then and of now to the steps that undo the difference. Pure.
+//! A pure function that compares past and live objects, and plans the steps that undo the difference.
 
 use std::collections::BTreeMap;
 
@@ -15,11 +15,11 @@ pub(crate) type Objects = BTreeMap<Id, Value>;
 /// What happens to one object.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub(crate) enum Action {
-    /// It was deleted, and is created again.
+    /// The object was deleted, and is recreated.
     Restore,
-    /// It was changed, and gets its past content back.
+    /// The object was changed, and is reverted to its past content.
     Revert,
-    /// It was deleted or changed, and is left as it is.
+    /// The object was deleted or changed, and is left as it is.
     Skip,
 }
 
@@ -28,17 +28,17 @@ pub(crate) enum Action {
 pub(crate) struct Step {
     pub(crate) id: Id,
     pub(crate) action: Action,
-    /// The changed fields, or what the operator should know.
+    /// The changed fields, or a note for the operator.
     pub(crate) detail: String,
     /// The object as it was.
     pub(super) past: Value,
 }
 
-/// How the operator has chosen an object.
+/// How the command line selects an object.
 #[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
 pub(crate) enum Choice {
     Excluded,
-    /// With its namespace or its kind.
+    /// Selected through its namespace or its kind.
     Included,
     Named,
 }
@@ -79,7 +79,7 @@ fn step(past: &Value, action: Action, detail: &str) -> Step {
     Step { id: Id::of(past), action, detail: detail.into(), past: past.clone() }
 }
 
-/// A past workload with its present number of replicas, if an autoscaler sets that.
+/// A past workload with its live replica count, if an autoscaler controls that count.
 fn autoscaled(object: &Value, live: &Value, past: &Objects) -> Value {
     let (id, mut object) = (Id::of(object), object.clone());
     let scalers = past.iter().filter(|(id, _)| id.builtin() == "HorizontalPodAutoscaler");

@@ -1,4 +1,5 @@
-//! Manifest files, read as `kubectl apply` reads them. A wrong document does not affect the others of its file.
+//! Manifest files, parsed as `kubectl apply` does. An invalid document does not affect the others in its
+//! file.
 
 use kube::core::{GroupVersion, GroupVersionKind};
 use serde_json::{Value, value::RawValue};
@@ -16,7 +17,7 @@ pub(crate) struct Object {
     pub(crate) kind: GroupVersionKind,
     pub(crate) namespace: String,
     pub(crate) name: String,
-    /// Text takes a tenth of the memory of a tree.
+    /// Kept as JSON text, which needs a tenth of the memory of a `Value`.
     pub(crate) json: Box<RawValue>,
     /// Independent of formatting, comments and the order of keys.
     pub(crate) digest: String,
@@ -28,7 +29,8 @@ impl Object {
         let required = |pointer| {
             text(pointer).ok_or_else(|| format!("has no {} that is a string", pointer[1..].replace('/', ".")))
         };
-        let version: GroupVersion = required("/apiVersion")?.parse().map_err(|_| "has a wrong apiVersion")?;
+        let version: GroupVersion =
+            required("/apiVersion")?.parse().map_err(|_| "has an invalid apiVersion")?;
         let kind = version.with_kind(required("/kind")?);
         let name = required("/metadata/name")?.to_owned();
         let namespace = text("/metadata/namespace").unwrap_or("default").to_owned();
@@ -41,7 +43,7 @@ impl Object {
         Ok(Self { kind, namespace, name, json, digest })
     }
 
-    /// Its identity across files, masters and API versions: `Deployment.apps shop/web`.
+    /// The object's identity across files, masters and API versions: `Deployment.apps shop/web`.
     pub(crate) fn key(&self, is_cluster_scoped: bool) -> String {
         let kind = format!("{}.{}", self.kind.kind, self.kind.group);
         let kind = kind.trim_end_matches('.');
@@ -51,7 +53,8 @@ impl Object {
         }
     }
 
-    /// Lower ranks are applied first: what other objects need, and last what intercepts requests.
+    /// The apply order, lowest first: dependencies of other objects come first, and objects that intercept
+    /// requests last.
     pub(crate) fn rank(&self) -> u8 {
         match self.kind.kind.as_str() {
             "Namespace" => 0,
@@ -63,11 +66,11 @@ impl Object {
     }
 }
 
-/// What a file holds.
+/// The parsed contents of a manifest file.
 #[derive(Debug, Default)]
 pub(crate) struct Manifest {
     pub(crate) objects: Vec<Object>,
-    /// One message for each document that is no object. They never quote the file, which may hold secrets.
+    /// One message for each invalid document. Messages never quote the file, which may contain secrets.
     pub(crate) errors: Vec<String>,
 }
 
@@ -80,7 +83,8 @@ impl Manifest {
         // Concatenated files have byte-order marks in the middle.
         let text = text.trim_start_matches('\u{feff}').replace("\n\u{feff}", "\n");
         for (line, document) in documents(&text) {
-            // Parsed again behind empty lines, so that the message counts lines from the top of the file.
+            // On an error the document is parsed again after padding, so that line numbers count from the top
+            // of the file.
             match yaml(document).or_else(|_| yaml(&format!("{}{document}", "\n".repeat(line - 1)))) {
                 Ok(Value::Null) => {}
                 Ok(value) => manifest.add(value, line),

@@ -32,8 +32,8 @@ fn addresses_as_people_type_them() {
         check(typed, Err("an address is empty"));
     }
     check("10.0.0.1,10.0.0.2,10.0.0.1:6443", Err("10.0.0.1:6443 stands twice"));
-    check("10.0.0.1 10.0.0.2", Err("is no HOST or HOST:PORT"));
-    check("10.0.0.1,a/b", Err("\"a/b\" is no HOST or HOST:PORT"));
+    check("10.0.0.1 10.0.0.2", Err("is not HOST or HOST:PORT"));
+    check("10.0.0.1,a/b", Err("\"a/b\" is not HOST or HOST:PORT"));
 }
 
 #[test]
@@ -58,7 +58,7 @@ fn a_clock_that_is_off_is_noticed() {
     assert_eq!(seconds_ahead("yesterday", now), None);
 }
 
-/// The URL of a server whose clock is ahead by so many seconds, and that has nothing.
+/// The URL of a server whose clock is `seconds` ahead, and that answers every request with 404.
 fn server_ahead(seconds: i64) -> String {
     let server = TcpListener::bind("127.0.0.1:0").unwrap();
     let url = format!("http://{}", server.local_addr().unwrap());
@@ -171,7 +171,7 @@ async fn join(
         let found = discover(&url, &token(), hash).await?;
         try_token(&found).await.map(|()| found.info.authority)
     };
-    let joined = Box::pin(joined).await.map_err(|error| error.whole());
+    let joined = Box::pin(joined).await.map_err(|error| error.with_cause());
     (joined, state.lock().1)
 }
 

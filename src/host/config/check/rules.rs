@@ -1,4 +1,4 @@
-//! The rules for the values of options. All are pure, except that the files of registries are read.
+//! Validation rules for option values. They do no I/O, except for reading the files that registries refer to.
 
 use std::{fmt::Display, net::IpAddr, path::Path};
 
@@ -16,7 +16,7 @@ use crate::{
     machine::registries,
 };
 
-/// The prefixes of the labels in Kubernetes' namespaces that a kubelet may give its own Node.
+/// The label prefixes in Kubernetes' namespaces that a kubelet may set on its own Node.
 const OWN_LABELS: [&str; 6] = [
     "kubelet.kubernetes.io/",
     "node.kubernetes.io/",
@@ -38,7 +38,7 @@ fn objection(key: &'static str, value: impl Display, why: impl Into<String>) -> 
     Objection { key, value: value.to_string(), why: why.into() }
 }
 
-/// The objections to the values of an option that break its rule.
+/// Applies `rule` to each value of an option, and collects the objections.
 fn each<'a, T: Display + 'a>(
     key: &'static str,
     values: impl IntoIterator<Item = &'a T>,
@@ -115,7 +115,7 @@ fn network(range: Ipv4Net, shortest: u8, longest: u8) -> Option<String> {
     }
 }
 
-/// The options that contradict what was fixed when the host or its cluster was set up.
+/// The options that conflict with settings that were fixed when the host or its cluster was set up.
 pub(super) fn of_setup(options: &Options, setup: &Setup) -> Vec<Objection> {
     let (host, settings) = (&setup.host, &setup.cluster.settings);
     let wanted = options.host(host.role, host.name.clone(), host.address);
@@ -164,7 +164,7 @@ pub(super) fn of_setup(options: &Options, setup: &Setup) -> Vec<Objection> {
     .concat()
 }
 
-/// The options that can change, and whose values are not the cluster's.
+/// The changeable cluster options whose values differ from the cluster's.
 pub(crate) fn of_settings(options: &Options, settings: &Settings) -> Vec<Objection> {
     let wanted = options.changed(settings);
     let differs = |is_different: bool| is_different.then(|| "the cluster has another value".to_owned());
@@ -183,7 +183,7 @@ pub(crate) fn of_settings(options: &Options, settings: &Settings) -> Vec<Objecti
 
 /// The networks of the cluster that collide with a route of the host. `routes` is the output of `ip -json route`.
 ///
-/// A wider route through a gateway is no collision: like the default route, it only says where everything else is.
+/// A wider route through a gateway does not collide: like the default route, it is only a fallback.
 pub(crate) fn of_routes(settings: &Settings, routes: &Value) -> Vec<Objection> {
     let collision = |range: &Ipv4Net| {
         routes.as_array()?.iter().find_map(|route| {

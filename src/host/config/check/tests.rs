@@ -1,11 +1,11 @@
-//! Configuration files as people write them, and the mistakes that are named.
+//! Tests of configuration files and the mistakes reported for them.
 
 use serde_json::json;
 
 use super::*;
 use crate::config::{components::Role, settings::Settings, sources};
 
-/// A component that knows every flag but `--nonsense`.
+/// A component's parser that accepts every flag except `--nonsense`.
 fn parser(words: &[String]) -> std::result::Result<(), String> {
     match words.iter().any(|word| word.starts_with("--nonsense")) {
         true => Err("unexpected argument '--nonsense' found".into()),

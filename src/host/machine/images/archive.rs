@@ -6,7 +6,7 @@ use sha2::{Digest, Sha256};
 
 use super::tar::Tar;
 
-/// An image: its name, its one layer, what it runs.
+/// An image with one layer.
 pub(crate) struct Image {
     name: String,
     layer: Vec<u8>,

@@ -1,8 +1,8 @@
-//! A tar archive with the same bytes every time: no times, owner root.
+//! A reproducible tar archive: no timestamps, and root as the owner.
 
 use tar::{Builder, EntryType, Header};
 
-/// An archive in the making. It lies in memory, where writing does not fail.
+/// An archive being built in memory, where writes cannot fail.
 pub(super) struct Tar(Builder<Vec<u8>>);
 
 impl Default for Tar {
@@ -30,7 +30,7 @@ impl Tar {
     }
 }
 
-const IN_MEMORY: &str = "an archive in memory, with short names, has nothing that fails";
+const IN_MEMORY: &str = "writing short names to an archive in memory cannot fail";
 
 fn header(kind: EntryType, mode: u32, size: usize) -> Header {
     let mut header = Header::new_gnu();

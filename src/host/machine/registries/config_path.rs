@@ -8,7 +8,7 @@ use toml_edit::{DocumentMut, Item, Table, Value};
 use crate::{Error, Result, machine::runtime::containerd_config as config};
 
 pub(super) const DEFAULT: &str = "/etc/containerd/certs.d";
-/// The default of containerd 2. Some of its releases take it for the name of one folder.
+/// The default of containerd 2. Some of its releases misread this list as a single folder name.
 const DEFAULT_LIST: &str = "/etc/containerd/certs.d:/etc/docker/certs.d";
 const MARK: &str = " # Set by Trireme for the option registries.";
 /// The plugin that pulls images, in versions 1, 2 and 3 of the configuration.
@@ -92,7 +92,7 @@ fn without_path(text: &str) -> Option<String> {
     let is_marked = |path: &Item| path.as_value().is_some_and(|path| path.to_string().contains(MARK));
     let table = tables.filter(|table| table.get("config_path").is_some_and(is_marked)).last()?;
     table.remove("config_path");
-    // An empty table is no longer printed, unless a comment would go with it.
+    // An empty table is omitted, unless that would drop a comment.
     let comment = table.decor().prefix().and_then(|prefix| prefix.as_str()).unwrap_or_default();
     table.set_implicit(!comment.contains('#'));
     Some(file.to_string())

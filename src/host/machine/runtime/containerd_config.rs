@@ -19,13 +19,14 @@ pub(crate) fn dump() -> Result<String> {
     exec::run("containerd", &["config", "dump"])
 }
 
-/// Replaces the file if containerd can load `text` and its dump then `has_effect`. Returns whether it was replaced.
+/// Replaces the file if containerd can load `text` and `has_effect` accepts the resulting dump. Returns
+/// whether it was replaced.
 pub(crate) fn replace(text: &str, has_effect: impl FnOnce(&str) -> bool) -> Result<bool> {
     let file = fs::canonicalize(FILE).unwrap_or_else(|_| FILE.into());
     let new = file.with_added_extension("new");
     let folder = file.parent().unwrap_or(&file);
-    fs::create_dir_all(folder).map_err(Error::file("make", folder))?;
-    // The copy has the file's mode, which may protect registry credentials.
+    fs::create_dir_all(folder).map_err(Error::file("create", folder))?;
+    // Copying first preserves the file's mode, which may protect registry credentials.
     let _ = fs::copy(&file, &new);
     fs::write(&new, text).map_err(Error::file("write", &new))?;
     let words = ["--config".as_ref(), new.as_os_str(), "config".as_ref(), "dump".as_ref()];

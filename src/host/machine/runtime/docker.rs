@@ -133,7 +133,7 @@ pub(super) fn check(socket: &Path) -> Findings {
 pub(super) fn start() -> Result<()> {
     let command = command_line();
     for name in missing_plugins(&command) {
-        fs::create_dir_all(CNI_DEFAULT).map_err(Error::file("make", CNI_DEFAULT))?;
+        fs::create_dir_all(CNI_DEFAULT).map_err(Error::file("create", CNI_DEFAULT))?;
         let link = Path::new(CNI_DEFAULT).join(name);
         symlink(Path::new(CNI_DEBIAN).join(name), &link).map_err(Error::file("link", &link))?;
     }

@@ -1,7 +1,8 @@
 //! Removes secrets from what goes into a bundle.
 //!
-//! Three layers: fields that may hold anything are removed from objects and configuration; the passwords found there
-//! are removed wherever else they occur; and text is searched for the shapes of keys, tokens and passwords.
+//! There are three layers: free-form fields are removed from objects and configuration; the passwords found
+//! there are removed wherever else they occur; and text is searched for patterns of keys, tokens and
+//! passwords.
 
 use std::collections::BTreeSet;
 
@@ -9,18 +10,18 @@ use regex::Regex;
 use serde_json::Value;
 
 const REMOVED: &str = "[removed]";
-/// Fields of pods and other objects whose content is the user's own.
+/// Fields of pods and other objects with arbitrary user content.
 const FREE_FORM: [&str; 5] = ["annotations", "args", "command", "options", "volumeAttributes"];
-/// Lists of names and values, of which the names stay.
+/// Lists of name-value pairs. The names are kept and the values removed.
 const NAMED_VALUES: [&str; 2] = ["env", "httpHeaders"];
-/// How the name of a field, flag or variable with a secret value ends.
+/// The suffix pattern of fields, flags and variables with secret values.
 const SECRET_NAME: &str = r"(?:pass(?:word|wd|phrase)?|secret|token|credentials?|auth|authorization|(?:access|api|certificate|client|private|secret)[-_]?key(?:[-_]?(?:data|id))?)";
 /// A shorter password is removed from its field only: elsewhere it would match ordinary words.
 const MIN_KNOWN: usize = 5;
 
 pub(super) struct Redactor {
     secret_name: Regex,
-    /// The first group of a match stays, and the rest is removed.
+    /// Patterns of secrets. The first group of a match is kept, and the rest is removed.
     shapes: Vec<Regex>,
     known: BTreeSet<String>,
 }

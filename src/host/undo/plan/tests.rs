@@ -1,8 +1,8 @@
-//! Plans for the objects of then and of now, written as YAML.
+//! Tests of plans, with past and live objects written as YAML.
 
 use super::*;
 
-/// `KIND NAME FIELDS…` a line, where the fields are YAML and `metadata` is merged.
+/// Parses one `KIND NAME FIELDS…` per line. The fields are YAML, and `metadata` is merged.
 fn objects(lines: &[&str]) -> Objects {
     let object = |line: &&str| {
         let mut words = line.splitn(3, ' ');
@@ -147,7 +147,8 @@ fn a_service_yields_only_what_is_taken() {
         .pop_first()
         .unwrap()
         .1;
-    let spec = |refusal: &str| kinds::yielding(&service, refusal).map(|service| service["spec"].clone());
+    let spec =
+        |refusal: &str| kinds::without_allocated(&service, refusal).map(|service| service["spec"].clone());
     assert_eq!(spec("provided IP is already allocated"), Some(json!({"ports": [{"nodePort": 30000}]})));
     assert_eq!(
         spec("provided port is already allocated"),
