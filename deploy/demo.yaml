@@ -1,5 +1,5 @@
-# The demo: a web server of three, reachable by service address, by name (web.default.svc.cluster.local) and by
-# port 30080 of every host.
+# The demo: a web server with three replicas, reachable at its cluster IP, at web.default.svc.cluster.local,
+# and on port 30080 of every host.
 apiVersion: apps/v1
 kind: Deployment
 metadata:
@@ -33,7 +33,7 @@ spec:
           httpGet: {path: /, port: http}
           periodSeconds: 1
         lifecycle:
-          # Until the last proxy has heard that this pod is going, it goes on answering.
+          # Keeps the pod serving until every kube-proxy has removed it from the endpoints.
           preStop:
             exec:
               command: [sleep, "3"]

@@ -1,6 +1,6 @@
-# How a new worker becomes a node: with the bootstrap token it may ask for its first certificate, and nothing else;
-# as a node it may renew that one. The token itself is `trireme admin token`.
-# The approvals stand before the permission to ask, so that no request arrives before it can be approved.
+# RBAC for node bootstrap: a bootstrap token may request a kubelet's first certificate, and a node may renew
+# its own. `trireme admin token` prints the token's Secret. The auto-approval bindings come before the
+# permission to request, so that every request can be approved when it arrives.
 apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRoleBinding
 metadata:
@@ -40,7 +40,8 @@ subjects:
   kind: Group
   name: system:bootstrappers:kubeadm:default-node-token
 ---
-# A host that is to join finds the cluster by what everybody may read, and believes it by the hash that was typed.
+# A joining host discovers the cluster through the public cluster-info, and verifies it with the CA hash from
+# the join command.
 apiVersion: rbac.authorization.k8s.io/v1
 kind: Role
 metadata:
@@ -66,7 +67,8 @@ subjects:
   kind: User
   name: system:anonymous
 ---
-# A joining host checks whether its name or address is taken. The certificate that a token gets may list nodes anyway.
+# A joining host checks whether its name or address is taken. The certificate obtained with a token may list
+# nodes anyway.
 apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRole
 metadata:
@@ -111,7 +113,7 @@ subjects:
   kind: Group
   name: system:bootstrappers:kubeadm:default-node-token
 ---
-# A node's kube-proxy reaches the API as the node, whose certificate renews itself.
+# A node's kube-proxy authenticates as the node, whose certificate is renewed automatically.
 apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRoleBinding
 metadata:
@@ -125,7 +127,7 @@ subjects:
   kind: Group
   name: system:nodes
 ---
-# It enforces NetworkPolicies, too, for which it follows all pods.
+# kube-proxy also enforces NetworkPolicies, for which it watches all pods.
 apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRoleBinding
 metadata:
@@ -139,7 +141,7 @@ subjects:
   kind: Group
   name: system:nodes
 ---
-# A host that is to be a master gets the cluster's authorities, which are sealed.
+# A joining master downloads the cluster's CAs, which are encrypted.
 apiVersion: rbac.authorization.k8s.io/v1
 kind: Role
 metadata:

@@ -1,4 +1,4 @@
-# Cluster DNS: two replicas of our own server behind the address that every pod's resolv.conf names.
+# Cluster DNS: two replicas of Trireme's DNS server, behind the address in every pod's resolv.conf.
 apiVersion: v1
 kind: ServiceAccount
 metadata:
@@ -80,7 +80,7 @@ spec:
     spec:
       serviceAccountName: kube-dns
       priorityClassName: system-cluster-critical
-      # It is the cluster's DNS, so it must not ask itself.
+      # These pods are the cluster's DNS, so they must use the node's resolvers.
       dnsPolicy: Default
       affinity:
         podAntiAffinity:
@@ -97,9 +97,9 @@ spec:
         imagePullPolicy: Never
         args: ["--domain=cluster.local"]
         env:
-        # Where names of the world are asked for. Without this ConfigMap they are refused, which is right for a cluster
-        # that has no way out. Elsewhere: kubectl -n kube-system create configmap kube-dns
-        # --from-literal=forward=/etc/resolv.conf (the node's resolvers), then restart the Deployment.
+        # The upstream for external names. Without this ConfigMap such queries are refused, which suits an
+        # air-gapped cluster. To use the node's resolvers, run this and restart the Deployment:
+        # kubectl -n kube-system create configmap kube-dns --from-literal=forward=/etc/resolv.conf
         - name: DNS_FORWARD
           valueFrom:
             configMapKeyRef: {name: kube-dns, key: forward, optional: true}

@@ -1,4 +1,5 @@
-# The default StorageClass: folders on the nodes' own disks. Pods that use one stay on its node.
+# The default StorageClass: directories on the nodes' local disks. A pod with such a volume is bound to that
+# node.
 apiVersion: storage.k8s.io/v1
 kind: StorageClass
 metadata:
