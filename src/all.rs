@@ -1,9 +1,11 @@
-//! Several components in one process: a whole master, a whole worker, or just one of them.
+//! Runs one or more components in one process, such as a whole master or a whole worker.
 //!
-//! Keeps true: every component has threads of its own, so that none waits for another's work; when one ends, all end;
-//! they are stopped from the last to the first, each when those after it have ended, so that an API server has its store
-//! and controllers their API server until they have finished. Only a store and an API server know that they share a
-//! process, and speak without a wire: all others reach the cluster through its endpoint, wherever they run.
+//! Invariants:
+//! - Each component has its own threads, so it never waits for another component's work.
+//! - When one component exits, all are stopped.
+//! - Components stop one at a time in reverse order, so the store outlives the API server, and the API server
+//!   outlives the controllers.
+//! - Only the store and the API server call each other in-process. All other components use the API endpoint.
 
 use std::thread::JoinHandle;
 
@@ -14,25 +16,25 @@ use tokio_util::sync::CancellationToken;
 
 use crate::{Component, Failure, chain};
 
-/// Of a component's first thread: as much as a process has for its own.
+/// Stack size of a component's first thread, the same as that of a process's main thread.
 const STACK: usize = 8 << 20;
 
 struct Running {
     stop: CancellationToken,
-    /// Gives whether all went well.
+    /// Returns whether the component exited without an error.
     thread: JoinHandle<bool>,
 }
 
-/// Runs components until one has ended or a signal tells the process to stop. Returns whether all went well; what did
-/// not is in the log.
+/// Runs the components until one exits or the process receives SIGTERM or SIGINT. Returns whether all exited
+/// without an error; errors have already been logged.
 pub(crate) fn run(components: Vec<Component>) -> Result<bool, Failure> {
     let mut stores = components.iter().filter_map(Component::place);
     let store = stores.next().unwrap_or_default();
     if stores.next().is_some() {
-        return Err("a process has one store: run the others in processes of their own".into());
+        return Err("a process can run only one store: run the others in separate processes".into());
     }
     let over = CancellationToken::new();
-    // From here on a signal is not the process's end.
+    // From here on, signals are handled and no longer kill the process.
     let runtime = Builder::new_current_thread().enable_all().build()?;
     let signals = runtime.block_on(async {
         Ok::<_, Failure>((signal(SignalKind::terminate())?, signal(SignalKind::interrupt())?))
@@ -47,26 +49,27 @@ pub(crate) fn run(components: Vec<Component>) -> Result<bool, Failure> {
             () = over.cancelled() => {}
         }
     });
-    let mut well = true;
+    let mut success = true;
     for Running { stop, thread } in running.into_iter().rev() {
         stop.cancel();
-        // Who panics has said so.
-        well &= thread.join().unwrap_or(false);
+        // The panic hook has already logged a panic.
+        success &= thread.join().unwrap_or(false);
     }
-    Ok(well)
+    Ok(success)
 }
 
 fn start(component: Component, store: InProcess, over: CancellationToken) -> std::io::Result<Running> {
     let stop = CancellationToken::new();
-    let (told, typed) = (stop.clone(), component.is_typed());
+    let (cancel_token, is_command) = (stop.clone(), component.is_interactive());
     let work = move || {
         let _over = over.drop_guard();
         let mut threads = Builder::new_multi_thread();
         let runtime = threads.worker_threads(component.threads()).thread_name("trireme").enable_all().build();
-        let done =
-            runtime.map_err(Failure::from).and_then(|runtime| runtime.block_on(component.run(store, told)));
+        let done = runtime
+            .map_err(Failure::from)
+            .and_then(|runtime| runtime.block_on(component.run(store, cancel_token)));
         done.inspect_err(|failure| match chain(failure.as_ref()) {
-            text if typed => eprintln!("error: {text}"),
+            text if is_command => eprintln!("error: {text}"),
             text => tracing::error!("{text}"),
         })
         .is_ok()

@@ -1,4 +1,4 @@
-//! Names the commit in the binary's version, so that the hosts of a half-done upgrade can be told apart.
+//! Adds the commit to the binary's version, so that the hosts of a partly upgraded cluster can be told apart.
 
 use std::process::Command;
 

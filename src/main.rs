@@ -1,7 +1,8 @@
-//! One binary, many names: runs the component that the subcommand, or the name it was called by, says; or several.
+//! The `trireme` binary. The subcommand, or the name by which the binary is called, selects the component to
+//! run.
 //!
-//! Owns what a process has once: logging, the cryptography provider, the exit code. How components run is left to
-//! `all.rs`, everything else belongs to them.
+//! This file sets up the process: logging, the cryptography provider and the exit code. `all.rs` runs the
+//! components.
 
 mod all;
 
@@ -14,22 +15,22 @@ use raft::InProcess;
 use tokio_util::sync::CancellationToken;
 use tracing_subscriber::EnvFilter;
 
-/// Rust's and RocksDB's: a put costs the store's members 5 to 10 % less processor time than with glibc's, a member's memory
-/// is 7 % more (`tests/bench`).
+/// The allocator for Rust and RocksDB. Compared with glibc's, a put takes 5 to 10 % less CPU time on the
+/// store's members, and a member uses 7 % more memory (`tests/bench`).
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
-/// How much is logged unless a flag says it.
+/// The log level without `-v`.
 const VERBOSITY: u8 = 2;
 
-/// Kubernetes in Rust, around its own replicated store.
+/// Kubernetes in Rust, with its own replicated store.
 #[derive(Parser)]
 #[command(name = "Kubernetes", bin_name = "trireme", version = serve::version::git_version(), disable_version_flag = true, args_override_self = true)]
 struct Arguments {
     #[command(subcommand)]
     what: What,
-    /// Number for the log level verbosity: 0 warnings, 1 and 2 (without the flag) what happens, 4 why, 6 and above
-    /// everything.
+    /// Log level verbosity: 0 for warnings, 1 to 3 for info, 4 and 5 for debug, 6 and above for trace
+    /// [default: 2].
     #[arg(short, long, global = true)]
     v: Option<u8>,
     /// Print the version.
@@ -41,10 +42,10 @@ struct Arguments {
 enum What {
     #[command(flatten)]
     One(Box<Component>),
-    /// Several components in one process: `trireme all store FLAGS… -- kube-apiserver FLAGS… -- …`.
+    /// Run several components in one process: `trireme all store FLAGS… -- kube-apiserver FLAGS… -- …`.
     ///
-    /// List first what others need. An API server reaches the store's member of its process without a wire, where
-    /// --etcd-servers names one of that member's client URLs.
+    /// List each component after the ones it depends on. If --etcd-servers includes a client URL of the store
+    /// member in the same process, the API server calls that member directly instead of over the network.
     All {
         /// Only check the components' flags.
         #[arg(long, hide = true)]
@@ -55,59 +56,68 @@ enum What {
     },
 }
 
-/// The components by their upstream names.
+/// The subcommands, in the order of `--help`: the operator's commands, then the components by their upstream
+/// names.
 #[derive(Subcommand)]
 enum Component {
-    /// The replicated store (the etcd role).
+    /// The operator's commands.
+    #[command(flatten)]
+    Host(host::Command),
+    /// Run a member of the replicated store, which replaces etcd.
     #[command(alias = "etcd")]
     Store(Box<raft::Cli>),
-    /// The API server.
+    /// Run the API server.
     KubeApiserver(Box<apiserver::Flags>),
-    /// The scheduler.
+    /// Run the scheduler.
     KubeScheduler(scheduler::Flags),
-    /// The controllers.
+    /// Run the controller manager.
     KubeControllerManager(Box<controllers::Flags>),
-    /// The node agent.
+    /// Run the kubelet, the node agent.
     Kubelet(kubelet::Flags),
-    /// The service proxy.
+    /// Run kube-proxy, which implements Services and NetworkPolicies.
     KubeProxy(proxy::Flags),
-    /// Cluster DNS.
+    /// Run the cluster DNS server.
     Dns(dns::Flags),
-    /// What an operator does to a cluster.
+    /// Low-level tools: generate certificates, kubeconfigs and bootstrap tokens, or set up envtest.
     Admin(admin::Flags),
-    /// What a master does for itself while it runs: its balancer, its certificates. `trireme run` starts it.
+    /// Run the host's background tasks, such as load balancer updates and certificate renewal. `trireme run`
+    /// starts this command.
     #[command(hide = true)]
     Agent {
         /// Run in the unit of a master's kubelet.
         #[arg(long)]
         kubelet: bool,
     },
-    /// Print the completion script of a shell: `trireme completion bash >/etc/bash_completion.d/trireme`.
+    /// Kill the StatefulSet pods of a node that has not renewed its Lease. A kubelet with --self-fence-after starts
+    /// this command.
+    #[command(hide = true)]
+    FenceWatchdog {
+        /// The kubelet's fencing directory.
+        directory: PathBuf,
+    },
+    /// Print a shell completion script: `trireme completion bash >/etc/bash_completion.d/trireme`.
     Completion {
-        /// The shell.
+        /// Shell to generate the script for.
         shell: clap_complete::Shell,
     },
-    /// Write the manual's pages.
+    /// Generate the man pages.
     #[command(hide = true)]
     Manual {
-        /// The folder for them.
+        /// Output directory.
         folder: PathBuf,
     },
-    /// What is typed on a host.
-    #[command(flatten)]
-    Host(host::Command),
 }
 
 type Failure = Box<dyn std::error::Error + Send + Sync>;
 type Work = Pin<Box<dyn Future<Output = Result<(), Failure>>>>;
 
-/// A component's work, whatever its errors are called.
+/// Boxes a component's future and its error type.
 fn boxed<E: Into<Failure>>(work: impl Future<Output = Result<(), E>> + 'static) -> Work {
     Box::pin(async { work.await.map_err(Into::into) })
 }
 
 impl Component {
-    /// Where a store's member is found by the API server of its process.
+    /// For a store: the handle through which an API server in the same process calls it.
     fn place(&self) -> Option<InProcess> {
         match self {
             Self::Store(cli) => Some(InProcess::new(&cli.flags)),
@@ -115,7 +125,7 @@ impl Component {
         }
     }
 
-    /// Runs it until `stop`. `store` is the place of the store's member in this process.
+    /// Runs the component until `stop` is cancelled. `store` is the handle of this process's store member.
     fn run(self, store: InProcess, stop: CancellationToken) -> Work {
         match self {
             Self::Store(flags) => boxed(raft::store(*flags, store, stop)),
@@ -127,6 +137,7 @@ impl Component {
             Self::Dns(flags) => boxed(dns::run(flags, stop)),
             Self::Admin(flags) => boxed(admin::run(flags, stop)),
             Self::Agent { kubelet } => boxed(host::agent(kubelet, stop)),
+            Self::FenceWatchdog { directory } => boxed(kubelet::fence_watchdog(directory, stop)),
             Self::Completion { shell } => boxed(async move {
                 clap_complete::generate(shell, &mut Arguments::command(), "trireme", &mut std::io::stdout());
                 Ok::<_, Failure>(())
@@ -141,7 +152,7 @@ impl Component {
         }
     }
 
-    /// Mistakes in the flags that the parser accepts and the component would ignore.
+    /// Rejects flag values that the parser accepts but the component would ignore.
     fn check(&self) -> Result<(), String> {
         match self {
             Self::KubeControllerManager(flags) => controllers::check_names(&flags.controllers),
@@ -149,18 +160,19 @@ impl Component {
         }
     }
 
-    /// Whether somebody has typed it and waits for its end: then an error is an answer, not a line of a log.
-    fn is_typed(&self) -> bool {
+    /// Whether this is an interactive command, whose errors are printed as plain text instead of log lines.
+    fn is_interactive(&self) -> bool {
         matches!(self, Self::Admin(_) | Self::Completion { .. } | Self::Host(_) | Self::Manual { .. })
     }
 
-    /// Threads that run the component's tasks. The few that carry load get more; memory follows threads.
+    /// The number of Tokio worker threads. Each thread costs memory, so only the busy components get several.
     fn threads(&self) -> usize {
         let half = std::thread::available_parallelism().map_or(2, usize::from) / 2;
         match self {
-            // The group, its log and its state have threads of their own, which want the other half of the processors.
+            // Raft, the log and the state machine have their own threads, which need the other half of the
+            // CPUs.
             Self::Store(_) => half.clamp(1, 4),
-            // The store wants the other half. Threads that share a processor spend their time waking each other.
+            // The store needs the other half. Threads that share a CPU waste time waking each other.
             Self::KubeApiserver(_) => half.clamp(1, 8),
             _ => 1,
         }
@@ -185,8 +197,8 @@ fn main() -> ExitCode {
     }
 }
 
-/// The components of a command line, and the log level's verbosity. Called as `kubelet --x` or as `trireme kubelet --x`, the
-/// same is meant.
+/// Parses a command line into components and the log verbosity. `kubelet --x` means the same as `trireme
+/// kubelet --x`.
 fn parse(mut arguments: Vec<String>) -> (Vec<Component>, Option<u8>) {
     let called =
         arguments.first().and_then(|a| Path::new(a).file_name()).map(|n| n.to_string_lossy().into_owned());
@@ -217,23 +229,23 @@ fn parse(mut arguments: Vec<String>) -> (Vec<Component>, Option<u8>) {
     }
 }
 
-/// To the standard error; `RUST_LOG` overrides the level that `-v` gives.
+/// Sets up logging to standard error. `RUST_LOG` overrides the level from `-v`.
 fn log(verbosity: u8) {
     let level = match verbosity {
         0 => "warn",
-        // Who asks for a connection says why there is none.
+        // The kube client's connection errors are muted, because its callers log them.
         1..=3 => "info,tower=warn,hyper=warn,h2=warn,openraft=warn,kube_client::client::builder=off",
         4..=5 => "debug,hyper=info,h2=info,openraft=info",
         _ => "trace",
     };
-    // The client library writes answers that it cannot decode into the log, and answers hold secrets.
+    // The kube client logs responses that it cannot decode, and responses can contain secrets.
     let quiet = "kube_client::client=error".parse().expect("a directive");
     let filter =
         EnvFilter::try_from_default_env().unwrap_or_else(|_| EnvFilter::new(level)).add_directive(quiet);
     tracing_subscriber::fmt().with_env_filter(filter).with_writer(std::io::stderr).with_ansi(false).init();
 }
 
-/// An error and everything that caused it, on one line.
+/// Formats an error and all its causes on one line.
 fn chain(failure: &dyn std::error::Error) -> String {
     let causes = std::iter::successors(failure.source(), |e| e.source());
     causes.fold(failure.to_string(), |text, cause| format!("{text}: {cause}"))

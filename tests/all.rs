@@ -167,7 +167,7 @@ fn when_one_component_cannot_run_all_end() {
 fn a_process_has_one_store() {
     let (one, other) = (Master::new(), Master::new());
     let text = failure(&[one.store(), other.store()]);
-    assert!(text.contains("a process has one store"), "{text}");
+    assert!(text.contains("a process can run only one store"), "{text}");
 }
 
 #[test]
