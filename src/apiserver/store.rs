@@ -1,9 +1,10 @@
-//! The seam to the store: keys, revisions and bytes, as etcd v3 has them.
+//! The interface to the store: keys, revisions and bytes, as in etcd v3. Objects are handled by `registry`.
 //!
-//! What every implementation keeps true: a transaction is atomic and its compares are evaluated against the
-//! latest state; a range without a revision is linearizable; a watch delivers every change after its start
-//! revision once, in revision order, or ends with an error; a write whose outcome is unknown is reported as
-//! [`KvError::Unknown`] and never sent again behind the caller's back. It leaves objects to `registry`.
+//! Invariants:
+//! - A transaction is atomic, and its compares are evaluated against the latest state.
+//! - A range without a revision is linearizable.
+//! - A watch delivers every change after its start revision once, in revision order, or ends with an error.
+//! - A write with an unknown outcome is reported as [`KvError::Unknown`] and never retried automatically.
 
 mod batch;
 mod etcd;
@@ -28,29 +29,29 @@ pub use members::{EtcdConfig, SetupError};
 pub struct KeyValue {
     /// The full key.
     pub key: String,
-    /// The bytes, which keep nothing else in memory; empty when the range asked for keys only.
+    /// The value, which does not pin a larger buffer in memory. Empty for a keys-only range.
     pub value: Bytes,
-    /// Revision at which the key was made.
+    /// Revision at which the key was created.
     pub create_revision: u64,
     /// Revision of the last change.
     pub mod_revision: u64,
-    /// Number of changes since it was made, from 1.
+    /// Number of changes since the key was created, starting at 1.
     pub version: u64,
-    /// The store lease it hangs on, 0 for none.
+    /// ID of the lease that the key is attached to, 0 for none.
     pub lease: i64,
-    /// The form in which the value is stored.
+    /// The encryption state of the stored value.
     pub form: Form,
 }
 
 /// The form of a stored value under encryption at rest.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub enum Form {
-    /// Encrypted as a new value would be.
+    /// Encrypted with the provider and key that new writes use.
     #[default]
     Current,
-    /// Encrypted with another provider or key than a new value.
+    /// Encrypted with another provider or key than new writes use.
     Outdated,
-    /// Not readable by any provider, for this reason: the value is the stored one, still encrypted.
+    /// No provider can decrypt the value, which is returned as stored. Holds the reason.
     Unreadable(std::sync::Arc<str>),
 }
 
@@ -73,7 +74,7 @@ pub enum Compare {
     },
 }
 
-/// A step of a transaction.
+/// An operation in a transaction.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Op {
     /// Writes a key.
@@ -82,7 +83,7 @@ pub enum Op {
         key: String,
         /// The bytes.
         value: Bytes,
-        /// The store lease to hang it on, 0 for none.
+        /// ID of the lease to attach the key to, 0 for none.
         lease: i64,
     },
     /// Deletes a key; deleting an absent key changes nothing.
@@ -97,43 +98,43 @@ pub enum Op {
     },
 }
 
-/// A transaction: if all compares hold, `then`, otherwise `otherwise`.
+/// A transaction: runs `then` if all compares succeed, and `otherwise` if not.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Txn {
     /// The conditions.
     pub compare: Vec<Compare>,
-    /// Done when all hold.
+    /// Operations to run if all compares succeed.
     pub then: Vec<Op>,
-    /// Done when one does not.
+    /// Operations to run if a compare fails.
     pub otherwise: Vec<Op>,
 }
 
 /// Compares and operations that join an object's own transaction (allocations, epochs).
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Extra {
-    /// Must hold as well, or the whole write is tried again from the start.
+    /// Additional compares. If one fails, the whole write is retried from the start.
     pub compare: Vec<Compare>,
-    /// Done together with the object's write.
+    /// Operations that commit together with the object's write.
     pub then: Vec<Op>,
 }
 
-/// The answer to one [`Op`].
+/// The result of one [`Op`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum OpResult {
     /// A key was written.
     Put,
-    /// So many keys were deleted (0 or 1).
+    /// The number of deleted keys (0 or 1).
     Delete(u64),
-    /// What was read.
+    /// The key that was read, if it exists.
     Get(Option<KeyValue>),
 }
 
-/// The answer to a [`Txn`].
+/// The response to a [`Txn`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Done {
-    /// Whether all compares held.
+    /// Whether all compares succeeded.
     pub succeeded: bool,
-    /// The store's revision after it.
+    /// The store's revision after the transaction.
     pub revision: u64,
     /// One result per operation of the branch that ran.
     pub results: Vec<OpResult>,
@@ -146,13 +147,13 @@ pub struct Range {
     pub key: String,
     /// One past the last key; `None` reads the single key.
     pub end: Option<String>,
-    /// At most so many, 0 for all.
+    /// Maximum number of keys to return, 0 for no limit.
     pub limit: u64,
-    /// Read the state of this revision, 0 for the latest (linearizable).
+    /// Revision to read at, 0 for the latest (linearizable).
     pub revision: u64,
-    /// Only count.
+    /// Return only the number of keys.
     pub count_only: bool,
-    /// Leave the values out.
+    /// Return the keys without their values.
     pub keys_only: bool,
 }
 
@@ -163,16 +164,16 @@ impl Range {
     }
 }
 
-/// The answer to a [`Range`].
+/// The response to a [`Range`].
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Page {
     /// The keys in order.
     pub kvs: Vec<KeyValue>,
-    /// Whether the limit cut it off.
+    /// Whether the range has more keys than the limit allowed.
     pub more: bool,
     /// How many keys the whole range has.
     pub count: u64,
-    /// The store's revision when it was read.
+    /// The store's revision at the time of the read.
     pub revision: u64,
 }
 
@@ -187,7 +188,7 @@ pub struct Event {
     pub revision: u64,
 }
 
-/// What a watch says.
+/// A message on a watch.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Watched {
     /// Changes, in revision order; all changes of one revision are in one batch.
@@ -196,60 +197,60 @@ pub enum Watched {
     Progress(u64),
 }
 
-/// A watch: ends after its first error.
+/// A watch stream. It ends after its first error.
 pub type WatchStream = BoxStream<'static, Result<Watched, KvError>>;
 
-/// Why the store did not do what was asked.
+/// Why a request to the store failed.
 #[derive(Clone, Debug, thiserror::Error)]
 pub enum KvError {
-    /// Nothing was done; trying again later is safe.
+    /// The request had no effect, so a retry is safe.
     #[error("the store is not available: {0}")]
     Unavailable(String),
     /// A write was sent and its outcome is not known.
-    #[error("the store did not say whether the write happened: {0}")]
+    #[error("the outcome of the write to the store is unknown: {0}")]
     Unknown(String),
-    /// The revision asked for is compacted; this is the oldest one left (0 when not said).
-    #[error("the revision asked for has been compacted")]
+    /// The requested revision has been compacted. Holds the oldest available revision, or 0 if unknown.
+    #[error("the requested revision has been compacted")]
     Compacted(u64),
-    /// The revision asked for lies in the future.
-    #[error("the revision asked for is not there yet")]
+    /// The requested revision is newer than the store's.
+    #[error("the requested revision is a future revision")]
     Future,
     /// A value cannot be encrypted.
     #[error("{0}")]
     Encryption(String),
-    /// The store refused: a request it cannot take (too large, lease not found …).
+    /// The store rejected the request, for example because it is too large or its lease does not exist.
     #[error("the store refused the request: {0}")]
     Refused(String),
 }
 
-/// Shorthand.
+/// The result of a request to the store.
 pub type KvResult<T> = Result<T, KvError>;
 
-/// A store.
+/// A key-value store with etcd v3 semantics.
 #[async_trait::async_trait]
 pub trait Kv: Send + Sync + 'static {
-    /// Reads.
+    /// Reads a key or a range of keys.
     async fn range(&self, range: Range) -> KvResult<Page>;
-    /// A revision that is at least that of every write acknowledged before the call. Where that takes a read, it is one of
-    /// this key.
+    /// Returns a revision that includes every write acknowledged before the call. An implementation that
+    /// needs a read for this reads `key`.
     async fn revision(&self, key: &str) -> KvResult<u64> {
         self.range(Range::count(key)).await.map(|page| page.revision)
     }
-    /// Writes atomically.
+    /// Runs a transaction atomically.
     async fn txn(&self, txn: Txn) -> KvResult<Done>;
-    /// Watches all keys with a prefix, from a revision on (inclusive; 0: from now).
+    /// Watches all keys with a prefix, starting at revision `from` (inclusive; 0 means now).
     async fn watch(&self, prefix: &str, from: u64) -> KvResult<WatchStream>;
-    /// Asks running watches for a [`Watched::Progress`] soon. Best effort.
+    /// Requests a [`Watched::Progress`] notification on all open watches. Best effort.
     async fn request_progress(&self);
-    /// Makes a store lease that lives `ttl` seconds without a keep-alive.
+    /// Grants a lease that expires after `ttl` seconds without a keep-alive.
     async fn lease_grant(&self, ttl: i64) -> KvResult<i64>;
-    /// Renews a lease; returns the seconds it lives on, `Refused` when it is gone.
+    /// Renews a lease and returns its TTL in seconds, or `Refused` if the lease no longer exists.
     async fn lease_keep_alive(&self, id: i64) -> KvResult<i64>;
-    /// Ends a lease and deletes its keys.
+    /// Revokes a lease and deletes its keys.
     async fn lease_revoke(&self, id: i64) -> KvResult<()>;
-    /// Forgets history before a revision.
+    /// Discards the history before a revision.
     async fn compact(&self, revision: u64) -> KvResult<()>;
-    /// Whether the value of this key may be stored in another [`Form`] than a new one.
+    /// Whether the stored value of this key may have another [`Form`] than a new write would.
     fn may_be_outdated(&self, _key: &str) -> bool {
         false
     }

@@ -1,21 +1,22 @@
 //! The watch cache: one store watch feeds every list, get and watch of this server.
 //!
 //! Guarantees, checked by the model test in `tests.rs`:
-//! 1. A resource's state here is the store's state at some revision; it never goes back, also not over a lost
-//!    connection or a compaction.
-//! 2. A list says which revision it shows, and a watch from that revision delivers every later change of the
-//!    resource exactly once, in revision order. After a compaction overtook this server the changes in between
-//!    are merged into one per object, and watches that begin before it are refused as too old.
-//! 3. A bookmark's revision is never ahead of what its watcher has been given.
-//! 4. [`WatchCache::fresh`] returns only when every write acknowledged before the call is visible here.
-//! 5. A watcher that does not read costs nothing but itself: it falls out of the history and is ended.
-//! 6. Changes leave the history when they are five minutes old. A watch may begin at a resource's last change, or at any
-//!    later revision, however long ago that was.
-//! 7. No watch begins before the first list, or goes on across it. When the store is restored to an earlier state, the
-//!    cache takes that state over and ends the watches of every resource that went back.
+//! 1. The cached state of a resource is the store's state at some revision. It never moves backwards, even
+//!    after a lost connection or a compaction.
+//! 2. A list reports its revision, and a watch from that revision delivers every later change of the resource
+//!    exactly once, in revision order. If a compaction overtakes this server, the missed changes are merged
+//!    into one per object, and watches that start before the compaction are rejected as too old.
+//! 3. A bookmark's revision is never ahead of the events that its watcher has received.
+//! 4. [`WatchCache::fresh`] returns only when every write acknowledged before the call is visible in the
+//!    cache.
+//! 5. A stalled watcher affects no other: its position drops out of the history, and its watch is ended.
+//! 6. Changes leave the history after five minutes. A watch may start at a resource's last change or any
+//!    later revision, however old that change is.
+//! 7. No watch starts before the first list or continues across it. When the store is restored to an earlier
+//!    state, the cache loads that state and ends the watches of every resource that was rolled back.
 //!
-//! An object's JSON is kept as the store has it, one copy for the cache and whoever waits to be told of it; what it has in
-//! common with other objects is kept once for all of them. Who may see what, and how it is presented, is left to the verbs.
+//! An object's JSON is kept as stored, in one copy for the cache and all watchers. Parts that several objects
+//! have in common are kept once. The verbs handle authorization and presentation.
 
 mod derived;
 mod document;
@@ -47,35 +48,35 @@ use std::{
 use parking_lot::RwLock;
 use tokio::sync::watch;
 
-/// How long a read waits for the cache before it goes to the store itself.
+/// How long a read waits for the cache to catch up before it falls back to the store.
 const CATCH_UP: Duration = Duration::from_secs(3);
-/// After so long a waiting read asks the store's watch to say where it is.
+/// How long a read waits before it requests a progress notification from the store.
 const NUDGE: Duration = Duration::from_millis(50);
 
-/// The cache.
+/// The cached objects and recent changes of all resources, in one shard per resource.
 pub(crate) struct WatchCache {
     kv: Arc<dyn Kv>,
     /// The store prefix with a slash at its end.
     root: String,
     shards: RwLock<Topology>,
-    /// Everything up to this revision is in the shards; 0 until the first list is in.
+    /// All changes up to this revision are in the shards. 0 until the first list is loaded.
     applied: watch::Sender<u64>,
     fresh: fresh::Fresh,
-    /// When the store last answered anything.
+    /// When the store last responded.
     seen: RwLock<Instant>,
 }
 
 #[derive(Default)]
 struct Topology {
     shards: foldhash::HashMap<String, Arc<Shard>>,
-    /// Keys that belong to no known resource; a CRD that appears later claims its own from here.
+    /// Keys that belong to no known resource. A CRD that appears later takes its keys from here.
     raw: BTreeMap<String, KeyValue>,
     /// Revision of the last change of `raw`, which may be ahead of `applied` for a moment.
     raw_revision: u64,
 }
 
 impl Topology {
-    /// Lets go of custom resources that are not among these.
+    /// Removes the shards of custom resources that are not in `stored`.
     fn forget_others(&mut self, stored: &[Arc<Resource>]) {
         let known = |prefix: &str| stored.iter().any(|r| r.prefix.trim_matches('/') == prefix);
         let gone = |(prefix, shard): (&String, &Arc<Shard>)| {
@@ -88,7 +89,7 @@ impl Topology {
         }
     }
 
-    /// The shard of a key below the root, and the key's part behind the resource prefix.
+    /// The shard for a key relative to the root, and the part of the key after the resource prefix.
     fn find<'k>(&self, key: &'k str) -> Option<(&Arc<Shard>, &'k str)> {
         let first = key.find('/')?;
         let second = key[first + 1..].find('/').map(|at| first + 1 + at);
@@ -111,8 +112,8 @@ impl WatchCache {
         Arc::new(cache)
     }
 
-    /// Takes over the resources of a catalog: new ones claim their keys, those that are gone (their definition was
-    /// deleted) leave them.
+    /// Updates the shards to match a catalog. New resources take their keys from `raw`; resources whose CRD
+    /// was deleted return their keys to `raw`.
     pub(crate) fn register(&self, catalog: &Catalog) {
         let mut guard = self.shards.write();
         let topology = &mut *guard;
@@ -143,7 +144,7 @@ impl WatchCache {
         }
     }
 
-    /// The values of keys that belong to no resource, below a prefix; each with the rest of its key.
+    /// The values of the keys with this prefix that belong to no resource, each with the rest of its key.
     pub(crate) fn others(&self, prefix: &str) -> Vec<(String, Bytes)> {
         let topology = self.shards.read();
         let below = topology.raw.range(prefix.to_string()..).take_while(|(key, _)| key.starts_with(prefix));
@@ -156,16 +157,16 @@ impl WatchCache {
         topology.shards.get(r.prefix.trim_matches('/')).cloned()
     }
 
-    /// One object as it is here now.
+    /// Returns one cached object.
     pub(crate) fn get(&self, r: &Resource, namespace: &str, name: &str) -> Option<Arc<Entry>> {
         let topology = self.shards.read();
         topology.shards.get(r.prefix.trim_matches('/'))?.get(&crate::store::keys::suffix(r, namespace, name))
     }
 
-    /// All objects of a namespace (empty: of all) as they are here now, in key order, and the revision this
-    /// shows.
+    /// Returns the cached objects of a namespace (empty: all namespaces) in key order, and the revision of
+    /// the list.
     pub(crate) fn list(&self, r: &Resource, namespace: &str) -> (Vec<Arc<Entry>>, u64) {
-        // Read before the shard: everything up to here is certainly in it.
+        // Read `applied` first: the shard then certainly contains everything up to that revision.
         let applied = *self.applied.borrow();
         let Some(shard) = self.shard(r) else { return (Vec::new(), applied) };
         let (entries, version) = shard.list(&crate::store::keys::namespace_prefix(r, namespace));
@@ -177,18 +178,18 @@ impl WatchCache {
         self.shard(r).map_or(0, |shard| shard.version())
     }
 
-    /// The revision up to which everything is here.
+    /// The revision up to which the cache is complete.
     pub(crate) fn applied(&self) -> u64 {
         *self.applied.borrow()
     }
 
-    /// Follows [`WatchCache::applied`].
+    /// Subscribes to changes of [`WatchCache::applied`].
     pub(crate) fn follow(&self) -> watch::Receiver<u64> {
         self.applied.subscribe()
     }
 
-    /// Waits until everything acknowledged before the call is here; the error says that the store could not be
-    /// asked, or that the cache did not catch up in time: read from the store instead.
+    /// Waits until the cache contains every write acknowledged before the call. Fails if the store is
+    /// unreachable or the cache does not catch up in time; the caller should then read from the store.
     pub(crate) async fn fresh(&self) -> Result<u64, KvError> {
         let revision = self.fresh.revision().await?;
         *self.seen.write() = Instant::now();
@@ -200,7 +201,7 @@ impl WatchCache {
         }
     }
 
-    /// Waits until a revision is here; `false` when that takes too long.
+    /// Waits until the cache reaches a revision. Returns `false` on timeout.
     pub(crate) async fn reach(&self, revision: u64) -> bool {
         if self.applied() >= revision {
             return true;
@@ -217,12 +218,12 @@ impl WatchCache {
         }
     }
 
-    /// Time since the store last answered.
+    /// Time since the store last responded.
     pub(crate) fn silence(&self) -> Duration {
         self.seen.read().elapsed()
     }
 
-    /// Asks the store for a sign of life, for the health check.
+    /// Probes the store, for the health check.
     pub(crate) async fn probe(&self) {
         if self.fresh.revision().await.is_ok() {
             *self.seen.write() = Instant::now();

@@ -1,8 +1,10 @@
-//! Requests that go to the store together: a round trip, and an entry of the log, cost many times what a request in them does.
+//! Batching of requests to the store. A round trip and a log entry cost far more than one request in them.
 //!
-//! Keeps true: a batch is sent after all of its requests have come; while few come at a time, none waits for more; a
-//! batch that hangs holds up the next for [`PATIENCE`] only; a request whose client has gone before it is sent is left out,
-//! and a batch ends when all of its clients have gone.
+//! Invariants:
+//! - A batch is sent after all of its requests have arrived. At low concurrency, no request waits for more.
+//! - A batch that hangs delays the next one by at most [`PATIENCE`].
+//! - A request that is cancelled before it is sent is left out. A batch is cancelled once all its requests
+//!   are.
 
 use futures::future::join_all;
 use std::{sync::Arc, time::Duration};
@@ -13,21 +15,22 @@ use tokio::{
     time::{Instant, timeout_at},
 };
 
-/// Requests at a time from which on they wait for each other: more than the five workers of a controller.
+/// Number of concurrent requests at which batching starts: more than the five workers of a controller.
 const CROWD: usize = 6;
 /// The size of a full batch, which is sent at once: that of one call of the store's Batch service.
 const FULL: usize = raft::etcd::pb::batch::MOST_TXNS;
-/// Clients that have just been answered are waited for four times as long as their answer took, and for so long at most.
+/// Maximum wait for the next requests of clients that just got a response. Below this limit, the wait is four
+/// times the latency of that response.
 const LINGER: Duration = Duration::from_millis(10);
-/// Longest wait for a batch that is under way.
+/// Maximum wait for a batch in flight.
 const PATIENCE: Duration = Duration::from_millis(20);
 
-/// Requests of one sort with their answers, gathered into batches.
+/// Collects requests of type `Q` into batches and returns their responses of type `A`.
 pub(crate) struct Batches<Q, A>(Arc<Line<Q, A>>);
 
 struct Line<Q, A> {
     state: Mutex<State<Q, A>>,
-    /// Tells the next batch to look again whether it is due.
+    /// Wakes the task of the next batch to recheck whether the batch is due.
     changed: Notify,
 }
 
@@ -37,21 +40,23 @@ struct State<Q, A> {
     load: Load,
 }
 
-/// The load on the store, from which follows when the next batch is sent.
+/// The load on the store, which determines when the next batch is sent.
 #[derive(Clone, Copy)]
 struct Load {
-    /// Whether even few requests wait for those that are under way.
+    /// Whether requests wait for the ones in flight even at low concurrency.
     serial: bool,
-    /// Requests that are sent and not answered.
+    /// Number of requests in flight.
     under_way: usize,
-    /// Requests that were there at the last answer, sent or waiting.
+    /// Number of requests that were in flight or waiting when the last response arrived.
     crowd: usize,
-    /// Until when as many are expected again: a client that has been answered tends to ask anew.
+    /// Until when `crowd` requests are expected again: a client that got a response tends to send another
+    /// request.
     expected: Instant,
 }
 
 impl Load {
-    /// Until when these requests, of which the first came at `since`, wait for others; `None` if they need not.
+    /// Returns until when the `waiting` requests should wait for more, or `None` to send them now. The first
+    /// of them arrived at `since`.
     fn wait(&self, waiting: usize, since: Instant) -> Option<Instant> {
         let present = self.under_way + waiting;
         let is_crowded = present.max(self.crowd) >= CROWD;
@@ -76,15 +81,16 @@ impl<Q, A> Default for Batches<Q, A> {
 }
 
 impl<Q: Send + 'static, A: Send + 'static> Batches<Q, A> {
-    /// For requests that are answered soon and share all their work: they always wait for a batch that is under way.
+    /// Batches that always wait for the batch in flight. For fast requests that share all their work.
     pub(crate) fn serial() -> Self {
         let batches = Self::default();
         batches.0.state().load.serial = true;
         batches
     }
 
-    /// The answer to a request. The first request of a batch has all of them sent by its `send`, which answers in their
-    /// order; `None` where it has not.
+    /// Submits a request and returns its response. The `send` of the first request in a batch sends the whole
+    /// batch and returns the responses in request order. Returns `None` if `send` gave no response for this
+    /// request.
     pub(crate) async fn ask<F>(
         &self,
         request: Q,
@@ -94,7 +100,8 @@ impl<Q: Send + 'static, A: Send + 'static> Batches<Q, A> {
         F: Future<Output = Vec<A>> + Send + 'static,
     {
         if let Some(_under_way) = self.0.alone() {
-            // Boxed: a request that joins a batch would have, and copy, the future of a whole call.
+            // Boxed, or a request that joins a batch would also hold and copy the large future of a whole
+            // call.
             return Box::pin(send(vec![request])).await.pop();
         }
         let (done, answer) = oneshot::channel();
@@ -111,14 +118,14 @@ impl<Q, A> Line<Q, A> {
         self.state.lock()
     }
 
-    /// Lets a request go at once, if it has none to wait for.
+    /// Counts a request as in flight if it can be sent at once, without a batch.
     fn alone(&self) -> Option<UnderWay<'_, Q, A>> {
         let (mut state, now) = (self.state(), Instant::now());
         let is_due = state.waiting.is_empty() && state.load.wait(1, now).is_none_or(|until| until <= now);
         is_due.then(|| self.begin(&mut state.load, 1))
     }
 
-    /// Adds a request to the next batch; whether it is its first.
+    /// Adds a request to the next batch. Returns whether it is the first request of that batch.
     fn join(&self, request: Q, done: oneshot::Sender<A>) -> bool {
         let mut state = self.state();
         state.waiting.push((request, done));
@@ -128,7 +135,7 @@ impl<Q, A> Line<Q, A> {
         state.waiting.len() == 1
     }
 
-    /// Sends the next batch when it is due, and hands out the answers.
+    /// Sends the next batch when it is due and delivers the responses.
     async fn carry<F: Future<Output = Vec<A>>>(&self, send: impl FnOnce(Vec<Q>) -> F) {
         let since = Instant::now();
         while let Some(until) = self.wait(since) {
@@ -142,7 +149,7 @@ impl<Q, A> Line<Q, A> {
         };
         drop(under_way);
         for (client, answer) in clients.into_iter().zip(answers) {
-            // A client that has gone does not mind.
+            // Fails only if the client has cancelled its request.
             let _ = client.send(answer);
         }
     }
@@ -152,7 +159,7 @@ impl<Q, A> Line<Q, A> {
         state.load.wait(state.waiting.len(), since).filter(|until| *until > Instant::now())
     }
 
-    /// Takes the next batch out of the line.
+    /// Takes the next batch from the queue.
     fn take(&self) -> (Vec<Q>, Vec<oneshot::Sender<A>>, UnderWay<'_, Q, A>) {
         let mut state = self.state();
         let (requests, clients): (Vec<_>, _) =
@@ -167,7 +174,7 @@ impl<Q, A> Line<Q, A> {
     }
 }
 
-/// Counts requests as under way, until it is dropped.
+/// A guard that counts requests as in flight until it is dropped.
 struct UnderWay<'a, Q, A> {
     line: &'a Line<Q, A>,
     requests: usize,
@@ -215,7 +222,7 @@ mod tests {
             assert_eq!(self.batches.ask(number, send).await, Some(2 * number));
         }
 
-        /// Clients that ask ten times each, with up to 3 ms between an answer and the next request.
+        /// Runs clients that send ten requests each, with up to 3 ms between a response and the next request.
         async fn serve(&self, clients: usize) {
             let client = async |number: usize| {
                 for _ in 0..10 {

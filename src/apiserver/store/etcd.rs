@@ -1,9 +1,11 @@
-//! The store over etcd's v3 gRPC API: our own store, or a real etcd (3.4 or later).
+//! A store client for etcd's v3 gRPC API: for our own store, or etcd 3.4 or later. `members.rs` selects the
+//! member, and `link.rs` is the transport.
 //!
-//! Keeps true: a write that may have reached a member is never sent again, its failure is
-//! [`KvError::Unknown`]; reads and writes that certainly were not sent go to the next member; a dead member is
-//! noticed by keep-alives within half a second, by one request for all; watches ask to be ended when their member
-//! has no leader. Which member is asked is left to `members.rs`, how to `link.rs`.
+//! Invariants:
+//! - A write that may have reached a member is never resent; it fails with [`KvError::Unknown`].
+//! - Reads, and writes that were certainly not sent, are retried on the next member.
+//! - Keep-alives detect a dead member within half a second, and one request detects it for all others.
+//! - Watches require a leader, so they end when their member has none.
 
 use super::{
     Done, Kv, KvError, KvResult, Page, Range, Txn, WatchStream,
@@ -21,9 +23,10 @@ use tokio::{sync::mpsc, time::Instant};
 use tokio_util::task::AbortOnDropHandle;
 use tonic::Status;
 
-/// How long a member is asked again that says it has no leader: an election is shorter, a member cut off stays so.
+/// How long to retry a member that reports no leader. An election takes less; a partitioned member stays
+/// without one.
 const ELECTION: Duration = Duration::from_secs(2);
-/// How long all attempts together may take.
+/// Time limit for all attempts of a request together.
 const PATIENCE: Duration = Duration::from_secs(6);
 const FIRST_PAUSE: Duration = Duration::from_millis(10);
 const LONGEST_PAUSE: Duration = Duration::from_millis(200);
@@ -31,14 +34,14 @@ const LONGEST_PAUSE: Duration = Duration::from_millis(200);
 /// A store reached by gRPC.
 pub struct Etcd {
     members: Arc<Members>,
-    /// Where running watches take requests.
+    /// The request channels of the open watches.
     watches: Mutex<Vec<mpsc::Sender<pb::WatchRequest>>>,
-    /// Goes back to the first member when that answers again.
+    /// The task that switches back to the first member once that member responds again.
     returning: Mutex<Option<AbortOnDropHandle<()>>>,
 }
 
 impl Etcd {
-    /// Reads the files once, connects to nothing.
+    /// Checks the endpoints and reads the TLS files once. Does not connect.
     ///
     /// # Errors
     /// When an endpoint or a file cannot be used.
@@ -47,7 +50,8 @@ impl Etcd {
         Ok(Etcd { members, watches: Mutex::default(), returning: Mutex::default() })
     }
 
-    /// Goes on to another member, and from the first one only for as long as that is not there.
+    /// Fails over from `member`. A failover from the first member lasts only until that member responds
+    /// again.
     fn leave(&self, member: usize) {
         self.members.leave(member);
         if member == 0 && self.members.are_several() {
@@ -57,7 +61,7 @@ impl Etcd {
         }
     }
 
-    /// Does one thing on some member. `again`: it may be done twice.
+    /// Runs `attempt` with retries and failover. `again` says that the request is safe to run twice.
     async fn call<T, F>(&self, again: bool, mut attempt: impl FnMut(usize, Link) -> F) -> KvResult<T>
     where
         F: Future<Output = Result<T, Status>>,
@@ -76,7 +80,8 @@ impl Etcd {
             };
             let why = match failure {
                 Failure::Final(error) => return Err(error),
-                // The member answered: its connection is fine, and the others have no other leader.
+                // The member responded, so its connection is fine, and the other members have no different
+                // leader.
                 Failure::Refused(why) => {
                     if start.elapsed() > ELECTION {
                         self.leave(member);
@@ -84,7 +89,8 @@ impl Etcd {
                     why
                 }
                 Failure::NotDone(why) => {
-                    // The task that returns to the first member starts before any await, where the request may be dropped.
+                    // Fail over before any await, where the request may be dropped: this starts the task that
+                    // switches back to the first member.
                     self.leave(member);
                     self.members.hang_up(member).await;
                     why
@@ -129,7 +135,7 @@ impl Kv for Etcd {
 
     async fn watch(&self, prefix: &str, from: u64) -> KvResult<WatchStream> {
         let create = wire::watch(prefix, from);
-        // Before the member is chosen: a return in between counts.
+        // Take the token before the member is chosen, so that a switch back in between is not missed.
         let home = self.members.home().clone().cancelled_owned();
         let (answers, sender) = self
             .call(true, |_, link| {
@@ -150,14 +156,14 @@ impl Kv for Etcd {
     async fn request_progress(&self) {
         let watches = self.watches.lock().clone();
         for sender in watches {
-            // A full queue holds such a request already.
+            // If the queue is full, it already holds a progress request.
             let _ = sender.try_send(wire::progress());
         }
     }
 
     async fn lease_grant(&self, ttl: i64) -> KvResult<i64> {
         let request = pb::LeaseGrantRequest { ttl, id: 0 };
-        // A second lease that nobody uses ends by itself.
+        // Safe to retry: a duplicate lease is unused and expires.
         Ok(self.call(true, |_, link| link.lease_grant(request)).await?.id)
     }
 

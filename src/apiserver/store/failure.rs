@@ -1,30 +1,30 @@
-//! What it means when a member of the store did not do what was asked.
+//! Classifies the errors of store members: final, safe to retry, or with an unknown outcome.
 
 use super::KvError;
 use raft::etcd::pb::batch::UNREAD;
 use tonic::{Code, Status};
 
-/// The refusal of transactions that were waiting for their batch when their connection was given up.
-pub(super) const HUNG_UP: &str = "the connection to the store was given up before the request was sent";
+/// The error message for transactions that were waiting for their batch when the connection was closed.
+pub(super) const HUNG_UP: &str = "the connection to the store was closed before the request was sent";
 
-/// What a failed attempt means.
+/// The outcome of a failed attempt.
 pub(super) enum Failure {
-    /// The answer is final.
+    /// A retry would not help.
     Final(KvError),
-    /// Nothing was done, and the connection in use is not to blame.
+    /// The request had no effect, and the connection is healthy.
     Refused(String),
-    /// It certainly was not sent, or not read.
+    /// The request was certainly not sent, or the member did not read it.
     NotDone(String),
-    /// Perhaps something was done.
+    /// The request may have taken effect.
     Perhaps(String),
 }
 
-/// What a member's refusal means; `text` describes it.
+/// Classifies a gRPC error from a member. `text` is its description.
 pub(super) fn classify(status: &Status, text: String) -> Failure {
     match (status.code(), status.message()) {
         (Code::OutOfRange, message) if message.contains("compacted") => Failure::Final(KvError::Compacted(0)),
         (Code::OutOfRange, _) => Failure::Final(KvError::Future),
-        // The member looks for a leader before it proposes anything.
+        // The member checks for a leader before it proposes anything.
         (
             _,
             "etcdserver: no leader" | "etcdserver: too many requests" | "etcdserver: not ready" | HUNG_UP,
@@ -88,7 +88,7 @@ mod tests {
         check(Status::unknown("transport error"), "perhaps");
         check(
             Status::out_of_range("etcdserver: mvcc: required revision has been compacted"),
-            "the revision asked for has been compacted",
+            "the requested revision has been compacted",
         );
         check(
             Status::not_found("etcdserver: requested lease not found"),

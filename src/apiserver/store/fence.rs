@@ -1,4 +1,4 @@
-//! Fencing of leaders: a write that claims an epoch commits only while that is the epoch of its election Lease. Pure.
+//! Leader fencing: a write that claims an epoch commits only while its election Lease has that epoch. No I/O.
 
 use crate::{
     flags::Config,
@@ -40,7 +40,7 @@ impl Fence {
         Op::Get { key: epoch_key(config, &self.lease) }
     }
 
-    /// 409 unless the result of [`Fence::read`] is the claimed epoch.
+    /// Fails with 409 unless the result of [`Fence::read`] is the claimed epoch.
     pub(crate) fn check(&self, current: Option<&KeyValue>) -> api::Result<()> {
         let (lease, epoch) = (&self.lease, &self.epoch);
         if current.is_some_and(|kv| kv.value == epoch.as_bytes()) {

@@ -1,4 +1,4 @@
-//! Where objects are in the store: `/PREFIX/RESOURCE/NAMESPACE/NAME`. Pure.
+//! The store keys of objects: `/PREFIX/RESOURCE/NAMESPACE/NAME`. No I/O.
 
 use crate::flags::Config;
 use api::catalog::{Catalog, Resource};
@@ -10,17 +10,17 @@ pub(crate) fn stored(catalog: &Catalog) -> Vec<Arc<Resource>> {
     catalog.iter().filter(is_stored).cloned().collect()
 }
 
-/// The part of an object's key behind the resource prefix.
+/// The part of an object's key after the resource prefix.
 pub(crate) fn suffix(r: &Resource, namespace: &str, name: &str) -> String {
     if r.namespaced { [namespace, "/", name].concat() } else { name.to_string() }
 }
 
-/// The part of the key behind the resource prefix that all objects of a namespace share; empty for all.
+/// The key prefix of a namespace's objects, relative to the resource prefix. Empty for all namespaces.
 pub(crate) fn namespace_prefix(r: &Resource, namespace: &str) -> String {
     if r.namespaced && !namespace.is_empty() { [namespace, "/"].concat() } else { String::new() }
 }
 
-/// The key below which all objects of a resource lie.
+/// The key prefix of all objects of a resource.
 pub(crate) fn root(config: &Config, r: &Resource) -> String {
     [&config.prefix, "/", r.prefix.trim_matches('/'), "/"].concat()
 }

@@ -1,7 +1,9 @@
-//! One way to a member of the store: over the wire, or straight to the member that runs in this process.
+//! The transport to one store member: gRPC, or direct calls if the member runs in this process.
 //!
-//! Keeps true: both take and give the same messages; a request asks for a leader, so that a member without one refuses
-//! it at once instead of keeping it; the value of an event or of a page keeps nothing else in memory.
+//! Invariants:
+//! - Both transports use the same messages.
+//! - Every request requires a leader, so a member without one rejects it at once instead of queueing it.
+//! - A value in an event or a page does not pin a larger buffer in memory.
 
 use super::{Range, failure::HUNG_UP, streams::Streams, wire};
 use futures::{StreamExt, future::join_all, stream, stream::BoxStream};
@@ -25,10 +27,10 @@ use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status, metadata::MetadataValue, transport::Channel};
 
-/// Largest message taken, bytes: a page of the largest objects.
+/// Maximum message size in bytes: enough for a page of the largest objects.
 const LARGEST: usize = 512 << 20;
 
-/// What a member says on a watch.
+/// The responses on a watch stream.
 pub(super) type Answers = BoxStream<'static, Result<pb::WatchResponse, Status>>;
 
 #[derive(Clone)]
@@ -56,7 +58,7 @@ impl From<Channel> for Wire {
 }
 
 impl Wire {
-    /// Refuses batches from now on: sent into a dead connection, their outcome would be unknown.
+    /// Rejects all further batches: on a dead connection, their outcome would be unknown.
     pub(super) fn hang_up(&self) {
         self.0.hung_up.store(true, Ordering::Relaxed);
     }
@@ -73,7 +75,7 @@ impl Wire {
         BatchClient::new(self.channel()).max_decoding_message_size(LARGEST)
     }
 
-    /// Transactions in one message, if the member takes that.
+    /// Sends transactions in one message if the member supports that, and one by one otherwise.
     async fn txns(&self, txns: &[Arc<pb::TxnRequest>]) -> Vec<Answer<pb::TxnResponse>> {
         let request = TxnsRequest { txns: txns.iter().map(|txn| txn.encode_to_vec().into()).collect() };
         match self.0.txns.ask(request, |sent| async { self.batch().stream_txns(sent).await }).await {
@@ -83,7 +85,7 @@ impl Wire {
         }
     }
 
-    /// The latest revision, if the member tells it without a read.
+    /// Returns the latest revision, or `None` if the member cannot report it without a read.
     async fn revision(&self) -> Answer<Option<u64>> {
         if !self.0.revisions.may_exist() {
             return Ok(None);
@@ -98,7 +100,7 @@ pub(super) type Answer<T> = Result<T, Status>;
 
 impl Link {
     pub(super) async fn range(self, request: pb::RangeRequest) -> Answer<pb::RangeResponse> {
-        let request = led(request);
+        let request = require_leader(request);
         let answer = match self {
             Self::Wire(wire) => wire.kv().range(request).await,
             Self::InProcess(member) => member.kv().range(request).await,
@@ -106,7 +108,7 @@ impl Link {
         answer.map(Response::into_inner)
     }
 
-    /// The latest revision; where that takes a read, it is one of this key.
+    /// Returns the latest revision. Reads `key` if the member cannot report the revision directly.
     pub(super) async fn revision(self, key: &str) -> Answer<u64> {
         if let Self::Wire(wire) = &self
             && let Some(revision) = wire.revision().await?
@@ -118,7 +120,7 @@ impl Link {
     }
 
     pub(super) async fn txn(self, request: Arc<pb::TxnRequest>) -> Answer<pb::TxnResponse> {
-        let request = led(Arc::unwrap_or_clone(request));
+        let request = require_leader(Arc::unwrap_or_clone(request));
         let answer = match self {
             Self::Wire(wire) => wire.kv().txn(request).await,
             Self::InProcess(member) => member.kv().txn(request).await,
@@ -126,7 +128,7 @@ impl Link {
         answer.map(Response::into_inner)
     }
 
-    /// Transactions that are independent of each other, with an answer for each.
+    /// Runs independent transactions and returns a response for each.
     pub(super) async fn txns(self, txns: Vec<Arc<pb::TxnRequest>>) -> Vec<Answer<pb::TxnResponse>> {
         match &self {
             Self::Wire(wire) if wire.0.hung_up.load(Ordering::Relaxed) => {
@@ -140,13 +142,13 @@ impl Link {
         }
     }
 
-    /// Transactions in a call each.
+    /// Runs each transaction in a separate call.
     async fn each(self, txns: Vec<Arc<pb::TxnRequest>>) -> Vec<Answer<pb::TxnResponse>> {
         join_all(txns.into_iter().map(|txn| self.clone().txn(txn))).await
     }
 
     pub(super) async fn compact(self, request: pb::CompactionRequest) -> Answer<pb::CompactionResponse> {
-        let request = led(request);
+        let request = require_leader(request);
         let answer = match self {
             Self::Wire(wire) => wire.kv().compact(request).await,
             Self::InProcess(member) => member.kv().compact(request).await,
@@ -155,7 +157,7 @@ impl Link {
     }
 
     pub(super) async fn lease_grant(self, request: pb::LeaseGrantRequest) -> Answer<pb::LeaseGrantResponse> {
-        let request = led(request);
+        let request = require_leader(request);
         let answer = match self {
             Self::Wire(wire) => LeaseClient::new(wire.channel()).lease_grant(request).await,
             Self::InProcess(member) => member.lease().lease_grant(request).await,
@@ -167,7 +169,7 @@ impl Link {
         self,
         request: pb::LeaseRevokeRequest,
     ) -> Answer<pb::LeaseRevokeResponse> {
-        let request = led(request);
+        let request = require_leader(request);
         let answer = match self {
             Self::Wire(wire) => LeaseClient::new(wire.channel()).lease_revoke(request).await,
             Self::InProcess(member) => member.lease().lease_revoke(request).await,
@@ -175,15 +177,17 @@ impl Link {
         answer.map(Response::into_inner)
     }
 
-    /// Renews a lease once; the seconds that it lives on.
+    /// Renews a lease once and returns its TTL in seconds.
     pub(super) async fn keep_alive(self, id: i64) -> Answer<i64> {
         // The request stream has to end: an HTTP/2 stream stays open until both directions are closed.
         let requests = stream::iter([pb::LeaseKeepAliveRequest { id }]);
         let mut answers = match self {
-            Self::Wire(wire) => {
-                LeaseClient::new(wire.channel()).lease_keep_alive(led(requests)).await?.into_inner().boxed()
-            }
-            Self::InProcess(member) => member.keep_alive(led(requests.map(Ok)))?,
+            Self::Wire(wire) => LeaseClient::new(wire.channel())
+                .lease_keep_alive(require_leader(requests))
+                .await?
+                .into_inner()
+                .boxed(),
+            Self::InProcess(member) => member.keep_alive(require_leader(requests.map(Ok)))?,
         };
         match answers.next().await {
             Some(answer) => Ok(answer?.ttl),
@@ -197,15 +201,15 @@ impl Link {
         match self {
             Self::Wire(wire) => {
                 let mut client = WatchClient::new(wire.channel()).max_decoding_message_size(LARGEST);
-                let answers = client.watch(led(requests)).await?.into_inner();
+                let answers = client.watch(require_leader(requests)).await?.into_inner();
                 Ok(answers.map(|answer| answer.map(alone)).boxed())
             }
-            Self::InProcess(member) => member.watch(led(requests.map(Ok))),
+            Self::InProcess(member) => member.watch(require_leader(requests.map(Ok))),
         }
     }
 }
 
-/// Values that came over the wire lie in what was read from it; these are copied out, as they are kept for long.
+/// Copies the values out of the receive buffer. They are kept for a long time and would pin the whole buffer.
 fn alone(mut answer: pb::WatchResponse) -> pb::WatchResponse {
     for kv in answer.events.iter_mut().filter_map(|event| event.kv.as_mut()) {
         kv.value = wire::alone(&kv.value);
@@ -213,7 +217,7 @@ fn alone(mut answer: pb::WatchResponse) -> pb::WatchResponse {
     answer
 }
 
-pub(super) fn led<T>(message: T) -> Request<T> {
+pub(super) fn require_leader<T>(message: T) -> Request<T> {
     let mut request = Request::new(message);
     request.metadata_mut().insert("hasleader", MetadataValue::from_static("true"));
     request
@@ -232,7 +236,7 @@ mod tests {
     use tokio_stream::wrappers::TcpListenerStream;
     use tonic::{Streaming, transport::Server};
 
-    /// Renews leases, and notes when a client has ended its requests.
+    /// A lease service that renews leases and reports when a client closes its request stream.
     struct Leases(mpsc::Sender<()>);
 
     #[tonic::async_trait]

@@ -1,7 +1,9 @@
-//! Which member of the store is asked, and the connections to them.
+//! Selects the store member that receives requests, and holds the connections. `etcd.rs` handles failures.
 //!
-//! Keeps true: the first member, which should be the nearest, is asked while it answers, and gone back to when it answers
-//! again, by watches as well; one that failed lately is passed over. What a failure means is left to `etcd.rs`.
+//! Invariants:
+//! - The first member, which should be the nearest, is used as long as it responds.
+//! - Requests and watches switch back to the first member when it responds again.
+//! - A member that failed recently is skipped.
 
 use super::{
     Batches,
@@ -27,35 +29,36 @@ use tonic::{
     transport::{Certificate, ClientTlsConfig, Endpoint, Identity},
 };
 
-/// How long a connection may take to be made.
+/// Connect timeout.
 const CONNECT: Duration = Duration::from_millis(300);
-/// How long a member that could not be reached is passed over.
+/// How long an unreachable member is skipped.
 const AVOID: Duration = Duration::from_secs(5);
-/// Between attempts to go back to the first member.
+/// Interval between attempts to switch back to the first member.
 const RETURN: Duration = Duration::from_secs(1);
-/// Between pings on a connection, and how long each may take, unless configured.
+/// Default interval and timeout of keep-alive pings.
 const KEEP_ALIVE: Duration = Duration::from_millis(250);
 
-/// Bytes of a transaction in a batch, at most: a whole batch fits into the 512 KiB that a member takes beyond its
-/// `--max-request-bytes`.
+/// Maximum size of a batched transaction in bytes. A full batch then fits into the 512 KiB that a member
+/// accepts beyond its `--max-request-bytes`.
 const SMALL: usize = (480 << 10) / pb::batch::MOST_TXNS;
-/// How long one attempt may take.
+/// Timeout of one attempt.
 pub(super) const ATTEMPT: Duration = Duration::from_secs(3);
 
 /// How to reach the store.
 #[derive(Clone, Debug, Default)]
 pub struct EtcdConfig {
-    /// `https://host:port` each. The first one is used while it answers, so it should be the nearest.
+    /// Member URLs, each `https://host:port`. The first is used as long as it responds, so it should be the
+    /// nearest.
     pub endpoints: Vec<String>,
     /// CA of the members' certificates; `None` for plain HTTP.
     pub ca_file: Option<PathBuf>,
     /// Client certificate.
     pub cert_file: Option<PathBuf>,
-    /// Its key.
+    /// Private key for `cert_file`.
     pub key_file: Option<PathBuf>,
-    /// Between pings, and how long each may take; `None` for 250 ms, with which a dead member is noticed within
-    /// half a second. A real etcd ends connections that ping more often than its `--grpc-keepalive-min-time`
-    /// (5 s unless set).
+    /// Interval and timeout of keep-alive pings. `None` means 250 ms, which detects a dead member within half
+    /// a second. etcd closes connections that ping more often than its `--grpc-keepalive-min-time` (5 s by
+    /// default).
     pub keep_alive: Option<Duration>,
     /// A member that runs in this process: its endpoints are reached without a connection.
     pub in_process: InProcess,
@@ -65,17 +68,17 @@ pub struct EtcdConfig {
 #[derive(Debug, thiserror::Error)]
 pub enum SetupError {
     /// No endpoint was given.
-    #[error("--etcd-servers names no server: give at least one, for example https://127.0.0.1:2379")]
+    #[error("--etcd-servers is empty: specify at least one URL, for example https://127.0.0.1:2379")]
     NoEndpoint,
-    /// An endpoint is no URL.
-    #[error("--etcd-servers: {0:?} is no URL, expected for example https://127.0.0.1:2379")]
+    /// An endpoint is not a URL.
+    #[error("--etcd-servers: {0:?} is not a URL, expected for example https://127.0.0.1:2379")]
     Endpoint(String),
     /// A file cannot be read.
     #[error("cannot read {} for the connection to the store", path.display())]
     File {
         /// The file.
         path: PathBuf,
-        /// The system's reason.
+        /// The I/O error.
         source: std::io::Error,
     },
     /// Certificates cannot be used.
@@ -83,13 +86,13 @@ pub enum SetupError {
     Tls(#[from] tonic::transport::Error),
 }
 
-/// The members.
+/// The store's members and the connections to them.
 pub(super) struct Members {
     config: EtcdConfig,
     all: Vec<Member>,
-    /// The member in use.
+    /// Index of the member in use.
     current: AtomicUsize,
-    /// Ends the watches that run elsewhere when the first member is back.
+    /// Cancelled when the first member is back, to end the watches on other members.
     home: Mutex<CancellationToken>,
 }
 
@@ -101,7 +104,7 @@ struct Member {
 }
 
 impl Members {
-    /// Connects to none.
+    /// Checks the endpoints. Does not connect.
     pub(super) fn new(config: EtcdConfig) -> Result<Self, SetupError> {
         if config.endpoints.is_empty() {
             return Err(SetupError::NoEndpoint);
@@ -113,31 +116,31 @@ impl Members {
         Ok(Members { config, all, current: AtomicUsize::new(0), home: Mutex::default() })
     }
 
-    /// Whether there is another one to go to.
+    /// Whether there is another member to fail over to.
     pub(super) fn are_several(&self) -> bool {
         self.all.len() > 1
     }
 
-    /// The number of the one to ask.
+    /// Index of the member in use.
     pub(super) fn current(&self) -> usize {
         self.current.load(Ordering::SeqCst)
     }
 
-    /// The way to a member.
+    /// Returns the transport to a member, and connects if necessary.
     pub(super) async fn link(&self, member: usize) -> Result<Link, Failure> {
         let here = &self.config.in_process;
         if !here.is_at(&self.config.endpoints[member]) {
             return self.channel(member).await.map(Link::Wire);
         }
         let absent = || match here.has_served() {
-            true => Failure::NotDone("the store's member in this process does not serve now".into()),
-            // It starts at the same time as its clients: they wait for it for a while before they go elsewhere.
-            false => Failure::Refused("the store's member in this process does not serve yet".into()),
+            true => Failure::NotDone("the in-process store member is not serving".into()),
+            // The member starts together with its clients, so they wait for it a while before they fail over.
+            false => Failure::Refused("the in-process store member is not serving yet".into()),
         };
         here.client().map(Link::InProcess).ok_or_else(absent)
     }
 
-    /// Sends a transaction to a member, together with others that come at the same time.
+    /// Sends a transaction to a member, batched with concurrent transactions.
     pub(super) async fn txn(
         &self,
         member: usize,
@@ -157,7 +160,8 @@ impl Members {
             return Ok(channel.clone());
         }
         if self.current() != member {
-            // Who held the lock before could not connect. Requests in line must not each find that out again.
+            // The previous holder of the lock failed to connect. Fail fast, so that queued requests do not
+            // each retry.
             return Err(Failure::NotDone(format!("{} cannot be reached", self.config.endpoints[member])));
         }
         let connected = Box::pin(self.connect(member)).await;
@@ -177,24 +181,24 @@ impl Members {
         connected.map(Wire::from).map_err(|error| describe(&error))
     }
 
-    /// Gives a connection up.
+    /// Closes the connection to a member.
     pub(super) async fn hang_up(&self, member: usize) {
         if let Some(wire) = self.all[member].channel.lock().await.take() {
             wire.hang_up();
         }
     }
 
-    /// Asks another one from now on.
+    /// Marks a member as failed and switches to another.
     pub(super) fn leave(&self, member: usize) {
         let now = Instant::now();
         *self.all[member].failed() = Some(now);
         let failed: Vec<_> = self.all.iter().map(|member| *member.failed()).collect();
         let next = next_member(&failed, member, now);
-        // Another request may have left it as well.
+        // Another request may have switched already.
         let _ = self.current.compare_exchange(member, next, Ordering::SeqCst, Ordering::SeqCst);
     }
 
-    /// Returns when the first member is asked again.
+    /// Probes the first member and switches back to it. Returns once it is in use again.
     pub(super) async fn go_back(&self) {
         while self.current() != 0 {
             tokio::time::sleep(RETURN).await;
@@ -205,7 +209,8 @@ impl Members {
         self.home().cancel();
     }
 
-    /// Whether the first member answers: one that is there but cut off from the others does not.
+    /// Whether the first member serves requests. A member that is up but partitioned from the others does
+    /// not.
     async fn is_back(&self) -> bool {
         let here = &self.config.in_process;
         let link = match here.is_at(&self.config.endpoints[0]) {
@@ -221,7 +226,7 @@ impl Members {
         back
     }
 
-    /// Tells a watch when the first member is back.
+    /// The token that is cancelled when the first member is back. Watches wait on it.
     pub(super) fn home(&self) -> MutexGuard<'_, CancellationToken> {
         let mut home = self.home.lock();
         if home.is_cancelled() {
@@ -237,7 +242,7 @@ impl Member {
     }
 }
 
-/// The member after `left` that has not failed lately, or the one whose failure is oldest.
+/// The next member after `left` that has not failed recently, or else the one whose failure is oldest.
 fn next_member(failed: &[Option<Instant>], left: usize, now: Instant) -> usize {
     let mut others = (1..=failed.len()).map(|step| (left + step) % failed.len());
     let oldest = others.clone().min_by_key(|member| failed[*member]).unwrap_or(left);

@@ -1,7 +1,6 @@
-//! A store in memory, for tests: the same semantics as etcd's, history and compaction included. Nothing is
-//! kept when the process ends.
+//! An in-memory store for tests, with etcd's semantics, including history and compaction.
 //!
-//! Leases expire when anything is done with the store after their time.
+//! Leases expire lazily, on the first access to the store after their TTL.
 
 use super::{
     Compare, Done, Event, KeyValue, Kv, KvError, KvResult, Op, OpResult, Page, Range, Txn, WatchStream,
@@ -20,7 +19,7 @@ use tokio::{
 };
 use tokio_stream::wrappers::UnboundedReceiverStream;
 
-/// The store.
+/// An in-memory [`Kv`].
 pub struct Memory {
     state: Mutex<State>,
 }
@@ -29,7 +28,7 @@ pub struct Memory {
 struct State {
     revision: u64,
     compacted: u64,
-    /// Per key every state it ever had, oldest first; a deletion is a state without a value.
+    /// The history of each key, oldest first. A deletion is an entry without a value.
     keys: BTreeMap<String, Vec<(u64, Option<KeyValue>)>>,
     log: Vec<Event>,
     watchers: Vec<Watcher>,
@@ -54,7 +53,7 @@ impl Default for Memory {
 }
 
 impl Memory {
-    /// An empty store at revision 1, as etcd starts.
+    /// An empty store at revision 1, like a new etcd.
     #[must_use]
     pub fn new() -> Self {
         Memory { state: Mutex::new(State { revision: 1, next_lease: 1, ..State::default() }) }
@@ -67,8 +66,8 @@ impl Memory {
         }
     }
 
-    /// Goes back to the state of a revision that is not compacted, as a restore from a backup does: revisions go on above
-    /// the present one, and all history counts as compacted.
+    /// Restores the state of an uncompacted revision, like a restore from a backup: revisions continue above
+    /// the current one, and all history counts as compacted.
     #[cfg(test)]
     pub(crate) fn restore(&self, revision: u64) {
         let mut state = self.lock();
@@ -79,7 +78,7 @@ impl Memory {
         state.compacted = state.revision;
     }
 
-    /// The present revision.
+    /// The current revision.
     pub fn revision(&self) -> u64 {
         self.lock().revision
     }

@@ -1,9 +1,12 @@
-//! Requests to a member on streams that stay open: a call costs both sides several times what a message does.
+//! Sends requests to a member on long-lived streams. A gRPC call costs both sides several times as much as a
+//! message.
 //!
-//! Keeps true: a stream has one request at a time, and is used again only when that was answered, so an answer is never that
-//! of an earlier request; a request is sent once.
+//! Invariants:
+//! - A stream carries one request at a time and is reused only after the response, so responses cannot be
+//!   mixed up.
+//! - A request is sent once.
 
-use super::link::{Answer, led};
+use super::link::{Answer, require_leader};
 use futures::FutureExt;
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -12,13 +15,13 @@ use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Code, Request, Response, Status, Streaming};
 
-/// Idle streams that are kept, at most.
+/// Maximum number of idle streams to keep.
 const IDLE: usize = 4;
 
 /// The streams of one method on one connection.
 pub(super) struct Streams<Q, A> {
     idle: Mutex<Vec<Stream<Q, A>>>,
-    /// Whether the member has said that it has no such method, as etcd and earlier releases do.
+    /// Whether the member reported the method as unimplemented, as etcd and earlier releases do.
     unimplemented: AtomicBool,
 }
 
@@ -34,12 +37,13 @@ impl<Q, A> Default for Streams<Q, A> {
 }
 
 impl<Q, A> Streams<Q, A> {
-    /// Whether the member may have the method.
+    /// `false` once the member has reported the method as unimplemented.
     pub(super) fn may_exist(&self) -> bool {
         !self.unimplemented.load(Ordering::Relaxed)
     }
 
-    /// The answer to a request; `None`, and nothing was done, if the member has no such method. `call` opens a stream.
+    /// Sends a request and returns the response. Returns `None`, with no effect, if the member does not
+    /// implement the method. `call` opens a stream.
     pub(super) async fn ask<F>(
         &self,
         request: Q,
@@ -55,7 +59,7 @@ impl<Q, A> Streams<Q, A> {
                     let (requests, sent) = mpsc::channel(1);
                     // The channel is open and empty.
                     let _ = requests.try_send(request);
-                    let answers = Box::pin(call(led(ReceiverStream::new(sent)))).await?;
+                    let answers = Box::pin(call(require_leader(ReceiverStream::new(sent)))).await?;
                     Stream { requests, answers: Box::new(answers.into_inner()) }
                 }
             };
@@ -65,7 +69,7 @@ impl<Q, A> Streams<Q, A> {
             Ok::<_, Status>(answer)
         };
         match answer.await {
-            // Over TLS, etcd says so only after it has opened the stream.
+            // Over TLS, etcd reports this only after it has opened the stream.
             Err(status) if status.code() == Code::Unimplemented => {
                 self.unimplemented.store(true, Ordering::Relaxed);
                 Ok(None)
@@ -74,7 +78,8 @@ impl<Q, A> Streams<Q, A> {
         }
     }
 
-    /// An idle stream with the request on it, or the request. A stream may have ended meanwhile, with a restart of its member.
+    /// Sends the request on an idle stream, or returns it if there is none. An idle stream may have ended
+    /// because its member restarted.
     fn send_on_idle(&self, request: Q) -> Result<Stream<Q, A>, Q> {
         let idle = self.idle().pop();
         let Some(mut stream) = idle else { return Err(request) };

@@ -1,4 +1,4 @@
-//! The seam's types ↔ etcd's messages.
+//! Conversions between the types of the store interface and etcd's messages.
 
 use super::{Compare, Done, Event, KeyValue, KvError, KvResult, Op, OpResult, Page, Range, Txn, Watched};
 use bytes::Bytes;
@@ -26,11 +26,11 @@ pub(super) fn page(answer: &pb::RangeResponse) -> KvResult<Page> {
 }
 
 fn key_values(answer: &pb::RangeResponse) -> Result<Vec<KeyValue>, String> {
-    let kvs = answer.key_values().map_err(|error| format!("its answer cannot be read: {error}"))?;
+    let kvs = answer.key_values().map_err(|error| format!("cannot decode the range response: {error}"))?;
     Ok(kvs.into_iter().map(key_value).map(|kv| KeyValue { value: alone(&kv.value), ..kv }).collect())
 }
 
-/// A copy of a value that lies in the middle of something larger, which all of it would keep in memory.
+/// Copies a value out of a larger buffer, which it would otherwise pin in memory.
 pub(super) fn alone(value: &[u8]) -> Bytes {
     Bytes::copy_from_slice(value)
 }
@@ -119,7 +119,7 @@ pub(super) fn done(answer: pb::TxnResponse) -> KvResult<Done> {
     })
 }
 
-/// The request that begins a watch.
+/// The request that creates a watch.
 pub(super) fn watch(prefix: &str, from: u64) -> pb::WatchRequest {
     let create = pb::WatchCreateRequest {
         key: prefix.to_string().into(),
@@ -131,13 +131,13 @@ pub(super) fn watch(prefix: &str, from: u64) -> pb::WatchRequest {
     pb::WatchRequest { request_union: Some(watch_request::RequestUnion::CreateRequest(create)) }
 }
 
-/// The request for a sign of progress.
+/// The request for a progress notification.
 pub(super) fn progress() -> pb::WatchRequest {
     let union = watch_request::RequestUnion::ProgressRequest(pb::WatchProgressRequest {});
     pb::WatchRequest { request_union: Some(union) }
 }
 
-/// What a message on a watch says; `None` for a mere confirmation.
+/// Converts a watch response. Returns `None` for the confirmation that the watch was created.
 pub(super) fn watched(answer: pb::WatchResponse) -> KvResult<Option<Watched>> {
     if answer.canceled || answer.compact_revision > 0 {
         return Err(match answer.compact_revision {

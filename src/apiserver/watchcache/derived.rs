@@ -1,4 +1,4 @@
-//! An index over all objects of some resources, built again when one of them has changed.
+//! An index over all objects of several resources, rebuilt when one of the resources has changed.
 
 use std::sync::{Arc, OnceLock};
 
@@ -20,7 +20,8 @@ impl<T, const N: usize> Default for Derived<T, N> {
 }
 
 impl<T, const N: usize> Derived<T, N> {
-    /// The index for what the watch cache holds now. `build` gets the objects of each resource and the index before.
+    /// Returns the index for the current cache contents. `build` gets the objects of each resource and the
+    /// previous index.
     pub(crate) fn get(
         &self,
         shards: impl FnOnce() -> [Option<Arc<Shard>>; N],

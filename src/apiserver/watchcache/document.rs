@@ -1,7 +1,9 @@
-//! An object's JSON as the store holds it: without its resourceVersion, which is put in on the way out.
+//! An object's JSON as stored: without the resourceVersion, which is inserted when the object is served.
 //!
-//! Keeps true: what comes out is one line of JSON, with the store's bytes in their order, whichever of them are shared with
-//! other documents. Bytes that others wrote into the store in another form are brought into this one.
+//! Invariants:
+//! - The output is one line of JSON with the stored bytes in their order, even if parts are shared with other
+//!   documents.
+//! - Values that other writers stored in another layout are normalized to this one.
 
 use super::pool::Pool;
 use api::Object;
@@ -10,35 +12,36 @@ use serde::Deserialize;
 use serde_json::value::RawValue;
 use std::sync::Arc;
 
-/// Bytes that a resourceVersion takes, at most.
+/// Maximum size of the resourceVersion field in bytes.
 const VERSION: usize = 42;
-/// Bytes that a part must have for sharing it to pay.
+/// Minimum size in bytes of a part that is worth sharing.
 const SHORTEST: usize = 96;
 const METADATA: &[u8] = b"\"metadata\":{";
 
-/// Where the objects of a resource resemble each other.
+/// Where the objects of a resource are likely to have identical parts.
 #[derive(Clone, Copy)]
 pub(super) enum Alike {
-    /// In the lists of fields that their managers have.
+    /// In the field sets of `managedFields`.
     ManagedFields,
-    /// They are made from a few templates.
+    /// Throughout the object, because the objects are created from a few templates.
     Everywhere,
 }
 
 #[derive(Clone, Debug)]
 pub(super) struct Document {
-    /// The JSON but for the shared parts.
+    /// The JSON without the shared parts.
     bytes: Bytes,
-    /// The shared parts, each with its position in `bytes`; none lies before `place`.
+    /// The shared parts, each with its offset in `bytes`. No offset is before `place`.
     shared: Box<[(usize, Arc<[u8]>)]>,
-    /// Behind the brace that opens `metadata`.
+    /// Offset after the opening brace of `metadata`.
     place: u32,
-    /// Behind `kind` and `apiVersion`, with which the object begins.
+    /// Offset after `kind` and `apiVersion`, the first fields of the object.
     body: u32,
 }
 
 impl Document {
-    /// Of a stored value, and of the object that it holds; without bytes, of the object alone.
+    /// Builds the document from a stored value and its parsed object. If `value` is empty, serializes the
+    /// object.
     pub(super) fn new(value: Bytes, object: &Object) -> Self {
         let opening = object.opening();
         let unversioned = object.get("metadata.resourceVersion").is_none();
@@ -58,8 +61,8 @@ impl Document {
         Self { bytes, shared: Box::default(), place: place as u32, body: body as u32 }
     }
 
-    /// The document of a stored value, which has no resourceVersion; `None` unless the value is one line of JSON that begins
-    /// with `opening`, its `kind` and `apiVersion`, and has `metadata`.
+    /// Builds the document from a stored value that has no resourceVersion. Returns `None` unless the value
+    /// is one line of JSON that starts with `opening` (its `kind` and `apiVersion`) and has `metadata`.
     pub(super) fn written(value: Bytes, opening: &[u8]) -> Option<Self> {
         let bytes = ready(value, opening)?;
         let body = opening.len();
@@ -70,7 +73,7 @@ impl Document {
         Some(Self::whole(bytes, place, body))
     }
 
-    /// Leaves to the pool what other objects are likely to have as well.
+    /// Moves the parts that other objects probably have too into the pool.
     pub(super) fn share(&mut self, pool: &mut Pool, alike: Alike) {
         let json = self.bytes();
         let parts: Vec<&[u8]> = common(&json[self.place as usize..], alike).collect();
@@ -107,7 +110,7 @@ impl Document {
         out.freeze()
     }
 
-    /// Bytes that it shares with no other document.
+    /// Number of bytes that are not shared with another document.
     #[cfg(test)]
     pub(super) fn own(&self) -> usize {
         // The pool has one reference.
@@ -115,15 +118,15 @@ impl Document {
         self.bytes.len() + size_of_val(&*self.shared) + alone.map(|(_, part)| part.len()).sum::<usize>()
     }
 
-    /// Bytes that [`Document::write`] writes, at most.
+    /// Upper bound on the bytes that [`Document::write`] writes.
     pub(super) fn len(&self) -> usize {
         self.bytes.len() + self.shared.iter().map(|(_, part)| part.len()).sum::<usize>() + VERSION
     }
 
-    /// Writes the JSON with the resourceVersion; `typed`: with `kind` and `apiVersion`.
+    /// Writes the JSON with the resourceVersion. Includes `kind` and `apiVersion` if `typed`.
     pub(super) fn write(&self, revision: u64, typed: bool, out: &mut BytesMut) {
         let (head, rest) = self.bytes.split_at(self.place as usize);
-        // A shared part begins with a quote; what follows it in `rest` may be the middle of a text.
+        // A shared part starts with a quote, and what follows it in `rest` may be the middle of a string.
         let is_shared = self.shared.first().is_some_and(|(position, _)| *position == head.len());
         let end = if !is_shared && rest.trim_ascii_start().starts_with(b"}") { "\"" } else { "\"," };
         out.reserve(self.len());
@@ -143,7 +146,7 @@ impl Document {
         bytes.freeze()
     }
 
-    /// The JSON of `metadata` in its [`Document::line`].
+    /// Extracts the JSON of `metadata` from the result of [`Document::line`].
     pub(super) fn metadata<'l>(&self, line: &'l [u8]) -> Option<&'l str> {
         let mut json = serde_json::Deserializer::from_slice(&line[self.place as usize - 1..]);
         <&RawValue>::deserialize(&mut json).ok().map(RawValue::get)
@@ -159,15 +162,17 @@ impl Document {
     }
 }
 
-/// A value that this server has written, as a line with its resourceVersion: what a read of it answers.
+/// Inserts the resourceVersion into a value that this server wrote. Returns the line that a read would
+/// return.
 pub(crate) fn versioned(value: Bytes, revision: u64) -> Option<Bytes> {
-    // Only texts, in which quotes are escaped, come before the metadata.
+    // Only strings precede the metadata, and quotes in strings are escaped.
     let body = value.windows(METADATA.len()).position(|window| window == METADATA)?;
     Some(Document::whole(value, body + METADATA.len(), body).line(revision))
 }
 
-/// The parts that objects have in common. Names, uids, addresses and times differ, and have digits: a part lies between two
-/// digits, without the texts that these are in. A wrong guess costs memory, and changes no byte of what is written.
+/// Guesses the parts that objects have in common. Names, UIDs, addresses and times differ and contain digits,
+/// so a part is the run between two digits, without the strings that contain them. A wrong guess costs memory
+/// but does not change the output.
 fn common(json: &[u8], alike: Alike) -> impl Iterator<Item = &[u8]> {
     let opening: &[u8] = match alike {
         Alike::ManagedFields => b"\"f:",
@@ -183,14 +188,14 @@ fn common(json: &[u8], alike: Alike) -> impl Iterator<Item = &[u8]> {
     parts.filter(|part| part.len() >= SHORTEST)
 }
 
-/// The value when it is one line that begins with its type.
+/// Returns the value if it is one line that starts with `opening`.
 fn ready(value: Bytes, opening: &[u8]) -> Option<Bytes> {
     let bytes = value.slice_ref(value.trim_ascii());
-    // A line break is white space between tokens: within strings it is escaped.
+    // A raw line break can only be white space between tokens: in strings it is escaped.
     (bytes.starts_with(opening) && memchr::memchr(b'\n', &bytes).is_none()).then_some(bytes)
 }
 
-/// Where the fields of `metadata` begin.
+/// The offset at which the fields of `metadata` start.
 fn place(json: &[u8]) -> Option<usize> {
     #[derive(Deserialize)]
     struct Top<'a> {

@@ -1,4 +1,5 @@
-//! One object and one change as the cache keeps them: the store's bytes, selectors' input beside them.
+//! Cached objects and changes. An entry holds the stored bytes, and the labels and fields that selectors
+//! need.
 
 use super::{
     document::{Alike, Document},
@@ -21,7 +22,7 @@ use std::sync::{
 
 use parking_lot::RwLock;
 
-/// Bytes that a line of a watch has beside its object, at most.
+/// Maximum bytes that a watch event adds around its object.
 const FRAME: usize = 32;
 
 /// One object at one revision.
@@ -29,29 +30,31 @@ const FRAME: usize = 32;
 pub(crate) struct Entry {
     /// `NAMESPACE/NAME` or `NAME`.
     pub(crate) key: Arc<str>,
-    /// Its resourceVersion.
+    /// The object's resourceVersion.
     pub(crate) revision: u64,
     /// `metadata.labels`.
     labels: Pairs,
-    /// What field selectors may ask for.
+    /// The fields that field selectors support.
     fields: Pairs,
     /// `metadata.uid`.
     pub(crate) uid: String,
-    /// Its JSON in the storage version; where a webhook converts, in the version in which it was stored.
+    /// The JSON in the storage version. With a conversion webhook, in the version in which the object was
+    /// stored.
     document: Document,
-    /// The stored value, kept where it cannot be read, and for custom resources: their definition may change.
+    /// The stored value. Kept if it is unreadable, and for custom resources, whose CRD may change.
     stored: Option<Box<Bytes>>,
-    /// Whether the store holds no readable object.
+    /// Whether the stored value is not a readable object.
     damaged: bool,
-    /// Its other versions, where a webhook converts.
+    /// The object in other versions, if the resource has a conversion webhook.
     images: Option<Box<Images<Arc<Entry>>>>,
     parsed: RwLock<Parsed>,
-    /// Whether the parsed form was asked for since the last sweep.
+    /// Whether the parsed form was used since the last sweep.
     used: AtomicBool,
 }
 
-/// The parsed form takes some ten times the bytes of the JSON, and counts in no limit: it is kept from its first use for
-/// as long as it is in use and the object's latest state, and without `managedFields`, which are half of many an object.
+/// The parsed form of an entry. It takes about ten times the memory of the JSON and counts against no limit.
+/// It is therefore built on first use and kept only while it is in use and is the object's latest state. It
+/// omits `managedFields`, which are often half of an object.
 #[derive(Clone, Debug, Default)]
 enum Parsed {
     #[default]
@@ -61,8 +64,9 @@ enum Parsed {
 }
 
 impl Entry {
-    /// From what the store holds. Bytes that are no JSON object become an empty object: one damaged key must
-    /// not take a whole resource away. A custom resource's object is brought to what its definition says now.
+    /// Builds an entry from a stored value. A value that is not a JSON object becomes an empty object: one
+    /// corrupt key must not make the whole resource unavailable. A custom resource is adapted to its current
+    /// CRD.
     pub(crate) fn new(resource: &Resource, key: &str, kv: &KeyValue) -> Self {
         let (mut object, mut bytes) = match Object::from_slice(&kv.value) {
             Ok(object) => (object, kv.value.clone()),
@@ -70,7 +74,7 @@ impl Entry {
                 match &kv.form {
                     Form::Unreadable(why) => tracing::error!(key = kv.key, %why, "unable to transform key"),
                     _ => {
-                        tracing::error!(key = kv.key, %error, "the store holds something that is not a JSON object")
+                        tracing::error!(key = kv.key, %error, "the stored value is not a JSON object")
                     }
                 }
                 (Object::default(), Bytes::new())
@@ -87,8 +91,8 @@ impl Entry {
         Entry { stored, damaged, ..Self::of(resource, key, kv.mod_revision, &object, document) }
     }
 
-    /// As [`Entry::new`], from a change that an API server has just written: of an object of a built-in kind, which it
-    /// brought into its one form, only the part is read that selectors ask for.
+    /// Like [`Entry::new`], for a change that an API server has just written. Objects of built-in kinds are
+    /// then in canonical form, so only the part that selectors need is parsed.
     pub(super) fn written(resource: &Resource, reader: &Selectables, key: &str, kv: &KeyValue) -> Self {
         let read = || {
             let selectable = reader.read(resource, &kv.value)?;
@@ -120,7 +124,7 @@ impl Entry {
         }
     }
 
-    /// Leaves to the pool what other objects of its resource are likely to have as well.
+    /// Moves the parts that other objects of the resource probably have too into the pool.
     pub(super) fn share(&mut self, resource: &Resource, pool: &mut Pool) {
         self.labels.share_names(pool);
         self.labels.share_values(pool);
@@ -129,7 +133,7 @@ impl Entry {
         self.document.share(pool, if is_pod { Alike::Everywhere } else { Alike::ManagedFields });
     }
 
-    /// Bytes of its JSON that it shares with no other object.
+    /// Number of JSON bytes that are not shared with another object.
     #[cfg(test)]
     pub(super) fn own(&self) -> usize {
         self.document.own()
@@ -145,27 +149,27 @@ impl Entry {
         self.labels.iter().map(|(key, value)| (key.to_owned(), value.into())).collect()
     }
 
-    /// The value of a field that selectors may ask for; of any other "".
+    /// The value of a selectable field; empty for any other field.
     pub(crate) fn field(&self, name: &str) -> &str {
         self.fields.get(name).unwrap_or_default()
     }
 
-    /// Whether the store holds something else than an object: a read of the store says what is wrong with it.
+    /// Whether the stored value is not a readable object. A read from the store returns the reason.
     pub(crate) fn is_damaged(&self) -> bool {
         self.damaged
     }
 
-    /// Its state in a version, where a webhook converts.
+    /// The object as the conversion webhook converted it to `version`.
     pub(crate) fn image(self: &Arc<Self>, version: &str) -> Image<Arc<Self>> {
         self.images.as_ref().map_or(Image::Absent, |images| images.get(version, self))
     }
 
-    /// Notes that a call is converting it to a version.
+    /// Records that a webhook call is converting the object to `version`.
     pub(crate) fn expect_image(&self, version: &str, call: &Call) {
         self.images.iter().for_each(|images| images.expect(version, call));
     }
 
-    /// Keeps its state in the version of a resource.
+    /// Caches the object as converted to the version of `resource`.
     pub(crate) fn keep_image(&self, resource: &Resource, mut object: Object) {
         object.set_resource_version("");
         let document = Document::new(object.to_bytes(), &object);
@@ -177,7 +181,7 @@ impl Entry {
         }
     }
 
-    /// What the store holds, but for the key.
+    /// The stored value and its revision, without the key.
     pub(super) fn value(&self) -> KeyValue {
         let value = self.stored.as_deref().cloned().unwrap_or_else(|| self.document.bytes());
         KeyValue { value, mod_revision: self.revision, ..KeyValue::default() }
@@ -199,12 +203,12 @@ impl Entry {
         object
     }
 
-    /// The object, parsed for this caller alone: for what is shown or changed once.
+    /// Parses a private copy of the object, for a caller that shows or changes it once.
     pub(crate) fn parse(&self) -> Object {
         self.document.object(self.revision)
     }
 
-    /// Lets go of a parsed form that nobody holds, or has asked for since the last call.
+    /// Frees the parsed form if no caller holds it and it was not used since the last sweep.
     pub(super) fn sweep(&self) {
         if self.used.swap(false, Ordering::Relaxed) {
             return;
@@ -215,39 +219,40 @@ impl Entry {
         }
     }
 
-    /// Another state has taken its place.
+    /// Frees the parsed form for good, because a newer state has replaced this entry.
     pub(super) fn retire(&self) {
         *self.parsed.write() = Parsed::Past;
     }
 
-    /// Its JSON in the storage version, resourceVersion included, as a line.
+    /// The JSON in the storage version, with the resourceVersion and a final newline.
     pub(crate) fn to_bytes(&self) -> Bytes {
         self.document.line(self.revision)
     }
 
-    /// Writes its JSON behind what is there.
+    /// Appends the JSON to `out`.
     pub(crate) fn write(&self, out: &mut BytesMut) {
         self.document.write(self.revision, true, out);
     }
 
-    /// As [`Entry::write`], for a list that says itself what its items are.
+    /// Like [`Entry::write`], without `kind` and `apiVersion`: for lists whose own kind implies the item
+    /// type.
     pub(crate) fn write_item(&self, out: &mut BytesMut) {
         self.document.write(self.revision, false, out);
     }
 
-    /// About how many bytes it has.
+    /// Approximate size of the JSON in bytes.
     pub(crate) fn len(&self) -> usize {
         self.document.len()
     }
 
-    /// Writes the line of a watch that tells of it, in the storage version.
+    /// Appends a watch event for this object, in the storage version.
     pub(crate) fn write_line(&self, kind: Kind, out: &mut BytesMut) {
         out.reserve(self.len() + FRAME);
         frame(kind.name(), out, |out| self.write(out));
     }
 
-    /// As [`Entry::write_line`], with its `PartialObjectMetadata` in a version of meta.k8s.io; `false`, and nothing written,
-    /// where its metadata are no UTF-8.
+    /// Like [`Entry::write_line`], but as `PartialObjectMetadata` in a version of meta.k8s.io. Returns
+    /// `false` and writes nothing if the metadata is not valid UTF-8.
     pub(crate) fn write_partial_line(&self, kind: Kind, version: &str, out: &mut BytesMut) -> bool {
         let json = self.to_bytes();
         let Some(metadata) = self.document.metadata(&json) else { return false };
@@ -258,7 +263,7 @@ impl Entry {
         true
     }
 
-    /// The same object with the revision at which it ended.
+    /// A copy of the entry with the revision at which the object was deleted or left a selection.
     fn end(&self, revision: u64) -> Self {
         Entry {
             key: self.key.clone(),
@@ -276,19 +281,19 @@ impl Entry {
     }
 }
 
-/// What a change is to a watcher.
+/// The type of a watch event.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Kind {
-    /// It came, or came into the watcher's selection.
+    /// The object was created, or now matches the watcher's selectors.
     Added,
-    /// It changed.
+    /// The object changed.
     Modified,
-    /// It went, or left the watcher's selection.
+    /// The object was deleted, or no longer matches the watcher's selectors.
     Deleted,
 }
 
 impl Kind {
-    /// As on the wire.
+    /// The `type` field of the watch event.
     pub(crate) fn name(self) -> &'static str {
         match self {
             Kind::Added => "ADDED",
@@ -298,16 +303,16 @@ impl Kind {
     }
 }
 
-/// One change.
+/// One change of an object.
 #[derive(Debug)]
 pub(crate) struct Event {
-    /// Its revision.
+    /// The revision of the change.
     pub(crate) revision: u64,
-    /// The state before, `None` when it was made.
+    /// The previous state; `None` for a creation.
     pub(crate) old: Option<Arc<Entry>>,
-    /// The state after, `None` when it was deleted.
+    /// The new state; `None` for a deletion.
     pub(crate) new: Option<Arc<Entry>>,
-    /// The last state with the revision of its end, for watchers that must see it go.
+    /// The previous state with the revision of this change, for `DELETED` events.
     last: OnceLock<Arc<Entry>>,
 }
 
@@ -316,8 +321,8 @@ impl Event {
         Event { revision, old, new, last: OnceLock::new() }
     }
 
-    /// The object to show for a kind of change: for `Deleted` the last state that was seen, with the revision
-    /// of its end.
+    /// The object to send with an event type. For `Deleted`, the previous state with the revision of this
+    /// change.
     pub(crate) fn shown(&self, kind: Kind) -> Option<Arc<Entry>> {
         match (kind, &self.old) {
             (Kind::Deleted, Some(old)) => {
@@ -328,7 +333,7 @@ impl Event {
     }
 }
 
-/// A line of a watch.
+/// Formats a watch event as one line of JSON.
 pub(crate) fn line(kind: &str, object: &[u8]) -> Bytes {
     let mut out = BytesMut::new();
     frame(kind, &mut out, |out| out.put_slice(object));

@@ -1,5 +1,5 @@
-//! Keeps the cache fed: lists once, then follows the store's watch; resumes behind the last revision after a
-//! lost connection, and lists again only when that revision is compacted.
+//! Fills the cache: lists once, then follows the store's watch. After a lost connection it resumes after the
+//! last revision, and relists only if that revision has been compacted.
 
 use super::{Shard, Topology, WatchCache, shard::QUIET_BYTES};
 use crate::{
@@ -16,20 +16,20 @@ use tokio_util::sync::CancellationToken;
 
 /// Keys per request of the first list.
 const PAGE: u64 = 1000;
-/// Time between attempts to read what nobody could.
+/// Interval between attempts to reread unreadable objects.
 const MEND: Duration = Duration::from_secs(5);
-/// Objects of a resource that an attempt reads, at most.
+/// Maximum number of unreadable objects per resource that one attempt rereads.
 const AT_ONCE: usize = 100;
-/// Time between sweeps for what is not needed any more.
+/// Interval between sweeps that free unused memory.
 const SWEEP: Duration = Duration::from_secs(20);
 const FIRST_PAUSE: Duration = Duration::from_millis(20);
 const LONGEST_PAUSE: Duration = Duration::from_secs(1);
 
-/// The changes of one resource, each with its key behind the resource prefix.
+/// The changes of one resource, each with its key relative to the resource prefix.
 type Group<'a> = (&'a Arc<Shard>, Vec<(&'a str, &'a store::Event)>);
 
 impl WatchCache {
-    /// Runs until `stop`.
+    /// Keeps the cache up to date until `stop` is cancelled.
     pub(crate) async fn feed(self: Arc<Self>, stop: CancellationToken) {
         let follow = async {
             let mut pause = FIRST_PAUSE;
@@ -40,7 +40,7 @@ impl WatchCache {
                     Ok(()) => KvError::Unavailable("the watch ended".into()),
                     Err(error) => error,
                 };
-                tracing::info!(%error, revision = self.applied(), "the store's watch is lost, resuming");
+                tracing::info!(%error, revision = self.applied(), "lost the watch on the store, resuming");
                 listed &= !matches!(error, KvError::Compacted(_) | KvError::Future);
                 pause = if self.applied() > before { FIRST_PAUSE } else { (pause * 2).min(LONGEST_PAUSE) };
                 tokio::time::sleep(pause.mul_f64(0.5 + rand::random::<f64>() / 2.0)).await;
@@ -56,7 +56,7 @@ impl WatchCache {
         }
     }
 
-    /// Lets go of what is old by now, also in resources that nobody writes any more.
+    /// Frees old changes and unused data, also in resources that are no longer written.
     pub(super) fn sweep(&self, now: Instant, kept: usize) {
         self.all_shards().iter().for_each(|(_, shard)| shard.sweep(now, kept));
     }
@@ -67,7 +67,8 @@ impl WatchCache {
         topology.shards.iter().map(|(prefix, shard)| (prefix.clone(), shard.clone())).collect()
     }
 
-    /// Reads again what could not be decrypted: its key, or the service that has it, may be there by now.
+    /// Periodically rereads values that could not be decrypted: the key or the KMS plugin may be available by
+    /// now.
     async fn mend(&self) {
         loop {
             tokio::time::sleep(MEND).await;
@@ -82,7 +83,7 @@ impl WatchCache {
 
     async fn read_damaged(&self, prefix: &str, shard: &Shard) -> Vec<(String, KeyValue)> {
         let mut damaged = shard.damaged();
-        // A random start: objects that stay unreadable must not keep the others from being read.
+        // Start at a random position, so that permanently unreadable objects do not starve the others.
         let first = rand::random::<u32>() as usize % damaged.len().max(1);
         damaged.rotate_left(first);
         let mut found = Vec::new();
@@ -201,7 +202,7 @@ impl WatchCache {
 }
 
 impl Topology {
-    /// Keeps a key that had no shard when it was looked up; one may have been registered since.
+    /// Applies a change to a key that had no shard at lookup. A shard may have been registered since.
     fn place(&mut self, key: String, event: &store::Event) {
         if let Some((shard, suffix)) = self.find(&key) {
             shard.apply(&[(suffix, event)]);

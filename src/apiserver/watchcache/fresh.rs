@@ -1,4 +1,4 @@
-//! The store's latest revision, asked for once for all readers who came before the question was sent.
+//! Fetches the store's latest revision, with one request for all readers that arrived before it was sent.
 
 use crate::store::{Batches, Kv, KvError, KvResult};
 use std::sync::Arc;
@@ -14,7 +14,7 @@ impl Fresh {
         Fresh { kv, key: key.into(), readers: Batches::serial() }
     }
 
-    /// A revision that is at least that of every write acknowledged before the call.
+    /// Returns a revision that includes every write acknowledged before the call.
     pub(super) async fn revision(&self) -> KvResult<u64> {
         let (kv, key) = (self.kv.clone(), self.key.clone());
         let ask = async move |readers: Vec<()>| vec![kv.revision(&key).await; readers.len()];

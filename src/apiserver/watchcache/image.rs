@@ -1,5 +1,7 @@
-//! An object's state in other versions, as a webhook converted it. Kept with the state: it is converted once for all
-//! readers of a version, as Kubernetes' cache for each version does it, and forgotten with the state.
+//! Images: the results of converting a cached object to other versions with a conversion webhook.
+//!
+//! An object is converted once for all readers of a version, as in Kubernetes' per-version caches. Its images
+//! are freed with its cache entry.
 
 use futures::{
     FutureExt,
@@ -9,14 +11,14 @@ use futures::{
 use parking_lot::Mutex;
 
 type Work = BoxFuture<'static, api::Result<()>>;
-/// A call that converts several objects, for everybody who waits for one of them.
+/// A webhook call that converts several objects, shared by all requests that wait for one of them.
 pub(crate) type Call = Shared<Work>;
 
 /// An object's state in one version.
 #[derive(Debug)]
 pub(crate) enum Image<T> {
     Ready(T),
-    /// Somebody's call is under way.
+    /// A conversion call is in flight.
     Pending(Call),
     Absent,
 }
@@ -24,7 +26,7 @@ pub(crate) enum Image<T> {
 /// An object's state in all versions: at most one image for each version that its definition serves.
 #[derive(Debug)]
 pub(super) struct Images<T> {
-    /// apiVersion of the state itself.
+    /// The apiVersion of the unconverted object.
     own: String,
     others: Mutex<Vec<(String, Slot<T>)>>,
 }
@@ -32,7 +34,7 @@ pub(super) struct Images<T> {
 #[derive(Debug)]
 enum Slot<T> {
     Ready(T),
-    /// Without its waiters the call ends.
+    /// A weak reference, so that the call is cancelled when no request waits for it.
     Pending(WeakShared<Work>),
 }
 
@@ -41,7 +43,7 @@ impl<T: Clone> Images<T> {
         Self { own: own.to_owned(), others: Mutex::default() }
     }
 
-    /// The state in a version; `own` is the state itself.
+    /// Returns the object in `version`. `own` is the unconverted object.
     pub(super) fn get(&self, version: &str, own: &T) -> Image<T> {
         if self.own == version {
             return Image::Ready(own.clone());
@@ -73,7 +75,7 @@ impl<T: Clone> Images<T> {
     }
 }
 
-/// Makes a call that several can wait for.
+/// Wraps a conversion so that several requests can wait for it.
 pub(crate) fn shared(work: impl Future<Output = api::Result<()>> + Send + 'static) -> Call {
     work.boxed().shared()
 }

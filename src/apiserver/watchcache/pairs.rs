@@ -1,12 +1,13 @@
-//! Names with their values, as selectors read them, in two pieces of memory: a map of strings takes ten times their bytes.
+//! A compact map of labels or fields for selectors, in two allocations. A map of strings takes ten times
+//! their size.
 //!
-//! Keeps true: names are sorted, so that a long selector on an object with very many labels stays cheap.
+//! Names are sorted, so that a long selector on an object with very many labels stays cheap.
 
 use super::pool::Pool;
 use smallvec::SmallVec;
 use std::sync::{Arc, LazyLock};
 
-/// Bytes of a position.
+/// Size of an offset in bytes.
 const WORD: usize = size_of::<u32>();
 
 #[derive(Clone, Debug)]
@@ -15,7 +16,7 @@ pub(super) struct Pairs {
     values: Texts,
 }
 
-/// The position of each text, and of the end of the last; then the texts.
+/// Packed strings: the start offset of each string, the end offset of the last, then the strings.
 #[derive(Clone, Debug)]
 struct Texts(Arc<[u8]>);
 

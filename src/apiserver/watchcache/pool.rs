@@ -1,25 +1,25 @@
-//! Bytes that many objects of a resource have in common, kept once: labels, names of fields, parts of their JSON.
+//! Interns bytes that many objects of a resource have in common: labels, field names and parts of their JSON.
 //!
-//! Keeps true: what no object uses any more is in proportion to what is in use, however fast objects change.
+//! Unused parts stay proportional to the parts in use, however fast objects change.
 
 use foldhash::HashSet;
 use std::sync::Arc;
 
-/// Bytes that it takes to keep a part, beside its own.
+/// Bookkeeping overhead per part, in bytes.
 const OVERHEAD: usize = 48;
-/// Bytes that may be added between two sweeps, however few are in use.
+/// Bytes that can always be added between two sweeps, even if few are in use.
 const SLACK: usize = 1 << 20;
 
 #[derive(Default)]
 pub(super) struct Pool {
     parts: HashSet<Arc<[u8]>>,
-    /// Bytes that were in use at the last sweep, and those added since.
+    /// Bytes in use at the last sweep. `added` counts the bytes added since.
     kept: usize,
     added: usize,
 }
 
 impl Pool {
-    /// The one copy of these bytes.
+    /// Returns the shared copy of these bytes.
     pub(super) fn share(&mut self, bytes: &[u8]) -> Arc<[u8]> {
         if let Some(part) = self.parts.get(bytes) {
             return part.clone();
@@ -33,7 +33,7 @@ impl Pool {
         part
     }
 
-    /// Lets go of what nobody uses.
+    /// Frees the parts that are no longer used.
     pub(super) fn sweep(&mut self) {
         self.parts.retain(|part| Arc::strong_count(part) > 1);
         self.parts.shrink_to(2 * self.parts.len());

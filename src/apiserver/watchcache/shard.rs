@@ -15,21 +15,22 @@ use std::{
 use parking_lot::{RwLock, RwLockReadGuard, RwLockWriteGuard};
 use tokio::sync::watch;
 
-/// The window holds at most so many changes …
+/// Maximum number of changes in the window.
 const MOST_EVENTS: usize = 10_000;
-/// … and so many bytes of objects, but always the last [`FEWEST_EVENTS`].
+/// Maximum bytes of objects in the window. The last [`FEWEST_EVENTS`] changes are kept regardless.
 const MOST_BYTES: usize = 16 << 20;
 const FEWEST_EVENTS: usize = 256;
-/// Changes of this age leave the window, as they leave the store's history by default …
+/// Age at which changes leave the window, as they leave the store's history by default.
 pub(super) const OLDEST: Duration = Duration::from_secs(5 * 60);
-/// … but for so many bytes of them: clients of a quiet resource resume from an object's own resourceVersion.
+/// Bytes of changes that are kept regardless of age: clients of a quiet resource resume from an object's own
+/// resourceVersion.
 pub(super) const QUIET_BYTES: usize = 256 << 10;
 
-/// The revision asked for is older than the window; this is where it begins.
+/// The requested revision is older than the window. Holds the revision at which the window starts.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct TooOld(pub(crate) u64);
 
-/// One resource.
+/// The cached objects and recent changes of one resource.
 pub(crate) struct Shard {
     state: RwLock<State>,
     /// Number of changes so far: wakes the watchers.
@@ -41,9 +42,9 @@ struct State {
     selectables: Selectables,
     entries: BTreeMap<Arc<str>, Arc<Entry>>,
     pool: Pool,
-    /// Keys of objects that the store holds and nobody can read.
+    /// Keys of stored objects that are unreadable.
     damaged: BTreeSet<String>,
-    /// The latest changes, each with the time at which it came.
+    /// The latest changes, each with its arrival time.
     window: VecDeque<(Instant, Arc<Event>)>,
     /// Sequence number of the window's first change.
     first: u64,
@@ -86,9 +87,8 @@ impl Shard {
         self.read().resource.custom
     }
 
-    /// A definition changed: its objects are brought to what it says now. That is no change of theirs, but where they
-    /// are stored in another version from now on, or a webhook converts from now on, watches begin anew: they hand on what
-    /// is here as it is.
+    /// Adapts the cached objects to a changed CRD, without events. Watches are ended if the storage version
+    /// changes or a conversion webhook is added or removed, because they send the cached JSON unconverted.
     pub(super) fn set_resource(&self, resource: Arc<Resource>) {
         let mut state = self.write();
         if Arc::ptr_eq(&state.resource, &resource) {
@@ -107,7 +107,7 @@ impl Shard {
         }
     }
 
-    /// The resource is gone: watches end, and what the store holds of it is handed out.
+    /// Closes the shard of a removed resource: ends its watches and returns its stored values.
     pub(super) fn close(&self) -> Vec<(String, KeyValue)> {
         let mut state = self.write();
         state.closed = true;
@@ -117,7 +117,7 @@ impl Shard {
         entries.into_iter().map(|(suffix, entry)| (suffix.to_string(), entry.value())).collect()
     }
 
-    /// Ends all watches: the window forgets its changes, also for those who had read them.
+    /// Ends all watches, even those that are up to date, and clears the window.
     fn end_watches(&self, mut state: RwLockWriteGuard<'_, State>) {
         state.first += state.window.len() as u64 + 1;
         state.start = state.start.max(state.version);
@@ -146,7 +146,7 @@ impl Shard {
         self.read().version
     }
 
-    /// Takes an object over without an event (first list, late registration).
+    /// Adds an object without an event: for the first list, or a resource that is registered later.
     pub(super) fn seed(&self, suffix: &str, kv: &KeyValue) {
         let mut state = self.write();
         let entry = Entry::new(&state.resource, suffix, kv);
@@ -154,13 +154,13 @@ impl Shard {
         state.put(entry);
     }
 
-    /// Keys of objects that the store holds and nobody can read.
+    /// Keys of stored objects that are unreadable.
     pub(crate) fn damaged(&self) -> Vec<String> {
         self.read().damaged.iter().cloned().collect()
     }
 
-    /// Takes over what the store holds of objects that nobody could read. Watches begin anew, since they were told nothing of
-    /// them.
+    /// Replaces unreadable objects that have become readable. Ends the watches, which got no events for those
+    /// objects.
     pub(super) fn mend(&self, found: &[(String, KeyValue)]) {
         let mut state = self.write();
         let mut mended = false;
@@ -179,7 +179,7 @@ impl Shard {
         }
     }
 
-    /// Applies changes in revision order; those that are known already are skipped.
+    /// Applies changes in revision order and skips those that were already applied.
     pub(super) fn apply(&self, changes: &[(&str, &store::Event)]) {
         let mut state = self.write();
         for (suffix, change) in changes {
@@ -193,8 +193,9 @@ impl Shard {
         self.signal.send_replace(count);
     }
 
-    /// Takes over a complete list read at `revision`: what differs becomes changes, and the window begins anew
-    /// for whoever asks for an older revision. Where no changes lead to the list, watches end.
+    /// Loads a complete list read at `revision`. Differences become events, and new watches from an older
+    /// revision are rejected. After the first list or a restore, no events lead to the list, so all watches
+    /// are ended.
     pub(super) fn reset(&self, list: &BTreeMap<String, KeyValue>, revision: u64) {
         let mut state = self.write();
         if state.start == 0 || state.went_back(list) {
@@ -207,8 +208,8 @@ impl Shard {
         self.signal.send_replace(count);
     }
 
-    /// Lets go of changes that are old by now, down to `kept` bytes, and of what is kept for objects and not used. Wakes
-    /// nobody: a watcher that has read those changes misses nothing.
+    /// Drops old changes until the window has `kept` bytes, and frees unused parsed forms and shared parts.
+    /// Watchers are not woken: a watcher that has read those changes misses nothing.
     pub(super) fn sweep(&self, now: Instant, kept: usize) {
         let mut state = self.write();
         let is_old = |(came, _): &(Instant, _)| now.saturating_duration_since(*came) >= OLDEST;
@@ -222,7 +223,7 @@ impl Shard {
         self.list("").0.iter().for_each(|entry| entry.sweep());
     }
 
-    /// A reader of the changes after a revision.
+    /// Returns a cursor over the changes after a revision.
     pub(crate) fn since(self: &Arc<Self>, revision: u64) -> Result<Cursor, TooOld> {
         let state = self.read();
         if revision < state.start {
@@ -232,7 +233,7 @@ impl Shard {
         Ok(self.cursor(state.first + skip))
     }
 
-    /// The state now, its revision, and a reader of everything after it.
+    /// Returns the current objects, their revision, and a cursor over all later changes.
     pub(crate) fn snapshot(self: &Arc<Self>, prefix: &str) -> (Vec<Arc<Entry>>, u64, Cursor) {
         let state = self.read();
         (state.below(prefix), state.version, self.cursor(state.first + state.window.len() as u64))
@@ -276,7 +277,7 @@ impl State {
         }
     }
 
-    /// Keeps an object's state; returns the one before and this one.
+    /// Stores an entry. Returns the previous entry and the new one.
     fn put(&mut self, mut entry: Entry) -> (Option<Arc<Entry>>, Arc<Entry>) {
         match entry.is_damaged() {
             true => drop(self.damaged.insert(entry.key.to_string())),
@@ -309,21 +310,21 @@ impl State {
     fn drop_first(&mut self) {
         if let Some((_, event)) = self.window.pop_front() {
             self.bytes -= weight(&event);
-            // The changes that a new list was turned into lie before the start.
+            // Events derived from a relist can be older than `start`.
             self.start = self.start.max(event.revision);
             self.first += 1;
         }
     }
 
-    /// Whether a list has an object in a state that is older than the last change and not the known one: the store was
-    /// restored.
+    /// Whether the store was restored: the list has an object whose revision is not the cached one and is not
+    /// newer than the last change.
     fn went_back(&self, list: &BTreeMap<String, KeyValue>) -> bool {
         let known = |suffix: &str| self.entries.get(suffix).map(|entry| entry.revision);
         list.iter()
             .any(|(suffix, kv)| kv.mod_revision <= self.version && known(suffix) != Some(kv.mod_revision))
     }
 
-    /// Takes over a list without events.
+    /// Replaces all objects with a list, without events.
     fn replace(&mut self, list: &BTreeMap<String, KeyValue>, revision: u64) {
         self.entries.clear();
         self.damaged.clear();
@@ -366,7 +367,7 @@ fn weight(event: &Event) -> usize {
     event.new.as_ref().or(event.old.as_ref()).map_or(0, |entry| entry.len()) + 200
 }
 
-/// Where one watcher is in a resource's changes.
+/// The position of one watcher in a resource's changes.
 pub(crate) struct Cursor {
     shard: Arc<Shard>,
     next: u64,
@@ -374,7 +375,7 @@ pub(crate) struct Cursor {
 }
 
 impl Cursor {
-    /// The next changes, at most `most`; empty when there are none yet.
+    /// Returns up to `most` unread changes; empty if there are none yet.
     pub(crate) fn read(&mut self, most: usize) -> Result<Vec<Arc<Event>>, TooOld> {
         self.signal.mark_unchanged();
         let state = self.shard.read();
@@ -386,7 +387,7 @@ impl Cursor {
         Ok(events)
     }
 
-    /// Waits until there may be more; never again when the cache is gone.
+    /// Waits until there may be more changes. Never returns once the cache has been dropped.
     pub(crate) async fn wait(&mut self) {
         if self.signal.changed().await.is_err() {
             std::future::pending::<()>().await;

@@ -29,15 +29,15 @@ enum Step {
     Break,
     /// Compacts everything but the last changes: a cache that is behind must list again.
     Compact,
-    /// A client reads what there is.
+    /// The client reads the pending events.
     Read,
-    /// A client comes back with its last revision.
+    /// The client reconnects with its last revision.
     Resume,
-    /// A client reads what there is, and all of it becomes old.
+    /// The client reads the pending events, and then they expire from the history.
     Age,
-    /// The server restarts, and the client comes back before the new cache has read the store.
+    /// The server restarts, and the client reconnects before the new cache has read the store.
     Start,
-    /// The present state becomes the one that `Restore` goes back to.
+    /// Saves the current state for `Restore`.
     Backup,
     Restore,
     /// The cache catches up with the store.
@@ -61,7 +61,7 @@ fn steps() -> impl Strategy<Value = Vec<Step>> {
     proptest::collection::vec(step, 1..40)
 }
 
-/// A client as informers are: a list, then changes.
+/// A client that works like an informer: it lists, then watches.
 struct Client {
     state: BTreeMap<String, u64>,
     revision: u64,
@@ -107,7 +107,7 @@ impl Client {
                     assert!(known.is_none(), "an object was added twice");
                 }
                 Kind::Modified => {
-                    let known = self.state.insert(key, event.revision).expect("it was added before");
+                    let known = self.state.insert(key, event.revision).expect("the object was added before");
                     assert!(known < event.revision, "a change came twice");
                 }
                 Kind::Deleted => assert!(self.state.remove(&key).is_some(), "an unknown object was deleted"),
@@ -120,7 +120,7 @@ fn key(key: u8) -> String {
     format!("/registry/configmaps/a/{key}")
 }
 
-/// A cache that reads the store when the test next waits.
+/// Starts a cache. It reads the store when the test next awaits.
 fn start(kv: &Arc<Memory>) -> (Arc<WatchCache>, AbortOnDropHandle<()>) {
     let cache = WatchCache::new(kv.clone(), "/registry", &Catalog::builtin());
     (cache.clone(), AbortOnDropHandle::new(tokio::spawn(cache.feed(CancellationToken::new()))))
@@ -279,7 +279,7 @@ fn a_parsed_form_is_kept_while_it_is_in_use() {
     let sweep = |times| (0..times).for_each(|_| shard.sweep(Instant::now(), 0));
     let parsed = Arc::downgrade(&entry.object());
     sweep(1);
-    let held = parsed.upgrade().expect("it was asked for");
+    let held = parsed.upgrade().expect("the parsed form was in use");
     sweep(2);
     assert!(Arc::ptr_eq(&held, &entry.object()));
     drop(held);
