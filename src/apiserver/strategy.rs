@@ -1,9 +1,9 @@
-//! What one kind does differently from all others: defaults, what a client may not set, validation, grace.
+//! Strategies: the defaults, server-owned fields, validation and graceful deletion of each kind. They are
+//! pure functions of the objects, and their defaults and messages match Kubernetes'.
 //!
-//! Keeps true: everything here is a pure function of the objects it is given. A kind without a row in [`of`] is
-//! `PLAIN` or `SPEC_STATUS`; a custom resource is `CUSTOM`. Schema checks (types, required and unknown fields) come
-//! before, admission around it; who may ask is decided elsewhere. Defaults and texts are those of Kubernetes'
-//! own defaulting and validation functions.
+//! A kind without a row in [`of`] is `PLAIN` or `SPEC_STATUS`; a custom resource is `CUSTOM`. Schema checks
+//! (types, required and unknown fields) run before the strategy, and admission around it. Authorization
+//! happens elsewhere.
 
 mod conduct;
 mod config;
@@ -36,36 +36,37 @@ use values::same;
 
 /// A kind's behaviour. Every method has a default, so most kinds need none of their own.
 pub(crate) trait Strategy: Sync {
-    /// Fields that are filled in when absent; see [`defaults`] for the paths.
+    /// Defaults for absent fields; see [`defaults`] for the path syntax.
     fn rows(&self) -> &'static [Row] {
         &[]
     }
 
-    /// Whether `metadata.generation` counts the changes of everything but metadata and status.
+    /// Whether `metadata.generation` is incremented by changes outside metadata and status.
     fn counts_generation(&self) -> bool {
         false
     }
 
-    /// Whether `status` belongs to the status subresource: not set by create, kept by update.
+    /// Whether `status` is written only through the status subresource. Create then resets it, and update
+    /// preserves it.
     fn has_status(&self) -> bool {
         false
     }
 
-    /// Fills in what the client left out; also applied to the result of a patch. Idempotent.
+    /// Sets defaults, also on the result of a patch. Idempotent.
     fn default(&self, object: &mut Object) {
         defaults::fill(object, "", self.rows());
     }
 
-    /// Resets what a creator may not set. Name and uid are set already.
+    /// Resets the fields that a client may not set on create. The name and UID are already set.
     fn prepare_create(&self, _object: &mut Object) {}
 
-    /// Keeps what an updater may not change.
+    /// Restores the fields that an update may not change.
     fn prepare_update(&self, _new: &mut Object, _old: &Object) {}
 
-    /// Keeps what a writer of the status may not change.
+    /// Restores the fields that a status update may not change.
     fn prepare_status(&self, _new: &mut Object, _old: &Object) {}
 
-    /// Checks the object's own fields; `old` is there on update. Metadata is checked by [`validate`].
+    /// Validates the kind's own fields; `old` is set on update. [`validate`] checks the metadata.
     fn validate(&self, _new: &Object, _old: Option<&Object>) -> Vec<FieldError> {
         Vec::new()
     }
@@ -75,28 +76,29 @@ pub(crate) trait Strategy: Sync {
         self.validate(new, Some(old))
     }
 
-    /// Warnings for the client of a request that is fine.
+    /// Warnings for a valid create.
     fn warnings(&self, _new: &Object) -> Vec<String> {
         Vec::new()
     }
 
-    /// As [`Strategy::warnings`], of an update.
+    /// Warnings for a valid update.
     fn update_warnings(&self, new: &Object, _old: &Object) -> Vec<String> {
         self.warnings(new)
     }
 
-    /// What a name of this kind must look like: the mistakes in it.
+    /// Validates a name of this kind and returns the error messages.
     fn check_name(&self, name: &str) -> Vec<String> {
         api::meta::name::dns1123_subdomain(name)
     }
 
-    /// The grace of a deletion in seconds, when the kind dies gracefully; `requested` by the client.
+    /// The grace period of a deletion in seconds, or `None` if the kind has no graceful deletion. `requested`
+    /// is the client's value.
     fn graceful_deletion(&self, _object: &Object, _requested: Option<i64>) -> Option<i64> {
         None
     }
 }
 
-/// The behaviour of a resource.
+/// The strategy of a resource.
 pub(crate) fn of(resource: &Resource) -> &'static dyn Strategy {
     if resource.custom {
         let own = resource.subresource("status").is_some();
@@ -121,7 +123,7 @@ pub(crate) fn of(resource: &Resource) -> &'static dyn Strategy {
     }
 }
 
-/// Makes a new object ready to be stored: resets what its creator may not set.
+/// Prepares a new object for storage: resets the fields that a client may not set.
 pub(crate) fn prepare_create(resource: &Resource, object: &mut Object) {
     let strategy = of(resource);
     let node = resource.group.is_empty() && resource.kind == "Node";
@@ -139,7 +141,7 @@ pub(crate) fn prepare_create(resource: &Resource, object: &mut Object) {
     strategy.prepare_create(object);
 }
 
-/// Makes an update ready to be stored: keeps status, counts the generation.
+/// Prepares an update for storage: preserves the status and updates the generation.
 pub(crate) fn prepare_update(resource: &Resource, new: &mut Object, old: &Object) {
     if of(resource).has_status() {
         keep(new, old, "status");
@@ -148,7 +150,7 @@ pub(crate) fn prepare_update(resource: &Resource, new: &mut Object, old: &Object
     count(resource, new, old);
 }
 
-/// Counts the change in `metadata.generation` where the kind counts and something else than metadata or status changed.
+/// Increments `metadata.generation` if the kind has one and a field outside metadata and status changed.
 pub(crate) fn count(resource: &Resource, new: &mut Object, old: &Object) {
     keep_meta(new, old, "generation");
     let strategy = of(resource);
@@ -162,8 +164,8 @@ pub(crate) fn count(resource: &Resource, new: &mut Object, old: &Object) {
     }
 }
 
-/// Makes an update of the status subresource ready to be stored: only the status changes, and of the metadata what the
-/// kind lets pass.
+/// Prepares a status update for storage: only the status changes, and the metadata fields that the kind
+/// allows.
 pub(crate) fn prepare_status_update(resource: &Resource, new: &mut Object, old: &Object) {
     let status = new.0.remove("status");
     let mut metadata = std::mem::take(new.metadata_mut());
@@ -181,11 +183,10 @@ pub(crate) fn prepare_status_update(resource: &Resource, new: &mut Object, old: 
     of(resource).prepare_status(new, old);
 }
 
-/// Everything that is wrong with a write to an object or (`subresource` is not empty) to a part of it; `old` is there on
-/// update.
+/// Validates a write to an object, or to its `subresource` if that is not empty. `old` is set on update.
 ///
-/// What was accepted before a rule was made does not stand in the way of other changes: the object could never lose its
-/// last finalizer.
+/// Errors that the old object already had do not block an update. Otherwise an object stored before a rule
+/// existed could never lose its last finalizer.
 pub(crate) fn validate(
     resource: &Resource,
     subresource: &str,
@@ -209,7 +210,7 @@ pub(crate) fn validate(
     errors
 }
 
-/// Warnings for the client of a request that is fine; `old` is there on update.
+/// Warnings for a valid request; `old` is set on update.
 pub(crate) fn warnings(resource: &Resource, new: &Object, old: Option<&Object>) -> Vec<String> {
     let strategy = of(resource);
     let mut texts = old.map_or_else(|| strategy.warnings(new), |old| strategy.update_warnings(new, old));
@@ -219,8 +220,8 @@ pub(crate) fn warnings(resource: &Resource, new: &Object, old: Option<&Object>) 
     texts
 }
 
-/// Adds what a request in this version of a kind is refused for beside what `errors` says of the stored one, and gives the
-/// fields there the names that they have in it.
+/// Adds the errors that apply only to the requested version, and renames the fields in `errors` from the
+/// storage version to that version.
 pub(crate) fn validate_as(
     asked: &Resource,
     new: &Object,

@@ -1,8 +1,8 @@
-//! One file per verb, for all kinds. [`Context`] is what a verb knows of its request, [`Scope`] what a write
-//! needs, whether it comes from a client or from the server itself.
+//! One file per verb, for all kinds. [`Context`] describes a request. [`Scope`] holds the parameters of a
+//! write, by a client or by the server itself.
 //!
-//! Order of a write: decode, defaults, admission (may change), strategy, validation, admission (may refuse),
-//! transaction. Everything between decoding and answering is in the storage version.
+//! The steps of a write: decoding, defaulting, mutating admission, strategy, validation, validating
+//! admission, transaction. All steps between decoding and the response use the storage version.
 
 mod context;
 pub(crate) mod create;
@@ -44,7 +44,7 @@ pub(crate) use context::Context;
 pub(crate) use scope::Scope;
 pub(crate) use target::{Change, Outcome, Plan};
 
-/// Bytes of a body, or of the object to change, from which on a request may take several milliseconds.
+/// Size in bytes of a body, or of the object to change, above which a request may take several milliseconds.
 const LARGE: usize = 32 << 10;
 
 /// Answers a request for a resource.
@@ -61,12 +61,12 @@ pub(crate) async fn serve(
     ctx.resource.deprecation.iter().for_each(|text| ctx.warn(text.clone()));
     let is_large = bytes.len().max(changed_size(&ctx)) > LARGE;
     let response = blocking::poll(is_large, pin!(dispatch(&ctx, bytes))).await;
-    // What is wrong beside the reason of a refusal is said as well.
+    // Error responses carry the warnings too.
     let response = response.unwrap_or_else(|status| respond::error(&status));
     Ok(ctx.warned(response))
 }
 
-/// Bytes of the object that a request changes, as the cache has it.
+/// The cached size in bytes of the object that a request changes.
 fn changed_size(ctx: &Context) -> usize {
     let cached = || ctx.server.cache().get(&ctx.stored, &ctx.namespace, &ctx.info.name);
     matches!(ctx.info.verb, "update" | "patch" | "delete")
@@ -78,7 +78,7 @@ fn changed_size(ctx: &Context) -> usize {
 async fn dispatch(ctx: &Context, bytes: Bytes) -> api::Result<Response> {
     match ctx.info.verb {
         "get" => get::get(ctx).await,
-        // Boxed: every request would have, and copy, a future as large as the largest of these.
+        // Boxed, or every request would hold and copy a future as large as the largest of these.
         "list" => Box::pin(list::list(ctx)).await,
         "watch" => Box::pin(watch::watch(ctx)).await,
         "create" => Box::pin(create::create(ctx, bytes)).await,
@@ -90,7 +90,7 @@ async fn dispatch(ctx: &Context, bytes: Bytes) -> api::Result<Response> {
     }
 }
 
-/// An object in another version of its kind.
+/// Converts an object to another version of its kind.
 pub(crate) async fn converted(
     server: &Server,
     object: Object,
@@ -103,7 +103,8 @@ pub(crate) async fn converted(
     }
 }
 
-/// As [`converted`], for what takes no webhook: built-in kinds, and objects of custom resources as verbs have them.
+/// Like [`converted`], where no webhook is needed: for built-in kinds, and for custom resources inside a
+/// verb.
 fn convert(mut object: Object, from: &Resource, to: &Resource) -> api::Result<Object> {
     if from.custom {
         if object.api_version() != to.group_version() {
@@ -121,14 +122,15 @@ fn convert(mut object: Object, from: &Resource, to: &Resource) -> api::Result<Ob
     Ok(object)
 }
 
-/// Mistakes that the schema reports, at most, and the kind: an object may have a million.
-const MOST_MISTAKES: usize = 1000;
+/// Maximum number of errors reported from the schema, and from the strategy. An object could have a million.
+const MAX_ERRORS: usize = 1000;
 
-/// Groups whose objects have patterns and expressions, which their check compiles.
+/// API groups whose validation compiles patterns and expressions.
 const COMPILED: [&str; 2] = ["admissionregistration.k8s.io", "apiextensions.k8s.io"];
 
-/// What schema and kind find wrong. Where both find the same, the words are the kind's, which say more.
-pub(crate) fn mistakes(
+/// Validates an object with its schema and its strategy. If both find the same error, the strategy's more
+/// detailed message is kept.
+pub(crate) fn validation_errors(
     r: &Resource,
     subresource: &str,
     new: &Object,
@@ -137,8 +139,8 @@ pub(crate) fn mistakes(
     let compiles = COMPILED.contains(&r.group.as_str());
     let mut found = blocking::run(compiles, || strategy::validate(r, subresource, new, old));
     let mut errors = by_schema(r, new, old);
-    found.truncate(MOST_MISTAKES);
-    errors.truncate(MOST_MISTAKES);
+    found.truncate(MAX_ERRORS);
+    errors.truncate(MAX_ERRORS);
     let same = |own: &FieldError, error: &FieldError| {
         own.field == error.field && (own.kind == error.kind || error.kind == ErrorType::Required)
     };
@@ -147,7 +149,8 @@ pub(crate) fn mistakes(
     errors
 }
 
-/// What the schema finds wrong and an update, if it is one, brings.
+/// Validates an object with its schema. For built-in kinds, errors that the old object already had are
+/// ignored.
 fn by_schema(r: &Resource, new: &Object, old: Option<&Object>) -> Vec<FieldError> {
     let Some(schema) = &r.schema else { return Vec::new() };
     let mut errors = blocking::run(schema.has_rules(), || schema.validate_object(new, old));
@@ -159,8 +162,8 @@ fn by_schema(r: &Resource, new: &Object, old: Option<&Object>) -> Vec<FieldError
     errors
 }
 
-/// Whether the kind's own checks decide about an error: values in a CRD's schema may be any JSON, and what is missing is
-/// reported where Kubernetes keeps it.
+/// Whether a schema error in a CRD is left to the strategy. Values in a CRD's schema may be any JSON, and the
+/// strategy reports missing fields at the paths that Kubernetes uses.
 fn left_to_kind(r: &Resource, error: &FieldError) -> bool {
     let last = error.field.rsplit('.').next().unwrap_or_default();
     let any = matches!(last, "default" | "example") || last.starts_with("enum[");
@@ -168,7 +171,7 @@ fn left_to_kind(r: &Resource, error: &FieldError) -> bool {
         && (error.kind == ErrorType::Required || error.kind == ErrorType::TypeInvalid && any)
 }
 
-/// The namespace an object belongs to: the request's; another one in the object is refused.
+/// Sets the object's namespace from the request. Rejects an object that names a different one.
 pub(crate) fn place(scope: &Scope<'_>, object: &mut Object) -> api::Result<()> {
     if !scope.resource.namespaced {
         object.set_namespace("");

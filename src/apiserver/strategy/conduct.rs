@@ -1,13 +1,14 @@
-//! How the verbs treat kinds, as tables: what a PUT may do, what a deletion leaves behind, which status a new object has
-//! and what else a write of the status may change. A kind without a row does what most kinds do.
+//! Tables of per-kind behaviour for the verbs: create-on-update, unconditional updates, orphaning, the
+//! initial status, and the metadata that a status update may change. A kind without a row has the common
+//! behaviour.
 
 use api::Resource;
 use serde_json::{Value, json};
 
-/// A kind and the group it belongs to.
+/// API group and kind.
 type Kind = (&'static str, &'static str);
 
-/// A PUT makes what does not exist yet.
+/// Kinds that a PUT creates if the object does not exist.
 const CREATED_BY_PUT: &[Kind] = &[
     ("", "Endpoints"),
     ("", "Event"),
@@ -23,7 +24,7 @@ const CREATED_BY_PUT: &[Kind] = &[
     ("rbac.authorization.k8s.io", "RoleBinding"),
 ];
 
-/// A PUT must say which state it replaces.
+/// Kinds whose updates require a resourceVersion.
 const NEVER_BLINDLY: &[Kind] = &[
     ("admissionregistration.k8s.io", "MutatingAdmissionPolicy"),
     ("admissionregistration.k8s.io", "MutatingAdmissionPolicyBinding"),
@@ -45,10 +46,10 @@ const NEVER_BLINDLY: &[Kind] = &[
     ("storage.k8s.io", "VolumeAttachment"),
 ];
 
-/// Pods outlive their owner when a deletion does not say otherwise: these kinds are older than garbage collection.
+/// Kinds whose pods are orphaned by default on deletion, because the kinds predate garbage collection.
 const ORPHANS: &[Kind] = &[("", "ReplicationController"), ("batch", "Job")];
 
-/// A deletion answers with the object as it was, not with a Status.
+/// Kinds whose deletion returns the deleted object instead of a Status.
 const SHOWN_DELETED: &[Kind] = &[
     ("", "Namespace"),
     ("", "PersistentVolume"),
@@ -70,7 +71,7 @@ const SHOWN_DELETED: &[Kind] = &[
     ("storage.k8s.io", "VolumeAttributesClass"),
 ];
 
-/// A write of the status changes no metadata.
+/// Kinds whose status updates cannot change metadata.
 const METADATA_STAYS: &[Kind] = &[
     ("admissionregistration.k8s.io", "ValidatingAdmissionPolicy"),
     ("apiextensions.k8s.io", "CustomResourceDefinition"),
@@ -88,27 +89,27 @@ fn among(table: &[Kind], r: &Resource) -> bool {
     table.contains(&(r.group.as_str(), r.kind.as_str()))
 }
 
-/// Whether a PUT makes an object that does not exist.
+/// Whether a PUT creates an object that does not exist.
 pub(crate) fn created_by_put(r: &Resource) -> bool {
     !r.custom && among(CREATED_BY_PUT, r)
 }
 
-/// Whether an update without a resourceVersion replaces whatever is there.
+/// Whether an update without a resourceVersion is allowed (an unconditional update).
 pub(crate) fn updated_blindly(r: &Resource) -> bool {
     !r.custom && !among(NEVER_BLINDLY, r)
 }
 
-/// Whether dependents are orphaned when a deletion does not say what becomes of them.
+/// Whether dependents are orphaned when a deletion has no propagation policy.
 pub(crate) fn orphans(r: &Resource) -> bool {
     !r.custom && among(ORPHANS, r)
 }
 
-/// Whether a deletion answers with the object that it deleted.
+/// Whether a deletion returns the deleted object.
 pub(crate) fn shown_deleted(r: &Resource) -> bool {
     !r.custom && among(SHOWN_DELETED, r)
 }
 
-/// The metadata that a write of the status may change.
+/// The metadata fields that a status update may change.
 pub(crate) fn status_metadata(r: &Resource) -> &'static [&'static str] {
     match (r.group.as_str(), r.kind.as_str()) {
         _ if r.custom || among(METADATA_STAYS, r) => &[],
@@ -119,7 +120,7 @@ pub(crate) fn status_metadata(r: &Resource) -> &'static [&'static str] {
     }
 }
 
-/// The status of a new object: what Kubernetes' types show when nothing is set.
+/// The status of a new object: the JSON of Kubernetes' Go type when nothing is set.
 pub(super) fn new_status(r: &Resource) -> Value {
     match (r.group.as_str(), r.kind.as_str()) {
         ("", "Service") | ("networking.k8s.io", "Ingress") => json!({"loadBalancer": {}}),

@@ -1,4 +1,4 @@
-//! ConfigMap and Secret: bytes under keys, optionally frozen.
+//! Strategies for ConfigMaps and Secrets: key-value data that can be made immutable.
 
 use super::{Strategy, immutable};
 use api::{
@@ -12,13 +12,13 @@ use api::{
 use base64::{Engine, prelude::BASE64_STANDARD};
 use serde_json::Value;
 
-/// What the values of a ConfigMap or Secret may take together, bytes.
+/// Maximum total size in bytes of the values of a ConfigMap or Secret.
 const MAX_SIZE: usize = 1 << 20;
 
 /// The annotation that names the service account of a token's Secret.
 const ACCOUNT: &str = "kubernetes.io/service-account.name";
 
-/// Plain configuration.
+/// The strategy for ConfigMaps.
 pub(super) struct ConfigMap;
 
 impl Strategy for ConfigMap {
@@ -42,7 +42,7 @@ impl Strategy for ConfigMap {
     }
 }
 
-/// Configuration that must not be seen by everybody.
+/// The strategy for Secrets.
 pub(super) struct Secret;
 
 impl Strategy for Secret {
@@ -74,7 +74,7 @@ impl Strategy for Secret {
         if size(new, "data") * 3 / 4 > MAX_SIZE {
             errors.push(FieldError::too_long(&Path::new("data"), MAX_SIZE));
         }
-        // A Secret that an older version took as it was can still be changed.
+        // An incomplete Secret that an older version accepted can still be updated.
         if old.is_none_or(|old| incomplete(old).is_empty()) {
             errors.extend(incomplete(new));
         }
@@ -84,7 +84,7 @@ impl Strategy for Secret {
     }
 }
 
-/// What a Secret of this type must have and has not.
+/// Errors for the missing keys that the Secret's type requires.
 fn incomplete(secret: &Object) -> Vec<FieldError> {
     let needed: &[&str] = match secret.str_at("type") {
         "kubernetes.io/tls" => &["tls.crt", "tls.key"],
@@ -100,7 +100,7 @@ fn incomplete(secret: &Object) -> Vec<FieldError> {
         _ => &[],
     };
     let has = |key: &str| secret.map_at("data").is_some_and(|data| data.contains_key(key));
-    // One of the two is enough to log in with.
+    // A basic-auth Secret needs only one of the two keys.
     if secret.str_at("type") == "kubernetes.io/basic-auth" && needed.iter().any(|key| has(key)) {
         return Vec::new();
     }
@@ -123,7 +123,7 @@ fn size(object: &Object, field: &str) -> usize {
     values.filter_map(Value::as_str).map(str::len).sum()
 }
 
-/// Once `immutable` is true, it and the data stay as they are.
+/// Once `immutable` is true, neither that field nor the data may change.
 fn frozen(new: &Object, old: Option<&Object>, fields: &[&str]) -> Vec<FieldError> {
     let Some(old) = old.filter(|old| old.bool_at("immutable")) else { return Vec::new() };
     let why = "field is immutable when `immutable` is set";

@@ -8,8 +8,8 @@ use api::{
 use serde_json::Value;
 use std::collections::HashSet;
 
-/// The mistakes in what the definition calls replicas and a selector: a Scale must be able to show them. What is as it
-/// was before there was a scale may stay.
+/// Validates the replicas and selector fields that the CRD's scale subresource names: they must fit into a
+/// Scale. Unchanged values are accepted, because they may predate the subresource.
 pub(super) fn validate(
     r: &Resource,
     subresource: &str,
@@ -30,7 +30,7 @@ pub(super) fn validate(
     [wanted, wrong(&paths.status, replicas), wrong(&paths.selector, selector)].into_iter().flatten().collect()
 }
 
-/// The value at a path with that path; or the first value on the way that is no object, with its own path.
+/// Returns `path` and its value, or the first prefix of `path` whose value is not an object, and that value.
 fn reached<'a>(object: &'a Object, path: &'a str) -> Option<(&'a str, &'a Value)> {
     let ends = path.match_indices('.').map(|(end, _)| end).chain([path.len()]);
     let mut parts = ends.map(|end| &path[..end]);
@@ -54,7 +54,8 @@ fn selector(value: &Value) -> Option<&'static str> {
     (!value.is_string()).then_some("should be a string")
 }
 
-/// Warnings about new finalizers that others may use as well.
+/// Warnings for new finalizers without a domain-qualified name, which may collide with those of other
+/// controllers.
 pub(super) fn warnings(new: &Object, old: Option<&Object>) -> Vec<String> {
     let before: HashSet<&str> = old.into_iter().flat_map(Object::finalizers).collect();
     let known = |name: &str| before.contains(name);

@@ -1,5 +1,4 @@
-//! What the kind CustomResourceDefinition does differently from others: defaults that follow from other fields, the list
-//! of versions that objects may be stored in, and checks of its own.
+//! The strategy for CustomResourceDefinitions: derived defaults, `status.storedVersions` and validation.
 
 mod check;
 
@@ -45,7 +44,7 @@ impl Strategy for Definition {
         if let Some(Value::Object(service)) = object.get_mut("spec.conversion.webhook.clientConfig.service") {
             service.entry("port").or_insert_with(|| 443.into());
         }
-        // The list is never empty: objects may be stored in the storage version.
+        // The list always contains at least the storage version.
         if object.list_at("status.storedVersions").is_empty() {
             store(object);
         }
@@ -77,7 +76,7 @@ impl Strategy for Definition {
         texts
     }
 
-    /// A format that was there before has been warned about.
+    /// Does not repeat warnings about unknown formats that the old CRD already had.
     fn update_warnings(&self, new: &Object, old: &Object) -> Vec<String> {
         let before: HashSet<String> = self.warnings(old).into_iter().collect();
         let known = |text: &String| text.starts_with(UNKNOWN_FORMAT) && before.contains(text);
@@ -85,7 +84,7 @@ impl Strategy for Definition {
     }
 }
 
-/// Notes that objects may be stored in the storage version from now on.
+/// Adds the storage version to `status.storedVersions`.
 fn store(object: &mut Object) {
     let storage = object.list_at("spec.versions").iter().find(|version| version["storage"] == true);
     let Some(name) = storage.map(|version| version["name"].clone()) else { return };
@@ -96,7 +95,7 @@ fn store(object: &mut Object) {
     }
 }
 
-/// Looks for formats that nothing checks.
+/// Collects warnings for unknown string formats, which are not validated.
 fn look(schema: &Value, texts: &mut Vec<String>) {
     match schema {
         Value::Array(items) => items.iter().for_each(|part| look(part, texts)),

@@ -1,5 +1,5 @@
-//! Forms of single values that more than one kind uses: addresses, ranges, URLs. Each function returns the mistakes in
-//! a text, in Kubernetes' words.
+//! Validators for value formats that several kinds use: IP addresses, CIDRs and URLs. Each returns
+//! Kubernetes' error messages.
 
 use super::rules::{has, text};
 use api::meta::{
@@ -14,7 +14,7 @@ const ADDRESS: &str = "must be a valid IP address, (e.g. 10.9.8.7 or 2001:db8::f
 const RANGE: &str = "must be a valid CIDR value, (e.g. 10.9.8.0/24 or 2001:db8::/64)";
 const URL: &str = "; desired format: https://host[/path]";
 
-/// An address as old fields take it: octets may start with zeros, which count for nothing.
+/// Parses an IP address as legacy fields do: leading zeros in octets are ignored.
 pub(super) fn parse_address(text: &str) -> Option<IpAddr> {
     if text.contains(':') {
         return text.parse().ok();
@@ -28,7 +28,7 @@ pub(super) fn parse_address(text: &str) -> Option<IpAddr> {
     Some(Ipv4Addr::from(octets).into())
 }
 
-/// A range as old fields take it: bits behind the prefix count for nothing.
+/// Parses a CIDR as legacy fields do: bits after the prefix are ignored.
 pub(super) fn parse_range(text: &str) -> Option<IpNet> {
     let (address, prefix) = text.split_once('/')?;
     let prefix = prefix.parse().ok().filter(|_| prefix.bytes().all(|b| b.is_ascii_digit()))?;
@@ -38,7 +38,7 @@ pub(super) fn parse_range(text: &str) -> Option<IpNet> {
     }
 }
 
-/// An address that something can be reached at.
+/// Validates the IP address of an endpoint.
 pub(super) fn endpoint(text: &str) -> Vec<String> {
     let Some(address) = parse_address(text) else { return vec![ADDRESS.to_owned()] };
     let link_local = match address {
@@ -63,12 +63,12 @@ pub(super) fn endpoint(text: &str) -> Vec<String> {
     vec![why]
 }
 
-/// A range as old fields take it.
+/// Validates a CIDR in a legacy field.
 pub(super) fn range(text: &str) -> Vec<String> {
     parse_range(text).map_or_else(|| vec![RANGE.to_owned()], |_| Vec::new())
 }
 
-/// A range in the one form that it has.
+/// Validates a CIDR that must be in canonical form.
 pub(super) fn exact_range(text: &str) -> Vec<String> {
     let Some(range) = parse_range(text) else { return vec![RANGE.to_owned()] };
     let (address, prefix) = text.split_once('/').unwrap_or((text, ""));
@@ -84,7 +84,7 @@ pub(super) fn exact_range(text: &str) -> Vec<String> {
     vec![why]
 }
 
-/// `example.com/anything`: a controller's name.
+/// Validates a domain-prefixed path such as `example.com/anything`, as used for controller names.
 pub(super) fn domain_path(text: &str) -> Vec<String> {
     match text.split_once('/') {
         Some((host, path)) if !host.is_empty() && !path.is_empty() => {
@@ -100,7 +100,7 @@ pub(super) fn domain_path(text: &str) -> Vec<String> {
     }
 }
 
-/// Where a webhook is: a URL or a Service.
+/// Validates a webhook's client configuration: a URL or a Service.
 pub(crate) fn webhook_client(client: &Map<String, Value>, path: &Path, errors: &mut Vec<FieldError>) {
     match (client.get("url").and_then(Value::as_str), client.get("service").and_then(Value::as_object)) {
         (Some(link), None) => url(link, &path.child("url"), errors),
@@ -158,7 +158,7 @@ fn webhook_service(service: &Map<String, Value>, path: &Path, errors: &mut Vec<F
     }
 }
 
-/// The port of a Service that the server itself calls.
+/// Validates the port of a Service that the API server calls.
 pub(super) fn port(service: &Map<String, Value>, path: &Path, errors: &mut Vec<FieldError>) {
     let number = service.get("port").and_then(Value::as_i64).unwrap_or_default();
     if has(service, "port") && !(1..=65535).contains(&number) {

@@ -1,4 +1,4 @@
-//! Jobs and CronJobs: pods that run to completion, once or by the clock.
+//! Strategies for Jobs and CronJobs.
 
 use super::{
     Strategy, immutable,
@@ -20,7 +20,7 @@ use serde_json::{Map, Value};
 type Json = Map<String, Value>;
 
 const POD: &str = "spec.template.spec";
-/// How many pods an indexed job may run at once, and how many failures of them it may count.
+/// Upper limit on an indexed Job's parallelism.
 const MOST_INDEXED: i64 = 100_000;
 
 /// The rules of a job's spec, in a Job or in the template of a CronJob.
@@ -91,8 +91,8 @@ impl Strategy for Job {
         if object.bool_at("spec.manualSelector") {
             return;
         }
-        // A job's pods are told from others by the job's uid, which nobody else has. Labels that the user chose stay,
-        // and are refused where they contradict.
+        // The Job's UID makes its selector unique. Labels that the user set are kept, and validation rejects
+        // them if they conflict.
         let mut labels = object.map_at("spec.template.metadata.labels").cloned().unwrap_or_default();
         for (key, value) in own_labels(object) {
             labels.entry(key).or_insert(value.into());
@@ -155,7 +155,7 @@ fn validate_names(job: &Object, errors: &mut Vec<FieldError>) {
     }
 }
 
-/// What a job does was settled when it began; how much of it at a time may change.
+/// Validates an update of a Job. Most of the spec is immutable; parallelism is not.
 fn validate_change(new: &Object, old: &Object, errors: &mut Vec<FieldError>) {
     for field in [
         "selector",
@@ -177,7 +177,8 @@ fn validate_change(new: &Object, old: &Object, errors: &mut Vec<FieldError>) {
         errors.push(FieldError::invalid(&Path::new("spec").child("completions"), after, why));
     }
     let mut template = old.map_at("spec.template").cloned().unwrap_or_default();
-    // Who holds a job back before it begins (a queue) also says where it will run.
+    // The scheduling directives of a suspended Job that has not started may change, for example by a queue
+    // controller.
     if old.bool_at("spec.suspend") && old.get("status.startTime").is_none_or(Value::is_null) {
         place(&mut template, new);
     }
@@ -191,7 +192,7 @@ fn validate_change(new: &Object, old: &Object, errors: &mut Vec<FieldError>) {
     }
 }
 
-/// Takes over what says where pods run.
+/// Copies the mutable scheduling directives from `new` into the template.
 fn place(template: &mut Json, new: &Object) {
     let mut wanted = Object(std::mem::take(template));
     for path in [
@@ -292,7 +293,7 @@ fn validate_indexes(spec: &Json, path: &Path, errors: &mut Vec<FieldError>) {
     }
 }
 
-/// CronJobs make jobs by the clock.
+/// CronJobs create Jobs on a schedule.
 pub(super) struct CronJob;
 
 impl Strategy for CronJob {

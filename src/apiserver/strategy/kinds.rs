@@ -1,5 +1,5 @@
-//! The built-in kinds that differ from others by data alone: what is filled in, what must hold, what may not change.
-//! A row each, in files named after the catalog's.
+//! The built-in kinds whose strategy is declarative: defaults, validation rules and immutable fields. Each
+//! kind is one row, in a file named like its file in the catalog.
 
 mod admission;
 mod auth;
@@ -26,7 +26,7 @@ use super::{
     values,
 };
 
-/// Group, kind and behaviour.
+/// API group, kind and strategy.
 type Kind = (&'static str, &'static str, Simple);
 
 const FILES: &[&[Kind]] = &[
@@ -47,7 +47,7 @@ const FILES: &[&[Kind]] = &[
     storage::KINDS,
 ];
 
-/// The behaviour of a kind that is described by data, or that of most kinds.
+/// The declarative strategy of a kind, or `PLAIN` if it has none.
 pub(super) fn of(group: &str, kind: &str) -> &'static dyn Strategy {
     match FILES.iter().copied().flatten().find(|row| row.0 == group && row.1 == kind) {
         Some((_, _, simple)) => simple,

@@ -1,5 +1,5 @@
-//! The metadata that every kind has: names, labels, annotations, owners, finalizers, and what an update may not
-//! change.
+//! Validation of object metadata: names, labels, annotations, owner references, finalizers and immutable
+//! fields.
 
 use api::{
     Object, Resource,
@@ -11,12 +11,12 @@ use api::{
 use serde_json::Value;
 use std::collections::HashSet;
 
-/// What all annotations of an object may take together, bytes.
+/// Maximum total size in bytes of an object's annotations.
 const MAX_ANNOTATIONS: usize = 256 << 10;
 /// Kubernetes' own finalizers, which need no domain.
 pub(super) const FINALIZERS: [&str; 3] = ["kubernetes", "orphan", "foregroundDeletion"];
 
-/// The mistakes in an object's metadata; `check_name` knows what names of its kind must look like.
+/// Validates an object's metadata. `check_name` validates names of the object's kind.
 pub(super) fn validate(
     resource: &Resource,
     check_name: &dyn Fn(&str) -> Vec<String>,
@@ -47,7 +47,8 @@ fn names(check_name: &dyn Fn(&str) -> Vec<String>, new: &Object, path: &Path) ->
     };
     let mut errors = Vec::new();
     if !new.generate_name().is_empty() {
-        // Whatever five characters follow, the prefix may end in what a name may not end in.
+        // A random suffix follows the prefix, so the prefix may end in a character that a name may not end
+        // in.
         let sample = format!("{}a", new.generate_name().trim_end_matches(['-', '.']));
         errors.extend(check("generateName", new.generate_name(), &sample));
     }
@@ -70,7 +71,7 @@ fn unchanged(resource: &Resource, new: &Object, old: &Object, path: &Path) -> Ve
         .collect()
 }
 
-/// Mistakes in a map of labels.
+/// Validates a map of labels.
 pub(super) fn labels(labels: Option<&serde_json::Map<String, Value>>, path: &Path) -> Vec<FieldError> {
     let mut errors = Vec::new();
     for (key, value) in labels.into_iter().flatten() {
@@ -83,7 +84,7 @@ pub(super) fn labels(labels: Option<&serde_json::Map<String, Value>>, path: &Pat
     errors
 }
 
-/// Mistakes in annotations: names, and the size of all together.
+/// Validates the keys and the total size of annotations.
 pub(super) fn annotations(all: Option<&serde_json::Map<String, Value>>, path: &Path) -> Vec<FieldError> {
     let mut errors = Vec::new();
     let mut size = 0;
@@ -98,8 +99,8 @@ pub(super) fn annotations(all: Option<&serde_json::Map<String, Value>>, path: &P
     errors
 }
 
-/// Finalizers have names of their own, and none joins once a deletion has begun: whoever waits for the object to be gone
-/// would wait for ever.
+/// Validates finalizer names. No finalizer may be added once a deletion has started, or the deletion might
+/// never finish.
 fn finalizers(resource: &Resource, new: &Object, old: Option<&Object>, path: &Path) -> Vec<FieldError> {
     let before: HashSet<&str> = old.into_iter().flat_map(Object::finalizers).collect();
     let known = |name: &str| before.contains(name);

@@ -1,5 +1,5 @@
-//! Pods: the defaults of their spec, their quality of service, and how they die. What of them may change, and by which
-//! subresource, is in `change`, what their status may say in `status`.
+//! The strategy for pods: defaults, QoS class and graceful deletion. `change` validates updates of the spec,
+//! and `status` those of the status.
 
 mod change;
 mod selectors;
@@ -23,7 +23,7 @@ type Json = Map<String, Value>;
 
 pub(super) struct Pod;
 
-/// Marks the image of a pod that a node runs by itself.
+/// The annotation that marks the mirror pod of a static pod.
 const MIRROR: &str = "kubernetes.io/config.mirror";
 const DELETION_COST: &str = "controller.kubernetes.io/pod-deletion-cost";
 
@@ -58,7 +58,8 @@ impl Strategy for Pod {
         podcheck::apparmor::adopt(object);
     }
 
-    /// A writer that knows nothing of a pod's class or of generations does not take them away.
+    /// Preserves the QoS class and observed generations when a client that does not know these fields omits
+    /// them.
     fn prepare_status(&self, new: &mut Object, old: &Object) {
         for field in ["status.qosClass", "status.observedGeneration"] {
             if let (None, Some(value)) = (new.get(field), old.get(field)) {
@@ -102,7 +103,7 @@ impl Strategy for Pod {
         name.into_iter().chain(podcheck::warnings::of(new, "")).collect()
     }
 
-    /// Programs change pods, not people.
+    /// No warnings on update: pods are updated by programs, not by people.
     fn update_warnings(&self, _new: &Object, _old: &Object) -> Vec<String> {
         Vec::new()
     }
@@ -110,7 +111,7 @@ impl Strategy for Pod {
     fn graceful_deletion(&self, object: &Object, requested: Option<i64>) -> Option<i64> {
         let grace = requested.or(object.i64_at("spec.terminationGracePeriodSeconds")).unwrap_or(30);
         let phase = object.str_at("status.phase");
-        // Nothing runs (yet, or any more): nobody has to be asked.
+        // An unscheduled or terminated pod has no containers for a kubelet to stop.
         let never_ran = object.str_at("spec.nodeName").is_empty();
         let ended = matches!(phase, "Succeeded" | "Failed");
         Some(if never_ran || ended { 0 } else { grace.max(i64::from(grace < 0)) })
@@ -145,7 +146,7 @@ fn validate_new(pod: &Object) -> Vec<FieldError> {
     errors
 }
 
-/// The quality of service that a pod's requests and limits ask for: Guaranteed, Burstable or BestEffort.
+/// The QoS class that follows from a pod's requests and limits: Guaranteed, Burstable or BestEffort.
 fn qos_class(pod: &Object) -> &'static str {
     let empty = Json::new();
     let spec = pod.map_at("spec").unwrap_or(&empty);

@@ -1,6 +1,6 @@
-//! What is wrong with a pod's spec, wherever it stands, in a Pod or in a workload's template: what a schema cannot
-//! say, with the texts of Kubernetes' own validation. Rules of single fields are rows of tables; what fields mean to
-//! each other is code, a file for each part of a pod.
+//! Validation of a pod spec, in a Pod or a workload's template: the rules that a schema cannot express, with
+//! Kubernetes' messages. Rules for single fields are table rows. Rules across fields are code, in one file
+//! per part of the spec.
 
 mod affinity;
 pub(super) mod apparmor;
@@ -32,12 +32,12 @@ pub(super) use probe::validate_port;
 
 type Json = Map<String, Value>;
 
-/// Where a spec stands.
+/// The kind of object that contains the spec.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Place {
     /// In a Pod.
     Pod,
-    /// In a template, whose pods are completed when they are made.
+    /// In a template, whose pods get their remaining defaults when they are created.
     Template,
 }
 
@@ -76,7 +76,7 @@ const SPEC: &[Check] = &[
     ("resourceClaims[].resourceClaimTemplateName", Rule::Like(name::dns1123_subdomain)),
 ];
 
-/// Everything wrong with a pod spec that a schema cannot say.
+/// Validates a pod spec beyond its schema.
 pub(super) fn validate(spec: &Json, path: &Path, place: Place) -> Vec<FieldError> {
     let mut errors = Vec::new();
     let volumes = volume::validate(spec, &path.child("volumes"), place, &mut errors);
@@ -95,7 +95,7 @@ pub(super) fn validate(spec: &Json, path: &Path, place: Place) -> Vec<FieldError
     errors
 }
 
-/// What is wrong with an address.
+/// Validates an IP address.
 pub(super) fn address(value: &str) -> Vec<String> {
     match value.parse::<std::net::IpAddr>() {
         Ok(_) => Vec::new(),
@@ -103,7 +103,7 @@ pub(super) fn address(value: &str) -> Vec<String> {
     }
 }
 
-/// The names in a list come once.
+/// Checks that the names in a list are unique.
 fn unique(spec: &Json, field: &str, path: &Path, errors: &mut Vec<FieldError>) {
     let mut names = HashSet::new();
     for (i, item) in items(spec, field).into_iter().enumerate() {
@@ -114,7 +114,7 @@ fn unique(spec: &Json, field: &str, path: &Path, errors: &mut Vec<FieldError>) {
     }
 }
 
-/// A domain to search in: as in `/etc/resolv.conf`, with underscores and a dot at the end.
+/// Validates a DNS search domain. As in `/etc/resolv.conf`, underscores and a trailing dot are allowed.
 fn search_domain(value: &str) -> Vec<String> {
     match value {
         "." => Vec::new(),
@@ -176,7 +176,7 @@ fn validate_claims(spec: &Json, path: &Path, errors: &mut Vec<FieldError>) {
     }
 }
 
-/// All containers of a pod with their places, in Kubernetes' order.
+/// All containers of a pod, each with its list name and field path, in Kubernetes' order.
 fn containers<'a>(spec: &'a Json, path: &'a Path) -> impl Iterator<Item = (&'static str, Path, &'a Json)> {
     CONTAINERS.into_iter().flat_map(move |field| {
         let numbered = list(spec, field).enumerate();

@@ -1,7 +1,8 @@
-//! Rules as a table: a path and what must hold there, with the texts of Kubernetes' validation.
+//! Declarative validation: tables of field paths and rules, with Kubernetes' messages.
 //!
-//! A path is fields joined by dots; `items[]` goes into every item of a list, the empty path is the value itself. An
-//! absent parent has no mistakes. Rules about a change look at the old object, so their paths have no lists.
+//! A path is field names joined by dots. `items[]` visits every item of a list, and the empty path is the
+//! value itself. Fields under an absent parent are not checked. Update rules compare with the old object, so
+//! their paths contain no lists.
 
 use super::meta;
 use api::{
@@ -21,49 +22,49 @@ type Json = Map<String, Value>;
 /// A path and its rule.
 pub(super) type Check = (&'static str, Rule);
 
-/// What Kubernetes says of most fields that may not change.
+/// The rule for an immutable field, with Kubernetes' usual message.
 pub(super) const IMMUTABLE: Rule = Rule::Fixed("field is immutable");
 
-/// What must hold at a path. All but `Required` and `Given` accept an absent value.
+/// A rule for the value at a path. All rules except `Required` and `Given` accept an absent value.
 pub(super) enum Rule {
-    /// Something that is not empty; the text may say more.
+    /// A non-empty value. Holds the error detail, which may be empty.
     Required(&'static str),
-    /// Something, even if it is empty; the text may say more.
+    /// A value that is present, even if empty. Holds the error detail, which may be empty.
     Given(&'static str),
-    /// One of these texts, or an empty one.
+    /// One of these strings, or the empty string.
     OneOf(&'static [&'static str]),
-    /// A text in which this function finds no mistakes, or an empty one.
+    /// A string for which this function returns no errors, or the empty string.
     Like(fn(&str) -> Vec<String>),
-    /// A number from one to another.
+    /// A number in this inclusive range.
     Between(i64, i64),
-    /// A number from one to another; others are refused in these words.
+    /// A number in this inclusive range, with a custom error message.
     Within(i64, i64, &'static str),
-    /// A number or an amount that is not negative.
+    /// A non-negative number or quantity.
     NotNegative,
     /// A number above zero.
     Positive,
-    /// The number of a port; 0 is none.
+    /// A port number; 0 means unset.
     Port,
     /// A label selector.
     Selector,
-    /// A list of at most so many items, a text of at most so many bytes.
+    /// The maximum number of items in a list, or of bytes in a string.
     AtMost(usize),
-    /// A list whose items differ in this field; they are texts where it is empty.
+    /// A list whose items are unique in this field. With an empty field name, a list of unique strings.
     Unique(&'static str),
-    /// The rules of a map of its own, with paths from there.
+    /// Nested rules for a map, with paths relative to it.
     All(&'static [Check]),
-    /// What only code can say of a map.
+    /// A validation function for a map.
     Code(fn(&Json, &Path, &mut Vec<FieldError>)),
-    /// Stays what it was created as; a change is invalid in these words.
+    /// An immutable field. A change gives an `Invalid` error with this message.
     Fixed(&'static str),
-    /// Stays what it was created as; a change is forbidden in these words.
+    /// An immutable field. A change gives a `Forbidden` error with this message.
     Kept(&'static str),
-    /// What only code can say of an update: the new object, the old one.
+    /// A validation function for an update. It gets the new object, then the old one.
     Change(fn(&Object, &Object, &mut Vec<FieldError>)),
 }
 
-/// The mistakes of an object. An update is refused only for those that it brings: what was stored before a rule was
-/// made stays updatable, and can lose its last finalizer.
+/// Validates an object. An update is rejected only for new errors, so an object stored before a rule existed
+/// can still be updated and lose its last finalizer.
 pub(super) fn validate(rules: &[Check], new: &Object, old: Option<&Object>) -> Vec<FieldError> {
     let find = |object: &Object| {
         let mut errors = Vec::new();
@@ -91,7 +92,7 @@ pub(super) fn validate(rules: &[Check], new: &Object, old: Option<&Object>) -> V
     errors
 }
 
-/// The mistakes that a table finds in a map.
+/// Checks a map against a table of rules.
 pub(super) fn check(map: &Json, at: &Path, rules: &[Check], errors: &mut Vec<FieldError>) {
     for (path, rule) in rules {
         match (*path, rule) {
@@ -101,7 +102,7 @@ pub(super) fn check(map: &Json, at: &Path, rules: &[Check], errors: &mut Vec<Fie
     }
 }
 
-/// Drops the mistakes that were there `before`, wherever in a list they stand.
+/// Drops the errors that are also in `before`, ignoring list indices.
 pub(super) fn forgive(errors: &mut Vec<FieldError>, before: &[FieldError]) {
     let anywhere = |error: &FieldError| {
         let mut error = error.clone();
@@ -112,7 +113,7 @@ pub(super) fn forgive(errors: &mut Vec<FieldError>, before: &[FieldError]) {
     errors.retain(|error| !known.contains(&anywhere(error)));
 }
 
-/// The way from the root to a value; a path is only made of it for a mistake.
+/// The steps from the root to a value. They become a `Path` only when there is an error.
 enum Trail<'a> {
     Root(&'a Path),
     Field(&'a Trail<'a>, &'a str),
@@ -182,7 +183,7 @@ impl Rule {
         }
     }
 
-    /// What is wrong with a number or an amount.
+    /// The error message for a number or quantity that violates the rule.
     fn amount(&self, value: &Value) -> Option<String> {
         let outside = |low: i64, high: i64| value.as_i64().is_some_and(|n| !(low..=high).contains(&n));
         let negative = || quantity(value).is_some_and(|amount| amount.sign() < 0);
@@ -209,7 +210,7 @@ fn unique(items: &[Value], field: &str, path: &Path, errors: &mut Vec<FieldError
     }
 }
 
-/// The mistakes in a label selector.
+/// Validates a label selector.
 pub(super) fn label_selector(selector: &Json, path: &Path, errors: &mut Vec<FieldError>) {
     let labels = selector.get("matchLabels").and_then(Value::as_object);
     errors.extend(meta::labels(labels, &path.child("matchLabels")));
@@ -239,7 +240,7 @@ fn expression(term: &Json, path: &Path, errors: &mut Vec<FieldError>) {
     check(term, path, &[("values[]", Rule::Like(name::label_value))], errors);
 }
 
-/// Whether a value is what Go's types make of an absent one.
+/// Whether a value is a Go zero value.
 pub(super) fn is_empty(value: &Value) -> bool {
     match value {
         Value::Null => true,
@@ -251,22 +252,22 @@ pub(super) fn is_empty(value: &Value) -> bool {
     }
 }
 
-/// Whether a field is there, whatever it holds.
+/// Whether a field is present and not null.
 pub(super) fn has(map: &Json, field: &str) -> bool {
     map.get(field).is_some_and(|value| !value.is_null())
 }
 
-/// A field's text, "" when absent.
+/// A string field, or "" if absent.
 pub(super) fn text<'a>(map: &'a Json, field: &str) -> &'a str {
     map.get(field).and_then(Value::as_str).unwrap_or_default()
 }
 
-/// The texts in a list.
+/// The strings in a list field.
 pub(super) fn texts<'a>(map: &'a Json, field: &str) -> Vec<&'a str> {
     map.get(field).and_then(Value::as_array).into_iter().flatten().filter_map(Value::as_str).collect()
 }
 
-/// An amount of a resource.
+/// Parses a resource quantity.
 pub(super) fn quantity(value: &Value) -> Option<Quantity> {
     Quantity::read(value)
 }

@@ -14,10 +14,11 @@ const RULES: &[Check] = &[
     ("spec.failedJobsHistoryLimit", Rule::NotNegative),
 ];
 
-/// The longest name, so that a job's name has room for its time.
+/// Maximum length of a CronJob's name, which leaves space for the time suffix of its Jobs' names.
 const LONGEST_NAME: usize = 52;
 
-/// The mistakes in a CronJob's schedule and time zone. A time zone in the schedule is only kept from old objects.
+/// Validates a CronJob's schedule and time zone. A time zone inside the schedule is allowed only if the old
+/// object had one.
 pub(super) fn validate(new: &Object, old: Option<&Object>) -> Vec<FieldError> {
     let spec = Path::new("spec");
     let (schedule, at) = (new.str_at("spec.schedule"), spec.child("schedule"));

@@ -1,5 +1,5 @@
-//! Services: defaults by type, and the checks that need no allocation. Addresses and node ports are given out by
-//! `alloc`; what an update keeps of them is in `update`.
+//! The strategy for Services: defaults by type, and the validation that needs no allocation. `alloc`
+//! allocates cluster IPs and node ports, and `update` preserves them across updates.
 
 mod update;
 
@@ -172,7 +172,7 @@ fn external_name(new: &Object, path: &Path, errors: &mut Vec<FieldError>) {
                 .push(FieldError::forbidden(&path.child(field), "may not be set for ExternalName services"));
         }
     }
-    // A dot at the end says that the name is complete.
+    // A trailing dot marks a fully qualified name.
     let (at, target) = (path.child("externalName"), new.str_at("spec.externalName"));
     let target = target.strip_suffix('.').unwrap_or(target);
     if target.is_empty() {
@@ -212,7 +212,7 @@ fn ports(new: &Object, path: &Path, errors: &mut Vec<FieldError>) {
     }
 }
 
-/// The addresses that a client asks for, in both fields.
+/// Validates the requested `clusterIP` and `clusterIPs`.
 fn addresses(new: &Object, path: &Path, errors: &mut Vec<FieldError>) {
     if new.str_at("spec.type") == "ExternalName" {
         return;
@@ -237,7 +237,7 @@ fn addresses(new: &Object, path: &Path, errors: &mut Vec<FieldError>) {
     }
 }
 
-/// Fields that only some types have.
+/// Validates the fields that only some Service types may have.
 fn dependents(new: &Object, path: &Path, errors: &mut Vec<FieldError>) {
     let spec = new.map_at("spec").cloned().unwrap_or_default();
     let set = |field: &str| match spec.get(field) {

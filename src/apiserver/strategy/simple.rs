@@ -1,5 +1,5 @@
-//! Kinds that are described by data: default values, rules, whether they have a status, whether changes are counted,
-//! what their names look like. `kinds` has their rows.
+//! Declarative strategies: defaults, rules, status subresource, generation and name format. `kinds` has one
+//! row per kind.
 
 use super::{
     Strategy,
@@ -11,27 +11,27 @@ use api::{
     schema::defaults::{Row, fill},
 };
 
-/// A kind that is described by data alone.
+/// A declarative strategy.
 pub(super) struct Simple {
-    /// What is filled in when the client left it out.
+    /// Defaults for absent fields.
     pub(super) defaults: &'static [Row],
     /// Defaults that depend on other fields, filled in after the others. Idempotent.
     pub(super) complete: fn(&mut Object),
-    /// What must hold, and what may not change.
+    /// Validation rules, including immutable fields.
     pub(super) rules: &'static [Check],
-    /// Fields of the object that an update leaves as they are, whatever it says.
+    /// Fields that an update silently leaves unchanged.
     pub(super) kept: &'static [&'static str],
-    /// Corrects what a client wrote, before it is checked; the old object is there on update.
+    /// Normalizes the client's object before validation. Gets the old object on update.
     pub(super) prepare: fn(&mut Object, Option<&Object>),
-    /// Completes a new status by the old object.
+    /// Completes a status update from the old object.
     pub(super) report: fn(&mut Object, &Object),
-    /// What a client should know about an object that is right; the old object is there on update.
-    pub(super) doubts: fn(&Object, Option<&Object>) -> Vec<String>,
+    /// Warnings for a valid object. Gets the old object on update.
+    pub(super) warn: fn(&Object, Option<&Object>) -> Vec<String>,
     /// Whether `status` belongs to the status subresource.
     pub(super) status: bool,
     /// Whether `metadata.generation` counts changes.
     pub(super) generation: bool,
-    /// The mistakes in a name.
+    /// Validates a name and returns the error messages.
     pub(super) name: fn(&str) -> Vec<String>,
 }
 
@@ -71,11 +71,11 @@ impl Strategy for Simple {
     }
 
     fn warnings(&self, new: &Object) -> Vec<String> {
-        (self.doubts)(new, None)
+        (self.warn)(new, None)
     }
 
     fn update_warnings(&self, new: &Object, old: &Object) -> Vec<String> {
-        (self.doubts)(new, Some(old))
+        (self.warn)(new, Some(old))
     }
 
     fn check_name(&self, name: &str) -> Vec<String> {
@@ -83,7 +83,7 @@ impl Strategy for Simple {
     }
 }
 
-/// No status, no generation, a DNS subdomain as name: what most kinds are.
+/// The strategy of most kinds: no status, no generation, and a DNS subdomain as the name.
 pub(super) const PLAIN: Simple = Simple {
     defaults: &[],
     complete: |_| {},
@@ -91,18 +91,18 @@ pub(super) const PLAIN: Simple = Simple {
     kept: &[],
     prepare: |_, _| {},
     report: |_, _| {},
-    doubts: |_, _| Vec::new(),
+    warn: |_, _| Vec::new(),
     status: false,
     generation: false,
     name: name::dns1123_subdomain,
 };
-/// A spec whose changes are counted and a status.
+/// A kind with a generation and a status subresource.
 pub(super) const SPEC_STATUS: Simple = Simple { status: true, generation: true, ..PLAIN };
-/// A custom resource; its status is kept apart where its definition has the subresource.
+/// A custom resource without the status subresource.
 pub(super) const CUSTOM: Simple = Simple { generation: true, ..PLAIN };
 pub(super) const CUSTOM_WITH_STATUS: Simple = SPEC_STATUS;
 
-/// A namespace carries its name as a label, and the finalizer that keeps it until it is empty.
+/// A Namespace gets its name as a label, and a finalizer that delays its deletion until it is empty.
 pub(super) struct Namespace;
 
 impl Strategy for Namespace {

@@ -1,5 +1,5 @@
-//! Volume sources: a host's folder, a server, a driver. Pods and PersistentVolumes name their sources alike,
-//! so the rules are the same, relative to the map that has the source as a field.
+//! Validation of volume sources, such as `hostPath`, `nfs` and `csi`. Pods and PersistentVolumes share these
+//! rules, whose paths are relative to the map that contains the source.
 
 use super::{
     rules::{Check, Rule, has, text, texts},
@@ -70,7 +70,7 @@ pub(super) const SOURCES: &[Check] = &[
     ("flexVolume.options", Rule::Code(flex_options)),
 ];
 
-/// The mistakes of a path that leads out of its folder.
+/// Rejects a path that contains `..`.
 pub(super) fn no_backsteps(value: &str) -> Vec<String> {
     let up = value.split('/').any(|part| part == "..");
     up.then(|| "must not contain '..'".to_owned()).into_iter().collect()
@@ -80,7 +80,7 @@ fn absolute(value: &str) -> Vec<String> {
     (!value.starts_with('/')).then(|| "must be an absolute path".to_owned()).into_iter().collect()
 }
 
-/// The name of a CSI driver, in any case.
+/// Validates the name of a CSI driver, ignoring case.
 pub(super) fn driver(value: &str) -> Vec<String> {
     name::dns1123_subdomain(&value.to_lowercase())
 }
@@ -148,7 +148,7 @@ fn fibre_channel(disk: &Json, path: &Path, errors: &mut Vec<FieldError>) {
     }
 }
 
-/// A disk is a resource of the subscription or a file behind a URL, as its kind says.
+/// Checks that an Azure disk's URI fits its `kind`: a resource ID for a managed disk, a blob URL otherwise.
 fn azure_link(disk: &Json, path: &Path, errors: &mut Vec<FieldError>) {
     let (start, form) = match text(disk, "kind") {
         "" => return,
@@ -190,7 +190,7 @@ fn flocker(volume: &Json, path: &Path, errors: &mut Vec<FieldError>) {
     }
 }
 
-/// Drivers get what the kubelet says under names of its own.
+/// Rejects FlexVolume options in the namespaces that are reserved for the kubelet's own options.
 fn flex_options(options: &Json, path: &Path, errors: &mut Vec<FieldError>) {
     for key in options.keys() {
         let domain = format!(".{}", key.split('/').next().unwrap_or_default().to_lowercase());
@@ -201,7 +201,8 @@ fn flex_options(options: &Json, path: &Path, errors: &mut Vec<FieldError>) {
     }
 }
 
-/// Rules for PersistentVolumes beside those of their source: Secrets and Endpoints need a namespace.
+/// Additional rules for the sources of PersistentVolumes: references to Secrets and Endpoints need a
+/// namespace.
 pub(super) const CLUSTER_WIDE: &[Check] = &[
     ("local.path", Rule::Required("")),
     ("local.path", Rule::Like(no_backsteps)),

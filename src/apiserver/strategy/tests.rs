@@ -1,4 +1,5 @@
-//! Lists as long as a request may make them. Compared each with each, their items would hold a thread for minutes.
+//! Validation of the longest lists that a request can contain. A quadratic check would block a thread for
+//! minutes.
 
 use super::{validate, warnings};
 use crate::protocol::warnings::MOST_HEADERS;
@@ -18,11 +19,11 @@ fn core(plural: &str, spec: Value) -> (Arc<Resource>, Object) {
     (Catalog::builtin().find("", "v1", plural).unwrap().clone(), object)
 }
 
-/// The result of work that takes about a second.
+/// Runs work that should take about a second, and fails if it takes a minute.
 fn soon<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> T {
     let (done, result) = mpsc::channel();
     std::thread::spawn(move || drop(done.send(work())));
-    result.recv_timeout(Duration::from_secs(60)).expect("the time grows with the length, not with its square")
+    result.recv_timeout(Duration::from_secs(60)).expect("validation takes linear time")
 }
 
 #[test]
@@ -49,7 +50,7 @@ fn mistakes_in_long_lists() {
     let fields: Vec<&str> = errors.iter().map(|error| error.field.as_str()).collect();
     assert_eq!(fields, [format!("spec.taints[{}]", ITEMS - 1)]);
 
-    // All of these mistakes were there before.
+    // The old object has all of these errors too.
     let taints = many(|i| json!({"key": format!("-{i}"), "effect": "NoSchedule"}));
     let (nodes, mut node) = core("nodes", json!({"taints": taints}));
     node.set_meta("finalizers", many(|i| json!(format!("example.com/f{i}"))));

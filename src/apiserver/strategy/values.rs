@@ -1,4 +1,4 @@
-//! Values of an object's JSON: how strategies read them, and when two are one to Kubernetes.
+//! Helpers for strategies to read JSON values and to compare them with Kubernetes' semantic equality.
 
 use super::rules::{is_empty, quantity, text};
 use api::meta::quantity::Quantity;
@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, HashMap};
 
 type Json = Map<String, Value>;
 
-/// The largest number of a field that is an int32.
+/// The maximum of an int32 field.
 pub(super) const MAX: i64 = 2_147_483_647;
 
 /// The maps in a list.
@@ -45,8 +45,8 @@ pub(super) fn is(map: &Json, field: &str) -> bool {
     map.get(field) == Some(&Value::Bool(true))
 }
 
-/// Whether two values are one to Kubernetes: lists and maps of types that are no pointers are the same empty and
-/// absent, quantities the same in every spelling.
+/// Kubernetes' semantic equality: empty and absent are equal for lists and for maps that are not pointers in
+/// Go, and quantities are compared by value.
 pub(super) fn same(a: Option<&Value>, b: Option<&Value>) -> bool {
     let absent = |value: &Value| match value {
         Value::Null => true,
@@ -63,7 +63,7 @@ pub(super) fn same(a: Option<&Value>, b: Option<&Value>) -> bool {
     }
 }
 
-/// Maps that hold pairs of texts, or nothing but defaults, when they are not empty.
+/// Map fields for which empty equals absent: string maps, and structs that only hold defaults.
 const PLAIN_MAPS: [&str; 6] =
     ["annotations", "labels", "matchLabels", "nodeSelector", "resources", "securityContext"];
 

@@ -1,4 +1,5 @@
-//! The kinds that keep pods alive from a template: defaults and rules by table, a shared check of selector and template.
+//! Strategies for the workloads that keep pods running from a template. They share the validation of selector
+//! and template.
 
 use super::{
     Strategy, immutable,
@@ -22,8 +23,8 @@ use std::collections::HashSet;
 
 const TEMPLATE: &str = "spec.template.spec";
 
-/// Methods of all workloads: changes of the spec are counted, the status is a subresource's, a template is worth a
-/// warning only when it changes, and a name (of kinds whose pods are called after it in another form) only when it is new.
+/// The methods that all workloads share. They have a generation and a status subresource. Template warnings
+/// are given only when the template changes, and the name warning (if `$used` is set) only on create.
 macro_rules! workload {
     ($template:expr, $used:expr) => {
         fn counts_generation(&self) -> bool {
@@ -48,7 +49,7 @@ macro_rules! workload {
 }
 pub(super) use workload;
 
-/// The use of workloads' names, for the warning about names that are no DNS labels.
+/// Where a workload's name is used, for the warning about a name that is not a DNS label.
 pub(super) const USED: Option<&str> = Some("Pod names and hostnames");
 
 const REPLICAS: &[Check] = &[
@@ -230,13 +231,13 @@ impl Strategy for StatefulSet {
     }
 
     fn check_name(&self, name: &str) -> Vec<String> {
-        // Its pods are called after it, and their host names after them.
+        // The name becomes part of the pods' names and host names.
         name::dns1123_label(name)
     }
 }
 
-/// A StatefulSet whose template has the volumes that each of its pods will have: the claims made for it. They take the
-/// place of volumes of the same name.
+/// A copy of the StatefulSet whose template has a volume for each claim template, as its pods will. These
+/// replace volumes of the same name.
 fn with_claims(set: &Object) -> Object {
     let mut set = set.clone();
     let claims = set.list_at("spec.volumeClaimTemplates").iter();
@@ -258,7 +259,7 @@ fn with_claims(set: &Object) -> Object {
     set
 }
 
-/// What of a StatefulSet stays as it was created.
+/// Rejects changes to the immutable fields of a StatefulSet.
 fn settled(new: &Object, old: &Object) -> Option<FieldError> {
     const FREE: [&str; 7] = [
         "replicas",
@@ -272,7 +273,7 @@ fn settled(new: &Object, old: &Object) -> Option<FieldError> {
     let rest = |set: &Object| {
         let mut spec = set.map_at("spec").cloned().unwrap_or_default();
         spec.retain(|field, _| !FREE.contains(&field.as_str()));
-        // Older objects were stored without the type of their claims.
+        // Older objects were stored without `apiVersion` and `kind` in their claim templates.
         let claims = spec.get_mut("volumeClaimTemplates").and_then(Value::as_array_mut);
         for claim in claims.into_iter().flatten().filter_map(Value::as_object_mut) {
             claim.retain(|field, _| !matches!(field.as_str(), "apiVersion" | "kind"));
@@ -283,7 +284,7 @@ fn settled(new: &Object, old: &Object) -> Option<FieldError> {
     (!same(Some(&rest(new)), Some(&rest(old)))).then(|| FieldError::forbidden(&Path::new("spec"), why))
 }
 
-/// ReplicationControllers are the elder of ReplicaSets: their selector is a plain map.
+/// ReplicationControllers are the predecessor of ReplicaSets. Their selector is a plain map.
 pub(super) struct ReplicationController;
 
 impl Strategy for ReplicationController {
@@ -322,7 +323,7 @@ impl Strategy for ReplicationController {
     }
 }
 
-/// PodTemplates are a template alone, with any restart policy.
+/// PodTemplates hold only a template, with any restart policy.
 pub(super) struct PodTemplate;
 
 impl Strategy for PodTemplate {
@@ -337,7 +338,7 @@ impl Strategy for PodTemplate {
     fn validate(&self, new: &Object, old: Option<&Object>) -> Vec<FieldError> {
         let mut errors = Vec::new();
         template(new, "template", &mut errors);
-        // Earlier releases stored them without defaults, and some mistakes show only with them.
+        // Earlier releases stored templates without defaults, and some errors appear only after defaulting.
         if let Some(mut old) = old.filter(|_| !errors.is_empty()).cloned() {
             self.default(&mut old);
             forgive(&mut errors, &self.validate(&old, None));
@@ -354,7 +355,7 @@ impl Strategy for PodTemplate {
     }
 }
 
-/// The checks of everything with a number of pods, a selector and a template; `kind` as the texts name it.
+/// Validates a workload with replicas, a selector and a template. `kind` is its name in error messages.
 fn replicated(new: &Object, old: Option<&Object>, kind: &str, owner: &str) -> Vec<FieldError> {
     let at = Path::new("spec").child("selector");
     let mut errors = Vec::new();
@@ -381,7 +382,7 @@ fn replicated(new: &Object, old: Option<&Object>, kind: &str, owner: &str) -> Ve
     errors
 }
 
-/// A selector selects the pods of its own template.
+/// Checks that the selector matches the template's labels.
 pub(super) fn selects(selector: &LabelSelector, new: &Object, errors: &mut Vec<FieldError>) {
     let labels = new.map_at("spec.template.metadata.labels");
     if !selector.is_everything() && !selector.matches(labels) {
@@ -402,7 +403,7 @@ pub(super) fn template(new: &Object, at: &str, errors: &mut Vec<FieldError>) {
     errors.extend(podcheck::validate(spec, &path.child("spec"), Place::Template));
 }
 
-/// Pods that are replaced when they end must not end by themselves.
+/// Pods that a controller keeps running must have `restartPolicy: Always` and no active deadline.
 fn forever(new: &Object, owner: &str, errors: &mut Vec<FieldError>) {
     let at = Path::new(TEMPLATE);
     let policy = new.str_at("spec.template.spec.restartPolicy");
@@ -415,7 +416,7 @@ fn forever(new: &Object, owner: &str, errors: &mut Vec<FieldError>) {
     }
 }
 
-/// A part of all pods: a number, or a percentage, which may be limited to the whole. Returns the number.
+/// Validates a number or percentage of pods and returns its value. `limited` rejects more than 100%.
 fn part(value: &Value, at: &Path, limited: bool, errors: &mut Vec<FieldError>) -> Option<i64> {
     let refuse = |why: &str| FieldError::invalid(at, value.clone(), why);
     match value {

@@ -1,4 +1,5 @@
-//! A request for a resource as its verb sees it: query and headers, read and checked once. It owns what a [`Scope`] borrows.
+//! The context of a resource request: its query and headers, parsed and validated once. It owns what a
+//! [`Scope`] borrows.
 
 use super::{Scope, convert, managers, options};
 use crate::{
@@ -17,18 +18,18 @@ use axum::response::Response;
 use http::HeaderMap;
 use std::{borrow::Cow, sync::Arc};
 
-/// What a verb knows of its request.
+/// A parsed request for a resource.
 pub(crate) struct Context {
     /// The server.
     pub(crate) server: Arc<Server>,
-    /// Who asks.
+    /// The authenticated user.
     pub(crate) user: Arc<UserInfo>,
-    /// For what.
+    /// The verb, resource, name and query of the request.
     pub(crate) info: Arc<RequestInfo>,
-    /// The resource in the version asked for.
+    /// The resource in the requested version.
     pub(crate) resource: Arc<Resource>,
-    /// The resource in the version that is stored. A custom resource is the one asked for: each version has rules of its
-    /// own, and the registry converts.
+    /// The resource in the storage version. For a custom resource, in the requested version: each version has
+    /// its own rules, and the registry converts.
     pub(crate) stored: Arc<Resource>,
     /// The request's headers.
     pub(crate) headers: HeaderMap,
@@ -36,9 +37,9 @@ pub(crate) struct Context {
     pub(crate) accept: Accept,
     /// Namespace of the objects, empty for cluster-scoped resources.
     pub(crate) namespace: String,
-    /// The epoch the client claims.
+    /// The leader epoch that the client claims.
     pub(crate) fence: Option<Fence>,
-    /// Do everything but write.
+    /// Whether to run every step except the write to the store.
     pub(crate) dry_run: bool,
     /// Field manager of the request.
     manager: String,
@@ -47,7 +48,7 @@ pub(crate) struct Context {
 }
 
 impl Context {
-    /// Reads what is in the query and the headers, and refuses what cannot be.
+    /// Parses the query and the headers, and rejects invalid or unsupported requests.
     pub(crate) fn new(
         server: Arc<Server>,
         user: Arc<UserInfo>,
@@ -82,7 +83,7 @@ impl Context {
         })
     }
 
-    /// The write side of this request.
+    /// The write parameters of this request.
     pub(crate) fn scope(&self) -> Scope<'_> {
         Scope {
             server: &self.server,
@@ -118,38 +119,43 @@ impl Context {
         }
     }
 
-    /// Whether the bytes of cached objects can go out as they are. Where a webhook converts, they are taken in the version
-    /// asked for.
+    /// Whether cached JSON can be sent unchanged. With a conversion webhook, the cached JSON of the requested
+    /// version is used.
     pub(crate) fn plain(&self) -> bool {
         self.accept == Accept::default() && (self.resource.is_storage() || self.resource.webhook().is_some())
     }
 
-    /// An object in the storage version, in the version asked for.
-    pub(crate) fn present(&self, object: Object) -> api::Result<Object> {
+    /// Converts an object from the storage version to the requested version.
+    pub(crate) fn to_requested_version(&self, object: Object) -> api::Result<Object> {
         convert(object, &self.stored, &self.resource)
     }
 
-    /// As [`Context::present`], without a copy where the versions are one.
+    /// Like [`Context::to_requested_version`], without a copy if the versions are the same.
     pub(crate) fn shown<'a>(&self, object: &'a Object) -> api::Result<Cow<'a, Object>> {
         let same = match self.stored.custom {
             true => object.api_version() == self.resource.group_version(),
             false => self.stored.is_kind(&self.resource.group, &self.resource.version, &self.resource.kind),
         };
-        if same { Ok(Cow::Borrowed(object)) } else { self.present(object.clone()).map(Cow::Owned) }
+        if same {
+            Ok(Cow::Borrowed(object))
+        } else {
+            self.to_requested_version(object.clone()).map(Cow::Owned)
+        }
     }
 
-    /// An object in the version asked for, in the storage version.
-    pub(crate) fn absorb(&self, object: Object) -> api::Result<Object> {
+    /// Converts an object from the requested version to the storage version.
+    pub(crate) fn to_storage_version(&self, object: Object) -> api::Result<Object> {
         convert(object, &self.resource, &self.stored)
     }
 
-    /// An answer with the warnings that came up.
+    /// Adds the request's warnings to a response.
     pub(crate) fn warned(&self, mut response: Response) -> Response {
         self.warnings.send(response.headers_mut());
         response
     }
 
-    /// Adds a warning to the answer, once: a change may be planned several times.
+    /// Records a warning for the response. Duplicates are dropped, because a change may be planned several
+    /// times.
     pub(crate) fn warn(&self, text: String) {
         self.warnings.add(text);
     }
@@ -159,7 +165,7 @@ fn supported(r: &Resource, info: &RequestInfo) -> api::Result<()> {
     if !r.is_served() {
         return Err(Status::not_found_path());
     }
-    // Of an object without such a part, Kubernetes says that there is no such object.
+    // For an unknown subresource of a custom resource, Kubernetes reports the object as not found.
     let gone = || match r.custom {
         true => Status::not_found(&r.group_resource(), &info.name),
         false => Status::not_found_path(),

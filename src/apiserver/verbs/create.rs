@@ -1,4 +1,4 @@
-//! create: a new object, under its name or one made from generateName.
+//! The `create` verb. The name is given, or generated from `generateName`.
 
 use super::{Context, Scope, extras, place};
 use crate::{
@@ -20,12 +20,12 @@ use std::time::Duration;
 
 /// How many names are tried for a generateName.
 const ATTEMPTS: usize = 8;
-/// How often a lost race for an allocation is run again, and the longest pause before that.
+/// Maximum number of retries after an allocation conflict. `LONGEST_PAUSE` limits the backoff.
 const RACES: u32 = 200;
 const LONGEST_PAUSE: Duration = Duration::from_millis(50);
 
 pub(super) async fn create(ctx: &Context, bytes: Bytes) -> api::Result<Response> {
-    let object = ctx.absorb(body::decode(ctx, &bytes)?)?;
+    let object = ctx.to_storage_version(body::decode(ctx, &bytes)?)?;
     if !ctx.info.name.is_empty() && object.name() != ctx.info.name {
         return Err(Status::bad_request("the name of the object does not match the name on the URL"));
     }
@@ -50,7 +50,7 @@ pub(crate) async fn as_server(server: &Server, r: &Resource, object: Object) -> 
     insert(&Scope::server(server, r, &namespace), object).await.map(|(created, _)| created)
 }
 
-/// Creates an object; returns it, and its value in the store.
+/// Creates an object. Returns it and its stored value.
 async fn insert(scope: &Scope<'_>, object: Object) -> api::Result<(Object, Bytes)> {
     if !object.name().is_empty() || object.generate_name().is_empty() {
         return once(scope, object).await;
@@ -65,7 +65,7 @@ async fn insert(scope: &Scope<'_>, object: Object) -> api::Result<(Object, Bytes
 }
 
 async fn once(scope: &Scope<'_>, mut object: Object) -> api::Result<(Object, Bytes)> {
-    // Where nothing is written, nothing can contradict.
+    // A dry run writes nothing, so a resourceVersion cannot conflict.
     if !scope.dry_run && !matches!(object.resource_version(), "" | "0") {
         return Err(Status::bad_request("resourceVersion should not be set on objects to be created"));
     }
@@ -82,12 +82,12 @@ async fn once(scope: &Scope<'_>, mut object: Object) -> api::Result<(Object, Byt
     scope.settle(&mut object);
     scope.validate(&object, None)?;
     scope.permit(Operation::Create, &name, Some(&mut object), None).await?;
-    // Only once, and not while others wait for their turn: a webhook may have to convert it.
+    // Encode once, before taking the quota lock: encoding may call a conversion webhook.
     let value = match scope.resource.webhook() {
         Some(_) => Some(scope.target(&name).encode(&object).await?),
         None => None,
     };
-    // Addresses and ports from a lost race are allocated anew.
+    // After a conflict, addresses and ports are allocated again from this copy.
     let open = extras::completes(scope).then(|| object.clone());
     for race in 0..RACES {
         if let Some(open) = open.as_ref().filter(|_| race > 0) {
@@ -117,7 +117,8 @@ fn fill_metadata(object: &mut Object) {
     object.set_meta("creationTimestamp", api::meta::time::now_text());
 }
 
-/// A certificate signing request says who made it; nobody can say so for somebody else.
+/// Sets the requester of a CertificateSigningRequest from the authenticated user, so that it cannot be
+/// forged.
 fn requester(user: Option<&UserInfo>, r: &Resource, object: &mut Object) {
     let (Some(user), "CertificateSigningRequest") = (user, r.kind.as_str()) else { return };
     for field in ["username", "uid", "groups", "extra"] {

@@ -1,4 +1,4 @@
-//! delete: at once, gracefully, or when the last finalizer is gone.
+//! The `delete` verb: immediate, graceful, or deferred until the last finalizer is removed.
 
 use super::{Change, Context, Outcome, Plan, Scope, extras, options};
 use crate::{
@@ -25,20 +25,21 @@ const ORPHAN: &str = "orphan";
 const FOREGROUND: &str = "foregroundDeletion";
 const JOB_TEXT: &str = "child pods are preserved by default when jobs are deleted; set propagationPolicy=Background to remove them or set propagationPolicy=Orphan to suppress this warning";
 
-/// What a client asks of a deletion.
+/// The DeleteOptions of a request.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Options {
     pub(crate) grace: Option<i64>,
     pub(crate) preconditions: Preconditions,
     /// Orphan, Background or Foreground.
     pub(crate) policy: Option<String>,
-    /// Asked for with `orphanDependents: false`: clients of that time expect a 202 while the object waits.
+    /// Set by `orphanDependents: false`. Clients that use this old field expect 202 while the deletion is
+    /// pending.
     pub(crate) cascade: bool,
     pub(crate) dry_run: bool,
 }
 
 impl Options {
-    /// From body and query; what both say, the body decides.
+    /// Reads the options from the body and the query. The body takes precedence.
     pub(crate) fn read(ctx: &Context, bytes: &Bytes) -> api::Result<Self> {
         let mut body = match bytes.is_empty() {
             true => Object::default(),
@@ -68,13 +69,13 @@ impl Options {
         Ok(options)
     }
 
-    /// From a DeleteOptions object.
+    /// Reads the options from a DeleteOptions object.
     pub(crate) fn of(body: &Object) -> api::Result<Self> {
         if let Some(schema) = Schema::builtin("", "v1", "DeleteOptions") {
             schema.decode(&body.clone().into_value())?;
         }
         let text = |path: &str| Some(body.str_at(path).to_string()).filter(|s| !s.is_empty());
-        // An empty precondition counts: no object meets it.
+        // An empty precondition is still a precondition, which no object meets.
         let precondition = |field: &str| {
             body.get(&format!("preconditions.{field}")).and_then(Value::as_str).map(str::to_string)
         };
@@ -153,7 +154,7 @@ pub(crate) async fn as_server(
 struct Delete<'a> {
     scope: Scope<'a>,
     options: &'a Options,
-    /// Without the kind's grace.
+    /// Whether to skip the kind's grace period.
     immediate: bool,
 }
 
@@ -191,8 +192,8 @@ enum Step {
     Put(Box<Object>),
 }
 
-/// What a deletion does to an object now. `requested`: the client's grace; `grace`: seconds that its kind gives it, `None`
-/// for kinds that die at once.
+/// Decides what a deletion does to an object now. `requested` is the client's grace period. `grace` is the
+/// grace period in seconds according to the strategy, or `None` for kinds without graceful deletion.
 fn decide(
     r: &Resource,
     current: &Object,
@@ -249,7 +250,7 @@ fn set_finalizers(object: &mut Object, policy: Option<&str>) {
         Some("Orphan") => Some(ORPHAN),
         Some("Foreground") => Some(FOREGROUND),
         Some(_) => None,
-        // Nothing said: what is there stays.
+        // Without a policy, the existing finalizers stay.
         None => return,
     };
     let mut list: Vec<String> =

@@ -1,5 +1,5 @@
-//! deletecollection: every selected object, each as a deletion of its own. One that is gone already or is made
-//! again meanwhile is left alone, unless the client has preconditions.
+//! The `deletecollection` verb: deletes each selected object separately. An object that was deleted or
+//! recreated in the meantime is skipped, unless the client set preconditions.
 
 use super::{Context, Scope, delete, list, select::Selection};
 use crate::{server::Preconditions, watchcache::Entry};
@@ -9,7 +9,7 @@ use bytes::Bytes;
 use futures::{StreamExt, TryStreamExt, stream};
 use std::sync::Arc;
 
-/// Deletions under way at a time.
+/// Maximum number of concurrent deletions.
 const AT_ONCE: usize = 16;
 
 pub(super) async fn deletecollection(ctx: &Context, bytes: Bytes) -> api::Result<Response> {

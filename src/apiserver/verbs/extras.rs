@@ -13,7 +13,7 @@ use api::{
     patch::managed::{self, Reach, Writer},
 };
 
-/// Updates the managedFields of a new or changed object. Writes of the server itself have no manager.
+/// Updates the managedFields of a new or changed object. The server's own writes have no field manager.
 pub(crate) fn track(scope: &Scope<'_>, new: &mut Object, current: Option<&Object>) -> api::Result<()> {
     if scope.manager.is_none() {
         return Ok(());
@@ -56,12 +56,12 @@ pub(super) fn writer<'a>(scope: &Scope<'a>, version: &'a str) -> Writer<'a> {
     Writer { manager: scope.manager.unwrap_or_default(), version, subresource: scope.subresource, reach }
 }
 
-/// Whether [`write()`] may complete a new object.
+/// Whether [`write()`] may fill in fields of a new object.
 pub(super) fn completes(scope: &Scope<'_>) -> bool {
     matches!(scope.resource.plural.as_str(), "services" | "leases")
 }
 
-/// What a create or update of an object writes beside it; may fill in allocated values.
+/// The extra operations in the transaction of a create or update. May fill allocated values into `new`.
 pub(super) async fn write(scope: &Scope<'_>, new: &mut Object, old: Option<&Object>) -> api::Result<Extra> {
     let mut extra = match (scope.resource.group.as_str(), scope.resource.plural.as_str()) {
         ("", "services") if scope.subresource.is_empty() => alloc::prepare(scope.server, new, old).await?,
@@ -70,7 +70,7 @@ pub(super) async fn write(scope: &Scope<'_>, new: &mut Object, old: Option<&Obje
         }
         _ => Extra::default(),
     };
-    // Quotas do not apply to writes of the server itself, nor to the status.
+    // Quotas apply neither to the server's own writes nor to status updates.
     if scope.user.is_some() && matches!(scope.subresource, "" | "resize" | "scale") {
         let charge = resource_quota::charge(scope.server, scope.resource, new, old).await?;
         extra.compare.extend(charge.compare);
@@ -79,7 +79,7 @@ pub(super) async fn write(scope: &Scope<'_>, new: &mut Object, old: Option<&Obje
     Ok(extra)
 }
 
-/// What a delete of an object writes beside it.
+/// The extra operations in the transaction of a delete.
 pub(super) async fn delete(scope: &Scope<'_>, old: &Object) -> api::Result<Extra> {
     match (scope.resource.group.as_str(), scope.resource.plural.as_str()) {
         ("", "services") => alloc::release(scope.server, old).await,
@@ -87,18 +87,19 @@ pub(super) async fn delete(scope: &Scope<'_>, old: &Object) -> api::Result<Extra
     }
 }
 
-/// By this annotation the leaders that fence their writes ask for an epoch, and there they find it.
+/// The Lease annotation with which a leader requests an epoch for fencing, and from which it reads the epoch.
 const EPOCH: &str = "trireme.local/epoch";
 const HOLDER: &str = "spec.holderIdentity";
-/// The number of changes of holder, as holders count it.
+/// The number of changes of holder, as counted by the clients.
 const TRANSITIONS: &str = "spec.leaseTransitions";
-/// The elections whose leaders of earlier builds know no annotation: they leave the number of changes out of a new Lease
-/// and read their epoch there.
+/// Elections whose leaders in earlier builds do not know the annotation. They omit `leaseTransitions` from a
+/// new Lease and read their epoch from that field.
 const ELECTIONS: [&str; 2] = ["kube-system/kube-controller-manager", "kube-system/kube-scheduler"];
 
-/// A new holder begins a new epoch: its number is written under a key that fenced writes compare, in the same transaction.
-/// An election that has one goes on having one, whoever wins it and also when the Lease was deleted in between: who led
-/// before must not write any more. Any other Lease stays as its client wrote it.
+/// Starts a new epoch when a Lease gets a new holder. The same transaction writes the epoch to the key that
+/// fenced writes compare. Once an election has an epoch, it keeps one for every later holder, even if the
+/// Lease is deleted in between: the previous leader must not write any more. Other Leases are stored
+/// unchanged.
 async fn epoch(scope: &Scope<'_>, new: &mut Object, old: Option<&Object>) -> api::Result<Extra> {
     let known = old.and_then(|old| old.annotation(EPOCH)).map(str::to_owned);
     let (holder, count) = (new.str_at(HOLDER), new.i64_at(TRANSITIONS));
@@ -129,7 +130,7 @@ async fn epoch(scope: &Scope<'_>, new: &mut Object, old: Option<&Object>) -> api
     })
 }
 
-/// Sets the annotation of the epoch, or removes what a client wrote there.
+/// Sets the epoch annotation, or removes a value that a client wrote there.
 fn annotate(lease: &mut Object, epoch: Option<&str>) {
     match epoch {
         Some(epoch) => lease.set_annotation(EPOCH, epoch),

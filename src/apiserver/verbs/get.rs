@@ -1,4 +1,5 @@
-//! get: one object, from the cache once it has caught up with every acknowledged write.
+//! The `get` verb: reads one object from the cache, once the cache has caught up with every acknowledged
+//! write.
 
 use super::Context;
 use crate::{
@@ -44,7 +45,7 @@ pub(super) async fn get(ctx: &Context) -> api::Result<Response> {
     respond::bytes(ctx, entry.ok_or_else(missing)?.to_bytes())
 }
 
-/// An object of metrics.k8s.io, which has the name of its node or pod.
+/// Gets a metrics.k8s.io object, which has the name of its node or pod.
 async fn usage(ctx: &Context) -> api::Result<Response> {
     let (cache, name) = (ctx.server.cache(), ctx.info.name.as_str());
     let _ = cache.fresh().await;

@@ -1,7 +1,6 @@
-//! list: from the cache, at a revision the client may name; pages after the first, and exact revisions, from
-//! the store.
+//! The `list` verb. Lists are served from the cache; later pages and exact revisions are read from the store.
 //!
-//! A list's resourceVersion is the revision it shows. Bytes are put together from what the cache holds.
+//! A list's resourceVersion is the revision of its contents. The response is assembled from the cached JSON.
 
 use super::{Context, options::ListOptions, select::Selection};
 use crate::{
@@ -27,12 +26,12 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use std::sync::Arc;
 
-/// Lists go out in pieces of about this size, bytes.
+/// Approximate size in bytes of the chunks in which a list is sent.
 const PIECE: usize = 64 << 10;
-/// Objects that are parsed or converted on the thread of all requests, at most.
+/// Maximum number of objects to parse or convert on the async runtime. Longer lists use a blocking thread.
 const SHORT: usize = 100;
 
-/// A list before it is shown.
+/// The result of a list, before it is encoded.
 pub(super) struct List {
     pub(super) entries: Vec<Arc<Entry>>,
     pub(super) revision: u64,
@@ -51,16 +50,16 @@ struct Token {
     start: String,
 }
 
-/// How the query wants its revision.
+/// The revision at which a list is read.
 #[derive(Debug, PartialEq, Eq)]
 enum At {
-    /// Every acknowledged write.
+    /// The latest revision, which includes every acknowledged write.
     Fresh,
-    /// At least this; 0: whatever the cache has.
+    /// At least this revision. 0 accepts any cached state.
     NotOlder(u64),
-    /// Exactly this.
+    /// Exactly this revision.
     Exact(u64),
-    /// The next page.
+    /// The next page: the revision and start key from a continue token.
     Continue(u64, String),
 }
 
@@ -68,7 +67,7 @@ pub(super) async fn list(ctx: &Context) -> api::Result<Response> {
     let selection = Selection::read(ctx)?;
     if resource_metrics::is(&ctx.stored) {
         ListOptions::read(&ctx.info.query, false)?;
-        // Without the store, the figures of what was known last are better than none.
+        // If the store is unreachable, metrics for the cached objects are better than none.
         let _ = ctx.server.cache().fresh().await;
         let measured = ctx.server.resource("", &ctx.stored.plural);
         let (mut measured, _) = ctx.server.cache().list(&measured, &ctx.namespace);
@@ -79,7 +78,7 @@ pub(super) async fn list(ctx: &Context) -> api::Result<Response> {
     show(ctx, list).await
 }
 
-/// The objects a list request is about.
+/// Returns the objects that a list request selects.
 pub(super) async fn select(ctx: &Context, selection: &Selection) -> api::Result<List> {
     let options = ListOptions::read(&ctx.info.query, false)?;
     let limit = options.limit;
@@ -118,13 +117,14 @@ fn at(options: &ListOptions<'_>) -> api::Result<At> {
     Ok(match version.map(revision).transpose()? {
         None => At::Fresh,
         Some(revision) if matching == Some("Exact") => At::Exact(revision),
-        // A page at a revision shows that revision, as it did before there was resourceVersionMatch.
+        // A paginated list with a resourceVersion reads exactly that revision, as before resourceVersionMatch
+        // existed.
         Some(revision) if matching.is_none() && limit > 0 && revision > 0 => At::Exact(revision),
         Some(revision) => At::NotOlder(revision),
     })
 }
 
-/// A resourceVersion as a revision.
+/// Parses a resourceVersion.
 pub(super) fn revision(text: &str) -> api::Result<u64> {
     text.parse().map_err(|_| {
         Status::bad_request(format!(
@@ -134,7 +134,7 @@ pub(super) fn revision(text: &str) -> api::Result<u64> {
     })
 }
 
-/// The cache has not reached a revision in time.
+/// The error for a revision that the cache did not reach in time.
 pub(super) fn too_large(wanted: u64, current: u64) -> Status {
     Status::timeout(format!("Too large resource version: {wanted}, current: {current}"), 1).with_cause(
         "ResourceVersionTooLarge",
@@ -245,8 +245,8 @@ async fn stored(
     }
 }
 
-/// Why the store did not give the state of a revision. A page that came too late gets a token with which the
-/// client may go on in the latest state.
+/// The error for a revision that the store could not read. For an expired continue token, it includes a new
+/// token that continues at the latest revision.
 fn unreadable(ctx: &Context, error: KvError, range: &Range, start: Option<&str>) -> Status {
     match (error, start) {
         (KvError::Compacted(_), Some(start)) => Status::expired(
@@ -265,7 +265,8 @@ fn unreadable(ctx: &Context, error: KvError, range: &Range, start: Option<&str>)
     }
 }
 
-/// Presents a list. Where every object is parsed for it, a long one must not keep other requests waiting.
+/// Encodes a list. A long list that needs parsing runs on a blocking thread, so that it does not delay other
+/// requests.
 pub(super) async fn show(ctx: &Context, list: List) -> api::Result<Response> {
     if ctx.plain() {
         return Ok(stream_list(ctx, &metadata(ctx, &list), list.entries));
@@ -285,16 +286,16 @@ fn convert(ctx: &Context, list: &List) -> api::Result<Response> {
         let (version, kind) = respond::list_type(ctx.accept.shape, &ctx.resource);
         if let Some(mut message) = protobuf::List::new(&version, &kind, &metadata) {
             for entry in &list.entries {
-                message.push(&ctx.present(entry.parse())?);
+                message.push(&ctx.to_requested_version(entry.parse())?);
             }
             return Ok(respond::raw(StatusCode::OK, protobuf::TYPE, message.finish().into()));
         }
     }
-    let objects = list.entries.iter().map(|entry| ctx.present(entry.parse()));
+    let objects = list.entries.iter().map(|entry| ctx.to_requested_version(entry.parse()));
     show_objects(ctx, objects.collect::<api::Result<_>>()?, metadata)
 }
 
-/// Presents objects that are in the version asked for.
+/// Encodes a list of objects that are in the requested version.
 fn show_objects(ctx: &Context, objects: Vec<Object>, metadata: Value) -> api::Result<Response> {
     let shown = match ctx.accept.shape {
         Shape::Table(version) => {
@@ -322,7 +323,7 @@ fn show_objects(ctx: &Context, objects: Vec<Object>, metadata: Value) -> api::Re
 
 fn metadata(ctx: &Context, list: &List) -> Value {
     let mut metadata = json!({"resourceVersion": list.revision.to_string()});
-    // Custom resources have no type that would leave it out.
+    // Lists of custom resources have no Go type that omits an empty `continue`.
     if ctx.resource.custom && ctx.accept.shape == Shape::Plain {
         metadata["continue"] = "".into();
     }
@@ -342,7 +343,8 @@ fn stream_list(ctx: &Context, metadata: &Value, entries: Vec<Arc<Entry>>) -> Res
         Value::from(kind),
         Value::from(version)
     );
-    // Kubernetes decodes objects of built-in kinds, and their type is the list's.
+    // Kubernetes omits `kind` and `apiVersion` from the items of built-in kinds: the list's kind implies
+    // them.
     let write = if ctx.resource.custom { Entry::write } else { Entry::write_item };
     let pieces = stream::unfold(
         (Some(head), entries.into_iter(), true),
@@ -353,7 +355,7 @@ fn stream_list(ctx: &Context, metadata: &Value, entries: Vec<Arc<Entry>>) -> Res
                 None if entries.len() == 0 => return None,
                 None => {}
             }
-            // A piece that outgrows its memory is copied to twice as much.
+            // Stay within the chunk's capacity: growing it would copy it into a buffer twice as large.
             while entries
                 .as_slice()
                 .first()

@@ -1,5 +1,5 @@
-//! The options in a query, read and checked before anything is done: what is no number is a 400, options that do
-//! not go together a 422 about `ListOptions.meta.k8s.io` and the like, both with upstream's texts.
+//! Parses and validates query options before a request runs. A malformed number gives 400. Conflicting
+//! options give 422 for `ListOptions.meta.k8s.io` or a similar kind. Both use upstream's messages.
 
 use super::managers::LONGEST;
 use crate::protocol::request::Query;
@@ -15,25 +15,25 @@ const MATCH: &str = "resourceVersionMatch";
 const EXACT: &str = "Exact";
 const NOT_OLDER: &str = "NotOlderThan";
 
-/// What a list, a watch or a deletecollection asks for.
+/// The options of a list, watch or deletecollection.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct ListOptions<'q> {
-    /// At most so many objects; 0: all.
+    /// Maximum number of objects, 0 for no limit.
     pub(super) limit: usize,
-    /// How long a watch may last; a negative time is over at once.
+    /// How long a watch may last. A negative timeout expires at once.
     pub(super) timeout_seconds: Option<i64>,
     pub(super) version: Option<&'q str>,
     pub(super) matching: Option<&'q str>,
     pub(super) token: Option<&'q str>,
-    /// Whether a watch begins with the state, where it says so.
+    /// `sendInitialEvents`, if given.
     pub(super) initial: Option<bool>,
 }
 
 impl<'q> ListOptions<'q> {
-    /// Reads and checks them.
+    /// Parses and validates the options.
     pub(super) fn read(query: &'q Query, watch: bool) -> api::Result<Self> {
         let options = ListOptions {
-            // A negative limit is none.
+            // A negative limit means no limit.
             limit: number(query, "limit")?.and_then(|n| usize::try_from(n).ok()).unwrap_or(0),
             timeout_seconds: number(query, "timeoutSeconds")?,
             version: query.get("resourceVersion"),
@@ -93,7 +93,7 @@ impl<'q> ListOptions<'q> {
     }
 }
 
-/// Checks what a write's query says beside the object, and says whether it is a dry run.
+/// Validates the query options of a write. Returns whether it is a dry run.
 pub(super) fn write(query: &Query, verb: &str) -> api::Result<bool> {
     let kind = match verb {
         "create" => "CreateOptions",
@@ -127,8 +127,8 @@ fn manager(name: &str) -> Vec<FieldError> {
     long.into_iter().chain(unprintable).collect()
 }
 
-/// Whether the `dryRun` values of some options ask for a dry run. An empty value is refused like a
-/// wrong one: the client may have meant a dry run.
+/// Whether the `dryRun` values request a dry run. An empty value is rejected like an unknown one, because the
+/// client may have meant a dry run.
 pub(super) fn dry_run(kind: &str, values: &[String]) -> api::Result<bool> {
     if values.iter().any(|v| v != "All") {
         refuse(kind, vec![FieldError::not_supported(&Path::new("dryRun"), values, &["All"])])?;
@@ -136,7 +136,7 @@ pub(super) fn dry_run(kind: &str, values: &[String]) -> api::Result<bool> {
     Ok(!values.is_empty())
 }
 
-/// 422 about options with mistakes.
+/// Fails with 422 for this kind of options if there are errors.
 pub(super) fn refuse(kind: &str, errors: Vec<FieldError>) -> api::Result<()> {
     match errors.is_empty() {
         true => Ok(()),
@@ -144,7 +144,7 @@ pub(super) fn refuse(kind: &str, errors: Vec<FieldError>) -> api::Result<()> {
     }
 }
 
-/// A number in the query, in the words of Go's parser where it is none.
+/// Parses an integer query parameter. Errors use the messages of Go's parser.
 pub(super) fn number(query: &Query, name: &str) -> api::Result<Option<i64>> {
     use std::num::IntErrorKind::{NegOverflow, PosOverflow};
     let Some(text) = query.get(name) else { return Ok(None) };

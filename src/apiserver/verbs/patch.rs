@@ -1,5 +1,5 @@
-//! patch: JSON, merge and strategic merge patches, and server-side apply; after a conflict they are applied again to the
-//! new state. An apply creates an object that does not exist.
+//! The `patch` verb: JSON, merge and strategic merge patches, and server-side apply. After a conflict, the
+//! patch is reapplied to the new state. An apply creates the object if it does not exist.
 
 use super::{Change, Context, Plan, Scope, create, extras, options, place, update};
 use crate::{
@@ -24,12 +24,12 @@ use bytes::Bytes;
 use http::{HeaderMap, StatusCode};
 use serde_json::Value;
 
-/// So much of a patch is repeated in an error, bytes.
+/// Maximum bytes of a patch that an error quotes.
 const SHOWN: usize = 1024;
 const JSON: &str = "application/json-patch+json";
 const MERGE: &str = "application/merge-patch+json";
 const STRATEGIC: &str = "application/strategic-merge-patch+json";
-/// Server-side apply: the body is the manager's configuration, no patch.
+/// Server-side apply: the body is the manager's applied configuration, not a patch.
 const APPLY: &str = "application/apply-patch+yaml";
 
 pub(super) async fn patch(ctx: &Context, bytes: Bytes) -> api::Result<Response> {
@@ -60,7 +60,7 @@ pub(crate) struct Patch<'a> {
 }
 
 impl<'a> Patch<'a> {
-    /// Reads a request.
+    /// Parses the patch of a request.
     pub(crate) fn read(ctx: &'a Context, bytes: &Bytes) -> api::Result<Self> {
         let accepted: &[&'static str] = match ctx.resource.custom {
             true => &[JSON, MERGE, APPLY],
@@ -89,13 +89,13 @@ impl<'a> Patch<'a> {
         }
     }
 
-    /// The patched object, if it is one of the request's kind.
+    /// Applies the patch and checks that the result is an object of the request's kind.
     pub(crate) fn apply(&self, current: &Value) -> api::Result<Object> {
         let after = Object::try_from(self.patched(current)?)?;
         body::check(self.ctx, after, &self.duplicates).map_err(|status| self.unfit(status))
     }
 
-    /// What the patch makes cannot be an object of this kind: that is the patch's mistake.
+    /// Reports a result that is not a valid object of this kind as an error in the patch.
     fn unfit(&self, status: Status) -> Status {
         if status.reason() == Reason::Invalid {
             return status;
@@ -105,7 +105,7 @@ impl<'a> Patch<'a> {
             shown.truncate(shown.floor_char_boundary(SHOWN));
             shown.push_str(" ...");
         }
-        // The reason alone: the client knows which kind it patched.
+        // Keep only the reason: the client knows which kind it patched.
         let text = status.message();
         let why = text.split_once(" cannot be handled as a ").and_then(|(_, rest)| rest.split_once(": "));
         let error = FieldError::invalid(&Path::new("patch"), shown, why.map_or(text, |(_, why)| why));
@@ -116,8 +116,8 @@ impl<'a> Patch<'a> {
 impl Change for Patch<'_> {
     async fn plan(&self, current: &Object) -> api::Result<Plan> {
         let ctx = self.ctx;
-        let before = ctx.present(current.clone())?.into_value();
-        let mut new = ctx.absorb(self.apply(&before)?)?;
+        let before = ctx.to_requested_version(current.clone())?.into_value();
+        let mut new = ctx.to_storage_version(self.apply(&before)?)?;
         update::same_name(&new, current.name(), &ctx.namespace)?;
         let scope = ctx.scope();
         place(&scope, &mut new)?;
@@ -125,7 +125,7 @@ impl Change for Patch<'_> {
     }
 }
 
-/// Attempts to update or create, while others delete and create the object.
+/// Maximum attempts to update or create while other clients delete and create the object.
 const ATTEMPTS: usize = 8;
 
 /// The request of a server-side apply.
@@ -135,7 +135,7 @@ pub(crate) struct Applied {
 }
 
 impl Applied {
-    /// Reads a request.
+    /// Parses the applied configuration of a request.
     pub(crate) fn read(ctx: &Context, bytes: &Bytes) -> api::Result<Self> {
         let query = &ctx.info.query;
         if query.get("fieldManager").is_none() {
@@ -172,7 +172,7 @@ impl Applied {
         }
         update::same_name(&config, current.name(), &ctx.namespace)?;
         let merged = self.merge(ctx, Some(&*ctx.shown(current)?), &config)?;
-        ctx.absorb(merged)
+        ctx.to_storage_version(merged)
     }
 
     fn is_of(&self, expected: &GroupVersionKind) -> api::Result<()> {
@@ -185,8 +185,8 @@ impl Applied {
         }
     }
 
-    /// Has the managers of other versions lose the fields that the merged object changes, or refuse: where a webhook
-    /// converts, their fields have other names.
+    /// Removes the changed fields from the managers of other versions, or fails with a conflict. With a
+    /// conversion webhook, those fields have other names in other versions.
     async fn follow(&self, ctx: &Context, current: &Object, merged: &mut Object) -> api::Result<()> {
         let r = &ctx.resource;
         if r.webhook().is_none() || managed::is_same_but(current, merged, &["managedFields"]) {
@@ -194,7 +194,7 @@ impl Applied {
         }
         let own = r.group_version();
         for version in managed::versions_beside(merged, &own) {
-            // What was owned in a version that the definition has no more stays as it is.
+            // Ownership in a version that the CRD no longer has is left unchanged.
             let Some((version, schema)) = r.sibling(&version) else { continue };
             let pair = vec![current.clone(), merged.clone()];
             let pair = conversion::objects(&ctx.server, r, version, pair).await?;
@@ -242,7 +242,7 @@ async fn new(ctx: &Context, applied: &Applied) -> api::Result<Response> {
 
 /// Checks a merged object and converts it to the storage version.
 fn finished(ctx: &Context, object: Object) -> api::Result<Object> {
-    ctx.absorb(body::check(ctx, object, &Duplicates::None)?)
+    ctx.to_storage_version(body::check(ctx, object, &Duplicates::None)?)
 }
 
 struct Apply<'a> {

@@ -1,6 +1,6 @@
 //! The parameters of a write, by a client or by the server itself. Admission and the transaction borrow the same ones.
 
-use super::{mistakes, target::Target};
+use super::{target::Target, validation_errors};
 use crate::{
     admission::{self, Operation, Record, Review},
     authn::UserInfo,
@@ -11,35 +11,35 @@ use crate::{
 };
 use api::{Object, catalog::Resource, meta::status::Status};
 
-/// What a write needs.
+/// The parameters of a write.
 #[derive(Clone, Copy)]
 pub(crate) struct Scope<'a> {
     /// The server.
     pub(crate) server: &'a Server,
-    /// Who writes; `None` for the server itself, whom admission does not concern.
+    /// The user; `None` for the server's own writes, which skip admission.
     pub(crate) user: Option<&'a UserInfo>,
     /// The resource in its storage version.
     pub(crate) resource: &'a Resource,
-    /// The resource in the version that the writer speaks.
+    /// The resource in the requested version.
     pub(crate) asked: &'a Resource,
-    /// e.g. `status`, or empty.
+    /// The subresource, such as `status`, or empty.
     pub(crate) subresource: &'a str,
     /// Field manager of the request; `None` when managedFields stay as they are.
     pub(crate) manager: Option<&'a str>,
     /// Namespace, empty for cluster-scoped resources.
     pub(crate) namespace: &'a str,
-    /// The epoch the writer claims.
+    /// The leader epoch that the writer claims.
     pub(crate) fence: Option<&'a Fence>,
-    /// Do everything but write.
+    /// Whether to run every step except the write to the store.
     pub(crate) dry_run: bool,
-    /// What the client will be told beside the answer.
+    /// Collects the warnings for the response.
     pub(crate) warnings: Option<&'a Warnings>,
-    /// Earlier answers of webhooks to this request.
+    /// Earlier webhook responses for this request.
     pub(crate) record: Option<&'a Record>,
 }
 
 impl<'a> Scope<'a> {
-    /// The server itself as the writer.
+    /// The scope of the server's own writes.
     pub(crate) fn server(server: &'a Server, resource: &'a Resource, namespace: &'a str) -> Self {
         Scope {
             server,
@@ -56,7 +56,7 @@ impl<'a> Scope<'a> {
         }
     }
 
-    /// One object to write.
+    /// The write target for the object with this name.
     pub(crate) fn target<'s>(&'s self, name: &'s str) -> Target<'s> {
         Target { scope: self, name }
     }
@@ -85,7 +85,7 @@ impl<'a> Scope<'a> {
         admission::validate(&mut Review { scope: self, user, operation, name, object, old }).await
     }
 
-    /// Defaults by schema, then by kind.
+    /// Applies the defaults of the schema, then those of the strategy.
     pub(crate) fn default(&self, object: &mut Object) {
         if let Some(schema) = &self.resource.schema {
             let mut value = std::mem::take(object).into_value();
@@ -96,16 +96,17 @@ impl<'a> Scope<'a> {
         self.settle(object);
     }
 
-    /// Brings an object of a built-in kind into the one form in which it is compared, checked and stored.
+    /// Normalizes an object of a built-in kind to the canonical form in which it is compared, validated and
+    /// stored.
     pub(crate) fn settle(&self, object: &mut Object) {
         if let Some(schema) = &self.resource.schema {
             schema.settle(object);
         }
     }
 
-    /// Validation by schema, then by kind.
+    /// Validates an object with its schema and its strategy.
     pub(crate) fn validate(&self, new: &Object, old: Option<&Object>) -> api::Result<()> {
-        let mut errors = mistakes(self.resource, self.subresource, new, old);
+        let mut errors = validation_errors(self.resource, self.subresource, new, old);
         strategy::validate_as(self.asked, new, old, &mut errors);
         match errors.is_empty() {
             true => Ok(()),

@@ -1,11 +1,11 @@
-//! Which objects a list, a watch or a deletecollection is about.
+//! The label and field selectors of a list, watch or deletecollection.
 
 use super::Context;
 use crate::{blocking, crd::conversion, watchcache::Entry};
 use api::meta::selector::{FieldSelector, LabelSelector};
 use std::sync::Arc;
 
-/// Objects from which on a selection may take several milliseconds.
+/// Number of objects above which filtering may take several milliseconds.
 const MANY: usize = 10_000;
 
 /// A label and a field selector.
@@ -34,7 +34,7 @@ impl Selection {
         self.labels.is_everything() && self.fields.is_everything()
     }
 
-    /// Those of some cached objects that are selected. Where a webhook converts, selectors are about the version asked for.
+    /// Filters cached objects. With a conversion webhook, the selectors apply to the requested version.
     pub(super) async fn choose(
         &self,
         ctx: &Context,
@@ -50,7 +50,7 @@ impl Selection {
         Ok(entries)
     }
 
-    /// Whether an object has the name and namespace that are selected, which no conversion changes.
+    /// Whether an object matches the selectors on name and namespace, which conversion never changes.
     pub(super) fn names(&self, entry: &Entry) -> bool {
         let mut terms = self.fields.terms().iter().filter(|term| term.field.starts_with("metadata."));
         terms.all(|term| term.matches(entry.field(&term.field)))

@@ -1,9 +1,11 @@
-//! The conditional writes that every verb goes through: upstream's `Create` and `GuaranteedUpdate` of the storage.
+//! The conditional writes that every verb uses: upstream's storage `Create` and `GuaranteedUpdate`. The verbs
+//! plan the change.
 //!
-//! Keeps true: an object is written only over the state its change was planned on; a plan is made again when
-//! somebody else was faster; a write of unknown outcome is reported as a timeout and not repeated; operations
-//! that belong to an object (allocations, epochs) are in the same transaction as the object. What a change
-//! should be is left to the verbs.
+//! Invariants:
+//! - An object is written only over the state that its change was planned on. After a conflict, it is planned
+//!   again.
+//! - A write with an unknown outcome is reported as a timeout and not retried.
+//! - An object's allocations and epochs are written in the same transaction as the object.
 
 use super::Scope;
 use crate::{
@@ -16,9 +18,9 @@ use bytes::Bytes;
 use futures::future::BoxFuture;
 use std::time::Duration;
 
-/// How often a change is planned again before its caller is told to try later.
+/// Maximum attempts at a change before the client is asked to retry later.
 const ATTEMPTS: usize = 200;
-/// The longest pause after a lost race for something that many objects share.
+/// Maximum backoff after a conflict on a key that many objects share.
 const PAUSE: Duration = Duration::from_millis(20);
 
 /// One object to write.
@@ -30,27 +32,27 @@ pub(crate) struct Target<'a> {
 /// What to do with an object.
 #[derive(Debug)]
 pub(crate) enum Plan {
-    /// Write it.
+    /// Write the object.
     Put(Box<Object>, Extra),
-    /// Delete it; this is its last state.
+    /// Delete the object. Holds its last state.
     Delete(Box<Object>, Extra),
-    /// Leave it as it is.
+    /// Leave the object unchanged.
     Keep,
 }
 
 /// What was done with an object.
 #[derive(Debug)]
 pub(crate) enum Outcome {
-    /// It was written; with its new resourceVersion.
+    /// The object was written. It has its new resourceVersion.
     Written(Object),
-    /// It was deleted; its last state, with the revision of its end.
+    /// The object was deleted. Holds its last state, with the revision of the deletion.
     Deleted(Object),
-    /// It is as it was.
+    /// The object is unchanged.
     Kept(Object),
 }
 
 impl Outcome {
-    /// The object, whatever happened.
+    /// The object of any outcome.
     pub(crate) fn object(self) -> Object {
         match self {
             Outcome::Written(object) | Outcome::Deleted(object) | Outcome::Kept(object) => object,
@@ -66,9 +68,10 @@ impl Outcome {
     }
 }
 
-/// A change of an object, planned on its current state; planned again when that state turns out to be old.
+/// A change that is planned on an object's current state, and planned again if that state turns out to be
+/// stale.
 pub(crate) trait Change: Sync {
-    /// Says what to do with the object.
+    /// Decides what to do with the object.
     fn plan(&self, current: &Object) -> impl Future<Output = api::Result<Plan>> + Send;
 }
 
@@ -92,8 +95,9 @@ impl Target<'_> {
         Status::not_found(&self.scope.resource.group_resource(), self.name)
     }
 
-    /// Writes a new object, encoded already if `value` says so, gives it its resourceVersion and returns it as it is stored;
-    /// `None` when one of the extra compares failed: plan again.
+    /// Writes a new object, sets its resourceVersion and returns its stored value. `value` is the encoded
+    /// object, if the caller has it. Returns `None` if an extra compare failed, so that the caller plans
+    /// again.
     pub(crate) async fn insert(
         &self,
         object: &mut Object,
@@ -118,7 +122,7 @@ impl Target<'_> {
         if done.results.is_empty() || found.is_some() { Err(exists()) } else { Ok(None) }
     }
 
-    /// Plans and does a change, again until nobody was faster.
+    /// Plans and commits a change, and retries on conflicts.
     pub(crate) async fn guaranteed_update(&self, change: &dyn DynChange) -> api::Result<Outcome> {
         let Scope { server, resource, namespace, .. } = *self.scope;
         let cached = server.cache().get(resource, namespace, self.name);
@@ -138,7 +142,7 @@ impl Target<'_> {
                 Ok(Plan::Keep) if cached && self.is_latest(revision).await => {
                     return Ok(Outcome::Kept(current));
                 }
-                // Planned on what the cache had, which may be old: only the store's state can refuse.
+                // The cached object may be stale, so an error or a no-op must be confirmed against the store.
                 Err(_) | Ok(Plan::Keep) if cached => continue,
                 Err(status) => return Err(status),
                 Ok(Plan::Keep) => match self.renewed(&current, &stored).await? {
@@ -174,8 +178,8 @@ impl Target<'_> {
         Err(Status::server_timeout(&resource.group_resource(), "update", 1))
     }
 
-    /// Whether the object is changed in the version in which it is stored, because only a webhook could convert it.
-    /// The server's own changes fit any version.
+    /// Whether the object is changed in its stored version, to avoid calling a conversion webhook. The
+    /// server's own changes are valid in any version.
     fn keeps_version(&self) -> bool {
         self.scope.user.is_none() && self.scope.resource.webhook().is_some()
     }
@@ -189,7 +193,7 @@ impl Target<'_> {
         }
     }
 
-    /// An object as it is stored: custom resources in the storage version.
+    /// Encodes an object for the store. Custom resources are converted to the storage version.
     pub(crate) async fn encode(&self, object: &Object) -> api::Result<Bytes> {
         let r = self.scope.resource;
         if !r.custom || r.version == r.storage.version || self.keeps_version() {
@@ -198,9 +202,9 @@ impl Target<'_> {
         conversion::object(self.scope.server, r, &r.storage.version, object.clone()).await.map(|o| encode(&o))
     }
 
-    /// Whether this revision is still the latest in the cache, once that has caught up with all acknowledged writes.
-    /// Never where the store may hold the object in an older form: custom resources, whose definition may have changed, and
-    /// encrypted ones.
+    /// Whether `revision` is still the object's latest once the cache has caught up with all acknowledged
+    /// writes. Always `false` if the stored value may be in an outdated form: for custom resources, whose CRD
+    /// may have changed, and for encrypted objects.
     async fn is_latest(&self, revision: u64) -> bool {
         let cache = self.scope.server.cache();
         !self.scope.resource.custom
@@ -211,8 +215,8 @@ impl Target<'_> {
                 .is_some_and(|entry| entry.revision == revision)
     }
 
-    /// An unchanged object as it is stored today, unless it is stored like that: clients write objects again to move them
-    /// to a new storage version, or to a new key of encryption at rest.
+    /// Re-encodes an unchanged object; returns `None` if the stored value is already current. Clients rewrite
+    /// objects to migrate them to a new storage version or a new encryption key.
     async fn renewed(&self, object: &Object, stored: &KeyValue) -> api::Result<Option<Bytes>> {
         let (r, is_outdated, stored) = (self.scope.resource, stored.form == Form::Outdated, &stored.value);
         if is_outdated && !self.scope.dry_run {
@@ -221,7 +225,7 @@ impl Target<'_> {
         if !r.custom || self.scope.dry_run || self.keeps_version() {
             return Ok(None);
         }
-        // What a webhook converts there and back again may differ: the version alone decides.
+        // A round trip through a conversion webhook may change the object, so compare only the version.
         let is_moved =
             || Object::from_slice(stored).is_ok_and(|old| old.api_version() == r.storage.api_version());
         if r.webhook().is_some() && !r.is_storage() && is_moved() {
@@ -234,8 +238,8 @@ impl Target<'_> {
         Ok(Some(self.encode(object).await?).filter(differs))
     }
 
-    /// One transaction on the object's key; when it did not succeed, with what the key holds. A create without
-    /// other compares reads nothing: it can only fail because the key exists.
+    /// Runs one transaction on the object's key. On failure, also returns the key's current value. A create
+    /// without other compares skips that read: it can only fail because the key exists.
     async fn commit(&self, revision: u64, op: Op, extra: Extra) -> api::Result<(Done, Option<KeyValue>)> {
         let key = self.key();
         let mut compare = vec![Compare::ModRevision { key: key.clone(), revision }];
@@ -259,7 +263,7 @@ impl Target<'_> {
         Ok((done, found))
     }
 
-    /// Events are kept for a while only: they hang on a store lease.
+    /// The store lease for the object: Events expire with one, other kinds have none.
     async fn lease(&self) -> api::Result<i64> {
         if self.scope.resource.kind != "Event" {
             return Ok(0);

@@ -1,4 +1,4 @@
-//! update: an object as the client wants it, over the state it was made from.
+//! The `update` verb: replaces an object, with optimistic concurrency.
 
 use super::{Change, Context, Outcome, Plan, Scope, extras, place};
 use crate::{
@@ -22,11 +22,11 @@ use bytes::Bytes;
 use http::StatusCode;
 use serde_json::Value;
 
-/// How often an update that may create tries again because somebody else created or deleted the object meanwhile.
+/// Maximum attempts of a create-on-update while other clients create or delete the object.
 const ATTEMPTS: usize = 8;
 
 pub(super) async fn update(ctx: &Context, bytes: Bytes) -> api::Result<Response> {
-    let mut object = ctx.absorb(body::decode(ctx, &bytes)?)?;
+    let mut object = ctx.to_storage_version(body::decode(ctx, &bytes)?)?;
     let name = ctx.info.name.as_str();
     same_name(&object, name, &ctx.namespace)?;
     let scope = ctx.scope();
@@ -46,15 +46,15 @@ pub(super) async fn update(ctx: &Context, bytes: Bytes) -> api::Result<Response>
     unreachable!("the loop above returns")
 }
 
-/// Creates the object of a PUT that did not exist, if the user may create it.
+/// Creates the object of a PUT if the user may create it.
 async fn create(ctx: &Context, mut object: Object) -> api::Result<Response> {
     may_create(ctx, &object).await?;
     object.set_resource_version("");
     super::create::answer(ctx, &ctx.scope(), object).await
 }
 
-/// Checks for an update or apply that creates its object: the user needs the verb create, and the object must have no
-/// uid.
+/// Checks an update or apply that creates its object: the user needs the verb `create`, and the object must
+/// have no UID.
 pub(super) async fn may_create(ctx: &Context, object: &Object) -> api::Result<()> {
     let info = RequestInfo { verb: "create", ..RequestInfo::clone(&ctx.info) };
     authz::authorize(&ctx.server, &ctx.user, &info).await?;
@@ -65,7 +65,7 @@ pub(super) async fn may_create(ctx: &Context, object: &Object) -> api::Result<()
     Ok(())
 }
 
-/// An object that is to replace another must carry its name, and its namespace if any.
+/// Checks that the name of the object, and its namespace if set, match the URL.
 pub(crate) fn same_name(object: &Object, name: &str, namespace: &str) -> api::Result<()> {
     let (own, place) = (object.name(), object.namespace());
     let why = if own.is_empty() {
@@ -94,12 +94,13 @@ impl Change for Update<'_> {
     }
 }
 
-/// Some kinds are never updated blindly.
+/// Rejects an update without a resourceVersion for kinds that do not allow unconditional updates.
 fn unconditional(scope: &Scope<'_>, object: &Object) -> api::Result<()> {
     if !strategy::updated_blindly(scope.resource) && matches!(object.resource_version(), "" | "0") {
         let path = Path::new("metadata").child("resourceVersion");
         let error = FieldError::invalid(&path, 0, "must be specified for an update");
-        // Kubernetes' storage says this, which knows the resource and not the kind.
+        // In Kubernetes this error comes from the storage layer, so it names the resource instead of the
+        // kind.
         let resource = GroupKind::new(&scope.resource.group, &scope.resource.plural);
         return Err(Status::invalid(&resource, object.name(), vec![error]));
     }
@@ -136,7 +137,8 @@ pub(crate) async fn replace(scope: &Scope<'_>, mut new: Object, current: &Object
     finish(scope, new, current).await
 }
 
-/// Writes, deletes (the last finalizer went) or leaves an object whose new state is settled.
+/// Plans the write of a final new state: a put, a delete if the last finalizer was removed, or nothing if
+/// unchanged.
 pub(crate) async fn finish(scope: &Scope<'_>, mut new: Object, current: &Object) -> api::Result<Plan> {
     if ends(scope.resource, &new) {
         let extra = extras::delete(scope, current).await?;
@@ -174,7 +176,8 @@ fn same_object(scope: &Scope<'_>, new: &Object, current: &Object) -> api::Result
     Ok(())
 }
 
-/// What the server keeps in the metadata whatever the client sends: a backup says when another object was made.
+/// Keeps the server-owned metadata whatever the client sends. A restored backup, for example, has the
+/// creation time of another object.
 fn carry_over(new: &mut Object, current: &Object) {
     let absent =
         |object: &Object, field: &str| object.get(&format!("metadata.{field}")).is_none_or(Value::is_null);
@@ -184,7 +187,7 @@ fn carry_over(new: &mut Object, current: &Object) {
     if absent(new, "uid") {
         copy(new, current, "uid");
     }
-    // A deletion that has begun stays; one that has not is begun by DELETE alone, which validation sees to.
+    // An update cannot cancel a deletion. Only DELETE can start one, which validation enforces.
     if !absent(current, "deletionTimestamp") || absent(new, "deletionTimestamp") {
         copy(new, current, "deletionTimestamp");
     }
@@ -221,7 +224,7 @@ struct With<'a> {
 impl Change for With<'_> {
     async fn plan(&self, current: &Object) -> api::Result<Plan> {
         let mut new = (self.f)(current.clone())?;
-        // The server writes status and spec at once: only the generation follows the kind's rule.
+        // The server writes status and spec together; only the generation follows the strategy.
         carry_over(&mut new, current);
         self.scope.default(&mut new);
         self.scope.validate(&new, Some(current))?;

@@ -1,7 +1,7 @@
-//! watch: a stream of lines, from the cache's window of changes.
+//! The `watch` verb: streams events from the cache's window of changes.
 //!
-//! What a watcher is told follows from its selection: an object that begins to match is ADDED, one that stops
-//! is DELETED, whatever happened to it in the store.
+//! The event type depends on the watcher's selectors: an object that starts to match is ADDED and one that
+//! stops matching is DELETED, whatever happened to it in the store.
 
 use super::{Context, list, options::ListOptions, select::Selection};
 use crate::{
@@ -28,23 +28,23 @@ use std::{
 use tokio::time::{Instant, Sleep};
 use tokio_util::sync::{CancellationToken, WaitForCancellationFutureOwned};
 
-/// Changes handled at once.
+/// Maximum number of changes read at once.
 const BATCH: usize = 256;
-/// Bytes after which what is sent at once ends.
+/// Size in bytes at which a chunk of events is sent.
 const PIECE: usize = 256 << 10;
-/// A watch may be asked to last at most so long, seconds: a year.
+/// Maximum timeout of a watch in seconds: a year.
 const LONGEST: u64 = 365 * 24 * 3600;
-/// How often a watcher that wants bookmarks gets one.
+/// Interval between bookmarks, for watchers that allow them.
 const BOOKMARKS: Duration = Duration::from_secs(30);
-/// A thread remembers so many encoded lines, of at most so many bytes each.
+/// The number of encoded events that each thread caches, and the maximum bytes of each.
 const REMEMBERED: (usize, usize) = (32, 64 << 10);
 
 thread_local! {
-    /// The lines that were encoded last: watchers of a change run one after the other, and most want the same bytes.
+    /// Recently encoded events. The watchers of a change run one after another, and most need the same bytes.
     static ENCODED: RefCell<VecDeque<Encoded>> = const { RefCell::new(VecDeque::new()) };
 }
 
-/// A line, and all that it was made from. The pointers keep nothing alive, and their addresses from being used again.
+/// An encoded event and its inputs. The weak pointers keep nothing alive, but prevent reuse of the addresses.
 struct Encoded {
     entry: Weak<Entry>,
     resource: Weak<Resource>,
@@ -53,7 +53,7 @@ struct Encoded {
 }
 
 pub(super) async fn watch(ctx: &Context) -> api::Result<Response> {
-    // The stream moves its state for every piece.
+    // Boxed, because the stream moves its state for every chunk.
     let watcher = Box::new(Watcher::start(ctx).await?);
     let kind = match ctx.accept.format {
         Format::Protobuf => protobuf::STREAM_TYPE,
@@ -84,7 +84,7 @@ fn scopeguard<F: FnMut()>(f: F) -> Guard<F> {
     Guard(f)
 }
 
-/// How lines are made for one watcher.
+/// Filters and encodes the events of one watcher.
 struct View {
     selection: Selection,
     /// Keys must start with this.
@@ -92,16 +92,16 @@ struct View {
     ctx: Context,
 }
 
-/// What a watcher is to be told. An object is written when its turn comes: a slow watcher holds no copies.
+/// A pending event. Objects are encoded only when they are sent, so a slow watcher holds no copies.
 enum Line {
     Made(Bytes),
     Object(Kind, Arc<Entry>),
 }
 
-/// Objects that a watcher gets before all changes.
+/// The initial objects, which a watcher gets before any change.
 struct State {
     entries: Vec<Arc<Entry>>,
-    /// A bookmark marks their end.
+    /// Whether a bookmark marks the end of the initial events.
     marked: bool,
 }
 
@@ -109,16 +109,16 @@ struct Watcher {
     view: View,
     cursor: Cursor,
     cache: Arc<WatchCache>,
-    /// The state with which the watch begins, if it does.
+    /// The initial objects, if the watch starts with them.
     state: Option<State>,
     ready: VecDeque<Line>,
     ended: bool,
     bookmarks: bool,
-    /// Everything up to here has been told.
+    /// The revision up to which all changes have been reported.
     told: u64,
     end_at: Instant,
-    /// Rings for the next bookmark or the end. This and `stopped` last as long as the watch: made anew for every change,
-    /// they would take locks that all watchers share.
+    /// Fires at the next bookmark or the timeout. This and `stopped` live as long as the watch: recreating
+    /// them for every change would take locks that all watchers share.
     alarm: Pin<Box<Sleep>>,
     stopped: Pin<Box<WaitForCancellationFutureOwned>>,
     stop: CancellationToken,
@@ -191,7 +191,7 @@ impl Watcher {
         })
     }
 
-    /// The next lines; `None` ends the watch.
+    /// Returns the next chunk of events; `None` ends the watch.
     async fn next(&mut self) -> Option<Bytes> {
         loop {
             if !self.ready.is_empty() {
@@ -212,7 +212,7 @@ impl Watcher {
                 }
                 continue;
             }
-            // Read before the changes: everything up to here is among them.
+            // Read `applied` first: the changes read next then include everything up to that revision.
             let applied = self.cache.applied();
             match self.cursor.read(BATCH) {
                 Err(TooOld(_)) => return None,
@@ -260,7 +260,7 @@ impl Watcher {
         }
     }
 
-    /// The first lines, as much as is sent at once.
+    /// Encodes pending events into one chunk.
     fn piece(&mut self) -> Bytes {
         let mut out = BytesMut::new();
         while out.len() < PIECE
@@ -272,15 +272,16 @@ impl Watcher {
             }
         }
         if self.ready.is_empty() {
-            // The state with which a watch begins may have been long.
+            // The initial events may have made the queue large.
             self.ready.shrink_to(BATCH);
         }
         out.freeze()
     }
 }
 
-/// Waits until the cache is as new as a watch needs it; `streams_list` is `sendInitialEvents=true`. Returns false for a
-/// revision that the store has not reached: the client has it from before a restore, and would miss all changes up to it.
+/// Waits until the cache is recent enough for a watch. `streams_list` is `sendInitialEvents=true`. Returns
+/// `false` for a revision that the store has not reached: the client got it before a restore and would miss
+/// all changes up to it.
 async fn catch_up(cache: &WatchCache, revision: Option<u64>, streams_list: bool) -> api::Result<bool> {
     let behind = |error| Status::too_many_requests(format!("the watch cannot start yet: {error}"), 1);
     match revision {
@@ -303,13 +304,13 @@ fn timeout(ctx: &Context, asked: Option<i64>) -> Duration {
         None | Some(0) => {}
         Some(seconds) => return Duration::from_secs(u64::try_from(seconds).unwrap_or(0).min(LONGEST)),
     }
-    // Spread, so that watches that began together do not end together.
+    // Add jitter, so that watches that started together do not end together.
     let least = ctx.server.config().flags.min_request_timeout as f64;
     Duration::from_secs_f64(least * (1.0 + rand::random::<f64>()))
 }
 
 impl View {
-    /// Changes with the objects in the version asked for, where a webhook converts.
+    /// Converts the objects of events to the requested version with the conversion webhook.
     async fn converted(&self, events: Vec<Arc<Event>>) -> api::Result<Vec<Arc<Event>>> {
         let ctx = &self.ctx;
         let own = |entry: &&Arc<Entry>| entry.key.starts_with(&self.prefix) && self.selection.names(entry);
@@ -344,7 +345,7 @@ impl View {
         if self.ctx.plain() {
             return entry.write_line(kind, out);
         }
-        // The garbage collector watches every resource like this.
+        // Fast path: the garbage collector watches every resource as JSON metadata.
         if let (Shape::Partial(version), Format::Json) = (accept.shape, accept.format)
             && entry.write_partial_line(kind, version, out)
         {
@@ -366,7 +367,7 @@ impl View {
             Err(status) => self.failure(&status),
         };
         out.extend_from_slice(&line);
-        // A table depends on the query and on the time.
+        // Tables are not cached, because they depend on the query and the time.
         if line.len() <= REMEMBERED.1 && !matches!(accept.shape, Shape::Table(_)) {
             let (entry, resource) = (Arc::downgrade(entry), Arc::downgrade(resource));
             ENCODED.with_borrow_mut(|all| {
@@ -392,7 +393,7 @@ impl View {
 
     fn shown(&self, object: Object) -> api::Result<Value> {
         let ctx = &self.ctx;
-        let object = ctx.present(object)?;
+        let object = ctx.to_requested_version(object)?;
         match ctx.accept.shape {
             Shape::Plain => Ok(object.into_value()),
             Shape::Partial(version) => Ok(respond::partial(&object, version)),

@@ -1,7 +1,8 @@
-//! Whether a CustomResourceDefinition makes sense, in the words of Kubernetes.
+//! Validation of CustomResourceDefinitions, with Kubernetes' messages.
 //!
-//! Keeps true: mistakes that a stored definition has already (an older server was less strict) do not hinder a change of
-//! anything else. What all versions have in common is reported where Kubernetes keeps it, at the top of `spec`.
+//! Errors that the stored CRD already has (an older server was less strict) do not block other changes.
+//! Errors in a part that all versions share are reported at the top of `spec`, where Kubernetes' internal
+//! type has that part.
 
 mod conversion;
 mod version;
@@ -20,7 +21,7 @@ type Errors = Vec<FieldError>;
 
 const APPROVAL: &str = "api-approved.kubernetes.io";
 
-/// The mistakes of a definition; `old` is there on update.
+/// Validates a CRD; `old` is set on update.
 pub(super) fn definition(new: &Object, old: Option<&Object>) -> Errors {
     let mut errors = new_in(new, old, approval);
     let spec = |object: &Object| object.0.get("spec").cloned();
@@ -33,7 +34,7 @@ pub(super) fn definition(new: &Object, old: Option<&Object>) -> Errors {
     errors
 }
 
-/// Mistakes that a check finds in the new definition and not in the old one.
+/// The errors that a check finds in the new CRD but not in the old one.
 fn new_in(new: &Object, old: Option<&Object>, check: fn(&Object) -> Errors) -> Errors {
     let mut errors = check(new);
     if let Some(old) = old.filter(|_| !errors.is_empty()) {
@@ -64,7 +65,7 @@ fn all(new: &Object) -> Errors {
     errors
 }
 
-/// `value` must be what `check` takes; an empty one is not looked at.
+/// Checks that a non-empty `value` is a DNS-1035 label.
 fn label(value: &str, path: &Path, errors: &mut Errors) {
     let texts = name::dns1035_label(value);
     if !value.is_empty() && !texts.is_empty() {
@@ -84,7 +85,7 @@ fn group(new: &Object, spec: &Path, errors: &mut Errors) {
     }
 }
 
-/// A definition has the name of its resource.
+/// Checks that the CRD's name is `PLURAL.GROUP`.
 fn called_after(new: &Object) -> Errors {
     if new.name() == format!("{}.{}", new.str_at("spec.names.plural"), new.str_at("spec.group")) {
         return Vec::new();
@@ -93,7 +94,7 @@ fn called_after(new: &Object) -> Errors {
     vec![FieldError::invalid(&Path::new("metadata").child("name"), new.name(), text)]
 }
 
-/// Groups of Kubernetes' own domains need a note that somebody has agreed.
+/// Groups under `k8s.io` and `kubernetes.io` need the API approval annotation.
 fn approval(new: &Object) -> Errors {
     let group = new.str_at("spec.group");
     let protected = ["k8s.io", "kubernetes.io"].iter().any(|domain| {
@@ -122,7 +123,7 @@ fn approval(new: &Object) -> Errors {
     }
 }
 
-/// What the objects are called.
+/// Validates `spec.names`.
 fn called(new: &Object, path: &Path, errors: &mut Errors) {
     let get = |field: &str| new.str_at(&format!("spec.names.{field}"));
     for field in ["plural", "singular", "kind", "listKind"] {
@@ -163,12 +164,12 @@ fn versions(new: &Object, spec: &Path, errors: &mut Errors) {
     if names.iter().collect::<HashSet<_>>().len() < names.len() {
         errors.push(FieldError::invalid(&path, json!(names), "must contain unique version names"));
     }
-    // Kubernetes keeps the first version's name a second time.
+    // Kubernetes also validates the first version's name as `spec.version`.
     label(names.first().unwrap_or(&""), &spec.child("version"), errors);
     for (i, version) in versions.iter().enumerate() {
         version::check(version, &path.index(i), errors);
     }
-    // What is the same in all versions is checked once.
+    // A part that is identical in all versions is checked once.
     let parts: [(&str, &str, version::Part); 4] = [
         ("schema", "validation", version::schema),
         ("subresources", "subresources", version::subresources),
@@ -188,7 +189,8 @@ fn versions(new: &Object, spec: &Path, errors: &mut Errors) {
     }
 }
 
-/// What objects are stored by cannot change once there may be some, nor what the definition's own name is made of.
+/// Immutable fields: the group and plural, which form the CRD's name, and the scope and kind once the CRD is
+/// established and may have objects.
 fn fixed(new: &Object, old: &Object) -> Errors {
     let established = api::meta::condition::holds(old, "Established");
     let fields =
@@ -204,7 +206,8 @@ fn fixed(new: &Object, old: &Object) -> Errors {
     changed.map(error).collect()
 }
 
-/// A version that objects may be stored in is known, and stays.
+/// Validates `status.storedVersions`: it must include the storage version, and each entry must remain in
+/// `spec.versions`.
 fn stored(new: &Object) -> Errors {
     let (versions, stored) = (new.list_at("spec.versions"), new.list_at("status.storedVersions"));
     let path = Path::new("status").child("storedVersions");

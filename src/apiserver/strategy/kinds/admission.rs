@@ -117,7 +117,7 @@ const CONDITION: &[Check] = &[
     ("name", Rule::Like(name::qualified_name)),
 ];
 
-/// What requests a webhook or policy is for.
+/// Rules for the operations and resources that a webhook or policy matches.
 const OPERATIONS: &[Check] = &[
     ("operations", Rule::Required("")),
     ("operations[]", Rule::OneOf(&["*", "CONNECT", "CREATE", "DELETE", "UPDATE"])),
@@ -132,7 +132,7 @@ const OPERATIONS: &[Check] = &[
     ("", Rule::Code(wildcards)),
 ];
 
-/// What the specs of validating and mutating policies have in common.
+/// Rules shared by the specs of validating and mutating policies.
 const SHARED: &[Check] = &[
     ("failurePolicy", FAILURES),
     ("paramKind", Rule::All(PARAMETERS)),
@@ -161,7 +161,7 @@ const POLICY: &[Check] = &[
     ("spec.auditAnnotations", Rule::Unique("key")),
 ];
 
-/// What the specs of the bindings of validating and mutating policies have in common.
+/// Rules shared by the bindings of validating and mutating policies.
 const REFERENCES: &[Check] = &[
     ("policyName", Rule::Required("")),
     ("policyName", Rule::Like(name::dns1123_subdomain)),
@@ -218,7 +218,7 @@ fn review_versions(webhook: &Map<String, Value>, path: &Path, errors: &mut Vec<F
     }
 }
 
-/// `*` stands for everything, so nothing else may stand beside it.
+/// A list that contains `*` may contain nothing else.
 fn wildcards(rule: &Map<String, Value>, path: &Path, errors: &mut Vec<FieldError>) {
     for (field, what) in
         [("operations", "operations"), ("apiGroups", "API groups"), ("apiVersions", "API versions")]
@@ -261,7 +261,7 @@ fn something_to_do(spec: &Map<String, Value>, path: &Path, errors: &mut Vec<Fiel
     }
 }
 
-/// A mutation has the expression of its type alone.
+/// A mutation must have the field for its `patchType`, and not the other one.
 fn mutation(mutation: &Map<String, Value>, path: &Path, errors: &mut Vec<FieldError>) {
     let kind = text(mutation, "patchType");
     let types = [("ApplyConfiguration", "applyConfiguration"), ("JSONPatch", "jsonPatch")];

@@ -73,7 +73,7 @@ const ROLE_REFERENCE: &[Check] = &[
     ("name", Rule::Like(name::path_segment)),
 ];
 
-/// What a role allows: requests to resources or to other paths, never both in one rule.
+/// Validates a role's rule. It applies to resources or to non-resource URLs, never both.
 fn policy_rule(rule: &Json, namespaced: bool, path: &Path, errors: &mut Vec<FieldError>) {
     let mut demand = |field: &str, why: &str| {
         if texts(rule, field).is_empty() {
@@ -98,7 +98,7 @@ fn policy_rule(rule: &Json, namespaced: bool, path: &Path, errors: &mut Vec<Fiel
     }
 }
 
-/// Users and groups are RBAC's own kinds; accounts belong to the core group.
+/// Defaults the `apiGroup` of User and Group subjects to RBAC's. ServiceAccounts are in the core group.
 fn subject_groups(binding: &mut Object) {
     visit(binding, "subjects[]", &mut |subject| {
         if text(subject, "apiGroup").is_empty() && matches!(text(subject, "kind"), "User" | "Group") {
@@ -217,7 +217,7 @@ fn one_decision(status: &Json, path: &Path, errors: &mut Vec<FieldError>) {
     }
 }
 
-/// What was decided and what was signed is not taken back.
+/// An update may not remove an Approved, Denied or Failed condition, or change an issued certificate.
 fn decisions_stay(new: &Object, old: &Object, errors: &mut Vec<FieldError>) {
     let status = Path::new("status");
     let count = |request: &Object, kind: &str| {

@@ -76,7 +76,7 @@ fn group_version(value: &str) -> Vec<String> {
     }
 }
 
-/// Without metrics an autoscaler looks at the processor; a behavior that is given is whole.
+/// Defaults the metrics to CPU utilization, and completes a partial `behavior`.
 fn metrics_and_behavior(autoscaler: &mut Object) {
     visit(autoscaler, "spec", &mut |spec| {
         if spec.get("metrics").and_then(Value::as_array).is_none_or(Vec::is_empty) {
@@ -110,7 +110,7 @@ fn most_and_least(spec: &Json, path: &Path, errors: &mut Vec<FieldError>) {
     }
 }
 
-/// Type of a metric, the field that describes it, what its target may be, and what to say when there is none.
+/// A metric type, its field, its allowed target fields, and the error message for a missing target.
 type Source = (&'static str, &'static str, &'static [&'static str], &'static str);
 
 const SOURCES: &[Source] = &[
@@ -171,7 +171,7 @@ fn metric(metric: &Json, path: &Path, errors: &mut Vec<FieldError>) {
     amounts(target, &path, errors);
 }
 
-/// What is measured: a resource, or a metric by its name.
+/// Validates the resource or metric name of a metric source.
 fn identity(source: &Json, kind: &str, path: &Path, errors: &mut Vec<FieldError>) {
     let rules: &[Check] = match kind {
         "Resource" => &[("name", Rule::Required("must specify a resource name"))],

@@ -1,4 +1,4 @@
-//! Kinds of the core group that are small: Endpoints and their slices, nodes.
+//! Strategies for Endpoints, EndpointSlices and Nodes.
 
 use super::{
     Kind, formats,
@@ -36,7 +36,7 @@ pub(super) const KINDS: &[Kind] = &[
             defaults: &[("ports[].name", "\"\""), ("ports[].protocol", "\"TCP\"")],
             generation: true,
             rules: SLICE,
-            doubts: |slice, old| {
+            warn: |slice, old| {
                 let named = old.is_none() && slice.str_at("addressType") == "FQDN";
                 named.then(|| "spec.addressType: FQDN endpoints are deprecated".into()).into_iter().collect()
             },
@@ -96,7 +96,7 @@ const SLICE: &[Check] = &[
     ("endpoints[].hints.forNodes", Rule::Unique("name")),
 ];
 
-/// The empty name is one too: only one port may have none.
+/// Port names must be unique. That includes the empty name, so only one port may be unnamed.
 fn distinct_ports(slice: &Json, _: &Path, errors: &mut Vec<FieldError>) {
     let ports = slice.get("ports").and_then(Value::as_array).into_iter().flatten();
     let names: Vec<&str> = ports.filter_map(Value::as_object).map(|port| text(port, "name")).collect();
@@ -154,7 +154,7 @@ fn distinct_taints(spec: &Json, path: &Path, errors: &mut Vec<FieldError>) {
     }
 }
 
-/// What a controller gives a node stays.
+/// A node's `podCIDRs` and `providerID` are immutable once set.
 fn set_once(new: &Object, old: &Object, errors: &mut Vec<FieldError>) {
     for (field, why) in [
         ("podCIDRs", "node updates may not change podCIDR except from \"\" to valid"),

@@ -1,4 +1,5 @@
-//! Devices: claims and their templates, classes. Selectors are stored as they are: nothing evaluates them yet.
+//! Dynamic resource allocation: ResourceClaims, their templates, and DeviceClasses. Selectors are stored but
+//! not evaluated yet.
 
 use super::{
     Kind,
@@ -46,7 +47,7 @@ pub(super) const KINDS: &[Kind] = &[
     (GROUP, "DeviceClass", Simple { rules: CLASS, ..COUNTED }),
 ];
 
-/// A request is for one device unless it says otherwise.
+/// Defaults a device request to exactly one device.
 fn count_devices(object: &mut Object, devices: &str) {
     for request in ["requests[].exactly", "requests[].firstAvailable[]"] {
         visit(object, &format!("{devices}.{request}"), &mut |request| {

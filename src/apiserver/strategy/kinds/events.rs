@@ -1,5 +1,5 @@
-//! Events. Those of `events.k8s.io` are the newer form: complete when they are made, and of one that is there only the
-//! series goes on.
+//! Events. The newer `events.k8s.io` API is stricter: an Event must be complete on create, and an update may
+//! change only its series.
 
 use super::{
     Kind,
@@ -21,7 +21,8 @@ type Json = Map<String, Value>;
 pub(super) const KINDS: &[Kind] =
     &[("", "Event", Simple { name: name::path_segment, rules: &[("", Rule::Code(event))], ..PLAIN })];
 
-/// An event stands beside what it is about. The newer ones, with a time, say who reports what.
+/// Checks an Event's namespace against that of its involved object. New-style Events, which have an
+/// `eventTime`, must name their reporter, action and reason.
 fn event(event: &Json, at: &Path, errors: &mut Vec<FieldError>) {
     let own = map(event, "metadata").map_or("", |metadata| text(metadata, "namespace"));
     let about = map(event, "involvedObject").map_or("", |object| text(object, "namespace"));
@@ -80,7 +81,7 @@ const FIXED: [&str; 13] = [
     "reportingInstance",
 ];
 
-/// The mistakes that only requests in `events.k8s.io/v1` are refused for.
+/// Adds the errors that apply only to requests in `events.k8s.io/v1`.
 pub(in super::super) fn newer(new: &Object, old: Option<&Object>, errors: &mut Vec<FieldError>) {
     let Some(old) = old else {
         let texts = name::dns1123_subdomain(new.name()).into_iter();

@@ -77,10 +77,10 @@ pub(super) fn policy(spec: &Json, path: &Path, errors: &mut Vec<FieldError>) {
     }
 }
 
-/// Where the expressions of mutations are.
+/// The fields of a mutation that hold an expression.
 const MUTATIONS: [&str; 2] = ["applyConfiguration", "jsonPatch"];
 
-/// The message of a validation, which is one line.
+/// Checks the message of a validation, which must be one line.
 pub(super) fn message(validation: &Json, path: &Path, errors: &mut Vec<FieldError>) {
     let has_lines = |text: &str| text.trim().contains(['\n', '\r']);
     let (message, expression) = (text(validation, "message"), text(validation, "expression"));
@@ -100,7 +100,7 @@ pub(super) fn message(validation: &Json, path: &Path, errors: &mut Vec<FieldErro
     }
 }
 
-/// The mistakes in the name of a variable.
+/// Validates the name of a variable.
 pub(super) fn identifier(name: &str) -> Vec<String> {
     let begins = name.starts_with(|c: char| c.is_ascii_alphabetic() || c == '_');
     match begins && name.chars().all(|c| c.is_ascii_alphanumeric() || c == '_') {

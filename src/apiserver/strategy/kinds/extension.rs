@@ -1,4 +1,4 @@
-//! API services: groups and versions that another server answers.
+//! APIServices: API group versions that an extension API server serves.
 
 use super::{
     Kind, formats,

@@ -1,4 +1,4 @@
-//! Flow control: which requests belong together, and how many of them are served at a time.
+//! API Priority and Fairness: FlowSchemas and PriorityLevelConfigurations.
 
 use super::{
     Kind,
@@ -89,7 +89,7 @@ fn something(rule: &Json, path: &Path, errors: &mut Vec<FieldError>) {
     }
 }
 
-/// `*` stands for everything, so it stands alone; other verbs are those of the API.
+/// A list that contains `*` may contain nothing else. Other verbs must be known API verbs.
 fn everything_alone(rule: &Json, path: &Path, errors: &mut Vec<FieldError>) {
     for (field, what) in [
         ("verbs", "verbs"),
@@ -138,7 +138,7 @@ fn url_path(path: &str) -> Vec<String> {
     vec![why.to_owned()]
 }
 
-/// A subject says what its kind says, and nothing else.
+/// A subject must have the field for its `kind`, and no other.
 fn subject(subject: &Json, path: &Path, errors: &mut Vec<FieldError>) {
     const KINDS: [(&str, &str); 3] =
         [("Group", "group"), ("ServiceAccount", "serviceAccount"), ("User", "user")];

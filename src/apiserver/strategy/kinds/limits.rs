@@ -1,4 +1,5 @@
-//! Quotas and limit ranges: which resources they may name, and which amounts go together.
+//! ResourceQuotas and LimitRanges: the resource names that they may use, and the consistency of their
+//! quantities.
 
 use super::{
     Kind,
@@ -83,7 +84,7 @@ fn whole_and_positive(name: &str, value: &Value, path: &Path, errors: &mut Vec<F
     }
 }
 
-/// A scope counts some of the pods (or claims), so only what pods have can be limited with it.
+/// Validates a quota's scopes. A scope selects pods (or claims), so the quota may limit only their resources.
 fn scopes(spec: &Json, path: &Path, errors: &mut Vec<FieldError>) {
     let (given, path) = (texts(spec, "scopes"), path.child("scopes"));
     let mut refuse = |why: &str| errors.push(FieldError::invalid(&path, given.clone(), why));
@@ -138,7 +139,7 @@ fn scope_term(term: &Json, path: &Path, errors: &mut Vec<FieldError>) {
 
 const LIMITS: &[Check] = &[("spec.limits[]", Rule::Code(limit)), ("spec.limits", Rule::Unique("type"))];
 
-/// A container's limit is the greatest one unless it says less, its request the limit, else the least one.
+/// Container defaults: `default` falls back to `max`, and `defaultRequest` to `default`, then to `min`.
 fn container_defaults(range: &mut Object) {
     visit(range, "spec.limits[]", &mut |limit| {
         if text(limit, "type") != "Container" {
@@ -198,7 +199,7 @@ fn limited_resource(kind: &str, name: &str, path: &Path, errors: &mut Vec<FieldE
     }
 }
 
-/// Least, default request, default and greatest amount of a resource come in this order.
+/// Checks that `min <= defaultRequest <= default <= max` for each resource.
 fn in_order(limit: &Json, path: &Path, errors: &mut Vec<FieldError>) {
     const ORDER: &[(&str, &str, &str, &str)] = &[
         ("min", "max", "min", "min value {a} is greater than max value {b}"),

@@ -1,4 +1,4 @@
-//! Ingresses and their classes, network policies, service addresses and ranges.
+//! Ingresses, IngressClasses, NetworkPolicies, IPAddresses and ServiceCIDRs.
 
 use super::{
     Kind, formats,
@@ -20,7 +20,7 @@ type Json = Map<String, Value>;
 const GROUP: &str = "networking.k8s.io";
 
 pub(super) const KINDS: &[Kind] = &[
-    (GROUP, "Ingress", Simple { rules: INGRESS, doubts: old_class, ..SPEC_STATUS }),
+    (GROUP, "Ingress", Simple { rules: INGRESS, warn: old_class, ..SPEC_STATUS }),
     (
         GROUP,
         "IngressClass",
@@ -115,7 +115,7 @@ fn http_path(rule: &Json, at: &Path, errors: &mut Vec<FieldError>) {
     backend(target, &at.child("backend"), errors);
 }
 
-/// Where requests go: to a port of a Service, or to another object.
+/// Validates an Ingress backend: either a Service port or a resource.
 fn backend(backend: &Json, path: &Path, errors: &mut Vec<FieldError>) {
     let part = |field: &str| backend.get(field).and_then(Value::as_object);
     match (part("service"), part("resource")) {
@@ -211,7 +211,7 @@ fn one_of_each_family(spec: &Json, path: &Path, errors: &mut Vec<FieldError>) {
     }
 }
 
-/// Ranges stay; a cluster of one family may get the other one.
+/// A ServiceCIDR's ranges are immutable, except that a single-stack one may add the other IP family.
 fn only_a_second_range(new: &Object, old: &Object, errors: &mut Vec<FieldError>) {
     let (now, before) = (new.list_at("spec.cidrs"), old.list_at("spec.cidrs"));
     let path = Path::new("spec").child("cidrs");
@@ -242,7 +242,7 @@ fn two_types(spec: &Json, path: &Path, errors: &mut Vec<FieldError>) {
     super::rules::check(spec, path, &[("policyTypes[]", Rule::OneOf(&["Ingress", "Egress"]))], errors);
 }
 
-/// A policy is about what comes in, and about what goes out where it says something of that.
+/// Defaults `policyTypes` to Ingress, plus Egress if the policy has egress rules.
 fn policy_types(policy: &mut Object) {
     let egress = !policy.list_at("spec.egress").is_empty();
     visit(policy, "spec", &mut |spec| {
@@ -280,7 +280,7 @@ fn port(port: &Json, path: &Path, errors: &mut Vec<FieldError>) {
     super::rules::check(port, path, rules, errors);
 }
 
-/// Who is meant: pods, or a range of addresses without some parts.
+/// Validates a NetworkPolicy peer: selectors, or an IP block with exceptions.
 fn peer(peer: &Json, path: &Path, errors: &mut Vec<FieldError>) {
     let rules: &[Check] = &[
         ("podSelector", Rule::Selector),

@@ -43,7 +43,7 @@ fn one_bound(spec: &Json, path: &Path, errors: &mut Vec<FieldError>) {
     }
 }
 
-/// Why a value is neither a number of pods nor a part of them.
+/// The error message for a value that is not a valid number or percentage of pods.
 fn no_share(value: &Value) -> Option<&'static str> {
     let digits = |text: &str| !text.is_empty() && text.bytes().all(|b| b.is_ascii_digit());
     match value {
@@ -59,7 +59,7 @@ fn no_share(value: &Value) -> Option<&'static str> {
     }
 }
 
-/// The greatest value that a user may give; above it are the system's own classes.
+/// The highest user-defined priority. Higher values are reserved for system classes.
 const HIGHEST: i64 = 1_000_000_000;
 
 const PRIORITY: &[Check] = &[

@@ -1,4 +1,4 @@
-//! Resource slices: the devices that a driver offers on nodes, with what can be asked of them.
+//! ResourceSlices: the devices that a driver offers on nodes, with their attributes and capacities.
 
 use super::{
     Kind, podcheck,
@@ -21,7 +21,7 @@ type Json = Map<String, Value>;
 pub(super) const KINDS: &[Kind] = &[(
     "resource.k8s.io",
     "ResourceSlice",
-    Simple { generation: true, rules: SLICE, doubts: capitals, ..PLAIN },
+    Simple { generation: true, rules: SLICE, warn: capitals, ..PLAIN },
 )];
 
 const SLICE: &[Check] = &[
@@ -76,7 +76,7 @@ fn pool(value: &str) -> Vec<String> {
     value.split('/').flat_map(name::dns1123_subdomain).collect()
 }
 
-/// Ways to say which nodes something is on; of all slices or devices, exactly one.
+/// The node selection fields. A slice sets exactly one; with `perDeviceNodeSelection`, so does each device.
 const WAYS: [&str; 4] = ["nodeName", "nodeSelector", "allNodes", "perDeviceNodeSelection"];
 
 fn nodes(spec: &Json, path: &Path, errors: &mut Vec<FieldError>) {
@@ -102,7 +102,7 @@ fn nodes(spec: &Json, path: &Path, errors: &mut Vec<FieldError>) {
     }
 }
 
-/// Checks that one of the ways is chosen; the texts are for none and for several.
+/// Checks that exactly one of `ways` is set. `texts` are the error messages for none and for several.
 fn one_way(owner: &Json, ways: &[&str], texts: (&str, &str), path: &Path, errors: &mut Vec<FieldError>) {
     for way in ways.iter().filter(|way| owner.get(**way) == Some(&Value::Bool(false))) {
         errors.push(FieldError::invalid(&path.child(way), false, "must be either unset or set to true"));
@@ -158,7 +158,8 @@ fn attribute(value: &Json, path: &Path, errors: &mut Vec<FieldError>) {
     check(value, path, VALUES, errors);
 }
 
-/// `NAME` or `DOMAIN/NAME`, where the name is one as in C. Kubernetes does not look at names with more parts.
+/// Validates `NAME` or `DOMAIN/NAME`, where the name is a C identifier. Kubernetes does not check names with
+/// more parts.
 fn property_name(value: &str) -> Vec<String> {
     const LONGEST: usize = 32;
     if value.matches('/').count() > 1 {
@@ -181,7 +182,7 @@ fn property_name(value: &str) -> Vec<String> {
     errors
 }
 
-/// As [`property_name`], with a domain: what is compared between the devices of several drivers.
+/// Like [`property_name`], but requires the domain: for attributes that are compared across drivers.
 pub(super) fn full_name(value: &str) -> Vec<String> {
     let mut errors = property_name(value);
     if !value.contains('/') {

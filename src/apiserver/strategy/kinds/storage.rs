@@ -1,4 +1,4 @@
-//! The storage group: classes, CSI drivers and what they say of nodes, attachments.
+//! The kinds of `storage.k8s.io`, such as StorageClass, CSIDriver, CSINode and VolumeAttachment.
 
 use super::{
     Kind,
@@ -108,7 +108,8 @@ const DRIVER: &[Check] = &[
     ),
 ];
 
-/// The empty audience, which stands for the API server's, is one too. Without requests there are no tokens to keep.
+/// Token audiences must be unique, including the empty one, which means the API server.
+/// `serviceAccountTokenInSecrets` requires token requests.
 fn audiences(spec: &Json, path: &Path, errors: &mut Vec<FieldError>) {
     let requests = spec.get("tokenRequests").and_then(Value::as_array).into_iter().flatten();
     let audiences: Vec<&str> = requests.filter_map(Value::as_object).map(|r| text(r, "audience")).collect();
@@ -153,7 +154,7 @@ fn topology_keys(driver: &Json, path: &Path, errors: &mut Vec<FieldError>) {
     }
 }
 
-/// A driver is replaced as a whole; only its number of volumes changes.
+/// A CSINode's driver entry can be added or removed, but only its `allocatable` may change.
 fn drivers_stay(new: &Object, old: &Object, errors: &mut Vec<FieldError>) {
     let fixed = |driver: &Value| {
         let mut driver = driver.clone();

@@ -1,17 +1,17 @@
-//! Every kind against what Kubernetes 1.35 answers. `testdata/mistakes.txt` has objects, each followed by changes of it
-//! and the errors that a server must find: `create` or `update`, the changed fields, `=>`, the errors. `defaults =>` has
-//! the object with everything filled in.
+//! Compares every kind with the responses of Kubernetes 1.35. `testdata/mistakes.txt` has objects, each
+//! followed by cases: `create` or `update`, the changed fields, `=>`, and the expected errors. `defaults =>`
+//! gives the defaulted object.
 //!
-//! A text that ends with `…` stands for its beginning; `{}` for any object that an error shows.
+//! A message that ends with `…` matches as a prefix. `{}` stands for any object value in an error.
 
-use crate::verbs::mistakes;
+use crate::verbs::validation_errors;
 use api::{Catalog, GroupVersionKind, Object, Resource};
 use serde_json::Value;
 use std::{collections::BTreeSet, sync::Arc};
 
 const MISTAKES: &str = include_str!("testdata/mistakes.txt");
 
-/// The object with one field changed; in a path, numbers are places in lists. A null removes the field.
+/// Changes one field. Numbers in the path are list indices, and null removes the field.
 fn change(value: &mut Value, path: &str, to: &Value) {
     let Some((step, rest)) = path.split_once('.') else {
         match (value, path.parse::<usize>()) {
@@ -33,7 +33,7 @@ fn change(value: &mut Value, path: &str, to: &Value) {
     }
 }
 
-/// An object as it is when it is validated.
+/// Prepares an object as the server does before validation.
 fn ready(resource: &Resource, mut value: Value) -> Object {
     if let Some(schema) = &resource.schema {
         schema.default(&mut value);
@@ -49,7 +49,7 @@ fn ready(resource: &Resource, mut value: Value) -> Object {
     object
 }
 
-/// What an object says beside its name and status, without empty values, which count for nothing here.
+/// The object without its name, status and empty values, which the comparison ignores.
 fn without_empty(mut value: Value) -> Value {
     fn clean(value: &mut Value) {
         match value {
@@ -69,7 +69,7 @@ fn without_empty(mut value: Value) -> Value {
     value
 }
 
-/// An error as the file has it.
+/// Formats an error as in the test data.
 fn shown(error: &api::meta::field::FieldError) -> String {
     let mut error = error.clone();
     if error.value.as_ref().is_some_and(|value| value.is_object() || value.is_null()) {
@@ -107,7 +107,8 @@ fn mistakes_are_those_that_kubernetes_finds() {
         changes.as_object().into_iter().flatten().for_each(|(path, to)| change(&mut new, path, to));
         let new = ready(&resource, new);
         let old = (verb == "update").then(|| ready(&resource, base.clone()));
-        let found: BTreeSet<String> = mistakes(&resource, "", &new, old.as_ref()).iter().map(shown).collect();
+        let found: BTreeSet<String> =
+            validation_errors(&resource, "", &new, old.as_ref()).iter().map(shown).collect();
         let expect: BTreeSet<&str> = expect.split(" | ").map(str::trim).filter(|e| !e.is_empty()).collect();
         let fits = |text: &str, expect: &str| match expect.strip_suffix('…') {
             Some(beginning) => text.starts_with(beginning),
@@ -129,10 +130,10 @@ fn what_was_stored_stays_updatable() {
         "spec": {"rules": [{"host": "a.b"}, {"host": "10.0.0.1"}]}});
     let resource = resource(&stored);
     let old = ready(&resource, stored.clone());
-    assert_eq!(mistakes(&resource, "", &old, None).len(), 1);
+    assert_eq!(validation_errors(&resource, "", &old, None).len(), 1);
     let texts = |new: &Value| -> Vec<String> {
         let new = ready(&resource, new.clone());
-        mistakes(&resource, "", &new, Some(&old)).iter().map(ToString::to_string).collect()
+        validation_errors(&resource, "", &new, Some(&old)).iter().map(ToString::to_string).collect()
     };
     let mut new = stored;
     new["metadata"]["finalizers"] = serde_json::json!([]);
@@ -152,14 +153,14 @@ fn a_pod_template_stored_without_defaults_stays_updatable() {
     let resource = resource(&stored);
     let new = ready(&resource, stored.clone());
     assert_eq!(new.str_at("template.spec.restartPolicy"), "Always");
-    assert!(!mistakes(&resource, "", &new, None).is_empty());
-    let found = mistakes(&resource, "", &new, Some(&Object::try_from(stored).unwrap()));
+    assert!(!validation_errors(&resource, "", &new, None).is_empty());
+    let found = validation_errors(&resource, "", &new, Some(&Object::try_from(stored).unwrap()));
     assert!(found.is_empty(), "{found:?}");
 }
 
 #[test]
 fn the_patterns_of_all_expressions_of_an_object_share_a_limit() {
-    // Two of these fit, by their weight.
+    // Only two of these patterns fit into the weight limit.
     let condition = |number: usize| {
         let expression = format!(r"object.a.matches(r'^{number}\p{{Zl}}{{1000}}')");
         serde_json::json!({"name": format!("n{number}"), "expression": expression})
@@ -174,7 +175,7 @@ fn the_patterns_of_all_expressions_of_an_object_share_a_limit() {
         let gvk = GroupVersionKind::new("admissionregistration.k8s.io", "v1", kind);
         let resource = Catalog::builtin().by_kind(&gvk).unwrap().clone();
         let object = ready(&resource, serde_json::json!({"metadata": {"name": "a"}, field: value}));
-        let errors = mistakes(&resource, "", &object, None);
+        let errors = validation_errors(&resource, "", &object, None);
         let large = errors.iter().filter(|error| error.detail.contains("expression too large"));
         assert_eq!(large.count(), 1, "{errors:?}");
     }

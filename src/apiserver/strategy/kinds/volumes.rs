@@ -1,4 +1,4 @@
-//! Persistent volumes and claims: what they must say, and the little of it that may change.
+//! PersistentVolumes and PersistentVolumeClaims: required fields, and the few that may change.
 
 use super::{
     Kind, podcheck,
@@ -33,7 +33,7 @@ pub(super) const KINDS: &[Kind] = &[
             status: true,
             rules: VOLUME,
             report: time_of_phase,
-            doubts: about_volume,
+            warn: about_volume,
             ..PLAIN
         },
     ),
@@ -45,7 +45,7 @@ pub(super) const KINDS: &[Kind] = &[
             status: true,
             rules: CLAIM,
             prepare: data_sources,
-            doubts: about_claim,
+            warn: about_claim,
             ..PLAIN
         },
     ),
@@ -80,7 +80,7 @@ const VOLUME: &[Check] = &[
     ("", Rule::Change(volume_stays)),
 ];
 
-/// What a volume's spec says beside its source.
+/// The fields of a volume's spec that are not a volume source.
 const NO_SOURCE: &[&str] = &[
     "accessModes",
     "capacity",
@@ -142,7 +142,7 @@ fn positive(value: &Value, path: &Path, errors: &mut Vec<FieldError>) {
     }
 }
 
-/// A volume says since when it is in its phase; writers that know nothing of that need not.
+/// Maintains `lastPhaseTransitionTime` for clients that do not set it.
 fn time_of_phase(new: &mut Object, old: &Object) {
     const TIME: &str = "status.lastPhaseTransitionTime";
     let given = new.get(TIME).filter(|time| !time.is_null());
@@ -201,7 +201,7 @@ fn volume_stays(new: &Object, old: &Object, errors: &mut Vec<FieldError>) {
         }
         source
     };
-    // The secret for growing a volume may be added later.
+    // The Secret for volume expansion may be added later.
     let added = old.get(&format!("spec.csi.{secret}")).is_none();
     if own(now, added) != own(before, false) {
         let why = "spec.persistentvolumesource is immutable after creation";
@@ -221,7 +221,7 @@ const CLAIM: &[Check] = &[
     ("", Rule::Change(claim_stays)),
 ];
 
-/// The rules of a claim's spec, also of one that is a part of a pod or of a StatefulSet.
+/// The rules for a claim's spec, also in a pod's ephemeral volume or a StatefulSet's claim template.
 pub(in super::super) const CLAIM_SPEC: &[Check] = &[
     ("accessModes", Rule::Required("at least 1 access mode is required")),
     ("accessModes[]", MODES),
@@ -256,8 +256,8 @@ fn data_source(source: &Json, path: &Path, errors: &mut Vec<FieldError>) {
     }
 }
 
-/// Where a claim's data comes from stands in two fields, of which the older one knows only claims and snapshots; other
-/// kinds are ignored there, as they always were.
+/// Reconciles `dataSource` and `dataSourceRef`. The older `dataSource` supports only claims and snapshots;
+/// other kinds in it are dropped, for compatibility.
 fn data_sources(claim: &mut Object, old: Option<&Object>) {
     let given = |claim: &Object, field: &str| claim.map_at(field).is_some();
     if !old.is_some_and(|old| given(old, SOURCE) || given(old, SOURCE_REF)) {
@@ -285,7 +285,7 @@ fn both_sources(claim: &mut Object) {
     }
 }
 
-/// A claim gets its volume and its class once; a bound one may grow.
+/// Validates an update of a claim: its volume and class can be set once, and a bound claim may be expanded.
 fn claim_stays(new: &Object, old: &Object, errors: &mut Vec<FieldError>) {
     let bound = new.str_at("status.phase") == "Bound";
     let (mut now, mut before) = (new.clone(), old.clone());

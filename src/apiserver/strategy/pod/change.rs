@@ -1,5 +1,5 @@
-//! Changes of a pod after its creation: by a plain update, by `resize`, by `ephemeralcontainers`. Its node
-//! is chosen by `binding` alone; `status` has a file of its own.
+//! Validation of pod updates: plain updates, `resize` and `ephemeralcontainers`. Only `binding` can set the
+//! node, and `status.rs` validates the status.
 
 use super::{Json, MIRROR, qos_class};
 use crate::strategy::{
@@ -21,7 +21,7 @@ fn spec(pod: &Object) -> Json {
     pod.map_at("spec").cloned().unwrap_or_default()
 }
 
-/// The mistakes of a plain update or patch.
+/// Validates a plain update or patch.
 pub(super) fn plain(new: &Object, old: &Object) -> Vec<FieldError> {
     let (path, before, after) = (Path::new("spec"), spec(old), spec(new));
     let mut errors = annotations(new, old);
@@ -35,7 +35,7 @@ pub(super) fn plain(new: &Object, old: &Object) -> Vec<FieldError> {
     deadline(&before, &after, &path.child("activeDeadlineSeconds"), &mut errors);
     tolerations(&before, &after, &path.child("tolerations"), &mut errors);
     gates(&before, &after, &path.child("schedulingGates"), &mut errors);
-    // What remains must be as it was.
+    // All other fields are immutable.
     let mut rest = after.clone();
     for field in ["activeDeadlineSeconds", "tolerations", "schedulingGates"] {
         put(&mut rest, field, before.get(field));
@@ -73,7 +73,7 @@ fn put(map: &mut Json, field: &str, value: Option<&Value>) {
     };
 }
 
-/// Only a node says that a pod is the image of one that it runs by itself.
+/// The mirror pod annotation cannot be added, changed or removed.
 pub(super) fn annotations(new: &Object, old: &Object) -> Vec<FieldError> {
     let why = match (old.annotation(MIRROR), new.annotation(MIRROR)) {
         (before, after) if before == after => return Vec::new(),
@@ -120,7 +120,7 @@ fn gates(before: &Json, after: &Json, at: &Path, errors: &mut Vec<FieldError>) {
     }
 }
 
-/// While gates keep a pod from being scheduled, fewer nodes may be chosen for it, never others.
+/// While a pod has scheduling gates, its node selector and affinity may be narrowed, but never widened.
 fn narrowed(before: &Json, rest: &mut Json, path: &Path, errors: &mut Vec<FieldError>) {
     let (old, new) = (map(before, "nodeSelector"), map(rest, "nodeSelector"));
     if old.into_iter().flatten().any(|(key, value)| new.and_then(|new| new.get(key)) != Some(value)) {
@@ -157,7 +157,7 @@ fn node_terms(old: Option<&Value>, new: Option<&Value>, path: &Path, errors: &mu
     for (i, (old, new)) in old.iter().zip(&new).enumerate() {
         let part = |term: &Value, field: &str| term[field].as_array().cloned().unwrap_or_default();
         let fields = ["matchExpressions", "matchFields"];
-        // A term without requirements matches no node: with some it would match more.
+        // An empty term matches no node, so adding requirements to it would widen the selection.
         let nothing = |term: &Value| fields.iter().all(|field| part(term, field).is_empty());
         let continued = fields.iter().all(|field| part(new, field).starts_with(&part(old, field)));
         if !continued || (nothing(old) && !nothing(new)) {
@@ -167,7 +167,7 @@ fn node_terms(old: Option<&Value>, new: Option<&Value>, path: &Path, errors: &mu
     }
 }
 
-/// The mistakes of a write to `ephemeralcontainers`: they are added, and stay.
+/// Validates a write to `ephemeralcontainers`: they can be added, but not changed or removed.
 pub(super) fn ephemeral(new: &Object, old: &Object) -> Vec<FieldError> {
     if old.annotation(MIRROR).is_some() {
         return vec![FieldError::forbidden(&Path::root(), "static pods do not support ephemeral containers")];
@@ -188,7 +188,7 @@ pub(super) fn ephemeral(new: &Object, old: &Object) -> Vec<FieldError> {
     errors
 }
 
-/// The mistakes of a write to `resize`: processor and memory of containers that run on.
+/// Validates a write to `resize`: only the CPU and memory of long-running containers may change.
 pub(super) fn resize(new: &Object, old: &Object) -> Vec<FieldError> {
     let refuse = |why: &str| vec![FieldError::forbidden(&Path::root(), why)];
     if old.annotation(MIRROR).is_some() {

@@ -1,5 +1,6 @@
-//! Selectors that follow the pod's own labels. `matchLabelKeys` and `mismatchLabelKeys` name labels; the values that they
-//! have at the pod's creation join the selector beside them, where schedulers, autoscalers and people see them.
+//! Merges `matchLabelKeys` and `mismatchLabelKeys` into the `labelSelector` next to them. The values come
+//! from the pod's labels at its creation, and schedulers, autoscalers and users then see them in the
+//! selector.
 
 use crate::strategy::rules::texts;
 use api::{Object, schema::defaults::visit};
@@ -29,7 +30,7 @@ fn join(term: &mut Json, labels: &Json) {
         known.map(|(key, value)| json!({"key": key, "operator": operator, "values": [value]})).collect()
     };
     let own: Vec<Value> = KEYS.into_iter().flat_map(requirements).collect();
-    // A selector that is not there selects nothing, whatever would join it.
+    // An absent selector selects nothing, so there is nothing to merge into.
     let Some(selector) = term.get_mut("labelSelector").and_then(Value::as_object_mut) else { return };
     if !own.is_empty()
         && let Value::Array(all) = selector.entry("matchExpressions").or_insert_with(|| json!([]))

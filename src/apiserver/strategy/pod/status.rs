@@ -1,5 +1,5 @@
-//! Writes to a pod's `status`: what was promised at the pod's creation stays, and a container that ended
-//! begins again only where its restart policy says so.
+//! Validation of a pod's status updates. Values fixed at creation are immutable, and a terminated container
+//! may restart only if its restart policy allows it.
 
 use super::{Json, change::annotations};
 use crate::strategy::{
@@ -21,7 +21,7 @@ const GENERATION: Rule = Rule::Within(0, i64::MAX, "must be a non-negative integ
 const STATUS: &[Check] =
     &[("observedGeneration", GENERATION), ("conditions[].observedGeneration", GENERATION)];
 
-/// The mistakes of a write to `status`.
+/// Validates a write to `status`.
 pub(super) fn validate(new: &Object, old: &Object) -> Vec<FieldError> {
     let mut errors = annotations(new, old);
     let (path, none) = (Path::new("status"), Json::new());
@@ -38,7 +38,7 @@ pub(super) fn validate(new: &Object, old: &Object) -> Vec<FieldError> {
     let begins_again =
         |name: &str, code: i64| restarts(containers.get(name).copied().unwrap_or(&none), spec, code);
     revived(before, after, "containerStatuses", begins_again, &mut errors);
-    // Init containers are not looked at: with a new sandbox, all begin again.
+    // Init containers are not checked: they all run again in a new sandbox.
     revived(before, after, "ephemeralContainerStatuses", |_, _| false, &mut errors);
     claims(after, spec, &path.child("resourceClaimStatuses"), &mut errors);
     for field in ["podIPs", "hostIPs"] {
@@ -50,13 +50,13 @@ pub(super) fn validate(new: &Object, old: &Object) -> Vec<FieldError> {
 fn conditions(status: &Json, path: &Path, errors: &mut Vec<FieldError>) {
     for (i, condition) in items(status, "conditions").into_iter().enumerate() {
         let kind = text(condition, "type");
-        // Kubernetes names the field as its own code does.
+        // Kubernetes reports this field by its Go name.
         let at = path.index(i).child("Type");
         errors.extend(name::qualified_name(kind).into_iter().map(|why| FieldError::invalid(&at, kind, why)));
     }
 }
 
-/// A node is nominated for a pod that waits for one.
+/// A node may be nominated only for a pod that is not bound yet.
 fn nominated(before: &Json, after: &Json, spec: &Json, at: &Path, errors: &mut Vec<FieldError>) {
     let node = text(after, "nominatedNodeName");
     if node.is_empty() || node == text(before, "nominatedNodeName") {
@@ -68,7 +68,7 @@ fn nominated(before: &Json, after: &Json, spec: &Json, at: &Path, errors: &mut V
     }
 }
 
-/// Containers that ended and are said to run or wait, although nothing starts them again.
+/// Rejects terminated containers that become running or waiting although they may not restart.
 fn revived(
     before: &Json,
     after: &Json,
@@ -89,7 +89,8 @@ fn revived(
     }
 }
 
-/// Whether a container that ended with this code is started again: by its own rules and policy, else by its pod's.
+/// Whether a container restarts after this exit code: by its own rules and policy, or else by the pod's
+/// policy.
 fn restarts(container: &Json, pod: &Json, code: i64) -> bool {
     let own = text(container, "restartPolicy");
     let applies = |rule: &Json| {
@@ -112,7 +113,7 @@ fn restarts(container: &Json, pod: &Json, code: i64) -> bool {
     }
 }
 
-/// Which ResourceClaims were made for the pod: one for each entry of its spec.
+/// Validates `resourceClaimStatuses`: each entry must match a different entry of `spec.resourceClaims`.
 fn claims(status: &Json, spec: &Json, path: &Path, errors: &mut Vec<FieldError>) {
     let known: HashSet<&str> = items(spec, "resourceClaims").into_iter().map(|c| text(c, "name")).collect();
     let mut seen = HashSet::new();
@@ -131,7 +132,8 @@ fn claims(status: &Json, spec: &Json, path: &Path, errors: &mut Vec<FieldError>)
     }
 }
 
-/// Addresses are addresses, at most one of each family; those that were accepted before stay.
+/// Validates `podIPs` or `hostIPs`: at most one valid address per IP family. Addresses of the old status are
+/// accepted.
 fn addresses(before: &Json, after: &Json, field: &str, path: &Path, errors: &mut Vec<FieldError>) {
     let all = |status: &Json| -> Vec<String> {
         items(status, field).into_iter().map(|address| text(address, "ip").to_owned()).collect()

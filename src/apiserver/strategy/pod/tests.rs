@@ -1,4 +1,4 @@
-//! Pods as Kubernetes completes them, what it refuses, and what of them may change.
+//! Pod defaulting, validation and update rules, which follow Kubernetes'.
 
 use super::*;
 
@@ -54,7 +54,7 @@ fn images_that_are_always_pulled() {
     check("web:latest@sha256:abc", "Always");
 }
 
-/// The spec of a pod with one container, of which `rest` is a part.
+/// The spec of a pod with one container, which also has the fields in `rest`.
 fn with(rest: Value) -> Value {
     let mut container = json!({"name": "c", "image": "i:1"});
     container.as_object_mut().unwrap().extend(rest.as_object().unwrap().clone());
@@ -66,7 +66,7 @@ fn and(mut spec: Value, rest: Value) -> Value {
     spec
 }
 
-/// What is wrong with a new pod, without the container's path in front.
+/// Asserts the errors of a new pod, without the path prefix of the container.
 #[track_caller]
 fn refused(spec: Value, expect: &[&str]) {
     let found: Vec<String> = texts(&Pod.validate(&pod(spec.clone()), None))
@@ -242,7 +242,7 @@ fn mistakes_in_the_spec() {
     refused(one(json!({"terminationGracePeriodSeconds": -1})), &[]);
 }
 
-/// The fields that an update of a pod is refused for.
+/// Asserts the fields for which an update of a pod is rejected.
 #[track_caller]
 fn changed(old: &Object, change: &dyn Fn(&mut Object), expect: &[&str]) {
     let mut new = old.clone();

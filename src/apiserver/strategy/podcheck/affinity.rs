@@ -1,4 +1,4 @@
-//! Where a pod may run: node and pod affinity, spread constraints, tolerations.
+//! Validation of scheduling constraints: node and pod affinity, topology spread constraints and tolerations.
 
 use crate::strategy::{
     rules::{Check, Rule, check, has, text, texts},
@@ -59,7 +59,8 @@ fn validate_weight(preferred: &Json, at: &Path, errors: &mut Vec<FieldError>) {
     }
 }
 
-/// A term of a selector of nodes. What is only preferred may name values that no label has: there is a warning for it.
+/// Validates a node selector term. A preferred term may have invalid label values, which only cause a
+/// warning.
 pub(crate) fn validate_term(term: &Json, required: bool, path: &Path, errors: &mut Vec<FieldError>) {
     for (i, requirement) in items(term, "matchExpressions").into_iter().enumerate() {
         let at = path.child("matchExpressions").index(i);
@@ -91,7 +92,7 @@ pub(crate) fn validate_term(term: &Json, required: bool, path: &Path, errors: &m
     }
 }
 
-/// One requirement of a selector of nodes.
+/// Validates one requirement of a node selector.
 fn validate_requirement(requirement: &Json, at: &Path, errors: &mut Vec<FieldError>) {
     let (place, count) = (at.child("values"), texts(requirement, "values").len());
     match (text(requirement, "operator"), count) {
@@ -150,7 +151,8 @@ fn validate_pod_term(term: &Json, at: &Path, errors: &mut Vec<FieldError>) {
     }
 }
 
-/// Keys whose values are taken from the pod itself need a selector to join, which says nothing else of the same label.
+/// `matchLabelKeys` and `mismatchLabelKeys` require a `labelSelector` that does not already use the same
+/// keys.
 fn validate_keys(term: &Json, at: &Path, errors: &mut Vec<FieldError>) {
     for field in ["matchLabelKeys", "mismatchLabelKeys"] {
         let (at, keys) = (at.child(field), texts(term, field));
@@ -168,7 +170,8 @@ fn validate_keys(term: &Json, at: &Path, errors: &mut Vec<FieldError>) {
     let mut selected: HashSet<&str> =
         map(selector, "matchLabels").into_iter().flat_map(Json::keys).map(String::as_str).collect();
     for key in items(selector, "matchExpressions").into_iter().map(|requirement| text(requirement, "key")) {
-        // In a pod, the first requirement for the key is the one that the key itself has brought.
+        // In a pod, the first requirement for the key was merged in from `matchLabelKeys`, so only a second
+        // is an error.
         if let (false, Some(i)) = (selected.insert(key), places.get(key).copied()) {
             let why = "exists in both matchLabelKeys and labelSelector";
             errors.push(FieldError::invalid(&at.index(i), key, why));

@@ -1,11 +1,11 @@
-//! AppArmor profiles in annotations, as manifests from before Kubernetes 1.30 have them: a new pod gets the field that says
-//! the same, or its containers would run without the profile that their author chose.
+//! AppArmor annotations, as used before Kubernetes 1.30. A new pod gets the equivalent `appArmorProfile`
+//! field; otherwise its containers would run without the requested profile.
 
 use super::{CONTAINERS, Json, rules::text};
 use api::{Object, schema::defaults::visit};
 use serde_json::{Value, json};
 
-/// The beginning of the annotation; the container's name is the rest.
+/// The annotation's prefix, which the container's name follows.
 pub(super) const ANNOTATION: &str = "container.apparmor.security.beta.kubernetes.io/";
 pub(super) const FIELD: &str = "appArmorProfile";
 

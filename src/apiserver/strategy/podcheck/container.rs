@@ -1,4 +1,5 @@
-//! Containers of all three lists: what all need, and what each list forbids.
+//! Validation of regular, init and ephemeral containers: the common rules, and the fields that each type
+//! forbids.
 
 use super::{
     CONTAINERS, Json, Place, environment, probe, resources,
@@ -26,7 +27,7 @@ const CONTAINER: &[Check] = &[
     ("ports[].protocol", Rule::OneOf(&["SCTP", "TCP", "UDP"])),
 ];
 
-/// What belongs to a pod's own service, which a container for debugging must not be part of.
+/// Fields that an ephemeral container may not have, because it is not part of the pod's workload.
 const NOT_EPHEMERAL: [&str; 9] = [
     "ports",
     "resources",
@@ -87,7 +88,7 @@ pub(super) fn validate(
 
 fn validate_names(spec: &Json, path: &Path, errors: &mut Vec<FieldError>) {
     let mut names = HashSet::new();
-    // The later list is the one in the wrong.
+    // A duplicate name is reported on the list that comes later in this order.
     for field in [CONTAINERS[1], CONTAINERS[0], CONTAINERS[2]] {
         for (i, container) in items(spec, field).into_iter().enumerate() {
             let name = text(container, "name");
@@ -108,7 +109,7 @@ fn validate_ports(container: &Json, path: &Path, errors: &mut Vec<FieldError>) {
     }
 }
 
-/// Containers share the ports of their node; init containers run one by one.
+/// Host ports must be unique across containers. Init containers run one at a time, so each is checked alone.
 fn validate_host_ports(spec: &Json, path: &Path, place: Place, errors: &mut Vec<FieldError>) {
     for field in ["containers", "initContainers"] {
         let mut taken = HashSet::new();

@@ -1,4 +1,5 @@
-//! Environment variables and what they may refer to: fields of the pod, resources of a container, keys elsewhere.
+//! Validation of environment variables and their sources: pod fields, container resources, and ConfigMap or
+//! Secret keys.
 
 use super::{
     Json,
@@ -11,7 +12,7 @@ use api::meta::{
 };
 use std::collections::HashMap;
 
-/// The pod's fields that a variable can show.
+/// The pod fields that the downward API exposes as environment variables.
 const VARIABLES: &[&str] = &[
     "metadata.name",
     "metadata.namespace",
@@ -23,10 +24,10 @@ const VARIABLES: &[&str] = &[
     "status.podIP",
     "status.podIPs",
 ];
-/// Those that a file in a volume can show.
+/// The pod fields that the downward API exposes as files in a volume.
 pub(super) const FILES: &[&str] =
     &["metadata.annotations", "metadata.labels", "metadata.name", "metadata.namespace", "metadata.uid"];
-/// Fields that have a name here, although nothing shows them.
+/// Field paths that are recognized, but that the downward API does not expose.
 const NAMED: &[&str] = &["spec.restartPolicy", "spec.schedulerName", "status.phase"];
 
 const RESOURCES: &[&str] = &[
@@ -120,7 +121,7 @@ fn validate_file(file: &Json, volumes: &HashMap<&str, &str>, at: &Path, errors: 
     }
 }
 
-/// A reference to a field of the pod, among those that can be shown here.
+/// Validates a `fieldRef`. `shown` lists the fields that are allowed here.
 pub(super) fn validate_field(field: &Json, shown: &[&str], path: &Path, errors: &mut Vec<FieldError>) {
     let (version, whole) = (text(field, "apiVersion"), text(field, "fieldPath"));
     let at = path.child("fieldPath");
@@ -154,7 +155,7 @@ pub(super) fn validate_field(field: &Json, shown: &[&str], path: &Path, errors: 
     }
 }
 
-/// A reference to a container's request or limit, divided by something round.
+/// Validates a `resourceFieldRef`: a container's request or limit, and its divisor.
 pub(super) fn validate_resource(reference: &Json, path: &Path, errors: &mut Vec<FieldError>) {
     const SIZES: [&str; 13] =
         ["1", "1k", "1M", "1G", "1T", "1P", "1E", "1Ki", "1Mi", "1Gi", "1Ti", "1Pi", "1Ei"];

@@ -1,5 +1,5 @@
-//! Warnings about files of a volume that take each other's place: `a` beside `a`, or beside `a/b`. The kubelet writes
-//! one of them, or fails.
+//! Warnings about overlapping file paths in a volume, such as `a` and `a`, or `a` and `a/b`. The kubelet
+//! writes only one of them, or fails.
 
 use crate::{
     protocol::warnings::MOST_HEADERS,
@@ -13,10 +13,11 @@ use std::rc::Rc;
 
 type Json = Map<String, Value>;
 
-/// A file and, in a volume of several sources, the source that it comes from.
+/// A file path and, in a projected volume, the source that it comes from.
 type File<'a> = (&'a str, Rc<str>);
 
-/// The warnings about a pod's volumes. Files may collide each with each: no more pairs are named than an answer shows.
+/// The warnings for a pod's volumes. The number of pairs can be quadratic, so it is limited to what a
+/// response can show.
 pub(super) fn overlaps(spec: &Json) -> Vec<String> {
     let mut found = Vec::new();
     for volume in items(spec, "volumes") {
@@ -55,7 +56,7 @@ fn files<'a>(source: &'a Json, from: &str) -> Vec<File<'a>> {
     items(source, "items").into_iter().map(|item| (text(item, "path"), from.clone())).collect()
 }
 
-/// The files of one source among several.
+/// The files of one source of a projected volume.
 fn projected(source: &Json) -> Vec<File<'_>> {
     for (kind, what) in [("configMap", "ConfigMap"), ("secret", "Secret"), ("downwardAPI", "DownwardAPI")] {
         if let Some(source) = map(source, kind) {
@@ -78,12 +79,13 @@ fn projected(source: &Json) -> Vec<File<'_>> {
     ]
 }
 
-/// Each file with those before it that it collides with, up to `most` pairs.
+/// Describes up to `most` pairs of a file and an earlier file that it overlaps.
 fn collisions(mut files: Vec<File<'_>>, most: usize) -> Vec<String> {
     files.iter_mut().for_each(|(path, _)| *path = path.trim_end_matches('/'));
     let path = |i: usize| files[i].0;
     let mut order: Vec<usize> = (0..files.len()).filter(|i| !path(*i).is_empty()).collect();
-    // By segments, so that all that lies below a path follows it at once: as texts, `a.b` comes between `a` and `a/b`.
+    // Sort by segments, so that a path's descendants directly follow it. As strings, `a.b` sorts between `a`
+    // and `a/b`.
     order.sort_by(|a, b| path(*a).split('/').cmp(path(*b).split('/')));
     let (mut pairs, mut above) = (Vec::new(), Vec::<usize>::new());
     for i in order {
@@ -102,7 +104,7 @@ fn collisions(mut files: Vec<File<'_>>, most: usize) -> Vec<String> {
     pairs.into_iter().map(|(later, earlier)| format!("{} with {}", shown(later), shown(earlier))).collect()
 }
 
-/// Whether a path is another one or lies below it.
+/// Whether `path` is `other` or one of its descendants.
 fn is_within(path: &str, other: &str) -> bool {
     path.strip_prefix(other).is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
 }

@@ -1,4 +1,4 @@
-//! Probes and lifecycle hooks: one action each, with what it needs.
+//! Validation of probes and lifecycle hooks. Each has exactly one handler.
 
 use crate::strategy::{
     rules::{Check, Rule, check, has, text},
@@ -29,7 +29,7 @@ const HANDLER: &[Check] = &[
     ("grpc.port", Rule::Between(1, 65535)),
 ];
 
-/// Checks a container's probes and hooks; `grace` are the seconds that its pod has to end.
+/// Validates a container's probes and hooks. `grace` is the pod's termination grace period in seconds.
 pub(super) fn validate(container: &Json, grace: Option<i64>, path: &Path, errors: &mut Vec<FieldError>) {
     for kind in ["livenessProbe", "readinessProbe", "startupProbe"] {
         let Some(probe) = map(container, kind) else { continue };
@@ -84,7 +84,7 @@ fn validate_handler(handler: &Json, grace: Option<i64>, path: &Path, errors: &mu
     }
 }
 
-/// A port as a number or as the name of one.
+/// Validates a port number or name.
 pub(crate) fn validate_port(port: Option<&Value>, path: &Path, errors: &mut Vec<FieldError>) {
     match port {
         Some(Value::String(port)) => {
@@ -112,7 +112,7 @@ const RULE: &[Check] = &[
     ("exitCodes.operator", Rule::OneOf(&["In", "NotIn"])),
 ];
 
-/// When a container is started again, where that differs from its pod's policy.
+/// Validates a container's own `restartPolicy` and `restartPolicyRules`.
 pub(super) fn validate_restarts(container: &Json, path: &Path, errors: &mut Vec<FieldError>) {
     const POLICY: &[Check] = &[("restartPolicy", Rule::OneOf(&["Always", "Never", "OnFailure"]))];
     const MOST: usize = 20;

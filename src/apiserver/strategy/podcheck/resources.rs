@@ -1,4 +1,4 @@
-//! What containers, and pods as a whole, request of a node and what limits them.
+//! Validation of resource requests and limits, at container and pod level.
 
 use crate::strategy::{
     rules::{Check, Rule, check, has, quantity, text},
@@ -16,7 +16,7 @@ type Json = Map<String, Value>;
 const QUANTITY_TEXT: &str =
     "quantities must match the regular expression '^([+-]?[0-9.]+)([eEinumkKMGTP]*[-+]?[0-9]*)$'";
 
-/// Whose resources are looked at.
+/// Whether the resources are those of a container or of the pod.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Owner {
     Container,
@@ -26,7 +26,7 @@ enum Owner {
 /// The claims of a pod, which its containers may name.
 pub(super) struct Claims<'a> {
     names: HashSet<&'a str>,
-    /// Their list for errors. Each wrong name repeats it, so a long one is cut.
+    /// The names as listed in errors. Truncated if long, because every error repeats the list.
     listed: String,
 }
 
@@ -76,7 +76,7 @@ pub(super) fn validate_container(
     }
 }
 
-/// Requests and limits that belong to no container (of a volume claim, of overhead): names and amounts.
+/// Validates the quantities of requests and limits outside a container: of a volume claim or of overhead.
 pub(crate) fn validate_requirements(resources: &Json, path: &Path, errors: &mut Vec<FieldError>) {
     for field in ["limits", "requests"] {
         for (name, value) in map(resources, field).into_iter().flatten() {
@@ -116,7 +116,7 @@ fn validate_name(name: &str, owner: Owner, at: &Path, errors: &mut Vec<FieldErro
     }
 }
 
-/// Whether pods may be promised more of a resource than a node has.
+/// Whether a resource can be overcommitted.
 fn overcommits(name: &str) -> bool {
     (!name.contains('/') || name.contains("kubernetes.io/")) && !name.starts_with("hugepages-")
 }
@@ -180,7 +180,7 @@ fn validate_claims(known: &Claims<'_>, resources: &Json, path: &Path, errors: &m
     }
 }
 
-/// The resources of the pod as a whole: those of its containers fit into them.
+/// Validates overhead and pod-level resources. The containers' resources must fit into the pod's.
 pub(super) fn validate_pod(spec: &Json, path: &Path, errors: &mut Vec<FieldError>) {
     if let Some(overhead) = map(spec, "overhead") {
         for (name, value) in overhead {

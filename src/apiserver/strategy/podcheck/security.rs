@@ -1,4 +1,4 @@
-//! Security contexts of pods and containers, and what the host shares with a pod.
+//! Validation of pod and container security contexts, and of host namespaces.
 
 use super::{
     Json,
@@ -26,7 +26,7 @@ const CONTAINER: &[Check] = &[
     ("procMount", Rule::OneOf(&["Default", "Unmasked"])),
 ];
 
-/// What a Windows pod cannot have, in its spec and in its security context.
+/// Fields that a Windows pod may not have, in its spec and in its security context.
 const LINUX_SPEC: [&str; 4] = ["hostUsers", "hostPID", "hostIPC", "shareProcessNamespace"];
 const LINUX_CONTEXT: [&str; 16] = [
     "appArmorProfile",
@@ -98,7 +98,8 @@ fn system(spec: &Json) -> &str {
     map(spec, "os").map_or("", |os| text(os, "name"))
 }
 
-/// Seccomp and AppArmor profiles, and what belongs to the other operating system.
+/// Validates seccomp and AppArmor profiles, and rejects fields that do not apply to the pod's operating
+/// system.
 fn validate_profiles(spec: &Json, context: &Json, at: &Path, errors: &mut Vec<FieldError>) {
     const TYPES: &[&str] = &["Localhost", "RuntimeDefault", "Unconfined"];
     for (field, name) in [("seccompProfile", "seccomp"), ("appArmorProfile", "AppArmor")] {

@@ -1,4 +1,4 @@
-//! Volumes: one source each, and what the sources need that only pods have.
+//! Validation of a pod's volumes: exactly one source each, and the rules for sources that only pods have.
 
 use super::{
     Json, Place, environment,
@@ -99,7 +99,7 @@ pub(super) fn validate<'a>(
     volumes
 }
 
-/// Files that say something about the pod.
+/// Validates the files of a downward API volume.
 fn validate_files(source: &Json, path: &Path, errors: &mut Vec<FieldError>) {
     const FILE: &[Check] = &[("path", Rule::Required("")), ("path", Rule::Like(file_name)), ("mode", MODE)];
     for (i, file) in items(source, "items").into_iter().enumerate() {
@@ -160,13 +160,14 @@ fn validate_projected(projected: &Json, path: &Path, errors: &mut Vec<FieldError
     }
 }
 
-/// A path below another: relative, without a way up.
+/// Validates a relative path without `..`.
 pub(super) fn descending(value: &str) -> Vec<String> {
     let relative = value.starts_with('/').then(|| "must be a relative path".to_owned());
     relative.into_iter().chain(no_backsteps(value)).collect()
 }
 
-/// A file in a volume that the kubelet writes: names with two dots in front are its own.
+/// Validates the path of a file that the kubelet writes into a volume. Names that start with `..` are
+/// reserved for the kubelet.
 fn file_name(value: &str) -> Vec<String> {
     let mut errors = descending(value);
     if value.starts_with("..") && !value.starts_with("../") && value != ".." {
@@ -175,7 +176,7 @@ fn file_name(value: &str) -> Vec<String> {
     errors
 }
 
-/// Where a container puts its volumes, and the devices beside them.
+/// Validates a container's `volumeMounts` and `volumeDevices`.
 pub(super) fn validate_mounts(
     container: &Json,
     volumes: &HashMap<&str, &str>,

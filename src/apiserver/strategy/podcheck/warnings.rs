@@ -1,5 +1,5 @@
-//! What a client should know about a pod's spec although it is accepted: names that come twice, fields that do
-//! nothing any more, amounts that cannot be. The texts are Kubernetes'.
+//! Warnings for a valid pod spec: duplicate names, deprecated fields and impossible quantities. The messages
+//! are Kubernetes'.
 
 use super::{
     Json, apparmor, paths,
@@ -49,7 +49,7 @@ const ANNOTATIONS: &[(&str, &str)] = &[
     ),
 ];
 
-/// Annotations that the field `seccompProfile` has replaced: the pod's, and (with its name behind) a container's.
+/// The annotations that `seccompProfile` replaced: the pod's, and the prefix of a container's.
 const SECCOMP: (&str, &str) =
     ("seccomp.security.alpha.kubernetes.io/pod", "container.seccomp.security.alpha.kubernetes.io/");
 
@@ -65,7 +65,7 @@ const VOLUMES: &[(&str, &str)] = &[
     ("rbd", "deprecated in v1.28, non-functional in v1.31+"),
 ];
 
-/// Amounts of these are counted in bytes.
+/// Resources that are measured in bytes.
 const BYTES: [&str; 2] = ["memory", "ephemeral-storage"];
 
 /// The warnings about a Pod, or about the template at `path` of a workload.
@@ -109,7 +109,8 @@ pub(in super::super) fn of(object: &Object, path: &str) -> Vec<String> {
     found
 }
 
-/// The warning about a name that pods take over (`used` says how) and that is no label of a domain.
+/// The warning for a name that is not a DNS label although pods inherit it. `used` says where the name is
+/// used.
 pub(in super::super) fn of_name(object: &Object, used: &str) -> Option<String> {
     let mistakes = name::dns1123_label(object.name());
     let text = "which can result in surprising behavior; a DNS label is recommended";
@@ -142,7 +143,8 @@ pub(in super::super) fn of_claims(set: &Object) -> Vec<String> {
     found
 }
 
-/// Annotations that do nothing any more, or that a field has replaced and that say something else than it.
+/// Warns about annotations that no longer work, and about deprecated annotations that disagree with their
+/// replacement field.
 fn annotated(annotations: &Json, spec: &Json, at: &Path, found: &mut Vec<String>) {
     let mut tell = |key: &str, why: &str| {
         if annotations.contains_key(key) {
@@ -174,7 +176,7 @@ fn deprecated(label: &str) -> Option<&'static str> {
     LABELS.iter().find(|(key, _)| *key == label).map(|(_, why)| *why)
 }
 
-/// Old names of labels, and selectors that select nothing because they are missing.
+/// Warns about deprecated node labels, and about null label selectors, which match nothing.
 fn placement(spec: &Json, at: &Path, found: &mut Vec<String>) {
     for key in map(spec, "nodeSelector").into_iter().flat_map(Json::keys) {
         found.extend(deprecated(key).map(|why| format!("{}: {why}", at.child("nodeSelector").key(key))));
@@ -225,7 +227,8 @@ fn node_affinity(nodes: &Json, at: &Path, found: &mut Vec<String>) {
     }
 }
 
-/// A preference that no node can meet does no harm; the same as a demand is refused.
+/// Warns about deprecated keys, and about invalid values in a preferred term. In a required term those values
+/// are errors.
 fn node_term(term: &Json, preferred: bool, at: &Path, found: &mut Vec<String>) {
     for (i, requirement) in items(term, "matchExpressions").into_iter().enumerate() {
         let (at, key) = (at.child("matchExpressions").index(i), text(requirement, "key"));
@@ -252,7 +255,7 @@ fn twice(spec: &Json, field: &str, key: &str, at: &Path, found: &mut Vec<String>
     }
 }
 
-/// Half a byte cannot be had: `memory: 100m` is a tenth of one.
+/// Warns about fractional bytes, such as `memory: 100m`.
 fn fractions(amounts: Option<&Json>, counted: &[&str], at: &Path, found: &mut Vec<String>) {
     for name in counted {
         let amount = amounts.and_then(|amounts| quantity(amounts.get(*name)?));
@@ -263,7 +266,7 @@ fn fractions(amounts: Option<&Json>, counted: &[&str], at: &Path, found: &mut Ve
     }
 }
 
-/// A variable that comes again hides the one before, unless it continues it: `PATH=$(PATH):/x`.
+/// Warns about a variable that hides an earlier one, unless it extends it, as in `PATH=$(PATH):/x`.
 fn variables(container: &Json, at: &Path, found: &mut Vec<String>) {
     let mut seen = HashSet::new();
     for (i, variable) in items(container, "env").into_iter().enumerate() {
@@ -279,8 +282,8 @@ fn variables(container: &Json, at: &Path, found: &mut Vec<String>) {
     }
 }
 
-/// Definitions of one port may clash each with each: a port is compared with the first ones of its number, until an
-/// answer is full.
+/// Warns about conflicting ports. The number of pairs can be quadratic, so a port is compared only with the
+/// first ones of its number, and only until the warning limit is reached.
 fn ports(spec: &Json, at: &Path, found: &mut Vec<String>) {
     let mut seen: HashMap<(i64, &str), Vec<(Path, &Json)>> = HashMap::new();
     let mut names: HashMap<&str, Path> = HashMap::new();
@@ -324,7 +327,7 @@ fn ports(spec: &Json, at: &Path, found: &mut Vec<String>) {
     found.extend(by_name);
 }
 
-/// Port and address on the node.
+/// The `hostPort` and `hostIP` of a port.
 fn host(port: &Json) -> (i64, &str) {
     (number(port, "hostPort").unwrap_or(0), text(port, "hostIP"))
 }

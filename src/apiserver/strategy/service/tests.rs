@@ -1,4 +1,4 @@
-//! Services as Kubernetes completes them, refuses them and lets them change.
+//! Service defaulting, validation and update rules, which follow Kubernetes'.
 
 use super::*;
 
@@ -62,7 +62,7 @@ fn mistakes() {
     );
 }
 
-/// A service as it is stored, with what was allocated for it.
+/// A stored Service, with its allocated values.
 fn stored(kind: &str) -> Object {
     let mut service = service(json!({"type": kind, "ports": [{"port": 80}], "clusterIP": "10.0.0.1"}));
     service.set("spec.ipFamilies", json!(["IPv4"]));

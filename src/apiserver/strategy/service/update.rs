@@ -1,5 +1,6 @@
-//! What an update of a Service keeps: clients need not repeat what was allocated for them, and what only the former type
-//! needed goes with it, unless the client changed it as well, which validation then refuses.
+//! Updates of a Service. Allocated values are preserved when the client omits them. When the type changes,
+//! fields that only the old type needed are dropped; if the client also changed such a field, validation
+//! rejects the update.
 
 use super::{externally_accessible, is_headless, same};
 use api::{
@@ -33,7 +34,7 @@ fn node_ports(service: &Object) -> BTreeSet<u64> {
     service.list_at("spec.ports").iter().map(node_port).filter(|port| *port != 0).collect()
 }
 
-/// Fills in what the client left out and drops what the type no longer needs.
+/// Preserves allocated values that the client omitted, and drops the fields that the new type does not need.
 pub(super) fn prepare(new: &mut Object, old: &Object) {
     if has_address(old) && has_address(new) {
         inherit_address(new, old);
@@ -54,7 +55,7 @@ fn inherit(new: &mut Object, old: &Object, field: &str) {
     }
 }
 
-/// The address stands in two fields; clients that know only the old one change both by it.
+/// Preserves `clusterIP` and `clusterIPs`. A client that knows only `clusterIP` changes both through it.
 fn inherit_address(new: &mut Object, old: &Object) {
     let unchanged = same(new, old, ADDRESSES);
     if new.str_at(ADDRESS).is_empty() {
@@ -131,7 +132,7 @@ fn drop_same(new: &mut Object, old: &Object, field: &str) {
     }
 }
 
-/// The mistakes of a change: clients hold on to the address, and balancers to what they were set up with.
+/// Rejects changes to fields that are immutable once set, because clients and load balancers depend on them.
 pub(super) fn validate(new: &Object, old: &Object, errors: &mut Vec<FieldError>) {
     let path = Path::new("spec");
     let settled = "may not change once set";

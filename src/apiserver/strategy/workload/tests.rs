@@ -1,4 +1,4 @@
-//! Workloads as Kubernetes completes and refuses them.
+//! Workload defaulting and validation, which follow Kubernetes'.
 
 use super::*;
 

@@ -1,4 +1,5 @@
-//! How objects get from one version to another. Kubernetes reports these fields where it keeps them: without `webhook`.
+//! Validation of a CRD's `spec.conversion`. Errors use the paths of Kubernetes' internal type, which has no
+//! `webhook` level.
 
 use super::Errors;
 use crate::strategy::formats::webhook_client;
@@ -11,7 +12,7 @@ use api::{
 };
 use serde_json::{Value, json};
 
-/// The reviews that a webhook may be sent.
+/// The supported versions of ConversionReview.
 const REVIEWS: [&str; 2] = ["v1", "v1beta1"];
 
 pub(super) fn check(new: &Object, path: &Path, errors: &mut Errors) {

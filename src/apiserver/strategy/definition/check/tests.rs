@@ -1,10 +1,11 @@
-//! Changes of a good definition, and what the official server says about them: `testdata/definitions.txt` has the changed
-//! fields, `=>`, and the mistakes. A text that ends with `…` stands for its beginning.
+//! Compares CRD validation with the errors of the official API server. Each case in
+//! `testdata/definitions.txt` has changes to a valid CRD, `=>`, and the errors. A message that ends with `…`
+//! matches as a prefix.
 
 use super::definition;
 use crate::{
     strategy::{self, definition::Definition},
-    verbs::mistakes,
+    verbs::validation_errors,
 };
 use api::{Catalog, GroupVersionKind, Object, Resource, meta::field::FieldError};
 use serde_json::{Value, json};
@@ -24,7 +25,7 @@ fn good() -> Value {
     })
 }
 
-/// The good definition with the value at a dotted path set, or its field removed; a list may grow by one.
+/// Sets the value at a dotted path, or removes the field. A list may grow by one item.
 fn set(value: &mut Value, path: &str, to: &Value) {
     let (step, rest) = path.split_once('.').map_or((path, None), |(step, rest)| (step, Some(rest)));
     let inner = match value {
@@ -48,7 +49,7 @@ fn definitions() -> Arc<Resource> {
     Catalog::builtin().by_kind(&gvk).unwrap().clone()
 }
 
-/// A definition as it is when it is validated.
+/// Prepares a CRD as the server does before validation.
 fn ready(r: &Resource, mut value: Value) -> Object {
     let schema = r.schema.as_ref().unwrap();
     schema.prune(&mut value);
@@ -73,7 +74,7 @@ fn new_definitions() {
         for (path, to) in serde_json::from_str::<Value>(changes).unwrap().as_object().unwrap() {
             set(&mut value, path, to);
         }
-        let mut found = texts(&mistakes(&r, "", &ready(&r, value), None));
+        let mut found = texts(&validation_errors(&r, "", &ready(&r, value), None));
         found.sort();
         found.dedup();
         let expect: Vec<&str> = expect.trim_start().split(" | ").filter(|text| !text.is_empty()).collect();
@@ -90,7 +91,7 @@ fn new_definitions() {
     assert!(refused > 80, "only {refused} definitions were refused");
 }
 
-/// The good definition as it is served.
+/// The valid CRD with the condition `Established`.
 fn established() -> Object {
     let mut object = ready(&definitions(), good());
     object.set("status.conditions", json!([{"type": "Established", "status": "True"}]));
@@ -107,7 +108,7 @@ fn groups_of_kubernetes_need_approval() {
     };
     let refused = ["metadata.annotations[api-approved.kubernetes.io]"];
     assert_eq!(fields(&object, None), refused);
-    assert_eq!(fields(&object, Some(&object)), [""; 0], "it is there");
+    assert_eq!(fields(&object, Some(&object)), [""; 0], "the old CRD has the same error");
     let mut approved = object.clone();
     approved.set_annotation("api-approved.kubernetes.io", "unapproved, a test");
     assert_eq!(fields(&approved, None), [""; 0]);
@@ -129,7 +130,7 @@ fn changes_of_an_established_definition() {
     check("spec.names.shortNames", json!(["th"]), &[]);
     check("spec.versions.0.name", json!("v2"), &["status.storedVersions", "status.storedVersions[0]"]);
     check("status.storedVersions", json!(["v0"]), &[]);
-    // What was wrong when it was stored may stay wrong, and nothing else may become so.
+    // Errors of the stored CRD are tolerated, but new ones are not.
     let mut old = established();
     old.set("spec.names.categories", json!(["No Good"]));
     let mut new = old.clone();
@@ -139,7 +140,7 @@ fn changes_of_an_established_definition() {
     assert_eq!(definition(&new, Some(&old)).len(), 1);
 }
 
-/// Rules that the recorded answers do not touch.
+/// Rules that the recorded responses do not cover.
 #[test]
 fn parts_of_a_version() {
     let check = |path: &str, value: Value, expect: &[&str]| {
@@ -187,7 +188,7 @@ fn parts_of_a_version() {
 
 #[test]
 fn the_patterns_of_all_versions_and_rules_share_a_limit() {
-    // Two of these fit, by their weight.
+    // Only two of these patterns fit into the weight limit.
     let heavy = |number: usize| format!(r"^{number}\p{{Zl}}{{1000}}");
     let pattern = |number: usize| json!({"type": "string", "pattern": heavy(number)});
     let rule = |number: usize| {
@@ -201,7 +202,7 @@ fn the_patterns_of_all_versions_and_rules_share_a_limit() {
         };
         let (r, mut value) = (definitions(), good());
         value["spec"]["versions"] = fields.into_iter().enumerate().map(version).collect();
-        texts(&mistakes(&r, "", &ready(&r, value), None)).concat()
+        texts(&validation_errors(&r, "", &ready(&r, value), None)).concat()
     };
     assert_eq!(found([pattern(0), rule(1), rule(0)]), "");
     for fields in [[rule(0), rule(1), pattern(2)], [pattern(0), pattern(1), rule(2)]] {

@@ -1,4 +1,4 @@
-//! One version of a definition: its schema, subresources, columns and selectable fields.
+//! Validation of one CRD version: its schema, subresources, printer columns and selectable fields.
 
 use super::{Errors, compile, open_api};
 use api::{
@@ -17,16 +17,16 @@ pub(super) type Part = fn(&Value, &Path, &mut Errors);
 const COLUMN_TYPES: [&str; 5] = ["boolean", "date", "integer", "number", "string"];
 const COLUMN_FORMATS: [&str; 8] =
     ["byte", "date", "date-time", "double", "float", "int32", "int64", "password"];
-/// Longest warning, bytes.
+/// Maximum length of a deprecation warning in bytes.
 const WARNING: usize = 256;
-/// Most fields that selectors of a version may name.
+/// Maximum number of selectable fields per version.
 const SELECTABLE: usize = 8;
-/// Words that combine or replace schemas, or restrict how many fields there are.
+/// Schema keywords that constrain the object as a whole.
 const OF_THE_WHOLE: [&str; 8] =
     ["allOf", "anyOf", "oneOf", "not", "enum", "default", "maxProperties", "minProperties"];
 const SIMPLE: &str = "must be a simple json path starting with .";
 
-/// What each version has of its own.
+/// Validates the fields that are never shared between versions.
 pub(super) fn check(version: &Value, path: &Path, errors: &mut Errors) {
     let name = version["name"].as_str().unwrap_or_default();
     let texts = name::dns1035_label(name);
@@ -43,7 +43,7 @@ pub(super) fn check(version: &Value, path: &Path, errors: &mut Errors) {
     }
 }
 
-/// A warning goes out in a header.
+/// Validates a deprecation warning, which must fit into an HTTP header.
 fn in_warning(text: &str, deprecated: bool) -> Vec<String> {
     if !deprecated {
         return vec!["can only be set for deprecated versions".to_owned()];
@@ -73,7 +73,8 @@ pub(super) fn has_status(version: &Value) -> bool {
     version["subresources"]["status"].is_object()
 }
 
-/// Where the status has a subresource, what is said of the whole object could not be checked for the status alone.
+/// With the status subresource, rejects root keywords that constrain the whole object: they could not be
+/// checked for the status alone.
 pub(super) fn root(version: &Value, path: &Path, errors: &mut Errors) {
     let Some(Value::Object(schema)) = open_api(version) else { return };
     if let Some(word) = OF_THE_WHOLE.iter().find(|word| schema.get(**word).is_some_and(|v| !v.is_null())) {
@@ -173,7 +174,7 @@ pub(super) fn selectable(version: &Value, path: &Path, errors: &mut Errors) {
     }
 }
 
-/// The type of the field at a path, which the schema must name.
+/// The type of the field at a path, or `None` if the schema does not declare the field.
 fn field_type<'v>(version: &'v Value, path: &str) -> Option<&'v str> {
     let path = JsonPath::parse(path.strip_prefix('.')?).ok()?;
     let mut at = open_api(version)?;
