@@ -1,9 +1,8 @@
-//! The subresources that are more than "the object's other half": a table of (resource, subresource) and what
-//! answers it. `status` of every kind, `approval`, and a pod's `resize` and `ephemeralcontainers`, are plain updates and
-//! take the ordinary verbs.
+//! The table of subresources that need their own handler. `status`, `approval`, and a pod's `resize` and
+//! `ephemeralcontainers` are plain updates and use the ordinary verbs.
 //!
-//! A [`Raw`] handler gets the request as it came, after authentication and authorisation, and writes the whole
-//! response; it calls admission itself where upstream does.
+//! A [`Raw`] handler gets the unparsed request after authentication and authorization, and writes the whole
+//! response. It calls admission itself where upstream does.
 
 mod binding;
 mod eviction;
@@ -47,7 +46,7 @@ pub(crate) const fn row(
     Row { group, resource, subresource, handler }
 }
 
-/// A [`Raw`] handler of a function that takes a [`Call`] and answers with a result.
+/// Turns a function that takes a [`Call`] and returns a result into a [`Raw`] handler.
 macro_rules! answers {
     ($run:path) => {
         |server, user, info, request| {
@@ -58,7 +57,8 @@ macro_rules! answers {
 }
 use answers;
 
-/// The object-shaped ones. Each of the security files exports its own `ROWS`, see [`TABLES`].
+/// The subresources that take an object. `token`, `review` and `tunnel` have their own `ROWS`; see
+/// [`TABLES`].
 const ROWS: &[Row] = &[
     row("", "bindings", "", answers!(binding::run)),
     row("", "pods", "binding", answers!(binding::run)),
@@ -85,7 +85,7 @@ pub(crate) fn handler(info: &RequestInfo, resource: &Resource) -> Option<Raw> {
     TABLES.iter().copied().flatten().find(fits).map(|row| row.handler)
 }
 
-/// Keeps of an update through a subresource only what that subresource is for.
+/// Restricts an update through a subresource to the fields that the subresource may change.
 pub(crate) fn narrow(subresource: &str, r: &Resource, new: &mut Object, current: &Object) -> api::Result<()> {
     let mut wanted = std::mem::take(new);
     *new = current.clone();
@@ -109,8 +109,8 @@ pub(crate) fn narrow(subresource: &str, r: &Resource, new: &mut Object, current:
     Ok(())
 }
 
-/// Takes over the resources of containers. Other containers than those there are stay in the object, for validation to
-/// name them.
+/// Copies the containers' resources from `wanted`. If the set of containers differs, copies the whole list,
+/// so that validation reports the difference.
 fn resize(new: &mut Object, wanted: &Object, field: &str) {
     let path = format!("spec.{field}");
     let sizes = wanted.list_at(&path).to_vec();
@@ -130,7 +130,7 @@ fn resize(new: &mut Object, wanted: &Object, field: &str) {
     }
 }
 
-/// A request to a subresource, as it came.
+/// An unparsed request to a subresource.
 pub(crate) struct Call {
     server: Arc<Server>,
     user: Arc<UserInfo>,
@@ -139,7 +139,7 @@ pub(crate) struct Call {
 }
 
 impl Call {
-    /// What is asked of which resource, and the body.
+    /// Splits the request into its context and its body.
     fn open(self) -> api::Result<(Context, Body)> {
         let info = &self.info;
         let found = self.server.catalog().find(&info.group, &info.version, &info.resource).cloned();
@@ -148,7 +148,7 @@ impl Call {
         Ok((Context::new(self.server, self.user, self.info, resource, parts.headers)?, body))
     }
 
-    /// As [`Call::open`], where the body is an object of the subresource's kind.
+    /// Like [`Call::open`], and decodes the body as an object of the subresource's kind.
     async fn posted(self) -> api::Result<(Context, Object)> {
         let (ctx, body) = self.open()?;
         let object = body::decode(&ctx, &body::read(body).await?)?;
@@ -156,14 +156,14 @@ impl Call {
     }
 }
 
-/// The answer to something that was done and has no object.
+/// The `Success` status, for a request that returns no object.
 fn done(ctx: &Context) -> Response {
     let done =
         json!({"kind": "Status", "apiVersion": "v1", "metadata": {}, "status": "Success", "code": 201});
     ctx.warned(respond::value(ctx.accept, StatusCode::CREATED, &done))
 }
 
-/// Runs a handler that answers with a result.
+/// Runs a handler and turns its error into a response.
 pub(crate) async fn answer(work: impl Future<Output = api::Result<Response>>) -> Response {
     work.await.unwrap_or_else(|status| crate::protocol::respond::error(&status))
 }

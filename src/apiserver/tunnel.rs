@@ -1,9 +1,12 @@
-//! Requests that end in a node, a pod or a service: logs, exec, attach, port-forward, and the proxy subresource.
+//! Requests that are forwarded to a node, pod or Service: logs, exec, attach, port-forward and `proxy`.
+//! Upgraded connections (SPDY/3.1, WebSocket up to v4.channel.k8s.io) are relayed as bytes; `websocket`
+//! translates the protocols that kubelets do not support.
 //!
-//! Upgraded connections (SPDY/3.1, WebSocket up to v4.channel.k8s.io) are carried as bytes; what kubelets do not
-//! speak is translated by `websocket`. Keeps true: no credential of the client goes further than this server; a kubelet is spoken to only when
-//! its certificate proves that it is that node's; nothing is sent to loopback or link-local addresses; an answer
-//! other than 101 to an upgrade ends the connection.
+//! Invariants:
+//! - The client's credentials are never forwarded.
+//! - A kubelet must prove with its certificate that it belongs to the node.
+//! - Nothing is sent to loopback or link-local addresses, except to a webhook URL on loopback.
+//! - An upgrade that gets any response but 101 closes the connection.
 
 mod address;
 pub(crate) mod callback;
@@ -36,7 +39,7 @@ use std::sync::Arc;
 pub(crate) use dial::Io;
 pub(crate) use kubelet::usage;
 
-/// The rows of this folder.
+/// The tunnel handlers, for the table of subresources.
 pub(crate) const ROWS: &[Row] = &[
     row("", "pods", "log", log),
     row("", "pods", "exec", stream),
@@ -93,7 +96,7 @@ pub(crate) async fn forward_to_service(
     forward::forward(&target, path, request, server.stopping()).await
 }
 
-/// Admission of a connect, as upstream has it.
+/// Runs admission for a CONNECT operation, as upstream does.
 async fn admit(server: &Server, user: &UserInfo, info: &RequestInfo) -> api::Result<()> {
     let resource = server.resource(&info.group, &info.resource);
     let (mut options, record) = (options(&resource, info), Record::new(&info.trail));
@@ -130,7 +133,7 @@ fn options(resource: &Resource, info: &RequestInfo) -> Object {
     options
 }
 
-/// A connection to the host of a webhook's URL, or to one of the ready endpoints of its service.
+/// Connects to the host of a webhook's URL, or to a ready endpoint of its Service.
 pub(crate) async fn to_webhook(server: &Server, endpoint: &Endpoint) -> Result<Box<dyn Io>, String> {
     let Some((namespace, name)) = &endpoint.service else {
         let (host, port) = (endpoint.host.clone(), endpoint.port);

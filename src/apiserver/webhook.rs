@@ -1,7 +1,8 @@
-//! HTTP calls to webhooks: one POST of JSON over TLS, to a URL or to an endpoint of a service. Issuers of tokens are
-//! asked for their keys in the same way.
+//! HTTP calls to webhooks: one POST of JSON over TLS, to a URL or to an endpoint of a Service. The keys of
+//! token issuers are fetched with the same client.
 //!
-//! Keeps true: a call ends within its timeout; the response has a size limit; the request contains no credentials.
+//! Invariants: a call ends within its timeout, the response has a size limit, and the request contains no
+//! credentials.
 
 pub(crate) mod remote;
 
@@ -203,7 +204,7 @@ pub(crate) fn trusting(bundle: Option<&str>) -> Result<ClientConfig, String> {
     };
     let mut roots = RootCertStore::empty();
     if roots.add_parsable_certificates(certificates.iter().cloned()).0 == 0 {
-        return Err("unable to load root certificates: there is none in caBundle, nor in the system".into());
+        return Err("unable to load root certificates: none found in caBundle or on the system".into());
     }
     let verifier = WebPkiServerVerifier::builder(Arc::new(roots)).build();
     let verifier = verifier.map_err(|error| format!("unable to load root certificates: {error}"))?;

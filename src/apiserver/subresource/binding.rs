@@ -1,4 +1,4 @@
-//! `pods/binding` (and the old `bindings`): gives a pod its node, once.
+//! `pods/binding` (and the old `bindings`): assigns a pod to a node, once.
 
 use super::{Call, done};
 use crate::{
@@ -58,7 +58,7 @@ fn decide(scope: &Scope<'_>, binding: &Object, pod: &Object) -> api::Result<Obje
     }
     let mut pod = pod.clone();
     pod.set("spec.nodeName", binding.str_at("target.name"));
-    // A hint for the scheduler, which has chosen now.
+    // The nominated node is only a hint for the scheduler, which has now decided.
     pod.remove("status.nominatedNodeName");
     for (key, value) in binding.annotations().into_iter().flatten() {
         pod.set_annotation(key, value.as_str().unwrap_or_default());

@@ -1,7 +1,7 @@
 //! `pods/eviction`: a deletion that PodDisruptionBudgets may delay (429).
 //!
-//! A budget's `status.disruptionsAllowed` is taken down in the budget's own conditional write before the pod is
-//! deleted, so that evictions racing through several servers never take more than allowed.
+//! A budget's `status.disruptionsAllowed` is decremented in a conditional write before the pod is deleted, so
+//! concurrent evictions through several servers never exceed the budget.
 
 use super::{Call, done};
 use crate::{
@@ -20,9 +20,9 @@ use api::{
 use axum::response::Response;
 use serde_json::{Value, json};
 
-/// How often an eviction looks again at a pod that changed while it was judged.
+/// Maximum attempts when the pod changes between the budget check and the deletion.
 const ATTEMPTS: usize = 20;
-/// So many evictions that no controller has confirmed are too many.
+/// Limit on a budget's `disruptedPods`: evictions that the disruption controller has not confirmed yet.
 const MOST_DISRUPTED: usize = 2000;
 const REFUSED: &str = "Cannot evict pod as it would violate the pod's disruption budget.";
 
@@ -40,7 +40,7 @@ pub(super) async fn run(call: Call) -> api::Result<Response> {
     let scope = Scope { resource: &pods, subresource: "eviction", dry_run: options.dry_run, ..ctx.scope() };
     scope.admit(Operation::Create, name, Some(&mut eviction), None).await?;
     scope.permit(Operation::Create, name, Some(&mut eviction), None).await?;
-    // Admission has seen the eviction; the deletion is the server's own.
+    // Admission has already checked the eviction, so the deletion runs as an internal write.
     let scope = Scope { user: None, subresource: "", ..scope };
     for _ in 0..ATTEMPTS {
         let pod = server.get(&pods, scope.namespace, name).await?;
@@ -49,7 +49,7 @@ pub(super) async fn run(call: Call) -> api::Result<Response> {
         if let Verdict::Guarded(budget) = &verdict {
             take(&server, &scope, budget, name).await?;
         }
-        // A pod that became ready since must not go as one that was not.
+        // A pod that has become ready since the check must not be evicted as unready.
         let judged =
             matches!(verdict, Verdict::Unready) || (matches!(verdict, Verdict::Free) && !is_over(&pod));
         match evict(&scope, name, &options, judged.then(|| pod.resource_version())).await {
@@ -64,7 +64,8 @@ pub(super) async fn run(call: Call) -> api::Result<Response> {
     Err(Status::server_timeout(&pods.group_resource(), "evict", 1))
 }
 
-/// Says why the pod ends, and deletes it; `judged`: only as it was in that version.
+/// Records the eviction in the pod's status and deletes the pod. If `judged` is set, the pod must still have
+/// that resourceVersion.
 async fn evict(
     scope: &Scope<'_>,
     name: &str,
@@ -85,13 +86,13 @@ async fn evict(
     delete::remove(scope, name, &options).await.map(drop)
 }
 
-/// What budgets say of a pod.
+/// How PodDisruptionBudgets apply to a pod.
 enum Verdict {
-    /// None has a say.
+    /// No budget applies.
     Free,
-    /// It serves nobody, and its budget lets such pods go.
+    /// The pod is not ready, and its budget allows evicting such pods.
     Unready,
-    /// This budget must spare it.
+    /// The eviction counts against the budget with this name.
     Guarded(String),
 }
 
@@ -106,7 +107,7 @@ async fn verdict(server: &Server, pod: &Object) -> api::Result<Verdict> {
     let budgets = server.resource("policy", "poddisruptionbudgets");
     server.cache().fresh().await?;
     let selects = |budget: &Object| {
-        // A selector that cannot be read selects nothing.
+        // An invalid selector selects nothing.
         LabelSelector::from_value(budget.get("spec.selector")).is_ok_and(|s| s.matches(pod.labels()))
     };
     let mut matching = server.cached_list(&budgets, Some(pod.namespace()));
@@ -121,7 +122,8 @@ async fn verdict(server: &Server, pod: &Object) -> api::Result<Verdict> {
     }
 }
 
-/// Whether a pod that is not ready may go without counting: always, or while the budget has what it wants without it.
+/// Whether the pod is unready and can be evicted without counting against the budget: with the policy
+/// `AlwaysAllow`, or while the budget has enough healthy pods.
 fn spares_unready(budget: &Object, pod: &Object) -> bool {
     let ready =
         pod.list_at("status.conditions").iter().any(|c| c["type"] == "Ready" && c["status"] == "True");
@@ -130,7 +132,7 @@ fn spares_unready(budget: &Object, pod: &Object) -> bool {
     !ready && (served || budget.str_at("spec.unhealthyPodEvictionPolicy") == "AlwaysAllow")
 }
 
-/// Says in the pod's status why it ends.
+/// The update that records the eviction in the pod's status.
 struct Mark<'a> {
     scope: Scope<'a>,
     preconditions: &'a Preconditions,
@@ -228,7 +230,7 @@ fn decide(budget: &Object, pod: &str) -> api::Result<Object> {
         budget.set("status.conditions", conditions);
     }
     budget.set("status.disruptionsAllowed", allowed - 1);
-    // The controller counts the pod as gone from now on, although it still runs.
+    // From now on the controller counts the pod as disrupted, although it still runs.
     disrupted.insert(pod.to_string(), api::meta::time::now_text().into());
     budget.set("status.disruptedPods", disrupted);
     Ok(budget)

@@ -1,5 +1,5 @@
-//! `namespaces/finalize`: only the namespace's finalizers change; the last one gone ends a namespace that is
-//! being deleted.
+//! `namespaces/finalize`: changes only the namespace's finalizers. Removing the last one deletes a
+//! terminating namespace.
 
 use super::Call;
 use crate::{

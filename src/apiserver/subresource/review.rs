@@ -1,6 +1,6 @@
-//! Reviews: questions that are asked by creating an object and answered in its status. Nothing is stored.
+//! Reviews: the client creates an object and gets the result in its status. Nothing is stored.
 //!
-//! TokenReview, SubjectAccessReview (for anybody, in a namespace, for oneself), SelfSubjectRulesReview and
+//! Covers TokenReview, SubjectAccessReview (also Local and Self), SelfSubjectRulesReview and
 //! SelfSubjectReview.
 
 use super::{Call, Row, answers, row};
@@ -26,7 +26,7 @@ use std::collections::BTreeMap;
 const AUTHENTICATION: &str = "authentication.k8s.io";
 const AUTHORIZATION: &str = "authorization.k8s.io";
 
-/// The rows of this file.
+/// The review handlers, for the table of subresources.
 pub(crate) const ROWS: &[Row] = &[
     row(AUTHENTICATION, "tokenreviews", "", answers!(run)),
     row(AUTHENTICATION, "selfsubjectreviews", "", answers!(run)),
@@ -51,7 +51,7 @@ async fn run(call: Call) -> api::Result<Response> {
     Ok(ctx.warned(respond::value(ctx.accept, StatusCode::CREATED, &object.into_value())))
 }
 
-/// A review has no rows: whoever accepts nothing but a table gets nothing.
+/// Rejects a request that accepts only a Table: a review has no table form.
 fn no_table(headers: &HeaderMap) -> api::Result<()> {
     let accepted = headers.get_all(http::header::ACCEPT).iter().filter_map(|value| value.to_str().ok());
     let mut alternatives = accepted.flat_map(|value| value.split(',')).peekable();
@@ -205,7 +205,8 @@ fn ask<'a>(object: &'a Object, field_selector: &'a str, label_selector: &'a str)
     }
 }
 
-/// The field selector of a review as text: raw, or the requirements that demand one value.
+/// The field selector of a review as a string: the raw selector, or the requirements that match exactly one
+/// value.
 fn field_selector(object: &Object) -> String {
     selector(object, "fieldSelector", |key, operator, values| match (operator, values) {
         ("In", [value]) => Some(format!("{key}={value}")),
@@ -224,7 +225,8 @@ fn label_selector(object: &Object) -> String {
     })
 }
 
-/// A selector as text: raw, or what `term` makes of its requirements. One that is left out asks for more.
+/// A selector as a string: the raw selector, or the requirements as `term` formats them. Omitting a
+/// requirement only widens the access that is checked.
 fn selector(object: &Object, field: &str, term: fn(&str, &str, &[String]) -> Option<String>) -> String {
     let base = format!("spec.resourceAttributes.{field}");
     let raw = object.str_at(&format!("{base}.rawSelector"));

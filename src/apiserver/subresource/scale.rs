@@ -34,7 +34,7 @@ pub(super) async fn run(call: Call) -> api::Result<Response> {
     Ok(ctx.warned(respond::value(ctx.accept, StatusCode::OK, &show(&outcome.object(), &paths))))
 }
 
-/// The built-in kinds all have the same.
+/// The paths of the scale fields. They are the same for all built-in kinds.
 fn scaling(ctx: &Context) -> Scaling {
     ctx.resource.scaling.clone().unwrap_or_else(|| Scaling {
         replicas: "spec.replicas".into(),
@@ -65,7 +65,7 @@ fn show(object: &Object, paths: &Scaling) -> Value {
     scale
 }
 
-/// A selector in its text form: a string as it is, a map of labels, or a label selector object.
+/// Formats a selector as a string. The input is a string, a map of labels, or a LabelSelector.
 fn selector_text(selector: Option<&Value>) -> String {
     match selector {
         Some(Value::String(text)) => text.clone(),
@@ -145,7 +145,7 @@ impl Change for SetScale<'_> {
                 vec![error],
             ));
         }
-        // Admission sees the Scale, not what it scales; what is left is the server's own update.
+        // Admission checks the Scale, not the scaled object. The update of that object is an internal write.
         let (mut scale, before) = (wanted, Object::try_from(show(current, self.paths))?);
         let name = current.name();
         self.scope.admit(Operation::Update, name, Some(&mut scale), Some(&before)).await?;

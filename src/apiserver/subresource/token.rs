@@ -1,5 +1,5 @@
-//! `serviceaccounts/NAME/token`: a token for a service account, bound to a pod, secret or node if asked. Checking
-//! tokens is `authn`'s.
+//! `serviceaccounts/NAME/token`: issues a service account token, optionally bound to a Pod, Secret or Node.
+//! `authn` verifies tokens.
 
 use super::{Call, Row, answers, row};
 use crate::{
@@ -24,18 +24,19 @@ use http::StatusCode;
 use jiff::Timestamp;
 use serde_json::{Value, json};
 
-/// The rows of this file.
+/// The token handler, for the table of subresources.
 pub(crate) const ROWS: &[Row] = &[row("", "serviceaccounts", "token", answers!(run))];
 
-/// Validity when none is asked for, seconds.
+/// Default token lifetime in seconds.
 const DEFAULT_SECONDS: i64 = 3600;
-/// The shortest validity, seconds.
+/// Minimum token lifetime in seconds.
 const SHORTEST: i64 = 600;
-/// The longest validity that can be asked for, seconds.
+/// Maximum token lifetime in seconds.
 const LONGEST: i64 = 1 << 32;
-/// The validity, seconds, that marks the token put into every pod (`admission/service_account.rs`).
+/// The lifetime in seconds that identifies the token projected into every pod
+/// (`admission/service_account.rs`).
 const POD_SECONDS: i64 = 3607;
-/// What such a token gets instead, for programs that read it only once.
+/// The extended lifetime of such a token, for programs that read it only once.
 const YEAR: i64 = 365 * 24 * 3600;
 
 async fn run(call: Call) -> api::Result<Response> {
@@ -137,7 +138,8 @@ async fn bind(server: &Server, account: &Object, wanted: &Object) -> api::Result
     Ok(bound)
 }
 
-/// The node of a pod; the cache is enough, the pod's own reference decides.
+/// The reference to a pod's node. A cached read is enough, because the token's validity depends on the pod
+/// reference.
 fn node_of(server: &Server, pod: &Object) -> Option<Ref> {
     let name = pod.str_at("spec.nodeName");
     let node = server.cached_get(&server.resource("", "nodes"), "", name);
@@ -175,7 +177,7 @@ fn claims(server: &Server, account: &Object, bound: Bound, audiences: Vec<String
 }
 
 fn reply(account: &Object, mut wanted: Object, claims: &Claims, token: &str, seconds: i64) -> Value {
-    // Whoever reads this should come back in time, however long the token would last.
+    // Report the requested lifetime even if the token lasts longer, so that clients refresh it in time.
     let expires =
         Timestamp::from_second(claims.iat + seconds).map(api::meta::time::format).unwrap_or_default();
     wanted.set("apiVersion", "authentication.k8s.io/v1");

@@ -1,7 +1,8 @@
-//! `componentstatuses`: whether the store, the scheduler and the controller manager work, computed when asked for.
+//! `componentstatuses`: the health of the store, the scheduler and the controller manager, computed per
+//! request.
 //!
-//! Scheduler and controller manager may run on any master, so the election Lease that the active one renews is what
-//! shows its health.
+//! The scheduler and the controller manager may run on any master, so their health is read from the election
+//! Lease that the active instance renews.
 
 use std::sync::Arc;
 
@@ -14,13 +15,13 @@ use crate::server::Server;
 use crate::store::KeyValue;
 use crate::watchcache::Entry;
 
-/// Name in `componentstatuses`, and of the Lease in `kube-system`.
+/// For each component, its name in `componentstatuses` and the name of its Lease in `kube-system`.
 const ELECTED: [(&str, &str); 2] =
     [("controller-manager", "kube-controller-manager"), ("scheduler", "kube-scheduler")];
 /// How long after its last renewal a Lease counts as held: clocks of two masters may differ a little.
 const FRESH: SignedDuration = SignedDuration::from_secs(15);
 
-/// Whether a resource is this one, which the store does not hold.
+/// Whether the resource is `componentstatuses`, which is not stored.
 pub(crate) fn is(resource: &Resource) -> bool {
     resource.group.is_empty() && resource.plural == "componentstatuses"
 }
@@ -38,14 +39,14 @@ pub(crate) fn entries(server: &Server, resource: &Resource) -> Vec<Arc<Entry>> {
     [manager, store, scheduler].into_iter().map(|(name, health)| entry(resource, name, health)).collect()
 }
 
-/// Whether somebody holds an election Lease; the error says why not.
+/// Checks that an election Lease has a current holder.
 fn held(lease: Option<&Object>, now: Timestamp) -> Result<(), String> {
     let holder = lease.map_or("", |lease| lease.str_at("spec.holderIdentity"));
     let renewed = lease.and_then(|lease| lease.str_at("spec.renewTime").parse::<Timestamp>().ok());
     match renewed {
         Some(renewed) if !holder.is_empty() && now.duration_since(renewed) <= FRESH => Ok(()),
         Some(renewed) => Err(format!("no leader: the Lease was last renewed at {renewed}")),
-        None => Err("no leader: nobody has renewed the Lease yet".into()),
+        None => Err("no leader: the Lease has not been renewed yet".into()),
     }
 }
 
@@ -84,6 +85,6 @@ mod tests {
             Some(json!({"holderIdentity": "", "renewTime": "2026-01-01T00:00:59Z"})),
             Err("no leader: the Lease was last renewed at 2026-01-01T00:00:59Z"),
         );
-        check(None, Err("no leader: nobody has renewed the Lease yet"));
+        check(None, Err("no leader: the Lease has not been renewed yet"));
     }
 }

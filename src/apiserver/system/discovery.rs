@@ -183,7 +183,7 @@ fn subresource(r: &Resource, sub: &Subresource) -> Value {
     value
 }
 
-/// The version of aggregated discovery that the client wants before anything else this server has.
+/// The version of aggregated discovery that the `Accept` header asks for, if any.
 fn aggregated(headers: &HeaderMap) -> Option<&'static str> {
     let accept = headers.get(header::ACCEPT)?.to_str().ok()?;
     accept.split(',').find_map(|alternative| {

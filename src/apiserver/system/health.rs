@@ -1,7 +1,7 @@
-//! `/healthz`, `/livez`, `/readyz`, with upstream's check names.
+//! `/healthz`, `/livez` and `/readyz`, with upstream's check names.
 //!
-//! Ready fails at once when the server is to stop, and when the store has had no leader for [`PATIENCE`]: an
-//! election takes no server out of the balancer.
+//! Readiness fails as soon as the server starts to shut down, and when the store has had no leader for
+//! [`PATIENCE`]. A leader election therefore removes no server from the load balancer.
 
 use crate::{
     protocol::{request::RequestInfo, respond},
@@ -12,9 +12,9 @@ use http::StatusCode;
 use std::{sync::Arc, time::Duration};
 use tokio_util::sync::CancellationToken;
 
-/// How long the store may be silent.
+/// How long the store may be unresponsive before readiness fails.
 const PATIENCE: Duration = Duration::from_secs(5);
-/// How often it is asked when nobody else asks.
+/// Interval between probes of the store.
 const PROBE: Duration = Duration::from_secs(1);
 
 type Check = (&'static str, fn(&Server) -> Result<(), String>);
@@ -29,12 +29,13 @@ const READY: &[Check] = &[
     ("poststarthook/rbac/bootstrap-roles", bootstrapped),
     (SHUTDOWN, stopping),
 ];
-/// Check of `/readyz`, and parameter: with `?shutdown=404`, that is the answer while nothing but this check fails.
+/// The name of a `/readyz` check and of a query parameter. With `?shutdown=404`, the status is 404 while only
+/// this check fails.
 const SHUTDOWN: &str = "shutdown";
-/// Part of all endpoints where encryption at rest is configured.
+/// Added to all health endpoints when encryption at rest is configured.
 const ENCRYPTED: Check = ("kms-providers", providers);
 
-/// Whether the store answers; the error says since when not.
+/// Checks that the store responds. The error says for how long it has not.
 pub(crate) fn store(server: &Server) -> Result<(), String> {
     let silence = server.cache().silence();
     if silence < PATIENCE {
@@ -64,7 +65,7 @@ fn stopping(server: &Server) -> Result<(), String> {
     if server.stopping().is_cancelled() { Err("process is shutting down".into()) } else { Ok(()) }
 }
 
-/// Asks the store regularly, until `stop`.
+/// Probes the store periodically until `stop` is cancelled.
 pub(crate) async fn watch_store(server: Arc<Server>, stop: CancellationToken) {
     let mut tick = tokio::time::interval(PROBE);
     tick.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
@@ -95,7 +96,7 @@ pub(crate) fn answer(server: &Server, info: &RequestInfo) -> Response {
         };
     }
     let plain = |code, text: String| respond::raw(code, "text/plain; charset=utf-8", text.into());
-    // HAProxy's `disable-on-404` lets open connections finish, and leads new ones elsewhere.
+    // HAProxy's `disable-on-404` lets open connections finish and sends new ones to other servers.
     let drains = failed == [SHUTDOWN] && info.query.get(SHUTDOWN) == Some("404");
     match (found, failed.is_empty()) {
         (false, _) => plain(StatusCode::NOT_FOUND, "404 page not found\n".into()),

@@ -1,5 +1,5 @@
-//! `/openapi/v2` and `/openapi/v3`, made from the catalog once per catalog and kept. Extension API servers
-//! contribute what the aggregator last fetched from them: no request here waits for one.
+//! `/openapi/v2` and `/openapi/v3`, generated once per catalog and cached. For extension API servers they
+//! contain what the aggregator last fetched, so no request here waits for such a server.
 
 use crate::{protocol::respond, server::Server};
 use api::{catalog::Catalog, meta::status::Status, openapi::Part};
@@ -16,7 +16,8 @@ use tokio::sync::Mutex;
 
 const JSON: &str = "application/json";
 
-/// Documents of one catalog, which they do not keep: when it is replaced they are stale, and all it had is free.
+/// The cached documents of one catalog. They hold the catalog weakly, so a replaced catalog is freed and its
+/// documents become stale.
 #[derive(Default)]
 pub(crate) struct Documents {
     made: Arc<Mutex<Made>>,
@@ -25,7 +26,7 @@ pub(crate) struct Documents {
 #[derive(Default)]
 struct Made {
     catalog: Weak<Catalog>,
-    /// Each with the parts of extension API servers that it contains.
+    /// Documents by name, each with the parts from extension API servers that it contains.
     documents: HashMap<String, (Vec<Arc<Part>>, Document)>,
 }
 
@@ -43,13 +44,13 @@ impl Document {
 }
 
 impl Documents {
-    /// Forgets all.
+    /// Drops all cached documents.
     pub(crate) async fn clear(&self) {
         *self.made.lock().await = Made::default();
     }
 
-    /// The document of this name. A thread for blocking work makes it where it is new: requests that a load balancer
-    /// checks the server's health with cannot wait for it.
+    /// Returns the document with this name. A missing document is generated on a blocking thread, so that it
+    /// does not delay the load balancer's health checks.
     async fn get(
         &self,
         catalog: &Arc<Catalog>,
@@ -72,18 +73,19 @@ impl Documents {
             made.documents.insert(name, (parts, document.clone()));
             Some(document)
         });
-        let failed = |error| Status::internal(format!("the OpenAPI document could not be made: {error}"));
+        let failed = |error| Status::internal(format!("cannot generate the OpenAPI document: {error}"));
         work.await.map_err(failed)?.ok_or_else(Status::not_found_path)
     }
 }
 
-/// Answers below `/openapi`.
+/// Serves the paths under `/openapi`.
 pub(crate) async fn answer(server: &Server, rest: &[&str], headers: &HeaderMap) -> api::Result<Response> {
     let catalog = server.catalog();
     let accept = headers.get(header::ACCEPT).and_then(|v| v.to_str().ok()).unwrap_or_default();
     let documents = server.documents();
     let (document, content_type) = match rest {
-        // The type that old clients ask for (with an @) is not a media type: they cannot parse it either.
+        // Old clients request a type with an `@`. It is not a valid media type, and they cannot parse it in a
+        // response.
         ["v2"] if accept.contains("+protobuf") => {
             (v2(server, "v2.pb", protobuf_of).await?, api::openapi::PROTOBUF_CONTENT_TYPE)
         }
@@ -157,7 +159,7 @@ mod tests {
     use super::*;
     use std::{sync::mpsc, time::Duration};
 
-    /// The test has a single thread: `make` gets its text only if that thread is free meanwhile.
+    /// The test has one thread, so `make` receives its text only if it does not block that thread.
     #[tokio::test]
     async fn other_requests_go_on_while_a_document_is_made() {
         let (documents, catalog) = (Documents::default(), Arc::new(Catalog::builtin()));

@@ -1,14 +1,15 @@
-//! Where a request may go: names of the form `[SCHEME:]NAME[:PORT]`, addresses that are allowed. Pure.
+//! Proxy targets: parses names of the form `[SCHEME:]NAME[:PORT]` and checks which addresses are allowed. No
+//! I/O.
 
 use std::net::IpAddr;
 
 use api::Object;
 use serde_json::Value;
 
-/// A name as the proxy subresource takes it.
+/// The parsed target name of a proxy request.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Name<'a> {
-    /// Whether TLS is asked for.
+    /// Whether to use TLS.
     pub(super) https: bool,
     pub(super) name: &'a str,
     /// A port's number or name; empty for the default.
@@ -31,7 +32,8 @@ pub(super) fn split(text: &str) -> Option<Name<'_>> {
     })
 }
 
-/// Whether a pod, service or node may be reached there: not this host itself, not its neighbours on the link.
+/// Whether a pod, Service or node may be dialled at this address. Loopback, link-local, multicast, broadcast
+/// and unspecified addresses are not allowed.
 pub(super) fn allowed(ip: IpAddr) -> bool {
     match ip.to_canonical() {
         IpAddr::V4(ip) => {
@@ -61,7 +63,7 @@ pub(super) fn first_port(pod: &Object) -> Option<u16> {
     u16::try_from(number).ok()
 }
 
-/// A node's kubelet: the best address by preferred kinds, and its port.
+/// The address and port of a node's kubelet. The address is of the first preferred type that the node has.
 pub(super) fn of_kubelet(node: &Object, preferred: &[String]) -> Option<(String, u16)> {
     let addresses = node.list_at("status.addresses");
     let text = |address: &Value, field: &str| {

@@ -15,7 +15,7 @@ use crate::protocol::{request::RequestInfo, respond};
 
 const PORTS: [u16; 2] = [2380, 10250];
 
-/// Answers when the attempt is over.
+/// Responds when the connection attempt has finished.
 pub(crate) async fn answer(info: &RequestInfo) -> api::Result<Response> {
     if info.verb != "post" {
         return Err(Status::method_not_allowed());

@@ -1,6 +1,6 @@
-//! Connections to kubelets, pods and services: TCP, TLS, with an end to every wait.
+//! TCP and TLS connections to kubelets, pods and Services. Every step has a timeout.
 //!
-//! A host name is resolved once and the address that was checked is the one connected to.
+//! A host name is resolved once, so the address that was checked is the one that is dialled.
 
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
@@ -17,7 +17,7 @@ use x509_parser::prelude::{FromDer, X509Certificate};
 
 use super::address;
 
-/// How long a connection may take to come about. A node that lost its power never answers.
+/// Connect timeout. A node that lost power never responds.
 const DIAL: Duration = Duration::from_secs(5);
 /// How long a TLS handshake may take.
 const HANDSHAKE: Duration = Duration::from_secs(5);
@@ -29,7 +29,7 @@ impl<T: AsyncRead + AsyncWrite + Send + Unpin> Io for T {}
 /// Where to connect to, and how.
 #[derive(Default)]
 pub(super) struct Target {
-    /// An address or a name.
+    /// An IP address or a host name.
     pub(super) host: String,
     pub(super) port: u16,
     pub(super) tls: Option<Arc<ClientConfig>>,
@@ -37,7 +37,8 @@ pub(super) struct Target {
     pub(super) node: Option<String>,
     /// Expected name in the server certificate, if it is not `host`.
     pub(super) server_name: Option<String>,
-    /// Whether this host itself may be meant: its administrator has written the address, not a user or a node.
+    /// Whether loopback addresses are allowed. Set only for an address from an administrator, not from a user
+    /// or a node.
     pub(super) loopback: bool,
     /// Headers to add to each request.
     pub(super) headers: HeaderMap,
@@ -57,7 +58,7 @@ impl Target {
         if self.tls.is_some() { "https" } else { "http" }
     }
 
-    /// Connects. The error is a text in the words of Go's dialer, which clients know.
+    /// Connects. Errors use the messages of Go's dialer, which clients recognize.
     pub(super) async fn dial(&self) -> Result<Box<dyn Io>, String> {
         let addresses = self.resolve().await?;
         let address = addresses[0];
@@ -74,7 +75,7 @@ impl Target {
         }
     }
 
-    /// All addresses that may be meant, at least one: a server may listen on one of them only.
+    /// Resolves the host to all its allowed addresses, at least one: a server may listen on only one of them.
     async fn resolve(&self) -> Result<Vec<SocketAddr>, String> {
         let mut found: Vec<SocketAddr> = match self.host.parse::<IpAddr>() {
             Ok(ip) => vec![SocketAddr::new(ip, self.port)],
@@ -92,7 +93,8 @@ impl Target {
 
     async fn handshake(&self, config: &Arc<ClientConfig>, stream: TcpStream) -> Result<Box<dyn Io>, String> {
         let name = self.server_name.as_ref().unwrap_or(&self.host);
-        let name = ServerName::try_from(name.clone()).map_err(|_| format!("tls: {name} is no host name"))?;
+        let name = ServerName::try_from(name.clone())
+            .map_err(|_| format!("tls: {name} is not a valid host name"))?;
         let connecting = TlsConnector::from(config.clone()).connect(name, stream);
         let stream = timeout(HANDSHAKE, connecting)
             .await
@@ -102,7 +104,7 @@ impl Target {
             let leaf = stream.get_ref().1.peer_certificates().and_then(<[_]>::first);
             if !leaf.is_some_and(|leaf| is_kubelet(leaf, node)) {
                 return Err(format!(
-                    "tls: the certificate at {} is not that of the kubelet of node {node}: expected CN=system:node:{node}",
+                    "tls: the certificate at {} does not belong to the kubelet of node {node}: expected CN=system:node:{node}",
                     self.authority()
                 ));
             }
@@ -111,8 +113,9 @@ impl Target {
     }
 }
 
-/// The cluster's CA also vouches for this server: a node that gave out this server's address as its own would
-/// turn our own rights against us. Only the node's own certificate will do.
+/// Whether the certificate belongs to this node's kubelet. The cluster CA also signs the API server's
+/// certificate, so a node that reported the API server's address as its own could otherwise abuse this
+/// server's privileges.
 fn is_kubelet(leaf: &[u8], node: &str) -> bool {
     let Ok((_, certificate)) = X509Certificate::from_der(leaf) else { return false };
     let name = certificate.subject().iter_common_name().next().and_then(|name| name.as_str().ok());

@@ -1,4 +1,4 @@
-//! Carries one request to a target and its answer back: headers cleaned, bodies streamed, upgrades joined.
+//! Proxies one request to a target: filters the headers, streams the bodies and relays upgraded connections.
 
 use std::time::Duration;
 
@@ -13,12 +13,12 @@ use tokio_util::sync::CancellationToken;
 use super::dial::{Io, Target};
 use crate::audit::body::Session;
 
-/// How long sessions may go on after the server was told to stop.
+/// Grace period for open sessions after shutdown starts.
 const GOODBYE: Duration = Duration::from_secs(5);
 /// How long a target may take to answer an upgrade.
 const ANSWER: Duration = Duration::from_secs(30);
 
-/// Headers about one connection: never passed on.
+/// Hop-by-hop headers, which are never forwarded.
 const HOP_BY_HOP: [&str; 8] = [
     "connection",
     "keep-alive",
@@ -29,11 +29,11 @@ const HOP_BY_HOP: [&str; 8] = [
     "trailer",
     "transfer-encoding",
 ];
-/// What proves or claims who the client is: for this server only.
+/// Headers that prove or claim the client's identity. They are never forwarded.
 const CREDENTIALS: [&str; 2] = ["authorization", "trireme-epoch"];
 const CREDENTIAL_PREFIXES: [&str; 2] = ["impersonate-", "x-remote-"];
 
-/// Whether the request wants to leave HTTP.
+/// Whether the request asks for a protocol upgrade.
 pub(super) fn is_upgrade(headers: &HeaderMap) -> bool {
     let tokens = headers.get_all(header::CONNECTION).iter().filter_map(|value| value.to_str().ok());
     let wanted =
@@ -41,18 +41,18 @@ pub(super) fn is_upgrade(headers: &HeaderMap) -> bool {
     wanted && headers.contains_key(header::UPGRADE)
 }
 
-/// Whether it wants to become a WebSocket.
+/// Whether the request asks for an upgrade to WebSocket.
 pub(super) fn is_websocket(headers: &HeaderMap) -> bool {
     let upgrade = headers.get(header::UPGRADE).and_then(|value| value.to_str().ok()).unwrap_or_default();
     is_upgrade(headers) && upgrade.eq_ignore_ascii_case("websocket")
 }
 
-/// An error without a reason of its own, as upstream answers when a node does not.
+/// An error status without a reason, as upstream returns when a node does not respond.
 pub(super) fn failed(message: String) -> Status {
     Status::new(Reason::Unknown, message)
 }
 
-/// The headers that go on.
+/// Returns the headers to forward.
 pub(super) fn onward(headers: &HeaderMap, upgrade: bool) -> HeaderMap {
     let named: Vec<String> = headers
         .get_all(header::CONNECTION)
@@ -78,10 +78,10 @@ pub(super) fn onward(headers: &HeaderMap, upgrade: bool) -> HeaderMap {
     out
 }
 
-/// Sends the request there and gives back the answer; an upgrade that succeeds is carried until either side ends
-/// it or the server stops.
+/// Sends the request to the target and returns the response. A successful upgrade is relayed until either
+/// side closes it or the server stops.
 ///
-/// `path` is path and query; the request's own are not used.
+/// `path` is the path and query to send, instead of the request's own.
 pub(super) async fn forward(
     target: &Target,
     path: &str,
@@ -92,7 +92,8 @@ pub(super) async fn forward(
     exchange(stream, target, path, request, stopping).await
 }
 
-/// Opens a SPDY connection for one of Kubernetes' stream protocols, or gives back the refusal.
+/// Opens a SPDY connection for one of Kubernetes' stream protocols. Returns the response if the target
+/// refuses.
 pub(super) async fn spdy(
     target: &Target,
     path: &str,
@@ -117,7 +118,7 @@ pub(super) async fn spdy(
     Ok(Ok(Box::new(TokioIo::new(upgraded))))
 }
 
-/// As [`forward`], over a connection that exists.
+/// Like [`forward`], over an existing connection.
 async fn exchange(
     stream: Box<dyn Io>,
     target: &Target,
@@ -153,7 +154,7 @@ fn outgoing(
     *out.uri_mut() = uri;
     *out.headers_mut() = onward(&parts.headers, upgrade);
     let host =
-        HeaderValue::from_str(&target.authority()).map_err(|_| Status::bad_request("no valid host"))?;
+        HeaderValue::from_str(&target.authority()).map_err(|_| Status::bad_request("invalid target host"))?;
     out.headers_mut().insert(header::HOST, host);
     for (name, value) in &target.headers {
         out.headers_mut().append(name.clone(), value.clone());
@@ -170,7 +171,7 @@ async fn send(
     let say = |error: hyper::Error| failed(format!("error trying to reach service: {error}"));
     let (mut sender, connection) = hyper::client::conn::http1::handshake(stream).await.map_err(say)?;
     let stopping = stopping.clone();
-    // Ends with the answer's body (or with the upgrade), at the latest some time after the server was stopped.
+    // The task ends with the response body or the upgrade, at the latest after the shutdown grace period.
     tokio::spawn(async move {
         tokio::select! {
             _ = connection.with_upgrades() => {}
@@ -183,17 +184,17 @@ async fn send(
     }
     match tokio::time::timeout(ANSWER, sending).await {
         Ok(answer) => answer.map_err(say),
-        Err(_) => Err(failed("error dialing backend: the node does not answer the upgrade".into())),
+        Err(_) => Err(failed("error dialing backend: the upgrade request timed out".into())),
     }
 }
 
-/// Ends some time after the server was told to stop.
+/// Completes when the shutdown grace period is over.
 pub(super) async fn goodbye(stopping: CancellationToken) {
     stopping.cancelled().await;
     tokio::time::sleep(GOODBYE).await;
 }
 
-/// Joins both upgraded connections; ends when one side does.
+/// Relays bytes between the two upgraded connections until one side closes.
 fn join(client: OnUpgrade, mut answer: http::Response<Incoming>, stopping: &CancellationToken) -> Response {
     let backend = hyper::upgrade::on(&mut answer);
     let (stopping, session) = (stopping.clone(), Session::default());
@@ -214,7 +215,7 @@ fn join(client: OnUpgrade, mut answer: http::Response<Incoming>, stopping: &Canc
     let mut response = Response::new(Body::empty());
     *response.status_mut() = StatusCode::SWITCHING_PROTOCOLS;
     response.extensions_mut().insert(audited);
-    // Content-Length or Transfer-Encoding have no place in a 101.
+    // A 101 response must not have Content-Length or Transfer-Encoding.
     for (name, value) in answer
         .headers()
         .iter()
@@ -225,7 +226,7 @@ fn join(client: OnUpgrade, mut answer: http::Response<Incoming>, stopping: &Canc
     response
 }
 
-/// An ordinary answer, without what concerned the connection it came by.
+/// Converts an ordinary backend response, without its hop-by-hop headers.
 pub(super) fn incoming(answer: http::Response<Incoming>) -> Response {
     let (parts, body) = answer.into_parts();
     let mut response = Response::new(Body::new(body));
@@ -254,7 +255,7 @@ mod tests {
         Target { host: "10.0.0.1".into(), port: 80, ..Target::default() }
     }
 
-    /// Serves a router on one end of a pipe; the other end is given back.
+    /// Serves a router on one end of a pipe and returns the other end.
     fn serve(router: Router) -> DuplexStream {
         let (near, far) = tokio::io::duplex(1 << 16);
         tokio::spawn(async move {
@@ -265,7 +266,7 @@ mod tests {
         near
     }
 
-    /// A front that sends every request to the backend.
+    /// A proxy that sends every request to the backend.
     fn front(backend: Router) -> Router {
         Router::new().fallback(move |request: Request| {
             let stream: Box<dyn Io> = Box::new(serve(backend.clone()));

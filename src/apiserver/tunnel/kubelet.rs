@@ -1,4 +1,5 @@
-//! The kubelet of a node as a target: its address, our client certificate, the CA that vouches for it.
+//! Connections to a node's kubelet: its address, this server's client certificate, and the CA that verifies
+//! the kubelet.
 
 use std::sync::Arc;
 
@@ -16,9 +17,9 @@ use crate::watchcache::Entry;
 
 /// The kubelet's Summary API, without network and file systems.
 const SUMMARY: &str = "/stats/summary?only_cpu_and_memory=true";
-/// The largest summary, bytes; a pod takes about one thousand.
+/// Maximum size of a summary in bytes. A pod takes about 1 kB.
 const LARGEST: usize = 8 << 20;
-/// How much of a kubelet's error is passed on, bytes.
+/// Maximum bytes of a kubelet's error message that are passed on.
 const ERROR_LIMIT: usize = 1024;
 
 /// The kubelet of a node.
@@ -34,7 +35,7 @@ pub(super) async fn target(server: &Server, node: &str) -> api::Result<Target> {
     Ok(Target { host, port, tls: Some(Arc::new(tls)), node: Some(node.to_owned()), ..Target::default() })
 }
 
-/// What nodes or pods use, as the kubelets of their nodes say.
+/// The resource usage of nodes or pods, as reported by their kubelets.
 pub(crate) async fn usage(server: &Server, resource: &Resource, of: &[Arc<Entry>]) -> Vec<Object> {
     let subjects: Vec<Subject<'_>> = of
         .iter()
@@ -50,17 +51,18 @@ async fn summary(server: &Server, node: &str) -> api::Result<Bytes> {
     let answer = forward::forward(&target, SUMMARY, request, server.stopping()).await?;
     let code = answer.status();
     let body = axum::body::to_bytes(answer.into_body(), LARGEST).await;
-    let body = body.map_err(|error| forward::failed(format!("cannot read its answer: {error}")))?;
+    let body =
+        body.map_err(|error| forward::failed(format!("cannot read the kubelet's response: {error}")))?;
     match code {
         StatusCode::OK => Ok(body),
         code => {
             let text = String::from_utf8_lossy(&body[..body.len().min(ERROR_LIMIT)]);
-            Err(forward::failed(format!("it answers {code}: {}", text.trim())))
+            Err(forward::failed(format!("the kubelet returned {code}: {}", text.trim())))
         }
     }
 }
 
-/// Read for every connection: renewed files are used at once.
+/// The TLS configuration. The files are read for every connection, so renewed certificates are used at once.
 fn config(flags: &Flags) -> Result<ClientConfig, String> {
     let Some(ca) = &flags.kubelet_certificate_authority else {
         return Err("--kubelet-certificate-authority is not set, kubelets cannot be verified".into());

@@ -1,5 +1,5 @@
-//! Links back to a server behind the proxy, in redirects and HTML pages: a client has to follow them through the proxy.
-//! Links to elsewhere and relative ones stay as they are.
+//! Rewrites links in proxied redirects and HTML pages, so that links to the backend go through the proxy.
+//! Relative links and links to other hosts are unchanged.
 
 use std::{future::ready, sync::mpsc};
 
@@ -24,14 +24,14 @@ const LINKS: [&str; 12] = [
     "manifest",
     "usemap",
 ];
-/// From a page with a longer tag on, everything goes on as it is.
+/// Maximum size of a tag in bytes. After a longer tag, the rest of the page is passed through unchanged.
 const LONGEST: usize = 1 << 20;
 
 /// The server behind the proxy.
 pub(super) struct Place {
     /// Its scheme, host and port, as in a link.
     pub(super) origin: String,
-    /// The proxy's path to it.
+    /// The path prefix under which the proxy serves the backend.
     pub(super) base: String,
 }
 
@@ -40,7 +40,7 @@ fn is_html(headers: &HeaderMap, name: HeaderName) -> bool {
     values.any(|value| value.to_ascii_lowercase().contains("text/html"))
 }
 
-/// Has a page come as it is read here: not compressed.
+/// Requests HTML uncompressed, so that its links can be rewritten.
 pub(super) fn ask(request: &mut Request) {
     if is_html(request.headers(), header::ACCEPT) {
         request.headers_mut().remove(header::ACCEPT_ENCODING);
@@ -48,14 +48,15 @@ pub(super) fn ask(request: &mut Request) {
 }
 
 impl Place {
-    /// The link as the client has to follow it, if it leads to the server and does not go through the proxy yet.
+    /// Rewrites a link to go through the proxy. Returns `None` if it does already, or does not point to the
+    /// backend.
     fn through(&self, link: &str) -> Option<String> {
         let own = link.strip_prefix(&self.origin).filter(|path| path.is_empty() || path.starts_with('/'));
         let path = own.or(Some(link).filter(|link| link.starts_with('/') && !link.starts_with("//")))?;
         (!path.starts_with(&self.base)).then(|| format!("{}{path}", self.base))
     }
 
-    /// Mends the links of an answer.
+    /// Rewrites the links in a response.
     pub(super) fn mend(self, mut answer: Response) -> Response {
         let location = answer.headers().get(header::LOCATION).and_then(|value| value.to_str().ok());
         let location = location.and_then(|link| HeaderValue::from_str(&self.through(link)?).ok());
@@ -92,7 +93,7 @@ impl Place {
         let mend = move |part: Option<Result<Bytes, axum::Error>>| {
             match (reader.take(), part.transpose()?) {
                 (Some(mut open), Some(part)) => {
-                    // A reader that fails has written all that it was given.
+                    // A rewriter that fails has already written out all of its input.
                     reader = open.write(&part).is_ok().then_some(open);
                 }
                 (Some(open), None) => drop(open.end()),

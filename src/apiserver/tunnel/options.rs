@@ -1,4 +1,5 @@
-//! The query of log, exec, attach and port-forward: which container, and what the kubelet is told. Pure.
+//! The query options of log, exec, attach and port-forward: selects the container and builds the kubelet's
+//! query. No I/O.
 
 use api::Object;
 use api::catalog::GroupKind;
@@ -17,7 +18,7 @@ const PROTOCOLS: [&str; 5] = [
     "portforward.k8s.io",
 ];
 
-/// The container meant: the one named, or the only one.
+/// Selects the named container, or the pod's only one.
 pub(super) fn container(pod: &Object, named: Option<&str>) -> api::Result<String> {
     let names = |path: &str| -> Vec<String> {
         let containers = pod.list_at(path).iter();
@@ -122,7 +123,7 @@ pub(super) fn streams(query: &Query, exec: bool) -> api::Result<String> {
     Ok(encode(&pairs))
 }
 
-/// The kubelet's query for port-forward: ports, which only WebSocket clients name here.
+/// The kubelet's query for port-forward. Only WebSocket clients name ports in the query.
 pub(super) fn ports(query: &Query) -> api::Result<String> {
     let mut pairs = Vec::new();
     for text in query.all("ports").iter().chain(query.all("port")).flat_map(|value| value.split(',')) {
@@ -134,8 +135,8 @@ pub(super) fn ports(query: &Query) -> api::Result<String> {
     Ok(encode(&pairs))
 }
 
-/// Of the WebSocket protocols a client offers, those that can be carried; `None` when there are none: the client
-/// falls back to SPDY then. A client that offers nothing speaks the oldest one.
+/// Filters the client's WebSocket protocols to those that can be relayed. Returns `None` if none can, and the
+/// client then falls back to SPDY. A client that offers no protocol uses the oldest one.
 pub(super) fn protocols(offered: &[&str]) -> Option<String> {
     let offered: Vec<&str> = offered.iter().flat_map(|value| value.split(',')).map(str::trim).collect();
     let kept: Vec<&str> = offered.iter().copied().filter(|offer| PROTOCOLS.contains(offer)).collect();

@@ -1,4 +1,4 @@
-//! `pods/log`, `pods/exec`, `pods/attach`, `pods/portforward`: to the kubelet of the pod's node.
+//! `pods/log`, `pods/exec`, `pods/attach` and `pods/portforward`, forwarded to the kubelet of the pod's node.
 
 use std::sync::Arc;
 
@@ -15,7 +15,7 @@ use crate::authz::authorize;
 use crate::protocol::request::RequestInfo;
 use crate::server::Server;
 
-/// How much of a kubelet's error is passed on, bytes.
+/// Maximum bytes of a kubelet's error message that are passed on.
 const ERROR_LIMIT: usize = 4096;
 
 /// Streams a container's log.
@@ -35,7 +35,7 @@ pub(super) async fn log(
     admit(&server, &user, &info).await?;
     let node = pod.str_at("spec.nodeName");
     if node.is_empty() {
-        // Nobody has anything to say yet.
+        // An unscheduled pod has no logs yet.
         return Ok(plain(Body::empty()));
     }
     let target = kubelet::target(&server, node).await?;
@@ -57,7 +57,7 @@ pub(super) async fn log(
     }
 }
 
-/// Upstream reads logs with an ordinary client, whose errors begin with method and URL.
+/// Formats a dial error like Go's HTTP client, which upstream uses for logs: with the method and URL first.
 fn in_words_of_go(status: &Status, url: &str) -> Status {
     match status.message().strip_prefix("error dialing backend: ") {
         Some(why) => forward::failed(format!("Get {url:?}: {why}")),
@@ -72,7 +72,7 @@ fn plain(body: Body) -> Response {
     response
 }
 
-/// The kubelet's refusal as a Status.
+/// Converts the kubelet's error response to a Status.
 async fn error_of(code: StatusCode, answer: Response) -> Status {
     let bytes = axum::body::to_bytes(answer.into_body(), ERROR_LIMIT).await.unwrap_or_default();
     let text = String::from_utf8_lossy(&bytes).trim().to_owned();
@@ -86,7 +86,7 @@ async fn error_of(code: StatusCode, answer: Response) -> Status {
     }
 }
 
-/// exec, attach and port-forward: an upgraded connection, carried as it is.
+/// Serves exec, attach and port-forward by relaying an upgraded connection.
 pub(super) async fn stream(
     server: Arc<Server>,
     user: Arc<UserInfo>,
@@ -133,7 +133,7 @@ pub(super) async fn stream(
     }
 }
 
-/// A WebSocket begins with GET, which reads as the verb get: running commands needs create all the same.
+/// Requires the verb `create`. A WebSocket starts with a GET, which is authorized only as `get`.
 async fn permit(server: &Server, user: &UserInfo, info: &RequestInfo) -> api::Result<()> {
     if info.verb == "create" {
         return Ok(());
@@ -143,13 +143,13 @@ async fn permit(server: &Server, user: &UserInfo, info: &RequestInfo) -> api::Re
 
 /// How an upgraded connection reaches the kubelet.
 enum Carrier {
-    /// As it is.
+    /// Relayed unchanged.
     Bytes,
-    /// This WebSocket protocol ends here and goes on as that protocol over SPDY.
+    /// Translated from a WebSocket protocol (first) to a protocol over SPDY (second).
     Translated(&'static str, &'static str),
 }
 
-/// Refuses what cannot be carried, and offers the kubelet only what it speaks.
+/// Rejects upgrades that cannot be relayed, and offers the kubelet only protocols that it supports.
 fn negotiate(request: &mut Request, subresource: &str) -> api::Result<Carrier> {
     if !forward::is_upgrade(request.headers()) {
         return Err(Status::bad_request("Upgrade request required"));

@@ -1,5 +1,8 @@
-//! The proxy subresource of nodes, pods and services: an ordinary request, sent on with its path, query, headers
-//! and body. `[https:]NAME[:PORT]`; plain HTTP unless said otherwise, nodes by default the kubelet.
+//! The `proxy` subresource of nodes, pods and Services: forwards a request with its path, query, headers and
+//! body.
+//!
+//! The target is `[https:]NAME[:PORT]`. The default scheme is HTTP, and a node's default target is its
+//! kubelet.
 
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -46,9 +49,10 @@ pub(super) async fn proxy(
     Ok(links::Place { origin, base }.mend(answer))
 }
 
-/// The path up to and including `/proxy`, and the rest as it came.
+/// Splits a path after `/proxy`. The rest is unchanged.
 fn split_path(path: &str) -> Option<(&str, &str)> {
-    // The fourth or sixth segment: /api/v1/nodes/NAME/proxy, /api/v1/namespaces/NS/KIND/NAME/proxy.
+    // `proxy` is the fifth or seventh segment: /api/v1/nodes/NAME/proxy,
+    // /api/v1/namespaces/NS/KIND/NAME/proxy.
     let segments = if path.starts_with("/api/v1/namespaces/") { 7 } else { 5 };
     let mut end = 0;
     for _ in 0..segments {
@@ -59,7 +63,7 @@ fn split_path(path: &str) -> Option<(&str, &str)> {
     base.ends_with("/proxy").then_some((base, rest))
 }
 
-/// Relative links work only below a slash.
+/// Redirects to the path with a trailing slash, which relative links need.
 fn moved(base: &str, query: &str) -> Response {
     let query = if query.is_empty() { String::new() } else { format!("?{query}") };
     let mut response = Response::default();
@@ -99,7 +103,7 @@ async fn node(server: &Server, name: &Name<'_>) -> api::Result<Target> {
     if port == kubelet.port {
         return Ok(kubelet);
     }
-    // Another server on the node: it does not get to see our certificate.
+    // Another server on the node must not get our client certificate.
     Ok(Target { port, tls: tls(name.https), node: None, ..kubelet })
 }
 
@@ -144,7 +148,7 @@ pub(super) fn service(server: &Server, namespace: &str, name: &Name<'_>) -> api:
     Ok(Target { host: checked(ip)?, port, tls: tls(name.https), ..Target::default() })
 }
 
-/// The name of the service's port meant by a number, a name, or nothing (the first one).
+/// The name of the Service port that `wanted` selects: by number, by name, or the first port if empty.
 fn port_name(service: &Object, wanted: &str) -> Option<String> {
     let name = |port: &Value| port.get("name").and_then(Value::as_str).unwrap_or_default().to_owned();
     let ports = service.list_at("spec.ports");

@@ -1,7 +1,8 @@
-//! SPDY/3.1 as a client: the frames that open streams, carry bytes and end, for a kubelet's exec and attach.
+//! A minimal SPDY/3.1 client for a kubelet's exec and attach: the frames that open streams, carry data and
+//! close them.
 //!
-//! No crate for it is kept up and can be used under this licence. Flow control and priorities are left out, as in
-//! the server of Kubernetes' container runtimes. Headers of answers are never read, so nothing is decompressed.
+//! No maintained crate has a compatible licence. Flow control and priorities are omitted, as in the streaming
+//! server of Kubernetes' container runtimes. Response headers are never read, so nothing is decompressed.
 
 use std::io;
 
@@ -17,12 +18,12 @@ const PING: u16 = 6;
 const GOAWAY: u16 = 7;
 /// The flag of the last frame of a stream.
 const FIN: u8 = 1;
-/// Every frame begins with eight bytes that say what follows.
+/// Size of a frame header in bytes.
 const HEAD: usize = 8;
-/// Largest frame that is taken in, bytes; the servers spoken to write at most 32 KiB.
+/// Maximum size of a received frame in bytes. The servers in use write at most 32 KiB.
 const MAX_FRAME: usize = 1 << 20;
 
-/// Opens streams; all their headers are one zlib stream.
+/// Opens streams. The headers of all streams share one zlib stream.
 pub(super) struct Opener {
     zlib: Compress,
     next: u32,
@@ -30,7 +31,8 @@ pub(super) struct Opener {
 
 impl Opener {
     pub(super) fn new() -> Self {
-        // The protocol's dictionary would save bytes, and a zlib stream says by itself that it does without.
+        // SPDY's preset dictionary would only save bytes, and the zlib header tells the peer that it is not
+        // used.
         Self { zlib: Compress::new(Compression::fast(), true), next: 1 }
     }
 
@@ -55,7 +57,7 @@ impl Opener {
     }
 }
 
-/// Bytes of a stream; `last` half-closes it.
+/// A data frame. `last` half-closes the stream.
 pub(super) fn data(stream: u32, last: bool, bytes: &[u8]) -> Bytes {
     let mut frame = BytesMut::with_capacity(HEAD + bytes.len());
     frame.put_u32(stream);
@@ -64,7 +66,7 @@ pub(super) fn data(stream: u32, last: bool, bytes: &[u8]) -> Bytes {
     frame.freeze()
 }
 
-/// The answer to a ping: the same.
+/// The reply to a ping, which echoes its ID.
 pub(super) fn pong(id: u32) -> Bytes {
     let mut frame = control(PING, 4);
     frame.put_u32(id);
@@ -83,10 +85,10 @@ fn length(bytes: usize) -> u32 {
     u32::try_from(bytes).unwrap_or(u32::MAX)
 }
 
-/// What a server says.
+/// A frame from the server.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Frame {
-    /// Bytes of a stream; `last` when no more will come.
+    /// Data on a stream. `last` marks the end of the stream.
     Data {
         stream: u32,
         last: bool,

@@ -1,8 +1,9 @@
-//! WebSocket clients whose protocols kubelets and container runtimes do not speak: the API server accepts the
-//! WebSocket itself and translates.
+//! Translates WebSocket protocols that kubelets and container runtimes do not support. The API server
+//! terminates the WebSocket.
 //!
-//! `v5.channel.k8s.io` (exec, attach: one channel a stream, and a signal that closes one) becomes SPDY streams;
-//! `SPDY/3.1+portforward.k8s.io` carries SPDY's bytes in messages, which are unpacked; a log becomes messages.
+//! - `v5.channel.k8s.io` (exec and attach: one channel per stream, and a close signal) becomes SPDY streams.
+//! - `SPDY/3.1+portforward.k8s.io` wraps SPDY bytes in messages, which are unwrapped.
+//! - A log is sent as messages.
 
 use std::time::Duration;
 
@@ -30,7 +31,7 @@ use crate::audit;
 pub(super) const V5: &str = "v5.channel.k8s.io";
 /// The protocol in which kubectl forwards ports.
 pub(super) const SPDY_TUNNEL: &str = "SPDY/3.1+portforward.k8s.io";
-/// The protocols of a log: plain bytes, also without a name, or base64 in text.
+/// The protocols for logs: raw bytes, which is the default, or base64 text.
 const LOG: [&str; 2] = ["binary.k8s.io", "base64.binary.k8s.io"];
 
 const STDIN: u8 = 0;
@@ -38,18 +39,18 @@ const STDOUT: u8 = 1;
 const STDERR: u8 = 2;
 const ERROR: u8 = 3;
 const RESIZE: u8 = 4;
-/// Followed by the channel that the client closes.
+/// The close signal. The next byte is the channel that the client closes.
 const CLOSE: u8 = 255;
 
-/// Largest piece of a port's bytes in one message.
+/// Maximum bytes of port-forward data in one message.
 const PIECE: usize = 32 << 10;
-/// How long a client may take to answer the end.
+/// How long to wait for the client's close frame.
 const CLOSING: Duration = Duration::from_secs(2);
 
 type Sender = SplitSink<WebSocket, Message>;
 type Receiver = SplitStream<WebSocket>;
 
-/// The request as the beginning of a WebSocket with one of these protocols.
+/// Accepts the request as a WebSocket handshake for one of these protocols.
 pub(super) async fn upgrade(request: Request, protocols: &[&'static str]) -> api::Result<WebSocketUpgrade> {
     let mut parts: Parts = request.into_parts().0;
     let refused = |why: axum::extract::ws::rejection::WebSocketUpgradeRejection| {
@@ -73,7 +74,7 @@ pub(super) fn channels(query: &str) -> Vec<(u8, &'static str)> {
     all.into_iter().filter(|(_, _, wanted)| *wanted).map(|(channel, name, _)| (channel, name)).collect()
 }
 
-/// Answers the client; the session goes on until its future ends.
+/// Completes the handshake and runs the session until its future ends.
 fn upgraded<F: Future<Output = ()> + Send + 'static>(
     upgrade: WebSocketUpgrade,
     session: impl FnOnce(WebSocket) -> F + Send + 'static,
@@ -88,7 +89,8 @@ fn upgraded<F: Future<Output = ()> + Send + 'static>(
     response
 }
 
-/// Answers the client and carries its channels to the kubelet's SPDY streams until either side ends.
+/// Completes the handshake and relays the client's channels to the kubelet's SPDY streams until either side
+/// closes.
 pub(super) fn remote_command(
     upgrade: WebSocketUpgrade,
     kubelet: Box<dyn Io>,
@@ -112,7 +114,7 @@ pub(super) fn remote_command(
     })
 }
 
-/// One command: its client, the connection to its kubelet, and which stream carries which channel.
+/// An exec or attach session: the client, the connection to the kubelet, and the SPDY stream of each channel.
 struct Session<'w> {
     client: Sender,
     writer: &'w Mutex<WriteHalf<Box<dyn Io>>>,
@@ -127,12 +129,12 @@ impl Session<'_> {
             send(&mut *self.writer.lock().await, &frame).await?;
             self.streams.push((*channel, stream));
         }
-        // An empty message tells the client that its command is under way.
+        // An empty message tells the client that the command has started.
         let first = [STDOUT, STDERR, ERROR].into_iter().find(|c| self.streams.iter().any(|s| s.0 == *c));
         self.say(first.unwrap_or(ERROR), &[]).await.map_err(std::io::Error::other)
     }
 
-    /// Carries what the command writes until all of it is there; what went wrong otherwise.
+    /// Relays the command's output until it ends. Returns an error message if the output was cut short.
     async fn outputs(
         &mut self,
         mut frames: FramedRead<ReadHalf<Box<dyn Io>>, Frames>,
@@ -162,7 +164,7 @@ impl Session<'_> {
                 open.retain(|one| *one != channel);
             }
         }
-        // Clients take the status for the end: it comes whole, and last.
+        // Clients treat the status as the end of the session, so send it last and in one message.
         let success = br#"{"metadata":{},"status":"Success"}"#;
         let status = if status.is_empty() { &success[..] } else { &status };
         self.say(ERROR, status).await.ok()?;
@@ -185,7 +187,7 @@ impl Session<'_> {
     }
 }
 
-/// Says goodbye and waits a moment for the client's, so that nothing on the way to it is lost.
+/// Sends a close frame and waits briefly for the client's, so that no data in transit is lost.
 async fn close(mut client: Sender, mut from_client: Receiver) {
     let normal = CloseFrame { code: close_code::NORMAL, reason: "".into() };
     if client.send(Message::Close(Some(normal))).await.is_ok() {
@@ -194,13 +196,14 @@ async fn close(mut client: Sender, mut from_client: Receiver) {
     }
 }
 
-/// Sends bytes to the kubelet. TLS keeps what a full socket does not take, until the next write or flush.
+/// Sends bytes to the kubelet and flushes. If the socket is full, TLS buffers the rest until the next write
+/// or flush.
 async fn send(kubelet: &mut WriteHalf<Box<dyn Io>>, bytes: &[u8]) -> std::io::Result<()> {
     kubelet.write_all(bytes).await?;
     kubelet.flush().await
 }
 
-/// Carries what the client types; ends with the client.
+/// Relays the client's input until the client disconnects.
 async fn inputs(
     client: &mut (impl Stream<Item = Result<Message, axum::Error>> + Unpin),
     writer: &Mutex<WriteHalf<Box<dyn Io>>>,
@@ -221,13 +224,14 @@ async fn inputs(
         let stream = streams.iter().find(|s| s.0 == channel && matches!(channel, STDIN | RESIZE));
         let Some((_, stream)) = stream else { continue };
         if send(&mut *writer.lock().await, &spdy::data(*stream, last, bytes)).await.is_err() {
-            // What the command still writes, and how it ended, comes the other way.
+            // Keep the session open: the remaining output and the exit status still arrive in the other
+            // direction.
             return std::future::pending().await;
         }
     }
 }
 
-/// Answers the client and carries the SPDY bytes in its messages to the kubelet, and back.
+/// Completes the handshake and relays the SPDY bytes in the client's messages to the kubelet, and back.
 pub(super) fn port_forward(
     upgrade: WebSocketUpgrade,
     kubelet: Box<dyn Io>,
@@ -263,7 +267,7 @@ pub(super) fn port_forward(
     })
 }
 
-/// Answers the client and sends it a log, piece by piece.
+/// Completes the handshake and streams a log as messages.
 pub(super) async fn log(request: Request, log: Body, stopping: CancellationToken) -> api::Result<Response> {
     let upgrade = upgrade(request, &LOG).await?;
     let text = upgrade.selected_protocol().is_some_and(|name| name == LOG[1]);

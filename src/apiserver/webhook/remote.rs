@@ -1,5 +1,5 @@
-//! Services that get JSON from this server, at the address and with the credentials of a kubeconfig: webhooks of the audit
-//! log and of authorization.
+//! A client that posts JSON to the server of a kubeconfig, with its credentials. Used for the audit and
+//! authorization webhooks.
 
 use bytes::Bytes;
 use http::{Request, Response, header};
@@ -31,7 +31,7 @@ impl Remote {
         config.default_retry = false;
         // The library takes a proxy from HTTPS_PROXY, and then refuses to connect.
         config.proxy_url = None;
-        // The whole path of the server's URL is the service's own.
+        // The server URL includes the webhook's full path.
         let url = config.cluster_url.clone();
         let path = url.path_and_query().map_or("/", |path| path.as_str()).to_owned();
         let mut parts = url.into_parts();
@@ -40,7 +40,7 @@ impl Remote {
         Ok(Self { client: Client::try_from(config)?, path })
     }
 
-    /// Sends a body once. The response is one of success; the error says whether another attempt may help.
+    /// Posts a body once and returns a 2xx response. The error includes whether a retry may help.
     pub(crate) async fn post(&self, body: Bytes) -> Result<Response<Body>, (String, bool)> {
         let request = Request::post(&self.path)
             .header(header::CONTENT_TYPE, "application/json")
@@ -48,10 +48,14 @@ impl Remote {
             .map_err(|error| (error.to_string(), false))?;
         let answer = match tokio::time::timeout(TIMEOUT, self.client.send(request)).await {
             Ok(answer) => answer.map_err(|error| (error.to_string(), true))?,
-            Err(_) => return Err(("it does not answer".into(), true)),
+            Err(_) => return Err(("the request timed out".into(), true)),
         };
         let status = answer.status();
         let may_help = status.is_server_error() || matches!(status.as_u16(), 408 | 429);
-        if status.is_success() { Ok(answer) } else { Err((format!("it answers {status}"), may_help)) }
+        if status.is_success() {
+            Ok(answer)
+        } else {
+            Err((format!("the webhook returned {status}"), may_help))
+        }
     }
 }

@@ -23,7 +23,8 @@ fn other_servers_answer_for_their_groups() {
     in_a_namespace("aggregator::inside");
 }
 
-/// The extension API server: discovery, OpenAPI documents, and otherwise the path and user of the request.
+/// The extension API server. It serves discovery and OpenAPI, and otherwise echoes the request's path and
+/// user.
 async fn behind(request: Request) -> String {
     let peer = request.extensions().get::<Peer>().and_then(Peer::identity).unwrap().common_name.clone();
     assert_eq!(peer, "front-proxy-client");
@@ -67,7 +68,7 @@ fn service(version: &str, group: &str, name: &str, bundle: &str) -> Value {
             "caBundle": bundle, "service": {"name": name, "namespace": "default"}}})
 }
 
-/// The condition Available, once it has this reason.
+/// Waits until the condition `Available` has this reason, and returns it.
 async fn available(api: &Api, name: &str, reason: &str) -> Value {
     eventually(async || {
         let (_, found) = get(api, &format!("{SERVICES}/{name}")).await;

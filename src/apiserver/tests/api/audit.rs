@@ -1,4 +1,4 @@
-//! The audit log, as an operator sets it up and reads it.
+//! The audit log: its configuration and its events.
 
 use crate::common::{Api, call, nobody};
 use apiserver::store::memory::Memory;
@@ -21,7 +21,7 @@ const RULES: &str = "omitStages: [RequestReceived]\nrules:\n\
     - {level: Request, resources: [{group: apps}]}\n\
     - {level: Metadata, nonResourceURLs: [/version]}\n";
 
-/// A server with an audit policy, in a folder of the test's own.
+/// Starts a server with an audit policy. Its files are in `folder`.
 async fn audited(folder: &Path, rules: &str, extra: &[&str]) -> Api {
     let policy = format!("apiVersion: audit.k8s.io/v1\nkind: Policy\n{rules}");
     std::fs::write(folder.join("policy.yaml"), policy).unwrap();
@@ -39,7 +39,7 @@ fn events(folder: &Path) -> Vec<Value> {
         .collect()
 }
 
-/// The events of requests to a path, once there are so many.
+/// Waits for `count` audit events of requests to a URI, and returns them.
 async fn about(folder: &Path, uri: &str, count: usize) -> Vec<Value> {
     let begun = Instant::now();
     loop {
@@ -102,7 +102,7 @@ async fn requests_are_recorded_as_the_policy_says() {
     );
     assert!(!std::fs::read_to_string(folder.join("audit.log")).unwrap().contains("hunter2"));
 
-    // Deletions answer with a Status, which is small enough for every level.
+    // A deletion returns a Status, which is small enough to be logged at every level.
     assert_eq!(api.call("DELETE", &format!("{secrets}/s"), "", "").await.0, 200);
     let event = about(folder, &format!("{secrets}/s"), 1).await.remove(0);
     assert_eq!(event["responseStatus"]["status"], "Success", "{event}");
@@ -143,7 +143,7 @@ async fn objects_are_recorded_where_the_policy_wants_them() {
     assert_eq!(api.call("GET", "/version", "", "").await.0, 200);
     let event = about(folder, "/version", 1).await.remove(0);
     assert!(event.get("objectRef").is_none() && event["verb"] == "get", "{event}");
-    // No rule: no event.
+    // A request that matches no rule is not logged.
     assert_eq!(api.call("GET", "/api/v1/nodes", "", "").await.0, 200);
     about(folder, "/api/v1/nodes", 0).await;
 

@@ -1,4 +1,4 @@
-//! Authorizers outside of the API server: a webhook by flags, and several by a configuration file.
+//! Webhook authorizers: one configured by flags, and several by a configuration file.
 
 use crate::common::{Api, call};
 use apiserver::store::memory::Memory;
@@ -21,8 +21,9 @@ use parking_lot::Mutex;
 
 const JSON: &str = "application/json";
 
-/// A service that judges by the resource: denies configmaps, allows secrets, users and roles, answers garbage about
-/// endpoints and errors about nodes, never about events, and has no opinion on the rest.
+/// An authorization webhook that decides by resource. It denies configmaps and allows secrets, users and
+/// roles. It returns garbage for endpoints and an error for nodes, hangs for events, and has no opinion on
+/// the rest.
 struct Judge {
     asked: Arc<Mutex<Vec<Value>>>,
     task: tokio::task::JoinHandle<()>,
@@ -91,7 +92,7 @@ async fn a_webhook_by_flags() {
     let_jane_view(&api).await;
     judge.asked();
 
-    // Members of system:masters are not asked about.
+    // The webhook is not called for members of system:masters.
     assert_eq!(get(&api.admin, "configmaps").await.0, 200);
     assert_eq!(judge.asked(), Vec::<Value>::new());
     // A webhook that is listed before RBAC decides before it.
@@ -106,17 +107,20 @@ async fn a_webhook_by_flags() {
         (&asked["spec"]["user"], &asked["spec"]["group"]),
         (&json!("jane"), &json!(["developers", "system:authenticated"]))
     );
-    // A permission is kept, other answers are not.
+    // With these flags, only "allowed" responses are cached.
     assert_eq!((get(&jane, "secrets").await.0, get(&jane, "secrets").await.0), (200, 200));
     assert_eq!(judge.asked().len(), 1);
     assert_eq!((get(&jane, "services").await.0, get(&jane, "services").await.0), (200, 200));
     assert_eq!(judge.asked().len(), 2);
-    // Where it fails, RBAC decides; nobody is told no for certain.
+    // If the webhook fails, RBAC decides. A request that RBAC does not allow gets an error, not a denial.
     assert_eq!(get(&jane, "endpoints").await.0, 200);
     let (code, text) = get(&jane, "nodes").await;
-    assert!(code == 500 && text.contains("authorizer \\\"default\\\" failed: it answers 500"), "{text}");
+    assert!(
+        code == 500 && text.contains("authorizer \\\"default\\\" failed: the webhook returned 500"),
+        "{text}"
+    );
 
-    // Reviews, impersonation and admission's own checks have the same authorizers.
+    // Reviews, impersonation and the checks in admission use the same authorizers.
     let review =
         json!({"spec": {"user": "jane", "resourceAttributes": {"verb": "get", "resource": "configmaps"}}});
     let path = "/apis/authorization.k8s.io/v1/subjectaccessreviews";
@@ -178,7 +182,7 @@ authorizers:
     let jane = api.client("jane");
     let_jane_view(&api).await;
     assert_eq!(judge.asked(), Vec::<Value>::new(), "the conditions do not hold");
-    // One that hangs holds up only those whom it is asked about, and not for long.
+    // A webhook that hangs delays only the requests that it is called for, and only briefly.
     let begun = Instant::now();
     let hanging = tokio::spawn({
         let jane = jane.clone();
@@ -188,7 +192,7 @@ authorizers:
         tokio::time::sleep(Duration::from_millis(5)).await;
     }
     assert_eq!((get(&jane, "services").await.0, get(&api.admin, "events").await.0), (200, 200));
-    assert!(!hanging.is_finished(), "nobody else waits");
+    assert!(!hanging.is_finished(), "other requests are not delayed");
     let (code, text) = hanging.await.unwrap();
     assert!(code == 500 && text.contains("no response within 1s"), "{text}");
     assert!(begun.elapsed() < Duration::from_secs(5), "{:?}", begun.elapsed());

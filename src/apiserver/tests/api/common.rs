@@ -1,4 +1,4 @@
-//! An API server on a store of the test's choice, behind real HTTPS, with certificates made for the test.
+//! The test harness: an API server on any store, over real HTTPS, with certificates generated for the test.
 
 #![allow(unreachable_pub, reason = "only this program's modules use it")]
 
@@ -33,7 +33,7 @@ use tokio_util::sync::CancellationToken;
 
 /// A server that is ready.
 pub struct Api {
-    /// Where it listens.
+    /// The server's URL.
     pub url: String,
     /// A member of system:masters.
     pub admin: Client,
@@ -49,19 +49,20 @@ struct Line {
 }
 
 impl Api {
-    /// Starts a server and waits until it is ready. In the extra flags, `{folder}` is where the files are.
+    /// Starts a server and waits until it is ready. In the extra flags, `{folder}` expands to the server's
+    /// folder.
     pub async fn start(kv: Arc<dyn Kv>, extra: &[&str]) -> Api {
         let api = Api::spawn(kv, extra);
         api.ready().await;
         api
     }
 
-    /// Why a server with these flags does not start.
+    /// Expects a server with these flags to fail at startup, and returns the error.
     pub async fn refusal(kv: Arc<dyn Kv>, extra: &[&str]) -> String {
         let api = Api::spawn(kv, extra);
         let ended = tokio::time::timeout(Duration::from_secs(10), api.task).await;
         let mut text = String::new();
-        let error = ended.expect("it ends").unwrap().expect_err("it refuses");
+        let error = ended.expect("the server exits").unwrap().expect_err("the server fails to start");
         let mut cause: Option<&dyn std::error::Error> = Some(&error);
         while let Some(error) = cause {
             text += &format!("{error}\n");
@@ -89,7 +90,7 @@ impl Api {
             format!("--service-account-key-file={}", at("sa.key")),
             format!("--service-account-signing-key-file={}", at("sa.key")),
         ];
-        // A flag of the test's own replaces the usual one.
+        // A flag from the test replaces the default one.
         let flag = |text: &str| text.split('=').next().unwrap_or_default().to_owned();
         args.retain(|arg| !extra.iter().any(|own| flag(own) == flag(arg)));
         args.extend(extra.iter().map(|s| s.replace("{folder}", &folder.path().display().to_string())));
@@ -111,7 +112,7 @@ impl Api {
         client(&self.url, self.folder(), name)
     }
 
-    /// A request of any kind: status code and body.
+    /// Sends a request as the administrator; returns the status code and body.
     pub async fn call(&self, method: &str, path: &str, content_type: &str, body: &str) -> (u16, String) {
         call(&self.admin, method, path, &[("content-type", content_type)], body).await
     }
@@ -121,12 +122,12 @@ impl Api {
         assert_eq!(self.call("GET", "/api/v1/namespaces", "", "").await.0, 200);
     }
 
-    /// Asks the server to end, as SIGTERM does.
+    /// Starts a graceful shutdown, as SIGTERM does.
     pub fn begin_stop(&self) {
         self.stop.cancel();
     }
 
-    /// Ends the server.
+    /// Shuts the server down and waits for it.
     pub async fn stop(self) {
         self.begin_stop();
         self.task.await.unwrap().unwrap();
@@ -165,7 +166,7 @@ async fn call_raw(client: &Client, path: &str) -> (u16, String) {
     call(client, "GET", path, &[], "").await
 }
 
-/// A request of any kind: status code and body.
+/// Sends a request; returns the status code and body.
 pub async fn call(
     client: &Client,
     method: &str,
@@ -182,7 +183,7 @@ pub async fn call(
     (answer.status().as_u16(), String::from_utf8_lossy(answer.body()).into_owned())
 }
 
-/// Sends any request. An answer that never came has the status 999 and the error as its body.
+/// Sends a request. If there is no response, returns the status 999 with the error as the body.
 pub async fn send(client: &Client, request: http::Request<kube::client::Body>) -> http::Response<Vec<u8>> {
     match client.send(request).await {
         Ok(response) => {
@@ -205,7 +206,7 @@ pub fn nobody(api: &Api) -> Client {
     Client::try_from(config).unwrap()
 }
 
-/// Refusals are what the tests look at: nothing asks again by itself.
+/// A client configuration without retries, so that tests see every rejection.
 fn config(url: &str) -> Config {
     let mut config = Config::new(url.parse().unwrap());
     config.default_retry = false;
@@ -229,8 +230,8 @@ fn pem_to_der(pem: &[u8]) -> Vec<Vec<u8>> {
     CertificateDer::pem_slice_iter(pem).map(|c| c.unwrap().to_vec()).collect()
 }
 
-/// Makes a CA with certificates for the server and its users, and others that it must tell apart from it: the
-/// front proxies' CA, and one that nobody knows.
+/// Generates the cluster CA with certificates for the server and its users, and two other CAs that the server
+/// must tell apart from it: the front proxy CA and an untrusted one.
 pub fn certificates(folder: &Path) {
     let ca = authority(folder, "ca", "kubernetes");
     let server = &["localhost", "127.0.0.1"];
@@ -246,7 +247,7 @@ pub fn certificates(folder: &Path) {
     std::fs::write(folder.join("sa.key"), KeyPair::generate().unwrap().serialize_pem()).unwrap();
 }
 
-/// First and last year of a certificate that is good now.
+/// First and last year of a currently valid certificate.
 const GOOD: (i32, i32) = (2020, 2100);
 
 fn authority(folder: &Path, file: &str, name: &str) -> Issuer<'static, KeyPair> {
@@ -285,7 +286,7 @@ fn issue(
     std::fs::write(folder.join(format!("{file}.key")), key.serialize_pem()).unwrap();
 }
 
-/// A bare TLS connection with the certificate of this name, or with none, that offers these protocols.
+/// Opens a raw TLS connection with this user's certificate, if any, and these ALPN protocols.
 pub(crate) async fn tls(api: &Api, user: Option<&str>, alpn: &[&[u8]]) -> TlsStream<TcpStream> {
     let at = |name: &str, end: &str| api.folder().join(format!("{name}.{end}"));
     let config =

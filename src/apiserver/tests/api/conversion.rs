@@ -89,13 +89,14 @@ impl Converted {
         json!({"strategy": "Webhook", "webhook": {"conversionReviewVersions": ["v1"], "clientConfig": client}})
     }
 
-    /// Changes what the webhook does. What was converted before is forgotten.
+    /// Changes the webhook's behaviour, which also discards cached conversions.
     async fn now(&self, does: &str) {
         self.redefine(json!({"conversion": self.conversion(does)})).await;
         self.calls.lock().clear();
     }
 
-    /// Changes the definition's spec and waits until that is served: discovery shows a short name that was given after it.
+    /// Changes the CRD's spec and waits until it is served: discovery then shows a short name that is set
+    /// afterwards.
     async fn redefine(&self, spec: Value) {
         let path = format!("{DEFINITIONS}/{DEFINITION}");
         let changed = done(&self.api, "PATCH", &path, &json!({"spec": spec})).await;
@@ -123,7 +124,7 @@ impl Converted {
         items.iter().map(|item| item["metadata"]["name"].as_str().unwrap().to_owned()).collect()
     }
 
-    /// Events of a watch of one second.
+    /// The events of a watch that lasts one second.
     async fn watch(&self, path: &str) -> Vec<Value> {
         self.watch_for(1, path).await
     }
@@ -136,7 +137,7 @@ impl Converted {
         text.lines().map(|line| serde_json::from_str(line).unwrap()).collect()
     }
 
-    /// The names of the objects of each call since the last time.
+    /// Takes the webhook calls recorded so far, each as the names of its objects.
     fn calls(&self) -> Vec<String> {
         let calls = self.calls.lock().drain(..).collect::<Vec<_>>();
         calls.into_iter().map(|names| names.into_iter().collect::<Vec<_>>().join(" ")).collect()
@@ -151,7 +152,7 @@ fn new(name: &str, host: &str, port: &str) -> Value {
     json!({"apiVersion": "conv.example.com/v2", "kind": "Thing", "metadata": {"name": name}, "host": host, "port": port})
 }
 
-/// A definition whose first version is stored.
+/// A CRD whose first version is the storage version.
 fn definition(conversion: &Value) -> Value {
     let version = |name: &str, fields: &[&str]| {
         let properties = fields.iter().map(|field| ((*field).to_owned(), json!({"type": "string"})));
@@ -243,13 +244,13 @@ async fn writes(test: &Converted) {
     test.calls();
     let after = done(&test.api, "PUT", &new, &before).await;
     assert_eq!(before["metadata"]["resourceVersion"], after["metadata"]["resourceVersion"]);
-    assert!(test.calls().is_empty(), "nothing changed, and all was known");
+    assert!(test.calls().is_empty(), "a no-op update uses cached conversions");
     let config = json!({"apiVersion": "conv.example.com/v2", "kind": "Thing", "host": "four"});
     let apply = format!("{new}?fieldManager=m&force=true");
     let (code, now) = test.call("PATCH", &apply, APPLY, &config).await;
     assert_eq!((code, &now["host"], &now["port"]), (200, &json!("four"), &json!("23")), "{now}");
     assert_eq!(test.get(&old).await["hostPort"], "four:23");
-    // Fields have owners across versions.
+    // Field ownership applies across versions.
     let config = json!({"apiVersion": "conv.example.com/v1", "kind": "Thing", "hostPort": "five:23"});
     let (code, refused) = test.call("PATCH", &format!("{old}?fieldManager=n"), APPLY, &config).await;
     let why = refused["message"].as_str().unwrap();
@@ -386,7 +387,7 @@ async fn a_new_storage_version(test: &Converted) {
     let before = test.get(&format!("{OLD}/a")).await;
     let after = done(&test.api, "PUT", &format!("{OLD}/a"), &before).await;
     assert_ne!(before["metadata"]["resourceVersion"], after["metadata"]["resourceVersion"]);
-    // Without the webhook a definition can still be deleted, with objects in any version.
+    // A CRD can be deleted while its webhook fails, with objects in any version.
     test.now("fail").await;
     assert_eq!(test.call("GET", NEW, JSON, &Value::Null).await.0, 500);
     let path = format!("{DEFINITIONS}/{DEFINITION}");

@@ -1,4 +1,4 @@
-//! Encryption at rest, as an operator sets it up, rotates its keys and loses one.
+//! Encryption at rest: enabling it, rotating keys and losing a key.
 
 use crate::common::{Api, call};
 use apiserver::store::{Kv, Op, Txn, get, memory::Memory};
@@ -48,7 +48,7 @@ fn secret(name: &str) -> Value {
     json!({"metadata": {"name": name}, "data": {"password": "aHVudGVyMg=="}})
 }
 
-/// Has every Secret written again, as `kubectl get secrets -A -o json | kubectl replace -f -` does.
+/// Rewrites every Secret, as `kubectl get secrets -A -o json | kubectl replace -f -` does.
 async fn write_again(api: &Api) {
     let (_, text) = api.call("GET", "/api/v1/secrets", "", "").await;
     let list: Value = serde_json::from_str(&text).unwrap();
@@ -77,7 +77,7 @@ async fn keys_rotate() {
     };
     let (one, two) = (provider("aesgcm", "one", 1), provider("secretbox", "two", 2));
 
-    // A cluster without encryption gets it.
+    // Enable encryption on a cluster that had none.
     let api = Api::start(kv.clone(), &[]).await;
     post(&api, SECRETS, secret("s")).await;
     api.stop().await;
@@ -94,7 +94,7 @@ async fn keys_rotate() {
     assert_eq!(has("k8s:enc:aesgcm:v1:one:").await, first);
     api.stop().await;
 
-    // A new key writes, the old one reads, until everything is written again.
+    // Writes use the new key. The old key still decrypts until everything is rewritten.
     let api = start(&[&two, &one]).await;
     has("k8s:enc:aesgcm:v1:one:").await;
     let (code, text) = api.call("GET", &format!("{SECRETS}/s"), "", "").await;
@@ -199,7 +199,7 @@ async fn a_wrong_configuration_ends_the_start() {
     assert!(!found.contains("c2VjcmV0"));
 }
 
-/// A KMS plug-in whose encryption is turning bytes around.
+/// A KMS plugin that "encrypts" by reversing the bytes.
 #[derive(Clone)]
 struct Plugin(Arc<Mutex<String>>);
 
@@ -213,7 +213,7 @@ struct Status {
     key_id: String,
 }
 
-/// EncryptRequest, DecryptRequest and DecryptResponse, as far as they matter here.
+/// The fields of EncryptRequest, DecryptRequest and DecryptResponse that the test needs.
 #[derive(Clone, PartialEq, prost::Message)]
 struct Data {
     #[prost(bytes = "vec", tag = "1")]
@@ -282,7 +282,7 @@ async fn a_key_management_service() {
     assert!(text.contains("[+]kms-providers ok"), "{text}");
     api.stop().await;
 
-    // Another server reads it, and moves it to the service's new key.
+    // Another server reads the Secret and re-encrypts it with the plugin's new key.
     *plugin.0.lock() = "second".into();
     let api = Api::start(kv.clone(), &[&flag]).await;
     let (code, text) = call(&api.admin, "GET", &format!("{SECRETS}/s"), &[], "").await;

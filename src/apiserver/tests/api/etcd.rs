@@ -1,4 +1,4 @@
-//! The same, on Debian's etcd, over mutual TLS: the store's seam is etcd's own protocol.
+//! The API tests on Debian's etcd, over mutual TLS. The API server uses etcd's own protocol for its store.
 
 use crate::common::{Api, cases, crowd, input};
 use apiserver::store::{Etcd, EtcdConfig};
@@ -11,7 +11,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-/// An etcd of one member, ended with the test.
+/// A single-member etcd that stops when the test ends.
 struct Server {
     child: Child,
     folder: tempfile::TempDir,
@@ -46,7 +46,7 @@ impl Server {
                 format!("--key-file={}", at("apiserver.key")),
             ])
             .args([format!("--trusted-ca-file={}", at("ca.crt")), "--client-cert-auth".into()])
-            // A sync can take half a second beside a compiler, and no test here restarts etcd.
+            // An fsync can take half a second while a compiler runs, and no test here restarts etcd.
             .arg("--unsafe-no-fsync")
             .stdout(Stdio::null())
             .stderr(Stdio::null())
@@ -55,7 +55,7 @@ impl Server {
         Server { child, folder, port, prefixes: AtomicU32::new(0) }
     }
 
-    /// A connection to it, and the flag for a prefix that nothing else uses.
+    /// A store client, and the flag for an unused key prefix.
     fn store(&self) -> (Arc<Etcd>, String) {
         let _ = rustls::crypto::aws_lc_rs::default_provider().install_default();
         let at = |name: &str| Some(self.folder.path().join(name));
@@ -71,7 +71,7 @@ impl Server {
         (Arc::new(Etcd::new(config).unwrap()), prefix)
     }
 
-    /// An API server on it.
+    /// Starts an API server on this etcd.
     async fn api(&self) -> Api {
         let (store, prefix) = self.store();
         Api::start(store, &[&prefix]).await

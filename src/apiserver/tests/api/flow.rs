@@ -1,4 +1,4 @@
-//! Priority and fairness, through real HTTPS: one user's requests that take all seats of their priority level.
+//! API Priority and Fairness over real HTTPS: one user's requests take all seats of their priority level.
 
 use crate::common::{Api, call, send, tls};
 use apiserver::store::memory::Memory;
@@ -14,7 +14,7 @@ const REVIEWS: &str = "/apis/authentication.k8s.io/v1/selfsubjectreviews";
 const SCHEMAS: &str = "/apis/flowcontrol.apiserver.k8s.io/v1/flowschemas";
 const SOON: Duration = Duration::from_secs(5);
 
-/// A request of jane's whose body does not end: it keeps its seat.
+/// Starts a request as jane whose body never ends, so that it keeps its seat.
 async fn endless(api: &Api) -> TlsStream<TcpStream> {
     let mut stream = tls(api, Some("jane"), &[]).await;
     let head = format!(
@@ -89,7 +89,7 @@ async fn schemas_say_whether_their_level_is_missing() {
             if condition["type"] == "Dangling" && condition["status"] == expect {
                 return;
             }
-            assert!(begun.elapsed() < SOON, "it should be {expect}: {text}");
+            assert!(begun.elapsed() < SOON, "Dangling should be {expect}: {text}");
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
     };

@@ -1,4 +1,5 @@
-//! The API over HTTP/2, as Go clients speak it: many streams on one connection, whose frames are gathered into few writes.
+//! The API over HTTP/2, as Go clients use it: many streams on one connection, whose frames are coalesced into
+//! few writes.
 
 use crate::common::{Api, tls};
 use apiserver::store::memory::Memory;
@@ -69,7 +70,7 @@ async fn every_stream_of_a_connection_gets_its_bytes_and_its_end() {
         }
         let head = connection.send("HEAD", "/w", Body::empty()).await;
         assert!(head.collect().await.unwrap().to_bytes().is_empty());
-        // More than the windows of the stream and of the connection.
+        // Exceed the flow-control windows of the stream and of the connection.
         for number in 0..8 {
             connection.create(&format!("large-{number}"), 900_000).await;
         }
@@ -79,7 +80,7 @@ async fn every_stream_of_a_connection_gets_its_bytes_and_its_end() {
         for watch in watches {
             assert!(watch.collect().await.unwrap().to_bytes().is_empty());
         }
-        // Whether the last words of both sides cross is a matter of time.
+        // The result depends on timing: the final frames of both sides may cross.
         let _ = connection.task.await.unwrap();
     };
     tokio::time::timeout(PATIENCE, Box::pin(work)).await.unwrap();

@@ -1,5 +1,5 @@
-//! Who somebody is: credentials that prove nothing, and users whom a front proxy vouches for. Through real HTTPS, on
-//! the store in memory.
+//! Authentication: invalid credentials, front proxy users and tokens. Over real HTTPS, on the in-memory
+//! store.
 
 use crate::common::{Api, call, kubelet::https, nobody, wait::until};
 use apiserver::store::memory::Memory;
@@ -27,7 +27,7 @@ fn parse(text: &str) -> Value {
     serde_json::from_str(text).unwrap_or_else(|e| panic!("{e}: {text}"))
 }
 
-/// Who the server takes somebody for.
+/// The status code and user of a SelfSubjectReview, or the reason of its failure.
 async fn who(client: &Client, headers: &[(&str, &str)]) -> (u16, Value) {
     let review = json!({"apiVersion": "authentication.k8s.io/v1", "kind": "SelfSubjectReview"}).to_string();
     let headers = [headers, &[("content-type", JSON)]].concat();
@@ -59,12 +59,12 @@ async fn a_front_proxys_word_counts_and_nobody_elses() {
     assert_eq!(who(&front, &alice).await, (201, believed));
     let (code, user) = who(&front, &root).await;
     assert_eq!((code, &user["username"]), (201, &json!("root")));
-    // A proxy that says nothing is nobody: its certificate is not one of the cluster's users.
+    // A proxy that names no user is unauthenticated: its certificate is not a user certificate.
     assert_eq!(who(&front, &[]).await, (401, json!("Unauthorized")));
     assert_eq!(who(&front, &[("x-remote-group", "system:masters")]).await, (401, json!("Unauthorized")));
-    // Another name than the allowed ones, though the same CA vouches for it.
+    // The front proxy CA signed this certificate, but its name is not allowed.
     assert_eq!(who(&api.client("other-proxy"), &root).await, (401, json!("Unauthorized")));
-    // Everybody else stays who they are.
+    // The headers are ignored from all other clients.
     let (code, user) = who(&api.client("jane"), &root).await;
     assert_eq!((code, &user["username"]), (201, &json!("jane")));
     assert_eq!(user["groups"], json!(["developers", "system:authenticated"]));
@@ -72,7 +72,7 @@ async fn a_front_proxys_word_counts_and_nobody_elses() {
     let (code, text) = call(&nobody(&api), "GET", "/api/v1/secrets", &root, "").await;
     assert_eq!(code, 403, "{text}");
     assert!(text.contains("system:anonymous"), "{text}");
-    // The proxy's users are authorised like any others.
+    // The proxy's users are authorized like any others.
     let (code, text) = call(&front, "GET", "/api/v1/secrets", &alice, "").await;
     assert!(code == 403 && text.contains("User \\\"alice\\\" cannot list"), "{text}");
     assert_eq!(call(&front, "GET", "/api/v1/secrets", &root, "").await.0, 200);
@@ -107,7 +107,7 @@ async fn files_that_are_not_there_are_named() {
     }
 }
 
-/// Certificates that prove nothing do not even get a connection: TLS says why.
+/// Asserts that an invalid client certificate fails the TLS handshake with this alert.
 async fn handshake_fails(api: &Api, name: &str, alert: &str) {
     use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName, pem::PemObject};
     let read = |file: String| std::fs::read(api.folder().join(file)).unwrap();
@@ -120,7 +120,7 @@ async fn handshake_fails(api: &Api, name: &str, alert: &str) {
     let stream = tokio::net::TcpStream::connect(api.url.trim_start_matches("https://")).await.unwrap();
     let server = ServerName::try_from("127.0.0.1").unwrap();
     let connector = tokio_rustls::TlsConnector::from(Arc::new(config));
-    // With TLS 1.3 the client is done before the server has looked at its certificate.
+    // With TLS 1.3, the client finishes the handshake before the server has verified its certificate.
     let error = match connector.connect(server, stream).await {
         Ok(mut stream) => stream.read_u8().await.unwrap_err(),
         Err(error) => error,
@@ -131,14 +131,14 @@ async fn handshake_fails(api: &Api, name: &str, alert: &str) {
 #[tokio::test]
 async fn certificates_that_prove_nothing() {
     let api = api(&FRONT_PROXY).await;
-    // Its CA has the name of ours, but not its key.
+    // This certificate's CA has the name of the cluster CA, but another key.
     handshake_fails(&api, "stranger", "DecryptError").await;
     handshake_fails(&api, "late", "CertificateExpired").await;
     assert_eq!(call(&api.admin, "GET", "/readyz", &[], "").await.0, 200);
     api.stop().await;
 }
 
-/// A token with these claims instead of its own, signed with a key.
+/// Changes the claims of a token and signs it with `key`.
 fn signed(token: &str, key: &[u8], change: &Value) -> String {
     let parts: Vec<&str> = token.split('.').collect();
     let decode = |part: &str| -> Value {
@@ -184,7 +184,7 @@ async fn tokens_that_prove_nothing() {
         ("no signature", format!("{}.{}.", parts[0], parts[1])),
         ("garbage", "x.y.z".into()),
         ("long garbage", "x".repeat(10_000)),
-        ("a bootstrap token that nobody made", "abcdef.0123456789abcdef".into()),
+        ("an unknown bootstrap token", "abcdef.0123456789abcdef".into()),
     ] {
         let (code, text) = bearer(&token).await;
         let status = parse(&text);
@@ -242,13 +242,13 @@ async fn a_token_in_a_secret_is_good_while_it_is_there() {
     api.stop().await;
 }
 
-/// An issuer of ID tokens, such as Keycloak or Dex, with the one key that it publishes.
+/// An OIDC issuer, like Keycloak or Dex, that publishes one key.
 struct Issuer {
     url: String,
     certificate: String,
     published: Arc<Mutex<Value>>,
     key: Mutex<(EncodingKey, String)>,
-    /// The time that its discovery document takes.
+    /// The response delay of the discovery document.
     delay: Arc<Mutex<Duration>>,
 }
 
@@ -285,7 +285,7 @@ impl Issuer {
         *self.published.lock() = json!(jwk);
     }
 
-    /// The header with a token of these claims, which lives for so many seconds.
+    /// The `Authorization` header for a token with these claims that expires after `seconds`.
     fn token(&self, seconds: i64, more: Value) -> String {
         let now = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap().as_secs() as i64;
         let mut claims = json!({"iss": self.url, "aud": ["kubernetes"], "exp": now + seconds, "sub": "jane"});
@@ -387,7 +387,7 @@ async fn one_issuer_by_flags() {
     let other = issuer.token(60, json!({"hd": "other"}));
     assert_eq!(who(&nobody(&api), &[("authorization", &other)]).await.0, 401);
 
-    // A new key arrives although every client gives up before the issuer has answered.
+    // The new key is fetched even though every client gives up before the issuer responds.
     *issuer.delay.lock() = Duration::from_secs(1);
     *issuer.key.lock() = Issuer::key("2");
     issuer.publish();

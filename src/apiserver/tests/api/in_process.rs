@@ -1,4 +1,5 @@
-//! The API on a member of the store that runs in the same process: the same API, and one copy of what lives.
+//! The API on a store member in the same process: the behaviour is the same, and values are shared instead of
+//! copied.
 
 use crate::common::{Api, cases, crowd, input, port};
 use apiserver::store::{
@@ -24,7 +25,7 @@ struct Line {
     flags: raft::Flags,
 }
 
-/// A member, and where its clients in this process find it.
+/// A store member, and the handle through which in-process clients reach it.
 struct Member {
     url: String,
     peer: String,
@@ -54,26 +55,27 @@ impl Member {
 
     fn client(&self, in_process: InProcess) -> Arc<Etcd> {
         let endpoints = vec![self.url.clone()];
-        // The member shares its threads with the test, which may keep it from answering a ping in the usual time.
+        // The member shares its threads with the test, so it may not answer a ping within the default
+        // timeout.
         let keep_alive = Some(Duration::from_secs(6));
         Arc::new(
             Etcd::new(EtcdConfig { endpoints, in_process, keep_alive, ..EtcdConfig::default() }).unwrap(),
         )
     }
 
-    /// An API server on it, under a prefix that nothing else uses.
+    /// Starts an API server on this member, with an unused key prefix.
     async fn api(&self) -> Api {
         let prefix = format!("--etcd-prefix=/registry{}", self.prefixes.fetch_add(1, Ordering::Relaxed));
         Api::start(self.client(self.place.clone()), &[&prefix]).await
     }
 
-    /// Its databases must be closed before the process ends.
+    /// Stops the member. Its databases must be closed before the process exits.
     async fn stop(self) {
         self.stop.cancel();
         self.task.await.unwrap().unwrap();
     }
 
-    /// Stops and starts it.
+    /// Restarts the member.
     async fn again(self, folder: &Path) -> Member {
         let (url, peer, place) = (self.url.clone(), self.peer.clone(), self.place.clone());
         self.stop().await;
@@ -105,7 +107,7 @@ async fn put(kv: &Etcd, key: &str, value: &'static [u8]) -> KvResult<u64> {
     kv.txn(Txn { then: vec![put], ..Txn::default() }).await.map(|done| done.revision)
 }
 
-/// The next change that a watch tells of.
+/// The next event of a watch.
 async fn change(watch: &mut WatchStream) -> Event {
     loop {
         match watch.next().await.unwrap().unwrap() {
@@ -122,14 +124,14 @@ async fn everybody_in_the_process_has_the_same_bytes() {
     let (here, wire) = (member.client(member.place.clone()), member.client(InProcess::default()));
     let revision = put(&here, "/a", b"something").await.unwrap();
     let mut values = Vec::new();
-    // The state machine's newest changes are what each of these reads.
+    // Each of these watches reads from the state machine's most recent changes.
     for kv in [&here, &here, &wire] {
         let event = change(&mut kv.watch("/", revision).await.unwrap()).await;
         values.push(event.value.unwrap().value);
     }
     assert_eq!(values, [&b"something"[..]; 3]);
     assert_eq!(values[0].as_ptr(), values[1].as_ptr(), "two watchers have one copy");
-    assert_ne!(values[0].as_ptr(), values[2].as_ptr(), "what came over the wire is another");
+    assert_ne!(values[0].as_ptr(), values[2].as_ptr(), "a value from the network is a separate copy");
     member.stop().await;
 }
 
@@ -147,7 +149,7 @@ async fn a_member_that_starts_again_is_found_again() {
     assert!(ended.is_none_or(|said| said.is_err()), "a watch ends with its member");
     let begun = Instant::now();
     while place.client().is_none() {
-        assert!(begun.elapsed() < Duration::from_secs(20), "it lets nobody in");
+        assert!(begun.elapsed() < Duration::from_secs(20), "the member accepts no clients");
         tokio::time::sleep(Duration::from_millis(10)).await;
     }
     let page = kv.range(Range { key: "/a".into(), ..Range::default() }).await.unwrap();
@@ -164,7 +166,7 @@ async fn a_revision_is_never_the_answer_to_an_earlier_question() {
         let written = put(&writer, "/a", b"1").await.unwrap();
         let revisions = futures::future::join_all([(); 2].map(|()| reader.revision("/"))).await;
         assert!(revisions.iter().all(|revision| *revision.as_ref().unwrap() == written), "{revisions:?}");
-        // A reader that goes before its answer comes.
+        // A read that is cancelled before its response arrives.
         let _ = reader.revision("/").now_or_never();
         if round == 20 {
             member = member.again(folder.path()).await;
@@ -173,7 +175,7 @@ async fn a_revision_is_never_the_answer_to_an_earlier_question() {
     member.stop().await;
 }
 
-/// What `--etcd-compaction-interval` is for: the store does not keep every state that there ever was.
+/// With `--etcd-compaction-interval`, the store discards old revisions.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn history_is_compacted_after_the_interval() {
     let folder = tempfile::tempdir().unwrap();

@@ -1,4 +1,4 @@
-//! The API server through real HTTPS. All its tests are one program, so that they are compiled and linked once.
+//! Tests of the API server over real HTTPS. They are one binary, so that they are compiled and linked once.
 
 #![allow(clippy::unwrap_used, reason = "a test may panic")]
 

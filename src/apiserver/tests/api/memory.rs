@@ -1,4 +1,4 @@
-//! The API through real HTTPS, on the store in memory.
+//! The API tests over real HTTPS, on the in-memory store.
 
 use crate::common::{
     Api, apply, binary, call, cases, catalog, custom, forms, input, kinds, limits, operator, plugins, pods,
@@ -11,7 +11,7 @@ async fn memory() -> Api {
     Api::start(Arc::new(Memory::new()), &[]).await
 }
 
-/// A test of its own for each case.
+/// Defines a separate test for each case.
 macro_rules! cases {
     ($($file:ident::$name:ident),* $(,)?) => {$(
         #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -107,7 +107,7 @@ async fn other_forms_in_the_store() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn balancers_see_a_shutdown_coming() {
     let api = Api::start(Arc::new(Memory::new()), &["--shutdown-delay-duration=2s"]).await;
-    // Each check opens a connection, as a balancer's does: a server that stops closes the idle ones.
+    // Each check opens a new connection, like a load balancer: a stopping server closes idle connections.
     let check = async |path: &str, expect: u16| {
         let (code, text) = call(&api.client("admin"), "GET", path, &[], "").await;
         assert_eq!(code, expect, "{path}: {text}");

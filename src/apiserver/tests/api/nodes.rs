@@ -1,5 +1,5 @@
-//! What a node may do, the certificates it asks for, and the masters behind `default/kubernetes`: through real
-//! HTTPS, on the store in memory. The administrator acts as the node by impersonation.
+//! Node authorization, node certificates, and the endpoints of `default/kubernetes`. Over real HTTPS, on the
+//! in-memory store. The administrator impersonates the node.
 
 #![allow(clippy::too_many_lines, reason = "a test tells one story in order")]
 
@@ -228,7 +228,8 @@ async fn certificates_are_asked_for_in_ones_own_name() {
 async fn dead_masters_leave_the_endpoints() {
     let kv = Arc::new(Memory::new());
     let one = Api::start(kv.clone(), &[]).await;
-    // Another master. Its lease is renewed until the endpoints have it, or it could end between two reconciliations.
+    // Add another master. Renew its lease until the endpoints include it, or it could expire between two
+    // reconciliations.
     let lease = kv.lease_grant(3).await.unwrap();
     let key = "/registry/masterleases/10.90.0.13".to_owned();
     let put = Op::Put { key, value: "{}".into(), lease };

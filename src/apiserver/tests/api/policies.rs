@@ -1,4 +1,4 @@
-//! Admission policies, as an operator writes them.
+//! Validating and mutating admission policies.
 
 use crate::common::Api;
 use apiserver::store::memory::Memory;
@@ -51,7 +51,7 @@ impl Policies {
         self.send("POST", MAPS, &json!({"metadata": {"name": name}, "data": data})).await
     }
 
-    /// Tries to create a ConfigMap without data: the code of the answer and the end of its message.
+    /// Tries to create a ConfigMap without data, and asserts the status code and the end of the message.
     async fn refused(&self, code: u16, expect: &str) {
         let (found, answer, _) = self.create("bad", json!({})).await;
         let message = answer["message"].as_str().unwrap_or_default();
@@ -171,7 +171,7 @@ async fn mutations(policies: &Policies) {
     policies.forget("v1beta1", "Mutating").await;
 }
 
-/// Expressions can look at what the user of a request may do, and what others may.
+/// Expressions can check the permissions of the requesting user and of other users.
 async fn authorizers(policies: &Policies) {
     let secrets =
         "authorizer.serviceAccount('default', 'sam').group('').resource('secrets').namespace('default')";
@@ -195,7 +195,7 @@ async fn authorizers(policies: &Policies) {
     policies.forget("v1beta1", "Mutating").await;
 }
 
-/// Who writes a policy must be able to read its `params`.
+/// The author of a policy must be allowed to read its `params`.
 async fn permissions(policies: &Policies) {
     let rule = |group: &str, resources: &[&str]| json!({"apiGroups": [group], "resources": resources, "verbs": ["*"]});
     let written = ["validatingadmissionpolicies", "validatingadmissionpolicybindings"];

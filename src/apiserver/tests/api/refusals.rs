@@ -25,7 +25,7 @@ impl Connection {
         self.0.flush().await.unwrap();
     }
 
-    /// The head of the next answer, whose body must be a Status.
+    /// Reads the next response, whose body must be a Status, and returns its head.
     async fn refusal(&mut self) -> String {
         let read = async {
             let mut head = String::new();
@@ -58,7 +58,7 @@ async fn a_refusal_reaches_a_client_that_sends_its_body_late() {
         (Some("admin"), "POST", MAPS, "content-type: text/plain\r\n", 415),
     ] {
         let mut connection = Connection::open(&api, user).await;
-        // The second request shows that the connection has outlived the first.
+        // The second request shows that the connection survived the first.
         for (length, body) in &forms {
             connection.send(&format!("{method} {path} HTTP/1.1\r\nhost: a\r\n{more}{length}\r\n\r\n")).await;
             sleep(Duration::from_millis(50)).await;

@@ -1,4 +1,4 @@
-//! `metrics.k8s.io` over kubelets of which some work, one hangs, and others talk nonsense or for somebody else.
+//! `metrics.k8s.io` with kubelets that work, hang, return garbage, or report the pods of another node.
 
 use crate::common::{
     Api, call,
@@ -24,11 +24,11 @@ fn metrics_come_from_kubelets() {
     in_a_namespace("resource_metrics::inside");
 }
 
-/// The summary of a kubelet on which `web` and `new` run, and which has figures of `elsewhere` as well.
+/// The summary of a kubelet that runs `web` and `new`, and also reports the pod `elsewhere` of another node.
 fn summary() -> Value {
     let time = "2026-01-01T00:00:05Z";
     let pod = |name: &str, cpu: Value| {
-        // A pod that is no more has left its figures to one of the same name.
+        // The metrics for `again` are those of a deleted pod with the same name.
         let uid = if name == "again" { "00000000-0000-0000-0000-000000000000" } else { "a1b2c3" };
         json!({"podRef": {"namespace": "default", "name": name, "uid": uid},
             "containers": [{"name": "c", "cpu": {"time": time, "usageNanoCores": cpu}, "memory": {"workingSetBytes": 4096}}]})
@@ -161,7 +161,7 @@ async fn objects(api: &Api) {
     assert_eq!(table["rows"][0]["cells"], json!(["web", "500000001n", "4Ki", "10s"]), "{text}");
 }
 
-/// Until an installed metrics-server answers, metrics.k8s.io is served here.
+/// Until an installed metrics-server is available, the API server serves metrics.k8s.io itself.
 async fn a_metrics_server_that_is_not_available_changes_nothing(api: &Api) {
     let service = json!({"apiVersion": "apiregistration.k8s.io/v1", "kind": "APIService",
         "metadata": {"name": "v1beta1.metrics.k8s.io"},

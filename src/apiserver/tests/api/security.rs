@@ -1,4 +1,4 @@
-//! Who may do what, through real HTTPS, on the store in memory.
+//! Authorization, tokens and Service allocation, over real HTTPS, on the in-memory store.
 
 use crate::common::{Api, call, nobody, wait::until};
 use apiserver::store::memory::Memory;
@@ -149,7 +149,8 @@ async fn tokens_bound_to_pods_end_with_them() {
     assert_eq!(code, 201, "{made}");
     let bearer = made["status"]["token"].as_str().unwrap().to_owned();
     assert_eq!(get(&nobody, "/api", Some(&bearer)).await.0, 200);
-    // The hour of a pod's own token is a year, for programs that read it once; the kubelet is told the hour.
+    // A pod's one-hour token is extended to a year, for programs that read it once. The response still
+    // reports one hour.
     for (seconds, audience, life) in
         [(3607, None, 365 * 24 * 3600), (3606, None, 3606), (3607, Some("vault"), 3607)]
     {

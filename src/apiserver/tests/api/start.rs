@@ -66,7 +66,7 @@ async fn nothing_is_answered_before_the_store_is_read() {
     .await;
     assert_eq!(api.call("GET", "/readyz", "", "").await.0, 500);
     let (admin, jane, anonymous) = (&api.admin, &api.client("jane"), &nobody(&api));
-    // Each request with what it gets once the store is read.
+    // Each request with its expected response once the cache is filled.
     let requests = [
         (admin, "GET", format!("{MAPS}?resourceVersion=0"), 200, "kept"),
         (admin, "GET", format!("{MAPS}/kept?resourceVersion=0"), 200, "kept"),

@@ -1,4 +1,4 @@
-//! Logs, exec and the proxy against a kubelet that is real enough: its own certificate, mutual TLS, upgrades.
+//! Logs, exec and the proxy against a fake kubelet with its own certificate, mutual TLS and upgrades.
 
 use crate::common::{
     Api, call,
@@ -24,7 +24,7 @@ fn tunnels_reach_a_kubelet() {
     in_a_namespace("tunnel::inside");
 }
 
-/// What the kubelet of the test answers.
+/// The handler of the fake kubelet.
 async fn kubelet(mut request: Request) -> Response {
     let caller = request.extensions().get::<Peer>().and_then(Peer::identity).unwrap().common_name.clone();
     assert_eq!(caller, "kube-apiserver-kubelet-client");
@@ -64,7 +64,8 @@ async fn kubelet(mut request: Request) -> Response {
     answer
 }
 
-/// A command that reads its standard input to the end and writes it backwards, as a runtime's SPDY server runs it.
+/// Emulates a runtime's SPDY server for a command that reads its standard input to the end and prints it
+/// reversed.
 async fn spdy(mut stream: impl AsyncRead + AsyncWrite + Unpin) {
     let data = |stream: u8, flags: u8, bytes: &[u8]| {
         let mut frame = vec![0, 0, 0, stream, flags, 0, 0, bytes.len() as u8];
@@ -128,7 +129,7 @@ async fn inside() {
     websockets(&api).await;
 
     point_node(&api, "w1", kubelet("kube-apiserver").await).await;
-    check(&api, &format!("{POD}/log?container=c"), 500, "is not that of the kubelet of node w1").await;
+    check(&api, &format!("{POD}/log?container=c"), 500, "does not belong to the kubelet of node w1").await;
     point_node(&api, "w1", 1).await;
     let refused = format!(
         "Get \\\"https://{ADDRESS}:1/containerLogs/default/p/c\\\": dial tcp {ADDRESS}:1: connect: connection refused"
@@ -139,7 +140,7 @@ async fn inside() {
     api.stop().await;
 }
 
-/// What kubectl and client libraries speak and kubelets do not.
+/// The WebSocket protocols that kubectl and client libraries use and kubelets do not support.
 async fn websockets(api: &Api) {
     let status = "\u{3}{\"status\":\"Failure\",\"reason\":\"NonZeroExitCode\"}";
     let exec = format!("{POD}/exec?container=c&command=rev&stdin=true&stdout=true");
@@ -153,7 +154,7 @@ async fn websockets(api: &Api) {
     assert_eq!(said, ["R0VUIC9jb250YWluZXJMb2dzL2RlZmF1bHQvcC9j"]);
 }
 
-/// Says these messages over a WebSocket of this protocol; everything that comes until the server closes it.
+/// Sends these messages over a WebSocket with this protocol. Returns all messages until the server closes it.
 async fn talk(api: &Api, path: &str, protocol: &'static str, say: &[&'static [u8]]) -> Vec<String> {
     let mut request = format!("wss://localhost{path}").into_client_request().unwrap();
     request.headers_mut().insert(header::SEC_WEBSOCKET_PROTOCOL, HeaderValue::from_static(protocol));
@@ -201,7 +202,7 @@ async fn make_pod(api: &Api) {
     }
 }
 
-/// Asks for an upgrade to run a command, says "ping"; the status, and what came back.
+/// Upgrades an exec request and sends "ping". Returns the status code and the reply.
 async fn exec(api: &Api, headers: &[(&'static str, &'static str)]) -> (u16, String) {
     let stream = tls(api, Some("admin"), &[]).await;
     let (mut sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(stream)).await.unwrap();

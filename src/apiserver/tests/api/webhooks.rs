@@ -68,12 +68,12 @@ fn verdict(review: &Value, allowed: bool) -> String {
     json!({"apiVersion": "admission.k8s.io/v1", "kind": "AdmissionReview", "response": response}).to_string()
 }
 
-/// A valid response but for its size.
+/// A response that is valid but too large.
 async fn huge(Json(review): Json<Value>) -> String {
     verdict(&review, true) + &" ".repeat(4 << 20)
 }
 
-/// Allows the ConfigMap `outer` once it has created `inner`, for which it is called as well.
+/// Creates the ConfigMap `inner` while it reviews `outer`, and is then called for `inner` too.
 async fn callback(State(client): State<kube::Client>, Json(review): Json<Value>) -> String {
     if review["request"]["name"] != "outer" {
         return verdict(&review, true);
@@ -214,13 +214,14 @@ async fn failures(hooks: &Hooks) {
         "Internal error occurred: failed calling webhook \"slow.example.com\": failed to call webhook: Post ";
     assert!(code == 500 && message.starts_with(beginning), "{message}");
     assert!(message.ends_with("/slow?timeout=1s\": context deadline exceeded"), "{message}");
-    // An update is planned twice, on the cache's state and on the store's: a webhook that failed is not called again.
+    // An update is planned twice, on the cached and on the stored state. A webhook that failed is not called
+    // again.
     let (code, _) = hooks
         .api
         .call("PATCH", &format!("{MAPS}/free"), "application/merge-patch+json", "{\"data\":{\"a\":\"b\"}}")
         .await;
     assert_eq!((code, hooks.calls().len()), (500, 2));
-    assert!(begun.elapsed() < Duration::from_secs(4), "it takes the timeouts and no more");
+    assert!(begun.elapsed() < Duration::from_secs(4), "the requests take no longer than the timeouts");
     hooks.forget("validating").await;
     let ignored = json!({"timeoutSeconds": 1, "failurePolicy": "Ignore"});
     hooks.register("validating", &[("slow", ignored.clone()), ("liar", ignored)]).await;

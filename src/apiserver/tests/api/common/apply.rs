@@ -33,7 +33,8 @@ fn map(data: Value) -> Value {
     json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "m"}, "data": data})
 }
 
-/// Method, path, content type and body of a request; the code and the managers, or the message, that must follow.
+/// The method, path, content type and body of a request, then the expected status code and the managers or
+/// message.
 type Step<'a> = (&'a str, &'a str, &'a str, Value, u16, &'a [&'a str]);
 
 /// Sends requests one after the other.

@@ -8,7 +8,7 @@ const MAPS: &str = "/api/v1/namespaces/default/configmaps";
 const STREAM: &str = "application/vnd.kubernetes.protobuf;stream=watch";
 const METADATA: &str = "application/vnd.kubernetes.protobuf;as=PartialObjectMetadataList;g=meta.k8s.io;v=v1";
 
-/// Content type and body of an answer.
+/// Sends a request; returns the content type and body of the response.
 async fn ask(api: &Api, method: &str, path: &str, accept: &str, body: Vec<u8>) -> (String, Vec<u8>) {
     let request = http::Request::builder().method(method).uri(path).header("accept", accept);
     let request = request.header("content-type", protobuf::TYPE).body(body.into()).unwrap();

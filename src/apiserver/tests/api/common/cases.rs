@@ -1,4 +1,4 @@
-//! What the API does, on whatever store.
+//! Test cases for the API that run on any store.
 
 use super::{Api, call};
 use serde_json::{Value, json};
@@ -16,7 +16,7 @@ fn configmap(name: &str) -> String {
 
 const MAPS: &str = "/api/v1/namespaces/default/configmaps";
 
-/// All that depends on the store, each on an API server of its own.
+/// Runs the cases that depend on the store, each on its own API server.
 pub async fn on_any_store(api: impl AsyncFn() -> Api) {
     objects_live_and_die(api().await).await;
     lists_come_in_pages(api().await).await;
@@ -57,7 +57,8 @@ pub async fn lists_come_in_pages(api: Api) {
     for i in 0..7 {
         assert_eq!(api.call("POST", MAPS, JSON, &configmap(&format!("page-{i}"))).await.0, 201);
     }
-    // One that the selector leaves out, so that a page ends in the middle of what the store gave last.
+    // Add an object that the selector excludes, so that a page ends in the middle of a batch read from the
+    // store.
     let other = json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "page-3a"}}).to_string();
     assert_eq!(api.call("POST", MAPS, JSON, &other).await.0, 201);
     let mut names = Vec::new();
@@ -119,7 +120,7 @@ pub async fn an_epoch_fences_writes(api: Api) {
     let expect = "leader election lease kube-system/kube-scheduler: epoch 0 is over";
     assert_eq!((code, parse(&text)["message"].clone()), (409, json!(expect)));
 
-    // A holder that counts transitions itself keeps its number, and gets an epoch only if it asks for one.
+    // A holder that counts transitions itself keeps its count, and gets an epoch only if it requests one.
     let holds = async |name: &str, holder: &str, count: i64, annotations: Value| {
         let mut lease = lease(holder);
         lease["metadata"] = json!({"name": name, "annotations": annotations});
@@ -158,13 +159,13 @@ pub async fn other_leases_stay_as_they_are_written(api: Api) {
     };
     stays("POST", leases, JSON, held("a")).await;
     stays("PATCH", &one, merge, held("b")).await;
-    assert_eq!(writes("one").await, 409, "nobody has asked for an epoch");
+    assert_eq!(writes("one").await, 409, "no holder requested an epoch");
 
     let mut asking = held("c");
     asking["metadata"]["annotations"] = json!({"trireme.local/epoch": ""});
     assert_eq!(api.call("PATCH", &one, merge, &asking.to_string()).await.0, 200);
     assert_eq!(writes("one").await, 201);
-    // The next holder ends that epoch, though it knows nothing of epochs.
+    // The next holder ends that epoch, even though it does not use epochs.
     assert_eq!(api.call("DELETE", &one, JSON, "").await.0, 200);
     stays("POST", leases, JSON, held("d")).await;
     assert_eq!(writes("two").await, 409);
@@ -198,7 +199,7 @@ pub async fn a_custom_resource_is_served_like_any_other(api: Api) {
     api.stop().await;
 }
 
-/// Lines of a watch until one satisfies a condition.
+/// Collects the events of a watch until they satisfy a condition.
 async fn watch_until(
     api: &Api,
     path: &str,
@@ -255,7 +256,7 @@ pub async fn a_watch_tells_every_change(api: Api) {
         .map(|e| e["object"]["metadata"]["resourceVersion"].as_str().unwrap().parse().unwrap())
         .collect();
     assert!(revisions.is_sorted(), "{revisions:?}");
-    // From a revision on, without what came before it.
+    // A watch from a revision has no earlier events.
     let from = format!("{MAPS}?watch=1&labelSelector=app&resourceVersion={}", revisions[2]);
     let again = watch_until(&api, &from, &[], |e| e.len() == 2).await;
     assert_eq!(short(&again), ["ADDED w1", "DELETED w2"]);

@@ -101,11 +101,11 @@ struct Raw {
     bytes: Vec<u8>,
 }
 
-/// The life of one object.
+/// Takes one object through every verb.
 struct Walk<'a> {
     api: &'a Api,
     resource: &'a Resource,
-    /// Content type of objects, both ways.
+    /// Content type of requests and responses.
     format: &'a str,
     sample: &'a Value,
     /// Paths of the collection, of the object, and of the list that has only the object.
@@ -231,7 +231,7 @@ impl<'a> Walk<'a> {
         self.call("GET", path, JSON, &Value::Null).await
     }
 
-    /// The answer to a request. The text of a refusal begins with its code.
+    /// Sends a request. The error message of a rejection starts with the status code.
     async fn call(&self, method: &str, path: &str, content: &str, body: &Value) -> Step<Value> {
         let bytes = match content {
             _ if body.is_null() => Vec::new(),

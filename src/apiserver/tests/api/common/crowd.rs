@@ -1,4 +1,4 @@
-//! Transactions that come at the same time go to the store in batches, and nobody can tell.
+//! Concurrent transactions are sent to the store in batches, with the same results as without batching.
 
 use super::wait::eventually;
 use apiserver::store::{self, Compare, Etcd, Kv, KvError, Op, OpResult, Txn};

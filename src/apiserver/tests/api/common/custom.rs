@@ -1,4 +1,4 @@
-//! Custom resources: what a definition's life does to its objects and to other definitions.
+//! Custom resources: how creating, changing and deleting a CRD affects its objects and other CRDs.
 
 use super::{Api, call, wait};
 use apiserver::store::{self, Kv, Op, Txn};
@@ -13,7 +13,7 @@ fn parse(text: &str) -> Value {
     serde_json::from_str(text).unwrap_or_else(|e| panic!("{e}: {text}"))
 }
 
-/// `things.GROUP`, with one version whose spec has these properties.
+/// The CRD `things.GROUP`, with one version whose spec has these properties.
 pub fn definition(group: &str, properties: Value) -> Value {
     let status = json!({"type": "object", "x-kubernetes-preserve-unknown-fields": true});
     let schema = json!({"type": "object", "properties": {
@@ -30,7 +30,7 @@ fn thing(group: &str, version: &str, name: &str, spec: Value) -> Value {
     json!({"apiVersion": format!("{group}/{version}"), "kind": "Thing", "metadata": {"name": name}, "spec": spec})
 }
 
-/// Asks until the answer is right.
+/// Polls a path until the response satisfies `right`.
 pub async fn until(api: &Api, path: &str, right: impl Fn(u16, &Value) -> bool) -> Value {
     wait::eventually(async || {
         let (code, text) = api.call("GET", path, JSON, "").await;
@@ -49,7 +49,7 @@ fn is_established(definition: &Value) -> bool {
     condition(definition, "Established")["status"] == "True"
 }
 
-/// Creates a definition and waits until it is established; the path of its objects.
+/// Creates a CRD and waits until it is established. Returns the path of its objects.
 pub async fn define(api: &Api, definition: &Value) -> String {
     let (code, text) = api.call("POST", DEFINITIONS, JSON, &definition.to_string()).await;
     assert_eq!(code, 201, "{text}");
@@ -87,7 +87,7 @@ pub async fn an_established_definition_keeps_its_names(api: Api) {
     assert_eq!(condition(&refused, "Established")["reason"], "NotAccepted");
     assert_eq!(refused["status"]["acceptedNames"], json!({"plural": "others", "kind": ""}));
     assert_eq!(api.call("GET", &things, JSON, "").await.0, 200);
-    // Once the names are free, the second gets them.
+    // Once the names are free, the second CRD gets them.
     done(&api, "DELETE", &format!("{DEFINITIONS}/things.names.example.com"), &json!({})).await;
     until(&api, &path, |_, d| is_established(d)).await;
     until(&api, &things, |code, _| code == 404).await;
@@ -142,12 +142,12 @@ pub async fn a_stricter_rule_holds_nothing_up(api: Api) {
     );
     let path = format!("{DEFINITIONS}/things.{group}");
     done(&api, "PATCH", &path, &json!({"spec": {"versions": stricter["spec"]["versions"]}})).await;
-    // Reading shows what the definition says now.
+    // Reads are pruned and defaulted with the current schema.
     let shown = until(&api, &one, |_, o| o["spec"]["new"] == "n").await;
     assert_eq!(shown["spec"], json!({"a": "long", "new": "n"}));
     let list = parse(&api.call("GET", &things, JSON, "").await.1);
     assert_eq!(list["items"][0]["spec"], shown["spec"]);
-    // What is as it was may stay; what is new must fit.
+    // Ratcheting: unchanged invalid values are accepted, and new values must be valid.
     done(&api, "PATCH", &one, &json!({"metadata": {"labels": {"l": "x"}}, "spec": {"b": "x"}})).await;
     refused(&api, "PATCH", &one, &json!({"spec": {"a": "other"}}), "spec.a: Too long").await;
     done(&api, "DELETE", &one, &json!({})).await;
@@ -187,7 +187,7 @@ pub async fn objects_follow_the_storage_version(api: Api) {
         let list = until(&api, &old.replace("v1", version), right).await;
         assert_eq!(list["items"].as_array().unwrap().len(), 2, "{list}");
     }
-    // An unchanged object is written again, in the new version: so it gets there.
+    // Rewriting an unchanged object migrates it to the new storage version.
     let before = parse(&api.call("GET", &format!("{new}/t"), JSON, "").await.1);
     let after = done(&api, "PUT", &format!("{new}/t"), &before).await;
     assert_ne!(before["metadata"]["resourceVersion"], after["metadata"]["resourceVersion"]);
@@ -228,7 +228,7 @@ pub async fn a_definition_must_make_sense(api: Api) {
     api.stop().await;
 }
 
-/// Rules look at creates, updates, and writes of the status; what is as it was breaks none.
+/// CEL rules apply to creates, updates and status updates. Unchanged values are not rejected.
 pub async fn rules_of_custom_resources(api: Api) {
     let rules = |rules: Value| json!({"type": "integer", "x-kubernetes-validations": rules});
     let properties = json!({
@@ -266,7 +266,8 @@ pub async fn rules_of_custom_resources(api: Api) {
     api.stop().await;
 }
 
-/// Requests about the Thing `one`, whose spec may have `a` and replicas, and the beginnings of Kubernetes' answers.
+/// Requests for the Thing `one`, whose spec may have `a` and replicas, with the start of Kubernetes' response
+/// to each.
 const REQUESTS: &[(&str, &str, &str, u16, &str)] = &[
     (
         "POST",
@@ -366,7 +367,7 @@ pub async fn custom_resources_answer_as_in_kubernetes(api: Api) {
         let message = parse(&text)["message"].as_str().unwrap_or_default().to_owned();
         assert!(got == *code && message.starts_with(expect), "{method} {path} {body}: {got} {text}");
     }
-    // The last finalizer's end is the object's.
+    // Removing the last finalizer deletes the object.
     let held = json!({"apiVersion": "life.example.com/v1", "kind": "Thing",
         "metadata": {"name": "held", "finalizers": ["example.com/f"]}});
     done(&api, "POST", &things, &held).await;
@@ -375,7 +376,7 @@ pub async fn custom_resources_answer_as_in_kubernetes(api: Api) {
     let (_, last) = api.call("PATCH", &path, MERGE, r#"{"metadata": {"finalizers": null}}"#).await;
     assert_eq!(parse(&last)["metadata"]["finalizers"], Value::Null, "{last}");
     assert_eq!(api.call("GET", &path, JSON, "").await.0, 404);
-    // A definition is not replaced blindly either.
+    // An update of a CRD requires a resourceVersion too.
     let path = format!("{DEFINITIONS}/things.life.example.com");
     refused(&api, "PUT", &path, &made, "metadata.resourceVersion: Invalid value: 0: must be specified").await;
     let list = parse(&api.call("GET", &things, JSON, "").await.1);
@@ -393,7 +394,7 @@ pub async fn custom_resources_answer_as_in_kubernetes(api: Api) {
     api.stop().await;
 }
 
-/// More objects than the server has threads, each with rules that take long: other requests are answered meanwhile.
+/// Expensive rules do not block other requests, even with more such writes than the server has threads.
 pub async fn dear_rules_hold_nobody_up(api: Api) {
     let rules = json!([{"rule": "self.all(a, self.all(b, a + b >= 0))"}]);
     let numbers = json!({"type": "array", "maxItems": 300, "items": {"type": "integer"}, "x-kubernetes-validations": rules});
@@ -418,7 +419,7 @@ pub async fn dear_rules_hold_nobody_up(api: Api) {
     api.stop().await;
 }
 
-/// Two API servers on one store: whoever says that a definition is established, the other serves it too.
+/// Two API servers on one store: once either reports a CRD as established, the other serves it too.
 pub async fn established_means_everywhere(one: Api, other: Api) {
     for i in 0..10 {
         let group = format!("g{i}.example.com");
@@ -426,7 +427,7 @@ pub async fn established_means_everywhere(one: Api, other: Api) {
         let (code, text) = call(&other.admin, "GET", &things, &[], "").await;
         assert_eq!(code, 200, "{group}: {text}");
     }
-    // A server that has stopped holds nobody up.
+    // A stopped server does not delay establishing a CRD.
     other.stop().await;
     let begun = std::time::Instant::now();
     define(&one, &definition("alone.example.com", json!({}))).await;

@@ -1,4 +1,4 @@
-//! Built-in objects have the one form that Kubernetes' types give them, whatever form they came in.
+//! Built-in objects are normalized to the canonical form of Kubernetes' types, whatever form the client sent.
 
 use super::{Api, call};
 use apiserver::store::{Kv, Op, Txn};
@@ -16,7 +16,7 @@ async fn send(api: &Api, method: &str, path: &str, content_type: &str, body: &Va
     (code, serde_json::from_str(&text).unwrap_or_else(|e| panic!("{e}: {text}")))
 }
 
-/// Creates an object and returns what was made of it.
+/// Creates an object and returns the response.
 async fn made(api: &Api, path: &str, object: Value) -> Value {
     let (code, made) = send(api, "POST", path, JSON, &object).await;
     assert_eq!(code, 201, "{made}");
@@ -44,7 +44,7 @@ pub async fn null_has_the_form_of_its_place(api: Api) {
         (&made["metadata"]["labels"], &made["spec"]["selector"]),
         (&json!({"a": ""}), &json!({"b": ""}))
     );
-    // Kubernetes takes a condition without a time; clients that demand one must still be able to read it.
+    // Kubernetes accepts a condition without a time. Clients that require one must still be able to read it.
     for time in [json!({}), json!({"lastTransitionTime": null})] {
         let mut condition = json!({"type": "A", "status": "True", "reason": "R", "message": "m"});
         condition.as_object_mut().unwrap().extend(time.as_object().unwrap().clone());
@@ -201,7 +201,7 @@ pub async fn objects_begin_with_their_type(api: Api) {
     {
         assert!(text.starts_with(begins) && text.ends_with("}\n"), "{text}");
     }
-    // The type of a list's items is the list's.
+    // List items have no `kind` and `apiVersion`: the list's kind implies them.
     for accept in ["application/json", "application/yaml"] {
         let (_, text) = call(
             &api.admin,
@@ -218,8 +218,8 @@ pub async fn objects_begin_with_their_type(api: Api) {
     api.stop().await;
 }
 
-/// What others, or older versions, wrote into the store in another form is served in this one, and is not changed by
-/// an update that changes nothing.
+/// Objects that other writers or older versions stored in another form are served in canonical form. A no-op
+/// update does not rewrite them.
 pub async fn other_forms_in_the_store(kv: Arc<dyn Kv>) {
     let api = Api::start(kv.clone(), &[]).await;
     let made = made(&api, DEPLOYMENTS, deployment("web", json!({}))).await;

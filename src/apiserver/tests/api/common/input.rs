@@ -1,5 +1,5 @@
-//! What clients send wrong, on whatever store: tables of request and answer. Every refusal is a whole `Status` with
-//! Kubernetes' reason and text, and the server serves on.
+//! Invalid requests, on any store, as tables of request and response. Every rejection is a complete `Status`
+//! with Kubernetes' reason and message, and the server keeps serving.
 
 mod bodies;
 mod names;

@@ -1,4 +1,4 @@
-//! Rules of single kinds as a client meets them: refusals, warnings, what stays changeable.
+//! The rules of individual kinds, through the API: rejections, warnings and mutable fields.
 
 use super::{Api, send, wait::eventually};
 use kube::client::Body;
@@ -9,7 +9,7 @@ const MERGE: &str = "application/merge-patch+json";
 const PODS: &str = "/api/v1/namespaces/default/pods";
 const DEPLOYMENTS: &str = "/apis/apps/v1/namespaces/default/deployments";
 
-/// Status code, message and warnings of an answer.
+/// Sends a request; returns the status code, message and warnings.
 async fn ask(api: &Api, method: &str, path: &str, content: &str, body: &Value) -> (u16, String, Vec<String>) {
     let request = http::Request::builder().method(method).uri(path).header("content-type", content);
     let answer = send(&api.admin, request.body(Body::from(body.to_string().into_bytes())).unwrap()).await;
@@ -19,7 +19,7 @@ async fn ask(api: &Api, method: &str, path: &str, content: &str, body: &Value) -
     (answer.status().as_u16(), body["message"].as_str().unwrap_or_default().to_owned(), warnings)
 }
 
-/// A request that must be answered with this code and a message that contains this text.
+/// Asserts that a request gets this status code and a message that contains this text.
 async fn expect(api: &Api, request: (&str, &str, &str, Value), code: u16, text: &str) {
     let (method, path, content, body) = request;
     let (found, message, _) = ask(api, method, path, content, &body).await;
@@ -52,7 +52,7 @@ pub async fn priorities_have_bounds(api: Api) {
     expect(&api, ("POST", classes, JSON, class("usual", 10, true)), 201, "").await;
     let text = "value: Forbidden: may not be changed in an update.";
     expect(&api, ("PATCH", &format!("{classes}/usual"), MERGE, json!({"value": 11})), 422, text).await;
-    // The other class is known to admission once the cache has it.
+    // Admission sees the other class only once it is in the cache.
     let second = class("second", 20, true);
     eventually(async || {
         let (code, message, _) = ask(&api, "POST", &format!("{classes}?dryRun=All"), JSON, &second).await;
@@ -77,7 +77,7 @@ pub async fn namespaces_refuse_pods(api: Api) {
             "spec": {"hostNetwork": host, "containers": [{"name": "c", "image": "i"}]}})
     };
     let refusal = "pods \"p\" is forbidden: violates PodSecurity \"baseline:latest\": host namespaces (hostNetwork=true)";
-    // Labels count once the cache has them.
+    // The namespace's labels take effect once they are in the cache.
     eventually(async || {
         let message = ask(&api, "POST", &format!("{PODS}?dryRun=All"), JSON, &pod(true)).await.1;
         if message == refusal { Ok(()) } else { Err(message) }
@@ -128,7 +128,7 @@ pub async fn newer_events_are_complete(api: Api) {
     expect(&api, ("PATCH", &one, MERGE, json!({"note": "other"})), 422, "message: Invalid value").await;
     let series = json!({"series": {"count": 2, "lastObservedTime": "2026-01-01T00:01:00.000000Z"}});
     expect(&api, ("PATCH", &one, MERGE, series), 200, "").await;
-    // The older form of the same event stays free.
+    // The same event stays mutable through core/v1.
     expect(&api, ("PATCH", "/api/v1/namespaces/default/events/e", MERGE, json!({"message": "m"})), 200, "")
         .await;
     api.stop().await;

@@ -1,7 +1,8 @@
-//! Kubelets and webhooks of a test's own: certificates, mutual TLS, and an address that the API server will speak to.
+//! Fake kubelets and webhooks: certificates, mutual TLS, and an address that the API server is allowed to
+//! dial.
 //!
-//! The API server sends nothing to loopback addresses, so such a test runs in a network namespace of its own with
-//! an address on `lo` (needs root and `unshare`, `ip`), by running its program again inside it.
+//! The API server never dials loopback addresses, so such a test reruns its binary in a new network namespace
+//! with another address on `lo`. This needs root, `unshare` and `ip`.
 
 use super::Api;
 use axum::Router;
@@ -15,7 +16,7 @@ use tokio_util::sync::CancellationToken;
 /// Where kubelets listen, inside the test's namespace.
 pub const ADDRESS: &str = "10.99.0.1";
 
-/// DNS name of a Service for them.
+/// DNS name of a Service in front of the fake servers.
 pub const SERVICE: &str = "behind.default.svc";
 
 /// Runs an ignored test of this program in a network namespace.
@@ -30,13 +31,13 @@ pub fn in_a_namespace(test: &str) {
     assert!(done.status.success() && text.contains("1 passed"), "needs root for a network namespace: {text}");
 }
 
-/// Serves a webhook until `stop`; its URL and caBundle.
+/// Serves a webhook until `stop`. Returns its URL and caBundle.
 pub async fn webhook(answers: Router, stop: &CancellationToken) -> (String, String) {
     let (url, pem) = https(ADDRESS, answers, stop).await;
     (url, BASE64_STANDARD.encode(pem))
 }
 
-/// Serves answers with a self-signed certificate until `stop`; their URL and the certificate.
+/// Serves a router with a self-signed certificate until `stop`. Returns the URL and the certificate.
 pub async fn https(address: &str, answers: Router, stop: &CancellationToken) -> (String, String) {
     let folder = tempfile::tempdir().unwrap();
     let key = KeyPair::generate().unwrap();
@@ -53,7 +54,7 @@ pub async fn https(address: &str, answers: Router, stop: &CancellationToken) -> 
     (url, pem)
 }
 
-/// The CA of kubelets and of the API server as their client.
+/// The CA that signs the kubelets' certificates and the API server's client certificates.
 pub struct Pki {
     folder: tempfile::TempDir,
     ca: Issuer<'static, KeyPair>,
@@ -105,7 +106,7 @@ impl Pki {
         std::fs::write(self.path(&format!("{name}.key")), key.serialize_pem()).unwrap();
     }
 
-    /// Serves with a certificate of this name (`system:node:NODE`) until `stop`; the port.
+    /// Serves a router with a certificate of this name (`system:node:NODE`) until `stop`. Returns the port.
     pub async fn kubelet(&self, name: &str, answers: Router, stop: &CancellationToken) -> u16 {
         self.issue(name);
         let mut tls = ServerTls::new(self.path(&format!("{name}.crt")), self.path(&format!("{name}.key")));
@@ -119,7 +120,7 @@ impl Pki {
     }
 }
 
-/// Says in a node's status where its kubelet is.
+/// Sets the kubelet's address and port in a node's status.
 pub async fn point_node(api: &Api, node: &str, port: u16) {
     let status = json!({"status": {
         "addresses": [{"type": "InternalIP", "address": ADDRESS}],

@@ -1,4 +1,5 @@
-//! What an operator does through kube-rs, with its types and its runtime: apply, reconcile, hold a Lease.
+//! A Kubernetes operator's use of the API through kube-rs, with its types and runtime: apply, reconcile, hold
+//! a Lease.
 
 use super::{
     Api,
@@ -36,7 +37,7 @@ pub async fn kube_rs_applies_and_meets_a_conflict(api: Api) {
     api.stop().await;
 }
 
-/// Keeps a Secret whose labels are the data of a ConfigMap.
+/// Maintains a Secret whose labels are the data of a ConfigMap.
 async fn reconcile(map: Arc<ConfigMap>, secrets: Arc<kube::Api<Secret>>) -> kube::Result<Action> {
     let (name, owner) = (map.name_any(), map.controller_owner_ref(&()));
     let secret = json!({"apiVersion": "v1", "kind": "Secret",

@@ -1,4 +1,4 @@
-//! Small admission plug-ins as a client meets them.
+//! The small admission plugins, through the API.
 
 use super::{Api, custom::done};
 use serde_json::{Value, json};
@@ -18,7 +18,7 @@ async fn forbidden(api: &Api, method: &str, path: &str, body: &Value, why: &str)
     assert!(code == 403 && text.contains(why), "{method} {path} {body}: {code} {text}");
 }
 
-/// A claim with the name of its class.
+/// A claim that is named after its storage class.
 fn claim(class: &str) -> Value {
     json!({"metadata": {"name": class}, "spec": {"storageClassName": class, "volumeName": "v",
         "accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1Gi"}}}})

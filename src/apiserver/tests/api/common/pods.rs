@@ -1,4 +1,4 @@
-//! Rules for pods, metadata, Services and workloads, through the whole way of a request.
+//! Rules for pods, metadata, Services and workloads, tested through the whole request path.
 
 use super::{Api, call, send, wait::eventually};
 use kube::client::Body;
@@ -28,7 +28,7 @@ async fn make(api: &Api, path: &str, object: &Value) -> Value {
     is(&ask(api, "POST", path, JSON, object).await, 201).clone()
 }
 
-/// The default account, which a controller makes in a cluster.
+/// Creates the default service account, which a controller creates in a real cluster.
 async fn account(api: &Api) {
     let account = json!({"apiVersion": "v1", "kind": "ServiceAccount", "metadata": {"name": "default"}});
     make(api, &format!("{CORE}/serviceaccounts"), &account).await;
@@ -73,7 +73,7 @@ pub async fn a_pod_changes_by_its_subresources(api: Api) {
     let binding = json!({"metadata": {"name": "p"}, "target": {"kind": "Node", "name": "w1"}});
     is(&ask(&api, "POST", &format!("{path}/binding"), JSON, &binding).await, 201);
 
-    // Each way changes its own part and counts it.
+    // Each subresource changes only its own fields and increments the generation.
     let resized = ask(&api, "PATCH", &format!("{path}/resize"), STRATEGIC, &size("2")).await;
     assert_eq!(is(&resized, 200)["spec"]["containers"][0]["resources"]["limits"]["cpu"], "2");
     assert_eq!(resized.1["metadata"]["generation"], 2);
@@ -83,7 +83,7 @@ pub async fn a_pod_changes_by_its_subresources(api: Api) {
     let refused = ask(&api, "PATCH", &format!("{path}/resize"), PATCH, &unlimited).await;
     assert!(is(&refused, 422)["message"].as_str().unwrap().contains("Pod QOS Class may not change"));
 
-    // A status says nothing of owners, and its writer need not repeat what the pod was promised.
+    // A status update cannot set owner references, and may omit the QoS class.
     let mut status = debugged.1.clone();
     status["metadata"]["ownerReferences"] =
         json!([{"apiVersion": "v1", "kind": "Node", "name": "n", "uid": "u"}]);
@@ -130,7 +130,7 @@ pub async fn budgets_hold_evictions_back(api: Api) {
     assert!(spent["status"]["disruptedPods"]["a"].is_string(), "{spent}");
     is(&evict("b", "").await, 429);
 
-    // A pod that serves nobody may go while the others suffice.
+    // An unready pod can be evicted while the budget has enough healthy pods.
     let unready = json!({"status": {"conditions": [{"type": "Ready", "status": "False"}]}});
     is(&ask(&api, "PATCH", &format!("{CORE}/pods/b/status"), MERGE, &unready).await, 200);
     is(&evict("b", "").await, 201);
@@ -143,7 +143,7 @@ pub async fn metadata_of_updates(api: Api) {
     let made = make(&api, &maps, &map(json!({"name": "m", "finalizers": ["a.io/x", "a.io/y"]}))).await;
     let path = format!("{maps}/m");
 
-    // A backup of another object of that name.
+    // A restored backup of another object with the same name.
     let backup = map(json!({"name": "m", "creationTimestamp": "2020-01-01T00:00:00Z",
         "finalizers": ["a.io/x", "a.io/y"]}));
     let replaced = ask(&api, "PUT", &path, JSON, &backup).await;
@@ -212,7 +212,7 @@ pub async fn new_objects_have_a_status(api: Api) {
         let add = json!([{"op": "add", "path": "/status/conditions", "value": []}]);
         is(&ask(&api, "PATCH", &format!("{path}/x/status"), PATCH, &add).await, 200);
     }
-    // What a write of the status may change beside it differs from kind to kind.
+    // The metadata that a status update may change depends on the kind.
     let label = json!({"metadata": {"labels": {"step": "status"}, "annotations": {"a": "b"}}});
     for (path, labelled) in [
         ("/apis/apps/v1/namespaces/default/deployments/x", false),
@@ -234,7 +234,7 @@ pub async fn a_service_changes_its_type(api: Api) {
         service
     };
     let path = format!("{services}/s");
-    // A PUT makes a Service, as it makes few other things.
+    // A Service is one of the few kinds that a PUT can create.
     let made = ask(&api, "PUT", &path, JSON, &service(json!({}))).await;
     let address = is(&made, 201)["spec"]["clusterIP"].clone();
     let mut ports = Vec::new();
@@ -258,7 +258,7 @@ pub async fn a_service_changes_its_type(api: Api) {
 }
 
 pub async fn verbs_differ_by_kind(api: Api) {
-    // A budget is not replaced blindly, a ConfigMap is not made by PUT.
+    // An update of a budget requires a resourceVersion, and a PUT cannot create a ConfigMap.
     let budgets = "/apis/policy/v1/namespaces/default/poddisruptionbudgets";
     let budget = json!({"apiVersion": "policy/v1", "kind": "PodDisruptionBudget", "metadata": {"name": "b"},
         "spec": {"minAvailable": 1, "selector": {"matchLabels": {"app": "web"}}}});
@@ -267,7 +267,7 @@ pub async fn verbs_differ_by_kind(api: Api) {
     assert!(is(&blind, 422)["message"].as_str().unwrap().contains("must be specified for an update"));
     let map = json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "m"}});
     is(&ask(&api, "PUT", &format!("{CORE}/configmaps/m"), JSON, &map).await, 404);
-    // Who may update may not create by it.
+    // The permission to update does not allow creating by PUT.
     let lease = json!({"apiVersion": "coordination.k8s.io/v1", "kind": "Lease", "metadata": {"name": "l"}});
     let leases = "/apis/coordination.k8s.io/v1/namespaces/default/leases";
     let rules = json!([{"apiGroups": ["coordination.k8s.io"], "resources": ["leases"], "verbs": ["update"]}]);
@@ -287,7 +287,7 @@ pub async fn verbs_differ_by_kind(api: Api) {
     .await;
     is(&ask(&api, "PUT", &format!("{leases}/l"), JSON, &lease).await, 201);
 
-    // Jobs leave their pods behind when nothing is said, and say so.
+    // Deleting a Job without a propagation policy orphans its pods, with a warning.
     let job = json!({"apiVersion": "batch/v1", "kind": "Job", "metadata": {"name": "j"}, "spec": {"template": {
         "spec": {"restartPolicy": "Never", "containers": [{"name": "c", "image": "i"}]}}}});
     let jobs = "/apis/batch/v1/namespaces/default/jobs";
@@ -311,7 +311,7 @@ pub async fn verbs_differ_by_kind(api: Api) {
     api.stop().await;
 }
 
-/// What is doubtful is accepted with a word of warning, once.
+/// A questionable pod spec is accepted with a warning, which is given once.
 pub async fn doubtful_pods_are_warned_about(api: Api) {
     account(&api).await;
     let mut doubtful = pod("w");

@@ -1,4 +1,4 @@
-//! Reads that are more than an object as it was written: events under both names, statuses that are computed.
+//! Reads that do not simply return a stored object: Events in both API groups, and computed statuses.
 
 use serde_json::{Value, json};
 

@@ -1,4 +1,4 @@
-//! A store whose lists of everything and whose watch events can be held back. Single reads and writes go on.
+//! A store whose full lists and watch events can be paused. Single reads and writes still work.
 
 use apiserver::store::{Done, Kv, KvResult, Page, Range, Txn, WatchStream, memory::Memory};
 use futures::StreamExt;

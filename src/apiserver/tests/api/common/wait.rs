@@ -1,4 +1,4 @@
-//! Waits for what a watch cache or a controller does after a write.
+//! Polling helpers for the delayed effects of a write, in a watch cache or a controller.
 
 use std::time::{Duration, Instant};
 

@@ -1,4 +1,5 @@
-//! What comes in a body: not JSON, not YAML, not that kind, too large, too deep, a patch that does not fit.
+//! Invalid request bodies: malformed JSON or YAML, the wrong kind, too large, too deep, or a patch that does
+//! not apply.
 
 use super::{
     Api, JSON, MAPS, MERGE, PATCH, PROTOBUF, Row, STRATEGIC, Value, YAML, configmap, json, nested, parse,
@@ -17,7 +18,7 @@ pub async fn bad_bodies(api: Api) {
         (1..30).map(|i| format!("a{i}: &a{i} [*a{p},*a{p},*a{p},*a{p}]\n", p = i - 1)).collect();
     let bomb = format!("a0: &a0 [x,x,x,x]\n{bomb}");
     let many = (0..10_001).map(|_| json!({"op": "add", "path": "/data/a", "value": "x"})).collect::<Value>();
-    // Each copy puts what is there into itself: one level more every time.
+    // Each operation copies `data` into itself, which adds one level of nesting.
     let deeper =
         (0..200).map(|_| json!({"op": "copy", "from": "/data", "path": "/data/x"})).collect::<Value>();
     let x = format!("{MAPS}/x");

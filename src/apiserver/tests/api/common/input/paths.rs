@@ -1,4 +1,4 @@
-//! Where there is nothing, what cannot be done there, and paths that look like something else.
+//! Unknown paths, unsupported methods, and misleading paths.
 
 use super::{Api, BASE64_URL_SAFE_NO_PAD, Engine, JSON, MAPS, PODS, PROTOBUF, call, json, parse, refused};
 
@@ -35,7 +35,7 @@ pub async fn bad_paths_and_types(api: Api) {
         }
         refused(&api.admin, (method, path, JSON, b"", *code, reason, message)).await;
     }
-    // Resources that do not exist have no labels in metrics: their number has no limit.
+    // Unknown resources must not become metric labels, whose cardinality would be unbounded.
     let nowhere = "/api/v1/namespaces/default/pods/a/nonsense";
     assert_eq!(api.call("GET", nowhere, JSON, "").await.0, 404);
     assert!(!api.call("GET", "/metrics", JSON, "").await.1.contains("nonsense"));
@@ -50,7 +50,7 @@ pub async fn bad_paths_and_types(api: Api) {
     api.stop().await;
 }
 
-/// Paths that look like something else: nobody gets more by them than they may have anyway.
+/// Misleading paths give a user no additional access.
 pub async fn path_tricks(api: Api) {
     let grant = json!({
         "apiVersion": "rbac.authorization.k8s.io/v1", "kind": "RoleBinding", "metadata": {"name": "jane"},

@@ -1,4 +1,4 @@
-//! What stands in a query: selectors, numbers, tokens, revisions that are gone or not there yet.
+//! Invalid queries: selectors, numbers, continue tokens, and compacted or future revisions.
 
 use super::{
     Api, Arc, BASE64_URL_SAFE_NO_PAD, Engine, JSON, Kv, MAPS, Value, configmap, json, like, parse, refused,
@@ -174,7 +174,7 @@ pub async fn bad_queries(api: Api) {
         let body = if *method == "POST" { configmap("q") } else { Vec::new() };
         refused(&api.admin, (method, &list(query), JSON, &body, *code, reason, message)).await;
     }
-    // A client that asks for a state that is not there yet is told to try again, and why.
+    // A request for a future revision gets the cause and a retry delay.
     let (_, text) = api.call("GET", &list("resourceVersion=999999"), JSON, "").await;
     let details = parse(&text)["details"].clone();
     assert_eq!(
@@ -190,7 +190,8 @@ pub async fn bad_queries(api: Api) {
     api.stop().await;
 }
 
-/// Revisions that were compacted: a list says so, a page offers to go on, a watch ends with the error.
+/// Compacted revisions: a list fails, an expired continue token gets a replacement, and a watch ends with the
+/// error.
 pub async fn expired_revisions(kv: Arc<dyn Kv>, flags: &[&str]) {
     let first = Api::start(kv.clone(), flags).await;
     for i in 0..6 {
@@ -211,7 +212,7 @@ pub async fn expired_revisions(kv: Arc<dyn Kv>, flags: &[&str]) {
     let next = format!("{MAPS}?limit=4&continue={token}");
     let text = "The provided continue parameter is too old to display a consistent list result. You can start a new list without *";
     refused(&first.admin, ("GET", &next, JSON, b"", 410, "Expired", text)).await;
-    // The rest, as it is now, with the token in the refusal.
+    // The token in the error lists the remaining objects at the latest revision.
     let refusal = parse(&first.call("GET", &next, JSON, "").await.1);
     let token = refusal["metadata"]["continue"].as_str().unwrap();
     let (code, text) = first.call("GET", &format!("{MAPS}?limit=4&continue={token}"), JSON, "").await;

@@ -1,4 +1,4 @@
-//! Fields that no schema knows, and the bodies of subresources, which are read as strictly as objects.
+//! Unknown fields, and the bodies of subresources, which are decoded as strictly as objects.
 
 use super::{Api, Body, DEPLOYMENTS, JSON, MAPS, MERGE, PATCH, PODS, Row, YAML, json, parse, refused, send};
 
@@ -37,7 +37,8 @@ pub async fn unknown_and_duplicate_fields(api: Api) {
     api.stop().await;
 }
 
-/// A request whose body has duplicate fields: refused with `fieldValidation=Strict`, taken with warnings without.
+/// Checks a body with duplicate fields: rejected with `fieldValidation=Strict`, accepted with warnings
+/// otherwise.
 async fn repeated(api: &Api, request: (&str, &str, &str, &str), refusal: (u16, &str), warnings: &[&str]) {
     let (method, path, content, body) = request;
     let strict = format!("{path}?fieldManager=m&fieldValidation=Strict");
