@@ -30,7 +30,7 @@ use crate::{
     },
 };
 
-/// The controller, and which of its pods have failed.
+/// The controller, with the backoff of its failed pods.
 #[derive(Default)]
 pub(crate) struct StatefulSets {
     failed: Backoff,
@@ -64,7 +64,7 @@ impl Controller for StatefulSets {
     }
 }
 
-/// Whether a pod is one of the set's.
+/// Whether a pod matches the set's selector and naming scheme.
 fn is_member(set: &StatefulSet, pod: &Pod) -> bool {
     let selected = set.selector().is_some_and(|s| select::matches(s, pod.labels()));
     selected && identity::ordinal(set, &pod.metadata).is_some()
@@ -76,7 +76,7 @@ fn adopters(stores: &Stores, orphan: &Pod) -> Vec<Key> {
     sets.iter().filter(|set| is_member(set, orphan)).map(|set| Key::of_meta(&set.metadata)).collect()
 }
 
-/// Decides the next steps of a set. `Err` is what has to be done (or asked) before anything else.
+/// Decides the next steps of a set. `Err` is a plan that must run first, such as an adoption.
 fn reconcile(context: &Context<'_>, set: &StatefulSet, failed: &Backoff) -> Result<Plan, Plan> {
     let history = History::of(context, set)?;
     let store = &context.stores.pods;

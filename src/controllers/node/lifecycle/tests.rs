@@ -69,7 +69,7 @@ impl World {
         self.controller.reconcile(&context, &Key::new("", name))
     }
 
-    /// Runs, and makes what it changes of nodes true.
+    /// Reconciles a node, and applies the planned changes of nodes to the store.
     fn step(&self, name: &str) -> Plan {
         let plan = self.run(name);
         for action in &plan.actions {
@@ -114,7 +114,7 @@ fn a_silent_node_becomes_unknown_after_the_grace_period_and_comes_back() {
         world.renew("b");
         world.step("b");
     }
-    // a was silent for 15 s; nobody looked at it in between.
+    // Node a has been silent for 15 s, but has not been reconciled in that time.
     assert_eq!(world.ready("a"), "True");
     world.step("a");
     assert_eq!(world.ready("a"), "Unknown");
@@ -152,7 +152,7 @@ fn a_clock_that_steps_kills_no_node() {
         world.pass(4);
         world.step_clock(step);
         assert_eq!(world.run("a").requeue, Some(Duration::from_secs(6)));
-        // Its own clock is the one that is right: silence is silence.
+        // The grace period still expires on the monotonic clock.
         world.pass(6);
         world.step("a");
         assert_eq!(world.ready("a"), "Unknown");
@@ -181,7 +181,7 @@ fn all_nodes_down_evicts_nobody() {
     world.renew("b");
     world.step("a");
     world.step("a");
-    // a alone is down so far: it is given up.
+    // Only node a is down so far, so it is tainted.
     assert!(world.taints("a").contains(&"unreachable:NoExecute".to_owned()));
     world.pass(11);
     world.step("b");
@@ -205,7 +205,7 @@ fn nodes_of_a_zone_are_given_up_one_by_one() {
     world.pass(10);
     world.renew("c");
     world.step("b");
-    // By now b itself is silent for ten seconds, too.
+    // By now node b has also been silent for ten seconds.
     world.step("b");
     assert!(world.taints("b").iter().any(|t| t.ends_with(NO_EXECUTE)));
 }
@@ -247,7 +247,7 @@ impl World {
 
 const MASTERS: [&str; 3] = ["m1", "m2", "m3"];
 
-/// Three masters, last heard 9, 5 and 1 s ago.
+/// Three masters whose last heartbeats were 9, 5 and 1 s ago.
 fn masters() -> World {
     let mut world = cluster(&MASTERS, &json!({"node-role.kubernetes.io/control-plane": ""}));
     assert_eq!(world.live(30, &MASTERS), []);
@@ -282,7 +282,7 @@ fn a_zone_that_is_mostly_down_is_emptied_slowly_or_not_at_all() {
     let check = |alive: &[&str], large: usize, expect: &[u64]| {
         let mut world = cluster(&["a", "b", "c", "d", "e", "f", "g"], &json!({}));
         world.controller.timing.large = large;
-        // All at once: the first ones to be Unknown are too few to make the zone unhealthy.
+        // The nodes fail together, because the first few alone would not make the zone unhealthy.
         for Key { name, .. } in world.stores.nodes.keys().iter().filter(|key| !alive.contains(&&*key.name)) {
             world.put::<Node>(node(name, "Unknown"));
         }
@@ -343,7 +343,7 @@ fn pod(ready: &str, since: &str) -> Value {
         "status": {"conditions": [{"type": "Ready", "status": ready, "lastTransitionTime": since}]}})
 }
 
-/// Whether a plan says that the one pod is not ready.
+/// Whether a plan marks the only pod as not ready.
 fn marks(plan: &Plan) -> bool {
     let Some(Action::Batch(list)) = plan.actions.iter().find(|a| matches!(a, Action::Batch(_))) else {
         return false;

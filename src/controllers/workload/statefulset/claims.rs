@@ -24,12 +24,12 @@ use crate::{
     },
 };
 
-/// What a new pod's claims need.
+/// The state of a new pod's claims.
 pub(super) enum Claims {
-    /// These are to be created, then the pod.
+    /// These claims must be created before the pod.
     Create(Vec<Action>),
-    /// One of them is about to be deleted: the pod has to wait.
-    Going,
+    /// A claim is about to be deleted, so the pod must wait.
+    Terminating,
 }
 
 /// Whether a claim is one of the set's, by its name.
@@ -42,20 +42,20 @@ fn found(stores: &Stores, set: &StatefulSet, name: &str) -> Option<Arc<Persisten
     stores.pvcs.named(set.metadata.namespace.as_deref().unwrap_or_default(), name)
 }
 
-/// What the claims of an ordinal need before its pod can be created; `pod` is the one that there is already.
+/// Checks the claims of an ordinal before its pod is created. `pod` is the ordinal's existing pod, if any.
 pub(super) fn prepare(stores: &Stores, set: &StatefulSet, ordinal: i32, pod: Option<&Pod>) -> Claims {
     let mut create = Vec::new();
     for (template, (_, name)) in claim_templates(set).iter().zip(claim_names(set, ordinal)) {
         match found(stores, set, &name) {
             None => create.push(creation(set, template, &name, ordinal)),
-            Some(claim) if is_leaving(&claim, set, ordinal, pod) => return Claims::Going,
+            Some(claim) if is_leaving(&claim, set, ordinal, pod) => return Claims::Terminating,
             Some(_) => {}
         }
     }
     Claims::Create(create)
 }
 
-/// Whether a claim is being deleted, or will be: it belongs to a pod of this ordinal that is no more.
+/// Whether a claim is being deleted, or will be because its owner is a deleted pod of this ordinal.
 fn is_leaving(claim: &PersistentVolumeClaim, set: &StatefulSet, ordinal: i32, pod: Option<&Pod>) -> bool {
     let name = identity::pod_name(set, ordinal);
     let uid = pod.and_then(|p| p.metadata.uid.as_deref());
@@ -89,7 +89,7 @@ fn creation(set: &StatefulSet, template: &PersistentVolumeClaim, name: &str, ord
     }
 }
 
-/// Who should own the claims of a pod: `condemned` is the pod when it is too many. Nobody: they stay for ever.
+/// The owner of a pod's claims; `None` if they are retained. `condemned` is the pod if a scale-down removes it.
 fn owner(set: &StatefulSet, condemned: Option<&Pod>) -> Option<OwnerReference> {
     let policy = spec(set).persistent_volume_claim_retention_policy.as_ref();
     let deletes = |when: Option<&String>| when.is_some_and(|w| w == "Delete");
@@ -99,7 +99,7 @@ fn owner(set: &StatefulSet, condemned: Option<&Pod>) -> Option<OwnerReference> {
     }
 }
 
-/// Gives the claims of a pod to whom the retention policy says; a claim that somebody else controls is left alone.
+/// Sets the owner of a pod's claims according to the retention policy. Claims with another controller are skipped.
 pub(super) fn hand_over(
     context: &Context<'_>,
     set: &StatefulSet,
@@ -127,7 +127,7 @@ pub(super) fn hand_over(
     actions
 }
 
-/// The sets of a namespace whose claim this is.
+/// The sets that this claim belongs to, by its name.
 pub(super) fn sets(stores: &Stores, claim: &Key) -> Vec<Key> {
     let sets = stores.stateful_sets.within(&claim.namespace);
     sets.iter().filter(|set| is_of(set, &claim.name)).map(|set| Key::of_meta(&set.metadata)).collect()

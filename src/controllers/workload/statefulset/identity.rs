@@ -30,7 +30,7 @@ pub(super) fn pod_name(set: &StatefulSet, ordinal: i32) -> String {
     format!("{}-{ordinal}", set.metadata.name.as_deref().unwrap_or_default())
 }
 
-/// Volume and claim for each of the set's templates.
+/// The volume name and claim name for each of the set's templates.
 pub(super) fn claim_names(set: &StatefulSet, ordinal: i32) -> impl Iterator<Item = (&str, String)> {
     let pod = pod_name(set, ordinal);
     claim_templates(set).iter().map(move |template| {
@@ -44,7 +44,7 @@ pub(super) fn claim_templates(set: &StatefulSet) -> &[PersistentVolumeClaim] {
     spec(set).volume_claim_templates.as_deref().unwrap_or_default()
 }
 
-/// The ordinal of a pod, if its name is one that the set gives.
+/// The ordinal of a pod, if its name follows the set's naming scheme.
 pub(super) fn ordinal(set: &StatefulSet, pod: &ObjectMeta) -> Option<i32> {
     let name = pod.name.as_deref()?;
     let ordinal = name.rsplit_once('-')?.1.parse().ok()?;
@@ -56,17 +56,17 @@ pub(super) fn start(spec: &StatefulSetSpec) -> i32 {
     spec.ordinals.as_ref().and_then(|o| o.start).unwrap_or(0)
 }
 
-/// The name of the revision that a pod is of.
+/// The name of a pod's revision.
 pub(super) fn revision(pod: &Pod) -> &str {
     pod.labels().and_then(|l| l.get(REVISION_LABEL)).map(String::as_str).unwrap_or_default()
 }
 
-/// The labels by which a pod can be selected alone.
+/// The labels that identify a single pod.
 fn labels(set: &StatefulSet, ordinal: i32) -> [(String, String); 2] {
     [(NAME_LABEL.into(), pod_name(set, ordinal)), (INDEX_LABEL.into(), ordinal.to_string())]
 }
 
-/// The labels that a pod of this ordinal lacks: somebody removed them, or it was adopted.
+/// The labels that a pod of this ordinal lacks, because they were removed or the pod was adopted.
 pub(super) fn missing_labels(set: &StatefulSet, pod: &Pod, ordinal: i32) -> BTreeMap<String, String> {
     let has = |(key, value): &(String, String)| pod.labels().and_then(|l| l.get(key)) == Some(value);
     labels(set, ordinal).into_iter().filter(|label| !has(label)).collect()

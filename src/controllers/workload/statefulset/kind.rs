@@ -12,7 +12,7 @@ pub(super) fn spec(set: &StatefulSet) -> &StatefulSetSpec {
     set.spec.as_ref().unwrap_or(&NONE)
 }
 
-/// Events about the set, of what is done to its pods and claims.
+/// Events on the set for the success and failure of an action on its pods or claims.
 pub(super) fn announce(
     set: &StatefulSet,
     done: (&'static str, String),

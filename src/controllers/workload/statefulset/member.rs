@@ -23,11 +23,11 @@ pub(super) struct Member {
     /// Running, and unready for less than [`RECOVERY`].
     pub(super) recovering: bool,
     /// Being deleted.
-    pub(super) going: bool,
+    pub(super) terminating: bool,
 }
 
 impl Member {
-    /// Looks at a pod; asks to look again when it becomes available or stuck.
+    /// Classifies a pod, and requeues the set for the time when the pod becomes available or stuck.
     pub(super) fn new(
         context: &Context<'_>,
         set: &StatefulSet,
@@ -47,7 +47,7 @@ impl Member {
         for at in due.into_iter().chain(stuck).filter(|at| *at > context.now) {
             plan.requeue_in(elapsed(context.now, at));
         }
-        let going = pod.metadata.deletion_timestamp.is_some();
-        Some(Self { pod: pod.clone(), ordinal, available, recovering: stuck.is_some(), going })
+        let terminating = pod.metadata.deletion_timestamp.is_some();
+        Some(Self { pod: pod.clone(), ordinal, available, recovering: stuck.is_some(), terminating })
     }
 }

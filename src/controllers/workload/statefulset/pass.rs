@@ -37,7 +37,7 @@ pub(super) struct Pass<'a> {
     set: &'a StatefulSet,
     history: &'a History,
     failed: &'a Backoff,
-    /// The revision of the part of the set that is not updated.
+    /// The revision of the pods below the partition.
     current: &'a ControllerRevision,
     newest: &'a ControllerRevision,
     /// In the order of their ordinals.
@@ -46,7 +46,7 @@ pub(super) struct Pass<'a> {
 }
 
 impl<'a> Pass<'a> {
-    /// None if there is no revision: that is so only while the set is being deleted.
+    /// `None` if the set has no revision, which happens only while it is being deleted.
     pub(super) fn new(
         context: &'a Context<'a>,
         set: &'a StatefulSet,
@@ -71,13 +71,13 @@ impl<'a> Pass<'a> {
         self.spec().pod_management_policy.as_deref() != Some("Parallel")
     }
 
-    /// The rules of a rolling update; none if pods are updated when somebody deletes them.
+    /// The parameters of a rolling update; `None` for the OnDelete strategy.
     fn rolling(&self) -> Option<RollingUpdateStatefulSetStrategy> {
         let strategy = self.spec().update_strategy.clone().unwrap_or_default();
         (strategy.type_.as_deref() != Some("OnDelete")).then(|| strategy.rolling_update.unwrap_or_default())
     }
 
-    /// The first ordinal, the first one that is updated, and the first one behind the last.
+    /// The first ordinal, the first ordinal to update, and the ordinal after the last.
     fn bounds(&self) -> (i32, i32, i32) {
         let start = identity::start(self.spec());
         let partition = self.rolling().and_then(|r| r.partition).unwrap_or(0);
@@ -102,7 +102,7 @@ impl<'a> Pass<'a> {
         self.plan
     }
 
-    /// The status tells of the pods as they are, so it goes out before they change.
+    /// Updates the status. It describes the current pods, so it is written before they are changed.
     fn report(&mut self) {
         let names = (history::name(self.current), history::name(self.newest));
         let status = status::of(self.set, &self.pods, names.0, names.1, self.rolling().is_some());
@@ -111,8 +111,8 @@ impl<'a> Pass<'a> {
         }
     }
 
-    /// Creates what is missing and replaces what has ended; in order, if that is asked for. True if all replicas are
-    /// there (and, in order, available).
+    /// Creates missing pods and replaces finished ones. Returns true if all replicas exist and, with OrderedReady, are
+    /// available.
     fn establish(&mut self) -> bool {
         let (start, _, end) = self.bounds();
         let (mut claimed, mut created, mut complete) = (Vec::new(), Vec::new(), true);
@@ -120,7 +120,7 @@ impl<'a> Pass<'a> {
         let known: BTreeMap<i32, &Member> = self.pods.iter().map(|m| (m.ordinal, m)).collect();
         for ordinal in start..end {
             let done = match known.get(&ordinal) {
-                Some(member) if !member.going && pods::is_finished(&member.pod) => {
+                Some(member) if !member.terminating && pods::is_finished(&member.pod) => {
                     let wait = self.patience(member);
                     if wait.is_zero() {
                         fixes.extend([self.recreating(&member.pod), self.delete(&member.pod)]);
@@ -152,7 +152,7 @@ impl<'a> Pass<'a> {
         complete
     }
 
-    /// How long a pod that has ended stays. One whose successor will have another template is not held against that.
+    /// The backoff before a finished pod is replaced. There is none if the replacement has a different revision.
     fn patience(&self, member: &Member) -> Duration {
         if identity::revision(&member.pod) != history::name(self.revision(member.ordinal)) {
             return Duration::ZERO;
@@ -161,16 +161,16 @@ impl<'a> Pass<'a> {
         self.failed.next(&set, &pod, self.context.uptime)
     }
 
-    /// The revision that a new pod of this ordinal is of.
+    /// The revision for a new pod of this ordinal.
     fn revision(&self, ordinal: i32) -> &'a ControllerRevision {
         let (_, first_updated, _) = self.bounds();
         if ordinal < first_updated { self.current } else { self.newest }
     }
 
-    /// Keeps one replica as it should be. True if those behind it need not wait for it.
+    /// Repairs a replica's claims and labels. Returns true if higher ordinals need not wait for it.
     fn keep(&self, member: &Member, actions: &mut Vec<Action>) -> bool {
         let pod = &*member.pod;
-        if member.going {
+        if member.terminating {
             return !self.is_ordered();
         }
         if pods::phase(pod) == "Pending"
@@ -188,15 +188,17 @@ impl<'a> Pass<'a> {
         member.available || !self.is_ordered()
     }
 
-    /// Deletes pods that are too many: all at once, or from the end, one after the other. True if there are any.
+    /// Deletes excess pods: all at once or, with OrderedReady, one at a time from the highest ordinal. Returns true if
+    /// the rolling update must wait for them.
     fn shrink(&mut self) -> bool {
         let (start, _, end) = self.bounds();
         let condemned: Vec<&Member> =
             self.pods.iter().rev().filter(|m| !(start..end).contains(&m.ordinal)).collect();
-        let mut victims: Vec<&Member> = condemned.iter().copied().filter(|m| !m.going).take(BURST).collect();
+        let mut victims: Vec<&Member> =
+            condemned.iter().copied().filter(|m| !m.terminating).take(BURST).collect();
         if self.is_ordered() {
-            let first = condemned.first().filter(|m| !m.going);
-            // A pod that does not serve waits until those before it do: they may need it.
+            let first = condemned.first().filter(|m| !m.terminating);
+            // An unavailable pod is kept while a lower excess pod is unavailable too, because that pod may need it.
             let halted = |m: &Member| {
                 !m.available && condemned.iter().any(|other| !other.available && other.ordinal < m.ordinal)
             };
@@ -213,29 +215,29 @@ impl<'a> Pass<'a> {
         found && self.is_ordered()
     }
 
-    /// Deletes pods of old revisions, as the strategy allows; their successors will be new.
+    /// Deletes pods of old revisions, as the strategy allows. Their replacements get the newest revision.
     fn roll(&mut self, broken_only: bool) {
         let Some(rolling) = self.rolling() else { return };
         let (start, first, end) = self.bounds();
         let newest = history::name(self.newest);
-        // A pod that has ended is as good as missing.
+        // A finished pod counts as missing.
         let counts = |m: &&Member| (start..end).contains(&m.ordinal) && !pods::is_finished(&m.pod);
         let inside = self.pods.iter().filter(counts);
         let replicas: Vec<Replica> = inside
             .map(|m| Replica {
                 ordinal: m.ordinal,
-                // In order, Kubernetes waits for an unready pod for ever; here only until it is stuck.
+                // With OrderedReady, Kubernetes waits indefinitely for an unready pod; Trireme waits until it is stuck.
                 stale: m.ordinal >= first
                     && identity::revision(&m.pod) != newest
                     && !(m.recovering && self.is_ordered()),
                 available: m.available,
-                going: m.going,
+                terminating: m.terminating,
             })
             .collect();
         let total = self.spec().replicas.unwrap_or(1);
         let limit =
             rolling.max_unavailable.as_ref().and_then(|m| pods::scaled(m, total, true)).unwrap_or(1).max(1);
-        // In order, those that are missing wait for the very pods that are looked at here.
+        // With OrderedReady, missing pods do not count: they are waiting for the existing pods to become available.
         let present = i32::try_from(replicas.len()).unwrap_or(total);
         let missing = if self.is_ordered() { 0 } else { total - present };
         let chosen = rollout::replace(&replicas, missing, limit, broken_only);

@@ -5,28 +5,28 @@
 //! - An outdated pod that is already unavailable is replaced without waiting, so a corrected template repairs a stuck
 //!   rollout.
 
-/// A pod, as far as an update is concerned.
+/// The state of a pod that a rolling update depends on.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Replica {
     pub(super) ordinal: i32,
-    /// It is to be replaced: its template is an old one, and it is in the part of the set that is updated.
+    /// Whether the pod must be replaced: it has an old revision, and is not below the partition.
     pub(super) stale: bool,
-    /// It serves, and has done so for minReadySeconds.
+    /// Whether the pod has been ready for minReadySeconds.
     pub(super) available: bool,
-    /// It is being deleted.
-    pub(super) going: bool,
+    /// Whether the pod is being deleted.
+    pub(super) terminating: bool,
 }
 
-/// The ordinals to replace now, from pods in ascending order and the number of those that are still missing.
-/// `broken_only`: while the set is not complete, available pods stay.
+/// The ordinals to replace now, given the pods in ascending order and the number of missing pods. With `broken_only`,
+/// which applies while the set is incomplete, available pods are kept.
 pub(super) fn replace(replicas: &[Replica], missing: i32, limit: i32, broken_only: bool) -> Vec<i32> {
-    let down = |r: &&Replica| r.going || !r.available;
+    let down = |r: &&Replica| r.terminating || !r.available;
     let count = |list: usize| i32::try_from(list).unwrap_or(i32::MAX).saturating_add(missing);
     let mut unavailable = count(replicas.iter().filter(down).count());
-    // Those that are unavailable and will be better without our doing: they are new, or about to be.
-    let mut coming = count(replicas.iter().filter(down).filter(|r| r.going || !r.stale).count());
+    // Unavailable pods that need no action, because they are updated already or are being replaced.
+    let mut coming = count(replicas.iter().filter(down).filter(|r| r.terminating || !r.stale).count());
     let mut chosen = Vec::new();
-    for replica in replicas.iter().rev().filter(|r| r.stale && !r.going) {
+    for replica in replicas.iter().rev().filter(|r| r.stale && !r.terminating) {
         let allowed = if replica.available { !broken_only && unavailable < limit } else { coming < limit };
         if allowed {
             coming += 1;
@@ -41,13 +41,13 @@ pub(super) fn replace(replicas: &[Replica], missing: i32, limit: i32, broken_onl
 mod tests {
     use super::*;
 
-    /// A letter for each pod: capital if its template is new; a: available, u: not, g: going.
+    /// A letter for each pod: upper case if it is updated; a: available, u: unavailable, g: terminating.
     fn replicas(text: &str) -> Vec<Replica> {
         let one = |(ordinal, letter): (usize, char)| Replica {
             ordinal: i32::try_from(ordinal).unwrap(),
             stale: letter.is_lowercase(),
             available: letter.eq_ignore_ascii_case(&'a'),
-            going: letter.eq_ignore_ascii_case(&'g'),
+            terminating: letter.eq_ignore_ascii_case(&'g'),
         };
         text.chars().enumerate().map(one).collect()
     }
@@ -64,12 +64,12 @@ mod tests {
         check("aag", 0, 1, false, &[]);
         check("aa", 1, 1, false, &[]);
         check("AAA", 0, 1, false, &[]);
-        // A pod that does not serve is replaced before those that do.
+        // An unavailable pod is replaced before available ones.
         check("aua", 0, 1, false, &[1]);
         check("aau", 0, 1, true, &[2]);
         check("uuu", 0, 1, false, &[2]);
         check("uuu", 0, 2, false, &[2, 1]);
-        // But not while another one is on its way.
+        // It waits while another replacement is in progress.
         check("uaU", 0, 1, false, &[]);
         check("uag", 0, 1, false, &[]);
         check("uaU", 0, 2, false, &[0]);

@@ -104,7 +104,7 @@ fn never_two_pods_of_an_ordinal_whatever_happens() {
             world.pass_time(100);
             alone(&world);
         }
-        // Whatever state that left, the last word counts.
+        // From any state, the set converges to its latest spec.
         world.edit::<StatefulSet>("web", &to("web:3"));
         world.edit::<StatefulSet>("web", &json!({"spec": {"replicas": 4}}));
         settle(&mut world, alone);
@@ -120,7 +120,7 @@ fn order_is_kept() {
     for seed in 0..30 {
         let mut world = World::new(seed);
         world.apply::<StatefulSet>(set(4, json!({"spec": {"ordinals": {"start": 2}}})));
-        // A pod comes when all before it are ready, so at most one is not.
+        // A pod is created only when all lower ordinals are ready, so at most one pod is unready.
         let in_order = |w: &World| {
             let pods = pods(w);
             let names: Vec<String> = (2..).take(pods.len()).map(|n| format!("web-{n}")).collect();
@@ -157,7 +157,7 @@ fn updates_go_from_the_end_and_keep_pods_available() {
         let updated = [all(0..1, "web:1"), all(1..5, "web:2")].concat();
         assert_eq!(pods(&world), updated, "seed {seed}");
         assert_ne!(status(&world).current_revision, status(&world).update_revision);
-        // What is deleted comes back as what it was.
+        // A deleted pod is recreated with the revision that it had.
         for name in ["web-0", "web-3"] {
             world.delete("Pod", &Key::new("ns", name), None, None).unwrap();
         }
@@ -241,7 +241,7 @@ fn revisions_are_kept_reused_and_limited() {
         world.edit::<StatefulSet>("web", &to(image));
         settle(&mut world, |_| {});
     }
-    // The third is the first one again, with a new number.
+    // The third template equals the first, so its revision is reused with a new number.
     assert_eq!(numbers(&world), [4, 5, 6]);
     let newest = world.all::<ControllerRevision>().into_iter().find(|r| r.revision == 6).unwrap();
     let data = newest.data.clone().unwrap().0;
