@@ -1,6 +1,7 @@
 //! Rules that several components must compute in the same way.
 
 pub mod cron;
+pub mod fencing;
 pub mod placement;
 pub mod quota;
 pub mod resources;

@@ -48,6 +48,8 @@ pub trait Cluster: Send + Sync + 'static {
     fn services(&self) -> Vec<Arc<Service>>;
     /// A service account token bound to the pod. It is cached and renewed well before it expires.
     async fn token(&self, pod: &Pod, audience: Option<&str>, seconds: i64) -> Result<String>;
+    /// Gets the pod of this name by a linearizable read; `None` if it does not exist or belongs to another node.
+    async fn current(&self, pod: &Pod) -> Result<Option<Pod>>;
     /// Patches the pod's status and returns the updated pod; `None` if the pod no longer exists.
     async fn patch_status(&self, pod: &Pod, patch: &Value) -> Result<Option<Pod>>;
     /// Applies a merge patch to the status of a claim.
@@ -152,6 +154,15 @@ impl Cluster for Remote {
         let accounts: Api<ServiceAccount> = Api::namespaced(self.kube.clone(), namespace(pod));
         let ask = secrets::token(&self.kube, accounts.resource_url(), account, &request);
         self.tokens.get((uid(pod).to_owned(), audience.map(str::to_owned), seconds), ask).await
+    }
+
+    async fn current(&self, pod: &Pod) -> Result<Option<Pod>> {
+        match self.pods(pod).get(name(pod)).await {
+            Ok(pod) => Ok(Some(pod)),
+            // The node authorizer responds 403 for a pod that is not bound to this node.
+            Err(error) if answered(&error, 404) || answered(&error, 403) => Ok(None),
+            Err(error) => Err(Error::api(format!("get pod {}", name(pod)))(error)),
+        }
     }
 
     async fn patch_status(&self, pod: &Pod, patch: &Value) -> Result<Option<Pod>> {

@@ -96,6 +96,10 @@ pub struct Flags {
     /// File that contains the node's boot ID, for hosts that share a kernel (Trireme only).
     #[arg(long)]
     pub boot_id_file: Option<PathBuf>,
+    /// Kill the containers of StatefulSet pods if the node's Lease has not been renewed for this long, so that the pods
+    /// can be replaced on other nodes; 0 disables self-fencing (Trireme only).
+    #[arg(long, value_name = "DURATION", default_value = "0", value_parser = serve::flags::duration)]
+    pub self_fence_after: Duration,
 }
 
 /// The validated configuration of the kubelet.
@@ -161,6 +165,8 @@ pub struct Config {
     pub status_report: Duration,
     /// Duration of the node Lease, in seconds.
     pub lease_seconds: i32,
+    /// `--self-fence-after`; `None` if self-fencing is off.
+    pub self_fence_after: Option<Duration>,
     /// Maximum number of pods.
     pub max_pods: i64,
     /// Eviction thresholds.
@@ -277,6 +283,19 @@ fn pressure_transition(file: &File) -> Result<Duration> {
     duration(period, 300, "evictionPressureTransitionPeriod")
 }
 
+/// A renewal that hangs takes one period, so less than three periods would kill pods after a single lost request.
+fn self_fence_after(after: Duration, lease_seconds: i32) -> Result<Option<Duration>> {
+    let period = Duration::from_secs(lease_seconds.unsigned_abs().into()) / 4;
+    let least = period * 3;
+    if !after.is_zero() && after < least {
+        return Err(wrong(format!(
+            "--self-fence-after={after:?} is too short: the Lease is renewed every {period:?} (a quarter of \
+             nodeLeaseDurationSeconds), so use at least {least:?}, or 0 to disable self-fencing"
+        )));
+    }
+    Ok((!after.is_zero()).then_some(after))
+}
+
 fn holds_pods(file: &File) -> bool {
     let groups = file.enforce_node_allocatable.as_ref();
     groups.is_none_or(|groups| groups.iter().any(|group| group == "pods"))
@@ -329,6 +348,7 @@ impl Config {
         let always_allow = file.authorization["mode"].as_str() == Some("AlwaysAllow");
         let endpoint = flags.container_runtime_endpoint.clone().or(file.container_runtime_endpoint.clone());
         let health_at = file.healthz_bind_address.clone().unwrap_or("127.0.0.1".into());
+        let lease_seconds = file.node_lease_duration_seconds.unwrap_or(40).max(1);
         Ok(Self {
             node: node_name(&flags)?,
             ips: flags.node_ip.clone(),
@@ -373,7 +393,8 @@ impl Config {
             always_allow,
             status_update: duration(file.node_status_update_frequency, 10, "nodeStatusUpdateFrequency")?,
             status_report: duration(file.node_status_report_frequency, 300, "nodeStatusReportFrequency")?,
-            lease_seconds: file.node_lease_duration_seconds.unwrap_or(40).max(1),
+            lease_seconds,
+            self_fence_after: self_fence_after(flags.self_fence_after, lease_seconds)?,
             max_pods: file.max_pods.unwrap_or(110),
             log_files: file.container_log_max_files.unwrap_or(5).max(2),
             seccomp_default: file.seccomp_default.unwrap_or(false),
@@ -421,6 +442,14 @@ mod tests {
         let allowed = |one: &str| unsafe_sysctls(vec![one.to_owned()]);
         assert_eq!(allowed("net/core/*").unwrap(), ["net.core.*"]);
         assert!(allowed("vm.swappiness").is_err());
+    }
+
+    #[test]
+    fn self_fencing_needs_three_renewal_periods() {
+        let after = |seconds: u64| self_fence_after(Duration::from_secs(seconds), 20);
+        assert_eq!(after(0).unwrap(), None);
+        assert_eq!(after(15).unwrap(), Some(Duration::from_secs(15)));
+        assert!(after(14).unwrap_err().to_string().contains("use at least 15s"));
     }
 
     #[test]

@@ -10,6 +10,7 @@ use crate::{
     cluster::Cluster,
     config::Config,
     csi::Csi,
+    fence::Fence,
     node::health::Health,
     os::cgroup::Cgroups,
     podspec::resources::List,
@@ -54,6 +55,8 @@ pub struct Context {
     pub samples: Samples,
     /// Limits and records of image pulls.
     pub pulls: Pulls,
+    /// Self-fencing, unless it is off.
+    pub fence: Option<Arc<Fence>>,
     /// The latest known Node object.
     pub node: RwLock<Option<Arc<Node>>>,
 }

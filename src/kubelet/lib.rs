@@ -9,6 +9,7 @@ pub mod context;
 pub mod csi;
 mod error;
 mod eviction;
+mod fence;
 pub mod logs;
 pub mod manager;
 mod metrics;
@@ -35,6 +36,7 @@ use tokio_util::sync::CancellationToken;
 pub use config::{Config, Flags};
 pub use error::{Error, Result};
 pub use eviction::image_gc::Images;
+pub use fence::{Fence, watchdog::run as fence_watchdog};
 pub use node::health::Health;
 pub use os::cgroup::{Cgroups, Driver, Names};
 pub use pulls::Pulls;
@@ -58,11 +60,17 @@ const RETRY: Duration = Duration::from_millis(300);
 /// When a flag or file is invalid, or a listener cannot be opened.
 pub async fn run(flags: Flags, stop: CancellationToken) -> Result<()> {
     let mut config = Config::new(flags)?;
+    // The OOM killer should take pods before the kubelet and its watchdog. Without CAP_SYS_RESOURCE the write fails,
+    // which is harmless.
+    let _ = std::fs::write("/proc/self/oom_score_adj", "-999");
+    // An earlier promise is in force even while the network, the API server or the runtime is unavailable.
+    let fence = Fence::open(&config.root, config.self_fence_after);
+    let mut supervisor = JoinSet::new();
+    if let Some(fence) = &fence {
+        supervisor.spawn(fence.clone().supervise());
+    }
     let found = stop.run_until_cancelled(node::address::settle(&config.ips, &config.node)).await;
     config.ips = found.unwrap_or_default();
-    // The OOM killer should take pods before the kubelet. Without CAP_SYS_RESOURCE the write fails, which is
-    // harmless.
-    let _ = std::fs::write("/proc/self/oom_score_adj", "-999");
     while !stop.is_cancelled() {
         tokio::select! {
             result = node::certificates::bootstrap(&config, &stop) => match result {
@@ -72,12 +80,12 @@ pub async fn run(flags: Flags, stop: CancellationToken) -> Result<()> {
             () = stop.cancelled() => return Ok(()),
         }
         // Returns after a rotation of the client certificate, so that all connections are reopened.
-        Box::pin(once(&config, &stop)).await?;
+        Box::pin(once(&config, fence.clone(), &stop)).await?;
     }
     Ok(())
 }
 
-async fn once(config: &Config, stop: &CancellationToken) -> Result<()> {
+async fn once(config: &Config, fence: Option<Arc<Fence>>, stop: &CancellationToken) -> Result<()> {
     let client = connect(config).await?;
     let runtime: Arc<dyn Runtime> = Arc::new(runtime::Cri::new(&config.runtime_endpoint)?);
     let Some(version) = stop.run_until_cancelled(version(runtime.as_ref())).await else { return Ok(()) };
@@ -85,7 +93,7 @@ async fn once(config: &Config, stop: &CancellationToken) -> Result<()> {
     let mut tasks = JoinSet::new();
     let services: Api<Service> = Api::all(client.kube());
     let services = Informer::start(services, watcher::Config::default(), &mut tasks, |_| {});
-    let context = Arc::new(context(config, &client, runtime, &version, services.clone(), &mut tasks));
+    let context = Arc::new(context(config, &client, runtime, &version, services.clone(), fence, &mut tasks));
     node::reserved::enforce(&context).await;
     let manager = Manager::new(context.clone());
     let inner = stop.child_token();
@@ -169,6 +177,7 @@ fn context(
     runtime: Arc<dyn Runtime>,
     version: &str,
     services: Informer<Service>,
+    fence: Option<Arc<Fence>>,
     tasks: &mut JoinSet<()>,
 ) -> Context {
     let drivers = Informer::start(Api::all(client.kube()), watcher::Config::default(), tasks, |_| {});
@@ -190,6 +199,7 @@ fn context(
         capacity,
         samples: Samples::new(Box::new(move |uid, id| cgroups.container_memory(uid, id))),
         pulls: Pulls::new(&config.pulls, &config.root),
+        fence,
         node: RwLock::new(None),
         config: config.clone(),
     }
@@ -249,7 +259,10 @@ fn keep_node(context: &Arc<Context>, client: &Client, changed: &Arc<Notify>, tas
     let kube = client.separate().map_or_else(|_| client.kube(), |client| client.kube());
     tasks.spawn(async move {
         let (name, seconds) = (of.config.node.clone(), of.config.lease_seconds);
-        node::lease::renew(kube, name, seconds, || of.node().map(|node| (*node).clone())).await;
+        node::lease::renew(kube, name, seconds, of.fence.as_deref(), || {
+            of.node().map(|node| (*node).clone())
+        })
+        .await;
     });
 }
 

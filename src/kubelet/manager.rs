@@ -146,6 +146,9 @@ impl Manager {
 
     fn update(&self, pod: Arc<Pod>) {
         let mut pods = self.pods.lock();
+        if let Some(fence) = &self.context.fence {
+            fence.track(&pod, &self.context.config.cgroups);
+        }
         if let Some(handle) = pods.get(uid(&pod)) {
             return handle.send(Input::Event(Event::Pod(pod)));
         }
@@ -245,6 +248,11 @@ impl Manager {
             prints.entry(uid).or_default();
         }
         self.forget_finished();
+        if let Some(fence) = self.context.fence.as_ref().filter(|_| is_synced) {
+            // The lock keeps a new pod from being tracked and dropped at the same time.
+            let pods = self.pods.lock();
+            fence.retain(|uid| pods.contains_key(uid) || prints.contains_key(uid));
+        }
         let handles = self.handles();
         for (uid, print) in &prints {
             match handles.get(uid) {

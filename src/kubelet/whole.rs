@@ -1,5 +1,5 @@
-//! Files that the kubelet reads again after a restart. Keeps true: a file has its former content or the new one, and a
-//! write that fails leaves nothing behind.
+//! Atomic replacement of files that the kubelet reads again after a restart. A file has either its old or its new
+//! content, and a failed write leaves no temporary file.
 
 use std::{
     fs,

@@ -1,7 +1,7 @@
-//! The node lifecycle controller: which nodes are alive, and what that means for scheduling and for their pods.
+//! The node lifecycle controller: monitors heartbeats, taints unhealthy nodes, and marks their pods as not ready.
 //!
-//! Invariants: a node is Unknown only if this process itself has seen no heartbeat for the grace period; clocks of other
-//! machines decide nothing. `pace.rs` limits how fast nodes get the NoExecute taint, and `eviction.rs` deletes their pods.
+//! Invariants: a node is Unknown only if this process has seen no heartbeat for the grace period; the clocks of other
+//! machines are not used. `pace.rs` limits how fast nodes get the NoExecute taint, and `eviction.rs` deletes their pods.
 
 mod pace;
 
@@ -18,7 +18,7 @@ use k8s_openapi::{
 use parking_lot::{Mutex, MutexGuard};
 use serde_json::json;
 
-use super::{NO_EXECUTE, NO_SCHEDULE, NOT_READY, UNREACHABLE, condition, ready, taints};
+use super::{LEASES, NO_EXECUTE, NO_SCHEDULE, NOT_READY, UNREACHABLE, condition, ready, taints};
 use crate::{
     common::{pods, slim_pod::Pod},
     framework::{
@@ -29,7 +29,7 @@ use crate::{
 
 /// Conditions that become Unknown when a node stops reporting.
 const REPORTED: &[&str] = &["Ready", "MemoryPressure", "DiskPressure", "PIDPressure"];
-/// Condition, the status that is bad, the taint that says so.
+/// A condition, its unhealthy status, and the NoSchedule taint for that status.
 const CONDITION_TAINTS: &[(&str, &str, &str)] = &[
     ("MemoryPressure", "True", "node.kubernetes.io/memory-pressure"),
     ("DiskPressure", "True", "node.kubernetes.io/disk-pressure"),
@@ -39,10 +39,8 @@ const CONDITION_TAINTS: &[(&str, &str, &str)] = &[
     ("Ready", "Unknown", UNREACHABLE),
 ];
 const UNSCHEDULABLE: &str = "node.kubernetes.io/unschedulable";
-/// Where nodes renew theirs.
-const LEASES: &str = "kube-node-lease";
 
-/// When nodes are dead, and how fast they may be emptied.
+/// Grace periods of heartbeats, and rate limits of evictions.
 #[derive(Clone, Debug)]
 pub(crate) struct Timing {
     /// `--node-monitor-grace-period`.
@@ -51,43 +49,43 @@ pub(crate) struct Timing {
     pub(crate) startup_grace: Duration,
     /// `--node-eviction-rate`, nodes per second and zone.
     pub(crate) rate: f64,
-    /// `--secondary-node-eviction-rate`, in a large zone that is partly down.
+    /// `--secondary-node-eviction-rate`, the rate in a large unhealthy zone.
     pub(crate) secondary_rate: f64,
-    /// `--unhealthy-zone-threshold`, the part of a zone that is "partly down".
+    /// `--unhealthy-zone-threshold`, the fraction of unready nodes that makes a zone unhealthy.
     pub(crate) unhealthy: f64,
     /// `--large-cluster-size-threshold`.
     pub(crate) large: usize,
 }
 
-/// What was seen of a node. The times in it are only compared with each other.
+/// A node's last heartbeats. Their timestamps are only checked for changes, never compared with the local clock.
 #[derive(Clone, Debug, Default)]
 struct Health {
-    /// The uptime when it last said something new.
+    /// The uptime at the last heartbeat.
     seen: Duration,
     renewed: Option<Timestamp>,
     heartbeat: Option<Timestamp>,
     registered: bool,
-    /// Uids of the pods that were seen to become ready since the node is not.
+    /// UIDs of the pods that became ready while the node was not ready.
     recovered: HashSet<String>,
 }
 
 #[derive(Default)]
 struct State {
     health: HashMap<String, Health>,
-    /// The uptime when a zone's last node was given up.
+    /// By zone, the uptime at which a node last got a NoExecute taint.
     evicted: HashMap<String, Duration>,
     /// The uptime when a node became ready after none had been.
     outage_ended: Option<Duration>,
 }
 
-/// The controller and what it has seen.
+/// The controller, with the heartbeats that it has observed.
 pub(crate) struct Lifecycle {
     timing: Timing,
     state: Mutex<State>,
 }
 
 impl Lifecycle {
-    /// A controller that has seen nothing.
+    /// Creates a controller without observations.
     #[must_use]
     pub(crate) fn new(timing: Timing) -> Self {
         Self { timing, state: Mutex::default() }
@@ -102,7 +100,7 @@ fn heartbeat(node: &Node) -> Option<Timestamp> {
     condition(node, "Ready")?.last_heartbeat_time.as_ref().map(|t| t.0)
 }
 
-/// The node of a pod that has just become ready, if that node is not.
+/// The node of a pod that has just become ready, if that node is not ready.
 fn recovered_on<'a>(stores: &Stores, delta: &'a Delta<Pod>) -> Option<&'a str> {
     let (old, new) = (delta.old.as_deref()?, delta.new.as_deref()?);
     let name = pods::node(new).filter(|_| pods::is_ready(new) && !pods::is_ready(old))?;
@@ -152,7 +150,7 @@ impl Controller for Lifecycle {
                 if let Some(name) = recovered_on(stores, d) {
                     let mut state = self.state();
                     let health = state.of(name, uptime);
-                    // A sign of life: a kubelet that comes back may report its pods first.
+                    // This counts as a heartbeat: a returning kubelet may report its pods before its node.
                     health.seen = uptime;
                     health.recovered.insert(uid.to_owned());
                 } else if let Some(name) = pods::node(d.latest()).filter(|_| d.new.is_none())
@@ -165,7 +163,7 @@ impl Controller for Lifecycle {
         }
     }
 
-    /// A standby may have been cut off: a new leader gives every node the whole grace period.
+    /// A new leader restarts every node's grace period, because it may have been partitioned as a standby.
     fn begin(&self, stores: &Stores, uptime: Duration) {
         let mut state = self.state();
         state.evicted.clear();
@@ -183,16 +181,16 @@ impl Controller for Lifecycle {
     fn wake(&self, stores: &Stores, change: &Change) -> Vec<Key> {
         match change {
             Change::Node(d) => {
-                // Whether a zone is down depends on all of them.
+                // One node's readiness affects the eviction rate of all others.
                 if d.differs(ready) { stores.nodes.keys() } else { vec![d.key()] }
             }
-            // A renewal only matters to a node that is thought dead.
+            // A renewal needs a reconciliation only if the node is Unknown.
             Change::Lease(d) if d.key().namespace == LEASES => {
                 let key = Key::new("", d.key().name);
                 let dead = stores.nodes.get(&key).is_some_and(|n| ready(&n) == "Unknown");
                 if dead { vec![key] } else { Vec::new() }
             }
-            // It may be the last thing that its node says.
+            // No heartbeat may follow this pod update, so the node's grace period needs a new timer.
             Change::Pod(d) => recovered_on(stores, d).map(|name| Key::new("", name)).into_iter().collect(),
             _ => Vec::new(),
         }
@@ -229,7 +227,7 @@ impl Controller for Lifecycle {
 }
 
 impl Lifecycle {
-    /// How long until a node is given up.
+    /// The time until the node becomes Unknown.
     fn left(&self, node: &Node, health: &Health, uptime: Duration) -> Duration {
         let silent = condition(node, "Ready").is_none();
         let grace = if silent { self.timing.startup_grace } else { self.timing.grace };
@@ -259,7 +257,7 @@ impl Lifecycle {
         }
     }
 
-    /// The taint that evicts: at most one, added no faster than the zone's rate.
+    /// Keeps at most one NoExecute taint for readiness on the node, and adds it within the zone's rate limit.
     fn no_execute(
         &self,
         context: &Context<'_>,
@@ -277,7 +275,7 @@ impl Lifecycle {
         let had = wanted.iter().any(is_ours);
         let kept = wanted.iter().find(|t| is_ours(t) && Some(t.key.as_str()) == key).cloned();
         wanted.retain(|t| !is_ours(t));
-        // A node that never reported is not tainted for eviction: nothing runs there.
+        // A node that never reported is not tainted for eviction, because it runs no pods.
         let Some(key) = key.filter(|_| condition(node, "Ready").is_some()) else { return };
         if pace::is_outage(context.stores) {
             return;
@@ -301,14 +299,14 @@ fn is_managed_no_schedule(taint: &Taint) -> bool {
     ours && taint.effect == NO_SCHEDULE
 }
 
-/// The taints that a node's conditions call for.
+/// The keys of the NoSchedule taints that a node should have.
 fn no_schedule(node: &Node) -> Vec<&'static str> {
     let bad = |(kind, status, key): &(&str, &str, &'static str)| {
         condition(node, kind).filter(|c| c.status == *status).map(|_| *key)
     };
     let mut keys: Vec<&'static str> = CONDITION_TAINTS.iter().filter_map(bad).collect();
     if condition(node, "Ready").is_none() && taints(node).iter().any(|t| t.key == NOT_READY) {
-        // Registered with the taint, and nothing said since.
+        // The node registered with this taint and has not reported its status yet.
         keys.push(NOT_READY);
     }
     if node.spec.as_ref().and_then(|s| s.unschedulable) == Some(true) {
@@ -317,7 +315,7 @@ fn no_schedule(node: &Node) -> Vec<&'static str> {
     keys
 }
 
-/// The node with all that its kubelet should report unknown; `None` if it says so already.
+/// The node with the kubelet's conditions set to Unknown; `None` if they already are.
 fn give_up(node: &Node, now: Timestamp) -> Option<Node> {
     let mut unknown = node.clone();
     let conditions = unknown.status.get_or_insert_default().conditions.get_or_insert_default();
@@ -348,9 +346,9 @@ fn give_up(node: &Node, now: Timestamp) -> Option<Node> {
     changed.then_some(unknown)
 }
 
-/// Pods of a node that is not ready are not ready either, so that Services leave them at once. A kubelet that says
-/// otherwise afterwards is believed while it lives. "Afterwards" is the order in which this process saw it: the times
-/// in the conditions are of different clocks.
+/// Marks the pods of an unready node as not ready, so that Services stop using them at once. A pod that the kubelet
+/// later reports as ready stays ready while the node sends heartbeats. "Later" is the order in which this process saw
+/// the updates, because the conditions' timestamps come from different clocks.
 fn mark_pods(context: &Context<'_>, node: &str, health: &Health, plan: &mut Plan) {
     let on_it = context.stores.pods.by(Index::Node, node);
     let has_recovered = |p: &Pod| p.metadata.uid.as_ref().is_some_and(|uid| health.recovered.contains(uid));

@@ -26,19 +26,19 @@ use crate::{
     },
 };
 
-/// Between two rounds.
+/// Interval of garbage collection.
 const ROUND: Duration = Duration::from_secs(20);
-/// How long a node must have been absent.
+/// How long a node must have been missing before its pods are deleted.
 const QUARANTINE: Duration = Duration::from_secs(40);
-/// A pod that is about to be disrupted is deleted within this time, or will not be.
+/// A DisruptionTarget condition is stale if the pod has not been deleted within this time.
 const DELETION: Duration = Duration::from_secs(2 * 60);
 
-/// The controller, and since when which nodes are absent. Its one key is the whole cluster.
+/// The controller. It has a single key, for the whole cluster.
 #[derive(Default)]
 pub(crate) struct PodGc {
-    /// `--terminated-pod-gc-threshold`: so many finished pods are kept; 0 keeps all.
+    /// `--terminated-pod-gc-threshold`: the number of finished pods to keep; 0 keeps all.
     pub(crate) threshold: usize,
-    /// The uptime since when a node that pods are bound to has been absent.
+    /// By node name, the uptime at which a node with bound pods was first found missing.
     pub(crate) absent: Mutex<HashMap<String, Duration>>,
     /// Ages of the pods' DisruptionTarget conditions.
     pub(crate) marked: Ages,
@@ -73,7 +73,8 @@ impl Controller for PodGc {
     }
 }
 
-fn force(pod: &Pod) -> Action {
+/// Deletes a pod with a grace period of zero.
+pub(super) fn force(pod: &Pod) -> Action {
     Action::Delete {
         target: Target::of(pod),
         uid: pod.metadata.uid.clone(),
@@ -84,7 +85,7 @@ fn force(pod: &Pod) -> Action {
     }
 }
 
-/// Says why, then removes.
+/// Marks the pod as failed with this message, then force-deletes it.
 fn fail_and_force(pod: &Pod, message: &str, now: Timestamp) -> Vec<Action> {
     let mut actions = Vec::new();
     if !pods::is_finished(pod) {
@@ -95,7 +96,7 @@ fn fail_and_force(pod: &Pod, message: &str, now: Timestamp) -> Vec<Action> {
 }
 
 impl PodGc {
-    /// Takes back what was said of pods that live on: whoever meant to delete them failed, or changed its mind.
+    /// Sets stale DisruptionTarget conditions to False: the deletion failed or was cancelled.
     fn spared(&self, context: &Context<'_>, all: &[Arc<Pod>]) -> Vec<Action> {
         let marks: HashMap<Key, Timestamp> =
             all.iter().filter_map(|pod| Some((Key::of_meta(&pod.metadata), marked(pod)?))).collect();
@@ -136,7 +137,8 @@ impl PodGc {
     }
 }
 
-/// The transition time of a DisruptionTarget condition, unless the pod is going already or a kubelet is at it.
+/// The transition time of a DisruptionTarget condition, unless the pod is terminating or finished, or its
+/// kubelet set the condition.
 fn marked(pod: &Pod) -> Option<Timestamp> {
     let going = pod.metadata.deletion_timestamp.is_some() || pods::is_finished(pod);
     let mut conditions = pod.status.iter().flat_map(|s| s.conditions.iter().flatten()).filter(|_| !going);
@@ -160,7 +162,7 @@ fn terminated(all: &[Arc<Pod>], threshold: usize) -> Vec<Action> {
 
 fn unscheduled(all: &[Arc<Pod>]) -> Vec<Action> {
     let stuck = |p: &&Arc<Pod>| pods::node(p).is_none() && p.metadata.deletion_timestamp.is_some();
-    // A finalizer keeps it in any case; asking again and again would not help.
+    // Repeating the deletion would not remove a pod that has a finalizer.
     let free = |p: &&Arc<Pod>| p.metadata.finalizers.as_ref().is_none_or(Vec::is_empty);
     all.iter().filter(stuck).filter(free).map(|p| force(p)).collect()
 }

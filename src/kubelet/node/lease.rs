@@ -3,9 +3,11 @@
 //! Invariants:
 //! - The Lease is renewed every quarter of its duration, over a dedicated connection, and recreated if deleted.
 //! - `renewTime` only moves forward, even if the clock is set back; otherwise the node would be considered dead.
+//! - Every renewal sets or removes the promise of self-fencing.
 
 use std::time::{Duration, Instant};
 
+use api::rules::fencing::set_promise;
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::{
     api::{
@@ -19,10 +21,16 @@ use kube::{
     api::{ObjectMeta, PostParams},
 };
 
-use crate::cluster::answered;
+use crate::{cluster::answered, fence::Fence};
 
 /// Renews the Lease until dropped. `seconds` is its duration.
-pub(crate) async fn renew(kube: kube::Client, node: String, seconds: i32, object: impl Fn() -> Option<Node>) {
+pub(crate) async fn renew(
+    kube: kube::Client,
+    node: String,
+    seconds: i32,
+    fence: Option<&Fence>,
+    object: impl Fn() -> Option<Node>,
+) {
     let api: Api<Lease> = Api::namespaced(kube, "kube-node-lease");
     let period = Duration::from_millis(u64::try_from(seconds).unwrap_or(40) * 250);
     let mut known: Option<Lease> = None;
@@ -31,11 +39,17 @@ pub(crate) async fn renew(kube: kube::Client, node: String, seconds: i32, object
     interval.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     loop {
         interval.tick().await;
+        let renewal = fence.map(Fence::begin_renewal);
+        let promise = renewal.as_ref().and_then(|renewal| renewal.promise);
+        let request = once(&api, &node, seconds, known.take(), renewed.elapsed(), object(), promise);
         // The timeout keeps a hung renewal from delaying the next one.
-        let elapsed = renewed.elapsed();
-        match tokio::time::timeout(period, once(&api, &node, seconds, known.take(), elapsed, object())).await
-        {
-            Ok(Ok(lease)) => (known, renewed) = (Some(lease), Instant::now()),
+        match tokio::time::timeout(period, request).await {
+            Ok(Ok(lease)) => {
+                (known, renewed) = (Some(lease), Instant::now());
+                if let Some((fence, renewal)) = fence.zip(renewal) {
+                    fence.renewed(&renewal);
+                }
+            }
             Ok(Err(error)) => {
                 tracing::warn!(error = %client::RequestError::from(error), "cannot renew the node's lease");
                 interval.reset_after(Duration::from_millis(200).min(period));
@@ -58,6 +72,7 @@ async fn once(
     known: Option<Lease>,
     elapsed: Duration,
     object: Option<Node>,
+    promise: Option<Duration>,
 ) -> Result<Lease, kube::Error> {
     let known = match known {
         Some(lease) => Some(lease),
@@ -80,16 +95,18 @@ async fn once(
         })
     });
     let Some(mut lease) = known else {
-        let metadata = ObjectMeta {
+        let mut metadata = ObjectMeta {
             name: Some(node.to_owned()),
             namespace: Some("kube-node-lease".into()),
             owner_references: owner.map(|owner| vec![owner]),
             ..ObjectMeta::default()
         };
+        set_promise(&mut metadata, promise);
         let lease = Lease { metadata, spec: Some(spec) };
         return api.create(&PostParams::default(), &lease).await;
     };
     lease.spec = Some(spec);
+    set_promise(&mut lease.metadata, promise);
     // A Node that was deleted and registered again has a new UID; with the old one the Lease would be garbage
     // collected.
     if let Some(owner) = owner {

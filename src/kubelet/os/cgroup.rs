@@ -218,6 +218,11 @@ impl Cgroups {
         self.controllers.iter().map(|controller| controller.join(below)).collect()
     }
 
+    /// Kills all processes in a cgroup and its children, without the container runtime. Returns whether there were any.
+    pub(crate) fn kill(&self, path: &str) -> bool {
+        self.directories(path).iter().filter(|directory| kill_tree(directory)).count() > 0
+    }
+
     /// Removes the pod's cgroup from every hierarchy, including empty child cgroups that the runtime left behind.
     ///
     /// # Errors
@@ -251,17 +256,30 @@ fn remove_tree(directory: &Path) -> io::Result<()> {
     }
     match fs::remove_dir(directory) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
-        other => other.inspect_err(|_| kill_all(directory)),
+        other => other.inspect_err(|_| _ = kill_all(directory)),
     }
 }
 
-/// Kills processes that the runtime has lost track of, such as a `runc init` whose start timed out.
-fn kill_all(directory: &Path) {
+fn kill_tree(directory: &Path) -> bool {
+    let entries = fs::read_dir(directory).into_iter().flatten().flatten();
+    let children = entries.filter(|entry| entry.file_type().is_ok_and(|kind| kind.is_dir()));
+    let found = children.filter(|child| kill_tree(&child.path())).count() > 0;
+    kill_all(directory) || found
+}
+
+/// Kills the processes of one cgroup, including those that the runtime has lost track of, such as a `runc init` whose
+/// start timed out. Returns whether there were any.
+fn kill_all(directory: &Path) -> bool {
     let pids = fs::read_to_string(directory.join("cgroup.procs")).unwrap_or_default();
+    if !pids.is_empty() {
+        // On cgroup v2, this also reaches processes that are being forked.
+        let _ = write_if_there(&directory.join("cgroup.kill"), 1);
+    }
     // A process in another PID namespace is listed as 0, and signalling 0 would kill the kubelet's own process group.
     for pid in pids.lines().filter_map(|pid| pid.parse().ok()).filter(|pid| *pid > 0) {
         let _ = kill(Pid::from_raw(pid), Signal::SIGKILL);
     }
+    !pids.is_empty()
 }
 
 #[cfg(test)]
@@ -284,6 +302,23 @@ mod tests {
         fs::write(pod.path().join("container/cgroup.procs"), format!("0\n{}\n", left.id())).unwrap();
         assert!(remove_tree(pod.path()).is_err());
         assert_eq!(left.wait().unwrap().signal(), Some(Signal::SIGKILL as i32));
+    }
+
+    #[test]
+    fn a_pod_is_killed_in_both_cgroup_versions() {
+        use std::os::unix::process::ExitStatusExt;
+        for (hierarchy, mark) in [("pids", "cgroup.procs"), ("", "cgroup.controllers")] {
+            let mount = tempfile::tempdir().unwrap();
+            let root = mount.path().join(hierarchy);
+            fs::create_dir_all(root.join("kubepods/poda/container")).unwrap();
+            fs::write(root.join(mark), "").unwrap();
+            let cgroups = Cgroups::at(mount.path(), &Names::default());
+            assert!(!cgroups.kill("/kubepods/poda"));
+            let mut process = std::process::Command::new("sleep").arg("30").spawn().unwrap();
+            fs::write(root.join("kubepods/poda/container/cgroup.procs"), process.id().to_string()).unwrap();
+            assert!(!cgroups.kill("/kubepods/podb") && cgroups.kill("/kubepods/poda"));
+            assert_eq!(process.wait().unwrap().signal(), Some(Signal::SIGKILL as i32));
+        }
     }
 
     #[tokio::test]

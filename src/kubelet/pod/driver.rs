@@ -34,6 +34,7 @@ use crate::{
     volume::Mounted,
 };
 
+mod fencing;
 mod resizing;
 mod work;
 

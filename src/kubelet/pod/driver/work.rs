@@ -13,7 +13,7 @@ use std::{
 use k8s_openapi::api::core::v1::{Container, LifecycleHandler, Pod};
 use serde_json::Value;
 
-use super::{Input, Shared};
+use super::{Input, Shared, fencing::permitted};
 use crate::{
     error::Error,
     logs::log_dir,
@@ -70,6 +70,7 @@ pub(super) async fn sandbox(shared: Shared, pod: Arc<Pod>, attempt: u32) -> Outc
         Err(isolation::Refusal::NotNow(message)) => return Err(no_sandbox(&shared, &pod, &message)),
     };
     prepare(&shared, &pod).await.map_err(|error| no_sandbox(&shared, &pod, &error.chain()))?;
+    permitted(&shared, &pod).await.map_err(isolation::no_sandbox)?;
     let config = sandboxes::config(&pod, &context.config, attempt);
     let made = context.runtime.run_sandbox(config, &handler).await;
     made.map(drop).map_err(|error| {
@@ -190,11 +191,9 @@ impl Start {
             "Created",
             format!("Created container: {}", self.name),
         );
-        context
-            .runtime
-            .start_container(&id)
-            .await
-            .map_err(|error| failure("RunContainerError", error.to_string()))?;
+        permitted(shared, pod).await.map_err(|message| failure("RunContainerError", message))?;
+        let started = context.runtime.start_container(&id).await;
+        started.map_err(|error| failure("RunContainerError", error.to_string()))?;
         crate::logs::link(&context.config, pod, &self.name, self.restarts, &id);
         record_event(
             context,

@@ -79,6 +79,10 @@ fn merge(status: &mut Value, patch: &Value) {
 
 #[async_trait]
 impl Cluster for Api {
+    async fn current(&self, pod: &Pod) -> Result<Option<Pod>> {
+        Ok(self.pod(pod.metadata.name.as_deref().unwrap()))
+    }
+
     async fn config_map(&self, _: &str, name: &str) -> Result<Option<ConfigMap>> {
         let greeting = self.greeting.lock().clone();
         let map = json!({"metadata": {"name": name}, "data": {"greeting": greeting}});

@@ -70,6 +70,7 @@ pub(crate) fn context_at(
         capacity: list(&[("memory", "8Gi")]),
         samples: kubelet::Samples::default(),
         pulls: kubelet::Pulls::new(&config.pulls, &config.root),
+        fence: None,
         node: RwLock::new(None),
         config,
     })
