@@ -1,10 +1,11 @@
-//! The archive: every change of the store, in files elsewhere, from which any moment of it can be restored.
+//! The archive for point-in-time restore: bases (full snapshots) and segments (the log entries after them).
 //!
-//! Keeps true: a member writes into a folder of its own (`DIR/CLUSTER/MEMBER-INSTANCE`), from its own log and only what
-//! is applied, so what is in the archive was committed, and a change of leaders leaves no hole. Nobody waits for it: it
-//! reads what is there, a bounded portion at a time, as fast as its disk takes it; when it falls behind the log it
-//! goes on with a new base. Its failures are told and counted, and are nobody else's. The times are those at which
-//! leaders proposed the changes, alike in every member's folder.
+//! Invariants:
+//! - Each member writes its own applied entries to its own folder, `DIR/CLUSTER/MEMBER-INSTANCE`. So the
+//!   archive holds only committed entries, and a leader change leaves no gap.
+//! - The archive never blocks the store. Failures are logged and counted, and if the log is purged past the
+//!   archive's end, a new base follows.
+//! - Times are the leader's proposal times, so they are equal in all members' folders.
 
 pub(crate) mod folder;
 mod keeper;
@@ -32,11 +33,11 @@ use std::{
 };
 use tokio::{sync::oneshot, time::timeout};
 
-/// How long the others are asked whether everything is here, and how long the last entries may take at a stop.
+/// Timeout for confirming with a quorum that the archive is current, and for the last round at shutdown.
 const PATIENCE: Duration = Duration::from_secs(1);
 /// Pause after a failure.
 const PAUSE: Duration = Duration::from_secs(5);
-/// How often files are looked for that are not needed any more.
+/// How often the retention is applied.
 const RETAIN: Duration = Duration::from_secs(60);
 
 type Job = Box<dyn FnOnce(&mut Option<Keeper>) + Send>;
@@ -49,16 +50,16 @@ pub(crate) struct Archiver {
     metrics: Metrics,
     folder: PathBuf,
     head: Head,
-    /// To the thread that waits for the archive's disk.
+    /// Jobs for the thread that writes the archive.
     jobs: mpsc::Sender<Job>,
     retained: Option<tokio::time::Instant>,
-    /// The latest time at which the others confirmed that everything was here. Later marks repeat it: a restore from a
-    /// new base reads no mark before that base.
+    /// The latest time at which a quorum confirmed that this member had all entries. Later marks repeat it,
+    /// because a restore from a new base reads no mark before that base.
     confirmed: i64,
 }
 
 impl Archiver {
-    /// The archive of a member, if it is to have one.
+    /// `None` without `--archive-dir`.
     pub(crate) fn new(
         config: &Arc<Config>,
         node: &Arc<Node>,
@@ -78,14 +79,14 @@ impl Archiver {
             }
         });
         if let Err(error) = thread {
-            tracing::warn!(%error, "there is no archive: its thread cannot be started");
+            tracing::warn!(%error, "archiving is disabled: cannot start its thread");
             return None;
         }
         let (config, node, metrics) = (config.clone(), node.clone(), metrics.clone());
         Some(Self { config, node, log, metrics, folder, head, jobs, retained: None, confirmed: 0 })
     }
 
-    /// Writes what is new, again and again.
+    /// Archives new entries at every interval. Never returns.
     pub(crate) async fn run(archiver: &mut Option<Self>) {
         let Some(archiver) = archiver else { return std::future::pending().await };
         loop {
@@ -101,17 +102,17 @@ impl Archiver {
         }
     }
 
-    /// The last entries, when the member is stopped.
+    /// Archives the last entries at shutdown.
     pub(crate) async fn finish(archiver: Option<Self>) {
         let Some(mut archiver) = archiver else { return };
         if !matches!(timeout(PATIENCE, archiver.round(false)).await, Ok(Ok(()))) {
             tracing::warn!(
-                "the archive lacks the last entries: they follow when this member is started again"
+                "the archive lacks the last entries: they are added when this member starts again"
             );
         }
     }
 
-    /// Has something done on the thread. After an error the folder is opened anew.
+    /// Runs `what` on the archive's thread. After an error, the next job reopens the folder.
     async fn keep<T: Send + 'static>(
         &self,
         what: impl FnOnce(&mut Keeper) -> io::Result<T> + Send + 'static,
@@ -125,7 +126,7 @@ impl Archiver {
                 Ok(mut open) => what(&mut open).inspect(|_| *keeper = Some(open)),
                 Err(error) => Err(error),
             };
-            // Nobody waiting any more means that the member is stopping.
+            // The receiver is gone only during shutdown.
             let _ = done.send(result);
         });
         let ended = || io::Error::other("the archive's thread has ended");
@@ -133,7 +134,7 @@ impl Archiver {
         waiter.await.map_err(|_| ended())?
     }
 
-    /// Writes what is new since the last time. If `ask`, the others are asked whether everything is here.
+    /// Archives the new entries. With `ask`, first confirms with a quorum that this member is current.
     async fn round(&mut self, ask: bool) -> io::Result<()> {
         let asked = work::now();
         let confirmed = ask && matches!(timeout(PATIENCE, self.node.linearize()).await, Ok(Ok(())));
@@ -153,7 +154,7 @@ impl Archiver {
         }
         let end = self.entries(at.index).await?;
         if end == Some(at.index) {
-            // Nothing else was acknowledged before the others were asked.
+            // Every write acknowledged before `asked` is now in the archive.
             if confirmed {
                 self.confirmed = asked;
             }
@@ -180,13 +181,13 @@ impl Archiver {
         Ok(())
     }
 
-    /// Adds entries up to one; the last one that is in.
+    /// Archives the entries up to `last`. Returns the last archived index.
     async fn entries(&self, last: u64) -> io::Result<Option<u64>> {
         let mut end = self.keep(|keeper| Ok(keeper.end())).await?;
         while let Some(from) = end.map(|end| end + 1).filter(|from| *from <= last) {
             let entries = self.log.portion(from, last + 1).await?;
             if entries.first().is_none_or(|entry| entry.index() != from) {
-                tracing::warn!(from, "the log does not reach back to the archive's end: a new base follows");
+                tracing::warn!(from, "the log is purged past the archive's end: writing a new base");
                 self.keep(Keeper::give_up).await?;
                 self.base().await?;
                 return self.keep(|keeper| Ok(keeper.end())).await;

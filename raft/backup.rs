@@ -1,8 +1,9 @@
-//! Saved states: what is in them, and how a new cluster begins with one.
+//! The offline tools: inspect a snapshot file, and restore a snapshot or an archive into a new data
+//! directory.
 //!
-//! Keeps true: nothing here talks to a member or touches a data directory that exists; a command that fails leaves
-//! nothing behind. The bytes of a file are `file.rs`, the directory is `target.rs`;
-//! what an archive can give is `reach.rs`, and `replay.rs` goes there.
+//! Invariants: they contact no member and change no existing data directory; a failed command leaves no
+//! files. `file.rs` has the snapshot format, `reach.rs` selects archive files, `replay.rs` applies them, and
+//! `target.rs` creates the directory.
 
 pub(crate) mod error;
 pub(crate) mod file;
@@ -20,7 +21,7 @@ pub use flags::{ArchiveFlags, NewMember, RestoreFlags, Snapshot, StatusFlags, To
 use file::SnapshotFile;
 use tokio_util::sync::CancellationToken;
 
-/// Does what a command says; returns what to print.
+/// Runs a tool and returns the text to print.
 pub async fn perform(tool: Tool, stop: CancellationToken) -> Result<String, BackupError> {
     let work = tokio::task::spawn_blocking(move || match tool {
         Tool::Snapshot(Snapshot::Status(flags)) => {

@@ -1,4 +1,5 @@
-//! Compiles the wire-compatible subset of etcd's v3 API, the Batch service and gRPC's health protocol, without `protoc`.
+//! Compiles the wire-compatible subset of etcd's v3 API, the Batch service and gRPC's health protocol,
+//! without `protoc`.
 
 const FILES: [&str; 5] = ["rpc.proto", "batch.proto", "lock.proto", "election.proto", "health.proto"];
 

@@ -1,7 +1,7 @@
-//! The certificates that the flags name, or that a member makes for itself as `--auto-tls` and `--peer-auto-tls` say.
+//! TLS settings from the flags, and the self-signed certificates of `--auto-tls` and `--peer-auto-tls`.
 //!
-//! Keeps true: a certificate that was made stays the same from start to start, and only its owner can read its key. It
-//! keeps out who listens, not who takes part: nobody vouches for it.
+//! A generated certificate is reused across restarts, and only the owner can read its key. It provides
+//! encryption but no authentication, because no CA signs it.
 
 use crate::{
     error::{Error, FlagError, wrong},
@@ -17,7 +17,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-/// Names the certificates that the member makes for itself, and makes those that are not there yet.
+/// Points the flags at the self-signed certificates, generating those that are missing.
 pub(crate) fn made(mut flags: Flags) -> Result<Flags, Error> {
     let fixtures = flags.data_dir.join("fixtures");
     let make = |folder: &str, urls: &[String]| {
@@ -35,10 +35,10 @@ pub(crate) fn made(mut flags: Flags) -> Result<Flags, Error> {
     Ok(flags)
 }
 
-/// A certificate for the hosts of some URLs, and its key.
+/// Generates a certificate for the URLs' hosts unless it exists. Returns the paths of certificate and key.
 fn make(folder: &Path, urls: &[String]) -> io::Result<(PathBuf, PathBuf)> {
     let (cert, key) = (folder.join("cert.pem"), folder.join("key.pem"));
-    // The certificate is written last.
+    // The certificate is written last, so if it exists the key does too.
     if !cert.exists() {
         let hosts = urls.iter().map(|url| Ok(host_port(url)?.0)).collect::<io::Result<Vec<_>>>()?;
         let made = rcgen::generate_simple_self_signed(hosts).map_err(io::Error::other)?;
@@ -51,7 +51,7 @@ fn make(folder: &Path, urls: &[String]) -> io::Result<(PathBuf, PathBuf)> {
     Ok((cert, key))
 }
 
-/// What clients are served with; none if they are all on this machine.
+/// The TLS settings for clients; `None` if all client URLs are plain HTTP.
 pub(crate) fn for_clients(flags: &Flags) -> Result<Option<ServerTls>, FlagError> {
     if flags.listen_client_urls.iter().all(|url| url.starts_with("http://")) {
         return Ok(None);
@@ -71,7 +71,7 @@ pub(crate) fn for_clients(flags: &Flags) -> Result<Option<ServerTls>, FlagError>
     }))
 }
 
-/// What members speak to each other with; none if they are all on this machine.
+/// The TLS settings for peers; `None` if all peer URLs are plain HTTP.
 pub(crate) fn for_peers(flags: &Flags) -> Result<Option<PeerTls>, FlagError> {
     if flags.listen_peer_urls.iter().all(|url| url.starts_with("http://")) {
         return Ok(None);

@@ -1,4 +1,4 @@
-//! `trireme store`: a member, or a tool for what members have saved.
+//! `trireme store`: runs a member, or a tool for snapshots and archives.
 
 use crate::{
     backup::{self, Tool},
@@ -14,7 +14,7 @@ use tokio_util::sync::CancellationToken;
 #[derive(clap::Args, Clone, Debug)]
 #[command(args_conflicts_with_subcommands = true)]
 pub struct Cli {
-    /// What to do instead of running a member.
+    /// A tool to run instead of a member.
     #[command(subcommand)]
     pub tool: Option<Tool>,
     /// The member's flags.
@@ -22,13 +22,14 @@ pub struct Cli {
     pub flags: Flags,
 }
 
-/// Runs a member until `stop`, or does what a tool is for and prints what came of it. As for `in_process`, see [`run`].
+/// Runs a member until `stop` is cancelled, or runs a tool and prints its result. For `in_process`, see
+/// [`run`].
 ///
 /// [`run`]: crate::run
 pub async fn store(cli: Cli, in_process: InProcess, stop: CancellationToken) -> Result<(), Error> {
     let Some(tool) = cli.tool else { return run::run(cli.flags, in_process, stop).await };
     let text = backup::perform(tool, stop).await?;
-    // A reader that is gone does not change what was done.
+    // The tool has succeeded even if stdout is closed.
     let _ = writeln!(std::io::stdout().lock(), "{text}");
     Ok(())
 }

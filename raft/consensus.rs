@@ -1,6 +1,6 @@
-//! One member of the Raft group: what it proposes and applies, who leads, who belongs to it.
+//! A member's part in Raft: proposals, reads, applying entries, leadership and membership.
 //!
-//! Keeps true: openraft decides what is committed; all that this crate adds to it is here.
+//! openraft decides what is committed. This module holds the logic built on top of it.
 
 pub(crate) mod acks;
 pub(crate) mod applier;

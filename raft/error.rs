@@ -1,6 +1,6 @@
-//! Why a member cannot run, in words for whoever operates it: what failed, where, and what to do.
+//! The errors that stop a member. Each tells the operator what failed, where, and what to do.
 //!
-//! Keeps true: damage and loss are told from a disk that does not do its work now, for they are not mended by waiting.
+//! Corruption and data loss are distinct from temporary disk errors, because waiting does not fix them.
 
 use crate::backup::error::BackupError;
 use std::{
@@ -8,7 +8,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-/// A flag with a value that it cannot have.
+/// An invalid flag value.
 #[derive(Debug, thiserror::Error)]
 #[error("--{flag}: {problem}")]
 pub struct FlagError {
@@ -16,7 +16,6 @@ pub struct FlagError {
     problem: String,
 }
 
-/// The error of a flag.
 pub(crate) fn wrong<T>(flag: &'static str, problem: impl Into<String>) -> Result<T, FlagError> {
     Err(FlagError { flag, problem: problem.into() })
 }
@@ -37,7 +36,7 @@ pub enum Error {
     Listen {
         /// The URL.
         url: String,
-        /// Why.
+        /// The cause.
         source: io::Error,
     },
     /// The data directory cannot be used.
@@ -45,87 +44,90 @@ pub enum Error {
     Disk {
         /// The directory.
         path: PathBuf,
-        /// Why.
+        /// The cause.
         source: io::Error,
     },
-    /// The data directory is someone else's.
+    /// The data directory belongs to another member, cluster or program.
     #[error("the data directory {} {problem}: give this member a directory of its own", path.display())]
     Foreign {
         /// The directory.
         path: PathBuf,
-        /// What it is instead.
+        /// Completes the sentence "the data directory PATH".
         problem: String,
     },
-    /// The data directory is of another version.
+    /// Another version of the program wrote the data directory.
     #[error("the data directory {} was written by another version of this program: run that version, or give this member a directory of its own", path.display())]
     Version {
         /// The directory.
         path: PathBuf,
-        /// What was found.
+        /// The cause.
         source: io::Error,
     },
-    /// What is in the data directory is not what was written there.
-    #[error("cannot open the data directory {}: it is damaged, and this member must not take part with it. Restore it, or remove the member (etcdctl member remove) and add a new one", path.display())]
+    /// The data directory is corrupt.
+    #[error("cannot open the data directory {}: it is damaged, and this member must not use it. Restore it, \
+        or remove the member (etcdctl member remove) and add a new one", path.display())]
     Damaged {
         /// The directory.
         path: PathBuf,
-        /// What was found.
+        /// The cause.
         source: io::Error,
     },
-    /// There is a log in the data directory, and nothing that says whose.
-    #[error("the data directory {} holds a log, but does not say whose: give this member a directory of its own", path.display())]
+    /// The data directory has a log but no identity file.
+    #[error("the data directory {} has a log but no identity file: give this member a directory of its own", path.display())]
     Nameless {
         /// The directory.
         path: PathBuf,
     },
-    /// The log has less than the state was made of, or the state less than the log was cut by.
-    #[error("the data directory {} lost entries that were confirmed: this member must not take part any more; replace it", path.display())]
+    /// The log lacks entries that were applied, or the state lacks entries that were purged from the log.
+    #[error("the data directory {} lost entries that were acknowledged: replace this member", path.display())]
     LostLog {
         /// The directory.
         path: PathBuf,
     },
-    /// The other members, a majority, have written something else.
-    #[error("the state in {} is not that of the other members: this member must not take part with it; replace it", path.display())]
+    /// This member's data differ from the majority's.
+    #[error("the data in {} differ from those of the other members: replace this member", path.display())]
     Differs {
         /// The directory.
         path: PathBuf,
     },
-    /// The member was in the cluster before, and its data is gone.
-    #[error("member {name} has already been bootstrapped: its data directory {} was lost. A member without its memory can break promises it made: restore the directory, or remove the member and add a new one", path.display())]
+    /// The cluster knows this member, but its data directory is empty.
+    #[error("member {name} has already been bootstrapped: its data directory {} was lost. Running without it \
+        could lose acknowledged writes: restore the directory, or remove the member and add a new one", path.display())]
     AlreadyBootstrapped {
         /// The member.
         name: String,
         /// Its directory.
         path: PathBuf,
     },
-    /// The member is to join a cluster that cannot be asked.
-    #[error("cannot fetch cluster info from peer urls: no member of --initial-cluster says that it has {}: is the cluster there, and was this member added to it (etcdctl member add)?", urls.join(","))]
+    /// The cluster to join is unreachable, or does not list this member.
+    #[error("cannot fetch cluster info from peer urls: no member of --initial-cluster lists {}: check that \
+        the cluster is running and that this member was added (etcdctl member add)", urls.join(","))]
     NotAdded {
         /// The member's own URLs.
         urls: Vec<String>,
     },
-    /// There is nothing of which a new cluster could be made.
-    #[error("--force-new-cluster: the data directory {} holds no log: give it the directory of a member that was there", path.display())]
+    /// `--force-new-cluster` was given with an empty data directory.
+    #[error("--force-new-cluster: the data directory {} holds no log: use the data directory of a former member", path.display())]
     NothingToForce {
         /// The directory.
         path: PathBuf,
     },
-    /// The others have removed this member.
+    /// This member was removed from the cluster.
     #[error("the member has been permanently removed from the cluster: remove its data directory {} before you add a new one here", path.display())]
     Removed {
         /// The directory.
         path: PathBuf,
     },
-    /// What was saved cannot be looked at or restored.
+    /// A snapshot or archive cannot be inspected or restored.
     #[error(transparent)]
     Backup(#[from] BackupError),
-    /// The group cannot be started or had to stop.
+    /// Raft could not start, or stopped.
     #[error("the store stopped: {0}")]
     Stopped(String),
 }
 
 impl Error {
-    /// What a failure of the data directory means for the member.
+    /// Classifies an I/O error of the data directory.
     pub(crate) fn of_disk(path: &Path, source: io::Error) -> Self {
         let path = path.into();
         match source.kind() {
@@ -135,12 +137,11 @@ impl Error {
         }
     }
 
-    /// Of a data directory that is someone else's: `problem` goes on after its path.
     pub(crate) fn foreign(path: &Path, problem: impl Into<String>) -> Self {
         Self::Foreign { path: path.into(), problem: problem.into() }
     }
 
-    /// Whether the member has lost what it promised, or cannot know what that was.
+    /// Whether the member may have lost votes or entries that it acknowledged.
     pub(crate) fn is_loss(&self) -> bool {
         matches!(
             self,

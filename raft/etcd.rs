@@ -1,8 +1,7 @@
-//! The etcd v3 gRPC services over the group: what etcdctl, API servers and every etcd client library speak.
+//! The etcd v3 gRPC services, for API servers, etcdctl and etcd's client libraries.
 //!
-//! Keeps true: etcd's semantics, error codes and texts, request for request; every answer's header is this member's.
-//! The stubs of [`pb`] are for clients in other crates as well. What requests do is `mvcc/state.rs`, where they are
-//! done is `consensus/node.rs`.
+//! They have etcd's semantics, error codes and error messages. Other crates use the stubs in [`pb`] as
+//! clients. `consensus/node.rs` routes the requests, and `mvcc/state.rs` defines their effects.
 
 mod auth;
 mod authority;

@@ -1,7 +1,7 @@
-//! The store's command line: etcd's flags, and what they must satisfy.
+//! The store's flags, which are etcd's, and their validation.
 //!
-//! Keeps true: after [`Config::new`] every URL, file combination and number has been checked, with an error that
-//! names the flag. Leaves files and ports to `run.rs`.
+//! [`Config::new`] checks every URL, combination of files and number; its errors name the flag. `run.rs`
+//! opens the files and ports.
 
 use crate::{
     certificates,
@@ -15,20 +15,20 @@ use serve::{ServerTls, flags::duration};
 use sha2::{Digest, Sha256};
 use std::{collections::BTreeMap, path::PathBuf, time::Duration};
 
-/// In the words of etcd's help.
+/// The default of `--data-dir`, as etcd's help shows it.
 const DATA_DIR: &str = "${name}.etcd";
 
-/// etcd's flags, as far as they mean something here. Of one that is given twice the last counts, as there.
+/// The etcd flags that the store supports. As in etcd, the last value of a repeated flag is used.
 #[derive(clap::Args, Clone, Debug)]
 #[command(args_override_self = true)]
 pub struct Flags {
-    /// This member's name, as --initial-cluster has it.
+    /// Name of this member, as it appears in --initial-cluster.
     #[arg(long, env = "ETCD_NAME", default_value = "default")]
     pub name: String,
-    /// Where everything is kept.
+    /// Path to the data directory.
     #[arg(long, env = "ETCD_DATA_DIR", default_value = DATA_DIR)]
     pub data_dir: PathBuf,
-    /// Where clients are listened for.
+    /// URLs to listen on for client traffic.
     #[arg(
         long,
         env = "ETCD_LISTEN_CLIENT_URLS",
@@ -36,10 +36,10 @@ pub struct Flags {
         default_value = "http://localhost:2379"
     )]
     pub listen_client_urls: Vec<String>,
-    /// Where clients are told to go.
+    /// Client URLs to advertise for this member. Defaults to --listen-client-urls.
     #[arg(long, env = "ETCD_ADVERTISE_CLIENT_URLS", value_delimiter = ',', action = ArgAction::Set)]
     pub advertise_client_urls: Vec<String>,
-    /// Where peers are listened for.
+    /// URLs to listen on for peer traffic.
     #[arg(
         long,
         env = "ETCD_LISTEN_PEER_URLS",
@@ -47,113 +47,119 @@ pub struct Flags {
         default_value = "http://localhost:2380"
     )]
     pub listen_peer_urls: Vec<String>,
-    /// Where peers are told to go.
+    /// Peer URLs to advertise to the other members. Defaults to --listen-peer-urls.
     #[arg(long, env = "ETCD_INITIAL_ADVERTISE_PEER_URLS", value_delimiter = ',', action = ArgAction::Set)]
     pub initial_advertise_peer_urls: Vec<String>,
-    /// All members: NAME=URL,NAME=URL,...
+    /// Names and peer URLs of all initial members: NAME=URL,NAME=URL,...
     #[arg(long, env = "ETCD_INITIAL_CLUSTER")]
     pub initial_cluster: Option<String>,
-    /// `new`, or `existing` for a member that was added to a cluster that is there (`etcdctl member add`).
+    /// `new` to bootstrap a cluster, or `existing` to join a running one after `etcdctl member add`.
     #[arg(long, env = "ETCD_INITIAL_CLUSTER_STATE", default_value = "new", value_parser = ["new", "existing"])]
     pub initial_cluster_state: String,
-    /// Makes this member the only one of its cluster, when the others are lost for good and too few are left to
-    /// agree. They must never run again. For one start only.
+    /// Make this member the only member of its cluster, to recover from a permanent loss of quorum. Use it
+    /// for one start only, and never start the other members again.
     #[arg(long, env = "ETCD_FORCE_NEW_CLUSTER", num_args = 0..=1, default_missing_value = "true", require_equals = true, action = ArgAction::Set, default_value = "false")]
     pub force_new_cluster: bool,
-    /// Tells apart clusters that have the same members.
+    /// Token that distinguishes this cluster from other clusters with the same member URLs.
     #[arg(long, env = "ETCD_INITIAL_CLUSTER_TOKEN", default_value = "etcd-cluster")]
     pub initial_cluster_token: String,
-    /// Certificate shown to clients.
+    /// Path to the TLS server certificate for client traffic.
     #[arg(long, env = "ETCD_CERT_FILE")]
     pub cert_file: Option<PathBuf>,
-    /// Its key.
+    /// Path to the private key for --cert-file.
     #[arg(long, env = "ETCD_KEY_FILE")]
     pub key_file: Option<PathBuf>,
-    /// CA of clients' certificates.
+    /// Path to the CA certificate that verifies client certificates.
     #[arg(long, env = "ETCD_TRUSTED_CA_FILE")]
     pub trusted_ca_file: Option<PathBuf>,
-    /// Clients must show a certificate.
+    /// Require clients to present a certificate signed by --trusted-ca-file.
     #[arg(long, env = "ETCD_CLIENT_CERT_AUTH", num_args = 0..=1, default_missing_value = "true", require_equals = true, action = ArgAction::Set, default_value = "false")]
     pub client_cert_auth: bool,
-    /// Encrypt what clients send and get with a certificate that the member makes for itself. It proves to nobody who the
-    /// member is.
+    /// Encrypt client traffic with a generated self-signed certificate. Clients cannot verify the member's
+    /// identity.
     #[arg(long, env = "ETCD_AUTO_TLS", num_args = 0..=1, default_missing_value = "true", require_equals = true, action = ArgAction::Set, default_value = "false")]
     pub auto_tls: bool,
-    /// Certificate shown to peers.
+    /// Path to the TLS certificate for peer traffic.
     #[arg(long, env = "ETCD_PEER_CERT_FILE")]
     pub peer_cert_file: Option<PathBuf>,
-    /// Its key.
+    /// Path to the private key for --peer-cert-file.
     #[arg(long, env = "ETCD_PEER_KEY_FILE")]
     pub peer_key_file: Option<PathBuf>,
-    /// CA of peers' certificates.
+    /// Path to the CA certificate that verifies peer certificates.
     #[arg(long, env = "ETCD_PEER_TRUSTED_CA_FILE")]
     pub peer_trusted_ca_file: Option<PathBuf>,
-    /// Peers must show a certificate.
+    /// Require peers to present a certificate signed by --peer-trusted-ca-file.
     #[arg(long, env = "ETCD_PEER_CLIENT_CERT_AUTH", num_args = 0..=1, default_missing_value = "true", require_equals = true, action = ArgAction::Set, default_value = "false")]
     pub peer_client_cert_auth: bool,
-    /// Encrypt what members say to each other with certificates that they make for themselves. Whoever reaches their ports
-    /// can take part.
+    /// Encrypt peer traffic with generated self-signed certificates. Peers are not authenticated: any host
+    /// that can reach the peer port can act as a member.
     #[arg(long, env = "ETCD_PEER_AUTO_TLS", num_args = 0..=1, default_missing_value = "true", require_equals = true, action = ArgAction::Set, default_value = "false")]
     pub peer_auto_tls: bool,
-    /// Milliseconds between a leader's heartbeats.
+    /// Time between the leader's heartbeats, in milliseconds.
     #[arg(long, env = "ETCD_HEARTBEAT_INTERVAL", default_value_t = 100)]
     pub heartbeat_interval: u64,
-    /// Milliseconds without a leader within which an election begins.
+    /// Maximum time that a follower waits for the leader before it starts an election, in milliseconds.
     #[arg(long, env = "ETCD_ELECTION_TIMEOUT", default_value_t = 1000)]
     pub election_timeout: u64,
-    /// Bytes of keys and values above which writes are refused; 0: 2 GiB.
+    /// Raise the NOSPACE alarm and refuse writes when keys and values exceed this size. 0 means 2 GiB.
     #[arg(long, env = "ETCD_QUOTA_BACKEND_BYTES", default_value_t = 0)]
     pub quota_backend_bytes: i64,
-    /// Log entries after which the log is cut.
+    /// Number of committed Raft log entries that triggers a snapshot and a purge of older entries.
     #[arg(long, env = "ETCD_SNAPSHOT_COUNT", default_value_t = 10_000)]
     pub snapshot_count: u64,
-    /// Where /metrics and /health are listened for (http).
+    /// URLs to listen on for /metrics and /health (plain HTTP, loopback only).
     #[arg(long, env = "ETCD_LISTEN_METRICS_URLS", value_delimiter = ',', action = ArgAction::Set)]
     pub listen_metrics_urls: Vec<String>,
-    /// History kept by automatic compaction: revisions, or a duration; 0: no automatic compaction.
+    /// History that automatic compaction keeps: a duration (a bare number means hours) or a number of
+    /// revisions, depending on --auto-compaction-mode. 0 disables automatic compaction.
     #[arg(long, env = "ETCD_AUTO_COMPACTION_RETENTION", default_value = "0")]
     pub auto_compaction_retention: String,
-    /// How --auto-compaction-retention is meant.
+    /// Whether --auto-compaction-retention is a duration (`periodic`) or a number of revisions (`revision`).
     #[arg(long, env = "ETCD_AUTO_COMPACTION_MODE", default_value = "periodic", value_parser = ["periodic", "revision"])]
     pub auto_compaction_mode: String,
-    /// Bytes of a request, at most.
+    /// Maximum size of a client request, in bytes.
     #[arg(long, env = "ETCD_MAX_REQUEST_BYTES", default_value_t = 1_572_864)]
     pub max_request_bytes: usize,
-    /// Operations of a transaction, at most.
+    /// Maximum number of operations in a transaction.
     #[arg(long, env = "ETCD_MAX_TXN_OPS", default_value_t = 128)]
     pub max_txn_ops: usize,
-    /// How often watchers that asked for it are told of the progress.
+    /// Time between progress notifications to watches that request them.
     #[arg(long, env = "ETCD_WATCH_PROGRESS_NOTIFY_INTERVAL", alias = "experimental-watch-progress-notify-interval", value_parser = duration, default_value = "10m")]
     pub watch_progress_notify_interval: Duration,
-    /// Where every change is archived, for `trireme store restore`: best another disk or a network mount. Members may
-    /// share it.
+    /// Directory in which to archive every change, for point-in-time restore with `trireme store restore`.
+    /// Use another disk or a network mount. Members may share the directory.
     #[arg(long)]
     pub archive_dir: Option<PathBuf>,
-    /// How often the archive is brought up to date: what a loss of all members' disks may cost.
+    /// Time between writes to the archive. If all members' disks are lost, this much recent history may be
+    /// lost.
     #[arg(long, value_parser = duration, default_value = "1s")]
     pub archive_interval: Duration,
-    /// How often a whole state is archived: how much a restore has to go through.
+    /// Time between full snapshots in the archive. A restore replays the changes since the preceding
+    /// snapshot.
     #[arg(long, value_parser = duration, default_value = "24h")]
     pub archive_base_interval: Duration,
-    /// How far back the archive must reach; what is needed only for before that is removed. 0: nothing is.
+    /// How far back the archive must allow a restore. Files needed only for earlier times are removed. 0
+    /// keeps everything.
     #[arg(long, value_parser = duration, default_value = "0")]
     pub archive_retention: Duration,
-    /// Size of this member's archive above which its oldest part is removed, even within the retention. 0: no limit.
+    /// Maximum size of this member's archive. Above it the oldest files are removed, even within
+    /// --archive-retention. 0 means no limit.
     #[arg(long, default_value_t = 0)]
     pub archive_max_bytes: u64,
-    /// Free space on the archive's file system below which archiving pauses.
+    /// Pause archiving while the archive's file system has fewer free bytes than this.
     #[arg(long, default_value_t = 0)]
     pub archive_min_free_bytes: u64,
-    /// The highest cluster level that this member speaks. That of the former release keeps the way back to it open.
+    /// Highest cluster level (data format version) that this member supports. During an upgrade, set it to
+    /// the previous release's level to keep a downgrade possible.
     #[arg(long, default_value_t = level::NEWEST)]
     pub max_cluster_level: u32,
-    /// etcd's others.
+    /// etcd flags that are accepted and ignored.
     #[command(flatten)]
     pub ignored: IgnoredFlags,
 }
 
 impl Flags {
-    /// With the defaults that follow from other flags.
+    /// Fills in the defaults that depend on other flags.
     pub(crate) fn settled(mut self) -> Self {
         if self.data_dir.as_os_str() == DATA_DIR {
             self.data_dir = format!("{}.etcd", self.name).into();
@@ -164,12 +170,12 @@ impl Flags {
         self
     }
 
-    /// Tells what an operator may not expect.
+    /// Warns about ignored flags and about URLs without TLS.
     pub(crate) fn warn(&self) {
         self.ignored.warn();
         for url in self.listen_client_urls.iter().chain(&self.listen_peer_urls) {
             if url.starts_with("http://") {
-                tracing::warn!("{url} is not encrypted and asks nobody who he is: for this machine only");
+                tracing::warn!("{url} has no TLS and no client authentication: use it on this machine only");
             }
         }
     }
@@ -177,7 +183,7 @@ impl Flags {
 
 #[cfg(test)]
 impl Flags {
-    /// From a command line without the program's name.
+    /// Parses a command line without the program's name.
     pub(crate) fn parsed(arguments: &str) -> Result<Self, clap::Error> {
         let command = clap::Command::new("store").no_binary_name(true);
         let matches =
@@ -186,37 +192,38 @@ impl Flags {
     }
 }
 
-/// What automatic compaction keeps.
+/// How much history automatic compaction keeps.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(crate) enum Retention {
-    /// There is none.
+    /// Automatic compaction is disabled.
     Off,
-    /// So many revisions.
+    /// This number of revisions.
     Revisions(i64),
-    /// What is younger.
+    /// The revisions younger than this.
     Age(Duration),
 }
 
-/// A member as `--initial-cluster` names it.
+/// A member in `--initial-cluster`.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub(crate) struct PeerConfig {
-    /// Its name.
     pub(crate) name: String,
-    /// Where peers reach it, sorted.
+    /// Peer URLs, sorted.
     pub(crate) urls: Vec<String>,
 }
 
-/// A member's checked configuration.
+/// A member's validated configuration.
 #[derive(Clone, Debug)]
 pub(crate) struct Config {
     pub(crate) flags: Flags,
-    /// This member's number; what `--initial-cluster` makes of it until the cluster says otherwise.
+    /// The member ID. Derived from `--initial-cluster`, then overridden by the data directory or the running
+    /// cluster.
     pub(crate) id: u64,
-    /// The cluster's, likewise.
+    /// The cluster ID, derived and overridden like `id`.
     pub(crate) cluster: u64,
-    /// That of `--initial-cluster-token`, likewise: what members of a cluster have in common wherever they move.
+    /// Hash of `--initial-cluster-token`, overridden like `id`. It stays the same when members change their
+    /// URLs.
     pub(crate) token: u64,
-    /// The members of `--initial-cluster`: the group, when it is new.
+    /// The members of `--initial-cluster`, which bootstrap a new cluster.
     pub(crate) initial: BTreeMap<u64, PeerConfig>,
     pub(crate) client_urls: Vec<String>,
     pub(crate) client_tls: Option<ServerTls>,
@@ -226,7 +233,6 @@ pub(crate) struct Config {
 }
 
 impl Config {
-    /// Checks the flags.
     pub(crate) fn new(flags: Flags) -> Result<Self, FlagError> {
         let flags = flags.settled();
         if flags.heartbeat_interval < 10 {
@@ -269,34 +275,33 @@ impl Config {
         })
     }
 
-    /// The URLs under which peers know this member, sorted.
+    /// This member's advertised peer URLs, sorted.
     pub(crate) fn own_urls(&self) -> Vec<String> {
         let mut urls = self.flags.initial_advertise_peer_urls.clone();
         urls.sort();
         urls
     }
 
-    /// Whether this member comes to a cluster that is there already.
+    /// Whether this member joins an existing cluster.
     pub(crate) fn joins(&self) -> bool {
         self.flags.initial_cluster_state == "existing"
     }
 
-    /// A number for a new member, other than any before.
+    /// A random ID for a new member, so that no ID is reused.
     pub(crate) fn new_number(&self, urls: &[String]) -> u64 {
         number(urls.concat().bytes().chain(rand::random::<u64>().to_be_bytes()))
     }
 
-    /// How long a request may take.
     pub(crate) fn request_timeout(&self) -> Duration {
         Duration::from_secs(5) + 2 * self.election()
     }
 
-    /// How long without a leader until an election.
+    /// The election timeout.
     pub(crate) fn election(&self) -> Duration {
         Duration::from_millis(self.flags.election_timeout)
     }
 
-    /// The shortest lease, in seconds, as etcd has it: one and a half election timeouts.
+    /// The minimum lease TTL in seconds: one and a half election timeouts, as in etcd.
     pub(crate) fn min_lease(&self) -> i64 {
         i64::try_from((self.flags.election_timeout * 3 / 2).div_ceil(1000)).unwrap_or(i64::MAX)
     }
@@ -312,7 +317,7 @@ fn quota(bytes: i64) -> u64 {
 fn check_urls(flag: &'static str, urls: &[String]) -> Result<(), FlagError> {
     for url in urls {
         if !is_url(url) {
-            return wrong(flag, format!("{url:?} is no URL like https://10.0.0.1:2380"));
+            return wrong(flag, format!("{url:?} is not a URL like https://10.0.0.1:2380"));
         }
         if url.starts_with("http://") && !is_loopback(url) {
             return wrong(flag, format!("{url}: http is for loopback only, use https"));
@@ -321,7 +326,7 @@ fn check_urls(flag: &'static str, urls: &[String]) -> Result<(), FlagError> {
     Ok(())
 }
 
-/// The members of --initial-cluster by their numbers, which are hashes of their URLs and the cluster's token.
+/// The members of `--initial-cluster` by ID. An ID is a hash of the member's URLs and the cluster token.
 fn members(flags: &Flags) -> Result<BTreeMap<u64, PeerConfig>, FlagError> {
     let this =
         || format!("{}={}", flags.name, flags.initial_advertise_peer_urls.join(&format!(",{}=", flags.name)));
@@ -416,7 +421,7 @@ mod tests {
         );
         check("--listen-client-urls https://10.0.0.1:2379", "--cert-file: an https");
         check("--listen-peer-urls https://127.0.0.1:2380", "--peer-cert-file: an https");
-        check("--listen-peer-urls localhost", "--listen-peer-urls: \"localhost\" is no URL");
+        check("--listen-peer-urls localhost", "--listen-peer-urls: \"localhost\" is not a URL");
         check("--election-timeout 300", "--election-timeout: must be at least");
         check("--initial-cluster junk", "--initial-cluster: \"junk\" is not NAME=URL");
         check("--auto-compaction-retention 5x", "--auto-compaction-retention: ");
@@ -430,7 +435,7 @@ mod tests {
         );
     }
 
-    /// As kubeadm 1.35, Kubernetes' own scripts and etcd's examples start it.
+    /// The command lines of kubeadm 1.35, Kubernetes' own scripts and etcd's examples.
     #[test]
     fn it_starts_where_etcd_was_started() {
         let kubeadm = "--advertise-client-urls=http://127.0.0.1:2379 --client-cert-auth=true \
@@ -443,7 +448,7 @@ mod tests {
         let script = "--log-level warn --logger=zap --enable-pprof --experimental-initial-corrupt-check=true \
             --experimental-watch-progress-notify-interval=5s --name infra1";
         assert_eq!(config(script).unwrap().flags.data_dir, PathBuf::from("infra1.etcd"));
-        // Not to be overlooked.
+        // A flag that matters for security must be rejected, not ignored.
         assert!(Flags::parsed("--client-crl-file=x").is_err());
     }
 

@@ -1,8 +1,10 @@
-//! Whose a data directory is, and what becomes of a damaged one.
+//! The identity file, which ties a data directory to one member, and the handling of damaged directories.
 //!
-//! Keeps true: the record of it is whole or known to be damaged; it is on the disk before anything else is; damaged
-//! data is set aside, not removed, and the newest of it is kept. Whether a member may go on with a directory is
-//! decided in `run.rs` and `consensus/rejoin.rs`.
+//! Invariants:
+//! - The identity file has a checksum and is synced before any other data.
+//! - Damaged data is renamed, not deleted; only the newest damaged copy is kept.
+//!
+//! `run.rs` and `consensus/rejoin.rs` decide whether a member may use a directory.
 
 use crate::{
     level::{self, Levels},
@@ -21,35 +23,34 @@ use std::{
 /// Bytes of the checksum at the end.
 const CHECK: usize = 8;
 
-/// Which member a data directory belongs to. Where the member is reached is not part of it: it may move.
+/// The member that a data directory belongs to. URLs are not included, because they may change.
 #[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub(crate) struct Identity {
-    /// The cluster.
+    /// The cluster ID.
     pub(crate) cluster: u64,
-    /// The member's number.
+    /// The member ID.
     pub(crate) id: u64,
-    /// Drawn when the directory was made.
+    /// A random number chosen when the directory was created.
     pub(crate) instance: u64,
-    /// The number of `--initial-cluster-token`.
+    /// Hash of `--initial-cluster-token`.
     pub(crate) token: u64,
-    /// The directory was made from a backup.
+    /// The directory was restored from a backup.
     pub(crate) restored: bool,
 }
 
 impl Identity {
-    /// A new directory's.
     pub(crate) fn new(cluster: u64, id: u64, token: u64) -> Self {
         Self { cluster, id, instance: rand::random(), token, restored: false }
     }
 }
 
-/// Where a member keeps everything that must not be lost.
+/// The subdirectory with the member's persistent data.
 pub(crate) fn folder(data_dir: &Path) -> PathBuf {
     data_dir.join("member")
 }
 
-/// The cluster level of everything in a member's folder. `Unsupported` for that of a newer build: its databases cannot
-/// even be opened.
+/// The cluster level of a member's folder. `Unsupported` if a newer build wrote it, in which case its
+/// databases must not be opened.
 fn format(folder: &Path) -> io::Result<u32> {
     let text = match fs::read_to_string(folder.join("format")) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(level::FIRST),
@@ -59,8 +60,8 @@ fn format(folder: &Path) -> io::Result<u32> {
     level::readable(text.trim().parse().map_err(unknown)?, level::NEWEST)
 }
 
-/// Takes a member to a cluster level, before anything of that level is written. `Unsupported` if the member does not speak
-/// it, or that of its folder.
+/// Records a cluster level in the member's folder. Must precede any write at that level. `Unsupported` if the
+/// member does not support that level or the folder's.
 pub(crate) fn adopt(folder: &Path, levels: &Levels, level: u32) -> io::Result<()> {
     let format = format(folder)?;
     level::readable(level.max(format), levels.spoken)?;
@@ -72,7 +73,7 @@ pub(crate) fn adopt(folder: &Path, levels: &Levels, level: u32) -> io::Result<()
     Ok(())
 }
 
-/// The record of whose a directory is, if it has one; `InvalidData` if it is damaged.
+/// Reads the identity file, if there is one. `InvalidData` if it is damaged.
 pub(crate) fn read(folder: &Path) -> io::Result<Option<Identity>> {
     format(folder)?;
     match fs::read(folder.join("identity")) {
@@ -82,7 +83,7 @@ pub(crate) fn read(folder: &Path) -> io::Result<Option<Identity>> {
     }
 }
 
-/// Makes the directory if it is not there, and the record in it.
+/// Writes the identity file, creating the folder if needed.
 pub(crate) fn write(folder: &Path, identity: &Identity) -> io::Result<()> {
     DirBuilder::new().recursive(true).mode(0o700).create(folder)?;
     replace(folder, "identity", &with_check(codec::encode(identity)))?;
@@ -98,14 +99,14 @@ pub(crate) fn replace(folder: &Path, name: &str, bytes: &[u8]) -> io::Result<()>
     File::open(folder)?.sync_all()
 }
 
-/// A record with its checksum.
+/// Appends a checksum to a record.
 pub(crate) fn with_check(mut record: Vec<u8>) -> Vec<u8> {
     let check = Sha256::digest(&record);
     record.extend_from_slice(&check[..CHECK]);
     record
 }
 
-/// What a record with its checksum says. One that is whole and says something else is another version's.
+/// Verifies and decodes a record. If the checksum matches but decoding fails, another version wrote it.
 pub(crate) fn checked<T: serde::de::DeserializeOwned>(bytes: &[u8]) -> io::Result<T> {
     let damaged = || io::Error::new(io::ErrorKind::InvalidData, "a record's checksum does not match");
     let (record, check) = bytes.split_last_chunk::<CHECK>().ok_or_else(damaged)?;
@@ -115,7 +116,7 @@ pub(crate) fn checked<T: serde::de::DeserializeOwned>(bytes: &[u8]) -> io::Resul
     codec::decode(record).map_err(|error| io::Error::new(io::ErrorKind::Unsupported, error))
 }
 
-/// Sets a member's folder aside, under the name that is returned, and removes what was set aside before.
+/// Renames a member's folder to `member.lost-TIME` and returns the new path. Deletes older such folders.
 pub(crate) fn set_aside(folder: &Path) -> io::Result<Option<PathBuf>> {
     let Some(parent) = folder.parent().filter(|_| folder.exists()) else { return Ok(None) };
     for entry in fs::read_dir(parent)? {
@@ -161,7 +162,7 @@ mod tests {
     #[test]
     fn another_version_is_not_taken_for_damage() {
         let folder = tempfile::tempdir().unwrap();
-        // Up to December 2026 two numbers followed the first three.
+        // The format before December 2026 had two more numbers after the first three.
         let old = codec::encode(&(1_u64, 2_u64, 3_u64, 4_u64, u64::MAX));
         fs::write(folder.path().join("identity"), with_check(old)).unwrap();
         assert_eq!(read(folder.path()).unwrap_err().kind(), io::ErrorKind::Unsupported);

@@ -1,43 +1,43 @@
-//! etcd's flags that have no effect here, so that the store starts where a script started etcd.
+//! etcd flags that are accepted and ignored, so that scripts written for etcd can start the store.
 //!
-//! Keeps true: who gives one is told so. What an operator relies on for security is not among them: such a flag is
-//! refused like any unknown one.
+//! Each ignored flag logs a warning. Flags that matter for security are never ignored: if the store does not
+//! implement one, it is rejected as unknown.
 
 use clap::{Arg, ArgMatches, Command, parser::ValueSource};
 
-/// Each with why it has none.
+/// Each flag with the reason why it has no effect.
 const IGNORED: &[(&str, &str)] = &[
-    ("auth-token", "there are no users"),
-    ("auth-token-ttl", "there are no users"),
-    ("backend-batch-interval", "writes share a sync as they come"),
-    ("backend-batch-limit", "writes share a sync as they come"),
-    ("bcrypt-cost", "there are no users"),
-    ("cors", "nothing here is for browsers"),
+    ("auth-token", "user authentication is not supported"),
+    ("auth-token-ttl", "user authentication is not supported"),
+    ("backend-batch-interval", "concurrent writes share an fsync automatically"),
+    ("backend-batch-limit", "concurrent writes share an fsync automatically"),
+    ("bcrypt-cost", "user authentication is not supported"),
+    ("cors", "the store does not serve browsers"),
     ("debug", "use -v"),
     ("enable-pprof", "use perf"),
-    ("enable-v2", "there is no API v2"),
-    ("experimental-backend-bbolt-freelist-type", "there is no bbolt"),
-    ("experimental-compact-hash-check-enabled", "members always compare what they write"),
-    ("experimental-compaction-batch-limit", "compaction holds up nobody"),
-    ("experimental-corrupt-check-time", "members always compare what they write"),
-    ("experimental-enable-lease-checkpoint", "leases get their whole time again after a change of leaders"),
-    ("experimental-initial-corrupt-check", "members always compare what they write"),
+    ("enable-v2", "the v2 API is not supported"),
+    ("experimental-backend-bbolt-freelist-type", "the store uses RocksDB, not bbolt"),
+    ("experimental-compact-hash-check-enabled", "members always compare checksums of their data"),
+    ("experimental-compaction-batch-limit", "compaction does not block requests"),
+    ("experimental-corrupt-check-time", "members always compare checksums of their data"),
+    ("experimental-enable-lease-checkpoint", "lease TTLs always restart after a leader change"),
+    ("experimental-initial-corrupt-check", "members always compare checksums of their data"),
     ("experimental-warning-apply-duration", "see the metrics"),
-    ("feature-gates", "there are none"),
-    ("grpc-keepalive-interval", "clients are always asked whether they live"),
-    ("grpc-keepalive-min-time", "clients may ask as often as they want"),
-    ("grpc-keepalive-timeout", "clients are always asked whether they live"),
-    ("host-whitelist", "nothing here is for browsers"),
+    ("feature-gates", "the store has no feature gates"),
+    ("grpc-keepalive-interval", "keepalive pings are always sent to clients"),
+    ("grpc-keepalive-min-time", "clients may send keepalive pings at any rate"),
+    ("grpc-keepalive-timeout", "keepalive pings are always sent to clients"),
+    ("host-whitelist", "the store does not serve browsers"),
     ("initial-election-tick-advance", "the first election does not wait"),
     ("log-level", "use -v"),
-    ("log-outputs", "logs go to the standard error"),
+    ("log-outputs", "logs go to standard error"),
     ("log-package-levels", "use RUST_LOG"),
-    ("logger", "logs go to the standard error"),
+    ("logger", "logs go to standard error"),
     ("max-concurrent-streams", "there is no limit"),
-    ("max-snapshots", "the state is the snapshot"),
-    ("max-wals", "the log is cut by entries and bytes"),
-    ("metrics", "all are always there"),
-    ("pre-vote", "it is always on"),
+    ("max-snapshots", "the database itself serves as the snapshot"),
+    ("max-wals", "the log is purged by number of entries and by size"),
+    ("metrics", "all metrics are always exported"),
+    ("pre-vote", "pre-vote is always on"),
     ("proxy-dial-timeout", "there is no proxy"),
     ("proxy-failure-wait", "there is no proxy"),
     ("proxy-read-timeout", "there is no proxy"),
@@ -45,15 +45,14 @@ const IGNORED: &[(&str, &str)] = &[
     ("proxy-write-timeout", "there is no proxy"),
     ("strict-reconfig-check", "removals are always checked, and new members begin as learners"),
     ("unsafe-no-fsync", "every write is synced"),
-    ("wal-dir", "the log lies in --data-dir"),
+    ("wal-dir", "the log is stored in --data-dir"),
 ];
 
-/// Those that were given.
+/// The ignored flags that are on the command line.
 #[derive(Clone, Debug, Default)]
 pub struct IgnoredFlags(Vec<(&'static str, &'static str)>);
 
 impl IgnoredFlags {
-    /// Tells whoever gave them.
     pub(crate) fn warn(&self) {
         for (flag, why) in &self.0 {
             tracing::warn!("--{flag} has no effect here: {why}");

@@ -1,8 +1,8 @@
-//! The member of this process, for clients that run in the same process.
+//! Direct access to the member for clients in the same process.
 //!
-//! Keeps true: the services that answer them are those that answer on the wire, and answer the same; but nothing is
-//! encoded, and the values that a watch gives are the state machine's own bytes, one copy for all. Nobody is let in
-//! before the member serves clients, nor when it has begun to stop.
+//! The same service implementations answer as over gRPC, but nothing is encoded, and watches share the state
+//! machine's copy of each value. The member is available only between becoming ready and starting to shut
+//! down.
 
 use crate::{
     etcd::{lease::Keeps, member::Member, pb, watch::Requests},
@@ -20,7 +20,7 @@ use std::{
 use parking_lot::RwLock;
 use tonic::{Request, Status};
 
-/// Where a member and its clients in the same process meet. All clones are one place; the default is nobody's.
+/// A slot through which clients find the member in this process. Clones share it. The default matches no URL.
 #[derive(Clone, Default)]
 pub struct InProcess(Arc<Place>);
 
@@ -31,12 +31,12 @@ struct Place {
     served: AtomicBool,
 }
 
-/// Answers clients like a connection to the member. Who keeps it for long keeps a member that has stopped from closing
+/// Acts like a connection to the member. Do not keep it for long: it prevents a stopped member from closing
 /// its databases.
 #[derive(Clone)]
 pub struct Client(Arc<Member>);
 
-/// The member can be found as long as this is there.
+/// A guard: clients can find the member until it is dropped.
 pub(crate) struct Open(InProcess);
 
 impl InProcess {
@@ -48,8 +48,7 @@ impl InProcess {
         Self(Arc::new(Place { urls, ..Place::default() }))
     }
 
-    /// Whether this is the place of the member that clients elsewhere reach by a URL: one of its `--listen-client-urls` or
-    /// `--advertise-client-urls`.
+    /// Whether `url` is one of this member's `--listen-client-urls` or `--advertise-client-urls`.
     #[must_use]
     pub fn is_at(&self, url: &str) -> bool {
         self.0.urls.iter().any(|served| served == plain(url))
@@ -67,7 +66,7 @@ impl InProcess {
         self.0.served.load(Ordering::Relaxed)
     }
 
-    /// Lets clients in.
+    /// Makes the member available to clients.
     pub(crate) fn open(&self, member: &Arc<Member>) -> Open {
         self.0.served.store(true, Ordering::Relaxed);
         self.set(Some(Client(member.clone())));
@@ -111,7 +110,8 @@ impl Client {
     /// `LeaseKeepAlive`.
     ///
     /// # Errors
-    /// When the request asks for a leader and there is none.
+    ///
+    /// When the request requires a leader and there is none.
     pub fn keep_alive(
         &self,
         request: Request<impl Keeps>,
@@ -122,7 +122,8 @@ impl Client {
     /// `Watch`.
     ///
     /// # Errors
-    /// When the request asks for a leader and there is none.
+    ///
+    /// When the request requires a leader and there is none.
     pub fn watch(
         &self,
         request: Request<impl Requests>,

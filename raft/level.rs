@@ -1,8 +1,10 @@
-//! The cluster level: the format that all members write and the meaning that they give to commands, as etcd's cluster
-//! version. A new command, record or meaning names the level from which it holds.
+//! The cluster level, comparable to etcd's cluster version: it fixes the data format and the meaning of
+//! commands. Every new command, record or meaning names the level that introduces it.
 //!
-//! Invariants: the level is part of the replicated state and only rises; it rises when every member speaks the new one
-//! (`maintenance/upgrade.rs`); a member that speaks less neither opens such a state nor is accepted as a peer.
+//! Invariants:
+//! - The level is part of the replicated state and only rises.
+//! - It rises once every member supports the new level (`maintenance/upgrade.rs`).
+//! - A member that supports only a lower level cannot open the state and is refused as a peer.
 
 use std::{
     io,
@@ -12,10 +14,10 @@ use std::{
     },
 };
 
-/// The level of the first release, whose states and members name none.
+/// The level of the first release, whose data and messages carry no level.
 pub(crate) const FIRST: u32 = 2;
 
-/// The highest level that this build speaks. Unit tests are the next release, so that there is a level to raise.
+/// The highest level that this build supports. Unit tests get one more, so that they can test an upgrade.
 pub(crate) const NEWEST: u32 = 2 + cfg!(test) as u32;
 
 /// `Unsupported` for data of a level above `spoken`.
@@ -23,14 +25,14 @@ pub(crate) fn readable(level: u32, spoken: u32) -> io::Result<u32> {
     if level <= spoken {
         return Ok(level);
     }
-    let text = format!("the data are of cluster level {level}, and this program speaks up to {spoken}");
+    let text = format!("the data are of cluster level {level}, and this program supports up to {spoken}");
     Err(io::Error::new(io::ErrorKind::Unsupported, text))
 }
 
 /// The levels of a member and of its cluster. Clones share them.
 #[derive(Clone, Debug)]
 pub(crate) struct Levels {
-    /// The highest level that this member speaks.
+    /// The highest level that this member supports.
     pub(crate) spoken: u32,
     cluster: Arc<AtomicU32>,
 }
@@ -49,15 +51,15 @@ impl Levels {
         self.cluster.fetch_max(level, Ordering::AcqRel);
     }
 
-    /// Refuses a peer that does not speak the cluster level.
+    /// Refuses a peer that does not support the cluster level.
     pub(crate) fn admit(&self, member: u64, spoken: u32) -> Result<(), String> {
         let level = self.cluster();
         if spoken >= level {
             return Ok(());
         }
         Err(format!(
-            "member {member:x} speaks up to level {spoken}, and the cluster is at level {level}: run the release of \
-             the other members there, without a lower --max-cluster-level"
+            "member {member:x} supports up to level {spoken}, and the cluster is at level {level}: \
+             run the same release as the other members on it, without a lower --max-cluster-level"
         ))
     }
 }

@@ -1,11 +1,16 @@
-//! A replicated, revisioned key-value store that speaks the etcd v3 protocol. Knows bytes and revisions, never kinds.
+//! A replicated, revisioned key-value store with etcd's v3 API. It knows bytes and revisions, never
+//! Kubernetes kinds.
 //!
-//! One member is [`run`] with etcd's [`Flags`]; clients in other crates use the stubs in [`etcd::pb`], in the same
-//! process without a wire ([`InProcess`]). A request goes through `etcd/` (the wire), `consensus/` (the leader proposes it,
-//! openraft replicates it over `network/` into each member's `storage/`, and the state machine applies it) and `mvcc/`
-//! (what it means). `maintenance/` looks after the disk and the state, `backup/` and `archive/` keep them elsewhere.
+//! [`run`] runs one member with etcd's [`Flags`]. Other crates reach it through the gRPC stubs in
+//! [`etcd::pb`], or directly through [`InProcess`]. A write passes through:
+//! - `etcd/`, which serves the API;
+//! - `consensus/`, where the leader proposes the write and every member applies it once it is committed;
+//! - `network/` and `storage/`, over which openraft replicates and persists it;
+//! - `mvcc/`, which defines its effect on keys and leases.
+//!
+//! `maintenance/` monitors disk space and consistency. `backup/` and `archive/` save and restore the data.
 
-// The harness of `tests/cluster` serves unit tests, too.
+// Lets unit tests include the harness of `tests/cluster`, which imports this crate by name.
 #[cfg(test)]
 extern crate self as raft;
 

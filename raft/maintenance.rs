@@ -1,6 +1,6 @@
-//! What a running member does for itself: its disk, its log, its history, and whether its state is the others'.
+//! A member's background tasks: disk space, log size, automatic compaction, corruption checks, upgrades.
 //!
-//! Keeps true: none of it ends while the member may go on. Each is a file of its own, except automatic compaction.
+//! None of the tasks ends while the member is healthy.
 
 pub(crate) mod corruption;
 pub(crate) mod disk_space;
@@ -17,17 +17,17 @@ use crate::{
 };
 use std::time::Duration;
 
-/// Looks after the disk, the history and the state, until that is found to be wrong.
+/// Runs all tasks. Returns when this member's data are found to differ from the majority's.
 pub(crate) async fn run(config: &Config, node: &Node, log: &Log) -> Error {
     let path = &config.flags.data_dir;
     tokio::select! {
-        () = compact(config, node) => Error::Stopped("nobody compacts".into()),
-        () = disk_space::watch(config, node) => Error::Stopped("nobody looks at the disk".into()),
-        () = log_size::watch(path, node, log) => Error::Stopped("nobody cuts the log".into()),
-        () = upgrade::watch(node) => Error::Stopped("nobody raises the cluster level".into()),
+        () = compact(config, node) => Error::Stopped("automatic compaction ended".into()),
+        () = disk_space::watch(config, node) => Error::Stopped("the disk space monitor ended".into()),
+        () = log_size::watch(path, node, log) => Error::Stopped("the log size monitor ended".into()),
+        () = upgrade::watch(node) => Error::Stopped("the cluster level monitor ended".into()),
         () = corruption::watch(node) => {
             if let Err(error) = corruption::mark(&identity::folder(path)) {
-                tracing::error!(%error, "cannot note that this member's state differs");
+                tracing::error!(%error, "cannot record that this member's data differ");
             }
             Error::Differs { path: path.clone() }
         }

@@ -1,4 +1,4 @@
-//! Counters and gauges that are fed where things happen, under etcd's names where they mean the same.
+//! Counters and gauges that other modules update. They have etcd's names where the meaning is the same.
 
 use crate::mvcc::revision::Position;
 use prometheus_client::metrics::{
@@ -8,7 +8,6 @@ use prometheus_client::metrics::{
 };
 use std::time::Duration;
 
-/// The store's metrics.
 #[derive(Clone)]
 pub(crate) struct Metrics {
     pub(crate) fsyncs: Histogram,
@@ -34,7 +33,7 @@ impl Default for Metrics {
     }
 }
 
-/// A proposal under way; counted until dropped.
+/// Counts a proposal as pending until dropped.
 pub(crate) struct Pending(Gauge);
 
 impl Drop for Pending {
@@ -44,29 +43,26 @@ impl Drop for Pending {
 }
 
 impl Metrics {
-    /// An fsync of the log took so long.
+    /// Records the duration of an fsync of the log.
     pub(crate) fn fsync(&self, took: Duration) {
         self.fsyncs.observe(took.as_secs_f64());
     }
 
-    /// A proposal begins.
     pub(crate) fn pending(&self) -> Pending {
         self.pending.inc();
         Pending(self.pending.clone())
     }
 
-    /// The archive is complete up to here.
+    /// Records the position up to which the archive is complete.
     pub(crate) fn archived(&self, at: Position) {
         self.archived_revision.set(at.revision);
         self.archived_time.set(at.time / 1000);
     }
 
-    /// The archive could not be written.
     pub(crate) fn archive_failed(&self) {
         self.archive_failures.inc();
     }
 
-    /// A proposal failed.
     pub(crate) fn failed(&self) {
         self.failed.inc();
     }

@@ -1,7 +1,7 @@
-//! The state machine: keys with their revisions, leases, members and alarms, and the commands that change them.
+//! The multi-version key-value state: keys and revisions, leases, members, alarms, and the commands on them.
 //!
-//! Keeps true: nothing here reads a disk, a clock or a socket by itself, so every member makes the same of the same
-//! log.
+//! Invariant: nothing here reads a disk, a clock or a socket itself, so the same log gives the same state on
+//! every member.
 
 pub(crate) mod command;
 mod index;

@@ -1,7 +1,7 @@
-//! The wire between members.
+//! The peer protocol.
 //!
-//! Keeps true: messages of one connection are handled in the order they were sent; a request whose connection broke
-//! after it was written has an unknown outcome and is never sent again from here.
+//! Invariants: the messages of a connection are handled in order; a request whose connection broke after it
+//! was written has an unknown outcome and is never resent by this module.
 
 pub(crate) mod lane;
 pub(crate) mod messages;

@@ -1,9 +1,10 @@
-//! One member from start to stop.
+//! The lifecycle of a member: open the data directory, bootstrap or join, serve, shut down.
 //!
-//! Keeps true: a member takes part only with a data directory that is its own and whole; a member whose data was lost
-//! comes back under another number or not at all; openraft, its timers and the peers' connections run on a thread of
-//! their own, so that no client's request delays a heartbeat; a leader that is stopped hands over first, if somebody
-//! answers.
+//! Invariants:
+//! - A member takes part only with its own, intact data directory.
+//! - A member that lost its data rejoins under a new ID or not at all.
+//! - openraft and the peer connections have their own thread, so client requests never delay a heartbeat.
+//! - A leader that is stopped first transfers leadership, if another voter is reachable.
 
 use crate::{
     archive::Archiver,
@@ -36,21 +37,21 @@ use std::{collections::BTreeMap, error::Error as _, io, sync::Arc, time::Duratio
 use tokio::{net::TcpListener, runtime::Runtime, sync::mpsc, time::timeout};
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
-/// How long open requests may take after a stop.
+/// How long requests in flight may take at shutdown.
 const GRACE: Duration = Duration::from_millis(500);
 
-/// Time between two members that stand for the first election, and how often each does.
+/// Delay between two candidates in the first election, and the number of attempts of each.
 const FIRST_ELECTION: Duration = Duration::from_millis(50);
 const ELECTIONS: u32 = 4;
 
-/// Time for which a member without a place in the Raft group still answers the other members.
+/// How long a member that is not in the Raft group keeps answering its peers before it exits.
 const LAST_ANSWERS: Duration = Duration::from_secs(1);
 
 /// How long the databases may take to close.
 const CLOSE: Duration = Duration::from_secs(3);
 
-/// A thread of its own for the group: one, for each hand-over between two costs more than the work handed over.
-/// Nothing that runs on it waits for a disk or for the state's lock. Dropped without waiting for tasks.
+/// The Raft runtime. It has one thread, because switching threads costs more than the work itself. Its tasks
+/// never wait for a disk or for the state's lock. Dropping it does not wait for them.
 struct Threads(Option<Runtime>);
 
 impl Threads {
@@ -63,7 +64,7 @@ impl Threads {
         &self,
         task: impl Future<Output = T> + Send + 'static,
     ) -> Result<T, Error> {
-        let runtime = self.0.as_ref().expect("there until dropped");
+        let runtime = self.0.as_ref().expect("set until dropped");
         runtime.spawn(task).await.map_err(|error| Error::Stopped(error.to_string()))
     }
 }
@@ -76,10 +77,11 @@ impl Drop for Threads {
     }
 }
 
-/// Runs a member until `stop`, or until it cannot go on. One that stopped for want of space starts again when there
-/// is some: which of its last writes are on the disk is unknown until its databases are opened anew. One that has lost
-/// its data starts again, empty and under a new number, when the others have agreed to that. Clients in this process
-/// find it in `in_process`, which is made of the same flags, or nobody's.
+/// Runs a member until `stop` is cancelled or a fatal error occurs.
+///
+/// After a full disk, the member restarts once there is free space: only reopening the databases shows which
+/// writes reached the disk. After data loss, it restarts empty under a new member ID once the cluster agrees.
+/// `in_process` must be built from the same flags, or be the default.
 pub async fn run(flags: Flags, in_process: InProcess, stop: CancellationToken) -> Result<(), Error> {
     let flags = certificates::made(flags.settled())?;
     flags.warn();
@@ -91,13 +93,13 @@ pub async fn run(flags: Flags, in_process: InProcess, stop: CancellationToken) -
         let (path, cause) = (flags.data_dir.display(), error.source().map(ToString::to_string));
         let again = async {
             if disk_space::is_cause(&error) {
-                tracing::error!(%error, cause, %path, "the disk is full: this member waits until there is space");
+                tracing::error!(%error, cause, %path, "the disk is full: this member waits for free space");
                 disk_space::returned(&flags.data_dir).await;
                 return true;
             }
-            tracing::error!(%error, cause, "this member lost its data: asking the others for a new number");
+            tracing::error!(%error, cause, "this member lost its data: requesting a new member ID");
             let replaced = replace(&flags).await;
-            replaced.inspect_err(|why| tracing::error!(%why, "there is no new number")).is_ok()
+            replaced.inspect_err(|why| tracing::error!(%why, "cannot get a new member ID")).is_ok()
         };
         tokio::select! {
             () = stop.cancelled() => return Ok(()),
@@ -109,16 +111,16 @@ pub async fn run(flags: Flags, in_process: InProcess, stop: CancellationToken) -
 async fn replace(flags: &Flags) -> io::Result<()> {
     let config = Config::new(flags.clone()).map_err(io::Error::other)?;
     if flags.force_new_cluster {
-        return Err(io::Error::other("--force-new-cluster: there are to be no others"));
+        return Err(io::Error::other("--force-new-cluster leaves no other member to ask"));
     }
     rejoin::replace(&config).await
 }
 
 async fn once(flags: Flags, in_process: &InProcess, stop: CancellationToken) -> Result<(), Error> {
     let (open, mut closed) = mpsc::channel(1);
-    // All of a member's parts in one future are large.
+    // Boxed because the future is large.
     let ended = Box::pin(member(flags, in_process, stop, open)).await;
-    // A process that ends while a database is being closed crashes in it.
+    // RocksDB crashes if the process exits while a database is closing.
     let _ = timeout(CLOSE, closed.recv()).await;
     ended
 }
@@ -151,7 +153,7 @@ async fn member(
 
     let committed = log.read_committed().await.map_err(disk)?.map_or(0, |id| id.index);
     let threads = Threads::new().map_err(disk)?;
-    let runtime = threads.0.as_ref().expect("there until dropped").handle().clone();
+    let runtime = threads.0.as_ref().expect("set until dropped").handle().clone();
     let peers =
         Peers::new(config.cluster, config.id, machine.levels.clone(), transport.clone(), runtime.clone());
     let (raft_config, factory) = (raft_config(&config)?, peers.clone());
@@ -179,10 +181,10 @@ async fn member(
     }
     let joining = join(config.clone(), node.clone(), transport.clone(), identity);
     let joining = async { threads.run(joining).await.flatten() };
-    // Nothing is told of this member before the others were asked about it: the answer would be its own word.
+    // Publish only after `join`. Otherwise the peers would report this member's own record back to it.
     let serving = async {
         joining.await?;
-        // Nobody is shown less than this member has shown before it was started again.
+        // Never serve an older state than before the restart.
         node.local.machine.wait_applied(committed).await;
         tokio::select! {
             () = clients.serve(&member, &connections.tracker, &connections.stop) => Ok(()),
@@ -202,8 +204,8 @@ async fn member(
     .map_err(explained)
 }
 
-/// The failed write behind a stop, if there is one. openraft may report a mere consequence, such as a closed channel, and
-/// only the cause tells a full disk, for which a member waits, from one that ends it.
+/// Replaces the reason for a stop with the failed write behind it, if any. openraft may report only a
+/// consequence, such as a closed channel, and [`run`] needs the cause to recognize a full disk.
 fn with_first_cause(error: Error, machine: &StateMachine, log: &Log) -> Error {
     match (error, machine.failure.get().or(log.failure())) {
         (Error::Stopped(_), Some(cause)) => Error::Stopped(cause.into()),
@@ -219,10 +221,9 @@ async fn listen_all(urls: &[String]) -> Result<Vec<TcpListener>, Error> {
     Ok(listeners)
 }
 
-/// What a data directory holds.
 type Opened = (Log, Arc<StateMachine>, Applier, Identity);
 
-/// Opens a data directory, if it is whole.
+/// Opens a data directory and checks that it is intact.
 pub(crate) fn open(
     config: &Config,
     identity: impl FnOnce(&Config) -> Result<Identity, Error>,
@@ -233,7 +234,7 @@ pub(crate) fn open(
     let folder = identity::folder(path);
     let disk = |source| Error::of_disk(path, source);
     let identity = identity(config)?;
-    // With nobody else there is nothing to differ from.
+    // A member that forces a new cluster has no peers to differ from.
     if !corruption::may_start(&folder, config.flags.force_new_cluster).map_err(disk)? {
         return Err(Error::Differs { path: path.clone() });
     }
@@ -243,35 +244,35 @@ pub(crate) fn open(
     machine.engine.keep(until_closed);
     let last = log.last().map_err(disk)?;
     let vote = log.vote().map_err(disk)?;
-    // The first entry is there before the first vote.
+    // Only entry 0 is written before the first vote.
     let unsigned = vote.is_none() && last.is_some_and(|last| last.index > 0);
     let applied = machine.saved().applied;
     let behind = applied > last;
-    // The log is cut only when the state is on the disk.
+    // The log is purged only after the state is on disk.
     let cut = applied < log.purged().map_err(disk)?;
     if unsigned || cut || (behind && !log.is_marked()) {
         return Err(Error::LostLog { path: path.clone() });
     }
     if behind {
-        // Others had confirmed what this one's disk had not when it ended. The log goes on after the state.
+        // A majority committed entries that this log had not yet synced. The log resumes after the state.
         machine.settle().map_err(disk)?;
     }
     if config.flags.force_new_cluster {
         let last = last.ok_or_else(|| Error::NothingToForce { path: path.clone() })?;
         let node = PeerNode { urls: config.own_urls(), joining: false };
         log.force(last, config.id, node).map_err(disk)?;
-        tracing::warn!("--force-new-cluster: this member is the only one of its cluster from now on");
+        tracing::warn!("--force-new-cluster: this member is now the only member of its cluster");
     }
     Ok((log, machine, applier, identity))
 }
 
-/// Which cluster and which member it is: by the directory, the flags, and the others where these do not say. Returns
-/// whose the directory is, if there is one.
+/// Sets the cluster ID and member ID from the data directory, the flags or, when joining, the peers. Returns
+/// the data directory's identity, if it has one.
 pub(crate) async fn place(config: &mut Config, transport: &Transport) -> Result<Option<Identity>, Error> {
     let path = &config.flags.data_dir;
     let found = identity::read(&identity::folder(path)).map_err(|source| Error::of_disk(path, source))?;
     if let Some(found) = &found {
-        // As in etcd, the members that the flags name count at the first start only.
+        // As in etcd, `--initial-cluster` matters only at the first start.
         if !config.joins() && found.token != config.token {
             return Err(Error::foreign(path, "belongs to a cluster with another --initial-cluster-token"));
         }
@@ -283,12 +284,12 @@ pub(crate) async fn place(config: &mut Config, transport: &Transport) -> Result<
     Ok(found)
 }
 
-/// Makes the directory of a member that has none yet.
+/// Creates the data directory of a new member.
 pub(crate) fn found(config: &Config) -> Result<Identity, Error> {
     let path = &config.flags.data_dir;
     let folder = identity::folder(path);
     if folder.join("wal").exists() || folder.join("snap/db").exists() {
-        return Err(Error::foreign(path, "is an etcd's"));
+        return Err(Error::foreign(path, "was written by etcd"));
     }
     if folder.join("log").exists() {
         return Err(Error::Nameless { path: path.clone() });
@@ -298,8 +299,8 @@ pub(crate) fn found(config: &Config) -> Result<Identity, Error> {
     Ok(identity)
 }
 
-/// Starts the group's part of a member. What peers hear about the members comes from its metrics, which are empty until its
-/// task runs: who asked before that would hear of no group, and form another one.
+/// Starts openraft and waits until its task runs. Until then the metrics that peers read the membership from
+/// are empty, and a peer that saw no members would bootstrap a second cluster.
 pub(crate) async fn start(
     id: u64,
     config: Arc<openraft::Config>,
@@ -312,8 +313,8 @@ pub(crate) async fn start(
     Ok(raft)
 }
 
-/// The longest a follower waits is its lease on the leader plus its own draw. Together they stay within
-/// --election-timeout.
+/// A follower waits for the leader's lease (`election_timeout_max`) plus its own random timeout. The sum
+/// stays within `--election-timeout`.
 pub(crate) fn raft_config(config: &Config) -> Result<Arc<openraft::Config>, Error> {
     let election = config.flags.election_timeout;
     let raft = openraft::Config {
@@ -328,16 +329,15 @@ pub(crate) fn raft_config(config: &Config) -> Result<Arc<openraft::Config>, Erro
         max_payload_entries: 1024,
         install_snapshot_timeout: 600_000,
         backoff: "20ms 50ms 100ms ...200ms".into(),
-        // Pre-vote and the state saved with every batch make it safe, but a leader that was away must ask again.
+        // Restoring leadership after a restart would be safe, but a former leader is to be elected again.
         enable_leader_restore: Some(false),
         ..openraft::Config::default()
     };
     raft.validate().map(Arc::new).map_err(|error| Error::Stopped(error.to_string()))
 }
 
-/// At the first start, forms the group with the others, unless they know this member from earlier. Until then this
-/// member does nothing for them. A restored member has a group already, but may have been restored once more after it
-/// took part in it.
+/// At the first start, bootstraps the cluster, unless the peers know this member from an earlier start. It
+/// refuses Raft requests until then. A restored member is checked too: it may have been restored twice.
 pub(crate) async fn join(
     config: Arc<Config>,
     node: Arc<Node>,
@@ -362,7 +362,7 @@ pub(crate) async fn join(
                 if !config.initial.contains_key(&config.id) {
                     // The other members query this one, too, and retry until it answers.
                     tokio::time::sleep(LAST_ANSWERS).await;
-                    let problem = "was made for another --initial-cluster, which never came to be";
+                    let problem = "was created for another --initial-cluster, which was never bootstrapped";
                     return Err(Error::foreign(&config.flags.data_dir, problem));
                 }
                 form(&config, raft).await.map_err(|error| stopped(&error))?;
@@ -376,8 +376,8 @@ pub(crate) async fn join(
     Ok(())
 }
 
-/// Whoever stood for the group's first election before the others had joined was refused by them, and would stand again
-/// only after the election timeout. The members stand once more, one after the other, until one leads.
+/// Speeds up the first election. Peers refuse candidates until they have joined, and openraft would retry
+/// only after the election timeout. So the members campaign again, in turn, until one leads.
 async fn first_election(config: &Config, node: &Node) -> Result<(), Fatal<TypeConfig>> {
     let members = u32::try_from(config.initial.len()).unwrap_or(1);
     let before = config.initial.keys().filter(|id| **id < config.id).count();
@@ -398,7 +398,7 @@ async fn form(config: &Config, raft: &Raft) -> Result<(), impl std::fmt::Display
     let members: BTreeMap<u64, PeerNode> =
         config.initial.iter().map(|(id, peer)| (*id, node(&peer.urls))).collect();
     match raft.initialize(members).await {
-        // A leader of the others was faster.
+        // The peers have already elected a leader, which contacted this member first.
         Err(openraft::errors::RaftError::APIError(openraft::errors::InitializeError::NotAllowed(_))) => {
             Ok(())
         }
@@ -406,7 +406,7 @@ async fn form(config: &Config, raft: &Raft) -> Result<(), impl std::fmt::Display
     }
 }
 
-/// Tells the group who this member is and where clients reach it, until it knows.
+/// Proposes this member's name and URLs until the replicated state has them.
 pub(crate) async fn publish(config: &Config, node: &Node, instance: u64) {
     let member = Member {
         id: config.id,
@@ -420,7 +420,7 @@ pub(crate) async fn publish(config: &Config, node: &Node, instance: u64) {
         crate::consensus::node::known(&mut leaders).await;
         if node.linearize().await.is_ok() {
             if node.local.machine.members().contains(&member) {
-                // In etcd's words: scripts wait for them.
+                // etcd's message: scripts wait for it.
                 tracing::info!("ready to serve client requests");
                 return std::future::pending().await;
             }
@@ -432,7 +432,6 @@ pub(crate) async fn publish(config: &Config, node: &Node, instance: u64) {
     }
 }
 
-/// Tasks, and what tells them to end.
 struct Tasks {
     stop: CancellationToken,
     tracker: TaskTracker,
@@ -443,17 +442,16 @@ impl Tasks {
         Self { stop, tracker: TaskTracker::new() }
     }
 
-    /// Has them end. What they have begun may take [`GRACE`].
+    /// Cancels the tasks and waits up to [`GRACE`] for them.
     async fn end(&self) {
         self.stop.cancel();
         self.tracker.close();
-        // What is left then ends with its runtime.
+        // Remaining tasks are dropped with their runtime.
         let _ = timeout(GRACE, self.tracker.wait()).await;
     }
 }
 
-/// A clean stop: leadership goes first, then clients get what they have asked for, as long as the group still does it,
-/// then the group goes, and the archive gets the rest.
+/// Graceful shutdown: transfers leadership, drains client requests, stops Raft, flushes the archive.
 async fn leave(
     node: &Node,
     connections: &Tasks,
@@ -462,10 +460,10 @@ async fn leave(
 ) -> Result<(), Error> {
     if node.leader() == Some(node.local.id) {
         match node.local.furthest() {
-            None => tracing::info!("nobody answers that could lead"),
+            None => tracing::info!("no reachable voter to transfer leadership to"),
             Some(next) => match node.hand_over(next).await {
-                Ok(()) => tracing::info!(to = format!("{next:x}"), "handed over leadership"),
-                Err(error) => tracing::warn!(%error, "could not hand over leadership before the stop"),
+                Ok(()) => tracing::info!(to = format!("{next:x}"), "transferred leadership"),
+                Err(error) => tracing::warn!(%error, "could not transfer leadership before shutdown"),
             },
         }
     }

@@ -1,14 +1,12 @@
-//! The simulator: a group in one thread, on simulated disks, wires and clocks, driven by a seed.
+//! The deterministic simulator: a cluster in one thread, with simulated disks, network and clocks.
 //!
-//! Keeps true: a seed replays exactly (a process runs one seed, and takes all randomness from it), so a failure is
-//! found again by its number, with the command that is printed; `TRIREME_SIM_TRACE=1` shows everything that happened,
-//! `TRIREME_SIM_LOG=1` what the members logged. A set of seeds that did too little fails. `TRIREME_SIM_SEEDS` sets how
-//! many run, `TRIREME_SIM_FIRST` the first one.
+//! Each seed runs in its own process and replays exactly; a failure prints the command for that.
+//! `TRIREME_SIM_SEEDS` sets the number of seeds and `TRIREME_SIM_FIRST` the first. `TRIREME_SIM_TRACE=1`
+//! prints all events, and `TRIREME_SIM_LOG=1` the members' logs. A run that exercises too little fails.
 //!
-//! `drive.rs` is one run, `member.rs` a member, `client.rs` its clients, `faults.rs` and `mark.rs` what happens to
-//! them, `world.rs` what all know, `truth.rs`, `check.rs` and `told.rs` what must hold, `mutant.rs` the bugs that must
-//! be found. Not simulated: TLS, gRPC, a process that is paused, clocks that run at different speeds; `chaos/` has
-//! those.
+//! `drive.rs` runs a seed, with `member.rs`, `client.rs`, `faults.rs` and the shared `world.rs`. `truth.rs`,
+//! `check.rs` and `told.rs` check it. `failover.rs` times the loss of a leader, and `mutant.rs` lists
+//! injected bugs. TLS, gRPC, paused processes and clock drift are not simulated; `chaos/` covers them.
 
 mod call;
 mod check;
@@ -37,14 +35,14 @@ use std::{
 use parking_lot::Mutex;
 
 const SEED: &str = "TRIREME_SIM_SEED";
-/// How one seed is run again.
+/// The command that replays one seed.
 const REPLAY: &str = "cargo test --workspace --lib -- sim::one_seed --exact --ignored --nocapture";
-/// Seeds that once found a bug run always: a log that ended before the state (6), stale numbers for members that were
-/// added again (20, 38), a leader that removed itself (142), a leader that handed over to a learner (685). Each meant something only as long as nothing else drew
-/// another random number.
+/// Seeds that once found a bug, and always run: a log that ended before the state (6), stale IDs for re-added
+/// members (20, 38), a leader that removed itself (142), a leadership transfer to a learner (685). A seed
+/// reproduces its scenario only until the code draws random numbers differently.
 const FOUND: [u64; 5] = [6, 20, 38, 142, 685];
 
-/// What ten seeds together must have had.
+/// Events that must occur at least once per ten seeds.
 const RARE: [&str; 19] = [
     "added-members",
     "compactions",
@@ -67,11 +65,11 @@ const RARE: [&str; 19] = [
     "slow-disks",
 ];
 
-/// A task panicked. tokio would keep it to itself.
+/// The first panic of a task, which tokio would otherwise swallow.
 static PANIC: Mutex<Option<String>> = Mutex::new(None);
 
-/// Panics that mean nothing: openraft's debug assertion about a leader that its own change of members has removed. In
-/// a program that member ends a moment later, for it is none any more.
+/// A panic to ignore: openraft's debug assertion about a leader that its own membership change has removed.
+/// In production that member exits a moment later.
 const HARMLESS: &str = "Only leader is allowed to call update_effective_membership()";
 
 fn panicked() -> Result<(), String> {
@@ -79,7 +77,7 @@ fn panicked() -> Result<(), String> {
     panic.map_or(Ok(()), |panic| Err(format!("a task panicked: {panic}")))
 }
 
-/// Whether everything that happens is to be shown.
+/// Whether `TRIREME_SIM_TRACE` is set.
 fn traced() -> bool {
     static TRACED: OnceLock<bool> = OnceLock::new();
     *TRACED.get_or_init(|| std::env::var_os("TRIREME_SIM_TRACE").is_some())
@@ -89,7 +87,7 @@ fn number(variable: &str, default: u64) -> u64 {
     std::env::var(variable).map_or(default, |text| text.parse().expect("a number"))
 }
 
-/// What a process that ran a seed says.
+/// Runs a seed in a new process and returns its report.
 fn one(seed: u64, mutant: Option<mutant::Mutant>) -> Result<String, String> {
     let mut command = Command::new(std::env::current_exe().unwrap());
     command.args(["sim::one_seed", "--exact", "--ignored", "--nocapture"]).env(SEED, seed.to_string());
@@ -107,7 +105,7 @@ fn one(seed: u64, mutant: Option<mutant::Mutant>) -> Result<String, String> {
 }
 
 #[test]
-#[ignore = "one seed in a process of its own: the other tests start it"]
+#[ignore = "runs one seed; other tests start it as a separate process"]
 fn one_seed() {
     let seed = number(SEED, 0);
     if std::env::var_os("TRIREME_SIM_LOG").is_some() {
@@ -134,7 +132,7 @@ fn one_seed() {
     }
 }
 
-/// Runs something for each number, on all processors.
+/// Runs `act` for each item, on all processors.
 fn each<T: Send>(numbers: impl Iterator<Item = T> + Send, act: impl Fn(T) + Sync) {
     let numbers = Mutex::new(numbers);
     let workers = std::thread::available_parallelism().map_or(2, usize::from);
@@ -176,7 +174,7 @@ fn seeds_break_no_promise() {
     vacuous(&sums, count);
 }
 
-/// Fails when seeds did too little: per seed so many of these, and in ten seeds one of those.
+/// Fails if the seeds exercised too little: minimum counts per seed, and each of [`RARE`] once per ten seeds.
 fn vacuous(sums: &BTreeMap<String, u64>, seeds: u64) {
     let reached = |what: &str| sums.get(what).copied().unwrap_or_default();
     for (what, each) in [("acknowledged", 300), ("watches", 20), ("told", 300), ("leaders", 2), ("leases", 5)]
@@ -197,7 +195,7 @@ fn a_seed_replays_exactly() {
     }
 }
 
-/// The first seed that breaks only because of a mutant: how many were tried, and what broke.
+/// Finds the first seed that fails only with the mutant. Returns the number of seeds tried and the failure.
 fn hunt(mutant: mutant::Mutant, tries: u64) -> Option<(u64, String)> {
     (0..tries).find_map(|seed| {
         let broken = one(seed, Some(mutant)).err()?;
@@ -208,7 +206,7 @@ fn hunt(mutant: mutant::Mutant, tries: u64) -> Option<(u64, String)> {
 #[test]
 #[ignore = "takes minutes: tests/run simulator"]
 fn mutants_are_caught() {
-    // Most break the first seeds; two of them need a rare moment, and which seed has it changes with the code.
+    // Most mutants fail in the first seeds. Two need rare timing, and the seed for it changes with the code.
     let (tries, caught) = (number("TRIREME_SIM_TRIES", 300), AtomicU64::new(0));
     let verdicts = Mutex::new(Vec::new());
     each(mutant::ALL.iter(), |mutant| {

@@ -1,7 +1,7 @@
-//! What lies on a member's disk: the log, the state, and snapshots on their way.
+//! A member's data on disk: the log, the state and incoming snapshots.
 //!
-//! Keeps true: every format is written and read here. What the bytes mean is left to `mvcc/`, when they are written to
-//! `consensus/`.
+//! This module reads and writes the formats. `mvcc/` defines their meaning, and `consensus/` decides when to
+//! write.
 
 pub(crate) mod codec;
 pub(crate) mod disk_latency;

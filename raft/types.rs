@@ -1,14 +1,14 @@
-//! The group's types, as openraft wants them declared, with short names.
+//! The type configuration that openraft requires, and short aliases for its types.
 
 use crate::mvcc::command::{Batch, Outcome};
 use serde::{Deserialize, Serialize};
 
-/// How the group knows a member.
+/// A member's entry in the Raft membership.
 #[derive(Clone, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
 pub(crate) struct PeerNode {
-    /// Where peers reach it, at least one URL.
+    /// Peer URLs, at least one.
     pub(crate) urls: Vec<String>,
-    /// It was added to vote, and is a learner only until it has caught up.
+    /// The member is a learner only until it has caught up, and is then promoted automatically.
     pub(crate) joining: bool,
 }
 
@@ -19,7 +19,7 @@ impl std::fmt::Display for PeerNode {
 }
 
 openraft::declare_raft_types!(
-    /// The group: commands in, their outcomes out, members known by number and peer URLs.
+    /// Entries are batches of commands, responses are their outcomes, nodes have an ID and peer URLs.
     pub(crate) TypeConfig:
         D = Batch,
         R = Vec<Outcome>,

@@ -1,8 +1,8 @@
-//! Where work runs that must not hold up the async threads: the one seam between the store and its simulator.
+//! Threads, blocking work and the clock: the one interface that the simulator replaces.
 //!
-//! Keeps true: in a program, a worker is a thread of its own, work that may block goes to tokio's threads, and the
-//! mutants' switches are off at compile time. In a simulation all of it runs in the simulated member, one thing at a
-//! time, so that a seed replays exactly. What is done is left to the callers.
+//! In production a worker is a thread, blocking work goes to tokio's blocking pool, and mutants (the
+//! simulator's injected bugs) are compiled out. In a simulation everything runs as tasks of the simulated
+//! member, one at a time, so that a seed replays exactly.
 
 use std::{
     io,
@@ -13,7 +13,7 @@ use std::{
 };
 use tokio::{sync::mpsc, task};
 
-/// Whether a mutant of the simulator is to misbehave here: never, in a program.
+/// Whether the simulator's injected bug of this name is on. Always `false` outside tests.
 #[cfg(not(test))]
 macro_rules! mutant {
     ($name:ident) => {
@@ -37,7 +37,7 @@ pub(crate) use simulated::Sender;
 #[cfg(not(test))]
 pub(crate) use std::sync::mpsc::Sender;
 
-/// What else is in line for a worker; nothing if it would have to wait.
+/// Takes the next item from a worker's queue without waiting.
 pub(crate) type More<'a, T> = &'a mut dyn FnMut() -> Option<T>;
 
 /// The first error of a worker, after which it does nothing more.
@@ -45,7 +45,7 @@ pub(crate) type More<'a, T> = &'a mut dyn FnMut() -> Option<T>;
 pub(crate) struct Failure(OnceLock<String>);
 
 impl Failure {
-    /// Logs and keeps the first error, which is the reason for all others. `what`: the log, or the state.
+    /// Logs and keeps the first error, since later ones follow from it. `what` is "the log" or "the state".
     pub(crate) fn set(&self, what: &str, error: &io::Error) {
         self.0.get_or_init(|| {
             tracing::error!(%error, "{what} cannot be written: this member stops");
@@ -57,13 +57,13 @@ impl Failure {
         self.0.get().map(String::as_str)
     }
 
-    /// The error for work that comes after it.
+    /// The error to return for work submitted after the failure.
     pub(crate) fn stopped(&self) -> io::Error {
         io::Error::other(self.get().unwrap_or("a writer has panicked"))
     }
 }
 
-/// Starts a worker. It takes its turn whenever something is in line, until it breaks off or nobody can send any more.
+/// Starts a worker that calls `turn` for queued items, until `turn` breaks or all senders are dropped.
 pub(crate) fn spawn<T: Send + 'static>(
     name: &'static str,
     mut turn: impl FnMut(T, More<'_, T>) -> ControlFlow<()> + Send + 'static,
@@ -86,7 +86,7 @@ pub(crate) fn spawn<T: Send + 'static>(
     Ok(sender)
 }
 
-/// Starts something on a thread of its own that ends by itself.
+/// Runs `work` once on a new thread.
 pub(crate) fn start(name: &str, work: impl FnOnce() + Send + 'static) -> io::Result<()> {
     #[cfg(test)]
     if turmoil::in_simulation() {
@@ -96,7 +96,7 @@ pub(crate) fn start(name: &str, work: impl FnOnce() + Send + 'static) -> io::Res
     thread::Builder::new().name(name.into()).spawn(work).map(drop)
 }
 
-/// Puts something into a channel of bounded length, from a thread that may wait. `false` when nobody takes it any more.
+/// Sends on a bounded channel from a thread that may block. `false` if the receiver is dropped.
 pub(crate) fn send<T>(channel: &mpsc::Sender<T>, item: T) -> bool {
     #[cfg(test)]
     if turmoil::in_simulation() {
@@ -107,7 +107,7 @@ pub(crate) fn send<T>(channel: &mpsc::Sender<T>, item: T) -> bool {
     channel.blocking_send(item).is_ok()
 }
 
-/// Does what may take long, or wait for a disk or a lock, where it holds up nobody.
+/// Runs slow or blocking work off the async threads.
 pub(crate) async fn blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> io::Result<T> {
     #[cfg(test)]
     if turmoil::in_simulation() {
@@ -117,7 +117,7 @@ pub(crate) async fn blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send 
     task::spawn_blocking(work).await.map_err(io::Error::other)
 }
 
-/// Does on this thread what may wait for a disk for a moment.
+/// Runs briefly blocking work on the current thread.
 pub(crate) fn here<T>(work: impl FnOnce() -> T) -> T {
     #[cfg(test)]
     if turmoil::in_simulation() {
@@ -126,7 +126,7 @@ pub(crate) fn here<T>(work: impl FnOnce() -> T) -> T {
     task::block_in_place(work)
 }
 
-/// The time of day.
+/// The wall clock; simulated in a simulation.
 pub(crate) fn clock() -> SystemTime {
     #[cfg(test)]
     if turmoil::in_simulation() {

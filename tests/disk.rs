@@ -62,7 +62,7 @@ impl Member {
     /// Whether the log says that the member waits for disk space, with the error and the directory.
     fn waits(&self, data: &Path) -> bool {
         let log = self.log();
-        let mut lines = log.lines().filter(|line| line.contains("this member waits until there is space"));
+        let mut lines = log.lines().filter(|line| line.contains("this member waits for free space"));
         let data = data.display().to_string();
         lines.any(|line| line.contains("No space left on device") && line.contains(&data))
     }
@@ -250,9 +250,9 @@ fn a_data_directory_that_is_none() {
     std::fs::write(folder.path().join("file"), "x").unwrap();
     check("file", "cannot open the data directory {data}");
     std::fs::create_dir_all(folder.path().join("etcd/member/wal")).unwrap();
-    check("etcd", "the data directory {data} is an etcd's: give this member a directory of its own");
+    check("etcd", "the data directory {data} was written by etcd: give this member a directory of its own");
     std::fs::create_dir_all(folder.path().join("nameless/member/log")).unwrap();
-    check("nameless", "the data directory {data} holds a log, but does not say whose");
+    check("nameless", "the data directory {data} has a log but no identity file");
     std::fs::create_dir_all(folder.path().join("torn/member")).unwrap();
     std::fs::write(folder.path().join("torn/member/identity"), [1, 2, 3]).unwrap();
     check("torn", "cannot open the data directory {data}");

@@ -1,8 +1,9 @@
-//! One member's folder of an archive: bases, and segments with the log entries after them.
+//! The file names in one member's archive folder: bases (`backup/file.rs`) and segments (`segment.rs`).
 //!
-//! Keeps true: names say which entries a file holds, so a hole is seen without reading; nothing has its final name
-//! before it is whole and on the disk; a file that is needed for any moment within the retention is not removed. The
-//! bytes are `segment.rs` and `backup/file.rs`.
+//! Invariants:
+//! - A name gives the file's log indexes, so a gap is visible without reading files.
+//! - A file gets its final name only once it is complete and synced.
+//! - A file needed for any time within the retention is kept.
 
 use crate::mvcc::revision::Position;
 use std::{
@@ -10,33 +11,32 @@ use std::{
     path::{Path, PathBuf},
 };
 
-/// The segment that is being written ends so.
+/// The suffix of the segment that is being written.
 pub(crate) const PART: &str = ".part";
 
-/// A whole state.
+/// A full snapshot.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub(crate) struct Base {
     pub(crate) at: Position,
     pub(crate) path: PathBuf,
 }
 
-/// Entries one after the other.
+/// A file of consecutive log entries.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub(crate) struct Segment {
     pub(crate) first: u64,
-    /// `None` while it is being written, or when its writer died.
+    /// `None` while the segment is being written, or if its writer crashed.
     pub(crate) last: Option<u64>,
     pub(crate) path: PathBuf,
 }
 
-/// What there is, in the order of entries.
+/// A folder's bases and segments, ordered by log index.
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
 pub(crate) struct Listing {
     pub(crate) bases: Vec<Base>,
     pub(crate) segments: Vec<Segment>,
 }
 
-/// A base's name.
 pub(crate) fn base_name(at: Position) -> String {
     format!("base-{:020}-{:020}-{:015}.db", at.index, at.revision, at.time)
 }
@@ -47,7 +47,6 @@ pub(crate) fn segment_name(first: u64, last: Option<u64>) -> String {
 }
 
 impl Listing {
-    /// What is in a folder.
     pub(crate) fn read(folder: &Path) -> io::Result<Self> {
         let paths = fs::read_dir(folder)?.map(|entry| Ok(entry?.path()));
         Ok(Self::of(paths.collect::<io::Result<Vec<_>>>()?))
@@ -65,7 +64,7 @@ impl Listing {
             }
         }
         listing.bases.sort_by_key(|base| base.at.index);
-        // A segment that was not ended comes after one that was and begins with the same entry.
+        // An unfinished segment sorts after a finished one with the same first entry.
         listing.segments.sort_by_key(|segment| (segment.first, segment.last.is_none()));
         listing
     }
@@ -76,8 +75,8 @@ impl Listing {
         bases.chain(self.segments.iter().map(|segment| segment.path.as_path()))
     }
 
-    /// The segments with everything after an entry, as far as there is no hole, and the last entry that their names
-    /// promise. A segment without an end is the last.
+    /// The segments that continue after index `after` without a gap, and the last index that their names
+    /// give. An unfinished segment ends the chain.
     pub(crate) fn chain(&self, after: u64) -> (Vec<&Segment>, u64) {
         let (mut end, mut chain) = (after, Vec::new());
         for segment in &self.segments {
@@ -99,7 +98,7 @@ impl Listing {
         (chain, end)
     }
 
-    /// The last entry after which the archive goes on; none if a base must come first.
+    /// The index after which archiving resumes. `None` if a base must be written first.
     pub(crate) fn end(&self) -> Option<u64> {
         let newest = self.bases.last()?.at.index;
         let ends = |base: &Base| self.chain(base.at.index).1;
@@ -109,7 +108,7 @@ impl Listing {
         Some(if before < newest && after == newest { before } else { after })
     }
 
-    /// Files that are needed only for what is older than a time.
+    /// The files that are needed only to restore moments before `time`.
     pub(crate) fn outdated(&self, time: i64) -> Vec<&Path> {
         let Some(keep) = self.bases.iter().rev().find(|base| base.at.time <= time) else { return Vec::new() };
         let bases = self.bases.iter().filter(|base| base.at.index < keep.at.index).map(|base| &base.path);
@@ -118,7 +117,7 @@ impl Listing {
         bases.chain(segments).map(PathBuf::as_path).collect()
     }
 
-    /// The time of the oldest base from which on the files take at most `bytes`; failing that, of the newest base.
+    /// The time of the oldest base that can be kept within `bytes`, or else of the newest base.
     pub(crate) fn fits_from(&self, bytes: u64, size: impl Fn(&Path) -> u64) -> Option<i64> {
         let total: u64 = self.paths().map(&size).sum();
         let fits = |base: &&Base| {

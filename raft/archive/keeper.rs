@@ -1,8 +1,7 @@
-//! The one writer of a folder of an archive, on a thread of its own.
+//! The only writer of an archive folder. It runs on its own thread; `archive.rs` decides when it writes.
 //!
-//! Keeps true: entries follow one another without a hole, or a new base begins; what was written is not trusted after
-//! an error: the folder is opened anew, and what a crash cut off is removed before anything is added. A folder has one
-//! writer at a time. When something is written is left to `archive.rs`.
+//! Invariants: entries follow each other without a gap, or a new base begins; after an error the folder is
+//! reopened, and a torn tail is removed before anything is appended.
 
 use super::{
     folder::{Listing, base_name, segment_name},
@@ -26,7 +25,7 @@ use std::{
 };
 use tokio::sync::mpsc;
 
-/// Bytes after which a segment is ended.
+/// Size after which a segment is closed.
 const SEGMENT: u64 = 16 << 20;
 const BASE_PART: &str = "base.part";
 
@@ -43,20 +42,21 @@ pub(crate) struct Keeper {
     limits: Limits,
     head: Head,
     segment: Option<(u64, Writer)>,
-    /// The last entry that is in; none as long as there is no base.
+    /// The last archived index. `None` until there is a base.
     end: Option<u64>,
-    /// Held as long as this writes.
+    /// The folder's lock, held until this is dropped.
     _lock: File,
 }
 
 impl Keeper {
-    /// Opens or makes a folder, and puts right what a crash left.
+    /// Opens or creates a folder, and repairs what a crash left.
     pub(crate) fn open(folder: &Path, head: Head, limits: Limits) -> io::Result<Self> {
         DirBuilder::new().recursive(true).mode(0o700).create(folder)?;
         let lock = OpenOptions::new().create(true).append(true).mode(0o600).open(folder.join("lock"))?;
-        // The folder is one data directory's, which is locked itself: a disk without locks will do.
+        // Other errors are ignored, so a file system without locks works. The data directory's lock already
+        // excludes a second writer.
         if let Err(TryLockError::WouldBlock) = lock.try_lock() {
-            return Err(io::Error::other("another process writes here"));
+            return Err(io::Error::other("another process is writing to this archive folder"));
         }
         match fs::remove_file(folder.join(BASE_PART)) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
@@ -69,7 +69,7 @@ impl Keeper {
         Ok(Self { folder: folder.into(), limits, head, segment: None, end, _lock: lock })
     }
 
-    /// The last entry that is in; none if a base must come first.
+    /// The last archived index. `None` until there is a base.
     pub(crate) fn end(&self) -> Option<u64> {
         self.end
     }
@@ -84,13 +84,13 @@ impl Keeper {
         Err(io::Error::new(io::ErrorKind::StorageFull, why))
     }
 
-    /// Whether the newest base is of this last entry, or is younger than `age` and followed by a short log. Only a newer
-    /// base allows a log to be removed.
+    /// Whether no new base is due: the newest is at index `last`, or is younger than `age` and followed by
+    /// few segments. Segments can be removed only after a newer base.
     pub(crate) fn has_base(&self, age: Duration, last: u64) -> io::Result<bool> {
         let listing = Listing::read(&self.folder)?;
         let Some(base) = listing.bases.last() else { return Ok(false) };
         let made = fs::metadata(&base.path)?.modified()?;
-        // A clock that was put back makes it none the older.
+        // If the clock was set back, the base counts as young.
         let is_young = made.elapsed().map_or(true, |elapsed| elapsed < age);
         let log = listing.segments.iter().filter(|segment| segment.first > base.at.index);
         let max = self.limits.max_size;
@@ -98,7 +98,7 @@ impl Keeper {
         Ok(base.at.index == last || (is_young && is_short))
     }
 
-    /// Adds entries, which follow what is there.
+    /// Appends entries, which must follow the last archived one.
     pub(crate) fn append(&mut self, entries: Vec<Entry>) -> io::Result<Option<u64>> {
         for entry in entries {
             let index = entry.index();
@@ -111,14 +111,14 @@ impl Keeper {
         Ok(self.end)
     }
 
-    /// What follows is not to be had any more: a base must come.
+    /// Closes the segment because the following entries are purged. A new base must come next.
     pub(crate) fn give_up(&mut self) -> io::Result<()> {
         self.seal()?;
         self.end = None;
         Ok(())
     }
 
-    /// Notes up to when everything is in, and has it on the disk.
+    /// Records the time up to which the archive is complete, and syncs.
     pub(crate) fn mark(&mut self, at: Position) -> io::Result<()> {
         if self.end != Some(at.index) {
             return self.sync();
@@ -145,14 +145,14 @@ impl Keeper {
         Ok(writer)
     }
 
-    /// Ends the segment that is being written.
+    /// Closes the current segment and gives it its final name.
     fn seal(&mut self) -> io::Result<()> {
         let Some((first, mut writer)) = self.segment.take() else { return Ok(()) };
         writer.sync()?;
         rename(&self.folder, first, self.end.filter(|end| *end >= first))
     }
 
-    /// Writes a whole state and checks what was written.
+    /// Writes a base and verifies the file.
     pub(crate) fn base(&mut self, mut chunks: mpsc::Receiver<io::Result<Bytes>>) -> io::Result<Position> {
         let (part, begun) = (self.folder.join(BASE_PART), work::now());
         let file = OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(&part)?;
@@ -166,35 +166,37 @@ impl Keeper {
         file.get_ref().sync_all()?;
         let status = SnapshotFile::open(&part, false).map_err(io::Error::other)?.status;
         let index = status.saved.applied.map_or(0, |id| id.index);
-        // An empty store has no timestamp. Its base is dated before the sync, so changes during the sync are later.
+        // An empty store has no timestamp. Its base is dated before the sync, so changes during the sync are
+        // later.
         let time = if status.time == 0 { begun } else { status.time };
         let at = Position { index, revision: status.saved.revision, time };
         self.seal()?;
         fs::rename(&part, self.folder.join(base_name(at)))?;
         sync(&self.folder)?;
-        // Entries before it that are not in yet still come.
+        // If the archive lags behind this base, it still appends the entries in between.
         self.end = self.end.or(Some(index));
         Ok(at)
     }
 
-    /// Removes the files that are needed only for moments before a time, and the oldest ones above the size limit.
+    /// Removes the files that are needed only for moments before a time, and the oldest ones above the size
+    /// limit.
     pub(crate) fn retain(&self, from: Option<i64>) -> io::Result<()> {
         let (listing, max) = (Listing::read(&self.folder)?, self.limits.max_size);
         let fits = if max == 0 { None } else { listing.fits_from(max, size) };
         let Some(from) = from.max(fits) else { return Ok(()) };
         for path in listing.outdated(from) {
-            tracing::info!(file = %path.display(), "removing a file of the archive that the retention does not need");
+            tracing::info!(file = %path.display(), "removing an outdated archive file");
             fs::remove_file(path)?;
         }
         Ok(())
     }
 }
 
-/// Cuts off what a crash left half written, and ends the segment.
+/// Truncates a segment's torn tail after a crash, and closes the segment.
 fn mend(folder: &Path, path: &Path, first: u64) -> io::Result<()> {
     let (mut last, mut sound) = (None, 0);
     if let Ok(mut reader) = Reader::open(path) {
-        // Whatever comes after what cannot be read is not part of the history.
+        // Everything from the first unreadable record on is dropped.
         while let Ok(Some(record)) = reader.next() {
             if let Record::Entry(entry) = record {
                 last = Some(entry.index());
@@ -210,7 +212,7 @@ fn mend(folder: &Path, path: &Path, first: u64) -> io::Result<()> {
     rename(folder, first, last)
 }
 
-/// Gives a segment its final name; without entries it is of no use.
+/// Gives a segment its final name, or deletes it if it has no entries.
 fn rename(folder: &Path, first: u64, last: Option<u64>) -> io::Result<()> {
     let part = folder.join(segment_name(first, None));
     match last {

@@ -1,8 +1,7 @@
-//! A segment of an archive: log entries in a file that only grows.
+//! The format of an archive segment: an append-only file of log entries.
 //!
-//! Keeps true: every record has its length and a CRC-32 before it, so a record that was cut by a crash is seen and
-//! nothing after it is believed; the first record says whose entries follow. Which segments make a history is left to
-//! `folder.rs`.
+//! Each record is preceded by its length and CRC-32, so a torn record is detected and reading stops there.
+//! The first record identifies the member.
 
 use crate::{
     mvcc::revision::Position,
@@ -19,7 +18,7 @@ use std::{
 
 const MAGIC: &[u8; 16] = b"trireme archive\n";
 
-/// Whose entries a segment holds.
+/// The member that wrote a segment.
 #[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub(crate) struct Head {
     pub(crate) cluster: u64,
@@ -27,26 +26,24 @@ pub(crate) struct Head {
     pub(crate) instance: u64,
 }
 
-/// One record. New kinds go to the end.
+/// A record of a segment. New variants go at the end.
 #[derive(Clone, Debug, Deserialize, PartialEq, Serialize)]
 pub(crate) enum Record {
-    /// The first one.
+    /// The first record.
     Head(Head),
     /// A log entry.
     Entry(#[serde(with = "frozen")] Entry),
-    /// Every change that was acknowledged up to this time is in entries up to this index.
+    /// All changes acknowledged up to this time are in the entries up to this index.
     Mark(Position),
 }
 
 /// A segment being written.
 pub(crate) struct Writer {
     file: BufWriter<File>,
-    /// Bytes so far.
     pub(crate) bytes: u64,
 }
 
 impl Writer {
-    /// Begins a new file.
     pub(crate) fn create(path: &Path, head: Head) -> io::Result<Self> {
         let file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(path)?;
         let mut writer = Self { file: BufWriter::new(file), bytes: 0 };
@@ -55,14 +52,13 @@ impl Writer {
         Ok(writer)
     }
 
-    /// Adds a record.
     pub(crate) fn add(&mut self, record: &Record) -> io::Result<()> {
         let bytes = framed(record)?;
         self.bytes += bytes.len() as u64;
         self.file.write_all(&bytes)
     }
 
-    /// Has everything on the disk.
+    /// Flushes and syncs the file.
     pub(crate) fn sync(&mut self) -> io::Result<()> {
         self.file.flush()?;
         self.file.get_ref().sync_data()
@@ -78,29 +74,29 @@ fn framed(record: &Record) -> io::Result<Vec<u8>> {
 /// A segment being read.
 pub(crate) struct Reader {
     file: BufReader<File>,
-    /// Where the records end that were read.
+    /// The offset after the last intact record read.
     pub(crate) sound: u64,
     pub(crate) head: Head,
 }
 
 impl Reader {
-    /// Opens a file and looks whose it is.
+    /// Opens a segment and reads its head.
     pub(crate) fn open(path: &Path) -> io::Result<Self> {
         let mut file = BufReader::new(File::open(path)?);
         let mut magic = [0; MAGIC.len()];
         file.read_exact(&mut magic)?;
         if &magic != MAGIC {
-            return Err(invalid("it is no segment of an archive"));
+            return Err(invalid("the file is not an archive segment"));
         }
         let head = Head { cluster: 0, member: 0, instance: 0 };
         let mut reader = Self { file, sound: MAGIC.len() as u64, head };
         match reader.next()? {
             Some(Record::Head(head)) => Ok(Self { head, ..reader }),
-            _ => Err(invalid("it does not say whose it is")),
+            _ => Err(invalid("the segment has no head record")),
         }
     }
 
-    /// The next record; none at the end. An error is a record that is cut or damaged.
+    /// The next record; `None` at the end. A truncated or corrupt record is an error.
     pub(crate) fn next(&mut self) -> io::Result<Option<Record>> {
         let mut head = [0; 8];
         match self.file.read(&mut head[..1])? {
@@ -179,7 +175,7 @@ mod tests {
     proptest! {
         #![proptest_config(ProptestConfig::with_cases(60))]
 
-        /// After a cut or a flipped bit the records before it are read, and none that was not written.
+        /// After truncation or a flipped bit, only the intact records before the damage are read.
         #[test]
         fn what_is_damaged_ends_the_segment(
             values in prop::collection::vec(prop::collection::vec(any::<u8>(), 0..50), 1..20),

@@ -1,44 +1,44 @@
-//! What can go wrong when a state is saved, looked at or restored, by cause.
+//! The errors of inspecting and restoring snapshots and archives.
 
 use crate::error::FlagError;
 use std::{io, path::PathBuf};
 
-/// Why nothing was restored. Nothing of it is left behind.
+/// Why a command failed. It leaves no files behind.
 #[derive(Debug, thiserror::Error)]
 pub enum BackupError {
     /// A flag is wrong.
     #[error(transparent)]
     Flag(#[from] FlagError),
     /// A file cannot be read.
-    #[error("cannot read {}: check that it is there and that this user may read it", path.display())]
+    #[error("cannot read {}: check that it exists and that this user may read it", path.display())]
     Read {
         /// The file.
         path: PathBuf,
-        /// Why.
+        /// The cause.
         source: io::Error,
     },
-    /// The file is something else.
-    #[error("{} is no snapshot of this store but {what}", path.display())]
+    /// The file is not a snapshot of this store.
+    #[error("{} is not a snapshot of this store but {what}", path.display())]
     NotSnapshot {
         /// The file.
         path: PathBuf,
-        /// What it seems to be.
+        /// What the file seems to be.
         what: &'static str,
     },
     /// The file has no hash at its end.
-    #[error("{}: snapshot missing hash but --skip-hash-check=false: the file was cut, or was not made by `snapshot save`", path.display())]
+    #[error("{}: snapshot missing hash but --skip-hash-check=false: the file is truncated, or was not written by `snapshot save`", path.display())]
     NoHash {
         /// The file.
         path: PathBuf,
     },
-    /// The file is not what its hash was made of.
+    /// The file's hash does not match.
     #[error("{}: expected sha256 {expected}, got {found}: the file was changed or damaged; use another copy", path.display())]
     WrongHash {
         /// The file.
         path: PathBuf,
-        /// The hash at its end.
+        /// The hash stored in the file.
         expected: String,
-        /// The hash of what is there.
+        /// The hash of the file's content.
         found: String,
     },
     /// The file's content cannot be read as a state.
@@ -46,18 +46,18 @@ pub enum BackupError {
     Damaged {
         /// The file.
         path: PathBuf,
-        /// What does not fit.
+        /// The cause.
         source: io::Error,
     },
     /// The file is of another format.
-    #[error("{} was written by another release: restore it with that one", path.display())]
+    #[error("{} was written by another release: restore it with that release", path.display())]
     Version {
         /// The file.
         path: PathBuf,
-        /// What was found.
+        /// The cause.
         source: io::Error,
     },
-    /// The data directory is there already.
+    /// The data directory exists and is not empty.
     #[error(
         "data-dir {path:?} not empty or could not be read: restore into a new directory, or move this one away"
     )]
@@ -65,56 +65,57 @@ pub enum BackupError {
         /// The directory.
         path: PathBuf,
     },
-    /// What a restore that was killed left over, or one that is under way.
-    #[error("{} is there: another restore into this data directory is under way or was killed; remove it if none runs", path.display())]
+    /// The temporary directory of a running or killed restore exists.
+    #[error("{} exists: another restore into this data directory is under way or was killed; remove it if none is running", path.display())]
     UnderWay {
         /// The folder.
         path: PathBuf,
     },
-    /// The data directory cannot be made.
+    /// The data directory cannot be created.
     #[error("cannot write the data directory {}: check the folder's owner and the free space", path.display())]
     Write {
         /// The directory.
         path: PathBuf,
-        /// Why.
+        /// The cause.
         source: io::Error,
     },
-    /// The revisions do not fit.
-    #[error("--bump-revision: {bump} more than revision {revision} is more than there can be")]
+    /// `--bump-revision` overflows the revision.
+    #[error("--bump-revision: {bump} added to revision {revision} exceeds the maximum revision")]
     Overflow {
-        /// The flag.
+        /// The flag's value.
         bump: u64,
         /// The snapshot's revision.
         revision: i64,
     },
-    /// There is no archive.
-    #[error("{} is no archive: give the directory that --archive-dir of the store names, or a folder in it", path.display())]
+    /// The directory is not an archive.
+    #[error("{} is not an archive: give the store's --archive-dir, or a folder in it", path.display())]
     NoArchive {
         /// The directory.
         path: PathBuf,
     },
-    /// There are the archives of several clusters.
+    /// The directory holds the archives of several clusters.
     #[error("{} holds the archives of several clusters: give the folder of one:\n{}", path.display(), clusters.join("\n"))]
     ManyClusters {
         /// The directory.
         path: PathBuf,
-        /// Their folders, with what they hold.
+        /// The candidate folders, each with its newest base.
         clusters: Vec<String>,
     },
-    /// A member's number was given to two data directories: the cluster was restored more than once from one moment.
-    #[error("{} holds several histories, for its cluster was restored more than once from the same moment: give the folder of a member of the one that is meant:\n{}", path.display(), members.join("\n"))]
+    /// Two folders have the same member ID: the cluster was restored more than once from the same moment.
+    #[error("{} holds several histories, because its cluster was restored more than once from the same \
+        moment: give the folder of one member:\n{}", path.display(), members.join("\n"))]
     ManyHistories {
         /// The directory.
         path: PathBuf,
-        /// The members' folders, with what they hold.
+        /// The candidate folders, each with its newest base.
         members: Vec<String>,
     },
-    /// The archive does not hold the moment that was asked for.
+    /// The archive does not cover the requested revision or time.
     #[error("the archive cannot restore {goal}: {why}")]
     Unreachable {
-        /// The moment.
+        /// The requested revision or time.
         goal: String,
-        /// What it holds instead.
+        /// The range that the archive covers instead.
         why: String,
     },
     /// A file of the archive cannot be read.
@@ -122,10 +123,10 @@ pub enum BackupError {
     DamagedArchive {
         /// The file.
         path: PathBuf,
-        /// What does not fit.
+        /// The cause.
         source: io::Error,
     },
-    /// The command was told to stop.
+    /// The command was interrupted.
     #[error("interrupted before it was done; run it again")]
     Interrupted,
 }

@@ -1,8 +1,8 @@
-//! A state as a file: what `Maintenance.Snapshot` streams and `etcdctl snapshot save` writes down.
+//! The snapshot file that `Maintenance.Snapshot` streams and `etcdctl snapshot save` writes.
 //!
-//! Keeps true: the first bytes say what it is; then the chunks of `storage/snapshot.rs`, each after its length, zeros
-//! up to a multiple of a block, and the SHA-256 of all that, by which etcdctl knows a whole file. A file is handed out
-//! only after its hash, every chunk and the number of items were checked: what is damaged is not half restored.
+//! Layout: a magic string, the length-prefixed chunks of `storage/snapshot.rs`, zero padding to a block
+//! boundary, and the SHA-256 of all that, which etcdctl expects. The hash, the chunks and the item count are
+//! verified on opening, so a damaged file is never partly restored.
 
 use super::error::BackupError;
 use crate::{
@@ -23,13 +23,13 @@ use std::{
 };
 
 const MAGIC: &[u8; 16] = b"trireme snapshot";
-/// A file is a multiple of this, and its hash.
+/// A file's size is a multiple of this, plus its hash.
 const BLOCK: u64 = 512;
 const HASH: u64 = 32;
-/// Where bbolt, etcd's database, says what it is, and how.
+/// The offset and value of the magic number of bbolt, etcd's database.
 const BOLT: (usize, [u8; 4]) = (16, 0xED0C_DAED_u32.to_le_bytes());
 
-/// Makes a file's bytes of chunks.
+/// Turns chunks into the bytes of a snapshot file.
 #[derive(Default)]
 pub(crate) struct Framing {
     digest: Sha256,
@@ -47,12 +47,12 @@ impl Framing {
         Ok(bytes.into())
     }
 
-    /// How many bytes there are so far.
+    /// The number of bytes produced so far.
     pub(crate) fn bytes(&self) -> u64 {
         self.bytes
     }
 
-    /// The last bytes, after all chunks.
+    /// The padding and the hash.
     pub(crate) fn end(mut self) -> Bytes {
         let missing = self.bytes.next_multiple_of(BLOCK) - self.bytes;
         let mut tail = vec![0; usize::try_from(missing).expect("less than a block")];
@@ -62,22 +62,22 @@ impl Framing {
     }
 }
 
-/// What a file holds.
+/// A summary of a snapshot file.
 #[derive(Clone, Debug)]
 pub(crate) struct Status {
     /// The first bytes of the SHA-256 of its chunks.
     pub(crate) hash: u32,
-    /// What was saved with the state.
+    /// The state's metadata.
     pub(crate) saved: Saved,
-    /// When its newest change was made, in milliseconds since 1970; 0 if that is not known.
+    /// The time of its newest change, in milliseconds since 1970; 0 if unknown.
     pub(crate) time: i64,
-    /// Revisions of keys.
+    /// The number of key records, counting every revision.
     pub(crate) keys: u64,
     /// The file's size.
     pub(crate) size: u64,
 }
 
-/// A file that was checked.
+/// A verified snapshot file.
 pub(crate) struct SnapshotFile {
     path: PathBuf,
     body: u64,
@@ -85,7 +85,7 @@ pub(crate) struct SnapshotFile {
 }
 
 impl SnapshotFile {
-    /// Checks a file whole.
+    /// Opens and verifies a file.
     pub(crate) fn open(path: &Path, skip_hash: bool) -> Result<Self, BackupError> {
         let read = |source| BackupError::Read { path: path.into(), source };
         let mut file = File::open(path).map_err(read)?;
@@ -132,11 +132,11 @@ impl SnapshotFile {
             }
             Ok(())
         })?;
-        let none = || io::Error::new(io::ErrorKind::InvalidData, "it says nothing of a revision");
+        let none = || io::Error::new(io::ErrorKind::InvalidData, "the snapshot has no state record");
         has_state.then_some(status).ok_or_else(none)
     }
 
-    /// Hands out everything that is in it, part after part.
+    /// Visits all items, by column family.
     pub(crate) fn each(&self, visit: impl FnMut(&'static str, Items) -> io::Result<()>) -> io::Result<()> {
         let mut file = File::open(&self.path)?;
         file.seek(SeekFrom::Start(MAGIC.len() as u64))?;
@@ -144,7 +144,7 @@ impl SnapshotFile {
         snapshot::each_item(chunks, visit)
     }
 
-    /// What a failure to read it means, now that it was checked.
+    /// Classifies a read error: another release's format, or corruption.
     pub(crate) fn damaged(&self, source: io::Error) -> BackupError {
         let path = self.path.clone();
         match source.kind() {
@@ -154,7 +154,7 @@ impl SnapshotFile {
     }
 }
 
-/// What a file is that does not begin as a snapshot does; `None` if it does.
+/// Describes a file that lacks the magic string. `None` if it has it.
 fn other_kind(file: &mut File) -> io::Result<Option<&'static str>> {
     let mut head = Vec::new();
     (&mut *file).take(64).read_to_end(&mut head)?;
@@ -162,9 +162,9 @@ fn other_kind(file: &mut File) -> io::Result<Option<&'static str>> {
         [] => Some("an empty file"),
         head if head.starts_with(MAGIC) => None,
         head if head.get(BOLT.0..BOLT.0 + 4) == Some(&BOLT.1) => {
-            Some("an etcd's database (bbolt): etcdutl restores it, for an etcd")
+            Some("an etcd database (bbolt), which etcdutl can restore for etcd")
         }
-        _ => Some("something else: give it what `etcdctl snapshot save` wrote"),
+        _ => Some("something else: give a file written by `etcdctl snapshot save`"),
     })
 }
 
@@ -231,7 +231,7 @@ mod tests {
         prop::collection::vec(part.prop_map(|(part, items)| (part, records(part, items))), 0..20)
     }
 
-    /// The items, as records where these belong.
+    /// Encodes the values as records if they belong to `KV`.
     fn records(part: &str, items: Items) -> Items {
         let record = |value| record::encode(&KeyValue { value, ..KeyValue::default() }).into();
         let item = |(key, value)| (key, if part == KV { record(value) } else { value });
@@ -256,7 +256,7 @@ mod tests {
     }
 
     proptest! {
-        /// Whatever is written is read, and after any change nothing is.
+        /// A file reads back as written, and any flipped bit or truncation is refused.
         #[test]
         fn a_file_is_read_as_it_was_written_or_not_at_all(
             mut parts in parts(), at in any::<prop::sample::Index>(), bit in 0..8, cut in any::<prop::sample::Index>()

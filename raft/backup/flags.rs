@@ -1,4 +1,4 @@
-//! The command lines of `trireme store snapshot`, with etcdutl's flags and words.
+//! The flags of `trireme store snapshot` and `trireme store restore`. They follow etcdutl's.
 
 use super::error::BackupError;
 use crate::{
@@ -10,101 +10,102 @@ use crate::{
 use clap::{ArgAction, Args, FromArgMatches, Subcommand, ValueEnum};
 use std::path::PathBuf;
 
-/// What is done with saved states; no member runs meanwhile.
+/// Offline tools for snapshots and archives.
 #[derive(Clone, Debug, Subcommand)]
 pub enum Tool {
-    /// Look at or restore a file that `etcdctl snapshot save` wrote.
+    /// Inspect or restore a file written by `etcdctl snapshot save`.
     #[command(subcommand)]
     Snapshot(Snapshot),
-    /// Make a data directory for a member of a new cluster that begins with any moment of an archive
-    /// (--archive-dir).
+    /// Restore a revision or a point in time from an archive (--archive-dir) into the data directory of a new
+    /// cluster's member.
     Restore(Box<ArchiveFlags>),
 }
 
-/// What is done with a snapshot's file.
+/// Tools for a snapshot file.
 #[derive(Clone, Debug, Subcommand)]
 pub enum Snapshot {
-    /// Check a file whole, and tell what is in it.
+    /// Verify a snapshot file and print its hash, revision, number of keys and size.
     Status(StatusFlags),
-    /// Make a data directory for a member of a new cluster that begins with a file's keys.
+    /// Restore a snapshot file into the data directory of a new cluster's member.
     Restore(Box<RestoreFlags>),
 }
 
 /// Flags of `snapshot status`.
 #[derive(Args, Clone, Debug)]
 pub struct StatusFlags {
-    /// The file.
+    /// Path to the snapshot file.
     pub file: PathBuf,
-    /// How to write it.
+    /// Output format.
     #[arg(short, long, value_enum, default_value = "simple")]
     pub write_out: WriteOut,
 }
 
-/// Forms of an answer.
+/// Output formats of `snapshot status`.
 #[derive(Clone, Copy, Debug, Eq, PartialEq, ValueEnum)]
 pub enum WriteOut {
-    /// Hash, revision, total keys, total size, with commas between.
+    /// Hash, revision, total keys and total size, separated by commas.
     Simple,
-    /// With more, for programs.
+    /// A JSON object, which also has the compacted revision.
     Json,
-    /// For people.
+    /// A table, which also has the compacted revision.
     Table,
 }
 
 /// Flags of `snapshot restore`.
 #[derive(Args, Clone, Debug)]
 pub struct RestoreFlags {
-    /// The file.
+    /// Path to the snapshot file.
     pub file: PathBuf,
-    /// Do not look at the hash at the file's end.
+    /// Do not verify the hash at the end of the file.
     #[arg(long)]
     pub skip_hash_check: bool,
-    /// The member to be made.
+    /// The member to create.
     #[command(flatten)]
     pub member: NewMember,
 }
 
-/// Flags of `restore`. Without --to-revision and --to-time the newest moment is meant.
+/// Flags of `restore`. Without --to-revision and --to-time, the latest archived state is restored.
 #[derive(Args, Clone, Debug)]
 pub struct ArchiveFlags {
-    /// The archive: the directory that --archive-dir named, or the folder of a cluster or of a member in it.
+    /// Path to the archive: the store's --archive-dir, or the folder of one cluster or member in it.
     #[arg(long)]
     pub archive: PathBuf,
-    /// Restore the state as of this revision.
+    /// Restore the state as of this revision. Without this flag and --to-time, the latest archived state is
+    /// restored.
     #[arg(long, conflicts_with = "to_time")]
     pub to_revision: Option<i64>,
-    /// Restore the state as of this time, such as 2026-11-25T17:40:00Z: with all that was proposed until then.
+    /// Restore all changes proposed up to this time, such as 2026-11-25T17:40:00Z.
     #[arg(long)]
     pub to_time: Option<jiff::Timestamp>,
-    /// The member to be made.
+    /// The member to create.
     #[command(flatten)]
     pub member: NewMember,
 }
 
-/// The member that a data directory is made for, as it will be started, and what becomes of the revisions.
+/// The member whose data directory a restore creates, and the new cluster's first revision.
 #[derive(Args, Clone, Debug)]
 pub struct NewMember {
-    /// The data directory to make.
+    /// Path to the data directory to create.
     #[arg(long)]
     pub data_dir: PathBuf,
-    /// The member's name, as --initial-cluster has it.
+    /// Name of this member, as it appears in --initial-cluster.
     #[arg(long, default_value = "default")]
     pub name: String,
-    /// All members of the new cluster: NAME=URL,NAME=URL,...
+    /// Names and peer URLs of all members of the new cluster: NAME=URL,NAME=URL,...
     #[arg(long)]
     pub initial_cluster: Option<String>,
-    /// Tells apart clusters that have the same members.
+    /// Token that distinguishes this cluster from other clusters with the same member URLs.
     #[arg(long, default_value = "etcd-cluster")]
     pub initial_cluster_token: String,
-    /// Where peers are told to go.
+    /// Peer URLs to advertise to the other members.
     #[arg(long, value_delimiter = ',', default_value = "http://localhost:2380")]
     pub initial_advertise_peer_urls: Vec<String>,
-    /// How far above the restored revision the new cluster's revisions begin. It must be more than the old cluster
-    /// has given out since: then no client meets a revision again that it knows with another meaning.
+    /// Amount to add to the restored revision. It must exceed the number of revisions that the old cluster
+    /// issued after the backup, so that no revision is reused for different data.
     #[arg(long, default_value_t = SKIPPED.unsigned_abs())]
     pub bump_revision: u64,
-    /// Count every revision up to the bumped one as compacted, so that watches of the old cluster are cancelled
-    /// rather than continued in the wrong history.
+    /// Mark all revisions up to the bumped one as compacted, so that watches from the old cluster are
+    /// cancelled instead of resuming in a different history.
     #[arg(long, num_args = 0..=1, default_missing_value = "true", require_equals = true, action = ArgAction::Set, default_value = "true")]
     pub mark_compacted: bool,
 }
@@ -117,7 +118,7 @@ impl NewMember {
         Self { data_dir, ..member.expect("every other flag has a default") }
     }
 
-    /// The configuration that the member will be started with, as far as it matters here.
+    /// The member's configuration, with defaults for the flags that a restore does not take.
     pub(crate) fn config(&self) -> Result<Config, FlagError> {
         if self.mark_compacted != (self.bump_revision > 0) {
             return wrong("mark-compacted", "required if --bump-revision > 0, disallowed otherwise");
@@ -134,7 +135,7 @@ impl NewMember {
         })
     }
 
-    /// The new cluster's revision and what of it is compacted.
+    /// The new cluster's current and compacted revisions.
     pub(crate) fn revisions(&self, saved: &Saved) -> Result<(i64, i64), BackupError> {
         let (bump, from) = (self.bump_revision, saved.revision);
         let revision = i64::try_from(bump).ok().and_then(|bump| from.checked_add(bump));

@@ -1,6 +1,6 @@
-//! An archive for other programs: which files hold a moment, and which keys the store had then.
+//! Read access to an archive for other crates: which files a point in time needs, and the keys at that time.
 //!
-//! A cluster that was restored continues in new folders, so an archive may hold several histories, one after the other.
+//! A restored cluster writes to new folders, so an archive may hold several histories, one after the other.
 
 use super::{
     error::BackupError,
@@ -24,7 +24,7 @@ use std::{
 };
 use tokio_util::sync::CancellationToken;
 
-/// The files of one member's folder, by their names only: they may be elsewhere.
+/// The files of one member's folder. Only their names are used, so they need not be local.
 #[derive(Debug)]
 pub struct Files(Listing);
 
@@ -39,7 +39,7 @@ impl Files {
         path.to_string_lossy().ends_with(PART)
     }
 
-    /// All of them.
+    /// All bases and segments.
     pub fn all(&self) -> impl Iterator<Item = &Path> {
         self.0.paths()
     }
@@ -62,7 +62,7 @@ impl Files {
     }
 }
 
-/// A moment, and the member's folder that holds it.
+/// A point in time, and the member folder that covers it.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct Moment {
     /// The folder.
@@ -71,10 +71,11 @@ pub struct Moment {
     pub time: Timestamp,
 }
 
-/// Finds a moment in directories of `--archive-dir`; `None` is the newest one.
+/// Finds a point in time in `--archive-dir` directories; `None` means the latest.
 ///
 /// # Errors
-/// [`BackupError::Unreachable`] names the nearest moment that the archives hold.
+///
+/// [`BackupError::Unreachable`] names the nearest time that the archives cover.
 pub fn locate(archives: &[&Path], time: Option<Timestamp>) -> Result<Moment, BackupError> {
     let (mut ends, mut begins) = (Vec::new(), Vec::new());
     for archive in archives.iter().filter(|archive| archive.exists()) {
@@ -101,9 +102,11 @@ fn goal(time: Option<Timestamp>) -> Goal {
 }
 
 impl Moment {
-    /// The `wanted` keys of that moment with their values. The state is built below the directory `scratch`, and removed.
+    /// The `wanted` keys and their values at this time. The state is rebuilt under `scratch` and then
+    /// removed.
     ///
     /// # Errors
+    ///
     /// When a file of the archive is damaged, or `scratch` cannot be written.
     pub fn keys(
         &self,

@@ -1,7 +1,7 @@
-//! Which files of an archive lead to a moment.
+//! Selects the archive files needed to restore a revision or time. `replay.rs` applies them.
 //!
-//! Keeps true: a way begins with a base at or before the moment and has every entry after it, in one member's folder;
-//! when there is none, the error says what the archive holds instead. Going the way is `replay.rs`.
+//! Invariant: a selection ([`Way`]) is a base at or before the goal and the following segments without a gap,
+//! all from one member's folder. If there is none, the error says what the archive covers.
 
 use super::{error::BackupError, report};
 use crate::{
@@ -17,10 +17,10 @@ use std::{
     path::{Path, PathBuf},
 };
 
-/// The moment that is asked for.
+/// The point to restore.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(crate) enum Goal {
-    /// The newest one.
+    /// The latest archived state.
     Latest,
     /// The state as of a revision.
     Revision(i64),
@@ -39,7 +39,7 @@ impl fmt::Display for Goal {
 }
 
 impl Goal {
-    /// Whether a state is not after it.
+    /// Whether `at` is at or before the goal.
     pub(crate) fn allows(self, at: Position) -> bool {
         match self {
             Self::Latest => true,
@@ -48,7 +48,7 @@ impl Goal {
         }
     }
 
-    /// Whether it is not after what was reached.
+    /// Whether `at` is at or after the goal.
     pub(crate) fn is_reached(self, at: Position) -> bool {
         match self {
             Self::Latest => true,
@@ -58,23 +58,24 @@ impl Goal {
     }
 }
 
-/// A base and what follows it.
+/// A base and the segments that follow it.
 #[derive(Clone, Debug)]
 pub(crate) struct Way {
     pub(crate) base: Base,
     pub(crate) segments: Vec<Segment>,
-    /// How far it leads at least.
+    /// The position up to which they are known to be complete.
     pub(crate) end: Position,
 }
 
-/// The best way to a moment.
+/// Selects the best files for a goal among all member folders.
 pub(crate) fn find(archive: &Path, goal: Goal) -> Result<Way, BackupError> {
     let folders = one_cluster(archive)?;
     let mut ways = Vec::new();
     for (_, listing) in &folders {
         ways.extend(way(listing, goal)?);
     }
-    // Of those that lead there the one with the least to go through; of the others the one that leads furthest.
+    // Among the ways that reach the goal, prefer the shortest replay. Otherwise take the one that gets
+    // furthest.
     let best = ways.into_iter().max_by_key(|way| match goal.is_reached(way.end) {
         true if goal != Goal::Latest => (true, way.base.at.index, way.end.index),
         reached => (reached, way.end.index, way.base.at.index),
@@ -88,7 +89,7 @@ pub(crate) fn find(archive: &Path, goal: Goal) -> Result<Way, BackupError> {
 
 type Folders = Vec<(PathBuf, Listing)>;
 
-/// The members' folders of the one cluster that a directory holds.
+/// The member folders in a directory. Fails unless they belong to one cluster.
 fn one_cluster(archive: &Path) -> Result<Folders, BackupError> {
     let mut clusters: BTreeMap<PathBuf, Folders> = BTreeMap::new();
     for depth in 0..3 {
@@ -111,7 +112,7 @@ fn one_cluster(archive: &Path) -> Result<Folders, BackupError> {
     }
 }
 
-/// A member's number belongs to one data directory as long as a cluster lives.
+/// Fails if two folders have the same member ID, which cannot happen within one history.
 fn one_history(path: PathBuf, folders: Folders) -> Result<Folders, BackupError> {
     let number = |(folder, _): &(PathBuf, Listing)| {
         let name = folder.file_name().unwrap_or_default().to_string_lossy();
@@ -125,7 +126,7 @@ fn one_history(path: PathBuf, folders: Folders) -> Result<Folders, BackupError> 
     Err(BackupError::ManyHistories { path, members: members.collect() })
 }
 
-/// A folder with the newest whole state that is in it.
+/// Describes a folder by its newest base, for error messages.
 fn held(folder: &Path, folders: &[(PathBuf, Listing)]) -> String {
     let bases = folders.iter().flat_map(|(_, listing)| &listing.bases).map(|base| base.at);
     let last = bases.max_by_key(|at| at.index).unwrap_or_default();
@@ -136,7 +137,7 @@ pub(super) fn read(path: &Path, source: io::Error) -> BackupError {
     BackupError::Read { path: path.into(), source }
 }
 
-/// The folders so deep in a directory.
+/// The folders `depth` levels below a directory.
 pub(super) fn folders(path: &Path, depth: usize) -> io::Result<Vec<PathBuf>> {
     if depth == 0 {
         return Ok(vec![path.to_path_buf()]);
@@ -151,13 +152,13 @@ pub(super) fn folders(path: &Path, depth: usize) -> io::Result<Vec<PathBuf>> {
     Ok(found)
 }
 
-/// The way from the last base that is not after the moment.
+/// The way from the last base at or before the goal.
 pub(super) fn way(listing: &Listing, goal: Goal) -> Result<Option<Way>, BackupError> {
     let Some(base) = listing.bases.iter().rev().find(|base| goal.allows(base.at)) else { return Ok(None) };
     let (segments, _) = listing.chain(base.at.index);
     let segments: Vec<Segment> = segments.into_iter().cloned().collect();
     let mut end = base.at;
-    // The newest moment that is known is told by the last segment that tells one.
+    // The end is the last mark of the last segment that has one.
     for segment in segments.iter().rev() {
         let last = last_mark(&segment.path).map_err(|source| read(&segment.path, source))?;
         if let Some(mark) = last.filter(|mark| mark.index >= base.at.index) {
@@ -168,7 +169,7 @@ pub(super) fn way(listing: &Listing, goal: Goal) -> Result<Option<Way>, BackupEr
     Ok(Some(Way { base: base.clone(), segments, end }))
 }
 
-/// The last moment that a segment tells of, as far as it can be read.
+/// The last readable mark of a segment.
 fn last_mark(path: &Path) -> io::Result<Option<Position>> {
     let mut reader = match Reader::open(path) {
         Ok(reader) => reader,
@@ -178,7 +179,7 @@ fn last_mark(path: &Path) -> io::Result<Option<Position>> {
     let mut last: Option<Position> = None;
     while let Ok(Some(record)) = reader.next() {
         if let Record::Mark(at) = record {
-            // One that the others could not be asked about tells an older time than one before it.
+            // A mark that no quorum confirmed may have an older time than the one before it.
             let time = last.map_or(at.time, |last| last.time.max(at.time));
             last = Some(Position { time, ..at });
         }
@@ -186,7 +187,7 @@ fn last_mark(path: &Path) -> io::Result<Option<Position>> {
     Ok(last)
 }
 
-/// Why the furthest way does not lead to a moment: there is a hole, or the archive ends.
+/// The error for a goal beyond the furthest way: the archive has a gap, or ends there.
 fn beyond(goal: Goal, way: &Way, folders: &Folders) -> BackupError {
     let bases = folders.iter().flat_map(|(_, listing)| &listing.bases);
     let later = bases.filter(|base| base.at.index > way.end.index).min_by_key(|base| base.at.index);

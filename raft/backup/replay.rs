@@ -1,8 +1,9 @@
-//! From a base of an archive to a moment after it: the log's entries are applied once more.
+//! Applies archived log entries to a base, up to a revision or time.
 //!
-//! Keeps true: entries are applied in their order, each once, by the same function as on the members; where the archive
-//! says which revision an entry led to, it is compared; a record that is cut or damaged ends the way, and if the moment
-//! lies behind it that is an error.
+//! Invariants:
+//! - Entries are applied once, in order, by the same code as on a member.
+//! - The resulting revision is checked against every mark.
+//! - A torn or corrupt record ends the replay, which is an error if the goal is not reached yet.
 
 use super::{
     error::BackupError,
@@ -32,7 +33,7 @@ use tokio_util::sync::CancellationToken;
 /// Commands applied in one batch.
 const BATCH: usize = 512;
 
-/// The state on its way.
+/// A replay in progress.
 pub(crate) struct Replay<'a> {
     engine: &'a Engine,
     state: State,
@@ -42,12 +43,12 @@ pub(crate) struct Replay<'a> {
     pending: usize,
     /// Every change up to this time has been read.
     told: i64,
-    /// Whose entries they are.
+    /// The member whose segments are replayed.
     head: Option<Head>,
 }
 
 impl<'a> Replay<'a> {
-    /// From a base that was put into a database.
+    /// `engine` must hold the way's base.
     pub(crate) fn new(engine: &'a Engine, way: &Way) -> Result<Self, BackupError> {
         let (state, saved) = schema::load(engine).map_err(|source| damaged(&way.base.path, source))?;
         let at = saved.applied.map_or(0, |id| id.index);
@@ -56,7 +57,7 @@ impl<'a> Replay<'a> {
         Ok(Self { engine, state, saved, at, effects, pending: 0, told, head: None })
     }
 
-    /// Goes as far as the moment; where it led.
+    /// Replays up to the goal, and returns the position reached.
     pub(crate) fn run(
         mut self,
         goal: Goal,
@@ -70,7 +71,7 @@ impl<'a> Replay<'a> {
                 break;
             }
             if segment.last.is_some_and(|last| last > self.at) {
-                let cut = io::Error::new(io::ErrorKind::UnexpectedEof, "it lacks the entries of its end");
+                let cut = io::Error::new(io::ErrorKind::UnexpectedEof, "its last entries are missing");
                 return Err(damaged(&segment.path, cut));
             }
         }
@@ -84,14 +85,14 @@ impl<'a> Replay<'a> {
         Err(BackupError::Unreachable { goal: goal.to_string(), why })
     }
 
-    /// Goes through a segment; whether the moment was reached.
+    /// Replays a segment. Returns whether the goal was reached.
     fn follow(
         &mut self,
         goal: Goal,
         segment: &Segment,
         stop: &CancellationToken,
     ) -> Result<bool, BackupError> {
-        // What its writer had not finished when it died is not part of the history.
+        // An unfinished segment may have a torn tail, which is not an error.
         let ends = |source| match segment.last {
             None => Ok(false),
             Some(_) => Err(damaged(&segment.path, source)),
@@ -120,7 +121,7 @@ impl<'a> Replay<'a> {
 
     fn belongs(&mut self, head: Head) -> io::Result<()> {
         match self.head.replace(head) {
-            Some(other) if other != head => Err(invalid(format!("{head:?} is another than {other:?}"))),
+            Some(other) if other != head => Err(invalid(format!("{head:?} differs from {other:?}"))),
             _ => Ok(()),
         }
     }
@@ -129,12 +130,12 @@ impl<'a> Replay<'a> {
         Position { index: self.at, revision: self.state.revision, time: self.state.time }
     }
 
-    /// Takes a record; whether the moment was reached before it.
+    /// Applies a record. Returns whether the goal was reached before it.
     fn step(&mut self, goal: Goal, record: Record) -> io::Result<bool> {
         match record {
             Record::Mark(at) if at.index == self.at && at.revision != self.state.revision => {
                 Err(invalid(format!(
-                    "entry {} led to revision {}, and leads to {} now",
+                    "entry {} originally led to revision {}, but the replay reached {}",
                     at.index, at.revision, self.state.revision
                 )))
             }
@@ -157,7 +158,7 @@ impl<'a> Replay<'a> {
             for command in batch.commands.open()? {
                 let over = match goal {
                     Goal::Revision(revision) => self.state.revision >= revision,
-                    // Times never go back: all that follows is later, too.
+                    // The state's time never decreases, so all following entries are later too.
                     Goal::Time(time) => batch.time > time,
                     Goal::Latest => false,
                 };

@@ -3,7 +3,7 @@
 use super::{file::Status, flags::WriteOut, reach::Way, target::Outcome};
 use crate::mvcc::revision::Position;
 
-/// A file's status in etcdutl's forms.
+/// A snapshot's status in etcdutl's output formats.
 pub(crate) fn status(status: &Status, form: WriteOut) -> String {
     let (hash, revision) = (status.hash, status.saved.revision);
     let (keys, size) = (status.keys, bytes(status.size));
@@ -24,7 +24,7 @@ pub(crate) fn status(status: &Status, form: WriteOut) -> String {
     }
 }
 
-/// What was made of what.
+/// The summary of a restore.
 pub(crate) fn restored(made: &Outcome) -> String {
     let Outcome { data_dir, restored, revision, compacted, cluster, member } = made;
     format!(
@@ -34,7 +34,7 @@ pub(crate) fn restored(made: &Outcome) -> String {
     )
 }
 
-/// Which moment of an archive was reached.
+/// The point that an archive restore reached.
 pub(crate) fn reached(at: Position, way: &Way) -> String {
     format!(
         "reached revision {} of {}, from {}",
@@ -44,7 +44,7 @@ pub(crate) fn reached(at: Position, way: &Way) -> String {
     )
 }
 
-/// A time for people.
+/// Formats a time in RFC 3339.
 pub(crate) fn time(milliseconds: i64) -> String {
     match jiff::Timestamp::from_millisecond(milliseconds) {
         Ok(time) if milliseconds > 0 => time.to_string(),
@@ -52,7 +52,7 @@ pub(crate) fn time(milliseconds: i64) -> String {
     }
 }
 
-/// One row under its headings.
+/// Formats a table with one row.
 fn table(columns: &[(&str, String)]) -> String {
     let widths = columns.iter().map(|(head, cell)| head.len().max(cell.len()));
     let widths: Vec<usize> = widths.collect();
@@ -66,7 +66,7 @@ fn table(columns: &[(&str, String)]) -> String {
     [rule.clone(), heads, rule.clone(), cells, rule].join("\n")
 }
 
-/// A size for people, as etcdutl writes it.
+/// Formats a size as etcdutl does.
 fn bytes(size: u64) -> String {
     let mut units = ["B", "kB", "MB", "GB", "TB"].into_iter().peekable();
     let mut scaled = size as f64;

@@ -1,7 +1,6 @@
-//! From what was saved to a data directory.
+//! Restores a snapshot or an archive into a new data directory, which `target.rs` creates.
 //!
-//! Keeps true: keys, their history as far as it is not compacted, and leases are taken over; members and alarms of
-//! the old cluster are not. How the directory is made is `target.rs`.
+//! Keys, their uncompacted history and leases are restored. The old cluster's members and alarms are not.
 
 use super::{
     error::BackupError,
@@ -18,7 +17,7 @@ use tokio_util::sync::CancellationToken;
 
 /// Restores a snapshot's file; returns what to print.
 pub(crate) fn snapshot(flags: RestoreFlags, stop: &CancellationToken) -> Result<String, BackupError> {
-    // Before the directory is begun: what cannot be read needs none.
+    // Verify the file first, so that a bad one creates no directory.
     let file = SnapshotFile::open(&flags.file, flags.skip_hash_check)?;
     let target = Target::begin(flags.member)?;
     fill(&target, &file, stop)?;
@@ -41,7 +40,7 @@ pub(crate) fn archive(flags: ArchiveFlags, stop: &CancellationToken) -> Result<S
     Ok(format!("{}\n{}", report::reached(reached, &way), report::restored(&made)))
 }
 
-/// Puts a file's state into the directory.
+/// Copies a snapshot's data into the new directory.
 pub(crate) fn fill(
     target: &Target,
     file: &SnapshotFile,

@@ -1,10 +1,11 @@
-//! A data directory in the making: a state becomes the beginning of a new cluster.
+//! Creates the data directory of a restored cluster's member. `restore.rs` fills it.
 //!
-//! Keeps true: the directory appears under its name when it is whole and on the disk, or not at all; everybody but
-//! its owner is kept out; the new cluster has a number of its own, made of its members and of the state, so members
-//! of the old cluster are strangers to it and members that were restored from different states never meet; its
-//! revisions begin above all that the old cluster may have given out, and what lies below is compacted. What is put
-//! into it is left to `restore.rs`.
+//! Invariants:
+//! - The directory gets its final name only when it is complete and synced. Only its owner can access it.
+//! - The cluster ID is a hash of the members and the data. So members of the old cluster, and members
+//!   restored from different data, cannot connect.
+//! - By default, revisions start above all that the old cluster may have issued, and earlier ones are
+//!   compacted.
 
 use super::{error::BackupError, flags::NewMember};
 use crate::{
@@ -34,11 +35,11 @@ use tokio::sync::mpsc;
 /// Records removed in one batch.
 const BATCH: usize = 1000;
 
-/// What was made.
+/// The result of a restore.
 #[derive(Debug)]
 pub(crate) struct Outcome {
     pub(crate) data_dir: PathBuf,
-    /// The revision of what was restored.
+    /// The revision of the restored data.
     pub(crate) restored: i64,
     /// The revision that the new cluster begins with.
     pub(crate) revision: i64,
@@ -47,11 +48,11 @@ pub(crate) struct Outcome {
     pub(crate) member: u64,
 }
 
-/// A directory being made. Dropped unfinished, it is gone.
+/// A data directory under construction. It is deleted if dropped unfinished.
 pub(crate) struct Target {
     config: Config,
     member: NewMember,
-    /// Where it is made.
+    /// The temporary path.
     part: PathBuf,
     pub(crate) engine: Option<Engine>,
     closed: mpsc::Receiver<Infallible>,
@@ -62,14 +63,14 @@ impl Drop for Target {
     fn drop(&mut self) {
         self.close();
         if self.part.exists() {
-            // The error that led here is the one to be told.
+            // Ignore errors, so that the original error is reported.
             let _ = fs::remove_dir_all(&self.part);
         }
     }
 }
 
 impl Target {
-    /// Checks the flags and begins.
+    /// Validates the flags and creates the temporary directory.
     pub(crate) fn begin(member: NewMember) -> Result<Self, BackupError> {
         let config = member.config()?;
         let path = config.flags.data_dir.clone();
@@ -123,7 +124,7 @@ impl Target {
         }
     }
 
-    /// Makes a member of what lies in the state's database.
+    /// Adds the membership, log and identity to the restored state, and renames the directory.
     pub(crate) fn finish(mut self) -> Result<Outcome, BackupError> {
         let path = self.config.flags.data_dir.clone();
         let outcome = self.settle()?;
@@ -153,13 +154,13 @@ impl Target {
         Ok(Outcome { data_dir: path, restored, revision, compacted, cluster, member: self.config.id })
     }
 
-    /// The place in the log that the restored state stands for, alike on every member.
+    /// The log ID of the restored state, equal on every member.
     fn begin_of_log(&self) -> LogId {
         let first = self.config.initial.keys().next().copied().unwrap_or(self.config.id);
         LogId::new(openraft::alias::LeaderIdOf::<crate::types::TypeConfig>::new(1, first).to_committed(), 1)
     }
 
-    /// What is saved with a state of which only the members of the flags know.
+    /// The metadata of the new cluster, whose members come from the flags.
     fn founding(&self, begin: LogId) -> io::Result<Saved> {
         let node = |urls: &[String]| PeerNode { urls: urls.to_vec(), joining: false };
         let nodes: BTreeMap<u64, PeerNode> =
@@ -183,8 +184,8 @@ impl Target {
         engine.sync()
     }
 
-    /// The new cluster's number, made of the bytes of format 2. A build that writes another format has to hash what these
-    /// would have been: members that different builds restore must find each other.
+    /// The new cluster ID, a hash of the data in format 2. A build with another format must hash the same
+    /// bytes, so that members restored by different builds get the same ID.
     fn cluster(&self, saved: &Saved) -> io::Result<u64> {
         let mut digest = Sha256::new();
         digest.update(frozen::encode(&saved.membership));
@@ -223,13 +224,13 @@ fn is_free(path: &Path) -> bool {
     }
 }
 
-/// Removes the records that nobody can ask for any more.
+/// Deletes the compacted records.
 fn drop_history(engine: &Engine, state: &mut State) -> io::Result<()> {
     let garbage: Vec<Revision> = state.index.compact(state.compacted);
     garbage.chunks(BATCH).try_for_each(|chunk| schema::remove(engine, chunk))
 }
 
-/// Files are for their owner alone, and on the disk.
+/// Restricts all files to their owner and syncs them.
 fn lock_up(folder: &Path) -> io::Result<()> {
     for entry in fs::read_dir(folder)? {
         let path = entry?.path();

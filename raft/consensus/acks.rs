@@ -1,8 +1,8 @@
-//! Which appends and heartbeats the other members have acknowledged: the proof that this one led when they were sent.
+//! Tracks which appends and heartbeats the peers have acknowledged, to confirm leadership for reads.
 //!
-//! Keeps true: an acknowledgement counts for its own request only. openraft takes it for all requests that end with
-//! the same log entry, later ones too, so by its word alone a read could be confirmed by what was on its way before
-//! the read came, while a new leader was already elected.
+//! Invariant: an acknowledgement counts only for its own request. openraft credits it to all requests that
+//! end with the same log entry, including later ones. A response sent before a read arrived could then
+//! confirm that read after a new leader was elected.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -14,7 +14,7 @@ use tokio::sync::watch;
 #[derive(Default)]
 pub(crate) struct Acks {
     sent: AtomicU64,
-    /// The last request that each member has acknowledged, and the term it was of.
+    /// By member ID: the last request acknowledged, and its term.
     last: watch::Sender<BTreeMap<u64, (u64, u64)>>,
 }
 
@@ -29,7 +29,6 @@ impl Acks {
         self.sent.load(Ordering::SeqCst)
     }
 
-    /// A member has acknowledged a request of a term.
     pub(crate) fn acknowledged(&self, member: u64, request: u64, term: u64) {
         self.last.send_modify(|last| {
             let last = last.entry(member).or_default();
@@ -37,14 +36,14 @@ impl Acks {
         });
     }
 
-    /// Returns when `this` member has been confirmed as the leader of a term, by a request that was sent after another: by a
-    /// majority of each of these sets of voters.
+    /// Waits until a majority of each set of `voters` has acknowledged a request of `term` numbered above
+    /// `after`. Member `this` counts itself.
     pub(crate) async fn confirmed(&self, this: u64, after: u64, term: u64, voters: &[BTreeSet<u64>]) {
         let confirmed = |last: &BTreeMap<u64, (u64, u64)>| {
             let by = |id: &&u64| **id == this || last.get(id).is_some_and(|at| at.0 > after && at.1 == term);
             voters.iter().all(|voters| voters.iter().filter(by).count() > voters.len() / 2)
         };
-        // The sender lives as long as this.
+        // Cannot fail: `self` owns the sender.
         let _ = self.last.subscribe().wait_for(confirmed).await;
     }
 }

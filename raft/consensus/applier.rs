@@ -1,9 +1,11 @@
-//! openraft's handle to the state, and the thread behind it.
+//! openraft's handle to the state machine, and the thread that applies entries.
 //!
-//! Keeps true: the state is changed in the log's order, by one thread, or at once by openraft's when there is little
-//! to do, nothing in line before it and nobody to wait for; otherwise openraft does not wait until entries are
-//! applied: what it takes for applied is on its way here, boundedly much of it. What is applied in truth,
-//! [`StateMachine::applied`] tells. After an error nothing more is applied and the member stops.
+//! Invariants:
+//! - Entries are applied in log order: by the apply thread, or inline if they are few, the queue is empty and
+//!   nothing would block.
+//! - openraft counts queued entries as applied. The queue is bounded, and [`StateMachine::applied`] has the
+//!   real index.
+//! - After an error nothing more is applied and the member stops.
 
 use crate::{
     consensus::state_machine::StateMachine,
@@ -19,30 +21,29 @@ use openraft::{
 use std::{io, ops::ControlFlow, sync::Arc};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
 
-/// Commands of log entries after which a batch to be applied is full.
+/// Commands after which a batch to apply is full.
 const BATCH: usize = 512;
-/// Commands applied at once, at most.
+/// Maximum number of commands applied inline, on openraft's thread.
 const FEW: usize = 4;
-/// Chunks of entries in line to be applied, at most.
+/// Maximum number of chunks in the apply queue.
 const BACKLOG: usize = 16;
 
-/// The group, with this state machine.
 pub(crate) type Raft = openraft::Raft<TypeConfig, Applier>;
 
 type Done = oneshot::Sender<io::Result<()>>;
 
-/// A log entry, and who waits for what comes of it.
+/// A log entry, and the responder for its outcome if a client is waiting.
 pub(crate) type Item = (Entry, Option<ApplyResponder<TypeConfig>>);
 
-/// What the one thread that changes the state is asked to do.
+/// A job for the apply thread.
 pub(crate) enum Job {
     Apply(Vec<Item>, OwnedSemaphorePermit),
     Install(SnapshotMeta, SnapshotData, Done),
-    /// Only to tell that everything before it is done.
+    /// Signals that all earlier jobs are done.
     Barrier(Done),
 }
 
-/// The thread's turn: does jobs until one fails.
+/// One iteration of the apply thread. Stops the thread if a job fails.
 pub(crate) fn job_turn(machine: &StateMachine, first: Job, more: More<'_, Job>) -> ControlFlow<()> {
     let mut next = Some(first);
     while let Some(job) = next.take() {
@@ -50,7 +51,8 @@ pub(crate) fn job_turn(machine: &StateMachine, first: Job, more: More<'_, Job>) 
             Job::Apply(entries, _place) => {
                 let (entries, other) = gather(entries, more);
                 next = other;
-                // The failure is known before the place is free, or later entries would be applied at once, after a gap.
+                // Record the failure before the permit is released, or later entries would be applied inline,
+                // after a gap.
                 machine.apply(entries).inspect_err(|error| machine.failure.set("the state", error))
             }
             Job::Install(meta, data, done) => answer(done, machine.install(&meta, data)),
@@ -64,7 +66,7 @@ pub(crate) fn job_turn(machine: &StateMachine, first: Job, more: More<'_, Job>) 
     ControlFlow::Continue(())
 }
 
-/// What else is in line to be applied goes into the same batch. Returns the first job that does not fit, too.
+/// Merges further queued entries into the batch. Also returns the first job that does not fit.
 fn gather(mut entries: Vec<Item>, more: More<'_, Job>) -> (Vec<Item>, Option<Job>) {
     while let Some(job) = more() {
         match job {
@@ -77,7 +79,7 @@ fn gather(mut entries: Vec<Item>, more: More<'_, Job>) -> (Vec<Item>, Option<Job
     (entries, None)
 }
 
-/// Commands in an entry, or one.
+/// The number of commands in an entry; 1 for blank and membership entries.
 fn weight((entry, _): &Item) -> usize {
     match &entry.payload {
         EntryPayload::Normal(batch) => batch.commands.count,
@@ -94,12 +96,12 @@ fn answer(done: Done, result: io::Result<()>) -> io::Result<()> {
         Ok(()) => Ok(()),
         Err(error) => Err(io::Error::new(error.kind(), error.to_string())),
     };
-    // Nobody waiting any more means that the group is shutting down.
+    // The receiver is gone only during shutdown.
     let _ = done.send(told);
     result
 }
 
-/// openraft's handle to the thread that changes the state.
+/// openraft's handle to the apply thread.
 #[derive(Clone)]
 pub(crate) struct Applier {
     machine: Arc<StateMachine>,
@@ -108,17 +110,16 @@ pub(crate) struct Applier {
 }
 
 impl Applier {
-    /// For a thread that takes these jobs.
     pub(crate) fn new(machine: Arc<StateMachine>, jobs: Sender<Job>) -> Self {
         Self { machine, jobs, places: Arc::new(Semaphore::new(BACKLOG)) }
     }
 
-    /// Whether the thread has done all of its work: a job keeps its place until its end.
+    /// Whether the apply thread has finished all entries: a job holds its permit until it is done.
     fn is_idle(&self) -> bool {
         self.places.available_permits() == BACKLOG && self.machine.failure.get().is_none()
     }
 
-    /// Puts a job in line, unless one has failed: the thread's queue stays open for a moment after that.
+    /// Queues a job unless one has failed. The check is needed because the queue closes only a moment later.
     fn send(&self, job: Job) -> io::Result<()> {
         let is_sent = self.machine.failure.get().is_none() && self.jobs.send(job).is_ok();
         if is_sent { Ok(()) } else { Err(self.machine.failure.stopped()) }
@@ -131,7 +132,7 @@ impl Applier {
     }
 }
 
-/// Entries that are applied together.
+/// Collects the next batch of entries to apply.
 async fn next<S>(entries: &mut S) -> io::Result<Option<Vec<Item>>>
 where
     S: Stream<Item = io::Result<EntryResponder<TypeConfig>>> + Unpin,
@@ -199,10 +200,9 @@ impl RaftStateMachine<TypeConfig> for Applier {
 impl RaftSnapshotBuilder<TypeConfig> for Applier {
     type SnapshotData = SnapshotData;
 
-    /// The state on disk is itself the snapshot: it only has to be safe on the disk. Its bytes are read when they
-    /// are sent.
+    /// The state on disk serves as the snapshot, so it only has to be synced. It is read when it is sent.
     async fn build_snapshot(&mut self) -> io::Result<Snapshot> {
-        // openraft expects everything in it that it takes for applied.
+        // openraft expects the snapshot to include the entries that are still queued.
         self.job(Job::Barrier).await?;
         let machine = self.machine.clone();
         let saved = work::blocking(move || machine.settle()).await??;

@@ -1,8 +1,8 @@
-//! Group commit across members: the leader appends the proposals of busy members together. A round of replication, with its
-//! fsyncs and a message to every watcher, costs as much as some twenty small commands do.
+//! Group commit across members: the leader appends the proposals of busy members together. One round of
+//! replication, with its fsyncs and a message to every watcher, costs as much as about twenty small commands.
 //!
-//! Keeps true: a proposal of few commands never waits, nor does any while only one member is busy; none waits for longer
-//! than [`LINGER`].
+//! Invariants: a small proposal never waits; no proposal waits while only one member is busy; none waits
+//! longer than [`LINGER`].
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -12,16 +12,17 @@ use tokio::{
     time::{Instant, timeout_at},
 };
 
-/// Commands of a proposal from which on its member is busy.
+/// A member counts as busy when its proposal has at least this many commands.
 const CROWD: usize = 6;
-/// A busy member that has just been answered is waited for four times as long as its answer took, and for so long at most.
+/// Upper limit of the wait for a busy member's next proposal. The wait is four times as long as its last
+/// proposal took.
 const LINGER: Duration = Duration::from_millis(10);
 
 /// The busy members, as the leader sees them.
 #[derive(Default)]
 pub(crate) struct GroupCommit {
     members: Mutex<BTreeMap<u64, Proposer>>,
-    /// Tells waiting proposals to look again whether they are due.
+    /// Wakes waiting proposals to check whether they are due.
     changed: Notify,
 }
 
@@ -29,12 +30,12 @@ pub(crate) struct GroupCommit {
 enum Proposer {
     Waiting,
     UnderWay,
-    /// Answered, and expected to propose again until then.
+    /// The last proposal is answered, and the next is expected by this time.
     Expected(Instant),
 }
 
 impl GroupCommit {
-    /// Runs `append`, the proposal of so many commands by a member, when those of other busy members have come.
+    /// Runs `append`, a member's proposal, once the proposals of the other busy members have arrived.
     pub(crate) async fn with<T>(&self, member: u64, commands: usize, append: impl Future<Output = T>) -> T {
         if commands < CROWD {
             return append.await;
@@ -50,7 +51,8 @@ impl GroupCommit {
         append.await
     }
 
-    /// Until when a member's proposal waits; if it is due, so are all others.
+    /// The time until which a member's proposal waits. `None` if it is due, which releases all waiting
+    /// proposals.
     fn wait(&self, member: u64, limit: Instant) -> Option<Instant> {
         let (mut members, now) = (self.members(), Instant::now());
         members.get(&member).filter(|proposer| **proposer == Proposer::Waiting)?;
@@ -74,7 +76,7 @@ impl GroupCommit {
     }
 }
 
-/// A proposal from its arrival to its answer, after which its member is expected again.
+/// A guard for a proposal in progress. Dropping it marks the member as expected again.
 struct Turn<'a> {
     group: &'a GroupCommit,
     member: u64,
@@ -98,7 +100,7 @@ mod tests {
 
     const ROUND: Duration = Duration::from_millis(2);
 
-    /// When a member's proposal was appended.
+    /// Proposes, and returns the time of the append.
     async fn appended(group: &GroupCommit, member: u64, commands: usize) -> Instant {
         let append = async {
             let now = Instant::now();
@@ -108,7 +110,8 @@ mod tests {
         group.with(member, commands, append).await
     }
 
-    /// The times of appends, and the longest wait, when members propose ten times each, at different paces.
+    /// Lets members propose ten times each, at different rates. Returns the append times and the longest
+    /// wait.
     async fn run(members: u64, commands: usize) -> (BTreeSet<Instant>, Duration) {
         let group = GroupCommit::default();
         let propose = async |member: u64| {

@@ -1,10 +1,9 @@
-//! A leader whose process has died is followed by another at once, not after the election timeout.
+//! Fast failover: when the leader's process dies, an election starts without waiting for the election
+//! timeout.
 //!
-//! Keeps true: an election is held early only when the kernel of the leader's machine says that nobody listens there
-//! any more: a connection from the leader ended, and new ones are refused. Silence is left to the timers, so a slow
-//! leader, a paused one, a cut cable or a partition never brings an early election. Who wins is decided by votes
-//! and logs as ever: a wrong obituary (of a leader that is to move, and is called where it will be) costs an election,
-//! and no data.
+//! Invariant: the election starts early only if a connection from the leader closed and its host refuses new
+//! ones. A slow, paused or partitioned leader is left to the election timeout. The usual voting rules apply,
+//! so a false alarm (a leader dialled at a new URL before it has moved) costs an election but no data.
 
 use crate::{
     consensus::{applier::Raft, local::Local},
@@ -15,16 +14,16 @@ use openraft::{async_runtime::watch::WatchReceiver, raft::TransferLeaderRequest}
 use std::{sync::Arc, time::Duration};
 use tokio::time::sleep;
 
-/// A dying process closes its connections and its listener one after the other. On a busy machine the latter may answer
-/// for some time: the pauses between tries double, up to half a second in all.
+/// A dying process closes its connections before its listener, which may still accept for a while on a busy
+/// machine. The pause between probes doubles, up to half a second in total.
 const TRIES: u32 = 7;
 const FIRST_PAUSE: Duration = Duration::from_millis(4);
-/// The survivors stand for election one after the other, so that they do not split the votes.
+/// Delay between the surviving members' campaigns, to avoid a split vote.
 const STAGGER: Duration = Duration::from_millis(60);
-/// So many turns after its own each of them stands once more if nobody has won.
+/// If there is still no leader, a member campaigns once more, at least this many [`STAGGER`]s later.
 const AGAIN: u32 = 3;
 
-/// What a member does when a connection that `peer` had made to it has ended.
+/// Called when an inbound connection from `peer` closes. Starts an election if `peer` led and has died.
 pub(crate) async fn connection_ended(local: Arc<Local>, transport: Arc<Transport>, peer: u64) {
     let Some(vote) = led_by(&local.raft, peer) else { return };
     let Some(url) = local.url(peer) else { return };
@@ -33,14 +32,15 @@ pub(crate) async fn connection_ended(local: Arc<Local>, transport: Arc<Transport
     }
     let turn = turn(&local, peer);
     sleep(STAGGER * turn).await;
-    // By now another survivor, or another of the connections that ended, may have brought a new vote.
+    // Another member, or the handler of another closed connection, may have started an election by now.
     if led_by(&local.raft, peer).as_ref() != Some(&vote) || !stands(&local) {
         return;
     }
-    tracing::info!(leader = format!("{peer:x}"), "the leader's process has died: standing for election");
+    tracing::info!(leader = format!("{peer:x}"), "the leader's process has died: starting an election");
     let inherit = TransferLeaderRequest::new(vote, local.id, None);
     let mut stood = local.raft.handle_transfer_leader(inherit).await.map(drop);
-    // On a busy machine two may stand at the same time and refuse each other, the one for its vote, the other for its log.
+    // On a busy machine two members may campaign at once and reject each other: one has already voted, the
+    // other has the longer log.
     sleep(STAGGER * (AGAIN + turn)).await;
     if stood.is_ok() && local.is_leaderless() && stands(&local) {
         stood = local.raft.trigger().elect(true).await;
@@ -54,13 +54,13 @@ fn stands(local: &Local) -> bool {
     local.voters().contains(&local.id) && !local.disk_latency.is_slow()
 }
 
-/// The vote under which a peer leads, as far as this member knows.
+/// The current vote, if this member regards `peer` as the leader.
 fn led_by(raft: &Raft, peer: u64) -> Option<Vote> {
     let metrics = raft.metrics().borrow_watched().clone();
     (metrics.current_leader == Some(peer)).then_some(metrics.vote)
 }
 
-/// Whether nobody listens where a peer did. Only a refusal is proof; no answer at all is none.
+/// Whether the peer's port refuses connections. A timeout proves nothing.
 async fn is_dead(transport: &Transport, url: &str) -> bool {
     for pause in (0..TRIES).map(|tried| FIRST_PAUSE * 2_u32.pow(tried)) {
         match transport.probe(url).await {
@@ -72,7 +72,7 @@ async fn is_dead(transport: &Transport, url: &str) -> bool {
     false
 }
 
-/// How many of the other survivors stand before this member.
+/// The number of surviving voters that campaign before this member.
 fn turn(local: &Local, dead: u64) -> u32 {
     let before = local.voters().into_iter().filter(|id| *id < local.id && *id != dead).count();
     u32::try_from(before).unwrap_or(u32::MAX)

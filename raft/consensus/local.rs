@@ -1,7 +1,7 @@
-//! What this member does itself, for its own clients and for its peers: the leader's part of every request.
+//! Requests that this member executes itself, for its clients and its peers, mostly as the leader.
 //!
-//! Keeps true: a refusal says whether anything was proposed; a lease is only renewed after a quorum has confirmed
-//! that this member still leads. Finding the leader and asking it is `node.rs`.
+//! Invariants: a refusal says whether anything was proposed; a lease is renewed only after a quorum has
+//! confirmed this member's leadership. `node.rs` finds the leader and forwards requests to it.
 
 use crate::{
     consensus::{acks::Acks, applier::Raft, group_commit::GroupCommit, state_machine::StateMachine},
@@ -42,27 +42,24 @@ use tokio::{
 /// How long a majority may take to confirm that this member leads.
 const CONFIRM: Duration = Duration::from_secs(1);
 
-/// This member.
 pub(crate) struct Local {
-    /// Its number.
+    /// The member ID.
     pub(crate) id: u64,
-    /// Its cluster's number.
+    /// The cluster ID.
     pub(crate) cluster: u64,
-    /// The number of its cluster's token.
+    /// Hash of the cluster token.
     pub(crate) token: u64,
-    /// The group.
     pub(crate) raft: Raft,
-    /// The state.
     pub(crate) machine: Arc<StateMachine>,
-    /// Notified when a peer is given what it must wait to see applied.
+    /// Notified when a follower starts waiting for an entry to be applied, so that it gets the commit index
+    /// at once.
     awaited: Arc<Notify>,
     acks: Arc<Acks>,
-    /// The log's disk.
     pub(crate) disk_latency: Arc<DiskLatency>,
     deadlines: Mutex<Deadlines>,
     group_commit: GroupCommit,
     started: Instant,
-    /// Milliseconds since `started` at which the leader was last heard.
+    /// Time of the last contact with the leader, in milliseconds since `started`.
     contact: AtomicU64,
     joined: AtomicBool,
 }
@@ -92,23 +89,23 @@ impl Local {
         }
     }
 
-    /// Whether the others were asked about this member. Before that it does nothing for them: it may have lost what
-    /// it promised.
+    /// Whether the startup check with the peers has passed. Until then this member refuses their requests,
+    /// because it may have lost votes or entries that it acknowledged.
     pub(crate) fn has_joined(&self) -> bool {
         self.joined.load(Ordering::Acquire)
     }
 
-    /// The others were asked.
+    /// Records that the startup check has passed.
     pub(crate) fn join(&self) {
         self.joined.store(true, Ordering::Release);
     }
 
-    /// Whether nobody leads, as far as the group knows here.
+    /// Whether openraft knows of no leader.
     pub(crate) fn is_leaderless(&self) -> bool {
         self.raft.metrics().borrow_watched().current_leader.is_none()
     }
 
-    /// How long ago the leader was last heard; since the start if it never was.
+    /// Time since the last contact with the leader, or since startup if there was none.
     pub(crate) fn silence(&self) -> Duration {
         let heard = Duration::from_millis(self.contact.load(Ordering::Relaxed));
         self.started.elapsed().saturating_sub(heard)
@@ -119,12 +116,12 @@ impl Local {
         self.contact.store(now, Ordering::Relaxed);
     }
 
-    /// The leader's clock over the leases.
+    /// The lease expiry times, which only the leader tracks.
     pub(crate) fn deadlines(&self) -> MutexGuard<'_, Deadlines> {
         self.deadlines.lock()
     }
 
-    /// Does what a peer asks.
+    /// Handles a peer's request.
     pub(crate) async fn answer(&self, from: u64, request: Request) -> Reply {
         match request {
             Request::Append(append) => match self.raft.append_entries(append).await {
@@ -153,9 +150,9 @@ impl Local {
             Request::Transfer(transfer) => {
                 self.raft.handle_transfer_leader(transfer).await.map_or_else(|e| failed(&e), Reply::Transfer)
             }
-            // What no member could open must not get into the log.
+            // Reject undecodable proposals before they reach the log.
             Request::Propose(commands) if commands.open().is_err() => {
-                Reply::Refused(Refusal::Failed("commands that this member does not know".into()))
+                Reply::Refused(Refusal::Failed("this member cannot decode the commands".into()))
             }
             Request::Propose(commands) => {
                 let reply = self.propose_for(from, commands).await;
@@ -178,7 +175,7 @@ impl Local {
         }
     }
 
-    /// What was granted to a lease, as the leader knows it: nobody else is to decide on leases.
+    /// Looks up a lease after confirming leadership: only the leader may decide on leases.
     async fn grant(&self, lease: i64) -> Result<Grant, Refusal> {
         self.confirm().await?;
         let grant = self.machine.look(move |state| state.leases.get(&lease).map(|lease| lease.grant)).await;
@@ -193,7 +190,7 @@ impl Local {
         }
     }
 
-    /// As [`Local::propose`], for the clients of a member, and together with those of others.
+    /// As [`Local::propose`], on behalf of a member and with group commit.
     pub(crate) async fn propose_for(&self, member: u64, commands: Commands) -> Reply {
         self.group_commit.with(member, commands.count, self.propose(commands)).await
     }
@@ -209,7 +206,7 @@ impl Local {
             Err(RaftError::APIError(_)) => return Err(Refusal::NotLeader),
             Err(RaftError::Fatal(fatal)) => return Err(Refusal::Failed(fatal.to_string())),
         };
-        // As a rule this is known by now.
+        // Usually returns at once: openraft has just collected these acknowledgements.
         let membership = self.membership();
         let confirmed =
             self.acks.confirmed(self.id, before, id.leader_id.term, membership.get_joint_config());
@@ -217,20 +214,20 @@ impl Local {
         Ok(id.index)
     }
 
-    /// Returns when everything is applied here that a linearizable read must see, if this member leads.
+    /// Confirms leadership and waits until the read index is applied.
     pub(crate) async fn linearizable(&self) -> Result<(), Refusal> {
         let index = self.read_index().await?;
         self.machine.wait_applied(index).await;
         Ok(())
     }
 
-    /// As [`Local::linearizable`], if this member also knows by now that it leads.
+    /// As [`Local::linearizable`], and also requires that this member has started to track lease expiry.
     pub(crate) async fn confirm(&self) -> Result<(), Refusal> {
         self.linearizable().await?;
         if self.deadlines().leading() { Ok(()) } else { Err(Refusal::NotLeader) }
     }
 
-    /// Gives a lease its whole time again, if this member leads and the time is not over.
+    /// Renews a lease, if this member leads and the lease has not expired.
     pub(crate) async fn keep_alive(&self, id: i64) -> Reply {
         let grant = match self.grant(id).await {
             Ok(grant) => grant,
@@ -258,12 +255,12 @@ fn write_refusal(error: &RaftError<TypeConfig, ClientWriteError<TypeConfig>>) ->
         RaftError::APIError(ClientWriteError::ForwardToLeader(_)) => Refusal::NotLeader,
         RaftError::APIError(ClientWriteError::LogEntryDiscarded(_)) => Refusal::Unknown,
         RaftError::APIError(other) => Refusal::Failed(other.to_string()),
-        // The group stopped: what was under way may still be in the log.
+        // Raft stopped: the proposal may still be in the log.
         RaftError::Fatal(_) => Refusal::Unknown,
     }
 }
 
-/// The answer of a member that could not lead now.
+/// The reply of a member whose disk is too slow for it to lead.
 fn stalls() -> Reply {
     Reply::Refused(Refusal::Failed("this member's disk stalls".into()))
 }

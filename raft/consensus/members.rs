@@ -1,9 +1,10 @@
-//! Who the members are, and how that changes.
+//! Membership changes, as the leader validates and performs them. `node.rs` forwards them to the leader.
 //!
-//! Keeps true: the group's own membership is the only list there is, so a change is in force on every member at the
-//! same place of the log; a new member is a learner until it has what the others have, so that it never counts
-//! before it can vote; no change leaves fewer members that answer than a majority needs; a number once given is
-//! never given again, and whoever had it and was removed is told so. Sending a change to the leader is `node.rs`.
+//! Invariants:
+//! - Raft's membership is the only member list, so a change takes effect at the same log index everywhere.
+//! - A new member is a learner until it has caught up.
+//! - No change leaves fewer reachable voters than a quorum.
+//! - Member IDs are never reused, and a removed member is notified when it connects.
 
 use crate::{
     consensus::local::Local,
@@ -20,32 +21,31 @@ use std::{
 };
 use tokio::time::{Instant, sleep};
 
-/// Log entries that a learner may lack and still count as caught up: what is under way to it while others write.
+/// Log entries that a learner may lack and still count as caught up, since some are always in flight.
 const CAUGHT_UP: u64 = 200;
-/// A member that answered within this long is there.
+/// A member that responded within this time counts as alive.
 const ALIVE: Duration = Duration::from_secs(2);
-/// Time for members to answer before a change is refused for their silence: a new leader has heard only from a majority.
+/// How long to wait for members to respond before a change is refused for lack of quorum. A new leader may
+/// have heard from only a majority.
 const FIRST_ANSWER: Duration = Duration::from_secs(1);
-/// How often the leader looks whether a joining member has caught up.
+/// How often the leader checks whether a joining member has caught up.
 pub(crate) const LOOK: Duration = Duration::from_millis(200);
-/// How long the first half of a change may be in force before the leader ends the change itself.
+/// How long a joint configuration may last before the leader completes the change itself.
 const HALF: Duration = Duration::from_secs(1);
-/// Learners that stay it at the same time, as in etcd.
+/// Maximum number of learners that are not promoted automatically, as in etcd.
 const LEARNERS: usize = 1;
 
-/// A member as the group knows it.
+/// A member in the Raft membership.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub(crate) struct Known {
-    /// Its number.
     pub(crate) id: u64,
-    /// Where peers reach it.
+    /// Peer URLs.
     pub(crate) urls: Vec<String>,
-    /// It does not vote (yet).
     pub(crate) learner: bool,
 }
 
-/// All members of a membership, by number. A member is a learner until the joint configuration that promotes it has ended:
-/// the former voters still need their own majority, so none of them may be stopped yet.
+/// All members, ordered by ID. A member counts as a learner until the joint configuration that promotes it
+/// has ended: the former voters still need their own majority, so none of them may be stopped yet.
 pub(crate) fn known(membership: &Membership) -> Vec<Known> {
     let voters = membership.get_joint_config().first().cloned().unwrap_or_default();
     let known = |(id, node): (&u64, &PeerNode)| Known {
@@ -56,16 +56,16 @@ pub(crate) fn known(membership: &Membership) -> Vec<Known> {
     membership.nodes().map(known).collect()
 }
 
-/// What the leader knows when it is asked for a change.
+/// The leader's view of the cluster, against which a change is validated.
 struct Leader {
     membership: Membership,
-    /// What each member has of the log, this one too.
+    /// The last log index of each member, including the leader.
     matched: BTreeMap<u64, u64>,
     last: u64,
-    /// Members that answered lately.
+    /// Members that responded within [`ALIVE`].
     alive: BTreeSet<u64>,
-    /// Members that have told who they are. One that has not, and comes without data, is taken for new: it must not
-    /// have counted before.
+    /// Members that have published their identity. Only these may be promoted: an unpublished member that
+    /// restarts without data is taken for new, so it must not have voted before.
     told: BTreeSet<u64>,
 }
 
@@ -81,7 +81,7 @@ impl Leader {
         found.map(|(_, node)| node.clone()).ok_or(MemberFault::NotFound)
     }
 
-    /// Learners that are to stay it.
+    /// The number of learners that are not promoted automatically.
     fn learners(&self) -> usize {
         let voters = self.voters();
         self.membership.nodes().filter(|(id, node)| !voters.contains(id) && !node.joining).count()
@@ -97,20 +97,20 @@ impl Leader {
         there && self.matched.get(&id).is_some_and(|at| at + CAUGHT_UP >= self.last)
     }
 
-    /// The voter, other than `this`, that answers and has most of the log of those that `such` accepts, and the last
-    /// entry it has.
+    /// Of the live voters other than `this` that `such` accepts, the one with the longest log, and its last
+    /// index.
     fn furthest(&self, this: u64, such: impl Fn(u64) -> bool) -> Option<(u64, u64)> {
         let voters = self.voters().into_iter();
         let others = voters.filter(|id| *id != this && self.alive.contains(id) && such(*id));
         others.map(|id| (id, self.matched.get(&id).copied().unwrap_or_default())).max_by_key(|(_, at)| *at)
     }
 
-    /// The same, if it lacks little: while it gets the rest nobody leads.
+    /// As [`Leader::furthest`], but only if it has caught up: there is no leader while it fetches the rest.
     fn successor(&self, this: u64, such: impl Fn(u64) -> bool) -> Option<(u64, u64)> {
         self.furthest(this, such).filter(|(_, at)| at + CAUGHT_UP >= self.last)
     }
 
-    /// The group's step for a change; `None` when it is done already.
+    /// Validates a change and translates it for openraft. `None` if it has already been made.
     fn step(&self, change: &Change) -> Result<Option<Step>, MemberFault> {
         match change {
             Change::Add { id, .. } if self.node(*id).is_ok() => Ok(None),
@@ -169,7 +169,7 @@ impl Leader {
         Ok(Step::Batch(vec![self.removal(old)?, Step::AddNodes(BTreeMap::from([(id, node)]))]))
     }
 
-    /// A member that is to vote as soon as it has caught up, and has.
+    /// A joining member that has caught up and can be promoted.
     fn ready(&self) -> Option<u64> {
         let voters = self.voters();
         let mut joining = self.membership.nodes().filter(|(id, node)| node.joining && !voters.contains(id));
@@ -178,14 +178,14 @@ impl Leader {
 }
 
 impl Local {
-    /// The members now, changes under way included.
+    /// The current membership, including an uncommitted change.
     pub(crate) fn membership(&self) -> Membership {
         let metrics = self.raft.metrics();
         let metrics = metrics.borrow_watched();
         (*metrics.membership_config).clone()
     }
 
-    /// Where peers reach a member.
+    /// A member's first peer URL.
     pub(crate) fn url(&self, id: u64) -> Option<String> {
         let metrics = self.raft.metrics();
         let metrics = metrics.borrow_watched();
@@ -193,7 +193,6 @@ impl Local {
         found.and_then(|(_, node)| node.urls.first().cloned())
     }
 
-    /// The members that vote.
     pub(crate) fn voters(&self) -> BTreeSet<u64> {
         self.membership().voter_ids().collect()
     }
@@ -222,7 +221,7 @@ impl Local {
         Leader { membership, matched, last, alive, told: BTreeSet::new() }
     }
 
-    /// Changes the members, if this member leads. Returns once the change is in force.
+    /// Changes the membership, if this member leads. Returns once the change is committed.
     pub(crate) async fn change(&self, change: Change) -> Reply {
         let step = match self.step(&change).await {
             Ok(Some(step)) => step,
@@ -238,11 +237,11 @@ impl Local {
         }
     }
 
-    /// The step for a change, if this member leads: as [`Leader::step`].
+    /// As [`Leader::step`], after confirming leadership.
     async fn step(&self, change: &Change) -> Result<Option<Step>, Refusal> {
         let begun = Instant::now();
         loop {
-            // A new leader's first entry must be in force before the group takes a change.
+            // Raft accepts no change until a new leader's first entry is committed.
             self.confirm().await?;
             match self.as_informed_leader().await?.step(change) {
                 Err(MemberFault::NotEnough) if begun.elapsed() < FIRST_ANSWER => {
@@ -253,27 +252,27 @@ impl Local {
         }
     }
 
-    /// To whom this member may hand leadership, if it leads: as [`Leader::successor`].
+    /// The target for an optional leadership transfer; see [`Leader::successor`].
     pub(crate) fn successor(&self, such: impl Fn(u64) -> bool) -> Option<(u64, u64)> {
         self.as_leader().successor(self.id, such)
     }
 
-    /// To whom this member hands leadership, if it leads, when it has to: as [`Leader::furthest`].
+    /// The target for a required leadership transfer; see [`Leader::furthest`].
     pub(crate) fn furthest(&self) -> Option<u64> {
         self.as_leader().furthest(self.id, |_| true).map(|(next, _)| next)
     }
 
-    /// A leader that is to go hands over first; the next one removes it.
+    /// A leader that is to be removed transfers leadership first. The next leader removes it.
     async fn step_down(&self) -> Reply {
         if let Some((next, _)) = self.successor(|_| true) {
-            // Whether it worked is seen when the change is asked again.
+            // The caller retries the change, which shows whether the transfer worked.
             let _ = self.raft.trigger().transfer_leader(next).await;
         }
         Reply::Refused(Refusal::NotLeader)
     }
 
-    /// Ends a change of the members whose first half has been in force for [`HALF`]: whoever asked for it would have ended
-    /// it, but leadership has moved since. `half` is what was found the last time.
+    /// Completes a membership change that has been in its joint configuration for [`HALF`], as happens when
+    /// leadership moves in the middle. `half` carries the configuration and its age between calls.
     pub(crate) async fn end_change(&self, half: &mut Option<(LogId, Instant)>) {
         let membership = self.membership();
         let joint = membership.log_id().filter(|_| membership.get_joint_config().len() > 1);
@@ -282,20 +281,22 @@ impl Local {
         if half.is_none_or(|(_, since)| since.elapsed() < HALF) {
             return;
         }
-        // To a joint configuration openraft adds no voters: it leaves the old ones out.
+        // Adding no voters makes openraft leave the joint configuration.
         match self.raft.change_membership(Step::AddVoterIds(BTreeSet::new()), false).await {
-            Ok(_) => tracing::info!("ended a change of the members that was left half done"),
-            Err(error) => tracing::debug!(%error, "could not end a change of the members yet"),
+            Ok(_) => tracing::info!("completed an interrupted membership change"),
+            Err(error) => tracing::debug!(%error, "could not complete a membership change yet"),
         }
     }
 
-    /// Makes a voter of a joining member that has caught up, if there is one and this member leads.
+    /// Promotes one joining member that has caught up, if this member leads.
     pub(crate) async fn promote_ready(&self) {
         let ready = self.as_informed_leader().await.map(|leader| leader.ready());
         let Ok(Some(id)) = ready else { return };
         match self.change(Change::Promote(id)).await {
-            Reply::Done => tracing::info!(member = format!("{id:x}"), "caught up, votes from now on"),
-            other => tracing::debug!(member = format!("{id:x}"), ?other, "could not be made a voter yet"),
+            Reply::Done => {
+                tracing::info!(member = format!("{id:x}"), "promoted a learner that has caught up")
+            }
+            other => tracing::debug!(member = format!("{id:x}"), ?other, "could not promote a learner yet"),
         }
     }
 }
@@ -303,7 +304,7 @@ impl Local {
 fn refusal(error: &RaftError<TypeConfig, ClientWriteError<TypeConfig>>) -> Refusal {
     match error {
         RaftError::APIError(ClientWriteError::ForwardToLeader(_)) => Refusal::NotLeader,
-        // Another change is under way: nothing was done, it may be asked again.
+        // Another change is in progress. Nothing was done, so the caller may retry.
         RaftError::APIError(ClientWriteError::ChangeMembershipError(_)) => Refusal::NotLeader,
         _ => Refusal::Unknown,
     }
@@ -317,7 +318,7 @@ mod tests {
         PeerNode { urls: vec![url.into()], joining }
     }
 
-    /// Voters 1 to 3, 4 that is to be one, and learner 5; some answer.
+    /// A cluster with voters 1 to 3, joining member 4 and learner 5.
     fn leader(alive: &[u64], learner_at: u64) -> Leader {
         let nodes: BTreeMap<u64, PeerNode> =
             (1..=5).map(|id| (id, node(&format!("u{id}"), id == 4))).collect();
@@ -377,7 +378,7 @@ mod tests {
         assert_eq!(leader(&[1, 2, 3, 4], 900).ready(), Some(4));
         assert_eq!(leader(&[1, 2, 3], 900).ready(), None, "it does not answer");
         let unknown = Leader { told: (1..=3).collect(), ..leader(&[1, 2, 3, 4], 900) };
-        assert_eq!(unknown.ready(), None, "it has not told who it is");
+        assert_eq!(unknown.ready(), None, "it has not published its identity");
     }
 
     #[test]
@@ -391,7 +392,7 @@ mod tests {
         assert_eq!(
             leader(&[1, 3, 4], 1000).furthest(1, |_| true),
             Some((3, 5)),
-            "when it has to be somebody"
+            "a required transfer accepts a lagging voter"
         );
         assert_eq!(leader(&[1, 4], 1000).furthest(1, |_| true), None, "a learner cannot lead");
     }

@@ -1,8 +1,10 @@
-//! The group as its clients see it, from any member: propose, read, keep leases alive.
+//! The cluster's operations as any member offers them: propose, read, renew leases. Forwards to the leader.
 //!
-//! Keeps true: a command goes to the leader at most once unless it is certain that nothing was proposed; every call
-//! ends within the request timeout; a linearizable read sees everything acknowledged before it began; a client that
-//! wrote through this member can read its write here.
+//! Invariants:
+//! - A command is sent again only if it is certain that nothing was proposed.
+//! - Every call ends within the request timeout.
+//! - A linearizable read sees everything acknowledged before it began.
+//! - A client that wrote through this member can read its write here.
 
 use crate::{
     consensus::{
@@ -28,39 +30,37 @@ use tokio::{
     time::{Instant, sleep, timeout},
 };
 
-/// Pause before asking again after a refusal that had no effect.
+/// Pause before retrying after a refusal that had no effect.
 const RETRY: Duration = Duration::from_millis(10);
-/// How often leadership is looked at, besides when it changes.
+/// How often leadership is checked, in addition to every change.
 const LOOK: Duration = Duration::from_millis(50);
-/// Timeout for the answer of a member that is to lead.
+/// Timeout for pinging the target of a leadership transfer.
 const ANSWER: Duration = Duration::from_millis(500);
-/// How often the leader looks for leases whose time is over.
+/// How often the leader checks for expired leases.
 const LEASES: Duration = Duration::from_millis(100);
-/// Leases that end together: each may delete many keys, and clients' commands come between.
+/// Expired leases revoked per log entry. Each may delete many keys, so client commands must get a turn.
 const ENDS: usize = 8;
-/// Values that are read on the threads that serve clients, at most: a page of a list in Kubernetes. In memory that is some
-/// tenths of a millisecond, from a disk a few.
+/// Maximum number of values read on the async threads: one page of a Kubernetes list. That takes under a
+/// millisecond from memory, and a few from disk.
 const FEW: usize = 500;
 
-/// Why a request got no answer.
+/// Why a request failed.
 #[derive(Clone, Debug, thiserror::Error)]
 pub(crate) enum NodeError {
-    /// No answer in time; what came of it is unknown.
+    /// No reply in time. The outcome is unknown.
     #[error("timed out")]
     Timeout,
-    /// The connection to the leader broke; what came of it is unknown.
+    /// The connection to the leader broke. The outcome is unknown.
     #[error("timed out, possibly due to connection lost")]
     Lost,
-    /// The leader knows no such lease.
     #[error("lease not found")]
     LeaseNotFound,
-    /// The members cannot be changed like that.
-    #[error("the members cannot be changed like that: {0:?}")]
+    /// The membership change is invalid.
+    #[error("the membership change was refused: {0:?}")]
     Member(MemberFault),
-    /// This member cannot read its disk.
     #[error("the state cannot be read")]
     Disk(#[source] Arc<io::Error>),
-    /// Something that should not be.
+    /// An internal error.
     #[error("{0}")]
     Failed(String),
 }
@@ -71,7 +71,7 @@ impl From<io::Error> for NodeError {
     }
 }
 
-/// The group, through this member.
+/// Access to the cluster through this member.
 pub(crate) struct Node {
     pub(crate) local: Arc<Local>,
     pub(crate) peers: Peers,
@@ -82,15 +82,15 @@ pub(crate) struct Node {
     timeout: Duration,
 }
 
-/// What clients wait for, for [`Node::run`].
+/// The receiving ends of the client queues, for [`Node::run`].
 pub(crate) struct Lines {
-    /// Those who want to read.
+    /// Readers waiting for a read index.
     reads: mpsc::UnboundedReceiver<oneshot::Sender<()>>,
     proposals: Line,
 }
 
 impl Node {
-    /// A client of the group. Its [`Node::run`] must be running.
+    /// The caller must run [`Node::run`] with the returned queues.
     pub(crate) fn new(local: Arc<Local>, peers: Peers, timeout: Duration) -> (Arc<Self>, Lines) {
         let (reads, readers) = mpsc::unbounded_channel();
         let (proposals, line) = mpsc::unbounded_channel();
@@ -99,34 +99,33 @@ impl Node {
         (Arc::new(node), Lines { reads: readers, proposals: line })
     }
 
-    /// Follows leadership, does what clients wait for, ends leases. Runs until the group stops; the error is why.
+    /// Tracks leadership, serves the client queues and expires leases. Returns the reason when Raft stops.
     pub(crate) async fn run(self: Arc<Self>, lines: Lines, election: Duration) -> String {
         tokio::select! {
             why = self.follow(election) => why,
-            () = proposals::carry(&self, lines.proposals) => "no more proposals".into(),
-            () = self.serve_reads(lines.reads) => "no more readers".into(),
-            () = self.end_leases() => "no more leases".into(),
-            () = self.promote() => "no more members".into(),
-            () = self.heed_disk(election) => "no more disk".into(),
+            () = proposals::carry(&self, lines.proposals) => "the proposal queue closed".into(),
+            () = self.serve_reads(lines.reads) => "the read queue closed".into(),
+            () = self.end_leases() => "the lease expiry task ended".into(),
+            () = self.promote() => "the learner promotion task ended".into(),
+            () = self.heed_disk(election) => "the disk latency monitor ended".into(),
         }
     }
 
-    /// Follows who leads, as far as this member can tell.
+    /// Subscribes to this member's view of the leader's ID.
     pub(crate) fn leadership(&self) -> watch::Receiver<Option<u64>> {
         self.leader.subscribe()
     }
 
-    /// Who leads, as far as this member can tell.
+    /// The leader's ID, as far as this member knows.
     pub(crate) fn leader(&self) -> Option<u64> {
         *self.leader.borrow()
     }
 
-    /// Returns when there is a leader, or when a request would have waited too long for one.
+    /// Waits for a leader, at most for the request timeout.
     pub(crate) async fn led(&self) {
         let _ = timeout(self.timeout, known(&mut self.leadership())).await;
     }
 
-    /// The term.
     pub(crate) fn term(&self) -> u64 {
         use openraft::async_runtime::watch::WatchReceiver;
         self.local.raft.metrics().borrow_watched().current_term
@@ -141,8 +140,8 @@ impl Node {
             let metrics = self.local.raft.metrics().borrow_watched().clone();
             let fatal = metrics.running_state.as_ref().err().map(ToString::to_string);
             let fatal = fatal.or_else(|| self.local.machine.failure.get().map(ToOwned::to_owned));
-            // Who panics has no time to say so.
-            let fatal = fatal.or_else(|| gone.then(|| "its Raft task panicked, as the log says".into()));
+            // After a panic openraft records no error; it only closes the metrics channel.
+            let fatal = fatal.or_else(|| gone.then(|| "its Raft task panicked; see the log".into()));
             if let Some(fatal) = fatal {
                 self.leader.send_replace(None);
                 return fatal;
@@ -156,7 +155,8 @@ impl Node {
                     if leading.0 != metrics.current_term {
                         leading = (metrics.current_term, Instant::now());
                     }
-                    // The election counts as the first acknowledgement: the quorum may be gone before the next.
+                    // The election counts as the first acknowledgement, since the quorum may be lost before
+                    // the next.
                     let age = metrics.last_quorum_acked.map_or(leading.1.elapsed(), |at| at.elapsed());
                     let sure = age < election || self.local.voters().len() == 1;
                     sure.then_some(self.local.id)
@@ -174,7 +174,7 @@ impl Node {
                 *current = leader;
                 changed
             });
-            // All ends of the wait lead to another look.
+            // Check again after a change or the timeout.
             gone = matches!(timeout(LOOK, changes.changed()).await, Ok(Err(_)));
         }
     }
@@ -189,7 +189,7 @@ impl Node {
                 if let Some(index) = self.read_index().await {
                     self.local.machine.wait_applied(if mutant!(ReadsUnapplied) { 0 } else { index }).await;
                     for waiter in waiters.drain(..) {
-                        // A reader that is gone does not mind.
+                        // The reader may have given up.
                         let _ = waiter.send(());
                     }
                 } else {
@@ -229,27 +229,28 @@ impl Node {
             for ended in expired.chunks(ENDS) {
                 tracing::debug!(leases = ?ended, "leases expired");
                 let ends = ended.iter().copied().map(Command::Revoke).collect();
-                // Refused or not known: the next look tells.
+                // On failure the next round tries again.
                 let _ = timeout(Duration::from_secs(1), self.local.propose(ends)).await;
             }
         }
     }
 
-    /// Makes voters of joining members that have caught up, and ends changes that were left half done.
+    /// Promotes joining members that have caught up, and completes interrupted membership changes.
     async fn promote(&self) {
         let mut half = None;
         loop {
             sleep(members::LOOK).await;
             if self.leader() == Some(self.local.id) {
-                // As leaderships and other changes come between, it is tried again.
+                // A leader change or another membership change may interfere; the next round tries again.
                 let _ = timeout(Duration::from_secs(5), self.local.end_change(&mut half)).await;
                 let _ = timeout(Duration::from_secs(5), self.local.promote_ready()).await;
             }
         }
     }
 
-    /// Has a member whose disk stalls neither lead nor stand for election as long as others do better. That they do is
-    /// known by what they confirm meanwhile: when all disks stall, as those of one machine do, moving helps nobody.
+    /// Keeps a member with a stalled disk from leading or campaigning while others are healthy. A peer is
+    /// healthy if it acknowledges entries during the stall. When all disks stall, as on one machine,
+    /// leadership stays.
     async fn heed_disk(&self, election: Duration) {
         let disk_latency = &self.local.disk_latency;
         disk_latency.bound(election / 2);
@@ -269,7 +270,7 @@ impl Node {
         }
     }
 
-    /// Has the leader change the members.
+    /// Requests a membership change from the leader.
     pub(crate) async fn change(&self, change: Change) -> Result<(), NodeError> {
         let (reply, _) =
             self.ask(|| Request::Change(change.clone()), || self.local.change(change.clone())).await?;
@@ -286,7 +287,7 @@ impl Node {
             .is_ok_and(|confirmed| confirmed.is_ok())
     }
 
-    /// Asks another member, if it can be reached.
+    /// Sends a request to a member. `None` if it is unreachable.
     pub(crate) async fn ask_member(&self, id: u64, request: &Request) -> Option<Reply> {
         self.peers.get(id, &self.local.url(id)?).forward.call(request).await.ok()
     }
@@ -304,7 +305,8 @@ impl Node {
         self.peers.get(leader, &url).forward.call_unless(&request, replaced).await
     }
 
-    /// Has the leader do something, wherever it is, retrying while it is certain that nothing was done.
+    /// Runs a request on the leader, locally or remotely, retrying while it is certain that nothing was done.
+    /// The flag in the result is `true` if it ran locally.
     async fn ask<L>(
         &self,
         remote: impl Fn() -> Request,
@@ -333,24 +335,25 @@ impl Node {
         }
     }
 
-    /// Has a command done.
+    /// Proposes a command and waits for its outcome.
     pub(crate) async fn propose(&self, command: Command) -> Result<Outcome, NodeError> {
         proposals::propose(&self.proposals, command).await
     }
 
-    /// Does work whose first proposals go to the leader together.
+    /// Runs `work` so that the proposals of its first poll go to the leader together.
     pub(crate) async fn together<T>(&self, work: impl Future<Output = T>) -> T {
         self.cork.during_first_step(work).await
     }
 
-    /// Has commands done, as one entry of the log.
+    /// Proposes commands as one log entry.
     pub(crate) async fn propose_all(&self, commands: Commands) -> Result<Vec<Outcome>, NodeError> {
         let here = || self.local.propose_for(self.local.id, commands.clone());
         let asked = self.ask(|| Request::Propose(commands.clone()), here);
         match asked.await? {
             (Reply::Proposed { index, outcomes }, here) => {
                 if !here {
-                    // Clients may read their own writes here at once. They are done either way.
+                    // Lets clients read their own writes here. The write has succeeded even if this times
+                    // out.
                     let _ = timeout(self.timeout, self.local.machine.wait_applied(index)).await;
                 }
                 Ok(outcomes)
@@ -359,13 +362,13 @@ impl Node {
         }
     }
 
-    /// Gives a lease its whole time again; the seconds.
+    /// Renews a lease and returns its TTL in seconds.
     pub(crate) async fn keep_alive(&self, id: i64) -> Result<i64, NodeError> {
         let asked = self.ask(|| Request::KeepAlive(id), || self.local.keep_alive(id)).await?;
         lease(asked.0).map(|(remaining, _)| remaining)
     }
 
-    /// Seconds left of a lease, and seconds granted.
+    /// A lease's remaining and granted TTL, in seconds.
     pub(crate) async fn time_to_live(&self, id: i64) -> Result<(i64, i64), NodeError> {
         let asked = self.ask(|| Request::TimeToLive(id), || self.local.time_to_live(id)).await?;
         lease(asked.0)
@@ -381,10 +384,10 @@ impl Node {
         }
     }
 
-    /// Reads the state as this member has it.
+    /// Reads the local state.
     pub(crate) async fn range(&self, query: Range) -> Result<(i64, Result<RangeResult, Fault>), NodeError> {
         let machine = &self.local.machine;
-        // What is soon read is read at once; what may take long, or may have to wait for a lock, goes to its own thread.
+        // Small reads run inline. Reads that may be slow or wait for a lock go to a blocking thread.
         if query::most(&query).is_some_and(|most| most <= FEW) && machine.is_idle() {
             return Ok(machine.range(&query)?);
         }
@@ -392,27 +395,31 @@ impl Node {
         Ok(work::blocking(move || machine.range(&query)).await.flatten()?)
     }
 
-    /// Gives leadership to a member that `such` accepts, if one of them could lead now.
+    /// Transfers leadership to a member that `such` accepts, if one is able to lead.
     pub(crate) async fn give_way(&self, why: &str, such: impl Fn(u64) -> bool) {
         let mut unfit = Vec::new();
         while let Some((next, _)) = self.local.successor(|id| such(id) && !unfit.contains(&id)) {
             let to = format!("{next:x}");
             match self.hand_over(next).await {
-                Ok(()) => return tracing::warn!(to, "{why}: handed over leadership"),
-                Err(error) => tracing::warn!(to, %error, "{why}, and leadership could not be handed over"),
+                Ok(()) => return tracing::warn!(to, "{why}: transferred leadership"),
+                Err(error) => tracing::warn!(to, %error, "{why}, and leadership could not be transferred"),
             }
             unfit.push(next);
         }
-        // Callers ask again without a pause of their own.
+        // Callers retry without a pause of their own.
         sleep(2 * ANSWER).await;
     }
 
-    /// Gives leadership to another member. From then on this one takes no more writes, whether the other takes over or not:
-    /// it is asked first.
+    /// Transfers leadership. Pings the target first, because once the transfer starts this member accepts no
+    /// more writes, even if the target does not take over.
     pub(crate) async fn hand_over(&self, to: u64) -> Result<(), NodeError> {
         let answer = timeout(ANSWER, self.ask_member(to, &Request::Ping)).await;
         if !matches!(answer, Ok(Some(Reply::Done))) {
-            tracing::debug!(to = format!("{to:x}"), ?answer, "a member could not lead now");
+            tracing::debug!(
+                to = format!("{to:x}"),
+                ?answer,
+                "the target of a leadership transfer is not ready"
+            );
             return Err(NodeError::Timeout);
         }
         let failed = |error: &dyn std::fmt::Display| NodeError::Failed(error.to_string());
@@ -447,7 +454,7 @@ pub(crate) async fn lost(leaders: &mut watch::Receiver<Option<u64>>) {
 
 async fn changed(leaders: &mut watch::Receiver<Option<u64>>) {
     if leaders.changed().await.is_err() {
-        // The member is gone; so is, in a moment, whoever waits.
+        // The member has stopped, and the caller is about to be dropped.
         std::future::pending::<()>().await;
     }
 }

@@ -1,8 +1,9 @@
-//! Commands of this member's clients on their way to the leader, together.
+//! The proposal queue: batches the commands of this member's clients on their way to the leader (`node.rs`).
 //!
-//! Keeps true: what comes while others are under way goes together, in the order in which it came, as one entry of the
-//! log; each command is answered for itself; one whose client is gone is left out. What hangs holds up others for a
-//! moment only. Who leads, and how it is asked, is `node.rs`.
+//! Invariants:
+//! - Commands that arrive while others are in flight become one log entry, in arrival order.
+//! - Each command gets its own outcome. A command whose client has given up is dropped.
+//! - A hanging batch delays the next by at most [`PATIENCE`].
 
 use crate::{
     consensus::node::{Node, NodeError},
@@ -16,36 +17,39 @@ use tokio::{
     time::timeout,
 };
 
-/// Commands that go together, at most.
+/// Maximum number of commands in a batch.
 const COMMANDS: usize = 512;
-/// Bytes of commands after which no more go with them: an entry is applied, sent and kept whole.
+/// Size after which a batch is full: an entry is sent, applied and cached as a whole.
 const BYTES: usize = 64 << 10;
-/// Bytes that a command counts if its answer may hold values: the answers travel in one message, too.
+/// Extra size counted for a command whose response may hold values, since the responses share one message
+/// too.
 const ANSWER: usize = BYTES / 32;
-/// So many may be under way before others wait for them, to go together.
+/// With this many batches in flight, new commands wait and form a larger batch.
 const UNDER_WAY: usize = 2;
-/// How long they wait.
+/// The longest such wait.
 const PATIENCE: Duration = Duration::from_millis(5);
 
-/// A command, and who waits for what comes of it.
+/// An encoded command and the channel for its outcome.
 pub(crate) struct Proposal {
     command: Vec<u8>,
-    /// What it counts.
+    /// The size counted against [`BYTES`].
     bytes: usize,
     done: oneshot::Sender<Result<Outcome, NodeError>>,
 }
 
-/// Proposals in line.
+/// The proposal queue.
 pub(crate) type Line = mpsc::UnboundedReceiver<Proposal>;
 
-/// Holds the line back while a client puts several commands there: the first would wake the group's thread, and go alone.
+/// Pauses the queue while a client adds several commands. Otherwise the first would wake the Raft thread and
+/// be sent alone.
 #[derive(Default)]
 pub(crate) struct Cork(RwLock<()>);
 
 impl Cork {
-    /// Does work, with the line held back until the work has to wait for the first time.
+    /// Runs `work`, pausing the queue during its first poll.
     pub(crate) async fn during_first_step<T>(&self, work: impl Future<Output = T>) -> T {
-        // No wait for the lock: a waiter that is not polled again, as for a client that reads nothing, would keep it.
+        // Do not wait for the lock: a waiter that is never polled again, as for a stalled client, would hold
+        // it forever.
         let (mut work, held) = (pin!(work), self.0.try_read());
         let first = poll!(&mut work);
         drop(held);
@@ -60,7 +64,7 @@ impl Cork {
     }
 }
 
-/// Puts a command in line and waits for what comes of it.
+/// Queues a command and waits for its outcome.
 pub(crate) async fn propose(
     line: &mpsc::UnboundedSender<Proposal>,
     command: Command,
@@ -70,16 +74,16 @@ pub(crate) async fn propose(
     let answer = if command.reads() { ANSWER } else { 0 };
     let command = codec::pack(&command);
     line.send(Proposal { bytes: command.len() + answer, command, done }).map_err(stopping)?;
-    // Whoever lets go of it without an answer may have sent it.
+    // If the sender was dropped, the command may already have been sent.
     waiter.await.unwrap_or(Err(NodeError::Lost))
 }
 
-/// Has everything done that comes into the line. Runs until nobody can put anything there any more.
+/// Sends queued proposals in batches, until the queue closes.
 pub(crate) async fn carry(node: &Node, mut line: Line) {
     let mut under_way = FuturesUnordered::new();
     loop {
         if under_way.len() >= UNDER_WAY {
-            // Over or not, what waits goes now.
+            // Go on even if no batch has finished.
             let _ = timeout(PATIENCE, under_way.next()).await;
         }
         tokio::select! {
@@ -95,7 +99,7 @@ pub(crate) async fn carry(node: &Node, mut line: Line) {
     }
 }
 
-/// What is in line, as much as may go together.
+/// Takes one batch from the queue.
 fn gather(first: Proposal, line: &mut Line) -> Vec<Proposal> {
     let mut bytes = first.bytes;
     let mut together = vec![first];
@@ -108,7 +112,7 @@ fn gather(first: Proposal, line: &mut Line) -> Vec<Proposal> {
 }
 
 async fn send(node: &Node, mut proposals: Vec<Proposal>) {
-    // By the time there is a leader clients may have given up, and tried again.
+    // While waiting for a leader, clients may give up and retry. Their commands are dropped.
     node.led().await;
     proposals.retain(|proposal| !proposal.done.is_closed());
     if proposals.is_empty() {
@@ -116,7 +120,7 @@ async fn send(node: &Node, mut proposals: Vec<Proposal>) {
     }
     let (commands, waiters): (Vec<_>, Vec<_>) =
         proposals.into_iter().map(|proposal| (proposal.command, proposal.done)).unzip();
-    // A client that is gone by now does not mind.
+    // The caller may have given up.
     match node.propose_all(Commands::join(&commands)).await {
         Ok(outcomes) => waiters.into_iter().zip(outcomes).for_each(|(waiter, outcome)| {
             let _ = waiter.send(Ok(outcome));

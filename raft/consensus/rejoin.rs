@@ -1,9 +1,10 @@
-//! What a member asks the others before it takes part: where its place is, whether it was there before, and, when
-//! its data was lost, to be given a new place.
+//! Startup checks with the peers: which ID this member has, whether it has run before, and a new ID after
+//! data loss. `members.rs` has the leader's side.
 //!
-//! Keeps true: a member without the memory of its votes and confirmations never answers under the number that made
-//! them; the number it gets instead is new, and it has no data when it takes it; what is left of the old data is set
-//! aside only when the group has agreed. Nothing here forms a group. What the group does is `members.rs`.
+//! Invariants:
+//! - A member that lost its votes or entries never takes part under its old ID.
+//! - Its new ID has never been used, and it starts with no data.
+//! - The old data is moved aside only after the cluster has agreed to the replacement.
 
 use crate::{
     consensus::{
@@ -22,48 +23,48 @@ use crate::{
 use std::{collections::BTreeSet, io, path::Path, time::Duration};
 use tokio::time::{Instant, sleep};
 
-/// How long all other members are waited for before the first start goes on with those that answer.
+/// How long the first start waits for all peers before it goes on with those that have answered.
 const JOIN: Duration = Duration::from_secs(5);
-/// How long a majority of the others may take to agree on a replacement.
+/// How long the cluster may take to agree on a replacement.
 const REPLACE: Duration = Duration::from_secs(30);
-/// How often a member that waits for the group asks whether it is still waited for.
+/// How often a member that has had no contact from the leader checks that it is still listed.
 const LOOK: Duration = Duration::from_secs(1);
-/// Pause between two rounds of questions.
+/// Pause between two rounds of queries.
 const PAUSE: Duration = Duration::from_millis(100);
 
-/// What the others know of a member.
+/// What the peers know about a starting member.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(crate) enum Standing {
-    /// Nobody has formed a group.
+    /// The cluster is not bootstrapped.
     NoGroup,
-    /// There is a group, which waits for it.
+    /// The cluster exists and is waiting for this member.
     Awaited,
-    /// It was there before, or somebody else is in its place now.
+    /// This member has run before, or another member now has its URLs.
     Known,
 }
 
-/// The peer URLs of the others, as the flags have them.
+/// The other members' peer URLs in `--initial-cluster`.
 fn others(config: &Config) -> BTreeSet<String> {
     let own = config.own_urls();
     let urls = config.initial.values().flat_map(|peer| &peer.urls);
     urls.filter(|url| !own.contains(url)).cloned().collect()
 }
 
-/// Who has this member's place.
+/// The listed member that has one of this member's peer URLs.
 fn holder<'a>(config: &Config, roster: &'a Roster) -> Option<&'a Listed> {
     let own = config.own_urls();
     roster.members.iter().find(|member| member.urls.iter().any(|url| own.contains(url)))
 }
 
-/// Where else members are.
+/// The other members' peer URLs in a roster.
 fn more<'a>(config: &Config, roster: &'a Roster) -> impl Iterator<Item = String> + 'a {
     let own = config.own_urls();
     let urls = roster.members.iter().flat_map(|member| member.urls.clone());
     urls.filter(move |url| !own.contains(url))
 }
 
-/// The cluster and the number of a member that was added, from whoever leads: others may not have heard of it yet, or
-/// know who was there before.
+/// Fetches the roster and this member's ID after `member add`. Only the leader's answer counts: a follower
+/// may not know the new member yet, or may still list its predecessor.
 pub(crate) async fn place(config: &Config, transport: &Transport) -> Result<(Roster, u64), Error> {
     let mut others = others(config);
     let start = Instant::now();
@@ -84,8 +85,8 @@ pub(crate) async fn place(config: &Config, transport: &Transport) -> Result<(Ros
     }
 }
 
-/// Looks after a member that is not where the group looked for it when it was last there: it may have moved, and the
-/// others be told of it by now or not. The directory of another member is refused, and the copy of one that runs.
+/// Checks a member whose peer URLs differ from those in its stored membership. It may have moved, with or
+/// without `member update`. Refuses another member's data directory, and a copy of a running member's.
 pub(crate) async fn moved(config: &Config, transport: &Transport, local: &Local) -> Result<(), Error> {
     let (this, own) = (config.id, config.own_urls().join(","));
     let (mine, known): (Vec<Known>, Vec<Known>) =
@@ -97,12 +98,14 @@ pub(crate) async fn moved(config: &Config, transport: &Transport, local: &Local)
     let foreign = |problem: String| Err(Error::foreign(&config.flags.data_dir, problem));
     let mut others = others(config);
     if known.is_empty() && !others.is_empty() && !config.joins() {
-        return foreign("knows no member but its own, where --initial-cluster names others".into());
+        return foreign(
+            "belongs to a single-member cluster, but --initial-cluster names other members".into(),
+        );
     }
     for url in &before {
         let hello = Hello { cluster: config.cluster, from: this, to: this };
         if lane::greet(transport, url, hello, local.machine.levels.spoken).await.is_some() {
-            return foreign(format!("is the copy of another: member {this:x} runs at {url}"));
+            return foreign(format!("is a copy: member {this:x} runs at {url}"));
         }
     }
     others.extend(known.into_iter().flat_map(|member| member.urls));
@@ -118,14 +121,14 @@ pub(crate) async fn moved(config: &Config, transport: &Transport, local: &Local)
         None => {
             let before = before.join(",");
             tracing::warn!(
-                "the others look for this member at {before}: etcdctl member update {this:x} --peer-urls={own}"
+                "the other members expect this member at {before}: run etcdctl member update {this:x} --peer-urls={own}"
             );
         }
     }
     Ok(())
 }
 
-/// The cluster and the number of the member that is at this one's URLs, by the word of whoever leads.
+/// The cluster ID and member ID that the leader lists for this member's URLs.
 async fn tenant(config: &Config, transport: &Transport, others: &BTreeSet<String>) -> Option<(u64, u64)> {
     let start = Instant::now();
     while !others.is_empty() && start.elapsed() < JOIN {
@@ -141,8 +144,8 @@ async fn tenant(config: &Config, transport: &Transport, others: &BTreeSet<String
     None
 }
 
-/// Watches over a member that waits for its first word from the group: returns when whoever leads says that its place
-/// is another's, or nobody's. A member with a word from the group is told by itself.
+/// Until this member receives a membership, polls the leader. Returns an error if the leader lists another
+/// member at this member's URLs, or none. Afterwards a removal is reported over the peer connections.
 pub(crate) async fn forgotten(config: &Config, transport: &Transport, local: &Local) -> Error {
     let path = || config.flags.data_dir.clone();
     let mut others = others(config);
@@ -164,9 +167,10 @@ pub(crate) async fn forgotten(config: &Config, transport: &Transport, local: &Lo
     std::future::pending().await
 }
 
-/// Asks the others until all answered, or the time is over and at least one did (alone there is nobody to ask). A
-/// restored member is not taken for another one that was there before if they know it by its own `instance`; who was
-/// not restored was there before if the others are a restored cluster that has a place for it.
+/// Queries the peers until all have answered, or until [`JOIN`] has passed and at least one has.
+///
+/// A restored member passes its `instance`, so that its own record does not count as an earlier run. A member
+/// that was not restored counts as known if the peers form a restored cluster that lists its URLs.
 pub(crate) async fn standing(config: &Config, transport: &Transport, instance: Option<u64>) -> Standing {
     let others = others(config);
     let (mut answered, mut strangers) = (BTreeSet::new(), BTreeSet::new());
@@ -189,15 +193,16 @@ pub(crate) async fn standing(config: &Config, transport: &Transport, instance: O
                 if strangers.insert(url) {
                     tracing::warn!(
                         url,
-                        "cluster ID mismatch: is --initial-cluster or its token another there, or does the cluster \
-                         not know yet that this member has moved (etcdctl member update)?"
+                        "cluster ID mismatch: check that the peer has the same --initial-cluster and \
+                         token, and that the cluster knows this member's current URLs (etcdctl member \
+                         update)"
                     );
                 }
                 continue;
             }
             group |= !roster.members.is_empty();
             match holder(config, &roster) {
-                // Who lags behind knows who was there before.
+                // A lagging peer may still list this member's predecessor.
                 Some(this) if this.id != config.id && !roster.certain => continue,
                 Some(this) if this.id != config.id => return Standing::Known,
                 Some(this) if this.instance.is_some_and(|at| Some(at) != instance) => {
@@ -211,8 +216,7 @@ pub(crate) async fn standing(config: &Config, transport: &Transport, instance: O
     if group { Standing::Awaited } else { Standing::NoGroup }
 }
 
-/// Has the group give a new number to a member whose data was lost, and makes the empty directory of that number. The
-/// error says why that cannot be.
+/// Requests a new ID for a member that lost its data, and creates an empty data directory for that ID.
 pub(crate) async fn replace(config: &Config) -> io::Result<()> {
     let transport = Transport::new(config.peer_tls.clone()).map_err(io::Error::other)?;
     let own = config.own_urls();
@@ -240,9 +244,9 @@ pub(crate) async fn replace(config: &Config) -> io::Result<()> {
 }
 
 enum Asked {
-    /// It is done, in this cluster.
+    /// The member was replaced in this cluster.
     Done(Roster),
-    /// Why not, and where else members are.
+    /// The reason, and more peer URLs to try.
     Refused(String, Vec<String>),
 }
 
@@ -250,10 +254,10 @@ async fn ask(config: &Config, transport: &Transport, url: &str, id: u64) -> io::
     let roster = lane::roster(transport, url).await?;
     let urls = more(config, &roster).collect();
     if !config.joins() && roster.token != config.token {
-        return Ok(Asked::Refused("the others are of another cluster".into(), Vec::new()));
+        return Ok(Asked::Refused("the peers belong to another cluster".into(), Vec::new()));
     }
     let Some(this) = holder(config, &roster) else {
-        return Ok(Asked::Refused("the others know no member at this one's URLs".into(), urls));
+        return Ok(Asked::Refused("the cluster has no member with this member's peer URLs".into(), urls));
     };
     if this.id == id {
         return Ok(Asked::Done(roster));
@@ -261,13 +265,13 @@ async fn ask(config: &Config, transport: &Transport, url: &str, id: u64) -> io::
     let wanted = Replacement { cluster: roster.cluster, old: this.id, id, urls: this.urls.clone() };
     match lane::replace(transport, url, wanted).await? {
         Reply::Done => Ok(Asked::Done(roster)),
-        Reply::Refused(Refusal::NotLeader) => Ok(Asked::Refused("the others have no leader".into(), urls)),
+        Reply::Refused(Refusal::NotLeader) => Ok(Asked::Refused("the cluster has no leader".into(), urls)),
         Reply::Refused(Refusal::Failed(reason)) => Ok(Asked::Refused(reason, urls)),
-        other => Ok(Asked::Refused(format!("the leader of the others answered {other:?}"), urls)),
+        other => Ok(Asked::Refused(format!("the leader answered {other:?}"), urls)),
     }
 }
 
-/// Sets the old data aside and makes the directory of the new number.
+/// Moves the old data aside and writes the new identity.
 fn begin_again(config: &Config, roster: &Roster, id: u64) -> io::Result<()> {
     let folder = identity::folder(&config.flags.data_dir);
     let aside = identity::set_aside(&folder)?;
@@ -276,7 +280,7 @@ fn begin_again(config: &Config, roster: &Roster, id: u64) -> io::Result<()> {
     tracing::warn!(
         member = format!("{id:x}"),
         aside,
-        "this member comes back as a new one, without its old data"
+        "this member rejoins under a new ID, without its old data"
     );
     Ok(())
 }

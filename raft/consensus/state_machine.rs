@@ -1,10 +1,9 @@
-//! The state on disk and in memory, and the one thread that changes it.
+//! The state machine's data, on disk and in memory. `mvcc/state.rs` defines the commands' effects.
 //!
-//! Keeps true: a batch of log entries, the number of the last of them and the revision are written in one atomic
-//! batch, so a restart repeats none and leaves none out; readers see a batch whole or not at all; watchers hear of a
-//! change after readers can see it. Nothing is safe on the disk here: the log can repeat what a crash takes. What
-//! commands mean is `mvcc/state.rs`, what lies on disk `storage/schema.rs`; moving the state to another member is
-//! `storage/snapshot.rs`.
+//! Invariants:
+//! - A batch of entries, its last index and the revision are written atomically, so a restart neither repeats
+//!   nor skips an entry. Batches are not synced: after a crash they are replayed from the log.
+//! - Readers see all of a batch or none of it, and watchers are notified after readers can see it.
 
 use crate::{
     consensus::applier::{self, Applier, Item},
@@ -39,27 +38,27 @@ use std::{
 use parking_lot::{RwLock, RwLockReadGuard, RwLockWriteGuard};
 use tokio::sync::{oneshot, watch};
 
-/// Bytes of history read for a watcher that is behind.
+/// Bytes of history read at a time for a lagging watcher.
 const HISTORY_BYTES: usize = 1 << 20;
-/// Values read while the lock on the state is held; more are read without it.
+/// Up to this many values are read under the state's lock; larger reads release it first.
 const INLINE: usize = 16;
 
-/// The state, shared by everybody who reads it.
 pub(crate) struct StateMachine {
     pub(crate) engine: Engine,
     folder: PathBuf,
     pub(crate) levels: Levels,
     inner: RwLock<Inner>,
-    /// Held by who reads records without `inner`, and alone by who removes records. Never taken before `inner`.
+    /// Shared by readers that have released `inner`; exclusive for removing records. Never taken before
+    /// `inner`.
     removing: Arc<RwLock<()>>,
     hub: Hub,
     applied: watch::Sender<u64>,
-    /// As saved, for those who may not wait behind a batch.
+    /// A copy of the removed member IDs, for callers that must not wait for `inner`.
     removed: RwLock<BTreeSet<u64>>,
-    /// Where snapshots of other members are received.
+    /// The folder for incoming snapshots.
     pub(crate) spool: PathBuf,
     scrub: Sender<Scrub>,
-    /// The reason that nothing is applied any more.
+    /// The error that stopped the apply thread.
     pub(crate) failure: Failure,
 }
 
@@ -68,12 +67,10 @@ struct Inner {
     saved: Saved,
 }
 
-/// Why history cannot be read.
 #[derive(Debug)]
 pub(crate) enum HistoryError {
     /// It is compacted up to this revision.
     Compacted(i64),
-    /// The disk fails.
     Disk(io::Error),
 }
 
@@ -84,7 +81,7 @@ impl From<io::Error> for HistoryError {
 }
 
 impl StateMachine {
-    /// Opens or makes the state under a folder and starts its threads, for a member that speaks levels up to `spoken`.
+    /// Opens or creates the state and starts its threads. `spoken` is the highest supported cluster level.
     pub(crate) fn open(folder: &Path, spoken: u32) -> io::Result<(Arc<Self>, Applier)> {
         let spool = folder.join("snap");
         std::fs::create_dir_all(&spool)?;
@@ -119,12 +116,12 @@ impl StateMachine {
 
     fn scrub(&self, removed: Vec<Revision>) {
         if !removed.is_empty() {
-            // The thread ends only with this struct.
+            // Fails only if the scrub thread has stopped after an error, which it has logged.
             let _ = self.scrub.send(Scrub { removed, done: None });
         }
     }
 
-    /// Waits until what earlier compactions left over is removed.
+    /// Waits until the records of earlier compactions are deleted from disk.
     pub(crate) async fn scrubbed(&self) -> io::Result<()> {
         let (done, waiter) = oneshot::channel();
         let stopped = || io::Error::other("compacted records cannot be removed");
@@ -140,12 +137,12 @@ impl StateMachine {
         self.inner.write()
     }
 
-    /// While this is held no record is removed.
+    /// Prevents the removal of records while the guard is held.
     fn keep(&self) -> RwLockReadGuard<'_, ()> {
         self.removing.read()
     }
 
-    /// Whether a reader would not have to wait now.
+    /// Whether a reader would get the locks without waiting.
     pub(crate) fn is_idle(&self) -> bool {
         self.inner.try_read().is_some() && self.removing.try_read().is_some()
     }
@@ -153,11 +150,11 @@ impl StateMachine {
     /// Waits until an entry is applied.
     pub(crate) async fn wait_applied(&self, index: u64) {
         let mut applied = self.applied.subscribe();
-        // The sender lives as long as this.
+        // Cannot fail: `self` owns the sender.
         let _ = applied.wait_for(|applied| *applied >= index).await;
     }
 
-    /// The newest changes.
+    /// The recent changes, for watchers.
     pub(crate) fn hub(&self) -> &Hub {
         &self.hub
     }
@@ -167,12 +164,10 @@ impl StateMachine {
         *self.applied.borrow()
     }
 
-    /// The store's revision.
     pub(crate) fn revision(&self) -> i64 {
         self.hub.revision()
     }
 
-    /// The compacted revision.
     pub(crate) fn compacted(&self) -> i64 {
         self.read().state.compacted
     }
@@ -194,16 +189,16 @@ impl StateMachine {
         Ok((revision, Ok(found.read(query, &Disk(&self.engine))?)))
     }
 
-    /// The value of a key before a change; `None` when there was none or it is compacted.
+    /// A key's value before a change. `None` if it had none or that value is compacted.
     pub(crate) fn former(&self, change: &Change) -> io::Result<Option<Arc<KeyValue>>> {
         change.prev.map_or(Ok(None), |prev| Disk(&self.engine).load(prev))
     }
 
-    /// Changes from a revision on, whole revisions, as much as is read at a time.
+    /// The changes from a revision on: whole revisions, about [`HISTORY_BYTES`] at a time.
     pub(crate) fn history(&self, from: i64) -> Result<Vec<Commit>, HistoryError> {
         let there =
             |compacted| if from < compacted { Err(HistoryError::Compacted(compacted)) } else { Ok(()) };
-        // Nobody waits while the disk is read.
+        // Release the lock before reading the disk.
         let view = {
             let inner = self.read();
             there(inner.state.compacted)?;
@@ -237,17 +232,16 @@ impl StateMachine {
         Ok(commits)
     }
 
-    /// All leases with what was granted.
+    /// All leases with their grants.
     pub(crate) async fn leases(self: &Arc<Self>) -> io::Result<Vec<(i64, Grant)>> {
         self.look(|state| state.leases.iter().map(|(id, lease)| (*id, lease.grant)).collect()).await
     }
 
-    /// One lease.
     pub(crate) fn lease(&self, id: i64) -> Option<Lease> {
         self.read().state.leases.get(&id).cloned()
     }
 
-    /// Looks at the state; if it is being changed now, on a thread that may wait.
+    /// Runs `look` on the state: inline if the lock is free, otherwise on a blocking thread.
     pub(crate) async fn look<T: Send + 'static>(
         self: &Arc<Self>,
         look: impl FnOnce(&State) -> T + Send + 'static,
@@ -259,33 +253,31 @@ impl StateMachine {
         work::blocking(move || look(&machine.read().state)).await
     }
 
-    /// The members that have told who they are.
+    /// The members that have published their identity.
     pub(crate) fn members(&self) -> Vec<Member> {
         self.read().state.members.values().cloned().collect()
     }
 
-    /// Whether a member was removed.
     pub(crate) fn is_removed(&self, id: u64) -> bool {
         self.removed.read().contains(&id)
     }
 
-    /// The alarms that are raised.
     pub(crate) fn alarms(&self) -> Vec<Alarm> {
         self.read().state.alarms.iter().copied().collect()
     }
 
-    /// Whether nothing may be added, or there is no room here.
+    /// Whether the cluster refuses writes for lack of space, or member `id` has a full disk.
     pub(crate) fn is_full(&self, id: u64) -> bool {
         let state = &self.read().state;
         state.is_full() || state.alarms.contains(&Alarm { kind: AlarmKind::DiskFull, member: id })
     }
 
-    /// What is saved with the latest batch.
+    /// The metadata of the latest batch.
     pub(crate) fn saved(&self) -> Saved {
         self.read().saved.clone()
     }
 
-    /// The last entry applied, with the revision and the time that it led to.
+    /// The last applied index, with its revision and time.
     pub(crate) fn position(&self) -> Position {
         let inner = self.read();
         let index = inner.saved.applied.map_or(0, |id| id.index);
@@ -297,8 +289,8 @@ impl StateMachine {
         self.engine.size(KV)
     }
 
-    /// A hash over all records that a reader at `revision` (0: now) sees, so that a compaction up to there does not change
-    /// it. Returns it with the revision hashed and the compacted revision.
+    /// Hashes the records visible at `revision` (0: the latest), so compaction up to there does not change
+    /// the hash. Returns the hash, the hashed revision and the compacted revision.
     pub(crate) fn hash(&self, revision: i64) -> io::Result<Result<(u32, i64, i64), Fault>> {
         use sha2::Digest;
         let inner = self.read();
@@ -310,7 +302,7 @@ impl StateMachine {
         let mut seen: Vec<Revision> =
             inner.state.index.range(&KeyRange::all(), at).map(|(_, at)| at).collect();
         let view = self.engine.view();
-        // Nobody waits while the disk is read.
+        // Release the lock before reading the disk.
         drop(inner);
         seen.sort_unstable();
         let mut seen = seen.into_iter().peekable();
@@ -326,12 +318,13 @@ impl StateMachine {
         Ok(Ok((u32::from_be_bytes([digest[0], digest[1], digest[2], digest[3]]), at, compacted)))
     }
 
-    /// Applies log entries in one atomic batch, and answers those who wait for them.
+    /// Applies log entries in one atomic batch and sends their outcomes.
     pub(crate) fn apply(&self, entries: Vec<Item>) -> io::Result<()> {
         self.apply_to(self.write(), entries)
     }
 
-    /// The same if that takes no waiting for readers or for the disk; otherwise the entries come back.
+    /// As [`StateMachine::apply`], but returns the entries unapplied if it would wait for readers or the
+    /// disk.
     pub(crate) fn try_apply(&self, entries: Vec<Item>) -> io::Result<Option<Vec<Item>>> {
         if self.engine.lags() {
             return Ok(Some(entries));
@@ -409,7 +402,7 @@ impl StateMachine {
                 let removed: Vec<u64> = before.filter(|id| !left.contains(id)).collect();
                 for id in &removed {
                     inner.state.members.remove(id);
-                    // Nobody else would take it back.
+                    // Only the removed member itself would have cleared this alarm.
                     let alarm = Alarm { kind: AlarmKind::DiskFull, member: *id };
                     effects.alarms.extend(inner.state.alarms.remove(&alarm).then_some((alarm, false)));
                 }
@@ -424,7 +417,7 @@ impl StateMachine {
         Ok(outcomes)
     }
 
-    /// Replaces everything by another member's state. Readers wait.
+    /// Replaces the state with a snapshot. Readers wait meanwhile.
     pub(crate) fn install(&self, meta: &SnapshotMeta, data: SnapshotData) -> io::Result<()> {
         if mutant!(PanicsOnSnapshots) && self.revision() > 1 && self.hub.since(self.revision()).is_none() {
             panic!("a second state within a short time");
@@ -455,7 +448,7 @@ impl StateMachine {
         Ok(())
     }
 
-    /// Makes sure that everything applied is on the disk, so that the log before it may go.
+    /// Syncs everything applied, so that the log up to there may be purged.
     pub(crate) fn settle(&self) -> io::Result<Saved> {
         let saved = self.saved();
         let mut batch = self.engine.batch();
@@ -467,7 +460,7 @@ impl StateMachine {
         Ok(saved)
     }
 
-    /// Whether the log may have been cut: then another member may need the whole state.
+    /// Whether the log may have been purged, in which case a peer may need a snapshot.
     pub(crate) fn has_snapshot(&self) -> io::Result<bool> {
         Ok(self.engine.get(META, SNAPSHOT)?.is_some())
     }

@@ -1,7 +1,7 @@
-//! The Auth service of a store without users and roles: clients are told by their certificates.
+//! The Auth service. The store has no users or roles: clients authenticate with certificates.
 //!
-//! Keeps true: every answer is one that etcd gives while authentication is off and no user or role was ever made;
-//! making one is refused, so none of them ever becomes wrong.
+//! Every response is the one that etcd gives while authentication is disabled and no user or role exists.
+//! Creating one is refused.
 
 use super::{errors, member::Member, pb};
 use tonic::{Request, Response, Status};

@@ -1,9 +1,11 @@
-//! Clients of etcd 3.4 that were given an `http://` endpoint call the member by all of it where HTTP/2 has a host and a
-//! port (`:authority`). The h2 crate refuses that before a service could, so it is mended on the way in.
+//! A workaround for etcd 3.4's clients, such as Debian 12's etcdctl. Given an `http://` endpoint, they send
+//! the whole URL as HTTP/2's `:authority`. The h2 crate rejects that before any service sees the request.
 //!
-//! Keeps true: bytes pass as they came, but for `http://` at the beginning of an authority. What takes its place is a
-//! host's name, and as long in letters and in HPACK's bits (RFC 7541, appendix B), so both ends keep the same table of
-//! header fields. A connection whose first request names a host is not looked at any more.
+//! This reader replaces `http://` with a valid host prefix of the same length, in characters and in HPACK
+//! bits (RFC 7541, appendix B), so both ends keep the same header table. All other bytes pass unchanged, and
+//! if the first request is valid, the connection is not inspected further. TLS connections never use this.
+//!
+//! Remove it when the tests no longer use etcdctl 3.4 and that version need not be supported.
 
 use bytes::BytesMut;
 use std::{
@@ -13,28 +15,28 @@ use std::{
 };
 use tokio::io::{AsyncRead, ReadBuf};
 
-/// What a client says before its first frame, in bytes.
+/// Length of the connection preface, which precedes the first frame.
 const PREFACE: usize = 24;
-/// A frame begins with the length of what follows these bytes, in three of them, and its kind.
+/// Length of a frame header. It starts with three bytes of payload length and one of frame type.
 const HEAD: usize = 9;
 const HEADERS: u8 = 1;
-/// The longest frame that the server takes.
+/// The longest frame that the server accepts.
 const LONGEST: usize = 16 << 10;
-/// A header field to be remembered whose name is that of `:authority`; the length of its value is next.
+/// HPACK's byte for an indexed literal field named `:authority`. The value's length follows.
 const AUTHORITY: u8 = 0x41;
-/// `http://` and `httpx--` in HPACK's code. Their last bit is a zero of the next byte.
+/// `http://` and `httpx--` in HPACK's Huffman code. Each has one more bit, a zero in the next byte.
 const URL: [u8; 5] = [0x9d, 0x29, 0xae, 0xe3, 0x0c];
 const NAME: [u8; 5] = [0x9d, 0x29, 0xaf, 0xca, 0xcb];
 
-/// What a client sends in the clear.
+/// A reader over an unencrypted client connection that repairs `:authority`.
 pub(super) struct Mended<S> {
     stream: S,
-    /// Until it is known that there is nothing to mend.
+    /// `None` once the connection is known to need no repair.
     frames: Option<Frames>,
 }
 
 impl<S> Mended<S> {
-    /// From its first byte.
+    /// `stream` must be at its first byte.
     pub(super) fn new(stream: S) -> Self {
         Self { stream, frames: Some(Frames { passing: PREFACE, ..Frames::default() }) }
     }
@@ -70,15 +72,15 @@ impl<S: AsyncRead + Unpin> AsyncRead for Mended<S> {
 
 #[derive(Default)]
 struct Frames {
-    /// What may be read.
+    /// Bytes that are ready for the server.
     done: BytesMut,
-    /// What came after it.
+    /// Bytes that are not inspected yet.
     begun: BytesMut,
-    /// So many bytes of it pass unseen.
+    /// The number of upcoming bytes to pass without inspection.
     passing: usize,
-    /// A request had a URL, so later ones may have it again.
+    /// A request needed repair, so later ones may too.
     mended: bool,
-    /// Requests name a host: everything passes.
+    /// The first request was valid, so everything passes unchanged.
     fine: bool,
 }
 
@@ -103,7 +105,7 @@ impl Frames {
     }
 }
 
-/// Whether there was something to mend.
+/// Repairs a header block. Returns whether it needed repair.
 fn mend(fields: &mut [u8]) -> bool {
     let is_url = |field: &[u8]| field[0] == AUTHORITY && field[2..] == URL;
     let found = fields.windows(2 + URL.len()).position(is_url);
@@ -119,7 +121,8 @@ mod tests {
     use tokio::io::AsyncReadExt;
     use tokio_util::io::StreamReader;
 
-    /// What etcdctl 3.4.23 sends for `--endpoints=http://127.0.0.1:18001 endpoint status`, up to its first request.
+    /// What etcdctl 3.4.23 sends for `--endpoints=http://127.0.0.1:18001 endpoint status`, up to its first
+    /// request.
     const STATUS: &str = "505249202a20485454502f322e300d0a0d0a534d0d0a0d0a000000040000000000000000040100000000\
         0000770104000000018386459760a924882d9dcb6571afa066a925a87510ac6e48d36a3f41909d29aee30c044eae05c0b86e05e0003f\
         5f8b1d75d0620d263d4c4d65647a8b9acac8b4c7602bb2caecff40027465864d833505b11f40899acac8b24d494f6a7f867df71b13b6\
@@ -145,7 +148,7 @@ mod tests {
         let at = sent.windows(URL.len()).position(|part| part == URL).unwrap();
         let mut expect = sent.clone();
         expect[at..][..NAME.len()].copy_from_slice(&NAME);
-        // The data of a request may look like anything.
+        // A DATA frame with the same bytes must stay unchanged.
         let data = [&[0, 0, 7, 0, 0, 0, 0, 0, 1, AUTHORITY, 0x90][..], &URL].concat();
         let (sent, expect) = ([sent, data.clone()].concat(), [expect, data].concat());
         for at_once in [1, 7, 100, sent.len()] {

@@ -1,8 +1,9 @@
-//! The Batch service, which etcd does not have: a call costs client and member more than a small request does.
+//! The Batch service, an extension to etcd's API. For small requests a gRPC call costs more than the work.
 //!
-//! Keeps true: each transaction is checked, done and answered as if it had come alone; a revision is at least that of
-//! every write that was acknowledged before it was asked for; a stream that ends with [`UNREAD`] has answered every
-//! request that it has read.
+//! Invariants:
+//! - Each transaction is validated, applied and answered as if it had been sent alone.
+//! - A reported revision includes every write acknowledged before the request.
+//! - A stream that ends with [`UNREAD`] has answered every request that it read.
 
 use super::{
     member::Member,
@@ -47,7 +48,7 @@ impl Batch for Member {
 }
 
 impl Member {
-    /// Answers the requests of a stream one after the other. An error is the end of the stream.
+    /// Answers the requests of a stream in order. An error ends the stream.
     fn answer_each<Q, A, F>(
         &self,
         request: Request<Streaming<Q>>,

@@ -1,8 +1,7 @@
-//! Where clients come in: the listeners that they connect to, and the door for those in this process.
+//! The client listeners: TLS, HTTP/2 settings, routing to services, and opening in-process access.
 //!
-//! Keeps true: a connection is encrypted, unless it is to a loopback `http` URL; dead clients are found by HTTP/2
-//! keep-alives; open streams end when the member stops. Beside gRPC the port answers what etcd's does to curl: /health,
-//! /metrics and /version.
+//! Connections are encrypted except on a loopback `http` URL. HTTP/2 keepalives detect dead clients, and open
+//! streams end when the member stops. As in etcd, the same port serves /health, /metrics and /version.
 
 use super::{authority::Mended, member::Member, pb};
 use crate::{error::Error, flags::Config, in_process::InProcess, network::transport::listen};
@@ -30,25 +29,24 @@ use tokio::{
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 use tonic::{Status, codegen::Service as _};
 
-/// How often clients are pinged, and how long they may take to answer: one that is paused for a while keeps its watches.
+/// The keepalive interval and timeout. They are long enough for a briefly paused client to keep its watches.
 const KEEP_ALIVE: (Duration, Duration) = (Duration::from_secs(10), Duration::from_secs(20));
-/// Requests that a client may give up before they are looked at. With more its connection ends, and with it its watches:
-/// after a stall many time out at once.
+/// Streams that a client may reset before the server accepts them. Above this, h2 closes the connection and
+/// its watches. It is high because many requests time out together after a stall.
 const GIVEN_UP: usize = 10_000;
 /// How long a client may take for its TLS handshake.
 const HANDSHAKE: Duration = Duration::from_secs(10);
-/// How long a client may take to end its requests when the member stops.
+/// How long requests in flight may take when the member stops.
 const LAST_WORDS: Duration = Duration::from_millis(400);
-/// Bytes that a message may have besides the request that is limited, as in etcd.
+/// Bytes that a gRPC message may have beyond `--max-request-bytes`, as in etcd.
 const OVERHEAD: usize = 512 << 10;
-/// Bytes in line on a connection, at most; two of HTTP/2's frames.
+/// Size of a connection's write buffer: two HTTP/2 frames.
 const LINE: usize = 32 << 10;
-/// With fewer than these a connection gives way; a whole frame goes at once.
+/// With fewer buffered bytes than this, a flush yields first. A full frame is sent at once.
 const LITTLE: usize = LINE / 2;
 /// Pause after a failed accept.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
 
-/// Listeners, bound.
 pub(crate) struct Listeners {
     in_process: InProcess,
     listeners: Vec<(TcpListener, Option<Arc<Tls>>)>,
@@ -66,7 +64,7 @@ pub(crate) async fn bind(config: &Config, in_process: InProcess) -> Result<Liste
 }
 
 impl Listeners {
-    /// Accepts clients until it is dropped. Their connections are tasks that answer what they have begun after `stop`.
+    /// Accepts clients until dropped. Each connection is a task that finishes its open requests after `stop`.
     pub(crate) async fn serve(self, member: &Arc<Member>, tasks: &TaskTracker, stop: &CancellationToken) {
         let _open = self.in_process.open(member);
         let accepting = self.listeners.into_iter().map(|(listener, tls)| {
@@ -79,7 +77,7 @@ impl Listeners {
     }
 }
 
-/// All services, by the first part of a request's path.
+/// Routes a request to its service by the first segment of the path.
 struct Services(Arc<Member>);
 
 type Response = http::Response<tonic::body::Body>;
@@ -137,16 +135,15 @@ impl Service<http::Request<Incoming>> for Services {
     }
 }
 
-/// A message too large to be read is refused in the words of gRPC's Go library, which etcd's clients know: tonic has
-/// a code and a text of its own.
+/// Rewrites tonic's error for an oversized message to grpc-go's code and text, which etcd's clients expect.
 fn in_etcds_words(mut response: Response) -> Response {
-    // What went well says so at its end.
+    // Only immediate errors have a status in the headers; otherwise it is in the trailers.
     let status = match response.headers().contains_key(Status::GRPC_STATUS) {
         true => Status::from_header_map(response.headers()),
         false => None,
     };
     if let Some(text) = status.and_then(|status| too_large(status.message())) {
-        // The text consists of what headers may have.
+        // Cannot fail: the text is valid in a header.
         let _ = Status::resource_exhausted(text).add_header(response.headers_mut());
     }
     response
@@ -181,7 +178,7 @@ async fn connection(stream: TcpStream, tls: Option<Arc<Tls>>, services: Services
     if !grpc {
         let mut http = http1::Builder::new();
         let answered = http.timer(TokioTimer::new()).serve_connection(TokioIo::new(stream), services);
-        // Nobody waits long for the end of what curl asks.
+        // HTTP/1 requests get no grace period at shutdown.
         _ = stop.run_until_cancelled(answered).await;
         return;
     }
@@ -201,7 +198,7 @@ async fn connection(stream: TcpStream, tls: Option<Arc<Tls>>, services: Services
             serving.as_mut().graceful_shutdown();
             match timeout(LAST_WORDS, serving).await {
                 Ok(ended) => ended,
-                Err(_) => return tracing::debug!("a client's connection was ended"),
+                Err(_) => return tracing::debug!("closed a client's connection at shutdown"),
             }
         }
     };
@@ -210,13 +207,13 @@ async fn connection(stream: TcpStream, tls: Option<Arc<Tls>>, services: Services
     }
 }
 
-/// Opens a connection, and says whether the client speaks HTTP/2, as those of gRPC do.
+/// Completes the TLS handshake, if any. Also returns whether the client uses HTTP/2, as gRPC does.
 async fn open(stream: TcpStream, tls: Option<Arc<Tls>>) -> io::Result<(Connection, bool)> {
     stream.set_nodelay(true)?;
     let (stream, grpc): (Box<dyn Bytes>, bool) = match tls {
         None => {
             let mut first = [0];
-            // No method of HTTP/1 that is answered here begins like HTTP/2's preface.
+            // HTTP/2's preface starts with "P", and no HTTP/1 method served here does.
             let grpc = stream.peek(&mut first).await? == 0 || first == *b"P";
             let (read, write) = stream.into_split();
             let stream: Box<dyn Bytes> =
@@ -235,12 +232,11 @@ async fn open(stream: TcpStream, tls: Option<Arc<Tls>>) -> io::Result<(Connectio
 trait Bytes: AsyncRead + AsyncWrite + Send + Unpin {}
 impl<T: AsyncRead + AsyncWrite + Send + Unpin> Bytes for T {}
 
-/// A client's connection, encrypted or not. When it has little to send it lets all that can run now have a turn first: then
-/// the answers to many requests, or a change that many watch, go out together. A connection's task would come first
-/// otherwise, and send each of them by itself.
+/// A client connection that coalesces small writes. Before flushing few bytes it yields to other ready tasks,
+/// so that many responses or watch events go out in one write instead of one each.
 struct Connection {
     stream: BufWriter<Box<dyn Bytes>>,
-    /// It has given way for what is to be sent.
+    /// The current flush has already yielded.
     waited: bool,
 }
 
@@ -266,7 +262,7 @@ impl AsyncWrite for Connection {
     fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         let there = self.stream.buffer().len();
         if (1..LITTLE).contains(&there) && !std::mem::replace(&mut self.waited, true) {
-            // A task that wakes itself comes last.
+            // A task that wakes itself goes to the back of the run queue.
             context.waker().wake_by_ref();
             return Poll::Pending;
         }

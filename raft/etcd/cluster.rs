@@ -1,4 +1,4 @@
-//! The Cluster service: who the members are, and changing that.
+//! The Cluster service: lists, adds, removes, updates and promotes members.
 
 use super::{errors, member::Member, pb};
 use crate::{
@@ -25,7 +25,7 @@ impl Member {
         list.collect()
     }
 
-    /// Changes the members, and returns them as this member sees them then.
+    /// Changes the membership and returns the new member list.
     async fn change(&self, change: Change) -> Result<Vec<pb::Member>, Status> {
         self.node.change(change).await?;
         self.node.linearize().await?;
@@ -33,7 +33,7 @@ impl Member {
     }
 }
 
-/// Peer URLs as the group keeps them.
+/// Sorts, deduplicates and validates peer URLs.
 fn urls(given: Vec<String>) -> Result<Vec<String>, Status> {
     let mut urls = given;
     urls.sort();
@@ -47,7 +47,7 @@ fn urls(given: Vec<String>) -> Result<Vec<String>, Status> {
 
 #[tonic::async_trait]
 impl pb::cluster_server::Cluster for Member {
-    /// A member that is to vote is a learner until it has caught up, and then becomes a voter by itself.
+    /// A new voter starts as a learner and is promoted automatically once it has caught up.
     async fn member_add(
         &self,
         request: Request<pb::MemberAddRequest>,

@@ -1,7 +1,7 @@
-//! How messages become bytes: in a buffer that is large enough from the start.
+//! A gRPC codec that reserves a message's full size before encoding it.
 //!
-//! Keeps true: the bytes are those of tonic's own codec. That one lets its buffer grow as it writes, which copies a
-//! large answer several times.
+//! The bytes are those of tonic's own codec, which grows its buffer as it writes and so copies a large
+//! response several times.
 
 use prost::Message;
 use std::marker::PhantomData;
@@ -35,7 +35,6 @@ impl<T: Message + Send + 'static, U: Message + Default + Send + 'static> Codec f
     }
 }
 
-/// Writes messages.
 pub(super) struct SizedEncoder<T>(PhantomData<T>);
 
 impl<T: Message> Encoder for SizedEncoder<T> {

@@ -1,8 +1,8 @@
-//! The Lock and Election services: of all who made a key under a name, the one whose key is the oldest has its turn.
+//! The Lock and Election services. Each contender writes a key under the name, and the oldest key wins.
 //!
-//! Keeps true: every key has a lease, so a dead client's key expires; a cancelled call deletes its key, unless an earlier
-//! call with the same lease may hold the lock. Both services use only the KV and Lease services, as clients do that have no
-//! such service.
+//! Invariants: every key has a lease, so a dead client's key expires; a cancelled call deletes its key,
+//! unless an earlier call with the same lease may hold the lock. Both services use only the KV and Lease
+//! services, like etcd's client-side recipes.
 
 use super::{member::Member, pb};
 use bytes::Bytes;
@@ -24,12 +24,13 @@ use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status};
 
-/// Seconds of a lease for who brings none, as in etcd.
+/// The lease TTL in seconds for a caller that passes no lease, as in etcd.
 const TTL: i64 = 60;
 
 type Header = Option<pb::ResponseHeader>;
 
-/// A key in line. It is removed when its owner stops waiting, unless a later call with the same lease has taken it over.
+/// A contender's key. It is deleted if the call stops waiting, unless a later call with the same lease has
+/// rewritten it.
 struct Place {
     member: Arc<Member>,
     key: Bytes,
@@ -45,7 +46,7 @@ impl Drop for Place {
         if !self.kept {
             let (member, key) = (self.member.clone(), self.key.clone());
             let unchanged = TargetUnion::ModRevision(self.written);
-            // If it fails, the lease ends it.
+            // If this fails, the key expires with its lease.
             tokio::spawn(async move { member.if_at(key.clone(), unchanged, delete(key)).await });
         }
     }
@@ -59,7 +60,8 @@ fn put(key: Bytes, value: Bytes, lease: i64) -> Op {
     Op::RequestPut(pb::PutRequest { key, value, lease, ..Default::default() })
 }
 
-/// The oldest key in line for a name. Who waits looks at this member's state: what is gone there is gone.
+/// The query for a name's oldest key. Waiters may read serializably, because a deletion seen locally is
+/// committed.
 fn oldest(name: &[u8], serializable: bool) -> pb::RangeRequest {
     pb::RangeRequest {
         serializable,
@@ -94,14 +96,16 @@ impl Member {
             .into_inner())
     }
 
-    /// Takes a place in line. The task outlives a caller that gives up during the write, and then drops the place.
+    /// Joins the queue in a separate task, so that the key is cleaned up even if the caller gives up during
+    /// the write.
     async fn line_up(&self, name: &[u8], lease: i64, value: Bytes) -> Result<Place, Status> {
         let (member, name) = (self.arc(), name.to_vec());
         let task = tokio::spawn(async move { member.take_place(&name, lease, value).await });
         task.await.map_err(|_| Status::from(super::errors::STOPPED))?
     }
 
-    /// Writes the key of a place; a lease that has one keeps it, with the new value.
+    /// Writes the contender's key. If the lease already has one, it keeps its position and gets the new
+    /// value.
     async fn take_place(&self, name: &[u8], lease: i64, value: Bytes) -> Result<Place, Status> {
         let lease = match lease {
             0 => {
@@ -128,7 +132,7 @@ impl Member {
         Ok(Place { member: self.arc(), key, created, written, lease, kept: may_be_held })
     }
 
-    /// Returns when no older key is left, with the header of the moment.
+    /// Waits until this key is the oldest. Returns the header of that read.
     async fn turn(&self, name: &[u8], place: &mut Place) -> Result<Header, Status> {
         let mut revisions = self.node.local.machine.hub().subscribe();
         loop {
@@ -140,7 +144,7 @@ impl Member {
                     return Ok(header);
                 }
                 Some(first) if first.create_revision < place.created => {}
-                // Its lease has ended meanwhile.
+                // The key is gone: its lease has expired.
                 _ => return Err(Status::unknown("mutex: session is expired")),
             }
             revisions.changed().await.map_err(|_| Status::from(super::errors::STOPPED))?;
@@ -204,7 +208,7 @@ impl Election for Member {
         Ok(Response::new(LeaderResponse { header, kv }))
     }
 
-    /// Whoever leads, and every new value, as far as the observer keeps up.
+    /// Streams the current leader and each new value. A slow observer may skip values.
     async fn observe(
         &self,
         request: Request<LeaderRequest>,

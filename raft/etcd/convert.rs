@@ -1,4 +1,4 @@
-//! Requests from the wire to commands, results back: checked on the way in, as etcd checks them.
+//! Converts gRPC requests to commands, with etcd's validation, and results to gRPC responses.
 
 use super::{errors, pb};
 use crate::mvcc::{
@@ -13,7 +13,6 @@ use bytes::Bytes;
 use std::collections::HashSet;
 use tonic::Status;
 
-/// A read.
 pub(super) fn range(request: pb::RangeRequest) -> Result<Range, Status> {
     if request.key.is_empty() {
         return Err(errors::EMPTY_KEY.into());
@@ -54,7 +53,6 @@ fn sort(order: i32, target: i32) -> Result<Option<Sort>, Status> {
     })
 }
 
-/// A write.
 pub(super) fn put(request: pb::PutRequest) -> Result<Put, Status> {
     if request.key.is_empty() {
         return Err(errors::EMPTY_KEY.into());
@@ -75,7 +73,6 @@ pub(super) fn put(request: pb::PutRequest) -> Result<Put, Status> {
     })
 }
 
-/// A deletion.
 pub(super) fn delete(request: pb::DeleteRangeRequest) -> Result<Delete, Status> {
     if request.key.is_empty() {
         return Err(errors::EMPTY_KEY.into());
@@ -83,7 +80,8 @@ pub(super) fn delete(request: pb::DeleteRangeRequest) -> Result<Delete, Status> 
     Ok(Delete { key: request.key, end: request.range_end, prev_kv: request.prev_kv })
 }
 
-/// A transaction of at most so many operations in each of its lists. Inner ones share what their outer one leaves.
+/// Converts a transaction with at most `max_ops` entries per list. Nested ones get what the outer one leaves
+/// of that limit.
 pub(super) fn txn(request: pb::TxnRequest, max_ops: usize) -> Result<Txn, Status> {
     let txn = txn_ops(request, max_ops)?;
     Writes::of(&txn.success)?;
@@ -130,8 +128,7 @@ fn compare(request: pb::Compare) -> Result<Compare, Status> {
     Ok(Compare { key: request.key, end: request.range_end, comparison, target })
 }
 
-/// What is compared. As in etcd the target decides: a value given for another target counts as not given, and what
-/// is not given is zero.
+/// As in etcd, `target` selects the property. A missing value, or one for another property, counts as zero.
 fn target(target: i32, given: Option<pb::compare::TargetUnion>) -> Result<Target, Status> {
     use pb::compare::{CompareTarget, TargetUnion as Given};
     let unknown = |_| Status::invalid_argument("etcdserver: unknown compare target");
@@ -149,9 +146,9 @@ fn target(target: i32, given: Option<pb::compare::TargetUnion>) -> Result<Target
     })
 }
 
-/// The keys that a list of operations may write. No key may be put twice, or put and deleted; what only one of two
-/// alternatives does is no conflict between them. It is etcd's check: like it, it does not see a deletion from a
-/// key on, nor a deletion in an inner transaction that comes after the one that puts the key.
+/// The keys that a list of operations may write. No key may be put twice, or both put and deleted; the two
+/// branches of a transaction do not conflict. Like etcd's check, this misses open-ended deletions, and a
+/// deletion in a nested transaction after the one that puts the key.
 #[derive(Default)]
 struct Writes {
     puts: HashSet<Bytes>,
@@ -193,12 +190,11 @@ impl Writes {
     }
 }
 
-/// Whether a transaction reads only: then it need not go through the log.
+/// Whether all operations of a transaction are reads.
 pub(super) fn reads_only(txn: &Txn) -> bool {
     txn.success.iter().chain(&txn.failure).all(|op| matches!(op, Op::Range(_)))
 }
 
-/// A key, on the wire.
 pub(super) fn key_value(kv: KeyValue) -> pb::KeyValue {
     pb::KeyValue {
         key: kv.key,
@@ -210,13 +206,11 @@ pub(super) fn key_value(kv: KeyValue) -> pb::KeyValue {
     }
 }
 
-/// A read's result, on the wire.
 pub(super) fn range_response(header: Option<pb::ResponseHeader>, found: RangeResult) -> pb::RangeResponse {
     let kvs = found.kvs.into_iter().map(Record::into_bytes).collect();
     pb::RangeResponse { header, kvs, more: found.more, count: found.count }
 }
 
-/// A deletion's result, on the wire.
 pub(super) fn delete_response(
     header: Option<pb::ResponseHeader>,
     deleted: i64,
@@ -225,7 +219,6 @@ pub(super) fn delete_response(
     pb::DeleteRangeResponse { header, deleted, prev_kvs: prev.into_iter().map(key_value).collect() }
 }
 
-/// A transaction's result, on the wire.
 pub(super) fn txn_response(
     header: Option<pb::ResponseHeader>,
     revision: i64,
@@ -248,7 +241,8 @@ fn changes(response: &Response) -> bool {
     }
 }
 
-/// Headers of what a transaction consists of have only the revision seen then, those of inner transactions nothing.
+/// The header of an operation has only the revision at that point. The header of a nested transaction is
+/// empty.
 fn response_op(response: Response, seen: &mut i64, revision: i64) -> pb::ResponseOp {
     use pb::response_op::Response as Wire;
     if !matches!(response, Response::Txn { .. }) && changes(&response) {

@@ -1,9 +1,8 @@
-//! etcd's errors: its codes and texts, which clients compare letter for letter.
+//! etcd's error codes and messages. Clients compare them exactly, so they must not change.
 
 use crate::{consensus::node::NodeError, mvcc::command::Fault, network::messages::MemberFault};
 use tonic::{Code, Status};
 
-/// An error of etcd's.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(super) struct Known {
     code: Code,
@@ -42,7 +41,7 @@ pub(super) const ROLE_EMPTY: Known = known(Code::InvalidArgument, "etcdserver: r
 pub(super) const ROLE_NOT_FOUND: Known = known(Code::FailedPrecondition, "etcdserver: role name not found");
 pub(super) const AUTH_NOT_ENABLED: Known =
     known(Code::FailedPrecondition, "etcdserver: authentication is not enabled");
-/// Reasons for which a watch is cancelled; etcd gives them without its prefix.
+/// Reasons for cancelling a watch. etcd sends them without the `etcdserver:` prefix.
 pub(super) const WATCH_ID_TAKEN: &str = "mvcc: duplicate watch ID provided on the WatchStream";
 pub(super) const WATCH_EMPTY: &str = "mvcc: watcher range is empty";
 pub(super) const NO_LEADER: Known = known(Code::Unavailable, "etcdserver: no leader");
@@ -95,7 +94,7 @@ impl From<MemberFault> for Status {
             MemberFault::TooManyLearners => TOO_MANY_LEARNERS,
             MemberFault::NotLearner => NOT_LEARNER,
             MemberFault::NotReady => NOT_READY,
-            // Only members ask for what comes to the latter.
+            // `Answers` comes only from replacement requests, which clients cannot send.
             MemberFault::NotEnough | MemberFault::Answers => NOT_ENOUGH,
         };
         known.into()

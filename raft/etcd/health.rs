@@ -1,5 +1,4 @@
-//! gRPC's health service: serving while there is a leader. Like etcd it knows the server as a whole only, by the
-//! empty name.
+//! gRPC's health service: SERVING while there is a leader. As in etcd, only the empty service name is known.
 
 use super::{
     member::Member,

@@ -12,7 +12,6 @@ use openraft::async_runtime::watch::WatchReceiver;
 use prometheus_client::{metrics::gauge::Gauge, registry::Registry};
 use std::{sync::Arc, time::Duration};
 
-/// `/metrics`, `/health`, `/livez`, `/readyz` and `/version`.
 pub(crate) fn router(member: Arc<Member>) -> Router {
     let (metrics, health, ready) = (member.clone(), member.clone(), member);
     let health = move |RawQuery(query)| async move { answer(&health, &query.unwrap_or_default()).await };
@@ -28,8 +27,8 @@ fn version() -> serde_json::Value {
     serde_json::json!({ "etcdserver": VERSION, "etcdcluster": VERSION })
 }
 
-/// `/health?exclude=ALARM&serializable=true`, as etcd has it. Unless it is asked for this member alone, it exercises the path
-/// that reads take: a member that cannot confirm a read is not healthy.
+/// etcd's `/health?exclude=ALARM&serializable=true`. Unless `serializable` is set, the member is healthy only
+/// if it can confirm a linearizable read.
 async fn answer(member: &Member, query: &str) -> Response {
     let asks = |what: &str| query.split('&').any(|part| part == what);
     let reason = if member.is_full() && !asks("exclude=NOSPACE") {
@@ -46,7 +45,7 @@ async fn answer(member: &Member, query: &str) -> Response {
     (code, axum::Json(body)).into_response()
 }
 
-/// Whether clients may be sent here. A full store still reads and deletes.
+/// `/readyz`. A full store counts as ready, because it still serves reads and deletions.
 async fn readiness(member: Arc<Member>) -> (StatusCode, &'static str) {
     match () {
         () if member.is_corrupt() => (StatusCode::SERVICE_UNAVAILABLE, "[-]data_corruption failed\n"),
@@ -59,7 +58,7 @@ async fn reads(member: &Member) -> bool {
     tokio::time::timeout(Duration::from_secs(2), member.healthy()).await.is_ok_and(|read| read.is_ok())
 }
 
-/// Bytes of this process that are in memory; proc(5).
+/// The resident memory of this process in bytes; see proc(5).
 fn resident() -> Option<u64> {
     let status = std::fs::read_to_string("/proc/self/status").ok()?;
     let line = status.lines().find_map(|line| line.strip_prefix("VmRSS:"))?;
@@ -77,37 +76,45 @@ fn registry(member: &Member) -> Registry {
         registry.register(name, help, gauge);
     };
     let number = |value: u64| i64::try_from(value).unwrap_or(i64::MAX);
-    gauge("process_resident_memory_bytes", "Memory of this process", number(resident().unwrap_or_default()));
+    gauge(
+        "process_resident_memory_bytes",
+        "Resident memory of this process in bytes",
+        number(resident().unwrap_or_default()),
+    );
     gauge("etcd_server_has_leader", "Whether a leader is known", i64::from(leader.is_some()));
     gauge("etcd_server_is_leader", "Whether this member leads", i64::from(leader == Some(member.config.id)));
     gauge(
         "etcd_server_proposals_applied_total",
-        "Last entry applied",
+        "Index of the last applied log entry",
         number(member.node.local.machine.applied()),
     );
     gauge(
         "etcd_server_proposals_committed_total",
-        "Last entry committed",
+        "Index of the last committed log entry",
         number(raft.local_committed.map_or(0, |id| id.index)),
     );
     let levels = &member.node.local.machine.levels;
     gauge("trireme_store_cluster_level", "The cluster level", levels.cluster().into());
     gauge(
         "trireme_store_max_cluster_level",
-        "The highest level that this member speaks",
+        "The highest cluster level that this member supports",
         levels.spoken.into(),
     );
-    gauge("etcd_server_term", "The term", number(raft.current_term));
+    gauge("etcd_server_term", "The current Raft term", number(raft.current_term));
     gauge("etcd_mvcc_db_total_size_in_bytes", "Bytes of keys and values", number(size));
-    gauge("etcd_mvcc_db_total_size_in_use_in_bytes", "Bytes of them in use", number(used));
-    gauge("etcd_debugging_mvcc_current_revision", "The revision", member.node.local.machine.revision());
+    gauge("etcd_mvcc_db_total_size_in_use_in_bytes", "Bytes of keys and values in use", number(used));
+    gauge(
+        "etcd_debugging_mvcc_current_revision",
+        "The current revision",
+        member.node.local.machine.revision(),
+    );
     gauge(
         "etcd_debugging_mvcc_compact_revision",
         "The compacted revision",
         member.node.local.machine.compacted(),
     );
     let metrics = &member.metrics;
-    registry.register("etcd_server_proposals_pending", "Proposals under way", metrics.pending.clone());
+    registry.register("etcd_server_proposals_pending", "Proposals in progress", metrics.pending.clone());
     registry.register("etcd_server_proposals_failed", "Proposals failed", metrics.failed.clone());
     registry.register(
         "trireme_store_archive_revision",
@@ -121,9 +128,13 @@ fn registry(member: &Member) -> Registry {
     );
     registry.register(
         "trireme_store_archive_failures",
-        "The archive could not be written",
+        "Failed attempts to write the archive",
         metrics.archive_failures.clone(),
     );
-    registry.register("etcd_disk_wal_fsync_duration_seconds", "Syncs of the log", metrics.fsyncs.clone());
+    registry.register(
+        "etcd_disk_wal_fsync_duration_seconds",
+        "Duration of the Raft log's fsyncs",
+        metrics.fsyncs.clone(),
+    );
     registry
 }

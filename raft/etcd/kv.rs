@@ -9,12 +9,12 @@ use prost::Message;
 use std::sync::atomic::Ordering;
 use tonic::{Request, Response, Status};
 
-/// Bytes that etcd adds to a request on its way into the log.
+/// Bytes that etcd adds to a request in its log entry.
 const ENTRY_OVERHEAD: usize = 16;
 
 impl Member {
     fn check_size(&self, bytes: usize) -> Result<(), Status> {
-        // etcd limits what it puts into its log: the request and some bytes around it.
+        // etcd applies the limit to the log entry, not to the bare request.
         let limit = self.config.flags.max_request_bytes.saturating_sub(ENTRY_OVERHEAD);
         if bytes > limit {
             return Err(errors::TOO_LARGE.into());
@@ -23,8 +23,8 @@ impl Member {
         Ok(())
     }
 
-    /// Refuses what would grow the state over its quota, and tells all members. It is the state machine that
-    /// refuses from then on, until the alarm is lifted.
+    /// Raises NOSPACE and fails if the quota is exceeded. The state machine then refuses such writes on all
+    /// members until the alarm is disarmed.
     async fn check_space(&self) -> Result<(), Status> {
         if !self.over_quota() {
             return Ok(());
@@ -32,12 +32,15 @@ impl Member {
         let alarm = Alarm { kind: AlarmKind::NoSpace, member: self.config.id };
         if !self.node.local.machine.alarms().contains(&alarm) {
             self.node.propose(Command::Alarm { alarm, raise: true }).await?;
-            tracing::warn!(quota = self.config.quota, "the state has outgrown its quota: writes are refused");
+            tracing::warn!(
+                quota = self.config.quota,
+                "the data exceed --quota-backend-bytes: writes are refused"
+            );
         }
         Err(errors::NO_SPACE.into())
     }
 
-    /// Has a command done; a refusal is the client's error.
+    /// Proposes a command. A refusal becomes the client's error.
     pub(super) async fn propose(&self, command: Command) -> Result<(i64, Result_), Status> {
         if command.grows() {
             self.check_space().await?;
@@ -52,7 +55,7 @@ impl Member {
         }
     }
 
-    /// Checks a transaction and has it done.
+    /// Validates and runs a transaction.
     pub(super) async fn answer_txn(&self, request: pb::TxnRequest) -> Result<pb::TxnResponse, Status> {
         let size = request.encoded_len();
         let serializable = serializable(&request);
@@ -64,8 +67,8 @@ impl Member {
         self.write_txn(txn).await
     }
 
-    /// A transaction that writes nothing is a read. What it compares and reads must be of one moment, so it goes
-    /// through the log all the same when it has more than one read or comparison.
+    /// Runs a read-only transaction. A single range is served locally. Anything more goes through the log, so
+    /// that all comparisons and reads see one revision.
     async fn read_txn(&self, txn: Txn, serializable: bool) -> Result<pb::TxnResponse, Status> {
         let single = txn.compare.is_empty() && txn.success.len() == 1;
         if let (true, Some(Op::Range(range))) = (single, txn.success.first())

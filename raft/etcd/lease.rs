@@ -15,7 +15,7 @@ use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status, Streaming};
 
-/// The longest lease, in seconds, as in etcd.
+/// The maximum lease TTL in seconds, as in etcd.
 const MAX_TTL: i64 = 9_000_000_000;
 
 /// The keep-alives that a client sends on a stream.
@@ -35,8 +35,7 @@ impl Member {
         Ok(ReceiverStream::new(stream).boxed())
     }
 
-    /// Renews the leases that a client names, until it ends the stream. A lease that is gone is answered by a time
-    /// of 0, as in etcd.
+    /// Renews leases until the client ends the stream. An expired lease gets a TTL of 0, as in etcd.
     async fn keep_alive_stream(
         self: Arc<Self>,
         mut requests: impl Keeps,
@@ -52,7 +51,7 @@ impl Member {
                     return;
                 }
                 () = self.stop.cancelled() => return,
-                // On the wire the requests end then, too.
+                // An in-process client can drop the responses while its request stream stays open.
                 () = replies.closed() => return,
             };
             let Some(Ok(request)) = request else { return };

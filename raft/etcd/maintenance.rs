@@ -1,4 +1,4 @@
-//! The Maintenance service: how this member is.
+//! The Maintenance service: status, alarms, hashes, defragmentation, snapshots and leadership transfer.
 
 use super::{
     errors, kv,
@@ -23,7 +23,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status};
 
 impl Member {
-    /// The alarms raised of a kind, or all.
+    /// The raised alarms of one kind, or all of them.
     async fn alarms(&self, kind: Option<pb::AlarmType>) -> Result<Vec<Alarm>, Status> {
         self.node.linearize().await?;
         let alarms = self.node.local.machine.alarms().into_iter();
@@ -37,7 +37,7 @@ impl Member {
         }
     }
 
-    /// Lifts a member's alarms of a kind. One about its disk comes again if the disk is still full.
+    /// Disarms a member's alarms of one kind. The member raises a disk alarm again if its disk is still full.
     async fn lift(&self, kind: pb::AlarmType, member: u64) -> Result<Vec<Alarm>, Status> {
         let mut lifted = Vec::new();
         for alarm in self.alarms(Some(kind)).await?.into_iter().filter(|alarm| alarm.member == member) {
@@ -86,7 +86,7 @@ fn wire(kind: AlarmKind) -> pb::AlarmType {
     }
 }
 
-/// The state of this moment as a file's bytes.
+/// Streams the current state as a snapshot file.
 async fn stream_snapshot(
     machine: Arc<StateMachine>,
     header: Option<pb::ResponseHeader>,
@@ -97,7 +97,7 @@ async fn stream_snapshot(
         return Err(io::Error::other("a live snapshot is not a file"));
     };
     let mut framing = Framing::default();
-    // The size is known at the end only: until then what remains is estimated, and never nothing.
+    // The total size is unknown until the end, so `remaining_bytes` is an estimate of at least 1.
     let send = async |blob: Bytes, remaining_bytes: u64| {
         replies.send(Ok(pb::SnapshotResponse { header, remaining_bytes, blob })).await.is_ok()
     };
@@ -145,7 +145,7 @@ impl pb::maintenance_server::Maintenance for Member {
         Ok(Response::new(self.status_response()))
     }
 
-    /// RocksDB gives space back by itself; this has it done now, while reads and writes go on.
+    /// RocksDB reclaims space by itself. This does it now, without blocking reads or writes.
     async fn defragment(
         &self,
         _: Request<pb::DefragmentRequest>,
@@ -183,7 +183,7 @@ impl pb::maintenance_server::Maintenance for Member {
         let (machine, header) = (self.node.local.machine.clone(), self.header_now());
         tokio::spawn(async move {
             if let Err(error) = stream_snapshot(machine, header, &replies).await {
-                // A client that is gone need not be told.
+                // The client may have disconnected.
                 let _ = replies.send(Err(NodeError::from(error).into())).await;
             }
         });

@@ -1,6 +1,4 @@
-//! This member, as its clients see it.
-//!
-//! Keeps true: every answer's header is this member's; the quota counts what came since the state was last measured.
+//! The type that implements all client services, with response headers and quota accounting.
 
 use super::{errors, pb};
 use crate::{
@@ -19,13 +17,13 @@ use std::{
 use tokio_util::sync::CancellationToken;
 use tonic::{Status, metadata::MetadataMap};
 
-/// The version reported to clients: that of the etcd whose API this is. kubeadm 1.35 refuses anything older.
+/// The etcd version reported to clients. kubeadm 1.35 refuses older ones.
 pub(crate) const VERSION: &str = "3.5.24";
 
-/// How often the state is measured.
+/// How often the state's size is measured.
 const MEASURE: Duration = Duration::from_secs(1);
 
-/// Bytes of the state, for the quota.
+/// The state's size for the quota: the last measurement plus the requests since.
 #[derive(Default)]
 pub(super) struct Used {
     measured: AtomicU64,
@@ -33,7 +31,7 @@ pub(super) struct Used {
     pub(super) since: AtomicU64,
 }
 
-/// This member, as its clients see it. It implements all services.
+/// Implements all client services.
 pub(crate) struct Member {
     pub(crate) config: Arc<Config>,
     pub(crate) node: Arc<Node>,
@@ -54,12 +52,12 @@ impl Member {
         Arc::new_cyclic(|this| Self { config, node, metrics, stop, used, this: this.clone() })
     }
 
-    /// For tasks that outlive the call they began in.
+    /// An owned handle, for tasks that outlive a call.
     pub(super) fn arc(&self) -> Arc<Self> {
-        self.this.upgrade().expect("a member that is called is there")
+        self.this.upgrade().expect("a member is alive while it is borrowed")
     }
 
-    /// The header of an answer given at a revision.
+    /// The response header for a revision.
     pub(super) fn header(&self, revision: i64) -> Option<pb::ResponseHeader> {
         Some(pb::ResponseHeader {
             cluster_id: self.config.cluster,
@@ -69,41 +67,41 @@ impl Member {
         })
     }
 
-    /// The header of an answer that is about now.
+    /// The response header for the current revision.
     pub(super) fn header_now(&self) -> Option<pb::ResponseHeader> {
         self.header(self.node.local.machine.revision())
     }
 
-    /// Refuses a request that asks for a leader when there is none.
+    /// Refuses a request with `hasleader` metadata while there is no leader.
     pub(super) fn require_leader(&self, metadata: &MetadataMap) -> Result<(), Status> {
         let asks = has_leader(metadata);
         if asks && self.node.leader().is_none() { Err(errors::NO_LEADER.into()) } else { Ok(()) }
     }
 
-    /// Whether there is no space for more, in the group or on this member's disk.
+    /// Whether the cluster or this member's disk is out of space.
     pub(crate) fn is_full(&self) -> bool {
         self.node.local.machine.is_full(self.config.id)
     }
 
-    /// Whether members differ, and nobody knows who is right.
+    /// Whether the CORRUPT alarm is raised.
     pub(crate) fn is_corrupt(&self) -> bool {
         self.node.local.machine.alarms().iter().any(|alarm| alarm.kind == AlarmKind::Corrupt)
     }
 
-    /// Whether the state has outgrown its quota here.
+    /// Whether this member's state exceeds the quota.
     pub(super) fn over_quota(&self) -> bool {
         let used = &self.used;
         used.measured.load(Ordering::Relaxed) + used.since.load(Ordering::Relaxed) > self.config.quota
     }
 
-    /// Looks at how large the state is. Between two looks requests are added up.
+    /// Measures the state's size and resets the count of request bytes.
     pub(super) fn measure(&self) {
         let (size, _) = self.node.local.machine.size();
         self.used.measured.store(size, Ordering::Relaxed);
         self.used.since.store(0, Ordering::Relaxed);
     }
 
-    /// Looks at it again and again.
+    /// Measures every [`MEASURE`]. Never returns.
     pub(crate) async fn keep_measuring(&self) {
         loop {
             self.measure();
@@ -117,7 +115,7 @@ impl Member {
     }
 }
 
-/// Whether a client wants an error rather than a member without a leader.
+/// Whether the request has `hasleader` metadata: the client wants an error when there is no leader.
 pub(super) fn has_leader(metadata: &MetadataMap) -> bool {
     metadata.get("hasleader").is_some_and(|value| value.as_bytes() == b"true")
 }

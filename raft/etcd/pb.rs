@@ -1,20 +1,21 @@
-//! The wire's types and stubs, compiled from `rpc.proto`.
+//! gRPC messages and stubs, compiled from `rpc.proto`.
 
 #![allow(missing_docs, clippy::all, clippy::pedantic)]
 
 tonic::include_proto!("etcdserverpb");
 
 impl RangeResponse {
-    /// The keys, of which the answer has the bytes.
+    /// Decodes the response's keys, which it holds as bytes.
     ///
     /// # Errors
-    /// When the bytes of one are no `KeyValue`.
+    ///
+    /// When one of them is not a valid `KeyValue`.
     pub fn key_values(&self) -> Result<Vec<KeyValue>, prost::DecodeError> {
         self.kvs.iter().map(|bytes| prost::Message::decode(bytes.clone())).collect()
     }
 }
 
-// As the generated code of other packages calls this one.
+// The generated code of the other packages refers to this module by this name.
 use super::pb as etcdserverpb;
 
 /// Compiled from `batch.proto`.
@@ -24,9 +25,9 @@ pub mod batch {
 
     tonic::include_proto!("triremepb");
 
-    /// Transactions in one call, at most.
+    /// Maximum number of transactions in one call.
     pub const MOST_TXNS: usize = 32;
-    /// The message of the status with which a member that stops ends a stream, between two requests.
+    /// The status message with which a stopping member ends a stream between two requests.
     pub const UNREAD: &str = "the member is stopping, and has not read the request";
 
     impl From<Result<TxnResponse, Status>> for TxnResult {

@@ -1,9 +1,10 @@
-//! The Watch service: one task per stream, which drives all watchers on it.
+//! The Watch service. One task serves all watches of a stream, so a slow client slows only its own stream.
 //!
-//! Keeps true, per watcher: events in the order of revisions, each once, none left out; a response holds whole
-//! revisions only, unless the client asked for fragments; a progress notification is sent after every event up to
-//! its revision; a watcher that needs compacted history is cancelled with the compacted revision. A slow client
-//! slows only its own stream.
+//! Invariants, per watch:
+//! - Events arrive in revision order, each exactly once.
+//! - A response holds whole revisions, unless the client requested fragments.
+//! - A progress notification follows all events up to its revision.
+//! - A watch that needs compacted history is cancelled with the compacted revision.
 
 use super::{
     convert, errors,
@@ -34,11 +35,11 @@ use tokio::{sync::mpsc, time::MissedTickBehavior};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status, Streaming};
 
-/// Bytes of events after which a response ends with the revision.
+/// Size after which a response is sent at the end of the current revision.
 const RESPONSE_BYTES: usize = 1 << 20;
-/// Responses in line for a client.
+/// Capacity of a stream's response queue.
 const AHEAD: usize = 4;
-/// The number under which etcd answers for the whole stream.
+/// etcd's watch ID for responses that concern the whole stream.
 const WHOLE_STREAM: i64 = -1;
 
 struct Watcher {
@@ -58,13 +59,13 @@ struct Session {
     member: Arc<Member>,
     replies: mpsc::Sender<Result<pb::WatchResponse, Status>>,
     watchers: BTreeMap<i64, Watcher>,
-    /// Numbers of watches that compaction ended. As in etcd they are taken until the client cancels them.
+    /// IDs of watches that compaction ended. As in etcd, they stay reserved until the client cancels them.
     ended: BTreeSet<i64>,
     next_id: i64,
     progress_wanted: bool,
 }
 
-/// Ends the session: the client is gone, or is told why.
+/// Why a session ends: the client disconnected, or it gets an error status.
 enum End {
     Gone,
     Told(Status),
@@ -88,7 +89,7 @@ impl pb::watch_server::Watch for Member {
     }
 }
 
-/// What a client asks on a stream of watches.
+/// The requests that a client sends on a watch stream.
 pub trait Requests: Stream<Item = Result<pb::WatchRequest, Status>> + Send + Unpin + 'static {}
 impl<T: Stream<Item = Result<pb::WatchRequest, Status>> + Send + Unpin + 'static> Requests for T {}
 
@@ -103,7 +104,7 @@ impl Member {
         Ok(ReceiverStream::new(self.watch_session(request.into_inner(), needs_leader)).boxed())
     }
 
-    /// The same; the answers come to the receiver.
+    /// Starts a session and returns the receiver of its responses.
     pub(crate) fn watch_session(
         &self,
         requests: impl Requests,
@@ -120,7 +121,7 @@ impl Member {
         };
         tokio::spawn(async move {
             if let Err(End::Told(status)) = session.run(requests, needs_leader).await {
-                // A client that is gone need not be told.
+                // The client may have disconnected.
                 let _ = replies.send(Err(status)).await;
             }
         });
@@ -136,16 +137,17 @@ impl Session {
         tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
         tick.tick().await;
         let stop = self.member.stop.clone();
-        // What hardly ever comes is waited for once, not anew for each event.
+        // Create these futures once, not for every event.
         let mut stopped = pin!(stop.cancelled());
         let mut leaderless = pin!(node::lost(&mut leaders));
-        // On the wire the requests end then, too.
+        // An in-process client can drop the responses while its request stream stays open.
         let replies = self.replies.clone();
         let mut left = pin!(replies.closed());
         loop {
             let now = *revisions.borrow_and_update();
             let behind = self.pump(now).await?;
-            // One that begins in the future would take it for a part of its own history.
+            // Hold back progress while a watch starts in the future: it would resume from too early a
+            // revision.
             let all = !behind && self.watchers.values().all(|watcher| watcher.next <= now + 1);
             if all && std::mem::take(&mut self.progress_wanted) && !self.watchers.is_empty() {
                 self.progress(WHOLE_STREAM, now).await?;
@@ -153,7 +155,8 @@ impl Session {
             tokio::select! {
                 request = requests.next() => match request {
                     Some(Ok(request)) => {
-                        // A write that was acknowledged before the request came is older than the watch.
+                        // Reread the revision: a new watch must not see writes acknowledged before its
+                        // request.
                         let now = self.member.node.local.machine.revision();
                         self.request(request, now).await?;
                     }
@@ -224,7 +227,8 @@ impl Session {
         .await
     }
 
-    /// The number a client chose, or the next free one; the error says why there can be no such watch.
+    /// The watch ID that the client chose, or the next free one. The error is the reason for refusing the
+    /// watch.
     fn number(&mut self, chosen: i64, empty: bool) -> Result<i64, &'static str> {
         if empty {
             return Err(errors::WATCH_EMPTY);
@@ -243,7 +247,7 @@ impl Session {
         self.watchers.contains_key(&id) || self.ended.contains(&id)
     }
 
-    /// Sends every watcher a portion of what it has not seen. Returns whether one is still behind.
+    /// Sends each watcher its next batch of events. Returns whether any watcher still lags.
     async fn pump(&mut self, now: i64) -> Result<bool, End> {
         let due: Vec<i64> = self.watchers.iter().filter(|(_, w)| w.next <= now).map(|(id, _)| *id).collect();
         let mut taken: Option<(i64, Arc<Vec<Arc<Commit>>>)> = None;
@@ -275,7 +279,7 @@ impl Session {
         Ok(behind)
     }
 
-    /// Changes from a revision on; the inner error is the revision up to which they are compacted.
+    /// The changes from a revision on. The inner error is the compacted revision.
     async fn commits(&self, from: i64) -> Result<Result<Vec<Arc<Commit>>, i64>, End> {
         let machine = self.member.node.local.machine.clone();
         if let Some(commits) = machine.hub().since(from) {
@@ -357,7 +361,8 @@ impl Session {
         self.send(pb::WatchResponse { watch_id: id, ..self.response(now) }).await
     }
 
-    /// As etcd tells it: without a reason or a revision, `compact_revision` says it all.
+    /// Cancels a compacted watch as etcd does: only `compact_revision` is set, with no reason or header
+    /// revision.
     async fn compacted(&mut self, id: i64, revision: i64) -> Result<(), End> {
         self.ended.insert(id);
         self.send(pb::WatchResponse {
@@ -384,7 +389,7 @@ impl Session {
 
 impl Watcher {
     fn wants(&self, change: &Change) -> bool {
-        // A new watcher's portion may begin before its first revision.
+        // A batch may start before a new watcher's first revision.
         (change.kv.modified >= self.next || mutant!(FutureGetsPast))
             && (if change.kv.is_deletion() { self.deletions } else { self.puts })
             && self.keys.contains(&change.kv.key)

@@ -1,29 +1,29 @@
-//! Histograms of openraft's numbers, in place of the crate of this name.
+//! A replacement for the `base2histogram` crate, which openraft uses for its internal statistics.
 //!
-//! That one builds tables for every resolution that anybody could ask for: 26 MB in each process, two thirds of what a
-//! store of a small cluster holds (heaptrack), of which openraft uses 2 kB. Here are the parts that openraft uses, and its
-//! one resolution.
+//! The original builds tables for every resolution: 26 MB per process, two thirds of a small cluster's store
+//! (measured with heaptrack), of which openraft uses 2 kB. This has only the API and the resolution that
+//! openraft uses. A percentile is the lower bound of its bucket, at most a fifth below the value.
 //!
-//! Keeps true: a percentile is a value's bucket, at most a fifth below it. Leaves to others: what is counted (openraft), and
-//! what clients are shown (`raft`'s own metrics).
+//! Remove this crate and the `[patch]` in the root `Cargo.toml` when `base2histogram` builds only the tables
+//! in use, or when openraft no longer requires it.
 
 use std::{fmt, marker::PhantomData};
 
-/// Buckets that an octave has, by their binary logarithm.
+/// Base-2 logarithm of the number of buckets per octave (power of two).
 const BITS: u32 = 2;
 const PER_OCTAVE: usize = 1 << BITS;
 /// Buckets for all of `u64`: the values below [`PER_OCTAVE`], and the octaves from there on.
 const BUCKETS: usize = PER_OCTAVE * (u64::BITS - BITS + 1) as usize;
 
-/// How often which values were seen. `T` is what the crate keeps beside them; openraft keeps nothing.
+/// Counts of values by bucket. `T` is the original's type of extra data, which openraft does not use.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct Histogram<T = ()> {
     counts: Vec<u64>,
     beside: PhantomData<T>,
 }
 
-/// Where so many hundredths of all values lie below, and how many there are.
-#[allow(missing_docs, reason = "the names say it: p0_1 is the value that 0.1 % are not above")]
+/// The number of samples and their percentiles.
+#[allow(missing_docs, reason = "the names are percentiles: p0_1 is the 0.1th")]
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
 pub struct PercentileStats {
     pub samples: u64,
@@ -58,7 +58,7 @@ impl<T> Default for Histogram<T> {
 }
 
 impl<T> Histogram<T> {
-    /// One that has seen nothing.
+    /// An empty histogram.
     pub fn new() -> Self {
         Self { counts: vec![0; BUCKETS], beside: PhantomData }
     }
@@ -68,13 +68,13 @@ impl<T> Histogram<T> {
         self.record_n(value, 1);
     }
 
-    /// Counts a value so many times.
+    /// Counts a value `times` times.
     pub fn record_n(&mut self, value: u64, times: u64) {
         let count = &mut self.counts[bucket(value)];
         *count = count.saturating_add(times);
     }
 
-    /// What has been seen; zeros if nothing has.
+    /// The percentiles of the recorded values; zeros if there are none.
     pub fn percentile_stats(&self) -> PercentileStats {
         let samples = self.counts.iter().fold(0, |sum: u64, count| sum.saturating_add(*count));
         let at = |thousandths: u64| {
@@ -100,12 +100,12 @@ impl<T> Histogram<T> {
     }
 }
 
-/// Histograms one below the other, as text.
+/// Several histograms as text, one per line.
 #[derive(Debug, Default)]
 pub struct AsciiChart(Vec<(String, PercentileStats)>);
 
 impl AsciiChart {
-    /// An empty one.
+    /// An empty chart.
     pub fn new() -> Self {
         Self::default()
     }

@@ -1,9 +1,8 @@
-//! Whether the members' states are the same: each finds out by itself whether it is the one that differs.
+//! The corruption check: each member compares its checksums (`mvcc/sums.rs`) with those of the voters.
 //!
-//! Keeps true: members compare the checksums of `mvcc/sums.rs`. A member that a majority of voters contradicts is as
-//! good as one whose disk lost something. When all voters are there and no majority agrees, nobody can know who is
-//! right, and the leader raises etcd's alarm CORRUPT: no key changes until an operator has looked. As long as one is
-//! missing that could decide, it is only said.
+//! A member that differs from a majority of voters is treated as having lost its data. If all voters answer
+//! and no majority agrees, the leader raises etcd's CORRUPT alarm, which blocks writes until an operator
+//! clears it. While a voter that could decide is unreachable, the mismatch is only logged.
 
 use crate::{
     consensus::node::Node,
@@ -22,22 +21,22 @@ use std::{
 };
 use tokio::time::{sleep, timeout};
 
-/// How often the others are asked, and how long each may take to answer.
+/// The interval of the check, and the timeout for each peer.
 const LOOK: Duration = if cfg!(test) { Duration::from_secs(1) } else { Duration::from_secs(5) };
 const ANSWER: Duration = Duration::from_secs(2);
-/// In a member's folder: it was contradicted, and is to be replaced.
+/// A file in the member's folder: the member differs from the majority and must be replaced.
 const MARK: &str = "differs";
 
-/// What comes of a comparison, the worst last.
+/// The result of a comparison, ordered by severity.
 #[derive(Debug, Eq, Ord, PartialEq, PartialOrd)]
 enum Verdict {
-    /// Nobody contradicts this member, or it has the majority with it.
+    /// No voter differs from this member, or a majority agrees with it.
     Fine,
-    /// These do, and voters are missing that could decide.
+    /// These members differ, and voters that could decide are missing.
     Open(Vec<u64>),
-    /// These do, and there is no majority for anything.
+    /// These members differ, and no majority agrees on any checksum.
     Split(Vec<u64>),
-    /// A majority does.
+    /// A majority agrees on another checksum.
     Outvoted,
 }
 
@@ -60,7 +59,7 @@ fn judge(this: u64, own: &[Sum], others: &BTreeMap<u64, Vec<Sum>>, voters: &BTre
     own.iter().map(compare).max().unwrap_or(Verdict::Fine)
 }
 
-/// Compares again and again. Returns when this member is the one that differs.
+/// Repeats the check. Returns when this member differs from the majority.
 pub(crate) async fn watch(node: &Node) {
     loop {
         sleep(LOOK).await;
@@ -76,7 +75,10 @@ pub(crate) async fn watch(node: &Node) {
             Verdict::Fine => {}
             Verdict::Outvoted => return,
             Verdict::Open(members) => {
-                tracing::error!(?members, "members differ; who is right is known when all voters are there");
+                tracing::error!(
+                    ?members,
+                    "members differ; all voters must be reachable to decide which is right"
+                );
             }
             Verdict::Split(members) => {
                 tracing::error!(?members, "members differ, and no majority agrees");
@@ -100,17 +102,17 @@ async fn raise(node: &Node, members: &[u64]) {
     let raised = node.local.machine.alarms();
     let alarms = members.iter().map(|member| Alarm { kind: AlarmKind::Corrupt, member: *member });
     for alarm in alarms.filter(|alarm| !raised.contains(alarm)) {
-        // The next look raises it if this one does not.
+        // On failure the next check tries again.
         let _ = timeout(ANSWER, node.propose(Command::Alarm { alarm, raise: true })).await;
     }
 }
 
-/// Notes in a member's folder that its state is not the others'.
+/// Records in the member's folder that its data differ from the majority's.
 pub(crate) fn mark(folder: &Path) -> io::Result<()> {
     File::create(folder.join(MARK))?.sync_all()
 }
 
-/// Whether that was not noted. Who is `alone` from now on has nobody to differ from, and the note goes.
+/// Whether the folder is free of that mark. If the member now runs `alone`, the mark is removed first.
 pub(crate) fn may_start(folder: &Path, alone: bool) -> io::Result<bool> {
     let mark = folder.join(MARK);
     if alone && mark.exists() {
@@ -135,14 +137,14 @@ mod tests {
         check(1, a, &[(2, a), (3, b)], Verdict::Fine);
         check(1, b, &[(2, a), (3, a)], Verdict::Outvoted);
         check(1, a, &[(2, b), (3, c)], Verdict::Split(vec![2, 3]));
-        // One is away, or behind.
+        // One voter is unreachable or lagging.
         check(1, a, &[(2, b)], Verdict::Open(vec![2]));
         check(1, a, &[(2, b), (3, &a[..1])], Verdict::Open(vec![2]));
         check(1, a, &[], Verdict::Fine);
         check(1, &[], &[(2, a), (3, a)], Verdict::Fine);
         // An older sum counts as well.
         check(1, &[(1, 0), (2, 8)], &[(2, a), (3, a)], Verdict::Outvoted);
-        // A learner finds out, too, and does not count.
+        // A learner checks itself too, but does not count towards a majority.
         check(4, b, &[(1, a), (2, a)], Verdict::Outvoted);
         check(4, b, &[(1, a), (2, b), (3, c)], Verdict::Split(vec![1, 3]));
     }

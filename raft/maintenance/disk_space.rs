@@ -1,10 +1,9 @@
-//! Room on the disk that holds the data directory.
+//! Monitors free space on the data directory's disk.
 //!
-//! Keeps true: a member whose disk runs full says so in the group's state while it can still write, and takes that
-//! back by itself when there is room again. A ballast file holds room that nobody else can take: it is let go when
-//! there is no other, so that what is under way can end and space can be made by deleting. A member that could not
-//! write all the same has stopped; when it may start again is decided here. What a full member means for the group
-//! is `mvcc/state.rs`; stopping and starting is `run.rs`.
+//! A member raises an alarm while it can still write, and clears it when space is freed. A ballast file
+//! reserves space and is deleted when the disk fills up, so that writes in flight and deletions can finish.
+//! If a write fails anyway, `run.rs` restarts the member once [`returned`] allows it. `mvcc/state.rs` decides
+//! when alarms block writes.
 
 use crate::{
     consensus::node::Node,
@@ -28,36 +27,36 @@ use tokio::{
     time::{sleep, timeout},
 };
 
-/// Room for one round of both databases: their write-ahead logs, which are written anew when a database is opened.
+/// Space for the write-ahead logs of both databases, which are rewritten when a database is opened.
 const RESERVE: u64 = 64 << 20;
-/// On a small disk the reserve is this part of it.
+/// On a small disk the reserve is its size divided by this.
 const PART: u64 = 10;
-/// How often the disk is looked at.
+/// How often free space is checked.
 const LOOK: Duration = Duration::from_millis(200);
-/// How long a member that could not write waits, at least, before it tries again.
+/// Minimum wait before a member restarts after a full disk.
 const PAUSE: Duration = Duration::from_secs(2);
 /// A file system with fewer free inodes than this counts as full.
 const INODES: u64 = 16;
-/// An attempt to tell the group takes no longer.
+/// Timeout for proposing an alarm.
 const TELL: Duration = Duration::from_secs(2);
 
-/// What a look at the disk finds, in bytes.
+/// Disk usage, in bytes.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 struct Space {
-    /// Of the file system.
+    /// Size of the file system.
     total: u64,
-    /// Free for this process.
+    /// Available to this process.
     available: u64,
-    /// Held by the ballast.
+    /// Size of the ballast file.
     ballast: u64,
 }
 
-/// What is to be so.
+/// The desired state.
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
 struct Plan {
-    /// The group is to know that there is no room here.
+    /// The alarm should be raised.
     low: bool,
-    /// The ballast holds its room.
+    /// The ballast file should exist.
     ballast: bool,
 }
 
@@ -66,8 +65,9 @@ impl Space {
         RESERVE.min(self.total / PART)
     }
 
-    /// Room is low when less than the reserve is left beside the ballast; it is no more when half a reserve has come
-    /// on top of that. The ballast goes when half a reserve is left, and comes back with the room for it.
+    /// Space is low when less than the reserve is free besides the ballast, and stays low until half a
+    /// reserve more is free. The ballast is deleted when less than half a reserve is free, and recreated when
+    /// space is no longer low.
     fn plan(&self, low: bool) -> Plan {
         let (reserve, all) = (self.reserve(), self.available + self.ballast);
         let low = all < if low { reserve * 5 / 2 } else { reserve * 2 };
@@ -75,7 +75,7 @@ impl Space {
         Plan { low, ballast: if held { self.available >= reserve / 2 } else { !low } }
     }
 
-    /// Whether a database can be opened: that writes its log anew.
+    /// Whether there is space to open a database, which rewrites its write-ahead log.
     fn opens(&self) -> bool {
         self.available >= self.reserve() / 2
     }
@@ -93,7 +93,7 @@ impl Disk {
     }
 
     fn look(&self) -> io::Result<Space> {
-        // The folder may be still to be made.
+        // The folder may not exist yet.
         let there = self.folder.ancestors().find(|folder| folder.exists());
         let found = statvfs(there.unwrap_or(Path::new(".")))?;
         let none = found.files() > 0 && found.files_available() < INODES;
@@ -118,21 +118,21 @@ impl Disk {
         }
     }
 
-    /// Looks, and holds the ballast or lets it go.
+    /// Creates or deletes the ballast as planned. Returns whether space is low.
     fn tend(&self, low: bool) -> io::Result<bool> {
         let space = self.look()?;
         let plan = space.plan(low);
         if plan.ballast && space.ballast == 0 {
             self.hold(space.reserve())
-                .unwrap_or_else(|error| tracing::debug!(%error, "this file system holds no ballast"));
+                .unwrap_or_else(|error| tracing::debug!(%error, "cannot create the ballast file"));
         } else if !plan.ballast && space.ballast > 0 {
-            tracing::warn!(available = space.available, "the disk is full: letting the ballast go");
+            tracing::warn!(available = space.available, "the disk is full: deleting the ballast file");
             self.release()?;
         }
         Ok(plan.low)
     }
 
-    /// Lets the ballast go and says whether a database could be opened then.
+    /// Deletes the ballast and returns whether a database can be opened.
     fn opens(&self) -> io::Result<bool> {
         self.release()?;
         Ok(self.look()?.opens())
@@ -147,12 +147,12 @@ impl Disk {
     }
 }
 
-/// Bytes of the disk that holds a folder, or will hold it.
+/// Size of the file system that holds the folder, or its nearest existing parent.
 pub(crate) fn total(folder: &Path) -> io::Result<u64> {
     Disk { folder: folder.into() }.look().map(|space| space.total)
 }
 
-/// Looks after the room on the disk of a running member. Does not end.
+/// Monitors free space. Never returns.
 pub(crate) async fn watch(config: &Config, node: &Node) {
     let disk = Disk { folder: config.flags.data_dir.clone() };
     let low = watch::Sender::new(false);
@@ -163,7 +163,7 @@ pub(crate) async fn watch(config: &Config, node: &Node) {
             match disk.blocking(move |disk| disk.tend(before)).await {
                 Ok(now) => low.send_if_modified(|low| std::mem::replace(low, now) != now),
                 Err(error) => {
-                    tracing::warn!(%error, "cannot look at the room on the disk");
+                    tracing::warn!(%error, "cannot check free disk space");
                     false
                 }
             };
@@ -173,7 +173,7 @@ pub(crate) async fn watch(config: &Config, node: &Node) {
     tokio::join!(looking, tell(config.id, node, seen));
 }
 
-/// Makes the group's state say what is so here, and has a full member lead only when all are.
+/// Keeps this member's alarm in line with its disk, and transfers leadership while the disk is full.
 async fn tell(id: u64, node: &Node, mut seen: watch::Receiver<bool>) {
     let alarm = Alarm { kind: AlarmKind::DiskFull, member: id };
     loop {
@@ -183,20 +183,22 @@ async fn tell(id: u64, node: &Node, mut seen: watch::Receiver<bool>) {
             let told = timeout(TELL, node.propose(Command::Alarm { alarm, raise: low })).await;
             match (told, low) {
                 (Ok(Ok(_)), true) => tracing::error!("the disk is full: raised the alarm NOSPACE"),
-                (Ok(Ok(_)), false) => tracing::info!("the disk has room again: took back the alarm NOSPACE"),
-                (Ok(Err(error)), _) => tracing::warn!(%error, low, "the group could not be told of the disk"),
-                (Err(_), _) => tracing::warn!(low, "the group does not answer; it is to be told of the disk"),
+                (Ok(Ok(_)), false) => {
+                    tracing::info!("the disk has free space again: cleared the alarm NOSPACE")
+                }
+                (Ok(Err(error)), _) => tracing::warn!(%error, low, "could not update the alarm NOSPACE"),
+                (Err(_), _) => tracing::warn!(low, "timed out updating the alarm NOSPACE"),
             }
         }
         if low && node.leader() == Some(id) {
             give_way(node).await;
         }
-        // Both ends of the wait lead to another look.
+        // Check again after a change or the timeout.
         let _ = timeout(LOOK, seen.changed()).await;
     }
 }
 
-/// Hands leadership to a member that has room, if there is one.
+/// Transfers leadership to a member with free space, if there is one.
 async fn give_way(node: &Node) {
     let full = |alarm: &Alarm| (alarm.kind == AlarmKind::DiskFull).then_some(alarm.member);
     let look = node.local.machine.look(move |state| state.alarms.iter().filter_map(full).collect::<Vec<_>>());
@@ -204,14 +206,14 @@ async fn give_way(node: &Node) {
     node.give_way("the disk is full", |id| !full.contains(&id)).await;
 }
 
-/// Whether something failed because there was no room on a disk.
+/// Whether a full disk caused the error.
 pub(crate) fn is_cause(error: &(dyn Error + 'static)) -> bool {
     let text = error.to_string();
     let full = ["No space left on device", "Disk quota exceeded"].iter().any(|full| text.contains(full));
     full || error.source().is_some_and(is_cause)
 }
 
-/// Waits until a member that could not write may try again.
+/// Waits until there is enough free space to restart the member.
 pub(crate) async fn returned(folder: &Path) {
     let disk = Disk { folder: folder.into() };
     loop {
@@ -219,7 +221,7 @@ pub(crate) async fn returned(folder: &Path) {
         match disk.blocking(Disk::opens).await {
             Ok(true) => return,
             Ok(false) => {}
-            Err(error) => tracing::warn!(%error, "cannot look at the room on the disk"),
+            Err(error) => tracing::warn!(%error, "cannot check free disk space"),
         }
     }
 }
@@ -247,7 +249,7 @@ mod tests {
         check(60, 64, false, true, true);
         check(20, 64, true, true, false);
         check(84, 0, true, true, false);
-        // Not at once when a little room has come back.
+        // Hysteresis: a little free space does not clear the alarm.
         check(150, 0, true, true, false);
         check(161, 0, true, false, true);
         check(97, 64, false, false, true);

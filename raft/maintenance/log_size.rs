@@ -1,21 +1,20 @@
-//! The log's share of the disk.
+//! Limits the Raft log by size. openraft purges only by number of entries (`--snapshot-count`), and one entry
+//! may exceed a megabyte.
 //!
-//! Keeps true: however large its entries are, the log is cut when it takes more than [`MOST`], or a part of a small
-//! disk; nothing is cut that the state has not on the disk. openraft cuts it by their number (`--snapshot-count`), and
-//! one entry may hold more than a megabyte.
+//! Invariant: an entry is purged only after the state that includes it is on disk.
 
 use crate::{consensus::node::Node, maintenance::disk_space, storage::log::Log, work};
 use std::{path::Path, time::Duration};
 use tokio::time::sleep;
 
-/// Bytes.
+/// Maximum size of the log, in bytes.
 const MOST: u64 = 512 << 20;
-/// On a small disk it is this part of it.
+/// On a small disk the limit is its size divided by this.
 const PART: u64 = 8;
-/// How often the log is looked at.
+/// How often the size is checked.
 const LOOK: Duration = Duration::from_secs(1);
 
-/// Cuts the log of a running member whenever it is too large. Does not end.
+/// Purges the log whenever it is too large. Never returns.
 pub(crate) async fn watch(folder: &Path, node: &Node, log: &Log) {
     let most = disk_space::total(folder).map_or(MOST, |total| MOST.min(total / PART));
     loop {
@@ -24,27 +23,28 @@ pub(crate) async fn watch(folder: &Path, node: &Node, log: &Log) {
         if size <= most {
             continue;
         }
-        // openraft takes what is applied for safe after a start, and it may not be on the disk yet.
+        // After a restart openraft assumes that applied entries are on disk, which may not be true yet.
         let machine = node.local.machine.clone();
         let settled = match work::blocking(move || machine.settle()).await.flatten() {
             Ok(saved) => saved.applied.map_or(0, |id| id.index),
             Err(error) => {
-                tracing::warn!(%error, size, "the log is large, and cannot be cut");
+                tracing::warn!(%error, size, "the log is large and cannot be purged");
                 continue;
             }
         };
         if let Some(upto) = cut(log.first(), settled) {
-            tracing::info!(size, upto, "the log is large: cutting it");
+            tracing::info!(size, upto, "the log is large: purging it");
             let trigger = node.local.raft.trigger();
-            // What openraft has not taken note of yet stays until the next look. Both fail only when the member stops.
+            // openraft purges only up to its last snapshot; the next check gets the rest. Both calls fail
+            // only during shutdown.
             let _ = trigger.snapshot().await;
             let _ = trigger.purge_log(upto).await;
         }
     }
 }
 
-/// Up to where a log is cut of which everything to `settled` may go: members that are a little behind shall find there
-/// what they lack.
+/// The index to purge up to: half of the entries up to `settled`, so that slightly lagging members need no
+/// snapshot.
 fn cut(first: u64, settled: u64) -> Option<u64> {
     (settled > first).then(|| first + (settled - first) / 2)
 }

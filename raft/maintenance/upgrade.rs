@@ -1,11 +1,12 @@
-//! The end of an upgrade: the leader raises the cluster level to the highest one that all members speak.
+//! The last step of an upgrade: the leader raises the cluster level to the highest that all members support.
 //!
-//! Invariant: learners count, and a member that does not answer holds the level: it may come back with the older release.
+//! Invariant: learners count, and an unreachable member blocks the raise, since it may return with the older
+//! release.
 
 use crate::{consensus::node::Node, mvcc::command::Command};
 use std::time::Duration;
 
-/// How often the leader queries the members while it speaks more than the cluster.
+/// How often the leader queries the members while it supports a higher level than the cluster's.
 const PERIOD: Duration = Duration::from_millis(if cfg!(test) { 50 } else { 4000 });
 
 /// Raises the level whenever it can. Never returns.
@@ -24,7 +25,7 @@ pub(super) async fn watch(node: &Node) {
     std::future::pending().await
 }
 
-/// The highest level that all members speak, if all answer.
+/// The highest level that all members support, if all answer.
 async fn common(node: &Node) -> Option<u32> {
     let others: Vec<u64> =
         node.local.membership().nodes().map(|(id, _)| *id).filter(|id| *id != node.local.id).collect();

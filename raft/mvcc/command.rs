@@ -1,48 +1,46 @@
-//! What is proposed to the group and what comes of it: the log's vocabulary.
+//! The commands in the Raft log, and their outcomes. `state.rs` applies them.
 //!
-//! Keeps true: a command holds everything its effect depends on (no clock, no randomness, no member's own state),
-//! so that every member makes the same of it; its bytes in the log are frozen in `storage/codec.rs`. New variants go to
-//! the end. How they take effect is `state.rs`.
+//! Invariants:
+//! - A command contains everything that its effect depends on: no clock, randomness or member-local state.
+//! - The encoding is frozen (`storage/codec.rs`), so new variants go at the end.
 
 use crate::{mvcc::record::Record, storage::codec};
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use std::{fmt, io};
 
-/// One entry of the replicated log: commands of any number of clients, done in their order, each for itself.
+/// One log entry: commands of any number of clients, applied in order and independently.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub(crate) struct Batch {
     /// When the leader proposed them, in milliseconds since 1970 by its clock.
     pub(crate) time: i64,
-    /// What is to be done.
     pub(crate) commands: Commands,
 }
 
 impl fmt::Display for Batch {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        // Keys and values may be secrets: the number is all that a log line needs.
+        // Keys and values may be secrets, so only the count is logged.
         write!(f, "{} commands", self.commands.count)
     }
 }
 
-/// Commands as bytes: they are made where a client is served and opened where they are applied, and only copied on
-/// their way through the members' logs.
+/// Encoded commands. The member that serves the client encodes them, and they are decoded when applied.
+/// Replication only copies the bytes.
 #[derive(Clone, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
 pub(crate) struct Commands {
-    /// How many there are.
     pub(crate) count: usize,
     bytes: Bytes,
 }
 
 impl Commands {
-    /// Of commands that [`codec::pack`] has made bytes of.
+    /// Concatenates commands encoded by [`codec::pack`].
     pub(crate) fn join<T: AsRef<[u8]>>(packed: &[T]) -> Self {
         let mut bytes = Vec::with_capacity(packed.iter().map(|one| one.as_ref().len()).sum());
         packed.iter().for_each(|one| bytes.extend_from_slice(one.as_ref()));
         Self { count: packed.len(), bytes: bytes.into() }
     }
 
-    /// Opens them. `InvalidData` when they are none.
+    /// Decodes the commands.
     pub(crate) fn open(&self) -> io::Result<Vec<Command>> {
         codec::unpack(&self.bytes, self.count)
     }
@@ -54,43 +52,40 @@ impl FromIterator<Command> for Commands {
     }
 }
 
-/// What a client wants done.
+/// A change to the replicated state.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub(crate) enum Command {
-    /// Write a key.
     Put(Put),
-    /// Delete a key or a range.
     Delete(Delete),
-    /// Compare, then do one list of operations or the other, in one revision.
+    /// Evaluate comparisons, then run one of two lists of operations, in one revision.
     Txn(Txn),
-    /// Forget what was superseded at or before a revision.
+    /// Discard the versions superseded at or before a revision.
     Compact(i64),
-    /// Make a lease.
     Grant {
-        /// The lease, not 0.
+        /// The lease ID, not 0.
         id: i64,
-        /// Seconds.
+        /// The TTL in seconds.
         ttl: i64,
     },
-    /// End a lease and delete its keys.
+    /// Revoke a lease and delete its keys.
     Revoke(i64),
-    /// A member tells who it is.
+    /// Publish a member's name and URLs.
     Member(Member),
-    /// Raise or lift an alarm.
+    /// Raise or clear an alarm.
     Alarm {
-        /// Which.
         alarm: Alarm,
-        /// Raise, not lift.
+        /// `false` clears the alarm.
         raise: bool,
     },
-    /// Go on so many revisions higher, with everything of before compacted: some may have been given out by members
-    /// that are lost.
+    /// Advance the revision by this amount and compact everything before it. Lost members may have issued the
+    /// skipped revisions.
     Skip(i64),
     /// Raise the cluster level.
     Level(u32),
 }
 
-/// So many are more than a cluster can have given out since what is left of it was written.
+/// The revisions skipped in a recovery: more than a cluster can have issued since the surviving data was
+/// written.
 pub(crate) const SKIPPED: i64 = 1_000_000_000;
 
 impl Command {
@@ -104,7 +99,7 @@ impl Command {
         }
     }
 
-    /// Whether its answer may hold values.
+    /// Whether its response may hold values.
     #[must_use]
     pub(crate) fn reads(&self) -> bool {
         match self {
@@ -131,7 +126,7 @@ impl Command {
 }
 
 impl Txn {
-    /// Whether one of all its operations, those within inner transactions too, is such a one.
+    /// Whether any operation, including those of nested transactions, satisfies `such`.
     fn any(&self, such: &dyn Fn(&Op) -> bool) -> bool {
         self.success.iter().chain(&self.failure).any(|op| match op {
             Op::Txn(inner) => inner.any(such),
@@ -140,31 +135,28 @@ impl Txn {
     }
 }
 
-/// Write a key.
 #[derive(Clone, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
 pub(crate) struct Put {
     /// The key, not empty.
     pub(crate) key: Bytes,
-    /// Its new value.
     pub(crate) value: Bytes,
-    /// The lease it belongs to, or 0.
+    /// The key's lease ID, or 0.
     pub(crate) lease: i64,
-    /// Return what was there before.
+    /// Return the previous value.
     pub(crate) prev_kv: bool,
-    /// Keep the value that is there.
+    /// Keep the current value.
     pub(crate) ignore_value: bool,
-    /// Keep the lease that is there.
+    /// Keep the current lease.
     pub(crate) ignore_lease: bool,
 }
 
-/// Delete a key or a range.
 #[derive(Clone, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
 pub(crate) struct Delete {
     /// The first key.
     pub(crate) key: Bytes,
     /// The end of the range, in etcd's encoding.
     pub(crate) end: Bytes,
-    /// Return what was there before.
+    /// Return the deleted values.
     pub(crate) prev_kv: bool,
 }
 
@@ -181,13 +173,13 @@ pub(crate) struct Range {
     pub(crate) revision: i64,
     /// The order, if not by key.
     pub(crate) sort: Option<Sort>,
-    /// No values.
+    /// Maximum number of keys; 0 for no limit.
     pub(crate) keys_only: bool,
-    /// Only how many there are.
+    /// The revision to read at; 0 for the latest.
     pub(crate) count_only: bool,
     /// Only keys last modified at or after, if not 0.
     pub(crate) min_mod: i64,
-    /// Only keys last modified at or before, if not 0.
+    /// Return only the number of keys.
     pub(crate) max_mod: i64,
     /// Only keys created at or after, if not 0.
     pub(crate) min_create: i64,
@@ -195,54 +187,45 @@ pub(crate) struct Range {
     pub(crate) max_create: i64,
 }
 
-/// An order other than by key, ascending.
+/// A sort order other than ascending by key.
 #[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub(crate) struct Sort {
-    /// Greatest first.
     pub(crate) descending: bool,
-    /// What is compared.
     pub(crate) by: SortBy,
-    /// The limit first takes the first keys, and one more, in the order of keys: what etcd does when it is told
-    /// what to compare, but not which order.
+    /// Take the first `limit + 1` keys in key order, and sort only those. etcd does this when a request has a
+    /// sort target but no sort order.
     pub(crate) after_limit: bool,
 }
 
-/// What an order compares.
 #[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub(crate) enum SortBy {
-    /// The key.
     Key,
-    /// The version.
     Version,
-    /// The revision of creation.
+    /// The create revision.
     Create,
-    /// The revision of the last change.
+    /// The mod revision.
     Modified,
-    /// The value.
     Value,
 }
 
-/// Compare, then act.
+/// A transaction.
 #[derive(Clone, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
 pub(crate) struct Txn {
     /// All must hold for `success`.
     pub(crate) compare: Vec<Compare>,
-    /// Done when all hold.
+    /// Run if all comparisons hold.
     pub(crate) success: Vec<Op>,
-    /// Done otherwise.
+    /// Run otherwise.
     pub(crate) failure: Vec<Op>,
 }
 
 /// One operation of a transaction.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub(crate) enum Op {
-    /// Read.
     Range(Range),
-    /// Write.
     Put(Put),
-    /// Delete.
     Delete(Delete),
-    /// A transaction within.
+    /// A nested transaction.
     Txn(Txn),
 }
 
@@ -251,49 +234,38 @@ pub(crate) enum Op {
 pub(crate) struct Compare {
     /// The first key.
     pub(crate) key: Bytes,
-    /// The end of the range, in etcd's encoding: every key in it must satisfy.
+    /// The end of the range, in etcd's encoding. Every key in the range must satisfy the comparison.
     pub(crate) end: Bytes,
-    /// How the key's side relates to the target.
     pub(crate) comparison: Comparison,
-    /// What is compared with what.
     pub(crate) target: Target,
 }
 
-/// How two sides relate.
+/// A comparison operator. The key is the left operand, the target the right.
 #[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub(crate) enum Comparison {
-    /// The same.
     Equal,
-    /// The key's side is greater.
     Greater,
-    /// The key's side is less.
     Less,
-    /// Not the same.
     NotEqual,
 }
 
-/// The property of a key that is compared, and with what.
+/// The property of a key to compare, and the value to compare it with.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub(crate) enum Target {
-    /// Its version.
     Version(i64),
-    /// The revision of its creation.
+    /// The create revision.
     Create(i64),
-    /// The revision of its last change.
+    /// The mod revision.
     Modified(i64),
-    /// Its value.
     Value(Bytes),
-    /// Its lease.
     Lease(i64),
 }
 
-/// A key at a revision. A deletion is one without version. As a message it is etcd's `KeyValue`.
+/// A key at a revision; version 0 marks a deletion. Its protobuf encoding is etcd's `KeyValue`.
 #[derive(Clone, Deserialize, Eq, PartialEq, prost::Message, Serialize)]
 pub(crate) struct KeyValue {
-    /// The key.
     #[prost(bytes = "bytes", tag = "1")]
     pub(crate) key: Bytes,
-    /// The value.
     #[prost(bytes = "bytes", tag = "5")]
     pub(crate) value: Bytes,
     /// The revision that created it.
@@ -305,7 +277,7 @@ pub(crate) struct KeyValue {
     /// Writes since it was created, from 1; 0 in a record of a deletion.
     #[prost(int64, tag = "4")]
     pub(crate) version: i64,
-    /// The lease it belongs to, or 0.
+    /// The key's lease ID, or 0.
     #[prost(int64, tag = "6")]
     pub(crate) lease: i64,
 }
@@ -318,103 +290,87 @@ impl KeyValue {
     }
 }
 
-/// Who a member is, as it tells the group.
+/// The identity that a member publishes.
 #[derive(Clone, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
 pub(crate) struct Member {
-    /// The member's number.
+    /// The member ID.
     pub(crate) id: u64,
-    /// Drawn when its data directory was made: a second directory under one number is a lost disk.
+    /// The random number of its data directory. A different number under the same member ID reveals data
+    /// loss.
     pub(crate) instance: u64,
-    /// Its name.
     pub(crate) name: String,
-    /// Where peers reach it.
     pub(crate) peer_urls: Vec<String>,
-    /// Where clients reach it.
     pub(crate) client_urls: Vec<String>,
 }
 
-/// A member's alarm. While one is raised, every member refuses what could make it worse.
+/// A member's alarm. While it is raised, every member refuses the writes that its kind blocks.
 #[derive(Clone, Copy, Debug, Deserialize, Eq, Ord, PartialEq, PartialOrd, Serialize)]
 pub(crate) struct Alarm {
-    /// What is wrong.
     pub(crate) kind: AlarmKind,
-    /// Where.
     pub(crate) member: u64,
 }
 
-/// What an alarm is about.
 #[derive(Clone, Copy, Debug, Deserialize, Eq, Ord, PartialEq, PartialOrd, Serialize)]
 pub(crate) enum AlarmKind {
-    /// The state has outgrown its quota: nothing that grows it until somebody lifts it.
+    /// The quota is exceeded. Writes that add data are refused until an operator disarms the alarm.
     NoSpace,
-    /// Members differ: nothing that changes keys.
+    /// Members' data differ. All writes are refused.
     Corrupt,
-    /// The disk of one member is full; it takes that back itself. To clients it is the alarm about space as well.
+    /// One member's disk is full. That member clears the alarm itself. Clients see it as NOSPACE.
     DiskFull,
 }
 
-/// What came of a command.
+/// The result of applying a command.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub(crate) struct Outcome {
     /// The store's revision afterwards.
     pub(crate) revision: i64,
-    /// What the client is told.
     pub(crate) result: Result<Response, Fault>,
 }
 
-/// What a client is told of a command that took effect.
+/// The response to a successful command.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub(crate) enum Response {
-    /// Of a command that returns nothing.
+    /// For commands without a result.
     Done,
-    /// Of a put.
+    /// The previous value, if requested.
     Put(Option<KeyValue>),
-    /// Of a deletion.
     Delete {
-        /// How many keys.
         deleted: i64,
-        /// What they held, if asked for.
+        /// The deleted values, if requested.
         prev: Vec<KeyValue>,
     },
-    /// Of a read.
     Range(RangeResult),
-    /// Of a transaction.
     Txn {
         /// Whether all comparisons held.
         succeeded: bool,
         /// One for each operation done.
         responses: Vec<Response>,
     },
-    /// Of a change of alarms: the one that is meant, if it is (or was) raised.
+    /// The alarm, if it was just raised or was raised before being cleared.
     Alarm(Option<Alarm>),
 }
 
-/// What a read found.
 #[derive(Clone, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
 pub(crate) struct RangeResult {
-    /// The keys.
     pub(crate) kvs: Vec<Record>,
-    /// The limit left some out.
+    /// The limit excluded some keys.
     pub(crate) more: bool,
-    /// How many there are in the range.
+    /// The number of keys in the range, regardless of the limit.
     pub(crate) count: i64,
 }
 
-/// Why a command or a read had no effect, decided alike on every member.
+/// Why a command or read was refused. Every member reaches the same result.
 #[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub(crate) enum Fault {
-    /// The revision is compacted.
     Compacted,
-    /// The revision is yet to come.
     FutureRevision,
-    /// No such lease.
     LeaseNotFound,
-    /// There is such a lease.
     LeaseExists,
-    /// No such key, but it was to keep its value or lease.
+    /// A put with `ignore_value` or `ignore_lease` names a missing key.
     KeyNotFound,
-    /// There is an alarm about space.
+    /// The NOSPACE alarm is raised.
     NoSpace,
-    /// There is an alarm about differing members.
+    /// The CORRUPT alarm is raised.
     Corrupt,
 }

@@ -1,8 +1,7 @@
-//! Which keys there are, and at which revisions they changed: in memory, over values on disk.
+//! The in-memory index from keys to the revisions at which they changed. Values stay on disk.
 //!
-//! Keeps true: for every revision from the compacted one on, a lookup finds exactly the keys that were alive then;
-//! compaction removes the same revisions on every member, because it is a pure function of the changes and the
-//! compacted revision. Values are left to the disk.
+//! Invariants: a lookup at any revision from the compacted one on finds exactly the keys that existed then;
+//! compaction is a pure function of the changes and the revision, so every member removes the same records.
 
 use crate::{
     mvcc::{
@@ -20,7 +19,7 @@ pub(crate) struct Index {
     keys: Keys,
 }
 
-/// What a key is now.
+/// The metadata of a key that currently exists.
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
 pub(crate) struct Live {
     /// The revision that created it.
@@ -33,13 +32,13 @@ pub(crate) struct Live {
     pub(crate) lease: i64,
 }
 
-/// What a write did to a key.
+/// The effect of a put on a key.
 pub(crate) struct Written {
-    /// What the key was, if it was alive.
+    /// The metadata before the put, if the key existed.
     pub(crate) old: Option<Live>,
-    /// Where its value of before the write's revision lies.
+    /// The record of the key's value before the put's revision.
     pub(crate) before: Option<Revision>,
-    /// What it is now.
+    /// The metadata after the put.
     pub(crate) live: Live,
 }
 
@@ -58,7 +57,7 @@ struct Point {
 }
 
 impl History {
-    /// What the key is now, if it is alive.
+    /// The key's metadata, if it currently exists.
     pub(crate) fn live(&self) -> Option<Live> {
         self.live
     }
@@ -74,7 +73,7 @@ impl History {
         self.points[..seen].last().filter(|point| !point.deletion).map(|point| point.at)
     }
 
-    /// Where the key's value of before a revision lies, whatever else that revision does to the key.
+    /// The record of the key's value before a revision, ignoring other changes within that revision.
     fn before(&self, revision: Revision) -> Option<Revision> {
         let earlier = self.points.partition_point(|point| point.at.main < revision.main);
         self.points[..earlier].last().filter(|point| !point.deletion).map(|point| point.at)
@@ -85,8 +84,8 @@ impl History {
         self.live = live;
     }
 
-    /// Drops what no reader at or after `main` can see; a deletion made exactly at `main` stays, for a watch may
-    /// still begin there.
+    /// Drops the changes that no reader at or after `main` can see. A deletion exactly at `main` stays,
+    /// because a watch may still start there.
     fn compact(&mut self, main: i64, removed: &mut Vec<Revision>) {
         let superseded = self.points.partition_point(|point| point.at.main <= main).saturating_sub(1);
         removed.extend(self.points.drain(..superseded).map(|point| point.at));
@@ -98,24 +97,24 @@ impl History {
 }
 
 impl Index {
-    /// What a key is now, if it is alive.
+    /// The key's metadata, if it currently exists.
     pub(crate) fn live(&self, key: &[u8]) -> Option<Live> {
         self.keys.get(key)?.live
     }
 
-    /// Where the key's value of before a change's revision lies, if it was alive and is not compacted.
+    /// The record of the key's value before a revision, if the key existed and that value is not compacted.
     pub(crate) fn before(&self, key: &[u8], revision: Revision) -> Option<Revision> {
         self.keys.get(key)?.before(revision)
     }
 
-    /// Whether a revision of a key is still known: what is not is garbage on disk.
+    /// Whether the index still has this revision of a key. If not, its record on disk is garbage.
     pub(crate) fn knows(&self, key: &[u8], revision: Revision) -> bool {
         self.keys
             .get(key)
             .is_some_and(|history| history.points.binary_search_by_key(&revision, |p| p.at).is_ok())
     }
 
-    /// The keys alive at a revision, in order, with where their values lie.
+    /// The keys that exist at a revision, in order, each with the revision of its record.
     pub(crate) fn range(&self, range: &KeyRange, main: i64) -> impl Iterator<Item = (&Bytes, Revision)> {
         self.keys.range(range).filter_map(move |(key, history)| Some((key, history.at(main)?)))
     }
@@ -130,7 +129,7 @@ impl Index {
         self.keys.range(range).filter_map(|(key, history)| Some((key, history.live?)))
     }
 
-    /// Writes a key; without a lease it keeps the one it has.
+    /// Writes a key. With `lease` `None`, the key keeps its lease.
     pub(crate) fn put(&mut self, key: &[u8], at: Revision, lease: Option<i64>) -> Written {
         self.keys.change(key, at.main, |history| {
             let (old, before) = (history.live, history.before(at));
@@ -144,7 +143,7 @@ impl Index {
         })
     }
 
-    /// Deletes a key that is in the index; returns where its value of before lies.
+    /// Deletes an indexed key. Returns the record of its previous value.
     pub(crate) fn delete(&mut self, key: &[u8], at: Revision) -> Option<Revision> {
         self.keys.change(key, at.main, |history| {
             let before = history.before(at);
@@ -153,7 +152,7 @@ impl Index {
         })
     }
 
-    /// Takes a record back from disk; records come in the order of their revisions.
+    /// Indexes a record loaded from disk. Records must come in revision order.
     pub(crate) fn restore(&mut self, at: Revision, record: &KeyValue) {
         let live = (!record.is_deletion()).then_some(Live {
             create: record.create,
@@ -164,7 +163,8 @@ impl Index {
         self.keys.change(&record.key, at.main, |history| history.push(at, live));
     }
 
-    /// Forgets what no reader at or after `main` can see; returns the revisions to remove from disk, in order.
+    /// Forgets what no reader at or after `main` can see; returns the revisions to remove from disk, in
+    /// order.
     pub(crate) fn compact(&mut self, main: i64) -> Vec<Revision> {
         let mut removed = Vec::new();
         self.keys.retain(|history| {
@@ -235,7 +235,8 @@ mod tests {
         check(6, &[2, 4, 5]);
     }
 
-    /// Against counting one by one: keys that come in order and in disorder, deleted, written again, compacted.
+    /// Compared with counting one by one, over ordered and random inserts, deletions, rewrites and
+    /// compactions.
     #[test]
     fn a_count_is_exact_at_every_revision() {
         let mut index = Index::default();

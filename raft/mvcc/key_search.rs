@@ -1,19 +1,19 @@
-//! Ordered keys made quick to search: a few bytes of each, side by side.
+//! Speeds up the search in sorted keys with a compact array of eight bytes per key.
 //!
-//! Keeps true: what is sought is within the places that [`Heads::narrow`] returns, whatever the keys are. Keys of a
-//! store begin alike and lie all over the memory, so comparing them one by one waits for the memory each time; behind
-//! what all of them begin with, eight bytes tell most of them apart. The keys themselves are left to the caller.
+//! Keys share long prefixes and are scattered in memory, so each full comparison is a cache miss. The eight
+//! bytes after the common prefix distinguish most keys. Invariant: for any keys, the position of a sought key
+//! is within the range that [`Heads::narrow`] returns.
 
 use std::{cmp::Ordering, ops::Range};
 
-/// Of sorted keys: what all begin with, and the eight bytes after that of each.
+/// The common prefix of sorted keys, and the next eight bytes of each key.
 #[derive(Default)]
 pub(crate) struct Heads {
     prefix: Vec<u8>,
     heads: Vec<u64>,
 }
 
-/// The eight bytes from a place on, as a number that sorts as they do; what is missing counts as zeros.
+/// The eight bytes at `from`, padded with zeros, as a number with the same order.
 fn head(key: &[u8], from: usize) -> u64 {
     let rest = key.get(from..).unwrap_or_default();
     match rest.first_chunk() {
@@ -29,7 +29,7 @@ fn common(a: &[u8], b: &[u8]) -> Vec<u8> {
 }
 
 impl Heads {
-    /// Of these keys, which are sorted.
+    /// `keys` must be sorted.
     pub(crate) fn new<'a>(keys: impl DoubleEndedIterator<Item = &'a [u8]> + Clone) -> Self {
         let (first, last) =
             (keys.clone().next().unwrap_or_default(), keys.clone().next_back().unwrap_or_default());
@@ -37,7 +37,8 @@ impl Heads {
         Self { heads: keys.map(|key| head(key, prefix.len())).collect(), prefix }
     }
 
-    /// Takes in a key at its place. `false` if it does not begin as all the others do: then these are to be made anew.
+    /// Inserts a key at index `place`. Returns `false` if it lacks the common prefix; the caller must then
+    /// rebuild.
     pub(crate) fn insert(&mut self, place: usize, key: &[u8]) -> bool {
         let fits = !self.heads.is_empty() && key.starts_with(&self.prefix);
         if fits {
@@ -46,7 +47,8 @@ impl Heads {
         fits
     }
 
-    /// The places where a key may be, or between which it belongs: all before are less, all after are greater.
+    /// The range of indexes to search for a key. All keys before the range are less, all after it are
+    /// greater.
     pub(crate) fn narrow(&self, key: &[u8]) -> Range<usize> {
         let all = self.heads.len();
         let begins = &key[..key.len().min(self.prefix.len())];
@@ -69,7 +71,7 @@ mod tests {
     use proptest::prelude::*;
 
     proptest! {
-        /// Keys of few letters, so that many are equal for a while, end early or hold zeros.
+        /// A small alphabet, so that many keys share prefixes, end early or contain zeros.
         #[test]
         fn what_is_sought_is_within(mut keys: Vec<Key>, added: Vec<Key>, sought: Vec<Key>) {
             keys.sort();

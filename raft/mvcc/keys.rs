@@ -1,14 +1,14 @@
-//! All keys in order, in chunks that know how many of theirs are alive, so that counting a range takes one step per
-//! chunk instead of one per key.
+//! The sorted map under `index.rs`. It is split into chunks that count their live keys, so that counting a
+//! range takes one step per chunk.
 //!
-//! Keeps true: a count is exact at every revision. A chunk's own number is used only for readers who see all of its
-//! changes; for others its keys are looked at one by one. What a history means is left to `index.rs`.
+//! Invariant: a count is exact at every revision. A chunk's counter is used only if the reader sees all of
+//! the chunk's changes; otherwise its keys are counted one by one.
 
 use crate::mvcc::{index::History, key_search::Heads, revision::KeyRange};
 use bytes::Bytes;
 use std::ops::Bound;
 
-/// Keys in a chunk, at most.
+/// Maximum number of keys in a chunk.
 const CHUNK: usize = 128;
 
 type Item = (Bytes, History);
@@ -17,18 +17,18 @@ type Item = (Bytes, History);
 #[derive(Default)]
 pub(crate) struct Keys {
     chunks: Vec<Chunk>,
-    /// Of the first keys of all chunks but the first, which takes whatever is before the second.
+    /// Built from the first key of every chunk except the first, which holds all keys before the second.
     heads: Heads,
 }
 
 struct Chunk {
-    /// No key of this chunk is before it, no key of the chunk before is after it. The first chunk's is not looked at.
+    /// The lower bound of this chunk, above all keys of the previous one. Unused in the first chunk.
     first: Bytes,
     items: Vec<Item>,
     heads: Heads,
-    /// How many are alive now.
+    /// The number of keys that currently exist.
     alive: usize,
-    /// The newest revision that changed one.
+    /// The newest revision that changed a key of this chunk.
     newest: i64,
 }
 
@@ -42,7 +42,7 @@ impl Chunk {
         chunk
     }
 
-    /// Where a key is, or where it belongs.
+    /// Searches like `binary_search`: the key's index, or the index at which to insert it.
     fn find(&self, key: &[u8]) -> Result<usize, usize> {
         let near = self.heads.narrow(key);
         let found = self.items[near.clone()].binary_search_by(|(other, _)| other.as_ref().cmp(key));
@@ -51,7 +51,7 @@ impl Chunk {
 
     fn insert(&mut self, at: usize, key: &[u8]) {
         let known = self.heads.insert(at, key);
-        // A copy: the key given may be a piece of a whole request.
+        // Copy the key, which may be a slice that keeps a whole request in memory.
         self.items.insert(at, (Bytes::copy_from_slice(key), History::default()));
         if !known {
             self.head();
@@ -62,7 +62,7 @@ impl Chunk {
         self.heads = Heads::new(self.items.iter().map(|(key, _)| key.as_ref()));
     }
 
-    /// How many of a part of this chunk's keys are alive at a revision.
+    /// The number of keys in `part`, a slice of this chunk, that exist at a revision.
     fn count(&self, part: &[Item], main: i64) -> usize {
         match self.newest <= main {
             true if part.len() == self.items.len() => self.alive,
@@ -71,8 +71,8 @@ impl Chunk {
         }
     }
 
-    /// The second half, as a chunk; when it was the last key that made it too large, only that one, for keys often
-    /// come in order.
+    /// Splits off the second half. If the key just added is the last, splits off only that key, because keys
+    /// often arrive in order.
     fn split(&mut self, added: usize) -> Self {
         let half = if added + 1 == self.items.len() { added } else { self.items.len() / 2 };
         let second = Self::new(self.items.split_off(half));
@@ -83,7 +83,6 @@ impl Chunk {
 }
 
 impl Keys {
-    /// A key's history.
     pub(crate) fn get(&self, key: &[u8]) -> Option<&History> {
         let chunk = self.chunks.get(self.chunk_of(key))?;
         Some(&chunk.items[chunk.find(key).ok()?].1)
@@ -129,7 +128,7 @@ impl Keys {
         self.parts(range).map(|(chunk, part)| chunk.count(part, main)).sum()
     }
 
-    /// Keeps the keys whose histories `keep` says `true` of, and may shorten.
+    /// Retains the keys for which `keep` returns `true`. `keep` may shorten a history.
     pub(crate) fn retain(&mut self, mut keep: impl FnMut(&mut History) -> bool) {
         let mut kept: Vec<Chunk> = Vec::new();
         for mut chunk in std::mem::take(&mut self.chunks) {
@@ -164,7 +163,7 @@ impl Keys {
         near.start + later[near].partition_point(|chunk| chunk.first.as_ref() <= key)
     }
 
-    /// What lies within a range, chunk by chunk.
+    /// The items within a range, chunk by chunk.
     fn parts(&self, range: &KeyRange) -> impl Iterator<Item = (&Chunk, &[Item])> {
         let bounds = range.bounds().filter(|_| !self.chunks.is_empty());
         let span = bounds.map(|(start, end)| (self.place(start, false), self.place(end, true)));
@@ -178,7 +177,7 @@ impl Keys {
         })
     }
 
-    /// The chunk and the place in it where a range begins or ends.
+    /// The chunk, and the index in it, of a range's start or end.
     fn place(&self, bound: Bound<&[u8]>, is_end: bool) -> (usize, usize) {
         let before = |key: &[u8], and_itself: bool| {
             let number = self.chunk_of(key);

@@ -1,9 +1,10 @@
-//! Leases: which there are and which keys hang on them (replicated), and when they end (the leader's own clock).
+//! Leases and their keys, which are replicated, and lease expiry times, which only the leader tracks.
 //!
-//! Keeps true: a lease ends only by a `Revoke` in the log, so every member deletes its keys at the same revision;
-//! only the leader proposes that, and a new leader gives every lease its whole time again, so none ends early
-//! because of an election. A time belongs to one grant: who is granted a number again gets its whole time, and a
-//! lease whose time is over is never renewed, for its `Revoke` may be on its way.
+//! Invariants:
+//! - A lease ends only through a `Revoke` in the log, so every member deletes its keys at the same revision.
+//! - A new leader restarts every TTL, so an election never expires a lease early.
+//! - An expiry time belongs to one grant: a reused lease ID gets a full TTL.
+//! - An expired lease is never renewed, because its `Revoke` may be in flight.
 
 use crate::work::mutant;
 use bytes::Bytes;
@@ -13,25 +14,24 @@ use std::{
 };
 use tokio::time::Instant;
 
-/// What was granted once.
+/// One grant of a lease ID.
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
 pub(crate) struct Grant {
-    /// Seconds.
+    /// The TTL in seconds.
     pub(crate) ttl: i64,
-    /// Tells this grant from others of the same lease, within this process.
+    /// Distinguishes grants of the same lease ID within this process.
     pub(crate) number: u64,
 }
 
-/// A lease as every member knows it.
+/// The replicated part of a lease.
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
 pub(crate) struct Lease {
-    /// The grant.
     pub(crate) grant: Grant,
-    /// The keys that end with it.
+    /// The keys attached to the lease.
     pub(crate) keys: BTreeSet<Bytes>,
 }
 
-/// All leases.
+/// All leases by ID.
 pub(crate) type Leases = BTreeMap<i64, Lease>;
 
 /// Moves a key from one lease to another; 0 is none.
@@ -47,7 +47,7 @@ pub(crate) fn attach(leases: &mut Leases, key: &Bytes, old: i64, new: i64) {
     }
 }
 
-/// The leader's clock over the leases. Empty on every other member.
+/// The leases' expiry times. Empty except on the leader.
 #[derive(Default)]
 pub(crate) struct Deadlines {
     ends: HashMap<i64, End>,
@@ -56,10 +56,10 @@ pub(crate) struct Deadlines {
 
 #[derive(Clone, Copy)]
 struct End {
-    /// The grant that ends.
+    /// The [`Grant::number`] that this expiry time belongs to.
     number: u64,
     at: Instant,
-    /// It was told that the time is over.
+    /// The lease has been reported as expired.
     over: bool,
 }
 
@@ -71,7 +71,7 @@ impl End {
 }
 
 impl Deadlines {
-    /// Takes up or gives up the leader's part. Taking it up, every lease is given its whole time.
+    /// Starts or stops tracking when leadership changes. Starting gives every lease its full TTL.
     pub(crate) fn lead(&mut self, leading: bool) {
         if self.leading != leading {
             self.ends.clear();
@@ -84,8 +84,7 @@ impl Deadlines {
         self.leading
     }
 
-    /// Compares with the leases there are: new ones get their whole time, ended ones are forgotten. Returns those
-    /// whose time is over.
+    /// Starts tracking new leases, forgets revoked ones, and returns the IDs of the expired ones.
     pub(crate) fn expired(&mut self, leases: impl Iterator<Item = (i64, Grant)>, now: Instant) -> Vec<i64> {
         if !self.leading {
             return Vec::new();
@@ -104,7 +103,7 @@ impl Deadlines {
         self.ends.get(&id).filter(|end| end.number == grant.number).copied()
     }
 
-    /// Gives a lease its whole time again. `false` if its time is over.
+    /// Restarts a lease's TTL. `false` if it has expired.
     #[must_use]
     pub(crate) fn renew(&mut self, id: i64, grant: Grant, now: Instant) -> bool {
         let over = self.end(id, grant).is_some_and(|end| end.over && !mutant!(RenewsEnded));

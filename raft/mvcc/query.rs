@@ -1,8 +1,7 @@
-//! Reads and comparisons: which keys a query means, in which order, and whether a transaction's conditions hold.
+//! Range reads and transaction comparisons. Pure, except that values are read through [`Values`].
 //!
-//! Keeps true: pure but for reading values through the [`Values`] seam. The answer is etcd's in every combination
-//! of options: the count is of all keys in the range, filtered or not; the limit comes after filters and order,
-//! except where etcd puts it first ([`Sort::after_limit`]).
+//! Invariant: the result is etcd's for every combination of options. The count covers the whole range,
+//! ignoring filters. The limit applies after filtering and sorting, except for [`Sort::after_limit`].
 
 use crate::{
     mvcc::{
@@ -28,7 +27,7 @@ pub(crate) fn check_revision(state: &State, revision: i64) -> Result<(), Fault> 
     Ok(())
 }
 
-/// The same for a read within a transaction, where etcd does not take a negative revision for now.
+/// The same within a transaction, where etcd does not treat a negative revision as the latest.
 pub(crate) fn check_revision_in_txn(state: &State, revision: i64) -> Result<(), Fault> {
     if revision < 0 && revision < state.compacted {
         return Err(Fault::Compacted);
@@ -36,8 +35,8 @@ pub(crate) fn check_revision_in_txn(state: &State, revision: i64) -> Result<(), 
     check_revision(state, revision)
 }
 
-/// Whether every key of a comparison's range satisfies it; a key that is not there counts as one of zeros, but has
-/// no value to compare.
+/// Whether every key in a comparison's range satisfies it. A missing key has version, revisions and lease 0,
+/// and fails every comparison of its value.
 pub(crate) fn holds(index: &Index, values: &dyn Values, compare: &Compare) -> io::Result<bool> {
     let range = KeyRange::new(&compare.key, &compare.end);
     let mut found = index.alive(&range).peekable();
@@ -82,7 +81,7 @@ fn related(order: Ordering, comparison: Comparison) -> bool {
     }
 }
 
-/// Where the values of an answer lie. Found under the lock, read after it.
+/// The records that a read needs. They are found under the state's lock and may be read after releasing it.
 pub(crate) struct Found {
     places: Vec<Revision>,
     count: i64,
@@ -97,8 +96,7 @@ impl Found {
 
     /// Reads the values and puts them in order.
     pub(crate) fn read(self, query: &Range, values: &dyn Values) -> io::Result<RangeResult> {
-        let missing =
-            || io::Error::new(io::ErrorKind::InvalidData, "a value that the index knows is not on disk");
+        let missing = || io::Error::new(io::ErrorKind::InvalidData, "an indexed value is missing on disk");
         let records = values.records(&self.places)?.into_iter().map(|record| record.ok_or_else(missing));
         if query.sort.is_none() && !query.keys_only && !filtered(query) {
             return Ok(RangeResult {
@@ -133,27 +131,28 @@ impl Found {
     }
 }
 
-/// Finds what a query asks for at a revision. Without order and filters only as many as the limit are collected,
-/// but all are counted.
+/// Finds the records for a query at a revision. Without sorting and filters it stops at the limit, but counts
+/// all keys.
 pub(crate) fn find(index: &Index, query: &Range, at: i64) -> Found {
     let range = KeyRange::new(&query.key, &query.end);
     let collect = match limit(query) {
         _ if query.count_only => 0,
         Some(limit) if query.sort.is_none() && !filtered(query) => limit,
-        // One more than the limit: etcd cuts to the limit only after it has put these in order.
+        // One more than the limit: etcd sorts these and then truncates.
         Some(limit) if query.sort.is_some_and(|sort| sort.after_limit) && !filtered(query) => {
             limit.saturating_add(1)
         }
         _ => usize::MAX,
     };
     let places: Vec<Revision> = index.range(&range, at).map(|(_, place)| place).take(collect).collect();
-    // Fewer than the limit are all there are.
+    // If the limit was not reached, all keys have been collected.
     let count = if places.len() < collect { places.len() } else { index.count(&range, at) };
     let more = !query.count_only && places.len() < count;
     Found { places, count: i64::try_from(count).unwrap_or(i64::MAX), more }
 }
 
-/// How many values a query reads at most, if that can be told; not of the past, where keys are counted one by one.
+/// An upper bound for the values that a query reads. `None` if unknown, and for ranges at past revisions,
+/// whose keys are counted one by one.
 pub(crate) fn most(query: &Range) -> Option<usize> {
     match limit(query) {
         _ if query.end.is_empty() => Some(1),

@@ -1,7 +1,7 @@
-//! A key at a revision, as bytes: on the disk, and in answers to clients.
+//! The encoding of a key at a revision, on disk and in responses.
 //!
-//! Keeps true: after a version byte a record on the disk is etcd's `KeyValue` message, so that a read hands it on
-//! without looking at it. What the fields mean is left to `command.rs`, other formats to `storage/codec.rs`.
+//! Invariant: a record on disk is a version byte followed by etcd's `KeyValue` message, so that a read can
+//! pass it to the client without decoding it.
 
 use crate::mvcc::command::KeyValue;
 use bytes::{BufMut, Bytes, BytesMut};
@@ -9,23 +9,22 @@ use prost::Message;
 use serde::{Deserialize, Serialize};
 use std::io;
 
-/// The format of a record on the disk; 1 was another.
+/// The current format of records on disk.
 const VERSION: u8 = 2;
 
-/// Bytes of records that are read into one piece of memory; a larger record has one of its own.
+/// Size of a buffer that several records share. A larger record gets its own.
 const PIECE: usize = 64 << 10;
 
-/// A `KeyValue` message.
+/// An encoded `KeyValue` message.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub(crate) struct Record(Bytes);
 
 impl Record {
-    /// Its message.
     pub(crate) fn into_bytes(self) -> Bytes {
         self.0
     }
 
-    /// What it says.
+    /// Decodes the message.
     pub(crate) fn open(&self) -> io::Result<KeyValue> {
         KeyValue::decode(self.0.clone()).map_err(invalid)
     }
@@ -37,11 +36,11 @@ impl From<&KeyValue> for Record {
     }
 }
 
-/// As it lies on the disk.
+/// Encodes a record for the disk.
 pub(crate) fn encode(kv: &KeyValue) -> Vec<u8> {
     let mut bytes = Vec::with_capacity(1 + kv.encoded_len());
     bytes.put_u8(VERSION);
-    kv.encode(&mut bytes).expect("a vector has room");
+    kv.encode(&mut bytes).expect("a vector grows as needed");
     bytes
 }
 
@@ -50,7 +49,7 @@ pub(crate) fn check(bytes: &[u8]) -> io::Result<()> {
     message(bytes).map(drop)
 }
 
-/// From the disk; `Unsupported` for another version, `InvalidData` for anything else.
+/// Decodes a record from disk. `Unsupported` for another version, `InvalidData` for other errors.
 pub(crate) fn decode(bytes: &[u8]) -> io::Result<KeyValue> {
     KeyValue::decode(message(bytes)?).map_err(invalid)
 }
@@ -70,20 +69,19 @@ fn invalid(error: impl Into<Box<dyn std::error::Error + Send + Sync>>) -> io::Er
     io::Error::new(io::ErrorKind::InvalidData, error)
 }
 
-/// Copies records from the disk, many into one piece of memory.
+/// Copies records from disk into shared buffers, to save allocations.
 pub(crate) struct Reader {
     piece: BytesMut,
     size: usize,
 }
 
 impl Reader {
-    /// For so many records.
+    /// A reader for this number of records.
     pub(crate) fn new(records: usize) -> Self {
         Self { piece: BytesMut::new(), size: if records > 1 { PIECE } else { 0 } }
     }
 
-    /// A record that lies on the disk as these bytes. Errors are those of [`decode`], but what the message says is not
-    /// looked at.
+    /// Checks the version byte as [`decode`] does, and copies the message without decoding it.
     pub(crate) fn read(&mut self, bytes: &[u8]) -> io::Result<Record> {
         let message = message(bytes)?;
         if self.piece.capacity() - self.piece.len() < message.len() {

@@ -1,23 +1,22 @@
-//! Revisions and ranges of keys: the coordinates of everything in the store.
+//! Revisions and key ranges.
 //!
-//! Keeps true: a revision's 12 bytes on disk sort as the revision does, so that a scan of the history runs in the
-//! order in which it was made. Knows nothing of where keys and values live.
+//! Invariant: a revision's 12 bytes on disk sort like the revision, so a scan reads the history in order.
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use std::ops::Bound;
 
-/// When a key changed: the store's revision, and the place within the transaction that made it.
+/// The position of one change: the store's revision, and its index within the transaction.
 #[derive(Clone, Copy, Debug, Default, Eq, Hash, Ord, PartialEq, PartialOrd)]
 pub(crate) struct Revision {
     /// The store's revision.
     pub(crate) main: i64,
-    /// The change's place among those of the same revision, from 0.
+    /// The index among the changes of this revision, from 0.
     pub(crate) sub: u32,
 }
 
 impl Revision {
-    /// The bytes under which this revision's record lies on disk.
+    /// The database key of this revision's record.
     pub(crate) fn to_bytes(self) -> [u8; 12] {
         let mut bytes = [0; 12];
         bytes[..8].copy_from_slice(&self.main.to_be_bytes());
@@ -25,7 +24,7 @@ impl Revision {
         bytes
     }
 
-    /// The revision of such bytes; `None` for other bytes.
+    /// The inverse of [`Revision::to_bytes`]. `None` for a wrong length.
     pub(crate) fn from_bytes(bytes: &[u8]) -> Option<Self> {
         let (main, sub) = bytes.split_at_checked(8)?;
         Some(Self {
@@ -35,12 +34,12 @@ impl Revision {
     }
 }
 
-/// A moment of a store's history.
+/// A point in the store's history.
 #[derive(Clone, Copy, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
 pub(crate) struct Position {
-    /// The last log entry.
+    /// The last applied log index.
     pub(crate) index: u64,
-    /// The revision that it led to.
+    /// The revision after that entry.
     pub(crate) revision: i64,
     /// The time, in milliseconds since 1970.
     pub(crate) time: i64,
@@ -64,8 +63,8 @@ enum End {
 pub(crate) type Bounds<'a> = (Bound<&'a [u8]>, Bound<&'a [u8]>);
 
 impl KeyRange {
-    /// From a request's `key` and `range_end`: an empty end means this one key, a single zero byte means all keys
-    /// from `key` on.
+    /// From a request's `key` and `range_end`: an empty end means this one key, a single zero byte means all
+    /// keys from `key` on.
     pub(crate) fn new(key: &Bytes, end: &Bytes) -> Self {
         let end = match end.as_ref() {
             [] => End::Single,
@@ -75,12 +74,10 @@ impl KeyRange {
         Self { start: key.clone(), end }
     }
 
-    /// All keys.
     pub(crate) fn all() -> Self {
         Self { start: Bytes::from_static(&[0]), end: End::Open }
     }
 
-    /// Whether a key is within.
     pub(crate) fn contains(&self, key: &[u8]) -> bool {
         match &self.end {
             End::Single => key == self.start,
@@ -89,7 +86,7 @@ impl KeyRange {
         }
     }
 
-    /// Bounds for an ordered map; `None` when nothing can be within (an end that is not after the start).
+    /// Bounds for an ordered map. `None` if the range is empty because its end is not after its start.
     pub(crate) fn bounds(&self) -> Option<Bounds<'_>> {
         let start = self.start.as_ref();
         match &self.end {

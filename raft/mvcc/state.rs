@@ -1,9 +1,9 @@
-//! The state machine: what a command does to the store.
+//! The effect of each command on the state. Pure, except that values are read through [`Values`].
 //!
-//! Keeps true: pure but for reading values through the [`Values`] seam; the same commands give the same state,
-//! revisions, events and answers on every member. A command is checked whole before anything changes, so it takes
-//! effect whole or not at all. A command that changes no key keeps the revision. Writing to disk is left to
-//! `consensus/state_machine.rs`, which takes it from [`Effects`].
+//! Invariants:
+//! - The same commands give the same state, revisions, events and responses on every member.
+//! - A command is validated before anything changes, so it is atomic.
+//! - A command that changes no key does not advance the revision.
 
 use crate::{
     level,
@@ -27,12 +27,12 @@ use std::{
     sync::Arc,
 };
 
-/// Where values are read.
+/// The source of records.
 pub(crate) trait Values {
-    /// The record of a revision; `None` when it is not there (any more).
+    /// The record of a revision. `None` if it is missing or compacted.
     fn load(&self, revision: Revision) -> io::Result<Option<Arc<KeyValue>>>;
 
-    /// The records of many revisions, in their order.
+    /// The records of several revisions, in the given order.
     fn records(&self, revisions: &[Revision]) -> io::Result<Vec<Option<Record>>> {
         let load = |revision: &Revision| Ok(self.load(*revision)?.as_deref().map(Record::from));
         revisions.iter().map(load).collect()
@@ -41,33 +41,30 @@ pub(crate) trait Values {
 
 /// The replicated state, without the values.
 pub(crate) struct State {
-    /// The keys.
     pub(crate) index: Index,
     /// The latest revision; an empty store is at 1.
     pub(crate) revision: i64,
-    /// Reads before this revision are refused; -1 as long as nothing is compacted, as in etcd.
+    /// Reads before this revision are refused. -1 before the first compaction, as in etcd.
     pub(crate) compacted: i64,
-    /// The leases.
     pub(crate) leases: Leases,
-    /// Grants since the process started.
+    /// The number of lease grants since the process started.
     pub(crate) grants: u64,
-    /// The members that have told who they are.
+    /// The members that have published their identity.
     pub(crate) members: BTreeMap<u64, Member>,
-    /// The alarms that are raised.
     pub(crate) alarms: BTreeSet<Alarm>,
     /// The members that vote.
     pub(crate) voters: BTreeSet<u64>,
-    /// When its newest change was proposed, in milliseconds since 1970; it never goes back. 0 if that is not known.
+    /// When the newest change was proposed, in milliseconds since 1970; 0 if unknown. It never decreases.
     pub(crate) time: i64,
     /// The cluster level.
     pub(crate) level: u32,
-    /// What was written since the process started, summed up.
+    /// Checksums of the writes since the process started.
     pub(crate) sums: Sums,
 }
 
 impl State {
-    /// Whether nothing may be added: the quota is used up, or so many disks are full that no majority has room. One
-    /// full disk is one member less, no more: the others go on.
+    /// Whether writes that add data are refused: the quota is exceeded, or no majority of voters has free
+    /// disk space. A single full disk only costs one member.
     pub(crate) fn is_full(&self) -> bool {
         let of_disk = |member: &&u64| {
             let alarm = Alarm { kind: AlarmKind::DiskFull, member: **member };
@@ -97,35 +94,35 @@ impl Default for State {
     }
 }
 
-/// What a batch of commands changes, for the disk and for watchers.
+/// The changes of a batch of commands, which `consensus/state_machine.rs` writes to disk and gives to
+/// watchers.
 #[derive(Default)]
 pub(crate) struct Effects {
     /// New records, in order.
     pub(crate) records: BTreeMap<Revision, Arc<KeyValue>>,
     /// Changes by revision, in order.
     pub(crate) commits: Vec<Commit>,
-    /// Leases made (`Some` of the seconds) or ended.
+    /// Lease IDs with the TTL if granted, or `None` if revoked.
     pub(crate) leases: Vec<(i64, Option<i64>)>,
-    /// Members that told who they are.
+    /// Members that published their identity.
     pub(crate) members: Vec<Member>,
-    /// Members that are none any more.
+    /// The IDs of removed members.
     pub(crate) removed_members: Vec<u64>,
-    /// Alarms raised (`true`) or lifted.
+    /// Alarms raised (`true`) or cleared.
     pub(crate) alarms: Vec<(Alarm, bool)>,
-    /// Records that compaction leaves without a reader.
+    /// Compacted records, to be deleted from disk.
     pub(crate) removed: Vec<Revision>,
-    /// The state's time, if it was told.
+    /// The state's new time, if the batch set one.
     pub(crate) time: Option<i64>,
     /// The cluster level, if it was raised.
     pub(crate) level: Option<u32>,
-    /// Revisions were left out.
+    /// A `Skip` command advanced the revision.
     pub(crate) skipped: bool,
 }
 
 /// The changes of one revision.
 #[derive(Debug)]
 pub(crate) struct Commit {
-    /// The revision.
     pub(crate) revision: i64,
     /// Its changes, in the transaction's order.
     pub(crate) changes: Vec<Change>,
@@ -134,13 +131,13 @@ pub(crate) struct Commit {
 /// One change of a key.
 #[derive(Clone, Debug)]
 pub(crate) struct Change {
-    /// What the key is since (a deletion has no version).
+    /// The key after the change; version 0 for a deletion.
     pub(crate) kv: Arc<KeyValue>,
-    /// Where its value of before this revision lies, if it had one.
+    /// The record of its previous value, if it had one.
     pub(crate) prev: Option<Revision>,
 }
 
-/// Values of this batch first, then those on disk.
+/// Reads records from the current batch first, then from disk.
 struct Overlay<'a> {
     records: &'a BTreeMap<Revision, Arc<KeyValue>>,
     disk: &'a dyn Values,
@@ -155,7 +152,7 @@ impl Values for Overlay<'_> {
     }
 }
 
-/// A command refused, or the disk failing under it.
+/// Why a command ended early: it was refused, or the disk failed.
 enum Stop {
     Fault(Fault),
     Disk(io::Error),
@@ -173,14 +170,14 @@ impl From<io::Error> for Stop {
     }
 }
 
-/// Tells the state when the commands that follow were proposed.
+/// Advances the state's time to when the following commands were proposed.
 pub(crate) fn tell_time(state: &mut State, time: i64, effects: &mut Effects) {
-    // The clock of a new leader may be behind that of the one before.
+    // A new leader's clock may be behind its predecessor's.
     state.time = state.time.max(time);
     effects.time = Some(state.time);
 }
 
-/// Applies one command. The error is the disk's; a refused command is an outcome like any other.
+/// Applies one command. Only a disk failure is an error; a refusal is an ordinary outcome.
 pub(crate) fn apply(
     state: &mut State,
     disk: &dyn Values,
@@ -197,7 +194,7 @@ pub(crate) fn apply(
     Ok(Outcome { revision: state.revision, result })
 }
 
-/// One command on its way.
+/// A command being applied.
 struct Write<'a> {
     state: &'a mut State,
     disk: &'a dyn Values,
@@ -238,7 +235,7 @@ impl Write<'_> {
         }
     }
 
-    /// While members differ no key may change; while there is no space nothing may grow.
+    /// CORRUPT blocks all writes; NOSPACE blocks those that add data.
     fn check_alarms(&self, command: &Command) -> Result<(), Fault> {
         let corrupt = || self.state.alarms.iter().any(|alarm| alarm.kind == AlarmKind::Corrupt);
         match command {
@@ -306,7 +303,7 @@ impl Write<'_> {
         let at = self.next();
         let lease = (!put.ignore_lease).then_some(put.lease);
         let Written { old, before, live } = self.state.index.put(&put.key, at, lease);
-        // What a revision creates replaces nothing, also when the same revision deleted it before.
+        // A newly created key has no previous value, even if the same revision deleted it first.
         let before = before.filter(|_| live.create < at.main);
         lease::attach(&mut self.state.leases, &put.key, old.map_or(0, |old| old.lease), live.lease);
         self.record(at, key_value(&put.key, live, value), before);
@@ -339,7 +336,7 @@ impl Write<'_> {
     }
 
     fn txn(&mut self, txn: &Txn) -> Result<Response, Stop> {
-        // Which way each transaction goes, inner ones too, is decided before anything changes, as etcd does.
+        // As in etcd, all comparisons, including nested ones, are evaluated before anything changes.
         let mut path = Vec::new();
         self.decide(txn, &mut path)?;
         self.check_txn(txn, &mut path.iter(), &|write, op| match op {
@@ -368,7 +365,7 @@ impl Write<'_> {
         Ok(())
     }
 
-    /// Checks each operation that will be done.
+    /// Checks each operation of the chosen branches.
     fn check_txn(
         &self,
         txn: &Txn,

@@ -1,40 +1,40 @@
-//! Checksums over what entries of the log have written, by which members find out whether their states are the same.
+//! Checksums of the records that log entries write. `maintenance/corruption.rs` compares them between
+//! members.
 //!
-//! Keeps true: a sum is over everything that a number of entries of the log wrote, so it is the same on all members,
-//! however they batched them; entries that were not seen from the first one have none. Records know their revision,
-//! version and creation, so what went wrong once is in the sums of all later writes to the same keys. The comparison is
-//! `maintenance/corruption.rs`.
+//! A checksum covers a fixed range of log indexes, so it does not depend on batching. A range that this
+//! process did not see from its start has no checksum. Records include their version and create revision, so
+//! a past divergence shows in every later write to the same key.
 
 use crate::mvcc::command::KeyValue;
 use std::collections::VecDeque;
 
-/// The format of checksums. Members with another one are not compared.
+/// The checksum format. Members with different formats are not compared.
 pub(crate) const FORMAT: u32 = 1;
-/// Entries of one sum.
+/// Log entries per checksum.
 const ENTRIES: u64 = if cfg!(test) { 50 } else { 1000 };
-/// Sums that are kept: members that are no further apart can be compared.
+/// The number of checksums kept. Members further apart than this cannot be compared.
 const KEPT: usize = 24;
 
-/// The number of a sum, by its place in the log, and the sum.
+/// A range's number (its first log index divided by [`ENTRIES`]) and its checksum.
 pub(crate) type Sum = (u64, u32);
 
-/// Sums over what the state machine writes.
+/// The recent checksums and the one in progress.
 #[derive(Default)]
 pub(crate) struct Sums {
     kept: VecDeque<Sum>,
     current: Option<Open>,
 }
 
-/// A sum under way.
+/// A checksum in progress.
 struct Open {
     number: u64,
-    /// Whether it covers its entries from the first one.
+    /// Whether the range was seen from its first entry.
     whole: bool,
     sum: crc32fast::Hasher,
 }
 
 impl Sums {
-    /// This entry of the log comes next.
+    /// Called before the entry at `index` is applied.
     pub(crate) fn enter(&mut self, index: u64) {
         let number = index / ENTRIES;
         if self.current.as_ref().is_some_and(|current| current.number == number) {
@@ -48,7 +48,7 @@ impl Sums {
         }
     }
 
-    /// That entry has written a record.
+    /// Adds a record that the current entry wrote.
     pub(crate) fn add(&mut self, kv: &KeyValue) {
         let Some(Open { sum, .. }) = &mut self.current else { return };
         for number in [kv.modified, kv.create, kv.version, kv.lease] {
@@ -60,7 +60,6 @@ impl Sums {
         }
     }
 
-    /// Those that are kept, the oldest first.
     pub(crate) fn kept(&self) -> Vec<Sum> {
         self.kept.iter().copied().collect()
     }
@@ -70,7 +69,7 @@ impl Sums {
 mod tests {
     use super::*;
 
-    /// The sums of entries, by their indexes in tenths of a sum.
+    /// The checksums of entries whose indexes are given in tenths of a range.
     fn sums(entries: &[(u64, &'static str)]) -> Vec<Sum> {
         let mut sums = Sums::default();
         for (modified, (index, value)) in (2..).zip(entries) {
@@ -83,7 +82,7 @@ mod tests {
     #[test]
     fn what_was_seen_whole_has_a_sum() {
         let all = sums(&[(1, "a"), (11, "b"), (12, "c"), (21, "d"), (45, "e"), (51, "f")]);
-        // Frozen: members of other builds have the same, or another format.
+        // These values are frozen: changing them requires a new `FORMAT`.
         assert_eq!(all, [(1, 2_118_904_692), (2, 2_098_262_156), (4, 1_563_814_984)]);
         let other = sums(&[(9, "x"), (11, "b"), (12, "c"), (21, "D"), (45, "e"), (51, "f")]);
         assert_eq!((all[0], all[2]), (other[0], other[2]));

@@ -1,10 +1,8 @@
-//! The latest changes, for everybody who watches.
+//! A ring buffer of recent changes, shared by all watchers. `etcd/watch.rs` filters and sends them.
 //!
-//! Keeps true, for every watcher: changes come in the order of their revisions, each once, none left out while the
-//! revision is not compacted, and a revision is never split. It holds because nobody is sent anything: a watcher
-//! keeps the next revision it needs and takes what follows, from this ring of the newest changes or, when it has
-//! fallen behind it, from the history on disk; there is no queue that could overflow. What a client asked to see
-//! and how it is told is left to `etcd/watch.rs`.
+//! Invariant: a watcher gets every uncompacted change once, in revision order, and a revision is never split.
+//! Watchers pull: each keeps its next revision and reads from the ring or, if it lags, from disk. There is no
+//! queue per watcher that could overflow.
 
 use crate::{mvcc::state::Commit, work::mutant};
 use std::{collections::VecDeque, sync::Arc};
@@ -14,12 +12,12 @@ use tokio::sync::watch;
 
 /// Bytes of changes kept in memory.
 const RING_BYTES: usize = 4 << 20;
-/// Bytes that a change costs besides its key and value.
+/// Memory overhead of a change besides its key and value.
 const CHANGE_BYTES: usize = 200;
-/// Commits handed out at a time.
+/// Maximum number of revisions returned at a time.
 const TAKE: usize = 1024;
 
-/// The newest changes and the revision they lead to.
+/// The ring buffer and the current revision.
 pub(crate) struct Hub {
     ring: Mutex<Ring>,
     revision: watch::Sender<i64>,
@@ -33,13 +31,12 @@ struct Ring {
 }
 
 impl Hub {
-    /// For a store at a revision.
     pub(crate) fn new(revision: i64) -> Self {
         let ring = Ring { commits: VecDeque::new(), bytes: 0, floor: revision + 1 };
         Self { ring: Mutex::new(ring), revision: watch::Sender::new(revision) }
     }
 
-    /// Adds changes; they follow those that are there.
+    /// Appends changes, which must follow the existing ones.
     pub(crate) fn publish(&self, commits: Vec<Commit>) {
         let Some(revision) = commits.last().map(|commit| commit.revision) else { return };
         let mut ring = self.ring();
@@ -50,24 +47,24 @@ impl Hub {
         self.revision.send_replace(revision);
     }
 
-    /// The store is at this revision by another way than change by change: what lies between is on disk only.
+    /// Empties the ring after the revision has jumped, as with a snapshot. Earlier changes are only on disk.
     pub(crate) fn reset(&self, revision: i64) {
         *self.ring() = Ring { commits: VecDeque::new(), bytes: 0, floor: revision + 1 };
         self.revision.send_replace(revision);
     }
 
-    /// Follows the revision up to which changes can be taken.
+    /// Subscribes to the latest published revision.
     pub(crate) fn subscribe(&self) -> watch::Receiver<i64> {
         self.revision.subscribe()
     }
 
-    /// The revision up to which changes can be taken.
+    /// The latest published revision.
     pub(crate) fn revision(&self) -> i64 {
         *self.revision.borrow()
     }
 
-    /// Changes from a revision on, the oldest first, not necessarily all; `None` when the ring does not reach back
-    /// so far.
+    /// Up to [`TAKE`] revisions from `revision` on, oldest first. `None` if the ring no longer reaches back
+    /// that far.
     pub(crate) fn since(&self, revision: i64) -> Option<Vec<Arc<Commit>>> {
         let ring = self.ring();
         if revision < ring.floor && !mutant!(StarvedLosesEvents) {

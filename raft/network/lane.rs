@@ -1,9 +1,9 @@
-//! One connection to a peer, kept up: requests out, replies back by number.
+//! A lane: one connection to a peer, reconnected on demand, that matches replies to requests by request ID.
 //!
-//! Keeps true: requests are written in the order of the calls; a reply is matched by its request's number; when the
-//! peer is silent for [`SILENCE`] although it was pinged, the connection is given up and everything under way on
-//! it fails as lost, while what was not written yet may go over the next connection. The first request on a
-//! connection is the greeting. Nothing is ever sent twice.
+//! Invariants:
+//! - A connection starts with a greeting. Requests are then written in call order, and never twice.
+//! - If the peer ignores pings for [`SILENCE`], the connection is closed and requests in flight fail as lost.
+//!   Unwritten requests may use the next connection.
 
 use crate::{
     level::{self, Levels},
@@ -37,18 +37,18 @@ use tokio_util::{
 
 /// How often a peer is pinged.
 const PING: Duration = Duration::from_millis(125);
-/// A peer that answers no ping for this long is taken for dead.
+/// A peer that answers no ping for this long is considered dead.
 const SILENCE: Duration = Duration::from_millis(500);
-/// So many pings must have gone unanswered as well, so that a member that was itself paused does not blame others.
+/// This many pings must also be unanswered, so that a member that was itself paused does not blame its peers.
 const UNANSWERED: u32 = 3;
 
 /// Why there is no reply.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum LaneError {
-    /// The request never left: it may be sent again.
+    /// The request was not sent, and may be retried.
     #[error("not sent: {0}")]
     NotSent(String),
-    /// It left, and what came of it is unknown.
+    /// The request was sent, and its outcome is unknown.
     #[error("connection lost: {0}")]
     Lost(String),
 }
@@ -62,14 +62,13 @@ pub(crate) struct Lane {
 struct Call {
     request: Vec<u8>,
     reply: oneshot::Sender<Result<Reply, LaneError>>,
-    /// Set by whoever is first: the connection when it sends the request, or the caller when it takes it back.
+    /// Claimed by the connection when it sends the request, or by the caller when it withdraws the request.
     taken: Arc<AtomicBool>,
 }
 
 impl Lane {
-    /// Starts the connection's task on a runtime. It connects when the first call comes, to where the peer is then.
-    ///
-    /// `removed` is cancelled when the peer says that this member is none any more.
+    /// Starts the connection's task. It connects at the first call, to the then current `url`. `removed` is
+    /// cancelled if the peer reports that this member was removed.
     pub(crate) fn start(
         url: watch::Receiver<String>,
         hello: Hello,
@@ -88,8 +87,8 @@ impl Lane {
         self.start_call(request).await
     }
 
-    /// As [`Lane::call`], but when `over` comes before the request has left, it is taken back: a peer that accepts
-    /// connections and says nothing (a paused process) would keep it until the handshake's time is over.
+    /// As [`Lane::call`], but withdraws the request if `over` completes before it is sent. Otherwise a paused
+    /// peer, which accepts connections but never answers, would hold it until the handshake times out.
     pub(crate) async fn call_unless(
         &self,
         request: &Request,
@@ -105,10 +104,10 @@ impl Lane {
         if taken.swap(true, Ordering::SeqCst) {
             return reply.await;
         }
-        Err(LaneError::NotSent("taken back before the connection was made".into()))
+        Err(LaneError::NotSent("withdrawn before the connection was made".into()))
     }
 
-    /// Puts a request in line at once; the future is its reply.
+    /// Queues a request immediately. The future yields its reply.
     pub(crate) fn start_call(
         &self,
         request: &Request,
@@ -158,12 +157,12 @@ impl Runner {
         }
     }
 
-    /// Nobody waits for a peer that is not there: everything in line fails now.
+    /// Fails all queued calls at once, because the peer is unreachable.
     fn refuse(&mut self, call: Call, error: &io::Error) {
         let text = format!("{}: {error}", *self.url.borrow());
         let mut next = Some(call);
         while let Some(call) = next {
-            // A caller that is gone does not mind.
+            // The caller may have given up.
             let _ = call.reply.send(Err(LaneError::NotSent(text.clone())));
             next = self.queue.try_recv().ok();
         }
@@ -192,12 +191,12 @@ impl Runner {
         let Err(error) = error else { return };
         tracing::debug!(peer = *self.url.borrow(), %error, "connection to a peer ended");
         for (_, reply) in pending {
-            // A caller that is gone does not mind.
+            // The caller may have given up.
             let _ = reply.send(Err(LaneError::Lost(format!("{}: {error}", *self.url.borrow()))));
         }
     }
 
-    /// Runs until the connection breaks, or ends well when nobody holds the lane any more.
+    /// Runs until the connection breaks (an error) or the last handle is dropped.
     async fn exchange(&mut self, frames: &mut Frames, first: Call, pending: &mut Pending) -> io::Result<()> {
         let mut next = 1;
         let mut heard = Heard { at: Instant::now(), pings: 0 };
@@ -211,14 +210,14 @@ impl Runner {
                     let reply = reply.ok_or(io::ErrorKind::UnexpectedEof)??;
                     let (id, reply) = parse(&reply)?;
                     if let Some(waiter) = pending.remove(&id) {
-                        // A caller that is gone does not mind.
+                        // The caller may have given up.
                         let _ = waiter.send(Ok(reply));
                     }
                 }
                 call = self.queue.recv() => {
                     let Some(call) = call else { return Ok(()) };
                     write(frames, call, &mut next, pending).await?;
-                    // What else is in line goes out with it.
+                    // Send the other queued requests in the same flush.
                     while let Ok(call) = self.queue.try_recv() {
                         feed(frames, call, &mut next, pending).await?;
                     }
@@ -234,7 +233,7 @@ impl Runner {
     }
 }
 
-/// Connects and sends the first request. Returns the reply, and the highest level that the peer speaks.
+/// Connects and sends the first request. Returns the reply and the peer's highest supported cluster level.
 async fn first_words(
     transport: &Transport,
     url: &str,
@@ -249,7 +248,7 @@ async fn first_words(
     Ok((frames, reply, spoken))
 }
 
-/// Asks whoever listens at a peer URL which cluster it is in, and who else is.
+/// Queries the member at a peer URL for its cluster ID and member list.
 pub(crate) async fn roster(transport: &Transport, url: &str) -> io::Result<Roster> {
     match first_words(transport, url, &Request::Roster, level::FIRST).await?.1 {
         Reply::Roster(roster) => Ok(roster),
@@ -257,7 +256,7 @@ pub(crate) async fn roster(transport: &Transport, url: &str) -> io::Result<Roste
     }
 }
 
-/// The highest level that a member speaks, if it listens at a peer URL.
+/// The member's highest supported cluster level, if it accepts the greeting at this URL.
 pub(crate) async fn greet(transport: &Transport, url: &str, hello: Hello, spoken: u32) -> Option<u32> {
     match first_words(transport, url, &Request::Hello(hello), spoken).await {
         Ok((_, Reply::Done, spoken)) => Some(spoken),
@@ -265,7 +264,7 @@ pub(crate) async fn greet(transport: &Transport, url: &str, hello: Hello, spoken
     }
 }
 
-/// Asks whoever listens at a peer URL for a replacement.
+/// Sends a replacement request to the member at a peer URL.
 pub(crate) async fn replace(transport: &Transport, url: &str, wanted: Replacement) -> io::Result<Reply> {
     Ok(first_words(transport, url, &Request::Replace(wanted), level::FIRST).await?.1)
 }
@@ -304,7 +303,7 @@ async fn flush(frames: &mut Frames) -> io::Result<()> {
     bounded(SinkExt::<Bytes>::flush(frames)).await
 }
 
-/// A peer that takes no bytes for long is as dead as a silent one (its pings cannot get through either).
+/// Limits the time of a write: a peer that stops reading cannot receive pings either, and counts as dead.
 async fn bounded(write: impl Future<Output = io::Result<()>>) -> io::Result<()> {
     tokio::time::timeout(SILENCE * 4, write).await?
 }
@@ -314,7 +313,7 @@ pub(super) fn framed(stream: Box<dyn Stream>) -> Frames {
     LengthDelimitedCodec::builder().max_frame_length(codec::LIMIT + 64).new_framed(stream)
 }
 
-/// A message with its number.
+/// Prefixes a message with its request ID.
 pub(super) fn frame(id: u64, message: &[u8]) -> Bytes {
     let mut bytes = BytesMut::with_capacity(8 + message.len());
     bytes.put_u64(id);
@@ -322,16 +321,17 @@ pub(super) fn frame(id: u64, message: &[u8]) -> Bytes {
     bytes.freeze()
 }
 
-/// The number and the message of a frame.
+/// Splits a frame into request ID and message.
 pub(super) fn parse<T: serde::de::DeserializeOwned>(frame: &[u8]) -> io::Result<(u64, T)> {
     let (id, message) = frame
         .split_first_chunk::<8>()
-        .ok_or_else(|| io::Error::new(io::ErrorKind::InvalidData, "a frame without a number"))?;
+        .ok_or_else(|| io::Error::new(io::ErrorKind::InvalidData, "a frame has no request ID"))?;
     Ok((u64::from_be_bytes(*id), codec::decode(message)?))
 }
 
-/// The first frame in each direction. It needs no number, and has the highest level that its sender speaks in that place:
-/// the first release writes 0 there and ignores what it reads, so every release understands every greeting.
+/// The first frame in each direction carries the sender's highest supported cluster level in place of a
+/// request ID. The first release writes 0 there and ignores the field, so every release understands every
+/// greeting.
 pub(super) fn first_frame(spoken: u32, message: &impl serde::Serialize) -> Bytes {
     frame(spoken.into(), &codec::encode(message))
 }
@@ -346,7 +346,8 @@ pub(super) fn parse_first<T: serde::de::DeserializeOwned>(frame: &[u8]) -> io::R
 mod tests {
     use super::*;
 
-    /// The frames are those that members of commit 3c951b7 sent each other: `>` for a request, `<` for a reply.
+    /// The frames are those that members of commit 3c951b7 sent each other: `>` for a request, `<` for a
+    /// reply.
     #[test]
     fn a_conversation_of_the_first_release_is_understood_and_repeated() {
         fn again<T: serde::Serialize + serde::de::DeserializeOwned>(bytes: &[u8]) -> Bytes {
@@ -364,7 +365,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_request_is_taken_back_from_a_peer_that_says_nothing() {
-        // The system accepts for it, as it does for a process that is paused.
+        // The kernel accepts connections, as it does for a paused process.
         let silent = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
         let url = format!("http://{}", silent.local_addr().unwrap());
         let (hello, transport) = (Hello { cluster: 1, from: 1, to: 2 }, Transport::new(None).unwrap());

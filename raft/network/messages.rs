@@ -1,7 +1,6 @@
-//! Messages between members.
+//! Messages between members, encoded by `storage/codec.rs`.
 //!
-//! Keeps true: bytes of a message are those of `storage/codec.rs`, and members of the last release read them: new kinds
-//! go to the end.
+//! Invariant: the previous release must be able to read them, so new variants go at the end.
 
 use crate::{
     mvcc::{
@@ -21,14 +20,14 @@ use serde::{Deserialize, Serialize};
 /// Entries of the log for a follower, or a heartbeat.
 pub(crate) type Append = AppendEntriesRequest<TypeConfig>;
 
-/// The first message of a connection: both sides must mean the same cluster and member.
+/// The greeting that opens a connection. The receiver checks the cluster ID and its own member ID.
 #[derive(Clone, Debug, Deserialize, Serialize)]
 pub(crate) struct Hello {
-    /// The cluster.
+    /// The cluster ID.
     pub(crate) cluster: u64,
-    /// The member that calls.
+    /// The sender's member ID.
     pub(crate) from: u64,
-    /// The member that is meant.
+    /// The receiver's member ID.
     pub(crate) to: u64,
 }
 
@@ -36,7 +35,7 @@ pub(crate) struct Hello {
 #[derive(Deserialize, Serialize)]
 pub(crate) enum Request {
     Hello(Hello),
-    /// Any answer is a sign of life; it is [`Reply::Done`] if the peer could lead.
+    /// Any reply proves that the peer is alive; [`Reply::Done`] also means that it is able to lead.
     Ping,
     Append(#[serde(with = "frozen")] Append),
     Vote(#[serde(with = "frozen")] VoteRequest<TypeConfig>),
@@ -56,9 +55,9 @@ pub(crate) enum Request {
     KeepAlive(i64),
     TimeToLive(i64),
     Change(Change),
-    /// In place of a greeting, by who does not know yet which cluster and which member this is.
+    /// Sent instead of a greeting by a member that does not yet know the cluster ID or member IDs.
     Roster,
-    /// In place of a greeting, by who has lost its data.
+    /// Sent instead of a greeting by a member that lost its data.
     Replace(Replacement),
     /// The checksums of the latest entries.
     Sums,
@@ -91,88 +90,75 @@ pub(crate) enum Reply {
     },
 }
 
-/// Why a peer does not do what it is asked.
+/// Why a peer refused a request.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub(crate) enum Refusal {
-    /// It is not the leader (any more), or cannot be sure of it now. Nothing was proposed.
+    /// The peer is not the leader, or cannot confirm that it is. Nothing was proposed.
     NotLeader,
-    /// Something was proposed, and what came of it is not known.
+    /// The request was proposed, and its outcome is unknown.
     Unknown,
-    /// It knows no such lease.
     LeaseNotFound,
-    /// The members cannot be changed like that.
+    /// The membership change is invalid.
     Member(MemberFault),
     /// The caller was removed from the cluster.
     Removed,
-    /// Anything else, for the log.
+    /// Any other error, as text for the log.
     Failed(String),
 }
 
-/// What a member that lost its data asks for: that its number goes, and that it may come back under another.
+/// The request of a member that lost its data: remove its old ID and add it under a new one.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub(crate) struct Replacement {
-    /// The cluster.
+    /// The cluster ID.
     pub(crate) cluster: u64,
-    /// The number that goes.
+    /// The member ID to remove.
     pub(crate) old: u64,
-    /// The new one.
+    /// The new member ID.
     pub(crate) id: u64,
-    /// Where peers reach it, as the group knows it.
+    /// The peer URLs, as the membership lists them.
     pub(crate) urls: Vec<String>,
 }
 
-/// Which cluster it is, and who is in it.
+/// A cluster's ID and member list.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub(crate) struct Roster {
-    /// The cluster.
+    /// The cluster ID.
     pub(crate) cluster: u64,
-    /// The number of its token: who has lost everything knows it from its flags.
+    /// Hash of the cluster token, which a member without data can still compute from its flags.
     pub(crate) token: u64,
-    /// Its members; none before the group is formed.
+    /// Empty before the cluster is bootstrapped.
     pub(crate) members: Vec<Listed>,
-    /// Whoever says this leads, and a majority has just confirmed it. Others may lag behind.
+    /// The sender is the leader, just confirmed by a quorum. Other members' lists may be stale.
     pub(crate) certain: bool,
 }
 
 /// A member in a roster.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub(crate) struct Listed {
-    /// Its number.
     pub(crate) id: u64,
-    /// Where peers reach it.
+    /// Peer URLs.
     pub(crate) urls: Vec<String>,
-    /// What its data directory is known by. It has taken part then: it has told the group who it is.
+    /// The random number of its data directory. Set once the member has published its identity.
     pub(crate) instance: Option<u64>,
 }
 
-/// A change that is asked of the leader.
+/// A membership change.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub(crate) enum Change {
-    /// A new member, under a number that nobody had.
-    Add {
-        /// The number.
-        id: u64,
-        /// How the group will know it.
-        node: PeerNode,
-    },
-    /// A member goes for good.
+    /// Adds a member under an unused ID.
+    Add { id: u64, node: PeerNode },
+    /// Removes a member permanently.
     Remove(u64),
-    /// A member moves.
-    Update {
-        /// Which.
-        id: u64,
-        /// Where peers reach it from now on.
-        urls: Vec<String>,
-    },
-    /// A learner becomes a voter.
+    /// Changes a member's peer URLs.
+    Update { id: u64, urls: Vec<String> },
+    /// Promotes a learner to voter.
     Promote(u64),
-    /// A member that lost its data gets a new number, in one step: it is never no member.
+    /// Gives a member that lost its data a new ID. It is one step, so its URLs are always in the membership.
     Replace {
-        /// The number that goes.
+        /// The member ID to remove.
         old: u64,
-        /// The new one.
+        /// The new member ID.
         id: u64,
-        /// How the group knows it, and will.
         node: PeerNode,
     },
 }
@@ -180,18 +166,17 @@ pub(crate) enum Change {
 /// Why a change is refused; nothing was changed.
 #[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub(crate) enum MemberFault {
-    /// There is no such member.
     NotFound,
     /// Another member has one of the URLs.
     UrlsExist,
-    /// There are as many learners as may be.
+    /// The limit of learners is reached.
     TooManyLearners,
-    /// It is a voter already.
+    /// The member is already a voter.
     NotLearner,
-    /// It lacks too much of the log.
+    /// The learner has not caught up.
     NotReady,
-    /// Those that would be left and answer are no majority.
+    /// The remaining reachable voters would not form a quorum.
     NotEnough,
-    /// It is to be replaced, and answers under its old number.
+    /// The member to replace still responds under its old ID.
     Answers,
 }

@@ -1,7 +1,7 @@
-//! The connections to the other members, and openraft's view of them.
+//! The outbound connections to the other members, and openraft's network traits over them.
 //!
-//! Keeps true: each peer is reached over four connections, so that heartbeats and votes never wait behind bulk appends,
-//! snapshots or forwarded requests. What openraft sends is sent once, and in its order.
+//! Invariants: each peer has four connections, so that heartbeats and votes never wait behind appends,
+//! snapshots or forwarded requests; openraft's messages are sent once and in order.
 
 use crate::{
     consensus::acks::Acks,
@@ -32,19 +32,19 @@ use tokio::{
 };
 use tokio_util::sync::CancellationToken;
 
-/// Append requests under way to one follower.
+/// Maximum number of append requests in flight to one follower.
 const PIPELINE: usize = 32;
-/// How long a follower may be left untold of what is committed, when nothing else is to be sent to it.
+/// How long a request that only carries the commit index may be delayed.
 const HOLD: Duration = Duration::from_millis(1);
 
 /// The four connections to a peer.
 pub(crate) struct Peer {
-    /// Where it is looked for when it is not connected.
+    /// The URL for the next connection.
     url: watch::Sender<String>,
     control: Lane,
     append: Lane,
     snapshot: Lane,
-    /// For requests that clients made of this member.
+    /// For client requests that this member forwards.
     pub(crate) forward: Lane,
 }
 
@@ -58,14 +58,14 @@ pub(crate) struct Peers {
     runtime: Handle,
     peers: Arc<Mutex<BTreeMap<u64, Arc<Peer>>>>,
     removed: CancellationToken,
-    /// Somebody at a follower waits for what is committed.
+    /// Notified when a request on a follower waits for the commit index.
     pub(crate) awaited: Arc<Notify>,
     /// What the peers have acknowledged.
     pub(crate) acks: Arc<Acks>,
 }
 
 impl Peers {
-    /// For this member of this cluster. Connections are made when they are first used, and carried by `runtime`.
+    /// Connections are opened on first use and run on `runtime`.
     pub(crate) fn new(
         cluster: u64,
         this: u64,
@@ -78,7 +78,7 @@ impl Peers {
         Self { cluster, this, levels, transport, runtime, peers, removed, awaited, acks }
     }
 
-    /// Cancelled when another member has said that this one is no member any more.
+    /// Cancelled when a peer reports that this member was removed.
     pub(crate) fn removed(&self) -> &CancellationToken {
         &self.removed
     }
@@ -87,7 +87,7 @@ impl Peers {
         self.peers.lock()
     }
 
-    /// The connections to a peer, which is at this URL.
+    /// The connections to a peer. Also updates its URL.
     pub(crate) fn get(&self, id: u64, url: &str) -> Arc<Peer> {
         let make = || {
             let address = watch::Sender::new(url.to_owned());
@@ -111,7 +111,7 @@ impl Peers {
         peer
     }
 
-    /// The highest level that a peer speaks, if it answers.
+    /// A peer's highest supported cluster level, if it answers.
     pub(crate) async fn spoken_by(&self, id: u64, url: &str) -> Option<u32> {
         let hello = Hello { cluster: self.cluster, from: self.this, to: id };
         lane::greet(&self.transport, url, hello, self.levels.spoken).await
@@ -122,7 +122,7 @@ impl Peers {
         Link { id, peer: self.get(id, url(node)), awaited, acks, heartbeats }
     }
 
-    /// Takes notice of peers that have moved: openraft keeps its clients of members that stay.
+    /// Updates the peers' URLs. openraft does not recreate its client when only a member's URL changes.
     pub(crate) fn heed(&self, membership: &Membership) {
         let peers = self.lock();
         let known = membership.nodes().filter_map(|(id, node)| Some((peers.get(id)?, node)));
@@ -180,7 +180,7 @@ fn unexpected(reply: &Reply) -> RPCError<TypeConfig> {
     RPCError::Unreachable(Unreachable::from_string(format!("the peer answered {reply:?}")))
 }
 
-/// Sends a request and takes the one kind of reply that fits it.
+/// Sends a request and expects one variant of reply.
 macro_rules! call {
     ($lane:expr, $request:expr, $kind:path) => {
         match $lane.call(&$request).await.map_err(rpc_error)? {
@@ -209,8 +209,8 @@ impl Link {
     }
 }
 
-/// Leaves out a request that only tells what is committed if the next one, which tells it as well, follows within
-/// [`HOLD`], unless somebody waits for it. openraft takes the reply to the next one for both.
+/// Drops a request that only carries the commit index if another follows within [`HOLD`], unless the follower
+/// is waiting for that index. openraft accepts the later request's reply for both.
 fn thinned<S>(input: S, awaited: Arc<Notify>) -> impl Stream<Item = Append> + Send
 where
     S: Stream<Item = Append> + Send + Unpin + 'static,
@@ -272,8 +272,8 @@ impl RaftNetworkV2<TypeConfig> for Link {
         S: Stream<Item = Append> + Send + Unpin + 'static,
     {
         let (lane, id, acks) = (self.bulk().clone(), self.id, self.acks.clone());
-        // Each request is written to the lane, in order, when it is taken from the input; the replies come back in
-        // the same order.
+        // Each request is written to the lane, in order, when it is taken from the input; the replies come
+        // back in the same order.
         let input: stream::BoxStream<'s, _> =
             if self.heartbeats { input.boxed() } else { thinned(input, self.awaited.clone()).boxed() };
         let replies = input.map(move |request| {

@@ -1,7 +1,9 @@
-//! The answering side of the wire between members.
+//! The server side of the peer protocol.
 //!
-//! Keeps true: a connection is of use only after a greeting that names this cluster and this member; pings are
-//! answered by the reader itself, whatever else is going on; appends enter the group in the order they came.
+//! Invariants:
+//! - A connection must open with a greeting that names this cluster and this member.
+//! - The reading task answers pings itself, so other requests do not delay them.
+//! - Appends reach openraft in arrival order.
 
 use crate::{
     consensus::{
@@ -28,7 +30,7 @@ use std::{collections::BTreeMap, io, pin::pin, sync::Arc, task::Poll, time::Dura
 use tokio::{sync::mpsc, time::timeout};
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
-/// Replies in line to be written; a peer that does not read them is not read from either.
+/// Capacity of the reply queue. When a peer stops reading replies, its requests are no longer read.
 const REPLIES: usize = 1024;
 /// How long a majority may take to confirm that this member leads.
 const CONFIRM: Duration = Duration::from_millis(500);
@@ -118,8 +120,8 @@ async fn connection(
     tokio::try_join!(writer, reader).map(|_| ())
 }
 
-/// Who calls, or what it is told instead. A member that this one has not heard of yet is let in: it may be the new
-/// leader from which this one is to hear of it.
+/// Checks a greeting. Returns the caller's member ID, or the refusal. An unknown member is accepted: it may
+/// be a new leader whose addition this member has not received yet.
 fn greet(request: &Request, spoken: u32, local: &Local) -> Result<u64, Reply> {
     let refused = |text: String| Err(Reply::Refused(Refusal::Failed(text)));
     let Hello { cluster, from, to } = match request {
@@ -134,7 +136,7 @@ fn greet(request: &Request, spoken: u32, local: &Local) -> Result<u64, Reply> {
         ));
     }
     if *to != local.id {
-        return refused(format!("member {from:x} meant member {to:x}, but this is {:x}", local.id));
+        return refused(format!("member {from:x} called member {to:x}, but this is {:x}", local.id));
     }
     if local.machine.is_removed(*from) {
         return Err(Reply::Refused(Refusal::Removed));
@@ -142,7 +144,7 @@ fn greet(request: &Request, spoken: u32, local: &Local) -> Result<u64, Reply> {
     local.machine.levels.admit(*from, spoken).map_or_else(refused, |()| Ok(*from))
 }
 
-/// Who the members are, for one who is none yet.
+/// The member list, for a caller that is starting up.
 async fn roster(local: &Arc<Local>) -> io::Result<Reply> {
     let certain = timeout(CONFIRM, local.linearizable()).await.is_ok_and(|confirmed| confirmed.is_ok());
     let told = |state: &State| state.members.values().map(|member| (member.id, member.instance)).collect();
@@ -153,21 +155,21 @@ async fn roster(local: &Arc<Local>) -> io::Result<Reply> {
     Ok(Reply::Roster(Roster { cluster: local.cluster, token: local.token, members, certain }))
 }
 
-/// Gives a new number to a member that lost its data. Only who is at its URLs may ask for that.
+/// Gives a new ID to a member that lost its data. The caller needs a certificate for that member's peer URLs.
 async fn replace(wanted: Replacement, shown: &Shown, transport: &Transport, local: &Local) -> Reply {
     let Replacement { cluster, old, id, urls } = wanted;
     let refused = |text: &str| Reply::Refused(Refusal::Failed(text.into()));
     if cluster != local.cluster {
-        return refused("the others are of another cluster");
+        return refused("the peers belong to another cluster");
     }
     if !transport.is_at(shown, &urls) {
         tracing::warn!(
             member = format!("{old:x}"),
             ?urls,
-            "refused to replace a member: its caller is another"
+            "refused to replace a member: the caller has no certificate for its peer URLs"
         );
         return refused(
-            "the caller's certificate is not for its URLs, or it has shown none (--peer-client-cert-auth)",
+            "the caller presented no certificate for its peer URLs (see --peer-client-cert-auth)",
         );
     }
     let node = PeerNode { urls, joining: true };
@@ -176,11 +178,11 @@ async fn replace(wanted: Replacement, shown: &Shown, transport: &Transport, loca
             refused("the member to be replaced still answers")
         }
         Reply::Refused(Refusal::Member(fault)) => {
-            refused(&format!("the members cannot be changed: {fault:?}"))
+            refused(&format!("the membership change was refused: {fault:?}"))
         }
         Reply::Done => {
             let (old, id) = (format!("{old:x}"), format!("{id:x}"));
-            tracing::warn!(old, id, "a member lost its data: it comes back as a learner under a new number");
+            tracing::warn!(old, id, "a member lost its data: it rejoins as a learner under a new ID");
             Reply::Done
         }
         other => other,
@@ -200,14 +202,13 @@ impl Session<'_> {
         while let Some(request) = requests.next().await {
             let (id, request) = parse(&request?)?;
             if self.local.machine.is_removed(self.from) {
-                // It is told when it greets again.
+                // Close the connection. The peer gets `Refusal::Removed` at its next greeting.
                 return Err(io::Error::other(format!("member {:x} was removed", self.from)));
             }
             if self.local.has_joined() {
                 self.handle(id, request).await;
             } else {
-                let reply =
-                    Reply::Refused(Refusal::Failed("this member has not asked the others yet".into()));
+                let reply = Reply::Refused(Refusal::Failed("this member is still starting".into()));
                 self.reply(id, &reply).await;
             }
         }
@@ -237,8 +238,7 @@ impl Session<'_> {
         }
     }
 
-    /// Begins a task here, so that appends reach the group in the order of their requests, and leaves the rest of it
-    /// to itself.
+    /// Polls a task once inline, so that appends reach openraft in request order, and spawns the rest.
     async fn start(&self, id: u64, task: impl Future<Output = Reply> + Send + 'static) {
         let mut task = Box::pin(task);
         match poll!(&mut task) {
@@ -247,7 +247,7 @@ impl Session<'_> {
                 let replies = self.replies.clone();
                 self.tasks.spawn(async move {
                     let reply = pin!(task).await;
-                    // A connection that is gone needs no reply.
+                    // The connection may have closed.
                     let _ = replies.send(frame(id, &codec::encode(&reply))).await;
                 });
             }
@@ -255,7 +255,7 @@ impl Session<'_> {
     }
 
     async fn reply(&self, id: u64, reply: &Reply) {
-        // A connection that is gone needs no reply.
+        // The connection may have closed.
         let _ = self.replies.send(frame(id, &codec::encode(reply))).await;
     }
 
@@ -273,7 +273,9 @@ impl Session<'_> {
         match self.spool.as_mut().map(|spool| work::here(|| spool.add(chunk))) {
             Some(Ok(())) => Reply::Done,
             Some(Err(error)) => failed(&error),
-            None => Reply::Refused(Refusal::Failed("a snapshot's chunk before its beginning".into())),
+            None => {
+                Reply::Refused(Refusal::Failed("a snapshot chunk arrived before the snapshot began".into()))
+            }
         }
     }
 }
@@ -284,7 +286,7 @@ fn failed(error: &dyn std::fmt::Display) -> Reply {
 
 async fn install(local: &Local, vote: Vote, meta: SnapshotMeta, spool: Option<Spool>) -> Reply {
     let Some(spool) = spool else {
-        return Reply::Refused(Refusal::Failed("a snapshot's end before its beginning".into()));
+        return Reply::Refused(Refusal::Failed("a snapshot ended before it began".into()));
     };
     let snapshot = match work::blocking(move || spool.finish()).await.flatten() {
         Ok(snapshot) => snapshot,

@@ -1,7 +1,7 @@
-//! How members reach each other: mutual TLS, or in the clear on loopback for tests.
+//! Connections between members: mutual TLS, or plain TCP on loopback for tests.
 //!
-//! Keeps true: with TLS both sides show a certificate of the peers' CA, if there is one; certificates renewed on disk
-//! are used by the next connection; a plain `http` URL leads nowhere but to this machine.
+//! Invariants: with a peer CA, both sides present a certificate signed by it; a certificate renewed on disk
+//! is used for the next connection; `http` URLs are allowed only on loopback.
 
 use crate::error::Error;
 use rustls::{
@@ -18,7 +18,7 @@ use tokio::{
 };
 use tokio_rustls::{TlsAcceptor, TlsConnector};
 
-/// A peer that has not accepted a connection by then is not there.
+/// Timeout for establishing a TCP connection.
 const CONNECT: Duration = Duration::from_millis(400);
 /// A TLS handshake takes longer only on a machine that is badly overloaded.
 const HANDSHAKE: Duration = Duration::from_secs(3);
@@ -27,9 +27,9 @@ const HANDSHAKE: Duration = Duration::from_secs(3);
 pub(crate) trait Stream: AsyncRead + AsyncWrite + Send + Unpin {}
 impl<T: AsyncRead + AsyncWrite + Send + Unpin> Stream for T {}
 
-/// A connection as it comes from the network.
+/// A TCP connection, real or simulated, before TLS.
 pub(crate) trait Socket: Stream + 'static {
-    /// Sends small messages at once.
+    /// Sets `TCP_NODELAY`.
     fn set_nodelay(&self) -> io::Result<()>;
 }
 
@@ -39,12 +39,10 @@ impl Socket for TcpStream {
     }
 }
 
-/// Where connections come from.
+/// A TCP listener, real or simulated.
 pub(crate) trait Listener: Send + Sync + 'static {
-    /// What comes.
     type Socket: Socket;
 
-    /// The next one.
     fn accept(&self) -> impl Future<Output = io::Result<Self::Socket>> + Send;
 }
 
@@ -56,19 +54,19 @@ impl Listener for TcpListener {
     }
 }
 
-/// The certificate that a caller has shown.
+/// The certificate that a caller presented, if any.
 pub(crate) type Shown = Option<CertificateDer<'static>>;
 
-/// The files with which members prove who they are.
+/// The files for peer TLS.
 #[derive(Clone, Debug)]
 pub(crate) struct PeerTls {
-    /// This member's certificate, for serving and for calling.
+    /// This member's certificate, used as both server and client certificate.
     pub(crate) cert: PathBuf,
-    /// Its key.
+    /// The private key for `cert`.
     pub(crate) key: PathBuf,
-    /// The peers' CA; none: every certificate is as good as any other.
+    /// The peer CA. Without one, certificates are not verified.
     pub(crate) ca: Option<PathBuf>,
-    /// Whether callers must show a certificate.
+    /// Whether callers must present a certificate.
     pub(crate) client_cert_auth: bool,
 }
 
@@ -79,7 +77,6 @@ pub(crate) struct Transport {
 }
 
 impl Transport {
-    /// With TLS by these files, or without.
     pub(crate) fn new(files: Option<PeerTls>) -> Result<Self, serve::Error> {
         let server = files.as_ref().map(|files| {
             Tls::server(ServerTls {
@@ -93,7 +90,7 @@ impl Transport {
         Ok(Self { server: server.transpose()?, files })
     }
 
-    /// Takes a caller's connection, with the certificate it has shown, if it has.
+    /// Completes the TLS handshake, if any, of an inbound connection.
     pub(crate) async fn accept(&self, stream: impl Socket) -> io::Result<(Box<dyn Stream>, Shown)> {
         stream.set_nodelay()?;
         match &self.server {
@@ -108,8 +105,8 @@ impl Transport {
         }
     }
 
-    /// Whether a caller is whoever is to be reached at these URLs: its certificate, which was checked when it called, is
-    /// one for their hosts. Without TLS it is on this machine.
+    /// Whether the caller's certificate, verified during the handshake, is valid for the hosts of all `urls`.
+    /// Without TLS, whether all `urls` are loopback.
     pub(crate) fn is_at(&self, shown: &Shown, urls: &[String]) -> bool {
         if self.server.is_none() {
             return urls.iter().all(|url| is_loopback(url));
@@ -123,7 +120,7 @@ impl Transport {
         !urls.is_empty() && urls.iter().all(is_for)
     }
 
-    /// Whether somebody accepts connections where a peer should.
+    /// Opens and closes a TCP connection, to see whether the peer's port is open.
     pub(crate) async fn probe(&self, url: &str) -> io::Result<()> {
         #[cfg(test)]
         if turmoil::in_simulation() {
@@ -132,7 +129,6 @@ impl Transport {
         reach(url).await.map(drop)
     }
 
-    /// Calls a peer.
     pub(crate) async fn connect(&self, url: &str) -> io::Result<Box<dyn Stream>> {
         #[cfg(test)]
         if turmoil::in_simulation() {
@@ -180,17 +176,16 @@ pub(crate) fn host_port(url: &str) -> io::Result<(String, u16)> {
     Ok((host.into(), uri.port_u16().ok_or_else(invalid)?))
 }
 
-/// Whether it is a URL at which a member can be reached: scheme, host and port.
+/// Whether the URL has the scheme `http` or `https`, a host and a port.
 pub(crate) fn is_url(url: &str) -> bool {
     (url.starts_with("https://") || url.starts_with("http://")) && host_port(url).is_ok()
 }
 
-/// Whether members may reach each other there: in the clear on this machine only.
+/// Whether the URL is allowed for peers: `https`, or `http` on loopback.
 pub(crate) fn is_peer_url(url: &str) -> bool {
     is_url(url) && (url.starts_with("https://") || is_loopback(url))
 }
 
-/// Whether a URL leads to this machine only.
 pub(crate) fn is_loopback(url: &str) -> bool {
     host_port(url).is_ok_and(|(host, _)| {
         host == "localhost" || host.parse::<IpAddr>().is_ok_and(|address| address.is_loopback())

@@ -1,4 +1,4 @@
-//! Clients' calls in the words of the store's services, and their answers as the history has them.
+//! Translates the simulated clients' operations to service calls, and the responses to history entries.
 
 use super::world::{Answer, Failure, Op};
 use crate::etcd::{
@@ -8,7 +8,7 @@ use crate::etcd::{
 use bytes::Bytes;
 use tonic::{Code, Request, Status};
 
-/// Has a member do what a client asks.
+/// Runs an operation on a member.
 pub(super) async fn serve(server: &Member, op: Op) -> Result<Answer, Status> {
     match op {
         Op::Put { keys, value, lease } => put(server, &keys, &value, lease).await,
@@ -26,7 +26,7 @@ pub(super) async fn serve(server: &Member, op: Op) -> Result<Answer, Status> {
         }
         Op::Read { revision: at, serializable } => {
             let reply = server.range(Request::new(everything(at, serializable))).await?.into_inner();
-            let kvs = reply.key_values().expect("members send messages");
+            let kvs = reply.key_values().expect("a valid KeyValue");
             Ok(Answer { revision: revision(reply.header), done: true, kvs })
         }
         Op::Compact { revision: at } => {
@@ -70,7 +70,6 @@ async fn txn(server: &Member, request: pb::TxnRequest) -> Result<Answer, Status>
     Ok(Answer { revision: revision(reply.header), done: reply.succeeded, kvs })
 }
 
-/// The revision of an answer.
 pub(super) fn revision(header: Option<pb::ResponseHeader>) -> i64 {
     header.map_or(0, |header| header.revision)
 }
@@ -104,13 +103,13 @@ fn swap(key: &Bytes, expect: i64, value: Bytes) -> pb::TxnRequest {
 fn read_by(op: pb::ResponseOp) -> Vec<pb::KeyValue> {
     match op.response {
         Some(pb::response_op::Response::ResponseRange(range)) => {
-            range.key_values().expect("members send messages")
+            range.key_values().expect("a valid KeyValue")
         }
         _ => Vec::new(),
     }
 }
 
-/// Whether nothing was done.
+/// Classifies an error: refused without effect, or outcome unknown.
 pub(super) fn failure(status: &Status) -> Failure {
     match status.code() {
         Code::Unavailable | Code::Internal | Code::Unknown => Failure::Unknown,

@@ -1,9 +1,8 @@
-//! Whether what clients saw can have come from a store that keeps its promises.
+//! Checks the clients' history for linearizability. `told.rs` checks the watches.
 //!
-//! Keeps true: every write has a revision of its own, so the order in which everything happened is known, and the
-//! check is one pass: the changes of all revisions, as members made them, are played back onto a plain map; every
-//! answer must agree with that map at its revision, and revisions with real time. A call without an answer may have
-//! had its effect or not, but not twice, and not before it began. Watches are `told.rs`.
+//! Every write has its own revision, so the order is known and one pass suffices: the committed changes are
+//! replayed onto a plain map. Every response must match the map at its revision, and revisions must agree
+//! with real time. A call without a response may take effect at most once, and not before it began.
 
 use super::{
     client::TTL,
@@ -37,7 +36,7 @@ pub(super) fn history(history: &History, truth: &Truth) -> Result<State, String>
     Ok(states.into_iter().next_back().unwrap_or_default())
 }
 
-/// Keys that still hang on leases.
+/// The keys that are still attached to leases.
 pub(super) fn leases_left(truth: &Truth) -> Vec<KeyValue> {
     let mut left = BTreeMap::new();
     for kv in truth.commits.values().flat_map(|change| &change.kvs) {
@@ -63,7 +62,7 @@ fn play(state: &mut State, revision: i64, kv: &KeyValue) -> Checked {
     let before = state.get(&kv.key);
     require(kv.modified == revision, || "a change of another revision".into())?;
     if kv.is_deletion() {
-        require(before.is_some(), || "a key was deleted that was not there".into())?;
+        require(before.is_some(), || "a missing key was deleted".into())?;
         state.remove(&kv.key);
         return Ok(());
     }
@@ -89,7 +88,7 @@ fn written(truth: &Truth) -> Result<BTreeMap<Bytes, i64>, String> {
     Ok(written)
 }
 
-/// Whether a client was told of this key.
+/// Whether a key in a response equals the committed one.
 pub(super) fn same(told: &pb::KeyValue, kv: &KeyValue) -> bool {
     (&told.key, &told.value, told.create_revision, told.mod_revision, told.version, told.lease)
         == (&kv.key, &kv.value, kv.create, kv.modified, kv.version, kv.lease)
@@ -100,7 +99,7 @@ fn all_same<'a>(told: &[pb::KeyValue], kvs: impl IntoIterator<Item = &'a KeyValu
     told.iter().all(|told| kvs.next().is_some_and(|kv| same(told, kv))) && kvs.next().is_none()
 }
 
-/// What is checked, and what it is checked against.
+/// The history and the committed changes that it is checked against.
 pub(super) struct Check<'a> {
     pub(super) history: &'a History,
     pub(super) truth: &'a Truth,
@@ -119,7 +118,7 @@ impl Check<'_> {
         self.truth.commits.get(&revision).map_or(&[], |change| &change.kvs)
     }
 
-    /// Whether a compaction to a revision or beyond was asked for before an event.
+    /// Whether a compaction to `revision` or later was requested before event number `before`.
     pub(super) fn compacted(&self, revision: i64, before: u64) -> bool {
         let asked = |call: &&Call| matches!(call.op, Op::Compact { revision: to } if to >= revision);
         self.history.calls.iter().take_while(|call| call.begun.0 < before).any(|call| asked(&call))
@@ -145,7 +144,9 @@ impl Check<'_> {
                 let found = self.state(at)?.get(key);
                 require(all_same(&answer.kvs, found), || format!("at {at} the key is {found:?}"))?;
                 require(found.map_or(0, |kv| kv.modified) != *expect, || "the condition held".into())?;
-                require(!self.written.contains_key(value), || "it was written all the same".into())
+                require(!self.written.contains_key(value), || {
+                    "the condition failed, but the value was written".into()
+                })
             }
             Op::Delete { key } if answer.done => {
                 let before = self.state(at - 1)?.get(key);
@@ -175,7 +176,7 @@ impl Check<'_> {
         require(all_same(&answer.kvs, state.values()), || format!("at {at} the keys were {state:?}"))
     }
 
-    /// A read at a revision that was compacted for certain must be refused, unless it may be stale.
+    /// A read at a revision that was certainly compacted must be refused, unless the read may be stale.
     fn not_compacted(&self, call: &Call, revision: i64, stale: bool) -> Checked {
         let compacted = |other: &&Call| {
             matches!(other.op, Op::Compact { revision: to } if to > revision)
@@ -185,7 +186,7 @@ impl Check<'_> {
         require(found.is_none(), || format!("this had been compacted before: {found:?}"))
     }
 
-    /// A revision holds exactly this write.
+    /// Checks that a revision holds exactly this write.
     fn wrote(&self, keys: &[Bytes], value: &Bytes, lease: i64, at: i64) -> Checked {
         let changes = self.changes(at);
         let mut expect = keys.iter();
@@ -208,7 +209,7 @@ impl Check<'_> {
         }
         let (Op::Read { revision, .. } | Op::ReadAndPut { revision, .. }) = call.op else { return Ok(()) };
         let wrong = why.contains("compacted") && !self.compacted(revision + 1, ended);
-        require(!wrong, || "nobody compacted so far".into())
+        require(!wrong, || "refused as compacted, but no such compaction was requested".into())
     }
 
     fn unknown(&self, op: &Op) -> Checked {
@@ -227,7 +228,8 @@ impl Check<'_> {
         }
     }
 
-    /// Every deletion is somebody's: acknowledged, of unknown outcome, or the end of a lease in its time.
+    /// Checks that every deletion has a cause: an acknowledged call, a call of unknown outcome, or a lease
+    /// that ended.
     fn deletions(&self) -> Checked {
         let mut open: BTreeMap<&Bytes, i64> = BTreeMap::new();
         let mut acknowledged = BTreeMap::new();
@@ -254,12 +256,12 @@ impl Check<'_> {
             }
             let left = open.entry(&kv.key).or_default();
             *left -= 1;
-            require(*left >= 0, || format!("nobody asked for this: {kv:?}"))?;
+            require(*left >= 0, || format!("no call requested this deletion: {kv:?}"))?;
         }
         Ok(())
     }
 
-    /// A lease ends with all its keys, and not before its time unless somebody ended it.
+    /// Checks that a lease ended with all its keys, and not before its TTL unless it was revoked.
     fn lease_ended(&self, lease: i64, revision: i64, change: &Change) -> Checked {
         let keys = self.state(revision - 1)?.values().filter(|kv| kv.lease == lease).map(|kv| &kv.key);
         require(keys.eq(change.kvs.iter().map(|kv| &kv.key)), || {
@@ -279,7 +281,7 @@ impl Check<'_> {
         })
     }
 
-    /// What ended before something else began, came before it.
+    /// Checks real-time order: a call that ended before another began is ordered before it.
     fn real_time(&self) -> Checked {
         let mut points: Vec<(u64, bool, &Call)> = Vec::new();
         for call in &self.history.calls {
@@ -307,7 +309,7 @@ impl Check<'_> {
         Ok(())
     }
 
-    /// The revision that a call made, if it is known.
+    /// The revision that a call created, if known.
     fn effect(&self, call: &Call) -> Option<i64> {
         match (&call.op, &call.ended) {
             (Op::Put { value, .. } | Op::Swap { value, .. } | Op::ReadAndPut { value, .. }, _) => {

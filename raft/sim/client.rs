@@ -1,8 +1,8 @@
-//! The simulated clients: writers, readers, watchers, lease holders and an administrator, who use a member's own
-//! services.
+//! The simulated clients: writers, readers, watchers, lease holders and an administrator. They call a
+//! member's services directly, through `call.rs`.
 //!
-//! Keeps true: everything asked and answered is in the history; a value is written once, so whoever sees it knows
-//! which call wrote it. What may come out is left to `check.rs`; the services' calls are `call.rs`.
+//! Invariants: every call and response is recorded in the history; every written value is unique, so it
+//! identifies its call.
 
 use super::{
     call,
@@ -27,10 +27,10 @@ use tonic::{Request, Status};
 const KEYS: [&str; 5] = ["a", "b", "c", "d", "e"];
 /// Writers at each member.
 const WRITERS: u64 = 2;
-/// Seconds of a lease.
+/// The lease TTL in seconds.
 pub(super) const TTL: i64 = 2;
 
-/// A client at a member, with its own randomness.
+/// A client of one member, with its own random generator.
 struct Client {
     world: Rc<World>,
     seat: usize,
@@ -38,7 +38,7 @@ struct Client {
     random: SmallRng,
 }
 
-/// All clients of a member, until they are to be quiet.
+/// Runs all clients of a member. They start no new calls once `World::quiet` is set.
 pub(super) async fn all(world: &Rc<World>, seat: usize, server: &Arc<Member>) {
     let start = world.starts.borrow()[seat];
     let client = |number: u64| Client {
@@ -70,7 +70,7 @@ impl Client {
         Bytes::from_static(KEYS[self.random.random_range(0..KEYS.len())].as_bytes())
     }
 
-    /// A value that nobody has written and nobody will write again.
+    /// A unique value.
     fn value(&mut self) -> Bytes {
         format!("{}-{:x}", self.seat, self.random.random::<u64>()).into()
     }
@@ -79,13 +79,13 @@ impl Client {
         self.world.quiet.get()
     }
 
-    /// A revision that may be known, some way back.
+    /// A random revision up to `most` before the newest.
     fn earlier(&mut self, most: i64) -> i64 {
         let newest = self.world.truth.borrow().revision();
         (newest - self.random.random_range(0..=most)).max(1)
     }
 
-    /// Makes a call and records it. Whoever crashes meanwhile leaves it without an end.
+    /// Makes a call and records it. If the member crashes meanwhile, the call has no recorded end.
     async fn call(&self, op: Op) -> Result<Answer, Failure> {
         let call = self.world.history.borrow_mut().begin(self.seat, op.clone());
         let _ending = Ending {
@@ -138,7 +138,7 @@ impl Client {
         }
     }
 
-    /// Holds a lease with keys for a while, then lets it end or ends it.
+    /// Keeps a lease with keys alive for a while, then revokes it or lets it expire.
     async fn lease(mut self) {
         while !self.quiet() {
             self.think(400).await;
@@ -150,7 +150,7 @@ impl Client {
             let value = self.value();
             let _ = self.call(Op::Put { keys: keys.into(), value, lease: id }).await;
             for _ in 0..self.random.random_range(0..8) {
-                // The latter is when a lease is about to end.
+                // The longer pause renews the lease just as it expires.
                 let pause = if self.random.random() { 700 } else { self.random.random_range(1950..2150) };
                 sleep(Duration::from_millis(pause)).await;
                 if self.quiet() || self.call(Op::KeepAlive { id }).await.is_err() {
@@ -199,7 +199,7 @@ impl Client {
         let request = pb::MemberAddRequest { peer_ur_ls: vec![url(seat)], is_learner: false };
         let added = self.server.member_add(Request::new(request)).await;
         self.world.history.borrow_mut().tick(&("added", seat, added.is_ok()));
-        // If it is not known whether it was added, it will find out when it starts.
+        // If the outcome is unknown, start the member anyway: it finds out whether it was added.
         if added.as_ref().map_err(call::failure).err().is_none_or(|failure| failure == Failure::Unknown) {
             members.push(seat);
             self.world.seats.borrow_mut()[seat] = Seat::Member { joined: Some(members) };
@@ -217,7 +217,7 @@ impl Client {
         self.world.history.borrow_mut().tick(&("removed", seat, removed.is_ok()));
     }
 
-    /// Watches all keys, without a gap over all starts of this member.
+    /// Watches all keys, resuming each watch where the previous one ended.
     async fn watch_all(mut self) {
         let mut from = self.earlier(10) + 1;
         loop {
@@ -237,7 +237,7 @@ impl Client {
         }
     }
 
-    /// Opens watches here and there, in the past and in the future.
+    /// Opens short watches from random past and future revisions.
     async fn watch_some(mut self) {
         while !self.quiet() {
             self.think(200).await;
@@ -284,7 +284,7 @@ impl Client {
         Some(watch)
     }
 
-    /// Records what a watch is told, asking for its progress now and then, until it ends.
+    /// Records a watch's responses until it ends, and requests progress now and then.
     async fn listen(
         &mut self,
         watch: usize,
@@ -294,7 +294,7 @@ impl Client {
         loop {
             let pause = Duration::from_millis(self.random.random_range(10..150));
             let response = match self.random.random_range(0..40) {
-                // One who does not listen for a while, and then asks.
+                // A client that stops reading for a while and then requests progress.
                 0 => {
                     sleep(pause * 3).await;
                     None
@@ -322,7 +322,7 @@ impl Client {
     }
 }
 
-/// Notes that a client does not wait any more, also when it crashes.
+/// A guard that records that a client has stopped waiting, also after a crash.
 struct Ending<F: Fn(&mut History)> {
     world: Rc<World>,
     end: F,

@@ -1,8 +1,7 @@
-//! One run: the members are started, harmed for some time, healed, and asked for what they know.
+//! One run: start the members, inject random faults (`faults.rs`), heal them, and check the result.
 //!
-//! Keeps true: everything random comes from the seed; after all harm has ended every member must serve again, every
-//! watcher must have been told everything, every lease must end, and all must know the same. Which harm there is is
-//! `faults.rs`.
+//! After healing, every member must serve again, every watch must catch up, every lease must expire, and all
+//! members must have the same data.
 
 use super::{
     check::{self, Checked, require},
@@ -22,14 +21,14 @@ use turmoil::Sim;
 
 /// One step of simulated time.
 const TICK: Duration = Duration::from_millis(2);
-/// The first leader must be there by then.
+/// Timeout for the first election.
 const FIRST_LEADER: Duration = Duration::from_secs(20);
-/// How long members are harmed.
+/// How long faults are injected.
 const HARM: Duration = Duration::from_secs(5);
-/// How soon after all harm everything works.
+/// Timeout for recovering after the faults have ended.
 const HEALED: Duration = Duration::from_secs(20);
 
-/// What a run reached.
+/// The statistics of a run.
 pub(super) struct Report {
     world: Rc<World>,
 }
@@ -57,7 +56,7 @@ impl Display for Report {
     }
 }
 
-/// Runs a seed. The error is the promise that was broken.
+/// Runs a seed. The error describes the violated guarantee.
 pub(super) fn run(seed: u64, folder: &Path) -> Result<Report, String> {
     let world = World::new(seed, folder);
     let mut builder = turmoil::Builder::new();
@@ -98,7 +97,7 @@ impl Run<'_> {
         }
         let healed = world.history.borrow_mut().tick(&"healed");
         self.faults.heal(&mut self.sim, &world);
-        let after = "after all harm has ended";
+        let after = "after all faults have ended";
         self.until(HEALED, after, |world| serving(world, healed))?;
         world.quiet.set(true);
         self.until(HEALED, after, |world| settled(world, healed))?;
@@ -119,7 +118,7 @@ impl Run<'_> {
         Ok(())
     }
 
-    /// Who leads says openraft itself.
+    /// Records the member if openraft reports it as the leader.
     fn look(&self, served: &Member) {
         use openraft::{ServerState, async_runtime::watch::WatchReceiver};
         let metrics = served.node.local.raft.metrics();
@@ -161,7 +160,7 @@ fn describe(world: &World) -> String {
     )
 }
 
-/// Members that have not served writes or linearizable reads since.
+/// The members that have not served writes or linearizable reads since event number `since`.
 fn silent(world: &World, since: u64) -> Vec<usize> {
     let history = world.history.borrow();
     let serves = |seat: usize| {
@@ -179,7 +178,7 @@ fn serving(world: &World, since: u64) -> Checked {
     require(silent.is_empty(), || format!("{silent:?} do not serve"))
 }
 
-/// No call is under way any more, no lease is left, all members have applied the same, all watchers been told of it.
+/// Checks that no call is open, no lease is left, and all members and watches are at the newest revision.
 fn settled(world: &World, since: u64) -> Result<(), String> {
     let (history, truth) = (world.history.borrow(), world.truth.borrow());
     let recent = history.calls.iter().rev().take_while(|call| call.begun.0 > since);
@@ -198,10 +197,10 @@ fn settled(world: &World, since: u64) -> Result<(), String> {
     require(left.is_empty(), || format!("leases do not end: {left:?}"))?;
     let behind = |watch: &&super::world::Watch| watch.open && watch.key.is_none() && watch.seen < newest;
     let behind: Vec<_> = history.watches.iter().filter(behind).collect();
-    require(behind.is_empty(), || format!("watches were not told of {newest}: {behind:?}"))
+    require(behind.is_empty(), || format!("watches have not reached revision {newest}: {behind:?}"))
 }
 
-/// Checks everything.
+/// Checks the history, and that every member has the expected data.
 fn agreed(world: &World) -> Result<(), String> {
     let running = world.running.borrow();
     let last = check::history(&world.history.borrow(), &world.truth.borrow())?;
@@ -209,12 +208,12 @@ fn agreed(world: &World) -> Result<(), String> {
     for seat in world.members() {
         let Some(served) = &running[seat] else { continue };
         let machine = &served.node.local.machine;
-        // Members that compacted last, and together, have the same history.
+        // All members have the same compacted revision by now, so all their hashes must match.
         let history = machine.compacted().max(1)..=machine.revision();
         let hash = history.map(|revision| machine.hash(revision)).collect::<Result<Vec<_>, _>>();
         let hash = hash.map_err(|error| error.to_string())?;
         let same = *first.get_or_insert_with(|| hash.clone()) == hash;
-        require(same, || format!("{} has another history than others: {hash:?}", name(seat)))?;
+        require(same, || format!("the history of {} differs from the others': {hash:?}", name(seat)))?;
         let (_, found) = machine.range(&everything()).map_err(|error| error.to_string())?;
         let records = found.iter().flat_map(|found| &found.kvs).map(Record::open);
         let found = records.collect::<Result<Vec<_>, _>>().map_err(|error| error.to_string())?;

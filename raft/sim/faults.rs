@@ -1,8 +1,7 @@
-//! What can happen to members: crashes, power cuts, partitions, delays, failing and slow disks, drawn from the seed.
+//! Random faults: kills, power losses, partitions, delays, failing and slow disks.
 //!
-//! Keeps true: every harm ends by itself or by [`Faults::heal`]; a member that stopped because its disk failed is
-//! started again, as its supervisor would. A member whose power is cut falls silent; one that is killed has its
-//! connections closed by its kernel.
+//! Every fault ends after a while or with [`Faults::heal`]. A member that stopped is restarted, as by a
+//! supervisor. A member without power goes silent; a killed one has its connections closed, as by its kernel.
 
 use super::world::{SEATS, World, name};
 use crate::storage::engine::memory::{self, Crash};
@@ -10,23 +9,22 @@ use rand::{Rng, SeedableRng, rngs::SmallRng};
 use std::time::Duration;
 use turmoil::Sim;
 
-/// What is wrong now, and until when.
+/// The active faults and their end times.
 pub(super) struct Faults {
     random: SmallRng,
     next: Duration,
-    /// Members that are down, until when.
+    /// The restart time of each member that is down.
     down: [Option<Duration>; SEATS],
-    /// Those of them that are without power.
+    /// The members that are without power.
     dark: [bool; SEATS],
     network: Option<Duration>,
     disks: [Option<Duration>; SEATS],
 }
 
-/// Slowest message of a network that is well.
+/// Maximum message latency of a healthy network.
 pub(super) const LATENCY: Duration = Duration::from_millis(8);
 
 impl Faults {
-    /// Nothing is wrong yet.
     pub(super) fn new(seed: u64) -> Self {
         Self {
             random: SmallRng::seed_from_u64(seed ^ 0x000f_a017),
@@ -47,7 +45,7 @@ impl Faults {
         members[self.random.random_range(0..members.len())]
     }
 
-    /// Ends what is over, and with `harm` begins something new now and then.
+    /// Ends expired faults. With `harm`, starts a new one at random intervals.
     pub(super) fn step(&mut self, sim: &mut Sim<'_>, world: &World, harm: bool) {
         let now = sim.elapsed();
         for seat in 0..SEATS {
@@ -72,7 +70,7 @@ impl Faults {
         }
     }
 
-    /// Ends everything that is wrong.
+    /// Ends all faults.
     pub(super) fn heal(&mut self, sim: &mut Sim<'_>, world: &World) {
         self.connect(sim);
         (0..SEATS).for_each(|seat| self.mend(world, seat));
@@ -160,7 +158,7 @@ impl Faults {
         self.disks[seat] = Some(now + self.millis(200, 1500));
     }
 
-    /// Cuts or delays a member's wires, the leader's more often than not.
+    /// Cuts or delays one member's links, usually the leader's.
     fn wire(&mut self, sim: &mut Sim<'_>, world: &World, kind: u32) {
         self.connect(sim);
         let seat = world.leader().filter(|_| self.random.random()).unwrap_or_else(|| self.member(world));

@@ -1,16 +1,16 @@
-//! What a power cut leaves of the mark of a log: anything that was written since it was last synced.
+//! Simulates a power loss for the log's mark file: any version written since its last sync may survive.
 
 use super::world::World;
 use std::path::Path;
 
-/// A mark was written.
+/// Records a write of a mark file.
 pub(crate) fn written(path: &Path, bytes: Vec<u8>) {
     if let Some(world) = World::current() {
         world.marks.borrow_mut().entry(path.into()).or_default().push(bytes);
     }
 }
 
-/// What was written last is on the disk.
+/// Records a sync: only the last version can survive now.
 pub(crate) fn synced(path: &Path) {
     if let Some(world) = World::current()
         && let Some(written) = world.marks.borrow_mut().get_mut(path)
@@ -20,7 +20,7 @@ pub(crate) fn synced(path: &Path) {
 }
 
 impl World {
-    /// A seat without power: `keep` says what is left.
+    /// Cuts a seat's power. `keep` selects the surviving version.
     pub(super) fn cut_mark(&self, seat: usize, keep: u64) {
         let path = self.data_dir(seat).join("member/log.mark");
         let mut marks = self.marks.borrow_mut();
@@ -36,7 +36,7 @@ mod tests {
     use super::*;
     use crate::storage::durable_mark::{Mark, Marker};
 
-    /// A log that was truncated, and has grown a little since.
+    /// The log was truncated and has grown a little since.
     #[test]
     fn a_power_cut_leaves_no_mark_that_says_more_than_the_log() {
         for keep in 0..6 {

@@ -1,7 +1,6 @@
-//! One simulated member: the same parts as in `run.rs`, on a simulated disk and wire, with its clients beside it.
+//! One simulated member with its clients: the parts of `run.rs`, on a simulated disk and network.
 //!
-//! Keeps true: it ends as a process would: when it is crashed, when its disk fails, when it was removed. What it does
-//! meanwhile is the store's own code.
+//! It runs the store's real code, and ends as a process would: on a crash, a disk failure or its removal.
 
 use super::{
     client,
@@ -24,7 +23,7 @@ use tokio_util::sync::CancellationToken;
 /// How long a client's request may take.
 const TIMEOUT: Duration = Duration::from_secs(2);
 
-/// The configuration, as if from flags. Members call each other by their hosts' names.
+/// Builds the configuration from flags. Peers are addressed by their simulated host names.
 fn config(world: &World, seat: usize, joined: Option<&[usize]>) -> Config {
     let loopback = |seat: usize| format!("http://127.0.0.{}:{PORT}", seat + 1);
     let all: Vec<usize> = joined.map_or((0..MEMBERS).collect(), Vec::from);
@@ -54,15 +53,14 @@ pub(super) async fn run(world: Rc<World>, seat: usize) -> turmoil::Result {
     world.starts.borrow_mut()[seat] += 1;
     let ended = Box::pin(member(&world, seat, joined.as_deref())).await;
     world.running.borrow_mut()[seat] = None;
-    // Where the directory lies differs from run to run.
+    // The directory's path differs between runs and must not affect the trace.
     let told = format!("{ended:?}").replace(&world.data_dir(seat).display().to_string(), "");
     world.history.borrow_mut().tick(&("member ended", seat, told));
     match ended {
         Ok(()) | Err(Error::Stopped(_)) => {}
         Err(Error::Removed { .. }) => world.left(seat, "removed-members"),
         Err(Error::NotAdded { .. }) => world.left(seat, "not-added"),
-        // A member that lags behind gave it the number that the seat's earlier member had. Started again it is told
-        // a newer one.
+        // A lagging peer gave it the ID of the seat's previous member. After a restart it gets the right one.
         Err(Error::AlreadyBootstrapped { .. }) if joined.is_some() => {
             world.replace_disk(seat);
             world.count("misled-members");
@@ -117,7 +115,7 @@ async fn member(world: &Rc<World>, seat: usize, joined: Option<&[usize]>) -> Res
 }
 
 impl World {
-    /// A seat's member is none any more. Its disk is not used again.
+    /// Frees a seat whose member has left the cluster, and discards its disk.
     pub(super) fn left(&self, seat: usize, how: &'static str) {
         self.seats.borrow_mut()[seat] = Seat::Free;
         self.replace_disk(seat);

@@ -1,22 +1,20 @@
-//! Bugs that other stores have had, behind switches: the proof that the simulator would find them.
+//! Mutants: bugs that other stores have had, behind switches, to prove that the simulator finds them.
 //!
-//! Keeps true: a process has at most one of them, named in its environment; without a name there is none. What each
-//! does stands where it does it, with `mutant!`; programs contain none of it.
+//! A process enables at most one, by an environment variable. Each is implemented in place with `mutant!`,
+//! and compiled only in tests.
 
 use std::sync::OnceLock;
 
-/// The environment variable that names one.
+/// The environment variable that names the enabled mutant.
 pub(super) const VARIABLE: &str = "TRIREME_SIM_MUTANT";
 
 macro_rules! mutants {
     ($($(#[$doc:meta])* $name:ident,)*) => {
-        /// One bug.
         #[derive(Clone, Copy, Debug, Eq, PartialEq)]
         pub(crate) enum Mutant {
             $($(#[$doc])* $name,)*
         }
 
-        /// All of them.
         pub(super) const ALL: &[Mutant] = &[$(Mutant::$name,)*];
     };
 }
@@ -24,49 +22,49 @@ macro_rules! mutants {
 mutants! {
     /// A write is acknowledged before it is on the disk (etcd#14370).
     AcknowledgesEarly,
-    /// A failed sync of the log is taken for a good one (the fsync mistake of many databases).
+    /// A failed sync of the log counts as successful (the fsync mistake of many databases).
     IgnoresSyncErrors,
-    /// The number of the last applied entry is not saved together with what it did (etcd#13766).
+    /// The applied index is not saved atomically with the entry's changes (etcd#13766).
     AppliedApart,
     /// After a start the last applied entry is applied again (etcd's v3.5 data inconsistency).
     AppliesTwice,
-    /// The revision at a start is that of the newest key, though what came last may be a deletion (etcd#17780).
+    /// After a restart the revision is that of the newest key, even if a deletion came later (etcd#17780).
     RevisionFromKeys,
-    /// The log is cut although the state is not on the disk yet.
+    /// The log is purged before the state is on disk.
     CutsUnsettled,
     /// The vote is not saved: a member may vote twice in a term.
     ForgetsVote,
-    /// The vote is given before it is saved.
+    /// The vote is sent before it is saved.
     OvertakesVote,
-    /// A state received from another member is laid over the old one.
+    /// A snapshot is installed without deleting the old state.
     KeepsOldState,
-    /// A second state within a short time makes the member that gets it panic (etcd#18055).
+    /// A member panics on a second snapshot within a short time (etcd#18055).
     PanicsOnSnapshots,
-    /// Watchers are not told that the state was replaced by another member's (etcd#15271 and its like).
+    /// Watchers are not notified when a snapshot replaces the state (etcd#15271 and similar).
     InstallsSilently,
-    /// A request whose fate is unknown is sent again.
+    /// A request of unknown outcome is sent again.
     ProposesAgain,
     /// A read does not ask a quorum whether this member still leads (etcd#20418).
     ReadsWithoutQuorum,
     /// A read does not wait until the state has caught up.
     ReadsUnapplied,
-    /// A read of what is compacted is not refused (etcd#18667).
+    /// A read at a compacted revision is not refused (etcd#18667).
     ReadsCompacted,
     /// A deletion at the compacted revision is forgotten (etcd#18089).
     CompactsDeletion,
-    /// A watch opened at the compacted revision misses what happened at it (etcd#19179).
+    /// A watch from the compacted revision misses that revision's events (etcd#19179).
     SkipsCompacted,
-    /// A watch is told of progress before the events (etcd#15220).
+    /// A progress notification overtakes events (etcd#15220).
     ProgressBeforeEvents,
     /// A watch that begins in the future gets older events (etcd#20221).
     FutureGetsPast,
-    /// A watcher that is further behind than the newest changes loses events (etcd#17529).
+    /// A watcher that lags behind the ring buffer loses events (etcd#17529).
     StarvedLosesEvents,
     /// The changes of one revision reach a watcher in pieces.
     SplitsRevision,
-    /// Leases do not get their whole time.
+    /// Leases expire before their TTL.
     LeasesEndEarly,
-    /// A lease is renewed whose end is under way already.
+    /// An expired lease is renewed while its revocation is in flight.
     RenewsEnded,
 }
 

@@ -1,6 +1,4 @@
-//! The wire between simulated members: turmoil's, in the clear.
-//!
-//! Keeps true: a member is reached by its host's name or address, as over the real network.
+//! The network between simulated members: turmoil's TCP, without TLS.
 
 use crate::network::transport::{Listener, Socket, host_port};
 use std::{io, time::Duration};
@@ -20,7 +18,7 @@ impl Listener for TcpListener {
     }
 }
 
-/// Calls a member at its URL.
+/// Connects to a member's URL.
 pub(crate) async fn reach(url: &str, limit: Duration) -> io::Result<TcpStream> {
     let (host, port) = host_port(url)?;
     tokio::time::timeout(limit, TcpStream::connect((host.as_str(), port))).await?

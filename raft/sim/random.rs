@@ -1,8 +1,8 @@
-//! Where a simulation's randomness comes from: everything that asks the operating system for some.
+//! Deterministic randomness, by overriding `getrandom`.
 //!
-//! Keeps true: a thread that has been given a seed gets the same bytes in the same order each time; all other
-//! threads get the system's. Hash maps, tokio's choice among ready branches, openraft's election timeouts and the
-//! `rand` crates all draw from here in the end, so a thread of a fresh process repeats itself exactly.
+//! A seeded thread gets the same bytes every time; other threads get the system's. Hash maps, tokio's
+//! `select!`, openraft's election timeouts and the `rand` crates all draw from here, so a thread in a fresh
+//! process repeats itself exactly.
 
 use std::{
     cell::Cell,
@@ -15,7 +15,7 @@ thread_local! {
     static STATE: Cell<Option<u64>> = const { Cell::new(None) };
 }
 
-/// From now on this thread's randomness follows from a seed.
+/// Makes this thread's randomness a function of `seed`.
 pub(super) fn seed(seed: u64) {
     STATE.set(Some(seed));
 }
@@ -29,14 +29,15 @@ pub(super) fn next(state: &mut u64) -> u64 {
     number ^ (number >> 31)
 }
 
-/// Takes the place of the C library's function in this test program.
+/// Overrides the C library's function in this test binary.
 ///
 /// # Safety
-/// As the C library's: `buffer` must be valid for `length` bytes.
+///
+/// `buffer` must be valid for `length` bytes.
 #[allow(unsafe_code)]
 #[unsafe(no_mangle)]
 unsafe extern "C" fn getrandom(buffer: *mut c_void, length: usize, _: c_uint) -> isize {
-    // SAFETY: the caller vouches for the buffer.
+    // SAFETY: the caller guarantees that the buffer is valid.
     let bytes = unsafe { std::slice::from_raw_parts_mut(buffer.cast::<u8>(), length) };
     let read = isize::try_from(length).unwrap_or(-1);
     let Ok(Some(mut state)) = STATE.try_with(Cell::get) else {

@@ -1,9 +1,8 @@
-//! Whether watchers were told what happened.
-//!
-//! Keeps true, or says what broke it: events come in the order of revisions, each once, whole revisions at a time, none
-//! left out from the first revision wanted to the last one told of, by an event or by a progress notification; what a
-//! key was before is right, and left out only when it may be compacted; a watch is ended only by a compaction that
-//! somebody asked for.
+//! Checks the watches in a history:
+//! - Events arrive in revision order, once each, in whole revisions.
+//! - None is missing between the start revision and the last event or progress notification.
+//! - Previous values are correct, and absent only if they may be compacted.
+//! - Only a requested compaction cancels a watch.
 
 use super::{
     check::{Check, Checked, require, same},
@@ -26,7 +25,9 @@ fn watched(check: &Check<'_>, watch: &Watch) -> Checked {
         match told {
             Told::Events(events, header) => {
                 next = heard(check, watch, next, events, *at)?;
-                require(next <= header + 1, || format!("an answer of {header} with events of {}", next - 1))?;
+                require(next <= header + 1, || {
+                    format!("a response at revision {header} has events of revision {}", next - 1)
+                })?;
             }
             Told::Progress(to) => {
                 nothing(check, watch, next, *to)?;
@@ -34,7 +35,9 @@ fn watched(check: &Check<'_>, watch: &Watch) -> Checked {
             }
             Told::Compacted(to) => {
                 require(*to > next || *to > watch.from, || format!("ended, compacted at {to}"))?;
-                require(check.compacted(*to, *at), || format!("ended, but nobody compacted to {to}"))?;
+                require(check.compacted(*to, *at), || {
+                    format!("cancelled, but no compaction to {to} was requested")
+                })?;
             }
         }
     }
@@ -51,14 +54,14 @@ fn heard(
     let revision = |event: &pb::Event| event.kv.as_ref().map_or(0, |kv| kv.mod_revision);
     for events in events.chunk_by(|a, b| revision(a) == revision(b)) {
         let told = revision(&events[0]);
-        require(told >= next, || format!("revision {told} came, {next} was next"))?;
+        require(told >= next, || format!("got revision {told}, expected {next}"))?;
         nothing(check, watch, next, told - 1)?;
         let mut wanted = wanted(check, watch, told);
         for event in events {
-            let kv = wanted.next().ok_or_else(|| format!("of revision {told} came {events:?}"))?;
+            let kv = wanted.next().ok_or_else(|| format!("revision {told} has extra events: {events:?}"))?;
             matches(check, event, kv, at)?;
         }
-        require(wanted.next().is_none(), || format!("of revision {told} came only {events:?}"))?;
+        require(wanted.next().is_none(), || format!("revision {told} has only {events:?}"))?;
         next = told + 1;
     }
     Ok(next)
@@ -74,7 +77,7 @@ fn matches(check: &Check<'_>, event: &pb::Event, kv: &KeyValue, at: u64) -> Chec
         (Some(_), None) => false,
         (None, before) => before.is_none() || check.compacted(kv.modified, at),
     };
-    require(right, || format!("{event:?} has not the value of before, {before:?}"))
+    require(right, || format!("{event:?} lacks the previous value {before:?}"))
 }
 
 fn wanted<'a>(check: &'a Check<'_>, watch: &'a Watch, revision: i64) -> impl Iterator<Item = &'a KeyValue> {
@@ -82,7 +85,7 @@ fn wanted<'a>(check: &'a Check<'_>, watch: &'a Watch, revision: i64) -> impl Ite
     check.changes(revision).iter().filter(wants)
 }
 
-/// Nothing was to be told of these revisions.
+/// Checks that these revisions have no events for the watch.
 fn nothing(check: &Check<'_>, watch: &Watch, from: i64, to: i64) -> Checked {
     for revision in from..=to {
         let missed: Vec<_> = wanted(check, watch, revision).collect();

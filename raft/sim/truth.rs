@@ -1,7 +1,7 @@
-//! What the members did, as told by their state machines: the measure for what clients see.
+//! The committed history as the state machines report it, against which the clients' history is checked.
 //!
-//! Keeps true, or says what broke it: members apply the same log entries, each at its place and once, with the same
-//! outcome and the same changes; revisions have no gap; a vote that was given is remembered.
+//! It also checks that all members apply the same entries once, in order, with the same outcomes and changes;
+//! that revisions have no gaps; and that a restarted member remembers its vote.
 
 use super::world::World;
 use crate::{
@@ -20,28 +20,26 @@ use std::{
     time::Duration,
 };
 
-/// The changes of a revision, as the first member made them.
+/// The changes of a revision, as the first member applied them.
 #[derive(Clone, Debug)]
 pub(super) struct Change {
-    /// When.
     pub(super) at: Duration,
-    /// The keys, as they are since; what is deleted has no version.
+    /// The keys after the change; version 0 for a deletion.
     pub(super) kvs: Vec<KeyValue>,
 }
 
-/// What is known of what members did.
+/// The record of applied entries, changes and votes.
 #[derive(Default)]
 pub(super) struct Truth {
-    /// What came of each log entry.
+    /// By index: the log ID, and a hash of the outcomes.
     entries: BTreeMap<u64, (LogId, u64)>,
-    /// What each revision changed.
+    /// The changes of each revision.
     pub(super) commits: BTreeMap<i64, Change>,
-    /// The newest vote that each member told another.
+    /// The newest vote that each member has sent.
     votes: BTreeMap<u64, Vote>,
 }
 
 impl Truth {
-    /// The newest revision.
     pub(super) fn revision(&self) -> i64 {
         self.commits.last_key_value().map_or(1, |(revision, _)| *revision)
     }
@@ -73,14 +71,18 @@ impl Truth {
 }
 
 impl Truth {
-    /// A member starts with the vote that is on its disk.
+    /// Checks that the vote on a restarted member's disk is not older than the last that it sent.
     pub(super) fn remembers(&self, member: u64, vote: Option<Vote>) -> Result<(), String> {
         let told = self.votes.get(&member).copied();
-        if vote >= told { Ok(()) } else { Err(format!("{member:x} told {told:?} and remembers {vote:?}")) }
+        if vote >= told {
+            Ok(())
+        } else {
+            Err(format!("{member:x} sent vote {told:?}, but its disk has {vote:?}"))
+        }
     }
 }
 
-/// A member answers another that wants its vote.
+/// Records a member's reply to a vote request.
 pub(crate) fn voted(member: u64, reply: &Result<VoteResponse<TypeConfig>, RaftError<TypeConfig>>) {
     let (Some(world), Ok(reply)) = (World::current(), reply) else { return };
     let mut truth = world.truth.borrow_mut();
@@ -97,12 +99,12 @@ fn told(path: &Path, tell: impl FnOnce(&Rc<World>) -> Result<(), String>) {
     }
 }
 
-/// A member has applied an entry after another.
+/// Records that a member applied entry `id` after `before`.
 pub(crate) fn applied(path: &Path, before: Option<LogId>, id: LogId, outcomes: &[Outcome]) {
     told(path, |world| world.truth.borrow_mut().entry(before, id, outcomes));
 }
 
-/// A member has got its state from another.
+/// Counts an installed snapshot.
 pub(crate) fn installed(path: &Path) {
     told(path, |world| {
         world.count("installed-snapshots");
@@ -110,7 +112,7 @@ pub(crate) fn installed(path: &Path) {
     });
 }
 
-/// A member has made changes.
+/// Records the changes that a member applied.
 pub(crate) fn changed(path: &Path, commits: &[Commit]) {
     let at = turmoil::sim_elapsed().unwrap_or_default();
     told(path, |world| commits.iter().try_for_each(|commit| world.truth.borrow_mut().commit(commit, at)));

@@ -1,14 +1,13 @@
-//! Workers as tasks of a simulated member.
+//! The workers of `crate::work` as tasks of a simulated member.
 //!
-//! Keeps true: a worker takes its turns in the order of what it was sent, each after the time that its disk takes, in
-//! which the member may crash.
+//! A worker handles its items in order, each after a simulated disk delay during which the member may crash.
 
 use super::world::World;
 use crate::work::More;
 use std::{ops::ControlFlow, time::Duration};
 use tokio::sync::mpsc::{UnboundedSender, unbounded_channel};
 
-/// Where a worker's work goes.
+/// The sending end of a worker's queue.
 pub(crate) enum Sender<T> {
     Thread(std::sync::mpsc::Sender<T>),
     Task(UnboundedSender<T>),
@@ -24,7 +23,7 @@ impl<T> Clone for Sender<T> {
 }
 
 impl<T> Sender<T> {
-    /// The error is that the worker has ended.
+    /// Fails if the worker has ended.
     pub(crate) fn send(&self, item: T) -> Result<(), ()> {
         match self {
             Self::Thread(sender) => sender.send(item).map_err(drop),
@@ -51,7 +50,7 @@ pub(crate) fn spawn<T: Send + 'static>(
     Sender::Task(sender)
 }
 
-/// How long a seat's disk takes for a worker's turn.
+/// The simulated disk delay for one iteration of a worker.
 fn pause(name: &str, seat: usize) -> Duration {
     let slow = World::current().map(|world| world.slow[seat].get()).unwrap_or_default();
     match name {

@@ -1,7 +1,7 @@
-//! What all parts of a simulation share: the disks, the seats of members, and everything that clients saw.
+//! The shared state of a simulation: seats (hosts that can hold a member), disks and the clients' history.
 //!
-//! Keeps true: events are numbered in the order in which they happened (a simulation does one thing at a time), so
-//! that one number before another is real time. What may be seen is `check.rs`, what members did `truth.rs`.
+//! Invariant: a simulation does one thing at a time and numbers its events, so their numbers give the
+//! real-time order.
 
 use super::truth::Truth;
 use crate::{
@@ -20,110 +20,133 @@ use std::{
     time::Duration,
 };
 
-/// Hosts.
+/// The number of hosts.
 pub(super) const SEATS: usize = 5;
-/// How many of them begin as members.
+/// The number of initial members.
 pub(super) const MEMBERS: usize = 3;
 
-/// What a client asks.
+/// A client's operation.
 #[derive(Clone, Debug)]
 pub(super) enum Op {
-    /// Write keys in one transaction, or by a put if it is one.
-    Put { keys: Vec<Bytes>, value: Bytes, lease: i64 },
-    /// Delete a key.
-    Delete { key: Bytes },
+    /// Write keys: a put for one key, a transaction for several.
+    Put {
+        keys: Vec<Bytes>,
+        value: Bytes,
+        lease: i64,
+    },
+    Delete {
+        key: Bytes,
+    },
     /// Write a key if it was last written at this revision, otherwise read it.
-    Swap { key: Bytes, expect: i64, value: Bytes },
+    Swap {
+        key: Bytes,
+        expect: i64,
+        value: Bytes,
+    },
     /// Read all keys, at a revision if it is not 0.
-    Read { revision: i64, serializable: bool },
-    /// The same as part of a transaction that writes a key, too.
-    ReadAndPut { revision: i64, key: Bytes, value: Bytes },
-    /// Forget what is older than a revision.
-    Compact { revision: i64 },
-    /// Make a lease.
-    Grant { id: i64, ttl: i64 },
-    /// Give a lease its whole time again.
-    KeepAlive { id: i64 },
-    /// End a lease.
-    Revoke { id: i64 },
+    Read {
+        revision: i64,
+        serializable: bool,
+    },
+    /// Read all keys at a revision and write one, in one transaction.
+    ReadAndPut {
+        revision: i64,
+        key: Bytes,
+        value: Bytes,
+    },
+    /// Compact up to a revision.
+    Compact {
+        revision: i64,
+    },
+    /// Grant a lease.
+    Grant {
+        id: i64,
+        ttl: i64,
+    },
+    /// Renew a lease.
+    KeepAlive {
+        id: i64,
+    },
+    /// Revoke a lease.
+    Revoke {
+        id: i64,
+    },
 }
 
-/// What it is told.
+/// A successful response.
 #[derive(Clone, Debug)]
 pub(super) struct Answer {
     /// The revision of the header.
     pub(super) revision: i64,
     /// Whether the condition held, or a key was deleted.
     pub(super) done: bool,
-    /// What was read.
+    /// The keys read.
     pub(super) kvs: Vec<pb::KeyValue>,
 }
 
-/// Why it got no answer.
+/// Why a call failed.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub(super) enum Failure {
-    /// Nothing was done, and why.
+    /// The call had no effect, for this reason.
     Refused(String),
-    /// It may have been done or not, or be done later.
+    /// The call may have taken effect, or may still do so.
     Unknown,
 }
 
-/// A call and what came of it.
+/// A call and its result.
 #[derive(Clone, Debug)]
 pub(super) struct Call {
-    /// The seat of the member asked.
+    /// The seat of the member that was called.
     pub(super) seat: usize,
-    /// What.
     pub(super) op: Op,
-    /// When it began, as a number and as simulated time.
+    /// The start, as event number and simulated time.
     pub(super) begun: (u64, Duration),
-    /// When it ended, and how.
+    /// The event number of the end, and the result.
     pub(super) ended: Option<(u64, Result<Answer, Failure>)>,
-    /// Whoever asked does not wait any more.
+    /// The client has stopped waiting.
     pub(super) given_up: bool,
 }
 
-/// What a watcher is told at a time.
+/// A response on a watch.
 #[derive(Clone, Debug)]
 pub(super) enum Told {
     /// Events, and the revision of the header.
     Events(Vec<pb::Event>, i64),
-    /// Everything up to a revision has been told.
+    /// A progress notification.
     Progress(i64),
-    /// The watch ends, for history is compacted up to a revision.
+    /// The watch was cancelled, with the compacted revision.
     Compacted(i64),
 }
 
-/// A watch and all it was told.
+/// A watch and its responses.
 #[derive(Clone, Debug)]
 pub(super) struct Watch {
     /// The first revision wanted.
     pub(super) from: i64,
-    /// The one key wanted; all if none.
+    /// The watched key; `None` for all keys.
     pub(super) key: Option<Bytes>,
-    /// In order, each with the number of its event.
+    /// The responses in order, each with its event number.
     pub(super) told: Vec<(u64, Told)>,
-    /// Everything up to here was told.
+    /// The revision up to which the watch has caught up.
     pub(super) seen: i64,
-    /// Somebody still listens.
+    /// The client is still reading.
     pub(super) open: bool,
 }
 
-/// What happened.
+/// The clients' calls and watches.
 #[derive(Default)]
 pub(super) struct History {
     /// All calls, in the order in which they began.
     pub(super) calls: Vec<Call>,
-    /// All watches.
     pub(super) watches: Vec<Watch>,
-    /// The time, for events outside of members.
+    /// The simulated time, for events outside of a host.
     pub(super) now: Duration,
     clock: u64,
     trace: DefaultHasher,
 }
 
 impl History {
-    /// Numbers an event.
+    /// Adds an event to the trace and returns its number.
     pub(super) fn tick(&mut self, what: &impl Debug) -> u64 {
         let now = self.now();
         self.clock += 1;
@@ -139,12 +162,11 @@ impl History {
         turmoil::sim_elapsed().unwrap_or(self.now)
     }
 
-    /// One number for everything that happened.
+    /// A hash of all events.
     pub(super) fn trace(&self) -> u64 {
         self.trace.finish()
     }
 
-    /// A call begins.
     pub(super) fn begin(&mut self, seat: usize, op: Op) -> usize {
         let number = self.tick(&("call", self.calls.len(), seat, &op));
         let begun = (number, self.now());
@@ -152,20 +174,17 @@ impl History {
         self.calls.len() - 1
     }
 
-    /// A call ends.
     pub(super) fn end(&mut self, call: usize, result: Result<Answer, Failure>) {
         let number = self.tick(&("ended", call, &result));
         self.calls[call].ended = Some((number, result));
     }
 
-    /// A watch begins.
     pub(super) fn watch(&mut self, seat: usize, from: i64, key: Option<Bytes>) -> usize {
         self.tick(&("watch", self.watches.len(), seat, from, &key));
         self.watches.push(Watch { from, key, told: Vec::new(), seen: from - 1, open: true });
         self.watches.len() - 1
     }
 
-    /// A watcher is told something.
     pub(super) fn told(&mut self, watch: usize, told: Told) {
         let number = self.tick(&("told", watch, &told));
         let watch = &mut self.watches[watch];
@@ -181,57 +200,57 @@ impl History {
     }
 }
 
-/// What a run reached, so that a run that did nothing is noticed.
+/// Statistics of a run, to detect one that exercised nothing.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Reached {
-    /// Things that happened, by name.
+    /// Event counts by name.
     pub(super) counts: BTreeMap<&'static str, u64>,
-    /// Leaders with their terms. openraft lets a term have more than one, the later one with the greater number.
+    /// All leaders, as (term, member ID). openraft allows several in one term; a later one has a greater ID.
     pub(super) leaders: BTreeSet<(u64, u64)>,
 }
 
-/// Who sits at a host.
+/// The occupant of a host.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub(super) enum Seat {
-    /// Nobody.
+    /// No member.
     Free,
-    /// A member of the first hour, or one that was added; then with the members as of then, by their seats.
+    /// A member. `joined` is `None` for an initial one, and otherwise the seats of all members when it was
+    /// added.
     Member { joined: Option<Vec<usize>> },
 }
 
-/// All of it.
+/// The state of one simulation.
 pub(super) struct World {
-    /// The seed.
     pub(super) seed: u64,
     /// Log entries between snapshots.
     pub(super) snapshots: u64,
-    /// Where files lie that are not in a database.
+    /// The folder for files outside the databases.
     folder: PathBuf,
     /// The members' disks, and how often each was replaced.
     pub(super) disks: RefCell<[(Disk, u64); SEATS]>,
-    /// What was written as the mark of each log since it was last synced.
+    /// The versions of each mark file since its last sync.
     pub(super) marks: RefCell<BTreeMap<PathBuf, Vec<Vec<u8>>>>,
-    /// How long each disk takes for what it is asked.
+    /// The latency of each disk.
     pub(super) slow: [Cell<Duration>; SEATS],
     /// The seat whose member is being started.
     pub(super) starting: Cell<usize>,
-    /// Who is a member.
+    /// The occupant of each host.
     pub(super) seats: RefCell<[Seat; SEATS]>,
     /// Members that run.
     pub(super) running: RefCell<[Option<Arc<Member>>; SEATS]>,
     /// How often each host was started.
     pub(super) starts: RefCell<[u64; SEATS]>,
-    /// The seat from which the members are being changed.
+    /// The seat whose client is changing the membership.
     pub(super) changing: Cell<Option<usize>>,
-    /// What clients saw.
+    /// The clients' calls and watches.
     pub(super) history: RefCell<History>,
-    /// What members did.
+    /// The committed history.
     pub(super) truth: RefCell<Truth>,
-    /// What was reached.
+    /// The run's statistics.
     pub(super) reached: RefCell<Reached>,
-    /// Clients begin nothing new.
+    /// When set, clients start no new calls.
     pub(super) quiet: Cell<bool>,
-    /// A promise that was broken.
+    /// The first violated guarantee.
     pub(super) broken: RefCell<Option<String>>,
 }
 
@@ -240,7 +259,7 @@ thread_local! {
 }
 
 impl World {
-    /// With empty disks. From now on it is this thread's.
+    /// Creates a world with empty disks and makes it this thread's current one.
     pub(super) fn new(seed: u64, folder: &Path) -> Rc<Self> {
         let member = |seat| if seat < MEMBERS { Seat::Member { joined: None } } else { Seat::Free };
         let world = Rc::new(Self {
@@ -266,18 +285,18 @@ impl World {
         world
     }
 
-    /// Nobody is to be told of anything any more.
+    /// Detaches the world from this thread and drops the members.
     pub(super) fn end(&self) {
         WORLD.take();
         self.running.take();
     }
 
-    /// This thread's.
+    /// This thread's world.
     pub(super) fn current() -> Option<Rc<Self>> {
         WORLD.with_borrow(Clone::clone)
     }
 
-    /// Where a seat's member keeps its data: on the disk that it has now.
+    /// The data directory on a seat's current disk.
     pub(super) fn data_dir(&self, seat: usize) -> PathBuf {
         self.folder.join(format!("{}-{}", name(seat), self.disks.borrow()[seat].1))
     }
@@ -287,7 +306,7 @@ impl World {
         (0..SEATS).find(|seat| path.starts_with(self.data_dir(*seat)))
     }
 
-    /// A seat gets a new disk, with nothing on it.
+    /// Gives a seat a new, empty disk.
     pub(super) fn replace_disk(&self, seat: usize) {
         let disk = Disk::default();
         let old = self.disks.borrow()[seat].1;
@@ -295,18 +314,17 @@ impl World {
         disk.mount(&self.data_dir(seat));
     }
 
-    /// A seat's disk.
     pub(super) fn disk(&self, seat: usize) -> Disk {
         self.disks.borrow()[seat].0.clone()
     }
 
-    /// Something happens that a good run has some of.
+    /// Counts an event for the statistics.
     pub(super) fn count(&self, name: &'static str) {
         *self.reached.borrow_mut().counts.entry(name).or_default() += 1;
         self.history.borrow_mut().tick(&name);
     }
 
-    /// A promise is broken. The first is the reason for all others.
+    /// Records a violated guarantee. Only the first is kept, since later ones follow from it.
     pub(super) fn broke(&self, problem: String) {
         self.history.borrow_mut().tick(&problem);
         self.broken.borrow_mut().get_or_insert(problem);
@@ -327,15 +345,14 @@ impl World {
     }
 }
 
-/// A seat's name, which is its host's.
 pub(super) fn name(seat: usize) -> String {
     format!("m{seat}")
 }
 
-/// Where peers reach the member at a seat. Only https is taken for another host; the simulated wire has no TLS.
+/// A seat's peer URL. It says `https` because `http` is allowed only on loopback; the simulation has no TLS.
 pub(super) fn url(seat: usize) -> String {
     format!("https://{}:{PORT}", name(seat))
 }
 
-/// Where members listen for each other.
+/// The peer port.
 pub(super) const PORT: u16 = 2380;

@@ -1,8 +1,7 @@
-//! Bytes of everything this store writes to its disk (but for keys' records, `mvcc/record.rs`) or sends to a peer.
+//! The encoding of peer messages and of all data on disk except key records (`mvcc/record.rs`).
 //!
-//! Keeps true: one format in one place (a version byte, then bincode 2's standard configuration with a limit), so
-//! that a format can be replaced; bytes of another version or with a tail are refused, never guessed at. What the
-//! values mean is left to their modules. The formats are frozen by the test at the end.
+//! The format is a version byte followed by bincode 2's standard configuration with a size limit. Another
+//! version and trailing bytes are errors. The tests here and in `formats.rs` freeze the bytes.
 
 use serde::{Serialize, de::DeserializeOwned};
 use std::{cell::RefCell, io};
@@ -10,27 +9,27 @@ use std::{cell::RefCell, io};
 /// The format of every record and message.
 const VERSION: u8 = 2;
 
-/// No record or message is larger: a snapshot travels in chunks, append batches are cut well below.
+/// Maximum size of a record or message. Snapshots are sent in chunks, and append batches are much smaller.
 pub(crate) const LIMIT: usize = 64 << 20;
 
 fn config() -> impl bincode::config::Config {
     bincode::config::standard().with_limit::<LIMIT>()
 }
 
-/// Bytes that a thread keeps for its next value, at most.
+/// Maximum capacity that a thread's encoding buffer keeps between values.
 const SCRATCH: usize = 1 << 20;
 
 thread_local! {
-    /// Where a value grows before its size is known.
+    /// The encoding buffer, reused because a value's size is not known in advance.
     static GROWING: RefCell<Vec<u8>> = const { RefCell::new(Vec::new()) };
 }
 
-/// The versioned bytes of a value.
+/// Encodes a value with the version byte.
 pub(crate) fn encode<T: Serialize>(value: &T) -> Vec<u8> {
     grow(&[VERSION], value)
 }
 
-/// The bytes of a value that will be part of another one.
+/// Encodes a value without the version byte, for embedding in another value.
 pub(crate) fn pack<T: Serialize>(value: &T) -> Vec<u8> {
     grow(&[], value)
 }
@@ -40,7 +39,7 @@ fn grow<T: Serialize>(head: &[u8], value: &T) -> Vec<u8> {
         bytes.clear();
         bytes.extend_from_slice(head);
         bincode::serde::encode_into_std_write(value, bytes, bincode::config::standard())
-            .expect("values of this crate are plain data and memory does not refuse writes");
+            .expect("encoding plain data into memory cannot fail");
         let exact = bytes.clone();
         bytes.clear();
         bytes.shrink_to(SCRATCH);
@@ -48,8 +47,8 @@ fn grow<T: Serialize>(head: &[u8], value: &T) -> Vec<u8> {
     })
 }
 
-/// The value of versioned bytes; `Unsupported` for those of another version, or with a variant that a newer build has
-/// added; `InvalidData` for anything else.
+/// Decodes a versioned value. `Unsupported` for another version or a variant that a newer build added;
+/// `InvalidData` for other errors.
 pub(crate) fn decode<T: DeserializeOwned>(bytes: &[u8]) -> io::Result<T> {
     match bytes.split_first() {
         Some((&VERSION, rest)) => decode_body(rest),
@@ -61,9 +60,9 @@ pub(crate) fn decode<T: DeserializeOwned>(bytes: &[u8]) -> io::Result<T> {
     }
 }
 
-/// So many values that [`pack`] made bytes of, one after the other; `InvalidData` for anything else.
+/// Decodes `count` concatenated values from [`pack`]. Fails unless they use up all bytes.
 pub(crate) fn unpack<T: DeserializeOwned>(mut bytes: &[u8], count: usize) -> io::Result<Vec<T>> {
-    // No value is without a byte.
+    // Every value takes at least one byte, which bounds the allocation.
     let mut values = Vec::with_capacity(count.min(bytes.len()));
     for _ in 0..count {
         let (value, rest) = first(bytes)?;
@@ -81,7 +80,7 @@ fn decode_body<T: DeserializeOwned>(body: &[u8]) -> io::Result<T> {
 fn first<T: DeserializeOwned>(bytes: &[u8]) -> io::Result<(T, &[u8])> {
     let (value, used) = bincode::serde::decode_from_slice(bytes, config()).map_err(|error| {
         let text = error.to_string();
-        // serde's words: bincode has no kind of its own for it.
+        // Match serde's message: bincode has no error kind for an unknown variant.
         let is_newer = text.contains("expected variant index");
         if is_newer { io::Error::new(io::ErrorKind::Unsupported, text) } else { invalid(text) }
     })?;
@@ -96,7 +95,6 @@ fn invalid(text: String) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, text)
 }
 
-/// The bytes that a test has in hexadecimal.
 #[cfg(test)]
 pub(crate) fn from_hex(digits: &str) -> Vec<u8> {
     (0..digits.len()).step_by(2).map(|at| u8::from_str_radix(&digits[at..at + 2], 16).unwrap()).collect()
@@ -116,7 +114,7 @@ mod tests {
 
     #[test]
     fn formats_are_frozen() {
-        // As peers send it; on the disk it is another, `mvcc/record.rs`.
+        // The encoding between peers. `mvcc/record.rs` has the one on disk.
         let record = KeyValue {
             key: Bytes::from_static(b"k"),
             value: Bytes::from_static(b"v"),

@@ -1,22 +1,22 @@
-//! How the log's disk does, as seen by those who do not wait for it.
+//! Detects a slow log disk without waiting for it. `consensus/node.rs` acts on the result.
 //!
-//! Keeps true: a write that takes too long is known while it is still under way, and for a while after it: a disk that
-//! stalls once stalls again. What follows from it is `consensus/node.rs`.
+//! A slow write is detected while it is still in progress, and remembered for [`REST`], because stalls tend
+//! to recur.
 
 use std::{
     sync::atomic::{AtomicU64, Ordering},
     time::{Duration, Instant},
 };
 
-/// For so long after a write that took too long the disk counts as slow.
+/// How long the disk counts as slow after a slow write.
 const REST: Duration = Duration::from_secs(5);
 
-/// The log's writes, as far as others must know of them.
+/// Timing of the log's writes.
 pub(crate) struct DiskLatency {
     origin: Instant,
-    /// When the write under way began, in milliseconds from 1; 0 when there is none.
+    /// Start of the current write, in milliseconds since `origin` plus 1; 0 if there is none.
     begun: AtomicU64,
-    /// When the last write that took too long ended, likewise.
+    /// End of the last slow write, in the same unit.
     slow: AtomicU64,
     /// The last entry on disk.
     durable: AtomicU64,
@@ -24,7 +24,7 @@ pub(crate) struct DiskLatency {
 }
 
 impl DiskLatency {
-    /// Until [`DiskLatency::bound`] is called, no write takes too long.
+    /// No write counts as slow until [`DiskLatency::bound`] is called.
     pub(crate) fn new() -> Self {
         let none = || AtomicU64::new(0);
         Self {
@@ -36,7 +36,7 @@ impl DiskLatency {
         }
     }
 
-    /// A write that takes longer than this takes too long.
+    /// Sets the duration above which a write counts as slow.
     pub(crate) fn bound(&self, bound: Duration) {
         self.bound.store(milliseconds(bound), Ordering::Relaxed);
     }
@@ -45,12 +45,10 @@ impl DiskLatency {
         milliseconds(self.origin.elapsed()) + 1
     }
 
-    /// A write begins.
     pub(crate) fn begin(&self) {
         self.begun.store(self.now(), Ordering::Relaxed);
     }
 
-    /// It has ended.
     pub(crate) fn end(&self) {
         let (now, begun) = (self.now(), self.begun.swap(0, Ordering::Relaxed));
         if now.saturating_sub(begun) > self.bound.load(Ordering::Relaxed) {
@@ -58,7 +56,7 @@ impl DiskLatency {
         }
     }
 
-    /// Everything up to an entry is on disk.
+    /// Records that all entries up to `index` are on disk.
     pub(crate) fn reach(&self, index: u64) {
         self.durable.store(index, Ordering::Relaxed);
     }
@@ -68,13 +66,13 @@ impl DiskLatency {
         self.durable.load(Ordering::Relaxed)
     }
 
-    /// Whether the write under way takes too long.
+    /// Whether the current write has exceeded the bound.
     pub(crate) fn stalls(&self) -> bool {
         let read = |at: &AtomicU64| at.load(Ordering::Relaxed);
         stalls(self.now(), read(&self.begun), read(&self.bound))
     }
 
-    /// Whether the disk stalls, or did a moment ago.
+    /// Whether the disk stalls now or did within [`REST`].
     pub(crate) fn is_slow(&self) -> bool {
         self.stalls() || is_recent(self.now(), self.slow.load(Ordering::Relaxed))
     }

@@ -1,9 +1,9 @@
-//! What the log has confirmed, written down in a second place: a log that lost its end is a good log otherwise.
+//! The mark: a separate file with the log's last acknowledged index and vote. Without it, a log that lost its
+//! last entries would look intact.
 //!
-//! Keeps true: the mark never says more than what is on the log's disk, whenever the power is cut: it is raised after
-//! an fsync of the log, and lowered, with an fsync of its own, before the log is truncated. Raised it is not synced,
-//! so after a power cut it may say less than there was; after the end of a process it lacks the last write at most.
-//! The log is `log.rs`.
+//! Invariant: the mark is never ahead of the log on disk. It is raised after the log's fsync, and lowered and
+//! synced before a truncation. Raising does not sync, so the mark may lag after a power loss, and by at most
+//! one write after a process crash.
 
 use crate::{
     identity::{checked, with_check},
@@ -18,27 +18,25 @@ use std::{
     path::Path,
 };
 
-/// The record's place in the file: its length, then itself, then zeros. It is within one sector.
+/// The file's size: a length byte, the record, then zeros. It fits in one sector.
 const SIZE: usize = 128;
 
-/// What the log has confirmed.
+/// The last index and vote that the log has acknowledged.
 #[derive(Clone, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
 pub(crate) struct Mark {
-    /// The last entry.
     pub(crate) last: Option<u64>,
-    /// The vote.
     #[serde(with = "frozen")]
     pub(crate) vote: Option<Vote>,
 }
 
 impl Mark {
-    /// What of it a log has not; `None` if it has all.
+    /// Describes what a log with this last index and vote has lost. `None` if it has lost nothing.
     pub(crate) fn lacks(&self, last: Option<u64>, vote: Option<&Vote>) -> Option<String> {
         if last < self.last {
-            return Some(format!("the log ends at {last:?}, and {:?} was confirmed", self.last));
+            return Some(format!("the log ends at {last:?}, but {:?} was acknowledged", self.last));
         }
         let older = self.vote.as_ref().is_some_and(|mark| vote.is_none_or(|vote| vote < mark));
-        older.then(|| format!("the vote is {vote:?}, and {:?} was given", self.vote))
+        older.then(|| format!("the vote is {vote:?}, but {:?} was acknowledged", self.vote))
     }
 }
 
@@ -51,18 +49,18 @@ pub(crate) struct Marker {
 }
 
 impl Marker {
-    /// Opens or makes it. A mark that cannot be read says nothing.
+    /// Opens or creates the file. An unreadable mark counts as empty.
     pub(crate) fn open(path: &Path) -> io::Result<Self> {
         let mut file = OpenOptions::new().read(true).write(true).create(true).truncate(false).open(path)?;
         let mut bytes = Vec::new();
         file.read_to_end(&mut bytes)?;
         let mark = match bytes.split_first() {
-            // A new file, or one of which a power cut left the length only.
+            // A new file, or one that a power loss left filled with zeros.
             None | Some((0, _)) => Mark::default(),
             Some((length, rest)) => {
                 let record = rest.get(..usize::from(*length)).unwrap_or_default();
                 checked(record).unwrap_or_else(|error| {
-                    tracing::warn!(%error, path = %path.display(), "cannot read the mark of the log: going on without");
+                    tracing::warn!(%error, path = %path.display(), "cannot read the log's mark file: continuing without it");
                     Mark::default()
                 })
             }
@@ -75,7 +73,6 @@ impl Marker {
         })
     }
 
-    /// Sets it.
     pub(crate) fn set(&mut self, mark: Mark) -> io::Result<()> {
         if mark == self.mark {
             return Ok(());
@@ -91,7 +88,7 @@ impl Marker {
         Ok(())
     }
 
-    /// Sets it so that it does not say that an entry, or one after it, is there.
+    /// Lowers the mark below index `from`, and syncs it.
     pub(crate) fn lower(&mut self, from: u64) -> io::Result<()> {
         let last = self.mark.last.min(from.checked_sub(1));
         self.set(Mark { last, ..self.mark.clone() })?;

@@ -1,10 +1,10 @@
-//! Where bytes rest: databases with named parts.
+//! The key-value databases under the log and the state: RocksDB, or in tests a simulated disk.
 //!
-//! Keeps true: a batch is written whole or not at all; what was synced survives a power cut, what was not is lost from
-//! its end. The log's database is written by `log.rs` only and synced before anything is acknowledged. The state's
-//! loses its newest batches when the process ends without closing it, because the log can repeat them; it is synced
-//! before the log is cut. What the bytes mean is left to the callers. Programs use RocksDB and nothing else; tests may
-//! have a memory that fails like a disk.
+//! Invariants:
+//! - A batch is atomic. Synced batches survive a power loss; unsynced ones are lost newest first.
+//! - Only `log.rs` writes the log's database, and it syncs before it acknowledges.
+//! - The state's database may lose recent batches in a crash, because the log replays them. It is synced
+//!   before the log is purged.
 
 #[cfg(test)]
 mod either;
@@ -18,17 +18,17 @@ pub(crate) use either::{Batch, Engine};
 #[cfg(not(test))]
 pub(crate) use rocksdb::{Batch, Engine};
 
-/// Kept by whatever must be closed before the process may end. The last to let go of it ends the wait of who made it.
+/// A guard that each open database holds. The process waits on the receiver until all guards are dropped.
 pub(crate) type Open = tokio::sync::mpsc::Sender<std::convert::Infallible>;
 
 /// What a database is for.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(crate) enum Use {
-    /// The log: what is written is in the file, and safe, once it is synced.
+    /// The log: a write reaches the file and is durable only after a sync.
     Log,
-    /// The state: what is written is safe at some time, and at the latest once it is synced.
+    /// The state: a write becomes durable eventually, at the latest with a sync.
     State,
 }
 
-/// One part of a database.
+/// The name of a column family.
 pub(crate) type Part = &'static str;

@@ -1,7 +1,7 @@
-//! Every record that a member writes to its disk and every message to another one, as released builds have them.
+//! The bytes of every disk record and peer message, as released builds encode them.
 //!
-//! Keeps true: what this build writes or reads otherwise fails here. A row never changes: a value that gets another
-//! form gets another version, and a row beside the old one.
+//! These tests fail if an encoding changes. Never edit a row: a new encoding gets a new version and a new
+//! row.
 
 use crate::{
     identity::Identity,
@@ -45,7 +45,7 @@ impl Formats {
 impl Drop for Formats {
     fn drop(&mut self) {
         if !std::thread::panicking() {
-            assert!(self.changed.is_empty(), "written otherwise now:\n{}", self.changed.join("\n"));
+            assert!(self.changed.is_empty(), "these encodings have changed:\n{}", self.changed.join("\n"));
         }
     }
 }

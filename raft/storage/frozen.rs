@@ -1,7 +1,8 @@
-//! The forms that openraft's types have on the disk and between members.
+//! Stable encodings of openraft's types, for the disk and for peers.
 //!
-//! bincode is positional: a field that a release of openraft adds would change the bytes of derived code. openraft is
-//! therefore built without serde, and such a field fails to compile here. Fields take `#[serde(with = "frozen")]`.
+//! bincode is positional, so with derived code a field added by openraft would silently change the bytes.
+//! openraft is therefore built without serde, and a new field fails to compile here. Use
+//! `#[serde(with = "frozen")]` on fields.
 
 use crate::{
     mvcc::command::Batch,
@@ -22,9 +23,9 @@ use std::{
     io,
 };
 
-/// A type of openraft with a form of ours.
+/// An openraft type with a stable encoding.
 pub(crate) trait Frozen: Sized {
-    /// What is encoded in its place.
+    /// The value that is serialized instead.
     type Form: DeserializeOwned + Serialize;
 
     fn freeze(&self) -> Self::Form;
@@ -53,7 +54,7 @@ pub(crate) fn deserialize<'de, T: Frozen, D: Deserializer<'de>>(deserializer: D)
     T::thaw(Deserialize::deserialize(deserializer)?).map_err(serde::de::Error::custom)
 }
 
-/// Structs whose form is that of their fields, in this order.
+/// Implements [`Frozen`] for structs as a tuple of their fields, in the given order.
 macro_rules! by_fields {
     ($($type:ty { $($field:ident: $of:ty),+ })+) => {$(
         impl Frozen for $type {
@@ -152,7 +153,7 @@ impl Frozen for Membership {
 }
 
 impl Frozen for SnapshotMeta {
-    /// The text is a snapshot ID, which format 2 has and leaves empty.
+    /// The string is a snapshot ID, which format 2 leaves empty.
     type Form = (Form<Option<LogId>>, Form<Membership>, String);
 
     fn freeze(&self) -> Self::Form {

@@ -1,10 +1,10 @@
-//! The replicated log and this member's vote, on disk.
+//! The Raft log and this member's vote, on disk. The newest entries are also cached in memory (`tail.rs`).
 //!
-//! Keeps true: one thread writes everything in the order it was asked to (a vote is never overtaken by an append),
-//! and nothing is acknowledged before one fsync that covers it, shared by all that waits (group commit). After a
-//! failed write nothing is written any more: which bytes are on disk is unknown then, and the member stops. At the
-//! start the log must be contiguous. The newest entries stay in memory, bounded, so that replication and applying
-//! rarely read the disk; when they do, it is on a thread that may block.
+//! Invariants:
+//! - One thread writes everything in request order, so an append never overtakes a vote.
+//! - Nothing is acknowledged before its fsync. Queued writes share one fsync.
+//! - After a failed write the member stops, because it is unknown which bytes are on disk.
+//! - The log has no gaps; this is checked at startup.
 
 use crate::{
     mvcc::command::{Batch, Command, SKIPPED},
@@ -45,9 +45,9 @@ const VOTE: &[u8] = b"vote";
 const PURGED: &[u8] = b"purged";
 const COMMITTED: &[u8] = b"committed";
 
-/// Bytes of entries handed out for one message to a peer.
+/// Bytes of entries read for one message to a peer.
 const READ_BYTES: usize = 2 << 20;
-/// Writes put under one fsync, at most.
+/// Maximum number of writes per fsync.
 const GROUP: usize = 4096;
 
 /// Handle to the log; clones are readers and writers of the same one.
@@ -60,9 +60,9 @@ pub(crate) struct Log {
 struct Shared {
     engine: Engine,
     tail: RwLock<Tail>,
-    /// The first index that is not purged. What lies before it may still be on disk.
+    /// The first index that is not purged. Earlier entries may still be on disk.
     first: AtomicU64,
-    /// What is committed, as long as no append has taken it along: it spares a restart some work, no more.
+    /// The commit index, until an append writes it. It only saves work after a restart.
     committed: Mutex<Option<LogId>>,
     fsync: Box<dyn Fn(std::time::Duration) + Send + Sync>,
     disk_latency: Arc<DiskLatency>,
@@ -70,7 +70,7 @@ struct Shared {
     failure: Failure,
 }
 
-/// One thing to be written, and who waits for it.
+/// A request to the writer thread.
 enum Write {
     Append { entries: Vec<(u64, Vec<u8>)>, committed: Option<LogId>, done: IOFlushed<TypeConfig> },
     Vote { vote: Vec<u8>, done: Done },
@@ -82,7 +82,7 @@ enum Write {
 type Done = oneshot::Sender<io::Result<()>>;
 
 impl Log {
-    /// Opens or makes the log, checks it, starts its writer. `fsync` is told how long each one took.
+    /// Opens or creates the log, checks it and starts its writer. `fsync` gets the duration of each fsync.
     pub(crate) fn open(
         path: &Path,
         fsync: impl Fn(std::time::Duration) + Send + Sync + 'static,
@@ -106,7 +106,7 @@ impl Log {
         Ok(Self { shared, writer })
     }
 
-    /// Keeps this until the log is closed.
+    /// Holds the guard until the log is closed.
     pub(crate) fn keep(&self, open: Open) {
         self.shared.engine.keep(open);
     }
@@ -116,43 +116,41 @@ impl Log {
         last(&self.shared.engine)
     }
 
-    /// Whether it is known from elsewhere what the log has confirmed; it has been checked then.
+    /// Whether a mark file existed at startup, so that the log's end was verified against it.
     pub(crate) fn is_marked(&self) -> bool {
         self.shared.marked
     }
 
-    /// The first index that is there.
+    /// The first index that is not purged.
     pub(crate) fn first(&self) -> u64 {
         self.shared.first.load(Ordering::Acquire)
     }
 
-    /// Bytes of entries, on the disk and on their way to it.
+    /// Bytes of entries, on disk and in memtables.
     pub(crate) fn size(&self) -> u64 {
         self.shared.engine.size(LOG).0
     }
 
-    /// Up to where the log was cut.
+    /// The last purged entry.
     pub(crate) fn purged(&self) -> io::Result<Option<LogId>> {
         self.read_meta(PURGED)
     }
 
-    /// The vote that this member gave last.
     pub(crate) fn vote(&self) -> io::Result<Option<Vote>> {
         self.read_meta(VOTE)
     }
 
-    /// The error at which the writer has stopped.
+    /// The error that stopped the writer.
     pub(crate) fn failure(&self) -> Option<&str> {
         self.shared.failure.get()
     }
 
-    /// How the disk does.
     pub(crate) fn disk_latency(&self) -> Arc<DiskLatency> {
         self.shared.disk_latency.clone()
     }
 
-    /// Adds entries after the last one: the first makes a member the only one, and as it may not be the one that knew
-    /// most, the second leaves out the revisions that others may have given out. Only before the group is started.
+    /// For `--force-new-cluster`, before Raft starts: appends an entry that makes member `id` the only voter,
+    /// and one that skips the revisions that lost members may have issued.
     pub(crate) fn force(&self, last: LogId, id: u64, node: PeerNode) -> io::Result<()> {
         let alone = openraft::Membership::new(vec![BTreeSet::from([id])], BTreeMap::from([(id, node)]));
         let at = |after| LogId::new(last.leader_id, last.index + after);
@@ -167,7 +165,7 @@ impl Log {
         self.shared.engine.sync()
     }
 
-    /// Makes a log that begins after an entry of which nothing is left. Only before the group is started.
+    /// Initializes an empty log as purged up to `after`. Call it only before Raft starts.
     pub(crate) fn begin(&self, after: LogId, vote: &Vote) -> io::Result<()> {
         let mut batch = self.shared.engine.batch();
         batch.put(META, PURGED, &frozen::encode(&after))?;
@@ -200,8 +198,8 @@ fn last(engine: &Engine) -> io::Result<Option<LogId>> {
     Ok(last.map(|entry| entry.log_id()).max(read_meta(engine, PURGED)?))
 }
 
-/// Every entry is there and can be read, and as many as were confirmed. A hole means that the disk lost some; the last
-/// one is decoded elsewhere. Returns the first index that is not purged.
+/// Checks that the log reaches the mark, has no gaps and can be decoded. Returns the first index that is not
+/// purged.
 fn check(engine: &Engine, mark: &Mark) -> io::Result<u64> {
     let vote: Option<Vote> = read_meta(engine, VOTE)?;
     if let Some(lacks) = mark.lacks(last(engine)?.map(|id| id.index), vote.as_ref()) {
@@ -216,9 +214,7 @@ fn check(engine: &Engine, mark: &Mark) -> io::Result<u64> {
         if expect.is_some_and(|expect| expect != index) {
             return Err(io::Error::new(
                 io::ErrorKind::InvalidData,
-                format!(
-                    "the log has a hole before entry {index}: this disk lost entries that it had confirmed"
-                ),
+                format!("the log has a hole before entry {index}: this disk lost acknowledged entries"),
             ));
         }
         expect = Some(index + 1);
@@ -248,14 +244,14 @@ fn write_turn(shared: &Shared, marker: &mut Marker, first: Write, more: More<'_,
     for write in group {
         acknowledge(shared, write, &result);
     }
-    // Nobody waits for the mark: until it is written it says less than there is.
+    // The mark may lag behind the log, so it is written after the acknowledgements.
     let marked = result.is_ok().then(|| marker.set(mark).inspect_err(failed));
     if let Some(Ok(())) = marked { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
 }
 
-/// Writes and syncs a group. Changes `mark` to what is confirmed then.
+/// Writes and syncs a group, and advances `mark` accordingly.
 fn write_group(shared: &Shared, group: &[Write], marker: &mut Marker, mark: &mut Mark) -> io::Result<()> {
-    // Every record is synced before the next one is written, so a power cut tears only the last.
+    // Every record is synced before the next is written, so a power loss tears only the last.
     if group.iter().all(|write| matches!(write, Write::Barrier(_))) {
         return Ok(());
     }
@@ -291,14 +287,14 @@ fn write_group(shared: &Shared, group: &[Write], marker: &mut Marker, mark: &mut
     (shared.fsync)(start.elapsed());
     for write in group {
         if let Write::Purge { upto, .. } = write {
-            // What lies in one file with newer entries goes with the next purge; nobody reads it.
+            // Purged entries that share a file with newer ones are never read, and go with a later purge.
             shared.engine.drop_before(LOG, &(upto.index + 1).to_be_bytes())?;
         }
     }
     Ok(())
 }
 
-/// What is confirmed after a write.
+/// Updates the mark for one write.
 fn advance(mark: &mut Mark, write: &Write) -> io::Result<()> {
     match write {
         Write::Append { entries, .. } => mark.last = entries.last().map(|(index, _)| *index).or(mark.last),
@@ -327,7 +323,7 @@ fn acknowledge(shared: &Shared, write: Write, result: &io::Result<()>) {
         | Write::Vote { done, .. }
         | Write::Truncate { done, .. }
         | Write::Purge { done, .. } => {
-            // Nobody waiting any more is no reason to stop.
+            // The caller may have given up.
             let _ = done.send(result());
         }
     }
@@ -342,12 +338,13 @@ impl Shared {
         self.committed.lock()
     }
 
-    /// The entries of `[from, to)`, if the disk is not needed for them.
+    /// The entries of `[from, to)`, if they are all in memory.
     fn read_tail(&self, from: u64, to: u64, limit: usize) -> Option<Vec<Entry>> {
         self.tail.read().read(from, to, limit)
     }
 
-    /// The entries of `[from, to)`. What is not in the tail is on disk; what is not yet on disk is in the tail.
+    /// The entries of `[from, to)`, from the disk and the tail. Entries not yet on disk are always in the
+    /// tail.
     fn read(&self, from: u64, to: u64, limit: usize) -> io::Result<Vec<Entry>> {
         let from = from.max(self.first.load(Ordering::Acquire));
         let (first, newest) = {
@@ -395,7 +392,7 @@ fn half_open(range: &impl RangeBounds<u64>) -> (u64, u64) {
 }
 
 impl Log {
-    /// The threads that openraft runs on do not wait for the disk.
+    /// Reads from the disk on a blocking thread, so that openraft's thread never waits.
     async fn read(&self, from: u64, to: u64, limit: usize) -> io::Result<Vec<Entry>> {
         if let Some(entries) = self.shared.read_tail(from, to, limit) {
             return Ok(entries);
@@ -404,7 +401,7 @@ impl Log {
         work::blocking(move || shared.read(from, to, limit)).await.flatten()
     }
 
-    /// Entries of `[from, to)`, the first of them; none if they are cut off.
+    /// The first [`READ_BYTES`] of the entries in `[from, to)`. Purged entries are omitted.
     pub(crate) async fn portion(&self, from: u64, to: u64) -> io::Result<Vec<Entry>> {
         self.read(from, to, READ_BYTES).await
     }
@@ -479,7 +476,7 @@ impl RaftLogStorage<TypeConfig> for Log {
                 records.push((index, bytes));
             }
         }
-        // Taken along with what is written anyway: a write of its own would wake the writer for each commit.
+        // The commit index rides along: writing it separately would wake the writer for each commit.
         let committed = self.shared.committed().take();
         self.send(Write::Append { entries: records, committed, done })
     }

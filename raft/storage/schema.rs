@@ -1,7 +1,6 @@
-//! The state as it lies on disk.
+//! The layout of the state's database. `consensus/state_machine.rs` decides when to write.
 //!
-//! Keeps true: a batch of log entries, what it changed and the number of its last entry are one atomic write, and
-//! what is read back is the state after the last such write. When that happens is left to `consensus/state_machine.rs`.
+//! Invariant: the changes of a batch of log entries and the ID of its last entry are one atomic write.
 
 use crate::{
     mvcc::{
@@ -33,20 +32,20 @@ pub(crate) const LEVEL: &[u8] = b"level";
 pub(crate) const INSTALLING: &[u8] = b"installing";
 pub(crate) const SNAPSHOT: &[u8] = b"snapshot";
 
-/// What is saved with every batch.
+/// The metadata saved with every batch.
 #[derive(Clone, Debug, Deserialize, Serialize)]
 pub(crate) struct Saved {
     /// The last log entry applied.
     #[serde(with = "frozen")]
     pub(crate) applied: Option<LogId>,
-    /// The members as of then.
+    /// The membership at that entry.
     #[serde(with = "frozen")]
     pub(crate) membership: Membership,
     /// The store's revision.
     pub(crate) revision: i64,
     /// The compacted revision.
     pub(crate) compacted: i64,
-    /// Who was a member and is none any more.
+    /// The IDs of removed members.
     pub(crate) removed: BTreeSet<u64>,
 }
 
@@ -63,23 +62,23 @@ impl Default for Saved {
     }
 }
 
-/// Marks in a batch that the state is a snapshot's.
+/// Records that the state came from a snapshot.
 pub(crate) fn mark_snapshot(batch: &mut Batch<'_>) -> io::Result<()> {
     batch.put(META, SNAPSHOT, &[])
 }
 
-/// Opens or makes the state's database in a member's folder.
+/// Opens or creates the state's database in a member's folder.
 pub(crate) fn open(folder: &Path) -> io::Result<Engine> {
     Engine::open(&folder.join("state"), &[KV, LEASE, MEMBER, META, ALARM], Use::State)
 }
 
-/// Empties a part in a batch.
+/// Deletes all keys of a column family.
 pub(crate) fn forget(batch: &mut Batch<'_>, part: &'static str) -> io::Result<()> {
-    // No key is as long as this one.
+    // This bound sorts after every key, since all keys are shorter.
     batch.delete_range(part, &[], &[0xff; 32])
 }
 
-/// Removes records, all or none of them.
+/// Deletes records atomically.
 pub(crate) fn remove(engine: &Engine, records: &[Revision]) -> io::Result<()> {
     let mut batch = engine.batch();
     records.iter().try_for_each(|revision| batch.delete(KV, &revision.to_bytes()))?;
@@ -91,7 +90,7 @@ pub(crate) fn revision_of(key: &[u8]) -> io::Result<Revision> {
     Revision::from_bytes(key).ok_or_else(|| io::Error::new(io::ErrorKind::InvalidData, "bad key of a record"))
 }
 
-/// Writes what a batch of entries changes, in one atomic batch.
+/// Writes the effects of a batch of entries atomically.
 pub(crate) fn write(engine: &Engine, effects: &Effects, saved: &Saved) -> io::Result<()> {
     let mut batch = engine.batch();
     if mutant!(AppliedApart) {
@@ -129,7 +128,7 @@ pub(crate) fn write(engine: &Engine, effects: &Effects, saved: &Saved) -> io::Re
     batch.write()
 }
 
-/// Reads the state back.
+/// Loads the state and rebuilds the index.
 pub(crate) fn load(engine: &Engine) -> io::Result<(State, Saved)> {
     let mut saved: Saved = match engine.get(META, STATE)? {
         Some(bytes) => codec::decode(&bytes)?,

@@ -1,4 +1,4 @@
-//! The removal of compacted records from the disk, beside the state machine.
+//! The scrub worker, which deletes compacted records from disk in the background.
 
 use crate::{
     mvcc::revision::Revision,
@@ -9,17 +9,17 @@ use std::ops::ControlFlow;
 use parking_lot::RwLock;
 use tokio::sync::oneshot;
 
-/// Records removed in one batch after a compaction, at most.
+/// Maximum number of records deleted in one batch.
 const SCRUB: usize = 1000;
 
-/// Records to remove, and who waits until all asked for before are removed.
+/// Records to delete. `done` is signalled once these and all earlier ones are deleted.
 pub(crate) struct Scrub {
     pub(crate) removed: Vec<Revision>,
     pub(crate) done: Option<oneshot::Sender<()>>,
 }
 
-/// Removes records in the order of their revisions: a key's deletion never goes before what it deleted, so a crash
-/// in between brings no key back.
+/// Deletes records in revision order. A tombstone is never deleted before the value that it hides, so a crash
+/// cannot bring a key back.
 pub(crate) fn turn(
     engine: &Engine,
     removing: &RwLock<()>,
@@ -30,11 +30,11 @@ pub(crate) fn turn(
         let removed = schema::remove(engine, chunk);
         drop(alone);
         if let Err(error) = removed {
-            tracing::error!(%error, "compacted records cannot be removed; they go after a restart");
+            tracing::error!(%error, "cannot remove compacted records; a restart will retry");
             return ControlFlow::Break(());
         }
     }
-    // Nobody waiting any more is no reason to stop.
+    // The caller may have given up.
     done.map(|done| done.send(()));
     ControlFlow::Continue(())
 }

@@ -1,8 +1,9 @@
-//! The state on its way to another member.
+//! Raft snapshots: streaming the state to another member, and installing a received state.
 //!
-//! Keeps true: what is sent is the state of one moment, read from a view while writes go on; what is received is
-//! first kept whole in a file and checked, then replaces the old state, and a crash in between is finished at the
-//! next start. Nothing is written on the sender's disk.
+//! Invariants:
+//! - The sender streams a point-in-time view while writes continue, and writes nothing to its own disk.
+//! - The receiver stores and checks the whole snapshot before it replaces its state.
+//! - An installation that a crash interrupted is finished at the next start.
 
 use crate::{
     storage::{
@@ -28,21 +29,21 @@ use tokio::sync::{mpsc, oneshot};
 const CHUNK: usize = 256 << 10;
 /// Chunks read ahead of the network.
 const AHEAD: usize = 8;
-/// The parts that travel, by the number they have in a chunk. New parts go to the end.
+/// The column families in a snapshot. A chunk refers to one by index, so new ones go at the end.
 const PARTS: [&str; 5] = [KV, LEASE, MEMBER, META, ALARM];
 
-/// What lies in a part: keys and values.
+/// Keys and values of one column family.
 pub(crate) type Items = Vec<(Bytes, Bytes)>;
 
-/// A snapshot, with what of the log it stands for.
+/// A snapshot with its last log ID and membership.
 pub(crate) type Snapshot = openraft::alias::SnapshotOf<TypeConfig, SnapshotData>;
 
 /// A snapshot's bytes.
 #[derive(Debug)]
 pub(crate) enum SnapshotData {
-    /// Read from the state as it is taken.
+    /// Streamed from the state on demand.
     Live(mpsc::Receiver<io::Result<Bytes>>),
-    /// Received whole.
+    /// Completely received into a file.
     File(PathBuf),
 }
 
@@ -52,7 +53,7 @@ enum Chunk {
     End { items: u64 },
 }
 
-/// Written before a state is replaced, removed with the last of the new one.
+/// A marker written before the state is replaced, and deleted in the last batch of the new state.
 #[derive(Deserialize, Serialize)]
 struct Installing {
     file: PathBuf,
@@ -60,17 +61,17 @@ struct Installing {
     meta: SnapshotMeta,
 }
 
-/// A snapshot of this moment, to be read while the store goes on.
+/// Starts streaming a snapshot of the current state, while writes continue.
 pub(crate) async fn live(engine: Engine) -> io::Result<Snapshot> {
     let (chunks, receiver) = mpsc::channel(AHEAD);
     let (begun, meta) = oneshot::channel();
     work::start("snapshot", move || {
         if let Err(error) = pump(&engine, begun, &chunks) {
-            // The receiver being gone means that nobody wants the rest.
+            // The receiver may have given up.
             let _ = work::send(&chunks, Err(error));
         }
     })?;
-    let saved: Saved = meta.await.map_err(|_| io::Error::other("the snapshot could not be begun"))??;
+    let saved: Saved = meta.await.map_err(|_| io::Error::other("the snapshot could not be started"))??;
     let meta = SnapshotMeta { last_log_id: saved.applied, last_membership: saved.membership };
     Ok(Snapshot { meta, snapshot: SnapshotData::Live(receiver) })
 }
@@ -112,19 +113,18 @@ fn pump(
     send(chunks, &Chunk::End { items: total }).map(|_| ())
 }
 
-/// `false` when nobody wants more.
+/// `false` if the receiver is dropped.
 fn send(chunks: &mpsc::Sender<io::Result<Bytes>>, chunk: &Chunk) -> io::Result<bool> {
     Ok(work::send(chunks, Ok(codec::encode(chunk).into())))
 }
 
-/// A file being received.
+/// The temporary file of an incoming snapshot.
 pub(crate) struct Spool {
     path: PathBuf,
     file: BufWriter<File>,
 }
 
 impl Spool {
-    /// Begins a new file in the folder.
     pub(crate) fn new(folder: &Path) -> io::Result<Self> {
         static NEXT: AtomicU64 = AtomicU64::new(0);
         let name = format!("{}-{}.recv", std::process::id(), NEXT.fetch_add(1, Ordering::Relaxed));
@@ -132,18 +132,17 @@ impl Spool {
         Ok(Self { file: BufWriter::new(File::create(&path)?), path })
     }
 
-    /// Adds a chunk.
     pub(crate) fn add(&mut self, chunk: &[u8]) -> io::Result<()> {
         let length = u32::try_from(chunk.len()).map_err(io::Error::other)?;
         self.file.write_all(&length.to_be_bytes())?;
         self.file.write_all(chunk)
     }
 
-    /// Checks that all of it is there and that it is on the disk.
+    /// Syncs the file and checks that the snapshot is complete.
     pub(crate) fn finish(mut self) -> io::Result<SnapshotData> {
         self.file.flush()?;
         self.file.get_ref().sync_all()?;
-        // Its name must be on the disk as well, for what is written next counts on it.
+        // Sync the directory too: the installation marker will refer to this file.
         self.path.parent().map_or(Ok(()), |folder| File::open(folder)?.sync_all())?;
         let mut items = 0;
         let end = each_chunk(&self.path, |chunk| {
@@ -162,13 +161,13 @@ impl Spool {
 impl Drop for Spool {
     fn drop(&mut self) {
         if !self.path.as_os_str().is_empty() {
-            // Left over after a broken transfer; the next start removes it if this fails.
+            // The transfer was interrupted. If this fails, the next start removes the file.
             let _ = std::fs::remove_file(&self.path);
         }
     }
 }
 
-/// Makes sure that a snapshot lies whole in a file.
+/// Returns the snapshot's file, writing one first if the snapshot is a stream.
 pub(crate) fn spool(data: SnapshotData, folder: &Path) -> io::Result<PathBuf> {
     match data {
         SnapshotData::File(path) => Ok(path),
@@ -185,7 +184,7 @@ pub(crate) fn spool(data: SnapshotData, folder: &Path) -> io::Result<PathBuf> {
     }
 }
 
-/// Visits the chunks of a file; returns what its end says, if it has one.
+/// Visits the chunks of a file. Returns the item count in its end chunk, if it has one.
 fn each_chunk(path: &Path, visit: impl FnMut(Chunk) -> io::Result<()>) -> io::Result<Option<u64>> {
     chunks(BufReader::new(File::open(path)?), visit)
 }
@@ -207,7 +206,7 @@ fn chunks(mut file: impl Read, mut visit: impl FnMut(Chunk) -> io::Result<()>) -
     Ok(None)
 }
 
-/// Visits everything in a snapshot's chunks, part after part, and checks that none is missing.
+/// Visits all items of a snapshot, by column family, and checks that none is missing.
 pub(crate) fn each_item(
     file: impl Read,
     mut visit: impl FnMut(&'static str, Items) -> io::Result<()>,
@@ -215,7 +214,9 @@ pub(crate) fn each_item(
     let mut count = 0;
     let end = chunks(file, |chunk| {
         let Chunk::Items { part, items } = chunk else { return Ok(()) };
-        let part = PARTS.get(usize::from(part)).ok_or_else(|| io::Error::other("an unknown part"))?;
+        let part = PARTS
+            .get(usize::from(part))
+            .ok_or_else(|| io::Error::other("the snapshot has an unknown column family"))?;
         count += items.len() as u64;
         visit(part, items)
     })?;
@@ -223,7 +224,7 @@ pub(crate) fn each_item(
     if end == Some(count) { Ok(()) } else { Err(incomplete()) }
 }
 
-/// Replaces the state by a file's.
+/// Replaces the state with the snapshot in a file.
 pub(crate) fn install(engine: &Engine, meta: &SnapshotMeta, file: &Path) -> io::Result<()> {
     let mut batch = engine.batch();
     let marker = Installing { file: file.into(), meta: meta.clone() };
@@ -242,7 +243,9 @@ fn replace(engine: &Engine, marker: &Installing) -> io::Result<()> {
     let mut saved = Saved::default();
     each_chunk(&marker.file, |chunk| {
         let Chunk::Items { part, items } = chunk else { return Ok(()) };
-        let part = PARTS.get(usize::from(part)).ok_or_else(|| io::Error::other("an unknown part"))?;
+        let part = PARTS
+            .get(usize::from(part))
+            .ok_or_else(|| io::Error::other("the snapshot has an unknown column family"))?;
         let mut batch = engine.batch();
         for (key, value) in items {
             if *part == META && key == STATE {
@@ -264,7 +267,7 @@ fn replace(engine: &Engine, marker: &Installing) -> io::Result<()> {
     std::fs::remove_file(&marker.file)
 }
 
-/// At the start: finishes a replacement that a crash interrupted, and removes broken transfers.
+/// At startup: finishes an interrupted installation and deletes incomplete transfers.
 pub(crate) fn resume(engine: &Engine, folder: &Path) -> io::Result<()> {
     if let Some(bytes) = engine.get(META, INSTALLING)? {
         let Installing { file, meta } = codec::decode(&bytes)?;
@@ -281,7 +284,7 @@ pub(crate) fn resume(engine: &Engine, folder: &Path) -> io::Result<()> {
     Ok(())
 }
 
-/// The chunks of parts, as they travel.
+/// Encodes items as snapshot chunks.
 #[cfg(test)]
 pub(crate) fn chunks_of(parts: &[(&'static str, Items)]) -> Vec<Vec<u8>> {
     let number = |part: &str| (0u8..).zip(PARTS).find(|(_, known)| *known == part).unwrap().0;

@@ -1,7 +1,7 @@
-//! The newest entries of the log, in memory.
+//! The in-memory cache of the newest log entries. `log.rs` writes them to disk.
 //!
-//! Keeps true: without a hole; what is not on disk yet is all here; what is on disk stays within a bound. Writing is
-//! `log.rs`.
+//! Invariants: the cache has no gaps and holds every entry that is not yet on disk. Entries that are on disk
+//! are evicted above [`TAIL_BYTES`].
 
 use crate::types::Entry;
 use openraft::entry::RaftEntry;
@@ -10,7 +10,6 @@ use std::collections::VecDeque;
 /// Bytes of newest entries kept in memory once they are on disk.
 const TAIL_BYTES: usize = 2 << 20;
 
-/// The newest entries, without a hole.
 #[derive(Default)]
 pub(crate) struct Tail {
     entries: VecDeque<(Entry, usize)>,
@@ -31,7 +30,7 @@ impl Tail {
         self.entries.push_back((entry, bytes));
     }
 
-    /// Entries up to here are on disk, and need not stay.
+    /// Records that the entries up to `index` are on disk, and evicts those over the limit.
     pub(crate) fn written(&mut self, index: u64) {
         self.written = index;
         while self.bytes > TAIL_BYTES && self.first().is_some_and(|first| first <= self.written) {
@@ -58,7 +57,7 @@ impl Tail {
         }
     }
 
-    /// The entries of `[from, to)`, if all of them that exist are here.
+    /// The entries of `[from, to)`, up to `limit` bytes. `None` if the cache starts after `from`.
     pub(crate) fn read(&self, from: u64, to: u64, limit: usize) -> Option<Vec<Entry>> {
         let first = self.first().filter(|first| *first <= from)?;
         let skip = usize::try_from(from - first).ok()?;

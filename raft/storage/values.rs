@@ -1,8 +1,7 @@
-//! Where the state machine's values are read: the records on disk.
+//! Reads key records from disk by revision, singly or in bulk.
 //!
-//! Keeps true: what is read is the record of exactly the revision asked for; many are read together. Which revisions a
-//! reader wants is left to `mvcc/index.rs` and `mvcc/query.rs`, writing and removing them to
-//! `consensus/state_machine.rs`.
+//! `mvcc/index.rs` and `mvcc/query.rs` choose the revisions. `consensus/state_machine.rs` writes and deletes
+//! the records.
 
 use crate::{
     mvcc::{
@@ -15,7 +14,7 @@ use crate::{
 };
 use std::{io, sync::Arc};
 
-/// Values on disk. Who reads several of them keeps them from being removed meanwhile.
+/// The records on disk. A caller that reads several must prevent their removal meanwhile.
 pub(crate) struct Disk<'a>(pub(crate) &'a Engine);
 
 impl Values for Disk<'_> {
@@ -24,8 +23,8 @@ impl Values for Disk<'_> {
         found.map(|bytes| record::decode(&bytes).map(Arc::new)).transpose()
     }
 
-    /// Records written together lie together: they are read in the order of revisions, step by step where most
-    /// follow one another.
+    /// Reads in revision order, which is the order on disk, and with an iterator if most records are
+    /// adjacent.
     fn records(&self, revisions: &[Revision]) -> io::Result<Vec<Option<Record>>> {
         let mut order: Vec<usize> = (0..revisions.len()).collect();
         order.sort_unstable_by_key(|place| revisions[*place]);

@@ -1,4 +1,4 @@
-//! openraft's own suite over the log and the state, on RocksDB and in memory, and what it does not look at.
+//! openraft's storage test suite on RocksDB and in memory, and the cases that the suite does not cover.
 
 use super::*;
 use crate::{
@@ -28,8 +28,8 @@ use tokio::sync::mpsc;
 
 const PATIENCE: Duration = Duration::from_secs(10);
 
-/// A folder for databases. A process that ends while a database is being closed crashes in it, so its end waits until
-/// the threads of all that was opened here have let go.
+/// A temporary folder for databases. Dropping it waits until they are closed, because RocksDB crashes if the
+/// process exits while a database is closing.
 struct Place {
     folder: tempfile::TempDir,
     open: Option<Open>,
@@ -42,7 +42,6 @@ impl Place {
         Self { folder: tempfile::tempdir().unwrap(), open: Some(open), closed }
     }
 
-    /// Its databases are in memory.
     fn in_memory() -> Self {
         let place = Self::new();
         Disk::default().mount(place.folder.path());
@@ -61,7 +60,6 @@ impl Place {
         Ok(log)
     }
 
-    /// Waits until its databases are closed.
     fn close(&mut self) {
         self.open = None;
         let begun = Instant::now();
@@ -71,7 +69,7 @@ impl Place {
         }
     }
 
-    /// As [`Place::machine`], once the threads of an earlier one have let go of the database.
+    /// As [`Place::machine`], retrying until the previous instance has closed the database.
     fn machine_again(&self) -> (Arc<StateMachine>, Applier) {
         again(|| self.machine())
     }
@@ -94,7 +92,6 @@ impl Drop for Place {
     }
 }
 
-/// Makes such places.
 struct Builder(fn() -> Place);
 
 impl StoreBuilder<TypeConfig, Log, Applier, Place> for Builder {
@@ -140,7 +137,7 @@ fn machine_with(place: &Place, entries: u64) -> (Arc<StateMachine>, Applier) {
     (machine, applier)
 }
 
-/// The thread that would apply them sends the heartbeats.
+/// Inline apply runs on the thread that sends heartbeats, so it must not block.
 #[test]
 fn entries_are_not_applied_at_once_while_the_disk_lags() {
     let place = Place::new();
@@ -184,7 +181,7 @@ async fn entries_are_refused_after_a_failure_while_the_thread_still_runs() {
     assert_eq!(refused.unwrap_err().to_string(), "the state cannot be written: no space");
 }
 
-/// Whoever compares members compares the same, whatever each of them has compacted.
+/// Members must get equal hashes however far each has compacted.
 #[test]
 fn a_hash_is_of_what_readers_see() {
     let place = Place::in_memory();
@@ -215,7 +212,7 @@ fn check_restart(place: Place) {
     assert_eq!(history.iter().map(|c| c.revision).collect::<Vec<_>>(), (20..=31).collect::<Vec<_>>());
 }
 
-/// However far apart they lie, in whatever order they are wanted, and when some are not there.
+/// For any distance and order of the revisions, including missing ones.
 #[test]
 fn many_values_are_read_as_one_by_one() {
     [Place::new(), Place::in_memory()].into_iter().for_each(check_values);
@@ -303,7 +300,7 @@ async fn a_hole_in_the_log_is_found_at_the_start() {
     assert!(error.to_string().contains("hole before entry 4"), "{error}");
 }
 
-/// What is only on disk and what is only in memory are one log: a member that restarts reads across both.
+/// After a restart, older entries are only on disk and newer ones are in memory. One read spans both.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_read_may_begin_on_disk_and_end_in_memory() {
     let place = Place::new();

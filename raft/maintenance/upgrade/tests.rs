@@ -1,7 +1,7 @@
 //! Two releases side by side. The older one is this build with `--max-cluster-level`.
 
 #[path = "../../tests/cluster/harness.rs"]
-#[allow(dead_code, reason = "the rest is for the tests beside it")]
+#[allow(dead_code, reason = "only tests/cluster uses the rest")]
 mod harness;
 
 use super::PERIOD;
@@ -43,7 +43,8 @@ async fn going_back_works_until_the_last_member_is_upgraded() {
     let mut cluster = Cluster::started(3, OLDER).await;
     install(&mut cluster, 0, NEWER, "a").await;
     install(&mut cluster, 1, NEWER, "b").await;
-    // A newer member leads from here on. The older one holds the level, while it is away and when it is back.
+    // From here on an upgraded member leads. The old member blocks the raise, both while stopped and when
+    // running.
     cluster.stop(2).await;
     cluster.leader().await;
     sleep(10 * PERIOD).await;

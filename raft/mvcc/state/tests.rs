@@ -1,4 +1,4 @@
-//! The state machine against tables and against a model that keeps everything.
+//! Tests of the state machine: tables of cases, and comparison with a store that never compacts.
 
 mod model;
 
@@ -10,7 +10,7 @@ use crate::mvcc::{
 use proptest::prelude::*;
 use std::collections::BTreeMap;
 
-/// Values in memory, and the state over them.
+/// A state with its records in memory.
 #[derive(Default)]
 struct Store {
     state: State,
@@ -232,8 +232,8 @@ fn command() -> impl Strategy<Value = Command> {
 }
 
 proptest! {
-    /// A store that forgot nothing answers every readable revision the same; and a store taken back from its
-    /// records goes on the same.
+    /// Every readable revision gives the same result as in a store that never compacts, also after the index
+    /// is rebuilt from the records.
     #[test]
     fn compaction_and_restart_change_no_answer(commands in prop::collection::vec(command(), 1..60)) {
         let (mut store, mut model) = (Store::default(), Store::default());

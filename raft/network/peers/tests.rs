@@ -1,5 +1,5 @@
-//! A leader among peers that answer as a test has them: what it may conclude from their answers, and what it must end
-//! itself.
+//! A real leader with scripted peers: which acknowledgements confirm a read, and how an interrupted
+//! membership change is completed.
 
 use super::*;
 use crate::{
@@ -28,14 +28,15 @@ const PATIENCE: Duration = Duration::from_secs(10);
 /// How long each answer takes.
 const LATENCY: Duration = Duration::from_millis(5);
 
-/// What a peer's answers to appends do.
+/// How a peer answers appends.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 enum Answers {
-    /// They arrive.
+    /// Answers arrive normally.
     Arrive,
-    /// That to the next append with entries is on its way. After it there are none: the peer follows another leader.
+    /// The answer to the next append with entries is held. Then the peer falls silent, as if it followed a
+    /// new leader.
     OnTheirWay,
-    /// What was on its way has arrived.
+    /// The held answers are delivered.
     Arrived,
 }
 
@@ -43,7 +44,7 @@ enum Answers {
 struct Peer {
     url: String,
     answers: watch::Sender<Answers>,
-    /// Appends with entries whose answers are on their way.
+    /// The number of held answers.
     held: watch::Sender<usize>,
     /// Answers wait while a test holds this lock.
     gate: Mutex<()>,
@@ -115,7 +116,7 @@ fn answer(request: &Request) -> Reply {
     }
 }
 
-/// The leader of the peers, whose numbers are 2 and 3.
+/// Starts member 1 as the leader of the peers, which have IDs 2 and 3.
 async fn leader(folder: &std::path::Path, peers: &[Arc<Peer>]) -> Arc<Local> {
     Disk::default().mount(folder);
     let log = Log::open(&folder.join("log"), |_| {}).unwrap();
@@ -138,7 +139,8 @@ async fn leader(folder: &std::path::Path, peers: &[Arc<Peer>]) -> Arc<Local> {
     Arc::new(Local::new(&Identity::new(7, 1, 7), raft, machine, &network, disk_latency))
 }
 
-/// A member that lost its data asks the others, and forms a group when it hears of none.
+/// A member that lost its data queries its peers, and would bootstrap a new cluster if they listed no
+/// members.
 #[tokio::test]
 async fn who_has_just_started_knows_the_members() {
     let folder = tempfile::tempdir().unwrap();
@@ -174,7 +176,7 @@ async fn what_was_acknowledged_before_a_read_does_not_confirm_it() {
     let peers = [Peer::start().await, Peer::start().await];
     let leader = leader(folder.path(), &peers).await;
     timeout(PATIENCE, leader.linearizable()).await.unwrap().unwrap();
-    // Both acknowledge a write, and then elect another leader, of whose writes this one knows nothing.
+    // Both peers acknowledge a write and then elect a new leader, whose writes the old leader does not know.
     peers.iter().for_each(|peer| _ = peer.answers.send_replace(Answers::OnTheirWay));
     let writer = leader.clone();
     tokio::spawn(async move { writer.propose([Command::Compact(1)].into_iter().collect()).await });
@@ -184,17 +186,14 @@ async fn what_was_acknowledged_before_a_read_does_not_confirm_it() {
     let reader = leader.clone();
     let read = tokio::spawn(async move { reader.read_index().await });
     sleep(Duration::from_millis(50)).await;
-    // With the first answer the write is committed, of which the other peer is told. Its own answer comes after that.
+    // The first answer commits the write, and the leader sends the commit index to the other peer. That
+    // peer's old answer arrives afterwards.
     for peer in peers {
         peer.answers.send_replace(Answers::Arrived);
         sleep(Duration::from_millis(50)).await;
     }
     let read = timeout(PATIENCE, read).await.unwrap().unwrap();
-    assert_eq!(
-        read,
-        Err(Refusal::NotLeader),
-        "nobody has answered anything that was sent after the read came"
-    );
+    assert_eq!(read, Err(Refusal::NotLeader), "no peer has answered a request sent after the read arrived");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -202,7 +201,7 @@ async fn a_change_of_members_that_was_left_half_done_is_ended() {
     let folder = tempfile::tempdir().unwrap();
     let peers = [Peer::start().await, Peer::start().await];
     let leader = leader(folder.path(), &peers).await;
-    // Before its first entry is committed a leader changes nothing.
+    // A leader accepts no membership change before its first entry is committed.
     timeout(PATIENCE, leader.linearizable()).await.unwrap().unwrap();
     let is_half_done = || leader.membership().get_joint_config().len() > 1;
     let begun = async {
@@ -210,9 +209,10 @@ async fn a_change_of_members_that_was_left_half_done_is_ended() {
             sleep(LATENCY / 5).await;
         }
     };
-    // The first step cannot be committed without answers, so the second cannot begin, however late this thread runs.
+    // The first step cannot be committed without answers, so the second cannot begin, however late this
+    // thread runs.
     let gates = (peers[0].gate.lock().await, peers[1].gate.lock().await);
-    // Whoever asked for it is gone, as when its leadership has ended.
+    // Drop the change halfway, as happens when leadership moves.
     tokio::select! {
         begun = timeout(PATIENCE, begun) => begun.expect("the change begins"),
         done = leader.raft.change_membership(ChangeMembers::RemoveVoters(BTreeSet::from([3])), false) => {
@@ -221,10 +221,10 @@ async fn a_change_of_members_that_was_left_half_done_is_ended() {
     }
     drop(gates);
     sleep(LATENCY * 20).await;
-    assert!(is_half_done(), "nobody else ends it");
+    assert!(is_half_done(), "openraft does not complete the change by itself");
     let (mut half, begun) = (None, Instant::now());
     while is_half_done() {
-        assert!(begun.elapsed() < PATIENCE, "it is not ended");
+        assert!(begun.elapsed() < PATIENCE, "the change was not completed");
         leader.end_change(&mut half).await;
         sleep(LATENCY).await;
     }

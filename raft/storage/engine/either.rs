@@ -1,30 +1,29 @@
-//! The databases of tests: RocksDB's, or in memory where a [`Disk`] is mounted.
-//!
-//! Keeps true: what is under test is handed on as it is. It is the only place that knows both kinds.
+//! The engine in test builds: in memory under a path where a [`Disk`] is mounted, otherwise RocksDB. It only
+//! delegates.
 
 use super::{Open, Part, Use, memory, memory::Disk, rocksdb};
 use std::{io, path::Path};
 
-/// A database with named parts.
+/// A database with named column families.
 #[derive(Clone)]
 pub(crate) enum Engine {
     RocksDb(rocksdb::Engine),
     Memory(memory::Engine),
 }
 
-/// A database as it was at one moment.
+/// A point-in-time view of a database.
 pub(crate) enum View<'a> {
     RocksDb(rocksdb::View<'a>),
     Memory(memory::View),
 }
 
-/// Writes that happen together or not at all.
+/// An atomic batch of writes.
 pub(crate) enum Batch<'a> {
     RocksDb(rocksdb::Batch<'a>),
     Memory(memory::Batch<'a>),
 }
 
-/// Does the same with either kind.
+/// Evaluates the same expression for either variant.
 macro_rules! with {
     ($value:expr, $inner:ident => $done:expr) => {
         match $value {

@@ -1,10 +1,11 @@
-//! A database in memory on a disk that fails as real ones do: for the simulator, and for tests without a disk.
+//! An in-memory database on a simulated disk that can fail, for the simulator and for unit tests.
 //!
-//! Keeps true: a batch is whole or not there; what was synced survives everything; after a power cut a part of the
-//! rest survives, chosen by the caller, always from its beginning (a write-ahead log is torn at its end). A killed
-//! process loses all of the rest. Once a write has failed, nothing more is written until the database is opened
-//! again. What a failed sync was to save is lost, and the next sync does not tell: so do operating systems, and
-//! whoever goes on after it has a hole.
+//! The fault model:
+//! - Batches are atomic, and synced batches survive every crash.
+//! - A killed process loses all unsynced batches; a power loss keeps the oldest few, as a write-ahead log
+//!   does.
+//! - After a failed write, all writes fail until the database is reopened.
+//! - A failed sync loses its batches, and as on a real system the next sync does not report that.
 
 use super::Part;
 use std::{
@@ -19,7 +20,7 @@ use parking_lot::{Mutex, MutexGuard};
 type Map = BTreeMap<Vec<u8>, Vec<u8>>;
 type Parts = BTreeMap<Part, Arc<Map>>;
 
-/// All disks of this process, by where they are mounted.
+/// All simulated disks, by mount path.
 static DISKS: Mutex<BTreeMap<PathBuf, Disk>> = Mutex::new(BTreeMap::new());
 
 /// A disk with its databases.
@@ -30,16 +31,13 @@ pub(crate) struct Disk(Arc<Mutex<Volume>>);
 struct Volume {
     databases: BTreeMap<PathBuf, Database>,
     faults: Faults,
-    /// Counts crashes, so that what was opened before one cannot write after it.
+    /// Counts crashes, so that a handle opened before a crash cannot write after it.
     life: u64,
 }
 
-/// How a disk fails.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Faults {
-    /// Writes fail.
     pub(crate) writes: bool,
-    /// Syncs fail.
     pub(crate) syncs: bool,
 }
 
@@ -58,16 +56,13 @@ enum Op {
     DeleteRange(Part, Vec<u8>, Vec<u8>),
 }
 
-/// What becomes of a member's disk when the member ends.
+/// The kind of crash, which decides what is left on the disk.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Crash {
-    /// Only the process ends: of what was not synced, nothing had left it yet.
+    /// The process is killed. All unsynced batches are lost.
     Process,
-    /// The power fails: of `n` batches that were not synced, `keep % (n + 1)` stay.
-    Power {
-        /// A random number.
-        keep: u64,
-    },
+    /// A power loss. Of `n` unsynced batches, the first `keep % (n + 1)` survive.
+    Power { keep: u64 },
 }
 
 fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
@@ -90,7 +85,6 @@ impl Disk {
         path.ancestors().find_map(|above| disks.get(above).cloned())
     }
 
-    /// Opens or makes a database.
     pub(crate) fn open(&self, path: &Path, parts: &[Part]) -> Engine {
         let mut volume = locked(&self.0);
         let life = volume.life;
@@ -108,7 +102,7 @@ impl Disk {
         locked(&self.0).faults = faults;
     }
 
-    /// Ends everything that has a database open. Returns how many batches were lost.
+    /// Invalidates all open handles and drops unsynced batches. Returns how many were lost.
     pub(crate) fn crash(&self, crash: Crash) -> usize {
         let mut volume = locked(&self.0);
         volume.life += 1;
@@ -129,7 +123,7 @@ impl Database {
         all - keep
     }
 
-    /// What is not synced yet is on the disk now.
+    /// Makes the unsynced batches durable.
     fn settle(&mut self) {
         for op in self.unsynced.drain(..).flatten() {
             run(&mut self.durable, &op);
@@ -153,7 +147,6 @@ fn map(parts: &mut Parts, part: Part) -> &mut Map {
     Arc::make_mut(parts.entry(part).or_default())
 }
 
-/// An open database.
 #[derive(Clone)]
 pub(crate) struct Engine {
     disk: Disk,
@@ -162,7 +155,7 @@ pub(crate) struct Engine {
 }
 
 impl Engine {
-    /// Does something with the database, unless its member has crashed.
+    /// Runs `act` on the database, unless its member has crashed.
     fn with<T>(&self, act: impl FnOnce(&mut Database, Faults) -> io::Result<T>) -> io::Result<T> {
         let mut volume = locked(&self.disk.0);
         if volume.life != self.life {
@@ -204,7 +197,7 @@ impl Engine {
         self.view().scan(part, from, visit)
     }
 
-    /// A view of a member that has crashed is empty of parts: reading it is an error.
+    /// After a crash the view has no column families, so reading it fails.
     pub(crate) fn view(&self) -> View {
         View(self.with(|database, _| Ok(database.current.clone())).unwrap_or_default())
     }
@@ -227,7 +220,7 @@ impl Engine {
         })
     }
 
-    /// Files are let go of when it suits: here at once.
+    /// RocksDB may keep some of these keys; this engine deletes all at once.
     pub(crate) fn drop_before(&self, part: Part, to: &[u8]) -> io::Result<()> {
         let mut batch = self.batch();
         batch.delete_range(part, &[], to)?;
@@ -242,7 +235,7 @@ impl Engine {
     }
 }
 
-/// A database as it was at one moment.
+/// A point-in-time view of a database.
 pub(crate) struct View(Parts);
 
 impl View {
@@ -270,7 +263,7 @@ impl View {
     }
 }
 
-/// Writes that happen together or not at all.
+/// An atomic batch of writes.
 pub(crate) struct Batch<'a> {
     engine: &'a Engine,
     ops: Vec<Op>,

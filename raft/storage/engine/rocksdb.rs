@@ -1,8 +1,9 @@
-//! RocksDB, opened and tuned in one place.
+//! RocksDB's options, and the operations that the store uses. Callers decide when to sync.
 //!
-//! Keeps true: a torn record at the end of the log's write-ahead log is truncated, anything else that is broken is an
-//! error. The state's database has no write-ahead log, and what is on its disk is always the state of one moment.
-//! Memory is bounded: one small block cache and small memtables. When what is synced is left to the callers.
+//! Invariants:
+//! - A torn last record of the log's write-ahead log is truncated. Any other corruption is an error.
+//! - The state's database has no write-ahead log; atomic flushes keep it consistent on disk.
+//! - Memory is bounded by a small block cache and small memtables.
 
 use super::{Open, Part, Use, torn};
 use rocksdb::{
@@ -17,32 +18,31 @@ use std::{
 
 /// Bytes of blocks kept in memory, for both databases together.
 const BLOCK_CACHE: usize = 8 << 20;
-/// Bytes of a memtable; at most [`MEMTABLES`] of each column family are in memory, and [`ALL_MEMTABLES`] bytes of a
-/// database's.
+/// Size of a memtable. A column family has at most [`MEMTABLES`], and a database at most [`ALL_MEMTABLES`]
+/// bytes of them.
 const MEMTABLE: usize = 4 << 20;
 const MEMTABLES: i32 = 2;
 const ALL_MEMTABLES: usize = 6 << 20;
-/// A database's write-ahead log is cut when it grows to this.
+/// Size of the write-ahead log at which RocksDB flushes, so that it can delete old files.
 const WAL: u64 = 32 << 20;
 
-/// Bytes of a block, which is read and unpacked as a whole: ranges want them large, single keys small.
+/// Size of a block, which is read and decompressed whole. Large blocks favour ranges, small ones single keys.
 const BLOCK: usize = 16 << 10;
 
-/// Steps after which a search is cheaper.
+/// Iterator steps after which a seek is cheaper.
 const STEPS: usize = 4;
 
-/// A database with named parts.
+/// A database with named column families.
 #[derive(Clone)]
 pub(crate) struct Engine {
     db: Arc<DB>,
     usage: Use,
     parts: &'static [Part],
-    /// Let go of after the database is closed: the order of these two fields matters.
+    /// Must be declared after `db`, so that it is dropped after the database is closed.
     open: Arc<OnceLock<Open>>,
 }
 
-/// What RocksDB says of a database that a newer version of it, or of this program, has written. It takes most of it for
-/// damage.
+/// RocksDB's messages for files from a newer RocksDB or a newer store. It reports most of them as corruption.
 const NEWER: [&str; 6] = [
     "Unknown Footer version",
     "unsupported format_version",
@@ -52,7 +52,7 @@ const NEWER: [&str; 6] = [
     "Column families not opened",
 ];
 
-/// `Unsupported` when a newer version has written what is on the disk, `InvalidData` when it is not what was written there.
+/// Maps an error to `Unsupported` for data of a newer version, and to `InvalidData` for corruption.
 fn failed(error: rocksdb::Error) -> io::Error {
     let says = |text: &&str| error.as_ref().contains(*text);
     let kind = match error.kind() {
@@ -69,7 +69,6 @@ fn is_damage(error: &io::Error) -> bool {
 }
 
 impl Engine {
-    /// Opens or makes a database.
     pub(crate) fn open(path: &Path, parts: &'static [Part], usage: Use) -> io::Result<Self> {
         let cache = Cache::new_lru_cache(BLOCK_CACHE / 2);
         let mut options = Options::default();
@@ -89,25 +88,25 @@ impl Engine {
             DB::open_cf_descriptors(&options, path, parts.iter().map(family)).map_err(failed)
         };
         let db = match open() {
-            // RocksDB itself forgives a record that is too short, not one that has its length.
+            // RocksDB tolerates a last record that is too short, but not a full-length one with missing
+            // sectors.
             Err(error) if usage == Use::Log && is_damage(&error) && torn::truncate(path)? => open()?,
             opened => opened?,
         };
         Ok(Self { db: Arc::new(db), usage, parts, open: Arc::default() })
     }
 
-    /// Keeps this until the database is closed.
+    /// Holds the guard until the database is closed.
     pub(crate) fn keep(&self, open: Open) {
-        // One who waits is enough.
+        // One guard is enough.
         let _ = self.open.set(open);
     }
 
-    /// One value.
     pub(crate) fn get(&self, part: Part, key: &[u8]) -> io::Result<Option<Vec<u8>>> {
         self.db.get_cf(&self.handle(part)?, key).map_err(failed)
     }
 
-    /// Everything from a key on, in order, until `visit` says `false`.
+    /// Visits the entries from a key on, in order, until `visit` returns `false`.
     pub(crate) fn scan(
         &self,
         part: Part,
@@ -117,7 +116,7 @@ impl Engine {
         visit_all(self.db.iterator_cf(&self.handle(part)?, from_key(from)), visit)
     }
 
-    /// The values of many keys, which must be in order, each handed to `visit` with its key's place in the list.
+    /// Looks up sorted keys. `visit` gets each key's index in the list and its value.
     pub(crate) fn get_all<K: AsRef<[u8]>>(
         &self,
         part: Part,
@@ -132,7 +131,7 @@ impl Engine {
         Ok(())
     }
 
-    /// As [`Engine::get_all`], for keys of which most follow one another: it steps from one to the next.
+    /// As [`Engine::get_all`], for mostly adjacent keys: steps an iterator instead of looking each one up.
     pub(crate) fn walk<K: AsRef<[u8]>>(
         &self,
         part: Part,
@@ -143,7 +142,7 @@ impl Engine {
         for (place, key) in keys.iter().map(AsRef::as_ref).enumerate() {
             let mut steps = 0;
             while at.key().is_none_or(|found| found < key) {
-                // Where nothing is, the iterator is at its end, or was never set.
+                // An invalid iterator is at its end or was never positioned.
                 if steps == STEPS || !at.valid() {
                     at.seek(key);
                     break;
@@ -159,24 +158,23 @@ impl Engine {
         Ok(())
     }
 
-    /// The last key and value of a part.
+    /// The last key and value of a column family.
     pub(crate) fn last(&self, part: Part) -> io::Result<Option<(Vec<u8>, Vec<u8>)>> {
         let found = self.db.iterator_cf(&self.handle(part)?, rocksdb::IteratorMode::End).next();
         found.transpose().map(|found| found.map(|(key, value)| (key.into(), value.into()))).map_err(failed)
     }
 
-    /// Everything as it is now, whatever is written later.
+    /// A view that later writes do not affect.
     pub(crate) fn view(&self) -> View<'_> {
         View { engine: self, snapshot: self.db.snapshot() }
     }
 
-    /// An empty batch.
     pub(crate) fn batch(&self) -> Batch<'_> {
         Batch { engine: self, batch: WriteBatch::default() }
     }
 
-    /// Returns when all that was written is safe on the disk. After an error nothing may be written any more: which
-    /// writes are on disk is unknown.
+    /// Makes all writes durable. After an error the caller must stop writing: it is unknown which writes are
+    /// on disk.
     pub(crate) fn sync(&self) -> io::Result<()> {
         match self.usage {
             Use::Log => self.db.flush_wal(true).map_err(failed),
@@ -189,13 +187,13 @@ impl Engine {
         }
     }
 
-    /// Lets go of files that hold nothing but keys of a part before `to`; others of these keys stay.
+    /// Deletes the files that hold only keys before `to`. Such keys in other files remain.
     pub(crate) fn drop_before(&self, part: Part, to: &[u8]) -> io::Result<()> {
         self.db.delete_file_in_range_cf(&self.handle(part)?, &[][..], to).map_err(failed)
     }
 
-    /// Whether the next write may wait until the disk has caught up with earlier ones. A flush counts: the write that
-    /// fills the last of the [`MEMTABLES`] meanwhile stops writes, and is the first to wait.
+    /// Whether the next write may block on the disk. A running flush counts, because a write that fills the
+    /// last of the [`MEMTABLES`] meanwhile would block.
     pub(crate) fn lags(&self) -> bool {
         let is_zero = |name| matches!(self.db.property_int_value(name), Ok(Some(0)));
         let is_flushed = |part: &Part| {
@@ -211,7 +209,7 @@ impl Engine {
             && self.parts.iter().all(is_flushed))
     }
 
-    /// Has every write wait that comes after the next sync, as if the disk did nothing, or no longer.
+    /// Turns a write stall on or off. The stall begins after the next sync.
     #[cfg(test)]
     pub(crate) fn stall(&self, part: Part, stalls: bool) {
         let (most, merged) = if stalls { ("1", "1000") } else { ("36", "4") };
@@ -235,7 +233,7 @@ impl Engine {
         (total, live.min(total))
     }
 
-    /// Gives back the space of what was removed from a part. Reads and writes go on meanwhile.
+    /// Reclaims the space of deleted keys. Reads and writes continue meanwhile.
     pub(crate) fn shrink(&self, part: Part) -> io::Result<()> {
         self.db.compact_range_cf(&self.handle(part)?, None::<&[u8]>, None::<&[u8]>);
         Ok(())
@@ -248,7 +246,7 @@ impl Engine {
     }
 }
 
-/// A torn tail was never acknowledged; anything else that is broken must not be read over.
+/// A torn tail was never acknowledged and is tolerated. Any other corruption must fail recovery.
 fn log_options(options: &mut Options) {
     options.set_manual_wal_flush(true);
     options.set_wal_recovery_mode(DBRecoveryMode::TolerateCorruptedTailRecords);
@@ -276,8 +274,8 @@ fn visit_all(
     Ok(())
 }
 
-/// Entries of the log come in order and are let go of in whole files, so its files are moved down, never merged, and
-/// live too short for compression to pay.
+/// Log entries arrive in order and are deleted in whole files, so the log's files are never merged. They are
+/// too short-lived for compression to pay.
 fn part_options(usage: Use, cache: &Cache) -> Options {
     let mut table = BlockBasedOptions::default();
     table.set_block_cache(cache);
@@ -295,19 +293,18 @@ fn part_options(usage: Use, cache: &Cache) -> Options {
     options
 }
 
-/// A database as it was at one moment.
+/// A point-in-time view of a database.
 pub(crate) struct View<'a> {
     engine: &'a Engine,
     snapshot: rocksdb::SnapshotWithThreadMode<'a, DB>,
 }
 
 impl View<'_> {
-    /// One value.
     pub(crate) fn get(&self, part: Part, key: &[u8]) -> io::Result<Option<Vec<u8>>> {
         self.snapshot.get_cf(&self.engine.handle(part)?, key).map_err(failed)
     }
 
-    /// Everything from a key on, in order, until `visit` says `false`.
+    /// Visits the entries from a key on, in order, until `visit` returns `false`.
     pub(crate) fn scan(
         &self,
         part: Part,
@@ -318,20 +315,18 @@ impl View<'_> {
     }
 }
 
-/// Writes that happen together or not at all.
+/// An atomic batch of writes.
 pub(crate) struct Batch<'a> {
     engine: &'a Engine,
     batch: WriteBatch,
 }
 
 impl Batch<'_> {
-    /// Writes a value.
     pub(crate) fn put(&mut self, part: Part, key: &[u8], value: &[u8]) -> io::Result<()> {
         self.batch.put_cf(&self.engine.handle(part)?, key, value);
         Ok(())
     }
 
-    /// Removes a value.
     pub(crate) fn delete(&mut self, part: Part, key: &[u8]) -> io::Result<()> {
         self.batch.delete_cf(&self.engine.handle(part)?, key);
         Ok(())
@@ -343,7 +338,6 @@ impl Batch<'_> {
         Ok(())
     }
 
-    /// Does it.
     pub(crate) fn write(self) -> io::Result<()> {
         let mut options = WriteOptions::default();
         options.disable_wal(self.engine.usage == Use::State);
@@ -377,7 +371,7 @@ mod tests {
         batch.put("p", b"k", b"v").unwrap();
         batch.write().unwrap();
         assert!(!engine.lags());
-        // The next table is a pipe, which the flush cannot open until somebody reads it.
+        // Make the next table file a FIFO, so that the flush blocks until the FIFO has a reader.
         let pipes: Vec<_> = (1..50).map(|number| folder.path().join(format!("{number:06}.sst"))).collect();
         pipes.iter().for_each(|pipe| nix::unistd::mkfifo(pipe, nix::sys::stat::Mode::S_IRWXU).unwrap());
         let flushing = engine.clone();
@@ -404,7 +398,7 @@ mod tests {
         let table =
             files.into_iter().find(|path| path.extension().is_some_and(|kind| kind == "sst")).unwrap();
         let whole = std::fs::read(&table).unwrap();
-        // The version of a table's format comes before the eight bytes at its end that say what it is.
+        // A table file ends with its format version and an eight-byte magic number.
         for (place, kind) in [(12, io::ErrorKind::Unsupported), (8, io::ErrorKind::InvalidData)] {
             let mut bytes = whole.clone();
             let at = bytes.len() - place;

@@ -1,8 +1,8 @@
-//! The last record of a write-ahead log, when a power cut has torn it.
+//! Recovery of a write-ahead log whose last record was torn by a power loss.
 //!
-//! Keeps true: only what was never confirmed is truncated. Each record is synced before the next one is written, so a
-//! torn record is the last of the newest file, and a sector of it never reached the disk: it reads as zeros. Any other
-//! broken record is damage, and the file stays as it is.
+//! Invariant: only unacknowledged data is truncated. Each record is synced before the next is written, so a
+//! torn record is the last in the newest file and has a sector of zeros. Any other broken record is
+//! corruption, and the file is left unchanged.
 
 use std::{
     fs::{self, OpenOptions},
@@ -10,25 +10,25 @@ use std::{
     path::{Path, PathBuf},
 };
 
-/// Physical records lie in blocks, and none crosses the end of one. Each begins with a checksum, a length and a type.
+/// Physical records never cross a block boundary. A header has a checksum, a length and a type.
 const BLOCK: usize = 32 << 10;
 const HEADER: usize = 7;
-/// What a disk writes whole or not at all.
+/// The unit that a disk writes atomically.
 const SECTOR: usize = 512;
 
-/// Types of physical records: a whole record, and the parts of a longer one but for its last.
+/// Types of physical records: a complete record, and the first and middle fragments of a longer one.
 const FULL: u8 = 1;
 const FIRST: u8 = 2;
 const MIDDLE: u8 = 3;
 
-/// Truncates a database's newest write-ahead log before its last record if that is torn. Returns whether it was.
+/// Removes the last record of the newest write-ahead log if it is torn. Returns whether it did.
 pub(super) fn truncate(database: &Path) -> io::Result<bool> {
     let Some(path) = newest(database)? else { return Ok(false) };
     let Some(end) = torn(&fs::read(&path)?) else { return Ok(false) };
     let file = OpenOptions::new().write(true).open(&path)?;
     file.set_len(end as u64)?;
     file.sync_all()?;
-    tracing::warn!(path = %path.display(), end, "removed a record that a power cut has torn: it was never confirmed");
+    tracing::warn!(path = %path.display(), end, "removed an unacknowledged record that a power loss had torn");
     Ok(true)
 }
 
@@ -40,7 +40,7 @@ fn newest(database: &Path) -> io::Result<Option<PathBuf>> {
     Ok(logs.filter_map(|path| Some((number(&path)?, path))).max().map(|(_, path)| path))
 }
 
-/// Where the last record of a file begins, if it is torn.
+/// The offset of the last record, if it is torn.
 fn torn(log: &[u8]) -> Option<usize> {
     let begin = end_of_whole(log);
     let rest = log.get(begin..)?;
@@ -53,7 +53,7 @@ fn torn(log: &[u8]) -> Option<usize> {
     (is_torn && is_last()).then_some(begin)
 }
 
-/// Where the record after the last whole one begins.
+/// The offset after the last intact record.
 fn end_of_whole(log: &[u8]) -> usize {
     let (mut at, mut whole) = (0, 0);
     while let Some((kind, end)) = physical(log, at) {
@@ -66,17 +66,17 @@ fn end_of_whole(log: &[u8]) -> usize {
     whole
 }
 
-/// The type and the end of the physical record that begins here, if it is whole.
+/// The type and end offset of the physical record at `at`, if it is intact.
 fn physical(log: &[u8], at: usize) -> Option<(u8, usize)> {
     let [a, b, c, d, low, high, kind] = *log.get(at..)?.first_chunk::<HEADER>()?;
     let end = at + HEADER + usize::from(u16::from_le_bytes([low, high]));
     let body = log.get(at + 6..end).filter(|_| end <= (at + 1).next_multiple_of(BLOCK))?;
-    // As RocksDB masks it.
+    // RocksDB's checksum mask.
     let sum = crc32c(body).rotate_right(15).wrapping_add(0xa282_ead8);
     (sum == u32::from_le_bytes([a, b, c, d])).then_some((kind, end))
 }
 
-/// The Castagnoli checksum, which no crate in use here has.
+/// CRC-32C. No existing dependency provides it.
 fn crc32c(bytes: &[u8]) -> u32 {
     const TABLE: [u32; 256] = {
         let mut table = [0; 256];
@@ -102,8 +102,8 @@ mod tests {
 
     const PART: &str = "p";
 
-    /// The files of a database as a power cut leaves them: records with values of these sizes, and where in the newest
-    /// write-ahead log the last of them begins.
+    /// Writes records with these value sizes and copies the open database, as a power loss would leave it.
+    /// Returns the copy, its write-ahead log and the offset of the last record.
     fn written(sizes: &[usize]) -> (tempfile::TempDir, PathBuf, usize) {
         let (open, left) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
         let engine = Engine::open(open.path(), &[PART], Use::Log).unwrap();
@@ -124,7 +124,7 @@ mod tests {
         (left, log, usize::try_from(begin).unwrap())
     }
 
-    /// How many records are there when the database is opened after something happened to the file.
+    /// The number of records that survive when `harm` modifies the write-ahead log.
     fn left(sizes: &[usize], harm: impl Fn(&mut [u8], usize)) -> Result<usize, io::ErrorKind> {
         let (folder, log, begin) = written(sizes);
         let mut bytes = fs::read(&log).unwrap();
@@ -148,7 +148,7 @@ mod tests {
             let unwritten = |from: usize, to: usize| {
                 left(&sizes, |log, begin| {
                     let last = &mut log[begin..];
-                    // A sector ends where the file has a multiple of its size.
+                    // Sector boundaries are relative to the file, not to the record.
                     let place =
                         |sector: usize| (sector * SECTOR).saturating_sub(begin % SECTOR).min(last.len());
                     let range = place(from)..place(to);

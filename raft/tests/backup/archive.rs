@@ -1,4 +1,4 @@
-//! What members archive gives back any moment of their history, whatever became of members and files meanwhile.
+//! Point-in-time restore from an archive, with member restarts and with damaged or missing files.
 
 use crate::{
     etcdctl,
@@ -18,10 +18,10 @@ use std::{
 const BUMP: i64 = 1_000_000_000;
 const PATIENCE: Duration = Duration::from_secs(30);
 
-/// All keys with everything that is known of each.
+/// All keys with their metadata.
 type Keys = BTreeMap<Vec<u8>, pb::KeyValue>;
 
-/// What the store was at each of its revisions, and when a revision was asked for and there.
+/// The keys at each revision, and the times at which each revision's request was sent and answered.
 #[derive(Default)]
 struct Model {
     keys: BTreeMap<i64, Keys>,
@@ -72,7 +72,8 @@ fn rfc3339(milliseconds: i64) -> String {
     jiff::Timestamp::from_millisecond(milliseconds).unwrap().to_string()
 }
 
-/// A folder for an archive, beside the members' data: a member that stops waits only a second for the archive's syncs.
+/// A folder for an archive on the members' fast file system: a stopping member waits only a second for its
+/// syncs.
 fn place() -> tempfile::TempDir {
     tempfile::tempdir_in(undisturbed()).unwrap()
 }
@@ -95,7 +96,7 @@ async fn read(cluster: &Cluster, number: usize) -> (i64, Keys) {
     }
 }
 
-/// One random change through a member. What came of one without an answer is read.
+/// Makes one random change through a member. After an error, reads the keys to learn the outcome.
 async fn change(cluster: &Cluster, through: usize, random: &mut StdRng, model: &mut Model) {
     let (mut kv, asked) = (cluster.kv(through), now());
     let key = |random: &mut StdRng| format!("k{:02}", random.random_range(0..40));
@@ -128,11 +129,11 @@ async fn change(cluster: &Cluster, through: usize, random: &mut StdRng, model: &
         let (revision, keys) = read(cluster, through).await;
         model.keys.insert(revision, keys);
     }
-    // A request that changed nothing leaves the last revision the times of the request that made it.
+    // A request that changed nothing must not overwrite the times of the last revision.
     model.times.entry(model.last().0).or_insert((asked, now()));
 }
 
-/// Many puts at once: few entries of the log have all of them, and a restored revision may lie within one.
+/// Concurrent puts, which share log entries, so that a restored revision may fall within an entry.
 async fn crowd(cluster: &Cluster, through: usize, random: &mut StdRng, model: &mut Model) {
     let asked = now();
     let request = |number: u32| put(&format!("k{:02}", random.random_range(0..40)), &format!("c{number}"));
@@ -155,12 +156,12 @@ async fn crowd(cluster: &Cluster, through: usize, random: &mut StdRng, model: &m
     }
 }
 
-/// A one-member cluster for what is restored.
+/// A single-member cluster to restore into.
 async fn elsewhere() -> Cluster {
     Cluster::new(1, "--heartbeat-interval 20 --election-timeout 100").await
 }
 
-/// Restores, starts a member of it, and reads everything there.
+/// Restores an archive, starts the member and reads all keys.
 async fn restored(cluster: &mut Cluster, archive: &Path, to: &str) -> Result<(i64, Keys), String> {
     let member = crate::member(cluster, 0);
     let done = store(&format!("restore --archive {} {to} {member}", archive.display())).await;
@@ -223,7 +224,7 @@ async fn any_revision_and_any_time_is_restored() {
             cluster.leader().await;
         }
     }
-    // An archive reaches to the time of its last entry, which has to be later than every time that is restored.
+    // An archive covers times up to its last entry, so add one after all the times that will be restored.
     cluster.agree().await;
     let request = put("last", "entry");
     let revision = cluster.kv(0).put(request.clone()).await.unwrap().into_inner().header.unwrap().revision;
@@ -247,7 +248,7 @@ async fn any_revision_and_any_time_is_restored() {
         let Some((_, there)) = model.times.get(&revision).copied() else { continue };
         let words = format!("--to-time {}", rfc3339(there));
         let (reached, found) = restored(&mut cluster, &archive, &words).await.unwrap();
-        // What was asked for within the same millisecond as it was answered may be in.
+        // A request sent in the same millisecond as that response may be included.
         let next = model.times.range(revision + 1..).find(|(_, (asked, _))| *asked > there);
         assert!(reached >= revision && next.is_none_or(|(next, _)| reached < *next), "{reached} {revision}");
         assert_eq!(&found, model.at(reached), "revision {reached}");
@@ -274,7 +275,7 @@ async fn any_revision_and_any_time_is_restored() {
     refused("--to-time 2001-01-01T00:00:00Z".into(), "it begins with revision ").await;
 }
 
-/// A member that was away so long that it was given the whole state lacks what came meanwhile; the others have it.
+/// A member that caught up by snapshot has a gap in its archive folder. The other members' folders cover it.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_hole_is_told_and_filled_by_others() {
     let place = place();
@@ -288,7 +289,8 @@ async fn a_hole_is_told_and_filled_by_others() {
         cluster.start(number);
     }
     cluster.leader().await;
-    // The log keeps 20 entries before a snapshot: an archive that falls further behind gets a hole of its own.
+    // The log keeps 20 entries before a snapshot: an archive that falls further behind gets a hole of its
+    // own.
     let write = async |cluster: &Cluster, from: usize, to: usize| {
         for number in from..to {
             let request = put(&format!("k{}", number % 50), &format!("v{number}"));
@@ -325,7 +327,7 @@ async fn a_hole_is_told_and_filled_by_others() {
     assert_eq!((reached, found.len()), (before + 100, 50));
     assert_eq!(restored(&mut cluster, &lacking[0], "").await.unwrap(), (last, keys.clone()));
 
-    // A file that went lost, and one that was damaged.
+    // A damaged file, then a missing one.
     let whole: Vec<_> = folders(&archive).into_iter().filter(|folder| *folder != lacking[0]).collect();
     let segment = files(&whole[0], "log-").remove(0);
     let bytes = std::fs::read(&segment).unwrap();
@@ -341,7 +343,7 @@ async fn a_hole_is_told_and_filled_by_others() {
     assert_eq!(restored(&mut cluster, &archive, "").await.unwrap(), (last, keys));
 }
 
-/// A crash may leave half a record; what follows is added after what is whole.
+/// A crash may leave half a record. Archiving resumes after the last intact one.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_torn_tail_is_cut_and_what_it_held_is_written_again() {
     let place = place();
@@ -358,7 +360,7 @@ async fn a_torn_tail_is_cut_and_what_it_held_is_written_again() {
         let segment = files(&folder, "log-").pop().unwrap();
         let length = std::fs::metadata(&segment).unwrap().len();
         let file = std::fs::OpenOptions::new().write(true).open(&segment).unwrap();
-        // Of the last one nothing is left but half of how it begins.
+        // In one round, cut the segment within its head record.
         file.set_len(if round == 4 { 20 } else { length - 10 * (round + 1) }).unwrap();
         cluster.start(0);
         cluster.leader().await;
@@ -374,7 +376,7 @@ async fn a_torn_tail_is_cut_and_what_it_held_is_written_again() {
     }
 }
 
-/// The archive's disk is nobody else's matter, and it catches up.
+/// A failing archive does not affect the store, and catches up afterwards.
 #[tokio::test(flavor = "multi_thread")]
 async fn an_archive_that_cannot_be_written_hinders_nobody() {
     let place = place();
@@ -402,7 +404,7 @@ async fn an_archive_that_cannot_be_written_hinders_nobody() {
     assert_eq!(restored(&mut cluster, &archive, "").await.unwrap(), (last, keys));
 }
 
-/// Its revisions follow those of the old cluster, its archive does not.
+/// A restored cluster continues the revisions, but archives into a new folder.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_restored_cluster_archives_apart() {
     let place = place();
@@ -442,7 +444,7 @@ async fn a_restored_cluster_archives_apart() {
     assert_eq!(restored(&mut cluster, &member, "").await.unwrap().0, new);
 }
 
-/// A quiet time is a time that can be restored; what is older than the retention goes, with what it needs.
+/// A time without writes can be restored. Files needed only for times before the retention are removed.
 #[tokio::test(flavor = "multi_thread")]
 async fn old_files_are_removed_and_what_is_within_the_retention_is_restored() {
     let place = place();
@@ -458,7 +460,7 @@ async fn old_files_are_removed_and_what_is_within_the_retention_is_restored() {
         cluster.kv(0).put(put(&format!("k{}", number % 10), &format!("{number}"))).await.unwrap();
         number += 1;
     }
-    // Looked for when the member starts.
+    // The retention is applied at startup.
     cluster.stop(0).await;
     let folder = folders(&archive).remove(0);
     let first = files(&folder, "base-").into_iter().min_by_key(|base| revision_of(base)).unwrap();
@@ -472,7 +474,7 @@ async fn old_files_are_removed_and_what_is_within_the_retention_is_restored() {
     }
     let quiet = now();
     while gauge(metrics, "trireme_store_archive_time_seconds").await <= quiet / 1000 {
-        assert!(begun.elapsed() < PATIENCE, "the archive does not tell of a quiet time");
+        assert!(begun.elapsed() < PATIENCE, "the archive's time does not advance without writes");
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
     cluster.stop(0).await;

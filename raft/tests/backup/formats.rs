@@ -1,16 +1,17 @@
-//! Backups, data directories and archives of released formats: every later build opens them whole.
+//! Every build must open the backups, data directories and archives of released formats.
 //!
-//! `format-2.db` was saved by `etcdctl snapshot save` from a store that had put k1 to k5 (v1 to v5), granted a lease of an
-//! hour, put `leased` with it, and deleted k5. Its bytes never change; a new format gets a file beside it.
+//! `format-2.db` is an `etcdctl snapshot save` of a store that had put k1 to k5 (v1 to v5), granted a lease
+//! of an hour, put `leased` with it, and deleted k5. Never change it: a new format gets a new file.
 //!
-//! `format-2/members.tar.gz` has what commit 3c951b7 wrote as three members after puts, a lease, a deletion, a compaction and a
-//! transaction: the data directories (`m2` was killed), the archive of `m0`, and all keys as `etcdctl` printed them.
+//! `format-2/members.tar.gz` comes from three members of commit 3c951b7, after puts, a lease, a deletion, a
+//! compaction and a transaction. It has their data directories (`m2` was killed), the archive of `m0`, and
+//! all keys as `etcdctl` printed them.
 
 use super::{Cluster, etcdctl, lose_all, member, store};
 use serde_json::Value;
 use std::process::Command;
 
-/// The ports in the URLs by which those members know each other; below those that tests take.
+/// The peer ports recorded in those data directories. They are below the range that tests allocate.
 const PEER_PORTS: [u16; 3] = [11380, 11381, 11382];
 
 #[tokio::test(flavor = "multi_thread")]
@@ -28,7 +29,7 @@ async fn format_2_is_restored() {
     let status = &status[0]["Status"];
     assert_eq!(
         status["header"]["cluster_id"], 9_116_513_901_060_245_725_u64,
-        "members that other builds restore get the same"
+        "every build must compute the same cluster ID"
     );
     assert_eq!(status["leader"], status["header"]["member_id"]);
     for field in ["dbSize", "dbSizeInUse", "raftTerm", "raftIndex", "raftAppliedIndex"] {
@@ -42,7 +43,8 @@ async fn format_2_is_restored() {
     assert!(lease.contains("granted with TTL(3600s)") && lease.contains("leased"), "{lease}");
 }
 
-/// A cluster that is not started yet, with the first release's files in its folder, and the keys that they hold.
+/// A cluster that is not started yet, with the first release's files in its folder, and the keys that they
+/// hold.
 async fn first_release(size: usize) -> (Cluster, Value) {
     let cluster = Cluster::new(size, "").await;
     let file = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/backup/format-2/members.tar.gz");
@@ -73,7 +75,7 @@ async fn data_directories_of_format_2_are_opened() {
         assert_eq!(etcdctl(&cluster, number, "get k1 --rev=3").await, "k1\nv1\n", "the history is there");
         let files = std::fs::read_dir(cluster.data(number)).unwrap();
         let lost = files.flatten().find(|file| file.file_name().to_string_lossy().contains("lost"));
-        assert!(lost.is_none(), "member {number} has its keys from the others");
+        assert!(lost.is_none(), "member {number} discarded its data directory");
     }
     assert!(etcdctl(&cluster, 0, "lease list").await.starts_with("found 1 leases"));
     etcdctl(&cluster, 2, "put new value").await;

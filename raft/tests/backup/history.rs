@@ -1,4 +1,4 @@
-//! Other programs read the keys of a moment from an archive, and the archive leaves free space on its disk.
+//! Reading the keys at a point in time from an archive, and the archive's limits on size and free space.
 
 use crate::{
     harness::{Cluster, port, put, undisturbed},

@@ -1,13 +1,13 @@
-//! What a cluster saved is given to a new one, with the tools and the words that an operator uses: `etcdctl` saves,
-//! `trireme store` restores, real members start from it, and clients of the old cluster are not fooled.
+//! Backup and restore with an operator's tools: `etcdctl` saves, `trireme store` restores, real members start
+//! from the result, and the old cluster's watches are cancelled.
 
-// Helpers of tests are tests, too.
+// Clippy allows `unwrap` in tests, but not in their helper functions.
 #![allow(clippy::unwrap_used)]
 
 mod archive;
 mod formats;
 #[path = "../cluster/harness.rs"]
-#[allow(dead_code, reason = "the rest is for the tests beside it")]
+#[allow(dead_code, reason = "only tests/cluster uses the rest")]
 mod harness;
 mod history;
 mod metrics;
@@ -46,14 +46,14 @@ async fn etcdctl(cluster: &Cluster, number: usize, words: &str) -> String {
     String::from_utf8(done.stdout).unwrap()
 }
 
-/// Saves the state as a member has it.
+/// Saves a snapshot from a member.
 async fn save(cluster: &Cluster, number: usize) -> PathBuf {
     let file = cluster.folder.path().join("saved.db");
     etcdctl(cluster, number, &format!("snapshot save {}", file.display())).await;
     file
 }
 
-/// The flags of a restore for a member of a cluster, as it is started.
+/// The restore flags that match a member's start flags.
 fn member(cluster: &Cluster, number: usize) -> String {
     let named = (0..cluster.first).map(|n| format!("m{n}={}", cluster.peer_url(n)));
     format!(
@@ -75,12 +75,12 @@ async fn lose_all(cluster: &mut Cluster) {
 }
 
 fn put_aside(cluster: &Cluster, number: usize) {
-    // That of an earlier loss.
+    // Remove the copy from an earlier call.
     let _ = std::fs::remove_dir_all(old(cluster, number));
     std::fs::rename(cluster.data(number), old(cluster, number)).unwrap();
 }
 
-/// Where a data directory is that was put aside.
+/// The path to which `put_aside` moves a data directory.
 fn old(cluster: &Cluster, number: usize) -> PathBuf {
     cluster.folder.path().join(format!("old{number}"))
 }

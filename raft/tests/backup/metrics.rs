@@ -4,7 +4,7 @@ use crate::harness::PATIENCE;
 use std::time::{Duration, Instant};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
-/// A number of the member's metrics.
+/// The value of one of the member's metrics.
 pub(crate) async fn gauge(port: u16, name: &str) -> i64 {
     let mut stream = tokio::net::TcpStream::connect(("127.0.0.1", port)).await.unwrap();
     stream.write_all(b"GET /metrics HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n").await.unwrap();

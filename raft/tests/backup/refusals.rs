@@ -1,4 +1,4 @@
-//! What is not whole, or is something else, is not restored, and nothing is left behind.
+//! Damaged and foreign files are not restored, and a failed restore leaves no files.
 
 use crate::{
     harness::{Cluster, put},
@@ -18,7 +18,7 @@ async fn saved() -> (Cluster, Vec<u8>) {
     (cluster, bytes)
 }
 
-/// Restores a file of these bytes; what it was refused with.
+/// Tries to restore these bytes, and returns the error text.
 async fn refused(folder: &Path, bytes: &[u8], flags: &str) -> String {
     let (file, data) = (folder.join("damaged.db"), folder.join("restored"));
     std::fs::write(&file, bytes).unwrap();
@@ -48,7 +48,7 @@ async fn what_is_damaged_is_refused() {
         check(&flipped(&whole, at), "", "expected sha256").await;
     }
     for at in 0..16 {
-        check(&flipped(&whole, at), "--skip-hash-check", "is no snapshot of this store").await;
+        check(&flipped(&whole, at), "--skip-hash-check", "is not a snapshot of this store").await;
     }
     check(&flipped(&whole, whole.len() - 1), "", "expected sha256").await;
     check(&whole[..whole.len() - 1], "", "snapshot missing hash but --skip-hash-check=false").await;
@@ -58,11 +58,11 @@ async fn what_is_damaged_is_refused() {
     for bytes in [&whole[..17], &whole[..100], &whole[..512], &whole[..512 + TAIL]] {
         check(bytes, "--skip-hash-check", "is damaged; use another copy").await;
     }
-    check(&[], "", "is no snapshot of this store but an empty file").await;
-    check(b"no database at all", "", "is no snapshot of this store but something else").await;
+    check(&[], "", "is not a snapshot of this store but an empty file").await;
+    check(b"no database at all", "", "is not a snapshot of this store but something else").await;
     let mut bolt = vec![0; 4096 + TAIL];
     bolt[16..20].copy_from_slice(&[0xed, 0xda, 0x0c, 0xed]);
-    check(&bolt, "", "but an etcd's database (bbolt)").await;
+    check(&bolt, "", "but an etcd database (bbolt)").await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -92,7 +92,7 @@ async fn what_is_there_is_left_alone() {
     check("d", "--initial-cluster default=http://127.0.0.1:1", "--initial-advertise-peer-urls: ").await;
     check("d", "--bump-revision 0", "--mark-compacted: required if --bump-revision > 0").await;
     check("d", "--mark-compacted=false", "--mark-compacted: required if --bump-revision > 0").await;
-    check("d", "--bump-revision 9223372036854775807", "is more than there can be").await;
+    check("d", "--bump-revision 9223372036854775807", "exceeds the maximum revision").await;
     assert!(!folder.join("d").exists() && !folder.join("d.part").exists());
 
     std::fs::create_dir_all(folder.join("empty")).unwrap();

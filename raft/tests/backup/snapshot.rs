@@ -1,4 +1,4 @@
-//! A file of `etcdctl snapshot save` becomes a new cluster.
+//! Restoring a file of `etcdctl snapshot save` into a new cluster.
 
 use crate::{
     etcdctl,
@@ -34,7 +34,7 @@ async fn write_history(cluster: &Cluster) {
     kv.put(put("large", &"x".repeat(700_000))).await.unwrap();
 }
 
-/// Everything, with the revision.
+/// The current revision and all keys.
 async fn content(cluster: &Cluster, number: usize) -> (i64, Vec<pb::KeyValue>) {
     let found = cluster.kv(number).range(all()).await.unwrap().into_inner();
     let kvs = found.key_values().unwrap();
@@ -51,7 +51,7 @@ async fn watch(cluster: &Cluster, number: usize, start_revision: i64) -> Streami
     };
     let union = RequestUnion::CreateRequest(create);
     requests.send(pb::WatchRequest { request_union: Some(union) }).await.unwrap();
-    // The stream of requests stays open as long as the test's process.
+    // Keep the request stream open until the process ends.
     std::mem::forget(requests);
     let stream = ReceiverStream::new(stream);
     let mut watch = WatchClient::new(cluster.channel(number)).watch(stream).await.unwrap().into_inner();
@@ -153,7 +153,7 @@ async fn three_members_begin_with_what_was_saved() {
     assert_eq!(left.len(), before.len() - held + 1);
 }
 
-/// What was restored is a cluster like any other: members restart, a late one is given the whole state, and it can be
+/// A restored cluster works like any other: members restart, a late one catches up by snapshot, and it can be
 /// saved and restored again.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_restored_cluster_lives_on() {
@@ -195,7 +195,7 @@ async fn a_restored_cluster_lives_on() {
     cluster.agree().await;
 }
 
-/// A process of the old cluster that is still there, on the same address with the same flags, is a stranger.
+/// A leftover member of the old cluster, with the same address and flags, cannot connect to the restored one.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_member_of_the_old_cluster_is_a_stranger() {
     let mut cluster = Cluster::started(3, "").await;
@@ -231,7 +231,7 @@ async fn a_member_of_the_old_cluster_is_a_stranger() {
     assert_eq!(status.status(pb::StatusRequest {}).await.unwrap().into_inner().leader, 0);
 }
 
-/// A member's number, once it has told who it is and votes.
+/// A member's ID, once it has published its name and is a voter.
 async fn number(cluster: &Cluster, name: &str) -> String {
     loop {
         let list = etcdctl(cluster, 0, "member list").await;
@@ -243,8 +243,8 @@ async fn number(cluster: &Cluster, name: &str) -> String {
     }
 }
 
-/// Puts a member's data directory aside, has something else done, and starts it again. It has forgotten its promises,
-/// so it comes back as a new one.
+/// Moves a member's data directory aside, runs `meanwhile`, and restarts the member. It has lost its votes
+/// and entries, so it must rejoin under a new ID.
 async fn comes_back_as_another(cluster: &mut Cluster, lost: usize, meanwhile: impl AsyncFnOnce(&Cluster)) {
     let name = format!("m{lost}");
     let before = number(cluster, &name).await;
@@ -261,7 +261,8 @@ async fn comes_back_as_another(cluster: &mut Cluster, lost: usize, meanwhile: im
     assert!(content(cluster, lost).await.1.iter().any(|kv| kv.key == "since"));
 }
 
-/// Restored once more, it has forgotten what it promised as a member of the cluster that its first restore began.
+/// A member that is restored again has lost the votes and entries that it acknowledged since the first
+/// restore.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_member_that_is_restored_twice_is_another_one() {
     let mut cluster = Cluster::started(3, "").await;
@@ -273,8 +274,8 @@ async fn a_member_that_is_restored_twice_is_another_one() {
     comes_back_as_another(&mut cluster, 2, again).await;
 }
 
-/// The cluster goes by another number than the one that the flags of its members give, and a member that has lost
-/// everything knows only the latter: the first time, and when it has been replaced already.
+/// A restored cluster's ID differs from the one that the flags give, which is all that a member without data
+/// knows. It must rejoin anyway, also a second time.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_member_of_a_restored_cluster_comes_back_without_its_directory() {
     let mut cluster = Cluster::started(3, "").await;
@@ -287,7 +288,7 @@ async fn a_member_of_a_restored_cluster_comes_back_without_its_directory() {
     }
 }
 
-/// For a copy that no client of the old cluster will ever speak to.
+/// Without a revision bump, for a copy that no client of the old cluster will use.
 #[tokio::test(flavor = "multi_thread")]
 async fn revisions_are_kept_on_demand() {
     let mut cluster = Cluster::started(1, "").await;

@@ -1,4 +1,4 @@
-//! The members of one cluster in this process, over real sockets and disks and mutual TLS between them.
+//! A test cluster in this process, with real sockets, disks and mutual TLS between the members.
 
 #[path = "../../../chaos/members/port.rs"]
 pub(crate) mod port;
@@ -27,16 +27,17 @@ pub(crate) struct Running {
     pub(crate) task: JoinHandle<Result<(), raft::Error>>,
 }
 
-/// Time that members may take for anything, on a busy machine.
+/// A timeout that is generous enough for a busy machine.
 pub(crate) const PATIENCE: Duration = Duration::from_secs(30);
 
-/// Time after which a call, or a member that is to end, counts as hung: more than a member waits for a new number.
+/// Time after which a call or a shutdown counts as hung. It exceeds a member's wait for a new ID.
 pub(crate) const HUNG: Duration = Duration::from_secs(90);
 
-/// The longest gap between two writes while a member fails.
+/// The longest allowed gap between writes while a member fails, on a busy machine. `sim/failover.rs` has the
+/// tight bound.
 pub(crate) const GAP: Duration = Duration::from_secs(5);
 
-/// Times mean nothing when several clusters share the machine.
+/// Runs one cluster at a time, so that timings are meaningful.
 pub(crate) static ALONE: tokio::sync::Mutex<()> = tokio::sync::Mutex::const_new(());
 
 pub(crate) struct Cluster {
@@ -45,7 +46,7 @@ pub(crate) struct Cluster {
     pub(crate) ports: Vec<(u16, u16)>,
     pub(crate) members: Vec<Option<Running>>,
     pub(crate) flags: &'static str,
-    /// The members that the cluster began with; those after them were added.
+    /// The number of initial members; later ones were added.
     pub(crate) first: usize,
 }
 
@@ -63,9 +64,9 @@ pub(crate) fn write_certificates(folder: &Path) {
     std::fs::write(folder.join("peer.key"), peer_key.serialize_pem()).unwrap();
 }
 
-/// Where members have their data: in memory, if there is room for it and for the libraries that tests load from there.
-/// Beside a compiler a sync takes up to half a second, after which a leader rightly hands over, in whichever test. The
-/// tests of slow and full disks bring their own, and the tests under faults use real ones.
+/// The folder for members' data: `/dev/shm` if it is large enough and allows loading libraries. Next to a
+/// running compiler a real fsync takes up to half a second, which would trigger leadership transfers in any
+/// test. Tests of slow and full disks bring their own disks, and the fault tests use real ones.
 pub(crate) fn undisturbed() -> PathBuf {
     use nix::sys::statvfs::{FsFlags, statvfs};
     let fits = statvfs("/dev/shm").is_ok_and(|memory| {
@@ -75,7 +76,7 @@ pub(crate) fn undisturbed() -> PathBuf {
     if fits { "/dev/shm".into() } else { std::env::temp_dir() }
 }
 
-/// A process that ends while a database is being closed crashes in it, so the members are stopped, and waited for.
+/// Stops the members and waits: RocksDB crashes if the process exits while a database is closing.
 impl Drop for Cluster {
     fn drop(&mut self) {
         let members: Vec<Running> = self.members.iter_mut().filter_map(Option::take).collect();
@@ -113,8 +114,8 @@ impl Cluster {
         cluster
     }
 
-    /// Waits until every member knows the names of all. A member that loses its data before it has published its name
-    /// is taken for one that has not started yet, as in etcd.
+    /// Waits until every member knows the names of all. A member that loses its data before it has published
+    /// its name is taken for one that has not started yet, as in etcd.
     pub(crate) async fn published(&self) {
         let deadline = Instant::now() + PATIENCE;
         for number in self.running() {
@@ -135,12 +136,11 @@ impl Cluster {
         self.folder.path().join(format!("m{number}"))
     }
 
-    /// Where peers reach a member.
     pub(crate) fn peer_url(&self, number: usize) -> String {
         format!("https://127.0.0.1:{}", self.ports[number].1)
     }
 
-    /// Room for a member that is added to the cluster.
+    /// Allocates ports and a slot for a new member. Returns its index.
     pub(crate) fn room(&mut self) -> usize {
         self.ports.push((port::free().unwrap(), port::free().unwrap()));
         self.members.push(None);
@@ -178,7 +178,7 @@ impl Cluster {
         let task = tokio::spawn(async move {
             loop {
                 match raft::run(flags.clone(), raft::InProcess::default(), token.clone()).await {
-                    // The threads of the one before let go of its files and ports a moment after it.
+                    // The previous instance's threads release its files and ports a moment after it ends.
                     Err(error @ (raft::Error::Disk { .. } | raft::Error::Listen { .. })) => {
                         println!("member {number} starts again: {error:?}");
                         if timeout(Duration::from_millis(20), token.cancelled()).await.is_ok() {
@@ -215,7 +215,7 @@ impl Cluster {
         self.members[number] = Some(Running { stop, task });
     }
 
-    /// As a power cut: nothing is said to anybody.
+    /// Aborts a member without a graceful shutdown.
     pub(crate) async fn kill(&mut self, number: usize) {
         let member = self.members[number].take().unwrap();
         member.task.abort();
@@ -252,7 +252,7 @@ impl Cluster {
         (0..self.members.len()).filter(|number| self.members[*number].is_some()).collect()
     }
 
-    /// The member that leads, once all that run agree.
+    /// The leader's index, once all running members agree on it.
     pub(crate) async fn leader(&self) -> usize {
         let deadline = Instant::now() + PATIENCE;
         loop {

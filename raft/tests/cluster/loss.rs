@@ -1,5 +1,5 @@
-//! Members that find at their start that their disk lost something: they come back by themselves, under a new number,
-//! and everything that was acknowledged is there.
+//! Members that detect data loss at startup rejoin by themselves under a new ID, and no acknowledged write is
+//! lost.
 
 use crate::{
     harness::{Cluster, GAP, HUNG, keys, put},
@@ -16,7 +16,7 @@ use std::{
 };
 use tokio_util::sync::CancellationToken;
 
-/// As promised.
+/// The promised time within which such a member is a voter again.
 const BACK: Duration = Duration::from_secs(60);
 
 /// Copies a folder of files and folders.
@@ -54,7 +54,7 @@ fn flip(database: &Path) {
     assert!(flipped > 0);
 }
 
-/// What a member keeps in its folder, before and after: `earlier` is a copy of a moment ago.
+/// A stopped member's data directory, and an `earlier` copy of it.
 struct Lost<'a> {
     data: &'a Path,
     earlier: &'a Path,
@@ -66,9 +66,10 @@ impl Lost<'_> {
     }
 }
 
-/// Has one member of three lose something while it is stopped and the others write, and waits until it is back.
+/// Stops one of three members, damages its data with `lose` while the others write, and waits until it is
+/// back.
 async fn check(lose: impl FnOnce(&Lost)) -> Cluster {
-    // The log is cut, too.
+    // A low snapshot count, so that the log is also purged.
     let mut cluster = Cluster::started(3, "--snapshot-count=40").await;
     let leader = cluster.leader().await;
     let lost = (leader + 1) % 3;
@@ -115,7 +116,7 @@ async fn check(lose: impl FnOnce(&Lost)) -> Cluster {
     let there = keys(&mut cluster.kv(lost)).await;
     assert!(acknowledged.iter().all(|key| there.contains(key)), "an acknowledged write is lost");
     assert_eq!(there.iter().filter(|key| !key.starts_with('w')).count(), 100);
-    // It counts, and starts again as what it is now.
+    // The new member counts towards the quorum, and keeps its new ID across a restart.
     cluster.stop(left[0]).await;
     cluster.leader().await;
     cluster.kv(lost).put(put("counts", "")).await.unwrap();
@@ -136,7 +137,7 @@ async fn the_whole_data_directory() {
 #[tokio::test(flavor = "multi_thread")]
 async fn the_log() {
     let mut cluster = check(|lost| fs::remove_dir_all(lost.member("log")).unwrap()).await;
-    // Whoever comes with the old number is refused.
+    // A data directory with the old ID is refused.
     let number = (0..3).find(|n| cluster.folder.path().join(format!("m{n}")).join("member/log").exists());
     assert!(number.is_some());
     let lost = (0..3).find(|n| !aside(&cluster.data(*n)).is_empty()).unwrap();
@@ -153,7 +154,7 @@ fn aside(data: &Path) -> Vec<PathBuf> {
     all.filter(|path| path.file_name().unwrap().to_string_lossy().starts_with("member.lost-")).collect()
 }
 
-/// As when an old copy of the log is put back, and nothing else.
+/// Only the log is replaced with an older copy.
 #[tokio::test(flavor = "multi_thread")]
 async fn the_end_of_the_log() {
     check(|lost| {
@@ -163,7 +164,7 @@ async fn the_end_of_the_log() {
     .await;
 }
 
-/// The last record alone: the database takes it for one that was being written when the power went.
+/// Only the last record is cut. RocksDB takes it for a write torn by a power loss.
 #[tokio::test(flavor = "multi_thread")]
 async fn the_last_record() {
     check(|lost| {
@@ -171,7 +172,7 @@ async fn the_last_record() {
         let log = logs.max_by_key(|path| fs::metadata(path).unwrap().len()).unwrap();
         let bytes = fs::read(&log).unwrap();
         let end = bytes.iter().rposition(|byte| *byte != 0).unwrap();
-        // The cut reaches an entry even if the last record only purges, whose loss is none.
+        // Cut deep enough to reach an entry: the last record may be a purge, whose loss is harmless.
         fs::write(log, &bytes[..end - 100]).unwrap();
     })
     .await;
@@ -201,7 +202,7 @@ fn delete_newest_record(state: &Path) {
     state.delete_cf(&kv, record).unwrap();
 }
 
-/// A record is gone, and no check of the disk can tell: the others know what the key's next version is.
+/// A missing record that no local check can detect. The checksums differ after the key's next write.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_record() {
     let mut cluster = Cluster::started(3, "").await;
@@ -212,7 +213,7 @@ async fn a_record() {
     cluster.stop(lost).await;
     delete_newest_record(&cluster.data(lost).join("member/state"));
     cluster.start(lost);
-    // Sums are over a thousand entries of the log, and the one that is under way when a member starts is not compared.
+    // A checksum covers 1000 entries, and the one in progress at startup is not compared.
     let mut kv = cluster.kv((lost + 1) % 3);
     for _ in 0..2100 {
         kv.put(put("k", "v")).await.unwrap();
@@ -222,7 +223,7 @@ async fn a_record() {
         members.len() == 3 && members.iter().all(|member| member.id != old && !member.is_learner)
     };
     while !back(&list(&cluster, (lost + 1) % 3).await) {
-        assert!(begun.elapsed() < BACK, "it goes on with a state of its own");
+        assert!(begun.elapsed() < BACK, "the member keeps running with different data");
         tokio::time::sleep(Duration::from_millis(50)).await;
     }
     println!("found out and back as a voter after {:?}", begun.elapsed());
@@ -239,7 +240,7 @@ async fn the_vote() {
         let meta = log.cf_handle("meta").unwrap();
         assert!(log.get_cf(&meta, "vote").unwrap().is_some());
         log.delete_cf(&meta, "vote").unwrap();
-        // Nor is it known from elsewhere.
+        // Remove the mark file too, which also has the vote.
         fs::remove_file(lost.member("log.mark")).unwrap();
     })
     .await;
@@ -255,7 +256,7 @@ async fn who_it_is_damaged() {
     check(|lost| fs::write(lost.member("identity"), "damaged").unwrap()).await;
 }
 
-/// A member that was added later, and says so in its flags, as well.
+/// The same for a member that was added later and runs with `--initial-cluster-state=existing`.
 #[tokio::test(flavor = "multi_thread")]
 async fn all_of_a_member_that_was_added() {
     let mut cluster = Cluster::started(3, "").await;
@@ -269,7 +270,7 @@ async fn all_of_a_member_that_was_added() {
     fs::remove_dir_all(cluster.data(added)).unwrap();
     cluster.start(added);
     let url = cluster.peer_url(added);
-    until(&cluster, 0, "four voters, one anew", |members| {
+    until(&cluster, 0, "four voters, one with a new ID", |members| {
         voters(members) && members.iter().any(|member| member.id != old && member.peer_ur_ls.contains(&url))
     })
     .await;
@@ -278,8 +279,8 @@ async fn all_of_a_member_that_was_added() {
     assert_eq!(keys(&mut cluster.kv(added)).await, ["k"]);
 }
 
-/// It does not vote either while it does not know yet that it has lost something: the first that it asks says nothing
-/// for as long as the other one needs to stand for election.
+/// A member must not vote before it has checked for data loss. The first peer that it queries stays silent,
+/// long enough for the other peer to campaign.
 #[tokio::test(flavor = "multi_thread")]
 async fn nobody_leads_by_the_vote_of_a_member_without_memory() {
     let mut cluster = Cluster::started(3, "").await;
@@ -297,12 +298,12 @@ async fn nobody_leads_by_the_vote_of_a_member_without_memory() {
     cluster.start(stands);
     let begun = Instant::now();
     while !cluster.members[lost].as_ref().unwrap().task.is_finished() {
-        assert!(begun.elapsed() < HUNG, "the member without memory does not end");
+        assert!(begun.elapsed() < HUNG, "the member without data does not end");
         let status = MaintenanceClient::new(cluster.channel(stands)).status(StatusRequest {}).await;
-        // It may not serve yet, and the leader of before is remembered for a moment.
+        // The member may not serve yet, or may briefly report the previous leader.
         let leads = status.map(tonic::Response::into_inner);
         let leads = leads.is_ok_and(|status| status.leader == status.header.unwrap().member_id);
-        assert!(!leads, "it leads by such a vote");
+        assert!(!leads, "elected with the vote of a member without data");
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
     let ended = cluster.ended(lost).await;
@@ -319,7 +320,7 @@ async fn nobody_leads_by_the_vote_of_a_member_without_memory() {
     assert_eq!(keys(&mut cluster.kv(lost)).await, ["k"]);
 }
 
-/// Two of three have nothing to be counted with: they say so, and the third one's data is all there is.
+/// Two of three members lost their data. They exit with an error, and the third keeps the only copy.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_majority_cannot_come_back_by_itself() {
     let mut cluster = Cluster::started(3, "").await;
@@ -338,10 +339,10 @@ async fn a_majority_cannot_come_back_by_itself() {
     }
     let here = raft::etcd::pb::RangeRequest { serializable: true, ..crate::harness::all() };
     assert_eq!(cluster.kv(2).range(here).await.unwrap().into_inner().count, 1);
-    assert!(cluster.kv(2).put(put("l", "w")).await.is_err(), "no new group was formed");
+    assert!(cluster.kv(2).put(put("l", "w")).await.is_err(), "no new cluster may be bootstrapped");
 }
 
-/// After a step back to an older program the data is not taken for damaged, and so not replaced.
+/// After a downgrade, data of a newer version is not treated as damaged, and so is not replaced.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_directory_of_another_version_is_left_alone() {
     let mut cluster = Cluster::started(3, "").await;
@@ -367,8 +368,8 @@ async fn a_directory_of_another_version_is_left_alone() {
     assert_eq!((id(&cluster, 0).await, keys(&mut cluster.kv(0)).await), (number, vec!["k".to_owned()]));
 }
 
-/// As a power cut leaves the log of a member that was writing: its last record has its length, but not all of its bytes, and
-/// what the log has confirmed is not written down either.
+/// Simulates a power loss during a log write: the last record has its full length but ends in zeros, and the
+/// mark file is lost.
 fn tear(data: &Path) {
     let log = files(&data.join("member/log"), "log").into_iter().max().unwrap();
     let (header, length) = ([7, 7, 7, 7], 3000_u16);

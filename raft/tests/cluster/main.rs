@@ -1,7 +1,7 @@
-//! Three members in one process, over real sockets, disks and mutual TLS between them, seen through the etcd API:
-//! leaders that die, disks that are lost, followers that are far behind. Times are printed.
+//! Three members in one process, with real sockets, disks and mutual TLS, tested through the etcd API: failed
+//! leaders, lost disks, lagging followers. The tests print their timings.
 
-// Helpers of tests are tests, too.
+// Clippy allows `unwrap` in tests, but not in their helper functions.
 #![allow(clippy::unwrap_used)]
 
 mod harness;
@@ -18,7 +18,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use tokio_util::sync::CancellationToken;
 use tonic::{Code, Request, Streaming, transport::Channel};
 
-/// The next response of a watch. A channel's timeout ends with the headers.
+/// The next response of a watch, with a timeout. The channel's own timeout covers only the headers.
 async fn next(responses: &mut Streaming<pb::WatchResponse>) -> tonic::Result<Option<pb::WatchResponse>> {
     tokio::time::timeout(HUNG, responses.message()).await.expect("the watch answers")
 }
@@ -48,7 +48,7 @@ async fn watch(
     (requests, responses)
 }
 
-/// Writes through the given members until told to stop; returns what was acknowledged and the longest gap.
+/// Writes through the clients until `stop`. Returns the acknowledged keys and the longest gap between them.
 async fn write(mut clients: Vec<KvClient<Channel>>, stop: CancellationToken) -> (Vec<String>, Duration) {
     let (mut acknowledged, mut gap, mut last) = (Vec::new(), Duration::ZERO, Instant::now());
     for number in 0.. {
@@ -103,7 +103,7 @@ async fn a_dead_leader_costs_a_gap_and_nothing_else() {
             seen.push(String::from_utf8_lossy(&kv.key).into_owned());
         }
     }
-    // The stream may have ended with the leader; what it gave has no hole.
+    // The stream may have ended with the leader, but the events received have no gap.
     assert!(!seen.is_empty());
 }
 
@@ -117,7 +117,7 @@ async fn members_take_certificates_that_others_have_made_for_themselves() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_leader_whose_process_dies_is_not_waited_for() {
-    // The very first election may need a second try, and that comes after half of this time.
+    // The first election may need a retry, which comes after half of this election timeout.
     let mut cluster = Cluster::started(3, "--heartbeat-interval 500 --election-timeout 20000").await;
     let leader = cluster.leader().await;
     let start = Instant::now();
@@ -219,9 +219,9 @@ async fn a_member_that_comes_late_gets_a_snapshot() {
     cluster.agree().await;
 }
 
-/// A member whose disk went back in time lacks what it has confirmed. Its leader cannot go on; it must not stay and
-/// refuse everything either.
-#[cfg(debug_assertions)] // The Raft library asserts it only then.
+/// A follower whose disk is rolled back lacks entries that it acknowledged, so the leader's Raft task panics.
+/// The leader must then exit instead of refusing all requests.
+#[cfg(debug_assertions)] // openraft asserts this only in debug builds.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_member_whose_raft_task_panics_ends() {
     let mut cluster = Cluster::started(3, "").await;
@@ -253,7 +253,7 @@ async fn without_a_quorum_nobody_waits_for_ever() {
     let leader = cluster.leader().await;
     let left = (leader + 1) % 3;
     let (_requests, mut events) = watch(&cluster, left, 0, true).await;
-    // The follower goes first, or its vote could still elect the one that is left.
+    // Kill the follower first, or its vote could still elect the survivor.
     cluster.kill((leader + 2) % 3).await;
     cluster.kill(leader).await;
     let start = Instant::now();

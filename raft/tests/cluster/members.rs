@@ -1,4 +1,4 @@
-//! Members that come and go, as `etcdctl member` has them do it.
+//! Membership changes, as `etcdctl member` makes them.
 
 use crate::{
     harness::{Cluster, PATIENCE, all, keys, port, put},
@@ -26,7 +26,7 @@ pub(crate) async fn id(cluster: &Cluster, number: usize) -> u64 {
     members.iter().find(|member| member.peer_ur_ls.contains(&url)).unwrap().id
 }
 
-/// Adds a member and starts it; its number in the harness, and in the cluster.
+/// Adds and starts a member. Returns its index in the harness and its member ID.
 pub(crate) async fn add(cluster: &mut Cluster, through: usize, is_learner: bool) -> (usize, u64) {
     let number = cluster.room();
     let request = pb::MemberAddRequest { peer_ur_ls: vec![cluster.peer_url(number)], is_learner };
@@ -76,7 +76,7 @@ async fn a_member_whose_disk_was_lost_is_replaced_under_load() {
     let mut through = client(&cluster, left[0]);
     through.member_remove(pb::MemberRemoveRequest { id: old }).await.unwrap();
     let (new, number) = add(&mut cluster, left[0], false).await;
-    assert_ne!(number, old, "a number is never given again");
+    assert_ne!(number, old, "a member ID is never reused");
     until(&cluster, left[0], "a voter that has started", |members| {
         members.len() == 3 && members.iter().all(|m| !m.is_learner && !m.name.is_empty())
     })
@@ -85,7 +85,7 @@ async fn a_member_whose_disk_was_lost_is_replaced_under_load() {
     let (acknowledged, gap) = writer.await.unwrap();
     println!("{} writes while a member was replaced, longest gap {gap:?}", acknowledged.len());
     assert!(acknowledged.len() > 5, "{}", acknowledged.len());
-    // It counts: with one of the old members gone, the others are a majority only together with it.
+    // The new member votes: with one old member killed, the quorum needs it.
     cluster.kill(left[1]).await;
     cluster.leader().await;
     cluster.kv(new).put(put("after", "")).await.unwrap();
@@ -128,7 +128,7 @@ async fn a_learner_stays_one_until_it_is_promoted() {
     refused(through.member_promote(promote), Code::FailedPrecondition, text).await;
 }
 
-/// Gives a member that does not run another address; how peers will know it.
+/// Gives a stopped member a new peer port, and returns its new peer URLs.
 fn move_away(cluster: &mut Cluster, number: usize) -> Vec<String> {
     cluster.ports[number].1 = port::free().unwrap();
     vec![cluster.peer_url(number)]
@@ -142,7 +142,7 @@ async fn tell(cluster: &Cluster, through: usize, id: u64, peer_ur_ls: Vec<String
     assert!(told.iter().any(|member| member.id == id && member.peer_ur_ls == peer_ur_ls), "{told:?}");
 }
 
-/// First a leader, then another one, then the one that is left, which finds its disk empty there.
+/// Two leaders move in turn. Then the third member moves, and loses its data on the way.
 #[tokio::test(flavor = "multi_thread")]
 async fn members_move_to_other_addresses() {
     let mut cluster = Cluster::started(3, "").await;
@@ -156,8 +156,8 @@ async fn members_move_to_other_addresses() {
         tell(&cluster, through, number, urls).await;
         cluster.start(moving);
         cluster.leader().await;
-        assert_eq!(id(&cluster, moving).await, number, "it is who it was");
-        // It counts where it is now: without one of the others, nothing is written but with it.
+        assert_eq!(id(&cluster, moving).await, number, "the member keeps its ID");
+        // The member votes at its new address: with another one killed, the quorum needs it.
         cluster.kill(other).await;
         cluster.leader().await;
         cluster.kv(through).put(put(&format!("k{round}"), "")).await.unwrap();
@@ -181,14 +181,14 @@ async fn members_move_to_other_addresses() {
     assert_eq!(keys(&mut cluster.kv(last)).await, ["k0", "k1"]);
 }
 
-/// Two machines with new addresses after a power cut, and nobody who could be asked to write them down.
+/// Two members get new addresses during an outage, when there is no quorum to accept `member update`.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_majority_that_moved_untold_can_be_told_afterwards() {
     let mut cluster = Cluster::started(3, "").await;
     cluster.kv(0).put(put("k", "")).await.unwrap();
     let numbers = [id(&cluster, 0).await, id(&cluster, 1).await];
-    // The last log entry may be only on the member that stops last. Then no other one can be elected, so that member must
-    // reach the one that stays.
+    // The member that stops last may be the only one with the last entry. Only it can then be elected, so it
+    // must be able to reach the member that stays.
     for number in [2, 0, 1] {
         cluster.stop(number).await;
     }
@@ -196,8 +196,8 @@ async fn a_majority_that_moved_untold_can_be_told_afterwards() {
     for number in 0..3 {
         cluster.start(number);
     }
-    // They find the one that stayed. Nobody finds them, so only who leads can be asked: whoever that is, and however long
-    // it takes on a busy machine.
+    // The moved members reach the one that stayed, but no peer reaches them, so requests cannot be forwarded.
+    // Try all members until the leader accepts.
     let begun = Instant::now();
     for (number, urls) in numbers.into_iter().zip(moved) {
         let request = pb::MemberUpdateRequest { id: number, peer_ur_ls: urls };
@@ -211,7 +211,7 @@ async fn a_majority_that_moved_untold_can_be_told_afterwards() {
     assert_eq!(keys(&mut cluster.kv(0)).await, ["k"]);
 }
 
-/// Why a member ends that is started with what lies in another's directory.
+/// Starts a member with a copy of another's data directory, and returns its error.
 async fn with_the_directory_of(cluster: &mut Cluster, number: usize, other: usize) -> String {
     let (from, to) = (cluster.data(other), cluster.data(number));
     std::fs::remove_dir_all(&to).unwrap();
@@ -237,7 +237,7 @@ async fn nobody_runs_with_the_directory_of_another_member() {
     assert!(error.contains(&format!("member {other:x} runs at {}", cluster.peer_url(1))), "{error}");
 }
 
-/// As when a member that was tried out alone is started for a cluster.
+/// A member that ran as a single-member cluster is restarted with the flags of a larger one.
 #[tokio::test(flavor = "multi_thread")]
 async fn who_was_alone_is_not_taken_into_a_cluster_by_its_flags() {
     let mut cluster = Cluster::started(1, "").await;
@@ -247,10 +247,10 @@ async fn who_was_alone_is_not_taken_into_a_cluster_by_its_flags() {
     move_away(&mut cluster, 0);
     cluster.start(0);
     let ended = cluster.ended(0).await;
-    assert!(ended.unwrap_err().to_string().contains("knows no member but its own"));
+    assert!(ended.unwrap_err().to_string().contains("belongs to a single-member cluster"));
 }
 
-/// Flags with wrong addresses, mended before there was a cluster.
+/// The members first start with wrong addresses, which are corrected before the cluster is bootstrapped.
 #[tokio::test(flavor = "multi_thread")]
 async fn directories_made_for_a_cluster_that_never_was_are_refused() {
     let mut cluster = Cluster::new(2, "").await;
@@ -266,7 +266,7 @@ async fn directories_made_for_a_cluster_that_never_was_are_refused() {
     (0..2).for_each(|number| _ = move_away(&mut cluster, number));
     (0..2).for_each(|number| cluster.start(number));
     let ended = cluster.ended(0).await;
-    assert!(ended.unwrap_err().to_string().contains("which never came to be"));
+    assert!(ended.unwrap_err().to_string().contains("which was never bootstrapped"));
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -288,7 +288,7 @@ async fn leadership_moves_where_it_is_told_to() {
     }
 }
 
-/// The leader would take no writes until the others had elected one again.
+/// A transfer to a dead member would block writes until the next election.
 #[tokio::test(flavor = "multi_thread")]
 async fn leadership_stays_when_nobody_is_there_to_take_it() {
     let mut cluster = Cluster::started(3, "").await;
@@ -324,9 +324,9 @@ async fn whoever_is_removed_is_told_and_the_others_go_on() {
     cluster.kv(0).put(put("k", "v")).await.unwrap();
     let leader = cluster.leader().await;
     let other = (leader + 1) % 3;
-    // The leader itself, asked through itself: it hands over first.
+    // Remove the leader through itself. It transfers leadership first.
     let number = id(&cluster, leader).await;
-    // It may end before it answers.
+    // The member may exit before it responds.
     if let Err(status) = client(&cluster, leader).member_remove(pb::MemberRemoveRequest { id: number }).await
     {
         println!("{status}");
@@ -338,7 +338,7 @@ async fn whoever_is_removed_is_told_and_the_others_go_on() {
     assert_ne!(next, leader);
     assert_eq!(list(&cluster, other).await.len(), 2);
     assert_eq!(keys(&mut cluster.kv(other)).await, ["k"]);
-    // It does not come back either.
+    // The removed member cannot rejoin.
     cluster.start(leader);
     let ended = cluster.ended(leader).await;
     assert!(matches!(ended, Err(raft::Error::Removed { .. })), "{ended:?}");
@@ -362,7 +362,7 @@ async fn changes_that_cannot_be_are_refused_in_etcds_words() {
     let add = |url: &str| pb::MemberAddRequest { peer_ur_ls: vec![url.into()], is_learner: false };
     let text = "etcdserver: given member URLs are invalid";
     refused(through.member_add(add("nonsense")), Code::InvalidArgument, text).await;
-    // In the clear only within this machine, as the flags have it.
+    // Plain HTTP is allowed only on loopback, as in the flags.
     refused(through.member_add(add("http://10.0.0.1:2380")), Code::InvalidArgument, text).await;
     let clear = pb::MemberUpdateRequest { id: 7, peer_ur_ls: vec!["http://10.0.0.1:2380".into()] };
     refused(through.member_update(clear), Code::InvalidArgument, text).await;
@@ -390,7 +390,7 @@ async fn the_last_one_left_begins_a_new_cluster() {
     cluster.start(1);
     assert_eq!(cluster.leader().await, 1);
     assert_eq!(keys(&mut cluster.kv(1)).await, ["k"]);
-    // Others may have given out more revisions than this one knows: none has two meanings.
+    // The lost members may have issued later revisions, so those are skipped.
     let written = cluster.kv(1).put(put("k", "v")).await.unwrap().into_inner();
     assert_eq!(written.header.unwrap().revision, 1_000_000_003);
     let old = pb::RangeRequest { revision: 5, ..all() };
@@ -408,7 +408,7 @@ async fn the_last_one_left_begins_a_new_cluster() {
     .await;
     cluster.kv(new).put(put("l", "w")).await.unwrap();
     cluster.agree().await;
-    // Who comes back from the old cluster is told that there is no place for it.
+    // A member of the old cluster that returns learns that it was removed.
     cluster.start(0);
     let ended = cluster.ended(0).await;
     assert!(matches!(ended, Err(raft::Error::Removed { .. })), "{ended:?}");

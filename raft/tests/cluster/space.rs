@@ -1,5 +1,5 @@
-//! Members whose disks run full, each on a file system of its own. Fillers come from outside, as a log that grows
-//! does; nobody helps the members.
+//! Members whose disks fill up, each on its own file system. Unrelated files take the space, as a growing log
+//! would, and the members must recover without help.
 
 use crate::{
     harness::{Cluster, GAP, PATIENCE, keys, put},
@@ -17,7 +17,7 @@ use std::{
 use tokio_util::sync::CancellationToken;
 use tonic::{Code, transport::Channel};
 
-/// As promised: after space has come back, writes are taken again within this.
+/// The promised time within which writes resume after space is freed.
 const BACK: Duration = Duration::from_secs(30);
 const MEGABYTES: u64 = 400;
 
@@ -43,7 +43,7 @@ impl Disk {
         Self { at: at.into() }
     }
 
-    /// Leaves no byte free. What is in a file of zeros takes its room all the same.
+    /// Fills the file system completely. The zeros are written, so the files are not sparse.
     fn fill(&self) {
         for number in 0.. {
             let mut filler = File::create(self.at.join(format!("filler{number}"))).unwrap();
@@ -70,12 +70,12 @@ impl Disk {
 
 impl Drop for Disk {
     fn drop(&mut self) {
-        // A test that failed has members that still write there.
+        // Unmount lazily: after a failed test, members may still write there.
         let _ = Command::new("umount").arg("-l").arg(&self.at).status();
     }
 }
 
-/// Three members, each with a disk of its own. The disks go after the members.
+/// Three members, each with its own disk.
 async fn cluster() -> (Cluster, Vec<Disk>) {
     let mut cluster = Cluster::new(3, "").await;
     let disks = (0..3).map(|number| Disk::new(&cluster.data(number))).collect();
@@ -167,7 +167,7 @@ async fn when_all_disks_are_full_reads_go_on_and_writes_come_back_with_the_space
     assert!(said.contains("etcdserver: mvcc: database space exceeded"), "{said}");
     let delete = pb::DeleteRangeRequest { key: "before0".into(), ..Default::default() };
     assert_eq!(cluster.kv(2).delete_range(delete).await.unwrap().into_inner().deleted, 1);
-    // Lifting it by hand is of no use: it is true.
+    // Disarming does not help: the disks are still full, so the alarms return.
     etcdctl(&cluster, 0, &["alarm", "disarm"]);
     until_alarms(&cluster, 0, &numbers).await;
     disks.iter().for_each(Disk::empty);
@@ -184,7 +184,7 @@ async fn a_member_that_could_not_write_comes_back_with_the_space() {
     let follower = (cluster.leader().await + 1) % 3;
     let other = (follower + 1) % 3;
     let mut kv = cluster.kv(other);
-    // At once, and nothing is kept back.
+    // Fill the disk at once, including the ballast's space.
     loop {
         let _ = fs::remove_file(disks[follower].ballast());
         disks[follower].fill();

@@ -1,5 +1,4 @@
-//! Members as processes of their own whose disks take their time, and what they sync: `fsync.c` stands between a
-//! member and its disk.
+//! Members as separate processes with slow or failing disks. `fsync.c` intercepts their syncs.
 
 use crate::{
     harness::{Cluster, Command, GAP, PATIENCE, all, keys, put},
@@ -14,7 +13,7 @@ use std::{
 };
 use tokio_util::sync::CancellationToken;
 
-/// This program as a member.
+/// Runs a member in this test binary, for `Cluster::start_process`.
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "started by other tests"]
 async fn member_process() {
@@ -25,7 +24,7 @@ async fn member_process() {
     raft::run(flags, raft::InProcess::default(), CancellationToken::new()).await.unwrap();
 }
 
-/// What stands between a member and its disk.
+/// Compiles `fsync.c` into a library for `LD_PRELOAD`.
 fn shim(folder: &Path) -> PathBuf {
     let (source, shim) =
         (concat!(env!("CARGO_MANIFEST_DIR"), "/tests/cluster/fsync.c"), folder.join("fsync.so"));
@@ -50,7 +49,7 @@ async fn slow_cluster() -> Cluster {
     cluster
 }
 
-/// The member that the others follow, as one of them says, and its term.
+/// The leader's ID and the term, as one member reports them.
 async fn led_by(cluster: &Cluster, through: usize) -> (u64, u64) {
     let status = MaintenanceClient::new(cluster.channel(through)).status(pb::StatusRequest {}).await;
     let status = status.unwrap().into_inner();
@@ -72,10 +71,10 @@ async fn a_leader_whose_disk_stalls_hands_over_and_does_not_come_back() {
         tokio::time::sleep(Duration::from_millis(10)).await;
     }
     println!("handed over {:?} after the disk began to stall", begun.elapsed());
-    // It does not take it back, not even when it is asked to.
+    // The slow member does not lead again, even on request.
     let new = cluster.leader().await;
     let request = pb::MoveLeaderRequest { target_id: number };
-    // It says so, or somebody else has taken leadership instead.
+    // The request fails, or another member takes over instead.
     let _ = MaintenanceClient::new(cluster.channel(new)).move_leader(request).await;
     let begun = Instant::now();
     while begun.elapsed() < Duration::from_secs(4) {
@@ -113,7 +112,7 @@ async fn when_all_disks_stall_alike_leadership_stays() {
     assert_eq!(kv.range(all()).await.unwrap().into_inner().count, 4);
 }
 
-/// What its disk had not confirmed when its process died, and the others had, is no loss.
+/// Entries that the others acknowledged and this member had not yet synced do not count as data loss.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_member_killed_while_its_disk_stalls_keeps_its_number() {
     let mut cluster = slow_cluster().await;
@@ -121,11 +120,11 @@ async fn a_member_killed_while_its_disk_stalls_keeps_its_number() {
     let number = id(&cluster, follower).await;
     std::fs::write(stall(&cluster, follower), "60000").unwrap();
     let mut kv = cluster.kv((follower + 1) % 3);
-    // As many as a leader sends to one that confirms nothing.
+    // No more entries than a leader sends to a follower that acknowledges none.
     for key in 0..20 {
         kv.put(put(&format!("k{key}"), "")).await.unwrap();
     }
-    // It has applied what the others confirmed, and confirmed nothing itself.
+    // The follower applies what the others committed, without having synced any of it.
     let begun = Instant::now();
     let here = pb::RangeRequest { serializable: true, ..all() };
     while cluster.kv(follower).range(here.clone()).await.unwrap().into_inner().count < 10 {
@@ -141,7 +140,7 @@ async fn a_member_killed_while_its_disk_stalls_keeps_its_number() {
     assert_eq!(id(&cluster, follower).await, number);
 }
 
-/// What a disk failed to sync may be gone from its cache as well: nothing that comes after could be trusted.
+/// After a failed fsync the data may be gone from the page cache too, so the member must not continue.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_member_whose_disk_fails_ends_at_once() {
     let mut cluster = slow_cluster().await;
@@ -166,7 +165,7 @@ async fn a_member_whose_disk_fails_ends_at_once() {
     assert!(!there.is_empty() && acknowledged.iter().all(|key| there.contains(key)), "a write is lost");
 }
 
-/// The marker that a snapshot is being installed names the file: its name must be on the disk before.
+/// The installation marker refers to the snapshot's file, so the file's directory entry must be synced first.
 #[tokio::test(flavor = "multi_thread")]
 async fn the_folder_of_a_received_snapshot_is_synced_with_it() {
     let mut cluster = Cluster::new(3, "--snapshot-count=40").await;

@@ -1,20 +1,20 @@
-//! Random operations, the same for the same seed.
+//! Random operations, determined by a seed.
 //!
-//! Keeps true: everything is drawn from a small pool, so that operations meet: keys that exist and not, revisions
-//! before, at and after the compacted and the current one, leases that are there and not. There are at most twelve
-//! keys: up to so many etcd puts equal ones in the order of their keys, above it that order is arbitrary.
+//! Values come from small pools, so that operations collide: existing and missing keys and leases, and
+//! revisions around the compacted and the current one. There are at most twelve keys, because etcd's sort is
+//! stable only up to that many.
 
 use raft::etcd::pb::{self, compare, request_op::Request, watch_create_request::FilterType};
 use rand::{Rng, SeedableRng, rngs::StdRng};
 
-/// What is known of the store while operations are drawn.
+/// The store's current and compacted revisions.
 #[derive(Clone, Copy, Default)]
 pub(crate) struct Now {
     pub(crate) revision: i64,
     pub(crate) compacted: i64,
 }
 
-/// One operation. Watches are of the stream of the number.
+/// One operation. The number in a watch operation is the index of its stream.
 #[derive(Clone, Debug)]
 pub(crate) enum Op {
     Put(pb::PutRequest),
@@ -23,7 +23,7 @@ pub(crate) enum Op {
     Txn(pb::TxnRequest),
     Compact(pb::CompactionRequest),
     Grant(pb::LeaseGrantRequest),
-    /// A lease of the shortest time, ended at once.
+    /// Grants a lease with the minimum TTL and revokes it at once.
     GrantShort(pb::LeaseGrantRequest),
     Revoke(i64),
     KeepAlive(i64),
@@ -107,7 +107,7 @@ impl Generator {
         if self.one_in(12) { self.pick(&[0, 99, -1, i64::MAX]) } else { self.rng.random_range(1..=5) }
     }
 
-    /// Around what readers can see; 0 is now.
+    /// A revision in or near the readable range; 0 means the latest.
     fn revision(&mut self, now: Now) -> i64 {
         match self.below(12) {
             0..5 => 0,
@@ -156,7 +156,7 @@ impl Generator {
     }
 
     fn delete(&mut self) -> pb::DeleteRangeRequest {
-        // Rarely many: most keys should be there most of the time.
+        // Range deletions are rare, so that most keys usually exist.
         let end = if self.one_in(4) { self.end() } else { String::new() };
         pb::DeleteRangeRequest { key: self.key().into(), range_end: end.into(), prev_kv: self.one_in(2) }
     }
@@ -193,7 +193,7 @@ impl Generator {
             3 => Given::Value(self.value().into()),
             _ => Given::Lease(self.lease()),
         };
-        // Mostly the target that fits what is given.
+        // Usually the target that matches the value.
         let fitting = match given {
             Given::Version(_) => 0,
             Given::CreateRevision(_) => 1,
@@ -247,8 +247,8 @@ impl Generator {
     }
 }
 
-/// etcd itself dies of a put that keeps the value or lease of a key that the same transaction deletes before, where
-/// its check for duplicates does not see that (a deletion from a key on, an inner transaction).
+/// Avoids a transaction that crashes etcd: a put with `ignore_value` or `ignore_lease` on a key that was
+/// deleted earlier in it, where etcd's duplicate check misses that (an open-ended or nested deletion).
 fn survivable(mut txn: pb::TxnRequest) -> pb::TxnRequest {
     if deletes(&txn) {
         keep_nothing(&mut txn);

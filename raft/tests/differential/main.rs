@@ -1,8 +1,8 @@
-//! The same random operations on our store and on Debian's etcd: every answer and every event must be the same.
+//! Runs the same random operations on this store and on Debian's etcd. All responses and events must match.
 //!
-//! Keeps true: operations are drawn from a seed that is printed; errors are compared by code and text; events are
-//! compared with what the operations before them made, one watch over everything being the witness; a run goes on
-//! with further seeds until it has done enough of everything, and fails if it never has.
+//! The seed is printed. Errors are compared by code and message. One watch over all keys, the witness, is the
+//! reference for the other watches. A run adds seeds until every count in `REACHED` is met, and fails
+//! otherwise.
 
 #![allow(clippy::unwrap_used, reason = "a test may panic")]
 
@@ -23,19 +23,19 @@ use std::{
 };
 use tokio_util::sync::CancellationToken;
 
-/// Pairs of stores at work at the same time, and operations on each.
+/// The number of store pairs that run concurrently, and of operations on each.
 const PAIRS: u64 = 4;
 const OPERATIONS: usize = 5_500;
-/// Rounds of pairs, at most. One nearly always reaches everything, but each count is a matter of chance.
+/// Maximum number of rounds. One nearly always meets all counts, but they are random.
 const ROUNDS: u64 = 4;
 /// Operations between two comparisons of all events.
 const BATCH: usize = 100;
-/// Watch streams of a pair. The first has the watch over everything, and only that.
+/// Watch streams per store. The first has only the witness.
 const STREAMS: usize = 3;
-/// Watches of a stream, at most.
+/// Maximum number of watches on a stream.
 const WATCHES: usize = 12;
 
-/// What must have been reached, and how often at least.
+/// The minimum count of each kind of operation, event and error.
 const REACHED: &[(&str, usize)] = &[
     ("all", 20_000),
     ("put", 3_000),
@@ -80,7 +80,7 @@ struct Args {
     flags: raft::Flags,
 }
 
-/// An etcd of one member, ended with the test.
+/// A single-member etcd, killed when dropped.
 struct Etcd {
     child: Child,
     port: u16,
@@ -112,7 +112,7 @@ impl Etcd {
     }
 }
 
-/// A member of ours in this process.
+/// A member of this store, in this process.
 struct Ours {
     port: u16,
     stop: CancellationToken,
@@ -144,7 +144,7 @@ impl Ours {
     }
 }
 
-/// A watch, as it was asked for.
+/// A watch and the request that created it.
 struct Watching {
     stream: usize,
     id: i64,
@@ -169,7 +169,7 @@ impl Pair {
         *self.counts.entry(what.into()).or_default() += 1;
     }
 
-    /// Asks both; they must say the same.
+    /// Runs an operation on both stores and compares the responses.
     async fn ask(&mut self, op: &Op) -> Answer {
         let (ours, etcd) = tokio::join!(self.ours.ask(op), self.etcd.ask(op));
         assert_eq!(ours, etcd, "left ours, right etcd: seed {} operation {} {op:?}", self.seed, self.done);
@@ -218,7 +218,7 @@ impl Pair {
 
     async fn step(&mut self, op: Op) {
         match &op {
-            // What a watch is told depends on how far it has come.
+            // The effect of a compaction on a watch depends on how far the watch has got.
             Op::Compact(_) => {
                 self.compare_events().await;
                 self.etcd.until_watches_have_caught_up().await;
@@ -227,7 +227,8 @@ impl Pair {
             Op::Cancel(_) => self.compare_events().await,
             Op::Progress(stream) => {
                 self.compare_events().await;
-                // etcd 3.4 answers where nothing is watched, or where a watch begins in the future; later versions do not.
+                // etcd 3.4 answers even if the stream has no watch, or one starts in the future. Later
+                // versions do not.
                 let next = self.now.revision + 1;
                 let waits = |watch: &Watching| watch.stream == *stream && watch.from > next;
                 if self.ours.watches(*stream).is_empty() || self.watching.iter().any(waits) {
@@ -263,7 +264,7 @@ impl Pair {
         self.watching.push(Watching { stream, id: said.watch_id, create, from });
     }
 
-    /// The next thing that both say is that a watch needs compacted revisions.
+    /// Expects both stores to cancel the newest watch as compacted.
     async fn expect_compacted(&mut self, stream: usize) {
         let mut said = Vec::new();
         for side in [&self.ours, &self.etcd] {
@@ -275,7 +276,7 @@ impl Pair {
         assert_eq!((said[0].canceled, said[0].compact_revision), (true, self.now.compacted));
     }
 
-    /// Waits until both have told the witness everything, then compares each watch with that.
+    /// Waits until both witnesses have all events, then compares each watch with them.
     async fn compare_events(&mut self) {
         let revision = self.now.revision;
         let mut witnesses = Vec::new();
@@ -288,7 +289,7 @@ impl Pair {
                 let last = events.last().or(self.history.last()).map_or(1, modified);
                 (last >= revision).then_some(events)
             };
-            witnesses.push(side.until("tell everything", complete).await.unwrap());
+            witnesses.push(side.until("deliver all events", complete).await.unwrap());
         }
         assert_eq!(witnesses[0], witnesses[1], "left ours, right etcd: seed {}", self.seed);
         let new = witnesses.swap_remove(0);
@@ -318,7 +319,7 @@ impl Pair {
             let enough = || (heard().len() >= expect.len()).then(heard);
             let context =
                 || format!("{} seed {} watch {} of {:?}", side.name, self.seed, watch.id, watch.create);
-            match side.until("tell a watch everything", enough).await {
+            match side.until("deliver all events of a watch", enough).await {
                 Ok(events) => assert_eq!(events, expect, "{}", context()),
                 Err(why) => assert_eq!(heard(), expect, "{why}: {}", context()),
             }
@@ -330,7 +331,7 @@ fn modified(event: &pb::Event) -> i64 {
     event.kv.as_ref().map_or(0, |kv| kv.mod_revision)
 }
 
-/// An event as a watch is told it, if it is.
+/// The event as this watch should receive it; `None` if it should not.
 fn seen(watch: &Watching, event: &pb::Event) -> Option<pb::Event> {
     let create = &watch.create;
     let kv = event.kv.as_ref()?;
@@ -339,7 +340,7 @@ fn seen(watch: &Watching, event: &pb::Event) -> Option<pb::Event> {
         b"\0" => kv.key >= create.key,
         end => kv.key >= create.key && kv.key.as_ref() < end,
     };
-    // The kinds of events and the filters against them have the same numbers.
+    // An event type and the filter against it have the same number.
     let wanted = within && modified(event) >= watch.from && !create.filters.contains(&event.r#type);
     let prev_kv = event.prev_kv.clone().filter(|_| create.prev_kv);
     wanted.then(|| pb::Event { prev_kv, ..event.clone() })

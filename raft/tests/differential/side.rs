@@ -1,7 +1,7 @@
-//! One store as its clients see it, be it ours or etcd: asked one operation at a time, its watches written down.
+//! A client of one store, ours or etcd, that runs one operation at a time and records its watches.
 //!
-//! Keeps true: an answer holds everything that was said but what must differ between two stores: the numbers of
-//! cluster and member, the term, how long a lease has left, hashes, and the order of what has none.
+//! Responses are normalized only where two stores must differ: cluster and member IDs, the term, a lease's
+//! remaining TTL, hashes, and the order of unordered lists.
 
 use crate::generate::Op;
 use raft::etcd::pb::{
@@ -27,10 +27,10 @@ use tonic::{Code, Status, Streaming, transport::Channel};
 /// How long an answer or an event may take.
 const PATIENCE: Duration = Duration::from_secs(30);
 
-/// What a store said.
+/// A normalized response, or an error's code and message.
 pub(crate) type Answer = Result<String, (Code, String)>;
 
-/// What came on a stream: the events of each watch, and everything else in its order.
+/// The responses on a stream: events by watch ID, and all other responses in order.
 #[derive(Debug, Default)]
 pub(crate) struct Heard {
     pub(crate) events: BTreeMap<i64, Vec<pb::Event>>,
@@ -81,7 +81,7 @@ impl Side {
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
         let (keep, requests) = mpsc::channel(1);
-        // etcd answers the call itself with the first answer only.
+        // etcd sends the response headers only with the first response.
         keep.send(pb::LeaseKeepAliveRequest { id: 0 }).await.unwrap();
         let mut lease = LeaseClient::new(channel.clone());
         let kept = lease.lease_keep_alive(ReceiverStream::new(requests)).await.unwrap().into_inner();
@@ -102,7 +102,7 @@ impl Side {
         side
     }
 
-    /// Has an operation done. Revisions are as of before it.
+    /// Runs an operation, with a timeout.
     pub(crate) async fn ask(&mut self, op: &Op) -> Answer {
         match tokio::time::timeout(PATIENCE, self.asked(op)).await {
             Ok(answer) => answer,
@@ -121,7 +121,7 @@ impl Side {
             Op::Grant(grant) => answer(self.lease.lease_grant(grant).await, |said| &mut said.header),
             Op::GrantShort(grant) => {
                 let granted = answer(self.lease.lease_grant(grant).await, |said| &mut said.header);
-                // It may end by itself first.
+                // The lease may expire first.
                 drop(self.lease.lease_revoke(pb::LeaseRevokeRequest { id: grant.id }).await);
                 granted
             }
@@ -139,14 +139,14 @@ impl Side {
             Op::HashKv(revision) => {
                 let asked = self.maintenance.hash_kv(pb::HashKvRequest { revision }).await;
                 let asked = asked.map(|hashed| {
-                    // 3.4 does not tell the revision that was hashed.
+                    // etcd 3.4 does not return the hashed revision.
                     hashed.map(|hashed| pb::HashKvResponse { hash: 0, hash_revision: 0, ..hashed })
                 });
                 answer(asked, |said| &mut said.header)
             }
             Op::Watch(stream, create) => self.control(stream, RequestUnion::CreateRequest(create)).await,
             Op::Cancel(stream) => {
-                // The one that has existed longest, if one is left.
+                // Cancel the oldest watch, if there is one.
                 let Some(watch_id) = self.streams[stream].watches().first().copied() else {
                     return Ok("nothing to cancel".into());
                 };
@@ -198,7 +198,7 @@ impl Side {
         .map_err(|text| (Code::Unknown, text))
     }
 
-    /// Waits until something was heard.
+    /// Polls until `heard` returns a value.
     pub(crate) async fn until<T>(
         &self,
         what: &str,
@@ -219,8 +219,8 @@ impl Side {
         }
     }
 
-    /// Waits until etcd reads no more history for a watch. It does that ten times a second, and a compaction in
-    /// between ends the watch, also one that is told of nothing.
+    /// Waits until etcd has no unsynced watchers. It syncs them ten times a second, and a compaction before
+    /// that cancels a watch, even one without matching events.
     pub(crate) async fn until_watches_have_caught_up(&self) {
         let begun = Instant::now();
         while !metrics(self.port).await.lines().any(|line| line == "etcd_debugging_mvcc_slow_watcher_total 0")
@@ -230,7 +230,7 @@ impl Side {
         }
     }
 
-    /// What was heard on a stream.
+    /// Inspects the responses of a stream.
     pub(crate) fn heard<T>(&self, stream: usize, look: impl FnOnce(&Heard) -> T) -> T {
         look(&self.streams[stream].heard.lock())
     }
@@ -261,7 +261,7 @@ impl Stream {
         let (requests, queue) = mpsc::channel(4);
         let heard = Arc::new(Mutex::new(Heard::default()));
         let told = heard.clone();
-        // etcd opens the stream with its first answer: both ends are waited for in a task.
+        // etcd opens the stream only with its first response, so the call must wait in a separate task.
         tokio::spawn(async move {
             let opened = WatchClient::new(channel).watch(ReceiverStream::new(queue)).await;
             let ended = match opened {

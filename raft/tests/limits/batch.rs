@@ -13,7 +13,7 @@ use tokio::{sync::mpsc, time::timeout};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Code, Status};
 
-/// A transaction that puts so many bytes.
+/// A transaction that puts a value of this size.
 fn txn(bytes: usize) -> Bytes {
     let request = Some(pb::request_op::Request::RequestPut(put("k", bytes)));
     pb::TxnRequest { success: vec![pb::RequestOp { request }], ..Default::default() }.encode_to_vec().into()

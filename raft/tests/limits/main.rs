@@ -1,5 +1,5 @@
-//! What a client may not do, and what it may cost: bad input gets etcd's error, strangers get nothing, and memory
-//! stays bounded whatever clients do not read.
+//! Limits on clients: bad input gets etcd's errors, clients without a trusted certificate are refused, and
+//! memory stays bounded when clients stop reading.
 
 #![allow(clippy::unwrap_used, reason = "a test may panic")]
 
@@ -53,12 +53,12 @@ struct Store {
     _alone: tokio::sync::MutexGuard<'static, ()>,
 }
 
-/// A process that ends while a database is being closed crashes in it, so the member is stopped, and waited for.
+/// Stops the members and waits: RocksDB crashes if the process exits while a database is closing.
 impl Drop for Store {
     fn drop(&mut self) {
         self.stop.cancel();
         let Some(task) = self.task.take() else { return };
-        // How it ended is looked at where it matters.
+        // Tests that care about the result check it themselves.
         let _ = tokio::task::block_in_place(|| tokio::runtime::Handle::current().block_on(task));
     }
 }
@@ -126,9 +126,9 @@ fn write_certificates(folder: &Path) {
     }
 }
 
-/// Values that do not compress, so that what they take on the disk does not depend on when they get there.
+/// A put with an incompressible value, so that its size is the same in memory and on disk.
 fn put(key: &str, bytes: usize) -> pb::PutRequest {
-    // Bytes that do not compress. The default generator takes minutes for them in a debug build.
+    // `SmallRng`, because the default generator takes minutes in a debug build.
     let mut value = vec![0; bytes];
     SmallRng::seed_from_u64(rand::random()).fill_bytes(&mut value);
     pb::PutRequest { key: key.to_owned().into(), value: value.into(), ..Default::default() }
@@ -176,7 +176,7 @@ async fn garbage_ends_its_own_connection_only() {
         b"GET / HTTP/1.1\r\n\r\n".to_vec(),
         // A TLS client's hello, on a port without TLS.
         vec![22, 3, 1, 0, 5, 1, 0, 0, 1, 3],
-        // A frame of the greatest length, one of an unknown kind, and headers that are none.
+        // A frame of maximum length, a frame of unknown type, and invalid headers.
         frame(&[0xff, 0xff, 0xff, 0, 0, 0, 0, 0, 1]),
         frame(&[0, 0, 4, 0xee, 0xff, 0x7f, 0xff, 0xff, 0xff, 1, 2, 3, 4, 0xff, 0xff]),
         frame(&[0, 0, 3, 1, 4, 0, 0, 0, 1, 0xff, 0xff, 0xff]),
@@ -191,7 +191,7 @@ async fn garbage_ends_its_own_connection_only() {
         assert!(ended.is_ok(), "a connection stays open after {:?}", &bytes[..bytes.len().min(40)]);
     }
     kv.put(put("k", 10)).await.unwrap();
-    // Bytes that are no message, on a connection that is fine.
+    // An invalid message on a valid connection.
     let mut client = tonic::client::Grpc::new(store.channel());
     client.ready().await.unwrap();
     let path = http::uri::PathAndQuery::from_static("/etcdserverpb.KV/Put");
@@ -207,7 +207,7 @@ async fn garbage_ends_its_own_connection_only() {
     assert_eq!(unknown.unwrap_err().code(), Code::Unimplemented);
 }
 
-/// As Kubernetes' scripts ask whether the store is there.
+/// Kubernetes' scripts probe the store this way.
 #[tokio::test(flavor = "multi_thread")]
 async fn the_clients_port_answers_curl() {
     let store = Store::start("http", "").await;
@@ -234,7 +234,7 @@ async fn the_clients_port_answers_curl() {
     }
 }
 
-/// As a load balancer asks whether the store is there, and whoever compares members by hand.
+/// Load balancers use the health service, and operators compare members by hash.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_member_tells_its_health_and_a_hash_of_everything() {
     let store = Store::start("http", "").await;
@@ -255,8 +255,8 @@ async fn a_member_tells_its_health_and_a_hash_of_everything() {
     assert_eq!(unknown.unwrap_err().code(), Code::NotFound);
 }
 
-/// A revision can be larger than what a client takes in one message: deleting says little, and its watchers want what
-/// was there.
+/// A revision can exceed a client's message limit: one small deletion yields many events with previous
+/// values.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_large_revision_comes_in_fragments() {
     let store = Store::start("http", "").await;
@@ -310,14 +310,14 @@ async fn quiet_watchers_are_told_where_the_store_is() {
     let revision = put.header.unwrap().revision;
     loop {
         let said = tokio::time::timeout(Duration::from_secs(20), told.message()).await;
-        let said = said.expect("it is told").unwrap().unwrap();
+        let said = said.expect("a progress notification").unwrap().unwrap();
         assert!(said.events.is_empty() && !said.canceled, "{said:?}");
         if said.header.unwrap().revision == revision {
             break;
         }
     }
     let silent = tokio::time::timeout(Duration::from_millis(500), untold.message()).await;
-    assert!(silent.is_err(), "who did not ask is told nothing: {silent:?}");
+    assert!(silent.is_err(), "progress was not requested: {silent:?}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -351,7 +351,6 @@ async fn strangers_are_not_let_in() {
     store.tls(Some("ours")).await.unwrap();
 }
 
-/// Bytes of this process in memory.
 fn resident() -> usize {
     let text = std::fs::read_to_string("/proc/self/statm").unwrap();
     text.split(' ').nth(1).unwrap().parse::<usize>().unwrap() * 4096
@@ -387,7 +386,7 @@ async fn a_watch_is_not_told_of_what_came_before_it() {
     assert!(early.is_err(), "it begins at 50: {early:?}");
 }
 
-/// A stream with so many watches.
+/// A stream with this number of watches.
 async fn watch(store: &Store, key: &str, watches: usize) -> Watching {
     let create =
         pb::WatchCreateRequest { key: key.to_owned().into(), start_revision: 1, ..Default::default() };
@@ -442,7 +441,7 @@ async fn watchers_that_never_read_cost_a_bounded_amount() {
     let grown = resident().saturating_sub(before);
     println!("300 MiB of changes unread by 4 watchers: {} MiB", grown / MIB);
     assert!(grown < 150 * MIB, "{grown}");
-    // What was not read is still there, in order and whole, for one who reads now.
+    // A watcher that starts reading now gets all events, in order.
     let (_requests, mut responses) = open.swap_remove(0);
     let mut seen = 2;
     while seen < revision {
@@ -451,7 +450,7 @@ async fn watchers_that_never_read_cost_a_bounded_amount() {
             seen += 1;
         }
     }
-    // Or compacted: then it is told.
+    // After a compaction, a lagging watch is cancelled.
     let compaction = pb::CompactionRequest { revision, physical: true };
     kv.compact(compaction).await.unwrap();
     let (_requests, mut responses) = open.swap_remove(0);
@@ -488,7 +487,7 @@ async fn a_full_store_refuses_growth_until_the_alarm_is_lifted() {
     assert_eq!(status.errors, [format!("memberID:{member_id} alarm:NOSPACE ")]);
     kv.compact(pb::CompactionRequest { revision, physical: true }).await.unwrap();
     maintenance.defragment(pb::DefragmentRequest {}).await.unwrap();
-    // Space alone is not enough, as in etcd.
+    // As in etcd, freeing space does not clear the alarm.
     check(kv.put(put("k", 1)).await, Code::ResourceExhausted, text);
     let lift = pb::AlarmRequest { action: 2, member_id, alarm: 1 };
     let lifted = maintenance.alarm(lift).await.unwrap().into_inner();

@@ -1,5 +1,5 @@
-//! The state machine against the simplest store there is: a list of all revisions, each a list of changes, from
-//! which every answer is computed anew. It has no index, no history per key and never forgets.
+//! Compares the state machine with a naive model: a list of all revisions and their changes, from which every
+//! response is recomputed. The model has no index and never discards history.
 
 use super::{Store, bytes};
 use crate::mvcc::command::{
@@ -35,7 +35,7 @@ impl Plain {
         1 + i64::try_from(self.revisions.len()).unwrap()
     }
 
-    /// Everything that is alive at a revision, with `more` after the last one.
+    /// The keys that exist at a revision. `more` are pending changes that count as the next revision.
     fn at(&self, revision: i64, more: &[Written]) -> BTreeMap<Bytes, KeyValue> {
         let mut alive: BTreeMap<Bytes, KeyValue> = BTreeMap::new();
         let last = std::iter::once(more);
@@ -160,7 +160,7 @@ impl Plain {
         if lease_first { lease.and(present) } else { present.and(lease) }
     }
 
-    /// All operations that a transaction will do, without inner transactions around them.
+    /// The operations that a transaction will run, with nested transactions flattened.
     fn leaves<'a>(&self, txn: &'a Txn, found: &mut Vec<&'a Op>) {
         let ops = if txn.compare.iter().all(|c| self.holds(c)) { &txn.success } else { &txn.failure };
         for op in ops {
@@ -241,7 +241,7 @@ impl Plain {
         Outcome { revision: self.revision(), result }
     }
 
-    /// The changes of a revision, each with what the key was before it.
+    /// The changes of a revision, each with the key's previous value.
     fn events(&self, revision: i64) -> Vec<(Bytes, bool, Option<KeyValue>)> {
         let earlier = usize::try_from(revision - 2).unwrap();
         let past = Self { revisions: self.revisions[..earlier].to_vec(), ..Self::default() };
@@ -378,7 +378,7 @@ fn step() -> impl Strategy<Value = Step> {
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(400))]
 
-    /// The same answers, revisions and events as the list's, whatever is compacted meanwhile.
+    /// The store gives the model's responses, revisions and events, under any compaction.
     #[test]
     fn the_store_answers_as_a_list_of_all_revisions_does(steps in prop::collection::vec(step(), 1..50)) {
         let (mut store, mut plain) = (Store::default(), Plain::default());
@@ -393,7 +393,7 @@ proptest! {
         }
         for commit in &store.commits {
             let events: Vec<_> = commit.changes.iter().map(|change| {
-                // What a change replaced is read before anything is compacted: here it may be gone since.
+                // Previous values are read only now, so some may be compacted already.
                 let prev = change.prev.and_then(|prev| store.records.get(&prev)).map(|kv| KeyValue::clone(kv));
                 (change.kv.key.clone(), change.kv.is_deletion(), change.prev.is_some(), prev)
             }).collect();
