@@ -137,6 +137,7 @@ impl Error {
         }
     }
 
+    /// `problem` completes the sentence "the data directory PATH".
     pub(crate) fn foreign(path: &Path, problem: impl Into<String>) -> Self {
         Self::Foreign { path: path.into(), problem: problem.into() }
     }

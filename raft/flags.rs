@@ -288,7 +288,7 @@ impl Config {
     }
 
     /// A random ID for a new member, so that no ID is reused.
-    pub(crate) fn new_number(&self, urls: &[String]) -> u64 {
+    pub(crate) fn new_member_id(&self, urls: &[String]) -> u64 {
         number(urls.concat().bytes().chain(rand::random::<u64>().to_be_bytes()))
     }
 

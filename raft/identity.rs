@@ -64,7 +64,7 @@ fn format(folder: &Path) -> io::Result<u32> {
 /// member does not support that level or the folder's.
 pub(crate) fn adopt(folder: &Path, levels: &Levels, level: u32) -> io::Result<()> {
     let format = format(folder)?;
-    level::readable(level.max(format), levels.spoken)?;
+    level::readable(level.max(format), levels.supported)?;
     if level > format {
         replace(folder, "format", format!("{level}\n").as_bytes())?;
         tracing::info!(level, "raised the cluster level");

@@ -20,12 +20,12 @@ pub(crate) const FIRST: u32 = 2;
 /// The highest level that this build supports. Unit tests get one more, so that they can test an upgrade.
 pub(crate) const NEWEST: u32 = 2 + cfg!(test) as u32;
 
-/// `Unsupported` for data of a level above `spoken`.
-pub(crate) fn readable(level: u32, spoken: u32) -> io::Result<u32> {
-    if level <= spoken {
+/// `Unsupported` for data of a level above `supported`.
+pub(crate) fn readable(level: u32, supported: u32) -> io::Result<u32> {
+    if level <= supported {
         return Ok(level);
     }
-    let text = format!("the data are of cluster level {level}, and this program supports up to {spoken}");
+    let text = format!("the data are of cluster level {level}, and this program supports up to {supported}");
     Err(io::Error::new(io::ErrorKind::Unsupported, text))
 }
 
@@ -33,13 +33,13 @@ pub(crate) fn readable(level: u32, spoken: u32) -> io::Result<u32> {
 #[derive(Clone, Debug)]
 pub(crate) struct Levels {
     /// The highest level that this member supports.
-    pub(crate) spoken: u32,
+    pub(crate) supported: u32,
     cluster: Arc<AtomicU32>,
 }
 
 impl Levels {
-    pub(crate) fn new(spoken: u32) -> Self {
-        Self { spoken, cluster: Arc::new(FIRST.into()) }
+    pub(crate) fn new(supported: u32) -> Self {
+        Self { supported, cluster: Arc::new(FIRST.into()) }
     }
 
     /// The cluster level, as far as this member has applied the log.
@@ -52,13 +52,13 @@ impl Levels {
     }
 
     /// Refuses a peer that does not support the cluster level.
-    pub(crate) fn admit(&self, member: u64, spoken: u32) -> Result<(), String> {
+    pub(crate) fn admit(&self, member: u64, supported: u32) -> Result<(), String> {
         let level = self.cluster();
-        if spoken >= level {
+        if supported >= level {
             return Ok(());
         }
         Err(format!(
-            "member {member:x} supports up to level {spoken}, and the cluster is at level {level}: \
+            "member {member:x} supports up to level {supported}, and the cluster is at level {level}: \
              run the same release as the other members on it, without a lower --max-cluster-level"
         ))
     }

@@ -136,7 +136,7 @@ async fn member(
     let disk = |source| Error::Disk { path: path.clone(), source };
     let transport = Arc::new(Transport::new(config.peer_tls.clone())?);
     let whose = tokio::select! {
-        found = place(&mut config, &transport) => found?,
+        found = resolve_ids(&mut config, &transport) => found?,
         () = stop.cancelled() => return Ok(()),
     };
     let config = Arc::new(config);
@@ -144,7 +144,7 @@ async fn member(
     let clients = bind(&config, in_process.clone()).await?;
     let metrics_listeners = listen_all(&config.flags.listen_metrics_urls).await?;
     let opening = config.clone();
-    let identity = move |config: &Config| whose.map_or_else(|| found(config), Ok);
+    let identity = move |config: &Config| whose.map_or_else(|| create_identity(config), Ok);
     let metrics = Metrics::default();
     let (fsyncs, opened) = (metrics.clone(), move |fsyncs| open(&opening, identity, fsyncs, until_closed));
     let (mut log, machine, applier, identity) = tokio::task::spawn_blocking(move || opened(fsyncs))
@@ -268,7 +268,10 @@ pub(crate) fn open(
 
 /// Sets the cluster ID and member ID from the data directory, the flags or, when joining, the peers. Returns
 /// the data directory's identity, if it has one.
-pub(crate) async fn place(config: &mut Config, transport: &Transport) -> Result<Option<Identity>, Error> {
+pub(crate) async fn resolve_ids(
+    config: &mut Config,
+    transport: &Transport,
+) -> Result<Option<Identity>, Error> {
     let path = &config.flags.data_dir;
     let found = identity::read(&identity::folder(path)).map_err(|source| Error::of_disk(path, source))?;
     if let Some(found) = &found {
@@ -285,7 +288,7 @@ pub(crate) async fn place(config: &mut Config, transport: &Transport) -> Result<
 }
 
 /// Creates the data directory of a new member.
-pub(crate) fn found(config: &Config) -> Result<Identity, Error> {
+pub(crate) fn create_identity(config: &Config) -> Result<Identity, Error> {
     let path = &config.flags.data_dir;
     let folder = identity::folder(path);
     if folder.join("wal").exists() || folder.join("snap/db").exists() {
@@ -461,7 +464,7 @@ async fn leave(
     if node.leader() == Some(node.local.id) {
         match node.local.furthest() {
             None => tracing::info!("no reachable voter to transfer leadership to"),
-            Some(next) => match node.hand_over(next).await {
+            Some(next) => match node.transfer_leadership(next).await {
                 Ok(()) => tracing::info!(to = format!("{next:x}"), "transferred leadership"),
                 Err(error) => tracing::warn!(%error, "could not transfer leadership before shutdown"),
             },

@@ -12,6 +12,7 @@ mod call;
 mod check;
 mod client;
 mod drive;
+mod failover;
 mod faults;
 pub(crate) mod mark;
 mod member;
@@ -87,19 +88,22 @@ fn number(variable: &str, default: u64) -> u64 {
     std::env::var(variable).map_or(default, |text| text.parse().expect("a number"))
 }
 
-/// Runs a seed in a new process and returns its report.
+/// Runs a seed with random faults, and returns its report.
 fn one(seed: u64, mutant: Option<mutant::Mutant>) -> Result<String, String> {
+    in_new_process(seed, mutant.map(|mutant| (mutant::VARIABLE, format!("{mutant:?}"))))
+}
+
+/// Runs [`one_seed`] in a new process, with an optional environment variable, and returns its report.
+fn in_new_process(seed: u64, variable: Option<(&str, String)>) -> Result<String, String> {
     let mut command = Command::new(std::env::current_exe().unwrap());
     command.args(["sim::one_seed", "--exact", "--ignored", "--nocapture"]).env(SEED, seed.to_string());
-    command.env_remove(mutant::VARIABLE);
-    if let Some(mutant) = mutant {
-        command.env(mutant::VARIABLE, format!("{mutant:?}"));
-    }
+    command.env_remove(mutant::VARIABLE).env_remove(failover::VARIABLE).envs(variable);
     let output = command.stdin(Stdio::null()).output().unwrap();
     let text = String::from_utf8_lossy(&output.stdout).into_owned();
     let line = text.lines().find_map(|line| line.split_once("SIM ")).map(|(_, line)| line.to_owned());
     match line {
         Some(line) if output.status.success() => Ok(line),
+        None if output.status.success() => panic!("no test is named sim::one_seed: {text}"),
         line => Err(line.unwrap_or_else(|| String::from_utf8_lossy(&output.stderr).into_owned())),
     }
 }
@@ -121,6 +125,9 @@ fn one_seed() {
     let path = folder.path().to_owned();
     let run = move || {
         random::seed(seed);
+        if std::env::var_os(failover::VARIABLE).is_some() {
+            return failover::run(seed, &path);
+        }
         drive::run(seed, &path).map(|report| report.to_string())
     };
     match std::thread::spawn(run).join().unwrap() {
@@ -186,6 +193,15 @@ fn vacuous(sums: &BTreeMap<String, u64>, seeds: u64) {
         let all = reached(what);
         assert!(all * 10 >= seeds, "{seeds} seeds reached only {all} {what}");
     }
+}
+
+#[test]
+fn writes_resume_soon_after_the_leader_is_lost() {
+    // Four seeds for each way to lose the leader.
+    each(0..12, |seed| match in_new_process(seed, Some((failover::VARIABLE, "1".into()))) {
+        Ok(report) => println!("{report}"),
+        Err(problem) => panic!("{problem}\n    {}=1 {SEED}={seed} {REPLAY}", failover::VARIABLE),
+    });
 }
 
 #[test]

@@ -165,7 +165,7 @@ impl<'a> Replay<'a> {
                 if over {
                     return Ok(true);
                 }
-                state::tell_time(&mut self.state, batch.time, &mut self.effects);
+                state::advance_time(&mut self.state, batch.time, &mut self.effects);
                 state::apply(&mut self.state, &Disk(self.engine), &command, &mut self.effects)?;
             }
             self.pending += batch.commands.count;

@@ -130,7 +130,7 @@ impl Target {
         let outcome = self.settle()?;
         let write = |source| BackupError::Write { path: path.clone(), source };
         self.close();
-        lock_up(&self.part).map_err(write)?;
+        restrict_and_sync(&self.part).map_err(write)?;
         fs::rename(&self.part, &path).map_err(write)?;
         let parent = path.parent().filter(|parent| !parent.as_os_str().is_empty());
         sync(parent.unwrap_or(Path::new("."))).map_err(write)?;
@@ -231,11 +231,11 @@ fn drop_history(engine: &Engine, state: &mut State) -> io::Result<()> {
 }
 
 /// Restricts all files to their owner and syncs them.
-fn lock_up(folder: &Path) -> io::Result<()> {
+fn restrict_and_sync(folder: &Path) -> io::Result<()> {
     for entry in fs::read_dir(folder)? {
         let path = entry?.path();
         if path.is_dir() {
-            lock_up(&path)?;
+            restrict_and_sync(&path)?;
         } else {
             fs::set_permissions(&path, fs::Permissions::from_mode(0o600))?;
             sync(&path)?;

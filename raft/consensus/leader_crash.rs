@@ -25,7 +25,7 @@ const AGAIN: u32 = 3;
 
 /// Called when an inbound connection from `peer` closes. Starts an election if `peer` led and has died.
 pub(crate) async fn connection_ended(local: Arc<Local>, transport: Arc<Transport>, peer: u64) {
-    let Some(vote) = led_by(&local.raft, peer) else { return };
+    let Some(vote) = leader_vote(&local.raft, peer) else { return };
     let Some(url) = local.url(peer) else { return };
     if !is_dead(&transport, &url).await {
         return;
@@ -33,7 +33,7 @@ pub(crate) async fn connection_ended(local: Arc<Local>, transport: Arc<Transport
     let turn = turn(&local, peer);
     sleep(STAGGER * turn).await;
     // Another member, or the handler of another closed connection, may have started an election by now.
-    if led_by(&local.raft, peer).as_ref() != Some(&vote) || !stands(&local) {
+    if leader_vote(&local.raft, peer).as_ref() != Some(&vote) || !stands(&local) {
         return;
     }
     tracing::info!(leader = format!("{peer:x}"), "the leader's process has died: starting an election");
@@ -55,7 +55,7 @@ fn stands(local: &Local) -> bool {
 }
 
 /// The current vote, if this member regards `peer` as the leader.
-fn led_by(raft: &Raft, peer: u64) -> Option<Vote> {
+fn leader_vote(raft: &Raft, peer: u64) -> Option<Vote> {
     let metrics = raft.metrics().borrow_watched().clone();
     (metrics.current_leader == Some(peer)).then_some(metrics.vote)
 }

@@ -29,7 +29,7 @@ const ALIVE: Duration = Duration::from_secs(2);
 /// have heard from only a majority.
 const FIRST_ANSWER: Duration = Duration::from_secs(1);
 /// How often the leader checks whether a joining member has caught up.
-pub(crate) const LOOK: Duration = Duration::from_millis(200);
+pub(crate) const POLL: Duration = Duration::from_millis(200);
 /// How long a joint configuration may last before the leader completes the change itself.
 const HALF: Duration = Duration::from_secs(1);
 /// Maximum number of learners that are not promoted automatically, as in etcd.

@@ -33,7 +33,7 @@ use tokio::{
 /// Pause before retrying after a refusal that had no effect.
 const RETRY: Duration = Duration::from_millis(10);
 /// How often leadership is checked, in addition to every change.
-const LOOK: Duration = Duration::from_millis(50);
+const POLL: Duration = Duration::from_millis(50);
 /// Timeout for pinging the target of a leadership transfer.
 const ANSWER: Duration = Duration::from_millis(500);
 /// How often the leader checks for expired leases.
@@ -103,11 +103,11 @@ impl Node {
     pub(crate) async fn run(self: Arc<Self>, lines: Lines, election: Duration) -> String {
         tokio::select! {
             why = self.follow(election) => why,
-            () = proposals::carry(&self, lines.proposals) => "the proposal queue closed".into(),
+            () = proposals::run_queue(&self, lines.proposals) => "the proposal queue closed".into(),
             () = self.serve_reads(lines.reads) => "the read queue closed".into(),
             () = self.end_leases() => "the lease expiry task ended".into(),
             () = self.promote() => "the learner promotion task ended".into(),
-            () = self.heed_disk(election) => "the disk latency monitor ended".into(),
+            () = self.watch_disk_latency(election) => "the disk latency monitor ended".into(),
         }
     }
 
@@ -122,7 +122,7 @@ impl Node {
     }
 
     /// Waits for a leader, at most for the request timeout.
-    pub(crate) async fn led(&self) {
+    pub(crate) async fn wait_for_leader(&self) {
         let _ = timeout(self.timeout, known(&mut self.leadership())).await;
     }
 
@@ -149,7 +149,7 @@ impl Node {
             if self.local.machine.is_removed(self.local.id) {
                 self.peers.removed().cancel();
             }
-            self.peers.heed(&metrics.membership_config);
+            self.peers.update_urls(&metrics.membership_config);
             let leader = match metrics.state {
                 ServerState::Leader => {
                     if leading.0 != metrics.current_term {
@@ -175,7 +175,7 @@ impl Node {
                 changed
             });
             // Check again after a change or the timeout.
-            gone = matches!(timeout(LOOK, changes.changed()).await, Ok(Err(_)));
+            gone = matches!(timeout(POLL, changes.changed()).await, Ok(Err(_)));
         }
     }
 
@@ -239,7 +239,7 @@ impl Node {
     async fn promote(&self) {
         let mut half = None;
         loop {
-            sleep(members::LOOK).await;
+            sleep(members::POLL).await;
             if self.leader() == Some(self.local.id) {
                 // A leader change or another membership change may interfere; the next round tries again.
                 let _ = timeout(Duration::from_secs(5), self.local.end_change(&mut half)).await;
@@ -251,12 +251,12 @@ impl Node {
     /// Keeps a member with a stalled disk from leading or campaigning while others are healthy. A peer is
     /// healthy if it acknowledges entries during the stall. When all disks stall, as on one machine,
     /// leadership stays.
-    async fn heed_disk(&self, election: Duration) {
+    async fn watch_disk_latency(&self, election: Duration) {
         let disk_latency = &self.local.disk_latency;
         disk_latency.bound(election / 2);
         let mut noted = None;
         loop {
-            sleep(LOOK).await;
+            sleep(POLL).await;
             let stands = !disk_latency.is_slow() || self.local.silence() > election * 3;
             self.local.raft.runtime_config().elect(stands);
             if !(disk_latency.stalls() && self.leader() == Some(self.local.id)) {
@@ -265,7 +265,7 @@ impl Node {
             }
             let Some((_, at)) = self.local.successor(|_| true) else { continue };
             if at > disk_latency.durable().max(*noted.get_or_insert(at)) {
-                self.give_way("the disk stalls", |_| true).await;
+                self.yield_leadership("the disk stalls", |_| true).await;
             }
         }
     }
@@ -396,11 +396,11 @@ impl Node {
     }
 
     /// Transfers leadership to a member that `such` accepts, if one is able to lead.
-    pub(crate) async fn give_way(&self, why: &str, such: impl Fn(u64) -> bool) {
+    pub(crate) async fn yield_leadership(&self, why: &str, such: impl Fn(u64) -> bool) {
         let mut unfit = Vec::new();
         while let Some((next, _)) = self.local.successor(|id| such(id) && !unfit.contains(&id)) {
             let to = format!("{next:x}");
-            match self.hand_over(next).await {
+            match self.transfer_leadership(next).await {
                 Ok(()) => return tracing::warn!(to, "{why}: transferred leadership"),
                 Err(error) => tracing::warn!(to, %error, "{why}, and leadership could not be transferred"),
             }
@@ -412,7 +412,7 @@ impl Node {
 
     /// Transfers leadership. Pings the target first, because once the transfer starts this member accepts no
     /// more writes, even if the target does not take over.
-    pub(crate) async fn hand_over(&self, to: u64) -> Result<(), NodeError> {
+    pub(crate) async fn transfer_leadership(&self, to: u64) -> Result<(), NodeError> {
         let answer = timeout(ANSWER, self.ask_member(to, &Request::Ping)).await;
         if !matches!(answer, Ok(Some(Reply::Done))) {
             tracing::debug!(

@@ -79,7 +79,7 @@ pub(crate) async fn propose(
 }
 
 /// Sends queued proposals in batches, until the queue closes.
-pub(crate) async fn carry(node: &Node, mut line: Line) {
+pub(crate) async fn run_queue(node: &Node, mut line: Line) {
     let mut under_way = FuturesUnordered::new();
     loop {
         if under_way.len() >= UNDER_WAY {
@@ -113,7 +113,7 @@ fn gather(first: Proposal, line: &mut Line) -> Vec<Proposal> {
 
 async fn send(node: &Node, mut proposals: Vec<Proposal>) {
     // While waiting for a leader, clients may give up and retry. Their commands are dropped.
-    node.led().await;
+    node.wait_for_leader().await;
     proposals.retain(|proposal| !proposal.done.is_closed());
     if proposals.is_empty() {
         return;

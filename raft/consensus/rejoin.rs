@@ -28,7 +28,7 @@ const JOIN: Duration = Duration::from_secs(5);
 /// How long the cluster may take to agree on a replacement.
 const REPLACE: Duration = Duration::from_secs(30);
 /// How often a member that has had no contact from the leader checks that it is still listed.
-const LOOK: Duration = Duration::from_secs(1);
+const POLL: Duration = Duration::from_secs(1);
 /// Pause between two rounds of queries.
 const PAUSE: Duration = Duration::from_millis(100);
 
@@ -104,12 +104,12 @@ pub(crate) async fn moved(config: &Config, transport: &Transport, local: &Local)
     }
     for url in &before {
         let hello = Hello { cluster: config.cluster, from: this, to: this };
-        if lane::greet(transport, url, hello, local.machine.levels.spoken).await.is_some() {
+        if lane::greet(transport, url, hello, local.machine.levels.supported).await.is_some() {
             return foreign(format!("is a copy: member {this:x} runs at {url}"));
         }
     }
     others.extend(known.into_iter().flat_map(|member| member.urls));
-    match tenant(config, transport, &others).await {
+    match listed_at_own_urls(config, transport, &others).await {
         Some(found) if found == (config.cluster, this) => {}
         Some((cluster, id)) => {
             let here = format!("at {own} is member {id:x} of cluster {cluster:x}");
@@ -129,7 +129,11 @@ pub(crate) async fn moved(config: &Config, transport: &Transport, local: &Local)
 }
 
 /// The cluster ID and member ID that the leader lists for this member's URLs.
-async fn tenant(config: &Config, transport: &Transport, others: &BTreeSet<String>) -> Option<(u64, u64)> {
+async fn listed_at_own_urls(
+    config: &Config,
+    transport: &Transport,
+    others: &BTreeSet<String>,
+) -> Option<(u64, u64)> {
     let start = Instant::now();
     while !others.is_empty() && start.elapsed() < JOIN {
         for url in others {
@@ -150,7 +154,7 @@ pub(crate) async fn forgotten(config: &Config, transport: &Transport, local: &Lo
     let path = || config.flags.data_dir.clone();
     let mut others = others(config);
     while local.membership().nodes().next().is_none() {
-        sleep(LOOK).await;
+        sleep(POLL).await;
         for url in others.clone() {
             let Ok(roster) = lane::roster(transport, &url).await else { continue };
             others.extend(more(config, &roster));
@@ -220,7 +224,7 @@ pub(crate) async fn standing(config: &Config, transport: &Transport, instance: O
 pub(crate) async fn replace(config: &Config) -> io::Result<()> {
     let transport = Transport::new(config.peer_tls.clone()).map_err(io::Error::other)?;
     let own = config.own_urls();
-    let id = config.new_number(&own);
+    let id = config.new_member_id(&own);
     let mut others = others(config);
     if others.is_empty() {
         return Err(io::Error::other("there are no other members"));

@@ -69,7 +69,7 @@ struct Inner {
 
 #[derive(Debug)]
 pub(crate) enum HistoryError {
-    /// It is compacted up to this revision.
+    /// The history is compacted up to this revision.
     Compacted(i64),
     Disk(io::Error),
 }
@@ -81,14 +81,14 @@ impl From<io::Error> for HistoryError {
 }
 
 impl StateMachine {
-    /// Opens or creates the state and starts its threads. `spoken` is the highest supported cluster level.
-    pub(crate) fn open(folder: &Path, spoken: u32) -> io::Result<(Arc<Self>, Applier)> {
+    /// Opens or creates the state and starts its threads. `supported` is the highest supported cluster level.
+    pub(crate) fn open(folder: &Path, supported: u32) -> io::Result<(Arc<Self>, Applier)> {
         let spool = folder.join("snap");
         std::fs::create_dir_all(&spool)?;
         let engine = schema::open(folder)?;
         snapshot::resume(&engine, &spool)?;
         let (state, saved) = schema::load(&engine)?;
-        let levels = Levels::new(spoken);
+        let levels = Levels::new(supported);
         identity::adopt(folder, &levels, state.level)?;
         let mut inner = Inner { state, saved };
         let garbage = inner.state.index.compact(inner.state.compacted);
@@ -388,7 +388,7 @@ impl StateMachine {
         let mut outcomes = Vec::new();
         match entry.payload {
             EntryPayload::Normal(batch) => {
-                state::tell_time(&mut inner.state, batch.time, effects);
+                state::advance_time(&mut inner.state, batch.time, effects);
                 let commands = batch.commands.open()?;
                 outcomes.reserve_exact(commands.len());
                 for command in &commands {

@@ -29,20 +29,20 @@ const URL: [u8; 5] = [0x9d, 0x29, 0xae, 0xe3, 0x0c];
 const NAME: [u8; 5] = [0x9d, 0x29, 0xaf, 0xca, 0xcb];
 
 /// A reader over an unencrypted client connection that repairs `:authority`.
-pub(super) struct Mended<S> {
+pub(super) struct AuthorityFix<S> {
     stream: S,
     /// `None` once the connection is known to need no repair.
     frames: Option<Frames>,
 }
 
-impl<S> Mended<S> {
+impl<S> AuthorityFix<S> {
     /// `stream` must be at its first byte.
     pub(super) fn new(stream: S) -> Self {
         Self { stream, frames: Some(Frames { passing: PREFACE, ..Frames::default() }) }
     }
 }
 
-impl<S: AsyncRead + Unpin> AsyncRead for Mended<S> {
+impl<S: AsyncRead + Unpin> AsyncRead for AuthorityFix<S> {
     fn poll_read(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
@@ -138,7 +138,7 @@ mod tests {
             sent.chunks(at_once).map(|chunk| Ok::<_, io::Error>(bytes::Bytes::copy_from_slice(chunk)));
         let mut read = Vec::new();
         let stream = StreamReader::new(futures::stream::iter(chunks));
-        Mended::new(stream).read_to_end(&mut read).await.unwrap();
+        AuthorityFix::new(stream).read_to_end(&mut read).await.unwrap();
         read
     }
 

@@ -3,7 +3,7 @@
 //! Connections are encrypted except on a loopback `http` URL. HTTP/2 keepalives detect dead clients, and open
 //! streams end when the member stops. As in etcd, the same port serves /health, /metrics and /version.
 
-use super::{authority::Mended, member::Member, pb};
+use super::{authority::AuthorityFix, member::Member, pb};
 use crate::{error::Error, flags::Config, in_process::InProcess, network::transport::listen};
 use futures::{FutureExt, TryFutureExt, future::BoxFuture};
 use hyper::{
@@ -37,7 +37,7 @@ const GIVEN_UP: usize = 10_000;
 /// How long a client may take for its TLS handshake.
 const HANDSHAKE: Duration = Duration::from_secs(10);
 /// How long requests in flight may take when the member stops.
-const LAST_WORDS: Duration = Duration::from_millis(400);
+const SHUTDOWN_GRACE: Duration = Duration::from_millis(400);
 /// Bytes that a gRPC message may have beyond `--max-request-bytes`, as in etcd.
 const OVERHEAD: usize = 512 << 10;
 /// Size of a connection's write buffer: two HTTP/2 frames.
@@ -131,12 +131,12 @@ impl Service<http::Request<Incoming>> for Services {
                 std::future::ready(Ok(refused)).boxed()
             }
         };
-        answer.map_ok(in_etcds_words)
+        answer.map_ok(rewrite_size_error)
     }
 }
 
 /// Rewrites tonic's error for an oversized message to grpc-go's code and text, which etcd's clients expect.
-fn in_etcds_words(mut response: Response) -> Response {
+fn rewrite_size_error(mut response: Response) -> Response {
     // Only immediate errors have a status in the headers; otherwise it is in the trailers.
     let status = match response.headers().contains_key(Status::GRPC_STATUS) {
         true => Status::from_header_map(response.headers()),
@@ -196,7 +196,7 @@ async fn connection(stream: TcpStream, tls: Option<Arc<Tls>>, services: Services
         ended = serving.as_mut() => ended,
         () = stop.cancelled() => {
             serving.as_mut().graceful_shutdown();
-            match timeout(LAST_WORDS, serving).await {
+            match timeout(SHUTDOWN_GRACE, serving).await {
                 Ok(ended) => ended,
                 Err(_) => return tracing::debug!("closed a client's connection at shutdown"),
             }
@@ -216,8 +216,11 @@ async fn open(stream: TcpStream, tls: Option<Arc<Tls>>) -> io::Result<(Connectio
             // HTTP/2's preface starts with "P", and no HTTP/1 method served here does.
             let grpc = stream.peek(&mut first).await? == 0 || first == *b"P";
             let (read, write) = stream.into_split();
-            let stream: Box<dyn Bytes> =
-                if grpc { Box::new(join(Mended::new(read), write)) } else { Box::new(join(read, write)) };
+            let stream: Box<dyn Bytes> = if grpc {
+                Box::new(join(AuthorityFix::new(read), write))
+            } else {
+                Box::new(join(read, write))
+            };
             (stream, grpc)
         }
         Some(tls) => {

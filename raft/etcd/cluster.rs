@@ -55,7 +55,7 @@ impl pb::cluster_server::Cluster for Member {
         self.require_leader(request.metadata())?;
         let request = request.into_inner();
         let urls = urls(request.peer_ur_ls)?;
-        let id = self.config.new_number(&urls);
+        let id = self.config.new_member_id(&urls);
         let node = PeerNode { urls, joining: !request.is_learner };
         let members = self.change(Change::Add { id, node }).await?;
         let member = members.iter().find(|member| member.id == id).cloned();

@@ -98,7 +98,7 @@ fn registry(member: &Member) -> Registry {
     gauge(
         "trireme_store_max_cluster_level",
         "The highest cluster level that this member supports",
-        levels.spoken.into(),
+        levels.supported.into(),
     );
     gauge("etcd_server_term", "The current Raft term", number(raft.current_term));
     gauge("etcd_mvcc_db_total_size_in_bytes", "Bytes of keys and values", number(size));

@@ -22,7 +22,7 @@ use std::{
 use tokio::time::{sleep, timeout};
 
 /// The interval of the check, and the timeout for each peer.
-const LOOK: Duration = if cfg!(test) { Duration::from_secs(1) } else { Duration::from_secs(5) };
+const POLL: Duration = if cfg!(test) { Duration::from_secs(1) } else { Duration::from_secs(5) };
 const ANSWER: Duration = Duration::from_secs(2);
 /// A file in the member's folder: the member differs from the majority and must be replaced.
 const MARK: &str = "differs";
@@ -62,7 +62,7 @@ fn judge(this: u64, own: &[Sum], others: &BTreeMap<u64, Vec<Sum>>, voters: &BTre
 /// Repeats the check. Returns when this member differs from the majority.
 pub(crate) async fn watch(node: &Node) {
     loop {
-        sleep(LOOK).await;
+        sleep(POLL).await;
         let voters = node.local.voters();
         let asked = voters.iter().filter(|id| **id != node.local.id).map(async |id| {
             let reply = timeout(ANSWER, node.ask_member(*id, &Request::Sums)).await.ok()??;

@@ -32,7 +32,7 @@ const RESERVE: u64 = 64 << 20;
 /// On a small disk the reserve is its size divided by this.
 const PART: u64 = 10;
 /// How often free space is checked.
-const LOOK: Duration = Duration::from_millis(200);
+const POLL: Duration = Duration::from_millis(200);
 /// Minimum wait before a member restarts after a full disk.
 const PAUSE: Duration = Duration::from_secs(2);
 /// A file system with fewer free inodes than this counts as full.
@@ -167,7 +167,7 @@ pub(crate) async fn watch(config: &Config, node: &Node) {
                     false
                 }
             };
-            sleep(LOOK).await;
+            sleep(POLL).await;
         }
     };
     tokio::join!(looking, tell(config.id, node, seen));
@@ -191,19 +191,19 @@ async fn tell(id: u64, node: &Node, mut seen: watch::Receiver<bool>) {
             }
         }
         if low && node.leader() == Some(id) {
-            give_way(node).await;
+            yield_leadership(node).await;
         }
         // Check again after a change or the timeout.
-        let _ = timeout(LOOK, seen.changed()).await;
+        let _ = timeout(POLL, seen.changed()).await;
     }
 }
 
 /// Transfers leadership to a member with free space, if there is one.
-async fn give_way(node: &Node) {
+async fn yield_leadership(node: &Node) {
     let full = |alarm: &Alarm| (alarm.kind == AlarmKind::DiskFull).then_some(alarm.member);
     let look = node.local.machine.look(move |state| state.alarms.iter().filter_map(full).collect::<Vec<_>>());
     let Ok(full) = look.await else { return };
-    node.give_way("the disk is full", |id| !full.contains(&id)).await;
+    node.yield_leadership("the disk is full", |id| !full.contains(&id)).await;
 }
 
 /// Whether a full disk caused the error.

@@ -12,13 +12,13 @@ const MOST: u64 = 512 << 20;
 /// On a small disk the limit is its size divided by this.
 const PART: u64 = 8;
 /// How often the size is checked.
-const LOOK: Duration = Duration::from_secs(1);
+const POLL: Duration = Duration::from_secs(1);
 
 /// Purges the log whenever it is too large. Never returns.
 pub(crate) async fn watch(folder: &Path, node: &Node, log: &Log) {
     let most = disk_space::total(folder).map_or(MOST, |total| MOST.min(total / PART));
     loop {
-        sleep(LOOK).await;
+        sleep(POLL).await;
         let size = log.size();
         if size <= most {
             continue;

@@ -12,7 +12,7 @@ const PERIOD: Duration = Duration::from_millis(if cfg!(test) { 50 } else { 4000 
 /// Raises the level whenever it can. Never returns.
 pub(super) async fn watch(node: &Node) {
     let levels = &node.local.machine.levels;
-    while levels.cluster() < levels.spoken {
+    while levels.cluster() < levels.supported {
         tokio::time::sleep(PERIOD).await;
         if node.leader() != Some(node.local.id) {
             continue;
@@ -29,9 +29,9 @@ pub(super) async fn watch(node: &Node) {
 async fn common(node: &Node) -> Option<u32> {
     let others: Vec<u64> =
         node.local.membership().nodes().map(|(id, _)| *id).filter(|id| *id != node.local.id).collect();
-    let mut level = node.local.machine.levels.spoken;
+    let mut level = node.local.machine.levels.supported;
     for id in others {
-        level = level.min(node.peers.spoken_by(id, &node.local.url(id)?).await?);
+        level = level.min(node.peers.supported_by(id, &node.local.url(id)?).await?);
     }
     Some(level)
 }

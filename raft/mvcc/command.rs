@@ -167,19 +167,19 @@ pub(crate) struct Range {
     pub(crate) key: Bytes,
     /// The end of the range, in etcd's encoding.
     pub(crate) end: Bytes,
-    /// At most so many, 0 for all.
+    /// Maximum number of keys; 0 for no limit.
     pub(crate) limit: i64,
-    /// As of this revision, 0 for now.
+    /// The revision to read at; 0 for the latest.
     pub(crate) revision: i64,
     /// The order, if not by key.
     pub(crate) sort: Option<Sort>,
-    /// Maximum number of keys; 0 for no limit.
+    /// Return keys without their values.
     pub(crate) keys_only: bool,
-    /// The revision to read at; 0 for the latest.
+    /// Return only the number of keys.
     pub(crate) count_only: bool,
     /// Only keys last modified at or after, if not 0.
     pub(crate) min_mod: i64,
-    /// Return only the number of keys.
+    /// Only keys last modified at or before, if not 0.
     pub(crate) max_mod: i64,
     /// Only keys created at or after, if not 0.
     pub(crate) min_create: i64,

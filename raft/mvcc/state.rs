@@ -171,7 +171,7 @@ impl From<io::Error> for Stop {
 }
 
 /// Advances the state's time to when the following commands were proposed.
-pub(crate) fn tell_time(state: &mut State, time: i64, effects: &mut Effects) {
+pub(crate) fn advance_time(state: &mut State, time: i64, effects: &mut Effects) {
     // A new leader's clock may be behind its predecessor's.
     state.time = state.time.max(time);
     effects.time = Some(state.time);

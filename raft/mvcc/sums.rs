@@ -29,7 +29,7 @@ pub(crate) struct Sums {
 struct Open {
     number: u64,
     /// Whether the range was seen from its first entry.
-    whole: bool,
+    complete: bool,
     sum: crc32fast::Hasher,
 }
 
@@ -40,8 +40,8 @@ impl Sums {
         if self.current.as_ref().is_some_and(|current| current.number == number) {
             return;
         }
-        let next = Open { number, whole: self.current.is_some(), sum: crc32fast::Hasher::new() };
-        let Some(Open { number, whole: true, sum }) = self.current.replace(next) else { return };
+        let next = Open { number, complete: self.current.is_some(), sum: crc32fast::Hasher::new() };
+        let Some(Open { number, complete: true, sum }) = self.current.replace(next) else { return };
         self.kept.push_back((number, sum.finalize()));
         if self.kept.len() > KEPT {
             self.kept.pop_front();
@@ -60,6 +60,7 @@ impl Sums {
         }
     }
 
+    /// The completed checksums, oldest first.
     pub(crate) fn kept(&self) -> Vec<Sum> {
         self.kept.iter().copied().collect()
     }

@@ -171,10 +171,11 @@ impl Runner {
     async fn connect(&self) -> io::Result<Frames> {
         let hello = Request::Hello(self.hello.clone());
         let url = self.url.borrow().clone();
-        let (frames, reply, spoken) = first_words(&self.transport, &url, &hello, self.levels.spoken).await?;
+        let (frames, reply, supported) =
+            handshake(&self.transport, &url, &hello, self.levels.supported).await?;
         match reply {
             Reply::Done => {
-                self.levels.admit(self.hello.to, spoken).map(|()| frames).map_err(io::Error::other)
+                self.levels.admit(self.hello.to, supported).map(|()| frames).map_err(io::Error::other)
             }
             Reply::Refused(Refusal::Removed) => {
                 self.removed.cancel();
@@ -234,39 +235,39 @@ impl Runner {
 }
 
 /// Connects and sends the first request. Returns the reply and the peer's highest supported cluster level.
-async fn first_words(
+async fn handshake(
     transport: &Transport,
     url: &str,
     request: &Request,
-    spoken: u32,
+    supported: u32,
 ) -> io::Result<(Frames, Reply, u32)> {
     let mut frames = framed(transport.connect(url).await?);
-    frames.send(first_frame(spoken, request)).await?;
+    frames.send(first_frame(supported, request)).await?;
     let reply = tokio::time::timeout(SILENCE * 4, frames.next()).await?;
     let reply = reply.ok_or(io::ErrorKind::UnexpectedEof)??;
-    let (spoken, reply) = parse_first(&reply)?;
-    Ok((frames, reply, spoken))
+    let (supported, reply) = parse_first(&reply)?;
+    Ok((frames, reply, supported))
 }
 
 /// Queries the member at a peer URL for its cluster ID and member list.
 pub(crate) async fn roster(transport: &Transport, url: &str) -> io::Result<Roster> {
-    match first_words(transport, url, &Request::Roster, level::FIRST).await?.1 {
+    match handshake(transport, url, &Request::Roster, level::FIRST).await?.1 {
         Reply::Roster(roster) => Ok(roster),
         other => Err(io::Error::other(format!("the peer answered {other:?}"))),
     }
 }
 
 /// The member's highest supported cluster level, if it accepts the greeting at this URL.
-pub(crate) async fn greet(transport: &Transport, url: &str, hello: Hello, spoken: u32) -> Option<u32> {
-    match first_words(transport, url, &Request::Hello(hello), spoken).await {
-        Ok((_, Reply::Done, spoken)) => Some(spoken),
+pub(crate) async fn greet(transport: &Transport, url: &str, hello: Hello, supported: u32) -> Option<u32> {
+    match handshake(transport, url, &Request::Hello(hello), supported).await {
+        Ok((_, Reply::Done, supported)) => Some(supported),
         _ => None,
     }
 }
 
 /// Sends a replacement request to the member at a peer URL.
 pub(crate) async fn replace(transport: &Transport, url: &str, wanted: Replacement) -> io::Result<Reply> {
-    Ok(first_words(transport, url, &Request::Replace(wanted), level::FIRST).await?.1)
+    Ok(handshake(transport, url, &Request::Replace(wanted), level::FIRST).await?.1)
 }
 
 struct Heard {
@@ -332,14 +333,14 @@ pub(super) fn parse<T: serde::de::DeserializeOwned>(frame: &[u8]) -> io::Result<
 /// The first frame in each direction carries the sender's highest supported cluster level in place of a
 /// request ID. The first release writes 0 there and ignores the field, so every release understands every
 /// greeting.
-pub(super) fn first_frame(spoken: u32, message: &impl serde::Serialize) -> Bytes {
-    frame(spoken.into(), &codec::encode(message))
+pub(super) fn first_frame(supported: u32, message: &impl serde::Serialize) -> Bytes {
+    frame(supported.into(), &codec::encode(message))
 }
 
 /// The level and the message of a first frame.
 pub(super) fn parse_first<T: serde::de::DeserializeOwned>(frame: &[u8]) -> io::Result<(u32, T)> {
-    let (spoken, message) = parse(frame)?;
-    Ok((u32::try_from(spoken).map_err(io::Error::other)?.max(level::FIRST), message))
+    let (supported, message) = parse(frame)?;
+    Ok((u32::try_from(supported).map_err(io::Error::other)?.max(level::FIRST), message))
 }
 
 #[cfg(test)]

@@ -112,9 +112,9 @@ impl Peers {
     }
 
     /// A peer's highest supported cluster level, if it answers.
-    pub(crate) async fn spoken_by(&self, id: u64, url: &str) -> Option<u32> {
+    pub(crate) async fn supported_by(&self, id: u64, url: &str) -> Option<u32> {
         let hello = Hello { cluster: self.cluster, from: self.this, to: id };
-        lane::greet(&self.transport, url, hello, self.levels.spoken).await
+        lane::greet(&self.transport, url, hello, self.levels.supported).await
     }
 
     fn link(&self, id: u64, node: &PeerNode, heartbeats: bool) -> Link {
@@ -123,7 +123,7 @@ impl Peers {
     }
 
     /// Updates the peers' URLs. openraft does not recreate its client when only a member's URL changes.
-    pub(crate) fn heed(&self, membership: &Membership) {
+    pub(crate) fn update_urls(&self, membership: &Membership) {
         let peers = self.lock();
         let known = membership.nodes().filter_map(|(id, node)| Some((peers.get(id)?, node)));
         known.for_each(|(peer, node)| peer.is_at(url(node)));
@@ -211,7 +211,7 @@ impl Link {
 
 /// Drops a request that only carries the commit index if another follows within [`HOLD`], unless the follower
 /// is waiting for that index. openraft accepts the later request's reply for both.
-fn thinned<S>(input: S, awaited: Arc<Notify>) -> impl Stream<Item = Append> + Send
+fn coalesce_commit_updates<S>(input: S, awaited: Arc<Notify>) -> impl Stream<Item = Append> + Send
 where
     S: Stream<Item = Append> + Send + Unpin + 'static,
 {
@@ -274,8 +274,11 @@ impl RaftNetworkV2<TypeConfig> for Link {
         let (lane, id, acks) = (self.bulk().clone(), self.id, self.acks.clone());
         // Each request is written to the lane, in order, when it is taken from the input; the replies come
         // back in the same order.
-        let input: stream::BoxStream<'s, _> =
-            if self.heartbeats { input.boxed() } else { thinned(input, self.awaited.clone()).boxed() };
+        let input: stream::BoxStream<'s, _> = if self.heartbeats {
+            input.boxed()
+        } else {
+            coalesce_commit_updates(input, self.awaited.clone()).boxed()
+        };
         let replies = input.map(move |request| {
             let prev = request.prev_log_id;
             let last = request.entries.last().map(|entry| entry.log_id).or(prev);

@@ -82,12 +82,12 @@ async fn connection(
     let (stream, shown) = transport.accept(stream).await?;
     let mut frames = framed(stream);
     let first = frames.next().await.ok_or(io::ErrorKind::UnexpectedEof)??;
-    let (spoken, first) = parse_first(&first)?;
-    let answer = |reply| first_frame(local.machine.levels.spoken, &reply);
+    let (supported, first) = parse_first(&first)?;
+    let answer = |reply| first_frame(local.machine.levels.supported, &reply);
     let greeted = match first {
         Request::Roster => Err(roster(local).await?),
         Request::Replace(wanted) => Err(replace(wanted, &shown, transport, local).await),
-        first => greet(&first, spoken, local),
+        first => greet(&first, supported, local),
     };
     let from = match greeted {
         Ok(from) => from,
@@ -122,7 +122,7 @@ async fn connection(
 
 /// Checks a greeting. Returns the caller's member ID, or the refusal. An unknown member is accepted: it may
 /// be a new leader whose addition this member has not received yet.
-fn greet(request: &Request, spoken: u32, local: &Local) -> Result<u64, Reply> {
+fn greet(request: &Request, supported: u32, local: &Local) -> Result<u64, Reply> {
     let refused = |text: String| Err(Reply::Refused(Refusal::Failed(text)));
     let Hello { cluster, from, to } = match request {
         Request::Hello(hello) => hello,
@@ -141,7 +141,7 @@ fn greet(request: &Request, spoken: u32, local: &Local) -> Result<u64, Reply> {
     if local.machine.is_removed(*from) {
         return Err(Reply::Refused(Refusal::Removed));
     }
-    local.machine.levels.admit(*from, spoken).map_or_else(refused, |()| Ok(*from))
+    local.machine.levels.admit(*from, supported).map_or_else(refused, |()| Ok(*from))
 }
 
 /// The member list, for a caller that is starting up.

@@ -48,6 +48,10 @@ pub(super) async fn all(world: &Rc<World>, seat: usize, server: &Arc<Member>) {
         random: SmallRng::seed_from_u64(world.seed ^ (((seat as u64) << 40) | (start << 20) | number)),
     };
     let writers = futures::future::join_all((0..WRITERS).map(|number| client(number).write()));
+    if world.failover.get() {
+        writers.await;
+        return;
+    }
     tokio::join!(
         writers,
         client(10).read(),
@@ -55,7 +59,7 @@ pub(super) async fn all(world: &Rc<World>, seat: usize, server: &Arc<Member>) {
         client(12).watch_some(),
         client(13).compact(),
         client(14).lease(),
-        client(15).hand_over(),
+        client(15).transfer_leadership(),
         client(16).administer(),
     );
 }
@@ -163,13 +167,13 @@ impl Client {
         }
     }
 
-    async fn hand_over(mut self) {
+    async fn transfer_leadership(mut self) {
         while !self.quiet() {
             self.think(5000).await;
             if !self.quiet() && self.server.node.leader() == Some(self.server.config.id) {
                 let Some(next) = self.server.node.local.furthest() else { continue };
                 self.world.count("hand-overs");
-                let _ = self.server.node.hand_over(next).await;
+                let _ = self.server.node.transfer_leadership(next).await;
             }
         }
     }

@@ -59,6 +59,14 @@ impl Display for Report {
 /// Runs a seed. The error describes the violated guarantee.
 pub(super) fn run(seed: u64, folder: &Path) -> Result<Report, String> {
     let world = World::new(seed, folder);
+    let mut run = Run { sim: simulation(&world), faults: Faults::new(seed), world: world.clone() };
+    let result = run.through();
+    world.end();
+    result.map(|()| Report { world })
+}
+
+/// A simulation with one host for each seat.
+pub(super) fn simulation<'a>(world: &Rc<World>) -> Sim<'a> {
     let mut builder = turmoil::Builder::new();
     builder
         .simulation_duration(Duration::from_secs(600))
@@ -67,16 +75,21 @@ pub(super) fn run(seed: u64, folder: &Path) -> Result<Report, String> {
         .max_message_latency(LATENCY)
         .tcp_capacity(65_536)
         .enable_random_order()
-        .rng_seed(seed);
-    let faults = Faults::new(seed);
-    let mut run = Run { sim: builder.build(), faults, world: world.clone() };
+        .rng_seed(world.seed);
+    let mut sim = builder.build();
     for seat in 0..SEATS {
         let world = world.clone();
-        run.sim.host(name(seat), move || member::run(world.clone(), seat));
+        sim.host(name(seat), move || member::run(world.clone(), seat));
     }
-    let result = run.through();
-    world.end();
-    result.map(|()| Report { world })
+    sim
+}
+
+/// Runs one tick. Fails if a task has panicked or a guarantee was violated.
+pub(super) fn advance(sim: &mut Sim<'_>, world: &World) -> Checked {
+    sim.step().map_err(|error| error.to_string())?;
+    super::panicked()?;
+    world.history.borrow_mut().now = sim.elapsed();
+    world.broken.take().map_or(Ok(()), Err)
 }
 
 struct Run<'a> {
@@ -105,14 +118,9 @@ impl Run<'_> {
     }
 
     fn step(&mut self, harm: bool) -> Result<(), String> {
-        self.sim.step().map_err(|error| error.to_string())?;
-        super::panicked()?;
-        self.world.history.borrow_mut().now = self.sim.elapsed();
+        advance(&mut self.sim, &self.world)?;
         for served in self.world.running.borrow().iter().flatten() {
             self.look(served);
-        }
-        if let Some(problem) = self.world.broken.borrow_mut().take() {
-            return Err(problem);
         }
         self.faults.step(&mut self.sim, &self.world, harm);
         Ok(())
@@ -140,7 +148,8 @@ impl Run<'_> {
     }
 }
 
-fn describe(world: &World) -> String {
+/// The state of all members, for error messages.
+pub(super) fn describe(world: &World) -> String {
     let one = |served: &Option<Arc<Member>>| {
         let Some(served) = served else { return "down".into() };
         let machine = &served.node.local.machine;

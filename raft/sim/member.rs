@@ -28,16 +28,19 @@ fn config(world: &World, seat: usize, joined: Option<&[usize]>) -> Config {
     let loopback = |seat: usize| format!("http://127.0.0.{}:{PORT}", seat + 1);
     let all: Vec<usize> = joined.map_or((0..MEMBERS).collect(), Vec::from);
     let all: Vec<String> = all.into_iter().map(|seat| format!("{}={}", name(seat), loopback(seat))).collect();
+    let tuning = if world.failover.get() {
+        String::new()
+    } else {
+        format!("--snapshot-count {} --heartbeat-interval 50 --election-timeout 500", world.snapshots)
+    };
     let arguments = format!(
         "--name {} --data-dir {} --initial-advertise-peer-urls {} --initial-cluster {} \
-         --initial-cluster-state {} --snapshot-count {} --heartbeat-interval 50 --election-timeout 500 \
-         --watch-progress-notify-interval 500ms",
+         --initial-cluster-state {} {tuning} --watch-progress-notify-interval 500ms",
         name(seat),
         world.data_dir(seat).display(),
         loopback(seat),
         all.join(","),
         if joined.is_some() { "existing" } else { "new" },
-        world.snapshots,
     );
     let mut config = Config::new(Flags::parsed(&arguments).unwrap()).unwrap();
     for peer in config.initial.values_mut() {
@@ -73,10 +76,10 @@ pub(super) async fn run(world: Rc<World>, seat: usize) -> turmoil::Result {
 async fn member(world: &Rc<World>, seat: usize, joined: Option<&[usize]>) -> Result<(), Error> {
     let mut config = config(world, seat, joined);
     let transport = Arc::new(Transport::new(None)?);
-    let whose = real::place(&mut config, &transport).await?;
+    let whose = real::resolve_ids(&mut config, &transport).await?;
     let config = Arc::new(config);
     world.starting.set(seat);
-    let whose = |config: &Config| whose.map_or_else(|| real::found(config), Ok);
+    let whose = |config: &Config| whose.map_or_else(|| real::create_identity(config), Ok);
     let opened = real::open(&config, whose, Metrics::default(), mpsc::channel(1).0)?;
     let (log, machine, applier, identity) = opened;
     let vote = log.vote().map_err(|source| Error::Disk { path: config.flags.data_dir.clone(), source })?;

@@ -250,6 +250,8 @@ pub(super) struct World {
     pub(super) reached: RefCell<Reached>,
     /// When set, clients start no new calls.
     pub(super) quiet: Cell<bool>,
+    /// Set for `failover.rs`: members use the default timers, and their only clients are writers.
+    pub(super) failover: Cell<bool>,
     /// The first violated guarantee.
     pub(super) broken: RefCell<Option<String>>,
 }
@@ -278,6 +280,7 @@ impl World {
             truth: RefCell::default(),
             reached: RefCell::default(),
             quiet: Cell::new(false),
+            failover: Cell::new(false),
             broken: RefCell::default(),
         });
         (0..SEATS).for_each(|seat| world.replace_disk(seat));

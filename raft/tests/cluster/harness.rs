@@ -194,9 +194,14 @@ impl Cluster {
 
     /// Starts a member as a process of its own, with these variables in its environment.
     pub(crate) fn start_process(&mut self, number: usize, environment: &[(&str, &Path)]) {
+        let (program, test) = (std::env::current_exe().unwrap(), "stall::member_process");
+        let args = ["--exact", test, "--ignored", "--nocapture"];
+        // A filter that matches no test would exit successfully without starting a member.
+        let listed = std::process::Command::new(&program).args(args).arg("--list").output().unwrap();
+        assert!(String::from_utf8_lossy(&listed.stdout).contains(test), "no ignored test is named {test}");
         let log = std::fs::File::create(self.data(number).with_extension("log")).unwrap();
-        let mut child = tokio::process::Command::new(std::env::current_exe().unwrap())
-            .args(["--exact", "stall::member_process", "--ignored", "--nocapture"])
+        let mut child = tokio::process::Command::new(program)
+            .args(args)
             .env("MEMBER", self.command(number))
             .envs(environment.iter().copied())
             .stdout(std::process::Stdio::null())

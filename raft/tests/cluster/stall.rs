@@ -50,7 +50,7 @@ async fn slow_cluster() -> Cluster {
 }
 
 /// The leader's ID and the term, as one member reports them.
-async fn led_by(cluster: &Cluster, through: usize) -> (u64, u64) {
+async fn leader_and_term(cluster: &Cluster, through: usize) -> (u64, u64) {
     let status = MaintenanceClient::new(cluster.channel(through)).status(pb::StatusRequest {}).await;
     let status = status.unwrap().into_inner();
     (status.leader, status.raft_term)
@@ -66,7 +66,7 @@ async fn a_leader_whose_disk_stalls_hands_over_and_does_not_come_back() {
     let writer = tokio::spawn(write(others.iter().map(|n| cluster.kv(*n)).collect(), stop.clone()));
     std::fs::write(stall(&cluster, leader), "2000").unwrap();
     let begun = Instant::now();
-    while [0, number].contains(&led_by(&cluster, others[0]).await.0) {
+    while [0, number].contains(&leader_and_term(&cluster, others[0]).await.0) {
         assert!(begun.elapsed() < PATIENCE, "it leads although its disk stalls");
         tokio::time::sleep(Duration::from_millis(10)).await;
     }
@@ -78,7 +78,7 @@ async fn a_leader_whose_disk_stalls_hands_over_and_does_not_come_back() {
     let _ = MaintenanceClient::new(cluster.channel(new)).move_leader(request).await;
     let begun = Instant::now();
     while begun.elapsed() < Duration::from_secs(4) {
-        assert_ne!(led_by(&cluster, others[0]).await.0, number, "it leads again");
+        assert_ne!(leader_and_term(&cluster, others[0]).await.0, number, "it leads again");
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
     std::fs::remove_file(stall(&cluster, leader)).unwrap();
@@ -96,7 +96,7 @@ async fn a_leader_whose_disk_stalls_hands_over_and_does_not_come_back() {
 async fn when_all_disks_stall_alike_leadership_stays() {
     let cluster = slow_cluster().await;
     let leader = cluster.leader().await;
-    let (_, term) = led_by(&cluster, leader).await;
+    let (_, term) = leader_and_term(&cluster, leader).await;
     let mut kv = cluster.kv(leader);
     kv.put(put("before", "")).await.unwrap();
     for member in 0..3 {
@@ -104,7 +104,7 @@ async fn when_all_disks_stall_alike_leadership_stays() {
     }
     for key in ["a", "b", "c"] {
         kv.put(put(key, "")).await.unwrap();
-        assert_eq!(led_by(&cluster, leader).await.1, term, "there was an election");
+        assert_eq!(leader_and_term(&cluster, leader).await.1, term, "there was an election");
     }
     for member in 0..3 {
         std::fs::remove_file(stall(&cluster, member)).unwrap();

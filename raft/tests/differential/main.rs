@@ -137,7 +137,7 @@ impl Ours {
         Self { port, stop, task, _folder: folder }
     }
 
-    /// Its database must be closed before the process ends.
+    /// Waits for the member, whose database must be closed before the process exits.
     async fn stop(self) {
         self.stop.cancel();
         self.task.await.unwrap();

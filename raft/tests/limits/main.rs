@@ -195,7 +195,7 @@ async fn garbage_ends_its_own_connection_only() {
     let mut client = tonic::client::Grpc::new(store.channel());
     client.ready().await.unwrap();
     let path = http::uri::PathAndQuery::from_static("/etcdserverpb.KV/Put");
-    // Its first field is a number, where a put has bytes.
+    // This message's first field is a number, where a put has bytes.
     let codec = tonic_prost::ProstCodec::<pb::LeaseRevokeRequest, pb::PutResponse>::default();
     let request = tonic::Request::new(pb::LeaseRevokeRequest { id: 7 });
     let refused = client.unary(request, path, codec).await.unwrap_err();
