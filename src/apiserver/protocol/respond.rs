@@ -147,7 +147,7 @@ pub(crate) fn success(ctx: &Context, name: &str, uid: &str) -> Response {
 
 /// Responds with an object, converted from the storage version to the requested version and format.
 pub(crate) fn object(ctx: &Context, code: StatusCode, object: Object) -> api::Result<Response> {
-    let object = ctx.present(object)?;
+    let object = ctx.to_requested_version(object)?;
     let shown = match ctx.accept.shape {
         Shape::Plain => object.into_value(),
         Shape::Partial(version) => partial(&object, version),
