@@ -92,11 +92,7 @@ pub(crate) fn write(folder: &Path, identity: &Identity) -> io::Result<()> {
 
 /// Writes a file atomically and durably.
 pub(crate) fn replace(folder: &Path, name: &str, bytes: &[u8]) -> io::Result<()> {
-    let temporary = folder.join(format!("{name}.new"));
-    fs::write(&temporary, bytes)?;
-    File::open(&temporary)?.sync_all()?;
-    fs::rename(&temporary, folder.join(name))?;
-    File::open(folder)?.sync_all()
+    serve::file::write(&folder.join(name), bytes, 0o666, serve::file::Durability::Synced)
 }
 
 /// Appends a checksum to a record.
@@ -117,7 +113,7 @@ pub(crate) fn checked<T: serde::de::DeserializeOwned>(bytes: &[u8]) -> io::Resul
 }
 
 /// Renames a member's folder to `member.lost-TIME` and returns the new path. Deletes older such folders.
-pub(crate) fn set_aside(folder: &Path) -> io::Result<Option<PathBuf>> {
+pub(crate) fn quarantine(folder: &Path) -> io::Result<Option<PathBuf>> {
     let Some(parent) = folder.parent().filter(|_| folder.exists()) else { return Ok(None) };
     for entry in fs::read_dir(parent)? {
         let entry = entry?;
@@ -126,10 +122,10 @@ pub(crate) fn set_aside(folder: &Path) -> io::Result<Option<PathBuf>> {
         }
     }
     let seconds = SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |since| since.as_secs());
-    let aside = parent.join(format!("member.lost-{seconds}"));
-    fs::rename(folder, &aside)?;
+    let quarantined = parent.join(format!("member.lost-{seconds}"));
+    fs::rename(folder, &quarantined)?;
     sync_parent(folder)?;
-    Ok(Some(aside))
+    Ok(Some(quarantined))
 }
 
 fn sync_parent(path: &Path) -> io::Result<()> {
@@ -181,14 +177,14 @@ mod tests {
     }
 
     #[test]
-    fn the_newest_of_what_was_set_aside_is_kept() {
+    fn only_the_newest_quarantined_copy_is_kept() {
         let data = tempfile::tempdir().unwrap();
         let member = folder(data.path());
-        assert_eq!(set_aside(&member).unwrap(), None);
+        assert_eq!(quarantine(&member).unwrap(), None);
         fs::create_dir_all(data.path().join("member.lost-1/log")).unwrap();
         write(&member, &Identity::new(1, 2, 3)).unwrap();
-        let aside = set_aside(&member).unwrap().unwrap();
-        assert_eq!(read(&aside).unwrap().unwrap().id, 2);
+        let quarantined = quarantine(&member).unwrap().unwrap();
+        assert_eq!(read(&quarantined).unwrap().unwrap().id, 2);
         assert_eq!(fs::read_dir(data.path()).unwrap().count(), 1);
     }
 }

@@ -14,7 +14,7 @@ use tokio::runtime::Builder;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio_util::sync::CancellationToken;
 
-use crate::{Component, Failure, chain};
+use crate::{Component, Failure};
 
 /// Stack size of a component's first thread, the same as that of a process's main thread.
 const STACK: usize = 8 << 20;
@@ -68,7 +68,7 @@ fn start(component: Component, store: InProcess, over: CancellationToken) -> std
         let done = runtime
             .map_err(Failure::from)
             .and_then(|runtime| runtime.block_on(component.run(store, cancel_token)));
-        done.inspect_err(|failure| match chain(failure.as_ref()) {
+        done.inspect_err(|failure| match serve::error::chain(failure.as_ref()) {
             text if is_command => eprintln!("error: {text}"),
             text => tracing::error!("{text}"),
         })

@@ -191,7 +191,7 @@ fn main() -> ExitCode {
         Ok(true) => ExitCode::SUCCESS,
         Ok(false) => ExitCode::FAILURE,
         Err(failure) => {
-            tracing::error!("{}", chain(failure.as_ref()));
+            tracing::error!("{}", serve::error::chain(failure.as_ref()));
             ExitCode::FAILURE
         }
     }
@@ -243,10 +243,4 @@ fn log(verbosity: u8) {
     let filter =
         EnvFilter::try_from_default_env().unwrap_or_else(|_| EnvFilter::new(level)).add_directive(quiet);
     tracing_subscriber::fmt().with_env_filter(filter).with_writer(std::io::stderr).with_ansi(false).init();
-}
-
-/// Formats an error and all its causes on one line.
-fn chain(failure: &dyn std::error::Error) -> String {
-    let causes = std::iter::successors(failure.source(), |e| e.source());
-    causes.fold(failure.to_string(), |text, cause| format!("{text}: {cause}"))
 }

@@ -17,7 +17,7 @@ use syn::{
 const CYCLES: &[(&str, usize)] = &[
     ("raft", 4),
     ("src/api", 23),
-    ("src/apiserver", 63),
+    ("src/apiserver", 7),
     ("src/client", 2),
     ("src/controllers", 2),
     ("src/host", 2),
@@ -45,6 +45,19 @@ fn import_cycles_stay_small() {
         }
     }
     assert!(wrong.is_empty(), "break the cycle, or lower the limit:\n  {}", wrong.join("\n  "));
+}
+
+#[test]
+fn the_folders_of_the_api_server_are_layers() {
+    let modules = modules(&Path::new(env!("CARGO_MANIFEST_DIR")).join("src/apiserver"));
+    let mut folders = BTreeMap::<Module, BTreeSet<Module>>::new();
+    for (module, paths) in modules.iter().filter(|(module, _)| !module.is_empty()) {
+        let targets = paths.iter().filter_map(|path| absolute(module, path, &modules).into_iter().next());
+        let targets = targets.map(|folder| vec!["crate".to_owned(), folder]);
+        folders.entry(module[..1].to_vec()).or_default().extend(targets);
+    }
+    let cycle = largest_cycle(&folders);
+    assert!(cycle.is_empty(), "these import each other (see docs/architecture.md): {}", cycle.join(", "));
 }
 
 #[test]

@@ -278,7 +278,7 @@ async fn ask(config: &Config, transport: &Transport, url: &str, id: u64) -> io::
 /// Moves the old data aside and writes the new identity.
 fn begin_again(config: &Config, roster: &Roster, id: u64) -> io::Result<()> {
     let folder = identity::folder(&config.flags.data_dir);
-    let aside = identity::set_aside(&folder)?;
+    let aside = identity::quarantine(&folder)?;
     identity::write(&folder, &Identity::new(roster.cluster, id, roster.token))?;
     let aside = aside.as_deref().map(Path::display).map(tracing::field::display);
     tracing::warn!(

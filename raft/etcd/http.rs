@@ -113,6 +113,12 @@ fn registry(member: &Member) -> Registry {
         "The compacted revision",
         member.node.local.machine.compacted(),
     );
+    register_activity(&mut registry, member);
+    registry
+}
+
+/// Registers the metrics that the member updates as it works.
+fn register_activity(registry: &mut Registry, member: &Member) {
     let metrics = &member.metrics;
     registry.register("etcd_server_proposals_pending", "Proposals in progress", metrics.pending.clone());
     registry.register("etcd_server_proposals_failed", "Proposals failed", metrics.failed.clone());
@@ -136,5 +142,4 @@ fn registry(member: &Member) -> Registry {
         "Duration of the Raft log's fsyncs",
         metrics.fsyncs.clone(),
     );
-    registry
 }

@@ -38,8 +38,8 @@ fn find(path: &std::ffi::OsStr, name: &str, but: &Path) -> Option<PathBuf> {
 
 /// Creates or replaces a link atomically, so that concurrent tests always find one.
 fn link(to: &Path, at: &Path) -> Result<(), Error> {
-    let beside = files::beside(at);
-    let done = symlink(to, &beside).and_then(|()| fs::rename(&beside, at));
+    let temporary = files::temporary(at);
+    let done = symlink(to, &temporary).and_then(|()| fs::rename(&temporary, at));
     done.map_err(|source| Error::Write { path: at.into(), source })
 }
 

@@ -1,9 +1,10 @@
 //! Atomic file writes: a temporary file in the same folder is written, synced and renamed.
 
-use std::fs::{self, File, OpenOptions};
+use std::fs;
 use std::io::{self, Write};
-use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
+
+use serve::file::{self, Durability};
 
 use crate::Error;
 
@@ -19,25 +20,15 @@ pub enum Mode {
 /// Writes a file atomically, and creates its folder if needed.
 pub fn write(path: &Path, contents: &str, mode: Mode) -> Result<(), Error> {
     let failed = |source| Error::Write { path: path.to_path_buf(), source };
-    let folder = path.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."));
-    fs::create_dir_all(folder).map_err(failed)?;
-    let temporary = beside(path);
-    replace(&temporary, path, contents, mode).map_err(failed)?;
-    File::open(folder).and_then(|f| f.sync_all()).map_err(failed)
+    fs::create_dir_all(file::folder(path)).map_err(failed)?;
+    let fill = |file: &mut fs::File| file.write_all(contents.as_bytes());
+    file::replace(path, &temporary(path), mode as u32, Durability::Synced, fill).map_err(failed)
 }
 
 /// The path of the temporary file that will replace `path`.
-pub(crate) fn beside(path: &Path) -> PathBuf {
+pub(crate) fn temporary(path: &Path) -> PathBuf {
     let name = path.file_name().unwrap_or_default().to_string_lossy().into_owned();
     path.with_file_name(format!(".{name}.{}", std::process::id()))
-}
-
-fn replace(temporary: &Path, path: &Path, contents: &str, mode: Mode) -> io::Result<()> {
-    let _ = fs::remove_file(temporary);
-    let mut file = OpenOptions::new().write(true).create_new(true).mode(mode as u32).open(temporary)?;
-    file.write_all(contents.as_bytes())?;
-    file.sync_all()?;
-    fs::rename(temporary, path)
 }
 
 /// The file's text, or `None` when there is no such file.

@@ -25,7 +25,7 @@ mod node;
 mod storage;
 mod verbs;
 
-pub use custom::{Family, Scaling};
+pub use custom::{Scaling, SharedByVersions};
 use index::Index;
 use names::api_version;
 pub use names::{GroupKind, GroupResource, GroupVersionKind, is_same_group};
@@ -303,7 +303,7 @@ pub struct Resource {
     /// The field paths of a custom resource's `scale` subresource.
     pub scaling: Option<Scaling>,
     /// The data shared by all versions of its CustomResourceDefinition.
-    pub family: Option<Arc<Family>>,
+    pub shared: Option<Arc<SharedByVersions>>,
     /// The warning sent to clients if this version is deprecated.
     pub deprecation: Option<String>,
 }
@@ -370,7 +370,7 @@ impl Resource {
             custom: false,
             selectable: Vec::new(),
             scaling: None,
-            family: None,
+            shared: None,
             deprecation: None,
         }
     }

@@ -6,6 +6,7 @@
 pub mod catalog;
 pub mod cel;
 pub mod codec;
+mod lazy_path;
 pub mod meta;
 pub mod openapi;
 pub mod patch;
@@ -13,7 +14,6 @@ pub mod rules;
 pub mod schema;
 mod stack;
 pub mod table;
-mod trail;
 
 pub use catalog::{Catalog, GroupKind, GroupResource, GroupVersionKind, Resource, Verbs};
 pub use meta::object::Object;

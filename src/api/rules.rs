@@ -3,6 +3,7 @@
 pub mod cron;
 pub mod fencing;
 pub mod placement;
+pub mod qos;
 pub mod quota;
 pub mod resources;
 pub mod storage;

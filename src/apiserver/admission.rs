@@ -21,111 +21,22 @@ mod priority;
 mod rbac_escalation;
 mod request;
 pub(crate) mod resource_quota;
+pub(crate) mod review;
 mod runtime_class;
+pub(crate) mod scope;
 mod service_account;
 mod storage_object_in_use_protection;
 mod taint_nodes_by_condition;
 mod unreadable;
 mod webhook;
 
-use api::Object;
-use api::meta::status::{Reason, Status};
 use futures::future::BoxFuture;
+use review::Plugin;
+pub(crate) use review::{Operation, Review};
 
-use crate::authn::UserInfo;
-use crate::authz::Ask;
-use crate::verbs::Scope;
+use scope::Scope;
 
-pub(crate) use policy::Policies;
-pub(crate) use webhook::{Record, Webhooks};
-
-/// The group of webhook configurations and admission policies. Its objects are exempt from webhooks and
-/// policies.
-const GROUP: &str = "admissionregistration.k8s.io";
-
-/// The operation of a request.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Operation {
-    Create,
-    Update,
-    Delete,
-    Connect,
-}
-
-/// The attributes of a write under admission.
-pub(crate) struct Review<'a> {
-    /// The request's scope. `object` and `old` are in the version of its `resource`.
-    pub(crate) scope: &'a Scope<'a>,
-    /// The requesting user. Writes without a user skip admission.
-    pub(crate) user: &'a UserInfo,
-    pub(crate) operation: Operation,
-    /// Empty for a creation whose name is generated, and for deletions of collections.
-    pub(crate) name: &'a str,
-    /// The new object; `None` for deletions.
-    pub(crate) object: Option<&'a mut Object>,
-    /// The existing object; `None` for creations.
-    pub(crate) old: Option<&'a Object>,
-}
-
-impl Review<'_> {
-    /// Whether the write is to this resource (not a subresource of it).
-    fn is(&self, group: &str, plural: &str) -> bool {
-        self.scope.subresource.is_empty() && self.is_any(group, plural)
-    }
-
-    /// Whether the write is to this resource or a subresource of it.
-    fn is_any(&self, group: &str, plural: &str) -> bool {
-        self.scope.resource.plural == plural && api::catalog::is_same_group(&self.scope.resource.group, group)
-    }
-
-    /// The name in the request, or else the object's own name.
-    fn object_name(&self) -> &str {
-        let own = self.object.as_ref().map(|object| object.name()).unwrap_or_default();
-        if self.name.is_empty() { own } else { self.name }
-    }
-
-    /// Whether the requesting user is authorized for an additional action.
-    async fn allows(&self, ask: &Ask<'_>) -> bool {
-        match self.scope.server.authorizer() {
-            Some(authorizer) => authorizer.allows(self.user, ask).await,
-            None => false,
-        }
-    }
-
-    /// Adds a warning to the response.
-    fn warn(&self, text: String) {
-        if let Some(warnings) = self.scope.warnings {
-            warnings.add(text);
-        }
-    }
-
-    /// Like [`Review::forbidden`], with the given Status reason and its HTTP code.
-    fn denied(&self, reason: Reason, why: &str) -> Status {
-        let forbidden = self.forbidden(why);
-        let details = forbidden.details().cloned().unwrap_or_default();
-        Status::new(reason, forbidden.message()).with_details(details).with_cause("", why, "")
-    }
-
-    /// 403 with upstream's wording around the reason.
-    fn forbidden(&self, reason: impl std::fmt::Display) -> Status {
-        let generated = self.object.as_ref().map(|object| object.generate_name()).unwrap_or_default();
-        let name = if self.object_name().is_empty() { generated } else { self.object_name() };
-        Status::forbidden(&self.scope.resource.group_resource(), name, reason)
-    }
-}
-
-/// An admission plugin. Both phases do nothing by default.
-trait Plugin: Sync {
-    /// The mutating phase.
-    fn admit(&self, _review: &mut Review<'_>) -> impl Future<Output = api::Result<()>> + Send {
-        std::future::ready(Ok(()))
-    }
-
-    /// The validating phase, with the object as it will be stored.
-    fn validate(&self, _review: &Review<'_>) -> impl Future<Output = api::Result<()>> + Send {
-        std::future::ready(Ok(()))
-    }
-}
+pub(crate) use webhook::Record;
 
 /// [`Plugin`] as a trait object. Written by hand because `async_trait`'s bounds make rustc prove that the
 /// whole server is `Sync` again for each method, which takes a second each time.

@@ -24,8 +24,8 @@ use rustls::{ClientConfig, RootCertStore};
 pub(crate) use availability::follow;
 pub(crate) use discovery::described;
 
-use self::known::Behind;
-use crate::{authn::UserInfo, flags::Flags, protocol::request::RequestInfo, server::Server, tunnel, webhook};
+use crate::{flags::Flags, protocol::request::RequestInfo, server::Server, tunnel, user::UserInfo, webhook};
+use known::{AggregatedApi, Known};
 
 const GROUP: &str = "apiregistration.k8s.io";
 /// The condition type of an APIService.
@@ -56,10 +56,10 @@ pub(crate) fn serving(server: &Server, info: &RequestInfo) -> Option<Arc<Object>
 /// The groups and versions of extension API servers, for discovery. An unchecked one is listed as unavailable
 /// rather than omitted, because clients such as the namespace controller assume that a missing group has no
 /// objects.
-pub(crate) fn listed(server: &Server) -> Vec<Behind> {
-    let mut all = server.aggregated().list();
+pub(crate) fn listed(server: &Server) -> Vec<AggregatedApi> {
+    let mut all = server.extension::<Known>().list();
     for service in server.cached_list(&server.resource(GROUP, "apiservices"), None) {
-        let new = Behind::unchecked(&service);
+        let new = AggregatedApi::unchecked(&service);
         let is_listed = all.iter().any(|one| one.group == new.group && one.version == new.version);
         if service.map_at("spec.service").is_some()
             && !is_listed
@@ -100,14 +100,14 @@ async fn send(
 ) -> api::Result<Response> {
     let unusable = |why: String| Status::service_unavailable(format!("error trying to reach service: {why}"));
     let port = service.i64_at("spec.service.port").unwrap_or(443).to_string();
-    let behind = tunnel::Behind {
+    let backend = tunnel::ServiceBackend {
         namespace: service.str_at("spec.service.namespace"),
         name: service.str_at("spec.service.name"),
         port: &port,
         tls: Arc::new(tls(service, &server.config().flags).map_err(unusable)?),
         headers: identity(user, &server.config().flags),
     };
-    tunnel::forward_to_service(server, behind, path, request).await
+    tunnel::forward_to_service(server, backend, path, request).await
 }
 
 /// The front proxy headers that identify a user.

@@ -1,30 +1,32 @@
 //! Auditing: records requests as `audit.k8s.io/v1` events.
 //!
-//! The [`policy`] sets each request's level, the request's [`Trail`] collects the data, and the backends (log
+//! The [`policy`] sets each request's level, the request's [`AuditContext`] collects the data, and the backends (log
 //! file, webhook) write the events. Without a policy, no data is collected.
 
 mod backend;
 pub(crate) mod body;
+pub(crate) mod context;
 mod counts;
 mod event;
 mod log;
 mod policy;
-pub(crate) mod trail;
 mod webhook;
 
 use crate::{
-    authn::user::UserInfo,
-    flags::{audit::AuditFlags, config_file::FileError},
-    protocol::request::RequestInfo,
+    attributes::Attributes,
+    flags::{
+        audit::{AuditFlags, Format},
+        config_file::FileError,
+    },
+    user::UserInfo,
 };
 use backend::{Backend, Writer};
+use context::AuditContext;
 use policy::{Decision, Policy};
 use std::{path::PathBuf, sync::Arc};
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
-use trail::Trail;
 
-pub(crate) use backend::{Format, Mode, Pace, Queue};
 pub(crate) use counts::Counts;
 
 /// Default size at which the log file is rotated, in MiB.
@@ -94,11 +96,11 @@ impl Auditor {
     }
 
     /// Starts the audit record of a new request.
-    pub(crate) fn trail(self: &Arc<Self>, id: &str) -> Trail {
-        Trail::new(self.clone(), id)
+    pub(crate) fn context(self: &Arc<Self>, id: &str) -> AuditContext {
+        AuditContext::new(self.clone(), id)
     }
 
-    fn decide(&self, user: Option<&UserInfo>, info: &RequestInfo) -> Decision {
+    fn decide(&self, user: Option<&UserInfo>, info: &Attributes<'_>) -> Decision {
         let decision = self.policy.decide(user, info);
         self.counts.decided(decision.level);
         decision

@@ -14,8 +14,8 @@ mod front_proxy;
 mod jwt;
 pub(crate) mod keys;
 pub(crate) mod openid;
-pub(crate) mod user;
 
+use std::sync::OnceLock;
 use std::sync::{Arc, Weak};
 
 use api::meta::status::Status;
@@ -23,12 +23,8 @@ use http::{HeaderMap, header::AUTHORIZATION, request::Parts};
 use serve::Peer;
 
 pub(crate) use keys::Keys;
-#[cfg(test)]
-pub(crate) use user::ANONYMOUS;
-pub(crate) use user::{MASTERS, UserInfo, account_groups, account_user, split_account};
 
-use crate::flags::Config;
-use crate::server::Server;
+use crate::{flags::Config, server::Server, user::UserInfo};
 
 /// Why the authenticator cannot be set up.
 #[derive(Debug, thiserror::Error)]
@@ -79,6 +75,16 @@ pub(crate) struct Authenticator {
 }
 
 impl Authenticator {
+    /// The server's authenticator. `None` only until `run` has installed it.
+    pub(crate) fn of(server: &Server) -> Option<&Self> {
+        server.extension::<OnceLock<Self>>().get()
+    }
+
+    /// Makes this the server's authenticator. Only the first call has an effect.
+    pub(crate) fn install(self, server: &Server) {
+        let _ = server.extension::<OnceLock<Self>>().set(self);
+    }
+
     /// Reads the CA and key files named by the configuration.
     pub(crate) fn new(config: &Config, server: &Arc<Server>) -> Result<Self, Error> {
         let flags = &config.flags;

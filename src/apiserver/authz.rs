@@ -5,10 +5,8 @@
 //! Members of `system:masters` bypass all authorizers, including webhooks. Privilege escalation checks on
 //! RBAC writes are in `admission/rbac_escalation.rs`, which uses [`Authorizer::rules_of`].
 
-mod ask;
 mod chain;
 mod config;
-pub(crate) mod counts;
 mod node;
 mod rbac;
 pub(crate) mod refs;
@@ -16,34 +14,37 @@ mod rules;
 pub(crate) mod verdict;
 mod webhook;
 
+use std::sync::OnceLock;
 use std::sync::{Arc, Weak};
 
 use api::meta::status::Status;
 
-pub(crate) use ask::Ask;
 pub(crate) use chain::Error;
 pub(crate) use rbac::rules_in;
 pub(crate) use rules::{Rule, describe, missing};
 
-use crate::authn::{MASTERS, UserInfo};
-use crate::protocol::request::RequestInfo;
-use crate::server::Server;
+use crate::{
+    attributes::Attributes,
+    protocol::request::RequestInfo,
+    server::Server,
+    user::{MASTERS, UserInfo},
+};
 use chain::Chain;
 use config::{Builtin, Mode};
 use verdict::{Decision, Verdict};
 
 /// Authorizes a request. A denial is a 403 with upstream's message, or a 500 if an authorizer failed.
 pub(crate) async fn authorize(server: &Server, user: &UserInfo, info: &RequestInfo) -> api::Result<()> {
-    let authorizer = server.authorizer().ok_or_else(not_yet)?;
-    let verdict = authorizer.decide(user, &Ask::of(info)).await;
+    let authorizer = Authorizer::of(server).ok_or_else(not_yet)?;
+    let verdict = authorizer.decide(user, &info.attributes()).await;
     if !verdict.is_allowed() && !verdict.error.is_empty() {
-        info.trail.annotate("authorization.k8s.io/reason", "internal error");
+        info.audit.annotate("authorization.k8s.io/reason", "internal error");
         return Err(Status::internal(format!("Internal Server Error: {:?}: {}", info.path, verdict.error)));
     }
     let refusal = (!verdict.is_allowed()).then(|| forbidden(user, info, &verdict.reason));
     let decision = if refusal.is_none() { "allow" } else { "forbid" };
-    info.trail.annotate("authorization.k8s.io/decision", decision);
-    info.trail.annotate("authorization.k8s.io/reason", verdict.reason);
+    info.audit.annotate("authorization.k8s.io/decision", decision);
+    info.audit.annotate("authorization.k8s.io/reason", verdict.reason);
     refusal.map_or(Ok(()), Err)
 }
 
@@ -61,6 +62,16 @@ pub(crate) struct Authorizer {
 }
 
 impl Authorizer {
+    /// The server's authorizer. `None` only until `run` has installed it.
+    pub(crate) fn of(server: &Server) -> Option<&Arc<Self>> {
+        server.extension::<OnceLock<Arc<Self>>>().get()
+    }
+
+    /// Makes this the server's authorizer. Only the first call has an effect.
+    pub(crate) fn install(self, server: &Server) {
+        let _ = server.extension::<OnceLock<Arc<Self>>>().set(Arc::new(self));
+    }
+
     /// Reads the configuration that the flags name.
     pub(crate) async fn new(server: &Arc<Server>) -> Result<Self, Error> {
         let chain = Chain::new(&server.config().flags.authorization, server.metrics().authorization.clone());
@@ -77,7 +88,7 @@ impl Authorizer {
     }
 
     /// Decides whether the user may perform the action, with a reason.
-    pub(crate) async fn decide(&self, user: &UserInfo, ask: &Ask<'_>) -> Verdict {
+    pub(crate) async fn decide(&self, user: &UserInfo, attrs: &Attributes<'_>) -> Verdict {
         if user.in_group(MASTERS) {
             return Verdict::allow("");
         }
@@ -87,9 +98,9 @@ impl Authorizer {
         let (mut reasons, mut errors) = (Vec::new(), Vec::new());
         for step in self.chain.steps().iter() {
             let verdict = match &step.mode {
-                Mode::Builtin(one) => self.ask(*one, &server, user, ask),
+                Mode::Builtin(one) => self.run_builtin(*one, &server, user, attrs),
                 // Boxed, to keep the future small for servers without webhooks.
-                Mode::Webhook(webhook) => Box::pin(webhook.authorize(ask.spec(user))).await,
+                Mode::Webhook(webhook) => Box::pin(webhook.authorize(attrs.spec(user))).await,
             };
             let [allowed, denied] = &step.counters;
             match verdict.decision {
@@ -107,14 +118,14 @@ impl Authorizer {
     }
 
     /// Like [`Authorizer::decide`], without the reason. For the server's own permission checks.
-    pub(crate) async fn allows(&self, user: &UserInfo, ask: &Ask<'_>) -> bool {
-        self.decide(user, ask).await.is_allowed()
+    pub(crate) async fn allows(&self, user: &UserInfo, attrs: &Attributes<'_>) -> bool {
+        self.decide(user, attrs).await.is_allowed()
     }
 
-    fn ask(&self, one: Builtin, server: &Server, user: &UserInfo, ask: &Ask<'_>) -> Verdict {
+    fn run_builtin(&self, one: Builtin, server: &Server, user: &UserInfo, attrs: &Attributes<'_>) -> Verdict {
         match one {
-            Builtin::Node => node::authorize(&node::Cached(server), user, ask),
-            Builtin::Rbac => self.rbac.index(server).authorize(user, ask),
+            Builtin::Node => node::authorize(&node::Cached(server), user, attrs),
+            Builtin::Rbac => self.rbac.index(server).authorize(user, attrs),
             Builtin::AlwaysAllow => Verdict::allow(""),
             Builtin::AlwaysDeny => Verdict::no_opinion("Everything is forbidden."),
         }
@@ -143,7 +154,7 @@ impl Authorizer {
 
 /// The 403 error for a request that no authorizer allowed, with upstream's message.
 fn forbidden(user: &UserInfo, info: &RequestInfo, reason: &str) -> Status {
-    let message = refusal(user, &Ask::of(info), reason);
+    let message = refusal(user, &info.attributes(), reason);
     if !info.is_resource {
         return Status::forbidden(&api::catalog::GroupResource::default(), "", &message);
     }
@@ -152,20 +163,20 @@ fn forbidden(user: &UserInfo, info: &RequestInfo, reason: &str) -> Status {
 }
 
 /// `User "x" cannot get resource "pods" in API group "" in the namespace "y": reason`.
-fn refusal(user: &UserInfo, ask: &Ask<'_>, reason: &str) -> String {
+fn refusal(user: &UserInfo, attrs: &Attributes<'_>, reason: &str) -> String {
     let name = &user.name;
-    let mut text = if ask.is_resource {
-        let slash = if ask.subresource.is_empty() { "" } else { "/" };
-        let scope = match ask.namespace {
+    let mut text = if attrs.is_resource {
+        let slash = if attrs.subresource.is_empty() { "" } else { "/" };
+        let scope = match attrs.namespace {
             "" => " at the cluster scope".to_owned(),
             namespace => format!(" in the namespace {namespace:?}"),
         };
         format!(
             "User {name:?} cannot {} resource \"{}{slash}{}\" in API group {:?}{scope}",
-            ask.verb, ask.resource, ask.subresource, ask.group
+            attrs.verb, attrs.resource, attrs.subresource, attrs.group
         )
     } else {
-        format!("User {name:?} cannot {} path {:?}", ask.verb, ask.path)
+        format!("User {name:?} cannot {} path {:?}", attrs.verb, attrs.path)
     };
     if !reason.is_empty() {
         text = format!("{text}: {reason}");
@@ -180,20 +191,21 @@ mod tests {
     #[test]
     fn refusals_read_as_upstream() {
         let user = UserInfo::authenticated("bob", Vec::new());
-        let check =
-            |ask: Ask<'_>, reason: &str, expect: &str| assert_eq!(refusal(&user, &ask, reason), expect);
+        let check = |attrs: Attributes<'_>, reason: &str, expect: &str| {
+            assert_eq!(refusal(&user, &attrs, reason), expect)
+        };
         check(
-            Ask { namespace: "a", subresource: "log", ..Ask::resource("get", "", "pods") },
+            Attributes { namespace: "a", subresource: "log", ..Attributes::resource("get", "", "pods") },
             "",
             "User \"bob\" cannot get resource \"pods/log\" in API group \"\" in the namespace \"a\"",
         );
         check(
-            Ask::resource("list", "apps", "deployments"),
+            Attributes::resource("list", "apps", "deployments"),
             "because",
             "User \"bob\" cannot list resource \"deployments\" in API group \"apps\" at the cluster scope: because",
         );
         check(
-            Ask { verb: "get", path: "/metrics", ..Ask::default() },
+            Attributes { verb: "get", path: "/metrics", ..Attributes::default() },
             "",
             "User \"bob\" cannot get path \"/metrics\"",
         );
@@ -202,8 +214,8 @@ mod tests {
     #[test]
     fn field_selectors_are_read() {
         let check = |selector: &str, expect: Option<&str>| {
-            let ask = Ask { field_selector: selector, ..Ask::default() };
-            assert_eq!(ask.selects("spec.nodeName"), expect, "{selector}");
+            let attrs = Attributes { field_selector: selector, ..Attributes::default() };
+            assert_eq!(attrs.selects("spec.nodeName"), expect, "{selector}");
         };
         check("spec.nodeName=w1", Some("w1"));
         check("status.phase!=Failed,spec.nodeName==w1", Some("w1"));

@@ -2,3 +2,4 @@
 
 pub(crate) mod derived_status;
 pub(crate) mod masters;
+pub(crate) mod policy_status;

@@ -6,12 +6,9 @@
 //! existing object and keeps users' edits. A role with `rbac.authorization.kubernetes.io/autoupdate: "false"`
 //! is left alone.
 
-pub(crate) mod cluster_roles;
-mod controllers;
 pub(crate) mod flow;
 mod objects;
-pub(crate) mod policy;
-mod reconcile;
+pub(crate) mod reconcile;
 
 use std::sync::Arc;
 
@@ -19,7 +16,11 @@ use api::Object;
 use api::meta::status::Reason;
 use futures::{StreamExt, TryStreamExt};
 
-use crate::server::Server;
+use crate::{
+    roles::{cluster_roles, controllers, policy},
+    server::Server,
+    verbs::own::OwnWrites,
+};
 
 /// Maximum number of concurrent writes.
 const AT_ONCE: usize = 16;

@@ -1,4 +1,8 @@
-//! CEL (Common Expression Language) `matchConditions` for admission and authorization, and their variables.
+//! CEL (Common Expression Language) for admission and authorization: `matchConditions`, their variables,
+//! and the expressions of admission policies.
+
+pub(crate) mod expression;
+pub(crate) mod source;
 
 use api::cel::{
     authorization::{AUTHORIZER, REQUEST_RESOURCE},

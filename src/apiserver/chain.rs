@@ -20,12 +20,13 @@ mod impersonate;
 mod unread;
 
 use crate::{
-    authn::{MASTERS, UserInfo},
+    authn::Authenticator,
     authz,
     flow::{self, Flows, Ids, Seats},
     metrics::requests,
     protocol::{request::RequestInfo, request_info, respond},
     server::Server,
+    user::{MASTERS, UserInfo},
     verbs,
 };
 use api::meta::status::Status;
@@ -82,7 +83,7 @@ async fn guarded(chain: Chain, peer: Peer, mut request: Request) -> Response {
     let id = audit_id(&request);
     let mut info = request_info::parse(request.method(), request.uri());
     if let Some(auditor) = server.auditor() {
-        info.trail = auditor.trail(id.to_str().unwrap_or_default());
+        info.audit = auditor.context(id.to_str().unwrap_or_default());
     }
     let info = Arc::new(info);
     let verb = requests::reported(&info, verbs::patch::is_applied(request.headers()));
@@ -92,11 +93,11 @@ async fn guarded(chain: Chain, peer: Peer, mut request: Request) -> Response {
     let mut response = match answer {
         Ok(answer) => {
             let response = answer.unwrap_or_else(|status| respond::error(&status));
-            info.trail.answered(response, long_running(&info)).await
+            info.audit.answered(response, long_running(&info)).await
         }
         Err(panic) => {
             tracing::error!(verb = info.verb, path = info.path, "a request's handler panicked");
-            info.trail.panicked(message(&*panic)).await;
+            info.audit.panicked(message(&*panic)).await;
             respond::error(&Status::internal(
                 "this request caused apiserver to panic. Look in the logs for details.",
             ))
@@ -164,11 +165,11 @@ async fn handle(
     request: Request,
 ) -> api::Result<Response> {
     let (mut parts, body) = request.into_parts();
-    let authenticator = server.authenticator().ok_or_else(authz::not_yet)?;
+    let authenticator = Authenticator::of(server).ok_or_else(authz::not_yet)?;
     let user = authenticator.authenticate(peer, &parts).await;
-    let user = user.inspect_err(|_| info.trail.unauthenticated(info, peer, &parts))?;
+    let user = user.inspect_err(|_| info.audit.unauthenticated(&info.attributes(), peer, &parts))?;
     authenticator.forget_credentials(&mut parts.headers);
-    info.trail.received(&user, info, peer, &parts).await?;
+    info.audit.received(&user, &info.attributes(), peer, &parts).await?;
     let user = match impersonate::is_asked(&parts.headers) {
         true => Box::pin(impersonate::user(server, user, info, &parts.headers)).await?,
         false => user,

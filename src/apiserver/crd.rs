@@ -7,16 +7,18 @@
 //! - A CRD never loses an accepted name to another CRD.
 //! - Deleting a CRD deletes its objects.
 
-pub(crate) mod conversion;
 mod names;
 mod resource;
 
 use crate::{
+    admission::scope::Scope,
     background::masters,
     blocking,
+    conversion::Conversions,
     server::{Preconditions, Server},
     store::{self, Compare, Extra, Op},
-    verbs::{Change, Plan, Scope},
+    system::openapi::Documents,
+    verbs::{Change, Plan, own::OwnWrites},
     watchcache::{Entry, Shard},
 };
 use api::{
@@ -182,10 +184,10 @@ impl Follower {
         if !same {
             for old in now.iter().filter(|old| !all.iter().any(|r| r.prefix == old.prefix)) {
                 self.server.metrics().requests.forget(&old.group, &old.plural);
-                self.server.conversions().forget(old);
+                self.server.extension::<Conversions>().forget(old);
             }
             self.server.set_catalog(Arc::new(catalog.with(all)));
-            self.server.documents().clear().await;
+            self.server.extension::<Documents>().clear().await;
         }
     }
 

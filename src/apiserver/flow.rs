@@ -4,7 +4,6 @@
 //! concurrency, counted in seats. Requests without a seat are queued, and a level serves its flows
 //! round-robin. Exempt requests never wait, and seats are released however a request ends.
 
-pub(crate) mod counts;
 pub(crate) mod dangling;
 mod level;
 mod schema;
@@ -18,14 +17,13 @@ use api::{Object, meta::status::Status};
 use http::HeaderValue;
 use prometheus_client::metrics::{counter::Counter, gauge::Gauge};
 
-use counts::Counts;
+use crate::{
+    bootstrap, metrics::flow::Counts, protocol::request::RequestInfo, server::Server, user::UserInfo,
+    watchcache::Derived,
+};
 pub(crate) use level::Seats;
 use level::{Level, Limits, Pool, Refusal};
 use schema::Schema;
-
-use crate::{
-    authn::UserInfo, bootstrap, protocol::request::RequestInfo, server::Server, watchcache::Derived,
-};
 
 const GROUP: &str = "flowcontrol.apiserver.k8s.io";
 const KINDS: [&str; 2] = ["flowschemas", "prioritylevelconfigurations"];

@@ -5,33 +5,38 @@
 //! that any server acknowledged before the read began. Kind-specific logic is in `strategy`; access control
 //! is in `authn`, `authz` and `admission`.
 
-mod background;
-mod blocking;
-mod protocol;
-pub mod store;
-mod system;
-
 mod admission;
 mod aggregator;
 mod alloc;
+mod attributes;
 mod audit;
 mod authn;
 mod authz;
+mod background;
+mod blocking;
 mod bootstrap;
 mod cel;
 mod chain;
+mod conversion;
 mod crd;
 mod encryption;
 mod flags;
 mod flow;
+mod health;
+mod kubelet;
 mod metrics;
+mod protocol;
 mod registry;
 mod resource_metrics;
+mod roles;
 mod run;
 mod server;
+pub mod store;
 mod strategy;
 mod subresource;
+mod system;
 mod tunnel;
+mod user;
 mod verbs;
 mod watchcache;
 mod webhook;

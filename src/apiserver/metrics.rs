@@ -1,10 +1,11 @@
 //! The server's Prometheus metrics, under upstream's names.
 
+pub(crate) mod authorization;
+pub(crate) mod flow;
 pub(crate) mod requests;
 
-use crate::{
-    audit, authz::counts::Counts as Authorization, encryption, flags::config_file::Reloads, flow::counts,
-};
+use crate::{audit, encryption, flags::config_file::Reloads};
+use authorization::Counts as Authorization;
 use axum::response::Response;
 use prometheus_client::{
     encoding::EncodeLabelSet,
@@ -70,7 +71,7 @@ pub(crate) struct Metrics {
     /// Encryption at rest.
     pub(crate) encryption: encryption::Counts,
     /// Priority and fairness.
-    pub(crate) flow: counts::Counts,
+    pub(crate) flow: flow::Counts,
 }
 
 impl Metrics {
@@ -100,7 +101,7 @@ impl Metrics {
             reloads.register(&mut registry, what);
             reloads
         });
-        let flow = counts::Counts::default();
+        let flow = flow::Counts::default();
         flow.register(&mut registry);
         let registry = Arc::new(registry);
         let inflight = ["mutating", "readOnly"].map(|kind| {

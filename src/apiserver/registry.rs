@@ -2,7 +2,7 @@
 //! `verbs::target`.
 
 use crate::{
-    crd::conversion,
+    conversion,
     server::Server,
     store::{self, Form, KeyValue, keys::key},
 };
@@ -45,8 +45,8 @@ pub(crate) fn encode(object: &Object) -> Bytes {
 
 /// Whether a write would change only the timestamps in managedFields.
 pub(crate) fn is_same(new: &Object, current: &Object) -> bool {
-    let aside = ["resourceVersion", "selfLink", "managedFields"];
-    managed::is_same_but(new, current, &aside) && managed::has_same(new, current)
+    let ignored = ["resourceVersion", "selfLink", "managedFields"];
+    managed::is_same_but(new, current, &ignored) && managed::has_same(new, current)
 }
 
 /// Reads an object and its revision linearizably: from the watch cache if it has caught up, else from the
@@ -107,5 +107,17 @@ pub(crate) async fn current(
     match cached {
         Some(entry) => conversion::state(server, r, &entry).await,
         None => conversion::object(server, r, &r.version, object).await,
+    }
+}
+
+/// Linearizable reads for the server's own modules.
+pub(crate) trait Reads {
+    /// An object, at least as new as every write acknowledged before the call.
+    async fn get(&self, r: &Resource, namespace: &str, name: &str) -> api::Result<Object>;
+}
+
+impl Reads for Server {
+    async fn get(&self, r: &Resource, namespace: &str, name: &str) -> api::Result<Object> {
+        read(self, r, namespace, name).await.map(|(object, _)| object)
     }
 }

@@ -5,15 +5,15 @@ use crate::{
     audit::{self, Auditor},
     authn::{self, Authenticator},
     authz::{self, Authorizer},
-    background::masters,
+    background::{masters, policy_status},
     bootstrap, chain, crd,
     flags::{
         Config, Flags, Invalid,
         config_file::{self, FileError},
     },
+    health,
     server::Server,
     store::{self, Etcd, EtcdConfig, Kv},
-    system::health,
 };
 use raft::InProcess;
 use serve::{Ending, ServerTls, Tls};
@@ -98,7 +98,8 @@ pub async fn run_on(flags: Flags, kv: Arc<dyn Kv>, stop: CancellationToken) -> R
     let issuers = authenticator.issuers().clone();
     let authorizer = Authorizer::new(&server).await?;
     let authorizers = authorizer.chain().clone();
-    server.secure(authenticator, authorizer);
+    authenticator.install(&server);
+    authorizer.install(&server);
 
     let served = CancellationToken::new();
     let mut tasks = JoinSet::new();
@@ -118,7 +119,7 @@ pub async fn run_on(flags: Flags, kv: Arc<dyn Kv>, stop: CancellationToken) -> R
     tasks.spawn(server.cache().clone().feed(served.clone()));
     tasks.spawn(health::watch_store(server.clone(), served.clone()));
     tasks.spawn(crd::follow(server.clone(), served.clone()));
-    tasks.spawn(crate::admission::policy::types::follow(server.clone(), served.clone()));
+    tasks.spawn(policy_status::follow(server.clone(), served.clone()));
     tasks.spawn(crate::flow::dangling::follow(server.clone(), served.clone()));
     tasks.spawn(aggregator::follow(server.clone(), served.clone()));
     tasks.spawn(start(server.clone(), stop.clone()));

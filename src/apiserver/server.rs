@@ -1,18 +1,14 @@
-//! State shared by all requests (configuration, store, watch cache, catalog), and object access for the
-//! server's own modules (authorization, admission, bootstrap, background controllers).
+//! State shared by all requests: configuration, store, watch cache and catalog.
 //!
-//! [`Server::cached_get`] and [`Server::cached_list`] never wait and may be stale. [`Server::get`] sees every
-//! write that was acknowledged before the call. The write methods act as the server itself: defaults and
-//! validation apply, authorization and admission do not.
+//! [`Server::cached_get`] and [`Server::cached_list`] never wait and may be stale. Linearizable reads are in
+//! `registry`, and the server's own writes in `verbs::own`.
 
 use crate::{
     audit::Auditor,
-    authn::Authenticator,
-    authz::Authorizer,
     encryption::Encryption,
     flags::{Config, config_file::FileError},
     metrics::Metrics,
-    registry, store, verbs,
+    store,
     watchcache::WatchCache,
 };
 use api::{
@@ -20,6 +16,7 @@ use api::{
     catalog::{Catalog, GroupResource, Resource},
     meta::status::Status,
 };
+use std::any::Any;
 use std::{
     sync::{Arc, OnceLock},
     time::{Duration, Instant},
@@ -34,17 +31,10 @@ pub(crate) struct Server {
     kv: Arc<dyn store::Kv>,
     cache: Arc<WatchCache>,
     catalog: RwLock<Arc<Catalog>>,
-    authenticator: OnceLock<Authenticator>,
-    authorizer: OnceLock<Arc<Authorizer>>,
     auditor: OnceLock<Arc<Auditor>>,
     encryption: Option<Arc<Encryption>>,
     metrics: Metrics,
-    documents: crate::system::openapi::Documents,
-    kubelets: crate::resource_metrics::Kubelets,
-    aggregated: crate::aggregator::known::Known,
-    webhooks: crate::admission::Webhooks,
-    conversions: crate::crd::conversion::Conversions,
-    policies: crate::admission::Policies,
+    extensions: Extensions,
     served: tokio::sync::watch::Sender<u64>,
     event_lease: tokio::sync::Mutex<Option<(i64, Instant)>>,
     /// Cancelled when shutdown begins. `/readyz` fails from then on.
@@ -79,17 +69,10 @@ impl Server {
             kv,
             cache,
             catalog: RwLock::new(catalog),
-            authenticator: OnceLock::new(),
-            authorizer: OnceLock::new(),
             auditor: OnceLock::new(),
             encryption,
             metrics,
-            documents: Default::default(),
-            kubelets: Default::default(),
-            aggregated: Default::default(),
-            webhooks: Default::default(),
-            conversions: Default::default(),
-            policies: Default::default(),
+            extensions: Extensions::default(),
             served: Default::default(),
             event_lease: tokio::sync::Mutex::default(),
             stopping,
@@ -132,22 +115,6 @@ impl Server {
         &*self.kv
     }
 
-    /// `None` only until `run` has called [`Server::secure`].
-    pub(crate) fn authenticator(&self) -> Option<&Authenticator> {
-        self.authenticator.get()
-    }
-
-    /// `None` only until `run` has called [`Server::secure`].
-    pub(crate) fn authorizer(&self) -> Option<&Arc<Authorizer>> {
-        self.authorizer.get()
-    }
-
-    /// Sets authenticator and authorizer, once.
-    pub(crate) fn secure(&self, authenticator: Authenticator, authorizer: Authorizer) {
-        let _ = self.authenticator.set(authenticator);
-        let _ = self.authorizer.set(authorizer.into());
-    }
-
     /// Encryption at rest, if it is configured.
     pub(crate) fn encryption(&self) -> Option<&Arc<Encryption>> {
         self.encryption.as_ref()
@@ -163,38 +130,14 @@ impl Server {
         let _ = self.auditor.set(auditor);
     }
 
+    /// The server's one value of type `T`, created on first use. Higher layers keep their state here, so that
+    /// the server does not depend on them.
+    pub(crate) fn extension<T: Any + Default + Send + Sync>(&self) -> &T {
+        self.extensions.get()
+    }
+
     pub(crate) fn metrics(&self) -> &Metrics {
         &self.metrics
-    }
-
-    /// The cache of generated OpenAPI documents.
-    pub(crate) fn documents(&self) -> &crate::system::openapi::Documents {
-        &self.documents
-    }
-
-    /// The latest summary of each kubelet, for metrics.k8s.io.
-    pub(crate) fn kubelets(&self) -> &crate::resource_metrics::Kubelets {
-        &self.kubelets
-    }
-
-    /// Groups and versions of extension API servers.
-    pub(crate) fn aggregated(&self) -> &crate::aggregator::known::Known {
-        &self.aggregated
-    }
-
-    /// The admission webhooks.
-    pub(crate) fn webhooks(&self) -> &crate::admission::Webhooks {
-        &self.webhooks
-    }
-
-    /// The webhooks that convert custom resources.
-    pub(crate) fn conversions(&self) -> &crate::crd::conversion::Conversions {
-        &self.conversions
-    }
-
-    /// Compiled admission policies.
-    pub(crate) fn policies(&self) -> &crate::admission::Policies {
-        &self.policies
     }
 
     /// The CRD revision that the catalog reflects; 0 until the CRDs have been read for the first time.
@@ -244,16 +187,6 @@ impl Server {
         self.cache.version(r)
     }
 
-    /// An object, at least as new as every write acknowledged before the call.
-    pub(crate) async fn get(&self, r: &Resource, namespace: &str, name: &str) -> api::Result<Object> {
-        registry::read(self, r, namespace, name).await.map(|(object, _)| object)
-    }
-
-    /// Creates an object as the server itself.
-    pub(crate) async fn create(&self, r: &Resource, object: Object) -> api::Result<Object> {
-        verbs::create::as_server(self, r, object).await
-    }
-
     /// A store lease that expires after `--event-ttl`. All Events created within one minute share a lease.
     pub(crate) async fn event_lease(&self) -> Result<i64, store::KvError> {
         const SHARED: Duration = Duration::from_secs(60);
@@ -266,29 +199,6 @@ impl Server {
         let id = self.kv.lease_grant((self.config.flags.event_ttl + SHARED).as_secs() as i64).await?;
         *lease = Some((id, Instant::now()));
         Ok(id)
-    }
-
-    /// Reads, modifies and writes an object as the server itself, retrying on conflict. An unchanged object
-    /// is not written.
-    pub(crate) async fn update_with(
-        &self,
-        r: &Resource,
-        namespace: &str,
-        name: &str,
-        f: impl Fn(Object) -> api::Result<Object> + Send + Sync,
-    ) -> api::Result<Object> {
-        verbs::update::as_server(self, r, namespace, name, &f).await
-    }
-
-    /// Deletes an object as the server itself, without a grace period. Finalizers still apply.
-    pub(crate) async fn delete(
-        &self,
-        r: &Resource,
-        namespace: &str,
-        name: &str,
-        preconditions: Preconditions,
-    ) -> api::Result<()> {
-        verbs::delete::as_server(self, r, namespace, name, preconditions).await
     }
 }
 
@@ -318,5 +228,31 @@ impl Preconditions {
             }
             _ => Ok(()),
         }
+    }
+}
+
+/// One value per type, in a list that only grows. A lookup takes no lock.
+#[derive(Default)]
+struct Extensions(OnceLock<Box<(Box<dyn Any + Send + Sync>, Extensions)>>);
+
+impl Extensions {
+    fn get<T: Any + Default + Send + Sync>(&self) -> &T {
+        let (value, rest) = &**self.0.get_or_init(|| Box::new((Box::new(T::default()), Self::default())));
+        value.downcast_ref().unwrap_or_else(|| rest.get())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use parking_lot::Mutex;
+
+    #[test]
+    fn extensions_hold_one_value_per_type() {
+        let extensions = Extensions::default();
+        *extensions.get::<Mutex<u8>>().lock() = 1;
+        *extensions.get::<Mutex<u16>>().lock() = 2;
+        assert_eq!(*extensions.get::<Mutex<u8>>().lock(), 1);
+        assert_eq!(*extensions.get::<Mutex<u16>>().lock(), 2);
     }
 }

@@ -10,6 +10,7 @@ mod config;
 mod custom;
 mod definition;
 mod formats;
+mod interface;
 mod job;
 mod kinds;
 mod meta;
@@ -25,78 +26,10 @@ mod tests;
 mod values;
 mod workload;
 
-use api::{
-    Object, Resource,
-    meta::field::{FieldError, Path},
-    schema::defaults::{self, Row},
-};
+use api::{Object, Resource, meta::field::FieldError};
 pub(crate) use conduct::{created_by_put, orphans, shown_deleted, status_metadata, updated_blindly};
-use serde_json::Value;
-use values::same;
-
-/// A kind's behaviour. Every method has a default, so most kinds need none of their own.
-pub(crate) trait Strategy: Sync {
-    /// Defaults for absent fields; see [`defaults`] for the path syntax.
-    fn rows(&self) -> &'static [Row] {
-        &[]
-    }
-
-    /// Whether `metadata.generation` is incremented by changes outside metadata and status.
-    fn counts_generation(&self) -> bool {
-        false
-    }
-
-    /// Whether `status` is written only through the status subresource. Create then resets it, and update
-    /// preserves it.
-    fn has_status(&self) -> bool {
-        false
-    }
-
-    /// Sets defaults, also on the result of a patch. Idempotent.
-    fn default(&self, object: &mut Object) {
-        defaults::fill(object, "", self.rows());
-    }
-
-    /// Resets the fields that a client may not set on create. The name and UID are already set.
-    fn prepare_create(&self, _object: &mut Object) {}
-
-    /// Restores the fields that an update may not change.
-    fn prepare_update(&self, _new: &mut Object, _old: &Object) {}
-
-    /// Restores the fields that a status update may not change.
-    fn prepare_status(&self, _new: &mut Object, _old: &Object) {}
-
-    /// Validates the kind's own fields; `old` is set on update. [`validate`] checks the metadata.
-    fn validate(&self, _new: &Object, _old: Option<&Object>) -> Vec<FieldError> {
-        Vec::new()
-    }
-
-    /// Checks a write to a subresource that is a part of the object (`status`, `resize`).
-    fn validate_part(&self, _subresource: &str, new: &Object, old: &Object) -> Vec<FieldError> {
-        self.validate(new, Some(old))
-    }
-
-    /// Warnings for a valid create.
-    fn warnings(&self, _new: &Object) -> Vec<String> {
-        Vec::new()
-    }
-
-    /// Warnings for a valid update.
-    fn update_warnings(&self, new: &Object, _old: &Object) -> Vec<String> {
-        self.warnings(new)
-    }
-
-    /// Validates a name of this kind and returns the error messages.
-    fn check_name(&self, name: &str) -> Vec<String> {
-        api::meta::name::dns1123_subdomain(name)
-    }
-
-    /// The grace period of a deletion in seconds, or `None` if the kind has no graceful deletion. `requested`
-    /// is the client's value.
-    fn graceful_deletion(&self, _object: &Object, _requested: Option<i64>) -> Option<i64> {
-        None
-    }
-}
+use interface::Strategy;
+use values::{keep, same};
 
 /// The strategy of a resource.
 pub(crate) fn of(resource: &Resource) -> &'static dyn Strategy {
@@ -156,9 +89,10 @@ pub(crate) fn count(resource: &Resource, new: &mut Object, old: &Object) {
     let strategy = of(resource);
     // Without the subresource, the status of a custom resource is a field like any other.
     let apart = !resource.custom || strategy.has_status();
-    let aside = |field: &str| field == "metadata" || (field == "status" && apart);
+    let ignored = |field: &str| field == "metadata" || (field == "status" && apart);
     let fields = new.0.keys().chain(old.0.keys().filter(|field| !new.0.contains_key(*field)));
-    let changed = fields.filter(|field| !aside(field)).any(|field| !same(new.0.get(field), old.0.get(field)));
+    let changed =
+        fields.filter(|field| !ignored(field)).any(|field| !same(new.0.get(field), old.0.get(field)));
     if strategy.counts_generation() && (changed || begins_deletion(new, old)) {
         new.set_meta("generation", old.generation() + 1);
     }
@@ -240,14 +174,6 @@ fn begins_deletion(new: &Object, old: &Object) -> bool {
     new.deletion_timestamp().is_some() && old.deletion_timestamp().is_none()
 }
 
-/// Copies a top-level field from the old object, or removes it where the old one has none.
-fn keep(new: &mut Object, old: &Object, field: &str) {
-    match old.0.get(field) {
-        Some(value) => new.0.insert(field.into(), value.clone()),
-        None => new.0.remove(field),
-    };
-}
-
 fn keep_meta(new: &mut Object, old: &Object, field: &str) {
     match old.get(&format!("metadata.{field}")) {
         Some(value) => new.set_meta(field, value.clone()),
@@ -255,12 +181,4 @@ fn keep_meta(new: &mut Object, old: &Object, field: &str) {
             new.metadata_mut().remove(field);
         }
     }
-}
-
-/// `PATH: Invalid value: VALUE: field is immutable`, when a field differs.
-fn immutable(new: &Object, old: Option<&Object>, path: &str) -> Option<FieldError> {
-    let old = old?;
-    let value = |o: &Object| o.get(path).cloned().unwrap_or(Value::Null);
-    (!same(old.get(path), new.get(path)))
-        .then(|| FieldError::invalid(&Path::new(path), value(new), "field is immutable"))
 }

@@ -1,6 +1,4 @@
-//! Endpoints that describe the server: discovery, OpenAPI and health.
+//! Endpoints that describe the server: discovery and OpenAPI.
 
-pub(crate) mod component_status;
 pub(crate) mod discovery;
-pub(crate) mod health;
 pub(crate) mod openapi;

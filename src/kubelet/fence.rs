@@ -22,9 +22,8 @@ use parking_lot::Mutex;
 use crate::{
     cluster::{Cluster, mirrors::is_static},
     error::{Error, Result},
-    os::cgroup::Names,
+    os::{atomic_file, cgroup::Names},
     podspec::{resources::qos, spec, uid},
-    whole,
 };
 use deadlines::{Deadlines, NEVER};
 use watchdog::{DEADLINES, now};
@@ -150,7 +149,7 @@ impl Fence {
                 return if path.exists() { fs::remove_file(&path) } else { Ok(()) };
             }
             fs::create_dir_all(&self.directory)?;
-            whole::write(&path, &serde_json::to_vec(&*deadlines)?)
+            atomic_file::write(&path, &serde_json::to_vec(&*deadlines)?)
         };
         write().map_err(Error::file("write", &path))
     }

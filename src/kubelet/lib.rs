@@ -22,7 +22,6 @@ pub mod runtime;
 mod server;
 mod shutdown;
 mod volume;
-pub mod whole;
 
 use std::{sync::Arc, time::Duration};
 
@@ -38,6 +37,7 @@ pub use error::{Error, Result};
 pub use eviction::image_gc::Images;
 pub use fence::{Fence, watchdog::run as fence_watchdog};
 pub use node::health::Health;
+pub use os::atomic_file;
 pub use os::cgroup::{Cgroups, Driver, Names};
 pub use pulls::Pulls;
 pub use runtime::samples::Samples;

@@ -1,5 +1,6 @@
 //! Wrappers for the operating system: cgroups, systemd, Unix sockets, and file system calls that may hang.
 
+pub mod atomic_file;
 pub(crate) mod blocking;
 pub(crate) mod cgroup;
 pub(crate) mod socket;

@@ -3,7 +3,6 @@
 pub(crate) mod downward;
 pub(crate) mod ephemeral;
 pub(crate) mod image_volume;
-pub mod qos;
 pub mod resources;
 pub(crate) mod sysctl;
 

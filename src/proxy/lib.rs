@@ -114,6 +114,7 @@ pub async fn run(flags: Flags, stop: CancellationToken) -> Result<(), Error> {
     listen(config.healthz, "--healthz-bind-address", health.router(), &mut servers).await?;
     listen(config.metrics, "--metrics-bind-address", health::metrics_router(registry), &mut servers).await?;
     let follow = async {
+        // Wait until the kubeconfig exists, and reconnect whenever its credentials change.
         client::made(&path).await;
         loop {
             let client =

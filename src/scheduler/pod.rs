@@ -88,14 +88,14 @@ impl Term {
 
 /// A pod's affinity to other pods.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Terms {
+pub(crate) struct AffinityTerms {
     pub(crate) required: Vec<Term>,
     pub(crate) required_anti: Vec<Term>,
     pub(crate) preferred: Vec<Term>,
     pub(crate) preferred_anti: Vec<Term>,
 }
 
-impl Terms {
+impl AffinityTerms {
     fn new(affinity: Option<&Affinity>, namespace: &str, labels: &Labels) -> Self {
         let pods = affinity.and_then(|a| a.pod_affinity.as_ref());
         let anti = affinity.and_then(|a| a.pod_anti_affinity.as_ref());
@@ -143,7 +143,7 @@ pub struct PodInfo {
     pub(crate) scored: Resources,
     pub(crate) ports: Vec<HostPort>,
     /// Inter-pod affinity and anti-affinity terms.
-    pub(crate) terms: Terms,
+    pub(crate) terms: AffinityTerms,
     /// The PersistentVolumeClaims that the pod uses.
     pub(crate) claims: Vec<Claimed>,
 }
@@ -156,7 +156,7 @@ impl PodInfo {
         let namespace = pod.metadata.namespace.as_deref().unwrap_or_default();
         let labels = pod.metadata.labels.as_ref().unwrap_or(&NO_LABELS);
         let affinity = pod.spec.as_ref().and_then(|s| s.affinity.as_ref());
-        let terms = Terms::new(affinity, namespace, labels);
+        let terms = AffinityTerms::new(affinity, namespace, labels);
         let ports = host_ports(&pod);
         let claims = claimed(&pod);
         Self { requests, scored, ports, terms, claims, pod }

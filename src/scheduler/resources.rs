@@ -21,7 +21,7 @@ fn milli(text: &str) -> i64 {
 }
 
 /// A quantity in whole units, rounded up. An invalid quantity counts as zero; the API server rejects those.
-pub(crate) fn whole(text: &str) -> i64 {
+pub(crate) fn units(text: &str) -> i64 {
     text.parse::<Amount>().map_or(0, |amount| amount.value())
 }
 
@@ -66,11 +66,11 @@ impl Resources {
         for (name, Quantity(text)) in list {
             match name.as_str() {
                 "cpu" => all.milli_cpu = milli(text),
-                "memory" => all.memory = whole(text),
-                "ephemeral-storage" => all.ephemeral_storage = whole(text),
+                "memory" => all.memory = units(text),
+                "ephemeral-storage" => all.ephemeral_storage = units(text),
                 "pods" => {}
                 _ => {
-                    all.other.insert(name.clone(), whole(text));
+                    all.other.insert(name.clone(), units(text));
                 }
             }
         }

@@ -14,7 +14,7 @@ use k8s_openapi::api::core::v1::{Node, Service, Taint};
 use k8s_openapi::api::policy::v1::PodDisruptionBudget;
 
 use crate::pod::PodInfo;
-use crate::resources::{Resources, whole};
+use crate::resources::{Resources, units};
 use crate::selector::{Labels, Selector};
 use crate::storage::{Choice, ClaimKey, Storage};
 use crate::topology::{KEYS, Topology};
@@ -96,7 +96,7 @@ impl NodeInfo {
         let status = node.status.as_ref();
         let list = status.and_then(|s| s.allocatable.as_ref().or(s.capacity.as_ref())).unwrap_or(&none);
         self.allocatable = Resources::from_list(list);
-        self.max_pods = list.get("pods").map_or(0, |q| whole(&q.0));
+        self.max_pods = list.get("pods").map_or(0, |q| units(&q.0));
         let images = status.and_then(|s| s.images.as_deref()).unwrap_or(&[]);
         let named = images.iter().flat_map(|i| {
             let size = i.size_bytes.unwrap_or(0);

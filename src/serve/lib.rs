@@ -1,10 +1,12 @@
-//! The server side of every component: HTTPS, graceful drain, health checks, metrics, and helpers for flags.
-//! Authentication and authorization against the Kubernetes API are left to the caller.
+//! The server side of every component: HTTPS, graceful drain, health checks, metrics, and helpers for flags,
+//! files and errors. Authentication and authorization against the Kubernetes API are left to the caller.
 //!
 //! Invariants: [`Routes`] gets each request with its [`Peer`], whose certificate was verified against the
 //! client CA. A stopping listener finishes requests in flight. New connections use a replaced certificate
 //! file.
 
+pub mod error;
+pub mod file;
 pub mod flags;
 mod gather;
 pub mod health;

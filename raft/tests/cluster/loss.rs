@@ -140,7 +140,7 @@ async fn the_log() {
     // A data directory with the old ID is refused.
     let number = (0..3).find(|n| cluster.folder.path().join(format!("m{n}")).join("member/log").exists());
     assert!(number.is_some());
-    let lost = (0..3).find(|n| !aside(&cluster.data(*n)).is_empty()).unwrap();
+    let lost = (0..3).find(|n| !quarantined(&cluster.data(*n)).is_empty()).unwrap();
     cluster.stop(lost).await;
     fs::remove_dir_all(cluster.data(lost)).unwrap();
     copy(&cluster.folder.path().join("earlier"), &cluster.data(lost));
@@ -149,7 +149,7 @@ async fn the_log() {
     assert!(matches!(ended, Err(raft::Error::Removed { .. })), "{ended:?}");
 }
 
-fn aside(data: &Path) -> Vec<PathBuf> {
+fn quarantined(data: &Path) -> Vec<PathBuf> {
     let all = fs::read_dir(data).unwrap().map(|entry| entry.unwrap().path());
     all.filter(|path| path.file_name().unwrap().to_string_lossy().starts_with("member.lost-")).collect()
 }

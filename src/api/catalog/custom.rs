@@ -12,7 +12,7 @@ use crate::{Object, schema::Schema};
 
 /// What the versions of a custom resource have in common.
 #[derive(Clone, Debug, Default)]
-pub struct Family {
+pub struct SharedByVersions {
     /// The schema of each version, served or not.
     pub schemas: Vec<(String, Arc<Schema>)>,
     /// The selectable fields of all versions, as dotted paths.
@@ -32,7 +32,7 @@ pub struct Scaling {
     pub selector: String,
 }
 
-impl Family {
+impl SharedByVersions {
     fn schema(&self, version: &str) -> Option<&Schema> {
         self.schemas.iter().find(|(name, _)| name == version).map(|(_, schema)| &**schema)
     }
@@ -46,19 +46,19 @@ impl Resource {
 
     /// The webhook that converts objects between versions, as in the definition.
     pub fn webhook(&self) -> Option<&Value> {
-        self.family.as_ref()?.webhook.as_ref()
+        self.shared.as_ref()?.webhook.as_ref()
     }
 
     /// A version of the definition by its apiVersion: its name and schema.
     pub fn sibling(&self, api_version: &str) -> Option<(&str, &Schema)> {
         let version = api_version.strip_prefix(&self.group)?.strip_prefix('/')?;
-        let schemas = &self.family.as_ref()?.schemas;
+        let schemas = &self.shared.as_ref()?.schemas;
         schemas.iter().find(|(name, _)| name == version).map(|(name, schema)| (name.as_str(), &**schema))
     }
 
     /// Removes the fields that the schema of `version` does not declare.
     pub fn prune(&self, object: &mut Object, version: &str) {
-        let Some(schema) = self.family.as_ref().and_then(|family| family.schema(version)) else { return };
+        let Some(schema) = self.shared.as_ref().and_then(|shared| shared.schema(version)) else { return };
         let mut value = std::mem::take(object).into_value();
         schema.prune(&mut value);
         *object = Object::try_from(value).unwrap_or_default();
@@ -70,15 +70,15 @@ impl Resource {
     /// Objects of built-in kinds are only normalized, because other API servers and older releases may have
     /// stored them in a different form.
     pub fn convert(&self, object: &mut Object, version: &str) -> bool {
-        let Some(family) = &self.family else {
+        let Some(shared) = &self.shared else {
             return self.schema.as_ref().is_some_and(|schema| schema.settle(object));
         };
         let own = object.api_version().rsplit('/').next().unwrap_or_default().to_owned();
         let mut value = std::mem::take(object).into_value();
-        let mut changed = family.schema(&own).is_some_and(|schema| schema.refresh(&mut value));
-        if own != version && family.webhook.is_none() {
+        let mut changed = shared.schema(&own).is_some_and(|schema| schema.refresh(&mut value));
+        if own != version && shared.webhook.is_none() {
             value["apiVersion"] = format!("{}/{version}", self.group).into();
-            family.schema(version).into_iter().for_each(|schema| drop(schema.prune(&mut value)));
+            shared.schema(version).into_iter().for_each(|schema| drop(schema.prune(&mut value)));
             changed = true;
         }
         *object = Object::try_from(value).unwrap_or_default();
@@ -101,18 +101,18 @@ mod tests {
     #[test]
     fn an_object_changes_its_version() {
         let text = json!({"type": "string"});
-        let family = Family {
+        let shared = SharedByVersions {
             schemas: vec![
                 ("v1".into(), schema(json!({"a": text, "b": text, "d": {"type": "string", "default": "x"}}))),
                 ("v2".into(), schema(json!({"a": text, "d": text, "e": {"type": "string", "default": "y"}}))),
             ],
-            ..Family::default()
+            ..SharedByVersions::default()
         };
         let pods = Catalog::builtin().preferred("", "pods").unwrap().clone();
         let resource = Resource {
             group: "example.com".into(),
             custom: true,
-            family: Some(Arc::new(family)),
+            shared: Some(Arc::new(shared)),
             ..Resource::clone(&pods)
         };
         let check = |before: Value, version: &str, after: Value, changed: bool| {
@@ -129,8 +129,9 @@ mod tests {
         check(json!({"a": "1", "b": "2"}), "v2", json!({"a": "1", "d": "x"}), true);
         // With a conversion webhook, the version is left unchanged.
         let webhook = Some(json!({"conversionReviewVersions": ["v1"]}));
-        let family = Family { webhook, ..Family::clone(resource.family.as_ref().unwrap()) };
-        let converted = Resource { family: Some(Arc::new(family)), ..resource.clone() };
+        let shared =
+            SharedByVersions { webhook, ..SharedByVersions::clone(resource.shared.as_ref().unwrap()) };
+        let converted = Resource { shared: Some(Arc::new(shared)), ..resource.clone() };
         let mut kept = Object::new("example.com/v1", "Thing");
         assert!(!converted.convert(&mut kept, "v2") && kept.api_version() == "example.com/v1");
         let mut pod = Object::new("v1", "Pod");

@@ -56,7 +56,7 @@ impl Special {
             "JSONSchemaPropsOrArray" => Self::SchemaOrArray,
             "JSONSchemaPropsOrBool" => Self::SchemaOrBool,
             "JSONSchemaPropsOrStringArray" => Self::SchemaOrTexts,
-            _ if t.fields.is_empty() && t.whole == Some(Shape::Object) => Self::Empty,
+            _ if t.fields.is_empty() && t.underlying == Some(Shape::Object) => Self::Empty,
             _ => return None,
         })
     }
@@ -68,8 +68,8 @@ fn schema_type() -> Option<&'static Type> {
 }
 
 /// The shape of a field; a reference to a type that is a list or a map gives that list or map.
-fn whole(shape: &Shape) -> &Shape {
-    match shape.target().and_then(|t| t.whole.as_ref()) {
+fn underlying(shape: &Shape) -> &Shape {
+    match shape.target().and_then(|t| t.underlying.as_ref()) {
         Some(inner @ (Shape::List(_) | Shape::Map(_))) => inner,
         _ => shape,
     }

@@ -11,8 +11,8 @@ use serde_json::{Map, Number, Value};
 
 use crate::{
     Object, Result,
+    lazy_path::{LazyPath, MOST_REPORTED},
     meta::{field::Path, object::malformed},
-    trail::{MOST_REPORTED, Trail},
 };
 
 /// The maximum number of fields in one map.
@@ -61,7 +61,7 @@ pub fn value<'de, K: Deserialize<'de> + Into<Name>, D: Deserializer<'de>>(
 ) -> std::result::Result<(Value, Vec<String>), D::Error> {
     let mut duplicates = Vec::new();
     let root = Path::root();
-    let strict = Strict::<K> { at: Trail::Root(&root), duplicates: &mut duplicates, names: PhantomData };
+    let strict = Strict::<K> { at: LazyPath::Root(&root), duplicates: &mut duplicates, names: PhantomData };
     let value = strict.deserialize(deserializer)?;
     let mut seen = HashSet::new();
     duplicates.retain(|text| seen.insert(text.clone()));
@@ -69,7 +69,7 @@ pub fn value<'de, K: Deserialize<'de> + Into<Name>, D: Deserializer<'de>>(
 }
 
 struct Strict<'a, K> {
-    at: Trail<'a>,
+    at: LazyPath<'a>,
     duplicates: &'a mut Vec<String>,
     names: PhantomData<K>,
 }
@@ -83,7 +83,7 @@ impl<K> Strict<'_, K> {
         }
         self.duplicates.push(match line {
             Some(line) => format!("line {line}: key {name:?} already set in map"),
-            None => format!("duplicate field \"{}\"", Trail::Field(&self.at, name).path().as_str()),
+            None => format!("duplicate field \"{}\"", LazyPath::Field(&self.at, name).path().as_str()),
         });
     }
 }
@@ -134,7 +134,7 @@ impl<'de, K: Deserialize<'de> + Into<Name>> Visitor<'de> for Strict<'_, K> {
     fn visit_seq<A: SeqAccess<'de>>(self, mut seq: A) -> std::result::Result<Value, A::Error> {
         let mut items = Vec::new();
         while let Some(item) = seq.next_element_seed(Strict::<K> {
-            at: Trail::Index(&self.at, items.len()),
+            at: LazyPath::Index(&self.at, items.len()),
             duplicates: &mut *self.duplicates,
             names: PhantomData,
         })? {
@@ -154,7 +154,7 @@ impl<'de, K: Deserialize<'de> + Into<Name>> Visitor<'de> for Strict<'_, K> {
             if fields.contains_key(&name) {
                 self.repeated(&name, line);
             }
-            let at = Trail::Field(&self.at, &name);
+            let at = LazyPath::Field(&self.at, &name);
             let below = Strict::<K> { at, duplicates: &mut *self.duplicates, names: PhantomData };
             let value = map.next_value_seed(below)?;
             fields.insert(name, value);

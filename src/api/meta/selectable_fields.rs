@@ -111,7 +111,7 @@ fn values<'a>(
         values.push((*name, value.unwrap_or(Cow::Borrowed(absent))));
     }
     // Include the selectable fields of every version of the CRD.
-    for path in resource.family.as_ref().map_or(&resource.selectable, |family| &family.selectable) {
+    for path in resource.shared.as_ref().map_or(&resource.selectable, |shared| &shared.selectable) {
         values.push((path.as_str(), text(path).unwrap_or_default()));
     }
     values

@@ -71,12 +71,12 @@ impl Definitions {
     }
 
     fn definition(&mut self, t: &'static Type) -> Value {
-        let mut out = match &t.whole {
-            Some(whole) => self.whole(whole),
+        let mut out = match &t.underlying {
+            Some(underlying) => self.underlying(underlying),
             None => Map::from_iter([("type".to_owned(), json!("object"))]),
         };
         set_text(&mut out, t.description);
-        if t.whole.is_none() {
+        if t.underlying.is_none() {
             let properties: Map<_, _> =
                 t.fields.iter().map(|f| (f.name.to_owned(), self.property(f))).collect();
             out.insert("properties".into(), Value::Object(properties));
@@ -99,7 +99,7 @@ impl Definitions {
     }
 
     /// The schema of a non-struct type. v3 uses `oneOf`, which v2 lacks.
-    fn whole(&mut self, shape: &Shape) -> Map<String, Value> {
+    fn underlying(&mut self, shape: &Shape) -> Map<String, Value> {
         let value = match (shape, self.flavor) {
             (Shape::String("quantity"), Flavor::V3) => {
                 json!({"oneOf": [{"type": "string"}, {"type": "number"}]})

@@ -178,18 +178,9 @@ fn rule(text: &str) -> Result<Rule, String> {
 
 /// Parses a Go duration (`1h30m`, `90s`) to seconds, with a minimum of one.
 fn every(duration: &str) -> Option<i64> {
-    const UNITS: &[(&str, f64)] =
-        &[("ns", 1e-9), ("us", 1e-6), ("ms", 1e-3), ("s", 1.0), ("m", 60.0), ("h", 3600.0)];
-    let (mut rest, mut sum) = (duration, 0.0);
-    while !rest.is_empty() {
-        let number = rest.bytes().take_while(|b| b.is_ascii_digit() || *b == b'.').count();
-        let unit = rest[number..].chars().take_while(char::is_ascii_alphabetic).count();
-        let (_, seconds) = UNITS.iter().find(|(name, _)| *name == &rest[number..number + unit])?;
-        sum += rest[..number].parse::<f64>().ok()? * seconds;
-        rest = &rest[number + unit..];
-    }
+    let seconds = crate::meta::time::duration_seconds(duration).filter(|_| duration.is_ascii())?;
     // Cap at about a century, which is effectively never and cannot overflow.
-    (!duration.is_empty()).then(|| sum.clamp(1.0, 3e9) as i64)
+    Some(seconds.clamp(1.0, 3e9) as i64)
 }
 
 fn field(text: &str, bounds: Bounds) -> Result<Field, String> {

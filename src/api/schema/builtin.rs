@@ -11,11 +11,11 @@ use super::{
 };
 use crate::{
     Result, Status,
+    lazy_path::LazyPath,
     meta::{
         field::{FieldError, Path},
         object, quantity, time,
     },
-    trail::Trail,
 };
 
 /// Required fields that are not enforced here: they are defaulted later, optional upstream, or checked by
@@ -53,33 +53,33 @@ const NOT_ZERO: &[(&str, &str, &str)] = &[
 
 /// Removes unknown and null fields; reports the unknown ones.
 pub(super) fn prune(t: &Type, value: &mut Value, removed: &mut Vec<String>) {
-    prune_type(t, value, &Trail::Root(&Path::root()), removed);
+    prune_type(t, value, &LazyPath::Root(&Path::root()), removed);
 }
 
-fn prune_type(t: &Type, value: &mut Value, at: &Trail<'_>, removed: &mut Vec<String>) {
+fn prune_type(t: &Type, value: &mut Value, at: &LazyPath<'_>, removed: &mut Vec<String>) {
     let Some(map) = value.as_object_mut() else { return };
     map.retain(|name, value| {
         let Some(field) = t.field(name) else {
-            Trail::Field(at, name).report(removed);
+            LazyPath::Field(at, name).report(removed);
             return false;
         };
-        prune_shape(&field.shape, value, &Trail::Field(at, name), removed);
+        prune_shape(&field.shape, value, &LazyPath::Field(at, name), removed);
         !value.is_null()
     });
 }
 
-fn prune_shape(shape: &Shape, value: &mut Value, at: &Trail<'_>, removed: &mut Vec<String>) {
+fn prune_shape(shape: &Shape, value: &mut Value, at: &LazyPath<'_>, removed: &mut Vec<String>) {
     match (shape.resolve(), value) {
         (Shape::List(item), Value::Array(items)) => {
             for (i, value) in items.iter_mut().enumerate() {
-                prune_shape(item, value, &Trail::Index(at, i), removed);
+                prune_shape(item, value, &LazyPath::Index(at, i), removed);
             }
         }
         (Shape::Map(inner), Value::Object(map))
             if matches!(**inner, Shape::Ref(_) | Shape::List(_) | Shape::Map(_)) =>
         {
             for (key, value) in map.iter_mut() {
-                prune_shape(inner, value, &Trail::Field(at, key), removed);
+                prune_shape(inner, value, &LazyPath::Field(at, key), removed);
             }
         }
         (shape @ Shape::Ref(_), value) => {
@@ -148,7 +148,7 @@ fn normalize(shape: &Shape, value: &mut Value) {
 /// Values of wrong types, and missing required fields outside `status`.
 pub(super) fn validate(t: &Type, object: &Map<String, Value>, path: &Path) -> Vec<FieldError> {
     let mut errors = Vec::new();
-    let _ = walk_type(t, object, &Trail::Root(path), &mut |problem| {
+    let _ = walk_type(t, object, &LazyPath::Root(path), &mut |problem| {
         errors.push(problem.field_error());
         Ok(())
     });
@@ -158,7 +158,7 @@ pub(super) fn validate(t: &Type, object: &Map<String, Value>, path: &Path) -> Ve
 /// Fails on the first value of a wrong type, with the message of Go's decoder.
 pub(super) fn decode(t: &'static Type, value: &Value) -> Result<()> {
     let Some(object) = value.as_object() else { return Ok(()) };
-    walk_type(t, object, &Trail::Root(&Path::root()), &mut |problem| match problem.go_error() {
+    walk_type(t, object, &LazyPath::Root(&Path::root()), &mut |problem| match problem.go_error() {
         None => Ok(()),
         Some(text) => {
             let (_, version, kind) = t.kinds.first().copied().unwrap_or(("", "v1", t.short));
@@ -175,7 +175,7 @@ struct Problem<'a> {
     value: Option<&'a Value>,
     /// The violated rule, if the value has the right type.
     rule: Option<&'static str>,
-    at: Trail<'a>,
+    at: LazyPath<'a>,
 }
 
 type Visit<'v> = dyn FnMut(Problem<'_>) -> Result<()> + 'v;
@@ -282,7 +282,7 @@ fn go_type(shape: &Shape) -> String {
     }
 }
 
-fn walk_type(t: &Type, map: &Map<String, Value>, at: &Trail<'_>, visit: &mut Visit<'_>) -> Result<()> {
+fn walk_type(t: &Type, map: &Map<String, Value>, at: &LazyPath<'_>, visit: &mut Visit<'_>) -> Result<()> {
     let status = at.is_below("status");
     // Both are sorted by name, and most of a type's fields are absent.
     let mut present = map.iter().filter_map(|(name, value)| Some((t.field(name)?, value))).peekable();
@@ -292,7 +292,7 @@ fn walk_type(t: &Type, map: &Map<String, Value>, at: &Trail<'_>, visit: &mut Vis
         if value.is_none() && !field.required {
             continue;
         }
-        let at = Trail::Field(at, field.name);
+        let at = LazyPath::Field(at, field.name);
         let problem = |value, rule| Problem { owner: t, shape: &field.shape, value, rule, at };
         if let Some(value) = value {
             walk(t, &field.shape, value, &at, visit)?;
@@ -320,16 +320,16 @@ fn is_demanded(t: &Type, field: &Field) -> bool {
     field.required && plain && field.name != "status" && !NOT_REQUIRED.contains(&(t.short, field.name))
 }
 
-fn walk(owner: &Type, shape: &Shape, value: &Value, at: &Trail<'_>, visit: &mut Visit<'_>) -> Result<()> {
+fn walk(owner: &Type, shape: &Shape, value: &Value, at: &LazyPath<'_>, visit: &mut Visit<'_>) -> Result<()> {
     let shape = shape.resolve();
     match (shape, value) {
         (_, Value::Null) => Ok(()),
         (Shape::List(item), Value::Array(items)) => {
             let mut items = items.iter().enumerate();
-            items.try_for_each(|(i, v)| walk(owner, item, v, &Trail::Index(at, i), visit))
+            items.try_for_each(|(i, v)| walk(owner, item, v, &LazyPath::Index(at, i), visit))
         }
         (Shape::Map(inner), Value::Object(map)) => {
-            map.iter().try_for_each(|(k, v)| walk(owner, inner, v, &Trail::Key(at, k), visit))
+            map.iter().try_for_each(|(k, v)| walk(owner, inner, v, &LazyPath::Key(at, k), visit))
         }
         (Shape::Ref(_), Value::Object(map)) => match shape.target() {
             Some(t) => walk_type(t, map, at, visit),

@@ -8,9 +8,9 @@ use serde_json::Value;
 use super::structural;
 use crate::{
     cel::Program,
+    lazy_path::LazyPath,
     meta::field::{ErrorType, FieldError, Path},
     schema::pattern::Pattern,
-    trail::Trail,
 };
 
 mod check;
@@ -47,7 +47,7 @@ pub(super) struct Node {
     pub(super) preserve: bool,
     pub(super) embedded: bool,
     /// Whether objects are atomic: replaced as a whole.
-    pub(super) whole: bool,
+    pub(super) atomic: bool,
     pub(super) list: List,
     /// Sorted by name.
     properties: Box<[(Box<str>, Node)]>,
@@ -213,7 +213,7 @@ impl Root {
     /// Removes unknown fields. `apiVersion`, `kind` and `metadata` are always known.
     pub(super) fn prune(&self, object: &mut Value, removed: &mut Vec<String>) {
         prune::whole_numbers(object);
-        self.node.prune_fields(object, &Trail::Root(&Path::root()), true, removed);
+        self.node.prune_fields(object, &LazyPath::Root(&Path::root()), true, removed);
     }
 
     /// Applies defaults and removes nulls from non-nullable fields. Returns whether anything changed.
@@ -225,7 +225,7 @@ impl Root {
     pub(super) fn refresh(&self, object: &mut Value) -> bool {
         let metadata = object.as_object_mut().and_then(|map| map.remove("metadata"));
         let mut removed = Vec::new();
-        self.node.prune_fields(object, &Trail::Root(&Path::root()), true, &mut removed);
+        self.node.prune_fields(object, &LazyPath::Root(&Path::root()), true, &mut removed);
         let changed = self.node.fill(object) | !removed.is_empty();
         if let (Some(metadata), Some(map)) = (metadata, object.as_object_mut()) {
             map.insert("metadata".to_owned(), metadata);
@@ -237,7 +237,7 @@ impl Root {
     /// could block even the removal of a finalizer.
     pub(super) fn validate(&self, new: &Value, old: Option<&Value>, path: &Path) -> Vec<FieldError> {
         let mut errors = Vec::new();
-        check::value(&self.node, new, old, &Trail::Root(path), &mut errors);
+        check::value(&self.node, new, old, &LazyPath::Root(path), &mut errors);
         let same = old.is_some_and(|old| same_body(new, old));
         if same {
             errors.clear();
@@ -250,7 +250,7 @@ impl Root {
                        complete validation";
             errors.push(FieldError::invalid(&Path::root(), Value::Null, why));
         } else {
-            self.node.ask(new, old, same, &Trail::Root(path), &mut errors);
+            self.node.ask(new, old, same, &LazyPath::Root(path), &mut errors);
         }
         errors
     }
@@ -274,7 +274,7 @@ impl Compiler {
             int_or_string: flag("x-kubernetes-int-or-string"),
             preserve: flag("x-kubernetes-preserve-unknown-fields"),
             embedded: flag("x-kubernetes-embedded-resource"),
-            whole: schema["x-kubernetes-map-type"] == "atomic",
+            atomic: schema["x-kubernetes-map-type"] == "atomic",
             list: match schema["x-kubernetes-list-type"].as_str() {
                 Some("set") => List::Set,
                 Some("map") => List::Map,

@@ -154,22 +154,8 @@ fn uri(text: &str) -> bool {
 
 /// Go's durations (`1h30m`, `-1.5s`), and any number with a unit in words (`3 days`).
 fn duration(text: &str) -> bool {
-    go_duration(text.strip_prefix(['-', '+']).unwrap_or(text)) || in_words(text)
-}
-
-fn go_duration(text: &str) -> bool {
-    let mut rest = text;
-    while !rest.is_empty() {
-        let digits = rest.find(|c: char| !c.is_ascii_digit() && c != '.').unwrap_or(rest.len());
-        let unit =
-            rest[digits..].find(|c: char| !c.is_alphabetic()).map_or(rest.len(), |length| digits + length);
-        let units = ["ns", "us", "µs", "ms", "s", "m", "h"];
-        if rest[..digits].parse::<f64>().is_err() || !units.contains(&&rest[digits..unit]) {
-            return text == "0";
-        }
-        rest = &rest[unit..];
-    }
-    !text.is_empty()
+    let unsigned = text.strip_prefix(['-', '+']).unwrap_or(text);
+    unsigned == "0" || crate::meta::time::duration_seconds(unsigned).is_some() || in_words(text)
 }
 
 /// Decodes a string of the format `byte`.

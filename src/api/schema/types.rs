@@ -21,7 +21,7 @@ pub struct Type {
     /// Whether values are replaced as a whole (`x-kubernetes-map-type: atomic`).
     pub atomic: bool,
     /// The shape of a type without fields.
-    pub whole: Option<Shape>,
+    pub underlying: Option<Shape>,
     /// Escaped, see [`text`].
     pub description: &'static str,
     /// Sorted by name.
@@ -120,8 +120,8 @@ impl Shape {
     /// Resolves a reference to a type without fields to that type's shape. Other shapes are returned
     /// unchanged.
     pub(super) fn resolve(&self) -> &Shape {
-        match self.target().and_then(|t| t.whole.as_ref()) {
-            Some(whole) => whole,
+        match self.target().and_then(|t| t.underlying.as_ref()) {
+            Some(underlying) => underlying,
             None => self,
         }
     }
@@ -186,12 +186,12 @@ fn parse() -> Table {
     let mut types: Vec<Type> = Vec::with_capacity(by_name.len());
     for columns in lines() {
         match columns.as_slice() {
-            ["T", name, kinds, atomic, whole, description] => types.push(Type {
+            ["T", name, kinds, atomic, underlying, description] => types.push(Type {
                 name,
                 short: name.rsplit('.').next().unwrap_or(name),
                 kinds: kinds.split(',').filter_map(kind).collect(),
                 atomic: *atomic == "atomic",
-                whole: whole_shape(name, whole, &by_name),
+                underlying: underlying_shape(name, underlying, &by_name),
                 description,
                 fields: Vec::new(),
                 always: Vec::new(),
@@ -223,7 +223,7 @@ fn parse() -> Table {
 /// except lists that clients index and required times.
 fn is_always_there(field: &Field, types: &[Type]) -> bool {
     let shape = match field.shape {
-        Shape::Ref(i) => types[i].whole.as_ref().unwrap_or(&field.shape),
+        Shape::Ref(i) => types[i].underlying.as_ref().unwrap_or(&field.shape),
         _ => &field.shape,
     };
     match shape {
@@ -243,7 +243,7 @@ fn kind(text: &'static str) -> Option<(&'static str, &'static str, &'static str)
 }
 
 /// The shape of a type without fields. Types with custom JSON, such as Quantity, get their own formats here.
-fn whole_shape(name: &str, text: &'static str, names: &HashMap<&str, usize>) -> Option<Shape> {
+fn underlying_shape(name: &str, text: &'static str, names: &HashMap<&str, usize>) -> Option<Shape> {
     match name.rsplit('.').next() {
         Some("Quantity") => Some(Shape::String("quantity")),
         Some("MicroTime") => Some(Shape::String("micro-time")),

@@ -14,7 +14,7 @@ use super::{
 pub struct View<'s> {
     of: Of<'s>,
     /// Whether values are atomic: replaced as a whole.
-    whole: bool,
+    atomic: bool,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -82,30 +82,30 @@ impl<'s> View<'s> {
     pub fn new(schema: Option<&'s Schema>) -> Self {
         match schema.map(|schema| &schema.0) {
             None => Self::anything(),
-            Some(Source::Builtin(t)) => Self { of: Of::Struct(t), whole: false },
-            Some(Source::Custom(root)) => Self { of: Of::Custom(&root.node, true), whole: false },
+            Some(Source::Builtin(t)) => Self { of: Of::Struct(t), atomic: false },
+            Some(Source::Custom(root)) => Self { of: Of::Custom(&root.node, true), atomic: false },
         }
     }
 
     /// No declared type.
     fn anything() -> Self {
-        Self { of: Of::Anything, whole: false }
+        Self { of: Of::Anything, atomic: false }
     }
 
     fn custom(node: &'s Node) -> Self {
-        let whole = match kind(node) {
+        let atomic = match kind(node) {
             Kind::Anything => return Self::anything(),
             Kind::List => node.list == List::Atomic,
-            Kind::Map => node.whole,
+            Kind::Map => node.atomic,
             Kind::Scalar(_) => true,
         };
-        Self { of: Of::Custom(node, node.embedded), whole }
+        Self { of: Of::Custom(node, node.embedded), atomic }
     }
 
     /// A field of a custom type.
     fn property(node: &'s Node, resource: bool, name: &str) -> Option<(Self, bool)> {
         if resource && FIELDS.contains(&name) {
-            let text = Self { of: Of::Scalar(Scalar::String), whole: true };
+            let text = Self { of: Of::Scalar(Scalar::String), atomic: true };
             return Some((if name == "metadata" { Self::metadata() } else { text }, true));
         }
         match (node.property(name), node.additional.as_deref()) {
@@ -118,7 +118,7 @@ impl<'s> View<'s> {
 
     fn shape(shape: &'static Shape, field: Option<&'static Field>) -> Self {
         let merged = field.map_or("", |field| field.list_type);
-        let (of, whole) = match shape.resolve() {
+        let (of, atomic) = match shape.resolve() {
             Shape::Any | Shape::Object => (Of::Anything, true),
             Shape::String("quantity" | "int-or-string") => (Of::Scalar(Scalar::Any), true),
             Shape::String(_) => (Of::Scalar(Scalar::String), true),
@@ -135,13 +135,13 @@ impl<'s> View<'s> {
                 None => (Of::Anything, false),
             },
         };
-        Self { of, whole }
+        Self { of, atomic }
     }
 
     /// The metadata of any object.
     fn metadata() -> Self {
         match table().named("apimachinery.pkg.apis.meta.v1.ObjectMeta") {
-            Some(t) => Self { of: Of::Struct(t), whole: false },
+            Some(t) => Self { of: Of::Struct(t), atomic: false },
             None => Self::anything(),
         }
     }
@@ -204,14 +204,14 @@ impl<'s> View<'s> {
     }
 
     /// Whether values are atomic: replaced as a whole.
-    pub fn is_whole(&self) -> bool {
-        self.whole
+    pub fn is_atomic(&self) -> bool {
+        self.atomic
     }
 
     /// How a value merges.
     pub fn parts(&self, value: &Value) -> Parts {
         match (self.kind(), value) {
-            _ if self.whole => Parts::None,
+            _ if self.atomic => Parts::None,
             (Kind::Map | Kind::Anything, Value::Object(_)) => Parts::Fields,
             (Kind::List, Value::Array(_)) => Parts::Items,
             _ => Parts::None,

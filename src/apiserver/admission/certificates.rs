@@ -12,9 +12,8 @@ use rustls::pki_types::pem::PemObject;
 use serde_json::Value;
 use x509_parser::prelude::{FromDer, X509CertificationRequest};
 
-use super::{Operation, Plugin, Review};
-use crate::authn::MASTERS;
-use crate::authz::Ask;
+use super::review::{Operation, Plugin, Review};
+use crate::{attributes::Attributes, user::MASTERS};
 
 const GROUP: &str = "certificates.k8s.io";
 const PLURAL: &str = "certificatesigningrequests";
@@ -101,7 +100,7 @@ fn is_signed(old: &Object, new: &Object) -> bool {
 async fn demand(review: &Review<'_>, verb: &str, signer: &str) -> api::Result<()> {
     let domain = format!("{}/*", signer.split('/').next().unwrap_or_default());
     for name in [signer, &domain] {
-        if review.allows(&Ask { name, ..Ask::resource(verb, GROUP, "signers") }).await {
+        if review.allows(&Attributes { name, ..Attributes::resource(verb, GROUP, "signers") }).await {
             return Ok(());
         }
     }

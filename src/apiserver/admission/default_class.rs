@@ -7,7 +7,7 @@ use api::{
     rules::storage::{CLASS, DEFAULT_CLASS},
 };
 
-use super::{Operation, Plugin, Review};
+use super::review::{Operation, Plugin, Review};
 
 /// A kind whose objects have a class.
 pub(super) struct DefaultClass {

@@ -4,7 +4,7 @@
 use api::Object;
 use serde_json::{Value, json};
 
-use super::{Operation, Plugin, Review};
+use super::review::{Operation, Plugin, Review};
 
 pub(crate) struct DefaultTolerationSeconds;
 

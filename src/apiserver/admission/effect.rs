@@ -1,8 +1,8 @@
 //! Effect: warns users who write a kind that is stored but not implemented yet. Remove a kind's row once it
 //! is.
 
-use super::{Operation, Plugin, Review};
-use crate::authn::{UserInfo, split_account};
+use super::review::{Operation, Plugin, Review};
+use crate::user::{UserInfo, split_account};
 use api::Resource;
 
 pub(crate) struct Effect;

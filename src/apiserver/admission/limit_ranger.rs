@@ -1,7 +1,7 @@
 //! LimitRanger: sets default requests and limits of containers, and refuses containers, pods and claims outside the
 //! minimum and maximum of the namespace's LimitRanges.
 
-use super::{Operation, Plugin, Review};
+use super::review::{Operation, Plugin, Review};
 use api::Object;
 use std::sync::Arc;
 

@@ -1,9 +1,10 @@
 //! NamespaceLifecycle: rejects new objects in a missing or terminating namespace, and the deletion of system
 //! namespaces.
 
+use crate::registry::Reads;
 use api::meta::status::Status;
 
-use super::{Operation, Plugin, Review};
+use super::review::{Operation, Plugin, Review};
 
 pub(crate) struct NamespaceLifecycle;
 

@@ -8,8 +8,14 @@ use api::Object;
 use api::meta::status::Status;
 use serde_json::{Map, Value};
 
-use super::{Operation, Plugin, Review, certificates};
-use crate::authz::refs::{self, Kind};
+use super::{
+    certificates,
+    review::{Operation, Plugin, Review},
+};
+use crate::{
+    authz::refs::{self, Kind},
+    registry::Reads,
+};
 
 pub(crate) struct NodeRestriction;
 

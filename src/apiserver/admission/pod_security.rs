@@ -10,7 +10,8 @@ mod policy;
 #[cfg(test)]
 mod tests;
 
-use super::{Operation, Plugin, Review};
+use super::review::{Operation, Plugin, Review};
+use crate::registry::Reads;
 use api::{Object, meta::status::Status};
 use checks::{Violation, violations};
 use pod::{Pod, quoted};

@@ -3,7 +3,7 @@
 
 use api::Object;
 
-use super::{Operation, Plugin, Review};
+use super::review::{Operation, Plugin, Review};
 
 pub(crate) struct PodTopologyLabels;
 

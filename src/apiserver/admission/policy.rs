@@ -7,16 +7,18 @@
 //! - Expressions are evaluated on a blocking thread.
 
 mod definition;
-pub(crate) mod expression;
 mod judge;
 mod known;
 mod mutate;
 mod params;
-mod source;
 pub(crate) mod types;
 
-use super::{GROUP, Review, matching::Inputs, request};
-use crate::verbs;
+use super::{
+    matching::Inputs,
+    request,
+    review::{GROUP, Review},
+};
+use crate::{conversion::version::converted, registry::Reads};
 use api::{Catalog, GroupVersionKind, Object, Resource, Status, cel::values::Input, meta::status::Reason};
 use definition::{Binding, Bound};
 use judge::{Failure, Verdict};
@@ -87,7 +89,7 @@ async fn find(review: &Review<'_>, catalog: &Catalog, params: Params<'_>) -> Res
     };
     let mut shown = Vec::new();
     for object in found {
-        let object = verbs::converted(server, (*object).clone(), stored, resource).await;
+        let object = converted(server, (*object).clone(), stored, resource).await;
         shown.push(object.map_err(|status| params::misconfigured(status.message()))?.into_value());
     }
     params::required(reference, shown)
@@ -95,7 +97,7 @@ async fn find(review: &Review<'_>, catalog: &Catalog, params: Params<'_>) -> Res
 
 /// The policies that have bindings. Empty if their plugin is disabled or their kind is not served.
 fn current(review: &Review<'_>, mutating: bool) -> Arc<[Bound]> {
-    let (server, policies) = (review.scope.server, review.scope.server.policies());
+    let (server, policies) = (review.scope.server, review.scope.server.extension::<Policies>());
     let (known, plugin, policies, bindings) = match mutating {
         true => (
             &policies.mutating,

@@ -1,10 +1,11 @@
 //! Priority: sets a pod's `priority` from its `priorityClassName`, and allows only one default PriorityClass.
 
+use crate::registry::Reads;
 use std::sync::Arc;
 
 use api::Object;
 
-use super::{Operation, Plugin, Review};
+use super::review::{Operation, Plugin, Review};
 
 pub(crate) struct Priority;
 

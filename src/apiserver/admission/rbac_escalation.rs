@@ -8,9 +8,12 @@ use api::meta::status::Status;
 use api::{GroupVersionKind, Object};
 use serde_json::Value;
 
-use super::{Operation, Plugin, Review};
-use crate::authn::MASTERS;
-use crate::authz::{Ask, Rule, describe, missing, rules_in};
+use super::review::{Operation, Plugin, Review};
+use crate::{
+    attributes::Attributes,
+    authz::{Authorizer, Rule, describe, missing, rules_in},
+    user::MASTERS,
+};
 
 const GROUP: &str = "rbac.authorization.k8s.io";
 
@@ -19,7 +22,7 @@ pub(crate) struct RbacEscalation;
 impl Plugin for RbacEscalation {
     async fn validate(&self, review: &Review<'_>) -> api::Result<()> {
         let writes = matches!(review.operation, Operation::Create | Operation::Update);
-        let groups = [GROUP, super::GROUP];
+        let groups = [GROUP, super::review::GROUP];
         if !groups.contains(&&*review.scope.resource.group) || !writes || review.user.in_group(MASTERS) {
             return Ok(());
         }
@@ -81,21 +84,21 @@ async fn check_binding(review: &Review<'_>, new: &Object) -> api::Result<()> {
 
 /// Whether the user may read objects of a policy's `paramKind`. An unknown kind requires access to all
 /// resources.
-async fn reads(review: &Review<'_>, policy: Option<&Object>, ask: Ask<'_>) -> bool {
+async fn reads(review: &Review<'_>, policy: Option<&Object>, attrs: Attributes<'_>) -> bool {
     let text = |field: &str| policy.map_or("", |policy| policy.str_at(field));
     let kind =
         GroupVersionKind::from_api_version(text("spec.paramKind.apiVersion"), text("spec.paramKind.kind"));
     let catalog = review.scope.server.catalog();
     let (group, resource) =
         catalog.by_kind(&kind).map_or(("*", "*"), |r| (r.group.as_str(), r.plural.as_str()));
-    review.allows(&Ask { group, resource, ..ask }).await
+    review.allows(&Attributes { group, resource, ..attrs }).await
 }
 
 async fn check_param_kind(review: &Review<'_>, new: &Object) -> api::Result<()> {
-    let ask = Ask { namespace: "*", name: "*", ..Ask::resource("get", "", "") };
+    let attrs = Attributes { namespace: "*", name: "*", ..Attributes::resource("get", "", "") };
     if new.map_at("spec.paramKind").is_none()
         || same(new, review.old, &["spec.paramKind"])
-        || reads(review, Some(new), ask).await
+        || reads(review, Some(new), attrs).await
     {
         return Ok(());
     }
@@ -109,11 +112,13 @@ async fn check_params(review: &Review<'_>, new: &Object, policies: &str) -> api:
     if new.map_at("spec.paramRef").is_none() || same(new, review.old, &["spec.policyName", "spec.paramRef"]) {
         return Ok(());
     }
-    let policies = review.scope.server.resource(super::GROUP, policies);
+    let policies = review.scope.server.resource(super::review::GROUP, policies);
     let policy = review.scope.server.cached_get(&policies, "", new.str_at("spec.policyName"));
     let (name, namespace) = (new.str_at("spec.paramRef.name"), new.str_at("spec.paramRef.namespace"));
     let verb = if name.is_empty() { "list" } else { "get" };
-    if reads(review, policy.as_deref(), Ask { namespace, name, ..Ask::resource(verb, "", "") }).await {
+    if reads(review, policy.as_deref(), Attributes { namespace, name, ..Attributes::resource(verb, "", "") })
+        .await
+    {
         return Ok(());
     }
     let user = &review.user.name;
@@ -123,12 +128,16 @@ async fn check_params(review: &Review<'_>, new: &Object, policies: &str) -> api:
 
 async fn may(review: &Review<'_>, verb: &str, plural: &str, name: &str) -> bool {
     review
-        .allows(&Ask { namespace: review.scope.namespace, name, ..Ask::resource(verb, GROUP, plural) })
+        .allows(&Attributes {
+            namespace: review.scope.namespace,
+            name,
+            ..Attributes::resource(verb, GROUP, plural)
+        })
         .await
 }
 
 fn owned(review: &Review<'_>) -> (Vec<Rule>, Vec<String>) {
-    let Some(authorizer) = review.scope.server.authorizer() else { return (Vec::new(), Vec::new()) };
+    let Some(authorizer) = Authorizer::of(review.scope.server) else { return (Vec::new(), Vec::new()) };
     let (rules, errors) = authorizer.rules_of(review.user, review.scope.namespace);
     (rules.iter().flat_map(|rules| rules.iter().cloned()).collect(), errors)
 }

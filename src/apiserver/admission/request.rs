@@ -2,13 +2,15 @@
 //! mutated objects that they return.
 
 use super::{
-    Operation, Review,
     matching::{Action, Inputs, Matcher},
+    review::{Operation, Review},
 };
 use crate::{
-    authn::user::{UserInfo, account_groups, account_user},
-    authz::{Ask, Authorizer, not_yet},
-    verbs,
+    attributes::Attributes,
+    authz::{Authorizer, not_yet},
+    conversion::version::converted,
+    registry::Reads,
+    user::{UserInfo, account_groups, account_user},
 };
 use api::{
     Catalog, GroupVersionKind, Object, Resource, Schema,
@@ -36,7 +38,7 @@ fn kind(r: &Resource, subresource: &str) -> GroupVersionKind {
 
 /// Whether the write's objects have the resource's own kind, rather than a subresource's (Scale,
 /// PodExecOptions).
-pub(super) fn is_whole(review: &Review<'_>) -> bool {
+pub(super) fn has_resource_kind(review: &Review<'_>) -> bool {
     kind(review.scope.resource, review.scope.subresource) == review.scope.resource.gvk()
 }
 
@@ -47,7 +49,11 @@ pub(super) async fn convert(
     from: &Resource,
     to: &Resource,
 ) -> api::Result<Object> {
-    if is_whole(review) { verbs::converted(review.scope.server, object, from, to).await } else { Ok(object) }
+    if has_resource_kind(review) {
+        converted(review.scope.server, object, from, to).await
+    } else {
+        Ok(object)
+    }
 }
 
 /// The `AdmissionReview` request, without its `uid`, with the objects converted to the version `sent`.
@@ -131,7 +137,7 @@ impl Authority for Requester {
         let account = check.account.as_ref().map(|(namespace, name)| {
             UserInfo::authenticated(account_user(namespace, name), account_groups(namespace))
         });
-        let ask = Ask {
+        let attrs = Attributes {
             is_resource: check.path.is_none(),
             path: check.path.as_deref().unwrap_or_default(),
             subresource: &check.subresource,
@@ -139,9 +145,9 @@ impl Authority for Requester {
             name: &check.name,
             field_selector: &check.field_selector,
             label_selector: &check.label_selector,
-            ..Ask::resource(&check.verb, &check.group, &check.resource)
+            ..Attributes::resource(&check.verb, &check.group, &check.resource)
         };
-        let decided = self.authorizer.decide(account.as_ref().unwrap_or(&self.user), &ask);
+        let decided = self.authorizer.decide(account.as_ref().unwrap_or(&self.user), &attrs);
         let verdict = self.runtime.block_on(decided);
         Decision { allowed: verdict.is_allowed(), reason: verdict.reason, error: verdict.error }
     }
@@ -149,7 +155,7 @@ impl Authority for Requester {
 
 /// The CEL variables for a request built by [`of`].
 pub(super) fn inputs(review: &Review<'_>, request: Value) -> api::Result<Inputs> {
-    let authorizer = review.scope.server.authorizer().ok_or_else(not_yet)?;
+    let authorizer = Authorizer::of(review.scope.server).ok_or_else(not_yet)?;
     let authority: Arc<dyn Authority> = Arc::new(Requester::new(authorizer, review.user));
     let text = |field: &str| request.get(field).and_then(Value::as_str).unwrap_or_default().to_owned();
     let check = Check {
@@ -209,7 +215,7 @@ pub(super) async fn home(review: &Review<'_>) -> api::Result<Option<Arc<Object>>
 
 /// The schema of the objects of a write in the version `sent`.
 pub(super) fn schema(review: &Review<'_>, sent: &Resource, object: &Object) -> Option<Arc<Schema>> {
-    if is_whole(review) {
+    if has_resource_kind(review) {
         return sent.schema.clone();
     }
     let gvk = GroupVersionKind::from_api_version(object.api_version(), object.kind());
@@ -247,7 +253,7 @@ pub(super) async fn accept(
         }
     }
     let mut new = convert(review, new, sent, review.scope.resource).await.map_err(text)?;
-    if is_whole(review) {
+    if has_resource_kind(review) {
         review.scope.default(&mut new);
     }
     Ok(new)

@@ -1,9 +1,10 @@
 //! RuntimeClass: sets overhead, node selector and tolerations of pods from their RuntimeClass.
 
+use crate::registry::Reads;
 use api::{Object, rules::resources::amounts};
 use serde_json::{Map, Value};
 
-use super::{Operation, Plugin, Review};
+use super::review::{Operation, Plugin, Review};
 
 pub(crate) struct RuntimeClass;
 

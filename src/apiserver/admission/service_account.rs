@@ -9,8 +9,11 @@ use api::Object;
 use api::meta::status::Reason;
 use serde_json::{Value, json};
 
-use super::{Operation, Plugin, Review};
-use crate::authz::refs::{self, Kind};
+use super::review::{Operation, Plugin, Review};
+use crate::{
+    authz::refs::{self, Kind},
+    registry::Reads,
+};
 
 pub(crate) struct ServiceAccount;
 

@@ -3,7 +3,7 @@
 
 use serde_json::Value;
 
-use super::{Operation, Plugin, Review};
+use super::review::{Operation, Plugin, Review};
 
 pub(crate) struct StorageObjectInUseProtection;
 

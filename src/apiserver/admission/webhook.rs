@@ -10,7 +10,10 @@ mod answer;
 mod hook;
 mod record;
 
-use super::{GROUP, Review, request};
+use super::{
+    request,
+    review::{GROUP, Review},
+};
 use crate::{blocking, metrics::requests::waiting, server::Server, tunnel};
 use answer::Answer;
 use api::{Object, Resource, Status, cel::authorization::AUTHORIZER};
@@ -64,12 +67,12 @@ fn hooks(review: &Review<'_>, mutating: bool) -> Arc<[Arc<Hook>]> {
     if review.scope.resource.group == GROUP {
         return Arc::default();
     }
-    review.scope.server.webhooks().current(review.scope.server, mutating)
+    review.scope.server.extension::<Webhooks>().current(review.scope.server, mutating)
 }
 
 /// Calls a webhook. `None` if its matchConditions are false, or if the call failed and failurePolicy is
 /// Ignore.
-async fn ask(
+async fn consult(
     review: &Review<'_>,
     hook: &Arc<Hook>,
     sent: &Resource,
@@ -153,7 +156,7 @@ pub(super) async fn validate(review: &Review<'_>) -> api::Result<()> {
     let catalog = review.scope.server.catalog();
     let calls = hooks.iter().map(|hook| async {
         match request::matches(review, &hook.matcher, &catalog).await? {
-            Some(sent) => ask(review, hook, sent, false).await.map(drop),
+            Some(sent) => consult(review, hook, sent, false).await.map(drop),
             None => Ok(()),
         }
     });
@@ -202,7 +205,7 @@ impl Round {
 async fn change(review: &mut Review<'_>, hook: &Arc<Hook>) -> api::Result<Option<bool>> {
     let catalog = review.scope.server.catalog();
     let Some(sent) = request::matches(review, &hook.matcher, &catalog).await? else { return Ok(None) };
-    let Some(answer) = ask(review, hook, sent, true).await? else { return Ok(None) };
+    let Some(answer) = consult(review, hook, sent, true).await? else { return Ok(None) };
     let Some(patch) = answer.patch.filter(|patch| patch.as_array().is_none_or(|steps| !steps.is_empty()))
     else {
         return Ok(Some(false));

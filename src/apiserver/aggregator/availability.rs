@@ -22,10 +22,15 @@ use http::StatusCode;
 use serde_json::{Value, json};
 use tokio_util::sync::CancellationToken;
 
-use super::{AVAILABLE, GROUP, METRICS, gives_way, known::Behind, send};
+use super::{
+    AVAILABLE, GROUP, METRICS, gives_way,
+    known::{AggregatedApi, Known},
+    send,
+};
 use crate::{
-    authn::UserInfo,
     server::{Preconditions, Server},
+    user::UserInfo,
+    verbs::own::OwnWrites,
 };
 
 /// Interval at which the watch cache is polled for changed APIServices.
@@ -85,73 +90,74 @@ fn failed(reason: &'static str, message: String) -> Found {
 async fn look(server: &Server, resource: &Resource) -> bool {
     let services = server.cached_list(resource, None);
     let looks = services.iter().map(|service| async {
-        let (found, behind) = probe(server, service).await;
+        let (found, aggregated) = probe(server, service).await;
         if differs(service, &found) {
             let change = |object| Ok(conditioned(object, &found));
             if let Err(error) = server.update_with(resource, "", service.name(), change).await {
                 tracing::debug!(name = service.name(), %error, "condition Available not written, trying again");
             }
         }
-        (service.name(), (!found.available).then_some(found.reason), behind)
+        (service.name(), (!found.available).then_some(found.reason), aggregated)
     });
     let looks = join_all(looks).await;
     let was_available = services.iter().map(|service| holds(service, AVAILABLE));
     let states = looks.iter().zip(was_available).map(|((name, reason, _), was)| (*name, *reason, was));
     server.metrics().api_services(states);
     let all = looks.iter().all(|(_, reason, _)| reason.is_none());
-    let behind = looks.into_iter().filter_map(|(name, _, behind)| Some((name.to_owned(), behind?)));
-    let behind = behind.filter(|(_, one)| gives_way(server, &one.group, &one.version, one.available));
-    server.aggregated().replace(behind.collect::<BTreeMap<_, _>>());
+    let aggregated =
+        looks.into_iter().filter_map(|(name, _, aggregated)| Some((name.to_owned(), aggregated?)));
+    let aggregated = aggregated.filter(|(_, one)| gives_way(server, &one.group, &one.version, one.available));
+    server.extension::<Known>().replace(aggregated.collect::<BTreeMap<_, _>>());
     all
 }
 
-async fn probe(server: &Server, service: &Object) -> (Found, Option<Behind>) {
+async fn probe(server: &Server, service: &Object) -> (Found, Option<AggregatedApi>) {
     if service.map_at("spec.service").is_none() {
         let message = "Local APIServices are always available".to_owned();
         return (Found { available: true, reason: "Local", message }, None);
     }
     let (group, version) = (service.str_at("spec.group"), service.str_at("spec.version"));
-    let answer = ask(server, service, &format!("/apis/{group}/{version}")).await;
-    let unchecked = Behind::unchecked(service);
-    let known = server.aggregated().find(service.name());
-    let mut behind = Behind { priority: unchecked.priority, ..known.unwrap_or(unchecked) };
-    behind.available = answer.is_ok();
+    let answer = fetch(server, service, &format!("/apis/{group}/{version}")).await;
+    let unchecked = AggregatedApi::unchecked(service);
+    let known = server.extension::<Known>().find(service.name());
+    let mut aggregated = AggregatedApi { priority: unchecked.priority, ..known.unwrap_or(unchecked) };
+    aggregated.available = answer.is_ok();
     let found = match answer {
         Err(found) => {
-            behind.requested = None;
+            aggregated.requested = None;
             found
         }
         Ok(list) => {
-            behind.resources = Arc::new(list);
+            aggregated.resources = Arc::new(list);
             // Many extension API servers publish no OpenAPI document, so errors are ignored.
-            let index = Box::pin(ask(server, service, "/openapi/v3"));
-            let (index, ()) = join(index, Box::pin(refresh(server, service, &mut behind))).await;
+            let index = Box::pin(fetch(server, service, "/openapi/v3"));
+            let (index, ()) = join(index, Box::pin(refresh(server, service, &mut aggregated))).await;
             let index = index.unwrap_or_default();
             let path = format!("apis/{group}/{version}");
-            behind.schema = index["paths"][path]["serverRelativeURL"].as_str().map(str::to_owned);
+            aggregated.schema = index["paths"][path]["serverRelativeURL"].as_str().map(str::to_owned);
             Found { available: true, reason: "Passed", message: "all checks passed".into() }
         }
     };
-    (found, Some(behind))
+    (found, Some(aggregated))
 }
 
 /// Refreshes a server's part of `/openapi/v2` every `REFRESH`. On failure the previous part is kept.
-async fn refresh(server: &Server, service: &Object, behind: &mut Behind) {
-    if behind.requested.is_some_and(|at| at.elapsed() < REFRESH) {
+async fn refresh(server: &Server, service: &Object, aggregated: &mut AggregatedApi) {
+    if aggregated.requested.is_some_and(|at| at.elapsed() < REFRESH) {
         return;
     }
-    behind.requested = Some(Instant::now());
-    let document = ask(server, service, "/openapi/v2").await.map_err(|found| found.message);
-    match document.and_then(|document| Part::new(&document, &behind.group, &behind.version)) {
+    aggregated.requested = Some(Instant::now());
+    let document = fetch(server, service, "/openapi/v2").await.map_err(|found| found.message);
+    match document.and_then(|document| Part::new(&document, &aggregated.group, &aggregated.version)) {
         // Keep the existing `Arc` if nothing changed, because the merged document shares it.
-        Ok(part) if behind.part.as_deref() == Some(&part) => {}
-        Ok(part) => behind.part = Some(Arc::new(part)),
+        Ok(part) if aggregated.part.as_deref() == Some(&part) => {}
+        Ok(part) => aggregated.part = Some(Arc::new(part)),
         Err(why) => tracing::debug!(name = service.name(), why, "OpenAPI v2 document not merged"),
     }
 }
 
 /// Sends a GET to an extension API server. Returns the JSON response, or why the server is unavailable.
-async fn ask(server: &Server, service: &Object, path: &str) -> Result<Value, Found> {
+async fn fetch(server: &Server, service: &Object, path: &str) -> Result<Value, Found> {
     let (namespace, name) = (service.str_at("spec.service.namespace"), service.str_at("spec.service.name"));
     if server.cached_get(&server.resource("", "services"), namespace, name).is_none() {
         let message = format!("service/{name} in {namespace:?} is not present");

@@ -4,14 +4,14 @@ use std::collections::HashSet;
 
 use serde_json::{Value, json};
 
-use super::known::Behind;
+use super::known::AggregatedApi;
 
 /// A version of a group as an item of `APIGroupDiscovery.versions`.
-pub(crate) fn described(behind: &Behind) -> Value {
+pub(crate) fn described(aggregated: &AggregatedApi) -> Value {
     json!({
-        "version": behind.version,
-        "resources": described_resources(&behind.group, &behind.version, &behind.resources),
-        "freshness": if behind.available { "Current" } else { "Stale" },
+        "version": aggregated.version,
+        "resources": described_resources(&aggregated.group, &aggregated.version, &aggregated.resources),
+        "freshness": if aggregated.available { "Current" } else { "Stale" },
     })
 }
 

@@ -8,7 +8,7 @@ use serde_json::Value;
 
 /// A group and version that an extension API server serves.
 #[derive(Clone, Debug)]
-pub(crate) struct Behind {
+pub(crate) struct AggregatedApi {
     pub(crate) group: String,
     pub(crate) version: String,
     /// `groupPriorityMinimum` and `versionPriority`.
@@ -24,7 +24,7 @@ pub(crate) struct Behind {
     pub(super) requested: Option<Instant>,
 }
 
-impl Behind {
+impl AggregatedApi {
     /// The group and version of an APIService whose server has not been checked yet.
     pub(super) fn unchecked(service: &Object) -> Self {
         let number = |path: &str| service.i64_at(path).unwrap_or_default();
@@ -43,23 +43,23 @@ impl Behind {
 
 /// Groups and versions of extension API servers, by the names of their APIServices.
 #[derive(Default)]
-pub(crate) struct Known(RwLock<BTreeMap<String, Behind>>);
+pub(crate) struct Known(RwLock<BTreeMap<String, AggregatedApi>>);
 
 impl Known {
     /// All groups and versions, by priority.
-    pub(crate) fn list(&self) -> Vec<Behind> {
+    pub(crate) fn list(&self) -> Vec<AggregatedApi> {
         let known = self.0.read();
-        let mut all: Vec<Behind> = known.values().cloned().collect();
+        let mut all: Vec<AggregatedApi> = known.values().cloned().collect();
         all.sort_by(|a, b| b.priority.cmp(&a.priority).then_with(|| a.group.cmp(&b.group)));
         all
     }
 
     /// The group and version of an APIService.
-    pub(super) fn find(&self, name: &str) -> Option<Behind> {
+    pub(super) fn find(&self, name: &str) -> Option<AggregatedApi> {
         self.0.read().get(name).cloned()
     }
 
-    pub(super) fn replace(&self, all: BTreeMap<String, Behind>) {
+    pub(super) fn replace(&self, all: BTreeMap<String, AggregatedApi>) {
         *self.0.write() = all;
     }
 }

@@ -6,6 +6,7 @@
 //! - In the blocking modes a request waits until its event is written.
 
 use super::{counts::Counts, event::Event};
+use crate::flags::audit::{Format, Mode, Pace, Queue};
 use bytes::Bytes;
 use std::{sync::Arc, time::Duration};
 use tokio::{
@@ -19,59 +20,11 @@ const SPACE: u32 = 64 << 10;
 /// Timeout for flushing the queue at shutdown.
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Whether requests wait for a backend (`--audit-log-mode`, `--audit-webhook-mode`).
-#[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
-pub enum Mode {
-    /// Buffer events and write them asynchronously.
-    Batch,
-    /// Block the request until its event is written or the write has failed.
-    Blocking,
-    /// Like blocking, but fail the request if its RequestReceived event cannot be written.
-    BlockingStrict,
-}
-
-/// The output format of events.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
-pub enum Format {
-    /// Structured JSON.
-    Json,
-    /// 1-line text.
-    Legacy,
-}
-
 /// A destination of events.
 #[async_trait::async_trait]
 pub(super) trait Sink: Send {
     /// Writes events. Must return promptly once `stop` is cancelled.
     async fn write(&mut self, events: Vec<Bytes>, stop: &CancellationToken) -> Result<(), String>;
-}
-
-/// Batching and throttling settings.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct Pace {
-    /// Maximum number of events in a batch.
-    pub(crate) size: usize,
-    /// Time that a batch waits for more events.
-    pub(crate) wait: Duration,
-    /// Writes per second, and the burst that may exceed them.
-    pub(crate) throttle: Option<(f64, u32)>,
-}
-
-impl Pace {
-    /// Writes queued events immediately, without waiting for a full batch.
-    pub(crate) const PROMPT: Pace = Pace { size: 400, wait: Duration::ZERO, throttle: None };
-}
-
-/// Limits of a queue.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct Queue {
-    /// Maximum number of queued events.
-    pub(crate) length: usize,
-    pub(crate) pace: Pace,
-    /// Maximum bytes per write. A single larger event is written alone.
-    pub(crate) batch: usize,
-    /// Maximum bytes per event.
-    pub(crate) event: usize,
 }
 
 struct Item {
@@ -367,11 +320,13 @@ mod tests {
         let (webhook, writer, _) = start(Mode::Batch, 4, Pace::PROMPT, false);
         let backends = [log, webhook].map(|backend| Backend { longest: usize::MAX, ..backend }).into();
         let policy = Policy::load(file.path()).unwrap();
-        let trail = Arc::new(Auditor { policy, backends, counts: Counts::default() }).trail("id");
+        let audit = Arc::new(Auditor { policy, backends, counts: Counts::default() }).context("id");
         let (parts, ()) = http::Request::new(()).into_parts();
         let info = crate::protocol::request_info::parse(&parts.method, &parts.uri);
         let peer = serve::Peer::new(([127, 0, 0, 1], 0).into(), Vec::new());
-        assert!(trail.received(&Default::default(), &info, &peer, &parts).now_or_never().is_none());
+        assert!(
+            audit.received(&Default::default(), &info.attributes(), &peer, &parts).now_or_never().is_none()
+        );
         assert_eq!(writer.queue.len(), 1);
     }
 

@@ -1,7 +1,7 @@
 //! Detects the end of a response body or of an upgraded connection, which is the audit stage
 //! ResponseComplete.
 
-use super::trail::{LARGEST, Trail};
+use super::context::{AuditContext, LARGEST};
 use axum::body::Body;
 use bytes::{Bytes, BytesMut};
 use http_body::{Frame, SizeHint};
@@ -16,7 +16,7 @@ use parking_lot::Mutex;
 /// A response body that emits the ResponseComplete event when dropped.
 pub(super) struct Recorded {
     body: Body,
-    trail: Trail,
+    audit: AuditContext,
     code: u16,
     wants_object: bool,
     /// A copy of the body sent so far; `None` once it is too large for an event.
@@ -24,8 +24,8 @@ pub(super) struct Recorded {
 }
 
 impl Recorded {
-    pub(super) fn new(body: Body, trail: Trail, code: u16, wants_object: bool) -> Self {
-        Self { body, trail, code, wants_object, seen: Some(BytesMut::new()) }
+    pub(super) fn new(body: Body, audit: AuditContext, code: u16, wants_object: bool) -> Self {
+        Self { body, audit, code, wants_object, seen: Some(BytesMut::new()) }
     }
 }
 
@@ -60,7 +60,7 @@ impl http_body::Body for Recorded {
 
 impl Drop for Recorded {
     fn drop(&mut self) {
-        self.trail.ended(self.code, self.wants_object, self.seen.as_deref());
+        self.audit.ended(self.code, self.wants_object, self.seen.as_deref());
     }
 }
 

@@ -1,6 +1,6 @@
 //! An event of the audit log (`audit.k8s.io/v1`), as JSON or in the `legacy` format of one line of text.
 
-use crate::{authn::user::UserInfo, protocol::request::RequestInfo};
+use crate::{attributes::Attributes, user::UserInfo};
 use bytes::Bytes;
 use serde::Serialize;
 use serde_json::Value;
@@ -75,15 +75,15 @@ pub(super) struct ObjectRef {
     pub(super) subresource: String,
 }
 
-impl From<&RequestInfo> for ObjectRef {
-    fn from(info: &RequestInfo) -> Self {
+impl From<&Attributes<'_>> for ObjectRef {
+    fn from(info: &Attributes<'_>) -> Self {
         ObjectRef {
-            resource: info.resource.clone(),
-            namespace: info.namespace.clone(),
-            name: info.name.clone(),
-            api_group: info.group.clone(),
-            api_version: info.version.clone(),
-            subresource: info.subresource.clone(),
+            resource: info.resource.to_owned(),
+            namespace: info.namespace.to_owned(),
+            name: info.name.to_owned(),
+            api_group: info.group.to_owned(),
+            api_version: info.version.to_owned(),
+            subresource: info.subresource.to_owned(),
             ..ObjectRef::default()
         }
     }
@@ -101,7 +101,7 @@ pub(super) struct Event {
     pub(super) stage: &'static str,
     #[serde(rename = "requestURI")]
     pub(super) request_uri: String,
-    pub(super) verb: &'static str,
+    pub(super) verb: String,
     pub(super) user: User,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) impersonated_user: Option<User>,
@@ -153,7 +153,7 @@ impl Event {
             ("id", self.audit_id.clone()),
             ("stage", self.stage.to_owned()),
             ("ip", or(self.source_ips.first().map_or("", String::as_str), "<unknown>")),
-            ("method", self.verb.to_owned()),
+            ("method", self.verb.clone()),
             ("user", or(&self.user.username, "<none>")),
             ("groups", groups(&self.user, "<none>")),
             ("as", or(&other.username, "<self>")),
@@ -193,7 +193,7 @@ mod tests {
             audit_id: "1".into(),
             stage: Stage::ResponseComplete.name(),
             request_uri: "/api/v1/namespaces/a/pods?limit=5".into(),
-            verb: "list",
+            verb: "list".into(),
             user: User::from(&user),
             source_ips: vec!["10.0.0.1".into()],
             user_agent: "kubectl".into(),

@@ -197,12 +197,11 @@ fn compress(file: &Path) -> io::Result<()> {
         name.push(end);
         PathBuf::from(name)
     };
-    let part = with(".tmp");
-    let to = OpenOptions::new().create(true).write(true).truncate(true).mode(0o600).open(&part)?;
-    let mut encoder = GzEncoder::new(to, Compression::default());
-    io::copy(&mut File::open(file)?, &mut encoder)?;
-    encoder.finish()?.sync_all()?;
-    fs::rename(part, with(GZIP))?;
+    serve::file::replace(&with(GZIP), &with(".tmp"), 0o600, serve::file::Durability::Synced, |to| {
+        let mut encoder = GzEncoder::new(to, Compression::default());
+        io::copy(&mut File::open(file)?, &mut encoder)?;
+        encoder.finish().map(drop)
+    })?;
     fs::remove_file(file)
 }
 

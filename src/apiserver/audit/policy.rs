@@ -2,9 +2,9 @@
 
 use super::event::Stage;
 use crate::{
-    authn::user::UserInfo,
+    attributes::{Attributes, url_matches},
     flags::config_file::{FileError, Kind, fields},
-    protocol::request::{self, RequestInfo},
+    user::UserInfo,
 };
 use api::meta::field::{FieldError, Path};
 use serde::Deserialize;
@@ -115,7 +115,7 @@ impl Policy {
     }
 
     /// Evaluates the policy for a request. `user` is `None` if authentication failed.
-    pub(crate) fn decide(&self, user: Option<&UserInfo>, info: &RequestInfo) -> Decision {
+    pub(crate) fn decide(&self, user: Option<&UserInfo>, info: &Attributes<'_>) -> Decision {
         let first = self.rules.iter().find(|(rule, _)| rule.matches(user, info));
         first.map(|(_, decision)| decision.clone()).unwrap_or_default()
     }
@@ -182,7 +182,7 @@ impl Rule {
         Ok(())
     }
 
-    fn matches(&self, user: Option<&UserInfo>, info: &RequestInfo) -> bool {
+    fn matches(&self, user: Option<&UserInfo>, info: &Attributes<'_>) -> bool {
         let is_one = |list: &[String], name: &str| list.is_empty() || list.iter().any(|own| own == name);
         let groups = user.map_or(&[][..], |user| &user.groups);
         if !is_one(&self.users, user.map_or("", |user| &user.name))
@@ -195,16 +195,16 @@ impl Rule {
             return self.resources.is_empty()
                 && self.namespaces.is_empty()
                 && (self.non_resource_urls.is_empty()
-                    || self.non_resource_urls.iter().any(|url| request::url_matches(url, &info.path)));
+                    || self.non_resource_urls.iter().any(|url| url_matches(url, info.path)));
         }
         self.non_resource_urls.is_empty()
-            && is_one(&self.namespaces, &info.namespace)
+            && is_one(&self.namespaces, info.namespace)
             && (self.resources.is_empty() || self.resources.iter().any(|entry| entry.covers(info)))
     }
 }
 
 impl Resources {
-    fn covers(&self, info: &RequestInfo) -> bool {
+    fn covers(&self, info: &Attributes<'_>) -> bool {
         let covers = |pattern: &String| match pattern.split_once('/') {
             None => pattern == "*" || (info.subresource.is_empty() && *pattern == info.resource),
             Some((resource, subresource)) => {
@@ -215,7 +215,7 @@ impl Resources {
         };
         self.group == info.group
             && (self.resources.is_empty() || self.resources.iter().any(covers))
-            && (self.resource_names.is_empty() || self.resource_names.contains(&info.name))
+            && (self.resource_names.is_empty() || self.resource_names.iter().any(|name| name == info.name))
     }
 }
 
@@ -234,7 +234,7 @@ mod tests {
         let user = user.map(|(name, group)| UserInfo::authenticated(name, vec![group.into()]));
         let (method, uri) = request.split_once(' ').unwrap();
         let info = request_info::parse(&method.parse().unwrap(), &uri.parse().unwrap());
-        policy.decide(user.as_ref(), &info).level == Level::Metadata
+        policy.decide(user.as_ref(), &info.attributes()).level == Level::Metadata
     }
 
     #[test]
@@ -291,7 +291,7 @@ mod tests {
         );
         let policy = policy.unwrap();
         let check = |verb: &'static str, level: Level, omitted: &[Stage], omit_managed_fields: bool| {
-            let decision = policy.decide(None, &RequestInfo { verb, ..RequestInfo::default() });
+            let decision = policy.decide(None, &Attributes { verb, ..Attributes::default() });
             assert_eq!(decision, Decision { level, omitted: omitted.into(), omit_managed_fields }, "{verb}");
         };
         check("watch", Level::None, &[Stage::RequestReceived], true);

@@ -14,9 +14,15 @@ use jiff::Timestamp;
 use parking_lot::Mutex;
 use sha2::{Digest, Sha256};
 
-use super::keys::{Claims, Keys, Lasting, Ref, Token, check_claims};
-use super::{Accepted, UserInfo, account_groups, split_account};
-use crate::server::Server;
+use super::{
+    Accepted,
+    keys::{Claims, Keys, Lasting, Ref, Token, check_claims},
+};
+use crate::{
+    registry::Reads,
+    server::Server,
+    user::{UserInfo, account_groups, split_account},
+};
 
 /// How long a verified signature is cached.
 const CACHE_TTL: Duration = Duration::from_secs(10);

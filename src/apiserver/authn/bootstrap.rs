@@ -8,8 +8,7 @@ use base64::prelude::BASE64_STANDARD;
 use jiff::Timestamp;
 use sha2::{Digest, Sha256};
 
-use super::UserInfo;
-use crate::server::Server;
+use crate::{registry::Reads, server::Server, user::UserInfo};
 
 /// Whether the text has the form `ID.SECRET` of a bootstrap token.
 pub(crate) fn looks_like(token: &str) -> bool {

@@ -6,9 +6,8 @@ use std::collections::BTreeMap;
 use http::HeaderMap;
 use serve::Peer;
 
-use super::{Error, UserInfo, certificate::Ca};
-use crate::flags::Flags;
-use crate::protocol::request::decode;
+use super::{Error, certificate::Ca};
+use crate::{flags::Flags, protocol::request::decode, user::UserInfo};
 
 /// The CA, allowed names and headers of trusted front proxies.
 pub(crate) struct FrontProxy {

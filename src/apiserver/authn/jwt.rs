@@ -22,10 +22,12 @@ use serde::Deserialize;
 pub(crate) use issuer::Anonymous;
 
 use self::issuer::Loaded;
-use super::user::UserInfo;
-use crate::flags::{
-    Flags,
-    config_file::{Configured, FileError},
+use crate::{
+    flags::{
+        Flags,
+        config_file::{Configured, FileError},
+    },
+    user::UserInfo,
 };
 
 /// Maximum token length, in bytes. Longer tokens are not parsed.

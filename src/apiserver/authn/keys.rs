@@ -222,7 +222,7 @@ impl Lasting {
     /// Whether the token has the legacy issuer, a subject that matches its account, and all required claims.
     pub(crate) fn is_consistent(&self) -> bool {
         self.iss == LASTING_ISSUER
-            && self.sub == super::account_user(&self.namespace, &self.account)
+            && self.sub == crate::user::account_user(&self.namespace, &self.account)
             && ![&self.secret, &self.uid].iter().any(|field| field.is_empty())
     }
 }

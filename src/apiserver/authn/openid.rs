@@ -1,5 +1,6 @@
 //! OIDC discovery documents, which let external systems verify service account tokens without a TokenReview.
 
+use super::Authenticator;
 use axum::response::Response;
 use bytes::Bytes;
 use http::StatusCode;
@@ -22,7 +23,7 @@ pub(crate) fn answer(server: &Server, path: &str) -> api::Result<Response> {
 
 fn configuration(server: &Server) -> Value {
     let flags = &server.config().flags;
-    let algorithms = server.authenticator().map(|a| a.keys().algorithms()).unwrap_or_default();
+    let algorithms = Authenticator::of(server).map(|a| a.keys().algorithms()).unwrap_or_default();
     json!({
         "issuer": flags.service_account_issuer.first(),
         "jwks_uri": format!("https://{}:{}/openid/v1/jwks", server.config().advertise_address, flags.secure_port),
@@ -33,5 +34,5 @@ fn configuration(server: &Server) -> Value {
 }
 
 fn jwks(server: &Server) -> Value {
-    server.authenticator().map_or_else(|| json!({"keys": []}), |authenticator| authenticator.keys().jwks())
+    Authenticator::of(server).map_or_else(|| json!({"keys": []}), |authenticator| authenticator.keys().jwks())
 }

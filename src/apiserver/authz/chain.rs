@@ -1,12 +1,12 @@
 //! The ordered list of authorizers, and its reload from `--authorization-config`.
 
-use super::{
-    config::{self, Mode, Step},
-    counts::Counts,
-};
-use crate::flags::{
-    authorization::AuthorizationFlags,
-    config_file::{Configured, FileError},
+use super::config::{self, Mode, Step};
+use crate::{
+    flags::{
+        authorization::AuthorizationFlags,
+        config_file::{Configured, FileError},
+    },
+    metrics::authorization::Counts,
 };
 use std::{
     collections::BTreeSet,

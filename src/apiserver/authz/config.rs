@@ -1,15 +1,13 @@
 //! The AuthorizationConfiguration, from its file or from the flags.
 
-use super::{
-    counts::Counts,
-    webhook::{Settings, Webhook},
-};
+use super::webhook::{Settings, Webhook};
 use crate::{
     cel::{Conditions, Program},
     flags::{
         authorization::AuthorizationFlags,
         config_file::{FileError, Kind},
     },
+    metrics::authorization::Counts,
 };
 use api::{
     cel::types::{Field, Object, Type},
@@ -324,8 +322,8 @@ fn object(name: &str, fields: Vec<(&str, Type)>) -> Type {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::authn::user::UserInfo;
-    use crate::authz::Ask;
+    use crate::attributes::Attributes;
+    use crate::user::UserInfo;
 
     const HEAD: &str = "apiVersion: apiserver.config.k8s.io/v1\nkind: AuthorizationConfiguration\n";
     const WEBHOOK: &str = "{type: Webhook, name: w, webhook: {timeout: 3s, subjectAccessReviewVersion: v1, \
@@ -356,8 +354,9 @@ mod tests {
     fn conditions_see_a_review() {
         let jane = UserInfo::authenticated("jane", vec!["dev".into()]);
         let pods =
-            Ask { namespace: "a", label_selector: "x=y", ..Ask::resource("list", "", "pods") }.spec(&jane);
-        let path = Ask { verb: "get", path: "/metrics", ..Ask::default() }.spec(&jane);
+            Attributes { namespace: "a", label_selector: "x=y", ..Attributes::resource("list", "", "pods") }
+                .spec(&jane);
+        let path = Attributes { verb: "get", path: "/metrics", ..Attributes::default() }.spec(&jane);
         let check = |expression: &str, expect: [Result<bool, &str>; 2]| {
             let more = "matchConditionSubjectAccessReviewVersion: v1, matchConditions: [{expression: \"";
             let settings = webhook(&format!("{more}{expression}\"}}]")).unwrap();

@@ -9,11 +9,16 @@ use std::sync::Arc;
 
 use api::Object;
 
-use super::refs::{self, Kind};
-use super::{Ask, verdict::Verdict};
-use crate::authn::UserInfo;
-use crate::bootstrap::{cluster_roles::NODE, policy::RuleRow};
-use crate::server::Server;
+use super::{
+    refs::{self, Kind},
+    verdict::Verdict,
+};
+use crate::{
+    attributes::Attributes,
+    roles::{cluster_roles::NODE, policy::RuleRow},
+    server::Server,
+    user::UserInfo,
+};
 
 /// The objects that the authorizer reads: the watch cache, or a test fixture.
 pub(crate) trait View {
@@ -57,77 +62,77 @@ fn no(reason: impl Into<String>) -> Verdict {
 }
 
 /// Authorizes nodes. Has no opinion about other users.
-pub(crate) fn authorize(view: &dyn View, user: &UserInfo, ask: &Ask<'_>) -> Verdict {
+pub(crate) fn authorize(view: &dyn View, user: &UserInfo, attrs: &Attributes<'_>) -> Verdict {
     let Some(node) = user.node() else { return no("") };
     if node.is_empty() {
         return no(format!("unknown node for user {:?}", user.name));
     }
-    if !ask.is_resource {
-        return by_rules(ask);
+    if !attrs.is_resource {
+        return by_rules(attrs);
     }
-    match (ask.group, ask.resource) {
-        ("", "secrets" | "configmaps") => read_object(view, node, ask, &["get", "list", "watch"]),
-        ("", "persistentvolumeclaims") if ask.subresource == "status" => claim_status(view, node, ask),
-        ("", "persistentvolumeclaims" | "persistentvolumes") => read_object(view, node, ask, &["get"]),
-        ("storage.k8s.io", "volumeattachments") => read_object(view, node, ask, &["get"]),
-        ("resource.k8s.io", "resourceclaims") => read_object(view, node, ask, &["get"]),
-        ("resource.k8s.io", "resourceslices") => resource_slice(view, node, ask),
-        ("", "serviceaccounts") => account(view, node, ask),
-        ("coordination.k8s.io", "leases") => lease(node, ask),
-        ("storage.k8s.io", "csinodes") => csi_node(node, ask),
-        ("", "nodes") => own_node(node, ask),
-        ("", "pods") => pod(view, node, ask),
-        _ => by_rules(ask),
+    match (attrs.group, attrs.resource) {
+        ("", "secrets" | "configmaps") => read_object(view, node, attrs, &["get", "list", "watch"]),
+        ("", "persistentvolumeclaims") if attrs.subresource == "status" => claim_status(view, node, attrs),
+        ("", "persistentvolumeclaims" | "persistentvolumes") => read_object(view, node, attrs, &["get"]),
+        ("storage.k8s.io", "volumeattachments") => read_object(view, node, attrs, &["get"]),
+        ("resource.k8s.io", "resourceclaims") => read_object(view, node, attrs, &["get"]),
+        ("resource.k8s.io", "resourceslices") => resource_slice(view, node, attrs),
+        ("", "serviceaccounts") => account(view, node, attrs),
+        ("coordination.k8s.io", "leases") => lease(node, attrs),
+        ("storage.k8s.io", "csinodes") => csi_node(node, attrs),
+        ("", "nodes") => own_node(node, attrs),
+        ("", "pods") => pod(view, node, attrs),
+        _ => by_rules(attrs),
     }
 }
 
-fn by_rules(ask: &Ask<'_>) -> Verdict {
+fn by_rules(attrs: &Attributes<'_>) -> Verdict {
     let allows = |row: &RuleRow| {
         let has = |list: &[&str], wanted: &str| list.contains(&wanted);
-        let resource = match ask.subresource {
-            "" => ask.resource.to_owned(),
-            subresource => format!("{}/{subresource}", ask.resource),
+        let resource = match attrs.subresource {
+            "" => attrs.resource.to_owned(),
+            subresource => format!("{}/{subresource}", attrs.resource),
         };
-        ask.is_resource
-            && has(row.verbs, ask.verb)
-            && has(row.groups, ask.group)
+        attrs.is_resource
+            && has(row.verbs, attrs.verb)
+            && has(row.groups, attrs.group)
             && has(row.resources, &resource)
     };
     if NODE.iter().any(allows) { yes() } else { no("") }
 }
 
-fn read_object(view: &dyn View, node: &str, ask: &Ask<'_>, verbs: &[&str]) -> Verdict {
-    if !verbs.contains(&ask.verb) {
+fn read_object(view: &dyn View, node: &str, attrs: &Attributes<'_>, verbs: &[&str]) -> Verdict {
+    if !verbs.contains(&attrs.verb) {
         return no(match verbs {
             ["get"] => "can only get individual resources of this type",
             _ => "can only read resources of this type",
         });
     }
-    if !ask.subresource.is_empty() {
+    if !attrs.subresource.is_empty() {
         return no("cannot read subresource");
     }
-    if ask.name.is_empty() {
+    if attrs.name.is_empty() {
         return no("No Object name found");
     }
-    if reaches(view, node, ask) { yes() } else { unrelated(node) }
+    if reaches(view, node, attrs) { yes() } else { unrelated(node) }
 }
 
 fn unrelated(node: &str) -> Verdict {
     no(format!("no relationship found between node '{node}' and this object"))
 }
 
-fn reaches(view: &dyn View, node: &str, ask: &Ask<'_>) -> bool {
-    match ask.resource {
+fn reaches(view: &dyn View, node: &str, attrs: &Attributes<'_>) -> bool {
+    match attrs.resource {
         "secrets" => {
-            pod_refers(view, node, ask.namespace, Kind::Secret, ask.name)
-                || volume_refers(view, node, ask.namespace, ask.name)
+            pod_refers(view, node, attrs.namespace, Kind::Secret, attrs.name)
+                || volume_refers(view, node, attrs.namespace, attrs.name)
         }
-        "configmaps" => pod_refers(view, node, ask.namespace, Kind::ConfigMap, ask.name),
-        "persistentvolumeclaims" => pod_refers(view, node, ask.namespace, Kind::Claim, ask.name),
-        "persistentvolumes" => volume_reaches(view, node, ask.name),
-        "resourceclaims" => pod_refers(view, node, ask.namespace, Kind::ResourceClaim, ask.name),
+        "configmaps" => pod_refers(view, node, attrs.namespace, Kind::ConfigMap, attrs.name),
+        "persistentvolumeclaims" => pod_refers(view, node, attrs.namespace, Kind::Claim, attrs.name),
+        "persistentvolumes" => volume_reaches(view, node, attrs.name),
+        "resourceclaims" => pod_refers(view, node, attrs.namespace, Kind::ResourceClaim, attrs.name),
         "volumeattachments" | "resourceslices" => view
-            .get(ask.group, ask.resource, "", ask.name)
+            .get(attrs.group, attrs.resource, "", attrs.name)
             .is_some_and(|object| object.str_at("spec.nodeName") == node),
         _ => false,
     }
@@ -164,67 +169,67 @@ fn volume_refers(view: &dyn View, node: &str, namespace: &str, secret: &str) -> 
     })
 }
 
-fn claim_status(view: &dyn View, node: &str, ask: &Ask<'_>) -> Verdict {
-    match ask.verb {
-        "update" | "patch" if pod_refers(view, node, ask.namespace, Kind::Claim, ask.name) => yes(),
+fn claim_status(view: &dyn View, node: &str, attrs: &Attributes<'_>) -> Verdict {
+    match attrs.verb {
+        "update" | "patch" if pod_refers(view, node, attrs.namespace, Kind::Claim, attrs.name) => yes(),
         "update" | "patch" => unrelated(node),
         _ => no("can only get/update/patch this type"),
     }
 }
 
-fn account(view: &dyn View, node: &str, ask: &Ask<'_>) -> Verdict {
-    let wanted = (ask.verb, ask.subresource);
+fn account(view: &dyn View, node: &str, attrs: &Attributes<'_>) -> Verdict {
+    let wanted = (attrs.verb, attrs.subresource);
     if wanted != ("create", "token") && wanted != ("get", "") {
         return no("can only create tokens for individual service accounts");
     }
-    if ask.name.is_empty() {
+    if attrs.name.is_empty() {
         return no("No Object name found");
     }
-    match pod_refers(view, node, ask.namespace, Kind::ServiceAccount, ask.name) {
+    match pod_refers(view, node, attrs.namespace, Kind::ServiceAccount, attrs.name) {
         true => yes(),
         false => unrelated(node),
     }
 }
 
-fn lease(node: &str, ask: &Ask<'_>) -> Verdict {
-    match ask.verb {
+fn lease(node: &str, attrs: &Attributes<'_>) -> Verdict {
+    match attrs.verb {
         "get" | "create" | "update" | "patch" | "delete" => {}
         _ => return no("can only get, create, update, patch, or delete a node lease"),
     }
-    if ask.namespace != "kube-node-lease" {
+    if attrs.namespace != "kube-node-lease" {
         return no("can only access leases in the \"kube-node-lease\" system namespace");
     }
     // The name of a new Lease is in the request body; NodeRestriction checks it.
-    if ask.verb != "create" && ask.name != node {
+    if attrs.verb != "create" && attrs.name != node {
         return no("can only access node lease with the same name as the requesting node");
     }
     yes()
 }
 
-fn csi_node(node: &str, ask: &Ask<'_>) -> Verdict {
-    match ask.verb {
+fn csi_node(node: &str, attrs: &Attributes<'_>) -> Verdict {
+    match attrs.verb {
         "get" | "create" | "update" | "patch" | "delete" => {}
         _ => return no("can only get, create, update, patch, or delete a CSINode"),
     }
-    if !ask.subresource.is_empty() {
+    if !attrs.subresource.is_empty() {
         return no("cannot authorize CSINode subresources");
     }
-    if ask.verb != "create" && ask.name != node {
+    if attrs.verb != "create" && attrs.name != node {
         return no("can only access CSINode with the same name as the requesting node");
     }
     yes()
 }
 
-fn resource_slice(view: &dyn View, node: &str, ask: &Ask<'_>) -> Verdict {
-    if !ask.subresource.is_empty() {
+fn resource_slice(view: &dyn View, node: &str, attrs: &Attributes<'_>) -> Verdict {
+    if !attrs.subresource.is_empty() {
         return no("cannot authorize ResourceSlice subresources");
     }
-    match ask.verb {
+    match attrs.verb {
         // The node of a new slice is in the request body; NodeRestriction checks it.
         "create" => yes(),
-        "get" | "update" | "patch" | "delete" if reaches(view, node, ask) => yes(),
+        "get" | "update" | "patch" | "delete" if reaches(view, node, attrs) => yes(),
         "get" | "update" | "patch" | "delete" => unrelated(node),
-        "list" | "watch" | "deletecollection" if ask.selects("spec.nodeName") == Some(node) => yes(),
+        "list" | "watch" | "deletecollection" if attrs.selects("spec.nodeName") == Some(node) => yes(),
         "list" | "watch" | "deletecollection" => {
             no("can only list/watch/deletecollection resourceslices with spec.nodeName field selector")
         }
@@ -234,44 +239,44 @@ fn resource_slice(view: &dyn View, node: &str, ask: &Ask<'_>) -> Verdict {
     }
 }
 
-fn own_node(node: &str, ask: &Ask<'_>) -> Verdict {
-    match (ask.verb, ask.subresource) {
+fn own_node(node: &str, attrs: &Attributes<'_>) -> Verdict {
+    match (attrs.verb, attrs.subresource) {
         ("create", "") => yes(),
-        ("get" | "list" | "watch", "") if ask.name == node => yes(),
-        ("get" | "list" | "watch", "") if ask.name.is_empty() => {
+        ("get" | "list" | "watch", "") if attrs.name == node => yes(),
+        ("get" | "list" | "watch", "") if attrs.name.is_empty() => {
             no(format!("node '{node}' cannot read all nodes, only its own Node object"))
         }
         ("get" | "list" | "watch", "") => {
-            no(format!("node '{node}' cannot read '{}', only its own Node object", ask.name))
+            no(format!("node '{node}' cannot read '{}', only its own Node object", attrs.name))
         }
-        ("update" | "patch", "" | "status") if ask.name == node => yes(),
+        ("update" | "patch", "" | "status") if attrs.name == node => yes(),
         ("update" | "patch", "" | "status") => {
-            no(format!("node '{node}' cannot {} '{}', only its own Node object", ask.verb, ask.name))
+            no(format!("node '{node}' cannot {} '{}', only its own Node object", attrs.verb, attrs.name))
         }
         _ => no(""),
     }
 }
 
-fn pod(view: &dyn View, node: &str, ask: &Ask<'_>) -> Verdict {
-    if ask.subresource == "status" || ask.subresource == "eviction" {
+fn pod(view: &dyn View, node: &str, attrs: &Attributes<'_>) -> Verdict {
+    if attrs.subresource == "status" || attrs.subresource == "eviction" {
         // NodeRestriction limits these to pods bound to the node.
-        return by_rules(ask);
+        return by_rules(attrs);
     }
-    if !ask.subresource.is_empty() {
+    if !attrs.subresource.is_empty() {
         return no("");
     }
-    match ask.verb {
-        "get" if view.is_bound(node, ask.namespace, ask.name) => yes(),
+    match attrs.verb {
+        "get" if view.is_bound(node, attrs.namespace, attrs.name) => yes(),
         "get" => unrelated(node),
         "list" | "watch" => {
-            let own = ask.selects("spec.nodeName") == Some(node);
-            let named = !ask.name.is_empty() && view.is_bound(node, ask.namespace, ask.name);
+            let own = attrs.selects("spec.nodeName") == Some(node);
+            let named = !attrs.name.is_empty() && view.is_bound(node, attrs.namespace, attrs.name);
             match own || named {
                 true => yes(),
                 false => no("can only list/watch pods with spec.nodeName field selector"),
             }
         }
-        _ => by_rules(ask),
+        _ => by_rules(attrs),
     }
 }
 

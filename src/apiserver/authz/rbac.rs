@@ -8,10 +8,13 @@ use std::sync::Arc;
 use api::Object;
 use serde_json::Value;
 
-use super::{Ask, Rule, verdict::Verdict};
-use crate::authn::{UserInfo, account_user};
-use crate::server::Server;
-use crate::watchcache::Derived;
+use super::{rules::Rule, verdict::Verdict};
+use crate::{
+    attributes::Attributes,
+    server::Server,
+    user::{UserInfo, account_user},
+    watchcache::Derived,
+};
 
 const GROUP: &str = "rbac.authorization.k8s.io";
 const KINDS: [&str; 4] = ["roles", "clusterroles", "rolebindings", "clusterrolebindings"];
@@ -98,11 +101,11 @@ impl Index {
     }
 
     /// Allows the request if a binding grants it. The reason names the binding.
-    pub(crate) fn authorize(&self, user: &UserInfo, ask: &Ask<'_>) -> Verdict {
+    pub(crate) fn authorize(&self, user: &UserInfo, attrs: &Attributes<'_>) -> Verdict {
         let mut missing = Vec::new();
-        for grant in self.grants(user, ask.namespace) {
+        for grant in self.grants(user, attrs.namespace) {
             match &grant.rules {
-                Some(rules) if rules.iter().any(|rule| rule.allows(ask)) => {
+                Some(rules) if rules.iter().any(|rule| rule.allows(attrs)) => {
                     return Verdict::allow(["RBAC: allowed by ", &grant.through].concat());
                 }
                 Some(_) => {}
@@ -169,8 +172,8 @@ fn subject_of(subject: &Value, binding_namespace: &str) -> Option<(bool, String,
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::authn::{ANONYMOUS, account_groups};
-    use crate::bootstrap::{cluster_roles::CLUSTER_ROLES, policy};
+    use crate::roles::{cluster_roles::CLUSTER_ROLES, policy};
+    use crate::user::{ANONYMOUS, account_groups};
     use serde_json::json;
 
     fn object(value: Value) -> Arc<Object> {
@@ -216,8 +219,9 @@ mod tests {
         let check = |who: &str, verb: &str, what: &str, namespace: &str, name: &str, expect: bool| {
             let (group, rest) = what.split_once(':').unwrap_or(("", what));
             let (resource, subresource) = rest.split_once('/').unwrap_or((rest, ""));
-            let ask = Ask { namespace, name, subresource, ..Ask::resource(verb, group, resource) };
-            let verdict = index.authorize(&user(who), &ask);
+            let attrs =
+                Attributes { namespace, name, subresource, ..Attributes::resource(verb, group, resource) };
+            let verdict = index.authorize(&user(who), &attrs);
             assert_eq!(verdict.is_allowed(), expect, "{who} {verb} {what} in {namespace:?}: {verdict:?}");
         };
         check("eve", "create", "apps:deployments", "a", "", true);
@@ -255,8 +259,8 @@ mod tests {
     fn paths_without_resources() {
         let index = index();
         let check = |who: &str, path: &str, expect: bool| {
-            let ask = Ask { verb: "get", path, ..Ask::default() };
-            assert_eq!(index.authorize(&user(who), &ask).is_allowed(), expect, "{who} {path}");
+            let attrs = Attributes { verb: "get", path, ..Attributes::default() };
+            assert_eq!(index.authorize(&user(who), &attrs).is_allowed(), expect, "{who} {path}");
         };
         check(ANONYMOUS, "/healthz", true);
         check(ANONYMOUS, "/readyz", true);
@@ -273,10 +277,10 @@ mod tests {
     #[test]
     fn reasons_name_the_binding() {
         let index = index();
-        let check = |who: &str, ask: Ask<'_>, expect: Verdict| {
-            assert_eq!(index.authorize(&user(who), &ask), expect);
+        let check = |who: &str, attrs: Attributes<'_>, expect: Verdict| {
+            assert_eq!(index.authorize(&user(who), &attrs), expect);
         };
-        let secret = Ask { namespace: "a", name: "one", ..Ask::resource("get", "", "secrets") };
+        let secret = Attributes { namespace: "a", name: "one", ..Attributes::resource("get", "", "secrets") };
         let through = "RoleBinding \"reads/a\" of Role \"reader\" to ServiceAccount \"sam/a\"";
         check("sam", secret, Verdict::allow(format!("RBAC: allowed by {through}")));
         let missing = "RBAC: clusterrole.rbac.authorization.k8s.io \"gone\" not found";

@@ -5,8 +5,7 @@
 
 use serde::Deserialize;
 
-use super::ask::Ask;
-use crate::protocol::request::url_matches;
+use crate::attributes::{Attributes, url_matches};
 
 /// A `PolicyRule` as stored.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
@@ -31,16 +30,16 @@ fn or_empty<'de, D: serde::Deserializer<'de>>(deserializer: D) -> Result<Vec<Str
 
 impl Rule {
     /// Whether this rule allows the request.
-    pub(crate) fn allows(&self, ask: &Ask<'_>) -> bool {
-        if !any(&self.verbs, |verb| verb == "*" || verb == ask.verb) {
+    pub(crate) fn allows(&self, attrs: &Attributes<'_>) -> bool {
+        if !any(&self.verbs, |verb| verb == "*" || verb == attrs.verb) {
             return false;
         }
-        if !ask.is_resource {
-            return any(&self.non_resource_urls, |url| url_matches(url, ask.path));
+        if !attrs.is_resource {
+            return any(&self.non_resource_urls, |url| url_matches(url, attrs.path));
         }
-        any(&self.api_groups, |group| group == "*" || api::catalog::is_same_group(group, ask.group))
-            && any(&self.resources, |resource| resource_matches(resource, ask.resource, ask.subresource))
-            && (self.resource_names.is_empty() || any(&self.resource_names, |name| name == ask.name))
+        any(&self.api_groups, |group| group == "*" || api::catalog::is_same_group(group, attrs.group))
+            && any(&self.resources, |resource| resource_matches(resource, attrs.resource, attrs.subresource))
+            && (self.resource_names.is_empty() || any(&self.resource_names, |name| name == attrs.name))
     }
 
     /// Splits the rule into single permissions of one verb, group, resource and name each.
@@ -163,17 +162,17 @@ mod tests {
 
     #[test]
     fn a_rule_allows() {
-        let pods = |verb, sub, name| Ask {
+        let pods = |verb, sub, name| Attributes {
             verb,
             is_resource: true,
             resource: "pods",
             subresource: sub,
             name,
             namespace: "a",
-            ..Ask::default()
+            ..Attributes::default()
         };
-        let check = |rule: Rule, ask: Ask<'_>, expect: bool| {
-            assert_eq!(rule.allows(&ask), expect, "{} {ask:?}", describe(&rule));
+        let check = |rule: Rule, attrs: Attributes<'_>, expect: bool| {
+            assert_eq!(rule.allows(&attrs), expect, "{} {attrs:?}", describe(&rule));
         };
         check(rule("get", "", "pods", "-"), pods("get", "", "x"), true);
         check(rule("get", "", "pods", "-"), pods("list", "", ""), false);
@@ -196,8 +195,8 @@ mod tests {
     #[test]
     fn a_rule_allows_paths() {
         let check = |rule: Rule, path: &str, expect: bool| {
-            let ask = Ask { verb: "get", path, ..Ask::default() };
-            assert_eq!(rule.allows(&ask), expect, "{} {path}", describe(&rule));
+            let attrs = Attributes { verb: "get", path, ..Attributes::default() };
+            assert_eq!(rule.allows(&attrs), expect, "{} {path}", describe(&rule));
         };
         check(urls("get", "/healthz"), "/healthz", true);
         check(urls("get", "/healthz"), "/healthz/ping", false);

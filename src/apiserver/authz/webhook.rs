@@ -8,11 +8,8 @@
 mod cache;
 mod review;
 
-use super::{
-    counts::Counts,
-    verdict::{Decision, Verdict},
-};
-use crate::{cel::Conditions, webhook::remote::Remote};
+use super::verdict::{Decision, Verdict};
+use crate::{cel::Conditions, metrics::authorization::Counts, webhook::remote::Remote};
 use bytes::Bytes;
 use cache::Cache;
 use http_body_util::{BodyExt, Limited};
@@ -86,7 +83,7 @@ impl Webhook {
         if let Some(known) = self.cache.get(&key, Instant::now()) {
             return known;
         }
-        match self.ask(review::body(spec, &self.settings.version)).await {
+        match self.call(review::body(spec, &self.settings.version)).await {
             Ok(verdict) => {
                 let Settings { authorized, unauthorized, .. } = self.settings;
                 let time = if verdict.is_allowed() { authorized } else { unauthorized };
@@ -105,7 +102,7 @@ impl Webhook {
         Verdict { decision, reason: String::new(), error: format!("authorizer {name:?} failed: {why}") }
     }
 
-    async fn ask(&self, body: Bytes) -> Result<Verdict, String> {
+    async fn call(&self, body: Bytes) -> Result<Verdict, String> {
         let Settings { timeout, denies_failures, .. } = self.settings;
         let begun = Instant::now();
         let (result, answer) = match tokio::time::timeout(timeout, self.exchange(body)).await {

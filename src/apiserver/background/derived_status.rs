@@ -1,7 +1,7 @@
 //! Maintains status fields that are computed from API objects alone. Every API server computes the same
 //! result, so no leader is needed.
 
-use crate::server::Server;
+use crate::{server::Server, verbs::own::OwnWrites};
 use api::{Object, Resource};
 use futures::future::select_all;
 use std::{sync::Arc, time::Duration};

@@ -16,10 +16,13 @@ use serde_json::{Value, json};
 use tokio::time::MissedTickBehavior;
 use tokio_util::sync::CancellationToken;
 
-use crate::alloc;
-use crate::flags::Config;
-use crate::server::Server;
-use crate::store::{KvError, KvResult, Op, Range, Txn, prefix_end};
+use crate::{
+    alloc,
+    flags::Config,
+    server::Server,
+    store::{KvError, KvResult, Op, Range, Txn, prefix_end},
+    verbs::own::OwnWrites,
+};
 
 /// TTL of the lease, in seconds.
 const LEASE: i64 = 3;

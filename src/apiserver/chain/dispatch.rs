@@ -2,13 +2,14 @@
 
 use super::gate;
 use crate::{
-    aggregator,
-    authn::{self, UserInfo},
+    aggregator, authn, health,
     protocol::request::RequestInfo,
     server::Server,
     subresource,
-    system::{discovery, health, openapi},
-    tunnel, verbs,
+    system::{discovery, openapi},
+    tunnel,
+    user::UserInfo,
+    verbs,
 };
 use api::meta::status::Status;
 use axum::{extract::Request, response::Response};

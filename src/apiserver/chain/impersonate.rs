@@ -1,10 +1,10 @@
 //! User impersonation: an authorized user acts as the user named in the `Impersonate-*` headers.
 
 use crate::{
-    authn::UserInfo,
     authz::authorize,
     protocol::request::{RequestInfo, decode},
     server::Server,
+    user::UserInfo,
 };
 use api::meta::status::Status;
 use http::HeaderMap;
@@ -55,14 +55,14 @@ pub(super) async fn user(
     if other.name != "system:anonymous" && !other.groups.iter().any(|g| g == "system:unauthenticated") {
         other.mark_authenticated();
     }
-    request.trail.impersonated(&other);
+    request.audit.impersonated(&other);
     Ok(other.into())
 }
 
 /// Authorizes impersonating the user name. A service account gets its default groups if the request names
 /// none.
 async fn permit_name(server: &Server, user: &UserInfo, other: &mut UserInfo) -> api::Result<()> {
-    let Some((namespace, name)) = crate::authn::split_account(&other.name) else {
+    let Some((namespace, name)) = crate::user::split_account(&other.name) else {
         return permit(server, user, ("", "users", ""), &other.name).await;
     };
     let info = RequestInfo {
@@ -76,7 +76,7 @@ async fn permit_name(server: &Server, user: &UserInfo, other: &mut UserInfo) -> 
     };
     authorize(server, user, &info).await?;
     if other.groups.is_empty() {
-        other.groups = crate::authn::account_groups(namespace);
+        other.groups = crate::user::account_groups(namespace);
     }
     Ok(())
 }

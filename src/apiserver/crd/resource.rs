@@ -3,7 +3,7 @@
 use super::names::Names;
 use api::{
     Object,
-    catalog::{Column, Family, GroupVersionKind, Resource, Scaling, Subresource, Verbs},
+    catalog::{Column, GroupVersionKind, Resource, Scaling, SharedByVersions, Subresource, Verbs},
     schema::Schema,
 };
 use serde_json::Value;
@@ -13,7 +13,7 @@ use std::{cmp::Reverse, sync::Arc};
 /// order.
 pub(super) fn resources(definition: &Object, names: &Names) -> Vec<Arc<Resource>> {
     let versions = definition.list_at("spec.versions");
-    let family = Arc::new(Family {
+    let shared = Arc::new(SharedByVersions {
         schemas: versions.iter().filter_map(|version| schema(definition, version)).collect(),
         selectable: versions.iter().flat_map(selectable).collect(),
         webhook: webhook(definition),
@@ -22,7 +22,7 @@ pub(super) fn resources(definition: &Object, names: &Names) -> Vec<Arc<Resource>
     let storage = versions.iter().find(|version| is(version, "storage")).map(name).unwrap_or_default();
     let mut made: Vec<&Value> = versions.iter().filter(|v| is(v, "served") || is(v, "storage")).collect();
     made.sort_by_key(|version| Reverse(rank(name(version))));
-    let made = made.into_iter().map(|version| resource(definition, names, version, storage, &family));
+    let made = made.into_iter().map(|version| resource(definition, names, version, storage, &shared));
     made.map(Arc::new).collect()
 }
 
@@ -31,7 +31,7 @@ fn resource(
     names: &Names,
     version: &Value,
     storage: &str,
-    family: &Arc<Family>,
+    shared: &Arc<SharedByVersions>,
 ) -> Resource {
     let group = definition.str_at("spec.group");
     let verbs = match (version["served"] == true, definition.deletion_timestamp()) {
@@ -40,7 +40,7 @@ fn resource(
         // The CRD is terminating and its objects are being deleted, so no new ones may be created.
         (true, Some(_)) => Verbs::ALL.without(Verbs::CREATE),
     };
-    let schema = family.schemas.iter().find(|(of, _)| of == name(version));
+    let schema = shared.schemas.iter().find(|(of, _)| of == name(version));
     Resource {
         group: group.into(),
         version: name(version).into(),
@@ -64,7 +64,7 @@ fn resource(
         custom: true,
         selectable: selectable(version),
         scaling: scaling(version),
-        family: Some(family.clone()),
+        shared: Some(shared.clone()),
         deprecation: deprecation(definition, version),
     }
 }

@@ -1,6 +1,5 @@
 //! The flags of the audit log.
 
-use crate::audit::{Format, Mode, Pace, Queue};
 use clap::ArgAction;
 use std::{path::PathBuf, time::Duration};
 
@@ -113,3 +112,51 @@ queue_flags!(
     /// Batching and truncation of the webhook backend.
     WebhookQueue, "audit-webhook", "30s", true, 10.0, 15
 );
+
+/// Whether requests wait for a backend (`--audit-log-mode`, `--audit-webhook-mode`).
+#[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
+pub enum Mode {
+    /// Buffer events and write them asynchronously.
+    Batch,
+    /// Block the request until its event is written or the write has failed.
+    Blocking,
+    /// Like blocking, but fail the request if its RequestReceived event cannot be written.
+    BlockingStrict,
+}
+
+/// The output format of events.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
+pub enum Format {
+    /// Structured JSON.
+    Json,
+    /// 1-line text.
+    Legacy,
+}
+
+/// Batching and throttling settings.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Pace {
+    /// Maximum number of events in a batch.
+    pub(crate) size: usize,
+    /// Time that a batch waits for more events.
+    pub(crate) wait: Duration,
+    /// Writes per second, and the burst that may exceed them.
+    pub(crate) throttle: Option<(f64, u32)>,
+}
+
+impl Pace {
+    /// Writes queued events immediately, without waiting for a full batch.
+    pub(crate) const PROMPT: Pace = Pace { size: 400, wait: Duration::ZERO, throttle: None };
+}
+
+/// Limits of a queue.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Queue {
+    /// Maximum number of queued events.
+    pub(crate) length: usize,
+    pub(crate) pace: Pace,
+    /// Maximum bytes per write. A single larger event is written alone.
+    pub(crate) batch: usize,
+    /// Maximum bytes per event.
+    pub(crate) event: usize,
+}

@@ -5,8 +5,9 @@ use serde::Deserialize;
 use serde_json::Value;
 
 use crate::{
-    authn::{UserInfo, split_account},
-    protocol::request::{RequestInfo, url_matches},
+    attributes::url_matches,
+    protocol::request::RequestInfo,
+    user::{UserInfo, split_account},
 };
 
 /// A FlowSchema.
@@ -161,7 +162,7 @@ impl Paths {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{authn::account_user, bootstrap::flow};
+    use crate::{bootstrap::flow, user::account_user};
 
     #[test]
     fn requests_find_their_schema() {

@@ -1,26 +1,18 @@
-//! Reads and decodes request bodies: size limit, content type (JSON, YAML, protobuf), unknown and duplicate
-//! fields.
+//! Reads and decodes request bodies: size limit, content type (JSON, YAML, protobuf), duplicate fields.
 //!
-//! Malformed input only ever causes an error response. Sizes are limited before parsing. Fields that are not
-//! in the schema are dropped, and reported according to `fieldValidation`.
+//! Malformed input only ever causes an error response. Sizes are limited before parsing.
 
 mod yaml;
 
-use crate::verbs::Context;
 use api::{
-    Object, Schema,
-    catalog::{GroupKind, GroupVersionKind},
+    Object,
     codec::{protobuf, strict},
-    meta::{
-        field::{FieldError, Path},
-        status::{Reason, Status},
-    },
+    meta::status::Status,
 };
 use axum::body::Body;
 use bytes::{Bytes, BytesMut};
 use http::{HeaderMap, header};
 use http_body_util::BodyExt;
-use std::sync::Arc;
 
 /// Maximum size of a request body, in bytes.
 pub(crate) const LIMIT: usize = 3 << 20;
@@ -108,144 +100,4 @@ pub(crate) fn configuration(bytes: &Bytes) -> api::Result<(Object, Duplicates)> 
         Status::bad_request(format!("error decoding YAML: {why}"))
     });
     read.map(|(object, texts)| (object, Duplicates::Yaml(texts)))
-}
-
-/// The expected type of a request's body: the kind of the resource or of its subresource.
-struct Wanted {
-    gvk: GroupVersionKind,
-    custom: bool,
-    schema: Option<Arc<Schema>>,
-}
-
-impl Wanted {
-    fn of(ctx: &Context) -> Self {
-        let (whole, r) = (ctx.resource.gvk(), &ctx.resource);
-        match r.subresource(&ctx.info.subresource).map(|sub| sub.gvk.clone()).filter(|gvk| *gvk != whole) {
-            Some(gvk) => {
-                Wanted { schema: Schema::builtin(&gvk.group, &gvk.version, &gvk.kind), gvk, custom: false }
-            }
-            None => Wanted { gvk: whole, schema: r.schema.clone(), custom: r.custom },
-        }
-    }
-}
-
-/// Decodes an object of the request's kind. Checks apiVersion and kind; drops and reports unknown fields.
-pub(crate) fn decode(ctx: &Context, bytes: &Bytes) -> api::Result<Object> {
-    let wanted = Wanted::of(ctx);
-    let unrecognized = |status: Status| match status.reason() {
-        Reason::BadRequest => Status::bad_request(format!(
-            "the object provided is unrecognized (must be of type {}): {} ({})",
-            wanted.gvk.kind,
-            status.message(),
-            summary(bytes)
-        )),
-        _ => status,
-    };
-    let (object, duplicates) = parse(&ctx.headers, bytes).map_err(unrecognized)?;
-    if wanted.custom && object.kind().is_empty() {
-        return Err(unrecognized(kindless(bytes)));
-    }
-    let object = check_as(ctx, &wanted, object, &duplicates)?;
-    ctx.info.trail.object(&object);
-    Ok(object)
-}
-
-/// The beginning of a body, for an error: as text where it looks like JSON, in hexadecimal otherwise.
-fn summary(bytes: &[u8]) -> String {
-    const SHOWN: usize = 30;
-    let (head, more) = (&bytes[..bytes.len().min(SHOWN)], if bytes.len() > SHOWN { " ..." } else { "" });
-    match head.first() {
-        None => "<empty>".to_string(),
-        Some(b'{') => format!("{}{more}", String::from_utf8_lossy(head)),
-        Some(_) => hex::encode(head) + more,
-    }
-}
-
-/// The error for a custom resource without `kind`.
-fn kindless(bytes: &[u8]) -> Status {
-    const SHOWN: usize = 1024;
-    let (head, more) = (&bytes[..bytes.len().min(SHOWN)], if bytes.len() > SHOWN { " ..." } else { "" });
-    Status::bad_request(format!("Object 'Kind' is missing in '{}{more}'", String::from_utf8_lossy(head)))
-}
-
-/// Like [`decode`], for the result of a patch.
-pub(crate) fn check(ctx: &Context, object: Object, duplicates: &Duplicates) -> api::Result<Object> {
-    check_as(ctx, &Wanted::of(ctx), object, duplicates)
-}
-
-fn check_as(
-    ctx: &Context,
-    wanted: &Wanted,
-    mut object: Object,
-    duplicates: &Duplicates,
-) -> api::Result<Object> {
-    typed(wanted, &mut object)?;
-    let mut value = object.into_value();
-    if let Some(schema) = &wanted.schema {
-        match schema.decode(&value) {
-            // A Go `interface {}` field (defaults and examples in a CRD's schema) accepts any JSON.
-            Err(status) if !status.message().ends_with("of type interface {}") => return Err(status),
-            _ => {}
-        }
-    }
-    let unknown = wanted.schema.as_ref().map(|s| s.prune(&mut value)).unwrap_or_default();
-    let unknown: Vec<String> = unknown.iter().map(|path| format!("unknown field \"{path}\"")).collect();
-    // Match upstream's order: unknown fields come first only when Go decodes JSON directly into a built-in
-    // type.
-    let after = matches!(duplicates, Duplicates::Json(_)) && !wanted.custom;
-    let all = |duplicates: Vec<String>| match after {
-        true => [unknown.clone(), duplicates].concat(),
-        false => [duplicates, unknown.clone()].concat(),
-    };
-    match ctx.info.query.get("fieldValidation") {
-        Some("Ignore") => {}
-        Some("Strict") => {
-            let texts = all(duplicates.refusal());
-            if !texts.is_empty() {
-                let why = format!("strict decoding error: {}", texts.join(", "));
-                return Err(cannot(&wanted.gvk.kind, &wanted.gvk.version, wanted, &why));
-            }
-        }
-        _ => all(duplicates.texts().to_vec()).into_iter().for_each(|text| ctx.warn(text)),
-    }
-    Object::try_from(value)
-}
-
-fn cannot(kind: &str, version: &str, wanted: &Wanted, why: &str) -> Status {
-    let expected = &wanted.gvk.kind;
-    Status::bad_request(format!("{kind} in version {version:?} cannot be handled as a {expected}: {why}"))
-}
-
-/// Older apiVersions that are still accepted for a kind: kubectl 1.20 sends Evictions as `policy/v1beta1`.
-const OLDER_NAMES: &[(&str, &str)] = &[("Eviction", "policy/v1beta1")];
-
-/// Fills in a missing apiVersion and kind, and rejects wrong ones.
-fn typed(wanted: &Wanted, object: &mut Object) -> api::Result<()> {
-    let (version, kind) = (wanted.gvk.api_version(), wanted.gvk.kind.as_str());
-    if wanted.custom && object.kind().is_empty() {
-        return Err(kindless(&object.to_bytes()));
-    }
-    if wanted.custom && object.api_version() == version && object.kind() != kind {
-        let error = FieldError::invalid(&Path::new("kind"), object.kind(), format!("must be {kind}"));
-        let about = GroupKind::new(&wanted.gvk.group, object.kind());
-        return Err(Status::invalid(&about, object.name(), vec![error]));
-    }
-    if object.kind().is_empty() {
-        object.set("kind", kind);
-    }
-    let untyped = object.api_version().is_empty() && !wanted.custom;
-    if untyped || OLDER_NAMES.contains(&(object.kind(), object.api_version())) {
-        object.set("apiVersion", version.as_str());
-    }
-    let (own, own_version) = (object.kind(), object.api_version());
-    if own != kind {
-        let why = format!("kind {own:?} in the data does not match the expected kind {kind:?}");
-        return Err(cannot(own, own_version, wanted, &why));
-    }
-    if own_version != version {
-        return Err(Status::bad_request(format!(
-            "the API version in the data ({own_version}) does not match the expected API version ({version})"
-        )));
-    }
-    Ok(())
 }

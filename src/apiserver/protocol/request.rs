@@ -3,7 +3,8 @@
 //! `request_info` builds it; authorization, admission and the verbs only read it. The attributes are
 //! upstream's: <https://kubernetes.io/docs/reference/access-authn-authz/authorization/>.
 
-use crate::audit::trail::Trail;
+use crate::{attributes::Attributes, audit::context::AuditContext};
+use percent_encoding::percent_decode_str;
 use std::{borrow::Cow, collections::BTreeMap};
 
 /// The attributes of one request.
@@ -34,19 +35,33 @@ pub(crate) struct RequestInfo {
     /// The query's parameters.
     pub(crate) query: Query,
     /// The request's record for the audit log.
-    pub(crate) trail: Trail,
+    pub(crate) audit: AuditContext,
 }
 
 impl RequestInfo {
+    /// The attributes that authorizers and the audit policy evaluate.
+    pub(crate) fn attributes(&self) -> Attributes<'_> {
+        let selects = matches!(self.verb, "list" | "watch" | "deletecollection");
+        let selector = |name| self.query.get(name).filter(|_| selects).unwrap_or_default();
+        Attributes {
+            verb: self.verb,
+            is_resource: self.is_resource,
+            path: &self.path,
+            group: &self.group,
+            version: &self.version,
+            resource: &self.resource,
+            subresource: &self.subresource,
+            namespace: &self.namespace,
+            name: &self.name,
+            field_selector: selector("fieldSelector"),
+            label_selector: selector("labelSelector"),
+        }
+    }
+
     /// Whether the verb is non-mutating.
     pub(crate) fn read_only(&self) -> bool {
         matches!(self.verb, "get" | "list" | "watch" | "head" | "options")
     }
-}
-
-/// Whether a path matches an entry of `nonResourceURLs`, which may end with `*`.
-pub(crate) fn url_matches(pattern: &str, path: &str) -> bool {
-    pattern.strip_suffix('*').map_or(pattern == path, |start| path.starts_with(start))
 }
 
 /// The query's parameters, decoded, in order of their names; a parameter may occur several times.
@@ -90,25 +105,10 @@ impl Query {
 
 /// Decodes percent escapes and, if `plus` is set, `+` as a space.
 pub(crate) fn decode(text: &str, plus: bool) -> Cow<'_, str> {
-    let bytes = text.as_bytes();
-    if !bytes.iter().any(|byte| matches!(byte, b'%' | b'+')) {
-        return text.into();
+    if plus && text.contains('+') {
+        return decode(&text.replace('+', " "), false).into_owned().into();
     }
-    let mut out = Vec::with_capacity(bytes.len());
-    let mut i = 0;
-    while i < bytes.len() {
-        let hex = |b: Option<&u8>| b.and_then(|b| (*b as char).to_digit(16));
-        match (bytes[i], hex(bytes.get(i + 1)), hex(bytes.get(i + 2))) {
-            (b'%', Some(high), Some(low)) => {
-                out.push((high * 16 + low) as u8);
-                i += 2;
-            }
-            (b'+', ..) if plus => out.push(b' '),
-            (other, ..) => out.push(other),
-        }
-        i += 1;
-    }
-    String::from_utf8_lossy(&out).into_owned().into()
+    percent_decode_str(text).decode_utf8_lossy()
 }
 
 #[cfg(test)]

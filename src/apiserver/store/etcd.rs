@@ -9,7 +9,7 @@
 
 use super::{
     Done, Kv, KvError, KvResult, Page, Range, Txn, WatchStream,
-    failure::{Failure, classify, describe},
+    failure::{Failure, classify},
     link::{Answers, Link},
     members::{ATTEMPT, EtcdConfig, Members, SetupError},
     wire,
@@ -74,7 +74,7 @@ impl Etcd {
                 Err(failure) => failure,
                 Ok(link) => match tokio::time::timeout(ATTEMPT, attempt(member, link)).await {
                     Ok(Ok(answer)) => return Ok(answer),
-                    Ok(Err(status)) => classify(&status, describe(&status)),
+                    Ok(Err(status)) => classify(&status, serve::error::chain(&status)),
                     Err(_) => Failure::Perhaps("no answer in time".into()),
                 },
             };
@@ -191,7 +191,7 @@ async fn next_message(state: WatchState) -> Option<(KvResult<super::Watched>, Wa
         let said = match answers.next().await {
             Some(Ok(answer)) => wire::watched(answer),
             None => Err(KvError::Unavailable("the store ended the watch".into())),
-            Some(Err(status)) => match classify(&status, describe(&status)) {
+            Some(Err(status)) => match classify(&status, serve::error::chain(&status)) {
                 Failure::Final(error) => Err(error),
                 Failure::Refused(why) | Failure::NotDone(why) | Failure::Perhaps(why) => {
                     Err(KvError::Unavailable(why))

@@ -56,17 +56,6 @@ fn never_sent(status: &Status) -> bool {
     false
 }
 
-/// An error with its causes, for logs and for the text of a 503.
-pub(super) fn describe(error: &dyn std::error::Error) -> String {
-    let mut text = error.to_string();
-    let mut source = error.source();
-    while let Some(error) = source {
-        text += &format!(": {error}");
-        source = error.source();
-    }
-    text
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;

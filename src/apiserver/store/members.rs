@@ -6,8 +6,8 @@
 //! - A member that failed recently is skipped.
 
 use super::{
-    Batches,
-    failure::{Failure, describe},
+    batch::Batches,
+    failure::Failure,
     link::{Answer, Link, Wire},
 };
 use prost::Message;
@@ -175,10 +175,10 @@ impl Members {
 
     async fn connect(&self, member: usize) -> Result<Wire, String> {
         let url = &self.config.endpoints[member];
-        let endpoint = endpoint(&self.config, url).map_err(|error| describe(&error))?;
+        let endpoint = endpoint(&self.config, url).map_err(|error| serve::error::chain(&error))?;
         let connected = tokio::time::timeout(CONNECT * 2, endpoint.connect()).await;
         let connected = connected.map_err(|_| format!("connecting to {url} took too long"))?;
-        connected.map(Wire::from).map_err(|error| describe(&error))
+        connected.map(Wire::from).map_err(|error| serve::error::chain(&error))
     }
 
     /// Closes the connection to a member.

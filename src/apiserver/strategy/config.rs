@@ -1,6 +1,6 @@
 //! Strategies for ConfigMaps and Secrets: key-value data that can be made immutable.
 
-use super::{Strategy, immutable};
+use super::{interface::Strategy, values::immutable};
 use api::{
     Object,
     meta::{
@@ -65,7 +65,7 @@ impl Strategy for Secret {
 
     fn prepare_update(&self, new: &mut Object, old: &Object) {
         if new.str_at("type").is_empty() {
-            super::keep(new, old, "type");
+            super::values::keep(new, old, "type");
         }
     }
 

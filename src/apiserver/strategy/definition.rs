@@ -2,7 +2,7 @@
 
 mod check;
 
-use super::Strategy;
+use super::interface::Strategy;
 use api::{Object, meta::field::FieldError, schema::is_known_format};
 use serde_json::{Value, json};
 use std::collections::HashSet;

@@ -1,9 +1,9 @@
 //! Strategies for Jobs and CronJobs.
 
 use super::{
-    Strategy, immutable,
+    interface::Strategy,
     rules::{Check, Rule, check, has, text},
-    values::{MAX, is, items, list, map, number, same},
+    values::{MAX, immutable, is, items, list, map, number, same},
     workload::{USED, drop_creation_times, selects, template, workload},
 };
 use api::{

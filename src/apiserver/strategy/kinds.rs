@@ -21,13 +21,9 @@ mod tests;
 pub(super) mod volumes;
 
 use super::{
-    Strategy, formats, podcheck, rules,
-    simple::{self, PLAIN, Simple},
-    values,
+    interface::Strategy,
+    simple::{Kind, PLAIN},
 };
-
-/// API group, kind and strategy.
-type Kind = (&'static str, &'static str, Simple);
 
 const FILES: &[&[Kind]] = &[
     core::KINDS,

@@ -6,18 +6,19 @@ mod selectors;
 mod status;
 
 use super::{
-    Strategy, podcheck,
+    interface::Strategy,
+    podcheck,
     rules::quantity,
     values::{by_field, items, map},
 };
 use api::{
     Object,
     meta::field::{FieldError, Path},
+    rules::qos::{self, Qos},
     schema::defaults::pod::default_pod,
 };
 use podcheck::Place;
 use serde_json::{Map, Value, json};
-use std::collections::BTreeMap;
 
 type Json = Map<String, Value>;
 
@@ -155,23 +156,12 @@ fn qos_class(pod: &Object) -> &'static str {
         Some(_) => vec![spec],
         None => lists.iter().flat_map(|list| items(spec, list)).collect(),
     };
-    let amounts = |owner: &Json, kind: &str| -> BTreeMap<&'static str, api::meta::quantity::Quantity> {
-        let amounts = map(owner, "resources").and_then(|resources| map(resources, kind));
-        let amount = |name: &'static str| Some((name, quantity(amounts?.get(name)?)?));
-        ["cpu", "memory"].into_iter().filter_map(amount).filter(|(_, amount)| !amount.is_zero()).collect()
+    let amount = |owner: &Json, kind: &str, name: &str| {
+        quantity(map(map(owner, "resources")?, kind)?.get(name)?).filter(|amount| !amount.is_zero())
     };
-    let mut any = false;
-    let mut full = true;
-    for owner in owners {
-        let (requests, limits) = (amounts(owner, "requests"), amounts(owner, "limits"));
-        any |= !requests.is_empty() || !limits.is_empty();
-        full &= limits.len() == 2 && requests == limits;
-    }
-    match (any, full) {
-        (false, _) => "BestEffort",
-        (true, true) => "Guaranteed",
-        (true, false) => "Burstable",
-    }
+    let pairs =
+        |owner| qos::RESOURCES.map(|name| (amount(owner, "requests", name), amount(owner, "limits", name)));
+    Qos::of(owners.into_iter().flat_map(pairs)).name()
 }
 
 #[cfg(test)]

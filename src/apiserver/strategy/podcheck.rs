@@ -10,36 +10,24 @@ mod paths;
 mod probe;
 mod resources;
 mod security;
+mod spec;
 mod volume;
 pub(super) mod warnings;
 
 use super::{
-    rules::{self, Check, Rule, check, has, text, texts},
-    values::{self, MAX, is, items, list, map},
+    rules::{Check, Rule, check, has, text, texts},
+    values::{MAX, is, items, map},
 };
-use api::{
-    meta::{
-        field::{FieldError, Path},
-        name,
-    },
-    schema::defaults::pod::CONTAINERS,
+use api::meta::{
+    field::{FieldError, Path},
+    name,
 };
-use serde_json::{Map, Value};
+use spec::Json;
+pub(super) use spec::Place;
 use std::collections::HashSet;
 
 pub(super) use affinity::validate_term;
 pub(super) use probe::validate_port;
-
-type Json = Map<String, Value>;
-
-/// The kind of object that contains the spec.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Place {
-    /// In a Pod.
-    Pod,
-    /// In a template, whose pods get their remaining defaults when they are created.
-    Template,
-}
 
 const SPEC: &[Check] = &[
     ("restartPolicy", Rule::OneOf(&["Always", "OnFailure", "Never"])),
@@ -174,12 +162,4 @@ fn validate_claims(spec: &Json, path: &Path, errors: &mut Vec<FieldError>) {
         };
         errors.push(FieldError::invalid(&path.index(i), claim.clone(), why));
     }
-}
-
-/// All containers of a pod, each with its list name and field path, in Kubernetes' order.
-fn containers<'a>(spec: &'a Json, path: &'a Path) -> impl Iterator<Item = (&'static str, Path, &'a Json)> {
-    CONTAINERS.into_iter().flat_map(move |field| {
-        let numbered = list(spec, field).enumerate();
-        numbered.filter_map(move |(i, c)| Some((field, path.child(field).index(i), c.as_object()?)))
-    })
 }

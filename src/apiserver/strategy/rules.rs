@@ -97,7 +97,7 @@ pub(super) fn check(map: &Json, at: &Path, rules: &[Check], errors: &mut Vec<Fie
     for (path, rule) in rules {
         match (*path, rule) {
             ("", Rule::Code(find)) => find(map, at, errors),
-            (path, rule) => walk(map, path, &Trail::Root(at), rule, errors),
+            (path, rule) => walk(map, path, &LazyPath::Root(at), rule, errors),
         }
     }
 }
@@ -114,27 +114,27 @@ pub(super) fn forgive(errors: &mut Vec<FieldError>, before: &[FieldError]) {
 }
 
 /// The steps from the root to a value. They become a `Path` only when there is an error.
-enum Trail<'a> {
+enum LazyPath<'a> {
     Root(&'a Path),
-    Field(&'a Trail<'a>, &'a str),
-    Item(&'a Trail<'a>, usize),
+    Field(&'a LazyPath<'a>, &'a str),
+    Item(&'a LazyPath<'a>, usize),
 }
 
-impl Trail<'_> {
+impl LazyPath<'_> {
     fn path(&self) -> Path {
         match self {
-            Trail::Root(path) => (*path).clone(),
-            Trail::Field(parent, field) => parent.path().child(field),
-            Trail::Item(parent, index) => parent.path().index(*index),
+            LazyPath::Root(path) => (*path).clone(),
+            LazyPath::Field(parent, field) => parent.path().child(field),
+            LazyPath::Item(parent, index) => parent.path().index(*index),
         }
     }
 }
 
-fn walk(map: &Json, path: &str, trail: &Trail<'_>, rule: &Rule, errors: &mut Vec<FieldError>) {
+fn walk(map: &Json, path: &str, location: &LazyPath<'_>, rule: &Rule, errors: &mut Vec<FieldError>) {
     let (step, rest) = first_field(path).unwrap_or((path, ""));
     let field = step.strip_suffix("[]").unwrap_or(step);
-    let (value, at) = (map.get(field).filter(|value| !value.is_null()), Trail::Field(trail, field));
-    let mut visit = |value: Option<&Value>, at: &Trail<'_>| match (rest, value) {
+    let (value, at) = (map.get(field).filter(|value| !value.is_null()), LazyPath::Field(location, field));
+    let mut visit = |value: Option<&Value>, at: &LazyPath<'_>| match (rest, value) {
         ("", value) => rule.check(value, at, errors),
         (rest, Some(Value::Object(map))) => walk(map, rest, at, rule, errors),
         _ => {}
@@ -142,14 +142,14 @@ fn walk(map: &Json, path: &str, trail: &Trail<'_>, rule: &Rule, errors: &mut Vec
     match (field.len() == step.len(), value) {
         (true, value) => visit(value, &at),
         (false, Some(Value::Array(items))) => {
-            items.iter().enumerate().for_each(|(i, item)| visit(Some(item), &Trail::Item(&at, i)));
+            items.iter().enumerate().for_each(|(i, item)| visit(Some(item), &LazyPath::Item(&at, i)));
         }
         _ => {}
     }
 }
 
 impl Rule {
-    fn check(&self, value: Option<&Value>, at: &Trail<'_>, errors: &mut Vec<FieldError>) {
+    fn check(&self, value: Option<&Value>, at: &LazyPath<'_>, errors: &mut Vec<FieldError>) {
         match (self, value) {
             (Rule::Required(detail), value) if value.is_none_or(is_empty) => {
                 errors.push(FieldError::required(&at.path(), *detail));

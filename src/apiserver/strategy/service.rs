@@ -4,7 +4,8 @@
 mod update;
 
 use super::{
-    Strategy, podcheck,
+    interface::Strategy,
+    podcheck,
     rules::{Check, Rule, check, text},
     values::{items, map, number},
 };
@@ -162,7 +163,7 @@ fn externally_accessible(service: &Object) -> bool {
 }
 
 fn same(a: &Object, b: &Object, field: &str) -> bool {
-    super::same(a.get(field), b.get(field))
+    super::values::same(a.get(field), b.get(field))
 }
 
 fn external_name(new: &Object, path: &Path, errors: &mut Vec<FieldError>) {

@@ -2,7 +2,7 @@
 //! row per kind.
 
 use super::{
-    Strategy,
+    interface::Strategy,
     rules::{self, Check},
 };
 use api::{
@@ -58,7 +58,7 @@ impl Strategy for Simple {
     }
 
     fn prepare_update(&self, new: &mut Object, old: &Object) {
-        self.kept.iter().for_each(|field| super::keep(new, old, field));
+        self.kept.iter().for_each(|field| super::values::keep(new, old, field));
         (self.prepare)(new, Some(old));
     }
 
@@ -124,7 +124,7 @@ impl Strategy for Namespace {
 
     fn prepare_update(&self, new: &mut Object, old: &Object) {
         // The finalizers of a namespace's spec change through the finalize subresource alone.
-        super::keep(new, old, "spec");
+        super::values::keep(new, old, "spec");
     }
 
     fn check_name(&self, name: &str) -> Vec<String> {
@@ -137,3 +137,6 @@ fn labels_with_name(object: &Object, name: &str) -> serde_json::Value {
     labels.insert("kubernetes.io/metadata.name".into(), name.into());
     labels.into()
 }
+
+/// API group, kind and strategy.
+pub(super) type Kind = (&'static str, &'static str, Simple);

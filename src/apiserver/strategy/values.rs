@@ -2,6 +2,10 @@
 
 use super::rules::{is_empty, quantity, text};
 use api::meta::quantity::Quantity;
+use api::{
+    Object,
+    meta::field::{FieldError, Path},
+};
 use serde_json::{Map, Value};
 use std::collections::{BTreeMap, HashMap};
 
@@ -85,6 +89,22 @@ fn same_amounts(a: Option<&Value>, b: Option<&Value>) -> bool {
         map.map(|(name, value)| (name.as_str(), quantity(value))).collect()
     }
     amounts(a) == amounts(b)
+}
+
+/// Copies a top-level field from the old object, or removes it where the old one has none.
+pub(super) fn keep(new: &mut Object, old: &Object, field: &str) {
+    match old.0.get(field) {
+        Some(value) => new.0.insert(field.into(), value.clone()),
+        None => new.0.remove(field),
+    };
+}
+
+/// `PATH: Invalid value: VALUE: field is immutable`, when a field differs.
+pub(super) fn immutable(new: &Object, old: Option<&Object>, path: &str) -> Option<FieldError> {
+    let old = old?;
+    let value = |o: &Object| o.get(path).cloned().unwrap_or(Value::Null);
+    (!same(old.get(path), new.get(path)))
+        .then(|| FieldError::invalid(&Path::new(path), value(new), "field is immutable"))
 }
 
 #[cfg(test)]

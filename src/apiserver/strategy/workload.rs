@@ -2,11 +2,11 @@
 //! and template.
 
 use super::{
-    Strategy, immutable,
+    interface::Strategy,
     kinds::volumes::CLAIM_SPEC,
     meta, podcheck,
     rules::{Check, Rule, check, forgive, is_empty, label_selector},
-    values::same,
+    values::{immutable, same},
 };
 use api::{
     Object,

@@ -1,11 +1,11 @@
 //! `pods/binding` (and the old `bindings`): assigns a pod to a node, once.
 
-use super::{Call, done};
+use super::call::{Call, done};
 use crate::{
-    admission::Operation,
+    admission::{Operation, scope::Scope},
     server::Preconditions,
     store::Extra,
-    verbs::{Change, Plan, Scope, place},
+    verbs::{Change, Plan, create::place},
 };
 use api::{Object, meta::status::Status};
 use axum::response::Response;

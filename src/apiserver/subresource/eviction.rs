@@ -3,11 +3,12 @@
 //! A budget's `status.disruptionsAllowed` is decremented in a conditional write before the pod is deleted, so
 //! concurrent evictions through several servers never exceed the budget.
 
-use super::{Call, done};
+use super::call::{Call, done};
 use crate::{
-    admission::Operation,
+    admission::{Operation, scope::Scope},
+    registry::Reads,
     server::{Preconditions, Server},
-    verbs::{Change, Plan, Scope, delete, update},
+    verbs::{Change, Plan, delete, update},
 };
 use api::{
     Object,

@@ -1,10 +1,10 @@
 //! `namespaces/finalize`: changes only the namespace's finalizers. Removing the last one deletes a
 //! terminating namespace.
 
-use super::Call;
+use super::call::Call;
 use crate::{
-    protocol::respond,
-    verbs::{Change, Plan, Scope, update},
+    admission::scope::Scope,
+    verbs::{Change, Plan, encode, update},
 };
 use api::{Object, meta::status::Status};
 use axum::response::Response;
@@ -16,7 +16,7 @@ pub(super) async fn run(call: Call) -> api::Result<Response> {
     update::same_name(&wanted, name, &ctx.namespace)?;
     let scope = ctx.scope();
     let outcome = scope.target(name).guaranteed_update(&Finalize { scope, wanted }).await?;
-    Ok(ctx.warned(respond::object(&ctx, StatusCode::OK, outcome.object())?))
+    Ok(ctx.warned(encode::object(&ctx, StatusCode::OK, outcome.object())?))
 }
 
 struct Finalize<'a> {

@@ -3,12 +3,14 @@
 //! Covers TokenReview, SubjectAccessReview (also Local and Self), SelfSubjectRulesReview and
 //! SelfSubjectReview.
 
-use super::{Call, Row, answers, row};
+use super::call::{Call, Row, answers, row};
 use crate::{
-    authn::UserInfo,
-    authz::{Ask, Authorizer, Rule, verdict::Decision},
+    attributes::Attributes,
+    authn::Authenticator,
+    authz::{Authorizer, Rule, verdict::Decision},
     protocol::respond,
     server::Server,
+    user::UserInfo,
 };
 use api::{
     Object,
@@ -79,7 +81,7 @@ async fn token(server: &Server, object: &Object) -> api::Result<Value> {
     }
     let asked = texts(object.get("spec.audiences"));
     let audiences = if asked.is_empty() { &server.config().audiences } else { &asked };
-    let authenticator = server.authenticator().ok_or_else(starting)?;
+    let authenticator = Authenticator::of(server).ok_or_else(starting)?;
     Ok(match authenticator.review(token, audiences).await {
         Ok(accepted) => json!({
             "authenticated": true,
@@ -106,7 +108,7 @@ async fn access(
     namespace: &str,
     object: &Object,
 ) -> api::Result<Value> {
-    let authorizer = server.authorizer().ok_or_else(starting)?;
+    let authorizer = Authorizer::of(server).ok_or_else(starting)?;
     validate(kind, namespace, object)?;
     let subject = match kind {
         "selfsubjectaccessreviews" => user.clone(),
@@ -174,7 +176,7 @@ fn subject(object: &Object) -> UserInfo {
 
 async fn decide(authorizer: &Authorizer, subject: &UserInfo, object: &Object) -> Value {
     let [fields, labels] = [field_selector(object), label_selector(object)];
-    let verdict = authorizer.decide(subject, &ask(object, &fields, &labels)).await;
+    let verdict = authorizer.decide(subject, &attrs(object, &fields, &labels)).await;
     let mut status = Map::new();
     status.insert("allowed".into(), json!(verdict.is_allowed()));
     if verdict.decision == Decision::Deny {
@@ -188,20 +190,20 @@ async fn decide(authorizer: &Authorizer, subject: &UserInfo, object: &Object) ->
     Value::Object(status)
 }
 
-fn ask<'a>(object: &'a Object, field_selector: &'a str, label_selector: &'a str) -> Ask<'a> {
+fn attrs<'a>(object: &'a Object, field_selector: &'a str, label_selector: &'a str) -> Attributes<'a> {
     if let Some(attributes) = object.map_at("spec.nonResourceAttributes") {
         let text = |field: &str| attributes.get(field).and_then(Value::as_str).unwrap_or_default();
-        return Ask { verb: text("verb"), path: text("path"), ..Ask::default() };
+        return Attributes { verb: text("verb"), path: text("path"), ..Attributes::default() };
     }
     let text = |field: &str| object.str_at(&format!("spec.resourceAttributes.{field}"));
-    Ask {
+    Attributes {
         version: text("version"),
         subresource: text("subresource"),
         namespace: text("namespace"),
         name: text("name"),
         field_selector,
         label_selector,
-        ..Ask::resource(text("verb"), text("group"), text("resource"))
+        ..Attributes::resource(text("verb"), text("group"), text("resource"))
     }
 }
 
@@ -246,7 +248,7 @@ fn rules(server: &Server, user: &UserInfo, object: &Object) -> api::Result<Value
     if namespace.is_empty() {
         return Err(Status::bad_request("no namespace on request"));
     }
-    let authorizer = server.authorizer().ok_or_else(starting)?;
+    let authorizer = Authorizer::of(server).ok_or_else(starting)?;
     let (rules, errors) = authorizer.rules_of(user, namespace);
     let all: Vec<&Rule> = rules.iter().flat_map(|rules| rules.iter()).collect();
     let resource = all.iter().filter(|rule| rule.non_resource_urls.is_empty());

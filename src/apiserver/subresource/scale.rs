@@ -2,11 +2,12 @@
 //!
 //! Paths of the replicas fields are the built-in kinds' own, or those a CRD names.
 
-use super::Call;
+use super::call::Call;
 use crate::{
-    admission::Operation,
+    admission::{Operation, scope::Scope},
     protocol::{body, respond},
-    verbs::{Change, Context, Plan, Scope, extras, patch, update},
+    registry::Reads,
+    verbs::{Change, Context, Plan, decode, extras, patch, update},
 };
 use api::{
     Object,
@@ -110,7 +111,7 @@ struct SetScale<'a> {
 impl SetScale<'_> {
     fn wanted(&self, current: &Object) -> api::Result<Object> {
         if self.ctx.info.verb != "patch" {
-            let wanted = body::decode(self.ctx, &self.bytes)?;
+            let wanted = decode::object(self.ctx, &self.bytes)?;
             update::same_name(&wanted, current.name(), &self.ctx.namespace)?;
             return Ok(wanted);
         }

@@ -1,15 +1,17 @@
 //! `serviceaccounts/NAME/token`: issues a service account token, optionally bound to a Pod, Secret or Node.
 //! `authn` verifies tokens.
 
-use super::{Call, Row, answers, row};
+use super::call::{Call, Row, answers, row};
 use crate::{
     admission::Operation,
     authn::{
-        account_user,
+        Authenticator,
         keys::{Claims, Private, Ref},
     },
     protocol::respond,
+    registry::Reads,
     server::Server,
+    user::account_user,
 };
 use api::{
     Object,
@@ -50,7 +52,7 @@ async fn run(call: Call) -> api::Result<Response> {
     scope.permit(Operation::Create, name, Some(&mut wanted), None).await?;
     let bound = bind(&server, &account, &wanted).await?;
     let claims = claims(&server, &account, bound, audiences(&server, &wanted), seconds);
-    let keys = server.authenticator().map(|authenticator| authenticator.keys().clone());
+    let keys = Authenticator::of(&server).map(|authenticator| authenticator.keys().clone());
     let token = keys.and_then(|keys| keys.sign(&claims)).ok_or_else(|| {
         Status::internal("this API server has no key to sign tokens: set --service-account-signing-key-file")
     })?;

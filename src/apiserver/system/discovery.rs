@@ -2,7 +2,7 @@
 //! documents of extension API servers.
 
 use crate::{
-    aggregator::{self, known::Behind},
+    aggregator::{self, known::AggregatedApi},
     protocol::{request::RequestInfo, respond},
     server::Server,
 };
@@ -18,7 +18,7 @@ use sha2::{Digest, Sha256};
 /// Answers `/`, `/version`, `/api…` and `/apis…`.
 pub(crate) fn answer(server: &Server, info: &RequestInfo, headers: &HeaderMap) -> api::Result<Response> {
     let catalog = server.catalog();
-    let served = Served { catalog: &catalog, behind: aggregator::listed(server) };
+    let served = Served { catalog: &catalog, aggregated: aggregator::listed(server) };
     let parts: Vec<&str> = info.path.trim_matches('/').split('/').collect();
     if matches!(parts.as_slice(), ["api"] | ["apis"])
         && let Some(version) = aggregated(headers)
@@ -83,14 +83,14 @@ fn root(served: &Served<'_>) -> Value {
 /// Groups and versions of this server and of extension API servers.
 struct Served<'a> {
     catalog: &'a Catalog,
-    behind: Vec<Behind>,
+    aggregated: Vec<AggregatedApi>,
 }
 
 impl Served<'_> {
     /// All groups and versions without duplicates, this server's own first.
     fn group_versions(&self) -> Vec<(&str, &str)> {
         let mut all = self.catalog.group_versions();
-        for one in &self.behind {
+        for one in &self.aggregated {
             if !all.contains(&(&one.group, &one.version)) {
                 all.push((&one.group, &one.version));
             }
@@ -229,9 +229,10 @@ fn discovery_group(served: &Served<'_>, group: &str) -> Value {
         .versions(group)
         .iter()
         .map(|version| {
-            let behind = served.behind.iter().find(|one| one.group == group && one.version == *version);
-            if let Some(behind) = behind {
-                return aggregator::described(behind);
+            let aggregated =
+                served.aggregated.iter().find(|one| one.group == group && one.version == *version);
+            if let Some(aggregated) = aggregated {
+                return aggregator::described(aggregated);
             }
             let of_version =
                 served.catalog.iter().filter(|r| r.group == group && r.version == *version && r.is_served());

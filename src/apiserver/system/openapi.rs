@@ -1,7 +1,7 @@
 //! `/openapi/v2` and `/openapi/v3`, generated once per catalog and cached. For extension API servers they
 //! contain what the aggregator last fetched, so no request here waits for such a server.
 
-use crate::{protocol::respond, server::Server};
+use crate::{aggregator::known::Known, protocol::respond, server::Server};
 use api::{catalog::Catalog, meta::status::Status, openapi::Part};
 use axum::response::Response;
 use bytes::Bytes;
@@ -82,7 +82,7 @@ impl Documents {
 pub(crate) async fn answer(server: &Server, rest: &[&str], headers: &HeaderMap) -> api::Result<Response> {
     let catalog = server.catalog();
     let accept = headers.get(header::ACCEPT).and_then(|v| v.to_str().ok()).unwrap_or_default();
-    let documents = server.documents();
+    let documents = server.extension::<Documents>();
     let (document, content_type) = match rest {
         // Old clients request a type with an `@`. It is not a valid media type, and they cannot parse it in a
         // response.
@@ -91,8 +91,8 @@ pub(crate) async fn answer(server: &Server, rest: &[&str], headers: &HeaderMap) 
         }
         ["v2"] => (v2(server, "v2", json_of).await?, JSON),
         ["v3"] => {
-            let behind = server.aggregated().list();
-            let schemas = behind.iter().filter_map(|one| {
+            let aggregated = server.extension::<Known>().list();
+            let schemas = aggregated.iter().filter_map(|one| {
                 let path = format!("apis/{}/{}", one.group, one.version);
                 Some((path, json!({"serverRelativeURL": one.schema.as_ref()?})))
             });
@@ -123,14 +123,15 @@ pub(crate) async fn answer(server: &Server, rest: &[&str], headers: &HeaderMap) 
 
 /// The v2 document with the parts of all extension API servers, in one encoding.
 async fn v2(server: &Server, name: &str, encode: fn(&Value) -> Option<Bytes>) -> api::Result<Document> {
-    let parts: Vec<Arc<Part>> = server.aggregated().list().into_iter().filter_map(|one| one.part).collect();
+    let parts: Vec<Arc<Part>> =
+        server.extension::<Known>().list().into_iter().filter_map(|one| one.part).collect();
     let merged = parts.clone();
     let make = move |catalog: &Catalog| {
         let mut document = api::openapi::v2(catalog);
         merged.iter().for_each(|part| part.add_to(&mut document));
         encode(&document)
     };
-    server.documents().get(&server.catalog(), name, parts, make).await
+    server.extension::<Documents>().get(&server.catalog(), name, parts, make).await
 }
 
 fn protobuf_of(value: &Value) -> Option<Bytes> {

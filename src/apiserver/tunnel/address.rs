@@ -8,16 +8,16 @@ use serde_json::Value;
 
 /// The parsed target name of a proxy request.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Name<'a> {
+pub(crate) struct Name<'a> {
     /// Whether to use TLS.
-    pub(super) https: bool,
-    pub(super) name: &'a str,
+    pub(crate) https: bool,
+    pub(crate) name: &'a str,
     /// A port's number or name; empty for the default.
-    pub(super) port: &'a str,
+    pub(crate) port: &'a str,
 }
 
 /// Reads `NAME`, `NAME:PORT`, `SCHEME:NAME:` or `SCHEME:NAME:PORT`.
-pub(super) fn split(text: &str) -> Option<Name<'_>> {
+pub(crate) fn split(text: &str) -> Option<Name<'_>> {
     let parts: Vec<&str> = text.split(':').collect();
     let (scheme, name, port) = match parts.as_slice() {
         [name] => ("", *name, ""),
@@ -34,7 +34,7 @@ pub(super) fn split(text: &str) -> Option<Name<'_>> {
 
 /// Whether a pod, Service or node may be dialled at this address. Loopback, link-local, multicast, broadcast
 /// and unspecified addresses are not allowed.
-pub(super) fn allowed(ip: IpAddr) -> bool {
+pub(crate) fn allowed(ip: IpAddr) -> bool {
     match ip.to_canonical() {
         IpAddr::V4(ip) => {
             !(ip.is_loopback()
@@ -50,13 +50,13 @@ pub(super) fn allowed(ip: IpAddr) -> bool {
 }
 
 /// The address of a pod.
-pub(super) fn of_pod(pod: &Object) -> Option<IpAddr> {
+pub(crate) fn of_pod(pod: &Object) -> Option<IpAddr> {
     let first = pod.list_at("status.podIPs").first().and_then(|ip| ip.get("ip")).and_then(Value::as_str);
     first.unwrap_or_else(|| pod.str_at("status.podIP")).parse().ok()
 }
 
 /// The first port that a pod's containers declare.
-pub(super) fn first_port(pod: &Object) -> Option<u16> {
+pub(crate) fn first_port(pod: &Object) -> Option<u16> {
     let ports =
         pod.list_at("spec.containers").iter().filter_map(|container| container.get("ports")?.as_array());
     let number = ports.flatten().find_map(|port| port.get("containerPort")?.as_u64())?;
@@ -64,7 +64,7 @@ pub(super) fn first_port(pod: &Object) -> Option<u16> {
 }
 
 /// The address and port of a node's kubelet. The address is of the first preferred type that the node has.
-pub(super) fn of_kubelet(node: &Object, preferred: &[String]) -> Option<(String, u16)> {
+pub(crate) fn of_kubelet(node: &Object, preferred: &[String]) -> Option<(String, u16)> {
     let addresses = node.list_at("status.addresses");
     let text = |address: &Value, field: &str| {
         address.get(field).and_then(Value::as_str).unwrap_or_default().to_owned()

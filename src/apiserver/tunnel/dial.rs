@@ -28,25 +28,25 @@ impl<T: AsyncRead + AsyncWrite + Send + Unpin> Io for T {}
 
 /// Where to connect to, and how.
 #[derive(Default)]
-pub(super) struct Target {
+pub(crate) struct Target {
     /// An IP address or a host name.
-    pub(super) host: String,
-    pub(super) port: u16,
-    pub(super) tls: Option<Arc<ClientConfig>>,
+    pub(crate) host: String,
+    pub(crate) port: u16,
+    pub(crate) tls: Option<Arc<ClientConfig>>,
     /// The node whose kubelet must be at the other end.
-    pub(super) node: Option<String>,
+    pub(crate) node: Option<String>,
     /// Expected name in the server certificate, if it is not `host`.
-    pub(super) server_name: Option<String>,
+    pub(crate) server_name: Option<String>,
     /// Whether loopback addresses are allowed. Set only for an address from an administrator, not from a user
     /// or a node.
-    pub(super) loopback: bool,
+    pub(crate) loopback: bool,
     /// Headers to add to each request.
-    pub(super) headers: HeaderMap,
+    pub(crate) headers: HeaderMap,
 }
 
 impl Target {
     /// `HOST:PORT`, with brackets where they are needed.
-    pub(super) fn authority(&self) -> String {
+    pub(crate) fn authority(&self) -> String {
         match self.host.parse::<IpAddr>() {
             Ok(IpAddr::V6(ip)) => format!("[{ip}]:{}", self.port),
             _ => format!("{}:{}", self.host, self.port),
@@ -54,12 +54,12 @@ impl Target {
     }
 
     /// `http` or `https`.
-    pub(super) fn scheme(&self) -> &'static str {
+    pub(crate) fn scheme(&self) -> &'static str {
         if self.tls.is_some() { "https" } else { "http" }
     }
 
     /// Connects. Errors use the messages of Go's dialer, which clients recognize.
-    pub(super) async fn dial(&self) -> Result<Box<dyn Io>, String> {
+    pub(crate) async fn dial(&self) -> Result<Box<dyn Io>, String> {
         let addresses = self.resolve().await?;
         let address = addresses[0];
         let stream = match timeout(DIAL, TcpStream::connect(addresses.as_slice())).await {

@@ -34,7 +34,7 @@ const CREDENTIALS: [&str; 2] = ["authorization", "trireme-epoch"];
 const CREDENTIAL_PREFIXES: [&str; 2] = ["impersonate-", "x-remote-"];
 
 /// Whether the request asks for a protocol upgrade.
-pub(super) fn is_upgrade(headers: &HeaderMap) -> bool {
+pub(crate) fn is_upgrade(headers: &HeaderMap) -> bool {
     let tokens = headers.get_all(header::CONNECTION).iter().filter_map(|value| value.to_str().ok());
     let wanted =
         tokens.flat_map(|value| value.split(',')).any(|token| token.trim().eq_ignore_ascii_case("upgrade"));
@@ -42,18 +42,18 @@ pub(super) fn is_upgrade(headers: &HeaderMap) -> bool {
 }
 
 /// Whether the request asks for an upgrade to WebSocket.
-pub(super) fn is_websocket(headers: &HeaderMap) -> bool {
+pub(crate) fn is_websocket(headers: &HeaderMap) -> bool {
     let upgrade = headers.get(header::UPGRADE).and_then(|value| value.to_str().ok()).unwrap_or_default();
     is_upgrade(headers) && upgrade.eq_ignore_ascii_case("websocket")
 }
 
 /// An error status without a reason, as upstream returns when a node does not respond.
-pub(super) fn failed(message: String) -> Status {
+pub(crate) fn failed(message: String) -> Status {
     Status::new(Reason::Unknown, message)
 }
 
 /// Returns the headers to forward.
-pub(super) fn onward(headers: &HeaderMap, upgrade: bool) -> HeaderMap {
+pub(crate) fn onward(headers: &HeaderMap, upgrade: bool) -> HeaderMap {
     let named: Vec<String> = headers
         .get_all(header::CONNECTION)
         .iter()
@@ -82,7 +82,7 @@ pub(super) fn onward(headers: &HeaderMap, upgrade: bool) -> HeaderMap {
 /// side closes it or the server stops.
 ///
 /// `path` is the path and query to send, instead of the request's own.
-pub(super) async fn forward(
+pub(crate) async fn forward(
     target: &Target,
     path: &str,
     request: Request,
@@ -94,7 +94,7 @@ pub(super) async fn forward(
 
 /// Opens a SPDY connection for one of Kubernetes' stream protocols. Returns the response if the target
 /// refuses.
-pub(super) async fn spdy(
+pub(crate) async fn spdy(
     target: &Target,
     path: &str,
     protocol: &'static str,
@@ -189,7 +189,7 @@ async fn send(
 }
 
 /// Completes when the shutdown grace period is over.
-pub(super) async fn goodbye(stopping: CancellationToken) {
+pub(crate) async fn goodbye(stopping: CancellationToken) {
     stopping.cancelled().await;
     tokio::time::sleep(GOODBYE).await;
 }
@@ -227,7 +227,7 @@ fn join(client: OnUpgrade, mut answer: http::Response<Incoming>, stopping: &Canc
 }
 
 /// Converts an ordinary backend response, without its hop-by-hop headers.
-pub(super) fn incoming(answer: http::Response<Incoming>) -> Response {
+pub(crate) fn incoming(answer: http::Response<Incoming>) -> Response {
     let (parts, body) = answer.into_parts();
     let mut response = Response::new(Body::new(body));
     *response.status_mut() = parts.status;

@@ -28,11 +28,11 @@ const LINKS: [&str; 12] = [
 const LONGEST: usize = 1 << 20;
 
 /// The server behind the proxy.
-pub(super) struct Place {
+pub(crate) struct Place {
     /// Its scheme, host and port, as in a link.
-    pub(super) origin: String,
+    pub(crate) origin: String,
     /// The path prefix under which the proxy serves the backend.
-    pub(super) base: String,
+    pub(crate) base: String,
 }
 
 fn is_html(headers: &HeaderMap, name: HeaderName) -> bool {
@@ -41,7 +41,7 @@ fn is_html(headers: &HeaderMap, name: HeaderName) -> bool {
 }
 
 /// Requests HTML uncompressed, so that its links can be rewritten.
-pub(super) fn ask(request: &mut Request) {
+pub(crate) fn prepare_request(request: &mut Request) {
     if is_html(request.headers(), header::ACCEPT) {
         request.headers_mut().remove(header::ACCEPT_ENCODING);
     }
@@ -57,7 +57,7 @@ impl Place {
     }
 
     /// Rewrites the links in a response.
-    pub(super) fn mend(self, mut answer: Response) -> Response {
+    pub(crate) fn mend(self, mut answer: Response) -> Response {
         let location = answer.headers().get(header::LOCATION).and_then(|value| value.to_str().ok());
         let location = location.and_then(|link| HeaderValue::from_str(&self.through(link)?).ok());
         if let Some(location) = location {

@@ -28,9 +28,9 @@ use super::spdy::{self, Frame, Frames, Opener};
 use crate::audit;
 
 /// The protocol of exec and attach in which a client can close its standard input.
-pub(super) const V5: &str = "v5.channel.k8s.io";
+pub(crate) const V5: &str = "v5.channel.k8s.io";
 /// The protocol in which kubectl forwards ports.
-pub(super) const SPDY_TUNNEL: &str = "SPDY/3.1+portforward.k8s.io";
+pub(crate) const SPDY_TUNNEL: &str = "SPDY/3.1+portforward.k8s.io";
 /// The protocols for logs: raw bytes, which is the default, or base64 text.
 const LOG: [&str; 2] = ["binary.k8s.io", "base64.binary.k8s.io"];
 
@@ -51,7 +51,7 @@ type Sender = SplitSink<WebSocket, Message>;
 type Receiver = SplitStream<WebSocket>;
 
 /// Accepts the request as a WebSocket handshake for one of these protocols.
-pub(super) async fn upgrade(request: Request, protocols: &[&'static str]) -> api::Result<WebSocketUpgrade> {
+pub(crate) async fn upgrade(request: Request, protocols: &[&'static str]) -> api::Result<WebSocketUpgrade> {
     let mut parts: Parts = request.into_parts().0;
     let refused = |why: axum::extract::ws::rejection::WebSocketUpgradeRejection| {
         Status::bad_request(format!("unable to upgrade: {why}"))
@@ -61,7 +61,7 @@ pub(super) async fn upgrade(request: Request, protocols: &[&'static str]) -> api
 }
 
 /// The streams of exec or attach that a kubelet's query asks for.
-pub(super) fn channels(query: &str) -> Vec<(u8, &'static str)> {
+pub(crate) fn channels(query: &str) -> Vec<(u8, &'static str)> {
     let asked = |word: &str| query.split('&').any(|pair| pair == word);
     let tty = asked("tty=1");
     let all = [
@@ -91,7 +91,7 @@ fn upgraded<F: Future<Output = ()> + Send + 'static>(
 
 /// Completes the handshake and relays the client's channels to the kubelet's SPDY streams until either side
 /// closes.
-pub(super) fn remote_command(
+pub(crate) fn remote_command(
     upgrade: WebSocketUpgrade,
     kubelet: Box<dyn Io>,
     channels: Vec<(u8, &'static str)>,
@@ -232,7 +232,7 @@ async fn inputs(
 }
 
 /// Completes the handshake and relays the SPDY bytes in the client's messages to the kubelet, and back.
-pub(super) fn port_forward(
+pub(crate) fn port_forward(
     upgrade: WebSocketUpgrade,
     kubelet: Box<dyn Io>,
     stopping: CancellationToken,
@@ -268,7 +268,7 @@ pub(super) fn port_forward(
 }
 
 /// Completes the handshake and streams a log as messages.
-pub(super) async fn log(request: Request, log: Body, stopping: CancellationToken) -> api::Result<Response> {
+pub(crate) async fn log(request: Request, log: Body, stopping: CancellationToken) -> api::Result<Response> {
     let upgrade = upgrade(request, &LOG).await?;
     let text = upgrade.selected_protocol().is_some_and(|name| name == LOG[1]);
     let pack = move |bytes: Bytes| match text {

@@ -1,10 +1,10 @@
 //! The context of a resource request: its query and headers, parsed and validated once. It owns what a
 //! [`Scope`] borrows.
 
-use super::{Scope, convert, managers, options};
+use super::{managers, options};
 use crate::{
-    admission::Record,
-    authn::UserInfo,
+    admission::{Record, scope::Scope},
+    conversion::version::convert,
     protocol::{
         request::RequestInfo,
         respond::{self, Accept},
@@ -12,6 +12,7 @@ use crate::{
     },
     server::Server,
     store::fence::Fence,
+    user::UserInfo,
 };
 use api::{Object, catalog::Resource, meta::status::Status};
 use axum::response::Response;
@@ -65,7 +66,7 @@ impl Context {
         let namespace = if resource.namespaced { info.namespace.clone() } else { String::new() };
         let manager = managers::name(&info.query, &headers);
         let warnings = Warnings::default();
-        let record = Record::new(&info.trail);
+        let record = Record::new(&info.audit);
         Ok(Context {
             server,
             user,

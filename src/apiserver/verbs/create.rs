@@ -1,12 +1,13 @@
 //! The `create` verb. The name is given, or generated from `generateName`.
 
-use super::{Context, Scope, extras, place};
+use super::{context::Context, decode, encode, extras};
 use crate::{
-    admission::{Operation, resource_quota},
-    authn::UserInfo,
-    protocol::{body, respond},
+    admission::{Operation, resource_quota, scope::Scope},
+    protocol::respond,
     server::Server,
-    strategy, watchcache,
+    strategy,
+    user::UserInfo,
+    watchcache,
 };
 use api::{
     Object,
@@ -25,7 +26,7 @@ const RACES: u32 = 200;
 const LONGEST_PAUSE: Duration = Duration::from_millis(50);
 
 pub(super) async fn create(ctx: &Context, bytes: Bytes) -> api::Result<Response> {
-    let object = ctx.to_storage_version(body::decode(ctx, &bytes)?)?;
+    let object = ctx.to_storage_version(decode::object(ctx, &bytes)?)?;
     if !ctx.info.name.is_empty() && object.name() != ctx.info.name {
         return Err(Status::bad_request("the name of the object does not match the name on the URL"));
     }
@@ -40,7 +41,7 @@ pub(super) async fn answer(ctx: &Context, scope: &Scope<'_>, object: Object) -> 
     let revision = created.resource_version().parse().ok().filter(|_| is_as_stored);
     match revision.and_then(|revision| watchcache::versioned(value, revision)) {
         Some(line) => Ok(respond::raw(StatusCode::CREATED, respond::JSON, line)),
-        None => respond::object(ctx, StatusCode::CREATED, created),
+        None => encode::object(ctx, StatusCode::CREATED, created),
     }
 }
 
@@ -132,4 +133,19 @@ fn requester(user: Option<&UserInfo>, r: &Resource, object: &mut Object) {
     if !user.extra.is_empty() {
         object.set("spec.extra", serde_json::to_value(&user.extra).unwrap_or_default());
     }
+}
+
+/// Sets the object's namespace from the request. Rejects an object that names a different one.
+pub(crate) fn place(scope: &Scope<'_>, object: &mut Object) -> api::Result<()> {
+    if !scope.resource.namespaced {
+        object.set_namespace("");
+        return Ok(());
+    }
+    let own = object.namespace();
+    if !own.is_empty() && own != scope.namespace {
+        let why = "the namespace of the provided object does not match the namespace sent on the request";
+        return Err(Status::bad_request(why));
+    }
+    object.set_namespace(scope.namespace);
+    Ok(())
 }

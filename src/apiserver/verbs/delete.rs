@@ -1,9 +1,13 @@
 //! The `delete` verb: immediate, graceful, or deferred until the last finalizer is removed.
 
-use super::{Change, Context, Outcome, Plan, Scope, extras, options};
+use super::{
+    context::Context,
+    encode, extras, options,
+    target::{Change, Outcome, Plan},
+};
 use crate::{
-    admission::Operation,
-    protocol::{body, respond},
+    admission::{Operation, scope::Scope},
+    protocol::body,
     server::{Preconditions, Server},
     strategy,
 };
@@ -52,7 +56,7 @@ impl Options {
             )));
         }
         if !bytes.is_empty() {
-            ctx.info.trail.object(&body);
+            ctx.info.audit.object(&body);
         }
         let query = &ctx.info.query;
         let has_policy =
@@ -119,12 +123,12 @@ pub(super) async fn delete(ctx: &Context, bytes: Bytes) -> api::Result<Response>
     }
     match remove(&scope, name, &options).await? {
         Outcome::Deleted(object) if !strategy::shown_deleted(&ctx.stored) => {
-            Ok(respond::success(ctx, object.name(), object.uid()))
+            Ok(encode::success(ctx, object.name(), object.uid()))
         }
-        Outcome::Deleted(object) => respond::object(ctx, StatusCode::OK, object),
+        Outcome::Deleted(object) => encode::object(ctx, StatusCode::OK, object),
         outcome => {
             let code = if options.cascade { StatusCode::ACCEPTED } else { StatusCode::OK };
-            respond::object(ctx, code, outcome.object())
+            encode::object(ctx, code, outcome.object())
         }
     }
 }

@@ -1,8 +1,8 @@
 //! The `deletecollection` verb: deletes each selected object separately. An object that was deleted or
 //! recreated in the meantime is skipped, unless the client set preconditions.
 
-use super::{Context, Scope, delete, list, select::Selection};
-use crate::{server::Preconditions, watchcache::Entry};
+use super::{context::Context, delete, list, select::Selection};
+use crate::{admission::scope::Scope, server::Preconditions, watchcache::Entry};
 use api::meta::status::Reason;
 use axum::response::Response;
 use bytes::Bytes;

@@ -1,12 +1,13 @@
 //! Additions to the write of a client's object: managedFields, service allocations, the epoch of an election Lease, and
 //! the usage in ResourceQuotas.
 
-use super::{Scope, convert, managers::carry};
+use super::{managers::carry, narrow::narrow};
 use crate::{
-    admission::resource_quota,
+    admission::{resource_quota, scope::Scope},
     alloc,
+    conversion::version::convert,
     store::{self, Compare, Extra, Op, fence},
-    strategy, subresource,
+    strategy,
 };
 use api::{
     Object,
@@ -23,7 +24,7 @@ pub(crate) fn track(scope: &Scope<'_>, new: &mut Object, current: Option<&Object
         (part, Some(current)) => {
             // Only the fields of that subresource will change.
             let mut narrowed = new.clone();
-            subresource::narrow(part, scope.resource, &mut narrowed, current)?;
+            narrow(part, scope.resource, &mut narrowed, current)?;
             track_asked(scope, &mut narrowed, Some(current))?;
             carry(&mut narrowed, new);
             Ok(())

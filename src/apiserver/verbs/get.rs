@@ -1,10 +1,8 @@
 //! The `get` verb: reads one object from the cache, once the cache has caught up with every acknowledged
 //! write.
 
-use super::Context;
-use crate::{
-    crd::conversion, protocol::respond, registry, resource_metrics, system::component_status, tunnel,
-};
+use super::{context::Context, encode};
+use crate::{conversion, health::component_status, kubelet, registry, resource_metrics};
 use api::meta::status::Status;
 use axum::response::Response;
 
@@ -13,7 +11,7 @@ pub(super) async fn get(ctx: &Context) -> api::Result<Response> {
     let missing = || Status::not_found(&ctx.resource.group_resource(), name);
     if component_status::is(&ctx.stored) {
         let mut statuses = component_status::entries(&ctx.server, &ctx.stored).into_iter();
-        return respond::bytes(
+        return encode::bytes(
             ctx,
             statuses.find(|entry| *entry.key == *name).ok_or_else(missing)?.to_bytes(),
         );
@@ -35,14 +33,14 @@ pub(super) async fn get(ctx: &Context) -> api::Result<Response> {
     if !fresh || entry.as_ref().is_some_and(|entry| entry.is_damaged()) {
         let (object, _) =
             Box::pin(registry::read_store(&ctx.server, &ctx.stored, &ctx.namespace, name)).await?;
-        return respond::object(ctx, http::StatusCode::OK, object);
+        return encode::object(ctx, http::StatusCode::OK, object);
     }
     if ctx.resource.webhook().is_some() {
         entry = Box::pin(conversion::entries(&ctx.server, &ctx.resource, entry.into_iter().collect()))
             .await?
             .pop();
     }
-    respond::bytes(ctx, entry.ok_or_else(missing)?.to_bytes())
+    encode::bytes(ctx, entry.ok_or_else(missing)?.to_bytes())
 }
 
 /// Gets a metrics.k8s.io object, which has the name of its node or pod.
@@ -50,7 +48,7 @@ async fn usage(ctx: &Context) -> api::Result<Response> {
     let (cache, name) = (ctx.server.cache(), ctx.info.name.as_str());
     let _ = cache.fresh().await;
     let found = cache.get(&ctx.server.resource("", &ctx.stored.plural), &ctx.namespace, name);
-    let found = tunnel::usage(&ctx.server, &ctx.stored, found.as_slice()).await.pop();
+    let found = kubelet::usage(&ctx.server, &ctx.stored, found.as_slice()).await.pop();
     let found = found.ok_or_else(|| resource_metrics::missing(&ctx.stored, &ctx.namespace, name))?;
-    respond::object(ctx, http::StatusCode::OK, found)
+    encode::object(ctx, http::StatusCode::OK, found)
 }

@@ -2,18 +2,17 @@
 //!
 //! A list's resourceVersion is the revision of its contents. The response is assembled from the cached JSON.
 
-use super::{Context, options::ListOptions, select::Selection};
+use super::{context::Context, options::ListOptions, select::Selection};
 use crate::{
-    blocking,
-    crd::conversion,
+    blocking, conversion,
+    health::component_status,
+    kubelet,
     protocol::{
         respond::{self, Format, Shape},
         table,
     },
     registry, resource_metrics,
     store::{KvError, Range, keys, prefix_end},
-    system::component_status,
-    tunnel,
     watchcache::Entry,
 };
 use api::{Object, codec::protobuf, meta::status::Status};
@@ -72,7 +71,7 @@ pub(super) async fn list(ctx: &Context) -> api::Result<Response> {
         let measured = ctx.server.resource("", &ctx.stored.plural);
         let (mut measured, _) = ctx.server.cache().list(&measured, &ctx.namespace);
         measured.retain(|entry| selection.matches(entry));
-        return show_objects(ctx, tunnel::usage(&ctx.server, &ctx.stored, &measured).await, json!({}));
+        return show_objects(ctx, kubelet::usage(&ctx.server, &ctx.stored, &measured).await, json!({}));
     }
     let list = select(ctx, &selection).await?;
     show(ctx, list).await

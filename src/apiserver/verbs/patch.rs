@@ -1,13 +1,17 @@
 //! The `patch` verb: JSON, merge and strategic merge patches, and server-side apply. After a conflict, the
 //! patch is reapplied to the new state. An apply creates the object if it does not exist.
 
-use super::{Change, Context, Plan, Scope, create, extras, options, place, update};
+use super::{
+    context::Context,
+    create::{self, place},
+    decode, encode, extras, options,
+    target::{Change, Plan},
+    update,
+};
 use crate::{
-    crd::conversion,
-    protocol::{
-        body::{self, Duplicates},
-        respond,
-    },
+    admission::scope::Scope,
+    conversion,
+    protocol::body::{self, Duplicates},
 };
 use api::{
     GroupVersionKind, Object,
@@ -43,7 +47,7 @@ pub(super) async fn patch(ctx: &Context, bytes: Bytes) -> api::Result<Response> 
     let patch = Patch::read(ctx, &bytes)?;
     let name = ctx.info.name.as_str();
     let outcome = ctx.scope().target(name).guaranteed_update(&patch).await?;
-    respond::object(ctx, StatusCode::OK, outcome.object())
+    encode::object(ctx, StatusCode::OK, outcome.object())
 }
 
 /// Whether the request is a server-side apply.
@@ -74,7 +78,7 @@ impl<'a> Patch<'a> {
         if *kind == JSON {
             duplicates.iter_mut().for_each(|text| text.insert_str(0, "json patch "));
         }
-        ctx.info.trail.patch(&patch);
+        ctx.info.audit.patch(&patch);
         Ok(Self { ctx, kind, patch, duplicates: Duplicates::Patch(duplicates) })
     }
 
@@ -92,7 +96,7 @@ impl<'a> Patch<'a> {
     /// Applies the patch and checks that the result is an object of the request's kind.
     pub(crate) fn apply(&self, current: &Value) -> api::Result<Object> {
         let after = Object::try_from(self.patched(current)?)?;
-        body::check(self.ctx, after, &self.duplicates).map_err(|status| self.unfit(status))
+        decode::check(self.ctx, after, &self.duplicates).map_err(|status| self.unfit(status))
     }
 
     /// Reports a result that is not a valid object of this kind as an error in the patch.
@@ -143,7 +147,7 @@ impl Applied {
             options::refuse("PatchOptions", vec![error])?;
         }
         let (config, duplicates) = body::configuration(bytes)?;
-        ctx.info.trail.object(&config);
+        ctx.info.audit.object(&config);
         match query.get("fieldValidation") {
             Some("Ignore") => {}
             Some("Strict") if !duplicates.texts().is_empty() => {
@@ -219,7 +223,7 @@ async fn apply(ctx: &Context, bytes: Bytes) -> api::Result<Response> {
     loop {
         attempt += 1;
         match ctx.scope().target(name).guaranteed_update(&change).await {
-            Ok(outcome) => return respond::object(ctx, StatusCode::OK, outcome.object()),
+            Ok(outcome) => return encode::object(ctx, StatusCode::OK, outcome.object()),
             Err(status) if status.reason() != Reason::NotFound || !ctx.info.subresource.is_empty() => {
                 return Err(status);
             }
@@ -242,7 +246,7 @@ async fn new(ctx: &Context, applied: &Applied) -> api::Result<Response> {
 
 /// Checks a merged object and converts it to the storage version.
 fn finished(ctx: &Context, object: Object) -> api::Result<Object> {
-    ctx.to_storage_version(body::check(ctx, object, &Duplicates::None)?)
+    ctx.to_storage_version(decode::check(ctx, object, &Duplicates::None)?)
 }
 
 struct Apply<'a> {

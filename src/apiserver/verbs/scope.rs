@@ -1,61 +1,13 @@
-//! The parameters of a write, by a client or by the server itself. Admission and the transaction borrow the same ones.
+//! The steps of a write that use its [`Scope`]: admission, validation and the transaction.
 
-use super::{target::Target, validation_errors};
+use super::{target::Target, validate::validation_errors};
 use crate::{
-    admission::{self, Operation, Record, Review},
-    authn::UserInfo,
-    protocol::warnings::Warnings,
-    server::Server,
-    store::fence::Fence,
+    admission::{self, Operation, Review, scope::Scope},
     strategy,
 };
-use api::{Object, catalog::Resource, meta::status::Status};
+use api::{Object, meta::status::Status};
 
-/// The parameters of a write.
-#[derive(Clone, Copy)]
-pub(crate) struct Scope<'a> {
-    /// The server.
-    pub(crate) server: &'a Server,
-    /// The user; `None` for the server's own writes, which skip admission.
-    pub(crate) user: Option<&'a UserInfo>,
-    /// The resource in its storage version.
-    pub(crate) resource: &'a Resource,
-    /// The resource in the requested version.
-    pub(crate) asked: &'a Resource,
-    /// The subresource, such as `status`, or empty.
-    pub(crate) subresource: &'a str,
-    /// Field manager of the request; `None` when managedFields stay as they are.
-    pub(crate) manager: Option<&'a str>,
-    /// Namespace, empty for cluster-scoped resources.
-    pub(crate) namespace: &'a str,
-    /// The leader epoch that the writer claims.
-    pub(crate) fence: Option<&'a Fence>,
-    /// Whether to run every step except the write to the store.
-    pub(crate) dry_run: bool,
-    /// Collects the warnings for the response.
-    pub(crate) warnings: Option<&'a Warnings>,
-    /// Earlier webhook responses for this request.
-    pub(crate) record: Option<&'a Record>,
-}
-
-impl<'a> Scope<'a> {
-    /// The scope of the server's own writes.
-    pub(crate) fn server(server: &'a Server, resource: &'a Resource, namespace: &'a str) -> Self {
-        Scope {
-            server,
-            user: None,
-            resource,
-            asked: resource,
-            subresource: "",
-            manager: None,
-            namespace,
-            fence: None,
-            dry_run: false,
-            warnings: None,
-            record: None,
-        }
-    }
-
+impl Scope<'_> {
     /// The write target for the object with this name.
     pub(crate) fn target<'s>(&'s self, name: &'s str) -> Target<'s> {
         Target { scope: self, name }
@@ -83,25 +35,6 @@ impl<'a> Scope<'a> {
     ) -> api::Result<()> {
         let Some(user) = self.user else { return Ok(()) };
         admission::validate(&mut Review { scope: self, user, operation, name, object, old }).await
-    }
-
-    /// Applies the defaults of the schema, then those of the strategy.
-    pub(crate) fn default(&self, object: &mut Object) {
-        if let Some(schema) = &self.resource.schema {
-            let mut value = std::mem::take(object).into_value();
-            schema.default(&mut value);
-            *object = Object::try_from(value).unwrap_or_default();
-        }
-        strategy::of(self.resource).default(object);
-        self.settle(object);
-    }
-
-    /// Normalizes an object of a built-in kind to the canonical form in which it is compared, validated and
-    /// stored.
-    pub(crate) fn settle(&self, object: &mut Object) {
-        if let Some(schema) = &self.resource.schema {
-            schema.settle(object);
-        }
     }
 
     /// Validates an object with its schema and its strategy.

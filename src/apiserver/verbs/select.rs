@@ -1,7 +1,7 @@
 //! The label and field selectors of a list, watch or deletecollection.
 
-use super::Context;
-use crate::{blocking, crd::conversion, watchcache::Entry};
+use super::context::Context;
+use crate::{blocking, conversion, watchcache::Entry};
 use api::meta::selector::{FieldSelector, LabelSelector};
 use std::sync::Arc;
 

@@ -7,9 +7,9 @@
 //! - A write with an unknown outcome is reported as a timeout and not retried.
 //! - An object's allocations and epochs are written in the same transaction as the object.
 
-use super::Scope;
 use crate::{
-    crd::conversion,
+    admission::scope::Scope,
+    conversion,
     registry::{current, decode, encode, fetch},
     store::{self, Compare, Done, Extra, Form, KeyValue, Op, OpResult, Txn, keys::key},
 };

@@ -1,13 +1,19 @@
 //! The `update` verb: replaces an object, with optimistic concurrency.
 
-use super::{Change, Context, Outcome, Plan, Scope, extras, place};
+use super::{
+    context::Context,
+    create::place,
+    decode, encode, extras,
+    narrow::narrow,
+    target::{Change, Outcome, Plan},
+};
 use crate::{
-    admission::Operation,
+    admission::{Operation, scope::Scope},
     authz,
-    protocol::{body, request::RequestInfo, respond},
+    protocol::request::RequestInfo,
     registry,
     server::Server,
-    strategy, subresource,
+    strategy,
 };
 use api::{
     Object,
@@ -26,7 +32,7 @@ use serde_json::Value;
 const ATTEMPTS: usize = 8;
 
 pub(super) async fn update(ctx: &Context, bytes: Bytes) -> api::Result<Response> {
-    let mut object = ctx.to_storage_version(body::decode(ctx, &bytes)?)?;
+    let mut object = ctx.to_storage_version(decode::object(ctx, &bytes)?)?;
     let name = ctx.info.name.as_str();
     same_name(&object, name, &ctx.namespace)?;
     let scope = ctx.scope();
@@ -34,7 +40,7 @@ pub(super) async fn update(ctx: &Context, bytes: Bytes) -> api::Result<Response>
     let creates = scope.subresource.is_empty() && strategy::created_by_put(scope.resource);
     for attempt in 1.. {
         match scope.target(name).guaranteed_update(&Update { scope, object: &object }).await {
-            Ok(outcome) => return respond::object(ctx, StatusCode::OK, outcome.object()),
+            Ok(outcome) => return encode::object(ctx, StatusCode::OK, outcome.object()),
             Err(status) if !creates || status.reason() != Reason::NotFound => return Err(status),
             Err(_) => {}
         }
@@ -120,7 +126,7 @@ pub(crate) async fn replace(scope: &Scope<'_>, mut new: Object, current: &Object
         "status" => strategy::prepare_status_update(scope.resource, &mut new, current),
         "" => strategy::prepare_update(scope.resource, &mut new, current),
         other => {
-            subresource::narrow(other, scope.resource, &mut new, current)?;
+            narrow(other, scope.resource, &mut new, current)?;
             strategy::count(scope.resource, &mut new, current);
         }
     }

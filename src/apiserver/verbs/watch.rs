@@ -3,9 +3,9 @@
 //! The event type depends on the watcher's selectors: an object that starts to match is ADDED and one that
 //! stops matching is DELETED, whatever happened to it in the store.
 
-use super::{Context, list, options::ListOptions, select::Selection};
+use super::{context::Context, list, options::ListOptions, select::Selection};
 use crate::{
-    crd::conversion,
+    conversion,
     protocol::{
         respond::{self, Accept, Format, Shape},
         table,

@@ -48,16 +48,16 @@ impl Document {
         if let Some(bytes) = ready(value, &opening).filter(|_| unversioned)
             && let Some(place) = place(&bytes)
         {
-            return Self::whole(bytes, place, opening.len());
+            return Self::unshared(bytes, place, opening.len());
         }
         let mut object = object.clone();
         object.set_resource_version("");
         let bytes = object.to_bytes();
         let place = place(&bytes).expect("an object that had a field of its metadata set has metadata");
-        Self::whole(bytes, place, opening.len())
+        Self::unshared(bytes, place, opening.len())
     }
 
-    fn whole(bytes: Bytes, place: usize, body: usize) -> Self {
+    fn unshared(bytes: Bytes, place: usize, body: usize) -> Self {
         Self { bytes, shared: Box::default(), place: place as u32, body: body as u32 }
     }
 
@@ -70,7 +70,7 @@ impl Document {
             true => body + METADATA.len(),
             false => place(&bytes)?,
         };
-        Some(Self::whole(bytes, place, body))
+        Some(Self::unshared(bytes, place, body))
     }
 
     /// Moves the parts that other objects probably have too into the pool.
@@ -167,7 +167,7 @@ impl Document {
 pub(crate) fn versioned(value: Bytes, revision: u64) -> Option<Bytes> {
     // Only strings precede the metadata, and quotes in strings are escaped.
     let body = value.windows(METADATA.len()).position(|window| window == METADATA)?;
-    Some(Document::whole(value, body + METADATA.len(), body).line(revision))
+    Some(Document::unshared(value, body + METADATA.len(), body).line(revision))
 }
 
 /// Guesses the parts that objects have in common. Names, UIDs, addresses and times differ and contain digits,
@@ -249,12 +249,16 @@ mod tests {
             (r#"{"kind":"A","apiVersion":"v1","metadata":{"f:LONG":12,"b":"é"}}"#, Alike::ManagedFields, 1),
         ] {
             let value = Bytes::from(stored.replace("LONG", &long));
-            let whole = Document::new(value.clone(), &Object::from_slice(&value).unwrap());
-            let mut cut = whole.clone();
+            let unshared = Document::new(value.clone(), &Object::from_slice(&value).unwrap());
+            let mut cut = unshared.clone();
             cut.share(&mut Pool::default(), alike);
-            assert_eq!((cut.shared.len(), cut.bytes(), cut.len()), (parts, value, whole.len()), "{stored}");
+            assert_eq!(
+                (cut.shared.len(), cut.bytes(), cut.len()),
+                (parts, value, unshared.len()),
+                "{stored}"
+            );
             for typed in [true, false] {
-                let [expect, written] = [&whole, &cut].map(|document| {
+                let [expect, written] = [&unshared, &cut].map(|document| {
                     let mut out = BytesMut::new();
                     document.write(7, typed, &mut out);
                     out

@@ -13,9 +13,9 @@ mod orphans;
 mod policy;
 #[cfg(test)]
 mod simulation;
-mod terms;
 #[cfg(test)]
 mod tests;
+mod view;
 
 use std::{sync::Arc, time::Duration};
 
@@ -42,7 +42,7 @@ use conditions::{Ending, FAILURES, Facts, Outcome, ending, set};
 use counts::{Counts, size};
 use ends::is_stopping;
 use manage::{PodChanges, manage};
-use terms::{Terms, is_tracked};
+use view::{JobView, is_tracked};
 
 /// Retry delay while a live read is inconclusive or the cache is behind.
 const AGAIN: Duration = Duration::from_secs(1);
@@ -91,18 +91,18 @@ impl Controller for Jobs {
             self.failed.forget(key);
             return Plan::of(context.stores.jobs.get(key).map(|job| rest(context, &job)).unwrap_or_default());
         };
-        let Some(terms) = Terms::of(&job).filter(|terms| !terms.is_foreign()) else { return Plan::none() };
-        if !matches!(terms.spec.completion_mode.as_deref(), None | Some("NonIndexed" | "Indexed")) {
+        let Some(view) = JobView::of(&job).filter(|view| !view.is_foreign()) else { return Plan::none() };
+        if !matches!(view.spec.completion_mode.as_deref(), None | Some("NonIndexed" | "Indexed")) {
             let text = "Skipped Job sync because completion mode is unknown".to_owned();
             return Plan::of(vec![event(&*job, Severity::Warning, "UnknownCompletionMode", text)]);
         }
-        self.sync_job(context, &terms)
+        self.sync_job(context, &view)
     }
 }
 
 /// Removes the tracking finalizer from the remaining pods of a finished Job.
 fn rest(context: &Context<'_>, job: &Job) -> Vec<Action> {
-    if Terms::of(job).is_none_or(|terms| terms.is_foreign()) {
+    if JobView::of(job).is_none_or(|view| view.is_foreign()) {
         return Vec::new();
     }
     let pods = context.stores.pods.by(Index::Owner, job.metadata.uid.as_deref().unwrap_or_default());
@@ -115,23 +115,23 @@ fn batch(actions: Vec<Action>) -> Option<Action> {
 }
 
 /// The Job's pods. `Err` is a plan that must run first.
-fn claim(context: &Context<'_>, terms: &Terms<'_>) -> Result<Vec<Arc<Pod>>, Plan> {
-    let (meta, selector) = (&terms.job.metadata, terms.spec.selector.as_ref());
+fn claim(context: &Context<'_>, view: &JobView<'_>) -> Result<Vec<Arc<Pod>>, Plan> {
+    let (meta, selector) = (&view.job.metadata, view.spec.selector.as_ref());
     let Some(selector) = selector.filter(|s| !select::is_empty(s)) else { return Err(Plan::none()) };
     let store = &context.stores.pods;
     let owned = store.by(Index::Owner, meta.uid.as_deref().unwrap_or_default());
     let orphans = store.by(Index::Orphan, meta.namespace.as_deref().unwrap_or_default());
     let orphans = orphans.into_iter().filter(|p| pods::is_active(p)).collect();
-    ownership::claim(context, terms.job, |p: &Pod| select::matches(selector, p.labels()), owned, orphans)
+    ownership::claim(context, view.job, |p: &Pod| select::matches(selector, p.labels()), owned, orphans)
 }
 
 impl Jobs {
-    fn sync_job(&self, context: &Context<'_>, terms: &Terms<'_>) -> Plan {
-        let all = match claim(context, terms) {
+    fn sync_job(&self, context: &Context<'_>, view: &JobView<'_>) -> Plan {
+        let all = match claim(context, view) {
             Ok(all) => all,
             Err(first) => return first,
         };
-        let mut counts = match Counts::balance(context, terms, &all) {
+        let mut counts = match Counts::balance(context, view, &all) {
             Ok(counts) => counts,
             Err(questions) => return Plan::ask(questions),
         };
@@ -140,47 +140,47 @@ impl Jobs {
         let facts = Facts {
             active: size(active.len()),
             restarts: active.iter().map(|p| restarts(p)).fold(0, i32::saturating_add),
-            is_late: self.is_late(context, terms, &mut plan),
+            is_late: self.is_late(context, view, &mut plan),
         };
-        let ending = ending(terms, &counts, &facts);
+        let ending = ending(view, &counts, &facts);
         if ending.is_some() {
             counts.close();
         }
         let changes = match &ending {
-            _ if terms.is_deleting() => PodChanges::default(),
+            _ if view.is_deleting() => PodChanges::default(),
             Some((Outcome::FailureTarget, ..)) => PodChanges::default(),
-            None if !terms.is_suspended() => manage(context, &self.failed, terms, &counts, &all),
+            None if !view.is_suspended() => manage(context, &self.failed, view, &counts, &all),
             _ => {
                 PodChanges { delete: active.iter().map(|p| (*p).clone()).collect(), ..PodChanges::default() }
             }
         };
         if !changes.create.is_empty()
-            && let Some(first) = is_behind(context, terms)
+            && let Some(first) = is_behind(context, view)
         {
             return first;
         }
         changes.wait.into_iter().chain(counts.unsure.then_some(AGAIN)).for_each(|wait| plan.requeue_in(wait));
-        let (status, events) = report(context, terms, &counts, &all, ending.as_ref());
-        if Some(&status) != terms.job.status.as_ref() {
-            plan.act(update(&Job { status: Some(status), ..terms.job.clone() }, "status"));
+        let (status, events) = report(context, view, &counts, &all, ending.as_ref());
+        if Some(&status) != view.job.status.as_ref() {
+            plan.act(update(&Job { status: Some(status), ..view.job.clone() }, "status"));
         }
         plan.actions.extend(events);
         plan.actions.extend(batch(counts.release.iter().map(|p| orphans::release(p)).collect()));
-        if matches!(ending, Some((Outcome::FailureTarget, ..))) && !terms.is_deleting() {
+        if matches!(ending, Some((Outcome::FailureTarget, ..))) && !view.is_deleting() {
             // These pods keep their finalizers: a pod that is stopped because its Job failed counts as
             // failed.
-            plan.actions.extend(batch(active.iter().map(|p| ownership::delete(terms.job, p)).collect()));
+            plan.actions.extend(batch(active.iter().map(|p| ownership::delete(view.job, p)).collect()));
         }
-        apply(terms, &changes, &active, &mut plan);
+        apply(view, &changes, &active, &mut plan);
         plan
     }
 
     /// Whether `activeDeadlineSeconds` has passed. If not, requeues for the deadline.
-    fn is_late(&self, context: &Context<'_>, terms: &Terms<'_>, plan: &mut Plan) -> bool {
-        let started = terms.job.status.as_ref().and_then(|s| s.start_time.as_ref());
-        let deadline = terms.spec.active_deadline_seconds.filter(|_| !terms.is_suspended());
+    fn is_late(&self, context: &Context<'_>, view: &JobView<'_>, plan: &mut Plan) -> bool {
+        let started = view.job.status.as_ref().and_then(|s| s.start_time.as_ref());
+        let deadline = view.spec.active_deadline_seconds.filter(|_| !view.is_suspended());
         let Some((started, deadline)) = started.zip(deadline) else { return false };
-        let age = self.started.of(context, &Key::of_meta(&terms.job.metadata), started.0);
+        let age = self.started.of(context, &Key::of_meta(&view.job.metadata), started.0);
         let left = Duration::from_secs(u64::try_from(deadline).unwrap_or(0)).saturating_sub(age);
         if !left.is_zero() {
             plan.requeue_in(left);
@@ -191,25 +191,25 @@ impl Jobs {
 
 /// The plan to return instead of creating pods, unless a live read shows that the cached Job is current. A
 /// newer version may be complete.
-fn is_behind(context: &Context<'_>, terms: &Terms<'_>) -> Option<Plan> {
-    let question = Question::Get(Target::of(terms.job));
+fn is_behind(context: &Context<'_>, view: &JobView<'_>) -> Option<Plan> {
+    let question = Question::Get(Target::of(view.job));
     match context.answers.get(&question) {
         None => Some(Plan::ask(vec![question])),
-        Some(Answer::Meta(live)) if live.resource_version == terms.job.metadata.resource_version => None,
+        Some(Answer::Meta(live)) if live.resource_version == view.job.metadata.resource_version => None,
         Some(_) => Some(Plan { requeue: Some(AGAIN), ..Plan::none() }),
     }
 }
 
 /// Creates and deletes pods, and adds the tracking finalizer to adopted pods.
-fn apply(terms: &Terms<'_>, changes: &PodChanges, active: &[&Arc<Pod>], plan: &mut Plan) {
+fn apply(view: &JobView<'_>, changes: &PodChanges, active: &[&Arc<Pod>], plan: &mut Plan) {
     let is_deleted = |pod: &Arc<Pod>| changes.delete.iter().any(|d| Arc::ptr_eq(d, pod));
-    let is_new = |pod: &&&Arc<Pod>| !is_tracked(&pod.metadata) && !terms.is_deleting() && !is_deleted(pod);
+    let is_new = |pod: &&&Arc<Pod>| !is_tracked(&pod.metadata) && !view.is_deleting() && !is_deleted(pod);
     plan.actions.extend(batch(active.iter().filter(is_new).map(|p| orphans::track(p)).collect()));
     // Remove the finalizer first, so that a deleted excess pod does not count as failed.
     let tracked = changes.delete.iter().filter(|p| is_tracked(&p.metadata));
     plan.actions.extend(batch(tracked.map(|p| orphans::release(p)).collect()));
-    plan.actions.extend(batch(changes.delete.iter().map(|p| ownership::delete(terms.job, p)).collect()));
-    let create = |pod| ownership::create(terms.job, json(pod));
+    plan.actions.extend(batch(changes.delete.iter().map(|p| ownership::delete(view.job, p)).collect()));
+    let create = |pod| ownership::create(view.job, json(pod));
     plan.actions.extend(batch(changes.create.iter().map(create).collect()));
 }
 
@@ -222,12 +222,12 @@ fn restarts(pod: &Pod) -> i32 {
 /// The status after this pass, and the events that go with it.
 fn report(
     context: &Context<'_>,
-    terms: &Terms<'_>,
+    view: &JobView<'_>,
     counts: &Counts,
     all: &[Arc<Pod>],
     ending: Option<&Ending>,
 ) -> (JobStatus, Vec<Action>) {
-    let (mut status, mut events) = (terms.status(), Vec::new());
+    let (mut status, mut events) = (view.status(), Vec::new());
     let active: Vec<&Arc<Pod>> = all.iter().filter(|p| pods::is_active(p)).collect();
     let stopping = all.iter().filter(|p| is_stopping(p)).count();
     let some = |count: i32| (count > 0).then_some(count);
@@ -237,12 +237,12 @@ fn report(
     status.succeeded = some(counts.succeeded);
     status.failed = some(counts.failed);
     status.uncounted_terminated_pods = Some(counts.uncounted());
-    if terms.is_indexed() {
+    if view.is_indexed() {
         status.completed_indexes = Some(counts.completed.to_string()).filter(|text| !text.is_empty());
-        let failed = terms.spec.backoff_limit_per_index.map(|_| counts.failed_indexes.to_string());
+        let failed = view.spec.backoff_limit_per_index.map(|_| counts.failed_indexes.to_string());
         status.failed_indexes = failed;
     }
-    if !terms.is_suspended() && status.start_time.is_none() {
+    if !view.is_suspended() && status.start_time.is_none() {
         status.start_time = Some(Time(context.now));
     }
     if let Some((outcome, reason, message)) = ending {
@@ -250,17 +250,17 @@ fn report(
         set(&mut status, first, true, (reason, message), context.now);
         if active.is_empty() && stopping == 0 && counts.is_settled() {
             set(&mut status, last, true, (reason, message), context.now);
-            events.push(finish(context, terms, *outcome, (reason, message), &mut status));
+            events.push(finish(context, view, *outcome, (reason, message), &mut status));
         }
         return (status, events);
     }
-    let (reason, message, occasion) = match terms.is_suspended() {
+    let (reason, message, occasion) = match view.is_suspended() {
         true => ("JobSuspended", "Job suspended", "Suspended"),
         false => ("JobResumed", "Job resumed", "Resumed"),
     };
-    if set(&mut status, "Suspended", terms.is_suspended(), (reason, message), context.now) {
-        events.push(event(terms.job, Severity::Normal, occasion, message.to_owned()));
-        if !terms.is_suspended() {
+    if set(&mut status, "Suspended", view.is_suspended(), (reason, message), context.now) {
+        events.push(event(view.job, Severity::Normal, occasion, message.to_owned()));
+        if !view.is_suspended() {
             status.start_time = Some(Time(context.now));
         }
     }
@@ -270,7 +270,7 @@ fn report(
 /// Sets the completion time of a successful Job, and returns the final event.
 fn finish(
     context: &Context<'_>,
-    terms: &Terms<'_>,
+    view: &JobView<'_>,
     outcome: Outcome,
     (reason, message): (&str, &str),
     status: &mut JobStatus,
@@ -279,8 +279,8 @@ fn finish(
         // The completion time must not precede the start time, even if the clock was set back.
         let started = status.start_time.as_ref().map_or(context.now, |t| t.0);
         status.completion_time = Some(Time(context.now.max(started)));
-        return event(terms.job, Severity::Normal, "Completed", "Job completed".to_owned());
+        return event(view.job, Severity::Normal, "Completed", "Job completed".to_owned());
     }
     let reason = FAILURES.iter().find(|known| **known == reason).copied().unwrap_or("Failed");
-    event(terms.job, Severity::Warning, reason, message.to_owned())
+    event(view.job, Severity::Warning, reason, message.to_owned())
 }

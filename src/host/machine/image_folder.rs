@@ -147,8 +147,11 @@ fn name_in_folder(archive: &Path) -> String {
 fn keep(archive: &Path, target: &Path) -> std::io::Result<fs::Metadata> {
     fs::create_dir_all(FOLDER)?;
     let partial = Path::new(FOLDER).join(".partial");
-    let copied = fs::copy(archive, &partial).and_then(|_| File::open(&partial)?.sync_all());
-    copied.and_then(|()| fs::rename(&partial, target)).inspect_err(|_| drop(fs::remove_file(&partial)))?;
+    serve::file::replace(target, &partial, 0o600, serve::file::Durability::Synced, |to| {
+        let mut from = File::open(archive)?;
+        to.set_permissions(from.metadata()?.permissions())?;
+        std::io::copy(&mut from, to).map(drop)
+    })?;
     fs::metadata(target)
 }
 

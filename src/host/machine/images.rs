@@ -66,8 +66,10 @@ fn fresh(path: &Path, input: &Path, make: impl FnOnce() -> Result<Image>) -> Res
         return Ok(path.to_path_buf());
     }
     let temporary = path.with_extension(format!("tmp{}", std::process::id()));
-    fs::write(&temporary, make()?.archive()).map_err(Error::file("write", &temporary))?;
-    fs::rename(&temporary, path).map_err(Error::file("write", path))?;
+    let archive = make()?.archive();
+    let fill = |file: &mut fs::File| std::io::Write::write_all(file, &archive);
+    serve::file::replace(path, &temporary, 0o666, serve::file::Durability::Unsynced, fill)
+        .map_err(Error::file("write", path))?;
     Ok(path.to_path_buf())
 }
 

@@ -55,7 +55,7 @@ impl Record {
     /// Writes the record atomically into the directory.
     pub(super) fn write(&self, folder: &Path) -> io::Result<()> {
         fs::create_dir_all(folder)?;
-        crate::whole::write(&folder.join(FILE), &serde_json::to_vec(self)?)
+        crate::os::atomic_file::write(&folder.join(FILE), &serde_json::to_vec(self)?)
     }
 }
 

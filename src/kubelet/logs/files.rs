@@ -14,6 +14,7 @@ use std::{
 use flate2::{Compression, write::GzEncoder};
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::Pod;
+use serve::file::Durability;
 
 use crate::{
     config::Config,
@@ -44,15 +45,15 @@ pub async fn rotate<E: std::fmt::Display>(
         Err(error) if error.kind() == ErrorKind::NotFound => return reopen.await,
         Err(error) => return Err(error),
     }
-    let aside = with_end(path, &Timestamp::now().strftime(".%Y%m%d-%H%M%S").to_string());
+    let rotated_path = with_end(path, &Timestamp::now().strftime(".%Y%m%d-%H%M%S").to_string());
     match dockers_log(path) {
         Some(log) if is_rotated_by_docker(&log) => return Ok(()),
-        Some(log) => blocking(move || copy_and_truncate(&log, &aside)).await?,
+        Some(log) => blocking(move || copy_and_truncate(&log, &rotated_path)).await?,
         None => {
-            fs::rename(path, &aside)?;
+            fs::rename(path, &rotated_path)?;
             if let Err(error) = reopen.await {
                 if !path.exists() {
-                    fs::rename(&aside, path)?;
+                    fs::rename(&rotated_path, path)?;
                 }
                 return Err(error);
             }
@@ -79,11 +80,13 @@ fn is_rotated_by_docker(log: &Path) -> bool {
 }
 
 /// Docker appends, so it continues at the start of the truncated file. A record written between the two steps is lost.
-fn copy_and_truncate(log: &Path, aside: &Path) -> Result<()> {
+fn copy_and_truncate(log: &Path, rotated_path: &Path) -> Result<()> {
     let mut from = File::options().read(true).write(true).open(log)?;
-    let mut to = File::create_new(aside)?;
+    let mut to = File::create_new(rotated_path)?;
     to.set_permissions(from.metadata()?.permissions())?;
-    io::copy(&mut from, &mut to).and_then(|_| from.set_len(0)).inspect_err(|_| drop(fs::remove_file(aside)))
+    io::copy(&mut from, &mut to)
+        .and_then(|_| from.set_len(0))
+        .inspect_err(|_| drop(fs::remove_file(rotated_path)))
 }
 
 /// The newest rotated file of a log, which is not compressed.
@@ -112,15 +115,19 @@ fn tidy(path: &Path, keep: usize) -> Result<()> {
 }
 
 fn compress(file: &Path) -> Result<()> {
-    let part = with_end(file, ".tmp");
     let mut from = File::open(file)?;
-    let to = File::create(&part)?;
-    to.set_permissions(from.metadata()?.permissions())?;
-    let mut encoder = GzEncoder::new(to, Compression::default());
-    let written = io::copy(&mut from, &mut encoder).and_then(|_| encoder.finish());
-    // A partial file would use up the rest of a nearly full disk.
-    written.inspect_err(|_| drop(fs::remove_file(&part)))?;
-    fs::rename(part, with_end(file, ".gz"))?;
+    serve::file::replace(
+        &with_end(file, ".gz"),
+        &with_end(file, ".tmp"),
+        0o666,
+        Durability::Unsynced,
+        |to| {
+            to.set_permissions(from.metadata()?.permissions())?;
+            let mut encoder = GzEncoder::new(to, Compression::default());
+            io::copy(&mut from, &mut encoder)?;
+            encoder.finish().map(drop)
+        },
+    )?;
     fs::remove_file(file)
 }
 

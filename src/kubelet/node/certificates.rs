@@ -162,7 +162,7 @@ fn write_private(path: &Path, bytes: &[u8]) -> Result<()> {
     if let Some(parent) = path.parent() {
         fs::create_dir_all(parent).map_err(Error::file("create directory", parent))?;
     }
-    crate::whole::write_private(path, bytes).map_err(Error::file("write", path))
+    crate::os::atomic_file::write_private(path, bytes).map_err(Error::file("write", path))
 }
 
 /// Creates a CSR, waits for the certificate and makes it the current one.

@@ -86,7 +86,7 @@ pub(crate) fn configure(config: &Config, cidrs: &[String]) -> Result<()> {
     if known == text {
         return Ok(());
     }
-    crate::whole::write(&file, text.as_bytes()).map_err(Error::file("write", &file))?;
+    crate::os::atomic_file::write(&file, text.as_bytes()).map_err(Error::file("write", &file))?;
     tracing::info!(file = %file.display(), ?cidrs, "CNI configured");
     Ok(())
 }

@@ -8,8 +8,11 @@ use k8s_openapi::{
     apimachinery::pkg::api::resource::Quantity,
 };
 
-pub use super::qos::Qos;
-pub use api::{meta::quantity::milli, rules::resources::is_sidecar};
+use api::rules::qos::RESOURCES;
+pub use api::{
+    meta::quantity::milli,
+    rules::{qos::Qos, resources::is_sidecar},
+};
 
 /// The length of a CFS period in microseconds.
 pub const CPU_PERIOD: i64 = 100_000;
@@ -61,26 +64,19 @@ fn of_pod(spec: &PodSpec, of: fn(&ResourceRequirements) -> Option<&List>) -> Opt
 /// The pod's QoS class, from its own CPU and memory, or else from its containers'.
 #[must_use]
 pub fn qos(spec: &PodSpec) -> Qos {
-    let (mut any, mut guaranteed) = (false, true);
-    let mut weigh = |requests: Option<&List>, limits: Option<&List>| {
-        for name in ["cpu", "memory"] {
-            let (request, limit) = (amount(requests, name), amount(limits, name));
-            any |= request > 0 || limit > 0;
-            guaranteed &= limit > 0 && (request == 0 || request == limit);
-        }
+    let pairs = |requests: Option<&List>, limits: Option<&List>| {
+        RESOURCES.map(|name| {
+            let [request, limit] = [requests, limits].map(|list| Some(amount(list, name)).filter(|n| *n > 0));
+            // A request defaults to the limit.
+            (request.or(limit), limit)
+        })
     };
-    let (own_requests, own_limits) = (of_pod(spec, requested), of_pod(spec, limited));
-    if ["cpu", "memory"].iter().any(|name| amount(own_requests, name) > 0 || amount(own_limits, name) > 0) {
-        weigh(own_requests, own_limits);
-    } else {
-        for container in spec.init_containers.iter().flatten().chain(&spec.containers) {
-            weigh(requests(container), limits(container));
+    match Qos::of(pairs(of_pod(spec, requested), of_pod(spec, limited))) {
+        Qos::BestEffort => {
+            let containers = spec.init_containers.iter().flatten().chain(&spec.containers);
+            Qos::of(containers.flat_map(|container| pairs(requests(container), limits(container))))
         }
-    }
-    match (any, guaranteed) {
-        (false, _) => Qos::BestEffort,
-        (true, true) => Qos::Guaranteed,
-        (true, false) => Qos::Burstable,
+        class => class,
     }
 }
 

@@ -166,7 +166,7 @@ fn files(folder: &Path) -> impl Iterator<Item = PathBuf> + use<> {
 
 fn write(folder: &Path, name: &str, value: &impl Serialize) -> io::Result<()> {
     fs::create_dir_all(folder)?;
-    crate::whole::write_private(&folder.join(name), &serde_json::to_vec(value)?)
+    crate::os::atomic_file::write_private(&folder.join(name), &serde_json::to_vec(value)?)
 }
 
 #[cfg(test)]

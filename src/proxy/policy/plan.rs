@@ -231,19 +231,19 @@ impl<'a> Cluster<'a> {
 
 /// A policy with its compiled podSelector.
 struct Policy<'a> {
-    whole: &'a NetworkPolicy,
+    object: &'a NetworkPolicy,
     namespace: &'a str,
     name: &'a str,
     selector: LabelSelector,
 }
 
 impl<'a> Policy<'a> {
-    fn new(whole: &'a NetworkPolicy) -> Self {
-        let selector = whole.spec.as_ref().and_then(|spec| spec.pod_selector.as_ref());
+    fn new(object: &'a NetworkPolicy) -> Self {
+        let selector = object.spec.as_ref().and_then(|spec| spec.pod_selector.as_ref());
         Self {
-            whole,
-            namespace: whole.metadata.namespace.as_deref().unwrap_or_default(),
-            name: whole.metadata.name.as_deref().unwrap_or_default(),
+            object,
+            namespace: object.metadata.namespace.as_deref().unwrap_or_default(),
+            name: object.metadata.name.as_deref().unwrap_or_default(),
             selector: compiled(selector).unwrap_or_else(LabelSelector::nothing),
         }
     }
@@ -284,7 +284,7 @@ fn chain(table: &mut Table, cluster: &Cluster<'_>, side: Side, policy: &Policy<'
         return name;
     }
     let mut lines = Vec::new();
-    for (index, (peers, ports)) in side.rules(policy.whole).into_iter().enumerate() {
+    for (index, (peers, ports)) in side.rules(policy.object).into_iter().enumerate() {
         let ports = port_matches(table, cluster, ports);
         let peers = match peers {
             [] => BTreeSet::from([String::new()]),

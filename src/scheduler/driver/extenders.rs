@@ -5,7 +5,6 @@
 //! - A failure of an ignorable extender does not block a pod.
 //! - A binding by an extender counts only once the API server shows it.
 
-use std::error::Error as StdError;
 use std::sync::Arc;
 use std::time::Instant;
 
@@ -71,7 +70,7 @@ impl Connected {
         let config: Kubeconfig =
             serde_json::from_value(kubeconfig(extender)).map_err(|error| failed(error.to_string()))?;
         let config = kube::Config::from_custom_kubeconfig(config, &KubeConfigOptions::default()).await;
-        let mut config = config.map_err(|error| failed(root(&error)))?;
+        let mut config = config.map_err(|error| failed(serve::error::root_cause(&error)))?;
         config.default_retry = false;
         if config.accept_invalid_certs {
             tracing::warn!(
@@ -79,7 +78,8 @@ impl Connected {
                 "the extender's certificate is not verified: set tlsConfig.caFile"
             );
         }
-        let client = Client::new(config, "kube-scheduler").map_err(|error| failed(root(&error)))?;
+        let client = Client::new(config, "kube-scheduler")
+            .map_err(|error| failed(serve::error::root_cause(&error)))?;
         Ok(Self { extender: extender.clone(), client })
     }
 
@@ -107,24 +107,19 @@ impl Connected {
         let body = body.to_string().into_bytes();
         let limit = LIMIT.max(2 * body.len());
         let request = Request::post(format!("/{verb}")).header(header::CONTENT_TYPE, "application/json");
-        let request = request.body(Body::from(body)).map_err(|error| root(&error))?;
-        let answer = self.client.kube().send(request).await.map_err(|error| root(&error))?;
+        let request = request.body(Body::from(body)).map_err(|error| serve::error::root_cause(&error))?;
+        let answer =
+            self.client.kube().send(request).await.map_err(|error| serve::error::root_cause(&error))?;
         if !answer.status().is_success() {
             return Err(format!("the extender answered with code {}", answer.status().as_u16()));
         }
-        let body = Limited::new(answer.into_body(), limit).collect().await.map_err(|error| root(&*error))?;
+        let body = Limited::new(answer.into_body(), limit)
+            .collect()
+            .await
+            .map_err(|error| serve::error::root_cause(&*error))?;
         serde_json::from_slice(&body.to_bytes())
             .map_err(|error| format!("the extender's response is not valid JSON: {error}"))
     }
-}
-
-/// The root cause of an error, which is the most specific message.
-fn root(error: &dyn StdError) -> String {
-    let mut cause = error;
-    while let Some(source) = cause.source() {
-        cause = source;
-    }
-    cause.to_string()
 }
 
 impl Extenders {

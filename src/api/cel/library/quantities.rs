@@ -46,18 +46,18 @@ fn sign(amount: &Amount) -> CelInt {
 }
 
 /// The amount as an `i64`, if it is an integer in range.
-fn whole(amount: &Amount) -> Option<i64> {
+fn integer(amount: &Amount) -> Option<i64> {
     let value = amount.0.value();
     let same = amount.0.is_whole() && Quantity::new(value).cmp(&amount.0) == Ordering::Equal;
     same.then_some(value)
 }
 
 fn is_integer(amount: &Amount) -> CelBool {
-    whole(amount).is_some().into()
+    integer(amount).is_some().into()
 }
 
 fn as_integer(amount: &Amount) -> Result<CelInt> {
-    whole(amount).map(CelInt::from).ok_or_else(|| failed("asInteger", "cannot convert value to integer"))
+    integer(amount).map(CelInt::from).ok_or_else(|| failed("asInteger", "cannot convert value to integer"))
 }
 
 fn as_approximate_float(amount: &Amount) -> CelDouble {

@@ -5,7 +5,7 @@ use base64::{Engine, prelude::BASE64_STANDARD};
 use jiff::Timestamp;
 use serde_json::{Map, Value};
 
-use super::{DEEPEST, MAGIC, Special, schema_type, whole};
+use super::{DEEPEST, MAGIC, Special, schema_type, underlying};
 use crate::{
     Object, Result, Schema, Status,
     meta::time,
@@ -133,7 +133,7 @@ fn message(ty: &Type, prefix: &str, bytes: &[u8], out: &mut Map<String, Value>, 
 }
 
 fn put(field: &Field, wire: Wire<'_>, out: &mut Map<String, Value>, depth: usize) -> Option<()> {
-    match whole(&field.shape) {
+    match underlying(&field.shape) {
         Shape::List(item) => {
             let list = out.entry(field.name).or_insert_with(|| Value::Array(Vec::new())).as_array_mut()?;
             list.push(value(item, wire, depth)?);
@@ -184,7 +184,7 @@ fn value(shape: &Shape, wire: Wire<'_>, depth: usize) -> Option<Value> {
 fn special(ty: &Type, bytes: &[u8], depth: usize) -> Option<Value> {
     let schema = |bytes| special(schema_type()?, bytes, depth + 1);
     let Some(special) = Special::of(ty) else {
-        if let Some(inner) = ty.whole.as_ref().filter(|_| ty.fields.is_empty()) {
+        if let Some(inner) = ty.underlying.as_ref().filter(|_| ty.fields.is_empty()) {
             return value(inner, Wire::Bytes(bytes), depth + 1);
         }
         let mut out = Map::new();

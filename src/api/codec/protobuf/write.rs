@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use base64::{Engine, prelude::BASE64_STANDARD};
 use serde_json::{Map, Value};
 
-use super::{DEEPEST, MAGIC, METADATA, Message, Special, schema_type, whole};
+use super::{DEEPEST, MAGIC, METADATA, Message, Special, schema_type, underlying};
 use crate::{
     Object,
     meta::time,
@@ -161,7 +161,7 @@ fn nest(messages: BTreeMap<&str, Vec<Part<'_>>>, out: &mut Message, depth: usize
 }
 
 fn put(tag: u32, shape: &Shape, value: &Value, out: &mut Message, depth: usize) {
-    match (whole(shape), value) {
+    match (underlying(shape), value) {
         (Shape::List(item), Value::Array(items)) => {
             items.iter().for_each(|value| single(tag, item, value, out, depth));
         }

@@ -308,9 +308,10 @@ fn write_type(out: &mut String, t: &Definition, messages: &Messages, zeros: &gol
     let kinds: Vec<_> = t.kinds.iter().map(|(g, v, k)| format!("{g}/{v}/{k}")).collect();
     let doc = message(messages, &t.name).map(|m| m.doc.as_slice()).unwrap_or_default();
     let atomic = if marker(doc, "structType") == ["atomic"] { "atomic" } else { "" };
-    let whole = if t.schema.fields("properties").is_empty() { shape(&t.schema) } else { String::new() };
+    let underlying = if t.schema.fields("properties").is_empty() { shape(&t.schema) } else { String::new() };
     let description = escape(t.schema.text("description"));
-    writeln!(out, "T\t{name}\t{}\t{atomic}\t{whole}\t{description}", kinds.join(",")).expect("to a string");
+    writeln!(out, "T\t{name}\t{}\t{atomic}\t{underlying}\t{description}", kinds.join(","))
+        .expect("to a string");
     let required = t.schema.list("required");
     for (json, schema) in t.schema.fields("properties") {
         // apiVersion and kind are in the envelope, not in the message.

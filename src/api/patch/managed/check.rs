@@ -53,7 +53,7 @@ fn check(view: View<'_>, value: &Value, at: &str, mistakes: &mut Vec<String>) {
 fn check_items(view: View<'_>, items: &[Value], at: &str, mistakes: &mut Vec<String>) {
     let mut seen = Vec::with_capacity(items.len());
     for (i, item) in items.iter().enumerate() {
-        if view.is_whole() {
+        if view.is_atomic() {
             check(view.item(), item, &format!("{at}[{i}]"), mistakes);
             continue;
         }

@@ -22,7 +22,7 @@ pub(super) struct Element {
 
 impl Element {
     /// An element with nothing below it.
-    pub(super) fn whole(own: bool) -> Self {
+    pub(super) fn leaf(own: bool) -> Self {
         Self { own, below: Fields::new() }
     }
 

@@ -47,8 +47,8 @@ pub(super) fn compare_fields(view: View<'_>, old: &Fields, new: &Fields, unowned
 /// Compares a value with an older one.
 fn compare(view: View<'_>, old: Option<&Value>, new: Option<&Value>, unowned: Unowned) -> Difference {
     let mut difference = Difference {
-        changed: Element::whole(old.is_none() && new.is_some()),
-        removed: Element::whole(old.is_some() && new.is_none()),
+        changed: Element::leaf(old.is_none() && new.is_some()),
+        removed: Element::leaf(old.is_some() && new.is_none()),
     };
     match parts(view, old.unwrap_or(&Value::Null), new.unwrap_or(&Value::Null)) {
         Parts::None => difference.changed.own = new.is_some() && old != new,
@@ -73,7 +73,7 @@ fn compare_items(view: View<'_>, old: &[Value], new: &[Value], difference: &mut 
             compare(view.item(), old, new, Unowned::default()).put(difference, key.as_str());
         } else if old != new {
             // Duplicate items cannot be told apart: they change together.
-            let (changed, removed) = (Element::whole(!new.is_empty()), Element::whole(new.is_empty()));
+            let (changed, removed) = (Element::leaf(!new.is_empty()), Element::leaf(new.is_empty()));
             Difference { changed, removed }.put(difference, key.as_str());
         }
     }

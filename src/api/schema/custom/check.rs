@@ -6,7 +6,7 @@ use std::collections::HashMap;
 
 use serde_json::{Map, Value};
 
-use super::{super::format, List, Node, Rules, Trail, embedded, prune};
+use super::{super::format, LazyPath, List, Node, Rules, embedded, prune};
 use crate::meta::{
     field::{FieldError, Path},
     object,
@@ -18,7 +18,7 @@ type Errors = Vec<FieldError>;
 const MOST_ERRORS: usize = 1000;
 
 /// Collects all errors in a value.
-pub(super) fn value(node: &Node, value: &Value, old: Option<&Value>, at: &Trail<'_>, errors: &mut Errors) {
+pub(super) fn value(node: &Node, value: &Value, old: Option<&Value>, at: &LazyPath<'_>, errors: &mut Errors) {
     let before = errors.len();
     if before >= MOST_ERRORS {
         return;
@@ -29,7 +29,7 @@ pub(super) fn value(node: &Node, value: &Value, old: Option<&Value>, at: &Trail<
     }
 }
 
-fn all(node: &Node, value: &Value, old: Option<&Value>, at: &Trail<'_>, errors: &mut Errors) {
+fn all(node: &Node, value: &Value, old: Option<&Value>, at: &LazyPath<'_>, errors: &mut Errors) {
     if !has_type(node, value) {
         errors.push(wrong_type(node, value, at));
     }
@@ -67,7 +67,7 @@ fn has_type(node: &Node, value: &Value) -> bool {
     match node.kind {
         "" => true,
         "number" => value.is_number(),
-        "integer" => value.is_i64() || prune::whole(value).is_some(),
+        "integer" => value.is_i64() || prune::integer(value).is_some(),
         kind => type_name(value) == kind,
     }
 }
@@ -81,7 +81,7 @@ fn plain(value: &Value) -> String {
     value.as_str().map_or_else(|| value.to_string(), str::to_owned)
 }
 
-fn wrong_type(node: &Node, value: &Value, at: &Trail<'_>) -> FieldError {
+fn wrong_type(node: &Node, value: &Value, at: &LazyPath<'_>) -> FieldError {
     let expected = if node.int_or_string { "integer,string" } else { node.kind };
     let (got, path) = (type_name(value), at.path());
     FieldError::type_invalid(&path, got, format!("{} must be of type {expected}: {got:?}", in_body(&path)))
@@ -92,12 +92,12 @@ fn in_body(path: &Path) -> String {
     format!("{} in body", path.as_str())
 }
 
-fn invalid(at: &Trail<'_>, value: &Value, text: &str) -> FieldError {
+fn invalid(at: &LazyPath<'_>, value: &Value, text: &str) -> FieldError {
     let path = at.path();
     FieldError::invalid(&path, value.clone(), format!("{} {text}", in_body(&path)))
 }
 
-fn text(rules: &Rules, text: &str, at: &Trail<'_>, errors: &mut Errors) {
+fn text(rules: &Rules, text: &str, at: &LazyPath<'_>, errors: &mut Errors) {
     let value = Value::from(text);
     let length = text.chars().count();
     if let Some(max) = rules.length.max.filter(|max| length > *max) {
@@ -116,7 +116,7 @@ fn text(rules: &Rules, text: &str, at: &Trail<'_>, errors: &mut Errors) {
     }
 }
 
-fn number(rules: &Rules, n: f64, value: &Value, at: &Trail<'_>, errors: &mut Errors) {
+fn number(rules: &Rules, n: f64, value: &Value, at: &LazyPath<'_>, errors: &mut Errors) {
     if let Some(min) = rules.minimum {
         let (wrong, text) = match rules.exclusive_minimum {
             true => (n <= min, "should be greater than"),
@@ -143,7 +143,7 @@ fn number(rules: &Rules, n: f64, value: &Value, at: &Trail<'_>, errors: &mut Err
     }
 }
 
-fn list(node: &Node, items: &[Value], old: Option<&Vec<Value>>, at: &Trail<'_>, errors: &mut Errors) {
+fn list(node: &Node, items: &[Value], old: Option<&Vec<Value>>, at: &LazyPath<'_>, errors: &mut Errors) {
     if let Some(rules) = node.rules.as_deref() {
         if let Some(max) = rules.count.max.filter(|max| items.len() > *max) {
             errors.push(FieldError::too_many(&at.path(), items.len(), max));
@@ -157,7 +157,7 @@ fn list(node: &Node, items: &[Value], old: Option<&Vec<Value>>, at: &Trail<'_>, 
             // Only the items of a map list can be correlated with old ones, by their keys.
             let same = |other: &&Value| node.list == List::Map && key(node, other) == key(node, item);
             let old = old.and_then(|old| old.iter().find(same));
-            value(of, item, old, &Trail::Index(at, i), errors);
+            value(of, item, old, &LazyPath::Index(at, i), errors);
         }
     }
     let twice = duplicates(node, items, at);
@@ -176,7 +176,7 @@ pub(super) fn key(node: &Node, item: &Value) -> Value {
 }
 
 /// Reports each duplicate item of a set, or duplicate key of a map list, once.
-fn duplicates(node: &Node, items: &[Value], at: &Trail<'_>) -> Errors {
+fn duplicates(node: &Node, items: &[Value], at: &LazyPath<'_>) -> Errors {
     let mut errors = Vec::new();
     if node.list == List::Atomic {
         return errors;
@@ -202,7 +202,7 @@ fn duplicates(node: &Node, items: &[Value], at: &Trail<'_>) -> Errors {
 
 type Fields = Map<String, Value>;
 
-fn fields(node: &Node, map: &Fields, old: Option<&Fields>, at: &Trail<'_>, errors: &mut Errors) {
+fn fields(node: &Node, map: &Fields, old: Option<&Fields>, at: &LazyPath<'_>, errors: &mut Errors) {
     if let Some(rules) = node.rules.as_deref() {
         if let Some(max) = rules.size.max.filter(|max| map.len() > *max) {
             errors.push(FieldError::too_many(&at.path(), map.len(), max));
@@ -216,7 +216,7 @@ fn fields(node: &Node, map: &Fields, old: Option<&Fields>, at: &Trail<'_>, error
     }
     for (name, field) in map {
         if let Some(of) = node.field(name) {
-            value(of, field, old.and_then(|old| old.get(name)), &Trail::Field(at, name), errors);
+            value(of, field, old.and_then(|old| old.get(name)), &LazyPath::Field(at, name), errors);
         }
     }
     if node.embedded {
@@ -225,7 +225,7 @@ fn fields(node: &Node, map: &Fields, old: Option<&Fields>, at: &Trail<'_>, error
 }
 
 /// The errors of a value against each of several schemas.
-fn each(nodes: &[Node], of: &Value, at: &Trail<'_>) -> Vec<Errors> {
+fn each(nodes: &[Node], of: &Value, at: &LazyPath<'_>) -> Vec<Errors> {
     let mistakes = |node| {
         let mut errors = Vec::new();
         value(node, of, None, at, &mut errors);
@@ -239,7 +239,7 @@ fn closest(each: Vec<Errors>) -> Errors {
     each.into_iter().min_by_key(Vec::len).unwrap_or_default()
 }
 
-fn combinations(rules: &Rules, of: &Value, at: &Trail<'_>, errors: &mut Errors) {
+fn combinations(rules: &Rules, of: &Value, at: &LazyPath<'_>, errors: &mut Errors) {
     // Upstream reports these without a field.
     let wrong =
         |text: String| FieldError::invalid(&Path::root(), "", format!("{:?} {text}", at.path().as_str()));

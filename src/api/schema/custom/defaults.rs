@@ -2,7 +2,7 @@
 
 use serde_json::Value;
 
-use super::{Node, Trail, check, embedded};
+use super::{LazyPath, Node, check, embedded};
 use crate::meta::field::{FieldError, Path};
 
 type Errors = Vec<FieldError>;
@@ -68,14 +68,14 @@ impl Node {
             (Path::root(), default.clone(), Vec::new(), Vec::new());
         // Metadata may have fields that the schema does not declare.
         if place != Place::Metadata {
-            self.prune(&mut pruned, &Trail::Root(&root), &mut unknown);
+            self.prune(&mut pruned, &LazyPath::Root(&root), &mut unknown);
         }
         if !unknown.is_empty() {
             return vec![FieldError::invalid(&root, default.clone(), "must not have unknown fields")];
         }
-        check::value(self, default, None, &Trail::Root(&root), &mut errors);
+        check::value(self, default, None, &LazyPath::Root(&root), &mut errors);
         if let (Place::Root, Some(map)) = (place, default.as_object()) {
-            embedded::check(map, &Trail::Root(&root), &mut errors);
+            embedded::check(map, &LazyPath::Root(&root), &mut errors);
         }
         errors
     }

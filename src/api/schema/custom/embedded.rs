@@ -8,7 +8,7 @@ use super::{
         builtin,
         types::{Type, table},
     },
-    Node, Root, Trail,
+    LazyPath, Node, Root,
 };
 use crate::{
     Result, Status,
@@ -44,7 +44,7 @@ impl Root {
     /// As [`crate::Schema::decode`].
     pub(in super::super) fn decode(&self, object: &Value) -> Result<()> {
         let root = Path::root();
-        let within = || self.node.misfit(object, &Trail::Root(&root)).map(|error| error.to_string());
+        let within = || self.node.misfit(object, &LazyPath::Root(&root)).map(|error| error.to_string());
         let own = object.get("metadata").and_then(no_metadata);
         let Some(why) = own.or_else(|| self.embeds.then(within).flatten()) else { return Ok(()) };
         let text = |field: &str| object[field].as_str().unwrap_or_default();
@@ -56,23 +56,23 @@ impl Root {
 
 impl Node {
     /// The first mistyped `apiVersion`, `kind` or `metadata` of an embedded resource in the value.
-    fn misfit(&self, value: &Value, at: &Trail<'_>) -> Option<FieldError> {
+    fn misfit(&self, value: &Value, at: &LazyPath<'_>) -> Option<FieldError> {
         match value {
             Value::Object(map) => map.iter().find_map(|(name, field)| {
-                let at = Trail::Field(at, name);
+                let at = LazyPath::Field(at, name);
                 let own = self.embedded.then(|| misfit(name, field, &at)).flatten();
                 own.or_else(|| self.field(name)?.misfit(field, &at))
             }),
             Value::Array(items) => {
                 let node = self.items.as_deref()?;
-                items.iter().enumerate().find_map(|(i, item)| node.misfit(item, &Trail::Index(at, i)))
+                items.iter().enumerate().find_map(|(i, item)| node.misfit(item, &LazyPath::Index(at, i)))
             }
             _ => None,
         }
     }
 }
 
-fn misfit(name: &str, value: &Value, at: &Trail<'_>) -> Option<FieldError> {
+fn misfit(name: &str, value: &Value, at: &LazyPath<'_>) -> Option<FieldError> {
     let why = match name {
         "apiVersion" | "kind" if !value.is_string() => "must be a string".to_owned(),
         "metadata" => no_metadata(value)?,
@@ -82,7 +82,7 @@ fn misfit(name: &str, value: &Value, at: &Trail<'_>) -> Option<FieldError> {
 }
 
 /// Checks the type and the metadata of a resource.
-pub(super) fn check(map: &Fields, at: &Trail<'_>, errors: &mut Vec<FieldError>) {
+pub(super) fn check(map: &Fields, at: &LazyPath<'_>, errors: &mut Vec<FieldError>) {
     let path = at.path();
     for field in &FIELDS[..2] {
         let at = path.child(field);

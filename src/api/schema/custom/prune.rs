@@ -2,16 +2,16 @@
 
 use serde_json::Value;
 
-use super::{super::builtin, Additional, Node, Trail, embedded};
+use super::{super::builtin, Additional, LazyPath, Node, embedded};
 
 impl Node {
-    pub(super) fn prune(&self, value: &mut Value, at: &Trail<'_>, removed: &mut Vec<String>) {
+    pub(super) fn prune(&self, value: &mut Value, at: &LazyPath<'_>, removed: &mut Vec<String>) {
         match value {
             Value::Object(_) => self.prune_fields(value, at, self.embedded, removed),
             Value::Array(items) => {
                 let Some(node) = &self.items else { return };
                 for (i, item) in items.iter_mut().enumerate() {
-                    node.prune(item, &Trail::Index(at, i), removed);
+                    node.prune(item, &LazyPath::Index(at, i), removed);
                 }
             }
             _ => {}
@@ -22,13 +22,13 @@ impl Node {
     pub(super) fn prune_fields(
         &self,
         value: &mut Value,
-        at: &Trail<'_>,
+        at: &LazyPath<'_>,
         resource: bool,
         removed: &mut Vec<String>,
     ) {
         let Some(map) = value.as_object_mut() else { return };
         map.retain(|name, value| {
-            let below = Trail::Field(at, name);
+            let below = LazyPath::Field(at, name);
             if resource && matches!(name.as_str(), "apiVersion" | "kind") {
                 return true;
             }
@@ -50,11 +50,11 @@ impl Node {
     }
 }
 
-fn prune_metadata(value: &mut Value, at: &Trail<'_>, removed: &mut Vec<String>) {
+fn prune_metadata(value: &mut Value, at: &LazyPath<'_>, removed: &mut Vec<String>) {
     let Some(t) = embedded::object_meta() else { return };
     let mut unknown = Vec::new();
     builtin::prune(t, value, &mut unknown);
-    unknown.iter().for_each(|name| Trail::Field(at, name).report(removed));
+    unknown.iter().for_each(|name| LazyPath::Field(at, name).report(removed));
 }
 
 /// Writes whole numbers as integers: `3.0` and `3` are one number in JSON.
@@ -63,15 +63,15 @@ pub(super) fn whole_numbers(value: &mut Value) {
         Value::Array(items) => items.iter_mut().for_each(whole_numbers),
         Value::Object(map) => map.values_mut().for_each(whole_numbers),
         value => {
-            if let Some(whole) = whole(value) {
-                *value = whole.into();
+            if let Some(integer) = integer(value) {
+                *value = integer.into();
             }
         }
     }
 }
 
 /// Converts a float to an integer if it has no fraction and is in the exactly representable range.
-pub(super) fn whole(value: &Value) -> Option<i64> {
+pub(super) fn integer(value: &Value) -> Option<i64> {
     const EXACT: f64 = 9_007_199_254_740_991.0;
     let number = value.as_f64().filter(|n| value.is_f64() && n.fract() == 0.0 && n.abs() <= EXACT)?;
     Some(number as i64)

@@ -5,7 +5,7 @@
 use cel::common::types::CelOptional;
 use serde_json::Value;
 
-use super::{Additional, List, Node, Trail, Validation, check, costs::Costs};
+use super::{Additional, LazyPath, List, Node, Validation, check, costs::Costs};
 use crate::{
     cel::{
         Failure, PER_OBJECT, Program,
@@ -175,7 +175,7 @@ impl Node {
         new: &Value,
         old: Option<&Value>,
         same: bool,
-        at: &Trail<'_>,
+        at: &LazyPath<'_>,
         errors: &mut Errors,
     ) {
         let mut asked = Asked { budget: PER_OBJECT, errors };
@@ -228,7 +228,7 @@ impl Asked<'_> {
         new: &Value,
         old: Option<&Value>,
         same: bool,
-        at: &Trail<'_>,
+        at: &LazyPath<'_>,
     ) -> Result<(), Stop> {
         if !node.ruled || new.is_null() {
             return Ok(());
@@ -245,16 +245,16 @@ impl Asked<'_> {
                 for (i, item) in items.iter().enumerate() {
                     let key = check::key(node, item);
                     let old = before.and_then(|old| old.iter().find(|other| check::key(node, other) == key));
-                    self.value(of, item, old, same, &Trail::Index(at, i))?;
+                    self.value(of, item, old, same, &LazyPath::Index(at, i))?;
                 }
             }
             Value::Object(map) => {
                 for (name, field) in map {
                     let old = old.and_then(|old| old.get(name));
                     match (node.property(name), node.additional.as_deref()) {
-                        (Some(of), _) => self.value(of, field, old, same, &Trail::Field(at, name))?,
+                        (Some(of), _) => self.value(of, field, old, same, &LazyPath::Field(at, name))?,
                         (None, Some(Additional::Values(of))) => {
-                            self.value(of, field, old, same, &Trail::Key(at, name))?;
+                            self.value(of, field, old, same, &LazyPath::Key(at, name))?;
                         }
                         _ => {}
                     }
@@ -272,7 +272,7 @@ impl Asked<'_> {
         new: &Value,
         old: Option<&Value>,
         same: bool,
-        at: &Trail<'_>,
+        at: &LazyPath<'_>,
     ) -> Result<(), Stop> {
         let due = |rule: &&Validation| {
             if rule.transition { rule.optional || old.is_some() } else { !same }
@@ -281,7 +281,7 @@ impl Asked<'_> {
         if rules.peek().is_none() {
             return Ok(());
         }
-        let resource = matches!(at, Trail::Root(_));
+        let resource = matches!(at, LazyPath::Root(_));
         let own = node.value(new, resource);
         let before = old.map(|old| node.value(old, resource));
         for rule in rules {
@@ -315,7 +315,7 @@ impl Asked<'_> {
     }
 
     /// Adds the error of a rule whose evaluation failed.
-    fn fails(&mut self, node: &Node, at: &Trail<'_>, why: &str, rule: &Validation) {
+    fn fails(&mut self, node: &Node, at: &LazyPath<'_>, why: &str, rule: &Validation) {
         let text = match why {
             "no such overload" => format!(
                 "'{why}': call arguments did not match a supported operator, function or macro signature for rule: {}",

@@ -95,7 +95,7 @@ impl<'a> Class<'a> {
         rest: &mut &'a str,
         names_end: impl Fn(&str) -> bool,
     ) -> Result<(), String> {
-        let whole = *rest;
+        let pattern = *rest;
         skip(rest, "[");
         if skip(rest, "^") {
             self.text.push('^');
@@ -104,7 +104,7 @@ impl<'a> Class<'a> {
         loop {
             let start = *rest;
             if start.is_empty() {
-                return Err(mistake("missing closing ]", whole));
+                return Err(mistake("missing closing ]", pattern));
             }
             let named = self.escaped(rest)? || names_end(start) && self.posix(rest)?;
             if !named {

@@ -80,7 +80,7 @@ impl Group {
 
 #[derive(Default)]
 struct Translator<'a> {
-    whole: &'a str,
+    pattern: &'a str,
     rest: &'a str,
     /// The distance from the last `:]` to the end. It saves each `[:` from searching the rest of the pattern.
     last_name: usize,
@@ -92,12 +92,12 @@ struct Translator<'a> {
     names: Names<'a>,
 }
 
-pub(super) fn translate(whole: &str) -> Result<Translated<'_>, String> {
-    if whole.len() > LONGEST {
-        return Err(mistake(&format!("{TOO_LARGE} (the limit is {LONGEST} bytes)"), whole));
+pub(super) fn translate(pattern: &str) -> Result<Translated<'_>, String> {
+    if pattern.len() > LONGEST {
+        return Err(mistake(&format!("{TOO_LARGE} (the limit is {LONGEST} bytes)"), pattern));
     }
-    let last_name = whole.rfind(":]").map_or(usize::MAX, |at| whole.len() - at);
-    let mut translator = Translator { whole, rest: whole, last_name, ..Translator::default() };
+    let last_name = pattern.rfind(":]").map_or(usize::MAX, |at| pattern.len() - at);
+    let mut translator = Translator { pattern, rest: pattern, last_name, ..Translator::default() };
     let mut repetition = None;
     while !translator.rest.is_empty() {
         let start = translator.rest;
@@ -109,17 +109,17 @@ pub(super) fn translate(whole: &str) -> Result<Translated<'_>, String> {
             }
         }
         if translator.around.len() + translator.group.last.map_or(0, |last| last.depth) >= DEEPEST {
-            return Err(mistake("expression nests too deeply", whole));
+            return Err(mistake("expression nests too deeply", pattern));
         }
     }
     if !translator.around.is_empty() {
-        return Err(mistake("missing closing )", whole));
+        return Err(mistake("missing closing )", pattern));
     }
     let Part { size, depth, .. } = translator.group.settle();
     let weight = BASE + size + translator.work + BYTE * translator.text.len();
     match weight <= HEAVIEST {
         true => Ok(Translated { text: translator.text, weight, depth, names: translator.names }),
-        false => Err(mistake(TOO_LARGE, whole)),
+        false => Err(mistake(TOO_LARGE, pattern)),
     }
 }
 
@@ -256,7 +256,7 @@ impl<'a> Translator<'a> {
     }
 
     fn close(&mut self) -> Result<(), String> {
-        let outer = self.around.pop().ok_or_else(|| mistake("unexpected )", self.whole))?;
+        let outer = self.around.pop().ok_or_else(|| mistake("unexpected )", self.pattern))?;
         let inner = std::mem::replace(&mut self.group, outer).settle();
         self.group.last = Some(Part { size: inner.size + STATE, depth: inner.depth + 1, ..inner });
         self.text.push(')');

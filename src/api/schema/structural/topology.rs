@@ -51,12 +51,12 @@ pub(super) fn check(schema: &Value, path: &Path, errors: &mut Errors) {
 
 /// Checks that the items of a set are atomic.
 fn set(items: &Value, at: &Path, errors: &mut Errors) {
-    let (word, whole) = match kind(items) {
+    let (word, atomic) = match kind(items) {
         "object" => (MAP, items[MAP] == "atomic"),
         "array" => (LIST, items[LIST].is_null() || items[LIST] == "atomic"),
         _ => return,
     };
-    if !whole {
+    if !atomic {
         let text = "must be atomic as item of a list with x-kubernetes-list-type=set";
         errors.push(FieldError::invalid(&at.child(word), items[word].clone(), text));
     }

@@ -1,7 +1,12 @@
 //! Admission policies and their bindings, parsed and compiled. Pure.
 
-use super::expression::{Expression, Variables};
-use crate::{admission::matching::Matcher, cel::Conditions};
+use crate::{
+    admission::matching::Matcher,
+    cel::{
+        Conditions,
+        expression::{Expression, Variables},
+    },
+};
 use api::{
     GroupVersionKind, Object,
     meta::{selector::LabelSelector, status::Reason},

@@ -1,9 +1,7 @@
 //! Evaluates a ValidatingAdmissionPolicy for one request, without I/O.
 
-use super::{
-    definition::{Policy, Validation},
-    expression::{Evaluation, Expression},
-};
+use super::definition::{Policy, Validation};
+use crate::cel::expression::{Evaluation, Expression};
 use api::{cel::values::Input, meta::status::Reason};
 use serde_json::Value;
 

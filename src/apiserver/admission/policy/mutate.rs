@@ -4,11 +4,13 @@ use super::{
     Applied, Seen, applied, current,
     definition::{Bound, Mutation},
     evaluate,
-    expression::Evaluation,
     judge::failed,
     namespace_object,
 };
-use crate::admission::{Review, request};
+use crate::{
+    admission::{request, review::Review},
+    cel::expression::Evaluation,
+};
 use api::{
     Object, Resource, Schema, Status,
     meta::status::Reason,

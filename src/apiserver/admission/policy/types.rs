@@ -1,25 +1,15 @@
 //! Type checking of ValidatingAdmissionPolicies: reports, in a policy's status, the fields that its
 //! expressions use but the matched kinds lack.
 
-use super::source::{self, Step};
-use crate::{admission::GROUP, background::derived_status, server::Server};
+use crate::cel::source::{self, Step};
 use api::{
     Catalog, Object, Resource,
     schema::view::{Kind, View},
 };
 use serde_json::{Value, json};
-use std::sync::Arc;
-use tokio_util::sync::CancellationToken;
 
 /// Maximum number of kinds that an expression is checked against.
 const MAX_KINDS: usize = 10;
-
-/// Sets the status of policies until `stop`.
-pub(crate) async fn follow(server: Arc<Server>, stop: CancellationToken) {
-    let policies = server.resource(GROUP, "validatingadmissionpolicies");
-    let check = |policy| checked(&server.catalog(), policy);
-    derived_status::follow(&server, [policies], &stop, check).await;
-}
 
 fn is_checked(policy: &Object) -> bool {
     policy.get("status.typeChecking").is_some()
@@ -27,7 +17,7 @@ fn is_checked(policy: &Object) -> bool {
 }
 
 /// Sets `status.typeChecking` for the policy's current generation, unless the policy is being deleted.
-fn checked(catalog: &Catalog, mut policy: Object) -> Object {
+pub(crate) fn checked(catalog: &Catalog, mut policy: Object) -> Object {
     if !is_checked(&policy) && policy.deletion_timestamp().is_none() {
         let warnings = warnings(catalog, &policy);
         let found = if warnings.is_empty() { json!({}) } else { json!({"expressionWarnings": warnings}) };

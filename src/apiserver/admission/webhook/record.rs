@@ -2,7 +2,7 @@
 //! served from this cache, and a webhook that failed is not called again.
 
 use super::answer::Answer;
-use crate::audit::trail::Trail;
+use crate::audit::context::AuditContext;
 use std::collections::HashMap;
 
 use parking_lot::Mutex;
@@ -15,13 +15,13 @@ type Key = (String, Option<[u8; 32]>);
 #[derive(Debug, Default)]
 pub(crate) struct Record {
     answers: Mutex<HashMap<Key, Result<Answer, String>>>,
-    trail: Trail,
+    audit: AuditContext,
 }
 
 impl Record {
-    /// An empty record that writes audit annotations to `trail`.
-    pub(crate) fn new(trail: &Trail) -> Self {
-        Self { trail: trail.clone(), ..Self::default() }
+    /// An empty record that writes audit annotations to `audit`.
+    pub(crate) fn new(audit: &AuditContext) -> Self {
+        Self { audit: audit.clone(), ..Self::default() }
     }
 
     pub(super) fn find(&self, webhook: &str, question: [u8; 32]) -> Option<Result<Answer, String>> {
@@ -43,12 +43,12 @@ impl Record {
 
     /// Whether the request is being audited.
     pub(crate) fn is_audited(&self) -> bool {
-        self.trail.is_open()
+        self.audit.is_open()
     }
 
     /// Adds an annotation for the audit log.
     pub(crate) fn annotate(&self, key: &str, value: impl Into<String>) {
-        self.trail.annotate(key, value);
+        self.audit.annotate(key, value);
     }
 }
 

@@ -3,7 +3,7 @@
 use api::cel::Program;
 use serde_json::{Value, json};
 
-use crate::authn::user::UserInfo;
+use crate::user::UserInfo;
 
 /// Where an attribute of the user comes from.
 #[derive(Debug)]

@@ -8,7 +8,7 @@ use serde::Deserialize;
 use serde_json::Value;
 
 use super::{claims::Mapping, keys::Published};
-use crate::authn::user::UserInfo;
+use crate::user::UserInfo;
 
 /// How far an issuer's clock may be ahead, in seconds.
 const CLOCK_SKEW: f64 = 300.0;

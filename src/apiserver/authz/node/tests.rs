@@ -97,15 +97,15 @@ fn check(line: &str, expect: bool) {
     let (group, resource) = words[1].split_once(':').unwrap_or(("", words[1]));
     let (resource, subresource) = resource.split_once('/').unwrap_or((resource, ""));
     let (namespace, name) = words[2].split_once('/').unwrap_or(("", words[2]));
-    let ask = Ask {
+    let attrs = Attributes {
         subresource,
         namespace,
         name: if name == "-" { "" } else { name },
         field_selector: words.get(3).copied().unwrap_or_default(),
-        ..Ask::resource(words[0], group, resource)
+        ..Attributes::resource(words[0], group, resource)
     };
     let user = UserInfo::authenticated("system:node:w1", vec!["system:nodes".into()]);
-    let verdict = authorize(&world(), &user, &ask);
+    let verdict = authorize(&world(), &user, &attrs);
     assert_eq!(verdict.is_allowed(), expect, "{line}: {verdict:?}");
 }
 
@@ -207,10 +207,10 @@ fn what_a_node_may_write() {
 
 #[test]
 fn other_users_get_no_opinion() {
-    let ask = Ask::resource("get", "", "secrets");
+    let attrs = Attributes::resource("get", "", "secrets");
     let check = |name: &str, groups: &[&str], expect: &str| {
         let groups = groups.iter().map(|g| (*g).to_owned()).collect();
-        let decision = authorize(&world(), &UserInfo::authenticated(name, groups), &ask);
+        let decision = authorize(&world(), &UserInfo::authenticated(name, groups), &attrs);
         assert_eq!(decision, no(expect));
     };
     check("bob", &[], "");

@@ -1,9 +1,10 @@
 //! Webhook configurations and admission policies.
 
-use super::{
-    Kind, expressions, formats,
+use super::expressions;
+use crate::strategy::{
+    formats,
     rules::{Check, Rule, has, text, texts},
-    simple::{PLAIN, SPEC_STATUS, Simple},
+    simple::{Kind, PLAIN, SPEC_STATUS, Simple},
 };
 use api::{
     meta::{

@@ -1,9 +1,8 @@
 //! Roles and their bindings, certificate signing requests.
 
-use super::{
-    Kind,
+use crate::strategy::{
     rules::{Check, Rule, has, text, texts},
-    simple::{PLAIN, Simple},
+    simple::{Kind, PLAIN, Simple},
 };
 use api::{
     Object,

@@ -1,9 +1,8 @@
 //! Horizontal pod autoscalers, checked in the stored version, autoscaling/v2.
 
-use super::{
-    Kind,
-    rules::{Check, Rule, has, quantity, text},
-    simple::{PLAIN, Simple},
+use crate::strategy::{
+    rules::{self, Check, Rule, has, quantity, text},
+    simple::{Kind, PLAIN, Simple},
 };
 use api::{
     Object,
@@ -187,7 +186,7 @@ fn identity(source: &Json, kind: &str, path: &Path, errors: &mut Vec<FieldError>
             ("metric.selector", Rule::Selector),
         ],
     };
-    super::rules::check(source, path, rules, errors);
+    rules::check(source, path, rules, errors);
 }
 
 fn amounts(target: &Json, path: &Path, errors: &mut Vec<FieldError>) {

@@ -1,9 +1,9 @@
 //! Strategies for Endpoints, EndpointSlices and Nodes.
 
-use super::{
-    Kind, formats,
-    rules::{Check, IMMUTABLE, Rule, check, text},
-    simple::{PLAIN, Simple},
+use crate::strategy::{
+    formats,
+    rules::{self, Check, IMMUTABLE, Rule, check, text},
+    simple::{Kind, PLAIN, Simple},
 };
 use api::{
     Object,
@@ -161,7 +161,7 @@ fn set_once(new: &Object, old: &Object, errors: &mut Vec<FieldError>) {
         ("providerID", "node updates may not change providerID except from \"\" to valid"),
     ] {
         let value = |node: &Object| node.get(&format!("spec.{field}")).cloned().unwrap_or_default();
-        if !super::rules::is_empty(&value(old)) && value(new) != value(old) {
+        if !rules::is_empty(&value(old)) && value(new) != value(old) {
             errors.push(FieldError::forbidden(&Path::new("spec").child(field), why));
         }
     }

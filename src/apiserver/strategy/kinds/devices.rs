@@ -1,13 +1,12 @@
 //! Dynamic resource allocation: ResourceClaims, their templates, and DeviceClasses. Selectors are stored but
 //! not evaluated yet.
 
-use super::{
-    Kind,
+use super::slices;
+use crate::strategy::{
     rules::{Check, IMMUTABLE, Rule, has, text},
-    simple::{PLAIN, Simple},
-    slices,
+    simple::{Kind, PLAIN, Simple},
+    sources::driver,
 };
-use crate::strategy::sources::driver;
 use api::{
     Object,
     meta::{

@@ -1,10 +1,9 @@
 //! Events. The newer `events.k8s.io` API is stricter: an Event must be complete on create, and an update may
 //! change only its series.
 
-use super::{
-    Kind,
+use crate::strategy::{
     rules::{Check, Rule, check, has, text},
-    simple::{PLAIN, Simple},
+    simple::{Kind, PLAIN, Simple},
     values::{map, number, same},
 };
 use api::{
@@ -82,7 +81,7 @@ const FIXED: [&str; 13] = [
 ];
 
 /// Adds the errors that apply only to requests in `events.k8s.io/v1`.
-pub(in super::super) fn newer(new: &Object, old: Option<&Object>, errors: &mut Vec<FieldError>) {
+pub(crate) fn newer(new: &Object, old: Option<&Object>, errors: &mut Vec<FieldError>) {
     let Some(old) = old else {
         let texts = name::dns1123_subdomain(new.name()).into_iter();
         let at = Path::new("metadata").child("name");

@@ -1,9 +1,6 @@
 //! Expressions of webhook configurations and admission policies: each must compile.
 
-use crate::{
-    admission::policy::expression::Variables,
-    cel::{self, Program},
-};
+use crate::cel::{self, Program, expression::Variables};
 use api::meta::field::{FieldError, Path};
 use serde_json::{Map, Value};
 

@@ -1,9 +1,9 @@
 //! APIServices: API group versions that an extension API server serves.
 
-use super::{
-    Kind, formats,
+use crate::strategy::{
+    formats,
     rules::{Check, Rule, has, text},
-    simple::{PLAIN, Simple},
+    simple::{Kind, PLAIN, Simple},
 };
 use api::meta::{
     field::{FieldError, Path},

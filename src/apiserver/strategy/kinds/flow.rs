@@ -1,9 +1,8 @@
 //! API Priority and Fairness: FlowSchemas and PriorityLevelConfigurations.
 
-use super::{
-    Kind,
+use crate::strategy::{
     rules::{Check, Rule, check, has, text, texts},
-    simple::{SPEC_STATUS, Simple},
+    simple::{Kind, SPEC_STATUS, Simple},
 };
 use api::meta::{
     field::{FieldError, Path},

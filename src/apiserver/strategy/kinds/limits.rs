@@ -1,10 +1,9 @@
 //! ResourceQuotas and LimitRanges: the resource names that they may use, and the consistency of their
 //! quantities.
 
-use super::{
-    Kind,
+use crate::strategy::{
     rules::{Check, Rule, quantity, text, texts},
-    simple::{PLAIN, Simple},
+    simple::{Kind, PLAIN, Simple},
 };
 use api::{
     Object,

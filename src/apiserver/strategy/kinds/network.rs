@@ -1,9 +1,9 @@
 //! Ingresses, IngressClasses, NetworkPolicies, IPAddresses and ServiceCIDRs.
 
-use super::{
-    Kind, formats,
-    rules::{Check, IMMUTABLE, Rule, has, text},
-    simple::{PLAIN, SPEC_STATUS, Simple},
+use crate::strategy::{
+    formats,
+    rules::{self, Check, IMMUTABLE, Rule, has, text},
+    simple::{Kind, PLAIN, SPEC_STATUS, Simple},
 };
 use api::{
     Object,
@@ -69,7 +69,7 @@ fn old_class(ingress: &Object, old: Option<&Object>) -> Vec<String> {
 
 fn some_backend(spec: &Json, path: &Path, errors: &mut Vec<FieldError>) {
     let rules = spec.get("rules").cloned().unwrap_or_default();
-    if super::rules::is_empty(&rules) && !has(spec, "defaultBackend") {
+    if rules::is_empty(&rules) && !has(spec, "defaultBackend") {
         let why = "either `defaultBackend` or `rules` must be specified";
         errors.push(FieldError::invalid(path, rules, why));
     }
@@ -126,10 +126,10 @@ fn backend(backend: &Json, path: &Path, errors: &mut Vec<FieldError>) {
             errors.push(FieldError::invalid(path, "", "resource or service backend is required"));
         }
         (None, Some(resource)) => {
-            super::rules::check(resource, &path.child("resource"), TYPED_REFERENCE, errors);
+            rules::check(resource, &path.child("resource"), TYPED_REFERENCE, errors);
         }
         (Some(service), None) => {
-            super::rules::check(service, &path.child("service"), SERVICE, errors);
+            rules::check(service, &path.child("service"), SERVICE, errors);
             let port = service.get("port").and_then(Value::as_object);
             let number = port.and_then(|port| port.get("number")).and_then(Value::as_i64).unwrap_or_default();
             match (port.map_or("", |port| text(port, "name")), number) {
@@ -198,13 +198,13 @@ const RANGES: &[Check] = &[
 ];
 
 fn one_of_each_family(spec: &Json, path: &Path, errors: &mut Vec<FieldError>) {
-    let ranges = super::rules::texts(spec, "cidrs");
+    let ranges = rules::texts(spec, "cidrs");
     let of_four = ranges.iter().filter(|range| !range.contains(':')).count();
     if ranges.len() > 2 {
         let why = "may only hold up to 2 values";
         return errors.push(FieldError::invalid(&path.child("cidrs"), ranges, why));
     }
-    super::rules::check(spec, path, &[("cidrs[]", Rule::Like(formats::exact_range))], errors);
+    rules::check(spec, path, &[("cidrs[]", Rule::Like(formats::exact_range))], errors);
     if ranges.len() == 2 && of_four != 1 {
         let why = "may specify no more than one IP for each IP family, i.e 192.168.0.0/24 and 2001:db8::/64";
         errors.push(FieldError::invalid(&path.child("cidrs"), ranges, why));
@@ -234,12 +234,12 @@ const POLICY: &[Check] = &[
 ];
 
 fn two_types(spec: &Json, path: &Path, errors: &mut Vec<FieldError>) {
-    let types = super::rules::texts(spec, "policyTypes");
+    let types = rules::texts(spec, "policyTypes");
     if types.len() > 2 {
         let why = "may not specify more than two policyTypes";
         return errors.push(FieldError::invalid(&path.child("policyTypes"), types, why));
     }
-    super::rules::check(spec, path, &[("policyTypes[]", Rule::OneOf(&["Ingress", "Egress"]))], errors);
+    rules::check(spec, path, &[("policyTypes[]", Rule::OneOf(&["Ingress", "Egress"]))], errors);
 }
 
 /// Defaults `policyTypes` to Ingress, plus Egress if the policy has egress rules.
@@ -277,7 +277,7 @@ fn port(port: &Json, path: &Path, errors: &mut Vec<FieldError>) {
         ("port", Rule::Like(name::port_name)),
         ("endPort", Rule::Between(1, 65535)),
     ];
-    super::rules::check(port, path, rules, errors);
+    rules::check(port, path, rules, errors);
 }
 
 /// Validates a NetworkPolicy peer: selectors, or an IP block with exceptions.
@@ -290,7 +290,7 @@ fn peer(peer: &Json, path: &Path, errors: &mut Vec<FieldError>) {
         ("ipBlock.except[]", Rule::Like(formats::range)),
         ("ipBlock", Rule::Code(exceptions)),
     ];
-    super::rules::check(peer, path, rules, errors);
+    rules::check(peer, path, rules, errors);
     let selected = has(peer, "podSelector") || has(peer, "namespaceSelector");
     match (selected, has(peer, "ipBlock")) {
         (false, false) => errors.push(FieldError::required(path, "must specify a peer")),
@@ -303,7 +303,7 @@ fn peer(peer: &Json, path: &Path, errors: &mut Vec<FieldError>) {
 
 fn exceptions(block: &Json, path: &Path, errors: &mut Vec<FieldError>) {
     let Some(whole) = formats::parse_range(text(block, "cidr")) else { return };
-    for (i, part) in super::rules::texts(block, "except").into_iter().enumerate() {
+    for (i, part) in rules::texts(block, "except").into_iter().enumerate() {
         let Some(range) = formats::parse_range(part) else { continue };
         if !whole.contains(&range) || whole.prefix_len() >= range.prefix_len() {
             let why = "must be a strict subset of `cidr`";

@@ -1,9 +1,8 @@
 //! Leases, runtime classes and workloads.
 
-use super::{
-    Kind,
-    rules::{Check, IMMUTABLE, Rule},
-    simple::{PLAIN, Simple},
+use crate::strategy::{
+    rules::{self, Check, IMMUTABLE, Rule},
+    simple::{Kind, PLAIN, Simple},
 };
 use api::meta::{
     field::{FieldError, Path},
@@ -60,7 +59,7 @@ fn amounts(amounts: &Map<String, Value>, path: &Path, errors: &mut Vec<FieldErro
             let why = "must be a standard resource for containers";
             errors.push(FieldError::invalid(&path, name.as_str(), why));
         }
-        if super::rules::quantity(value).is_some_and(|amount| amount.sign() < 0) {
+        if rules::quantity(value).is_some_and(|amount| amount.sign() < 0) {
             let why = "must be greater than or equal to 0";
             errors.push(FieldError::invalid(&path, value.clone(), why));
         }
@@ -68,5 +67,5 @@ fn amounts(amounts: &Map<String, Value>, path: &Path, errors: &mut Vec<FieldErro
 }
 
 fn labels(labels: &Map<String, Value>, path: &Path, errors: &mut Vec<FieldError>) {
-    errors.extend(super::super::meta::labels(Some(labels), path));
+    errors.extend(crate::strategy::meta::labels(Some(labels), path));
 }

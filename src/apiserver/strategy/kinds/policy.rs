@@ -1,9 +1,8 @@
 //! Disruption budgets and priority classes.
 
-use super::{
-    Kind,
+use crate::strategy::{
     rules::{Check, IMMUTABLE, Rule, has, text},
-    simple::{PLAIN, SPEC_STATUS, Simple},
+    simple::{Kind, PLAIN, SPEC_STATUS, Simple},
 };
 use api::meta::field::{FieldError, Path};
 use serde_json::{Map, Value};

@@ -1,12 +1,12 @@
 //! ResourceSlices: the devices that a driver offers on nodes, with their attributes and capacities.
 
-use super::{
-    Kind, podcheck,
+use crate::strategy::{
+    podcheck,
     rules::{Check, IMMUTABLE, Rule, check, has},
-    simple::{PLAIN, Simple},
+    simple::{Kind, PLAIN, Simple},
+    sources::driver,
     values::{is, items, map},
 };
-use crate::strategy::sources::driver;
 use api::{
     Object,
     meta::{

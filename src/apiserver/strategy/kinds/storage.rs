@@ -1,11 +1,11 @@
 //! The kinds of `storage.k8s.io`, such as StorageClass, CSIDriver, CSINode and VolumeAttachment.
 
-use super::{
-    Kind,
+use crate::strategy::{
     rules::{Check, IMMUTABLE, Rule, has, text, texts},
-    simple::{PLAIN, Simple},
+    simple::{Kind, PLAIN, Simple},
+    sources::driver,
+    values::by_field,
 };
-use crate::strategy::{sources::driver, values::by_field};
 use api::{
     Object,
     meta::{

@@ -4,7 +4,7 @@
 //!
 //! A message that ends with `…` matches as a prefix. `{}` stands for any object value in an error.
 
-use crate::verbs::validation_errors;
+use crate::verbs::validate::validation_errors;
 use api::{Catalog, GroupVersionKind, Object, Resource};
 use serde_json::Value;
 use std::{collections::BTreeSet, sync::Arc};

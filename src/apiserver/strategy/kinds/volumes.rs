@@ -1,12 +1,12 @@
 //! PersistentVolumes and PersistentVolumeClaims: required fields, and the few that may change.
 
-use super::{
-    Kind, podcheck,
+use crate::strategy::{
+    podcheck,
     rules::{Check, IMMUTABLE, Rule, check, is_empty, quantity, text, texts},
-    simple::{PLAIN, Simple},
+    simple::{Kind, PLAIN, Simple},
+    sources::{CLUSTER_WIDE, SOURCES},
     values::same,
 };
-use crate::strategy::sources::{CLUSTER_WIDE, SOURCES};
 use api::{
     Object,
     meta::{
@@ -222,7 +222,7 @@ const CLAIM: &[Check] = &[
 ];
 
 /// The rules for a claim's spec, also in a pod's ephemeral volume or a StatefulSet's claim template.
-pub(in super::super) const CLAIM_SPEC: &[Check] = &[
+pub(crate) const CLAIM_SPEC: &[Check] = &[
     ("accessModes", Rule::Required("at least 1 access mode is required")),
     ("accessModes[]", MODES),
     ("", Rule::Code(one_pod_alone)),

@@ -1,8 +1,12 @@
 //! AppArmor annotations, as used before Kubernetes 1.30. A new pod gets the equivalent `appArmorProfile`
 //! field; otherwise its containers would run without the requested profile.
 
-use super::{CONTAINERS, Json, rules::text};
-use api::{Object, schema::defaults::visit};
+use super::spec::Json;
+use crate::strategy::rules::text;
+use api::{
+    Object,
+    schema::defaults::{pod::CONTAINERS, visit},
+};
 use serde_json::{Value, json};
 
 /// The annotation's prefix, which the container's name follows.
@@ -23,7 +27,7 @@ pub(super) fn profile(annotation: &str) -> Option<Json> {
 }
 
 /// Gives the containers of a new pod the profiles of its annotations.
-pub(in super::super) fn adopt(pod: &mut Object) {
+pub(crate) fn adopt(pod: &mut Object) {
     let annotations = pod.annotations().cloned().unwrap_or_default();
     let old = annotations.keys().any(|key| key.starts_with(ANNOTATION));
     if !old || pod.str_at("spec.os.name") == "windows" {

@@ -2,15 +2,20 @@
 //! forbids.
 
 use super::{
-    CONTAINERS, Json, Place, environment, probe, resources,
-    rules::{Check, Rule, check, has, is_empty, text},
-    security,
-    values::{is, items, list, number},
+    environment, probe, resources, security,
+    spec::{Json, Place, containers},
     volume,
 };
-use api::meta::{
-    field::{FieldError, Path},
-    name,
+use crate::strategy::{
+    rules::{Check, Rule, check, has, is_empty, text},
+    values::{is, items, list, number},
+};
+use api::{
+    meta::{
+        field::{FieldError, Path},
+        name,
+    },
+    schema::defaults::pod::CONTAINERS,
 };
 use std::collections::{HashMap, HashSet};
 
@@ -58,7 +63,7 @@ pub(super) fn validate(
     let claims = resources::Claims::of(spec);
     let others = ["containers", "initContainers"].into_iter().flat_map(|field| list(spec, field));
     let targets: HashSet<&str> = others.filter_map(|other| other["name"].as_str()).collect();
-    for (field, at, container) in super::containers(spec, path) {
+    for (field, at, container) in containers(spec, path) {
         check(container, &at, CONTAINER, errors);
         let image = text(container, "image");
         if place == Place::Pod && image.trim() != image {

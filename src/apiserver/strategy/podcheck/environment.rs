@@ -1,8 +1,8 @@
 //! Validation of environment variables and their sources: pod fields, container resources, and ConfigMap or
 //! Secret keys.
 
-use super::{
-    Json,
+use super::spec::Json;
+use crate::strategy::{
     rules::{Check, Rule, check, has, is_empty, text},
     values::{items, map},
 };

@@ -1,7 +1,7 @@
 //! Validation of pod and container security contexts, and of host namespaces.
 
-use super::{
-    Json,
+use super::spec::Json;
+use crate::strategy::{
     rules::{Check, Rule, check, has, text, texts},
     values::{MAX, is, items, map},
 };

@@ -1,13 +1,14 @@
 //! Validation of a pod's volumes: exactly one source each, and the rules for sources that only pods have.
 
 use super::{
-    Json, Place, environment,
-    rules::{Check, Rule, check, has, quantity, text},
-    values::{is, items, map, number},
+    environment,
+    spec::{Json, Place},
 };
 use crate::strategy::{
     kinds::volumes::CLAIM_SPEC,
+    rules::{Check, Rule, check, has, quantity, text},
     sources::{SOURCES, no_backsteps},
+    values::{is, items, map, number},
 };
 use api::meta::{
     field::{FieldError, Path},

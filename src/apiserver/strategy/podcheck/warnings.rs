@@ -2,11 +2,16 @@
 //! are Kubernetes'.
 
 use super::{
-    Json, apparmor, paths,
-    rules::{has, quantity, text, texts},
-    values::{items, list, map, number},
+    apparmor, paths,
+    spec::{Json, containers},
 };
-use crate::protocol::warnings::MOST_HEADERS;
+use crate::{
+    protocol::warnings::MOST_HEADERS,
+    strategy::{
+        rules::{has, quantity, text, texts},
+        values::{items, list, map, number},
+    },
+};
 use api::{
     Object,
     meta::{field::Path, name},
@@ -69,7 +74,7 @@ const VOLUMES: &[(&str, &str)] = &[
 const BYTES: [&str; 2] = ["memory", "ephemeral-storage"];
 
 /// The warnings about a Pod, or about the template at `path` of a workload.
-pub(in super::super) fn of(object: &Object, path: &str) -> Vec<String> {
+pub(crate) fn of(object: &Object, path: &str) -> Vec<String> {
     let (root, at) = match path {
         "" => (Some(&object.0), Path::root()),
         path => (object.map_at(path), Path::new(path)),
@@ -94,7 +99,7 @@ pub(in super::super) fn of(object: &Object, path: &str) -> Vec<String> {
     twice(spec, "hostAliases", "ip", &at, &mut found);
     twice(spec, "imagePullSecrets", "name", &at, &mut found);
     fractions(map(spec, "overhead"), &BYTES, &at.child("overhead"), &mut found);
-    for (_, at, container) in super::containers(spec, &at) {
+    for (_, at, container) in containers(spec, &at) {
         for field in ["limits", "requests"] {
             let amounts = map(container, "resources").and_then(|resources| map(resources, field));
             fractions(amounts, &BYTES, &at.child("resources").child(field), &mut found);
@@ -111,7 +116,7 @@ pub(in super::super) fn of(object: &Object, path: &str) -> Vec<String> {
 
 /// The warning for a name that is not a DNS label although pods inherit it. `used` says where the name is
 /// used.
-pub(in super::super) fn of_name(object: &Object, used: &str) -> Option<String> {
+pub(crate) fn of_name(object: &Object, used: &str) -> Option<String> {
     let mistakes = name::dns1123_label(object.name());
     let text = "which can result in surprising behavior; a DNS label is recommended";
     (!mistakes.is_empty())
@@ -119,13 +124,13 @@ pub(in super::super) fn of_name(object: &Object, used: &str) -> Option<String> {
 }
 
 /// The warnings about the source of a volume.
-pub(in super::super) fn sources(volume: &Json, at: &Path, found: &mut Vec<String>) {
+pub(crate) fn sources(volume: &Json, at: &Path, found: &mut Vec<String>) {
     let old = VOLUMES.iter().filter(|(kind, _)| has(volume, kind));
     found.extend(old.map(|(kind, why)| format!("{}: {why}", at.child(kind))));
 }
 
 /// The warnings about the spec of a volume claim.
-pub(in super::super) fn claimed(spec: &Json, at: &Path, found: &mut Vec<String>) {
+pub(crate) fn claimed(spec: &Json, at: &Path, found: &mut Vec<String>) {
     for field in ["requests", "limits"] {
         let amounts = map(spec, "resources").and_then(|resources| map(resources, field));
         fractions(amounts, &["storage"], &at.child("resources").child(field), found);
@@ -133,7 +138,7 @@ pub(in super::super) fn claimed(spec: &Json, at: &Path, found: &mut Vec<String>)
 }
 
 /// The warnings about the claims that each pod of a StatefulSet gets.
-pub(in super::super) fn of_claims(set: &Object) -> Vec<String> {
+pub(crate) fn of_claims(set: &Object) -> Vec<String> {
     let mut found = Vec::new();
     for (i, claim) in set.list_at("spec.volumeClaimTemplates").iter().enumerate() {
         let spec = claim.as_object().and_then(|claim| map(claim, "spec"));
@@ -157,7 +162,7 @@ fn annotated(annotations: &Json, spec: &Json, at: &Path, found: &mut Vec<String>
     if profile(spec, "seccompProfile").is_none() {
         tell(SECCOMP.0, unused);
     }
-    for (_, _, container) in super::containers(spec, at) {
+    for (_, _, container) in containers(spec, at) {
         let name = text(container, "name");
         if profile(container, "seccompProfile").is_none() {
             tell(&format!("{}{name}", SECCOMP.1), unused);
@@ -288,7 +293,7 @@ fn ports(spec: &Json, at: &Path, found: &mut Vec<String>) {
     let mut seen: HashMap<(i64, &str), Vec<(Path, &Json)>> = HashMap::new();
     let mut names: HashMap<&str, Path> = HashMap::new();
     let (mut by_name, full) = (Vec::new(), found.len() + MOST_HEADERS);
-    for (_, at, container) in super::containers(spec, at) {
+    for (_, at, container) in containers(spec, at) {
         for (i, port) in list(container, "ports").filter_map(Value::as_object).enumerate() {
             if found.len() >= full {
                 return;

@@ -2,11 +2,11 @@
 
 use super::OLDEST;
 use crate::{
-    authn::{MASTERS, UserInfo},
     flags::{Config, tests::flags},
     protocol::request_info,
     server::Server,
     store::memory::Memory,
+    user::{MASTERS, UserInfo},
     verbs,
 };
 use axum::body::{Body, BodyDataStream};

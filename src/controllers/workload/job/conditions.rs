@@ -9,7 +9,7 @@ use k8s_openapi::{
     apimachinery::pkg::apis::meta::v1::Time,
 };
 
-use super::{counts::Counts, policy::suffices, terms::Terms};
+use super::{counts::Counts, policy::suffices, view::JobView};
 
 /// A Job's outcome, named after its interim condition.
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -98,19 +98,19 @@ pub(super) struct Facts {
 }
 
 /// The Job's outcome, if it is decided.
-pub(super) fn ending(terms: &Terms<'_>, counts: &Counts, facts: &Facts) -> Option<Ending> {
-    let status = terms.status();
+pub(super) fn ending(view: &JobView<'_>, counts: &Counts, facts: &Facts) -> Option<Ending> {
+    let status = view.status();
     for outcome in [Outcome::SuccessCriteriaMet, Outcome::FailureTarget] {
         if let Some(decided) = is_true(&status, outcome.conditions().0) {
             let text = |text: &Option<String>| text.clone().unwrap_or_default();
             return Some((outcome, text(&decided.reason), text(&decided.message)));
         }
     }
-    let (outcome, reason, message) = if let Some((reason, message)) = failure(terms, counts, facts) {
+    let (outcome, reason, message) = if let Some((reason, message)) = failure(view, counts, facts) {
         (Outcome::FailureTarget, reason, message)
-    } else if let Some(message) = suffices(terms.spec.success_policy.as_ref(), &counts.completed) {
+    } else if let Some(message) = suffices(view.spec.success_policy.as_ref(), &counts.completed) {
         (Outcome::SuccessCriteriaMet, "SuccessPolicy", message)
-    } else if facts.active == 0 && is_reached(terms, counts) {
+    } else if facts.active == 0 && is_reached(view, counts) {
         let message = "Reached expected number of succeeded pods";
         (Outcome::SuccessCriteriaMet, "CompletionsReached", message.to_owned())
     } else {
@@ -120,21 +120,21 @@ pub(super) fn ending(terms: &Terms<'_>, counts: &Counts, facts: &Facts) -> Optio
 }
 
 /// Without `spec.completions`, one successful pod is enough.
-fn is_reached(terms: &Terms<'_>, counts: &Counts) -> bool {
-    counts.successes() >= terms.spec.completions.unwrap_or(1)
+fn is_reached(view: &JobView<'_>, counts: &Counts) -> bool {
+    counts.successes() >= view.spec.completions.unwrap_or(1)
 }
 
-fn failure(terms: &Terms<'_>, counts: &Counts, facts: &Facts) -> Option<(&'static str, String)> {
+fn failure(view: &JobView<'_>, counts: &Counts, facts: &Facts) -> Option<(&'static str, String)> {
     if let Some(why) = &counts.fatal {
         return Some(("PodFailurePolicy", why.clone()));
     }
     let (failed, completed) = (counts.failed_indexes.total(), counts.completed.total());
-    let indexes = terms.spec.completions.unwrap_or(i32::MAX);
-    let (reason, message) = if is_exhausted(terms, counts, facts) {
+    let indexes = view.spec.completions.unwrap_or(i32::MAX);
+    let (reason, message) = if is_exhausted(view, counts, facts) {
         ("BackoffLimitExceeded", "Job has reached the specified backoff limit")
     } else if facts.is_late {
         ("DeadlineExceeded", "Job was active longer than specified deadline")
-    } else if terms.spec.max_failed_indexes.is_some_and(|most| failed > most) {
+    } else if view.spec.max_failed_indexes.is_some_and(|most| failed > most) {
         ("MaxFailedIndexesExceeded", "Job has exceeded the specified maximal number of failed indexes")
     } else if failed > 0 && failed.saturating_add(completed) >= indexes {
         ("FailedIndexes", "Job has failed indexes")
@@ -146,8 +146,8 @@ fn failure(terms: &Terms<'_>, counts: &Counts, facts: &Facts) -> Option<(&'stati
 
 /// Whether pod failures, or container restarts with `restartPolicy: OnFailure`, have exhausted the backoff
 /// limit.
-fn is_exhausted(terms: &Terms<'_>, counts: &Counts, facts: &Facts) -> bool {
-    let restarts = terms.spec.template.spec.as_ref().and_then(|s| s.restart_policy.as_deref());
+fn is_exhausted(view: &JobView<'_>, counts: &Counts, facts: &Facts) -> bool {
+    let restarts = view.spec.template.spec.as_ref().and_then(|s| s.restart_policy.as_deref());
     let restarts = if restarts == Some("OnFailure") { facts.restarts } else { 0 };
-    counts.failures() > terms.backoff_limit() || (restarts > 0 && restarts >= terms.backoff_limit())
+    counts.failures() > view.backoff_limit() || (restarts > 0 && restarts >= view.backoff_limit())
 }

@@ -15,7 +15,7 @@ use super::{
     ends::{End, attempts, end, ended_at},
     indexes::Indexes,
     policy::{Verdict, judge},
-    terms::{FAILURES, Terms, count, is_tracked},
+    view::{FAILURES, JobView, count, is_tracked},
 };
 use crate::{
     common::{pods, slim_pod::Pod},
@@ -66,27 +66,27 @@ impl Counts {
     /// The counts of a Job whose pods are `all`. `Err` holds the questions that must be answered first.
     pub(super) fn balance(
         context: &Context<'_>,
-        terms: &Terms<'_>,
+        view: &JobView<'_>,
         all: &[Arc<Pod>],
     ) -> Result<Self, Vec<Question>> {
         let mut live =
-            Live { context, terms, version: version(&terms.job.metadata), questions: vec![], unsure: false };
-        let mut counts = Self::open(terms);
+            Live { context, view, version: version(&view.job.metadata), questions: vec![], unsure: false };
+        let mut counts = Self::open(view);
         counts.settle(all, &mut live);
-        let ended = counts.take_in(terms, all, &mut live);
+        let ended = counts.take_in(view, all, &mut live);
         if !live.questions.is_empty() {
             return Err(live.questions);
         }
         counts.unsure = live.unsure;
         counts.fatal = ended.iter().find(|e| e.verdict == Verdict::FailJob).map(|e| {
-            let policy = terms.spec.pod_failure_policy.as_ref();
+            let policy = view.spec.pod_failure_policy.as_ref();
             judge(policy, &e.pod).1
         });
         if counts.indexed {
-            counts.index(terms, all, &ended);
+            counts.index(view, all, &ended);
         }
         for ended in ended {
-            let held = terms.index(&ended.pod).and_then(|index| counts.held.get(&index));
+            let held = view.index(&ended.pod).and_then(|index| counts.held.get(&index));
             if held.is_some_and(|pod| Arc::ptr_eq(pod, &ended.pod)) {
                 counts.later.push(ended);
             } else {
@@ -97,13 +97,13 @@ impl Counts {
     }
 
     /// The counts in the Job's status.
-    fn open(terms: &Terms<'_>) -> Self {
-        let status = terms.status();
+    fn open(view: &JobView<'_>) -> Self {
+        let status = view.status();
         let notes = status.uncounted_terminated_pods.unwrap_or_default();
-        let below = terms.spec.completions.unwrap_or(0);
+        let below = view.spec.completions.unwrap_or(0);
         let indexes = |text: Option<String>| Indexes::parse(&text.unwrap_or_default(), below);
         Self {
-            indexed: terms.is_indexed(),
+            indexed: view.is_indexed(),
             succeeded: status.succeeded.unwrap_or(0),
             failed: status.failed.unwrap_or(0),
             uncounted_succeeded: notes.succeeded.unwrap_or_default(),
@@ -129,7 +129,7 @@ impl Counts {
 
     /// The finished pods that are not yet in `uncountedTerminatedPods`. For those that are, the finalizer's
     /// removal is repeated.
-    fn take_in(&mut self, terms: &Terms<'_>, all: &[Arc<Pod>], live: &mut Live<'_>) -> Vec<Ended> {
+    fn take_in(&mut self, view: &JobView<'_>, all: &[Arc<Pod>], live: &mut Live<'_>) -> Vec<Ended> {
         let noted: HashSet<&String> = self.uncounted_succeeded.iter().chain(&self.uncounted_failed).collect();
         let mut ended = Vec::new();
         for pod in all.iter().filter(|p| is_tracked(&p.metadata)) {
@@ -137,13 +137,13 @@ impl Counts {
                 self.release.push(pod.clone());
                 continue;
             }
-            let Some(end) = end(terms, pod).filter(|_| live.is_tracked(pod)) else { continue };
+            let Some(end) = end(view, pod).filter(|_| live.is_tracked(pod)) else { continue };
             let verdict = match end {
-                End::Failed => judge(terms.spec.pod_failure_policy.as_ref(), pod).0,
+                End::Failed => judge(view.spec.pod_failure_policy.as_ref(), pod).0,
                 _ => Verdict::Count,
             };
             // An indexed Job that was scaled down ignores the pods of removed indexes.
-            let end = if self.indexed && terms.index(pod).is_none() { End::Dropped } else { end };
+            let end = if self.indexed && view.index(pod).is_none() { End::Dropped } else { end };
             ended.push(Ended { pod: pod.clone(), end, verdict });
         }
         ended
@@ -151,23 +151,23 @@ impl Counts {
 
     /// Updates the completed and failed indexes, and holds the last failed pod of each index that will be
     /// retried.
-    fn index(&mut self, terms: &Terms<'_>, all: &[Arc<Pod>], ended: &[Ended]) {
+    fn index(&mut self, view: &JobView<'_>, all: &[Arc<Pod>], ended: &[Ended]) {
         let of = |end: End| ended.iter().filter(move |e| e.end == end);
-        self.completed = self.completed.with(of(End::Succeeded).filter_map(|e| terms.index(&e.pod)));
+        self.completed = self.completed.with(of(End::Succeeded).filter_map(|e| view.index(&e.pod)));
         self.succeeded = self.completed.total();
-        let Some(limit) = terms.spec.backoff_limit_per_index else { return };
+        let Some(limit) = view.spec.backoff_limit_per_index else { return };
         let is_last = |e: &&Ended| match e.verdict {
             Verdict::Ignore => false,
             Verdict::FailIndex => true,
             Verdict::Count | Verdict::FailJob => count(&e.pod, FAILURES) >= limit,
         };
-        let failed = of(End::Failed).filter(is_last).filter_map(|e| terms.index(&e.pod));
+        let failed = of(End::Failed).filter(is_last).filter_map(|e| view.index(&e.pod));
         let failed: Vec<i32> = failed.filter(|index| !self.completed.has(*index)).collect();
         self.failed_indexes = self.failed_indexes.with(failed);
-        let active = all.iter().filter(|p| pods::is_active(p)).filter_map(|p| terms.index(p));
+        let active = all.iter().filter(|p| pods::is_active(p)).filter_map(|p| view.index(p));
         let settled = self.completed.and(&self.failed_indexes).with(active);
-        for failed in of(End::Failed).filter(|_| !terms.is_deleting()) {
-            let Some(index) = terms.index(&failed.pod).filter(|index| !settled.has(*index)) else { continue };
+        for failed in of(End::Failed).filter(|_| !view.is_deleting()) {
+            let Some(index) = view.index(&failed.pod).filter(|index| !settled.has(*index)) else { continue };
             let rank = |pod: &Pod| (attempts(pod), ended_at(pod));
             let held = self.held.entry(index).or_insert_with(|| failed.pod.clone());
             if rank(&failed.pod) > rank(held) {
@@ -234,7 +234,7 @@ pub(super) fn size(count: usize) -> i32 {
 /// Reads pod state that is at least as new as the Job's resourceVersion, from the store or by a live read.
 struct Live<'a> {
     context: &'a Context<'a>,
-    terms: &'a Terms<'a>,
+    view: &'a JobView<'a>,
     version: u64,
     questions: Vec<Question>,
     unsure: bool,
@@ -259,7 +259,7 @@ impl Live<'_> {
         if self.context.stores.pods.has_seen(&Key::default(), self.version) {
             return true;
         }
-        let namespace = self.terms.job.metadata.namespace.clone().unwrap_or_default();
+        let namespace = self.view.job.metadata.namespace.clone().unwrap_or_default();
         let question = Question::List { resource: Resource::of::<Pod>(), namespace };
         self.ask(question, |answer| match answer {
             Answer::Metas(list) => match list.iter().find(|meta| meta.uid.as_deref() == Some(uid)) {

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use jiff::{SignedDuration, Timestamp};
 
-use super::terms::{FAILURES, IGNORED, Terms, count};
+use super::view::{FAILURES, IGNORED, JobView, count};
 use crate::{
     common::{ages::Ages, pods, slim_pod::Pod},
     framework::controller::{Context, Key},
@@ -27,13 +27,13 @@ pub(super) enum End {
 }
 
 /// How a pod ended, if it did.
-pub(super) fn end(terms: &Terms<'_>, pod: &Pod) -> Option<End> {
+pub(super) fn end(view: &JobView<'_>, pod: &Pod) -> Option<End> {
     match pods::phase(pod) {
         "Succeeded" => Some(End::Succeeded),
         "Failed" => Some(End::Failed),
         // An unscheduled pod has no kubelet to report a terminal phase, so it counts as failed at once.
-        _ if is_stopping(pod) && !(terms.waits_for_ends() && pods::node(pod).is_some()) => Some(End::Failed),
-        _ if terms.is_deleting() => Some(End::Dropped),
+        _ if is_stopping(pod) && !(view.waits_for_ends() && pods::node(pod).is_some()) => Some(End::Failed),
+        _ if view.is_deleting() => Some(End::Dropped),
         _ => None,
     }
 }
@@ -61,8 +61,8 @@ pub(super) fn attempts(pod: &Pod) -> i32 {
 }
 
 /// The remaining backoff before new pods are created, based on the failures since the last success.
-pub(super) fn pause(context: &Context<'_>, ages: &Ages, terms: &Terms<'_>, all: &[&Pod]) -> Duration {
-    let started = terms.job.status.as_ref().and_then(|s| s.start_time.as_ref()).map(|t| t.0);
+pub(super) fn pause(context: &Context<'_>, ages: &Ages, view: &JobView<'_>, all: &[&Pod]) -> Duration {
+    let started = view.job.status.as_ref().and_then(|s| s.start_time.as_ref()).map(|t| t.0);
     let ended = |phase: &str| {
         let ended = all.iter().filter(|p| pods::phase(p) == phase && p.metadata.deletion_timestamp.is_none());
         ended.map(|p| ended_at(p)).collect::<Vec<_>>()
@@ -70,7 +70,7 @@ pub(super) fn pause(context: &Context<'_>, ages: &Ages, terms: &Terms<'_>, all: 
     let since = ended("Succeeded").into_iter().max().max(started);
     let failures: Vec<Timestamp> = ended("Failed").into_iter().filter(|at| Some(*at) >= since).collect();
     let Some(last) = failures.iter().max() else { return Duration::ZERO };
-    left(context, ages, &Key::of_meta(&terms.job.metadata), *last, failures.len())
+    left(context, ages, &Key::of_meta(&view.job.metadata), *last, failures.len())
 }
 
 /// The remaining backoff of an index whose last pod failed.

@@ -12,7 +12,7 @@ use super::{
     counts::{Counts, size},
     ends::{is_stopping, pause, pause_of_index},
     policy::{Verdict, judge},
-    terms::{FAILURES, FINALIZER, IGNORED, INDEX, Terms, count},
+    view::{FAILURES, FINALIZER, IGNORED, INDEX, JobView, count},
 };
 use crate::{
     common::{
@@ -44,45 +44,45 @@ pub(super) struct PodChanges {
 pub(super) fn manage(
     context: &Context<'_>,
     ages: &Ages,
-    terms: &Terms<'_>,
+    view: &JobView<'_>,
     counts: &Counts,
     all: &[Arc<Pod>],
 ) -> PodChanges {
     let active: Vec<&Arc<Pod>> = all.iter().filter(|p| pods::is_active(p)).collect();
     let have = size(active.len());
-    let wanted = match terms.spec.completions {
+    let wanted = match view.spec.completions {
         // Without `spec.completions`, one success means that the work is done; running pods may still finish.
         None if counts.successes() > 0 => have,
-        None => terms.parallelism(),
-        Some(completions) => (completions - counts.successes()).min(terms.parallelism()).max(0),
+        None => view.parallelism(),
+        Some(completions) => (completions - counts.successes()).min(view.parallelism()).max(0),
     };
-    let delete = surplus(context, terms, counts, active, have.saturating_sub(wanted));
+    let delete = surplus(context, view, counts, active, have.saturating_sub(wanted));
     if !delete.is_empty() {
         return PodChanges { delete, ..PodChanges::default() };
     }
-    let stopping = if terms.waits_for_ends() { all.iter().filter(|p| is_stopping(p)).count() } else { 0 };
+    let stopping = if view.waits_for_ends() { all.iter().filter(|p| is_stopping(p)).count() } else { 0 };
     let missing = (wanted - have - size(stopping)).min(BURST);
     if missing <= 0 {
         return PodChanges::default();
     }
-    if terms.spec.backoff_limit_per_index.is_none() {
+    if view.spec.backoff_limit_per_index.is_none() {
         let all: Vec<&Pod> = all.iter().map(|p| &**p).collect();
-        let wait = pause(context, ages, terms, &all);
+        let wait = pause(context, ages, view, &all);
         if !wait.is_zero() {
             return PodChanges { wait: Some(wait), ..PodChanges::default() };
         }
     }
-    if terms.is_indexed() {
-        return indexed(context, ages, terms, counts, all, usize::try_from(missing).unwrap_or(0));
+    if view.is_indexed() {
+        return indexed(context, ages, view, counts, all, usize::try_from(missing).unwrap_or(0));
     }
-    PodChanges { create: (0..missing).map(|_| pod(terms, None, None)).collect(), ..PodChanges::default() }
+    PodChanges { create: (0..missing).map(|_| pod(view, None, None)).collect(), ..PodChanges::default() }
 }
 
 /// The pods to delete: those with an invalid, completed or duplicate index, then others until there are
 /// `least`.
 fn surplus(
     context: &Context<'_>,
-    terms: &Terms<'_>,
+    view: &JobView<'_>,
     counts: &Counts,
     mut active: Vec<&Arc<Pod>>,
     least: i32,
@@ -90,8 +90,8 @@ fn surplus(
     active.sort_by_cached_key(|p| Reverse(rank(p, 0, context.now)));
     let mut taken = HashSet::new();
     let is_useful = |pod: &&Arc<Pod>| {
-        let index = terms.index(pod).filter(|index| !counts.completed.has(*index));
-        !terms.is_indexed() || index.is_some_and(|index| taken.insert(index))
+        let index = view.index(pod).filter(|index| !counts.completed.has(*index));
+        !view.is_indexed() || index.is_some_and(|index| taken.insert(index))
     };
     let (mut useful, mut rest): (Vec<_>, Vec<_>) = active.into_iter().partition(is_useful);
     while size(rest.len()) < least.min(BURST) {
@@ -105,23 +105,23 @@ fn surplus(
 fn indexed(
     context: &Context<'_>,
     ages: &Ages,
-    terms: &Terms<'_>,
+    view: &JobView<'_>,
     counts: &Counts,
     all: &[Arc<Pod>],
     missing: usize,
 ) -> PodChanges {
-    let busy = |p: &&Arc<Pod>| pods::is_active(p) || (terms.waits_for_ends() && is_stopping(p));
-    let busy = all.iter().filter(busy).filter_map(|p| terms.index(p));
+    let busy = |p: &&Arc<Pod>| pods::is_active(p) || (view.waits_for_ends() && is_stopping(p));
+    let busy = all.iter().filter(busy).filter_map(|p| view.index(p));
     let settled = counts.completed.and(&counts.failed_indexes).with(busy);
     let mut changes = PodChanges::default();
-    for index in settled.missing().take_while(|index| *index < terms.spec.completions.unwrap_or(0)) {
+    for index in settled.missing().take_while(|index| *index < view.spec.completions.unwrap_or(0)) {
         if changes.create.len() == missing {
             break;
         }
         let failed = counts.held.get(&index);
         let wait = failed.map_or(Duration::ZERO, |pod| pause_of_index(context, ages, pod));
         if wait.is_zero() {
-            changes.create.push(pod(terms, Some(index), failed));
+            changes.create.push(pod(view, Some(index), failed));
         } else {
             changes.wait = Some(changes.wait.map_or(wait, |least| least.min(wait)));
         }
@@ -130,10 +130,10 @@ fn indexed(
 }
 
 /// A new pod. An indexed Job passes its `index` and the last pod that `failed` on that index, if any.
-fn pod(terms: &Terms<'_>, index: Option<i32>, failed: Option<&Arc<Pod>>) -> NewPod {
-    let meta = &terms.job.metadata;
+fn pod(view: &JobView<'_>, index: Option<i32>, failed: Option<&Arc<Pod>>) -> NewPod {
+    let meta = &view.job.metadata;
     let namespace = meta.namespace.as_deref().unwrap_or_default();
-    let mut pod = pods::from_template(&terms.spec.template, namespace, owned_by(terms.job));
+    let mut pod = pods::from_template(&view.spec.template, namespace, owned_by(view.job));
     let finalizers = pod.metadata.finalizers.get_or_insert_default();
     if !finalizers.iter().any(|f| f == FINALIZER) {
         finalizers.push(FINALIZER.into());
@@ -146,8 +146,8 @@ fn pod(terms: &Terms<'_>, index: Option<i32>, failed: Option<&Arc<Pod>>) -> NewP
     pod.metadata.labels.get_or_insert_default().insert(INDEX.into(), index.to_string());
     let annotations = pod.metadata.annotations.get_or_insert_default();
     annotations.insert(INDEX.into(), index.to_string());
-    if terms.spec.backoff_limit_per_index.is_some() {
-        let policy = terms.spec.pod_failure_policy.as_ref();
+    if view.spec.backoff_limit_per_index.is_some() {
+        let policy = view.spec.pod_failure_policy.as_ref();
         let ignored = failed.is_some_and(|pod| judge(policy, pod).0 == Verdict::Ignore);
         let times = |name, more: bool| failed.map_or(0, |pod| count(pod, name).saturating_add(more.into()));
         annotations.insert(FAILURES.into(), times(FAILURES, !ignored).to_string());

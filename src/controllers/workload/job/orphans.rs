@@ -10,7 +10,7 @@ use serde_json::json;
 
 use super::{
     conditions::finished,
-    terms::{FINALIZER, is_tracked},
+    view::{FINALIZER, is_tracked},
 };
 use crate::{
     common::{pods, select, slim_pod::Pod},

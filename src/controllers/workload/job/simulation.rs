@@ -10,7 +10,7 @@ use k8s_openapi::api::batch::v1::Job;
 use rand::{Rng, SeedableRng, rngs::StdRng};
 use serde_json::{Value, json};
 
-use super::{Jobs, finished, terms::is_tracked};
+use super::{Jobs, finished, view::is_tracked};
 use crate::{
     common::{pods, slim_pod::Pod},
     framework::{

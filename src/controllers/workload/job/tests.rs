@@ -21,11 +21,11 @@ fn pod(name: &str, phase: &str, extra: Value) -> Value {
     let (name, index) = name.split_once(':').unwrap_or((name, ""));
     let mut pod = json!({"metadata": meta(name), "spec": {"containers": [], "nodeName": "n"}, "status": {"phase": phase}});
     pod["metadata"]["labels"] = json!({"app": "j"});
-    pod["metadata"]["finalizers"] = json!([terms::FINALIZER]);
+    pod["metadata"]["finalizers"] = json!([view::FINALIZER]);
     pod["metadata"]["ownerReferences"] =
         json!([{"apiVersion": "batch/v1", "kind": "Job", "name": "j", "uid": "uid-j", "controller": true}]);
     if !index.is_empty() {
-        pod["metadata"]["annotations"] = json!({terms::INDEX: index});
+        pod["metadata"]["annotations"] = json!({view::INDEX: index});
     }
     if phase == "Failed" {
         let state = json!({"terminated": {"exitCode": 42, "finishedAt": "2026-01-01T11:00:00Z"}});
@@ -41,7 +41,7 @@ fn words(actions: &[Action]) -> Vec<String> {
         Action::Batch(list) => words(list),
         Action::Create { object, .. } => {
             let name = object["metadata"]["generateName"].as_str().unwrap();
-            let failures = object["metadata"]["annotations"][terms::FAILURES].as_str();
+            let failures = object["metadata"]["annotations"][view::FAILURES].as_str();
             vec![format!("create {name}{}", failures.map(|n| format!(" after {n}")).unwrap_or_default())]
         }
         Action::Update { object, .. } => vec![format!("status {}", said(&object["status"]))],
@@ -261,7 +261,7 @@ fn indexes() {
         &[pod("a:0", "Failed", none())],
         &["status ", "create j-0- after 1"],
     );
-    let again = json!({"metadata": {"annotations": {terms::FAILURES: "1"}}});
+    let again = json!({"metadata": {"annotations": {view::FAILURES: "1"}}});
     check(
         limited(Value::Null),
         begun(json!({"failedIndexes": ""})),

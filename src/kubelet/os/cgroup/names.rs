@@ -2,7 +2,7 @@
 
 use std::fmt::Write;
 
-use crate::podspec::qos::Qos;
+use api::rules::qos::Qos;
 
 /// A cgroup driver. The kubelet and the container runtime must use the same one.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]

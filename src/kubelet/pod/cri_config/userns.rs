@@ -76,7 +76,7 @@ pub(crate) fn assign(pods: &Path, uid: &str) -> io::Result<()> {
     let free = free.ok_or_else(|| io::Error::other("no free range of user ids"))?;
     let mapping = vec![Mapping { host_id: free * LENGTH, container_id: 0, length: LENGTH }];
     let text = serde_json::to_vec(&Mappings { uid_mappings: mapping.clone(), gid_mappings: mapping })?;
-    crate::whole::write(&own, &text)
+    crate::os::atomic_file::write(&own, &text)
 }
 
 #[cfg(test)]

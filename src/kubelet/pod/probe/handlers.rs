@@ -205,21 +205,12 @@ async fn get(url: &Uri, headers: &[HTTPHeader], caller: Caller) -> Result<(Answe
     } else {
         Client::builder(TokioExecutor::new()).build_http().request(request).await
     };
-    let answer = sent.map_err(|error| root(&error))?;
+    let answer = sent.map_err(|error| serve::error::root_cause(&error))?;
     let status = answer.status();
     let location = answer.headers().get(LOCATION).and_then(|value| value.to_str().ok()).map(str::to_owned);
     let body = Limited::new(answer.into_body(), BODY_LIMIT).collect().await;
     let body = body.map(|body| String::from_utf8_lossy(&body.to_bytes()).into_owned()).unwrap_or_default();
     Ok((Answer { status, body }, location))
-}
-
-/// The innermost cause, which is the network error.
-fn root(error: &dyn std::error::Error) -> String {
-    let mut error = error;
-    while let Some(source) = error.source() {
-        error = source;
-    }
-    error.to_string()
 }
 
 /// Opens and closes a TCP connection.
@@ -260,7 +251,10 @@ pub async fn grpc(address: &str, port: u16, service: &str, limit: Duration) -> O
     let channel = match connected {
         Ok(Ok(channel)) => channel,
         Ok(Err(error)) => {
-            let text = format!("failed to connect service \"{host}:{port}\" {within}: {}", root(&error));
+            let text = format!(
+                "failed to connect service \"{host}:{port}\" {within}: {}",
+                serve::error::root_cause(&error)
+            );
             return Outcome::Failed(format!("timeout: {text}"));
         }
         Err(_) => {

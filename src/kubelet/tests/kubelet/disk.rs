@@ -11,7 +11,7 @@ use std::{
 };
 
 use k8s_openapi::api::core::v1::Pod;
-use kubelet::{logs::rotate, runtime::fake::Fake, set_up_volumes, whole};
+use kubelet::{atomic_file, logs::rotate, runtime::fake::Fake, set_up_volumes};
 use nix::mount::{MntFlags, MsFlags, mount, umount2};
 use serde_json::{Value, json};
 
@@ -139,8 +139,8 @@ async fn rotation_on_a_full_disk_loses_no_log() {
 /// Records of CSI volumes, ranges of user ids, the CNI configuration, certificates and the kubeconfig are written so.
 #[test]
 #[ignore = "needs root"]
-fn state_on_a_full_disk_stays_whole() {
-    for write in [whole::write, whole::write_private] {
+fn state_on_a_full_disk_stays_intact() {
+    for write in [atomic_file::write, atomic_file::write_private] {
         let disk = Disk::small();
         let (file, new) = (disk.at("state"), vec![1; LARGE]);
         write(&file, b"old").unwrap();
@@ -149,7 +149,7 @@ fn state_on_a_full_disk_stays_whole() {
             assert_eq!(write(&file, &new).unwrap_err().kind(), ErrorKind::StorageFull);
             assert_eq!(fs::read_to_string(&file).unwrap(), "old");
             assert_eq!(names(disk.0.path()), ["state"]);
-            whole::write(&file, b"old").expect("what is unchanged needs no space");
+            atomic_file::write(&file, b"old").expect("what is unchanged needs no space");
         }
         write(&file, &new).unwrap();
         assert!(fs::read(&file).unwrap() == new);

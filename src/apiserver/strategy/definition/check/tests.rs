@@ -5,7 +5,7 @@
 use super::definition;
 use crate::{
     strategy::{self, definition::Definition},
-    verbs::validation_errors,
+    verbs::validate::validation_errors,
 };
 use api::{Catalog, GroupVersionKind, Object, Resource, meta::field::FieldError};
 use serde_json::{Value, json};

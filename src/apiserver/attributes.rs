@@ -1,12 +1,12 @@
-//! The request attributes that authorizers evaluate.
+//! The request attributes that authorizers and the audit policy evaluate.
 
-use crate::{authn::user::UserInfo, protocol::request::RequestInfo};
+use crate::user::UserInfo;
 use api::meta::selector::{FieldSelector, LabelSelector, Operator};
 use serde_json::{Value, json};
 
 /// The attributes of a request or of an access review.
 #[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct Ask<'a> {
+pub(crate) struct Attributes<'a> {
     pub(crate) verb: &'a str,
     pub(crate) is_resource: bool,
     pub(crate) path: &'a str,
@@ -23,26 +23,7 @@ pub(crate) struct Ask<'a> {
     pub(crate) label_selector: &'a str,
 }
 
-impl<'a> Ask<'a> {
-    /// The attributes of a request.
-    pub(crate) fn of(info: &'a RequestInfo) -> Self {
-        let selects = matches!(info.verb, "list" | "watch" | "deletecollection");
-        let selector = |name| info.query.get(name).filter(|_| selects).unwrap_or_default();
-        Self {
-            verb: info.verb,
-            is_resource: info.is_resource,
-            path: &info.path,
-            group: &info.group,
-            version: &info.version,
-            resource: &info.resource,
-            subresource: &info.subresource,
-            namespace: &info.namespace,
-            name: &info.name,
-            field_selector: selector("fieldSelector"),
-            label_selector: selector("labelSelector"),
-        }
-    }
-
+impl<'a> Attributes<'a> {
     /// A verb on a resource. Set other fields with struct update syntax.
     pub(crate) fn resource(verb: &'a str, group: &'a str, resource: &'a str) -> Self {
         Self { verb, is_resource: true, group, resource, ..Self::default() }
@@ -105,6 +86,11 @@ fn labels(selector: &str) -> Vec<Value> {
         Some(json!({"key": one.key, "operator": operator, "values": one.values}))
     };
     parsed.requirements().iter().filter_map(requirement).collect()
+}
+
+/// Whether a path matches an entry of `nonResourceURLs`, which may end with `*`.
+pub(crate) fn url_matches(pattern: &str, path: &str) -> bool {
+    pattern.strip_suffix('*').map_or(pattern == path, |start| path.starts_with(start))
 }
 
 #[cfg(test)]

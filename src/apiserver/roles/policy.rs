@@ -1,7 +1,7 @@
 //! The RBAC bootstrap policy as tables: the row types, the Roles and all bindings.
 //!
 //! Names, labels and permissions are upstream's, so that users' bindings to them grant the same access. The
-//! ClusterRoles are in `cluster_roles.rs` and `controllers.rs`; `reconcile.rs` merges the policy into
+//! ClusterRoles are in `cluster_roles.rs` and `controllers.rs`; `bootstrap/reconcile.rs` merges the policy into
 //! existing objects.
 
 use api::Object;

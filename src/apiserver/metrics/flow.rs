@@ -60,23 +60,23 @@ impl Counts {
     }
 
     /// The counter of a schema's dispatched requests.
-    pub(super) fn dispatched(&self, level: &str, schema: &str) -> Counter {
+    pub(crate) fn dispatched(&self, level: &str, schema: &str) -> Counter {
         self.dispatched
             .get_or_create(&Flow { priority_level: level.into(), flow_schema: schema.into() })
             .clone()
     }
 
     /// The gauge of a level's queued requests.
-    pub(super) fn waiting(&self, level: &str) -> Gauge {
+    pub(crate) fn waiting(&self, level: &str) -> Gauge {
         self.waiting.get_or_create(&Level { priority_level: level.into() }).clone()
     }
 
-    pub(super) fn rejected(&self, level: &str, schema: &str, reason: &'static str) {
+    pub(crate) fn rejected(&self, level: &str, schema: &str, reason: &'static str) {
         let labels = Refused { priority_level: level.into(), flow_schema: schema.into(), reason };
         self.rejected.get_or_create(&labels).inc();
     }
 
-    pub(super) fn limit(&self, level: &str, seats: usize) {
+    pub(crate) fn limit(&self, level: &str, seats: usize) {
         let seats = i64::try_from(seats).unwrap_or(i64::MAX);
         self.limits.get_or_create(&Level { priority_level: level.into() }).set(seats);
     }

@@ -5,6 +5,7 @@ use api::Object;
 use api::catalog::GroupKind;
 use api::meta::field::{FieldError, Path};
 use api::meta::status::Status;
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use serde_json::Value;
 
 use crate::protocol::request::Query;
@@ -150,8 +151,8 @@ fn encode(pairs: &[(&str, String)]) -> String {
 
 /// Percent-encodes a query value or a path segment.
 pub(super) fn escape(text: &str) -> String {
-    let plain = |b: u8| b.is_ascii_alphanumeric() || b"-._~".contains(&b);
-    text.bytes().map(|b| if plain(b) { (b as char).to_string() } else { format!("%{b:02X}") }).collect()
+    const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~');
+    utf8_percent_encode(text, ESCAPED).to_string()
 }
 
 #[cfg(test)]

@@ -19,12 +19,12 @@ pub(super) const IGNORED: &str = "batch.kubernetes.io/job-index-ignored-failure-
 const MANAGER: &str = "kubernetes.io/job-controller";
 
 /// A Job with a spec.
-pub(super) struct Terms<'a> {
+pub(super) struct JobView<'a> {
     pub(super) job: &'a Job,
     pub(super) spec: &'a JobSpec,
 }
 
-impl<'a> Terms<'a> {
+impl<'a> JobView<'a> {
     pub(super) fn of(job: &'a Job) -> Option<Self> {
         job.spec.as_ref().map(|spec| Self { job, spec })
     }

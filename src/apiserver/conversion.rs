@@ -7,6 +7,7 @@
 //! - A cached revision of an object is converted to each version only once.
 
 mod review;
+pub(crate) mod version;
 
 use crate::{
     server::Server,
@@ -115,7 +116,7 @@ pub(crate) async fn objects(
     version: &str,
     mut objects: Vec<Object>,
 ) -> api::Result<Vec<Object>> {
-    let Some(hook) = server.conversions().hook(r) else { return Ok(objects) };
+    let Some(hook) = server.extension::<Conversions>().hook(r) else { return Ok(objects) };
     let others = objects.iter().enumerate().filter(|(_, object)| !is_in(object, r, version));
     let others: Vec<(usize, Bytes)> = others.map(|(place, object)| (place, object.to_bytes())).collect();
     for batch in batches(&others, MAX_BATCH_BYTES) {
@@ -237,7 +238,7 @@ fn claim(
 ) -> (Vec<Call>, Option<Call>) {
     let version = r.group_version();
     let (mut others, mut rest, mut seen) = (Vec::<Call>::new(), Vec::new(), HashSet::new());
-    let _claims = server.conversions().claims.lock();
+    let _claims = server.extension::<Conversions>().claims.lock();
     for entry in entries {
         match entry.image(&version) {
             Image::Ready(_) => {}

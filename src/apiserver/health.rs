@@ -3,6 +3,8 @@
 //! Readiness fails as soon as the server starts to shut down, and when the store has had no leader for
 //! [`PATIENCE`]. A leader election therefore removes no server from the load balancer.
 
+pub(crate) mod component_status;
+
 use crate::{
     protocol::{request::RequestInfo, respond},
     server::Server,

@@ -10,7 +10,7 @@ use super::{
     event::{Event, ObjectRef, Stage, User, without_managed_fields},
     policy::{Decision, Level},
 };
-use crate::{authn::user::UserInfo, protocol::request::RequestInfo};
+use crate::{attributes::Attributes, user::UserInfo};
 use api::{Object, Status, meta::time};
 use axum::{body::Body, response::Response};
 use bytes::Bytes;
@@ -39,7 +39,7 @@ const MAX_USER_AGENT: usize = 1024;
 /// The audit record of a request. It records nothing if there is no audit policy or the request's level is
 /// None.
 #[derive(Clone, Default)]
-pub(crate) struct Trail(Option<Arc<Record>>);
+pub(crate) struct AuditContext(Option<Arc<Record>>);
 
 struct Record {
     auditor: Arc<Auditor>,
@@ -71,21 +71,21 @@ impl Drop for Record {
     }
 }
 
-impl fmt::Debug for Trail {
+impl fmt::Debug for AuditContext {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_tuple("Trail").field(&self.0.as_ref().map(|record| &record.id)).finish()
     }
 }
 
-impl PartialEq for Trail {
+impl PartialEq for AuditContext {
     fn eq(&self, other: &Self) -> bool {
         self.0.as_ref().map(Arc::as_ptr) == other.0.as_ref().map(Arc::as_ptr)
     }
 }
 
-impl Eq for Trail {}
+impl Eq for AuditContext {}
 
-impl Trail {
+impl AuditContext {
     pub(super) fn new(auditor: Arc<Auditor>, id: &str) -> Self {
         let received = time::format_micro(time::now());
         Self(Some(Arc::new(Record { auditor, id: id.to_owned(), received, case: OnceLock::new() })))
@@ -103,7 +103,7 @@ impl Trail {
     pub(crate) async fn received(
         &self,
         user: &UserInfo,
-        info: &RequestInfo,
+        info: &Attributes<'_>,
         peer: &Peer,
         parts: &Parts,
     ) -> api::Result<()> {
@@ -116,11 +116,11 @@ impl Trail {
     }
 
     /// Records that authentication failed.
-    pub(crate) fn unauthenticated(&self, info: &RequestInfo, peer: &Peer, parts: &Parts) {
+    pub(crate) fn unauthenticated(&self, info: &Attributes<'_>, peer: &Peer, parts: &Parts) {
         self.begin(None, info, peer, parts, Stage::ResponseStarted);
     }
 
-    fn begin(&self, user: Option<&UserInfo>, info: &RequestInfo, peer: &Peer, parts: &Parts, last: Stage) {
+    fn begin(&self, user: Option<&UserInfo>, info: &Attributes<'_>, peer: &Peer, parts: &Parts, last: Stage) {
         let Some(record) = &self.0 else { return };
         let decision = record.auditor.decide(user, info);
         if decision.level == Level::None {
@@ -132,7 +132,7 @@ impl Trail {
             level: decision.level.to_string(),
             audit_id: record.id.clone(),
             request_uri: parts.uri.path_and_query().map_or("/", |uri| uri.as_str()).to_owned(),
-            verb: info.verb,
+            verb: info.verb.to_owned(),
             user: user.map(User::from).unwrap_or_default(),
             source_ips: source_ips(peer, parts),
             user_agent: user_agent(&parts.headers),

@@ -11,9 +11,7 @@ use api::catalog::Resource;
 use jiff::{SignedDuration, Timestamp};
 use serde_json::json;
 
-use crate::server::Server;
-use crate::store::KeyValue;
-use crate::watchcache::Entry;
+use crate::{server::Server, store::KeyValue, watchcache::Entry};
 
 /// For each component, its name in `componentstatuses` and the name of its Lease in `kube-system`.
 const ELECTED: [(&str, &str); 2] =
@@ -35,7 +33,7 @@ pub(crate) fn entries(server: &Server, resource: &Resource) -> Vec<Arc<Entry>> {
         (name, held(lease.as_deref(), now))
     });
     let [manager, scheduler] = elected;
-    let store = ("etcd-0", crate::system::health::store(server));
+    let store = ("etcd-0", super::store(server));
     [manager, store, scheduler].into_iter().map(|(name, health)| entry(resource, name, health)).collect()
 }
 

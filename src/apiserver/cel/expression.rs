@@ -1,7 +1,6 @@
 //! Compiles and evaluates the CEL expressions of a policy, including its composited `variables`.
 
-use super::source;
-use crate::cel::Program;
+use super::{Program, source};
 use api::cel::{
     authorization::{AUTHORIZER, REQUEST_RESOURCE},
     values::Input,
@@ -101,7 +100,7 @@ impl Expression {
 
 /// Evaluates the expressions of a policy for one request; a composited variable is evaluated when the first expression
 /// uses it.
-pub(super) struct Evaluation<'a> {
+pub(crate) struct Evaluation<'a> {
     variables: &'a Variables,
     inputs: &'a [(&'static str, &'a dyn Input)],
     known: BTreeMap<usize, Result<Value, String>>,
@@ -109,7 +108,7 @@ pub(super) struct Evaluation<'a> {
 }
 
 impl<'a> Evaluation<'a> {
-    pub(super) fn new(variables: &'a Variables, inputs: &'a [(&'static str, &'a dyn Input)]) -> Self {
+    pub(crate) fn new(variables: &'a Variables, inputs: &'a [(&'static str, &'a dyn Input)]) -> Self {
         Self { variables, inputs, known: BTreeMap::new(), begun: Instant::now() }
     }
 
@@ -117,7 +116,7 @@ impl<'a> Evaluation<'a> {
     ///
     /// # Errors
     /// When the expression, or a variable that it needs, fails to evaluate.
-    pub(super) fn of(&mut self, expression: &Expression) -> Result<Value, String> {
+    pub(crate) fn of(&mut self, expression: &Expression) -> Result<Value, String> {
         for position in self.needed(expression) {
             if !self.known.contains_key(&position) {
                 let (name, variable) = &self.variables.composited[position];

@@ -68,7 +68,7 @@ fn is_root(tokens: &[Token<'_>], i: usize) -> bool {
 }
 
 /// The composited variables that an expression uses, as in `variables.NAME`, with their offsets.
-pub(super) fn variables(source: &str) -> Vec<(&str, usize)> {
+pub(crate) fn variables(source: &str) -> Vec<(&str, usize)> {
     let tokens = tokens(source);
     let used = |i: usize| {
         let dot = tokens.get(i + 1).filter(|dot| dot.text == ".")?;
@@ -82,7 +82,7 @@ pub(super) fn variables(source: &str) -> Vec<(&str, usize)> {
 
 /// One step of an access path.
 #[derive(Clone, Debug, PartialEq)]
-pub(super) enum Step {
+pub(crate) enum Step {
     /// A field selection, with the offset of the operator.
     Field(String, usize),
     /// An index into a list or a map.
@@ -90,7 +90,7 @@ pub(super) enum Step {
 }
 
 /// The access paths (fields and indices) in an expression that start at one of the variables `roots`.
-pub(super) fn paths(source: &str, roots: &[&str]) -> Vec<Vec<Step>> {
+pub(crate) fn paths(source: &str, roots: &[&str]) -> Vec<Vec<Step>> {
     let tokens = tokens(source);
     let is = |i: usize, text: &str| tokens.get(i).is_some_and(|token| token.text == text);
     let path = |root: usize| {
@@ -134,7 +134,7 @@ enum Open {
 
 /// Rewrites the typed literals of mutations as maps, and `jsonpatch.escapeKey` as `replace` calls. Values are
 /// wrapped in `dyn()`, because all values of a map must have one type.
-pub(super) fn plain(source: &str) -> String {
+pub(crate) fn plain(source: &str) -> String {
     let tokens = tokens(source);
     let (mut text, mut open, mut copied, mut i) = (String::new(), Vec::new(), 0, 0);
     let is = |i: usize, text: &str| tokens.get(i).is_some_and(|token| token.text == text);
@@ -195,7 +195,7 @@ pub(super) fn plain(source: &str) -> String {
 }
 
 /// Formats an error at an offset of an expression, as CEL's compiler does.
-pub(super) fn error(source: &str, at: usize, why: &str) -> String {
+pub(crate) fn error(source: &str, at: usize, why: &str) -> String {
     let before = &source[..at];
     let start = before.rfind('\n').map_or(0, |end| end + 1);
     let (row, column) = (before.matches('\n').count() + 1, before[start..].chars().count());

@@ -94,7 +94,7 @@ impl Counts {
     }
 
     /// An authorizer's counters of allowed and denied requests.
-    pub(super) fn decisions(&self, kind: &'static str, name: &str) -> [Counter; 2] {
+    pub(crate) fn decisions(&self, kind: &'static str, name: &str) -> [Counter; 2] {
         ["allowed", "denied"].map(|decision| {
             let labels = Decided { r#type: kind, name: name.to_owned(), decision };
             self.decisions.get_or_create(&labels).clone()
@@ -102,7 +102,7 @@ impl Counts {
     }
 
     /// Records a webhook call. `fails_open` is whether later authorizers decide after a failure.
-    pub(super) fn asked(&self, name: &str, result: &'static str, took: Duration, fails_open: bool) {
+    pub(crate) fn asked(&self, name: &str, result: &'static str, took: Duration, fails_open: bool) {
         let labels = Asked { name: name.to_owned(), result };
         self.evaluations.get_or_create(&labels).inc();
         self.durations.get_or_create(&labels).observe(took.as_secs_f64());
@@ -113,7 +113,7 @@ impl Counts {
 
     /// Records that a webhook was skipped because its matchConditions were false or, with `failed`, could not
     /// be evaluated.
-    pub(super) fn excluded(&self, name: &str, failed: bool) {
+    pub(crate) fn excluded(&self, name: &str, failed: bool) {
         let labels = Condition { r#type: "Webhook", name: name.to_owned() };
         let counters = if failed { &self.errors } else { &self.exclusions };
         counters.get_or_create(&labels).inc();

@@ -21,18 +21,18 @@ fn shortened(name: &str) -> Cow<'_, str> {
 
 /// The path from the root to the current value.
 #[derive(Clone, Copy)]
-pub(crate) enum Trail<'a> {
+pub(crate) enum LazyPath<'a> {
     /// The root object, at the given path.
     Root(&'a Path),
     /// A field of the parent value.
-    Field(&'a Trail<'a>, &'a str),
+    Field(&'a LazyPath<'a>, &'a str),
     /// An item of the parent list.
-    Index(&'a Trail<'a>, usize),
+    Index(&'a LazyPath<'a>, usize),
     /// An entry of the parent map.
-    Key(&'a Trail<'a>, &'a str),
+    Key(&'a LazyPath<'a>, &'a str),
 }
 
-impl Trail<'_> {
+impl LazyPath<'_> {
     /// The path: `spec.containers[0].env`.
     pub(crate) fn path(&self) -> Path {
         match self {

@@ -9,11 +9,14 @@ use bytes::Bytes;
 use http::StatusCode;
 use rustls::ClientConfig;
 
-use super::{address, dial::Target, forward};
-use crate::flags::Flags;
-use crate::resource_metrics::{self, Subject};
-use crate::server::Server;
-use crate::watchcache::Entry;
+use crate::{
+    flags::Flags,
+    registry::Reads,
+    resource_metrics::{self, Kubelets, Subject},
+    server::Server,
+    tunnel::{address, dial::Target, forward},
+    watchcache::Entry,
+};
 
 /// The kubelet's Summary API, without network and file systems.
 const SUMMARY: &str = "/stats/summary?only_cpu_and_memory=true";
@@ -23,7 +26,7 @@ const LARGEST: usize = 8 << 20;
 const ERROR_LIMIT: usize = 1024;
 
 /// The kubelet of a node.
-pub(super) async fn target(server: &Server, node: &str) -> api::Result<Target> {
+pub(crate) async fn target(server: &Server, node: &str) -> api::Result<Target> {
     let object = server.get(&server.resource("", "nodes"), "", node).await?;
     let preferred = &server.config().flags.kubelet_preferred_address_types;
     let Some((host, port)) = address::of_kubelet(&object, preferred) else {
@@ -42,7 +45,7 @@ pub(crate) async fn usage(server: &Server, resource: &Resource, of: &[Arc<Entry>
         .filter_map(|of| Subject::new(resource, &of.key, &of.uid, of.labels(), |name| of.field(name)))
         .collect();
     let ask = |node: String| async move { summary(server, &node).await };
-    resource_metrics::figures(server.kubelets(), resource, &subjects, ask).await
+    resource_metrics::figures(server.extension::<Kubelets>(), resource, &subjects, ask).await
 }
 
 async fn summary(server: &Server, node: &str) -> api::Result<Bytes> {

@@ -9,11 +9,16 @@ use axum::extract::Request;
 use axum::response::Response;
 use http::{HeaderValue, Method, StatusCode, header};
 
-use super::{admit, forward, kubelet, options, websocket};
-use crate::authn::UserInfo;
-use crate::authz::authorize;
-use crate::protocol::request::RequestInfo;
-use crate::server::Server;
+use super::{admit, options};
+use crate::{
+    authz::authorize,
+    kubelet,
+    protocol::request::RequestInfo,
+    registry::Reads,
+    server::Server,
+    tunnel::{forward, websocket},
+    user::UserInfo,
+};
 
 /// Maximum bytes of a kubelet's error message that are passed on.
 const ERROR_LIMIT: usize = 4096;

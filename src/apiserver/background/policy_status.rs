@@ -1,0 +1,16 @@
+//! Writes the results of type checking into the status of ValidatingAdmissionPolicies.
+
+use super::derived_status;
+use crate::{
+    admission::{policy::types::checked, review::GROUP},
+    server::Server,
+};
+use std::sync::Arc;
+use tokio_util::sync::CancellationToken;
+
+/// Sets the status of policies until `stop`.
+pub(crate) async fn follow(server: Arc<Server>, stop: CancellationToken) {
+    let policies = server.resource(GROUP, "validatingadmissionpolicies");
+    let check = |policy| checked(&server.catalog(), policy);
+    derived_status::follow(&server, [policies], &stop, check).await;
+}

@@ -1,0 +1,112 @@
+//! Resolves a Service and port to the address of a ready endpoint.
+
+use super::{
+    address::{self, Name},
+    dial::Target,
+};
+use crate::server::Server;
+use api::{Object, meta::status::Status};
+use serde_json::Value;
+use std::{net::IpAddr, sync::Arc};
+
+/// The TLS configuration for a backend that is not verified, or `None` for plain HTTP.
+pub(crate) fn tls(https: bool) -> Option<Arc<rustls::ClientConfig>> {
+    https.then(serve::unverified)
+}
+
+/// The address as a host name, if connections to it are allowed.
+pub(crate) fn checked(ip: IpAddr) -> api::Result<String> {
+    match address::allowed(ip) {
+        true => Ok(ip.to_string()),
+        false => Err(Status::bad_request("address not allowed")),
+    }
+}
+
+/// A random ready endpoint of a Service.
+pub(crate) fn endpoint(server: &Server, namespace: &str, name: &Name<'_>) -> api::Result<Target> {
+    let services = server.resource("", "services");
+    let Some(service) = server.cached_get(&services, namespace, name.name) else {
+        return Err(Status::not_found(&services.group_resource(), name.name));
+    };
+    let Some(port_name) = port_name(&service, name.port) else {
+        return Err(Status::service_unavailable(format!(
+            "no service port {:?} found for service {:?}",
+            name.port, name.name
+        )));
+    };
+    let slices = server.cached_list(&server.resource("discovery.k8s.io", "endpointslices"), Some(namespace));
+    let own = slices.iter().filter(|slice| slice.label("kubernetes.io/service-name") == Some(name.name));
+    let ends: Vec<(IpAddr, u16)> = own.flat_map(|slice| ready(slice, &port_name)).collect();
+    if ends.is_empty() {
+        return Err(Status::service_unavailable(format!(
+            "no endpoints available for service {:?}",
+            name.name
+        )));
+    }
+    let (ip, port) = ends[rand::random_range(0..ends.len())];
+    Ok(Target { host: checked(ip)?, port, tls: tls(name.https), ..Target::default() })
+}
+
+/// The name of the Service port that `wanted` selects: by number, by name, or the first port if empty.
+fn port_name(service: &Object, wanted: &str) -> Option<String> {
+    let name = |port: &Value| port.get("name").and_then(Value::as_str).unwrap_or_default().to_owned();
+    let ports = service.list_at("spec.ports");
+    let number = wanted.parse::<u64>().ok();
+    let found = ports.iter().find(|port| match (wanted, number) {
+        ("", _) => true,
+        (_, Some(number)) => port.get("port").and_then(Value::as_u64) == Some(number),
+        (wanted, None) => name(port) == wanted,
+    });
+    found.map(name)
+}
+
+/// The ready endpoints of a slice for a port.
+fn ready(slice: &Object, port_name: &str) -> Vec<(IpAddr, u16)> {
+    let text =
+        |value: &Value, field: &str| value.get(field).and_then(Value::as_str).unwrap_or_default().to_owned();
+    let port = slice.list_at("ports").iter().find(|port| text(port, "name") == port_name);
+    let port = port.and_then(|port| port.get("port")?.as_u64()).and_then(|port| u16::try_from(port).ok());
+    let Some(port) = port else { return Vec::new() };
+    let is_ready =
+        |end: &&Value| end.get("conditions").and_then(|c| c.get("ready")) != Some(&Value::Bool(false));
+    let address = |end: &Value| end.get("addresses")?.as_array()?.first()?.as_str()?.parse::<IpAddr>().ok();
+    slice.list_at("endpoints").iter().filter(is_ready).filter_map(address).map(|ip| (ip, port)).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use serde_json::json;
+
+    #[test]
+    fn service_ports() {
+        let service = Object::try_from(json!({"spec": {"ports": [
+            {"name": "http", "port": 80}, {"name": "metrics", "port": 9090},
+        ]}}))
+        .unwrap();
+        let check =
+            |wanted: &str, expect: Option<&str>| assert_eq!(port_name(&service, wanted).as_deref(), expect);
+        check("", Some("http"));
+        check("9090", Some("metrics"));
+        check("metrics", Some("metrics"));
+        check("81", None);
+        check("other", None);
+    }
+
+    #[test]
+    fn ready_endpoints() {
+        let slice = Object::try_from(json!({
+            "ports": [{"name": "http", "port": 8080}],
+            "endpoints": [
+                {"addresses": ["10.0.0.1"], "conditions": {"ready": true}},
+                {"addresses": ["10.0.0.2"], "conditions": {"ready": false}},
+                {"addresses": ["10.0.0.3"]},
+            ],
+        }))
+        .unwrap();
+        let ends: Vec<String> =
+            ready(&slice, "http").iter().map(|(ip, port)| format!("{ip}:{port}")).collect();
+        assert_eq!(ends, ["10.0.0.1:8080", "10.0.0.3:8080"]);
+        assert!(ready(&slice, "other").is_empty());
+    }
+}
