@@ -1,19 +1,18 @@
-//! Everything that can go wrong with a sandbox, by cause. A text says what failed and what to do; the source says
-//! what the system answered.
+//! The errors of this crate. The message says what failed and what to do; the source is the underlying error.
 
 use std::path::PathBuf;
 
-/// Why a verb of the sandbox failed.
+/// An error of a sandbox operation, a chaos run or a store test.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     /// A file or folder could not be read or written.
     #[error("cannot {action} {}", path.display())]
     File {
-        /// read, write, make, remove …
+        /// The operation, such as "read" or "remove".
         action: &'static str,
         /// The file.
         path: PathBuf,
-        /// The system's answer.
+        /// The underlying error.
         source: std::io::Error,
     },
     /// A program could not be started at all.
@@ -21,7 +20,7 @@ pub enum Error {
     Program {
         /// The program.
         program: String,
-        /// The system's answer.
+        /// The underlying error.
         source: std::io::Error,
     },
     /// A program ran and failed.
@@ -29,26 +28,26 @@ pub enum Error {
     Failed {
         /// The whole command.
         command: String,
-        /// How it ended.
+        /// The exit status.
         status: String,
-        /// What it said, shortened.
+        /// The program's output, shortened.
         message: String,
     },
-    /// A program failed, or an image could not be made.
+    /// A program failed, or an image could not be built.
     #[error(transparent)]
     Host(#[from] host::Error),
     /// A system call failed.
     #[error("cannot {action}")]
     System {
-        /// What was tried.
+        /// The operation that failed.
         action: String,
-        /// The system's answer.
+        /// The underlying error.
         source: nix::Error,
     },
     /// There is no sandbox of that name.
-    #[error("there is no sandbox {name}: deploy/up --name {name} makes it")]
+    #[error("there is no sandbox {name}: deploy/up --name {name} creates it")]
     NoSandbox {
-        /// Its name.
+        /// The sandbox's name.
         name: String,
     },
     /// The name cannot be part of file, namespace and device names.
@@ -75,7 +74,7 @@ pub enum Error {
         /// The names that exist.
         components: String,
     },
-    /// A component that should run does not.
+    /// A component is not running.
     #[error("{component} is not running on {host}: deploy/sandbox start {host} {component}")]
     NotRunning {
         /// The host.
@@ -83,27 +82,27 @@ pub enum Error {
         /// The component.
         component: String,
     },
-    /// A component ended right after it was started.
-    #[error("{component} on {host} ended right away; its last words ({}): {words}", log.display())]
+    /// A component exited right after it was started.
+    #[error("{component} on {host} exited unexpectedly; last line of {}: {words}", log.display())]
     Died {
         /// The host.
         host: String,
         /// The component.
         component: String,
-        /// Where its log is.
+        /// The path of the log.
         log: PathBuf,
         /// The log's last line.
         words: String,
     },
-    /// A member of a store that should run does not.
+    /// A store member is not running.
     #[error("member {name} is not running: start it first; its log is {}", log.display())]
     NoMember {
         /// The member.
         name: String,
-        /// Where its log is.
+        /// The path of the log.
         log: PathBuf,
     },
-    /// The host is switched off.
+    /// The host is powered off.
     #[error("{host} is off: deploy/sandbox poweron {host}")]
     Off {
         /// The host.
@@ -112,65 +111,70 @@ pub enum Error {
     /// A proxy between two members cannot listen.
     #[error("cannot listen on 127.0.0.1 for a proxy in front of port {port}")]
     Proxy {
-        /// The port behind it.
+        /// The port that the proxy forwards to.
         port: u16,
-        /// The system's answer.
+        /// The underlying error.
         source: std::io::Error,
     },
-    /// Something did not become true in time.
+    /// A fault could not be injected, or had no effect.
+    #[error("the fault had no effect: {0}")]
+    NoEffect(String),
+    /// An option or a file of a chaos run is invalid.
+    #[error("{0}")]
+    Invalid(String),
+    /// A chaos run received a signal.
+    #[error("the run was interrupted")]
+    Interrupted,
+    /// A wait timed out.
     #[error("{what} did not happen within {seconds} s; {hint}")]
     Late {
-        /// What was waited for.
+        /// The awaited condition.
         what: String,
-        /// How long.
+        /// The timeout.
         seconds: u64,
-        /// Where to look.
+        /// A hint for diagnosis, such as the path of a log.
         hint: String,
     },
-    /// Writes were acknowledged and are not there.
-    #[error(
-        "data was lost: these writes of {name} were acknowledged, but a reader does not find them: {lost:?}"
-    )]
+    /// Acknowledged writes are missing.
+    #[error("data was lost: these acknowledged writes of {name} are missing: {lost:?}")]
     Lost {
-        /// Who wrote.
+        /// The writer's name.
         name: String,
-        /// The numbers of the writes.
+        /// The sequence numbers of the lost writes.
         lost: Vec<u64>,
     },
-    /// Another process has the port on the machine's loopback address.
+    /// Another process listens on the port of 127.0.0.1.
     #[error("port {port} of 127.0.0.1 is taken by another program: stop it, or choose another with --port")]
     PortTaken {
         /// The port.
         port: u16,
     },
-    /// The machine's disk has too little room for a cluster.
-    #[error(
-        "only {free} MB free in {folder}: a cluster needs {least} MB, on a fuller disk its nodes take no pods"
-    )]
+    /// The machine has too little free disk space for a cluster.
+    #[error("only {free} MB free in {folder}: a cluster needs {least} MB, or its nodes report DiskPressure")]
     DiskFull {
-        /// Where the sandbox is to be.
+        /// The folder that would hold the sandbox.
         folder: String,
-        /// What is free there, in MB.
+        /// The free space, in MB.
         free: u64,
-        /// What must be, in MB.
+        /// The required space, in MB.
         least: u64,
     },
-    /// The running sandbox has another shape than the one asked for.
+    /// The sandbox exists with other options than the requested ones.
     #[error(
         "sandbox {name} exists with {there}, not {asked}: deploy/down --name {name} first, or use another --name"
     )]
     OtherShape {
         /// The sandbox.
         name: String,
-        /// Its shape.
+        /// The existing options.
         there: String,
-        /// The shape asked for.
+        /// The requested options.
         asked: String,
     },
-    /// The API did not answer as it should.
+    /// An API request failed.
     #[error("cannot {action} through the API")]
     Api {
-        /// What was tried.
+        /// The operation that failed.
         action: String,
         /// The client's error.
         source: Box<dyn std::error::Error + Send + Sync>,

@@ -1,76 +1,91 @@
-//! What can happen to a host: its power goes, its cable is cut, it comes back. What can happen to the members of a
-//! store is `store`, to the network between them `links`, to their disks `disk`.
+//! The faults of a chaos run. Each one is injected, held, undone, and returns proof that it happened.
+//!
+//! Invariants: a fault is undone also when it fails or the run is interrupted. A host has one fault at a time.
 
-pub mod disk;
-pub mod links;
-pub mod store;
+mod disks;
+mod load;
+mod network;
+mod operations;
+mod processes;
 
-use std::fs;
-use std::path::Path;
+use std::time::{Duration, Instant};
 
-use crate::component::{self, Place};
-use crate::layout::Layout;
-use crate::{Error, Host, Result, State, containerd, mounts, network, process};
+use rand::rngs::StdRng;
+use rand::{Rng, SeedableRng};
 
-use nix::sys::signal::Signal;
+use crate::plan::{Action, Step};
+use crate::runner::stage::Stage;
+use crate::{Host, Result, interrupt};
 
-/// Off, as when the plug is pulled: first nothing can be said any more, then everything is gone at once. The
-/// namespace stays, because HAProxy keeps the one that it has opened.
-pub(crate) fn poweroff(layout: &Layout, host: &Host) -> Result<()> {
-    network::set_link(layout, host, false)?;
-    fs::write(host.folder.join("off"), "").map_err(Error::file("write", host.folder.join("off")))?;
-    for row in component::of(host).filter(|r| r.place == Place::Machine) {
-        if process::state(host, row) != State::Dead {
-            process::signal(host, row, Signal::SIGKILL)?;
-            process::gone(host, row, 5)?;
+/// One fault while it is being injected.
+pub(crate) struct Injection<'a> {
+    stage: &'a Stage,
+    victims: &'a [Host],
+    hold: Duration,
+    random: StdRng,
+}
+
+/// Injects a fault, holds it and undoes it. Returns how it was verified.
+pub(crate) fn inject(stage: &Stage, step: &Step, victims: &[Host]) -> Result<String> {
+    // The low bits of the seed were already used to choose the victims, so rotate it.
+    let random = StdRng::seed_from_u64(step.seed.rotate_left(32));
+    let it = &mut Injection { stage, victims, hold: step.hold, random };
+    match step.kind.action {
+        Action::Kill(components) => processes::kill(it, components),
+        Action::Stop(components) => processes::stop(it, components),
+        Action::Pause(components) => processes::pause(it, components),
+        Action::PauseHost => processes::pause_host(it),
+        Action::PowerOff => processes::power_off(it),
+        Action::JumpClock => processes::jump_clock(it),
+        Action::Partition => network::partition(it),
+        Action::OneWay => network::one_way(it),
+        Action::CutBetween => network::cut_between(it),
+        Action::Flap => network::flap(it),
+        Action::CutStore => network::cut_store(it),
+        Action::Loss => network::loss(it),
+        Action::Delay => network::delay(it),
+        Action::FullDisk => disks::fill(it),
+        Action::SlowDisk => disks::stall(it),
+        Action::DamageDisk => disks::damage(it),
+        Action::WipeDisk => disks::wipe(it),
+        Action::ReplaceMember => operations::replace_member(it),
+        Action::Restore => operations::restore(it),
+        Action::RollingRestart => operations::rolling_restart(it),
+        Action::Overload => load::overload(it),
+        Action::Starve => load::starve(it),
+    }
+}
+
+impl<'a> Injection<'a> {
+    /// The first victim: the host that has the targeted role.
+    fn victim(&self) -> &'a Host {
+        &self.victims[0]
+    }
+
+    /// Waits for the fault's duration.
+    fn hold(&self) {
+        self.stage.sleep(self.hold);
+    }
+
+    /// Calls `pulse` again and again for the fault's duration, each time with a random length of up to `longest`, and
+    /// pauses in between. Returns the number of pulses.
+    fn pulses(&mut self, longest: Duration, mut pulse: impl FnMut(Duration) -> Result<()>) -> Result<u32> {
+        let (start, mut count) = (Instant::now(), 0);
+        while start.elapsed() < self.hold && !interrupt::is_set() {
+            pulse(self.random.random_range(longest / 10..longest))?;
+            self.stage.sleep(self.random.random_range(longest / 10..longest / 2));
+            count += 1;
         }
+        Ok(count)
     }
-    process::kill_all(host)?;
-    mounts::clear(&host.folder)
 }
 
-/// On again: what a machine keeps in memory is gone, its disk is as it was.
-pub(crate) fn poweron(layout: &Layout, host: &Host) -> Result<()> {
-    clear_run_state(host)?;
-    network::forget(host)?;
-    network::set_link(layout, host, true)?;
-    let off = host.folder.join("off");
-    if off.exists() {
-        fs::remove_file(&off).map_err(Error::file("remove", off))?;
+/// Runs a function on drop, to undo a fault. The function's error is ignored: if the fault remains, the run
+/// notices later because the cluster does not recover.
+struct Undo<F: FnMut() -> Result<()>>(F);
+
+impl<F: FnMut() -> Result<()>> Drop for Undo<F> {
+    fn drop(&mut self) {
+        let _ = (self.0)();
     }
-    component::of(host).try_for_each(|row| process::start(layout, host, row))
-}
-
-/// Whether the host is switched off.
-pub(crate) fn is_off(host: &Host) -> bool {
-    host.folder.join("off").exists()
-}
-
-fn clear_run_state(host: &Host) -> Result<()> {
-    mounts::clear(&host.folder)?;
-    new_boot(host)?;
-    for row in component::of(host) {
-        remove(&host.folder.join(format!("{}.pid", row.name)))?;
-    }
-    if host.node {
-        containerd::RUN_STATE.iter().try_for_each(|file| remove(&host.folder.join(file)))?;
-        mounts::share(&host.folder.join("kubelet"))?;
-    }
-    Ok(())
-}
-
-/// A boot of its own, as /proc/sys/kernel/random/boot_id has it.
-pub(crate) fn new_boot(host: &Host) -> Result<()> {
-    let file = host.folder.join("boot-id");
-    fs::write(&file, format!("{}\n", uuid::Uuid::new_v4())).map_err(Error::file("write", file))
-}
-
-/// Removes a file or a folder with everything in it, if it is there.
-pub(crate) fn remove(path: &Path) -> Result<()> {
-    let done = match fs::symlink_metadata(path) {
-        Ok(meta) if meta.is_dir() => fs::remove_dir_all(path),
-        Ok(_) => fs::remove_file(path),
-        Err(_) => return Ok(()),
-    };
-    done.map_err(Error::file("remove", path))
 }

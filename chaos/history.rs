@@ -1,412 +1,352 @@
-//! What clients asked of a store and what they were told, as seen outside the store's processes.
+//! The history of a chaos run: everything that was observed from outside the cluster, one JSON record per line.
 //!
-//! Keeps true: times are of one monotonic clock, in microseconds since the recording began; `invoked` is taken
-//! before the first byte is sent and `returned` after the whole answer is there; an answer that did not come is
-//! [`Answer::Unknown`], never a failure; what is read back from a file is what was written. Judging a history is
-//! left to `invariants`, making one to `workload`.
+//! The rules and the report read nothing else, so a saved history can be judged again. All times are microseconds since
+//! the start of the run, on one monotonic clock.
 
-use std::fs::File;
-use std::io::{BufRead, BufReader, BufWriter, Write as _};
-use std::path::Path;
+mod calls;
+
+use std::fs::{self, File};
+use std::io::{BufWriter, Write};
+use std::path::{Path, PathBuf};
 use std::time::Instant;
 
+use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
 use crate::{Error, Result};
+pub(crate) use calls::{ANCHOR, BALANCER, Call, Change, Event, Failure, Outcome, Request, Version, Watch};
 
-/// A key with its value, as an answer or an event has it.
-#[derive(Clone, Debug, Default, Deserialize, Eq, Hash, PartialEq, Serialize)]
-pub struct Kv {
-    /// The key.
-    pub key: String,
-    /// Its value. Every write of a workload has a value of its own.
-    pub value: String,
-    /// The revision in which it came to be.
-    pub create: i64,
-    /// The revision of its last write.
-    pub modified: i64,
-    /// How often it was written since it came to be.
-    pub version: i64,
+/// Microseconds since the start of the run.
+pub(crate) type Time = u64;
+pub(crate) const SECOND: Time = 1_000_000;
+
+/// A time or duration in seconds, for messages.
+pub(crate) fn seconds(time: Time) -> f64 {
+    time as f64 / SECOND as f64
 }
 
-/// Keys: one, or all from one up to another.
-#[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
-pub struct Span {
-    /// The first key.
-    pub from: String,
-    /// The first key that does not belong to it; empty: `from` alone does.
-    pub to: String,
-}
+/// Defines `Record`, and `History` with one list for each kind of record.
+macro_rules! records {
+    ($($list:ident: $kind:ident,)*) => {
+        /// One line of a history file.
+        #[derive(Debug, Deserialize, Serialize)]
+        #[serde(rename_all = "kebab-case")]
+        pub(crate) enum Record { Setup(Setup), $($kind($kind),)* }
 
-impl Span {
-    /// One key.
-    pub fn key(key: impl Into<String>) -> Self {
-        Self { from: key.into(), to: String::new() }
-    }
+        $(impl From<$kind> for Record {
+            fn from(record: $kind) -> Self {
+                Self::$kind(record)
+            }
+        })*
 
-    /// All keys from `from` on that come before `to`.
-    pub fn range(from: impl Into<String>, to: impl Into<String>) -> Self {
-        Self { from: from.into(), to: to.into() }
-    }
+        /// A run's records, each list in the order in which it was written.
+        #[derive(Debug, Default)]
+        pub(crate) struct History { pub(crate) setup: Setup, $(pub(crate) $list: Vec<$kind>,)* }
 
-    /// Whether a key belongs to it.
-    pub fn contains(&self, key: &str) -> bool {
-        if self.to.is_empty() {
-            key == self.from
-        } else {
-            (self.from.as_str()..self.to.as_str()).contains(&key)
+        impl History {
+            pub(crate) fn add(&mut self, record: impl Into<Record>) {
+                match record.into() {
+                    Record::Setup(setup) => self.setup = setup,
+                    $(Record::$kind(record) => self.$list.push(record),)*
+                }
+            }
         }
-    }
+    };
 }
 
-/// A condition: the key is unchanged since a client has read it. On the wire: its mod revision, 0 for no key.
-#[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
-pub struct Expect {
-    /// The key.
-    pub key: String,
-    /// What the client has read; `None`: no such key.
-    pub found: Option<Kv>,
+records! {
+    faults: Fault,
+    calls: Call,
+    watches: Watch,
+    terms: Term,
+    fenced_writes: FencedWrite,
+    probes: Probe,
+    leaders: Leader,
+    censuses: Census,
+    holdings: Holdings,
+    bindings: Binding,
+    containers: Containers,
+    jobs: JobCount,
+    dependents: Dependent,
+    restarts: Restart,
+    panics: Panic,
+    checks: Check,
 }
 
-/// A write within a transaction.
-#[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
-pub enum Write {
-    /// Gives a key a value.
-    Put {
-        /// The key.
-        key: String,
-        /// The value.
-        value: String,
-    },
-    /// Deletes a key.
-    Delete {
-        /// The key.
-        key: String,
-    },
+/// The configuration of the run.
+#[derive(Clone, Debug, Default, Deserialize, Serialize)]
+pub(crate) struct Setup {
+    /// The name of the control plane under test.
+    pub(crate) system: String,
+    pub(crate) upstream: bool,
+    /// The API server's `gitVersion`.
+    pub(crate) version: String,
+    /// The command that repeats the plan.
+    pub(crate) command: String,
+    pub(crate) seed: u64,
+    /// The number of steps in the plan.
+    pub(crate) planned: usize,
+    pub(crate) hosts: Vec<String>,
 }
 
-impl Write {
-    /// The key that it writes.
-    pub fn key(&self) -> &str {
-        match self {
-            Self::Put { key, .. } | Self::Delete { key } => key,
-        }
-    }
-
-    /// The value after it.
-    pub fn value(&self) -> Option<&str> {
-        match self {
-            Self::Put { value, .. } => Some(value),
-            Self::Delete { .. } => None,
-        }
-    }
+/// An injected fault.
+#[derive(Clone, Debug, Default, Deserialize, Serialize)]
+pub(crate) struct Fault {
+    pub(crate) kind: String,
+    pub(crate) victims: Vec<String>,
+    pub(crate) start: Time,
+    pub(crate) end: Time,
+    /// Whether the fault was confirmed to have taken effect.
+    pub(crate) verified: bool,
+    /// How it was verified, or why it was not.
+    pub(crate) proof: String,
 }
 
-/// What a client asks.
-#[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
-pub enum Request {
-    /// Reads keys.
-    Range {
-        /// Which.
-        span: Span,
-        /// How many at most; 0: all.
-        limit: i64,
-        /// At which revision; 0: now.
-        revision: i64,
-        /// As the member has it, not as the cluster has.
-        serializable: bool,
-    },
-    /// Writes a key, with the former value in the answer.
-    Put {
-        /// The key.
-        key: String,
-        /// The value.
-        value: String,
-    },
-    /// Deletes keys, with the former values in the answer.
-    Delete {
-        /// Which.
-        span: Span,
-    },
-    /// Writes keys if all conditions hold, else reads the keys of the conditions.
-    Txn {
-        /// The conditions.
-        expect: Vec<Expect>,
-        /// The writes, each of another key.
-        then: Vec<Write>,
-    },
-    /// Forgets what was overwritten up to a revision.
-    Compact {
-        /// The revision.
-        revision: i64,
-    },
+/// Records that the test's leader-elected operator acquired its Lease and so began a new epoch.
+#[derive(Clone, Debug, Deserialize, Serialize)]
+pub(crate) struct Term {
+    pub(crate) at: Time,
+    pub(crate) holder: String,
+    pub(crate) epoch: u64,
+    pub(crate) revision: u64,
 }
 
-/// What a client is told. `revision` is the header's.
-#[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
-pub enum Answer {
-    /// To [`Request::Range`].
-    Range {
-        /// The store's revision.
-        revision: i64,
-        /// What was found.
-        kvs: Vec<Kv>,
-        /// How many there are, without the limit.
-        count: i64,
-        /// Whether the limit left some out.
-        more: bool,
-    },
-    /// To [`Request::Put`].
-    Put {
-        /// The put's revision.
-        revision: i64,
-        /// The former value.
-        prev: Option<Kv>,
-    },
-    /// To [`Request::Delete`].
-    Delete {
-        /// The deletion's revision, or the store's if nothing was there to delete.
-        revision: i64,
-        /// How many there were.
-        deleted: i64,
-        /// The former values.
-        prev: Vec<Kv>,
-    },
-    /// To [`Request::Txn`].
-    Txn {
-        /// The transaction's revision, or the store's if it wrote nothing.
-        revision: i64,
-        /// Whether the conditions held.
-        succeeded: bool,
-        /// The former value of each write, or what each condition's key was instead.
-        kvs: Vec<Option<Kv>>,
-    },
-    /// To [`Request::Compact`].
-    Compact {
-        /// The store's revision.
-        revision: i64,
-    },
-    /// A refusal that says that nothing was done.
-    Refused {
-        /// Its text.
-        text: String,
-    },
-    /// No answer, or one that does not say what was done.
-    Unknown {
-        /// Why.
-        text: String,
-    },
+/// The answer to a write that the operator made as the leader of an epoch.
+#[derive(Clone, Debug, Deserialize, Serialize)]
+pub(crate) struct FencedWrite {
+    pub(crate) at: Time,
+    pub(crate) epoch: u64,
+    /// The revision of the write; `None` if it was rejected.
+    pub(crate) revision: Option<u64>,
 }
 
-impl Answer {
-    /// The revision, if it has one.
-    pub fn revision(&self) -> Option<i64> {
-        match self {
-            Self::Range { revision, .. }
-            | Self::Put { revision, .. }
-            | Self::Delete { revision, .. }
-            | Self::Txn { revision, .. }
-            | Self::Compact { revision } => Some(*revision),
-            Self::Refused { .. } | Self::Unknown { .. } => None,
-        }
-    }
-
-    /// Whether it says that something was written.
-    pub fn wrote(&self) -> bool {
-        match self {
-            Self::Put { .. } => true,
-            Self::Delete { deleted, .. } => *deleted > 0,
-            Self::Txn { succeeded, .. } => *succeeded,
-            _ => false,
-        }
-    }
-
-    /// Whether the client cannot know what was done.
-    pub fn is_unknown(&self) -> bool {
-        matches!(self, Self::Unknown { .. })
-    }
-
-    /// All keys and values in it.
-    pub fn kvs(&self) -> Vec<&Kv> {
-        match self {
-            Self::Range { kvs, .. } | Self::Delete { prev: kvs, .. } => kvs.iter().collect(),
-            Self::Put { prev, .. } => prev.iter().collect(),
-            Self::Txn { kvs, .. } => kvs.iter().flatten().collect(),
-            Self::Compact { .. } | Self::Refused { .. } | Self::Unknown { .. } => Vec::new(),
-        }
-    }
+/// The part of the cluster that a probe tests.
+#[derive(Clone, Debug, Deserialize, Serialize, PartialEq, Eq)]
+#[serde(rename_all = "kebab-case")]
+pub(crate) enum Subject {
+    Scheduler,
+    Controllers,
+    /// The NodePort of this node, which leads to a pod on the same node.
+    Service(String),
 }
 
-/// One request with its answer.
-#[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
-pub struct Call {
-    /// Who asked. A client asks one thing at a time.
-    pub client: usize,
-    /// Which member was asked.
-    pub member: usize,
-    /// When it was sent.
-    pub invoked: u64,
-    /// When the answer was there, or was waited for no longer.
-    pub returned: u64,
-    /// The question.
-    pub request: Request,
-    /// The answer.
-    pub answer: Answer,
+/// A completed probe.
+#[derive(Clone, Debug, Deserialize, Serialize)]
+pub(crate) struct Probe {
+    pub(crate) at: Time,
+    pub(crate) subject: Subject,
+    pub(crate) failure: Option<Failure>,
 }
 
-/// What happened to a key, as a watch tells it.
-#[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
-pub struct Event {
-    /// The key as it is now; of a deleted one only `key` and `modified` are set.
-    pub kv: Kv,
-    /// Whether it was deleted.
-    pub deleted: bool,
-    /// What it was before.
-    pub prev: Option<Kv>,
+/// A role that has one leader.
+#[derive(Clone, Copy, Debug, Deserialize, Serialize, PartialEq, Eq, PartialOrd, Ord)]
+#[serde(rename_all = "kebab-case")]
+pub(crate) enum Office {
+    Store,
+    Scheduler,
+    ControllerManager,
 }
 
-/// One message of a watch.
-#[derive(Clone, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
-pub struct Response {
-    /// When it came.
-    pub at: u64,
-    /// The header's revision.
-    pub revision: i64,
-    /// The watch begins.
-    pub created: bool,
-    /// The watch has ended.
-    pub canceled: bool,
-    /// If it ended because of compaction: the compacted revision.
-    pub compacted: i64,
-    /// What happened.
-    pub events: Vec<Event>,
+/// A change of leader.
+#[derive(Clone, Debug, Deserialize, Serialize)]
+pub(crate) struct Leader {
+    pub(crate) at: Time,
+    pub(crate) office: Office,
+    pub(crate) host: Option<String>,
 }
 
-impl Response {
-    /// Whether it only tells how far the watch has come.
-    pub fn is_progress(&self) -> bool {
-        !self.created && !self.canceled && self.events.is_empty()
-    }
+/// A sample of the state of the pods and nodes, as the API reports it.
+#[derive(Clone, Debug, Default, Deserialize, Serialize)]
+pub(crate) struct Census {
+    pub(crate) at: Time,
+    /// The Ready pods of the applications.
+    pub(crate) ready_pods: usize,
+    pub(crate) unready_nodes: Vec<String>,
 }
 
-/// One watch from its request to its end.
-#[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
-pub struct Watch {
-    /// Who watched.
-    pub client: usize,
-    /// Which member was asked.
-    pub member: usize,
-    /// When it was asked for.
-    pub invoked: u64,
-    /// Which keys.
-    pub span: Span,
-    /// From which revision on; 0: from now on.
-    pub start: i64,
-    /// Whether former values were asked for.
-    pub prev_kv: bool,
-    /// Everything that came.
-    pub responses: Vec<Response>,
-    /// The revision that the store had when all writing was over and that the watch had all the time it needed to
-    /// reach; 0 if it ended earlier.
-    pub until: i64,
+/// The IP addresses and ports found in one list of pods or Services, each paired with the object that holds
+/// it.
+#[derive(Clone, Debug, Deserialize, Serialize)]
+pub(crate) struct Holdings {
+    pub(crate) at: Time,
+    pub(crate) held: Vec<(String, String)>,
 }
 
-/// Something that was done to a member.
-#[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
-pub struct Mark {
-    /// When it was done.
-    pub at: u64,
-    /// To which member.
-    pub member: usize,
-    /// What.
-    pub what: Happening,
+/// A pod was bound to a node.
+#[derive(Clone, Debug, Deserialize, Serialize)]
+pub(crate) struct Binding {
+    pub(crate) at: Time,
+    /// The pod's UID.
+    pub(crate) pod: String,
+    pub(crate) node: String,
 }
 
-/// What can be done to a member.
-#[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
-pub enum Happening {
-    /// Its process has ended.
-    Ended,
-    /// Its process was started again.
-    Started,
-    /// Its process was halted, and keeps what it has in memory.
-    Paused,
-    /// Its process goes on.
-    Resumed,
-    /// Its connections to other members carry nothing, or carry it late.
-    Disturbed,
-    /// Its connections are whole again.
-    Healed,
+/// The StatefulSet containers that run at one moment, according to the kernel.
+#[derive(Clone, Debug, Deserialize, Serialize)]
+pub(crate) struct Containers {
+    pub(crate) at: Time,
+    pub(crate) running: Vec<Container>,
 }
 
-/// Everything that was recorded in a run.
-#[derive(Clone, Debug, Default, Eq, PartialEq)]
-pub struct History {
-    /// Requests, in no order.
-    pub calls: Vec<Call>,
-    /// Watches, in no order.
-    pub watches: Vec<Watch>,
-    /// What was done to members, in the order of time.
-    pub marks: Vec<Mark>,
+/// A running container of a StatefulSet.
+#[derive(Clone, Debug, Deserialize, Serialize, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct Container {
+    /// The pod's name, which ends in its ordinal.
+    pub(crate) pod: String,
+    pub(crate) host: String,
+    pub(crate) id: String,
 }
 
-/// A line of a file.
-#[derive(Deserialize, Serialize)]
-#[serde(rename_all = "lowercase")]
-enum Line<C = Call, W = Watch, M = Mark> {
-    Call(C),
-    Watch(W),
-    Mark(M),
+/// The pod counts in a completed Job's status, and the actual counts of its pods. A finalizer keeps the pods
+/// in the API so that they can be counted.
+#[derive(Clone, Debug, Default, Deserialize, Serialize)]
+pub(crate) struct JobCount {
+    pub(crate) at: Time,
+    pub(crate) name: String,
+    /// `status.succeeded` and `status.failed`.
+    pub(crate) succeeded: u64,
+    pub(crate) failed: u64,
+    pub(crate) pods: u64,
+    pub(crate) succeeded_pods: u64,
+    /// Succeeded pods that are being deleted. The Job may have counted them as failed.
+    pub(crate) succeeded_while_deleted: u64,
+}
+
+/// One observation of an object that has an owner and a finalizer.
+#[derive(Clone, Debug, Deserialize, Serialize)]
+pub(crate) struct Dependent {
+    pub(crate) at: Time,
+    pub(crate) name: String,
+    /// Whether a deletion of its owner had been requested.
+    pub(crate) orphaned: bool,
+    pub(crate) life: Life,
+}
+
+/// How far the deletion of an object has come.
+#[derive(Clone, Copy, Debug, Deserialize, Serialize, PartialEq, Eq)]
+#[serde(rename_all = "kebab-case")]
+pub(crate) enum Life {
+    Alive,
+    Terminating,
+    Gone,
+}
+
+/// A component exited by itself and was restarted.
+#[derive(Clone, Debug, Deserialize, Serialize)]
+pub(crate) struct Restart {
+    pub(crate) at: Time,
+    pub(crate) host: String,
+    pub(crate) component: String,
+}
+
+/// A panic in a component's log.
+#[derive(Clone, Debug, Deserialize, Serialize)]
+pub(crate) struct Panic {
+    pub(crate) at: Time,
+    pub(crate) log: String,
+    pub(crate) text: String,
+}
+
+/// What must become true after the last fault, in the order in which it is checked.
+#[derive(Clone, Copy, Debug, Deserialize, Serialize, PartialEq, Eq)]
+#[serde(rename_all = "kebab-case")]
+pub(crate) enum Goal {
+    DesiredState,
+    WorkFinishes,
+    ApiServersAgree,
+    WatchesCatchUp,
+    StoresAgree,
+    WritesEnd,
+}
+
+impl Goal {
+    pub(crate) const ALL: [(Self, &str); 6] = [
+        (Self::DesiredState, "nodes and applications are healthy"),
+        (Self::WorkFinishes, "Jobs complete and dependents are collected"),
+        (Self::ApiServersAgree, "all API servers return the same objects"),
+        (Self::WatchesCatchUp, "all watches deliver the last write"),
+        (Self::StoresAgree, "all store members have the same hash"),
+        (Self::WritesEnd, "controllers stop writing"),
+    ];
+}
+
+/// The result of waiting for a goal.
+#[derive(Clone, Debug, Deserialize, Serialize)]
+pub(crate) struct Check {
+    pub(crate) at: Time,
+    pub(crate) goal: Goal,
+    /// What was still missing when the wait ended.
+    pub(crate) missing: Option<String>,
 }
 
 impl History {
-    /// Writes a file of JSON lines.
-    pub fn save(&self, path: &Path) -> Result<()> {
-        let calls = self.calls.iter().map(Line::Call);
-        let watches = self.watches.iter().map(Line::Watch);
-        let lines: Vec<Line<&Call, &Watch, &Mark>> =
-            calls.chain(watches).chain(self.marks.iter().map(Line::Mark)).collect();
-        let write = || {
-            let mut file = BufWriter::new(File::create(path)?);
-            for line in &lines {
-                serde_json::to_writer(&mut file, line)?;
-                file.write_all(b"\n")?;
-            }
-            file.flush()
-        };
-        write().map_err(Error::file("write", path))
-    }
-
-    /// Reads such a file.
-    pub fn load(path: &Path) -> Result<Self> {
-        let read = || {
-            let mut history = Self::default();
-            for line in BufReader::new(File::open(path)?).lines() {
-                match serde_json::from_str(&line?)? {
-                    Line::Call(call) => history.calls.push(call),
-                    Line::Watch(watch) => history.watches.push(watch),
-                    Line::Mark(mark) => history.marks.push(mark),
+    /// Reads a history file. An incomplete last line, which a killed run leaves, is ignored.
+    pub(crate) fn read(path: &Path) -> Result<Self> {
+        let bytes = fs::read(path).map_err(Error::file("read", path))?;
+        let text = String::from_utf8_lossy(&bytes);
+        let mut history = Self::default();
+        for (index, line) in text.trim_start_matches('\u{feff}').split_inclusive('\n').enumerate() {
+            match serde_json::from_str::<Record>(line) {
+                Ok(record) => history.add(record),
+                Err(_) if line.trim().is_empty() || index > 0 && !line.ends_with('\n') => {}
+                Err(error) => {
+                    let (path, number) = (path.display(), index + 1);
+                    return Err(Error::Invalid(format!(
+                        "{path}, line {number}, is not a history record: {error}"
+                    )));
                 }
             }
-            Ok(history)
-        };
-        read().map_err(Error::file("read", path))
+        }
+        Ok(history)
+    }
+
+    /// The time of the last observation.
+    pub(crate) fn end(&self) -> Time {
+        let ends = self.calls.iter().map(|call| call.end).chain(self.checks.iter().map(|check| check.at));
+        ends.chain(self.faults.iter().map(|fault| fault.end)).max().unwrap_or(0)
     }
 }
 
-/// The one clock of a recording.
-#[derive(Clone, Copy, Debug)]
-pub struct Clock(Instant);
+/// Writes a history file, and keeps the run's clock.
+pub(crate) struct Recorder {
+    start: Mutex<Instant>,
+    path: PathBuf,
+    /// The file, or the first error in writing it.
+    file: Mutex<std::io::Result<BufWriter<File>>>,
+}
 
-impl Clock {
-    /// Begins now.
-    pub fn start() -> Self {
-        Self(Instant::now())
+impl Recorder {
+    pub(crate) fn create(path: &Path) -> Result<Self> {
+        let file = File::create(path).map_err(Error::file("create", path))?;
+        Ok(Self {
+            start: Instant::now().into(),
+            path: path.into(),
+            file: Mutex::new(Ok(BufWriter::new(file))),
+        })
     }
 
-    /// Microseconds since the beginning.
-    pub fn now(&self) -> u64 {
-        u64::try_from(self.0.elapsed().as_micros()).unwrap_or(u64::MAX)
+    /// Makes this moment the start of the run.
+    pub(crate) fn restart_clock(&self) {
+        *self.start.lock() = Instant::now();
+    }
+
+    pub(crate) fn now(&self) -> Time {
+        self.start.lock().elapsed().as_micros() as Time
+    }
+
+    pub(crate) fn record(&self, record: impl Into<Record>) {
+        let mut line = serde_json::to_vec(&record.into()).expect("a record is plain data");
+        line.push(b'\n');
+        let mut file = self.file.lock();
+        if let Ok(Err(error)) = file.as_mut().map(|file| file.write_all(&line)) {
+            *file = Err(error);
+        }
+    }
+
+    /// Flushes and closes the file. Fails if any record was not written.
+    pub(crate) fn close(&self) -> Result<()> {
+        let file = std::mem::replace(&mut *self.file.lock(), Err(std::io::ErrorKind::BrokenPipe.into()));
+        file.and_then(|mut file| file.flush()).map_err(Error::file("write", &self.path))
     }
 }
 
@@ -415,49 +355,22 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_file_holds_the_history() {
-        let kv = Kv { key: "a".into(), value: "1".into(), create: 2, modified: 2, version: 1 };
-        let expect = vec![Expect { key: "b".into(), found: Some(kv.clone()) }];
-        let then = vec![Write::Delete { key: "b".into() }];
-        let history = History {
-            calls: vec![Call {
-                client: 1,
-                member: 2,
-                invoked: 3,
-                returned: 4,
-                request: Request::Txn { expect, then },
-                answer: Answer::Unknown { text: "a \"quoted\" line\nand another".into() },
-            }],
-            watches: vec![Watch {
-                client: 1,
-                member: 0,
-                invoked: 5,
-                span: Span::range("a", "z"),
-                start: 7,
-                prev_kv: true,
-                responses: vec![Response {
-                    events: vec![Event { kv: kv.clone(), deleted: false, prev: Some(kv) }],
-                    ..Response::default()
-                }],
-                until: 9,
-            }],
-            marks: vec![Mark { at: 6, member: 0, what: Happening::Ended }],
-        };
+    fn a_file_is_read_as_it_was_written_or_the_bad_line_is_named() {
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join("history.jsonl");
-        history.save(&path).unwrap();
-        assert_eq!(History::load(&path).unwrap(), history);
-        assert_eq!(std::fs::read_to_string(&path).unwrap().lines().count(), 3);
-    }
-
-    #[test]
-    fn spans() {
-        let check = |span: &Span, key: &str, inside: bool| assert_eq!(span.contains(key), inside, "{key}");
-        check(&Span::key("k1"), "k1", true);
-        check(&Span::key("k1"), "k10", false);
-        check(&Span::range("k1", "k3"), "k1", true);
-        check(&Span::range("k1", "k3"), "k2", true);
-        check(&Span::range("k1", "k3"), "k3", false);
-        check(&Span::range("k1", "k3"), "k0", false);
+        let recorder = Recorder::create(&path).unwrap();
+        recorder.record(Record::Setup(Setup { seed: 7, ..Setup::default() }));
+        recorder.record(Fault::default());
+        recorder.close().unwrap();
+        let clean = fs::read_to_string(&path).unwrap();
+        let read = |text: String| {
+            fs::write(&path, text).unwrap();
+            History::read(&path).map(|history| (history.setup.seed, history.faults.len()))
+        };
+        assert_eq!(read(clean.clone()).unwrap(), (7, 1));
+        assert_eq!(read(format!("\u{feff}{}\r\n", clean.replace('\n', "\r\n"))).unwrap(), (7, 1));
+        assert_eq!(read(clean.trim_end().into()).unwrap(), (7, 1));
+        assert_eq!(read(format!("{clean}{{\"fault\":")).unwrap(), (7, 1));
+        assert!(read(format!("{clean}nonsense\n")).unwrap_err().to_string().contains("line 3"));
     }
 }

@@ -1,44 +1,37 @@
-//! The sandbox: a whole cluster on one machine, every host a network namespace, and the faults to try on it.
+//! Whole clusters on one machine, and faults to inject into them.
 //!
-//! Keeps true: no packet of the cluster can reach the machine's own interfaces (the hosts are joined by a bridge
-//! in a namespace of its own that has no way out); only processes that belong to the sandbox are ever signalled
-//! (they are recognised by namespace, control group or command line, never by a remembered number alone); `up`
-//! and `down` can be run again after any crash and finish the work.
-//! Leaves to others: building the binary and installing packages (`deploy/up`), everything inside the cluster.
+//! A chaos run goes through the modules in this order: [`plan`] derives steps from a seed; [`runner`] creates a
+//! `sandbox`, injects the `faults` and runs the `workloads`, which write a `history`; `rules` judge the history, and
+//! [`report`] presents the result. [`store`] tests the store alone.
 
-pub mod api;
-mod cgroups;
-mod component;
-mod containerd;
 mod error;
-pub mod faults;
-mod haproxy;
-pub mod history;
-pub mod invariants;
-pub mod isolated;
-mod layout;
-pub mod members;
-mod mounts;
-mod namespace;
-mod network;
-mod process;
+mod faults;
+mod history;
+mod interrupt;
+pub mod plan;
+pub mod report;
+mod rules;
+pub mod runner;
 mod sandbox;
-pub mod workload;
-mod writer;
+pub mod store;
+mod workloads;
 
 use host::exec;
 
-pub use component::names as component_names;
 pub use error::Error;
 pub use host::{
     Say, Steps,
     exec::{Output, output},
     images,
 };
-pub use layout::{Host, Role, Spec};
-pub use process::cpu_seconds;
-pub use sandbox::{Options, Sandbox, State, Status};
-pub use writer::{Written, writing};
+pub use sandbox::{
+    Options, Sandbox, State, Status, api,
+    component::names as component_names,
+    layout::{Host, Role, Spec},
+    process::cpu_seconds,
+    rig::{Rig, Upstream},
+    writer::{Written, writing},
+};
 
 /// `Result` with this crate's error.
 pub type Result<T> = std::result::Result<T, Error>;

@@ -1,4 +1,4 @@
-//! `deploy/sandbox`: the harness on the command line.
+//! `deploy/sandbox`: the command line of the sandbox.
 
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -6,14 +6,14 @@ use std::process::ExitCode;
 use chaos::{Options, Sandbox, Spec, State, Steps, api};
 use clap::{Parser, Subcommand};
 
-/// A cluster on this machine, every host a network namespace.
+/// Run a cluster on this machine, with a network namespace for each host.
 #[derive(Parser)]
 #[command(name = "deploy/sandbox")]
 struct Arguments {
-    /// Which sandbox.
+    /// Name of the sandbox.
     #[arg(long, global = true, default_value = "default")]
     name: String,
-    /// The repository's folder.
+    /// Root folder of the repository.
     #[arg(long, global = true, env = "TRIREME_ROOT", default_value = ".", hide = true)]
     root: PathBuf,
     #[command(subcommand)]
@@ -22,51 +22,51 @@ struct Arguments {
 
 #[derive(Subcommand)]
 enum Verb {
-    /// Make the sandbox or complete what is there, and wait until it is ready.
+    /// Create the sandbox, or complete a partly created one, and wait until the cluster is ready.
     Up {
-        /// How many masters.
+        /// Number of masters.
         #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u8).range(1..=9))]
         masters: u8,
-        /// How many workers. With 0, the masters run the pods.
+        /// Number of workers. With 0, the masters run the pods.
         #[arg(long, default_value_t = 2, value_parser = clap::value_parser!(u8).range(0..=99))]
         workers: u8,
-        /// The port of 127.0.0.1 on which the API answers.
+        /// Port of the API endpoint on 127.0.0.1.
         #[arg(long, default_value_t = 6443)]
         port: u16,
         /// Do not deploy the demo app.
         #[arg(long)]
         no_demo: bool,
-        /// Run all that is ours on a host in one process.
+        /// Run all Trireme components of a host in one process.
         #[arg(long)]
         one_process: bool,
-        /// The binary under test.
+        /// Path of the trireme binary to run.
         #[arg(long, env = "TRIREME_BIN")]
         binary: PathBuf,
     },
-    /// Remove the sandbox and everything that belongs to it.
+    /// Remove the sandbox with its processes, mounts, namespaces and files.
     Down,
-    /// What runs where.
+    /// Show the state of every component on every host.
     Status,
-    /// kill -9 a component.
+    /// Kill a component (SIGKILL).
     Kill { host: String, component: String },
-    /// Ask a component to end, and wait until it has.
+    /// Stop a component (SIGTERM) and wait until it exits.
     Stop { host: String, component: String },
     /// Start a component.
     Start { host: String, component: String },
-    /// SIGSTOP a component.
+    /// Pause a component (SIGSTOP).
     Pause { host: String, component: String },
-    /// SIGCONT a component.
+    /// Resume a paused component (SIGCONT).
     Resume { host: String, component: String },
-    /// Take a host's power: link down, then everything on it dies.
+    /// Power off a host: disconnect its network link, then kill all its processes.
     Poweroff { host: String },
-    /// Give it back: run state cleared, disks kept.
+    /// Power on a host. Its runtime state is cleared; its data on disk is kept.
     Poweron { host: String },
-    /// Separate hosts from all others.
+    /// Partition the network between the given hosts and all other hosts.
     Partition {
         #[arg(required = true)]
         hosts: Vec<String>,
     },
-    /// End the partition.
+    /// Remove the network partition.
     Heal,
     /// Run a command inside a host.
     Exec {
@@ -74,9 +74,9 @@ enum Verb {
         #[arg(last = true, required = true)]
         command: Vec<String>,
     },
-    /// Bring an image archive into all nodes.
+    /// Import an image archive into the container runtime of every node.
     Import { file: PathBuf },
-    /// Who leads: the store, the schedulers, the controller managers.
+    /// Show which hosts run the store's leader, the active scheduler and the active controller manager.
     Leader,
 }
 
@@ -99,7 +99,8 @@ fn perform(root: &std::path::Path, name: &str, verb: Verb) -> chaos::Result<()> 
             let found = binary.canonicalize();
             let binary =
                 found.map_err(|source| chaos::Error::File { action: "find", path: binary, source })?;
-            let spec = Spec { masters, workers, port, binary, one_process, master_nodes: workers == 0 };
+            let spec =
+                Spec { one_process, master_nodes: workers == 0, ..Spec::new(masters, workers, port, binary) };
             let options = Options { spec, demo: !no_demo };
             let sandbox = Sandbox::up(root, name, &options, &Steps::printed())?;
             return print(&greeting(&sandbox, !no_demo));
@@ -141,14 +142,14 @@ fn status(sandbox: &Sandbox) -> Vec<String> {
         lines.push(format!("{:<5} {:<20} {state}", line.host, line.component));
     }
     if sandbox.partitioned() {
-        lines.push("a partition is in force; deploy/sandbox heal ends it".into());
+        lines.push("the network is partitioned; deploy/sandbox heal restores it".into());
     }
     lines
 }
 
 fn leader(sandbox: &Sandbox) -> chaos::Result<()> {
     let show = |role: &str, host: Option<String>| {
-        print(&[format!("{role:<20} {}", host.as_deref().unwrap_or("nobody"))])
+        print(&[format!("{role:<20} {}", host.as_deref().unwrap_or("none"))])
     };
     show("store", sandbox.store_leader())?;
     show("scheduler", sandbox.scheduler()?)?;
@@ -157,7 +158,7 @@ fn leader(sandbox: &Sandbox) -> chaos::Result<()> {
 
 fn greeting(sandbox: &Sandbox, demo: bool) -> Vec<String> {
     let mut lines = vec![
-        "\nThe cluster is ready. Go on with:\n".into(),
+        "\nThe cluster is ready. Next steps:\n".into(),
         format!("  export KUBECONFIG={}", sandbox.kubeconfig().display()),
         "  kubectl get nodes,pods -A -o wide".into(),
     ];
@@ -167,6 +168,6 @@ fn greeting(sandbox: &Sandbox, demo: bool) -> Vec<String> {
         lines.push("  kubectl scale deployment web --replicas=6".into());
     }
     lines.push("  deploy/sandbox leader; deploy/sandbox poweroff m1; deploy/sandbox poweron m1".into());
-    lines.push("  deploy/down   # removes all of it".into());
+    lines.push("  deploy/down   # removes the cluster".into());
     lines
 }

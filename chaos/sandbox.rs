@@ -1,4 +1,25 @@
-//! One sandbox and what can be done with it: the verbs of `deploy/sandbox`.
+//! The sandbox: a whole cluster on one machine, in which every host is a network namespace.
+//!
+//! Invariants: no packet of the cluster reaches the machine's interfaces. Only processes of the sandbox are signalled.
+//! `up` and `down` can be run again after any crash.
+
+pub mod api;
+mod cgroups;
+pub(crate) mod component;
+mod containerd;
+pub(crate) mod disk;
+mod etcdctl;
+mod haproxy;
+pub(crate) mod layout;
+mod leader;
+mod mounts;
+pub(crate) mod namespace;
+pub(crate) mod network;
+pub(crate) mod power;
+pub(crate) mod process;
+pub(crate) mod rig;
+mod up;
+pub(crate) mod writer;
 
 use std::fs;
 use std::os::unix::process::CommandExt;
@@ -7,25 +28,30 @@ use std::process::Command;
 
 use nix::sys::signal::Signal;
 
-use crate::layout::Layout;
-use crate::{
-    Error, Host, Result, Spec, api, cgroups, component, containerd, faults, mounts, network, process,
-};
-
-mod leader;
-mod up;
+use crate::{Error, Host, Result, Spec};
+use layout::Layout;
 
 pub use up::Options;
 
-/// Whether a component runs.
+/// The state of a component's process.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum State {
-    /// It runs, with this pid.
+    /// Running, with this PID.
     Running(i32),
-    /// It is stopped by a signal and can be resumed.
+    /// Paused by SIGSTOP, with this PID.
     Paused(i32),
-    /// It does not run.
+    /// Not running.
     Dead,
+}
+
+impl State {
+    /// The process ID, unless the component is dead.
+    pub(crate) fn pid(self) -> Option<i32> {
+        match self {
+            Self::Running(pid) | Self::Paused(pid) => Some(pid),
+            Self::Dead => None,
+        }
+    }
 }
 
 /// One component's line in `status`.
@@ -37,34 +63,34 @@ pub struct Status {
     pub on: bool,
     /// The component's name.
     pub component: &'static str,
-    /// Whether it runs.
+    /// The state of the component's process.
     pub state: State,
 }
 
-/// A sandbox that exists.
+/// A handle to an existing sandbox.
 pub struct Sandbox {
     pub(crate) root: PathBuf,
     pub(crate) layout: Layout,
 }
 
 impl Sandbox {
-    /// The sandbox `name` below `root/.sandbox`.
+    /// Opens the sandbox `name` in `root/.sandbox`.
     pub fn open(root: &Path, name: &str) -> Result<Self> {
         let spec = read_spec(root, name)?.ok_or_else(|| Error::NoSandbox { name: name.into() })?;
         Ok(Self { root: root.into(), layout: Layout::new(root, name, spec)? })
     }
 
-    /// Its shape.
+    /// The options that the sandbox was created with.
     pub fn spec(&self) -> &Spec {
         &self.layout.spec
     }
 
-    /// The kubeconfig of the person at the machine.
+    /// The path of the admin kubeconfig, for use from outside the sandbox.
     pub fn kubeconfig(&self) -> PathBuf {
         self.layout.kubeconfig()
     }
 
-    /// A client of its API.
+    /// A client of the cluster's API.
     pub fn cluster(&self) -> Result<api::Cluster> {
         api::Cluster::connect(&self.kubeconfig())
     }
@@ -85,7 +111,7 @@ impl Sandbox {
     /// Every component of every host.
     pub fn status(&self) -> Vec<Status> {
         let rows = |host: Host| {
-            let on = !faults::is_off(&host);
+            let on = !power::is_off(&host);
             component::of(&host)
                 .map(|row| Status {
                     host: host.name.clone(),
@@ -98,13 +124,13 @@ impl Sandbox {
         self.hosts().into_iter().flat_map(rows).collect()
     }
 
-    /// Whether a component, or the process that it shares with others, runs.
+    /// The state of a component's process, which other components may share.
     pub fn state(&self, host: &str, name: &str) -> Result<State> {
         let host = self.host(host)?;
         Ok(process::state(&host, component::find(&host, name)?))
     }
 
-    /// Memory of a component in bytes, shared pages counted by their share (Pss).
+    /// The memory of a component in bytes, as proportional set size (PSS).
     pub fn memory(&self, host: &str, name: &str) -> Result<u64> {
         let host = self.host(host)?;
         process::memory(&host, component::find(&host, name)?)
@@ -116,22 +142,22 @@ impl Sandbox {
         process::processor_time(&host, component::find(&host, name)?)
     }
 
-    /// Whether a partition is in force.
+    /// Whether the network is partitioned.
     pub fn partitioned(&self) -> bool {
         network::partitioned(&self.layout)
     }
 
-    /// Whether the host's cable is plugged in at the switch.
+    /// Whether the host's link to the bridge is up.
     pub fn linked(&self, host: &str) -> Result<bool> {
         Ok(network::link_up(&self.layout, &self.host(host)?))
     }
 
-    /// kill -9.
+    /// Kills the component (SIGKILL) and waits until it exits.
     pub fn kill(&self, host: &str, name: &str) -> Result<()> {
         self.end(host, name, Signal::SIGKILL, 5)
     }
 
-    /// Asks the component to end, and waits until it has.
+    /// Stops the component (SIGTERM) and waits until it exits.
     pub fn stop(&self, host: &str, name: &str) -> Result<()> {
         self.end(host, name, Signal::SIGTERM, 20)
     }
@@ -146,7 +172,7 @@ impl Sandbox {
     /// Starts the component unless it runs.
     pub fn start(&self, host: &str, name: &str) -> Result<()> {
         let host = self.host(host)?;
-        if faults::is_off(&host) {
+        if power::is_off(&host) {
             return Err(Error::Off { host: host.name });
         }
         let row = component::find(&host, name)?;
@@ -154,13 +180,13 @@ impl Sandbox {
         process::stays(&host, row)
     }
 
-    /// SIGSTOP; it has stopped when this returns.
+    /// Pauses the component (SIGSTOP) and waits until the process has stopped.
     pub fn pause(&self, host: &str, name: &str) -> Result<()> {
         let host = self.host(host)?;
         process::pause(&host, component::find(&host, name)?)
     }
 
-    /// SIGCONT.
+    /// Resumes the component (SIGCONT).
     pub fn resume(&self, host: &str, name: &str) -> Result<()> {
         self.signal(host, name, Signal::SIGCONT)
     }
@@ -170,18 +196,18 @@ impl Sandbox {
         process::signal(&host, component::find(&host, name)?, signal)
     }
 
-    /// Takes the host's power: link down first, so that nobody gets a FIN or a RST, then everything on it dies.
+    /// Powers the host off. The link goes down before the processes are killed, so that no peer gets a FIN or RST.
     pub fn poweroff(&self, host: &str) -> Result<()> {
-        faults::poweroff(&self.layout, &self.host(host)?)
+        power::poweroff(&self.layout, &[self.host(host)?])
     }
 
-    /// Gives the power back; nothing to do when it was never taken.
+    /// Powers the host on, unless it is on already.
     pub fn poweron(&self, host: &str) -> Result<()> {
         let host = self.host(host)?;
-        if faults::is_off(&host) { faults::poweron(&self.layout, &host) } else { Ok(()) }
+        if power::is_off(&host) { power::poweron(&self.layout, &host) } else { Ok(()) }
     }
 
-    /// Separates these hosts from all others, in place of the partition that is there.
+    /// Partitions the network between these hosts and all others. Replaces any existing partition.
     pub fn partition(&self, hosts: &[String]) -> Result<()> {
         let hosts = hosts.iter().map(|h| self.host(h)).collect::<Result<Vec<_>>>()?;
         network::partition(&self.layout, &hosts)
@@ -200,7 +226,7 @@ impl Sandbox {
         Ok(command)
     }
 
-    /// Becomes a command inside the host; returns only when that fails.
+    /// Replaces this process with a command inside the host. Returns only on failure.
     pub fn exec(&self, host: &str, words: &[String]) -> Error {
         let (program, arguments) = words.split_first().map_or(("sh", &[][..]), |(p, a)| (p.as_str(), a));
         match self.command(host, program) {
@@ -211,7 +237,7 @@ impl Sandbox {
         }
     }
 
-    /// Brings an image archive into all nodes.
+    /// Imports an image archive on all nodes.
     pub fn import(&self, archive: &Path) -> Result<()> {
         on_each(&self.layout.nodes(), |node| containerd::import(node, archive))
     }
@@ -223,7 +249,7 @@ impl Sandbox {
 
     /// Removes the sandbox `name`, complete or not: processes, mounts, control groups, namespaces, files.
     pub fn down(root: &Path, name: &str) -> Result<()> {
-        // What a crash before the first line of `sandbox.json` leaves is found as well: by the largest shape.
+        // A crash may have left no `sandbox.json`. Assume the largest sandbox then, so that all leftovers are found.
         let spec = read_spec(root, name)?.unwrap_or(Spec::new(9, 99, 0, PathBuf::new()));
         let layout = Layout::new(root, name, spec)?;
         for host in layout.hosts() {
@@ -234,13 +260,15 @@ impl Sandbox {
                 }
             }
         }
-        // Two passes, because what dies first may have been starting what is looked for second.
+        // A process that waits for a frozen disk cannot be killed. Thawing fails if the disk is not frozen.
+        layout.hosts().iter().filter_map(Host::disk).for_each(|disk| drop(disk.freeze(false)));
+        // Two passes: a process may have started another one just before it was killed.
         on_each(&layout.hosts(), process::kill_all)?;
         on_each(&layout.hosts(), process::kill_all)?;
         mounts::clear(&layout.folder)?;
         network::remove(&layout)?;
         cgroups::remove(&layout.cgroup());
-        faults::remove(&layout.folder)
+        power::remove(&layout.folder)
     }
 }
 
@@ -250,8 +278,8 @@ fn read_spec(root: &Path, name: &str) -> Result<Option<Spec>> {
     Ok(serde_json::from_str(&text).ok())
 }
 
-/// Does the same on all hosts at once; the first error after all have ended.
-fn on_each(hosts: &[Host], work: impl Fn(&Host) -> Result<()> + Sync) -> Result<()> {
+/// Runs `work` for all hosts in parallel, waits for all of them, and returns the first error.
+pub(crate) fn on_each(hosts: &[Host], work: impl Fn(&Host) -> Result<()> + Sync) -> Result<()> {
     std::thread::scope(|scope| {
         let threads: Vec<_> = hosts.iter().map(|host| scope.spawn(|| work(host))).collect();
         let done: Vec<Result<()>> =

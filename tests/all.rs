@@ -3,7 +3,7 @@
 
 #![allow(clippy::unwrap_used, reason = "a test may panic")]
 
-#[path = "../chaos/members/port.rs"]
+#[path = "../chaos/store/members/port.rs"]
 mod port;
 
 use std::net::TcpListener;

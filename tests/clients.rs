@@ -3,7 +3,7 @@
 
 #![allow(clippy::unwrap_used, reason = "a test may panic")]
 
-#[path = "../chaos/members/port.rs"]
+#[path = "../chaos/store/members/port.rs"]
 mod port;
 
 use std::io::{BufRead, BufReader, Write};
@@ -254,7 +254,8 @@ async fn a_call_that_is_given_up_never_removes_the_key_of_a_holder_with_its_leas
     let lease = client.lease_grant(600, None).await.unwrap().id();
     let with_lease = || Some(LockOptions::new().with_lease(lease));
     for wait in (0..20).map(|step| Duration::from_micros(250 * step)) {
-        // A retry gets the lock, and then the holder requests it again.
+        // Retrying a cancelled call acquires the lock. Then the client, which now holds the lock, requests it
+        // again.
         let _ = timeout(wait, client.lock("name", with_lease())).await;
         let key = client.lock("name", with_lease()).await.unwrap().key().to_vec();
         let _ = timeout(wait, client.lock("name", with_lease())).await;

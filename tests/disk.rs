@@ -3,7 +3,7 @@
 
 #![allow(clippy::unwrap_used, reason = "a test may panic")]
 
-#[path = "../chaos/members/port.rs"]
+#[path = "../chaos/store/members/port.rs"]
 mod port;
 
 use std::io::Write;
@@ -163,8 +163,8 @@ async fn a_full_disk_stops_the_member_until_there_is_space_and_loses_nothing() {
         assert!(acknowledged < 1000, "the disk is never full");
     }
     assert!(acknowledged > 20, "{acknowledged}");
-    // Fill the disk completely, including the reserved space. A delete needs no space in the state, but does
-    // in the log.
+    // Fill the disk completely, including the reserved space. A delete adds nothing to the stored data, but
+    // its entry in the Raft log needs space.
     let begun = Instant::now();
     while !member.waits(&data) {
         let _ = std::fs::remove_file(data.join("ballast"));

@@ -175,7 +175,7 @@ fn public_item(line: &str) -> Option<&str> {
     rest.split(|c| !is_word(c)).next().filter(|name| !name.is_empty())
 }
 
-/// The words of `code`, except where they name a function, constant or static in its declaration.
+/// Returns the words in `code`, except the name in each declaration of a function, constant or static.
 fn mentioned(code: &str) -> impl Iterator<Item = &str> {
     let mut previous = "";
     let words = code.split(|c| !is_word(c)).filter(|word| !word.is_empty());

@@ -1,21 +1,21 @@
-//! Who leads: the Raft leader by the stores' own word, the elected components by their Leases.
+//! Finds leaders: the store's from its members' metrics, the scheduler's and controller manager's from their Leases.
 
 use std::io::{Read, Write};
 use std::net::{Ipv4Addr, SocketAddr, TcpStream};
 use std::time::Duration;
 
-use super::Sandbox;
-use crate::{Error, Host, Result, Role, faults, namespace};
+use super::{Sandbox, namespace, power};
+use crate::{Error, Host, Result, Role};
 
 /// The store's port for metrics, on the host's loopback address.
 const METRICS: u16 = 2381;
 const PATIENCE: Duration = Duration::from_millis(500);
 
 impl Sandbox {
-    /// The host whose store member leads, if one says so.
+    /// The host whose store member reports that it is the leader.
     pub fn store_leader(&self) -> Option<String> {
         let masters = self.layout.with_role(Role::Master);
-        masters.into_iter().find(|m| !faults::is_off(m) && says_leader(m)).map(|m| m.name)
+        masters.into_iter().find(|m| !power::is_off(m) && says_leader(m)).map(|m| m.name)
     }
 
     /// The host whose scheduler is active.
@@ -28,7 +28,7 @@ impl Sandbox {
         self.elected("kube-controller-manager")
     }
 
-    /// An identity is `HOST_SUFFIX`.
+    /// The host that holds the Lease. A holder identity has the form `HOST_SUFFIX`.
     fn elected(&self, lease: &str) -> Result<Option<String>> {
         let holder = self.cluster()?.holder(lease)?;
         Ok(holder.map(|h| h.split('_').next().unwrap_or_default().to_string()))

@@ -1,7 +1,7 @@
-//! `up`: from nothing, or from whatever is there, to a cluster that is ready.
+//! `up`: creates a sandbox, or completes a partial one, and waits until the cluster is ready.
 //!
-//! Everything is started at once; components wait for each other by themselves. Images are brought in while the
-//! control plane comes up.
+//! All components start at once and wait for their own dependencies. Images are imported while the control plane
+//! starts.
 
 use std::fs;
 use std::net::TcpListener;
@@ -10,31 +10,30 @@ use std::time::Duration;
 
 use nix::sys::statvfs::statvfs;
 
-use super::{Sandbox, on_each, read_spec};
-use crate::layout::Layout;
-use crate::{
-    Error, Host, Result, Role, Spec, State, Steps, api, component, containerd, exec, faults, haproxy, images,
-    mounts, network, process,
+use super::layout::Layout;
+use super::{
+    Sandbox, api, component, containerd, haproxy, mounts, network, on_each, power, process, read_spec, rig,
 };
+use crate::{Error, Host, Result, Role, Spec, State, Steps, exec, images};
 
-/// How long each part of the cluster may take to become ready, at worst.
+/// The timeout for each part of the cluster to become ready.
 const LIMIT: Duration = Duration::from_secs(90);
 
-/// Room that a cluster needs, in MB: images and members' databases, and what keeps kubelets from reporting
-/// `DiskPressure`.
+/// The free disk space that a cluster needs, in MB: for images, for the store's databases, and to keep kubelets from
+/// reporting `DiskPressure`.
 const ROOM: u64 = 3072;
 
-/// What to make.
+/// The options of `up`.
 #[derive(Clone, Debug)]
 pub struct Options {
-    /// The shape.
+    /// The hosts, port and binary of the sandbox.
     pub spec: Spec,
     /// Whether to deploy the demo app.
     pub demo: bool,
 }
 
 impl Sandbox {
-    /// Makes or completes the sandbox `name`: hosts, and all components started. Waits for nothing.
+    /// Creates or completes the sandbox `name` and starts all components, without waiting for readiness.
     pub fn make(root: &Path, name: &str, spec: &Spec, steps: &Steps) -> Result<Self> {
         let layout = steps.step("checks", |_| check(root, name, spec))?;
         let sandbox = Self { root: root.into(), layout };
@@ -44,7 +43,7 @@ impl Sandbox {
         Ok(sandbox)
     }
 
-    /// Makes or completes the sandbox `name`, and waits until it is ready.
+    /// Creates or completes the sandbox `name`, and waits until the cluster is ready.
     pub fn up(root: &Path, name: &str, options: &Options, steps: &Steps) -> Result<Self> {
         let sandbox = Self::make(root, name, &options.spec, steps)?;
         std::thread::scope(|scope| {
@@ -72,17 +71,21 @@ impl Sandbox {
         let file = folder.join("sandbox.json");
         fs::write(&file, spec).map_err(Error::file("write", file))?;
         for name in component::programs() {
-            link(&self.layout.spec.binary, &programs.join(name))?;
+            let upstream = self.spec().rig.as_ref().and_then(|rig| rig.replacement(name));
+            link(upstream.as_ref().unwrap_or(&self.spec().binary), &programs.join(name))?;
         }
-        // One after the other: the first makes the authorities that all share.
+        // Sequential, because the first master creates the CAs that all hosts share.
         for host in self.hosts() {
             fs::create_dir_all(&host.folder).map_err(Error::file("make", &host.folder))?;
             self.write_host(&host)?;
         }
+        if self.spec().rig.is_some() {
+            rig::prepare(&self.layout)?;
+        }
         self.admin(&["kubeconfig", "--out", &text(&self.kubeconfig()), "--endpoint", &self.outside()])
     }
 
-    /// The API's endpoint for the person at the machine.
+    /// The API endpoint for clients outside the sandbox.
     fn outside(&self) -> String {
         format!("https://127.0.0.1:{}", self.layout.spec.port)
     }
@@ -99,7 +102,7 @@ impl Sandbox {
             self.write_credentials(host, "worker")?;
             self.write_node(host)?;
         }
-        if host.folder.join("boot-id").exists() { Ok(()) } else { faults::new_boot(host) }
+        if host.folder.join("boot-id").exists() { Ok(()) } else { power::new_boot(host) }
     }
 
     fn write_credentials(&self, host: &Host, role: &str) -> Result<()> {
@@ -112,7 +115,7 @@ impl Sandbox {
 
     /// The folders and configuration of containerd and the kubelet.
     fn write_node(&self, host: &Host) -> Result<()> {
-        // containerd would make its own with mode 0700, which pods in user namespaces cannot pass.
+        // containerd would create its folder with mode 0700, which pods in user namespaces cannot traverse.
         for folder in ["containerd", "kubelet", "cni/net.d", "cni/data", "pods-log"] {
             let path = host.folder.join(folder);
             fs::create_dir_all(&path).map_err(Error::file("make", path))?;
@@ -142,8 +145,8 @@ impl Sandbox {
 
     fn start_all(&self) -> Result<()> {
         on_each(&self.hosts(), |host| {
-            if faults::is_off(host) {
-                return faults::poweron(&self.layout, host);
+            if power::is_off(host) {
+                return power::poweron(&self.layout, host);
             }
             for row in component::of(host) {
                 if matches!(process::state(host, row), State::Paused(_)) {
@@ -187,7 +190,7 @@ impl Sandbox {
         self.label_masters()
     }
 
-    /// A kubelet may not give its own Node a role.
+    /// Sets the control-plane role label, which a kubelet may not set on its own Node.
     fn label_masters(&self) -> Result<()> {
         let label = "node-role.kubernetes.io/control-plane=";
         on_each(&self.layout.with_role(Role::Master), |master| match master.node {
@@ -201,7 +204,7 @@ impl Sandbox {
         let token = exec::run(&text(&self.layout.spec.binary), &["admin", "token", "--shared", &shared])?;
         self.kubectl_feed(&["apply", "-f", "-"], &token)?;
         let addon = |name: &str| text(&self.root.join("deploy/addons").join(name));
-        // The StorageClass is made with the cluster: whoever deletes or changes it means it.
+        // Create the StorageClass only in a new cluster, so that a user's later change or deletion is preserved.
         if self.kubectl(&["get", "clusterrole", "kubeadm:get-nodes"]).is_err() {
             self.kubectl(&["apply", "-f", &addon("storage.yaml")])?;
         }
@@ -224,19 +227,20 @@ impl Sandbox {
         })
     }
 
-    /// Runs kubectl against this sandbox; its standard output.
+    /// Runs kubectl against this sandbox and returns its standard output.
     pub fn kubectl(&self, words: &[&str]) -> Result<String> {
         self.kubectl_feed(words, "")
     }
 
-    fn kubectl_feed(&self, words: &[&str], input: &str) -> Result<String> {
+    /// Runs kubectl with `input` on its standard input.
+    pub(crate) fn kubectl_feed(&self, words: &[&str], input: &str) -> Result<String> {
         let kubeconfig = text(&self.kubeconfig());
         let mut all = vec!["--kubeconfig", &kubeconfig];
         all.extend(words);
         Ok(exec::feed("kubectl", &all, input)?)
     }
 
-    /// Where to look when a component does not become ready.
+    /// A hint that names the component's logs, for timeout messages.
     fn logs(&self, component: &str) -> String {
         let component = if self.layout.spec.one_process { "trireme" } else { component };
         format!("logs: {}/*/{component}.log", self.layout.folder.display())
@@ -262,13 +266,13 @@ fn check(root: &Path, name: &str, spec: &Spec) -> Result<Layout> {
     Ok(layout)
 }
 
-/// MB that are free on a folder's disk.
+/// The free space on a folder's file system, in MB.
 fn free(folder: &Path) -> Result<u64> {
     let found = statvfs(folder).map_err(|error| Error::file("look at", folder)(error.into()))?;
     Ok((found.blocks_available() * found.fragment_size()) >> 20)
 }
 
-/// Brings an archive in, once until it changes.
+/// Imports an archive, unless it is unchanged since its last import.
 fn import_once(node: &Host, archive: &Path) -> Result<()> {
     let mark = mark(node, archive);
     let changed = |p: &Path| fs::metadata(p).and_then(|m| m.modified());
@@ -294,7 +298,7 @@ fn write(host: &Host, file: &str, contents: &str) -> Result<()> {
 }
 
 fn link(target: &Path, path: &Path) -> Result<()> {
-    faults::remove(path)?;
+    power::remove(path)?;
     std::os::unix::fs::symlink(target, path).map_err(Error::file("make", path))
 }
 

@@ -1,57 +1,57 @@
-//! The power goes, again and again, while clients write: one member's, two members', all members'. What a client was
-//! told is there afterwards.
+//! Acknowledged writes survive repeated power cuts of one, two or all store members.
 //!
-//! Keeps true: every member has a disk of its own, which loses what was not synced; who loses power and when comes
-//! from a seed, which is printed, and `TRIREME_SEED` repeats it; clients record what they are told outside the store,
-//! and everything that they were told is judged, as under other faults; after each loss of power the store must have
-//! at least the revision that clients knew before it. A run in which too little was at risk fails, and so does the
-//! control, the same store on disks that say that they have synced and have not, if it loses nothing.
-//! `TRIREME_CYCLES=N` takes the power N times. A failed round leaves its history and logs in `target/power`.
+//! Each member has its own disk, which loses unsynced data. The clients' history is checked as under other
+//! faults, and after each cut the store's revision must be at least the highest that a client has seen. A run
+//! fails if too few writes were at risk. A control test uses disks that ignore fsync, and fails if no write
+//! is lost.
+//!
+//! A printed seed determines the victims and the timing; `TRIREME_SEED` repeats it. `TRIREME_CYCLES=N` sets the number
+//! of power cuts. A failed round leaves its history and logs in `target/power`.
 
 #![allow(clippy::unwrap_used, reason = "clippy knows test functions, but not their helpers")]
 
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-use chaos::faults::disk::{Disks, Liar, shortened};
-use chaos::history::Happening;
-use chaos::invariants::{Rule, Violation, check, identical};
-use chaos::isolated;
-use chaos::members::{Kind, Members};
-use chaos::workload::Workload;
-use chaos::workload::mix::EVERYTHING;
+use chaos::store::disk::{Disks, Liar, shortened};
+use chaos::store::history::Happening;
+use chaos::store::invariants::{Rule, Violation, check, identical};
+use chaos::store::isolated;
+use chaos::store::members::{Kind, Members};
+use chaos::store::workload::Workload;
+use chaos::store::workload::mix::EVERYTHING;
 use rand::rngs::StdRng;
 use rand::seq::index::sample;
 use rand::{Rng, SeedableRng};
 
 const MEMBERS: usize = 3;
-/// How often the power goes, unless the environment says otherwise.
+/// The default number of power cuts.
 const CYCLES: usize = 60;
-/// How often with the same clients. Then their history is judged, and everything begins anew.
+/// Power cuts per round. Each round has new members and clients, and ends with a check of the history.
 const ROUND: usize = 20;
 /// Acknowledged writes between two losses of power.
 const WRITES: std::ops::Range<usize> = 10..60;
 /// How long the store may take to answer after the power is back.
 const PATIENCE: Duration = Duration::from_secs(60);
-/// Violations that are printed.
+/// The maximum number of violations to print.
 const SHOWN: usize = 20;
 
-/// How members are started, in turn. Some cut their log all the time.
+/// The members' flags, alternating by round. The second set purges the Raft log frequently.
 const FLAGS: &[&[&str]] = &[
     &["--heartbeat-interval=50", "--election-timeout=500"],
     &["--heartbeat-interval=50", "--election-timeout=500", "--snapshot-count=100"],
 ];
 
-/// The power goes once.
+/// One power cut.
 #[derive(Clone, Debug, Eq, PartialEq)]
 struct Loss {
-    /// Whose.
+    /// The members that lose power.
     victims: Vec<usize>,
-    /// After so many acknowledged writes.
+    /// The number of acknowledged writes before the cut.
     writes: usize,
 }
 
-/// When the power goes: for one, two and all members equally often, in no order.
+/// Power cuts of one, two and all members, equally often and in random order.
 fn schedule(random: &mut StdRng, losses: usize) -> Vec<Loss> {
     let loss = |number: usize| {
         let victims = sample(random, MEMBERS, 1 + number % MEMBERS).into_vec();
@@ -62,18 +62,18 @@ fn schedule(random: &mut StdRng, losses: usize) -> Vec<Loss> {
     losses
 }
 
-/// What came of it, added up.
+/// The summed results of power cuts.
 #[derive(Debug, Default)]
 struct Tally {
     /// How often one, two and all members lost power.
     losses: [usize; MEMBERS],
-    /// Writes that were acknowledged since the power had gone before.
+    /// Writes acknowledged since the previous power cut.
     at_risk: usize,
-    /// Bytes at the ends of files that were gone.
+    /// Bytes lost from the ends of files.
     unsynced: u64,
-    /// Revisions that a client knew and the store did not.
+    /// Revisions that a client had seen and the store has lost.
     forgotten: i64,
-    /// From the moment the power is gone until a client is answered: the longest, and all of them.
+    /// The time from a power cut to the next successful read: the maximum, and the sum.
     longest: Duration,
     silent: Duration,
     violations: Vec<Violation>,
@@ -106,7 +106,7 @@ impl Tally {
     }
 }
 
-/// A store whose members have disks of their own. The members go before the disks.
+/// A store with a disk for each member. The field order drops the members before the disks.
 struct Store {
     members: Members,
     disks: Disks,
@@ -119,7 +119,7 @@ impl Store {
         Ok(Self { members, disks })
     }
 
-    /// The power goes, and comes back.
+    /// Cuts the power and restores it.
     async fn lose(&mut self, loss: &Loss, workload: &mut Workload) -> chaos::Result<Tally> {
         let mut tally = Tally::default();
         let before = workload.counts().written;
@@ -147,7 +147,7 @@ impl Store {
         Ok(tally)
     }
 
-    /// The store's revision as the first member that can tell has it.
+    /// The store's revision, from the first member that serves a linearizable read.
     async fn revision(&mut self) -> chaos::Result<i64> {
         let start = Instant::now();
         for member in (0..MEMBERS).cycle() {
@@ -173,7 +173,7 @@ impl Store {
     }
 }
 
-/// Loses power some times with the same clients, then judges what they were told.
+/// Runs several power cuts with the same clients, then checks their history.
 async fn round(store: &mut Store, losses: &[Loss], seed: u64, folder: &Path) -> chaos::Result<Tally> {
     let mut workload = Workload::start(store.members.client_urls(), EVERYTHING, seed);
     let mut tally = Tally::default();
@@ -206,7 +206,7 @@ fn binary() -> PathBuf {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs root, and a built trireme: TRIREME_BIN"]
 async fn what_was_acknowledged_survives_a_loss_of_power() {
-    if !isolated::inside("what_was_acknowledged_survives_a_loss_of_power").unwrap() {
+    if !isolated::inside().unwrap() {
         return;
     }
     let seed = number("TRIREME_SEED").unwrap_or_else(rand::random);
@@ -234,14 +234,14 @@ async fn what_was_acknowledged_survives_a_loss_of_power() {
     assert_eq!(sum.losses.iter().sum::<usize>(), cycles);
     assert!(sum.losses.iter().all(|times| *times >= cycles / 4), "all kinds of losses");
     assert!(sum.at_risk >= cycles * WRITES.start, "too little was at risk");
-    assert!(sum.unsynced > 0, "no byte was lost: the power was not taken");
+    assert!(sum.unsynced > 0, "no unsynced byte was lost: the power cuts had no effect");
 }
 
-/// The control: all members lose power, and what they have written since their disks lie is gone.
+/// The control: on disks that ignore fsync, a power cut of all members must lose writes, and the checkers must notice.
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs root, and a built trireme: TRIREME_BIN"]
 async fn disks_that_lie_are_found_out() {
-    if !isolated::inside("disks_that_lie_are_found_out").unwrap() {
+    if !isolated::inside().unwrap() {
         return;
     }
     let folder = folder("lies");
@@ -251,9 +251,9 @@ async fn disks_that_lie_are_found_out() {
     let loss = Loss { victims: (0..MEMBERS).collect(), writes: WRITES.end };
     let tally = round(&mut store, &[loss], 1, &folder).await.unwrap();
     println!("{}", tally.line());
-    assert!(tally.forgotten > 0, "nothing is lost on disks that lie: the rig proves nothing");
+    assert!(tally.forgotten > 0, "disks that ignore fsync lost nothing: the test proves nothing");
     let told = |rule| tally.violations.iter().any(|violation| violation.rule == rule);
-    assert!(told(Rule::RealTime) || told(Rule::OneRevision), "what was lost was not found");
+    assert!(told(Rule::RealTime) || told(Rule::OneRevision), "the checkers missed the lost writes");
     drop(store);
     std::fs::remove_dir_all(&folder).unwrap();
 }

@@ -1,63 +1,68 @@
-//! A store of three members under faults, with clients outside it: after each fault everything that they were told
-//! must fit etcd's promises, on ours and, as a control of the checkers, on Debian's etcd.
+//! Injects faults into a store of three members and checks the clients' history against etcd's guarantees.
 //!
-//! Keeps true: every scenario prints its seed, and `TRIREME_SEED` repeats the clients' choices; a run in which too
-//! little happened fails like one that broke a promise; ours may break none, etcd 3.4.23 only those that its row
-//! names, which are bugs known to its makers. Two rows of etcd's must be seen to break a promise, one by such a bug,
-//! one by clients that lie: the checkers see what is wrong at a real store. What the search for an order does not
-//! decide fails the run as well. A failed run leaves its history, logs and data in `target/robustness`; with
-//! `TRIREME_KEEP=1` every run does. `TRIREME_ROUNDS=N` goes through the table N times, each with a seed of its own;
-//! `TRIREME_FAULT=NAME` keeps to one fault; `TRIREME_HISTORY=FILE` judges a saved history again instead.
+//! Trireme's store must not violate any guarantee. Debian's etcd 3.4.23 is run too, to validate the checkers:
+//! it may violate only the rules that its scenario lists, which are known upstream bugs. Two of the etcd
+//! scenarios must show a violation, one from such a bug and one from clients that misreport their reads. A
+//! run also fails if it had too little activity, or if the linearizability search is undecided. A failed run
+//! leaves its history, logs and data in `target/robustness`.
+//!
+//! Environment variables:
+//! - `TRIREME_SEED` repeats the clients' choices. Every scenario prints its seed.
+//! - `TRIREME_KEEP=1` keeps the files of successful runs too.
+//! - `TRIREME_ROUNDS=N` runs all scenarios N times, each round with its own seed.
+//! - `TRIREME_FAULT=NAME` runs only one fault.
+//! - `TRIREME_HISTORY=FILE` checks a saved history instead.
 
 #![allow(clippy::unwrap_used, reason = "clippy knows test functions, but not their helpers")]
 
 use std::path::{Path, PathBuf};
 use std::time::Instant;
 
-use chaos::faults::store::{Blow, Fault, Store};
-use chaos::history::{Answer, Happening, History, Request};
-use chaos::invariants::{Rule, Violation, check, identical};
-use chaos::members::Kind;
-use chaos::workload::mix::{EVERYTHING, Mix, OPTIMISTIC};
-use chaos::workload::{Counts, Workload};
+use chaos::store::faults::{Blow, Fault, Store};
+use chaos::store::history::{Answer, Happening, History, Request};
+use chaos::store::invariants::{Rule, Violation, check, identical};
+use chaos::store::members::Kind;
+use chaos::store::workload::mix::{EVERYTHING, Mix, OPTIMISTIC};
+use chaos::store::workload::{Counts, Workload};
 
 /// Acknowledged writes before a fault, and after it.
 const WRITES: usize = 250;
-/// Further batches of so many writes, at most, until the counts of [`timed`] are reached.
+/// How many extra batches of `WRITES` writes a run may add until the counters in [`timed`] reach their
+/// minimums.
 const FURTHER: usize = 4;
-/// Violations that are printed; all are counted.
+/// The maximum number of violations to print. All are counted.
 const SHOWN: usize = 20;
 
-/// A row of a table.
+/// A fault, a workload, and the expected violations.
 struct Scenario {
-    /// What happens.
+    /// The name of the fault.
     fault: &'static str,
-    /// What clients do meanwhile.
+    /// The clients' requests.
     mix: Mix,
-    /// How the members are started.
+    /// Extra flags for the members.
     flags: &'static [&'static str],
-    /// Promises that this store is known to break.
+    /// Rules that this store is known to violate.
     known: &'static [Rule],
-    /// Those that it must be seen to break.
+    /// Rules for which the checkers must find a violation.
     finds: &'static [Rule],
 }
 
-/// A row of our own store, which breaks nothing.
+/// A scenario for Trireme's store, which may violate no rule.
 const fn ours(fault: &'static str, mix: Mix, flags: &'static [&'static str]) -> Scenario {
     Scenario { fault, mix, flags, known: &[], finds: &[] }
 }
 
-/// A row of etcd 3.4.23, which forgets a deletion when exactly its revision is compacted (etcd-io/etcd#18089), and
-/// which sends a slow watch the events after a compaction without those before it (etcd-io/etcd#17529).
+/// A scenario for etcd 3.4.23, which drops a delete event when exactly its revision is compacted (etcd-io/etcd#18089),
+/// and sends a slow watch the events after a compaction without the earlier ones (etcd-io/etcd#17529).
 const fn etcd(fault: &'static str, mix: Mix) -> Scenario {
     let mix = Mix { progress: false, ..mix };
     Scenario { fault, mix, flags: NOTIFYING, known: &[Rule::Tombstone, Rule::Reliable], finds: &[] }
 }
 
-/// Snapshots every few entries, so that a member that was away gets one.
+/// Frequent snapshots, so that a member that was down has to catch up from one.
 const SNAPSHOTS: &[&str] = &["--snapshot-count=100"];
 
-/// Watches are told how far they have come without asking.
+/// Periodic progress notifications, which watchers need not request.
 const NOTIFYING: &[&str] = &["--experimental-watch-progress-notify-interval=100ms"];
 
 const OURS: &[Scenario] = &[
@@ -83,8 +88,8 @@ const CONTROL: &[Scenario] = &[
     etcd("leader-killed", OPTIMISTIC),
     etcd("leader-paused", EVERYTHING),
     etcd("leader-isolated", EVERYTHING),
-    // Asked how far a watch has come, it answers before it has sent the events up to there (etcd-io/etcd#15220).
-    // A watch that was told so seems to need nothing of what is compacted then.
+    // etcd answers a progress request before it has sent the events up to that revision (etcd-io/etcd#15220). If those
+    // events are then compacted, the watch appears to be canceled without reason.
     Scenario {
         fault: "none",
         mix: OPTIMISTIC,
@@ -92,8 +97,8 @@ const CONTROL: &[Scenario] = &[
         known: &[Rule::Bookmarkable, Rule::Canceled, Rule::Tombstone, Rule::Reliable],
         finds: &[Rule::Bookmarkable],
     },
-    // A member that is cut off gives old answers to readers that only say that they asked for new ones. To rule out
-    // every order can take the search too long.
+    // An isolated member serves stale data to serializable reads, which the clients record as linearizable. The search
+    // may run out of steps before it has ruled out every order.
     Scenario {
         fault: "follower-isolated",
         mix: Mix { name: "lies", progress: false, lies: true, ..OPTIMISTIC },
@@ -103,14 +108,13 @@ const CONTROL: &[Scenario] = &[
     },
 ];
 
-/// What came of a run.
 struct Outcome {
     history: History,
     violations: Vec<Violation>,
     reached: Vec<Reached>,
 }
 
-/// What happened, how often, and how often at least it must.
+/// A counter's name, its value, and the required minimum.
 type Reached = (&'static str, usize, usize);
 
 #[tokio::test(flavor = "multi_thread")]
@@ -134,7 +138,7 @@ async fn etcd_is_judged_by_the_same_rules() {
     assert!(failed.is_empty(), "failed: {failed:#?}");
 }
 
-/// Runs the table, as often as was asked for. Gives the names of those that failed.
+/// Runs the scenarios `TRIREME_ROUNDS` times. Returns the names of the failed ones.
 async fn all(kind: &Kind, scenarios: &[Scenario]) -> Vec<String> {
     let number = |name: &str| std::env::var(name).ok().map(|text| text.parse::<u64>().expect(name));
     let first = number("TRIREME_SEED").unwrap_or_else(rand::random);
@@ -168,7 +172,7 @@ fn folder(what: &str, seed: u64) -> PathBuf {
     folder
 }
 
-/// One line that says what came of it.
+/// Saves the history and returns a one-line verdict.
 fn judge(outcome: chaos::Result<Outcome>, scenario: &Scenario, folder: &Path) -> String {
     let Outcome { history, violations, reached } = match outcome {
         Ok(outcome) => outcome,
@@ -202,7 +206,7 @@ fn size(History { calls, watches, .. }: &History, known: &[Violation]) -> String
     }
 }
 
-/// The counts that were nearest to too little.
+/// The counters that are closest to their minimum.
 fn closest(reached: &[Reached]) -> String {
     let mut open: Vec<&Reached> = reached.iter().filter(|(_, _, least)| *least != WRITES).collect();
     open.sort_by_key(|(_, is, least)| 100 * is / least);
@@ -237,7 +241,7 @@ async fn run(kind: &Kind, scenario: &Scenario, seed: u64, folder: &Path) -> chao
     Ok(Outcome { history, violations, reached })
 }
 
-/// The counts that grow with time and by chance, not with writes: a fast run must go on for them.
+/// The counters that depend on time and chance rather than on writes. A fast run is extended until they suffice.
 fn timed(counts: Counts) -> [Reached; 4] {
     [
         ("compactions", counts.compactions, 3),
@@ -247,7 +251,7 @@ fn timed(counts: Counts) -> [Reached; 4] {
     ]
 }
 
-/// What must have happened for the verdict to mean anything: how often it did, and how often at least.
+/// The activity that a meaningful verdict requires: each counter with its minimum.
 fn reached(history: &History, last: i64, fault: &Fault, counts: [Counts; 3]) -> Vec<Reached> {
     let [before, after, end] = counts;
     let calls = |fits: &dyn Fn(&Request, &Answer) -> bool| {

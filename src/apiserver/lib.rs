@@ -25,6 +25,7 @@ mod flow;
 mod health;
 mod kubelet;
 mod metrics;
+mod planted;
 mod protocol;
 mod registry;
 mod resource_metrics;

@@ -191,6 +191,9 @@ impl WatchCache {
     /// Waits until the cache contains every write acknowledged before the call. Fails if the store is
     /// unreachable or the cache does not catch up in time; the caller should then read from the store.
     pub(crate) async fn fresh(&self) -> Result<u64, KvError> {
+        if crate::planted::Bug::StaleCache.is_planted() {
+            return Ok(self.applied());
+        }
         let revision = self.fresh.revision().await?;
         *self.seen.write() = Instant::now();
         match self.reach(revision).await {

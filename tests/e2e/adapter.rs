@@ -118,7 +118,8 @@ fn discovered(demo: &Demo, expect: &[&str]) {
     }
 }
 
-/// Waits until an autoscaler has settled on these replicas, shows this average, and its Deployment's pods are ready.
+/// Waits until the autoscaler for the metric type `source` has settled on `replicas` replicas and reports the
+/// value `average`, and until its Deployment's pods are ready.
 fn settled(demo: &Demo, source: &str, replicas: &str, average: &str) {
     let name = format!("by-{source}");
     let path = format!(

@@ -1,44 +1,7 @@
-//! Failover after the loss of the active scheduler, the active controller manager, or a whole master.
-
-use std::time::{Duration, Instant};
+//! The active scheduler and controller manager, and failover after the loss of a whole master.
 
 use crate::demo::Demo;
 use crate::{stores, workloads};
-
-pub(crate) fn scheduler(demo: &Demo) {
-    let active = active(demo, "scheduler");
-    demo.sandbox.kill(&active, "scheduler").expect("the active scheduler runs");
-    demo.seconds("pod bound after kill -9 of the scheduler", bound(demo, "killed"), 3.0);
-    demo.sandbox.start(&active, "scheduler").expect("the scheduler starts");
-    let next = self::active(demo, "scheduler");
-    demo.sandbox.stop(&next, "scheduler").expect("the active scheduler stops");
-    demo.seconds("pod bound after a clean stop of the scheduler", bound(demo, "stopped"), 0.5);
-    demo.sandbox.start(&next, "scheduler").expect("the scheduler starts");
-    demo.kubectl(&["delete", "pods", "-l", "app=bound", "--wait=false"]);
-}
-
-/// The time until a new pod is bound. It includes kubectl's own run time.
-fn bound(demo: &Demo, name: &str) -> Duration {
-    let start = Instant::now();
-    demo.kubectl(&["run", name, "--image=demo.local/web:1", "--labels=app=bound"]);
-    demo.wait("the pod bound", || {
-        let pods = demo.cluster.pods("default", "app=bound")?;
-        let bound = pods.iter().any(|p| p.name == name && !p.node.is_empty());
-        Ok(if bound { Ok(()) } else { Err(format!("{pods:?}")) })
-    });
-    start.elapsed()
-}
-
-pub(crate) fn controller_manager(demo: &Demo) {
-    let active = active(demo, "controller-manager");
-    demo.sandbox.kill(&active, "controller-manager").expect("the active controller manager runs");
-    demo.kubectl(&["scale", "deployment", "web", "--replicas=4"]);
-    let took = demo.wait_web(4, "");
-    println!("      another controller manager had scaled after {:.1} s", took.as_secs_f64());
-    demo.sandbox.start(&active, "controller-manager").expect("the controller manager starts");
-    demo.kubectl(&["scale", "deployment", "web", "--replicas=3"]);
-    demo.wait_web(3, "");
-}
 
 pub(crate) fn active(demo: &Demo, role: &str) -> String {
     demo.wait(&format!("an active {role}"), || {

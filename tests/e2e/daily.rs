@@ -67,7 +67,8 @@ pub(crate) fn drain(demo: &Demo) {
     demo.wait_web(4, "");
     assert!(on(demo, "w2") > 0, "the scheduler spreads the pods over both workers");
     demo.apply(BUDGET);
-    // The second node then has all four pods, so only the PodDisruptionBudget keeps some of them serving.
+    // After the first drain, the second node has all four pods. While it is drained in turn, only the
+    // PodDisruptionBudget keeps some of them serving.
     let (asked, failed) = polled(demo, || {
         drain_one(demo, "w1", "w2");
         drain_one(demo, "w2", "w1");

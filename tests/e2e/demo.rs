@@ -1,4 +1,5 @@
-//! Helpers for all chapters: the sandbox, kubectl, waiting and measurements.
+//! Helpers for all chapters (the named steps of an end-to-end test): the sandbox, kubectl, waiting and
+//! measurements.
 
 use std::cell::RefCell;
 use std::fmt::Debug;
@@ -17,8 +18,8 @@ const LIMIT: Duration = Duration::from_secs(90);
 /// busybox's own `wget -T` crashes in Debian's static build, so `timeout` ends a request that hangs.
 pub(crate) const GET: [&str; 7] = ["timeout", "2", "busybox", "wget", "-q", "-O", "-"];
 
-/// The comma-separated words of `TRIREME_CHAPTERS`. If set, only chapters whose titles contain one of them
-/// run, on the existing cluster, which is kept afterwards.
+/// Returns `TRIREME_CHAPTERS`, a comma-separated list of words. If it is set, a chapter runs only if its
+/// title contains one of the words. The existing cluster is then reused, and kept afterwards.
 pub(crate) fn only() -> Option<String> {
     std::env::var("TRIREME_CHAPTERS").ok().filter(|words| !words.is_empty())
 }
@@ -104,7 +105,8 @@ impl Demo {
         done.unwrap_or_else(|e| panic!("kubectl {}: {}", words.join(" "), api::text(&e))).trim().to_string()
     }
 
-    /// The kubectl of Kubernetes 1.35, for flags that the one in the PATH may lack. It must exit with `code`.
+    /// Runs the kubectl of Kubernetes 1.35, for flags that the kubectl in the PATH may lack. It must exit
+    /// with `code`.
     pub(crate) fn newest_kubectl(&self, words: &[&str], code: i32) -> String {
         let kubeconfig = self.sandbox.kubeconfig();
         let mut command = Command::new(client("kubectl"));

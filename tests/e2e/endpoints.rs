@@ -34,7 +34,7 @@ pub(crate) fn dead(demo: &Demo) {
     println!("      back in default/kubernetes {:.2} s after its start", took.as_secs_f64());
 }
 
-/// Enforces the limit itself, without the usual slack for a busy machine.
+/// Records `took` and asserts that it is within `LIMIT`, without the usual slack for a busy machine.
 fn gone(demo: &Demo, what: &str, took: Duration) {
     demo.seconds(what, took, LIMIT);
     assert!(took.as_secs_f64() <= LIMIT, "{what}: {:.2} s, promised are {LIMIT} s", took.as_secs_f64());

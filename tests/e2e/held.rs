@@ -14,7 +14,8 @@ use crate::demo::Demo;
 const TABLE: &str = "inet held";
 /// A packet without payload is shorter than this, even with all TCP options.
 const DATA: u32 = 120;
-/// Milliseconds of silence that rule out the Lease's connection: a Lease is renewed every half second.
+/// A connection that has been idle for this many milliseconds cannot be the one that renews the Lease,
+/// because a Lease is renewed every half second.
 const RENEWAL: u64 = 700;
 
 /// Drops the packets of some connections for as long as it exists.
@@ -35,7 +36,7 @@ struct Connection {
 }
 
 impl<'a> Held<'a> {
-    /// Holds what a component on this host sends from now on.
+    /// Starts holding back the data that `component` on `host` sends to the load balancer.
     pub(crate) fn begin(demo: &'a Demo, host: &str, component: &str) -> Self {
         let pid = pid(demo, host, component);
         let (ports, _) = demo.wait("one connection that renews the Lease, all others quiet", || {
@@ -94,7 +95,8 @@ fn connections(demo: &Demo, host: &str, pid: i32) -> Vec<Connection> {
     text.lines().filter(|l| l.contains(&format!("pid={pid},"))).filter_map(connection).collect()
 }
 
-/// `ESTAB 0 0 10.90.0.11:45678 10.90.0.2:6443 users:((…)) … lastsnd:123 …`
+/// Parses a line of `ss` output, such as `ESTAB 0 0 10.90.0.11:45678 10.90.0.2:6443 users:((…)) … lastsnd:123
+/// …`.
 fn connection(line: &str) -> Option<Connection> {
     let words: Vec<&str> = line.split_whitespace().collect();
     let quiet = words.iter().find_map(|w| w.strip_prefix("lastsnd:"))?;

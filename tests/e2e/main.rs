@@ -53,7 +53,6 @@ fn the_demo() {
         |demo| {
             tools(demo);
             failures(demo);
-            masters(demo);
         },
     );
 }
@@ -82,7 +81,8 @@ fn masters_without_workers() {
     });
 }
 
-/// Runs chapters on a cluster of their own. `shape` adapts the default of three masters and two workers.
+/// Runs `chapters`, the steps of a test, on a cluster of their own. `shape` can change the default of three
+/// masters and two workers.
 fn on_a_cluster((name, port): (&str, u16), shape: fn(Spec) -> Spec, chapters: impl FnOnce(&Demo)) {
     let root = Path::new(env!("CARGO_MANIFEST_DIR"));
     let binary =
@@ -131,19 +131,17 @@ fn tools(demo: &Demo) {
     demo.chapter("pod start", tools::pod_start);
 }
 
-/// Failures of pods, components and workers, one at a time.
+/// Failures of pods, components and workers, one at a time. Failures of masters are tested in
+/// `chaos/tests/judge.rs`.
 fn failures(demo: &Demo) {
     demo.chapter("a deleted pod comes back", failures::deleted_pod);
     demo.chapter("a killed process comes back", failures::killed_process);
     demo.chapter("a killed kubelet adopts its containers", failures::killed_kubelet);
-    demo.chapter("a scheduler dies, a scheduler stops", control::scheduler);
-    demo.chapter("a controller manager dies", control::controller_manager);
     demo.chapter("a paused scheduler is fenced", paused::scheduler);
     demo.chapter("a paused controller manager is fenced", paused::controller_manager);
     demo.chapter("API servers come and go", endpoints::dead);
     demo.chapter("a fourth API server", endpoints::another);
     demo.chapter("a worker loses its power", failures::worker_poweroff);
-    demo.chapter("a worker is cut off", cut::worker);
 }
 
 /// The store's leader is paused, partitioned and powered off while a client writes.

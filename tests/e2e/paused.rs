@@ -120,7 +120,7 @@ fn stale(demo: &Demo, stale: &Stale) {
     (stale.after)(demo);
 }
 
-/// Refused writes with all of these labels, over all API servers.
+/// Counts the refused writes that have all of `labels` in the metrics, summed over all API servers.
 fn count(demo: &Demo, labels: &[&str]) -> u64 {
     let one = |master: &chaos::Host| {
         let text =

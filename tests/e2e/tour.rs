@@ -20,7 +20,7 @@ struct Step {
     command: &'static str,
     /// Parts of its output.
     prints: &'static [&'static str],
-    /// Parts of the Deployment's row afterwards.
+    /// Texts that the Deployment's line in `kubectl get` must contain after the command.
     deployment: &'static [&'static str],
 }
 
@@ -100,7 +100,7 @@ pub(crate) fn with_every_kubectl(demo: &Demo) {
     println!("      {} versions ran: {}", versions.len(), versions.join(", "));
 }
 
-/// All versions, each once.
+/// Finds the kubectl binaries to test, one per version.
 fn found(kubeconfig: &Path) -> BTreeMap<String, Kubectl> {
     let brought = ["kubectl", "kubectl-debian"].map(client);
     assert!(brought.iter().all(|path| path.is_file()), "{brought:?}");

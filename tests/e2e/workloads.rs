@@ -91,7 +91,7 @@ spec:
     command: [busybox, sh, -c, "while :; do busybox wget -q -O /dev/null http://shop || busybox sleep 1; done"]
 "#;
 
-/// Waits until a replica runs whose volume has recorded `times` starts.
+/// Waits until the pod `db-<replica>` is running and its volume has recorded `times` starts.
 fn started(demo: &Demo, replica: usize, times: usize) {
     let name = format!("db-{replica}");
     demo.wait("the replica and its disk", || {
@@ -113,7 +113,7 @@ pub(crate) fn create_database(demo: &Demo) {
     }
 }
 
-/// Waits until each replica has read its record.
+/// Waits until each replica's volume returns the record that `create_database` wrote to it.
 pub(crate) fn read_disks(demo: &Demo) {
     for replica in 0..3 {
         let (name, record) = (format!("db-{replica}"), format!("record {replica}"));

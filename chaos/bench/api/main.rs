@@ -1,8 +1,8 @@
-//! Processor time of the API's requests, on a cluster of one or three masters behind the load-balanced endpoint.
+//! Measures the CPU time per API request, on a cluster of one to three masters behind the load balancer.
 //!
-//! `tests/bench api [ROW…] [--binary FILE]…` builds and runs it. Each binary gets a cluster of its own; rounds are
-//! interleaved, so that builds are compared under the same load. Figures are medians of the processor time that all
-//! masters' processes together used for a request, and of its parts in the API servers and in those with the stores.
+//! `tests/bench api [ROW…] [--binary FILE]…` builds and runs it. Each binary gets its own cluster. Rounds are
+//! interleaved, so that builds are compared under the same load. The results are medians of the CPU time per request:
+//! in all master processes, in the API servers and stores, and in the API servers alone.
 
 mod pod;
 mod wrk;
@@ -24,13 +24,13 @@ const MASTERS: [&str; 3] = ["m1", "m2", "m3"];
 const COMPONENTS: [&str; 4] = ["apiserver", "store", "scheduler", "controller-manager"];
 const PODS: &str = "/api/v1/namespaces/default/pods";
 
-/// A request that is repeated.
+/// One benchmark case: a request that is sent repeatedly.
 struct Row {
     name: &'static str,
-    /// Processor time of a request in microseconds, all processes together, that a median should not exceed: with one
-    /// master, and with several.
+    /// The goal for the median CPU time per request over all processes, in microseconds: with one master, and with
+    /// several.
     goal: [f64; 2],
-    /// The request of a turn, whose number is unique.
+    /// Builds a request from a unique sequence number.
     request: fn(u64) -> Request<Vec<u8>>,
 }
 
@@ -47,42 +47,45 @@ const ROWS: [Row; 6] = [
     Row { name: "apply", goal: [80.0, 260.0], request: |_| apply(&pod("applied", "applied")) },
 ];
 
-/// Measures the API.
+/// Measure the CPU time per API request.
 #[derive(Parser)]
 struct Arguments {
-    /// Names of the rows to measure; all if none is given.
+    /// Benchmarks to run: get, get-any, list-100, configmap, create, apply. Default: all.
     rows: Vec<String>,
-    /// How often each row is measured.
+    /// Number of measurements per benchmark.
     #[arg(long, default_value_t = 5)]
     rounds: u32,
-    /// How long each measurement takes.
+    /// Duration of each measurement, in seconds.
     #[arg(long, default_value_t = 5)]
     seconds: u64,
-    /// Masters of each cluster.
+    /// Number of masters in each cluster.
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u8).range(1..=3))]
     masters: u8,
-    /// Requests at a time.
+    /// Number of concurrent requests.
     #[arg(long, default_value_t = 32)]
     clients: u64,
-    /// Send the requests with wrk and a service account's token, not with kube-rs and a client certificate.
+    /// Send the requests with the wrk load generator and a service account token. By default they are sent
+    /// with the kube-rs library and a client certificate.
     #[arg(long)]
     wrk: bool,
-    /// The binaries under test, release builds.
+    /// Release build of trireme to measure. Repeat the flag to compare builds.
     #[arg(long = "binary", env = "TRIREME_BIN", required = true)]
     binaries: Vec<PathBuf>,
-    /// The first API's port on 127.0.0.1.
+    /// Port of the first cluster's API endpoint on 127.0.0.1. Further clusters use the following ports.
     #[arg(long, default_value_t = 16553)]
     port: u16,
-    /// The repository's folder.
-    // The balancer is found again by the path on its command line: the sandbox is made and removed by the same one.
+    /// Root folder of the repository.
+    // Canonical, because the load balancer's process is identified by this path: creation and removal must agree on it.
     #[arg(long, env = "TRIREME_ROOT", default_value = ".", value_parser = |path: &str| std::fs::canonicalize(path))]
     root: PathBuf,
 }
 
-/// The columns of figures, each with how many of the [`COMPONENTS`] it sums up.
+/// The columns of the result table. Each has a title and a count n: it shows the summed CPU time of the first
+/// n entries of [`COMPONENTS`].
 const COLUMNS: [(&str, usize); 3] = [("all", COMPONENTS.len()), ("with stores", 2), ("API servers", 1)];
 
-/// Processor times in microseconds by row and binary, for each round.
+/// Maps the indexes of a benchmark case and a binary to the results of each round: the CPU time per request,
+/// in microseconds, for each column.
 type Figures = BTreeMap<(usize, usize), Vec<[f64; COLUMNS.len()]>>;
 
 /// A cluster under test, with its clients.
@@ -112,7 +115,7 @@ fn name(number: usize) -> String {
     format!("bench-api-{number}")
 }
 
-/// Starts the cluster of a binary, with the objects that the rows read.
+/// Starts a cluster that runs `binary`, and creates the objects that the benchmark cases read.
 fn start(arguments: &Arguments, runtime: &Runtime, number: usize, binary: &Path) -> Result<Cluster> {
     let binary = binary.canonicalize().map_err(file(binary))?;
     let port = arguments.port + number as u16;
@@ -185,7 +188,7 @@ async fn prepare(client: &Client) -> Result<()> {
     Ok(())
 }
 
-/// Repeats a request with so many clients for a time; returns how often it was answered.
+/// Repeats a request from concurrent clients for the configured time. Returns the number of responses.
 async fn load(client: &Client, row: &'static Row, arguments: &Arguments, first: u64) -> Result<u64> {
     let until = Instant::now() + Duration::from_secs(arguments.seconds);
     let (mut tasks, clients) = (JoinSet::new(), arguments.clients);
@@ -194,7 +197,7 @@ async fn load(client: &Client, row: &'static Row, arguments: &Arguments, first: 
         tasks.spawn(async move {
             let mut done = 0;
             while Instant::now() < until {
-                // Turns of different clients, and of later measurements, never meet.
+                // Sequence numbers are unique across clients and measurements.
                 send(&client, (row.request)((first + done) * clients + number)).await?;
                 done += 1;
             }

@@ -1,8 +1,8 @@
-//! The pod of the benchmarks.
+//! The container spec of the pods that the benchmarks create.
 
 use serde_json::{Value, json};
 
-/// A container with what most have: a port, a variable, resources and a probe.
+/// A typical container: a port, an environment variable, resources and a probe.
 pub(crate) fn container() -> Value {
     json!({
         "name": "web",

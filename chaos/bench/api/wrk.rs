@@ -1,4 +1,4 @@
-//! wrk as the client: a connection for each request at a time, and the bearer token of a service account.
+//! wrk as the load generator: one connection per concurrent request, with a service account's bearer token.
 
 use std::io::Write;
 use std::path::PathBuf;
@@ -12,10 +12,10 @@ use crate::{Arguments, Row, file, send, write};
 
 const ACCOUNTS: &str = "/api/v1/namespaces/default/serviceaccounts";
 const BINDINGS: &str = "/apis/rbac.authorization.k8s.io/v1/clusterrolebindings";
-/// The turn that stands for all in a script.
+/// A placeholder in the request body, which the script replaces with each request's sequence number.
 const TURN: u64 = u64::MAX;
 
-/// wrk for one cluster.
+/// Runs wrk against one cluster.
 pub(crate) struct Wrk {
     url: String,
     token: String,
@@ -23,7 +23,7 @@ pub(crate) struct Wrk {
 }
 
 impl Wrk {
-    /// Makes a service account that may do everything, and asks for its token.
+    /// Creates a service account with the role `cluster-admin`, and requests a token for it.
     pub(crate) async fn new(sandbox: &Sandbox, client: &Client) -> Result<Self> {
         let post = |path: &str, body| send(client, write(Method::POST, path, "application/json", &body));
         post(ACCOUNTS, json!({ "metadata": { "name": "wrk" } })).await?;
@@ -43,7 +43,8 @@ impl Wrk {
         })
     }
 
-    /// Repeats a row's request; returns how often it was answered. Turns are named `FIRST-1`, `FIRST-2` …
+    /// Sends the request of the benchmark case `row` repeatedly, and returns the number of responses. Each
+    /// request's sequence number is `first`, a hyphen and a counter, such as `7-1`, `7-2` …
     pub(crate) fn load(&self, row: &Row, arguments: &Arguments, first: u64) -> Result<u64> {
         let text = script(&(row.request)(TURN), &self.token, first);
         host::create_private(&self.script)?.write_all(text.as_bytes()).map_err(file(&self.script))?;

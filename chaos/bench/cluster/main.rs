@@ -1,8 +1,7 @@
-//! What a user waits for, on a cluster of three masters and two workers: medians and ranges of several rounds.
+//! Measures start-up, failover and memory on a cluster of three masters and two workers, as medians and ranges.
 //!
-//! `tests/bench cluster` builds and runs it; each round makes a sandbox of its own and removes it. The targets are the
-//! project's promises and hold for medians on a quiet machine, so the load is printed as well. Figures only: what
-//! must be right is the end-to-end test's.
+//! `tests/bench cluster` builds and runs it. Each round creates and removes its own sandbox. The targets apply to
+//! medians on an idle machine, so the load average is printed too. Correctness is checked by the end-to-end tests.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -14,7 +13,7 @@ use clap::Parser;
 const NAME: &str = "bench";
 const LIMIT: Duration = Duration::from_secs(90);
 
-/// Seconds, or megabytes, that a median should not exceed.
+/// The name of each measurement, and the target (in seconds or megabytes) that its median should not exceed.
 const TARGETS: [(&str, f64); 9] = [
     ("deploy/up, all nodes Ready (s)", 15.0),
     ("pod Running after kubectl run (s)", 1.0),
@@ -27,19 +26,19 @@ const TARGETS: [(&str, f64); 9] = [
     ("kubelet and proxy of a worker, Pss (MB)", 60.0),
 ];
 
-/// Measures a cluster.
+/// Measure a cluster's start-up time, failover times and memory.
 #[derive(Parser)]
 struct Arguments {
-    /// How often everything is measured.
+    /// Number of rounds, each on a new cluster.
     #[arg(long, default_value_t = 5)]
     rounds: u32,
-    /// The binary under test, a release build.
+    /// Release build of trireme to measure.
     #[arg(long, env = "TRIREME_BIN")]
     binary: PathBuf,
-    /// The API's port on 127.0.0.1.
+    /// Port of the API endpoint on 127.0.0.1.
     #[arg(long, default_value_t = 16543)]
     port: u16,
-    /// The repository's folder.
+    /// Root folder of the repository.
     #[arg(long, env = "TRIREME_ROOT", default_value = ".")]
     root: PathBuf,
 }
@@ -92,7 +91,7 @@ fn round(arguments: &Arguments, figures: &mut Figures) -> Result<()> {
     Sandbox::down(root, NAME)?;
     let options = Options { spec: Spec::new(3, 2, arguments.port, binary), demo: false };
     let start = Instant::now();
-    // The images are brought in at the same time, so Ready comes before `up` returns: its own line says when.
+    // `up` also waits for images and DNS, so it returns after the nodes are Ready. Poll for readiness separately.
     let sandbox = Sandbox::make(root, NAME, &options.spec, &Steps::quiet())?;
     let completing = std::thread::scope(|scope| {
         let rest = scope.spawn(|| Sandbox::up(root, NAME, &options, &Steps::quiet()));
@@ -131,10 +130,10 @@ impl Round<'_> {
         Ok(())
     }
 
-    /// From `kubectl run` until the pod is as wanted, in seconds.
+    /// The seconds from `kubectl run` until the pod satisfies `wanted`.
     fn run(&self, name: &str, wanted: impl Fn(&api::PodView) -> bool) -> Result<f64> {
         let start = Instant::now();
-        // While something fails, a request may fail, too, and what failed may have happened all the same.
+        // During a fault a request may fail and still take effect, so `AlreadyExists` counts as success.
         until(name, || {
             match self.sandbox.kubectl(&["run", name, "--image=demo.local/web:1", "--labels=app=bench"]) {
                 Err(error) if !api::text(&error).contains("AlreadyExists") => Err(error),
@@ -164,7 +163,7 @@ impl Round<'_> {
     }
 
     fn leader(&self) -> Result<String> {
-        let look = || Ok(self.sandbox.store_leader().ok_or_else(|| "nobody leads the store".to_string()));
+        let look = || Ok(self.sandbox.store_leader().ok_or_else(|| "the store has no leader".to_string()));
         api::wait("a leader of the store", LIMIT, &mut Steps::quiet().say(), look)
     }
 
@@ -187,7 +186,7 @@ impl Round<'_> {
     ) -> Result<()> {
         let written = writing(&self.sandbox, "bench", || {
             take(&self.sandbox, master)?;
-            // A new pod needs the store, the scheduler and the API; then a little more, for what notices late.
+            // Keep writing until a new pod runs, which needs the store, the scheduler and an API server.
             self.run(&format!("without-{master}-{row}"), |pod| pod.phase == "Running").map(drop)
         })?;
         self.note(row, written.gap.as_secs_f64());
@@ -195,7 +194,7 @@ impl Round<'_> {
             println!("    a write failed {:.2} s into the gap: {failure}", after.as_secs_f64());
         }
         give(&self.sandbox, master)?;
-        // All API servers and store members are back before the next one goes.
+        // Wait for the master to recover before the next fault.
         until("three API servers", || Ok(self.cluster.masters()? == 3))
     }
 

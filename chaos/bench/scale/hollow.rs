@@ -14,7 +14,7 @@ use crate::request::{Result, get, send};
 
 const NODES: usize = 100;
 const LEASES: &str = "/apis/coordination.k8s.io/v1/namespaces/kube-node-lease/leases";
-/// Within the sandbox's grace period for nodes, 10 s.
+/// The Lease renewal interval, well below the sandbox's node grace period of 10 s.
 const RENEWAL: Duration = Duration::from_secs(3);
 
 fn names() -> impl Iterator<Item = String> {
@@ -36,14 +36,16 @@ pub(crate) async fn register(client: &Client) -> Result<()> {
     Ok(())
 }
 
-/// A node that renews its Lease as a kubelet does: with PUT, and in its own name, by which it gets its priority level.
+/// A node that renews its Lease as a kubelet does: with PUT, and as the node's user, which determines its priority
+/// level.
 pub(crate) struct Kubelet {
     client: Client,
     lease: Value,
 }
 
 impl Kubelet {
-    /// The node whose Lease is timed. It is no hollow node, whose own renewals would conflict with these.
+    /// The node whose renewals are timed. It is separate from the hollow nodes, whose renewals would conflict with
+    /// these.
     const NODE: &str = "timed";
 
     pub(crate) async fn register(client: Client) -> Result<Self> {
@@ -71,7 +73,7 @@ impl Kubelet {
     }
 }
 
-/// Does the kubelets' part until a request fails.
+/// Simulates the kubelets until a request fails.
 pub(crate) async fn run(client: Client) -> Result<()> {
     tokio::try_join!(renew(&client), start_pods(&client)).map(drop)
 }
@@ -90,7 +92,7 @@ async fn start_pods(client: &Client) -> Result<()> {
     let addresses = &AtomicU32::new(Ipv4Addr::new(10, 244, 0, 1).into());
     let bound =
         "/api/v1/namespaces/default/pods?watch=true&fieldSelector=spec.nodeName!=,status.phase=Pending";
-    // A watch that falls behind is ended; the next one begins with the pods that are still pending.
+    // The server closes a watch that falls behind. The next watch starts with the pods that are still pending.
     loop {
         let events = client.request_stream(get(bound)?).await?.lines().err_into();
         events.try_for_each_concurrent(32, |event| start_pod(client, event, addresses)).await?;
@@ -108,7 +110,7 @@ async fn start_pod(client: &Client, event: String, addresses: &AtomicU32) -> Res
     send(client, Method::PATCH, &path, &json!({"status": status})).await
 }
 
-/// A status of the size that a kubelet's has.
+/// A pod status of the same size as a real kubelet's.
 fn running(address: Ipv4Addr) -> Value {
     let now = format!("{:.0}", Timestamp::now());
     let conditions = ["PodReadyToStartContainers", "Initialized", "Ready", "ContainersReady", "PodScheduled"]

@@ -26,22 +26,22 @@ const NAME: &str = "bench-scale";
 const PODS: &str = "/api/v1/namespaces/default/pods";
 /// The time limit of all steps together.
 const LIMIT: Duration = Duration::from_secs(600);
-/// The time in which the allocator returns freed memory.
+/// How long to wait for the allocator to return freed memory to the system.
 const SETTLE: Duration = Duration::from_secs(3);
-/// How long 1,000 clients list.
+/// How long the 1,000 clients keep sending list requests.
 const LISTING: Duration = Duration::from_secs(10);
 
-/// Measures a master under 10,000 pods.
+/// Measure one master with 10,000 pods on simulated nodes.
 #[derive(Parser)]
 struct Arguments {
-    /// The binary under test, a release build.
+    /// Release build of trireme to measure.
     #[arg(long, env = "TRIREME_BIN")]
     binary: PathBuf,
-    /// The API's port on 127.0.0.1.
+    /// Port of the API endpoint on 127.0.0.1.
     #[arg(long, default_value_t = 16563)]
     port: u16,
-    /// The repository's folder.
-    // The balancer is found again by the path on its command line: the sandbox is made and removed by the same one.
+    /// Root folder of the repository.
+    // Canonical, because the load balancer's process is identified by this path: creation and removal must agree on it.
     #[arg(long, env = "TRIREME_ROOT", default_value = ".", value_parser = |path: &str| std::fs::canonicalize(path))]
     root: PathBuf,
 }
@@ -111,7 +111,7 @@ impl Bench {
         Ok(self.sandbox.memory("m1", component)? as f64 / 1e6)
     }
 
-    /// Connections that carry 500 requests at a time each.
+    /// One client per concurrent request. Up to 500 clients share a connection.
     async fn connections(&self, requests: usize) -> Result<Vec<Client>> {
         let kubeconfig = self.sandbox.kubeconfig();
         let clients = try_join_all((0..requests.div_ceil(500)).map(|_| connect(&kubeconfig))).await?;
@@ -210,7 +210,7 @@ impl Bench {
         }
         sleep(SETTLE).await;
         let each = (self.megabytes("apiserver")? - before) * 1e3 / f64::from(COUNT);
-        report("a definition of 20 KB in the API server, KB", each, Goal::AtMost(300.0));
+        report("a CRD of 20 KB in the API server, KB", each, Goal::AtMost(300.0));
         Ok(())
     }
 
@@ -305,7 +305,8 @@ impl Bench {
     }
 }
 
-/// The longest that a request took, in milliseconds, which is repeated while the clients list.
+/// Repeats `request` while the other clients send list requests, and returns its highest latency in
+/// milliseconds.
 async fn slowest(begun: Instant, mut request: impl AsyncFnMut() -> Result<()>) -> Result<f64> {
     let mut longest = Duration::ZERO;
     while begun.elapsed() < LISTING {

@@ -1,4 +1,4 @@
-//! Requests as paths and JSON, over HTTP/2 as client-go makes them.
+//! Sends API requests, given as a path and a JSON body, over HTTP/2 as client-go does.
 
 use std::path::Path;
 
@@ -35,7 +35,7 @@ pub(crate) async fn read(client: &Client, path: &str) -> Result<Value> {
     Ok(client.request(get(path)?).await?)
 }
 
-/// Creates, or patches by merging.
+/// Sends a JSON body. A PATCH is sent as a merge patch.
 pub(crate) async fn send(client: &Client, method: Method, path: &str, body: &Value) -> Result<()> {
     let kind = if method == Method::PATCH { "application/merge-patch+json" } else { "application/json" };
     let request = Request::builder().method(method).uri(path).header("Content-Type", kind);
@@ -52,7 +52,7 @@ pub(crate) async fn watch(client: &Client, path: &str) -> Result<Body> {
     }
 }
 
-/// Waits for the only event that is on its way, and copies nothing: this program's work counts in the time.
+/// Waits for the single pending event. Copies nothing, because the client's work is part of the measured time.
 pub(crate) async fn event(watch: &mut Body) -> Result<()> {
     while let Some(frame) = watch.frame().await {
         if frame?.data_ref().is_some_and(|data| data.ends_with(b"\n")) {

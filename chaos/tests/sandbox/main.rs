@@ -1,4 +1,4 @@
-//! The harness on a real machine, with components that do nothing: hosts, cables, power, and that nothing is left.
+//! Tests the sandbox on a real machine with stub components: hosts, network, power, and complete cleanup.
 
 #![allow(clippy::unwrap_used, reason = "clippy knows test functions, but not their helpers")]
 
@@ -12,7 +12,7 @@ use chaos::{Sandbox, Spec, State, Steps, output};
 
 const NAME: &str = "harness-test";
 
-/// A program that runs until it is killed, under whatever name it is called; `admin` makes no certificates.
+/// A stub that runs under any program name until it is killed. Its `admin` subcommand does nothing.
 const IDLE: &str = r#"#!/bin/bash
 [ "$1" = admin ] && exit 0
 exec -a "$0" /bin/bash -c 'while :; do sleep 1000 & wait; done' "$0" "$@"
@@ -56,7 +56,7 @@ fn a_life() {
     cables(&sandbox);
     processes(&sandbox);
     power(&sandbox);
-    // A second `make` finds everything there.
+    // A second `make` must not restart running components.
     let State::Running(before) = state(&sandbox, "m1", "store") else { panic!("the store runs") };
     let again = make(root.path());
     assert_eq!(state(&again, "m1", "store"), State::Running(before));

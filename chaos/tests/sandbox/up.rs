@@ -1,6 +1,6 @@
-//! `deploy/up` where it cannot succeed: it says what is wrong and what to do, and has changed nothing.
+//! When `deploy/up` cannot succeed, it says what is wrong and what to do, and changes nothing.
 //!
-//! It runs in a copy of `deploy/`, so that "nothing" is all of a folder.
+//! The tests run in a copy of `deploy/`, so that they can compare the folder's files before and after.
 
 use chaos::{Sandbox, Spec, Steps};
 use std::collections::BTreeSet;
@@ -22,7 +22,7 @@ impl Copy {
         Self(folder)
     }
 
-    /// `deploy/up` with these options; what comes before it changes user or surroundings.
+    /// `deploy/up` with these options. `before` is a wrapper command that changes the user or the environment.
     fn up(&self, before: &[&str], options: &[&str]) -> Command {
         let line = [before, &["./deploy/up"], options].concat();
         let mut command = Command::new(line[0]);
@@ -44,7 +44,7 @@ impl Copy {
         found
     }
 
-    /// It fails, its last line is this, and no file came or went.
+    /// Asserts that the command fails with `expect` as its last line, and creates or removes no file.
     fn refuses(&self, mut command: Command, expect: &str) {
         let before = self.files();
         let output = command.output().unwrap();
@@ -83,7 +83,7 @@ fn not_root() {
     copy.refuses(copy.up(&nobody, &[]), expect);
 }
 
-/// A folder with all of the machine's programs but one.
+/// Fills `folder` with symlinks to all of the machine's programs except `program`, for use as `PATH`.
 fn without(program: &str, folder: &Path) -> String {
     for entry in ["/bin", "/sbin", "/usr/bin", "/usr/sbin"].into_iter().flat_map(std::fs::read_dir) {
         for file in entry.flatten().filter(|file| file.file_name() != program) {
@@ -140,7 +140,7 @@ fn the_disk_is_full() {
     let left = std::fs::read_dir(folder.path()).unwrap().count();
     assert!(mount(&["umount"]));
     let expect = format!(
-        "only 64 MB free in {}: a cluster needs 3072 MB, on a fuller disk its nodes take no pods",
+        "only 64 MB free in {}: a cluster needs 3072 MB, or its nodes report DiskPressure",
         folder.path().display()
     );
     assert_eq!((made.err().map(|error| error.to_string()), left), (Some(expect), 0));

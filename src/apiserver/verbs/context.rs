@@ -29,8 +29,9 @@ pub(crate) struct Context {
     pub(crate) info: Arc<RequestInfo>,
     /// The resource in the requested version.
     pub(crate) resource: Arc<Resource>,
-    /// The resource in the storage version. For a custom resource, in the requested version: each version has
-    /// its own rules, and the registry converts.
+    /// The resource in the version that the verbs work with. For a built-in kind this is the storage version.
+    /// For a custom resource it is the requested version, because each version has its own rules; the
+    /// registry converts to and from the storage version.
     pub(crate) stored: Arc<Resource>,
     /// The request's headers.
     pub(crate) headers: HeaderMap,
@@ -59,7 +60,11 @@ impl Context {
     ) -> api::Result<Self> {
         supported(&resource, &info)?;
         let accept = respond::negotiate(&headers, resource.custom)?;
-        let fence = if info.read_only() { None } else { Fence::from_headers(&headers)? };
+        let fence = if info.read_only() || crate::planted::Bug::NoFence.is_planted() {
+            None
+        } else {
+            Fence::from_headers(&headers)?
+        };
         let dry_run = options::write(&info.query, info.verb)?;
         let stored = server.catalog().by_kind(&resource.storage).filter(|stored| !stored.custom).cloned();
         let stored = stored.unwrap_or_else(|| resource.clone());

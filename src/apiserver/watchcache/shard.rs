@@ -22,8 +22,8 @@ const MOST_BYTES: usize = 16 << 20;
 const FEWEST_EVENTS: usize = 256;
 /// Age at which changes leave the window, as they leave the store's history by default.
 pub(super) const OLDEST: Duration = Duration::from_secs(5 * 60);
-/// Bytes of changes that are kept regardless of age: clients of a quiet resource resume from an object's own
-/// resourceVersion.
+/// Up to this many bytes of changes stay in the window regardless of their age. Clients of a rarely changed
+/// resource may start a watch from an object's own resourceVersion, which can be old.
 pub(super) const QUIET_BYTES: usize = 256 << 10;
 
 /// The requested revision is older than the window. Holds the revision at which the window starts.
@@ -193,9 +193,9 @@ impl Shard {
         self.signal.send_replace(count);
     }
 
-    /// Loads a complete list read at `revision`. Differences become events, and new watches from an older
-    /// revision are rejected. After the first list or a restore, no events lead to the list, so all watches
-    /// are ended.
+    /// Loads a complete list read at `revision`. Differences from the cached objects become events, and new
+    /// watches from an older revision are rejected. If this is the first list, or the store was restored from
+    /// a backup, the differences cannot be expressed as events, so all watches are ended.
     pub(super) fn reset(&self, list: &BTreeMap<String, KeyValue>, revision: u64) {
         let mut state = self.write();
         if state.start == 0 || state.went_back(list) {
@@ -208,8 +208,9 @@ impl Shard {
         self.signal.send_replace(count);
     }
 
-    /// Drops old changes until the window has `kept` bytes, and frees unused parsed forms and shared parts.
-    /// Watchers are not woken: a watcher that has read those changes misses nothing.
+    /// Drops expired changes while the window holds more than `kept` bytes, and frees parsed objects and
+    /// shared JSON parts that are unused. Watchers are not woken: a watcher that has read the dropped changes
+    /// misses nothing.
     pub(super) fn sweep(&self, now: Instant, kept: usize) {
         let mut state = self.write();
         let is_old = |(came, _): &(Instant, _)| now.saturating_duration_since(*came) >= OLDEST;
@@ -316,8 +317,8 @@ impl State {
         }
     }
 
-    /// Whether the store was restored: the list has an object whose revision is not the cached one and is not
-    /// newer than the last change.
+    /// Whether `list` shows that the store was restored from a backup. It does if one of its objects is old
+    /// enough that the cache must have seen it, yet the cache lacks the object or has it at another revision.
     fn went_back(&self, list: &BTreeMap<String, KeyValue>) -> bool {
         let known = |suffix: &str| self.entries.get(suffix).map(|entry| entry.revision);
         list.iter()
@@ -382,8 +383,11 @@ impl Cursor {
         let skip = self.next.checked_sub(state.first).filter(|_| !state.closed);
         let Some(skip) = skip else { return Err(TooOld(state.start)) };
         let unread = state.window.iter().skip(skip as usize);
-        let events: Vec<_> = unread.take(most).map(|(_, event)| event.clone()).collect();
+        let mut events: Vec<_> = unread.take(most).map(|(_, event)| event.clone()).collect();
         self.next += events.len() as u64;
+        if crate::planted::Bug::LostEvent.is_planted() && state.resource.kind == "ConfigMap" {
+            events.retain(|event| !event.revision.is_multiple_of(100));
+        }
         Ok(events)
     }
 

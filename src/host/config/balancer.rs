@@ -30,6 +30,22 @@ use crate::{
 /// Timeout for probing whether an address is unused. The kernel sends three ARP requests, one per second.
 const UNANSWERED: Duration = Duration::from_secs(5);
 
+/// HAProxy's health check. A dead host fails it within HAProxy's `inter` interval, while a slow API server
+/// gets as long as `timeout check` to pass it.
+///
+/// HAProxy applies `timeout check` only from the first `expect` on, so `option httpchk` would limit the TLS
+/// handshake to `inter`. The check therefore begins with a plain connection, on which any reply will do. The
+/// last rule turns the 404 of a server that is shutting down into the state in which it drains.
+const HEALTH_CHECK: &str = r#"  option tcp-check
+  tcp-check connect
+  tcp-check send "GET / HTTP/1.0\r\n\r\n"
+  tcp-check expect rbinary .
+  tcp-check connect default
+  tcp-check send "GET /readyz?shutdown=404 HTTP/1.1\r\nHost: kubernetes\r\n\r\n"
+  tcp-check expect rstring "^HTTP/1.1 (200|404) " min-recv 13
+  tcp-check expect rstring "^HTTP/1.1 200 " error-status L7OKC
+"#;
+
 /// HAProxy's configuration.
 pub struct Balancer {
     /// Listen addresses: `bind` lines without the keyword.
@@ -50,7 +66,6 @@ pub struct Pace {
     /// for user streams such as `kubectl exec -i`, whose reader may pause.
     unacknowledged: Option<&'static str>,
     connect: &'static str,
-    check: &'static str,
     keep_alive: &'static str,
     inter: &'static str,
     /// The check interval after a failed check.
@@ -65,7 +80,6 @@ impl Pace {
     pub const ONE_MACHINE: Self = Self {
         unacknowledged: None,
         connect: "300ms",
-        check: "300ms",
         keep_alive: "1s",
         inter: "200ms",
         fast_inter: "200ms",
@@ -73,22 +87,21 @@ impl Pace {
         fall: 3,
     };
     /// For a master, which serves all clients, including users' `kubectl exec` and `kubectl logs -f`.
-    const MASTER: Self = Self {
+    pub const MASTER: Self = Self {
         unacknowledged: None,
         connect: "1s",
-        check: "1s",
         keep_alive: "2s",
         inter: "500ms",
         fast_inter: "500ms",
         down_inter: "1s",
         fall: 3,
     };
-    /// For a worker, which serves only its own components. They resume on another server, so a false alarm is
-    /// cheap. Connections close within a second of a master's power loss.
+    /// For a worker's load balancer, whose only clients are the worker's own components. They reconnect to
+    /// another API server, so wrongly marking a server down costs little. Connections close within a second
+    /// of a master's power loss.
     const WORKER: Self = Self {
         unacknowledged: Some("1s"),
         connect: "500ms",
-        check: "500ms",
         keep_alive: "1s",
         inter: "300ms",
         fast_inter: "100ms",
@@ -101,28 +114,26 @@ impl Balancer {
     /// The file's text.
     #[must_use]
     pub fn config(&self) -> String {
-        let Pace { unacknowledged, connect, check, keep_alive, inter, fast_inter, down_inter, fall } =
-            &self.pace;
+        let Pace { unacknowledged, connect, keep_alive, inter, fast_inter, down_inter, fall } = &self.pace;
         // HAProxy 2.6 ignores `tcp-ut` in `default-server`.
         let limit = unacknowledged.map(|time| format!(" tcp-ut {time}")).unwrap_or_default();
         let lines = |keyword: &str, all: &[String], end: &str| {
             all.iter().map(|line| format!("  {keyword} {line}{end}\n")).collect::<String>()
         };
-        // Each server is listed again as an unchecked backup, for when all are marked down: a server that is
-        // shutting down serves until it exits, and one that is too slow for the checks may still serve.
+        // Each server is listed a second time as a backup without health checks, which HAProxy uses when all
+        // servers are marked down. This helps because a server that is shutting down keeps serving until it
+        // exits, and one that is too slow for the checks may still serve requests.
         let checked = self.servers.iter().map(|(name, rest)| format!("{name} {rest}"));
         let unchecked =
             self.servers.iter().map(|(name, rest)| format!("{name}-unchecked {rest} no-check backup"));
         let servers: Vec<String> = checked.chain(unchecked).collect();
         format!(
             "global\n  maxconn 8192\n  log stdout format raw local0 notice\n{global}defaults\n  mode tcp\n  log global\n  \
-             timeout connect {connect}\n  timeout check {check}\n  timeout client 24h\n  timeout server 24h\n  \
+             timeout connect {connect}\n  timeout check 3s\n  timeout client 24h\n  timeout server 24h\n  \
              timeout tunnel 24h\n  timeout client-fin 5s\n  timeout server-fin 5s\n  retries 3\n  option redispatch 1\n  \
              option clitcpka\n  option srvtcpka\n  srvtcpka-idle {keep_alive}\n  srvtcpka-intvl {keep_alive}\n  \
              srvtcpka-cnt 2\nfrontend api\n{binds}  default_backend masters\nbackend masters\n  balance roundrobin\n  \
-             option allbackups\n  option httpchk\n  http-check disable-on-404\n  http-check send meth GET \
-             uri /readyz?shutdown=404 ver HTTP/1.1 hdr Host kubernetes\n  http-check expect status 200\n  \
-             default-server check check-ssl verify required verifyhost kubernetes \
+             option allbackups\n{HEALTH_CHECK}  default-server check check-ssl verify required verifyhost kubernetes \
              ca-file {ca} inter {inter} fastinter {fast_inter} downinter {down_inter} fall {fall} rise 1 \
              observe layer4 error-limit 2 on-error mark-down on-marked-down shutdown-sessions\n{servers}",
             global = self.global,
@@ -242,8 +253,8 @@ pub(crate) fn configure(setup: &Setup) -> Result<()> {
     Ok(admin::write(Path::new(HAPROXY_CONFIG), &balancer.config(), Mode::Public)?)
 }
 
-/// The endpoint's address, if it is unused and in this host's subnet. It then becomes the masters' virtual
-/// IP.
+/// Returns the address of `endpoint` if it is unused and in this host's subnet. Such an address becomes the
+/// masters' virtual IP.
 pub(crate) fn unclaimed(endpoint: &str) -> Result<Option<IpAddr>> {
     let host = host_of(endpoint).unwrap_or_default();
     let addresses = (host.as_str(), API_PORT)

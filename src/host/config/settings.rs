@@ -64,7 +64,8 @@ pub(crate) struct Failover {
 
 impl Settings {
     /// The defaults for a new cluster.
-    pub(crate) fn of_new_cluster() -> Self {
+    #[must_use]
+    pub fn of_new_cluster() -> Self {
         Self { pod_failover_seconds: Some(40), scheduled_backups: true, ..Self::default() }
     }
 

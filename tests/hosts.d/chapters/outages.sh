@@ -34,6 +34,6 @@ step "h1 comes back" boot h1
 step "the cluster goes on" until_true 60 eval 'ready 2 && answers h3 && well'
 for host in h1 h4 h5; do step "$host: power off and on, no write lost, the app answers" outage $host; done
 step "h2: kubelet is in the journal" on h2 sh -c 'journalctl -u kubelet | grep -q kubelet::'
-step "and among the processes" on h2 sh -c 'ps aux | grep kubelet | grep "[/]usr/bin/trireme "'
+step "and among the processes" on h2 sh -c 'ps -eo args | grep "^kubelet --"'
 step "all hosts reboot" rebooted
 step "the app answers again" until_true 90 eval 'well && answers h2 && answers h3'

@@ -1,0 +1,172 @@
+//! Network faults. Packets are dropped by nftables, whose counters verify the fault, and delayed by `wirefilter`.
+//!
+//! Rules at the switch affect traffic between hosts only, so the run's clients still reach a partitioned API server.
+
+use std::path::Path;
+use std::process::{Child, Command, Stdio};
+use std::time::Duration;
+
+use rand::Rng;
+
+use super::{Injection, Undo};
+use crate::sandbox::layout::SWITCH;
+use crate::sandbox::namespace;
+use crate::sandbox::network::{BRIDGE, batch};
+use crate::{Error, Result, Steps, api, exec};
+
+pub(super) fn partition(it: &Injection<'_>) -> Result<String> {
+    proof(drop_at_switch(it, &both_ways(it, ""), it.hold)?)
+}
+
+pub(super) fn one_way(it: &mut Injection<'_>) -> Result<String> {
+    let side = if it.random.random() { "iifname" } else { "oifname" };
+    proof(drop_at_switch(it, &[format!("{side} \"{}\" ether type ip", it.victim().port())], it.hold)?)
+}
+
+pub(super) fn cut_between(it: &Injection<'_>) -> Result<String> {
+    let ports = format!("{{ \"{}\", \"{}\" }}", it.victims[0].port(), it.victims[1].port());
+    proof(drop_at_switch(it, &[format!("iifname {ports} oifname {ports}")], it.hold)?)
+}
+
+pub(super) fn flap(it: &mut Injection<'_>) -> Result<String> {
+    let (rules, mut dropped) = (both_ways(it, ""), 0);
+    let table = Table::at_switch(it);
+    let pulses = it.pulses(Duration::from_millis(1500), |length| {
+        dropped += table.drop_while(&rules, || std::thread::sleep(length))?;
+        Ok(())
+    })?;
+    Ok(format!("{} in {pulses} partitions", proof(dropped)?))
+}
+
+pub(super) fn loss(it: &mut Injection<'_>) -> Result<String> {
+    let percent: u8 = it.random.random_range(10..=30);
+    let rules = both_ways(it, &format!("ether type ip numgen random mod 100 < {percent}"));
+    Ok(format!("{} ({percent} %)", proof(drop_at_switch(it, &rules, it.hold)?)?))
+}
+
+pub(super) fn cut_store(it: &Injection<'_>) -> Result<String> {
+    let table = Table { namespace: it.victim().namespace.clone(), name: "inet fault".into(), hook: "output" };
+    proof(table.drop_while(&["tcp dport 2379".into()], || it.hold())?)
+}
+
+/// Rules that match packets to and from the victim.
+fn both_ways(it: &Injection<'_>, condition: &str) -> [String; 2] {
+    ["iifname", "oifname"].map(|side| format!("{side} \"{}\" {condition}", it.victim().port()))
+}
+
+fn drop_at_switch(it: &Injection<'_>, rules: &[String], length: Duration) -> Result<u64> {
+    Table::at_switch(it).drop_while(rules, || it.stage.sleep(length))
+}
+
+fn proof(dropped: u64) -> Result<String> {
+    match dropped {
+        0 => Err(Error::NoEffect("no packet was dropped".into())),
+        _ => Ok(format!("{dropped} packets were dropped")),
+    }
+}
+
+/// An nftables table that belongs to one fault.
+struct Table {
+    namespace: String,
+    /// The family and the name.
+    name: String,
+    hook: &'static str,
+}
+
+impl Table {
+    fn at_switch(it: &Injection<'_>) -> Self {
+        let namespace = it.stage.sandbox.layout.namespace(SWITCH);
+        Self { namespace, name: format!("bridge fault_{}", it.victim().name), hook: "forward" }
+    }
+
+    /// Drops the packets that match any rule while `wait` runs, and returns their number.
+    fn drop_while(&self, rules: &[String], wait: impl FnOnce()) -> Result<u64> {
+        let Self { name, hook, .. } = self;
+        let rules: String = rules.iter().map(|rule| format!("{rule} counter drop\n")).collect();
+        self.nft(&format!(
+            "table {name} {{\nchain drops {{\ntype filter hook {hook} priority 0\n{rules}}}\n}}\n"
+        ))?;
+        let _delete = Undo(|| self.nft(&format!("delete table {name}\n")).map(drop));
+        wait();
+        Ok(packets(&self.nft(&format!("list table {name}\n"))?))
+    }
+
+    fn nft(&self, script: &str) -> Result<String> {
+        let namespace = format!("--net={}", namespace::file(&self.namespace).display());
+        Ok(exec::feed("nsenter", &[&namespace, "nft", "-f", "-"], script)?)
+    }
+}
+
+/// The sum of the counters in a listing of nftables.
+fn packets(listing: &str) -> u64 {
+    listing
+        .split("counter packets ")
+        .skip(1)
+        .filter_map(|rest| rest.split(' ').next()?.parse::<u64>().ok())
+        .sum()
+}
+
+/// Delays the victim's traffic with `wirefilter`, which works without netem in the kernel. Packets take this
+/// path: the victim's port, a temporary bridge, tap device A, `wirefilter`, tap device B, the switch.
+pub(super) fn delay(it: &mut Injection<'_>) -> Result<String> {
+    let milliseconds: u32 = it.random.random_range(25..=100);
+    let (host, switch) = (it.victim(), it.stage.sandbox.layout.namespace(SWITCH));
+    let (port, [a, b, side]) =
+        (host.port(), ["a", "b", "br"].map(|prefix| format!("{prefix}-{}", host.name)));
+    let _remove = Undo(|| batch(&switch, &format!("link del {a}\nlink del {b}\nlink del {side}\n")));
+    let devices = format!(
+        "tuntap add {a} mode tap\ntuntap add {b} mode tap\nlink add {side} up type bridge forward_delay 0\n\
+         link set {a} up master {side}\nlink set {b} up master {BRIDGE}\n"
+    );
+    batch(&switch, &devices)?;
+    let hub = host.path("wire");
+    let _hub = Helper::start(&switch, &["vde_switch", "--hub", "--tap", &a, "--sock", &hub])?;
+    api::wait("the start of vde_switch", Duration::from_secs(5), &mut Steps::quiet().say(), || {
+        Ok(Path::new(&hub).join("ctl").exists().then_some(()).ok_or("is vde-switch installed?".into()))
+    })?;
+    let (ends, delay) = (format!("{hub}:tap://{b}"), format!("{milliseconds}+{}", milliseconds / 4));
+    let _filter = Helper::start(&switch, &["wirefilter", "-v", &ends, "-d", &delay])?;
+    let _back = Undo(|| {
+        batch(&switch, &format!("link set {port} master {BRIDGE}\n"))?;
+        crate::sandbox::power::remove(Path::new(&hub))
+    });
+    batch(&switch, &format!("link set {port} master {side}\n"))?;
+    it.hold();
+    let namespace = format!("--net={}", namespace::file(&switch).display());
+    let ping =
+        exec::run("nsenter", &[&namespace, "busybox", "ping", "-c1", "-W3", &host.address.to_string()])?;
+    let round_trip = ping.split("time=").nth(1).and_then(|rest| rest.split(' ').next()?.parse::<f64>().ok());
+    match round_trip.filter(|time| *time >= f64::from(milliseconds)) {
+        Some(time) => Ok(format!("a ping took {time:.0} ms")),
+        None => Err(Error::NoEffect(format!("a ping was not delayed: {ping}"))),
+    }
+}
+
+/// A process in a network namespace that ends when this value is dropped, or when this thread ends.
+struct Helper(Child);
+
+impl Helper {
+    fn start(namespace: &str, words: &[&str]) -> Result<Self> {
+        let mut command = Command::new("setpriv");
+        command.args(["--pdeathsig", "KILL", "setsid", "nsenter"]);
+        command.arg(format!("--net={}", namespace::file(namespace).display())).args(words);
+        // Both programs exit when their standard input ends.
+        command.stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::null());
+        command.spawn().map(Self).map_err(|source| Error::Program { program: "setpriv".into(), source })
+    }
+}
+
+impl Drop for Helper {
+    fn drop(&mut self) {
+        let _ = self.0.kill().and_then(|()| self.0.wait());
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn counters_are_added_up() {
+        let listing = "iifname \"p-m1\" counter packets 12 bytes 900 drop\noifname \"p-m1\" counter packets 30 bytes 1 drop";
+        assert_eq!(super::packets(listing), 42);
+    }
+}

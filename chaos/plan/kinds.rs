@@ -1,0 +1,186 @@
+//! The table of faults.
+
+use std::ops::RangeInclusive;
+use std::sync::LazyLock;
+
+/// A fault that a plan can contain.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Kind {
+    /// Its name, which also selects it as a scenario.
+    pub name: String,
+    /// The scenario that it belongs to.
+    pub scenario: &'static str,
+    /// One line for `chaos/run list`.
+    pub about: String,
+    pub(crate) action: Action,
+    pub(crate) target: Target,
+    /// How many seconds it lasts.
+    pub(crate) hold: RangeInclusive<u64>,
+}
+
+/// What is done to the victims.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Action {
+    Kill(&'static [&'static str]),
+    Stop(&'static [&'static str]),
+    Pause(&'static [&'static str]),
+    /// SIGSTOP for every process of the host, containers included.
+    PauseHost,
+    PowerOff,
+    Partition,
+    OneWay,
+    /// Only the link between the two victims fails.
+    CutBetween,
+    Flap,
+    CutStore,
+    Loss,
+    Delay,
+    FullDisk,
+    SlowDisk,
+    DamageDisk,
+    WipeDisk,
+    JumpClock,
+    ReplaceMember,
+    Restore,
+    RollingRestart,
+    Overload,
+    Starve,
+}
+
+/// How the victims are chosen. Roles are resolved to hosts when the fault begins.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Target {
+    StoreLeader,
+    /// The store's leader and one follower.
+    Pair,
+    /// The store's leader and as many followers as it takes to lose the quorum.
+    Majority,
+    AllMasters,
+    AnyMaster,
+    ActiveScheduler,
+    ActiveControllerManager,
+    AnyNode,
+    Balancer,
+    /// The cluster as a whole.
+    Cluster,
+}
+
+impl Action {
+    /// Whether it needs a healthy cluster and no other fault beside it. Losing the data of one member while another
+    /// is down would exceed what three members can tolerate.
+    pub(crate) fn runs_alone(self) -> bool {
+        use Action::{DamageDisk, ReplaceMember, Restore, RollingRestart, Starve, WipeDisk};
+        matches!(self, DamageDisk | WipeDisk | ReplaceMember | Restore | RollingRestart | Starve)
+    }
+
+    /// Whether it may make a victim's Node unready, or interrupt the pods on it.
+    pub(crate) fn disturbs_node(self) -> bool {
+        use Action::{
+            CutBetween, Delay, Flap, Kill, Loss, OneWay, Partition, Pause, PauseHost, PowerOff, Stop,
+        };
+        match self {
+            Kill(components) | Stop(components) | Pause(components) => {
+                components.iter().any(|name| ["kubelet", "containerd"].contains(name))
+            }
+            other => {
+                matches!(other, PauseHost | PowerOff | Partition | OneWay | CutBetween | Flap | Loss | Delay)
+            }
+        }
+    }
+}
+
+/// The control plane of a master, in the order in which it starts.
+pub(crate) const CONTROL_PLANE: &[&str] = &["store", "apiserver", "scheduler", "controller-manager"];
+
+/// Long enough for every election.
+const SHORT: RangeInclusive<u64> = 3..=7;
+/// Long enough for a node's pods to be evicted.
+const LONG: RangeInclusive<u64> = 45..=55;
+
+type Row = (&'static str, &'static str, Action, Target, RangeInclusive<u64>, &'static str);
+
+#[rustfmt::skip]
+const ROWS: &[Row] = {
+    use Action::*;
+    use Target::*;
+    &[
+        ("masters", "kill-leader", Kill(CONTROL_PLANE), StoreLeader, SHORT, "kill -9 the control plane on the store leader's master"),
+        ("masters", "stop-leader", Stop(CONTROL_PLANE), StoreLeader, SHORT, "stop the control plane on the store leader's master"),
+        ("masters", "pause-leader", PauseHost, StoreLeader, SHORT, "pause every process on the store leader's master"),
+        ("masters", "poweroff-leader", PowerOff, StoreLeader, SHORT, "cut the power of the store leader's master; unsynced data is lost"),
+        ("masters", "poweroff-master", PowerOff, AnyMaster, SHORT, "cut the power of any master"),
+        ("masters", "kill-majority", Kill(CONTROL_PLANE), Majority, SHORT, "kill -9 the control plane on a majority of the masters"),
+        ("masters", "poweroff-majority", PowerOff, Majority, SHORT, "cut the power of a majority of the masters at once"),
+        ("masters", "kill-all", Kill(CONTROL_PLANE), AllMasters, 1..=3, "kill -9 the control plane on all masters"),
+        ("masters", "poweroff-all", PowerOff, AllMasters, 1..=3, "cut the power of all masters at once"),
+        ("nodes", "reboot-node", PowerOff, AnyNode, SHORT, "cut a node's power for a few seconds"),
+        ("nodes", "pause-node", PauseHost, AnyNode, SHORT, "pause every process on a node, containers included"),
+        ("nodes", "lose-node", PowerOff, AnyNode, LONG, "cut a node's power until its pods are evicted"),
+        ("nodes", "isolate-node", Partition, AnyNode, LONG, "partition a node until its pods are evicted; its containers keep running"),
+        ("nodes", "hang-kubelet", Pause(&["kubelet", "containerd"]), AnyNode, LONG, "pause a node's kubelet and containerd until its pods are evicted"),
+        ("network", "partition", Partition, StoreLeader, SHORT, "partition the store leader's master; clients still reach its API server"),
+        ("network", "one-way", OneWay, StoreLeader, SHORT, "drop the packets to, or from, the store leader's master"),
+        ("network", "partial", CutBetween, Pair, SHORT, "cut only the link between the store leader and one follower"),
+        ("network", "flap", Flap, StoreLeader, 6..=10, "partition and reconnect the store leader's master about once a second"),
+        ("network", "cut-store", CutStore, AnyMaster, SHORT, "cut one API server off from all store members"),
+        ("network", "loss", Loss, StoreLeader, 6..=10, "drop 10 to 30 % of the packets of the store leader's master"),
+        ("network", "delay", Delay, StoreLeader, 6..=10, "delay the packets of the store leader's master by 25 to 100 ms each way"),
+        ("disks", "full-disk", FullDisk, StoreLeader, 6..=10, "fill the store leader's disk"),
+        ("disks", "slow-disk", SlowDisk, StoreLeader, 6..=10, "stall the store leader's disk again and again, for up to 2 s"),
+        ("disks", "damage-disk", DamageDisk, AnyMaster, 1..=3, "kill a store member and flip bits in one of its files"),
+        ("disks", "wipe-disk", WipeDisk, AnyMaster, 1..=3, "kill a store member and delete its data"),
+        ("clocks", "clock-master", JumpClock, ActiveControllerManager, 6..=10, "step the clock of the active controller manager's master, and back"),
+        ("clocks", "clock-node", JumpClock, AnyNode, 6..=10, "step a node's clock, and back"),
+        ("operations", "replace-member", ReplaceMember, AnyMaster, 1..=3, "remove a store member and add an empty one in its place"),
+        ("operations", "restore", Restore, AllMasters, SHORT, "save a snapshot, keep working, then restore the cluster from it"),
+        ("operations", "rolling-restart", RollingRestart, AllMasters, 12..=12, "restart the control plane on one master after another"),
+        ("load", "overload", Overload, Cluster, 8..=12, "list all pods in 400 concurrent loops, as an ordinary user"),
+        ("load", "starve", Starve, Cluster, 30..=30, "run 40 busy processes for each core"),
+    ]
+};
+
+/// The components that are killed, stopped and paused one at a time.
+const COMPONENTS: [(&[&str], Target, &str); 8] = [
+    (&["store"], Target::StoreLeader, "the store's leader"),
+    (&["apiserver"], Target::AnyMaster, "an API server"),
+    (&["scheduler"], Target::ActiveScheduler, "the active scheduler"),
+    (&["controller-manager"], Target::ActiveControllerManager, "the active controller manager"),
+    (&["kubelet"], Target::AnyNode, "a kubelet"),
+    (&["containerd"], Target::AnyNode, "a node's containerd"),
+    (&["proxy"], Target::AnyNode, "a kube-proxy"),
+    (&["haproxy"], Target::Balancer, "the load balancer"),
+];
+
+/// All faults, ordered by scenario.
+pub static KINDS: LazyLock<Vec<Kind>> = LazyLock::new(|| {
+    let listed = ROWS.iter().cloned().map(|(scenario, name, action, target, hold, about)| Kind {
+        name: name.into(),
+        scenario,
+        about: about.into(),
+        action,
+        target,
+        hold,
+    });
+    let per_component = COMPONENTS.into_iter().flat_map(|(names, target, about)| {
+        let ways = [
+            ("kill", Action::Kill(names), "SIGKILL"),
+            ("stop", Action::Stop(names), "SIGTERM"),
+            ("pause", Action::Pause(names), "SIGSTOP"),
+        ];
+        ways.map(|(verb, action, signal)| Kind {
+            name: format!("{verb}-{}", names[0]),
+            scenario: "components",
+            about: format!("send {signal} to {about}"),
+            action,
+            target,
+            hold: SHORT,
+        })
+    });
+    listed.chain(per_component).collect()
+});
+
+impl Kind {
+    pub(crate) fn named(name: &str) -> Option<&'static Self> {
+        KINDS.iter().find(|kind| kind.name == name)
+    }
+}

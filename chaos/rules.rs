@@ -1,0 +1,89 @@
+//! The rules that judge a history. Each is a pure function of it, and takes O(n log n) time.
+//!
+//! Invariant: a rule reports only what no correct cluster can produce. If a history leaves doubt, it is
+//! legal.
+
+mod chain;
+mod cluster;
+mod durable;
+mod facts;
+mod linearizable;
+mod lists;
+mod nodes;
+mod restores;
+mod revisions;
+mod run;
+#[cfg(test)]
+mod simulation;
+mod tally;
+#[cfg(test)]
+mod testing;
+#[cfg(test)]
+mod tests;
+mod watches;
+
+use crate::history::History;
+use facts::Facts;
+use tally::Tally;
+pub(crate) use tally::Violation;
+
+/// A property that every history must have.
+pub(crate) struct Rule {
+    pub(crate) name: &'static str,
+    /// The property, in one sentence.
+    pub(crate) about: &'static str,
+    /// Whether upstream Kubernetes guarantees it too.
+    pub(crate) promised_upstream: bool,
+    check: fn(&Facts<'_>, &mut Tally),
+}
+
+/// The result of applying one rule.
+pub(crate) struct Finding {
+    pub(crate) rule: &'static Rule,
+    /// The number of observations that were examined.
+    pub(crate) checked: usize,
+    /// The earliest violations, ordered by time.
+    pub(crate) violations: Vec<Violation>,
+    /// The number of all violations.
+    pub(crate) count: usize,
+}
+
+impl Rule {
+    const fn new(name: &'static str, check: fn(&Facts<'_>, &mut Tally), about: &'static str) -> Self {
+        Self { name, about, promised_upstream: true, check }
+    }
+
+    const fn only_trireme(self) -> Self {
+        Self { promised_upstream: false, ..self }
+    }
+}
+
+/// All rules, in the order of the report.
+#[rustfmt::skip]
+pub(crate) static RULES: [Rule; 14] = [
+    Rule::new("durable", durable::check, "No acknowledged write is lost."),
+    Rule::new("linearizable", linearizable::check, "Each read and write takes effect at one moment between its request and its response."),
+    Rule::new("monotonic-versions", revisions::check, "Resource versions never decrease, and no two writes share one."),
+    Rule::new("complete-lists", lists::check, "Each list, cached or not, is a complete snapshot at its resource version."),
+    Rule::new("watch-replay", watches::check, "A watch delivers every change exactly once and in order."),
+    Rule::new("fencing", cluster::fencing, "No write of a deposed leader is accepted.").only_trireme(),
+    Rule::new("never-two", cluster::never_two, "At most one container runs for each ordinal of a StatefulSet."),
+    Rule::new("unique-assignment", cluster::unique_assignment, "No address or port has two holders, and no pod is bound to two nodes."),
+    Rule::new("job-count", cluster::job_count, "A Job counts each of its pods once."),
+    Rule::new("live-owners", cluster::live_owners, "No object is deleted while its owner exists, or removed while it has a finalizer."),
+    Rule::new("undisturbed-nodes", nodes::check, "Nodes that no fault touches stay Ready, and their Services answer."),
+    Rule::new("convergence", run::convergence, "After the last fault, all servers agree, the desired state is reached, and writes end."),
+    Rule::new("no-panics", run::no_panics, "No component panics."),
+    Rule::new("enough-load", run::enough_load, "The run has enough requests, observations and verified faults to prove something."),
+];
+
+/// Applies every rule to a history.
+pub(crate) fn judge(history: &History) -> Vec<Finding> {
+    let facts = Facts::new(history);
+    let apply = |rule: &'static Rule| {
+        let mut tally = Tally::default();
+        (rule.check)(&facts, &mut tally);
+        Finding { rule, checked: tally.checked, violations: tally.violations, count: tally.count }
+    };
+    RULES.iter().map(apply).collect()
+}

@@ -1,0 +1,110 @@
+//! The rules about the run as a whole: `convergence`, `no-panics` and `enough-load`.
+
+use super::facts::Facts;
+use super::tally::Tally;
+use crate::history::{Change, Check, Goal, History, SECOND};
+
+pub(super) fn convergence(Facts { history, .. }: &Facts<'_>, tally: &mut Tally) {
+    tally.checked = history.checks.len();
+    for (goal, text) in Goal::ALL {
+        // Prefer a successful check of this goal, if there is one.
+        match history
+            .checks
+            .iter()
+            .filter(|check| check.goal == goal)
+            .min_by_key(|check| check.missing.is_some())
+        {
+            Some(Check { missing: None, .. }) => {}
+            Some(Check { at, missing: Some(missing), .. }) => {
+                tally.report(*at, format!("not reached after the last fault: {text}"), &[missing]);
+            }
+            None => tally.report(history.end(), format!("not checked after the last fault: {text}"), &[]),
+        }
+    }
+}
+
+pub(super) fn no_panics(Facts { history, .. }: &Facts<'_>, tally: &mut Tally) {
+    tally.checked = history.setup.hosts.len();
+    for panic in &history.panics {
+        tally.report(panic.at, format!("there is a panic in {}", panic.log), &[&panic.text]);
+    }
+}
+
+pub(super) fn enough_load(Facts { history, .. }: &Facts<'_>, tally: &mut Tally) {
+    for (what, count, minimum) in load(history) {
+        tally.checked += 1;
+        if count < minimum {
+            tally.report(
+                history.end(),
+                format!("too few {what}: {count}, and the minimum is {minimum}"),
+                &[],
+            );
+        }
+    }
+}
+
+/// Lists the activities that a run must contain, each with its actual count and the required minimum.
+fn load(history: &History) -> [(&'static str, usize, usize); 10] {
+    let one_per_second = history.end().div_ceil(SECOND).max(1) as usize;
+    let writes = history.calls.iter().filter(|call| call.is_acknowledged_write());
+    let reads = history.calls.iter().filter(|call| !call.is_write() && call.failure().is_none());
+    let events = history.watches.iter().flat_map(|watch| &watch.events);
+    let faults = history.faults.iter().filter(|fault| fault.verified);
+    [
+        ("acknowledged writes", writes.count(), one_per_second),
+        ("successful reads", reads.count(), one_per_second),
+        ("watch events", events.filter(|event| event.change != Change::Bookmark).count(), 1),
+        ("verified faults", faults.count(), history.setup.planned.div_ceil(2).max(1)),
+        ("observations for fencing", history.fenced_writes.len(), 1),
+        ("observations for never-two", history.containers.len(), 1),
+        ("observations for unique-assignment", history.holdings.len() + history.bindings.len(), 1),
+        ("observations for job-count", history.jobs.len(), 1),
+        ("observations for live-owners", history.dependents.len(), 1),
+        ("observations for undisturbed-nodes", history.censuses.len(), 1),
+    ]
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::history::{
+        Binding, Census, Containers, Dependent, FencedWrite, JobCount, Life, Panic, Record, Setup,
+    };
+    use crate::rules::testing::{Script, fault, put};
+
+    #[test]
+    fn every_goal_must_be_checked_and_reached() {
+        let check = |goal, missing| Check { at: 0, goal, missing };
+        let others =
+            || Goal::ALL[..5].iter().fold(Script::new(), |it, &(goal, _)| it.with(check(goal, None)));
+        let failed = || others().with(check(Goal::WritesEnd, Some("9 writes".into())));
+        others().violates("convergence", "not checked");
+        failed().violates("convergence", "not reached after the last fault: controllers stop writing");
+        failed().with(check(Goal::WritesEnd, None)).obeys("convergence");
+    }
+
+    #[test]
+    fn a_panic_is_a_violation() {
+        Script::new().obeys("no-panics");
+        let panic = Panic { at: 0, log: "m1/store.log".into(), text: "overflow".into() };
+        Script::new().with(panic).violates("no-panics", "m1/store.log");
+    }
+
+    #[test]
+    fn a_run_needs_requests_faults_and_observations() {
+        let run = |seconds, planned| {
+            (Script::new().create(1, 10).get(1, Some(10)).watch(5, &[put(1, 10)]))
+                .with(Record::Setup(Setup { planned, ..Setup::default() }))
+                .with(fault("kill-all", 0, seconds))
+                .with(FencedWrite { at: 0, epoch: 1, revision: None })
+                .with(Containers { at: 0, running: Vec::new() })
+                .with(Binding { at: 0, pod: "a".into(), node: "w1".into() })
+                .with(Dependent { at: 0, name: "a".into(), orphaned: false, life: Life::Alive })
+                .with(Census::default())
+        };
+        run(1, 2).with(JobCount::default()).obeys("enough-load");
+        run(1, 2).violates("enough-load", "job-count");
+        run(2, 2).with(JobCount::default()).violates("enough-load", "successful reads");
+        run(1, 3).with(JobCount::default()).violates("enough-load", "verified faults");
+    }
+}

@@ -1,0 +1,158 @@
+//! The command line of `chaos/run`.
+
+use std::path::{Path, PathBuf};
+use std::process::ExitCode;
+use std::time::{Duration, SystemTime};
+
+use chaos::plan::{EVERYTHING, KINDS, Plan};
+use chaos::report::Report;
+use chaos::runner::Run;
+use chaos::{Error, Result, api};
+use clap::{Args, Parser, Subcommand, value_parser};
+
+/// Inject faults into a cluster on this machine while workloads run, and check that the cluster keeps its
+/// guarantees.
+///
+/// The exit code is 0 if all guarantees hold, 1 if one is violated, 2 if an error prevented the run, and 130
+/// after Ctrl-C.
+#[derive(Parser)]
+#[command(name = "chaos/run", bin_name = "chaos/run", args_conflicts_with_subcommands = true)]
+struct Arguments {
+    #[command(subcommand)]
+    verb: Option<Verb>,
+    #[command(flatten)]
+    options: Options,
+}
+
+#[derive(Subcommand)]
+enum Verb {
+    /// List the scenarios and their faults.
+    List,
+    /// Check the recorded results of an earlier run again, and rewrite its report.
+    Report {
+        /// The output directory of the earlier run (see --out).
+        dir: PathBuf,
+    },
+}
+
+#[derive(Args)]
+struct Options {
+    /// The faults to inject: names of scenarios (groups of faults) or of single faults, as `chaos/run list`
+    /// shows them.
+    #[arg(value_name = "SCENARIO", default_value = "masters")]
+    scenarios: Vec<String>,
+    /// The seed for choosing faults. With the same seed and options, a run injects the same sequence of
+    /// faults [default: random].
+    #[arg(long)]
+    seed: Option<u64>,
+    /// Keep injecting faults for about this many minutes. At least one fault is always injected.
+    #[arg(long, default_value_t = 2.0, value_parser = minutes)]
+    minutes: f64,
+    /// The number of masters.
+    #[arg(long, default_value_t = 3, value_parser = value_parser!(u8).range(1..=9))]
+    masters: u8,
+    /// The number of workers. With 0, the masters run the pods.
+    #[arg(long, default_value_t = 2, value_parser = value_parser!(u8).range(0..=99))]
+    workers: u8,
+    /// The trireme binary to test [default: the release build].
+    #[arg(long, value_name = "FILE", env = "TRIREME_BIN")]
+    trireme: Option<PathBuf>,
+    /// For comparison, also inject the same faults into upstream Kubernetes. DIR must contain the programs
+    /// etcd, kube-apiserver, kube-scheduler and kube-controller-manager.
+    #[arg(long, value_name = "DIR")]
+    upstream: Option<PathBuf>,
+    /// An additional flag for a component, for example kubelet=--self-fence-after=20s. Can be repeated.
+    #[arg(long = "flag", value_name = "COMPONENT=FLAG", value_parser = flag)]
+    flags: Vec<(String, String)>,
+    /// How long to wait for each stage of the cluster's recovery from faults before giving up.
+    #[arg(long, value_name = "SECONDS", default_value_t = 120)]
+    patience: u32,
+    /// The directory for the recorded results, the logs and the report [default: a new directory in
+    /// target/chaos].
+    #[arg(long, value_name = "DIR")]
+    out: Option<PathBuf>,
+    /// The root directory of the repository.
+    #[arg(long, env = "TRIREME_ROOT", default_value = ".", hide = true)]
+    root: PathBuf,
+}
+
+fn minutes(text: &str) -> std::result::Result<f64, String> {
+    text.parse()
+        .ok()
+        .filter(|minutes| (0.0..=1440.0).contains(minutes))
+        .ok_or("give a number from 0 to 1440".into())
+}
+
+fn flag(text: &str) -> std::result::Result<(String, String), String> {
+    let names: Vec<&str> = chaos::component_names().collect();
+    let known = text.split_once('=').filter(|(component, _)| names.contains(component));
+    let (component, flag) = known.ok_or_else(|| format!("begin with one of {}, and =", names.join(", ")))?;
+    Ok((component.into(), flag.into()))
+}
+
+fn main() -> ExitCode {
+    let Arguments { verb, options } = Arguments::parse();
+    let done = match verb {
+        Some(Verb::List) => host::print(&list()).map(|()| true).map_err(Error::from),
+        Some(Verb::Report { dir }) => report(&dir),
+        None => options.into_run().and_then(|run| run.execute().and_then(|()| report(&run.out))),
+    };
+    match done {
+        Ok(passed) => ExitCode::from(u8::from(!passed)),
+        Err(error) => {
+            eprintln!("error: {}", api::text(&error));
+            ExitCode::from(if matches!(error, Error::Interrupted) { 130 } else { 2 })
+        }
+    }
+}
+
+fn list() -> String {
+    let scenarios = KINDS.chunk_by(|a, b| a.scenario == b.scenario).map(|kinds| {
+        let faults: String =
+            kinds.iter().map(|kind| format!("  {:<26}{}\n", kind.name, kind.about)).collect();
+        format!("{}\n{faults}", kinds[0].scenario)
+    });
+    scenarios.chain([format!("{EVERYTHING}\n  all of these, up to three at a time\n")]).collect()
+}
+
+fn report(dir: &Path) -> Result<bool> {
+    let report = Report::write(dir)?;
+    host::print(&format!("\n{}\n", report.to_string().trim_end()))?;
+    Ok(report.passed())
+}
+
+fn find(path: PathBuf) -> Result<PathBuf> {
+    path.canonicalize().map_err(|source| Error::File { action: "find", path, source })
+}
+
+impl Options {
+    fn into_run(self) -> Result<Run> {
+        let seed = self.seed.unwrap_or_else(|| rand::random_range(0..1_000_000));
+        let (command, root) = (self.command(seed), find(self.root)?);
+        let now = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default().as_secs();
+        let beside_this = || std::env::current_exe().unwrap_or_default().with_file_name("trireme");
+        Ok(Run {
+            plan: Plan::new(&self.scenarios, seed, Duration::from_secs_f64(self.minutes * 60.0))?,
+            out: self.out.unwrap_or_else(|| root.join(format!("target/chaos/{now}"))),
+            trireme: find(self.trireme.unwrap_or_else(beside_this))?,
+            upstream: self.upstream.map(find).transpose()?,
+            masters: self.masters,
+            workers: self.workers,
+            flags: self.flags,
+            patience: Duration::from_secs(self.patience.into()),
+            command,
+            root,
+        })
+    }
+
+    /// The command that repeats the run.
+    fn command(&self, seed: u64) -> String {
+        let Self { minutes, masters, workers, .. } = self;
+        let flags = self.flags.iter().map(|(component, flag)| format!(" --flag {component}={flag}"));
+        let more: String = flags.chain(self.upstream.iter().map(|_| " --upstream DIR".into())).collect();
+        let scenarios = self.scenarios.join(" ");
+        format!(
+            "chaos/run {scenarios} --seed {seed} --minutes {minutes} --masters {masters} --workers {workers}{more}"
+        )
+    }
+}

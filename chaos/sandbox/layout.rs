@@ -1,0 +1,270 @@
+//! The names, addresses and folders of a sandbox. They are computed without I/O, so that `down` can also remove a
+//! partly created sandbox.
+
+use std::net::Ipv4Addr;
+use std::path::{Path, PathBuf};
+
+use serde::{Deserialize, Serialize};
+
+use host::API_PORT;
+
+use super::disk::Disk;
+use crate::{Error, Result, Rig};
+
+/// The name suffix of the namespace that holds the bridge.
+pub(crate) const SWITCH: &str = "net";
+
+/// The options of a sandbox, stored in `sandbox.json`.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Spec {
+    /// The number of masters.
+    pub masters: u8,
+    /// The number of workers.
+    pub workers: u8,
+    /// The balancer's port on the machine's loopback address.
+    pub port: u16,
+    /// The binary that all components run.
+    pub binary: PathBuf,
+    /// Whether all Trireme components of a host run in one process.
+    #[serde(default)]
+    pub one_process: bool,
+    /// Whether the masters are also Nodes and run pods.
+    #[serde(default)]
+    pub master_nodes: bool,
+    /// The extra settings of a sandbox that is used for a chaos run.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub rig: Option<Rig>,
+}
+
+impl Spec {
+    /// A sandbox with one process per component, whose masters are not Nodes.
+    pub fn new(masters: u8, workers: u8, port: u16, binary: PathBuf) -> Self {
+        Self { masters, workers, port, binary, one_process: false, master_nodes: false, rig: None }
+    }
+
+    /// Describes the options that cannot change while the sandbox exists.
+    pub(crate) fn shape(&self) -> String {
+        let processes = if self.one_process { ", one process each" } else { "" };
+        let pods = if self.master_nodes { " that run pods" } else { "" };
+        format!("{} masters{pods}, {} workers{processes} and port {}", self.masters, self.workers, self.port)
+    }
+}
+
+/// The role of a host.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Role {
+    /// HAProxy in front of the API servers.
+    Balancer,
+    /// Store, API server, scheduler, controller manager.
+    Master,
+    /// Runs pods.
+    Worker,
+}
+
+/// One host.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Host {
+    /// `lb`, `m1`, `w1` …
+    pub name: String,
+    /// The host's role.
+    pub role: Role,
+    /// Whether it runs containerd and a kubelet.
+    pub node: bool,
+    /// Its address in 10.90.0.0/24.
+    pub address: Ipv4Addr,
+    /// The folder with the host's configuration, data and logs.
+    pub folder: PathBuf,
+    /// Its network namespace's name in /run/netns.
+    pub namespace: String,
+    /// The parent cgroup of the host's containers. The path is the same in every hierarchy.
+    pub cgroup: String,
+    /// Whether all Trireme components run in one process.
+    pub one_process: bool,
+    /// Whether its store member has a disk of its own.
+    pub has_disk: bool,
+}
+
+impl Host {
+    /// The disk of its store member.
+    pub(crate) fn disk(&self) -> Option<Disk> {
+        self.has_disk.then(|| Disk::at(self.folder.join("disk")))
+    }
+
+    /// The data directory of its store member.
+    pub(crate) fn store_data(&self) -> PathBuf {
+        self.disk().map_or_else(|| self.folder.clone(), |disk| disk.mount_point).join("store")
+    }
+
+    /// The file that exists if its store member was added to a running cluster.
+    pub(crate) fn joined_marker(&self) -> PathBuf {
+        self.folder.join("joined")
+    }
+
+    /// Whether the host runs the components of this role. A master that is a Node is also a worker.
+    pub(crate) fn acts_as(&self, role: Role) -> bool {
+        self.role == role || self.node && role == Role::Worker
+    }
+
+    /// A file in the host's folder, as text for flags and configuration files.
+    pub(crate) fn path(&self, file: &str) -> String {
+        self.folder.join(file).display().to_string()
+    }
+
+    /// This host as the `host` crate describes it, for generating flags and configuration.
+    pub(crate) fn described(&self) -> host::Host {
+        let file = |name: &str| self.folder.join(name);
+        host::Host {
+            name: self.name.clone(),
+            address: self.address.into(),
+            role: if self.role == Role::Worker { host::Role::Worker } else { host::Role::Master },
+            node: self.node,
+            runtime: host::Runtime::Containerd,
+            places: host::Places {
+                config: self.folder.clone(),
+                store: self.store_data(),
+                kubelet: file("kubelet"),
+                runtime: file("containerd.sock"),
+                cni: file("cni/net.d"),
+                cni_data: file("cni/data"),
+                shared_machine: Some(host::SharedMachine {
+                    cgroup: self.cgroup.clone(),
+                    boot_id: file("boot-id"),
+                    logs: file("pods-log"),
+                }),
+            },
+        }
+    }
+
+    /// The bridge's port for this host.
+    pub(crate) fn port(&self) -> String {
+        format!("p-{}", self.name)
+    }
+}
+
+/// The names and paths of one sandbox.
+#[derive(Clone, Debug)]
+pub(crate) struct Layout {
+    pub(crate) name: String,
+    pub(crate) folder: PathBuf,
+    pub(crate) spec: Spec,
+}
+
+impl Layout {
+    pub(crate) fn new(root: &Path, name: &str, spec: Spec) -> Result<Self> {
+        let plain = |c: char| c.is_ascii_lowercase() || c.is_ascii_digit() || c == '-';
+        let good = (1..=20).contains(&name.len())
+            && name.starts_with(|c: char| c.is_ascii_lowercase())
+            && name.chars().all(plain);
+        if !good {
+            return Err(Error::BadName { name: name.into() });
+        }
+        Ok(Self { name: name.into(), folder: root.join(".sandbox").join(name), spec })
+    }
+
+    /// All hosts: the balancer, the masters, the workers.
+    pub(crate) fn hosts(&self) -> Vec<Host> {
+        let masters = (1..=self.spec.masters).map(|n| self.host(&format!("m{n}"), Role::Master, 10 + n));
+        let workers = (1..=self.spec.workers).map(|n| self.host(&format!("w{n}"), Role::Worker, 20 + n));
+        std::iter::once(self.balancer()).chain(masters).chain(workers).collect()
+    }
+
+    pub(crate) fn with_role(&self, role: Role) -> Vec<Host> {
+        self.hosts().into_iter().filter(|h| h.role == role).collect()
+    }
+
+    /// The hosts that run pods.
+    pub(crate) fn nodes(&self) -> Vec<Host> {
+        self.hosts().into_iter().filter(|host| host.node).collect()
+    }
+
+    pub(crate) fn balancer(&self) -> Host {
+        self.host("lb", Role::Balancer, 2)
+    }
+
+    fn host(&self, name: &str, role: Role, number: u8) -> Host {
+        Host {
+            name: name.into(),
+            role,
+            node: role == Role::Worker || role == Role::Master && self.spec.master_nodes,
+            address: Ipv4Addr::new(10, 90, 0, number),
+            folder: self.folder.join(name),
+            namespace: self.namespace(name),
+            cgroup: format!("{}/{name}", self.cgroup()),
+            one_process: self.spec.one_process,
+            has_disk: role == Role::Master && self.spec.rig.is_some(),
+        }
+    }
+
+    /// The name of a network namespace. The prefix distinguishes this sandbox's namespaces from others on the machine.
+    pub(crate) fn namespace(&self, name: &str) -> String {
+        format!("trireme-{}-{name}", self.name)
+    }
+
+    /// The control group of all containers of this sandbox.
+    pub(crate) fn cgroup(&self) -> String {
+        format!("/trireme-{}", self.name)
+    }
+
+    /// The cluster as the `host` crate describes it, for generating flags and configuration.
+    pub(crate) fn cluster(&self) -> host::Cluster {
+        let master = |host: Host| host::Master { name: host.name, address: host.address.into() };
+        let masters = self.with_role(Role::Master).into_iter().map(master).collect();
+        let rig = self.spec.rig.as_ref();
+        let (hasty, settings) = (rig.is_none(), rig.map(Rig::settings).unwrap_or_default());
+        host::Cluster { token: self.name.clone(), masters, hasty, settings, ..host::Cluster::default() }
+    }
+
+    /// The folder of the files that all hosts share: the CAs and the bootstrap token.
+    pub(crate) fn shared(&self) -> PathBuf {
+        self.folder.join("pki")
+    }
+
+    /// The folder of symlinks to the binary, named after the components.
+    pub(crate) fn programs(&self) -> PathBuf {
+        self.folder.join("bin")
+    }
+
+    /// The path of the admin kubeconfig, for use from outside the sandbox.
+    pub(crate) fn kubeconfig(&self) -> PathBuf {
+        self.folder.join("admin.conf")
+    }
+
+    /// The API endpoint that the hosts use.
+    pub(crate) fn endpoint(&self) -> String {
+        format!("https://{}:{API_PORT}", self.balancer().address)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn layout(name: &str) -> Result<Layout> {
+        let spec = Spec::new(3, 2, 6443, "/trireme".into());
+        Layout::new(Path::new("/repo"), name, spec)
+    }
+
+    #[test]
+    fn names_that_fit_into_files_and_namespaces() {
+        let check = |name: &str, good: bool| assert_eq!(layout(name).is_ok(), good, "{name}");
+        check("default", true);
+        check("a-1", true);
+        check("", false);
+        check("1a", false);
+        check("../x", false);
+        check("A", false);
+        check("abcdefghijklmnopqrstuvwxyz", false);
+    }
+
+    #[test]
+    fn hosts_have_their_own_addresses_and_short_ports() {
+        let hosts = layout("default").unwrap().hosts();
+        assert_eq!(
+            hosts.iter().map(|h| h.name.as_str()).collect::<Vec<_>>(),
+            ["lb", "m1", "m2", "m3", "w1", "w2"]
+        );
+        let addresses: std::collections::BTreeSet<_> = hosts.iter().map(|h| h.address).collect();
+        assert_eq!(addresses.len(), hosts.len());
+        assert!(hosts.iter().all(|h| h.port().len() <= 15));
+    }
+}

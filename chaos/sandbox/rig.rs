@@ -1,0 +1,122 @@
+//! The rig: how the sandbox of a chaos run differs from the one of `deploy/up`.
+//!
+//! Such a sandbox uses the timers and load balancer settings of real hosts. Each store member has its own
+//! disk, whose power can be cut, and each host has its own wall clock. The control plane can be replaced by
+//! that of upstream Kubernetes.
+
+use std::ffi::OsString;
+use std::fs;
+use std::os::unix::fs::FileExt;
+use std::path::PathBuf;
+
+use serde::{Deserialize, Serialize};
+
+use super::disk::{Cutter, compile};
+use super::layout::Layout;
+use crate::{Error, Host, Result};
+
+/// The settings of a sandbox for a chaos run.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Rig {
+    /// Upstream's control plane, in place of Trireme's.
+    pub upstream: Option<Upstream>,
+    /// Additional flags: the component's name and the flag.
+    pub flags: Vec<(String, String)>,
+}
+
+/// The control plane of upstream Kubernetes. Nodes still run Trireme's kubelet and kube-proxy.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Upstream {
+    /// The directory of the programs.
+    pub programs: PathBuf,
+    /// Whether elections and node monitoring use Trireme's timers instead of upstream's defaults.
+    pub our_timers: bool,
+}
+
+/// Our programs, and the upstream programs that replace them.
+pub(crate) const UPSTREAM: [(&str, &str); 4] = [
+    ("store", "etcd"),
+    ("kube-apiserver", "kube-apiserver"),
+    ("kube-scheduler", "kube-scheduler"),
+    ("kube-controller-manager", "kube-controller-manager"),
+];
+
+/// Trireme's default election timers.
+const ELECTION: [&str; 3] = [
+    "--leader-elect-lease-duration=2s",
+    "--leader-elect-renew-deadline=1500ms",
+    "--leader-elect-retry-period=500ms",
+];
+
+const CLOCK_LIBRARY: &str = "clock.so";
+
+impl Rig {
+    /// The upstream program that replaces one of ours.
+    pub(crate) fn replacement(&self, program: &str) -> Option<PathBuf> {
+        let (_, name) = UPSTREAM.iter().find(|(ours, _)| *ours == program)?;
+        Some(self.upstream.as_ref()?.programs.join(name))
+    }
+
+    /// The flags that a component gets in addition to those of a host.
+    pub(crate) fn flags_of(&self, component: &str) -> Vec<String> {
+        let implied: &[&str] = match (&self.upstream, component) {
+            (Some(_), "apiserver") => &["--authorization-mode=Node,RBAC"],
+            (Some(Upstream { our_timers: true, .. }), "scheduler" | "controller-manager") => &ELECTION,
+            // Upstream lacks the ClusterRole that our kube-proxy needs for this.
+            (Some(_), "proxy") => &["--enforce-network-policy=false"],
+            _ => &[],
+        };
+        // Without this flag, upstream's controller manager exits if it starts before its RBAC roles exist.
+        let is_impatient = self.upstream.is_some() && component == "controller-manager";
+        let tolerant = is_impatient.then_some("--authentication-tolerate-lookup-failure");
+        let given = self.flags.iter().filter(|(name, _)| name == component).map(|(_, flag)| flag.as_str());
+        implied.iter().copied().chain(tolerant).chain(given).map(String::from).collect()
+    }
+
+    /// Returns the cluster-wide settings that `trireme init` chooses, unless upstream Kubernetes runs with
+    /// its own timers. In that case, returns upstream's default node timers.
+    pub(crate) fn settings(&self) -> host::Settings {
+        match self.upstream {
+            Some(Upstream { our_timers: false, .. }) => host::Settings::default(),
+            _ => host::Settings::of_new_cluster(),
+        }
+    }
+}
+
+/// Creates the disks, the clocks and the programs that act on them.
+pub(crate) fn prepare(layout: &Layout) -> Result<()> {
+    Cutter::in_folder(&layout.programs())?;
+    compile(&layout.programs(), CLOCK_LIBRARY, include_str!("clock.c"), &["-shared", "-fPIC"])?;
+    for host in layout.hosts() {
+        set_clock(&host, 0)?;
+        host.disk().filter(|disk| !disk.image.exists()).map_or(Ok(()), |disk| disk.format())?;
+    }
+    Ok(())
+}
+
+/// The environment that gives a process its host's clock.
+pub(crate) fn clock_environment(layout: &Layout, host: &Host) -> [(&'static str, OsString); 2] {
+    let mut libraries = layout.programs().join(CLOCK_LIBRARY).into_os_string();
+    if let Some(inherited) = std::env::var_os("LD_PRELOAD") {
+        libraries.extend([":".into(), inherited]);
+    }
+    [("LD_PRELOAD", libraries), ("TRIREME_CLOCK", clock_file(host).into())]
+}
+
+/// Sets the offset of a host's wall clock, in seconds.
+pub(crate) fn set_clock(host: &Host, offset: i64) -> Result<()> {
+    let path = clock_file(host);
+    // Processes have the file mapped: it must never be truncated.
+    let file = fs::OpenOptions::new().write(true).create(true).truncate(false).open(&path);
+    file.and_then(|file| file.write_all_at(&offset.to_ne_bytes(), 0)).map_err(Error::file("write", path))
+}
+
+/// Whether the process `pid` uses the simulated wall clock of `host`.
+pub(crate) fn has_clock(host: &Host, pid: i32) -> bool {
+    let maps = fs::read_to_string(format!("/proc/{pid}/maps")).unwrap_or_default();
+    maps.contains(&*clock_file(host).to_string_lossy())
+}
+
+fn clock_file(host: &Host) -> PathBuf {
+    host.folder.join("clock")
+}

@@ -1,0 +1,243 @@
+//! The table of faults for store members, and their injection.
+//!
+//! Invariants:
+//! - When injection returns, the fault is over and all members have rejoined.
+//! - A fault without effect is an error: the process was not paused, the leader stayed, or no traffic was affected.
+//! - Faults are marked in the workload's history. Their duration depends on the clients' progress, not on a timer.
+
+use std::path::Path;
+use std::time::Duration;
+
+use super::links::{Links, Way};
+use crate::store::history::Happening;
+use crate::store::members::{Kind, Members, Ports};
+use crate::store::workload::Workload;
+use crate::{Error, Result};
+
+/// The number of writes that must succeed during a fault that the cluster tolerates.
+const MEANWHILE: usize = 40;
+/// The latency that is added to a delayed link.
+const LATE: Duration = Duration::from_millis(40);
+/// The timeout for electing a new leader: many election timeouts.
+const AWAY: Duration = Duration::from_secs(60);
+/// The polling interval.
+const LOOK: Duration = Duration::from_millis(20);
+
+/// The target of a fault.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub enum Victim {
+    /// The leader.
+    Leader,
+    /// One follower.
+    Follower,
+    /// All members, at the same time.
+    All,
+}
+
+/// The action of a fault.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub enum Blow {
+    /// Nothing.
+    None,
+    /// SIGKILL, then a restart.
+    Kill,
+    /// SIGTERM, then a restart.
+    Stop,
+    /// SIGSTOP, then SIGCONT once the other members have made progress. Repeated this number of times.
+    Pause(usize),
+    /// Sets the state of the victim's peer links in both directions.
+    Ways(Way),
+    /// Sets the state of the victim's outgoing links only.
+    Sends(Way),
+    /// Sets the state of the victim's incoming links only.
+    Receives(Way),
+}
+
+/// A named fault.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub struct Fault {
+    /// The name in scenarios and in `TRIREME_FAULT`.
+    pub name: &'static str,
+    /// The target.
+    pub victim: Victim,
+    /// The action of a fault.
+    pub blow: Blow,
+}
+
+const fn fault(name: &'static str, victim: Victim, blow: Blow) -> Fault {
+    Fault { name, victim, blow }
+}
+
+/// All faults.
+pub const FAULTS: &[Fault] = &[
+    fault("none", Victim::Follower, Blow::None),
+    fault("leader-killed", Victim::Leader, Blow::Kill),
+    fault("follower-killed", Victim::Follower, Blow::Kill),
+    fault("all-killed", Victim::All, Blow::Kill),
+    fault("leader-stopped", Victim::Leader, Blow::Stop),
+    fault("follower-stopped", Victim::Follower, Blow::Stop),
+    fault("leader-paused", Victim::Leader, Blow::Pause(2)),
+    fault("follower-paused", Victim::Follower, Blow::Pause(1)),
+    fault("leader-isolated", Victim::Leader, Blow::Ways(Way::Held)),
+    fault("follower-isolated", Victim::Follower, Blow::Ways(Way::Held)),
+    fault("leader-cut-off", Victim::Leader, Blow::Ways(Way::Cut)),
+    fault("leader-mute", Victim::Leader, Blow::Sends(Way::Held)),
+    fault("leader-deaf", Victim::Leader, Blow::Receives(Way::Held)),
+    fault("follower-mute", Victim::Follower, Blow::Sends(Way::Held)),
+    fault("follower-deaf", Victim::Follower, Blow::Receives(Way::Held)),
+    fault("all-late", Victim::All, Blow::Ways(Way::Late(LATE))),
+];
+
+impl Fault {
+    /// Looks up a fault by name.
+    pub fn named(name: &str) -> Option<&'static Self> {
+        FAULTS.iter().find(|fault| fault.name == name)
+    }
+}
+
+/// A store with fault injection for its members and their peer links.
+pub struct Store {
+    /// The members.
+    pub members: Members,
+    links: Links,
+}
+
+impl Store {
+    /// Starts three members behind proxies, with their data in a folder.
+    pub async fn start(kind: Kind, folder: &Path, extra_flags: &[&str]) -> Result<Self> {
+        let mut ports = (0..3).map(|_| Ports::free()).collect::<Result<Vec<Ports>>>()?;
+        let peers: Vec<u16> = ports.iter().map(|ports| ports.peer).collect();
+        let links = Links::start(folder, &peers).await?;
+        for (ports, advertised) in ports.iter_mut().zip(links.ports()) {
+            ports.advertised = *advertised;
+        }
+        let members = Members::start_on(kind, folder, &ports, extra_flags).await?;
+        Ok(Self { members, links })
+    }
+
+    /// Injects a fault and recovers from it.
+    pub async fn suffer(&mut self, fault: &Fault, workload: &mut Workload) -> Result<()> {
+        let leader = self.leader().await?;
+        let victims = match fault.victim {
+            Victim::Leader => vec![leader],
+            Victim::Follower => vec![(leader + 1) % self.members.count()],
+            Victim::All => (0..self.members.count()).collect(),
+        };
+        match fault.blow {
+            Blow::None => workload.writes(MEANWHILE).await?,
+            Blow::Kill => self.restart(&victims, false, workload).await?,
+            Blow::Stop => self.restart(&victims, true, workload).await?,
+            Blow::Pause(times) => {
+                for _ in 0..times {
+                    let victim =
+                        if fault.victim == Victim::Leader { self.leader().await? } else { victims[0] };
+                    self.pause(victim, workload).await?;
+                }
+            }
+            Blow::Ways(way) => {
+                self.ways(
+                    |from, to| victims.contains(&from) || victims.contains(&to),
+                    way,
+                    &victims,
+                    workload,
+                )
+                .await?;
+            }
+            Blow::Sends(way) => self.ways(|from, _| victims.contains(&from), way, &victims, workload).await?,
+            Blow::Receives(way) => self.ways(|_, to| victims.contains(&to), way, &victims, workload).await?,
+        }
+        self.members.ready().await
+    }
+
+    async fn leader(&mut self) -> Result<usize> {
+        self.members.ready().await?;
+        let leader = self.members.leader().await;
+        leader.ok_or_else(|| did_not("a leader", "it was lost again right after it was elected"))
+    }
+
+    async fn restart(&mut self, victims: &[usize], gently: bool, workload: &mut Workload) -> Result<()> {
+        for victim in victims {
+            workload.mark(*victim, Happening::Ended);
+            if gently {
+                self.members.stop(*victim).await?;
+            } else {
+                self.members.kill(*victim)?;
+            }
+        }
+        if victims.len() < self.members.count() {
+            workload.writes(MEANWHILE).await?;
+        }
+        for victim in victims {
+            workload.mark(*victim, Happening::Started);
+            self.members.start_member(*victim)?;
+        }
+        Ok(())
+    }
+
+    /// Pauses a member until the others have committed writes without it, under a new leader if it was the leader.
+    async fn pause(&mut self, victim: usize, workload: &mut Workload) -> Result<()> {
+        let led = self.members.leader().await == Some(victim);
+        self.members.pause(victim)?;
+        workload.mark(victim, Happening::Paused);
+        let away = self.gone_on(victim, led, workload).await;
+        let stopped = self.is_stopped(victim);
+        workload.mark(victim, Happening::Resumed);
+        self.members.resume(victim)?;
+        away?;
+        if stopped { Ok(()) } else { Err(did_not("a pause", "the process was not stopped at its end")) }
+    }
+
+    /// Waits until the other members have committed writes without `victim`. If `led` is true, first waits
+    /// for a new leader.
+    async fn gone_on(&mut self, victim: usize, led: bool, workload: &Workload) -> Result<()> {
+        if led {
+            self.another(victim).await?;
+        }
+        workload.writes(MEANWHILE).await
+    }
+
+    /// Waits until a member other than `than` is the leader.
+    async fn another(&self, than: usize) -> Result<()> {
+        let start = tokio::time::Instant::now();
+        while self.members.leader().await.is_none_or(|leader| leader == than) {
+            if start.elapsed() > AWAY {
+                return Err(did_not("another leader", "see the members' logs"));
+            }
+            tokio::time::sleep(LOOK).await;
+        }
+        Ok(())
+    }
+
+    fn is_stopped(&self, member: usize) -> bool {
+        let process =
+            self.members.pid(member).and_then(|pid| procfs::process::Process::new(pid.cast_signed()).ok());
+        process.and_then(|process| process.stat().ok()).is_some_and(|stat| stat.state == 'T')
+    }
+
+    async fn ways(
+        &mut self,
+        choose: impl Fn(usize, usize) -> bool,
+        way: Way,
+        victims: &[usize],
+        workload: &mut Workload,
+    ) -> Result<()> {
+        let (before, leader) = (self.links.disturbed(), self.members.leader().await);
+        victims.iter().for_each(|victim| workload.mark(*victim, Happening::Disturbed));
+        self.links.set(choose, way);
+        // A leader that cannot send is replaced. One that cannot receive is replaced or steps down; both are accepted.
+        let replaced = matches!(way, Way::Held | Way::Cut) && leader.is_some_and(|l| victims == [l]);
+        let away = self.gone_on(victims[0], replaced, workload).await;
+        self.links.heal();
+        victims.iter().for_each(|victim| workload.mark(*victim, Happening::Healed));
+        away?;
+        if self.links.disturbed() > before {
+            Ok(())
+        } else {
+            Err(did_not("a network fault", "no traffic was affected"))
+        }
+    }
+}
+
+fn did_not(what: &str, hint: &str) -> Error {
+    Error::Late { what: what.into(), seconds: AWAY.as_secs(), hint: hint.into() }
+}

@@ -1,0 +1,225 @@
+//! The network between members. A proxy in front of each peer port can disturb each direction between two members
+//! separately, in user space. It identifies the calling member by finding the socket's owner in `/proc`.
+//!
+//! Invariants:
+//! - As in TCP, bytes may be held or delayed, but are never changed or lost within a connection.
+//! - A cut connection is closed on both sides.
+//! - Affected traffic is counted, so that a fault without effect can be detected.
+
+use std::net::SocketAddr;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::Duration;
+
+use procfs::process::{FDTarget, Process};
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
+use tokio::net::{TcpListener, TcpStream};
+use tokio::sync::{mpsc, watch};
+use tokio::task::JoinSet;
+use tokio::time::Instant;
+
+use crate::{Error, Result};
+
+/// The state of the link from one member to another.
+#[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
+pub enum Way {
+    /// Traffic passes normally.
+    #[default]
+    Clear,
+    /// Traffic is held back, and neither side gets an error.
+    Held,
+    /// Traffic is delayed by this duration.
+    Late(Duration),
+    /// Existing and new connections are closed.
+    Cut,
+}
+
+/// The link states, indexed by sender and then by receiver.
+#[derive(Clone, Debug, Default)]
+struct Map(Vec<Vec<Way>>);
+
+impl Map {
+    fn way(&self, from: usize, to: usize) -> Way {
+        self.0.get(from).and_then(|ways| ways.get(to)).copied().unwrap_or_default()
+    }
+
+    fn is_cut(&self, one: usize, other: usize) -> bool {
+        self.way(one, other) == Way::Cut || self.way(other, one) == Way::Cut
+    }
+}
+
+/// The proxies of all members. They end when this is dropped.
+pub struct Links {
+    map: watch::Sender<Map>,
+    disturbed: Arc<AtomicUsize>,
+    ports: Vec<u16>,
+    _proxies: JoinSet<()>,
+}
+
+/// A chunk of bytes with its delivery time.
+type Piece = (Instant, Vec<u8>);
+
+/// The number of chunks buffered per direction before the sender is blocked.
+const UNDER_WAY: usize = 256;
+
+/// The proxy in front of one member's peer port.
+#[derive(Clone)]
+struct Proxy {
+    /// The index of the member behind the proxy.
+    to: usize,
+    /// The member's own peer port.
+    port: u16,
+    /// The folder that holds the members' data directories.
+    folder: PathBuf,
+    map: watch::Receiver<Map>,
+    disturbed: Arc<AtomicUsize>,
+}
+
+impl Links {
+    /// Starts a proxy in front of each port, for members whose data directories are in `folder`.
+    pub async fn start(folder: &Path, ports: &[u16]) -> Result<Self> {
+        let map = watch::Sender::new(Map(vec![vec![Way::Clear; ports.len()]; ports.len()]));
+        let disturbed = Arc::new(AtomicUsize::new(0));
+        let (mut proxies, mut own) = (JoinSet::new(), Vec::new());
+        for (to, port) in ports.iter().copied().enumerate() {
+            let failed = |source| Error::Proxy { port, source };
+            let listener = TcpListener::bind(("127.0.0.1", 0)).await.map_err(failed)?;
+            own.push(listener.local_addr().map_err(failed)?.port());
+            let (folder, map, disturbed) = (folder.into(), map.subscribe(), disturbed.clone());
+            proxies.spawn(Proxy { to, port, folder, map, disturbed }.listen(listener));
+        }
+        Ok(Self { map, disturbed, ports: own, _proxies: proxies })
+    }
+
+    /// The proxies' ports, which the members advertise to their peers.
+    pub fn ports(&self) -> &[u16] {
+        &self.ports
+    }
+
+    /// Sets the state of the links for which `choose(from, to)` is true.
+    pub fn set(&self, choose: impl Fn(usize, usize) -> bool, way: Way) {
+        self.map.send_modify(|map| {
+            for (from, ways) in map.0.iter_mut().enumerate() {
+                for (_, is) in ways.iter_mut().enumerate().filter(|(to, _)| choose(from, *to)) {
+                    *is = way;
+                }
+            }
+        });
+    }
+
+    /// Restores all links.
+    pub fn heal(&self) {
+        self.set(|_, _| true, Way::Clear);
+    }
+
+    /// How often traffic was held or delayed, or a connection was cut or refused.
+    pub fn disturbed(&self) -> usize {
+        self.disturbed.load(Ordering::Relaxed)
+    }
+}
+
+impl Proxy {
+    async fn listen(self, listener: TcpListener) {
+        let mut connections = JoinSet::new();
+        loop {
+            tokio::select! {
+                accepted = listener.accept() => {
+                    if let Ok((stream, address)) = accepted {
+                        connections.spawn(self.clone().connection(stream, address));
+                    }
+                }
+                Some(_) = connections.join_next() => {}
+            }
+        }
+    }
+
+    async fn connection(mut self, stream: TcpStream, address: SocketAddr) {
+        let folder = self.folder.clone();
+        let found = tokio::task::spawn_blocking(move || caller(&folder, address.port())).await;
+        // The caller may have exited already.
+        let Some(from) = found.ok().flatten() else { return };
+        if self.map.borrow().is_cut(from, self.to) {
+            self.disturbed.fetch_add(1, Ordering::Relaxed);
+            return;
+        }
+        let Ok(inner) = TcpStream::connect(("127.0.0.1", self.port)).await else { return };
+        let (Ok(()), Ok(())) = (stream.set_nodelay(true), inner.set_nodelay(true)) else { return };
+        let ((ask_in, answer_out), (answer_in, ask_out)) = (stream.into_split(), inner.into_split());
+        let to = self.to;
+        let (there, back) = (self.clone(), self.clone());
+        tokio::select! {
+            () = there.pump((from, to), ask_in, ask_out) => {}
+            () = back.pump((to, from), answer_in, answer_out) => {}
+            _ = self.map.wait_for(|map| map.is_cut(from, to)) => {
+                self.disturbed.fetch_add(1, Ordering::Relaxed);
+            }
+        }
+    }
+
+    /// Forwards bytes in one direction until either side closes.
+    async fn pump(self, (from, to): (usize, usize), source: OwnedReadHalf, sink: OwnedWriteHalf) {
+        let (sender, receiver) = mpsc::channel(UNDER_WAY);
+        tokio::select! {
+            () = self.clone().take((from, to), source, sender) => {}
+            () = self.give((from, to), receiver, sink) => {}
+        }
+    }
+
+    /// Reads chunks and queues each with its delivery time.
+    async fn take(self, (from, to): (usize, usize), mut source: OwnedReadHalf, sender: mpsc::Sender<Piece>) {
+        let mut buffer = vec![0; 64 << 10];
+        while let Ok(count @ 1..) = source.read(&mut buffer).await {
+            let way = self.map.borrow().way(from, to);
+            if way != Way::Clear {
+                self.disturbed.fetch_add(1, Ordering::Relaxed);
+            }
+            let delay = if let Way::Late(delay) = way { delay } else { Duration::ZERO };
+            if sender.send((Instant::now() + delay, buffer[..count].to_vec())).await.is_err() {
+                return;
+            }
+        }
+        // Queued chunks are still delivered before the other side is closed.
+        drop(sender);
+        std::future::pending().await
+    }
+
+    /// Writes each chunk at its delivery time, but not while the link is held.
+    async fn give(
+        mut self,
+        (from, to): (usize, usize),
+        mut receiver: mpsc::Receiver<Piece>,
+        mut sink: OwnedWriteHalf,
+    ) {
+        while let Some((due, bytes)) = receiver.recv().await {
+            tokio::time::sleep_until(due).await;
+            let open = self.map.wait_for(|map| map.way(from, to) != Way::Held).await.is_ok();
+            if !open || sink.write_all(&bytes).await.is_err() {
+                return;
+            }
+        }
+    }
+}
+
+/// The member that owns the connection from this local port. Members are the processes with a data directory in
+/// `folder`.
+fn caller(folder: &Path, port: u16) -> Option<usize> {
+    let inode = procfs::net::tcp().ok()?.into_iter().find(|c| c.local_address.port() == port)?.inode;
+    let owns = |process: &Process| {
+        let sockets = process.fd().into_iter().flatten().flatten();
+        sockets.into_iter().any(|fd| matches!(fd.target, FDTarget::Socket(socket) if socket == inode))
+    };
+    let member = |process: Process| {
+        let number = number(&process.cmdline().ok()?, folder)?;
+        owns(&process).then_some(number)
+    };
+    procfs::process::all_processes().ok()?.flatten().find_map(member)
+}
+
+/// The index of the member with this command line.
+fn number(words: &[String], folder: &Path) -> Option<usize> {
+    let data = words.iter().skip_while(|word| *word != "--data-dir").nth(1)?;
+    let name = Path::new(data).strip_prefix(folder).ok()?.to_str()?;
+    name.strip_prefix('m')?.parse::<usize>().ok()?.checked_sub(1)
+}

@@ -1,0 +1,360 @@
+//! Runs the members of a store, Trireme's or etcd, as plain processes on loopback, for tests and benchmarks.
+//!
+//! Invariants:
+//! - Both programs get the same flags.
+//! - Only child processes that are not yet reaped are signalled. Dropping [`Members`] kills them all.
+//! - Every wait polls for a state, and has a timeout whose error names the logs.
+
+mod member;
+mod port;
+
+use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant};
+
+use etcd_client::{Client, ConnectOptions};
+use nix::sys::signal::Signal;
+
+use crate::store::invariants::Digest;
+use crate::{Error, Result};
+use member::Member;
+
+/// The timeout of a connection attempt or a status request.
+const ANSWER: Duration = Duration::from_secs(1);
+
+/// The timeout for members to agree on a leader, or to exit after SIGTERM.
+const PATIENCE: Duration = Duration::from_secs(60);
+
+/// The polling interval.
+const PAUSE: Duration = Duration::from_millis(20);
+
+/// Which program the members run.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Kind {
+    /// This project's binary, called with the subcommand `store`.
+    Ours(PathBuf),
+    /// An etcd.
+    Etcd(PathBuf),
+}
+
+impl Kind {
+    /// The store's name in reports and folder names.
+    pub fn name(&self) -> &'static str {
+        match self {
+            Self::Ours(_) => "trireme",
+            Self::Etcd(_) => "etcd",
+        }
+    }
+
+    fn words(&self) -> (&Path, &'static [&'static str]) {
+        match self {
+            Self::Ours(program) => (program, &["store"]),
+            Self::Etcd(program) => (program, &[]),
+        }
+    }
+}
+
+/// A member's status response.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Said {
+    /// The member ID.
+    pub member: u64,
+    /// The leader's member ID; 0 if there is no leader.
+    pub leader: u64,
+    /// Its Raft term.
+    pub term: u64,
+    /// The revision it has applied.
+    pub revision: i64,
+}
+
+/// A member's memory usage, in bytes.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Memory {
+    /// The proportional set size (PSS), including mapped files.
+    pub resident: u64,
+    /// Resident anonymous memory.
+    pub anonymous: u64,
+}
+
+/// The ports of a member on 127.0.0.1.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Ports {
+    /// The port for client traffic.
+    pub client: u16,
+    /// The port for peer traffic.
+    pub peer: u16,
+    /// The advertised peer port: `peer`, or the port of a proxy in front of it.
+    pub advertised: u16,
+}
+
+impl Ports {
+    /// Picks unused ports.
+    pub fn free() -> Result<Self> {
+        let taken = || Error::Late {
+            what: "a free port on 127.0.0.1".into(),
+            seconds: 0,
+            hint: "stop the programs that use ports 12000 to 31999".into(),
+        };
+        let (client, peer) = port::free().zip(port::free()).ok_or_else(taken)?;
+        Ok(Self { client, peer, advertised: peer })
+    }
+}
+
+/// The members of one store. Dropping it kills them; the folder stays.
+pub struct Members {
+    kind: Kind,
+    members: Vec<Member>,
+}
+
+impl Members {
+    /// Starts `count` members on unused ports, with their data and logs in `folder`, and waits until they have a
+    /// leader. Existing data in the folder is reused.
+    pub async fn start(kind: Kind, folder: &Path, count: usize, extra_flags: &[&str]) -> Result<Self> {
+        let ports = (0..count).map(|_| Ports::free()).collect::<Result<Vec<_>>>()?;
+        Self::start_on(kind, folder, &ports, extra_flags).await
+    }
+
+    /// Like [`Members::start`], with the given ports for each member.
+    pub async fn start_on(kind: Kind, folder: &Path, ports: &[Ports], extra_flags: &[&str]) -> Result<Self> {
+        std::fs::create_dir_all(folder).map_err(Error::file("make", folder))?;
+        let cluster = member::cluster(ports);
+        let member = |(number, ports): (usize, &Ports)| {
+            Member::new(&kind, folder, number, *ports, &cluster, extra_flags)
+        };
+        let members = ports.iter().enumerate().map(member).collect();
+        let mut this = Self { kind, members };
+        for number in 0..ports.len() {
+            this.start_member(number)?;
+        }
+        this.ready().await?;
+        Ok(this)
+    }
+
+    /// The data directory that a member gets in `folder`.
+    pub fn place(folder: &Path, number: usize) -> PathBuf {
+        member::place(folder, number)
+    }
+
+    /// The program that the members run.
+    pub fn kind(&self) -> &Kind {
+        &self.kind
+    }
+
+    /// The number of members, running or not.
+    pub fn count(&self) -> usize {
+        self.members.len()
+    }
+
+    /// The client URL of each member.
+    pub fn client_urls(&self) -> Vec<String> {
+        self.members.iter().map(Member::client_url).collect()
+    }
+
+    /// A client of one member alone.
+    pub async fn client(&self, number: usize) -> Result<Client> {
+        let url = self.members[number].client_url();
+        let options = ConnectOptions::new().with_connect_timeout(ANSWER);
+        Client::connect([&url], Some(options)).await.map_err(Error::api(format!("connect to {url}")))
+    }
+
+    /// Where a member writes its log.
+    pub fn log(&self, number: usize) -> &Path {
+        &self.members[number].log
+    }
+
+    /// Where a member keeps its data.
+    pub fn data(&self, number: usize) -> &Path {
+        &self.members[number].data
+    }
+
+    /// The member's PID, while it runs.
+    pub fn pid(&self, number: usize) -> Option<u32> {
+        self.members[number].pid()
+    }
+
+    /// A member's status; `None` if it does not respond within a second.
+    pub async fn said(&self, number: usize) -> Option<Said> {
+        self.pid(number)?;
+        let ask = async {
+            let mut client = self.client(number).await.ok()?;
+            let said = client.status().await.ok()?;
+            let header = said.header()?;
+            let (member, revision) = (header.member_id(), header.revision());
+            Some(Said { member, leader: said.leader(), term: said.raft_term(), revision })
+        };
+        tokio::time::timeout(ANSWER, ask).await.ok().flatten()
+    }
+
+    /// The status of every member.
+    async fn all(&self) -> Vec<Option<Said>> {
+        futures::future::join_all((0..self.count()).map(|number| self.said(number))).await
+    }
+
+    /// The leader's index. If several members claim leadership, the highest term wins.
+    pub async fn leader(&self) -> Option<usize> {
+        leading(&self.all().await)
+    }
+
+    /// The highest term that any member knows of.
+    pub async fn term(&self) -> Option<u64> {
+        self.all().await.iter().flatten().map(|said| said.term).max()
+    }
+
+    /// Waits until all members that run and are not paused follow the same leader.
+    pub async fn ready(&mut self) -> Result<()> {
+        let start = Instant::now();
+        loop {
+            self.still_there()?;
+            let said = self.all().await;
+            if self.agreed(&said) {
+                return Ok(());
+            }
+            if start.elapsed() > PATIENCE {
+                return Err(self.late(format!("one leader of all members ({said:?})")));
+            }
+            tokio::time::sleep(PAUSE).await;
+        }
+    }
+
+    /// Fails with the last log line if a started member has exited unexpectedly.
+    pub fn still_there(&mut self) -> Result<()> {
+        self.members.iter_mut().try_for_each(Member::still_there)
+    }
+
+    /// Each member's compact revision and `HashKV` hash at a revision.
+    pub async fn digests(&self, revision: i64) -> Result<Vec<Digest>> {
+        let mut digests = Vec::new();
+        for number in 0..self.count() {
+            let hash = self.client(number).await?.hash_kv(revision).await;
+            let action = format!("read the hash of member {number} at revision {revision}");
+            let hash = hash.map_err(Error::api(action))?;
+            digests.push((hash.compact_version(), hash.hash()));
+        }
+        Ok(digests)
+    }
+
+    fn agreed(&self, said: &[Option<Said>]) -> bool {
+        let expected = self.members.iter().filter(|member| member.answers()).count();
+        let Some(leader) = leading(said).and_then(|number| said[number]) else { return false };
+        let follow = |said: &&Said| said.leader == leader.member && said.term == leader.term;
+        expected > 0 && said.iter().flatten().filter(follow).count() == expected
+    }
+
+    fn late(&self, what: String) -> Error {
+        let folder = self.members.first().and_then(|member| member.log.parent());
+        let hint = format!("their logs are in {}", folder.unwrap_or(Path::new(".")).display());
+        Error::Late { what, seconds: PATIENCE.as_secs(), hint }
+    }
+
+    /// Starts a member that is not running. Use `ready` to wait until it has joined.
+    pub fn start_member(&mut self, number: usize) -> Result<()> {
+        self.members[number].start()
+    }
+
+    /// Kills a member (SIGKILL) and reaps its process.
+    pub fn kill(&mut self, number: usize) -> Result<()> {
+        self.members[number].kill()
+    }
+
+    /// Stops a member (SIGTERM) and waits until it exits.
+    pub async fn stop(&mut self, number: usize) -> Result<()> {
+        self.terminate(number)?;
+        let start = Instant::now();
+        while self.pid(number).is_some() && !self.members[number].ended()? {
+            if start.elapsed() > PATIENCE {
+                return Err(self.late(format!("the exit of member {}", self.members[number].name)));
+            }
+            tokio::time::sleep(PAUSE).await;
+        }
+        Ok(())
+    }
+
+    /// Sends SIGTERM to a member without waiting.
+    pub fn terminate(&mut self, number: usize) -> Result<()> {
+        self.members[number].signal(Signal::SIGTERM)
+    }
+
+    /// Pauses a member (SIGSTOP).
+    pub fn pause(&mut self, number: usize) -> Result<()> {
+        self.members[number].signal(Signal::SIGSTOP)
+    }
+
+    /// Resumes a paused member (SIGCONT).
+    pub fn resume(&mut self, number: usize) -> Result<()> {
+        self.members[number].signal(Signal::SIGCONT)
+    }
+
+    /// The processor time that a member's process has used, in user and kernel mode.
+    pub fn cpu_seconds(&self, number: usize) -> Result<f64> {
+        self.members[number].cpu_seconds()
+    }
+
+    /// The processor time of all members that run.
+    pub fn cpu_seconds_of_all(&self) -> Result<f64> {
+        let running = self.members.iter().filter(|member| member.pid().is_some());
+        running.map(Member::cpu_seconds).sum()
+    }
+
+    /// The memory that a member's process takes.
+    pub fn memory(&self, number: usize) -> Result<Memory> {
+        self.members[number].memory()
+    }
+}
+
+/// The member with the highest term among those that report themselves as leader.
+fn leading(said: &[Option<Said>]) -> Option<usize> {
+    let leaders = said.iter().enumerate().filter_map(|(number, said)| said.map(|said| (number, said)));
+    let leaders = leaders.filter(|(_, said)| said.leader != 0 && said.leader == said.member);
+    leaders.max_by_key(|(_, said)| said.term).map(|(number, _)| number)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn said(member: u64, leader: u64, term: u64) -> Option<Said> {
+        Some(Said { member, leader, term, revision: 1 })
+    }
+
+    #[test]
+    fn the_leader_is_who_says_so_in_the_highest_term() {
+        let check = |all: &[Option<Said>], expect: Option<usize>| assert_eq!(leading(all), expect, "{all:?}");
+        check(&[], None);
+        check(&[None, said(2, 0, 5), said(3, 0, 5)], None);
+        check(&[said(1, 2, 5), said(2, 2, 5), None], Some(1));
+        check(&[said(1, 1, 4), said(2, 2, 5), said(3, 2, 5)], Some(1));
+        check(&[said(1, 2, 5), None, said(3, 2, 5)], None);
+    }
+
+    /// Runs on Debian's etcd, and so covers any program that accepts etcd's flags.
+    #[tokio::test]
+    async fn members_are_killed_stopped_paused_and_started_again() {
+        let folder = tempfile::tempdir().unwrap();
+        let etcd = Kind::Etcd("/usr/bin/etcd".into());
+        let mut members = Members::start(etcd, folder.path(), 3, &[]).await.unwrap();
+        let first = members.leader().await.unwrap();
+        members.kill(first).unwrap();
+        assert_eq!((members.pid(first), members.said(first).await), (None, None));
+        assert!(members.kill(first).is_err(), "it does not run");
+        members.ready().await.unwrap();
+        let second = members.leader().await.unwrap();
+        assert_ne!(first, second);
+        members.start_member(first).unwrap();
+        members.ready().await.unwrap();
+        members.pause(second).unwrap();
+        members.ready().await.unwrap();
+        assert_ne!(members.leader().await, Some(second));
+        members.resume(second).unwrap();
+        members.ready().await.unwrap();
+        members.stop(second).await.unwrap();
+        assert!(members.pid(second).is_none() && members.memory(first).unwrap().resident > 1 << 20);
+        assert!(members.cpu_seconds_of_all().unwrap() > 0.0);
+    }
+
+    #[tokio::test]
+    async fn a_member_that_cannot_start_says_why() {
+        let folder = tempfile::tempdir().unwrap();
+        let etcd = Kind::Etcd("/usr/bin/etcd".into());
+        let error = Members::start(etcd, folder.path(), 1, &["--no-such-flag"]).await.err().unwrap();
+        assert!(matches!(error, Error::Died { .. }), "{error}");
+    }
+}

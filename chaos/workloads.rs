@@ -1,0 +1,218 @@
+//! The work that runs on the cluster during a chaos run, and the clients that record what they observe.
+//!
+//! All of it runs outside the cluster, on one thread in the switch's network namespace. From there it reaches every
+//! API server directly, also one that is partitioned from the other hosts.
+
+mod api;
+mod apps;
+mod client;
+mod contests;
+mod goals;
+mod keys;
+mod observers;
+mod operator;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::FutureExt;
+use futures::future::BoxFuture;
+use parking_lot::Mutex;
+use tokio::runtime::{Builder, Runtime};
+use tokio_util::sync::CancellationToken;
+
+use crate::history::{BALANCER, Office, Recorder};
+use crate::sandbox::layout::SWITCH;
+use crate::sandbox::{namespace, network};
+use crate::{Error, Result, Sandbox};
+pub(crate) use api::{Api, Query};
+pub(crate) use client::Progress;
+use client::{Client, Shared};
+
+/// Groups the workloads by when they are stopped. The groups are stopped in this order.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Group {
+    /// Changes to the applications. They end with the last fault, so that the cluster can settle.
+    Apps,
+    /// Requests and probes. They end when the cluster has settled.
+    Clients,
+    /// Watches and polls. They end after the last check.
+    Observers,
+}
+
+/// The servers to which a workload sends its requests. One instance of the workload runs per connection.
+#[derive(Clone, Copy)]
+enum Servers {
+    /// This many connections to the load balancer.
+    Balancer(usize),
+    EachMaster,
+    /// The load balancer, once for each node.
+    EachNode,
+}
+
+/// One round of a workload. It returns `None` if it ended early, for example because an object had disappeared.
+type Round = for<'a> fn(&'a Client) -> BoxFuture<'a, Option<()>>;
+
+/// The workloads: name, group, servers, the pause between rounds in milliseconds, and the round.
+#[rustfmt::skip]
+const WORKLOADS: [(&str, Group, Servers, u64, Round); 16] = [
+    ("keys", Group::Clients, Servers::Balancer(3), 30, |client| keys::request(client).boxed()),
+    ("keys", Group::Clients, Servers::EachMaster, 30, |client| keys::request(client).boxed()),
+    ("operator", Group::Apps, Servers::Balancer(2), 200, |client| operator::campaign(client).boxed()),
+    ("bindings", Group::Clients, Servers::Balancer(1), 1000, |client| contests::bind(client).boxed()),
+    ("Services", Group::Clients, Servers::Balancer(1), 3000, |client| contests::allocate(client).boxed()),
+    ("scheduler probe", Group::Clients, Servers::Balancer(1), 60, |client| observers::scheduler(client).boxed()),
+    ("controller probe", Group::Clients, Servers::Balancer(1), 60, |client| observers::controllers(client).boxed()),
+    ("Deployment", Group::Apps, Servers::Balancer(1), 5000, |client| apps::roll(client).boxed()),
+    ("StatefulSet", Group::Apps, Servers::Balancer(1), 5000, |client| apps::replace_ordinal(client).boxed()),
+    ("Job", Group::Apps, Servers::Balancer(1), 5000, |client| apps::count_job(client).boxed()),
+    ("owners", Group::Apps, Servers::Balancer(1), 500, |client| apps::collect_dependent(client).boxed()),
+    ("watch", Group::Observers, Servers::Balancer(1), 20, |client| keys::watch(client).boxed()),
+    ("watch", Group::Observers, Servers::EachMaster, 20, |client| keys::watch(client).boxed()),
+    ("Service probe", Group::Observers, Servers::EachNode, 250, |client| observers::service(client).boxed()),
+    ("census", Group::Observers, Servers::Balancer(1), 1000, |client| observers::census(client).boxed()),
+    ("leaders", Group::Observers, Servers::Balancer(1), 250, |client| observers::leaders(client).boxed()),
+];
+
+/// The running workloads.
+pub(crate) struct Work {
+    runtime: Runtime,
+    /// The client for setup and checks.
+    client: Client,
+    groups: [Arc<Tasks>; 3],
+    /// Cancelled and replaced when the cluster is restored from a backup.
+    timeline: Arc<Mutex<CancellationToken>>,
+}
+
+/// The tasks of a group.
+#[derive(Default)]
+struct Tasks {
+    stop: CancellationToken,
+    running: Mutex<BTreeSet<(&'static str, usize)>>,
+}
+
+/// A runtime whose one worker thread is in the switch's network namespace.
+pub(crate) fn client_runtime(sandbox: &Sandbox) -> Result<Runtime> {
+    namespace::within(&sandbox.layout.namespace(SWITCH), || {
+        let runtime = Builder::new_multi_thread().worker_threads(1).enable_all().build();
+        runtime.map_err(Error::file("start", "the clients' runtime"))
+    })
+}
+
+impl Work {
+    /// Deploys the applications. No workload runs yet.
+    pub(crate) fn deploy(sandbox: &Sandbox, recorder: Arc<Recorder>) -> Result<Self> {
+        network::plug_in_clients(&sandbox.layout)?;
+        let disks = sandbox.layout.folder.join("volumes");
+        let manifests = include_str!("workloads/apps.yaml").replace("VOLUMES", &disks.to_string_lossy());
+        sandbox.kubectl_feed(&["create", "-f", "-"], &manifests)?;
+        let runtime = client_runtime(sandbox)?;
+        let tls = runtime.block_on(api::connector(&sandbox.kubeconfig()))?;
+        let shared = Arc::new(Shared::new(sandbox.hosts(), tls, runtime.handle().clone(), recorder));
+        let client = Client::new(shared, BALANCER, 0);
+        Ok(Self { runtime, client, groups: Default::default(), timeline: Arc::default() })
+    }
+
+    /// Starts all workloads.
+    pub(crate) fn start(&self) {
+        let shared = &self.client.shared;
+        for (name, group, servers, pause, round) in WORKLOADS {
+            let servers: Vec<&str> = match servers {
+                Servers::Balancer(count) => vec![BALANCER; count],
+                Servers::EachMaster => shared.masters().collect(),
+                Servers::EachNode => shared.nodes().map(|_| BALANCER).collect(),
+            };
+            for (index, server) in servers.into_iter().enumerate() {
+                let client = Client::new(shared.clone(), server, index);
+                self.repeat(name, group, Duration::from_millis(pause), client, round);
+            }
+        }
+    }
+
+    fn repeat(&self, name: &'static str, group: Group, pause: Duration, client: Client, round: Round) {
+        let (tasks, timeline) = (self.groups[group as usize].clone(), self.timeline.clone());
+        tasks.running.lock().insert((name, client.id));
+        self.runtime.spawn(async move {
+            while !tasks.stop.is_cancelled() {
+                // An application's round may wait for a change that a restore has undone.
+                let restored = (group == Group::Apps).then(|| timeline.lock().clone()).unwrap_or_default();
+                restored.run_until_cancelled(round(&client)).await;
+                tasks.stop.run_until_cancelled(tokio::time::sleep(pause)).await;
+            }
+            tasks.running.lock().remove(&(name, client.id));
+        });
+    }
+
+    /// Lets the workloads of a group finish their rounds, and starts no new ones.
+    pub(crate) fn stop(&self, group: Group) {
+        self.groups[group as usize].stop.cancel();
+        if group == Group::Observers {
+            self.client.shared.closing.cancel();
+        }
+    }
+
+    /// Succeeds if all workloads of a stopped group have ended.
+    pub(crate) fn has_ended(&self, group: Group) -> goals::Reached {
+        match self.groups[group as usize].running.lock().first() {
+            Some((name, _)) => Err(format!("the {name} workload has not finished its round")),
+            None => Ok(()),
+        }
+    }
+
+    /// Abandons the applications' current rounds, after a restore from a backup.
+    pub(crate) fn rewind(&self) {
+        std::mem::take(&mut *self.timeline.lock()).cancel();
+    }
+
+    pub(crate) fn desired_state(&self) -> goals::Reached {
+        self.runtime.block_on(goals::desired_state(&self.client))
+    }
+
+    pub(crate) fn api_servers_agree(&self) -> goals::Reached {
+        self.runtime.block_on(goals::api_servers_agree(&self.client))
+    }
+
+    pub(crate) fn watches_catch_up(&self) -> goals::Reached {
+        self.runtime.block_on(goals::watches_catch_up(&self.client))
+    }
+
+    pub(crate) fn writes_end(&self) -> goals::Reached {
+        self.runtime.block_on(goals::writes_end(&self.client))
+    }
+
+    pub(crate) fn api_servers_are_ready(&self) -> goals::Reached {
+        self.runtime.block_on(goals::api_servers_are_ready(&self.client))
+    }
+
+    /// Creates the key that never changes, and returns the API server's version.
+    pub(crate) fn anchor(&self) -> Result<String> {
+        let version = self.runtime.block_on(async {
+            keys::anchor(&self.client).await?;
+            self.client.api.object("/version").await
+        });
+        let version =
+            version.map_err(|failure| Error::Invalid(format!("the first write failed: {failure}")))?;
+        Ok(version["gitVersion"].as_str().unwrap_or_default().to_owned())
+    }
+
+    /// A new client of a master's API server, or of the load balancer.
+    pub(crate) fn connect(&self, server: &str) -> Api {
+        self.client.shared.connect(server)
+    }
+
+    /// The hosts of the current leaders.
+    pub(crate) fn leaders(&self) -> BTreeMap<Office, String> {
+        self.client.shared.leaders.lock().clone()
+    }
+
+    /// Records a leader, if it has changed.
+    pub(crate) fn observe_leader(&self, office: Office, host: Option<String>) {
+        self.client.shared.observe_leader(office, host);
+    }
+
+    /// Returns statistics of the requests made since this method was last called.
+    pub(crate) fn progress(&self) -> Progress {
+        self.client.shared.take_progress()
+    }
+}

@@ -1,0 +1,101 @@
+# The objects that exist throughout a chaos run. VOLUMES is replaced by a directory that all nodes share.
+{apiVersion: v1, kind: Namespace, metadata: {name: chaos}}
+---
+{apiVersion: v1, kind: Namespace, metadata: {name: chaos-keys}}
+---
+{apiVersion: v1, kind: ConfigMap, metadata: {name: operator, namespace: chaos}}
+---
+{apiVersion: coordination.k8s.io/v1, kind: Lease, metadata: {name: operator, namespace: chaos}, spec: {}}
+---
+# The user of the overload fault.
+apiVersion: rbac.authorization.k8s.io/v1
+kind: ClusterRoleBinding
+metadata: {name: chaos-flood}
+roleRef: {apiGroup: rbac.authorization.k8s.io, kind: ClusterRole, name: view}
+subjects: [{apiGroup: rbac.authorization.k8s.io, kind: User, name: chaos-flood}]
+---
+# The polled Service. Each node's port leads to the pod on that node, so it depends on no other host.
+apiVersion: v1
+kind: Service
+metadata: {name: local, namespace: chaos}
+spec:
+  type: NodePort
+  externalTrafficPolicy: Local
+  selector: {app: local}
+  ports: [{port: 8080, nodePort: 30090}]
+---
+apiVersion: apps/v1
+kind: DaemonSet
+metadata: {name: local, namespace: chaos}
+spec:
+  selector: {matchLabels: {app: local}}
+  template:
+    metadata: {labels: {app: local}}
+    spec:
+      terminationGracePeriodSeconds: 1
+      containers: [{name: web, image: "demo.local/web:1"}]
+---
+apiVersion: apps/v1
+kind: Deployment
+metadata: {name: web, namespace: chaos}
+spec:
+  replicas: 2
+  revisionHistoryLimit: 1
+  strategy: {rollingUpdate: {maxSurge: 2}}
+  selector: {matchLabels: {app: web}}
+  template:
+    metadata: {labels: {app: web}}
+    spec:
+      terminationGracePeriodSeconds: 1
+      containers: [{name: web, image: "demo.local/web:1"}]
+---
+apiVersion: v1
+kind: PersistentVolume
+metadata: {name: disk-0}
+spec:
+  storageClassName: shared
+  capacity: {storage: 1Mi}
+  accessModes: [ReadWriteOnce]
+  hostPath: {path: "VOLUMES/0", type: DirectoryOrCreate}
+---
+apiVersion: v1
+kind: PersistentVolume
+metadata: {name: disk-1}
+spec:
+  storageClassName: shared
+  capacity: {storage: 1Mi}
+  accessModes: [ReadWriteOnce]
+  hostPath: {path: "VOLUMES/1", type: DirectoryOrCreate}
+---
+# The process ignores SIGTERM, as PID 1, so a deleted pod runs for its whole grace period.
+apiVersion: apps/v1
+kind: StatefulSet
+metadata: {name: db, namespace: chaos}
+spec:
+  replicas: 2
+  podManagementPolicy: Parallel
+  selector: {matchLabels: {app: db}}
+  template:
+    metadata: {labels: {app: db}}
+    spec:
+      terminationGracePeriodSeconds: 2
+      containers:
+      - name: db
+        image: demo.local/web:1
+        command: [sh, -c, "date >>/data/starts && exec sleep 1000000"]
+        env: [{name: CHAOS_ORDINAL, valueFrom: {fieldRef: {fieldPath: metadata.name}}}]
+        volumeMounts: [{name: data, mountPath: /data}]
+  volumeClaimTemplates:
+  - metadata: {name: data}
+    spec: {storageClassName: shared, accessModes: [ReadWriteOnce], resources: {requests: {storage: 1Mi}}}
+---
+# The controller probe changes this ReplicaSet, and waits for its observed generation.
+apiVersion: apps/v1
+kind: ReplicaSet
+metadata: {name: probe, namespace: chaos}
+spec:
+  replicas: 0
+  selector: {matchLabels: {probe: controllers}}
+  template:
+    metadata: {labels: {probe: controllers}}
+    spec: {containers: [{name: web, image: "demo.local/web:1"}]}

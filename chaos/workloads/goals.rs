@@ -1,0 +1,107 @@
+//! The checks, through the API, that a cluster has recovered. Each returns what is still missing.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use serde_json::Value;
+use tokio::time::sleep;
+
+use super::api::{Query, items, name, revision};
+use super::apps::is_complete;
+use super::client::{APPS, Client, JOBS};
+use super::{keys, observers};
+use crate::history::{Outcome, Request};
+
+/// Success, or what is still missing.
+pub(crate) type Reached = Result<(), String>;
+
+/// How long no object may change.
+const QUIET: Duration = Duration::from_secs(3);
+
+async fn read(client: &Client, path: &str) -> Result<Value, String> {
+    client.api.object(path).await.map_err(|failure| format!("cannot read {path}: {failure}"))
+}
+
+pub(super) async fn api_servers_are_ready(client: &Client) -> Reached {
+    for master in client.shared.masters() {
+        match client.shared.connect(master).exchange(&Query::get("/readyz")).await {
+            Ok((200, _)) => {}
+            Ok((code, _)) => return Err(format!("/readyz on {master} returns {code}")),
+            Err(failure) => return Err(format!("the API server on {master}: {failure}")),
+        }
+    }
+    Ok(())
+}
+
+pub(super) async fn desired_state(client: &Client) -> Reached {
+    api_servers_are_ready(client).await?;
+    if let Some(node) = observers::unready(&read(client, "/api/v1/nodes").await?).first() {
+        return Err(format!("node {node} is not Ready"));
+    }
+    for app in ["deployments/web", "statefulsets/db"] {
+        let object = read(client, &format!("{APPS}/{app}")).await?;
+        if !is_complete(&object) {
+            return Err(format!("{app} is not complete: {}", object["status"]));
+        }
+    }
+    for node in client.shared.nodes() {
+        let fetched = client.shared.runtime.spawn(observers::fetch_page(node.address)).await;
+        let fetched = fetched.map_err(|error| error.to_string())?;
+        fetched.map_err(|failure| format!("the Service on {}: {failure}", node.name))?;
+    }
+    Ok(())
+}
+
+pub(super) async fn api_servers_agree(client: &Client) -> Reached {
+    let mut first = None;
+    for master in client.shared.masters() {
+        let client = Client::new(client.shared.clone(), master, 0);
+        for request in [Request::List, Request::CachedList] {
+            let Outcome::List { items, .. } = keys::call(&client, request).await else {
+                return Err(format!("the API server on {master} does not list the keys"));
+            };
+            if *first.get_or_insert_with(|| items.clone()) != items {
+                return Err(format!("the API server on {master} lists other keys than the first one"));
+            }
+        }
+    }
+    Ok(())
+}
+
+pub(super) async fn watches_catch_up(client: &Client) -> Reached {
+    let Outcome::List { items, .. } = keys::call(client, Request::List).await else {
+        return Err("the keys cannot be listed".into());
+    };
+    let last = items.iter().map(|version| version.revision).max().unwrap_or(0);
+    let watches = client.shared.watches.lock();
+    let is_behind = |server: &&str| watches.get(*server).is_none_or(|position| *position < last);
+    match client.shared.masters().chain([client.server.as_str()]).find(is_behind) {
+        Some(server) => Err(format!("the watch at {server} has not reached version {last}")),
+        None => Ok(()),
+    }
+}
+
+/// Succeeds if no object changes for the duration `QUIET`. Leases and the status of nodes are ignored,
+/// because heartbeats change them all the time.
+pub(super) async fn writes_end(client: &Client) -> Reached {
+    let before = versions(client).await?;
+    sleep(QUIET).await;
+    match versions(client).await?.symmetric_difference(&before).next() {
+        Some((object, _)) => Err(format!("{object} still changes")),
+        None => Ok(()),
+    }
+}
+
+async fn versions(client: &Client) -> Result<BTreeSet<(String, Option<u64>)>, String> {
+    let core = ["pods", "services", "endpoints", "configmaps", "persistentvolumeclaims", "persistentvolumes"];
+    let apps =
+        ["deployments", "replicasets", "statefulsets", "daemonsets"].map(|kind| format!("{APPS}/{kind}"));
+    let others = [JOBS, "/apis/discovery.k8s.io/v1/endpointslices"].map(String::from);
+    let mut versions = BTreeSet::new();
+    for path in core.map(|kind| format!("/api/v1/{kind}")).into_iter().chain(apps).chain(others) {
+        let list = read(client, &path).await?;
+        versions
+            .extend(items(&list).iter().map(|object| (format!("{path}/{}", name(object)), revision(object))));
+    }
+    Ok(versions)
+}

@@ -1,0 +1,106 @@
+//! Probes of the scheduler, the controllers and the Services, and polls of nodes, pods and leaders.
+
+use std::collections::BTreeMap;
+use std::net::Ipv4Addr;
+use std::time::Duration;
+
+use http::Method;
+use serde_json::{Value, json};
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::TcpStream;
+
+use super::api::{Query, TIMEOUT, has_condition, is_terminating, items, name};
+use super::apps::{is_observed, pod_spec};
+use super::client::{APPS, Client, PODS};
+use crate::history::{Binding, Census, Failure, Holdings, Office, Probe, Subject};
+
+const POLL: Duration = Duration::from_millis(25);
+/// The node port of the Service in `apps.yaml`.
+const NODE_PORT: u16 = 30090;
+
+/// Creates a pod that fits no node, and waits until the scheduler says so.
+pub(super) async fn scheduler(client: &Client) -> Option<()> {
+    let path = format!("{PODS}/probe");
+    client.api.insist(&Query::new(Method::DELETE, &path, &json!({}))).await;
+    let pod =
+        json!({"metadata": {"name": "probe"}, "spec": pod_spec(json!({"nodeSelector": {"no": "node"}}))});
+    client.api.insist(&Query::new(Method::POST, PODS, &pod)).await;
+    client.api.until(&path, POLL, |pod| !items(&pod["status"]["conditions"]).is_empty()).await?;
+    client.record(Probe { at: client.now(), subject: Subject::Scheduler, failure: None });
+    Some(())
+}
+
+/// Changes a ReplicaSet, and waits until its controller has seen the change.
+pub(super) async fn controllers(client: &Client) -> Option<()> {
+    let path = format!("{APPS}/replicasets/probe");
+    let patch = json!({"spec": {"minReadySeconds": client.unique()}});
+    client.api.insist(&Query::new(Method::PATCH, &path, &patch)).await?;
+    client.api.until(&path, POLL, is_observed).await?;
+    client.record(Probe { at: client.now(), subject: Subject::Controllers, failure: None });
+    Some(())
+}
+
+/// Requests a page through one node's port.
+pub(super) async fn service(client: &Client) -> Option<()> {
+    let node = client.shared.nodes().nth(client.index)?;
+    let failure = fetch_page(node.address).await.err();
+    client.record(Probe { at: client.now(), subject: Subject::Service(node.name.clone()), failure });
+    Some(())
+}
+
+/// Fetches a page from the NodePort of `node`. Must run on the clients' runtime, because it opens a socket.
+pub(super) async fn fetch_page(node: Ipv4Addr) -> Result<(), Failure> {
+    let exchange = async {
+        let (mut stream, mut response) = (TcpStream::connect((node, NODE_PORT)).await?, String::new());
+        stream.write_all(b"GET / HTTP/1.0\r\n\r\n").await?;
+        stream.read_to_string(&mut response).await.map(|_| response)
+    };
+    match tokio::time::timeout(TIMEOUT, exchange).await {
+        Ok(Ok(response)) if response.split(' ').nth(1) == Some("200") => Ok(()),
+        Ok(Ok(response)) => Err(Failure::ServerError(response.lines().next().unwrap_or_default().into())),
+        Ok(Err(error)) => Err(Failure::Cut(error.to_string())),
+        Err(_) => Err(Failure::TimedOut),
+    }
+}
+
+/// The names of the nodes in a list that are not Ready.
+pub(super) fn unready(nodes: &Value) -> Vec<String> {
+    items(nodes).iter().filter(|node| !has_condition(node, "Ready")).map(|node| name(node).into()).collect()
+}
+
+/// Records the state of nodes and pods, the pods' addresses, and where pods were scheduled.
+pub(super) async fn census(client: &Client) -> Option<()> {
+    let unready_nodes = unready(&client.api.object("/api/v1/nodes").await.ok()?);
+    let at = client.now();
+    let pods = client.api.object(&format!("{PODS}?labelSelector=app")).await.ok()?;
+    let ready: Vec<&Value> =
+        items(&pods).iter().filter(|pod| has_condition(pod, "Ready") && !is_terminating(pod)).collect();
+    client.record(Census { at, ready_pods: ready.len(), unready_nodes });
+    let address = |pod: &&Value| {
+        Some((format!("pod IP {}", pod["status"]["podIP"].as_str()?), format!("pod {}", name(pod))))
+    };
+    client.record(Holdings { at, held: ready.iter().filter_map(address).collect() });
+
+    let placement = |pod: &Value| {
+        Some((pod["metadata"]["uid"].as_str()?.into(), pod["spec"]["nodeName"].as_str()?.into()))
+    };
+    let now: BTreeMap<String, String> = items(&pods).iter().filter_map(placement).collect();
+    let before = std::mem::replace(&mut *client.shared.placements.lock(), now.clone());
+    let changed = now.into_iter().filter(|(pod, node)| before.get(pod) != Some(node));
+    changed.for_each(|(pod, node)| client.record(Binding { at, pod, node }));
+    Some(())
+}
+
+/// Records the holders of the control plane's Leases. A holder's identity is `HOST_SUFFIX`.
+pub(super) async fn leaders(client: &Client) -> Option<()> {
+    let leases =
+        client.api.object("/apis/coordination.k8s.io/v1/namespaces/kube-system/leases").await.ok()?;
+    for (office, lease) in
+        [(Office::Scheduler, "kube-scheduler"), (Office::ControllerManager, "kube-controller-manager")]
+    {
+        let lease = items(&leases).iter().find(|it| name(it) == lease);
+        let holder = lease.and_then(|lease| lease["spec"]["holderIdentity"].as_str()?.split_once('_'));
+        client.shared.observe_leader(office, holder.map(|(host, _)| host.into()));
+    }
+    Some(())
+}
