@@ -33,11 +33,12 @@ use std::{
 };
 use tokio::{sync::oneshot, time::timeout};
 
-/// Timeout for confirming with a quorum that the archive is current, and for the last round at shutdown.
+/// Timeout for confirming with a quorum that this member has all entries, and for archiving the last entries
+/// at shutdown.
 const PATIENCE: Duration = Duration::from_secs(1);
 /// Pause after a failure.
 const PAUSE: Duration = Duration::from_secs(5);
-/// How often the retention is applied.
+/// How often files that `--archive-retention` and `--archive-max-bytes` no longer allow are removed.
 const RETAIN: Duration = Duration::from_secs(60);
 
 type Job = Box<dyn FnOnce(&mut Option<Keeper>) + Send>;
@@ -53,8 +54,9 @@ pub(crate) struct Archiver {
     /// Jobs for the thread that writes the archive.
     jobs: mpsc::Sender<Job>,
     retained: Option<tokio::time::Instant>,
-    /// The latest time at which a quorum confirmed that this member had all entries. Later marks repeat it,
-    /// because a restore from a new base reads no mark before that base.
+    /// The latest time at which a quorum confirmed that this member had all entries. Every later mark (a
+    /// record of how far the archive is complete) carries at least this time, because a restore from a new
+    /// base does not read the marks before that base.
     confirmed: i64,
 }
 
@@ -142,7 +144,7 @@ impl Archiver {
         if at.index == 0 {
             return Ok(());
         }
-        // First, because it may free the space that the rest needs.
+        // Remove outdated files first, because that may free the space needed for the writes below.
         self.retain().await?;
         let age = self.config.flags.archive_base_interval;
         let has_base = move |keeper: &mut Keeper| {

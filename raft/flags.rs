@@ -104,13 +104,13 @@ pub struct Flags {
     /// Raise the NOSPACE alarm and refuse writes when keys and values exceed this size. 0 means 2 GiB.
     #[arg(long, env = "ETCD_QUOTA_BACKEND_BYTES", default_value_t = 0)]
     pub quota_backend_bytes: i64,
-    /// Number of committed Raft log entries that triggers a snapshot and a purge of older entries.
+    /// Number of committed Raft log entries after which a snapshot is taken and older entries are purged.
     #[arg(long, env = "ETCD_SNAPSHOT_COUNT", default_value_t = 10_000)]
     pub snapshot_count: u64,
     /// URLs to listen on for /metrics and /health (plain HTTP, loopback only).
     #[arg(long, env = "ETCD_LISTEN_METRICS_URLS", value_delimiter = ',', action = ArgAction::Set)]
     pub listen_metrics_urls: Vec<String>,
-    /// History that automatic compaction keeps: a duration (a bare number means hours) or a number of
+    /// How much history automatic compaction keeps: a duration (a bare number means hours) or a number of
     /// revisions, depending on --auto-compaction-mode. 0 disables automatic compaction.
     #[arg(long, env = "ETCD_AUTO_COMPACTION_RETENTION", default_value = "0")]
     pub auto_compaction_retention: String,
@@ -130,27 +130,28 @@ pub struct Flags {
     /// Use another disk or a network mount. Members may share the directory.
     #[arg(long)]
     pub archive_dir: Option<PathBuf>,
-    /// Time between writes to the archive. If all members' disks are lost, this much recent history may be
-    /// lost.
+    /// How often new changes are written to --archive-dir. If the disks of all members are lost, changes made
+    /// within the last interval may be lost.
     #[arg(long, value_parser = duration, default_value = "1s")]
     pub archive_interval: Duration,
-    /// Time between full snapshots in the archive. A restore replays the changes since the preceding
-    /// snapshot.
+    /// How often a full snapshot is written to --archive-dir. A restore starts from the last snapshot before
+    /// the requested point, and replays the changes since then.
     #[arg(long, value_parser = duration, default_value = "24h")]
     pub archive_base_interval: Duration,
-    /// How far back the archive must allow a restore. Files needed only for earlier times are removed. 0
-    /// keeps everything.
+    /// How far back in time a restore from --archive-dir must remain possible. Files that are needed only to
+    /// restore to earlier times are removed. 0 keeps everything.
     #[arg(long, value_parser = duration, default_value = "0")]
     pub archive_retention: Duration,
-    /// Maximum size of this member's archive. Above it the oldest files are removed, even within
-    /// --archive-retention. 0 means no limit.
+    /// Maximum total size of this member's files in --archive-dir. Above this size the oldest files are
+    /// removed, even if --archive-retention would keep them. 0 means no limit.
     #[arg(long, default_value_t = 0)]
     pub archive_max_bytes: u64,
-    /// Pause archiving while the archive's file system has fewer free bytes than this.
+    /// Pause writing to --archive-dir while its file system has fewer free bytes than this.
     #[arg(long, default_value_t = 0)]
     pub archive_min_free_bytes: u64,
-    /// Highest cluster level (data format version) that this member supports. During an upgrade, set it to
-    /// the previous release's level to keep a downgrade possible.
+    /// Highest data format version ("cluster level") that this member supports. The cluster switches to a
+    /// newer format once all members support it. To keep a downgrade possible during an upgrade, set this to
+    /// the previous release's level.
     #[arg(long, default_value_t = level::NEWEST)]
     pub max_cluster_level: u32,
     /// etcd flags that are accepted and ignored.

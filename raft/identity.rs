@@ -60,8 +60,8 @@ fn format(folder: &Path) -> io::Result<u32> {
     level::readable(text.trim().parse().map_err(unknown)?, level::NEWEST)
 }
 
-/// Records a cluster level in the member's folder. Must precede any write at that level. `Unsupported` if the
-/// member does not support that level or the folder's.
+/// Records cluster level `level` in the member's folder. Call this before writing any data at that level.
+/// Fails with `Unsupported` if the member does not support `level` or the level already recorded.
 pub(crate) fn adopt(folder: &Path, levels: &Levels, level: u32) -> io::Result<()> {
     let format = format(folder)?;
     level::readable(level.max(format), levels.supported)?;

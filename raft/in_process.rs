@@ -20,7 +20,8 @@ use std::{
 use parking_lot::RwLock;
 use tonic::{Request, Status};
 
-/// A slot through which clients find the member in this process. Clones share it. The default matches no URL.
+/// A slot through which clients find the member in this process. Clones share the slot.
+/// `InProcess::default()` matches no URL, so clients never find a member through it.
 #[derive(Clone, Default)]
 pub struct InProcess(Arc<Place>);
 
@@ -40,7 +41,7 @@ pub struct Client(Arc<Member>);
 pub(crate) struct Open(InProcess);
 
 impl InProcess {
-    /// For the member that [`run`](crate::run) will run with these flags.
+    /// Creates the slot for the member that [`run`](crate::run) will start with `flags`.
     #[must_use]
     pub fn new(flags: &Flags) -> Self {
         let urls = flags.listen_client_urls.iter().chain(&flags.advertise_client_urls);

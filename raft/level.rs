@@ -20,7 +20,7 @@ pub(crate) const FIRST: u32 = 2;
 /// The highest level that this build supports. Unit tests get one more, so that they can test an upgrade.
 pub(crate) const NEWEST: u32 = 2 + cfg!(test) as u32;
 
-/// `Unsupported` for data of a level above `supported`.
+/// Returns `level`, or an `Unsupported` error if it is above `supported`.
 pub(crate) fn readable(level: u32, supported: u32) -> io::Result<u32> {
     if level <= supported {
         return Ok(level);

@@ -44,7 +44,8 @@ const GRACE: Duration = Duration::from_millis(500);
 const FIRST_ELECTION: Duration = Duration::from_millis(50);
 const ELECTIONS: u32 = 4;
 
-/// How long a member that is not in the Raft group keeps answering its peers before it exits.
+/// How long a member keeps answering its peers before it exits, when it finds that it is not part of the
+/// cluster.
 const LAST_ANSWERS: Duration = Duration::from_secs(1);
 
 /// How long the databases may take to close.
@@ -204,8 +205,8 @@ async fn member(
     .map_err(explained)
 }
 
-/// Replaces the reason for a stop with the failed write behind it, if any. openraft may report only a
-/// consequence, such as a closed channel, and [`run`] needs the cause to recognize a full disk.
+/// If a failed disk write caused the member to stop, returns that failure instead of `error`. openraft may
+/// report only a consequence, such as a closed channel, and [`run`] needs the cause to recognize a full disk.
 fn with_first_cause(error: Error, machine: &StateMachine, log: &Log) -> Error {
     match (error, machine.failure.get().or(log.failure())) {
         (Error::Stopped(_), Some(cause)) => Error::Stopped(cause.into()),
@@ -244,11 +245,11 @@ pub(crate) fn open(
     machine.engine.keep(until_closed);
     let last = log.last().map_err(disk)?;
     let vote = log.vote().map_err(disk)?;
-    // Only entry 0 is written before the first vote.
+    // Only entry 0 is written before the first vote, so later entries without a vote mean that data was lost.
     let unsigned = vote.is_none() && last.is_some_and(|last| last.index > 0);
     let applied = machine.saved().applied;
     let behind = applied > last;
-    // The log is purged only after the state is on disk.
+    // The log is purged only after the state is on disk, so a state older than the purge has lost data.
     let cut = applied < log.purged().map_err(disk)?;
     if unsigned || cut || (behind && !log.is_marked()) {
         return Err(Error::LostLog { path: path.clone() });
@@ -316,8 +317,8 @@ pub(crate) async fn start(
     Ok(raft)
 }
 
-/// A follower waits for the leader's lease (`election_timeout_max`) plus its own random timeout. The sum
-/// stays within `--election-timeout`.
+/// Builds openraft's configuration. Before a follower campaigns, it waits for the leader's lease
+/// (`election_timeout_max`) plus its own random timeout. The sum stays within `--election-timeout`.
 pub(crate) fn raft_config(config: &Config) -> Result<Arc<openraft::Config>, Error> {
     let election = config.flags.election_timeout;
     let raft = openraft::Config {
@@ -332,15 +333,16 @@ pub(crate) fn raft_config(config: &Config) -> Result<Arc<openraft::Config>, Erro
         max_payload_entries: 1024,
         install_snapshot_timeout: 600_000,
         backoff: "20ms 50ms 100ms ...200ms".into(),
-        // Restoring leadership after a restart would be safe, but a former leader is to be elected again.
+        // openraft could safely let a restarted leader resume leading, but we require a new election.
         enable_leader_restore: Some(false),
         ..openraft::Config::default()
     };
     raft.validate().map(Arc::new).map_err(|error| Error::Stopped(error.to_string()))
 }
 
-/// At the first start, bootstraps the cluster, unless the peers know this member from an earlier start. It
-/// refuses Raft requests until then. A restored member is checked too: it may have been restored twice.
+/// At the first start, bootstraps the cluster, unless the peers know this member from an earlier start. The
+/// member refuses Raft requests until this check has passed. A member restored from a backup is checked too,
+/// because it may have been restored twice.
 pub(crate) async fn join(
     config: Arc<Config>,
     node: Arc<Node>,

@@ -181,7 +181,8 @@ fn seeds_break_no_promise() {
     vacuous(&sums, count);
 }
 
-/// Fails if the seeds exercised too little: minimum counts per seed, and each of [`RARE`] once per ten seeds.
+/// Fails if the runs exercised too little. Common events must reach a minimum count per seed, and each event
+/// in [`RARE`] must occur once per ten seeds.
 fn vacuous(sums: &BTreeMap<String, u64>, seeds: u64) {
     let reached = |what: &str| sums.get(what).copied().unwrap_or_default();
     for (what, each) in [("acknowledged", 300), ("watches", 20), ("told", 300), ("leaders", 2), ("leases", 5)]
@@ -222,7 +223,8 @@ fn hunt(mutant: mutant::Mutant, tries: u64) -> Option<(u64, String)> {
 #[test]
 #[ignore = "takes minutes: tests/run simulator"]
 fn mutants_are_caught() {
-    // Most mutants fail in the first seeds. Two need rare timing, and the seed for it changes with the code.
+    // Most mutants are caught within the first seeds. Two need rare timing, and which seed produces that
+    // timing changes with the code.
     let (tries, caught) = (number("TRIREME_SIM_TRIES", 300), AtomicU64::new(0));
     let verdicts = Mutex::new(Vec::new());
     each(mutant::ALL.iter(), |mutant| {

@@ -117,7 +117,8 @@ fn boxed<E: Into<Failure>>(work: impl Future<Output = Result<(), E>> + 'static) 
 }
 
 impl Component {
-    /// For a store: the handle through which an API server in the same process calls it.
+    /// If this component is a store, returns the handle through which an API server in the same process calls
+    /// it.
     fn place(&self) -> Option<InProcess> {
         match self {
             Self::Store(cli) => Some(InProcess::new(&cli.flags)),

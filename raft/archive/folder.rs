@@ -75,8 +75,8 @@ impl Listing {
         bases.chain(self.segments.iter().map(|segment| segment.path.as_path()))
     }
 
-    /// The segments that continue after index `after` without a gap, and the last index that their names
-    /// give. An unfinished segment ends the chain.
+    /// Returns the segments that follow index `after` without a gap, and the last log index that they hold
+    /// according to their file names. An unfinished segment ends the chain.
     pub(crate) fn chain(&self, after: u64) -> (Vec<&Segment>, u64) {
         let (mut end, mut chain) = (after, Vec::new());
         for segment in &self.segments {
@@ -102,13 +102,14 @@ impl Listing {
     pub(crate) fn end(&self) -> Option<u64> {
         let newest = self.bases.last()?.at.index;
         let ends = |base: &Base| self.chain(base.at.index).1;
-        // A base may have been written before the entries that lead to it.
+        // The newest base may have been written while the segments still lagged behind it. In that case
+        // archiving resumes where the segments after the previous base end.
         let before = self.bases.iter().rev().nth(1).map_or(newest, ends);
         let after = self.chain(newest).1;
         Some(if before < newest && after == newest { before } else { after })
     }
 
-    /// The files that are needed only to restore moments before `time`.
+    /// The files that are needed only to restore to a point earlier than `time`.
     pub(crate) fn outdated(&self, time: i64) -> Vec<&Path> {
         let Some(keep) = self.bases.iter().rev().find(|base| base.at.time <= time) else { return Vec::new() };
         let bases = self.bases.iter().filter(|base| base.at.index < keep.at.index).map(|base| &base.path);
@@ -117,7 +118,8 @@ impl Listing {
         bases.chain(segments).map(PathBuf::as_path).collect()
     }
 
-    /// The time of the oldest base that can be kept within `bytes`, or else of the newest base.
+    /// Returns the time of the oldest base for which that base and all later files fit into `bytes`. If there
+    /// is no such base, returns the time of the newest one.
     pub(crate) fn fits_from(&self, bytes: u64, size: impl Fn(&Path) -> u64) -> Option<i64> {
         let total: u64 = self.paths().map(&size).sum();
         let fits = |base: &&Base| {

@@ -84,8 +84,9 @@ impl Keeper {
         Err(io::Error::new(io::ErrorKind::StorageFull, why))
     }
 
-    /// Whether no new base is due: the newest is at index `last`, or is younger than `age` and followed by
-    /// few segments. Segments can be removed only after a newer base.
+    /// Returns `false` if a new base is due. None is due if the newest base is at index `last`, or if it is
+    /// younger than `age` and the segments after it take at most a quarter of the size limit. Their size
+    /// matters because segments can be removed only once a newer base exists.
     pub(crate) fn has_base(&self, age: Duration, last: u64) -> io::Result<bool> {
         let listing = Listing::read(&self.folder)?;
         let Some(base) = listing.bases.last() else { return Ok(false) };
@@ -111,7 +112,8 @@ impl Keeper {
         Ok(self.end)
     }
 
-    /// Closes the segment because the following entries are purged. A new base must come next.
+    /// Closes the current segment when the entries that should follow have already been purged from the Raft
+    /// log. A new base must be written next.
     pub(crate) fn give_up(&mut self) -> io::Result<()> {
         self.seal()?;
         self.end = None;
@@ -134,7 +136,7 @@ impl Keeper {
         self.segment.as_mut().map_or(Ok(()), |(_, writer)| writer.sync())
     }
 
-    /// The segment that is being written, or a new one that begins with this entry.
+    /// Returns the segment that is being written. If there is none, starts one at log index `first`.
     fn segment(&mut self, first: u64) -> io::Result<&mut Writer> {
         if self.segment.is_none() {
             let writer = Writer::create(&self.folder.join(segment_name(first, None)), self.head)?;
@@ -166,20 +168,21 @@ impl Keeper {
         file.get_ref().sync_all()?;
         let status = SnapshotFile::open(&part, false).map_err(io::Error::other)?.status;
         let index = status.saved.applied.map_or(0, |id| id.index);
-        // An empty store has no timestamp. Its base is dated before the sync, so changes during the sync are
-        // later.
+        // An empty store has no timestamp. Its base gets the time at which writing began, so that changes
+        // made while the file was being synced count as later than the base.
         let time = if status.time == 0 { begun } else { status.time };
         let at = Position { index, revision: status.saved.revision, time };
         self.seal()?;
         fs::rename(&part, self.folder.join(base_name(at)))?;
         sync(&self.folder)?;
-        // If the archive lags behind this base, it still appends the entries in between.
+        // If the segments lag behind this base, keep `end`, so that the entries in between are still
+        // archived.
         self.end = self.end.or(Some(index));
         Ok(at)
     }
 
-    /// Removes the files that are needed only for moments before a time, and the oldest ones above the size
-    /// limit.
+    /// Removes the files that are needed only to restore to a point earlier than `from`. Also removes the
+    /// oldest files if the folder exceeds its size limit.
     pub(crate) fn retain(&self, from: Option<i64>) -> io::Result<()> {
         let (listing, max) = (Listing::read(&self.folder)?, self.limits.max_size);
         let fits = if max == 0 { None } else { listing.fits_from(max, size) };

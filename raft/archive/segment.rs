@@ -33,7 +33,7 @@ pub(crate) enum Record {
     Head(Head),
     /// A log entry.
     Entry(#[serde(with = "frozen")] Entry),
-    /// All changes acknowledged up to this time are in the entries up to this index.
+    /// States that every change acknowledged up to the position's time is in the entries up to its index.
     Mark(Position),
 }
 

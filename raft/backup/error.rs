@@ -101,7 +101,8 @@ pub enum BackupError {
         /// The candidate folders, each with its newest base.
         clusters: Vec<String>,
     },
-    /// Two folders have the same member ID: the cluster was restored more than once from the same moment.
+    /// Two folders have the same member ID, because the cluster was restored more than once to the same point
+    /// in time.
     #[error("{} holds several histories, because its cluster was restored more than once from the same \
         moment: give the folder of one member:\n{}", path.display(), members.join("\n"))]
     ManyHistories {

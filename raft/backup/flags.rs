@@ -16,8 +16,8 @@ pub enum Tool {
     /// Inspect or restore a file written by `etcdctl snapshot save`.
     #[command(subcommand)]
     Snapshot(Snapshot),
-    /// Restore a revision or a point in time from an archive (--archive-dir) into the data directory of a new
-    /// cluster's member.
+    /// Create the data directory for a member of a new cluster from the archive that the store wrote to
+    /// --archive-dir. Any archived revision or point in time can be restored.
     Restore(Box<ArchiveFlags>),
 }
 
@@ -26,7 +26,7 @@ pub enum Tool {
 pub enum Snapshot {
     /// Verify a snapshot file and print its hash, revision, number of keys and size.
     Status(StatusFlags),
-    /// Restore a snapshot file into the data directory of a new cluster's member.
+    /// Create the data directory for a member of a new cluster from a snapshot file.
     Restore(Box<RestoreFlags>),
 }
 
@@ -67,14 +67,16 @@ pub struct RestoreFlags {
 /// Flags of `restore`. Without --to-revision and --to-time, the latest archived state is restored.
 #[derive(Args, Clone, Debug)]
 pub struct ArchiveFlags {
-    /// Path to the archive: the store's --archive-dir, or the folder of one cluster or member in it.
+    /// Path to the archive: the directory that was given to the store as --archive-dir, or its subdirectory
+    /// for one cluster or one member.
     #[arg(long)]
     pub archive: PathBuf,
     /// Restore the state as of this revision. Without this flag and --to-time, the latest archived state is
     /// restored.
     #[arg(long, conflicts_with = "to_time")]
     pub to_revision: Option<i64>,
-    /// Restore all changes proposed up to this time, such as 2026-11-25T17:40:00Z.
+    /// Restore the state as of this time, such as 2026-11-25T17:40:00Z. It includes all changes that the
+    /// leader had proposed by then.
     #[arg(long)]
     pub to_time: Option<jiff::Timestamp>,
     /// The member to create.
@@ -104,8 +106,8 @@ pub struct NewMember {
     /// issued after the backup, so that no revision is reused for different data.
     #[arg(long, default_value_t = SKIPPED.unsigned_abs())]
     pub bump_revision: u64,
-    /// Mark all revisions up to the bumped one as compacted, so that watches from the old cluster are
-    /// cancelled instead of resuming in a different history.
+    /// After adding --bump-revision, mark all earlier revisions as compacted. Clients that were watching the
+    /// old cluster then have their watches cancelled, instead of resuming them on different data.
     #[arg(long, num_args = 0..=1, default_missing_value = "true", require_equals = true, action = ArgAction::Set, default_value = "true")]
     pub mark_compacted: bool,
 }

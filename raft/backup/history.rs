@@ -44,17 +44,18 @@ impl Files {
         self.0.paths()
     }
 
-    /// The files that are needed only for moments before a time.
+    /// The files that are needed only to restore to a point earlier than `time`.
     pub fn outdated(&self, time: Timestamp) -> Vec<&Path> {
         self.0.outdated(time.as_millisecond())
     }
 
-    /// The files that [`locate`] and a restore read for a moment; `None` is the newest one.
+    /// The files that [`locate`] and a restore must read to reach `time`; `None` means the latest state.
     pub fn needed(&self, time: Option<Timestamp>) -> Vec<&Path> {
         let bases = &self.0.bases;
         let place = bases.iter().rposition(|base| goal(time).allows(base.at)).unwrap_or(0);
         let Some(base) = bases.get(place) else { return Vec::new() };
-        // The mark that confirms a quiet time may be in the segment after the next base.
+        // If nothing was written around `time`, the mark that shows the archive to be complete up to then may
+        // be in the first segment after the next base, so include that segment.
         let end = bases.get(place + 1).map_or(u64::MAX, |next| next.at.index + 1);
         let segments = self.0.chain(base.at.index).0.into_iter();
         let segments = segments.take_while(|segment: &&Segment| segment.first <= end);

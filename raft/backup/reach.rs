@@ -63,7 +63,7 @@ impl Goal {
 pub(crate) struct Way {
     pub(crate) base: Base,
     pub(crate) segments: Vec<Segment>,
-    /// The position up to which they are known to be complete.
+    /// The position up to which the segments are known to be complete.
     pub(crate) end: Position,
 }
 
@@ -152,7 +152,7 @@ pub(super) fn folders(path: &Path, depth: usize) -> io::Result<Vec<PathBuf>> {
     Ok(found)
 }
 
-/// The way from the last base at or before the goal.
+/// Selects the last base at or before `goal`, and the segments that follow that base.
 pub(super) fn way(listing: &Listing, goal: Goal) -> Result<Option<Way>, BackupError> {
     let Some(base) = listing.bases.iter().rev().find(|base| goal.allows(base.at)) else { return Ok(None) };
     let (segments, _) = listing.chain(base.at.index);
@@ -187,7 +187,8 @@ fn last_mark(path: &Path) -> io::Result<Option<Position>> {
     Ok(last)
 }
 
-/// The error for a goal beyond the furthest way: the archive has a gap, or ends there.
+/// Builds the error for a `goal` that lies after the end of `way`, the selection that gets furthest. The
+/// archive either has a gap there or ends there.
 fn beyond(goal: Goal, way: &Way, folders: &Folders) -> BackupError {
     let bases = folders.iter().flat_map(|(_, listing)| &listing.bases);
     let later = bases.filter(|base| base.at.index > way.end.index).min_by_key(|base| base.at.index);

@@ -48,7 +48,7 @@ pub(crate) struct Replay<'a> {
 }
 
 impl<'a> Replay<'a> {
-    /// `engine` must hold the way's base.
+    /// `engine` must already hold the state from `way.base`.
     pub(crate) fn new(engine: &'a Engine, way: &Way) -> Result<Self, BackupError> {
         let (state, saved) = schema::load(engine).map_err(|source| damaged(&way.base.path, source))?;
         let at = saved.applied.map_or(0, |id| id.index);
@@ -130,7 +130,7 @@ impl<'a> Replay<'a> {
         Position { index: self.at, revision: self.state.revision, time: self.state.time }
     }
 
-    /// Applies a record. Returns whether the goal was reached before it.
+    /// Applies `record`. Returns `true` if the replay had already reached `goal` before this record.
     fn step(&mut self, goal: Goal, record: Record) -> io::Result<bool> {
         match record {
             Record::Mark(at) if at.index == self.at && at.revision != self.state.revision => {

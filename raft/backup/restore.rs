@@ -24,7 +24,7 @@ pub(crate) fn snapshot(flags: RestoreFlags, stop: &CancellationToken) -> Result<
     Ok(report::restored(&target.finish()?))
 }
 
-/// Restores a moment of an archive; returns what to print.
+/// Restores a revision or a point in time from an archive; returns what to print.
 pub(crate) fn archive(flags: ArchiveFlags, stop: &CancellationToken) -> Result<String, BackupError> {
     let goal = match (flags.to_revision, flags.to_time) {
         (Some(revision), _) => Goal::Revision(revision),

@@ -4,8 +4,8 @@
 //! - The directory gets its final name only when it is complete and synced. Only its owner can access it.
 //! - The cluster ID is a hash of the members and the data. So members of the old cluster, and members
 //!   restored from different data, cannot connect.
-//! - By default, revisions start above all that the old cluster may have issued, and earlier ones are
-//!   compacted.
+//! - By default, the new cluster's revisions start above any revision that the old cluster may have issued,
+//!   and earlier revisions are compacted.
 
 use super::{error::BackupError, flags::NewMember};
 use crate::{
@@ -177,15 +177,16 @@ impl Target {
         schema::forget(&mut batch, MEMBER)?;
         schema::forget(&mut batch, ALARM)?;
         batch.put(META, STATE, &codec::encode(saved))?;
-        // With the old state's time, the new cluster's archive would claim all moments since then.
+        // Delete the time of the old cluster's last change. Otherwise the new cluster's archive would appear
+        // to cover the whole period since that change.
         batch.delete(META, schema::TIME)?;
         schema::mark_snapshot(&mut batch)?;
         batch.write()?;
         engine.sync()
     }
 
-    /// The new cluster ID, a hash of the data in format 2. A build with another format must hash the same
-    /// bytes, so that members restored by different builds get the same ID.
+    /// Computes the new cluster ID by hashing the data as format version 2 encodes it. A build with another
+    /// format must hash the same bytes, so that members restored by different builds get the same ID.
     fn cluster(&self, saved: &Saved) -> io::Result<u64> {
         let mut digest = Sha256::new();
         digest.update(frozen::encode(&saved.membership));

@@ -1,8 +1,8 @@
 //! Tracks which appends and heartbeats the peers have acknowledged, to confirm leadership for reads.
 //!
-//! Invariant: an acknowledgement counts only for its own request. openraft credits it to all requests that
-//! end with the same log entry, including later ones. A response sent before a read arrived could then
-//! confirm that read after a new leader was elected.
+//! Invariant: an acknowledgement counts only for the request that it answers. openraft instead counts it for
+//! all requests that end with the same log entry, including later ones. A response sent before a read arrived
+//! could then confirm that read after a new leader was elected.
 
 use std::{
     collections::{BTreeMap, BTreeSet},

@@ -21,7 +21,7 @@ use openraft::{
 use std::{io, ops::ControlFlow, sync::Arc};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
 
-/// Commands after which a batch to apply is full.
+/// A batch of entries to apply is full once it holds this many commands.
 const BATCH: usize = 512;
 /// Maximum number of commands applied inline, on openraft's thread.
 const FEW: usize = 4;
@@ -119,7 +119,8 @@ impl Applier {
         self.places.available_permits() == BACKLOG && self.machine.failure.get().is_none()
     }
 
-    /// Queues a job unless one has failed. The check is needed because the queue closes only a moment later.
+    /// Queues `job`, unless an earlier job has failed. The explicit check is needed because the queue closes
+    /// only shortly after a failure.
     fn send(&self, job: Job) -> io::Result<()> {
         let is_sent = self.machine.failure.get().is_none() && self.jobs.send(job).is_ok();
         if is_sent { Ok(()) } else { Err(self.machine.failure.stopped()) }

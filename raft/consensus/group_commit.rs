@@ -14,8 +14,8 @@ use tokio::{
 
 /// A member counts as busy when its proposal has at least this many commands.
 const CROWD: usize = 6;
-/// Upper limit of the wait for a busy member's next proposal. The wait is four times as long as its last
-/// proposal took.
+/// Upper limit on how long to wait for a busy member's next proposal. Below this limit, the wait is four
+/// times as long as that member's last proposal took.
 const LINGER: Duration = Duration::from_millis(10);
 
 /// The busy members, as the leader sees them.
@@ -51,8 +51,8 @@ impl GroupCommit {
         append.await
     }
 
-    /// The time until which a member's proposal waits. `None` if it is due, which releases all waiting
-    /// proposals.
+    /// Returns the time until which the proposal of `member` should keep waiting. Returns `None` if it should
+    /// be appended now, and in that case releases all other waiting proposals too.
     fn wait(&self, member: u64, limit: Instant) -> Option<Instant> {
         let (mut members, now) = (self.members(), Instant::now());
         members.get(&member).filter(|proposer| **proposer == Proposer::Waiting)?;
@@ -76,7 +76,7 @@ impl GroupCommit {
     }
 }
 
-/// A guard for a proposal in progress. Dropping it marks the member as expected again.
+/// A guard for a proposal in progress. Dropping it records that the member's next proposal is expected.
 struct Turn<'a> {
     group: &'a GroupCommit,
     member: u64,

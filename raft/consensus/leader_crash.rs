@@ -14,8 +14,9 @@ use openraft::{async_runtime::watch::WatchReceiver, raft::TransferLeaderRequest}
 use std::{sync::Arc, time::Duration};
 use tokio::time::sleep;
 
-/// A dying process closes its connections before its listener, which may still accept for a while on a busy
-/// machine. The pause between probes doubles, up to half a second in total.
+/// How many times the leader's port is probed. A dying process closes its connections before its listener,
+/// which may still accept for a while on a busy machine. The pause between probes doubles, up to half a
+/// second in total.
 const TRIES: u32 = 7;
 const FIRST_PAUSE: Duration = Duration::from_millis(4);
 /// Delay between the surviving members' campaigns, to avoid a split vote.

@@ -195,7 +195,8 @@ impl Local {
         self.group_commit.with(member, commands.count, self.propose(commands)).await
     }
 
-    /// The log entry that a linearizable read must see, confirmed by a quorum.
+    /// Returns the log index that a linearizable read must wait for, after a quorum has confirmed that this
+    /// member leads.
     pub(crate) async fn read_index(&self) -> Result<u64, Refusal> {
         if mutant!(ReadsWithoutQuorum) {
             return Ok(self.machine.applied());

@@ -44,8 +44,9 @@ pub(crate) struct Known {
     pub(crate) learner: bool,
 }
 
-/// All members, ordered by ID. A member counts as a learner until the joint configuration that promotes it
-/// has ended: the former voters still need their own majority, so none of them may be stopped yet.
+/// All members, ordered by ID. A member that is being promoted counts as a learner until the joint
+/// configuration has ended. Until then Raft also needs a majority of the old voters, so it is not yet safe to
+/// stop one of them.
 pub(crate) fn known(membership: &Membership) -> Vec<Known> {
     let voters = membership.get_joint_config().first().cloned().unwrap_or_default();
     let known = |(id, node): (&u64, &PeerNode)| Known {
@@ -64,8 +65,9 @@ struct Leader {
     last: u64,
     /// Members that responded within [`ALIVE`].
     alive: BTreeSet<u64>,
-    /// Members that have published their identity. Only these may be promoted: an unpublished member that
-    /// restarts without data is taken for new, so it must not have voted before.
+    /// Members that have published their identity. Only these may be promoted to voters. If a member restarts
+    /// without data before it has published its identity, it is treated as new, which is safe only if it has
+    /// never voted.
     told: BTreeSet<u64>,
 }
 
@@ -97,15 +99,16 @@ impl Leader {
         there && self.matched.get(&id).is_some_and(|at| at + CAUGHT_UP >= self.last)
     }
 
-    /// Of the live voters other than `this` that `such` accepts, the one with the longest log, and its last
-    /// index.
+    /// Returns the ID and last log index of the live voter with the longest log. Considers only voters other
+    /// than `this` for which `such` returns `true`.
     fn furthest(&self, this: u64, such: impl Fn(u64) -> bool) -> Option<(u64, u64)> {
         let voters = self.voters().into_iter();
         let others = voters.filter(|id| *id != this && self.alive.contains(id) && such(*id));
         others.map(|id| (id, self.matched.get(&id).copied().unwrap_or_default())).max_by_key(|(_, at)| *at)
     }
 
-    /// As [`Leader::furthest`], but only if it has caught up: there is no leader while it fetches the rest.
+    /// As [`Leader::furthest`], but only if that voter has caught up, because the cluster has no leader while
+    /// the target of a transfer fetches missing entries.
     fn successor(&self, this: u64, such: impl Fn(u64) -> bool) -> Option<(u64, u64)> {
         self.furthest(this, such).filter(|(_, at)| at + CAUGHT_UP >= self.last)
     }
@@ -272,7 +275,8 @@ impl Local {
     }
 
     /// Completes a membership change that has been in its joint configuration for [`HALF`], as happens when
-    /// leadership moves in the middle. `half` carries the configuration and its age between calls.
+    /// the leader changes midway. Between calls, `half` remembers the log ID of the joint configuration and
+    /// when it was first seen.
     pub(crate) async fn end_change(&self, half: &mut Option<(LogId, Instant)>) {
         let membership = self.membership();
         let joint = membership.log_id().filter(|_| membership.get_joint_config().len() > 1);

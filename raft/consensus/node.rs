@@ -38,7 +38,8 @@ const POLL: Duration = Duration::from_millis(50);
 const ANSWER: Duration = Duration::from_millis(500);
 /// How often the leader checks for expired leases.
 const LEASES: Duration = Duration::from_millis(100);
-/// Expired leases revoked per log entry. Each may delete many keys, so client commands must get a turn.
+/// Maximum number of expired leases revoked in one log entry. Each revocation may delete many keys, and the
+/// limit lets client commands run in between.
 const ENDS: usize = 8;
 /// Maximum number of values read on the async threads: one page of a Kubernetes list. That takes under a
 /// millisecond from memory, and a few from disk.
@@ -155,8 +156,8 @@ impl Node {
                     if leading.0 != metrics.current_term {
                         leading = (metrics.current_term, Instant::now());
                     }
-                    // The election counts as the first acknowledgement, since the quorum may be lost before
-                    // the next.
+                    // Until a quorum has acknowledged this leader, measure from its election, because the
+                    // quorum may be lost before the first acknowledgement.
                     let age = metrics.last_quorum_acked.map_or(leading.1.elapsed(), |at| at.elapsed());
                     let sure = age < election || self.local.voters().len() == 1;
                     sure.then_some(self.local.id)
@@ -280,7 +281,7 @@ impl Node {
         }
     }
 
-    /// Whether this member leads and has applied everything of earlier leaders.
+    /// Whether this member leads and has applied all entries that earlier leaders committed.
     async fn confirmed(&self) -> bool {
         timeout(Duration::from_secs(1), self.local.linearizable())
             .await
@@ -340,7 +341,7 @@ impl Node {
         proposals::propose(&self.proposals, command).await
     }
 
-    /// Runs `work` so that the proposals of its first poll go to the leader together.
+    /// Runs `work`. All commands that it proposes during its first poll are sent to the leader together.
     pub(crate) async fn together<T>(&self, work: impl Future<Output = T>) -> T {
         self.cork.during_first_step(work).await
     }
@@ -395,7 +396,7 @@ impl Node {
         Ok(work::blocking(move || machine.range(&query)).await.flatten()?)
     }
 
-    /// Transfers leadership to a member that `such` accepts, if one is able to lead.
+    /// Transfers leadership to a member for whose ID `such` returns `true`, if one is able to lead.
     pub(crate) async fn yield_leadership(&self, why: &str, such: impl Fn(u64) -> bool) {
         let mut unfit = Vec::new();
         while let Some((next, _)) = self.local.successor(|id| such(id) && !unfit.contains(&id)) {

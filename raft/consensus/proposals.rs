@@ -21,12 +21,12 @@ use tokio::{
 const COMMANDS: usize = 512;
 /// Size after which a batch is full: an entry is sent, applied and cached as a whole.
 const BYTES: usize = 64 << 10;
-/// Extra size counted for a command whose response may hold values, since the responses share one message
-/// too.
+/// Extra bytes counted against the batch size for a command whose response may hold values, because the
+/// responses to a batch also travel in a single message.
 const ANSWER: usize = BYTES / 32;
 /// With this many batches in flight, new commands wait and form a larger batch.
 const UNDER_WAY: usize = 2;
-/// The longest such wait.
+/// The longest time that new commands wait for a batch in flight to finish.
 const PATIENCE: Duration = Duration::from_millis(5);
 
 /// An encoded command and the channel for its outcome.

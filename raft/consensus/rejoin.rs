@@ -148,8 +148,9 @@ async fn listed_at_own_urls(
     None
 }
 
-/// Until this member receives a membership, polls the leader. Returns an error if the leader lists another
-/// member at this member's URLs, or none. Afterwards a removal is reported over the peer connections.
+/// Detects that this member was removed before it received its first membership, by polling the leader.
+/// Returns an error if the leader lists no member, or a different one, at this member's URLs. Once a
+/// membership has arrived this never returns: the peer connections then report a removal.
 pub(crate) async fn forgotten(config: &Config, transport: &Transport, local: &Local) -> Error {
     let path = || config.flags.data_dir.clone();
     let mut others = others(config);
@@ -250,7 +251,7 @@ pub(crate) async fn replace(config: &Config) -> io::Result<()> {
 enum Asked {
     /// The member was replaced in this cluster.
     Done(Roster),
-    /// The reason, and more peer URLs to try.
+    /// The replacement was refused. Holds the reason, and more peer URLs to try.
     Refused(String, Vec<String>),
 }
 

@@ -48,8 +48,8 @@ pub(crate) struct StateMachine {
     folder: PathBuf,
     pub(crate) levels: Levels,
     inner: RwLock<Inner>,
-    /// Shared by readers that have released `inner`; exclusive for removing records. Never taken before
-    /// `inner`.
+    /// Keeps records from being deleted while they are read. A reader that has released `inner` holds it
+    /// shared, and deleting records takes it exclusively. Never lock it before `inner`.
     removing: Arc<RwLock<()>>,
     hub: Hub,
     applied: watch::Sender<u64>,

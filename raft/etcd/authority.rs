@@ -24,7 +24,8 @@ const HEADERS: u8 = 1;
 const LONGEST: usize = 16 << 10;
 /// HPACK's byte for an indexed literal field named `:authority`. The value's length follows.
 const AUTHORITY: u8 = 0x41;
-/// `http://` and `httpx--` in HPACK's Huffman code. Each has one more bit, a zero in the next byte.
+/// `http://` and `httpx--` in HPACK's Huffman code. Both codes are 41 bits long; the last bit, a zero, falls
+/// into the next byte and is left out here.
 const URL: [u8; 5] = [0x9d, 0x29, 0xae, 0xe3, 0x0c];
 const NAME: [u8; 5] = [0x9d, 0x29, 0xaf, 0xca, 0xcb];
 

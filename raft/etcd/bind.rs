@@ -42,7 +42,8 @@ const SHUTDOWN_GRACE: Duration = Duration::from_millis(400);
 const OVERHEAD: usize = 512 << 10;
 /// Size of a connection's write buffer: two HTTP/2 frames.
 const LINE: usize = 32 << 10;
-/// With fewer buffered bytes than this, a flush yields first. A full frame is sent at once.
+/// If fewer bytes than this are buffered, a flush first yields to other tasks, which may add more. A full
+/// frame is sent at once.
 const LITTLE: usize = LINE / 2;
 /// Pause after a failed accept.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);

@@ -60,8 +60,8 @@ fn put(key: Bytes, value: Bytes, lease: i64) -> Op {
     Op::RequestPut(pb::PutRequest { key, value, lease, ..Default::default() })
 }
 
-/// The query for a name's oldest key. Waiters may read serializably, because a deletion seen locally is
-/// committed.
+/// Builds the query for the oldest key under `name`. A waiter may set `serializable`, because any deletion
+/// that it sees on this member is already committed.
 fn oldest(name: &[u8], serializable: bool) -> pb::RangeRequest {
     pb::RangeRequest {
         serializable,
@@ -104,8 +104,8 @@ impl Member {
         task.await.map_err(|_| Status::from(super::errors::STOPPED))?
     }
 
-    /// Writes the contender's key. If the lease already has one, it keeps its position and gets the new
-    /// value.
+    /// Writes the contender's key. If a key with this `lease` already exists under `name`, that key keeps its
+    /// position in the queue and gets the new `value`.
     async fn take_place(&self, name: &[u8], lease: i64, value: Bytes) -> Result<Place, Status> {
         let lease = match lease {
             0 => {
@@ -132,7 +132,8 @@ impl Member {
         Ok(Place { member: self.arc(), key, created, written, lease, kept: may_be_held })
     }
 
-    /// Waits until this key is the oldest. Returns the header of that read.
+    /// Waits until the key of `place` is the oldest under `name`. Returns the header of the read that showed
+    /// this.
     async fn turn(&self, name: &[u8], place: &mut Place) -> Result<Header, Status> {
         let mut revisions = self.node.local.machine.hub().subscribe();
         loop {

@@ -80,8 +80,8 @@ pub(super) fn delete(request: pb::DeleteRangeRequest) -> Result<Delete, Status> 
     Ok(Delete { key: request.key, end: request.range_end, prev_kv: request.prev_kv })
 }
 
-/// Converts a transaction with at most `max_ops` entries per list. Nested ones get what the outer one leaves
-/// of that limit.
+/// Converts a transaction whose lists may each have at most `max_ops` entries. The limit for a nested
+/// transaction is the outer limit minus the length of the outer transaction's longest list.
 pub(super) fn txn(request: pb::TxnRequest, max_ops: usize) -> Result<Txn, Status> {
     let txn = txn_ops(request, max_ops)?;
     Writes::of(&txn.success)?;
@@ -225,7 +225,7 @@ pub(super) fn txn_response(
     succeeded: bool,
     responses: Vec<Response>,
 ) -> pb::TxnResponse {
-    // Until its first change a transaction sees the revision before it.
+    // Operations that precede the transaction's first change report the previous revision.
     let mut seen = revision - i64::from(responses.iter().any(changes));
     let responses =
         responses.into_iter().map(|response| response_op(response, &mut seen, revision)).collect();
@@ -241,8 +241,8 @@ fn changes(response: &Response) -> bool {
     }
 }
 
-/// The header of an operation has only the revision at that point. The header of a nested transaction is
-/// empty.
+/// Converts the response to one operation of a transaction. Its header holds only the revision as of that
+/// operation, which `seen` tracks. The header of a nested transaction is empty.
 fn response_op(response: Response, seen: &mut i64, revision: i64) -> pb::ResponseOp {
     use pb::response_op::Response as Wire;
     if !matches!(response, Response::Txn { .. }) && changes(&response) {

@@ -146,8 +146,8 @@ impl Session {
         loop {
             let now = *revisions.borrow_and_update();
             let behind = self.pump(now).await?;
-            // Hold back progress while a watch starts in the future: it would resume from too early a
-            // revision.
+            // Send no progress notification while any watch has a future start revision. Its client would
+            // later resume from the notified revision, which is too early.
             let all = !behind && self.watchers.values().all(|watcher| watcher.next <= now + 1);
             if all && std::mem::take(&mut self.progress_wanted) && !self.watchers.is_empty() {
                 self.progress(WHOLE_STREAM, now).await?;

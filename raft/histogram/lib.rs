@@ -1,8 +1,9 @@
 //! A replacement for the `base2histogram` crate, which openraft uses for its internal statistics.
 //!
-//! The original builds tables for every resolution: 26 MB per process, two thirds of a small cluster's store
-//! (measured with heaptrack), of which openraft uses 2 kB. This has only the API and the resolution that
-//! openraft uses. A percentile is the lower bound of its bucket, at most a fifth below the value.
+//! The original builds tables for every resolution. They take 26 MB per process, two thirds of the store's
+//! memory in a small cluster (measured with heaptrack), and openraft uses only 2 kB of them. This crate has
+//! only the API and the resolution that openraft uses. A percentile is reported as the lower bound of its
+//! bucket, which is at most a fifth below the true value.
 //!
 //! Remove this crate and the `[patch]` in the root `Cargo.toml` when `base2histogram` builds only the tables
 //! in use, or when openraft no longer requires it.
@@ -12,7 +13,8 @@ use std::{fmt, marker::PhantomData};
 /// Base-2 logarithm of the number of buckets per octave (power of two).
 const BITS: u32 = 2;
 const PER_OCTAVE: usize = 1 << BITS;
-/// Buckets for all of `u64`: the values below [`PER_OCTAVE`], and the octaves from there on.
+/// The number of buckets that cover all of `u64`: one for each value below [`PER_OCTAVE`], and that many for
+/// each octave above.
 const BUCKETS: usize = PER_OCTAVE * (u64::BITS - BITS + 1) as usize;
 
 /// Counts of values by bucket. `T` is the original's type of extra data, which openraft does not use.

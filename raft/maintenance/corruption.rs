@@ -24,7 +24,8 @@ use tokio::time::{sleep, timeout};
 /// The interval of the check, and the timeout for each peer.
 const POLL: Duration = if cfg!(test) { Duration::from_secs(1) } else { Duration::from_secs(5) };
 const ANSWER: Duration = Duration::from_secs(2);
-/// A file in the member's folder: the member differs from the majority and must be replaced.
+/// The name of a marker file in the member's folder. If it exists, the member's data differ from the
+/// majority's and the member must be replaced.
 const MARK: &str = "differs";
 
 /// The result of a comparison, ordered by severity.
@@ -32,7 +33,7 @@ const MARK: &str = "differs";
 enum Verdict {
     /// No voter differs from this member, or a majority agrees with it.
     Fine,
-    /// These members differ, and voters that could decide are missing.
+    /// These members differ from this one, and too few voters have answered to tell who is right.
     Open(Vec<u64>),
     /// These members differ, and no majority agrees on any checksum.
     Split(Vec<u64>),
@@ -112,7 +113,8 @@ pub(crate) fn mark(folder: &Path) -> io::Result<()> {
     File::create(folder.join(MARK))?.sync_all()
 }
 
-/// Whether the folder is free of that mark. If the member now runs `alone`, the mark is removed first.
+/// Returns `false` if the folder is marked as differing from the majority. If the member now runs `alone`,
+/// the marker file is removed first.
 pub(crate) fn may_start(folder: &Path, alone: bool) -> io::Result<bool> {
     let mark = folder.join(MARK);
     if alone && mark.exists() {

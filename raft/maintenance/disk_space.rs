@@ -65,8 +65,9 @@ impl Space {
         RESERVE.min(self.total / PART)
     }
 
-    /// Space is low when less than the reserve is free besides the ballast, and stays low until half a
-    /// reserve more is free. The ballast is deleted when less than half a reserve is free, and recreated when
+    /// Decides on the alarm and the ballast; `low` says whether space was low at the last check. Space
+    /// becomes low when free space plus ballast falls below 2 times the reserve, and stays low until it
+    /// reaches 2.5 times. The ballast is deleted when less than half the reserve is free, and recreated when
     /// space is no longer low.
     fn plan(&self, low: bool) -> Plan {
         let (reserve, all) = (self.reserve(), self.available + self.ballast);
@@ -173,7 +174,8 @@ pub(crate) async fn watch(config: &Config, node: &Node) {
     tokio::join!(looking, tell(config.id, node, seen));
 }
 
-/// Keeps this member's alarm in line with its disk, and transfers leadership while the disk is full.
+/// Raises or clears this member's alarm to match the state of its disk, and transfers leadership while the
+/// disk is full.
 async fn tell(id: u64, node: &Node, mut seen: watch::Receiver<bool>) {
     let alarm = Alarm { kind: AlarmKind::DiskFull, member: id };
     loop {
@@ -245,7 +247,7 @@ mod tests {
         check(5000, 0, false, false, true);
         check(5000, 64, false, false, true);
         check(70, 64, false, false, true);
-        // Less than the reserve beside the ballast.
+        // Apart from the ballast, less than the reserve is free.
         check(60, 64, false, true, true);
         check(20, 64, true, true, false);
         check(84, 0, true, true, false);

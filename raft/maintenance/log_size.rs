@@ -23,7 +23,8 @@ pub(crate) async fn watch(folder: &Path, node: &Node, log: &Log) {
         if size <= most {
             continue;
         }
-        // After a restart openraft assumes that applied entries are on disk, which may not be true yet.
+        // Sync the state first: after a restart openraft assumes that applied entries are on disk, which may
+        // not be true yet.
         let machine = node.local.machine.clone();
         let settled = match work::blocking(move || machine.settle()).await.flatten() {
             Ok(saved) => saved.applied.map_or(0, |id| id.index),
@@ -43,8 +44,8 @@ pub(crate) async fn watch(folder: &Path, node: &Node, log: &Log) {
     }
 }
 
-/// The index to purge up to: half of the entries up to `settled`, so that slightly lagging members need no
-/// snapshot.
+/// The index to purge up to: halfway from `first` to `settled`. The newer half is kept so that slightly
+/// lagging members need no snapshot.
 fn cut(first: u64, settled: u64) -> Option<u64> {
     (settled > first).then(|| first + (settled - first) / 2)
 }

@@ -1,7 +1,7 @@
 //! The last step of an upgrade: the leader raises the cluster level to the highest that all members support.
 //!
-//! Invariant: learners count, and an unreachable member blocks the raise, since it may return with the older
-//! release.
+//! Invariant: the level is raised only if every member, including learners, reports support for it. An
+//! unreachable member prevents the raise, since it may return with the older release.
 
 use crate::{consensus::node::Node, mvcc::command::Command};
 use std::time::Duration;

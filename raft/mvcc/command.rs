@@ -77,14 +77,14 @@ pub(crate) enum Command {
         /// `false` clears the alarm.
         raise: bool,
     },
-    /// Advance the revision by this amount and compact everything before it. Lost members may have issued the
-    /// skipped revisions.
+    /// Advance the revision by this amount and compact everything before the new revision. Used in a
+    /// recovery, because members that were lost may already have issued the skipped revisions.
     Skip(i64),
     /// Raise the cluster level.
     Level(u32),
 }
 
-/// The revisions skipped in a recovery: more than a cluster can have issued since the surviving data was
+/// How many revisions a recovery skips: more than a cluster can have issued since the surviving data was
 /// written.
 pub(crate) const SKIPPED: i64 = 1_000_000_000;
 
@@ -295,8 +295,8 @@ impl KeyValue {
 pub(crate) struct Member {
     /// The member ID.
     pub(crate) id: u64,
-    /// The random number of its data directory. A different number under the same member ID reveals data
-    /// loss.
+    /// The random number chosen when the member's data directory was created. A different number under the
+    /// same member ID reveals data loss.
     pub(crate) instance: u64,
     pub(crate) name: String,
     pub(crate) peer_urls: Vec<String>,
@@ -347,7 +347,7 @@ pub(crate) enum Response {
         /// One for each operation done.
         responses: Vec<Response>,
     },
-    /// The alarm, if it was just raised or was raised before being cleared.
+    /// The alarm that was raised or cleared. `None` if the command cleared an alarm that was not active.
     Alarm(Option<Alarm>),
 }
 

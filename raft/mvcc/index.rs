@@ -67,7 +67,8 @@ impl History {
         self.points.last().map_or(0, |point| point.at.main)
     }
 
-    /// The last change that a reader at `main` sees, if it left the key alive.
+    /// The revision of the key's last change at or before `main`. `None` if there is no such change, or if it
+    /// was a deletion.
     pub(crate) fn at(&self, main: i64) -> Option<Revision> {
         let seen = self.points.partition_point(|point| point.at.main <= main);
         self.points[..seen].last().filter(|point| !point.deletion).map(|point| point.at)
@@ -235,8 +236,8 @@ mod tests {
         check(6, &[2, 4, 5]);
     }
 
-    /// Compared with counting one by one, over ordered and random inserts, deletions, rewrites and
-    /// compactions.
+    /// `count` must agree with counting the keys one by one, after ordered and random inserts, deletions,
+    /// rewrites and compactions.
     #[test]
     fn a_count_is_exact_at_every_revision() {
         let mut index = Index::default();

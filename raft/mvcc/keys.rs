@@ -17,7 +17,8 @@ type Item = (Bytes, History);
 #[derive(Default)]
 pub(crate) struct Keys {
     chunks: Vec<Chunk>,
-    /// Built from the first key of every chunk except the first, which holds all keys before the second.
+    /// Speeds up the search for a key's chunk. Built from the lower bounds of all chunks but the first. The
+    /// first chunk needs no bound: it holds every key below the second chunk's.
     heads: Heads,
 }
 

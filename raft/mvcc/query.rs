@@ -27,7 +27,8 @@ pub(crate) fn check_revision(state: &State, revision: i64) -> Result<(), Fault> 
     Ok(())
 }
 
-/// The same within a transaction, where etcd does not treat a negative revision as the latest.
+/// As `check_revision`, for a read within a transaction, where etcd does not treat a negative revision as the
+/// latest.
 pub(crate) fn check_revision_in_txn(state: &State, revision: i64) -> Result<(), Fault> {
     if revision < 0 && revision < state.compacted {
         return Err(Fault::Compacted);
@@ -151,8 +152,8 @@ pub(crate) fn find(index: &Index, query: &Range, at: i64) -> Found {
     Found { places, count: i64::try_from(count).unwrap_or(i64::MAX), more }
 }
 
-/// An upper bound for the values that a query reads. `None` if unknown, and for ranges at past revisions,
-/// whose keys are counted one by one.
+/// An upper bound on the number of values that `query` reads. `None` if there is no known bound, and also for
+/// a range at a past revision, because its keys must be counted one by one.
 pub(crate) fn most(query: &Range) -> Option<usize> {
     match limit(query) {
         _ if query.end.is_empty() => Some(1),

@@ -64,7 +64,7 @@ pub(crate) struct State {
 
 impl State {
     /// Whether writes that add data are refused: the quota is exceeded, or no majority of voters has free
-    /// disk space. A single full disk only costs one member.
+    /// disk space. A full disk on a minority of the voters affects only those members.
     pub(crate) fn is_full(&self) -> bool {
         let of_disk = |member: &&u64| {
             let alarm = Alarm { kind: AlarmKind::DiskFull, member: **member };
@@ -170,7 +170,7 @@ impl From<io::Error> for Stop {
     }
 }
 
-/// Advances the state's time to when the following commands were proposed.
+/// Advances the state's time to `time`, at which the commands about to be applied were proposed.
 pub(crate) fn advance_time(state: &mut State, time: i64, effects: &mut Effects) {
     // A new leader's clock may be behind its predecessor's.
     state.time = state.time.max(time);

@@ -70,7 +70,8 @@ impl Sums {
 mod tests {
     use super::*;
 
-    /// The checksums of entries whose indexes are given in tenths of a range.
+    /// Computes the checksums for `entries`, given as (position, value). A position of 10 is one checksum
+    /// range, or `ENTRIES` log entries.
     fn sums(entries: &[(u64, &'static str)]) -> Vec<Sum> {
         let mut sums = Sums::default();
         for (modified, (index, value)) in (2..).zip(entries) {

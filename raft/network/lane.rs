@@ -39,7 +39,8 @@ use tokio_util::{
 const PING: Duration = Duration::from_millis(125);
 /// A peer that answers no ping for this long is considered dead.
 const SILENCE: Duration = Duration::from_millis(500);
-/// This many pings must also be unanswered, so that a member that was itself paused does not blame its peers.
+/// A peer is considered dead only if this many pings are unanswered as well, so that a member that was itself
+/// paused does not blame its peers.
 const UNANSWERED: u32 = 3;
 
 /// Why there is no reply.
@@ -347,8 +348,8 @@ pub(super) fn parse_first<T: serde::de::DeserializeOwned>(frame: &[u8]) -> io::R
 mod tests {
     use super::*;
 
-    /// The frames are those that members of commit 3c951b7 sent each other: `>` for a request, `<` for a
-    /// reply.
+    /// Decodes and re-encodes frames recorded between store members built from git commit 3c951b7. `>` marks
+    /// a request and `<` a reply.
     #[test]
     fn a_conversation_of_the_first_release_is_understood_and_repeated() {
         fn again<T: serde::Serialize + serde::de::DeserializeOwned>(bytes: &[u8]) -> Bytes {

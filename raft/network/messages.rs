@@ -138,7 +138,8 @@ pub(crate) struct Listed {
     pub(crate) id: u64,
     /// Peer URLs.
     pub(crate) urls: Vec<String>,
-    /// The random number of its data directory. Set once the member has published its identity.
+    /// The random number chosen when the member's data directory was created. Set once the member has
+    /// published its identity.
     pub(crate) instance: Option<u64>,
 }
 
@@ -153,7 +154,8 @@ pub(crate) enum Change {
     Update { id: u64, urls: Vec<String> },
     /// Promotes a learner to voter.
     Promote(u64),
-    /// Gives a member that lost its data a new ID. It is one step, so its URLs are always in the membership.
+    /// Gives a member that lost its data a new ID. Removal and addition are a single change, so the member's
+    /// URLs are never missing from the membership.
     Replace {
         /// The member ID to remove.
         old: u64,

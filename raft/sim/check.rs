@@ -186,7 +186,7 @@ impl Check<'_> {
         require(found.is_none(), || format!("this had been compacted before: {found:?}"))
     }
 
-    /// Checks that a revision holds exactly this write.
+    /// Checks that revision `at` consists of exactly the puts of `value` with `lease` to `keys`.
     fn wrote(&self, keys: &[Bytes], value: &Bytes, lease: i64, at: i64) -> Checked {
         let changes = self.changes(at);
         let mut expect = keys.iter();

@@ -65,7 +65,7 @@ pub(super) fn run(seed: u64, folder: &Path) -> Result<Report, String> {
     result.map(|()| Report { world })
 }
 
-/// A simulation with one host for each seat.
+/// Builds a simulation with one host for each seat (a place where a member can run).
 pub(super) fn simulation<'a>(world: &Rc<World>) -> Sim<'a> {
     let mut builder = turmoil::Builder::new();
     builder

@@ -1,4 +1,5 @@
-//! Simulates a power loss for the log's mark file: any version written since its last sync may survive.
+//! Simulates a power loss for the file `log.mark` (`storage/durable_mark.rs`): any version written since the
+//! file's last sync may survive.
 
 use super::world::World;
 use std::path::Path;
@@ -20,7 +21,7 @@ pub(crate) fn synced(path: &Path) {
 }
 
 impl World {
-    /// Cuts a seat's power. `keep` selects the surviving version.
+    /// Simulates a power loss for the mark file of host `seat`. `keep` selects which version survives.
     pub(super) fn cut_mark(&self, seat: usize, keep: u64) {
         let path = self.data_dir(seat).join("member/log.mark");
         let mut marks = self.marks.borrow_mut();
@@ -36,7 +37,8 @@ mod tests {
     use super::*;
     use crate::storage::durable_mark::{Mark, Marker};
 
-    /// The log was truncated and has grown a little since.
+    /// The log is truncated and then grows a little. A power loss must not bring back the higher mark from
+    /// before the truncation.
     #[test]
     fn a_power_cut_leaves_no_mark_that_says_more_than_the_log() {
         for keep in 0..6 {

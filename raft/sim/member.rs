@@ -50,7 +50,7 @@ fn config(world: &World, seat: usize, joined: Option<&[usize]>) -> Config {
     config
 }
 
-/// Runs a seat's member, if it has one, until it ends.
+/// Runs the member on host `seat`, if there is one, until that member ends.
 pub(super) async fn run(world: Rc<World>, seat: usize) -> turmoil::Result {
     let Seat::Member { joined } = world.seats.borrow()[seat].clone() else { return Ok(()) };
     world.starts.borrow_mut()[seat] += 1;
@@ -63,7 +63,8 @@ pub(super) async fn run(world: Rc<World>, seat: usize) -> turmoil::Result {
         Ok(()) | Err(Error::Stopped(_)) => {}
         Err(Error::Removed { .. }) => world.left(seat, "removed-members"),
         Err(Error::NotAdded { .. }) => world.left(seat, "not-added"),
-        // A lagging peer gave it the ID of the seat's previous member. After a restart it gets the right one.
+        // A lagging peer gave this member the ID of the host's previous member. After a restart with an empty
+        // disk it gets the right ID.
         Err(Error::AlreadyBootstrapped { .. }) if joined.is_some() => {
             world.replace_disk(seat);
             world.count("misled-members");

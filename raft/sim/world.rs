@@ -205,7 +205,8 @@ impl History {
 pub(super) struct Reached {
     /// Event counts by name.
     pub(super) counts: BTreeMap<&'static str, u64>,
-    /// All leaders, as (term, member ID). openraft allows several in one term; a later one has a greater ID.
+    /// All leaders, as (term, member ID). openraft allows several leaders in one term, and each has a greater
+    /// member ID than the one before.
     pub(super) leaders: BTreeSet<(u64, u64)>,
 }
 
@@ -214,8 +215,8 @@ pub(super) struct Reached {
 pub(super) enum Seat {
     /// No member.
     Free,
-    /// A member. `joined` is `None` for an initial one, and otherwise the seats of all members when it was
-    /// added.
+    /// A member. `joined` is `None` for an initial member. For one added later, it lists the hosts of all
+    /// members at the time of the addition.
     Member { joined: Option<Vec<usize>> },
 }
 

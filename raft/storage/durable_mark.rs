@@ -2,8 +2,8 @@
 //! last entries would look intact.
 //!
 //! Invariant: the mark is never ahead of the log on disk. It is raised after the log's fsync, and lowered and
-//! synced before a truncation. Raising does not sync, so the mark may lag after a power loss, and by at most
-//! one write after a process crash.
+//! synced before a truncation. The file is not synced when the mark is raised. So after a power loss the mark
+//! may lag behind the log; after a process crash it lags by at most one write.
 
 use crate::{
     identity::{checked, with_check},

@@ -1,7 +1,7 @@
 //! The bytes of every disk record and peer message, as released builds encode them.
 //!
-//! These tests fail if an encoding changes. Never edit a row: a new encoding gets a new version and a new
-//! row.
+//! These tests fail if an encoding changes. Never edit the expected bytes: a new encoding gets a new version
+//! and a new test case.
 
 use crate::{
     identity::Identity,

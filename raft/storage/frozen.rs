@@ -234,7 +234,7 @@ impl Frozen for AppendEntriesResponse<TypeConfig> {
     }
 }
 
-/// Each with the expected value, then the actual one.
+/// Why a leadership transfer was refused. Each variant holds the expected value, then the actual one.
 #[derive(Deserialize, Serialize)]
 pub(crate) enum NotTransferred {
     VoteChanged(Form<Vote>, Form<Vote>),

@@ -62,7 +62,7 @@ struct Shared {
     tail: RwLock<Tail>,
     /// The first index that is not purged. Earlier entries may still be on disk.
     first: AtomicU64,
-    /// The commit index, until an append writes it. It only saves work after a restart.
+    /// The commit index, held here until the next append writes it. Storing it only speeds up a restart.
     committed: Mutex<Option<LogId>>,
     fsync: Box<dyn Fn(std::time::Duration) + Send + Sync>,
     disk_latency: Arc<DiskLatency>,
@@ -251,7 +251,8 @@ fn write_turn(shared: &Shared, marker: &mut Marker, first: Write, more: More<'_,
 
 /// Writes and syncs a group, and advances `mark` accordingly.
 fn write_group(shared: &Shared, group: &[Write], marker: &mut Marker, mark: &mut Mark) -> io::Result<()> {
-    // Every record is synced before the next is written, so a power loss tears only the last.
+    // Barriers alone need no sync, because every record is synced before the next is written. For the same
+    // reason a power loss can tear only the last record.
     if group.iter().all(|write| matches!(write, Write::Barrier(_))) {
         return Ok(());
     }
@@ -287,7 +288,7 @@ fn write_group(shared: &Shared, group: &[Write], marker: &mut Marker, mark: &mut
     (shared.fsync)(start.elapsed());
     for write in group {
         if let Write::Purge { upto, .. } = write {
-            // Purged entries that share a file with newer ones are never read, and go with a later purge.
+            // Purged entries in a file that also has newer ones are never read. A later purge deletes them.
             shared.engine.drop_before(LOG, &(upto.index + 1).to_be_bytes())?;
         }
     }
@@ -476,7 +477,7 @@ impl RaftLogStorage<TypeConfig> for Log {
                 records.push((index, bytes));
             }
         }
-        // The commit index rides along: writing it separately would wake the writer for each commit.
+        // Write the commit index with this append. A separate write would wake the writer for each commit.
         let committed = self.shared.committed().take();
         self.send(Write::Append { entries: records, committed, done })
     }

@@ -9,7 +9,7 @@ use std::{
 
 use crate::{Error, files};
 
-/// The envtest binaries that are links to this binary.
+/// The names of the envtest binaries that are created as links to this binary.
 const OURS: [&str; 2] = ["etcd", "kube-apiserver"];
 
 /// Creates the links in `folder`, or in the default directory, and prints its path.
@@ -28,7 +28,7 @@ pub(crate) fn fill(folder: Option<PathBuf>) -> Result<(), Error> {
     files::print(&format!("{}\n", folder.display()))
 }
 
-/// The first file called `name` in a `PATH`, skipping the directory `but`.
+/// Returns the first file called `name` in the `PATH`-style list `path`, skipping the directory `but`.
 fn find(path: &std::ffi::OsStr, name: &str, but: &Path) -> Option<PathBuf> {
     env::split_paths(path)
         .filter(|folder| folder != but)

@@ -128,7 +128,8 @@ pub struct TokenFlags {
     /// Directory with the CA keys and the bootstrap token.
     #[arg(long)]
     pub shared: PathBuf,
-    /// Time until the token expires; 0 means never. Applying a new manifest extends the token.
+    /// Time until the token expires; 0 means never. To extend the token's lifetime, run this command again
+    /// and apply the new manifest.
     #[arg(long, value_parser = serve::flags::duration, default_value = "24h")]
     pub ttl: Duration,
 }

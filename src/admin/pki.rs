@@ -195,7 +195,8 @@ pub fn ensure_host(host: &Host) -> Result<(), Error> {
     }
 }
 
-/// The hash of the first certificate of a CA bundle, which is the one that signs.
+/// Returns the hash of the first certificate in `bundle`. The first CA of a bundle is the one that signs new
+/// certificates.
 pub fn ca_hash(bundle: &str) -> Result<String, Error> {
     let malformed = || Error::Malformed { path: "ca.crt".into(), expected: "a CA certificate" };
     ca_certificates(bundle).next().map(|(hash, _)| hash).ok_or_else(malformed)
@@ -209,8 +210,8 @@ pub fn ca_certificates(bundle: &str) -> impl Iterator<Item = (String, Vec<u8>)> 
     })
 }
 
-/// The expiration time of a certificate in Unix seconds. The input is DER, or PEM, of which the first
-/// certificate is used.
+/// The expiration time of `certificate` in Unix seconds. The input may be DER or PEM; if it holds several PEM
+/// certificates, the first is used.
 #[must_use]
 pub fn end(certificate: &[u8]) -> Option<i64> {
     let pem = x509_parser::pem::parse_x509_pem(certificate).ok().map(|(_, pem)| pem.contents);

@@ -1,4 +1,5 @@
-//! The catalog of every resource that can be served: built-in (const rows in `catalog/GROUP.rs`) or custom.
+//! The catalog of every resource that can be served, built-in or custom. Each built-in resource is declared
+//! by a constant `Row` in `catalog/GROUP.rs`.
 //!
 //! The rows match `api-resources.tsv` (checked by a test) and are in Kubernetes' order of group and version
 //! preference. The API server decides which resources are enabled (`--runtime-config`).
@@ -31,14 +32,14 @@ use names::api_version;
 pub use names::{GroupKind, GroupResource, GroupVersionKind, is_same_group};
 pub use verbs::Verbs;
 
-/// A subresource, as a const row.
+/// The constant declaration of a built-in subresource.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Sub {
     name: &'static str,
     verbs: Verbs,
     /// The HTTP methods of a connect subresource such as `exec`; empty for others.
     connect: &'static [&'static str],
-    /// Group, version and kind of its body; empty: the parent's.
+    /// The group, version and kind of its body. Empty if they are those of the parent resource.
     gvk: (&'static str, &'static str, &'static str),
 }
 
@@ -61,7 +62,7 @@ const SCALE: Sub = Sub::of("scale", Verbs::SUB, ("autoscaling", "v1", "Scale"));
 const ANY_METHOD: &[&str] = &["DELETE", "GET", "HEAD", "OPTIONS", "PATCH", "POST", "PUT"];
 const GET_POST: &[&str] = &["GET", "POST"];
 
-/// A printer column, as a const row.
+/// The constant declaration of a built-in resource's printer column.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Col {
     /// The header, as kubectl shows it in capitals.
@@ -173,7 +174,7 @@ impl Row {
     }
 }
 
-/// One version of one group, with its rows.
+/// One version of one API group, with its resources.
 pub(crate) struct GroupRows {
     group: &'static str,
     version: &'static str,

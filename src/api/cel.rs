@@ -41,7 +41,8 @@ const DEEPEST: u16 = 250;
 /// Expressions up to this depth are evaluated on the caller's 2 MB stack. One interpreter frame takes 30 kB
 /// in a debug build, less in a release build.
 const SHALLOW: usize = if cfg!(debug_assertions) { 16 } else { 40 };
-/// The maximum number of nesting characters in an expression that is parsed on the caller's stack.
+/// An expression is parsed on the caller's stack if it has at most this many characters that can open a
+/// nesting level, such as `(` or `!`.
 const OPENINGS: usize = 40;
 
 /// Cost limit of one evaluation, as in Kubernetes.
@@ -89,8 +90,8 @@ fn signs(text: &str) -> usize {
 }
 
 impl Program {
-    /// Compiles an expression that may use `variables`. They have type `dyn`, except those of
-    /// [`authorization`].
+    /// Compiles an expression that may use `variables`. They have type `dyn`, except for the authorizer
+    /// variables of [`authorization`].
     ///
     /// # Errors
     /// A message when the expression is invalid or unsupported.

@@ -8,8 +8,8 @@ use crate::meta::field::Path;
 /// The maximum number of unknown or duplicate fields reported per object, as in Kubernetes.
 pub(crate) const MOST_REPORTED: usize = 100;
 
-/// Names in paths are truncated to this many bytes, more than any valid key, because every error below a name
-/// repeats it.
+/// Names in paths are truncated to this many bytes, because each error repeats the names of all its parent
+/// fields. No valid key is this long.
 const LONGEST_NAME: usize = 320;
 
 fn shortened(name: &str) -> Cow<'_, str> {

@@ -55,7 +55,8 @@ impl<P: Plugin> DynPlugin for P {
     }
 }
 
-/// A plugin's registration: its name in `--enable-admission-plugins`, its default, and its resources.
+/// A plugin's registration: its name in `--enable-admission-plugins`, whether it is enabled by default, and
+/// the resources for which it is called.
 struct Row {
     name: &'static str,
     by_default: bool,

@@ -126,7 +126,8 @@ pub(crate) async fn prepare(server: &Server, new: &mut Object, old: Option<&Obje
     Err(Status::server_timeout(&server.resource("", "services").group_resource(), "allocate", 1))
 }
 
-/// Adds all claims of the plan to `extra`, or returns an automatically chosen claim that is already taken.
+/// Adds the operations for all claims of `plan` to `extra`. If a value that the allocator chose turns out to
+/// be taken, stops and returns that claim.
 async fn claim_all(
     server: &Server,
     plan: &plan::Plan,

@@ -162,6 +162,7 @@ fn forbidden(user: &UserInfo, info: &RequestInfo, reason: &str) -> Status {
     Status::forbidden(&resource, &info.name, &message)
 }
 
+/// Formats the message of a denial:
 /// `User "x" cannot get resource "pods" in API group "" in the namespace "y": reason`.
 fn refusal(user: &UserInfo, attrs: &Attributes<'_>, reason: &str) -> String {
     let name = &user.name;

@@ -150,7 +150,8 @@ async fn gated(
     }
     let answer = handle(chain, peer, info, verb, request).await;
     let code = answer.as_ref().map_or_else(Status::code, |response| response.status().as_u16());
-    // Roles and tokens only grant access, so with an unfilled cache an allow is reliable but a denial is not.
+    // Roles and tokens can only add access. So while the cache is still being filled, an allowed request is
+    // rightly allowed, but a denial may be wrong.
     if is_early_probe && (code == StatusCode::UNAUTHORIZED || code == StatusCode::FORBIDDEN) {
         return Err(gate::not_filled());
     }

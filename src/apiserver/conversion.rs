@@ -213,8 +213,8 @@ async fn images(
         _ => None,
     };
     let images = || entries.iter().map(image).collect::<Option<Vec<_>>>();
-    // First join calls that are in flight. Such a call may fail because of another request's objects, so the
-    // second round makes its own call.
+    // The first round waits for webhook calls that other requests have in flight. Such a call may fail
+    // because of another request's objects, so the second round makes its own call.
     for joins in [true, false] {
         if let Some(images) = images() {
             return Ok(images);

@@ -159,8 +159,8 @@ struct Follower {
 }
 
 impl Follower {
-    /// Updates the known CRDs from the cache at `version`. Keeps this server's own writes that the cache
-    /// lacks yet.
+    /// Updates the known CRDs from `entries`, the cache's contents at revision `version`. A CRD that this
+    /// server has written after that revision keeps its newer state.
     fn read(&mut self, entries: &[Arc<Entry>], version: u64) {
         let mut before = std::mem::take(&mut self.known);
         for entry in entries {

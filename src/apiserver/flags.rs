@@ -42,7 +42,7 @@ pub struct Flags {
     /// The port on which to serve HTTPS with authentication and authorization.
     #[arg(long, default_value_t = 6443)]
     pub secure_port: u16,
-    /// The IP address on which to listen for the --secure-port port.
+    /// The IP address on which to listen for HTTPS connections.
     #[arg(long, default_value = "0.0.0.0")]
     pub bind_address: IpAddr,
     /// The IP address on which to advertise the apiserver to members of the cluster.
@@ -67,8 +67,8 @@ pub struct Flags {
     /// The prefix to prepend to all resource paths in the store.
     #[arg(long, default_value = "/registry")]
     pub etcd_prefix: String,
-    /// Interval of compaction requests, which discard store history older than one interval. 0 disables
-    /// compaction by this API server.
+    /// How often this API server compacts the store, discarding the history that is older than this interval.
+    /// 0 disables compaction by this API server.
     #[arg(long, default_value = "5m", value_parser = serve::flags::duration)]
     pub etcd_compaction_interval: Duration,
     /// CA bundle used to verify client certificates.
@@ -118,7 +118,7 @@ pub struct Flags {
     /// A CIDR from which to assign service cluster IPs.
     #[arg(long, default_value = "10.96.0.0/12")]
     pub service_cluster_ip_range: String,
-    /// Ports reserved for services with NodePort visibility, both ends included.
+    /// The range of ports from which Services get their node ports, as FIRST-LAST. Both ends are included.
     #[arg(long, default_value = "30000-32767")]
     pub service_node_port_range: String,
     /// Accept bootstrap tokens (Secrets of type bootstrap.kubernetes.io/token in kube-system).
@@ -138,13 +138,13 @@ pub struct Flags {
     /// --requestheader-client-ca-file is allowed.
     #[arg(long, value_delimiter = ',')]
     pub requestheader_allowed_names: Vec<String>,
-    /// Headers to inspect for user names.
+    /// Request headers in which a front proxy passes the user name.
     #[arg(long, value_delimiter = ',', default_value = "X-Remote-User")]
     pub requestheader_username_headers: Vec<String>,
-    /// Headers to inspect for groups.
+    /// Request headers in which a front proxy passes the user's groups.
     #[arg(long, value_delimiter = ',', default_value = "X-Remote-Group")]
     pub requestheader_group_headers: Vec<String>,
-    /// Header prefixes to inspect for extra user information.
+    /// Prefixes of the request headers in which a front proxy passes extra information about the user.
     #[arg(long, value_delimiter = ',', default_value = "X-Remote-Extra-")]
     pub requestheader_extra_headers_prefix: Vec<String>,
     /// Client certificate that proves this server's identity to aggregated API servers.
@@ -153,13 +153,16 @@ pub struct Flags {
     /// Private key file for --proxy-client-cert-file.
     #[arg(long)]
     pub proxy_client_key_file: Option<PathBuf>,
-    /// tolerationSeconds of the toleration for notReady:NoExecute that is added by default.
+    /// How many seconds a pod may stay on a node that is not ready before it is evicted. Applies to pods that
+    /// have no toleration of their own for the node.kubernetes.io/not-ready:NoExecute taint.
     #[arg(long, default_value_t = 300)]
     pub default_not_ready_toleration_seconds: i64,
-    /// tolerationSeconds of the toleration for unreachable:NoExecute that is added by default.
+    /// How many seconds a pod may stay on an unreachable node before it is evicted. Applies to pods that have
+    /// no toleration of their own for the node.kubernetes.io/unreachable:NoExecute taint.
     #[arg(long, default_value_t = 300)]
     pub default_unreachable_toleration_seconds: i64,
-    /// key=value pairs that enable or disable built-in APIs: api/all, api/ga, api/beta, api/alpha, GROUP/VERSION[/RESOURCE].
+    /// Enable or disable built-in APIs with a comma-separated list of KEY=true or KEY=false. KEY is api/all,
+    /// api/ga, api/beta, api/alpha, GROUP/VERSION or GROUP/VERSION/RESOURCE.
     #[arg(long, value_delimiter = ',')]
     pub runtime_config: Vec<String>,
     /// Treat requests without credentials as user system:anonymous instead of rejecting them.
@@ -189,16 +192,18 @@ pub struct Flags {
     /// Allow privileged containers.
     #[arg(long, default_value_t = true, num_args = 0..=1, default_missing_value = "true", require_equals = true, action = ArgAction::Set)]
     pub allow_privileged: bool,
-    /// Endpoint reconciler for the default/kubernetes Service: lease or none.
+    /// How the endpoints of the default/kubernetes Service are maintained: "lease" keeps them equal to the
+    /// running API servers, and "none" leaves them alone.
     #[arg(long, default_value = "lease")]
     pub endpoint_reconciler_type: String,
     /// Amount of time to retain events.
     #[arg(long, default_value = "1h", value_parser = serve::flags::duration)]
     pub event_ttl: Duration,
-    /// The file containing configuration for encryption providers to be used for storing secrets in the store.
+    /// File with an EncryptionConfiguration, which says which resources (such as Secrets) are encrypted in
+    /// the store, and with which keys.
     #[arg(long)]
     pub encryption_provider_config: Option<PathBuf>,
-    /// Determines if the file set by --encryption-provider-config should be automatically reloaded if the disk contents change.
+    /// Reload the --encryption-provider-config file when its contents change.
     #[arg(long, default_value_t = false, num_args = 0..=1, default_missing_value = "true", require_equals = true, action = ArgAction::Set, requires = "encryption_provider_config")]
     pub encryption_provider_config_automatic_reload: bool,
     /// Authorization.

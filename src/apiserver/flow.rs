@@ -171,7 +171,8 @@ fn shares(level: &Object) -> f64 {
     number("spec.limited.nominalConcurrencyShares") + number("spec.exempt.nominalConcurrencyShares")
 }
 
-/// A level's seats (its share of `total`, rounded up) and queue limits, and the number of seats it can lend.
+/// Computes a level's limits and the number of seats that it can lend. The level gets its share of the
+/// `total` seats, rounded up; `all` is the sum of the shares of all levels.
 fn limits(level: &Object, total: usize, all: f64) -> (Limits, usize) {
     let number = |path: &str| {
         let found = level.i64_at(&format!("spec.limited.{path}"));
@@ -190,7 +191,8 @@ fn limits(level: &Object, total: usize, all: f64) -> (Limits, usize) {
     (limits, seats * number("lendablePercent").unwrap_or_default().min(100) / 100)
 }
 
-/// The number of seats that a request takes: by object count for a list without a name, otherwise 1.
+/// The number of seats that a request takes. A list that does not select one name takes more seats the more
+/// `objects` there are; any other request takes 1.
 fn width(info: &RequestInfo, objects: impl FnOnce() -> usize) -> usize {
     if info.verb != "list" || !info.name.is_empty() {
         return 1;

@@ -130,7 +130,8 @@ where
 struct Candidate {
     config: ElectionConfig,
     api: Api<Lease>,
-    /// For reads. An undecodable Lease counts as free, and the candidate that acquires it overwrites it.
+    /// The API used to read the Lease. An undecodable Lease counts as free, and is overwritten by the
+    /// candidate that acquires it.
     stored: Api<Decoded<Lease>>,
     pace: Mutex<Pace>,
 }
@@ -259,8 +260,8 @@ impl Candidate {
         holder == Some(self.config.identity.as_str())
     }
 
-    /// The term that `lease` represents. Other API servers assign no epochs, so `leaseTransitions` is the
-    /// fallback.
+    /// The term of leadership that `lease` represents. API servers other than Trireme's assign no epochs, so
+    /// the fallback is `leaseTransitions`.
     fn leadership(&self, lease: &Lease) -> Leadership {
         let given = lease.metadata.annotations.as_ref().and_then(|all| all.get(EPOCH)?.parse().ok());
         let changes = || lease.spec.as_ref().and_then(|s| s.lease_transitions);

@@ -12,7 +12,7 @@ use std::{
 /// Leader election flags. They are optional so that a configuration file can supply the missing values.
 #[derive(clap::Args, Debug, Clone, Default)]
 pub struct ElectionFlags {
-    /// Enable leader election: be active only while holding the Lease (default true).
+    /// Enable leader election, so that only the instance that holds the Lease is active (default true).
     #[arg(long, num_args = 0..=1, default_missing_value = "true", require_equals = true, action = ArgAction::Set)]
     pub leader_elect: Option<bool>,
     /// Duration after which the Lease expires unless renewed (default 2s).
@@ -69,8 +69,9 @@ pub struct ServingFlags {
     /// Private key for --tls-cert-file.
     #[arg(long, requires = "tls_cert_file")]
     pub tls_private_key_file: Option<PathBuf>,
-    /// CA whose client certificates may read /metrics. If unset, loopback clients may read it instead. Bearer
-    /// tokens that the API server authorizes are accepted in both cases.
+    /// CA file for client authentication: clients with a certificate signed by this CA may read /metrics. If
+    /// unset, clients that connect from a loopback address may read /metrics. In both cases, bearer tokens
+    /// that the API server authorizes are also accepted.
     #[arg(long)]
     pub client_ca_file: Option<PathBuf>,
     /// Ignored; accepted for compatibility. Bearer tokens are authenticated through --kubeconfig.

@@ -201,7 +201,8 @@ impl<T: Clone + Eq + Hash> State<T> {
         self.delayed.insert(at, item);
     }
 
-    /// An item to work on, or when the next delayed one is due.
+    /// Takes the next ready item. If there is none, `Err` holds the time at which the next delayed item is
+    /// due, if any.
     fn take(&mut self) -> Result<T, Option<Instant>> {
         let now = Instant::now();
         while let Some(entry) = self.delayed.first_entry() {

@@ -182,7 +182,7 @@ impl<K: Resource, I: Eq + Hash> Store<K, I> {
         before
     }
 
-    /// Objects under an index entry, in the order of their names.
+    /// The objects that have `value` in `index`, sorted by name.
     pub fn by(&self, index: I, value: &str) -> Vec<Arc<K>> {
         let inner = self.read();
         let keys = inner.indexes.get(&(index, value.to_owned()));

@@ -76,16 +76,18 @@ pub struct Flags {
     /// Time after which a new node that has never posted its status is set to Unknown.
     #[arg(long, default_value = "60s", value_parser = serve::flags::duration)]
     pub node_startup_grace_period: Duration,
-    /// Number of failed nodes per second, in each zone, that are tainted so that their pods are evicted.
+    /// Maximum rate, in nodes per second and per zone, at which failed nodes are tainted to evict their pods.
     #[arg(long, default_value_t = 0.1)]
     pub node_eviction_rate: f64,
-    /// Replaces --node-eviction-rate in an unhealthy zone that is large (see --large-cluster-size-threshold).
+    /// Eviction rate used instead of --node-eviction-rate in a zone that is both unhealthy and large (see
+    /// --unhealthy-zone-threshold and --large-cluster-size-threshold).
     #[arg(long, default_value_t = 0.01)]
     pub secondary_node_eviction_rate: f64,
     /// Fraction of not-ready nodes at which a zone is treated as unhealthy.
     #[arg(long, default_value_t = 0.55)]
     pub unhealthy_zone_threshold: f64,
-    /// Number of nodes above which a zone is treated as large. Evictions stop in smaller unhealthy zones.
+    /// A zone with more nodes than this counts as large. When a zone is unhealthy, evictions slow down to
+    /// --secondary-node-eviction-rate if it is large, and stop otherwise.
     #[arg(long, default_value_t = 50)]
     pub large_cluster_size_threshold: usize,
     /// Number of terminated pods to keep before the pod garbage collector deletes some; 0 keeps all.

@@ -262,8 +262,8 @@ fn act(graph: &Graph, context: &Context<'_>, uid: &str, node: &Node, owners: &Ow
     let delete = Action::Delete {
         target: node.target(),
         uid: Some(uid.to_owned()),
-        // Unblocking changes the resourceVersion but keeps the checked owners, so the precondition is omitted
-        // then.
+        // The `unblock` patch changes the resourceVersion but not the owners that were checked above, so the
+        // precondition is omitted when that patch is sent.
         resource_version: meta.resource_version.clone().filter(|_| unblock.is_none()),
         propagation: Some(propagation),
         grace: None,

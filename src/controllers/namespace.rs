@@ -76,7 +76,7 @@ impl Content {
     }
 }
 
-/// Lists the namespace's content. `Err` holds the questions that must be answered first.
+/// Lists the objects that remain in the namespace. `Err` lists the API reads whose results are still needed.
 fn look(context: &Context<'_>, name: &str) -> Result<Content, Vec<Question>> {
     let (resources, undiscovered) = match context.answers.get(&Question::Discover) {
         None => return Err(vec![Question::Discover]),

@@ -34,7 +34,8 @@ mod tests;
 
 /// Minimum interval between counts of a quota, however many objects are deleted.
 const PAUSE: Duration = Duration::from_secs(1);
-/// Delay of a second count after `spec.hard` has changed: the cache of an API server may not have had the new limits yet.
+/// Delay before usage is counted a second time after `spec.hard` changes. During the first count, an API
+/// server's cache may not have had the new limits yet.
 const RECOUNT: Duration = Duration::from_secs(5);
 /// Retry delay when the quota changed during the count, or the API server did not answer.
 const SOON: Duration = Duration::from_millis(300);
@@ -51,7 +52,8 @@ impl ResourceQuotas {
         Self { period, counted: Mutex::default() }
     }
 
-    /// Time until a quota may be counted again; `None`: it is counted now.
+    /// Returns the time until the quota may be counted again. `None` means that it may be counted now, and
+    /// this call records the count.
     fn pause(&self, key: &Key, uptime: Duration) -> Option<Duration> {
         let mut counted = self.counted.lock();
         let next = counted.get(key).map_or(Duration::ZERO, |last| *last + PAUSE);
@@ -158,7 +160,8 @@ fn exposes_less(old: &Service, new: &Service) -> bool {
     of(old) != of(new)
 }
 
-/// The usage of everything that a quota limits, or the plan with the questions that have to be answered first.
+/// Computes the usage of every resource that `quota` limits. `Err` is the plan to return instead, which reads
+/// the missing data from the API server or retries later.
 fn count(context: &Context<'_>, quota: &Object, version: u64) -> Result<Amounts, Plan> {
     let hard = hard(quota);
     let mut used: Amounts = hard.keys().map(|name| (name.clone(), Quantity::default())).collect();

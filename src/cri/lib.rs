@@ -9,13 +9,15 @@ mod generated {
 pub use generated::*;
 
 impl StatusResponse {
-    /// The runtime's configuration, which containerd and cri-dockerd add to a verbose status; otherwise null.
+    /// The runtime's configuration, which containerd and cri-dockerd include in a verbose status response.
+    /// Null if the response has none.
     #[must_use]
     pub fn config(&self) -> serde_json::Value {
         self.info.get("config").and_then(|text| serde_json::from_str(text).ok()).unwrap_or_default()
     }
 
-    /// The pause image in that configuration. containerd 2 pins the image instead of naming it.
+    /// The pause image named in the runtime's configuration. containerd 2 does not name it there; it marks
+    /// the image as pinned instead.
     #[must_use]
     pub fn sandbox_image(&self) -> Option<String> {
         self.config()["sandboxImage"].as_str().filter(|image| !image.is_empty()).map(str::to_owned)

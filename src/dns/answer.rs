@@ -184,7 +184,8 @@ impl Zone<'_> {
         }
     }
 
-    /// `_PROTO.SVC…` exists if the Service has a port with that protocol.
+    /// Answers for a name of the form `_PROTO.SVC…`, which exists if the Service has a port with that
+    /// protocol.
     fn below(&self, target: &Target, rest: &[&str]) -> Answer {
         let [protocol] = rest else { return Answer::NoName };
         let has = |ports: &[Port]| ports.iter().any(|p| protocol.strip_prefix('_') == Some(&p.protocol));

@@ -21,8 +21,9 @@ pub struct Flags {
     /// Kubeconfig file; without one, the pod's service account is used.
     #[arg(long)]
     pub kubeconfig: Option<PathBuf>,
-    /// Upstream resolvers for names outside the cluster, each `ADDRESS[:PORT]` or a file like
-    /// /etc/resolv.conf. If unset, queries for such names are refused.
+    /// Comma-separated DNS servers to which queries for names outside the cluster are forwarded. Each is
+    /// `ADDRESS[:PORT]`, or the path of a file in the format of /etc/resolv.conf. If unset, such queries are
+    /// refused.
     #[arg(long, value_delimiter = ',', env = "DNS_FORWARD")]
     pub forward: Vec<String>,
     /// Port for /health; 0 disables it.
@@ -80,8 +81,8 @@ impl Config {
     }
 }
 
-/// Lists the upstream resolvers of systemd-resolved, on hosts whose /etc/resolv.conf has only its stub
-/// 127.0.0.53.
+/// The file in which systemd-resolved lists its upstream resolvers. It is used on hosts whose
+/// /etc/resolv.conf names only the local stub resolver, 127.0.0.53.
 const RESOLVED: &str = "/run/systemd/resolve/resolv.conf";
 
 fn resolvers(text: &str) -> Result<Vec<SocketAddr>, Error> {
@@ -97,7 +98,7 @@ fn resolvers(text: &str) -> Result<Vec<SocketAddr>, Error> {
 }
 
 /// Parses the resolvers of a resolv.conf file. Loopback addresses are skipped: in a pod they are this server,
-/// so queries would loop. Falls back to the file content from `real` if no resolver remains.
+/// so queries would loop. If no resolver remains, parses the text that `real` returns instead.
 fn listed(content: &str, real: impl FnOnce() -> String) -> Vec<SocketAddr> {
     let servers = |content: &str| -> Vec<IpAddr> {
         let lines = content.lines().filter_map(|line| line.trim().strip_prefix("nameserver"));

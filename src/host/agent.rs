@@ -44,8 +44,8 @@ const POLL: Duration = Duration::from_secs(10);
 /// balancer.
 const SLOW_POLL: Duration = Duration::from_secs(3600);
 
-/// Runs until `stop` is cancelled. In a master's kubelet unit (`is_kubelet`), it only imports images and
-/// records that the configuration works.
+/// Runs the agent until `stop` is cancelled. `is_kubelet` means that it runs in the systemd unit of a
+/// master's kubelet, where it only imports images and records that the configuration works.
 ///
 /// # Errors
 /// If this host is not set up.
@@ -214,8 +214,8 @@ fn follow_settings(setup: &mut Setup, info: &ClusterInfo) -> Result<()> {
     setup.write()
 }
 
-/// Updates a worker's list of masters from cluster-info. The list is empty if the cluster has an endpoint, or
-/// does not publish its masters yet.
+/// Updates a worker's list of masters from cluster-info. cluster-info lists no masters if the cluster has an
+/// endpoint, or if the masters have not published their addresses yet.
 async fn worker(setup: &mut Setup) -> Result<()> {
     let (config, info) = (setup.host.places.config.clone(), info::of_host(&setup.host).await?);
     follow_settings(setup, &info)?;

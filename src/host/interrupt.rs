@@ -18,7 +18,8 @@ use tokio_util::sync::CancellationToken;
 
 use crate::{Error, Result, Steps, steps::Position};
 
-/// Time for the current step to complete. It covers the steps that write files.
+/// How long an interrupted command may take to complete its current step. This is enough for the steps that
+/// write files.
 const STEP: Duration = Duration::from_secs(1);
 /// Time for the programs that a step has started to exit.
 const CHILDREN: Duration = Duration::from_secs(10);

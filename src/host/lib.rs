@@ -113,7 +113,8 @@ pub enum Command {
     Restore(Box<RestoreFlags>),
     /// Revert deletions and changes in a namespace since a given time, while the cluster runs.
     Undo(UndoFlags),
-    /// Continue the cluster with only this master after most masters are permanently lost.
+    /// Keep the cluster running with this master as its only one, after a majority of the masters is
+    /// permanently lost.
     Recover(RecoverFlags),
     /// Show when this host's certificates expire, renew them, or rotate the CAs.
     Certs {
@@ -147,7 +148,7 @@ pub enum CertsCommand {
     /// before they expire.
     Renew,
     /// Replace the cluster's certificate authorities (CAs), one host at a time over SSH, while the cluster
-    /// runs.
+    /// runs. The old CAs stay trusted until you run this command a second time with --finish.
     RotateCa(RotateFlags),
     /// Install the certificate authorities that `rotate-ca` sends.
     #[command(hide = true)]
@@ -162,7 +163,8 @@ pub enum TokenCommand {
         /// Time until the token expires; 0 means never.
         #[arg(long, value_parser = serve::flags::duration, default_value = "24h")]
         ttl: Duration,
-        /// Print the join command for a master, and upload the cluster's CA keys to a Secret, encrypted.
+        /// Print the join command for a master instead of a worker. This also uploads the cluster's CA keys,
+        /// encrypted, to a Secret from which the new master fetches them.
         #[arg(long)]
         master: bool,
     },

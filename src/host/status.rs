@@ -118,7 +118,8 @@ fn configuration(setup: &Setup) -> Option<doctor::Problem> {
     doctor::of_configuration(&setup.host.name, rejected, &mistakes.unwrap_or_else(|error| error.with_cause()))
 }
 
-/// The masters' records of add-ons. An API that does not answer is reported by another rule.
+/// Reads the masters' records of add-ons. Errors are ignored, because another `doctor` rule reports an API
+/// that does not answer.
 async fn addons(setup: &Setup) -> Option<Records> {
     let client = connect(&setup.host.places.config.join("admin.conf")).await.ok()?;
     tokio::time::timeout(look::ANSWER, Box::pin(Records::read(&client, &setup.host))).await.ok()?.ok()

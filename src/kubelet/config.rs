@@ -68,8 +68,8 @@ pub struct Flags {
     /// The cgroup driver, cgroupfs or systemd, for container runtimes that do not report theirs.
     #[arg(long)]
     pub cgroup_driver: Option<String>,
-    /// The pause image, which image garbage collection keeps. The runtime's own configuration selects the image that
-    /// pods use.
+    /// Name of the pause image, so that image garbage collection never removes it. This flag does not choose
+    /// the pause image that pods use; the container runtime's own configuration does.
     #[arg(long)]
     pub pod_infra_container_image: Option<String>,
     /// Disk usage in percent above which unused images are removed; 100 disables image garbage collection.
@@ -87,13 +87,15 @@ pub struct Flags {
     /// Path to a directory of static pod manifests, or to a single manifest.
     #[arg(long)]
     pub pod_manifest_path: Option<PathBuf>,
-    /// Directory to write the CNI configuration to; empty if a network plugin writes its own (Trireme only).
+    /// Directory in which the kubelet writes the CNI configuration for the pod network. Leave it unset or
+    /// empty if a network plugin writes its own configuration (Trireme only).
     #[arg(long)]
     pub cni_conf_dir: Option<std::ffi::OsString>,
     /// Directory for the IP allocations of the host-local CNI plugin (Trireme only).
     #[arg(long, default_value = "/var/lib/cni/networks")]
     pub cni_data_dir: PathBuf,
-    /// File that contains the node's boot ID, for hosts that share a kernel (Trireme only).
+    /// File from which to read the boot ID that the node reports, instead of /proc/sys/kernel/random/boot_id.
+    /// Use it when several nodes run on one kernel and would otherwise report the same ID (Trireme only).
     #[arg(long)]
     pub boot_id_file: Option<PathBuf>,
     /// Kill the containers of StatefulSet pods if the node's Lease has not been renewed for this long, so that the pods
@@ -283,7 +285,8 @@ fn pressure_transition(file: &File) -> Result<Duration> {
     duration(period, 300, "evictionPressureTransitionPeriod")
 }
 
-/// A renewal that hangs takes one period, so less than three periods would kill pods after a single lost request.
+/// Validates `--self-fence-after`. It must be at least three renewal periods of the Lease: a renewal that
+/// hangs uses up one period, so a shorter time would kill pods after a single lost request.
 fn self_fence_after(after: Duration, lease_seconds: i32) -> Result<Option<Duration>> {
     let period = Duration::from_secs(lease_seconds.unsigned_abs().into()) / 4;
     let least = period * 3;

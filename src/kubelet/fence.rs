@@ -1,5 +1,7 @@
 //! Self-fencing (`--self-fence-after`): a node that cannot renew its Lease stops its StatefulSet pods, so that the
-//! controller manager can replace them. `deadlines` decides, this module saves the result, and `watchdog` kills.
+//! controller manager can replace them. Each renewal writes a "promise" into the Lease: the time within which
+//! the node will stop those pods unless it renews again. `deadlines` computes until when each pod may run,
+//! this module saves the deadlines to a file, and `watchdog` kills the pods whose deadline has passed.
 //!
 //! Invariants:
 //! - A renewal carries the promise only if a watchdog is running and its file lists all pods.
@@ -39,14 +41,16 @@ const READ: Duration = Duration::from_secs(5);
 /// The kubelet's side of self-fencing.
 pub struct Fence {
     directory: PathBuf,
-    /// `--self-fence-after`; `None` if only the promise of an earlier kubelet remains to be withdrawn.
+    /// `--self-fence-after`; `None` if the flag is now off, but the promise that an earlier kubelet process
+    /// wrote into the Lease still has to be withdrawn.
     after: Option<Duration>,
     deadlines: Mutex<Deadlines>,
 }
 
 /// A Lease renewal that is about to be sent.
 pub(crate) struct Renewal {
-    /// The time to promise in the Lease.
+    /// The promise to write into the Lease: the time after this renewal within which the pods will be
+    /// stopped.
     pub(crate) promise: Option<Duration>,
     /// The pods' deadline if the renewal succeeds.
     deadline: Duration,
@@ -63,7 +67,8 @@ pub(crate) enum Permit {
 }
 
 impl Fence {
-    /// Resumes from the files below `root`; `None` if self-fencing is off and no earlier promise may be in force.
+    /// Loads the fencing state that is saved below `root`. Returns `None` if self-fencing is off and no
+    /// promise of an earlier kubelet process can still be in force.
     pub(crate) fn open(root: &Path, after: Option<Duration>) -> Option<Arc<Self>> {
         let directory = root.join("fence");
         if after.is_none() && !directory.join(DEADLINES).exists() {
@@ -112,7 +117,8 @@ impl Fence {
         deadlines.contains(uid(pod))
     }
 
-    /// Stops tracking the pods of which nothing is left. Call only after the initial list of pods has been tracked.
+    /// Stops tracking the pods for whose UID `exists` returns false. Call only after the initial list of pods
+    /// has been tracked.
     pub(crate) fn retain(&self, exists: impl Fn(&str) -> bool) {
         self.deadlines.lock().retain(exists);
     }
@@ -170,8 +176,9 @@ fn applies_to(pod: &Pod) -> bool {
     !is_static(pod) && (has_label || api::rules::fencing::is_stateful(&pod.metadata))
 }
 
-/// Whether `current` is still this pod. The controller manager force-deletes only pods that were terminating before it
-/// found the Lease expired, so a pod that is not terminating after a renewal is safe to run.
+/// Whether `current`, just read from the API server, has the same UID as `pod` and is not terminating. The
+/// controller manager force-deletes only pods that were terminating before it found the Lease expired, so a
+/// pod that is not terminating after a renewal is safe to run.
 fn is_wanted(pod: &Pod, current: &Pod) -> bool {
     uid(current) == uid(pod) && current.metadata.deletion_timestamp.is_none()
 }

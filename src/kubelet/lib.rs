@@ -63,7 +63,8 @@ pub async fn run(flags: Flags, stop: CancellationToken) -> Result<()> {
     // The OOM killer should take pods before the kubelet and its watchdog. Without CAP_SYS_RESOURCE the write fails,
     // which is harmless.
     let _ = std::fs::write("/proc/self/oom_score_adj", "-999");
-    // An earlier promise is in force even while the network, the API server or the runtime is unavailable.
+    // Start self-fencing first: what an earlier kubelet promised in the Lease must be kept even while the
+    // network, the API server or the runtime is unavailable.
     let fence = Fence::open(&config.root, config.self_fence_after);
     let mut supervisor = JoinSet::new();
     if let Some(fence) = &fence {

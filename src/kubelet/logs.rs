@@ -165,7 +165,7 @@ async fn continuation(path: &Path, file: &mut File) -> Option<File> {
     if here.len() >= position {
         return None;
     }
-    // The log was truncated. Its unread end is in the copy, if the kubelet has made one.
+    // The log was truncated. If the kubelet copied it first, the lines not yet read are in that copy.
     let Some(copy) = files::newest_rotated(path) else { return File::open(path).await.ok() };
     let mut copy = File::open(copy).await.ok()?;
     copy.seek(SeekFrom::Start(position)).await.ok().map(|_| copy)
@@ -280,7 +280,7 @@ mod tests {
             std::io::Write::write_all(&mut file, docker(&[text]).as_bytes()).unwrap();
         };
         append("a long first line\n");
-        // The follower is held at the end of the log while the log changes.
+        // Pause the follower at the end of the log while the test changes the log.
         let (idle, resume) = (tokio::sync::Notify::new(), tokio::sync::Semaphore::new(0));
         let alive = async || {
             idle.notify_one();

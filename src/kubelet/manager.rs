@@ -249,7 +249,7 @@ impl Manager {
         }
         self.forget_finished();
         if let Some(fence) = self.context.fence.as_ref().filter(|_| is_synced) {
-            // The lock keeps a new pod from being tracked and dropped at the same time.
+            // Hold the lock, so that a pod that is being added right now is not dropped from self-fencing.
             let pods = self.pods.lock();
             fence.retain(|uid| pods.contains_key(uid) || prints.contains_key(uid));
         }

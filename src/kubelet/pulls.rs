@@ -18,14 +18,14 @@ pub(crate) const BUNDLED: &str = "trireme.local/";
 /// `imagePullCredentialsVerificationPolicy`: for which images on the node a pod must prove that it could pull them.
 #[derive(Clone, Copy, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
 pub(crate) enum Policy {
-    /// For none.
+    /// Verify no image.
     NeverVerify,
-    /// For those that the kubelet has pulled.
+    /// Verify only the images that the kubelet has pulled.
     #[default]
     NeverVerifyPreloadedImages,
-    /// For those that the kubelet has pulled, and for others unless they are in the allowlist.
+    /// Verify the images that the kubelet has pulled, and preloaded images that are not in the allowlist.
     NeverVerifyAllowlistedImages,
-    /// For all.
+    /// Verify all images.
     AlwaysVerify,
 }
 
@@ -39,7 +39,8 @@ pub struct Settings {
 }
 
 impl Settings {
-    /// The access to an image. `recorded` is `None` for an image that the kubelet has not pulled.
+    /// Decides which pods may use an image, from the verification policy and the `recorded` pulls. `recorded`
+    /// is `None` for an image that the kubelet has not pulled.
     fn access(&self, reference: &str, recorded: Option<Access>) -> Access {
         let is_exempt = match self.policy {
             Policy::NeverVerify => return Access::everyone(),
@@ -101,7 +102,7 @@ impl Pulls {
         self.write(move |records| records.prune(&images, std::time::SystemTime::now())).await
     }
 
-    /// Runs a write on a blocking thread, because it syncs a disk that pulls keep busy.
+    /// Runs a write on a blocking thread, because its `fsync` can be slow while pulls keep the disk busy.
     async fn write<T: Send + 'static>(
         &self,
         work: impl FnOnce(&Records) -> io::Result<T> + Send + 'static,

@@ -434,7 +434,8 @@ pub(crate) async fn tear_down(context: &Arc<Context>, uid: &str) -> Result<()> {
     in_folder(context, uid, clear).await
 }
 
-/// Runs `work` on a pod's directory. After a timeout it continues in the background, for the next attempt to find.
+/// Runs `work` on a pod's directory. After a timeout, `work` continues in the background, and the next
+/// attempt benefits from what it has done.
 async fn in_folder(context: &Context, uid: &str, work: fn(&Path) -> Result<()>) -> Result<()> {
     let folder = context.config.pod_dir(uid);
     let own = folder.clone();

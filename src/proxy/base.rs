@@ -1,5 +1,5 @@
-//! The base chains and the chains that they share. These rules depend only on the options, not on Services.
-//! Pure.
+//! The nftables base chains, which attach to netfilter hooks, and the common chains that they jump to. These
+//! rules depend only on the options, not on Services. Pure.
 //!
 //! Invariants: node ports are open only on the configured addresses, and never on loopback.
 
@@ -72,7 +72,7 @@ fn pod_masquerading(options: &Options) -> Option<String> {
     Some(format!("ip saddr {pods} ip daddr != {pods} masquerade fully-random"))
 }
 
-/// The rules that pods need apart from Services.
+/// The table with the rules that pods need even when another program proxies Services.
 #[must_use]
 pub fn pod_table(options: &Options) -> Table {
     let chain = |name: &str, hook: &str, rule: &str| {

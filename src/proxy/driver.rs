@@ -113,8 +113,8 @@ impl Driver {
         );
     }
 
-    /// Notifies `replaced` after recreating the whole table: the program that removed it may have removed
-    /// other rules too.
+    /// Keeps the Service rules in sync. Notifies `replaced` whenever it has had to recreate the whole table,
+    /// because the program that removed the table may have removed other rules too.
     async fn keep_rules(&mut self, replaced: &Notify) {
         tokio::join!(self.services.synced(), self.slices.synced(), self.nodes.synced());
         loop {

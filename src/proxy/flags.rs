@@ -62,8 +62,9 @@ pub struct Flags {
     /// Trireme only: maintain routes to the pods of other nodes. Disable it if a network plugin does this.
     #[arg(long, num_args = 0..=1, default_missing_value = "true", default_value = "true", require_equals = true, action = ArgAction::Set)]
     pub manage_routes: bool,
-    /// Trireme only: maintain the rules for Services. Disable it if another program does this (Cilium,
-    /// upstream's kube-proxy); the health check and metrics servers then have no default address.
+    /// Trireme only: maintain the nftables rules for Services. Disable it if another program implements
+    /// Services, such as Cilium or upstream's kube-proxy. When it is disabled, the health check and metrics
+    /// servers start only if you set their addresses (--healthz-bind-address, --metrics-bind-address).
     #[arg(long, num_args = 0..=1, default_missing_value = "true", default_value = "true", require_equals = true, action = ArgAction::Set)]
     pub proxy_services: bool,
     /// Trireme only: enforce NetworkPolicies. Disable it if a network plugin does this (Calico, Cilium).

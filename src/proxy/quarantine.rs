@@ -48,8 +48,9 @@ impl Quarantine {
         Self { entries: BTreeMap::new(), recorder }
     }
 
-    /// Applies the rules of all objects that nft accepts. `plan` gets objects oldest first, and returns their table and
-    /// a value that is passed back for the table that was applied.
+    /// Applies the rules of all objects that nft accepts. `plan` is called with a list of objects, oldest
+    /// first, and returns their table and an extra value. The extra value of the table that was finally
+    /// applied is returned to the caller.
     pub(crate) async fn apply<K: Source, T>(
         &mut self,
         kernel: &mut Kernel,
@@ -149,7 +150,8 @@ mod tests {
 
     use super::*;
 
-    /// A Service whose one rule is its resourceVersion.
+    /// A test Service. Its resourceVersion holds `rule`, the one nftables rule that the test generates for
+    /// it.
     fn service(name: &str, rule: &str) -> Arc<Service> {
         Arc::new(
             serde_json::from_value(json!({"metadata": {"name": name, "resourceVersion": rule}})).unwrap(),

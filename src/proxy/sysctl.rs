@@ -81,7 +81,8 @@ pub(crate) fn plan(flags: &Conntrack, file: &Conntrack, cores: u64) -> Vec<Param
     FORWARDING.into_iter().chain(tracking.into_iter().filter(is_chosen)).collect()
 }
 
-/// Packets are forwarded, never routed to loopback, and tracked when they go from pod to pod over a bridge.
+/// The sysctls that enable forwarding, forbid routing to loopback addresses, and apply connection tracking to
+/// pod-to-pod traffic on a bridge.
 const FORWARDING: [Parameter; 3] = [
     ("net.ipv4.ip_forward", Value::Exactly(1)),
     ("net.ipv4.conf.all.route_localnet", Value::Exactly(0)),

@@ -132,7 +132,8 @@ impl<'a> Rules<'a> {
             .try_for_each(|(name, rule)| rule.admit().map_err(|reject| Rejection { plugin: name, reject }))
     }
 
-    /// Filters the node twice: with the higher-priority pods that are nominated to it, and as it is now.
+    /// Runs the filters on `node` twice: once as if the nominated pods of equal or higher priority were
+    /// already running there, and once without them.
     pub(crate) fn filter(&self, node: &NodeInfo) -> Result<(), Rejection> {
         let coming = self.context.snapshot.nominated_before(self.context.pod, node.name());
         if !coming.is_empty() {
@@ -201,8 +202,8 @@ impl<'a> Rules<'a> {
     }
 }
 
-/// The number of feasible nodes at which the search stops. A `percentage` of 0 adapts to the cluster size
-/// `all`.
+/// Returns how many feasible nodes to find before the search stops, in a cluster of `all` nodes. If
+/// `percentage` is 0, it is derived from the cluster size.
 fn enough(all: usize, percentage: usize) -> usize {
     if all <= MIN_FEASIBLE_NODES {
         return all;

@@ -100,7 +100,8 @@ impl Extender {
         json!({"Pod": **pod.pod(), field: candidates.iter().map(node).collect::<Value>()})
     }
 
-    /// The candidates that an `ExtenderPreemptionResult` keeps, with the victims that it names.
+    /// Applies an `ExtenderPreemptionResult`: returns the candidate nodes that the extender kept, each with
+    /// the victims that the extender chose.
     pub(crate) fn preemption_result(
         &self,
         sent: &[Candidate],

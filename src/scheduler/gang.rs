@@ -20,7 +20,7 @@ pub(crate) const NAME: &str = "GangScheduling";
 /// How long pods keep their nodes while the rest of their gang has none, as upstream.
 pub(crate) const TIMEOUT: Duration = Duration::from_secs(5 * 60);
 
-/// One replica of a pod group.
+/// Identifies a gang: one replica of a Workload's pod group.
 #[derive(Clone, Debug, Eq, Ord, PartialEq, PartialOrd)]
 struct Key {
     workload: NamespacedName,
@@ -39,13 +39,14 @@ impl Key {
     }
 }
 
-/// Workloads, their pods, and the bindings `B` that wait for their gangs.
+/// Tracks Workloads, their pods, and the bindings (of type `B`) that are held until their gang has enough
+/// nodes.
 #[derive(Debug)]
 pub(crate) struct Gangs<B> {
     workloads: BTreeMap<NamespacedName, Arc<Workload>>,
     /// UIDs of the pods that are neither finished nor terminating.
     members: BTreeMap<Key, BTreeSet<String>>,
-    /// The deadline, and the bindings by UID.
+    /// For each gang, the deadline for its reservations, and its held bindings by pod UID.
     waiting: BTreeMap<Key, (Duration, BTreeMap<String, B>)>,
 }
 
@@ -71,7 +72,7 @@ impl<B> Gangs<B> {
         pods
     }
 
-    /// Adds a pod to its gang. Returns the UIDs of the gang if this pod brings it to `minCount`.
+    /// Adds `pod` to its gang. If this brings the gang to `minCount` pods, returns the UIDs of all its pods.
     pub(crate) fn join(&mut self, pod: &PodInfo) -> Vec<String> {
         let Some(key) = Key::of(pod.pod()) else { return Vec::new() };
         let quorum = self.min_count(&key);

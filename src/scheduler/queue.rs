@@ -196,8 +196,8 @@ impl Queue {
         if entry.pod.gated() { self.place(uid, Place::Gated) } else { self.requeue(uid, now) }
     }
 
-    /// Retries an unschedulable pod after its backoff. For pods whose victims were not deleted, so that no
-    /// event will come.
+    /// Retries an unschedulable pod after its backoff. Used when preemption did not delete the pod's victims,
+    /// because then no deletion event will requeue the pod.
     pub(crate) fn retry(&mut self, uid: &str, now: Duration) {
         if self.pods.get(uid).is_some_and(|entry| matches!(entry.place, Place::Waiting(_))) {
             self.requeue(uid, now);

@@ -63,7 +63,7 @@ pub(crate) struct State {
     pub(crate) queue: Queue,
     pub(crate) settings: Settings,
     gangs: Gangs<Act>,
-    /// Actions for the pods of gangs that the driver has not yet taken.
+    /// Actions that were decided for pods in gangs, and that the driver has not fetched yet.
     decided: VecDeque<Act>,
     /// Whether an extender call is in progress.
     consulting: bool,

@@ -44,7 +44,8 @@ pub(crate) enum Choice {
     MadeOn(String),
 }
 
-/// A reserved choice and, once it is written, the resourceVersion of that write.
+/// A volume choice that is reserved for a claim, and the resourceVersion of the write that stored the choice,
+/// once it has been written.
 #[derive(Clone, Debug)]
 struct Promise {
     choice: Choice,

@@ -21,7 +21,8 @@ const REGION: &str = "topology.kubernetes.io/region";
 /// Topology keys with incrementally maintained counts. Counts for other keys are computed on demand.
 pub(crate) const KEYS: [&str; 3] = [HOSTNAME, ZONE, REGION];
 
-/// A class in more domains than this is looked up for each node; smaller classes are summed in advance.
+/// If a class has pods in more domains than this, [`Tally`] looks up its counts separately for each node. The
+/// counts of smaller classes are summed in advance.
 const FEW: usize = 100;
 
 /// Counts by name: of a node, an image, or the value of a topology key.
@@ -102,9 +103,9 @@ pub(crate) struct Topology {
     nodes: i64,
     /// Nodes in each domain.
     domains: Domains,
-    /// Nodes that have each of [`KEYS`].
+    /// For each of [`KEYS`], the number of nodes that have that label.
     labelled: [i64; KEYS.len()],
-    /// Nodes that have each image.
+    /// For each image, the number of nodes that have it.
     images: Counts,
 }
 
@@ -134,7 +135,8 @@ impl Topology {
         node.images = images.map(|(name, size)| (shared(&self.images, name), size)).collect();
     }
 
-    /// Adds (`amount` 1) or subtracts (-1) a node and its pods. Of a deleted node, only the pods are counted.
+    /// Adds (`amount` 1) or subtracts (-1) a node and its pods. If the Node was deleted, only its pods are
+    /// counted.
     pub(crate) fn count_node(&mut self, node: &NodeInfo, amount: i64) {
         node.pods.values().for_each(|pod| self.count_pod(pod, node, amount));
         if node.object().is_none() {
@@ -186,7 +188,8 @@ pub(crate) struct Tally<'a> {
 }
 
 impl<'a> Tally<'a> {
-    /// Adds the pods of a class by a topology key.
+    /// Adds the pods of `class`, multiplied by `weight`, to the counts for the domains of the topology key
+    /// `key`.
     pub(crate) fn add(&mut self, snapshot: &'a Snapshot, key: &str, class: &'a Class, weight: i64) {
         match class.domains.of(key) {
             Some(counts) if counts.len() > FEW => self.large.push((counts, weight)),

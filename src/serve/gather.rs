@@ -25,7 +25,7 @@ const MOST: usize = 64 << 10;
 /// The buffer is flushed once its oldest bytes have waited this long.
 const LONGEST: Duration = Duration::from_millis(2);
 
-/// A stream that [`gathering`] flushes.
+/// A stream whose writes are buffered until [`gathering`] flushes them.
 pub(crate) struct Gathered<S>(Arc<Mutex<Wire<S>>>);
 
 struct Wire<S> {

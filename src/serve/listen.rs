@@ -48,7 +48,8 @@ impl Routes for Router {
     }
 }
 
-/// The two phases of a server's shutdown. With the same token for both, the server stops accepting at once.
+/// The two phases of a server's shutdown. If both fields hold the same token, there is no draining phase: the
+/// server stops accepting connections at once.
 #[derive(Clone, Debug)]
 pub struct Ending {
     /// Draining: clients are asked to reconnect, so that the load balancer can move them to another server.

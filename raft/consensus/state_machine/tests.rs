@@ -212,7 +212,8 @@ fn check_restart(place: Place) {
     assert_eq!(history.iter().map(|c| c.revision).collect::<Vec<_>>(), (20..=31).collect::<Vec<_>>());
 }
 
-/// For any distance and order of the revisions, including missing ones.
+/// A bulk read returns the same as single reads, however far apart the revisions are, in any order, and even
+/// if some are missing.
 #[test]
 fn many_values_are_read_as_one_by_one() {
     [Place::new(), Place::in_memory()].into_iter().for_each(check_values);

@@ -43,8 +43,8 @@ async fn going_back_works_until_the_last_member_is_upgraded() {
     let mut cluster = Cluster::started(3, OLDER).await;
     install(&mut cluster, 0, NEWER, "a").await;
     install(&mut cluster, 1, NEWER, "b").await;
-    // From here on an upgraded member leads. The old member blocks the raise, both while stopped and when
-    // running.
+    // From here on an upgraded member leads. The member with the older release keeps the cluster level from
+    // rising, whether it is stopped or running.
     cluster.stop(2).await;
     cluster.leader().await;
     sleep(10 * PERIOD).await;

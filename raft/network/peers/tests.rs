@@ -139,8 +139,8 @@ async fn leader(folder: &std::path::Path, peers: &[Arc<Peer>]) -> Arc<Local> {
     Arc::new(Local::new(&Identity::new(7, 1, 7), raft, machine, &network, disk_latency))
 }
 
-/// A member that lost its data queries its peers, and would bootstrap a new cluster if they listed no
-/// members.
+/// A member must know the membership as soon as it has started. A peer that lost its data asks for the member
+/// list, and would bootstrap a new cluster if the list were empty.
 #[tokio::test]
 async fn who_has_just_started_knows_the_members() {
     let folder = tempfile::tempdir().unwrap();

@@ -29,7 +29,7 @@ const WAL: u64 = 32 << 20;
 /// Size of a block, which is read and decompressed whole. Large blocks favour ranges, small ones single keys.
 const BLOCK: usize = 16 << 10;
 
-/// Iterator steps after which a seek is cheaper.
+/// If the next key is more than this many iterator steps away, a seek is cheaper than stepping.
 const STEPS: usize = 4;
 
 /// A database with named column families.

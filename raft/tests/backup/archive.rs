@@ -72,8 +72,8 @@ fn rfc3339(milliseconds: i64) -> String {
     jiff::Timestamp::from_millisecond(milliseconds).unwrap().to_string()
 }
 
-/// A folder for an archive on the members' fast file system: a stopping member waits only a second for its
-/// syncs.
+/// Creates a folder for an archive on the same fast file system as the members' data, because a stopping
+/// member waits only a second for the archive's syncs.
 fn place() -> tempfile::TempDir {
     tempfile::tempdir_in(undisturbed()).unwrap()
 }
@@ -248,7 +248,7 @@ async fn any_revision_and_any_time_is_restored() {
         let Some((_, there)) = model.times.get(&revision).copied() else { continue };
         let words = format!("--to-time {}", rfc3339(there));
         let (reached, found) = restored(&mut cluster, &archive, &words).await.unwrap();
-        // A request sent in the same millisecond as that response may be included.
+        // A later request may be restored too, if it was sent in the same millisecond as the target time.
         let next = model.times.range(revision + 1..).find(|(_, (asked, _))| *asked > there);
         assert!(reached >= revision && next.is_none_or(|(next, _)| reached < *next), "{reached} {revision}");
         assert_eq!(&found, model.at(reached), "revision {reached}");
@@ -282,15 +282,15 @@ async fn a_hole_is_told_and_filled_by_others() {
     let archive = place.path().join("archive");
     let mut cluster = Cluster::new(3, "").await;
     let metrics = [(); 3].map(|()| port::free().unwrap());
-    // The flags of the last member stay for its second start.
+    // `cluster.flags` keeps the last member's flags, which are reused when that member restarts.
     for (number, port) in metrics.into_iter().enumerate() {
         let more = format!("--snapshot-count 40 --listen-metrics-urls http://127.0.0.1:{port}");
         cluster.flags = flags(&archive, &more);
         cluster.start(number);
     }
     cluster.leader().await;
-    // The log keeps 20 entries before a snapshot: an archive that falls further behind gets a hole of its
-    // own.
+    // A purge keeps only 20 entries before the snapshot. Wait for the archives every ten writes, because one
+    // that fell further behind would get an unintended gap.
     let write = async |cluster: &Cluster, from: usize, to: usize| {
         for number in from..to {
             let request = put(&format!("k{}", number % 50), &format!("v{number}"));
@@ -432,7 +432,7 @@ async fn a_restored_cluster_archives_apart() {
     let after: Vec<PathBuf> = folders.filter(|path| *path != before).collect();
     let (reached, found) = restored(&mut cluster, &after[0], "").await.unwrap();
     assert_eq!((reached, found.len()), (new, 2));
-    // As if the same moment had been restored for the same member once more.
+    // Simulate a second restore of the same member to the same point in time.
     let member = std::fs::read_dir(&after[0]).unwrap().next().unwrap().unwrap().path();
     let name = member.file_name().unwrap().to_string_lossy().into_owned();
     let twin = after[0].join(format!("{}-0123456789abcdef", name.split('-').next().unwrap()));

@@ -3,9 +3,9 @@
 //! `format-2.db` is an `etcdctl snapshot save` of a store that had put k1 to k5 (v1 to v5), granted a lease
 //! of an hour, put `leased` with it, and deleted k5. Never change it: a new format gets a new file.
 //!
-//! `format-2/members.tar.gz` comes from three members of commit 3c951b7, after puts, a lease, a deletion, a
-//! compaction and a transaction. It has their data directories (`m2` was killed), the archive of `m0`, and
-//! all keys as `etcdctl` printed them.
+//! `format-2/members.tar.gz` comes from three store members built from git commit 3c951b7, after puts, a
+//! lease, a deletion, a compaction and a transaction. It has their data directories (`m2` was killed), the
+//! archive of `m0`, and all keys as `etcdctl` printed them.
 
 use super::{Cluster, etcdctl, lose_all, member, store};
 use serde_json::Value;
@@ -43,8 +43,8 @@ async fn format_2_is_restored() {
     assert!(lease.contains("granted with TTL(3600s)") && lease.contains("leased"), "{lease}");
 }
 
-/// A cluster that is not started yet, with the first release's files in its folder, and the keys that they
-/// hold.
+/// Returns a cluster that is not started yet and whose folder holds the first release's files. Also returns
+/// the keys stored in those files.
 async fn first_release(size: usize) -> (Cluster, Value) {
     let cluster = Cluster::new(size, "").await;
     let file = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/backup/format-2/members.tar.gz");

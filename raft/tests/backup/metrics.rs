@@ -14,7 +14,7 @@ pub(crate) async fn gauge(port: u16, name: &str) -> i64 {
     line.unwrap_or_else(|| panic!("no {name} in {text}")).trim().parse().unwrap()
 }
 
-/// Waits until the member with this port for metrics has archived a revision.
+/// Waits until the member that serves its metrics on port `metrics` has archived `revision`.
 pub(crate) async fn until_archived(metrics: u16, revision: i64) {
     let begun = Instant::now();
     while gauge(metrics, "trireme_store_archive_revision").await < revision {

@@ -274,8 +274,8 @@ async fn a_member_that_is_restored_twice_is_another_one() {
     comes_back_as_another(&mut cluster, 2, again).await;
 }
 
-/// A restored cluster's ID differs from the one that the flags give, which is all that a member without data
-/// knows. It must rejoin anyway, also a second time.
+/// A member without data knows only the cluster ID derived from its flags, and a restored cluster has a
+/// different ID. The member must rejoin anyway, even after losing its data a second time.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_member_of_a_restored_cluster_comes_back_without_its_directory() {
     let mut cluster = Cluster::started(3, "").await;
@@ -288,7 +288,7 @@ async fn a_member_of_a_restored_cluster_comes_back_without_its_directory() {
     }
 }
 
-/// Without a revision bump, for a copy that no client of the old cluster will use.
+/// A restore can keep the original revisions, which suits a copy that no client of the old cluster will use.
 #[tokio::test(flavor = "multi_thread")]
 async fn revisions_are_kept_on_demand() {
     let mut cluster = Cluster::started(1, "").await;

@@ -1,6 +1,6 @@
 //! A test cluster in this process, with real sockets, disks and mutual TLS between the members.
 
-#[path = "../../../chaos/members/port.rs"]
+#[path = "../../../chaos/store/members/port.rs"]
 pub(crate) mod port;
 
 use clap::Parser;

@@ -16,7 +16,7 @@ use std::{
 };
 use tokio_util::sync::CancellationToken;
 
-/// The promised time within which such a member is a voter again.
+/// The promised time within which a member that lost its data is a voter again.
 const BACK: Duration = Duration::from_secs(60);
 
 /// Copies a folder of files and folders.
@@ -202,7 +202,8 @@ fn delete_newest_record(state: &Path) {
     state.delete_cf(&kv, record).unwrap();
 }
 
-/// A missing record that no local check can detect. The checksums differ after the key's next write.
+/// One record is deleted from the state, which no local check can detect. The members' checksums differ once
+/// that key is written again.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_record() {
     let mut cluster = Cluster::started(3, "").await;
@@ -256,7 +257,7 @@ async fn who_it_is_damaged() {
     check(|lost| fs::write(lost.member("identity"), "damaged").unwrap()).await;
 }
 
-/// The same for a member that was added later and runs with `--initial-cluster-state=existing`.
+/// A member that was added later, and so runs with `--initial-cluster-state=existing`, loses all its data.
 #[tokio::test(flavor = "multi_thread")]
 async fn all_of_a_member_that_was_added() {
     let mut cluster = Cluster::started(3, "").await;

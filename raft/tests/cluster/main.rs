@@ -86,7 +86,7 @@ async fn a_dead_leader_costs_a_gap_and_nothing_else() {
     stop.cancel();
     let (acknowledged, gap) = writer.await.unwrap();
     println!("longest gap between two acknowledged writes: {gap:?}, {} writes", acknowledged.len());
-    // Five times the promise, for a busy machine. `sim/failover.rs` checks the promise itself.
+    // Allow five times the promised 1.5 s, for a busy machine. `sim/failover.rs` checks the exact bound.
     assert!(gap < Duration::from_millis(5 * 1500), "{gap:?}");
     for number in 0..3 {
         let present = keys(&mut cluster.kv(number)).await;

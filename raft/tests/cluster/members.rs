@@ -142,7 +142,8 @@ async fn tell(cluster: &Cluster, through: usize, id: u64, peer_ur_ls: Vec<String
     assert!(told.iter().any(|member| member.id == id && member.peer_ur_ls == peer_ur_ls), "{told:?}");
 }
 
-/// Two leaders move in turn. Then the third member moves, and loses its data on the way.
+/// The leader moves to a new address, and so does the next leader. Then the third member moves, and also
+/// loses its data.
 #[tokio::test(flavor = "multi_thread")]
 async fn members_move_to_other_addresses() {
     let mut cluster = Cluster::started(3, "").await;
@@ -324,7 +325,7 @@ async fn whoever_is_removed_is_told_and_the_others_go_on() {
     cluster.kv(0).put(put("k", "v")).await.unwrap();
     let leader = cluster.leader().await;
     let other = (leader + 1) % 3;
-    // Remove the leader through itself. It transfers leadership first.
+    // Ask the leader to remove itself. It transfers leadership first.
     let number = id(&cluster, leader).await;
     // The member may exit before it responds.
     if let Err(status) = client(&cluster, leader).member_remove(pb::MemberRemoveRequest { id: number }).await

@@ -120,7 +120,7 @@ async fn a_member_killed_while_its_disk_stalls_keeps_its_number() {
     let number = id(&cluster, follower).await;
     std::fs::write(stall(&cluster, follower), "60000").unwrap();
     let mut kv = cluster.kv((follower + 1) % 3);
-    // No more entries than a leader sends to a follower that acknowledges none.
+    // Write few entries: the leader sends only a limited number to a follower that acknowledges none.
     for key in 0..20 {
         kv.put(put(&format!("k{key}"), "")).await.unwrap();
     }
@@ -165,7 +165,8 @@ async fn a_member_whose_disk_fails_ends_at_once() {
     assert!(!there.is_empty() && acknowledged.iter().all(|key| there.contains(key)), "a write is lost");
 }
 
-/// The installation marker refers to the snapshot's file, so the file's directory entry must be synced first.
+/// The marker that records a snapshot installation in progress refers to the snapshot's file, so that file's
+/// directory entry must be synced first.
 #[tokio::test(flavor = "multi_thread")]
 async fn the_folder_of_a_received_snapshot_is_synced_with_it() {
     let mut cluster = Cluster::new(3, "--snapshot-count=40").await;

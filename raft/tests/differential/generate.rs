@@ -117,7 +117,8 @@ impl Generator {
         }
     }
 
-    /// etcd 3.4 gives no hash at the compacted revision, later versions do.
+    /// Picks a revision to hash, avoiding the compacted one: etcd 3.4 gives no hash there, unlike later
+    /// versions.
     fn hash_revision(&mut self, now: Now) -> i64 {
         Some(self.revision(now)).filter(|revision| *revision != now.compacted).unwrap_or_default()
     }
@@ -193,7 +194,7 @@ impl Generator {
             3 => Given::Value(self.value().into()),
             _ => Given::Lease(self.lease()),
         };
-        // Usually the target that matches the value.
+        // Usually pick the comparison target that matches the kind of value in `given`.
         let fitting = match given {
             Given::Version(_) => 0,
             Given::CreateRevision(_) => 1,
@@ -223,7 +224,8 @@ impl Generator {
         pb::LeaseGrantRequest { ttl, id: self.rng.random_range(1..=5) }
     }
 
-    /// Not from the compacted revision itself: etcd 3.4 forgets a deletion there (etcd issue 19179).
+    /// Generates a watch. It never starts at the compacted revision, because etcd 3.4 forgets a deletion at
+    /// that revision (etcd issue 19179).
     fn watch(&mut self, now: Now) -> pb::WatchCreateRequest {
         let start_revision = match self.below(8) {
             0 | 1 => 0,
@@ -247,8 +249,9 @@ impl Generator {
     }
 }
 
-/// Avoids a transaction that crashes etcd: a put with `ignore_value` or `ignore_lease` on a key that was
-/// deleted earlier in it, where etcd's duplicate check misses that (an open-ended or nested deletion).
+/// Rewrites `txn` so that it cannot crash etcd. etcd crashes on a put with `ignore_value` or `ignore_lease`
+/// if the same transaction has deleted the key in a way that etcd's duplicate check misses (an open-ended or
+/// nested deletion).
 fn survivable(mut txn: pb::TxnRequest) -> pb::TxnRequest {
     if deletes(&txn) {
         keep_nothing(&mut txn);

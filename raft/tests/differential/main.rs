@@ -9,7 +9,7 @@
 mod generate;
 mod side;
 
-#[path = "../../../chaos/members/port.rs"]
+#[path = "../../../chaos/store/members/port.rs"]
 mod port;
 
 use clap::Parser;
@@ -26,11 +26,12 @@ use tokio_util::sync::CancellationToken;
 /// The number of store pairs that run concurrently, and of operations on each.
 const PAIRS: u64 = 4;
 const OPERATIONS: usize = 5_500;
-/// Maximum number of rounds. One nearly always meets all counts, but they are random.
+/// Maximum number of rounds. A single round nearly always reaches all counts in `REACHED`, but the operations
+/// are random.
 const ROUNDS: u64 = 4;
 /// Operations between two comparisons of all events.
 const BATCH: usize = 100;
-/// Watch streams per store. The first has only the witness.
+/// Watch streams per store. The first stream carries only the witness, the reference watch over all keys.
 const STREAMS: usize = 3;
 /// Maximum number of watches on a stream.
 const WATCHES: usize = 12;
@@ -276,7 +277,8 @@ impl Pair {
         assert_eq!((said[0].canceled, said[0].compact_revision), (true, self.now.compacted));
     }
 
-    /// Waits until both witnesses have all events, then compares each watch with them.
+    /// Waits until the witness watch on each store has received all events, then compares every other watch
+    /// with those events.
     async fn compare_events(&mut self) {
         let revision = self.now.revision;
         let mut witnesses = Vec::new();
@@ -340,7 +342,7 @@ fn seen(watch: &Watching, event: &pb::Event) -> Option<pb::Event> {
         b"\0" => kv.key >= create.key,
         end => kv.key >= create.key && kv.key.as_ref() < end,
     };
-    // An event type and the filter against it have the same number.
+    // A filter has the same enum value as the event type that it excludes.
     let wanted = within && modified(event) >= watch.from && !create.filters.contains(&event.r#type);
     let prev_kv = event.prev_kv.clone().filter(|_| create.prev_kv);
     wanted.then(|| pb::Event { prev_kv, ..event.clone() })
@@ -375,7 +377,7 @@ async fn run(seed: u64) -> Counts {
     counts
 }
 
-/// The rows of `REACHED` that were counted too seldom.
+/// The entries of `REACHED` whose minimum count was not reached.
 fn missed(counts: &Counts) -> Vec<String> {
     let count = |what: &str| counts.get(what).copied().unwrap_or_default();
     let missed = REACHED.iter().filter(|(what, least)| count(what) < *least);

@@ -4,7 +4,7 @@
 #![allow(clippy::unwrap_used, reason = "a test may panic")]
 
 mod batch;
-#[path = "../../../chaos/members/port.rs"]
+#[path = "../../../chaos/store/members/port.rs"]
 mod port;
 
 use clap::Parser;
@@ -109,7 +109,8 @@ impl Store {
     }
 }
 
-/// A CA `ours` and a CA `foreign`, each with one certificate of its name, for servers and clients.
+/// Writes two CAs, `ours` and `foreign`. Each signs one certificate, named after the CA, that is valid for
+/// both servers and clients.
 fn write_certificates(folder: &Path) {
     for name in ["ours", "foreign"] {
         let mut params = CertificateParams::new(Vec::new()).unwrap();
@@ -414,7 +415,7 @@ async fn ten_thousand_idle_watches_cost_little() {
     }
     let after = resident().saturating_sub(before);
     println!("10,000 watches on 100 streams: {} KiB, after 300 puts {} KiB", grown >> 10, after >> 10);
-    // Both ends of the connections are in this process.
+    // The limit covers the clients' memory too, because they run in this process.
     assert!(after < 80 * MIB, "{after}");
     kv.put(put("idle", 1)).await.unwrap();
     for (_, responses) in &mut open {

@@ -160,8 +160,8 @@ impl Draft {
     }
 }
 
-/// Enables encryption of Secrets for a new cluster. In an existing cluster all masters would need the key at
-/// the same time, so that is left to the operator.
+/// Enables encryption of Secrets, but only for a new cluster. In an existing cluster all masters would need
+/// the key at the same time, so enabling encryption there is left to the operator.
 fn encryption(folder: &Path) -> Result<(), Error> {
     let path = folder.join(ENCRYPTION);
     if path.exists() || folder.join("sa.key").exists() {

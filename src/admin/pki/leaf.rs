@@ -21,7 +21,7 @@ const LIFE: Duration = Duration::from_secs(365 * DAY);
 const RENEW_BEFORE: Duration = Duration::from_secs(90 * DAY);
 /// The tolerated clock skew between hosts.
 const CLOCK_SKEW: Duration = Duration::from_secs(600);
-/// In seconds.
+/// One day, in seconds.
 pub(super) const DAY: u64 = 24 * 3600;
 
 /// The extended key usage of a certificate.

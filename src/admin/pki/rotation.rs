@@ -20,8 +20,8 @@ pub type Files = BTreeMap<String, String>;
 
 const END: &str = "-----END CERTIFICATE-----";
 
-/// Generates new CAs and returns the files of two stages: first every host trusts them, then every host uses
-/// them.
+/// Generates new CAs and returns the files for the two stages of a rotation. The first set makes a host trust
+/// the new CAs, and the second makes it use them.
 ///
 /// # Errors
 /// When a CA certificate or key is missing.
@@ -46,7 +46,8 @@ pub fn new_authorities(pki: &Path) -> Result<[Files; 2], Error> {
     Ok([trust, issue])
 }
 
-/// The CA files without the former certificates; `None` if there are no former ones.
+/// Returns the contents of the CA files with the certificates of the former CAs removed; `None` if the files
+/// hold no former CA.
 ///
 /// # Errors
 /// When a CA certificate or key is missing.

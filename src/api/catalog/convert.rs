@@ -7,7 +7,7 @@ use serde_json::{Map, Value, json};
 
 use crate::{GroupVersionKind, Object, Result, Status};
 
-/// Fields of an Event in core and in events.k8s.io.
+/// The Event fields whose names differ between API groups: (name in core, name in events.k8s.io).
 const EVENT_FIELDS: &[(&str, &str)] = &[
     ("involvedObject", "regarding"),
     ("message", "note"),
@@ -23,7 +23,7 @@ const CURRENT_METRICS: &str = "autoscaling.alpha.kubernetes.io/current-metrics";
 const BEHAVIOR: &str = "autoscaling.alpha.kubernetes.io/behavior";
 const CONDITIONS: &str = "autoscaling.alpha.kubernetes.io/conditions";
 
-/// Annotation, and the field of a v2 autoscaler that it carries.
+/// Pairs of an annotation and the v2 HorizontalPodAutoscaler field that the annotation preserves in v1.
 const CARRIED: &[(&str, &str)] = &[
     (METRICS, "spec.metrics"),
     (BEHAVIOR, "spec.behavior"),

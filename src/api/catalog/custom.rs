@@ -49,7 +49,8 @@ impl Resource {
         self.shared.as_ref()?.webhook.as_ref()
     }
 
-    /// A version of the definition by its apiVersion: its name and schema.
+    /// Looks up `api_version` among the versions of this resource's CRD, and returns that version's name and
+    /// schema.
     pub fn sibling(&self, api_version: &str) -> Option<(&str, &Schema)> {
         let version = api_version.strip_prefix(&self.group)?.strip_prefix('/')?;
         let schemas = &self.shared.as_ref()?.schemas;

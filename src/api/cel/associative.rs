@@ -59,7 +59,8 @@ impl Associative<'_> {
     }
 }
 
-/// Functions and conversions see a plain list: `as_builtin` is how this version of the crate recognizes one.
+/// Functions and conversions treat the value as a plain list, because this version of the `cel` crate
+/// recognizes lists through `as_builtin`.
 impl<'v> Val for Associative<'v> {
     fn get_type(&self) -> &Type {
         self.items.get_type()

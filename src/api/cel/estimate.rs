@@ -50,7 +50,7 @@ impl Size {
         (self.1 as f64 * each).ceil() as u64
     }
 
-    /// The size of a string of this size after replacing `from` with `to`.
+    /// Estimates a string's size after substrings of size `from` are replaced with strings of size `to`.
     fn replaced(self, from: Self, to: Self) -> Self {
         let length = |own: u64, from: u64, to: u64, stays: bool| match from {
             0 => own.saturating_add(1).saturating_mul(to).saturating_add(own),
@@ -64,8 +64,8 @@ impl Size {
 /// The schema node that a value comes from.
 #[derive(Clone, Copy, Debug)]
 enum Place<'a> {
-    /// The expression constructs the value. Its children are looked up from the schema root, as in
-    /// Kubernetes.
+    /// The value is constructed by the expression, so it has no schema node. As in Kubernetes, its children
+    /// are looked up from the schema root.
     Made,
     At(&'a Field),
     Unknown,
@@ -185,7 +185,8 @@ impl<'a> Estimate<'a> {
         let before = range.cost.saturating_add(start.cost);
         self.variables.push((&loops.accu_var, start));
         if is_binding(loops) {
-            // Kubernetes expands these macros without a binding, so the binding adds no cost.
+            // Kubernetes expands `optMap`, `optFlatMap` and two-variable macros without binding a variable,
+            // so the binding that we add must cost nothing.
             let own = loops.accu_var == TARGET || calls(&loops.accu_init, &[KEY, VALUE]);
             let before = if own { start.cost } else { before };
             let result = self.value(&loops.result);

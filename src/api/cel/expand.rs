@@ -144,7 +144,8 @@ fn is_large(expression: &IdedExpr, types: &Types) -> bool {
     })
 }
 
-/// Charges each iteration, without changing the shape by which the interpreter recognizes `map` and `filter`.
+/// Adds a cost charge to each iteration of a loop. Keeps the loop's structure, because the interpreter
+/// recognizes `map` and `filter` by that structure.
 fn each_round(loops: &mut ComprehensionExpr) {
     let price = price(&loops.loop_cond) + price(&loops.loop_step);
     if !matches!(loops.loop_cond.expr, Expr::Literal(_)) {

@@ -35,7 +35,7 @@ enum Special {
     IntOrString,
     /// Any JSON.
     Json,
-    /// A value that is not an object in field 1, or a JSONSchemaProps there; several of them in field 2.
+    /// Either one JSONSchemaProps in field 1, or a list of them in field 2.
     SchemaOrArray,
     /// A boolean in field 1, a JSONSchemaProps in field 2.
     SchemaOrBool,

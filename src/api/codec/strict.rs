@@ -75,8 +75,8 @@ struct Strict<'a, K> {
 }
 
 impl<K> Strict<'_, K> {
-    /// Records a duplicate field, in the wording of Go's YAML library if there is a line, else of its JSON
-    /// library.
+    /// Records a duplicate field. The message is worded like that of Go's YAML library if `line` is known,
+    /// and otherwise like that of Go's JSON library.
     fn repeated(&mut self, name: &str, line: Option<u64>) {
         if self.duplicates.len() >= MOST_REPORTED {
             return;

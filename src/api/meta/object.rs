@@ -66,7 +66,8 @@ impl Object {
         serde_json::to_vec(self).expect("a JSON tree with string keys always serialises").into()
     }
 
-    /// The prefix of this object's JSON if more fields follow, e.g. `{"kind":"Pod","apiVersion":"v1",`.
+    /// The bytes with which this object's JSON starts, e.g. `{"kind":"Pod","apiVersion":"v1",`. The trailing
+    /// comma assumes that more fields follow.
     pub fn opening(&self) -> Vec<u8> {
         let mut text = Vec::with_capacity(64);
         text.push(b'{');

@@ -374,7 +374,8 @@ mod tests {
         }
     }
 
-    /// The expected values come from Kubernetes' own library, except that it preserves a plus sign.
+    /// The expected values come from Kubernetes' own library. The one difference: Kubernetes keeps a leading
+    /// plus sign, and we drop it.
     #[test]
     fn a_spelling_is_kept_where_kubernetes_keeps_it() {
         for (text, expect, resource) in [

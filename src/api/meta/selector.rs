@@ -221,7 +221,7 @@ impl LabelSelector {
         self
     }
 
-    /// Equality with every entry of a plain map (`spec.selector` of a Service).
+    /// A selector that requires every label in `map`, such as the `spec.selector` of a Service.
     pub fn from_map(map: &Map<String, Value>) -> Self {
         let requirement = |(key, value): (&String, &Value)| {
             Requirement::new(key, Operator::Equals, vec![value.as_str().unwrap_or_default().to_owned()])

@@ -113,7 +113,8 @@ pub struct Status {
     reason: Reason,
     message: String,
     details: Option<Box<Details>>,
-    /// `metadata.continue`: a token to resume a list whose continue token has expired.
+    /// `metadata.continue`: a new token with which the client can resume a list after its own continue token
+    /// has expired.
     next: Option<Box<str>>,
 }
 

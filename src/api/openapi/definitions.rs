@@ -222,7 +222,7 @@ impl Definitions {
     }
 }
 
-/// The kind in every group and version, for the two meta/v1 kinds that all groups share.
+/// Lists `kind` under every group and version. Used for the two meta/v1 kinds that all groups share.
 fn every_group(kind: &str) -> Vec<Value> {
     let catalog = crate::Catalog::builtin();
     let groups = catalog.group_versions();

@@ -55,7 +55,7 @@ impl PathItem {
         self.path.split('{').skip(1).filter_map(|rest| rest.split('}').next())
     }
 
-    /// Moves the parameters that all operations have to the path.
+    /// Moves the parameters shared by all operations up to the path item.
     fn gather(&mut self) {
         let Some((first, rest)) = self.operations.split_first() else { return };
         let common = |p: &&Parameter| rest.iter().all(|other| other.parameters.contains(p));
@@ -268,7 +268,7 @@ impl<'a> Builder<'a> {
 
     fn subresource(&mut self, sub: &Subresource) {
         let (path, suffix) = (format!("{}/{{name}}/{}", self.base(), sub.name), capital(&sub.name));
-        // Finalize is a verb of the namespace in operation ids, too.
+        // Operation IDs include the subresource's name. This also holds for a Namespace's `finalize`.
         let mut operations = self.object_operations(sub.verbs, &suffix, &sub.gvk);
         if sub.name == "log" {
             operations.iter_mut().for_each(|o| o.answer = Answer::Text);
@@ -307,7 +307,7 @@ impl<'a> Builder<'a> {
 /// The methods in lower case, in the order of OpenAPI.
 pub(super) const METHODS: [&str; 7] = ["get", "put", "post", "delete", "options", "head", "patch"];
 
-/// `Core`, `RbacAuthorization`, `StableExampleCom`.
+/// The group's name as operation IDs spell it: `Core`, `RbacAuthorization`, `StableExampleCom`.
 fn group_name(resource: &Resource) -> String {
     let group = match resource.group.as_str() {
         "" => "core",
@@ -321,7 +321,7 @@ fn capital(text: &str) -> String {
     chars.next().map(|c| c.to_uppercase().chain(chars).collect()).unwrap_or_default()
 }
 
-/// `core_v1`, `rbacAuthorization_v1`.
+/// The OpenAPI tag of a resource's operations: `core_v1`, `rbacAuthorization_v1`.
 pub(super) fn tag(resource: &Resource) -> String {
     let name = group_name(resource);
     let mut chars = name.chars();

@@ -38,7 +38,8 @@ fn fingerprint(catalog: &Catalog, group: &str, version: &str) -> u64 {
     hasher.finish()
 }
 
-/// The document at `/openapi/v3/apis/GROUP/VERSION`; `None` when nothing of it is in the catalog.
+/// The document at `/openapi/v3/apis/GROUP/VERSION`; `None` if the catalog has no resource in that group and
+/// version.
 pub fn document(catalog: &Catalog, group: &str, version: &str) -> Option<Value> {
     let mut definitions = Definitions::new(Flavor::V3);
     let mut all = Map::new();

@@ -143,7 +143,7 @@ pub fn update(schema: Option<&Schema>, live: Option<&Object>, new: &mut Object, 
     if live.is_some() && given.as_ref().is_some_and(|given| *given == json!([{}])) {
         return;
     }
-    // An empty list changes nothing: clients that do not know managedFields would remove them by accident.
+    // Ignore an empty list. Otherwise, clients that do not know managedFields would clear them by accident.
     let given = given.as_ref().and_then(entry::given).filter(|entries| !entries.is_empty());
     let untouched = given.is_none();
     if live.is_some() && stored.is_none() && untouched {
@@ -258,8 +258,9 @@ pub fn versions_beside(object: &Object, version: &str) -> Vec<String> {
     versions
 }
 
-/// Removes the fields that an apply changes from the managers of another version, whose field names differ.
-/// `before` and `after` are the object in that version, and `merged` is the result of [`apply`].
+/// Updates ownership after an apply for managers that use another API version, whose field names differ: they
+/// lose the fields that the apply changed. `before` and `after` are the object converted to that version, and
+/// `merged` is the result of [`apply`].
 ///
 /// # Errors
 /// 409 when those managers own fields that would change, unless `force` is set.
@@ -348,7 +349,8 @@ pub fn is_same_but(one: &Object, other: &Object, ignored: &[&str]) -> bool {
         && ours.filter(metadata).eq(theirs.filter(metadata))
 }
 
-/// Fields of other managers that would change, except those that may be taken over.
+/// The paths of the `changed` fields that `entries` own, each with its owner. Fields in `free` may be taken
+/// over, so they are left out.
 fn conflicts<'e>(entries: &'e [Entry], changed: &Fields, free: &Fields) -> Vec<(&'e Owner, String)> {
     let mut found: Vec<_> = entries
         .iter()

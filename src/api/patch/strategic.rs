@@ -315,7 +315,8 @@ fn ordered(list: Vec<Value>, patch: &[Value], server: &[Value], key: &str) -> Ve
     merged
 }
 
-/// Sorts items by `order`. If it lacks some, an insertion sort puts those before all items sorted so far.
+/// Sorts items by their position in `order`. If some items are missing from `order`, uses an insertion sort
+/// that puts each such item before all items sorted so far.
 fn sorted(list: Vec<Value>, order: &[Value], key: &str) -> Vec<Value> {
     let place = |item: Value| (position(order, &item, key), item);
     let mut list: Vec<_> = list.into_iter().map(place).collect();

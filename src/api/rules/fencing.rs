@@ -1,7 +1,7 @@
 //! The contract of self-fencing between a kubelet and the controller manager (`docs/fencing.md`).
 //!
-//! A Lease renewal with the annotation is a promise: unless the Lease is written again within that time, the kubelet's
-//! node runs no container of a StatefulSet pod afterwards.
+//! By renewing its Lease with the annotation, a kubelet makes a promise: if the Lease is not written again
+//! within the annotated time, then from that time on the node runs no container of a StatefulSet pod.
 
 use std::time::Duration;
 

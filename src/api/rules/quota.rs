@@ -22,12 +22,13 @@ const DEVICE_CLAIMS: &str = "resourceclaims.resource.k8s.io";
 const PLAIN: [&str; 4] = ["configmaps", "replicationcontrollers", "resourcequotas", "secrets"];
 /// Separates the StorageClass name from the resource name in a per-class quota.
 const OF_CLASS: &str = ".storageclass.storage.k8s.io/";
-/// Suffix to the name of a DeviceClass for the number of its devices.
+/// Appended to a DeviceClass name to form the quota key for the number of devices of that class.
 const DEVICES: &str = ".deviceclass.resource.k8s.io/devices";
 /// The maximum number of devices in one allocation, which is charged for `allocationMode: All`.
 const ALL_DEVICES: i64 = 32;
 
-/// The resource whose objects count towards a name in `spec.hard`.
+/// Returns the resource whose objects are charged against `name`, a key of `spec.hard`: `pods` for
+/// `requests.cpu`.
 #[must_use]
 pub fn counted(name: &str) -> &str {
     match name.strip_prefix("count/") {
@@ -85,7 +86,7 @@ fn pod(pod: &Object, used: &mut Amounts) {
     }
 }
 
-/// Adds requests or limits under all names by which quotas limit them.
+/// Adds a pod's requests or limits to `used`, under every `spec.hard` key that can refer to them.
 fn compute(field: &str, amounts: Amounts, used: &mut Amounts) {
     for (name, amount) in amounts {
         let basic = matches!(name.as_str(), "cpu" | "memory" | "ephemeral-storage");
@@ -98,7 +99,8 @@ fn compute(field: &str, amounts: Amounts, used: &mut Amounts) {
     }
 }
 
-/// The limited compute resources that some containers omit, with those containers' names: `cpu for: a,b`.
+/// Finds the CPU and memory keys in `limited` for which some containers set no value. Each result names the
+/// key and those containers: `cpu for: a,b`.
 #[must_use]
 pub fn unspecified<'a>(pod: &Object, limited: impl Iterator<Item = &'a str>) -> Vec<String> {
     const DEMANDED: [&str; 6] =

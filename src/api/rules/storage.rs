@@ -29,7 +29,8 @@ pub const DEFAULT_CLASS: &str = "storageclass.kubernetes.io/is-default-class";
 pub const PROVISIONED_BY: &str = "pv.kubernetes.io/provisioned-by";
 /// Built-in provisioner of local volumes.
 pub const LOCAL_PROVISIONER: &str = "trireme.io/local";
-/// The parent directory in these volumes' `spec.local.path`. A kubelet with another root directory remaps it.
+/// The parent directory in the `spec.local.path` of provisioned local volumes. A kubelet with a different
+/// root directory maps the path into its own.
 pub const LOCAL_VOLUMES: &str = "/var/lib/kubelet/local-volumes";
 /// The node label in a local volume's node affinity.
 pub const HOSTNAME: &str = "kubernetes.io/hostname";
@@ -158,8 +159,8 @@ pub fn capacity(volume: &PersistentVolume) -> Quantity {
     capacity.and_then(|q| q.0.parse().ok()).unwrap_or_default()
 }
 
-/// The size of the file system with the kubelet's root directory, and so with local volumes, if the node
-/// reports it.
+/// The size of the file system that holds the kubelet's root directory, and therefore the local volumes.
+/// `None` if the node does not report it.
 #[must_use]
 pub fn local_disk(node: &Node) -> Option<Quantity> {
     let size = node.status.as_ref()?.capacity.as_ref()?.get("ephemeral-storage")?;

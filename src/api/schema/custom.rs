@@ -159,7 +159,8 @@ struct Compiler {
     limits: Vec<Option<usize>>,
 }
 
-/// Errors that skip CEL validation, because the rules would see unexpected values.
+/// If an object has an error of one of these types, its CEL rules are skipped, because they would see
+/// unexpected values.
 const BLOCKING: [ErrorType; 5] = [
     ErrorType::NotSupported,
     ErrorType::Required,

@@ -66,7 +66,7 @@ pub(crate) fn fits(format: &str, text: &str) -> bool {
 
 /// The offset at which Go reports invalid base64. Line breaks and trailing bits are ignored.
 pub(super) fn base64_fault(text: &str) -> Option<usize> {
-    // Characters of the last group of four, and padding that must still come.
+    // `group` counts the characters in the current group of four; `padding` counts the `=` still expected.
     let (mut group, mut padding, mut ended) = (0, 0, false);
     for (i, byte) in text.bytes().enumerate() {
         match byte {

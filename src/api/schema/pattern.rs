@@ -55,8 +55,8 @@ thread_local! {
     static OBJECT: RefCell<Option<Patterns>> = const { RefCell::new(None) };
 }
 
-/// Runs the validation of one object. All its patterns, in schemas and in CEL expressions, share one weight
-/// limit.
+/// Runs `check`, which validates one object. All patterns of that object, in schemas and in CEL expressions,
+/// share one weight limit.
 pub fn together<T>(check: impl FnOnce() -> T) -> T {
     /// Restores the previous state on drop, also after a panic.
     struct Before(Option<Patterns>);

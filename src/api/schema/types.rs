@@ -219,8 +219,8 @@ fn parse() -> Table {
     Table { types, by_name, by_kind }
 }
 
-/// Whether Go serializes the field even when it is unset. Fields that Go writes as null count as absent,
-/// except lists that clients index and required times.
+/// Whether Go serializes the field even when it is unset. A field that Go writes as null counts as absent,
+/// with two exceptions: required times, and lists, because clients index into them.
 fn is_always_there(field: &Field, types: &[Type]) -> bool {
     let shape = match field.shape {
         Shape::Ref(i) => types[i].underlying.as_ref().unwrap_or(&field.shape),

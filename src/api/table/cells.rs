@@ -86,7 +86,7 @@ pub(super) fn labels(map: Option<&Map<String, Value>>) -> String {
     if pairs.is_empty() { NONE.to_owned() } else { pairs.join(",") }
 }
 
-/// A label selector, in either form.
+/// Formats a label selector, given either as a plain map or with `matchLabels` and `matchExpressions`.
 pub(super) fn selector(value: Option<&Value>) -> String {
     let Some(map) = value.and_then(Value::as_object) else { return NONE.to_owned() };
     let structured = map.contains_key("matchLabels") || map.contains_key("matchExpressions");
@@ -101,7 +101,7 @@ pub(super) fn selector(value: Option<&Value>) -> String {
     }
 }
 
-/// `matchLabels` as `k=v`, as upstream's formatter has it.
+/// Formats a selector as upstream does: requirements from `matchLabels` are written as `k=v`.
 fn equalities(selector: &crate::meta::selector::LabelSelector) -> String {
     use crate::meta::selector::Operator;
     let requirement = |r: &crate::meta::selector::Requirement| match (r.operator, r.values.as_slice()) {

@@ -69,7 +69,8 @@ impl JsonPath {
         }
     }
 
-    /// The field names of a path of plain fields only, as `selectableFields` needs it.
+    /// The path's field names, or `None` if it has any other kind of step. `selectableFields` allows only
+    /// plain field names.
     pub fn plain_fields(&self) -> Option<Vec<&str>> {
         self.steps
             .iter()

@@ -1,4 +1,5 @@
-//! The committed table of types against its sources, and against the OpenAPI of a real 1.35 API server.
+//! Compares the committed type table with its sources, and with the OpenAPI document of a real 1.35 API
+//! server.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -85,7 +86,7 @@ fn ours(shape: &Shape) -> String {
     }
 }
 
-/// The digest's lines of one type, split into columns.
+/// The digest's lines whose first column is `sort`, split into columns.
 fn lines(sort: &str) -> impl Iterator<Item = Vec<&'static str>> {
     SERVER.lines().map(|line| line.split('\t').collect::<Vec<_>>()).filter(move |line| line[0] == sort)
 }

@@ -1,5 +1,5 @@
-//! Effect: warns users who write a kind that is stored but not implemented yet. Remove a kind's row once it
-//! is.
+//! Effect: warns users who write a kind that is stored but not implemented yet. Once a kind is implemented,
+//! remove its entry from `ROWS`.
 
 use super::review::{Operation, Plugin, Review};
 use crate::user::{UserInfo, split_account};
@@ -37,7 +37,7 @@ const ROWS: &[(&str, &str, &str)] = &[
 /// The warning for a write of an object that will have no effect.
 fn missing(resource: &Resource, name: &str, user: &UserInfo) -> Option<String> {
     let (_, kind, text) = ROWS.iter().find(|row| row.0 == resource.group && row.1 == resource.kind)?;
-    // The default ServiceCIDR shows the range that is in use.
+    // The default ServiceCIDR gets no warning: it shows the range that is really in use.
     let works = *kind == "ServiceCIDR" && name == "kubernetes";
     (!works && !resource.custom && !is_component(user)).then(|| format!("{kind} {text}"))
 }

@@ -75,8 +75,9 @@ impl Matcher {
         }
     }
 
-    /// The first version of a resource that matches a rule, unless any version matches excludeResourceRules.
-    /// With matchPolicy Exact, only the request's own version (the first) is considered.
+    /// Returns the first entry of `versions` that matches a rule, or `None` if any entry matches
+    /// excludeResourceRules. With matchPolicy Exact, only the first entry, which is the request's own
+    /// version, is considered.
     pub(super) fn wants<'r, V: Iterator<Item = &'r Resource>>(
         &self,
         action: Action<'_>,
@@ -88,7 +89,8 @@ impl Matcher {
         find(&self.rules).filter(|_| self.excluded.is_empty() || find(&self.excluded).is_none())
     }
 
-    /// Whether objectSelector matches the new or the old object, and namespaceSelector the namespace, if there is one.
+    /// Whether both selectors match. objectSelector must match the new or the old object. namespaceSelector
+    /// must match the labels in `namespace`, unless `namespace` is `None`.
     pub(super) fn selects(
         &self,
         namespace: Option<Option<&Map<String, Value>>>,
@@ -132,7 +134,7 @@ impl Rule {
     }
 }
 
-/// The variables of expressions for a request.
+/// The values of the CEL variables (`object`, `request` and so on) for one request.
 #[derive(Debug)]
 pub(super) struct Inputs {
     object: Value,

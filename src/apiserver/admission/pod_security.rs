@@ -103,7 +103,7 @@ fn annotate(review: &Review<'_>, name: &str, value: impl FnOnce() -> Option<Stri
     }
 }
 
-/// The pod at a path of an object: the object itself, or a template.
+/// Returns the pod spec and annotations at the path `at` in `object`, which is a Pod or has a pod template.
 fn pod_at<'a>(object: &'a Object, at: &str) -> Option<Pod<'a>> {
     let path = |field: &str| if at.is_empty() { field.to_owned() } else { format!("{at}.{field}") };
     let annotations = object.map_at(&path("metadata.annotations"));
@@ -119,7 +119,7 @@ fn changes(new: &Object, old: &Object) -> bool {
     images(new) != images(old)
 }
 
-/// `REASON (DETAIL), REASON (DETAIL)`.
+/// Formats violations as `REASON (DETAIL), REASON (DETAIL)`.
 fn details(found: &[Violation]) -> String {
     let texts = found.iter().map(|v| format!("{} ({})", v.reason, v.detail));
     texts.collect::<Vec<_>>().join(", ")

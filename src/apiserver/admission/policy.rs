@@ -36,7 +36,7 @@ const FAILURES: &str = "validation.policy.admission.k8s.io/validation_failure";
 struct Applied<'r> {
     /// Position among the bindings of its policy.
     binding: usize,
-    /// The version in which the policy gets the objects.
+    /// The API version to which the objects are converted before the policy sees them.
     sent: &'r Resource,
     /// The `params` to evaluate the policy with, one after the other, or why it cannot be evaluated.
     params: Result<Vec<Value>, String>,

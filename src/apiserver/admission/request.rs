@@ -177,7 +177,8 @@ fn versions<'a>(catalog: &'a Catalog, asked: &'a Resource) -> impl Iterator<Item
     once(asked).chain(others)
 }
 
-/// The version in which a webhook or a policy gets the objects of a write; `None` if it does not match.
+/// Matches a write against the `matcher` of a webhook or policy. Returns the API version in which to send it
+/// the objects, or `None` if the write does not match.
 pub(super) async fn matches<'r>(
     review: &Review<'r>,
     matcher: &Matcher,

@@ -92,7 +92,7 @@ pub(crate) async fn charge(
     Ok(extra)
 }
 
-/// The quota with the added usage of an object; `None` if that adds nothing.
+/// Returns a copy of `quota` with the usage of `new` added, or `None` if the write adds no usage.
 fn charged(
     quota: &Object,
     resource: &str,
@@ -197,7 +197,7 @@ mod tests {
             Ok(Some(json!({"cpu": "600m", "pods": "1"}))),
         );
         check(with(some), &cpu("100m"), Some(&cpu("500m")), Ok(None));
-        // Before the first count, the quota is written without changes.
+        // Until the controller has counted the usage for the first time, the quota is written back unchanged.
         check(with(json!({})), &cpu("5"), None, Ok(Some(json!({}))));
         check(quota(json!({"secrets": "0"}), json!({"secrets": "0"})), &cpu("5"), None, Ok(None));
     }

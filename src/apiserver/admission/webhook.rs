@@ -190,8 +190,9 @@ impl Round {
         Ok(round)
     }
 
-    /// Reinvokes the webhooks whose result was modified after their call. With `changed`, plugins or policies
-    /// have modified the object since the first round, so all reinvocable webhooks run.
+    /// Calls a reinvocable webhook again if the object was modified after its first call. `changed` means
+    /// that plugins or policies have modified the object since the first round, so all reinvocable webhooks
+    /// run.
     pub(super) async fn second(self, review: &mut Review<'_>, changed: bool) -> api::Result<()> {
         for hook in if changed { self.called } else { self.again } {
             change(review, &hook).await?;

@@ -298,10 +298,11 @@ mod tests {
         .unwrap()
     }
 
-    /// Claims and releases, or the error's text.
+    /// The claims to make and the claims to release, or the error message.
     type Planned = Result<(Vec<String>, Vec<String>), String>;
 
-    /// Plans on a range of two addresses and two ports; claims and releases as texts.
+    /// Plans a write in a cluster with two service addresses and two node ports. Returns the filled-in
+    /// Service and the plan as text.
     fn run(new: Value, old: Option<Value>, known: &Known) -> (Object, Planned) {
         let mut new = object(new);
         let old = old.map(object);

@@ -73,8 +73,8 @@ impl Accounts {
         Ok(Accepted { user: verified.user.clone(), audiences })
     }
 
-    /// Validates a bound token and returns its matching audiences. It is bound to a service account, and
-    /// optionally to a pod, Secret or node.
+    /// Validates a bound token and returns the entries of `audiences` for which it is valid. Such a token is
+    /// bound to a service account, and optionally to a pod, Secret or node.
     async fn bound(
         &self,
         server: &Server,

@@ -38,7 +38,7 @@ impl View for Cached<'_> {
         self.0.cached_get(self.0.catalog().stored(group, plural)?, namespace, name)
     }
 
-    /// Does not parse the pod, because kubelets request each of their pods.
+    /// Avoids parsing the pod, because this check runs often: every kubelet requests each of its pods.
     fn is_bound(&self, node: &str, namespace: &str, name: &str) -> bool {
         let pod = self.0.cache().get(&self.0.resource("", "pods"), namespace, name);
         pod.is_some_and(|pod| pod.field("spec.nodeName") == node)

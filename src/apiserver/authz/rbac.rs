@@ -38,6 +38,7 @@ struct Grant {
     /// The namespace in which the grant applies; `None` for cluster-wide.
     namespace: Option<String>,
     rules: Option<Arc<Vec<Rule>>>,
+    /// Describes the binding in the reason of a decision:
     /// `ClusterRoleBinding "x" of ClusterRole "y" to User "z"`.
     through: String,
     /// The error message for a missing role, used when `rules` is `None`.

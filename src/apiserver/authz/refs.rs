@@ -115,9 +115,9 @@ fn text<'a>(value: &'a Value, path: &[&str]) -> &'a str {
     path.iter().try_fold(value, |value, field| value.get(field)).and_then(Value::as_str).unwrap_or_default()
 }
 
-/// The Secret references of a PersistentVolume that a kubelet needs, and whether their namespace defaults to
-/// the claim's. `controllerPublishSecretRef` and `controllerExpandSecretRef` are only for the CSI driver's
-/// controller.
+/// The fields of a PersistentVolume that refer to a Secret which the kubelet needs. The flag says whether the
+/// Secret's namespace defaults to the claim's. `controllerPublishSecretRef` and `controllerExpandSecretRef`
+/// are left out, because only the CSI driver's controller uses them.
 const VOLUME_SECRETS: &[(&str, bool)] = &[
     ("spec.cephfs.secretRef", true),
     ("spec.cinder.secretRef", false),

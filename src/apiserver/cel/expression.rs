@@ -28,7 +28,7 @@ const EXHAUSTED: &str =
 pub(crate) struct Expression {
     pub(crate) text: String,
     program: Result<Program, String>,
-    /// Positions of the composited variables that it uses.
+    /// The indices, in the policy's `variables`, of the variables that this expression uses.
     uses: Vec<usize>,
 }
 

@@ -37,7 +37,7 @@ pub(super) async fn kinds(server: &Server) -> api::Result<()> {
     catch_up(server, WAIT).await
 }
 
-/// As [`kinds`], for documents that list kinds.
+/// Like [`kinds`], with the shorter time limit for discovery and OpenAPI requests.
 pub(super) async fn discovery(server: &Server) -> api::Result<()> {
     catch_up(server, DISCOVERY_WAIT).await
 }

@@ -22,7 +22,7 @@ pub struct AuditFlags {
     /// The maximum size in megabytes of the audit log file before it gets rotated; 0 means 100.
     #[arg(long, default_value_t = 0)]
     pub audit_log_maxsize: u64,
-    /// Format of saved audits. "legacy" indicates 1-line text format for each event, "json" structured json format.
+    /// Format of the audit log: "json" writes each event as a JSON object, and "legacy" as one line of text.
     #[arg(long, value_enum, default_value_t = Format::Json)]
     pub audit_log_format: Format,
     /// Strategy for writing audit events. "blocking" delays the response until the event is written; "batch"
@@ -41,7 +41,7 @@ pub struct AuditFlags {
     /// Strategy for sending audit events to the webhook. Takes the same values as --audit-log-mode.
     #[arg(long, value_enum, default_value_t = Mode::Batch)]
     pub audit_webhook_mode: Mode,
-    /// The amount of time to wait before retrying the first failed request.
+    /// Time to wait before the first retry of a failed request to the audit webhook.
     #[arg(long, default_value = "10s", value_parser = serve::flags::duration)]
     pub audit_webhook_initial_backoff: Duration,
     /// Batching and truncation of the webhook backend.
@@ -56,16 +56,16 @@ macro_rules! queue_flags {
         $(#[$doc])*
         #[derive(clap::Args, Debug, Clone)]
         pub struct $name {
-            /// The size of the buffer to store events before batching and writing.
+            /// Maximum number of audit events that may be queued for writing.
             #[arg(id = concat!($flag, "-buffer-size"), long = concat!($flag, "-batch-buffer-size"), default_value_t = 10_000)]
             buffer: usize,
-            /// The maximum size of a batch. Only used in batch mode.
+            /// Maximum number of events in a batch. Only used in batch mode.
             #[arg(id = concat!($flag, "-size"), long = concat!($flag, "-batch-max-size"), default_value_t = 400)]
             size: usize,
             /// Maximum time to wait before writing a batch that is not full. Only used in batch mode.
             #[arg(id = concat!($flag, "-wait"), long = concat!($flag, "-batch-max-wait"), default_value = $wait, value_parser = serve::flags::duration)]
             wait: Duration,
-            /// Whether batching throttling is enabled. Only used in batch mode.
+            /// Limit the number of batches written per second. Only used in batch mode.
             #[arg(id = concat!($flag, "-throttled"), long = concat!($flag, "-batch-throttle-enable"), default_value_t = $throttled, num_args = 0..=1, default_missing_value = "true", require_equals = true, action = ArgAction::Set)]
             throttled: bool,
             /// Maximum average number of batches per second. Only used in batch mode.
@@ -74,7 +74,7 @@ macro_rules! queue_flags {
             /// Maximum number of batches sent in a burst above the average rate. Only used in batch mode.
             #[arg(id = concat!($flag, "-burst"), long = concat!($flag, "-batch-throttle-burst"), default_value_t = $burst)]
             burst: u32,
-            /// Whether event and batch truncating is enabled.
+            /// Enforce the size limits for events and batches that the other truncate flags set.
             #[arg(id = concat!($flag, "-truncated"), long = concat!($flag, "-truncate-enabled"), default_value_t = false, num_args = 0..=1, default_missing_value = "true", require_equals = true, action = ArgAction::Set)]
             truncated: bool,
             /// Maximum size of the batch sent to the underlying backend, in bytes. A larger batch is split.

@@ -13,7 +13,7 @@ pub struct OidcFlags {
     /// The URL of the OpenID issuer, only HTTPS scheme will be accepted.
     #[arg(long, requires = "oidc_client_id")]
     pub oidc_issuer_url: Option<String>,
-    /// The client ID for the OpenID Connect client.
+    /// The OpenID Connect client ID. A token is accepted only if its audience (aud claim) includes this ID.
     #[arg(long, requires = "oidc_issuer_url")]
     pub oidc_client_id: Option<String>,
     /// CA file used to verify the OpenID server's certificate. Defaults to the host's root CAs.
@@ -22,8 +22,8 @@ pub struct OidcFlags {
     /// The claim to use as the user name.
     #[arg(long, default_value = "sub")]
     pub oidc_username_claim: String,
-    /// Prefix for all user names. If not set, claims other than email are prefixed with the issuer URL and
-    /// '#'. Use '-' to disable prefixing.
+    /// Prefix added to the user names from OpenID Connect tokens. Defaults to the issuer URL followed by '#',
+    /// or to no prefix if --oidc-username-claim is "email". Use '-' for no prefix.
     #[arg(long, allow_hyphen_values = true)]
     pub oidc_username_prefix: Option<String>,
     /// The claim that lists the user's groups. Its value must be a string or an array of strings.

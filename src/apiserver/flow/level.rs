@@ -23,7 +23,8 @@ pub(super) struct Limits {
     pub(super) seats: usize,
     /// Maximum number of seats borrowed from other levels.
     pub(super) borrowed: usize,
-    /// Maximum number of queued requests, in total and (`flow`) per flow. 0 rejects instead of queuing.
+    /// Maximum number of queued requests in the level; `flow` is the maximum per flow. With 0, requests are
+    /// rejected instead of queued.
     pub(super) waiting: usize,
     pub(super) flow: usize,
 }

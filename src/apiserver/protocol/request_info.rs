@@ -103,7 +103,7 @@ mod tests {
 
     #[test]
     fn paths_are_read_as_upstream_reads_them() {
-        // verb group/version namespace resource/name/subresource
+        // `expect` has the form `verb group/version namespace resource/name/subresource`.
         let check = |method: Method, uri: &str, expect: &str| {
             let i = parse(&method, &uri.parse().unwrap());
             let text = match i.is_resource {

@@ -26,7 +26,7 @@ pub(crate) struct RoleRow {
     /// Empty for a ClusterRole.
     pub(crate) namespace: &'static str,
     pub(crate) rules: &'static [RuleRow],
-    /// This role is part of the aggregated role of that name.
+    /// The name of the aggregated ClusterRole that includes this role's rules, if any.
     pub(crate) aggregate_to: Option<&'static str>,
     /// Whether this role's rules are the union of all roles that aggregate to it.
     pub(crate) aggregated: bool,

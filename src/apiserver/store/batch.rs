@@ -1,4 +1,5 @@
-//! Batching of requests to the store. A round trip and a log entry cost far more than one request in them.
+//! Batching of requests to the store. A round trip and a Raft log entry cost far more than adding one more
+//! request to them.
 //!
 //! Invariants:
 //! - A batch is sent after all of its requests have arrived. At low concurrency, no request waits for more.
@@ -15,14 +16,16 @@ use tokio::{
     time::{Instant, timeout_at},
 };
 
-/// Number of concurrent requests at which batching starts: more than the five workers of a controller.
+/// Number of concurrent requests at which batching starts. It is above five, so that the five workers of one
+/// controller do not trigger batching on their own.
 const CROWD: usize = 6;
-/// The size of a full batch, which is sent at once: that of one call of the store's Batch service.
+/// Number of requests in a full batch, which is sent without waiting. This is the most that one call to the
+/// store's Batch service accepts.
 const FULL: usize = raft::etcd::pb::batch::MOST_TXNS;
-/// Maximum wait for the next requests of clients that just got a response. Below this limit, the wait is four
-/// times the latency of that response.
+/// After a response, the next batch waits for the answered clients to send their next requests. It waits four
+/// times the latency of that response, but at most this long.
 const LINGER: Duration = Duration::from_millis(10);
-/// Maximum wait for a batch in flight.
+/// Maximum time that the next batch waits for the batch in flight to finish.
 const PATIENCE: Duration = Duration::from_millis(20);
 
 /// Collects requests of type `Q` into batches and returns their responses of type `A`.
@@ -49,14 +52,14 @@ struct Load {
     under_way: usize,
     /// Number of requests that were in flight or waiting when the last response arrived.
     crowd: usize,
-    /// Until when `crowd` requests are expected again: a client that got a response tends to send another
-    /// request.
+    /// Until this time, the next batch waits to reach `crowd` requests again, because a client that got a
+    /// response tends to send another request.
     expected: Instant,
 }
 
 impl Load {
-    /// Returns until when the `waiting` requests should wait for more, or `None` to send them now. The first
-    /// of them arrived at `since`.
+    /// Returns the time until which the next batch should wait for more requests, or `None` to send it now.
+    /// The batch has `waiting` requests, and the first of them arrived at `since`.
     fn wait(&self, waiting: usize, since: Instant) -> Option<Instant> {
         let present = self.under_way + waiting;
         let is_crowded = present.max(self.crowd) >= CROWD;
@@ -81,7 +84,8 @@ impl<Q, A> Default for Batches<Q, A> {
 }
 
 impl<Q: Send + 'static, A: Send + 'static> Batches<Q, A> {
-    /// Batches that always wait for the batch in flight. For fast requests that share all their work.
+    /// Creates a batcher that waits for the batch in flight even at low concurrency. Meant for fast requests
+    /// where one call to the store serves the whole batch.
     pub(crate) fn serial() -> Self {
         let batches = Self::default();
         batches.0.state().load.serial = true;

@@ -80,8 +80,8 @@ impl Etcd {
             };
             let why = match failure {
                 Failure::Final(error) => return Err(error),
-                // The member responded, so its connection is fine, and the other members have no different
-                // leader.
+                // The member responded, so its connection is fine. Failing over at once would not help,
+                // because all members depend on the same leader.
                 Failure::Refused(why) => {
                     if start.elapsed() > ELECTION {
                         self.leave(member);
@@ -89,8 +89,8 @@ impl Etcd {
                     why
                 }
                 Failure::NotDone(why) => {
-                    // Fail over before any await, where the request may be dropped: this starts the task that
-                    // switches back to the first member.
+                    // Fail over before the next await, at which the request may be cancelled. `leave` must
+                    // run because it starts the task that later switches back to the first member.
                     self.leave(member);
                     self.members.hang_up(member).await;
                     why

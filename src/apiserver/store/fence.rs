@@ -1,4 +1,6 @@
-//! Leader fencing: a write that claims an epoch commits only while its election Lease has that epoch. No I/O.
+//! Leader fencing, without I/O. An election Lease gets a new epoch number whenever its holder changes. A
+//! write that names an epoch commits only while that epoch is the current one, so a deposed leader cannot
+//! write.
 
 use crate::{
     flags::Config,
@@ -30,12 +32,12 @@ impl Fence {
         well_formed.then(|| Some(Fence { lease: lease.into(), epoch: epoch.into() })).ok_or_else(malformed)
     }
 
-    /// The compare that a fenced transaction carries.
+    /// The transaction condition that the claimed epoch is still the current one.
     pub(crate) fn compare(&self, config: &Config) -> Compare {
         Compare::Value { key: epoch_key(config, &self.lease), value: Bytes::from(self.epoch.clone()) }
     }
 
-    /// The read of the current epoch, for a transaction whose compares fail.
+    /// The operation that reads the current epoch. A transaction runs it if its compares fail.
     pub(crate) fn read(&self, config: &Config) -> Op {
         Op::Get { key: epoch_key(config, &self.lease) }
     }

@@ -4,7 +4,7 @@ use crate::flags::Config;
 use api::catalog::{Catalog, Resource};
 use std::sync::Arc;
 
-/// One resource per kind of stored object: the one in the storage version.
+/// Returns the resources of `catalog` that are kept in the store, each in its storage version only.
 pub(crate) fn stored(catalog: &Catalog) -> Vec<Arc<Resource>> {
     let is_stored = |r: &&Arc<Resource>| !r.prefix.is_empty() && r.is_storage();
     catalog.iter().filter(is_stored).cloned().collect()

@@ -226,7 +226,7 @@ impl Members {
         back
     }
 
-    /// The token that is cancelled when the first member is back. Watches wait on it.
+    /// The token that is cancelled when the first member responds again. Watches on other members end then.
     pub(super) fn home(&self) -> MutexGuard<'_, CancellationToken> {
         let mut home = self.home.lock();
         if home.is_cancelled() {

@@ -30,7 +30,8 @@ pub(super) fn validate(
     [wanted, wrong(&paths.status, replicas), wrong(&paths.selector, selector)].into_iter().flatten().collect()
 }
 
-/// Returns `path` and its value, or the first prefix of `path` whose value is not an object, and that value.
+/// Follows the dotted `path` into `object`. Returns the full path and its value or, if a value on the way is
+/// neither an object nor null, the path up to that value and the value itself.
 fn reached<'a>(object: &'a Object, path: &'a str) -> Option<(&'a str, &'a Value)> {
     let ends = path.match_indices('.').map(|(end, _)| end).chain([path.len()]);
     let mut parts = ends.map(|end| &path[..end]);

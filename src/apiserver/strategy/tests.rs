@@ -38,7 +38,8 @@ fn warnings_about_long_lists() {
     check(volume(many(|_| json!({"path": "a"}))), MOST_HEADERS);
     let ports = |ports: Value| json!({"containers": [{"ports": ports}]});
     check(ports(many(|i| json!({"containerPort": 80, "hostPort": i + 1}))), 0);
-    // 13 ports make 78 pairs, and the next one 13 more.
+    // Each pair of equal ports gives a warning. 13 ports give 78, just below the limit; the 14th adds 13
+    // more, and then the check stops.
     check(ports(many(|_| json!({"containerPort": 80}))), 91);
 }
 

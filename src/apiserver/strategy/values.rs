@@ -24,12 +24,12 @@ pub(super) fn list<'a>(map: &'a Json, field: &str) -> impl Iterator<Item = &'a V
     map.get(field).and_then(Value::as_array).into_iter().flatten()
 }
 
-/// The first item of a list for each value of a field.
+/// Indexes `items` by the value of their `field`. If several items have the same value, the first wins.
 pub(super) fn by_field<'a>(items: &'a [Value], field: &str) -> HashMap<&'a Value, &'a Value> {
     items.iter().rev().map(|item| (&item[field], item)).collect()
 }
 
-/// The first map in a list for each name.
+/// Indexes the maps in the list `field` by their `name`. If several have the same name, the first wins.
 pub(super) fn by_name<'a>(map: &'a Json, field: &str) -> HashMap<&'a str, &'a Json> {
     items(map, field).into_iter().rev().map(|item| (text(item, "name"), item)).collect()
 }

@@ -65,8 +65,8 @@ pub(super) async fn run(call: Call) -> api::Result<Response> {
     Err(Status::server_timeout(&pods.group_resource(), "evict", 1))
 }
 
-/// Records the eviction in the pod's status and deletes the pod. If `judged` is set, the pod must still have
-/// that resourceVersion.
+/// Records the eviction in the pod's status and deletes the pod. `judged` is the resourceVersion at which the
+/// pod was checked against its budget; if it is set, the pod must not have changed since.
 async fn evict(
     scope: &Scope<'_>,
     name: &str,

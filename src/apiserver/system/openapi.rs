@@ -84,8 +84,8 @@ pub(crate) async fn answer(server: &Server, rest: &[&str], headers: &HeaderMap) 
     let accept = headers.get(header::ACCEPT).and_then(|v| v.to_str().ok()).unwrap_or_default();
     let documents = server.extension::<Documents>();
     let (document, content_type) = match rest {
-        // Old clients request a type with an `@`. It is not a valid media type, and they cannot parse it in a
-        // response.
+        // Old clients ask for a protobuf media type that contains `@`. That type is invalid and the same
+        // clients cannot parse it in a response, so the response uses the valid one.
         ["v2"] if accept.contains("+protobuf") => {
             (v2(server, "v2.pb", protobuf_of).await?, api::openapi::PROTOBUF_CONTENT_TYPE)
         }
@@ -160,7 +160,8 @@ mod tests {
     use super::*;
     use std::{sync::mpsc, time::Duration};
 
-    /// The test has one thread, so `make` receives its text only if it does not block that thread.
+    /// The test runtime has one thread. If `make` blocked that thread, the other future could never send the
+    /// text that `make` waits for.
     #[tokio::test]
     async fn other_requests_go_on_while_a_document_is_made() {
         let (documents, catalog) = (Documents::default(), Arc::new(Catalog::builtin()));

@@ -93,14 +93,15 @@ const EPOCH: &str = "trireme.local/epoch";
 const HOLDER: &str = "spec.holderIdentity";
 /// The number of changes of holder, as counted by the clients.
 const TRANSITIONS: &str = "spec.leaseTransitions";
-/// Elections whose leaders in earlier builds do not know the annotation. They omit `leaseTransitions` from a
-/// new Lease and read their epoch from that field.
+/// The election Leases whose holders may be earlier Trireme builds that do not know the `EPOCH` annotation.
+/// Such a holder omits `leaseTransitions` from a new Lease, and reads its epoch from that field once the
+/// server has set it.
 const ELECTIONS: [&str; 2] = ["kube-system/kube-controller-manager", "kube-system/kube-scheduler"];
 
-/// Starts a new epoch when a Lease gets a new holder. The same transaction writes the epoch to the key that
-/// fenced writes compare. Once an election has an epoch, it keeps one for every later holder, even if the
-/// Lease is deleted in between: the previous leader must not write any more. Other Leases are stored
-/// unchanged.
+/// Starts a new epoch when a Lease gets a new holder. The same transaction writes the epoch to the store key
+/// that fenced writes check. Once a Lease has had an epoch, every later holder starts a new one, even if the
+/// Lease was deleted in between, so that the previous leader cannot write any more. Leases that never used
+/// epochs are stored unchanged.
 async fn epoch(scope: &Scope<'_>, new: &mut Object, old: Option<&Object>) -> api::Result<Extra> {
     let known = old.and_then(|old| old.annotation(EPOCH)).map(str::to_owned);
     let (holder, count) = (new.str_at(HOLDER), new.i64_at(TRANSITIONS));

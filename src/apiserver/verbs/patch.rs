@@ -189,8 +189,9 @@ impl Applied {
         }
     }
 
-    /// Removes the changed fields from the managers of other versions, or fails with a conflict. With a
-    /// conversion webhook, those fields have other names in other versions.
+    /// Takes ownership of the changed fields from managers that wrote in other API versions, or fails with a
+    /// conflict. This extra step is needed with a conversion webhook, because a field may have a different
+    /// name in each version.
     async fn follow(&self, ctx: &Context, current: &Object, merged: &mut Object) -> api::Result<()> {
         let r = &ctx.resource;
         if r.webhook().is_none() || managed::is_same_but(current, merged, &["managedFields"]) {

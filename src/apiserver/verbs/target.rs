@@ -178,8 +178,8 @@ impl Target<'_> {
         Err(Status::server_timeout(&resource.group_resource(), "update", 1))
     }
 
-    /// Whether the object is changed in its stored version, to avoid calling a conversion webhook. The
-    /// server's own changes are valid in any version.
+    /// Whether to change the object in the version in which it is stored, which avoids calling a conversion
+    /// webhook. This is done only for the server's own changes, which are valid in any version.
     fn keeps_version(&self) -> bool {
         self.scope.user.is_none() && self.scope.resource.webhook().is_some()
     }

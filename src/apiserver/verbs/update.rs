@@ -230,7 +230,8 @@ struct With<'a> {
 impl Change for With<'_> {
     async fn plan(&self, current: &Object) -> api::Result<Plan> {
         let mut new = (self.f)(current.clone())?;
-        // The server writes status and spec together; only the generation follows the strategy.
+        // Unlike a client, the server may write status and spec together, so the strategy's `prepare_update`
+        // is skipped. The generation is therefore not incremented.
         carry_over(&mut new, current);
         self.scope.default(&mut new);
         self.scope.validate(&new, Some(current))?;

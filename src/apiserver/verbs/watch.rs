@@ -44,7 +44,9 @@ thread_local! {
     static ENCODED: RefCell<VecDeque<Encoded>> = const { RefCell::new(VecDeque::new()) };
 }
 
-/// An encoded event and its inputs. The weak pointers keep nothing alive, but prevent reuse of the addresses.
+/// An encoded event, with the entry, resource and format that it was encoded from. The entry and resource are
+/// compared by address; the weak pointers keep the addresses from being reused without keeping the data
+/// alive.
 struct Encoded {
     entry: Weak<Entry>,
     resource: Weak<Resource>,
@@ -280,8 +282,8 @@ impl Watcher {
 }
 
 /// Waits until the cache is recent enough for a watch. `streams_list` is `sendInitialEvents=true`. Returns
-/// `false` for a revision that the store has not reached: the client got it before a restore and would miss
-/// all changes up to it.
+/// `false` if the store has not reached `revision`. The client then got that revision before the store was
+/// restored from a backup, and its watch would miss all changes up to that revision.
 async fn catch_up(cache: &WatchCache, revision: Option<u64>, streams_list: bool) -> api::Result<bool> {
     let behind = |error| Status::too_many_requests(format!("the watch cannot start yet: {error}"), 1);
     match revision {

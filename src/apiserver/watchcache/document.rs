@@ -126,7 +126,8 @@ impl Document {
     /// Writes the JSON with the resourceVersion. Includes `kind` and `apiVersion` if `typed`.
     pub(super) fn write(&self, revision: u64, typed: bool, out: &mut BytesMut) {
         let (head, rest) = self.bytes.split_at(self.place as usize);
-        // A shared part starts with a quote, and what follows it in `rest` may be the middle of a string.
+        // Do not look for the closing brace in `rest` if a shared part comes first. That part starts with a
+        // quote, so `metadata` is not empty, and `rest` may then start in the middle of a string.
         let is_shared = self.shared.first().is_some_and(|(position, _)| *position == head.len());
         let end = if !is_shared && rest.trim_ascii_start().starts_with(b"}") { "\"" } else { "\"," };
         out.reserve(self.len());
@@ -170,9 +171,9 @@ pub(crate) fn versioned(value: Bytes, revision: u64) -> Option<Bytes> {
     Some(Document::unshared(value, body + METADATA.len(), body).line(revision))
 }
 
-/// Guesses the parts that objects have in common. Names, UIDs, addresses and times differ and contain digits,
-/// so a part is the run between two digits, without the strings that contain them. A wrong guess costs memory
-/// but does not change the output.
+/// Guesses which parts of `json` other objects have too. The values that differ between objects (names, UIDs,
+/// addresses and times) contain digits. So each part is a stretch without digits, trimmed to begin and end at
+/// a quote. A wrong guess costs memory but does not change the output.
 fn common(json: &[u8], alike: Alike) -> impl Iterator<Item = &[u8]> {
     let opening: &[u8] = match alike {
         Alike::ManagedFields => b"\"f:",

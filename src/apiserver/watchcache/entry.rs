@@ -52,9 +52,9 @@ pub(crate) struct Entry {
     used: AtomicBool,
 }
 
-/// The parsed form of an entry. It takes about ten times the memory of the JSON and counts against no limit.
-/// It is therefore built on first use and kept only while it is in use and is the object's latest state. It
-/// omits `managedFields`, which are often half of an object.
+/// The parsed form of an entry. It takes about ten times the memory of the JSON, and no size limit of the
+/// cache accounts for it. It is therefore built on first use, and kept only while it is in use and the entry
+/// is the object's latest state. It omits `managedFields`, which are often half of an object.
 #[derive(Clone, Debug, Default)]
 enum Parsed {
     #[default]
@@ -159,7 +159,7 @@ impl Entry {
         self.damaged
     }
 
-    /// The object as the conversion webhook converted it to `version`.
+    /// Looks up the result of converting this object to `version` with the conversion webhook.
     pub(crate) fn image(self: &Arc<Self>, version: &str) -> Image<Arc<Self>> {
         self.images.as_ref().map_or(Image::Absent, |images| images.get(version, self))
     }
@@ -263,7 +263,8 @@ impl Entry {
         true
     }
 
-    /// A copy of the entry with the revision at which the object was deleted or left a selection.
+    /// Returns a copy of the entry for a `DELETED` event. `revision` is the revision at which the object was
+    /// deleted or stopped matching a watcher's selectors.
     fn end(&self, revision: u64) -> Self {
         Entry {
             key: self.key.clone(),

@@ -202,7 +202,8 @@ impl WatchCache {
 }
 
 impl Topology {
-    /// Applies a change to a key that had no shard at lookup. A shard may have been registered since.
+    /// Applies a change to a key whose resource had no shard when the key was first looked up. Looks again,
+    /// because a shard may have been registered since.
     fn place(&mut self, key: String, event: &store::Event) {
         if let Some((shard, suffix)) = self.find(&key) {
             shard.apply(&[(suffix, event)]);

@@ -1,4 +1,5 @@
-//! Fetches the store's latest revision, with one request for all readers that arrived before it was sent.
+//! Fetches the store's latest revision. One request to the store serves all readers that were waiting when it
+//! was sent.
 
 use crate::store::{Batches, Kv, KvError, KvResult};
 use std::sync::Arc;

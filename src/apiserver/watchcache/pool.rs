@@ -7,7 +7,8 @@ use std::sync::Arc;
 
 /// Bookkeeping overhead per part, in bytes.
 const OVERHEAD: usize = 48;
-/// Bytes that can always be added between two sweeps, even if few are in use.
+/// The pool sweeps once the bytes added since the last sweep exceed both this number and the bytes that were
+/// in use then.
 const SLACK: usize = 1 << 20;
 
 #[derive(Default)]

@@ -68,7 +68,7 @@ enum Outcome {
 
 impl Candidate {
     fn saw(&self, took: Duration) {
-        // Cap the sample at the renew deadline: any longer delay loses leadership equally.
+        // Cap the sample at the renew deadline: beyond it, leadership is lost however long the delay is.
         let took = took.min(self.config.renew);
         self.pace.lock().saw(took, Instant::now());
     }
@@ -79,7 +79,8 @@ impl Candidate {
         pace.term(self.config.lease, self.config.retry / 2, Instant::now())
     }
 
-    /// The deadlines of a Lease that was requested at `sent` with duration `term`.
+    /// Computes when to renew `lease` and until when it is safely held, given that it was requested at `sent`
+    /// with duration `term`.
     pub(super) fn held(&self, lease: Lease, sent: Instant, term: Duration) -> Held {
         let margin = self.config.lease.saturating_sub(self.config.renew);
         let pause = self.config.retry.mul_f64(term.div_duration_f64(self.config.lease));

@@ -10,7 +10,8 @@ use parking_lot::{Mutex, MutexGuard};
 
 use crate::framework::controller::{Context, Key, elapsed};
 
-/// By object: the timestamp, its age when first observed, and the uptime at that moment.
+/// Stores for each object a timestamp, the timestamp's age when first observed, and the uptime at that
+/// moment.
 #[derive(Default)]
 pub(crate) struct Ages(Mutex<HashMap<Key, (Timestamp, Duration, Duration)>>);
 

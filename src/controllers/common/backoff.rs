@@ -10,13 +10,14 @@ use crate::framework::controller::Key;
 const FIRST: Duration = Duration::from_secs(1);
 const LONGEST: Duration = Duration::from_secs(5 * 60);
 
-/// By owner and slot (an ordinal or a node): the uptime at the last replacement, and the delay before the
-/// next.
+/// Stores for each owner and slot (an ordinal or a node) the uptime at which a failed pod was last replaced,
+/// and the delay before the next replacement.
 #[derive(Default)]
 pub(crate) struct Backoff(Mutex<HashMap<(Key, String), (Duration, Duration)>>);
 
 impl Backoff {
-    /// The remaining delay before a failed pod is replaced. Zero means now, and records the replacement.
+    /// Returns the remaining delay before the failed pod at `place` may be replaced. If it is zero, the
+    /// caller may replace the pod now, and this call records the replacement.
     pub(crate) fn next(&self, set: &Key, place: &str, uptime: Duration) -> Duration {
         let mut known = self.0.lock();
         known.retain(|_, (last, _)| uptime.saturating_sub(*last) < 2 * LONGEST);

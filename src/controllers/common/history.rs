@@ -45,7 +45,7 @@ pub(crate) trait Revised: Watched {
     fn collided(&self, count: i32) -> Self;
 }
 
-/// Implements [`Revised`] for kinds whose fields have the same names; each has its own label for the hash.
+/// Implements [`Revised`] for kinds that use the same field names. Each kind supplies its own hash label.
 macro_rules! revised {
     ($($kind:ty: $label:expr;)*) => {
         $(impl Revised for $kind {
@@ -88,8 +88,8 @@ pub(crate) struct History {
 }
 
 impl History {
-    /// The revisions of `owner`, of which the newest has its current template. `Err` is a plan that must run
-    /// first.
+    /// Returns the revisions of `owner`; the newest one holds the owner's current template. `Err` is a plan
+    /// that must run first.
     pub(crate) fn of<K: Revised>(context: &Context<'_>, owner: &K) -> Result<Self, Plan> {
         let (Some(template), Some(selector)) = (owner.template(), owner.selector()) else {
             return Err(Plan::none());

@@ -20,7 +20,7 @@ use crate::{
     },
 };
 
-/// Name of an object's controller, if that is of this kind.
+/// Returns the name of the object's controller, if the controller is of the given `kind`.
 #[must_use]
 pub(crate) fn owner_name(meta: &ObjectMeta, kind: &str) -> Option<String> {
     controller_of(meta).filter(|r| r.kind == kind).map(|r| r.name.clone())
@@ -35,8 +35,8 @@ pub(crate) fn owners<C: Watched>(delta: &Delta<C>, kind: &str) -> Vec<Key> {
     keys
 }
 
-/// The dependents of `owner` among `owned` and `orphans`. `Err` is a plan that must run first: a live read of
-/// the owner, adoptions or releases.
+/// Returns the objects in `owned` and `orphans` that are dependents of `owner`. `Err` is a plan that must run
+/// first: it reads the owner from the API server, or adopts or releases objects.
 pub(crate) fn claim<O: Watched, C: Watched>(
     context: &Context<'_>,
     owner: &O,

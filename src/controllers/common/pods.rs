@@ -157,7 +157,8 @@ fn prune_empty(value: &mut Value) {
     }
 }
 
-/// The value of the hash label for a template; a collision counter changes it.
+/// Computes the value of the hash label for `template`. A different `collisions` count gives a different
+/// hash.
 #[must_use]
 pub(crate) fn template_hash(template: &PodTemplateSpec, collisions: Option<i32>) -> String {
     let mut value = crate::framework::controller::json(template);

@@ -27,7 +27,8 @@ const META: &str = "application/json;as=PartialObjectMetadata;g=meta.k8s.io;v=v1
 const METAS: &str = "application/json;as=PartialObjectMetadataList;g=meta.k8s.io;v=v1,application/json";
 /// Maximum concurrent requests of one batch.
 const PARALLEL: usize = 64;
-/// Maximum concurrent reads: of API groups during discovery, and of a plan's questions.
+/// Maximum number of concurrent reads, both when discovering API groups and when answering a plan's
+/// questions.
 const QUESTIONS: usize = 16;
 
 /// What the stores must reflect before the key that caused a write is reconciled again.

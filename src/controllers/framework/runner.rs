@@ -29,8 +29,8 @@ use crate::framework::{
 /// Interval for rechecking whether the stores reflect a key's writes. Usually their watch events wake the key
 /// sooner.
 const RECHECK_INTERVAL: Duration = Duration::from_millis(20);
-/// After this time a write counts as observed: its object may have been created and deleted between two
-/// lists.
+/// Stop waiting for a write to appear in the stores after this time. It may never appear if its object was
+/// created and deleted between two lists.
 const PATIENCE: Duration = Duration::from_secs(30);
 /// Maximum rounds of questions in one pass.
 const ROUNDS: usize = 16;

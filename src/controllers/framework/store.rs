@@ -115,7 +115,7 @@ pub(crate) struct MetaDelta {
     pub(crate) new: Option<Arc<ObjectMeta>>,
 }
 
-/// The field selector of a kind whose store holds only some of its objects.
+/// Returns the field selector that restricts the store of `kind`; `None` if the store holds all its objects.
 pub(crate) fn part_of(kind: &str) -> Option<&'static str> {
     match kind {
         "ConfigMap" => Some("metadata.name=kube-root-ca.crt"),
@@ -134,9 +134,11 @@ macro_rules! kinds {
                 #[doc = concat!("The store of kind ", stringify!($kind), ".")]
                 pub(crate) $field: Store<$kind>,
             )*
-            /// Secrets that are bootstrap tokens. A field selector names one type, so they have a watch of their own.
+            /// Secrets that are bootstrap tokens. They need their own watch, because a field selector can
+            /// select only one Secret type.
             pub(crate) bootstrap_tokens: Store<Secret>,
-            /// The ConfigMap `kube-public/cluster-info`, which has a watch of its own for the same reason.
+            /// The ConfigMap `kube-public/cluster-info`. It needs its own watch, because a field selector can
+            /// select only one name.
             pub(crate) cluster_info: Store<ConfigMap>,
         }
 

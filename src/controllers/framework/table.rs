@@ -221,7 +221,7 @@ const CONTROLLERS: &[Row] = &[
         make: token_secrets,
     },
     Row {
-        // Upstream leaves it out of `*`; here hosts always join with bootstrap tokens.
+        // Enabled by `--controllers=*`, unlike upstream, because hosts always join with bootstrap tokens.
         name: "token-cleaner-controller",
         alias: "tokencleaner",
         source: "token-cleaner",
@@ -229,7 +229,7 @@ const CONTROLLERS: &[Row] = &[
         make: |_| made(tokencleaner::TokenCleaner),
     },
     Row {
-        // Also in `*`, unlike upstream, because hosts join with bootstrap tokens.
+        // Enabled by `--controllers=*`, unlike upstream, because hosts join with bootstrap tokens.
         name: "bootstrap-signer-controller",
         alias: "bootstrapsigner",
         source: "bootstrap-signer",

@@ -74,11 +74,12 @@ pub(crate) struct Graph {
     /// Owners known to be absent: namespace (empty for all namespaces) and UID.
     gone: HashSet<(String, String)>,
     kinds: HashMap<(String, String), Resource>,
-    /// Number of discoveries that have begun.
+    /// The number of API discovery rounds that have begun.
     begun: u64,
-    /// Number of the latest discovery whose resources have all been listed.
+    /// The sequence number of the latest discovery round whose resources have all been listed.
     listed: u64,
-    /// By UID of an owner that waits for its dependents: the first discovery that began after its deletion.
+    /// For each owner (by UID) that waits for its dependents, the number of the first discovery round that
+    /// begins after the owner's deletion was observed.
     needed: HashMap<String, u64>,
 }
 
@@ -120,7 +121,8 @@ impl Graph {
             Some((key, before)) => (key.clone(), Some(before.clone())),
             None => (Arc::from(uid.as_str()), None),
         };
-        // A deleted UID reappears only after a restore of the store, which may have restored its owners too.
+        // A deleted UID reappears only if the cluster's data was restored from a backup. The restore may have
+        // brought back other deleted owners too, so forget which ones are absent.
         if before.is_none() && self.is_gone("", &uid) {
             self.gone.clear();
         }
@@ -219,7 +221,7 @@ impl Graph {
         self.listed >= self.needed.get(owner).copied().unwrap_or(1)
     }
 
-    /// Whether an owner waits for another discovery.
+    /// Whether the deletion of some owner is waiting for another round of API discovery.
     pub(crate) fn needs_discovery(&self) -> bool {
         self.needed.values().any(|needed| *needed > self.listed)
     }

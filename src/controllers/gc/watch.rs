@@ -38,7 +38,8 @@ use crate::framework::{
 const DISCOVER: Duration = Duration::from_secs(15);
 /// Interval between discoveries while some resource is not yet listed.
 const SOON: Duration = Duration::from_secs(1);
-/// Interval for checking whether an owner waits for a discovery, or may proceed after one.
+/// Interval for checking whether the deletion of an owner needs a new round of API discovery, or can proceed
+/// because that round has finished.
 pub(super) const TICK: Duration = Duration::from_millis(250);
 /// How long groups and resources that cannot be read hold up foreground and orphan deletions. One broken conversion
 /// webhook or extension API server must not block them for ever.
@@ -108,7 +109,8 @@ pub(crate) async fn follow(
     }
 }
 
-/// Waits a moment for new watches, and returns the least advanced state.
+/// Waits briefly for new watches to finish their initial list, and returns the least advanced state among all
+/// watches.
 async fn first_lists(watches: &mut HashMap<Resource, Watch>) -> FirstList {
     let deadline = Instant::now() + SOON;
     for watch in watches.values_mut() {
@@ -118,7 +120,8 @@ async fn first_lists(watches: &mut HashMap<Resource, Watch>) -> FirstList {
     watches.values().map(|watch| *watch.list.borrow()).min().unwrap_or(FirstList::Done)
 }
 
-/// Whether the graph counts as complete. A slow list is waited for without limit, a failing one for [`PATIENCE`].
+/// Whether the ownership graph counts as complete. It never does while an initial list is pending. If a list
+/// fails, it does after [`PATIENCE`].
 fn is_listed(state: FirstList, failing_since: &mut Option<Instant>, now: Instant) -> bool {
     match state {
         FirstList::Pending => false,
@@ -130,7 +133,7 @@ fn is_listed(state: FirstList, failing_since: &mut Option<Instant>, now: Instant
     }
 }
 
-/// Waits until the next discovery is due, or an owner needs it.
+/// Sleeps for `longest`, or until the deletion of an owner needs a new round of API discovery.
 async fn pause(collector: &GarbageCollector, longest: Duration) {
     let due = Instant::now() + longest;
     loop {

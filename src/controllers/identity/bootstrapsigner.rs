@@ -46,7 +46,7 @@ impl Controller for BootstrapSigner {
             data.extend(
                 token.sign(&kubeconfig).map(|signature| (format!("{PREFIX}{}", token.id), signature)),
             );
-            // The token cleaner may be disabled.
+            // Requeue for the token's expiry, because the token cleaner may be disabled and not delete it.
             if let Some(end) = expiration(&secret) {
                 plan.requeue_in(elapsed(context.now, end).min(RECHECK));
             }
@@ -81,7 +81,8 @@ impl<'a> Token<'a> {
         may_sign.then_some(Self { id, secret: text("token-secret")? })
     }
 
-    /// A JWS with detached content (RFC 7515, appendix F). kubeadm compares it as text, so the header is written out.
+    /// Signs `content` as a JWS with detached content (RFC 7515, appendix F). The header is formatted by
+    /// hand, because kubeadm compares signatures as text.
     fn sign(&self, content: &str) -> Option<String> {
         let header = BASE64_URL_SAFE_NO_PAD.encode(format!(r#"{{"alg":"HS256","kid":"{}"}}"#, self.id));
         let message = format!("{header}.{}", BASE64_URL_SAFE_NO_PAD.encode(content));
@@ -109,7 +110,7 @@ mod tests {
     const SIGNATURE: &str =
         "eyJhbGciOiJIUzI1NiIsImtpZCI6ImFiY2RlZiJ9..3ZR7IfHD4V0NLYjj9trDyCFIZSwMzkyMpnxx9vCiSPI";
 
-    /// The data that is written, if any, and the seconds until the next reconcile.
+    /// Reconciles once. Returns the ConfigMap data that is written, if any, and the requeue delay in seconds.
     fn reconcile(data: Value, overrides: &[(&str, &str)]) -> (Option<Value>, Option<u64>) {
         let usual = [
             ("token-id", "abcdef"),

@@ -33,9 +33,9 @@ const CLASS: &str = "trireme.io/node";
 const EXCLUDED: &str = "node.kubernetes.io/exclude-from-external-load-balancers";
 /// Taint of nodes that the cluster autoscaler is about to delete.
 const AUTOSCALER_TAINT: &str = "ToBeDeletedByClusterAutoscaler";
-/// Time for a new Service to get endpoints before the event UnAvailableLoadBalancer.
+/// How long a new Service may be without endpoints before an UnAvailableLoadBalancer event is recorded.
 const PATIENCE: Duration = Duration::from_secs(10);
-/// Host ports that no Service may use, each with its user.
+/// Ports that no Service may use, each with the name of the host component that uses it.
 const HOST: &[(&str, i32, &str)] = &[
     ("TCP", 22, "SSH"),
     ("TCP", 10250, "the kubelet"),
@@ -165,7 +165,7 @@ fn host_ports(pod: &Pod) -> BTreeSet<(String, i32)> {
     ports.filter_map(taken).collect()
 }
 
-/// The addresses for a Service, or the conflict over one of its ports.
+/// Returns the node addresses to publish for `service`. `Err` describes a conflict over one of its ports.
 fn addresses(stores: &Stores, service: &Service) -> Result<BTreeSet<Ipv4Addr>, String> {
     if let Some(taken) = taken(stores, service) {
         return Err(taken);

@@ -58,7 +58,7 @@ pub(crate) struct Port {
     pub(crate) app_protocol: Option<String>,
 }
 
-/// The spec of a Service whose endpoints are found by selector.
+/// Returns the Service's spec, if the Service finds its endpoints by a selector.
 pub(crate) fn selecting(service: &Service) -> Option<&ServiceSpec> {
     let spec = service.spec.as_ref()?;
     let external = spec.type_.as_deref() == Some("ExternalName");

@@ -28,8 +28,8 @@ use crate::{
 /// The condition of a pod that is about to be deleted because of a disruption.
 pub(super) const DISRUPTION: &str = "DisruptionTarget";
 
-/// The controller, with the pending evictions by pod UID: the age of the taints and the uptime when each was
-/// first seen.
+/// The taint eviction controller. For each pod (by UID) whose eviction is pending, it stores how old the
+/// taints were when it first saw them, and the uptime at that moment.
 #[derive(Default)]
 pub(crate) struct Eviction {
     pending: Mutex<HashMap<String, (Duration, Duration)>>,
@@ -109,7 +109,7 @@ fn age(taints: &[&Taint], now: Timestamp) -> Duration {
     added.map(|added| elapsed(added, now)).unwrap_or_default()
 }
 
-/// How long the tolerations tolerate all the taints; `None` means forever.
+/// Returns how long a pod with `tolerations` may stay on a node with `taints`; `None` means forever.
 fn bearing(taints: &[&Taint], tolerations: &[Toleration]) -> Option<Duration> {
     let mut least: Option<Duration> = None;
     for taint in taints {

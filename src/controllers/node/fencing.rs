@@ -29,7 +29,7 @@ const MARGIN: Duration = Duration::from_secs(5);
 /// Delay after a read that did not confirm the Lease.
 const RETRY: Duration = Duration::from_secs(1);
 
-/// The last seen version of a Lease that carries a promise.
+/// The last seen version of a node's Lease in which the kubelet promises to self-fence.
 struct Renewal {
     /// The Lease's UID and resourceVersion.
     version: (Option<String>, Option<String>),
@@ -41,7 +41,8 @@ struct Renewal {
 }
 
 impl Renewal {
-    /// The time until the pods have certainly stopped. A tenth is added for clocks that run at different rates.
+    /// Returns the time until the node's pods have certainly stopped. Adds 10% to the promised time, because
+    /// clocks run at different rates.
     fn left(&self, uptime: Duration) -> Duration {
         (self.promised + self.promised / 10 + MARGIN).saturating_sub(uptime.saturating_sub(self.seen))
     }
@@ -88,7 +89,8 @@ impl Controller for Fencing {
 
     fn wake(&self, _: &Stores, change: &Change) -> Vec<Key> {
         match change {
-            // Other renewals only postpone the deletion, for which the node is already queued.
+            // Only a change of the promised time needs a reconcile. An ordinary renewal merely postpones the
+            // deletion, and the node is already queued for that.
             Change::Lease(d)
                 if d.differs(|lease| promise(&lease.metadata)) && d.key().namespace == LEASES =>
             {

@@ -74,7 +74,7 @@ struct State {
     health: HashMap<String, Health>,
     /// By zone, the uptime at which a node last got a NoExecute taint.
     evicted: HashMap<String, Duration>,
-    /// The uptime when a node became ready after none had been.
+    /// The uptime at which the last total outage ended: a node became ready while no other node was.
     outage_ended: Option<Duration>,
 }
 
@@ -100,7 +100,7 @@ fn heartbeat(node: &Node) -> Option<Timestamp> {
     condition(node, "Ready")?.last_heartbeat_time.as_ref().map(|t| t.0)
 }
 
-/// The node of a pod that has just become ready, if that node is not ready.
+/// Returns the name of the pod's node if the pod has just become ready although the node is not ready.
 fn recovered_on<'a>(stores: &Stores, delta: &'a Delta<Pod>) -> Option<&'a str> {
     let (old, new) = (delta.old.as_deref()?, delta.new.as_deref()?);
     let name = pods::node(new).filter(|_| pods::is_ready(new) && !pods::is_ready(old))?;
@@ -190,7 +190,8 @@ impl Controller for Lifecycle {
                 let dead = stores.nodes.get(&key).is_some_and(|n| ready(&n) == "Unknown");
                 if dead { vec![key] } else { Vec::new() }
             }
-            // No heartbeat may follow this pod update, so the node's grace period needs a new timer.
+            // The node may send no heartbeat after this pod update, so reconcile it to restart its grace
+            // timer.
             Change::Pod(d) => recovered_on(stores, d).map(|name| Key::new("", name)).into_iter().collect(),
             _ => Vec::new(),
         }

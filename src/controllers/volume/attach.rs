@@ -42,7 +42,7 @@ pub(crate) struct Attacher {
     forces: bool,
     /// The uptime at which each attachment became unneeded, by the attachment's name.
     unwanted: Mutex<HashMap<String, Duration>>,
-    /// The pods that have received a Multi-Attach event, by UID, with the volume.
+    /// The pods (by UID) that have received a Multi-Attach event, each with the volume that it was about.
     told: Mutex<HashMap<String, Key>>,
 }
 
@@ -128,7 +128,7 @@ fn volumes(stores: &Stores, pod: &Pod) -> Vec<Key> {
     volumes.map(|volume| Key::of_meta(&volume.metadata)).collect()
 }
 
-/// The node on which a pod needs its volumes, if it does.
+/// Returns the pod's node, if the pod needs its volumes attached there.
 fn needs(pod: &Pod) -> Option<&str> {
     let has_ended = |one: &ContainerStatus| one.state.as_ref().is_none_or(|state| state.running.is_none());
     let mut containers = pod.status.iter().flat_map(|status| status.container_statuses.iter().flatten());

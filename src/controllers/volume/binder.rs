@@ -46,7 +46,8 @@ impl Controller for Binder {
     }
 }
 
-/// The claim, the volume that it names, and the volumes whose `claimRef` names it.
+/// Returns the keys to reconcile when a claim changes: the claim itself, the volume in its `volumeName`, and
+/// the volumes whose `claimRef` points to the claim.
 fn of_claim(stores: &Stores, delta: &Delta<PersistentVolumeClaim>) -> Vec<Key> {
     let key = delta.key();
     let named = delta.both().filter_map(|claim| volume_name(claim)).map(|name| Key::new("", name));
@@ -57,8 +58,8 @@ fn of_claim(stores: &Stores, delta: &Delta<PersistentVolumeClaim>) -> Vec<Key> {
     keys
 }
 
-/// The volume and the claims in its `claimRef`; for an unclaimed volume, also the pending claims of its
-/// class.
+/// Returns the keys to reconcile when a volume changes: the volume itself and the claims in its old and new
+/// `claimRef`. If the volume is unclaimed, also returns the pending claims of its StorageClass.
 fn of_volume(stores: &Stores, delta: &Delta<PersistentVolume>) -> Vec<Key> {
     let mut keys = vec![delta.key()];
     for claim in delta.both().filter_map(|volume| claim_of(volume)) {
@@ -84,8 +85,8 @@ fn waiting(stores: &Stores, wanted: impl Fn(&PersistentVolumeClaim) -> bool) -> 
     waits.map(|claim| Key::of_meta(&claim.metadata)).collect()
 }
 
-/// The released volumes on a node, whose data it must delete, and the pending claims for which it is the
-/// selected node.
+/// Returns the keys to reconcile when a node changes: the released volumes whose data is on the node, and the
+/// pending claims for which the scheduler has selected the node.
 fn on_node(stores: &Stores, delta: &Delta<Node>) -> Vec<Key> {
     let node = delta.latest();
     let hosts = provision::hostname(node);

@@ -158,8 +158,8 @@ fn mark(meta: &mut k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta, k
     meta.annotations.get_or_insert_default().entry(key.into()).or_insert_with(|| value.into());
 }
 
-/// The claim with the status Bound and the volume's properties; `None` if it is already bound. A bound
-/// claim's capacity is not reset, because resizers change it.
+/// Returns the claim with its status set to Bound and filled in from `volume`; `None` if it is already bound.
+/// A bound claim's capacity is not reset, because resizers change it.
 fn holds(claim: &PersistentVolumeClaim, volume: &PersistentVolume) -> Option<PersistentVolumeClaim> {
     let old = claim.status.as_ref();
     if old.is_some_and(|s| s.phase.as_deref() == Some("Bound") && s.capacity.is_some()) {

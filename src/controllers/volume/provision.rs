@@ -63,7 +63,7 @@ fn external(claim: &PersistentVolumeClaim, provisioner: &str) -> Plan {
     plan
 }
 
-/// Why a directory on one node's disk cannot satisfy the claim, if it cannot.
+/// Returns the reason why a local volume (a directory on one node's disk) cannot satisfy `claim`, if any.
 fn refusal(claim: &PersistentVolumeClaim, class: &StorageClass) -> Option<String> {
     let spec = claim.spec.as_ref()?;
     let modes = spec.access_modes.as_deref().unwrap_or_default();

@@ -239,7 +239,7 @@ fn storage_classes_control_provisioning() {
         objects.push((PVC, "a", of_class()));
         check(&objects, &["claim a Pending"], &[told]);
     }
-    // The cluster got a default class after the claim.
+    // A default StorageClass is created after the claim.
     let mut default = class("csi.example.com", "WaitForFirstConsumer");
     default["metadata"] = json!({"annotations": {"storageclass.kubernetes.io/is-default-class": "true"}});
     let open = claim(json!({"storageClassName": null}));

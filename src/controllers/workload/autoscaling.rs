@@ -35,8 +35,8 @@ use crate::framework::{
     store::{Change, Stores},
 };
 
-/// Autoscalers younger than this are synced more often, because pods created with them get their first
-/// metrics in that time.
+/// Autoscalers younger than this are synced more often, because pods that were created together with the
+/// autoscaler get their first metrics during this period.
 const NEW: Duration = Duration::from_secs(30);
 const NEW_PERIOD: Duration = Duration::from_secs(5);
 
@@ -56,7 +56,8 @@ struct Memory {
 }
 
 impl Memory {
-    /// The error of the last pass's scaling, if it failed. Also removes the failed change from the history.
+    /// Returns the error message if the previous pass failed to scale the target, and removes that failed
+    /// change from the history.
     fn refusal(&mut self, failure: Option<&str>, current: i32) -> Option<String> {
         let (tried, failure) = (self.tried.take(), failure?);
         let (from, _) = tried.filter(|(_, to)| *to != current)?;
@@ -213,7 +214,8 @@ fn wish(
     }
 }
 
-/// The largest proposal and its metric. If any metric could not be read, a proposal to scale down is ignored.
+/// Returns the largest replica count that a metric proposes, and a description of that metric. If any metric
+/// could not be read, a proposal to scale down is ignored.
 fn heed(report: &mut Report<'_>, current: i32, opinion: Opinion) -> Option<(i32, String)> {
     report.status.current_metrics = Some(opinion.statuses);
     for problem in &opinion.problems {

@@ -141,7 +141,7 @@ struct Pass<'a> {
 }
 
 impl<'a> Pass<'a> {
-    /// Computes the current status. `Err` holds the questions that must be answered first.
+    /// Computes the current status. `Err` lists the API reads whose results are still needed.
     fn new(
         context: &'a Context<'a>,
         cron: &'a CronJob,

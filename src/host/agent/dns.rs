@@ -34,7 +34,8 @@ fn node_of(pod: &Pod) -> Option<&str> {
     pod.spec.as_ref()?.node_name.as_deref()
 }
 
-/// The pod to move, if there are several, all ready and on one node. All masters choose the same one.
+/// Returns the DNS pod to move to another node, if there are several pods and all are ready and on the same
+/// node. All masters choose the same pod.
 fn surplus(pods: &[Pod]) -> Option<&Pod> {
     let serves = |pod: &Pod| {
         let mut conditions = pod.status.iter().flat_map(|status| status.conditions.iter().flatten());
@@ -46,8 +47,8 @@ fn surplus(pods: &[Pod]) -> Option<&Pod> {
     pods.iter().max_by_key(|pod| (pod.creation_timestamp(), pod.name_any())).filter(|_| is_crowded)
 }
 
-/// Whether another node can run pods and became Ready after this pod was created. The time check prevents a
-/// loop if the scheduler puts the replacement on the same node again.
+/// Whether `node` is a different node from that of `pod`, can run pods, and became Ready after `pod` was
+/// created. The time check prevents a loop if the scheduler puts the replacement on the same node again.
 fn is_new_place(node: &Node, pod: &Pod) -> bool {
     let ready_since =
         conditions(node).find(|one| one.type_ == "Ready").and_then(|one| one.last_transition_time.clone());

@@ -9,7 +9,8 @@ use crate::{Error, Result, config::components::Host, machine::image_folder};
 /// How often the folder is listed.
 pub(super) const PERIOD: Duration = Duration::from_secs(3);
 
-/// Imports the archives that are due, or `all`. It can be cancelled between two archives.
+/// Imports the image archives that are due for import, or every archive if `all` is set. It can be cancelled
+/// between two archives.
 pub(super) async fn import(host: &Host, all: bool) -> Result<()> {
     if all {
         blocking(host, image_folder::start).await?;

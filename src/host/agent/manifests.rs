@@ -1,4 +1,5 @@
-//! Keeps the objects of this master's manifests applied, by server-side apply. Nothing is ever deleted.
+//! Applies the objects in this master's manifest files with server-side apply, and applies them again when
+//! they drift. Nothing is ever deleted.
 //!
 //! An object is applied again only when its manifest or its resourceVersion has changed, so a pass over
 //! up-to-date add-ons only reads metadata. An empty folder causes no passes.
@@ -49,7 +50,7 @@ type Files = BTreeMap<String, (Stamp, Arc<Manifest>)>;
 #[derive(Default)]
 pub(super) struct Addons {
     files: Files,
-    /// The digest that was applied and the resourceVersion that resulted, by key.
+    /// For each object's key: the digest of the manifest last applied, and the resulting resourceVersion.
     applied: BTreeMap<String, (String, Option<String>)>,
     /// When the last pass ended; `None` if one is due.
     passed: Option<Instant>,
@@ -93,8 +94,8 @@ impl Addons {
                 stale.push((key, object));
             }
         }
-        // The records are read after the objects: if another master's newer file caused the drift, its claim
-        // is published by now.
+        // The masters' records are read after the objects. If an object differs because another master
+        // applied a newer file, that master has published its claim to the object by now.
         let mut records = in_time(Records::read(&client, &host)).await?;
         let former = records.0.get(&host.name).cloned().unwrap_or_default();
         plan.keep_claims_of_wrong_files(&former);
@@ -183,7 +184,7 @@ struct Plan<'a> {
     /// The objects with their keys, in apply order.
     objects: Vec<(String, &'a Object)>,
     claims: BTreeMap<String, Claim>,
-    /// File and message.
+    /// The errors, as (file name, message).
     failures: Vec<(String, String)>,
 }
 
@@ -212,8 +213,8 @@ impl<'a> Plan<'a> {
         plan
     }
 
-    /// Keeps the claims of files with errors, so that a syntax error does not let another master's older
-    /// version win.
+    /// For each file that now has errors, keeps the claims that this master published for it in `former`.
+    /// Otherwise a syntax error would let another master's older version of an object win.
     fn keep_claims_of_wrong_files(&mut self, former: &Record) {
         for (key, claim) in &former.claims {
             if self.failures.iter().any(|(file, _)| *file == claim.file) {
@@ -231,7 +232,7 @@ impl<'a> Plan<'a> {
     }
 }
 
-/// The results of discovery, for one pass.
+/// Caches the results of API discovery for one pass over the manifests.
 struct Kinds {
     client: Client,
     known: HashMap<GroupVersionKind, (ApiResource, Scope)>,

@@ -35,7 +35,7 @@ pub(super) struct Bucket {
 }
 
 impl Bucket {
-    /// The folder that the options name, if any.
+    /// Opens the bucket and prefix given by `--backup-s3-bucket`; `None` if that option is not set.
     pub(super) fn configured(options: &Options) -> Result<Option<Self>> {
         options.backup.s3_bucket.as_deref().map(|location| Self::open(location, options)).transpose()
     }

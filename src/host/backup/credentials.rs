@@ -22,7 +22,7 @@ pub(super) fn read(file: &Path) -> Result<Credentials> {
     })
 }
 
-/// Takes the keys outside of any profile, and those of the profile `default`.
+/// Parses the credentials in `text`. Only settings outside any profile or in the profile `default` are used.
 fn parse(text: &str) -> Option<Credentials> {
     let (mut keys, mut is_default) = (BTreeMap::new(), true);
     for line in text.lines().map(str::trim) {

@@ -1,5 +1,5 @@
-//! Encryption keys for past states. A past state may need keys that have since been retired; the backups from
-//! around that time contain them.
+//! Finds the encryption-at-rest keys for reading the cluster's data as of a past time. That data may need
+//! keys that have since been retired; the backups from around that time contain them.
 
 use jiff::Timestamp;
 use serde_json::Value;
@@ -13,7 +13,8 @@ pub(crate) fn around<'a>(backups: &'a [Backup<'a>], time: Timestamp) -> &'a [Bac
     &backups[after.saturating_sub(1)..backups.len().min(after + 1)]
 }
 
-/// An EncryptionConfiguration that writes like `newest` and also reads with the providers of `older`.
+/// Merges two EncryptionConfigurations. The result encrypts as `newest` does, and can also decrypt with the
+/// providers of `older`.
 pub(crate) fn merged(newest: &str, older: &str) -> String {
     let parse = |text: &str| serde_saphyr::from_str::<Value>(text).ok();
     let (Some(mut config), Some(old)) = (parse(newest), parse(older)) else { return newest.into() };

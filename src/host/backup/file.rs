@@ -79,7 +79,7 @@ fn masters(setup: &Setup) -> Vec<IpAddr> {
     setup.cluster.masters.iter().map(|master| master.address).collect()
 }
 
-/// The configuration of encryption at rest among a backup's files.
+/// Returns the text of the EncryptionConfiguration, if it is among the backup's `pki/` files.
 pub(crate) fn encryption(authorities: &Authorities) -> Option<&str> {
     authorities.iter().find(|(name, _)| name == admin::ENCRYPTION).map(|(_, text)| text.as_str())
 }
@@ -195,7 +195,7 @@ fn forget(file: &Path) {
 mod tests {
     use super::*;
 
-    /// A file as the first release wrote it.
+    /// Builds a backup file in the format that Trireme's first release wrote.
     fn saved(folder: &Path, store: &[u8]) -> Vec<u8> {
         let authorities = BTreeMap::from([("ca.crt".to_owned(), sum(b"authority"))]);
         let contents = serde_json::json!({

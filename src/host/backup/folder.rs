@@ -57,7 +57,7 @@ pub(crate) struct Disk {
     pub(crate) free: u64,
 }
 
-/// The ID of the cluster with this identity (see [`former`]).
+/// Shortens a cluster's `identity`, the hash described in [`former`], to the ID that names its folder.
 pub(crate) fn id(identity: &str) -> String {
     identity.chars().take(ID).collect()
 }
@@ -67,7 +67,7 @@ pub(super) fn is_id(name: &str) -> bool {
     name.len() == ID && name.bytes().all(|byte| byte.is_ascii_hexdigit())
 }
 
-/// The key of a backup.
+/// The path of a backup that `host` made at time `made`, relative to the cluster's folder.
 pub(super) fn backup_key(made: Timestamp, host: &str) -> String {
     format!("{BACKUPS}/{}-{host}.tar", made.strftime(TIME))
 }

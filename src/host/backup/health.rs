@@ -19,7 +19,8 @@ use crate::{
 /// How much later than planned a backup or the archive may be.
 const GRACE: Duration = Duration::from_secs(300);
 
-/// The outcome of the last attempts. It is stored in `/run`, so that a full disk can still be reported.
+/// The outcome of the latest attempts to back up and to upload. It is stored in `/run`, so that a full disk
+/// can still be reported.
 #[derive(Debug, Default, Deserialize, Serialize)]
 #[serde(default)]
 pub(super) struct Attempts {

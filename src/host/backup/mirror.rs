@@ -32,7 +32,7 @@ struct Plan {
     /// Objects past their retention. They are deleted first, to free space in a full bucket.
     expired: Vec<String>,
     uploads: Vec<Entry>,
-    /// Blocks of files that are complete now.
+    /// Blocks that are no longer needed, because their file has stopped growing and is uploaded whole.
     superseded: Vec<String>,
 }
 
@@ -56,7 +56,8 @@ pub(super) fn upload(folder: &Folder, bucket: &Bucket, host: &str, policy: &Poli
     plan.superseded.iter().try_for_each(|key| bucket.delete(key)).and(expired)
 }
 
-/// The objects that a folder's files become: backups, newest first, then the archive.
+/// Lists the S3 objects in which `files` are stored: the backups first, newest first, then the archive. A
+/// file that is still growing becomes one object per block.
 fn objects(files: &[Entry]) -> Vec<Entry> {
     let mut objects: Vec<Entry> = backups(files).iter().rev().map(|backup| backup.entry.clone()).collect();
     for files in by_member(files).into_values() {
@@ -125,7 +126,7 @@ pub(super) fn fetch(bucket: &Bucket, objects: &[&str], path: &Path) -> Result<()
     objects.iter().try_for_each(|key| bucket.get(key, &mut file))
 }
 
-/// The archive files needed for `time`, each with its objects.
+/// Maps each archive file that is needed to restore to `time` to the keys of the S3 objects that hold it.
 fn needed(remote: &[Entry], time: Option<Timestamp>) -> BTreeMap<&str, Vec<&str>> {
     let mut needed = BTreeMap::new();
     for objects in by_member(remote).into_values() {
@@ -162,8 +163,8 @@ mod tests {
         Timestamp::from_second(second).unwrap()
     }
 
-    /// Builds entries from short names: a number is the backup of that second; any other name is in one
-    /// member's folder.
+    /// Builds entries from abbreviated names. A number stands for the backup made at that second; any other
+    /// name stands for a file in the archive folder of a store member.
     fn entries(names: &[(&str, u64)]) -> Vec<Entry> {
         let key = |name: &str| match name.parse() {
             Ok(second) => backup_key(at(second), "m1"),

@@ -19,21 +19,22 @@ const HEADING: &str = "Backups of a master (keys below `backup:` in /etc/trireme
 #[derive(clap::Args, Clone, Debug, Default, Deserialize, Serialize)]
 #[serde(default, deny_unknown_fields, rename_all = "kebab-case")]
 pub struct BackupOptions {
-    /// Interval between backups; 0 turns off backups and the archive [default: 12h].
+    /// Interval between scheduled backups. 0 turns them off, and also turns off the archive: the continuous
+    /// record of changes that allows restoring to any point in time [default: 12h].
     #[arg(long = "backup-interval", help_heading = HEADING, value_name = "DURATION")]
     pub interval: Option<Period>,
     /// Number of backups that each master keeps [default: 14].
     #[arg(long = "backup-keep", help_heading = HEADING, value_name = "COUNT")]
     pub keep: Option<NonZeroUsize>,
-    /// Retention of the continuous archive, which allows restoring to any point in time; 0 turns it off
-    /// [default: 48h].
+    /// How long to keep the archive, the continuous record of changes that allows restoring to any point in
+    /// time; 0 turns the archive off [default: 48h].
     #[arg(long = "backup-archive-retention", help_heading = HEADING, value_name = "DURATION")]
     pub archive_retention: Option<Period>,
     /// Directory for backups and the archive [default: /var/backups/trireme].
     #[arg(long = "backup-dir", help_heading = HEADING, value_name = "DIR")]
     pub dir: Option<PathBuf>,
-    /// Maximum share of the backup directory's file system to use; above it, the oldest files are deleted
-    /// early [default: 10].
+    /// Maximum percentage of the backup directory's file system that backups and the archive may fill. If
+    /// they need more, the oldest files are deleted early [default: 10].
     #[arg(long = "backup-max-disk-percent", help_heading = HEADING, value_name = "PERCENT")]
     pub max_disk_percent: Option<u8>,
     /// S3 bucket to which backups and the archive are copied.
@@ -52,7 +53,8 @@ pub struct BackupOptions {
     /// CA certificates to verify the S3 service [default: the system's CAs].
     #[arg(long = "backup-s3-ca-file", help_heading = HEADING, value_name = "FILE")]
     pub s3_ca_file: Option<PathBuf>,
-    /// Interval between uploads, which limits the data lost if all masters are lost [default: 1m].
+    /// Interval between uploads to the S3 bucket. If all masters are lost, the changes made since the last
+    /// upload are lost too [default: 1m].
     #[arg(long = "backup-s3-interval", help_heading = HEADING, value_name = "DURATION")]
     pub s3_interval: Option<Period>,
 }
@@ -72,7 +74,7 @@ pub(crate) struct Policy {
 }
 
 impl BackupOptions {
-    /// The directory that holds the folders of clusters.
+    /// The backup directory, which has one subfolder per cluster.
     pub(crate) fn dir(&self) -> &Path {
         self.dir.as_deref().unwrap_or(Path::new("/var/backups/trireme"))
     }

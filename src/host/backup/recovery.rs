@@ -132,7 +132,7 @@ impl Copies {
         [&self.remote[..], &self.local].concat()
     }
 
-    /// The bucket, if `key` has no local copy.
+    /// Returns the bucket from which to download the file `key`; `None` if this host has a copy of the file.
     fn bucket_of(&self, key: &str) -> Option<&Bucket> {
         self.bucket.as_ref().filter(|_| self.local.iter().all(|entry| entry.key != key))
     }
@@ -168,7 +168,7 @@ impl Copies {
         Ok((contents, authorities))
     }
 
-    /// The error for a time that cannot be restored. It suggests the closest backup.
+    /// Builds the error for a `time` to which the cluster cannot be restored. It suggests the closest backup.
     fn unreachable(&self, error: &BackupError, time: Option<Timestamp>) -> Error {
         let all = self.all();
         let backups = backups(&all);

@@ -7,9 +7,9 @@ use raft::backup::history::Files;
 
 use super::folder::{Backup, Entry, backups};
 
-/// The keys of a host's backups that exceed the count `keep` or the size `bytes`. Its newest backup is always
-/// kept. Once the host has `keep` backups, older backups of other hosts are included too, because those hosts
-/// have left the cluster.
+/// Returns the keys of the backups to delete: those of `host` that exceed the count `keep` or the total size
+/// `bytes`. The newest backup of `host` is always kept. Once `host` has `keep` backups, older backups of
+/// other hosts are returned too, because those hosts have left the cluster.
 pub(super) fn surplus_backups<'a>(entries: &'a [Entry], host: &str, keep: usize, bytes: u64) -> Vec<&'a str> {
     let (own, others): (Vec<Backup<'_>>, Vec<Backup<'_>>) =
         backups(entries).into_iter().rev().partition(|backup| backup.host == host);
@@ -23,7 +23,7 @@ pub(super) fn surplus_backups<'a>(entries: &'a [Entry], host: &str, keep: usize,
     own.iter().skip(kept).chain(left).map(|backup| backup.entry.key.as_str()).collect()
 }
 
-/// The files of the archive by their member's folder.
+/// Groups the archive's files by the folder of the store member that wrote them.
 pub(super) fn by_member(entries: &[Entry]) -> BTreeMap<&str, Vec<&Entry>> {
     let mut members: BTreeMap<&str, Vec<&Entry>> = BTreeMap::new();
     for (member, entry) in entries.iter().filter_map(|entry| Some((entry.member()?, entry))) {
@@ -44,7 +44,7 @@ pub(super) fn abandoned_members(entries: &[Entry], since: Timestamp) -> Vec<&str
         .collect()
 }
 
-/// The keys of the archive that are needed only for times before `since`.
+/// The keys of the archive files that are needed only to restore to a point earlier than `since`.
 pub(super) fn outdated_archive(entries: &[Entry], since: Timestamp) -> Vec<String> {
     let abandoned = abandoned_members(entries, since);
     let outdated = |(member, files): (&str, Vec<&Entry>)| -> Vec<String> {

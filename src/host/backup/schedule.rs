@@ -1,6 +1,6 @@
-//! A master's backup schedule. The agent only checks when work is due. Each round runs in a separate process
-//! (`trireme backup --scheduled`), so a slow disk or bucket neither delays the control plane's shutdown nor
-//! adds to its memory.
+//! A master's backup schedule. The agent only checks when work is due. Each round of work (backing up,
+//! deleting expired files, uploading) runs in a separate process, `trireme backup --scheduled`, so a slow
+//! disk or bucket neither delays the control plane's shutdown nor adds to its memory.
 
 use std::{fs, process::Stdio, time::Duration};
 
@@ -36,7 +36,7 @@ pub(crate) struct Schedule {
     folder: Folder,
 }
 
-/// The agent's backup loop. It returns immediately on a worker, and never on a master.
+/// The agent's backup loop. On a worker it returns immediately; on a master it runs forever.
 pub(crate) async fn keep() {
     if !Setup::read().is_ok_and(|setup| setup.host.role == Role::Master) {
         return;
@@ -79,7 +79,8 @@ impl Schedule {
         Ok(Self { policy: options.backup.policy(&setup.cluster.settings), setup, options, folder })
     }
 
-    /// If a round is due now, the delay after it; otherwise `None`.
+    /// Returns `None` if no round of backup work is due now. Otherwise returns how long to wait after that
+    /// round before checking again.
     fn pause_after_round(&self) -> Option<Duration> {
         self.policy.interval?;
         let repeats =

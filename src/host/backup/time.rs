@@ -40,7 +40,7 @@ pub(crate) fn past(text: &str) -> Result<Timestamp, String> {
     parse(text, Timestamp::now(), &TimeZone::system())
 }
 
-/// A time with an offset, a time of the given zone, or a duration before `now`.
+/// Parses `text` as a time with a UTC offset, as a local time in `zone`, or as a duration before `now`.
 fn parse(text: &str, now: Timestamp, zone: &TimeZone) -> Result<Timestamp, String> {
     let ago = || serve::flags::duration(text).ok().map(|duration| before(now, duration));
     let local = || zone.to_timestamp(text.parse::<DateTime>().ok()?).ok();

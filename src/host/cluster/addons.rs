@@ -27,11 +27,11 @@ pub(crate) mod manifest;
 pub(crate) const FOLDER: &str = "/etc/trireme/manifests";
 /// The field manager of server-side apply, the same on all masters.
 pub(crate) const MANAGER: &str = "trireme-addons";
-/// The type and label of the Secrets that hold records. They are Secrets because a manifest's digest allows
-/// guessing the passwords in it.
+/// The type and label of the Secrets that hold the masters' records. Secrets are used because a record
+/// contains digests of manifests, from which a password in a manifest could be guessed.
 const RECORD: &str = "trireme.local/addons";
 
-/// A master's version of an object.
+/// A master's statement that one of its manifest files defines an object, and which version of it.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub(crate) struct Claim {
     pub(crate) file: String,
@@ -50,7 +50,7 @@ pub(crate) struct Failure {
 /// The objects and errors in one master's folder.
 #[derive(Clone, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
 pub(crate) struct Record {
-    /// By [`manifest::Object::key`].
+    /// The master's claim to each object, keyed by [`manifest::Object::key`].
     pub(crate) claims: BTreeMap<String, Claim>,
     pub(crate) failures: Vec<Failure>,
 }

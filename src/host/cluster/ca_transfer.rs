@@ -65,8 +65,8 @@ pub(crate) fn protect(pki: &Path) -> Result<()> {
     Ok(())
 }
 
-/// Refuses to overwrite another cluster's keys, of which this may be the only copy. `what` names the source
-/// of the new keys.
+/// Fails if the keys in `new` would overwrite another cluster's keys in `pki`, which may be the only copy of
+/// those. `what` names the source of the new keys.
 pub(crate) fn same_cluster(what: &str, new: &[(impl AsRef<str>, String)], pki: &Path) -> Result<()> {
     let key = new.iter().find(|(file, _)| file.as_ref() == "sa.key").map(|(_, key)| key);
     match key.zip(fs::read_to_string(pki.join("sa.key")).ok()) {
@@ -171,7 +171,7 @@ pub(crate) async fn fetch(client: &Client, key: &Key) -> Result<Vec<(&'static st
     FILES.into_iter().filter(kept).map(open).collect()
 }
 
-/// Deletes the Secret of [`publish`], which contains the old CAs during a rotation.
+/// Deletes the Secret that [`publish`] created. During a CA rotation, that Secret still holds the old CAs.
 pub(crate) async fn withdraw(client: &Client) -> Result<()> {
     let api: Api<Secret> = Api::namespaced(client.clone(), "kube-system");
     match api.delete(NAME, &DeleteParams::default()).await {

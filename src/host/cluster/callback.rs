@@ -26,7 +26,7 @@ pub(crate) async fn check(client: &Client, role: Role, address: IpAddr, say: &mu
         Role::Worker => 10250,
     };
     let listener = match TcpListener::bind((address, port)).await {
-        // The address is not local: NAT translates it to one of this host's addresses.
+        // The address may not be local: NAT may translate it to one of this host's addresses.
         Err(_) => TcpListener::bind((Ipv4Addr::UNSPECIFIED, port)).await,
         bound => bound,
     };

@@ -33,8 +33,8 @@ const CLOCK_DIFFERENCE: i64 = 60;
 /// Timeout for discovery at one address.
 const ANSWER: Duration = Duration::from_secs(10);
 
-/// The number of reads before an invalid signature is an error. The signer lags briefly after the kubeconfig
-/// changes.
+/// How many times cluster-info is read before an invalid signature counts as an error. After the kubeconfig
+/// in cluster-info changes, the signing controller takes a moment to catch up.
 const SIGNATURE_TRIES: u32 = 4;
 const SIGNATURE_PAUSE: Duration = Duration::from_millis(300);
 
@@ -119,8 +119,8 @@ async fn discover(url: &str, token: &Token, hash: &str) -> Result<Found> {
     Ok(Found { url: url.to_owned(), info, token: token.clone(), client: client_of(config)?, anonymous })
 }
 
-/// The certificate that matches the hash. A bundle has two during a CA rotation, and an attacker can add more
-/// to an unverified one.
+/// Returns the certificate in `bundle` that matches `hash`. The others are not trusted: a bundle has two
+/// certificates during a CA rotation, and an attacker can add more to an unverified bundle.
 fn pinned(url: &str, bundle: &str, hash: &str) -> Result<Vec<u8>> {
     let found = admin::ca_certificates(bundle).find(|(found, _)| found.eq_ignore_ascii_case(hash));
     found.map(|(_, certificate)| certificate).ok_or_else(|| {

@@ -22,7 +22,7 @@ use crate::{
 
 /// How long a process must stay up. Components that fail at startup exit sooner.
 const STEADY: Duration = Duration::from_secs(3);
-/// The number of systemd restarts after which waiting is given up.
+/// Waiting for a unit ends with an error once systemd has restarted it this many times.
 const RESTARTS: u32 = 10;
 /// Timeout for reading a Lease.
 const ANSWER: Duration = Duration::from_secs(5);

@@ -157,8 +157,8 @@ pub(crate) async fn name_masters(client: &Client, endpoint: &str, cluster: &Clus
     let old = ClusterInfo::get(client).await?;
     let new = ClusterInfo::new(endpoint, &old.authority, cluster);
     let mut data = json!({NAMES: new.names.join(","), MEMBERS: pairs(&new.members)});
-    // A master that sees the cluster as having an endpoint does not overwrite the addresses that other
-    // masters published.
+    // `new.masters` is empty if this master believes that the cluster has an endpoint. In that case the
+    // addresses that other masters published are left as they are.
     let has_moved = !new.masters.is_empty() && new.masters != old.masters;
     if has_moved {
         data[MASTERS] = joined(&new.masters).into();
@@ -175,7 +175,7 @@ pub(crate) async fn read(client: &Client) -> Result<ConfigMap> {
     api(client).get(NAME).await.map_err(Error::api("read kube-public/cluster-info"))
 }
 
-/// Whether the ConfigMap's signature by a token is valid; `None` if it has none.
+/// Whether the signature that `info` holds for `token` is valid; `None` if it holds none for that token.
 pub(crate) fn is_signed(info: &ConfigMap, token: &admin::Token) -> Option<bool> {
     let data = info.data.as_ref()?;
     let signature = data.get(&format!("jws-kubeconfig-{}", token.id()))?;

@@ -25,8 +25,8 @@ use crate::{
 /// SSH access to the other hosts.
 #[derive(clap::Args, Clone, Debug)]
 pub struct Ssh {
-    /// Command to run commands as root on another host; the host's address and the remote command are
-    /// appended. It must not prompt, so all host keys must already be known.
+    /// SSH command used to reach the other hosts as root. The host's address and the command to run there are
+    /// appended to it. It must not prompt for input, so the SSH host keys of all hosts must already be known.
     #[arg(long = "ssh", default_value = "ssh -o BatchMode=yes -l root")]
     pub command: String,
 }
@@ -130,8 +130,9 @@ impl Rolling {
     }
 }
 
-/// The sort key of a host. Masters that are down come before those that are up: the change stops unless they
-/// become ready, so a restart never costs the store its quorum.
+/// The sort key that decides the order in which hosts are changed. Masters that are down come before those
+/// that are up. The rolling change stops unless they become ready, so restarting a healthy master never costs
+/// the store its quorum.
 fn turn(role: Role, is_own: bool, is_ready: bool) -> (bool, bool, bool) {
     let is_worker = role == Role::Worker;
     (is_worker, is_ready != is_worker, is_own)

@@ -23,8 +23,8 @@ pub(crate) struct StoreClient {
 }
 
 impl StoreClient {
-    /// Connects to the first of these masters whose member has a quorum, using the master certificates in
-    /// `pki`.
+    /// Connects to the store member on the first of `masters` that has a quorum, using the master
+    /// certificates in `pki`.
     pub(crate) async fn reach(pki: &Path, masters: &[IpAddr]) -> Result<Self> {
         let mut last = Error::Refused("the cluster names no master".into());
         for address in masters {
@@ -41,7 +41,7 @@ impl StoreClient {
         Err(last)
     }
 
-    /// Connects to a master's member, with or without a quorum.
+    /// Connects to the store member on `master`, whether or not it has a quorum.
     pub(crate) async fn connect(pki: &Path, master: IpAddr) -> Result<Self> {
         let read = |file: &str| fs::read(pki.join(file)).map_err(Error::file("read", pki.join(file)));
         let (cert, key) = (read("etcd/healthcheck-client.crt")?, read("etcd/healthcheck-client.key")?);

@@ -55,8 +55,8 @@ pub(crate) fn renew(setup: &Setup, all: bool) -> Result<()> {
     Ok(())
 }
 
-/// Describes a master for issuing its certificates. The API server's certificate gets the `tls-san` names of
-/// both the cluster and this host's options.
+/// Builds the description of this master from which its certificates are issued. The API server's certificate
+/// gets the `tls-san` names of both the cluster and this host's options.
 pub(crate) fn described(setup: &Setup, endpoint: &str, options: &Options) -> admin::Host {
     let (host, settings) = (&setup.host, &setup.cluster.settings);
     let names = settings.tls_san.iter().chain(&options.tls_san).filter(|name| is_certificate_name(name));

@@ -66,7 +66,8 @@ fn check_files(file: Option<&Path>) -> Result<String> {
     Ok(format!("{notes}The configuration is valid.\n"))
 }
 
-/// The setup that `init` would create, for validating on a host that is not set up.
+/// Returns the setup that `init` would create. It is used to validate the configuration of a host that is not
+/// set up yet.
 fn first_master(options: &Options) -> Setup {
     let name = options.name.as_deref().unwrap_or("master").trim().to_owned();
     Setup {
@@ -85,7 +86,7 @@ fn apply(steps: &Steps, handle: &Handle) -> Result<String> {
             handle.block_on(async { timeout(ANSWER, exchange(&setup, &options, &sources)).await });
         match exchanged.map_err(Error::api("reach the API")).flatten() {
             Ok((settings, changed)) => (setup.cluster.settings, is_changed) = (settings, changed),
-            // Continue: the new configuration may be the fix for the API.
+            // Continue anyway: the new configuration may be what makes the API server work again.
             Err(error) => {
                 say.note(&format!("warning: {}; only this host's options are applied", error.with_cause()))
             }

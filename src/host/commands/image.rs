@@ -11,7 +11,8 @@ pub enum ImageCommand {
     ///
     /// The kubelet does not garbage collect the images while the copy exists.
     Import {
-        /// Output of `docker save`, or an OCI archive; plain or compressed with gzip, zstd, xz or bzip2.
+        /// Archives to import: the output of `docker save`, or OCI archives. They may be compressed with
+        /// gzip, zstd, xz or bzip2.
         #[arg(required = true, value_name = "FILE")]
         archives: Vec<PathBuf>,
     },

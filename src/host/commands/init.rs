@@ -109,7 +109,8 @@ fn prepare(flags: &InitFlags, job: &Job, steps: &Steps) -> Result<Setup> {
     Ok(setup)
 }
 
-/// The virtual IP, if the endpoint is to become one. Fails if this host then lacks HAProxy or keepalived.
+/// Returns the address of `endpoint` if the masters are to serve it as a virtual IP. In that case, fails if
+/// this host lacks HAProxy or keepalived.
 pub(crate) fn virtual_ip(endpoint: &str) -> Result<Option<IpAddr>> {
     let address = balancer::unclaimed(endpoint)?;
     address.map_or(Ok(()), |_| preflight::balancer(Role::Master))?;

@@ -65,7 +65,8 @@ pub struct JoinFlags {
 /// Adds this host and waits until it is ready. Returns the message for the operator.
 pub(crate) fn join(flags: &JoinFlags, steps: &Steps, handle: &Handle) -> Result<String> {
     let role = if flags.master { Role::Master } else { Role::Worker };
-    // The token is not part of the job, so that a new token can resume a join whose token has expired.
+    // The token is left out of the job's identity, so that a join whose token has expired can be resumed with
+    // a new token.
     let words = ["join", if flags.master { "master" } else { "worker" }, &flags.discovery_token_ca_cert_hash];
     let job = Job::new(&words, &flags.options);
     let setup = match job.resume()? {
@@ -172,7 +173,7 @@ fn worker(mut setup: Setup, request: &Request, found: &Found, job: &Job, steps: 
     Ok(setup)
 }
 
-/// Writes this run's token to the bootstrap kubeconfig of an unfinished join.
+/// Replaces the token in the bootstrap kubeconfig that an unfinished join left behind with `token`.
 fn replace_token(setup: &Setup, token: &str) -> Result<()> {
     let file = setup.host.places.config.join("bootstrap-kubelet.conf");
     let text = fs::read_to_string(&file).map_err(Error::file("read", &file))?;

@@ -133,8 +133,8 @@ pub(crate) fn leave(setup: &Setup, handle: &Handle) -> Result<bool> {
     let all: Vec<IpAddr> = std::iter::once(own).chain(others).collect();
     handle.block_on(async {
         let removed = StoreClient::reach(&pki, &all).await?.remove(own).await;
-        // The leader may disconnect a removed member before it replies, so the others are queried for the
-        // result.
+        // The leader may disconnect the removed member before that member replies. After an error, the
+        // request is therefore repeated through the other masters.
         match removed {
             Err(error) => StoreClient::reach(&pki, &all[1..]).await.map_err(|_| error)?.remove(own).await,
             removed => removed,

@@ -53,7 +53,7 @@ pub(crate) fn relocate(flags: &MoveFlags, steps: &Steps, handle: &Handle) -> Res
         return Err(Error::Refused("this host belongs to no cluster".into()));
     }
     let setup = Setup::read()?;
-    // Only such a worker keeps its own list of masters.
+    // `--master` applies only to a worker that keeps its own list of masters (a cluster without an endpoint).
     if flags.master.is_some() && (setup.host.role == Role::Master || setup.cluster.masters.is_empty()) {
         return Err(Error::Refused(
             "--master is for workers of a cluster without an endpoint: run trireme move without it".into(),
@@ -96,8 +96,8 @@ fn master(flags: &MoveFlags, old: Setup, steps: &Steps, handle: &Handle) -> Resu
     let new = moved(&old, address);
     let (name, config) = (&new.host.name, &new.host.places.config);
     if address != old.host.address && address::is_local(old.host.address) {
-        // With two masters, the member update must be sent while the old address is still reachable. It may
-        // commit only after the move, so an error is ignored.
+        // With two masters, the request to update the store member must be sent while the old address is
+        // still reachable. The update may not commit until after the move, so an error is ignored.
         let _ = handle.block_on(update_member(&old, address));
     }
     steps.step("stop", |_| stop(&old))?;

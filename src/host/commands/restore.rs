@@ -36,12 +36,14 @@ pub struct RestoreFlags {
     /// Backup to restore: a file, or s3://BUCKET/KEY.
     #[arg(required_unless_present = "to_time")]
     pub file: Option<PathBuf>,
-    /// Point in time to restore from the continuous archive, on this host or in the S3 bucket: a time
-    /// (2026-11-25T17:40:00Z, "2026-11-25 18:40"), a duration before now (15m), or "latest".
+    /// Restore to this point in time, using the archive (the continuous record of changes) on this host or in
+    /// the S3 bucket. Give a time (2026-11-25T17:40:00Z, "2026-11-25 18:40"), a duration before now (15m), or
+    /// "latest".
     #[arg(long, value_name = "TIME", value_parser = goal, conflicts_with = "file")]
     pub to_time: Option<Goal>,
-    /// Cluster to restore with --to-time: the name of its folder in the backup directory [default: this
-    /// host's last cluster, or the only one].
+    /// Cluster to restore with --to-time, given as the name of its folder in the backup directory. By
+    /// default, the cluster that this host was last a master of is restored. If this host never was a master
+    /// and only one cluster has backups, that cluster is restored.
     #[arg(long, value_name = "ID", conflicts_with = "file")]
     pub cluster: Option<String>,
     /// Continue even if the backup belongs to a different cluster than the one this host was last a master
@@ -91,7 +93,7 @@ pub(crate) fn restore(flags: &RestoreFlags, steps: &Steps, handle: &Handle) -> R
 /// restored time.
 fn prepare(flags: &RestoreFlags, job: &Job, steps: &Steps, handle: &Handle) -> Result<(Setup, String)> {
     let request = Request::new(&flags.options)?;
-    // The address depends on the saved endpoint.
+    // The host's address is chosen later, because it depends on the endpoint saved in the backup.
     let mut host = request.host(Role::Master, Ipv4Addr::UNSPECIFIED.into())?;
     steps.step("checks", |say| preflight::check(&host, say))?;
     let places = host.places.clone();
@@ -185,8 +187,8 @@ async fn check_not_serving(url: &str, saved: &str) -> Result<()> {
     Err(occupied(url, &shown, saved))
 }
 
-/// The error for a running cluster with the CA bundle `shown`. It recommends a reset only if that is the
-/// backed-up cluster.
+/// Builds the error for a cluster that is already running at `url`. `shown` is that cluster's CA bundle, and
+/// `saved` is the backup's. The error recommends a reset only if both belong to the same cluster.
 fn occupied(url: &str, shown: &str, saved: &str) -> Error {
     // A bundle has two CAs during a rotation.
     let hashes = |bundle| admin::ca_certificates(bundle).map(|(hash, _)| hash).collect::<Vec<_>>();

@@ -28,7 +28,7 @@ use crate::{
     machine::files::remove,
 };
 
-/// Remaining stages, with the keys of the new CAs.
+/// The file that holds the remaining stages of a rotation, including the keys of the new CAs.
 const PLAN: &str = "/etc/trireme/rotation.json";
 /// Validity of the bootstrap token with which workers request new certificates.
 const TOKEN: Duration = Duration::from_secs(3600);
@@ -38,7 +38,8 @@ const TRUST: &str = "ca.crt";
 /// The flags of `trireme certs rotate-ca`.
 #[derive(clap::Args, Clone, Debug)]
 pub struct RotateFlags {
-    /// Stop trusting the old CAs. Certificates and kubeconfigs that they signed are rejected from then on.
+    /// Stop trusting the old CAs. Use this in a second run, after replacing all users' kubeconfigs:
+    /// certificates and kubeconfigs that the old CAs signed are rejected from then on.
     #[arg(long)]
     pub finish: bool,
     /// SSH access to the other hosts.

@@ -17,8 +17,8 @@ use crate::{
     },
 };
 
-/// Timeout for a new token's signature to appear in cluster-info. Controllers of earlier releases do not sign
-/// it.
+/// How long to wait for a new token's signature to appear in cluster-info. It may never appear, because the
+/// controllers of earlier releases do not sign cluster-info.
 const SIGNING: Duration = Duration::from_secs(3);
 const PAUSE: Duration = Duration::from_millis(50);
 
@@ -62,7 +62,8 @@ pub(crate) async fn create(client: &Client, ttl: Duration) -> Result<JoinCommand
     Ok(JoinCommand { token, secret, addresses: info.addresses(), ca_hash: admin::ca_hash(&info.authority)? })
 }
 
-/// Reads cluster-info after it is signed with the token, so that kubeadm can use the token immediately.
+/// Waits for cluster-info to be signed with `token`, so that kubeadm can use the token immediately, and
+/// returns its contents.
 async fn signed_info(client: &Client, token: &Token) -> Result<ClusterInfo> {
     let begun = Instant::now();
     loop {

@@ -41,7 +41,8 @@ pub struct UndoFlags {
     /// Do not ask for confirmation.
     #[arg(short, long, conflicts_with = "dry_run")]
     pub yes: bool,
-    /// The API server's EncryptionConfiguration, if it is not the one in /etc/kubernetes/pki.
+    /// Path to the API server's EncryptionConfiguration. Needed only if the API server does not use the one
+    /// in /etc/kubernetes/pki.
     #[arg(long, value_name = "FILE")]
     pub encryption_provider_config: Option<PathBuf>,
 }

@@ -32,8 +32,8 @@ use crate::{
 /// The flags of `trireme upgrade`.
 #[derive(clap::Args, Clone, Debug)]
 pub struct UpgradeFlags {
-    /// Debian package to install. If omitted with --here, this host restarts with the version that is already
-    /// installed.
+    /// Debian package to install. With --here it may be omitted: this host's components then restart with the
+    /// version that is already installed.
     #[arg(required_unless_present = "here")]
     pub package: Option<PathBuf>,
     /// Upgrade only this host.
@@ -91,8 +91,8 @@ pub(crate) fn upgrade(flags: &UpgradeFlags, steps: &Steps, handle: &Handle) -> R
     Ok(format!("\nAll {} hosts run {version}.\n", hosts.len()))
 }
 
-/// The masters' Kubernetes version. Falls back to this binary's if they do not respond, because the upgrade
-/// may be the fix.
+/// Returns the Kubernetes version of the masters. If they do not respond, returns this binary's version
+/// instead of failing, because the upgrade may be what repairs them.
 async fn cluster_version(setup: &Setup) -> String {
     let kubeconfig = if setup.host.role == Role::Master { "admin.conf" } else { "kubelet.conf" };
     let asked = async {
@@ -123,7 +123,8 @@ fn field(package: &Path, name: &str) -> Result<String> {
     exec::run("dpkg-deb", &words).map(|text| text.trim().to_owned())
 }
 
-/// A feature of this cluster that releases without the control field `Host-Format` would silently drop.
+/// Names a feature that this cluster uses and that a downgrade would silently drop, if the package is too old
+/// to have the control field `Host-Format`.
 fn unknown_to_format_1(setup: &Setup, has_master_node: bool) -> Option<&'static str> {
     let (settings, usual) = (&setup.cluster.settings, Settings::default());
     let networks = |of: &Settings| (of.pod_network, of.service_network, of.cluster_domain.clone());

@@ -50,7 +50,8 @@ impl fmt::Display for Mistake {
 }
 
 impl Objection {
-    /// Locates the objection: at the line that sets its key, or else at the flag of that name.
+    /// Converts the objection to a `Mistake`. Its place is the line of `config.yaml` that sets the option or,
+    /// if there is no such line, the command-line flag of the same name.
     pub(crate) fn in_file(&self, sources: &Sources) -> Mistake {
         let line = sources.line_of(self.key, &self.value);
         let place = line.map_or(Place::Option, |line| Place::Config(Some(line)));
@@ -88,8 +89,8 @@ pub(crate) fn mistakes(sources: &Sources, setup: &Setup, parser: Parser<'_>) -> 
     }
 }
 
-/// All mistakes in `options`, which come from `sources` or from flags, for a host with this current or
-/// planned setup.
+/// Returns all mistakes in `options`, which come from `sources` or from flags. `setup` is the host's current
+/// setup, or the planned one if the host is not set up yet.
 pub(crate) fn of_options(
     options: &Options,
     sources: &Sources,

@@ -41,7 +41,7 @@ pub(crate) fn name(word: &str) -> Option<&str> {
     word.split('=').next().filter(|name| name.starts_with("--"))
 }
 
-/// The earlier flags that the later ones do not set, followed by the later ones.
+/// Returns `earlier` without the flags that `later` overrides, followed by `later`.
 fn overridden(earlier: Vec<String>, later: Vec<String>) -> Vec<String> {
     let is_set = |flag: &str| !ADDITIVE.contains(&flag) && later.iter().any(|word| name(word) == Some(flag));
     // A word that is not a flag is the value of the preceding flag.

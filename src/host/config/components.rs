@@ -106,7 +106,7 @@ pub struct Places {
 pub struct SharedMachine {
     /// The parent cgroup of its pods.
     pub cgroup: String,
-    /// The file that replaces the kernel's boot ID.
+    /// The file from which the kubelet reads the boot ID, instead of reading the kernel's.
     pub boot_id: PathBuf,
     /// The logs of its pods.
     pub logs: PathBuf,
@@ -139,7 +139,7 @@ pub struct Component {
 }
 
 impl Component {
-    /// Whether a host runs it. A master that is a Node also runs what workers run.
+    /// Whether `host` runs this component. A master that is also a Node runs the workers' components too.
     #[must_use]
     pub fn runs_on(&self, host: &Host) -> bool {
         self.roles.contains(&host.role) || host.is_node() && self.roles.contains(&Role::Worker)
@@ -194,7 +194,7 @@ pub(crate) fn url(address: IpAddr, port: u16) -> String {
     format!("https://{}", std::net::SocketAddr::new(address, port))
 }
 
-/// Masters whose names are unknown. The address serves as the name.
+/// Builds `Master` entries for addresses whose host names are unknown. The address serves as the name.
 pub(crate) fn nameless(addresses: &[IpAddr]) -> Vec<Master> {
     addresses.iter().map(|address| Master { name: address.to_string(), address: *address }).collect()
 }

@@ -29,7 +29,7 @@ pub(crate) fn remember(file: &Path, identity: &str) -> Result<()> {
     Ok(admin::write(file, &format!("{identity}\n"), Mode::Public)?)
 }
 
-/// Rejects a backup with this identity if the record names a different cluster.
+/// Fails if `identity`, the cluster identity of a backup, differs from the one recorded in `file`.
 pub(crate) fn check(file: &Path, identity: &str) -> Result<()> {
     match fs::read_to_string(file) {
         Ok(former) if former.trim() != identity => Err(Error::Refused(

@@ -35,7 +35,7 @@ pub fn kubelet_config(cluster: &Cluster, host: &Host, resolvers: &Path) -> Strin
         config["nodeLeaseDurationSeconds"] = 10.into();
         config["nodeStatusUpdateFrequency"] = "2s".into();
     } else if cluster.settings.failover().is_some() {
-        // The Lease is renewed every quarter of this.
+        // The kubelet renews its Lease at intervals of a quarter of this duration.
         config["nodeLeaseDurationSeconds"] = 20.into();
     }
     if host.role == Role::Master && host.places.shared_machine.is_none() {

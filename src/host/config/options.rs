@@ -67,9 +67,9 @@ pub struct Options {
     #[arg(long = "registry", alias = "registries", help_heading = HOST, value_name = "HOST[:PORT],…")]
     pub registries: Vec<Registry>,
 
-    /// Name or address at which hosts and users reach the API. It cannot change later. An unused address in
-    /// the hosts' subnet becomes a virtual IP of the masters; any other address must be your own load
-    /// balancer. If omitted, each worker runs a local load balancer for the masters.
+    /// Name or address at which hosts and users reach the API. It cannot change later. If you give an unused
+    /// address in the hosts' subnet, the masters serve it as a virtual IP. Any other address must point to a
+    /// load balancer that you run. If omitted, each worker runs a local load balancer for the masters.
     #[arg(long, help_heading = CLUSTER, value_name = "HOST[:PORT]")]
     pub endpoint: Option<String>,
     /// Address range of pods; each node gets a /24 of it. It cannot change later [default: 10.244.0.0/16].
@@ -84,8 +84,8 @@ pub struct Options {
     /// Additional name or address in the API servers' certificates (repeatable).
     #[arg(long, help_heading = CLUSTER, value_name = "NAME", value_delimiter = ',')]
     pub tls_san: Vec<String>,
-    /// Time within which the pods of a dead node are replaced: 30s or more, or "kubernetes" for upstream's
-    /// 350s [default: 40s].
+    /// Time within which the pods of a dead node are replaced. Give a duration of at least 30s, or
+    /// "kubernetes" to use the default timing of upstream Kubernetes, which takes 350s [default: 40s].
     #[arg(long, help_heading = CLUSTER, value_name = "DURATION")]
     pub pod_failover: Option<String>,
     /// Network plug-in for pods [default: trireme].

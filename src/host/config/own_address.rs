@@ -21,8 +21,8 @@ use crate::{
     machine::{address, exec},
 };
 
-/// Records the host's address once it has been seen on an interface. A NAT address never appears on one, and
-/// must not count as lost.
+/// The file that records the host's address once that address has been seen on an interface. A NAT address
+/// never appears on an interface, and must not count as lost.
 const SEEN: &str = "/var/lib/trireme/local-address";
 /// How long a starting master waits for its address, which DHCP may assign late.
 const PATIENCE: Duration = Duration::from_secs(15);
@@ -65,7 +65,7 @@ pub(crate) fn watch() -> Result<()> {
     }
 }
 
-/// The advice for a [`loss`].
+/// The advice that is printed when the host has lost its address (see [`loss`]).
 pub(crate) const REMEDY: &str =
     "give the host that address again, or run trireme move [--address ADDRESS] on it";
 

@@ -18,7 +18,7 @@ use crate::{
     machine::{address, exec, files},
 };
 
-/// Flags that are not added to the file, because `host.json` or the cluster keeps their values.
+/// The flags that are not added to `config.yaml`, because `host.json` or the cluster keeps their values.
 const KEPT_ELSEWHERE: [&str; 10] = [
     "name",
     "no-kubelet",
@@ -84,7 +84,8 @@ impl Request {
         check::refuse(&differing.chain(colliding).map(|one| one.in_file(&files)).collect::<Vec<_>>())
     }
 
-    /// The files without the keys that flags override, so that a mistake in one of those is reported as the flag's.
+    /// Returns the host's configuration files without the keys that flags override, so that an invalid value
+    /// of such a key is blamed on the flag and not on the file.
     fn files(&self) -> Sources {
         self.files.without(&self.flags)
     }
@@ -112,7 +113,8 @@ impl Request {
 }
 
 impl Addition {
-    /// The record, unless the operator has edited the file since.
+    /// Reads the saved `Addition`; `None` if there is none, or if the operator has edited `config.yaml` since
+    /// it was saved.
     fn current() -> Option<Self> {
         let addition: Self = serde_json::from_slice(&fs::read(ADDITION).ok()?).ok()?;
         (fs::read_to_string(CONFIG).ok()? == addition.after).then_some(addition)

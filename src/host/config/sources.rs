@@ -53,7 +53,8 @@ impl Sources {
                 let line = error.location().and_then(|place| usize::try_from(place.line()).ok());
                 // The snippet is dropped, because it may contain a password.
                 let text = error.without_snippet().to_string();
-                // The parser either names the line before a tab, or does not mention the tab.
+                // For a line indented with a tab, the parser's error either points at the line before it or
+                // does not mention the tab.
                 let is_cause = |index: &usize| text.contains("tab") || line == Some(index + 1);
                 match self.config.lines().position(is_indented_by_tab).filter(is_cause) {
                     Some(index) => {
@@ -72,7 +73,8 @@ impl Sources {
         lines.filter(|line| line.words.as_ref().is_none_or(|words| !words.is_empty()))
     }
 
-    /// The number of the line of `config.yaml` that sets a key, or that has this item of the key's list.
+    /// Returns the number of the line in `config.yaml` that has `item` in the list under `key`, or else of
+    /// the line that sets `key`.
     pub(crate) fn line_of(&self, key: &str, item: &str) -> Option<usize> {
         let (first, block) = block(&self.config, key)?;
         let item = item.trim_start_matches('-');
@@ -123,7 +125,8 @@ fn is_indented_by_tab(line: &str) -> bool {
     line.trim_start_matches(' ').starts_with('\t') && !line.trim().is_empty()
 }
 
-/// The index of the line that begins with a top-level key, and the lines of that key with its value.
+/// Finds the top-level `key` in the YAML `text`. Returns the index of its first line, and all lines of the
+/// key and its value.
 fn block<'a>(text: &'a str, key: &str) -> Option<(usize, Vec<&'a str>)> {
     let is_key = |line: &str| {
         line.split_once(':').is_some_and(|(name, _)| name.trim_end().trim_matches(['"', '\'']) == key)

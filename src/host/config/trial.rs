@@ -76,14 +76,16 @@ impl Trial {
         self.good.clone()
     }
 
-    /// Records that the unit has outlived its probation. Returns whether the record has changed.
+    /// Records that the unit has run long enough for the configuration on trial to count as working. Returns
+    /// whether the record has changed.
     fn pass(&mut self) -> bool {
         self.tried.take().map(|(tried, _)| self.good = Some(tried)).is_some()
     }
 }
 
 impl Options {
-    /// The options in the host's file or, while that cannot be parsed, the last ones that worked.
+    /// Returns the options in `config.yaml`. If that file cannot be parsed, returns the last options that
+    /// worked.
     pub(crate) fn current() -> Self {
         let good = UNITS.into_iter().filter_map(|unit| Trial::read(unit).good);
         let mut sources = Sources::read().into_iter().chain(good);

@@ -9,7 +9,8 @@ use std::path::Path;
 
 use crate::config::components::{Component, Host, Role};
 
-/// The slice of all units of a host. It is a sibling of the pods' cgroup, so its weights apply against all pods together.
+/// The systemd slice that holds all of Trireme's units. It is a sibling of the pods' cgroup, so its resource
+/// weights compete with all pods taken together.
 pub(crate) const SLICE: (&str, &str) = (
     "trireme.slice",
     "[Unit]\nDescription=Trireme: the components of this host\n\n[Slice]\nCPUWeight=10000\nIOWeight=10000\nMemoryLow=512M\n",

@@ -16,7 +16,8 @@ use crate::{
 /// Where network plugins install their programs.
 const USUAL: &str = "/opt/cni/bin";
 
-/// In a cluster without our network, removes our CNI configuration and lets containerd find a plugin's programs.
+/// If the operator installs the network plugin, removes Trireme's CNI configuration and makes sure that
+/// containerd finds the plugin's programs.
 pub(crate) fn configure(setup: &Setup) -> Result<()> {
     if setup.cluster.settings.network_plugin == NetworkPlugin::Trireme {
         return Ok(());
@@ -33,8 +34,8 @@ pub(crate) fn configure(setup: &Setup) -> Result<()> {
     Ok(())
 }
 
-/// Links `usual` to a searched directory, unless it is searched already. Returns `false` if `usual` is not
-/// empty.
+/// Makes `usual` a symlink to the first of the `searched` directories, unless it is already one of them.
+/// Returns `false` if the link cannot be made because `usual` is not empty.
 fn link(usual: &Path, searched: &[&Path]) -> Result<bool> {
     let real = usual.canonicalize().ok();
     let is_usual =

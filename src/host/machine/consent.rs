@@ -15,7 +15,7 @@ use crate::{Error, Result, steps::Say};
 /// Timeout of the prompt.
 const PATIENCE: Duration = Duration::from_secs(20);
 
-/// The flag of the commands that set up a host.
+/// The `--yes` flag, shared by the commands that set up a host.
 #[derive(clap::Args, Clone, Copy, Debug, Default)]
 pub struct Consent {
     /// Load kernel modules, change sysctls and add firewall rules without asking for confirmation.

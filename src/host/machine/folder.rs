@@ -13,14 +13,14 @@ use serde::{Deserialize, Serialize};
 
 use crate::{Error, Result};
 
-/// A file that changed more recently may still be being written.
+/// A file that changed less than this long ago may still be being written.
 const SETTLING: SignedDuration = SignedDuration::from_secs(1);
 
 /// Identifies a version of a file without reading it.
 #[derive(Clone, Copy, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
 pub(crate) struct Stamp {
     pub(crate) modified: Timestamp,
-    /// The inode's change time: `cp -p` and `rsync` preserve `modified`.
+    /// The inode's change time. `modified` is not enough, because `cp -p` and `rsync` preserve it.
     changed: Timestamp,
     size: u64,
 }

@@ -23,8 +23,8 @@ const COMPRESSIONS: [(&[u8], &str); 4] =
 const LARGEST_INDEX: u64 = 4 << 20;
 const REMEDY: &str = "make it with docker save -o FILE NAME:TAG";
 
-/// Checks `archive` and hands it to `import` as a plain tar file, which is `scratch` if it is compressed. Returns the
-/// names of its images.
+/// Checks `archive` and passes it to `import` as a plain tar file. A compressed archive is first decompressed
+/// to the path `scratch`. Returns the names of the archive's images.
 pub(crate) fn open(
     archive: &Path,
     scratch: &Path,
@@ -132,7 +132,8 @@ mod tests {
         gzip.finish().unwrap()
     }
 
-    /// The names or the error, and the bytes that were passed to the runtime.
+    /// Opens an archive with the contents `bytes`. Returns the image names or the error message, and the
+    /// bytes that were passed to the runtime.
     fn opened(bytes: &[u8]) -> (String, Option<Vec<u8>>) {
         let folder = tempfile::tempdir().unwrap();
         let (archive, scratch) = (folder.path().join("a.tar"), folder.path().join("scratch"));

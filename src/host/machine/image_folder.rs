@@ -21,7 +21,7 @@ use crate::{
     },
 };
 
-/// Outside `/var/lib/trireme`, which `trireme reset` removes.
+/// The folder of image archives. It is outside `/var/lib/trireme`, because `trireme reset` removes that.
 pub(crate) const FOLDER: &str = "/var/lib/trireme-images";
 const ENDINGS: [&str; 8] = [".tar", ".tar.gz", ".tgz", ".tar.zst", ".tzst", ".tar.xz", ".txz", ".tar.bz2"];
 const STATE: &str = "/var/lib/trireme/image-archives.json";
@@ -30,7 +30,8 @@ const LOCK: &str = "/var/lib/trireme/image-archives.lock";
 const SCRATCH: &str = "/var/lib/trireme/image-archive.tar";
 /// The file in the kubelet's root directory that names images which it must keep.
 const PINNED: &str = "pinned-images";
-/// The bounds of the retry delay. Within them, the delay equals the time that the import has been failing.
+/// The shortest and longest delay before a failed import is retried. Between these bounds, the delay equals
+/// the time for which the import has been failing.
 const RETRY: (SignedDuration, SignedDuration) = (SignedDuration::from_secs(5), SignedDuration::from_mins(30));
 
 /// The last import of an archive.
@@ -69,7 +70,7 @@ impl Import {
     }
 }
 
-/// By the archive's path in the folder.
+/// The last import of each archive, keyed by the archive's path in the folder.
 type Imports = BTreeMap<String, Import>;
 
 fn read() -> Imports {

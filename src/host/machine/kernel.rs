@@ -9,8 +9,8 @@ use admin::Mode;
 
 use crate::{Error, Result, machine::exec};
 
-/// The modules, each with a folder that exists once it is loaded. A built-in `br_netfilter` has none in
-/// `/sys/module`.
+/// The kernel modules, each with a folder whose existence shows that the module is loaded. When
+/// `br_netfilter` is built into the kernel, it has no folder in `/sys/module`.
 const MODULES: [(&str, &str); 3] = [
     ("overlay", "sys/module/overlay"),
     ("br_netfilter", "proc/sys/net/bridge"),

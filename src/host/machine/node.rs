@@ -21,7 +21,8 @@ pub(crate) fn configure(setup: &Setup, options: &Options) -> Result<()> {
         }
         Runtime::Other => return registries.map(drop),
     };
-    // If one change fails, the other must still get its restart: the next run would find nothing changed.
+    // Errors are returned only after the restart. If one change fails and the other succeeds, the runtime
+    // must restart now, because the next run would find nothing changed and skip the restart.
     let changes = [registries, http_proxy::configure(unit, setup, options)];
     if changes.iter().any(|changed| matches!(changed, Ok(true))) {
         restart()?;

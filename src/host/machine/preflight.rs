@@ -207,7 +207,7 @@ fn problems(machine: &Machine) -> Vec<String> {
     found
 }
 
-/// Conditions that may be intentional, each with its remedy.
+/// Warnings about conditions that the operator may have intended, each with its remedy.
 fn warnings(machine: &Machine) -> impl Iterator<Item = &'static str> {
     let all = [
         (

@@ -182,7 +182,8 @@ fn server(name: &Name) -> &str {
     }
 }
 
-/// Writes `texts` to `root/NAME/file`, and removes Trireme's other files with that pattern.
+/// Writes each of `texts` to `root/NAME/file`, where NAME is its registry. Removes such files that Trireme
+/// wrote for registries that are no longer in `texts`.
 fn sync(root: &Path, file: &str, texts: &Texts<'_>) -> Result<()> {
     let wanted: BTreeMap<PathBuf, _> =
         texts.iter().map(|(name, text)| (root.join(name).join(file), text)).collect();

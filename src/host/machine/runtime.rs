@@ -102,7 +102,8 @@ impl Runtime {
         }
     }
 
-    /// The directories in which the runtime searches CNI plugins; none for a runtime that searches the usual one.
+    /// The directories in which the runtime looks for CNI plugins; empty for a runtime that looks in
+    /// `/opt/cni/bin`.
     pub(crate) fn cni_directories(self) -> Vec<String> {
         match self {
             Self::Containerd => containerd::cni_directories(&containerd_config::dump().unwrap_or_default()),

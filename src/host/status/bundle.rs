@@ -38,7 +38,7 @@ const LIMIT: Duration = Duration::from_secs(20);
 /// Stands for this program in [`COMMANDS`].
 const SELF: &str = "trireme";
 
-/// File and command line.
+/// The commands whose output is collected, as (file name in the bundle, command line).
 const COMMANDS: [(&str, &str); 26] = [
     ("doctor.txt", "trireme doctor"),
     ("status.txt", "trireme status"),
@@ -68,7 +68,8 @@ const COMMANDS: [(&str, &str); 26] = [
     ("journal/kernel.log", "journalctl -o short-iso-precise -n 1000 --dmesg --priority=warning"),
 ];
 
-/// File, the path that a master lists, and the field by which a worker selects what its kubelet may read.
+/// The API objects that are collected, as (file name in the bundle, API path, field selector key). A master
+/// lists the whole path. A worker uses the field selector to list only the objects that its kubelet may read.
 const OBJECTS: [(&str, &str, Option<&str>); 6] = [
     ("nodes", "/api/v1/nodes", Some("metadata.name")),
     ("pods", "/api/v1/pods", Some("spec.nodeName")),

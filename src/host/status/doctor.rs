@@ -54,8 +54,8 @@ pub(super) fn problems(report: &Report, now: Timestamp) -> Vec<Problem> {
         .collect()
 }
 
-/// The problem with this host's configuration, if any. `rejected` is why a unit did not start with it;
-/// `mistakes` lists the errors now in the files.
+/// The problem with this host's configuration, if any. `rejected` is the reason why a unit refused the
+/// configuration at its last start; `mistakes` lists the errors that the files have now.
 pub(super) fn of_configuration(host: &str, rejected: Option<String>, mistakes: &str) -> Option<Problem> {
     let what = match rejected {
         Some(why) => format!("runs with its last working configuration: {why}"),

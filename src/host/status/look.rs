@@ -189,7 +189,8 @@ async fn expiry(address: IpAddr, port: u16) -> Option<Timestamp> {
         let end = admin::end(stream.get_ref().1.peer_certificates()?.first()?)?;
         Timestamp::from_second(end).ok()
     };
-    // Shorter than the timeout for all nodes, so that an unreachable node does not hide the others.
+    // This timeout is shorter than the one for querying all nodes, so that one unreachable node does not hide
+    // the results of the others.
     timeout(ANSWER / 2, shown).await.ok().flatten()
 }
 

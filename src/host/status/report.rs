@@ -24,7 +24,8 @@ pub(crate) struct Report {
 }
 
 impl Report {
-    /// Adds a Node: to the master with the same name, or else as a worker.
+    /// Adds a Node's report. It is merged into the master of the same name if there is one, and is otherwise
+    /// added as a worker.
     pub(super) fn add_node(&mut self, host: HostReport) {
         match self.hosts.iter_mut().find(|master| master.role == Role::Master && master.name == host.name) {
             Some(master) => master.node = host.node,
@@ -37,7 +38,8 @@ impl Report {
         self.hosts.iter().filter(|host| matches!(host.store, Some("leader" | "follower"))).count()
     }
 
-    /// The conditions whose start times only the history records.
+    /// Lists the report's problems whose start times the cluster does not record, so that they must be
+    /// tracked in this master's local history.
     pub(super) fn findings(&self) -> Vec<Finding<'_>> {
         let down = self.hosts.iter().filter(|host| host.role == Role::Master && !host.ready);
         let mut found: Vec<_> = down.map(|master| Finding::NotReady(&master.name)).collect();
@@ -47,7 +49,8 @@ impl Report {
         found
     }
 
-    /// Attaches the history of the master `own`, and fills in since when masters have not been ready.
+    /// Attaches `history`, which the master named `own` recorded, and uses it to fill in the time since which
+    /// each unready master has been down.
     pub(super) fn date(&mut self, history: History, own: &str, now: Timestamp) {
         for master in self.hosts.iter_mut().filter(|host| host.role == Role::Master && !host.ready) {
             // If `own` is down, it stopped at about the time of its last probe.

@@ -39,11 +39,11 @@ pub(crate) struct Cluster {
 }
 
 type Built = std::result::Result<http::Request<Vec<u8>>, kube::core::request::Error>;
-/// The error is the reason, for the operator.
+/// A result whose error is a message for the operator.
 type Outcome<T> = std::result::Result<T, String>;
 
 impl Cluster {
-    /// Discovers the resources of past objects.
+    /// Uses API discovery to find the resources for the kinds of the objects in `past`.
     pub(crate) async fn discover(client: Client, namespace: &str, past: &Objects) -> Result<Self> {
         client.apiserver_version().await.map_err(Error::api("reach the API"))?;
         let typed = past.values().flat_map(|object| owners(object).iter().chain([object]));

@@ -38,7 +38,7 @@ const ORDER: [&str; 14] = [
 ];
 const CUSTOM: &str = "custom resources";
 
-/// Fields of a kind that the cluster sets, if a condition holds for the object.
+/// Fields that the cluster itself sets in those objects of `kind` for which `when` returns true.
 struct Fields {
     kind: &'static str,
     when: fn(&Value) -> bool,
@@ -147,8 +147,8 @@ pub(super) fn rank(id: &Id) -> usize {
     place(kind).or(place("")).unwrap_or_default()
 }
 
-/// A past object prepared for creation, without its owners for now. The server drops the status if it is a
-/// subresource.
+/// Prepares the object `past` to be created again. Its owner references are left out and are restored later.
+/// The server drops the status if it is a subresource.
 pub(super) fn recreated(past: &Value) -> Value {
     let mut object = past.clone();
     object["metadata"] = json!({});
@@ -159,7 +159,7 @@ pub(super) fn recreated(past: &Value) -> Value {
     object
 }
 
-/// A live object with the content of a past one.
+/// Returns the `live` object with its content changed back to that of `past`.
 pub(super) fn reverted(past: &Value, live: &Value) -> Value {
     let mut object = past.clone();
     object["metadata"] = live["metadata"].clone();
@@ -175,8 +175,8 @@ pub(super) fn reverted(past: &Value, live: &Value) -> Value {
     object
 }
 
-/// The Service without the cluster IP or node ports that the API server's error reports as allocated; `None`
-/// for any other error.
+/// If the API server's error `refusal` says that a cluster IP or node port is already allocated, returns the
+/// Service `past` without its cluster IP or node ports. Returns `None` for any other error.
 pub(super) fn without_allocated(past: &Value, refusal: &str) -> Option<Value> {
     let mut service = past.clone();
     if refusal.contains("IP is already allocated") {

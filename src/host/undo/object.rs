@@ -27,7 +27,7 @@ impl Id {
         Self { group: String::new(), kind: kind.into(), name: name.into() }
     }
 
-    /// The object of this name with the `apiVersion` and `kind` of a value.
+    /// Builds the ID of the object called `name`, taking its `apiVersion` and `kind` from `value`.
     pub(super) fn typed(value: &Value, name: &str) -> Self {
         let group = text(value, "/apiVersion").split_once('/').map_or("", |(group, _)| group);
         Self { group: group.into(), kind: text(value, "/kind").into(), name: name.into() }

@@ -85,8 +85,8 @@ impl Source<'_> {
     }
 }
 
-/// Whether a key may belong to the namespace, an object in it, or a PersistentVolume. Only the value is
-/// conclusive.
+/// Whether the store key `key` may be that of `namespace` itself, of an object in it, or of a
+/// PersistentVolume. Only the stored value can tell for certain.
 fn may_belong(key: &str, namespace: &str) -> bool {
     key.rsplit('/').nth(1) == Some(namespace)
         || key.strip_prefix("/registry/namespaces/") == Some(namespace)

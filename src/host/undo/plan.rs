@@ -79,7 +79,7 @@ fn step(past: &Value, action: Action, detail: &str) -> Step {
     Step { id: Id::of(past), action, detail: detail.into(), past: past.clone() }
 }
 
-/// A past workload with its live replica count, if an autoscaler controls that count.
+/// Returns the past `object`, but with the replica count of `live` if an autoscaler controls that count.
 fn autoscaled(object: &Value, live: &Value, past: &Objects) -> Value {
     let (id, mut object) = (Id::of(object), object.clone());
     let scalers = past.iter().filter(|(id, _)| id.builtin() == "HorizontalPodAutoscaler");
@@ -108,7 +108,8 @@ fn changed(past: &Value, live: &Value, will_exist: impl Fn(&Id) -> bool) -> Opti
     Some(step(past, Action::Revert, &detail))
 }
 
-/// A deleted claim gets its volume back if that was retained and no other claim has taken it.
+/// Plans the steps that restore a deleted PersistentVolumeClaim. It gets its volume back if the volume was
+/// retained and no other claim has taken it.
 fn deleted_claim(claim: &Value, past: &Objects, live: &Objects) -> Vec<Step> {
     let id = Id::core("PersistentVolume", text(claim, "/spec/volumeName"));
     if id.name.is_empty() {

@@ -14,7 +14,7 @@ pub struct PullFlags {
     /// Maximum number of image pulls that start per second; 0 for no limit [default: 5].
     #[arg(long)]
     registry_qps: Option<u32>,
-    /// Maximum burst of image pulls above --registry-qps [default: 10].
+    /// Maximum number of image pulls that may start in a burst before --registry-qps applies [default: 10].
     #[arg(long)]
     registry_burst: Option<u32>,
 }

@@ -6,7 +6,8 @@ const USUAL: &str = "/etc/resolv.conf";
 /// The upstream servers of systemd-resolved.
 const RESOLVED: &str = "/run/systemd/resolve/resolv.conf";
 
-/// `/etc/resolv.conf`, or systemd-resolved's own file if that lists only the loopback stub, which pods cannot reach.
+/// Returns `/etc/resolv.conf`, unless it lists only a loopback stub resolver, which pods cannot reach. In
+/// that case, returns systemd-resolved's list of upstream servers if that file exists.
 #[must_use]
 pub(crate) fn file() -> PathBuf {
     let stub =

@@ -36,7 +36,7 @@ const SIGNALS: [(&str, Signal, Option<&str>); 6] = [
     ("pid.available", Signal::Pids, None),
 ];
 
-/// Accepted signals without effect: with containerd, containerfs is imagefs.
+/// Signals that are accepted but ignored, because with containerd, containerfs is the same as imagefs.
 const SAME: [&str; 2] = ["containerfs.available", "containerfs.inodesFree"];
 
 /// A pressure condition, in the order in which thresholds are handled.
@@ -114,7 +114,7 @@ impl Amount {
         u64::try_from(units).ok().map(Self::Units)
     }
 
-    /// The amount for this total.
+    /// Converts the amount to units; a percentage is taken of `total`.
     #[must_use]
     #[expect(
         clippy::cast_precision_loss,
@@ -229,7 +229,8 @@ impl Thresholds {
         self.0.iter().copied().chain(pods).collect()
     }
 
-    /// The hard threshold of a signal in units, which is not allocatable.
+    /// The amount that the hard threshold of `signal` keeps free, in bytes, inodes or process IDs. This
+    /// amount is not allocatable to pods.
     #[must_use]
     pub fn kept(&self, signal: Signal, total: u64) -> u64 {
         let hard = self.0.iter().find(|one| one.signal == signal && one.grace.is_none());

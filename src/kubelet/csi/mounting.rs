@@ -245,7 +245,7 @@ impl Csi {
                     tasks.spawn(async move { (this.unstage(&found).await, found) });
                 }
             }
-            // A volume whose retry was due but did not start is in use again.
+            // If a volume's retry is due but was not started, a pod uses the volume again, so drop the retry.
             retries.retain(|folder, (until, _)| busy.contains(folder) || *until > Instant::now());
             let next = retries
                 .iter()

@@ -129,7 +129,8 @@ impl Registry {
         self.csi.register(path, Arc::new(driver));
         let begun = Instant::now();
         let mut published = self.publish(&info.name).await;
-        // A rejected plugin restarts, so a short outage of the API server is waited out instead.
+        // Rejecting the plugin would make it restart, so keep retrying during a short outage of the API
+        // server.
         while matches!(published, Err(Error::Api { .. })) && begun.elapsed() < API_OUTAGE {
             tokio::time::sleep(RETRY_FIRST).await;
             published = self.publish(&info.name).await;

@@ -1,7 +1,7 @@
 //! Ranks pods for eviction and words the eviction messages, both as upstream does. Pure.
 //!
-//! The order is: usage above requests, then lower priority, then the amount above requests. Critical pods are never
-//! evicted.
+//! Pods that use more than they request come first. Ties are broken by lower priority, and then by how far
+//! the usage exceeds the request. Critical pods are never evicted.
 
 use std::{cmp::Reverse, collections::BTreeMap, sync::Arc};
 
@@ -80,7 +80,7 @@ impl PodUse {
         layers.chain(self.volumes.values().copied()).fold(Space::default(), |sum, one| sum + one)
     }
 
-    /// Usage that counts for a signal.
+    /// The pod's usage of the resource that `signal` measures.
     fn of(&self, signal: Signal, disks: Disks) -> u64 {
         let layers =
             || self.containers.values().map(|one| one.layer).fold(Space::default(), |sum, one| sum + one);
@@ -189,7 +189,8 @@ pub(super) fn is_limited(pod: &Pod) -> bool {
             .any(|one| storage_limit(one).is_some())
 }
 
-/// The first disk limit that a pod exceeds: name for metrics, and message.
+/// Finds the first disk limit that the pod exceeds. Returns the limit's name for metrics, and the eviction
+/// message.
 pub(super) fn excess(pod: &Pod, used: &PodUse) -> Option<(&'static str, String)> {
     let spec = spec(pod);
     for volume in spec.volumes.iter().flatten() {

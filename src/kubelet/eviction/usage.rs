@@ -40,7 +40,8 @@ fn held(pods: &[Snapshot], sample: &Sample) -> u64 {
     alive.filter_map(|one| sample.containers.get(&one.id)).map(working_set).sum()
 }
 
-/// Levels of all signals, and whether nodefs and imagefs are the same.
+/// Measures the available and total amount for every eviction signal, and reports whether nodefs and imagefs
+/// are the same filesystem.
 pub(super) async fn levels(context: &Context, pods: &[Snapshot]) -> (Levels, Disks) {
     let root = &context.config.root;
     let images = context.runtime.image_fs().await.unwrap_or_default();

@@ -1,7 +1,8 @@
 //! The decisions of self-fencing: until when each pod may run. All times are readings of `CLOCK_BOOTTIME`.
 //!
 //! Invariants:
-//! - No deadline is later than the promised time after the last successful renewal was sent.
+//! - No deadline is later than the time at which the last successful Lease renewal was sent, plus the
+//!   duration that this renewal promised (`--self-fence-after`).
 //! - A renewal does not extend an expired deadline, because the pod may have been replaced in the meantime. Only a read
 //!   of the pod that began after a renewal does.
 
@@ -9,7 +10,7 @@ use std::{collections::BTreeMap, time::Duration};
 
 use serde::{Deserialize, Serialize};
 
-/// The deadline once the promise is withdrawn.
+/// A deadline that never expires. It is used once self-fencing is off and the Lease no longer promises it.
 pub(super) const NEVER: Duration = Duration::MAX;
 
 /// The state of self-fencing, and the content of the watchdog's file. A watchdog outlives upgrades of the kubelet, so
@@ -37,8 +38,9 @@ struct Entry {
 }
 
 impl Deadlines {
-    /// The state at a start of the kubelet. Saved deadlines still apply, so a restart gains no time. They are capped at
-    /// `latest`, because the setting may be shorter now and an unacknowledged renewal may already promise it.
+    /// Builds the state when the kubelet starts. The deadlines in `saved` still apply, so a restart gives
+    /// pods no extra time. They are capped at `latest`, because `--self-fence-after` may be shorter now, and
+    /// a renewal that was never acknowledged may already have written the shorter time into the Lease.
     pub(super) fn resume(saved: Option<Self>, latest: Duration) -> Self {
         let mut state = saved.unwrap_or(Self { node: latest, ..Self::default() });
         state.node = state.node.min(latest);
@@ -80,12 +82,14 @@ impl Deadlines {
         self.pods.get(uid).is_some_and(|entry| entry.confirmed && now < entry.deadline)
     }
 
-    /// Until when a read of a pod that begins now is valid; `None` if the Lease must be renewed first.
+    /// If the pod is read from the API server starting at `now`, returns the time until which the result can
+    /// be trusted; `None` if the Lease must be renewed first.
     pub(super) fn read_valid_until(&self, now: Duration) -> Option<Duration> {
         (self.renewed && now < self.node).then_some(self.node)
     }
 
-    /// Records that a read found the pod, and not terminating. Returns whether that ended the pod's fencing.
+    /// Records that the API server still has the pod and that the pod is not terminating. Returns whether
+    /// this ended the pod's fencing.
     pub(super) fn confirm(&mut self, uid: &str, valid_until: Duration, now: Duration) -> bool {
         let Some(entry) = self.pods.get_mut(uid).filter(|_| now < valid_until) else { return false };
         let was_fenced = entry.deadline <= now;
@@ -115,7 +119,7 @@ mod tests {
         Duration::from_secs(seconds)
     }
 
-    /// A promise of 20 s that was sent at 100 s, and the confirmed pod `a`.
+    /// The state after a renewal that was sent at 100 s and promised 20 s, with one confirmed pod, `a`.
     fn running() -> Deadlines {
         let mut state = Deadlines::resume(None, at(115));
         state.add("a", "/kubepods/poda".into());

@@ -85,7 +85,8 @@ pub async fn run(directory: PathBuf, stop: CancellationToken) -> Result<()> {
     let (mut deadlines, mut reported) = (Deadlines::default(), HashSet::new());
     loop {
         let is_stopping = stop.is_cancelled();
-        // The clock is read first: after a pause, an old file and a new time would kill pods that were renewed.
+        // Read the clock before the file. Otherwise, if this process were paused between the two, it would
+        // compare old deadlines with a later time and kill pods whose deadlines had been extended.
         let time = if is_stopping { NEVER - POLL } else { now() };
         match read(&directory) {
             Ok(new) => deadlines = new,

@@ -1,6 +1,7 @@
 //! Static pods: manifests in a directory on the node, which run without an API server.
 //!
-//! An invalid manifest is logged and stops no pod, not even the one that it described before.
+//! An invalid manifest is logged and otherwise ignored: the pod of its last valid version keeps running, and
+//! so do all others.
 
 use std::{
     collections::BTreeMap,

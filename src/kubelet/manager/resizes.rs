@@ -46,7 +46,8 @@ fn unfit(pod: &Pod, all: &[Snapshot], allocatable: &List, node: &Node) -> Option
         all.iter().filter(|one| !one.terminated).partition(|one| uid(&one.pod) == uid(pod));
     let own_place = place(pod, own.first().and_then(|one| one.waits_since));
     others.sort_by_key(|one| place(&one.pod, one.waits_since));
-    // This pod's allocation counts against the resizes ahead of it; otherwise two resizes could wait for each other.
+    // When checking whether the resizes ahead of this one fit, count this pod's current allocation as taken;
+    // otherwise two resizes could wait for each other.
     let mut taken: Vec<Arc<Pod>> = others.iter().chain(&own).map(|one| one.allocated.clone()).collect();
     let check = |pod: &Pod, taken: &[Arc<Pod>]| {
         admission::check(pod, taken, allocatable, node).filter(|failure| failure.reason.starts_with("OutOf"))
@@ -83,7 +84,8 @@ mod tests {
         Arc::new(serde_json::from_value(value).unwrap())
     }
 
-    /// A pod with `held` CPUs allocated that requests `wanted`, deferred since second `waits_since`.
+    /// A pod that has `held` CPUs allocated and requests `wanted`. `waits_since` is the time, in seconds, at
+    /// which its resize was deferred.
     fn one(name: &str, priority: i32, held: &str, wanted: &str, waits_since: Option<u64>) -> Snapshot {
         Snapshot {
             pod: pod(name, priority, wanted),
@@ -115,7 +117,7 @@ mod tests {
         check(vec![one("a", 0, "1", "6", Some(5))], one("x", 0, "1", "6", Some(1)), None);
         check(vec![one("a", 0, "1", "6", Some(5))], one("x", 9, "1", "6", None), None);
         check(vec![one("a", 9, "1", "99", Some(5))], one("x", 0, "1", "6", Some(1)), None);
-        // A resize that waits for this pod's allocation does not keep this pod from shrinking or growing.
+        // Pod `a` waits for CPUs that pod `x` holds. That must not keep `x` from shrinking or growing.
         check(vec![one("a", 9, "1", "8", Some(1))], one("x", 0, "5", "4", None), None);
         check(vec![one("a", 9, "1", "8", Some(1))], one("x", 0, "5", "6", None), None);
         let message = infeasible(&pod("x", 0, "11"), &node).unwrap().message;

@@ -51,8 +51,9 @@ fn conflist(cidrs: &[String], data: &Path, mtu: u64) -> Value {
     })
 }
 
-/// The MTU of new pods: that of the interface with the node's address, as with kubenet. While pods with another MTU
-/// are running, new pods get theirs, because a bridge silently drops frames above a port's MTU.
+/// The MTU for new pods. As with kubenet, it is the MTU of the interface that has the node's address. But
+/// while pods with a different MTU are running, new pods get the MTU of those pods, because a bridge silently
+/// drops frames above a port's MTU.
 fn mtu(interfaces: &[Value], node: &[IpAddr]) -> u64 {
     let least = |wanted: &dyn Fn(&Value) -> bool| {
         interfaces.iter().filter(|one| wanted(one)).filter_map(|one| one["mtu"].as_u64()).min()
@@ -159,7 +160,7 @@ mod tests {
         fs::create_dir(settings.path().join("ipv4")).unwrap();
         fs::write(&forwarding, "0\n").unwrap();
         assert!(enable_all(settings.path()).unwrap_err().contains("run 'modprobe br_netfilter'"));
-        // Not even root can write to a directory as to a file.
+        // Put a directory in place of the file, so that the write fails even for root.
         fs::create_dir_all(&bridges).unwrap();
         let advice = "run 'sysctl net.bridge.bridge-nf-call-iptables=1'";
         assert!(enable_all(settings.path()).unwrap_err().contains(advice));

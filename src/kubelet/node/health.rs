@@ -175,7 +175,8 @@ fn trouble(conditions: &[cri::RuntimeCondition]) -> Option<String> {
 mod tests {
     use super::*;
 
-    /// Checks once a second through the phases, and returns the second in which the node first became NotReady.
+    /// Simulates one runtime check per second. Each of `phases` is a state of the runtime and its duration in
+    /// seconds. Returns the second in which the node first became NotReady.
     fn first_unready(phases: &[(&str, u64)]) -> Option<u64> {
         let (mut facts, begin, mut second) = (Facts::default(), Instant::now(), 0);
         for (phase, seconds) in phases {

@@ -85,8 +85,8 @@ pub(crate) fn allocatable(config: &Config, capacity: &List) -> List {
     })
 }
 
-/// The limit for all pods together: capacity minus reserved resources. Pods must be able to reach the eviction
-/// thresholds.
+/// The limit for all pods together: capacity minus reserved resources. The eviction thresholds are not
+/// subtracted, because pods must be able to reach them.
 #[must_use]
 pub(crate) fn enforceable(config: &Config, capacity: &List) -> List {
     less(capacity, |name, _| reserved(config, name))

@@ -4,7 +4,8 @@
 use serve::file::{self, Durability};
 use std::{fs, io, path::Path};
 
-/// Replaces a file, unless it has this content: that needs no space on a full disk.
+/// Replaces a file. If it already has this content, nothing is written, so the call succeeds even on a full
+/// disk.
 ///
 /// # Errors
 /// When the new file cannot be written.

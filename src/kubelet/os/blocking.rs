@@ -125,7 +125,8 @@ mod tests {
 
     const SHORT: Duration = Duration::from_millis(10);
 
-    /// Times out on a call that hangs until the returned sender is dropped; `None` if the call got no thread.
+    /// Makes a call that hangs until the returned sender is dropped, and checks that it times out. Returns
+    /// `None` if no thread was started for the call.
     async fn hang(volume: &str, caller: &str) -> Option<mpsc::Sender<()>> {
         let (hold, held) = mpsc::channel();
         let error = call(Path::new(volume), caller, SHORT, move |_| while held.recv().is_ok() {}).await;

@@ -334,7 +334,8 @@ mod tests {
         let config = Config::new(<Command as clap::Parser>::parse_from(arguments).flags).unwrap();
         let capacity = serde_json::from_value(serde_json::json!({"cpu": "4", "memory": "8Gi"})).unwrap();
         let all = machine::enforceable(&config, &capacity);
-        // 3 CPUs as a weight, never as a quota. 6 GiB, because pods must be able to reach the eviction threshold.
+        // The 3 CPUs are set as a weight, never as a quota. The memory limit is 6 GiB: the eviction threshold
+        // is not subtracted, because pods must be able to reach it.
         let v1 = [
             ("cpu/w1/kubepods/cpu.shares", "3072"),
             ("cpu/w1/kubepods/cpu.cfs_quota_us", "-1"),

@@ -452,8 +452,10 @@ fn version(pod: &Pod) -> u64 {
     client::version(&pod.metadata)
 }
 
-/// Whether the watch, moving from version `before` to `watched`, is still behind the `known` response to a status
-/// patch. A watch moves backwards only after a restore of the store, and then the older pod is the current one.
+/// Whether a pod from the watch is outdated and must be ignored. The arguments are resourceVersions:
+/// `watched` of this watch event, `before` of the previous one, and `known` of the worker's pod, which may
+/// come from the response to a status patch. A watch moves backwards only after the store was restored from a
+/// backup, and then the older pod is the current one.
 fn lags(watched: u64, before: u64, known: u64) -> bool {
     (before..known).contains(&watched)
 }

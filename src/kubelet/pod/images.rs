@@ -105,7 +105,8 @@ async fn pull_and_record(
     pulled.map(|(found, _)| found).map_err(|why| failed(&why))
 }
 
-/// Pulls with each credential until one is accepted, or anonymously if there is none. Returns the access to record.
+/// Pulls with each credential until one is accepted, or anonymously if there is none. Returns which pods may
+/// now use the image, for the caller to record.
 async fn pull(
     context: &Context,
     image: &str,

@@ -328,7 +328,8 @@ fn done(state: &mut State, operation: Operation, failure: Option<Failure>, now: 
             state.teardown_retry = failure.map(|failure| after(state.teardown_retry.as_ref(), failure, now));
         }
         Operation::Remove => {
-            // Without an API object, the manager removes any remains as an orphaned pod.
+            // If the API object is gone, a failure is not retried here: the manager treats whatever remains
+            // as an orphaned pod and removes it.
             state.removed = failure.is_none() || state.gone;
             let failure = failure.filter(|_| !state.removed);
             state.teardown_retry = failure.map(|failure| after(state.teardown_retry.as_ref(), failure, now));

@@ -25,7 +25,7 @@ use crate::{
 };
 use handlers::Outcome;
 
-/// The three kinds, in the order in which upstream checks them.
+/// The kinds of probes, in the order in which upstream checks them.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Kind {
     Startup,

@@ -240,7 +240,8 @@ fn pending(state: &State, container: &Container, waiting: &str) -> ContainerStat
     ContainerState { waiting: Some(waiting), ..ContainerState::default() }
 }
 
-/// Whether the status already shows ErrImagePull, after which it changes to ImagePullBackOff.
+/// Whether the pod's status has already reported the failed pull. The reason is ErrImagePull at first, and
+/// ImagePullBackOff from then on.
 fn retry_is_old(state: &State, name: &str) -> bool {
     let shown = prior(state, name).and_then(|prior| prior.state).and_then(|shown| shown.waiting);
     let reason = shown.and_then(|waiting| waiting.reason);
@@ -291,7 +292,8 @@ fn phase(state: &State, mains: &[ContainerStatus], old: &PodStatus) -> &'static 
         one.container_id.is_some() && one.state.as_ref().is_some_and(|state| state.waiting.is_none())
             || one.last_state.as_ref().is_some_and(|last| last.terminated.is_some())
     };
-    // A terminal phase frees the pod's resources for the scheduler, so it waits for the sidecars.
+    // Report a terminal phase only after the sidecars have exited too, because the scheduler then treats the
+    // pod's resources as free.
     if state.is_dead() {
         return if mains.iter().all(|one| exit(one) == Some(0)) { "Succeeded" } else { "Failed" };
     }

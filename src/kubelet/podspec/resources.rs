@@ -80,8 +80,9 @@ pub fn qos(spec: &PodSpec) -> Qos {
     }
 }
 
-/// The pod's effective request in thousandths, plus overhead. It is the pod-level request if set, or else the larger
-/// of all containers with sidecars, and any init container with the sidecars before it.
+/// The pod's effective request in thousandths, plus overhead. It is the pod-level request if that is set.
+/// Otherwise it is the larger of two sums: the regular containers plus all sidecars, or the most demanding
+/// init container plus the sidecars that start before it.
 #[must_use]
 pub fn pod_request(spec: &PodSpec, name: &str) -> i64 {
     let overhead = amount(spec.overhead.as_ref(), name);

@@ -19,7 +19,7 @@ const SETTLED: Duration = Duration::from_secs(2 * 3600);
 /// Maximum number of credentials recorded per image. A pod with a dropped one has to pull the image again.
 const MAX_CREDENTIALS: usize = 100;
 
-/// Registry credentials, as far as they are recorded.
+/// Identifies registry credentials without storing the credentials themselves.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub(crate) struct Identity {
     /// The UID of their Secret, which stays the same when the password is rotated.

@@ -47,12 +47,13 @@ pub struct Samples {
 }
 
 impl Samples {
-    /// Samples whose memory figures come from `read_memory` where those of the runtime are incomplete.
+    /// Creates a sampler that calls `read_memory` when the runtime's memory statistics are incomplete.
     pub(crate) fn new(read_memory: ReadMemory) -> Self {
         Self { last: Mutex::default(), read_memory: Some(read_memory) }
     }
 
-    /// cri-dockerd reports only a working set, which includes all page cache: pods that read files would be evicted.
+    /// Replaces incomplete memory statistics with those of the container's cgroup. cri-dockerd reports only a
+    /// working set, and counts all page cache in it, so pods that read files would be evicted.
     fn complete(&self, stats: &mut cri::ContainerStats) -> Option<()> {
         let memory = stats.memory.as_mut().filter(|memory| memory.usage_bytes.is_none())?;
         let container = stats.attributes.as_ref()?;

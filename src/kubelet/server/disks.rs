@@ -100,7 +100,8 @@ async fn measure(context: &Arc<Context>, manager: &Manager) -> HashMap<String, P
     found
 }
 
-/// `root` is the filesystem of the kubelet's root directory: ephemeral storage has its capacity and free space.
+/// Builds a pod's disk statistics. `root` is the usage of the filesystem that holds the kubelet's root
+/// directory; its capacity and free space are reported for the pod's ephemeral storage.
 fn of_pod(pod: &Pod, used: Option<&PodUse>, root: Usage, claims: &Claims, at: &str) -> PodDisks {
     let on_root = |space: Space| {
         let mut stats = fs_stats(root, at);

@@ -260,7 +260,8 @@ fn capability(
     }
 }
 
-/// `precise`: whether the driver has the SINGLE_NODE_MULTI_WRITER capability.
+/// Converts a Kubernetes access mode to a CSI one. `precise` is whether the driver has the
+/// SINGLE_NODE_MULTI_WRITER capability.
 fn access(mode: Option<&str>, precise: bool) -> Mode {
     match (mode, precise) {
         (Some("ReadOnlyMany"), _) => Mode::MultiNodeReaderOnly,

@@ -159,7 +159,8 @@ pub(super) async fn projected(setup: Setup<'_>) -> Result<Mounted> {
     let default = source.default_mode;
     let mut files = Files::new();
     for part in source.sources.iter().flatten() {
-        // Earlier releases started such pods, and their other files must stay current.
+        // Skip the check for a pod that has already run: earlier releases started pods with unsupported
+        // sources, and the other files of their volumes must still be refreshed.
         if !super::has_run(setup.pod) {
             check_supported(part)?;
         }

@@ -31,7 +31,7 @@ fn open(parent: impl AsFd, name: &OsStr, flags: OFlag) -> nix::Result<OwnedFd> {
     openat2(parent, name, how)
 }
 
-/// The root itself may be a mount, and its parents may be links.
+/// Opens the root directory of a tree. It may be a mount point, and its parents may be symlinks.
 fn root(path: &Path) -> nix::Result<OwnedFd> {
     let how = OpenHow::new().flags(OFlag::O_DIRECTORY | OFlag::O_NOFOLLOW | OFlag::O_CLOEXEC);
     openat2(AT_FDCWD, path, how)
@@ -77,7 +77,8 @@ fn remove_all(path: &Path) -> io::Result<()> {
     Ok(unless_gone(unlinkat(&parent, name, UnlinkatFlags::RemoveDir))?)
 }
 
-/// Removes one level of the directory, moving deeper directories up into it. Returns true if it had any entries.
+/// Removes the entries of `top` and the files in its subdirectories. Directories two levels down are moved up
+/// into `top`, for the next call to remove. Returns true if `top` had any entries.
 fn empty(top: &OwnedFd) -> io::Result<bool> {
     let mut found = false;
     for entry in fs::read_dir(by(top))? {

@@ -110,8 +110,8 @@ impl Source for NetworkPolicy {
     const CONSEQUENCE: &str = "The NetworkPolicy isolates its pods on this node and allows nothing";
 }
 
-/// All policies, with the rules removed from those that are not `admitted`. Omitting such a policy would end
-/// the isolation of its pods.
+/// Returns all policies, but strips the rules from each policy that is not in `admitted`. Omitting such a
+/// policy altogether would end the isolation of its pods.
 pub(crate) fn restricted(
     all: &[Arc<NetworkPolicy>],
     admitted: &[Arc<NetworkPolicy>],
@@ -260,8 +260,8 @@ fn compiled(written: Option<&Written>) -> Option<LabelSelector> {
     LabelSelector::from_value(Some(&serde_json::to_value(written).ok()?)).ok()
 }
 
-/// Name of the chain for pods that are selected by exactly these policies; adds it, and those of the policies, on first
-/// use.
+/// Returns the name of the chain for pods that are selected by exactly these `policies`. On first use, adds
+/// that chain and the chain of each policy to `table`.
 fn common_chain(table: &mut Table, cluster: &Cluster<'_>, side: Side, policies: &[&Policy<'_>]) -> String {
     let mut names: Vec<&str> = policies.iter().map(|policy| policy.name).collect();
     names.sort_unstable();
@@ -276,7 +276,8 @@ fn common_chain(table: &mut Table, cluster: &Cluster<'_>, side: Side, policies: 
     name
 }
 
-/// Name of the chain of a policy, which accepts the traffic that it allows; adds it on first use.
+/// Returns the name of the chain that accepts the traffic that `policy` allows. On first use, adds that chain
+/// to `table`.
 fn chain(table: &mut Table, cluster: &Cluster<'_>, side: Side, policy: &Policy<'_>) -> String {
     let room = "ingress--ports-9999999".len();
     let name = format!("{}-{}", side.name(), unique(&format!("{}/{}", policy.namespace, policy.name), room));
@@ -307,7 +308,8 @@ fn rule(condition: &str, rest: &str) -> String {
     if condition.is_empty() { rest.to_owned() } else { format!("{condition} {rest}") }
 }
 
-/// Matches for the ports of a rule: one for all numbers, one for each name.
+/// Builds the nftables matches for a rule's ports: one for all numeric ports together, and one for each named
+/// port.
 fn port_matches(
     table: &mut Table,
     cluster: &Cluster<'_>,
@@ -332,7 +334,7 @@ fn port_matches(
     ports.numbers.into_iter().chain(named).collect()
 }
 
-/// Match for a peer; `None` if nothing can match it.
+/// Builds the nftables match for a peer; `None` if no packet can match the peer.
 fn peer_match(
     table: &mut Table,
     cluster: &Cluster<'_>,

@@ -1,4 +1,4 @@
-//! Changes of routes for given nodes and present routes.
+//! Tests which route changes are planned for given nodes and existing routes.
 
 use serde_json::{Value, json};
 
@@ -34,7 +34,7 @@ fn route(dst: &str, gateway: &str, dev: &str, protocol: &str) -> Value {
     json!({"dst": dst, "gateway": gateway, "dev": dev, "protocol": protocol})
 }
 
-/// Returns the warnings.
+/// Checks that the planned route changes equal `expect`, and returns the plan's warnings.
 #[track_caller]
 fn check(routes: &Routes, nodes: &[Arc<Node>], present: Value, expect: &[&str]) -> Vec<String> {
     let plan = routes.plan(nodes, &serde_json::from_value::<Vec<Present>>(present).unwrap());

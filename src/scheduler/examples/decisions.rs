@@ -20,7 +20,7 @@ const NODES: usize = 5_000;
 const ZONES: usize = 10;
 /// Pods of other applications that run on each node.
 const RUNNING: usize = 4;
-/// Pending pods per second of measurement; higher than every goal.
+/// Number of pending pods to prepare for each second of measurement. It exceeds every scenario's `goal`.
 const WAITING: u64 = 10_000;
 
 /// A benchmark scenario: one kind of pod.

@@ -106,7 +106,8 @@ named!(GroupCheck, "kubernetes.authorization.GroupCheck");
 named!(ResourceCheck, "kubernetes.authorization.ResourceCheck");
 named!(Decision, "kubernetes.authorization.Decision");
 
-/// The values of the variables: [`AUTHORIZER`], and [`REQUEST_RESOURCE`] for this resource.
+/// Creates the values of the variables [`AUTHORIZER`] and [`REQUEST_RESOURCE`]. `request` describes the
+/// requested resource.
 #[must_use]
 pub fn variables(authority: &Arc<dyn Authority>, request: Check) -> [Box<dyn cel::common::value::Val>; 2] {
     let draft = |check| Draft { authority: authority.clone(), check };

@@ -1,4 +1,4 @@
-//! Kubernetes' functions for lists, and those for lists as sets.
+//! Kubernetes' CEL functions for lists, including the functions that treat lists as sets.
 
 use std::cmp::Ordering;
 

@@ -18,7 +18,7 @@ use cel::{
 use super::{Declared, Result, failed};
 use crate::{cel::budget, schema::pattern::Pattern};
 
-/// The pattern weight that is compiled per unit of cost.
+/// Compiling a pattern costs one unit per this much of its weight (roughly its compiled size in bytes).
 const COMPILED: usize = 32;
 /// String and pattern characters per unit of search cost, as in Kubernetes.
 const TEXT: u64 = 10;
@@ -46,7 +46,8 @@ thread_local! {
     static PAID: RefCell<Paid> = RefCell::default();
 }
 
-/// Runs one evaluation of the expression that has these patterns.
+/// Runs `work`, which is one evaluation of an expression. `literals` are that expression's precompiled
+/// patterns.
 pub(in crate::cel) fn evaluation<T>(literals: &Literals, work: impl FnOnce() -> T) -> T {
     let before = PAID.replace(Paid { literals: literals.clone(), others: HashMap::new() });
     let result = work();

@@ -113,7 +113,8 @@ fn varint(bytes: &mut &[u8]) -> Option<u64> {
     None
 }
 
-/// Reads a message's fields. `prefix` is the tag path of a message that is inlined in JSON: `1` for `1.3`.
+/// Reads a message's fields into `out`. If JSON inlines the message into its parent, `prefix` is the
+/// message's own tag path: with prefix `1`, its field 3 has the tag `1.3` in the type table.
 fn message(ty: &Type, prefix: &str, bytes: &[u8], out: &mut Map<String, Value>, depth: usize) -> Option<()> {
     if depth > DEEPEST {
         return None;

@@ -10,7 +10,8 @@ use serde_json::{Map, Value};
 pub(crate) const KNOWN: &[(&str, &str)] =
     &[("api.events.v1.Event", "eventTime"), ("apimachinery.pkg.apis.meta.v1.WatchEvent", "object")];
 
-/// Definitions that are not hashed: they contain such a field, or list every API group, served or not.
+/// Definitions that are not hashed, because they contain a field of `KNOWN` or list every API group, served
+/// or not.
 pub(crate) const SKIPPED: &[&str] = &["api.events.v1.Event", "apimachinery.pkg.apis.meta.v1.DeleteOptions"];
 
 /// A definition's name without the `io.k8s.` prefix.
@@ -18,7 +19,7 @@ pub(crate) fn short(name: &str) -> &str {
     name.trim_start_matches("io.k8s.")
 }
 
-/// The committed file's whole text.
+/// Builds the full text of the digest, which is committed as `testdata/server.tsv`.
 #[allow(dead_code)] // Each of the files that include this one uses its part.
 pub(crate) fn of(swagger: &Value) -> String {
     let mut out = String::from(
@@ -63,7 +64,8 @@ pub(crate) struct Field<'a> {
     pub(crate) text: String,
 }
 
-/// The hash of the fields' descriptions, followed by their shapes, sorted by name.
+/// Formats two columns of the digest: a hash of the fields' descriptions, and the fields' names and shapes.
+/// Fields are sorted by name.
 pub(crate) fn fields_columns(of: &str, mut fields: Vec<Field<'_>>) -> String {
     fields.retain(|field| !KNOWN.contains(&(of, field.name)));
     fields.sort_by_key(|field| field.name);

@@ -1,7 +1,8 @@
 //! Reads from Kubernetes' Go modules whether each field is a pointer, is always serialized, or is omitted
 //! when zero. Neither k8s-openapi nor k8s-pb has this information.
 //!
-//! Needs `go`, so it runs only for a version upgrade. The tests take this column from the committed table.
+//! Needs `go`, so it runs only for a version upgrade. The tests read the same information from the committed
+//! type table.
 
 use std::{collections::BTreeMap, fs, io, path::Path, process::Command};
 
@@ -11,10 +12,11 @@ const VERSION: &str = "v0.35.12";
 /// Modules with types of the API.
 const MODULES: [&str; 4] = ["api", "apimachinery", "apiextensions-apiserver", "kube-aggregator"];
 
-/// `pointer`, `always` or empty, by definition (`api.core.v1.Pod`) and JSON name.
+/// How Go serializes each field's zero value: `pointer`, `always`, or empty if it is omitted. Keyed by
+/// definition (`api.core.v1.Pod`) and JSON field name.
 pub(crate) type Zeros = BTreeMap<(String, String), String>;
 
-/// Reads this column from the committed table.
+/// Reads the `Zeros` from the committed type table instead of from the Go modules.
 #[allow(dead_code)] // For the test that includes this file.
 pub(crate) fn committed(table: &str) -> Zeros {
     let (mut zeros, mut definition) = (Zeros::new(), "");

@@ -214,7 +214,8 @@ impl<'a> Parser<'a> {
         (Json::List(items), &rest[1..])
     }
 
-    /// `(REFERENCE)`, or a block that sets the description of a reference.
+    /// Parses a value in parentheses: either a plain value, or a block that sets the description of a
+    /// reference.
     fn parenthesis(self) -> (Json, &'a str) {
         let inner = self.rest[1..].trim_start();
         let Some(block) = inner.strip_prefix('{').filter(|b| b.trim_start().starts_with("let mut")) else {
@@ -273,7 +274,7 @@ fn string(text: &str) -> (String, &str) {
     panic!("unterminated string: {text:.60}")
 }
 
-/// The definition of the list of a kind, which k8s-openapi has as a generic type.
+/// Builds the definition of a kind's list type, such as PodList. k8s-openapi has only one generic list type.
 fn list_type(item: &Definition, messages: &Messages) -> Option<Definition> {
     let (group, version, _) = item.kinds.first()?;
     let package = item.name.rsplit_once('.')?.0;

@@ -78,7 +78,8 @@ pub(crate) fn message<'a>(messages: &'a Messages, definition: &str) -> Option<&'
     messages.get(&name)
 }
 
-/// The message field of a JSON field; inline structs are nested in protobuf: then the tag is a path (`1.3`).
+/// Finds the protobuf field for a JSON field. A struct that is inlined in JSON is nested in protobuf, so the
+/// tag of each of its fields is a path such as `1.3`.
 pub(crate) fn message_field(messages: &Messages, definition: &str, json: &str) -> Option<MessageField> {
     let own = message(messages, definition)?;
     let wanted = plain(json);
@@ -95,7 +96,8 @@ pub(crate) fn message_field(messages: &Messages, definition: &str, json: &str) -
     })
 }
 
-/// The definition that an optional message field's Rust type names, seen from a package.
+/// Resolves `kind`, the Rust type `Option<PATH>` of a message field, to a definition name. PATH is relative
+/// to `package`.
 fn resolve(package: &str, kind: &str) -> Option<String> {
     let path = between(kind, "Option<", ">")?.trim_end_matches(',').trim();
     let mut package: Vec<_> = package.split('.').collect();

@@ -122,7 +122,7 @@ fn split_term(term: &str) -> Option<(&str, bool, &str)> {
     None
 }
 
-/// Undoes `\\`, `\,` and `\=`; anything else escaped, or not escaped, is malformed.
+/// Unescapes `\\`, `\,` and `\=`. Returns `None` for any other escape, and for an unescaped `,` or `=`.
 fn unescape(text: &str) -> Option<String> {
     let mut out = String::with_capacity(text.len());
     let mut chars = text.chars();

@@ -1,5 +1,6 @@
-//! The annotation `last-applied-configuration` of client-side apply: kubectl may take over its fields, and
-//! server-side apply keeps it up to date, so that users can return to client-side apply.
+//! Handles client-side apply's `last-applied-configuration` annotation. `kubectl apply --server-side` may
+//! take over the fields listed in the annotation without conflicts. It also keeps the annotation up to date,
+//! so that users can return to client-side apply.
 
 use serde_json::Value;
 

@@ -25,7 +25,8 @@ impl Operation {
     }
 }
 
-/// Owner of a set of fields. For the operation Apply, all versions are one owner.
+/// Owner of a set of fields. For the operation Apply, a manager counts as the same owner in every API
+/// version.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Owner {
     pub(super) manager: String,

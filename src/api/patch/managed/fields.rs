@@ -42,7 +42,7 @@ fn elements(fields: &Fields) -> impl Iterator<Item = (&String, &Fields)> {
     fields.iter().filter(|(key, _)| *key != SELF).filter_map(|(key, below)| Some((key, below.as_object()?)))
 }
 
-/// Whether the element with this value is a member itself.
+/// Whether a path element is itself a member of the set, given its value `below`.
 pub(super) fn is_in(below: &Fields) -> bool {
     below.is_empty() || below.contains_key(SELF)
 }

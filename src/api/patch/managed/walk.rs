@@ -241,7 +241,8 @@ fn keep(
 ) -> bool {
     let Some(before) = fields::below(before, key) else { return true };
     let now = fields::below(now, key);
-    // A declared field is removed only with its contents; entries of maps and lists are owned themselves.
+    // A field that the schema declares counts as owned if anything below it is owned. An entry of a map or
+    // list counts only if the entry itself is owned.
     let counts = |below: &Fields| declared || fields::is_in(below);
     if counts(before) && !now.is_some_and(counts) {
         return false;

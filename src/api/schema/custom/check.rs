@@ -87,7 +87,7 @@ fn wrong_type(node: &Node, value: &Value, at: &LazyPath<'_>) -> FieldError {
     FieldError::type_invalid(&path, got, format!("{} must be of type {expected}: {got:?}", in_body(&path)))
 }
 
-/// `spec.replicas in body`; the object itself has no name.
+/// Names a value as error messages do: `spec.replicas in body`. For the root object, the path is empty.
 fn in_body(path: &Path) -> String {
     format!("{} in body", path.as_str())
 }
@@ -234,7 +234,7 @@ fn each(nodes: &[Node], of: &Value, at: &LazyPath<'_>) -> Vec<Errors> {
     nodes.iter().map(mistakes).collect()
 }
 
-/// The errors of the schema with the fewest.
+/// Picks the shortest list of errors, which belongs to the schema that came closest to matching.
 fn closest(each: Vec<Errors>) -> Errors {
     each.into_iter().min_by_key(Vec::len).unwrap_or_default()
 }

@@ -21,7 +21,7 @@ struct Cost {
 }
 
 impl Costs {
-    /// Adds the expression in a field of the rule at `path`.
+    /// Records `most`, the worst-case cost of the expression in the field `word` of the rule at `path`.
     pub(super) fn add(&mut self, word: &'static str, path: &Path, most: u64) {
         self.0.push(Cost { word, path: path.child(word), most });
     }

@@ -15,7 +15,8 @@ use crate::cel::{
     values::{self, Boxed},
 };
 
-/// The size in bytes of the longest string, or list without its brackets, that fits in a request.
+/// The maximum size in bytes of a string's or list's content: the request size limit minus two quotes or
+/// brackets.
 const TEXT: u64 = validations::REQUEST - 2;
 
 impl Node {

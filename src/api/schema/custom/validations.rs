@@ -128,7 +128,7 @@ pub(super) struct Around<'a> {
     pub(super) path: &'a Path,
     /// The list whose items cannot be correlated with old ones.
     pub(super) apart: Option<&'a Path>,
-    /// The maximum number of this node's values in an object; `None` if an enclosing list or map is
+    /// How many values of this node one object can contain at most; `None` if an enclosing list or map is
     /// unbounded.
     pub(super) count: Option<u64>,
 }
@@ -168,8 +168,8 @@ impl Node {
         compiled.collect()
     }
 
-    /// Evaluates all rules for an object; updates have its old state. `same` says that only metadata has
-    /// changed.
+    /// Evaluates all rules for the object `new`. On update, `old` is its previous state, and `same` says that
+    /// only metadata has changed.
     pub(super) fn ask(
         &self,
         new: &Value,
@@ -333,8 +333,8 @@ impl Validation {
         if self.message.is_empty() { &self.text } else { &self.message }
     }
 
-    /// Message of a rule that does not hold: that of messageExpression if it is one line, or `message`, or
-    /// the rule.
+    /// The message for a violated rule: the result of `messageExpression` if that is a single line, otherwise
+    /// `message`, otherwise a text that quotes the rule.
     fn words(&self, variables: &[(&str, &dyn cel::common::value::Val)], budget: &mut u64) -> String {
         let made = self.expression.as_ref().and_then(|expression| expression.run(variables, budget).ok());
         if let Some(cel::Value::String(made)) = made

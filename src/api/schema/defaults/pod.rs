@@ -140,8 +140,8 @@ fn default_policy(map: &mut Json, image: &str, policy: &str) {
     }
 }
 
-/// The default `imagePullPolicy`. An image without a tag or digest, or with the tag `latest`, may change
-/// under its name.
+/// The default `imagePullPolicy`: `Always` if the image has the tag `latest`, or neither tag nor digest,
+/// because such a name may later refer to a different image.
 pub fn pull_policy(image: &str) -> &'static str {
     let last = image.rsplit('/').next().unwrap_or_default();
     let (name, digest) = last.split_once('@').map_or((last, false), |(name, _)| (name, true));

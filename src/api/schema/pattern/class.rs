@@ -28,7 +28,7 @@ const POSIX: [&str; 14] = [
     "upper", "word", "xdigit",
 ];
 
-/// The Unicode classes of a pattern: their plain names, and how each was written.
+/// Maps the name of each Unicode class in a pattern to its spelling in that pattern.
 pub(super) type Names<'a> = BTreeMap<String, &'a str>;
 
 /// Whether the regex crate knows a Unicode class.

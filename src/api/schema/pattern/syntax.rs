@@ -82,7 +82,8 @@ impl Group {
 struct Translator<'a> {
     pattern: &'a str,
     rest: &'a str,
-    /// The distance from the last `:]` to the end. It saves each `[:` from searching the rest of the pattern.
+    /// The distance from the last `:]` to the end of the pattern. It is precomputed so that the parser need
+    /// not search the rest of the pattern at each `[:`.
     last_name: usize,
     text: String,
     group: Group,
@@ -195,7 +196,8 @@ impl<'a> Translator<'a> {
         self.names.extend(class.names);
     }
 
-    /// Repeats the last part. The operator begins at `start`, and a directly preceding one at `earlier`.
+    /// Applies a repetition operator to the last part. `start` is the pattern text from this operator on. If
+    /// another repetition operator directly precedes it, `earlier` is the text from that one on.
     fn repeat(
         &mut self,
         (least, most): (usize, Option<usize>),

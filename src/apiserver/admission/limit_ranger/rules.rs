@@ -13,7 +13,8 @@ type Json = Map<String, Value>;
 const ANNOTATION: &str = "kubernetes.io/limit-ranger";
 const LISTS: [(&str, &str); 2] = [("containers", "container"), ("initContainers", "init container")];
 
-/// The limits of a type (`Container`, `Pod`, `PersistentVolumeClaim`) in all ranges.
+/// The entries of `spec.limits` whose type is `kind` (`Container`, `Pod` or `PersistentVolumeClaim`), from
+/// all of the LimitRanges.
 fn limits<'a>(ranges: &'a [Arc<Object>], kind: &'a str) -> impl Iterator<Item = &'a Json> {
     let limits = ranges.iter().flat_map(|range| range.list_at("spec.limits")).filter_map(Value::as_object);
     limits.filter(move |limit| limit.get("type").and_then(Value::as_str) == Some(kind))
@@ -100,8 +101,9 @@ fn check(limit: &Json, kind: &str, [requests, limits]: &[Amounts; 2], mistakes: 
     }
 }
 
-/// Checks `min` and `max`. A minimum requires the first entry of `asked` (the request) to be set, a maximum
-/// the last (the limit).
+/// Checks the amounts in `asked` against the `min` and `max` of `limit`. Where there is a minimum, the first
+/// entry of `asked` (the request) must be set. Where there is a maximum, the last entry (the limit) must be
+/// set.
 fn check_bounds(limit: &Json, kind: &str, asked: &[(&str, &Amounts)], mistakes: &mut Vec<String>) {
     for (name, least) in amounts_of(limit, "min") {
         let asked: Vec<_> = asked.iter().map(|(what, amounts)| (*what, amounts.get(&name))).collect();
@@ -113,7 +115,7 @@ fn check_bounds(limit: &Json, kind: &str, asked: &[(&str, &Amounts)], mistakes: 
     }
 }
 
-/// The error if the first amount is not set, or if one is out of bounds.
+/// Returns an error message if the first amount in `asked` is not set, or if `is_out` is true for any amount.
 fn bound(
     which: &str,
     name: &str,

@@ -190,7 +190,7 @@ fn host_ports(pod: Pod<'_>, _: u32) -> Option<Violation> {
     uses("hostPort", "container", &containers, &plural("hostPort", list.len()), &list.join(", "))
 }
 
-/// `container "a" uses THING VALUES`.
+/// Builds a violation whose detail reads `container "a" uses THING VALUES`. `None` if `names` is empty.
 fn uses(reason: &str, what: &str, names: &[&str], thing: &str, values: &str) -> Option<Violation> {
     let verb = if names.len() == 1 { "uses" } else { "use" };
     (!names.is_empty()).then(|| Violation {

@@ -61,12 +61,12 @@ pub(super) fn text<'a>(owner: &'a Json, field: &str) -> &'a str {
     owner.get(field).and_then(Value::as_str).unwrap_or_default()
 }
 
-/// `"a", "b"`.
+/// Formats texts as a quoted list: `"a", "b"`.
 pub(super) fn quoted<T: AsRef<str>>(texts: impl IntoIterator<Item = T>) -> String {
     texts.into_iter().map(|text| format!("\"{}\"", text.as_ref())).collect::<Vec<_>>().join(", ")
 }
 
-/// `container "a"`, `containers "a", "b"`.
+/// Formats names after a singular or plural noun: `container "a"` or `containers "a", "b"`.
 pub(super) fn named(what: &str, names: &[&str]) -> String {
     format!("{} {}", plural(what, names.len()), quoted(names))
 }
@@ -75,7 +75,7 @@ pub(super) fn plural(what: &str, count: usize) -> String {
     if count == 1 { what.to_owned() } else { format!("{what}s") }
 }
 
-/// The forbidden values of one security context field, and whether the pod or which containers set them.
+/// The forbidden values found in one security context field, and who set them: the pod, containers, or both.
 pub(super) struct Offenders<'a> {
     pod: bool,
     containers: Vec<&'a str>,
@@ -97,7 +97,7 @@ impl<'a> Offenders<'a> {
         Self { pod: by_pod, containers, values }
     }
 
-    /// `pod and containers "a", "b"`, or `None` if there are no offenders.
+    /// Names the offenders, as in `pod and containers "a", "b"`. `None` if there are no offenders.
     pub(super) fn who(&self) -> Option<String> {
         let containers = || named("container", &self.containers);
         match (self.pod, self.containers.is_empty()) {

@@ -1,5 +1,6 @@
-//! The checks against the results of Kubernetes 1.35: in `testdata/pods.txt` each pod is followed by lines with a level,
-//! a range of versions `v1.N` with the same result, and the message of the violation, if any.
+//! Compares the checks with the results of Kubernetes 1.35. In `testdata/pods.txt`, each pod is followed by
+//! its expected results, one per line: a level, a range of versions `v1.N` that give the same result, and the
+//! message of the violation, if any.
 
 use super::{
     checks::violations,

@@ -75,7 +75,7 @@ pub(super) fn judge(policy: &Policy, inputs: &[(&'static str, &dyn Input)]) -> V
     verdict
 }
 
-/// The error of an expression.
+/// Formats the error message for an expression that failed to evaluate.
 pub(super) fn failed(expression: &Expression, why: &str) -> String {
     format!("expression '{}' resulted in error: {why}", expression.text)
 }

@@ -31,7 +31,8 @@ struct State {
 }
 
 impl Known {
-    /// The policies and bindings at these revisions. Calls `read` only if the revisions have changed.
+    /// Returns the policies and their bindings as of the revisions in `versions`. Calls `read` only if the
+    /// revisions have changed since the last call.
     pub(super) fn at(
         &self,
         versions: (u64, u64),

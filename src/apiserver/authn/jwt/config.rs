@@ -235,8 +235,8 @@ fn issuer(jwt: Jwt, algorithms: &[Algorithm]) -> Result<Issuer, String> {
     Ok(Issuer { keys, audiences: from.audiences, algorithms: algorithms.to_vec(), mapping })
 }
 
-/// The mapping of one user attribute; `None` if it is not mapped. With `prefixed`, a claim needs an explicit
-/// prefix, which may be empty.
+/// Parses the mapping of one user attribute; `None` if the attribute is not mapped. If `prefixed` is set, a
+/// mapping from a claim must specify `prefix`, which may be empty.
 fn source(name: &str, from: Attribute, prefixed: bool) -> Result<Option<Source>, String> {
     let at = |why: &str| format!("claimMappings.{name}: {why}");
     match (from.claim.is_empty(), from.expression.is_empty(), from.prefix) {

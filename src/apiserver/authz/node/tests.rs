@@ -91,7 +91,9 @@ fn world() -> Objects {
     ])
 }
 
-/// `VERB GROUP:RESOURCE[/SUB] [NAMESPACE/]NAME`, name `-` for none, and an optional field selector.
+/// Asserts whether the request in `line` is allowed. The format is
+/// `VERB GROUP:RESOURCE[/SUB] [NAMESPACE/]NAME`, optionally followed by a field selector. The name `-` means
+/// no name.
 fn check(line: &str, expect: bool) {
     let words: Vec<&str> = line.split(' ').collect();
     let (group, resource) = words[1].split_once(':').unwrap_or(("", words[1]));

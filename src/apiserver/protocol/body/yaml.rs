@@ -7,7 +7,8 @@ use serde_saphyr::{Error, Spanned, budget::BudgetBreach, options::DuplicateKeyPo
 
 /// Maximum number of values in a document after alias expansion.
 const MAX_VALUES: usize = 250_000;
-/// Each nested anchor keeps a copy of its text. All copies together may take this multiple of the size limit.
+/// The parser keeps a copy of the text of each nested YAML anchor. All copies together may be at most this
+/// many times the size limit.
 const COPIES: usize = 4;
 
 /// A field name with its position in the document.

@@ -160,7 +160,7 @@ fn a_pod_template_stored_without_defaults_stays_updatable() {
 
 #[test]
 fn the_patterns_of_all_expressions_of_an_object_share_a_limit() {
-    // Only two of these patterns fit into the weight limit.
+    // These regular expressions are so expensive that only two of them fit into the shared limit.
     let condition = |number: usize| {
         let expression = format!(r"object.a.matches(r'^{number}\p{{Zl}}{{1000}}')");
         serde_json::json!({"name": format!("n{number}"), "expression": expression})

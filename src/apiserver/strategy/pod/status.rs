@@ -132,8 +132,8 @@ fn claims(status: &Json, spec: &Json, path: &Path, errors: &mut Vec<FieldError>)
     }
 }
 
-/// Validates `podIPs` or `hostIPs`: at most one valid address per IP family. Addresses of the old status are
-/// accepted.
+/// Validates `podIPs` or `hostIPs`: at most one valid address per IP family. An address that the old status
+/// already had is accepted even if it is invalid.
 fn addresses(before: &Json, after: &Json, field: &str, path: &Path, errors: &mut Vec<FieldError>) {
     let all = |status: &Json| -> Vec<String> {
         items(status, field).into_iter().map(|address| text(address, "ip").to_owned()).collect()

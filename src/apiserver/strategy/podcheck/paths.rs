@@ -16,8 +16,8 @@ type Json = Map<String, Value>;
 /// A file path and, in a projected volume, the source that it comes from.
 type File<'a> = (&'a str, Rc<str>);
 
-/// The warnings for a pod's volumes. The number of pairs can be quadratic, so it is limited to what a
-/// response can show.
+/// Returns the warnings about overlapping paths in a pod's volumes. The number of overlapping pairs can be
+/// quadratic, so only as many are reported as a response can show.
 pub(super) fn overlaps(spec: &Json) -> Vec<String> {
     let mut found = Vec::new();
     for volume in items(spec, "volumes") {
@@ -79,7 +79,7 @@ fn projected(source: &Json) -> Vec<File<'_>> {
     ]
 }
 
-/// Describes up to `most` pairs of a file and an earlier file that it overlaps.
+/// Finds pairs of files whose paths overlap, and describes up to `most` of them as `LATER with EARLIER`.
 fn collisions(mut files: Vec<File<'_>>, most: usize) -> Vec<String> {
     files.iter_mut().for_each(|(path, _)| *path = path.trim_end_matches('/'));
     let path = |i: usize| files[i].0;

@@ -287,8 +287,9 @@ fn variables(container: &Json, at: &Path, found: &mut Vec<String>) {
     }
 }
 
-/// Warns about conflicting ports. The number of pairs can be quadratic, so a port is compared only with the
-/// first ones of its number, and only until the warning limit is reached.
+/// Warns about conflicting ports. The number of pairs can be quadratic, so each port is compared only with
+/// the first `MOST_HEADERS` ports that have the same number and protocol, and the check stops at the limit on
+/// warnings.
 fn ports(spec: &Json, at: &Path, found: &mut Vec<String>) {
     let mut seen: HashMap<(i64, &str), Vec<(Path, &Json)>> = HashMap::new();
     let mut names: HashMap<&str, Path> = HashMap::new();

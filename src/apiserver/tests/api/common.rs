@@ -16,7 +16,7 @@ pub mod limits;
 pub mod operator;
 pub mod plugins;
 pub mod pods;
-#[path = "../../../../chaos/members/port.rs"]
+#[path = "../../../../chaos/store/members/port.rs"]
 pub(crate) mod port;
 pub mod reads;
 pub mod slow;

@@ -24,7 +24,7 @@ const DEFINITION: &str = "things.conv.example.com";
 const OLD: &str = "/apis/conv.example.com/v1/namespaces/default/things";
 const NEW: &str = "/apis/conv.example.com/v2/namespaces/default/things";
 
-/// Names of the objects of each call.
+/// For each call to the conversion webhook, the names of the objects that it was sent.
 type Calls = Arc<Mutex<Vec<BTreeSet<String>>>>;
 
 #[test]
@@ -95,8 +95,8 @@ impl Converted {
         self.calls.lock().clear();
     }
 
-    /// Changes the CRD's spec and waits until it is served: discovery then shows a short name that is set
-    /// afterwards.
+    /// Changes the CRD's spec and waits until the change is served. To detect that, it then sets a new short
+    /// name and waits for discovery to show it.
     async fn redefine(&self, spec: Value) {
         let path = format!("{DEFINITIONS}/{DEFINITION}");
         let changed = done(&self.api, "PATCH", &path, &json!({"spec": spec})).await;

@@ -40,7 +40,7 @@ async fn counted(api: &Api, line: &str) {
 
 #[tokio::test]
 async fn full_levels_let_others_pass() {
-    // The level global-default has 2 of these 24 seats, and others lend 13.
+    // The level global-default gets 2 of these 24 seats, and can borrow 13 more from other levels.
     let limits = ["--max-requests-inflight=12", "--max-mutating-requests-inflight=12"];
     let api = Api::start(Arc::new(Memory::new()), &limits).await;
     let jane = api.client("jane");

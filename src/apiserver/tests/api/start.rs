@@ -23,7 +23,8 @@ async fn create(api: &Api, path: &str, object: Value) -> Value {
     serde_json::from_str(&text).unwrap()
 }
 
-/// Status code and `Retry-After` of a request; a POST creates the object `new`.
+/// Sends a request and returns the status code and whether the response has `Retry-After`. A POST tries to
+/// create an object named `new`.
 async fn refusal(client: &Client, method: &str, path: &str) -> (u16, bool) {
     let body = if method == "POST" { br#"{"metadata": {"name": "new"}}"#.to_vec() } else { Vec::new() };
     let request = http::Request::builder().method(method).uri(path).header("content-type", JSON);

@@ -73,7 +73,8 @@ async fn huge(Json(review): Json<Value>) -> String {
     verdict(&review, true) + &" ".repeat(4 << 20)
 }
 
-/// Creates the ConfigMap `inner` while it reviews `outer`, and is then called for `inner` too.
+/// A webhook that creates the ConfigMap `inner` while it reviews the ConfigMap `outer`. That create calls the
+/// same webhook again.
 async fn callback(State(client): State<kube::Client>, Json(review): Json<Value>) -> String {
     if review["request"]["name"] != "outer" {
         return verdict(&review, true);

@@ -15,8 +15,9 @@ impl Api {
         self.send(Method::GET, path, JSON, JSON, None).await
     }
 
-    /// Returns every resource that can be listed and deleted, in the most preferred version of its group that
-    /// serves it, and the group versions whose discovery failed, as `GROUP/VERSION: error`.
+    /// Returns two lists. The first has every resource that can be listed and deleted, each in the most
+    /// preferred API version that serves it. The second has the group versions whose discovery failed, as
+    /// `GROUP/VERSION: error`.
     pub(crate) async fn discover(&self) -> Result<(Vec<Resource>, Vec<String>), Failure> {
         let groups = self.read("/apis").await?;
         let groups: APIGroupList = serde_json::from_value(groups).unwrap_or_default();
@@ -46,7 +47,7 @@ impl Api {
         Ok(versions(serde_json::from_value(group).unwrap_or_default()).collect())
     }
 
-    /// The resource of a kind, in the first version of its group that has it.
+    /// Looks up the resource for `kind`. Tries the versions of `group` in order of preference.
     pub(super) async fn kind(&self, group: &str, kind: &str) -> Result<Answer, Failure> {
         let versions: Vec<String> = match group {
             "" => vec!["v1".to_owned()],

@@ -92,7 +92,8 @@ impl Api {
         }
     }
 
-    /// The `GROUP/VERSION` in which a metrics API is queried. It is not cached: the API server answers discovery from memory.
+    /// Returns the `GROUP/VERSION` to use for queries to the metrics API `api`. The result is not cached,
+    /// because the API server answers discovery requests from memory.
     async fn metrics_version(&self, api: &str) -> Result<String, String> {
         if api != CUSTOM {
             return Ok(format!("{api}/v1beta1"));

@@ -21,8 +21,8 @@ fn metric(kind: &str, name: &str) -> Value {
     json!({"type": kind, (kind.to_lowercase()): {"metric": {"name": name}, "target": target}})
 }
 
-/// The seconds within the first minute at which each metric is queried. Only the metric `sound` gets a
-/// response.
+/// Runs the autoscalers for a minute and returns, for each metric, the times (in seconds) at which it was
+/// queried. Only the metric named `sound` gets a response.
 async fn asked(workers: usize, metrics: Vec<Value>) -> HashMap<String, Vec<u64>> {
     let (log, begun) = (Arc::new(Mutex::new(HashMap::<String, Vec<u64>>::new())), Instant::now());
     let shared = log.clone();

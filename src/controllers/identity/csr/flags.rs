@@ -81,8 +81,8 @@ impl SignerFlags {
 /// Certificate and key of a CA, as PEM.
 pub(crate) type Pair = (String, String);
 
-/// Whether the CA of kubelets' serving certificates is trusted for nothing else: not by clients of the API server
-/// (`root`), and not for another signer's certificates.
+/// Whether kubelet serving certificates have a dedicated CA: one that no other signer uses, and that is not
+/// in `root`, the CA bundle that clients of the API server trust.
 pub(crate) fn has_kubelet_ca(pairs: &BTreeMap<&'static str, Pair>, root: Option<&str>) -> bool {
     let Some((own, _)) = pairs.get(KUBELET_SERVING) else { return false };
     let mut others = pairs.iter().filter(|(signer, _)| **signer != KUBELET_SERVING);

@@ -101,7 +101,7 @@ fn fill(existing: Vec<EndpointSlice>, endpoints: Vec<Endpoint>) -> Filled {
         filled.push((Some(slice), stay));
     }
     let mut rest = left.into_iter().flatten().peekable();
-    // New endpoints go first to slices that change anyway, the fullest first.
+    // Add new endpoints first to slices that must be rewritten anyway, starting with the fullest.
     filled.sort_by_key(|(slice, stay)| {
         let same = slice.as_ref().is_some_and(|s| s.endpoints == *stay);
         (same, std::cmp::Reverse(stay.len()))

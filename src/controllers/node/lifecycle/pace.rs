@@ -17,9 +17,10 @@ const ZONE: &str = "topology.kubernetes.io/zone";
 const REGION: &str = "topology.kubernetes.io/region";
 /// Label of nodes that do not count towards the health of their zone and of the cluster.
 const EXCLUDED: &str = "node.kubernetes.io/exclude-disruption";
-/// Longest time between two checks of a node that waits: the rate depends on the other nodes.
+/// Maximum delay before a node that is waiting for its taint is checked again. The allowed rate can change in
+/// the meantime, because it depends on the other nodes.
 const RECHECK: Duration = Duration::from_secs(10);
-/// Time between two checks for a heartbeat of another node.
+/// Retry delay while waiting for a recent heartbeat from any other node.
 const SOON: Duration = Duration::from_secs(1);
 
 fn label<'a>(node: &'a Node, key: &str) -> Option<&'a str> {
@@ -80,8 +81,9 @@ impl State {
         if let Some(since) = self.outage_ended.map(age).filter(|since| *since < timing.grace) {
             return Err(timing.grace.saturating_sub(since));
         }
-        // Nodes that fell silent together become Unknown up to a heartbeat interval apart. With short tolerations the
-        // first one's pods would be deleted before the outage is known, so another node must have been heard recently.
+        // Nodes that lose contact at the same time become Unknown up to one heartbeat interval apart. Pods
+        // with short tolerations would be evicted from the first such node before the outage is recognized.
+        // So taint a node only if another node has sent a heartbeat recently.
         let is_alive = |node: &Arc<Node>| {
             let health = node.metadata.name.as_ref().and_then(|name| self.health.get(name));
             is_ready(node) && health.is_some_and(|health| age(health.seen) <= timing.grace / 2)

@@ -56,7 +56,8 @@ pub(super) struct Verdict {
 }
 
 impl Rules<'_> {
-    /// The nearest limit and the reason, if `current` is outside `min..=max`. No metric is needed then.
+    /// If `current` is outside `min..=max`, returns the nearest limit and the reason for scaling to it. No
+    /// metrics are needed in that case.
     pub(super) fn outside(&self, current: i32) -> Option<(i32, &'static str)> {
         if current > self.max {
             Some((self.max, "Current number of replicas above Spec.MaxReplicas"))
@@ -128,7 +129,8 @@ impl History {
         Verdict { replicas: limit, able, limited }
     }
 
-    /// The allowed replica count nearest to `stable`, and the limit in that direction.
+    /// Returns the replica count nearest to `stable` that the scaling limits allow, and the reason to report
+    /// if a limit applies.
     fn limit(&self, rules: &Rules<'_>, current: i32, stable: i32, now: Duration) -> (i32, Why) {
         match stable.cmp(&current) {
             Ordering::Equal => (current, WITHIN),
@@ -151,7 +153,7 @@ impl History {
         }
     }
 
-    /// The furthest replica count that the policies allow in a direction (1 or -1).
+    /// Returns the highest (`direction` 1) or lowest (`direction` -1) replica count that the policies allow.
     fn reach(&self, rules: &HPAScalingRules, direction: i64, current: i32, now: Duration) -> i32 {
         let select = rules.select_policy.as_deref().unwrap_or("Max");
         if select == "Disabled" {

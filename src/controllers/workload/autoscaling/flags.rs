@@ -8,17 +8,19 @@ pub struct AutoscalerFlags {
     /// Interval at which each HorizontalPodAutoscaler's metrics are evaluated.
     #[arg(long, default_value = "15s", value_parser = serve::flags::duration)]
     pub horizontal_pod_autoscaler_sync_period: Duration,
-    /// Stabilization window for scaling down: the highest recommendation within it is used. An autoscaler's
-    /// spec.behavior overrides it.
+    /// When scaling down, an autoscaler uses the highest replica count that it recommended during this
+    /// period. An autoscaler's spec.behavior overrides this flag.
     #[arg(long, default_value = "5m", value_parser = serve::flags::duration)]
     pub horizontal_pod_autoscaler_downscale_stabilization: Duration,
-    /// Minimum deviation from 1.0 of the ratio of a metric to its target that triggers scaling.
+    /// How far a metric may differ from its target, as a fraction of the target, without causing scaling. For
+    /// example, 0.1 ignores differences of up to 10%.
     #[arg(long, default_value_t = 0.1)]
     pub horizontal_pod_autoscaler_tolerance: f64,
-    /// Period after a pod starts during which CPU samples from before it became ready are ignored.
+    /// For this long after a pod starts, autoscalers use only the CPU samples taken while the pod is ready.
     #[arg(long, default_value = "5m", value_parser = serve::flags::duration)]
     pub horizontal_pod_autoscaler_cpu_initialization_period: Duration,
-    /// Period after a pod starts during which a change to unready counts as never having been ready.
+    /// An unready pod whose readiness last changed within this time after its start is treated as still
+    /// starting, so autoscalers ignore its CPU usage.
     #[arg(long, default_value = "30s", value_parser = serve::flags::duration)]
     pub horizontal_pod_autoscaler_initial_readiness_delay: Duration,
     /// Number of HorizontalPodAutoscalers that are synced concurrently. Autoscalers that are waiting for

@@ -65,7 +65,8 @@ impl Goal {
         }
     }
 
-    /// The pods' utilization or average value, in the goal's unit; `None` if the divisor is zero.
+    /// Computes the pods' utilization or average value, in the same unit as the target. Returns `None` if
+    /// that would divide by zero.
     pub(super) fn level(&self, measured: &BTreeMap<String, i64>) -> Option<i64> {
         let sum = |values: &mut dyn Iterator<Item = i64>| values.map(i128::from).sum::<i128>();
         let used = sum(&mut measured.values().copied());

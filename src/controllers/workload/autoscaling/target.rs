@@ -35,10 +35,10 @@ pub(super) enum Finding {
     Disabled,
     /// The replica count is outside the limits: the nearest limit, and the reason.
     Outside(i32, &'static str),
-    /// The selector is missing, invalid or ambiguous: the reasons for the condition and the event, and their
-    /// message.
+    /// The target's selector is missing, invalid or ambiguous. `reason` is for the condition, `event` is the
+    /// reason of the event, and `why` is the message of both.
     NoPods { reason: &'static str, event: &'static str, why: String },
-    /// The metrics' proposals.
+    /// The replica counts that the metrics propose.
     Measured(Opinion),
 }
 
@@ -47,9 +47,9 @@ pub(super) enum Finding {
 pub(super) struct Opinion {
     /// How many metrics there are.
     pub(super) metrics: usize,
-    /// The largest proposal and its metric.
+    /// The largest proposed replica count, and a description of the metric that proposed it.
     pub(super) best: Option<(i32, String)>,
-    /// One status per metric; a failed metric's has no value.
+    /// One status per metric. The status of a metric that failed has no value.
     pub(super) statuses: Vec<MetricStatus>,
     pub(super) problems: Vec<Problem>,
 }
@@ -175,7 +175,8 @@ fn pods(
     Err(Finding::NoPods { reason: "AmbiguousSelector", event: "AmbiguousSelector", why })
 }
 
-/// The metrics' proposals. `Err` holds the questions that must be answered first.
+/// Computes the replica count that each metric proposes. `Err` lists the metric queries whose results are
+/// still needed.
 fn opinion(view: &View<'_>, metrics: &[MetricSpec]) -> Result<Opinion, Vec<Question>> {
     let mut opinion = Opinion { metrics: metrics.len(), ..Default::default() };
     let mut open: Vec<Question> = Vec::new();

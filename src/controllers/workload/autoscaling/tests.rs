@@ -213,8 +213,8 @@ fn invalid_metrics_cause_no_scaling() {
 
 #[test]
 fn the_largest_proposal_wins_and_a_failure_forbids_to_shrink() {
-    // The usage of both pods, and the length of a queue whose target is 2 per pod. A negative length makes
-    // the query fail.
+    // `used` is the CPU usage of each of the two pods. `queue` is the value of an external metric whose
+    // target is 2 per pod; a negative value makes its query fail.
     let check = |used: i64, queue: i64, expect: (i32, &str)| {
         let mut world = World::new(2, json!([cpu(50), external("queue", "2")]), move |query| match query {
             Query::External { .. } if queue < 0 => Answer::Failed("out of order".into()),

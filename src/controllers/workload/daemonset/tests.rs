@@ -182,7 +182,7 @@ fn failed_pods_are_replaced_more_and_more_slowly() {
         }
         world.pass_time(100);
     }
-    // In 40 s: at once, then after 1, 2, 4, 8 and 16 s.
+    // Six replacements in 40 s: one immediately, then after delays of 1, 2, 4, 8 and 16 s.
     let replaced = world.events.iter().filter(|e| e.starts_with("FailedDaemonPod")).count();
     assert_eq!(replaced, 6, "{:?}", world.events);
 }

@@ -65,7 +65,7 @@ impl Pass<'_> {
         let size = if current > self.desired {
             self.desired
         } else {
-            // `new_size` counts all replicas, those of this set too.
+            // `new_size` must count this set's replicas too, so add the set to `old` temporarily.
             self.old.push(set.clone());
             let size = self.new_size(current);
             self.old.pop();

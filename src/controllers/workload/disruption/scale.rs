@@ -36,7 +36,7 @@ macro_rules! scaled {
 
 scaled!(Deployment ReplicaSet ReplicationController StatefulSet);
 
-/// All budgets of the namespace, if the object's replica count changed.
+/// Returns the keys of all PodDisruptionBudgets in the object's namespace if its replica count changed.
 pub(super) fn changed<K: Scaled>(stores: &Stores, delta: &Delta<K>) -> Vec<Key> {
     let replicas = |object: &Option<Arc<K>>| object.as_ref().map(|object| object.replicas());
     if replicas(&delta.old) == replicas(&delta.new) {
@@ -59,7 +59,7 @@ pub(super) fn of(context: &Context<'_>, pods: &[Arc<Pod>]) -> Result<(i32, Vec<S
         }
         match one(context, namespace, owner) {
             Ok((uid, replicas)) => {
-                // The pods of a Deployment have several ReplicaSets and one scale.
+                // Count a Deployment's scale only once, even if its pods belong to several ReplicaSets.
                 scales.insert(owner.uid.clone(), 0);
                 scales.insert(uid, replicas);
             }

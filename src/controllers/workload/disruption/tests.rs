@@ -17,7 +17,8 @@ struct World {
 }
 
 impl World {
-    /// A Deployment of four, some of whose pods are ready.
+    /// Creates a budget with `spec`, a Deployment with 4 replicas, and `pods` pods, of which `ready` are
+    /// ready.
     fn new(spec: &Value, ready: usize, pods: usize) -> Self {
         let world = Self { stores: Stores::default(), answers: HashMap::new() };
         load::<Deployment>(
@@ -71,7 +72,8 @@ fn owner(version: &str, kind: &str, name: &str) -> Value {
 
 #[test]
 fn numbers_and_percentages() {
-    // Ready pods, pods; expected, desired, healthy, allowed.
+    // `expect` holds the status fields `expectedPods`, `desiredHealthy`, `currentHealthy` and
+    // `disruptionsAllowed`.
     let check = |spec: Value, (ready, pods): (usize, usize), expect: [i32; 4]| {
         let status = World::new(&spec, ready, pods).status(NOON);
         let fields = ["expectedPods", "desiredHealthy", "currentHealthy", "disruptionsAllowed"];

@@ -63,7 +63,8 @@ pub(super) struct Counts {
 }
 
 impl Counts {
-    /// The counts of a Job whose pods are `all`. `Err` holds the questions that must be answered first.
+    /// Counts the Job's pods, which are given in `all`. `Err` lists the API reads whose results are still
+    /// needed.
     pub(super) fn balance(
         context: &Context<'_>,
         view: &JobView<'_>,
@@ -241,7 +242,7 @@ struct Live<'a> {
 }
 
 impl Live<'_> {
-    /// Whether a pod that has the finalizer in the store still has it.
+    /// Whether `pod`, whose cached copy has the tracking finalizer, still has it on the API server.
     fn is_tracked(&mut self, pod: &Pod) -> bool {
         if self.context.stores.pods.has_seen(&Key::of_meta(&pod.metadata), self.version) {
             return true;

@@ -55,7 +55,8 @@ pub(super) fn ended_at(pod: &Pod) -> Timestamp {
     finished.map(|t| t.0).max().or_else(deleted).or_else(created).unwrap_or_default()
 }
 
-/// How often the index of a failed pod has failed, this failure included, whether it counts or not.
+/// Returns how often the completion index of the failed `pod` has failed, including this failure and the
+/// failures that the pod failure policy ignored.
 pub(super) fn attempts(pod: &Pod) -> i32 {
     count(pod, FAILURES).saturating_add(count(pod, IGNORED)).saturating_add(1)
 }

@@ -9,7 +9,8 @@ use std::fmt;
 pub(super) struct Indexes(Vec<(i32, i32)>);
 
 impl Indexes {
-    /// Parses the text form, dropping indexes from `below` on: an indexed Job may have been scaled down.
+    /// Parses the text form. Drops indexes of `below` or more, because an indexed Job may have been scaled
+    /// down.
     pub(super) fn parse(text: &str, below: i32) -> Self {
         let range = |part: &str| {
             let (first, last) = part.split_once('-').unwrap_or((part, part));

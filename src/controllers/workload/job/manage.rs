@@ -78,8 +78,8 @@ pub(super) fn manage(
     PodChanges { create: (0..missing).map(|_| pod(view, None, None)).collect(), ..PodChanges::default() }
 }
 
-/// The pods to delete: those with an invalid, completed or duplicate index, then others until there are
-/// `least`.
+/// Selects the pods to delete: all pods with an invalid, completed or duplicate index, and then more pods
+/// until `least` are selected.
 fn surplus(
     context: &Context<'_>,
     view: &JobView<'_>,
@@ -101,7 +101,7 @@ fn surplus(
     rest.into_iter().cloned().collect()
 }
 
-/// Pods for the lowest indexes that have none and are not in backoff.
+/// Builds new pods for the lowest completion indexes that have no pod and are not in backoff.
 fn indexed(
     context: &Context<'_>,
     ages: &Ages,

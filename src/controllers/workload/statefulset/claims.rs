@@ -89,7 +89,8 @@ fn creation(set: &StatefulSet, template: &PersistentVolumeClaim, name: &str, ord
     }
 }
 
-/// The owner of a pod's claims; `None` if they are retained. `condemned` is the pod if a scale-down removes it.
+/// Returns the owner that a pod's claims should have; `None` if they are to be retained. The caller passes
+/// the pod as `condemned` if a scale-down is removing it.
 fn owner(set: &StatefulSet, condemned: Option<&Pod>) -> Option<OwnerReference> {
     let policy = spec(set).persistent_volume_claim_retention_policy.as_ref();
     let deletes = |when: Option<&String>| when.is_some_and(|w| w == "Delete");

@@ -198,7 +198,8 @@ impl<'a> Pass<'a> {
             condemned.iter().copied().filter(|m| !m.terminating).take(BURST).collect();
         if self.is_ordered() {
             let first = condemned.first().filter(|m| !m.terminating);
-            // An unavailable pod is kept while a lower excess pod is unavailable too, because that pod may need it.
+            // Keep an unavailable pod while another excess pod with a lower ordinal is unavailable too,
+            // because the lower pod may depend on it.
             let halted = |m: &Member| {
                 !m.available && condemned.iter().any(|other| !other.available && other.ordinal < m.ordinal)
             };

@@ -69,7 +69,7 @@ mod tests {
         check("aau", 0, 1, true, &[2]);
         check("uuu", 0, 1, false, &[2]);
         check("uuu", 0, 2, false, &[2, 1]);
-        // It waits while another replacement is in progress.
+        // An unavailable outdated pod is not replaced while another replacement is in progress.
         check("uaU", 0, 1, false, &[]);
         check("uag", 0, 1, false, &[]);
         check("uaU", 0, 2, false, &[0]);

@@ -331,7 +331,7 @@ fn pods_that_fail_again_and_again_wait() {
         }
         world.pass_time(100);
     }
-    // In 40 s: at once, then after 1, 2, 4, 8 and 16 s.
+    // Six replacements in 40 s: one immediately, then after delays of 1, 2, 4, 8 and 16 s.
     let recreated = world.events.iter().filter(|e| e.starts_with("RecreatingFailedPod")).count();
     assert_eq!(recreated, 6, "{:?}", world.events);
 }

@@ -19,7 +19,7 @@ pub(crate) struct Object {
     pub(crate) name: String,
     /// Kept as JSON text, which needs a tenth of the memory of a `Value`.
     pub(crate) json: Box<RawValue>,
-    /// Independent of formatting, comments and the order of keys.
+    /// A hash of the object. It does not depend on formatting, comments or the order of keys.
     pub(crate) digest: String,
 }
 
@@ -53,8 +53,8 @@ impl Object {
         }
     }
 
-    /// The apply order, lowest first: dependencies of other objects come first, and objects that intercept
-    /// requests last.
+    /// The object's rank in the apply order, lowest first. Objects that others depend on come first, and
+    /// objects that intercept API requests come last.
     pub(crate) fn rank(&self) -> u8 {
         match self.kind.kind.as_str() {
             "Namespace" => 0,

@@ -229,7 +229,8 @@ async fn hosts_join_in_every_stage_of_a_ca_rotation() {
     pki.install(&trust);
     joins(&pki.bundle(), &old).await;
     pki.install(&issue);
-    // A stage's bundle is published after its last host has it.
+    // cluster-info gets a stage's CA bundle only after all hosts have it, so it may still show the previous
+    // one.
     joins(&trust["ca.crt"], &old).await;
     joins(&pki.bundle(), &old).await;
     joins(&pki.bundle(), &pki.hash()).await;

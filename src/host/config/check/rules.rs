@@ -164,7 +164,8 @@ pub(super) fn of_setup(options: &Options, setup: &Setup) -> Vec<Objection> {
     .concat()
 }
 
-/// The changeable cluster options whose values differ from the cluster's.
+/// Objects to each cluster-wide option that can be changed later and whose value in `options` differs from
+/// the cluster's `settings`.
 pub(crate) fn of_settings(options: &Options, settings: &Settings) -> Vec<Objection> {
     let wanted = options.changed(settings);
     let differs = |is_different: bool| is_different.then(|| "the cluster has another value".to_owned());

@@ -53,7 +53,8 @@ fn folder(dump: &str) -> Option<PathBuf> {
     list.split(':').find(|folder| !folder.is_empty()).map(PathBuf::from)
 }
 
-/// Whether there are settings with which `config_path` keeps the CRI plugin from starting.
+/// Whether containerd's configuration `dump` has legacy registry settings. If those are combined with
+/// `config_path`, the CRI plugin does not start.
 fn has_old_settings(dump: &str) -> bool {
     let dump = dump.parse().unwrap_or_default();
     let entries = |key| {

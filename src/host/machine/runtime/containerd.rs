@@ -128,7 +128,8 @@ pub(super) fn import(socket: &Path, archive: &Path) -> Result<()> {
     ctr(socket, &[&words[..], &[archive.as_os_str()]].concat()).map(drop)
 }
 
-/// Tags the pause image with the name that containerd has `reported`, or else with that in its configuration.
+/// Tags the pause image with the name that containerd expects: `reported` if given, otherwise the name in
+/// containerd's configuration.
 pub(super) fn tag_pause(socket: &Path, reported: Option<String>) -> Result<()> {
     let configured = || {
         let dump = config::dump().ok()?;
@@ -149,7 +150,8 @@ pub(super) fn remove_containers(socket: &Path) -> Result<()> {
     list(socket, "containers").iter().try_for_each(|id| ctr(socket, &["containers", "delete", id]).map(drop))
 }
 
-/// The IDs of pods' `tasks` or `containers`; none if containerd does not answer.
+/// Lists the IDs of the pods' tasks or containers; `kind` is `tasks` or `containers`. Empty if containerd
+/// does not answer.
 fn list(socket: &Path, kind: &str) -> Vec<String> {
     ctr(socket, &[kind, "list", "--quiet"]).unwrap_or_default().lines().map(str::to_owned).collect()
 }

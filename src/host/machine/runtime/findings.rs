@@ -18,7 +18,8 @@ pub(crate) struct Findings {
 
 #[cfg(test)]
 impl Findings {
-    /// Asserts that there is one finding for each of `parts`, which it contains together with its kind.
+    /// Asserts that there is exactly one finding for each of `parts`, in order. Each finding is formatted as
+    /// `KIND: TEXT` and must contain its part.
     #[track_caller]
     pub(crate) fn expect(&self, parts: &[&str]) {
         let packages = self.packages.iter().map(|name| format!("package: {name}"));

@@ -14,9 +14,10 @@ const REMOVED: &str = "[removed]";
 const FREE_FORM: [&str; 5] = ["annotations", "args", "command", "options", "volumeAttributes"];
 /// Lists of name-value pairs. The names are kept and the values removed.
 const NAMED_VALUES: [&str; 2] = ["env", "httpHeaders"];
-/// The suffix pattern of fields, flags and variables with secret values.
+/// A regular expression for the endings of field, flag and variable names whose values are secret.
 const SECRET_NAME: &str = r"(?:pass(?:word|wd|phrase)?|secret|token|credentials?|auth|authorization|(?:access|api|certificate|client|private|secret)[-_]?key(?:[-_]?(?:data|id))?)";
-/// A shorter password is removed from its field only: elsewhere it would match ordinary words.
+/// The minimum length of a password that is removed wherever it occurs. A shorter one is removed only from
+/// its own field, because elsewhere it would match ordinary words.
 const MIN_KNOWN: usize = 5;
 
 pub(super) struct Redactor {
@@ -58,7 +59,8 @@ impl Redactor {
     }
 
     pub(super) fn text(&self, text: &str) -> String {
-        // In reverse order a secret comes before its prefixes.
+        // The secrets are replaced in reverse sort order, so that a secret is replaced before any shorter
+        // secret that is a prefix of it.
         let text =
             self.known.iter().rev().fold(text.to_owned(), |text, secret| text.replace(secret, REMOVED));
         let replacement = format!("${{1}}{REMOVED}");

@@ -237,7 +237,8 @@ impl Start {
     ) -> Result<cri::Image, Failure> {
         let begun = Instant::now();
         let about = Some(self.name.as_str());
-        // A pull may take an hour, and the pod's terminal phase waits for every start.
+        // Cancel the pull when the pod terminates: a pull may take an hour, and the pod cannot reach a
+        // terminal phase while a container start is in progress.
         let pull = images::ensure(&shared.context, pod, &self.name, name, policy, sandbox);
         let got = shared.termination.run_until_cancelled(pull).await;
         match got.ok_or_else(|| failure("ErrImagePull", "context canceled"))? {

@@ -173,7 +173,8 @@ pub(super) fn started(state: &mut State, name: String, failure: Option<Failure>,
     }
 }
 
-/// Stops an instance for a restart. With the policy `Never`, the container's restart rules decide by the exit code.
+/// Stops an instance so that it can be restarted. With the restart policy `Never`, whether it restarts
+/// depends on its exit code and the container's `restartPolicyRules`.
 pub(super) fn restart(
     state: &mut State,
     instance: &Instance,

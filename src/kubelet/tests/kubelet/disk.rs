@@ -19,7 +19,7 @@ use crate::support::{Kubelet, api::Api, context_at, until};
 
 const TIMEOUT: Duration = Duration::from_secs(25);
 const FULL: &str = "No space left on device";
-/// More than a disk has free after [`fill`].
+/// A size in bytes that no longer fits on a disk after [`fill`].
 const LARGE: usize = 256 << 10;
 
 /// A file system on a temporary folder, unmounted with the test.
@@ -136,7 +136,8 @@ async fn rotation_on_a_full_disk_loses_no_log() {
     }
 }
 
-/// Records of CSI volumes, ranges of user ids, the CNI configuration, certificates and the kubeconfig are written so.
+/// The kubelet uses these two functions to write CSI volume records, user ID ranges, the CNI configuration,
+/// certificates and the kubeconfig.
 #[test]
 #[ignore = "needs root"]
 fn state_on_a_full_disk_stays_intact() {

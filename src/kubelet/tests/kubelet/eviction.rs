@@ -30,7 +30,7 @@ async fn memory_and_disk_pressure_evict_pods() {
     let flags = nix::mount::MsFlags::empty();
     nix::mount::mount(Some("tmpfs"), &root, Some("tmpfs"), flags, Some("size=100m")).unwrap();
     let api = Arc::new(Api::default());
-    // 300 MiB of the node's 8 GiB are not reserved: the limit of all pods together.
+    // Reserve all but 300 MiB of the node's 8 GiB, so that all pods together are limited to 300 MiB.
     let more =
         "evictionHard: {nodefs.available: 40%, memory.available: 200Mi}\nsystemReserved: {memory: 7892Mi}\n";
     let context = context_with(&machine, &api, more);

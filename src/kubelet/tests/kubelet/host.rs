@@ -84,7 +84,8 @@ async fn logs_and_their_links_last_as_long_as_their_containers() {
     machine.kill_container(&id(&api, "web"));
     let second = until_linked("web", 1).await;
 
-    // A new kubelet has no backoff for `web`, and `lost` was deleted while no kubelet ran.
+    // Restart the kubelet. The new one has no crash backoff for `web`. It is not given the pod `lost`, as if
+    // that pod had been deleted while no kubelet ran.
     kubelet.stop().await;
     machine.kill_container(&id(&api, "web"));
     let kubelet = Kubelet::start(&context, vec![api.pod("web").unwrap()]);

@@ -1,5 +1,5 @@
 //! Pods that the fake runtime cannot stop: they remain until they have really terminated, without delaying other
-//! pods. Also the rate of status patches that the API server discards.
+//! pods. Also tests that the kubelet limits its rate of status patches when the API server discards them.
 
 use std::{process::Command, sync::Arc, time::Duration};
 

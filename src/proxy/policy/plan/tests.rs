@@ -45,7 +45,7 @@ fn check(policies: &[Value], pods: &[Value], expect: &str) {
     assert_eq!(got, expect, "\n{got}");
 }
 
-/// A pod on this node, one on another node, one of another namespace on this node.
+/// Three pods: `web` on this node, `db` on another node, and `agent` on this node in another namespace.
 fn shop() -> [Value; 3] {
     [pod("web", "w1", "10.244.1.2"), pod("db", "w2", "10.244.2.3"), pod("ops/agent", "w1", "10.244.1.4")]
 }

@@ -11,7 +11,8 @@ use serde_json::{Value, json};
 
 use crate::world::{World, wait};
 
-// Few values, so that objects collide: extreme, overlapping, adjacent and IPv6 ones.
+// The lists are short so that random objects often collide. They include extreme, overlapping, adjacent and
+// IPv6 values.
 const ADDRESSES: &[&str] =
     &["10.244.1.2", "10.244.1.3", "10.96.0.1", "192.0.2.1", "1.0.0.0", "255.255.255.255", "2001:db8::1"];
 const NETWORKS: &[&str] = &[
@@ -159,7 +160,7 @@ fn read<T: DeserializeOwned>(values: impl IntoIterator<Item = Value>) -> Vec<Arc
     values.into_iter().map(|value| Arc::new(serde_json::from_value(value).unwrap())).collect()
 }
 
-/// For each seed, checks the first of two tables, and applies both.
+/// For each seed, generates two tables, validates and applies the first, and then updates it to the second.
 fn check(tables: impl Fn(&mut Random) -> [Table; 2] + Sync) {
     let seeds = std::env::var("TRIREME_RULE_SEEDS").map_or(24, |seeds| seeds.parse().unwrap());
     World::of(&["node"]).inside("node", || {

@@ -32,7 +32,7 @@ fn pods() -> [Arc<Pod>; 2] {
     [pod("a", Some("10.244.1.2")), pod("b", Some("10.244.1.3"))]
 }
 
-/// Selects pod a.
+/// Makes the policy `spec` select pod `a`.
 fn for_a(mut spec: Value) -> Value {
     spec["podSelector"] = json!({"matchLabels": {"app": "a"}});
     spec
@@ -92,7 +92,7 @@ fn selected_pods_take_what_policies_allow() {
     check(&world, &[("a", B, false), ("a", A, true), ("b", OUT, true)]);
 }
 
-/// Policies see the addresses of endpoint and client behind a Service.
+/// For traffic through a Service, policies match the addresses of the client and of the endpoint.
 #[test]
 fn policies_see_addresses_behind_a_service() {
     let (world, mut kernel, mut policies) = (served(), Kernel::default(), Kernel::default());

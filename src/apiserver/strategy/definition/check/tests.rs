@@ -188,7 +188,7 @@ fn parts_of_a_version() {
 
 #[test]
 fn the_patterns_of_all_versions_and_rules_share_a_limit() {
-    // Only two of these patterns fit into the weight limit.
+    // These regular expressions are so expensive that only two of them fit into the shared limit.
     let heavy = |number: usize| format!(r"^{number}\p{{Zl}}{{1000}}");
     let pattern = |number: usize| json!({"type": "string", "pattern": heavy(number)});
     let rule = |number: usize| {

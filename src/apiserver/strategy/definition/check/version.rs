@@ -11,7 +11,8 @@ use api::{
 use serde_json::Value;
 use std::collections::HashSet;
 
-/// Checks a part of a version, which is at this path.
+/// A function that validates one part of a CRD version, such as its schema, and reports errors under the
+/// given path.
 pub(super) type Part = fn(&Value, &Path, &mut Errors);
 
 const COLUMN_TYPES: [&str; 5] = ["boolean", "date", "integer", "number", "string"];

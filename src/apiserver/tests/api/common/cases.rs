@@ -120,7 +120,8 @@ pub async fn an_epoch_fences_writes(api: Api) {
     let expect = "leader election lease kube-system/kube-scheduler: epoch 0 is over";
     assert_eq!((code, parse(&text)["message"].clone()), (409, json!(expect)));
 
-    // A holder that counts transitions itself keeps its count, and gets an epoch only if it requests one.
+    // A Lease holder that sets `leaseTransitions` itself keeps that value, and gets an epoch only if it
+    // requests one.
     let holds = async |name: &str, holder: &str, count: i64, annotations: Value| {
         let mut lease = lease(holder);
         lease["metadata"] = json!({"name": name, "annotations": annotations});
@@ -280,7 +281,7 @@ pub async fn deletion_waits_for_finalizers(api: Api) {
     assert_eq!(api.call("POST", MAPS, JSON, &object.to_string()).await.0, 201);
     let (code, text) = api.call("DELETE", &format!("{MAPS}/f"), JSON, "").await;
     assert!(code == 200 && parse(&text)["metadata"]["deletionTimestamp"].is_string(), "{text}");
-    // Only the deprecated way to request a cascade is answered with 202.
+    // A pending deletion is answered with 202 only if it uses the deprecated `orphanDependents: false`.
     for (options, expect) in
         [(r#"{"orphanDependents":false}"#, 202), (r#"{"propagationPolicy":"Background"}"#, 200)]
     {

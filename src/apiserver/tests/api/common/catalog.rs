@@ -50,7 +50,7 @@ async fn every_kind(api: Api, format: &str) {
     api.stop().await;
 }
 
-/// Whether a value has all fields and items of another. Zeros may be left out.
+/// Whether `found` has all fields and items of `expect`. A field that is 0 in `expect` may be absent.
 fn contains(found: &Value, expect: &Value) -> bool {
     match (found, expect) {
         (_, Value::Object(fields)) => fields.iter().all(|(name, value)| contains(&found[name], value)),
@@ -150,7 +150,8 @@ impl<'a> Walk<'a> {
         }
     }
 
-    /// Reads, changes and replaces the object; again after a conflict, since the server writes the status of some kinds.
+    /// Reads, changes and replaces the object. Retries after a conflict, since the server itself writes the
+    /// status of some kinds.
     async fn update(&self, path: &str, change: &Value) -> Step {
         loop {
             let mut object = self.get(&self.one).await?;
@@ -214,7 +215,8 @@ impl<'a> Walk<'a> {
         Ok(events.into())
     }
 
-    /// The first event and its length, once it is complete.
+    /// Decodes the first watch event in `bytes` and returns its length with it. `None` if the event has not
+    /// fully arrived.
     fn event(&self, bytes: &[u8]) -> Option<(usize, Step<Value>)> {
         if self.format == JSON {
             let end = bytes.iter().position(|byte| *byte == b'\n')?;

@@ -4,7 +4,8 @@ use super::wait::eventually;
 use apiserver::store::{self, Compare, Etcd, Kv, KvError, Op, OpResult, Txn};
 use std::collections::HashSet;
 
-/// A hundred concurrent creates, two for each key: ten name a lease that does not exist, one is too large for a batch.
+/// Sends a hundred concurrent creates, two for each key, and checks that each gets its own result. Ten of
+/// them name a lease that does not exist, and one is too large for a batch.
 pub async fn each_has_its_own_answer(kv: &Etcd, prefix: &str) {
     eventually(async || {
         store::get(kv, prefix).await.map_err(|error| format!("the store does not serve: {error}"))

@@ -217,7 +217,8 @@ pub async fn a_definition_must_make_sense(api: Api) {
     let made = parse(&String::from_utf8_lossy(answer.body()));
     assert_eq!(made["spec"]["names"]["listKind"], "ThingList");
     assert_eq!(made["status"]["storedVersions"], json!(["v1"]));
-    // Kubernetes has null until the names are accepted, and `kubectl wait` fails on that.
+    // Kubernetes returns null conditions until the names are accepted, which makes `kubectl wait` fail. This
+    // server returns an empty list.
     assert_eq!(made["status"]["conditions"], json!([]));
     let path = format!("{DEFINITIONS}/things.check.example.com");
     until(&api, &path, |_, d| is_established(d)).await;
@@ -266,8 +267,8 @@ pub async fn rules_of_custom_resources(api: Api) {
     api.stop().await;
 }
 
-/// Requests for the Thing `one`, whose spec may have `a` and replicas, with the start of Kubernetes' response
-/// to each.
+/// Requests about the Thing named `one`, whose spec may have `a` and replicas. Each entry ends with the
+/// status code and the start of the response that Kubernetes gives.
 const REQUESTS: &[(&str, &str, &str, u16, &str)] = &[
     (
         "POST",
@@ -435,7 +436,8 @@ pub async fn established_means_everywhere(one: Api, other: Api) {
     one.stop().await;
 }
 
-/// Earlier releases stored the fields that sort before `metadata` in front of it.
+/// Earlier releases stored fields in alphabetical order, so `data` came before `metadata`. A no-op patch must
+/// not rewrite such an object.
 pub async fn the_order_of_stored_fields_is_no_change(kv: Arc<dyn Kv>) {
     let (api, group) = (Api::start(kv.clone(), &[]).await, "order.example.com");
     let mut definition = definition(group, json!({}));

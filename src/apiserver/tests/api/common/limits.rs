@@ -24,7 +24,8 @@ fn pod(resources: Value) -> Value {
     json!({"spec": {"containers": [{"name": "a", "image": "i", "resources": resources}]}})
 }
 
-/// Waits until the watch cache has the last write, so that a dry run gives this code.
+/// Repeats a dry-run create of `object` until it returns the status code `expect`, which shows that the watch
+/// cache has the last write.
 async fn until(api: &Api, kind: &str, object: &Value, expect: u16) -> Value {
     eventually(async || {
         let (code, answer) = ask(api, "POST", &format!("{kind}?dryRun=All"), object).await;
@@ -54,7 +55,8 @@ pub async fn ranges_fill_gaps_and_hold(api: Api) {
     let expect = json!({"limits": {"cpu": "500m"}, "requests": {"cpu": "100m"}});
     assert_eq!(made["spec"]["containers"][0]["resources"], expect);
     assert_eq!(made["status"]["qosClass"], "Burstable");
-    // Pod-level requests include a LimitRange's defaults; otherwise defaulting would change the spec at the first update.
+    // Pod-level requests must include the LimitRange's container defaults from the start. Otherwise
+    // defaulting would change the spec at the first update.
     let mut whole = pod(json!({}));
     whole["spec"]["resources"] = json!({"limits": {"memory": "1Gi"}});
     let (code, made) = make(&api, "pods", "whole", whole).await;

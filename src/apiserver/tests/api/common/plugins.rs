@@ -5,7 +5,7 @@ use serde_json::{Value, json};
 
 const CLAIMS: &str = "/api/v1/namespaces/default/persistentvolumeclaims";
 
-/// Creates a class and reads it, which waits until the watch cache has it.
+/// Creates a class and reads it back. The read returns only once the watch cache has the class.
 async fn create_class(api: &Api, path: &str, class: &Value) {
     done(api, "POST", path, class).await;
     let one = format!("{path}/{}", class["metadata"]["name"].as_str().unwrap());

@@ -143,7 +143,7 @@ pub async fn metadata_of_updates(api: Api) {
     let made = make(&api, &maps, &map(json!({"name": "m", "finalizers": ["a.io/x", "a.io/y"]}))).await;
     let path = format!("{maps}/m");
 
-    // A restored backup of another object with the same name.
+    // Replace the object as a restore from a backup would: the same name, but another creation time.
     let backup = map(json!({"name": "m", "creationTimestamp": "2020-01-01T00:00:00Z",
         "finalizers": ["a.io/x", "a.io/y"]}));
     let replaced = ask(&api, "PUT", &path, JSON, &backup).await;

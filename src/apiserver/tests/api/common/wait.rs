@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 /// Time limit of a wait, which may span several synced writes on a busy disk.
 const LIMIT: Duration = Duration::from_secs(30);
 
-/// Tries until an attempt succeeds; at the limit, panics with the last one's error.
+/// Repeats `attempt` until it succeeds. After `LIMIT`, panics with the error of the last attempt.
 pub async fn eventually<T>(attempt: impl AsyncFn() -> Result<T, String>) -> T {
     let begun = Instant::now();
     loop {

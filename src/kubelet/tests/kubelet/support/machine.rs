@@ -38,7 +38,8 @@ impl Machine {
         Self::with_disk(None)
     }
 
-    /// With containerd's images on a tmpfs with these options, if any.
+    /// Starts the host. If `options` is set, containerd stores its images on a tmpfs with those mount
+    /// options.
     pub(crate) fn with_disk(options: Option<&str>) -> Self {
         assert!(nix::unistd::geteuid().is_root(), "this test needs root");
         for path in NEEDED {

@@ -220,7 +220,7 @@ pub async fn expired_revisions(kv: Arc<dyn Kv>, flags: &[&str]) {
         parse(&text)["items"].as_array().unwrap().iter().map(|i| i["metadata"]["name"].clone()).collect();
     assert_eq!((code, names), (200, vec![json!("e4")]), "{text}");
     first.stop().await;
-    // A server that started later has nothing older than its first list.
+    // A server that started later cannot serve a watch from before its first list of the store.
     let second = Api::start(kv, flags).await;
     let (code, text) = second.call("GET", &format!("{MAPS}?watch=1&resourceVersion=1"), JSON, "").await;
     let event = parse(text.trim());
