@@ -4,7 +4,7 @@
 //! Invariants:
 //! - Every write of a leadership term uses that term's fenced client.
 //! - A standby's state is as current as the leader's.
-//! - A pod whose binding failed is no longer assumed and is retried.
+//! - A pod whose binding failed is no longer assumed and is retried. So is a pod whose status was not written.
 
 mod extenders;
 mod volumes;
@@ -280,8 +280,10 @@ impl Driver {
     async fn refuse(&self, client: &Client, pod: &PodInfo, message: &str, plan: Option<&Plan>) {
         self.tell(pod, pod, EventType::Warning, "FailedScheduling", message);
         let nominated = plan.map(|p| p.node.as_str());
-        if let Some(patch) = unschedulable_patch(pod.pod(), message, nominated) {
-            patch_status(client, pod, &patch).await;
+        if let Some(patch) = unschedulable_patch(pod.pod(), message, nominated)
+            && !patch_status(client, pod, &patch).await
+        {
+            self.change(|state, now| state.queue.retry(pod.uid(), now));
         }
         if let Some(plan) = plan {
             self.0.metrics.preempted(plan.victims.len());
@@ -400,13 +402,13 @@ fn unschedulable_patch(pod: &Pod, message: &str, nominated: Option<&str>) -> Opt
     Some(json!({"status": status}))
 }
 
-async fn patch_status(client: &Client, pod: &PodInfo, patch: &Value) {
+/// Returns whether the status was written.
+async fn patch_status(client: &Client, pod: &PodInfo, patch: &Value) -> bool {
     let api: Api<Pod> = Api::namespaced(client.kube(), pod.namespace());
-    if let Err(error) = api.patch_status(pod.name(), &PatchParams::default(), &Patch::Strategic(patch)).await
-    {
-        let error = RequestError::from(error);
-        tracing::debug!(pod = pod.name(), %error, "could not write the pod's status");
-    }
+    let written = api.patch_status(pod.name(), &PatchParams::default(), &Patch::Strategic(patch)).await;
+    let log =
+        |error: &RequestError| tracing::debug!(pod = pod.name(), %error, "could not write the pod's status");
+    written.map_err(RequestError::from).inspect_err(log).is_ok()
 }
 
 #[cfg(test)]

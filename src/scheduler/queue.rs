@@ -196,16 +196,20 @@ impl Queue {
         if entry.pod.gated() { self.place(uid, Place::Gated) } else { self.requeue(uid, now) }
     }
 
-    /// Retries an unschedulable pod after its backoff. Used when preemption did not delete the pod's victims,
-    /// because then no deletion event will requeue the pod.
+    /// Retries an unschedulable pod after its backoff. Used when its status was not written or its victims
+    /// were not deleted, because then no event will requeue the pod.
     pub(crate) fn retry(&mut self, uid: &str, now: Duration) {
         if self.pods.get(uid).is_some_and(|entry| matches!(entry.place, Place::Waiting(_))) {
             self.requeue(uid, now);
         }
     }
 
-    /// Requeues all pods in flight, at the start of a leadership term.
+    /// Requeues the pods that are in flight or unschedulable, at the start of a leadership term. The previous
+    /// term may have ended before it made their writes.
     pub fn recover(&mut self, now: Duration) {
+        for (_, uid) in self.waiting.clone() {
+            self.requeue(&uid, now);
+        }
         let lost = self.pods.iter().filter(|(_, e)| e.place == Place::InFlight);
         for uid in lost.map(|(uid, _)| uid.clone()).collect::<Vec<_>>() {
             self.failed(&uid, now);
@@ -363,6 +367,16 @@ mod tests {
         queue.event(&Event::NodeAdded(node_info("small", "1")), at(5));
         assert_eq!(queue.lengths().unschedulable, 1);
         queue.event(&Event::NodeAdded(node_info("big", "4")), at(5));
+        assert_eq!(queue.pop(at(5)).unwrap().name(), "p");
+    }
+
+    #[test]
+    fn a_new_term_retries_unschedulable_pods() {
+        let mut queue = Queue::default();
+        queue.set(pod("p").info(), at(0));
+        queue.pop(at(0)).unwrap();
+        queue.unschedulable("p", ["NodeAffinity"].into(), at(0));
+        queue.recover(at(5));
         assert_eq!(queue.pop(at(5)).unwrap().name(), "p");
     }
 

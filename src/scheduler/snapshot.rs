@@ -215,11 +215,6 @@ impl Snapshot {
         others.map(|(_, other)| other.clone()).collect()
     }
 
-    /// UIDs of all nominated pods.
-    pub(crate) fn nominees(&self) -> impl Iterator<Item = &str> {
-        self.nominated.keys().map(String::as_str)
-    }
-
     /// Node for which `uid` is nominated.
     pub(crate) fn nomination(&self, uid: &str) -> Option<&str> {
         self.nominated.get(uid).map(|(node, _)| node.as_str())

@@ -238,7 +238,6 @@ impl State {
         self.gangs.expire(Duration::MAX);
         self.decided.clear();
         self.queue.recover(now);
-        self.snapshot.nominees().for_each(|uid| self.queue.retry(uid, now));
     }
 
     /// Schedules the next pod.

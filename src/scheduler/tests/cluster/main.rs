@@ -44,6 +44,20 @@ async fn pods_are_bound_explained_and_taken_over() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_condition_that_was_not_written_is_written_again() {
+    let cluster = Cluster::start().await;
+    cluster.node("w1", "2");
+    cluster.pod("big", "3");
+    cluster.api.data.lock().fails_once = true;
+    let (stop, running) = cluster.scheduler(&[]);
+    let reason = |api: &Api| api.pod("big")["status"]["conditions"][0]["reason"].as_str().map(str::to_owned);
+    assert_eq!(cluster.until("the condition", reason).await, "Unschedulable");
+    assert!(!cluster.api.data.lock().fails_once);
+    stop.cancel();
+    running.await.unwrap().unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_pod_is_bound_after_its_claim() {
     let cluster = Cluster::start().await;
     cluster.node("w1", "2");

@@ -24,6 +24,8 @@ pub(crate) struct Data {
     log: Vec<(Key, &'static str, Value)>,
     /// Epoch header of every binding, by pod.
     pub(crate) epochs: BTreeMap<String, String>,
+    /// Whether the next status patch fails.
+    pub(crate) fails_once: bool,
 }
 
 /// The fake API server. Revisions are positions in its log.
@@ -154,6 +156,9 @@ impl Api {
     }
 
     fn patch_status(&self, target: &Target, patch: &Value) -> Response {
+        if std::mem::take(&mut self.data.lock().fails_once) {
+            return status(500, "InternalError");
+        }
         let Some(mut object) = self.get(&target.key()) else { return status(404, "NotFound") };
         for (key, value) in patch["status"].as_object().unwrap() {
             object["status"][key] = value.clone();
