@@ -18,6 +18,9 @@ use super::layout::Layout;
 use super::{namespace, rig};
 use crate::{Error, Host, Result, State};
 
+/// The nice value of the load balancer's session, which gives it about nine times the CPU weight of others.
+const BALANCER_NICENESS: &str = "-10";
+
 /// A process, as read from `/proc`.
 struct Seen {
     pid: i32,
@@ -168,6 +171,11 @@ pub(crate) fn start(layout: &Layout, host: &Host, row: &Row) -> Result<()> {
     };
     while Seen::read(child.id() as i32).is_some_and(|process| is_launcher(&process) && process.state != 'T') {
         std::thread::sleep(std::time::Duration::from_millis(1));
+    }
+    if row.place == Place::Machine {
+        // A load balancer that waits for the CPU takes its own delay for that of the servers. On real hosts it is
+        // in a slice with a high CPU weight. The file is missing on kernels without automatic scheduling groups.
+        let _ = fs::write(format!("/proc/{}/autogroup", child.id()), BALANCER_NICENESS);
     }
     std::thread::spawn(move || child.wait());
     Ok(())

@@ -25,7 +25,9 @@ pub(super) async fn scheduler(client: &Client) -> Option<()> {
     let pod =
         json!({"metadata": {"name": "probe"}, "spec": pod_spec(json!({"nodeSelector": {"no": "node"}}))});
     client.api.insist(&Query::new(Method::POST, PODS, &pod)).await;
-    client.api.until(&path, POLL, |pod| !items(&pod["status"]["conditions"]).is_empty()).await?;
+    // Upstream's scheduler does not repeat a failed status update for five minutes, so the pod is replaced.
+    let refused = client.api.until(&path, POLL, |pod| !items(&pod["status"]["conditions"]).is_empty());
+    tokio::time::timeout(TIMEOUT, refused).await.ok()??;
     client.record(Probe { at: client.now(), subject: Subject::Scheduler, failure: None });
     Some(())
 }
