@@ -136,7 +136,8 @@ impl Work {
         self.runtime.spawn(async move {
             while !tasks.stop.is_cancelled() {
                 // An application's round may wait for a change that a restore has undone.
-                let restored = (group == Group::Apps).then(|| timeline.lock().clone()).unwrap_or_default();
+                let restored =
+                    if group == Group::Apps { timeline.lock().clone() } else { CancellationToken::new() };
                 restored.run_until_cancelled(round(&client)).await;
                 tasks.stop.run_until_cancelled(tokio::time::sleep(pause)).await;
             }
