@@ -149,8 +149,8 @@ pub struct Flags {
     /// Pause writing to --archive-dir while its file system has fewer free bytes than this.
     #[arg(long, default_value_t = 0)]
     pub archive_min_free_bytes: u64,
-    /// Highest data format version ("cluster level") that this member supports. The cluster switches to a
-    /// newer format once all members support it. To keep a downgrade possible during an upgrade, set this to
+    /// Highest data format version ("cluster level") that this member allows. The cluster switches to a
+    /// newer format once all members allow it. To keep a downgrade possible during an upgrade, set this to
     /// the previous release's level.
     #[arg(long, default_value_t = level::NEWEST)]
     pub max_cluster_level: u32,

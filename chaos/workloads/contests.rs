@@ -14,7 +14,7 @@ fn rivals<'a>(client: &'a Client, other: &'a Api) -> impl Iterator<Item = (usize
     [&client.api, other].into_iter().enumerate()
 }
 
-/// Opens a second connection, so that both requests of a contest are sent at the same moment.
+/// Opens a second connection, so that the two competing requests are sent at the same moment.
 async fn second_connection(client: &Client) -> Option<Api> {
     let api = client.shared.connect(&client.server);
     api.object("/version").await.ok().map(|_| api)

@@ -93,7 +93,7 @@ pub(super) async fn census(client: &Client) -> Option<()> {
     Some(())
 }
 
-/// Records the holders of the control plane's Leases. A holder's identity is `HOST_SUFFIX`.
+/// Records the holders of the control plane's Leases. An identity has the form `<host>_<suffix>`.
 pub(super) async fn leaders(client: &Client) -> Option<()> {
     let leases =
         client.api.object("/apis/coordination.k8s.io/v1/namespaces/kube-system/leases").await.ok()?;

@@ -41,7 +41,7 @@ pub enum BackupError {
         /// The hash of the file's content.
         found: String,
     },
-    /// The file's content cannot be read as a state.
+    /// The snapshot file is damaged: its content cannot be decoded.
     #[error("the snapshot {} is damaged; use another copy", path.display())]
     Damaged {
         /// The file.

@@ -75,8 +75,8 @@ pub struct ArchiveFlags {
     /// restored.
     #[arg(long, conflicts_with = "to_time")]
     pub to_revision: Option<i64>,
-    /// Restore the state as of this time, such as 2026-11-25T17:40:00Z. It includes all changes that the
-    /// leader had proposed by then.
+    /// Restore the state as of this time, such as 2026-11-25T17:40:00Z. The restored state has every
+    /// committed change that the leader received at or before this time.
     #[arg(long)]
     pub to_time: Option<jiff::Timestamp>,
     /// The member to create.

@@ -113,8 +113,7 @@ pub enum Command {
     Restore(Box<RestoreFlags>),
     /// Revert deletions and changes in a namespace since a given time, while the cluster runs.
     Undo(UndoFlags),
-    /// Keep the cluster running with this master as its only one, after a majority of the masters is
-    /// permanently lost.
+    /// Recover from the permanent loss of a majority of the masters, by making this host the only master.
     Recover(RecoverFlags),
     /// Show when this host's certificates expire, renew them, or rotate the CAs.
     Certs {

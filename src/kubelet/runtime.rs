@@ -180,7 +180,7 @@ pub trait Runtime: Send + Sync + 'static {
     }
     /// Location and usage of the image file systems.
     async fn image_fs(&self) -> Result<Vec<cri::FilesystemUsage>>;
-    /// The pod UIDs of container events, if the runtime supports them.
+    /// Subscribes to container events, if the runtime has them, and yields the pod's UID for each event.
     async fn events(&self) -> Result<mpsc::Receiver<String>>;
     /// The runtime's cgroup driver, if it reports one.
     async fn cgroup_driver(&self) -> Result<Option<Driver>> {

@@ -1,5 +1,5 @@
-//! Effect: warns users who write a kind that is stored but not implemented yet. Once a kind is implemented,
-//! remove its entry from `ROWS`.
+//! The `Effect` plugin warns users who write a kind that is stored but not implemented yet. Once a kind is
+//! implemented, remove its entry from `ROWS`.
 
 use super::review::{Operation, Plugin, Review};
 use crate::user::{UserInfo, split_account};

@@ -74,7 +74,7 @@ macro_rules! queue_flags {
             /// Maximum number of batches sent in a burst above the average rate. Only used in batch mode.
             #[arg(id = concat!($flag, "-burst"), long = concat!($flag, "-batch-throttle-burst"), default_value_t = $burst)]
             burst: u32,
-            /// Enforce the size limits for events and batches that the other truncate flags set.
+            /// Truncate events and split batches that exceed their maximum sizes.
             #[arg(id = concat!($flag, "-truncated"), long = concat!($flag, "-truncate-enabled"), default_value_t = false, num_args = 0..=1, default_missing_value = "true", require_equals = true, action = ArgAction::Set)]
             truncated: bool,
             /// Maximum size of the batch sent to the underlying backend, in bytes. A larger batch is split.

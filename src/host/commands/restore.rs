@@ -41,8 +41,8 @@ pub struct RestoreFlags {
     /// "latest".
     #[arg(long, value_name = "TIME", value_parser = goal, conflicts_with = "file")]
     pub to_time: Option<Goal>,
-    /// Cluster to restore with --to-time, given as the name of its folder in the backup directory. By
-    /// default, the cluster that this host was last a master of is restored. If this host never was a master
+    /// Cluster to restore with --to-time, given as the name of its folder in the backup directory. The
+    /// default is the last cluster in which this host was a master. If this host never was a master
     /// and only one cluster has backups, that cluster is restored.
     #[arg(long, value_name = "ID", conflicts_with = "file")]
     pub cluster: Option<String>,

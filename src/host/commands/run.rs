@@ -15,7 +15,7 @@ use crate::{
 /// The flags of `trireme run`.
 #[derive(clap::Args, Clone, Debug)]
 pub struct RunFlags {
-    /// Run the kubelet of a master instead of its control plane.
+    /// On a master, run only the kubelet, not the control plane.
     #[arg(long)]
     pub kubelet: bool,
 }

@@ -10,8 +10,8 @@ use serde_json::{Map, Value};
 pub(crate) const KNOWN: &[(&str, &str)] =
     &[("api.events.v1.Event", "eventTime"), ("apimachinery.pkg.apis.meta.v1.WatchEvent", "object")];
 
-/// Definitions that are not hashed, because they contain a field of `KNOWN` or list every API group, served
-/// or not.
+/// Definitions that are left out of the hash. Each either has a field that is listed in `KNOWN`, or names all
+/// API groups, including those that are not served.
 pub(crate) const SKIPPED: &[&str] = &["api.events.v1.Event", "apimachinery.pkg.apis.meta.v1.DeleteOptions"];
 
 /// A definition's name without the `io.k8s.` prefix.

@@ -8,9 +8,8 @@ use super::{CLIENT, KUBELET_CLIENT, KUBELET_SERVING, LEGACY, signing::SIGNERS};
 /// `--cluster-signing-key-file` for its signer.
 #[derive(clap::Args, Debug, Clone, Default)]
 pub struct SignerFlags {
-    /// CA certificate for the signer kubernetes.io/kubelet-serving. If this CA is used for nothing else,
-    /// kubelets' serving certificate requests are approved automatically; otherwise they need manual
-    /// approval.
+    /// CA certificate for the signer kubernetes.io/kubelet-serving. Requests to this signer are approved
+    /// automatically only if it has a CA of its own. Otherwise, approve them manually.
     #[arg(long, requires = "cluster_signing_kubelet_serving_key_file")]
     pub cluster_signing_kubelet_serving_cert_file: Option<PathBuf>,
     /// Private key for --cluster-signing-kubelet-serving-cert-file.

@@ -19,8 +19,8 @@ pub struct AutoscalerFlags {
     /// For this long after a pod starts, autoscalers use only the CPU samples taken while the pod is ready.
     #[arg(long, default_value = "5m", value_parser = serve::flags::duration)]
     pub horizontal_pod_autoscaler_cpu_initialization_period: Duration,
-    /// An unready pod whose readiness last changed within this time after its start is treated as still
-    /// starting, so autoscalers ignore its CPU usage.
+    /// Length of a pod's startup period. If a pod has been unready since that period, autoscalers treat it as
+    /// still starting and ignore its CPU usage.
     #[arg(long, default_value = "30s", value_parser = serve::flags::duration)]
     pub horizontal_pod_autoscaler_initial_readiness_delay: Duration,
     /// Number of HorizontalPodAutoscalers that are synced concurrently. Autoscalers that are waiting for
