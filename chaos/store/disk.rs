@@ -73,8 +73,8 @@ pub fn shortened(before: &Files, after: &Files) -> u64 {
     before.iter().map(|(path, was)| was.saturating_sub(length(path))).sum()
 }
 
-/// A wrapper that, after [`Liar::begin`], makes a program's sync calls succeed without syncing anything.
-pub struct Liar {
+/// A wrapper that, after [`FakeSync::begin`], makes a program's sync calls succeed without syncing anything.
+pub struct FakeSync {
     /// The wrapper script, to run instead of the program.
     pub program: PathBuf,
     /// The environment that has the same effect on any program.
@@ -82,7 +82,7 @@ pub struct Liar {
     begun: PathBuf,
 }
 
-impl Liar {
+impl FakeSync {
     /// Builds the wrapper for `program` in `folder`. Sync calls still work at first.
     pub fn make(folder: &Path, program: &Path) -> Result<Self> {
         let library = compile(folder, "lie.so", include_str!("lie.c"), &["-shared", "-fPIC"])?;

@@ -8,8 +8,8 @@
 use std::path::Path;
 use std::time::Duration;
 
-use super::links::{Links, Way};
-use crate::store::history::Happening;
+use super::links::{LinkState, Links};
+use crate::store::history::MemberEvent;
 use crate::store::members::{Kind, Members, Ports};
 use crate::store::workload::Workload;
 use crate::{Error, Result};
@@ -36,7 +36,7 @@ pub enum Victim {
 
 /// The action of a fault.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub enum Blow {
+pub enum FaultAction {
     /// Nothing.
     None,
     /// SIGKILL, then a restart.
@@ -46,11 +46,11 @@ pub enum Blow {
     /// SIGSTOP, then SIGCONT once the other members have made progress. Repeated this number of times.
     Pause(usize),
     /// Sets the state of the victim's peer links in both directions.
-    Ways(Way),
+    Links(LinkState),
     /// Sets the state of the victim's outgoing links only.
-    Sends(Way),
+    Sends(LinkState),
     /// Sets the state of the victim's incoming links only.
-    Receives(Way),
+    Receives(LinkState),
 }
 
 /// A named fault.
@@ -61,31 +61,31 @@ pub struct Fault {
     /// The target.
     pub victim: Victim,
     /// The action of a fault.
-    pub blow: Blow,
+    pub action: FaultAction,
 }
 
-const fn fault(name: &'static str, victim: Victim, blow: Blow) -> Fault {
-    Fault { name, victim, blow }
+const fn fault(name: &'static str, victim: Victim, action: FaultAction) -> Fault {
+    Fault { name, victim, action }
 }
 
 /// All faults.
 pub const FAULTS: &[Fault] = &[
-    fault("none", Victim::Follower, Blow::None),
-    fault("leader-killed", Victim::Leader, Blow::Kill),
-    fault("follower-killed", Victim::Follower, Blow::Kill),
-    fault("all-killed", Victim::All, Blow::Kill),
-    fault("leader-stopped", Victim::Leader, Blow::Stop),
-    fault("follower-stopped", Victim::Follower, Blow::Stop),
-    fault("leader-paused", Victim::Leader, Blow::Pause(2)),
-    fault("follower-paused", Victim::Follower, Blow::Pause(1)),
-    fault("leader-isolated", Victim::Leader, Blow::Ways(Way::Held)),
-    fault("follower-isolated", Victim::Follower, Blow::Ways(Way::Held)),
-    fault("leader-cut-off", Victim::Leader, Blow::Ways(Way::Cut)),
-    fault("leader-mute", Victim::Leader, Blow::Sends(Way::Held)),
-    fault("leader-deaf", Victim::Leader, Blow::Receives(Way::Held)),
-    fault("follower-mute", Victim::Follower, Blow::Sends(Way::Held)),
-    fault("follower-deaf", Victim::Follower, Blow::Receives(Way::Held)),
-    fault("all-late", Victim::All, Blow::Ways(Way::Late(LATE))),
+    fault("none", Victim::Follower, FaultAction::None),
+    fault("leader-killed", Victim::Leader, FaultAction::Kill),
+    fault("follower-killed", Victim::Follower, FaultAction::Kill),
+    fault("all-killed", Victim::All, FaultAction::Kill),
+    fault("leader-stopped", Victim::Leader, FaultAction::Stop),
+    fault("follower-stopped", Victim::Follower, FaultAction::Stop),
+    fault("leader-paused", Victim::Leader, FaultAction::Pause(2)),
+    fault("follower-paused", Victim::Follower, FaultAction::Pause(1)),
+    fault("leader-isolated", Victim::Leader, FaultAction::Links(LinkState::Held)),
+    fault("follower-isolated", Victim::Follower, FaultAction::Links(LinkState::Held)),
+    fault("leader-cut-off", Victim::Leader, FaultAction::Links(LinkState::Cut)),
+    fault("leader-mute", Victim::Leader, FaultAction::Sends(LinkState::Held)),
+    fault("leader-deaf", Victim::Leader, FaultAction::Receives(LinkState::Held)),
+    fault("follower-mute", Victim::Follower, FaultAction::Sends(LinkState::Held)),
+    fault("follower-deaf", Victim::Follower, FaultAction::Receives(LinkState::Held)),
+    fault("all-late", Victim::All, FaultAction::Links(LinkState::Late(LATE))),
 ];
 
 impl Fault {
@@ -116,25 +116,25 @@ impl Store {
     }
 
     /// Injects a fault and recovers from it.
-    pub async fn suffer(&mut self, fault: &Fault, workload: &mut Workload) -> Result<()> {
+    pub async fn inject(&mut self, fault: &Fault, workload: &mut Workload) -> Result<()> {
         let leader = self.leader().await?;
         let victims = match fault.victim {
             Victim::Leader => vec![leader],
             Victim::Follower => vec![(leader + 1) % self.members.count()],
             Victim::All => (0..self.members.count()).collect(),
         };
-        match fault.blow {
-            Blow::None => workload.writes(MEANWHILE).await?,
-            Blow::Kill => self.restart(&victims, false, workload).await?,
-            Blow::Stop => self.restart(&victims, true, workload).await?,
-            Blow::Pause(times) => {
+        match fault.action {
+            FaultAction::None => workload.writes(MEANWHILE).await?,
+            FaultAction::Kill => self.restart(&victims, false, workload).await?,
+            FaultAction::Stop => self.restart(&victims, true, workload).await?,
+            FaultAction::Pause(times) => {
                 for _ in 0..times {
                     let victim =
                         if fault.victim == Victim::Leader { self.leader().await? } else { victims[0] };
                     self.pause(victim, workload).await?;
                 }
             }
-            Blow::Ways(way) => {
+            FaultAction::Links(way) => {
                 self.ways(
                     |from, to| victims.contains(&from) || victims.contains(&to),
                     way,
@@ -143,8 +143,12 @@ impl Store {
                 )
                 .await?;
             }
-            Blow::Sends(way) => self.ways(|from, _| victims.contains(&from), way, &victims, workload).await?,
-            Blow::Receives(way) => self.ways(|_, to| victims.contains(&to), way, &victims, workload).await?,
+            FaultAction::Sends(way) => {
+                self.ways(|from, _| victims.contains(&from), way, &victims, workload).await?
+            }
+            FaultAction::Receives(way) => {
+                self.ways(|_, to| victims.contains(&to), way, &victims, workload).await?
+            }
         }
         self.members.ready().await
     }
@@ -157,7 +161,7 @@ impl Store {
 
     async fn restart(&mut self, victims: &[usize], gently: bool, workload: &mut Workload) -> Result<()> {
         for victim in victims {
-            workload.mark(*victim, Happening::Ended);
+            workload.mark(*victim, MemberEvent::Ended);
             if gently {
                 self.members.stop(*victim).await?;
             } else {
@@ -168,7 +172,7 @@ impl Store {
             workload.writes(MEANWHILE).await?;
         }
         for victim in victims {
-            workload.mark(*victim, Happening::Started);
+            workload.mark(*victim, MemberEvent::Started);
             self.members.start_member(*victim)?;
         }
         Ok(())
@@ -178,10 +182,10 @@ impl Store {
     async fn pause(&mut self, victim: usize, workload: &mut Workload) -> Result<()> {
         let led = self.members.leader().await == Some(victim);
         self.members.pause(victim)?;
-        workload.mark(victim, Happening::Paused);
+        workload.mark(victim, MemberEvent::Paused);
         let away = self.gone_on(victim, led, workload).await;
         let stopped = self.is_stopped(victim);
-        workload.mark(victim, Happening::Resumed);
+        workload.mark(victim, MemberEvent::Resumed);
         self.members.resume(victim)?;
         away?;
         if stopped { Ok(()) } else { Err(did_not("a pause", "the process was not stopped at its end")) }
@@ -217,18 +221,19 @@ impl Store {
     async fn ways(
         &mut self,
         choose: impl Fn(usize, usize) -> bool,
-        way: Way,
+        way: LinkState,
         victims: &[usize],
         workload: &mut Workload,
     ) -> Result<()> {
         let (before, leader) = (self.links.disturbed(), self.members.leader().await);
-        victims.iter().for_each(|victim| workload.mark(*victim, Happening::Disturbed));
+        victims.iter().for_each(|victim| workload.mark(*victim, MemberEvent::Disturbed));
         self.links.set(choose, way);
         // A leader that cannot send is replaced. One that cannot receive is replaced or steps down; both are accepted.
-        let replaced = matches!(way, Way::Held | Way::Cut) && leader.is_some_and(|l| victims == [l]);
+        let replaced =
+            matches!(way, LinkState::Held | LinkState::Cut) && leader.is_some_and(|l| victims == [l]);
         let away = self.gone_on(victims[0], replaced, workload).await;
         self.links.heal();
-        victims.iter().for_each(|victim| workload.mark(*victim, Happening::Healed));
+        victims.iter().for_each(|victim| workload.mark(*victim, MemberEvent::Healed));
         away?;
         if self.links.disturbed() > before {
             Ok(())

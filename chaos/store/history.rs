@@ -319,12 +319,12 @@ pub struct Mark {
     /// The member's index.
     pub member: usize,
     /// The action.
-    pub what: Happening,
+    pub what: MemberEvent,
 }
 
 /// An action on a member.
 #[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
-pub enum Happening {
+pub enum MemberEvent {
     /// The process was stopped or killed.
     Ended,
     /// The process was restarted.
@@ -441,7 +441,7 @@ mod tests {
                 }],
                 until: 9,
             }],
-            marks: vec![Mark { at: 6, member: 0, what: Happening::Ended }],
+            marks: vec![Mark { at: 6, member: 0, what: MemberEvent::Ended }],
         };
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join("history.jsonl");

@@ -10,7 +10,7 @@ mod operations;
 mod order;
 mod revisions;
 mod search;
-mod situation;
+mod search_state;
 mod store;
 mod watches;
 

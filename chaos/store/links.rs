@@ -24,7 +24,7 @@ use crate::{Error, Result};
 
 /// The state of the link from one member to another.
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
-pub enum Way {
+pub enum LinkState {
     /// Traffic passes normally.
     #[default]
     Clear,
@@ -38,15 +38,15 @@ pub enum Way {
 
 /// The link states, indexed by sender and then by receiver.
 #[derive(Clone, Debug, Default)]
-struct Map(Vec<Vec<Way>>);
+struct Map(Vec<Vec<LinkState>>);
 
 impl Map {
-    fn way(&self, from: usize, to: usize) -> Way {
+    fn way(&self, from: usize, to: usize) -> LinkState {
         self.0.get(from).and_then(|ways| ways.get(to)).copied().unwrap_or_default()
     }
 
     fn is_cut(&self, one: usize, other: usize) -> bool {
-        self.way(one, other) == Way::Cut || self.way(other, one) == Way::Cut
+        self.way(one, other) == LinkState::Cut || self.way(other, one) == LinkState::Cut
     }
 }
 
@@ -80,7 +80,7 @@ struct Proxy {
 impl Links {
     /// Starts a proxy in front of each port, for members whose data directories are in `folder`.
     pub async fn start(folder: &Path, ports: &[u16]) -> Result<Self> {
-        let map = watch::Sender::new(Map(vec![vec![Way::Clear; ports.len()]; ports.len()]));
+        let map = watch::Sender::new(Map(vec![vec![LinkState::Clear; ports.len()]; ports.len()]));
         let disturbed = Arc::new(AtomicUsize::new(0));
         let (mut proxies, mut own) = (JoinSet::new(), Vec::new());
         for (to, port) in ports.iter().copied().enumerate() {
@@ -99,7 +99,7 @@ impl Links {
     }
 
     /// Sets the state of the links for which `choose(from, to)` is true.
-    pub fn set(&self, choose: impl Fn(usize, usize) -> bool, way: Way) {
+    pub fn set(&self, choose: impl Fn(usize, usize) -> bool, way: LinkState) {
         self.map.send_modify(|map| {
             for (from, ways) in map.0.iter_mut().enumerate() {
                 for (_, is) in ways.iter_mut().enumerate().filter(|(to, _)| choose(from, *to)) {
@@ -111,7 +111,7 @@ impl Links {
 
     /// Restores all links.
     pub fn heal(&self) {
-        self.set(|_, _| true, Way::Clear);
+        self.set(|_, _| true, LinkState::Clear);
     }
 
     /// How often traffic was held or delayed, or a connection was cut or refused.
@@ -172,10 +172,10 @@ impl Proxy {
         let mut buffer = vec![0; 64 << 10];
         while let Ok(count @ 1..) = source.read(&mut buffer).await {
             let way = self.map.borrow().way(from, to);
-            if way != Way::Clear {
+            if way != LinkState::Clear {
                 self.disturbed.fetch_add(1, Ordering::Relaxed);
             }
-            let delay = if let Way::Late(delay) = way { delay } else { Duration::ZERO };
+            let delay = if let LinkState::Late(delay) = way { delay } else { Duration::ZERO };
             if sender.send((Instant::now() + delay, buffer[..count].to_vec())).await.is_err() {
                 return;
             }
@@ -194,7 +194,7 @@ impl Proxy {
     ) {
         while let Some((due, bytes)) = receiver.recv().await {
             tokio::time::sleep_until(due).await;
-            let open = self.map.wait_for(|map| map.way(from, to) != Way::Held).await.is_ok();
+            let open = self.map.wait_for(|map| map.way(from, to) != LinkState::Held).await.is_ok();
             if !open || sink.write_all(&bytes).await.is_err() {
                 return;
             }

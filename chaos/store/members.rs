@@ -55,7 +55,7 @@ impl Kind {
 
 /// A member's status response.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Said {
+pub struct MemberStatus {
     /// The member ID.
     pub member: u64,
     /// The leader's member ID; 0 if there is no leader.
@@ -172,20 +172,20 @@ impl Members {
     }
 
     /// A member's status; `None` if it does not respond within a second.
-    pub async fn said(&self, number: usize) -> Option<Said> {
+    pub async fn said(&self, number: usize) -> Option<MemberStatus> {
         self.pid(number)?;
         let ask = async {
             let mut client = self.client(number).await.ok()?;
             let said = client.status().await.ok()?;
             let header = said.header()?;
             let (member, revision) = (header.member_id(), header.revision());
-            Some(Said { member, leader: said.leader(), term: said.raft_term(), revision })
+            Some(MemberStatus { member, leader: said.leader(), term: said.raft_term(), revision })
         };
         tokio::time::timeout(ANSWER, ask).await.ok().flatten()
     }
 
     /// The status of every member.
-    async fn all(&self) -> Vec<Option<Said>> {
+    async fn all(&self) -> Vec<Option<MemberStatus>> {
         futures::future::join_all((0..self.count()).map(|number| self.said(number))).await
     }
 
@@ -232,10 +232,10 @@ impl Members {
         Ok(digests)
     }
 
-    fn agreed(&self, said: &[Option<Said>]) -> bool {
+    fn agreed(&self, said: &[Option<MemberStatus>]) -> bool {
         let expected = self.members.iter().filter(|member| member.answers()).count();
         let Some(leader) = leading(said).and_then(|number| said[number]) else { return false };
-        let follow = |said: &&Said| said.leader == leader.member && said.term == leader.term;
+        let follow = |said: &&MemberStatus| said.leader == leader.member && said.term == leader.term;
         expected > 0 && said.iter().flatten().filter(follow).count() == expected
     }
 
@@ -301,7 +301,7 @@ impl Members {
 }
 
 /// The member with the highest term among those that report themselves as leader.
-fn leading(said: &[Option<Said>]) -> Option<usize> {
+fn leading(said: &[Option<MemberStatus>]) -> Option<usize> {
     let leaders = said.iter().enumerate().filter_map(|(number, said)| said.map(|said| (number, said)));
     let leaders = leaders.filter(|(_, said)| said.leader != 0 && said.leader == said.member);
     leaders.max_by_key(|(_, said)| said.term).map(|(number, _)| number)
@@ -311,13 +311,14 @@ fn leading(said: &[Option<Said>]) -> Option<usize> {
 mod tests {
     use super::*;
 
-    fn said(member: u64, leader: u64, term: u64) -> Option<Said> {
-        Some(Said { member, leader, term, revision: 1 })
+    fn said(member: u64, leader: u64, term: u64) -> Option<MemberStatus> {
+        Some(MemberStatus { member, leader, term, revision: 1 })
     }
 
     #[test]
     fn the_leader_is_who_says_so_in_the_highest_term() {
-        let check = |all: &[Option<Said>], expect: Option<usize>| assert_eq!(leading(all), expect, "{all:?}");
+        let check =
+            |all: &[Option<MemberStatus>], expect: Option<usize>| assert_eq!(leading(all), expect, "{all:?}");
         check(&[], None);
         check(&[None, said(2, 0, 5), said(3, 0, 5)], None);
         check(&[said(1, 2, 5), said(2, 2, 5), None], Some(1));

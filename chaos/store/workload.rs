@@ -21,9 +21,9 @@ use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 
-use crate::store::history::{Call, Clock, Happening, History, Mark, Request, Watch};
+use crate::store::history::{Call, Clock, History, Mark, MemberEvent, Request, Watch};
 use crate::{Error, Result};
-use mix::{Mind, Mix};
+use mix::{Generator, Mix};
 
 /// Clients per member that read and write according to the mix.
 const WORKERS: usize = 3;
@@ -130,8 +130,8 @@ impl Workload {
     fn worker(&mut self, mix: Mix, (client, member, random): (usize, usize, StdRng)) {
         let shared = self.shared.clone();
         self.calls.spawn(async move {
-            let worker = Asker::new(&shared, client, member);
-            worker.work(Mind::new(client, mix, random), 2..12, 200..500).await
+            let worker = Requester::new(&shared, client, member);
+            worker.work(Generator::new(client, mix, random), 2..12, 200..500).await
         });
     }
 
@@ -139,14 +139,14 @@ impl Workload {
         let shared = self.shared.clone();
         let long = u64::try_from(LONG.as_millis()).unwrap_or(u64::MAX);
         self.calls.spawn(async move {
-            let reader = Asker { stays: true, lies, ..Asker::new(&shared, client, member) };
-            reader.work(Mind::new(client, mix::READS, random), 1..300, long..long + 1).await
+            let reader = Requester { stays: true, lies, ..Requester::new(&shared, client, member) };
+            reader.work(Generator::new(client, mix::READS, random), 1..300, long..long + 1).await
         });
     }
 
     fn compactor(&mut self, (client, member, random): (usize, usize, StdRng)) {
         let shared = self.shared.clone();
-        self.calls.spawn(async move { Asker::new(&shared, client, member).compact(random).await });
+        self.calls.spawn(async move { Requester::new(&shared, client, member).compact(random).await });
     }
 
     fn visitor(&mut self, progress: bool, (client, member, random): (usize, usize, StdRng)) {
@@ -199,7 +199,7 @@ impl Workload {
     }
 
     /// Records an action on a member. Call it before the action.
-    pub fn mark(&mut self, member: usize, what: Happening) {
+    pub fn mark(&mut self, member: usize, what: MemberEvent) {
         self.marks.push(Mark { at: self.shared.clock.now(), member, what });
     }
 
@@ -226,8 +226,8 @@ impl Workload {
         let mut client = calls.iter().map(|call| call.client).max().unwrap_or_default();
         let mut ask = async |member, request| {
             client += 1;
-            let mut asker = Asker { stays: true, ..Asker::new(&self.shared, client, member) };
-            let call = asker.ask(request, END).await;
+            let mut requester = Requester { stays: true, ..Requester::new(&self.shared, client, member) };
+            let call = requester.ask(request, END).await;
             calls.push(call.clone());
             call
         };
@@ -267,7 +267,7 @@ fn stale(request: &Request) -> Request {
 }
 
 /// A client that sends requests sequentially.
-struct Asker<'a> {
+struct Requester<'a> {
     shared: &'a Shared,
     client: usize,
     member: usize,
@@ -279,7 +279,7 @@ struct Asker<'a> {
     calls: Vec<Call>,
 }
 
-impl<'a> Asker<'a> {
+impl<'a> Requester<'a> {
     fn new(shared: &'a Shared, client: usize, member: usize) -> Self {
         Self { shared, client, member, connection: None, stays: false, lies: false, calls: Vec::new() }
     }
@@ -317,21 +317,21 @@ impl<'a> Asker<'a> {
         call
     }
 
-    /// Sends the requests that `mind` generates until the workload stops. `pause` and the timeout `patience` are
+    /// Sends the requests that `generator` generates until the workload stops. `pause` and the timeout `patience` are
     /// milliseconds.
     async fn work(
         mut self,
-        mut mind: Mind,
+        mut generator: Generator,
         pause: std::ops::Range<u64>,
         patience: std::ops::Range<u64>,
     ) -> Vec<Call> {
         let mut stop = self.shared.stop.subscribe();
         while !*stop.borrow_and_update() {
-            let request = mind.next(self.shared.newest.load(Ordering::Relaxed));
-            let patience = Duration::from_millis(mind.random().random_range(patience.clone()));
+            let request = generator.next(self.shared.newest.load(Ordering::Relaxed));
+            let patience = Duration::from_millis(generator.random().random_range(patience.clone()));
             let call = self.ask(request, patience).await;
-            mind.learn(&call);
-            let pause = Duration::from_millis(mind.random().random_range(pause.clone()));
+            generator.learn(&call);
+            let pause = Duration::from_millis(generator.random().random_range(pause.clone()));
             let _ = tokio::time::timeout(pause, stop.changed()).await;
         }
         self.calls

@@ -7,7 +7,7 @@ use std::io::{BufRead, BufReader};
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
-use chaos::store::disk::Liar;
+use chaos::store::disk::FakeSync;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use serde_json::Value;
@@ -146,12 +146,12 @@ fn a_double_binding_is_caught() {
 #[ignore = "needs root and TRIREME_BIN; tests/run judge runs it"]
 fn a_skipped_sync_is_caught() {
     let folder = tempfile::tempdir().unwrap();
-    let liar = Liar::make(folder.path(), Path::new("trireme")).unwrap();
+    let fake_sync = FakeSync::make(folder.path(), Path::new("trireme")).unwrap();
     let mut command = chaos_run("poweroff-all --seed 1 --minutes 0.2");
     assert_caught(
         "SkippedSync",
-        command.envs(liar.environment.clone()),
-        |_| liar.begin().unwrap(),
+        command.envs(fake_sync.environment.clone()),
+        |_| fake_sync.begin().unwrap(),
         &["durable"],
     );
 }

@@ -13,8 +13,8 @@
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-use chaos::store::disk::{Disks, Liar, shortened};
-use chaos::store::history::Happening;
+use chaos::store::disk::{Disks, FakeSync, shortened};
+use chaos::store::history::MemberEvent;
 use chaos::store::invariants::{Rule, Violation, check, identical};
 use chaos::store::isolated;
 use chaos::store::members::{Kind, Members};
@@ -128,7 +128,7 @@ impl Store {
         let mut files = Vec::new();
         for victim in &loss.victims {
             files.push(self.disks.files(*victim)?);
-            workload.mark(*victim, Happening::Ended);
+            workload.mark(*victim, MemberEvent::Ended);
         }
         let dark = Instant::now();
         self.disks.cut(&self.members, &loss.victims)?;
@@ -138,7 +138,7 @@ impl Store {
         for (victim, before) in loss.victims.iter().zip(files) {
             self.disks.restore(*victim)?;
             tally.unsynced += shortened(&before, &self.disks.files(*victim)?);
-            workload.mark(*victim, Happening::Started);
+            workload.mark(*victim, MemberEvent::Started);
             self.members.start_member(*victim)?;
         }
         tally.forgotten = (known - self.revision().await?).max(0);
@@ -245,9 +245,9 @@ async fn disks_that_lie_are_found_out() {
         return;
     }
     let folder = folder("lies");
-    let liar = Liar::make(&folder, &binary()).unwrap();
-    let mut store = Store::start(Kind::Ours(liar.program.clone()), &folder, FLAGS[0]).await.unwrap();
-    liar.begin().unwrap();
+    let fake_sync = FakeSync::make(&folder, &binary()).unwrap();
+    let mut store = Store::start(Kind::Ours(fake_sync.program.clone()), &folder, FLAGS[0]).await.unwrap();
+    fake_sync.begin().unwrap();
     let loss = Loss { victims: (0..MEMBERS).collect(), writes: WRITES.end };
     let tally = round(&mut store, &[loss], 1, &folder).await.unwrap();
     println!("{}", tally.line());

@@ -18,8 +18,8 @@
 use std::path::{Path, PathBuf};
 use std::time::Instant;
 
-use chaos::store::faults::{Blow, Fault, Store};
-use chaos::store::history::{Answer, Happening, History, Request};
+use chaos::store::faults::{Fault, FaultAction, Store};
+use chaos::store::history::{Answer, History, MemberEvent, Request};
 use chaos::store::invariants::{Rule, Violation, check, identical};
 use chaos::store::members::Kind;
 use chaos::store::workload::mix::{EVERYTHING, Mix, OPTIMISTIC};
@@ -224,7 +224,7 @@ async fn run(kind: &Kind, scenario: &Scenario, seed: u64, folder: &Path) -> chao
     let mut workload = Workload::start(store.members.client_urls(), scenario.mix, seed);
     workload.writes(WRITES).await?;
     let before = workload.counts();
-    store.suffer(fault, &mut workload).await?;
+    store.inject(fault, &mut workload).await?;
     let after = workload.counts();
     workload.writes(WRITES).await?;
     for _ in 0..FURTHER {
@@ -266,13 +266,15 @@ fn reached(history: &History, last: i64, fault: &Fault, counts: [Counts; 3]) -> 
             range && matches!(answer, Answer::Range { .. })
         })
     };
-    let marks = |what: &[Happening]| history.marks.iter().filter(|mark| what.contains(&mark.what)).count();
-    let done = match fault.blow {
-        Blow::None => 1,
-        Blow::Kill | Blow::Stop => marks(&[Happening::Ended]).min(marks(&[Happening::Started])),
-        Blow::Pause(_) => marks(&[Happening::Paused]).min(marks(&[Happening::Resumed])),
-        Blow::Ways(_) | Blow::Sends(_) | Blow::Receives(_) => {
-            marks(&[Happening::Disturbed]).min(marks(&[Happening::Healed]))
+    let marks = |what: &[MemberEvent]| history.marks.iter().filter(|mark| what.contains(&mark.what)).count();
+    let done = match fault.action {
+        FaultAction::None => 1,
+        FaultAction::Kill | FaultAction::Stop => {
+            marks(&[MemberEvent::Ended]).min(marks(&[MemberEvent::Started]))
+        }
+        FaultAction::Pause(_) => marks(&[MemberEvent::Paused]).min(marks(&[MemberEvent::Resumed])),
+        FaultAction::Links(_) | FaultAction::Sends(_) | FaultAction::Receives(_) => {
+            marks(&[MemberEvent::Disturbed]).min(marks(&[MemberEvent::Healed]))
         }
     };
     let witnessed = history.watches.iter().filter(|watch| watch.until == last).count();

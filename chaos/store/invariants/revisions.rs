@@ -11,7 +11,7 @@ use std::collections::BTreeMap;
 use super::order::Order;
 use super::store::Store;
 use super::{Commit, Rule, Violation};
-use crate::store::history::{Answer, Call, Expect, Happening, History, Kv, Request, Span};
+use crate::store::history::{Answer, Call, Expect, History, Kv, MemberEvent, Request, Span};
 
 pub(super) fn check(history: &History, order: &Order) -> Vec<Violation> {
     let mut found = real_time(history, order);
@@ -106,7 +106,7 @@ fn backwards(history: &History) -> Vec<Violation> {
 
 /// Counts the member's exits and starts up to a time. Equal counts mean the same process.
 fn process(history: &History, call: &Call, at: u64) -> usize {
-    let ended = |what| matches!(what, Happening::Ended | Happening::Started);
+    let ended = |what| matches!(what, MemberEvent::Ended | MemberEvent::Started);
     history.marks.iter().filter(|m| m.member == call.member && m.at <= at && ended(m.what)).count()
 }
 

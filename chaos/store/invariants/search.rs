@@ -12,7 +12,7 @@ use std::cmp::Reverse;
 use std::collections::{HashMap, HashSet};
 
 use super::operations::{self, ABSENT, FREE, Operation, Value};
-use super::situation::Situation;
+use super::search_state::SearchState;
 use super::{Rule, Violation};
 use crate::store::history::{Call, History};
 
@@ -143,7 +143,7 @@ impl<'a> Search<'a> {
 
     /// Searches for a linearization from the state `start`. Each attempt decrements the step budget `most`.
     fn run(&self, start: Vec<Value>, most: &mut usize) -> Result<(), Stuck> {
-        let mut now = Situation::new(&self.operations, self.certain, start);
+        let mut now = SearchState::new(&self.operations, self.certain, start);
         let mut known = HashSet::new();
         let mut deepest = Stuck { rule: Rule::Linearizable, calls: Vec::new(), placed: 0 };
         let mut stack = vec![Frame { placed: None, choices: self.choices(&now, &mut deepest) }];
@@ -176,7 +176,7 @@ impl<'a> Search<'a> {
 
     /// The candidates for the next position: operations invoked before the earliest response of an unplaced operation.
     /// Uncertain operations are included only if a candidate needs their write.
-    fn choices(&self, now: &Situation, deepest: &mut Stuck) -> Vec<usize> {
+    fn choices(&self, now: &SearchState, deepest: &mut Stuck) -> Vec<usize> {
         let (open, first) = now.open();
         if now.depth() > deepest.placed || deepest.calls.is_empty() {
             deepest.calls.clear();
@@ -200,7 +200,7 @@ impl<'a> Search<'a> {
     }
 
     /// The uncertain operations that can be placed now and whose writes `waiting` needs, directly or transitively.
-    fn needed(&self, now: &Situation, first: u64, waiting: &[usize]) -> Vec<usize> {
+    fn needed(&self, now: &SearchState, first: u64, waiting: &[usize]) -> Vec<usize> {
         let mut wanted: Vec<(usize, Value)> = waiting.iter().flat_map(|index| now.lacks(*index)).collect();
         let mut found: Vec<usize> = Vec::new();
         let mut looked = 0;

@@ -126,7 +126,7 @@ fn key(random: &mut StdRng) -> String {
 }
 
 /// The request generator of one client.
-pub struct Mind {
+pub struct Generator {
     client: usize,
     mix: Mix,
     random: StdRng,
@@ -135,7 +135,7 @@ pub struct Mind {
     seen: BTreeMap<String, Option<Kv>>,
 }
 
-impl Mind {
+impl Generator {
     /// A client that has seen nothing.
     pub fn new(client: usize, mix: Mix, random: StdRng) -> Self {
         Self { client, mix, random, written: 0, seen: BTreeMap::new() }
@@ -250,8 +250,8 @@ mod tests {
     use super::*;
 
     fn requests(seed: u64, mix: Mix) -> Vec<Request> {
-        let mut mind = Mind::new(1, mix, StdRng::seed_from_u64(seed));
-        (0..500).map(|_| mind.next(200)).collect()
+        let mut generator = Generator::new(1, mix, StdRng::seed_from_u64(seed));
+        (0..500).map(|_| generator.next(200)).collect()
     }
 
     #[test]
@@ -282,11 +282,11 @@ mod tests {
     #[test]
     fn a_condition_is_what_was_seen() {
         let kv = Kv { key: "k3".into(), value: "x".into(), create: 2, modified: 9, version: 4 };
-        let mut mind = Mind::new(1, OPTIMISTIC, StdRng::seed_from_u64(1));
+        let mut generator = Generator::new(1, OPTIMISTIC, StdRng::seed_from_u64(1));
         let answer = Answer::Range { revision: 9, kvs: vec![kv.clone()], count: 1, more: false };
         let request = Request::Range { span: all_keys(), limit: 0, revision: 0, serializable: false };
-        mind.learn(&Call { client: 1, member: 0, invoked: 1, returned: 2, request, answer });
-        assert_eq!(mind.expect("k3".into()).found, Some(kv));
-        assert_eq!(mind.expect("k4".into()).found, None);
+        generator.learn(&Call { client: 1, member: 0, invoked: 1, returned: 2, request, answer });
+        assert_eq!(generator.expect("k3".into()).found, Some(kv));
+        assert_eq!(generator.expect("k4".into()).found, None);
     }
 }

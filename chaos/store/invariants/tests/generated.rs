@@ -13,7 +13,7 @@ use rand::{Rng, SeedableRng};
 use crate::store::history::{Answer, Call, Event, History, Kv, Request, Response, Watch};
 use crate::store::invariants::store::{Change, Store};
 use crate::store::invariants::{Rule, check, search};
-use crate::store::workload::mix::{EVERYTHING, Mind, all_keys, some_keys};
+use crate::store::workload::mix::{EVERYTHING, Generator, all_keys, some_keys};
 
 const CLIENTS: usize = 9;
 const MEMBERS: usize = 3;
@@ -60,8 +60,8 @@ impl World {
     }
 
     fn run(mut self) -> (History, Vec<Moment>) {
-        let mut minds: Vec<Mind> =
-            (0..CLIENTS).map(|c| Mind::new(c, EVERYTHING, StdRng::from_rng(&mut self.random))).collect();
+        let mut minds: Vec<Generator> =
+            (0..CLIENTS).map(|c| Generator::new(c, EVERYTHING, StdRng::from_rng(&mut self.random))).collect();
         let mut sent: Vec<Option<(u64, Request)>> = vec![None; CLIENTS];
         let mut due: BinaryHeap<Reverse<(u64, usize, Due)>> =
             (0..CLIENTS).map(|client| Reverse((1, client, Due::Send))).collect();

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use crate::store::history::{Answer, Call, Expect, Happening, History, Kv, Mark, Request, Span, Write};
+use crate::store::history::{Answer, Call, Expect, History, Kv, Mark, MemberEvent, Request, Span, Write};
 use crate::store::invariants::{Digest, Rule, check, identical, search};
 
 /// The invocation time and the response time of a request.
@@ -316,9 +316,9 @@ fn history_and_members() {
     ];
     let mut history = History { calls: back.concat(), ..History::default() };
     assert_eq!(found(&history), BTreeSet::from([Rule::Backwards]));
-    history.marks.push(Mark { at: 6, member: 1, what: Happening::Ended });
+    history.marks.push(Mark { at: 6, member: 1, what: MemberEvent::Ended });
     assert_eq!(found(&history), BTreeSet::from([Rule::Backwards]));
-    history.marks.push(Mark { at: 6, member: 0, what: Happening::Ended });
+    history.marks.push(Mark { at: 6, member: 0, what: MemberEvent::Ended });
     assert_eq!(found(&history), BTreeSet::new(), "another process may be behind");
 }
 

@@ -8,7 +8,7 @@
 use super::operations::{ABSENT, FREE, NEVER, Operation, Value};
 
 /// The search state after some operations were placed.
-pub(super) struct Situation<'a> {
+pub(super) struct SearchState<'a> {
     operations: &'a [Operation],
     certain: usize,
     state: Vec<Value>,
@@ -23,7 +23,7 @@ pub(super) struct Situation<'a> {
     mark: u128,
 }
 
-impl<'a> Situation<'a> {
+impl<'a> SearchState<'a> {
     /// The initial state. The first `certain` operations certainly took effect, and are sorted by invocation time.
     pub(super) fn new(operations: &'a [Operation], certain: usize, state: Vec<Value>) -> Self {
         let mut this = Self {
