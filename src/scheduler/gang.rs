@@ -254,7 +254,7 @@ mod tests {
         let _pods = ["a", "b"].map(|name| add(&mut state, name, "0"));
         check(&mut state, NOW, &["b: 0/1 nodes"]);
         state.recover(NOW);
-        check(&mut state, Duration::from_secs(2), &[]);
+        check(&mut state, Duration::from_secs(2), &["b: 0/1 nodes"]);
         state.node(None, Some(&node("w2").cpu("1").build()), NOW);
         check(&mut state, Duration::from_secs(4), &["a bound", "b bound"]);
     }
