@@ -133,7 +133,13 @@ impl Sandbox {
     /// The memory of a component in bytes, as proportional set size (PSS).
     pub fn memory(&self, host: &str, name: &str) -> Result<u64> {
         let host = self.host(host)?;
-        process::memory(&host, component::find(&host, name)?)
+        process::memory(&host, component::find(&host, name)?, "Pss:")
+    }
+
+    /// The part of [`Sandbox::memory`] that is heap and stacks, without the program's code.
+    pub fn anonymous_memory(&self, host: &str, name: &str) -> Result<u64> {
+        let host = self.host(host)?;
+        process::memory(&host, component::find(&host, name)?, "Pss_Anon:")
     }
 
     /// Processor time that a component has used since it started, in seconds.

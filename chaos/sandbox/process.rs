@@ -205,13 +205,13 @@ pub(crate) fn signal(host: &Host, row: &Row, signal: Signal) -> Result<()> {
     kill(Pid::from_raw(there.pid), signal).map_err(Error::system(format!("signal {}", row.name)))
 }
 
-/// The component's memory in bytes: `Pss` from `smaps_rollup`.
-pub(crate) fn memory(host: &Host, row: &Row) -> Result<u64> {
+/// One field of a component's `smaps_rollup`, such as `Pss:`, in bytes.
+pub(crate) fn memory(host: &Host, row: &Row, field: &str) -> Result<u64> {
     let there = running(host, row)?;
     let file = there.folder.join("smaps_rollup");
     let text = fs::read_to_string(&file).map_err(Error::file("read", file))?;
     let kilobytes =
-        text.lines().find_map(|l| l.strip_prefix("Pss:")?.trim().strip_suffix(" kB")?.parse().ok());
+        text.lines().find_map(|l| l.strip_prefix(field)?.trim().strip_suffix(" kB")?.parse().ok());
     Ok(kilobytes.unwrap_or(0_u64) * 1024)
 }
 

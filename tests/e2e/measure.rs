@@ -47,9 +47,14 @@ const WORKER: [&str; 2] = ["kubelet", "proxy"];
 const ONE_PROCESS: [&str; 1] = ["trireme"];
 
 pub(crate) fn memory(demo: &Demo) {
+    // The targets are those of the release build. A debug build has far more code, and how much of it is resident
+    // depends on the page cache. So only its heap and stacks are counted.
+    let is_debug = demo.sandbox.spec().binary.ends_with("debug/trireme");
+    let kind = if is_debug { "anonymous" } else { "Pss" };
+    let read = if is_debug { chaos::Sandbox::anonymous_memory } else { chaos::Sandbox::memory };
     let megabytes = |host: &str, names: &[&str]| {
         let bytes: u64 =
-            names.iter().map(|n| demo.sandbox.memory(host, n).expect("the component runs")).sum();
+            names.iter().map(|n| read(&demo.sandbox, host, n).expect("the component runs")).sum();
         bytes as f64 / 1e6
     };
     for host in demo.sandbox.hosts() {
@@ -61,7 +66,7 @@ pub(crate) fn memory(demo: &Demo) {
             chaos::Role::Master => (&MASTER, 150.0),
             chaos::Role::Worker => (&WORKER, 60.0),
         };
-        let what = format!("memory of {} (Pss)", host.name);
+        let what = format!("memory of {} ({kind})", host.name);
         demo.record(Measure::megabytes(&what, megabytes(&host.name, names), target));
     }
 }
