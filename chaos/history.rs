@@ -247,7 +247,7 @@ pub(crate) struct Panic {
     pub(crate) text: String,
 }
 
-/// What must become true after the last fault, in the order in which it is checked.
+/// A condition that the cluster must reach after the last fault. Goals are checked in this order.
 #[derive(Clone, Copy, Debug, Deserialize, Serialize, PartialEq, Eq)]
 #[serde(rename_all = "kebab-case")]
 pub(crate) enum Goal {
@@ -275,7 +275,7 @@ impl Goal {
 pub(crate) struct Check {
     pub(crate) at: Time,
     pub(crate) goal: Goal,
-    /// What was still missing when the wait ended.
+    /// The reason why the goal was not reached; `None` if it was.
     pub(crate) missing: Option<String>,
 }
 

@@ -12,8 +12,9 @@ use std::fs::{self, File};
 use std::net::TcpListener;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
+
+use tokio_util::sync::CancellationToken;
 
 use crate::history::{Check, Goal, Office, Panic, Record, Recorder, Setup};
 use crate::plan::{Plan, REST};
@@ -29,7 +30,7 @@ const SANDBOX: &str = "chaos";
 /// How often the supervisor runs and processes are polled.
 const TICK: Duration = Duration::from_millis(200);
 
-/// What to run.
+/// The settings of a chaos run.
 pub struct Run {
     /// The root directory of the repository.
     pub root: PathBuf,
@@ -131,16 +132,16 @@ impl Run {
     }
 
     fn perform(&self, stage: &Stage, steps: &Steps) {
-        let ended = AtomicBool::new(false);
+        let ended = CancellationToken::new();
         let repeat = |action: &mut dyn FnMut()| {
-            while !ended.load(Ordering::Relaxed) {
+            while !ended.is_cancelled() {
                 action();
                 std::thread::sleep(TICK);
             }
         };
         stage.work.start();
         std::thread::scope(|scope| {
-            let _end = End(&ended);
+            let _end = ended.clone().drop_guard();
             scope.spawn(|| repeat(&mut || stage.supervisor.restart_exited()));
             scope.spawn(|| {
                 repeat(&mut || stage.work.observe_leader(Office::Store, stage.sandbox.store_leader()))
@@ -154,15 +155,6 @@ impl Run {
             stage.work.stop(group);
             let _ = stage.wait("the end of the clients", || Ok(stage.work.has_ended(group)));
         }
-    }
-}
-
-/// Sets a flag when it is dropped, also by a panic.
-struct End<'a>(&'a AtomicBool);
-
-impl Drop for End<'_> {
-    fn drop(&mut self) {
-        self.0.store(true, Ordering::Relaxed);
     }
 }
 

@@ -1,4 +1,4 @@
-//! What operators do to a running cluster, by the steps in `docs/store.md`.
+//! Maintenance operations on a running cluster, which follow the steps in `docs/store.md`.
 
 use std::fs;
 

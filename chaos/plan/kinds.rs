@@ -6,7 +6,7 @@ use std::sync::LazyLock;
 /// A fault that a plan can contain.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Kind {
-    /// Its name, which also selects it as a scenario.
+    /// The fault's name, which `chaos/run` also accepts as a scenario.
     pub name: String,
     /// The scenario that it belongs to.
     pub scenario: &'static str,
@@ -18,7 +18,7 @@ pub struct Kind {
     pub(crate) hold: RangeInclusive<u64>,
 }
 
-/// What is done to the victims.
+/// The action that a fault applies to its hosts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Action {
     Kill(&'static [&'static str]),

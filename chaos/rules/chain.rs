@@ -1,4 +1,4 @@
-//! What is known about one key: its writes, the versions that they are known to have produced, and its reads.
+//! The history of one key: its writes, the versions that they are known to have produced, and its reads.
 //!
 //! A key is absent, then passes through versions with rising revisions, and may end as deleted. This sequence
 //! is the key's chain. Each write states the version that it replaces, and each value is unique, so it
@@ -78,7 +78,7 @@ impl<'h> Unexplained<'h> {
     }
 }
 
-/// What is known about one key.
+/// The history of one key.
 #[derive(Default)]
 pub(super) struct Chain<'h> {
     /// The time from which the key is not judged.

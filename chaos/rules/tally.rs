@@ -1,4 +1,4 @@
-//! What a rule collects: the number of observations that it examined, and its violations.
+//! The result of a rule: the number of observations that it examined, and its violations.
 
 use std::fmt::Display;
 

@@ -10,7 +10,7 @@ use crate::{Error, Result, Sandbox, api, interrupt};
 
 const POLL: Duration = Duration::from_millis(200);
 
-/// What a check has found, or what is still missing.
+/// The result of a check, or the reason why its condition is not met yet.
 type Found<T> = std::result::Result<T, String>;
 
 /// A cluster with its workloads.

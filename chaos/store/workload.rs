@@ -38,7 +38,7 @@ const END: Duration = Duration::from_secs(60);
 /// The polling interval.
 const LOOK: Duration = Duration::from_millis(10);
 
-/// What all clients of a workload share.
+/// The state that all clients of a workload share.
 struct Shared {
     clock: Clock,
     urls: Vec<String>,

@@ -1,4 +1,4 @@
-//! What a workload has at hand: its connection, and the state that all workloads share.
+//! The client of a workload: its connection, and the state that all workloads share.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -32,7 +32,7 @@ pub(super) struct Client {
     pub(super) server: String,
     /// Unique among all clients.
     pub(super) id: usize,
-    /// Its position among the instances of its workload.
+    /// The client's index among the instances of its workload.
     pub(super) index: usize,
 }
 

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 
 use crate::store::history::{Expect, Kv, Request, Span, Write};
 
-/// What a write did to a key.
+/// The effect of a write on a key.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct Change {
     /// The key.
