@@ -4,7 +4,7 @@
 //! The total is the pod's peak: all containers and sidecars together, or one init container with the sidecars
 //! that started before it.
 
-use crate::meta::quantity::Quantity;
+use crate::meta::{name::qualified_name, quantity::Quantity};
 use k8s_openapi::api::core::v1::{Container, PodSpec};
 use serde_json::{Map, Value};
 use std::collections::BTreeMap;
@@ -13,6 +13,19 @@ type Json = Map<String, Value>;
 
 /// Quantities by resource name.
 pub type Amounts = BTreeMap<String, Quantity>;
+
+/// Whether Kubernetes itself defines the resource.
+pub fn is_native(name: &str) -> bool {
+    !name.contains('/') || name.contains("kubernetes.io/")
+}
+
+/// Whether a resource is an extended one, such as `example.com/dongle`. A quota must be able to prefix its name
+/// with `requests.`.
+pub fn is_extended(name: &str) -> bool {
+    !is_native(name)
+        && !name.starts_with("requests.")
+        && qualified_name(&format!("requests.{name}")).is_empty()
+}
 
 /// An amount that is summed over containers. Each component implements it with its own fastest
 /// representation.

@@ -1,9 +1,12 @@
 //! Validation of resource names and their quantities, as in quotas, limit ranges and a node's capacity.
 
 use super::rules::quantity;
-use api::meta::{
-    field::{FieldError, Path},
-    name,
+use api::{
+    meta::{
+        field::{FieldError, Path},
+        name,
+    },
+    rules::resources::{is_extended, is_native},
 };
 use serde_json::Value;
 
@@ -25,18 +28,6 @@ const COUNTED: &[&str] = &[
 /// The storage resources that a quota can limit.
 const STORAGE: &[&str] =
     &["ephemeral-storage", "requests.storage", "requests.ephemeral-storage", "limits.ephemeral-storage"];
-
-/// Whether Kubernetes itself defines the resource.
-pub(super) fn is_native(name: &str) -> bool {
-    !name.contains('/') || name.contains("kubernetes.io/")
-}
-
-/// Whether the name is that of an extended resource. A quota must be able to prefix it with `requests.`.
-fn is_extended(name: &str) -> bool {
-    !is_native(name)
-        && !name.starts_with("requests.")
-        && name::qualified_name(&format!("requests.{name}")).is_empty()
-}
 
 /// Whether a request for the resource may be lower than its limit.
 pub(super) fn overcommits(name: &str) -> bool {

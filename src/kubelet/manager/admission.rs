@@ -5,7 +5,10 @@
 
 use std::{collections::BTreeSet, sync::Arc};
 
-use api::rules::placement::{CRITICAL_PRIORITY, on_node, tolerated, wants};
+use api::rules::{
+    placement::{CRITICAL_PRIORITY, on_node, tolerated, wants},
+    resources::is_extended,
+};
 use k8s_openapi::api::core::v1::{Node, Pod, PodSpec, Taint};
 
 use crate::{
@@ -14,7 +17,7 @@ use crate::{
     pod::machine::Failure,
     podspec::{
         inits,
-        resources::{List, Qos, amount, is_extended, is_sidecar, pod_request, qos},
+        resources::{List, Qos, amount, is_sidecar, pod_request, qos},
         spec,
     },
 };

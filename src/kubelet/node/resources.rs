@@ -1,10 +1,11 @@
 //! The Node's `capacity` and `allocatable`. Others may add extended resources to the capacity; the kubelet makes them
 //! allocatable.
 
+use api::rules::resources::is_extended;
 use k8s_openapi::api::core::v1::NodeStatus;
 use serde_json::Value;
 
-use crate::podspec::resources::{List, is_extended, milli};
+use crate::podspec::resources::{List, milli};
 
 /// The kubelet's `own` allocatable resources, and all others of the Node's capacity.
 pub(super) fn allocatable(own: &List, old: Option<&NodeStatus>) -> List {

@@ -188,12 +188,6 @@ pub fn container_memory_limit(spec: &PodSpec, container: &Container) -> i64 {
     }
 }
 
-/// Whether a resource is an extended one, such as `example.com/dongle`.
-#[must_use]
-pub fn is_extended(name: &str) -> bool {
-    name.contains('/') && !name.contains("kubernetes.io/")
-}
-
 /// The value of a `resourceFieldRef` such as `limits.cpu`, divided by the divisor and rounded up. A missing limit
 /// defaults to the pod-level one, and then to the node's allocatable.
 #[must_use]

@@ -5,6 +5,7 @@ use super::{
     windows::system,
 };
 use crate::strategy::{
+    amounts::overcommits,
     rules::{has, quantity, text},
     values::{items, map},
 };
@@ -14,7 +15,7 @@ use api::{
         name,
         quantity::Quantity,
     },
-    rules::resources::{is_pod_level, of_containers},
+    rules::resources::{is_extended, is_native, is_pod_level, of_containers},
 };
 use serde_json::{Map, Value};
 use std::collections::{BTreeSet, HashSet};
@@ -109,17 +110,6 @@ fn validate_amount(name: &str, value: &Value, at: &Path, errors: &mut Vec<FieldE
     }
 }
 
-fn is_native(name: &str) -> bool {
-    !name.contains('/') || name.contains("kubernetes.io/")
-}
-
-/// Whether a name is that of an extended resource. A quota must be able to name it after `requests.`.
-fn is_extended(name: &str) -> bool {
-    !is_native(name)
-        && !name.starts_with("requests.")
-        && name::qualified_name(&format!("requests.{name}")).is_empty()
-}
-
 fn validate_name(name: &str, owner: Owner, at: &Path, errors: &mut Vec<FieldError>) {
     let (before, bare) = (errors.len(), !name.contains('/'));
     if is_pod_level(name) && !name.starts_with("hugepages-") {
@@ -142,11 +132,6 @@ fn validate_name(name: &str, owner: Owner, at: &Path, errors: &mut Vec<FieldErro
         }
         _ => {}
     }
-}
-
-/// Whether a resource can be overcommitted.
-fn overcommits(name: &str) -> bool {
-    is_native(name) && !name.starts_with("hugepages-")
 }
 
 fn validate_lists(resources: &Json, owner: Owner, path: &Path, errors: &mut Vec<FieldError>) {

@@ -1,7 +1,6 @@
 //! PersistentVolumeClaims: the few fields that may change, and their status.
 
 use crate::strategy::{
-    amounts,
     claim_spec::CLAIM_SPEC,
     pod::diff::unified,
     podcheck::warnings::claimed,
@@ -16,7 +15,7 @@ use api::{
         name,
         quantity::Quantity,
     },
-    rules::storage::CLASS,
+    rules::{resources::is_native, storage::CLASS},
 };
 use serde_json::{Map, Value};
 
@@ -152,7 +151,7 @@ fn status(status: &Json, path: &Path, errors: &mut Vec<FieldError>) {
 /// Validates the name of a claim's resource: `storage`, or that of a storage driver.
 fn resource(name: &str, at: &Path) -> Vec<FieldError> {
     let texts = name::qualified_name(name);
-    if texts.is_empty() && amounts::is_native(name) && name != "storage" {
+    if texts.is_empty() && is_native(name) && name != "storage" {
         return vec![FieldError::not_supported(at, name, &["storage"])];
     }
     texts.into_iter().map(|why| FieldError::invalid(at, name, why)).collect()
