@@ -14,7 +14,9 @@ use std::fmt::Debug;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use client::{Change, Client, EventType, Informer, Recorder, RequestError, SyncState, reference};
+use client::{
+    Change, Client, EventType, Informer, Recorder, RequestError, Store, SyncState, inform, reference,
+};
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Binding, Namespace, Node, ObjectReference, Pod, Service};
 use k8s_openapi::api::policy::v1::PodDisruptionBudget;
@@ -28,6 +30,7 @@ use serde_json::{Value, json};
 use tokio::sync::{Notify, Semaphore, watch};
 use tokio::task::JoinSet;
 
+use crate::extender::Extender;
 use crate::metrics::Metrics;
 use crate::pod::PodInfo;
 use crate::preempt::Plan;
@@ -104,7 +107,9 @@ impl Driver {
             me.change(|state, now| state.node(c.old.as_ref(), c.new.as_ref(), now));
         });
         let me = self.clone();
-        let pods = Informer::start(Api::all(kube.clone()), config(), tasks, move |c: Change<Pod>| {
+        let keeps_objects = self.state().settings.extenders.iter().any(Extender::reads_victims);
+        let store = Store::<PodInfo>::new(|_| Vec::new(), (!keeps_objects).then_some(PodInfo::trim));
+        let pods = inform(store, Api::all(kube.clone()), config(), tasks, move |c| {
             me.change(|state, now| state.pod(c.old.as_ref(), c.new.as_ref(), now));
         });
         let me = self.clone();
@@ -136,7 +141,7 @@ impl Driver {
                 me.change(|state, _| budget(state, &c));
             });
         vec![
-            pods.sync_state(),
+            pods,
             nodes.sync_state(),
             namespaces.sync_state(),
             services.sync_state(),
@@ -238,7 +243,7 @@ impl Driver {
     /// Records an event about the pod `about`, with the scheduler name of the pod `by` as its source.
     fn tell(&self, by: &PodInfo, about: &PodInfo, kind: EventType, reason: &str, message: impl Into<String>) {
         if let Some(recorder) = self.0.recorders.get(by.scheduler_name()) {
-            recorder.event(&reference(&**about.pod()), kind, reason, message);
+            recorder.event(&reference(about), kind, reason, message);
         }
     }
 

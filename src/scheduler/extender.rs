@@ -88,16 +88,27 @@ impl Extender {
         managed.is_empty() || managed.iter().any(|resource| pod.requests.other.contains_key(&resource.name))
     }
 
+    /// Whether the extender is sent the API objects of bound pods.
+    pub(crate) fn reads_victims(&self) -> bool {
+        !self.file.preempt_verb.is_empty() && !self.file.node_cache_capable
+    }
+
     /// `ExtenderPreemptionArgs`.
     pub(crate) fn preemption_args(&self, pod: &PodInfo, candidates: &[Candidate]) -> Value {
         let by_uid = self.file.node_cache_capable;
-        let victim = |pod: &Arc<PodInfo>| if by_uid { json!({"UID": pod.uid()}) } else { json!(**pod.pod()) };
+        let whole = |pod: &PodInfo| {
+            let mut object = json!(pod.pod());
+            // The object of an assumed pod has no node yet.
+            object["spec"]["nodeName"] = pod.node_name().into();
+            object
+        };
+        let victim = |pod: &Arc<PodInfo>| if by_uid { json!({"UID": pod.uid()}) } else { whole(pod) };
         let node = |Candidate { plan, violations, .. }: &Candidate| {
             let pods: Value = plan.victims.iter().map(victim).collect();
             (plan.node.clone(), json!({"Pods": pods, "NumPDBViolations": violations}))
         };
         let field = if by_uid { "NodeNameToMetaVictims" } else { "NodeNameToVictims" };
-        json!({"Pod": **pod.pod(), field: candidates.iter().map(node).collect::<Value>()})
+        json!({"Pod": pod.pod(), field: candidates.iter().map(node).collect::<Value>()})
     }
 
     /// Applies an `ExtenderPreemptionResult`: returns the candidate nodes that the extender kept, each with
@@ -181,7 +192,7 @@ impl Judgement {
 
     /// `ExtenderArgs` for the nodes that are left.
     pub(crate) fn args(&self, extender: &Extender, pod: &PodInfo) -> Value {
-        let pod = &**pod.pod();
+        let pod = pod.pod();
         if extender.file.node_cache_capable {
             let names: Vec<&str> = self.nodes.iter().map(|node| name(node)).collect();
             return json!({"Pod": pod, "Nodes": null, "NodeNames": names});
@@ -305,7 +316,7 @@ mod tests {
         let mut state = State::new(configured(FILE).unwrap());
         let add = |state: &mut State, name: &str, resource: &str| {
             let pod = pod(name).set(&format!("/spec/containers/0/resources/requests/{resource}"), "1");
-            state.pod(None, Some(&pod.build()), NOW);
+            state.pod(None, Some(&pod.info()), NOW);
         };
         ["w1", "w2"].iter().for_each(|name| state.node(None, Some(&node(name).cpu("1").build()), NOW));
         let gpu = "example.com~1gpu";

@@ -10,7 +10,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use client::NamespacedName;
-use k8s_openapi::api::core::v1::Pod;
 use k8s_openapi::api::scheduling::v1alpha1::Workload;
 
 use crate::pod::PodInfo;
@@ -29,10 +28,10 @@ struct Key {
 }
 
 impl Key {
-    fn of(pod: &Pod) -> Option<Self> {
-        let reference = pod.spec.as_ref()?.workload_ref.as_ref()?;
+    fn of(pod: &PodInfo) -> Option<Self> {
+        let reference = pod.workload.as_ref()?;
         Some(Self {
-            workload: NamespacedName::new(pod.metadata.namespace.as_ref()?, &reference.name),
+            workload: NamespacedName::new(pod.namespace(), &reference.name),
             group: reference.pod_group.clone(),
             replica: reference.pod_group_replica_key.clone(),
         })
@@ -74,7 +73,7 @@ impl<B> Gangs<B> {
 
     /// Adds `pod` to its gang. If this brings the gang to `minCount` pods, returns the UIDs of all its pods.
     pub(crate) fn join(&mut self, pod: &PodInfo) -> Vec<String> {
-        let Some(key) = Key::of(pod.pod()) else { return Vec::new() };
+        let Some(key) = Key::of(pod) else { return Vec::new() };
         let quorum = self.min_count(&key);
         let members = self.members.entry(key).or_default();
         let completes = members.insert(pod.uid().to_owned()) && quorum == Ok(members.len());
@@ -82,8 +81,8 @@ impl<B> Gangs<B> {
     }
 
     /// Removes a pod from its gang. Returns the pod's waiting binding, if any.
-    pub(crate) fn leave(&mut self, pod: &Pod) -> Option<B> {
-        let (key, uid) = (Key::of(pod)?, pod.metadata.uid.as_ref()?);
+    pub(crate) fn leave(&mut self, pod: &PodInfo) -> Option<B> {
+        let (key, uid) = (Key::of(pod)?, pod.uid());
         let members = self.members.get_mut(&key)?;
         if members.remove(uid) && members.is_empty() {
             self.members.remove(&key);
@@ -98,7 +97,7 @@ impl<B> Gangs<B> {
 
     /// Whether a pod may be tried; `Err` says what it waits for.
     pub(crate) fn admit(&self, pod: &PodInfo) -> Result<(), String> {
-        let Some(key) = Key::of(pod.pod()) else { return Ok(()) };
+        let Some(key) = Key::of(pod) else { return Ok(()) };
         let (quorum, present) = (self.min_count(&key)?, self.members.get(&key).map_or(0, BTreeSet::len));
         if present >= quorum {
             return Ok(());
@@ -114,7 +113,7 @@ impl<B> Gangs<B> {
         has_node: impl Fn(&str) -> bool,
         now: Duration,
     ) -> Vec<B> {
-        let Some(key) = Key::of(pod.pod()) else { return vec![binding] };
+        let Some(key) = Key::of(pod) else { return vec![binding] };
         let (deadline, mut bindings) = self.waiting.remove(&key).unwrap_or((now + TIMEOUT, BTreeMap::new()));
         bindings.insert(pod.uid().to_owned(), binding);
         let placed = self.members.get(&key).into_iter().flatten().filter(|uid| has_node(uid)).count();
@@ -177,9 +176,9 @@ mod tests {
         );
     }
 
-    fn add(state: &mut State, name: &str, replica: &str) -> Arc<Pod> {
+    fn add(state: &mut State, name: &str, replica: &str) -> Arc<PodInfo> {
         let reference = json!({"name": "train", "podGroup": "workers", "podGroupReplicaKey": replica});
-        let pod = pod(name).cpu("1").set("/spec/workloadRef", reference).build();
+        let pod = pod(name).cpu("1").set("/spec/workloadRef", reference).info();
         state.pod(None, Some(&pod), NOW);
         pod
     }
@@ -230,7 +229,7 @@ mod tests {
         let mut state = cluster("1");
         workload(&mut state, 2);
         let [_, b] = ["a", "b"].map(|name| add(&mut state, name, "0"));
-        state.pod(None, Some(&pod("single").cpu("1").build()), NOW);
+        state.pod(None, Some(&pod("single").cpu("1").info()), NOW);
         check(&mut state, NOW, &["b: 0/1 nodes", "single: 0/1 nodes"]);
         state.pod(Some(&b), None, NOW);
         check(&mut state, TIMEOUT, &["a: rejected due to timeout", "single bound"]);

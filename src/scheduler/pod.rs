@@ -1,14 +1,18 @@
-//! A pod with the values that plug-ins need, computed once.
+//! The cached form of a pod: the values that plug-ins need, computed once.
 //!
-//! The values depend only on the pod, so they stay valid until the pod changes.
+//! The values depend only on the pod, so they stay valid until the pod changes. The API object takes several
+//! times their memory, and is needed only until the pod is bound.
 
 use std::collections::BTreeSet;
 use std::sync::{Arc, LazyLock};
 
 use api::rules::storage::{Claimed, claimed};
+use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{
-    Affinity, Pod, PodAffinityTerm, PodSpec, Toleration, WeightedPodAffinityTerm,
+    Affinity, Pod, PodAffinityTerm, PodSpec, Toleration, WeightedPodAffinityTerm, WorkloadReference,
 };
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
+use serde::Deserialize;
 
 use crate::resources::{self, Resources};
 use crate::selector::{Labels, Selector};
@@ -17,6 +21,7 @@ use crate::selector::{Labels, Selector};
 pub(crate) const DEFAULT_SCHEDULER: &str = "default-scheduler";
 
 static NO_LABELS: LazyLock<Labels> = LazyLock::new(Labels::new);
+static NO_POD: LazyLock<Pod> = LazyLock::new(Pod::default);
 static NO_SPEC: LazyLock<PodSpec> = LazyLock::new(PodSpec::default);
 
 /// A host port of a pod.
@@ -134,9 +139,20 @@ impl AffinityTerms {
 }
 
 /// A pod and the values derived from it.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Deserialize)]
+#[serde(from = "Pod")]
 pub struct PodInfo {
-    pod: Arc<Pod>,
+    /// The API object, until [`PodInfo::trim`] drops it.
+    pod: Option<Arc<Pod>>,
+    /// The pod's identity, labels, owners and deletion time.
+    metadata: ObjectMeta,
+    node: Option<String>,
+    priority: i32,
+    finished: bool,
+    /// `status.startTime`.
+    pub(crate) started: Option<Timestamp>,
+    /// `spec.workloadRef`.
+    pub(crate) workload: Option<Box<WorkloadReference>>,
     /// Effective resource requests.
     pub(crate) requests: Resources,
     /// Requests for scoring, with defaults for containers that have none.
@@ -148,36 +164,89 @@ pub struct PodInfo {
     pub(crate) claims: Vec<Claimed>,
 }
 
+impl From<Pod> for PodInfo {
+    fn from(mut pod: Pod) -> Self {
+        // A decoded list has room for four containers, of two kilobytes each.
+        pod.spec.iter_mut().for_each(|spec| spec.containers.shrink_to_fit());
+        Self::new(Arc::new(pod))
+    }
+}
+
+impl k8s_openapi::Resource for PodInfo {
+    const API_VERSION: &'static str = <Pod as k8s_openapi::Resource>::API_VERSION;
+    const GROUP: &'static str = <Pod as k8s_openapi::Resource>::GROUP;
+    const KIND: &'static str = <Pod as k8s_openapi::Resource>::KIND;
+    const VERSION: &'static str = <Pod as k8s_openapi::Resource>::VERSION;
+    const URL_PATH_SEGMENT: &'static str = <Pod as k8s_openapi::Resource>::URL_PATH_SEGMENT;
+    type Scope = k8s_openapi::NamespaceResourceScope;
+}
+
+impl k8s_openapi::Metadata for PodInfo {
+    type Ty = ObjectMeta;
+
+    fn metadata(&self) -> &ObjectMeta {
+        &self.metadata
+    }
+
+    fn metadata_mut(&mut self) -> &mut ObjectMeta {
+        &mut self.metadata
+    }
+}
+
 impl PodInfo {
     /// Computes the derived values.
     #[must_use]
     pub fn new(pod: Arc<Pod>) -> Self {
+        let (meta, spec, status) =
+            (&pod.metadata, pod.spec.as_ref().unwrap_or(&NO_SPEC), pod.status.as_ref());
         let (requests, scored) = resources::of_pod(&pod);
-        let namespace = pod.metadata.namespace.as_deref().unwrap_or_default();
-        let labels = pod.metadata.labels.as_ref().unwrap_or(&NO_LABELS);
-        let affinity = pod.spec.as_ref().and_then(|s| s.affinity.as_ref());
-        let terms = AffinityTerms::new(affinity, namespace, labels);
-        let ports = host_ports(&pod);
-        let claims = claimed(&pod);
-        Self { requests, scored, ports, terms, claims, pod }
+        let namespace = meta.namespace.as_deref().unwrap_or_default();
+        let labels = meta.labels.as_ref().unwrap_or(&NO_LABELS);
+        Self {
+            metadata: ObjectMeta {
+                deletion_timestamp: meta.deletion_timestamp.clone(),
+                labels: meta.labels.clone(),
+                name: meta.name.clone(),
+                namespace: meta.namespace.clone(),
+                owner_references: meta.owner_references.clone(),
+                resource_version: meta.resource_version.clone(),
+                uid: meta.uid.clone(),
+                ..ObjectMeta::default()
+            },
+            node: spec.node_name.clone().filter(|name| !name.is_empty()),
+            priority: spec.priority.unwrap_or(0),
+            finished: matches!(status.and_then(|s| s.phase.as_deref()), Some("Succeeded" | "Failed")),
+            started: status.and_then(|s| s.start_time.as_ref()).map(|time| time.0),
+            workload: spec.workload_ref.clone().map(Box::new),
+            requests,
+            scored,
+            ports: host_ports(spec),
+            terms: AffinityTerms::new(spec.affinity.as_ref(), namespace, labels),
+            claims: claimed(&pod),
+            pod: Some(pod),
+        }
     }
 
-    /// The API object.
-    #[must_use]
-    pub fn pod(&self) -> &Arc<Pod> {
-        &self.pod
+    /// Drops the API object if the pod is bound.
+    pub(crate) fn trim(&mut self) {
+        self.pod.take_if(|_| self.node.is_some());
+    }
+
+    /// The API object. It is empty after [`PodInfo::trim`], so read it only from the pod that is being scheduled.
+    pub(crate) fn pod(&self) -> &Pod {
+        self.pod.as_deref().unwrap_or(&NO_POD)
     }
 
     /// The pod's UID.
     #[must_use]
     pub fn uid(&self) -> &str {
-        self.pod.metadata.uid.as_deref().unwrap_or_default()
+        self.metadata.uid.as_deref().unwrap_or_default()
     }
 
     /// The pod's namespace.
     #[must_use]
     pub fn namespace(&self) -> &str {
-        self.pod.metadata.namespace.as_deref().unwrap_or_default()
+        self.metadata.namespace.as_deref().unwrap_or_default()
     }
 
     /// Namespace and name of one of the pod's claims.
@@ -188,32 +257,33 @@ impl PodInfo {
     /// The pod's name.
     #[must_use]
     pub fn name(&self) -> &str {
-        self.pod.metadata.name.as_deref().unwrap_or_default()
+        self.metadata.name.as_deref().unwrap_or_default()
     }
 
     pub(crate) fn labels(&self) -> &Labels {
-        self.pod.metadata.labels.as_ref().unwrap_or(&NO_LABELS)
+        self.metadata.labels.as_ref().unwrap_or(&NO_LABELS)
     }
 
     /// Kind and UID of the pod's controller.
     pub(crate) fn controller(&self) -> Option<(&str, &str)> {
-        let mut owners = self.pod.metadata.owner_references.iter().flatten();
+        let mut owners = self.metadata.owner_references.iter().flatten();
         owners.find(|o| o.controller == Some(true)).map(|o| (o.kind.as_str(), o.uid.as_str()))
     }
 
+    /// The spec of [`PodInfo::pod`].
     pub(crate) fn spec(&self) -> &PodSpec {
-        self.pod.spec.as_ref().unwrap_or(&NO_SPEC)
+        self.pod().spec.as_ref().unwrap_or(&NO_SPEC)
     }
 
     /// The node that the pod is bound to.
     #[must_use]
     pub fn node_name(&self) -> Option<&str> {
-        self.spec().node_name.as_deref().filter(|n| !n.is_empty())
+        self.node.as_deref()
     }
 
     /// `status.nominatedNodeName`, which preemption sets.
     pub(crate) fn nominated(&self) -> Option<&str> {
-        self.pod.status.as_ref()?.nominated_node_name.as_deref().filter(|n| !n.is_empty())
+        self.pod().status.as_ref()?.nominated_node_name.as_deref().filter(|n| !n.is_empty())
     }
 
     /// `spec.schedulerName`, or the default scheduler.
@@ -224,7 +294,7 @@ impl PodInfo {
     /// The pod's priority; higher is scheduled first.
     #[must_use]
     pub fn priority(&self) -> i32 {
-        self.spec().priority.unwrap_or(0)
+        self.priority
     }
 
     pub(crate) fn tolerations(&self) -> &[Toleration] {
@@ -238,12 +308,12 @@ impl PodInfo {
 
     /// Whether the pod is being deleted.
     pub(crate) fn terminating(&self) -> bool {
-        self.pod.metadata.deletion_timestamp.is_some()
+        self.metadata.deletion_timestamp.is_some()
     }
 
     /// Whether the pod is in a terminal phase, and so uses no node resources.
     pub(crate) fn finished(&self) -> bool {
-        matches!(self.pod.status.as_ref().and_then(|s| s.phase.as_deref()), Some("Succeeded" | "Failed"))
+        self.finished
     }
 
     /// Whether `newer` differs from this version in a way that affects scheduling.
@@ -256,14 +326,11 @@ impl PodInfo {
 
     /// A copy bound to `node`.
     pub(crate) fn bound_to(&self, node: &str) -> Self {
-        let mut pod = (*self.pod).clone();
-        pod.spec.get_or_insert_default().node_name = Some(node.to_owned());
-        Self { pod: Arc::new(pod), ..self.clone() }
+        Self { node: Some(node.to_owned()), ..self.clone() }
     }
 }
 
-fn host_ports(pod: &Pod) -> Vec<HostPort> {
-    let Some(spec) = &pod.spec else { return Vec::new() };
+fn host_ports(spec: &PodSpec) -> Vec<HostPort> {
     let sidecars =
         spec.init_containers.iter().flatten().filter(|c| c.restart_policy.as_deref() == Some("Always"));
     let ports = spec.containers.iter().chain(sidecars).flat_map(|c| c.ports.iter().flatten());

@@ -100,12 +100,8 @@ fn cost(candidate: &Candidate) -> (usize, i32, i64, usize, Reverse<Option<Timest
     let highest = victims.iter().map(|v| v.priority()).max().unwrap_or(i32::MIN);
     // Priorities are offset so that every victim adds to the sum, even with a negative priority.
     let sum = victims.iter().map(|v| i64::from(v.priority()) - i64::from(i32::MIN)).sum();
-    let oldest = victims.iter().filter(|v| v.priority() == highest).map(|v| started(v)).min().flatten();
+    let oldest = victims.iter().filter(|v| v.priority() == highest).map(|v| v.started).min().flatten();
     (candidate.violations, highest, sum, victims.len(), Reverse(oldest))
-}
-
-fn started(pod: &PodInfo) -> Option<Timestamp> {
-    pod.pod().status.as_ref()?.start_time.as_ref().map(|t| t.0)
 }
 
 /// Selects the victims on one node: removes all lower-priority pods, then adds back each one that still
@@ -131,7 +127,7 @@ fn clear(
     }
     let (mut guarded, mut free) = partition(trial, lesser.clone());
     for group in [&mut guarded, &mut free] {
-        group.sort_by_key(|p| (Reverse(p.priority()), started(p)));
+        group.sort_by_key(|p| (Reverse(p.priority()), p.started));
     }
     let violations_before = guarded.len();
     let mut victims = Vec::new();

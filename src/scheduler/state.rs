@@ -10,7 +10,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use client::{Change, NamespacedName};
-use k8s_openapi::api::core::v1::{Node, PersistentVolume, PersistentVolumeClaim, Pod};
+use k8s_openapi::api::core::v1::{Node, PersistentVolume, PersistentVolumeClaim};
 use k8s_openapi::api::scheduling::v1alpha1::Workload;
 use k8s_openapi::api::storage::v1::{CSIDriver, CSINode, CSIStorageCapacity, StorageClass};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
@@ -92,16 +92,14 @@ impl State {
     }
 
     /// Handles an added, updated or deleted pod.
-    pub(crate) fn pod(&mut self, old: Option<&Arc<Pod>>, new: Option<&Arc<Pod>>, now: Duration) {
-        let replaced = |old: &Arc<Pod>| new.is_none_or(|new| new.metadata.uid != old.metadata.uid);
-        if let Some(old) = old.filter(|old| replaced(old)) {
+    pub(crate) fn pod(&mut self, old: Option<&Arc<PodInfo>>, new: Option<&Arc<PodInfo>>, now: Duration) {
+        if let Some(old) = old.filter(|old| new.is_none_or(|new| new.uid() != old.uid())) {
             self.leave_gang(old, now);
-            self.gone(old.metadata.uid.as_deref().unwrap_or_default(), now);
+            self.gone(old.uid(), now);
         }
-        let Some(new) = new else { return };
-        let info = Arc::new(PodInfo::new(new.clone()));
+        let Some(info) = new.cloned() else { return };
         if info.finished() || info.terminating() {
-            self.leave_gang(new, now);
+            self.leave_gang(&info, now);
         } else {
             self.gangs.join(&info).iter().for_each(|uid| self.queue.activate(uid, gang::NAME, now));
         }
@@ -119,7 +117,7 @@ impl State {
         }
     }
 
-    fn leave_gang(&mut self, pod: &Pod, now: Duration) {
+    fn leave_gang(&mut self, pod: &PodInfo, now: Duration) {
         if let Some(binding) = self.gangs.leave(pod) {
             self.unreserve(binding, now);
         }

@@ -68,8 +68,11 @@ impl MakePod {
         Arc::new(serde_json::from_value(self.0).expect("a pod"))
     }
 
+    /// The pod as the informer caches it.
     pub(crate) fn info(self) -> Arc<PodInfo> {
-        Arc::new(PodInfo::new(self.build()))
+        let mut info = PodInfo::new(self.build());
+        info.trim();
+        Arc::new(info)
     }
 }
 

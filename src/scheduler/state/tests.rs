@@ -12,7 +12,7 @@ fn state() -> State {
 }
 
 fn add(state: &mut State, pod: &MakePod) {
-    state.pod(None, Some(&pod.clone().build()), NOW);
+    state.pod(None, Some(&pod.clone().info()), NOW);
 }
 
 fn bound(state: &mut State) -> Option<(String, String)> {
@@ -90,7 +90,7 @@ fn preemption_waits_for_its_victims() {
     add(&mut state, &pod("vip").cpu("1").priority(9));
     let Some(Act::Refuse { plan: Some(plan), .. }) = state.step(0, NOW) else { panic!("no plan") };
     assert_eq!((plan.node.as_str(), plan.victims[0].name()), ("w1", "small"));
-    state.pod(Some(&victim.build()), None, NOW);
+    state.pod(Some(&victim.info()), None, NOW);
     add(&mut state, &pod("usurper").cpu("1"));
     assert!(matches!(state.step(0, NOW), Some(Act::Refuse { .. })), "the room is the vip's");
     let later = Duration::from_secs(1);

@@ -111,7 +111,7 @@ fn pods_go_where_their_volumes_are() {
     let conflict = "0/2 nodes are available: 1 node(s) didn't match Pod's node affinity/selector, \
                     1 node(s) had volume node affinity conflict.";
     check(&state, elsewhere, Err(conflict));
-    state.pod(None, Some(&with("first", &["alone"]).on("w1").build()), Duration::ZERO);
+    state.pod(None, Some(&with("first", &["alone"]).on("w1").info()), Duration::ZERO);
     let alone = "0/2 nodes are available: 2 node has pod using PersistentVolumeClaim with the same name and \
                  ReadWriteOncePod access mode.";
     check(&state, with("p", &["alone"]), Err(alone));
@@ -129,7 +129,7 @@ fn a_volume_that_exists_is_chosen_once() {
     );
     let mut chosen = Vec::new();
     for (name, claim) in [("p", "a"), ("q", "b"), ("r", "c")] {
-        state.pod(None, Some(&with(name, &[claim]).build()), Duration::ZERO);
+        state.pod(None, Some(&with(name, &[claim]).info()), Duration::ZERO);
         match state.step(0, Duration::ZERO) {
             Some(Act::Bind { volumes: Some(volumes), .. }) => {
                 chosen.extend(volumes.into_iter().map(|(_, c)| c))
@@ -148,7 +148,7 @@ fn a_volume_that_exists_is_chosen_once() {
 fn a_pod_waits_for_its_volumes() {
     let mut state = cluster(&[("a", of_class("later"))], &[]);
     let info = with("p", &["a"]).info();
-    state.pod(None, Some(&with("p", &["a"]).build()), Duration::ZERO);
+    state.pod(None, Some(&with("p", &["a"]).info()), Duration::ZERO);
     let Some(Act::Bind { node, volumes: Some(chosen), .. }) = state.step(0, Duration::ZERO) else {
         panic!("does not wait")
     };
@@ -196,7 +196,7 @@ fn csi_limits_and_capacities_are_enforced() {
         storage.csi.nodes.insert(node.to_owned(), Arc::new(serde_json::from_value(csi_node).unwrap()));
     }
     check(&state, with("p", &["a", "b"]), Ok("w2"));
-    state.pod(None, Some(&with("first", &["a"]).on("w1").build()), Duration::ZERO);
+    state.pod(None, Some(&with("first", &["a"]).on("w1").info()), Duration::ZERO);
     check(&state, with("p", &["b"]), Ok("w2"));
     let many = "0/2 nodes are available: 2 node(s) exceed max volume count.";
     check(&state, with("p", &["a", "b", "c"]), Err(many));
