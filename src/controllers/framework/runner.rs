@@ -67,8 +67,8 @@ impl Runner {
             for key in keys {
                 self.metrics.added(member.name);
                 queue.add(key);
+                self.metrics.depth(member.name, queue.len());
             }
-            self.metrics.depth(member.name, queue.len());
         }
     }
 

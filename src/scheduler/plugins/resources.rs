@@ -1,5 +1,7 @@
 //! NodeResourcesFit (filters by free resources, scores by utilization) and NodeResourcesBalancedAllocation.
 
+use smallvec::SmallVec;
+
 use super::rule::{Context, MAX_SCORE, Plugin, Reasons, Reject};
 use crate::args::{FitArgs, Strategy, StrategyKind, Weighted};
 use crate::event::Event;
@@ -96,7 +98,7 @@ fn counted<'a>(
     resources: &'a Weighted,
     pod: &'a Resources,
     allocatable: &'a Resources,
-) -> impl Iterator<Item = (&'a Name, i64)> + Clone {
+) -> impl Iterator<Item = (&'a Name, i64)> {
     let counts =
         |name: &Name| allocatable.get(name) > 0 && (!matches!(name, Name::Other(_)) || pod.get(name) > 0);
     resources.0.iter().map(|resource| (&resource.name, resource.weight)).filter(move |(name, _)| counts(name))
@@ -105,8 +107,9 @@ fn counted<'a>(
 /// The score of one resource, of which `taken` is requested.
 fn rate(strategy: &Strategy, taken: i64, allocatable: i64) -> i64 {
     let taken = taken.min(allocatable);
-    let percent = |amount: i64| {
-        i64::try_from(i128::from(amount) * i128::from(MAX_SCORE) / i128::from(allocatable)).unwrap_or(0)
+    let percent = |amount: i64| match amount.checked_mul(MAX_SCORE) {
+        Some(scaled) => scaled / allocatable,
+        None => amount / (allocatable / MAX_SCORE).max(1),
     };
     match strategy.kind {
         StrategyKind::LeastAllocated => percent(allocatable - taken),
@@ -161,19 +164,18 @@ impl Plugin for Balanced<'_> {
         let share = |(name, _): (&Name, i64)| {
             (used.get(name).saturating_add(pod.get(name)) as f64 / all.get(name) as f64).min(1.0)
         };
-        let shares = counted(self.resources, pod, all).map(share);
-        ((1.0 - deviation(shares)) * MAX_SCORE as f64) as i64
+        let shares: SmallVec<[f64; 4]> = counted(self.resources, pod, all).map(share).collect();
+        ((1.0 - deviation(&shares)) * MAX_SCORE as f64) as i64
     }
 }
 
 /// The standard deviation. For two values it is half their difference.
 #[expect(clippy::cast_precision_loss, reason = "few resources")]
-fn deviation(shares: impl Iterator<Item = f64> + Clone) -> f64 {
-    let mut first = shares.clone();
-    if let (Some(a), Some(b), None) = (first.next(), first.next(), first.next()) {
+fn deviation(shares: &[f64]) -> f64 {
+    if let [a, b] = shares {
         return (a - b).abs() / 2.0;
     }
-    let count = shares.clone().count().max(1) as f64;
-    let mean = shares.clone().sum::<f64>() / count;
-    (shares.map(|share| (share - mean).powi(2)).sum::<f64>() / count).sqrt()
+    let count = shares.len().max(1) as f64;
+    let mean = shares.iter().sum::<f64>() / count;
+    (shares.iter().map(|share| (share - mean).powi(2)).sum::<f64>() / count).sqrt()
 }

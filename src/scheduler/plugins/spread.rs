@@ -288,10 +288,12 @@ impl<'a> Spread<'a> {
     #[expect(clippy::cast_precision_loss, reason = "node counts are small")]
     fn weigh(&self, constraint: &Constraint, nodes: &[&NodeInfo]) -> (Tally<'a>, f64) {
         let left = nodes.iter().filter(|n| !self.ignored.contains(n.name()));
-        let domains: HashSet<&str> = left.filter_map(|n| n.domain(&constraint.key)).collect();
+        let domains = left.filter_map(|n| n.domain(&constraint.key));
+        let domains =
+            if constraint.key == HOSTNAME { domains.count() } else { HashSet::from_iter(domains).len() };
         let keys: Vec<String> =
             if self.all_labels { self.soft.iter().map(|c| c.key.clone()).collect() } else { Vec::new() };
         let scope = Scope { snapshot: self.snapshot, pod: self.pod, constraint, keys: &keys };
-        (scope.pods(), (domains.len() as f64 + 2.0).ln())
+        (scope.pods(), (domains as f64 + 2.0).ln())
     }
 }
