@@ -44,16 +44,7 @@ pub(crate) fn decode(kv: &KeyValue) -> api::Result<Object> {
 
 /// Encodes an object for the store, without the fields that appear only in responses.
 pub(crate) fn encode(object: &Object) -> Bytes {
-    let unstored = ["resourceVersion", "selfLink"];
-    let metadata = object.0.get("metadata").and_then(Value::as_object);
-    if metadata.is_none_or(|metadata| unstored.iter().all(|field| !metadata.contains_key(*field))) {
-        return object.to_bytes();
-    }
-    let mut object = object.clone();
-    for field in unstored {
-        object.metadata_mut().remove(field);
-    }
-    object.to_bytes()
+    object.to_bytes_without(&["resourceVersion", "selfLink"])
 }
 
 /// Whether a write would change only the timestamps in managedFields.

@@ -38,6 +38,7 @@ pub(crate) use conduct::{
     created_by_put, has_dependents, named_by_server, orphans, reach, shown_deleted, updated_blindly,
 };
 use interface::Strategy;
+use serde_json::Value;
 use values::keep;
 
 /// The strategy of a resource.
@@ -100,17 +101,16 @@ pub(crate) fn count(resource: &Resource, new: &mut Object, old: &Object) {
 pub(crate) fn prepare_status_update(resource: &Resource, new: &mut Object, old: &Object) {
     let status = new.0.remove("status");
     let mut metadata = std::mem::take(new.metadata_mut());
-    *new = Object(old.0.clone());
-    match status {
-        Some(status) => new.0.insert("status".into(), status),
-        None => new.0.remove("status"),
-    };
-    for field in conduct::status_metadata(resource).iter().copied().chain(["managedFields"]) {
-        match metadata.remove(field) {
-            Some(value) => new.metadata_mut().insert(field.into(), value),
-            None => new.metadata_mut().remove(field),
-        };
-    }
+    let is_taken =
+        |field: &str| field == "managedFields" || conduct::status_metadata(resource).contains(&field);
+    let copy = |(name, value): (&String, &Value)| (name.clone(), value.clone());
+    let kept = old.get("metadata").and_then(Value::as_object).into_iter().flatten();
+    metadata.retain(|field, _| is_taken(field));
+    metadata.extend(kept.filter(|(field, _)| !is_taken(field)).map(copy));
+    new.0 =
+        old.0.iter().filter(|(name, _)| !matches!(name.as_str(), "metadata" | "status")).map(copy).collect();
+    new.0.insert("metadata".into(), metadata.into());
+    new.0.extend(status.map(|status| ("status".into(), status)));
     gates::drop_disabled(resource, new, Some(old));
     of(resource).prepare_status(new, old);
 }

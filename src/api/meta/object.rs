@@ -3,7 +3,7 @@
 //! Accessors never copy and never fail: a field of the wrong type reads as absent. Validation is in `schema`.
 
 use bytes::Bytes;
-use serde::{Serialize, Serializer};
+use serde::{Serialize, Serializer, ser::SerializeMap};
 use serde_json::{Map, Value};
 
 use crate::{Result, Status};
@@ -15,7 +15,7 @@ pub struct Object(pub Map<String, Value>);
 
 impl Serialize for Object {
     fn serialize<S: Serializer>(&self, serializer: S) -> std::result::Result<S::Ok, S::Error> {
-        TypeFirst(&self.0).serialize(serializer)
+        TypeFirst(&self.0, &[]).serialize(serializer)
     }
 }
 
@@ -23,19 +23,45 @@ const TYPES: [&str; 2] = ["kind", "apiVersion"];
 /// The fields with which Kubernetes' types begin.
 const FIRST: [&str; 3] = ["kind", "apiVersion", "metadata"];
 
-struct TypeFirst<'a>(&'a Map<String, Value>);
+/// The fields of an object, and the names of the metadata that is left out.
+struct TypeFirst<'a>(&'a Map<String, Value>, &'a [&'a str]);
 
 impl Serialize for TypeFirst<'_> {
     fn serialize<S: Serializer>(&self, serializer: S) -> std::result::Result<S::Ok, S::Error> {
-        let first = FIRST.iter().filter_map(|name| self.0.get_key_value(*name));
-        serializer.collect_map(first.chain(self.0.iter().filter(|(name, _)| !FIRST.contains(&name.as_str()))))
+        let mut map = serializer.serialize_map(None)?;
+        for (name, value) in FIRST.iter().filter_map(|name| self.0.get_key_value(*name)) {
+            match value {
+                Value::Object(fields) if name == "metadata" => {
+                    map.serialize_entry(name, &Without(fields, self.1))?
+                }
+                _ => map.serialize_entry(name, value)?,
+            }
+        }
+        Without(self.0, &FIRST).entries().try_for_each(|(name, value)| map.serialize_entry(name, value))?;
+        map.end()
+    }
+}
+
+/// Fields, and the names of those that are left out.
+#[derive(Clone, Copy)]
+struct Without<'a>(&'a Map<String, Value>, &'a [&'a str]);
+
+impl<'a> Without<'a> {
+    fn entries(self) -> impl Iterator<Item = (&'a String, &'a Value)> {
+        self.0.iter().filter(move |(name, _)| !self.1.contains(&name.as_str()))
+    }
+}
+
+impl Serialize for Without<'_> {
+    fn serialize<S: Serializer>(&self, serializer: S) -> std::result::Result<S::Ok, S::Error> {
+        serializer.collect_map(self.entries())
     }
 }
 
 /// A value as Kubernetes sends it: a line of JSON that begins with `kind` and `apiVersion`.
 pub fn line(value: &Value) -> Bytes {
     let text = match value {
-        Value::Object(map) => serde_json::to_vec(&TypeFirst(map)),
+        Value::Object(map) => serde_json::to_vec(&TypeFirst(map, &[])),
         other => serde_json::to_vec(other),
     };
     let mut text = text.expect("a JSON tree with string keys always serialises");
@@ -63,7 +89,13 @@ impl Object {
 
     /// The canonical JSON of this object.
     pub fn to_bytes(&self) -> Bytes {
-        serde_json::to_vec(self).expect("a JSON tree with string keys always serialises").into()
+        self.to_bytes_without(&[])
+    }
+
+    /// Like [`Object::to_bytes`], without these fields of the metadata.
+    pub fn to_bytes_without(&self, metadata: &[&str]) -> Bytes {
+        let json = serde_json::to_vec(&TypeFirst(&self.0, metadata));
+        json.expect("a JSON tree with string keys always serialises").into()
     }
 
     /// The bytes with which this object's JSON starts, e.g. `{"kind":"Pod","apiVersion":"v1",`. The trailing

@@ -17,7 +17,7 @@ const DEEPEST: usize = 127;
 ///
 /// # Errors
 /// 400 when the patch is malformed, 413 when it is too long, 422 when an operation does not apply.
-pub fn json(original: &Value, patch: &Value) -> Result<Value> {
+pub fn json(original: Value, patch: &Value) -> Result<Value> {
     let count = patch.as_array().map_or(0, Vec::len);
     if count > MAX_OPERATIONS {
         let text = format!("The allowed maximum operations in a JSON patch is {MAX_OPERATIONS}, got {count}");
@@ -26,7 +26,7 @@ pub fn json(original: &Value, patch: &Value) -> Result<Value> {
     let operations = patch.as_array().filter(|list| list.iter().all(Value::is_object));
     let operations = operations
         .ok_or_else(|| Status::bad_request("error decoding patch: a JSON patch is a list of objects"))?;
-    let mut patched = original.clone();
+    let mut patched = original;
     // Each copy can double the object, so check its size after every operation.
     for (i, operation) in operations.iter().enumerate() {
         let Some(operation) = standard(operation.clone(), &patched) else { continue };
@@ -157,7 +157,7 @@ mod tests {
     #[test]
     fn the_dialect_of_kubernetes() {
         let check = |operation: Value, expect: Option<Value>| {
-            let patched = super::json(&json!({"l": [1, {"-1": 2}]}), &json!([operation]));
+            let patched = super::json(json!({"l": [1, {"-1": 2}]}), &json!([operation]));
             assert_eq!(patched.ok(), expect, "{operation}");
         };
         let with = |a: Value| Some(json!({"l": [1, {"-1": 2}], "a": a}));
@@ -177,7 +177,7 @@ mod tests {
     #[test]
     fn patching() {
         fn check(original: Value, patch: Value, expect: std::result::Result<Value, u16>) {
-            assert_eq!(super::json(&original, &patch).map_err(|s| s.code()), expect, "{patch}");
+            assert_eq!(super::json(original, &patch).map_err(|s| s.code()), expect, "{patch}");
         }
         check(
             json!({"spec": {"replicas": 1, "l": [1]}}),
@@ -194,12 +194,12 @@ mod tests {
         let bomb: Vec<_> = (0..40).map(|_| json!({"op": "copy", "from": "/a", "path": "/a/-"})).collect();
         check(json!({"a": ["x".repeat(1_000_000)]}), json!(bomb), Err(413));
         let into_itself = |n| (0..n).map(|_| json!({"op": "copy", "from": "/a", "path": "/a/b"})).collect();
-        assert!(super::json(&json!({"a": {}}), &into_itself(100)).is_ok());
+        assert!(super::json(json!({"a": {}}), &into_itself(100)).is_ok());
         check(json!({"a": {}}), into_itself(200), Err(400));
         let added = |path: &str, levels: usize| {
             let deep = (1..levels).fold(json!({}), |inner, _| json!({ "b": inner }));
             let patched =
-                super::json(&json!({"a": [[]]}), &json!([{"op": "add", "path": path, "value": deep}]));
+                super::json(json!({"a": [[]]}), &json!([{"op": "add", "path": path, "value": deep}]));
             patched.map(|v| v.to_string().parse::<Value>().is_ok()).map_err(|s| s.code())
         };
         for (path, above) in [("/c", 1), ("/a/-", 2), ("/a/0/-", 3)] {

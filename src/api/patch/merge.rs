@@ -8,13 +8,12 @@ use crate::{Result, Status};
 ///
 /// # Errors
 /// 400 when the patch is not an object.
-pub fn merge(original: &Value, patch: &Value) -> Result<Value> {
+pub fn merge(mut original: Value, patch: &Value) -> Result<Value> {
     if !patch.is_object() {
         return Err(Status::bad_request("error decoding patch: a merge patch must be a JSON object"));
     }
-    let mut patched = original.clone();
-    json_patch::merge(&mut patched, patch);
-    Ok(patched)
+    json_patch::merge(&mut original, patch);
+    Ok(original)
 }
 
 #[cfg(test)]
@@ -26,7 +25,7 @@ mod tests {
     #[test]
     fn merging() {
         fn check(original: Value, patch: Value, expect: Value) {
-            assert_eq!(merge(&original, &patch).unwrap(), expect);
+            assert_eq!(merge(original, &patch).unwrap(), expect);
         }
         check(
             json!({"a": 1, "b": {"c": 1, "d": 2}}),
@@ -41,6 +40,6 @@ mod tests {
             json!({"metadata": {"labels": {"x": null}}}),
             json!({"metadata": {"labels": {"y": "2"}}}),
         );
-        assert_eq!(merge(&json!({}), &json!([])).unwrap_err().code(), 400);
+        assert_eq!(merge(json!({}), &json!([])).unwrap_err().code(), 400);
     }
 }

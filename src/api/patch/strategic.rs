@@ -29,14 +29,14 @@ const OTHERS: &[&str] =
 /// # Errors
 /// 415 for a kind without such a schema (custom resources); 400 for malformed directives; 422 for lists that
 /// cannot be merged.
-pub fn strategic(original: &Value, patch: &Value, schema: Option<&Schema>) -> Result<Value> {
+pub fn strategic(original: Value, patch: &Value, schema: Option<&Schema>) -> Result<Value> {
     let Some(t) = schema.and_then(Schema::definition) else {
         return Err(Status::unsupported_media_type(OTHERS));
     };
     let (Value::Object(original), Value::Object(patch)) = (original, patch) else {
         return Err(Status::bad_request("invalid JSON document"));
     };
-    Ok(Value::Object(merge_map(original.clone(), patch, Some(t))?))
+    Ok(Value::Object(merge_map(original, patch, Some(t))?))
 }
 
 type Json = Map<String, Value>;

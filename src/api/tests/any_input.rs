@@ -95,9 +95,9 @@ proptest! {
     fn patches(original in tree(), change in tree()) {
         let schema = pod_schema();
         let (original, change) = (json!({"spec": original}), json!({"spec": change}));
-        let _ = patch::strategic(&original, &change, Some(&schema));
-        let _ = patch::merge(&original, &change);
-        let _ = patch::json(&original, &json!([{"op": "add", "path": "/spec", "value": change}, change]));
+        let _ = patch::strategic(original.clone(), &change, Some(&schema));
+        let _ = patch::merge(original.clone(), &change);
+        let _ = patch::json(original.clone(), &json!([{"op": "add", "path": "/spec", "value": change}, change]));
     }
 
     #[test]

@@ -229,6 +229,6 @@ async fn patched(review: &Review<'_>, name: &str, sent: &Resource, patch: &Value
         |why: &str| Status::internal(format!("admission webhook {name:?} returned an invalid patch: {why}"));
     let before = request::convert(review, object.clone(), review.scope.resource, sent).await?;
     let after =
-        api::patch::json(&before.clone().into_value(), patch).map_err(|s| invalid_patch(s.message()))?;
+        api::patch::json(before.clone().into_value(), patch).map_err(|s| invalid_patch(s.message()))?;
     request::accept(review, sent, &before, after).await.map_err(|why| invalid_patch(&why))
 }

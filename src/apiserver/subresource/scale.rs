@@ -125,7 +125,7 @@ impl SetScale<'_> {
             update::same_name(&wanted, current.name(), &self.ctx.namespace)?;
             return Ok(wanted);
         }
-        patch::Patch::read(self.ctx, &self.bytes)?.apply(&show(current, self.paths))
+        patch::Patch::read(self.ctx, &self.bytes)?.apply(show(current, self.paths))
     }
 }
 

@@ -83,7 +83,7 @@ impl<'a> Patch<'a> {
     }
 
     /// The patched object. A Scale has no schema: a strategic merge patch of it is a merge patch.
-    fn patched(&self, current: &Value) -> api::Result<Value> {
+    fn patched(&self, current: Value) -> api::Result<Value> {
         match self.kind {
             JSON => api::patch::json(current, &self.patch),
             STRATEGIC if self.ctx.info.subresource != "scale" => {
@@ -94,7 +94,7 @@ impl<'a> Patch<'a> {
     }
 
     /// Applies the patch and checks that the result is an object of the request's kind.
-    pub(crate) fn apply(&self, current: &Value) -> api::Result<Object> {
+    pub(crate) fn apply(&self, current: Value) -> api::Result<Object> {
         let after = Object::try_from(self.patched(current)?)?;
         decode::check(self.ctx, after, &self.duplicates).map_err(|status| self.unfit(status))
     }
@@ -121,7 +121,7 @@ impl Change for Patch<'_> {
     async fn plan(&self, current: &Object) -> api::Result<Plan> {
         let ctx = self.ctx;
         let before = ctx.to_requested_version(current.clone())?.into_value();
-        let mut new = ctx.to_storage_version(self.apply(&before)?)?;
+        let mut new = ctx.to_storage_version(self.apply(before)?)?;
         update::same_name(&new, current.name(), &ctx.namespace)?;
         let scope = ctx.scope();
         place(&scope, &mut new)?;

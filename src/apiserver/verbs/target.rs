@@ -174,6 +174,8 @@ impl Target<'_> {
                 },
                 Ok(Plan::Delete(last, _)) if self.scope.dry_run => return Ok(Outcome::Deleted(*last)),
                 Ok(Plan::Put(object, extra)) => {
+                    // The tree is large, and many requests wait for the store at once.
+                    drop(current);
                     let value = self.encode(&object).await?;
                     if self.scope.dry_run {
                         return Ok(Outcome::Written(*object));

@@ -8,7 +8,7 @@ use crate::schema::Schema;
 fn apply(kind: &str, original: &Value, patch: &Value) -> Result<Value, String> {
     let group = if kind == "Deployment" { "apps" } else { "" };
     let schema = Schema::builtin(group, "v1", kind).unwrap();
-    strategic(original, patch, Some(&schema)).map_err(|s| format!("{}: {s}", s.code()))
+    strategic(original.clone(), patch, Some(&schema)).map_err(|s| format!("{}: {s}", s.code()))
 }
 
 fn check(kind: &str, original: Value, patch: Value, expect: Value) {
@@ -219,7 +219,7 @@ fn what_kubectl_sends() {
 
 #[test]
 fn custom_resources_have_no_strategic_merge() {
-    let status = strategic(&json!({}), &json!({}), None).unwrap_err();
+    let status = strategic(json!({}), &json!({}), None).unwrap_err();
     assert_eq!(status.code(), 415);
     assert_eq!(
         apply("Pod", &json!({}), &json!({"$patch": "x"})),

@@ -173,7 +173,7 @@ impl Mutation {
     fn apply(&self, schema: Option<&Schema>, before: &Object, value: &Value) -> Result<Value, String> {
         match (self, value) {
             (Mutation::JsonPatch(_), Value::Array(_)) => {
-                let patched = patch::json(&before.clone().into_value(), value);
+                let patched = patch::json(before.clone().into_value(), value);
                 patched.map_err(|status| format!("JSON Patch: {}", status.message()))
             }
             (Mutation::JsonPatch(_), other) => Err(format!("expected a list of JSONPatch, got {other}")),
