@@ -2,7 +2,7 @@
 //! request to them.
 //!
 //! Invariants:
-//! - A batch consists of the requests that arrived while earlier calls were in flight. No request waits for
+//! - A batch consists of the requests that arrived while an earlier call was in flight. No request waits for
 //!   another one to arrive, and none joins a call that was sent before it.
 //! - A call that hangs delays the next batch by at most [`PATIENCE`].
 //! - A request that is cancelled before it is sent is left out. A batch is cancelled once all its requests
@@ -27,8 +27,6 @@ const PATIENCE: Duration = Duration::from_millis(20);
 pub(crate) struct Batches<Q, A>(Arc<Queue<Q, A>>);
 
 struct Queue<Q, A> {
-    /// Number of calls in flight at which further requests wait.
-    depth: usize,
     state: Mutex<State<Q, A>>,
     /// Wakes the task of the next batch when the batch may be due.
     changed: Notify,
@@ -41,13 +39,14 @@ struct State<Q, A> {
     calls: usize,
 }
 
-impl<Q: Send + 'static, A: Send + 'static> Batches<Q, A> {
-    /// Creates a batcher that sends requests at once while fewer than `depth` calls are in flight.
-    pub(crate) fn new(depth: usize) -> Self {
+impl<Q, A> Default for Batches<Q, A> {
+    fn default() -> Self {
         let state = Mutex::new(State { waiting: Vec::new(), calls: 0 });
-        Self(Arc::new(Queue { depth, state, changed: Notify::new() }))
+        Self(Arc::new(Queue { state, changed: Notify::new() }))
     }
+}
 
+impl<Q: Send + 'static, A: Send + 'static> Batches<Q, A> {
     /// Submits a request and returns its response. The `send` of the first request in a batch sends the whole
     /// batch and returns the responses in request order. Returns `None` if `send` gave no response for this
     /// request.
@@ -77,7 +76,7 @@ impl<Q, A> Queue<Q, A> {
     /// Counts a call as in flight if a request can be sent at once, without a batch.
     fn alone(&self) -> Option<Call<'_, Q, A>> {
         let mut state = self.state.lock();
-        (state.waiting.is_empty() && state.calls < self.depth).then(|| self.begin(&mut state))
+        (state.waiting.is_empty() && state.calls == 0).then(|| self.begin(&mut state))
     }
 
     /// Adds a request to the next batch. Returns whether it is the first request of that batch.
@@ -92,7 +91,7 @@ impl<Q, A> Queue<Q, A> {
 
     fn is_due(&self) -> bool {
         let state = self.state.lock();
-        state.calls < self.depth || state.waiting.len() >= FULL
+        state.calls == 0 || state.waiting.len() >= FULL
     }
 
     /// Sends the next batch when it is due and delivers the responses.
@@ -150,16 +149,13 @@ mod tests {
     const ANSWER: Duration = Duration::from_millis(4);
 
     /// A store that answers a number with its double.
+    #[derive(Default)]
     struct Store {
         batches: Batches<usize, usize>,
         seen: Arc<Mutex<Vec<Vec<usize>>>>,
     }
 
     impl Store {
-        fn new(depth: usize) -> Self {
-            Self { batches: Batches::new(depth), seen: Arc::default() }
-        }
-
         async fn ask(&self, number: usize, takes: Duration) {
             let seen = self.seen.clone();
             let send = async move |numbers: Vec<usize>| {
@@ -179,29 +175,27 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_batch_is_what_arrived_during_the_calls_in_flight() {
-        for (depth, expect) in [(1, vec![vec![0], vec![1, 2, 3]]), (2, vec![vec![0], vec![1], vec![2, 3]])] {
-            let store = Store::new(depth);
-            assert_eq!(store.burst(4).await, 2 * ANSWER);
-            assert_eq!(*store.seen.lock(), expect);
-        }
+    async fn a_batch_is_what_arrived_during_the_call_in_flight() {
+        let store = Store::default();
+        assert_eq!(store.burst(4).await, 2 * ANSWER);
+        assert_eq!(*store.seen.lock(), [vec![0], vec![1, 2, 3]]);
     }
 
     #[tokio::test(start_paused = true)]
     async fn a_request_after_a_burst_does_not_wait_for_others() {
-        let store = Store::new(1);
+        let store = Store::default();
         store.burst(20).await;
         assert_eq!(store.burst(1).await, ANSWER);
     }
 
     #[tokio::test(start_paused = true)]
     async fn a_full_batch_does_not_wait() {
-        assert_eq!(Store::new(1).burst(1 + FULL).await, ANSWER);
+        assert_eq!(Store::default().burst(1 + FULL).await, ANSWER);
     }
 
     #[tokio::test(start_paused = true)]
     async fn requests_that_hang_hold_up_others_for_a_moment_and_end_with_their_clients() {
-        let store = Store::new(1);
+        let store = Store::default();
         let hanging = join_all((0..12).map(|number| store.ask(number, Duration::from_secs(3600))));
         let later = async {
             sleep(2 * PATIENCE).await;
@@ -215,7 +209,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_cancelled_request_is_not_sent() {
-        let store = Store::new(1);
+        let store = Store::default();
         let cancelled = timeout(ANSWER / 2, store.ask(1, ANSWER));
         let ((), cancelled, ()) = tokio::join!(biased; store.ask(0, ANSWER), cancelled, store.ask(2, ANSWER));
         assert!(cancelled.is_err());

@@ -41,9 +41,6 @@ const KEEP_ALIVE: Duration = Duration::from_millis(250);
 /// Maximum size of a batched transaction in bytes. A full batch then fits into the 512 KiB that a member
 /// accepts beyond its `--max-request-bytes`.
 const SMALL: usize = (480 << 10) / pb::batch::MOST_TXNS;
-/// Number of calls with transactions that are in flight before further transactions form a batch. With two,
-/// one is on the network while the other is being synced.
-const DEPTH: usize = 2;
 /// Timeout of one attempt.
 pub(super) const ATTEMPT: Duration = Duration::from_secs(3);
 
@@ -119,7 +116,7 @@ impl Members {
             .iter()
             .map(|_| Member {
                 channel: Default::default(),
-                txns: Batches::new(DEPTH),
+                txns: Batches::default(),
                 failed: Mutex::default(),
             })
             .collect();

@@ -12,7 +12,7 @@ pub(super) struct Fresh {
 
 impl Fresh {
     pub(super) fn new(kv: Arc<dyn Kv>, key: String) -> Self {
-        Fresh { kv, key: key.into(), readers: Batches::new(1) }
+        Fresh { kv, key: key.into(), readers: Batches::default() }
     }
 
     /// Returns a revision that includes every write acknowledged before the call.
