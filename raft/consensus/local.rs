@@ -4,7 +4,7 @@
 //! confirmed this member's leadership. `node.rs` finds the leader and forwards requests to it.
 
 use crate::{
-    consensus::{acks::Acks, applier::Raft, state_machine::StateMachine},
+    consensus::{applier::Raft, state_machine::StateMachine},
     identity::Identity,
     mvcc::{
         command::{Batch, Commands},
@@ -34,10 +34,7 @@ use std::{
 };
 
 use parking_lot::{Mutex, MutexGuard};
-use tokio::{
-    sync::Notify,
-    time::{Instant, timeout},
-};
+use tokio::time::{Instant, timeout};
 
 /// How long a majority may take to confirm that this member leads.
 const CONFIRM: Duration = Duration::from_secs(1);
@@ -51,10 +48,7 @@ pub(crate) struct Local {
     pub(crate) token: u64,
     pub(crate) raft: Raft,
     pub(crate) machine: Arc<StateMachine>,
-    /// Notified when a follower starts waiting for an entry to be applied, so that it gets the commit index
-    /// at once.
-    awaited: Arc<Notify>,
-    acks: Arc<Acks>,
+    peers: Peers,
     pub(crate) disk_latency: Arc<DiskLatency>,
     deadlines: Mutex<Deadlines>,
     started: Instant,
@@ -77,8 +71,7 @@ impl Local {
             token: identity.token,
             raft,
             machine,
-            awaited: peers.awaited.clone(),
-            acks: peers.acks.clone(),
+            peers: peers.clone(),
             disk_latency,
             deadlines: Mutex::default(),
             started: Instant::now(),
@@ -119,8 +112,8 @@ impl Local {
         self.deadlines.lock()
     }
 
-    /// Handles a peer's request.
-    pub(crate) async fn answer(&self, request: Request) -> Reply {
+    /// Handles a request of the member `from`.
+    pub(crate) async fn answer(&self, from: u64, request: Request) -> Reply {
         match request {
             Request::Append(append) => match self.raft.append_entries(append).await {
                 Ok(reply) => {
@@ -154,12 +147,12 @@ impl Local {
             }
             Request::Propose(commands) => {
                 let reply = self.propose(commands).await;
-                self.awaited.notify_waiters();
+                self.peers.hurry(from);
                 reply
             }
             Request::ReadIndex => {
                 let index = self.read_index().await;
-                self.awaited.notify_waiters();
+                self.peers.hurry(from);
                 index.map_or_else(Reply::Refused, Reply::ReadIndex)
             }
             Request::KeepAlive(id) => self.keep_alive(id).await,
@@ -194,7 +187,7 @@ impl Local {
         if mutant!(ReadsWithoutQuorum) {
             return Ok(self.machine.applied());
         }
-        let before = self.acks.sent();
+        let before = self.peers.acks.sent();
         let id = match self.raft.get_read_linearizer(ReadPolicy::ReadIndex).await {
             Ok(linearizer) => *linearizer.read_log_id().log_id(),
             Err(RaftError::APIError(_)) => return Err(Refusal::NotLeader),
@@ -203,7 +196,7 @@ impl Local {
         // Usually returns at once: openraft has just collected these acknowledgements.
         let membership = self.membership();
         let confirmed =
-            self.acks.confirmed(self.id, before, id.leader_id.term, membership.get_joint_config());
+            self.peers.acks.confirmed(self.id, before, id.leader_id.term, membership.get_joint_config());
         timeout(CONFIRM, confirmed).await.map_err(|_| Refusal::NotLeader)?;
         Ok(id.index)
     }

@@ -46,6 +46,8 @@ pub(crate) struct Peer {
     snapshot: Lane,
     /// For client requests that this member forwards.
     pub(crate) forward: Lane,
+    /// Notified when a request on this peer waits for the commit index.
+    awaited: Notify,
 }
 
 /// The connections to all peers. Clones share them.
@@ -58,8 +60,6 @@ pub(crate) struct Peers {
     runtime: Handle,
     peers: Arc<Mutex<BTreeMap<u64, Arc<Peer>>>>,
     removed: CancellationToken,
-    /// Notified when a request on a follower waits for the commit index.
-    pub(crate) awaited: Arc<Notify>,
     /// What the peers have acknowledged.
     pub(crate) acks: Arc<Acks>,
 }
@@ -74,8 +74,7 @@ impl Peers {
         runtime: Handle,
     ) -> Self {
         let (peers, removed) = (Arc::default(), CancellationToken::new());
-        let (awaited, acks) = (Arc::default(), Arc::default());
-        Self { cluster, this, levels, transport, runtime, peers, removed, awaited, acks }
+        Self { cluster, this, levels, transport, runtime, peers, removed, acks: Arc::default() }
     }
 
     /// Cancelled when a peer reports that this member was removed.
@@ -104,7 +103,7 @@ impl Peers {
                 )
             };
             let (control, append, snapshot, forward) = (lane(), lane(), lane(), lane());
-            Arc::new(Peer { url: address, control, append, snapshot, forward })
+            Arc::new(Peer { url: address, control, append, snapshot, forward, awaited: Notify::new() })
         };
         let peer = self.lock().entry(id).or_insert_with(make).clone();
         peer.is_at(url);
@@ -118,8 +117,14 @@ impl Peers {
     }
 
     fn link(&self, id: u64, node: &PeerNode, heartbeats: bool) -> Link {
-        let (awaited, acks) = (self.awaited.clone(), self.acks.clone());
-        Link { id, peer: self.get(id, url(node)), awaited, acks, heartbeats }
+        Link { id, peer: self.get(id, url(node)), acks: self.acks.clone(), heartbeats }
+    }
+
+    /// Sends a follower the commit index without delay, because one of its requests waits for it.
+    pub(crate) fn hurry(&self, id: u64) {
+        if let Some(peer) = self.lock().get(&id) {
+            peer.awaited.notify_one();
+        }
     }
 
     /// Updates the peers' URLs. openraft does not recreate its client when only a member's URL changes.
@@ -162,7 +167,6 @@ fn url(node: &PeerNode) -> &str {
 pub(crate) struct Link {
     id: u64,
     peer: Arc<Peer>,
-    awaited: Arc<Notify>,
     acks: Arc<Acks>,
     heartbeats: bool,
 }
@@ -211,19 +215,19 @@ impl Link {
 
 /// Drops a request that only carries the commit index if another follows within [`HOLD`], unless the follower
 /// is waiting for that index. openraft accepts the later request's reply for both.
-fn coalesce_commit_updates<S>(input: S, awaited: Arc<Notify>) -> impl Stream<Item = Append> + Send
+fn coalesce_commit_updates<S>(input: S, peer: Arc<Peer>) -> impl Stream<Item = Append> + Send
 where
     S: Stream<Item = Append> + Send + Unpin + 'static,
 {
-    stream::unfold((input.fuse(), awaited), |(mut input, awaited)| async move {
+    stream::unfold((input.fuse(), peer), |(mut input, peer)| async move {
         let mut request = input.next().await?;
         if !request.entries.is_empty() {
-            return Some((request, (input, awaited)));
+            return Some((request, (input, peer)));
         }
-        let asked = awaited.clone();
+        let asked = peer.clone();
         let over = async {
             tokio::select! {
-                () = asked.notified() => {}
+                () = asked.awaited.notified() => {}
                 () = tokio::time::sleep(HOLD) => {}
             }
         };
@@ -238,7 +242,7 @@ where
                 () = &mut over => break,
             }
         }
-        Some((request, (input, awaited)))
+        Some((request, (input, peer)))
     })
 }
 
@@ -277,7 +281,7 @@ impl RaftNetworkV2<TypeConfig> for Link {
         let input: stream::BoxStream<'s, _> = if self.heartbeats {
             input.boxed()
         } else {
-            coalesce_commit_updates(input, self.awaited.clone()).boxed()
+            coalesce_commit_updates(input, self.peer.clone()).boxed()
         };
         let replies = input.map(move |request| {
             let prev = request.prev_log_id;

@@ -241,7 +241,8 @@ impl Session<'_> {
                 self.start(id, async move { install(&local, vote, meta, spool).await }).await;
             }
             request => {
-                self.start(id, async move { local.answer(request).await }).await;
+                let from = self.from;
+                self.start(id, async move { local.answer(from, request).await }).await;
             }
         }
     }
