@@ -50,7 +50,7 @@ pub(crate) async fn follow(server: Arc<Server>, stop: CancellationToken) {
     }
     let mut follower = Follower { server, definitions, shard, known: BTreeMap::new() };
     loop {
-        let (entries, version, mut cursor) = follower.shard.snapshot("");
+        let (entries, version, mut cursor) = follower.shard.snapshot("", None);
         blocking::run(true, || follower.read(&entries, version));
         follower.install().await;
         // At least 1, because 0 means that the CRDs have not been read yet.
@@ -256,7 +256,7 @@ impl Follower {
         let (decided, _) = store::get(self.server.kv(), &key).await?;
         let mut decided = decided.map_or(0, |kv| kv.mod_revision);
         self.server.cache().fresh().await?;
-        let (entries, version) = self.shard.list("");
+        let (entries, version) = self.shard.list("", None);
         self.read(&entries, version);
         let waiting: Vec<String> = self.known.keys().cloned().collect();
         for uid in waiting {

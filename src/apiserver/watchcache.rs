@@ -27,6 +27,7 @@ mod image;
 mod message;
 mod pairs;
 mod pool;
+mod relist;
 mod shard;
 #[cfg(test)]
 mod tests;
@@ -172,10 +173,20 @@ impl WatchCache {
     /// Returns the cached objects of a namespace (empty: all namespaces) in key order, and the revision of
     /// the list.
     pub(crate) fn list(&self, r: &Resource, namespace: &str) -> (Vec<Arc<Entry>>, u64) {
+        self.list_on(r, namespace, None)
+    }
+
+    /// Like [`WatchCache::list`], optionally only with the objects on a node.
+    pub(crate) fn list_on(
+        &self,
+        r: &Resource,
+        namespace: &str,
+        node: Option<&str>,
+    ) -> (Vec<Arc<Entry>>, u64) {
         // Read `applied` first: the shard then certainly contains everything up to that revision.
         let applied = *self.applied.borrow();
         let Some(shard) = self.shard(r) else { return (Vec::new(), applied) };
-        let (entries, version) = shard.list(&crate::store::keys::namespace_prefix(r, namespace));
+        let (entries, version) = shard.list(&crate::store::keys::namespace_prefix(r, namespace), node);
         (entries, applied.max(version))
     }
 

@@ -57,7 +57,7 @@ impl Outline {
     /// duplicated, or if the parent of one is not an object.
     pub(crate) fn read<'j>(&self, json: &'j [u8]) -> Option<Parts<'_, 'j>> {
         let mut parts = Parts { outline: self, found: smallvec![None; self.0.len()] };
-        let mut deserializer = serde_json::Deserializer::from_slice(json);
+        let mut deserializer = serde_json::Deserializer::from_str(str::from_utf8(json).ok()?);
         Within { parts: &mut parts, parent: None }.deserialize(&mut deserializer).ok()?;
         deserializer.end().ok().map(|()| parts)
     }

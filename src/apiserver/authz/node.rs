@@ -47,8 +47,7 @@ impl View for Cached<'_> {
     /// Parses pods lazily and does not cache them, or the nodes' requests would keep every pod parsed in
     /// memory.
     fn pods(&self, node: &str, namespace: &str) -> Box<dyn Iterator<Item = Object>> {
-        let (mut pods, _) = self.0.cache().list(&self.0.resource("", "pods"), namespace);
-        pods.retain(|pod| pod.field("spec.nodeName") == node);
+        let (pods, _) = self.0.cache().list_on(&self.0.resource("", "pods"), namespace, Some(node));
         Box::new(pods.into_iter().map(|pod| pod.parse()))
     }
 }

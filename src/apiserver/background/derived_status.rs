@@ -25,7 +25,7 @@ pub(crate) async fn follow<const N: usize>(
     let shards: Vec<_> = resources.iter().filter_map(|resource| server.cache().shard(resource)).collect();
     loop {
         // Take the cursors before reading the objects, so that no change is missed.
-        let mut cursors: Vec<_> = shards.iter().map(|shard| shard.snapshot("\0").2).collect();
+        let mut cursors: Vec<_> = shards.iter().map(|shard| shard.follow()).collect();
         let mut failed = false;
         for object in server.cached_list(resource, None) {
             if derive((*object).clone()) == *object {

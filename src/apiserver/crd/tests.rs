@@ -37,7 +37,7 @@ async fn a_definition_that_is_gone_leaves_nothing() {
     let made = || server.catalog().find("example.com", "v1", "things").cloned();
     until("it is served", || made().is_some()).await;
     let thing = made().unwrap();
-    let mut watcher = server.cache().shard(&thing).unwrap().snapshot("").2;
+    let mut watcher = server.cache().shard(&thing).unwrap().follow();
     let object = object(json!({"apiVersion": "example.com/v1", "kind": "Thing", "metadata": {"name": "t"}}));
     server.create(&thing, object).await.unwrap();
     server.cache().fresh().await.unwrap();

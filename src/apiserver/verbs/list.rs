@@ -14,10 +14,10 @@ use crate::{
     kubelet,
     protocol::respond::Shape,
     registry, resource_metrics,
-    store::{KvError, Range, keys, prefix_end},
+    store::{KeyValue, KvError, Range, keys, prefix_end},
     watchcache::Entry,
 };
-use api::meta::status::Status;
+use api::meta::{selectable_fields::Selectables, status::Status};
 use axum::response::Response;
 use base64::{Engine, prelude::BASE64_URL_SAFE_NO_PAD};
 use serde::{Deserialize, Serialize};
@@ -164,7 +164,8 @@ fn encode_token(revision: i64, start: &str) -> String {
 }
 
 async fn cached(ctx: &Context, selection: &Selection, limit: usize) -> api::Result<List> {
-    let (mut entries, revision) = ctx.cache().list(&ctx.stored, &ctx.namespace);
+    let (mut entries, revision) =
+        ctx.cache().list_on(&ctx.stored, &ctx.namespace, selection.node(&ctx.stored));
     if check_damaged(ctx) > 0 {
         return stored(ctx, selection, limit, 0, String::new()).await;
     }
@@ -203,7 +204,7 @@ async fn stored(
         revision,
         ..Range::default()
     };
-    let mut entries = Vec::new();
+    let (mut entries, reader) = (Vec::new(), Selectables::of(&ctx.stored));
     loop {
         let page = ctx.server.kv_of(&ctx.stored).range(range.clone()).await;
         let page = page.map_err(|e| unreadable(ctx, e, &range, continued.then_some(&*start)))?;
@@ -211,7 +212,8 @@ async fn stored(
             range.revision = page.revision;
         }
         let seen = page.kvs.len();
-        let made = page.kvs.iter().map(|kv| Arc::new(Entry::new(&ctx.stored, &kv.key[first.len()..], kv)));
+        let entry = |kv: &KeyValue| Arc::new(Entry::read(&ctx.stored, &reader, &kv.key[first.len()..], kv));
+        let made = page.kvs.iter().map(entry);
         let mut made: Vec<_> = blocking::run(seen > SHORT, || made.collect());
         for (entry, kv) in made.iter().zip(&page.kvs) {
             match entry.is_damaged() && !entry.is_encrypted() {

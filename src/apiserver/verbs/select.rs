@@ -45,6 +45,11 @@ impl Selection {
         fields.iter().find_map(|field| Some((*field, self.fields.required(field)?)))
     }
 
+    /// The node whose objects are selected, if there is one.
+    pub(super) fn node(&self, resource: &Resource) -> Option<&str> {
+        self.fields.required("spec.nodeName").filter(|node| !node.is_empty() && !resource.custom)
+    }
+
     /// Filters cached objects. With a conversion webhook, the selectors apply to the requested version.
     pub(super) async fn choose(
         &self,

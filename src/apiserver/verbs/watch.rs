@@ -156,7 +156,7 @@ impl Watcher {
         let mut ended = false;
         let mut state = None;
         let (mut cursor, told) = if wants_state {
-            let (entries, version, cursor) = shard.snapshot(&view.prefix);
+            let (entries, version, cursor) = shard.snapshot(&view.prefix, view.selection.node(&ctx.stored));
             let encrypted = list::check_damaged(ctx);
             if initial == Some(true) && encrypted > 0 {
                 let kind = ctx.stored.group_resource();
@@ -179,7 +179,7 @@ impl Watcher {
                 Err(why) => {
                     ready.push_back(Line::Made(view.failure(&Status::expired(why))));
                     ended = true;
-                    (shard.snapshot("\0").2, since)
+                    (shard.follow(), since)
                 }
             }
         };

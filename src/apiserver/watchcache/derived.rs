@@ -35,7 +35,8 @@ impl<T, const N: usize> Derived<T, N> {
         {
             return index.clone();
         }
-        let objects = |shard: &Arc<Shard>| shard.list("").0.iter().map(|entry| entry.object()).collect();
+        let objects =
+            |shard: &Arc<Shard>| shard.list("", None).0.iter().map(|entry| entry.object()).collect();
         let lists = shards.map(|shard| shard.map(objects).unwrap_or_default());
         let index = Arc::new(build(lists, built.as_ref().map(|(_, index)| &**index)));
         *built = Some((versions, index.clone()));

@@ -2,20 +2,14 @@
 //! last revision, and relists only if that revision has been compacted.
 
 use super::{Shard, Topology, WatchCache, shard::QUIET_BYTES};
-use crate::{
-    blocking,
-    store::{self, KeyValue, KvError, KvResult, Range, Watched, prefix_end},
-};
+use crate::store::{self, KeyValue, KvError, KvResult, Watched};
 use futures::StreamExt;
 use std::{
-    collections::{BTreeMap, HashMap},
     sync::Arc,
     time::{Duration, Instant},
 };
 use tokio_util::sync::CancellationToken;
 
-/// Keys per request of the first list.
-const PAGE: u64 = 1000;
 /// Interval between attempts to reread unreadable objects.
 const MEND: Duration = Duration::from_secs(5);
 /// Maximum number of unreadable objects per resource that one attempt rereads.
@@ -98,7 +92,7 @@ impl WatchCache {
 
     async fn follow_store(&self, listed: &mut bool) -> KvResult<()> {
         if !*listed {
-            self.relist().await?;
+            self.advance(self.relist().await?);
             *listed = true;
         }
         let mut watch = self.kv.watch(&self.root, self.applied() + 1).await?;
@@ -151,52 +145,6 @@ impl WatchCache {
         let mut topology = self.shards.write();
         for (key, event) in strangers {
             topology.place(key, event);
-        }
-    }
-
-    async fn relist(&self) -> KvResult<()> {
-        let mut keys = Vec::new();
-        let mut range = Range {
-            key: self.root.clone(),
-            end: Some(prefix_end(&self.root)),
-            limit: PAGE,
-            ..Range::default()
-        };
-        loop {
-            let page = self.kv.range(range.clone()).await?;
-            if range.revision == 0 {
-                range.revision = page.revision;
-            }
-            if let Some(last) = page.kvs.last() {
-                range.key = format!("{}\0", last.key);
-            }
-            keys.extend(page.kvs);
-            if !page.more {
-                break;
-            }
-        }
-        blocking::run(true, || self.replace(keys, range.revision));
-        self.advance(range.revision);
-        Ok(())
-    }
-
-    fn replace(&self, keys: Vec<KeyValue>, revision: u64) {
-        let mut topology = self.shards.write();
-        let mut lists: HashMap<String, BTreeMap<String, KeyValue>> = HashMap::new();
-        topology.raw.clear();
-        topology.raw_revision = revision;
-        for kv in keys {
-            let Some(key) = kv.key.strip_prefix(&self.root).map(str::to_string) else { continue };
-            match topology.find(&key).map(|(_, suffix)| suffix.len()) {
-                None => drop(topology.raw.insert(key, kv)),
-                Some(len) => {
-                    let at = key.len() - len;
-                    lists.entry(key[..at - 1].to_string()).or_default().insert(key[at..].to_string(), kv);
-                }
-            }
-        }
-        for (prefix, shard) in &topology.shards {
-            shard.reset(lists.get(prefix).unwrap_or(&BTreeMap::new()), revision);
         }
     }
 }

@@ -1,15 +1,14 @@
 //! One resource in the cache: its objects, and a window of its latest changes that watches read from.
 
 mod cursor;
+mod listed;
+mod nodes;
 
 use super::{
     entry::{Entry, Event},
     pool::Pool,
 };
-use crate::{
-    blocking,
-    store::{self, KeyValue},
-};
+use crate::store::{self, KeyValue};
 use api::{catalog::Resource, meta::selectable_fields::Selectables};
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque, btree_map},
@@ -19,6 +18,8 @@ use std::{
 
 pub(crate) use cursor::Cursor;
 use cursor::Triggers;
+pub(super) use listed::Listed;
+use nodes::ByNode;
 use parking_lot::{RwLock, RwLockReadGuard, RwLockWriteGuard};
 use tokio::sync::watch;
 
@@ -32,9 +33,6 @@ pub(super) const OLDEST: Duration = Duration::from_secs(5 * 60);
 /// Up to this many bytes of changes stay in the window regardless of their age. Clients of a rarely changed
 /// resource may start a watch from an object's own resourceVersion, which can be old.
 pub(super) const QUIET_BYTES: usize = 256 << 10;
-
-/// Number of objects of a list that are parsed before they are added to the shard.
-const PARSED_AT_ONCE: usize = 4096;
 
 /// The requested revision is older than the window. Holds the revision at which the window starts.
 #[derive(Debug, PartialEq, Eq)]
@@ -51,6 +49,7 @@ struct State {
     resource: Arc<Resource>,
     selectables: Selectables,
     entries: BTreeMap<Arc<str>, Arc<Entry>>,
+    by_node: ByNode,
     pool: Pool,
     /// Keys of stored objects that are unreadable.
     damaged: BTreeSet<String>,
@@ -73,6 +72,7 @@ impl Shard {
             selectables: Selectables::of(&resource),
             resource,
             entries: BTreeMap::new(),
+            by_node: ByNode::default(),
             pool: Pool::default(),
             damaged: BTreeSet::new(),
             window: VecDeque::new(),
@@ -106,14 +106,15 @@ impl Shard {
         if Arc::ptr_eq(&state.resource, &resource) {
             return;
         }
-        if resource.custom {
-            for entry in state.entries.values().cloned().collect::<Vec<_>>() {
-                state.put(Entry::new(&resource, &entry.key, &entry.value()));
-            }
-        }
         let moved = state.resource.storage != resource.storage
             || state.resource.webhook().is_some() != resource.webhook().is_some();
         state.resource = resource;
+        if state.resource.custom {
+            for old in state.entries.values().cloned().collect::<Vec<_>>() {
+                let entry = state.entry(&old.key, &old.value());
+                state.put(entry);
+            }
+        }
         if moved {
             self.end_watches(state);
         }
@@ -124,6 +125,7 @@ impl Shard {
         let mut state = self.write();
         state.closed = true;
         let entries = std::mem::take(&mut state.entries);
+        state.by_node = ByNode::default();
         state.damaged.clear();
         self.end_watches(state);
         entries.into_iter().map(|(suffix, entry)| (suffix.to_string(), entry.value())).collect()
@@ -144,10 +146,10 @@ impl Shard {
         self.read().entries.get(suffix).cloned()
     }
 
-    /// The readable objects below a prefix, and the revision of the last change.
-    pub(crate) fn list(&self, prefix: &str) -> (Vec<Arc<Entry>>, u64) {
+    /// The readable objects below a prefix, optionally only those on a node, and the revision of the last change.
+    pub(crate) fn list(&self, prefix: &str, node: Option<&str>) -> (Vec<Arc<Entry>>, u64) {
         let state = self.read();
-        (state.below(prefix), state.version)
+        (state.below(prefix, node), state.version)
     }
 
     /// Number of objects.
@@ -167,7 +169,7 @@ impl Shard {
     /// Adds an object without an event: for the first list, or a resource that is registered later.
     pub(super) fn seed(&self, suffix: &str, kv: &KeyValue) {
         let mut state = self.write();
-        let entry = Entry::new(&state.resource, suffix, kv);
+        let entry = state.entry(suffix, kv);
         state.version = state.version.max(kv.mod_revision);
         state.put(entry);
     }
@@ -185,7 +187,7 @@ impl Shard {
         for (suffix, kv) in found {
             let is_same = |entry: &Arc<Entry>| entry.is_damaged() && entry.revision == kv.mod_revision;
             if state.entries.get(suffix.as_str()).is_some_and(is_same) && kv.object().is_ok() {
-                let entry = Entry::new(&state.resource, suffix, kv);
+                let entry = state.entry(suffix, kv);
                 state.put(entry);
                 mended = true;
             }
@@ -199,26 +201,10 @@ impl Shard {
     pub(super) fn apply(&self, changes: &[(&str, &store::Event)]) {
         let mut state = self.write();
         for (suffix, change) in changes {
-            state.apply(suffix, change, |state, kv| {
-                Entry::written(&state.resource, &state.selectables, suffix, kv)
-            });
+            let new = change.value.as_ref().map(|kv| state.entry(suffix, kv));
+            state.apply(suffix, change.revision, new);
         }
         state.trim();
-        let count = state.end();
-        drop(state);
-        self.signal.send_replace(count);
-    }
-
-    /// Loads a complete list read at `revision`. Differences from the cached objects become events, and new
-    /// watches from an older revision are rejected. If this is the first list, or the store was restored from
-    /// a backup, the differences cannot be expressed as events, so all watches are ended.
-    pub(super) fn reset(&self, list: &BTreeMap<String, KeyValue>, revision: u64) {
-        let mut state = self.write();
-        if state.start == 0 || state.went_back(list) {
-            state.replace(list, revision);
-            return self.end_watches(state);
-        }
-        state.reset(list, revision);
         let count = state.end();
         drop(state);
         self.signal.send_replace(count);
@@ -238,7 +224,7 @@ impl Shard {
         state.pool.sweep();
         state.triggers.sweep();
         drop(state);
-        self.list("").0.iter().for_each(|entry| entry.sweep());
+        self.list("", None).0.iter().for_each(|entry| entry.sweep());
     }
 
     /// Returns a cursor over the changes after a revision.
@@ -251,10 +237,19 @@ impl Shard {
         Ok(Cursor::new(self, state.first + skip))
     }
 
-    /// Returns the current objects, their revision, and a cursor over all later changes.
-    pub(crate) fn snapshot(self: &Arc<Self>, prefix: &str) -> (Vec<Arc<Entry>>, u64, Cursor) {
+    /// Returns a cursor over the changes from now on.
+    pub(crate) fn follow(self: &Arc<Self>) -> Cursor {
+        Cursor::new(self, self.read().end())
+    }
+
+    /// Like [`Shard::list`], with a cursor over all later changes.
+    pub(crate) fn snapshot(
+        self: &Arc<Self>,
+        prefix: &str,
+        node: Option<&str>,
+    ) -> (Vec<Arc<Entry>>, u64, Cursor) {
         let state = self.read();
-        (state.below(prefix), state.version, Cursor::new(self, state.end()))
+        (state.below(prefix, node), state.version, Cursor::new(self, state.end()))
     }
 }
 
@@ -264,11 +259,14 @@ impl State {
         self.first + self.window.len() as u64
     }
 
-    /// The readable objects below a prefix.
-    fn below(&self, prefix: &str) -> Vec<Arc<Entry>> {
-        let mut entries: Vec<_> = match prefix.is_empty() {
-            true => self.entries.values().cloned().collect(),
-            false => {
+    fn below(&self, prefix: &str, node: Option<&str>) -> Vec<Arc<Entry>> {
+        let mut entries: Vec<_> = match node {
+            Some(node) => {
+                let keys = self.by_node.keys(node).filter(|key| key.starts_with(prefix));
+                keys.filter_map(|key| self.entries.get(key).cloned()).collect()
+            }
+            None if prefix.is_empty() => self.entries.values().cloned().collect(),
+            None => {
                 let range = self.entries.range(Arc::<str>::from(prefix)..);
                 range.take_while(|(key, _)| key.starts_with(prefix)).map(|(_, entry)| entry.clone()).collect()
             }
@@ -279,23 +277,32 @@ impl State {
         entries
     }
 
-    fn apply(&mut self, suffix: &str, change: &store::Event, entry: impl Fn(&Self, &KeyValue) -> Entry) {
+    /// Builds the entry for a stored value.
+    fn entry(&mut self, suffix: &str, kv: &KeyValue) -> Entry {
+        let mut entry = Entry::read(&self.resource, &self.selectables, suffix, kv);
+        entry.share(&self.resource, &mut self.pool);
+        entry
+    }
+
+    /// Applies the change at `revision`, unless it was already applied. `new` is `None` for a deletion.
+    fn apply(&mut self, suffix: &str, revision: u64, new: Option<Entry>) {
         // No object is newer than the last change.
         let known = || self.entries.get(suffix).map_or(0, |entry| entry.revision);
-        if change.revision < self.version || (change.revision == self.version && change.revision <= known()) {
+        if revision < self.version || (revision == self.version && revision <= known()) {
             return;
         }
-        match &change.value {
-            Some(kv) => {
-                let (old, new) = self.put(entry(self, kv));
+        match new {
+            Some(entry) => {
+                let (old, new) = self.put(entry);
                 old.iter().for_each(|old| old.retire());
-                self.push(Event::new(change.revision, old, Some(new)));
+                self.push(Event::new(revision, old, Some(new)));
             }
             None => {
                 self.damaged.remove(suffix);
                 if let Some(old) = self.entries.remove(suffix) {
+                    self.by_node.change(Some(&old), None);
                     old.retire();
-                    self.push(Event::new(change.revision, Some(old), None));
+                    self.push(Event::new(revision, Some(old), None));
                 }
             }
         }
@@ -307,14 +314,15 @@ impl State {
             true => drop(self.damaged.insert(entry.key.to_string())),
             false => drop(self.damaged.remove(&*entry.key)),
         }
-        entry.share(&self.resource, &mut self.pool);
-        match self.entries.entry(entry.key.clone()) {
+        let (old, new) = match self.entries.entry(entry.key.clone()) {
             btree_map::Entry::Vacant(place) => (None, place.insert(Arc::new(entry)).clone()),
             btree_map::Entry::Occupied(mut place) => {
                 entry.key = place.key().clone();
                 (Some(place.insert(Arc::new(entry))), place.get().clone())
             }
-        }
+        };
+        self.by_node.change(old.as_deref(), Some(&new));
+        (old, new)
     }
 
     fn push(&mut self, event: Event) {
@@ -340,55 +348,6 @@ impl State {
             self.first += 1;
         }
     }
-
-    /// Whether `list` shows that the store was restored from a backup. It does if one of its objects is old
-    /// enough that the cache must have seen it, yet the cache lacks the object or has it at another revision.
-    fn went_back(&self, list: &BTreeMap<String, KeyValue>) -> bool {
-        let known = |suffix: &str| self.entries.get(suffix).map(|entry| entry.revision);
-        list.iter()
-            .any(|(suffix, kv)| kv.mod_revision <= self.version && known(suffix) != Some(kv.mod_revision))
-    }
-
-    /// Replaces all objects with a list, without events.
-    fn replace(&mut self, list: &BTreeMap<String, KeyValue>, revision: u64) {
-        self.entries.clear();
-        self.damaged.clear();
-        let list: Vec<_> = list.iter().collect();
-        for part in list.chunks(PARSED_AT_ONCE) {
-            for entry in blocking::map(part, |(suffix, kv)| Entry::new(&self.resource, suffix, kv)) {
-                self.put(entry);
-            }
-        }
-        (self.start, self.version) = (revision, revision);
-    }
-
-    fn reset(&mut self, list: &BTreeMap<String, KeyValue>, revision: u64) {
-        let mut events = Vec::new();
-        for suffix in self.entries.keys().filter(|suffix| !list.contains_key(&suffix[..])) {
-            events.push(gone(suffix, revision));
-        }
-        for (suffix, kv) in list {
-            let known = self.entries.get(suffix.as_str());
-            if known.is_some_and(|entry| entry.revision == kv.mod_revision) {
-                continue;
-            }
-            if known.is_some_and(|entry| entry.revision < kv.create_revision) {
-                events.push(gone(suffix, kv.create_revision - 1));
-            }
-            let value = Some(kv.clone());
-            events.push(store::Event { value, key: suffix.clone(), revision: kv.mod_revision });
-        }
-        events.sort_by_key(|event| event.revision);
-        for event in &events {
-            self.apply(&event.key, event, |state, kv| Entry::new(&state.resource, &event.key, kv));
-        }
-        self.trim();
-        self.start = revision;
-    }
-}
-
-fn gone(suffix: &str, revision: u64) -> store::Event {
-    store::Event { value: None, key: suffix.to_string(), revision }
 }
 
 fn weight(event: &Event) -> usize {

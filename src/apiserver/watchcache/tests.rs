@@ -71,7 +71,7 @@ struct Client {
 impl Client {
     fn list(cache: &WatchCache, r: &Resource) -> Self {
         let shard = cache.shard(r).unwrap();
-        let (entries, revision, cursor) = shard.snapshot("");
+        let (entries, revision, cursor) = shard.snapshot("", None);
         let state = entries.iter().map(|e| (e.key.to_string(), e.revision)).collect();
         Client { state, revision, cursor }
     }
@@ -266,7 +266,7 @@ fn changes_leave_the_window_when_they_are_old() {
 #[test]
 fn no_watch_begins_before_a_new_list() {
     let shard = Arc::new(super::Shard::new(resource("configmaps"), 0));
-    shard.reset(&BTreeMap::from([("a/b".to_owned(), map(5))]), 9);
+    shard.reset(shard.prepare(&[("a/b", &map(5))]), 9);
     shard.sweep(Instant::now() + OLDEST, 0);
     assert_eq!(shard.since(8).err(), Some(super::TooOld(9)));
 }

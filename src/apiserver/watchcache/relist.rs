@@ -1,0 +1,78 @@
+//! Lists the whole store into the cache. The cache changes only when the list is complete.
+//!
+//! Each page is turned into entries while the next one is read, so the stored values, which take several times
+//! the memory of the entries, are never all in memory.
+
+use super::{Shard, Topology, WatchCache, shard::Listed};
+use crate::{
+    blocking,
+    store::{KeyValue, KvError, KvResult, Range, prefix_end},
+};
+use foldhash::HashMap;
+use tokio_util::task::AbortOnDropHandle;
+
+/// Keys per request.
+const PAGE: u64 = 1000;
+
+/// The listed objects in key order, by the prefix of their resource.
+type Lists = HashMap<String, Vec<Listed>>;
+
+impl WatchCache {
+    /// Lists the store, and returns the revision of the list.
+    pub(super) async fn relist(&self) -> KvResult<u64> {
+        let end = Some(prefix_end(&self.root));
+        let range = Range { key: self.root.clone(), end, limit: PAGE, ..Range::default() };
+        let mut page = self.kv.range(range.clone()).await?;
+        let (revision, mut lists, mut rest) = (page.revision, Lists::default(), Vec::new());
+        loop {
+            let next = page.kvs.last().filter(|_| page.more).map(|last| {
+                let (kv, range) =
+                    (self.kv.clone(), Range { key: format!("{}\0", last.key), revision, ..range.clone() });
+                AbortOnDropHandle::new(tokio::spawn(async move { kv.range(range).await }))
+            });
+            // A CRD can change until the list is complete, so custom resources wait.
+            let is_due = |shard: &Shard| !shard.is_custom();
+            rest.extend(blocking::run(true, || {
+                self.sort(&self.shards.read(), &page.kvs, is_due, &mut lists)
+            }));
+            let Some(next) = next else { break };
+            page = next.await.map_err(|error| KvError::Unavailable(error.to_string()))??;
+        }
+        blocking::run(true, || self.replace(lists, rest, revision));
+        Ok(revision)
+    }
+
+    /// Adds the values of the resources that are due to `lists`, and returns the other values.
+    fn sort(
+        &self,
+        topology: &Topology,
+        kvs: &[KeyValue],
+        is_due: fn(&Shard) -> bool,
+        lists: &mut Lists,
+    ) -> Vec<KeyValue> {
+        let (mut parts, mut rest) = (HashMap::<&str, Vec<_>>::default(), Vec::new());
+        for kv in kvs {
+            let Some(key) = kv.key.strip_prefix(&self.root) else { continue };
+            match topology.find(key).filter(|(shard, _)| is_due(shard)) {
+                Some((_, suffix)) => {
+                    parts.entry(&key[..key.len() - suffix.len() - 1]).or_default().push((suffix, kv))
+                }
+                None => rest.push(kv.clone()),
+            }
+        }
+        for (prefix, part) in parts {
+            lists.entry(prefix.to_owned()).or_default().extend(topology.shards[prefix].prepare(&part));
+        }
+        rest
+    }
+
+    fn replace(&self, mut lists: Lists, rest: Vec<KeyValue>, revision: u64) {
+        let mut topology = self.shards.write();
+        let raw = self.sort(&topology, &rest, |_| true, &mut lists);
+        topology.raw = raw.into_iter().map(|kv| (kv.key[self.root.len()..].to_owned(), kv)).collect();
+        topology.raw_revision = revision;
+        for (prefix, shard) in &topology.shards {
+            shard.reset(lists.remove(prefix).unwrap_or_default(), revision);
+        }
+    }
+}
