@@ -85,17 +85,15 @@ impl Plane {
         self.wait("the API server", Duration::from_millis(10), is_ready).await
     }
 
-    /// Starts the scheduler or the controller manager, as the administrator.
-    pub(crate) fn start_component(&mut self, name: &'static str, flags: &str) -> Result<()> {
+    /// Starts the scheduler or the controller manager, with the kubeconfig of `user`.
+    pub(crate) fn start_component(&mut self, name: &'static str, user: &str, flags: &str) -> Result<()> {
         // By default, Kubernetes limits these clients to between 20 and 50 requests per second.
         let unlimited = match self.programs {
             Programs::Trireme(_) => "",
             Programs::Kubernetes { .. } => "--kube-api-qps=10000 --kube-api-burst=10000",
         };
-        self.spawn(
-            name,
-            &format!("--kubeconfig={} --secure-port=0 {unlimited} {flags}", self.kubeconfig().display()),
-        )
+        let folder = self.folder.display();
+        self.spawn(name, &format!("--kubeconfig={folder}/{user}.conf --secure-port=0 {unlimited} {flags}"))
     }
 
     fn spawn(&mut self, name: &'static str, flags: &str) -> Result<()> {

@@ -188,7 +188,7 @@ impl Round {
         load::closed(&clients, |number| number < NODES, &create).await?;
         load::closed(&clients, |number| number < NODES, &untaint).await?;
         let (begun, before, client) = (Instant::now(), self.plane.cpu_seconds()?, &clients[0]);
-        self.plane.start_component(SCHEDULER, "--leader-elect=false")?;
+        self.plane.start_component(SCHEDULER, "admin", "--leader-elect=false")?;
         let last = format!("{MANY}/web-{}", PODS - 1);
         // A list is load itself, so wait for one pod first.
         let is_done = async || {
@@ -202,8 +202,11 @@ impl Round {
     }
 
     async fn rollout(&mut self) -> Result<()> {
-        self.plane
-            .start_component(CONTROLLERS, "--leader-elect=false --controllers=deployment,replicaset")?;
+        self.plane.start_component(
+            CONTROLLERS,
+            "admin",
+            "--leader-elect=false --controllers=deployment,replicaset",
+        )?;
         namespace(&self.plane.client, "rollout").await?;
         self.deploy("warm-up", 1).await?;
         let begun = Instant::now();

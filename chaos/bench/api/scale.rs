@@ -1,5 +1,5 @@
 //! A large cluster of hollow nodes: it is filled with 30 pods per node in ten steps, and then the store's leader
-//! is killed. The scheduler and all controllers run with their default flags.
+//! is killed. The scheduler and all controllers run with their own identities, as on a master.
 
 use std::cell::Cell;
 use std::time::{Duration, Instant};
@@ -24,8 +24,8 @@ const POLL: Duration = Duration::from_millis(20);
 
 /// Runs the benchmark and prints a table.
 pub(crate) async fn run(mut plane: Plane, nodes: usize) -> Result<()> {
-    plane.start_component(SCHEDULER, "")?;
-    plane.start_component(CONTROLLERS, "")?;
+    plane.start_component(SCHEDULER, "scheduler", "")?;
+    plane.start_component(CONTROLLERS, "controller-manager", "--use-service-account-credentials=true")?;
     let (tally, dead, client) = (Tally::default(), Cell::new(0), plane.client.clone());
     let clients = clients(&plane.kubeconfig(), nodes).await?;
     tokio::select! {
@@ -64,6 +64,8 @@ async fn steps(plane: &mut Plane, nodes: usize, tally: &Tally) -> Result<()> {
     }
     let leader = plane.store.leader().await.ok_or("the store has no leader")?;
     plane.store.kill(leader)?;
+    // The sum of the CPU times no longer includes the leader's.
+    begun.1 = plane.cpu_seconds()?;
     tokio::time::sleep(OBSERVED).await;
     report(plane, "Leader killed", &mut begun, tally)
 }

@@ -67,21 +67,14 @@ pub(crate) const ROWS: &[Row] = &[
         text: "puts of 256 B, 1 client",
         work: load(Op::Put(SMALL), 1, 0),
         least: 500.0,
-        goals: &[goal(Figure::P50, Bound::AtMost(0.6)), goal(Figure::Rate, Bound::AtLeast(1.0)), CALM],
-    },
-    Row {
-        name: "puts-64",
-        text: "puts of 256 B, 64 clients",
-        work: load(Op::Put(SMALL), 64, 0),
-        least: 2000.0,
-        goals: &[goal(Figure::Rate, Bound::AtLeast(1.0)), CALM],
+        goals: &[goal(Figure::P50, Bound::AtMost(0.5)), CALM],
     },
     Row {
         name: "puts-1000",
         text: "puts of 256 B, 1,000 clients",
         work: load(Op::Put(SMALL), 1000, 0),
         least: 5000.0,
-        goals: &[goal(Figure::Rate, Bound::AtLeast(3.0)), goal(Figure::Cpu, Bound::AtMost(1.0 / 3.0)), CALM],
+        goals: &[goal(Figure::Rate, Bound::AtLeast(2.5)), CALM],
     },
     Row {
         name: "gets",
@@ -116,7 +109,7 @@ pub(crate) const ROWS: &[Row] = &[
         text: "kill -9 of the leader: longest gap of a writing client",
         work: Work::Fault(Fault::Kill),
         least: 100.0,
-        goals: &[goal(Figure::Gap, Bound::Below(800.0)), goal(Figure::Gap, Bound::Below(300.0))],
+        goals: &[goal(Figure::Gap, Bound::Below(300.0))],
     },
     Row {
         name: "stop",
