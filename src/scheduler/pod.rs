@@ -166,8 +166,11 @@ pub struct PodInfo {
 
 impl From<Pod> for PodInfo {
     fn from(mut pod: Pod) -> Self {
-        // A decoded list has room for four containers, of two kilobytes each.
-        pod.spec.iter_mut().for_each(|spec| spec.containers.shrink_to_fit());
+        // A decoded list has room for four items, and these items take kilobytes.
+        if let Some(spec) = &mut pod.spec {
+            spec.init_containers.iter_mut().chain([&mut spec.containers]).for_each(Vec::shrink_to_fit);
+            spec.volumes.iter_mut().for_each(Vec::shrink_to_fit);
+        }
         Self::new(Arc::new(pod))
     }
 }

@@ -168,6 +168,7 @@ impl Selectables {
     pub fn read<'a>(&self, resource: &'a Resource, json: &'a [u8]) -> Option<Selectable<'a>> {
         let parts = if resource.custom { None } else { self.outline.read(json) };
         let parts = parts.filter(|parts| parts.json(VERSION).is_none())?;
+        parts.json(NAME).filter(|name| name.starts_with('"'))?;
         let labels = parts.json(LABELS).map_or(Ok(BTreeMap::new()), serde_json::from_str).ok()?;
         Some(Selectable {
             uid: parts.text(UID).unwrap_or_default(),
@@ -273,8 +274,14 @@ mod tests {
             assert_eq!(read, Some(Selectable::of(resource, &object)), "{}", resource.plural);
         }
         let pods = resource("", "pods");
-        for unusual in [r#"{"metadata":{"resourceVersion":"1"}}"#, r#"{"metadata":{"labels":{"a":null}}}"#] {
-            assert_eq!(Selectables::of(&pods).read(&pods, unusual.as_bytes()), None, "{unusual}");
+        let unusual: [&[u8]; 4] = [
+            br#"{"metadata":{"name":"a","resourceVersion":"1"}}"#,
+            br#"{"metadata":{"name":"a","labels":{"a":null}}}"#,
+            br#"{"metadata":{"name":1}}"#,
+            b"{\"metadata\":{\"name\":\"a\"},\"skipped\":\"\xff\"}",
+        ];
+        for json in unusual {
+            assert_eq!(Selectables::of(&pods).read(&pods, json), None, "{}", json.escape_ascii());
         }
     }
 

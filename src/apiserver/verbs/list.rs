@@ -17,7 +17,7 @@ use crate::{
     store::{KeyValue, KvError, Range, keys, prefix_end},
     watchcache::Entry,
 };
-use api::meta::{selectable_fields::Selectables, status::Status};
+use api::meta::status::Status;
 use axum::response::Response;
 use base64::{Engine, prelude::BASE64_URL_SAFE_NO_PAD};
 use serde::{Deserialize, Serialize};
@@ -204,7 +204,7 @@ async fn stored(
         revision,
         ..Range::default()
     };
-    let (mut entries, reader) = (Vec::new(), Selectables::of(&ctx.stored));
+    let mut entries = Vec::new();
     loop {
         let page = ctx.server.kv_of(&ctx.stored).range(range.clone()).await;
         let page = page.map_err(|e| unreadable(ctx, e, &range, continued.then_some(&*start)))?;
@@ -212,8 +212,7 @@ async fn stored(
             range.revision = page.revision;
         }
         let seen = page.kvs.len();
-        let entry = |kv: &KeyValue| Arc::new(Entry::read(&ctx.stored, &reader, &kv.key[first.len()..], kv));
-        let made = page.kvs.iter().map(entry);
+        let made = page.kvs.iter().map(|kv| entry(ctx, &kv.key[first.len()..], kv));
         let mut made: Vec<_> = blocking::run(seen > SHORT, || made.collect());
         for (entry, kv) in made.iter().zip(&page.kvs) {
             match entry.is_damaged() && !entry.is_encrypted() {
@@ -245,6 +244,13 @@ async fn stored(
         }
         range.key = page.kvs.last().map_or(range.key, |last| format!("{}\0", last.key));
     }
+}
+
+/// The entry for a value from the store: the cached one, unless the object has changed since.
+fn entry(ctx: &Context, suffix: &str, kv: &KeyValue) -> Arc<Entry> {
+    let cached = ctx.cache().shard(&ctx.stored).and_then(|shard| shard.get(suffix));
+    let cached = cached.filter(|entry| entry.revision == kv.mod_revision && !entry.is_damaged());
+    cached.unwrap_or_else(|| Arc::new(Entry::new(&ctx.stored, suffix, kv)))
 }
 
 /// The error for a revision that the store could not read. For an expired continue token, it includes a new

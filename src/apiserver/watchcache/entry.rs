@@ -93,9 +93,10 @@ impl Entry {
         Entry { stored, damaged, ..Self::of(resource, key, kv.mod_revision, &object, document) }
     }
 
-    /// Like [`Entry::new`], but faster for an object of a built-in kind that an API server wrote: only the part
-    /// that selectors need is parsed.
-    pub(crate) fn read(resource: &Resource, reader: &Selectables, key: &str, kv: &KeyValue) -> Self {
+    /// Like [`Entry::new`], for a change that an API server has just written. Objects of built-in kinds are
+    /// then in canonical form, so only the part that selectors need is parsed. A listed value may be in the form
+    /// of an earlier release.
+    pub(super) fn written(resource: &Resource, reader: &Selectables, key: &str, kv: &KeyValue) -> Self {
         let read = || {
             let selectable = reader.read(resource, &kv.value)?;
             let document = Document::written(kv.value.clone(), reader.opening())?;

@@ -1,7 +1,7 @@
 //! Lists the whole store into the cache. The cache changes only when the list is complete.
 //!
-//! Each page is turned into entries while the next one is read, so the stored values, which take several times
-//! the memory of the entries, are never all in memory.
+//! The built-in objects of a page are turned into entries while the next page is read. Their stored values, which
+//! take several times the memory of the entries, are therefore never all in memory.
 
 use super::{Shard, Topology, WatchCache, shard::Listed};
 use crate::{
@@ -74,5 +74,40 @@ impl WatchCache {
         for (prefix, shard) in &topology.shards {
             shard.reset(lists.remove(prefix).unwrap_or_default(), revision);
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::store::{Kv, Op, Txn, memory::Memory};
+    use api::Catalog;
+    use std::sync::Arc;
+
+    #[tokio::test]
+    async fn all_pages_are_loaded_in_canonical_form() {
+        let kv = Arc::new(Memory::new());
+        let change = async |op| kv.txn(Txn { then: vec![op], ..Txn::default() }).await.unwrap();
+        let key = |number: u64| format!("/registry/configmaps/a/{number:04}");
+        // Earlier releases stored empty maps.
+        let old = r#"{"kind":"ConfigMap","apiVersion":"v1","metadata":{"name":"n"},"data":{}}"#;
+        for key in (0..=2 * PAGE).map(key).chain(["/registry/other/x".to_owned()]) {
+            change(Op::Put { key, value: old.into(), lease: 0 }).await;
+        }
+        let catalog = Catalog::builtin();
+        let maps = catalog.stored("", "configmaps").unwrap();
+        let cache = WatchCache::new(kv.clone(), "/registry", &catalog);
+        let first = cache.relist().await.unwrap();
+        let (listed, _) = cache.list(maps, "a");
+        assert_eq!((listed.len() as u64, cache.others("other/").len()), (2 * PAGE + 1, 1));
+        assert!(listed.iter().all(|entry| entry.parse().get("data").is_none()));
+
+        let mut watch = cache.shard(maps).unwrap().since(first).unwrap();
+        change(Op::Put { key: key(2 * PAGE), value: old.into(), lease: 0 }).await;
+        change(Op::Delete { key: key(PAGE) }).await;
+        cache.relist().await.unwrap();
+        let events = watch.read(9).unwrap();
+        let seen: Vec<_> = events.iter().map(|e| (&*e.old.as_ref().unwrap().key, e.new.is_some())).collect();
+        assert_eq!(seen, [("a/2000", true), ("a/1000", false)]);
     }
 }

@@ -201,7 +201,11 @@ impl Shard {
     pub(super) fn apply(&self, changes: &[(&str, &store::Event)]) {
         let mut state = self.write();
         for (suffix, change) in changes {
-            let new = change.value.as_ref().map(|kv| state.entry(suffix, kv));
+            let new = change
+                .value
+                .as_ref()
+                .map(|kv| Entry::written(&state.resource, &state.selectables, suffix, kv));
+            let new = new.map(|entry| state.shared(entry));
             state.apply(suffix, change.revision, new);
         }
         state.trim();
@@ -279,7 +283,11 @@ impl State {
 
     /// Builds the entry for a stored value.
     fn entry(&mut self, suffix: &str, kv: &KeyValue) -> Entry {
-        let mut entry = Entry::read(&self.resource, &self.selectables, suffix, kv);
+        self.shared(Entry::new(&self.resource, suffix, kv))
+    }
+
+    /// Moves the parts of an entry that others have too into the pool.
+    fn shared(&mut self, mut entry: Entry) -> Entry {
         entry.share(&self.resource, &mut self.pool);
         entry
     }

@@ -3,6 +3,7 @@
 use crate::common::{
     Api, call,
     kubelet::{in_a_namespace, webhook},
+    wait::until,
 };
 use apiserver::store::memory::Memory;
 use axum::{
@@ -11,6 +12,7 @@ use axum::{
     routing::post,
 };
 use base64::{Engine, prelude::BASE64_STANDARD};
+use futures::future::join_all;
 use serde_json::{Value, json};
 use std::{
     sync::Arc,
@@ -53,6 +55,7 @@ async fn answer(
             let patch = json!([{"op": "replace", "path": "/metadata/namespace", "value": "kube-system"}]);
             json!({"allowed": true, "patchType": "JSONPatch", "patch": BASE64_STANDARD.encode(patch.to_string())})
         }
+        "hang" => std::future::pending().await,
         "slow" => {
             tokio::time::sleep(Duration::from_secs(5)).await;
             json!({"allowed": true})
@@ -155,6 +158,7 @@ async fn inside() {
     let (url, bundle) = webhook(routes.merge(unusual(api.admin.clone())), &stop).await;
     let hooks = Hooks { api, asked, url, bundle };
     denials(&hooks).await;
+    hanging(&hooks).await;
     failures(&hooks).await;
     changes(&hooks).await;
     unreadable_answers(&hooks).await;
@@ -203,6 +207,25 @@ async fn denials(hooks: &Hooks) {
         (hooks.create("permitted", json!({})).await.0, hooks.calls()),
         (201, vec!["watch".to_owned()])
     );
+    hooks.forget("validating").await;
+}
+
+/// More requests than the server has threads wait for a webhook, and other requests are answered meanwhile.
+async fn hanging(hooks: &Hooks) {
+    const HELD: usize = 20;
+    hooks.register("validating", &[("hang", json!({"timeoutSeconds": 30}))]).await;
+    let held = join_all((0..HELD).map(|_| hooks.create("held", json!({}))));
+    let others = async {
+        until(async || hooks.asked.lock().len() == HELD).await;
+        let namespace = json!({"metadata": {"name": "beside"}}).to_string();
+        let written = hooks.api.call("POST", "/api/v1/namespaces", "application/json", &namespace).await;
+        (written.0, hooks.api.call("GET", MAPS, "application/json", "").await.0)
+    };
+    tokio::select! {
+        answers = held => panic!("the webhook's timeout came first: {answers:?}"),
+        codes = others => assert_eq!(codes, (201, 200)),
+    }
+    hooks.calls();
     hooks.forget("validating").await;
 }
 

@@ -13,16 +13,11 @@ pub(in crate::watchcache) struct Listed {
 impl Shard {
     /// Builds the entries for part of a list, from each key's suffix and value. The cached objects do not change.
     pub(in crate::watchcache) fn prepare(&self, part: &[(&str, &KeyValue)]) -> Vec<Listed> {
-        let state = self.read();
-        let (resource, reader) = (&state.resource, &state.selectables);
-        let mut list = blocking::map(part, |(suffix, kv)| Listed {
-            entry: Entry::read(resource, reader, suffix, kv),
-            created: kv.create_revision,
-        });
-        drop(state);
-        let State { resource, pool, .. } = &mut *self.write();
-        list.iter_mut().for_each(|listed| listed.entry.share(resource, pool));
-        list
+        let resource = self.read().resource.clone();
+        let entries =
+            blocking::map(part, |(suffix, kv)| (Entry::new(&resource, suffix, kv), kv.create_revision));
+        let mut state = self.write();
+        entries.into_iter().map(|(entry, created)| Listed { entry: state.shared(entry), created }).collect()
     }
 
     /// Loads a complete list in key order, read at `revision`. Differences from the cached objects become events,

@@ -208,3 +208,24 @@ async fn an_extender_chooses_among_the_victims() {
     stop.cancel();
     running.await.unwrap().unwrap();
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_extender_without_a_node_cache_gets_whole_victims() {
+    let cluster = Cluster::start().await;
+    let (extender, url) = Extender::start(&cluster.api).await;
+    extender.answers(json!({"preempt": "hang"}));
+    cluster.node("w1", "1");
+    let containers = json!([{"name": "c", "resources": {"requests": {"cpu": "1", GPU: "1"}}}]);
+    for (name, priority, node) in [("victim", 1, Some("w1")), ("urgent", 9, None)] {
+        let spec = json!({"priority": priority, "nodeName": node, "containers": containers});
+        cluster.api.create("pods", "default", json!({"metadata": {"name": name}, "spec": spec}));
+    }
+    let file = configuration(&url);
+    let text = std::fs::read_to_string(file.path()).unwrap();
+    std::fs::write(file.path(), text.replace("nodeCacheCapable: true", "nodeCacheCapable: false")).unwrap();
+    let (stop, running) = cluster.scheduler(&["--config", file.path().to_str().unwrap()]);
+    let (_, asked) = cluster.until("the extender's call", |_| extender.asked.lock().first().cloned()).await;
+    assert_eq!(asked["NodeNameToVictims"]["w1"]["Pods"][0]["spec"]["containers"], containers);
+    stop.cancel();
+    running.await.unwrap().unwrap();
+}
