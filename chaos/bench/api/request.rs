@@ -5,6 +5,7 @@ use std::path::Path;
 use futures::future::try_join_all;
 use http::{Method, Request};
 use http_body_util::BodyExt;
+use hyper_rustls::HttpsConnector;
 use hyper_util::client::legacy::{self, connect::HttpConnector};
 use hyper_util::rt::TokioExecutor;
 use kube::client::{Body, ConfigExt};
@@ -28,8 +29,10 @@ pub(crate) async fn connect(kubeconfig: &Path) -> Result<Client> {
     let mut tcp = HttpConnector::new();
     tcp.enforce_http(false);
     tcp.set_nodelay(true);
-    let tls = config.rustls_https_connector_with_connector(tcp)?;
-    let http = legacy::Client::builder(TokioExecutor::new()).http2_only(true).build(tls);
+    let mut tls = config.rustls_client_config()?;
+    tls.alpn_protocols = vec![b"h2".into()];
+    let connector = HttpsConnector::from((tcp, tls));
+    let http = legacy::Client::builder(TokioExecutor::new()).http2_only(true).build(connector);
     Ok(Client::new(config.base_uri_layer().layer(http), "default"))
 }
 
