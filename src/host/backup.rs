@@ -18,4 +18,5 @@ pub(crate) mod options;
 pub(crate) mod recovery;
 mod retention;
 pub(crate) mod schedule;
+pub(crate) mod source;
 pub(crate) mod time;

@@ -32,7 +32,11 @@ use crate::{
 };
 
 pub use agent::agent;
-pub use backup::{options::BackupOptions, time::Period};
+pub use backup::{
+    options::BackupOptions,
+    source::{RestoreSource, TargetTime},
+    time::Period,
+};
 pub use cluster::rolling::Ssh;
 pub use commands::backup::BackupFlags;
 pub use commands::config::ConfigCommand;
@@ -45,7 +49,7 @@ pub use commands::node::NodeCommand;
 pub use commands::recover::RecoverFlags;
 pub use commands::relocate::MoveFlags;
 pub use commands::reset::ResetFlags;
-pub use commands::restore::{RestoreFlags, TargetTime};
+pub use commands::restore::RestoreFlags;
 pub use commands::rotate_ca::RotateFlags;
 pub use commands::run::RunFlags;
 pub use commands::takeover::TakeoverFlags;

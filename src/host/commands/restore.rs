@@ -4,15 +4,14 @@
 use std::{
     fs,
     net::{IpAddr, Ipv4Addr},
-    path::{Path, PathBuf},
+    path::Path,
 };
 
-use jiff::Timestamp;
 use tokio::runtime::Handle;
 
 use crate::{
     Consent, Error, Result, Steps,
-    backup::{file::Contents, folder, recovery::Recovery, time},
+    backup::{file::Contents, recovery::Recovery, source::RestoreSource},
     cluster::{
         api::{endpoint, insecure_client, is_serving},
         ca_transfer,
@@ -33,19 +32,9 @@ use crate::{
 /// The flags of `trireme restore`.
 #[derive(clap::Args, Clone, Debug)]
 pub struct RestoreFlags {
-    /// Backup to restore: a file, or s3://BUCKET/KEY.
-    #[arg(required_unless_present = "to_time")]
-    pub file: Option<PathBuf>,
-    /// Restore to this point in time, using the archive (the continuous record of changes) on this host or in
-    /// the S3 bucket. Give a time (2026-11-25T17:40:00Z, "2026-11-25 18:40"), a duration before now (15m), or
-    /// "latest".
-    #[arg(long, value_name = "TIME", value_parser = parse_target_time, conflicts_with = "file")]
-    pub to_time: Option<TargetTime>,
-    /// Cluster to restore with --to-time, given as the name of its folder in the backup directory. The
-    /// default is the last cluster in which this host was a master. If this host never was a master
-    /// and only one cluster has backups, that cluster is restored.
-    #[arg(long, value_name = "ID", conflicts_with = "file")]
-    pub cluster: Option<String>,
+    /// The backup or the point in time to restore.
+    #[command(flatten)]
+    pub source: RestoreSource,
     /// Continue even if the backup belongs to a different cluster than the one this host was last a master
     /// of.
     #[arg(long)]
@@ -56,19 +45,6 @@ pub struct RestoreFlags {
     /// The options of the host.
     #[command(flatten)]
     pub options: Options,
-}
-
-/// The value of `--to-time`.
-#[derive(Clone, Copy, Debug)]
-pub enum TargetTime {
-    /// The latest point in the archive.
-    Latest,
-    /// A specific time.
-    Time(Timestamp),
-}
-
-fn parse_target_time(text: &str) -> std::result::Result<TargetTime, String> {
-    if text == "latest" { Ok(TargetTime::Latest) } else { time::parse_past_time(text).map(TargetTime::Time) }
 }
 
 /// Restores the cluster with this host as its first master.
@@ -97,7 +73,7 @@ fn prepare(flags: &RestoreFlags, job: &Job, steps: &Steps, handle: &Handle) -> R
     let mut host = request.host(Role::Master, Ipv4Addr::UNSPECIFIED.into())?;
     steps.step("checks", |progress| preflight::check(&host, progress))?;
     let paths = host.paths.clone();
-    let saved = steps.step("the backup", |_| find(flags, &request.options, &paths.store))?;
+    let saved = steps.step("the backup", |_| flags.source.open(&request.options, &paths.store))?;
     let Recovery { contents, authorities, .. } = &saved;
     let address = address::choose(request.options.address, Some(&contents.endpoint))?;
     host.address = address;
@@ -105,7 +81,7 @@ fn prepare(flags: &RestoreFlags, job: &Job, steps: &Steps, handle: &Handle) -> R
     let (token, settings) = (admin::Token::random().id().to_owned(), contents.settings.clone());
     let mut setup = Setup { cluster: Cluster { token, masters, settings, ..Cluster::default() }, host };
     ca_transfer::check_same_cluster("the backup", authorities, &paths.config.join("pki"))?;
-    let is_chosen = flags.other_cluster || flags.cluster.is_some();
+    let is_chosen = flags.other_cluster || flags.source.cluster.is_some();
     if let Some(identity) = contents.pki.get(previous_cluster::IDENTITY_FILE).filter(|_| !is_chosen) {
         previous_cluster::check(Path::new(previous_cluster::FILE), identity)?;
     }
@@ -139,18 +115,6 @@ fn prepare(flags: &RestoreFlags, job: &Job, steps: &Steps, handle: &Handle) -> R
     // On failure the store is removed, and the next attempt recreates it.
     made.inspect_err(|_| drop(fs::remove_dir_all(&paths.store)))?;
     Ok((setup, saved.time.strftime("%Y-%m-%d %H:%M:%S UTC").to_string()))
-}
-
-/// Locates the backup that the flags select, and unpacks it next to the store's directory.
-fn find(flags: &RestoreFlags, options: &Options, store: &Path) -> Result<Recovery> {
-    let scratch = folder::temp_dir_beside(store)?;
-    match (&flags.file, flags.to_time) {
-        (Some(file), _) => Recovery::from_file(file, options, scratch),
-        (None, Some(TargetTime::Time(time))) => {
-            Recovery::from_archive(Some(time), flags.cluster.as_deref(), options, scratch)
-        }
-        (None, _) => Recovery::from_archive(None, flags.cluster.as_deref(), options, scratch),
-    }
 }
 
 /// Checks that no cluster is running at the endpoint or at the former masters' addresses. Returns the virtual

@@ -1,0 +1,53 @@
+//! The flags of `trireme restore` that select a backup or a point in time.
+
+use std::path::{Path, PathBuf};
+
+use jiff::Timestamp;
+
+use super::{folder, recovery::Recovery, time};
+use crate::{Result, config::options::Options};
+
+/// The backup or the point in time to restore.
+#[derive(clap::Args, Clone, Debug)]
+pub struct RestoreSource {
+    /// Backup to restore: a file, or s3://BUCKET/KEY.
+    #[arg(required_unless_present = "to_time")]
+    pub file: Option<PathBuf>,
+    /// Restore to this point in time, using the archive (the continuous record of changes) on this host or in
+    /// the S3 bucket. Give a time (2026-11-25T17:40:00Z, "2026-11-25 18:40"), a duration before now (15m), or
+    /// "latest".
+    #[arg(long, value_name = "TIME", value_parser = parse_target_time, conflicts_with = "file")]
+    pub to_time: Option<TargetTime>,
+    /// Cluster to restore with --to-time, given as the name of its folder in the backup directory. The
+    /// default is the last cluster in which this host was a master. If this host never was a master
+    /// and only one cluster has backups, that cluster is restored.
+    #[arg(long, value_name = "ID", conflicts_with = "file")]
+    pub cluster: Option<String>,
+}
+
+/// The value of `--to-time`.
+#[derive(Clone, Copy, Debug)]
+pub enum TargetTime {
+    /// The latest point in the archive.
+    Latest,
+    /// A specific time.
+    Time(Timestamp),
+}
+
+fn parse_target_time(text: &str) -> std::result::Result<TargetTime, String> {
+    if text == "latest" { Ok(TargetTime::Latest) } else { time::parse_past_time(text).map(TargetTime::Time) }
+}
+
+impl RestoreSource {
+    /// Locates and verifies the backup, and unpacks it next to the store's directory.
+    pub(crate) fn open(&self, options: &Options, store: &Path) -> Result<Recovery> {
+        let (cluster, scratch) = (self.cluster.as_deref(), folder::temp_dir_beside(store)?);
+        match (&self.file, self.to_time) {
+            (Some(file), _) => Recovery::from_file(file, options, scratch),
+            (None, Some(TargetTime::Time(time))) => {
+                Recovery::from_archive(Some(time), cluster, options, scratch)
+            }
+            (None, _) => Recovery::from_archive(None, cluster, options, scratch),
+        }
+    }
+}
