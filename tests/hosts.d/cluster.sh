@@ -145,6 +145,42 @@ json() { # json CONDITION COMMAND…: the Python CONDITION holds for the command
     python3 -c "import json, sys; it = json.load(sys.stdin); assert $1, it" < <("${@:2}")
 }
 
+# Runs on a host, as `SEEN DELAY COMMAND…`. Kills the command's process group DELAY seconds after an `ok` line whose step is not in the
+# file SEEN, and adds all steps to that file. With $only, the line must contain that text. The status is 137 after a kill.
+killer='
+    seen=$1 delay=$2 && shift 2 && rm -f "$seen.output" && mkfifo "$seen.output" || exit 1
+    set -m
+    "$@" </dev/null >"$seen.output" 2>&1 &
+    group=$!
+    set +m
+    while IFS= read -r line; do
+        echo "$line"
+        [[ $line =~ ^ok\ +(.*[^\ ])\ +[0-9.]+\ s$ ]] && [[ $(<"$seen") != *"<${BASH_REMATCH[1]}>"* ]] || continue
+        echo "<${BASH_REMATCH[1]}>" >>"$seen"
+        [[ -n $killed || $line != *"$only"* ]] || { killed=1 && sleep "$delay" && kill -KILL -- "-$group"; } 2>/dev/null
+    done <"$seen.output"
+    wait $group 2>/dev/null'
+
+# Runs the command until a run succeeds. Each run is killed with its children in the step that follows the first step that no
+# earlier run has finished. Fails if a run fails by itself, or if none was killed.
+killed_at_each_step() { # [kill_after=SECONDS] killed_at_each_step HOST COMMAND…
+    local kills=0 status
+    on "$1" truncate --size 0 /run/steps || return 1
+    while :; do
+        on "$1" bash -c "$killer" killer /run/steps "${kill_after:-0.005}" "${@:2}"
+        status=$?
+        [ $status = 137 ] || break
+        echo "--- kill $((++kills))"
+    done
+    note "kills: $kills"
+    [ $status = 0 ] && [ $kills -gt 0 ]
+}
+
+killed_after() { # [kill_after=SECONDS] killed_after STEP HOST COMMAND…: runs the command once, and kills it in the step after STEP
+    on "$2" truncate --size 0 /run/steps && on "$2" "only=$1" bash -c "$killer" killer /run/steps "${kill_after:-0.005}" "${@:3}"
+    [ $? = 137 ]
+}
+
 ssh="ssh -o BatchMode=yes -o StrictHostKeyChecking=accept-new -l root"
 keys() { # h1 can log in as root on the other hosts
     local host
