@@ -2,6 +2,7 @@
 //! and add their findings to a `report`; `static_pods` and `kubelets` act.
 
 pub(crate) mod data;
+pub(crate) mod dependents;
 pub(crate) mod etcd;
 pub(crate) mod flags;
 pub(crate) mod kubeadm_dir;
@@ -11,3 +12,5 @@ pub(crate) mod report;
 pub(crate) mod static_pods;
 #[cfg(test)]
 mod tests;
+
+pub(crate) use dependents::dependents;
