@@ -35,8 +35,10 @@ names() { # names HOST…: these hosts get the balancer's name in /etc/hosts, an
     done
 }
 
-# A pod that takes longer to terminate than the five seconds that logind waits by default.
+# A pod that takes longer to terminate than the five seconds that logind waits by default. The toleration keeps it from
+# being evicted, and so deleted, before its status is checked.
 slow='{"apiVersion": "v1", "kind": "Pod", "metadata": {"name": "slow"}, "spec": {
+    "tolerations": [{"operator": "Exists", "effect": "NoExecute"}],
     "volumes": [{"name": "host", "hostPath": {"path": "/var/tmp"}}],
     "containers": [{"name": "slow", "image": "trireme.local/pause:1", "volumeMounts": [{"name": "host", "mountPath": "/host"}],
         "command": ["/bin/sh", "-c", "trap \"sleep 7; touch /host/ended; exit 3\" TERM; sleep 3600 & wait"]}]}}'
