@@ -45,6 +45,8 @@ pub(crate) fn endpoint(config: &Path) -> Result<String> {
 pub(crate) fn insecure_client(url: &str) -> Result<Client> {
     let mut config = Config::new(url.parse().map_err(Error::api(format!("call {url}")))?);
     config.accept_invalid_certs = true;
+    // Without a list, the client loads the system's CAs, and fails on a host that has none.
+    config.root_cert = Some(Vec::new());
     client_from_config(config)
 }
 
