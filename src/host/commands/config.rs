@@ -49,11 +49,11 @@ pub(crate) fn config(command: &ConfigCommand, steps: &Steps, handle: &Handle) ->
 }
 
 fn check_files(file: Option<&Path>) -> Result<String> {
-    let sources = file.map_or_else(Sources::read, Sources::with_config)?;
+    let sources = file.map_or_else(Sources::for_command, Sources::with_config)?;
     let name = file.unwrap_or(Path::new(CONFIG)).display().to_string();
     let options = sources.options().unwrap_or_default();
     let setup = if Setup::exists() { Setup::read()? } else { planned_setup(&options) };
-    let config_errors = check::validate(&sources, &setup, &check::parse_with_component);
+    let config_errors = check::validate_for_command(&sources, &setup, &check::parse_with_component);
     if !config_errors.is_empty() {
         let listed = check::format_errors(&config_errors).replace(CONFIG, &name);
         return Err(Error::Refused(format!("the configuration is invalid:\n{listed}")));
@@ -64,6 +64,9 @@ fn check_files(file: Option<&Path>) -> Result<String> {
     };
     let notes: String =
         check::validate_against_settings(&options, &setup.cluster.settings).iter().map(note).collect();
+    let absent =
+        (!Path::new(&name).exists()).then(|| format!("note: there is no {name}, so the defaults apply\n"));
+    let notes = absent.unwrap_or(notes);
     Ok(format!("{notes}The configuration is valid.\n"))
 }
 
@@ -78,9 +81,9 @@ fn planned_setup(options: &Options) -> Setup {
 }
 
 fn apply(steps: &Steps, handle: &Handle) -> Result<String> {
-    let (mut setup, sources) = (Setup::read()?, Sources::read()?);
+    let (mut setup, sources) = (Setup::read()?, Sources::for_command()?);
     steps.step("checks", |_| {
-        check::ensure_valid(&check::validate(&sources, &setup, &check::parse_with_component))
+        check::ensure_valid(&check::validate_for_command(&sources, &setup, &check::parse_with_component))
     })?;
     let options = sources.options().unwrap_or_default();
     let mut is_changed = false;

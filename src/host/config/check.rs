@@ -1,5 +1,6 @@
 //! Finds the errors in a host's configuration, each with its file and line.
 
+mod files;
 mod rules;
 #[cfg(test)]
 mod tests;
@@ -18,6 +19,7 @@ use crate::{
     machine::exec,
 };
 
+pub(crate) use files::missing_files;
 pub(crate) use rules::{
     InvalidOption, is_certificate_name, validate_against_routes, validate_against_settings,
 };
@@ -31,6 +33,13 @@ pub(crate) enum Location {
     Flags(usize),
     /// In a flag of the command, or in the default of an option.
     Option,
+}
+
+impl Location {
+    /// The name under which a component's flags are listed here.
+    fn subject(&self, program: &str) -> String {
+        if matches!(self, Self::Flags(_)) { program.to_owned() } else { format!("{program}-arg") }
+    }
 }
 
 /// An error, with what to do about it.
@@ -99,6 +108,15 @@ pub(crate) fn validate(sources: &Sources, setup: &Setup, parser: Parser<'_>) -> 
     match parse(sources) {
         Ok(options) => validate_options(&options, sources, setup, parser),
         Err(config_error) => std::iter::once(config_error).chain(validate_flag_lines(sources)).collect(),
+    }
+}
+
+/// The errors of [`validate`] or, if there are none, the files that are missing.
+pub(crate) fn validate_for_command(sources: &Sources, setup: &Setup, parser: Parser<'_>) -> Vec<ConfigError> {
+    let found = validate(sources, setup, parser);
+    match parse(sources) {
+        Ok(options) if found.is_empty() => missing_files(&options, sources, setup),
+        _ => found,
     }
 }
 
@@ -184,6 +202,20 @@ fn validate_component(
     parser: Parser<'_>,
 ) -> Option<ConfigError> {
     let program = component.program;
+    let given = operator_flags(program, options, sources);
+    let first = given.first()?;
+    let why = if given.iter().any(|(_, word)| word == "--") {
+        "'--' is not a flag".to_owned()
+    } else {
+        parser(&command_line::build(component, &setup.cluster, &setup.host, sources, options)).err()?
+    };
+    let named = |word: &str| message_words(&why).any(|part| part == command_line::name(word).unwrap_or(word));
+    let (location, _) = given.iter().find(|(_, word)| named(word)).unwrap_or(first);
+    Some(ConfigError { location: location.clone(), text: format!("{}: {why}", location.subject(program)) })
+}
+
+/// The words that the files add to a component's command line, each with its location.
+fn operator_flags(program: &str, options: &Options, sources: &Sources) -> Vec<(Location, String)> {
     let key = format!("{program}-arg");
     let lines = sources.lines().filter_map(|line| Some((line.number, line.words?)));
     let of_lines = lines.filter(|(_, words)| words[0] == program).flat_map(|(number, words)| {
@@ -193,15 +225,5 @@ fn validate_component(
         sources.line_of(&key, word).map_or(Location::Option, |line| Location::Config(Some(line)))
     };
     let of_options = options.arguments(program).into_iter().map(|word| (location(&word), word));
-    let given: Vec<(Location, String)> = of_lines.chain(of_options).collect();
-    let first = given.first()?;
-    let why = if given.iter().any(|(_, word)| word == "--") {
-        "'--' is not a flag".to_owned()
-    } else {
-        parser(&command_line::build(component, &setup.cluster, &setup.host, sources, options)).err()?
-    };
-    let named = |word: &str| message_words(&why).any(|part| part == command_line::name(word).unwrap_or(word));
-    let (location, _) = given.iter().find(|(_, word)| named(word)).unwrap_or(first);
-    let subject = if matches!(location, Location::Flags(_)) { program } else { &key };
-    Some(ConfigError { location: location.clone(), text: format!("{subject}: {why}") })
+    of_lines.chain(of_options).collect()
 }

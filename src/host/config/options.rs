@@ -8,9 +8,10 @@ use ipnet::Ipv4Net;
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    backup::options::BackupOptions,
+    backup::{options::BackupOptions, time::Period},
     config::{
         components::{Host, HostPaths, Role},
+        list::{comma_separated, one_or_many},
         registries::Registry,
         settings::{NetworkPlugin, Settings},
     },
@@ -40,9 +41,11 @@ pub struct Options {
     pub no_kubelet: Option<bool>,
     /// Label of this host's Node (repeatable).
     #[arg(long, help_heading = HOST_HEADING, value_name = "KEY=VALUE")]
+    #[serde(deserialize_with = "comma_separated")]
     pub node_label: Vec<String>,
     /// Taint with which this host's Node registers (repeatable).
     #[arg(long, help_heading = HOST_HEADING, value_name = "KEY[=VALUE]:EFFECT")]
+    #[serde(deserialize_with = "comma_separated")]
     pub node_taint: Vec<String>,
     /// Directory for the store's data on a master [default: /var/lib/trireme].
     #[arg(long, help_heading = HOST_HEADING, value_name = "DIR")]
@@ -61,10 +64,12 @@ pub struct Options {
     pub https_proxy: Option<String>,
     /// Host, domain or CIDR to reach without the proxy (repeatable).
     #[arg(long, help_heading = HOST_HEADING, value_name = "HOST", value_delimiter = ',')]
+    #[serde(deserialize_with = "comma_separated")]
     pub no_proxy: Vec<String>,
     /// Settings for an image registry (repeatable; `registries` in config.yaml): its name, then any of
     /// mirror=URL, ca-file=FILE, username=NAME, password-file=FILE and plain-http, separated by commas.
     #[arg(long = "registry", alias = "registries", help_heading = HOST_HEADING, value_name = "HOST[:PORT],…")]
+    #[serde(deserialize_with = "one_or_many")]
     pub registries: Vec<Registry>,
 
     /// Name or address at which hosts and users reach the API. It cannot change later. If you give an unused
@@ -83,6 +88,7 @@ pub struct Options {
     pub cluster_domain: Option<String>,
     /// Additional name or address in the API servers' certificates (repeatable).
     #[arg(long, help_heading = CLUSTER_HEADING, value_name = "NAME", value_delimiter = ',')]
+    #[serde(deserialize_with = "comma_separated")]
     pub tls_san: Vec<String>,
     /// Time within which the pods of a dead node are replaced. Give a duration of at least 30s, or
     /// "kubernetes" to use the default timing of upstream Kubernetes, which takes 350s [default: 40s].
@@ -98,21 +104,27 @@ pub struct Options {
 
     /// Extra flag for the store.
     #[arg(long, help_heading = COMPONENT_HEADING, value_name = "FLAG", allow_hyphen_values = true)]
+    #[serde(deserialize_with = "one_or_many")]
     pub store_arg: Vec<String>,
     /// Extra flag for the API server.
     #[arg(long, help_heading = COMPONENT_HEADING, value_name = "FLAG", allow_hyphen_values = true)]
+    #[serde(deserialize_with = "one_or_many")]
     pub kube_apiserver_arg: Vec<String>,
     /// Extra flag for the scheduler.
     #[arg(long, help_heading = COMPONENT_HEADING, value_name = "FLAG", allow_hyphen_values = true)]
+    #[serde(deserialize_with = "one_or_many")]
     pub kube_scheduler_arg: Vec<String>,
     /// Extra flag for the controller manager.
     #[arg(long, help_heading = COMPONENT_HEADING, value_name = "FLAG", allow_hyphen_values = true)]
+    #[serde(deserialize_with = "one_or_many")]
     pub kube_controller_manager_arg: Vec<String>,
     /// Extra flag for the kubelet.
     #[arg(long, help_heading = COMPONENT_HEADING, value_name = "FLAG", allow_hyphen_values = true)]
+    #[serde(deserialize_with = "one_or_many")]
     pub kubelet_arg: Vec<String>,
     /// Extra flag for kube-proxy.
     #[arg(long, help_heading = COMPONENT_HEADING, value_name = "FLAG", allow_hyphen_values = true)]
+    #[serde(deserialize_with = "one_or_many")]
     pub kube_proxy_arg: Vec<String>,
 
     /// Scheduled backups and the archive.
@@ -128,7 +140,7 @@ const MIN_FAILOVER_SECONDS: u64 = 30;
 
 /// Parses `pod-failover` into seconds; `None` for Kubernetes' defaults.
 pub(crate) fn failover_seconds(text: &str) -> Result<Option<u64>, String> {
-    match serve::flags::duration(text).map(|time| time.as_secs()) {
+    match text.parse::<Period>().map(|period| period.duration.as_secs()) {
         _ if text == "kubernetes" => Ok(None),
         Ok(seconds @ MIN_FAILOVER_SECONDS..=86_400) => Ok(Some(seconds)),
         _ => Err(format!("must be a duration from {MIN_FAILOVER_SECONDS}s to 24h, or \"kubernetes\"")),

@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 pub struct Registry {
     pub(crate) name: Name,
     /// Tried in this order before the registry itself.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[serde(default, deserialize_with = "super::list::one_or_many", skip_serializing_if = "Vec::is_empty")]
     pub(crate) mirrors: Vec<Mirror>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) username: Option<String>,

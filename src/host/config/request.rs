@@ -52,7 +52,7 @@ pub(crate) struct Request {
 impl Request {
     /// Reads the host's files and overrides them with the flags.
     pub(crate) fn new(flags: &Options) -> Result<Self> {
-        let files = Sources::read()?;
+        let files = Sources::for_command()?;
         let of_file = check::parse(&files).map_err(|config_error| check::to_error(&[config_error]))?;
         let (mut all, given) = (set_keys(&of_file), set_keys(flags));
         merge(&mut all, &given);
@@ -74,7 +74,8 @@ impl Request {
             &self.files(),
             setup,
             &check::parse_with_component,
-        ))
+        ))?;
+        check::ensure_valid(&check::missing_files(&self.options, &self.files(), setup))
     }
 
     /// Refuses options that are invalid, differ from the cluster's, or collide with this host's routes.

@@ -5,12 +5,18 @@ use std::{fs, io::ErrorKind, path::Path};
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 
-use crate::{Error, Result, config::options::Options};
+use crate::{
+    Error, Result,
+    config::{options::Options, parse_error},
+};
 
 /// The configuration file.
 pub(crate) const CONFIG: &str = "/etc/trireme/config.yaml";
 /// Extra flags of components, one component per line: `kube-proxy --enforce-network-policy=false`.
 pub(crate) const FLAGS: &str = "/etc/trireme/flags";
+/// The names that people give the configuration file by mistake, in any case.
+const MISNAMED: [&str; 7] =
+    ["config.yml", "config.yaml", "config.yaml.txt", "config.json", "config", "trireme.yaml", "trireme.yml"];
 /// The largest file that is read, in bytes.
 const MAX_FILE_BYTES: u64 = 1 << 20;
 
@@ -36,6 +42,12 @@ impl Sources {
         Ok(Self { config: read_text(Path::new(CONFIG))?, flags: read_text(Path::new(FLAGS))? })
     }
 
+    /// Reads the host's files for a command. Unlike a start, a command refuses a misnamed `config.yaml`.
+    pub(crate) fn for_command() -> Result<Self> {
+        check_file_name(Path::new(CONFIG))?;
+        Self::read()
+    }
+
     /// Reads the host's `flags`, and another file in place of `config.yaml`.
     pub(crate) fn with_config(file: &Path) -> Result<Self> {
         fs::metadata(file).map_err(Error::file("read", file))?;
@@ -48,21 +60,8 @@ impl Sources {
         let mut empty: Map<String, Value> = serde_saphyr::from_str(&self.config).unwrap_or_default();
         let known = serde_json::to_value(Options::default()).unwrap_or_default();
         empty.retain(|key, value| value.is_null() && known.get(key).is_some());
-        let parsed =
-            serde_saphyr::from_str::<Option<Options>>(&self.without(&empty).config).map_err(|error| {
-                let line = error.location().and_then(|place| usize::try_from(place.line()).ok());
-                // The snippet is dropped, because it may contain a password.
-                let text = error.without_snippet().to_string();
-                // The parser may blame an earlier line for one that is indented with a tab.
-                let is_cause = |index: &usize| line == Some(index + 1) || breaks_syntax(&self.config, *index);
-                match self.config.lines().position(is_indented_by_tab).filter(is_cause) {
-                    Some(index) => {
-                        (Some(index + 1), "the line is indented with a tab: use spaces".to_owned())
-                    }
-                    None => (line, text.split(" at line ").next().unwrap_or_default().to_owned()),
-                }
-            });
-        Ok(parsed?.unwrap_or_default())
+        let parsed = serde_saphyr::from_str::<Option<Options>>(&self.without(&empty).config);
+        Ok(parsed.map_err(|error| parse_error::describe(&error, &self.config))?.unwrap_or_default())
     }
 
     /// The lines of `flags` that are neither empty nor comments, split as a shell does.
@@ -121,17 +120,16 @@ pub(crate) fn read_text(path: &Path) -> Result<String> {
     Ok(text.trim_start_matches('\u{feff}').replace("\r\n", "\n"))
 }
 
-/// Whether `yaml` is well-formed before the line with this index, but not with that line.
-fn breaks_syntax(yaml: &str, index: usize) -> bool {
-    let parses = |count: usize| {
-        let head: String = yaml.split_inclusive('\n').take(count).collect();
-        serde_saphyr::from_str::<Option<Value>>(&head).is_ok()
-    };
-    parses(index) && !parses(index + 1)
-}
-
-fn is_indented_by_tab(line: &str) -> bool {
-    line.trim_start_matches(' ').starts_with('\t') && !line.trim().is_empty()
+/// Refuses a file that was meant to be `config`, such as `config.yml`, if `config` itself is missing.
+pub(crate) fn check_file_name(config: &Path) -> Result<()> {
+    let folder = config.parent().filter(|_| !config.exists());
+    let files = folder.and_then(|folder| fs::read_dir(folder).ok()).into_iter().flatten().flatten();
+    let mut misnamed =
+        files.filter(|file| MISNAMED.iter().any(|name| file.file_name().eq_ignore_ascii_case(name)));
+    misnamed.next().map_or(Ok(()), |file| {
+        let (found, config) = (file.path(), config.display());
+        Err(Error::Refused(format!("{} is not read: rename it to {config}, or remove it", found.display())))
+    })
 }
 
 /// Finds the top-level `key` in the YAML `text`. Returns the index of its first line, and all lines of the

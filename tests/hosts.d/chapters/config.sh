@@ -73,7 +73,12 @@ step "a host with another pod network is refused" refused "10.50.0.0/16" on h2 $
 step "a host with a route into the pod network is refused" routed h2 10.50.7.0/24 refused "overlaps" on h2 $join
 step "and nothing was changed" untouched h2
 step "h2: trireme join --master" join_node h2 $master
+step "h3 has no CA certificates, and a config.yml" on h3 sh -c 'rm -r /etc/ssl/certs && mkdir -p /etc/trireme &&
+    printf "no-proxy: a.test, b.test\nkubelet-arg: --max-pods=200\n" >/etc/trireme/config.yml'
+step "the file's name is refused" eval 'refused "rename it" on h3 trireme config check && refused "rename it" on h3 $join &&
+    on h3 mv /etc/trireme/config.yml $config'
 step "h3: trireme join" join_node h3 $join
+step "its kubelet has the flag" eval 'k get node h3 --output "jsonpath={.status.capacity.pods}" | grep -x 200'
 step "the demo app, with a pod on each" eval 'demo && spread'
 for host in h1 h2 h3; do step "$host has the cluster's networks and domain" until_true 30 learnt $host; done
 step "h4: trireme join --master, with a taint" join_node h4 $master --node-taint cargo=oars:NoSchedule
@@ -94,6 +99,7 @@ step "config check: an unknown key" mistake "pod-netwrok" "pod-netwrok: 10.50.0.
 step "config check: a repeated key" mistake "cluster-domain" "cluster-domain: ship.test"
 step "config check: a wrong value" mistake "pod-failover" "pod-failover: soon"
 step "config check: an unknown flag of a component" mistake "no-such-flag" "kubelet-arg: [no-such-flag=1]"
+step "config check: a missing file" mistake "does not exist" "kube-apiserver-arg: audit-policy-file=/missing"
 step "config check: a network that cannot change" mistake "10.50.0.0/16" "pod-network: 10.51.0.0/16"
 port=10000
 step "a master survives an unknown key" survives $config "no-such-key: 1"

@@ -147,3 +147,105 @@ fn flags_are_added_to_the_file_and_its_comments_stay() {
     );
     check("{\"name\": \"m1\"}", "name: m1\nnode-label:\n- b=2\n");
 }
+
+#[test]
+fn one_value_is_a_list_of_one() {
+    let read = |config: &str| json!(sources::set_keys(&files(config, "").options().unwrap()));
+    for (short, long) in [
+        ("tls-san: k8s.example.com", "tls-san: [k8s.example.com]"),
+        ("no-proxy: a, 10.0.0.0/8,", "no-proxy: [a, 10.0.0.0/8]"),
+        ("no-proxy:\n- a,b\n- c", "no-proxy: [a, b, c]"),
+        ("node-label: a=1,b=2", "node-label: [a=1, b=2]"),
+        ("node-taint: gpu:NoSchedule", "node-taint: ['gpu:NoSchedule']"),
+        (
+            "kubelet-arg: --system-reserved=cpu=1,memory=1Gi",
+            "kubelet-arg: ['--system-reserved=cpu=1,memory=1Gi']",
+        ),
+        (
+            "registries:\n  name: a.test\n  mirrors: https://b.test",
+            "registries: [{name: a.test, mirrors: ['https://b.test']}]",
+        ),
+    ] {
+        assert_eq!(read(short), read(long), "{short}");
+        assert_ne!(read(short), json!({}), "{short}");
+    }
+    assert_eq!(read("no-proxy: a,b"), json!({"no-proxy": ["a", "b"]}));
+}
+
+#[test]
+fn a_value_of_the_wrong_form_is_explained() {
+    let mut wrong = Vec::new();
+    for (config, expect) in [
+        ("backup:\n  keep: 0", "line 2: keep must be a whole number of at least 1"),
+        ("backup:\n  keep: -1", "line 2: keep must be a whole number of at least 1"),
+        ("backup:\n  max-disk-percent: 10%", "line 2: max-disk-percent must be a whole number from 1 to 100"),
+        ("backup:\n  max-disk-percent: 300", "line 2: max-disk-percent must be a whole number from 1 to 100"),
+        ("backup:\n  interval: daily", "line 2: interval must be a duration such as"),
+        ("backup: true", "line 1: backup must consist of lines of the form"),
+        ("name=m1", "line 1: the file must consist of lines of the form"),
+        ("name: m1\n---\ndedicated: true", "a second YAML document begins here"),
+        ("dedicated: maybe", "line 1: dedicated must be true or false"),
+        ("container-runtime: podman", "line 1: container-runtime must be one of containerd, docker"),
+        ("tls-san:\n- *.example.com", "line 2: a value that begins with * needs quotes"),
+        ("kubelet-arg:\n  max-pods: 200", "kubelet-arg must be a flag such as --v=4"),
+        ("kubelet-arg:\n- max-pods: 200", "line 2: kubelet-arg must be a flag such as --v=4"),
+        ("node-label:\n  disk: ssd", "node-label must be KEY=VALUE"),
+        ("name: [m1]", "line 1: name has the wrong form"),
+        ("tls_sans: [a]", "line 1: unknown key \"tls_sans\": use tls-san"),
+        ("podNetwork: 10.0.0.0/16", "use pod-network"),
+        ("backup-interval: 1h", "put interval below \"backup:\""),
+        ("s3-bucket: a", "put s3-bucket below \"backup:\""),
+        ("registries:\n- username: a", "the key name is missing"),
+        ("name: 'm1", "this is not valid YAML"),
+    ] {
+        let found = parse(&files(config, "")).unwrap_err().to_string();
+        wrong.extend((!found.contains(expect)).then(|| format!("{config:?}: {found}")));
+    }
+    assert!(wrong.is_empty(), "{wrong:#?}");
+}
+
+#[test]
+fn a_command_finds_missing_files_and_a_start_does_not() {
+    let (folder, mut setup) = (tempfile::tempdir().unwrap(), Setup::example(Role::Master));
+    setup.host.paths.config = folder.path().into();
+    let missing = |config: &str, flags: &str| {
+        let sources = files(config, flags);
+        assert_eq!(validate(&sources, &setup, &parser), []);
+        format_errors(&validate_for_command(&sources, &setup, &parser))
+    };
+    let found =
+        missing("kube-apiserver-arg:\n- --audit-log-path=/none/log\n- --audit-policy-file=/none/a", "");
+    assert_eq!(
+        found,
+        "/etc/trireme/config.yaml, line 3: kube-apiserver-arg --audit-policy-file: /none/a does not exist: \
+         create it, or correct the path"
+    );
+    assert!(
+        missing("", "kube-scheduler --config /none/b").contains("flags, line 1: kube-scheduler --config")
+    );
+    assert!(missing("backup:\n  s3-ca-file: /none/c", "").contains("line 2: s3-ca-file: /none/c"));
+    assert_eq!(
+        missing("kube-apiserver-arg: [audit-policy-file=/dev/null, runtime-config=api/all=true]", ""),
+        ""
+    );
+
+    let generated = format!("kube-apiserver-arg: --oidc-ca-file={}/pki/ca.crt", folder.path().display());
+    assert_eq!(missing(&generated, ""), "");
+    std::fs::create_dir(folder.path().join("pki")).unwrap();
+    assert!(missing(&generated, "").contains("pki/ca.crt does not exist"));
+}
+
+#[test]
+fn a_misnamed_file_is_refused_unless_the_right_one_exists() {
+    let folder = tempfile::tempdir().unwrap();
+    let config = folder.path().join("config.yaml");
+    let create = |name: &str| std::fs::write(folder.path().join(name), "").unwrap();
+    create("config.yaml.bak");
+    sources::check_file_name(&config).unwrap();
+    create("Config.yml");
+    assert!(
+        sources::check_file_name(&config).unwrap_err().to_string().contains("Config.yml is not read: rename")
+    );
+    create("config.yaml");
+    sources::check_file_name(&config).unwrap();
+}
