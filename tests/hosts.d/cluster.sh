@@ -164,16 +164,18 @@ killer='
 # Runs the command until a run succeeds. Each run is killed with its children in the step that follows the first step that no
 # earlier run has finished. Fails if a run fails by itself, or if none was killed.
 killed_at_each_step() { # [kill_after=SECONDS] killed_at_each_step HOST COMMAND…
-    local kills=0 status
+    local kills=0 status last=ok
     on "$1" truncate --size 0 /run/steps || return 1
     while :; do
-        on "$1" bash -c "$killer" killer /run/steps "${kill_after:-0.005}" "${@:2}"
-        status=$?
-        [ $status = 137 ] || break
+        on "$1" bash -c "$killer" killer /run/steps "${kill_after:-0.005}" "${@:2}" 2>&1 | tee "$work/killed.log"
+        status=${PIPESTATUS[0]}
+        [ "$status" = 137 ] || break
+        last=$(grep -v '^killer: ' "$work/killed.log" | tail -1)
         echo "--- kill $((++kills))"
     done
     note "kills: $kills"
-    [ $status = 0 ] && [ $kills -gt 0 ]
+    # A run that was killed after its final message had finished, so the next run may refuse to do the same again.
+    [[ $status = 0 || ! $last =~ ^(ok\ |ok$|\ \ …) ]] && [ $kills -gt 0 ]
 }
 
 killed_after() { # [kill_after=SECONDS] killed_after STEP HOST COMMAND…: runs the command once, and kills it in the step after STEP
