@@ -4,6 +4,7 @@ pub(crate) mod addons;
 pub(crate) mod api;
 pub(crate) mod ca_transfer;
 pub(crate) mod conflicts;
+pub(crate) mod copies;
 pub(crate) mod discovery;
 pub(crate) mod health;
 pub(crate) mod info;

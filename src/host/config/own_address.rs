@@ -10,9 +10,11 @@ use std::{
 };
 
 use admin::{Kubeconfig, Mode};
+use tokio::runtime::Handle;
 
 use crate::{
     Error, Result,
+    cluster::copies::{self, Verdict},
     config::{
         components::{API_PORT, Host, Role},
         options::Options,
@@ -66,6 +68,46 @@ pub(crate) fn watch() -> Result<()> {
         Some(_) => exec::run("systemctl", &["restart", "--no-block", setup.unit()]).map(drop),
         None => Err(Error::Refused(format!("{loss}, and no other address reaches a master"))),
     }
+}
+
+/// The evidence that this machine is a copy of the host that `setup` describes, as a phrase for [`copy_message`].
+/// It may take 15 s if the address or the machine ID has changed.
+pub(crate) fn original_of(setup: &Setup, handle: &Handle) -> Option<String> {
+    match handle.block_on(copies::examine(setup, is_lost(&setup.host))) {
+        Verdict::Copy(evidence) | Verdict::CopyOfRunning(evidence) => Some(evidence),
+        Verdict::Original | Verdict::Unknown => None,
+    }
+}
+
+/// [`original_of`] without a query of the cluster. It knows what the host's last start has found.
+pub(crate) fn known_original_of(setup: &Setup) -> Option<String> {
+    copies::recorded(setup, is_lost(&setup.host))
+}
+
+/// Fails on a copy of a host.
+pub(crate) fn refuse_copy(setup: &Setup, handle: &Handle) -> Result<()> {
+    original_of(setup, handle).map_or(Ok(()), |evidence| Err(copy_error(setup, &evidence)))
+}
+
+/// Lets this machine be the host from now on, as `trireme move` does. Fails on a copy whose original runs.
+pub(crate) fn take_place(setup: &Setup, handle: &Handle) -> Result<()> {
+    match handle.block_on(copies::examine(setup, is_lost(&setup.host))) {
+        Verdict::CopyOfRunning(evidence) => Err(copy_error(setup, &evidence)),
+        _ => copies::adopt(),
+    }
+}
+
+/// The statement that this machine is a copy.
+pub(crate) fn copy_message(setup: &Setup, evidence: &str) -> String {
+    format!("this machine is a copy of the host {}: {evidence}", setup.host.name)
+}
+
+/// The advice that follows [`copy_message`].
+pub(crate) const COPY_REMEDY: &str = "run trireme reset here, which cleans only this machine, and join it under its own \
+    name; or, if it replaces the original, turn that off for good and run trireme move here";
+
+fn copy_error(setup: &Setup, evidence: &str) -> Error {
+    Error::Refused(format!("{}. To go on, {COPY_REMEDY}", copy_message(setup, evidence)))
 }
 
 /// The advice that is printed when the host has lost its address (see [`lost_message`]).

@@ -1,0 +1,220 @@
+//! Recognizes a machine that was made from a copy of a host's disk, and so has that host's credentials.
+//!
+//! Invariants:
+//! - Neither a new machine ID nor a new address makes a copy. Both together do, or a running original.
+//! - A machine that has seen its original running stays a copy when the original stops, until `trireme move`.
+
+use std::{fs, net::IpAddr, path::Path, time::Duration};
+
+use admin::Mode;
+use k8s_openapi::api::{coordination::v1::Lease, core::v1::Node};
+use kube::{Api, Client};
+use serde::{Deserialize, Serialize};
+use tokio::time::{Instant, sleep, timeout};
+
+use crate::{
+    Error, Result,
+    cluster::{
+        api::{connect, connect_to},
+        store_members::StoreClient,
+    },
+    config::{
+        components::{API_PORT, Role, url},
+        setup::Setup,
+    },
+    machine::{address, exec},
+};
+
+/// The record of the machine on which this host last started. Earlier releases have none.
+const RECORD_FILE: &str = "/var/lib/trireme/machine.json";
+/// Timeout for each query of the cluster. It delays a start while the cluster is down.
+const QUERY_TIMEOUT: Duration = Duration::from_secs(2);
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
+
+#[derive(Debug, Default, Deserialize, PartialEq, Serialize)]
+#[serde(rename_all = "camelCase")]
+struct Record {
+    machine_id: String,
+    /// The host's address when its original was seen running, and the evidence.
+    original: Option<(IpAddr, String)>,
+}
+
+impl Record {
+    fn read() -> Self {
+        fs::read(RECORD_FILE).ok().and_then(|text| serde_json::from_slice(&text).ok()).unwrap_or_default()
+    }
+
+    fn write(&self) -> Result<()> {
+        let text = serde_json::to_string(self).map_err(Error::api("record the machine ID"))?;
+        Ok(admin::write(Path::new(RECORD_FILE), &text, Mode::Public)?)
+    }
+}
+
+/// The result of looking for an original. Evidence is a phrase that follows "this machine is a copy of NAME: ".
+#[derive(Debug, PartialEq)]
+pub(crate) enum Verdict {
+    /// This machine is the host.
+    Original,
+    /// The host has lost its address, and the cluster does not answer.
+    Unknown,
+    /// This machine is a copy, and the original does not run now.
+    Copy(String),
+    /// This machine is a copy, and the original runs.
+    CopyOfRunning(String),
+}
+
+/// This machine's ID, as its kubelet reports it.
+pub(crate) fn machine_id() -> String {
+    fs::read_to_string("/etc/machine-id").unwrap_or_default().trim().to_owned()
+}
+
+/// Records that this machine is the host.
+pub(crate) fn adopt() -> Result<()> {
+    let record = Record { machine_id: machine_id(), original: None };
+    if Record::read() == record { Ok(()) } else { record.write() }
+}
+
+/// The evidence of a copy that needs no query. `is_lost` means that the host's address is not this machine's.
+pub(crate) fn recorded(setup: &Setup, is_lost: bool) -> Option<String> {
+    from_record(&Record::read(), setup.host.address, &machine_id(), is_lost)
+}
+
+fn from_record(record: &Record, address: IpAddr, own_id: &str, is_lost: bool) -> Option<String> {
+    match &record.original {
+        Some((at, evidence)) if *at == address => Some(evidence.clone()),
+        _ => (is_lost && differs(&record.machine_id, own_id))
+            .then(|| format!("it has neither that host's machine ID nor its address {address}")),
+    }
+}
+
+fn differs(id: &str, own_id: &str) -> bool {
+    !id.is_empty() && !own_id.is_empty() && id != own_id
+}
+
+/// Looks for the original. This takes a quarter of the Lease's duration if the host's address or machine ID has
+/// changed, and one request otherwise.
+pub(crate) async fn examine(setup: &Setup, is_lost: bool) -> Verdict {
+    let (mut record, own_id, address) = (Record::read(), machine_id(), setup.host.address);
+    let mut running = if is_lost { answering_member(setup).await } else { None };
+    let found = if running.is_none() { find_node(setup).await } else { None };
+    if let Some((client, Some(node))) = &found {
+        if record.machine_id.is_empty() {
+            record.machine_id = reported_id(node).to_owned();
+        }
+        let is_elsewhere = !has_address(node, |one| one == address || address::is_local(one));
+        let is_doubtful = is_lost || is_elsewhere || differs(reported_id(node), &own_id);
+        if (is_doubtful || record.original.is_some()) && !is_silent(node) && !kubelet_runs() {
+            let evidence = "another machine renews the Lease of that Node";
+            running = is_renewed(client, &setup.host.name).await.then(|| evidence.to_owned());
+        }
+    }
+    if let Some(evidence) = running {
+        record.original = Some((address, evidence.clone()));
+        // The verdict also holds on a full disk.
+        let _ = record.write();
+        return Verdict::CopyOfRunning(evidence);
+    }
+    match from_record(&record, address, &own_id, is_lost) {
+        Some(evidence) => Verdict::Copy(evidence),
+        None if is_lost && found.is_none() && has_node(setup) => Verdict::Unknown,
+        None => Verdict::Original,
+    }
+}
+
+/// Evidence that a store member of this cluster answers at the master's address.
+async fn answering_member(setup: &Setup) -> Option<String> {
+    let (pki, address) = (setup.host.paths.config.join("pki"), setup.host.address);
+    let status = async { StoreClient::connect(&pki, address).await?.status().await };
+    let answers =
+        setup.host.role == Role::Master && matches!(timeout(QUERY_TIMEOUT, status).await, Ok(Ok(_)));
+    answers.then(|| format!("that master's store member answers at {address}, which is not this machine"))
+}
+
+fn has_node(setup: &Setup) -> bool {
+    setup.host.is_node() && setup.host.paths.config.join("kubelet.conf").exists()
+}
+
+/// A client, and the host's Node if it exists and the kubelet may read it. `None` if no API server answers.
+pub(crate) async fn find_node(setup: &Setup) -> Option<(Client, Option<Node>)> {
+    let kubeconfig = setup.host.paths.config.join("kubelet.conf");
+    let get = async |master: Option<IpAddr>| {
+        let client = match master {
+            Some(master) => connect_to(&kubeconfig, &url(master, API_PORT)).await,
+            None => connect(&kubeconfig).await,
+        };
+        let client = client.map_err(drop)?;
+        match Api::<Node>::all(client.clone()).get(&setup.host.name).await {
+            Ok(node) => Ok((client, Some(node))),
+            Err(kube::Error::Api(status)) if matches!(status.code, 401 | 403 | 404) => Ok((client, None)),
+            Err(_) => Err(()),
+        }
+    };
+    if !has_node(setup) {
+        return None;
+    }
+    // The kubeconfig may name a load balancer or an API server on this machine, which need not run.
+    let servers = [None].into_iter().chain(setup.cluster.masters.iter().map(|master| Some(master.address)));
+    let first = futures::future::select_ok(servers.map(|server| Box::pin(get(server))));
+    Some(timeout(QUERY_TIMEOUT, first).await.ok()?.ok()?.0)
+}
+
+fn reported_id(node: &Node) -> &str {
+    let info = node.status.as_ref().and_then(|status| status.node_info.as_ref());
+    info.map_or("", |info| &info.machine_id)
+}
+
+/// Whether a Node has an address that `is_own` accepts, or none at all.
+pub(crate) fn has_address(node: &Node, is_own: impl Fn(IpAddr) -> bool) -> bool {
+    let all = node.status.iter().flat_map(|status| status.addresses.iter().flatten());
+    let all: Vec<IpAddr> = all.filter_map(|one| one.address.parse().ok()).collect();
+    all.is_empty() || all.into_iter().any(is_own)
+}
+
+/// Whether the controller manager has noticed that no kubelet reports for a Node.
+fn is_silent(node: &Node) -> bool {
+    let mut all = node.status.iter().flat_map(|status| status.conditions.iter().flatten());
+    all.any(|condition| condition.type_ == "Ready" && condition.status == "Unknown")
+}
+
+/// Whether this machine's kubelet runs. Its unit is also active while `trireme run` prepares it.
+fn kubelet_runs() -> bool {
+    let id = exec::run("systemctl", &["show", "--property=MainPID", "--value", "kubelet.service"]);
+    let words = id.ok().and_then(|id| fs::read(format!("/proc/{}/cmdline", id.trim()).as_str()).ok());
+    words.is_some_and(|words| words.starts_with(b"kubelet\0"))
+}
+
+/// Whether a Node's Lease changes within the time between two renewals. No clocks are compared.
+async fn is_renewed(client: &Client, name: &str) -> bool {
+    let api: Api<Lease> = Api::namespaced(client.clone(), "kube-node-lease");
+    let get = async || timeout(QUERY_TIMEOUT, api.get(name)).await.ok()?.ok()?.spec;
+    let Some(first) = get().await else { return false };
+    let seconds = first.lease_duration_seconds.unwrap_or(40).clamp(4, 240).unsigned_abs();
+    let end = Instant::now() + Duration::from_secs(seconds.into()) / 4 + QUERY_TIMEOUT;
+    while Instant::now() < end {
+        sleep(POLL_INTERVAL).await;
+        if get().await.is_some_and(|now| now.renew_time != first.renew_time) {
+            return true;
+        }
+    }
+    false
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_copy_has_another_id_and_address_or_has_seen_its_original() {
+        let (address, moved) = (IpAddr::from([10, 0, 0, 1]), IpAddr::from([10, 0, 0, 2]));
+        let is_copy = |id: &str, original: Option<IpAddr>, is_lost| {
+            let record = Record { machine_id: id.into(), original: original.map(|at| (at, "seen".into())) };
+            from_record(&record, address, "own", is_lost).is_some()
+        };
+        assert!(is_copy("other", None, true));
+        assert!(!is_copy("other", None, false), "an ID that was generated again");
+        assert!(!is_copy("own", None, true), "a machine that has moved");
+        assert!(!is_copy("", None, true), "a host of an earlier release");
+        assert!(is_copy("own", Some(address), true), "the original has stopped since");
+        assert!(!is_copy("own", Some(moved), false), "the host was set up again");
+    }
+}
