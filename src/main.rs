@@ -166,6 +166,7 @@ impl Component {
     fn check(&self) -> Result<(), String> {
         match self {
             Self::KubeControllerManager(flags) => controllers::check_names(&flags.controllers),
+            Self::Kubelet(flags) => flags.check(),
             _ => Ok(()),
         }
     }

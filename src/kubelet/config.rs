@@ -2,6 +2,7 @@
 
 mod file;
 mod image_limits;
+mod overrides;
 mod pulls;
 mod resolver;
 pub(crate) mod shutdown_groups;
@@ -84,6 +85,9 @@ pub struct Flags {
     /// Limits of image pulls.
     #[command(flatten)]
     pub pulls: pulls::PullFlags,
+    /// The flags that only override a field of the file.
+    #[command(flatten)]
+    pub overrides: overrides::Overrides,
     /// Path to a directory of static pod manifests, or to a single manifest.
     #[arg(long)]
     pub pod_manifest_path: Option<PathBuf>,
@@ -339,13 +343,28 @@ fn cgroups(flags: &Flags, file: &File) -> Result<Names> {
     Ok(Names { driver: Driver::named(driver).ok_or_else(unknown)?, root, ..Names::default() })
 }
 
+impl Flags {
+    /// Validates the values that the parser accepts, without starting. The configuration file need not exist yet.
+    ///
+    /// # Errors
+    /// Names the invalid value.
+    pub fn check(&self) -> std::result::Result<(), String> {
+        let read = |path| file::read(path, &self.overrides);
+        let checked = read(self.config.as_deref()).or_else(|_| read(None)).and_then(|file| {
+            thresholds(&file).and(reserved(&file)).and(log_size(&file)).and(image_limits(self, &file))?;
+            cgroups(self, &file).and(labels(self)).and(unsafe_sysctls(file.allowed_unsafe_sysctls))
+        });
+        checked.map(drop).map_err(|error| error.chain())
+    }
+}
+
 impl Config {
     /// Reads the configuration file and validates it together with the flags.
     ///
     /// # Errors
     /// Names the invalid flag or field and the expected value.
     pub fn new(flags: Flags) -> Result<Self> {
-        let file = file::read(flags.config.as_deref())?;
+        let file = file::read(flags.config.as_deref(), &flags.overrides)?;
         let mut taints = file.register_with_taints.clone();
         for text in flags.register_with_taints.iter().filter(|text| !text.is_empty()) {
             taints.push(taint(text)?);

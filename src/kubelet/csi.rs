@@ -47,7 +47,7 @@ const REGISTRATION_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Initial backoff after a failed call; it doubles up to [`MAX_BACKOFF`].
 const INITIAL_BACKOFF: Duration = Duration::from_millis(500);
-const MAX_BACKOFF: Duration = Duration::from_secs(122);
+const MAX_BACKOFF: Duration = Duration::from_secs(3);
 
 /// A driver and its registration socket in `plugins_registry`.
 struct Registered {

@@ -69,6 +69,18 @@ pub enum Error {
     /// A volume could not be set up; the text becomes the message of an event.
     #[error("{0}")]
     Volume(String),
+    /// The setup of a pod's volume failed, in the wording of upstream's `FailedMount` event.
+    #[error("MountVolume.SetUp failed for volume \"{volume}\" ")]
+    Mount {
+        /// The volume's name in the pod.
+        volume: String,
+        /// The cause.
+        #[source]
+        source: Box<Self>,
+    },
+    /// The disk of a volume is not mounted; the text says what to do.
+    #[error("{0}")]
+    DiskMissing(String),
     /// A call to a CSI driver failed or timed out.
     #[error("{text}")]
     Driver {
@@ -108,6 +120,15 @@ impl Error {
         use tonic::Code::{Aborted, Cancelled, DeadlineExceeded, ResourceExhausted, Unavailable, Unknown};
         let may_go_on = [Aborted, Cancelled, DeadlineExceeded, ResourceExhausted, Unavailable, Unknown];
         matches!(self, Self::Driver { code, .. } if !may_go_on.contains(code))
+    }
+
+    /// Whether the API server was unreachable or could not serve the request for the moment.
+    pub(crate) fn is_api_outage(&self) -> bool {
+        match self {
+            Self::Api { source, .. } => source.code().is_none_or(|code| code == 429 || code >= 500),
+            Self::Mount { source, .. } => source.is_api_outage(),
+            _ => false,
+        }
     }
 
     /// The whole chain of causes in one line, for events and logs.

@@ -62,7 +62,8 @@ use crate::{
 /// Retry interval for reaching the runtime or the API server at startup.
 const RETRY_INTERVAL: Duration = Duration::from_millis(300);
 
-/// Runs a kubelet until `stop` is cancelled. Containers keep running when it exits and are adopted at the next start.
+/// Runs a kubelet until `stop` is cancelled. Unless the machine is shutting down, containers keep running when it
+/// exits, and are adopted at the next start.
 ///
 /// # Errors
 /// When a flag or file is invalid, or a listener cannot be opened.
@@ -80,23 +81,32 @@ pub async fn run(flags: Flags, stop: CancellationToken) -> Result<()> {
     }
     let found = stop.run_until_cancelled(node::address::wait_for_addresses(&config.ips, &config.node)).await;
     config.ips = found.unwrap_or_default();
+    let root = config.root.clone();
+    // The volumes' disk may hang, so nothing waits for this thread.
+    std::thread::spawn(move || volume::local::record_disk(&root));
+    let mut deleted = None;
     while !stop.is_cancelled() {
         tokio::select! {
             result = node::certificates::bootstrap(&config, &stop) => match result {
-                Err(_) if stop.is_cancelled() => return Ok(()),
+                Err(_) if stop.is_cancelled() => break,
                 other => other?,
             },
-            () = stop.cancelled() => return Ok(()),
+            () = stop.cancelled() => break,
         }
-        // Returns after a rotation of the client certificate, so that all connections are reopened.
-        Box::pin(run_until_rotation(&config, fence.clone(), &stop)).await?;
+        Box::pin(run_session(&config, fence.clone(), &mut deleted, &stop)).await?;
+    }
+    if shutdown::containers::is_machine_stopping().await {
+        shutdown::containers::stop_all(&runtime::Cri::new(&config.runtime_endpoint)?).await?;
     }
     Ok(())
 }
 
-async fn run_until_rotation(
+/// Runs all parts until they must start again: after a rotation of the client certificate, so that all connections are
+/// reopened, and after the Node was `deleted`, so that everything is registered again.
+async fn run_session(
     config: &Config,
     fence: Option<Arc<Fence>>,
+    deleted: &mut Option<Arc<Node>>,
     stop: &CancellationToken,
 ) -> Result<()> {
     let client = connect(config).await?;
@@ -127,13 +137,15 @@ async fn run_until_rotation(
     start_eviction(&context, &manager, &mut tasks);
     tasks.spawn(context.csi.clone().unstage_unused());
     tasks.spawn(context.csi.clone().measure());
-    let Some(node) = stop.run_until_cancelled(Box::pin(register_or_wait(&context, &client))).await else {
+    let Some(node) =
+        stop.run_until_cancelled(Box::pin(register_or_wait(&context, &client, deleted.take()))).await
+    else {
         let _ = managing.await;
         return Ok(());
     };
     context.set_node(Arc::new(node));
     let changed = Arc::new(Notify::new());
-    watch_node(&context, &client, &changed, &mut tasks);
+    let nodes = watch_node(&context, &client, &changed, &mut tasks);
     maintain_node(&context, &client, &changed, &mut tasks);
     tasks.spawn(shutdown::run(context.clone(), manager.clone(), changed.clone()));
     tasks.spawn(watch_plugins(context.clone(), client.kube()));
@@ -142,6 +154,10 @@ async fn run_until_rotation(
     let result = tokio::select! {
         result = server::run(&context, &client, &manager, &inner) => result,
         () = node::certificates::rotate_client(config, &kube) => Ok(()),
+        last = node::deletion::wait(&context, kube.clone(), &nodes) => {
+            *deleted = Some(last);
+            Ok(())
+        }
         () = stop.cancelled() => Ok(()),
     };
     inner.cancel();
@@ -221,17 +237,21 @@ fn context(
 }
 
 /// Registers this node or, with `--register-node=false`, waits until the Node exists.
-async fn register_or_wait(context: &Context, client: &Client) -> Node {
+async fn register_or_wait(context: &Context, client: &Client, mut deleted: Option<Arc<Node>>) -> Node {
     loop {
         let result = if context.config.register {
-            node::status::register(context, &client.kube()).await
+            node::status::register(context, &client.kube(), deleted.as_deref()).await
         } else {
             let api: Api<Node> = Api::all(client.kube());
             api.get(&context.config.node).await.map_err(Error::api("get this node"))
         };
         match result {
             Ok(node) => return node,
-            Err(error) => tracing::warn!(error = error.chain(), "the node is not registered yet"),
+            Err(error) => {
+                tracing::warn!(error = error.chain(), "the node is not registered yet");
+                // Admission may have rejected an inherited label or taint.
+                deleted = deleted.filter(|_| error.is_api_outage());
+            }
         }
         tokio::time::sleep(RETRY_INTERVAL).await;
     }
@@ -242,16 +262,23 @@ fn by_name(field: &str, name: &str) -> watcher::Config {
 }
 
 /// Watches this node's Node object and writes the CNI configuration for its pod CIDRs.
-fn watch_node(context: &Arc<Context>, client: &Client, changed: &Arc<Notify>, tasks: &mut JoinSet<()>) {
+fn watch_node(
+    context: &Arc<Context>,
+    client: &Client,
+    changed: &Arc<Notify>,
+    tasks: &mut JoinSet<()>,
+) -> Informer<Node> {
+    let renumbered = Arc::new(Notify::new());
+    tasks.spawn(renumber_pods(context.clone(), renumbered.clone()));
     let (of, changed) = (context.clone(), changed.clone());
     let take = move |node: Arc<Node>| {
         let spec = node.spec.clone().unwrap_or_default();
         let cidrs = spec.pod_cidrs.filter(|list| !list.is_empty());
         let cidrs = cidrs.or(spec.pod_cidr.map(|one| vec![one])).unwrap_or_default();
-        if !cidrs.is_empty()
-            && let Err(error) = node::cni::configure(&of.config, &cidrs)
-        {
-            tracing::error!(error = error.chain(), "cannot configure CNI");
+        match (!cidrs.is_empty()).then(|| node::cni::configure(&of.config, &cidrs)) {
+            Some(Ok(true)) => renumbered.notify_one(),
+            Some(Err(error)) => tracing::error!(error = error.chain(), "cannot configure CNI"),
+            Some(Ok(false)) | None => {}
         }
         of.set_node(node);
         changed.notify_one();
@@ -264,7 +291,19 @@ fn watch_node(context: &Arc<Context>, client: &Client, changed: &Arc<Notify>, ta
         if let Some(node) = change.new {
             take(node);
         }
-    });
+    })
+}
+
+/// Gives the pods new addresses whenever the node's pod CIDRs have `changed`.
+async fn renumber_pods(context: Arc<Context>, changed: Arc<Notify>) {
+    loop {
+        changed.notified().await;
+        tracing::warn!("the node has another pod CIDR, restarting its pods with new addresses");
+        while let Err(error) = node::cni::renumber_pods(context.runtime.as_ref(), &context.host.ips).await {
+            tracing::warn!(%error, "cannot list the pods to restart, trying again");
+            tokio::time::sleep(RETRY_INTERVAL).await;
+        }
+    }
 }
 
 fn maintain_node(context: &Arc<Context>, client: &Client, changed: &Arc<Notify>, tasks: &mut JoinSet<()>) {

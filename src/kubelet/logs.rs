@@ -21,7 +21,7 @@ use tokio::{
 };
 
 pub use files::rotate;
-pub(crate) use files::{link, log_dir, remove, remove_dangling_links, remove_pod};
+pub(crate) use files::{link, log_dir, remove, remove_dangling_links, remove_directory, remove_pod};
 use lines::Lines;
 use record::Record;
 

@@ -45,7 +45,7 @@ mod static_pods;
 /// Interval of listing all sandboxes and containers (upstream's PLEG).
 const RELIST_INTERVAL: Duration = Duration::from_secs(1);
 /// Retry interval for removing an orphaned pod.
-const ORPHAN_RETRY_INTERVAL: Duration = Duration::from_secs(5);
+const ORPHAN_RETRY_INTERVAL: Duration = Duration::from_secs(3);
 /// Interval of [`Manager::wait_until`].
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// Interval of the log rotation check.

@@ -3,6 +3,7 @@
 pub(crate) mod address;
 pub(crate) mod certificates;
 pub(crate) mod cni;
+pub(crate) mod deletion;
 pub(crate) mod health;
 pub(crate) mod lease;
 pub(crate) mod machine;

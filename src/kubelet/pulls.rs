@@ -86,6 +86,11 @@ impl Pulls {
         self.settings.access(reference, self.records.access(image))
     }
 
+    /// Whether the kubelet has completed a pull of this image. The record of an interrupted pull is only a guess.
+    pub(crate) fn has_pulled(&self, image: &cri::Image) -> bool {
+        self.records.access(image).is_some_and(|access| access != Access::default())
+    }
+
     /// Records that a pull begins. `present` is the image that the reference names now.
     pub(crate) async fn begin(&self, reference: &str, present: Option<&cri::Image>) -> io::Result<Intent> {
         let intent = Intent::new(reference, present);

@@ -134,7 +134,7 @@ fn router(app: Arc<App>, access: access::Access, checks: Arc<Checks>) -> Router 
         .route("/containerLogs/{namespace}/{pod}/{container}", get(container_logs::serve))
         .route("/exec/{namespace}/{pod}/{container}", any(stream::exec))
         .route("/attach/{namespace}/{pod}/{container}", any(stream::attach))
-        .route("/local-volumes/{name}", delete(local_volumes::remove))
+        .route("/local-volumes/{name}", delete(local_volumes::remove).get(local_volumes::check))
         .route("/portForward/{namespace}/{pod}", any(stream::port_forward))
         .with_state(app)
         .merge(health::slis_router(checks.clone()))

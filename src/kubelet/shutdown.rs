@@ -3,6 +3,7 @@
 //! The shutdown is delayed until the last pod has terminated or its grace period has expired. Meanwhile the node is
 //! NotReady and rejects new pods; cancelling the shutdown reverts both.
 
+pub(crate) mod containers;
 mod logind;
 
 use std::{sync::Arc, time::Duration};
@@ -87,7 +88,8 @@ async fn terminate_pods(context: &Context, manager: &Manager) {
             manager.send(uid(&one.pod), Input::Event(end));
         }
         let pods: Vec<String> = pods.iter().map(|one| uid(&one.pod).to_owned()).collect();
-        if !manager.wait_until(&pods, period, |one| one.terminated).await {
+        // Critical pods have no time of their own unless `shutdownGracePeriodCriticalPods` is set.
+        if !manager.wait_until(&pods, period, |one| one.terminated).await && !period.is_zero() {
             tracing::warn!(
                 seconds = period.as_secs(),
                 "pods have not terminated within the grace period of their group"

@@ -8,6 +8,7 @@
 mod atomic;
 mod claim;
 mod csi;
+mod disk;
 mod files;
 mod host_path;
 pub(crate) mod local;
@@ -15,6 +16,7 @@ mod memory;
 mod mountpoints;
 mod nfs;
 mod payload;
+pub(crate) mod provisioned;
 mod sharing;
 pub(crate) mod subpath;
 mod tree;
@@ -216,10 +218,9 @@ fn set_up_each<'a>(
         let directory = base.join(kind.plugin).join(&volume.name);
         let setup = Setup { context, pod, volume, directory, ips };
         work.push(Box::pin(async move {
-            metrics::mount(kind.plugin.replace('~', "/"), (kind.set_up)(setup)).await.map_err(|error| {
-                let name = &volume.name;
-                Error::Volume(format!("MountVolume.SetUp failed for volume \"{name}\" : {}", error.chain()))
-            })
+            metrics::mount(kind.plugin.replace('~', "/"), (kind.set_up)(setup))
+                .await
+                .map_err(|error| Error::Mount { volume: volume.name.clone(), source: Box::new(error) })
         }));
     }
     Ok(work)
@@ -339,12 +340,16 @@ async fn persistent(setup: Setup<'_>) -> Result<Mounted> {
                 sharing::mark_pending(link).map_err(Error::file("record the use of", Path::new(&path)))?;
             }
             mounted.path = match local::name(&volume, &path) {
-                Some(name) => provisioned(&setup, name).await?,
-                None => PathBuf::from(&path),
+                Some(name) => provisioned::set_up(&setup, &claim, &volume, name).await?,
+                None => {
+                    setup
+                        .run_blocking(Path::new(&path), blocking::TIMEOUT, |path, _| {
+                            local::check_static(path)
+                        })
+                        .await?;
+                    PathBuf::from(&path)
+                }
             };
-            if !setup.run_blocking(&mounted.path, blocking::TIMEOUT, |path, _| Ok(path.exists())).await? {
-                return Err(Error::Volume(format!("path \"{path}\" does not exist")));
-            }
             noted(&mounted.path)?;
             if reference.is_device {
                 setup.prepare(&mounted.path, Some("BlockDevice")).await?;
@@ -353,17 +358,6 @@ async fn persistent(setup: Setup<'_>) -> Result<Mounted> {
         }
     }
     Ok(mounted)
-}
-
-/// The directory of a volume of the built-in provisioner, created on first use.
-async fn provisioned(setup: &Setup<'_>, name: &str) -> Result<PathBuf> {
-    let (root, name, link) = (setup.context.config.root.clone(), name.to_owned(), setup.directory.clone());
-    let folder = local::folder(&root, &name);
-    let take = move |folder: &Path, _: &AtomicBool| {
-        local::acquire(&root, &name, &link)
-            .map_err(Error::file("create the directory of local volume", folder))
-    };
-    setup.run_blocking(&folder, blocking::TIMEOUT, take).await
 }
 
 /// Applies the pod's fsGroup to a persistent volume according to fsGroupChangePolicy. The walk has no timeout,
@@ -472,8 +466,9 @@ pub(crate) async fn remove_all(context: &Arc<Context>, uid: &str) -> Result<()> 
     in_pod_dir(context, uid, remove).await
 }
 
-fn remove(path: &Path) -> Result<()> {
-    tree::remove(path).map_err(Error::file("remove", path))
+/// Removes a directory tree without entering a mount. Its parents may be symlinks.
+pub(crate) fn remove(path: &Path) -> Result<()> {
+    tree::remove(&mountpoints::resolve_parent(path)).map_err(Error::file("remove", path))
 }
 
 #[cfg(test)]

@@ -25,6 +25,8 @@ use crate::framework::store::Stores;
 /// The claim annotations that name the responsible external provisioner.
 const PROVISIONER: [&str; 2] =
     ["volume.kubernetes.io/storage-provisioner", "volume.beta.kubernetes.io/storage-provisioner"];
+/// The annotation of a local volume with the UID of its first claim. The kubelet creates the directory only for that claim.
+const PROVISIONED_FOR: &str = "trireme.io/provisioned-for";
 /// Retry delay for a claim that is larger than every disk: a node with a larger one may join.
 const RETRY_DELAY: Duration = Duration::from_secs(60);
 
@@ -188,10 +190,11 @@ fn volume(claim: &PersistentVolumeClaim, class: &StorageClass, host: &str) -> se
     let policy = class.reclaim_policy.as_deref().unwrap_or("Delete");
     let here = json!({"key": HOSTNAME, "operator": "In", "values": [host]});
     let finalizers: &[&str] = if policy == "Delete" { &[DELETION_FINALIZER] } else { &[] };
+    let annotations = json!({(PROVISIONED_BY): LOCAL_PROVISIONER, (PROVISIONED_FOR): claim.metadata.uid});
     json!({
         "apiVersion": "v1",
         "kind": "PersistentVolume",
-        "metadata": {"name": name, "annotations": {(PROVISIONED_BY): LOCAL_PROVISIONER}, "finalizers": finalizers},
+        "metadata": {"name": name, "annotations": annotations, "finalizers": finalizers},
         "spec": {
             "capacity": {"storage": storage},
             "accessModes": spec.and_then(|s| s.access_modes.as_ref()),

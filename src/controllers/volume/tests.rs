@@ -140,6 +140,7 @@ fn volumes_are_provisioned() {
     let made = value(&*world.server.stores.pvs.named("", "pvc-uid-a").unwrap());
     assert_eq!(made["spec"]["local"]["path"], "/var/lib/kubelet/local-volumes/pvc-uid-a");
     assert_eq!(made["metadata"]["annotations"]["pv.kubernetes.io/provisioned-by"], "trireme.io/local");
+    assert_eq!(made["metadata"]["annotations"]["trireme.io/provisioned-for"], "uid-a");
     let here = json!([{"key": "kubernetes.io/hostname", "operator": "In", "values": ["host-1"]}]);
     let terms = &made["spec"]["nodeAffinity"]["required"]["nodeSelectorTerms"];
     assert_eq!(terms[0]["matchExpressions"], here);

@@ -12,7 +12,7 @@ use k8s_openapi::api::core::v1::Taint;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-use super::invalid;
+use super::{invalid, overrides::Overrides};
 use crate::{Error, config::shutdown_groups::Group, error::Result};
 
 /// All fields of upstream's KubeletConfiguration.
@@ -118,17 +118,17 @@ pub(super) struct File {
     pub(super) pulls: super::pulls::Fields,
 }
 
-/// Reads the file; without a path, all fields are unset.
+/// Reads the file and applies the flags; without a path, only they set fields.
 ///
 /// # Errors
 /// When the file cannot be read or is not a KubeletConfiguration.
-pub(super) fn read(path: Option<&Path>) -> Result<File> {
-    let Some(path) = path else { return Ok(File::default()) };
+pub(super) fn read(path: Option<&Path>, flags: &Overrides) -> Result<File> {
+    let Some(path) = path else { return with_flags(serde_json::json!({}), flags).map_err(invalid) };
     let text = std::fs::read_to_string(path).map_err(Error::file("read the configuration file", path))?;
-    parse(&text).map_err(|error| invalid(format!("--config {}: {error}", path.display())))
+    parse(&text, flags).map_err(|error| invalid(format!("--config {}: {error}", path.display())))
 }
 
-fn parse(text: &str) -> std::result::Result<File, String> {
+fn parse(text: &str, flags: &Overrides) -> std::result::Result<File, String> {
     let value: Value = serde_saphyr::from_str(text).map_err(|error| error.to_string())?;
     let Value::Object(fields) = &value else { return Err("it is not a YAML mapping".into()) };
     if fields.get("kind").and_then(Value::as_str) != Some("KubeletConfiguration") {
@@ -146,6 +146,11 @@ fn parse(text: &str) -> std::result::Result<File, String> {
         let fields = ignored.join(", ");
         tracing::warn!(fields, "ignoring configuration fields that this kubelet does not implement");
     }
+    with_flags(value, flags)
+}
+
+fn with_flags(mut value: Value, flags: &Overrides) -> std::result::Result<File, String> {
+    flags.apply(&mut value);
     serde_json::from_value(value).map_err(|error| error.to_string())
 }
 
@@ -179,13 +184,16 @@ mod tests {
     #[test]
     fn files_are_strict() {
         let check = |rest: &str, error: Option<&str>| {
-            let result = parse(&format!("{HEAD}{rest}")).err();
+            let result = parse(&format!("{HEAD}{rest}"), &Overrides::default()).err();
             assert_eq!(result.as_deref(), error, "{rest}");
         };
         check("clusterDNS: [10.96.0.10]\nmaxPods: 20\n", None);
         check("featureGates: {A: true}\n", None);
         check("clusterDns: []\n", Some("unknown field \"clusterDns\""));
-        assert_eq!(parse("kind: Pod").err().as_deref(), Some("kind must be KubeletConfiguration"));
+        assert_eq!(
+            parse("kind: Pod", &Overrides::default()).err().as_deref(),
+            Some("kind must be KubeletConfiguration")
+        );
     }
 
     #[test]

@@ -35,6 +35,8 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 const MAX_DEPTH: usize = 3;
 /// Timeout of a call to the registration service.
 const TIMEOUT: Duration = Duration::from_secs(10);
+/// The longest backoff of a plugin that was rejected, as opposed to unreachable.
+const MAX_REJECTED_BACKOFF: Duration = Duration::from_secs(122);
 /// How long a registration is retried while the API server is unreachable.
 const API_OUTAGE_TIMEOUT: Duration = Duration::from_secs(60);
 
@@ -107,7 +109,8 @@ impl Registry {
         while let Err(error) = self.register(&path).await {
             tracing::warn!(socket = %path.display(), error = error.chain(), "RegisterPlugin failed, trying again");
             tokio::time::sleep(delay).await;
-            delay = (delay * 2).min(MAX_BACKOFF);
+            let is_rejected = matches!(error, Error::Volume(_));
+            delay = (delay * 2).min(if is_rejected { MAX_REJECTED_BACKOFF } else { MAX_BACKOFF });
         }
     }
 

@@ -1,5 +1,5 @@
 //! Garbage collection of images when the disk fills up, the least recently used first. These are never removed: images of
-//! containers, running or dead; the pause image; Trireme's own images; images that were built or loaded with Docker.
+//! containers, running or dead; the pause image; Trireme's own images; with Docker, all that the kubelet has not pulled.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -107,7 +107,10 @@ impl ImageGc {
     }
 
     /// Removes all unused images.
-    pub(crate) async fn remove_unused(&self) -> Result<()> {
+    ///
+    /// # Errors
+    /// When the runtime cannot be queried.
+    pub async fn remove_unused(&self) -> Result<()> {
         self.free(u64::MAX).await.map(drop)
     }
 
@@ -121,7 +124,13 @@ impl ImageGc {
         }
         let mut kept = in_use(&self.context).await?;
         if self.context.host.runtime == docker::NAME {
-            kept.extend(images.iter().filter(|image| docker::is_local(image)).map(|image| image.id.clone()));
+            // Docker's images are shared with the host's users, and one that was built or loaded exists nowhere else.
+            kept.extend(
+                images
+                    .iter()
+                    .filter(|image| !self.context.pulls.has_pulled(image))
+                    .map(|image| image.id.clone()),
+            );
         }
         history.record(&images, &kept, now);
         let mut freed = 0;

@@ -169,8 +169,15 @@ pub(crate) async fn remove_pod(config: &Config, uid: &str) {
     let end = format!("_{uid}");
     for entry in fs::read_dir(&config.logs).into_iter().flatten().flatten() {
         if entry.file_name().to_string_lossy().ends_with(&end) {
-            let _ = tokio::fs::remove_dir_all(entry.path()).await;
+            remove_directory(entry.path()).await;
         }
+    }
+}
+
+/// Removes a pod's log directory.
+pub(crate) async fn remove_directory(path: PathBuf) {
+    if let Ok(Err(error)) = tokio::task::spawn_blocking(move || crate::volume::remove(&path)).await {
+        tracing::warn!(error = error.chain(), "cannot remove the logs of a pod");
     }
 }
 

@@ -123,7 +123,7 @@ async fn bootstrap_once(config: &Config) -> Result<()> {
         tracing::error!(
             bootstrap_kubeconfig = %from.display(),
             "the node has no valid client certificate, and the API server refuses its bootstrap token: put a new \
-             token into the bootstrap kubeconfig; on a host set up by Trireme, run `trireme reset` and join again"
+             token into the bootstrap kubeconfig; on a master, `trireme token create` prints one"
         );
     }
     requested?;
@@ -316,16 +316,19 @@ pub(crate) async fn rotate_client(config: &Config, kube: &kube::Client) {
         } else {
             request(config, kube, &CLIENT, Vec::new()).await
         };
-        match result {
+        let error = match result {
             Ok(()) => return,
-            Err(error) => {
-                refused = is_unauthorized(&error) && !refused;
-                RENEWAL_FAILURES[0].fetch_add(1, Ordering::Relaxed);
-                tracing::warn!(error = error.chain(), "cannot renew the client certificate, trying again");
-            }
-        }
-        tokio::time::sleep(RENEWAL_RETRY_INTERVAL).await;
+            Err(error) => error,
+        };
+        refused = is_unauthorized(&error) && !refused;
+        RENEWAL_FAILURES[0].fetch_add(1, Ordering::Relaxed);
+        tracing::warn!(error = error.chain(), "cannot renew the client certificate, trying again");
+        tokio::time::sleep(retry_interval(&error)).await;
     }
+}
+
+fn retry_interval(error: &Error) -> Duration {
+    if error.is_api_outage() { BOOTSTRAP_RETRY_INTERVAL } else { RENEWAL_RETRY_INTERVAL }
 }
 
 /// Obtains and renews the serving certificate. Cancels `first` once a valid one exists.
@@ -348,7 +351,7 @@ pub(crate) async fn rotate_serving(
         if let Err(error) = request(&config, &kube, &SERVING, names.clone()).await {
             RENEWAL_FAILURES[1].fetch_add(1, Ordering::Relaxed);
             tracing::warn!(error = error.chain(), "no new serving certificate yet, trying again");
-            tokio::time::sleep(if serves { RENEWAL_RETRY_INTERVAL } else { BOOTSTRAP_RETRY_INTERVAL }).await;
+            tokio::time::sleep(if serves { retry_interval(&error) } else { BOOTSTRAP_RETRY_INTERVAL }).await;
         }
     }
 }

@@ -8,7 +8,11 @@ use std::{fs, io::ErrorKind, net::IpAddr, path::Path, time::Duration};
 use serde_json::{Value, json};
 use tokio::process::Command;
 
-use crate::{Config, Error, error::Result};
+use crate::{
+    Config, Error,
+    error::Result,
+    runtime::{Runtime, cri},
+};
 
 /// The runtime uses the first file in lexical order.
 const FILE: &str = "10-trireme.conflist";
@@ -70,12 +74,12 @@ fn interfaces() -> Option<Vec<Value>> {
     serde_json::from_slice(&shown.ok()?.stdout).ok()
 }
 
-/// Writes the configuration unless it is up to date.
+/// Writes the configuration unless it is up to date. Returns whether it had other CIDRs before.
 ///
 /// # Errors
 /// When the directory is not writable.
-pub(crate) fn configure(config: &Config, cidrs: &[String]) -> Result<()> {
-    let Some(directory) = &config.cni_conf else { return Ok(()) };
+pub(crate) fn configure(config: &Config, cidrs: &[String]) -> Result<bool> {
+    let Some(directory) = &config.cni_conf else { return Ok(false) };
     fs::create_dir_all(directory).map_err(Error::file("create directory", directory))?;
     fs::create_dir_all(&config.cni_data).map_err(Error::file("create directory", &config.cni_data))?;
     let file = directory.join(FILE);
@@ -83,13 +87,33 @@ pub(crate) fn configure(config: &Config, cidrs: &[String]) -> Result<()> {
     // A failure of `ip` must not change the MTU.
     let before = || serde_json::from_str::<Value>(&known).ok()?["plugins"][0]["mtu"].as_u64();
     let mtu = interfaces().map(|found| mtu(&found, &config.ips)).or_else(before).unwrap_or(MTU);
-    let text = format!("{:#}\n", conflist(cidrs, &config.cni_data, mtu));
+    let list = conflist(cidrs, &config.cni_data, mtu);
+    let text = format!("{list:#}\n");
     if known == text {
-        return Ok(());
+        return Ok(false);
     }
     crate::os::atomic_file::write(&file, text.as_bytes()).map_err(Error::file("write", &file))?;
     tracing::info!(file = %file.display(), ?cidrs, "CNI configured");
+    let ranges = |list: &Value| list["plugins"][0]["ipam"]["ranges"].clone();
+    Ok(serde_json::from_str::<Value>(&known).is_ok_and(|known| ranges(&known) != ranges(&list)))
+}
+
+/// Stops the sandboxes on the pod network, so that their pods get new ones. A Node that was registered again may have
+/// another CIDR, and the old addresses are then unreachable or belong to another node.
+pub(crate) async fn renumber_pods(runtime: &dyn Runtime, node: &[String]) -> crate::runtime::Result<()> {
+    let mut sandboxes = runtime.list_sandboxes(None).await?;
+    sandboxes.retain(|one| one.state() == cri::PodSandboxState::SandboxReady);
+    for sandbox in &sandboxes {
+        if let Err(error) = stop_if_addressed(runtime, &sandbox.id, node).await {
+            tracing::error!(sandbox = sandbox.id, %error, "a pod keeps an address of the former CIDR: delete it");
+        }
+    }
     Ok(())
+}
+
+async fn stop_if_addressed(runtime: &dyn Runtime, id: &str, node: &[String]) -> crate::runtime::Result<()> {
+    let address = runtime.sandbox_status(id).await?.network.unwrap_or_default().ip;
+    if address.is_empty() || node.contains(&address) { Ok(()) } else { runtime.stop_sandbox(id).await }
 }
 
 /// Loads `br_netfilter` if the bridge needs it. A failure is reported by [`enable_forwarding`].

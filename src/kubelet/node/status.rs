@@ -18,7 +18,7 @@ use kube::{
 };
 use serde_json::{Value, json};
 
-use super::{cni, machine, resources};
+use super::{cni, deletion, machine, resources};
 use crate::{
     Error, cluster::has_status_code, config::thresholds::Pressure, context::Context, error::Result, runtime,
 };
@@ -56,14 +56,14 @@ fn addresses(context: &Context) -> Vec<NodeAddress> {
     ips.chain([host]).collect()
 }
 
-/// Creates the Node, or updates the labels of an existing one.
+/// Creates the Node, or updates the labels of an existing one. `deleted` is the Node that it replaces, if known.
 ///
 /// # Errors
 /// When the API server is unreachable or rejects the request.
-pub(crate) async fn register(context: &Context, kube: &kube::Client) -> Result<Node> {
+pub(crate) async fn register(context: &Context, kube: &kube::Client, deleted: Option<&Node>) -> Result<Node> {
     let api: Api<Node> = Api::all(kube.clone());
     let name = &context.config.node;
-    let node = Node {
+    let mut node = Node {
         metadata: ObjectMeta {
             name: Some(name.clone()),
             labels: Some(labels(context)),
@@ -80,6 +80,9 @@ pub(crate) async fn register(context: &Context, kube: &kube::Client) -> Result<N
         }),
         status: Some(status(context, Some(STARTING_MESSAGE.to_owned()), None, Vec::new(), Timestamp::now())),
     };
+    if let Some(deleted) = deleted {
+        deletion::inherit(&mut node, deleted);
+    }
     match api.create(&PostParams::default(), &node).await {
         Ok(node) => {
             tracing::info!(node = name, "registered");

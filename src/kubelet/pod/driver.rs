@@ -44,6 +44,8 @@ pub type ResizeAdmission = Arc<dyn Fn(&Pod) -> Option<Failure> + Send + Sync>;
 
 /// Refresh interval of volumes with content from the API.
 const VOLUME_REFRESH_INTERVAL: Duration = Duration::from_secs(30);
+/// The same interval during an outage of the API server.
+const VOLUME_RETRY_INTERVAL: Duration = Duration::from_secs(3);
 /// Delay after a failed runtime query, and after a status patch that failed or had to be repeated.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -58,6 +60,8 @@ pub enum Input {
     Inspected(usize, runtime::Result<View>),
     /// An operation has finished.
     Finished(Operation, std::result::Result<(), Failure>),
+    /// The volumes were not refreshed because of an outage of the API server. A token may have expired.
+    RefreshFailed,
     /// The result of a status patch.
     Patched(Result<Option<Box<Pod>>>),
 }
@@ -143,6 +147,7 @@ pub fn new(context: Arc<Context>, resize_rejection: ResizeAdmission, pod: Arc<Po
         watched_version,
         last_patch: None,
         retry_at: None,
+        refresh_at: Instant::now() + VOLUME_REFRESH_INTERVAL,
         is_done: false,
         first_seen: is_new.then(Instant::now),
     };
@@ -177,6 +182,7 @@ pub struct Driver {
     /// The last status patch, until the API server has applied it.
     last_patch: Option<Value>,
     retry_at: Option<Instant>,
+    refresh_at: Instant,
     is_done: bool,
     /// When the kubelet first saw a new pod, for the start latency metric.
     first_seen: Option<Instant>,
@@ -188,8 +194,6 @@ impl Driver {
         self.inspect();
         let now = self.state.pod.clone();
         self.event(Event::Pod(now));
-        let mut refresh =
-            tokio::time::interval_at(Instant::now() + VOLUME_REFRESH_INTERVAL, VOLUME_REFRESH_INTERVAL);
         while !self.is_done {
             self.sync_outputs();
             let wake = self.wake();
@@ -199,7 +203,7 @@ impl Driver {
                     None => return,
                 },
                 () = tokio::time::sleep_until(wake) => self.tick(),
-                _ = refresh.tick() => self.refresh(),
+                () = tokio::time::sleep_until(self.refresh_at) => self.refresh(),
             }
             while let Ok(input) = self.receive.try_recv() {
                 self.input(input);
@@ -239,6 +243,7 @@ impl Driver {
                 self.inspect();
             }
             Input::Inspected(count, view) => self.inspected(count, view),
+            Input::RefreshFailed => self.refresh_at = Instant::now() + VOLUME_RETRY_INTERVAL,
             Input::Patched(result) => self.patched(result),
         }
     }
@@ -288,6 +293,7 @@ impl Driver {
     }
 
     fn refresh(&mut self) {
+        self.refresh_at = Instant::now() + VOLUME_REFRESH_INTERVAL;
         let known = self.shared.volumes.lock().clone();
         if self.state.termination.is_some() || !self.state.volumes {
             return;
@@ -297,6 +303,9 @@ impl Driver {
             let refresh = crate::volume::refresh(&shared.context, &pod, &ips, &known);
             if let Some(Err(error)) = shared.termination.run_until_cancelled(refresh).await {
                 record_event(&shared.context, &pod, None, true, "FailedMount", error.chain());
+                if error.is_api_outage() {
+                    let _ = shared.send.send(Input::RefreshFailed);
+                }
             }
         });
     }
@@ -321,6 +330,10 @@ impl Driver {
         let (was, is) = (self.snapshot.read().allocated.clone(), self.state.allocated_pod());
         if !Arc::ptr_eq(&was, &is) && crate::volume::are_outdated(&was, &is) {
             self.refresh();
+        }
+        // This precedes the terminal status, after which a controller starts the next pod.
+        if self.state.is_dead() && !self.snapshot.read().terminated {
+            crate::volume::local::release(&self.shared.context.config.pod_dir(uid(&self.state.pod)));
         }
         self.publish(&new);
         self.send_status(&new);

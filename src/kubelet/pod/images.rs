@@ -12,9 +12,12 @@ use crate::{
     context::Context,
     podspec::{namespace, spec},
     pulls::Access,
-    runtime::cri,
+    runtime::{RuntimeError, cri},
 };
 use credentials::{Credential, Keyring};
+
+/// How often the pull secrets are requested during an outage of the API server.
+const SECRET_RETRY_INTERVAL: Duration = Duration::from_secs(2);
 
 /// How an image became available.
 pub enum Availability {
@@ -51,10 +54,11 @@ pub async fn ensure(
     let (policy, present) = (policy(pull_policy, &image), inspect(context, &image).await?);
     let cached = present.as_ref().filter(|_| policy != "Always");
     let cached = cached.map(|found| (found, context.pulls.access(&image, found)));
-    let mut credentials = match &cached {
-        Some((_, access)) if access.allows(&[]) => Vec::new(),
-        _ => keyring(context, pod).await.credentials(&image),
+    let (keys, is_api_away) = match &cached {
+        Some((_, access)) if access.allows(&[]) => (Keyring::default(), false),
+        _ => keyring(context, pod).await,
     };
+    let mut credentials = keys.credentials(&image);
     let identities: Vec<_> = credentials.iter().filter_map(|one| one.identity.clone()).collect();
     if let Some((found, _)) = cached.filter(|(_, access)| access.allows(&identities)) {
         return Ok(Availability::Present(found.clone()));
@@ -66,10 +70,24 @@ pub async fn ensure(
     }
     record_event(context, pod, Some(container), false, "Pulling", format!("Pulling image \"{reference}\""));
     credentials.extend(Keyring::from_node_file(&context.config.root.join("config.json")).credentials(&image));
-    let _slot = context.pulls.queue.admit().await;
+    let slot = context.pulls.queue.admit().await;
     let begun = Instant::now();
-    let pulled = pull_and_record(context, &image, present.as_ref(), credentials, sandbox).await?;
-    Ok(Availability::Pulled(pulled, begun.elapsed()))
+    let pulled = pull_and_record(context, &image, present.as_ref(), credentials, sandbox).await;
+    drop(slot);
+    match pulled {
+        Ok(pulled) => Ok(Availability::Pulled(pulled, begun.elapsed())),
+        Err(failure) if is_api_away => {
+            // Another pull without the pod's credentials would only load the registry.
+            while keyring(context, pod).await.1 {
+                tokio::time::sleep(SECRET_RETRY_INTERVAL).await;
+            }
+            Err(Failure { is_outage: true, ..failure })
+        }
+        Err(failure) => {
+            let is_outage = matches!(context.runtime.version().await, Err(RuntimeError::Unavailable { .. }));
+            Err(Failure { is_outage, ..failure })
+        }
+    }
 }
 
 async fn inspect(context: &Context, image: &str) -> Result<Option<cri::Image>, Failure> {
@@ -124,16 +142,20 @@ async fn pull(
     Err(if errors.len() == 1 { errors.remove(0) } else { format!("[{}]", errors.join(", ")) })
 }
 
-/// The credentials from the pod's pull secrets. A missing or invalid Secret is reported and skipped.
-async fn keyring(context: &Context, pod: &Pod) -> Keyring {
-    let mut keyring = Keyring::default();
+/// The credentials from the pod's pull secrets, and whether some are lacking because of an outage of the API server.
+/// A missing or invalid Secret is reported and skipped.
+async fn keyring(context: &Context, pod: &Pod) -> (Keyring, bool) {
+    let (mut keyring, mut is_api_away) = (Keyring::default(), false);
     let mut missing: Vec<&str> = Vec::new();
     let spec = spec(pod);
     let names = spec.image_pull_secrets.iter().flatten().map(|one| one.name.as_str());
     for name in names.filter(|name| !name.is_empty()) {
         match context.cluster.secret(namespace(pod), name).await {
             Ok(Some(secret)) if keyring.add(&secret) => {}
-            _ => missing.push(name),
+            other => {
+                is_api_away |= other.is_err_and(|error| error.is_api_outage());
+                missing.push(name);
+            }
         }
     }
     if !missing.is_empty() {
@@ -143,7 +165,7 @@ async fn keyring(context: &Context, pod: &Pod) -> Keyring {
         );
         record_event(context, pod, None, true, "FailedToRetrieveImagePullSecret", text);
     }
-    keyring
+    (keyring, is_api_away)
 }
 
 #[cfg(test)]

@@ -32,7 +32,9 @@ use termination::begin_termination;
 const INITIAL_CRASH_BACKOFF: Duration = Duration::from_secs(10);
 const MAX_CRASH_BACKOFF: Duration = Duration::from_secs(300);
 const INITIAL_BACKOFF: Duration = Duration::from_millis(500);
-const MAX_BACKOFF: Duration = Duration::from_secs(20);
+/// The limit for every failure but a crash and a registry's refusal. The cause may be an outage of the API server, the
+/// runtime, a driver or a disk, and the pod must go on soon after its end.
+const MAX_BACKOFF: Duration = Duration::from_secs(3);
 
 /// The state of one pod.
 #[derive(Debug, Clone)]
@@ -222,7 +224,7 @@ impl State {
 }
 
 fn next_retry(previous: Option<&Retry>, failure: Failure, now: Now) -> Retry {
-    let image = failure.reason == "ErrImagePull";
+    let image = failure.reason == "ErrImagePull" && !failure.is_outage;
     let (first, max) =
         if image { (INITIAL_CRASH_BACKOFF, MAX_CRASH_BACKOFF) } else { (INITIAL_BACKOFF, MAX_BACKOFF) };
     let delay = previous.map_or(first, |previous| (previous.delay * 2).clamp(first, max));

@@ -61,23 +61,23 @@ fn pod_level(spec: &PodSpec, of: fn(&ResourceRequirements) -> Option<&List>) -> 
     spec.resources.as_ref().and_then(of)
 }
 
-/// The pod's QoS class, from its own CPU and memory, or else from its containers'.
+/// The pod's QoS class as the API server computes it: from the pod-level resources if it has that field, or else from
+/// its containers'.
 #[must_use]
 pub fn qos(spec: &PodSpec) -> Qos {
     let pairs = |requests: Option<&List>, limits: Option<&List>| {
         RESOURCES.map(|name| {
+            // An absent request defaults to the limit; a request of zero does not.
+            let requests = requests.filter(|list| list.contains_key(name)).or(limits);
             let [request, limit] = [requests, limits].map(|list| Some(amount(list, name)).filter(|n| *n > 0));
-            // A request defaults to the limit.
-            (request.or(limit), limit)
+            (request, limit)
         })
     };
-    match Qos::of(pairs(pod_level(spec, requested), pod_level(spec, limited))) {
-        Qos::BestEffort => {
-            let containers = spec.init_containers.iter().flatten().chain(&spec.containers);
-            Qos::of(containers.flat_map(|container| pairs(requests(container), limits(container))))
-        }
-        class => class,
+    if spec.resources.is_some() {
+        return Qos::of(pairs(pod_level(spec, requested), pod_level(spec, limited)));
     }
+    let containers = spec.init_containers.iter().flatten().chain(&spec.containers);
+    Qos::of(containers.flat_map(|container| pairs(requests(container), limits(container))))
 }
 
 /// The pod's effective request in thousandths, plus overhead. It is the pod-level request if that is set.
@@ -226,6 +226,11 @@ mod tests {
             assert_eq!(qos(&pod), expect);
         };
         check(serde_json::json!({}), Qos::BestEffort);
+        check(serde_json::json!({"requests": {"cpu": "0", "memory": "0"}}), Qos::BestEffort);
+        check(
+            serde_json::json!({"limits": {"cpu": "1", "memory": "1Gi"}, "requests": {"cpu": "0"}}),
+            Qos::Burstable,
+        );
         check(serde_json::json!({"requests": {"cpu": "1"}}), Qos::Burstable);
         check(serde_json::json!({"limits": {"cpu": "1", "memory": "1Gi"}}), Qos::Guaranteed);
         check(

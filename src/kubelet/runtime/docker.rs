@@ -21,12 +21,6 @@ pub(crate) fn check_mounts(mounts: &[cri::Mount]) -> Result<(), String> {
     }
 }
 
-/// Whether an image was built or loaded on this host. No registry is known to have it, so it could not be pulled again.
-pub(crate) fn is_local(image: &cri::Image) -> bool {
-    let any_named = |names: &[String]| names.iter().any(|name| !name.starts_with("<none>"));
-    any_named(&image.repo_tags) && !any_named(&image.repo_digests)
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -55,16 +49,5 @@ mod tests {
         assert_eq!(check("/srv", "/data"), Ok(()));
         assert!(check("/srv", "/data:rshared").unwrap_err().contains("\"/data:rshared\""));
         assert!(check("/etc:/data", "rw").is_err());
-    }
-
-    #[test]
-    fn built_images_are_local() {
-        let check = |tag: &str, digests: &[&str]| {
-            let repo_digests = digests.iter().map(|&name| name.to_owned()).collect();
-            is_local(&cri::Image { repo_tags: vec![tag.into()], repo_digests, ..Default::default() })
-        };
-        assert!(check("app:1", &[]));
-        assert!(!check("app:1", &["app@sha256:1"]));
-        assert!(!check("<none>:<none>", &["<none>@<none>"]));
     }
 }

@@ -1,4 +1,5 @@
 //! `DELETE /local-volumes/NAME`: removes a volume's directory on behalf of the `trireme.io/local` provisioner.
+//! `GET` says whether the directory exists.
 
 use std::time::Duration;
 
@@ -10,13 +11,33 @@ use axum::{
 
 use super::app::{Shared, text};
 use crate::{
+    Error,
     os::blocking,
     volume::local::{self, RemoveError},
 };
 
+pub(super) async fn check(State(app): Shared, Path(name): Path<String>) -> Response {
+    if !local::is_name(&name) {
+        return invalid_name(&name);
+    }
+    let root = app.context.config.root.clone();
+    let folder = local::folder(&root, &name);
+    let checked =
+        blocking::call(&folder, "check", blocking::TIMEOUT, move |_| local::check(&root, &name)).await;
+    match checked.map_err(Error::file("reach", &folder)).and_then(|checked| checked) {
+        Ok(()) => text(StatusCode::OK, ""),
+        Err(Error::Volume(missing)) => text(StatusCode::NOT_FOUND, missing),
+        Err(error) => text(StatusCode::SERVICE_UNAVAILABLE, error.chain()),
+    }
+}
+
+fn invalid_name(name: &str) -> Response {
+    text(StatusCode::BAD_REQUEST, format!("\"{name}\" is not the name of a volume"))
+}
+
 pub(super) async fn remove(State(app): Shared, Path(name): Path<String>) -> Response {
     if !local::is_name(&name) {
-        return text(StatusCode::BAD_REQUEST, format!("\"{name}\" is not the name of a volume"));
+        return invalid_name(&name);
     }
     let (config, of) = (app.context.config.clone(), name.clone());
     let folder = local::folder(&config.root, &name);
@@ -26,6 +47,7 @@ pub(super) async fn remove(State(app): Shared, Path(name): Path<String>) -> Resp
         Ok(Err(RemoveError::InUse(pod))) => {
             text(StatusCode::CONFLICT, format!("local volume \"{name}\" is used by the pod with uid {pod}"))
         }
+        Ok(Err(RemoveError::Disk(error))) => failed(&name, &error),
         Ok(Err(RemoveError::Failed(error))) => failed(&name, &error),
         Err(error) => failed(&name, &error),
     }

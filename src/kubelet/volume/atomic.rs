@@ -63,7 +63,7 @@ fn remove_old_versions(directory: &Path) {
     for entry in fs::read_dir(directory).into_iter().flatten().flatten() {
         let name = entry.file_name();
         if name.as_encoded_bytes().starts_with(b"..") && name != DATA_LINK && name != current.as_os_str() {
-            let _ = fs::remove_dir_all(entry.path());
+            let _ = super::tree::remove(&entry.path());
         }
     }
 }

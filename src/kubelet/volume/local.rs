@@ -2,6 +2,7 @@
 //!
 //! Invariants:
 //! - A directory is removed only while no pod uses it, and cannot be mounted once its removal has begun.
+//! - While the disk of the volumes is not mounted, no directory is used, created or reported as removed.
 //! - Usage is recorded as symlinks in the pods' directories, so it survives a kubelet restart.
 
 use std::{
@@ -15,7 +16,8 @@ use k8s_openapi::api::core::v1::PersistentVolume;
 use meta::rules::storage::{LOCAL_PROVISIONER, LOCAL_VOLUMES, PROVISIONED_BY};
 use parking_lot::Mutex;
 
-use super::tree;
+use super::{disk, tree};
+use crate::{Error, error::Result};
 
 /// The parent of all volume directories, below the root directory.
 const FOLDER: &str = "local-volumes";
@@ -68,21 +70,78 @@ pub(crate) fn folder(root: &Path, name: &str) -> PathBuf {
     root.join(FOLDER).join(name)
 }
 
-/// Records that a pod uses the volume, and creates its directory on first use.
-pub(super) fn acquire(root: &Path, name: &str, link: &Path) -> io::Result<PathBuf> {
+/// Records that a pod uses the volume. Its directory is created only if the volume `is_new`.
+pub(super) fn acquire(root: &Path, name: &str, link: &Path, is_new: bool) -> Result<PathBuf> {
     let _turn = CHANGE_LOCK.lock();
-    let (all, folder) = (root.join(FOLDER), folder(root, name));
-    record_use(link, &folder)?;
-    if !folder.exists() {
-        fs::create_dir_all(&all)?;
-        fs::set_permissions(&all, fs::Permissions::from_mode(0o750))?;
-        // The directory appears with its final mode; otherwise a crash could leave it inaccessible to most users.
-        let fresh = all.join(CREATING_DIR).join(name);
-        fs::create_dir_all(&fresh)?;
-        fs::set_permissions(&fresh, fs::Permissions::from_mode(0o777))?;
-        fs::rename(&fresh, &folder)?;
+    let folder = folder(root, name);
+    match check(root, name) {
+        Err(Error::Volume(_)) if is_new => {
+            create(&root.join(FOLDER), name)
+                .map_err(Error::file("create the directory of local volume", &folder))?;
+        }
+        checked => checked?,
     }
+    record_use(link, &folder).map_err(Error::file("record the use of", &folder))?;
+    record_disk(root);
     Ok(folder)
+}
+
+fn create(all: &Path, name: &str) -> io::Result<()> {
+    fs::create_dir_all(all)?;
+    fs::set_permissions(all, fs::Permissions::from_mode(0o750))?;
+    // The directory appears with its final mode; otherwise a crash could leave it inaccessible to most users.
+    let fresh = all.join(CREATING_DIR).join(name);
+    fs::create_dir_all(&fresh)?;
+    fs::set_permissions(&fresh, fs::Permissions::from_mode(0o777))?;
+    fs::rename(&fresh, all.join(name))?;
+    // The directory must survive a loss of power, because it is not created twice.
+    all.ancestors().take(2).try_for_each(|directory| fs::File::open(directory)?.sync_all())
+}
+
+/// Records on which disk the volumes are, if there are any and their disk is mounted.
+pub(crate) fn record_disk(root: &Path) {
+    let all = root.join(FOLDER);
+    if all.exists()
+        && disk::check_local(root, &all).is_ok()
+        && let Err(error) = disk::record(root, &all)
+    {
+        tracing::warn!(%error, "cannot record the disk of the local volumes");
+    }
+}
+
+/// Checks that the volume's directory exists.
+///
+/// # Errors
+/// [`Error::DiskMissing`] if its disk is not mounted, and [`Error::Volume`] if only the directory is missing.
+pub(crate) fn check(root: &Path, name: &str) -> Result<()> {
+    disk::check_local(root, &root.join(FOLDER))?;
+    let folder = folder(root, name);
+    if folder.try_exists().map_err(Error::file("read", &folder))? {
+        return Ok(());
+    }
+    let folder = folder.display();
+    Err(Error::Volume(format!(
+        "local volume {name} is missing: {folder} does not exist on the node. Mount its disk, or copy its data there. To \
+         start with an empty volume instead, run on the node: mkdir -p -m 777 {folder}"
+    )))
+}
+
+/// Checks that the path of a `local` PersistentVolume that an administrator has created exists.
+pub(super) fn check_static(path: &Path) -> Result<()> {
+    disk::check_static(path)?;
+    if path.exists() {
+        Ok(())
+    } else {
+        Err(Error::Volume(format!("path \"{}\" does not exist", path.display())))
+    }
+}
+
+/// Ends a pod's use of its volumes. The next pod may then start as their first user, before this one's teardown.
+pub(crate) fn release(pod: &Path) {
+    for name in links(pod).unwrap_or_default().keys() {
+        // The teardown removes a link that stays.
+        let _ = fs::remove_file(pod.join(LINKS_DIR).join(name));
+    }
 }
 
 /// Why a volume directory was not removed.
@@ -90,6 +149,8 @@ pub(super) fn acquire(root: &Path, name: &str, link: &Path) -> io::Result<PathBu
 pub(crate) enum RemoveError {
     /// The pod with this UID uses it.
     InUse(String),
+    /// Its disk is not mounted, so that it would seem to be removed already.
+    Disk(Error),
     /// It could not be removed.
     Failed(io::Error),
 }
@@ -98,8 +159,9 @@ pub(crate) enum RemoveError {
 ///
 /// # Errors
 /// When a pod uses it, or the removal fails partway; the next call then continues.
-pub(crate) fn remove(root: &Path, pods: &Path, name: &str) -> Result<(), RemoveError> {
+pub(crate) fn remove(root: &Path, pods: &Path, name: &str) -> std::result::Result<(), RemoveError> {
     let all = root.join(FOLDER);
+    disk::check_local(root, &all).map_err(RemoveError::Disk)?;
     let (folder, doomed) = (all.join(name), all.join(REMOVING_DIR).join(name));
     // The remains of an earlier call would block the rename. Removing them may be slow, so the lock is not held.
     tree::remove(&doomed).map_err(RemoveError::Failed)?;
@@ -164,10 +226,15 @@ mod tests {
         let place = tempfile::tempdir().unwrap();
         let (root, pods) = (place.path(), place.path().join("pods"));
         let link = pods.join("uid-1").join(LINKS_DIR).join("data");
-        let folder = acquire(root, "pvc-1", &link).unwrap();
+        let missing = acquire(root, "pvc-1", &link, false).unwrap_err().to_string();
+        assert!(
+            missing.starts_with("local volume pvc-1 is missing") && !root.join(FOLDER).exists(),
+            "{missing}"
+        );
+        let folder = acquire(root, "pvc-1", &link, true).unwrap();
         assert_eq!(fs::metadata(&folder).unwrap().permissions().mode() & 0o7777, 0o777);
         fs::write(folder.join("file"), "x").unwrap();
-        assert_eq!(acquire(root, "pvc-1", &link).unwrap(), folder);
+        assert_eq!(acquire(root, "pvc-1", &link, false).unwrap(), folder);
         assert!(matches!(remove(root, &pods, "pvc-1"), Err(RemoveError::InUse(pod)) if pod == "uid-1"));
         assert!(remove(root, &pods, "pvc-2").is_ok(), "removing a missing volume succeeds");
 

@@ -1,6 +1,8 @@
 //! Reads the mount table and unmounts a pod's mounts, without affecting mounts inside the volumes themselves.
 //!
-//! The table is that of the calling thread, because tests run in their own mount namespace.
+//! The table is that of the calling thread, because tests run in their own mount namespace. It has resolved paths,
+//! so paths are resolved for each comparison. The root directory itself stays as configured, because the containers
+//! of CSI drivers know it only by that name.
 
 use std::{
     fs,
@@ -16,26 +18,40 @@ fn table() -> Result<String> {
     fs::read_to_string(table).map_err(Error::file("read", table))
 }
 
-fn all() -> Result<Vec<PathBuf>> {
+/// All mount points.
+pub(super) fn all() -> Result<Vec<PathBuf>> {
     let text = table()?;
     let places = text.lines().filter_map(|line| line.split(' ').nth(4));
     Ok(places.map(unescape).collect())
 }
 
 /// Reverses the kernel's escapes in a path, which the `procfs` crate leaves in place. The backslash must come last.
-fn unescape(path: &str) -> PathBuf {
+pub(super) fn unescape(path: &str) -> PathBuf {
     let escapes = [(r"\040", " "), (r"\011", "\t"), (r"\012", "\n"), (r"\134", r"\")];
     escapes.iter().fold(path.to_owned(), |path, (code, letter)| path.replace(code, letter)).into()
 }
 
+/// The absolute path without symlinks. Components that do not exist stay as they are.
+pub(super) fn resolve(path: &Path) -> PathBuf {
+    fs::canonicalize(path).unwrap_or_else(|_| resolve_parent(path))
+}
+
+/// Resolves all but the last component, which may be a mount that hangs or a symlink to a volume.
+pub(super) fn resolve_parent(path: &Path) -> PathBuf {
+    match (path.parent(), path.file_name()) {
+        (Some(parent), Some(name)) => resolve(parent).join(name),
+        _ => path.to_owned(),
+    }
+}
+
 /// Whether the path is a mount point.
 pub(super) fn is_mounted(path: &Path) -> bool {
-    all().is_ok_and(|all| all.iter().any(|one| one == path))
+    all().is_ok_and(|all| all.contains(&resolve_parent(path)))
 }
 
 /// Whether exactly one file system is mounted on the path, and it is a tmpfs.
 pub(super) fn is_tmpfs(path: &Path) -> bool {
-    let text = table().unwrap_or_default();
+    let (text, path) = (table().unwrap_or_default(), resolve_parent(path));
     let mut here = text.lines().filter(|line| line.split(' ').nth(4).is_some_and(|at| unescape(at) == path));
     here.next().is_some_and(|line| line.contains(" - tmpfs ")) && here.next().is_none()
 }
@@ -45,8 +61,8 @@ pub(super) fn is_tmpfs(path: &Path) -> bool {
 /// # Errors
 /// When the table cannot be read, or something cannot be unmounted.
 pub(super) fn unmount(directory: &Path) -> Result<()> {
-    let mut below = all()?;
-    below.retain(|path| path.starts_with(directory));
+    let (mut below, directory) = (all()?, resolve_parent(directory));
+    below.retain(|path| path.starts_with(&directory));
     below.sort_by_key(|path| std::cmp::Reverse(path.as_os_str().len()));
     // A subPath mount is a peer of its volume. Unless it is made private, unmounts would propagate to the volume.
     for path in below.iter().filter(|path| below.iter().any(|one| one != *path && one.starts_with(path))) {

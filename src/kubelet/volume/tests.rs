@@ -64,6 +64,65 @@ fn pod_cleanup_keeps_the_data_of_mounted_volumes() {
 }
 
 #[test]
+fn linked_directories_get_one_mount_and_are_cleared() {
+    in_own_namespace(|place| {
+        for directory in ["disk/kubelet", "disk/pods"] {
+            fs::create_dir_all(place.join(directory)).unwrap();
+        }
+        symlink(place.join("disk/kubelet"), place.join("kubelet")).unwrap();
+        symlink("../pods", place.join("kubelet/pods")).unwrap();
+        let pod = place.join("kubelet/pods/uid-1");
+        let token = pod.join("volumes/kubernetes.io~projected/token");
+        fs::create_dir_all(&token).unwrap();
+        let mounts = || {
+            mountpoints::all()
+                .unwrap()
+                .iter()
+                .filter(|one| one.ends_with("token") && one.starts_with(place))
+                .count()
+        };
+        for _ in 0..3 {
+            tmpfs(&token, None, 0o755).unwrap();
+        }
+        assert!(mounts() == 1 && mountpoints::is_tmpfs(&token));
+        // Earlier releases have piled up mounts.
+        mount(Some("tmpfs"), &token, Some("tmpfs"), MsFlags::empty(), None::<&str>).unwrap();
+        clear(&pod).unwrap();
+        remove(&pod).unwrap();
+        assert!(mounts() == 0 && !pod.exists());
+    });
+}
+
+#[test]
+fn local_volumes_wait_for_their_disk() {
+    in_own_namespace(|root| {
+        let (all, pods, disk) = (root.join("local-volumes"), root.join("pods"), root.join("disk"));
+        let link = pods.join("uid-1").join(local::LINKS_DIR).join("data");
+        fs::create_dir(&disk).unwrap();
+        bind(&disk, &all);
+        fs::write(local::acquire(root, "old", &link, true).unwrap().join("file"), "x").unwrap();
+        local::release(&pods.join("uid-1"));
+        nix::mount::umount(&all).unwrap();
+        // A copy from before the move to the disk must not be taken for the volume.
+        fs::create_dir(all.join("old")).unwrap();
+        local::record_disk(root);
+        for (name, is_new) in [("old", false), ("new", true)] {
+            let error = local::acquire(root, name, &link, is_new).unwrap_err().to_string();
+            assert!(error.contains(&format!("is not mounted: mount it at {}.", all.display())), "{error}");
+        }
+        assert!(matches!(local::remove(root, &pods, "old"), Err(local::RemoveError::Disk(_))));
+        assert_eq!(fs::read_dir(&all).unwrap().count(), 1);
+        bind(&disk, &all);
+        assert_eq!(fs::read_to_string(all.join("old/file")).unwrap(), "x");
+        local::remove(root, &pods, "old").unwrap();
+
+        nix::mount::umount(&all).unwrap();
+        fs::remove_file(root.join("local-volumes.mount")).unwrap();
+        local::acquire(root, "new", &link, true).unwrap();
+    });
+}
+
+#[test]
 fn a_tmpfs_is_resized_unless_its_files_are_too_large() {
     in_own_namespace(|place| {
         let path = place.join("memory");

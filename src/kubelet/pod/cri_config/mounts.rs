@@ -11,7 +11,7 @@ use crate::{
     pod::machine::Failure,
     podspec::{spec, uid},
     runtime::{cri, docker},
-    volume::{Mounted, subpath},
+    volume::{Mounted, provisioned, subpath},
 };
 
 fn failure(message: String) -> Failure {
@@ -38,6 +38,7 @@ pub(crate) async fn all(
                 "cannot find volume \"{volume}\" to mount into container \"{name}\""
             )));
         };
+        provisioned::check_present(context, pod, volume).await.map_err(|error| failure(error.chain()))?;
         let place = Path::new("volume-subpaths").join(&wanted.name).join(&container.name);
         let place = context.config.pod_dir(uid(pod)).join(place).join(index.to_string());
         let source = source(pod, container, parts, wanted, volume, place).await?;

@@ -460,7 +460,7 @@ pub(super) async fn delete(shared: Shared, pod: Arc<Pod>, patch: Option<Value>) 
 
 pub(super) async fn remove(shared: Shared, pod: Arc<Pod>, view: View) -> Outcome {
     remove_runtime(&shared, &view).await.map_err(|error| Failure::new("FailedRemove", error.to_string()))?;
-    let _ = tokio::fs::remove_dir_all(log_dir(&shared.context.config, &pod)).await;
+    crate::logs::remove_directory(log_dir(&shared.context.config, &pod)).await;
     if let Err(error) = volume::remove_all(&shared.context, uid(&pod)).await {
         tracing::warn!(pod = %full_name(&pod), error = error.chain(), "cannot remove all files of the pod");
     }

@@ -73,6 +73,18 @@ fn start(name: &str, restarts: u32) -> Command {
 }
 
 #[test]
+fn only_a_registrys_failure_has_a_long_backoff() {
+    let longest = |failure: Failure| {
+        let retry = (0..20)
+            .fold(None, |last: Option<Retry>, _| Some(next_retry(last.as_ref(), failure.clone(), at(0))));
+        retry.unwrap().until.as_secs()
+    };
+    assert_eq!(longest(Failure::new("ErrImagePull", "not found")), 300);
+    assert_eq!(longest(Failure { is_outage: true, ..Failure::new("ErrImagePull", "connection refused") }), 3);
+    assert_eq!(longest(Failure::new("FailedMount", "the API request failed")), 3);
+}
+
+#[test]
 fn sandbox_and_volumes_are_set_up_concurrently_and_only_once() {
     let mut state = State::new(simple(), at(0));
     assert!(step(&mut state, Event::Pod(simple()), at(0)).is_empty());

@@ -124,12 +124,14 @@ pub struct Failure {
     pub message: String,
     /// The image of an image volume, if the failure is about that and not about the container's own image.
     pub volume_image: Option<String>,
+    /// Whether a pull failed because the runtime or the API server was unavailable, so that no long backoff applies.
+    pub is_outage: bool,
 }
 
 impl Failure {
     /// A failure that is not about an image volume.
     pub fn new(reason: impl Into<String>, message: impl Into<String>) -> Self {
-        Self { reason: reason.into(), message: message.into(), volume_image: None }
+        Self { reason: reason.into(), message: message.into(), volume_image: None, is_outage: false }
     }
 }
 

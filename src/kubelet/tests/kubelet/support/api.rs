@@ -19,6 +19,8 @@ pub(crate) struct Api {
     pub(crate) password: Mutex<String>,
     /// The local path of the volume of the claim `data`.
     pub(crate) data: Mutex<String>,
+    /// The conditions of the claims.
+    conditions: Mutex<Value>,
     /// The CSIDriver spec for the volumes of all other claims.
     pub(crate) driver: Mutex<Value>,
     /// The sizes of the volumes and of their claims.
@@ -34,6 +36,7 @@ impl Default for Api {
             greeting: Mutex::new("hello from the map".into()),
             password: Mutex::new("sesame".into()),
             data: Mutex::default(),
+            conditions: Mutex::default(),
             driver: Mutex::new(json!({})),
             sizes: Mutex::new(("1Gi", "1Gi".into())),
             ignored: Mutex::default(),
@@ -106,7 +109,8 @@ impl Cluster for Api {
         } else {
             (format!("c-{name}"), format!("pv-{name}"))
         };
-        let status = json!({"phase": "Bound", "capacity": {"storage": self.sizes.lock().1}});
+        let status = json!({"phase": "Bound", "capacity": {"storage": self.sizes.lock().1},
+            "conditions": *self.conditions.lock()});
         let claim =
             json!({"metadata": {"name": name, "uid": uid}, "spec": {"volumeName": volume}, "status": status});
         Ok(Some(serde_json::from_value(claim).unwrap()))
@@ -124,7 +128,7 @@ impl Cluster for Api {
             ));
         }
         let path = self.data.lock().clone();
-        let provisioned = json!({"pv.kubernetes.io/provisioned-by": "trireme.io/local"});
+        let provisioned = json!({"pv.kubernetes.io/provisioned-by": "trireme.io/local", "trireme.io/provisioned-for": "c1"});
         let spec = json!({"claimRef": {"uid": "c1"}, "local": {"path": path}});
         let volume = json!({"metadata": {"name": name, "annotations": provisioned}, "spec": spec});
         Ok((name == "pv1").then(|| serde_json::from_value(volume).unwrap()))
@@ -143,7 +147,10 @@ impl Cluster for Api {
     }
 
     async fn patch_claim_status(&self, _: &PersistentVolumeClaim, patch: &Value) -> Result<()> {
-        self.sizes.lock().1 = patch["status"]["capacity"]["storage"].as_str().unwrap().to_owned();
+        if let Some(size) = patch["status"]["capacity"]["storage"].as_str() {
+            size.clone_into(&mut self.sizes.lock().1);
+        }
+        self.conditions.lock().clone_from(&patch["status"]["conditions"]);
         Ok(())
     }
 

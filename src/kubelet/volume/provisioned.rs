@@ -1,0 +1,130 @@
+//! Sets up a volume of the `trireme.io/local` provisioner, and decides whether its directory may be created.
+//!
+//! A directory is created once. That is recorded in the claim's status, because the node's own disks may be the thing
+//! that is missing. A volume that is bound to another claim than its first one counts as used.
+
+use std::{
+    path::{Path, PathBuf},
+    sync::atomic::AtomicBool,
+};
+
+use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim, Pod};
+use meta::rules::storage::annotation;
+use serde_json::{Value, json};
+
+use super::{Mounted, Setup, local};
+use crate::{Error, context::Context, error::Result, os::blocking, podspec::uid};
+
+/// The condition of a claim whose directory has existed.
+const CREATED: &str = "trireme.io/DirectoryCreated";
+/// The annotation with the UID of the claim that a volume was provisioned for. Volumes of earlier releases lack it.
+const PROVISIONED_FOR: &str = "trireme.io/provisioned-for";
+
+/// The directory of the volume `name`, created on its first use.
+pub(super) async fn set_up(
+    setup: &Setup<'_>,
+    claim: &PersistentVolumeClaim,
+    volume: &PersistentVolume,
+    name: &str,
+) -> Result<PathBuf> {
+    let (root, name, link) = (setup.context.config.root.clone(), name.to_owned(), setup.directory.clone());
+    let (folder, is_new) = (local::folder(&root, &name), is_new(setup.pod, claim, volume));
+    let take = move |_: &Path, _: &AtomicBool| local::acquire(&root, &name, &link, is_new);
+    let taken = setup.run_blocking(&folder, blocking::TIMEOUT, take).await;
+    // A missing directory is recorded too: the pod's status, which may be the only evidence of its use, changes.
+    if !is_recorded(claim) && (taken.is_ok() || !is_new) {
+        let recorded = setup.context.cluster.patch_claim_status(claim, &record(claim)).await;
+        match recorded {
+            Err(error) if is_new => return Err(error),
+            Err(error) => tracing::warn!(error = error.chain(), "cannot record that a local volume was used"),
+            Ok(()) => {}
+        }
+    }
+    taken
+}
+
+/// Fails if the directory of a local volume has disappeared since its setup. The runtime would create an empty one.
+pub(crate) async fn check_present(context: &Context, pod: &Pod, at: &Mounted) -> Result<()> {
+    let links = || local::links(&context.config.pod_dir(uid(pod))).unwrap_or_default();
+    if !at.managed || !links().contains_key(&at.name) {
+        return Ok(());
+    }
+    let (root, path) = (context.config.root.clone(), at.path.clone());
+    let check = move |_: &AtomicBool| match path.file_name().and_then(|name| name.to_str()) {
+        Some(name) if path == local::folder(&root, name) => local::check(&root, name),
+        _ => local::check_static(&path),
+    };
+    blocking::call(&at.path, uid(pod), blocking::TIMEOUT, check)
+        .await
+        .map_err(Error::file("reach", &at.path))?
+}
+
+fn is_recorded(claim: &PersistentVolumeClaim) -> bool {
+    claim.status.iter().flat_map(|status| status.conditions.iter().flatten()).any(|one| one.type_ == CREATED)
+}
+
+/// Whether no container can have written to the volume yet.
+fn is_new(pod: &Pod, claim: &PersistentVolumeClaim, volume: &PersistentVolume) -> bool {
+    let claim_uid = claim.metadata.uid.as_deref().unwrap_or_default();
+    let is_first_use = match annotation(&volume.metadata, PROVISIONED_FOR) {
+        Some(first) => first == claim_uid,
+        // An earlier release has provisioned it and kept no record. Only the pod that it was provisioned for can tell.
+        None => {
+            volume.metadata.name == Some(format!("pvc-{claim_uid}"))
+                && pod.metadata.creation_timestamp <= volume.metadata.creation_timestamp
+        }
+    };
+    is_first_use && !is_recorded(claim) && !has_ever_run(pod)
+}
+
+fn has_ever_run(pod: &Pod) -> bool {
+    let lists =
+        pod.status.iter().flat_map(|status| [&status.init_container_statuses, &status.container_statuses]);
+    let mut states = lists.flatten().flatten().flat_map(|one| &one.last_state);
+    super::has_run(pod) || states.any(|state| state.terminated.is_some())
+}
+
+/// The merge patch that adds the condition to the claim's status.
+fn record(claim: &PersistentVolumeClaim) -> Value {
+    let known = claim.status.iter().flat_map(|status| status.conditions.iter().flatten());
+    let now = jiff::Timestamp::now().strftime("%Y-%m-%dT%H:%M:%SZ").to_string();
+    let own = json!({"type": CREATED, "status": "True", "lastTransitionTime": now, "reason": "FirstMount",
+        "message": "The directory is not created again if it is missing."});
+    let conditions: Vec<Value> = known.map(|one| json!(one)).chain([own]).collect();
+    json!({"metadata": {"uid": claim.metadata.uid}, "status": {"conditions": conditions}})
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_directory_is_created_only_for_the_first_use() {
+        let at = |minute: u8| format!("2026-01-01T00:0{minute}:00Z");
+        let pod = |minute: u8, container: Value| -> Pod {
+            let status = json!({"containerStatuses": [container]});
+            serde_json::from_value(json!({"metadata": {"creationTimestamp": at(minute)}, "status": status}))
+                .unwrap()
+        };
+        let claim = |uid: &str, status: &Value| -> PersistentVolumeClaim {
+            serde_json::from_value(json!({"metadata": {"uid": uid}, "status": status})).unwrap()
+        };
+        let [current, earlier] = [json!({PROVISIONED_FOR: "c1"}), json!({})].map(|annotations| {
+            let metadata = json!({"name": "pvc-c1", "creationTimestamp": at(5), "annotations": annotations});
+            serde_json::from_value::<PersistentVolume>(json!({"metadata": metadata})).unwrap()
+        });
+        let check = |pod: &Pod, claim: &PersistentVolumeClaim| {
+            [&current, &earlier].map(|one| is_new(pod, claim, one))
+        };
+        let (first, unused) = (pod(5, json!({})), claim("c1", &json!({})));
+        assert_eq!(check(&first, &unused), [true, true]);
+        assert_eq!(check(&pod(6, json!({})), &unused), [true, false], "a later pod");
+        assert_eq!(check(&first, &claim("c1", &record(&unused)["status"])), [false, false]);
+        assert_eq!(check(&first, &claim("c2", &json!({}))), [false, false], "a claim that was created again");
+        for ran in
+            [json!({"containerID": "containerd://1"}), json!({"lastState": {"terminated": {"exitCode": 1}}})]
+        {
+            assert_eq!(check(&pod(5, ran), &unused), [false, false]);
+        }
+    }
+}
