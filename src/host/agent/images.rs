@@ -1,6 +1,11 @@
-//! Imports the image archives in a node's folder.
+//! Imports the image archives in a node's folder, and keeps the built-in images in its runtime.
 
-use std::time::Duration;
+use std::{
+    fs,
+    os::unix::fs::MetadataExt,
+    sync::{Mutex, PoisonError},
+    time::Duration,
+};
 
 use tokio::task::spawn_blocking;
 
@@ -9,13 +14,29 @@ use crate::{Error, Result, config::components::Host, machine::image_folder};
 /// How often the folder is listed.
 pub(super) const POLL_INTERVAL: Duration = Duration::from_secs(3);
 
+/// The inode and creation time of the runtime's socket when the built-in images were last checked.
+static CHECKED_SOCKET: Mutex<Option<(u64, i64, i64)>> = Mutex::new(None);
+
 /// Imports the image archives that are due for import, or every archive if `all` is set. It can be cancelled
 /// between two archives.
 pub(super) async fn import(host: &Host, all: bool) -> Result<()> {
+    let repaired = blocking(host, repair_built_in).await;
     if all {
         blocking(host, image_folder::start).await?;
     }
     while blocking(host, image_folder::step).await? {}
+    repaired
+}
+
+/// Checks the pause and DNS images at the start, and after each restart of the runtime, which creates its socket anew.
+fn repair_built_in(host: &Host) -> Result<()> {
+    let socket =
+        fs::metadata(&host.paths.runtime).ok().map(|found| (found.ino(), found.ctime(), found.ctime_nsec()));
+    let mut checked = CHECKED_SOCKET.lock().unwrap_or_else(PoisonError::into_inner);
+    if socket.is_some() && socket != *checked {
+        host.runtime.repair_images(&host.paths.runtime)?;
+        *checked = socket;
+    }
     Ok(())
 }
 

@@ -16,6 +16,7 @@ use crate::{
     config::components::Host,
     machine::{
         files, image_archive,
+        runtime::Runtime,
         watched_dir::{self, FileVersion},
     },
 };
@@ -116,7 +117,15 @@ pub(crate) fn step(host: &Host) -> Result<bool> {
             stamp.is_stable(now) && imports.get(name).is_none_or(|import| import.is_due(*stamp, now))
         });
         let Some((archive, stamp)) = due else { return Ok(false) };
+        // An outage of the runtime is not the archive's failure, and must not count towards its backoff.
+        let is_away = || !Runtime::answers(&host.paths.runtime);
+        if is_away() {
+            return Ok(false);
+        }
         let done = import(host, &Path::new(FOLDER).join(&archive));
+        if done.is_err() && is_away() {
+            return Ok(false);
+        }
         match &done {
             Ok(images) => tracing::info!(archive, images = images.join(" "), "imported an image archive"),
             Err(error) => {

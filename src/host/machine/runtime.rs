@@ -1,5 +1,6 @@
 //! The container runtime of a node: preflight checks, setup, image import and removal of pods.
 
+mod cni_plugins;
 mod containerd;
 pub(crate) mod containerd_config;
 mod docker;
@@ -10,11 +11,17 @@ use std::{fs, path::Path};
 
 use serde::{Deserialize, Serialize};
 
-use crate::{Error, Result, Steps, machine::images};
+use crate::{
+    Error, Result, Steps,
+    machine::{exec, images},
+};
 pub(crate) use findings::Findings;
 
 /// Where the archives of the pause and DNS images are kept.
 const ARCHIVE_DIR: &str = "/var/lib/trireme/images";
+
+/// The names of those images, and of their archives.
+const BUILT_IN: [(&str, &str); 2] = [(images::PAUSE, "pause.tar"), (images::DNS, "dns.tar")];
 
 /// Which container runtime runs a node's pods.
 #[derive(Clone, Copy, Debug, Default, Deserialize, Eq, PartialEq, Serialize, clap::ValueEnum)]
@@ -72,7 +79,9 @@ impl Runtime {
             let program = std::env::current_exe().map_err(Error::file("find", "this program"))?;
             // A packaged binary has its build time as mtime, so an archive of the previous release may look
             // newer.
-            let _ = fs::remove_dir_all(ARCHIVE_DIR);
+            for (_, archive) in BUILT_IN {
+                let _ = fs::remove_file(Path::new(ARCHIVE_DIR).join(archive));
+            }
             let runtime = self.identify(socket)?;
             images::ensure(Path::new(ARCHIVE_DIR), &program, false, |archive| match runtime {
                 Self::Other => Ok(()),
@@ -80,7 +89,8 @@ impl Runtime {
             })?;
             match runtime {
                 Self::Containerd => {
-                    containerd::tag_pause(socket, socket::sandbox_image(socket).ok().flatten())
+                    let name = containerd::pause_name(socket::sandbox_image(socket).ok().flatten());
+                    name.map_or(Ok(()), |name| containerd::tag_pause(socket, &name))
                 }
                 Self::Docker => docker::tag_pause(socket::sandbox_image(socket)?),
                 Self::Other => {
@@ -90,6 +100,36 @@ impl Runtime {
                 }
             }
         })
+    }
+
+    /// Imports the pause and DNS images again if the runtime has lost them, and tags the pause image if the runtime
+    /// expects it under a new name, as containerd does after an upgrade.
+    pub(crate) fn repair_images(self, socket: &Path) -> Result<()> {
+        let runtime = self.identify(socket)?;
+        let has = |name: &str| match runtime {
+            Self::Containerd => containerd::has_image(socket, name),
+            Self::Docker => Ok(docker::has_image(name)),
+            Self::Other => Ok(true),
+        };
+        for (name, archive) in BUILT_IN {
+            let archive = Path::new(ARCHIVE_DIR).join(archive);
+            if archive.exists() && !has(name)? {
+                runtime.import(socket, &archive)?;
+            }
+        }
+        match runtime {
+            Self::Containerd => match containerd::pause_name(socket::sandbox_image(socket)?) {
+                Some(name) if !has(&name)? => containerd::tag_pause(socket, &name),
+                _ => Ok(()),
+            },
+            Self::Docker => docker::tag_pause(socket::sandbox_image(socket)?),
+            Self::Other => Ok(()),
+        }
+    }
+
+    /// Whether the runtime at `socket` answers.
+    pub(crate) fn answers(socket: &Path) -> bool {
+        socket::name(socket).is_ok()
     }
 
     /// Imports the images of an archive.
@@ -114,6 +154,10 @@ impl Runtime {
 
     /// Removes all pods. Other containers of Docker or containerd keep running.
     pub(crate) fn remove_pods(self, socket: &Path) -> Result<()> {
+        // The containers of a stopped containerd keep running, and write to their volumes.
+        if self == Self::Containerd && !Self::answers(socket) {
+            let _ = exec::run("systemctl", &["start", "containerd"]);
+        }
         if !socket.exists() {
             return Ok(());
         }

@@ -3,6 +3,7 @@
 use std::{ffi::OsStr, path::Path};
 
 use super::{
+    cni_plugins,
     containerd_config::{self as config, FILE as CONFIG},
     findings::{Findings, SYSTEM_BUS},
 };
@@ -22,6 +23,10 @@ struct Installation {
     /// The configuration file, unless it is unreadable.
     file: Option<String>,
     has_cni: bool,
+    /// Whether containerd searches the directory into which plugins can be linked.
+    searches_default: bool,
+    /// Plugins that containerd does not find, and that can be linked from Debian's directory.
+    unlinked_plugins: Vec<&'static str>,
     has_bus: bool,
     has_pods: bool,
 }
@@ -29,12 +34,18 @@ struct Installation {
 impl Installation {
     fn read(socket: &Path) -> Self {
         let dump = config::dump().unwrap_or_default();
-        let has_cni = cni_directories(&dump).iter().any(|folder| Path::new(folder).join("bridge").exists());
+        let searched = cni_directories(&dump);
+        let has_cni = searched.iter().any(|folder| Path::new(folder).join("bridge").exists());
+        let searches_default =
+            searched.iter().any(|folder| Path::new(folder) == Path::new(cni_plugins::DEFAULT));
+        let can_link = searches_default && cni_plugins::missing(&[cni_plugins::DEBIAN]).is_empty();
         Self {
             missing: ["containerd", "runc"].into_iter().filter(|name| !exec::is_installed(name)).collect(),
             dump,
             file: config::read().ok(),
             has_cni,
+            searches_default,
+            unlinked_plugins: if can_link { cni_plugins::missing(&searched) } else { Vec::new() },
             has_bus: Path::new(SYSTEM_BUS).exists(),
             has_pods: socket.exists() && !list(socket, "containers").is_empty(),
         }
@@ -54,7 +65,11 @@ impl Installation {
                 "containerd's CRI plugin is disabled: remove it from disabled_plugins in {config}"
             ));
         }
-        if !self.has_cni {
+        if !self.unlinked_plugins.is_empty() {
+            found.changes.push(cni_plugins::change(&self.unlinked_plugins));
+        } else if !self.has_cni && self.searches_default {
+            found.packages.push("containernetworking-plugins");
+        } else if !self.has_cni {
             found.problems.push(format!(
                 "containerd finds no CNI plugins: apt-get install containernetworking-plugins, and set bin_dir to their \
                  directory in {config}"
@@ -88,10 +103,17 @@ pub(super) fn cni_directories(dump: &str) -> Vec<String> {
     setting(dump, &["bin_dir", "bin_dirs"]).map(str::to_owned).collect()
 }
 
-/// Starts containerd, with the systemd cgroup driver unless the operator has configured its runtimes.
+/// Links the CNI plugins that containerd does not find, and starts it, with the systemd cgroup driver unless
+/// the operator has configured its runtimes.
 pub(super) fn start(socket: &Path, progress: &mut StepProgress) -> Result<()> {
     exec::run("systemctl", &["enable", "--quiet", "--now", "containerd"])?;
-    let Some(text) = Installation::read(socket).config_with_systemd_driver() else { return Ok(()) };
+    let found = Installation::read(socket);
+    cni_plugins::link(
+        &found.unlinked_plugins,
+        Path::new(cni_plugins::DEBIAN),
+        Path::new(cni_plugins::DEFAULT),
+    )?;
+    let Some(text) = found.config_with_systemd_driver() else { return Ok(()) };
     if config::replace(&text, has_systemd_driver)? {
         return config::restart();
     }
@@ -128,15 +150,22 @@ pub(super) fn import(socket: &Path, archive: &Path) -> Result<()> {
     ctr(socket, &[&words[..], &[archive.as_os_str()]].concat()).map(drop)
 }
 
-/// Tags the pause image with the name that containerd expects: `reported` if given, otherwise the name in
-/// containerd's configuration.
-pub(super) fn tag_pause(socket: &Path, reported: Option<String>) -> Result<()> {
+/// The name under which containerd expects the pause image, unless that is its own: `reported` if given, otherwise the
+/// name in containerd's configuration.
+pub(super) fn pause_name(reported: Option<String>) -> Option<String> {
     let configured = || {
         let dump = config::dump().ok()?;
         setting(&dump, &["sandbox_image", "sandbox"]).next().map(str::to_owned)
     };
-    let Some(name) = reported.or_else(configured).filter(|name| name != images::PAUSE) else { return Ok(()) };
-    ctr(socket, &["images", "tag", "--force", images::PAUSE, &name]).map(drop)
+    reported.or_else(configured).filter(|name| name != images::PAUSE)
+}
+
+pub(super) fn tag_pause(socket: &Path, name: &str) -> Result<()> {
+    ctr(socket, &["images", "tag", "--force", images::PAUSE, name]).map(drop)
+}
+
+pub(super) fn has_image(socket: &Path, name: &str) -> Result<bool> {
+    Ok(ctr(socket, &["images", "list", "--quiet"])?.lines().any(|line| line == name))
 }
 
 /// Kills and deletes the containers of pods, bypassing the CRI.
@@ -199,6 +228,10 @@ mod tests {
         Installation { dump: dump("disabled_plugins = ['scrip']"), ..good.clone() }.findings().expect(&[]);
         Installation { has_cni: false, ..good.clone() }.findings().expect(&["containernetworking-plugins"]);
         Installation { has_bus: false, ..good.clone() }.findings().expect(&["package: dbus"]);
+        let ubuntu = Installation { has_cni: false, searches_default: true, ..good.clone() };
+        ubuntu.findings().expect(&["package: containernetworking-plugins"]);
+        let unlinked = Installation { unlinked_plugins: vec!["bridge"], ..ubuntu };
+        unlinked.findings().expect(&["change: /opt/cni/bin will get links to bridge"]);
 
         let fresh = Installation { dump: "SystemdCgroup = false".into(), file: Some(DEBIAN.into()), ..good };
         fresh.findings().expect(&["change: SystemdCgroup = true"]);

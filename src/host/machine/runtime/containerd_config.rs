@@ -28,7 +28,8 @@ pub(crate) fn replace(text: &str, has_effect: impl FnOnce(&str) -> bool) -> Resu
     fs::create_dir_all(folder).map_err(Error::file("create", folder))?;
     // Copying first preserves the file's mode, which may protect registry credentials.
     let _ = fs::copy(&file, &new);
-    fs::write(&new, text).map_err(Error::file("write", &new))?;
+    let written = fs::write(&new, text).and_then(|()| fs::File::open(&new)?.sync_all());
+    written.map_err(Error::file("write", &new))?;
     let words = ["--config".as_ref(), new.as_os_str(), "config".as_ref(), "dump".as_ref()];
     let is_accepted = exec::run("containerd", &words).is_ok_and(|dump| has_effect(&dump));
     let done = if is_accepted { fs::rename(&new, &file) } else { fs::remove_file(&new) };

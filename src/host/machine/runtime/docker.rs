@@ -1,26 +1,18 @@
 //! Docker Engine with cri-dockerd. Docker is never reconfigured or restarted, because it may run other containers.
 
-use std::{
-    ffi::OsStr,
-    fs,
-    os::unix::fs::symlink,
-    path::{Path, PathBuf},
-};
+use std::{ffi::OsStr, path::Path};
 
-use super::findings::{Findings, SYSTEM_BUS};
+use super::{
+    cni_plugins::{self, DEBIAN as CNI_DEBIAN, DEFAULT as CNI_DEFAULT},
+    findings::{Findings, SYSTEM_BUS},
+};
 use crate::{
-    Error, Result,
+    Result,
     machine::{exec, images},
 };
 
 /// cri-dockerd's systemd unit.
 const UNIT: &str = "cri-docker.service";
-/// Where cri-dockerd looks for CNI plugins by default.
-const CNI_DEFAULT: &str = "/opt/cni/bin";
-/// Where Debian installs them.
-const CNI_DEBIAN: &str = "/usr/lib/cni";
-/// The plugins that the pod network needs.
-const CNI_PLUGINS: [&str; 4] = ["bridge", "host-local", "loopback", "portmap"];
 
 /// What the preflight checks read from the machine.
 #[derive(Clone, Debug, Default)]
@@ -53,7 +45,7 @@ impl Installation {
             has_bus: Path::new(SYSTEM_BUS).exists(),
             drivers: (log.to_owned(), cgroup.to_owned()),
             missing_plugins: missing_plugins(&command),
-            has_debians_plugins: CNI_PLUGINS.iter().all(|name| Path::new(CNI_DEBIAN).join(name).exists()),
+            has_debians_plugins: cni_plugins::missing(&[CNI_DEBIAN]).is_empty(),
             command,
         }
     }
@@ -83,7 +75,7 @@ impl Installation {
         if !self.missing_plugins.is_empty() {
             let names = self.missing_plugins.join(", ");
             match flag(&self.command, "--cni-bin-dir") {
-                None => found.changes.push(format!("{CNI_DEFAULT} will get links to {names} in {CNI_DEBIAN}")),
+                None => found.changes.push(cni_plugins::change(&self.missing_plugins)),
                 Some(folders) => found.problems.push(format!(
                     "cri-dockerd does not find the CNI plugins {names}: set --cni-bin-dir={folders},{CNI_DEBIAN} with {edit}"
                 )),
@@ -120,9 +112,9 @@ fn flag<'a>(command: &'a str, name: &str) -> Option<&'a str> {
 }
 
 fn missing_plugins(command: &str) -> Vec<&'static str> {
-    let folders: Vec<PathBuf> =
-        flag(command, "--cni-bin-dir").unwrap_or(CNI_DEFAULT).split(',').map(PathBuf::from).collect();
-    CNI_PLUGINS.into_iter().filter(|name| !folders.iter().any(|folder| folder.join(name).exists())).collect()
+    cni_plugins::missing(
+        &flag(command, "--cni-bin-dir").unwrap_or(CNI_DEFAULT).split(',').collect::<Vec<_>>(),
+    )
 }
 
 pub(super) fn check(socket: &Path) -> Findings {
@@ -132,11 +124,7 @@ pub(super) fn check(socket: &Path) -> Findings {
 /// Links the CNI plugins that cri-dockerd does not find, and starts both services.
 pub(super) fn start() -> Result<()> {
     let command = command_line();
-    for name in missing_plugins(&command) {
-        fs::create_dir_all(CNI_DEFAULT).map_err(Error::file("create", CNI_DEFAULT))?;
-        let link = Path::new(CNI_DEFAULT).join(name);
-        symlink(Path::new(CNI_DEBIAN).join(name), &link).map_err(Error::file("link", &link))?;
-    }
+    cni_plugins::link(&missing_plugins(&command), Path::new(CNI_DEBIAN), Path::new(CNI_DEFAULT))?;
     // Without the unit, the operator starts cri-dockerd in another way.
     let units = ["docker.service"].into_iter().chain((!command.is_empty()).then_some(UNIT));
     exec::run("systemctl", &["enable", "--quiet", "--now"].into_iter().chain(units).collect::<Vec<_>>())
@@ -147,9 +135,13 @@ pub(super) fn import(archive: &Path) -> Result<()> {
     docker(&["load".as_ref(), "--quiet".as_ref(), "--input".as_ref(), archive.as_os_str()]).map(drop)
 }
 
+pub(super) fn has_image(name: &str) -> bool {
+    docker(&["image", "inspect", "--", name]).is_ok()
+}
+
 /// Tags the pause image with the name that cri-dockerd has `reported`, unless Docker has an image of that name.
 pub(super) fn tag_pause(reported: Option<String>) -> Result<()> {
-    let Some(name) = reported.filter(|name| docker(&["image", "inspect", "--", name]).is_err()) else {
+    let Some(name) = reported.filter(|name| !has_image(name)) else {
         return Ok(());
     };
     docker(&["tag", "--", images::PAUSE, &name]).map(drop)
