@@ -1,7 +1,8 @@
 //! `trireme agent`: the background tasks of a running host. The agent tracks the cluster's masters and
 //! settings, keeps the firewall open for pods, and records that the host's configuration works. On a master
-//! it also renews certificates, labels the Node, spreads the DNS pods, makes backups, applies add-ons and
-//! records the history for `trireme doctor`. On a node it imports image archives.
+//! it also renews certificates, labels the Node, spreads the DNS pods, makes backups, applies add-ons,
+//! approves kubelets' certificates after a takeover, and records the history for `trireme doctor`.
+//! On a node it imports image archives.
 //!
 //! This file has the loops; the modules below have one pass of each job.
 
@@ -10,6 +11,7 @@ mod images;
 mod local_state;
 mod manifests;
 mod master;
+mod serving_certs;
 mod worker;
 
 use std::time::{Duration, Instant};
@@ -52,6 +54,7 @@ pub async fn agent(is_kubelet: bool, stop: CancellationToken) -> Result<()> {
         stop.run_until_cancelled(mark_config_good(setup.unit())),
         stop.run_until_cancelled(firewall_loop(setup.cluster.settings.pod_network)),
         stop.run_until_cancelled(address_loop()),
+        stop.run_until_cancelled(Box::pin(approval_loop(is_master))),
         stop.run_until_cancelled(Box::pin(history_loop(is_master))),
         stop.run_until_cancelled(Box::pin(crate::backup::schedule::run())),
         async { if is_master { stop.run_until_cancelled(manifest_loop()).await } else { images.await } },
@@ -101,6 +104,17 @@ async fn manifest_loop() {
         // Sleep first: the API server in this process has only just started.
         tokio::time::sleep(manifests::POLL_INTERVAL).await;
         warn_once(addons.tick().await, &mut last_error);
+    }
+}
+
+async fn approval_loop(is_master: bool) {
+    if !is_master {
+        return;
+    }
+    let mut last_error = String::new();
+    loop {
+        tokio::time::sleep(serving_certs::POLL_INTERVAL).await;
+        warn_once(serving_certs::approve().await, &mut last_error);
     }
 }
 

@@ -6,6 +6,7 @@ pub(crate) mod ca_transfer;
 pub(crate) mod conflicts;
 pub(crate) mod copies;
 pub(crate) mod discovery;
+pub(crate) mod dns_ready;
 pub(crate) mod health;
 pub(crate) mod info;
 pub(crate) mod nodes;

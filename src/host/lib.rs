@@ -232,7 +232,7 @@ fn perform(
         Command::Kubeconfig(flags) => kubeconfig::kubeconfig(&flags),
         Command::Config(command) => commands::config::config(&command, &steps, handle),
         Command::Node(command) => commands::node::enable(&command, &steps, handle),
-        Command::Run(flags) => commands::run::run(&flags).map(|never| match never {}),
+        Command::Run(flags) => commands::run::run(&flags, handle).map(|never| match never {}),
         Command::Token { what, kubeconfig } => handle.block_on(async {
             let client = api::connect(&kubeconfig).await?;
             match what {

@@ -3,6 +3,7 @@
 pub(crate) mod address;
 pub(crate) mod cni;
 pub(crate) mod consent;
+pub(crate) mod disks;
 pub mod exec;
 pub(crate) mod files;
 pub(crate) mod firewall;
@@ -14,6 +15,7 @@ pub(crate) mod kernel;
 pub(crate) mod kubectl;
 pub(crate) mod mounts;
 pub(crate) mod node;
+pub(crate) mod package;
 pub(crate) mod preflight;
 pub(crate) mod registries;
 pub(crate) mod runtime;

@@ -17,7 +17,7 @@ use crate::{
         store_members::StoreClient,
     },
     commands::certs,
-    config::{balancer, setup::Setup},
+    config::{balancer, setup::Setup, store_folder},
     machine::exec,
 };
 
@@ -28,7 +28,9 @@ const CERT_CHECK_INTERVAL: Duration = Duration::from_secs(3600);
 
 /// Runs every step, even after one has failed, and returns the first error.
 pub(super) async fn sync(setup: &mut Setup, certs_checked_at: &mut Option<Instant>) -> Result<()> {
-    let (mut done, names) = (sync_members(setup).await, setup.cluster.settings.tls_san.clone());
+    let confirmed = store_folder::confirm(&setup.host.paths.store);
+    let (mut done, names) =
+        (confirmed.and(sync_members(setup).await), setup.cluster.settings.tls_san.clone());
     done = done.and(reconcile_cluster(setup).await);
     if names != setup.cluster.settings.tls_san
         || certs_checked_at.is_none_or(|at| at.elapsed() > CERT_CHECK_INTERVAL)

@@ -4,12 +4,15 @@
 //! - Nothing is changed until every host has been reached over SSH.
 //! - The next host is changed only when all hosts that were ready at the start are ready again, and the
 //!   previous host's kubelet has renewed its Lease.
+//! - A run begins only after the commands of an interrupted run have ended on all hosts, so two hosts never
+//!   restart at once.
 
 use std::{
     collections::BTreeSet,
     io::{self, Read},
     net::IpAddr,
     process::{Command, Stdio},
+    time::{Duration, Instant},
 };
 
 use tokio::runtime::Handle;
@@ -17,10 +20,17 @@ use tokio::runtime::Handle;
 use crate::{
     Error, Result, Steps,
     cluster::{api::wait, health::Heartbeat},
-    config::{components::Role, setup::Setup},
+    config::{components::Role, own_address, setup::Setup},
     machine::exec,
     status::{self, HostReport},
 };
+
+/// The beginning of every command on a host. A command outlives the SSH connection that has started it.
+const LOCK: &str = "exec 9>/run/trireme-rollout.lock && flock --wait 300 9 || \
+    { echo 'an earlier upgrade or rotation still runs there, or this user is not root' >&2; exit 1; }";
+/// How long the API may take to come back from a restart that an interrupted run has begun.
+const API_TIMEOUT: Duration = Duration::from_secs(20);
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 /// SSH access to the other hosts.
 #[derive(clap::Args, Clone, Debug)]
@@ -71,9 +81,8 @@ impl Rollout {
                 "a worker does not know the other hosts: run this on a master{otherwise}"
             )));
         }
-        let hosts = handle.block_on(hosts(setup))?;
-        let (targets, ready) = (targets(setup, &hosts)?, ready(&hosts));
-        for target in targets.iter().filter(|target| target.address.is_some()) {
+        own_address::refuse_copy(setup, handle)?;
+        for target in &targets(setup, &handle.block_on(wait_for_hosts(setup))?)? {
             execute(ssh, target, "true", io::empty()).map_err(|error| {
                 Error::Refused(format!(
                     "{} cannot be reached as root, and nothing was changed: {error}. Set up SSH access from this host, \
@@ -82,11 +91,12 @@ impl Rollout {
                 ))
             })?;
         }
-        Ok(Self { setup: setup.clone(), targets, ready })
+        let hosts = handle.block_on(wait_for_hosts(setup))?;
+        Ok(Self { setup: setup.clone(), targets: targets(setup, &hosts)?, ready: ready(&hosts) })
     }
 
-    pub(crate) fn len(&self) -> usize {
-        self.targets.len()
+    pub(crate) fn targets(&self) -> &[Target] {
+        &self.targets
     }
 
     pub(crate) fn has_master_node(&self) -> bool {
@@ -138,6 +148,16 @@ fn rollout_order(role: Role, is_own: bool, is_ready: bool) -> (bool, bool, bool)
     (is_worker, is_ready != is_worker, is_own)
 }
 
+async fn wait_for_hosts(setup: &Setup) -> Result<Vec<HostReport>> {
+    let begun = Instant::now();
+    loop {
+        match hosts(setup).await {
+            Err(_) if begun.elapsed() < API_TIMEOUT => tokio::time::sleep(POLL_INTERVAL).await,
+            found => return found,
+        }
+    }
+}
+
 async fn hosts(setup: &Setup) -> Result<Vec<HostReport>> {
     let report = status::full_report(setup).await;
     match report.api_failure {
@@ -185,24 +205,25 @@ fn targets(setup: &Setup, hosts: &[HostReport]) -> Result<Vec<Target>> {
     Ok(targets.into_iter().map(|(_, target)| target).collect())
 }
 
-/// Runs a command on a host with `input` as its standard input.
-pub(crate) fn execute(ssh: &Ssh, target: &Target, text: &str, mut input: impl Read) -> Result<()> {
+/// Runs a command on a host with `input` as its standard input, and returns its standard output.
+pub(crate) fn execute(ssh: &Ssh, target: &Target, text: &str, mut input: impl Read) -> Result<String> {
+    let text = format!("{LOCK}; {text}");
     let address = target.address.map(|address| address.to_string());
     let words: Vec<&str> = match &address {
-        Some(address) => ssh.command.split_whitespace().chain([address.as_str(), text]).collect(),
-        None => vec!["sh", "-c", text],
+        Some(address) => ssh.command.split_whitespace().chain([address.as_str(), text.as_str()]).collect(),
+        None => vec!["sh", "-c", text.as_str()],
     };
     let failed =
         |source| Error::Program { program: words.first().copied().unwrap_or("--ssh").into(), source };
     let (program, arguments) = words.split_first().ok_or_else(|| failed(io::ErrorKind::NotFound.into()))?;
     let mut command = Command::new(program);
-    command.args(arguments).stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::piped());
+    command.args(arguments).stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
     let mut child = command.spawn().map_err(failed)?;
     // If the command fails before reading all input, its own error is reported instead of the broken pipe.
     let sent = child.stdin.take().map_or(Ok(0), |mut pipe| io::copy(&mut input, &mut pipe));
     let done = child.wait_with_output().map_err(failed)?;
     match (done.status.success(), sent) {
-        (true, Ok(_)) => Ok(()),
+        (true, Ok(_)) => Ok(String::from_utf8_lossy(&done.stdout).into_owned()),
         (true, Err(source)) => Err(failed(source)),
         (false, _) => Err(Error::Failed {
             command: "the command on that host".into(),

@@ -18,6 +18,7 @@ use crate::{
     config::{
         check::is_certificate_name,
         components::{API_PORT, HostPaths, Role, host_of, is_master_address, url},
+        keys,
         options::Options,
         setup::Setup,
     },
@@ -36,10 +37,13 @@ struct Row {
 /// soon.
 pub(crate) fn renew(setup: &Setup, all: bool) -> Result<()> {
     let config = &setup.host.paths.config;
+    keys::check_usable(&config.join("pki"), setup.cluster.encrypts_secrets)?;
     let file = config.join("admin.conf");
     let read = || fs::read_to_string(&file).map_err(Error::file("read", &file));
-    let before = read()?;
-    let mut endpoint = endpoint(config)?;
+    let before = read().unwrap_or_default();
+    // A lost `admin.conf` is issued again, for the endpoint that the scheduler uses.
+    let of_scheduler = || Kubeconfig::parse_cluster(&fs::read_to_string(config.join("scheduler.conf")).ok()?);
+    let mut endpoint = endpoint(config).or_else(|error| of_scheduler().map(|(url, _)| url).ok_or(error))?;
     if is_master_address(&endpoint, &setup.cluster.masters) {
         // In earlier releases, all masters used the first master's API server.
         endpoint = url(setup.host.address, API_PORT);
@@ -77,6 +81,7 @@ pub(crate) fn pki_host(setup: &Setup, endpoint: &str, options: &Options) -> admi
 /// Writes the kubeconfig with which a master's kubelet requests its certificates. A master has the CA, so it needs no token.
 pub(crate) fn issue_bootstrap(setup: &Setup) -> Result<()> {
     let config = &setup.host.paths.config;
+    keys::check_usable(&config.join("pki"), false)?;
     let user = format!("system:node:{}", setup.host.name);
     let kubeconfig = admin::user(&config.join("pki"), &endpoint(config)?, &user, &["system:nodes".into()])?;
     Ok(kubeconfig.write(&config.join("bootstrap-kubelet.conf"))?)

@@ -17,16 +17,19 @@ use crate::{
     cluster::{
         api::{self, JOURNAL_HINT, apply, connect_to, wait_until_ready},
         ca_transfer::{self, Key},
+        dns_ready,
         info::ClusterInfo,
     },
     commands::{certs, node, token},
     config::{
         balancer,
         components::{API_PORT, Cluster, Master, Role, url},
+        keys, leftovers, obstacles,
         options::Options,
         request::Request,
         settings::Settings,
         setup::Setup,
+        store_folder,
         unfinished::{self, Job},
     },
     machine::{address, files::ROOT_KUBECONFIG, kernel, kubectl, preflight},
@@ -61,13 +64,20 @@ const FIRST_TOKEN_TTL: Duration = Duration::from_secs(24 * 3600);
 /// Sets up the master and waits until its API server is ready. Returns the join commands for other hosts.
 pub(crate) fn init(flags: &InitFlags, steps: &Steps, runtime: &Handle) -> Result<String> {
     let job = Job::new(&["init"], &flags.options);
+    job.refuse_other()?;
     let setup = job.resume()?.map_or_else(|| prepare(flags, &job, steps), Ok)?;
-    steps.step("start", |_| setup.start())?;
+    steps.step("start", |_| obstacles::check_all(&setup).and_then(|()| setup.start()))?;
+    let config = &setup.host.paths.config;
     let (endpoint, addons) =
-        (api::endpoint(&setup.host.paths.config)?, addons(&setup.cluster.settings, address::has_resolver()));
+        (api::endpoint(config)?, addons(&setup.cluster.settings, address::has_resolver()));
     let joining = bootstrap_cluster(&setup, &endpoint, &addons, steps, runtime)?;
-    unfinished::finish()?;
-    Ok(joining + &kubectl::note().map(|note| format!("\n{note}")).unwrap_or_default())
+    let note = kubectl::note().map(|note| format!("\n{note}")).unwrap_or_default();
+    if dns_ready::is_expected(&setup) {
+        steps.step("cluster DNS", |progress| {
+            runtime.block_on(dns_ready::wait_for_pod(&setup, &config.join("admin.conf"), progress))
+        })?;
+    }
+    unfinished::finish().map(|()| joining + &note)
 }
 
 /// Checks the host, and writes the files that its components need to start.
@@ -87,8 +97,14 @@ fn prepare(flags: &InitFlags, job: &Job, steps: &Steps) -> Result<Setup> {
         cluster: Cluster { token, masters, settings: options.new_cluster_settings(), ..Cluster::default() },
         host,
     };
+    let pki = setup.host.paths.config.join("pki");
     steps.step("checks", |progress| {
         preflight::check(&setup.host, progress)?;
+        leftovers::check_store(&setup.host)?;
+        // The keys of an interrupted init were never used.
+        if !job.is_begun_with_any_options() {
+            leftovers::check_keys_for_init(&pki)?;
+        }
         request.check(&setup)?;
         if let Some(text) =
             address::alternatives_note(setup.host.address).filter(|_| options.address.is_none())
@@ -105,9 +121,11 @@ fn prepare(flags: &InitFlags, job: &Job, steps: &Steps) -> Result<Setup> {
     job.begin()?;
     request.save()?;
     steps.step("certificates and kubeconfigs", |_| {
-        admin::ensure_host(&certs::pki_host(&setup, &endpoint, options))
+        keys::remove_incomplete(&pki)?;
+        Ok::<_, Error>(admin::ensure_host(&certs::pki_host(&setup, &endpoint, options))?)
     })?;
     node::prepare(&setup, options, steps)?;
+    store_folder::create(&setup.host.paths.store)?;
     Ok(setup)
 }
 
@@ -133,7 +151,8 @@ pub(crate) fn bootstrap_cluster(
     let (admin, authority) = (config.join("admin.conf"), config.join("pki/ca.crt"));
     let here = url(setup.host.address, API_PORT);
     steps.step("API server", |progress| {
-        runtime.block_on(wait_until_ready(&admin, &here, JOURNAL_HINT, progress))
+        runtime.block_on(wait_until_ready(&admin, &here, JOURNAL_HINT, progress))?;
+        store_folder::confirm(&setup.host.paths.store)
     })?;
     let (invitation, key) = steps.step("add-ons and join token", |_| {
         let authority = fs::read_to_string(&authority).map_err(Error::file("read", &authority))?;
@@ -196,12 +215,11 @@ fn addons(settings: &Settings, has_resolver: bool) -> Vec<String> {
 pub(crate) fn install_root_kubeconfig(admin: &Path) -> String {
     let target = Path::new(ROOT_KUBECONFIG);
     let copy = || {
-        target.parent().is_some_and(|folder| fs::create_dir_all(folder).is_ok())
-            && fs::copy(admin, target).is_ok()
+        fs::read_to_string(admin).is_ok_and(|text| admin::write(target, &text, admin::Mode::Secret).is_ok())
     };
     let has_it = match fs::read(target) {
         Ok(there) => fs::read(admin).is_ok_and(|ours| ours == there),
-        Err(_) => copy(),
+        Err(_) => !target.is_symlink() && copy(),
     };
     if has_it {
         " Root's kubectl uses it.".into()

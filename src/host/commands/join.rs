@@ -22,6 +22,7 @@ use crate::{
     config::{
         balancer,
         components::{Cluster, Role, unnamed_masters},
+        leftovers, obstacles,
         options::Options,
         request::Request,
         setup::Setup,
@@ -68,11 +69,16 @@ pub(crate) fn join(flags: &JoinFlags, steps: &Steps, handle: &Handle) -> Result<
     // a new token.
     let words = ["join", if flags.master { "master" } else { "worker" }, &flags.discovery_token_ca_cert_hash];
     let job = Job::new(&words, &flags.options);
-    let setup = match job.resume()? {
+    job.refuse_other()?;
+    let mut setup = match job.resume()? {
         Some(setup) if role == Role::Worker => replace_token(&setup, &flags.token).map(|()| setup)?,
         Some(setup) => setup,
         None => prepare(flags, role, &job, steps, handle)?,
     };
+    obstacles::check_all(&setup)?;
+    if role == Role::Master {
+        steps.step("add the store member", |_| handle.block_on(join_master::add_member(&mut setup)))?;
+    }
     steps.step("start", |_| setup.start())?;
     let text = match role {
         Role::Master => join_master::await_master(&setup, steps, handle)?,
@@ -92,7 +98,12 @@ fn prepare(flags: &JoinFlags, role: Role, job: &Job, steps: &Steps, handle: &Han
     let mut host = request.host(role, Ipv4Addr::UNSPECIFIED.into())?;
     steps.step("checks", |progress| {
         check_role_options(role, &request.options)?;
-        preflight::check(&host, progress)
+        preflight::check(&host, progress)?;
+        leftovers::check_store(&host)?;
+        if role == Role::Worker {
+            leftovers::check_keys_for_join(&host.paths.config.join("pki"), &[])?;
+        }
+        Ok::<_, Error>(())
     })?;
     let found = steps.step("the cluster, its CA and the token", |progress| {
         handle.block_on(async {
@@ -107,12 +118,6 @@ fn prepare(flags: &JoinFlags, role: Role, job: &Job, steps: &Steps, handle: &Han
             Ok::<_, Error>(found)
         })
     })?;
-    if !flags.skip_address_check {
-        let check = |progress: &mut StepProgress| {
-            handle.block_on(reachability::check(&found.client, role, host.address, progress))
-        };
-        steps.step(&format!("the address {}", host.address), check)?;
-    }
     let settings = found.info.settings.clone().unwrap_or_default();
     let setup = Setup { cluster: Cluster { joined: true, settings, ..Cluster::default() }, host };
     steps.step("the cluster's settings", |progress| {
@@ -120,6 +125,14 @@ fn prepare(flags: &JoinFlags, role: Role, job: &Job, steps: &Steps, handle: &Han
         request.check(&setup)?;
         preflight::changes(&setup, flags.consent, progress)
     })?;
+    // This comes after the warnings about the firewall, which say how to open the port.
+    if !flags.skip_address_check {
+        let address = setup.host.address;
+        let check = |progress: &mut StepProgress| {
+            handle.block_on(reachability::check(&found.client, role, address, progress))
+        };
+        steps.step(&format!("the address {address}"), check)?;
+    }
     let Some(key) = flags.certificate_key.as_deref().filter(|_| flags.master) else {
         return prepare_worker(setup, &request, &found, job, steps);
     };
@@ -187,5 +200,9 @@ fn replace_token(setup: &Setup, token: &str) -> Result<()> {
     let damaged =
         || Error::Refused(format!("{} is damaged: run trireme reset, and join again", file.display()));
     let credential = Credential::Token(parse_token(token)?.text());
-    Ok(Kubeconfig { credential, ..Kubeconfig::parse(&text).ok_or_else(damaged)? }.write(&file)?)
+    let old = Kubeconfig::parse(&text).ok_or_else(damaged)?;
+    if old.credential != credential {
+        Kubeconfig { credential, ..old }.write(&file)?;
+    }
+    Ok(())
 }

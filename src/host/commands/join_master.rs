@@ -1,7 +1,9 @@
 //! `trireme join --master`: adds a master.
 //!
-//! The new member counts for the store's quorum only after it has caught up. If the command fails before the
-//! components start, running it again resumes the join.
+//! Invariants:
+//! - The new member counts for the store's quorum only after it has caught up.
+//! - The host's setup is saved before its member is added, so that `reset` finds the member of an interrupted
+//!   join.
 
 use std::net::IpAddr;
 
@@ -19,15 +21,17 @@ use crate::{
     },
     commands::{certs, init, node},
     config::{
-        components::{API_PORT, Master, Role, url},
+        components::{API_PORT, Host, Master, Role, url},
+        leftovers,
         request::Request,
         setup::Setup,
+        store_folder,
         unfinished::{self, Job},
     },
     machine::{files, kernel, preflight},
 };
 
-/// Writes the files that the master needs to start, and adds its member to the store.
+/// Writes the files that the master needs to start.
 pub(crate) fn prepare(
     mut setup: Setup,
     request: &Request,
@@ -44,6 +48,7 @@ pub(crate) fn prepare(
     // Without a load balancer, each master uses its own API server.
     let endpoint = if known.is_empty() { endpoint } else { url(address, API_PORT) };
     ca_transfer::check_same_cluster("the token", authorities, &pki)?;
+    leftovers::check_keys_for_join(&pki, authorities)?;
     steps.step("kernel modules and settings", |_| kernel::prepare())?;
     job.begin()?;
     steps.step("certificates and kubeconfigs", |_| {
@@ -52,47 +57,53 @@ pub(crate) fn prepare(
         }
         Ok::<_, Error>(admin::ensure_host(&certs::pki_host(&setup, &endpoint, &request.options))?)
     })?;
-    // This slow step runs before the member is added, so that the store does not wait for it.
-    node::prepare(&setup, &request.options, steps)?;
-    let placed = steps.step("add the store member", |_| {
-        handle.block_on(async {
-            let known = if known.is_empty() {
-                masters(&connect(&config.join("admin.conf")).await?).await?
-            } else {
-                known
-            };
-            let mut group = StoreClient::connect_any(&pki, &known).await?;
-            check_no_conflict(&group.masters().await?, &name, address)?;
-            let members = group.add(address).await?;
-            let own = |one: Master| {
-                if one.address == address { Master { name: name.clone(), address } } else { one }
-            };
-            let known = store_members::to_masters(&members).into_iter().map(own);
-            Ok::<_, Error>(known.collect::<Vec<_>>())
-        })
-    });
-    if matches!(placed, Err(Error::Refused(_))) {
+    let others = steps.step("the other masters", |_| handle.block_on(other_masters(&setup, known)));
+    if matches!(others, Err(Error::Refused(_))) {
         // A rejected host must not keep the cluster's keys.
         files::remove_configuration(&config, setup.host.node)?;
         unfinished::finish()?;
-        if setup.host.node {
-            files::remove(&setup.host.paths.kubelet.join("config.yaml"))?;
-        }
     }
-    let masters = placed?;
+    setup.cluster.masters = others?.into_iter().chain([Master { name, address }]).collect();
     setup.cluster.token = admin::Token::random().id().to_owned();
-    (setup.cluster.masters, setup.cluster.virtual_address) = (masters, virtual_address);
+    setup.cluster.virtual_address = virtual_address;
+    // This slow step runs before the member is added, so that the store does not wait for it.
+    node::prepare(&setup, &request.options, steps)?;
     request.save()?;
-    Ok(setup)
+    store_folder::create(&setup.host.paths.store)?;
+    setup.write().map(|()| setup)
+}
+
+/// The masters that the store lists, without this one. `known` are their addresses, if cluster-info has them.
+async fn other_masters(Setup { host, .. }: &Setup, mut known: Vec<IpAddr>) -> Result<Vec<Master>> {
+    if known.is_empty() {
+        known = masters(&connect(&host.paths.config.join("admin.conf")).await?).await?;
+    }
+    let mut listed =
+        StoreClient::connect_any(&host.paths.config.join("pki"), &known).await?.masters().await?;
+    check_no_conflict(&listed, &host.name, host.address)?;
+    listed.retain(|master| master.address != host.address);
+    Ok(listed)
+}
+
+/// Adds this master's member to the store, unless the member has started already.
+pub(crate) async fn add_member(setup: &mut Setup) -> Result<()> {
+    let Host { name, address, paths, .. } = &setup.host;
+    if store_folder::has_data(&paths.store) {
+        return Ok(());
+    }
+    let mut group = StoreClient::connect_any(&paths.config.join("pki"), &setup.other_masters()).await?;
+    let own = |one: Master| if one.address == *address { Master { name: name.clone(), ..one } } else { one };
+    setup.cluster.masters =
+        store_members::to_masters(&group.add(*address).await?).into_iter().map(own).collect();
+    Ok(())
 }
 
 /// Waits until this master's store member is a voter and its API server is ready.
 pub(crate) fn await_master(setup: &Setup, steps: &Steps, handle: &Handle) -> Result<String> {
     let (config, name, address) = (&setup.host.paths.config, &setup.host.name, setup.host.address);
-    let others: Vec<IpAddr> =
-        setup.cluster.masters.iter().map(|master| master.address).filter(|other| *other != address).collect();
     steps.step("the store member is a voter", |progress| {
-        let mut group = handle.block_on(StoreClient::connect_any(&config.join("pki"), &others))?;
+        let mut group =
+            handle.block_on(StoreClient::connect_any(&config.join("pki"), &setup.other_masters()))?;
         handle.block_on(wait(
             "this master's store member to become a voter",
             JOURNAL_HINT,
@@ -108,6 +119,7 @@ pub(crate) fn await_master(setup: &Setup, steps: &Steps, handle: &Handle) -> Res
             progress,
         ))
     })?;
+    store_folder::confirm(&setup.host.paths.store)?;
     let kubectl = init::install_root_kubeconfig(&config.join("admin.conf"));
     Ok(format!("\n{name} is a master of the cluster at {} now.{kubectl}\n", api::endpoint(config)?))
 }

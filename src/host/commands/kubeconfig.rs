@@ -36,6 +36,7 @@ pub(crate) fn kubeconfig(flags: &KubeconfigFlags) -> Result<String> {
         Some(given) => init::endpoint(Some(given), [0, 0, 0, 0].into())?,
         None => endpoint(&config)?,
     };
+    crate::config::keys::check_usable(&pki, false)?;
     let made = admin::user(&pki, &url, &flags.user, &flags.group)?;
     let mut text = made.to_yaml();
     if flags.endpoint.is_some() {

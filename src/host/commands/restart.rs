@@ -3,7 +3,7 @@
 use tokio::runtime::Handle;
 
 use crate::{
-    Result, Steps,
+    Error, Result, Steps,
     cluster::{
         api::{connect_to, is_serving},
         health::{self, Heartbeat},
@@ -13,6 +13,7 @@ use crate::{
     config::{
         components::{API_PORT, Host, url},
         last_known_good::LastKnownGood,
+        obstacles,
         setup::Setup,
         units::Unit,
     },
@@ -21,12 +22,23 @@ use crate::{
 
 /// Restarts all units with the installed program, one after the other.
 pub(crate) fn all(setup: &Setup, steps: &Steps, handle: &Handle) -> Result<()> {
+    check(setup)?;
     setup.start()?;
     Unit::of(&setup.host).iter().try_for_each(|unit| one(*unit, setup, steps, handle))
 }
 
+/// Fails if a unit would not start again. Its running process may still have files that the disk has lost.
+pub(crate) fn check(setup: &Setup) -> Result<()> {
+    obstacles::check_all(setup).map_err(not_restarted)
+}
+
+fn not_restarted(obstacle: Error) -> Error {
+    Error::Refused(format!("this host is not restarted, because {obstacle}"))
+}
+
 /// Restarts one unit.
 pub(crate) fn one(unit: Unit, setup: &Setup, steps: &Steps, handle: &Handle) -> Result<()> {
+    obstacles::check(setup, unit).map_err(not_restarted)?;
     let (kubeconfig, mut heartbeat) = (setup.host.paths.config.join("kubelet.conf"), Heartbeat::default());
     let works = async || {
         if unit == Unit::ControlPlane {

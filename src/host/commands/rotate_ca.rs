@@ -24,7 +24,7 @@ use crate::{
         rolling::{self, Rollout, Ssh, Target},
     },
     commands::{certs, restart, token},
-    config::{components::Role, setup::Setup, units::Unit},
+    config::{components::Role, keys, setup::Setup, units::Unit},
     machine::files::remove,
 };
 
@@ -34,6 +34,9 @@ const PLAN_FILE: &str = "/etc/trireme/rotation.json";
 const TOKEN_TTL: Duration = Duration::from_secs(3600);
 /// The only CA file of a worker.
 const WORKER_CA_FILE: &str = "ca.crt";
+
+/// The name of the stage that `--finish` runs.
+const LAST_STAGE: &str = "trusts only the new CAs";
 
 /// The flags of `trireme certs rotate-ca`.
 #[derive(clap::Args, Clone, Debug)]
@@ -66,7 +69,9 @@ struct HostPayload {
 pub(crate) fn rotate(flags: &RotateFlags, steps: &Steps, handle: &Handle) -> Result<String> {
     let setup = Setup::read()?;
     let hosts = Rollout::begin(&setup, &flags.ssh, "", handle)?;
+    restart::check(&setup)?;
     let mut stages = plan(&setup.host.paths.config.join("pki"), flags.finish)?;
+    let is_last = stages.iter().any(|stage| stage.name == LAST_STAGE);
     while let Some(stage) = stages.first() {
         run_stage(stage, &setup, &hosts, &flags.ssh, steps, handle).map_err(|error| {
             Error::Refused(format!(
@@ -77,13 +82,13 @@ pub(crate) fn rotate(flags: &RotateFlags, steps: &Steps, handle: &Handle) -> Res
         stages.remove(0);
         save(&stages)?;
     }
-    Ok(if flags.finish {
+    Ok(if is_last {
         "\nThe old CAs are no longer trusted.\n".into()
     } else {
         format!(
             "\nAll {} hosts use the new CAs, and still trust the old ones. Replace all users' kubeconfigs (trireme \
          kubeconfig, or {}). Then stop trusting the old CAs:\n\n  trireme certs rotate-ca --finish\n",
-            hosts.len(),
+            hosts.targets().len(),
             setup.host.paths.config.join("admin.conf").display()
         )
     })
@@ -101,6 +106,7 @@ fn plan(pki: &Path, finish: bool) -> Result<Vec<Stage>> {
     let former = admin::without_old_authorities(pki)?;
     let stages = match (finish, left.is_empty(), former) {
         (false, false, _) => left,
+        (true, false, _) if left[0].name == LAST_STAGE => left,
         (true, false, _) => {
             return Err(Error::Refused(
                 "a rotation started on this master is incomplete: run trireme certs rotate-ca to resume it"
@@ -108,7 +114,7 @@ fn plan(pki: &Path, finish: bool) -> Result<Vec<Stage>> {
             ));
         }
         (false, true, None) => {
-            let [trust, issue] = admin::new_authorities(pki)?;
+            let [trust, issue] = new_authorities(pki)?;
             vec![
                 Stage { name: "trusts the old and new CAs".into(), files: trust },
                 Stage { name: "uses the new CAs".into(), files: issue },
@@ -121,12 +127,23 @@ fn plan(pki: &Path, finish: bool) -> Result<Vec<Stage>> {
                     .into(),
             ));
         }
-        (true, true, Some(files)) => vec![Stage { name: "trusts only the new CAs".into(), files }],
+        (true, true, Some(files)) => vec![Stage { name: LAST_STAGE.into(), files }],
         (true, true, None) => {
             return Err(Error::Refused("no old CAs are trusted: there is nothing to finish".into()));
         }
     };
     save(&stages)?;
+    Ok(stages)
+}
+
+/// The files of the first two stages. The cluster's CA goes on signing for kubelets if it does now.
+fn new_authorities(pki: &Path) -> Result<[Files; 2]> {
+    let mut stages = admin::new_authorities(pki)?;
+    for files in stages.iter_mut().filter(|_| keys::cluster_ca_signs_kubelets(pki)) {
+        for (from, to) in keys::AS_KUBELET_CA {
+            files.insert(to.into(), files.get(from).cloned().unwrap_or_default());
+        }
+    }
     Ok(stages)
 }
 
@@ -157,7 +174,7 @@ fn run_stage(
     hosts.for_each_host(&stage.name, steps, handle, |target| {
         let text = serde_json::to_vec(&host_payload(stage, target, &token))
             .map_err(Error::api("write the files"))?;
-        rolling::execute(ssh, target, "trireme certs take", &text[..])
+        rolling::execute(ssh, target, "trireme certs take", &text[..]).map(drop)
     })?;
     handle.block_on(async {
         let client = client().await?;
@@ -188,6 +205,7 @@ pub(crate) fn install_from_stdin(steps: &Steps, handle: &Handle) -> Result<Strin
         return Err(wrong(format!("{file} is not a CA file")));
     }
     let setup = Setup::read()?;
+    restart::check(&setup)?;
     let config = &setup.host.paths.config;
     for (file, text) in &delivery.files {
         ca_transfer::write(&config.join("pki"), file, text)?;
@@ -232,4 +250,19 @@ fn remove_kubelet_certificates(setup: &Setup) -> Result<()> {
         remove(&file)?;
     }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_rotation_keeps_the_signer_of_kubelets() {
+        let pki = keys::example();
+        let is_shared =
+            || new_authorities(pki.path()).unwrap().map(|files| files["ca.crt"] == files["kubelet-ca.crt"]);
+        assert_eq!(is_shared(), [false; 2]);
+        keys::sign_kubelets_with_cluster_ca(pki.path()).unwrap();
+        assert_eq!(is_shared(), [true; 2]);
+    }
 }

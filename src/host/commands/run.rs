@@ -1,16 +1,39 @@
 //! `trireme run`: the command of a host's systemd units.
+//!
+//! Invariants:
+//! - Nothing is written or started while a disk, the keys or the store are missing. The unit fails with the reason,
+//!   and systemd starts it again.
+//! - A master that has lost its store never creates a cluster. It can only get a copy from a majority.
 
-use std::{convert::Infallible, io::ErrorKind, os::unix::process::CommandExt, process::Command};
+use std::{
+    convert::Infallible,
+    io::ErrorKind,
+    os::unix::{fs::symlink, process::CommandExt},
+    path::Path,
+    process::Command,
+    time::{Duration, Instant},
+};
+
+use tokio::runtime::Handle;
 
 use crate::{
     Error, Result,
+    cluster::store_members::{self, StoreClient},
     commands::certs,
     config::{
-        check, command_line, components::COMPONENTS, last_known_good::LastKnownGood, own_address,
-        setup::Setup, sources::Sources, units::Unit,
+        check, command_line, components::COMPONENTS, last_known_good::LastKnownGood, obstacles, own_address,
+        setup::Setup, sources::Sources, store_folder, units::Unit,
     },
-    machine::node,
+    machine::{disks, node},
 };
+
+/// How long a unit waits for missing files before it fails. This keeps the message from flooding the journal.
+const OBSTACLE_TIMEOUT: Duration = Duration::from_secs(10);
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
+/// Timeout for asking another master for the store's members.
+const QUERY_TIMEOUT: Duration = Duration::from_secs(2);
+/// A link to the store's archive, which leads nowhere while the disk of the backups is missing.
+const ARCHIVE_LINK: &str = "/run/trireme-archive";
 
 /// The flags of `trireme run`.
 #[derive(clap::Args, Clone, Debug)]
@@ -21,15 +44,20 @@ pub struct RunFlags {
 }
 
 /// Replaces this process with the components of a unit, so that `ps` shows their flags. It returns only if that fails.
-pub(crate) fn run(flags: &RunFlags) -> Result<Infallible> {
+pub(crate) fn run(flags: &RunFlags, handle: &Handle) -> Result<Infallible> {
     let mut setup = Setup::read().map_err(|error| match error {
         Error::File { source, .. } if source.kind() == ErrorKind::NotFound => Error::Refused(
             "this host is not set up: trireme init makes the first master of a cluster, trireme join adds others".into(),
         ),
         error => error,
     })?;
-    own_address::update_before_start(&mut setup)?;
     let unit = if flags.kubelet { Unit::MasterKubelet } else { Unit::of(&setup.host)[0] };
+    obstacles::required_folders(&setup.host, unit).iter().for_each(|folder| disks::request_mount(folder));
+    wait_for(|| obstacles::check(&setup, unit))?;
+    own_address::update_before_start(&mut setup)?;
+    if unit == Unit::ControlPlane {
+        prepare_store(&mut setup, handle)?;
+    }
     let sources = configuration(unit, &setup);
     let options = sources.options().unwrap_or_default();
     let prepared = match unit {
@@ -42,7 +70,8 @@ pub(crate) fn run(flags: &RunFlags) -> Result<Infallible> {
         components.map(|one| command_line::build(one, &setup.cluster, &setup.host, &sources, &options));
     let agent =
         std::iter::once("agent").chain(flags.kubelet.then_some("--kubelet")).map(str::to_owned).collect();
-    let words = lines.chain([agent]).collect::<Vec<_>>().join(&"--".to_owned());
+    let mut words = lines.chain([agent]).collect::<Vec<_>>().join(&"--".to_owned());
+    warn(defer_archive(&mut words));
     let program = std::env::current_exe().map_err(Error::file("find", "this program"))?;
     let mut command = Command::new(&program);
     match unit {
@@ -51,6 +80,69 @@ pub(crate) fn run(flags: &RunFlags) -> Result<Infallible> {
         Unit::MasterKubelet | Unit::Worker => command.arg0(&words[0]).args(&words[1..]),
     };
     Err(Error::Program { program: program.display().to_string(), source: command.exec() })
+}
+
+/// Repeats a check until it succeeds or times out.
+fn wait_for(check: impl Fn() -> Result<()>) -> Result<()> {
+    let Err(obstacle) = check() else { return Ok(()) };
+    tracing::error!("not starting: {obstacle}");
+    let begun = Instant::now();
+    loop {
+        std::thread::sleep(POLL_INTERVAL);
+        match check() {
+            Err(_) if begun.elapsed() < OBSTACLE_TIMEOUT => {}
+            done => return done,
+        }
+    }
+}
+
+/// Records what this master has, and lets it start without its store only as a member of a running cluster.
+fn prepare_store(setup: &mut Setup, handle: &Handle) -> Result<()> {
+    warn(store_folder::confirm(&setup.host.paths.store));
+    if !setup.cluster.encrypts_secrets && setup.has_encryption_config() {
+        warn(setup.write());
+    }
+    wait_for(|| obstacles::check_store(setup).or_else(|lost| handle.block_on(check_majority(setup, lost))))?;
+    // This is not saved: with its data, the first master checks that they are of its cluster.
+    setup.cluster.joined |= store_folder::is_lost(&setup.host.paths.store);
+    Ok(())
+}
+
+/// Fails with `lost` unless a majority of the masters runs and has this one as a member.
+async fn check_majority(setup: &Setup, lost: Error) -> Result<()> {
+    let pki = setup.host.paths.config.join("pki");
+    for other in setup.other_masters() {
+        let members = async { StoreClient::connect(&pki, other).await?.members().await };
+        let Ok(Ok(members)) = tokio::time::timeout(QUERY_TIMEOUT, members).await else { continue };
+        if store_members::find(&members, setup.host.address).is_none() {
+            return Err(Error::Refused(
+                "this master has no store, and the cluster goes on without it: run trireme reset, and join again".into(),
+            ));
+        }
+        tracing::warn!("this master has lost its store, and gets a copy from the others");
+        return Ok(());
+    }
+    Err(lost)
+}
+
+/// Keeps the store from creating its archive below the mount point of a missing disk. The store gets a link
+/// instead, and retries until that leads to the archive.
+fn defer_archive(words: &mut Vec<String>) -> Result<()> {
+    let Some(archive) = words.iter().find_map(|word| word.strip_prefix("--archive-dir=")).map(Path::new)
+    else {
+        return Ok(());
+    };
+    let Err(missing) = disks::check(archive) else { return Ok(()) };
+    tracing::warn!("backups and the archive are paused: {missing}");
+    disks::request_mount(archive);
+    let _ = std::fs::remove_file(ARCHIVE_LINK);
+    let linked = symlink(archive, ARCHIVE_LINK).map_err(Error::file("create", ARCHIVE_LINK));
+    // The limit was computed for the wrong disk. The reserve of free space still applies.
+    words.retain(|word| !word.starts_with("--archive-max-bytes="));
+    for word in words.iter_mut().filter(|word| word.starts_with("--archive-dir=")) {
+        *word = format!("--archive-dir={ARCHIVE_LINK}");
+    }
+    linked
 }
 
 /// The configuration to start with: the host's files, unless they are invalid or the unit keeps failing with them.

@@ -1,10 +1,11 @@
 //! `trireme upgrade`: installs another version on all hosts, one at a time, masters first.
 //!
 //! A host is upgraded only when all hosts that were ready at the start are ready again. A failure stops the
-//! upgrade. To roll back, the operator runs the same command with the previous package.
+//! upgrade, and the same command continues it. To roll back, the operator runs the same command with the previous package.
 
 use std::{
     fs::File,
+    io,
     path::{Path, PathBuf},
     time::Duration,
 };
@@ -26,7 +27,10 @@ use crate::{
         settings::Settings,
         setup::Setup,
     },
-    machine::{exec, runtime::Runtime},
+    machine::{
+        package::{LIST_INSTALLED, Package},
+        runtime::Runtime,
+    },
 };
 
 /// The flags of `trireme upgrade`.
@@ -44,50 +48,77 @@ pub struct UpgradeFlags {
     pub ssh: Ssh,
 }
 
-/// Shell script that installs the package from standard input and restarts the host's components with it.
-const INSTALL_SCRIPT: &str = "set -e; file=$(mktemp); trap 'rm $file' EXIT; cat >$file; dpkg --install $file >&2; trireme upgrade --here";
-
 /// Upgrades all hosts, or this one.
 pub(crate) fn upgrade(flags: &UpgradeFlags, steps: &Steps, handle: &Handle) -> Result<String> {
     let setup = Setup::read()?;
+    restart::check(&setup)?;
     let masters = handle.block_on(cluster_version(&setup));
     let fits = |version: &str| skew::check(setup.host.role, version, &masters);
-    let Some(package) = &flags.package else {
+    let Some(file) = &flags.package else {
         fits(serve::version::KUBERNETES)?;
         return upgrade_local(&setup, steps, handle);
     };
-    let (version, kubernetes) = check_package(package)?;
-    fits(&kubernetes)?;
-    let is_old = control_field(package, "Host-Format")?.is_empty();
-    let is_understood =
-        |has_master_node: bool| match unknown_to_format_1(&setup, has_master_node).filter(|_| is_old) {
-            Some(what) => Err(Error::Refused(format!(
-                "{} cannot run this cluster, and nothing was changed: that release does not support {what}",
-                package.display()
-            ))),
-            None => Ok(()),
-        };
-    is_understood(setup.host.node)?;
+    let package = Package::open(file)?;
+    fits(&package.kubernetes)?;
+    check_features(&package, &setup, setup.host.node)?;
     let install = |target: &Target| {
-        let file = File::open(package).map_err(Error::file("read", package))?;
-        rolling::execute(&flags.ssh, target, INSTALL_SCRIPT, file)
+        let input = File::open(file).map_err(Error::file("read", file))?;
+        rolling::execute(&flags.ssh, target, &package.install_script(), input).map(drop)
     };
+    let runs = format!("runs {}", package.version);
     if flags.here {
-        install(&Target::local(&setup))?;
-        return Ok(format!("\n{} runs {version}.\n", setup.host.name));
+        let target = Target::local(&setup);
+        steps.step("checks", |_| check_dependencies(&package, std::slice::from_ref(&target), &flags.ssh))?;
+        steps.step("install and restart", |_| install(&target))?;
+        return Ok(format!("\n{} {runs}.\n", setup.host.name));
     }
     let otherwise = ", or run trireme upgrade --here on each host, masters first";
-    let hosts = Rollout::begin(&setup, &flags.ssh, otherwise, handle)?;
-    is_understood(hosts.has_master_node())?;
-    hosts.for_each_host(&format!("runs {version}"), steps, handle, install).map_err(|error| {
+    let hosts = steps.step("checks", |_| {
+        let hosts = Rollout::begin(&setup, &flags.ssh, otherwise, handle)?;
+        check_features(&package, &setup, hosts.has_master_node())?;
+        check_dependencies(&package, hosts.targets(), &flags.ssh).map(|()| hosts)
+    })?;
+    hosts.for_each_host(&runs, steps, handle, install).map_err(|error| {
         Error::Refused(format!(
-            "{error}. The hosts after it are as they were. To roll back, install the previous package: trireme upgrade \
-             FORMER.deb"
+            "{error}. The hosts after it are as they were. To go on, run the same command again. To roll back, install \
+             the previous package: trireme upgrade FORMER.deb"
         ))
     })?;
     steps
         .step("cluster DNS", |_| handle.block_on(restart_dns(&setup.host.paths.config.join("admin.conf"))))?;
-    Ok(format!("\nAll {} hosts run {version}.\n", hosts.len()))
+    Ok(format!("\nAll {} hosts run {}.\n", hosts.targets().len(), package.version))
+}
+
+/// Fails if the package is too old for a feature that the cluster uses.
+fn check_features(package: &Package, setup: &Setup, has_master_node: bool) -> Result<()> {
+    match unknown_to_format_1(setup, has_master_node).filter(|_| package.is_format_1) {
+        Some(what) => Err(Error::Refused(format!(
+            "{} cannot run this cluster, and nothing was changed: that release does not support {what}",
+            package.file.display()
+        ))),
+        None => Ok(()),
+    }
+}
+
+/// Fails if a host lacks packages that `package` depends on.
+fn check_dependencies(package: &Package, targets: &[Target], ssh: &Ssh) -> Result<()> {
+    let mut problems = String::new();
+    for target in targets {
+        let installed = rolling::execute(ssh, target, LIST_INSTALLED, io::empty()).map_err(|error| {
+            Error::Refused(format!("cannot list the packages of {}: {error}", target.name))
+        })?;
+        let missing = package.missing_dependencies(&installed);
+        if !missing.is_empty() {
+            problems += &format!("\n{}: apt-get satisfy '{}'", target.name, missing.join(", "));
+        }
+    }
+    if problems.is_empty() {
+        return Ok(());
+    }
+    Err(Error::Refused(format!(
+        "hosts lack packages that {} depends on, and nothing was changed. Install them first:{problems}",
+        package.file.display()
+    )))
 }
 
 /// Returns the Kubernetes version of the masters. If they do not respond, returns this binary's version
@@ -100,26 +131,6 @@ async fn cluster_version(setup: &Setup) -> String {
     };
     let answer = tokio::time::timeout(Duration::from_secs(5), asked).await.ok().flatten();
     answer.unwrap_or_else(|| serve::version::KUBERNETES.to_owned())
-}
-
-/// Checks that a package is Trireme for this architecture. Returns its version and its Kubernetes version.
-fn check_package(package: &Path) -> Result<(String, String)> {
-    let (file, field) = (package.display(), |name| control_field(package, name));
-    let found = format!("{} for {}", field("Package")?, field("Architecture")?);
-    let wanted = format!("trireme for {}", exec::run("dpkg", &["--print-architecture"])?.trim());
-    if found != wanted {
-        return Err(Error::Refused(format!("{file} is {found}: give a package of {wanted}")));
-    }
-    // The earliest packages lack this field.
-    let kubernetes = Some(field("Kubernetes-Version")?).filter(|version| !version.is_empty());
-    Ok((field("Version")?, kubernetes.unwrap_or_else(|| "v1.35.0".into())))
-}
-
-/// A control field of a package; empty if it has none.
-fn control_field(package: &Path, name: &str) -> Result<String> {
-    // A relative name may begin with a dash.
-    let words = ["--field".into(), Path::new(".").join(package), name.into()];
-    exec::run("dpkg-deb", &words).map(|text| text.trim().to_owned())
 }
 
 /// Names a feature that this cluster uses and that a downgrade would silently drop, if the package is too old

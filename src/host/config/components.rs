@@ -46,6 +46,9 @@ pub struct Cluster {
     /// The masters' virtual IP, if the endpoint is one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub virtual_address: Option<IpAddr>,
+    /// Whether this master has had an encryption configuration, without which it then does not start.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub encrypts_secrets: bool,
     /// This host's copy of the cluster-wide settings.
     #[serde(default)]
     pub settings: Settings,

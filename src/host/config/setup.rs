@@ -1,6 +1,10 @@
 //! A host's saved setup (`host.json`), and starting and stopping its systemd units.
 
-use std::{fs, path::Path};
+use std::{
+    fs,
+    net::IpAddr,
+    path::{Path, PathBuf},
+};
 
 use admin::Mode;
 use serde::{Deserialize, Serialize};
@@ -61,8 +65,24 @@ impl Setup {
     }
 
     pub(crate) fn write(&self) -> Result<()> {
-        let text = serde_json::to_string_pretty(self).expect("a Setup is plain data");
+        let mut saved = self.clone();
+        saved.cluster.encrypts_secrets |= self.has_encryption_config();
+        let text = serde_json::to_string_pretty(&saved).expect("a Setup is plain data");
         Ok(admin::write(Path::new(FILE), &text, Mode::Public)?)
+    }
+
+    pub(crate) fn has_encryption_config(&self) -> bool {
+        self.host.paths.config.join("pki").join(admin::ENCRYPTION_CONFIG_FILE).exists()
+    }
+
+    /// The addresses of the masters, without this host's.
+    pub(crate) fn other_masters(&self) -> Vec<IpAddr> {
+        self.cluster
+            .masters
+            .iter()
+            .map(|master| master.address)
+            .filter(|other| *other != self.host.address)
+            .collect()
     }
 
     /// The name of the unit that runs the agent: a master's control plane, or all of a worker.
@@ -75,7 +95,7 @@ impl Setup {
         ca_transfer::restrict_permissions(&self.host.paths.config.join("pki"))?;
         self.write()?;
         balancer::configure(self)?;
-        let program = std::env::current_exe().map_err(Error::file("find", "this program"))?;
+        let program = installed_path(std::env::current_exe().map_err(Error::file("find", "this program"))?);
         let balancer = balancer::units(self);
         let balances = !balancer.is_empty();
         let own = Unit::of(&self.host).iter().map(|unit| (unit.name(), unit.text(&program)));
@@ -124,10 +144,22 @@ impl Setup {
     }
 }
 
+/// The path of a running program, without the suffix that Linux adds after a package has replaced the file.
+fn installed_path(running: PathBuf) -> PathBuf {
+    running.to_str().and_then(|path| path.strip_suffix(" (deleted)")).map(PathBuf::from).unwrap_or(running)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
     use crate::Settings;
+
+    #[test]
+    fn units_name_the_installed_program_after_an_upgrade() {
+        for running in ["/usr/bin/trireme", "/usr/bin/trireme (deleted)"] {
+            assert_eq!(installed_path(running.into()), Path::new("/usr/bin/trireme"));
+        }
+    }
 
     #[test]
     fn a_master_of_an_earlier_release_stays_as_it_is() {
