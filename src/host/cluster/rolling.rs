@@ -99,6 +99,11 @@ impl Rollout {
         &self.targets
     }
 
+    /// Leaves out the hosts that an earlier run has changed, if they are ready.
+    pub(crate) fn skip(&mut self, done: &[String]) {
+        self.targets.retain(|target| !(done.contains(&target.name) && self.ready.contains(&target.name)));
+    }
+
     pub(crate) fn has_master_node(&self) -> bool {
         self.targets.iter().any(|target| target.role == Role::Master && target.is_node)
     }

@@ -4,7 +4,7 @@
 //! upgrade, and the same command continues it. To roll back, the operator runs the same command with the previous package.
 
 use std::{
-    fs::File,
+    fs::{self, File},
     io,
     path::{Path, PathBuf},
     time::Duration,
@@ -28,10 +28,14 @@ use crate::{
         setup::Setup,
     },
     machine::{
+        files,
         package::{LIST_INSTALLED, Package},
         runtime::Runtime,
     },
 };
+
+/// The hosts that an unfinished upgrade has changed: a line for each, with the package's hash and the host's name.
+const PROGRESS_FILE: &str = "/var/lib/trireme/upgraded-hosts";
 
 /// The flags of `trireme upgrade`.
 #[derive(clap::Args, Clone, Debug)]
@@ -61,24 +65,38 @@ pub(crate) fn upgrade(flags: &UpgradeFlags, steps: &Steps, handle: &Handle) -> R
     let package = Package::open(file)?;
     fits(&package.kubernetes)?;
     check_features(&package, &setup, setup.host.node)?;
-    let install = |target: &Target| {
-        let input = File::open(file).map_err(Error::file("read", file))?;
-        rolling::execute(&flags.ssh, target, &package.install_script(), input).map(drop)
-    };
-    let runs = format!("runs {}", package.version);
-    if flags.here {
-        let target = Target::local(&setup);
-        steps.step("checks", |_| check_dependencies(&package, std::slice::from_ref(&target), &flags.ssh))?;
-        steps.step("install and restart", |_| install(&target))?;
-        return Ok(format!("\n{} {runs}.\n", setup.host.name));
+    if !flags.here {
+        return upgrade_all(&package, &setup, &flags.ssh, steps, handle);
     }
+    let target = Target::local(&setup);
+    steps.step("checks", |_| check_dependencies(&package, std::slice::from_ref(&target), &flags.ssh))?;
+    steps.step("install and restart", |_| install(&package, &target, &flags.ssh))?;
+    Ok(format!("\n{} runs {}.\n", setup.host.name, package.version))
+}
+
+fn upgrade_all(
+    package: &Package,
+    setup: &Setup,
+    ssh: &Ssh,
+    steps: &Steps,
+    handle: &Handle,
+) -> Result<String> {
     let otherwise = ", or run trireme upgrade --here on each host, masters first";
-    let hosts = steps.step("checks", |_| {
-        let hosts = Rollout::begin(&setup, &flags.ssh, otherwise, handle)?;
-        check_features(&package, &setup, hosts.has_master_node())?;
-        check_dependencies(&package, hosts.targets(), &flags.ssh).map(|()| hosts)
+    let (mut hosts, mut done) = steps.step("checks", |_| {
+        let hosts = Rollout::begin(setup, ssh, otherwise, handle)?;
+        check_features(package, setup, hosts.has_master_node())?;
+        check_dependencies(package, hosts.targets(), ssh).map(|with_version| (hosts, with_version))
     })?;
-    hosts.for_each_host(&runs, steps, handle, install).map_err(|error| {
+    // The version alone is not enough: the package may be installed, and the restart still to come.
+    let progress = || fs::read_to_string(PROGRESS_FILE).unwrap_or_default();
+    let (line, count) = (|name: &str| format!("{} {name}\n", package.sha256), hosts.targets().len());
+    done.retain(|name| progress().contains(&line(name)));
+    hosts.skip(&done);
+    let work = |target: &Target| {
+        install(package, target, ssh)?;
+        Ok(admin::write(Path::new(PROGRESS_FILE), &(progress() + &line(&target.name)), admin::Mode::Public)?)
+    };
+    hosts.for_each_host(&format!("runs {}", package.version), steps, handle, work).map_err(|error| {
         Error::Refused(format!(
             "{error}. The hosts after it are as they were. To go on, run the same command again. To roll back, install \
              the previous package: trireme upgrade FORMER.deb"
@@ -86,7 +104,13 @@ pub(crate) fn upgrade(flags: &UpgradeFlags, steps: &Steps, handle: &Handle) -> R
     })?;
     steps
         .step("cluster DNS", |_| handle.block_on(restart_dns(&setup.host.paths.config.join("admin.conf"))))?;
-    Ok(format!("\nAll {} hosts run {}.\n", hosts.targets().len(), package.version))
+    files::remove(Path::new(PROGRESS_FILE))?;
+    Ok(format!("\nAll {count} hosts run {}.\n", package.version))
+}
+
+fn install(package: &Package, target: &Target, ssh: &Ssh) -> Result<()> {
+    let input = File::open(&package.file).map_err(Error::file("read", &package.file))?;
+    rolling::execute(ssh, target, &package.install_script(), input).map(drop)
 }
 
 /// Fails if the package is too old for a feature that the cluster uses.
@@ -100,20 +124,21 @@ fn check_features(package: &Package, setup: &Setup, has_master_node: bool) -> Re
     }
 }
 
-/// Fails if a host lacks packages that `package` depends on.
-fn check_dependencies(package: &Package, targets: &[Target], ssh: &Ssh) -> Result<()> {
-    let mut problems = String::new();
+/// Fails if a host lacks packages that `package` depends on. Returns the hosts that have its version already.
+fn check_dependencies(package: &Package, targets: &[Target], ssh: &Ssh) -> Result<Vec<String>> {
+    let (mut problems, mut with_version) = (String::new(), Vec::new());
     for target in targets {
         let installed = rolling::execute(ssh, target, LIST_INSTALLED, io::empty()).map_err(|error| {
             Error::Refused(format!("cannot list the packages of {}: {error}", target.name))
         })?;
+        with_version.extend(package.is_installed(&installed).then(|| target.name.clone()));
         let missing = package.missing_dependencies(&installed);
         if !missing.is_empty() {
             problems += &format!("\n{}: apt-get satisfy '{}'", target.name, missing.join(", "));
         }
     }
     if problems.is_empty() {
-        return Ok(());
+        return Ok(with_version);
     }
     Err(Error::Refused(format!(
         "hosts lack packages that {} depends on, and nothing was changed. Install them first:{problems}",

@@ -26,7 +26,7 @@ pub(crate) struct Package {
     /// Whether it is too old to have the control field `Host-Format`.
     pub(crate) is_format_1: bool,
     depends: String,
-    sha256: String,
+    pub(crate) sha256: String,
 }
 
 impl Package {
@@ -71,6 +71,11 @@ impl Package {
              said=$(dpkg --install $file 2>&1) || {{ echo \"$said\" >&2; exit 1; }}; trireme upgrade --here",
             self.sha256
         )
+    }
+
+    /// Whether a host has this version. `installed` is that host's output of [`LIST_INSTALLED`].
+    pub(crate) fn is_installed(&self, installed: &str) -> bool {
+        is_met(&format!("trireme (= {})", self.version), installed)
     }
 
     /// The dependencies that are not met on a host. `installed` is that host's output of [`LIST_INSTALLED`].

@@ -1,0 +1,67 @@
+# init, join and upgrade are killed in each of their steps. They can be run again, and a reset takes a master's setup back.
+
+. tests/hosts.d/cluster.sh
+
+observer=h1
+init="trireme init --endpoint $endpoint"
+
+taken_back() { # taken_back HOST: a reset leaves no keys, no store and no member
+    on "$1" trireme reset --force | tee "$work/reset" && ! grep -F "still a member" "$work/reset" &&
+        on "$1" sh -c 'for path in /etc/kubernetes/pki /var/lib/trireme/store /etc/trireme/host.json; do ! ls -d $path || exit 1; done'
+}
+
+alone() { # h1 is the store's only member, and accepts writes
+    until_true 20 writes h1 && until_true 20 json "len(it['hosts']) == 1" on h1 trireme status -o json
+}
+
+half_a_ca() { # init was killed between a CA's key and its certificate
+    killed_after "certificates and" h1 $init && on h1 rm /etc/kubernetes/pki/etcd/ca.crt
+}
+
+lower_package() { # /shared/lower.deb is this build under a lower version
+    dpkg-deb --raw-extract "$package" "$work/files" && sed -i 's/^Version: .*/&~lower/' "$work/files/DEBIAN/control" &&
+        dpkg-deb -Znone --root-owner-group --build "$work/files" "$shared/lower.deb"
+}
+
+dpkg_killed() { # the upgrade of h3 is killed while dpkg unpacks the program
+    on h3 bash -c 'set -m; trireme upgrade --here /shared/lower.deb &
+        until [ -e /usr/bin/trireme.dpkg-new ]; do kill -0 $! || exit 1; done; kill -KILL -- -$!; wait $!; [ $? = 137 ]' &&
+        ! on h3 dpkg-query --show --showformat '${db:Status-Status}\n' trireme | grep -x installed
+}
+
+all_run() { # all_run NAME: all hosts run the program of /shared/NAME.deb
+    local host
+    for host in $(booted); do
+        [ "$(on "$host" dpkg-query -W -f '${db:Status-Status} ${Version}' trireme)" = "installed $(dpkg-deb -f "$shared/$1.deb" Version)" ] &&
+            ! on "$host" sh -c 'ls -l /proc/[0-9]*/exe' | grep 'trireme (deleted)' || return 1
+    done
+}
+
+hosts h1 h2 h3
+step "h1: init is killed while it makes the CAs" half_a_ca
+step "join does not build on its files" refused "its trireme init has not finished" \
+    on h1 trireme join ${address[h2]} --token abcdef.0123456789abcdef --discovery-token-ca-cert-hash sha256:00
+step "init goes on, and is killed after its start" killed_after start h1 $init
+step "other options are refused now" refused "with the same options" on h1 $init --name other
+step "a reset takes it back" taken_back h1
+step "h1: init is killed at each step" killed_at_each_step h1 $init
+step "its DNS is ready when it ends" eval 'k -n kube-system get pods -l k8s-app=kube-dns | grep " 1/1 "'
+
+join=$(on h1 trireme token create) master=$(on h1 trireme token create --master)
+step "h2: join --master is killed when its member is added" killed_after "add the store member" h2 $master
+step "h1 keeps its majority" writes h1
+step "a reset takes it back" eval 'taken_back h2 && alone'
+step "h2: join --master is killed when its member votes" killed_after "is a voter" h2 $master
+step "a reset takes it back" eval 'taken_back h2 && alone'
+step "h2: join --master is killed at each step" killed_at_each_step h2 $master
+step "h3: join is killed at each step" killed_at_each_step h3 $join
+step "the demo app" eval 'demo && until_true 30 by_name'
+
+step "h1 reaches root on the others" keys
+step "a package of a lower version" lower_package
+step "h3: upgrade --here is killed in dpkg" dpkg_killed
+step "h3: upgrade --here PACKAGE is killed at each step" killed_at_each_step h3 trireme upgrade --here /shared/lower.deb
+step "h2: upgrade --here is killed at each step" killed_at_each_step h2 trireme upgrade --here
+kill_after=4 step "upgrade over SSH is killed on each host" killed_at_each_step h1 trireme upgrade --ssh "$ssh" /shared/lower.deb
+step "all hosts run that package" all_run lower
+step "the cluster is healthy" eval 'until_true 60 well && master_nodes h1 h2 && ready 1 && until_true 30 by_name'
