@@ -1,38 +1,53 @@
 //! `trireme status` and `trireme doctor`: the cluster's state and its problems.
 //!
 //! ```text
-//! masters, nodes, leases ─► look::look ─► Report ─► table or JSON
-//!                                            └────► doctor::problems ─► what is wrong, where, since when, what to do
-//! masters, every 10 s ────► note ─► History ───────┘
+//! masters, nodes, Leases ─► collect ─► Report ─► table or JSON
+//! masters, every 10 s ────► History ─────┴─────► doctor ─┐
+//! each host's agent ──────► faults ─► publish ───────────┼─► checks ─► what is wrong, where, since when, what to do
+//! probes of kubelets, network and volumes ───────────────┘
 //! ```
+
+use std::{fs::File, io::ErrorKind};
 
 use clap::ValueEnum;
 use jiff::Timestamp;
 use serde::Serialize;
-use tokio::runtime::Handle;
 
 use crate::{
     Error, Result,
-    cluster::{addons::Records, api::connect},
-    config::{
-        check, components::Role, last_known_good::LastKnownGood, setup::Setup, sources::Sources, units::Unit,
-    },
-    machine::{image_folder, kubectl},
+    config::{components::Role, setup::Setup},
 };
 
 mod bundle;
+mod checks;
 mod collect;
+mod context;
+mod deadline;
 mod doctor;
+mod faults;
 mod history;
 mod invalid_objects;
+mod kubelets;
+mod network;
+mod problem;
+mod publish;
 mod report;
+#[cfg(test)]
+mod tests;
+mod volumes;
 
 pub(crate) use bundle::bundle;
 pub(crate) use collect::full_report;
+use context::Context;
+use deadline::{LIMIT, Task};
 pub(crate) use history::FILE as HISTORY;
 use history::History;
+use problem::Outcome;
+pub(crate) use publish::publish_faults;
 pub(crate) use report::HostReport;
 use report::{Leader, Report, days};
+
+const ON_A_MASTER: &str = "a worker does not know the whole cluster: run this on a master";
 
 /// The flags of `trireme status` and `trireme doctor`.
 #[derive(clap::Args, Clone, Debug)]
@@ -51,17 +66,20 @@ pub enum Output {
     Json,
 }
 
-fn report(handle: &Handle) -> Result<Report> {
+fn read_setup() -> Result<Setup> {
     let setup = Setup::read().map_err(|error| match error {
-        Error::File { .. } => Error::Refused("this host belongs to no cluster".into()),
+        Error::File { source, .. } if source.kind() == ErrorKind::NotFound => {
+            Error::Refused("this host belongs to no cluster".into())
+        }
         error => error,
     })?;
-    if setup.host.role == Role::Worker {
-        return Err(Error::Refused("a worker does not know the whole cluster: run this on a master".into()));
+    // Without the credentials, every master would seem to be down.
+    match File::open(collect::admin_kubeconfig(&setup)) {
+        Err(error) if error.kind() == ErrorKind::PermissionDenied => {
+            Err(Error::Refused("only root can read the cluster's credentials: use sudo".into()))
+        }
+        _ => Ok(setup),
     }
-    let mut report = handle.block_on(full_report(&setup));
-    report.attach_history(History::read(), &setup.host.name, Timestamp::now());
-    Ok(report)
 }
 
 /// Probes the masters, and records the findings in the history.
@@ -71,74 +89,61 @@ pub(crate) async fn record_history() -> Result<()> {
 }
 
 /// `trireme status`.
-pub(crate) fn status(flags: &StatusFlags, handle: &Handle) -> Result<String> {
-    let report = report(handle)?;
+pub(crate) fn status(flags: &StatusFlags) -> Result<String> {
+    let context = Context::start(read_setup()?)?;
+    if context.setup.host.role == Role::Worker {
+        return Err(Error::Refused(ON_A_MASTER.into()));
+    }
+    let identity = Task::start(|| doctor::identity_problem(&context.setup));
+    let report = Task::start(|| context.report()).wait(context.end).ok_or_else(|| Error::Late {
+        what: "the cluster's state".into(),
+        seconds: LIMIT.as_secs(),
+        hint: "trireme doctor has details".into(),
+    })?;
     Ok(match flags.output {
-        Output::Json => json(&report),
+        Output::Json => json(report),
         Output::Table => {
-            let moved = doctor::address_problem(&Setup::read()?.host).map(|problem| format!("\n{problem}"));
-            table(&report, Timestamp::now()) + &moved.unwrap_or_default()
+            let own = identity.wait(context.end).flatten().map(|problem| format!("\n{problem}"));
+            table(report, Timestamp::now()) + &own.unwrap_or_default()
         }
     })
 }
 
 /// `trireme doctor`. Returns an error if there are problems.
-pub(crate) fn doctor(flags: &StatusFlags, handle: &Handle) -> Result<String> {
-    let mut problems = doctor::problems(&report(handle)?, Timestamp::now());
-    let setup = Setup::read()?;
-    problems.splice(..0, doctor::address_problem(&setup.host));
-    let backups = crate::backup::health::inspect(&setup);
-    problems.extend(configuration(&setup));
-    problems.extend(doctor::backup_problems(&setup.host.name, &backups));
-    problems.extend(handle.block_on(addons(&setup)).iter().flat_map(doctor::addon_problems));
-    problems.extend(
-        handle
-            .block_on(invalid_objects::InvalidObjects::read(&setup))
-            .iter()
-            .flat_map(invalid_objects::InvalidObjects::problems),
-    );
-    problems.extend(doctor::image_archive_problems(&setup.host.name, image_folder::failures()));
-    // The kubectl note does not count as a problem, and is not part of the JSON output.
-    let note = kubectl::note()
-        .filter(|_| flags.output == Output::Table)
-        .map(|note| format!("\n{note}"))
-        .unwrap_or_default();
-    let text = match flags.output {
-        Output::Json => json(&problems),
-        Output::Table => problems.iter().map(ToString::to_string).chain([backups.summary]).collect(),
+pub(crate) fn doctor(flags: &StatusFlags) -> Result<String> {
+    let context = Context::start(read_setup()?)?;
+    let outcome = checks::run(context);
+    let count = outcome.problems.len();
+    let failure = match context.setup.host.role {
+        Role::Worker if count == 0 => return Err(Error::Refused(ON_A_MASTER.into())),
+        Role::Worker => ON_A_MASTER.into(),
+        Role::Master => format!("the cluster has {count} problem{}", if count == 1 { "" } else { "s" }),
     };
-    match problems.len() {
-        0 if flags.output == Output::Table => Ok(format!("Nothing is wrong.\n{text}{note}")),
-        0 => Ok(text),
-        count => {
-            crate::steps::print(&(text + &note))?;
-            Err(Error::Refused(format!(
-                "the cluster has {count} problem{}",
-                if count == 1 { "" } else { "s" }
-            )))
+    let text = match flags.output {
+        Output::Table => diagnosis(&outcome),
+        Output::Json => {
+            eprint!("{}", untested(&outcome));
+            json(&outcome.problems)
         }
+    };
+    if count == 0 {
+        return Ok(text);
     }
+    crate::steps::print(&text)?;
+    Err(Error::Refused(failure))
 }
 
-fn configuration(setup: &Setup) -> Option<doctor::Problem> {
-    let rejected = Unit::of(&setup.host).iter().find_map(|unit| LastKnownGood::read(unit.name()).rejected);
-    let config_errors = Sources::read()
-        .map(|files| check::format_errors(&check::validate(&files, setup, &check::parse_with_component)));
-    doctor::config_problem(
-        &setup.host.name,
-        rejected,
-        &config_errors.unwrap_or_else(|error| error.with_cause()),
-    )
+fn diagnosis(outcome: &Outcome) -> String {
+    let verdict = match outcome.problems.as_slice() {
+        [] if outcome.is_incomplete => "No problem was found, but not everything could be tested.\n".into(),
+        [] => "Nothing is wrong.\n".into(),
+        problems => problems.iter().map(ToString::to_string).collect::<String>(),
+    };
+    verdict + &untested(outcome) + &outcome.summary
 }
 
-/// Reads the masters' records of add-ons. Errors are ignored, because another `doctor` rule reports an API
-/// that does not answer.
-async fn addons(setup: &Setup) -> Option<Records> {
-    let client = connect(&setup.host.paths.config.join("admin.conf")).await.ok()?;
-    tokio::time::timeout(collect::QUERY_TIMEOUT, Box::pin(Records::read(&client, &setup.host)))
-        .await
-        .ok()?
-        .ok()
+fn untested(outcome: &Outcome) -> String {
+    outcome.untested.iter().map(|what| format!("Not tested: {what}.\n")).collect()
 }
 
 fn json(value: &impl Serialize) -> String {

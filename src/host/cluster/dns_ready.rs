@@ -36,7 +36,7 @@ pub(crate) async fn wait_for_pod(setup: &Setup, admin: &Path, progress: &mut Ste
         verdict(&node, &found)
     };
     wait("a ready pod of cluster DNS", &hint, progress, check).await.map_err(|error| {
-        Error::Refused([vec![error.with_cause()], firewall::warnings(pods)].concat().join("\n"))
+        Error::Refused([vec![error.with_cause()], firewall::warnings(setup)].concat().join("\n"))
     })
 }
 

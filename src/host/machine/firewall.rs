@@ -1,15 +1,33 @@
-//! Allows pod traffic through a firewall that drops forwarded packets, as Docker's and ufw's rules do.
+//! The host's firewall: finds the cluster's traffic that it blocks, and lets pod traffic through a FORWARD
+//! chain that drops by policy, as Docker's and ufw's do.
 //!
 //! Invariants:
 //! - iptables is changed only if the policy of FORWARD is DROP.
 //! - Rules are appended to the chain, so the operator's own rules take precedence.
-//! - Native nftables chains are never changed.
+//! - Nothing else is changed: the operator gets the commands.
 
 use ipnet::Ipv4Net;
 use serde_json::Value;
 
-use crate::{Result, machine::exec};
+use crate::{
+    Error, Result,
+    config::setup::Setup,
+    machine::{address, exec},
+};
 
+mod flows;
+mod iptables;
+mod nftables;
+mod rules;
+
+pub(crate) use flows::Blocked;
+use flows::{Flow, Manager};
+use rules::Table;
+
+/// The interface that exists while the cluster has nodes in another subnet.
+const OVERLAY_DEVICE: &str = "trireme-vxlan";
+/// The tables that grow with the cluster, and hold none of the host's firewall.
+const LARGE_TABLES: [&str; 3] = ["kube-proxy", "trireme-network-policy", "nat"];
 /// The line in `iptables -S FORWARD` for the policy DROP.
 const DROP_POLICY: &str = "-P FORWARD DROP";
 
@@ -37,10 +55,109 @@ fn announcement(listing: &str, pods: Ipv4Net) -> Option<String> {
     })
 }
 
-/// Warnings about nftables chains that drop pod traffic, which the operator must change.
-pub(crate) fn warnings(pods: Ipv4Net) -> Vec<String> {
-    let chains = exec::run("nft", &["--json", "list", "chains"]).unwrap_or_default();
-    chain_warnings(&forward_chain(), &serde_json::from_str(&chains).unwrap_or_default(), pods)
+/// Warnings for a host that is being set up, each with the commands that allow the blocked traffic.
+pub(crate) fn warnings(setup: &Setup) -> Vec<String> {
+    let pods = setup.cluster.settings.pod_network;
+    let warning = |one: &Blocked| {
+        let remedy = one.remedy(pods).replace("that host", "this host").replace('\n', "\n        ");
+        format!("{}, which the cluster needs: {remedy}", one.description())
+    };
+    match find_blocked(setup, true) {
+        Ok(blocked) => blocked.iter().map(warning).collect(),
+        Err(error) => vec![format!("the firewall was not checked: {}", error.with_cause())],
+    }
+}
+
+/// The traffic that a running host needs and its firewall blocks.
+pub(crate) fn blocked(setup: &Setup) -> Result<Vec<Blocked>> {
+    find_blocked(setup, false)
+}
+
+fn find_blocked(setup: &Setup, is_new: bool) -> Result<Vec<Blocked>> {
+    let tables = read_tables(setup.cluster.settings.pod_network)?;
+    let flows = flows::needed(setup, is_new, nix::net::if_::if_nametoindex(OVERLAY_DEVICE).is_ok());
+    Ok(evaluate(&tables, &flows, setup, address::interface(setup.host.address).ok().as_deref()))
+}
+
+/// The flows that `tables` block, grouped by the commands' target. `interface` has the host's address.
+fn evaluate(
+    tables: &[(Manager, Table)],
+    flows: &[Flow],
+    setup: &Setup,
+    interface: Option<&str>,
+) -> Vec<Blocked> {
+    let mut found: Vec<Blocked> = Vec::new();
+    for (manager, table) in tables {
+        for &flow in flows {
+            let Some(trail) = table.blocks(&flow.packet(setup, interface)) else { continue };
+            let manager = match manager.clone() {
+                Manager::Nftables([family, table, _]) => Manager::Nftables([family, table, trail[0].into()]),
+                Manager::Firewalld { .. } => {
+                    let inbound = table.blocks(&Flow::Tcp(0).packet(setup, interface));
+                    Manager::Firewalld { zone: zone(&inbound.unwrap_or_default()) }
+                }
+                other => other,
+            };
+            match found.iter_mut().find(|one| one.manager == manager) {
+                Some(one) => one.flows.push(flow),
+                None => found.push(Blocked { manager, flows: vec![flow] }),
+            }
+        }
+    }
+    found
+}
+
+/// The zone of firewalld among the chains that an incoming packet passes.
+fn zone(trail: &[&str]) -> Option<String> {
+    let mut names = trail.iter().filter_map(|chain| chain.trim_start_matches("filter_").strip_prefix("IN_"));
+    names.find(|name| !name.starts_with("policy_")).map(str::to_owned)
+}
+
+/// Reads the tables that may filter IPv4.
+fn read_tables(pods: Ipv4Net) -> Result<Vec<(Manager, Table)>> {
+    let listing = iptables("-S").unwrap_or_default();
+    let mut tables = vec![iptables_table(&listing, pods)];
+    for table in nftables::objects(&nft(&["tables"])?, "table") {
+        let (family, name) = (nftables::text(&table["family"]), nftables::text(&table["name"]));
+        if LARGE_TABLES.contains(&name) || !["ip", "inet"].contains(&family) {
+            continue;
+        }
+        let (manager, mut table) = nftables_table(family, name, &nft(&["table", family, name])?);
+        if (family, name) == ("ip", "filter") && !listing.is_empty() {
+            table.0.retain(|chain, _| !["INPUT", "FORWARD"].contains(&chain.as_str()));
+        }
+        tables.push((manager, table));
+    }
+    Ok(tables)
+}
+
+/// The rules of `iptables -S`, with those that [`open`] adds. ufw's own commands are preferred to these,
+/// because they outlast a reload.
+fn iptables_table(listing: &str, pods: Ipv4Net) -> (Manager, Table) {
+    // A disabled ufw leaves its first chains behind, but not this one.
+    if has(listing, "-N ufw-user-input") {
+        let mut own =
+            listing.lines().filter(|line| line.starts_with("-A ufw-user-") && !line.contains("-limit "));
+        let has_denials = own.any(|rule| rule.contains("-j DROP") || rule.contains("-j REJECT"));
+        return (Manager::Ufw { has_denials }, iptables::parse(listing));
+    }
+    let is_firewalld = has(listing, "-N INPUT_ZONES");
+    let table = iptables::parse(&format!("{listing}\n{}", additions(listing, pods).join("\n")));
+    (if is_firewalld { Manager::Firewalld { zone: None } } else { Manager::Iptables }, table)
+}
+
+fn nftables_table(family: &str, name: &str, listing: &Value) -> (Manager, Table) {
+    let manager = match name {
+        "firewalld" => Manager::Firewalld { zone: None },
+        _ => Manager::Nftables([family, name, ""].map(str::to_owned)),
+    };
+    (manager, nftables::parse(listing))
+}
+
+fn nft(what: &[&str]) -> Result<Value> {
+    let listing = exec::run("nft", &[&["--json", "list"], what].concat())?;
+    serde_json::from_str(&listing)
+        .map_err(Error::api(format!("parse the output of nft list {}", what.join(" "))))
 }
 
 fn iptables(words: &str) -> Result<String> {
@@ -69,79 +186,5 @@ fn removals(listing: &str, pods: Ipv4Net) -> Vec<String> {
     rules(pods).iter().filter(|rule| has(listing, rule)).map(|rule| rule.replacen("-A", "-D", 1)).collect()
 }
 
-/// The warnings for `chains`, the output of `nft --json list chains`.
-fn chain_warnings(listing: &str, chains: &Value, pods: Ipv4Net) -> Vec<String> {
-    let is_opened = has(listing, DROP_POLICY);
-    let left = |entry: &Value| {
-        let field = |key: &str| entry["chain"][key].as_str();
-        let family = field("family").filter(|family| ["ip", "inet"].contains(family))?;
-        let chain = format!("{family} {} {}", field("table")?, field("name")?);
-        let drops = field("hook")? == "forward" && field("policy")? == "drop";
-        (drops && !(is_opened && chain == "ip filter FORWARD")).then(|| {
-            let rule = |side: &str| format!("nft add rule {chain} ip {side} {pods} accept");
-            format!(
-                "nftables' chain {chain} drops forwarded packets, those between pods too. Add these rules, and put them \
-                 into /etc/nftables.conf for the next start: {}; {}",
-                rule("saddr"),
-                rule("daddr")
-            )
-        })
-    };
-    chains["nftables"].as_array().into_iter().flatten().filter_map(left).collect()
-}
-
 #[cfg(test)]
-mod tests {
-    use serde_json::json;
-
-    use super::*;
-
-    const PODS: Ipv4Net = Ipv4Net::new_assert(std::net::Ipv4Addr::new(10, 244, 0, 0), 16);
-    const FROM: &str = "-A FORWARD -s 10.244.0.0/16 -m comment --comment trireme -j ACCEPT";
-    const TO: &str = "-A FORWARD -d 10.244.0.0/16 -m comment --comment trireme -j ACCEPT";
-
-    #[test]
-    fn rules_are_added_once_and_only_where_packets_are_dropped() {
-        let check = |lines: &[&str], expect: &[&str]| assert_eq!(additions(&lines.join("\n"), PODS), expect);
-        check(&[], &[]);
-        check(&["-P FORWARD ACCEPT"], &[]);
-        check(&[DROP_POLICY, "-A FORWARD -j DOCKER-USER"], &[FROM, TO]);
-        check(&[DROP_POLICY, &FROM.replace("trireme", "\"trireme\"")], &[TO]);
-        check(&[DROP_POLICY, FROM, TO], &[]);
-    }
-
-    #[test]
-    fn rules_are_announced_before_they_are_added() {
-        assert!(announcement(DROP_POLICY, PODS).unwrap().contains("will be accepted"));
-        assert_eq!(announcement("-P FORWARD ACCEPT", PODS), None);
-        assert_eq!(announcement(&[DROP_POLICY, FROM, TO].join("\n"), PODS), None);
-    }
-
-    #[test]
-    fn an_operators_rules_stay() {
-        let listing = ["-P FORWARD ACCEPT", "-A FORWARD -s 10.244.0.0/16 -j ACCEPT", TO].join("\n");
-        assert_eq!(
-            removals(&listing, PODS),
-            ["-D FORWARD -d 10.244.0.0/16 -m comment --comment trireme -j ACCEPT"]
-        );
-    }
-
-    #[test]
-    fn remaining_drop_chains_are_reported_with_nft_commands() {
-        let check = |listing: &str, [family, name, hook, policy]: [&str; 4], expect: &[&str]| {
-            let chain =
-                json!({"family": family, "table": "filter", "name": name, "hook": hook, "policy": policy});
-            let found =
-                chain_warnings(listing, &json!({"nftables": [{"metainfo": {}}, {"chain": chain}]}), PODS);
-            assert_eq!(found.len(), expect.len(), "{found:?}");
-            assert!(found.iter().zip(expect).all(|(found, part)| found.contains(part)), "{found:?}");
-        };
-        check(DROP_POLICY, ["ip", "FORWARD", "forward", "drop"], &[]);
-        check("", ["ip", "FORWARD", "forward", "drop"], &["nft add rule ip filter FORWARD ip saddr"]);
-        let command = "nft add rule inet filter forward ip daddr 10.244.0.0/16 accept";
-        check("", ["inet", "forward", "forward", "drop"], &[command]);
-        check("", ["inet", "forward", "forward", "accept"], &[]);
-        check("", ["inet", "input", "input", "drop"], &[]);
-        check("", ["ip6", "FORWARD", "forward", "drop"], &[]);
-    }
-}
+mod tests;

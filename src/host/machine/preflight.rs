@@ -126,9 +126,7 @@ fn to_result(machine: &Machine, progress: &mut StepProgress) -> Result<()> {
 /// Lists the changes of the kernel, the firewall and the container runtime that a host needs, and asks for consent.
 pub(crate) fn changes(setup: &Setup, consent: Consent, progress: &mut StepProgress) -> Result<()> {
     let settings = &setup.cluster.settings;
-    firewall::warnings(settings.pod_network)
-        .iter()
-        .for_each(|text| progress.note(&format!("warning: {text}")));
+    firewall::warnings(setup).iter().for_each(|text| progress.note(&format!("warning: {text}")));
     let all =
         kernel::changes(Path::new("/")).into_iter().chain(firewall::pending_change(settings.pod_network));
     consent.ask(&all.chain(runtime(&setup.host).changes).collect::<Vec<_>>(), progress)

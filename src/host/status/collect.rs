@@ -3,7 +3,7 @@
 
 use std::{net::IpAddr, path::PathBuf, time::Duration};
 
-use futures::future::join_all;
+use futures::future::{join_all, select_ok, try_join_all};
 use jiff::Timestamp;
 use k8s_openapi::api::{
     coordination::v1::Lease,
@@ -11,12 +11,19 @@ use k8s_openapi::api::{
 };
 use kube::{Api, Client, api::ListParams};
 use rustls::pki_types::ServerName;
-use tokio::{net::TcpStream, time::timeout};
+use tokio::{
+    net::TcpStream,
+    time::{Instant, timeout},
+};
 use tokio_rustls::TlsConnector;
 
-use super::report::{HostReport, Leader, NodeReport, Report};
+use super::{
+    deadline::{Answer, ask},
+    problem::printable,
+    report::{HostReport, Leader, NodeReport, Report},
+};
 use crate::{
-    Result,
+    Error, Result,
     cluster::{
         api::{connect, connect_to, is_serving},
         nodes::is_schedulable,
@@ -30,77 +37,110 @@ use crate::{
 
 /// The timeout of each query.
 pub(super) const QUERY_TIMEOUT: Duration = Duration::from_secs(5);
-const KUBELET_PORT: u16 = 10250;
+/// The timeout of a query that needs the answer to another one.
+const FOLLOW_UP_TIMEOUT: Duration = Duration::from_secs(2);
+pub(super) const KUBELET_PORT: u16 = 10250;
 const LEASES: [&str; 2] = ["kube-scheduler", "kube-controller-manager"];
 
 /// Collects the full report of masters, nodes and Leases.
 pub(crate) async fn full_report(setup: &Setup) -> Report {
-    let pki = setup.host.paths.config.join("pki");
-    let members = async { StoreClient::connect_any(&pki, &[setup.host.address]).await?.members().await };
-    let known = match timeout(QUERY_TIMEOUT, members).await {
-        Ok(Ok(members)) => store_members::to_masters(&members),
-        // Without a quorum the store cannot list its members, so the list that the agent saved is used.
-        _ => setup.cluster.masters.clone(),
-    };
-    let masters = join_all(known.iter().map(|one| async move {
-        let (report, certificate_expires) =
-            tokio::join!(master_report(setup, one), expiry(one.address, API_PORT));
-        HostReport { certificate_expires, ..report }
-    }));
-    let (masters, cluster, alarms) =
-        tokio::join!(masters, timeout(QUERY_TIMEOUT, cluster(setup)), alarms(setup));
+    Box::pin(report(setup, list_nodes(setup))).await
+}
+
+/// Collects the full report, with the result of [`list_nodes`]. It takes at most the sum of the two timeouts.
+pub(super) async fn report(setup: &Setup, nodes: impl Future<Output = Answer<Vec<Node>>>) -> Report {
+    let nodes = async { Ok::<_, String>(join_all(nodes.await?.iter().map(node_report)).await) };
+    let (mut report, nodes, leaders) =
+        tokio::join!(Box::pin(masters(setup)), Box::pin(nodes), ask(QUERY_TIMEOUT, leaders(setup)));
     let endpoint = std::fs::read_to_string(admin_kubeconfig(setup)).ok();
-    let endpoint = endpoint.and_then(|text| admin::Kubeconfig::parse_cluster(&text)).unwrap_or_default().0;
-    let mut report = Report { endpoint, hosts: masters, alarms, ..Report::default() };
-    match cluster {
-        Ok(Ok((nodes, leaders))) => {
+    report.endpoint = endpoint.and_then(|text| admin::Kubeconfig::parse_cluster(&text)).unwrap_or_default().0;
+    match nodes.and_then(|nodes| Ok((nodes, leaders?))) {
+        Ok((nodes, leaders)) => {
             nodes.into_iter().for_each(|node| report.add_node(node));
             report.leaders = leaders;
         }
-        Ok(Err(error)) => report.api_failure = Some(error.to_string()),
-        Err(_) => report.api_failure = Some("no answer in time".into()),
+        Err(why) => report.api_failure = Some(why),
     }
     report
 }
 
+pub(super) async fn list_nodes(setup: &Setup) -> Answer<Vec<Node>> {
+    let list = async {
+        let nodes = Api::<Node>::all(connect(&admin_kubeconfig(setup)).await?);
+        Ok(nodes.list(&ListParams::default()).await.map_err(Error::api("list nodes"))?.items)
+    };
+    ask(QUERY_TIMEOUT, list).await
+}
+
 /// Collects the part of the report that is cheap enough to poll, regardless of the number of nodes.
 pub(super) async fn probe(setup: &Setup) -> Report {
-    let masters = join_all(setup.cluster.masters.iter().map(|one| master_report(setup, one)));
-    let api = async {
-        is_serving(&connect(&admin_kubeconfig(setup)).await.map_err(|error| error.to_string())?).await
+    let masters = join_all(setup.cluster.masters.iter().map(|one| master_report(setup, one, QUERY_TIMEOUT)));
+    let api = async { is_serving(&connect(&admin_kubeconfig(setup)).await?).await.map_err(Error::Refused) };
+    let store = ask(QUERY_TIMEOUT, store_state(setup, setup.host.address));
+    let (hosts, api, store) = tokio::join!(masters, ask(QUERY_TIMEOUT, api), store);
+    Report { hosts, alarms: store.unwrap_or_default().1, api_failure: api.err(), ..Report::default() }
+}
+
+/// Queries the masters. Those that the agent has saved are queried at once, because the store lists its
+/// members only with a quorum.
+async fn masters(setup: &Setup) -> Report {
+    let query = async |master: &Master, limit| {
+        let (report, certificate_expires) =
+            tokio::join!(master_report(setup, master, limit), expiry(master.address, API_PORT));
+        HostReport { certificate_expires, ..report }
     };
-    let (hosts, api, alarms) = tokio::join!(masters, timeout(QUERY_TIMEOUT, api), alarms(setup));
-    let api_failure = api.unwrap_or_else(|_| Err("no answer in time".into())).err();
-    Report { hosts, alarms, api_failure, ..Report::default() }
+    let (saved, end) = (&setup.cluster.masters, Instant::now() + QUERY_TIMEOUT + FOLLOW_UP_TIMEOUT);
+    let current = async {
+        let (members, alarms) = any_store_state(setup).await?;
+        let limit = QUERY_TIMEOUT.min(end.saturating_duration_since(Instant::now()));
+        let new = members.iter().filter(|member| !saved.contains(member));
+        let new = join_all(new.map(|member| query(member, limit))).await;
+        Ok::<_, String>((members, alarms, new))
+    };
+    let (mut hosts, current) =
+        tokio::join!(join_all(saved.iter().map(|one| query(one, QUERY_TIMEOUT))), Box::pin(current));
+    match current {
+        Ok((members, alarms, new)) => {
+            let is = |host: &HostReport, one: &Master| {
+                host.name == one.name && host.address == one.address.to_string()
+            };
+            hosts.retain(|host| members.iter().any(|member| is(host, member)));
+            hosts.extend(new);
+            hosts.sort_by(|one, other| one.name.cmp(&other.name));
+            Report { hosts, alarms, ..Report::default() }
+        }
+        Err(why) => Report { hosts, store_failure: Some(why), ..Report::default() },
+    }
 }
 
 /// Queries a master's store member and API server.
-async fn master_report(setup: &Setup, master: &Master) -> HostReport {
+async fn master_report(setup: &Setup, master: &Master, limit: Duration) -> HostReport {
     let pki = setup.host.paths.config.join("pki");
     let member = async { StoreClient::connect(&pki, master.address).await?.status().await };
     let server = async {
         let client = connect_to(&admin_kubeconfig(setup), &url(master.address, API_PORT)).await?;
-        let ready = http::Request::get("/readyz").body(Vec::new()).map_err(crate::Error::api("ask"))?;
-        client.request_text(ready).await.map_err(crate::Error::api("ask its API server for /readyz"))?;
-        let version = client.apiserver_version().await.map_err(crate::Error::api("ask for the version"))?;
-        Ok::<_, crate::Error>(version.git_version)
+        let ready = http::Request::get("/readyz").body(Vec::new()).map_err(Error::api("ask"))?;
+        client.request_text(ready).await.map_err(Error::api("ask its API server for /readyz"))?;
+        let version = client.apiserver_version().await.map_err(Error::api("ask for the version"))?;
+        Ok(version.git_version)
     };
-    let (member, server) = tokio::join!(timeout(QUERY_TIMEOUT, member), timeout(QUERY_TIMEOUT, server));
-    let silent = || "no answer in time".to_owned();
-    let member = member.map_err(|_| silent()).and_then(|answer| answer.map_err(|error| error.to_string()));
-    let server = server.map_err(|_| silent()).and_then(|answer| answer.map_err(|error| error.to_string()));
+    let (member, server) = tokio::join!(ask(limit, member), ask(limit, server));
     let store = member.as_ref().ok().map(|status| match &status.header {
         _ if status.is_learner => "learner",
         Some(header) if header.member_id == status.leader => "leader",
         _ => "follower",
     });
+    let leaderless = |status: etcd::pb::StatusResponse| {
+        (status.leader == 0).then(|| "its store member has no leader".into())
+    };
+    let message = member.map_or_else(Some, leaderless).or(server.as_ref().err().cloned());
     HostReport {
         name: master.name.clone(),
         address: master.address.to_string(),
         role: Role::Master,
-        ready: member.is_ok() && server.is_ok(),
+        ready: message.is_none(),
         since: None,
-        message: member.err().or(server.as_ref().err().cloned()),
+        message,
         version: server.ok(),
         store,
         certificate_expires: None,
@@ -108,46 +148,67 @@ async fn master_report(setup: &Setup, master: &Master) -> HostReport {
     }
 }
 
-async fn alarms(setup: &Setup) -> Vec<String> {
-    let (pki, own) = (setup.host.paths.config.join("pki"), setup.host.address);
-    let ask = async {
-        let mut group = StoreClient::connect(&pki, own).await?;
-        let alarms = group.alarms().await?;
-        let members = if alarms.is_empty() { Vec::new() } else { group.members().await? };
-        let named = |id: u64| members.iter().find(|member| member.id == id).map(|member| member.name.clone());
-        let text = |alarm: &etcd::pb::AlarmMember| {
-            let name = named(alarm.member_id).unwrap_or_else(|| format!("{:x}", alarm.member_id));
-            format!("{} of {name}", alarm.alarm().as_str_name())
-        };
-        Ok::<_, crate::Error>(alarms.iter().map(text).collect())
-    };
-    timeout(QUERY_TIMEOUT, ask).await.ok().and_then(Result::ok).unwrap_or_default()
-}
-
-/// Reads the nodes and the leader election Leases from the API.
-async fn cluster(setup: &Setup) -> Result<(Vec<HostReport>, Vec<Leader>)> {
-    let client = connect(&admin_kubeconfig(setup)).await?;
-    let nodes = Api::<Node>::all(client.clone()).list(&ListParams::default()).await;
-    let nodes = nodes.map_err(crate::Error::api("list nodes"))?;
-    let workers = join_all(nodes.items.iter().map(node_report)).await;
-    Ok((workers, join_all(LEASES.map(|lease| leader(&client, lease))).await))
-}
-
-async fn leader(client: &Client, lease: &'static str) -> Leader {
-    let leases: Api<Lease> = Api::namespaced(client.clone(), "kube-system");
-    let spec = leases.get_opt(lease).await.ok().flatten().and_then(|lease| lease.spec).unwrap_or_default();
-    Leader {
-        lease,
-        holder: spec.holder_identity.filter(|holder| !holder.is_empty()),
-        renewed: spec.renew_time.map(|time| time.0),
+/// The members and the alarms according to this host's member, or else any other. A member that is stopped or
+/// removed knows neither.
+async fn any_store_state(setup: &Setup) -> Answer<(Vec<Master>, Vec<String>)> {
+    let query = |address| Box::pin(ask(QUERY_TIMEOUT, store_state(setup, address)));
+    let addresses = setup.cluster.masters.iter().map(|master| master.address);
+    let others: Vec<_> = addresses.filter(|address| *address != setup.host.address).map(query).collect();
+    let mut own = query(setup.host.address);
+    if others.is_empty() {
+        return own.await;
     }
+    let mut others = select_ok(others);
+    tokio::select! {
+        own = &mut own => match own {
+            Ok(state) => Ok(state),
+            Err(why) => others.await.map(|(state, _)| state).or(Err(why)),
+        },
+        others = &mut others => {
+            let other = others.map(|(state, _)| state);
+            own.await.or_else(|why| other.or(Err(why)))
+        }
+    }
+}
+
+/// The members and the alarms, according to the member at `address`.
+async fn store_state(setup: &Setup, address: IpAddr) -> Result<(Vec<Master>, Vec<String>)> {
+    let mut store = StoreClient::connect(&setup.host.paths.config.join("pki"), address).await?;
+    let (members, alarms) = (store.members().await?, store.alarms().await?);
+    let named = |id: u64| members.iter().find(|member| member.id == id).map(|member| member.name.clone());
+    let text = |alarm: &etcd::pb::AlarmMember| {
+        let name = named(alarm.member_id).unwrap_or_else(|| format!("{:x}", alarm.member_id));
+        format!("{} of {name}", alarm.alarm().as_str_name())
+    };
+    Ok((store_members::to_masters(&members), alarms.iter().map(text).collect()))
+}
+
+/// Reads the leader election Leases.
+async fn leaders(setup: &Setup) -> Result<Vec<Leader>> {
+    let client = connect(&admin_kubeconfig(setup)).await?;
+    try_join_all(LEASES.map(|lease| leader(&client, lease))).await
+}
+
+async fn leader(client: &Client, lease: &'static str) -> Result<Leader> {
+    let leases: Api<Lease> = Api::namespaced(client.clone(), "kube-system");
+    let found = leases.get_opt(lease).await.map_err(Error::api(format!("read the Lease {lease}")))?;
+    let spec = found.and_then(|lease| lease.spec).unwrap_or_default();
+    Ok(Leader {
+        lease,
+        holder: spec.holder_identity.filter(|holder| !holder.is_empty()).as_deref().map(printable),
+        renewed: spec.renew_time.map(|time| time.0),
+    })
+}
+
+/// The address that a Node reports; empty if there is none.
+pub(super) fn node_address(node: &Node) -> &str {
+    let mut addresses = node.status.iter().flat_map(|status| status.addresses.iter().flatten());
+    addresses.find(|address| address.type_ == "InternalIP").map_or("", |found| &found.address)
 }
 
 async fn node_report(node: &Node) -> HostReport {
     let status = node.status.clone().unwrap_or_default();
-    let addresses = status.addresses.unwrap_or_default();
-    let internal = addresses.iter().find(|address| address.type_ == "InternalIP");
-    let address = internal.map(|found| found.address.clone()).unwrap_or_default();
+    let address = node_address(node);
     let conditions = status.conditions.unwrap_or_default();
     let ready = conditions.iter().find(|condition| condition.type_ == "Ready");
     let is_ready = ready.is_some_and(|condition| condition.status == "True");
@@ -166,7 +227,7 @@ async fn node_report(node: &Node) -> HostReport {
     });
     HostReport {
         name: node.metadata.name.clone().unwrap_or_default(),
-        address: printable(&address),
+        address: printable(address),
         role: Role::Worker,
         ready: is_ready,
         since,
@@ -176,11 +237,6 @@ async fn node_report(node: &Node) -> HostReport {
         certificate_expires: certificate,
         node: Some(NodeReport { ready: is_ready, takes_pods: is_schedulable(node), since, message }),
     }
-}
-
-/// Replaces control characters in text that a node reported, so that a terminal does not interpret them.
-fn printable(text: &str) -> String {
-    text.replace(char::is_control, " ")
 }
 
 /// The expiration time of a server's certificate. The certificate is not verified, and is used for nothing
@@ -193,12 +249,10 @@ async fn expiry(address: IpAddr, port: u16) -> Option<Timestamp> {
         let end = admin::not_after(stream.get_ref().1.peer_certificates()?.first()?)?;
         Timestamp::from_second(end).ok()
     };
-    // This timeout is shorter than the one for querying all nodes, so that one unreachable node does not hide
-    // the results of the others.
-    timeout(QUERY_TIMEOUT / 2, shown).await.ok().flatten()
+    timeout(FOLLOW_UP_TIMEOUT, shown).await.ok().flatten()
 }
 
 /// The path of `admin.conf`.
-fn admin_kubeconfig(setup: &Setup) -> PathBuf {
+pub(super) fn admin_kubeconfig(setup: &Setup) -> PathBuf {
     setup.host.paths.config.join("admin.conf")
 }

@@ -1,13 +1,11 @@
 //! The rules of `trireme doctor`, which turn a report into problems. Each problem has a place, a start time
 //! and a remedy.
 
-use std::fmt;
-
 use jiff::{SignedDuration, Timestamp};
-use serde::Serialize;
 
 use super::{
     history::Finding,
+    problem::{Problem, printable, problem},
     report::{HostReport, Report, days},
 };
 use crate::{
@@ -16,8 +14,8 @@ use crate::{
     config::{
         components::{Host, Role},
         own_address,
+        setup::Setup,
     },
-    machine::image_folder,
 };
 
 /// Certificates are renewed 90 days before they expire. Fewer days left than this means that renewal has long
@@ -26,22 +24,15 @@ const MIN_CERT_DAYS: i64 = 60;
 /// A Lease that is not renewed for this long means that its leader is dead and has no successor.
 const STALE_LEASE_SECONDS: i64 = 30;
 
-/// A problem of the cluster.
-#[derive(Clone, Debug, Eq, PartialEq, Serialize)]
-pub(super) struct Problem {
-    /// The host, or the part of the cluster.
-    at: String,
-    what: String,
-    since: Option<Timestamp>,
-    remedy: String,
-}
-
-impl fmt::Display for Problem {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let since = self.since.map(|time| format!(" (since {time:.0})")).unwrap_or_default();
-        writeln!(f, "{}: {}{since}\n    {}", self.at, self.what, self.remedy)
-    }
-}
+const NO_QUORUM: &str = "bring the missing masters back. They may still be running without this host: run trireme \
+    doctor on them. trireme recover is only for masters whose disks are lost for good, because it gives up the \
+    writes that only they have";
+const NO_MEMBER: &str = "start the masters, and see journalctl -u trireme on them. Keep their disks, which hold the \
+    cluster's data";
+const PARTITION: &str = "check that the masters reach each other at TCP ports 2379 and 2380, and see journalctl -u \
+    trireme on them";
+const EXPIRED_WORKER: &str = "check the clock there. If it is right, put a new token (trireme token create) into \
+    /etc/kubernetes/bootstrap-kubelet.conf there, and run systemctl restart kubelet";
 
 /// All problems in a report, the most severe first.
 pub(super) fn problems(report: &Report, now: Timestamp) -> Vec<Problem> {
@@ -75,9 +66,30 @@ pub(super) fn backup_problems(host: &str, backups: &Health) -> Vec<Problem> {
     backups.problems.iter().map(|(what, since, remedy)| problem(host, what, *since, *remedy)).collect()
 }
 
-/// Reports that this master has lost its address, which explains most other problems.
-pub(super) fn address_problem(host: &Host) -> Option<Problem> {
-    own_address::lost_message(host).map(|loss| problem(&host.name, loss, None, own_address::REMEDY))
+/// Reports that this machine is a copy or has lost its address, which explains most other problems.
+pub(super) fn identity_problem(setup: &Setup) -> Option<Problem> {
+    let name = &setup.host.name;
+    match own_address::known_original_of(setup) {
+        Some(evidence) => {
+            Some(problem(name, own_address::copy_message(setup, &evidence), None, own_address::COPY_REMEDY))
+        }
+        None => {
+            own_address::lost_message(&setup.host).map(|loss| problem(name, loss, None, own_address::REMEDY))
+        }
+    }
+}
+
+/// Reports that the store's members no longer include `host`, which is a master.
+pub(super) fn removal_problem(report: &Report, host: &Host) -> Option<Problem> {
+    let is_own = |one: &HostReport| one.name == host.name || one.address == host.address.to_string();
+    let is_member = report.hosts.iter().any(|one| one.role == Role::Master && is_own(one));
+    let remedy = format!(
+        "run trireme reset --force here, and join again. If the cluster was recovered or restored without this \
+         host, first copy {}, which may hold later writes",
+        host.paths.store.display()
+    );
+    let what = "this master was removed from the cluster: the other masters no longer count it as a member";
+    (!is_member).then(|| problem(&host.name, what, None, remedy))
 }
 
 /// Reports a cluster in which no Node can run ordinary pods.
@@ -99,34 +111,16 @@ fn nodes_problem(report: &Report) -> Option<Problem> {
 pub(super) fn addon_problems(records: &Records) -> Vec<Problem> {
     let failures = records.0.iter().flat_map(|(master, record)| {
         record.failures.iter().map(|failure| {
-            let what = format!("{FOLDER}/{}: {}", failure.file, failure.message);
-            problem(master, what, Some(failure.since), "correct or remove the file there")
+            let what = printable(&format!("{FOLDER}/{}: {}", failure.file, failure.message));
+            problem(master, what, Some(failure.since), "correct the file there, or move it out of the folder")
         })
     });
     let overridden =
         records.overridden().into_iter().map(|Overridden { master, file, by_master, by_file }| {
             let what = format!("{FOLDER}/{file} is overridden by the newer {by_file} of {by_master}");
-            problem(master, what, None, "copy the right version to all masters")
+            problem(master, printable(&what), None, "copy the right version to all masters")
         });
     failures.chain(overridden).collect()
-}
-
-/// The image archives that this host cannot import.
-pub(super) fn image_archive_problems(
-    host: &str,
-    failures: Vec<image_folder::Failure>,
-) -> impl Iterator<Item = Problem> {
-    let remedy = format!("replace or remove the archive in {}", image_folder::FOLDER);
-    failures.into_iter().map(move |failure| problem(host, failure.message, Some(failure.since), &remedy))
-}
-
-pub(super) fn problem(
-    at: &str,
-    what: impl Into<String>,
-    since: Option<Timestamp>,
-    remedy: impl Into<String>,
-) -> Problem {
-    Problem { at: at.into(), what: what.into(), since, remedy: remedy.into() }
 }
 
 /// The store's problems: quorum and alarms.
@@ -138,15 +132,19 @@ fn store_problems(report: &Report, now: Timestamp) -> Vec<Problem> {
     let majority = votes / 2 + 1;
     let mut found = Vec::new();
     if there < majority {
-        found.push(problem(
-            "store",
-            format!("{there} of {votes} members answer, {majority} are needed for a quorum: writes fail"),
-            since,
-            "bring masters back; if they are permanently lost, run trireme recover on a remaining master",
-        ));
+        let what = format!("{there} of {votes} members answer, {majority} are needed for a quorum");
+        // A member that does not answer this host may still serve the others.
+        match report.store_failure {
+            Some(_) if there > 0 => found.push(problem("store", what + ": writes fail", since, NO_QUORUM)),
+            Some(_) => found.push(problem("store", what + ": writes fail", since, NO_MEMBER)),
+            None => found.push(problem("store", what + ", but the store has one", since, PARTITION)),
+        }
+    } else if let Some(why) = &report.store_failure {
+        let what = format!("{there} of {votes} members answer, but none serves requests: {why}");
+        found.push(problem("store", what, None, PARTITION));
     } else if there == majority {
         let remedy = if there < votes {
-            "bring the missing masters back, or run trireme remove HOST for each lost master and join replacements"
+            "bring the missing masters back. Only for one that is lost for good, run trireme remove HOST and join another"
         } else {
             "add masters to reach three or five: trireme token create --master prints the join command"
         };
@@ -176,7 +174,12 @@ fn api_problems(report: &Report, now: Timestamp) -> Vec<Problem> {
         leader.holder.is_none() || now.as_second().saturating_sub(renewed) > STALE_LEASE_SECONDS
     });
     let gone = leaderless.map(|leader| {
-        problem(leader.lease, "no active leader", leader.renewed, "see journalctl -u trireme on the masters")
+        problem(
+            leader.lease,
+            "no active leader",
+            leader.renewed,
+            "see journalctl -u trireme on the masters, and compare their clocks",
+        )
     });
     gone.collect()
 }
@@ -214,16 +217,15 @@ fn host_problems(host: &HostReport, now: Timestamp) -> Vec<Problem> {
     if let Some(left) = left.filter(|left| *left < MIN_CERT_DAYS) {
         let remedy = match host.role {
             Role::Master => "run trireme certs renew there",
-            Role::Worker if left < 0 => {
-                "an expired certificate cannot be renewed: run trireme reset there, and join the host again"
-            }
+            Role::Worker if left < 0 => EXPIRED_WORKER,
             Role::Worker => {
                 "see journalctl -u kubelet there: the kubelet should renew the certificate automatically"
             }
         };
         let reserve = SignedDuration::from_hours(24 * MIN_CERT_DAYS);
         let since = host.certificate_expires.and_then(|end| end.checked_sub(reserve).ok());
-        found.push(problem(&host.name, format!("its certificate expires in {left} days"), since, remedy));
+        let end = if left < 0 { "has expired".into() } else { format!("expires in {left} days") };
+        found.push(problem(&host.name, format!("its certificate {end}"), since, remedy));
     }
     found
 }
@@ -257,6 +259,7 @@ mod tests {
         let lost = Report {
             alarms: vec!["NOSPACE of m1".into()],
             api_failure: Some("refused".into()),
+            store_failure: Some("no leader".into()),
             ..state([follower, None, None])
         };
         let looks = [
@@ -318,6 +321,7 @@ mod tests {
         two.hosts[2] = host("m3", None, 300);
         check(&two, &["2 of 3 members answer: when one more", "m3: not ready"]);
         two.hosts[1] = host("m2", None, 300);
+        two.store_failure = Some("no leader".into());
         check(&two, &["1 of 3 members answer, 2 are needed", "m2: not ready", "m3: not ready"]);
         let mut old = good.clone();
         old.hosts[3].certificate_expires = Timestamp::from_second(24 * 3600).ok();
@@ -333,5 +337,46 @@ mod tests {
         );
         let deaf = Report { api_failure: Some("refused".into()), leaders: Vec::new(), ..good };
         check(&deaf, &["does not answer: refused"]);
+    }
+
+    #[test]
+    fn recovery_is_named_only_where_a_member_is_left_without_a_quorum() {
+        let store = |stores: [Option<&'static str>; 3], has_quorum: bool| {
+            let hosts =
+                ["m1", "m2", "m3"].into_iter().zip(stores).map(|(name, store)| host(name, store, 300));
+            let store_failure = (!has_quorum).then(|| "no leader".into());
+            let report = Report { hosts: hosts.collect(), store_failure, ..Report::default() };
+            problems(&report, Timestamp::UNIX_EPOCH)[0].to_string()
+        };
+        let one = Some("follower");
+        assert!(store([one, None, None], false).contains("only for masters whose disks are lost for good"));
+        for (stores, has_quorum, expect) in [
+            ([None; 3], false, "Keep their disks"),
+            ([one, None, None], true, "but the store has one"),
+            ([one; 3], false, "none serves requests: no leader"),
+        ] {
+            let text = store(stores, has_quorum);
+            assert!(text.contains(expect) && !text.contains("recover"), "{text}");
+        }
+    }
+
+    #[test]
+    fn an_expired_worker_keeps_its_volumes() {
+        let text = host_problems(&host("w1", None, -2), Timestamp::UNIX_EPOCH)[0].to_string();
+        assert!(
+            text.contains("has expired") && text.contains("new token") && !text.contains("reset"),
+            "{text}"
+        );
+    }
+
+    #[test]
+    fn a_removed_master_is_told_so() {
+        let own = Setup::example(Role::Master).host;
+        let is_removed = |name: &str, address: &str| {
+            let report = Report { hosts: vec![HostReport::example(name, address)], ..Report::default() };
+            removal_problem(&report, &own).is_some()
+        };
+        assert!(is_removed("m2", "10.0.0.2"));
+        assert!(!is_removed("m1", "10.0.0.2") && !is_removed("m2", "10.0.0.1"));
     }
 }

@@ -1,18 +1,14 @@
 //! The part of `trireme doctor` about stored objects: those that an earlier release accepted and today's rules
 //! refuse, and those that cannot be read. The API server finds them.
 
-use std::time::Duration;
-
+use kube::Client;
 use serde::Deserialize;
 
-use super::doctor::{Problem, problem};
-use crate::{cluster::api::connect, config::setup::Setup};
-
-/// The API server validates every object for its answer.
-const TIMEOUT: Duration = Duration::from_secs(60);
+use super::problem::{Problem, printable, problem};
+use crate::{Error, Result};
 
 /// The answer of `/trireme/invalid`.
-#[derive(Debug, Deserialize)]
+#[derive(Debug, Default, Deserialize)]
 pub(super) struct InvalidObjects {
     invalid: Vec<Invalid>,
     /// Keys in the store.
@@ -28,28 +24,36 @@ struct Invalid {
 }
 
 impl InvalidObjects {
-    /// Asks the API server. Errors are ignored: another rule reports an API that does not answer, and an
-    /// earlier release lacks the path.
-    pub(super) async fn read(setup: &Setup) -> Option<Self> {
-        let client = connect(&setup.host.paths.config.join("admin.conf")).await.ok()?;
-        let request = http::Request::get("/trireme/invalid").body(Vec::new()).ok()?;
-        tokio::time::timeout(TIMEOUT, client.request(request)).await.ok()?.ok()
+    /// Asks the API server, which validates every object for its answer. An earlier release lacks the path.
+    pub(super) async fn read(client: &Client) -> Result<Self> {
+        let request = http::Request::get("/trireme/invalid").body(Vec::new());
+        match client.request(request.map_err(Error::api("build a request"))?).await {
+            Err(kube::Error::Api(status)) if status.code == 404 => Ok(Self::default()),
+            answer => answer.map_err(Error::api("get /trireme/invalid")),
+        }
     }
 
     pub(super) fn problems(&self) -> Vec<Problem> {
         let unreadable = self.unreadable.iter().map(|key| {
-            let remedy = "see the manual: /usr/share/doc/trireme/docs/store.md";
-            problem("store", format!("the value of {key} cannot be decrypted or decoded"), None, remedy)
+            let remedy = "if it is encrypted, it can be read again once its key is back. See the manual: \
+                          /usr/share/doc/trireme/docs/store.md";
+            problem(
+                "store",
+                printable(&format!("the value of {key} cannot be decrypted or decoded")),
+                None,
+                remedy,
+            )
         });
         let invalid = self.invalid.iter().map(|Invalid { resource, namespace, name, errors }| {
             let within = if namespace.is_empty() { String::new() } else { format!(" -n {namespace}") };
             let what = format!("is stored, but would be refused as a new object: {}", errors.join("; "));
             let remedy = format!(
-                "it can still be updated and deleted; correct it (kubectl edit {resource} {name}{within}), or replace it \
-                 if the field is immutable"
+                "it keeps working; correct it with kubectl edit {resource} {}{within}. If the field is immutable, \
+                 correct only your manifest: deleting an object can delete its data",
+                shlex::try_quote(name).unwrap_or_default()
             );
             let key = if namespace.is_empty() { name.clone() } else { format!("{namespace}/{name}") };
-            problem(&format!("{resource} {key}"), what, None, remedy)
+            problem(&printable(&format!("{resource} {key}")), printable(&what), None, printable(&remedy))
         });
         unreadable.chain(invalid).collect()
     }

@@ -19,6 +19,9 @@ pub(crate) struct Report {
     /// The API error, if nodes and Leases could not be read.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) api_failure: Option<String>,
+    /// The reason why no member has listed the store's members and alarms, which needs a quorum.
+    #[serde(skip)]
+    pub(super) store_failure: Option<String>,
     #[serde(skip)]
     pub(super) history: History,
 }

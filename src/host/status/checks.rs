@@ -1,0 +1,184 @@
+//! The table of `trireme doctor`'s checks, which all run at once.
+//!
+//! Invariants: a check that fails or is late is part of the outcome, and never counts as passed.
+
+use std::time::{Duration, Instant};
+
+use jiff::Timestamp;
+
+use super::{
+    context::{Cluster, Context},
+    deadline::{LIMIT, Task, reason},
+    doctor, faults,
+    invalid_objects::InvalidObjects,
+    kubelets, network,
+    problem::{Outcome, Problem, printable, problem},
+    publish, volumes,
+};
+use crate::{
+    Result,
+    backup::health,
+    cluster::addons::Records,
+    config::{
+        check, components::Role, last_known_good::LastKnownGood, obstacles, setup::Setup, sources::Sources,
+        units::Unit,
+    },
+    interrupt,
+    machine::kubectl,
+    takeover,
+};
+
+/// A check, by what it needs.
+#[derive(Clone, Copy)]
+pub(super) enum Check {
+    AnyHost(fn(&Context) -> Result<Outcome>),
+    Master(fn(&Context) -> Result<Outcome>),
+    Api(fn(&Context, &Cluster<'_>) -> Result<Outcome>),
+}
+
+/// The check that takes longer than the deadline in a large and healthy cluster.
+const STORED_OBJECTS: &str = "stored objects (kubectl get --raw /trireme/invalid)";
+
+/// The checks with their subjects. Causes come before their effects.
+const CHECKS: [(&str, Check); 15] = [
+    (
+        "whether this host can start",
+        Check::AnyHost(|context| Ok(obstacles(&context.setup).into_iter().collect())),
+    ),
+    ("this host's disks", Check::AnyHost(|context| own_faults(context, |setup| Ok(faults::of_files(setup))))),
+    ("the masters and the Nodes", Check::Master(hosts)),
+    ("this host's units", Check::AnyHost(own_units)),
+    ("this host's firewall", Check::AnyHost(|context| own_faults(context, faults::of_firewall))),
+    ("the other hosts' own reports", Check::Master(publish::examine)),
+    ("the kubelets", Check::Api(kubelets::examine)),
+    ("cluster DNS, Services and the pod network", Check::Api(network::examine)),
+    ("local volumes", Check::Api(volumes::examine)),
+    ("dependencies on a single master", Check::Api(dependents)),
+    ("this host's configuration", Check::AnyHost(configuration)),
+    ("this master's backups", Check::Master(backups)),
+    ("add-ons", Check::Api(addons)),
+    (STORED_OBJECTS, Check::Api(stored_objects)),
+    ("kubectl", Check::Master(kubectl_note)),
+];
+
+/// Runs the checks that fit this host.
+pub(super) fn run(context: &'static Context) -> Outcome {
+    let outcome = run_until(context, &CHECKS, context.end);
+    if Instant::now() >= context.end {
+        // A late check may have left a program that hangs.
+        let stop =
+            async { tokio::time::timeout(Duration::from_millis(100), interrupt::stop_children()).await };
+        let _ = context.block_on(stop);
+    }
+    outcome
+}
+
+pub(super) fn run_until(context: &'static Context, checks: &[(&str, Check)], end: Instant) -> Outcome {
+    let host = &context.setup.host;
+    let start = |&(subject, check)| {
+        let task = Task::start(move || match check {
+            Check::AnyHost(run) | Check::Master(run) => Some(run(context)),
+            Check::Api(run) => context.cluster().map(|cluster| run(context, &cluster)),
+        });
+        (subject, task)
+    };
+    let fits = |(_, check): &&(&str, Check)| host.role == Role::Master || matches!(check, Check::AnyHost(_));
+    let tasks: Vec<(&str, _)> = checks.iter().filter(fits).map(start).collect();
+    let (mut all, mut skipped) = (Outcome::default(), Vec::new());
+    let failed = |subject, why: &str| {
+        let remedy =
+            "run trireme doctor again. If that stays, look for a disk, a program or an API server that hangs";
+        problem(&host.name, format!("cannot check {subject}: {why}"), None, remedy)
+    };
+    let late = format!("no answer within {} s", LIMIT.as_secs());
+    for (subject, task) in tasks {
+        match task.wait(end) {
+            Some(Some(Ok(outcome))) => all.add(outcome),
+            Some(Some(Err(error))) => all.problems.push(failed(subject, &reason(&error))),
+            Some(None) => skipped.push(subject),
+            None if subject == STORED_OBJECTS => all.add(Outcome::incomplete(format!("{subject}: {late}"))),
+            None => all.problems.push(failed(subject, &late)),
+        }
+    }
+    if !skipped.is_empty() {
+        all.add(Outcome::incomplete(format!("everything that needs the API: {}", skipped.join("; "))));
+    }
+    all
+}
+
+/// The reasons why this host's units do not start, or its backups and volumes wait.
+fn obstacles(setup: &Setup) -> Vec<Problem> {
+    let of_files = obstacles::all(setup).into_iter().map(|text| {
+        // The first sentence is the obstacle, and the others are the remedy.
+        let (what, remedy) = text.split_once(". ").unwrap_or((&text, "see journalctl -u trireme -u kubelet"));
+        problem(&setup.host.name, what, None, remedy)
+    });
+    doctor::identity_problem(setup).into_iter().chain(of_files).collect()
+}
+
+/// Reports the units that do not run, unless they must not start.
+fn own_units(context: &Context) -> Result<Outcome> {
+    let setup = &context.setup;
+    if doctor::identity_problem(setup).is_some() || obstacles::check_all(setup).is_err() {
+        return Ok(Outcome::default());
+    }
+    own_faults(context, faults::of_units)
+}
+
+fn own_faults(context: &Context, find: faults::Finder) -> Result<Outcome> {
+    let setup = &context.setup;
+    let pods = setup.cluster.settings.pod_network;
+    Ok(find(setup)?.iter().map(|fault| fault.problem(&setup.host.name, pods)).collect())
+}
+
+fn hosts(context: &Context) -> Result<Outcome> {
+    let report = context.report();
+    let removal = doctor::removal_problem(report, &context.setup.host);
+    Ok(removal.into_iter().chain(doctor::problems(report, Timestamp::now())).collect())
+}
+
+fn dependents(context: &Context, cluster: &Cluster<'_>) -> Result<Outcome> {
+    let masters = &context.setup.cluster.masters;
+    // Everything depends on a single master, which the store's rule reports.
+    if masters.len() < 2 {
+        return Ok(Outcome::default());
+    }
+    let addresses: Vec<_> = masters.iter().map(|master| master.address).collect();
+    let found = context.block_on(takeover::dependents(&cluster.client, &addresses))?;
+    let name =
+        |address| masters.iter().find(|master| master.address == address).map_or("cluster", |one| &one.name);
+    Ok(found
+        .iter()
+        .map(|one| problem(name(one.master), printable(&one.problem), None, printable(&one.remedy)))
+        .collect())
+}
+
+fn configuration(context: &Context) -> Result<Outcome> {
+    let setup = &context.setup;
+    let rejected = Unit::of(&setup.host).iter().find_map(|unit| LastKnownGood::read(unit.name()).rejected);
+    let errors = Sources::read()
+        .map(|files| check::format_errors(&check::validate(&files, setup, &check::parse_with_component)));
+    let errors = errors.unwrap_or_else(|error| error.with_cause());
+    Ok(doctor::config_problem(&setup.host.name, rejected, &errors).into_iter().collect())
+}
+
+fn backups(context: &Context) -> Result<Outcome> {
+    let backups = health::inspect(&context.setup);
+    let problems = doctor::backup_problems(&context.setup.host.name, &backups);
+    Ok(Outcome { problems, summary: backups.summary, ..Outcome::default() })
+}
+
+fn addons(context: &Context, cluster: &Cluster<'_>) -> Result<Outcome> {
+    let records = context.block_on(Records::read(&cluster.client, &context.setup.host))?;
+    Ok(doctor::addon_problems(&records).into_iter().collect())
+}
+
+fn stored_objects(context: &Context, cluster: &Cluster<'_>) -> Result<Outcome> {
+    Ok(context.block_on(InvalidObjects::read(&cluster.client))?.problems().into_iter().collect())
+}
+
+/// The cluster works without kubectl, so this is only a note.
+fn kubectl_note(_: &Context) -> Result<Outcome> {
+    let summary = kubectl::note().map(|note| format!("\n{note}")).unwrap_or_default();
+    Ok(Outcome { summary, ..Outcome::default() })
+}

@@ -1,0 +1,176 @@
+//! The faults that only a host itself can see: its units, firewall, disks and files.
+//!
+//! Invariants:
+//! - A fault holds no measurement, so it is published once and not at every check.
+//! - Remedies are written by the host that prints them, so that a node cannot dictate commands.
+
+use std::{
+    io::{Read, Write},
+    net::{Ipv4Addr, SocketAddr, TcpStream},
+    path::{Path, PathBuf},
+    time::Duration,
+};
+
+use ipnet::Ipv4Net;
+use jiff::Timestamp;
+use nix::sys::statvfs::statvfs;
+use serde::{Deserialize, Serialize};
+
+use super::problem::{Problem, printable, problem};
+use crate::{
+    Result,
+    config::{balancer, components::Role, setup::Setup, units::Unit},
+    machine::{exec, firewall, image_folder},
+};
+
+/// A disk with fewer free bytes counts as full.
+const MIN_FREE_BYTES: u64 = 16 << 20;
+/// The port of kube-proxy's health endpoints.
+const PROXY_HEALTH_PORT: u16 = 10256;
+
+pub(super) type Finder = fn(&Setup) -> Result<Vec<Fault>>;
+
+#[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
+#[serde(rename_all = "camelCase")]
+pub(super) enum Fault {
+    Stopped(Service),
+    /// kube-proxy has not been able to write its rules for a minute.
+    StaleRules,
+    Firewall(firewall::Blocked),
+    /// A folder whose disk is full.
+    FullDisk(PathBuf),
+    ImageArchive {
+        message: String,
+        since: Timestamp,
+    },
+    /// A unit has refused the host's configuration. The reason stays on the host, because it may quote secrets.
+    Configuration,
+}
+
+/// A unit that a host may have.
+#[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
+#[serde(rename_all = "camelCase")]
+pub(super) enum Service {
+    ControlPlane,
+    Kubelet,
+    Haproxy,
+    Keepalived,
+}
+
+impl Service {
+    const ALL: [Self; 4] = [Self::ControlPlane, Self::Kubelet, Self::Haproxy, Self::Keepalived];
+
+    fn unit(self) -> &'static str {
+        match self {
+            Self::ControlPlane => Unit::ControlPlane.name(),
+            Self::Kubelet => Unit::Worker.name(),
+            Self::Haproxy => balancer::HAPROXY_UNIT,
+            Self::Keepalived => balancer::KEEPALIVED_UNIT,
+        }
+    }
+
+    fn effect(self) -> &'static str {
+        match self {
+            Self::ControlPlane => "this master serves neither the store nor the API",
+            Self::Kubelet => "no pod starts or stops on this host",
+            Self::Haproxy => "this host cannot pass requests on to the masters, or serve a virtual IP",
+            Self::Keepalived => "the virtual IP cannot move to this master",
+        }
+    }
+}
+
+impl Fault {
+    pub(super) fn problem(&self, host: &str, pods: Ipv4Net) -> Problem {
+        let (what, remedy): (String, String) = match self {
+            Self::Stopped(service) => {
+                let unit = service.unit().trim_end_matches(".service");
+                (
+                    format!("the unit {unit} does not run, so {}", service.effect()),
+                    format!("run systemctl start {unit} there. If it stops again, see journalctl -u {unit}"),
+                )
+            }
+            Self::StaleRules => (
+                "kube-proxy cannot write its rules, so Services are out of date there".into(),
+                "see journalctl -u trireme there".into(),
+            ),
+            Self::Firewall(blocked) => (blocked.description(), blocked.remedy(pods)),
+            Self::FullDisk(folder) => (
+                format!("the disk of {} is full", folder.display()),
+                "enlarge the disk, or move other files off it. Keep the folders of the store and of volumes"
+                    .into(),
+            ),
+            Self::ImageArchive { message, .. } => {
+                (message.clone(), format!("replace the archive, or move it out of {}", image_folder::FOLDER))
+            }
+            Self::Configuration => (
+                "runs with its last working configuration".into(),
+                "run trireme doctor there for the reason".into(),
+            ),
+        };
+        let since = if let Self::ImageArchive { since, .. } = self { Some(*since) } else { None };
+        problem(host, printable(&what), since, remedy)
+    }
+}
+
+pub(super) fn of_units(setup: &Setup) -> Result<Vec<Fault>> {
+    let balancer = balancer::units(setup).into_iter().map(|(name, _)| name);
+    let names: Vec<&str> = Unit::of(&setup.host).iter().map(|unit| unit.name()).chain(balancer).collect();
+    let shown = exec::run("systemctl", &[&["show", "--property=SubState", "--value"], &names[..]].concat())?;
+    let has_stale_rules = setup.cluster.settings.service_proxy && is_proxy_unhealthy().is_some();
+    Ok(stopped(&names, &shown).chain(has_stale_rules.then_some(Fault::StaleRules)).collect())
+}
+
+/// The units among `names` that neither run nor start or stop now. `shown` has their states, in the same order.
+fn stopped<'a>(names: &'a [&str], shown: &'a str) -> impl Iterator<Item = Fault> + 'a {
+    let is_down = |state: &str| ["dead", "failed", "auto-restart"].iter().any(|down| state.starts_with(down));
+    let down = names.iter().zip(shown.split_whitespace()).filter(move |(_, state)| is_down(state));
+    down.filter_map(|(name, _)| Service::ALL.into_iter().find(|one| one.unit() == *name)).map(Fault::Stopped)
+}
+
+/// `Some` if kube-proxy says that it is unhealthy. Its silence means nothing: the operator may move its port.
+fn is_proxy_unhealthy() -> Option<()> {
+    let (address, limit) =
+        (SocketAddr::from((Ipv4Addr::LOCALHOST, PROXY_HEALTH_PORT)), Duration::from_secs(1));
+    let (mut stream, mut status) = (TcpStream::connect_timeout(&address, limit).ok()?, [0; 12]);
+    stream.set_read_timeout(Some(limit)).ok()?;
+    stream.write_all(b"GET /livez HTTP/1.0\r\n\r\n").and_then(|()| stream.read_exact(&mut status)).ok()?;
+    status.ends_with(b" 503").then_some(())
+}
+
+pub(super) fn of_firewall(setup: &Setup) -> Result<Vec<Fault>> {
+    Ok(firewall::blocked(setup)?.into_iter().map(Fault::Firewall).collect())
+}
+
+pub(super) fn of_files(setup: &Setup) -> Vec<Fault> {
+    let host = &setup.host;
+    let folders = [(&host.paths.store, host.role == Role::Master), (&host.paths.kubelet, host.is_node())];
+    let full = folders.into_iter().filter(|(folder, is_used)| *is_used && is_full(folder));
+    let archives = image_folder::failures().into_iter();
+    full.map(|(folder, _)| Fault::FullDisk(folder.clone()))
+        .chain(archives.map(|failure| Fault::ImageArchive { message: failure.message, since: failure.since }))
+        .collect()
+}
+
+fn is_full(folder: &Path) -> bool {
+    // Some file systems have no limit on inodes, and report none.
+    statvfs(folder).is_ok_and(|disk| {
+        disk.blocks_available() * disk.fragment_size() < MIN_FREE_BYTES
+            || disk.files() > 0 && disk.files_free() == 0
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_unit_that_is_only_starting_is_no_fault() {
+        let names = Service::ALL.map(Service::unit);
+        let found: Vec<_> = stopped(&names, "running\n\nstart\n\nauto-restart\n\ndead\n").collect();
+        assert_eq!(found, [Service::Haproxy, Service::Keepalived].map(Fault::Stopped));
+        let text = found[1].problem("m2", Ipv4Net::default()).to_string();
+        assert!(
+            text.contains("virtual IP cannot move") && text.contains("systemctl start trireme-keepalived ")
+        );
+    }
+}

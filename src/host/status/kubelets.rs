@@ -1,0 +1,108 @@
+//! Asks every kubelet for its health through the API servers, on the path of `kubectl logs` and `kubectl exec`.
+
+use std::time::Duration;
+
+use futures::{StreamExt, future::join_all, stream};
+use jiff::Timestamp;
+use k8s_openapi::api::{coordination::v1::Lease, core::v1::Node};
+use kube::{Api, Client, ResourceExt, api::ListParams};
+
+use super::{
+    collect::{KUBELET_PORT, node_address},
+    context::{Cluster, Context},
+    deadline::{Answer, ask},
+    problem::{Outcome, Problem, printable, problem},
+};
+use crate::{
+    Error, Result,
+    cluster::{api::is_serving, conflicts::is_ready},
+};
+
+/// The time for one kubelet, including repeated requests.
+const TIMEOUT: Duration = Duration::from_secs(4);
+/// A kubelet that has just restarted gets a few requests.
+const ATTEMPTS: u32 = 3;
+const RETRY_INTERVAL: Duration = Duration::from_millis(500);
+const MAX_CONCURRENT_REQUESTS: usize = 500;
+/// Up to this number of nodes, each master must reach each kubelet. Beyond it, any master will do.
+const MAX_NODES_FOR_EACH_MASTER: usize = 100;
+
+pub(super) fn examine(context: &Context, cluster: &Cluster<'_>) -> Result<Outcome> {
+    // A Node that is not Ready has its own problem.
+    let nodes: Vec<&Node> = cluster.nodes.iter().filter(|node| is_ready(node)).collect();
+    let masters = &context.setup.cluster.masters;
+    let masters = masters.iter().filter(|_| masters.len() > 1 && nodes.len() <= MAX_NODES_FOR_EACH_MASTER);
+    let directly = join_all(masters.map(async |master| {
+        let client = context.client(Some(master.address)).await.ok()?;
+        // A master that is not ready has its own problem.
+        tokio::time::timeout(TIMEOUT / 2, is_serving(&client)).await.ok()?.ok()?;
+        Some((master.name.as_str(), ask_all(context, &client, &nodes).await))
+    }));
+    let through_endpoint =
+        async { Ok::<_, Error>(ask_all(context, &context.client(None).await?, &nodes).await) };
+    let leases = Api::<Lease>::namespaced(cluster.client.clone(), "kube-node-lease");
+    let everything = ListParams::default();
+    let (directly, answers, leases) =
+        context.block_on(async { tokio::join!(directly, through_endpoint, leases.list(&everything)) });
+    let (directly, answers): (Vec<_>, _) = (directly.into_iter().flatten().collect(), answers?);
+    let unreachable = nodes.iter().zip(&answers).enumerate().filter_map(|(index, (node, answer))| {
+        let failed = directly.iter().filter_map(|(master, all)| Some((*master, all[index].as_ref().err()?)));
+        unreachable(node, answer, &failed.collect::<Vec<_>>())
+    });
+    let leases = leases.map_err(Error::api("list the Leases of Nodes"))?.items;
+    // The masters' own records show a missing Node for longer than their Leases do.
+    let is_master =
+        |lease: &Lease| context.setup.cluster.masters.iter().any(|one| one.name == lease.name_any());
+    let of_workers = leases.iter().filter(|lease| !is_master(lease));
+    Ok(unreachable
+        .chain(of_workers.filter_map(|lease| without_node(lease, cluster.nodes, Timestamp::now())))
+        .collect())
+}
+
+async fn ask_all(context: &Context, client: &Client, nodes: &[&Node]) -> Vec<Answer<()>> {
+    let query = |node: &&Node| ask(TIMEOUT.min(context.time_left()), health(client, node.name_any()));
+    let mut answers: Vec<_> = stream::iter(nodes.iter().enumerate())
+        .map(async |(index, node)| (index, query(node).await))
+        .buffer_unordered(MAX_CONCURRENT_REQUESTS)
+        .collect()
+        .await;
+    answers.sort_by_key(|(index, _)| *index);
+    answers.into_iter().map(|(_, answer)| answer).collect()
+}
+
+async fn health(client: &Client, node: String) -> Result<()> {
+    let mut attempt = 1;
+    loop {
+        let request = http::Request::get(format!("/api/v1/nodes/{node}/proxy/healthz")).body(Vec::new());
+        match client.request_text(request.map_err(Error::api("build a request"))?).await {
+            Err(_) if attempt < ATTEMPTS => attempt += 1,
+            answer => return answer.map(drop).map_err(Error::api("get /healthz")),
+        }
+        tokio::time::sleep(RETRY_INTERVAL).await;
+    }
+}
+
+/// The problem with a kubelet, from its answer through the endpoint and from the masters that got none.
+fn unreachable(node: &Node, answer: &Answer<()>, failed: &[(&str, &String)]) -> Option<Problem> {
+    let why = failed.first().map(|(_, why)| *why).or(answer.as_ref().err())?;
+    let masters: Vec<&str> = failed.iter().map(|(master, _)| *master).collect();
+    let asker = if masters.is_empty() { "the API server".into() } else { masters.join(", ") };
+    let address = printable(node_address(node));
+    let what =
+        format!("its kubelet at {address} does not answer {asker}, so kubectl logs and exec fail: {why}");
+    let remedy =
+        format!("open TCP port {KUBELET_PORT} there for the masters, and see journalctl -u kubelet there");
+    Some(problem(&node.name_any(), what, None, remedy))
+}
+
+/// Reports a kubelet that renews its Lease although its Node was deleted.
+fn without_node(lease: &Lease, nodes: &[Node], now: Timestamp) -> Option<Problem> {
+    let spec = lease.spec.as_ref()?;
+    let age = now.duration_since(spec.renew_time.as_ref()?.0).as_secs();
+    // A kubelet renews four times within the duration.
+    let is_renewed = age.abs() <= i64::from(spec.lease_duration_seconds?) / 2;
+    let remedy =
+        "run systemctl restart kubelet there, which registers the Node again, unless the host is leaving";
+    (is_renewed && nodes.iter().all(|node| node.metadata.name != lease.metadata.name))
+        .then(|| problem(&lease.name_any(), "this host has a kubelet, but no Node", None, remedy))
+}

@@ -1,0 +1,166 @@
+//! Sends probes from this host's network namespace, or from that of one of its pods. Nothing in either is changed.
+
+use std::{
+    collections::BTreeSet,
+    fs::{self, File},
+    io::{self, ErrorKind},
+    net::{Ipv4Addr, SocketAddrV4},
+    time::Duration,
+};
+
+use futures::future::{join_all, try_join_all};
+use nix::sched::{CloneFlags, setns};
+use tokio::{
+    net::{TcpStream, UdpSocket},
+    time::timeout,
+};
+
+use crate::status::deadline::{Answer, NO_ANSWER};
+
+/// A DNS query is repeated at this interval.
+const RESEND_INTERVAL: Duration = Duration::from_millis(500);
+/// The number of connections to a Service, so that they almost surely go to each of its few endpoints.
+const SERVICE_CONNECTIONS: usize = 16;
+/// The port of the discard service, which is closed in nearly all pods.
+const DISCARD_PORT: u16 = 9;
+/// The header of a DNS query: an ID, a request for recursion, and one question.
+const QUERY_HEADER: [u8; 12] = [0x74, 0x72, 1, 0, 0, 1, 0, 0, 0, 0, 0, 0];
+
+#[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
+pub(super) enum Probe {
+    /// A DNS server must answer the [`Question`].
+    Dns(SocketAddrV4),
+    /// A Service must accept connections.
+    Service(SocketAddrV4),
+    /// A pod's kernel must accept or refuse a connection, so that its application is not disturbed.
+    Pod(Ipv4Addr),
+}
+
+/// A name, and the address that it must have.
+pub(super) struct Question(pub(super) String, pub(super) Ipv4Addr);
+
+/// Opens the network namespace of the pod that has `address`. It works with any container runtime.
+pub(super) fn namespace_of(address: Ipv4Addr) -> Option<File> {
+    let mut seen = BTreeSet::from([fs::read_link("/proc/self/ns/net").ok()?]);
+    let processes = fs::read_dir("/proc").ok()?.flatten().map(|entry| entry.path());
+    let is_process = |name: &str| name.parse::<u32>().is_ok();
+    processes
+        .filter(|process| process.file_name().and_then(|name| name.to_str()).is_some_and(is_process))
+        .filter(|process| fs::read_link(process.join("ns/net")).is_ok_and(|namespace| seen.insert(namespace)))
+        .filter(|process| {
+            fs::read_to_string(process.join("net/fib_trie")).is_ok_and(|trie| is_local(&trie, address))
+        })
+        .find_map(|process| File::open(process.join("ns/net")).ok())
+}
+
+/// Whether the text of `/proc/net/fib_trie` has `address` as a local address.
+fn is_local(trie: &str, address: Ipv4Addr) -> bool {
+    let (leaf, lines) = (format!("|-- {address}"), trie.lines().map(str::trim));
+    lines.clone().zip(lines.skip(1)).any(|(line, next)| line == leaf && next == "/32 host LOCAL")
+}
+
+/// Sends all probes at once. The calling thread stays in `namespace`, so it must be one of its own.
+pub(super) fn send(
+    namespace: Option<&File>,
+    probes: &[Probe],
+    question: &Question,
+    limit: Duration,
+) -> io::Result<Vec<Answer<()>>> {
+    if let Some(namespace) = namespace {
+        setns(namespace, CloneFlags::CLONE_NEWNET)?;
+    }
+    let answer = async |probe: &Probe| match timeout(limit, probe.send(question)).await {
+        Ok(answer) => answer.map_err(|error| error.to_string()),
+        Err(_) => Err(NO_ANSWER.to_owned()),
+    };
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+    Ok(runtime.block_on(join_all(probes.iter().map(answer))))
+}
+
+impl Probe {
+    async fn send(self, question: &Question) -> io::Result<()> {
+        match self {
+            Self::Dns(server) => resolve(server, question).await,
+            Self::Service(address) => {
+                try_join_all((0..SERVICE_CONNECTIONS).map(|_| TcpStream::connect(address))).await.map(drop)
+            }
+            Self::Pod(address) => match TcpStream::connect((address, DISCARD_PORT)).await {
+                Err(error) if error.kind() == ErrorKind::ConnectionRefused => Ok(()),
+                connected => connected.map(drop),
+            },
+        }
+    }
+}
+
+async fn resolve(server: SocketAddrV4, Question(name, address): &Question) -> io::Result<()> {
+    let labels =
+        name.split_terminator('.').flat_map(|label| [label.len() as u8].into_iter().chain(label.bytes()));
+    // The name ends with an empty label. The type is A, and the class IN.
+    let query: Vec<u8> = QUERY_HEADER.into_iter().chain(labels).chain([0, 0, 1, 0, 1]).collect();
+    let (socket, mut buffer) = (UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0)).await?, [0; 512]);
+    socket.connect(server).await?;
+    let length = loop {
+        socket.send(&query).await?;
+        if let Ok(received) = timeout(RESEND_INTERVAL, socket.recv(&mut buffer)).await {
+            break received?;
+        }
+    };
+    // A record ends with the length of its data, and the data.
+    let data = [[0, 4].as_slice(), &address.octets()].concat();
+    if buffer[..length].windows(data.len()).skip(query.len()).any(|bytes| bytes == data) {
+        return Ok(());
+    }
+    Err(io::Error::other(format!(
+        "its reply for {name} lacks {address}, and has the code {}",
+        buffer[3] & 0xf
+    )))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::net::{SocketAddr, TcpListener, UdpSocket};
+
+    use super::*;
+
+    fn v4(address: SocketAddr) -> SocketAddrV4 {
+        SocketAddrV4::new(Ipv4Addr::LOCALHOST, address.port())
+    }
+
+    /// A DNS server that loses the first query, and appends `records` to the second.
+    fn server(records: &'static [u8]) -> Probe {
+        let socket = UdpSocket::bind("127.0.0.1:0").unwrap();
+        let address = v4(socket.local_addr().unwrap());
+        std::thread::spawn(move || {
+            let mut query = [0; 512];
+            socket.recv(&mut query).unwrap();
+            let (length, client) = socket.recv_from(&mut query).unwrap();
+            assert!(query[..length].ends_with(b"\x01a\x02bc\0\0\x01\0\x01"));
+            socket.send_to(&[&query[..length], records].concat(), client).unwrap();
+        });
+        Probe::Dns(address)
+    }
+
+    #[test]
+    fn only_the_right_answer_counts() {
+        let (silent, open) =
+            (UdpSocket::bind("127.0.0.1:0").unwrap(), TcpListener::bind("127.0.0.1:0").unwrap());
+        let probes = [
+            server(b"\xc0\x0c\0\x01\0\x01\0\0\0\x05\0\x04\x0a\x60\0\x01"),
+            Probe::Service(v4(open.local_addr().unwrap())),
+            server(b""),
+            Probe::Dns(v4(silent.local_addr().unwrap())),
+        ];
+        let question = Question("a.bc".into(), [10, 96, 0, 1].into());
+        let answers = send(None, &probes, &question, Duration::from_secs(3)).unwrap();
+        assert_eq!(answers[..2], [Ok(()), Ok(())]);
+        assert!(answers[2].as_ref().unwrap_err().contains("lacks 10.96.0.1"));
+        assert_eq!(answers[3], Err(NO_ANSWER.into()));
+    }
+
+    #[test]
+    fn a_gateway_is_not_a_pods_address() {
+        let trie =
+            "Local:\n  |-- 10.244.0.1\n     /32 link UNICAST\n  |-- 10.244.0.12\n     /32 host LOCAL\n";
+        assert!(is_local(trie, [10, 244, 0, 12].into()) && !is_local(trie, [10, 244, 0, 1].into()));
+    }
+}

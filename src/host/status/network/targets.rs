@@ -1,0 +1,110 @@
+//! Reads from the API what the network's probes go to, and the pods from which they may be sent.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    net::{Ipv4Addr, SocketAddrV4},
+};
+
+use k8s_openapi::api::{
+    apps::v1::Deployment,
+    core::v1::{Pod, Service},
+    discovery::v1::EndpointSlice,
+    networking::v1::NetworkPolicy,
+};
+use kube::{Api, ResourceExt, api::ListParams};
+
+use crate::{
+    Error, Result,
+    cluster::conflicts::is_ready,
+    config::{settings::NetworkPlugin, setup::Setup},
+    status::context::Cluster,
+};
+
+const SYSTEM: &str = "kube-system";
+const DNS: &str = "kube-dns";
+const MAX_DNS_PODS: usize = 10;
+const MAX_PODS_PER_NODE: usize = 3;
+/// The limit on the listed EndpointSlices, of which only a sample is needed.
+const MAX_SLICES: u32 = 300;
+
+#[derive(Debug, Default)]
+pub(super) struct Targets {
+    /// The address of the Service `kube-dns`, if it exists.
+    pub(super) dns_service: Option<Ipv4Addr>,
+    pub(super) has_dns_deployment: bool,
+    /// The ready DNS pods, each with its node.
+    pub(super) dns_pods: Vec<(String, SocketAddrV4)>,
+    /// Whether a NetworkPolicy may keep a host from the DNS pods.
+    pub(super) has_dns_policy: bool,
+    /// A few pods of each other node. No NetworkPolicy isolates them.
+    pub(super) pods: BTreeMap<String, BTreeSet<Ipv4Addr>>,
+    /// The pods of this host that no NetworkPolicy isolates, those of the system first.
+    pub(super) own_pods: Vec<Ipv4Addr>,
+}
+
+impl Targets {
+    pub(super) async fn read(setup: &Setup, Cluster { client, nodes }: &Cluster<'_>) -> Result<Self> {
+        let of_dns = ListParams::default().labels(&format!("kubernetes.io/service-name={DNS}"));
+        let running =
+            ListParams::default().fields(&format!("spec.nodeName={},status.phase=Running", setup.host.name));
+        let (service, deployment, dns, slices, policies, own) = futures::try_join!(
+            Box::pin(async { Api::<Service>::namespaced(client.clone(), SYSTEM).get_opt(DNS).await }),
+            Box::pin(async { Api::<Deployment>::namespaced(client.clone(), SYSTEM).get_opt(DNS).await }),
+            Box::pin(async { Api::<EndpointSlice>::namespaced(client.clone(), SYSTEM).list(&of_dns).await }),
+            Box::pin(async {
+                Api::<EndpointSlice>::all(client.clone()).list(&ListParams::default().limit(MAX_SLICES)).await
+            }),
+            Box::pin(async { Api::<NetworkPolicy>::all(client.clone()).list(&ListParams::default()).await }),
+            Box::pin(async { Api::<Pod>::all(client.clone()).list(&running).await }),
+        )
+        .map_err(Error::api("read Services and pods"))?;
+        let isolated: BTreeSet<_> = policies.iter().map(ResourceExt::namespace).collect();
+        let mut own: Vec<&Pod> = own.iter().filter(|pod| !isolated.contains(&pod.namespace())).collect();
+        own.sort_by_key(|pod| pod.namespace().as_deref() != Some(SYSTEM));
+        let mut targets = Self {
+            dns_service: service.and_then(|service| service.spec?.cluster_ip?.parse().ok()),
+            has_dns_deployment: deployment.is_some(),
+            dns_pods: dns.iter().flat_map(dns_pods).take(MAX_DNS_PODS).collect(),
+            has_dns_policy: isolated.contains(&Some(SYSTEM.into())),
+            pods: BTreeMap::new(),
+            own_pods: own.into_iter().filter_map(own_address).collect(),
+        };
+        let settings = &setup.cluster.settings;
+        let mut others: BTreeSet<_> =
+            nodes.iter().filter(|node| is_ready(node)).map(ResourceExt::name_any).collect();
+        others.remove(&setup.host.name);
+        // Another plug-in may enforce policies of its own kinds.
+        let is_open = |slice: &&EndpointSlice| {
+            settings.network_plugin == NetworkPlugin::Trireme && !isolated.contains(&slice.namespace())
+        };
+        for (node, address) in dns.iter().chain(slices.iter()).filter(is_open).flat_map(ready_endpoints) {
+            let is_full = targets.pods.get(&node).is_some_and(|pods| pods.len() >= MAX_PODS_PER_NODE);
+            if !is_full && others.contains(&node) && settings.pod_network.contains(&address) {
+                targets.pods.entry(node).or_default().insert(address);
+            }
+        }
+        Ok(targets)
+    }
+}
+
+/// The nodes and addresses of the ready endpoints.
+fn ready_endpoints(slice: &EndpointSlice) -> impl Iterator<Item = (String, Ipv4Addr)> {
+    let ready =
+        slice.endpoints.iter().filter(|one| one.conditions.as_ref().and_then(|all| all.ready) != Some(false));
+    ready.filter_map(|one| {
+        Some((one.node_name.clone().unwrap_or_default(), one.addresses.first()?.parse().ok()?))
+    })
+}
+
+fn dns_pods(slice: &EndpointSlice) -> impl Iterator<Item = (String, SocketAddrV4)> {
+    let udp = slice.ports.iter().flatten().find(|port| port.protocol.as_deref() == Some("UDP"));
+    let port = udp.and_then(|port| u16::try_from(port.port?).ok()).unwrap_or(53);
+    ready_endpoints(slice).map(move |(node, address)| (node, SocketAddrV4::new(address, port)))
+}
+
+/// The address of a pod that has a network of its own, and is not being deleted.
+fn own_address(pod: &Pod) -> Option<Ipv4Addr> {
+    let is_usable =
+        pod.spec.as_ref()?.host_network != Some(true) && pod.metadata.deletion_timestamp.is_none();
+    pod.status.as_ref()?.pod_ip.as_ref().filter(|_| is_usable)?.parse().ok()
+}

@@ -1,0 +1,233 @@
+//! Each host's agent publishes the host's faults, and `trireme doctor` reads those of the other hosts.
+//!
+//! A worker annotates its own Node, as its kubelet may. A master may have no Node, so it writes a key of a
+//! ConfigMap. A record is written only when it changes.
+
+use std::{
+    collections::BTreeMap,
+    fs,
+    time::{Duration, Instant},
+};
+
+use futures::future::select_ok;
+use k8s_openapi::api::core::v1::{ConfigMap, Node};
+use kube::{
+    Api, Client, ResourceExt,
+    api::{ObjectMeta, Patch, PatchParams, PostParams},
+};
+use serde::{Deserialize, Serialize};
+use serde_json::json;
+
+use super::{
+    collect::{QUERY_TIMEOUT, admin_kubeconfig},
+    context::Context,
+    deadline::{Answer, ask, reason},
+    faults::{self, Fault},
+    problem::{Outcome, problem, some_of},
+    report::HostReport,
+};
+use crate::{
+    Error, Result,
+    cluster::api::{connect, connect_to},
+    config::{
+        components::{API_PORT, Role, url},
+        last_known_good::LastKnownGood,
+        setup::Setup,
+        units::Unit,
+    },
+};
+
+const ANNOTATION: &str = "trireme.io/faults";
+/// The ConfigMap in kube-system.
+const CONFIG_MAP: &str = "trireme-faults";
+const CHECK_INTERVAL: Duration = Duration::from_secs(5);
+/// systemd changes this folder when a unit starts or stops. A master's agent then checks at once.
+const UNITS_FOLDER: &str = "/run/systemd/units";
+const UNITS_POLL_INTERVAL: Duration = Duration::from_millis(250);
+/// The interval for reading the published record, which a restore may have replaced.
+const READ_INTERVAL: Duration = Duration::from_secs(60);
+/// A fault that comes and goes is published at this interval, after a burst of changes.
+const WRITE_INTERVAL: Duration = Duration::from_secs(30);
+const WRITE_BURST: u32 = 20;
+const MAX_FAULTS: usize = 20;
+
+/// A host's report on itself.
+#[derive(Debug, Deserialize, Serialize)]
+#[serde(rename_all = "camelCase")]
+pub(super) struct Record {
+    /// The release that wrote it. After a downgrade, nothing may keep the record up to date.
+    pub(super) version: String,
+    pub(super) has_kubelet: bool,
+    pub(super) faults: Vec<Fault>,
+}
+
+impl Record {
+    fn of(setup: &Setup) -> Result<Self> {
+        let is_rejected =
+            Unit::of(&setup.host).iter().any(|unit| LastKnownGood::read(unit.name()).rejected.is_some());
+        let mut faults =
+            [faults::of_units(setup)?, faults::of_firewall(setup)?, faults::of_files(setup)].concat();
+        faults.extend(is_rejected.then_some(Fault::Configuration));
+        faults.truncate(MAX_FAULTS);
+        Ok(Self { version: serve::version::git_version().into(), has_kubelet: setup.host.is_node(), faults })
+    }
+}
+
+/// Keeps this host's published record up to date. It never returns.
+pub(crate) async fn publish_faults() {
+    let (mut publisher, mut last_error) = (Publisher::default(), String::new());
+    let units_changed_at = || fs::metadata(UNITS_FOLDER).and_then(|folder| folder.modified()).ok();
+    loop {
+        let before = units_changed_at();
+        let inspect = || Setup::read().and_then(|setup| Ok((Record::of(&setup)?, setup)));
+        let (failure, is_watching) = match tokio::task::spawn_blocking(inspect).await {
+            Ok(Ok((record, setup))) => {
+                let done = ask(QUERY_TIMEOUT, publisher.publish(&setup, &record, Instant::now())).await;
+                // Other loops log an API that does not answer.
+                let _ = done.inspect_err(|why| tracing::debug!("cannot publish this host's faults: {why}"));
+                (String::new(), setup.cluster.virtual_address.is_some())
+            }
+            Ok(Err(error)) => (reason(&error), false),
+            Err(error) => (error.to_string(), false),
+        };
+        if !failure.is_empty() && failure != last_error {
+            tracing::warn!("cannot check this host for trireme doctor: {failure}");
+        }
+        last_error = failure;
+        let next = Instant::now() + CHECK_INTERVAL;
+        tokio::time::sleep(if is_watching { UNITS_POLL_INTERVAL } else { CHECK_INTERVAL }).await;
+        while Instant::now() < next && units_changed_at() == before {
+            tokio::time::sleep(UNITS_POLL_INTERVAL).await;
+        }
+    }
+}
+
+#[derive(Default)]
+pub(super) struct Publisher {
+    /// The published record, and when it was read or written.
+    known: Option<(String, Instant)>,
+    /// The time at which a whole burst of writes is allowed again.
+    rested_at: Option<Instant>,
+}
+
+impl Publisher {
+    pub(super) async fn publish(&mut self, setup: &Setup, record: &Record, now: Instant) -> Result<()> {
+        let text = serde_json::to_string(record).map_err(Error::api("encode this host's faults"))?;
+        let is_known =
+            self.known.as_ref().is_some_and(|(known, at)| *known == text && now < *at + READ_INTERVAL);
+        let rested_at = self.rested_at.map_or(now, |at| at.max(now));
+        if is_known || rested_at >= now + WRITE_INTERVAL * WRITE_BURST {
+            return Ok(());
+        }
+        self.known = None;
+        let host = &setup.host;
+        let has_written = match host.role {
+            Role::Worker => {
+                annotate(connect(&host.paths.config.join("kubelet.conf")).await?, &host.name, &text).await
+            }
+            // The endpoint may be what has failed.
+            Role::Master => {
+                let client = connect_to(&admin_kubeconfig(setup), &url(host.address, API_PORT)).await?;
+                write_key(client, &host.name, &text).await
+            }
+        };
+        if has_written.map_err(Error::api("write the record"))? {
+            self.rested_at = Some(rested_at + WRITE_INTERVAL);
+        }
+        self.known = Some((text, now));
+        Ok(())
+    }
+}
+
+/// Sets a Node's annotation, and returns whether that needed a write.
+async fn annotate(client: Client, name: &str, text: &str) -> kube::Result<bool> {
+    let nodes = Api::<Node>::all(client);
+    if nodes.get(name).await?.annotations().get(ANNOTATION).is_some_and(|old| old == text) {
+        return Ok(false);
+    }
+    let patch = Patch::Merge(json!({"metadata": {"annotations": {ANNOTATION: text}}}));
+    nodes.patch(name, &PatchParams::default(), &patch).await.map(|_| true)
+}
+
+/// Sets a key of the masters' ConfigMap, and returns whether that needed a write.
+async fn write_key(client: Client, name: &str, text: &str) -> kube::Result<bool> {
+    let (maps, data) =
+        (Api::<ConfigMap>::namespaced(client, "kube-system"), [(name.into(), text.into())].into());
+    let metadata = ObjectMeta { name: Some(CONFIG_MAP.into()), ..ObjectMeta::default() };
+    let map = ConfigMap { metadata, data: Some(data), ..ConfigMap::default() };
+    match maps.get_opt(CONFIG_MAP).await?.map(|old| old.data.unwrap_or_default()) {
+        Some(old) if old.get(name).is_some_and(|old| old == text) => Ok(false),
+        Some(_) => maps.patch(CONFIG_MAP, &PatchParams::default(), &Patch::Merge(&map)).await.map(|_| true),
+        None => maps.create(&PostParams::default(), &map).await.map(|_| true),
+    }
+}
+
+/// The check of `trireme doctor`.
+pub(super) fn examine(context: &Context) -> Result<Outcome> {
+    let (report, cluster) = (context.report(), context.cluster());
+    let ready = report.hosts.iter().filter(|host| host.role == Role::Master && host.ready);
+    let masters: Vec<_> = ready.filter_map(|host| host.address.parse().ok()).collect();
+    if masters.is_empty() {
+        return Ok(Outcome::incomplete(
+            "the other hosts' units, firewalls and disks, because no master is ready",
+        ));
+    }
+    let read = async |master| {
+        let maps = Api::<ConfigMap>::namespaced(context.client(Some(master)).await?, "kube-system");
+        maps.get_opt(CONFIG_MAP).await.map_err(Error::api("read the masters' records"))
+    };
+    let first = select_ok(masters.into_iter().map(|master| Box::pin(read(master))));
+    let of_masters: Answer<_> = context.block_on(ask(context.time_left(), async { Ok(first.await?.0) }));
+    let of_masters = of_masters.map_err(Error::Refused)?.and_then(|map| map.data).unwrap_or_default();
+    let nodes = cluster.iter().flat_map(|cluster| cluster.nodes);
+    let of_workers: BTreeMap<_, _> = nodes
+        .filter_map(|node| Some((node.name_any(), node.annotations().get(ANNOTATION)?.clone())))
+        .collect();
+    let record = |host: &HostReport| {
+        let records = if host.role == Role::Master { &of_masters } else { &of_workers };
+        serde_json::from_str(records.get(&host.name)?).ok()
+    };
+    Ok(evaluate(&context.setup, &report.hosts, report.api_failure.is_none(), record))
+}
+
+/// The problems in the records of the hosts that are ready. The record of any other host is out of date.
+pub(super) fn evaluate(
+    setup: &Setup,
+    hosts: &[HostReport],
+    has_nodes: bool,
+    record: impl Fn(&HostReport) -> Option<Record>,
+) -> Outcome {
+    let (mut outcome, mut silent) = (Outcome::default(), Vec::new());
+    for host in hosts.iter().filter(|host| host.ready) {
+        let has_kubelet = match record(host).filter(|record| Some(&record.version) == host.version.as_ref()) {
+            _ if host.name == setup.host.name => setup.host.is_node(),
+            Some(record) => {
+                let faults = record.faults.iter().take(MAX_FAULTS);
+                outcome
+                    .problems
+                    .extend(faults.map(|one| one.problem(&host.name, setup.cluster.settings.pod_network)));
+                record.has_kubelet
+            }
+            None => {
+                silent.push(&host.name);
+                false
+            }
+        };
+        if has_kubelet && has_nodes && host.node.is_none() {
+            let remedy = "run systemctl restart kubelet there, which registers the Node again";
+            outcome.problems.push(problem(
+                &host.name,
+                "this master has a kubelet, but no Node",
+                None,
+                remedy,
+            ));
+        }
+    }
+    if !silent.is_empty() {
+        let names = some_of(&silent);
+        outcome.untested.push(format!(
+            "the units, firewalls and disks of {names}, whose release does not report them, or has not yet"
+        ));
+    }
+    outcome
+}
