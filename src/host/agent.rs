@@ -55,6 +55,7 @@ pub async fn agent(is_kubelet: bool, stop: CancellationToken) -> Result<()> {
         stop.run_until_cancelled(firewall_loop(setup.cluster.settings.pod_network)),
         stop.run_until_cancelled(address_loop()),
         stop.run_until_cancelled(Box::pin(approval_loop(is_master))),
+        stop.run_until_cancelled(Box::pin(status::publish_faults())),
         stop.run_until_cancelled(Box::pin(history_loop(is_master))),
         stop.run_until_cancelled(Box::pin(crate::backup::schedule::run())),
         async { if is_master { stop.run_until_cancelled(manifest_loop()).await } else { images.await } },
