@@ -1,22 +1,38 @@
-//! Cluster backups: made on a schedule on each master, copied to an S3 bucket, and restorable to any point in
-//! time.
+//! Cluster backups: made on a schedule on each master, checked, copied to an S3 bucket, and restorable to any point
+//! in time. Every file belongs to a history (`history.rs`), and a master writes and expires only in its own.
 //!
 //! ```text
-//! store ── --archive-dir ──► DIR/CLUSTER/archive/ ─┐
-//! agent ── schedule::run ──► DIR/CLUSTER/backups/ ─┴─ mirror ─► bucket
-//! either place ── recovery ─► trireme restore
+//! store ── --archive-dir ────► DIR/CLUSTER/archive/ ─┐
+//! agent ── schedule ─ round ─► DIR/CLUSTER/backups/ ─┴─ mirror ─► bucket
+//! either place ── catalog ─ recovery ─► trireme restore
 //! ```
 
+mod age;
+mod attempts;
 mod bucket;
+mod catalog;
+mod check;
+pub(crate) mod cleanup;
 mod credentials;
+mod download;
 pub(crate) mod encryption;
 pub(crate) mod file;
 pub(crate) mod folder;
 pub(crate) mod health;
+mod history;
+mod local;
+mod member;
 mod mirror;
+#[cfg(test)]
+mod model;
 pub(crate) mod options;
+mod plan;
 pub(crate) mod recovery;
+mod remote;
 mod retention;
+pub(crate) mod round;
 pub(crate) mod schedule;
 pub(crate) mod source;
+#[cfg(test)]
+mod tests;
 pub(crate) mod time;

@@ -8,7 +8,7 @@ pub(crate) mod keys;
 pub(crate) mod kubelet;
 pub(crate) mod last_known_good;
 pub(crate) mod leftovers;
-mod list;
+pub(crate) mod list;
 pub(crate) mod obstacles;
 pub(crate) mod options;
 pub(crate) mod own_address;

@@ -33,7 +33,7 @@ use crate::{
 
 pub use agent::agent;
 pub use backup::{
-    options::BackupOptions,
+    options::{Addressing, BackupOptions},
     source::{RestoreSource, TargetTime},
     time::Period,
 };

@@ -1,7 +1,14 @@
-//! An S3 bucket: list, get, put, delete. Requests are signed URLs, which never appear in an error.
+//! An S3 bucket: list, get and delete; `upload.rs` puts. Requests are signed URLs, which never appear in an error.
+
+#[cfg(test)]
+pub(super) mod mock;
+#[cfg(test)]
+mod tests;
+mod upload;
 
 use std::{
-    io::{self, Read, Write},
+    fmt::Display,
+    io::{Read, Write},
     net::IpAddr,
     path::Path,
     time::Duration,
@@ -9,20 +16,27 @@ use std::{
 
 use http::{Request, Response};
 use ipnet::IpNet;
+use jiff::{Timestamp, fmt::rfc2822::DateTimeParser};
 use rustls::pki_types::{CertificateDer, pem::PemObject};
 use rusty_s3::{Credentials, S3Action, UrlStyle, actions::ListObjectsV2};
+use sha2::{Digest, Sha256};
 use ureq::{
-    Agent, AsSendBody, Body, Proxy, SendBody,
+    Agent, Body, Proxy,
     tls::{Certificate, RootCerts, TlsConfig},
 };
 
-use super::{credentials, folder::Entry};
+use super::{credentials, folder::Entry, options::Addressing};
 use crate::{Error, Result, config::options::Options, machine::exec::shorten};
 
 /// The timeout for connecting, and for each read and write.
 const IO_TIMEOUT: Duration = Duration::from_secs(30);
 /// The validity of a signature, long enough to tolerate clock skew.
 const SIGNATURE_TTL: Duration = Duration::from_secs(900);
+/// The metadata header in which an object keeps the SHA-256 of its contents.
+const SHA256_HEADER: &str = "x-amz-meta-sha256";
+
+/// The headers of a request, which its signature covers.
+type Headers<'a> = &'a [(&'static str, String)];
 
 /// A folder of a bucket.
 #[derive(Clone)]
@@ -32,6 +46,21 @@ pub(super) struct Bucket {
     prefix: String,
     credentials: Credentials,
     agent: Agent,
+    /// The size above which an object is uploaded in parts, and the least size of those.
+    pub(super) part_bytes: u64,
+}
+
+/// A request that failed.
+struct Failure {
+    /// The status of the response, if there was one.
+    status: Option<u16>,
+    error: Error,
+}
+
+impl From<Failure> for Error {
+    fn from(failure: Failure) -> Self {
+        failure.error
+    }
 }
 
 impl Bucket {
@@ -48,7 +77,11 @@ impl Bucket {
         let region = backup.s3_region.clone().unwrap_or_else(|| "us-east-1".into());
         // The wildcard certificate of AWS does not cover a bucket's name with dots.
         let is_host_name = backup.s3_endpoint.is_none() && !name.contains('.');
+        let is_host_name = backup.s3_url_style.map_or(is_host_name, |style| style == Addressing::VirtualHost);
         let style = if is_host_name { UrlStyle::VirtualHost } else { UrlStyle::Path };
+        if let Some((value, why)) = backup.invalid_values().into_iter().next() {
+            return Err(Error::Refused(format!("backup {value:?}: {why}")));
+        }
         let endpoint =
             backup.s3_endpoint.clone().unwrap_or_else(|| format!("https://s3.{region}.amazonaws.com"));
         let s3 = endpoint
@@ -63,7 +96,7 @@ impl Bucket {
         })?;
         let file = backup.s3_credentials_file.as_deref().unwrap_or(Path::new("/root/.aws/credentials"));
         let (credentials, agent) = (credentials::read(file)?, http_agent(&s3, options)?);
-        let root = Self { s3, prefix: String::new(), credentials, agent };
+        let root = Self { s3, prefix: String::new(), credentials, agent, part_bytes: backup.part_bytes() };
         Ok(if prefix.is_empty() { root } else { root.folder(prefix) })
     }
 
@@ -77,8 +110,8 @@ impl Bucket {
         format!("s3://{}/{}{key}", self.s3.name(), self.prefix)
     }
 
-    /// All objects below this folder.
-    pub(super) fn list(&self) -> Result<Vec<Entry>> {
+    /// All objects below this folder, and the time by the service's clock.
+    pub(super) fn list(&self) -> Result<(Vec<Entry>, Option<Timestamp>)> {
         let (mut entries, mut token) = (Vec::new(), None::<String>);
         loop {
             let mut action = self.s3.list_objects_v2(Some(&self.credentials));
@@ -86,43 +119,53 @@ impl Bucket {
             if let Some(token) = token {
                 action.with_continuation_token(token);
             }
-            let text = self.call("list", "", &action, None, ())?.body_mut().read_to_string();
-            let text = text.map_err(|why| self.failure("list", "", why))?;
-            let page = ListObjectsV2::parse_response(&text).map_err(|_| {
-                self.failure("list", "", "the response is not from an S3 service: check s3-endpoint")
-            })?;
+            let mut answer = self.call("list", "", action, &[], None)?;
+            let text = answer.body_mut().read_to_string().map_err(|why| self.failure("list", "", why))?;
+            let page = ListObjectsV2::parse_response(&text).map_err(|_| self.failure("list", "", NOT_S3))?;
             entries.extend(page.contents.into_iter().filter_map(|object| {
                 let key = object.key.strip_prefix(&self.prefix)?.to_owned();
                 Some(Entry { key, size: object.size?, modified: object.last_modified?.parse().ok()? })
             }));
             token = page.next_continuation_token;
             if token.is_none() {
-                return Ok(entries);
+                let date = header(&answer, "date");
+                return Ok((entries, date.and_then(|date| DateTimeParser::new().parse_timestamp(date).ok())));
             }
         }
     }
 
-    /// Stores `size` bytes under a key.
-    pub(super) fn put(&self, key: &str, size: u64, bytes: impl Read) -> Result<()> {
-        let (object, mut bytes) = (self.object(key), bytes.take(size));
-        let action = self.s3.put_object(Some(&self.credentials), &object);
-        self.call("upload", key, &action, Some(size), SendBody::from_reader(&mut bytes)).map(drop)
-    }
-
-    /// Copies an object to a writer.
+    /// Copies an object to a writer, and compares it with the SHA-256 that was uploaded with it, if any.
     pub(super) fn get(&self, key: &str, to: &mut impl Write) -> Result<()> {
         let object = self.object(key);
         let action = self.s3.get_object(Some(&self.credentials), &object);
-        let mut answer = self.call("download", key, &action, None, ())?;
-        io::copy(&mut answer.body_mut().as_reader(), to)
-            .map(drop)
-            .map_err(|why| self.failure("download", key, why))
+        let mut answer = self.call("download", key, action, &[], None)?;
+        let expected = header(&answer, SHA256_HEADER);
+        let (mut body, mut digest, mut buffer) =
+            (answer.body_mut().as_reader(), Sha256::new(), vec![0; 1 << 16]);
+        loop {
+            let count = body.read(&mut buffer).map_err(|why| self.failure("download", key, why))?;
+            if count == 0 {
+                break;
+            }
+            digest.update(&buffer[..count]);
+            to.write_all(&buffer[..count]).map_err(Error::file("write a local copy of", self.url(key)))?;
+        }
+        if expected.is_some_and(|expected| expected != hex::encode(digest.finalize())) {
+            let why = "its SHA-256 is not the one that was uploaded: try again, or use another copy";
+            return Err(self.failure("download", key, why));
+        }
+        Ok(())
     }
 
-    pub(super) fn delete(&self, key: &str) -> Result<()> {
+    /// Deletes an object. Returns the service's reason if it declines, as it may for a locked object.
+    pub(super) fn delete(&self, key: &str) -> Result<Option<String>> {
         let object = self.object(key);
         let action = self.s3.delete_object(Some(&self.credentials), &object);
-        self.call("delete", key, &action, None, ()).map(drop)
+        match self.call("delete", key, action, &[], None) {
+            Ok(_) | Err(Failure { status: Some(404), .. }) => Ok(None),
+            Err(Failure { status: Some(400 | 403 | 405 | 409 | 423), error }) => Ok(Some(error.to_string())),
+            Err(failure) => Err(failure.error),
+        }
     }
 
     fn object(&self, key: &str) -> String {
@@ -133,44 +176,60 @@ impl Bucket {
         &self,
         verb: &str,
         key: &str,
-        action: &A,
-        size: Option<u64>,
-        body: impl AsSendBody,
-    ) -> Result<Response<Body>> {
-        let mut request =
-            Request::builder().method(A::METHOD.to_str()).uri(action.sign(SIGNATURE_TTL).as_str());
-        if let Some(size) = size {
-            // With `Expect: 100-continue`, the service can reject the upload with a reason before the body is
-            // sent.
-            request = request.header("content-length", size).header("expect", "100-continue");
+        mut action: A,
+        headers: Headers<'_>,
+        body: Option<&[u8]>,
+    ) -> std::result::Result<Response<Body>, Failure> {
+        headers.iter().for_each(|(name, value)| action.headers_mut().insert(*name, value.clone()));
+        let request = Request::builder().method(A::METHOD.to_str()).uri(action.sign(SIGNATURE_TTL).as_str());
+        let mut request = headers.iter().fold(request, |request, (name, value)| request.header(*name, value));
+        if body.is_some_and(|bytes| bytes.len() > 1 << 16) {
+            // The service can then reject a large upload with a reason before the body is sent.
+            request = request.header("expect", "100-continue");
         }
-        let request = request.body(body).map_err(|why| self.failure(verb, key, why))?;
-        let mut answer = self.agent.run(request).map_err(|why| match why {
-            ureq::Error::BadUri(_) => self.failure(verb, key, "the URL is not valid: check s3-endpoint"),
-            why => self.failure(verb, key, why),
-        })?;
+        let sent = match body {
+            Some(bytes) => request.body(bytes).map(|request| self.agent.run(request)),
+            None => request.body(()).map(|request| self.agent.run(request)),
+        };
+        let failed = |status, why: String| Failure { status, error: self.failure(verb, key, why) };
+        let mut answer = match sent {
+            Ok(Ok(answer)) => answer,
+            Err(_) | Ok(Err(ureq::Error::BadUri(_))) => {
+                return Err(failed(None, "the URL is not valid: check s3-endpoint".into()));
+            }
+            Ok(Err(why)) => return Err(failed(None, why.to_string())),
+        };
         if answer.status().is_success() {
             return Ok(answer);
         }
         let text = answer.body_mut().read_to_string().unwrap_or_default();
-        Err(self.failure(verb, key, error_message(answer.status(), &text)))
+        Err(failed(Some(answer.status().as_u16()), error_message(answer.status(), &text, verb)))
     }
 
-    fn failure(&self, verb: &str, key: &str, why: impl std::fmt::Display) -> Error {
+    fn failure(&self, verb: &str, key: &str, why: impl Display) -> Error {
         let service = self.s3.base_url().origin().ascii_serialization();
         let route = if self.agent.config().proxy().is_some() { " through the proxy" } else { "" };
         Error::Refused(format!("cannot {verb} {} at {service}{route}: {why}", self.url(key)))
     }
 }
 
+fn header(answer: &Response<Body>, name: &str) -> Option<String> {
+    Some(answer.headers().get(name)?.to_str().ok()?.to_owned())
+}
+
 /// The message and remedy for an S3 error response. The rest of the response is left out, because it may quote the request.
-fn error_message(status: http::StatusCode, xml: &str) -> String {
+fn error_message(status: http::StatusCode, xml: &str, verb: &str) -> String {
     let element = |name: &str| Some(xml.split_once(&format!("<{name}>"))?.1.split_once('<')?.0);
     let code = element("Code").map_or_else(|| status.to_string(), shorten);
     let message = element("Message").map(|text| format!(" ({})", shorten(text))).unwrap_or_default();
     let advice = match status.as_u16() {
         _ if code == "NoSuchBucket" => ": create the bucket, or correct s3-bucket",
         _ if ["Quota", "Full", "Space"].iter().any(|word| code.contains(word)) => BUCKET_FULL_ADVICE,
+        _ if code.ends_with("Digest") => ": the data was changed on its way to the service",
+        _ if code == "SecondLevelDomainForbidden" || code.contains("PathStyle") => {
+            ": set s3-url-style to virtual-host"
+        }
+        400..500 if verb == "delete" => "",
         301 | 307 | 400 => ": check s3-endpoint and s3-region",
         401 | 403 => ": check the credentials, their permissions, the bucket's quota and this host's clock",
         500.. => ": check the service and its free space",
@@ -179,6 +238,7 @@ fn error_message(status: http::StatusCode, xml: &str) -> String {
     format!("{code}{message}{advice}")
 }
 
+const NOT_S3: &str = "the response is not from an S3 service: check s3-endpoint";
 const BUCKET_FULL_ADVICE: &str = ": free space in the bucket, or lower keep and archive-retention";
 
 fn http_agent(s3: &rusty_s3::Bucket, options: &Options) -> Result<Agent> {
@@ -232,36 +292,4 @@ fn bypasses_proxy(host: &str, no_proxy: &[String]) -> bool {
         }
     };
     host == "localhost" || address.is_some_and(|address| address.is_loopback()) || no_proxy.iter().any(covers)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn no_proxy_names_hosts_domains_and_networks() {
-        let list = ["example.com", ".lan", "10.0.0.0/8"].map(str::to_owned);
-        for host in ["example.com", "s3.example.com", "nas.lan", "10.1.2.3", "localhost", "[::1]"] {
-            assert!(bypasses_proxy(host, &list), "{host}");
-        }
-        for host in ["badexample.com", "11.0.0.1"] {
-            assert!(!bypasses_proxy(host, &list) && bypasses_proxy(host, &["*".into()]), "{host}");
-        }
-    }
-
-    #[test]
-    fn s3_errors_give_advice_and_omit_credentials() {
-        let said = |status: u16, code: &str| {
-            let xml =
-                format!("<Error><Code>{code}</Code><Message>No</Message><AWSAccessKeyId>ID</AWSAccessKeyId>");
-            error_message(status.try_into().unwrap(), &xml)
-        };
-        assert_eq!(said(404, "NoSuchBucket"), "NoSuchBucket (No): create the bucket, or correct s3-bucket");
-        assert_eq!(said(507, "XMinioStorageFull"), format!("XMinioStorageFull (No){BUCKET_FULL_ADVICE}"));
-        assert!(!said(403, "InvalidAccessKeyId").contains("ID"));
-        assert!(
-            error_message(502.try_into().unwrap(), "<html>")
-                .starts_with("502 Bad Gateway: check the service")
-        );
-    }
 }

@@ -48,6 +48,10 @@ pub(crate) struct Contents {
     pub(crate) settings: Settings,
     /// The paths of the CA files, each with the SHA-256 of its contents.
     pub(crate) pki: BTreeMap<String, String>,
+    /// The ID of the history, in a scheduled backup. It is empty if the store could not record one, and absent in
+    /// backups of earlier releases.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) history: Option<String>,
 }
 
 /// The files below `pki/` with their texts.
@@ -68,6 +72,7 @@ impl Contents {
             created_at: Timestamp::now(),
             masters: if is_master_address(&endpoint, &cluster.masters) { masters(setup) } else { Vec::new() },
             endpoint,
+            history: None,
             virtual_address: cluster.virtual_address,
             settings: cluster.settings.clone(),
             pki: authorities.iter().map(|(file, text)| (file.clone(), sha256_hex(text.as_bytes()))).collect(),
@@ -94,15 +99,34 @@ pub(crate) fn save(
     has_space: impl Fn() -> Result<()>,
     handle: &Handle,
 ) -> Result<u64> {
-    let size = write(setup, part, has_space, handle).inspect_err(|_| forget(part))?;
+    save_in_history(setup, None, part, file, has_space, handle)
+}
+
+/// Like [`save`], for a backup that belongs to a history.
+pub(super) fn save_in_history(
+    setup: &Setup,
+    history: Option<&str>,
+    part: &Path,
+    file: &Path,
+    has_space: impl Fn() -> Result<()>,
+    handle: &Handle,
+) -> Result<u64> {
+    let size = write(setup, history, part, has_space, handle).inspect_err(|_| forget(part))?;
     let folder = file.parent().filter(|folder| folder.is_dir()).unwrap_or(Path::new("."));
     let renamed = fs::rename(part, file).and_then(|()| File::open(folder)?.sync_all());
     renamed.map(|()| size).map_err(Error::file("write", file))
 }
 
-fn write(setup: &Setup, part: &Path, has_space: impl Fn() -> Result<()>, handle: &Handle) -> Result<u64> {
+fn write(
+    setup: &Setup,
+    history: Option<&str>,
+    part: &Path,
+    has_space: impl Fn() -> Result<()>,
+    handle: &Handle,
+) -> Result<u64> {
     has_space()?;
     let ((contents, authorities), pki) = (Contents::of(setup)?, setup.host.paths.config.join("pki"));
+    let contents = Contents { history: history.map(str::to_owned), ..contents };
     let failed = || Error::file("write", part);
     let mut tar = Builder::new(create_private(part)?);
     let mut add = |path: &str, bytes: &[u8]| {
@@ -193,11 +217,11 @@ fn forget(file: &Path) {
 }
 
 #[cfg(test)]
-mod tests {
+pub(super) mod tests {
     use super::*;
 
     /// Builds a backup file in the format that Trireme's first release wrote.
-    fn first_release_backup(folder: &Path, store: &[u8]) -> Vec<u8> {
+    pub(crate) fn first_release_backup(folder: &Path, store: &[u8]) -> Vec<u8> {
         let authorities = BTreeMap::from([("ca.crt".to_owned(), sha256_hex(b"authority"))]);
         let contents = serde_json::json!({
             "format": 1, "made": "2026-11-25T17:40:00Z", "endpoint": "https://10.0.0.1:6443", "pki": authorities,

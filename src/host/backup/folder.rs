@@ -1,13 +1,16 @@
-//! A cluster's folder of backups. A bucket has the same layout below its prefix.
+//! A cluster's folder of backups on a master. `remote.rs` has the layout of a bucket.
 //!
 //! ```text
 //! DIR/CLUSTER/backups/20261125T174000Z-HOST.tar
-//! DIR/CLUSTER/archive/STORE/MEMBER/…
+//! DIR/CLUSTER/archive/STORE/MEMBER-INSTANCE/…
+//! DIR/CLUSTER/masters/HISTORY-MEMBER.json
 //! ```
 //!
 //! `CLUSTER` is derived from the service account key, which a restore keeps and a new cluster does not.
 
 use std::{
+    cmp::Reverse,
+    collections::BTreeMap,
     fs::{self, DirBuilder, File},
     io::{self, ErrorKind},
     os::unix::fs::{DirBuilderExt, PermissionsExt},
@@ -15,12 +18,13 @@ use std::{
 };
 
 use jiff::{Timestamp, civil::DateTime, tz::TimeZone};
-use nix::sys::statvfs::statvfs;
+use nix::{sys::statvfs::statvfs, unistd::gethostname};
 use tempfile::TempDir;
 
-use crate::{Error, Result, config::previous_cluster};
+use crate::{Error, Result, config::previous_cluster, machine::files};
 
 pub(super) const ARCHIVE_DIR: &str = "archive";
+pub(super) const RECORDS_DIR: &str = "masters";
 const BACKUPS_DIR: &str = "backups";
 const TIME_FORMAT: &str = "%Y%m%dT%H%M%SZ";
 /// The length of a cluster's ID.
@@ -48,6 +52,14 @@ pub(crate) struct Backup<'a> {
     pub(crate) entry: &'a Entry,
     pub(crate) created_at: Timestamp,
     pub(crate) host: &'a str,
+}
+
+/// The position of a snapshot in the archive, as its name gives it.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Base {
+    pub(super) index: i64,
+    pub(super) revision: i64,
+    pub(super) time: Timestamp,
 }
 
 /// The size and the free space of a file system, in bytes.
@@ -79,22 +91,63 @@ pub(crate) fn backups(entries: &[Entry]) -> Vec<Backup<'_>> {
     found
 }
 
-/// Creates a private temporary directory next to a path.
+/// The backups among entries, newest first. Those from after `now` come last, because a wrong clock has named them.
+pub(super) fn newest_first(entries: &[Entry], now: Timestamp) -> Vec<Backup<'_>> {
+    let mut found = backups(entries);
+    found.sort_by_key(|backup| (Reverse((backup.created_at <= now, backup.created_at)), &backup.entry.key));
+    found.dedup_by(|one, other| one.entry.key == other.entry.key);
+    found
+}
+
+/// Groups the archive's files by the folder of the store member that wrote them.
+pub(super) fn by_member(entries: &[Entry]) -> BTreeMap<&str, Vec<&Entry>> {
+    let mut members: BTreeMap<&str, Vec<&Entry>> = BTreeMap::new();
+    for (member, entry) in entries.iter().filter_map(|entry| Some((entry.member()?, entry))) {
+        members.entry(member).or_default().push(entry);
+    }
+    members
+}
+
+/// The IDs of the store, the member and its data directory in the path of a member's archive folder.
+pub(super) fn member_ids(folder: &str) -> (&str, &str, &str) {
+    let mut parts = folder.split(['/', '-']).skip(1);
+    let mut next = || parts.next().unwrap_or_default();
+    (next(), next(), next())
+}
+
+/// Creates a private temporary directory next to a path, or in the nearest of its ancestors that exists. Removes
+/// those that killed commands have left there, because they hold keys.
 pub(crate) fn temp_dir_beside(beside: &Path) -> Result<TempDir> {
-    let parent = beside.parent().unwrap_or(Path::new("/"));
-    fs::create_dir_all(parent).map_err(Error::file("create", parent))?;
-    let private = fs::Permissions::from_mode(0o700);
-    let created = tempfile::Builder::new().prefix("scratch-").permissions(private).tempdir_in(parent);
+    let parent = beside.ancestors().skip(1).find(|path| path.is_dir()).unwrap_or(Path::new("/"));
+    let prefix = format!("trireme-scratch-{}@", gethostname().unwrap_or_default().display());
+    let is_left = |entry: &fs::DirEntry| {
+        let name = entry.file_name().to_string_lossy().into_owned();
+        let process = name.strip_prefix(&prefix).and_then(|rest| rest.split_once('-'));
+        process.is_some_and(|(process, _)| !Path::new("/proc").join(process).exists())
+    };
+    for left in fs::read_dir(parent).into_iter().flatten().flatten().filter(is_left) {
+        let _ = files::remove(&left.path());
+    }
+    let (prefix, private) = (format!("{prefix}{}-", std::process::id()), fs::Permissions::from_mode(0o700));
+    let created = tempfile::Builder::new().prefix(&prefix).permissions(private).tempdir_in(parent);
     created.map_err(Error::file("create a directory in", parent))
 }
 
 impl Entry {
-    fn backup(&self) -> Option<Backup<'_>> {
+    pub(super) fn backup(&self) -> Option<Backup<'_>> {
         let name = self.key.strip_prefix(BACKUPS_DIR)?.strip_prefix('/')?.strip_suffix(".tar")?;
-        let (created_at, host) = name.split_once('-')?;
+        let (created_at, host) = name.split_once('-').filter(|_| !name.contains('/'))?;
         let created_at =
             TimeZone::UTC.to_timestamp(DateTime::strptime(TIME_FORMAT, created_at).ok()?).ok()?;
         Some(Backup { entry: self, created_at, host })
+    }
+
+    /// The position of the snapshot, if this is a base of the archive.
+    pub(super) fn base(&self) -> Option<Base> {
+        let name = self.key.rsplit('/').next()?.strip_prefix("base-")?.strip_suffix(".db")?;
+        let mut numbers = name.split('-').map(|number| number.parse::<i64>().ok());
+        let (index, revision) = (numbers.next()??, numbers.next()??);
+        Some(Base { index, revision, time: Timestamp::from_millisecond(numbers.next()??).ok()? })
     }
 
     /// The folder of the store member that this file belongs to, if it is an archive file.
@@ -161,15 +214,31 @@ impl Folder {
 
     /// The file system that holds the folder, or will hold it.
     pub(crate) fn disk(&self) -> Disk {
-        let found = self.path.ancestors().find_map(|path| statvfs(path).ok());
-        found.map_or_else(Disk::default, |found| Disk {
-            total: found.blocks().saturating_mul(found.fragment_size()),
-            free: found.blocks_available().saturating_mul(found.fragment_size()),
-        })
+        Disk::of(&self.path)
+    }
+
+    /// Deletes files, and the archive's folders that become empty.
+    pub(super) fn remove<'a>(&self, keys: impl IntoIterator<Item = &'a String>) -> Result<()> {
+        for path in keys.into_iter().map(|key| self.path.join(key)) {
+            files::remove(&path)?;
+            for parent in path.ancestors().skip(1).take(2).filter(|_| path.starts_with(self.archive())) {
+                let _ = fs::remove_dir(parent);
+            }
+        }
+        Ok(())
     }
 }
 
 impl Disk {
+    /// The file system that holds a path, or will hold it.
+    pub(super) fn of(path: &Path) -> Self {
+        let found = path.ancestors().find_map(|path| statvfs(path).ok());
+        found.map_or_else(Self::default, |found| Self {
+            total: found.blocks().saturating_mul(found.fragment_size()),
+            free: found.blocks_available().saturating_mul(found.fragment_size()),
+        })
+    }
+
     /// The free space that backups and the archive must not use.
     pub(crate) fn reserve(self) -> u64 {
         (self.total / 10).min(2 << 30)
@@ -184,6 +253,18 @@ impl Disk {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_temporary_directory_creates_no_parent_and_removes_those_of_killed_commands() {
+        let root = tempfile::tempdir().unwrap();
+        let store = root.path().join("unmounted/trireme/store");
+        let running = temp_dir_beside(&store).unwrap();
+        let name = running.path().to_str().unwrap().replace(&format!("@{}-", std::process::id()), "@0-");
+        fs::create_dir(&name).unwrap();
+        drop(temp_dir_beside(&store).unwrap());
+        let left: Vec<_> = fs::read_dir(root.path()).unwrap().map(|entry| entry.unwrap().path()).collect();
+        assert_eq!(left, [running.path()]);
+    }
 
     #[test]
     fn keys_name_backups_and_members() {

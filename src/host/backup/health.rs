@@ -1,146 +1,166 @@
-//! The state of this master's backups, for `trireme doctor`.
+//! The state of this master's backups, for `trireme doctor`. It reads only local files.
 
-use std::{fs, path::PathBuf, time::Duration};
+use std::time::Duration;
 
-use admin::Mode;
 use jiff::Timestamp;
-use serde::{Deserialize, Serialize};
 
 use super::{
-    folder::{Entry, Folder, backups},
+    attempts::{Attempts, Failure, Other},
+    folder::{Entry, Folder, newest_first},
+    local::{Local, Record},
     options::Policy,
     time::{age, before},
 };
-use crate::{
-    Result,
-    config::{options::Options, setup::Setup},
-};
+use crate::config::{options::Options, setup::Setup};
 
 /// How much later than planned a backup or the archive may be.
 const GRACE_PERIOD: Duration = Duration::from_secs(300);
+const RETRY: &str = "fix the cause; the master retries automatically, and trireme backup retries immediately";
+const ARCHIVE_REMEDY: &str = "check the free space and journalctl -u trireme; after a change of the backup options, run trireme config apply";
 
-/// The outcome of the latest attempts to back up and to upload. It is stored in `/run`, so that a full disk
-/// can still be reported.
-#[derive(Debug, Default, Deserialize, Serialize)]
-#[serde(default)]
-pub(super) struct Attempts {
-    pub(super) backup: Option<Failure>,
-    pub(super) upload: Option<Failure>,
-    /// When the bucket was last brought up to date.
-    pub(super) uploaded: Option<Timestamp>,
-}
-
-/// The latest of a series of failures.
-#[derive(Debug, Deserialize, Serialize)]
-pub(super) struct Failure {
-    since: Timestamp,
-    why: String,
-}
+/// A problem's description, start time and remedy.
+type Problem = (String, Option<Timestamp>, &'static str);
 
 /// The state of a master's backups.
 #[derive(Debug, Default)]
 pub(crate) struct Health {
     /// The summary lines, which are printed even if there are no problems.
     pub(crate) summary: String,
-    /// The problems, each with its description, start time and remedy.
-    pub(crate) problems: Vec<(String, Option<Timestamp>, &'static str)>,
+    pub(crate) problems: Vec<Problem>,
 }
 
-impl Failure {
-    /// The failure state after another attempt; `None` if it succeeded.
-    pub(super) fn updated<T>(earlier: Option<Self>, attempt: &Result<T>) -> Option<Self> {
-        let since = earlier.map_or_else(Timestamp::now, |failure| failure.since);
-        attempt.as_ref().err().map(|error| Self { since, why: error.with_cause() })
-    }
-}
-
-impl Attempts {
-    fn file(folder: &Folder) -> PathBuf {
-        format!("/run/trireme-backups-{}.json", folder.id).into()
-    }
-
-    pub(super) fn read(folder: &Folder) -> Self {
-        fs::read(Self::file(folder))
-            .ok()
-            .and_then(|text| serde_json::from_slice(&text).ok())
-            .unwrap_or_default()
-    }
-
-    pub(super) fn write(&self, folder: &Folder) -> Result<()> {
-        let text = serde_json::to_string(self).expect("Attempts are plain data");
-        Ok(admin::write(&Self::file(folder), &text, Mode::Secret)?)
-    }
+/// The facts about the present history.
+struct State<'a> {
+    /// This master's backups, and the archive.
+    files: Vec<Entry>,
+    record: Option<&'a Record>,
+    attempts: Attempts,
+    policy: Policy,
+    has_bucket: bool,
+    now: Timestamp,
 }
 
 /// Examines the backups of this master.
 pub(crate) fn inspect(setup: &Setup) -> Health {
-    let options = Options::current().backup;
+    let (options, host) = (Options::current().backup, &setup.host.name);
     let found = Folder::of(options.dir(), &setup.host.paths.config.join("pki"));
-    match found.and_then(|folder| Ok((folder.entries()?, folder))) {
-        Ok((entries, folder)) => {
-            let (policy, attempts) = (options.policy(&setup.cluster.settings), Attempts::read(&folder));
-            let health = evaluate(&entries, attempts, &policy, options.s3_bucket.is_some(), Timestamp::now());
-            Health {
-                summary: format!("Backups in {}: {}.\n", folder.path.display(), health.summary),
-                ..health
-            }
+    let (local, folder) = match found.and_then(|folder| Ok((Local::read(&folder)?, folder))) {
+        Ok(found) => found,
+        Err(error) => {
+            let problem = (error.with_cause(), None, "check backup.dir in /etc/trireme/config.yaml");
+            return Health { problems: vec![problem], ..Health::default() };
         }
-        Err(error) => Health {
-            problems: vec![(error.with_cause(), None, "check backup.dir in /etc/trireme/config.yaml")],
-            ..Health::default()
-        },
-    }
+    };
+    let attempts = Attempts::read(&folder);
+    let is_own = |record: &&Record| {
+        record.host == *host && attempts.history.as_ref().is_none_or(|id| *id == record.history.id)
+    };
+    let record = local.records.iter().filter(is_own).max_by_key(|record| record.updated);
+    let history = attempts.history.as_ref().or(record.map(|record| &record.history.id));
+    let mut files = history.map_or_else(|| local.files.clone(), |id| local.files_of(id));
+    files.retain(|file| file.backup().is_none_or(|backup| backup.host == *host));
+    let (policy, has_bucket) = (options.policy(&setup.cluster.settings), options.s3_bucket.is_some());
+    let state = State { files, record, attempts, policy, has_bucket, now: Timestamp::now() };
+    let summary = format!("Backups in {}: {}.\n{}", folder.path.display(), state.facts(), state.notes());
+    Health { summary, problems: state.problems() }
 }
 
-fn evaluate(
-    entries: &[Entry],
-    attempts: Attempts,
-    policy: &Policy,
-    has_bucket: bool,
-    now: Timestamp,
-) -> Health {
-    let newest = backups(entries).last().map(|backup| backup.created_at);
-    let mut facts = vec![newest.map_or("there is none yet".into(), |created_at| {
-        format!("the newest is {} old", age(created_at, now))
-    })];
-    let mut problems = Vec::new();
-    let Some(interval) = policy.interval else {
-        facts.push("none are scheduled (backup.interval in /etc/trireme/config.yaml turns them on)".into());
-        return Health { summary: facts.join(", "), problems };
-    };
-    let retry = "fix the cause; the master retries automatically, and trireme backup retries immediately";
-    if let Some(Failure { since, why }) = attempts.backup {
-        problems.push((format!("scheduled backups fail: {why}"), Some(since), retry));
-    } else if newest.is_some_and(|created_at| created_at < before(now, interval.saturating_add(GRACE_PERIOD)))
-    {
-        problems.push((
-            "a backup is overdue".into(),
-            newest,
-            "see journalctl -u trireme, or run trireme backup",
-        ));
+impl State<'_> {
+    fn newest(&self) -> Option<Timestamp> {
+        newest_first(&self.files, self.now).first().map(|backup| backup.created_at)
     }
-    // On a new master, the archive's first base snapshot is written before the first backup.
-    let archived = entries.iter().filter(|entry| entry.member().is_some() && entry.size > 0);
-    let archived = archived.map(|entry| entry.modified).max();
-    if policy.archive.is_some() && archived.or(newest).is_some_and(|time| time < before(now, GRACE_PERIOD)) {
-        let remedy = "check the free space and journalctl -u trireme; after a change of the backup options, run \
-                      trireme config apply";
-        problems.push(("the store does not write its archive".into(), archived, remedy));
+
+    fn facts(&self) -> String {
+        let age = |time| age(time, self.now);
+        let mut facts = vec![
+            self.newest()
+                .map_or("there is none yet".into(), |time| format!("the newest is {} old", age(time))),
+        ];
+        let checked = self.record.and_then(|record| record.checked.as_ref());
+        facts.extend(match checked.filter(|checked| self.files.iter().any(|file| file.key == checked.key)) {
+            Some(checked) => Some(format!("a restore was last known to be possible {} ago", age(checked.at))),
+            None => self.newest().map(|_| "none is checked yet".into()),
+        });
+        if self.policy.interval.is_none() {
+            facts.push(
+                "none are scheduled (backup.interval in /etc/trireme/config.yaml turns them on)".into(),
+            );
+        } else if let Some(time) = self.attempts.uploaded.filter(|_| self.has_bucket) {
+            facts.push(format!("the bucket was brought up to date {} ago", age(time)));
+        }
+        facts.join(", ")
     }
-    if has_bucket {
-        facts.extend(
-            attempts.uploaded.map(|time| format!("the bucket was brought up to date {} ago", age(time, now))),
-        );
+
+    /// Lines about the space that the retention does not free.
+    fn notes(&self) -> String {
+        let Attempts { others, declined, .. } = &self.attempts;
+        let describe = |other: &Other| {
+            format!(
+                "{} ({} MB, written {} ago)",
+                other.id,
+                other.bytes.div_ceil(1 << 20),
+                age(other.ended, self.now)
+            )
+        };
+        let mut notes = String::new();
+        if !others.is_empty() {
+            notes += &format!(
+                "Other histories of this cluster do not expire: {}. See trireme backup --list, and delete one that you \
+                 will not restore with trireme backup --delete-history ID.\n",
+                Vec::from_iter(others.iter().map(describe)).join(", ")
+            );
+        }
+        if !declined.objects.is_empty() {
+            notes += &format!(
+                "The bucket keeps {} expired objects, which are locked or which the credentials may not delete. Each is \
+                 tried again daily. The last answer: {}.\n",
+                declined.objects.len(),
+                declined.why
+            );
+        }
+        notes
+    }
+
+    fn problems(&self) -> Vec<Problem> {
+        let (Some(interval), attempts) = (self.policy.interval, &self.attempts) else { return Vec::new() };
+        let is_late = |time: &Timestamp, period: Duration| {
+            *time < before(self.now, period.saturating_add(GRACE_PERIOD))
+        };
         let failing =
-            |Failure { since, why }| (format!("uploads to the bucket fail: {why}"), Some(since), retry);
-        problems.extend(attempts.upload.map(failing));
+            |what: &str, failure: &Failure| (format!("{what}{}", failure.why), Some(failure.since), RETRY);
+        // A short outage of the store is reported as such, and needs no second entry.
+        let stalled = attempts.store.as_ref().filter(|failure| is_late(&failure.since, Duration::ZERO));
+        let overdue = self.newest().filter(|time| is_late(time, interval));
+        let backups =
+            stalled.or(attempts.backup.as_ref()).map(|failure| failing("scheduled backups fail: ", failure));
+        let backups = backups.or(overdue.map(|time| {
+            ("a backup is overdue".to_owned(), Some(time), "see journalctl -u trireme, or run trireme backup")
+        }));
+        // On a new master, the archive's first base snapshot is written before the first backup.
+        let archived = self
+            .files
+            .iter()
+            .filter(|file| file.member().is_some() && file.size > 0)
+            .map(|file| file.modified)
+            .max();
+        let is_silent = self.policy.archive.is_some()
+            && archived.or(self.newest()).is_some_and(|time| is_late(&time, Duration::ZERO));
+        let archive =
+            is_silent.then(|| ("the store does not write its archive".to_owned(), archived, ARCHIVE_REMEDY));
+        let check =
+            attempts.check.as_ref().map(|failure| (failure.why.clone(), Some(failure.since), ARCHIVE_REMEDY));
+        let upload = attempts.upload.as_ref().filter(|_| self.has_bucket);
+        let upload = upload.map(|failure| failing("uploads to the bucket fail: ", failure));
+        [backups, archive, check, upload].into_iter().flatten().collect()
     }
-    Health { summary: facts.join(", "), problems }
 }
 
 #[cfg(test)]
 mod tests {
-    use super::{super::folder::backup_key, *};
+    use super::{
+        super::{folder::backup_key, local::Checked},
+        *,
+    };
 
     #[test]
     fn health_reports_the_backup_age_and_failures() {
@@ -148,27 +168,49 @@ mod tests {
         let hour = Some(Duration::from_secs(3600));
         let policy =
             Policy { interval: hour, keep: 2, archive: hour, disk_percent: 10, pause: Duration::ZERO };
-        let check = |created_at: i64, archived: i64, attempts: Attempts, policy: &Policy, expect: &str| {
+        let checked = Checked { key: backup_key(at(170), "m1"), at: at(171), has_archive: true };
+        let record = Record { checked: Some(checked), ..Record::default() };
+        let check = |created_at: i64, archived: i64, attempts: Attempts, policy: Policy, expect: &str| {
             let files =
                 [(backup_key(at(created_at), "m1"), created_at), ("archive/c/m/log-1.part".into(), archived)];
-            let entries = files.map(|(key, minute)| Entry { key, size: 1, modified: at(minute) });
-            let health = evaluate(&entries, attempts, policy, true, at(200));
-            let problems: String = health.problems.iter().map(|(what, ..)| format!("; {what}")).collect();
-            assert!((health.summary.clone() + &problems).ends_with(expect), "{health:?}");
+            let files = files.map(|(key, minute)| Entry { key, size: 1, modified: at(minute) }).to_vec();
+            let state =
+                State { files, record: Some(&record), attempts, policy, has_bucket: true, now: at(200) };
+            let problems: String = state.problems().iter().map(|(what, ..)| format!("; {what}")).collect();
+            let said = state.facts() + &state.notes() + &problems;
+            assert!(said.ends_with(expect), "{said}");
         };
-        let (fine, failure) = (Attempts::default, || Some(Failure { since: at(1), why: "no space".into() }));
-        check(170, 200, fine(), &policy, "the newest is 30 min old");
-        check(20, 200, fine(), &policy, "3 h old; a backup is overdue");
+        let (fine, failure) =
+            (Attempts::default, |minute| Some(Failure { since: at(minute), why: "no space".into() }));
+        check(
+            170,
+            200,
+            fine(),
+            policy,
+            "the newest is 30 min old, a restore was last known to be possible 29 min ago",
+        );
+        check(20, 200, fine(), policy, "3 h old, none is checked yet; a backup is overdue");
         check(
             20,
             200,
-            Attempts { backup: failure(), ..fine() },
-            &policy,
-            "old; scheduled backups fail: no space",
+            Attempts { backup: failure(1), ..fine() },
+            policy,
+            "yet; scheduled backups fail: no space",
         );
-        check(170, 190, fine(), &policy, "old; the store does not write its archive");
-        let gone = Attempts { upload: failure(), uploaded: Some(at(190)), ..fine() };
-        check(170, 200, gone, &policy, "up to date 10 min ago; uploads to the bucket fail: no space");
-        check(20, 20, fine(), &Policy { interval: None, archive: None, ..policy }, "turns them on)");
+        check(170, 200, Attempts { store: failure(199), ..fine() }, policy, "29 min ago");
+        check(
+            170,
+            200,
+            Attempts { store: failure(1), ..fine() },
+            policy,
+            "ago; scheduled backups fail: no space",
+        );
+        check(180, 200, Attempts { check: failure(199), ..fine() }, policy, "none is checked yet; no space");
+        check(170, 190, fine(), policy, "ago; the store does not write its archive");
+        let gone = Attempts { upload: failure(1), uploaded: Some(at(190)), ..fine() };
+        check(170, 200, gone, policy, "up to date 10 min ago; uploads to the bucket fail: no space");
+        let others = vec![Other { id: "5c1e09ab".into(), bytes: 9, ended: at(0) }];
+        check(170, 200, Attempts { others, ..fine() }, policy, "trireme backup --delete-history ID.\n");
+        check(20, 20, fine(), Policy { interval: None, archive: None, ..policy }, "turns them on)");
     }
 }

@@ -1,6 +1,7 @@
 //! The `backup` section of a host's options, and the policy derived from it.
 
 use std::{
+    net::IpAddr,
     num::NonZeroUsize,
     path::{Path, PathBuf},
     time::Duration,
@@ -8,11 +9,13 @@ use std::{
 
 use serde::{Deserialize, Serialize};
 
-use super::{folder::Folder, time::Period};
-use crate::config::settings::Settings;
+use super::{age, folder::Folder, time::Period};
+use crate::config::{list::comma_separated, settings::Settings};
 
 const HOUR: Duration = Duration::from_secs(3600);
 const MINUTE: Duration = Duration::from_secs(60);
+/// The archive's retention, unless an option sets it.
+pub(super) const DEFAULT_RETENTION: Duration = Duration::from_secs(48 * 3600);
 const HELP_HEADING: &str = "Backups of a master (keys below `backup:` in /etc/trireme/config.yaml)";
 
 /// The options of scheduled backups and of the store's archive.
@@ -57,6 +60,27 @@ pub struct BackupOptions {
     /// upload are lost too [default: 1m].
     #[arg(long = "backup-s3-interval", help_heading = HELP_HEADING, value_name = "DURATION")]
     pub s3_interval: Option<Period>,
+    /// Whether the bucket's name is part of the URL's path or of its host name [default: virtual-host for AWS,
+    /// path for an s3-endpoint].
+    #[arg(long = "backup-s3-url-style", help_heading = HELP_HEADING, value_name = "STYLE")]
+    pub s3_url_style: Option<Addressing>,
+    /// Size in MiB above which a file is uploaded in parts of this size, from 5 to 1024 [default: 32].
+    #[arg(long = "backup-s3-part-size", help_heading = HELP_HEADING, value_name = "MIB")]
+    pub s3_part_size: Option<u16>,
+    /// Public key to which uploads are encrypted with the program age (repeatable), or "none" to stop encrypting.
+    #[arg(long = "backup-s3-age-recipients", help_heading = HELP_HEADING, value_name = "KEY", value_delimiter = ',')]
+    #[serde(deserialize_with = "comma_separated")]
+    pub s3_age_recipients: Vec<String>,
+}
+
+/// The place of a bucket's name in its URL.
+#[derive(clap::ValueEnum, Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum Addressing {
+    /// SERVICE/BUCKET/KEY
+    Path,
+    /// BUCKET.SERVICE/KEY
+    VirtualHost,
 }
 
 /// The schedule and retention of a master's backups.
@@ -88,20 +112,46 @@ impl BackupOptions {
             text.parse::<http::Uri>().is_ok_and(|uri| matches!(uri.scheme_str(), Some("http" | "https")))
         };
         let endpoint = self.s3_endpoint.clone().filter(|text| !is_url(text));
+        let is_address = |text: &String| {
+            let host = text.parse::<http::Uri>().ok().and_then(|uri| uri.host().map(str::to_owned));
+            host.is_some_and(|host| host.trim_matches(['[', ']']).parse::<IpAddr>().is_ok())
+        };
+        let is_virtual = self.s3_url_style == Some(Addressing::VirtualHost);
+        let address = self.s3_endpoint.clone().filter(|text| is_virtual && is_address(text));
+        let part = self.s3_part_size.filter(|size| !(5..=1024).contains(size));
         relative
             .map(|path| (path.display().to_string(), "must be an absolute path"))
             .chain(percent.map(|percent| (percent.to_string(), "max-disk-percent must be from 1 to 100")))
             .chain(
                 endpoint.map(|text| (text, "s3-endpoint must be a URL such as https://s3.example.com:9000")),
             )
+            .chain(
+                address.map(|text| (text, "s3-url-style virtual-host needs an s3-endpoint with a DNS name")),
+            )
+            .chain(part.map(|size| (size.to_string(), "s3-part-size must be from 5 to 1024")))
+            .chain(self.recipients().iter().filter_map(|key| age::invalid_recipient(key)))
             .collect()
+    }
+
+    /// The keys to which uploads are encrypted; none if they are plain.
+    pub(super) fn recipients(&self) -> &[String] {
+        if self.s3_age_recipients == ["none"] { &[] } else { &self.s3_age_recipients }
+    }
+
+    /// Fails if uploads are to be encrypted, and the program `age` is missing or rejects a recipient.
+    pub(crate) fn check_encryption(&self) -> Result<(), String> {
+        age::Cipher::new(self.recipients()).map(drop).map_err(|error| error.with_cause())
+    }
+
+    pub(super) fn part_bytes(&self) -> u64 {
+        u64::from(self.s3_part_size.unwrap_or(32)) << 20
     }
 
     pub(crate) fn policy(&self, settings: &Settings) -> Policy {
         let given = |period: &Option<Period>| period.as_ref().map(|period| period.duration);
         let interval = given(&self.interval).or(settings.scheduled_backups.then_some(12 * HOUR));
         let interval = interval.filter(|interval| !interval.is_zero());
-        let archive = given(&self.archive_retention).unwrap_or(48 * HOUR);
+        let archive = given(&self.archive_retention).unwrap_or(DEFAULT_RETENTION);
         Policy {
             interval,
             keep: self.keep.map_or(14, NonZeroUsize::get),
@@ -145,11 +195,19 @@ mod tests {
         check("keep: 3", false, (None, None));
         check("interval: 1h", false, (Some(1), Some(48)));
         check("interval: 0", true, (None, None));
+        check("archive-retention: 7d", true, (Some(12), Some(168)));
         check("archive-retention: 0", true, (Some(12), None));
         for wrong in ["interval: daily", "keep: 0", "bucket: b"] {
             assert!(serde_saphyr::from_str::<BackupOptions>(wrong).is_err(), "{wrong}");
         }
-        for wrong in ["dir: here", "max-disk-percent: 101", "s3-endpoint: nas:9000"] {
+        for wrong in [
+            "dir: here",
+            "max-disk-percent: 101",
+            "s3-endpoint: nas:9000",
+            "s3-part-size: 4",
+            "s3-age-recipients: bob",
+            "{s3-endpoint: 'http://10.0.0.1:9000', s3-url-style: virtual-host}",
+        ] {
             assert_eq!(
                 serde_saphyr::from_str::<BackupOptions>(wrong).unwrap().invalid_values().len(),
                 1,

@@ -1,29 +1,40 @@
-//! The source of a restore: a backup file, or a point in time in the archive on this host or in the bucket.
+//! The source of a restore: a backup file, or a point in time in the archive on this host or in the bucket. Either is
+//! loaded once before it is returned.
 //!
 //! A point-in-time restore takes the CAs, endpoint and settings from the newest backup, because the other
 //! hosts currently use those.
 
 use std::{
-    collections::BTreeSet,
+    collections::{BTreeMap, BTreeSet},
     fs,
     path::{Path, PathBuf},
+    time::Duration,
 };
 
 use jiff::Timestamp;
-use raft::backup::{BackupError, history};
+use raft::backup::history::{self, Moment};
 use tempfile::TempDir;
 
 use super::{
+    age::{self, Identities},
+    attempts::Attempts,
     bucket::Bucket,
-    encryption,
+    catalog::{Catalog, Stored},
+    check, download, encryption,
     file::{self, Contents, PkiFiles},
-    folder::{self, ARCHIVE_DIR, Entry, Folder, backups},
-    mirror,
+    folder::{self, Entry, Folder, backups, by_member, newest_first},
+    local::Local,
+    remote::{Object, Remote},
+    time::before,
 };
 use crate::{
     Error, Result,
-    config::{options::Options, previous_cluster},
+    config::{components::HostPaths, options::Options, previous_cluster},
+    machine::files::create_private,
 };
+
+/// How much later than its last change an archive may have been written.
+const WRITE_LAG: Duration = Duration::from_secs(5);
 
 /// A saved cluster that is verified and available locally.
 pub(crate) struct Recovery {
@@ -37,69 +48,109 @@ pub(crate) struct Recovery {
     _scratch: TempDir,
 }
 
+/// A point in time to restore.
+pub(super) struct Wanted<'a> {
+    /// `None` means the latest.
+    pub(super) time: Option<Timestamp>,
+    pub(super) cluster: Option<&'a str>,
+    pub(super) history: Option<&'a str>,
+    pub(super) identities: Identities,
+}
+
 /// The files of one cluster on this host and in the bucket.
-struct Copies {
+struct Copies<'a> {
+    wanted: &'a Wanted<'a>,
     folder: Folder,
-    local: Vec<Entry>,
-    remote: Vec<Entry>,
     bucket: Option<Bucket>,
+    catalog: Catalog,
+    scratch: &'a Path,
+}
+
+/// One member's archive folder, on this host if it has no objects.
+struct Source<'a> {
+    key: &'a str,
+    objects: Vec<&'a Object>,
+    /// The time of its last write.
+    written: Timestamp,
 }
 
 impl Recovery {
     /// Loads a backup from a file, or from `s3://BUCKET/KEY`.
-    pub(crate) fn from_file(file: &Path, options: &Options, scratch: TempDir) -> Result<Self> {
-        let (store, copy) = (scratch.path().join("store.db"), scratch.path().join("backup.tar"));
-        let object = file.to_str().and_then(|name| name.strip_prefix("s3://")?.split_once('/'));
-        if let Some((bucket, key)) = object {
-            mirror::fetch(&Bucket::open(bucket, options)?, &[key], &copy)?;
+    pub(super) fn from_file(
+        file: &Path,
+        identities: &Identities,
+        options: &Options,
+        scratch: TempDir,
+    ) -> Result<Self> {
+        let [store, copy, plain] =
+            ["store.db", "download", "backup.tar"].map(|name| scratch.path().join(name));
+        let (name, mut path) = (file.display().to_string(), file);
+        if let Some((bucket, key)) = name.strip_prefix("s3://").and_then(|rest| rest.split_once('/')) {
+            Bucket::open(bucket, options)?.get(key, &mut create_private(&copy)?)?;
+            path = &copy;
         }
-        let (contents, authorities) = file::unpack(object.map_or(file, |_| &copy), Some(&store))?;
+        if age::is_encrypted(path) {
+            identities.decrypt(&name, path, &mut create_private(&plain)?)?;
+            path = &plain;
+        }
+        // The operator knows the backup by its own name.
+        let named = |error: Error, copy: &Path| match error {
+            Error::Refused(text) => Error::Refused(text.replace(&copy.display().to_string(), &name)),
+            error => error,
+        };
+        let (contents, authorities) = file::unpack(path, Some(&store)).map_err(|error| named(error, path))?;
+        check::snapshot(&store, scratch.path()).map_err(|fault| named(fault.into(), &store))?;
         let tool = vec!["snapshot".into(), "restore".into(), store.display().to_string()];
         Ok(Self { time: contents.created_at, contents, authorities, tool, _scratch: scratch })
     }
 
-    /// Loads a point in time from a cluster's archive; `None` means the latest. The bucket is used unless the
-    /// local archive covers that time.
-    pub(crate) fn from_archive(
-        time: Option<Timestamp>,
-        cluster: Option<&str>,
-        options: &Options,
-        scratch: TempDir,
-    ) -> Result<Self> {
-        let dir = options.backup.dir();
-        let id = match cluster.map(str::to_owned).or_else(previous_cluster_id) {
+    /// Loads a point in time from a cluster's archive. Without an answer from the bucket, only a time that this host's
+    /// archive has can be restored.
+    pub(super) fn from_archive(wanted: &Wanted<'_>, options: &Options, scratch: TempDir) -> Result<Self> {
+        let (dir, root) = (options.backup.dir(), Bucket::from_options(options));
+        let id = match wanted.cluster.map(str::to_owned).or_else(own_cluster_id) {
             Some(id) => id,
             None => only_cluster(dir, Bucket::from_options(options)?.as_ref())?,
         };
+        let survey =
+            |root: Bucket| Remote::read(&root.folder(&id), None).map(|remote| (root.folder(&id), remote));
+        let ((bucket, remote), unreachable) = match root.and_then(|root| root.map(survey).transpose()) {
+            Ok(found) => (found.unzip(), None),
+            Err(error) if wanted.time.is_none() => {
+                let why = error.with_cause();
+                return Err(Error::Refused(format!(
+                    "{why}. Without the bucket, give --to-time a time that this host has"
+                )));
+            }
+            Err(error) => ((None, None), Some(error.with_cause())),
+        };
         let folder = Folder::new(dir, &id);
-        let (local, archive) = (folder.entries()?, folder.archive());
-        let is_here =
-            time.is_some() && !backups(&local).is_empty() && history::locate(&[&archive], time).is_ok();
-        let bucket = if is_here { None } else { Bucket::from_options(options)?.map(|root| root.folder(&id)) };
-        let remote = bucket.as_ref().map(Bucket::list).transpose()?.unwrap_or_default();
-        if let Some(bucket) = &bucket {
-            mirror::download(bucket, &remote, time, scratch.path())?;
-        }
-        let copies = Copies { folder, local, remote, bucket };
-        let moment = history::locate(&[&archive, &scratch.path().join(ARCHIVE_DIR)], time);
-        let moment = moment.map_err(|error| copies.out_of_range_error(&error, time))?;
-        let (contents, authorities) = copies.keys(moment.time, scratch.path())?;
+        let catalog = Catalog::new(&Local::read(&folder)?, &remote.unwrap_or_default());
+        let copies = Copies { wanted, folder, bucket, catalog, scratch: scratch.path() };
+        let (stored, moment) = copies.find().map_err(|error| match &unreachable {
+            Some(why) => Error::Refused(format!("{}\nThe bucket may have more: {why}", error.with_cause())),
+            None => error,
+        })?;
+        let (contents, authorities) = copies.keys(stored, moment.time)?;
         let (archive, to) =
             (format!("--archive={}", moment.folder.display()), format!("--to-time={}", moment.time));
-        let tool = ["restore".into(), archive].into_iter().chain(time.map(|_| to)).collect();
+        let tool = ["restore".into(), archive].into_iter().chain(wanted.time.map(|_| to)).collect();
         Ok(Self { contents, authorities, time: moment.time, tool, _scratch: scratch })
     }
 }
 
-/// The cluster that this host was a master of before its reset.
-fn previous_cluster_id() -> Option<String> {
-    fs::read_to_string(previous_cluster::FILE).ok().map(|identity| folder::id(identity.trim()))
+/// The cluster that this host is a master of, or was before its reset.
+fn own_cluster_id() -> Option<String> {
+    let present = previous_cluster::identity(&HostPaths::standard().config.join("pki"));
+    present
+        .or_else(|| fs::read_to_string(previous_cluster::FILE).ok())
+        .map(|identity| folder::id(identity.trim()))
 }
 
 fn only_cluster(dir: &Path, bucket: Option<&Bucket>) -> Result<String> {
     let local = fs::read_dir(dir).into_iter().flatten().flatten();
     let local = local.map(|entry| entry.file_name().to_string_lossy().into_owned());
-    let remote = bucket.map(Bucket::list).transpose()?.unwrap_or_default();
+    let (remote, _) = bucket.map(Bucket::list).transpose()?.unwrap_or_default();
     let remote = remote.iter().filter_map(|object| Some(object.key.split_once('/')?.0.to_owned()));
     let mut ids: BTreeSet<String> = local.chain(remote).filter(|name| folder::is_id(name)).collect();
     let paths = describe_locations(dir, bucket);
@@ -122,43 +173,211 @@ fn describe_locations(dir: &Path, bucket: Option<&Bucket>) -> String {
 
 fn no_backups_error(paths: &str) -> Error {
     Error::Refused(format!(
-        "there is no backup in {paths}: give the location with --backup-dir or --backup-s3-bucket, and the cluster \
-         with --cluster; or restore a file written by trireme backup"
+        "there is no backup in {paths}: mount its disk, or give the location with --backup-dir or --backup-s3-bucket, and \
+         the cluster with --cluster; or restore a file written by trireme backup"
     ))
 }
 
-impl Copies {
-    fn all(&self) -> Vec<Entry> {
-        [&self.remote[..], &self.local].concat()
+fn warn(text: &str) {
+    let _ = crate::steps::print(&format!("warning: {text}\n"));
+}
+
+/// The archive folders of a history that may have `time`: those on this host first.
+fn sources(stored: &Stored, time: Option<Timestamp>) -> Vec<Source<'_>> {
+    let (continued, until) = &stored.continued;
+    let continued = if time.is_some_and(|time| time <= *until) { continued.as_slice() } else { &[] };
+    let local = by_member(&stored.local).into_iter().chain(by_member(continued)).map(|(key, files)| Source {
+        key,
+        objects: Vec::new(),
+        written: files.iter().map(|file| file.modified).max().unwrap_or_default(),
+    });
+    let mut folders: BTreeMap<_, Vec<&Object>> = BTreeMap::new();
+    for (key, object) in stored.remote.iter().filter_map(|object| Some((object.file.member()?, object))) {
+        folders.entry((object.history.is_none(), key)).or_default().push(object);
+    }
+    let remote = folders.into_iter().map(|((_, key), objects)| Source {
+        key,
+        written: objects.iter().map(|object| object.file.modified).max().unwrap_or_default(),
+        objects,
+    });
+    local.chain(remote).collect()
+}
+
+impl Copies<'_> {
+    /// Chooses the history, and finds the moment in it.
+    fn find(&self) -> Result<(&Stored, Moment)> {
+        if self.catalog.0.is_empty() {
+            return Err(self.no_backups_error());
+        }
+        let list = || self.catalog.list(Attempts::read(&self.folder).history.as_deref());
+        let candidates = match self.wanted.history {
+            Some(id) => vec![self.catalog.get(id).ok_or_else(|| {
+                Error::Refused(format!("the cluster has no history {id:?}, and nothing was changed. It has:\n{}", list()))
+            })?],
+            None => self.catalog.choose(self.wanted.time).ok_or_else(|| {
+                Error::Refused(format!(
+                    "the cluster has several histories, because a copy of it has run or its store was made anew. Nothing \
+                     was changed: choose one with --history ID\n{}",
+                    list()
+                ))
+            })?,
+        };
+        let mut first_error = None;
+        for stored in candidates {
+            match self.moment(stored) {
+                Ok(moment) => return Ok((stored, moment)),
+                Err(error) => first_error = first_error.or(Some(error)),
+            }
+        }
+        Err(first_error.unwrap_or_else(|| self.no_backups_error()))
     }
 
-    /// Returns the bucket from which to download the file `key`; `None` if this host has a copy of the file.
-    fn bucket_of(&self, key: &str) -> Option<&Bucket> {
-        self.bucket.as_ref().filter(|_| self.local.iter().all(|entry| entry.key != key))
+    /// Finds a member's folder that can be replayed to the wanted time. A folder that fails is passed over only if
+    /// another one has the same changes.
+    fn moment(&self, stored: &Stored) -> Result<Moment> {
+        let time = self.wanted.time;
+        let (mut views, mut ends, mut failures) = (Vec::new(), Vec::new(), Vec::new());
+        for (number, source) in sources(stored, time).iter().enumerate() {
+            let place = self.scratch.join(format!("{}-{number}", stored.id));
+            let fetched =
+                self.fetch(source, &place).and_then(|folder| Ok((check::view(&folder, &place)?, folder)));
+            let (view, folder) = match fetched {
+                Ok(fetched) => fetched,
+                Err(error) => {
+                    failures.push((source.written, error));
+                    continue;
+                }
+            };
+            let located = history::locate(&[&view], time).map(|moment| Moment { folder, ..moment });
+            views.push(view);
+            match located {
+                Ok(moment) if time.is_none() => ends.push(moment),
+                Ok(moment) => match check::replay(&moment.folder, time, self.scratch) {
+                    Ok(()) => return Ok(moment),
+                    Err(fault) => failures.push((moment.time, fault.into())),
+                },
+                Err(_) => {}
+            }
+        }
+        if let Some(moment) = self.latest(ends, &mut failures)? {
+            return Ok(moment);
+        }
+        let why = match (
+            failures.into_iter().next(),
+            history::locate(&Vec::from_iter(views.iter().map(PathBuf::as_path)), time),
+        ) {
+            (Some((_, error)), _) => return Err(error),
+            (None, located) => located.err().map(|error| error.to_string()).unwrap_or_default(),
+        };
+        Err(self.out_of_range_error(stored, &why))
+    }
+
+    /// The latest of the folders' ends that can be replayed. Fails if a folder that has failed may have later changes.
+    fn latest(
+        &self,
+        mut ends: Vec<Moment>,
+        failures: &mut Vec<(Timestamp, Error)>,
+    ) -> Result<Option<Moment>> {
+        ends.sort_by_key(|moment| std::cmp::Reverse(moment.time));
+        for moment in ends {
+            if let Err(fault) = check::replay(&moment.folder, None, self.scratch) {
+                failures.push((moment.time, fault.into()));
+                continue;
+            }
+            let Some((_, error)) =
+                failures.iter().find(|(written, _)| before(*written, WRITE_LAG) > moment.time)
+            else {
+                return Ok(Some(moment));
+            };
+            return Err(Error::Refused(format!(
+                "{}. Nothing was changed. The rest of the archive ends earlier, and --to-time {} restores it",
+                error.with_cause(),
+                moment.time
+            )));
+        }
+        Ok(None)
+    }
+
+    /// Returns the path of a member's folder, after downloading what is needed of it into `place`.
+    fn fetch(&self, source: &Source<'_>, place: &Path) -> Result<PathBuf> {
+        let Some(bucket) = self.bucket.as_ref().filter(|_| !source.objects.is_empty()) else {
+            return Ok(self.folder.path.join(source.key));
+        };
+        for (key, objects) in download::files_needed(&source.objects, self.wanted.time) {
+            download::fetch(bucket, &self.wanted.identities, &objects, &place.join(key))?;
+        }
+        Ok(place.join(source.key))
+    }
+
+    /// The bucket and the object of a backup that this host lacks.
+    fn object_of(&self, backup: &Entry) -> Option<(&Bucket, &Object)> {
+        let is_here = self.catalog.0.iter().any(|stored| stored.local.contains(backup));
+        let object =
+            self.catalog.0.iter().flat_map(|stored| &stored.remote).find(|object| object.file == *backup);
+        self.bucket.as_ref().zip(object).filter(|_| !is_here)
+    }
+
+    fn open(&self, backup: &Entry) -> Result<(Contents, PkiFiles)> {
+        let Some((bucket, object)) = self.object_of(backup) else {
+            return file::unpack(&self.folder.path.join(&backup.key), None);
+        };
+        let copy = self.scratch.join("backup.tar");
+        download::fetch(bucket, &self.wanted.identities, &[object], &copy)?;
+        file::unpack(&copy, None)
+    }
+
+    /// The backups of some histories or, if they have none, of all. Of two copies, this host's is taken.
+    fn backups_of(&self, histories: &[&Stored]) -> Vec<Entry> {
+        let of = |histories: &[&Stored]| -> Vec<Entry> {
+            let files =
+                histories.iter().flat_map(|stored| stored.files()).filter(|file| file.backup().is_some());
+            let mut seen = BTreeSet::new();
+            files.filter(|file| seen.insert(file.key.clone())).cloned().collect()
+        };
+        Some(of(histories))
+            .filter(|found| !found.is_empty())
+            .unwrap_or_else(|| of(&Vec::from_iter(&self.catalog.0)))
+    }
+
+    /// The contents and CAs of the newest backup that opens.
+    fn newest(&self, stored: &Stored) -> Result<(String, Contents, PkiFiles)> {
+        let (pool, mut first_error) = (self.backups_of(&self.catalog.successors(stored)), None::<Error>);
+        for backup in newest_first(&pool, Timestamp::now()) {
+            match self.open(backup.entry) {
+                Ok((contents, authorities)) => {
+                    if let Some(error) = first_error {
+                        warn(&format!(
+                            "{}. The CAs and settings are those of {:.0}",
+                            error.with_cause(),
+                            backup.created_at
+                        ));
+                    }
+                    return Ok((backup.entry.key.clone(), contents, authorities));
+                }
+                Err(error) => first_error = first_error.or(Some(error)),
+            }
+        }
+        Err(first_error.unwrap_or_else(|| self.no_backups_error()))
     }
 
     /// The newest backup's contents and CAs, plus the encryption keys that were in use at `time`.
-    fn keys(&self, time: Timestamp, scratch: &Path) -> Result<(Contents, PkiFiles)> {
-        let open = |key: &str| {
-            let path: PathBuf = match self.bucket_of(key) {
-                Some(bucket) => {
-                    let copy = scratch.join("backup.tar");
-                    mirror::fetch(bucket, &[key], &copy).map(|()| copy)?
-                }
-                None => self.folder.path.join(key),
-            };
-            file::unpack(&path, None)
-        };
-        let all = self.all();
-        let backups = backups(&all);
-        let newest = backups
-            .last()
-            .ok_or_else(|| no_backups_error(&describe_locations(&self.folder.path, self.bucket.as_ref())))?;
-        let (contents, mut authorities) = open(&newest.entry.key)?;
+    fn keys(&self, stored: &Stored, time: Timestamp) -> Result<(Contents, PkiFiles)> {
+        let (newest, contents, mut authorities) = self.newest(stored)?;
+        // Before a history's first backup, the keys are in those of its ancestors.
+        let own = self.backups_of(&[stored]);
+        let has_earlier = backups(&own).first().is_some_and(|backup| backup.created_at <= time);
+        let pool = if has_earlier { own } else { self.backups_of(&[]) };
         for backup in
-            encryption::backups_around(&backups, time).iter().filter(|one| one.entry.key != newest.entry.key)
+            encryption::backups_around(&backups(&pool), time).iter().filter(|one| one.entry.key != newest)
         {
-            let Some(older) = file::encryption(&open(&backup.entry.key)?.1).map(str::to_owned) else {
+            let opened = self.open(backup.entry).inspect_err(|error| {
+                warn(&format!(
+                    "{}. Secrets under a key that only this backup has stay unreadable",
+                    error.with_cause()
+                ));
+            });
+            let Some(older) = opened.ok().and_then(|(_, files)| file::encryption(&files).map(str::to_owned))
+            else {
                 continue;
             };
             match authorities.iter_mut().find(|(name, _)| name == admin::ENCRYPTION_CONFIG_FILE) {
@@ -169,23 +388,24 @@ impl Copies {
         Ok((contents, authorities))
     }
 
-    /// Builds the error for a `time` to which the cluster cannot be restored. It suggests the closest backup.
-    fn out_of_range_error(&self, error: &BackupError, time: Option<Timestamp>) -> Error {
-        let all = self.all();
-        let backups = backups(&all);
-        let closest = backups
-            .iter()
-            .rfind(|backup| time.is_none_or(|time| backup.created_at <= time))
-            .or(backups.first());
-        let Some(backup) = closest else {
-            return no_backups_error(&describe_locations(&self.folder.path, self.bucket.as_ref()));
-        };
-        let key = &backup.entry.key;
-        let local = || self.folder.path.join(key).display().to_string();
-        let file = self.bucket_of(key).map_or_else(local, |bucket| bucket.url(key));
+    fn no_backups_error(&self) -> Error {
+        no_backups_error(&describe_locations(&self.folder.path, self.bucket.as_ref()))
+    }
+
+    /// Builds the error for a time that a history's archive lacks. It suggests the closest backup.
+    fn out_of_range_error(&self, stored: &Stored, why: &str) -> Error {
+        let pool = self.backups_of(&[stored]);
+        let backups = backups(&pool);
+        let earlier =
+            backups.iter().rfind(|backup| self.wanted.time.is_none_or(|time| backup.created_at <= time));
+        let Some(backup) = earlier.or(backups.first()) else { return self.no_backups_error() };
+        let local = || self.folder.path.join(&backup.entry.key).display().to_string();
+        let file =
+            self.object_of(backup.entry).map_or_else(local, |(bucket, object)| bucket.url(&object.key));
+        let other_time =
+            if self.wanted.time.is_some() { "choose another time or --to-time latest, or " } else { "" };
         Error::Refused(format!(
-            "{error}. Nothing was changed: choose another time or --to-time latest, or restore the backup of {:.0} \
-             with trireme restore {file}",
+            "{why}. Nothing was changed: {other_time}restore the backup of {:.0} with trireme restore {file}",
             backup.created_at
         ))
     }

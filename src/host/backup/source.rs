@@ -4,7 +4,12 @@ use std::path::{Path, PathBuf};
 
 use jiff::Timestamp;
 
-use super::{folder, recovery::Recovery, time};
+use super::{
+    age::Identities,
+    folder,
+    recovery::{Recovery, Wanted},
+    time,
+};
 use crate::{Result, config::options::Options};
 
 /// The backup or the point in time to restore.
@@ -23,6 +28,13 @@ pub struct RestoreSource {
     /// and only one cluster has backups, that cluster is restored.
     #[arg(long, value_name = "ID", conflicts_with = "file")]
     pub cluster: Option<String>,
+    /// History to restore with --to-time. It is needed if a copy of the cluster has run at the same time as the
+    /// original; restore then lists the histories.
+    #[arg(long, value_name = "ID", conflicts_with = "file")]
+    pub history: Option<String>,
+    /// File with the private key that decrypts the bucket's objects, as age-keygen writes it (repeatable).
+    #[arg(long, alias = "identity-file", value_name = "FILE")]
+    pub identity: Vec<PathBuf>,
 }
 
 /// The value of `--to-time`.
@@ -39,15 +51,16 @@ fn parse_target_time(text: &str) -> std::result::Result<TargetTime, String> {
 }
 
 impl RestoreSource {
-    /// Locates and verifies the backup, and unpacks it next to the store's directory.
+    /// Locates the backup, unpacks it into a temporary directory near the store's, and loads it once. Changes
+    /// nothing else.
     pub(crate) fn open(&self, options: &Options, store: &Path) -> Result<Recovery> {
-        let (cluster, scratch) = (self.cluster.as_deref(), folder::temp_dir_beside(store)?);
-        match (&self.file, self.to_time) {
-            (Some(file), _) => Recovery::from_file(file, options, scratch),
-            (None, Some(TargetTime::Time(time))) => {
-                Recovery::from_archive(Some(time), cluster, options, scratch)
-            }
-            (None, _) => Recovery::from_archive(None, cluster, options, scratch),
-        }
+        let (identities, scratch) = (Identities::new(&self.identity)?, folder::temp_dir_beside(store)?);
+        let time = match (&self.file, self.to_time) {
+            (Some(file), _) => return Recovery::from_file(file, &identities, options, scratch),
+            (None, Some(TargetTime::Time(time))) => Some(time),
+            (None, _) => None,
+        };
+        let (cluster, history) = (self.cluster.as_deref(), self.history.as_deref());
+        Recovery::from_archive(&Wanted { time, cluster, history, identities }, options, scratch)
     }
 }

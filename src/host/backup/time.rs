@@ -5,7 +5,7 @@ use std::{str::FromStr, time::Duration};
 use jiff::{Timestamp, civil::DateTime, tz::TimeZone};
 use serde::{Deserialize, Serialize};
 
-/// A duration in Go's notation, such as `1h30m`.
+/// A duration in Go's notation, such as `1h30m`, in which days and weeks are units too.
 #[derive(Clone, Debug, Deserialize, Serialize)]
 #[serde(try_from = "String", into = "String")]
 pub struct Period {
@@ -17,7 +17,7 @@ impl FromStr for Period {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
-        Ok(Self { duration: serve::flags::duration(text)?, text: text.into() })
+        Ok(Self { duration: duration(text)?, text: text.into() })
     }
 }
 
@@ -35,6 +35,24 @@ impl From<Period> for String {
     }
 }
 
+/// Parses a duration. Weeks come first, then days, then Go's units.
+fn duration(text: &str) -> Result<Duration, String> {
+    let invalid = || format!("invalid duration {text:?}: expected for example 90s, 1h30m, 7d or 2w");
+    let (mut rest, mut total) = (text, Duration::ZERO);
+    for (unit, days) in [('w', 7), ('d', 1)] {
+        if let Some((number, tail)) = rest.split_once(unit) {
+            let is_number = number.bytes().all(|byte| byte.is_ascii_digit() || byte == b'.');
+            let hours = serve::flags::duration(&format!("{number}h")).ok().filter(|_| is_number);
+            total = total.saturating_add(hours.ok_or_else(invalid)?.saturating_mul(days * 24));
+            rest = tail;
+        }
+    }
+    if rest.is_empty() && !text.is_empty() {
+        return Ok(total);
+    }
+    Ok(total.saturating_add(serve::flags::duration(rest).map_err(|_| invalid())?))
+}
+
 /// A clap value parser for a time in the past.
 pub(crate) fn parse_past_time(text: &str) -> Result<Timestamp, String> {
     parse(text, Timestamp::now(), &TimeZone::system())
@@ -42,7 +60,7 @@ pub(crate) fn parse_past_time(text: &str) -> Result<Timestamp, String> {
 
 /// Parses `text` as a time with a UTC offset, as a local time in `zone`, or as a duration before `now`.
 fn parse(text: &str, now: Timestamp, zone: &TimeZone) -> Result<Timestamp, String> {
-    let ago = || serve::flags::duration(text).ok().map(|duration| before(now, duration));
+    let ago = || duration(text).ok().map(|duration| before(now, duration));
     let local = || zone.to_timestamp(text.parse::<DateTime>().ok()?).ok();
     match text.parse().ok().or_else(ago).or_else(local) {
         Some(time) if time <= now => Ok(time),
@@ -71,6 +89,17 @@ pub(crate) fn age(time: Timestamp, now: Timestamp) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn days_and_weeks_are_units() {
+        for (text, hours) in [("0", 0), ("7d", 168), ("1.5d", 36), ("2w", 336), ("1w1d1h", 193), ("120m", 2)]
+        {
+            assert_eq!(duration(text), Ok(Duration::from_secs(hours * 3600)), "{text}");
+        }
+        for text in ["", "d", "7", "7days", "1h2d", "1d1w", "-1d", "daily"] {
+            assert!(duration(text).unwrap_err().contains("7d"), "{text}");
+        }
+    }
 
     #[test]
     fn times_are_absolute_local_or_relative() {

@@ -6,7 +6,7 @@ use tokio::runtime::Handle;
 
 use crate::{
     Error, Result, Steps,
-    backup::{file, schedule::Schedule},
+    backup::{cleanup, file, round::Round},
     config::{components::Role, setup::Setup},
 };
 
@@ -19,6 +19,16 @@ pub struct BackupFlags {
     /// Do only the scheduled work that is due. The master's agent uses this flag.
     #[arg(long, hide = true, conflicts_with = "file")]
     pub scheduled: bool,
+    /// Make no backup, and list the cluster's histories on this master and in the bucket. A restore, a recovery or
+    /// a copy of the cluster starts another history.
+    #[arg(long, conflicts_with_all = ["file", "scheduled"])]
+    pub list: bool,
+    /// Make no backup, and delete the files of another history from this master and from the bucket.
+    #[arg(long, value_name = "ID", conflicts_with_all = ["file", "scheduled", "list"])]
+    pub delete_history: Option<String>,
+    /// Delete the history even if its cluster may still be running, or may be the original of this one.
+    #[arg(long, requires = "delete_history")]
+    pub force: bool,
 }
 
 /// Saves the cluster of this master.
@@ -29,12 +39,11 @@ pub(crate) fn backup(flags: &BackupFlags, steps: &Steps, handle: &Handle) -> Res
             "a worker does not have the cluster's state: run this on a master".into(),
         ));
     }
-    match &flags.file {
-        Some(file) => to_file(&setup, file, steps, handle),
-        None => {
-            let paths = Schedule::read()?.run(flags.scheduled, steps, handle)?;
-            Ok(paths.iter().map(|place| format!("saved   {place}\n")).collect())
-        }
+    match (&flags.file, &flags.delete_history) {
+        (Some(file), _) => to_file(&setup, file, steps, handle),
+        (None, Some(id)) => cleanup::delete(&Round::read()?, id, flags.force, handle),
+        (None, None) if flags.list => cleanup::list(&Round::read()?),
+        (None, None) => Round::read()?.run(flags.scheduled, steps, handle),
     }
 }
 
@@ -42,7 +51,8 @@ fn to_file(setup: &Setup, file: &Path, steps: &Steps, handle: &Handle) -> Result
     if file.exists() {
         return Err(Error::Refused(format!("{} exists: name another file", file.display())));
     }
-    let part = file.with_added_extension("part");
+    // This file is replaced if it exists, so its name must not be one that the operator uses.
+    let part = file.with_added_extension("trireme-part");
     let size = steps.step("save", |_| file::save(setup, &part, file, || Ok(()), handle))?;
     Ok(format!(
         "\n{} holds the whole cluster in {size} bytes, including its Secrets and CA keys: keep it private. trireme \

@@ -1,4 +1,5 @@
-# Backups go to an S3 bucket, from which a fresh host restores the cluster. Needs SeaweedFS's weed (conda-forge) in the PATH.
+# Backups go to an S3 bucket, encrypted, beside those of copies; a fresh host restores from it. Needs SeaweedFS's weed in the PATH.
+# With TRIREME_PREVIOUS, a cluster of the last release is upgraded too.
 
 . tests/hosts.d/cluster.sh
 
@@ -6,7 +7,7 @@ doctor() { on h1 trireme doctor 2>&1 || true; } # a single master is always repo
 shell() { ip netns exec $switch weed shell -master $gateway:9333 <<<"$1"; }
 secret=$(head -c 15 /dev/urandom | base64)
 bucket=(--backup-s3-bucket backups/site-1 --backup-s3-endpoint "https://$gateway:8334" --backup-s3-ca-file /shared/ca.crt
-    --backup-s3-interval 2s)
+    --backup-s3-interval 2s --backup-s3-part-size 5)
 
 s3() {
     local new="openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes"
@@ -25,9 +26,26 @@ credentials() { # credentials HOST SECRET
         <<<$'[default]\naws_access_key_id = backup\naws_secret_access_key = '"$2"
 }
 
+request() { # request PATH [OPTION…]
+    ip netns exec $switch curl --silent --fail-with-body --noproxy '*' --cacert "$shared/ca.crt" --user "backup:$secret" \
+        --aws-sigv4 aws:amz:us-east-1:s3 --header 'x-amz-content-sha256: UNSIGNED-PAYLOAD' "${@:2}" "https://$gateway:8334/$1"
+}
+objects() { request "backups?list-type=2" | grep -oP "(?<=<Key>)[^<]*$1[^<]*"; } # objects PATTERN
+own() { on "$1" trireme backup --list | awk '/this host/ { print $1 }'; } # own HOST: the ID of its history
+option() { on "$1" sed -i "/s3-age-recipients/d; /^backup:/a\\  $2" /etc/trireme/config.yaml; } # option HOST 'KEY: VALUE'
+isolated() { bridge -n $switch link set dev h1 isolated "$1" && bridge -n $switch link set dev h2 isolated "$1"; }
+
+large() { # makes the store larger than one part of an upload
+    local name
+    for name in a b c d e f; do
+        head -c 900000 /dev/urandom | on h1 kubectl create secret generic $name --from-file=key=/dev/stdin || return 1
+    done
+}
+
+with_packages age
 hosts h1 h2
 step "an S3 server" s3
-step "h1: trireme init" eval 'credentials h1 $secret && join_node h1 trireme init --endpoint $endpoint "${bucket[@]}"'
+step "h1: trireme init" eval 'credentials h1 $secret && join_node h1 trireme init --endpoint $endpoint --backup-keep 2 "${bucket[@]}"'
 step "doctor names a bucket that is missing" until_true 30 eval 'doctor | grep "uploads to the bucket fail.*NoSuchBucket"'
 step "uploads begin once it exists" eval 'shell "s3.bucket.create -name backups" &&
     until_true 30 eval "doctor | grep \"brought up to date\""'
@@ -42,11 +60,67 @@ head -c 400000 /dev/urandom | on h1 kubectl create secret generic one --from-fil
 first=$(date -u +%FT%T.%3NZ)
 on h1 kubectl create secret generic two >/dev/null
 step "uploads go on" until_true 30 eval 'sleep 2 && on h1 trireme backup'
+step "a large backup is uploaded in parts" eval 'large && on h1 trireme backup | tee $work/saved &&
+    request "$(grep -oP "(?<=s3://).*" $work/saved)" --head | grep -i "etag.*-[0-9]"'
+original=$(own h1)
+
+on h1 age-keygen 2>/dev/null >"$shared/identity"
+on h1 age-keygen 2>/dev/null >"$shared/other"
+recipient=$(on h1 age-keygen -y /shared/identity)
+step "a wrong recipient stops the uploads" eval 'option h1 "s3-age-recipients: ${recipient:0:40}" &&
+    refused "age rejects" on h1 trireme backup'
+step "so does a missing program" eval 'option h1 "s3-age-recipients: $recipient" && on h1 mv /usr/bin/age /root &&
+    refused "apt-get install age" on h1 trireme backup && on h1 mv /root/age /usr/bin'
+step "encrypted objects replace the plain ones" eval 'on h1 trireme backup | grep "s3://.*age$" &&
+    until_true 20 eval "! objects / | grep -v -e .age$ -e /masters/"'
+
+drill=("${bucket[@]}" --identity /shared/identity)
+step "h2: a restore needs the right identity" eval 'credentials h2 $secret && isolated on &&
+    refused "is encrypted" on h2 trireme restore --to-time latest "${bucket[@]}" &&
+    refused "another key" on h2 trireme restore --to-time latest "${bucket[@]}" --identity /shared/other'
+step "h2: a drill in another network, with the same bucket" on h2 trireme restore --to-time latest "${drill[@]}" --backup-keep 1
+step "it uploads nothing plain" refused "would upload plain ones" on h2 trireme backup
+step "the original takes a last write" eval 'option h2 "s3-age-recipients: $recipient" && on h2 trireme backup &&
+    on h1 kubectl create secret generic last && on h1 trireme backup && until_true 20 eval "[ \$(objects $original/backups | wc -l) = 2 ]"'
 step "h1 is lost with its disk" lose_power h1
-step "h2: a time before the archive begins is refused" eval 'credentials h2 $secret &&
-    refused "trireme restore s3://backups/site-1/" on h2 trireme restore --to-time 24h "${bucket[@]}"'
-saved=$(grep -o 's3://[^ ]*tar' "$work/refused")
-step "h2: trireme restore --to-time" on h2 trireme restore --to-time "$first" "${bucket[@]}"
+step "the copy leaves the original's objects alone" eval 'objects /$original/ >$work/before && on h2 trireme backup &&
+    on h2 trireme backup && objects /$original/ | diff $work/before - && [ "$(own h2)" != $original ] &&
+    refused "add --force" on h2 trireme backup --delete-history $original'
+step "h2: trireme reset" eval 'on h2 trireme reset --force && isolated off'
+step "the copy does not pass for the original" eval 'refused "choose one with --history" on h2 trireme restore --to-time latest "${drill[@]}" &&
+    grep "restored from $original" $work/refused'
+step "h2: a time before the archive begins is refused" refused "trireme restore s3://backups/site-1/" \
+    on h2 trireme restore --to-time 24h "${drill[@]}"
+saved=$(grep -o 's3://[^ ]*age' "$work/refused")
+step "h2: trireme restore --history has the last write" eval 'on h2 trireme restore --to-time latest --history $original "${drill[@]}" &&
+    on h2 kubectl get secret last'
+step "h2: a time from before the copy needs no choice" eval 'on h2 trireme reset --force && on h2 trireme restore --to-time "$first" "${drill[@]}"'
 step "the cluster is as it was then" eval 'on h2 kubectl get secret one && refused "not found" on h2 kubectl get secret two'
-step "h2: a backup in the bucket is restored" eval 'on h2 trireme reset --force && on h2 trireme restore $saved "${bucket[@]}" &&
-    refused "not found" on h2 kubectl get secret one'
+step "h2: a backup in the bucket is restored" eval 'on h2 trireme reset --force && on h2 trireme restore $saved "${drill[@]}" &&
+    on h2 kubectl get secret two && refused "not found" on h2 kubectl get secret last'
+
+disk="/var/lib/trireme/store /var/backups/trireme"
+stopped() { # stopped COMMAND…: runs it on h2 while the control plane is stopped
+    on h2 systemctl stop trireme && on h2 "$@" && on h2 systemctl start trireme && until_true 30 on h2 kubectl get --raw /readyz
+}
+begins() { # begins: h2's next backup is in a new history, which began as a copy of the last
+    on h2 trireme backup && on h2 trireme backup --list | grep "copy or a snapshot of a master of $last.*this host" && last=$(own h2)
+}
+step "a restart keeps the history" eval 'on h2 trireme backup && last=$(own h2) && stopped tar cPf /root/snapshot $disk &&
+    on h2 trireme backup && [ "$(own h2)" = $last ]'
+step "a snapshot of the disk begins another" eval 'stopped sh -c "rm -r $disk && tar xPf /root/snapshot" && begins'
+step "so does another machine" eval 'on h2 ip link set eth0 address 02:00:00:00:00:42 && begins'
+
+[ -n "${TRIREME_PREVIOUS:-}" ] || exit 0
+cp "$TRIREME_PREVIOUS" "$shared/previous.deb"
+deb=/shared/previous.deb hosts h3
+earlier=(--backup-s3-bucket backups/site-2 "${bucket[@]:2:6}" --backup-keep 2)
+step "h3: the last release uploads" eval 'credentials h3 $secret && join_node h3 trireme init "${earlier[@]}" &&
+    on h3 trireme backup && sleep 1 && on h3 trireme backup && objects site-2/.*/backups/ >$work/earlier'
+step "h3: trireme upgrade" eval 'on h3 dpkg --install /shared/trireme.deb && on h3 trireme upgrade --here'
+step "h2 joins it as a master" eval 'on h2 trireme reset --force && on h2 rm -f /etc/trireme/config.yaml &&
+    join_node h2 $(on h3 trireme token create --master) "${earlier[@]}"'
+step "the earlier backups expire, and each master keeps its own" eval 'for host in h3 h2 h3 h2; do on $host trireme backup; done &&
+    until_true 20 eval "! objects site-2 | grep -Ff $work/earlier && [ \$(objects site-2/.*/backups/ | wc -l) = 4 ]"'
+step "both have the same history, and there is no other" eval '[ "$(own h2)" = "$(own h3)" ] &&
+    [ "$(on h3 trireme backup --list | tee /dev/stderr | wc -l)" = 2 ]'

@@ -1,0 +1,143 @@
+//! The steps that bring a master's part of the bucket up to date. A pure function plans them.
+//!
+//! Invariants: it writes only into the master's history, and it uploads nothing that it would expire. The bucket has
+//! its own retention, so a file that is lost on the host stays there.
+
+use std::{
+    collections::BTreeSet,
+    path::{Path, PathBuf},
+};
+
+use raft::backup::history::Files;
+
+use super::{
+    age::Cipher,
+    folder::Entry,
+    local::{Local, Record},
+    remote::{BLOCK_BYTES, Object, Remote, record_key, split_block},
+    retention::{Owner, Retention},
+};
+
+/// Some implementations of age vary the size of the header by up to this.
+const HEADER_SLACK: u64 = 1024;
+
+/// The steps, in their order. Keys are relative to the cluster's folder.
+#[derive(Debug, Default, Eq, PartialEq)]
+pub(super) struct Plan {
+    /// Objects past their retention. They are deleted first, to free space in a full bucket.
+    pub(super) expired: Vec<String>,
+    /// Whether the master's record is written. It precedes any upload.
+    pub(super) has_record: bool,
+    /// Local files and blocks, each with its object's key.
+    pub(super) uploads: Vec<(Entry, String)>,
+    /// Objects that other objects replace once all uploads have succeeded.
+    pub(super) superseded: Vec<String>,
+}
+
+pub(super) fn plan(local: &Local, remote: &Remote, owner: &Owner, cipher: &Cipher) -> Plan {
+    let (id, record) = (&owner.record.history.id, &owner.record);
+    let files = local.files_of(id);
+    let retention = Retention::new(owner, &files, &remote.records, remote.now);
+    let records: Vec<&Record> =
+        remote.records.iter().filter(|one| one.history.id == *id).chain([record]).collect();
+    let (earlier_archive, earlier_backups): (Vec<&Object>, Vec<&Object>) =
+        remote.inherited(&records).into_iter().partition(|object| object.file.member().is_some());
+    let held: Vec<&Object> =
+        remote.objects.iter().filter(|one| one.is_in(id)).chain(earlier_backups).collect();
+    let written = owner.policy.archive.and(record.archive.as_deref());
+    let expired = |files: &[Entry]| -> BTreeSet<String> {
+        let backups = retention.backups(files, u64::MAX).into_iter();
+        backups.chain(retention.abandoned(files, written)).chain(retention.outdated(files)).collect()
+    };
+
+    let mut wanted = pieces(&files, owner);
+    let unwanted = expired(&[files_of(&held), wanted.clone()].concat());
+    wanted.retain(|piece| !unwanted.contains(&piece.key));
+    let missing = wanted.iter().filter(|piece| !held.iter().any(|object| holds(object, piece, cipher)));
+    let uploads: Vec<_> =
+        missing.map(|piece| (piece.clone(), format!("{id}/{}{}", piece.key, cipher.suffix))).collect();
+
+    let mut old = keys_of(&held, &expired(&files_of(&held)));
+    old.extend(keys_of(
+        &earlier_archive,
+        &retention.abandoned(&files_of(&earlier_archive), None).into_iter().collect(),
+    ));
+    old.extend(retention.records(&files_of(&held)).into_iter().map(record_key));
+    let is_replaced = |object: &Object| {
+        if wanted.iter().any(|piece| piece.key == object.file.key) {
+            return object.suffix != cipher.suffix;
+        }
+        object.file.member() == written && is_stale_block(&object.file.key, &wanted, &retention)
+    };
+    let stored = remote.record(id, &record.member).map(|stored| Record { token: None, ..stored.clone() });
+    Plan {
+        superseded: held.iter().filter(|one| is_replaced(one)).map(|object| object.key.clone()).collect(),
+        has_record: !uploads.is_empty() || stored.as_ref() != Some(record),
+        expired: old,
+        uploads,
+    }
+}
+
+fn files_of(objects: &[&Object]) -> Vec<Entry> {
+    objects.iter().map(|object| object.file.clone()).collect()
+}
+
+/// The keys of the objects that hold these files.
+fn keys_of(objects: &[&Object], files: &BTreeSet<String>) -> Vec<String> {
+    objects
+        .iter()
+        .filter(|object| files.contains(&object.file.key))
+        .map(|object| object.key.clone())
+        .collect()
+}
+
+/// The owner's files as they are stored, the most urgent first: its newest backup, its archive, and its other backups.
+fn pieces(files: &[Entry], owner: &Owner) -> Vec<Entry> {
+    let mut backups = owner.backups(files).into_iter().map(|backup| backup.entry.clone());
+    let mut pieces = Vec::from_iter(backups.next());
+    let written = owner.policy.archive.and(owner.record.archive.as_deref());
+    let own: Vec<&Entry> =
+        files.iter().filter(|file| written.is_some() && file.member() == written).collect();
+    let archived = Files::new(own.iter().map(|file| PathBuf::from(&file.key)));
+    for file in
+        archived.all().filter_map(|path| own.iter().find(|file| path.as_os_str() == file.key.as_str()))
+    {
+        let block = |number: u64| Entry {
+            key: format!("{}.{number:05}", file.key),
+            size: BLOCK_BYTES.min(file.size - number * BLOCK_BYTES),
+            modified: file.modified,
+        };
+        if Files::is_growing(Path::new(&file.key)) {
+            pieces.extend((0..file.size.div_ceil(BLOCK_BYTES)).map(block));
+        } else {
+            pieces.push((*file).clone());
+        }
+    }
+    pieces.extend(backups);
+    pieces
+}
+
+/// Whether an object has a piece's contents. A whole file never grows, so if it is shorter than its object, the host's
+/// copy is the damaged one.
+fn holds(object: &Object, piece: &Entry, cipher: &Cipher) -> bool {
+    let (size, slack) = (cipher.stored_size(piece.size), if cipher.is_plain() { 0 } else { HEADER_SLACK });
+    let fits = || {
+        if split_block(&piece.key).is_some() {
+            object.file.size == size
+        } else {
+            object.file.size + slack >= size
+        }
+    };
+    object.file.key == piece.key && object.suffix == cipher.suffix && fits()
+}
+
+/// Whether a block that the host no longer has is not needed: its file is complete, has begun anew, or is outdated.
+fn is_stale_block(key: &str, wanted: &[Entry], retention: &Retention<'_>) -> bool {
+    let Some(stem) = split_block(key).and_then(|(file, _)| file.strip_suffix(".part")) else { return false };
+    let first = stem.rsplit('-').next().and_then(|index| index.parse::<i64>().ok()).unwrap_or(i64::MAX);
+    let since = retention.archive_start();
+    wanted.iter().any(|piece| {
+        let is_same_file = piece.key.strip_prefix(stem).is_some_and(|rest| rest.starts_with(['-', '.']));
+        is_same_file || piece.base().is_some_and(|base| base.index >= first && Some(base.time) <= since)
+    })
+}
