@@ -13,7 +13,7 @@ use super::{
 };
 use crate::{
     archive::folder::{Listing, PARTIAL_SUFFIX, Segment},
-    mvcc::{revision::KeyRange, state::Values},
+    mvcc::{command::KeyValue, revision::KeyRange, state::Values},
     storage::{engine::Engine, schema, values::Disk},
 };
 use bytes::Bytes;
@@ -121,6 +121,31 @@ impl Moment {
         restore::fill(&target, &file, &never)?;
         Replay::new(target.engine(), &plan)?.run(goal, &plan, &never)?;
         values(target.engine(), wanted).map_err(|source| plan::read(scratch, source))
+    }
+
+    /// Calls `visit` for each change after this time, in order, with its time, its key, and its value unless
+    /// it is a deletion. Returns the time at which the folder ends or has its next gap.
+    ///
+    /// # Errors
+    ///
+    /// As [`Self::keys`].
+    pub fn later_changes(
+        &self,
+        scratch: &Path,
+        mut visit: impl FnMut(Timestamp, &str, Option<&Bytes>),
+    ) -> Result<Timestamp, BackupError> {
+        let (plan, never) = (plan::find(&self.folder, goal(Some(self.time)))?, CancellationToken::new());
+        let target = Target::begin(NewMember::alone(scratch.join("state")))?;
+        restore::fill(&target, &SnapshotFile::open(&plan.base.path, false)?, &never)?;
+        let timestamp = |time| Timestamp::from_millisecond(time).unwrap_or_default();
+        let mut observer = |time: i64, kv: &KeyValue| {
+            if let Some(key) = std::str::from_utf8(&kv.key).ok().filter(|_| time > self.time.as_millisecond())
+            {
+                visit(timestamp(time), key, (!kv.is_deletion()).then_some(&kv.value));
+            }
+        };
+        Replay::new(target.engine(), &plan)?.observed_by(&mut observer).run(Goal::Latest, &plan, &never)?;
+        Ok(timestamp(plan.end.time))
     }
 }
 

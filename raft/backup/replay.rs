@@ -16,6 +16,7 @@ use crate::{
         segment::{Header, Reader, Record},
     },
     mvcc::{
+        command::KeyValue,
         revision::Position,
         state::{self, Effects, State},
     },
@@ -33,6 +34,9 @@ use tokio_util::sync::CancellationToken;
 /// Commands applied in one batch.
 const BATCH_COMMANDS: usize = 512;
 
+/// Receives each changed key, with the time of the change in milliseconds since 1970.
+pub(super) type Observer<'a> = &'a mut dyn FnMut(i64, &KeyValue);
+
 /// A replay in progress.
 pub(crate) struct Replay<'a> {
     engine: &'a Engine,
@@ -45,6 +49,7 @@ pub(crate) struct Replay<'a> {
     complete_until: i64,
     /// The member whose segments are replayed.
     head: Option<Header>,
+    observer: Option<Observer<'a>>,
 }
 
 impl<'a> Replay<'a> {
@@ -54,7 +59,11 @@ impl<'a> Replay<'a> {
         let at = saved.applied.map_or(0, |id| id.index);
         let complete_until = state.time;
         let effects = Effects::default();
-        Ok(Self { engine, state, saved, at, effects, pending: 0, complete_until, head: None })
+        Ok(Self { engine, state, saved, at, effects, pending: 0, complete_until, head: None, observer: None })
+    }
+
+    pub(super) fn observed_by(self, observer: Observer<'a>) -> Self {
+        Self { observer: Some(observer), ..self }
     }
 
     /// Replays up to the goal, and returns the position reached.
@@ -167,7 +176,12 @@ impl<'a> Replay<'a> {
                     return Ok(true);
                 }
                 state::advance_time(&mut self.state, batch.time, &mut self.effects);
+                let known = self.effects.commits.len();
                 state::apply(&mut self.state, &Disk(self.engine), &command, &mut self.effects)?;
+                if let Some(observer) = &mut self.observer {
+                    let changes = self.effects.commits[known..].iter().flat_map(|commit| &commit.changes);
+                    changes.for_each(|change| observer(self.state.time, &change.kv));
+                }
             }
             self.pending += batch.commands.count;
         }
