@@ -1,32 +1,39 @@
 //! `trireme undo`: shows what was deleted or changed in a namespace since a time, and brings it back.
 
-use std::{io::IsTerminal, path::PathBuf};
+use std::{
+    collections::BTreeMap,
+    io::IsTerminal,
+    path::{Path, PathBuf},
+};
 
 use jiff::Timestamp;
+use serde_json::Value;
 use tokio::runtime::Handle;
 
 use crate::{
     Error, Result, Steps,
-    backup::{
-        folder::{Folder, temp_dir_beside},
-        time,
-    },
+    backup::{folder::Folder, time},
     cluster::api::connect,
     commands::reset::confirmed,
     config::{components::Role, options::Options, setup::Setup},
     steps::print,
     undo::{
-        cluster::Cluster,
-        object::{Id, is_terminating},
-        past::{Past, Source},
-        plan::{Action, Objects, Selection, Step, plan},
+        cluster::{Cluster, Outcome},
+        later::{self, Version},
+        object::{Id, is_terminating, text},
+        past::{self, Past, Source},
+        plan::plan,
+        report,
+        state::{Action, Selection, State, Step},
+        write,
     },
 };
 
 /// The flags of `trireme undo`.
 #[derive(clap::Args, Clone, Debug)]
 pub struct UndoFlags {
-    /// Restrict the undo to these kinds or objects, such as secrets or deployment/web.
+    /// Restrict the undo to these kinds or objects, such as secrets or deployment/web. An object that is named
+    /// is written even if the plan would skip it.
     #[arg(value_name = "KIND[/NAME]")]
     pub only: Vec<String>,
     /// Namespace in which to undo changes.
@@ -47,41 +54,72 @@ pub struct UndoFlags {
     pub encryption_provider_config: Option<PathBuf>,
 }
 
+/// The result of comparing the past with the present.
+struct Findings {
+    planned: Vec<Step>,
+    /// The text about the objects that were created since the given time, and then deleted or changed.
+    missed: String,
+    /// The protections that the whole namespace needs, whatever is selected.
+    protections: Vec<Step>,
+    /// The reason why the flags select no past state.
+    refusal: Option<String>,
+}
+
 /// Undoes the changes that the flags select. Fails if any object could not be restored.
 pub(crate) fn undo(flags: &UndoFlags, steps: &Steps, handle: &Handle) -> Result<String> {
     let setup = Setup::read().ok().filter(|setup| setup.host.role == Role::Master);
     let setup = setup
         .ok_or_else(|| Error::Refused("only masters have the archive: run this on one, as root".into()))?;
-    let Past { objects: mut past, unreadable } = read_past(flags, &setup, handle)?;
-    let (cluster, live) = handle.block_on(async {
+    let Past { objects, unreadable, later, gap } = read_past(flags, &setup, handle)?;
+    let last = later.iter().filter_map(|(id, versions)| Some((id.clone(), versions.last()?.value.clone())));
+    let mut state = State { past: objects, last: last.collect(), ..State::default() };
+    let cluster = handle.block_on(async {
         let client = connect(&setup.host.paths.config.join("admin.conf")).await?;
-        let mut cluster = Cluster::discover(client, &flags.namespace, &past).await?;
-        let live = cluster.read(&mut past).await;
-        Ok::<_, Error>((cluster, live))
+        let mut cluster = Cluster::discover(client, &flags.namespace, &state).await?;
+        cluster.read(&mut state).await.map(|()| cluster)
     })?;
-    let planned = selected_plan(flags, &cluster, &past, &live)?;
+    let findings = compare(flags, &cluster, state, &later);
     let unknown = unreadable
         .iter()
         .map(|key| format!("{key}: no encryption key of this master or its backups decrypts it"));
     let unknown = unknown.chain(cluster.failures.iter().map(|(what, why)| format!("{what}: {why}")));
-    let warnings: Vec<String> = unknown.map(|text| format!("cannot compare {text}\n")).collect();
-    print(&(format_step(flags, &planned) + &warnings.concat()))?;
-    let todo: Vec<&Step> = planned.iter().filter(|step| step.action != Action::Skip).collect();
+    let warnings: Vec<String> = unknown.map(|text| report::line(&format!("cannot compare {text}"))).collect();
+    let gap = gap.map(|why| format!("cannot tell what was created or has finished since: {why}\n"));
+    print(&(format_findings(flags, &findings) + &warnings.concat() + &gap.unwrap_or_default()))?;
+    if let Some(why) = findings.refusal {
+        return Err(Error::Refused(why));
+    }
     if flags.dry_run {
         return Ok(String::new());
     }
-    if !todo.is_empty() && !flags.yes {
-        confirm(todo.len(), flags.since)?;
+    let todo: Vec<&Step> = findings.planned.iter().filter(|step| step.action != Action::Skip).collect();
+    if !todo.is_empty() {
+        confirm(flags, todo.len())?;
+        // A duration would mean a later time in the next run.
+        print(&format!("If this is interrupted, run it again with --since {}\n", flags.since))?;
     }
-    let outcomes = handle.block_on(cluster.perform(&todo, &mut steps.progress()));
-    let row = |(step, outcome): (&&Step, &std::result::Result<String, String>)| match outcome {
-        Ok(remark) => (!remark.is_empty()).then(|| format!("{}: {remark}\n", step.id)),
-        Err(why) => Some(format!("failed: {}: {why}\n", step.id)),
+    let outcomes = handle.block_on(write::perform(&cluster, &todo, &mut steps.progress()));
+    conclude(flags, &todo, &outcomes, warnings.len())
+}
+
+/// Prints the outcomes, and returns the summary. `unknown` counts what could not be compared.
+fn conclude(
+    flags: &UndoFlags,
+    todo: &[&Step],
+    outcomes: &[Outcome<String>],
+    unknown: usize,
+) -> Result<String> {
+    let row = |(step, outcome): (&&Step, &Outcome<String>)| match outcome {
+        Ok(remark) => (!remark.is_empty()).then(|| report::line(&format!("{}: {remark}", step.id))),
+        Err(why) => Some(report::line(&format!("failed: {}: {why}", step.id))),
     };
-    print(&todo.iter().zip(&outcomes).filter_map(row).collect::<String>())?;
-    let done = outcomes.iter().flatten().count();
-    match todo.len() - done + warnings.len() {
-        0 if todo.is_empty() => Ok(String::new()),
+    let all = || todo.iter().zip(outcomes);
+    let unprotected = all().filter(|(step, outcome)| step.action == Action::Protect && outcome.is_err());
+    let unprotected: Vec<&Step> = unprotected.map(|(step, _)| *step).collect();
+    print(&(all().filter_map(row).collect::<String>() + &report::urgent(&unprotected)))?;
+    let done = all().filter(|(step, outcome)| step.action != Action::Protect && outcome.is_ok()).count();
+    match outcomes.iter().filter(|outcome| outcome.is_err()).count() + unknown {
+        0 if done == 0 => Ok(String::new()),
         0 => Ok(format!("{} back.\n", objects_are(done))),
         failed => Err(Error::Refused(format!(
             "{} back, {failed} failed. Remove the causes, then run undo again with --since {}",
@@ -107,54 +145,87 @@ fn read_past(flags: &UndoFlags, setup: &Setup, handle: &Handle) -> Result<Past> 
     }
     let encryption =
         flags.encryption_provider_config.clone().unwrap_or_else(|| pki.join(admin::ENCRYPTION_CONFIG_FILE));
-    let scratch = temp_dir_beside(&setup.host.paths.store)?;
+    let (scratch, _lock) = past::scratch_in(setup.host.paths.store.parent().unwrap_or(Path::new("/")))?;
     let source = Source { folder: &folder, encryption: &encryption, scratch: scratch.path() };
-    let past = source.read(&flags.namespace, flags.since, handle)?;
-    let state = match past.objects.get(&Id::core("Namespace", &flags.namespace)) {
-        None => "did not exist",
-        Some(namespace) if is_terminating(namespace) => "was already being deleted",
-        Some(_) => return Ok(past),
-    };
-    Err(Error::Refused(format!(
-        "the namespace {:?} {state} at {:.0}: choose a time between its creation and the mistake",
-        flags.namespace, flags.since
-    )))
+    source.read(&flags.namespace, flags.since, handle)
 }
 
-/// The plan for the objects that the command line selects.
-fn selected_plan(flags: &UndoFlags, cluster: &Cluster, past: &Objects, live: &Objects) -> Result<Vec<Step>> {
-    let is_idle =
-        |word: &&String| past.values().all(|object| cluster.choice(word, object) == Selection::Excluded);
-    if let Some(word) = flags.only.iter().find(is_idle) {
-        return Err(Error::Refused(format!(
-            "the namespace {} had no {word} at {:.0}: run the command without it and with --dry-run for a list",
-            flags.namespace, flags.since
-        )));
+/// Plans the objects that the command line selects, and looks for what a later time would bring back.
+fn compare(
+    flags: &UndoFlags,
+    cluster: &Cluster,
+    mut state: State,
+    later: &BTreeMap<Id, Vec<Version<Value>>>,
+) -> Findings {
+    let choice = |object: &Value| {
+        flags.only.iter().map(|word| cluster.choice(word, object)).max().unwrap_or(Selection::Included)
+    };
+    let selected = |state: &State| plan(state, |id| state.past.get(id).map_or(Selection::Excluded, choice));
+    let refusal = refusal(flags, cluster, &state);
+    let planned = if refusal.is_none() { selected(&state) } else { Vec::new() };
+    let mut missed = later::missed(later, &state);
+    missed.retain(|id, _| state.last.contains_key(*id));
+    state.past.extend(missed.iter().map(|(id, version)| ((*id).clone(), version.value.clone())));
+    let mut steps = selected(&state);
+    steps.retain(|step| step.action != Action::Skip && missed.contains_key(&step.id));
+    let group = |(time, ids): (Timestamp, Vec<&Id>)| {
+        let rows: Vec<&Step> = steps.iter().filter(|step| ids.contains(&&step.id)).collect();
+        let command = report::line(&report::command(&flags.namespace, time, &ids));
+        format!("{}  with: {command}\n", report::table(&rows))
+    };
+    let times = later::times(steps.iter().map(|step| (&step.id, missed[&step.id])).collect());
+    let mut protections = plan(&state, |_| Selection::Included);
+    protections.retain(|step| step.action == Action::Protect);
+    Findings { planned, missed: times.into_iter().map(group).collect(), protections, refusal }
+}
+
+/// The reason why the flags select no past state.
+fn refusal(flags: &UndoFlags, cluster: &Cluster, state: &State) -> Option<String> {
+    let UndoFlags { namespace, since, .. } = flags;
+    let is_idle = |word: &&String| {
+        state.past.values().all(|object| cluster.choice(word, object) == Selection::Excluded)
+    };
+    match state.past.get(&Id::core("Namespace", namespace)) {
+        None => Some(format!(
+            "the namespace {namespace:?} did not exist at {since:.0}: choose a time between its creation and the mistake"
+        )),
+        Some(past) if is_terminating(past) => Some(format!(
+            "the namespace {namespace:?} was already being deleted at {since:.0}: choose a time before {}",
+            text(past, "/metadata/deletionTimestamp")
+        )),
+        Some(_) => flags.only.iter().find(is_idle).map(|word| {
+            format!(
+                "the namespace {namespace} had no {word} at {since:.0}: run the command without it and with --dry-run \
+                 for a list"
+            )
+        }),
     }
-    let choice = |id: &Id| flags.only.iter().map(|word| cluster.choice(word, &past[id])).max();
-    Ok(plan(past, live, |id| choice(id).unwrap_or(Selection::Included)))
 }
 
-fn format_step(flags: &UndoFlags, planned: &[Step]) -> String {
-    let scope = format!("in the namespace {} since {:.0}", flags.namespace, flags.since);
-    let Some(width) = planned.iter().map(|step| step.id.to_string().len()).max() else {
-        return format!("There is nothing to undo {scope}.\n");
+fn format_findings(flags: &UndoFlags, findings: &Findings) -> String {
+    let (Findings { planned, missed, protections, refusal }, since) = (findings, flags.since);
+    let scope = format!("in the namespace {} since {since:.0}", flags.namespace);
+    let mut text = match report::table(&Vec::from_iter(planned)) {
+        table if !table.is_empty() => format!("Deleted or changed {scope}:\n\n{table}\n"),
+        _ if missed.is_empty() && refusal.is_none() => format!("There is nothing to undo {scope}.\n"),
+        _ => String::new(),
     };
-    let row = |step: &Step| {
-        let action = match step.action {
-            Action::Restore => "restore",
-            Action::Revert => "revert",
-            Action::Skip => "skip",
-        };
-        format!("  {action:<8} {:<width$}  {}", step.id, step.detail).trim_end().to_owned() + "\n"
-    };
-    format!("Deleted or changed {scope}:\n\n{}\n", planned.iter().map(row).collect::<String>())
+    if !missed.is_empty() {
+        text +=
+            &format!("Created {scope}, and then deleted or changed. These need a later time:\n\n{missed}");
+    }
+    let is_imminent = |step: &Step| flags.yes && planned.iter().any(|planned| planned.id == step.id);
+    text + &report::urgent(&Vec::from_iter(protections.iter().filter(|step| !is_imminent(step))))
 }
 
-fn confirm(count: usize, since: Timestamp) -> Result<()> {
+fn confirm(flags: &UndoFlags, count: usize) -> Result<()> {
+    if flags.yes {
+        return Ok(());
+    }
     if !std::io::stdin().is_terminal() {
         return Err(Error::Refused(format!(
-            "nothing was changed: there is no terminal to confirm. To continue, run undo with --since {since} --yes"
+            "nothing was changed: there is no terminal to confirm. To continue, run undo with --since {} --yes",
+            flags.since
         )));
     }
     if confirmed(&format!("{} to be written.", objects_are(count)))? {

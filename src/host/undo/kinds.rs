@@ -3,7 +3,10 @@
 
 use serde_json::{Value, json};
 
-use super::object::{Id, items, owners, set, text};
+use super::object::{CLAIM, Id, SNAPSHOT, SNAPSHOT_CONTENT, VOLUME, items, owners, set, text};
+
+/// The field manager of undo's writes.
+pub(super) const FIELD_MANAGER: &str = "trireme-undo";
 
 /// Kinds whose objects a controller recreates, each with the kind of the controlling owner (empty for any).
 const REGENERATED_KINDS: [(&str, &str); 8] = [
@@ -13,16 +16,17 @@ const REGENERATED_KINDS: [(&str, &str); 8] = [
     ("Job", "CronJob"),
     ("EndpointSlice", "Service"),
     ("EndpointSlice", "Endpoints"),
-    ("PersistentVolumeClaim", "Pod"),
+    (CLAIM, "Pod"),
     ("ResourceClaim", "Pod"),
 ];
 
 /// The restore order. The empty string stands for all other built-in kinds. Objects that pods use or that
 /// restrict pods come before workloads. Custom resources follow, so that their operators find the dependents.
 /// ResourceQuotas are last, because a quota rejects everything until its usage is computed.
-const RESTORE_ORDER: [&str; 14] = [
+const RESTORE_ORDER: [&str; 15] = [
     "Namespace",
-    "PersistentVolume",
+    CLAIM,
+    SNAPSHOT_CONTENT,
     "",
     "ReplicationController",
     "ReplicaSet",
@@ -71,7 +75,7 @@ const GENERATED_FIELDS: [Fields; 7] = [
     Fields { kind: "Pod", when: |_| true, pointers: &["/spec/ephemeralContainers"] },
     Fields { kind: "Pod", when: |pod| !has_explicit_node(pod), pointers: &["/spec/nodeName"] },
     Fields {
-        kind: "PersistentVolumeClaim",
+        kind: CLAIM,
         when: |_| true,
         pointers: &[
             "/metadata/annotations/pv.kubernetes.io~1bind-completed",
@@ -89,13 +93,14 @@ const GENERATED_FIELDS: [Fields; 7] = [
 ];
 
 /// Fields that are restored in a recreated object, but are immutable in an existing one.
-const IMMUTABLE_FIELDS: [Fields; 2] = [
+const IMMUTABLE_FIELDS: [Fields; 3] = [
     Fields {
         kind: "Service",
         when: |service| !matches!(text(service, "/spec/clusterIP"), "" | "None"),
         pointers: &["/spec/clusterIP", "/spec/clusterIPs", "/spec/healthCheckNodePort"],
     },
-    Fields { kind: "PersistentVolumeClaim", when: |_| true, pointers: &["/spec"] },
+    Fields { kind: CLAIM, when: |_| true, pointers: &["/spec"] },
+    Fields { kind: SNAPSHOT, when: |_| true, pointers: &["/spec"] },
 ];
 
 fn pointers(table: &'static [Fields], object: &Value) -> Vec<&'static str> {
@@ -128,17 +133,6 @@ pub(super) fn is_regenerated(object: &Value, service: Option<&Value>) -> bool {
         "Endpoints" | "EndpointSlice" if is_api => true,
         "Endpoints" => service.is_some_and(|service| service["spec"]["selector"].is_object()),
         _ => controller.is_some_and(is_listed),
-    }
-}
-
-/// Whether a Job or Pod had completed, and would run again if it were restored.
-pub(super) fn has_finished(object: &Value) -> bool {
-    let is_final =
-        |one: &Value| matches!(text(one, "/type"), "Complete" | "Failed") && one["status"] == "True";
-    match Id::of(object).builtin() {
-        "Job" => items(object, "/status/conditions").iter().any(is_final),
-        "Pod" => matches!(text(object, "/status/phase"), "Succeeded" | "Failed"),
-        _ => false,
     }
 }
 
@@ -175,6 +169,38 @@ pub(super) fn reverted(past: &Value, live: &Value) -> Value {
         set(&mut object, pointer, live.pointer(pointer));
     }
     object
+}
+
+/// Whether an interrupted undo has written `live`, but has not given its fields back to the managers of `past`.
+pub(super) fn lacks_managers(past: &Value, live: &Value) -> bool {
+    let is_ours = |entry: &Value| {
+        let mut fields = entry["fieldsV1"].clone();
+        set(&mut fields, "/f:metadata/f:ownerReferences", None);
+        entry["manager"] == FIELD_MANAGER && fields != json!({"f:metadata": {}})
+    };
+    let [past, live] = [past, live].map(|object| items(object, "/metadata/managedFields"));
+    !past.is_empty() && !past.iter().any(is_ours) && live.iter().any(is_ours)
+}
+
+/// If `refusal` is about an immutable field, returns the way to replace the object without losing data.
+///
+/// Only the message says so: the cause is `FieldValueInvalid` or `FieldValueForbidden`, as for any other invalid
+/// value.
+pub(super) fn replacement_advice(id: &Id, refusal: &str) -> Option<&'static str> {
+    let words = ["immutable", "cannot change", "may not change", "for fields other than"];
+    words.iter().any(|words| refusal.contains(words)).then(|| match id.builtin() {
+        kind if id.is_custom() || matches!(kind, "Namespace" | CLAIM | VOLUME) => {
+            "Deleting the object may delete its data: change its other fields back by hand"
+        }
+        "Service" => "Delete the object, then run undo again",
+        "Pod" | "Job" | "Deployment" | "DaemonSet" | "ReplicaSet" | "ReplicationController" => {
+            "Delete the object, if you can do without its pods' emptyDir and ephemeral volumes, then run undo again"
+        }
+        _ => {
+            "Delete the object with kubectl delete --cascade=orphan, which keeps its claims and other dependents, \
+             then run undo again"
+        }
+    })
 }
 
 /// If the API server's error `refusal` says that a cluster IP or node port is already allocated, returns the

@@ -1,8 +1,23 @@
 //! Helpers for API objects as JSON: identity, owners and differences.
 
-use std::{collections::BTreeSet, fmt};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    fmt,
+    sync::LazyLock,
+};
 
 use serde_json::Value;
+
+/// The objects of a namespace, the namespace itself, and the volumes and snapshot contents that it uses.
+pub(crate) type Objects = BTreeMap<Id, Value>;
+
+pub(super) const CLAIM: &str = "PersistentVolumeClaim";
+pub(super) const VOLUME: &str = "PersistentVolume";
+pub(super) const SNAPSHOT: &str = "VolumeSnapshot";
+pub(super) const SNAPSHOT_CONTENT: &str = "VolumeSnapshotContent";
+
+static BUILTIN_GROUPS: LazyLock<BTreeSet<String>> =
+    LazyLock::new(|| api::Catalog::builtin().iter().map(|resource| resource.group.clone()).collect());
 
 /// The identity of an object in its namespace. Unlike the UID, it survives deletion and recreation.
 #[derive(Clone, Debug, Eq, Ord, PartialEq, PartialOrd)]
@@ -33,7 +48,17 @@ impl Id {
         Self { group: group.into(), kind: text(value, "/kind").into(), name: name.into() }
     }
 
-    /// The kind if it is built in, otherwise an empty string: a custom resource may also be called Service.
+    /// Whether a CustomResourceDefinition defines the kind, as it does for some groups of Kubernetes' own.
+    pub(super) fn is_custom(&self) -> bool {
+        !BUILTIN_GROUPS.contains(&self.group)
+    }
+
+    /// Whether the object is storage outside the namespace, which is written only for its claim or snapshot.
+    pub(super) fn is_storage(&self) -> bool {
+        matches!(self.builtin(), VOLUME | SNAPSHOT_CONTENT)
+    }
+
+    /// The kind if its group is Kubernetes' own, otherwise an empty string: a custom resource may also be called Service.
     pub(super) fn builtin(&self) -> &str {
         let is_builtin = !self.group.contains('.') || self.group.ends_with(".k8s.io");
         if is_builtin { &self.kind } else { "" }
@@ -60,6 +85,20 @@ pub(super) fn items<'a>(value: &'a Value, pointer: &str) -> &'a [Value] {
 
 pub(super) fn owners(object: &Value) -> &[Value] {
     items(object, "/metadata/ownerReferences")
+}
+
+pub(super) fn uid(object: &Value) -> &str {
+    text(object, "/metadata/uid")
+}
+
+/// The keys of the map at a JSON pointer.
+pub(super) fn keys<'a>(value: &'a Value, pointer: &str) -> impl Iterator<Item = &'a str> + use<'a> {
+    value
+        .pointer(pointer)
+        .and_then(Value::as_object)
+        .into_iter()
+        .flat_map(|map| map.keys())
+        .map(String::as_str)
 }
 
 pub(crate) fn is_terminating(object: &Value) -> bool {

@@ -1,88 +1,98 @@
 //! A pure function that compares past and live objects, and plans the steps that undo the difference.
 
-use std::collections::BTreeMap;
-
-use serde_json::{Value, json};
+use serde_json::Value;
 
 use super::{
-    kinds,
-    object::{Id, differences, is_terminating, owners, set, text},
+    data_loss, kinds, live_state,
+    object::{CLAIM, Id, SNAPSHOT, differences, is_terminating, owners, set, text, uid},
+    state::{Action, Selection, State, Step},
+    volumes,
 };
 
-/// The objects of a namespace, the namespace itself, and the volumes of its claims.
-pub(crate) type Objects = BTreeMap<Id, Value>;
-
-/// What happens to one object.
-#[derive(Clone, Debug, Eq, PartialEq)]
-pub(crate) enum Action {
-    /// The object was deleted, and is recreated.
-    Restore,
-    /// The object was changed, and is reverted to its past content.
-    Revert,
-    /// The object was deleted or changed, and is left as it is.
-    Skip,
-}
-
-/// One object of a plan.
-#[derive(Clone, Debug)]
-pub(crate) struct Step {
-    pub(crate) id: Id,
-    pub(crate) action: Action,
-    /// The changed fields, or a note for the operator.
-    pub(crate) detail: String,
-    /// The object as it was.
-    pub(super) past: Value,
-}
-
-/// How the command line selects an object.
-#[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
-pub(crate) enum Selection {
-    Excluded,
-    /// Selected through its namespace or its kind.
-    Included,
-    Named,
-}
-
-/// The steps in the order in which they are performed.
-pub(crate) fn plan(past: &Objects, live: &Objects, choice: impl Fn(&Id) -> Selection) -> Vec<Step> {
-    let present = |id: &Id| live.get(id).filter(|object| !is_terminating(object));
-    let is_planned = |(id, object): &(&Id, &Value)| match id.builtin() {
-        "PersistentVolume" => false,
-        "Namespace" if present(id).is_none() => true,
-        _ => {
-            let service = past.get(&Id::core("Service", &id.name));
-            choice(id) != Selection::Excluded
-                && !is_terminating(object)
-                && !kinds::is_regenerated(object, service)
+/// The steps in the order in which they are performed. An object that is named is never skipped as a precaution.
+pub(crate) fn plan(state: &State, choice: impl Fn(&Id) -> Selection) -> Vec<Step> {
+    let is_planned = |id: &Id, object: &Value| match choice(id) {
+        _ if id.is_storage() => false,
+        _ if id.builtin() == "Namespace" && state.present(id).is_none() => true,
+        Selection::Excluded => false,
+        Selection::Named => true,
+        Selection::Included => {
+            // A claim can be terminating for months, with all its data.
+            let is_held_claim = id.builtin() == CLAIM && state.live.get(id).is_some_and(is_terminating);
+            let service = state.past.get(&Id::core("Service", &id.name));
+            (!is_terminating(object) || is_held_claim) && !kinds::is_regenerated(object, service)
         }
     };
-    let planned: BTreeMap<&Id, &Value> = past.iter().filter(is_planned).collect();
-    let will_exist = |id: &Id| present(id).is_some() || planned.contains_key(id);
+    let will_exist =
+        |id: &Id| state.present(id).is_some() || state.past.get(id).is_some_and(|past| is_planned(id, past));
     let mut steps = Vec::new();
-    for (&id, &object) in &planned {
-        match present(id) {
-            Some(now) => steps.extend(changed(&with_live_replicas(object, now, past), now, will_exist)),
-            None if kinds::has_finished(object) && choice(id) != Selection::Named => {
-                steps.push(step(object, Action::Skip, "it had finished: name it to run it again"));
-            }
-            None if id.builtin() == "PersistentVolumeClaim" => {
-                steps.extend(deleted_claim(object, past, live))
-            }
-            None => steps.push(step(object, Action::Restore, "")),
-        }
+    for (id, object) in state.past.iter().filter(|(id, object)| is_planned(id, object)) {
+        steps.extend(steps_of(object, choice(id) == Selection::Named, state, will_exist));
     }
-    steps.sort_by_key(|step| kinds::rank(&step.id));
+    for step in steps.iter_mut().filter(|step| step.action == Action::Restore) {
+        let doomed = state.live.get(&step.id).filter(|_| state.present(&step.id).is_none());
+        step.doomed = doomed.map(|live| uid(live).to_owned());
+    }
+    steps.sort_by_key(|step| (step.action != Action::Protect, kinds::rank(&step.id)));
     steps
 }
 
-fn step(past: &Value, action: Action, detail: &str) -> Step {
-    Step { id: Id::of(past), action, detail: detail.into(), past: past.clone() }
+/// The steps for one past object.
+fn steps_of(past: &Value, is_named: bool, state: &State, will_exist: impl Fn(&Id) -> bool) -> Vec<Step> {
+    let id = Id::of(past);
+    let live = state.present(&id);
+    let special = match id.builtin() {
+        CLAIM if is_terminating(past) && !is_named => {
+            let since = text(past, "/metadata/deletionTimestamp");
+            let detail = format!("it is being deleted since {since}: name it to keep it, with its data");
+            Some(vec![Step::new(past, Action::Skip, detail)])
+        }
+        CLAIM => volumes::claim(past, state),
+        SNAPSHOT if live.is_none() => Some(volumes::deleted_snapshot(past, is_named, state)),
+        _ => None,
+    };
+    special.unwrap_or_else(|| {
+        let step = match live {
+            Some(live) => changed(&with_live_replicas(past, live, state), live, will_exist),
+            None => Some(Step::new(past, Action::Restore, "")),
+        };
+        Vec::from_iter(step.map(|step| with_precautions(step, is_named, state)))
+    })
+}
+
+/// Marks a step that deletes data, and skips one that may do harm unless its object is named.
+fn with_precautions(mut step: Step, is_named: bool, state: &State) -> Step {
+    let loss = data_loss::caused_by(&step.past, state);
+    if let Some(loss) = &loss {
+        step.detail = [&step.detail, ". ", &loss.text].concat().trim_start_matches(". ").to_owned();
+    }
+    let detail = match live_state::held_state(&step.past, state.present(&step.id)) {
+        _ if is_named => return step,
+        _ if step.action == Action::Restore && would_run_again(&step, state) => {
+            "it had finished: name it to run it again".into()
+        }
+        Some(why) => format!("{why}: name it to write it anyway"),
+        None if loss.is_some_and(|loss| loss.has_claims) => {
+            format!("{}. Name it to accept that", step.detail)
+        }
+        None => return step,
+    };
+    Step { action: Action::Skip, detail, ..step }
+}
+
+/// Whether a deleted object had finished its work, then or since, and would not know that once it is restored.
+fn would_run_again(step: &Step, state: &State) -> bool {
+    if live_state::has_finished(&step.past) {
+        !state.keeps_status.contains(&(step.id.group.clone(), step.id.kind.clone()))
+    } else {
+        state.last.get(&step.id).is_some_and(live_state::has_finished)
+    }
 }
 
 /// Returns the past `object`, but with the replica count of `live` if an autoscaler controls that count.
-fn with_live_replicas(object: &Value, live: &Value, past: &Objects) -> Value {
+fn with_live_replicas(object: &Value, live: &Value, state: &State) -> Value {
     let (id, mut object) = (Id::of(object), object.clone());
-    let scalers = past.iter().filter(|(id, _)| id.builtin() == "HorizontalPodAutoscaler");
+    let scalers = state.past.iter().filter(|(id, _)| id.builtin() == "HorizontalPodAutoscaler");
     if scalers.map(|(_, scaler)| Id::of_owner(&scaler["spec"]["scaleTargetRef"])).any(|target| target == id) {
         set(&mut object, "/spec/replicas", live.pointer("/spec/replicas"));
     }
@@ -91,61 +101,20 @@ fn with_live_replicas(object: &Value, live: &Value, past: &Objects) -> Value {
 
 /// The step for an object that exists, if it has changed.
 fn changed(past: &Value, live: &Value, will_exist: impl Fn(&Id) -> bool) -> Option<Step> {
-    let (then, now) = (text(past, "/spec/volumeName"), text(live, "/spec/volumeName"));
-    if Id::of(past).builtin() == "PersistentVolumeClaim" && !then.is_empty() && then != now {
-        return Some(step(past, Action::Skip, &format!("it is a new claim, without the volume {then}")));
-    }
     let mut fields = differences(&kinds::reverted(past, live), live, "");
     let kept: Vec<Id> = owners(live).iter().map(Id::of_owner).collect();
     if owners(past).iter().map(Id::of_owner).any(|owner| will_exist(&owner) && !kept.contains(&owner)) {
         fields.push("metadata.ownerReferences".into());
+    }
+    if fields.is_empty() && kinds::lacks_managers(past, live) {
+        fields.push("metadata.managedFields".into());
     }
     let detail = match fields.len() {
         0 => return None,
         1..=3 => fields.join(", "),
         count => format!("{} and {} more", fields[..2].join(", "), count - 2),
     };
-    Some(step(past, Action::Revert, &detail))
-}
-
-/// Plans the steps that restore a deleted PersistentVolumeClaim. It gets its volume back if the volume was
-/// retained and no other claim has taken it.
-fn deleted_claim(claim: &Value, past: &Objects, live: &Objects) -> Vec<Step> {
-    let id = Id::core("PersistentVolume", text(claim, "/spec/volumeName"));
-    if id.name.is_empty() {
-        return vec![step(claim, Action::Restore, "")];
-    }
-    let (namespace, name) = (text(claim, "/metadata/namespace"), text(claim, "/metadata/name"));
-    let is_free = |volume: &Value| {
-        let holder = (text(volume, "/spec/claimRef/namespace"), text(volume, "/spec/claimRef/name"));
-        holder == ("", "") || holder == (namespace, name)
-    };
-    let is_retained = |volume: &Value| text(volume, "/spec/persistentVolumeReclaimPolicy") == "Retain";
-    let Some(volume) =
-        live.get(&id).or(past.get(&id)).filter(|volume| is_retained(volume) && is_free(volume))
-    else {
-        let mut claim = claim.clone();
-        set(&mut claim, "/spec/volumeName", None);
-        return vec![step(
-            &claim,
-            Action::Restore,
-            &format!("WITHOUT ITS DATA: the volume {} is gone or taken", id.name),
-        )];
-    };
-    // A reference without a UID reserves the volume for the next claim of that name.
-    let reference =
-        json!({"apiVersion": "v1", "kind": "PersistentVolumeClaim", "namespace": namespace, "name": name});
-    let mut volume = volume.clone();
-    set(&mut volume, "/spec/claimRef", Some(&reference));
-    let action = if live.get(&id).is_some_and(|live| !is_terminating(live)) {
-        Action::Revert
-    } else {
-        Action::Restore
-    };
-    vec![
-        step(&volume, action, &format!("reserved for the claim {name}")),
-        step(claim, Action::Restore, &format!("with its volume {}", id.name)),
-    ]
+    Some(Step::new(past, Action::Revert, detail))
 }
 
 #[cfg(test)]

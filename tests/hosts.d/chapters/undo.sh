@@ -1,10 +1,12 @@
-# A namespace is changed and deleted by mistake, and trireme undo brings it back into the running cluster.
+# A namespace is changed and deleted by mistake, and trireme undo brings it back into the running cluster. In a second one, undo
+# meets claims that are being deleted, finished work and a leader's lock.
 
 . tests/hosts.d/cluster.sh
 
-k() { on h1 kubectl --namespace shop "$@"; }
+namespace=shop
+k() { on h1 kubectl --namespace $namespace "$@"; }
 k_yaml() { { echo ---; cat; } | k "$@" --filename -; } # kubectl reads text that begins with a brace as JSON
-undo() { on h1 trireme undo --namespace shop "$@"; }
+undo() { on h1 trireme undo --namespace $namespace "$@"; }
 field() { k get "$1" --output "jsonpath={$2}"; }
 is() { [ "$(field "$1" "$2")" = "$3" ] || { echo "$1 has $2 = $(field "$1" "$2"), not $3"; return 1; }; }
 
@@ -50,10 +52,42 @@ says() { # says TEXT COMMAND…: the command must succeed and print TEXT
     "${@:2}" | tee "$work/said" && grep -qE "$1" "$work/said"
 }
 
+bank() { # a database with a claim for each pod, its leader's lock, a finished run and a Job that waits for a file
+    local shell='image: "trireme.local/pause:1", command: [/bin/sh, -c'
+    k_yaml apply <<<"
+{apiVersion: apiextensions.k8s.io/v1, kind: CustomResourceDefinition, metadata: {name: runs.example.com}, spec: {
+  group: example.com, scope: Namespaced, names: {kind: Run, plural: runs}, versions: [{name: v1, served: true, storage: true,
+  subresources: {status: {}}, schema: {openAPIV3Schema: {type: object, x-kubernetes-preserve-unknown-fields: true}}}]}}" &&
+        k wait --for=condition=Established crd/runs.example.com && k_yaml apply <<EOF &&
+{apiVersion: v1, kind: Namespace, metadata: {name: bank}}
+---
+{apiVersion: example.com/v1, kind: Run, metadata: {name: payout}}
+---
+{apiVersion: v1, kind: Endpoints, metadata: {name: db, annotations: {leader: db-0}}}
+---
+{apiVersion: batch/v1, kind: Job, metadata: {name: late}, spec: {template: {spec: {restartPolicy: Never,
+  containers: [{name: main, $shell, "until [ -e /dev/shm/end ]; do sleep 0.2; done"]}]}}}}
+---
+{apiVersion: apps/v1, kind: StatefulSet, metadata: {name: db}, spec: {selector: {matchLabels: {app: db}},
+  persistentVolumeClaimRetentionPolicy: {whenScaled: Delete, whenDeleted: Delete},
+  volumeClaimTemplates: [{metadata: {name: data}, spec: {accessModes: [ReadWriteOnce], resources: {requests: {storage: 1Mi}}}}],
+  template: {metadata: {labels: {app: db}}, spec: {containers: [{name: main, volumeMounts: [{name: data, mountPath: /data}],
+  $shell, "trap 'while [ -e /data/slow ]; do sleep 0.2; done; exit' TERM; sleep 9999 & wait"]}]}}}}
+EOF
+        k patch run/payout --subresource status --type merge --patch '{"status": {"conditions": [{"type": "Succeeded", "status": "True"}]}}' &&
+        k rollout status statefulset/db --timeout=60s && k exec db-0 -- sh -c 'echo kept >/data/file' &&
+        until_true 30 is job/late .status.ready 1
+}
+
+now() { date -u +%FT%T.%3NZ; }
+policy() { is "pv/$volume" .spec.persistentVolumeReclaimPolicy "$1"; }
+has_data() { until_true 40 k exec db-0 -- grep kept /data/file && is pvc/data-db-0 .spec.volumeName "$volume"; }
+follow() { on h1 sh -c "$(grep -o "$1" "$work/said") ${2:-}"; } # follow PATTERN [FLAG]: runs a command that undo has printed
+
 hosts h1
 step "h1: trireme init" join_node h1 trireme init
 step "a namespace with objects of many kinds" shop
-before=$(date -u +%FT%T.%3NZ) service=$(field service/web .spec.clusterIP) port=$(field service/web '.spec.ports[0].nodePort')
+before=$(now) service=$(field service/web .spec.clusterIP) port=$(field service/web '.spec.ports[0].nodePort')
 taken=$(field service/other .spec.clusterIP)
 step "nothing has changed yet" says "nothing to undo" undo --since "$before"
 step "a time before the archive begins is refused" refused "it begins at" undo --since 24h
@@ -82,3 +116,40 @@ step "the finished Job does not run again" refused "not found" k get job "done"
 step "the next apply has no conflict" k_yaml apply --server-side \
     <<<"{apiVersion: v1, kind: ConfigMap, metadata: {name: settings}, data: {colour: green}}"
 step "and is the only change that is left" says "^1 object is back" undo --since "$before" --yes
+
+namespace=bank early=$(now)
+step "a namespace with a database" bank
+before=$(now) volume=$(field pvc/data-db-0 .spec.volumeName) container=$(field pod/db-0 ..containerID)
+folder=/var/lib/kubelet/local-volumes/$volume
+step "a claim in use is deleted: a dry run says that it is urgent" eval 'k delete pvc data-db-0 --wait=false &&
+    says "URGENT" undo --since "$before" --dry-run && ! grep "WITHOUT" "$work/said" && policy Delete'
+step "undo binds it to its volume, and the pod goes on" eval 'says "keeps the reclaim policy Retain" undo --since "$before" --yes &&
+    policy Retain && is pvc/data-db-0 .metadata.deletionTimestamp "" && has_data && is pod/db-0 ..containerID "$container"'
+step "the printed command restores the policy; a new pod has the data" eval 'follow "kubectl patch.*" && policy Delete &&
+    k delete pod db-0 && has_data'
+step "the urgent command keeps the data, and undo does the rest" eval 'k delete pvc data-db-0 --wait=false &&
+    says URGENT undo --since "$before" --dry-run && follow "kubectl patch.*" && policy Retain &&
+    says "1 object is back" undo --since "$before" --yes && has_data && follow "kubectl patch.*" && policy Delete'
+
+step "the set grows, the leader changes, work ends and is pruned" eval 'k scale statefulset/db --replicas=2 &&
+    k annotate --overwrite endpoints/db leader=db-1 && k exec job/late -- touch /dev/shm/end && k wait --for=condition=Complete job/late &&
+    k delete job/late run/payout && k rollout status statefulset/db --timeout=60s'
+step "undo leaves all that, and says why" eval 'says "skip +statefulset.apps/db .*DELETES DATA.*data-db-1" undo --since "$before" --yes &&
+    [ "$(grep -c "^  skip" "$work/said")" = 4 ] && is statefulset/db .spec.replicas 2 &&
+    is endpoints/db .metadata.annotations.leader db-1 && [ -z "$(k get jobs,runs --output name)" ]'
+step "named objects are written" eval 'undo --since "$before" --yes run/payout endpoints/db && k get run/payout &&
+    is endpoints/db .metadata.annotations.leader db-0'
+step "a Secret that was created and deleted since is listed" eval 'k create secret generic brief --from-literal a=b &&
+    k delete secret brief && says "restore +secret/brief" undo --since "$before" --dry-run'
+step "the printed command brings it back" eval 'follow "trireme undo.*secret/brief.*" --yes && is secret/brief .data.a Yg=='
+step "a time before the namespace lists later ones" eval 'refused "did not exist" undo --since "$early" --yes && grep "with: " "$work/refused"'
+
+before=$(now)
+step "the set is deleted with its claims while a pod is slow to stop" eval 'k exec db-0 -- touch /data/slow && k delete statefulset db &&
+    until_true 20 eval "! k get pv --output yaml | grep data-db-1"'
+step "undo saves the one volume, and says that the other is deleted" eval 'says "data-db-1 +WITHOUT ITS DATA" undo --since "$before" --yes &&
+    on h1 rm "$folder/slow" && until_true 40 is statefulset/db .status.readyReplicas 2 && has_data'
+step "a retained volume without its directory is not started empty" eval 'k delete statefulset db --cascade=foreground &&
+    until_true 20 is "pv/$volume" .status.phase Released && on h1 mv "$folder" /var/tmp/moved &&
+    says "DIRECTORY IS MISSING on h1" undo --since "$before" --yes && until_true 30 eval "k get events | grep \"$volume is missing\"" &&
+    on h1 mv /var/tmp/moved "$folder" && has_data'

@@ -1,6 +1,12 @@
 //! Tests of plans, with past and live objects written as YAML.
 
+use serde_json::json;
+
 use super::*;
+use crate::undo::{object::Objects, report};
+
+mod data;
+mod running;
 
 /// Parses one `KIND NAME FIELDS…` per line. The fields are YAML, and `metadata` is merged.
 fn objects(lines: &[&str]) -> Objects {
@@ -23,8 +29,22 @@ fn lines(steps: &[Step]) -> Vec<String> {
 
 #[track_caller]
 fn check(past: &[&str], live: &[&str], expect: &[&str]) -> Vec<Step> {
-    let steps = plan(&objects(past), &objects(live), |_| Selection::Included);
+    let steps = plan(&state(past, live), |_| Selection::Included);
     assert_eq!(lines(&steps), expect);
+    steps
+}
+
+fn state(past: &[&str], live: &[&str]) -> State {
+    State { past: objects(past), live: objects(live), ..State::default() }
+}
+
+/// Checks the beginning of each line of the plan in which all objects are selected as `selection`.
+#[track_caller]
+fn begins(state: &State, selection: Selection, expect: &[&str]) -> Vec<Step> {
+    let steps = plan(state, |_| selection);
+    let lines = lines(&steps);
+    let fits = lines.iter().zip(expect).all(|(line, expect)| line.starts_with(expect));
+    assert!(fits && lines.len() == expect.len(), "{lines:#?}");
     steps
 }
 
@@ -96,31 +116,41 @@ fn finished_jobs_are_restored_only_when_named() {
     let job = "batch/v1/Job a status: {conditions: [{type: Complete, status: 'True'}]}";
     check(&[job], &[], &["Skip job.batch/a it had finished: name it to run it again"]);
     let choice = |id: &Id| if id.kind == "Job" { Selection::Named } else { Selection::Excluded };
-    let steps = plan(&objects(&[job, "Secret a", "Namespace shop"]), &Objects::new(), choice);
+    let steps = plan(&state(&[job, "Secret a", "Namespace shop"], &[]), choice);
     assert_eq!(lines(&steps), ["Restore namespace/shop", "Restore job.batch/a"]);
 }
 
 #[test]
-fn a_claim_gets_its_volume_back_if_that_was_retained() {
-    let claim = "PersistentVolumeClaim a spec: {volumeName: v}";
-    let volume = |policy: &str, holder: &str| {
-        let reference = format!("claimRef: {{namespace: shop, name: {holder}, uid: old}}");
-        format!("PersistentVolume v spec: {{persistentVolumeReclaimPolicy: {policy}, {reference}}}")
+fn objects_that_are_about_to_be_deleted_count_as_deleted() {
+    let (past, closing) =
+        (["Namespace shop", "Secret a"], "Namespace shop metadata: {deletionTimestamp: now}");
+    check(&past, &[closing, "Secret a"], &["Restore namespace/shop", "Restore secret/a"]);
+    let secret = owned("Secret a", "x.io/v1", "Database");
+    let steps =
+        check(&[&secret, "x.io/v1/Database a"], &[&secret], &["Restore secret/a", "Restore database.x.io/a"]);
+    assert!(steps[0].doomed.is_some() && steps[1].doomed.is_none());
+    let cycle = owned("Secret a", "v1", "Secret");
+    check(&[&cycle], &[&cycle], &[]);
+}
+
+#[test]
+fn an_interrupted_run_is_completed() {
+    let managed = |manager: &str, fields: &str| {
+        format!("Secret a metadata: {{managedFields: [{{manager: {manager}, fieldsV1: {{{fields}}}}}]}}")
     };
-    let (retained, with) = (volume("Retain", "a"), "Restore persistentvolumeclaim/a with its volume v");
-    let steps = check(
-        &[claim, &retained],
-        &[&retained],
-        &["Revert persistentvolume/v reserved for the claim a", with],
-    );
-    assert_eq!(steps[0].past["spec"]["claimRef"]["uid"], Value::Null);
-    check(&[claim, &retained], &[], &["Restore persistentvolume/v reserved for the claim a", with]);
-    let without = ["Restore persistentvolumeclaim/a WITHOUT ITS DATA: the volume v is gone or taken"];
-    check(&[claim, &retained], &[&volume("Retain", "other")], &without);
-    let steps = check(&[claim, &volume("Delete", "a")], &[], &without);
-    assert_eq!(steps[0].past["spec"], json!({}));
-    let new = "PersistentVolumeClaim a spec: {volumeName: w}";
-    check(&[claim], &[new], &["Skip persistentvolumeclaim/a it is a new claim, without the volume v"]);
+    let past = managed("helm", "'f:data': {}");
+    check(&[&past], &[&managed("trireme-undo", "'f:data': {}")], &["Revert secret/a metadata.managedFields"]);
+    check(&[&past], &[&managed("trireme-undo", "'f:metadata': {'f:ownerReferences': {}}")], &[]);
+}
+
+#[test]
+fn names_stay_text() {
+    let role = objects(&["rbac.authorization.k8s.io/v1/Role a;\u{1b}b"]).pop_first().unwrap();
+    let step = Step::new(&role.1, Action::Restore, "");
+    assert_eq!(report::table(&[&step]), "  restore  role.rbac.authorization.k8s.io/a;?b\n");
+    let command = report::command("shop", jiff::Timestamp::UNIX_EPOCH, &[&role.0]);
+    assert_eq!(shlex::split(&command).unwrap().last(), Some(&role.0.to_string()));
+    assert!(command.ends_with('\''), "{command}");
 }
 
 #[test]

@@ -1,0 +1,215 @@
+//! Plans the steps for claims and snapshots, whose data are in objects outside the namespace.
+//!
+//! Invariants:
+//! - A volume or snapshot content that the API still has is never called deleted, and is set to `Retain` first.
+//! - undo never sets a policy back to `Delete`. It prints the command.
+
+use serde_json::{Value, json};
+
+use super::{
+    object::{CLAIM, Id, SNAPSHOT_CONTENT, VOLUME, is_terminating, items, set, text, uid},
+    state::{Action, State, Step},
+};
+
+pub(super) const VOLUME_NAME: &str = "/spec/volumeName";
+const RETAIN: &str = "Retain";
+
+/// The field of a spec that says what happens to the data of a volume or a snapshot content.
+fn policy_field(storage: &Value) -> &'static str {
+    if storage["kind"] == VOLUME { "persistentVolumeReclaimPolicy" } else { "deletionPolicy" }
+}
+
+fn policy(storage: &Value) -> &str {
+    storage["spec"][policy_field(storage)].as_str().unwrap_or(RETAIN)
+}
+
+pub(super) fn is_retained(storage: &Value) -> bool {
+    policy(storage) == RETAIN
+}
+
+/// The merge patch that sets the policy to `Retain`.
+pub(super) fn retain_patch(storage: &Value) -> Value {
+    json!({"spec": {policy_field(storage): RETAIN}})
+}
+
+/// The command that sets the policy to `Retain`.
+pub(super) fn retain_command(storage: &Value) -> String {
+    patch_command(storage, RETAIN)
+}
+
+fn patch_command(storage: &Value, policy: &str) -> String {
+    let patch = json!({"spec": {policy_field(storage): policy}});
+    format!("kubectl patch {} --type merge --patch '{patch}'", Id::of(storage))
+}
+
+/// The step that keeps the data of the live volume or snapshot content `id`, which belongs to `user`.
+fn protection(id: &Id, user: &Value, state: &State) -> Option<Step> {
+    let storage = state.live.get(id).filter(|storage| !is_retained(storage))?;
+    let detail = format!(
+        "set to Retain first: the policy {} would delete the data of {}",
+        policy(storage),
+        Id::of(user)
+    );
+    Some(Step::new(storage, Action::Protect, detail))
+}
+
+/// The node that has the directory of a volume of the provisioner `trireme.io/local`.
+pub(super) fn local_node(volume: &Value) -> Option<&str> {
+    use meta::rules::storage::{HOSTNAME, LOCAL_PROVISIONER, PROVISIONED_BY};
+    let terms = items(volume, "/spec/nodeAffinity/required/nodeSelectorTerms").iter();
+    let host = terms.flat_map(|term| items(term, "/matchExpressions")).find(|one| one["key"] == HOSTNAME)?;
+    host["values"][0]
+        .as_str()
+        .filter(|_| volume["metadata"]["annotations"][PROVISIONED_BY] == LOCAL_PROVISIONER)
+}
+
+/// The claim other than `claim` to which a volume belongs, as `NAMESPACE/NAME`.
+pub(super) fn other_holder(volume: &Value, claim: &Value) -> Option<String> {
+    let holder = (text(volume, "/spec/claimRef/namespace"), text(volume, "/spec/claimRef/name"));
+    let own = (text(claim, "/metadata/namespace"), text(claim, "/metadata/name"));
+    (holder != ("", "") && holder != own).then(|| format!("{}/{}", holder.0, holder.1))
+}
+
+/// Whether a volume refers to this very claim, and not to an earlier one of its name.
+pub(super) fn is_bound_to(volume: &Value, claim: &Value) -> bool {
+    text(volume, "/spec/claimRef/uid") == uid(claim)
+}
+
+/// Returns the volume, retained and reserved for the next claim with the name of `claim`.
+pub(super) fn reserved(volume: &Value, claim: &Value) -> Value {
+    let (mut volume, claim) = (volume.clone(), &claim["metadata"]);
+    let reference =
+        json!({"apiVersion": "v1", "kind": CLAIM, "namespace": claim["namespace"], "name": claim["name"]});
+    set(&mut volume, "/spec/claimRef", Some(&reference));
+    set(&mut volume, "/spec/persistentVolumeReclaimPolicy", Some(&RETAIN.into()));
+    volume
+}
+
+/// The text of `field` in `past`, or else in a later version of the same object.
+fn ever<'a>(past: &'a Value, field: &str, state: &'a State) -> &'a str {
+    let id = Id::of(past);
+    let versions = [Some(past), state.last.get(&id), state.live.get(&id)].into_iter().flatten();
+    let mut values = versions.filter(|version| uid(version) == uid(past)).map(|version| text(version, field));
+    values.find(|value| !value.is_empty()).unwrap_or_default()
+}
+
+/// The volume `id` if it may still have the data of `claim`, or else the reason why not.
+fn usable<'a>(id: &Id, claim: &Value, state: &'a State) -> Result<&'a Value, String> {
+    let deleted = || format!("the volume {} was deleted", id.name);
+    let volume = state.newest(id).ok_or_else(deleted)?;
+    if let Some(holder) = other_holder(volume, claim) {
+        return Err(format!("the volume {} went to the claim {holder}", id.name));
+    }
+    match state.directories.get(&id.name) {
+        _ if is_retained(volume) => Ok(volume),
+        Some(true) => Ok(volume),
+        Some(false) => Err(format!("the directory of the volume {} was deleted", id.name)),
+        None => state.live.get(id).ok_or_else(deleted),
+    }
+}
+
+/// The steps that give a claim its volume back. `None` if the live claim has it, or if it never had one.
+pub(super) fn claim(past: &Value, state: &State) -> Option<Vec<Step>> {
+    let (id, volume_id) = (Id::of(past), Id::core(VOLUME, ever(past, VOLUME_NAME, state)));
+    if volume_id.name.is_empty() {
+        return None;
+    }
+    let volume = usable(&volume_id, past, state);
+    let mut steps = Vec::from_iter(volume.as_ref().ok().and_then(|_| protection(&volume_id, past, state)));
+    let current = state.live.get(&id).map_or("", |live| text(live, VOLUME_NAME));
+    let step = match (state.present(&id), volume) {
+        (Some(live), volume) if current == volume_id.name => {
+            let is_bound = state.live.get(&volume_id).is_some_and(|volume| is_bound_to(volume, live));
+            rebinding(past, volume.ok().filter(|_| !is_bound)?, state)
+        }
+        (Some(_), Ok(_)) if !current.is_empty() => {
+            let detail = format!(
+                "it is a new claim, without the volume {}, which still exists. To go back to that: set the volume \
+                 {current} to Retain, delete the claim, and run undo again",
+                volume_id.name
+            );
+            Step::new(past, Action::Skip, detail)
+        }
+        (Some(_), Err(why)) => Step::new(past, Action::Skip, format!("it is a new claim, and {why}")),
+        (_, Ok(volume)) => {
+            if current != volume_id.name {
+                steps.extend(protection(&Id::core(VOLUME, current), past, state));
+            }
+            rebinding(past, volume, state)
+        }
+        (None, Err(why)) => {
+            let mut claim = past.clone();
+            set(&mut claim, VOLUME_NAME, None);
+            Step::new(&claim, Action::Restore, format!("WITHOUT ITS DATA: {why}"))
+        }
+    };
+    steps.push(step);
+    Some(steps)
+}
+
+fn rebinding(past: &Value, volume: &Value, state: &State) -> Step {
+    let (id, mut claim) = (Id::of(volume), past.clone());
+    set(&mut claim, VOLUME_NAME, Some(&id.name.as_str().into()));
+    let mut detail = format!("with its volume {}", id.name);
+    if let Some(node) = local_node(volume).filter(|_| state.directories.get(&id.name) == Some(&false)) {
+        let path = text(volume, "/spec/local/path");
+        detail += &format!(
+            ", whose DIRECTORY IS MISSING on {node}: its pods wait until {path} is back. To start empty, run there: \
+             mkdir -p -m 777 {path}"
+        );
+    } else if state.live.get(&Id::of(past)).is_some_and(is_terminating) {
+        detail += ": the claim is being deleted, and is replaced";
+    }
+    let original = [state.past.get(&id), Some(volume)].into_iter().flatten().find(|one| !is_retained(one));
+    let remark = original.map(|original| {
+        let (policy, command) = (policy(original), patch_command(volume, policy(original)));
+        format!("its volume keeps the reclaim policy Retain. To go back to {policy}: {command}")
+    });
+    let step = Step::new(&claim, Action::Restore, detail);
+    Step { volume: Some(volume.clone()), remark: remark.unwrap_or_default(), ..step }
+}
+
+/// The steps for a deleted VolumeSnapshot. With its past spec, it would be a new snapshot under the old name.
+pub(super) fn deleted_snapshot(past: &Value, is_named: bool, state: &State) -> Vec<Step> {
+    let name = ever(past, "/status/boundVolumeSnapshotContentName", state);
+    let id = Id { kind: SNAPSHOT_CONTENT.into(), name: name.into(), ..Id::of(past) };
+    let content = state.live.get(&id).or(state.newest(&id).filter(|content| is_retained(content)));
+    let mut steps = Vec::from_iter(protection(&id, past, state));
+    match (content.and_then(|content| imported(content, past)), is_named) {
+        (Some(_), false) => {
+            steps.push(Step::new(past, Action::Skip, "its data were retained: name it to import them again"));
+        }
+        (Some(content), true) => {
+            let mut snapshot = past.clone();
+            snapshot["spec"]["source"] = json!({"volumeSnapshotContentName": content["metadata"]["name"]});
+            steps.push(Step::new(&content, Action::Restore, format!("with the data of {name}, and Retain")));
+            steps.push(Step::new(&snapshot, Action::Restore, "with its data"));
+        }
+        (None, false) => {
+            steps.push(Step::new(
+                past,
+                Action::Skip,
+                "no retained content is known: name it to take a NEW snapshot",
+            ));
+        }
+        (None, true) => {
+            steps.push(Step::new(past, Action::Restore, "WITHOUT ITS DATA: a NEW snapshot is taken"))
+        }
+    }
+    steps
+}
+
+/// A pre-provisioned content with the data of `content`. The source of a content cannot be changed, and only a
+/// pre-provisioned one can be bound to a new VolumeSnapshot.
+fn imported(content: &Value, snapshot: &Value) -> Option<Value> {
+    let handle =
+        content.pointer("/status/snapshotHandle").or(content.pointer("/spec/source/snapshotHandle"))?;
+    let (mut spec, metadata) = (content["spec"].clone(), &snapshot["metadata"]);
+    spec["source"] = json!({"snapshotHandle": handle});
+    spec["deletionPolicy"] = RETAIN.into();
+    spec["volumeSnapshotRef"] = json!({"namespace": metadata["namespace"], "name": metadata["name"]});
+    let name = format!("snapcontent-undo-{}", uid(snapshot));
+    Some(
+        json!({"apiVersion": content["apiVersion"], "kind": SNAPSHOT_CONTENT, "metadata": {"name": name}, "spec": spec}),
+    )
+}
