@@ -1,5 +1,5 @@
 //! The parts of `trireme takeover`. `kubeadm_dir` and `etcd` read the old cluster; `data`, `flags` and `plan` decide,
-//! and add their findings to a `report`; `static_pods` and `kubelets` act.
+//! and add their findings to a `report`; `static_pods`, `kubelets` and `way_back` act.
 
 pub(crate) mod data;
 pub(crate) mod dependents;
@@ -12,5 +12,6 @@ pub(crate) mod report;
 pub(crate) mod static_pods;
 #[cfg(test)]
 mod tests;
+pub(crate) mod way_back;
 
 pub(crate) use dependents::dependents;

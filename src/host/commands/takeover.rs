@@ -7,6 +7,7 @@
 use std::{
     fs,
     net::{IpAddr, SocketAddr, TcpStream},
+    os::unix::fs::PermissionsExt,
     path::{Path, PathBuf},
     time::Duration,
 };
@@ -24,21 +25,24 @@ use crate::{
     config::{
         check, command_line,
         components::{API_PORT, COMPONENTS, Cluster, Master, Role, host_of, url},
+        keys::sign_kubelets_with_cluster_ca,
         options::Options,
         request::{self, Request},
         setup::Setup,
-        unfinished::{self, Job},
+        unfinished::Job,
     },
     machine::{address, files, kernel, preflight},
     steps,
     takeover::{
         data::Data,
+        dependents::Facts,
         flags::{self, APISERVER, FlagSupport},
         kubeadm_dir::KubeadmDir,
         kubelets,
         plan::OldCluster,
         report::{Report, format_list},
         static_pods::{self, BACKUP_DIR, ETCD, ETCD_CLIENTS},
+        way_back,
     },
 };
 
@@ -102,24 +106,24 @@ pub(crate) fn takeover(
     steps: &Steps,
     handle: &Handle,
 ) -> Result<String> {
-    // Only the store's place identifies the job, so that a run with corrected flags finds an interrupted one.
     let job =
         Job::new(&["takeover"], &Options { data_dir: flags.options.data_dir.clone(), ..Options::default() });
-    if job.is_begun() && flags.check {
-        return Err(Error::Refused("a takeover was interrupted: run it again without --check".into()));
-    }
-    let setup = match job.resume()? {
-        Some(setup) => setup,
-        None if Setup::exists() => {
-            return Err(Error::Refused("this host belongs to a Trireme cluster already".into()));
+    // A run with corrected flags must find an interrupted one.
+    let setup = match (job.is_begun_with_any_options(), Setup::exists()) {
+        (true, _) if flags.check => {
+            return Err(Error::Refused("a takeover was interrupted: run it again without --check".into()));
         }
-        None => {
-            if job.is_begun() {
-                steps.step("undo the interrupted takeover", |_| roll_back(&flags.options))?;
-                return Err(Error::Refused(
-                    "an interrupted takeover was undone: when the old control plane runs again, repeat the command".into(),
-                ));
-            }
+        (true, true) => Setup::read()?,
+        (true, false) => {
+            let aside = steps.step("undo the interrupted takeover", |_| way_back::take_back())?;
+            return Err(Error::Refused(format!(
+                "an interrupted takeover was undone: when the old control plane runs again, repeat the command{}",
+                aside.map(|sentence| format!(". {sentence}")).unwrap_or_default()
+            )));
+        }
+        (false, true) => return Err(Error::Refused("this host belongs to a Trireme cluster already".into())),
+        (false, false) => {
+            job.refuse_other()?;
             let folder = steps
                 .step("the CAs and manifests", |_| KubeadmDir::read(&flags.from, flags.pki.as_deref()))?;
             match (Takeover { flags, folder, admission_plugins, steps, handle }).prepare(&job)? {
@@ -129,7 +133,9 @@ pub(crate) fn takeover(
         }
     };
     let text = start(&setup, steps, handle)?;
-    unfinished::finish().map(|()| text)
+    // The old control plane's flags are the cluster's own: a reset must not remove them from config.yaml.
+    files::remove(Path::new(request::ADDED_FLAGS_FILE))?;
+    way_back::finish().map(|()| text)
 }
 
 /// Starts the components, and returns the message for the operator.
@@ -166,18 +172,6 @@ fn start(setup: &Setup, steps: &Steps, handle: &Handle) -> Result<String> {
     Ok(text)
 }
 
-/// Removes what an unfinished takeover has written, and starts the old control plane again.
-fn roll_back(options: &Options) -> Result<()> {
-    let host = Request::new(options)?.host(Role::Master, IpAddr::from([0; 4]))?;
-    if !static_pods::restore()? {
-        files::remove_configuration(&host.paths.config, !static_pods::has_kubelet())?;
-    }
-    let written = [host.paths.store.with_extension("part"), host.paths.store];
-    written.into_iter().chain(kernel::FILES.map(PathBuf::from)).try_for_each(|path| files::remove(&path))?;
-    request::remove_added_flags()?;
-    unfinished::finish()
-}
-
 impl Takeover<'_> {
     /// Prints the report, and writes the store's data and the components' files. `None` with `--check`.
     fn prepare(&self, job: &Job) -> Result<Option<Setup>> {
@@ -195,10 +189,19 @@ impl Takeover<'_> {
         steps.step("consent", |progress| preflight::changes(&plan.setup, flags.consent, progress))?;
         // A running etcd is read again, once nothing writes to it.
         let earlier = flags.snapshot.is_some().then_some((snapshot, data));
-        static_pods::save()?;
         job.begin()?;
-        if let Err(error) = self.replace(&plan, earlier) {
-            steps.step("put the old control plane back", |_| roll_back(&flags.options))?;
+        let saved = steps.step("a copy of /etc/kubernetes", |_| way_back::prepare(&plan.setup));
+        if let Err(error) = saved.and_then(|()| self.replace(&plan, earlier)) {
+            let aside = steps.step("put the old control plane back", |_| way_back::take_back()).map_err(
+                |second| {
+                    Error::Refused(format!(
+                        "{}. The old control plane is not back yet: {}. Run the command again for that",
+                        error.with_cause(),
+                        second.with_cause()
+                    ))
+                },
+            )?;
+            steps::print(&aside.map(|sentence| sentence + "\n").unwrap_or_default())?;
             return Err(error);
         }
         Ok(Some(plan.setup))
@@ -272,6 +275,10 @@ impl Takeover<'_> {
             &setup.host.paths.config.join("pki"),
         )?;
         self.check_host(&setup, report);
+        for dependent in self.handle.block_on(Facts::of(data).dependents(&[address])) {
+            report
+                .note(format!("{}. When other masters have joined: {}", dependent.problem, dependent.remedy));
+        }
         Ok(Plan { setup, request, endpoint, keys })
     }
 
@@ -326,9 +333,15 @@ impl Takeover<'_> {
         let (warnings, problems) = preflight::check_takeover(setup, &freed);
         report.notes.extend(warnings.into_iter().map(|text| format!("On this host, {text}")));
         report.blockers.extend(problems.into_iter().map(|text| format!("On this host, {text}")));
-        for path in [Path::new(BACKUP_DIR), &setup.host.paths.store].into_iter().filter(|path| path.exists())
-        {
-            report.blocker(format!("{} is left from an earlier cluster: move it away", path.display()));
+        let store = &setup.host.paths.store;
+        if Path::new(BACKUP_DIR).exists() {
+            report.blocker(format!("{BACKUP_DIR} is left from an earlier takeover: move it away"));
+        }
+        if files::entries(store).is_ok_and(|entries| !entries.is_empty()) {
+            report.blocker(format!(
+                "{} is not empty: move its contents away, or give --data-dir",
+                store.display()
+            ));
         }
         if !freed.is_empty() {
             report.note(
@@ -356,7 +369,7 @@ impl Takeover<'_> {
                 self.read(&mut report).and_then(|read| report.ensure_no_blockers().map(|()| read))
             })?,
         };
-        steps.step("the store", |_| snapshot.import(member(setup)).map_err(Error::api("import the data")))?;
+        steps.step("the store", |_| import(snapshot, setup))?;
         steps.step("stop etcd", |progress| handle.block_on(static_pods::stop(ETCD, progress)))?;
         steps.step("kernel modules and settings", |_| kernel::prepare())?;
         steps.step("certificates and kubeconfigs", |_| {
@@ -366,6 +379,7 @@ impl Takeover<'_> {
                 .iter()
                 .try_for_each(|old| files::remove(&pki.join(old)))?;
             keys.iter().try_for_each(|(file, text)| ca_transfer::write(&pki, file, text))?;
+            sign_kubelets_with_cluster_ca(&pki)?;
             Ok::<_, Error>(admin::ensure_host(&certs::pki_host(setup, endpoint, &request.options))?)
         })?;
         request.save()?;
@@ -406,16 +420,24 @@ fn check_servers(servers: &[IpAddr], port: u16, endpoint: &str, report: &mut Rep
     virtual_ip
 }
 
-/// The store's first member.
-fn member(Setup { cluster, host }: &Setup) -> NewMember {
-    let peer = url(host.address, 2380);
-    NewMember {
+/// Writes the data of the store's first member. They are built inside the store's folder, because that may be a
+/// mount point or a link, which cannot be replaced.
+fn import(snapshot: EtcdSnapshot, Setup { cluster, host }: &Setup) -> Result<()> {
+    let (peer, store) = (url(host.address, 2380), &host.paths.store);
+    let built = store.join("import");
+    let member = NewMember {
         name: host.name.clone(),
         initial_cluster: Some(format!("{}={peer}", host.name)),
         initial_cluster_token: cluster.token.clone(),
         initial_advertise_peer_urls: vec![peer],
-        ..NewMember::alone(host.paths.store.clone())
-    }
+        ..NewMember::alone(built.clone())
+    };
+    snapshot.import(member).map_err(Error::api("import the data"))?;
+    fs::set_permissions(store, fs::Permissions::from_mode(0o700))
+        .and_then(|()| fs::rename(built.join("member"), store.join("member")))
+        .and_then(|()| fs::remove_dir(&built))
+        .and_then(|()| fs::File::open(store)?.sync_all())
+        .map_err(Error::file("write", store))
 }
 
 fn summary(plan: &Plan, snapshot: &EtcdSnapshot, data: &Data, report: &Report) -> String {

@@ -32,7 +32,7 @@ const UNSAVED_FLAGS: [&str; 10] = [
     "service-proxy",
 ];
 /// The record that lets `reset` remove the added flags from `config.yaml`.
-const ADDED_FLAGS_FILE: &str = "/var/lib/trireme/config/added-flags.json";
+pub(crate) const ADDED_FLAGS_FILE: &str = "/var/lib/trireme/config/added-flags.json";
 
 /// `config.yaml` before and after flags were added to it.
 #[derive(Deserialize, Serialize)]

@@ -19,7 +19,7 @@ use crate::{
     config::{
         command_line::{is_inherited, name},
         components::Role,
-        options::Options,
+        options::{CONTROL_PLANE_LABEL, Options},
         settings::{NetworkPlugin, Settings},
     },
 };
@@ -280,6 +280,12 @@ impl<'a> OldCluster<'a> {
         }
         if self.data.all("servicecidrs/").nth(1).is_some() {
             report.note("New Services get no addresses from the additional ServiceCIDRs");
+        }
+        if self.nodes.iter().filter(|node| node.label(CONTROL_PLANE_LABEL).is_some()).count() > 1 {
+            report.note(
+                "The kubelets of the other old masters may name their own API server, which is stopped: set the server \
+                 in their /etc/kubernetes/kubelet.conf to the endpoint, and restart them",
+            );
         }
         self.check_versions(report);
     }

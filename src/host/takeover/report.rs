@@ -47,5 +47,8 @@ impl Report {
 
 /// Formats findings as a list.
 pub(crate) fn format_list(findings: &[String]) -> String {
-    findings.iter().map(|text| format!("  - {text}\n")).collect()
+    findings
+        .iter()
+        .map(|text| format!("  - {}\n", text.replace(|c: char| c.is_control() && c != '\n', "?")))
+        .collect()
 }

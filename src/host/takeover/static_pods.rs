@@ -1,17 +1,12 @@
-//! Stops kubeadm's control plane on this host, and starts it again.
-//!
-//! Invariant: `/etc/kubernetes` is copied before it is changed, and etcd's data directory is never opened.
+//! Stops kubeadm's control plane on this host. etcd's data directory is never opened.
 
-use std::{
-    fs,
-    path::{Path, PathBuf},
-};
+use std::path::PathBuf;
 
 use crate::{
-    Error, Result, StepProgress,
+    Result, StepProgress,
     cluster::api::wait,
     config::components::{API_PORT, HostPaths},
-    machine::{exec, files, preflight::is_port_in_use},
+    machine::{files, preflight::is_port_in_use},
 };
 
 /// The copy of `/etc/kubernetes` from before the takeover.
@@ -39,18 +34,6 @@ pub(crate) fn has_kubelet() -> bool {
     HostPaths::standard().kubelet.join("config.yaml").exists() || is_port_in_use(&10250)
 }
 
-/// Copies `/etc/kubernetes`, if it exists, to [`BACKUP_DIR`].
-pub(crate) fn save() -> Result<()> {
-    let (folder, part) = (HostPaths::standard().config, PathBuf::from(format!("{BACKUP_DIR}.part")));
-    if !folder.exists() {
-        return Ok(());
-    }
-    files::remove(&part)?;
-    exec::run("cp", &["--archive".into(), folder.join("."), part.clone()])?;
-    exec::run("sync", &["--file-system".into(), part.clone()])?;
-    fs::rename(&part, BACKUP_DIR).map_err(Error::file("create", BACKUP_DIR))
-}
-
 /// Removes the manifests of these pods, and waits until the kubelet has stopped them.
 pub(crate) async fn stop(pods: &[StaticPod], progress: &mut StepProgress) -> Result<()> {
     let ports = ports(pods);
@@ -60,15 +43,4 @@ pub(crate) async fn stop(pods: &[StaticPod], progress: &mut StepProgress) -> Res
         None => Ok(()),
     };
     wait("the kubelet to stop the static pods", "journalctl -u kubelet has details", progress, look).await
-}
-
-/// Puts the saved files back, so that the kubelet starts the old control plane again. Returns whether there were any.
-pub(crate) fn restore() -> Result<bool> {
-    let saved = Path::new(BACKUP_DIR);
-    if !saved.exists() {
-        return Ok(false);
-    }
-    // The files are overwritten and no folder is replaced, because etcd may still run with a folder mounted.
-    exec::run("cp", &["--archive".into(), saved.join("."), HostPaths::standard().config])?;
-    files::remove(saved).map(|()| true)
 }

@@ -62,6 +62,10 @@ interrupt() { # kills a takeover that has begun to stop the old control plane
     on h1 sh -c "$takeover"' & while [ -e /etc/kubernetes/manifests/kube-apiserver.yaml ] && kill -0 $!; do sleep 0.1; done; kill -KILL $!'
 }
 
+until_done() { # until_done HOST FLAG…: kills the takeover at each step. A run that undoes an interrupted one is followed by another
+    killed_at_each_step "$1" sh -c "$takeover ${*:2} || $takeover ${*:2}"
+}
+
 old_serves() { # Kubernetes' own API server is ready, and hears from the kubelet
     until_true 180 k get widget shop && until_true 90 renews h1 && ! k version | grep -i trireme
 }
@@ -86,9 +90,12 @@ copies="--from /srv/etc/kubernetes --snapshot /srv/root/etcd.db"
 step "h3 is refused while the old API server runs" eval 'on h1 tar -C / -c etc/kubernetes root/etcd.db | on h3 tar -C /srv -x &&
     refused "An API server runs at" on h3 $takeover $copies'
 before=$(files)
-step "h1: trireme takeover --check changes nothing" eval 'on h1 $takeover --check && [ "$(files)" = "$before" ]'
+step "h1: trireme takeover --check changes nothing" eval 'on h1 $takeover --check | tee "$work/report" && [ "$(files)" = "$before" ]'
+step "it says that kube-proxy depends on h1" grep "kube-proxy reaches the API only through the master ${address[h1]}" "$work/report"
 step "a takeover that fails puts the old control plane back" eval 'refuses "cannot import the data" --data-dir /proc/none && old_serves'
 step "an interrupted takeover is undone" eval 'interrupt && refused "was undone" on h1 $takeover && [ "$(files)" = "$before" ] && old_serves'
+step "so is one that fails after it has replaced the certificates" eval 'on h1 mount --mkdir --types tmpfs --read-only tmpfs /etc/trireme &&
+    refuses "ok      certificates and kubeconfigs" && on h1 umount /etc/trireme && old_serves'
 
 step "the objects, containers and tokens before" remember
 step "h1: trireme takeover" on h1 $takeover
@@ -98,11 +105,13 @@ step "the old tokens are accepted" eval 'accepted h1 "$work/bound" && accepted h
 step "logs and exec reach the old kubelet" eval 'k logs deployment/web | grep -x first && k exec deployment/web -- cat /tmp/index.html | grep -x first'
 step "Secrets are still encrypted" eval 'etcdctl_h1 get /registry/secrets/default/shop | grep -a k8s:enc:aescbc:v1:old:'
 
-step "h1: the way back" on h1 sh -c 'trireme reset --force && cp -a /etc/kubernetes.kubeadm/. /etc/kubernetes/ &&
-    rm -r /etc/kubernetes.kubeadm && systemctl restart kubelet'
+step "h1: the way back" on h1 sh -c 'trireme reset --force &&
+    tar -C /etc/kubernetes.kubeadm -c . | tar -C /etc/kubernetes -x --keep-directory-symlink &&
+    mv /etc/kubernetes.kubeadm /root/ && systemctl restart kubelet'
+step "config.yaml keeps the old API server's flags" on h1 grep event-ttl /etc/trireme/config.yaml
 step "Kubernetes serves again, with the same containers" eval 'old_serves && same_containers'
 
-step "h1: trireme takeover --snapshot" eval 'etcdctl_h1 snapshot save /root/etcd.db && on h1 $takeover --snapshot /root/etcd.db'
+step "h1: trireme takeover --snapshot, killed at each step" eval 'etcdctl_h1 snapshot save /root/etcd.db && until_done h1 --snapshot /root/etcd.db'
 step "no container has restarted" eval 'until_true 90 leads kube-controller-manager && renews h1 && same_containers'
 step "helm upgrade" eval 'shop second && k get widget shop | grep second && on h1 helm history shop | grep -c . | grep -x 3'
 step "the old node port is still taken" refused "already allocated" k create service nodeport other --tcp 80 --node-port 30080
@@ -110,8 +119,18 @@ step "h2: trireme join --master" eval 'with_upstream h2 && join_node h2 $(on h1 
 step "h3: trireme join" eval 'with_upstream h3 && join_node h3 $(on h1 trireme token create)'
 step "h2 accepts the old token, and reaches the old kubelet" eval 'accepted h2 "$work/bound" && on h2 kubectl logs deployment/web | grep -x second'
 step "the app answers on the new worker's node port" until_true 120 greets h3 second
+step "the cluster's CA signs the new kubelet's certificate" until_true 30 \
+    on h3 openssl verify -CAfile /etc/kubernetes/pki/ca.crt /var/lib/kubelet/pki/kubelet-server-current.pem
 step "trireme status and backup" eval 'on h1 trireme status && on h1 trireme backup'
+step "doctor names what depends on h1, and h1 cannot leave" eval 'refused "kube-proxy reaches the API only through" on h2 trireme doctor &&
+    refused "kube-proxy reaches the API only through" on h1 trireme leave --force'
+
+step "h1: trireme restore keeps kubeadm's kubelet and its pods" eval 'containers >"$work/containers" && on h1 trireme backup /root/saved &&
+    k create configmap later && on h1 trireme restore --check /root/saved && on h2 systemctl disable --now trireme &&
+    on h1 trireme restore --force /root/saved && refused "not found" k get configmap later && renews h1 && same_containers'
+step "h1: the same after a reset" eval 'on h1 trireme reset --force && on h1 trireme restore /root/saved && renews h1 && same_containers'
 
 step "the masters are lost" eval 'on h3 trireme reset --force && lose_power h1 && lose_power h2'
-step "h3: trireme takeover, from the copies" join_node h3 $takeover $copies
+step "h3: trireme takeover from the copies, killed at each step" until_done h3 $copies
+step "h3 is a Node" on h3 kubectl get node h3
 step "the first state is served at the old endpoint" eval 'accepted h1 "$work/bound" && on h3 kubectl get widget shop | grep first'
