@@ -9,6 +9,7 @@ pub(crate) mod discovery;
 pub(crate) mod dns_ready;
 pub(crate) mod health;
 pub(crate) mod info;
+pub(crate) mod membership;
 pub(crate) mod nodes;
 pub(crate) mod reachability;
 pub(crate) mod rolling;

@@ -7,6 +7,7 @@ pub(crate) mod components;
 pub(crate) mod keys;
 pub(crate) mod kubelet;
 pub(crate) mod last_known_good;
+pub(crate) mod leaving;
 pub(crate) mod leftovers;
 pub(crate) mod list;
 pub(crate) mod obstacles;

@@ -211,7 +211,7 @@ fn perform(
         Command::Reset(flags) => reset::reset(&flags, &steps, handle),
         Command::Leave(flags) => leave::leave(&flags, &steps, handle),
         Command::Move(flags) => commands::relocate::relocate(&flags, &steps, handle),
-        Command::Remove { host } => handle.block_on(remove::remove(&host)),
+        Command::Remove { host } => remove::remove(&host, handle),
         Command::Status(flags) => status::status(&flags),
         Command::Doctor { bundle: Some(file), .. } => status::bundle(&file, &steps, handle),
         Command::Doctor { flags, bundle: None } => status::doctor(&flags),

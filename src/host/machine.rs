@@ -1,6 +1,7 @@
 //! The local machine: addresses, kernel, firewall, container runtime, files and programs.
 
 pub(crate) mod address;
+pub(crate) mod cleanup;
 pub(crate) mod cni;
 pub(crate) mod consent;
 pub(crate) mod disks;

@@ -7,16 +7,25 @@
 use std::{fs, net::IpAddr, path::Path, time::Duration};
 
 use admin::Mode;
-use k8s_openapi::api::{coordination::v1::Lease, core::v1::Node};
-use kube::{Api, Client};
+use jiff::Timestamp;
+use k8s_openapi::api::{
+    coordination::v1::Lease,
+    core::v1::{Event, Node},
+};
+use kube::{
+    Api, Client,
+    api::{ListParams, Patch, PatchParams, PostParams},
+};
 use serde::{Deserialize, Serialize};
+use serde_json::json;
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::{
     Error, Result,
     cluster::{
         api::{connect, connect_to},
-        store_members::StoreClient,
+        membership,
+        nodes::has_address,
     },
     config::{
         components::{API_PORT, Role, url},
@@ -30,6 +39,10 @@ const RECORD_FILE: &str = "/var/lib/trireme/machine.json";
 /// Timeout for each query of the cluster. It delays a start while the cluster is down.
 const QUERY_TIMEOUT: Duration = Duration::from_secs(2);
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
+/// The reason of the Event with which a worker's copy reports itself.
+const EVENT_REASON: &str = "CopiedMachine";
+/// The age at which such an Event is ignored. The copy renews it while it runs.
+const EVENT_LIFETIME_SECONDS: i64 = 25;
 
 #[derive(Debug, Default, Deserialize, PartialEq, Serialize)]
 #[serde(rename_all = "camelCase")]
@@ -40,6 +53,10 @@ struct Record {
 }
 
 impl Record {
+    fn own() -> Self {
+        Self { machine_id: machine_id(), original: None }
+    }
+
     fn read() -> Self {
         fs::read(RECORD_FILE).ok().and_then(|text| serde_json::from_slice(&text).ok()).unwrap_or_default()
     }
@@ -70,8 +87,11 @@ pub(crate) fn machine_id() -> String {
 
 /// Records that this machine is the host.
 pub(crate) fn adopt() -> Result<()> {
-    let record = Record { machine_id: machine_id(), original: None };
-    if Record::read() == record { Ok(()) } else { record.write() }
+    if is_adopted() { Ok(()) } else { Record::own().write() }
+}
+
+pub(crate) fn is_adopted() -> bool {
+    Record::read() == Record::own()
 }
 
 /// The evidence of a copy that needs no query. `is_lost` means that the host's address is not this machine's.
@@ -123,10 +143,8 @@ pub(crate) async fn examine(setup: &Setup, is_lost: bool) -> Verdict {
 
 /// Evidence that a store member of this cluster answers at the master's address.
 async fn answering_member(setup: &Setup) -> Option<String> {
-    let (pki, address) = (setup.host.paths.config.join("pki"), setup.host.address);
-    let status = async { StoreClient::connect(&pki, address).await?.status().await };
-    let answers =
-        setup.host.role == Role::Master && matches!(timeout(QUERY_TIMEOUT, status).await, Ok(Ok(_)));
+    let address = setup.host.address;
+    let answers = setup.host.role == Role::Master && membership::status(setup, address).await.is_some();
     answers.then(|| format!("that master's store member answers at {address}, which is not this machine"))
 }
 
@@ -135,7 +153,7 @@ fn has_node(setup: &Setup) -> bool {
 }
 
 /// A client, and the host's Node if it exists and the kubelet may read it. `None` if no API server answers.
-pub(crate) async fn find_node(setup: &Setup) -> Option<(Client, Option<Node>)> {
+async fn find_node(setup: &Setup) -> Option<(Client, Option<Node>)> {
     let kubeconfig = setup.host.paths.config.join("kubelet.conf");
     let get = async |master: Option<IpAddr>| {
         let client = match master {
@@ -163,13 +181,6 @@ fn reported_id(node: &Node) -> &str {
     info.map_or("", |info| &info.machine_id)
 }
 
-/// Whether a Node has an address that `is_own` accepts, or none at all.
-pub(crate) fn has_address(node: &Node, is_own: impl Fn(IpAddr) -> bool) -> bool {
-    let all = node.status.iter().flat_map(|status| status.addresses.iter().flatten());
-    let all: Vec<IpAddr> = all.filter_map(|one| one.address.parse().ok()).collect();
-    all.is_empty() || all.into_iter().any(is_own)
-}
-
 /// Whether the controller manager has noticed that no kubelet reports for a Node.
 fn is_silent(node: &Node) -> bool {
     let mut all = node.status.iter().flat_map(|status| status.conditions.iter().flatten());
@@ -177,31 +188,90 @@ fn is_silent(node: &Node) -> bool {
 }
 
 /// Whether this machine's kubelet runs. Its unit is also active while `trireme run` prepares it.
-fn kubelet_runs() -> bool {
+pub(crate) fn kubelet_runs() -> bool {
     let id = exec::run("systemctl", &["show", "--property=MainPID", "--value", "kubelet.service"]);
     let words = id.ok().and_then(|id| fs::read(format!("/proc/{}/cmdline", id.trim()).as_str()).ok());
     words.is_some_and(|words| words.starts_with(b"kubelet\0"))
 }
 
-/// Whether a Node's Lease changes within the time between two renewals. No clocks are compared.
+/// Whether a Node's Lease changes within the time between two renewals, while this machine's kubelet does not run.
+/// No clocks are compared.
 async fn is_renewed(client: &Client, name: &str) -> bool {
     let api: Api<Lease> = Api::namespaced(client.clone(), "kube-node-lease");
     let get = async || timeout(QUERY_TIMEOUT, api.get(name)).await.ok()?.ok()?.spec;
+    // The last renewal of a kubelet that has just stopped may be on its way.
+    sleep(POLL_INTERVAL).await;
     let Some(first) = get().await else { return false };
     let seconds = first.lease_duration_seconds.unwrap_or(40).clamp(4, 240).unsigned_abs();
     let end = Instant::now() + Duration::from_secs(seconds.into()) / 4 + QUERY_TIMEOUT;
     while Instant::now() < end {
         sleep(POLL_INTERVAL).await;
-        if get().await.is_some_and(|now| now.renew_time != first.renew_time) {
+        let has_changed = get().await.is_some_and(|now| now.renew_time != first.renew_time);
+        if kubelet_runs() {
+            return false;
+        }
+        if has_changed {
             return true;
         }
     }
     false
 }
 
+/// Reports this copy in an Event of the original's Node, for `trireme doctor` on the masters.
+pub(crate) async fn report(setup: &Setup, own: IpAddr) {
+    let Some((client, _)) = find_node(setup).await else { return };
+    let (api, node) = (Api::<Event>::namespaced(client, "default"), &setup.host.name);
+    let place = own.to_string();
+    let name = format!("copy-at-{}", place.replace([':', '.'], "-"));
+    let event = json!({
+        "metadata": {"name": name}, "involvedObject": {"kind": "Node", "name": node}, "type": "Warning",
+        "reason": EVENT_REASON, "source": {"component": "trireme", "host": place},
+        "message": format!("The machine at {place} is a copy of this Node's host, and does not start its kubelet"),
+        "lastTimestamp": Timestamp::now().strftime("%Y-%m-%dT%H:%M:%SZ").to_string(),
+    });
+    let write = async {
+        if api.patch(&name, &PatchParams::default(), &Patch::Merge(&event)).await.is_err() {
+            api.create(&PostParams::default(), &serde_json::from_value(event.clone()).ok()?).await.ok()?;
+        }
+        Some(())
+    };
+    let _ = timeout(QUERY_TIMEOUT, write).await;
+}
+
+/// The copies of workers that run now, as the original's name and the copy's address.
+pub(crate) async fn reported(client: &Client) -> Result<Vec<(String, IpAddr)>> {
+    let selector = ListParams::default().fields(&format!("reason={EVENT_REASON}"));
+    let events = Api::<Event>::namespaced(client.clone(), "default").list(&selector).await;
+    let now = Timestamp::now();
+    Ok(events
+        .map_err(Error::api("list Events"))?
+        .items
+        .into_iter()
+        .filter_map(|event| copy_in(event, now))
+        .collect())
+}
+
+fn copy_in(event: Event, now: Timestamp) -> Option<(String, IpAddr)> {
+    let is_fresh = (now.as_second() - event.last_timestamp?.0.as_second()).abs() < EVENT_LIFETIME_SECONDS;
+    // Any kubelet can write an Event, so only a valid name and an address are taken from it.
+    let node = address::name(Some(event.involved_object.name?)).ok()?;
+    is_fresh.then_some((node, event.source?.host?.parse().ok()?))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_a_recent_and_well_formed_event_names_a_copy() {
+        let found = |node: &str, time: &str| {
+            let event = json!({"metadata": {}, "involvedObject": {"name": node}, "source": {"host": "10.0.0.9"},
+                "lastTimestamp": format!("2026-01-01T12:{time}Z")});
+            copy_in(serde_json::from_value(event).unwrap(), "2026-01-01T12:01:00Z".parse().unwrap())
+        };
+        assert_eq!(found("w1", "00:50"), Some(("w1".into(), [10, 0, 0, 9].into())));
+        assert_eq!((found("w1", "00:10"), found("w1\u{1b}[2J", "00:50")), (None, None));
+    }
 
     #[test]
     fn a_copy_has_another_id_and_address_or_has_seen_its_original() {

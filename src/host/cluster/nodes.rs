@@ -1,5 +1,7 @@
 //! The Node objects of hosts.
 
+use std::net::IpAddr;
+
 use k8s_openapi::api::core::v1::Node;
 use kube::{
     Api, Client, ResourceExt,
@@ -64,6 +66,22 @@ pub(crate) async fn delete(client: &Client, name: &str) -> Result<()> {
         Err(kube::Error::Api(status)) if status.is_not_found() => Ok(()),
         done => done.map(drop).map_err(Error::api(format!("delete the Node {name}"))),
     }
+}
+
+/// Deletes a Node, unless another host with another address has taken its name.
+pub(crate) async fn delete_at(client: &Client, name: &str, address: IpAddr) -> Result<()> {
+    let node = Api::<Node>::all(client.clone()).get_opt(name).await;
+    match node.map_err(Error::api(format!("read the Node {name}")))? {
+        Some(node) if has_address(&node, |one| one == address) => delete(client, name).await,
+        _ => Ok(()),
+    }
+}
+
+/// Whether a Node has an address that `is_own` accepts, or none at all.
+pub(crate) fn has_address(node: &Node, is_own: impl Fn(IpAddr) -> bool) -> bool {
+    let all = node.status.iter().flat_map(|status| status.addresses.iter().flatten());
+    let all: Vec<IpAddr> = all.filter_map(|one| one.address.parse().ok()).collect();
+    all.is_empty() || all.into_iter().any(is_own)
 }
 
 #[cfg(test)]

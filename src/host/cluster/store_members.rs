@@ -128,7 +128,7 @@ impl StoreClient {
         }
         let answer =
             self.cluster.member_remove(with_timeout(pb::MemberRemoveRequest { id: member.id })).await;
-        answer.map(|_| true).map_err(Error::api("remove this master from the store's members"))
+        answer.map(|_| true).map_err(Error::api("remove the member from the store"))
     }
 }
 

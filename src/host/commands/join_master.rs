@@ -144,23 +144,3 @@ async fn masters(client: &Client) -> Result<Vec<IpAddr>> {
         found.subsets.into_iter().flatten().flat_map(|subset| subset.addresses.into_iter().flatten());
     Ok(addresses.filter_map(|address| address.ip.parse().ok()).collect())
 }
-
-/// Removes this master's member from the store. Returns `false`, without removing it, if it is the last
-/// member.
-pub(crate) fn leave(setup: &Setup, handle: &Handle) -> Result<bool> {
-    let (pki, own) = (setup.host.paths.config.join("pki"), setup.host.address);
-    // The other masters are tried too, because the local member may be broken.
-    let others = setup.cluster.masters.iter().map(|master| master.address).filter(|address| *address != own);
-    let all: Vec<IpAddr> = std::iter::once(own).chain(others).collect();
-    handle.block_on(async {
-        let removed = StoreClient::connect_any(&pki, &all).await?.remove(own).await;
-        // The leader may disconnect the removed member before that member replies. After an error, the
-        // request is therefore repeated through the other masters.
-        match removed {
-            Err(error) => {
-                StoreClient::connect_any(&pki, &all[1..]).await.map_err(|_| error)?.remove(own).await
-            }
-            removed => removed,
-        }
-    })
-}

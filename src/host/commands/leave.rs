@@ -3,7 +3,7 @@
 //! Invariants:
 //! - A node's pods are evicted before the host stops.
 //! - A master is removed from the store's members before it stops.
-//! - The last master cannot leave.
+//! - The last master cannot leave, nor one that the majority or a node depends on.
 
 use std::time::Duration;
 
@@ -19,14 +19,20 @@ use crate::{
     Error, Result, Steps,
     cluster::{
         api::{connect, endpoint},
-        store_members::StoreClient,
+        membership,
     },
-    commands::{join_master, reset},
+    commands::{
+        clean::{self, Volumes},
+        reset,
+    },
     config::{
         components::{Role, host_of, is_master_address},
+        leaving::{Departure, Leaving},
+        own_address,
         setup::Setup,
     },
     steps::StepProgress,
+    takeover,
 };
 
 /// The polling interval while draining.
@@ -45,51 +51,84 @@ pub struct LeaveFlags {
 
 /// Removes the host from the cluster. Returns the message for the operator.
 pub(crate) fn leave(flags: &LeaveFlags, steps: &Steps, handle: &Handle) -> Result<String> {
+    let leaving = Leaving::read().map_or_else(|| depart(flags, steps, handle), Ok)?;
+    // A master's local volumes may be needed after a restore, and backups do not include them.
+    let volumes = if leaving.departure == Departure::Worker { Volumes::Delete } else { Volumes::Keep };
+    let notes = clean::clean(&leaving, volumes, steps, handle)?;
+    Ok(format!("\n{} has left the cluster.{notes}\n", leaving.setup.host.name))
+}
+
+/// Checks the host, drains it, and removes a master's member from the store.
+fn depart(flags: &LeaveFlags, steps: &Steps, handle: &Handle) -> Result<Leaving> {
     if !Setup::exists() {
         return Err(Error::Refused("this host belongs to no cluster".into()));
     }
     let setup = Setup::read()?;
-    let (name, config) = (&setup.host.name, &setup.host.paths.config);
-    reset::confirm(&setup, flags.force)?;
     let is_master = setup.host.role == Role::Master;
-    if is_master {
-        handle.block_on(check_may_leave(&setup))?;
-    }
-    if setup.host.is_node() {
+    let is_in_cluster = steps.step("checks", |_| {
+        own_address::refuse_copy(&setup, handle)?;
+        clean::check(&setup)?;
+        if is_master { handle.block_on(check_may_leave(&setup)) } else { Ok(true) }
+    })?;
+    reset::confirm(&reset::loss(&setup), flags.force)?;
+    if setup.host.is_node() && is_in_cluster {
+        let kubeconfig = setup.host.paths.config.join(if is_master { "admin.conf" } else { "kubelet.conf" });
         steps.step("drain the node", |progress| {
             handle.block_on(async {
-                let client =
-                    connect(&config.join(if is_master { "admin.conf" } else { "kubelet.conf" })).await?;
-                drain(&client, name, flags.timeout, progress).await
+                drain(&connect(&kubeconfig).await?, &setup.host.name, flags.timeout, progress).await
             })
         })?;
     }
-    if is_master && !steps.step("remove the store member", |_| join_master::leave(&setup, handle))? {
-        return Err(last_master_error());
+    if !is_master {
+        return Ok(Leaving { setup, departure: Departure::Worker });
     }
-    let notes = reset::remove_all(&setup, steps, handle)?;
-    Ok(format!("\n{name} has left the cluster.{notes}\n"))
+    match steps.step("remove the store member", |_| handle.block_on(membership::leave(&setup)))? {
+        Departure::Last => Err(last_master_error()),
+        departure => Ok(Leaving { setup, departure }),
+    }
 }
 
-/// Fails if the cluster cannot work without this master. Runs before any pod is evicted.
-async fn check_may_leave(setup: &Setup) -> Result<()> {
-    let (own, endpoint) = (setup.host.address.to_string(), endpoint(&setup.host.paths.config)?);
-    let is_here = host_of(&endpoint).is_some_and(|host| host == own);
-    if setup.cluster.masters.len() > 1 && is_here && !is_master_address(&endpoint, &setup.cluster.masters) {
+/// Fails if the cluster cannot work without this master. Returns `false` if its member is removed already, as after
+/// an interrupted run.
+async fn check_may_leave(setup: &Setup) -> Result<bool> {
+    let config = &setup.host.paths.config;
+    let (_, members) = membership::majority(setup).await.map_err(|error| {
+        Error::Refused(format!(
+            "no majority of the store answers, so this master cannot leave: {}. trireme doctor has details",
+            error.with_cause()
+        ))
+    })?;
+    if membership::own_member(setup, &members).is_none() {
+        return Ok(false);
+    }
+    if members.len() < 2 {
+        return Err(last_master_error());
+    }
+    let (own, endpoint) = (setup.host.address, endpoint(config)?);
+    let is_here = host_of(&endpoint).is_some_and(|host| host == own.to_string());
+    if is_here && !is_master_address(&endpoint, &setup.cluster.masters) {
         return Err(Error::Refused(format!(
             "all hosts reach the cluster at {endpoint}, which is on this master, so this master cannot leave"
         )));
     }
+    membership::check_majority_remains(setup, &members).await?;
     let all: Vec<_> = setup.cluster.masters.iter().map(|master| master.address).collect();
-    let members =
-        StoreClient::connect_any(&setup.host.paths.config.join("pki"), &all).await?.members().await?;
-    if members.len() < 2 { Err(last_master_error()) } else { Ok(()) }
+    let dependents = takeover::dependents(&connect(&config.join("admin.conf")).await?, &all).await?;
+    let problems = dependents.iter().filter(|dependent| dependent.master == own);
+    let problems: String = problems
+        .map(|problem| format!("\n- {}", problem.to_string().replace(char::is_control, " ")))
+        .collect();
+    if problems.is_empty() {
+        return Ok(true);
+    }
+    Err(Error::Refused(format!(
+        "the cluster still depends on this master, so it cannot leave yet:{problems}"
+    )))
 }
 
 fn last_master_error() -> Error {
     Error::Refused(
-        "this is the last master: it cannot leave. trireme reset deletes the cluster permanently; save it first with \
-         trireme backup"
+        "this is the last master: it cannot leave. trireme reset ends the cluster; save it first with trireme backup"
             .into(),
     )
 }

@@ -1,33 +1,46 @@
 //! `trireme recover`: continues a cluster with one master after the store has permanently lost its quorum.
+//!
+//! Invariants:
+//! - The store is rewritten only after a copy of it was set aside.
+//! - A second run finishes an interrupted one, although the store then has a majority of one.
 
 use std::{
+    fs,
     net::{IpAddr, SocketAddr, TcpStream},
+    path::Path,
     process::{Child, Command, Stdio},
-    time::Duration,
 };
 
+use admin::Mode;
 use nix::{
-    sys::signal::{Signal, kill},
+    sys::{
+        signal::{Signal, kill},
+        statvfs::statvfs,
+    },
     unistd::Pid,
 };
 use tokio::runtime::Handle;
 
 use crate::{
-    Error, Result, Steps,
+    Error, Result, StepProgress, Steps,
     cluster::{
         api::{endpoint, wait},
+        membership,
         store_members::StoreClient,
     },
     commands::{init, reset},
     config::{
         components::{COMPONENTS, Master, Role, host_of},
+        own_address,
         setup::Setup,
     },
-    machine::exec,
+    machine::{exec, files, kernel, set_aside::SetAside},
 };
 
-/// Timeout for connecting to another master.
-const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
+/// The record of an unfinished recovery. It holds the virtual IP that this master takes, if there is one.
+const UNFINISHED_FILE: &str = "/var/lib/trireme/recovering";
+/// The free space that the store needs beside its copy.
+const SPARE_BYTES: u64 = 64 << 20;
 
 /// The flags of `trireme recover`.
 #[derive(clap::Args, Clone, Debug)]
@@ -39,70 +52,172 @@ pub struct RecoverFlags {
 
 /// Makes this master the store's only member, with its local data.
 pub(crate) fn recover(flags: &RecoverFlags, steps: &Steps, handle: &Handle) -> Result<String> {
+    if !Setup::exists() {
+        return Err(Error::Refused(
+            "this host belongs to no cluster: run this on a remaining master, or use trireme restore".into(),
+        ));
+    }
     let mut setup = Setup::read()?;
+    steps.step("checks", |_| check_host(&setup, handle))?;
+    let is_forced =
+        steps.step("check that quorum is lost", |_| handle.block_on(check_quorum_lost(&setup)))?;
+    let endpoint = endpoint(&setup.host.paths.config)?;
+    let virtual_ip = virtual_ip(&setup, &endpoint)?;
+    let mut aside = SetAside::begin("recover")?;
+    if !is_forced {
+        check_space(&setup.host.paths.store)?;
+        let what =
+            "The cluster continues with this master's data only: writes that have not reached it are lost.";
+        reset::confirm(what, flags.force)?;
+        let record = virtual_ip.map(|address| address.to_string()).unwrap_or_default();
+        admin::write(Path::new(UNFINISHED_FILE), &record, Mode::Public)?;
+        // After a failure the master runs as before, so that returning masters can form a majority with it.
+        rewrite_store(&setup, &mut aside, steps, handle).inspect_err(|_| drop(setup.start()))?;
+    }
+    setup.cluster.masters = vec![Master { name: setup.host.name.clone(), address: setup.host.address }];
+    setup.cluster.virtual_address = virtual_ip;
+    membership::forget_removal()?;
+    steps.step("start", |_| kernel::prepare().and_then(|()| setup.start()))?;
+    let joining = init::bootstrap_cluster(&setup, &endpoint, &[], steps, handle)?;
+    let aside = aside.finish()?.unwrap_or_default();
+    files::remove(Path::new(UNFINISHED_FILE))?;
+    Ok(format!(
+        "{joining}\n{aside}\nA former master that comes back stops when it reaches this one: run trireme reset there, and \
+         join it again. For one that does not come back, run trireme remove HOST here.\n"
+    ))
+}
+
+/// Fails unless this machine is a master that can run its store.
+fn check_host(setup: &Setup, handle: &Handle) -> Result<()> {
     if setup.host.role == Role::Worker {
         return Err(Error::Refused(
             "a worker does not have the cluster's state: run this on a master".into(),
         ));
     }
-    let (address, config) = (setup.host.address, setup.host.paths.config.clone());
-    steps.step("check that quorum is lost", |_| handle.block_on(check_quorum_lost(&setup)))?;
-    let endpoint = endpoint(&config)?;
-    let host = host_of(&endpoint).unwrap_or_default();
-    if setup
-        .cluster
-        .masters
-        .iter()
-        .any(|master| master.address != address && master.address.to_string() == host)
-    {
-        // The endpoint is the address of a lost master, so this master takes it over as a virtual IP.
-        setup.cluster.virtual_address = init::virtual_ip(&endpoint)?;
+    own_address::refuse_copy(setup, handle)?;
+    if let Some(loss) = own_address::lost_message(&setup.host) {
+        return Err(Error::Refused(format!("{loss}: {}", own_address::REMEDY)));
     }
-    let what = "The cluster continues with this master's data only: writes that have not reached it are lost. Run \
-        trireme reset on every other master before it is on the network again.";
-    if !flags.force && !reset::confirmed(what)? {
-        return Err(Error::Refused("nothing was changed".into()));
+    let store = &setup.host.paths.store;
+    if store.join("member").exists() {
+        return Ok(());
     }
-    steps.step("stop", |_| exec::run("systemctl", &["stop", setup.unit()]))?;
-    let forced = steps.step("create a one-member store", |progress| {
-        let mut store = RecoveryProcess::start(&setup)?;
-        let hint = "the lines above say why";
-        let alone = async || match StoreClient::connect_any(&config.join("pki"), &[address]).await {
-            Ok(_) => Ok(()),
-            Err(error) => Err(error.to_string()),
-        };
-        handle.block_on(wait("the store to respond", hint, progress, alone))?;
-        store.stop()
-    });
-    if forced.is_ok() {
-        setup.cluster.masters = vec![Master { name: setup.host.name.clone(), address }];
-    }
-    steps.step("start", |_| setup.start())?;
-    forced?;
-    init::bootstrap_cluster(&setup, &endpoint, &[], steps, handle)
+    Err(Error::Refused(format!(
+        "this master has no data in {}, and nothing was changed: mount its disk, recover on another master, or use \
+         trireme restore",
+        store.display()
+    )))
 }
 
-/// Fails if the store has a quorum, or if another master is reachable and could help restore one.
-async fn check_quorum_lost(setup: &Setup) -> Result<()> {
-    let pki = setup.host.paths.config.join("pki");
-    let all: Vec<IpAddr> = setup.cluster.masters.iter().map(|master| master.address).collect();
-    if StoreClient::connect_any(&pki, &all).await.is_ok() {
-        return Err(Error::Refused("the store has its majority: there is nothing to recover from".into()));
+/// The virtual IP after the recovery. An endpoint that is the address of a lost master becomes one.
+fn virtual_ip(setup: &Setup, endpoint: &str) -> Result<Option<IpAddr>> {
+    let host: Option<IpAddr> = host_of(endpoint).and_then(|host| host.parse().ok());
+    let recorded = fs::read_to_string(UNFINISHED_FILE).ok().and_then(|text| text.parse().ok());
+    if recorded.is_some() && recorded == host {
+        return Ok(recorded);
     }
-    let others = setup.cluster.masters.iter().filter(|master| master.address != setup.host.address);
-    let there = |master: &&Master| {
-        TcpStream::connect_timeout(&SocketAddr::new(master.address, 2380), CONNECT_TIMEOUT).is_ok()
-    };
-    let names: Vec<&str> = others.filter(there).map(|master| master.name.as_str()).collect();
-    if names.is_empty() {
-        Ok(())
+    if others(setup).any(|master| Some(master.address) == host) {
+        init::virtual_ip(endpoint)
     } else {
-        Err(Error::Refused(format!(
-            "{} still runs: start enough masters for a quorum, or run trireme reset there first and then recover with \
-         this master alone",
-            names.join(", ")
-        )))
+        Ok(setup.cluster.virtual_address)
     }
+}
+
+fn others(setup: &Setup) -> impl Iterator<Item = &Master> {
+    setup.cluster.masters.iter().filter(|master| master.address != setup.host.address)
+}
+
+/// Fails if the store has a quorum, or if another master is reachable and could help restore one. Returns
+/// whether an interrupted run has already made this master the only member.
+async fn check_quorum_lost(setup: &Setup) -> Result<bool> {
+    if let Ok((_, members)) = membership::majority(setup).await {
+        let why = match membership::own_member(setup, &members) {
+            Some(_) if members.len() == 1 && Path::new(UNFINISHED_FILE).exists() => return Ok(true),
+            Some(_) => "there is nothing to recover from".to_owned(),
+            None => format!("it runs without this master, so {}", membership::REMOVED_REMEDY),
+        };
+        return Err(Error::Refused(format!("the store has its majority: {why}")));
+    }
+    let index = async |at| membership::status(setup, at).await.map(|status| status.raft_index);
+    let mut running = Vec::new();
+    for master in others(setup) {
+        if TcpStream::connect_timeout(&SocketAddr::new(master.address, 2380), membership::PROBE_TIMEOUT)
+            .is_ok()
+        {
+            running.push((master.name.as_str(), index(master.address).await));
+        }
+    }
+    if running.is_empty() {
+        Ok(false)
+    } else {
+        Err(still_running_error(index(setup.host.address).await, &running))
+    }
+}
+
+/// The error for other masters that run, each with the last index of its log.
+fn still_running_error(own: Option<u64>, running: &[(&str, Option<u64>)]) -> Error {
+    let names: Vec<&str> = running.iter().map(|(name, _)| *name).collect();
+    let newest = running.iter().filter(|(_, index)| *index > own).max_by_key(|(_, index)| *index);
+    let advice = match newest {
+        Some((name, _)) if own.is_some() => format!(
+            "recover on {name}, which has later writes than this master, after systemctl stop trireme on all others"
+        ),
+        Some((name, _)) => format!("recover on {name}, because the store of this master does not answer"),
+        None => "run systemctl stop trireme there, and recover with this master alone".to_owned(),
+    };
+    Error::Refused(format!("{} still runs: start enough masters for a quorum, or {advice}", names.join(", ")))
+}
+
+/// Fails unless the store's disk has room for a copy of it.
+fn check_space(store: &Path) -> Result<()> {
+    let disk = statvfs(store).map_err(|errno| Error::file("measure", store)(errno.into()))?;
+    let (needed, free) = (size(store) + SPARE_BYTES, disk.blocks_free() * disk.fragment_size());
+    if needed <= free {
+        return Ok(());
+    }
+    Err(Error::Refused(format!(
+        "the disk of {} has {} MiB free, and needs {} MiB for a copy of the store. Nothing was changed: free some space",
+        store.display(),
+        free >> 20,
+        needed >> 20
+    )))
+}
+
+/// The bytes in a folder. The store may be deleting files meanwhile.
+fn size(folder: &Path) -> u64 {
+    let of_entry = |entry: &Path| match entry.symlink_metadata() {
+        Ok(found) if found.is_dir() => size(entry),
+        found => found.map_or(0, |found| found.len()),
+    };
+    files::entries(folder).unwrap_or_default().iter().map(|entry| of_entry(entry)).sum()
+}
+
+fn rewrite_store(setup: &Setup, aside: &mut SetAside, steps: &Steps, handle: &Handle) -> Result<()> {
+    steps.step("stop", |_| {
+        // A master whose files were put back after a reset has no unit yet.
+        let has_unit = exec::output("systemctl", &["cat", setup.unit()])?.success;
+        if has_unit { exec::run("systemctl", &["stop", setup.unit()]).map(drop) } else { Ok(()) }
+    })?;
+    steps.step("set aside a copy of the store", |_| aside.copy_store(&setup.host.paths.store))?;
+    let forced =
+        steps.step("create a one-member store", |progress| force_new_cluster(setup, progress, handle));
+    forced.map_err(|error| {
+        Error::Refused(format!("{}. {}", error.with_cause(), aside.sentence().unwrap_or_default()))
+    })
+}
+
+fn force_new_cluster(setup: &Setup, progress: &mut StepProgress, handle: &Handle) -> Result<()> {
+    let (mut store, pki) = (RecoveryProcess::start(setup)?, setup.host.paths.config.join("pki"));
+    let has_answered = async || match StoreClient::connect_any(&pki, &[setup.host.address]).await {
+        Ok(_) => Ok(true),
+        Err(_) if matches!(store.0.try_wait(), Ok(Some(_))) => Ok(false),
+        Err(error) => Err(error.to_string()),
+    };
+    let hint = "the lines above say why";
+    if !handle.block_on(wait("the store to respond", hint, progress, has_answered))? {
+        return Err(Error::Refused(format!("the store has exited: {hint}")));
+    }
+    store.stop()
 }
 
 /// A one-off store process with `--force-new-cluster`.
@@ -114,7 +229,12 @@ impl RecoveryProcess {
         let store =
             COMPONENTS.iter().find(|component| component.program == "store").expect("COMPONENTS has it");
         let words = (store.flags)(&setup.cluster, &setup.host);
-        let mut command = Command::new(&program);
+        // The store must not outlive this command if that is killed: it would block the next run.
+        let is_tied = exec::is_installed("setpriv");
+        let mut command = Command::new(if is_tied { Path::new("setpriv") } else { &program });
+        if is_tied {
+            command.args(["--pdeathsig", "KILL"]).arg(&program);
+        }
         command.args(["store", "-v=0"]).args(words).arg("--force-new-cluster").stdin(Stdio::null());
         let failed = |source| Error::Program { program: program.display().to_string(), source };
         command.spawn().map(Self).map_err(failed)
@@ -132,5 +252,21 @@ impl Drop for RecoveryProcess {
         // The process has already exited, unless a step failed.
         let _ = self.0.kill();
         let _ = self.0.wait();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_advice_keeps_the_latest_writes() {
+        let advice = |own, running: &[_]| still_running_error(own, running).to_string();
+        assert!(
+            advice(Some(5), &[("m2", Some(6)), ("m3", Some(7))]).contains("recover on m3, which has later")
+        );
+        assert!(advice(None, &[("m2", Some(1))]).contains("recover on m2, because"));
+        let newest = advice(Some(5), &[("m2", Some(5)), ("m3", None)]);
+        assert!(newest.contains("with this master alone") && !newest.contains("reset"), "{newest}");
     }
 }

@@ -1,19 +1,32 @@
 //! `trireme remove`: removes a permanently lost host from the cluster. Runs on a master.
 
+use tokio::runtime::Handle;
+
 use crate::{
     Error, Result,
-    cluster::{api::connect, nodes, store_members::StoreClient},
-    config::{components::Role, setup::Setup},
+    cluster::{api::connect, membership, nodes},
+    config::{components::Role, own_address, setup::Setup},
     status,
 };
 
 /// Removes a host's Node, and a master's member from the store. A host that still works is refused.
-pub(crate) async fn remove(name: &str) -> Result<String> {
+pub(crate) fn remove(name: &str, handle: &Handle) -> Result<String> {
+    if !Setup::exists() {
+        return Err(Error::Refused("this host belongs to no cluster: run this on a master".into()));
+    }
     let setup = Setup::read()?;
     if setup.host.role == Role::Worker {
         return Err(Error::Refused("a worker cannot remove other hosts: run this on a master".into()));
     }
-    let report = status::full_report(&setup).await;
+    own_address::refuse_copy(&setup, handle)?;
+    if name == setup.host.name {
+        return Err(Error::Refused(format!("{name} is this host, which still answers: run trireme leave")));
+    }
+    handle.block_on(remove_host(&setup, name))
+}
+
+async fn remove_host(setup: &Setup, name: &str) -> Result<String> {
+    let report = status::full_report(setup).await;
     let host = report.hosts.iter().find(|host| host.name == name).ok_or_else(|| {
         Error::Refused(match &report.api_failure {
             Some(why) => {
@@ -28,7 +41,7 @@ pub(crate) async fn remove(name: &str) -> Result<String> {
     let config = &setup.host.paths.config;
     if host.role == Role::Master {
         let address = host.address.parse().map_err(Error::api(format!("read the address of {name}")))?;
-        StoreClient::connect_any(&config.join("pki"), &[setup.host.address]).await?.remove(address).await?;
+        membership::majority(setup).await?.0.remove(address).await?;
     }
     if host.node.is_some() {
         nodes::delete(&connect(&config.join("admin.conf")).await?, name).await?;

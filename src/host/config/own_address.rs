@@ -1,6 +1,6 @@
-//! Handling of a change of this host's IP address. A worker adopts the new address, unless its address is
+//! Whether this machine may run as the host in `host.json`. A worker adopts a new IP address, unless its address is
 //! configured. A master needs `trireme move`, because its address is in its certificates and in the store's
-//! member list.
+//! member list. A copy of a host does not start, and neither does a master that the cluster has removed.
 
 use std::{
     fs,
@@ -14,11 +14,17 @@ use tokio::runtime::Handle;
 
 use crate::{
     Error, Result,
-    cluster::copies::{self, Verdict},
+    cluster::{
+        copies::{self, Verdict},
+        membership,
+    },
     config::{
+        balancer::{HAPROXY_UNIT, KEEPALIVED_UNIT},
         components::{API_PORT, Host, Role},
+        leaving::Leaving,
         options::Options,
         setup::Setup,
+        units::Unit,
     },
     machine::{address, exec},
 };
@@ -30,17 +36,109 @@ const SEEN_FILE: &str = "/var/lib/trireme/local-address";
 const ADDRESS_TIMEOUT: Duration = Duration::from_secs(15);
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
+/// How long a starting master waits for the other masters to say whether it is a member.
+const MEMBERSHIP_TIMEOUT: Duration = Duration::from_secs(1);
+/// The interval at which a worker's copy looks for its original and reports itself.
+const COPY_INTERVAL: Duration = Duration::from_secs(5);
 
-/// Brings `setup` up to date before a unit starts its components. Fails on a master that has lost its address.
-pub(crate) fn update_before_start(setup: &mut Setup) -> Result<()> {
+/// Brings `setup` up to date before a unit starts its components. Fails if this machine must not run them.
+pub(crate) fn update_before_start(setup: &mut Setup, is_master_kubelet: bool) -> Result<()> {
+    let handle = Handle::try_current().map_err(Error::api("start"))?;
     if setup.host.role == Role::Master {
-        let begun = Instant::now();
-        while is_lost(&setup.host) && begun.elapsed() < ADDRESS_TIMEOUT {
-            std::thread::sleep(POLL_INTERVAL);
-        }
-        return lost_message(&setup.host)
-            .map_or(Ok(()), |loss| Err(Error::Refused(format!("{loss}: {REMEDY}"))));
+        check_master(setup, is_master_kubelet, &handle)?;
+    } else {
+        wait_while_copy(setup, &handle)?;
+        follow_address(setup)?;
     }
+    // A full disk must not keep the components from starting.
+    let _ = copies::adopt();
+    let _ = Leaving::forget();
+    Ok(())
+}
+
+fn check_master(setup: &Setup, is_kubelet: bool, handle: &Handle) -> Result<()> {
+    let begun = Instant::now();
+    // The control plane does not wait for a query of the Node unless the machine has changed.
+    let is_doubtful = is_kubelet || is_lost(&setup.host) || !copies::is_adopted();
+    if let Some(evidence) = is_doubtful.then(|| original_of(setup, handle)).flatten() {
+        // An address that DHCP assigns late is no evidence.
+        let has_address = !is_lost(&setup.host) || await_address(&setup.host, begun);
+        if !has_address || known_original_of(setup).is_some() {
+            return Err(halt(setup, copy_error(setup, &evidence)));
+        }
+    }
+    await_address(&setup.host, begun);
+    if let Some(loss) = lost_message(&setup.host) {
+        return Err(Error::Refused(format!("{loss}: {REMEDY}")));
+    }
+    check_membership(setup, MEMBERSHIP_TIMEOUT, handle)
+}
+
+/// Waits for the host's address. Returns whether it is there.
+fn await_address(host: &Host, begun: Instant) -> bool {
+    while is_lost(host) && begun.elapsed() < ADDRESS_TIMEOUT {
+        std::thread::sleep(POLL_INTERVAL);
+    }
+    !is_lost(host)
+}
+
+fn check_membership(setup: &Setup, limit: Duration, handle: &Handle) -> Result<()> {
+    if !handle.block_on(membership::was_removed(setup, limit)) {
+        return Ok(());
+    }
+    let why = format!("{}, so it stops: {}", membership::REMOVED_MESSAGE, membership::REMOVED_REMEDY);
+    Err(halt(setup, Error::Refused(why)))
+}
+
+/// Stops a master's units and pods, so that systemd does not restart them and the virtual IP stays with the cluster.
+/// The reason is logged first, because this process is one of those that stop.
+fn halt(setup: &Setup, reason: Error) -> Error {
+    // `leave` and `reset` stop the units themselves, in an order that loses no request.
+    if Leaving::read().is_some() {
+        return reason;
+    }
+    tracing::error!("{reason}");
+    // Units that this host does not have make systemctl fail.
+    let _ = exec::output("systemctl", &["stop", KEEPALIVED_UNIT, HAPROXY_UNIT]);
+    let mut own = vec!["stop", "--no-block"];
+    own.extend(Unit::of(&setup.host).iter().map(|unit| unit.name()));
+    if setup.host.node && copies::kubelet_runs() {
+        let _ = exec::output("systemctl", &["stop", Unit::MasterKubelet.name()]);
+        let _ = setup.host.runtime.remove_pods(&setup.host.paths.runtime);
+    }
+    let _ = exec::output("systemctl", &own);
+    reason
+}
+
+/// Keeps a worker's copy from starting its kubelet. The process stays, so that the masters' `doctor` hears of it.
+fn wait_while_copy(setup: &Setup, handle: &Handle) -> Result<()> {
+    let (mut is_logged, mut is_emptied) = (false, false);
+    loop {
+        let evidence = match examine(setup, handle) {
+            Verdict::Original => return Ok(()),
+            Verdict::Unknown => {
+                let loss = lost_message(&setup.host).unwrap_or_default();
+                return Err(Error::Refused(format!(
+                    "{loss}, and no API server answers: the kubelet starts once the cluster shows that no other \
+                     machine runs as this Node"
+                )));
+            }
+            Verdict::CopyOfRunning(evidence) => {
+                // A copy of a running machine's memory has the original's containers.
+                is_emptied = is_emptied || setup.host.runtime.remove_pods(&setup.host.paths.runtime).is_ok();
+                evidence
+            }
+            Verdict::Copy(evidence) => evidence,
+        };
+        if !std::mem::replace(&mut is_logged, true) {
+            tracing::error!("the kubelet does not start: {}", copy_error(setup, &evidence));
+        }
+        handle.block_on(copies::report(setup, detect_new_address(setup).unwrap_or(setup.host.address)));
+        std::thread::sleep(COPY_INTERVAL);
+    }
+}
+
+fn follow_address(setup: &mut Setup) -> Result<()> {
     let old = setup.host.address;
     if let Some(new) =
         Options::current().address.or_else(|| detect_new_address(setup)).filter(|new| *new != old)
@@ -57,9 +155,16 @@ pub(crate) fn update_before_start(setup: &mut Setup) -> Result<()> {
 }
 
 /// Restarts a running worker that has a new address. Fails on any other host that has lost its address.
+/// Stops a master that the cluster has removed.
 pub(crate) fn watch() -> Result<()> {
     let setup = Setup::read()?;
-    let Some(loss) = lost_message(&setup.host) else { return Ok(()) };
+    let Some(loss) = lost_message(&setup.host) else {
+        if setup.host.role == Role::Master {
+            let handle = Handle::try_current().map_err(Error::api("check this master's membership"))?;
+            check_membership(&setup, membership::PROBE_TIMEOUT, &handle)?;
+        }
+        return Ok(());
+    };
     if setup.host.role == Role::Master || Options::current().address.is_some() {
         return Err(Error::Refused(format!("{loss}: {REMEDY}")));
     }
@@ -70,10 +175,15 @@ pub(crate) fn watch() -> Result<()> {
     }
 }
 
+/// Looks for an original of which this machine is a copy.
+pub(crate) fn examine(setup: &Setup, handle: &Handle) -> Verdict {
+    handle.block_on(copies::examine(setup, is_lost(&setup.host)))
+}
+
 /// The evidence that this machine is a copy of the host that `setup` describes, as a phrase for [`copy_message`].
 /// It may take 15 s if the address or the machine ID has changed.
 pub(crate) fn original_of(setup: &Setup, handle: &Handle) -> Option<String> {
-    match handle.block_on(copies::examine(setup, is_lost(&setup.host))) {
+    match examine(setup, handle) {
         Verdict::Copy(evidence) | Verdict::CopyOfRunning(evidence) => Some(evidence),
         Verdict::Original | Verdict::Unknown => None,
     }
@@ -91,7 +201,7 @@ pub(crate) fn refuse_copy(setup: &Setup, handle: &Handle) -> Result<()> {
 
 /// Lets this machine be the host from now on, as `trireme move` does. Fails on a copy whose original runs.
 pub(crate) fn take_place(setup: &Setup, handle: &Handle) -> Result<()> {
-    match handle.block_on(copies::examine(setup, is_lost(&setup.host))) {
+    match examine(setup, handle) {
         Verdict::CopyOfRunning(evidence) => Err(copy_error(setup, &evidence)),
         _ => copies::adopt(),
     }

@@ -46,21 +46,27 @@ pub(crate) fn remove_with_empty_folder(path: &Path) -> Result<()> {
     Ok(())
 }
 
-/// The kubeconfigs and the folder of certificates. The kubelet's kubeconfigs count only if the kubelet is
-/// Trireme's.
-pub(crate) fn credentials(config: &Path, is_node: bool) -> Vec<PathBuf> {
+/// A host's kubeconfigs. The kubelet's count only if the kubelet is Trireme's.
+pub(crate) fn kubeconfigs(config: &Path, is_node: bool) -> Vec<PathBuf> {
     let names = ["admin", "controller-manager", "scheduler", "proxy", "kubelet", "bootstrap-kubelet"];
     let ours = names.into_iter().filter(|name| is_node || !name.contains("kubelet"));
-    ours.map(|name| config.join(format!("{name}.conf"))).chain([config.join("pki")]).collect()
+    ours.map(|name| config.join(format!("{name}.conf"))).collect()
+}
+
+/// The [`kubeconfigs`] and the folder of certificates.
+pub(crate) fn credentials(config: &Path, is_node: bool) -> Vec<PathBuf> {
+    [kubeconfigs(config, is_node), vec![config.join("pki")]].concat()
+}
+
+/// Root's kubeconfig, if it is still a copy of `admin.conf`.
+pub(crate) fn root_kubeconfig_copy(config: &Path) -> Option<PathBuf> {
+    let admin = fs::read(config.join("admin.conf")).ok()?;
+    (fs::read(ROOT_KUBECONFIG).ok()? == admin).then(|| ROOT_KUBECONFIG.into())
 }
 
 /// Removes the [`credentials`] and the kernel's settings.
 pub(crate) fn remove_configuration(config: &Path, is_node: bool) -> Result<()> {
-    // Root's kubeconfig is removed only if it is still a copy of `admin.conf`.
-    let admin = fs::read(config.join("admin.conf")).ok();
-    let copy =
-        fs::read(ROOT_KUBECONFIG).is_ok_and(|copy| Some(copy) == admin).then(|| ROOT_KUBECONFIG.into());
-    let credentials = copy.into_iter().chain(credentials(config, is_node));
+    let credentials = root_kubeconfig_copy(config).into_iter().chain(credentials(config, is_node));
     credentials.chain(kernel::FILES.map(Into::into)).try_for_each(|path| remove(&path))
 }
 

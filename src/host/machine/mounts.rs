@@ -11,7 +11,7 @@ use crate::{Error, Result};
 
 const TABLE: &str = "/proc/self/mounts";
 
-/// The mount points of this process, oldest first. They contain no symbolic links, so a path must be resolved
+/// The mount points of this process, which contain no symbolic links, so a path must be resolved
 /// before it is compared with them.
 #[derive(Debug, Default)]
 pub(crate) struct Mounts(Vec<PathBuf>);
@@ -31,9 +31,15 @@ impl Mounts {
         self.0.iter().any(|point| point == path)
     }
 
-    /// The mount points inside `folder`, newest first, which is the order for unmounting.
+    /// The mount points inside `folder`.
     pub(crate) fn below<'a>(&'a self, folder: &'a Path) -> impl Iterator<Item = &'a Path> {
-        self.0.iter().rev().map(PathBuf::as_path).filter(move |at| *at != folder && at.starts_with(folder))
+        self.0.iter().map(PathBuf::as_path).filter(move |at| *at != folder && at.starts_with(folder))
+    }
+
+    /// The table as it will be when everything inside these folders is unmounted.
+    pub(crate) fn without_those_below(mut self, folders: &[PathBuf]) -> Self {
+        self.0.retain(|at| !folders.iter().any(|folder| at != folder && at.starts_with(folder)));
+        self
     }
 
     /// The mount point of the file system that holds `path`.
@@ -63,7 +69,7 @@ mod tests {
         let mounts =
             Mounts::parse(b"a / x\nb /data x\nc /data/my\\040disk\\134 x\nd /data/k/v x\ne /data2 x\n");
         let below: Vec<_> = mounts.below(Path::new("/data")).collect();
-        assert_eq!(below, [Path::new("/data/k/v"), Path::new("/data/my disk\\")]);
+        assert_eq!(below, [Path::new("/data/my disk\\"), Path::new("/data/k/v")]);
         assert_eq!(mounts.holder(Path::new("/data/k")), Some(Path::new("/data")));
         assert_eq!(mounts.holder(Path::new("/data3")), Some(Path::new("/")));
     }

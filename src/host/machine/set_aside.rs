@@ -94,6 +94,10 @@ impl SetAside {
     pub(crate) fn copy(&mut self, path: &Path) -> Result<()> {
         let Some(real) = with_content(path)? else { return Ok(()) };
         let to = self.folder.join(path.strip_prefix("/").unwrap_or(path));
+        // The folders in between get the usual mode, so that copying them back does not close /etc to other users.
+        create_private_folder(&self.folder)
+            .and_then(|()| fs::create_dir_all(to.parent().unwrap_or(&self.folder)))
+            .map_err(Error::file("create", &self.folder))?;
         self.copy_to(path, &real, &to)
     }
 

@@ -1,0 +1,224 @@
+//! Cleans a host that has parted from its cluster, for `reset` and `leave`. Every step can be repeated.
+
+use std::{
+    fs,
+    os::unix::net::UnixStream,
+    path::{Path, PathBuf},
+    time::Duration,
+};
+
+use tokio::runtime::Handle;
+
+use crate::{
+    Error, Result, Steps,
+    cluster::{api::connect_to, nodes},
+    config::{
+        components::{API_PORT, Host, Role, url},
+        leaving::{Departure, Leaving},
+        previous_cluster, request,
+        setup::Setup,
+        sources::CONFIG,
+    },
+    machine::{
+        cleanup::{self, Cleanup, LOCAL_VOLUMES},
+        exec, files, firewall, kernel,
+        mounts::Mounts,
+        node,
+        set_aside::SetAside,
+    },
+    status,
+    takeover::static_pods::{self, BACKUP_DIR},
+};
+
+const HOST_FILE: &str = "/etc/trireme/host.json";
+/// The operator's flags in the format of earlier releases.
+const FLAGS_FILE: &str = "/etc/trireme/flags";
+/// The other files that Trireme writes into `/etc/trireme`.
+const MANAGED_FILES: [&str; 3] =
+    ["/etc/trireme/haproxy.cfg", "/etc/trireme/keepalived.conf", "/etc/trireme/rotation.json"];
+/// Timeout for deleting this master's Node through another master.
+const DELETE_NODE_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// What becomes of the local volumes, unless they have a disk of their own.
+#[derive(Clone, Copy, Eq, PartialEq)]
+pub(crate) enum Volumes {
+    Keep,
+    Delete,
+}
+
+/// Fails if the host's files could not be deleted after its pods have stopped. Changes nothing.
+pub(crate) fn check(setup: &Setup) -> Result<()> {
+    let mounts = Mounts::read()?.without_those_below(&cleanup::volume_folders(&setup.host.paths.kubelet)?);
+    plan(&setup.host, Volumes::Keep, mounts).map(drop)
+}
+
+/// Stops the components and pods on this host and deletes their data. Returns notes on what is left.
+pub(crate) fn clean(leaving: &Leaving, volumes: Volumes, steps: &Steps, handle: &Handle) -> Result<String> {
+    let setup = &leaving.setup;
+    // A full disk must not prevent a reset, which frees space.
+    let _ = leaving.write();
+    steps.step("stop", |_| setup.stop())?;
+    let mut notes = departure_note(leaving);
+    if setup.host.is_node() {
+        notes += &steps.step("pods", |_| remove_pods(setup))?;
+        if !handle.block_on(delete_node(leaving)) {
+            notes += &format!(" Remove its node object with: kubectl delete node {}", setup.host.name);
+        }
+    }
+    steps.step("rules and routes", |_| {
+        let program = std::env::current_exe().map_err(Error::file("find", "this program"))?;
+        exec::run(&program.display().to_string(), &["kube-proxy", "--cleanup"])?;
+        // The bridge does not exist until the first pod has run.
+        if setup.host.is_node() {
+            let _ = exec::output("ip", &["link", "delete", "cni0"])?;
+        }
+        firewall::close(setup.cluster.settings.pod_network)
+    })?;
+    notes += &steps.step("files", |_| remove_files(leaving, volumes))?;
+    if Path::new(BACKUP_DIR).exists() {
+        notes +=
+            &format!("\n{BACKUP_DIR} stays, with the files of the control plane from before the takeover.");
+    }
+    if Path::new(CONFIG).exists() {
+        notes += &format!("\n{CONFIG} stays, and applies to the next init, join or restore.");
+    }
+    Ok(notes)
+}
+
+fn departure_note(leaving: &Leaving) -> String {
+    let name = &leaving.setup.host.name;
+    match leaving.departure {
+        Departure::StillMember => {
+            format!(" It is still a member of the store: run trireme remove {name} on another master.")
+        }
+        Departure::Copy | Departure::CopyOfRunning => {
+            format!(" It was a copy of {name}, which keeps its place in the cluster.")
+        }
+        _ => String::new(),
+    }
+}
+
+/// Removes the pods and their mounts. Returns notes on what may be left.
+fn remove_pods(setup: &Setup) -> Result<String> {
+    let (paths, mut notes) = (&setup.host.paths, String::new());
+    if UnixStream::connect(&paths.runtime).is_err()
+        && !files::entries(&paths.kubelet.join("pods"))?.is_empty()
+    {
+        notes += " The container runtime does not answer, so containers may still run: reboot this host.";
+    }
+    setup.host.runtime.remove_pods(&paths.runtime)?;
+    cleanup::unmount_volumes(&paths.kubelet)?;
+    if let Err(error) = node::unconfigure(setup) {
+        notes += &format!(" The runtime may keep its registries and proxy: {}.", error.with_cause());
+    }
+    Ok(notes)
+}
+
+/// Deletes this master's Node through another master. Returns `false` if the operator must delete it, as for
+/// a worker, which is not permitted to.
+async fn delete_node(Leaving { setup, departure }: &Leaving) -> bool {
+    match departure {
+        Departure::Worker => return false,
+        // The last master's Node is deleted with the cluster, and a copy has none of its own.
+        Departure::Last | Departure::Copy | Departure::CopyOfRunning => return true,
+        Departure::Removed | Departure::RemovedEarlier | Departure::StillMember => {}
+    }
+    let Host { name, address, paths, .. } = &setup.host;
+    let admin = paths.config.join("admin.conf");
+    for other in setup.cluster.masters.iter().filter(|master| master.address != *address) {
+        let delete = async {
+            nodes::delete_at(&connect_to(&admin, &url(other.address, API_PORT)).await?, name, *address).await
+        };
+        if matches!(tokio::time::timeout(DELETE_NODE_TIMEOUT, delete).await, Ok(Ok(()))) {
+            return true;
+        }
+    }
+    false
+}
+
+/// Plans the deletion of all files but `host.json`. Also returns whether local volumes stay.
+fn plan(host: &Host, volumes: Volumes, mounts: Mounts) -> Result<(Cleanup, bool)> {
+    let (paths, is_master) = (&host.paths, host.role == Role::Master);
+    let mut cleanup = Cleanup::new(mounts, fs::read_to_string(CONFIG).unwrap_or_default());
+    let mut has_volumes = false;
+    // After a takeover, the kubelet's directory and the logs are those of kubeadm's running kubelet.
+    if host.is_node() {
+        cleanup.add_logs(&pod_logs(host))?;
+        has_volumes = cleanup.add_kubelet(&paths.kubelet, volumes == Volumes::Keep)?;
+    }
+    let network =
+        [paths.cni_data.join("trireme"), paths.cni.join("10-trireme.conflist"), paths.policy_gate()];
+    let fixed = [status::HISTORY, FLAGS_FILE].into_iter().chain(MANAGED_FILES).chain(kernel::FILES);
+    network
+        .into_iter()
+        .chain(files::root_kubeconfig_copy(&paths.config))
+        .chain(files::kubeconfigs(&paths.config, host.is_node()))
+        .chain(fixed.map(PathBuf::from))
+        .try_for_each(|path| cleanup.add(&path))?;
+    if is_master {
+        cleanup.add_store(&paths.store)?;
+    }
+    cleanup.add_pki(&paths.config.join("pki"))?;
+    // A store that this host does not run, such as one on a disk that was not mounted at a reset, is not deleted.
+    let other_store = Path::new("/var/lib/trireme/store/member").exists().then_some("store");
+    let stay: Vec<&str> = is_master.then_some("former-cluster").into_iter().chain(other_store).collect();
+    cleanup.add_state(&stay)?;
+    Ok((cleanup, has_volumes))
+}
+
+/// The folder of the pods' logs, according to the kubelet's configuration.
+fn pod_logs(host: &Host) -> PathBuf {
+    let text = fs::read_to_string(host.paths.kubelet.join("config.yaml")).unwrap_or_default();
+    let config: serde_json::Value = serde_saphyr::from_str(&text).unwrap_or_default();
+    config["podLogsDir"].as_str().unwrap_or("/var/log/pods").into()
+}
+
+/// Sets aside or deletes the host's files. Returns notes on what stays.
+fn remove_files(leaving: &Leaving, volumes: Volumes) -> Result<String> {
+    let host = &leaving.setup.host;
+    let mut aside = SetAside::begin("reset")?;
+    if host.role == Role::Master && leaving.departure.keeps_store() {
+        set_aside(host, &mut aside).map_err(|error| {
+            Error::Refused(format!(
+                "{}. No data was deleted: if the disk is full, free 1 MiB, and run the command again",
+                error.with_cause()
+            ))
+        })?;
+    }
+    if let Some(cluster) = previous_cluster::identity(&host.paths.config.join("pki")) {
+        // The record only adds a check to a later restore, so a full disk need not stop the reset.
+        let _ = previous_cluster::record(Path::new(previous_cluster::FILE), &cluster);
+    }
+    // The flags of a takeover are the old control plane's, and exist nowhere else.
+    if !(Path::new(BACKUP_DIR).exists() || !host.is_node() && static_pods::has_kubelet()) {
+        request::remove_added_flags()?;
+    }
+    let (cleanup, has_volumes) = plan(host, volumes, Mounts::read()?)?;
+    cleanup.delete()?;
+    let mut notes = aside.finish()?.map(|sentence| format!("\n{sentence}")).unwrap_or_default();
+    files::remove(Path::new(HOST_FILE))?;
+    Leaving::forget()?;
+    if has_volumes {
+        notes += &format!(
+            "\nIts local volumes stay in {}, for a restore or a new join. Delete them if you need neither.",
+            host.paths.kubelet.join(LOCAL_VOLUMES).display()
+        );
+    }
+    if !cleanup.kept.is_empty() {
+        let kept: Vec<_> = cleanup.kept.iter().map(|path| path.to_string_lossy()).collect();
+        notes += &format!("\nThese are not Trireme's, and stay: {}", kept.join(", "));
+    }
+    Ok(notes)
+}
+
+/// Sets aside the store, and all files with which it can run again.
+fn set_aside(host: &Host, aside: &mut SetAside) -> Result<()> {
+    let paths = &host.paths;
+    let kubelet = ["config.yaml", "pki"].map(|name| paths.kubelet.join(name));
+    files::credentials(&paths.config, host.is_node())
+        .into_iter()
+        .chain([HOST_FILE, CONFIG, FLAGS_FILE].map(PathBuf::from))
+        .chain(kubelet.into_iter().filter(|_| host.is_node()))
+        .try_for_each(|path| aside.copy(&path))?;
+    aside.take_store(&paths.store)
+}

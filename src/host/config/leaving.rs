@@ -1,0 +1,61 @@
+//! The record of a `leave` or `reset` that is done with the cluster and has begun to clean the host. A second run
+//! continues from it, because the credentials for asking the cluster may be deleted already.
+
+use std::{fs, path::Path};
+
+use admin::Mode;
+use serde::{Deserialize, Serialize};
+
+use crate::{Error, Result, config::setup::Setup, machine::files};
+
+const FILE: &str = "/etc/trireme/leaving.json";
+
+/// A host that is being cleaned.
+#[derive(Debug, Deserialize, Serialize)]
+pub(crate) struct Leaving {
+    pub(crate) setup: Setup,
+    pub(crate) departure: Departure,
+}
+
+/// How a host has parted from its cluster.
+#[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
+#[serde(rename_all = "kebab-case")]
+pub(crate) enum Departure {
+    /// A worker, which has no part in the store.
+    Worker,
+    /// A majority has just removed the master's member, and so has all its data.
+    Removed,
+    /// The store no longer had the member. After a recovery or a restore, this master may have later writes.
+    RemovedEarlier,
+    /// The store's only member.
+    Last,
+    /// The member could not be removed.
+    StillMember,
+    /// A copy of a host that does not answer.
+    Copy,
+    /// A copy of a host that runs.
+    CopyOfRunning,
+}
+
+impl Departure {
+    /// Whether a master's store may be the last or the newest copy of the cluster's data.
+    pub(crate) fn keeps_store(self) -> bool {
+        matches!(self, Self::RemovedEarlier | Self::Last | Self::StillMember | Self::Copy)
+    }
+}
+
+impl Leaving {
+    pub(crate) fn read() -> Option<Self> {
+        serde_json::from_slice(&fs::read(FILE).ok()?).ok()
+    }
+
+    pub(crate) fn write(&self) -> Result<()> {
+        let text = serde_json::to_string(self).map_err(Error::api("record that this host leaves"))?;
+        Ok(admin::write(Path::new(FILE), &text, Mode::Public)?)
+    }
+
+    /// Deletes the record, when the host is clean or runs again.
+    pub(crate) fn forget() -> Result<()> {
+        files::remove_with_empty_folder(Path::new(FILE))
+    }
+}

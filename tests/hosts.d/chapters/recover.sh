@@ -1,0 +1,40 @@
+# A master's leave and a recovery are killed at each step; the masters that the recovery has given up come back.
+
+. tests/hosts.d/cluster.sh
+
+observer=h1
+
+cable() { # cable HOST nomaster | cable HOST master br0
+    ip -n "$switch" link set "$@"
+}
+
+stopped() { # stopped HOST: it says why, and neither restarts nor holds the virtual IP
+    on "$1" journalctl -b -u trireme -u kubelet | grep "recovered or restored without it" &&
+        ! on "$1" systemctl is-active trireme kubelet trireme-keepalived | grep -vx -e inactive -e failed &&
+        ! on "$1" ip address | grep -w $endpoint
+}
+
+hosts h1 h2 h3
+step "h1: trireme init --endpoint $endpoint" join_node h1 trireme init --endpoint $endpoint
+master=$(on h1 trireme token create --master)
+step "h2, h3: trireme join --master" eval 'join_node h2 $master && join_node h3 $master'
+
+step "a master that the majority needs cannot leave" eval 'on h2 systemctl stop trireme &&
+    refused "h2 does not answer" on h3 trireme leave --force && ! k get node h3 | grep SchedulingDisabled && on h2 systemctl start trireme'
+step "h3: trireme leave, killed at each step" eval 'until_true 30 well && killed_at_each_step h3 trireme leave --force'
+step "it has left" eval 'refused "not found" k get node h3 && on h3 test ! -e /etc/kubernetes/pki -a ! -e /var/lib/trireme/store'
+step "h3 joins again" eval 'join_node h3 $master && k create configmap before && until_true 30 on h1 grep -w h3 /etc/trireme/host.json'
+
+step "h1 is cut off, and the others go on" eval 'cable h1 nomaster && until_true 30 writes h2 --request-timeout=2s'
+step "h1: trireme recover, killed at each step" eval 'killed_at_each_step h1 trireme recover --force | tee "$work/output"'
+step "it has its data, and a copy of the former store" eval 'k get configmap before && grep "set aside in" "$work/output" &&
+    on h1 sh -c "ls /var/lib/trireme-set-aside/*-recover/store/member/identity"'
+step "the former masters reach it, and stop" eval 'cable h1 master br0 && until_true 40 stopped h2 && until_true 40 stopped h3'
+step "the cluster is the recovered one" until_true 30 writes h1 --request-timeout=2s
+step "they stay stopped while they cannot reach it" eval 'cable h1 nomaster && each crash h2 h3 && each boot h2 h3 &&
+    until_true 20 stopped h2 && until_true 20 stopped h3 && cable h1 master br0'
+step "doctor there says so, and recover is refused" eval 'refused "trireme reset" on h2 trireme doctor &&
+    refused "runs without this master" on h2 trireme recover --force'
+step "a reset there sets the later writes aside" eval 'on h2 trireme reset --force | grep "set aside in" &&
+    on h2 sh -c "ls /var/lib/trireme-set-aside/*-reset/store/member/identity"'
+step "the other one is removed" eval 'until_true 60 on h1 trireme remove h3 && master_nodes h1'
