@@ -26,9 +26,7 @@ pub(crate) const PROBE_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// This master's address, and then those of the others.
 fn addresses(setup: &Setup) -> Vec<IpAddr> {
-    let own = setup.host.address;
-    let others = setup.cluster.masters.iter().map(|master| master.address).filter(|other| *other != own);
-    [own].into_iter().chain(others).collect()
+    [vec![setup.host.address], setup.other_masters()].concat()
 }
 
 async fn list(setup: &Setup, at: IpAddr) -> Result<(StoreClient, Vec<pb::Member>)> {
@@ -64,7 +62,7 @@ pub(crate) async fn leave(setup: &Setup) -> Result<Departure> {
         // The leader may disconnect the removed member before that member replies.
         Err(error) => {
             let pki = setup.host.paths.config.join("pki");
-            let other = StoreClient::connect_any(&pki, &addresses(setup)[1..]).await;
+            let other = StoreClient::connect_any(&pki, &setup.other_masters()).await;
             other.map_err(|_| error)?.remove(setup.host.address).await
         }
         removed => removed,
@@ -97,7 +95,7 @@ pub(crate) async fn was_removed(setup: &Setup, limit: Duration) -> bool {
         Some(is_listed(setup, &members).await)
     };
     let answers: Vec<bool> =
-        join_all(addresses(setup).into_iter().skip(1).map(ask)).await.into_iter().flatten().collect();
+        join_all(setup.other_masters().into_iter().map(ask)).await.into_iter().flatten().collect();
     // The verdict also holds if a full disk prevents the record.
     if answers.contains(&false) {
         let _ = admin::write(Path::new(REMOVED_FILE), &setup.cluster.token, Mode::Public);

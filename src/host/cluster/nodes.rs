@@ -2,10 +2,10 @@
 
 use std::net::IpAddr;
 
-use k8s_openapi::api::core::v1::Node;
+use k8s_openapi::api::core::v1::{Node, Pod};
 use kube::{
     Api, Client, ResourceExt,
-    api::{DeleteParams, Patch, PatchParams},
+    api::{DeleteParams, ListParams, Patch, PatchParams, Preconditions},
 };
 use serde_json::json;
 
@@ -60,19 +60,69 @@ pub(crate) async fn label_master(client: &Client, name: &str) -> Result<()> {
     nodes.patch(name, &PatchParams::default(), &label).await.map(drop).map_err(Error::api(action))
 }
 
-/// Deletes a Node, if it exists.
-pub(crate) async fn delete(client: &Client, name: &str) -> Result<()> {
+/// What is known about the containers of a Node that is deleted.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub(crate) enum Containers {
+    Stopped,
+    /// The host may only be cut off.
+    MayRun,
+}
+
+/// Deletes a Node, if it exists, and its pods, which would otherwise stay in their Services for another minute.
+/// The Node is deleted last, so that an interrupted command finds it again.
+pub(crate) async fn delete(client: &Client, name: &str, containers: Containers) -> Result<()> {
+    if !cordon(client, name).await? {
+        return Ok(());
+    }
+    for pod in pods(client, name).await? {
+        let api = Api::<Pod>::namespaced(client.clone(), &pod.namespace().unwrap_or_default());
+        match api.delete(&pod.name_any(), &deletion(&pod, containers)).await {
+            Err(kube::Error::Api(status)) if matches!(status.code, 404 | 409) => {}
+            done => done.map(drop).map_err(Error::api(format!("delete the pods of {name}")))?,
+        }
+    }
     match Api::<Node>::all(client.clone()).delete(name, &DeleteParams::default()).await {
         Err(kube::Error::Api(status)) if status.is_not_found() => Ok(()),
         done => done.map(drop).map_err(Error::api(format!("delete the Node {name}"))),
     }
 }
 
-/// Deletes a Node, unless another host with another address has taken its name.
+/// A pod is deleted at once, unless it may still run and must not run twice. The pod garbage collector then
+/// finishes the deletion.
+fn deletion(pod: &Pod, containers: Containers) -> DeleteParams {
+    let mut volumes = pod.spec.iter().flat_map(|spec| spec.volumes.iter().flatten());
+    let is_stateful = pod.owner_references().iter().any(|owner| owner.kind == "StatefulSet")
+        || volumes.any(|volume| volume.persistent_volume_claim.is_some());
+    DeleteParams {
+        grace_period_seconds: (containers == Containers::Stopped || !is_stateful).then_some(0),
+        preconditions: Some(Preconditions { uid: pod.uid(), resource_version: None }),
+        ..DeleteParams::default()
+    }
+}
+
+/// Marks a Node as unschedulable. Returns whether it exists.
+pub(crate) async fn cordon(client: &Client, name: &str) -> Result<bool> {
+    let cordon = Patch::Merge(json!({"spec": {"unschedulable": true}}));
+    match Api::<Node>::all(client.clone()).patch(name, &PatchParams::default(), &cordon).await {
+        Err(kube::Error::Api(status)) if status.is_not_found() => Ok(false),
+        cordoned => cordoned.map(|_| true).map_err(Error::api(format!("cordon {name}"))),
+    }
+}
+
+/// The pods that are bound to a Node.
+pub(crate) async fn pods(client: &Client, name: &str) -> Result<Vec<Pod>> {
+    let here = ListParams::default().fields(&format!("spec.nodeName={name}"));
+    let listed = Api::<Pod>::all(client.clone()).list(&here).await;
+    Ok(listed.map_err(Error::api("list the node's pods"))?.items)
+}
+
+/// Deletes the Node of a host whose pods have stopped, unless another host has taken its name.
 pub(crate) async fn delete_at(client: &Client, name: &str, address: IpAddr) -> Result<()> {
     let node = Api::<Node>::all(client.clone()).get_opt(name).await;
     match node.map_err(Error::api(format!("read the Node {name}")))? {
-        Some(node) if has_address(&node, |one| one == address) => delete(client, name).await,
+        Some(node) if has_address(&node, |one| one == address) => {
+            delete(client, name, Containers::Stopped).await
+        }
         _ => Ok(()),
     }
 }
@@ -93,6 +143,20 @@ mod tests {
     fn node(spec: &Value, conditions: &Value) -> Node {
         serde_json::from_value(json!({"metadata": {}, "spec": spec, "status": {"conditions": conditions}}))
             .unwrap()
+    }
+
+    #[test]
+    fn a_stateful_pod_that_may_still_run_is_not_deleted_at_once() {
+        let is_forced = |kind: &str, volumes: Value, containers| {
+            let owner = json!({"apiVersion": "apps/v1", "kind": kind, "name": "a", "uid": "1"});
+            let pod = json!({"metadata": {"ownerReferences": [owner]}, "spec": {"containers": [], "volumes": volumes}});
+            deletion(&serde_json::from_value(pod).unwrap(), containers).grace_period_seconds == Some(0)
+        };
+        let claim = json!([{"name": "v", "persistentVolumeClaim": {"claimName": "c"}}]);
+        assert!(is_forced("ReplicaSet", json!([]), Containers::MayRun));
+        assert!(is_forced("StatefulSet", claim.clone(), Containers::Stopped));
+        assert!(!is_forced("StatefulSet", json!([]), Containers::MayRun));
+        assert!(!is_forced("ReplicaSet", claim, Containers::MayRun));
     }
 
     #[test]

@@ -1,6 +1,7 @@
 //! Cleans a host that has parted from its cluster, for `reset` and `leave`. Every step can be repeated.
 
 use std::{
+    collections::BTreeSet,
     fs,
     os::unix::net::UnixStream,
     path::{Path, PathBuf},
@@ -15,13 +16,14 @@ use crate::{
     config::{
         components::{API_PORT, Host, Role, url},
         leaving::{Departure, Leaving},
-        previous_cluster, request,
+        obstacles, previous_cluster, request,
         setup::Setup,
         sources::CONFIG,
+        units::Unit,
     },
     machine::{
         cleanup::{self, Cleanup, LOCAL_VOLUMES},
-        exec, files, firewall, kernel,
+        disks, exec, files, firewall, kernel,
         mounts::Mounts,
         node,
         set_aside::SetAside,
@@ -37,7 +39,7 @@ const FLAGS_FILE: &str = "/etc/trireme/flags";
 const MANAGED_FILES: [&str; 3] =
     ["/etc/trireme/haproxy.cfg", "/etc/trireme/keepalived.conf", "/etc/trireme/rotation.json"];
 /// Timeout for deleting this master's Node through another master.
-const DELETE_NODE_TIMEOUT: Duration = Duration::from_secs(5);
+const DELETE_NODE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// What becomes of the local volumes, unless they have a disk of their own.
 #[derive(Clone, Copy, Eq, PartialEq)]
@@ -58,7 +60,7 @@ pub(crate) fn clean(leaving: &Leaving, volumes: Volumes, steps: &Steps, handle: 
     // A full disk must not prevent a reset, which frees space.
     let _ = leaving.write();
     steps.step("stop", |_| setup.stop())?;
-    let mut notes = departure_note(leaving);
+    let mut notes = departure_note(leaving) + &missing_disks_note(&setup.host);
     if setup.host.is_node() {
         notes += &steps.step("pods", |_| remove_pods(setup))?;
         if !handle.block_on(delete_node(leaving)) {
@@ -98,6 +100,15 @@ fn departure_note(leaving: &Leaving) -> String {
     }
 }
 
+fn missing_disks_note(host: &Host) -> String {
+    let folders = Unit::of(host).iter().flat_map(|unit| obstacles::required_folders(host, *unit));
+    let points: BTreeSet<PathBuf> = folders.filter_map(|folder| disks::unmounted(&folder)).collect();
+    let note = |point: &PathBuf| {
+        format!(" The disk at {} is not mounted, so this host's data on it stay there.", point.display())
+    };
+    points.iter().map(note).collect()
+}
+
 /// Removes the pods and their mounts. Returns notes on what may be left.
 fn remove_pods(setup: &Setup) -> Result<String> {
     let (paths, mut notes) = (&setup.host.paths, String::new());
@@ -125,9 +136,9 @@ async fn delete_node(Leaving { setup, departure }: &Leaving) -> bool {
     }
     let Host { name, address, paths, .. } = &setup.host;
     let admin = paths.config.join("admin.conf");
-    for other in setup.cluster.masters.iter().filter(|master| master.address != *address) {
+    for other in setup.other_masters() {
         let delete = async {
-            nodes::delete_at(&connect_to(&admin, &url(other.address, API_PORT)).await?, name, *address).await
+            nodes::delete_at(&connect_to(&admin, &url(other, API_PORT)).await?, name, *address).await
         };
         if matches!(tokio::time::timeout(DELETE_NODE_TIMEOUT, delete).await, Ok(Ok(()))) {
             return true;

@@ -7,19 +7,15 @@
 
 use std::time::Duration;
 
-use k8s_openapi::api::core::v1::{Node, Pod};
-use kube::{
-    Api, Client,
-    api::{EvictParams, ListParams, Patch, PatchParams},
-};
-use serde_json::json;
+use k8s_openapi::api::core::v1::Pod;
+use kube::{Api, Client, api::EvictParams};
 use tokio::{runtime::Handle, time::Instant};
 
 use crate::{
     Error, Result, Steps,
     cluster::{
         api::{connect, endpoint},
-        membership,
+        membership, nodes,
     },
     commands::{
         clean::{self, Volumes},
@@ -135,18 +131,13 @@ fn last_master_error() -> Error {
 
 /// Cordons a node, evicts its pods, and waits until they have terminated.
 async fn drain(client: &Client, node: &str, limit: Duration, progress: &mut StepProgress) -> Result<()> {
-    let nodes: Api<Node> = Api::all(client.clone());
-    let cordon = Patch::Merge(json!({"spec": {"unschedulable": true}}));
-    match nodes.patch(node, &PatchParams::default(), &cordon).await {
-        Err(kube::Error::Api(status)) if status.is_not_found() => return Ok(()),
-        cordoned => cordoned.map_err(Error::api(format!("cordon {node}")))?,
-    };
+    if !nodes::cordon(client, node).await? {
+        return Ok(());
+    }
     let begun = Instant::now();
     loop {
-        let here = ListParams::default().fields(&format!("spec.nodeName={node}"));
-        let pods =
-            Api::<Pod>::all(client.clone()).list(&here).await.map_err(Error::api("list the node's pods"))?;
-        let left: Vec<&Pod> = pods.items.iter().filter(|pod| is_evictable(pod)).collect();
+        let pods = nodes::pods(client, node).await?;
+        let left: Vec<&Pod> = pods.iter().filter(|pod| is_evictable(pod)).collect();
         let Some(first) = left.first() else { return Ok(()) };
         let mut why = format!("{} is still terminating", full_name(first));
         for pod in left.iter().filter(|pod| pod.metadata.deletion_timestamp.is_none()) {

@@ -31,7 +31,7 @@ use crate::{
     commands::{init, reset},
     config::{
         components::{COMPONENTS, Master, Role, host_of},
-        own_address,
+        obstacles, own_address,
         setup::Setup,
     },
     machine::{exec, files, kernel, set_aside::SetAside},
@@ -98,15 +98,8 @@ fn check_host(setup: &Setup, handle: &Handle) -> Result<()> {
     if let Some(loss) = own_address::lost_message(&setup.host) {
         return Err(Error::Refused(format!("{loss}: {}", own_address::REMEDY)));
     }
-    let store = &setup.host.paths.store;
-    if store.join("member").exists() {
-        return Ok(());
-    }
-    Err(Error::Refused(format!(
-        "this master has no data in {}, and nothing was changed: mount its disk, recover on another master, or use \
-         trireme restore",
-        store.display()
-    )))
+    obstacles::check_store(setup)?;
+    obstacles::check_all(setup)
 }
 
 /// The virtual IP after the recovery. An endpoint that is the address of a lost master becomes one.

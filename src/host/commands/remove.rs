@@ -44,7 +44,7 @@ async fn remove_host(setup: &Setup, name: &str) -> Result<String> {
         membership::majority(setup).await?.0.remove(address).await?;
     }
     if host.node.is_some() {
-        nodes::delete(&connect(&config.join("admin.conf")).await?, name).await?;
+        nodes::delete(&connect(&config.join("admin.conf")).await?, name, nodes::Containers::MayRun).await?;
     }
     Ok(format!(
         "{name} is removed. If it comes back, run trireme reset --force there before it joins again.\n"

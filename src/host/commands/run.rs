@@ -54,7 +54,7 @@ pub(crate) fn run(flags: &RunFlags, handle: &Handle) -> Result<Infallible> {
     let unit = if flags.kubelet { Unit::MasterKubelet } else { Unit::of(&setup.host)[0] };
     obstacles::required_folders(&setup.host, unit).iter().for_each(|folder| disks::request_mount(folder));
     wait_for(|| obstacles::check(&setup, unit))?;
-    own_address::update_before_start(&mut setup, flags.kubelet)?;
+    own_address::update_before_start(&mut setup, flags.kubelet, handle)?;
     if unit == Unit::ControlPlane {
         prepare_store(&mut setup, handle)?;
     }

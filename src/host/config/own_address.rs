@@ -42,12 +42,11 @@ const MEMBERSHIP_TIMEOUT: Duration = Duration::from_secs(1);
 const COPY_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Brings `setup` up to date before a unit starts its components. Fails if this machine must not run them.
-pub(crate) fn update_before_start(setup: &mut Setup, is_master_kubelet: bool) -> Result<()> {
-    let handle = Handle::try_current().map_err(Error::api("start"))?;
+pub(crate) fn update_before_start(setup: &mut Setup, is_master_kubelet: bool, handle: &Handle) -> Result<()> {
     if setup.host.role == Role::Master {
-        check_master(setup, is_master_kubelet, &handle)?;
+        check_master(setup, is_master_kubelet, handle)?;
     } else {
-        wait_while_copy(setup, &handle)?;
+        wait_while_copy(setup, handle)?;
         follow_address(setup)?;
     }
     // A full disk must not keep the components from starting.
