@@ -6,12 +6,13 @@
 
 use std::{
     fs,
-    net::{IpAddr, SocketAddr, TcpStream},
+    net::IpAddr,
     path::Path,
     process::{Child, Command, Stdio},
 };
 
 use admin::Mode;
+use futures::future::join_all;
 use nix::{
     sys::{
         signal::{Signal, kill},
@@ -19,7 +20,7 @@ use nix::{
     },
     unistd::Pid,
 };
-use tokio::runtime::Handle;
+use tokio::{net::TcpStream, runtime::Handle, time::timeout};
 
 use crate::{
     Error, Result, StepProgress, Steps,
@@ -123,23 +124,28 @@ fn others(setup: &Setup) -> impl Iterator<Item = &Master> {
 /// Fails if the store has a quorum, or if another master is reachable and could help restore one. Returns
 /// whether an interrupted run has already made this master the only member.
 async fn check_quorum_lost(setup: &Setup) -> Result<bool> {
-    if let Ok((_, members)) = membership::majority(setup).await {
+    // A majority that is too slow for this has other masters that run, which the second check finds.
+    if let Ok(Ok((_, members))) = timeout(membership::PROBE_TIMEOUT, membership::majority(setup)).await {
+        let is_begun = Path::new(UNFINISHED_FILE).exists();
+        let is_stopped = membership::status(setup, setup.host.address).await.is_none();
         let why = match membership::own_member(setup, &members) {
-            Some(_) if members.len() == 1 && Path::new(UNFINISHED_FILE).exists() => return Ok(true),
+            Some(_) if is_begun && members.len() == 1 => return Ok(true),
+            Some(_) if is_begun && is_stopped => {
+                "the others are back. An interrupted recovery may have rewritten this master's store, so do not start \
+                 it: run trireme reset here, and join again"
+                    .to_owned()
+            }
             Some(_) => "there is nothing to recover from".to_owned(),
             None => format!("it runs without this master, so {}", membership::REMOVED_REMEDY),
         };
         return Err(Error::Refused(format!("the store has its majority: {why}")));
     }
     let index = async |at| membership::status(setup, at).await.map(|status| status.raft_index);
-    let mut running = Vec::new();
-    for master in others(setup) {
-        if TcpStream::connect_timeout(&SocketAddr::new(master.address, 2380), membership::PROBE_TIMEOUT)
-            .is_ok()
-        {
-            running.push((master.name.as_str(), index(master.address).await));
-        }
-    }
+    let probe = async |Master { name, address }: &Master| {
+        timeout(membership::PROBE_TIMEOUT, TcpStream::connect((*address, 2380))).await.ok()?.ok()?;
+        Some((name.clone(), index(*address).await))
+    };
+    let running: Vec<_> = join_all(others(setup).map(&probe)).await.into_iter().flatten().collect();
     if running.is_empty() {
         Ok(false)
     } else {
@@ -148,8 +154,8 @@ async fn check_quorum_lost(setup: &Setup) -> Result<bool> {
 }
 
 /// The error for other masters that run, each with the last index of its log.
-fn still_running_error(own: Option<u64>, running: &[(&str, Option<u64>)]) -> Error {
-    let names: Vec<&str> = running.iter().map(|(name, _)| *name).collect();
+fn still_running_error(own: Option<u64>, running: &[(String, Option<u64>)]) -> Error {
+    let names: Vec<&str> = running.iter().map(|(name, _)| name.as_str()).collect();
     let newest = running.iter().filter(|(_, index)| *index > own).max_by_key(|(_, index)| *index);
     let advice = match newest {
         Some((name, _)) if own.is_some() => format!(
@@ -254,7 +260,10 @@ mod tests {
 
     #[test]
     fn the_advice_keeps_the_latest_writes() {
-        let advice = |own, running: &[_]| still_running_error(own, running).to_string();
+        let advice = |own, running: &[(&str, Option<u64>)]| {
+            let running: Vec<_> = running.iter().map(|(name, index)| (name.to_string(), *index)).collect();
+            still_running_error(own, &running).to_string()
+        };
         assert!(
             advice(Some(5), &[("m2", Some(6)), ("m3", Some(7))]).contains("recover on m3, which has later")
         );

@@ -50,8 +50,10 @@ const STATE_NAMES: &[&str] = &[
     "recovering",
     "removed",
     "store",
+    "takeover.json",
     "unfinished",
     "unfinished-restore.json",
+    "upgraded-hosts",
 ];
 /// The beginnings of the names that Trireme writes into `pki`.
 const PKI_PREFIXES: [&str; 7] =
