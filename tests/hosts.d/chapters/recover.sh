@@ -14,6 +14,10 @@ stopped() { # stopped HOST: it says why, and neither restarts nor holds the virt
         ! on "$1" ip address | grep -w $endpoint
 }
 
+bound() { # bound NODE: creates a pod there that no taint evicts
+    k run bound --image=trireme.local/pause:1 --overrides "{\"spec\": {\"nodeName\": \"$1\", \"tolerations\": [{\"operator\": \"Exists\"}]}}"
+}
+
 hosts h1 h2 h3
 step "h1: trireme init --endpoint $endpoint" join_node h1 trireme init --endpoint $endpoint
 master=$(on h1 trireme token create --master)
@@ -37,4 +41,5 @@ step "doctor there says so, and recover is refused" eval 'refused "trireme reset
     refused "runs without this master" on h2 trireme recover --force'
 step "a reset there sets the later writes aside" eval 'on h2 trireme reset --force | grep "set aside in" &&
     on h2 sh -c "ls /var/lib/trireme-set-aside/*-reset/store/member/identity"'
-step "the other one is removed" eval 'until_true 60 on h1 trireme remove h3 && master_nodes h1'
+step "the other one is removed, and its pod at once" eval 'bound h3 && until_true 60 on h1 trireme remove h3 && master_nodes h1 &&
+    refused "not found" k get pod bound'
