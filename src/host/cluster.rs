@@ -11,6 +11,7 @@ pub(crate) mod health;
 pub(crate) mod info;
 pub(crate) mod membership;
 pub(crate) mod nodes;
+pub(crate) mod probe;
 pub(crate) mod reachability;
 pub(crate) mod rolling;
 pub(crate) mod skew;

@@ -2,7 +2,12 @@
 //!
 //! The files are uploaded to a Secret, encrypted with a key that exists only in the join command.
 
-use std::{collections::BTreeMap, fs, os::unix::fs::PermissionsExt, path::Path};
+use std::{
+    collections::BTreeMap,
+    fs,
+    os::unix::fs::PermissionsExt,
+    path::{Component, Path},
+};
 
 use aws_lc_rs::{
     aead::{AES_256_GCM, Aad, NONCE_LEN, Nonce, RandomizedNonceKey},
@@ -37,7 +42,7 @@ const FILES: [&str; 12] = [
 
 /// Files that not every cluster has: the cross-signed CA exists only after a rotation, and the
 /// EncryptionConfiguration only in clusters created with one.
-const OPTIONAL_FILES: [&str; 2] = [admin::CROSS_SIGNED_CA_FILE, admin::ENCRYPTION_CONFIG_FILE];
+pub(crate) const OPTIONAL_FILES: [&str; 2] = [admin::CROSS_SIGNED_CA_FILE, admin::ENCRYPTION_CONFIG_FILE];
 
 /// The shared files that this master has.
 pub(crate) fn files(pki: &Path) -> impl Iterator<Item = &'static str> {
@@ -51,6 +56,11 @@ pub(crate) fn is_shared(file: &str) -> bool {
 
 /// Writes a shared file below `pki/`, with mode 0600 if it contains a key.
 pub(crate) fn write(pki: &Path, file: &str, text: &str) -> Result<()> {
+    if !Path::new(file).components().all(|part| matches!(part, Component::Normal(_))) {
+        return Err(Error::Refused(format!(
+            "{file:?} is not a file below pki/: use another copy of the keys"
+        )));
+    }
     let is_secret = file.ends_with(".key") || file == admin::ENCRYPTION_CONFIG_FILE;
     let mode = if is_secret { admin::Mode::Secret } else { admin::Mode::Public };
     Ok(admin::write(&pki.join(file), text, mode)?)
@@ -205,6 +215,15 @@ mod tests {
         assert!(has_it());
         let mode = fs::metadata(pki.path().join(admin::ENCRYPTION_CONFIG_FILE)).unwrap().permissions().mode();
         assert_eq!(mode & 0o777, 0o600);
+    }
+
+    #[test]
+    fn a_name_from_a_backup_cannot_leave_the_folder() {
+        let config = tempfile::tempdir().unwrap();
+        for file in ["../admin.conf".into(), config.path().join("admin.conf").display().to_string()] {
+            assert!(write(&config.path().join("pki"), &file, "text").is_err(), "{file}");
+        }
+        assert!(!config.path().join("admin.conf").exists());
     }
 
     #[test]

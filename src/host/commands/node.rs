@@ -11,8 +11,11 @@ use crate::{
         nodes,
     },
     commands::certs,
-    config::{components::Role, kubelet::kubelet_config, options::Options, request::Request, setup::Setup},
-    machine::{address, kernel, node, preflight},
+    config::{
+        components::Role, kubelet::kubelet_config, options::Options, own_address, request::Request,
+        setup::Setup,
+    },
+    machine::{address, disks, kernel, node, preflight},
 };
 
 /// `trireme node …`
@@ -36,6 +39,7 @@ pub(crate) fn enable(command: &NodeCommand, steps: &Steps, handle: &Handle) -> R
     if setup.host.role == Role::Worker {
         return Err(Error::Refused("a worker is a Node already: run this on a master".into()));
     }
+    own_address::refuse_copy(&setup, handle)?;
     if !setup.host.node {
         let request = Request::new(&Options { dedicated: dedicated.then_some(true), ..Options::default() })?;
         if request.options.no_kubelet == Some(true) {
@@ -48,12 +52,16 @@ pub(crate) fn enable(command: &NodeCommand, steps: &Steps, handle: &Handle) -> R
             (true, wanted.runtime, wanted.paths.runtime);
         steps.step("checks", |progress| {
             request.check_options(&setup)?;
+            disks::check(&setup.host.paths.kubelet)?;
             preflight::check_kubelet(&setup.host, progress)?;
             preflight::changes(&setup, consent, progress)
         })?;
         request.save()?;
         steps.step("kernel modules and settings", |_| kernel::prepare())?;
         prepare(&setup, &request.options, steps)?;
+    } else if !setup.host.paths.kubelet.join("config.yaml").exists() {
+        disks::check(&setup.host.paths.kubelet)?;
+        prepare(&setup, &Options::current(), steps)?;
     }
     steps.step("start", |_| setup.start())?;
     let notes = await_node(&setup, steps, handle)?;
@@ -62,6 +70,15 @@ pub(crate) fn enable(command: &NodeCommand, steps: &Steps, handle: &Handle) -> R
 
 /// Prepares the container runtime and the kubelet's files, unless the host has no kubelet. A master needs its CAs first.
 pub(crate) fn prepare(setup: &Setup, options: &Options, steps: &Steps) -> Result<()> {
+    prepare_files(setup, options, false, steps)
+}
+
+/// Like [`prepare`], but keeps the kubelet's configuration, which the operator may have edited.
+pub(crate) fn prepare_again(setup: &Setup, options: &Options, steps: &Steps) -> Result<()> {
+    prepare_files(setup, options, true, steps)
+}
+
+fn prepare_files(setup: &Setup, options: &Options, keeps_config: bool, steps: &Steps) -> Result<()> {
     if !setup.host.is_node() {
         return Ok(());
     }
@@ -70,8 +87,11 @@ pub(crate) fn prepare(setup: &Setup, options: &Options, steps: &Steps) -> Result
     if setup.host.role == Role::Master {
         certs::issue_bootstrap(setup)?;
     }
-    let config = kubelet_config(&setup.cluster, &setup.host, address::resolvers());
-    Ok(admin::write(&setup.host.paths.kubelet.join("config.yaml"), &config, Mode::Public)?)
+    let file = setup.host.paths.kubelet.join("config.yaml");
+    if keeps_config && file.exists() {
+        return Ok(());
+    }
+    Ok(admin::write(&file, &kubelet_config(&setup.cluster, &setup.host, address::resolvers()), Mode::Public)?)
 }
 
 /// Waits for this host's Node, if the host has a kubelet. Returns a note if the Node cannot run pods yet.

@@ -3,6 +3,8 @@
 //! Every step is idempotent, and the store member is looked up by name, so a second run completes an
 //! interrupted one.
 
+mod worker;
+
 use std::{fs, net::IpAddr, path::Path, time::Duration};
 
 use admin::{Kubeconfig, Mode};
@@ -16,16 +18,17 @@ use crate::{
         nodes, reachability,
         store_members::StoreClient,
     },
-    commands::{certs, restart},
+    commands::certs,
     config::{
         balancer,
-        components::{API_PORT, Cluster, Master, Role, is_master_address, unnamed_masters, url},
+        components::{API_PORT, Cluster, Master, Role, is_master_address, url},
         options::Options,
+        own_address,
         request::Request,
         setup::Setup,
         units::Unit,
     },
-    machine::{address, exec},
+    machine::{address, disks, exec},
 };
 
 /// Timeout for another master's readiness check.
@@ -37,10 +40,13 @@ pub struct MoveFlags {
     /// New IP address of this host [default: detected automatically].
     #[arg(long)]
     pub address: Option<IpAddr>,
-    /// New IP address of a master. Needed only on workers of a cluster without --endpoint, after the
-    /// addresses of all masters have changed.
+    /// On a worker: new IP address of a master, after a restore or after all masters have changed their
+    /// addresses.
     #[arg(long, value_name = "ADDRESS")]
     pub master: Option<IpAddr>,
+    /// On a worker: new endpoint of the cluster, after a restore with --endpoint.
+    #[arg(long, value_name = "HOST[:PORT]", conflicts_with = "master")]
+    pub endpoint: Option<String>,
     /// Do not check that another master can connect to the new address.
     #[arg(long)]
     pub skip_address_check: bool,
@@ -52,34 +58,15 @@ pub(crate) fn relocate(flags: &MoveFlags, steps: &Steps, handle: &Handle) -> Res
         return Err(Error::Refused("this host belongs to no cluster".into()));
     }
     let setup = Setup::read()?;
-    // `--master` applies only to a worker that keeps its own list of masters (a cluster without an endpoint).
-    if flags.master.is_some() && (setup.host.role == Role::Master || setup.cluster.masters.is_empty()) {
-        return Err(Error::Refused(
-            "--master is for workers of a cluster without an endpoint: run trireme move without it".into(),
-        ));
-    }
     match setup.host.role {
+        Role::Master if flags.master.is_some() || flags.endpoint.is_some() => Err(Error::Refused(
+            "--master and --endpoint are for workers. To give this master a new address, run trireme move without \
+             them. To add it to a cluster that was restored elsewhere, reset it and join again"
+                .into(),
+        )),
         Role::Master => move_master(flags, setup, steps, handle),
-        Role::Worker => move_worker(flags, setup, steps, handle),
+        Role::Worker => worker::relocate(flags, setup, steps, handle),
     }
-}
-
-/// Moves a worker by restarting it: a worker detects its address at startup.
-fn move_worker(flags: &MoveFlags, mut setup: Setup, steps: &Steps, handle: &Handle) -> Result<String> {
-    if let Some(master) = flags.master {
-        setup.cluster.masters = unnamed_masters(&[master]);
-    }
-    if flags.address.is_some() {
-        configure(address::choose(flags.address, None)?)?;
-    } else if Options::current().address.is_some_and(|address| !address::is_local(address))
-        && flags.master.is_none()
-    {
-        return Err(Error::Refused(
-            "this host's address is configured: give the new one with --address".into(),
-        ));
-    }
-    restart::all(&setup, steps, handle)?;
-    Ok(format!("\n{} works at {}.\n", setup.host.name, Setup::read()?.host.address))
 }
 
 fn move_master(flags: &MoveFlags, old: Setup, steps: &Steps, handle: &Handle) -> Result<String> {
@@ -87,10 +74,11 @@ fn move_master(flags: &MoveFlags, old: Setup, steps: &Steps, handle: &Handle) ->
         let address = flags.address.map_or_else(|| detect_new_address(&old), Ok)?;
         address::interface(address)?;
         check(&old, address)?;
+        check_files(&old)?;
         if address != old.host.address && !flags.skip_address_check {
             handle.block_on(check_reachable(&old, address, progress))?;
         }
-        Ok::<_, Error>(address)
+        own_address::take_place(&old, handle).map(|()| address)
     })?;
     let new = with_address(&old, address);
     let (name, config) = (&new.host.name, &new.host.paths.config);
@@ -150,20 +138,37 @@ fn other_masters(setup: &Setup) -> impl Iterator<Item = &Master> {
 
 /// Refuses an address that a master of this cluster cannot have.
 fn check(setup: &Setup, address: IpAddr) -> Result<()> {
-    let why =
-        match (setup.cluster.virtual_address, other_masters(setup).find(|other| other.address == address)) {
-            (_, Some(other)) => {
-                format!("is still the address of the master {0}: move or remove {0} first", other.name)
-            }
-            (Some(virtual_ip), _) if virtual_ip == address => {
-                "is the cluster's virtual IP: give another --address".into()
-            }
-            (Some(virtual_ip), _) if !address::shares_subnet(address, virtual_ip) => {
-                format!("is not in the subnet of the virtual IP {virtual_ip}, which all masters must share")
-            }
-            _ => return Ok(()),
-        };
+    let why = match (
+        setup.cluster.virtual_address,
+        other_masters(setup).find(|other| other.address == address),
+    ) {
+        (_, Some(other)) => {
+            format!("is still the address of the master {0}: move or remove {0} first", other.name)
+        }
+        (Some(virtual_ip), _) if virtual_ip == address => {
+            "is the cluster's virtual IP: give another --address".into()
+        }
+        (Some(virtual_ip), _) if !address::shares_subnet(address, virtual_ip) => {
+            format!(
+                "is not in the subnet of the virtual IP {virtual_ip}, which all masters must share. Only trireme \
+                     restore takes a cluster to another subnet"
+            )
+        }
+        _ => return Ok(()),
+    };
     Err(Error::Refused(format!("{address} {why}")))
+}
+
+/// Fails if this master's store is not mounted, or a CA is missing: renewing the certificates would generate a new one.
+fn check_files(setup: &Setup) -> Result<()> {
+    disks::check(&setup.host.paths.store)?;
+    let keys = ["ca.key", "etcd/ca.key", "sa.key"].map(|file| setup.host.paths.config.join("pki").join(file));
+    keys.iter().find(|key| !key.exists()).map_or(Ok(()), |key| {
+        Err(Error::Refused(format!(
+            "{} is missing, and nothing was changed: copy it from another master, or run trireme restore",
+            key.display()
+        )))
+    })
 }
 
 /// Asks the first other ready master to connect to `address`.

@@ -1,207 +1,195 @@
 //! `trireme restore`: makes this host the first master of a cluster restored from a backup, or from a point
 //! in time in the archive.
+//!
+//! Invariants:
+//! - Nothing is stopped until the new store and keys are complete, beside the old ones.
+//! - The old store and keys are set aside, and `--roll-back` returns to them.
 
-use std::{
-    fs,
-    net::{IpAddr, Ipv4Addr},
-    path::Path,
+mod endpoint;
+mod flags;
+mod journal;
+mod keys;
+mod objects;
+mod plan;
+mod rivals;
+mod stage;
+mod swap;
+mod text;
+mod volumes;
+
+use std::{fs, time::Duration};
+
+use kube::Client;
+use tokio::{runtime::Handle, time::Instant};
+
+pub use self::flags::RestoreFlags;
+use self::{
+    endpoint::Endpoint,
+    journal::{Journal, Phase},
 };
-
-use tokio::runtime::Handle;
-
 use crate::{
-    Consent, Error, Result, Steps,
-    backup::{file::Contents, recovery::Recovery, source::RestoreSource},
+    Consent, Error, Result, StepProgress, Steps,
     cluster::{
-        api::{endpoint, insecure_client, is_serving},
-        ca_transfer,
+        api::{JOURNAL_HINT, apply, connect_to, wait_until_ready},
         info::ClusterInfo,
+        probe::{Server, server_at},
     },
-    commands::{certs, init, node},
+    commands::{init, reset},
     config::{
-        components::{API_PORT, Cluster, Host, Master, Role, url},
-        options::Options,
-        previous_cluster,
-        request::Request,
+        components::{API_PORT, url},
         setup::Setup,
-        unfinished::{self, Job},
+        unfinished,
     },
-    machine::{address, exec, files, kernel, preflight},
+    machine::preflight,
+    steps,
 };
 
-/// The flags of `trireme restore`.
-#[derive(clap::Args, Clone, Debug)]
-pub struct RestoreFlags {
-    /// The backup or the point in time to restore.
-    #[command(flatten)]
-    pub source: RestoreSource,
-    /// Continue even if the backup belongs to a different cluster than the one this host was last a master
-    /// of.
-    #[arg(long)]
-    pub other_cluster: bool,
-    /// Consent to changes of the host.
-    #[command(flatten)]
-    pub consent: Consent,
-    /// The options of the host.
-    #[command(flatten)]
-    pub options: Options,
-}
+/// How long the operator's load balancer gets to notice the restored API server.
+const ENDPOINT_TIMEOUT: Duration = Duration::from_secs(15);
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 /// Restores the cluster with this host as its first master.
 pub(crate) fn restore(flags: &RestoreFlags, steps: &Steps, handle: &Handle) -> Result<String> {
-    // The job is identified by the raw arguments, because a relative time parses differently in each run.
-    let words: Vec<String> = std::env::args().skip(1).collect();
-    let job = Job::new(&words.iter().map(String::as_str).collect::<Vec<_>>(), &flags.options);
-    let (setup, moment) = match job.resume()? {
-        Some(setup) => (setup, "the time that the first run restored".to_owned()),
-        None => prepare(flags, &job, steps, handle)?,
-    };
-    steps.step("start", |_| setup.start())?;
-    let joining = init::bootstrap_cluster(&setup, &endpoint(&setup.host.paths.config)?, &[], steps, handle)?;
-    unfinished::finish()?;
-    Ok(format!(
-        "\nThe cluster is as it was at {moment}. Workers reconnect automatically; reset the other masters and join them \
-         again.\n{joining}"
-    ))
-}
-
-/// Checks the host, and writes the store's data and the files that the components need. Also returns the
-/// restored time.
-fn prepare(flags: &RestoreFlags, job: &Job, steps: &Steps, handle: &Handle) -> Result<(Setup, String)> {
-    let request = Request::new(&flags.options)?;
-    // The host's address is chosen later, because it depends on the endpoint saved in the backup.
-    let mut host = request.host(Role::Master, Ipv4Addr::UNSPECIFIED.into())?;
-    steps.step("checks", |progress| preflight::check(&host, progress))?;
-    let paths = host.paths.clone();
-    let saved = steps.step("the backup", |_| flags.source.open(&request.options, &paths.store))?;
-    let Recovery { contents, authorities, .. } = &saved;
-    let address = address::choose(request.options.address, Some(&contents.endpoint))?;
-    host.address = address;
-    let masters = vec![Master { name: host.name.clone(), address }];
-    let (token, settings) = (admin::Token::random().id().to_owned(), contents.settings.clone());
-    let mut setup = Setup { cluster: Cluster { token, masters, settings, ..Cluster::default() }, host };
-    ca_transfer::check_same_cluster("the backup", authorities, &paths.config.join("pki"))?;
-    let is_chosen = flags.other_cluster || flags.source.cluster.is_some();
-    if let Some(identity) = contents.pki.get(previous_cluster::IDENTITY_FILE).filter(|_| !is_chosen) {
-        previous_cluster::check(Path::new(previous_cluster::FILE), identity)?;
+    let _lock = journal::lock()?;
+    if flags.roll_back {
+        return roll_back(flags, steps, handle);
     }
-    steps.step("the cluster's settings", |progress| {
-        request.check(&setup)?;
-        preflight::changes(&setup, flags.consent, progress)
-    })?;
-    let virtual_ip = steps.step("the endpoint", |_| check_endpoint_free(contents, authorities, handle))?;
-    let (endpoint, virtual_address) = if contents.masters.contains(&address) {
-        // This host was one of the former masters, whose addresses the workers still try.
-        (url(address, API_PORT), None)
-    } else {
-        (contents.endpoint.clone(), virtual_ip)
-    };
-    setup.cluster.virtual_address = virtual_address;
-    if job.is_begun() {
-        // An interrupted run left a store behind, which has never served requests.
-        files::remove(&paths.store)?;
-    }
-    steps.step("the store", |_| restore_store(&setup.cluster, &setup.host, &saved.tool))?;
-    job.begin()?;
-    let made = steps.step("certificates and kubeconfigs", |_| {
-        kernel::prepare()?;
-        for (file, text) in authorities {
-            ca_transfer::write(&paths.config.join("pki"), file, text)?;
+    let job = journal::job(std::env::args_os().skip(1).map(|word| word.to_string_lossy().into_owned()));
+    let mut journal = match Journal::unfinished()? {
+        Some(begun) if begun.is_rolling_back => {
+            return Err(Error::Refused(
+                "a roll-back was interrupted: finish it with trireme restore --roll-back".into(),
+            ));
         }
-        Ok::<_, Error>(admin::ensure_host(&certs::pki_host(&setup, &endpoint, &request.options))?)
-    });
-    let made =
-        made.and_then(|()| request.save()).and_then(|()| node::prepare(&setup, &request.options, steps));
-    // On failure the store is removed, and the next attempt recreates it.
-    made.inspect_err(|_| drop(fs::remove_dir_all(&paths.store)))?;
-    Ok((setup, saved.time.strftime("%Y-%m-%d %H:%M:%S UTC").to_string()))
-}
-
-/// Checks that no cluster is running at the endpoint or at the former masters' addresses. Returns the virtual
-/// IP, if the masters are to hold one.
-fn check_endpoint_free(
-    contents: &Contents,
-    authorities: &[(String, String)],
-    handle: &Handle,
-) -> Result<Option<IpAddr>> {
-    let virtual_ip = init::virtual_ip(&contents.endpoint)?;
-    let urls = match contents.masters.as_slice() {
-        [] if virtual_ip.is_some() => Vec::new(),
-        [] => vec![contents.endpoint.clone()],
-        masters => masters.iter().map(|address| url(*address, API_PORT)).collect(),
+        Some(begun) if begun.job == job => resume(begun, flags, steps, handle)?,
+        // Once a restored cluster has started, another restore replaces it as it does any other.
+        Some(begun) if begun.phase < Phase::Installed || !Setup::exists() => {
+            return Err(Error::Refused(format!(
+                "the restore to {} is unfinished: {}",
+                begun.moment(),
+                text::UNFINISHED
+            )));
+        }
+        _ => {
+            let mut plan = plan::make(flags, job, steps, handle)?;
+            steps::print(&text::plan(&plan))?;
+            if flags.check {
+                preflight::changes(&plan.journal.setup, Consent { yes: true }, &mut steps.progress())?;
+                return Ok(text::checked(&plan));
+            }
+            preflight::changes(&plan.journal.setup, flags.consent, &mut steps.progress())?;
+            confirm(plan.journal.was_master, flags, &text::question(&plan.journal))?;
+            plan.journal.reach(Phase::Staged)?;
+            plan.stage.keep();
+            plan.journal
+        }
     };
-    let saved = authorities.iter().find(|(file, _)| file == "ca.crt").map_or("", |(_, text)| text);
-    urls.iter().try_for_each(|url| handle.block_on(check_not_serving(url, saved)))?;
-    match (virtual_ip, contents.virtual_address) {
-        (None, Some(address)) => Err(Error::Refused(format!(
-            "{address} was the cluster's virtual IP, and is now in use or outside this host's subnet: free it, or \
-             restore on a host in that subnet"
-        ))),
-        _ => Ok(virtual_ip),
-    }
+    let done = swap::install(&mut journal, flags, steps).and_then(|()| start(&journal, steps, handle));
+    let text = done.map_err(|error| {
+        let aside = journal.set_aside.as_ref().map(|sentence| format!("\n{sentence}")).unwrap_or_default();
+        Error::Refused(format!(
+            "{}\nThe restore is unfinished: {}.{aside}",
+            error.with_cause(),
+            text::UNFINISHED
+        ))
+    })?;
+    unfinished::finish()?;
+    Journal::finish().map(|()| text)
 }
 
-/// Fails if a ready API server responds at `url`; the check needs no credentials. `saved` is the backup's CA
-/// bundle.
-async fn check_not_serving(url: &str, saved: &str) -> Result<()> {
-    let client = insecure_client(url)?;
-    if is_serving(&client).await.is_err() {
-        return Ok(());
-    }
-    let shown = ClusterInfo::get(&client).await.map(|info| info.authority).unwrap_or_default();
-    Err(already_serving_error(url, &shown, saved))
-}
-
-/// Builds the error for a cluster that is already running at `url`. `shown` is that cluster's CA bundle, and
-/// `saved` is the backup's. The error recommends a reset only if both belong to the same cluster.
-fn already_serving_error(url: &str, shown: &str, saved: &str) -> Error {
-    // A bundle has two CAs during a rotation.
-    let hashes = |bundle| admin::ca_certificates(bundle).map(|(hash, _)| hash).collect::<Vec<_>>();
-    let (shown, saved) = (hashes(shown), hashes(saved));
-    Error::Refused(if shown.iter().any(|hash| saved.contains(hash)) {
-        format!(
-            "a cluster serves at {url}, and restoring would replace it: stop it first, with trireme reset on its \
-         masters"
-        )
+fn confirm(is_needed: bool, flags: &RestoreFlags, what: &str) -> Result<()> {
+    if !is_needed || flags.force || reset::confirmed(what)? {
+        Ok(())
     } else {
-        format!(
-            "a cluster serves at {url} without the backup's certificate authority: the backup is of another cluster, or \
-         predates a CA rotation. Use a backup of the running cluster or, to replace that cluster, run trireme reset \
-         on its masters first"
-        )
+        Err(Error::Refused("nothing was changed".into()))
+    }
+}
+
+/// Repeats the checks whose results may have changed since a restore was interrupted.
+fn resume(journal: Journal, flags: &RestoreFlags, steps: &Steps, handle: &Handle) -> Result<Journal> {
+    steps.progress().note(&format!("continuing the interrupted restore to {}", journal.moment()));
+    if journal.phase < Phase::Installed || !Setup::exists() {
+        handle.block_on(journal.rivals.ensure_stopped(journal.setup.host.address))?;
+    }
+    // The old cluster may have run since.
+    confirm(journal.was_master && journal.phase == Phase::Staged, flags, &text::question(&journal))?;
+    Ok(journal)
+}
+
+fn roll_back(flags: &RestoreFlags, steps: &Steps, handle: &Handle) -> Result<String> {
+    let is_current =
+        |last: &Journal| Setup::read().is_ok_and(|now| now.cluster.token == last.setup.cluster.token);
+    let found = match Journal::unfinished()? {
+        None => Journal::last_finished()?.filter(is_current),
+        begun => begun,
+    };
+    let mut journal = found.ok_or_else(|| Error::Refused("this host has no restore to take back".into()))?;
+    swap::check_roll_back(&journal, handle)?;
+    let phase = journal.phase;
+    let what = "This stops the restored cluster, sets its data aside, and returns to the data from before the restore.";
+    confirm(phase == Phase::Installed && !journal.is_rolling_back, flags, what)?;
+    let restored = swap::roll_back(&mut journal, steps)?;
+    Ok(text::rolled_back(&journal, phase, restored))
+}
+
+/// Starts the restored master, and returns the message for the operator.
+fn start(journal: &Journal, steps: &Steps, handle: &Handle) -> Result<String> {
+    // Masters may have joined since an earlier run wrote `host.json`.
+    let setup = &Setup::read().unwrap_or_else(|_| journal.setup.clone());
+    let (admin, here) = (setup.host.paths.config.join("admin.conf"), url(setup.host.address, API_PORT));
+    steps.step("start", |_| setup.start())?;
+    let client = steps.step("the restored API", |progress| {
+        handle.block_on(wait_until_ready(&admin, &here, JOURNAL_HINT, progress))?;
+        handle.block_on(connect_to(&admin, &here))
+    })?;
+    let (deleted, is_reachable) = steps.step("cluster-info and former masters", |progress| {
+        let file = setup.host.paths.config.join("pki/ca.crt");
+        let authority = fs::read_to_string(&file).map_err(Error::file("read", &file))?;
+        let info = ClusterInfo::new(&journal.endpoint.url(), &authority, &setup.cluster);
+        handle.block_on(apply(&client, &info.manifest()))?;
+        let deleted = handle.block_on(update_objects(&client, journal, progress));
+        Ok::<_, Error>((deleted, handle.block_on(leads_here(&journal.endpoint, &authority, progress))))
+    })?;
+    let joining = if is_reachable {
+        init::bootstrap_cluster(setup, &journal.endpoint.url(), &[], steps, handle)?
+    } else {
+        format!("{}{}\n", text::unreachable(journal), init::install_root_kubeconfig(&admin).trim())
+    };
+    let volumes = handle.block_on(volumes::report(&client, &setup.host.name));
+    let volumes = volumes
+        .unwrap_or_else(|error| format!("\nThe local volumes were not checked: {}.\n", error.with_cause()));
+    Ok(format!("{}{joining}{volumes}", text::restored(journal, &deleted)))
+}
+
+/// Updates the objects that name former masters, and returns the deleted Nodes. A failure is only a warning: the
+/// cluster's admission webhooks may reject changes until their pods run.
+async fn update_objects(client: &Client, journal: &Journal, progress: &mut StepProgress) -> Vec<String> {
+    let mut warn =
+        |error: Error, remedy: &str| progress.note(&format!("warning: {}. {remedy}", error.with_cause()));
+    // The backup may be of an earlier release.
+    if let Err(error) = apply(client, init::RBAC_MANIFEST).await {
+        warn(error, "trireme upgrade --here applies these roles later");
+    }
+    let endpoint = journal.endpoint.url();
+    if let Err(error) = objects::redirect_kube_proxy(client, &journal.former.urls(), &endpoint).await {
+        warn(error, &format!("Put {endpoint} into that ConfigMap, and restart its pods"));
+    }
+    objects::delete_dead_masters(client, &journal.setup.host).await.unwrap_or_else(|error| {
+        warn(error, "Run trireme remove for each former master that does not join again");
+        Vec::new()
     })
 }
 
-fn restore_store(cluster: &Cluster, host: &Host, tool: &[String]) -> Result<()> {
-    let program = std::env::current_exe().map_err(Error::file("find", "this program"))?;
-    let peer = url(host.address, 2380);
-    let member = [
-        format!("--data-dir={}", host.paths.store.display()),
-        format!("--name={}", host.name),
-        format!("--initial-cluster={}={peer}", host.name),
-        format!("--initial-cluster-token={}", cluster.token),
-        format!("--initial-advertise-peer-urls={peer}"),
-    ];
-    exec::run(&program.display().to_string(), &[&["store".into()], tool, &member].concat()).map(drop)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_different_cluster_at_the_endpoint_is_detected_by_its_ca() {
-        let authority = || {
-            let pki = tempfile::tempdir().unwrap();
-            admin::user(pki.path(), "https://10.0.0.1:6443", "ada", &[]).unwrap().authority
-        };
-        let (saved, other) = (authority(), authority());
-        let is_foreign = |shown: &str| {
-            already_serving_error("https://10.0.0.1:6443", shown, &saved)
-                .to_string()
-                .contains("another cluster")
-        };
-        assert!(!is_foreign(&saved) && !is_foreign(&format!("{other}{saved}")));
-        assert!(is_foreign(&other) && is_foreign(""));
+/// Whether the endpoint leads to the restored cluster. Only the operator can make an external one do so.
+async fn leads_here(endpoint: &Endpoint, authority: &str, progress: &mut StepProgress) -> bool {
+    let Endpoint::External(url) = endpoint else { return true };
+    let deadline = Instant::now() + ENDPOINT_TIMEOUT;
+    while server_at(url, authority).await != Server::Ours {
+        if Instant::now() > deadline {
+            return false;
+        }
+        progress.waiting(&format!("{url} does not lead to this host yet"));
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
+    true
 }

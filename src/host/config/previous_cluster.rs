@@ -12,6 +12,9 @@ use crate::{Error, Result};
 
 /// The path of the record.
 pub(crate) const FILE: &str = "/var/lib/trireme/former-cluster";
+/// The record of a restore that has begun to change this host, and that of the last finished one.
+pub(crate) const UNFINISHED_RESTORE: &str = "/var/lib/trireme/unfinished-restore.json";
+pub(crate) const LAST_RESTORE: &str = "/var/lib/trireme/last-restore.json";
 /// The file below `pki/` that identifies a cluster.
 pub(crate) const IDENTITY_FILE: &str = "sa.pub";
 
@@ -32,14 +35,19 @@ pub(crate) fn record(file: &Path, identity: &str) -> Result<()> {
 /// Fails if `identity`, the cluster identity of a backup, differs from the one recorded in `file`.
 pub(crate) fn check(file: &Path, identity: &str) -> Result<()> {
     match fs::read_to_string(file) {
-        Ok(former) if former.trim() != identity => Err(Error::Refused(
-            "the backup is of another cluster than the one that this host was a master of, so that cluster's workers \
-             could not reconnect. Nothing was changed: use that cluster's backup, or add --other-cluster to restore \
-             this one anyway"
-                .into(),
-        )),
+        Ok(former) if former.trim() != identity => Err(other_cluster_error()),
         _ => Ok(()),
     }
+}
+
+/// The error for a backup of another cluster.
+pub(crate) fn other_cluster_error() -> Error {
+    Error::Refused(
+        "the backup is of another cluster than the one that this host was a master of, so that cluster's workers \
+         could not reconnect. Nothing was changed: use that cluster's backup, or add --other-cluster to restore this \
+         one anyway"
+            .into(),
+    )
 }
 
 #[cfg(test)]

@@ -1,8 +1,13 @@
 //! The options of `init`, `join` and `restore`: those of `config.yaml`, overridden by the command's flags.
 
-use std::{fs, net::IpAddr, path::Path};
+use std::{
+    fs,
+    net::IpAddr,
+    path::{Path, PathBuf},
+};
 
 use admin::Mode;
+use ipnet::Ipv4Net;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 
@@ -12,6 +17,7 @@ use crate::{
         check::{self, InvalidOption},
         components::{Host, Role},
         options::Options,
+        settings::NetworkPlugin,
         setup::Setup,
         sources::{CONFIG, Sources, set_keys},
     },
@@ -78,20 +84,31 @@ impl Request {
         check::ensure_valid(&check::missing_files(&self.options, &self.files(), setup))
     }
 
-    /// Refuses options that are invalid, differ from the cluster's, or collide with this host's routes.
-    pub(crate) fn check(&self, setup: &Setup) -> Result<()> {
+    /// Refuses options that are invalid, or differ from the cluster's.
+    pub(crate) fn check_settings(&self, setup: &Setup) -> Result<()> {
         self.check_options(setup)?;
-        let (settings, files) = (&setup.cluster.settings, self.files());
-        let routes = exec::run("ip", &["-json", "-4", "route", "show"])?;
         let with_remedy = |one: InvalidOption| InvalidOption {
             why: format!("{}: correct or remove this option", one.why),
             ..one
         };
-        let differing =
-            check::validate_against_settings(&self.options, settings).into_iter().map(with_remedy);
-        let colliding =
-            check::validate_against_routes(settings, &serde_json::from_str(&routes).unwrap_or_default());
-        check::ensure_valid(&differing.chain(colliding).map(|one| one.locate(&files)).collect::<Vec<_>>())
+        self.refuse(
+            check::validate_against_settings(&self.options, &setup.cluster.settings)
+                .into_iter()
+                .map(with_remedy),
+        )
+    }
+
+    /// Like [`Self::check_settings`], and refuses networks that collide with this host's routes.
+    pub(crate) fn check(&self, setup: &Setup) -> Result<()> {
+        self.check_settings(setup)?;
+        let routes = exec::run("ip", &["-json", "-4", "route", "show"])?;
+        let routes = without_pod_routes(serde_json::from_str(&routes).unwrap_or_default(), setup);
+        self.refuse(check::validate_against_routes(&setup.cluster.settings, &routes.into()).into_iter())
+    }
+
+    fn refuse(&self, invalid: impl Iterator<Item = InvalidOption>) -> Result<()> {
+        let files = self.files();
+        check::ensure_valid(&invalid.map(|one| one.locate(&files)).collect::<Vec<_>>())
     }
 
     /// Returns the host's configuration files without the keys that flags override, so that an invalid value
@@ -100,11 +117,22 @@ impl Request {
         self.files.without(&self.flags)
     }
 
-    /// Adds the flags to `config.yaml`, so that later starts have them.
-    pub(crate) fn save(&self) -> Result<()> {
+    /// The flags that belong in `config.yaml`.
+    fn saved_flags(&self) -> Map<String, Value> {
         let in_file = |key: &str| self.files.line_of(key, "").is_some();
         let mut keys = self.flags.clone();
         keys.retain(|key, _| in_file(key) || !UNSAVED_FLAGS.contains(&key.as_str()));
+        keys
+    }
+
+    /// The files that [`Self::save`] writes.
+    pub(crate) fn edited_files(&self) -> Vec<PathBuf> {
+        if self.saved_flags().is_empty() { Vec::new() } else { vec![CONFIG.into(), ADDED_FLAGS_FILE.into()] }
+    }
+
+    /// Adds the flags to `config.yaml`, so that later starts have them.
+    pub(crate) fn save(&self) -> Result<()> {
+        let keys = self.saved_flags();
         if keys.is_empty() {
             return Ok(());
         }
@@ -141,6 +169,22 @@ pub(crate) fn remove_added_flags() -> Result<()> {
     }
 }
 
+/// Leaves out the routes into the pod network if a plug-in or the operator makes them, as after a takeover. The route
+/// to this host's own subnet stays.
+fn without_pod_routes(mut routes: Vec<Value>, Setup { cluster, host }: &Setup) -> Vec<Value> {
+    let settings = &cluster.settings;
+    let leads_to_pods = |route: &Value| {
+        let to = route["dst"].as_str().unwrap_or_default();
+        let to = to.parse().or_else(|_| format!("{to}/32").parse::<Ipv4Net>());
+        let is_own = |to: Ipv4Net| matches!(host.address, IpAddr::V4(own) if to.contains(&own));
+        to.is_ok_and(|to| settings.pod_network.contains(&to) && !is_own(to))
+    };
+    if settings.network_plugin == NetworkPlugin::None || !settings.inherited_flags.is_empty() {
+        routes.retain(|route| !leads_to_pods(route));
+    }
+    routes
+}
+
 /// Merges `given` into `all`, recursing into sections.
 fn merge(all: &mut Map<String, Value>, given: &Map<String, Value>) {
     for (key, value) in given {
@@ -148,5 +192,28 @@ fn merge(all: &mut Map<String, Value>, given: &Map<String, Value>) {
             (Some(Value::Object(section)), Value::Object(keys)) => merge(section, keys),
             _ => drop(all.insert(key.clone(), value.clone())),
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn the_routes_of_the_operators_plug_in_do_not_collide() {
+        let collisions = |plugin, own: [u8; 4], to: &str| {
+            let mut setup = Setup::example(Role::Master);
+            (setup.cluster.settings.network_plugin, setup.host.address) = (plugin, own.into());
+            let routes = without_pod_routes(vec![json!({"dst": to, "dev": "flannel.1"})], &setup);
+            check::validate_against_routes(&setup.cluster.settings, &routes.into()).len()
+        };
+        let (outside, inside) = ([192, 168, 0, 1], [10, 244, 1, 7]);
+        assert_eq!(collisions(NetworkPlugin::None, outside, "10.244.1.0/24"), 0);
+        assert_eq!(collisions(NetworkPlugin::None, outside, "10.244.0.5"), 0);
+        assert_eq!(collisions(NetworkPlugin::None, inside, "10.244.1.0/24"), 1, "the host's own subnet");
+        assert_eq!(collisions(NetworkPlugin::None, outside, "10.96.1.0/24"), 1, "the Service network");
+        assert_eq!(collisions(NetworkPlugin::Trireme, outside, "10.244.1.0/24"), 1);
     }
 }

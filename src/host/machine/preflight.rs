@@ -12,6 +12,7 @@ use crate::{
     Consent, Error, Result,
     config::{
         components::{API_PORT, Host, Role},
+        previous_cluster,
         setup::Setup,
         unfinished,
     },
@@ -39,10 +40,13 @@ const PROXY_PORTS: [u16; 2] = [10249, 10256];
 /// The minimum free disk space in MB. With less, a host fills up within days.
 const MIN_FREE_MB: u64 = 2048;
 
+const APISERVER_MANIFEST: &str = "/etc/kubernetes/manifests/kube-apiserver.yaml";
+const KUBELET_CONFIG: &str = "/var/lib/kubelet/config.yaml";
+
 /// Files that show another Kubernetes installation, each with the command that removes it.
 const OTHER_INSTALLATIONS: [(&str, &str); 5] = [
-    ("/etc/kubernetes/manifests/kube-apiserver.yaml", "kubeadm reset"),
-    ("/var/lib/kubelet/config.yaml", "kubeadm reset"),
+    (APISERVER_MANIFEST, "kubeadm reset"),
+    (KUBELET_CONFIG, "kubeadm reset"),
     // This drop-in would make our `kubelet.service` run kubeadm's kubelet.
     ("/usr/lib/systemd/system/kubelet.service.d/10-kubeadm.conf", "apt-get purge kubeadm kubelet"),
     ("/etc/rancher/k3s", "k3s-uninstall.sh or k3s-agent-uninstall.sh"),
@@ -61,6 +65,8 @@ struct Machine {
     free_mb: u64,
     /// A file of another Kubernetes installation, and the command that removes it.
     other: Option<(&'static str, &'static str)>,
+    /// Whether the host is or was a master. A kubelet that Trireme did not set up is then left from a takeover.
+    was_master: bool,
     runtime: Findings,
     has_swap: bool,
     /// Whether the clock is not synchronized by NTP.
@@ -71,6 +77,12 @@ struct Machine {
 
 /// Fails with all problems that prevent this machine from becoming `host`, and prints warnings.
 pub(crate) fn check(host: &Host, progress: &mut StepProgress) -> Result<()> {
+    if Path::new(previous_cluster::UNFINISHED_RESTORE).exists() {
+        return Err(Error::Refused(
+            "a restore of this host is unfinished: run that command again, or trireme restore --roll-back"
+                .into(),
+        ));
+    }
     if Setup::exists() {
         return Err(Error::Refused(if Setup::read().is_ok_and(|setup| !setup.host.is_node()) {
             "this host belongs to a cluster already, as a master: trireme node enable makes it run pods"
@@ -91,6 +103,43 @@ pub(crate) fn check(host: &Host, progress: &mut StepProgress) -> Result<()> {
     let roles = [Role::Master, Role::Worker].into_iter();
     let has = |role: &Role| *role == host.role || *role == Role::Worker && host.is_node();
     to_result(&inspect(host, &roles.filter(has).collect::<Vec<_>>()), progress)
+}
+
+/// The state of a host before a restore.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub(crate) enum Before {
+    /// It belongs to no cluster.
+    Nothing,
+    /// It is a master, and has its ports and its kubelet's files.
+    Master,
+    /// It runs kubeadm's kubelet for the backup's cluster, which was taken over.
+    KubeadmNode,
+}
+
+/// Like [`check`], for a restore. The host is judged by the backup's settings.
+pub(crate) fn check_restore(setup: &Setup, before: Before, progress: &mut StepProgress) -> Result<()> {
+    let host = &setup.host;
+    let machine = inspect(host, if host.node { &[Role::Master, Role::Worker] } else { &[Role::Master] });
+    to_result(&for_restore(machine, before, setup.cluster.settings.service_proxy), progress)
+}
+
+/// Leaves out the findings that are no obstacle to a restore.
+fn for_restore(mut machine: Machine, before: Before, has_service_proxy: bool) -> Machine {
+    machine
+        .taken
+        .retain(|port| before != Before::Master && (has_service_proxy || !PROXY_PORTS.contains(port)));
+    match before {
+        Before::Nothing => machine,
+        // The restore itself checks the space that the store needs.
+        Before::Master => Machine { other: None, free_mb: u64::MAX, ..machine },
+        Before::KubeadmNode => {
+            let other = machine.other.and_then(|(file, remove)| match file {
+                APISERVER_MANIFEST => Some((file, "move the control plane's manifests out of that folder")),
+                _ => (!remove.contains("kubeadm")).then_some((file, remove)),
+            });
+            Machine { other, ..machine }
+        }
+    }
 }
 
 /// Like [`check`], for adding a kubelet to a running master.
@@ -184,6 +233,7 @@ fn inspect(host: &Host, wanted: &[Role]) -> Machine {
         // An unfinished command has already passed this check, and may since have written a kubelet
         // configuration.
         other: other_installation(Path::new("/")).filter(|_| !unfinished::exists()),
+        was_master: Setup::exists() || Path::new(previous_cluster::FILE).exists(),
         runtime: runtime(host),
         lacks_resolver: !address::has_resolver(),
         has_swap: fs::read_to_string("/proc/swaps").is_ok_and(|table| table.lines().count() > 1),
@@ -210,7 +260,13 @@ fn problems(machine: &Machine) -> Vec<String> {
     if !packages.is_empty() {
         found.push(missing_packages_message(&packages));
     }
-    if let Some((file, remove)) = machine.other {
+    if machine.was_master && machine.other.is_some_and(|(file, _)| file == KUBELET_CONFIG) {
+        found.push(format!(
+            "{KUBELET_CONFIG} is another Kubernetes installation's file, as after a takeover, and its kubelet may run \
+             pods. trireme restore with a backup of that cluster keeps them. For anything else, first drain and \
+             convert this node (docs/takeover.md)"
+        ));
+    } else if let Some((file, remove)) = machine.other {
         found.push(format!(
             "{file} is another Kubernetes installation's file: remove that installation first ({remove}){}",
             if file.contains("manifests") { ", or keep its cluster with trireme takeover" } else { "" }
@@ -274,6 +330,21 @@ mod tests {
         );
         check("etc/rancher/k3s", Some("k3s-uninstall.sh"));
         check("etc/k0s", Some("k0s reset"));
+    }
+
+    #[test]
+    fn a_master_that_was_taken_over_is_judged_by_the_backup() {
+        let found = |other: usize, before, has_service_proxy| {
+            let (other, taken) = (Some(OTHER_INSTALLATIONS[other]), vec![10256]);
+            let good = Machine { root: true, systemd: true, free_mb: MIN_FREE_MB, ..Machine::default() };
+            let machine = Machine { other, taken, was_master: true, ..good };
+            problems(&for_restore(machine, before, has_service_proxy)).concat()
+        };
+        assert_eq!(found(1, Before::KubeadmNode, false) + &found(1, Before::Master, true), "");
+        assert!(found(1, Before::KubeadmNode, true).contains("10256"));
+        for text in [found(0, Before::KubeadmNode, false), found(1, Before::Nothing, false)] {
+            assert!(!text.is_empty() && !text.contains("kubeadm reset"), "{text}");
+        }
     }
 
     #[test]

@@ -1,4 +1,4 @@
-# The cluster is backed up, lost and restored, and recovers when most masters are lost for good.
+# The cluster is restored on a running master, is lost and restored, and recovers when most masters are lost for good.
 
 . tests/hosts.d/cluster.sh
 
@@ -6,6 +6,20 @@ five_hosts
 step "h1: trireme backup" on h1 trireme backup /root/saved
 step "what comes later is not in it" on h1 kubectl create configmap later
 on h1 cat /root/saved >"$work/saved"
+
+units="trireme-keepalived trireme-haproxy trireme"
+others() { on h4 systemctl "$1" --now $units && on h5 systemctl "$1" --now $units; }
+step "--check works while the other masters run" eval 'on h1 trireme restore --check /root/saved | grep -Fx "  systemctl disable --now $units"'
+step "a restore beside them is refused" refused "systemctl disable --now $units" on h1 trireme restore --force /root/saved
+step "also beside one without a majority" eval 'on h4 systemctl disable --now $units && on h1 systemctl stop trireme &&
+    refused "a cluster serves at https://${address[h5]}:6443," on h1 trireme restore --force /root/saved && on h1 systemctl start trireme'
+step "h1: trireme restore, without a reset" eval 'others disable && on h1 trireme restore --force /root/saved | grep "set aside in"'
+step "the later change is not there, and the app answers" until_true 60 eval \
+    'refused "not found" on h1 kubectl get configmap later && ready 2 && answers h2'
+step "h1: trireme restore --roll-back" eval 'on h1 trireme restore --roll-back --force | grep -F "systemctl enable --now $units" && others enable'
+step "the three masters have the later change" eval 'until_true 60 k get configmap later && until_true 30 writes h1 &&
+    on h2 systemctl restart kubelet && on h3 systemctl restart kubelet'
+
 for host in h1 h5; do step "$host: trireme reset" on $host trireme reset --force; done
 step "restoring a live cluster is refused" refused "a cluster serves at" eval \
     'on h1 sh -c "cat >/root/saved && trireme restore /root/saved" <"$work/saved"'
@@ -27,6 +41,10 @@ step "h1 is lost for good" eval 'crash h1 && sleep 3'
 step "h4: trireme recover, without a stop that hangs" on h4 timeout 75 trireme recover --force
 step "the cluster goes on with one master" until_true 30 writes h4
 step "h5: trireme join --master" eval 'on h5 $(dedicated h4)'
+
+step "h4: a restore to the latest moment, after h5 is stopped" eval 'k create configmap last && on h5 systemctl disable --now $units &&
+    on h4 trireme restore --force --to-time latest && k get configmap last'
+step "h5 is reset, and joins again" eval 'on h5 trireme reset --force && on h5 $(dedicated h4) && until_true 30 master_nodes h4 h5'
 
 step "h1 is repaired" boot h1
 for host in h1 h2 h3 h4 h5; do step "$host: trireme reset" on $host trireme reset --force; done

@@ -1,0 +1,82 @@
+//! Compares the keys in a backup with those on this host.
+
+use std::{fs, path::Path};
+
+use admin::Kubeconfig;
+
+use crate::{backup::file::PkiFiles, cluster::ca_transfer};
+
+/// The shared files that this host has below `pki`.
+pub(super) fn of_host(pki: &Path) -> PkiFiles {
+    let read = |file: &str| Some((file.to_owned(), fs::read_to_string(pki.join(file)).ok()?));
+    ca_transfer::files(pki).filter_map(read).collect()
+}
+
+/// The text of a file; empty if it is missing.
+pub(super) fn text<'a>(files: &'a PkiFiles, file: &str) -> &'a str {
+    files.iter().find(|(name, _)| name == file).map_or("", |(_, text)| text)
+}
+
+/// Whether both have the same service account key, which a CA rotation keeps. `None` if `own` has lost it.
+pub(super) fn is_same_cluster(saved: &PkiFiles, own: &PkiFiles) -> Option<bool> {
+    let present = ["sa.key", "sa.pub"].into_iter().filter(|file| !text(own, file).is_empty());
+    present.map(|file| text(own, file) == text(saved, file)).reduce(|one, other| one || other)
+}
+
+/// Whether a kubeconfig trusts a CA of `saved`.
+pub(super) fn is_trusted_by(kubeconfig: &Path, saved: &PkiFiles) -> bool {
+    let cluster = fs::read_to_string(kubeconfig).ok().and_then(|text| Kubeconfig::parse_cluster(&text));
+    let hashes: Vec<String> = admin::ca_certificates(text(saved, "ca.crt")).map(|(hash, _)| hash).collect();
+    cluster.is_some_and(|(_, bundle)| admin::ca_certificates(&bundle).any(|(hash, _)| hashes.contains(&hash)))
+}
+
+/// The keys for a backup that predates a CA rotation: this host's CAs, which the workers trust, with the backup's keys
+/// for Secrets and tokens. `None` for any other backup, or if this host lacks a CA.
+pub(super) fn after_rotation(saved: &PkiFiles, own: &PkiFiles) -> Option<PkiFiles> {
+    let expiry = |files| admin::not_after(text(files, "ca.crt").as_bytes());
+    let is_of_data = |file: &str| file == admin::ENCRYPTION_CONFIG_FILE || file.starts_with("sa.");
+    let is_whole = saved.iter().all(|(file, _)| is_of_data(file) || !text(own, file).is_empty());
+    let authorities = own.iter().filter(|(file, _)| !is_of_data(file));
+    let all = authorities.chain(saved.iter().filter(|(file, _)| is_of_data(file)));
+    (is_whole && expiry(own)? > expiry(saved)?).then(|| all.cloned().collect())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn new_cluster() -> PkiFiles {
+        let pki = tempfile::tempdir().unwrap();
+        admin::user(pki.path(), "https://10.0.0.1:6443", "ada", &[]).unwrap();
+        of_host(pki.path())
+    }
+
+    fn without(files: &PkiFiles, lost: &[&str]) -> PkiFiles {
+        files.iter().filter(|(file, _)| !lost.contains(&file.as_str())).cloned().collect()
+    }
+
+    #[test]
+    fn a_master_that_has_lost_a_key_still_knows_its_cluster() {
+        let (ours, other) = (new_cluster(), new_cluster());
+        assert_eq!(is_same_cluster(&ours, &without(&ours, &["sa.pub"])), Some(true));
+        assert_eq!(is_same_cluster(&ours, &without(&ours, &["sa.pub", "sa.key"])), None);
+        assert_eq!(is_same_cluster(&other, &ours), Some(false));
+    }
+
+    #[test]
+    fn newer_cas_are_kept_and_the_keys_of_the_data_are_restored() {
+        let mut saved = new_cluster();
+        let old = include_str!("../../takeover/testdata/pki/apiserver.crt");
+        saved.iter_mut().filter(|(file, _)| file == "ca.crt").for_each(|(_, text)| *text = old.into());
+        let own = new_cluster();
+        let merged = after_rotation(&saved, &own).unwrap();
+        for (file, source) in
+            [("etcd/ca.key", &own), ("sa.key", &saved), (admin::ENCRYPTION_CONFIG_FILE, &saved)]
+        {
+            assert_eq!(text(&merged, file), text(source, file), "{file}");
+        }
+        assert_eq!(after_rotation(&own, &saved), None, "this host has missed the rotation");
+        assert_eq!(after_rotation(&own, &own), None);
+        assert_eq!(after_rotation(&saved, &without(&own, &["ca.key"])), None);
+    }
+}

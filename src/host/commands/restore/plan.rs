@@ -1,0 +1,368 @@
+//! Verifies a restore and decides all of it. Only the staging directory is written.
+
+use std::{
+    fs,
+    net::{IpAddr, Ipv4Addr},
+    path::{Path, PathBuf},
+    time::Duration,
+};
+
+use jiff::Timestamp;
+use tokio::runtime::Handle;
+
+use super::{
+    endpoint::{self, Endpoint},
+    flags::RestoreFlags,
+    journal::{Journal, Phase},
+    keys,
+    rivals::Rivals,
+    stage::{Load, Stage},
+};
+use crate::{
+    Error, Result, StepProgress, Steps, TargetTime,
+    backup::{
+        file::{Contents, PkiFiles},
+        folder,
+        recovery::Recovery,
+    },
+    cluster::{
+        api, ca_transfer,
+        probe::{Server, server_at},
+    },
+    commands::{certs, init},
+    config::{
+        components::{Cluster, Host, Master, Role},
+        options::Options,
+        previous_cluster,
+        request::Request,
+        setup::Setup,
+    },
+    machine::{address, disks, files::ROOT_KUBECONFIG, kernel, preflight},
+};
+
+/// The unit that every host of a cluster has.
+const UNIT_FILE: &str = "/etc/systemd/system/trireme.service";
+const SETUP_FILE: &str = "/etc/trireme/host.json";
+/// The state of an unfinished CA rotation.
+const ROTATION_FILE: &str = "/etc/trireme/rotation.json";
+/// How far the archive of a running store may lag behind.
+const MAX_ARCHIVE_LAG: Duration = Duration::from_secs(3);
+
+/// A verified restore.
+pub(super) struct Plan {
+    pub(super) journal: Journal,
+    pub(super) stage: Stage,
+    /// The URLs at which other hosts still run the cluster. Only `--check` gets a plan with any.
+    pub(super) running: Vec<String>,
+    /// Whether this host's CAs are newer than the backup's, and stay.
+    pub(super) keeps_authorities: bool,
+}
+
+/// The inputs of a plan.
+struct Planner<'a> {
+    flags: &'a RestoreFlags,
+    request: Request,
+    /// This host's setup, if it is a master.
+    old: Option<Setup>,
+    /// This host's shared keys.
+    own_keys: PkiFiles,
+    handle: &'a Handle,
+}
+
+/// Checks the host and the backup, and stages the new store and keys.
+pub(super) fn make(flags: &RestoreFlags, job: String, steps: &Steps, handle: &Handle) -> Result<Plan> {
+    let (request, old) = (Request::new(&flags.options)?, current_master()?);
+    let mut host = new_host(&request, old.as_ref())?;
+    let own_keys = keys::of_host(&host.paths.config.join("pki"));
+    let planner = Planner { flags, request, old, own_keys, handle };
+    let options = &planner.request.options;
+    disks::check(&host.paths.store)?;
+    let stage = Stage::create(&host.paths.store)?;
+    let saved = steps.step("the backup", |_| {
+        let size = flags.source.file.as_ref().and_then(|file| fs::metadata(file).ok());
+        // The snapshot is unpacked, and then loaded.
+        stage.check_space(size.map_or(0, |file| file.len().saturating_mul(2)))?;
+        open(flags, options, &host, &stage)
+    })?;
+    let is_same = planner.check_identity(&saved, &host)?;
+    let own_endpoint = planner.own_endpoint();
+    let former =
+        own_endpoint.clone().filter(|_| is_same).unwrap_or_else(|| Endpoint::of_backup(&saved.contents));
+    let given = planner.given_endpoint(&former)?;
+    host.address = planner.address(&given.clone().unwrap_or_else(|| former.url()))?;
+    let rivals = planner.rivals(&saved, own_endpoint.as_ref(), given.as_ref(), is_same);
+    let running =
+        steps.step("the other masters", |_| match handle.block_on(rivals.running(host.address)) {
+            running if running.is_empty() || flags.check => Ok(running),
+            running => Err(Error::Refused(format!("nothing was changed: {}", rivals.advice(&running)))),
+        })?;
+    let mut setup = steps.step("checks", |progress| planner.check_host(host, &saved, progress))?;
+    let endpoint = steps.step("the endpoint", |_| {
+        let is_ours = !running.is_empty() || own_endpoint.as_ref() == Some(&former);
+        planner.endpoint(&former, given.as_deref(), setup.host.address, is_ours, &rivals)
+    })?;
+    setup.cluster.virtual_address = endpoint.virtual_address();
+    let rotated = keys::after_rotation(&saved.authorities, &planner.own_keys).filter(|_| is_same);
+    steps.step("load the store and the keys", |_| {
+        let authorities = rotated.as_ref().unwrap_or(&saved.authorities);
+        stage.issue(authorities, certs::pki_host(&setup, &endpoint.url(), options))?;
+        stage.load(Load::First, &setup, &saved.tool)?;
+        stage.check_space(0)
+    })?;
+    let journal = Journal {
+        job,
+        phase: Phase::Staged,
+        is_rolling_back: false,
+        time: saved.time,
+        was_master: planner.old.is_some(),
+        former_store: planner
+            .old
+            .iter()
+            .map(|old| old.host.paths.store.clone())
+            .find(|old| *old != setup.host.paths.store),
+        stage: stage.path().into(),
+        replaced: planner.replaced(&setup, &stage)?,
+        edited: request_for(flags, &endpoint)?.edited_files(),
+        set_aside: None,
+        setup,
+        endpoint,
+        former,
+        rivals,
+    };
+    Ok(Plan { journal, stage, running, keeps_authorities: rotated.is_some() })
+}
+
+/// The command's options. An endpoint in `config.yaml` that is no longer the cluster's is replaced.
+pub(super) fn request_for(flags: &RestoreFlags, endpoint: &Endpoint) -> Result<Request> {
+    let (request, url) = (Request::new(&flags.options)?, endpoint.url());
+    if endpoint_url(&request.options)?.is_none_or(|configured| configured == url) {
+        return Ok(request);
+    }
+    let endpoint = Some(url.trim_start_matches("https://").to_owned());
+    Request::new(&Options { endpoint, ..flags.options.clone() })
+}
+
+fn endpoint_url(options: &Options) -> Result<Option<String>> {
+    options
+        .endpoint
+        .as_deref()
+        .map(|text| init::endpoint(Some(text), Ipv4Addr::UNSPECIFIED.into()))
+        .transpose()
+}
+
+/// Opens the backup or the archive. Without `--cluster`, a master uses the archive of its own cluster.
+pub(super) fn open(flags: &RestoreFlags, options: &Options, host: &Host, stage: &Stage) -> Result<Recovery> {
+    let mut source = flags.source.clone();
+    if source.file.is_none() {
+        disks::check(options.backup.dir())?;
+        let own = previous_cluster::identity(&host.paths.config.join("pki")).filter(|_| Setup::exists());
+        source.cluster = source.cluster.or(own.map(|identity| folder::id(&identity)));
+    }
+    if let Some(TargetTime::Time(time)) = source.to_time.filter(|_| Setup::exists()) {
+        let age = Duration::try_from(Timestamp::now().duration_since(time)).unwrap_or_default();
+        std::thread::sleep(MAX_ARCHIVE_LAG.saturating_sub(age));
+    }
+    source.open(options, &stage.store(Load::First))
+}
+
+/// This host's setup if it is a master, also one whose `host.json` is lost or damaged.
+fn current_master() -> Result<Option<Setup>> {
+    if !Setup::exists() && !Path::new(UNIT_FILE).exists() {
+        return Ok(None);
+    }
+    let setup = Setup::read().or_else(|_| Setup::infer())?;
+    if setup.host.role == Role::Worker {
+        return Err(Error::Refused(
+            "this host is a worker, and a restore needs a master or a host that belongs to no cluster. After the \
+             restore, it prints how workers find the cluster"
+                .into(),
+        ));
+    }
+    Ok(Some(setup))
+}
+
+/// The restored master, without its address. A master stays as it is, but for the name and the store's directory.
+fn new_host(request: &Request, old: Option<&Setup>) -> Result<Host> {
+    let Some(Setup { host, .. }) = old else {
+        return request.host(Role::Master, Ipv4Addr::UNSPECIFIED.into());
+    };
+    let (options, mut host) = (&request.options, host.clone());
+    host.name = address::name(options.name.clone().or(Some(host.name)))?;
+    if options.data_dir.is_some() {
+        host.paths.store = options.host(Role::Master, String::new(), host.address).paths.store;
+    }
+    Ok(host)
+}
+
+impl Planner<'_> {
+    /// Refuses the backup of another cluster, unless the operator has chosen it. Returns whether this host is a
+    /// master of the backup's cluster.
+    fn check_identity(&self, saved: &Recovery, host: &Host) -> Result<bool> {
+        let is_chosen = self.flags.other_cluster || self.flags.source.cluster.is_some();
+        if self.old.is_none() {
+            ca_transfer::check_same_cluster(
+                "the backup",
+                &saved.authorities,
+                &host.paths.config.join("pki"),
+            )?;
+        }
+        let identity = saved.contents.pki.get(previous_cluster::IDENTITY_FILE).filter(|_| !is_chosen);
+        match (keys::is_same_cluster(&saved.authorities, &self.own_keys), &self.old) {
+            (Some(false), Some(_)) if !is_chosen => Err(previous_cluster::other_cluster_error()),
+            (Some(is_same), Some(_)) => Ok(is_same),
+            (None, Some(_))
+                if keys::is_trusted_by(&host.paths.config.join("admin.conf"), &saved.authorities) =>
+            {
+                Ok(true)
+            }
+            _ => identity
+                .map_or(Ok(()), |identity| {
+                    previous_cluster::check(Path::new(previous_cluster::FILE), identity)
+                })
+                .map(|()| false),
+        }
+    }
+
+    /// The endpoint that this master uses now, which may be newer than the backup's.
+    fn own_endpoint(&self) -> Option<Endpoint> {
+        let old = self.old.as_ref().filter(|old| !old.cluster.masters.is_empty())?;
+        Some(Endpoint::of_master(api::endpoint(&old.host.paths.config).ok()?, &old.cluster))
+    }
+
+    /// The URL of `--endpoint`, or that of `config.yaml` if it differs from the cluster's.
+    fn given_endpoint(&self, former: &Endpoint) -> Result<Option<String>> {
+        let is_flag = self.flags.options.endpoint.is_some();
+        Ok(endpoint_url(&self.request.options)?.filter(|url| is_flag || !former.urls().contains(url)))
+    }
+
+    fn address(&self, toward: &str) -> Result<IpAddr> {
+        let kept = self.old.as_ref().map(|old| old.host.address).filter(|old| address::is_local(*old));
+        match self.request.options.address.or(kept) {
+            Some(given) if !address::is_local(given) => Err(Error::Refused(format!(
+                "the option address is {given}, which no interface of this host has: give another with --address"
+            ))),
+            given => address::choose(given, Some(toward)),
+        }
+    }
+
+    fn rivals(
+        &self,
+        saved: &Recovery,
+        own: Option<&Endpoint>,
+        given: Option<&String>,
+        is_same: bool,
+    ) -> Rivals {
+        let Contents { masters, endpoint, virtual_address, .. } = &saved.contents;
+        let members = self.old.iter().flat_map(|old| &old.cluster.masters).map(|master| master.address);
+        let shared = own.filter(|own| !matches!(own, Endpoint::Masters(_))).map(Endpoint::url);
+        let of_backup = masters.is_empty().then(|| endpoint.clone());
+        Rivals {
+            masters: members.chain(masters.iter().copied()).collect(),
+            endpoints: [shared.clone(), of_backup.clone(), given.cloned()].into_iter().flatten().collect(),
+            own_endpoints: [shared, of_backup.filter(|_| is_same), given.cloned()]
+                .into_iter()
+                .flatten()
+                .collect(),
+            authorities: [&saved.authorities, &self.own_keys].map(|all| keys::text(all, "ca.crt")).join("\n"),
+            has_virtual_ip: own.map_or(*virtual_address, Endpoint::virtual_address).is_some(),
+        }
+    }
+
+    /// Judges the host by the backup's settings, and returns its new setup.
+    fn check_host(&self, mut host: Host, saved: &Recovery, progress: &mut StepProgress) -> Result<Setup> {
+        let kubeconfig = host.paths.config.join("kubelet.conf");
+        let state = match &self.old {
+            Some(_) => preflight::Before::Master,
+            None if keys::is_trusted_by(&kubeconfig, &saved.authorities)
+                && !saved.contents.settings.inherited_flags.is_empty() =>
+            {
+                host.node = false;
+                preflight::Before::KubeadmNode
+            }
+            None => preflight::Before::Nothing,
+        };
+        let masters = vec![Master { name: host.name.clone(), address: host.address }];
+        let (token, settings) = (admin::Token::random().id().to_owned(), saved.contents.settings.clone());
+        let setup = Setup { cluster: Cluster { token, masters, settings, ..Cluster::default() }, host };
+        if setup.host.node {
+            disks::check(&setup.host.paths.kubelet)?;
+        }
+        preflight::check_restore(&setup, state, progress)?;
+        let networks =
+            |setup: &Setup| (setup.cluster.settings.pod_network, setup.cluster.settings.service_network);
+        // The routes of a master include those of its own cluster.
+        if self
+            .old
+            .as_ref()
+            .is_some_and(|old| old.cluster.masters.is_empty() || networks(old) == networks(&setup))
+        {
+            self.request.check_settings(&setup)?;
+        } else {
+            self.request.check(&setup)?;
+        }
+        Ok(setup)
+    }
+
+    /// Chooses the endpoint, and checks that this host can use it. `is_ours` says that this cluster's masters may
+    /// hold the former virtual IP.
+    fn endpoint(
+        &self,
+        former: &Endpoint,
+        given: Option<&str>,
+        address: IpAddr,
+        is_ours: bool,
+        rivals: &Rivals,
+    ) -> Result<Endpoint> {
+        let is_held =
+            is_ours && former.virtual_address().is_some_and(|ip| address::shares_subnet(address, ip));
+        let endpoint = former.next(given, address, is_held, endpoint::locate)?;
+        match &endpoint {
+            Endpoint::Virtual(..) => preflight::check_balancer(Role::Master)?,
+            Endpoint::External(url)
+                if self.handle.block_on(server_at(url, &rivals.authorities)) == Server::Foreign =>
+            {
+                return Err(Error::Refused(format!(
+                    "a cluster serves at {url} without the backup's certificate authority: the backup is of another \
+                     cluster, or predates a CA rotation. Use a backup of that cluster, point the endpoint to this \
+                     host, or give another --endpoint"
+                )));
+            }
+            _ => {}
+        }
+        Ok(endpoint)
+    }
+
+    /// The files that the restore sets aside. Others in their folders, such as the operator's CAs for OIDC, stay.
+    /// `host.json` comes first, because no component starts without it.
+    fn replaced(&self, Setup { cluster, host }: &Setup, stage: &Stage) -> Result<Vec<PathBuf>> {
+        let (config, kubelet) = (&host.paths.config, &host.paths.kubelet);
+        let mut paths = vec![PathBuf::from(SETUP_FILE)];
+        paths.extend(stage.credentials()?.iter().map(|file| config.join(file)));
+        let optional = ca_transfer::OPTIONAL_FILES.map(|file| config.join("pki").join(file));
+        paths.extend(optional.into_iter().filter(|path| !paths.contains(path)).collect::<Vec<_>>());
+        let is_same = |one: &Path, other: &Path| fs::read(one).ok() == fs::read(other).ok();
+        if is_same(Path::new(ROOT_KUBECONFIG), &config.join("admin.conf")) {
+            paths.push(ROOT_KUBECONFIG.into());
+        }
+        if !is_same(&config.join("pki/ca.crt"), &stage.config().join("pki/ca.crt")) {
+            paths.push(ROTATION_FILE.into());
+        }
+        if self.old.is_none() {
+            paths.extend(kernel::FILES.map(PathBuf::from));
+        }
+        if host.node {
+            paths.extend([
+                config.join("kubelet.conf"),
+                config.join("bootstrap-kubelet.conf"),
+                kubelet.join("pki"),
+            ]);
+            let dns =
+                |cluster: &Cluster| (cluster.settings.dns_address(), cluster.settings.cluster_domain.clone());
+            let is_right = |old: &Setup| old.cluster.masters.is_empty() || dns(&old.cluster) == dns(cluster);
+            if !self.old.as_ref().is_some_and(is_right) {
+                paths.push(kubelet.join("config.yaml"));
+            }
+        }
+        Ok(paths)
+    }
+}
