@@ -93,9 +93,9 @@ step "a container does not restart without its directory" eval 'on h2 mv $volume
     k exec db -- touch /tmp/exit; says Pod db "local volume $db is missing"'
 step "nor does a new pod, with a volume of an earlier release" eval 'k delete pod db && k annotate pv $db trireme.io/provisioned-for- &&
     k patch pvc db --subresource status --type merge --patch "{\"status\": {\"conditions\": null}}" && writer db &&
-    says Pod db "\"data\" : local volume $db is missing" && refused "is missing" k get --raw /api/v1/nodes/h2/proxy/local-volumes/$db'
+    says Pod db "\"data\" : local volume $db is missing" && refused NotFound k get --raw /api/v1/nodes/h2/proxy/local-volumes/$db'
 step "the event's command starts it empty" eval 'on h2 sh -c "$(events Pod db | grep -o "mkdir .*" | tail -1)" && runs 15 db &&
-    lines db 1 && k delete pod db new'
+    lines db 1 && k get --raw /api/v1/nodes/h2/proxy/local-volumes/$db && k delete pod db new'
 
 step "a deleted Node returns with its taint" eval 'k taint node h2 gpu:PreferNoSchedule && k delete node h2 &&
     until_true 20 k wait --for=condition=Ready node/h2 --timeout=1s && field node/h2 .spec.taints | grep gpu && k get csinode h2'
