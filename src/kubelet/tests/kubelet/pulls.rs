@@ -56,3 +56,18 @@ async fn with_docker_only_pulled_images_are_collected() {
     let left = context.runtime.list_images().await.unwrap();
     assert_eq!(left.into_iter().flat_map(|image| image.repo_tags).collect::<Vec<_>>(), ["r.io/built:1"]);
 }
+
+#[tokio::test]
+async fn a_pull_without_its_secret_waits_for_the_api_server() {
+    let folder = tempfile::tempdir().unwrap();
+    let (api, runtime) = (Arc::new(Api::default()), Arc::new(Fake::default()));
+    let context = context_at(folder.path(), "", &[], runtime.clone(), &api);
+    let pod = pod("p", json!({"containers": [], "imagePullSecrets": [{"name": "registry"}]}));
+    runtime.inject_fault("r.io/private:1", Fault::Fails);
+    for (outage, is_outage) in [(2, true), (0, false)] {
+        *api.outage.lock() = outage;
+        let pulled =
+            ensure(&context, &pod, "c", "r.io/private:1", None, &cri::PodSandboxConfig::default()).await;
+        assert_eq!((pulled.err().unwrap().is_outage, *api.outage.lock()), (is_outage, 0));
+    }
+}

@@ -17,6 +17,8 @@ pub(crate) struct Api {
     pub(crate) greeting: Mutex<String>,
     /// The value in the Secret `keys`.
     pub(crate) password: Mutex<String>,
+    /// How many of the next requests for a Secret fail, as in an outage.
+    pub(crate) outage: Mutex<u32>,
     /// The local path of the volume of the claim `data`.
     pub(crate) data: Mutex<String>,
     /// The conditions of the claims.
@@ -35,6 +37,7 @@ impl Default for Api {
             pods: Mutex::default(),
             greeting: Mutex::new("hello from the map".into()),
             password: Mutex::new("sesame".into()),
+            outage: Mutex::default(),
             data: Mutex::default(),
             conditions: Mutex::default(),
             driver: Mutex::new(json!({})),
@@ -93,6 +96,12 @@ impl Cluster for Api {
     }
 
     async fn secret(&self, _: &str, name: &str) -> Result<Option<Secret>> {
+        let left = self.outage.lock().checked_sub(1);
+        if let Some(left) = left {
+            *self.outage.lock() = left;
+            let source = Box::new(kube::Error::Service("connection refused".into()).into());
+            return Err(kubelet::Error::Api { action: "get a Secret".into(), source });
+        }
         let password = k8s_openapi::ByteString(self.password.lock().clone().into_bytes());
         let login = json!({"auths": {"r.io": {"username": "u", "password": "p"}}}).to_string().into_bytes();
         let data = match name {
