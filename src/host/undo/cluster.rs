@@ -135,7 +135,9 @@ impl Cluster {
                     for archived in [&mut state.past, &mut state.last] {
                         archived.retain(|id, _| *id != Id::typed(&typed, &id.name));
                     }
-                    self.failures.entry(version).or_insert(format!("{kind}: {why}"));
+                    if self.served.contains_key(&version) {
+                        self.failures.insert(format!("{version} {kind}"), why);
+                    }
                 }
             }
             let id = Id::typed(&typed, "");
@@ -150,8 +152,7 @@ impl Cluster {
     /// The objects of a kind; none if the kind is not served.
     async fn list(&self, typed: &Value) -> Outcome<Objects> {
         let Ok(collection) = self.collection(typed) else {
-            let version = text(typed, "/apiVersion");
-            let failure = self.failures.get(version).filter(|_| !self.served.contains_key(version));
+            let failure = self.failures.get(text(typed, "/apiVersion"));
             return failure.map_or(Ok(Objects::new()), |why| Err(why.clone()));
         };
         let list = self.call(collection.list(&ListParams::default())).await.map_err(error_message)?;
