@@ -38,7 +38,7 @@ pub(super) async fn delete_dead_masters(client: &Client, host: &Host) -> Result<
     let dead = join_all(others.map(async |node| (!has_kubelet(node, host).await).then(|| node.name_any())));
     let dead: Vec<String> = dead.await.into_iter().flatten().collect();
     for name in &dead {
-        nodes::delete(client, name).await?;
+        nodes::delete(client, name, nodes::Containers::MayRun).await?;
     }
     Ok(dead)
 }
