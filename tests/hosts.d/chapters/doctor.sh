@@ -36,6 +36,22 @@ versions() { # the versions of the objects in which hosts publish their faults
     k get --namespace kube-system configmap/trireme-faults node/h4 --output 'jsonpath={.items[*].metadata.resourceVersion}'
 }
 
+volume() { # a pod on h4 has used the local volume of the claim `data`
+    k apply --filename - <<'END' && k wait --for=condition=Ready pod/database --timeout=30s
+{apiVersion: v1, kind: PersistentVolumeClaim, metadata: {name: data},
+  spec: {accessModes: [ReadWriteOnce], resources: {requests: {storage: 1Mi}}}}
+---
+{apiVersion: v1, kind: Pod, metadata: {name: database}, spec: {
+  nodeSelector: {kubernetes.io/hostname: h4}, volumes: [{name: data, persistentVolumeClaim: {claimName: data}}],
+  containers: [{name: main, image: "trireme.local/pause:1", volumeMounts: [{name: data, mountPath: /data}]}]}}
+END
+}
+
+full_disk() { # h1 starts with its store on a disk that has no free space
+    on h1 sh -ec 'cd /var/lib/trireme; mkdir store; mount -t tmpfs -o size=$(($(du -sk away | cut -f1) + 64))k tmpfs store
+        cp -a away/. store; ! cat /dev/zero >store/filler; systemctl restart --no-block trireme'
+}
+
 hosts h1 h2 h3 h4
 step "h1: trireme init --endpoint $endpoint" join_node h1 trireme init --endpoint $endpoint
 master=$(on h1 trireme token create --master)
@@ -74,6 +90,9 @@ step "they start again" eval 'on h1 systemctl start "${balancer[@]}" && on h2 sy
 step "cluster DNS has no pods" eval 'k --namespace kube-system scale deployment kube-dns --replicas 0 &&
     until_true 10 finds h1 "^cluster DNS: it has no ready pod"'
 step "the printed command corrects it" eval 'grep -o "kubectl -n kube-system scale.*" "$work/answer" | on h1 sh -ex && content'
+step "a bound volume's folder is missing" eval 'volume && on h4 sh -c "mv /var/lib/kubelet/local-volumes/pvc-* /var/lib" &&
+    finds h1 "^h4: the local volume pvc-.* of the claim default/data is missing" &&
+    on h4 sh -c "mv /var/lib/pvc-* /var/lib/kubelet/local-volumes"'
 step "a master and a worker have no Node" eval 'k cordon h2 h4 && k delete node h2 h4 &&
     until_true 20 finds h1 "^h2: this master has a kubelet, but no Node" "^h4: this host has a kubelet, but no Node"'
 step "a restart of their kubelets corrects it" eval 'on h2 systemctl restart kubelet && on h4 systemctl restart kubelet && content'
@@ -84,4 +103,7 @@ step "programs hang" eval 'for program in nft systemctl kubectl; do
     grep "cannot check this host.s firewall: no answer" "$work/answer" && grep "cannot check this host.s units" "$work/answer"'
 step "a master is alone, and the others are silent" eval 'lose_power h2 && lose_power h3 &&
     finds h1 "^store: 1 of 3 members answer" "may still be running" "^h2: not ready" && in_time h1 status'
+step "its store is missing" eval 'on h1 systemctl kill --signal=KILL trireme && on h1 systemctl stop trireme &&
+    on h1 mv /var/lib/trireme/store /var/lib/trireme/away && finds h1 "^h1: this master.s store .* is missing"'
+step "its disk is full" eval 'full_disk && finds h1 "^h1: the disk of /var/lib/trireme/store is full"'
 step "no answer was late" test ! -e "$work/late"

@@ -59,8 +59,8 @@ pub(crate) struct Blocked {
 pub(super) fn needed(Setup { cluster, host }: &Setup, is_new: bool, has_overlay: bool) -> Vec<Flow> {
     let (is_master, is_node) = (host.role == Role::Master, host.is_node());
     let has_peers = is_master && (is_new || cluster.masters.len() > 1);
-    // A joining master does not know yet whether the endpoint is a virtual IP.
-    let has_virtual_ip = cluster.virtual_address.is_some() || is_new && cluster.joined;
+    // A new master does not know yet whether the endpoint is a virtual IP.
+    let has_virtual_ip = is_new || cluster.virtual_address.is_some();
     let all = [
         (Flow::Tcp(API_PORT), is_master),
         (Flow::Tcp(2379), has_peers),

@@ -43,7 +43,7 @@ const FIREWALLD: &str = include_str!("testdata/firewalld.json");
 /// The commands for a new master that is a Node.
 fn commands(table: (Manager, Table)) -> Vec<String> {
     let mut setup = Setup::example(Role::Master);
-    (setup.host.node, setup.cluster.virtual_address) = (true, Some([10, 0, 0, 100].into()));
+    setup.host.node = true;
     let blocked = evaluate(&[table], &flows::needed(&setup, true, false), &setup, Some("eth0"));
     blocked.iter().flat_map(|one| one.commands(PODS)).collect()
 }

@@ -21,6 +21,8 @@ use crate::status::deadline::{Answer, NO_ANSWER};
 const RESEND_INTERVAL: Duration = Duration::from_millis(500);
 /// The number of connections to a Service, so that they almost surely go to each of its few endpoints.
 const SERVICE_CONNECTIONS: usize = 16;
+/// TCP repeats its first packet after a second, and that one may go to another endpoint and hide the fault.
+const SERVICE_TIMEOUT: Duration = Duration::from_millis(900);
 /// The port of the discard service, which is closed in nearly all pods.
 const DISCARD_PORT: u16 = 9;
 /// The header of a DNS query: an ID, a request for recursion, and one question.
@@ -82,7 +84,8 @@ impl Probe {
         match self {
             Self::Dns(server) => resolve(server, question).await,
             Self::Service(address) => {
-                try_join_all((0..SERVICE_CONNECTIONS).map(|_| TcpStream::connect(address))).await.map(drop)
+                let connections = try_join_all((0..SERVICE_CONNECTIONS).map(|_| TcpStream::connect(address)));
+                timeout(SERVICE_TIMEOUT, connections).await.map_err(|_| io::Error::other(NO_ANSWER))?.map(drop)
             }
             Self::Pod(address) => match TcpStream::connect((address, DISCARD_PORT)).await {
                 Err(error) if error.kind() == ErrorKind::ConnectionRefused => Ok(()),
