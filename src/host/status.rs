@@ -69,7 +69,10 @@ pub enum Output {
 fn read_setup() -> Result<Setup> {
     let setup = Setup::read().map_err(|error| match error {
         Error::File { source, .. } if source.kind() == ErrorKind::NotFound => {
-            Error::Refused("this host belongs to no cluster".into())
+            Error::Refused(match doctor::restore_problem("") {
+                Some(problem) => format!("{}: {}", problem.what, problem.remedy),
+                None => "this host belongs to no cluster".into(),
+            })
         }
         error => error,
     })?;

@@ -2,7 +2,10 @@
 //!
 //! Invariants: a check that fails or is late is part of the outcome, and never counts as passed.
 
-use std::time::{Duration, Instant};
+use std::{
+    collections::BTreeSet,
+    time::{Duration, Instant},
+};
 
 use jiff::Timestamp;
 
@@ -18,7 +21,7 @@ use super::{
 use crate::{
     Result,
     backup::health,
-    cluster::addons::Records,
+    cluster::{addons::Records, copies, membership::is_known_removed},
     config::{
         check, components::Role, last_known_good::LastKnownGood, obstacles, setup::Setup, sources::Sources,
         units::Unit,
@@ -40,7 +43,7 @@ pub(super) enum Check {
 const STORED_OBJECTS: &str = "stored objects (kubectl get --raw /trireme/invalid)";
 
 /// The checks with their subjects. Causes come before their effects.
-const CHECKS: [(&str, Check); 15] = [
+const CHECKS: [(&str, Check); 16] = [
     (
         "whether this host can start",
         Check::AnyHost(|context| Ok(obstacles(&context.setup).into_iter().collect())),
@@ -50,6 +53,7 @@ const CHECKS: [(&str, Check); 15] = [
     ("this host's units", Check::AnyHost(own_units)),
     ("this host's firewall", Check::AnyHost(|context| own_faults(context, faults::of_firewall))),
     ("the other hosts' own reports", Check::Master(publish::examine)),
+    ("copies of hosts", Check::Api(copies)),
     ("the kubelets", Check::Api(kubelets::examine)),
     ("cluster DNS, Services and the pod network", Check::Api(network::examine)),
     ("local volumes", Check::Api(volumes::examine)),
@@ -77,7 +81,10 @@ pub(super) fn run_until(context: &'static Context, checks: &[(&str, Check)], end
     let host = &context.setup.host;
     let start = |&(subject, check)| {
         let task = Task::start(move || match check {
-            Check::AnyHost(run) | Check::Master(run) => Some(run(context)),
+            Check::AnyHost(run) => Some(run(context)),
+            // The view of a removed master is out of date, and it must not advise repairs of the cluster.
+            _ if is_known_removed(&context.setup) => Some(Ok(Outcome::default())),
+            Check::Master(run) => Some(run(context)),
             Check::Api(run) => context.cluster().map(|cluster| run(context, &cluster)),
         });
         (subject, task)
@@ -113,13 +120,18 @@ fn obstacles(setup: &Setup) -> Vec<Problem> {
         let (what, remedy) = text.split_once(". ").unwrap_or((&text, "see journalctl -u trireme -u kubelet"));
         problem(&setup.host.name, what, None, remedy)
     });
-    doctor::identity_problem(setup).into_iter().chain(of_files).collect()
+    match doctor::restore_problem(&setup.host.name) {
+        Some(unfinished) => vec![unfinished],
+        None => doctor::identity_problem(setup).into_iter().chain(of_files).collect(),
+    }
 }
 
 /// Reports the units that do not run, unless they must not start.
 fn own_units(context: &Context) -> Result<Outcome> {
     let setup = &context.setup;
-    if doctor::identity_problem(setup).is_some() || obstacles::check_all(setup).is_err() {
+    let is_held =
+        doctor::restore_problem(&setup.host.name).or_else(|| doctor::identity_problem(setup)).is_some();
+    if is_held || obstacles::check_all(setup).is_err() {
         return Ok(Outcome::default());
     }
     own_faults(context, faults::of_units)
@@ -135,6 +147,16 @@ fn hosts(context: &Context) -> Result<Outcome> {
     let report = context.report();
     let removal = doctor::removal_problem(report, &context.setup.host);
     Ok(removal.into_iter().chain(doctor::problems(report, Timestamp::now())).collect())
+}
+
+/// Reports the machines that try to start with the identity of a running host.
+fn copies(context: &Context, cluster: &Cluster<'_>) -> Result<Outcome> {
+    let found: BTreeSet<_> = context.block_on(copies::reported(&cluster.client))?.into_iter().collect();
+    let remedy =
+        "run trireme reset on that machine, which leaves this host alone, and join it under its own name";
+    let what =
+        |address| format!("the machine at {address} is a copy of this host, and does not start its kubelet");
+    Ok(found.iter().map(|(host, address)| problem(host, what(address), None, remedy)).collect())
 }
 
 fn dependents(context: &Context, cluster: &Cluster<'_>) -> Result<Outcome> {

@@ -1,6 +1,8 @@
 //! The rules of `trireme doctor`, which turn a report into problems. Each problem has a place, a start time
 //! and a remedy.
 
+use std::path::Path;
+
 use jiff::{SignedDuration, Timestamp};
 
 use super::{
@@ -10,10 +12,14 @@ use super::{
 };
 use crate::{
     backup::health::Health,
-    cluster::addons::{FOLDER, Overridden, Records},
+    cluster::{
+        addons::{FOLDER, Overridden, Records},
+        membership::{REMOVED_MESSAGE, REMOVED_REMEDY, is_known_removed},
+    },
     config::{
         components::{Host, Role},
         own_address,
+        previous_cluster::UNFINISHED_RESTORE,
         setup::Setup,
     },
 };
@@ -66,30 +72,32 @@ pub(super) fn backup_problems(host: &str, backups: &Health) -> Vec<Problem> {
     backups.problems.iter().map(|(what, since, remedy)| problem(host, what, *since, *remedy)).collect()
 }
 
-/// Reports that this machine is a copy or has lost its address, which explains most other problems.
+/// Reports that this machine is not the host that its files describe, which explains most other problems.
 pub(super) fn identity_problem(setup: &Setup) -> Option<Problem> {
-    let name = &setup.host.name;
-    match own_address::known_original_of(setup) {
-        Some(evidence) => {
-            Some(problem(name, own_address::copy_message(setup, &evidence), None, own_address::COPY_REMEDY))
-        }
-        None => {
-            own_address::lost_message(&setup.host).map(|loss| problem(name, loss, None, own_address::REMEDY))
-        }
-    }
+    let (what, remedy) = if let Some(evidence) = own_address::known_original_of(setup) {
+        (own_address::copy_message(setup, &evidence), own_address::COPY_REMEDY)
+    } else if is_known_removed(setup) {
+        (REMOVED_MESSAGE.into(), REMOVED_REMEDY)
+    } else {
+        (own_address::lost_message(&setup.host)?, own_address::REMEDY)
+    };
+    Some(problem(&setup.host.name, what, None, remedy))
 }
 
-/// Reports that the store's members no longer include `host`, which is a master.
+/// Reports that the store's members no longer include `host`, a master that has not noticed that yet.
 pub(super) fn removal_problem(report: &Report, host: &Host) -> Option<Problem> {
     let is_own = |one: &HostReport| one.name == host.name || one.address == host.address.to_string();
     let is_member = report.hosts.iter().any(|one| one.role == Role::Master && is_own(one));
-    let remedy = format!(
-        "run trireme reset --force here, and join again. If the cluster was recovered or restored without this \
-         host, first copy {}, which may hold later writes",
-        host.paths.store.display()
-    );
-    let what = "this master was removed from the cluster: the other masters no longer count it as a member";
-    (!is_member).then(|| problem(&host.name, what, None, remedy))
+    (!is_member).then(|| problem(&host.name, REMOVED_MESSAGE, None, REMOVED_REMEDY))
+}
+
+/// Reports a restore that was interrupted. Until it ends, the host's files are those of two clusters, or of none.
+pub(super) fn restore_problem(host: &str) -> Option<Problem> {
+    let remedy =
+        "if trireme restore does not run, run it again, or take it back with trireme restore --roll-back";
+    Path::new(UNFINISHED_RESTORE)
+        .exists()
+        .then(|| problem(host, "a restore of this host is unfinished", None, remedy))
 }
 
 /// Reports a cluster in which no Node can run ordinary pods.

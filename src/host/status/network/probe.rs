@@ -85,7 +85,10 @@ impl Probe {
             Self::Dns(server) => resolve(server, question).await,
             Self::Service(address) => {
                 let connections = try_join_all((0..SERVICE_CONNECTIONS).map(|_| TcpStream::connect(address)));
-                timeout(SERVICE_TIMEOUT, connections).await.map_err(|_| io::Error::other(NO_ANSWER))?.map(drop)
+                timeout(SERVICE_TIMEOUT, connections)
+                    .await
+                    .map_err(|_| io::Error::other(NO_ANSWER))?
+                    .map(drop)
             }
             Self::Pod(address) => match TcpStream::connect((address, DISCARD_PORT)).await {
                 Err(error) if error.kind() == ErrorKind::ConnectionRefused => Ok(()),
