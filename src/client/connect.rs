@@ -3,32 +3,39 @@
 //! TCP keepalive detects a dead connection within seconds after a partition heals. Without it, an idle watch
 //! could wait for minutes on a connection that the server has already dropped.
 
-use crate::{Error, Leadership, metrics::Instrumented};
+use crate::{
+    Error, Leadership,
+    metrics::Instrumented,
+    retry::{OutageLog, Retries},
+};
 use http::{HeaderName, HeaderValue, header::USER_AGENT};
 use hyper_timeout::TimeoutConnector;
 use hyper_util::{client::legacy::connect::HttpConnector, rt::TokioExecutor};
 use kube::{
-    client::{ConfigExt, retry::RetryPolicy},
+    client::ConfigExt,
     config::{Config, KubeConfigOptions, Kubeconfig, KubeconfigError},
 };
 use meta::epoch::EPOCH_HEADER;
 use rustls::crypto::CryptoProvider;
-use std::{path::Path, time::Duration};
+use std::{path::Path, sync::Arc, time::Duration};
 use tower::{BoxError, ServiceBuilder, retry::RetryLayer};
 
 /// An unreachable host must be detected before a two-second Lease expires.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// TCP keepalive: idle time, probe interval and number of probes.
-const TCP_KEEPALIVE: (Duration, Duration, u32) = (Duration::from_secs(5), Duration::from_secs(1), 5);
-/// `TCP_USER_TIMEOUT`: the connection is closed if sent data stays unacknowledged for this long.
-const TCP_USER_TIMEOUT: Duration = Duration::from_secs(10);
+const TCP_KEEPALIVE: (Duration, Duration, u32) = (Duration::from_secs(3), Duration::from_secs(1), 5);
+/// `TCP_USER_TIMEOUT`: the connection is closed if sent data stays unacknowledged for this long. The kernel
+/// retransmits after 0.2, 0.6, 1.4, 3 and 6.2 s, so a longer timeout would add a longer pause.
+const TCP_USER_TIMEOUT: Duration = Duration::from_secs(8);
 
 /// A client of the API server; cheap to clone.
 #[derive(Clone)]
 pub struct Client {
     kube: kube::Client,
     config: Config,
+    /// Shared with the copies of this client.
+    outages: Arc<OutageLog>,
 }
 
 /// Connects with the current context of the kubeconfig file at `path`. Nothing is sent yet.
@@ -65,17 +72,18 @@ impl Client {
     /// A client of `config`, with this component's name as User-Agent.
     pub fn new(mut config: Config, agent: &str) -> Result<Self, Error> {
         config.connect_timeout = Some(CONNECT_TIMEOUT);
+        let outages = Arc::new(OutageLog::new(agent, &config.cluster_url));
         let (version, architecture) = (env!("CARGO_PKG_VERSION"), serve::version::architecture());
         let agent = format!("{agent}/v{version} (linux/{architecture}) trireme");
         if let Ok(value) = HeaderValue::from_str(&agent) {
             config.headers.push((USER_AGENT, value));
         }
-        Self::build(config)
+        Self::build(config, outages)
     }
 
-    fn build(config: Config) -> Result<Self, Error> {
-        let kube = build_kube_client(&config).map_err(|source| Error::Setup { source })?;
-        Ok(Self { kube, config })
+    fn build(config: Config, outages: Arc<OutageLog>) -> Result<Self, Error> {
+        let kube = build_kube_client(&config, outages.clone()).map_err(|source| Error::Setup { source })?;
+        Ok(Self { kube, config, outages })
     }
 
     /// The kube-rs client, for `kube::Api`.
@@ -96,19 +104,26 @@ impl Client {
         let value = HeaderValue::from_str(&leadership.claim())
             .map_err(|source| Error::Setup { source: kube::Error::HttpError(http::Error::from(source)) })?;
         config.headers.push((HeaderName::from_static(EPOCH_HEADER), value));
-        Self::build(config)
+        Self::build(config, self.outages.clone())
     }
 
     /// A copy of this client with its own connections, for requests such as Lease renewals that must not
     /// queue behind bulk requests.
     pub fn separate(&self) -> Result<Self, Error> {
-        Self::build(self.config.clone())
+        Self::build(self.config.clone(), self.outages.clone())
+    }
+
+    /// Like [`Client::separate`], but each request is sent only once.
+    pub(crate) fn without_retries(&self) -> Result<Self, Error> {
+        let mut config = self.config.clone();
+        config.default_retry = false;
+        Self::build(config, self.outages.clone())
     }
 }
 
 /// Builds the client as kube-rs does, but with our own TCP connector, because kube-rs does not expose the TCP
-/// settings.
-fn build_kube_client(config: &Config) -> kube::Result<kube::Client> {
+/// settings, and with our own retry policy.
+fn build_kube_client(config: &Config, outages: Arc<OutageLog>) -> kube::Result<kube::Client> {
     if CryptoProvider::get_default().is_none() {
         // Fails only if another thread has just installed a provider.
         let _ = rustls::crypto::aws_lc_rs::default_provider().install_default();
@@ -127,9 +142,10 @@ fn build_kube_client(config: &Config) -> kube::Result<kube::Client> {
     let http = hyper_util::client::legacy::Client::builder(TokioExecutor::new()).build(connector);
     let service = ServiceBuilder::new()
         .layer(config.base_uri_layer())
-        .option_layer(config.default_retry.then(|| RetryLayer::new(RetryPolicy::server_retry())))
+        .option_layer(config.default_retry.then(|| RetryLayer::new(Retries::default())))
         .option_layer(config.auth_layer()?)
         .layer(config.extra_headers_layer()?)
+        .map_result(move |result| outages.record(result))
         .map_err(BoxError::from)
         .service(Instrumented(http));
     Ok(kube::Client::new(service, config.default_namespace.clone()))

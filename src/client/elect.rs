@@ -4,6 +4,7 @@
 //! - `lead` runs only while this process holds the Lease. Its future is dropped before the Lease expires by
 //!   the holder's clock. A paused process cannot notice expiry, so the API server also rejects stale epochs.
 //! - A clean shutdown releases the Lease, so that a standby takes over at once.
+//! - A standby waits at least the configured duration for a renewal, whatever the clocks say.
 
 mod hold;
 
@@ -99,8 +100,9 @@ where
     Fut: Future<Output = ()>,
 {
     // Renewals never wait behind the component's other work: they have a thread and connections of their own.
+    // A term counts from when its request was sent, so no request is repeated.
     let thread = RuntimeThread::start("election").map_err(|source| Error::Thread { source })?;
-    let api = Api::namespaced(thread.within(|| client.separate())?.kube(), &config.namespace);
+    let api = Api::namespaced(thread.within(|| client.without_retries())?.kube(), &config.namespace);
     let candidate = Arc::new(Candidate::new(config, api));
     loop {
         let (won, winning) = oneshot::channel();
@@ -141,6 +143,8 @@ struct Candidate {
 struct Observed {
     lease: Lease,
     since: Instant,
+    /// Whether this is the first version seen, and was renewed long ago, as after a power cut of all masters.
+    is_abandoned: bool,
 }
 
 impl Candidate {
@@ -203,8 +207,9 @@ impl Candidate {
         if holder.is_empty() || holder == self.config.identity {
             return Duration::ZERO;
         }
-        let seconds = spec.and_then(|s| s.lease_duration_seconds).unwrap_or_default();
-        let term = Duration::from_secs(u64::try_from(seconds).unwrap_or_default());
+        // An extended duration protects a slow holder, and would only prolong the outage after a dead one.
+        let term = duration(&observed.lease);
+        let term = if observed.is_abandoned { term.min(self.config.lease) } else { term };
         (observed.since + term).saturating_duration_since(now)
     }
 
@@ -280,6 +285,20 @@ fn decode_lease(stored: RawObject) -> Lease {
     }
 }
 
+fn duration(lease: &Lease) -> Duration {
+    let seconds = lease.spec.as_ref().and_then(|s| s.lease_duration_seconds).unwrap_or_default();
+    Duration::from_secs(u64::try_from(seconds).unwrap_or_default())
+}
+
+/// Whether a Lease expired by the wall clock, with its duration as a margin for skew. Only a Lease with an epoch
+/// can count as expired: if the clocks differ by more, its holder's writes are fenced.
+fn has_long_expired(lease: &Lease) -> bool {
+    let epoch = lease.metadata.annotations.as_ref().and_then(|all| all.get(EPOCH_ANNOTATION));
+    let renewed = lease.spec.as_ref().and_then(|s| s.renew_time.as_ref());
+    let age = renewed.and_then(|time| Duration::try_from(Timestamp::now().duration_since(time.0)).ok());
+    epoch.is_some_and(|epoch| !epoch.is_empty()) && age.is_some_and(|age| age > 2 * duration(lease))
+}
+
 /// Records the current Lease. Its age counts from when this version was first seen.
 fn observe(observed: &mut Option<Observed>, lease: Option<Lease>) {
     let Some(lease) = lease else {
@@ -288,6 +307,39 @@ fn observe(observed: &mut Option<Observed>, lease: Option<Lease>) {
     };
     let version = |l: &Lease| l.metadata.resource_version.clone();
     if observed.as_ref().is_none_or(|o| version(&o.lease) != version(&lease)) {
-        *observed = Some(Observed { lease, since: Instant::now() });
+        let is_abandoned = observed.is_none() && has_long_expired(&lease);
+        *observed = Some(Observed { lease, since: Instant::now(), is_abandoned });
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use serde_json::json;
+
+    #[tokio::test(start_paused = true)]
+    async fn the_extended_lease_of_a_long_dead_holder_is_not_waited_out() {
+        let unused = tower::service_fn(async |_| Err::<http::Response<kube::client::Body>, _>("unused"));
+        let api = Api::namespaced(kube::Client::new(unused, "ns"), "ns");
+        let candidate = Candidate::new(ElectionConfig::new("x", "host"), api);
+        let check = |epoch: &str, ages: &[i64], expect: u64| {
+            let mut observed = None;
+            for age in ages {
+                let renewed = MicroTime(Timestamp::now() - jiff::SignedDuration::from_secs(*age));
+                let lease = json!({
+                    "metadata": {"resourceVersion": age.to_string(), "annotations": {EPOCH_ANNOTATION: epoch}},
+                    "spec": {"holderIdentity": "other", "leaseDurationSeconds": 15, "renewTime": renewed},
+                });
+                observe(&mut observed, Some(serde_json::from_value(lease).unwrap()));
+            }
+            assert_eq!(candidate.expires_in(observed.as_ref(), Instant::now()).as_secs(), expect, "{ages:?}");
+        };
+        check("7", &[3 * 24 * 3600], 2);
+        check("7", &[40], 2);
+        check("7", &[20], 15);
+        check("7", &[-3600], 15);
+        // The holder renews, so its clock is behind.
+        check("7", &[3600, 3599], 15);
+        check("", &[3600], 15);
     }
 }

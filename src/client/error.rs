@@ -1,9 +1,27 @@
-//! Request errors that are safe to log.
+//! Request errors that are safe to log, and which of them mean an outage.
 
 use std::{error::Error as StdError, fmt};
 
 /// The `reason` of the Status that kube-rs makes from an error response whose body is not a Status.
 const NOT_A_STATUS: &str = "Failed to parse error data";
+
+/// Parts of the messages with which an API server reports, as an internal error, that something it needs is down.
+const OUTAGE_MESSAGES: [&str; 3] =
+    ["failed calling webhook", "conversion webhook for", "database space exceeded"];
+
+/// Whether a request failed because the API server, its store or a webhook is unavailable, and not because of the
+/// request's object.
+#[must_use]
+pub fn is_outage(error: &kube::Error) -> bool {
+    match error {
+        kube::Error::Api(status) if status.code == 500 => {
+            OUTAGE_MESSAGES.iter().any(|part| status.message.contains(part))
+        }
+        kube::Error::Api(status) => matches!(status.code, 429 | 502..=504),
+        kube::Error::HyperError(_) | kube::Error::Service(_) | kube::Error::ReadEvents(_) => true,
+        _ => false,
+    }
+}
 
 /// A kube-rs error that never quotes the response body. kube-rs's own message does, and bodies may contain
 /// secrets.
@@ -79,5 +97,20 @@ mod tests {
         assert_eq!(RequestError(kube::Error::LinesCodecMaxLineLengthExceeded).code(), None);
         let refused = Status::failure("pods \"a\" not found", "NotFound").with_code(404);
         check(kube::Error::Api(refused.boxed()), "pods \"a\" not found (404)");
+    }
+
+    #[test]
+    fn outages_are_told_from_bad_objects() {
+        let check = |code: u16, message: &str, expect: bool| {
+            let error = kube::Error::Api(Status::failure(message, "").with_code(code).boxed());
+            assert_eq!(is_outage(&error), expect, "{code} {message}");
+        };
+        check(503, "the store is not available", true);
+        check(500, "Internal error occurred: failed calling webhook \"a\": connection refused", true);
+        check(500, "etcdserver: mvcc: database space exceeded", true);
+        check(500, "Internal error occurred: unable to transform key", false);
+        check(422, "Invalid value: \"failed calling webhook\"", false);
+        check(403, "exceeded quota", false);
+        assert!(is_outage(&kube::Error::Service("connection refused".into())));
     }
 }

@@ -7,17 +7,14 @@
 
 use crate::{
     Decode, Decoded, NamespacedName, RawObject, Store, Undecodable,
-    backoff::WatchBackoff,
+    backoff::Cause,
     raw_api,
-    watch::{describe_error, map_event},
+    watch::{describe_error, map_event, with_backoff},
 };
 use futures::StreamExt;
 use kube::{
     Api, Resource,
-    runtime::{
-        WatchStreamExt,
-        watcher::{self, Event},
-    },
+    runtime::watcher::{self, Event},
 };
 use std::{collections::HashMap, hash::Hash, sync::Arc};
 use tokio::{sync::watch, task::JoinSet};
@@ -58,21 +55,28 @@ impl<K> Change<K> {
     }
 }
 
+#[derive(Clone, Copy, Default)]
+struct Progress {
+    is_synced: bool,
+    /// Whether the last error since the last complete list was 403.
+    is_forbidden: bool,
+}
+
 /// Whether an informer of any kind has received its initial list.
 #[derive(Clone)]
-pub struct SyncState(watch::Receiver<bool>);
+pub struct SyncState(watch::Receiver<Progress>);
 
 impl SyncState {
     /// Waits until the informer has synced.
     pub async fn wait(&self) {
         // The sender is dropped only with the informer's task, at shutdown.
-        let _ = self.0.clone().wait_for(|synced| *synced).await;
+        let _ = self.0.clone().wait_for(|progress| progress.is_synced).await;
     }
 
     /// Whether the informer has synced.
     #[must_use]
     pub fn is_synced(&self) -> bool {
-        *self.0.borrow()
+        self.0.borrow().is_synced
     }
 }
 
@@ -117,7 +121,8 @@ impl<K> Informer<K> {
         for object in objects {
             store.put(Arc::new(object));
         }
-        Self { objects: store, synced: SyncState(watch::channel(true).1) }
+        let synced = Progress { is_synced: true, is_forbidden: false };
+        Self { objects: store, synced: SyncState(watch::channel(synced).1) }
     }
 
     /// Waits until the first complete list has arrived.
@@ -129,6 +134,12 @@ impl<K> Informer<K> {
     #[must_use]
     pub fn is_synced(&self) -> bool {
         self.synced.is_synced()
+    }
+
+    /// Whether the last error since the last complete list was a missing permission, and not an outage.
+    #[must_use]
+    pub fn is_forbidden(&self) -> bool {
+        self.synced.0.borrow().is_forbidden
     }
 
     /// The object of this name; `namespace` is empty for cluster-scoped kinds.
@@ -190,19 +201,29 @@ fn spawn_watch(
     tasks: &mut JoinSet<()>,
     mut handle: Box<dyn FnMut(Event<RawObject>) -> bool + Send>,
 ) -> SyncState {
-    let (synced_tx, synced) = watch::channel(false);
-    let events = crate::watch::watch(api, config).backoff(WatchBackoff::default());
+    let (progress, synced) = watch::channel(Progress::default());
+    let mut events = with_backoff(crate::watch::watch(api, config));
     tasks.spawn(async move {
-        tokio::pin!(events);
+        let mut warned = None;
         while let Some(event) = events.next().await {
             match event {
                 Ok(event) => {
                     if handle(event) {
-                        synced_tx.send_replace(true);
+                        progress.send_replace(Progress { is_synced: true, is_forbidden: false });
+                        warned = None;
                     }
                 }
                 Err(error) => {
-                    tracing::debug!(%kind, error = describe_error(error), "watch interrupted, trying again");
+                    let (cause, error) = (Cause::of(&error), describe_error(error));
+                    progress.send_modify(|progress| progress.is_forbidden = cause == Cause::Forbidden);
+                    // The connection logs outages, and kube-rs logs missing permissions.
+                    if matches!(cause, Cause::Internal | Cause::Rejected)
+                        && warned.replace(cause) != Some(cause)
+                    {
+                        tracing::warn!(%kind, error, "cannot list or watch, trying again");
+                    } else {
+                        tracing::debug!(%kind, error, "watch interrupted, trying again");
+                    }
                 }
             }
         }

@@ -2,6 +2,9 @@
 //!
 //! An item is never processed by two workers at once. An item that is added while being processed is
 //! processed once more. Failed items are requeued with exponential backoff.
+//!
+//! Items that an outage has stalled back off too, but one of them is retried every [`PROBE_INTERVAL`]. When one gets
+//! through, all are retried. So neither the length of the outage nor the number of items delays the recovery.
 
 use std::{
     collections::{BTreeMap, HashMap, VecDeque, hash_map::Entry},
@@ -13,6 +16,11 @@ use std::{
 
 use parking_lot::Mutex;
 use tokio::{sync::Notify, time::Instant};
+
+/// How often one stalled item is retried before its backoff has passed.
+const PROBE_INTERVAL: Duration = Duration::from_secs(2);
+/// The time from a stalled item's success until the others are retried. It limits their rate if only some recover.
+const RESUME_DELAY: Duration = Duration::from_millis(500);
 
 /// The delays between tries of a failing item.
 #[derive(Clone, Copy, Debug)]
@@ -26,6 +34,15 @@ pub struct Backoff {
 impl Default for Backoff {
     fn default() -> Self {
         Self { first: Duration::from_millis(5), most: Duration::from_secs(60) }
+    }
+}
+
+impl Backoff {
+    /// Counts a failure, and returns the delay after it.
+    fn next(self, failures: &mut u32) -> Duration {
+        let delay = self.first.saturating_mul(1 << (*failures).min(30)).min(self.most);
+        *failures = failures.saturating_add(1);
+        delay
     }
 }
 
@@ -52,6 +69,12 @@ struct State<T> {
     delayed: BTreeMap<(Instant, u64), T>,
     due: HashMap<T, (Instant, u64)>,
     failures: HashMap<T, u32>,
+    /// The items whose last attempt met an outage, and how many attempts did.
+    stalled: HashMap<T, u32>,
+    /// When stalled items are next retried early.
+    probe_at: Instant,
+    /// Whether a stalled item has got through since the last probe.
+    has_recovered: bool,
     sequence: u64,
 }
 
@@ -78,6 +101,9 @@ impl<T: Clone + Eq + Hash + Debug> WorkQueue<T> {
             delayed: BTreeMap::new(),
             due: HashMap::new(),
             failures: HashMap::new(),
+            stalled: HashMap::new(),
+            probe_at: Instant::now(),
+            has_recovered: false,
             sequence: 0,
         };
         Self { inner: Arc::new(Inner { state: Mutex::new(state), wake: Notify::new(), backoff }) }
@@ -102,17 +128,28 @@ impl<T: Clone + Eq + Hash + Debug> WorkQueue<T> {
     pub fn add_rate_limited(&self, item: T) {
         let backoff = self.inner.backoff;
         let delay = self.with(|state| {
-            let failures = state.failures.entry(item.clone()).or_default();
-            let delay = backoff.first.saturating_mul(1 << (*failures).min(30)).min(backoff.most);
-            *failures += 1;
-            delay
+            state.unstall(&item);
+            backoff.next(state.failures.entry(item.clone()).or_default())
         });
+        self.add_after(item, delay);
+    }
+
+    /// Requeues an `item` that failed because of an outage. This does not lengthen its backoff after other failures.
+    pub fn add_stalled(&self, item: T) {
+        let backoff = self.inner.backoff;
+        let delay = self.with(|state| backoff.next(state.stalled.entry(item.clone()).or_default()));
         self.add_after(item, delay);
     }
 
     /// Resets the backoff of `item`.
     pub fn forget(&self, item: &T) {
-        self.with(|state| state.failures.remove(item));
+        let was_stalled = self.with(|state| {
+            state.failures.remove(item);
+            state.unstall(item)
+        });
+        if was_stalled {
+            self.inner.wake.notify_one();
+        }
     }
 
     /// How often `item` failed since it was last forgotten.
@@ -201,10 +238,33 @@ impl<T: Clone + Eq + Hash> State<T> {
         self.delayed.insert(at, item);
     }
 
+    /// Records that an attempt met no outage. Returns whether the previous one did.
+    fn unstall(&mut self, item: &T) -> bool {
+        let was_stalled = self.stalled.remove(item).is_some();
+        if was_stalled {
+            self.has_recovered = true;
+            self.probe_at = self.probe_at.min(Instant::now() + RESUME_DELAY);
+        }
+        was_stalled
+    }
+
+    /// Queues the stalled item that is due next or, after a recovery, all of them.
+    fn probe(&mut self, now: Instant) {
+        let count = if std::mem::take(&mut self.has_recovered) { usize::MAX } else { 1 };
+        let stalled = self.delayed.values().filter(|item| self.stalled.contains_key(*item));
+        for item in stalled.take(count).cloned().collect::<Vec<_>>() {
+            self.add(item);
+        }
+        self.probe_at = now + PROBE_INTERVAL;
+    }
+
     /// Takes the next ready item. If there is none, `Err` holds the time at which the next delayed item is
     /// due, if any.
     fn take(&mut self) -> Result<T, Option<Instant>> {
         let now = Instant::now();
+        if !self.stalled.is_empty() && self.probe_at <= now {
+            self.probe(now);
+        }
         while let Some(entry) = self.delayed.first_entry() {
             if entry.key().0 > now {
                 break;
@@ -219,7 +279,10 @@ impl<T: Clone + Eq + Hash> State<T> {
                 self.working.insert(item.clone(), since.map(|since| now - since).unwrap_or_default());
                 Ok(item)
             }
-            None => Err(self.delayed.first_key_value().map(|(at, _)| at.0)),
+            None => {
+                let due = self.delayed.first_key_value().map(|(at, _)| at.0);
+                Err(due.map(|due| if self.stalled.is_empty() { due } else { due.min(self.probe_at) }))
+            }
         }
     }
 }
@@ -261,5 +324,42 @@ mod tests {
         check(3).await;
         queue.forget(&"x");
         assert_eq!(queue.failures(&"x"), 0);
+    }
+
+    /// Works on `items` items until a minute after an outage. Item 0 always fails. Returns the number of attempts
+    /// during the outage, the time from its end to the last success, and the attempts of item 0 after it.
+    async fn outage(items: u32, length: Duration) -> (u64, Duration, u32) {
+        let (queue, end) = (WorkQueue::default(), Instant::now() + length);
+        (0..items).for_each(|item| queue.add(item));
+        let (mut during, mut last, mut succeeded, mut bad) = (0, end, 0, 0);
+        while let Ok(item) = tokio::time::timeout_at(end + Duration::from_secs(60), queue.get()).await {
+            if Instant::now() < end {
+                during += 1;
+                queue.add_stalled(item);
+            } else if item == 0 {
+                bad += 1;
+                queue.add_rate_limited(item);
+            } else {
+                (last, succeeded) = (Instant::now(), succeeded + 1);
+                queue.forget(&item);
+            }
+            queue.done(&item);
+        }
+        assert_eq!(succeeded, items - 1);
+        (during, last - end, bad)
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn stalled_items_resume_soon_after_an_outage_of_any_length() {
+        for (items, seconds) in [(2, 45), (2, 200), (500, 200), (50, 3607), (3, 2 * 24 * 3600 + 1)] {
+            let (during, recovery, bad) = outage(items, Duration::from_secs(seconds)).await;
+            assert!(recovery < Duration::from_secs(3), "{recovery:?} after {seconds} s");
+            // The probes are all that is added to the backoff: 14 attempts, and then one a minute.
+            assert!(
+                during <= u64::from(items) * (15 + seconds / 60) + seconds / 2 + 1,
+                "{during} in {seconds} s"
+            );
+            assert_eq!(bad, 14, "a bad item backs off from the start, and is never probed");
+        }
     }
 }

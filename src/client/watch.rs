@@ -1,16 +1,19 @@
 //! The list-and-watch loop for all kinds. It yields raw JSON, so kube-rs's watcher is compiled here and not
 //! once per kind.
 
-use crate::{RawObject, RequestError, backoff::WatchBackoff};
-use futures::{StreamExt, TryStreamExt, stream::BoxStream};
+use crate::{
+    RawObject, RequestError,
+    backoff::{Cause, WatchBackoff},
+};
+use futures::{
+    StreamExt, TryStreamExt,
+    stream::{self, BoxStream},
+};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use kube::{
     Api,
     api::{ApiResource, DynamicObject, PartialObjectMeta},
-    runtime::{
-        WatchStreamExt,
-        watcher::{self, Event, watcher},
-    },
+    runtime::watcher::{self, Event, watcher},
 };
 
 /// The events of a list and the watch that follows it. After an error, the next poll resumes or relists.
@@ -19,6 +22,20 @@ pub type WatchStream<T> = BoxStream<'static, watcher::Result<Event<T>>>;
 /// Lists and watches `api` with the selectors of `config`, without backoff.
 pub(crate) fn watch(api: Api<RawObject>, config: watcher::Config) -> WatchStream<RawObject> {
     watcher(api, config).boxed()
+}
+
+/// Pauses `events` after each error.
+pub(crate) fn with_backoff<T: Send + 'static>(events: WatchStream<T>) -> WatchStream<T> {
+    let start = (events, WatchBackoff::default(), None);
+    let paced = stream::unfold(start, |(mut events, mut backoff, pause)| async move {
+        if let Some(pause) = pause {
+            tokio::time::sleep(pause).await;
+        }
+        let event = events.next().await?;
+        let pause = event.as_ref().err().map(|error| backoff.after(Cause::of(error)));
+        Some((event, (events, backoff, pause)))
+    });
+    paced.boxed()
 }
 
 /// Lists and watches the metadata of a resource's objects in all namespaces, with backoff after errors. Invalid
@@ -30,7 +47,7 @@ pub fn watch_metadata(client: kube::Client, resource: &ApiResource) -> WatchStre
         crate::Decoded::Undecodable(undecodable) => undecodable.meta,
     };
     let events = watcher(Api::all_with(client, resource), watcher::Config::default());
-    events.backoff(WatchBackoff::default()).map_ok(move |event| map_event(event, metadata)).boxed()
+    with_backoff(events.boxed()).map_ok(move |event| map_event(event, metadata)).boxed()
 }
 
 /// Converts the object of an event.

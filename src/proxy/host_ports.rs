@@ -21,7 +21,7 @@ const CNI_CACHE_DIRS: [&str; 2] = ["/var/lib/cni/results", "/var/lib/cni/cache/r
 /// Where the plugin is installed: by upstream, by Debian, by Fedora.
 const PORTMAP_PATHS: [&str; 3] = ["/opt/cni/bin/portmap", "/usr/lib/cni/portmap", "/usr/libexec/cni/portmap"];
 /// Retry interval after a failure.
-const RETRY_INTERVAL: Duration = Duration::from_secs(5);
+const RETRY_INTERVAL: Duration = Duration::from_secs(3);
 /// The time that a runtime may take between deleting a pod's hostPort rules and deleting its interface.
 const TEARDOWN_DELAY: Duration = Duration::from_secs(1);
 

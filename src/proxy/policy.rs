@@ -107,8 +107,8 @@ impl Enforcer {
 
     /// Runs until dropped.
     pub(crate) async fn run(self) {
-        self.synced("networkpolicies", async { tokio::join!(self.policies.synced(), self.node.synced()) })
-            .await;
+        let lists = async { tokio::join!(self.policies.synced(), self.node.synced()) };
+        synced("networkpolicies", lists, || self.policies.is_forbidden()).await;
         loop {
             if self.is_needed() {
                 self.enforce().await;
@@ -137,7 +137,8 @@ impl Enforcer {
         self.gate.admit(&[]);
         let selected = self.start_informers();
         let lists = async { tokio::join!(selected.pods.synced(), selected.namespaces.synced()) };
-        self.synced("pods and namespaces", lists).await;
+        let is_forbidden = || selected.pods.is_forbidden() || selected.namespaces.is_forbidden();
+        synced("pods and namespaces", lists, is_forbidden).await;
         let (mut kernel, mut quarantine) = (KernelTable::default(), Quarantine::new(self.recorder.clone()));
         while self.is_needed() {
             let started = Instant::now();
@@ -172,17 +173,6 @@ impl Enforcer {
         PeerInformers { pods, namespaces, _tasks: tasks }
     }
 
-    /// Waits for the first lists, and logs a warning while they are missing: until then no rule changes.
-    async fn synced(&self, what: &str, lists: impl Future) {
-        tokio::pin!(lists);
-        while tokio::time::timeout(WARNING_PERIOD, &mut lists).await.is_err() {
-            tracing::warn!(
-                "cannot enforce NetworkPolicies yet: the API server does not list {what}. Is this proxy's user bound to \
-                 the ClusterRole trireme:network-policy? --enforce-network-policy=false disables enforcement"
-            );
-        }
-    }
-
     /// Syncs the table; false if that failed.
     async fn sync(
         &self,
@@ -210,5 +200,34 @@ impl Enforcer {
             }
         }
         self.gate.admit(&plan::enforced_pods(&policies, &pods, &here))
+    }
+}
+
+/// Waits for the first lists, and logs a warning while they are missing: until then no rule changes.
+async fn synced(what: &str, lists: impl Future, is_forbidden: impl Fn() -> bool) {
+    tokio::pin!(lists);
+    while tokio::time::timeout(WARNING_PERIOD, &mut lists).await.is_err() {
+        tracing::warn!("cannot enforce NetworkPolicies yet: {}", why_unlisted(what, is_forbidden()));
+    }
+}
+
+fn why_unlisted(what: &str, is_forbidden: bool) -> String {
+    if !is_forbidden {
+        return format!("waiting for the API server to list {what}");
+    }
+    format!(
+        "this proxy may not list {what}. Bind its user to the ClusterRole trireme:network-policy, or disable \
+         enforcement with --enforce-network-policy=false"
+    )
+}
+
+#[cfg(test)]
+mod tests {
+    use super::why_unlisted;
+
+    #[test]
+    fn only_a_missing_permission_is_blamed_on_the_cluster_role() {
+        assert!(why_unlisted("pods", true).contains("ClusterRole trireme:network-policy"));
+        assert_eq!(why_unlisted("pods", false), "waiting for the API server to list pods");
     }
 }

@@ -53,21 +53,22 @@ pub(crate) enum Failure {
         reason: String,
         message: String,
         causes: Vec<StatusCause>,
+        is_outage: bool,
     },
     #[error("{verb} {path} got no answer")]
-    Lost { verb: &'static str, path: String, source: Box<client::RequestError> },
+    Lost { verb: &'static str, path: String, source: Box<client::RequestError>, is_outage: bool },
 }
 
 impl Failure {
     fn new(verb: &'static str, path: &str, error: kube::Error) -> Self {
-        let path = path.to_owned();
+        let (path, is_outage) = (path.to_owned(), client::is_outage(&error));
         match error {
             kube::Error::Api(status) => {
                 let Status { code, reason, message, details, .. } = *status;
                 let causes = details.map(|details| details.causes).unwrap_or_default();
-                Self::Rejected { verb, path, code, reason, message, causes }
+                Self::Rejected { verb, path, code, reason, message, causes, is_outage }
             }
-            other => Self::Lost { verb, path, source: Box::new(other.into()) },
+            other => Self::Lost { verb, path, source: Box::new(other.into()), is_outage },
         }
     }
 
@@ -76,6 +77,12 @@ impl Failure {
             Self::Rejected { code, .. } => *code,
             Self::Lost { .. } => 0,
         }
+    }
+
+    /// Whether the API server, its store or a webhook was unavailable.
+    pub(crate) fn is_outage(&self) -> bool {
+        let (Self::Rejected { is_outage, .. } | Self::Lost { is_outage, .. }) = self;
+        *is_outage
     }
 
     fn already_exists(&self) -> bool {
@@ -324,17 +331,27 @@ impl Api {
         self.recorder.event(&event.about, kind, event.reason, event.message.clone());
     }
 
-    /// Answers questions concurrently.
-    pub(crate) async fn ask(&self, questions: Vec<Question>) -> Vec<(Question, Answer)> {
+    /// Answers questions concurrently. Also returns whether one of them met an outage.
+    pub(crate) async fn ask(&self, questions: Vec<Question>) -> (Vec<(Question, Answer)>, bool) {
         let one = |question: Question| async move {
             let answer = self.answer(&question).await;
             (question, answer)
         };
-        stream::iter(questions).map(one).buffer_unordered(MAX_CONCURRENT_READS).collect().await
+        let all: Vec<_> =
+            stream::iter(questions).map(one).buffer_unordered(MAX_CONCURRENT_READS).collect().await;
+        let is_outage = all.iter().any(|(_, answer)| answer.as_ref().is_err_and(Failure::is_outage));
+        let failed = |failure: Failure| match failure.code() {
+            404 => Answer::Absent,
+            _ => Answer::Failed(failure.to_string()),
+        };
+        (
+            all.into_iter().map(|(question, answer)| (question, answer.unwrap_or_else(failed))).collect(),
+            is_outage,
+        )
     }
 
-    async fn answer(&self, question: &Question) -> Answer {
-        let answer = match question {
+    async fn answer(&self, question: &Question) -> Result<Answer, Failure> {
+        match question {
             Question::Get(target) => self.get(target).await,
             Question::Scale(target) => self.scale(target).await,
             Question::List { resource, namespace } => self.list(resource, namespace).await.map(Answer::Metas),
@@ -346,11 +363,7 @@ impl Api {
             Question::Review(spec) => self.review(spec).await,
             Question::Metrics(query) => Ok(self.metrics(query).await),
             Question::Inventory(query) => self.inventory(query).await,
-        };
-        answer.unwrap_or_else(|failure| match failure.code() {
-            404 => Answer::Absent,
-            _ => Answer::Failed(failure.to_string()),
-        })
+        }
     }
 
     async fn get(&self, target: &Target) -> Result<Answer, Failure> {

@@ -5,6 +5,7 @@
 //!   stale cache never causes a duplicate.
 //! - All writes use the leader's fenced client.
 //! - A pass that waits for a metrics API, which a third party may serve, does not occupy a worker.
+//! - A key whose read or write met an outage is retried soon after the outage, however long its backoff has grown.
 
 #[cfg(test)]
 mod tests;
@@ -169,39 +170,53 @@ impl WorkerPool {
             return self.queue.add_after(key.clone(), RECHECK_INTERVAL);
         }
         let failure = self.last_failure(key);
-        let plan = self.decide(key, worker, failure.as_deref()).await;
+        let (plan, has_missed_answers) = self.decide(key, worker, failure.as_deref()).await;
         let (outcome, waits) = self.perform(plan.actions).await;
         let message = match &outcome {
             Ok(()) => None,
             // Controllers publish failures in conditions and events. A stale cache is not one.
-            Err(error) if error.is_stale() => failure,
+            Err(error) if error.is_stale() => failure.clone(),
             Err(error) => Some(error.message()),
         };
+        let is_repeated = message == failure;
         self.save_state(key, waits, message);
         match outcome {
             Ok(()) => {
-                self.queue.forget(key);
+                if has_missed_answers {
+                    self.queue.add_stalled(key.clone());
+                } else {
+                    self.queue.forget(key);
+                }
                 if let Some(after) = plan.requeue {
                     self.queue.add_after(key.clone(), after);
                 }
             }
-            Err(error) => {
-                // These are expected: after a conflict or a UID mismatch the newer object is about to arrive, and a
-                // terminating namespace accepts no new objects.
-                if error.code() == 409 || error.is_uid_mismatch() || error.is_terminating() {
-                    tracing::debug!(controller = self.name, %key, %error, "reconcile failed; retrying");
-                } else {
-                    tracing::warn!(controller = self.name, %key, error = &error as &dyn std::error::Error, "reconcile failed; retrying");
-                }
-                self.runner.metrics.retried(self.name);
-                self.queue.add_rate_limited(key.clone());
-            }
+            Err(error) => self.retry(key, &error, is_repeated),
         }
         drop(timer);
     }
 
-    /// Calls the reconciler until it has no more questions.
-    async fn decide(&self, key: &Key, worker: &mut Worker, failure: Option<&str>) -> Plan {
+    /// Logs a failed pass and requeues its key. `is_repeated` says that the previous pass failed in the same way.
+    fn retry(&self, key: &Key, error: &Failure, is_repeated: bool) {
+        // These are expected: after a conflict or a UID mismatch the newer object is about to arrive, and a
+        // terminating namespace accepts no new objects.
+        let is_expected = error.code() == 409 || error.is_uid_mismatch() || error.is_terminating();
+        if is_expected || (is_repeated && error.is_outage()) {
+            tracing::debug!(controller = self.name, %key, %error, "reconcile failed; retrying");
+        } else {
+            tracing::warn!(controller = self.name, %key, error = error as &dyn std::error::Error, "reconcile failed; retrying");
+        }
+        self.runner.metrics.retried(self.name);
+        if error.is_outage() {
+            self.queue.add_stalled(key.clone());
+        } else {
+            self.queue.add_rate_limited(key.clone());
+        }
+    }
+
+    /// Calls the reconciler until it has no more questions. Also returns whether a question met an outage.
+    async fn decide(&self, key: &Key, worker: &mut Worker, failure: Option<&str>) -> (Plan, bool) {
+        let mut has_missed_answers = false;
         let mut answers: HashMap<Question, Answer> = HashMap::new();
         for _ in 0..MAX_READ_ROUNDS {
             let context = Context {
@@ -213,18 +228,20 @@ impl WorkerPool {
             };
             let plan = self.controller.reconcile(&context, key);
             if plan.questions.is_empty() {
-                return plan;
+                return (plan, has_missed_answers);
             }
             if plan.questions.iter().any(|question| matches!(question, Question::Metrics(_))) {
                 *worker = None;
             }
-            answers.extend(self.api.ask(plan.questions).await);
+            let (more, is_outage) = self.api.ask(plan.questions).await;
+            answers.extend(more);
+            has_missed_answers |= is_outage;
             if worker.is_none() {
                 *worker = self.workers.clone().acquire_owned().await.ok();
             }
         }
         tracing::error!(controller = self.name, %key, "too many rounds of API reads in one reconcile; retrying later");
-        Plan { requeue: Some(EXPECTATION_TIMEOUT), ..Plan::none() }
+        (Plan { requeue: Some(EXPECTATION_TIMEOUT), ..Plan::none() }, has_missed_answers)
     }
 
     async fn perform(&self, actions: Vec<Action>) -> (Result<(), Failure>, Vec<Expectation>) {

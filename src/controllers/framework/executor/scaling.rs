@@ -65,6 +65,7 @@ impl Api {
                     reason: "Conflict".into(),
                     message,
                     causes: Vec::new(),
+                    is_outage: false,
                 });
             }
             scale["spec"]["replicas"] = json!(to);

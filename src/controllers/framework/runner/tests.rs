@@ -1,4 +1,4 @@
-//! Tests of the autoscaler's work queue with unresponsive metrics APIs, on a paused clock.
+//! Tests of work queues with unresponsive metrics APIs and during outages, on a paused clock.
 
 use clap::Parser;
 use k8s_openapi::api::autoscaling::v2::HorizontalPodAutoscaler;
@@ -6,7 +6,10 @@ use serde_json::{Value, json};
 
 use super::*;
 use crate::{
-    framework::testing::{fake_api, load, meta},
+    framework::{
+        controller::{Resource, Target},
+        testing::{fake_api, load, meta},
+    },
     workload::autoscaling::{Autoscaling, flags::AutoscalerFlags},
 };
 
@@ -73,4 +76,66 @@ async fn metrics_that_hang_delay_no_other_autoscaler() {
         assert_eq!(at_once, hanging.min(32), "the API server is not flooded");
         assert!(asked["status"].contains(&10), "they say that their metric failed");
     }
+}
+
+/// Sends one request for each key. It writes, or it reads and then requeues in a minute.
+struct OneRequest {
+    reads: bool,
+}
+
+impl Controller for OneRequest {
+    fn keys(&self, _: &Stores) -> Vec<Key> {
+        Vec::new()
+    }
+
+    fn wake(&self, _: &Stores, _: &Change) -> Vec<Key> {
+        Vec::new()
+    }
+
+    fn reconcile(&self, context: &Context<'_>, key: &Key) -> Plan {
+        let target = Target { resource: Resource::of::<HorizontalPodAutoscaler>(), key: key.clone() };
+        if !self.reads {
+            return Plan::of(vec![Action::Patch { target, subresource: "", patch: json!({}) }]);
+        }
+        if context.answers.is_empty() {
+            return Plan::ask(vec![Question::Get(target)]);
+        }
+        Plan { requeue: Some(Duration::from_secs(60)), ..Plan::none() }
+    }
+}
+
+/// Runs 20 keys against a server that answers with this status for 10 minutes. Returns the number of requests in
+/// that time, and the number in the next 3 s.
+async fn requests_around_an_outage(reads: bool, code: u16, message: &'static str) -> (usize, usize) {
+    let (end, times) = (Instant::now() + Duration::from_secs(600), Arc::new(Mutex::new(Vec::new())));
+    let log = times.clone();
+    let service = tower::service_fn(move |_: http::Request<kube::client::Body>| {
+        log.lock().push(Instant::now());
+        let code = if Instant::now() < end { code } else { 200 };
+        let body =
+            kube::client::Body::from(json!({"code": code, "message": message}).to_string().into_bytes());
+        std::future::ready(http::Response::builder().status(code).body(body))
+    });
+    let api = Api::new(kube::Client::new(service, "default"), client::Recorder::silent());
+    let clock = Arc::new(client::SystemClock::default());
+    let runner = Arc::new(Runner::new(Vec::new(), clock, Metrics::new(&mut serve::metrics::registry())));
+    let (queue, controller) = (WorkQueue::default(), Arc::new(OneRequest { reads }));
+    (0..20).for_each(|number| queue.add(Key::new("ns", number.to_string())));
+    let workers = Arc::new(Semaphore::new(5));
+    let pool =
+        WorkerPool { runner, name: "test", controller, queue, api, key_states: Mutex::default(), workers };
+    tokio::time::timeout_at(end + Duration::from_secs(3), Arc::new(pool).work()).await.unwrap_err();
+    let times = times.lock();
+    let during = times.partition_point(|time| *time < end);
+    (during, times.len() - during)
+}
+
+#[tokio::test(start_paused = true)]
+async fn keys_resume_soon_after_an_outage_and_bad_objects_back_off() {
+    for (reads, code, message) in [(false, 503, ""), (false, 500, "failed calling webhook"), (true, 429, "")]
+    {
+        let (during, after) = requests_around_an_outage(reads, code, message).await;
+        assert!(during <= 20 * 25 + 301 && after == 20, "{code}: {during} requests, then {after}");
+    }
+    assert_eq!(requests_around_an_outage(false, 422, "invalid").await, (20 * 23, 0));
 }
