@@ -25,15 +25,16 @@ const GENERATION_BYTES: usize = 4 << 20;
 pub(crate) struct Key {
     name: Name,
     kind: RecordType,
-    /// The bits RD, CD and DO.
-    flags: [bool; 3],
+    /// The bits RD, CD, AD and DO.
+    flags: [bool; 4],
 }
 
 impl Key {
     pub(crate) fn of(query: &Message) -> Option<Self> {
         let question = query.queries.first()?;
         let dnssec = query.edns.as_ref().is_some_and(|edns| edns.flags().dnssec_ok);
-        let flags = [query.metadata.recursion_desired, query.metadata.checking_disabled, dnssec];
+        let header = &query.metadata;
+        let flags = [header.recursion_desired, header.checking_disabled, header.authentic_data, dnssec];
         Some(Self { name: question.name().to_lowercase(), kind: question.query_type(), flags })
     }
 }

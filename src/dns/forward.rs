@@ -2,7 +2,8 @@
 //!
 //! Invariants: a reply is accepted only from the queried resolver, and only if it matches the query. Resolvers are asked
 //! in their order, but a silent one delays only one query in [`FAILURE_PENALTY`], by [`HEDGE_DELAY`]. A query without a reply
-//! fails after a timeout.
+//! is sent a second time, and then fails after a timeout. A truncated reply reaches the client as truncated, wherever it
+//! was cut, so that the client retries over TCP.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -21,14 +22,20 @@ use crate::cache::{Cache, Key};
 
 /// Timeout of a query to one resolver.
 const QUERY_TIMEOUT: Duration = Duration::from_secs(2);
+/// The time after which a UDP query is sent again, because it or its reply may be lost.
+const RESEND_DELAY: Duration = Duration::from_millis(700);
 /// The time after which the next resolver is asked, too.
 const HEDGE_DELAY: Duration = Duration::from_millis(500);
 /// How long a resolver is asked last after it has failed to answer.
 const FAILURE_PENALTY: Duration = Duration::from_secs(30);
 /// Maximum number of concurrent queries for one domain. Each has a socket and a buffer.
 const MAX_CONCURRENT: usize = 1000;
-/// Size of the buffer for a UDP reply. A larger reply counts as a failure.
+/// Size of the buffer for a UDP reply. A larger reply counts as truncated.
 const MAX_DATAGRAM: usize = 8192;
+/// The TC bit in the header's third byte.
+const TRUNCATED: u8 = 0x02;
+/// The header's counts of answer, authority and additional records.
+const RECORD_COUNTS: std::ops::Range<usize> = 6..12;
 
 /// The addresses of resolvers by domain; the root domain stands for all other names.
 pub(crate) type Domains = BTreeMap<Name, Vec<SocketAddr>>;
@@ -151,12 +158,23 @@ async fn exchange(server: SocketAddr, request: &[u8], over_tcp: bool) -> std::io
     if reply.get(..2) != Some(&id) {
         return Err(std::io::Error::other("the reply is to another question"));
     }
-    let reply = Message::from_vec(&reply).map_err(std::io::Error::other)?;
+    let reply = decode(reply)?;
     let asked = Message::from_vec(&request).map_err(std::io::Error::other)?;
     if reply.queries != asked.queries {
         return Err(std::io::Error::other("the reply is to another question"));
     }
     Ok(reply)
+}
+
+/// Decodes a reply. Of a truncated one that was cut inside its records, only the header and the question are kept.
+fn decode(mut reply: Vec<u8>) -> std::io::Result<Message> {
+    let decoded = Message::from_vec(&reply);
+    let is_cut = decoded.is_err() && reply.get(2).is_some_and(|flags| flags & TRUNCATED != 0);
+    let Some(counts) = reply.get_mut(RECORD_COUNTS).filter(|_| is_cut) else {
+        return decoded.map_err(std::io::Error::other);
+    };
+    counts.fill(0);
+    Message::from_vec(&reply).map_err(std::io::Error::other)
 }
 
 async fn exchange_udp(server: SocketAddr, request: &[u8]) -> std::io::Result<Vec<u8>> {
@@ -165,7 +183,16 @@ async fn exchange_udp(server: SocketAddr, request: &[u8]) -> std::io::Result<Vec
     socket.connect(server).await?;
     socket.send(request).await?;
     let mut buffer = vec![0; MAX_DATAGRAM];
-    let length = socket.recv(&mut buffer).await?;
+    let length = match tokio::time::timeout(RESEND_DELAY, socket.recv(&mut buffer)).await {
+        Ok(received) => received?,
+        Err(_) => {
+            socket.send(request).await?;
+            socket.recv(&mut buffer).await?
+        }
+    };
+    if length == MAX_DATAGRAM {
+        buffer[2] |= TRUNCATED;
+    }
     buffer.truncate(length);
     Ok(buffer)
 }

@@ -41,6 +41,8 @@ struct Reply {
     code: Option<ResponseCode>,
     authoritative: bool,
     truncated: bool,
+    /// The AD bit: the upstream resolver has validated the records with DNSSEC.
+    authentic: bool,
     records: Vec<Record>,
     authorities: Vec<Record>,
     soa: Option<Record>,
@@ -107,6 +109,7 @@ impl Handler {
             code: Some(reply.metadata.response_code),
             authoritative: false,
             truncated: reply.metadata.truncation,
+            authentic: reply.metadata.authentic_data,
             records: reply.answers,
             authorities: reply.authorities,
             soa: None,
@@ -157,8 +160,12 @@ impl RequestHandler for Handler {
         metadata.response_code = reply.code();
         metadata.authoritative = reply.authoritative;
         metadata.truncation = reply.truncated;
+        // Only a client that sets AD or DO expects the AD bit (RFC 6840, section 5.8).
+        let dnssec_ok = request.edns.as_ref().is_some_and(|edns| edns.flags().dnssec_ok);
+        metadata.authentic_data = reply.authentic && (request.metadata.authentic_data || dnssec_ok);
         metadata.recursion_available = !self.forward.is_empty();
         let mut edns = Edns::new();
+        edns.set_dnssec_ok(dnssec_ok);
         edns.set_max_payload(request.max_payload().clamp(512, MAX_UDP_PAYLOAD));
         let response = || {
             let mut builder = MessageResponseBuilder::from_message_request(request);
@@ -189,8 +196,8 @@ mod tests {
     use std::time::Duration;
 
     use hickory_server::Server;
-    use hickory_server::proto::op::{Message, Query, ResponseCode};
-    use hickory_server::proto::rr::{Name, RecordType};
+    use hickory_server::proto::op::{Edns, Message, MessageType, Query, ResponseCode};
+    use hickory_server::proto::rr::{Name, RData, Record, RecordType, rdata::A};
     use prometheus_client::registry::Registry;
     use serde_json::json;
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -245,8 +252,12 @@ mod tests {
     }
 
     async fn ask(server: SocketAddr, name: &str) -> Message {
+        send(server, &question(name, RecordType::A)).await
+    }
+
+    async fn send(server: SocketAddr, query: &[u8]) -> Message {
         let socket = UdpSocket::bind("127.0.0.1:0").await.unwrap();
-        socket.send_to(&question(name, RecordType::A), server).await.unwrap();
+        socket.send_to(query, server).await.unwrap();
         let mut buffer = [0; 4096];
         let received = tokio::time::timeout(Duration::from_secs(5), socket.recv(&mut buffer)).await;
         let length = received.expect("an answer in time").unwrap();
@@ -339,5 +350,79 @@ mod tests {
         index.write().service("shop", "big", None);
         assert_eq!(ask_by_tcp(address, "big.shop.svc.other.org.").await.answers.len(), 60);
         assert!(ask(address, "big.shop.svc.other.org.").await.metadata.truncation);
+    }
+
+    /// A server that forwards to a resolver which answers with `addresses` records, and sets AD if the query has AD or EDNS.
+    /// `alter` gets the number of each query and its reply, and returns the datagram to send.
+    async fn forwarding(
+        alter: fn(usize, Vec<u8>) -> Option<Vec<u8>>,
+        addresses: u16,
+    ) -> (Server<Handler>, SocketAddr) {
+        let socket = UdpSocket::bind("127.0.0.1:0").await.unwrap();
+        let resolver = socket.local_addr().unwrap();
+        tokio::spawn(async move {
+            for number in 0..10 {
+                let mut buffer = [0; 512];
+                let (length, client) = socket.recv_from(&mut buffer).await.unwrap();
+                let mut reply = Message::from_vec(&buffer[..length]).unwrap();
+                reply.metadata.message_type = MessageType::Response;
+                reply.metadata.authentic_data |= reply.edns.is_some();
+                let name = reply.queries[0].name().clone();
+                let record = |i| Record::from_rdata(name.clone(), 30, RData::A(A(u32::from(i).into())));
+                reply.answers = (0..addresses).map(record).collect();
+                if let Some(datagram) = alter(number, reply.to_vec().unwrap()) {
+                    socket.send_to(&datagram, client).await.unwrap();
+                }
+            }
+        });
+        serve(handler("cluster.local", &[(".", &[resolver])], true)).await
+    }
+
+    #[tokio::test]
+    async fn a_reply_that_was_cut_inside_a_record_arrives_as_truncated() {
+        let cut = |_, mut reply: Vec<u8>| {
+            reply.truncate(500);
+            reply[2] |= 0x02;
+            Some(reply)
+        };
+        // The second reply is larger than the forwarder's buffer.
+        for (_server, address) in [forwarding(cut, 40).await, forwarding(|_, reply| Some(reply), 900).await] {
+            let reply = ask(address, "example.org.").await;
+            let seen = (reply.metadata.response_code, reply.metadata.truncation, reply.answers.len());
+            assert_eq!(seen, (ResponseCode::NoError, true, 0));
+        }
+        let (_server, address) = forwarding(|_, reply| Some(reply[..500].to_vec()), 40).await;
+        assert_eq!(
+            ask(address, "example.org.").await.metadata.response_code,
+            ResponseCode::ServFail,
+            "without TC"
+        );
+    }
+
+    #[tokio::test]
+    async fn one_lost_packet_does_not_fail_a_query() {
+        let (_server, address) = forwarding(|number, reply| (number > 0).then_some(reply), 1).await;
+        assert_eq!(ask(address, "example.org.").await.answers.len(), 1);
+    }
+
+    #[tokio::test]
+    async fn the_ad_bit_reaches_the_clients_that_ask_for_it() {
+        let (_server, address) = forwarding(|_, reply| Some(reply), 1).await;
+        let check = async |name: &str, ad: bool, dnssec_ok: Option<bool>, expect: bool| {
+            let mut query = Message::from_vec(&question(name, RecordType::A)).unwrap();
+            query.metadata.authentic_data = ad;
+            query.edns = dnssec_ok.map(|ok| Edns::new().set_dnssec_ok(ok).clone());
+            let reply = send(address, &query.to_vec().unwrap()).await;
+            assert_eq!(reply.metadata.authentic_data, expect, "{name} {ad} {dnssec_ok:?}");
+            assert_eq!(reply.edns.map(|edns| edns.flags().dnssec_ok), dnssec_ok);
+        };
+        // The second round comes from the cache.
+        for _ in 0..2 {
+            check("example.org.", false, None, false).await;
+            check("example.org.", true, None, true).await;
+            check("example.org.", false, Some(true), true).await;
+            check("example.com.", false, Some(false), false).await;
+            check("web.shop.svc.cluster.local.", true, Some(true), false).await;
+        }
     }
 }
