@@ -8,7 +8,7 @@ use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::plugins::{Context, Plugin, Reject};
-use crate::pod::PodInfo;
+use crate::pod::PendingPod;
 use crate::profile::{ConfiguredPlugin, Profile};
 use crate::snapshot::{NodeInfo, Snapshot};
 
@@ -116,7 +116,7 @@ impl Search<'_> {
 }
 
 impl<'a> PreparedPlugins<'a> {
-    pub(crate) fn new(snapshot: &'a Snapshot, pod: &'a PodInfo, profile: &'a Profile) -> Self {
+    pub(crate) fn new(snapshot: &'a Snapshot, pod: &'a PendingPod, profile: &'a Profile) -> Self {
         let context = Context { snapshot, pod, args: &profile.args };
         let rules = profile.rules.iter().filter_map(|rule| Some((*rule, (rule.row.prepare)(&context)?)));
         Self { rules: rules.collect(), context, percentage: profile.percentage }
@@ -215,7 +215,7 @@ fn feasible_nodes_to_find(all: usize, percentage: usize) -> usize {
 
 /// Selects a node for `pod` with the plug-ins of its profile.
 #[must_use]
-pub fn decide(snapshot: &Snapshot, pod: &PodInfo, profile: &Profile, options: Options) -> Decision {
+pub fn decide(snapshot: &Snapshot, pod: &PendingPod, profile: &Profile, options: Options) -> Decision {
     let mut rules = PreparedPlugins::new(snapshot, pod, profile);
     match rules.find(options.start) {
         Err(diagnosis) => Decision::Unschedulable(diagnosis),
@@ -254,7 +254,7 @@ mod tests {
 
     /// `Ok`: the node; `Err`: the message.
     fn check(snapshot: &Snapshot, wanted: MakePod, expect: Result<&str, &str>) {
-        let got = match decide(snapshot, &wanted.info(), &Profile::default(), Options::default()) {
+        let got = match decide(snapshot, &wanted.pending(), &Profile::default(), Options::default()) {
             Decision::Node { name, .. } => Ok(name),
             Decision::Unschedulable(diagnosis) => Err(diagnosis.message()),
         };
@@ -317,7 +317,7 @@ mod tests {
     fn replicas_spread_over_nodes() {
         let mut snapshot = cluster(vec![node("w1"), node("w2")], &[]);
         for i in 0..6 {
-            let replica = pod(&format!("web-{i}")).owner("rs").info();
+            let replica = pod(&format!("web-{i}")).owner("rs").pending();
             let Decision::Node { name, .. } =
                 decide(&snapshot, &replica, &Profile::default(), Options::default())
             else {
@@ -399,7 +399,7 @@ mod tests {
             let profile = Profile::default();
             for (i, (cpu, port)) in pods.iter().enumerate() {
                 let ports = json!([{"containerPort": 1, "hostPort": port}]);
-                let one = pod(&format!("p{i}")).cpu(&format!("{cpu}m")).set("/spec/containers/0/ports", ports).info();
+                let one = pod(&format!("p{i}")).cpu(&format!("{cpu}m")).set("/spec/containers/0/ports", ports).pending();
                 if let Decision::Node { name, .. } = decide(&snapshot, &one, &profile, Options { start: i, tie }) {
                     snapshot.assume(&one, &name);
                 }

@@ -6,6 +6,7 @@
 //! - A standby's state is as current as the leader's.
 //! - A pod whose binding failed is no longer assumed and is retried. So is a pod whose status was not written.
 
+mod error;
 mod extenders;
 mod volumes;
 
@@ -31,9 +32,10 @@ use tokio::task::JoinSet;
 
 use crate::extender::Extender;
 use crate::metrics::Metrics;
-use crate::pod::PodInfo;
+use crate::pod::{PendingPod, PodInfo};
 use crate::preempt::Plan;
 use crate::state::{Action, Settings, State};
+use error::BindError;
 pub(crate) use extenders::Extenders;
 
 /// Maximum number of concurrent API requests.
@@ -239,7 +241,7 @@ impl Driver {
     /// Records an event about the pod `about`, with the scheduler name of the pod `by` as its source.
     fn record_event(
         &self,
-        by: &PodInfo,
+        by: &PendingPod,
         about: &PodInfo,
         kind: EventType,
         reason: &str,
@@ -250,10 +252,10 @@ impl Driver {
         }
     }
 
-    async fn bind(&self, client: &Client, pod: &PodInfo, node: &str, started: Instant) {
+    async fn bind(&self, client: &Client, pod: &PendingPod, node: &str, started: Instant) {
         let history = self.state().queue.history(pod.uid());
         let result = match self.0.extenders.bind(client, pod, node).await {
-            Some(result) => result,
+            Some(result) => result.map_err(BindError::from),
             None => self.create_binding(client, pod, node).await,
         };
         let seconds = started.elapsed().as_secs_f64();
@@ -266,25 +268,38 @@ impl Driver {
                 let message = format!("Successfully assigned {}/{} to {node}", pod.namespace(), pod.name());
                 self.record_event(pod, pod, EventType::Normal, "Scheduled", message);
             }
-            Err(why) => {
+            Err(error) => {
+                let why = self.requeue(pod, error);
                 tracing::warn!(pod = pod.name(), namespace = pod.namespace(), node, why, "binding failed");
                 self.0.metrics.attempt("error", pod.scheduler_name(), seconds);
-                self.change(|state, now| state.on_binding_failed(pod.uid(), now));
                 let message = format!("binding rejected: {why}");
                 self.record_event(pod, pod, EventType::Warning, "FailedScheduling", message);
             }
         }
     }
 
-    async fn create_binding(&self, client: &Client, pod: &PodInfo, node: &str) -> Result<(), String> {
+    /// Requeues a pod that could not be bound, and returns the reason.
+    fn requeue(&self, pod: &PodInfo, error: BindError) -> String {
+        let handle = if error.is_outage { State::on_binding_stalled } else { State::on_binding_failed };
+        self.change(|state, now| handle(state, pod.uid(), now));
+        error.why
+    }
+
+    async fn create_binding(&self, client: &Client, pod: &PendingPod, node: &str) -> Result<(), BindError> {
         let _permit = self.0.requests.acquire().await;
         let (api, binding) = (pods_api(client, pod), binding(pod, node));
         let parameters = PostParams::default();
         let created = api.create_subresource::<_, Value>("binding", pod.name(), &parameters, &binding).await;
-        created.map(drop).map_err(|error| RequestError::from(error).to_string())
+        created.map(drop).map_err(BindError::from)
     }
 
-    async fn report_unschedulable(&self, client: &Client, pod: &PodInfo, message: &str, plan: Option<&Plan>) {
+    async fn report_unschedulable(
+        &self,
+        client: &Client,
+        pod: &PendingPod,
+        message: &str,
+        plan: Option<&Plan>,
+    ) {
         self.record_event(pod, pod, EventType::Warning, "FailedScheduling", message);
         let nominated = plan.map(|p| p.node.as_str());
         if let Some(patch) = unschedulable_patch(pod.pod(), message, nominated)
@@ -300,7 +315,7 @@ impl Driver {
         }
     }
 
-    async fn preempt(&self, client: &Client, pod: &PodInfo, victim: &PodInfo, node: &str) {
+    async fn preempt(&self, client: &Client, pod: &PendingPod, victim: &PodInfo, node: &str) {
         if victim.terminating() {
             return;
         }
@@ -360,7 +375,7 @@ fn budget(state: &mut State, change: &Change<PodDisruptionBudget>) {
     }
 }
 
-fn binding(pod: &PodInfo, node: &str) -> Binding {
+fn binding(pod: &PendingPod, node: &str) -> Binding {
     Binding {
         metadata: ObjectMeta {
             name: Some(pod.name().to_owned()),

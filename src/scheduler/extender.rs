@@ -11,6 +11,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use k8s_openapi::api::core::v1::Node;
+use kube::Resource;
 use serde_json::{Value, json};
 use serve::flags::{ConfigError, invalid};
 use smallvec::smallvec;
@@ -18,7 +19,7 @@ use smallvec::smallvec;
 use crate::cycle::{Decision, Diagnosis, PreparedPlugins, Rejection, best};
 use crate::file::{ExtenderFile, ManagedResource};
 use crate::plugins::{MAX_SCORE, Reject};
-use crate::pod::PodInfo;
+use crate::pod::{PendingPod, PodInfo};
 use crate::preempt::{Candidate, Plan};
 use crate::profile::Profile;
 use crate::snapshot::Snapshot;
@@ -94,10 +95,12 @@ impl Extender {
     }
 
     /// `ExtenderPreemptionArgs`.
-    pub(crate) fn preemption_args(&self, pod: &PodInfo, candidates: &[Candidate]) -> Value {
+    pub(crate) fn preemption_args(&self, pod: &PendingPod, candidates: &[Candidate]) -> Value {
         let by_uid = self.file.node_cache_capable;
         let whole = |pod: &PodInfo| {
-            let mut object = json!(pod.pod());
+            // The informer keeps the objects of bound pods if an extender reads victims.
+            let Some(object) = pod.object() else { return json!({"metadata": pod.meta()}) };
+            let mut object = json!(object);
             // The object of an assumed pod has no node yet.
             object["spec"]["nodeName"] = pod.node_name().into();
             object
@@ -191,7 +194,7 @@ impl ExtenderResults {
     }
 
     /// `ExtenderArgs` for the nodes that are left.
-    pub(crate) fn args(&self, extender: &Extender, pod: &PodInfo) -> Value {
+    pub(crate) fn args(&self, extender: &Extender, pod: &PendingPod) -> Value {
         let pod = pod.pod();
         if extender.file.node_cache_capable {
             let names: Vec<&str> = self.nodes.iter().map(|node| name(node)).collect();
@@ -248,7 +251,13 @@ impl ExtenderResults {
     }
 
     /// Selects one of the remaining nodes, after filtering them again against the current snapshot.
-    pub(crate) fn decide(self, snapshot: &Snapshot, pod: &PodInfo, profile: &Profile, tie: u64) -> Decision {
+    pub(crate) fn decide(
+        self,
+        snapshot: &Snapshot,
+        pod: &PendingPod,
+        profile: &Profile,
+        tie: u64,
+    ) -> Decision {
         let mut rules = PreparedPlugins::new(snapshot, pod, profile);
         let search = rules.search(self.nodes.iter().filter_map(|node| snapshot.node(name(node))), usize::MAX);
         if search.fitting.is_empty() {

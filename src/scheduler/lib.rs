@@ -42,7 +42,7 @@ use tokio_util::sync::CancellationToken;
 pub use crate::cycle::{Decision, Diagnosis, Options, decide};
 pub use crate::event::Event;
 pub use crate::flags::{Config, Flags};
-pub use crate::pod::{HostPort, PodInfo};
+pub use crate::pod::{HostPort, PendingPod, PodInfo};
 pub use crate::profile::Profile;
 pub use crate::queue::{Backoff, Lengths, Queue};
 pub use crate::resources::Resources;

@@ -20,7 +20,7 @@ mod volume_restrictions;
 mod volume_zone;
 
 use crate::event::Event;
-use crate::pod::PodInfo;
+use crate::pod::PendingPod;
 pub(crate) use interface::{Context, MAX_SCORE, Plugin, Reject, Row};
 
 /// All plug-ins, with the cheap filters first.
@@ -52,6 +52,6 @@ pub(crate) const ROWS: &[Row] = &[
 ];
 
 /// The queueing hint of plug-ins that only score.
-fn never(_event: &Event, _pod: &PodInfo) -> bool {
+fn never(_event: &Event, _pod: &PendingPod) -> bool {
     false
 }

@@ -1,9 +1,11 @@
 //! The cached form of a pod: the values that plug-ins need, computed once.
 //!
 //! The values depend only on the pod, so they stay valid until the pod changes. The API object takes several
-//! times their memory, and is needed only until the pod is bound.
+//! times their memory, and is needed only until the pod is bound. So a [`PodInfo`] may lack it, and only a
+//! [`PendingPod`] has the methods that read it.
 
 use std::collections::BTreeSet;
+use std::ops::Deref;
 use std::sync::{Arc, LazyLock};
 
 use client::Decode;
@@ -21,7 +23,6 @@ use crate::selector::{Labels, Selector};
 pub(crate) const DEFAULT_SCHEDULER: &str = "default-scheduler";
 
 static NO_LABELS: LazyLock<Labels> = LazyLock::new(Labels::new);
-static NO_POD: LazyLock<Pod> = LazyLock::new(Pod::default);
 static NO_SPEC: LazyLock<PodSpec> = LazyLock::new(PodSpec::default);
 
 /// A host port of a pod.
@@ -221,9 +222,15 @@ impl PodInfo {
         self.pod.take_if(|_| self.node.is_some());
     }
 
-    /// The API object. It is empty after [`PodInfo::trim`], so read it only from the pod that is being scheduled.
-    pub(crate) fn pod(&self) -> &Pod {
-        self.pod.as_deref().unwrap_or(&NO_POD)
+    /// The API object, unless [`PodInfo::trim`] has dropped it.
+    pub(crate) fn object(&self) -> Option<&Pod> {
+        self.pod.as_deref()
+    }
+
+    /// The pod as a pending one; `None` if it is bound.
+    pub(crate) fn pending(self: &Arc<Self>) -> Option<PendingPod> {
+        let pod = self.pod.clone().filter(|_| self.node.is_none())?;
+        Some(PendingPod { info: self.clone(), pod })
     }
 
     /// The pod's UID.
@@ -259,40 +266,16 @@ impl PodInfo {
         owners.find(|o| o.controller == Some(true)).map(|o| (o.kind.as_str(), o.uid.as_str()))
     }
 
-    /// The spec of [`PodInfo::pod`].
-    pub(crate) fn spec(&self) -> &PodSpec {
-        self.pod().spec.as_ref().unwrap_or(&NO_SPEC)
-    }
-
     /// The node that the pod is bound to.
     #[must_use]
     pub fn node_name(&self) -> Option<&str> {
         self.node.as_deref()
     }
 
-    /// `status.nominatedNodeName`, which preemption sets.
-    pub(crate) fn nominated(&self) -> Option<&str> {
-        self.pod().status.as_ref()?.nominated_node_name.as_deref().filter(|n| !n.is_empty())
-    }
-
-    /// `spec.schedulerName`, or the default scheduler.
-    pub(crate) fn scheduler_name(&self) -> &str {
-        self.spec().scheduler_name.as_deref().filter(|name| !name.is_empty()).unwrap_or(DEFAULT_SCHEDULER)
-    }
-
     /// The pod's priority; higher is scheduled first.
     #[must_use]
     pub fn priority(&self) -> i32 {
         self.priority
-    }
-
-    pub(crate) fn tolerations(&self) -> &[Toleration] {
-        self.spec().tolerations.as_deref().unwrap_or(&[])
-    }
-
-    /// Whether the pod has scheduling gates.
-    pub(crate) fn gated(&self) -> bool {
-        self.spec().scheduling_gates.as_ref().is_some_and(|g| !g.is_empty())
     }
 
     /// Whether the pod is being deleted.
@@ -305,17 +288,74 @@ impl PodInfo {
         self.finished
     }
 
+    /// A copy bound to `node`.
+    pub(crate) fn bound_to(&self, node: &str) -> Self {
+        Self { node: Some(node.to_owned()), ..self.clone() }
+    }
+}
+
+/// A pod that is to be scheduled, with its API object.
+#[derive(Clone, Debug)]
+pub struct PendingPod {
+    info: Arc<PodInfo>,
+    pod: Arc<Pod>,
+}
+
+impl Deref for PendingPod {
+    type Target = PodInfo;
+
+    fn deref(&self) -> &PodInfo {
+        &self.info
+    }
+}
+
+impl PendingPod {
+    /// Computes the derived values.
+    #[must_use]
+    pub fn new(pod: Arc<Pod>) -> Self {
+        Self { info: Arc::new(PodInfo::new(pod.clone())), pod }
+    }
+
+    /// The form in which the snapshot holds pods.
+    #[must_use]
+    pub fn info(&self) -> &Arc<PodInfo> {
+        &self.info
+    }
+
+    /// The API object.
+    pub(crate) fn pod(&self) -> &Pod {
+        &self.pod
+    }
+
+    pub(crate) fn spec(&self) -> &PodSpec {
+        self.pod.spec.as_ref().unwrap_or(&NO_SPEC)
+    }
+
+    /// `status.nominatedNodeName`, which preemption sets.
+    pub(crate) fn nominated(&self) -> Option<&str> {
+        self.pod().status.as_ref()?.nominated_node_name.as_deref().filter(|n| !n.is_empty())
+    }
+
+    /// `spec.schedulerName`, or the default scheduler.
+    pub(crate) fn scheduler_name(&self) -> &str {
+        self.spec().scheduler_name.as_deref().filter(|name| !name.is_empty()).unwrap_or(DEFAULT_SCHEDULER)
+    }
+
+    pub(crate) fn tolerations(&self) -> &[Toleration] {
+        self.spec().tolerations.as_deref().unwrap_or(&[])
+    }
+
+    /// Whether the pod has scheduling gates.
+    pub(crate) fn gated(&self) -> bool {
+        self.spec().scheduling_gates.as_ref().is_some_and(|g| !g.is_empty())
+    }
+
     /// Whether `newer` differs from this version in a way that affects scheduling.
     pub(crate) fn schedules_differently(&self, newer: &Self) -> bool {
         self.spec() != newer.spec()
             || self.labels() != newer.labels()
             || self.terminating() != newer.terminating()
             || self.requests != newer.requests
-    }
-
-    /// A copy bound to `node`.
-    pub(crate) fn bound_to(&self, node: &str) -> Self {
-        Self { node: Some(node.to_owned()), ..self.clone() }
     }
 }
 
@@ -331,4 +371,20 @@ fn host_ports(spec: &PodSpec) -> Vec<HostPort> {
             Some(HostPort { address: address.to_owned(), protocol: protocol.to_owned(), port })
         })
         .collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::testing::pod;
+
+    #[test]
+    fn a_bound_pod_has_no_object_and_cannot_pass_for_a_pending_one() {
+        let unbound = pod("p").set("/spec/schedulerName", "other").priority(7);
+        let pending = unbound.clone().info().pending().unwrap();
+        assert_eq!((pending.scheduler_name(), pending.pod().metadata.name.as_deref()), ("other", Some("p")));
+        let bound = unbound.on("w1").info();
+        assert!(bound.object().is_none() && bound.pending().is_none());
+        assert_eq!((bound.name(), bound.priority()), ("p", 7));
+        assert!(std::sync::Arc::new(pending.bound_to("w1")).pending().is_none(), "an assumed pod");
+    }
 }

@@ -13,7 +13,7 @@ use std::sync::Arc;
 use jiff::Timestamp;
 
 use crate::cycle::{Diagnosis, PreparedPlugins, tally};
-use crate::pod::PodInfo;
+use crate::pod::{PendingPod, PodInfo};
 use crate::profile::Profile;
 use crate::snapshot::{NodeInfo, Snapshot};
 
@@ -40,7 +40,7 @@ pub(crate) struct Candidate {
 /// event.
 pub(crate) fn candidates(
     snapshot: &Snapshot,
-    pod: &PodInfo,
+    pod: &PendingPod,
     profile: &Profile,
     diagnosis: &Diagnosis,
 ) -> Result<Vec<Candidate>, String> {
@@ -80,7 +80,7 @@ pub(crate) fn best(candidates: Vec<Candidate>) -> Result<Plan, String> {
     best.map(|c| c.plan).ok_or_else(|| "preemption: no candidate node for preemption.".to_owned())
 }
 
-fn eligible(snapshot: &Snapshot, pod: &PodInfo) -> Result<(), String> {
+fn eligible(snapshot: &Snapshot, pod: &PendingPod) -> Result<(), String> {
     if pod.spec().preemption_policy.as_deref() == Some("Never") {
         return Err("preemption: not eligible due to preemptionPolicy=Never.".to_owned());
     }
@@ -108,7 +108,7 @@ fn cost(candidate: &Candidate) -> (usize, i32, i64, usize, Reverse<Option<Timest
 /// leaves the pod enough resources. Restores `trial` before returning.
 fn select_victims(
     trial: &mut Cow<'_, Snapshot>,
-    pod: &PodInfo,
+    pod: &PendingPod,
     profile: &Profile,
     node: &NodeInfo,
 ) -> Option<Candidate> {
@@ -144,7 +144,7 @@ fn select_victims(
     Some(Candidate { plan: Plan { node: node.name().to_owned(), victims }, violations, lesser })
 }
 
-fn fits(snapshot: &Snapshot, pod: &PodInfo, profile: &Profile, node: &str) -> bool {
+fn fits(snapshot: &Snapshot, pod: &PendingPod, profile: &Profile, node: &str) -> bool {
     snapshot.node(node).is_some_and(|node| PreparedPlugins::new(snapshot, pod, profile).filter(node).is_ok())
 }
 
@@ -186,7 +186,7 @@ mod tests {
     }
 
     fn check(snapshot: &Snapshot, wanted: MakePod, expect: Result<(&str, &[&str]), &str>) {
-        let wanted = wanted.info();
+        let wanted = wanted.pending();
         let profile = Profile::default();
         let Decision::Unschedulable(diagnosis) = decide(snapshot, &wanted, &profile, Options::default())
         else {

@@ -15,7 +15,7 @@ use serve::flags::{ConfigError, invalid};
 use crate::args::Args;
 use crate::file::{ExtensionPoint, PluginFile, PluginSet, ProfileFile};
 use crate::plugins::{ROWS, Row};
-use crate::pod::{DEFAULT_SCHEDULER, PodInfo};
+use crate::pod::{DEFAULT_SCHEDULER, PendingPod};
 
 /// A plug-in that upstream enables by default, and its extension points.
 type DefaultPlugin = (&'static str, &'static [ExtensionPoint]);
@@ -204,7 +204,7 @@ impl Profiles {
     }
 
     /// The profile for the pod's `schedulerName`.
-    pub(crate) fn of(&self, pod: &PodInfo) -> Option<&Arc<Profile>> {
+    pub(crate) fn of(&self, pod: &PendingPod) -> Option<&Arc<Profile>> {
         self.0.get(pod.scheduler_name())
     }
 

@@ -5,6 +5,8 @@
 //! - From when a pod is added until it is removed, it is in exactly one state, so no pod is lost.
 //! - Active pods are ordered by priority, then by waiting time.
 //! - The backoff doubles with each failure: by default 1 s, 2 s, 4 s, 8 s, at most 10 s.
+//! - Of the pods that an outage has stalled, one is retried every [`PROBE_INTERVAL`]. When one is bound, the backoff
+//!   of all ends.
 //! - An event during a pod's scheduling attempt counts as if it came after the attempt.
 
 use std::cmp::Reverse;
@@ -14,10 +16,13 @@ use std::time::Duration;
 
 use crate::event::Event;
 use crate::plugins::ROWS;
-use crate::pod::PodInfo;
+use crate::pod::PendingPod;
 
 /// An unschedulable pod is retried after this time even without an event.
 const MAX_UNSCHEDULABLE_TIME: Duration = Duration::from_secs(5 * 60);
+
+/// How often one stalled pod is retried before its backoff has passed.
+const PROBE_INTERVAL: Duration = Duration::from_secs(2);
 
 /// Sort key of active pods: priority, time of becoming active, then sequence number.
 type Rank = (Reverse<i32>, Duration, u64);
@@ -38,7 +43,7 @@ enum QueueState {
 
 #[derive(Clone, Debug)]
 struct Entry {
-    pod: Arc<PodInfo>,
+    pod: Arc<PendingPod>,
     state: QueueState,
     attempts: u32,
     /// When the pod was first added.
@@ -92,6 +97,10 @@ pub struct Queue {
     ready: BTreeSet<(Rank, String)>,
     backoff: BTreeSet<(Duration, String)>,
     waiting: BTreeSet<(Duration, String)>,
+    /// The pods whose last binding met an outage.
+    stalled: BTreeSet<String>,
+    /// When a stalled pod is next retried early.
+    probe_at: Duration,
     gated: usize,
     events: u64,
     numbers: u64,
@@ -106,7 +115,7 @@ impl Queue {
     }
 
     /// Adds or updates an unbound pod.
-    pub fn set(&mut self, pod: Arc<PodInfo>, now: Duration) {
+    pub fn set(&mut self, pod: Arc<PendingPod>, now: Duration) {
         let uid = pod.uid().to_owned();
         let Some(entry) = self.pods.get_mut(&uid) else { return self.insert(uid, pod, now) };
         let old = std::mem::replace(&mut entry.pod, pod.clone());
@@ -121,7 +130,7 @@ impl Queue {
         }
     }
 
-    fn insert(&mut self, uid: String, pod: Arc<PodInfo>, now: Duration) {
+    fn insert(&mut self, uid: String, pod: Arc<PendingPod>, now: Duration) {
         self.numbers += 1;
         let entry = Entry {
             pod,
@@ -142,11 +151,46 @@ impl Queue {
     pub fn remove(&mut self, uid: &str) {
         self.leave(uid);
         self.pods.remove(uid);
+        self.stalled.remove(uid);
+    }
+
+    /// Removes a bound pod. If it was stalled, the outage is over.
+    pub(crate) fn bound(&mut self, uid: &str, now: Duration) {
+        if self.stalled.contains(uid) {
+            self.resume_stalled(now);
+        }
+        self.remove(uid);
+    }
+
+    /// Records that a pod which has just [failed](Queue::failed) met an outage.
+    pub(crate) fn stall(&mut self, uid: &str, now: Duration) {
+        if !self.pods.contains_key(uid) {
+            return;
+        }
+        self.stalled.insert(uid.to_owned());
+        if self.probe_at <= now {
+            self.probe_at = now + PROBE_INTERVAL;
+            self.shorten_backoff(uid, self.probe_at, now);
+        }
+    }
+
+    fn resume_stalled(&mut self, now: Duration) {
+        for uid in std::mem::take(&mut self.stalled) {
+            self.shorten_backoff(&uid, now, now);
+        }
+    }
+
+    fn shorten_backoff(&mut self, uid: &str, until: Duration, now: Duration) {
+        let Some(entry) = self.pods.get_mut(uid) else { return };
+        entry.not_before = entry.not_before.min(until);
+        if matches!(entry.state, QueueState::Backoff(_)) {
+            self.requeue(uid, now);
+        }
     }
 
     /// Takes the next pod to schedule. It stays in flight until `unschedulable`, `failed` or `remove` is
     /// called.
-    pub fn pop(&mut self, now: Duration) -> Option<Arc<PodInfo>> {
+    pub fn pop(&mut self, now: Duration) -> Option<Arc<PendingPod>> {
         self.flush(now);
         let uid = self.ready.first()?.1.clone();
         self.take(uid)
@@ -156,15 +200,15 @@ impl Queue {
     pub(crate) fn pop_if(
         &mut self,
         now: Duration,
-        wanted: impl Fn(&PodInfo) -> bool,
-    ) -> Option<Arc<PodInfo>> {
+        wanted: impl Fn(&PendingPod) -> bool,
+    ) -> Option<Arc<PendingPod>> {
         self.flush(now);
         let is_wanted = |uid: &String| self.pods.get(uid).is_some_and(|entry| wanted(&entry.pod));
         let uid = self.ready.iter().map(|(_, uid)| uid).find(|uid| is_wanted(uid))?.clone();
         self.take(uid)
     }
 
-    fn take(&mut self, uid: String) -> Option<Arc<PodInfo>> {
+    fn take(&mut self, uid: String) -> Option<Arc<PendingPod>> {
         self.set_state(&uid, QueueState::InFlight);
         let entry = self.pods.get_mut(&uid)?;
         entry.tried_after = Some(self.events);
@@ -191,6 +235,7 @@ impl Queue {
     /// backoff.
     pub fn failed(&mut self, uid: &str, now: Duration) {
         let waits = self.waits;
+        self.stalled.remove(uid);
         let Some(entry) = self.in_flight(uid) else { return };
         entry.not_before = now + waits.after(entry.attempts);
         if entry.pod.gated() { self.set_state(uid, QueueState::Gated) } else { self.requeue(uid, now) }
@@ -204,7 +249,7 @@ impl Queue {
         }
     }
 
-    /// Requeues the pods that are in flight or unschedulable, at the start of a leadership term. The previous
+    /// Requeues the pods that are in flight, stalled or unschedulable, at the start of a leadership term. The previous
     /// term may have ended before it made their writes.
     pub fn recover(&mut self, now: Duration) {
         for (_, uid) in self.waiting.clone() {
@@ -213,7 +258,9 @@ impl Queue {
         let lost = self.pods.iter().filter(|(_, e)| e.state == QueueState::InFlight);
         for uid in lost.map(|(uid, _)| uid.clone()).collect::<Vec<_>>() {
             self.failed(&uid, now);
+            self.shorten_backoff(&uid, now + self.waits.first, now);
         }
+        self.resume_stalled(now);
     }
 
     fn in_flight(&mut self, uid: &str) -> Option<&mut Entry> {
@@ -331,156 +378,4 @@ fn may_help(event: &Event, entry: &Entry) -> bool {
 }
 
 #[cfg(test)]
-mod tests {
-    use std::time::Duration;
-
-    use proptest::prelude::{Strategy, any, prop_assert, prop_assert_eq, prop_oneof, proptest};
-
-    use super::{Backoff, Queue, QueueState};
-    use crate::event::Event;
-    use crate::testing::{node_info, pod};
-
-    const fn at(seconds: u64) -> Duration {
-        Duration::from_secs(seconds)
-    }
-
-    #[test]
-    fn important_and_old_pods_go_first() {
-        let mut queue = Queue::default();
-        queue.set(pod("late").info(), at(2));
-        queue.set(pod("early").info(), at(1));
-        queue.set(pod("vip").priority(5).info(), at(3));
-        queue.set(pod("gated").gate("g").info(), at(0));
-        let order: Vec<String> =
-            std::iter::from_fn(|| queue.pop(at(3))).map(|p| p.name().to_owned()).collect();
-        assert_eq!(order, ["vip", "early", "late"]);
-        queue.set(pod("gated").info(), at(4));
-        assert_eq!(queue.pop(at(4)).unwrap().name(), "gated");
-    }
-
-    #[test]
-    fn events_requeue_only_pods_that_they_may_help() {
-        let mut queue = Queue::default();
-        queue.set(pod("p").cpu("2").info(), at(0));
-        queue.pop(at(0)).unwrap();
-        queue.unschedulable("p", ["NodeResourcesFit"].into(), at(0));
-        queue.event(&Event::NodeAdded(node_info("small", "1")), at(5));
-        assert_eq!(queue.lengths().unschedulable, 1);
-        queue.event(&Event::NodeAdded(node_info("big", "4")), at(5));
-        assert_eq!(queue.pop(at(5)).unwrap().name(), "p");
-    }
-
-    #[test]
-    fn a_new_term_retries_unschedulable_pods() {
-        let mut queue = Queue::default();
-        queue.set(pod("p").info(), at(0));
-        queue.pop(at(0)).unwrap();
-        queue.unschedulable("p", ["NodeAffinity"].into(), at(0));
-        queue.recover(at(5));
-        assert_eq!(queue.pop(at(5)).unwrap().name(), "p");
-    }
-
-    #[test]
-    fn back_off_grows_to_ten_seconds() {
-        let seconds: Vec<u64> = (1..=6).map(|n| Backoff::default().after(n).as_secs()).collect();
-        assert_eq!(seconds, [1, 2, 4, 8, 10, 10]);
-        let mut queue = Queue::default();
-        queue.set(pod("p").info(), at(0));
-        queue.pop(at(0)).unwrap();
-        queue.failed("p", at(0));
-        assert!(queue.pop(Duration::from_millis(999)).is_none());
-        assert_eq!(queue.next_wake(), Some(at(1)));
-        assert!(queue.pop(at(1)).is_some());
-    }
-
-    #[test]
-    fn events_during_an_attempt_cause_a_retry() {
-        let mut queue = Queue::default();
-        queue.set(pod("p").cpu("1").info(), at(0));
-        queue.pop(at(0)).unwrap();
-        queue.event(&Event::NodeAdded(node_info("n", "4")), at(0));
-        queue.unschedulable("p", ["NodeResourcesFit"].into(), at(0));
-        assert!(queue.pop(at(1)).is_some());
-    }
-
-    #[test]
-    fn own_status_changes_do_not_wake() {
-        let mut queue = Queue::default();
-        queue.set(pod("p").info(), at(0));
-        queue.pop(at(0)).unwrap();
-        queue.unschedulable("p", ["NodeAffinity"].into(), at(0));
-        queue.set(pod("p").phase("Pending").info(), at(60));
-        assert_eq!(queue.lengths().unschedulable, 1);
-        queue.set(pod("p").label("a", "b").info(), at(60));
-        assert_eq!(queue.lengths().active, 1);
-        assert!(queue.pop(at(60)).is_some());
-    }
-
-    #[derive(Clone, Debug)]
-    enum Step {
-        Set(u8, bool),
-        Remove(u8),
-        Pop,
-        Unschedulable(u8),
-        Failed(u8),
-        Happens,
-        Recover,
-        Pass(u16),
-    }
-
-    fn steps() -> impl Strategy<Value = Vec<Step>> {
-        let step = prop_oneof![
-            (0u8..6, any::<bool>()).prop_map(|(p, gated)| Step::Set(p, gated)),
-            (0u8..6).prop_map(Step::Remove),
-            any::<u8>().prop_map(|_| Step::Pop),
-            (0u8..6).prop_map(Step::Unschedulable),
-            (0u8..6).prop_map(Step::Failed),
-            any::<u8>().prop_map(|_| Step::Happens),
-            any::<u8>().prop_map(|_| Step::Recover),
-            (0u16..20_000).prop_map(Step::Pass),
-        ];
-        proptest::collection::vec(step, 0..80)
-    }
-
-    fn perform(queue: &mut Queue, step: &Step, now: &mut Duration) {
-        match step {
-            Step::Set(p, gated) => {
-                let name = format!("p{p}");
-                let pod = if *gated { pod(&name).gate("g") } else { pod(&name) };
-                queue.set(pod.info(), *now);
-            }
-            Step::Remove(p) => queue.remove(&format!("p{p}")),
-            Step::Pop => drop(queue.pop(*now)),
-            Step::Unschedulable(p) => queue.unschedulable(&format!("p{p}"), ["NodeAffinity"].into(), *now),
-            Step::Failed(p) => queue.failed(&format!("p{p}"), *now),
-            Step::Happens => queue.event(&Event::Other, *now),
-            Step::Recover => queue.recover(*now),
-            Step::Pass(millis) => *now += Duration::from_millis(u64::from(*millis)),
-        }
-    }
-
-    proptest! {
-        #[test]
-        fn no_pod_is_ever_lost(steps in steps()) {
-            let (mut queue, mut now) = (Queue::default(), Duration::ZERO);
-            let mut present = std::collections::BTreeSet::new();
-            for step in &steps {
-                perform(&mut queue, step, &mut now);
-                match step {
-                    Step::Set(p, _) => { present.insert(format!("p{p}")); }
-                    Step::Remove(p) => { present.remove(&format!("p{p}")); }
-                    _ => {}
-                }
-                let in_flight = queue.pods.values().filter(|e| e.state == QueueState::InFlight).count();
-                let l = queue.lengths();
-                prop_assert_eq!(l.active + l.backoff + l.unschedulable + l.gated + in_flight, present.len());
-            }
-            queue.recover(now);
-            now += Duration::from_secs(600);
-            let free = queue.pods.values().filter(|e| !e.pod.gated()).count();
-            let popped = std::iter::from_fn(|| queue.pop(now)).count();
-            prop_assert_eq!(popped, free);
-            prop_assert!(queue.pods.len() == present.len());
-        }
-    }
-}
+mod tests;

@@ -19,7 +19,7 @@ use crate::cycle::{Decision, Diagnosis, Options, PreparedPlugins, decide};
 use crate::event::Event;
 use crate::extender::{self, Extender, ExtenderResults};
 use crate::gang::{self, Gangs};
-use crate::pod::PodInfo;
+use crate::pod::{PendingPod, PodInfo};
 use crate::preempt::{self, Candidate, Plan};
 use crate::profile::{Profile, Profiles};
 use crate::queue::{Backoff, Queue};
@@ -31,17 +31,17 @@ use crate::storage::{Choice, ClaimKey};
 pub(crate) enum Action {
     /// Bind the pod, which is already assumed.
     Bind {
-        pod: Arc<PodInfo>,
+        pod: Arc<PendingPod>,
         node: String,
         /// The volumes selected for the pod's claims, if the binding must wait for them.
         volumes: Option<Vec<(ClaimKey, Choice)>>,
     },
     /// Report the pod as unschedulable, and preempt if there is a plan.
-    Refuse { pod: Arc<PodInfo>, message: String, plan: Option<Plan> },
+    Refuse { pod: Arc<PendingPod>, message: String, plan: Option<Plan> },
     /// Call the extenders for these nodes. Other pods that need an extender wait until the call returns.
-    Consult { pod: Arc<PodInfo>, nodes: Vec<Arc<Node>> },
+    Consult { pod: Arc<PendingPod>, nodes: Vec<Arc<Node>> },
     /// Let the extenders review the preemption candidates, then report the pod as unschedulable.
-    Preempt { pod: Arc<PodInfo>, message: String, candidates: Vec<Candidate> },
+    Preempt { pod: Arc<PendingPod>, message: String, candidates: Vec<Candidate> },
     /// No action yet: the pod is assumed and waits for its gang.
     Wait,
 }
@@ -87,7 +87,7 @@ impl State {
     }
 
     /// The pod's profile; `None` if the pod belongs to another scheduler.
-    pub(crate) fn profile(&self, pod: &PodInfo) -> Option<&Arc<Profile>> {
+    pub(crate) fn profile(&self, pod: &PendingPod) -> Option<&Arc<Profile>> {
         self.settings.profiles.of(pod)
     }
 
@@ -109,11 +109,14 @@ impl State {
             self.on_pod_bound(info, now);
         } else if info.terminating() {
             self.queue.remove(info.uid());
-        } else if self.profile(&info).is_some() && !self.snapshot.is_assumed(info.uid()) {
-            if let Some(node) = info.nominated() {
+        } else if let Some(pod) = info.pending()
+            && self.profile(&pod).is_some()
+            && !self.snapshot.is_assumed(pod.uid())
+        {
+            if let Some(node) = pod.nominated() {
                 self.snapshot.nominate(&info, Some(node));
             }
-            self.queue.set(info, now);
+            self.queue.set(Arc::new(pod), now);
         }
     }
 
@@ -124,7 +127,7 @@ impl State {
     }
 
     /// Releases the node reserved by a binding that was waiting for its gang, and returns the pod.
-    fn unreserve(&mut self, binding: Action, now: Duration) -> Option<Arc<PodInfo>> {
+    fn unreserve(&mut self, binding: Action, now: Duration) -> Option<Arc<PendingPod>> {
         let Action::Bind { pod, .. } = binding else { return None };
         self.on_binding_failed(pod.uid(), now);
         Some(pod)
@@ -138,7 +141,7 @@ impl State {
     }
 
     fn on_pod_bound(&mut self, pod: Arc<PodInfo>, now: Duration) {
-        self.queue.remove(pod.uid());
+        self.queue.bound(pod.uid(), now);
         let before = pod.node_name().and_then(|n| self.snapshot.node(n)?.pods.get(pod.uid()).cloned());
         self.snapshot.set_pod(pod.clone());
         match before {
@@ -285,7 +288,7 @@ impl State {
     /// Applies a decision to the state and returns the resulting action.
     fn apply_decision(
         &mut self,
-        pod: Arc<PodInfo>,
+        pod: Arc<PendingPod>,
         profile: &Profile,
         decision: Decision,
         now: Duration,
@@ -296,7 +299,7 @@ impl State {
                 let volumes =
                     if profile.binds_volumes { self.snapshot.choose_volumes(&pod, &name) } else { None };
                 self.snapshot.assume(&pod, &name);
-                self.on_pod_assumed(&pod, &name, now);
+                self.on_pod_assumed(pod.info(), &name, now);
                 let binding = Action::Bind { pod: pod.clone(), node: name, volumes };
                 if !self.has_gangs(profile) {
                     return binding;
@@ -308,7 +311,7 @@ impl State {
         }
     }
 
-    fn request_extenders(&mut self, pod: Arc<PodInfo>, profile: &Profile, now: Duration) -> Action {
+    fn request_extenders(&mut self, pod: Arc<PendingPod>, profile: &Profile, now: Duration) -> Action {
         let found = PreparedPlugins::new(&self.snapshot, &pod, profile).find(self.start);
         let found = found.map(|(nodes, _)| nodes.iter().filter_map(|node| node.object().cloned()).collect());
         match found {
@@ -324,7 +327,7 @@ impl State {
     /// or if the pod has left the queue.
     pub(crate) fn on_extender_results(
         &mut self,
-        pod: Arc<PodInfo>,
+        pod: Arc<PendingPod>,
         results: Result<ExtenderResults, String>,
         tie: u64,
         now: Duration,
@@ -349,7 +352,7 @@ impl State {
 
     fn on_unschedulable(
         &mut self,
-        pod: Arc<PodInfo>,
+        pod: Arc<PendingPod>,
         profile: &Profile,
         diagnosis: &Diagnosis,
         now: Duration,
@@ -378,7 +381,7 @@ impl State {
     /// bound.
     pub(crate) fn on_preemption_results(
         &mut self,
-        pod: Arc<PodInfo>,
+        pod: Arc<PendingPod>,
         message: String,
         candidates: Result<Vec<Candidate>, String>,
     ) -> Option<Action> {
@@ -390,7 +393,7 @@ impl State {
     /// Reports a pod as unschedulable, and nominates it to the best candidate node.
     fn nominate(
         &mut self,
-        pod: Arc<PodInfo>,
+        pod: Arc<PendingPod>,
         message: String,
         candidates: Result<Vec<Candidate>, String>,
     ) -> Action {
@@ -401,8 +404,14 @@ impl State {
         for other in self.snapshot.nominated_after(&pod, &plan.node) {
             self.snapshot.nominate(&other, None);
         }
-        self.snapshot.nominate(&pod, Some(&plan.node));
+        self.snapshot.nominate(pod.info(), Some(&plan.node));
         Action::Refuse { pod, message, plan: Some(plan) }
+    }
+
+    /// Handles a binding that failed because the API server was unavailable.
+    pub(crate) fn on_binding_stalled(&mut self, uid: &str, now: Duration) {
+        self.on_binding_failed(uid, now);
+        self.queue.stall(uid, now);
     }
 
     /// Handles a failed binding: releases the pod's reservations and requeues it.

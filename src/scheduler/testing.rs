@@ -6,7 +6,7 @@ use k8s_openapi::api::core::v1::{Node, Pod};
 use serde_json::{Value, json};
 
 use crate::file::File;
-use crate::pod::PodInfo;
+use crate::pod::{PendingPod, PodInfo};
 use crate::snapshot::{NodeInfo, Snapshot};
 use crate::state::Settings;
 
@@ -66,6 +66,10 @@ impl MakePod {
 
     pub(crate) fn build(self) -> Arc<Pod> {
         Arc::new(serde_json::from_value(self.0).expect("a pod"))
+    }
+
+    pub(crate) fn pending(self) -> Arc<PendingPod> {
+        Arc::new(PendingPod::new(self.build()))
     }
 
     /// The pod as the informer caches it.

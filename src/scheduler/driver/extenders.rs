@@ -21,7 +21,7 @@ use super::Driver;
 use crate::Error;
 use crate::extender::{Extender, ExtenderResults, check_error};
 use crate::file::TlsFile;
-use crate::pod::PodInfo;
+use crate::pod::PendingPod;
 use crate::preempt::Candidate;
 use crate::state::Action;
 
@@ -130,7 +130,7 @@ impl Extenders {
     /// The extenders that implement this verb and are interested in the pod.
     fn with<'a>(
         &'a self,
-        pod: &PodInfo,
+        pod: &PendingPod,
         verb: fn(&Extender) -> &str,
     ) -> impl Iterator<Item = (&'a ExtenderClient, &'a str)> {
         let all = self.0.iter().filter(|one| one.extender.is_interested(pod));
@@ -140,7 +140,7 @@ impl Extenders {
     /// Calls the filter verb of each extender in turn, then all prioritize verbs concurrently.
     pub(super) async fn filter_and_prioritize(
         &self,
-        pod: &PodInfo,
+        pod: &PendingPod,
         nodes: Vec<Arc<Node>>,
     ) -> Result<ExtenderResults, String> {
         let mut results = ExtenderResults::new(nodes);
@@ -167,7 +167,7 @@ impl Extenders {
     /// Passes the preemption candidates through the preempt verb of each extender in turn.
     pub(super) async fn process_preemption(
         &self,
-        pod: &PodInfo,
+        pod: &PendingPod,
         mut candidates: Vec<Candidate>,
     ) -> Result<Vec<Candidate>, String> {
         for (one, verb) in self.with(pod, |extender| &extender.file.preempt_verb) {
@@ -188,7 +188,7 @@ impl Extenders {
     pub(super) async fn bind(
         &self,
         client: &Client,
-        pod: &PodInfo,
+        pod: &PendingPod,
         node: &str,
     ) -> Option<Result<(), String>> {
         let (one, verb) = self.with(pod, |extender| &extender.file.bind_verb).next()?;
@@ -205,7 +205,7 @@ impl Driver {
     /// Calls the extenders for a pod and returns the next action.
     pub(super) async fn call_extenders(
         &self,
-        pod: Arc<PodInfo>,
+        pod: Arc<PendingPod>,
         nodes: Vec<Arc<Node>>,
         started: Instant,
     ) -> Option<Action> {
@@ -221,7 +221,7 @@ impl Driver {
     }
 }
 
-async fn is_bound(client: &Client, pod: &PodInfo, node: &str) -> Result<(), String> {
+async fn is_bound(client: &Client, pod: &PendingPod, node: &str) -> Result<(), String> {
     let api = super::pods_api(client, pod);
     let found = api.get(pod.name()).await.map_err(|error| client::RequestError::from(error).to_string())?;
     let found = match found.decode::<Pod>() {

@@ -7,7 +7,7 @@
 
 use std::time::Duration;
 
-use client::{Client, EventType, RequestError, reference};
+use client::{Client, EventType, reference};
 use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim};
 use kube::api::{Patch, PatchParams};
 use kube::{Api, Resource as _};
@@ -15,8 +15,8 @@ use meta::rules::storage::{BOUND_BY_CONTROLLER, SELECTED_NODE};
 use serde_json::json;
 use tokio::time::{Instant, timeout_at};
 
-use super::Driver;
-use crate::pod::PodInfo;
+use super::{Driver, error::BindError};
+use crate::pod::PendingPod;
 use crate::storage::{Choice, ClaimKey, Progress, version};
 
 /// Interval for checking that the pod still exists while no volume changes.
@@ -28,19 +28,18 @@ impl Driver {
     pub(super) async fn has_volumes(
         &self,
         client: &Client,
-        pod: &PodInfo,
+        pod: &PendingPod,
         node: &str,
         chosen: Vec<(ClaimKey, Choice)>,
     ) -> bool {
         let outcome = match self.choose(client, chosen).await {
-            Ok(()) => self.volumes_bound(pod, node).await,
-            Err(why) => Err(why),
+            Ok(()) => self.volumes_bound(pod, node).await.map_err(BindError::from),
+            Err(error) => Err(error),
         };
         let why = match outcome {
             Ok(bound) => return bound,
-            Err(why) => why,
+            Err(error) => self.requeue(pod, error),
         };
-        self.change(|state, now| state.on_binding_failed(pod.uid(), now));
         let message = format!("running PreBind plugin \"VolumeBinding\": binding volumes: {why}");
         tracing::warn!(pod = pod.name(), namespace = pod.namespace(), node, why, "volumes are not bound");
         self.record_event(pod, pod, EventType::Warning, "FailedScheduling", message);
@@ -48,14 +47,13 @@ impl Driver {
     }
 
     /// Writes the selected volume or node of each claim to the API server.
-    async fn choose(&self, client: &Client, chosen: Vec<(ClaimKey, Choice)>) -> Result<(), String> {
+    async fn choose(&self, client: &Client, chosen: Vec<(ClaimKey, Choice)>) -> Result<(), BindError> {
         for (key, choice) in chosen {
             let Ok(_permit) = self.0.requests.acquire().await else { return Ok(()) };
             let written = match &choice {
                 Choice::MadeOn(node) => self.select_node(client, &key, node).await,
                 Choice::Volume(volume) => self.prebind_volume(client, &key, volume).await,
-            };
-            let written = written.map_err(|error| RequestError::from(error).to_string())?;
+            }?;
             self.state().snapshot.storage_mut().written(&key, written);
         }
         Ok(())
@@ -90,7 +88,7 @@ impl Driver {
     }
 
     /// Waits until all claims are bound; `false` if the pod was deleted.
-    async fn volumes_bound(&self, pod: &PodInfo, node: &str) -> Result<bool, String> {
+    async fn volumes_bound(&self, pod: &PendingPod, node: &str) -> Result<bool, String> {
         let mut changes = self.0.volumes.subscribe();
         let Some(profile) = self.state().profile(pod).cloned() else { return Ok(false) };
         let limit = Instant::now() + profile.args.volumes.timeout();
@@ -110,7 +108,7 @@ impl Driver {
     }
 
     /// `None` if the pod is no longer assumed.
-    fn progress(&self, pod: &PodInfo, node: &str) -> Option<Progress> {
+    fn progress(&self, pod: &PendingPod, node: &str) -> Option<Progress> {
         let mut state = self.state();
         if !state.snapshot.is_assumed(pod.uid()) {
             state.snapshot.storage_mut().forget(pod);

@@ -9,7 +9,7 @@ use std::{
 };
 
 use clap::Parser;
-use scheduler::{Decision, Options, PodInfo, Profile, Snapshot, decide};
+use scheduler::{Decision, Options, PendingPod, Profile, Snapshot, decide};
 use serde_json::{Value, json};
 
 /// The allocator of the `trireme` binary.
@@ -90,7 +90,7 @@ fn replica() -> Value {
     json!({"ownerReferences": [owner]})
 }
 
-fn pod(name: &str, app: &str, mut metadata: Value, mut spec: Value) -> Arc<PodInfo> {
+fn pod(name: &str, app: &str, mut metadata: Value, mut spec: Value) -> PendingPod {
     let requests = json!({"cpu": "100m", "memory": "200Mi"});
     spec["containers"] = json!([{"name": "c", "image": "i", "resources": {"requests": requests}}]);
     for (field, value) in [("name", name), ("uid", name), ("namespace", "default")] {
@@ -98,7 +98,7 @@ fn pod(name: &str, app: &str, mut metadata: Value, mut spec: Value) -> Arc<PodIn
     }
     metadata["labels"] = json!({"app": app});
     let pod = serde_json::from_value(json!({"metadata": metadata, "spec": spec})).expect("a pod");
-    Arc::new(PodInfo::new(Arc::new(pod)))
+    PendingPod::new(Arc::new(pod))
 }
 
 fn cluster() -> Snapshot {
@@ -116,14 +116,16 @@ fn cluster() -> Snapshot {
         snapshot.set_node(Arc::new(serde_json::from_value(node).expect("a node")));
         for j in 0..RUNNING {
             let app = format!("app-{}", (i + j) % 100);
-            snapshot.set_pod(pod(&format!("{name}-{j}"), &app, json!({}), json!({"nodeName": name})));
+            snapshot.set_pod(
+                pod(&format!("{name}-{j}"), &app, json!({}), json!({"nodeName": name})).info().clone(),
+            );
         }
     }
     snapshot
 }
 
 /// Schedules `pods` one by one for at most `time`, and returns the decisions per second.
-fn measure(mut snapshot: Snapshot, pods: &[Arc<PodInfo>], time: Duration) -> f64 {
+fn measure(mut snapshot: Snapshot, pods: &[PendingPod], time: Duration) -> f64 {
     let (profile, mut start, mut decided) = (Profile::default(), 0, 0);
     let begun = Instant::now();
     for (tie, pod) in (0..).zip(pods).take_while(|_| begun.elapsed() < time) {

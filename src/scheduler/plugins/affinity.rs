@@ -5,25 +5,25 @@ use meta::rules::placement::{matches_node_affinity, matches_selector, matches_te
 
 use super::interface::{Context, Plugin, Reject, scale};
 use crate::event::Event;
-use crate::pod::PodInfo;
+use crate::pod::PendingPod;
 use crate::snapshot::NodeInfo;
 
 struct Affinity<'a> {
-    pod: &'a PodInfo,
+    pod: &'a PendingPod,
     added: Option<&'a NodeAffinity>,
 }
 
-fn of(pod: &PodInfo) -> Option<&NodeAffinity> {
+fn of(pod: &PendingPod) -> Option<&NodeAffinity> {
     pod.spec().affinity.as_ref()?.node_affinity.as_ref()
 }
 
 /// Whether the node matches the pod's `nodeSelector` and required node affinity.
-pub(super) fn admits(pod: &PodInfo, node: &NodeInfo) -> bool {
+pub(super) fn admits(pod: &PendingPod, node: &NodeInfo) -> bool {
     matches_node_affinity(pod.spec(), node.name(), node.labels())
 }
 
 /// Whether the pod has a `nodeSelector` or node affinity.
-pub(super) fn is_selective(pod: &PodInfo) -> bool {
+pub(super) fn is_selective(pod: &PendingPod) -> bool {
     pod.spec().node_selector.as_ref().is_some_and(|s| !s.is_empty()) || of(pod).is_some()
 }
 
@@ -33,7 +33,7 @@ pub(super) fn prepare<'a>(context: &Context<'a>) -> Option<Box<dyn Plugin + 'a>>
     concerned.then(|| Box::new(Affinity { pod: context.pod, added }) as Box<dyn Plugin>)
 }
 
-pub(super) fn hint(event: &Event, pod: &PodInfo) -> bool {
+pub(super) fn hint(event: &Event, pod: &PendingPod) -> bool {
     event.node().is_some_and(|node| admits(pod, node))
 }
 

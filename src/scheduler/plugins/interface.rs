@@ -8,7 +8,7 @@ use smallvec::{SmallVec, smallvec};
 
 use crate::args::Args;
 use crate::event::Event;
-use crate::pod::PodInfo;
+use crate::pod::PendingPod;
 use crate::snapshot::{NodeInfo, Snapshot};
 
 /// The maximum normalized score of one plug-in.
@@ -18,7 +18,7 @@ pub(crate) const MAX_SCORE: i64 = 100;
 #[derive(Clone, Copy)]
 pub(crate) struct Context<'a> {
     pub(crate) snapshot: &'a Snapshot,
-    pub(crate) pod: &'a PodInfo,
+    pub(crate) pod: &'a PendingPod,
     /// The plug-in arguments of the pod's profile.
     pub(crate) args: &'a Args,
 }
@@ -83,7 +83,7 @@ pub(crate) struct Row {
     pub(crate) prepare: for<'a> fn(&Context<'a>) -> Option<Box<dyn Plugin + 'a>>,
     /// Queueing hint: whether the event may help a pod that this plug-in rejected. Returns `true` when in
     /// doubt.
-    pub(crate) hint: fn(&Event, &PodInfo) -> bool,
+    pub(crate) hint: fn(&Event, &PendingPod) -> bool,
 }
 
 /// Scales scores so that the highest is [`MAX_SCORE`]. With `reverse`, the lowest raw score is the best.

@@ -3,7 +3,7 @@
 use super::interface::{Context, MAX_SCORE, Plugin, Reject};
 use crate::args::InterPodArgs;
 use crate::event::Event;
-use crate::pod::{PodInfo, Term};
+use crate::pod::{PendingPod, PodInfo, Term};
 use crate::snapshot::{NodeInfo, Snapshot};
 use crate::topology::{Class, Tally};
 
@@ -95,7 +95,7 @@ impl InterPod<'_> {
     }
 }
 
-pub(super) fn hint(event: &Event, pod: &PodInfo) -> bool {
+pub(super) fn hint(event: &Event, pod: &PendingPod) -> bool {
     match event {
         Event::NodeAdded(_) | Event::Other => true,
         Event::NodeChanged(old, new) => old.labels() != new.labels(),

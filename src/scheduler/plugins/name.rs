@@ -2,7 +2,7 @@
 
 use super::interface::{Context, Plugin, Reject};
 use crate::event::Event;
-use crate::pod::PodInfo;
+use crate::pod::PendingPod;
 use crate::snapshot::NodeInfo;
 
 struct Name<'a>(&'a str);
@@ -11,7 +11,7 @@ pub(super) fn prepare<'a>(context: &Context<'a>) -> Option<Box<dyn Plugin + 'a>>
     Some(Box::new(Name(context.pod.node_name()?)))
 }
 
-pub(super) fn hint(event: &Event, pod: &PodInfo) -> bool {
+pub(super) fn hint(event: &Event, pod: &PendingPod) -> bool {
     event.node().is_some_and(|node| pod.node_name().is_none_or(|name| name == node.name()))
 }
 

@@ -2,7 +2,7 @@
 
 use super::interface::{Context, Plugin, Reject};
 use crate::event::Event;
-use crate::pod::{HostPort, PodInfo};
+use crate::pod::{HostPort, PendingPod, PodInfo};
 use crate::snapshot::NodeInfo;
 
 struct Ports<'a>(&'a [HostPort]);
@@ -16,7 +16,7 @@ pub(super) fn prepare<'a>(context: &Context<'a>) -> Option<Box<dyn Plugin + 'a>>
     (!ports.is_empty()).then(|| Box::new(Ports(ports)) as Box<dyn Plugin>)
 }
 
-pub(super) fn hint(event: &Event, pod: &PodInfo) -> bool {
+pub(super) fn hint(event: &Event, pod: &PendingPod) -> bool {
     match event {
         Event::NodeAdded(_) => true,
         Event::PodRemoved(gone) => conflict(&pod.ports, gone),

@@ -5,12 +5,12 @@ use smallvec::SmallVec;
 use super::interface::{Context, MAX_SCORE, Plugin, Reasons, Reject};
 use crate::args::{FitArgs, Strategy, StrategyKind, Weighted};
 use crate::event::Event;
-use crate::pod::PodInfo;
+use crate::pod::PendingPod;
 use crate::resources::{Name, Resources};
 use crate::snapshot::NodeInfo;
 
 struct Fit<'a> {
-    pod: &'a PodInfo,
+    pod: &'a PendingPod,
     args: &'a FitArgs,
 }
 
@@ -48,7 +48,7 @@ fn missing(
     (reasons, resolvable)
 }
 
-pub(super) fn hint(event: &Event, pod: &PodInfo) -> bool {
+pub(super) fn hint(event: &Event, pod: &PendingPod) -> bool {
     let fits_empty = |node: &NodeInfo| {
         missing(&pod.requests, &Resources::default(), &node.allocatable, |_| false).0.is_empty()
     };
@@ -136,7 +136,7 @@ fn shaped(strategy: &Strategy, utilization: i64) -> i64 {
 }
 
 struct Balanced<'a> {
-    pod: &'a PodInfo,
+    pod: &'a PendingPod,
     resources: &'a Weighted,
 }
 

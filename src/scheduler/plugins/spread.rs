@@ -13,7 +13,7 @@ use super::interface::{Context, MAX_SCORE, Plugin, Reject};
 use super::{affinity, taint};
 use crate::args::Defaulting;
 use crate::event::Event;
-use crate::pod::PodInfo;
+use crate::pod::{PendingPod, PodInfo};
 use crate::selector::{Labels, Selector};
 use crate::snapshot::{NodeInfo, Snapshot};
 use crate::topology::{HOSTNAME, Tally, ZONE};
@@ -78,11 +78,11 @@ impl Constraint {
     }
 
     /// Whether `nodeAffinityPolicy` or `nodeTaintsPolicy` may exclude nodes.
-    fn chooses_nodes(&self, pod: &PodInfo) -> bool {
+    fn chooses_nodes(&self, pod: &PendingPod) -> bool {
         (self.honor_affinity && affinity::is_selective(pod)) || self.honor_taints
     }
 
-    fn counts_node(&self, pod: &PodInfo, node: &NodeInfo) -> bool {
+    fn counts_node(&self, pod: &PendingPod, node: &NodeInfo) -> bool {
         (!self.honor_affinity || affinity::admits(pod, node))
             && (!self.honor_taints || taint::admits(node, pod.tolerations()))
     }
@@ -92,7 +92,7 @@ impl Constraint {
 #[derive(Clone, Copy)]
 struct Scope<'a, 'b> {
     snapshot: &'a Snapshot,
-    pod: &'a PodInfo,
+    pod: &'a PendingPod,
     constraint: &'b Constraint,
     /// Topology keys that a node must have to be counted.
     keys: &'b [String],
@@ -160,7 +160,7 @@ impl<'a> Hard<'a> {
 
 struct Spread<'a> {
     snapshot: &'a Snapshot,
-    pod: &'a PodInfo,
+    pod: &'a PendingPod,
     hard: Vec<Hard<'a>>,
     soft: Vec<Constraint>,
     /// Whether nodes that lack any of the topology keys are excluded from scoring.
@@ -219,7 +219,7 @@ fn defaults(context: &Context<'_>) -> Vec<Constraint> {
     listed.collect()
 }
 
-pub(super) fn hint(event: &Event, pod: &PodInfo) -> bool {
+pub(super) fn hint(event: &Event, pod: &PendingPod) -> bool {
     match event {
         Event::NodeAdded(_) | Event::Other => true,
         Event::NodeChanged(old, new) => old.labels() != new.labels() || old.taints() != new.taints(),

@@ -5,7 +5,7 @@ use meta::rules::placement::{is_tolerated, tolerates_all};
 
 use super::interface::{Context, Plugin, Reject, scale};
 use crate::event::Event;
-use crate::pod::PodInfo;
+use crate::pod::PendingPod;
 use crate::snapshot::NodeInfo;
 
 struct Taints<'a> {
@@ -21,7 +21,7 @@ pub(super) fn prepare<'a>(context: &Context<'a>) -> Option<Box<dyn Plugin + 'a>>
     Some(Box::new(Taints { tolerations: context.pod.tolerations() }))
 }
 
-pub(super) fn hint(event: &Event, pod: &PodInfo) -> bool {
+pub(super) fn hint(event: &Event, pod: &PendingPod) -> bool {
     event.node().is_some_and(|node| admits(node, pod.tolerations()))
 }
 

@@ -5,14 +5,14 @@ use meta::rules::placement::is_tolerated;
 
 use super::interface::{Context, Plugin, Reject};
 use crate::event::Event;
-use crate::pod::PodInfo;
+use crate::pod::PendingPod;
 use crate::snapshot::NodeInfo;
 
 struct Unschedulable {
     tolerated: bool,
 }
 
-fn tolerates_cordon(pod: &PodInfo) -> bool {
+fn tolerates_cordon(pod: &PendingPod) -> bool {
     let taint = Taint {
         key: "node.kubernetes.io/unschedulable".to_owned(),
         effect: "NoSchedule".to_owned(),
@@ -25,7 +25,7 @@ pub(super) fn prepare<'a>(context: &Context<'a>) -> Option<Box<dyn Plugin + 'a>>
     Some(Box::new(Unschedulable { tolerated: tolerates_cordon(context.pod) }))
 }
 
-pub(super) fn hint(event: &Event, pod: &PodInfo) -> bool {
+pub(super) fn hint(event: &Event, pod: &PendingPod) -> bool {
     event.node().is_some_and(|node| !node.unschedulable() || tolerates_cordon(pod))
 }
 

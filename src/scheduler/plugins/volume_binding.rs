@@ -4,7 +4,7 @@ use smallvec::smallvec;
 
 use super::interface::{Context, Plugin, Reject};
 use crate::event::Event;
-use crate::pod::PodInfo;
+use crate::pod::PendingPod;
 use crate::snapshot::NodeInfo;
 use crate::storage::VolumeConstraints;
 
@@ -15,7 +15,7 @@ pub(super) fn prepare<'a>(context: &Context<'a>) -> Option<Box<dyn Plugin + 'a>>
     claims.then(|| Box::new(Binding(context.snapshot.storage().needs(context.pod))) as Box<dyn Plugin>)
 }
 
-pub(super) fn hint(event: &Event, pod: &PodInfo) -> bool {
+pub(super) fn hint(event: &Event, pod: &PendingPod) -> bool {
     match event {
         Event::Claim(key) => pod.claims.iter().any(|claim| pod.claim_key(claim) == *key),
         Event::NodeAdded(_) | Event::Volumes => true,

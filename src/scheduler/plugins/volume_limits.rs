@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::interface::{Context, Plugin, Reject};
 use crate::event::Event;
-use crate::pod::PodInfo;
+use crate::pod::{PendingPod, PodInfo};
 use crate::snapshot::NodeInfo;
 use crate::storage::Storage;
 
@@ -30,11 +30,11 @@ fn volumes<'a, 'p>(storage: &'a Storage, pods: impl Iterator<Item = &'p PodInfo>
 
 pub(super) fn prepare<'a>(context: &Context<'a>) -> Option<Box<dyn Plugin + 'a>> {
     let storage = context.snapshot.storage();
-    let wanted = volumes(storage, [context.pod].into_iter());
+    let wanted = volumes(storage, [&**context.pod].into_iter());
     (!wanted.is_empty()).then(|| Box::new(Limits { storage, wanted }) as Box<dyn Plugin>)
 }
 
-pub(super) fn hint(event: &Event, pod: &PodInfo) -> bool {
+pub(super) fn hint(event: &Event, pod: &PendingPod) -> bool {
     match event {
         Event::PodRemoved(gone) => !gone.claims.is_empty() && !pod.claims.is_empty(),
         Event::NodeAdded(_) | Event::Volumes => true,

@@ -2,7 +2,7 @@
 
 use super::interface::{Context, Plugin, Reject};
 use crate::event::Event;
-use crate::pod::PodInfo;
+use crate::pod::{PendingPod, PodInfo};
 use crate::snapshot::{NodeInfo, Snapshot};
 use crate::storage::ClaimKey;
 
@@ -33,7 +33,7 @@ pub(super) fn prepare<'a>(context: &Context<'a>) -> Option<Box<dyn Plugin + 'a>>
     Some(Box::new(Restrictions { pod, exclusive, is_taken }))
 }
 
-pub(super) fn hint(event: &Event, pod: &PodInfo) -> bool {
+pub(super) fn hint(event: &Event, pod: &PendingPod) -> bool {
     matches!(event, Event::PodRemoved(gone) if gone.claims.iter().any(|claim| pod.claims.contains(claim)))
 }
 

@@ -6,7 +6,7 @@ use k8s_openapi::api::core::v1::PersistentVolume;
 
 use super::interface::{Context, Plugin, Reject};
 use crate::event::Event;
-use crate::pod::PodInfo;
+use crate::pod::PendingPod;
 use crate::snapshot::NodeInfo;
 
 /// The zone and region labels, each with its deprecated name.
@@ -31,7 +31,7 @@ pub(super) fn prepare<'a>(context: &Context<'a>) -> Option<Box<dyn Plugin + 'a>>
     (!volumes.is_empty()).then(|| Box::new(Zones(volumes)) as Box<dyn Plugin>)
 }
 
-pub(super) fn hint(event: &Event, pod: &PodInfo) -> bool {
+pub(super) fn hint(event: &Event, pod: &PendingPod) -> bool {
     super::volume_binding::hint(event, pod)
 }
 

@@ -11,7 +11,7 @@ const GPU: &str = "/spec/containers/0/resources/requests/example.com~1gpu";
 /// Checks the node that the pod's profile selects, or the message if none fits.
 fn check(configuration: &str, snapshot: &Snapshot, pod: MakePod, expect: Result<&str, &str>) {
     let settings = configured(configuration).unwrap();
-    let pod = pod.info();
+    let pod = pod.pending();
     let profile = settings.profiles.of(&pod).expect("a profile");
     let got = match decide(snapshot, &pod, profile, Options::default()) {
         Decision::Node { name, .. } => Ok(name),
@@ -213,7 +213,7 @@ profiles:
 ";
     let settings = configured(text).unwrap();
     assert_eq!(settings.backoff.first.as_secs(), 2);
-    let profile = settings.profiles.of(&pod("p").info()).unwrap();
+    let profile = settings.profiles.of(&pod("p").pending()).unwrap();
     assert_eq!(profile.args.volumes.timeout().as_secs(), 60);
     assert_eq!(profile.args.preemption.candidates(5000), 500);
 }

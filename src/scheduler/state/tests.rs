@@ -96,3 +96,33 @@ fn preemption_waits_for_its_victims() {
     let later = Duration::from_secs(1);
     assert!(matches!(state.step(0, later), Some(Action::Bind { pod, .. }) if pod.name() == "vip"));
 }
+
+/// Binds `pods` pods, with bindings that fail until `end`. Returns the number of failures, and the time from `end`
+/// until the last pod is bound.
+fn bind_after(pods: usize, end: Duration, fail: fn(&mut State, &str, Duration)) -> (u64, Duration) {
+    let (mut state, mut now, mut failures) = (state(), NOW, 0);
+    state.node(None, Some(&node("w1").build()), NOW);
+    (0..pods).for_each(|number| add(&mut state, &pod(&number.to_string())));
+    loop {
+        while let Some(Action::Bind { pod: pending, .. }) = state.step(0, now) {
+            if now < end {
+                fail(&mut state, pending.uid(), now);
+                failures += 1;
+            } else {
+                state.pod(None, Some(&pod(pending.name()).on("w1").info()), now);
+            }
+        }
+        let Some(next) = state.queue.next_wake() else { return (failures, now - end) };
+        now = next;
+    }
+}
+
+#[test]
+fn pods_are_bound_soon_after_an_outage_and_rejected_pods_back_off() {
+    for (pods, seconds) in [(1, 26), (30, 26), (30, 206), (2, 86_406)] {
+        let (failures, late) = bind_after(pods, Duration::from_secs(seconds), State::on_binding_stalled);
+        assert!(late <= Duration::from_secs(2), "{late:?} after {seconds} s");
+        assert!(failures <= pods as u64 * (5 + seconds / 10) + seconds / 2 + 1, "{failures} in {seconds} s");
+    }
+    assert_eq!(bind_after(1, Duration::from_secs(26), State::on_binding_failed), (6, Duration::from_secs(9)));
+}

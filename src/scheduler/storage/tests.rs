@@ -67,7 +67,7 @@ fn with(name: &str, claims: &[&str]) -> MakePod {
 }
 
 fn check(state: &State, wanted: MakePod, expect: Result<&str, &str>) {
-    let got = match decide(&state.snapshot, &wanted.info(), &Profile::default(), Options::default()) {
+    let got = match decide(&state.snapshot, &wanted.pending(), &Profile::default(), Options::default()) {
         Decision::Node { name, .. } => Ok(name),
         Decision::Unschedulable(diagnosis) => Err(diagnosis.message()),
     };

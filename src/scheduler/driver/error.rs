@@ -1,0 +1,21 @@
+//! Why a pod or its claims could not be bound.
+
+use client::RequestError;
+
+pub(super) struct BindError {
+    pub(super) why: String,
+    /// Whether the API server, its store or a webhook was unavailable.
+    pub(super) is_outage: bool,
+}
+
+impl From<String> for BindError {
+    fn from(why: String) -> Self {
+        Self { why, is_outage: false }
+    }
+}
+
+impl From<kube::Error> for BindError {
+    fn from(error: kube::Error) -> Self {
+        Self { is_outage: client::is_outage(&error), why: RequestError::from(error).to_string() }
+    }
+}
