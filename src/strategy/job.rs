@@ -1,6 +1,7 @@
 //! Strategies for Jobs and CronJobs. `spec` validates what they share, and `status` the status of a Job.
 
 mod indexes;
+mod schedule_change;
 mod spec;
 mod status;
 
@@ -228,6 +229,10 @@ impl Strategy for CronJob {
         template::default(object, "spec.jobTemplate.spec.template");
         fill(object, "spec.jobTemplate.spec", PATTERNS);
         fill(object, "", ROWS);
+    }
+
+    fn prepare_update(&self, new: &mut Object, old: &Object) {
+        schedule_change::record(new, old);
     }
 
     fn validate(&self, new: &Object, old: Option<&Object>) -> Vec<FieldError> {

@@ -8,6 +8,7 @@ mod audit;
 mod authorization;
 mod common;
 mod conversion;
+mod cronjobs;
 mod damaged;
 mod encryption;
 mod etcd;

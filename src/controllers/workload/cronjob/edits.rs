@@ -1,5 +1,8 @@
 //! Changes of a CronJob's `schedule` or `timeZone`. A new schedule applies from the change on: its earlier times were
 //! never due, so they are not missed runs.
+//!
+//! Trireme's API server records each change, also while no controller leads. With another API server, the leader
+//! records the changes that it sees.
 
 use std::collections::HashMap;
 
@@ -11,8 +14,8 @@ use serde_json::json;
 use super::runs::clamp_future_time;
 use crate::framework::controller::{Action, Key, Target};
 
-/// The annotation that passes the time of a change on to the next leader. It is written only if that leader would
-/// otherwise start a run.
+/// The annotation with the time of the last change. The controller writes it only if the next leader would otherwise
+/// start a run.
 const CHANGED_AT_ANNOTATION: &str = "trireme.io/schedule-changed-at";
 
 struct ObservedSchedule {
@@ -20,6 +23,8 @@ struct ObservedSchedule {
     /// `spec.schedule` and `spec.timeZone`.
     schedule: Option<(String, Option<String>)>,
     changed: Option<Timestamp>,
+    /// The time in the annotation.
+    recorded: Option<Timestamp>,
 }
 
 /// The schedules that this leader has seen.
@@ -31,13 +36,17 @@ impl Edits {
     pub(super) fn observe(&self, cron: &CronJob, now: Timestamp) -> Option<Timestamp> {
         let (key, uid) = (Key::of_meta(&cron.metadata), cron.metadata.uid.clone());
         let schedule = cron.spec.as_ref().map(|spec| (spec.schedule.clone(), spec.time_zone.clone()));
+        let is_plausible = |time: &Timestamp| clamp_future_time(*time, now) == *time;
+        let recorded = recorded(cron).filter(is_plausible);
         let mut all = self.0.lock();
         let changed = match all.get(&key).filter(|seen| seen.uid == uid) {
+            // The API server's time is exact, whereas the change may reach this leader late.
+            Some(seen) if seen.schedule != schedule && seen.recorded < recorded => None,
             Some(seen) if seen.schedule != schedule => Timestamp::from_second(now.as_second()).ok(),
             seen => seen.and_then(|seen| seen.changed),
         };
-        all.insert(key, ObservedSchedule { uid, schedule, changed });
-        changed.into_iter().chain(recorded(cron)).filter(|time| clamp_future_time(*time, now) == *time).max()
+        all.insert(key, ObservedSchedule { uid, schedule, changed, recorded });
+        changed.filter(is_plausible).max(recorded)
     }
 
     pub(super) fn forget(&self, key: &Key) {

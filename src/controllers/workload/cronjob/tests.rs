@@ -242,3 +242,14 @@ fn other_edits_keep_a_missed_run() {
     merge(&mut cron["spec"], &edit);
     assert_eq!(pass(&controller, &mut cron, "13:30:00"), ["create 60"]);
 }
+
+#[test]
+fn a_change_that_the_api_server_recorded_applies_from_its_time_on() {
+    let leader = CronJobs::new(TimeZone::UTC);
+    let mut cron = cron(json!({"schedule": "0 12 * * *"}), json!({"lastScheduleTime": NOON}));
+    assert_eq!(pass(&leader, &mut cron, "14:29:00"), [""; 0]);
+    let annotations = json!({"trireme.io/schedule-changed-at": "2026-01-01T14:30:00Z"});
+    merge(&mut cron, &json!({"metadata": {"annotations": annotations}, "spec": {"schedule": "0 * * * *"}}));
+    assert_eq!(pass(&CronJobs::new(TimeZone::UTC), &mut cron, "14:45:00"), [""; 0], "no controller led");
+    assert_eq!(pass(&leader, &mut cron, "15:00:30"), ["create 180"], "the leader saw the change late");
+}
