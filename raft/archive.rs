@@ -37,7 +37,7 @@ use writer::{FolderWriter, Limits};
 /// at shutdown.
 const SYNC_TIMEOUT: Duration = Duration::from_secs(1);
 /// Pause after a failure.
-const RETRY_INTERVAL: Duration = Duration::from_secs(5);
+const RETRY_INTERVAL: Duration = Duration::from_secs(4);
 /// How often files that `--archive-retention` and `--archive-max-bytes` no longer allow are removed.
 const RETENTION_INTERVAL: Duration = Duration::from_secs(60);
 

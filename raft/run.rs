@@ -63,7 +63,7 @@ pub async fn run(flags: Flags, in_process: InProcess, stop: CancellationToken) -
         let again = async {
             if error.is_disk_full() {
                 tracing::error!(%error, cause, %path, "the disk is full: this member waits for free space");
-                disk_space::wait_for_space(&flags.data_dir).await;
+                disk_space::wait_for_space(&flags.data_dir, &in_process).await;
                 return true;
             }
             tracing::error!(%error, cause, "this member lost its data: requesting a new member ID");

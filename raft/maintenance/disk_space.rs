@@ -10,6 +10,7 @@ use crate::{
     flags::Config,
     mvcc::command::{Alarm, AlarmKind, Command},
 };
+use etcd::InProcess;
 use nix::{
     fcntl::{FallocateFlags, fallocate},
     sys::statvfs::statvfs,
@@ -208,13 +209,15 @@ async fn yield_leadership(node: &Node) {
     node.yield_leadership("the disk is full", |id| !full.contains(&id)).await;
 }
 
-/// Waits until there is enough free space to restart the member.
-pub(crate) async fn wait_for_space(folder: &Path) {
+/// Waits until there is enough free space to restart the member. Meanwhile its clients in this process can see why
+/// it does not serve.
+pub(crate) async fn wait_for_space(folder: &Path, in_process: &InProcess) {
     let disk = Disk { folder: folder.into() };
+    in_process.set_disk_full(true);
     loop {
         sleep(RESTART_DELAY).await;
         match disk.blocking(Disk::can_open).await {
-            Ok(true) => return,
+            Ok(true) => return in_process.set_disk_full(false),
             Ok(false) => {}
             Err(error) => tracing::warn!(%error, "cannot check free disk space"),
         }

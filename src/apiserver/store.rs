@@ -224,6 +224,12 @@ pub enum KvError {
     /// A value cannot be encrypted.
     #[error("{0}")]
     Encryption(String),
+    /// The store refuses to grow: its disks are full, or its quota is exceeded. Clients recognize etcd's message.
+    #[error(
+        "the store has no space left and refuses writes (etcdserver: mvcc: database space exceeded): free disk space \
+         on the masters, or if the quota is exceeded, delete objects and run etcdctl alarm disarm"
+    )]
+    NoSpace,
     /// The store rejected the request, for example because it is too large or its lease does not exist.
     #[error("the store refused the request: {0}")]
     Refused(String),
@@ -292,6 +298,7 @@ impl From<KvError> for api::meta::status::Status {
             KvError::Compacted(_) => Status::expired("The provided resource version is too old"),
             KvError::Future => Status::timeout("Too large resource version", 1),
             KvError::Encryption(why) => Status::internal(why),
+            KvError::NoSpace => Status::internal(KvError::NoSpace.to_string()),
             KvError::Refused(why) => Status::internal(format!("the store refused the request: {why}")),
         }
     }

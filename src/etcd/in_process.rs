@@ -55,6 +55,7 @@ struct Slot {
     urls: Vec<String>,
     member: RwLock<Option<Arc<dyn LocalMember>>>,
     served: AtomicBool,
+    disk_full: AtomicBool,
 }
 
 /// A guard: clients can find the member until it is dropped.
@@ -85,6 +86,17 @@ impl InProcess {
     #[must_use]
     pub fn has_served(&self) -> bool {
         self.0.served.load(Ordering::Relaxed)
+    }
+
+    /// Whether the member has stopped, and waits for free disk space.
+    #[must_use]
+    pub fn is_disk_full(&self) -> bool {
+        self.0.disk_full.load(Ordering::Relaxed)
+    }
+
+    /// Sets what [`InProcess::is_disk_full`] returns.
+    pub fn set_disk_full(&self, is_full: bool) {
+        self.0.disk_full.store(is_full, Ordering::Relaxed);
     }
 
     /// Makes the member available to clients.

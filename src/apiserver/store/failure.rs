@@ -36,6 +36,9 @@ pub(super) fn classify(status: &Status, text: String) -> Failure {
     match (status.code(), status.message()) {
         (Code::OutOfRange, message) if message.contains("compacted") => Failure::Final(KvError::Compacted(0)),
         (Code::OutOfRange, _) => Failure::Final(KvError::Future),
+        (Code::ResourceExhausted, "etcdserver: mvcc: database space exceeded") => {
+            Failure::Final(KvError::NoSpace)
+        }
         // The member checks for a leader before it proposes anything.
         (_, "etcdserver: no leader" | "etcdserver: too many requests" | "etcdserver: not ready") => {
             Failure::Refused(text)
@@ -88,6 +91,11 @@ mod tests {
         check(Status::unavailable("etcdserver: request timed out"), "perhaps");
         check(Status::unavailable("etcdserver: leader changed"), "perhaps");
         check(Status::unknown("transport error"), "perhaps");
+        check(Status::resource_exhausted("h2 protocol error"), "perhaps");
+        check(
+            Status::resource_exhausted("etcdserver: mvcc: database space exceeded"),
+            &KvError::NoSpace.to_string(),
+        );
         check(
             Status::out_of_range("etcdserver: mvcc: required revision has been compacted"),
             "the requested revision has been compacted",

@@ -140,7 +140,11 @@ impl Members {
             return self.channel(member).await.map(Link::Remote);
         }
         let absent = || {
-            if in_process.has_served() {
+            if in_process.is_disk_full() {
+                let why =
+                    "this master's disk has no space left, so its store member has stopped: free some space";
+                Failure::NotSent(why.into())
+            } else if in_process.has_served() {
                 Failure::NotSent("the in-process store member is not serving".into())
             } else {
                 // The member starts together with its clients, so they wait for it a while before they fail over.

@@ -38,12 +38,12 @@ struct Member {
 impl Member {
     fn start(folder: &Path) -> Member {
         let url = || format!("http://127.0.0.1:{}", port::free().unwrap());
-        Member::run(folder, url(), url(), None)
+        Member::run(folder, url(), url(), None, "")
     }
 
-    fn run(folder: &Path, url: String, peer: String, in_process: Option<InProcess>) -> Member {
+    fn run(folder: &Path, url: String, peer: String, in_process: Option<InProcess>, flags: &str) -> Member {
         let words = format!(
-            "store --data-dir {} --listen-client-urls {url} --listen-peer-urls {peer} --initial-cluster default={peer}",
+            "store --data-dir {} --listen-client-urls {url} --listen-peer-urls {peer} --initial-cluster default={peer} {flags}",
             folder.display(),
         );
         let flags = Line::parse_from(words.split_whitespace()).flags;
@@ -79,7 +79,7 @@ impl Member {
     async fn again(self, folder: &Path) -> Member {
         let (url, peer, in_process) = (self.url.clone(), self.peer.clone(), self.in_process.clone());
         self.stop().await;
-        Member::run(folder, url, peer, Some(in_process))
+        Member::run(folder, url, peer, Some(in_process), "")
     }
 }
 
@@ -214,4 +214,43 @@ async fn history_is_compacted_after_the_interval() {
     assert_eq!(now.kvs[0].value, &b"2"[..]);
     api.stop().await;
     member.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_write_to_a_full_store_says_no_space() {
+    let (folder, url) =
+        (tempfile::tempdir().unwrap(), || format!("http://127.0.0.1:{}", port::free().unwrap()));
+    let member = Member::run(folder.path(), url(), url(), None, "--quota-backend-bytes=8000000");
+    let (api, maps) = (member.api().await, "/api/v1/namespaces/default/configmaps");
+    let body = serde_json::json!({"metadata": {"generateName": "m"}, "data": {"a": "x".repeat(500_000)}})
+        .to_string();
+    let mut answer = (201, String::new());
+    for _ in 0..200 {
+        answer = api.call("POST", maps, "application/json", &body).await;
+        if answer.0 != 201 {
+            break;
+        }
+    }
+    assert!(
+        answer.0 == 500 && answer.1.contains("the store has no space left"),
+        "{}: {:.300}",
+        answer.0,
+        answer.1
+    );
+    assert_eq!(api.call("GET", "/api/v1/namespaces/default", "", "").await.0, 200, "reads continue");
+    let put = Op::Put { key: "/other".into(), value: "x".into(), lease: 0 };
+    let write = Txn { then: vec![put], ..Txn::default() };
+    let remote = member.client(InProcess::default()).txn(write.clone()).await;
+    assert!(matches!(remote, Err(KvError::NoSpace)), "{remote:?}");
+    api.stop().await;
+
+    // A member that could not write to its disk stops until there is space.
+    let (kv, in_process) = (member.client(member.in_process.clone()), member.in_process.clone());
+    member.stop().await;
+    in_process.set_disk_full(true);
+    let stopped = kv.txn(write).await;
+    assert!(
+        matches!(&stopped, Err(KvError::Unavailable(why)) if why.contains("no space left")),
+        "{stopped:?}"
+    );
 }
