@@ -1,6 +1,6 @@
 //! The watch cache: one store watch feeds every list, get and watch of this server.
 //!
-//! Guarantees, checked by the model test in `tests.rs`:
+//! Guarantees, checked by the tests in `tests.rs`:
 //! 1. The cached state of a resource is the store's state at some revision. It never moves backwards, even
 //!    after a lost connection or a compaction.
 //! 2. A list reports its revision, and a watch from that revision delivers every later change of the resource
@@ -14,6 +14,7 @@
 //!    later revision, however old that change is.
 //! 7. No watch starts before the first list or continues across it. When the store is restored to an earlier
 //!    state, the cache loads that state and ends the watches of every resource that was rolled back.
+//! 8. When a value becomes decryptable, no watch of its resource continues or resumes without a new list.
 //!
 //! An object's JSON is kept as stored, in one copy for the cache and all watchers. Parts that several objects
 //! have in common are kept once. The verbs handle authorization and presentation.

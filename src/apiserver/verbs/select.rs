@@ -72,6 +72,12 @@ impl Selection {
         terms.all(|term| term.matches(entry.field(&term.field)))
     }
 
+    /// Whether the selector on the name allows the object with this key. An unreadable object has nothing else.
+    pub(super) fn matches_key(&self, key: &str) -> bool {
+        let name = key.rsplit('/').next().unwrap_or_default();
+        self.fields.terms().iter().filter(|term| term.field == "metadata.name").all(|term| term.matches(name))
+    }
+
     pub(super) fn matches(&self, entry: &Entry) -> bool {
         self.labels.matches_by(|key| entry.label(key)) && self.fields.matches(|name| entry.field(name))
     }

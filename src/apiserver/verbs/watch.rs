@@ -1,7 +1,8 @@
 //! The `watch` verb: streams events from the cache's window of changes.
 //!
 //! The event type depends on the watcher's selectors: an object that starts to match is ADDED and one that
-//! stops matching is DELETED, whatever happened to it in the store.
+//! stops matching is DELETED, whatever happened to it in the store. A change that cannot be decrypted
+//! ends the watch as expired: skipping it would lose it, and the object was not deleted.
 
 use super::{context::Context, encode, list, options::ListOptions, select::Selection};
 use crate::{
@@ -237,24 +238,33 @@ impl Watcher {
             let applied = self.cache.applied();
             match self.cursor.read(BATCH_SIZE) {
                 Err(TooOld(_)) => return None,
-                Ok(events) if !events.is_empty() => {
-                    self.reported = self.reported.max(events.last().map_or(0, |e| e.revision));
-                    let events = if self.view.ctx.resource.webhook().is_some() {
-                        Box::pin(self.stop.run_until_cancelled(self.view.converted(events))).await?
-                    } else {
-                        Ok(events)
-                    };
-                    match events {
-                        Ok(events) => self.ready.extend(events.iter().filter_map(|e| self.view.event(e))),
-                        Err(status) => self.fail(&status),
-                    }
-                }
+                Ok(events) if !events.is_empty() => self.queue(events).await?,
                 Ok(_) => {
                     self.reported = self.reported.max(applied);
                     if self.alarm.is_elapsed() { self.on_timer() } else { self.wait().await }
                 }
             }
         }
+    }
+
+    /// Queues the events for changes. `None` if the server stops meanwhile.
+    async fn queue(&mut self, mut events: Vec<Arc<Event>>) -> Option<()> {
+        let encrypted = events.iter().position(|event| self.view.cannot_decrypt(event));
+        events.truncate(encrypted.unwrap_or(events.len()));
+        self.reported = self.reported.max(events.last().map_or(0, |e| e.revision));
+        let events = if self.view.ctx.resource.webhook().is_some() {
+            Box::pin(self.stop.run_until_cancelled(self.view.converted(events))).await?
+        } else {
+            Ok(events)
+        };
+        match events {
+            Ok(events) => self.ready.extend(events.iter().filter_map(|e| self.view.event(e))),
+            Err(status) => self.fail(&status),
+        }
+        if encrypted.is_some() && !self.ended {
+            self.fail(&Status::expired("the watch has reached a change that cannot be decrypted"));
+        }
+        Some(())
     }
 
     /// Ends the watch with an error.
@@ -362,6 +372,14 @@ impl View {
             (true, false) => EventType::Deleted,
         };
         event.object_for(kind).map(|entry| PendingEvent::Object(kind, entry))
+    }
+
+    /// Whether a change may concern the watcher, and its value cannot be decrypted.
+    fn cannot_decrypt(&self, event: &Event) -> bool {
+        let encrypted = event.new.as_ref().filter(|entry| entry.is_encrypted());
+        encrypted.is_some_and(|entry| {
+            entry.key.starts_with(&self.prefix) && self.selection.matches_key(&entry.key)
+        })
     }
 
     fn matches(&self, entry: &Entry) -> bool {

@@ -2,7 +2,7 @@
 //! last revision, and relists only if that revision has been compacted.
 
 use super::{Shard, Topology, WatchCache, shard::QUIET_BYTES};
-use crate::store::{self, KeyValue, KvError, KvResult, Watched};
+use crate::store::{self, KeyValue, KvError, KvResult, Op, Txn, Watched};
 use futures::StreamExt;
 use std::{
     sync::Arc,
@@ -11,7 +11,7 @@ use std::{
 use tokio_util::sync::CancellationToken;
 
 /// Interval between attempts to reread unreadable objects.
-const REPAIR_INTERVAL: Duration = Duration::from_secs(5);
+const REPAIR_INTERVAL: Duration = Duration::from_secs(2);
 /// Maximum number of unreadable objects per resource that one attempt rereads.
 const MAX_CONCURRENCY: usize = 100;
 /// Interval between sweeps that free unused memory.
@@ -64,15 +64,25 @@ impl WatchCache {
     /// Periodically rereads values that could not be decrypted: the key or the KMS plugin may be available by
     /// now.
     async fn repair(&self) {
+        let mut needs_revision = false;
         loop {
             tokio::time::sleep(REPAIR_INTERVAL).await;
             for (prefix, shard) in self.all_shards() {
                 let found = self.read_damaged(&prefix, &shard).await;
-                if !found.is_empty() {
-                    shard.repair(&found);
-                }
+                needs_revision |= !found.is_empty() && shard.repair(&found, || self.applied());
             }
+            needs_revision = needs_revision && self.raise_revision().await.is_err();
         }
+    }
+
+    /// Gives the store a new revision. A repair has none of its own, and only a higher resourceVersion tells the
+    /// clients that have listed since from those that missed the repaired objects.
+    async fn raise_revision(&self) -> KvResult<()> {
+        let key = format!("{}trireme/repaired", self.root);
+        for op in [Op::Put { key: key.clone(), value: "1".into(), lease: 0 }, Op::Delete { key }] {
+            self.kv.txn(Txn { then: vec![op], ..Txn::default() }).await?;
+        }
+        Ok(())
     }
 
     async fn read_damaged(&self, prefix: &str, shard: &Shard) -> Vec<(String, KeyValue)> {

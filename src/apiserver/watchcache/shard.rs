@@ -180,8 +180,9 @@ impl Shard {
     }
 
     /// Replaces unreadable objects that have become readable. Ends the watches, which got no events for those
-    /// objects.
-    pub(super) fn repair(&self, found: &[(String, KeyValue)]) {
+    /// objects, and rejects new ones from any revision that they may have reached. `applied` returns the cache's
+    /// revision. Returns whether an object was replaced.
+    pub(super) fn repair(&self, found: &[(String, KeyValue)], applied: impl Fn() -> u64) -> bool {
         let mut state = self.write();
         let mut mended = false;
         for (suffix, kv) in found {
@@ -193,8 +194,11 @@ impl Shard {
             }
         }
         if mended {
+            // Read under the lock, so that no watcher sends a later bookmark.
+            state.start = state.start.max(applied().max(state.version) + 1);
             self.end_watches(state);
         }
+        mended
     }
 
     /// Applies changes in revision order and skips those that were already applied.

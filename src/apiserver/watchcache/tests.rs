@@ -226,11 +226,12 @@ fn a_repaired_object_is_served_again_and_forces_a_relist() {
     let mut watch = shard.since(5).unwrap();
     for (text, damaged) in [("k8s:enc:kms:v2:x:", 1), (secret, 0)] {
         assert!(watch.read(1).unwrap().is_empty());
-        shard.repair(&[("a/b".to_owned(), kv(text))]);
+        assert_eq!(shard.repair(&[("a/b".to_owned(), kv(text))], || 8), damaged == 0);
         assert_eq!(shard.damaged().len(), damaged, "{text}");
     }
     assert_eq!(shard.get("a/b").unwrap().object().name(), "b");
     assert!(watch.read(1).is_err(), "clients list again");
+    assert_eq!(shard.since(8).err(), Some(super::TooOld(9)), "also those with a bookmark");
 }
 
 fn map(revision: u64) -> KeyValue {

@@ -292,3 +292,54 @@ async fn a_key_management_service() {
     api.stop().await;
     served.abort();
 }
+
+/// The events of a watch on Secrets that lasts a second.
+async fn watch(api: &Api, query: &str) -> Vec<Value> {
+    let path = format!("{SECRETS}?watch=true&timeoutSeconds=1&allowWatchBookmarks=true&{query}");
+    api.call("GET", &path, "", "").await.1.lines().map(|line| serde_json::from_str(line).unwrap()).collect()
+}
+
+fn from(object: &Value) -> String {
+    format!("resourceVersion={}", object["metadata"]["resourceVersion"].as_str().unwrap())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn no_watch_misses_a_value_that_becomes_decryptable() {
+    let (folder, kv) = (tempfile::tempdir().unwrap(), Arc::new(Memory::new()));
+    let (one, two) = (provider("aesgcm", "one", 1), provider("aesgcm", "two", 2));
+    let flags = [&*configure(folder.path(), &[&one]), "--encryption-provider-config-automatic-reload"];
+    let api = Api::start(kv.clone(), &flags).await;
+    let list = async || serde_json::from_str::<Value>(&api.call("GET", SECRETS, "", "").await.1).unwrap();
+    let before = from(&list().await);
+    post(&api, SECRETS, secret("t")).await;
+    // Another server has a new key already.
+    let elsewhere = tempfile::tempdir().unwrap();
+    let other = Api::start(kv.clone(), &[&configure(elsewhere.path(), &[&two, &one])]).await;
+    post(&other, SECRETS, secret("s")).await;
+    other.stop().await;
+    api.cached().await;
+
+    let types = |events: &[Value]| events.iter().map(|event| event["type"].to_string()).collect::<String>();
+    let running = watch(&api, &before).await;
+    assert_eq!((types(&running), &running[1]["object"]["code"]), (r#""ADDED""ERROR""#.into(), &json!(410)));
+    let by_name = watch(&api, &format!("{before}&fieldSelector=metadata.name%3Dt")).await;
+    assert_eq!(types(&by_name), r#""ADDED""BOOKMARK""#);
+    let without_s = watch(&api, "").await;
+    assert_eq!(types(&without_s), r#""ADDED""BOOKMARK""#);
+
+    configure(folder.path(), &[&one, &two]);
+    let begun = Instant::now();
+    while watch(&api, &from(&without_s[1]["object"])).await.iter().all(|event| event["object"]["code"] != 410)
+    {
+        assert!(begun.elapsed() < Duration::from_secs(40), "the watch resumes, and never gets s");
+    }
+    loop {
+        let all = list().await;
+        assert_eq!(all["items"].as_array().unwrap().len(), 2);
+        if types(&watch(&api, &from(&all)).await) == r#""BOOKMARK""# {
+            break;
+        }
+        assert!(begun.elapsed() < Duration::from_secs(40), "a watch from a new list is refused");
+    }
+    api.stop().await;
+}
