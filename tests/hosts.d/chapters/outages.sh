@@ -32,6 +32,7 @@ alone() {
 late_objects() { # a Service, a pod for the scheduler, and a pod on h1
     local container='containers: [{name: c, image: "trireme.local/pause:1"}], terminationGracePeriodSeconds: 0'
     on h1 kubectl apply --validate=false --request-timeout=2s --filename - <<END
+---
 {apiVersion: v1, kind: Service, metadata: {name: late, labels: {late: a}}, spec: {clusterIP: 10.96.0.77, ports: [{port: 80}]}}
 ---
 {apiVersion: v1, kind: Pod, metadata: {name: scheduled, labels: {late: a}}, spec: {$container}}
