@@ -25,7 +25,7 @@ use tonic_prost::ProstCodec;
 /// How long a seed may encrypt new values after the plugin's last successful status check.
 const SEED_VALIDITY: Duration = Duration::from_secs(180);
 /// Backoff after the plugin failed to decrypt a seed.
-const DECRYPT_BACKOFF: Duration = Duration::from_secs(4);
+const DECRYPT_BACKOFF: Duration = Duration::from_secs(2);
 /// Maximum number of cached seeds.
 const MAX_CACHED_SEEDS: usize = 1000;
 /// `encryptedDEKSourceType`: the source is a seed for HKDF.

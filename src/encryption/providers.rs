@@ -19,7 +19,7 @@ use crate::{
 };
 
 /// Interval between status checks of the KMS plugins.
-const POLL_INTERVAL: Duration = Duration::from_secs(5);
+const POLL_INTERVAL: Duration = Duration::from_secs(3);
 
 /// The form of a stored value under encryption at rest.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
