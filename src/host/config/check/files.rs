@@ -1,9 +1,14 @@
-//! Finds the files that a configuration names and that do not exist.
+//! Finds the files and programs that a configuration needs and that do not exist.
 
 use std::path::Path;
 
 use super::{ConfigError, Location, operator_flags};
-use crate::config::{components::COMPONENTS, options::Options, setup::Setup, sources::Sources};
+use crate::config::{
+    components::{COMPONENTS, Role},
+    options::Options,
+    setup::Setup,
+    sources::Sources,
+};
 
 /// The endings of the flags that name a file to read.
 const INPUT_FLAGS: [&str; 7] = ["file", "config", "-conf", "-certificate", "-authority", "-cert", "-key"];
@@ -46,6 +51,11 @@ pub(crate) fn missing_files(options: &Options, sources: &Sources, setup: &Setup)
         let (location, prefix) =
             line.map_or((Location::Option, "backup-"), |line| (Location::Config(Some(line)), ""));
         found.extend(path.as_deref().and_then(|path| missing(location, &format!("{prefix}{key}"), path)));
+    }
+    let is_master = setup.host.role == Role::Master;
+    if let Some(why) = is_master.then(|| options.backup.check_encryption().err()).flatten() {
+        found
+            .push(ConfigError { location: Location::Config(sources.line_of("backup", "s3-age")), text: why });
     }
     found
 }
