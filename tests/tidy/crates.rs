@@ -32,7 +32,7 @@ const ARROWS: &[(&str, &[&str])] = &[
     // Harnesses.
     ("chaos/sandbox", &["host"]),
     ("chaos/guarantees", &[]),
-    ("chaos", &["guarantees", "host", "meta", "sandbox", "support"]),
+    ("chaos", &["guarantees", "host", "meta", "sandbox", "scheduler", "support"]),
     ("tests/support", &[]),
     ("tests/tidy", &[]),
     ("tests/unify", &[]),
