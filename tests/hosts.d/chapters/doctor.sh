@@ -38,6 +38,7 @@ versions() { # the versions of the objects in which hosts publish their faults
 
 volume() { # a pod on h4 has used the local volume of the claim `data`
     k apply --filename - <<'END' && k wait --for=condition=Ready pod/database --timeout=30s
+---
 {apiVersion: v1, kind: PersistentVolumeClaim, metadata: {name: data},
   spec: {accessModes: [ReadWriteOnce], resources: {requests: {storage: 1Mi}}}}
 ---
