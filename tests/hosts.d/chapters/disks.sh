@@ -101,6 +101,13 @@ no_new_cluster() {
     empty h1 $store && empty h2 /var/lib/trireme/store && empty h3 /var/lib/trireme/store
 }
 
+of_last_release() { # h4 loses its store before this release has ever run there
+    since=$EPOCHSECONDS
+    on h4 trireme init --no-kubelet && on h4 dpkg --force-unsafe-io --install /shared/trireme.deb && lose_store h4 && start h4 &&
+        logged h4 "is missing or empty" && on h4 test ! -e /var/lib/trireme/store/member &&
+        on h4 mv /var/lost /var/lib/trireme/store/member && until_true 30 on h4 kubectl get service kube-dns --namespace kube-system
+}
+
 hosts h1 h2 h3
 step "h1 gets disks for the store, backups and images" other_disks
 step "init refuses a disk that is not mounted" refused "run mount /srv/data" on h1 trireme init --data-dir /srv/data/trireme
@@ -148,3 +155,8 @@ step "init does not run over a store that has lost its setup" eval 'on h3 sh -c 
 step "nor over its keys" eval 'on h3 rm -r /var/lib/trireme/store && refused "sa.key is a key of another cluster" on h3 trireme init'
 step "a reset of h1 leaves the disks mounted, and the volume" on h1 sh -c \
     "trireme reset --force && mountpoint /srv/data && mountpoint $volumes/ && test -L /var/lib/kubelet && grep kept $volumes/*/file"
+
+[ -n "${TRIREME_PREVIOUS:-}" ] || exit 0
+cp "$TRIREME_PREVIOUS" "$shared/previous.deb"
+deb=/shared/previous.deb hosts h4
+step "a master of the last release does not start without its store" of_last_release

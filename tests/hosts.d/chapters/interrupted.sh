@@ -23,6 +23,13 @@ lower_package() { # /shared/lower.deb is this build under a lower version
         dpkg-deb -Znone --root-owner-group --build "$work/files" "$shared/lower.deb"
 }
 
+bad_packages() { # an interrupted download, and a package that needs one that no host has
+    head --bytes 5000000 "$package" >"$shared/cut.deb" && rm -r "$work/files/usr" &&
+        sed -i 's/^Depends: /&absent, /' "$work/files/DEBIAN/control" && dpkg-deb --root-owner-group --build "$work/files" "$shared/needy.deb" &&
+        refused "is damaged, and nothing was changed" on h1 trireme upgrade --ssh "$ssh" /shared/cut.deb &&
+        refused "h3: apt-get satisfy 'absent'" on h1 trireme upgrade --ssh "$ssh" /shared/needy.deb && all_run trireme
+}
+
 dpkg_killed() { # the upgrade of h3 is killed while dpkg unpacks the program
     on h3 bash -c 'set -m; trireme upgrade --here /shared/lower.deb &
         until [ -e /usr/bin/trireme.dpkg-new ]; do kill -0 $! || exit 1; done; kill -KILL -- -$!; wait $!; [ $? = 137 ]' &&
@@ -59,6 +66,7 @@ step "the demo app" eval 'demo && until_true 30 by_name'
 
 step "h1 reaches root on the others" keys
 step "a package of a lower version" lower_package
+step "packages that cannot be installed change no host" bad_packages
 step "h3: upgrade --here is killed in dpkg" dpkg_killed
 step "h3: upgrade --here PACKAGE is killed at each step" killed_at_each_step h3 trireme upgrade --here /shared/lower.deb
 step "h2: upgrade --here is killed at each step" killed_at_each_step h2 trireme upgrade --here
