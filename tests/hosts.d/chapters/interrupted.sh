@@ -3,7 +3,9 @@
 . tests/hosts.d/cluster.sh
 
 observer=h1
-init="trireme init --endpoint $endpoint"
+# Hosts share this machine's disk, which may be nearly full. A Node with disk pressure would get no DNS pod.
+roomy="--kubelet-arg=--eviction-hard=memory.available<100Mi,nodefs.available<1Gi"
+init="trireme init --endpoint $endpoint $roomy"
 
 taken_back() { # taken_back HOST: a reset leaves no keys, no store and no member
     on "$1" trireme reset --force | tee "$work/reset" && ! grep -F "still a member" "$work/reset" &&
@@ -16,6 +18,13 @@ alone() { # h1 is the store's only member, and accepts writes
 
 half_a_ca() { # init was killed between a CA's key and its certificate
     killed_after "certificates and" h1 $init && on h1 rm /etc/kubernetes/pki/etcd/ca.crt
+}
+
+without_dns() { # the host's firewall keeps pods from the API: init says so, and is stopped
+    on h1 nft 'table ip closed { chain input { type filter hook input priority 0; iifname "cni0" tcp dport 6443 drop; }; }' &&
+        on h1 sh -c '"$@" >/run/init.log 2>&1 & until grep "does not reach the API" /run/init.log; do
+            kill -0 $! || { cat /run/init.log; exit 1; }; sleep 0.2; done; kill $!; ! wait $!' init $init &&
+        on h1 nft delete table ip closed
 }
 
 lower_package() { # /shared/lower.deb is this build under a lower version
@@ -48,13 +57,13 @@ hosts h1 h2 h3
 step "h1: init is killed while it makes the CAs" half_a_ca
 step "join does not build on its files" refused "its trireme init has not finished" \
     on h1 trireme join ${address[h2]} --token abcdef.0123456789abcdef --discovery-token-ca-cert-hash sha256:00
-step "init goes on, and is killed after its start" killed_after start h1 $init
+step "init goes on, and says why DNS is not ready" without_dns
 step "other options are refused now" refused "with the same options" on h1 $init --name other
 step "a reset takes it back" taken_back h1
 step "h1: init is killed at each step" killed_at_each_step h1 $init
 step "its DNS is ready when it ends" eval 'k -n kube-system get pods -l k8s-app=kube-dns | grep " 1/1 "'
 
-join=$(on h1 trireme token create) master=$(on h1 trireme token create --master)
+join="$(on h1 trireme token create) $roomy" master="$(on h1 trireme token create --master) $roomy"
 step "h2: join --master is killed when its member is added" killed_after "add the store member" h2 $master
 step "h1 keeps its majority" writes h1
 step "a reset takes it back" eval 'taken_back h2 && alone'
