@@ -129,10 +129,10 @@ step "an empty store folder starts no cluster" stopped_without $store/member "tr
 step "a lost service account key is not made anew" stopped_without /etc/kubernetes/pki/sa.key "lacks the cluster's sa.key"
 step "nor does it start without the encryption key" stopped_without /etc/kubernetes/pki/encryption-config.yaml encryption-config.yaml,
 
-step "h1 boots without the disks of backups and volumes" unplug backups volumes
+step "h1 boots without the disks of backups and volumes" eval 'k delete events --all && unplug backups volumes'
 step "the cluster runs" until_true 60 writes h1
 step "trireme doctor names both" eval 'refused "run mount $backups" on h1 trireme doctor && grep -F "$volumes needs" "$work/refused"'
-step "the pod waits for its volume" until_true 60 eval 'k get events | grep "FailedMount.*pod/db-"'
+step "the pod waits for its volume" until_true 60 eval 'k get events | grep "pod/db-.*is not mounted"'
 step "nothing is written below the mount points" eval 'refused "not mounted" on h1 trireme backup && empty h1 $backups $volumes/'
 step "the disks appear, and the pod has its data" eval 'plug backups && plug volumes && on h1 mount -a && whole'
 step "the archive goes on" archiving
