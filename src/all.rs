@@ -34,15 +34,16 @@ pub(crate) fn run(components: Vec<Component>) -> Result<bool, BoxError> {
         return Err("a process can run only one store: run the others in separate processes".into());
     }
     let exited = CancellationToken::new();
-    // From here on, signals are handled and no longer kill the process.
     let runtime = Builder::new_current_thread().enable_all().build()?;
-    let signals = runtime.block_on(async {
-        Ok::<_, BoxError>((signal(SignalKind::terminate())?, signal(SignalKind::interrupt())?))
-    });
-    let (mut terminate, mut interrupt) = signals?;
+    // From here on, signals are handled and no longer kill the process. `trireme run` is the exception: it would
+    // lose a handled signal when it replaces the process, and systemd would wait for its timeout.
+    let replaces_process = components.iter().any(|one| matches!(one, Component::Host(host::Command::Run(_))));
+    let handle = || Ok::<_, BoxError>((signal(SignalKind::terminate())?, signal(SignalKind::interrupt())?));
+    let signals = runtime.block_on(async { (!replaces_process).then(handle).transpose() })?;
     let start = |component| start(component, store.clone(), exited.clone());
     let running = components.into_iter().map(start).collect::<Result<Vec<_>, _>>()?;
     runtime.block_on(async {
+        let Some((mut terminate, mut interrupt)) = signals else { return exited.cancelled().await };
         tokio::select! {
             _ = terminate.recv() => tracing::info!("stopping"),
             _ = interrupt.recv() => tracing::info!("stopping"),

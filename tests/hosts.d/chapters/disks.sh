@@ -81,7 +81,7 @@ store_moved() { # h2's store goes to another disk while the cluster runs
     on h2 sh -c 'systemctl stop trireme && mv /var/lib/trireme/store /var/lib/trireme/store.old' &&
         add_disk h2 store /var/lib/trireme/store &&
         on h2 sh -c 'cd /var/lib/trireme && mount store && cp -a store.old/. store && trireme upgrade --here && rm -r store.old' &&
-        ! on h2 journalctl --unit trireme | grep -F "gets a copy from the others"
+        ! on h2 journalctl --unit trireme | grep -E "gets a copy from the others|timed out. Killing"
 }
 
 lose_store() { # lose_store HOST
