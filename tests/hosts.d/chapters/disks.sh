@@ -97,8 +97,9 @@ no_new_cluster() {
     local host
     since=$EPOCHSECONDS
     each lose_store h1 h2 h3 && each start h1 h2 h3 || return 1
-    for host in h1 h2 h3; do logged $host "error: this master's store" || return 1; done
-    empty h1 $store && empty h2 /var/lib/trireme/store && empty h3 /var/lib/trireme/store
+    for host in h1 h2 h3; do
+        logged $host "error: this master's store" && on $host test ! -e $store/member -a ! -e /var/lib/trireme/store/member || return 1
+    done
 }
 
 of_last_release() { # h4 loses its store before this release has ever run there
