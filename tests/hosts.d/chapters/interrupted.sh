@@ -53,6 +53,10 @@ all_run() { # all_run NAME: all hosts run the program of /shared/NAME.deb
     done
 }
 
+healthy() { # trireme doctor's only complaint is that two masters tolerate no loss
+    refused "the cluster has 1 problem" well && grep -F "store: 2 of 2 members answer" "$work/refused"
+}
+
 hosts h1 h2 h3
 step "h1: init is killed while it makes the CAs" half_a_ca
 step "join does not build on its files" refused "its trireme init has not finished" \
@@ -81,4 +85,4 @@ step "h3: upgrade --here PACKAGE is killed at each step" killed_at_each_step h3 
 step "h2: upgrade --here is killed at each step" killed_at_each_step h2 trireme upgrade --here
 kill_after=4 step "upgrade over SSH is killed on each host" killed_at_each_step h1 trireme upgrade --ssh "$ssh" /shared/lower.deb
 step "all hosts run that package" all_run lower
-step "the cluster is healthy" eval 'until_true 60 well && master_nodes h1 h2 && ready 1 && until_true 30 by_name'
+step "the cluster is healthy" eval 'until_true 60 healthy && master_nodes h1 h2 && ready 1 && until_true 30 by_name'
