@@ -39,7 +39,7 @@ use crate::{
 };
 
 /// The record of an unfinished recovery. It holds the virtual IP that this master takes, if there is one.
-const UNFINISHED_FILE: &str = "/var/lib/trireme/recovering";
+pub(crate) const UNFINISHED_FILE: &str = "/var/lib/trireme/recovering";
 /// The free space that the store needs beside its copy.
 const SPARE_BYTES: u64 = 64 << 20;
 

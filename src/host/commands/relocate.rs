@@ -22,13 +22,14 @@ use crate::{
     config::{
         balancer,
         components::{API_PORT, Cluster, Master, Role, is_master_address, url},
+        obstacles,
         options::Options,
         own_address,
         request::Request,
         setup::Setup,
         units::Unit,
     },
-    machine::{address, disks, exec},
+    machine::{address, exec},
 };
 
 /// Timeout for another master's readiness check.
@@ -74,7 +75,7 @@ fn move_master(flags: &MoveFlags, old: Setup, steps: &Steps, handle: &Handle) ->
         let address = flags.address.map_or_else(|| detect_new_address(&old), Ok)?;
         address::interface(address)?;
         check(&old, address)?;
-        check_files(&old)?;
+        obstacles::check(&old, Unit::ControlPlane)?;
         if address != old.host.address && !flags.skip_address_check {
             handle.block_on(check_reachable(&old, address, progress))?;
         }
@@ -157,18 +158,6 @@ fn check(setup: &Setup, address: IpAddr) -> Result<()> {
         _ => return Ok(()),
     };
     Err(Error::Refused(format!("{address} {why}")))
-}
-
-/// Fails if this master's store is not mounted, or a CA is missing: renewing the certificates would generate a new one.
-fn check_files(setup: &Setup) -> Result<()> {
-    disks::check(&setup.host.paths.store)?;
-    let keys = ["ca.key", "etcd/ca.key", "sa.key"].map(|file| setup.host.paths.config.join("pki").join(file));
-    keys.iter().find(|key| !key.exists()).map_or(Ok(()), |key| {
-        Err(Error::Refused(format!(
-            "{} is missing, and nothing was changed: copy it from another master, or run trireme restore",
-            key.display()
-        )))
-    })
 }
 
 /// Asks the first other ready master to connect to `address`.

@@ -38,7 +38,7 @@ use crate::{
     config::{
         components::{API_PORT, url},
         setup::Setup,
-        unfinished,
+        unfinished::{self, Job},
     },
     machine::preflight,
     steps,
@@ -71,6 +71,7 @@ pub(crate) fn restore(flags: &RestoreFlags, steps: &Steps, handle: &Handle) -> R
             )));
         }
         _ => {
+            Job::new(&["restore"], &flags.options).refuse_other()?;
             let mut plan = plan::make(flags, job, steps, handle)?;
             steps::print(&text::plan(&plan))?;
             if flags.check {

@@ -22,16 +22,17 @@ use crate::{
     Error, Result, StepProgress, Steps, TargetTime,
     backup::{
         file::{Contents, PkiFiles},
-        folder,
         recovery::Recovery,
     },
     cluster::{
         api, ca_transfer,
         probe::{Server, server_at},
     },
-    commands::{certs, init},
+    commands::{certs, init, recover},
     config::{
         components::{Cluster, Host, Master, Role},
+        keys::check_usable,
+        obstacles,
         options::Options,
         previous_cluster,
         request::Request,
@@ -82,7 +83,7 @@ pub(super) fn make(flags: &RestoreFlags, job: String, steps: &Steps, handle: &Ha
         let size = flags.source.file.as_ref().and_then(|file| fs::metadata(file).ok());
         // The snapshot is unpacked, and then loaded.
         stage.check_space(size.map_or(0, |file| file.len().saturating_mul(2)))?;
-        open(flags, options, &host, &stage)
+        open(flags, options, &stage)
     })?;
     let is_same = planner.check_identity(&saved, &host)?;
     let own_endpoint = planner.own_endpoint();
@@ -102,7 +103,8 @@ pub(super) fn make(flags: &RestoreFlags, job: String, steps: &Steps, handle: &Ha
         planner.endpoint(&former, given.as_deref(), setup.host.address, is_ours, &rivals)
     })?;
     setup.cluster.virtual_address = endpoint.virtual_address();
-    let rotated = keys::after_rotation(&saved.authorities, &planner.own_keys).filter(|_| is_same);
+    let rotated = keys::after_rotation(&saved.authorities, &planner.own_keys)
+        .filter(|_| is_same && check_usable(&setup.host.paths.config.join("pki"), false).is_ok());
     steps.step("load the store and the keys", |_| {
         let authorities = rotated.as_ref().unwrap_or(&saved.authorities);
         stage.issue(authorities, certs::pki_host(&setup, &endpoint.url(), options))?;
@@ -150,13 +152,11 @@ fn endpoint_url(options: &Options) -> Result<Option<String>> {
         .transpose()
 }
 
-/// Opens the backup or the archive. Without `--cluster`, a master uses the archive of its own cluster.
-pub(super) fn open(flags: &RestoreFlags, options: &Options, host: &Host, stage: &Stage) -> Result<Recovery> {
-    let mut source = flags.source.clone();
+/// Opens the backup or the archive.
+pub(super) fn open(flags: &RestoreFlags, options: &Options, stage: &Stage) -> Result<Recovery> {
+    let source = &flags.source;
     if source.file.is_none() {
         disks::check(options.backup.dir())?;
-        let own = previous_cluster::identity(&host.paths.config.join("pki")).filter(|_| Setup::exists());
-        source.cluster = source.cluster.or(own.map(|identity| folder::id(&identity)));
     }
     if let Some(TargetTime::Time(time)) = source.to_time.filter(|_| Setup::exists()) {
         let age = Duration::try_from(Timestamp::now().duration_since(time)).unwrap_or_default();
@@ -284,9 +284,7 @@ impl Planner<'_> {
         let masters = vec![Master { name: host.name.clone(), address: host.address }];
         let (token, settings) = (admin::Token::random().id().to_owned(), saved.contents.settings.clone());
         let setup = Setup { cluster: Cluster { token, masters, settings, ..Cluster::default() }, host };
-        if setup.host.node {
-            disks::check(&setup.host.paths.kubelet)?;
-        }
+        obstacles::check_disks(&setup.host)?;
         preflight::check_restore(&setup, state, progress)?;
         let networks =
             |setup: &Setup| (setup.cluster.settings.pod_network, setup.cluster.settings.service_network);
@@ -336,7 +334,7 @@ impl Planner<'_> {
     /// `host.json` comes first, because no component starts without it.
     fn replaced(&self, Setup { cluster, host }: &Setup, stage: &Stage) -> Result<Vec<PathBuf>> {
         let (config, kubelet) = (&host.paths.config, &host.paths.kubelet);
-        let mut paths = vec![PathBuf::from(SETUP_FILE)];
+        let mut paths = Vec::from([SETUP_FILE, recover::UNFINISHED_FILE].map(PathBuf::from));
         paths.extend(stage.credentials()?.iter().map(|file| config.join(file)));
         let optional = ca_transfer::OPTIONAL_FILES.map(|file| config.join("pki").join(file));
         paths.extend(optional.into_iter().filter(|path| !paths.contains(path)).collect::<Vec<_>>());

@@ -78,7 +78,7 @@ fn load_final_writes(
         return Ok(());
     }
     steps.step("load the last writes", |progress| {
-        let loaded = plan::open(flags, options, &journal.setup.host, stage).and_then(|saved| {
+        let loaded = plan::open(flags, options, stage).and_then(|saved| {
             if saved.time > journal.time {
                 stage.load(Load::Final, &journal.setup, &saved.tool)?;
                 journal.time = saved.time;
