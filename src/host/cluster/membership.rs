@@ -20,7 +20,7 @@ use crate::{
 };
 
 /// The record of a removal. It holds the cluster's token, so that it does not apply to a later cluster.
-const REMOVED_FILE: &str = "/var/lib/trireme/removed";
+pub(crate) const REMOVED_FILE: &str = "/var/lib/trireme/removed";
 /// Timeout for asking whether a member runs.
 pub(crate) const PROBE_TIMEOUT: Duration = Duration::from_secs(3);
 

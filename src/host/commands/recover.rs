@@ -183,7 +183,7 @@ fn check_space(store: &Path) -> Result<()> {
 }
 
 /// The bytes in a folder. The store may be deleting files meanwhile.
-fn size(folder: &Path) -> u64 {
+pub(crate) fn size(folder: &Path) -> u64 {
     let of_entry = |entry: &Path| match entry.symlink_metadata() {
         Ok(found) if found.is_dir() => size(entry),
         found => found.map_or(0, |found| found.len()),

@@ -5,6 +5,8 @@
 //! - Nothing that was set aside is overwritten. A path that is set aside twice gets a second name.
 //! - A store stays on its disk. `contents.json` in the dated folder lists every place.
 
+mod missing;
+
 use std::{
     fs::{self, DirBuilder, File},
     io,

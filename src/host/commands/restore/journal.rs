@@ -4,6 +4,7 @@
 use std::{
     fs::{self, File, TryLockError},
     io::ErrorKind,
+    net::IpAddr,
     path::{Path, PathBuf},
 };
 
@@ -59,6 +60,9 @@ pub(super) struct Journal {
     /// The directory of the old store, if `--data-dir` names another.
     pub(super) former_store: Option<PathBuf>,
     pub(super) rivals: Rivals,
+    /// The masters that joined the restored cluster before a roll-back.
+    #[serde(default)]
+    pub(super) joined: Vec<IpAddr>,
     /// The directory with the new store and keys.
     pub(super) stage: PathBuf,
     /// The files that are written anew, or that the restored cluster must not find.

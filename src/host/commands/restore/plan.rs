@@ -16,7 +16,7 @@ use super::{
     journal::{Journal, Phase},
     keys,
     rivals::Rivals,
-    stage::{Load, Stage},
+    stage::{Load, MEMBER_DIR, Stage},
 };
 use crate::{
     Error, Result, StepProgress, Steps, TargetTime,
@@ -80,9 +80,7 @@ pub(super) fn make(flags: &RestoreFlags, job: String, steps: &Steps, handle: &Ha
     disks::check(&host.paths.store)?;
     let stage = Stage::create(&host.paths.store)?;
     let saved = steps.step("the backup", |_| {
-        let size = flags.source.file.as_ref().and_then(|file| fs::metadata(file).ok());
-        // The snapshot is unpacked, and then loaded.
-        stage.check_space(size.map_or(0, |file| file.len().saturating_mul(2)))?;
+        stage.check_space(needed_space(flags, &host))?;
         open(flags, options, &stage)
     })?;
     let is_same = planner.check_identity(&saved, &host)?;
@@ -126,12 +124,22 @@ pub(super) fn make(flags: &RestoreFlags, job: String, steps: &Steps, handle: &Ha
         replaced: planner.replaced(&setup, &stage)?,
         edited: request_for(flags, &endpoint)?.edited_files(),
         set_aside: None,
+        joined: Vec::new(),
         setup,
         endpoint,
         former,
         rivals,
     };
     Ok(Plan { journal, stage, running, keeps_authorities: rotated.is_some() })
+}
+
+/// An estimate of the space for unpacking and loading, in bytes, so that a running store does not find its disk full.
+/// The size of an archive or an object is not known yet, and that of the present store stands in for it.
+fn needed_space(flags: &RestoreFlags, host: &Host) -> u64 {
+    match flags.source.file.as_ref().and_then(|file| fs::metadata(file).ok()) {
+        Some(file) => file.len().saturating_mul(3),
+        None => recover::size(&host.paths.store.join(MEMBER_DIR)).saturating_mul(2),
+    }
 }
 
 /// The command's options. An endpoint in `config.yaml` that is no longer the cluster's is replaced.

@@ -21,7 +21,7 @@ use crate::{
 
 const PREFIX: &str = ".trireme-restore-";
 /// The directory with a store's data, below its data directory.
-const MEMBER_DIR: &str = "member";
+pub(super) const MEMBER_DIR: &str = "member";
 /// The free space that must remain for the running store and for the new store's log, in bytes.
 const RESERVE: u64 = 64 << 20;
 /// The files without which new CAs would be generated, and no host or token would be trusted.

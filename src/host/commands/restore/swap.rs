@@ -21,7 +21,7 @@ use crate::{
     cluster::copies,
     commands::node,
     config::{options::Options, setup::Setup},
-    machine::{kernel, set_aside::SetAside},
+    machine::{disks, kernel, set_aside::SetAside},
 };
 
 /// The parent of the folder in which a roll-back sets aside the restored state. It is not the usual one, where a
@@ -98,6 +98,14 @@ fn load_final_writes(
 
 /// Fails if a restore cannot be taken back.
 pub(super) fn check_roll_back(journal: &Journal, handle: &Handle) -> Result<()> {
+    disks::check(&journal.setup.host.paths.store)?;
+    if let Some(place) = journal.aside()?.missing() {
+        return Err(Error::Refused(format!(
+            "the restore cannot be taken back, and nothing was changed: {} is missing or empty. Put it back, or mount \
+             its disk",
+            place.display()
+        )));
+    }
     if journal.is_rolling_back || journal.phase < Phase::Cleared {
         return Ok(());
     }
@@ -124,6 +132,9 @@ pub(super) fn check_roll_back(journal: &Journal, handle: &Handle) -> Result<()> 
 
 /// Returns the host to its state before the restore. Returns the sentence that says where the restored state is.
 pub(super) fn roll_back(journal: &mut Journal, steps: &Steps) -> Result<Option<String>> {
+    if let Some(now) = Setup::read().ok().filter(|now| now.cluster.token == journal.setup.cluster.token) {
+        journal.joined = now.other_masters();
+    }
     journal.is_rolling_back = true;
     journal.reach(journal.phase)?;
     let mut restored = None;

@@ -1,10 +1,14 @@
 //! The messages of `trireme restore`: the plan, and what remains to be done.
 
+use std::net::IpAddr;
+
 use super::{
     endpoint::Endpoint,
     journal::{Journal, Phase},
     plan::Plan,
+    rivals::Rivals,
 };
+use crate::cluster::membership::REMOVED_FILE;
 
 /// The advice for a restore that has stopped halfway.
 pub(super) const UNFINISHED: &str =
@@ -16,7 +20,7 @@ pub(super) fn plan(Plan { journal, keeps_authorities, .. }: &Plan) -> String {
     let kubelet = if host.node { "" } else { ", without a kubelet of Trireme's" };
     let workers = journal.endpoint.move_command(&journal.former);
     let this_host = if journal.was_master {
-        "its control plane is stopped, and its store and keys are set aside; its local volumes and settings stay"
+        "its control plane is stopped, and its store and keys are set aside; its local volumes and config.yaml stay"
     } else {
         "becomes the first master"
     };
@@ -101,12 +105,8 @@ pub(super) fn rolled_back(journal: &Journal, phase: Phase, restored: Option<Stri
     text.extend(
         restored.map(|sentence| sentence.replacen("The former files", "The restored files", 1) + "\n"),
     );
-    if journal.was_master && journal.rivals.masters.len() > 1 {
-        text += &format!(
-            "Start the other masters that you stopped for it with: systemctl enable --now {}\nIf most of them were \
-             reset since, run trireme recover here.\n",
-            journal.rivals.units()
-        );
+    if journal.was_master {
+        text += &other_masters(&journal.rivals, &journal.joined);
     }
     if phase == Phase::Installed && journal.was_master {
         text += "Run systemctl restart kubelet on the other nodes, and restart the pods that watch the API: they may \
@@ -121,9 +121,42 @@ pub(super) fn rolled_back(journal: &Journal, phase: Phase, restored: Option<Stri
     text
 }
 
+/// The steps on the other masters after a roll-back. Those that `joined` the restored cluster have its data, and
+/// together they would serve it.
+fn other_masters(rivals: &Rivals, joined: &[IpAddr]) -> String {
+    let joined: Vec<String> = joined.iter().map(ToString::to_string).collect();
+    let start = format!("systemctl enable --now {}", rivals.units());
+    let removed =
+        format!("If one says that it was removed, delete {REMOVED_FILE} there, and start it again.");
+    match (joined.join(", ").as_str(), rivals.masters.len()) {
+        ("", 0 | 1) => String::new(),
+        ("", _) => format!(
+            "Start the other masters that you stopped for it with: {start}\n{removed} If most of them were reset \
+             since, run trireme recover here.\n"
+        ),
+        (joined, _) => format!(
+            "Do not start the masters at {joined}: they have the restored data. Start only those that were not reset \
+             since the restore. {removed} If this host then has no majority, run trireme recover here. Then run \
+             trireme reset --force at {joined}, and join them again.\n"
+        ),
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn masters_with_the_restored_data_are_not_started_after_a_roll_back() {
+        let all = [1, 2, 3].map(|last| IpAddr::from([10, 0, 0, last]));
+        let rivals = Rivals { masters: all.into(), ..Rivals::default() };
+        assert!(other_masters(&rivals, &[]).contains("systemctl enable --now trireme\n"));
+        let text = other_masters(&rivals, &all[1..]);
+        assert!(
+            text.starts_with("Do not start the masters at 10.0.0.2, 10.0.0.3") && !text.contains("enable"),
+            "{text}"
+        );
+    }
 
     #[test]
     fn every_kind_of_node_gets_a_command_for_a_new_address() {
