@@ -12,8 +12,8 @@ use tokio_util::sync::CancellationToken;
 
 /// Interval between attempts to reread unreadable objects.
 const REPAIR_INTERVAL: Duration = Duration::from_secs(2);
-/// Maximum number of unreadable objects per resource that one attempt rereads.
-const MAX_CONCURRENCY: usize = 100;
+/// A repair of a resource ends after this many values, unless one of them has become readable.
+const REPAIR_BATCH: usize = 100;
 /// Interval between sweeps that free unused memory.
 const SWEEP_INTERVAL: Duration = Duration::from_secs(20);
 const INITIAL_BACKOFF: Duration = Duration::from_millis(20);
@@ -91,10 +91,15 @@ impl WatchCache {
         let first = rand::random::<u32>() as usize % damaged.len().max(1);
         damaged.rotate_left(first);
         let mut found = Vec::new();
-        for suffix in damaged.into_iter().take(MAX_CONCURRENCY) {
-            let key = format!("{}{prefix}/{suffix}", self.root);
-            if let Ok((Some(kv), _)) = store::get(&*self.kv, &key).await {
-                found.push((suffix, kv));
+        for batch in damaged.chunks(REPAIR_BATCH) {
+            let before = found.len();
+            for suffix in batch {
+                let read = store::get(&*self.kv, &format!("{}{prefix}/{suffix}", self.root)).await;
+                let readable = read.ok().and_then(|(kv, _)| kv).filter(|kv| kv.object().is_ok());
+                found.extend(readable.map(|kv| (suffix.clone(), kv)));
+            }
+            if found.len() == before {
+                break;
             }
         }
         found

@@ -343,3 +343,27 @@ async fn no_watch_misses_a_value_that_becomes_decryptable() {
     }
     api.stop().await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn many_values_that_become_decryptable_end_the_watches_once() {
+    let (folder, kv) = (tempfile::tempdir().unwrap(), Arc::new(Memory::new()));
+    let (one, two) = (provider("aesgcm", "one", 1), provider("aesgcm", "two", 2));
+    let api = Api::start(kv.clone(), &[&configure(folder.path(), &[&two])]).await;
+    for number in 0..250 {
+        post(&api, SECRETS, secret(&format!("s{number}"))).await;
+    }
+    api.stop().await;
+    let flags = [&*configure(folder.path(), &[&one]), "--encryption-provider-config-automatic-reload"];
+    let api = Api::start(kv.clone(), &flags).await;
+
+    configure(folder.path(), &[&one, &two]);
+    let begun = Instant::now();
+    let added = loop {
+        match watch(&api, "").await.iter().filter(|event| event["type"] == "ADDED").count() {
+            0 => assert!(begun.elapsed() < Duration::from_secs(40), "nothing is repaired"),
+            added => break added,
+        }
+    };
+    assert_eq!(added, 250);
+    api.stop().await;
+}
