@@ -63,8 +63,9 @@ impl Stored {
             None if bases.iter().any(|base| base.revision >= REVISION_BUMP) => Cause::Restore,
             None => Cause::NewStore,
         };
-        // After a recovery or a copy, the archive has bases from before the history began.
-        let has_own_bases = is_upgraded || self.is_unnamed() || self.cause == Cause::NewStore;
+        // A store writes its first base before a master records the history. After a recovery or a copy, however,
+        // the archive has bases of the history before.
+        let has_own_bases = is_upgraded || matches!(self.cause, Cause::NewStore | Cause::Restore);
         let based = bases.iter().filter(|_| has_own_bases).map(|base| base.time);
         let uploaded = self.remote.iter().map(|object| object.file.modified);
         let began = history.map(|history| history.began).into_iter().chain(based).chain(uploaded).min();
@@ -170,14 +171,16 @@ impl Catalog {
         self.0.iter().filter(|stored| stored.id != UNNAMED)
     }
 
-    /// Whether a history or one of its ancestors began beside an older one, or began empty after one.
+    /// Whether a history or one of its ancestors began beside an older one, or after one by no command: with
+    /// an empty store, or on a copy of a disk.
     pub(super) fn is_doubtful(&self, stored: &Stored) -> bool {
         let ancestry = std::iter::successors(Some(stored), |one| self.get(one.parent.as_deref()?));
         ancestry.take(self.0.len()).any(|one| {
             let is_older =
                 |other: &&Stored| other.began < one.began || one.parent.as_ref() == Some(&other.id);
             let is_rival = |other: &Stored| other.id != UNNAMED && other.ended >= one.began;
-            self.0.iter().filter(is_older).any(|other| one.cause == Cause::NewStore || is_rival(other))
+            let is_unasked = matches!(one.cause, Cause::NewStore | Cause::Copy);
+            self.0.iter().filter(is_older).any(|other| is_unasked || is_rival(other))
         })
     }
 

@@ -70,19 +70,46 @@ pub(super) fn files_needed<'a>(
     files
 }
 
+/// Whether a member's folder has entries that no replay reaches, because a base or a part of the log is missing.
+pub(super) fn has_gap(objects: &[&Object]) -> bool {
+    // The first log index and the block of a piece. A whole file counts as its last block.
+    let position = |object: &&Object| {
+        let (file, block) = split_block(&object.file.key).unwrap_or((&object.file.key, u64::MAX));
+        let first =
+            file.rsplit_once("/log-").and_then(|(_, name)| name.split(['-', '.']).next()?.parse().ok());
+        Some((first.or(object.file.base().map(|base| base.index))?, block))
+    };
+    let reached = files_needed(objects, None).values().flatten().filter_map(position).max();
+    objects.iter().filter_map(position).max() > reached
+}
+
 #[cfg(test)]
 mod tests {
     use super::{super::folder::Entry, *};
 
+    fn objects(names: &[&str]) -> Vec<Object> {
+        let entry = |(name, second)| Entry {
+            key: format!("archive/c/m/{name}"),
+            size: 1,
+            modified: Timestamp::from_second(second).unwrap(),
+        };
+        names.iter().zip(0..).map(entry).filter_map(Object::parse).collect()
+    }
+
+    #[test]
+    fn entries_beyond_a_missing_file_are_a_gap() {
+        let is_gap = |names: &[&str]| has_gap(&Vec::from_iter(&objects(names)));
+        let base = "base-1-1-1.db";
+        assert!(!is_gap(&[base, "lock", "log-2-5", "log-2.part.00003", "log-6.part"]) && !is_gap(&["lock"]));
+        assert!(!is_gap(&[base, "log-2-3", "base-7-7-7.db", "log-8.part.00000"]));
+        assert!(is_gap(&[base, "log-2-3", "log-6.part"]) && is_gap(&["log-2-3"]));
+        assert!(is_gap(&[base, "log-2.part.00000", "log-2.part.00002"]));
+    }
+
     #[test]
     fn blocks_are_joined_unless_their_file_is_complete() {
         let check = |names: &[&str], expect: &[&[usize]]| {
-            let entry = |(name, second)| Entry {
-                key: format!("archive/c/m/{name}"),
-                size: 1,
-                modified: Timestamp::from_second(second).unwrap(),
-            };
-            let objects: Vec<Object> = names.iter().zip(0..).map(entry).filter_map(Object::parse).collect();
+            let objects = objects(names);
             let found: Vec<_> = files_needed(&Vec::from_iter(&objects), None).into_values().collect();
             let expect: Vec<Vec<_>> =
                 expect.iter().map(|file| file.iter().map(|at| &objects[*at]).collect()).collect();

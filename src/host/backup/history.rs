@@ -101,8 +101,8 @@ impl Reading {
             None if self.revision < REVISION_BUMP => begin(Cause::NewStore, None),
             None => begin(Cause::Restore, None),
             Some(old) if old.history.store != self.store => begin(Cause::Restore, Some(old)),
-            Some(old) if self.revision - self.written >= REVISION_BUMP => begin(Cause::Recover, Some(old)),
             Some(old) if old.is_copied(reader, seen) => begin(Cause::Copy, Some(old)),
+            Some(old) if self.revision - self.written >= REVISION_BUMP => begin(Cause::Recover, Some(old)),
             Some(old) => old.clone(),
         };
         ledger.members.entry(reader.member.clone()).or_default().machine.extend(reader.machine.clone());
@@ -175,6 +175,8 @@ mod tests {
         check(&running, &reader("2", &[("id", "x")]), Some("t9"), Some(Cause::Copy));
         check(&Reading { store: "r".into(), ..running.clone() }, &m1, None, Some(Cause::Restore));
         check(&Reading { revision: REVISION_BUMP + 5, ..running.clone() }, &m1, None, Some(Cause::Recover));
+        let recovered = Reading { revision: 2 * REVISION_BUMP, ..running.clone() };
+        check(&recovered, &reader("1", &[("id", "x")]), None, Some(Cause::Copy));
         check(&Reading { revision: REVISION_BUMP, ..empty }, &m1, None, Some(Cause::Restore));
         let busy = Reading { revision: REVISION_BUMP / 2, ..running.clone() };
         let same = running.settle(&m1, None, "new", now);

@@ -58,10 +58,9 @@ pub(super) fn plan(local: &Local, remote: &Remote, owner: &Owner, cipher: &Ciphe
         missing.map(|piece| (piece.clone(), format!("{id}/{}{}", piece.key, cipher.suffix))).collect();
 
     let mut old = keys_of(&held, &expired(&files_of(&held)));
-    old.extend(keys_of(
-        &earlier_archive,
-        &retention.abandoned(&files_of(&earlier_archive), None).into_iter().collect(),
-    ));
+    let earlier = files_of(&earlier_archive);
+    let outlived = retention.abandoned(&earlier, None).into_iter().chain(retention.outdated(&earlier));
+    old.extend(keys_of(&earlier_archive, &outlived.collect()));
     old.extend(retention.records(&files_of(&held)).into_iter().map(record_key));
     let is_replaced = |object: &Object| {
         if wanted.iter().any(|piece| piece.key == object.file.key) {
@@ -70,8 +69,10 @@ pub(super) fn plan(local: &Local, remote: &Remote, owner: &Owner, cipher: &Ciphe
         object.file.member() == written && is_stale_block(&object.file.key, &wanted, &retention)
     };
     let stored = remote.record(id, &record.member).map(|stored| Record { token: None, ..stored.clone() });
+    // An earlier release's archive stays for a rollback, unless it would defeat the encryption.
+    let replaceable = held.iter().chain(earlier_archive.iter().filter(|_| !cipher.is_plain()));
     Plan {
-        superseded: held.iter().filter(|one| is_replaced(one)).map(|object| object.key.clone()).collect(),
+        superseded: replaceable.filter(|one| is_replaced(one)).map(|object| object.key.clone()).collect(),
         has_record: !uploads.is_empty() || stored.as_ref() != Some(record),
         expired: old,
         uploads,

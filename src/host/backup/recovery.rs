@@ -12,14 +12,17 @@ use std::{
 };
 
 use jiff::Timestamp;
-use raft::backup::history::{self, Moment};
+use raft::backup::{
+    BackupError,
+    history::{self, Moment},
+};
 use tempfile::TempDir;
 
 use super::{
     age::{self, Identities},
     attempts::Attempts,
     bucket::Bucket,
-    catalog::{Catalog, Stored},
+    catalog::{Catalog, Stored, UNNAMED},
     check, download, encryption,
     file::{self, Contents, PkiFiles},
     folder::{self, Entry, Folder, backups, by_member, newest_first},
@@ -66,12 +69,11 @@ struct Copies<'a> {
     scratch: &'a Path,
 }
 
-/// One member's archive folder, on this host if it has no objects.
+/// One member's archive folder, on this host or in the bucket.
 struct Source<'a> {
     key: &'a str,
-    objects: Vec<&'a Object>,
-    /// The time of its last write.
-    written: Timestamp,
+    is_local: bool,
+    files: Vec<Object>,
 }
 
 impl Recovery {
@@ -188,19 +190,29 @@ fn sources(stored: &Stored, time: Option<Timestamp>) -> Vec<Source<'_>> {
     let continued = if time.is_some_and(|time| time <= *until) { continued.as_slice() } else { &[] };
     let local = by_member(&stored.local).into_iter().chain(by_member(continued)).map(|(key, files)| Source {
         key,
-        objects: Vec::new(),
-        written: files.iter().map(|file| file.modified).max().unwrap_or_default(),
+        is_local: true,
+        files: files.into_iter().cloned().filter_map(Object::parse).collect(),
     });
-    let mut folders: BTreeMap<_, Vec<&Object>> = BTreeMap::new();
+    let mut folders: BTreeMap<_, Vec<Object>> = BTreeMap::new();
     for (key, object) in stored.remote.iter().filter_map(|object| Some((object.file.member()?, object))) {
-        folders.entry((object.history.is_none(), key)).or_default().push(object);
+        folders.entry((object.history.is_none(), key)).or_default().push(object.clone());
     }
-    let remote = folders.into_iter().map(|((_, key), objects)| Source {
-        key,
-        written: objects.iter().map(|object| object.file.modified).max().unwrap_or_default(),
-        objects,
-    });
-    local.chain(remote).collect()
+    local.chain(folders.into_iter().map(|((_, key), files)| Source { key, is_local: false, files })).collect()
+}
+
+impl Source<'_> {
+    /// The time of the last write.
+    fn written(&self) -> Timestamp {
+        self.files.iter().map(|object| object.file.modified).max().unwrap_or_default()
+    }
+}
+
+/// The error for an archive that ends before other data do.
+fn earlier_end_error(why: &str, end: &Moment) -> Error {
+    Error::Refused(format!(
+        "{why}. Nothing was changed. The archive can be replayed only up to {0}, and --to-time {0} restores that",
+        end.time
+    ))
 }
 
 impl Copies<'_> {
@@ -244,23 +256,28 @@ impl Copies<'_> {
             let (view, folder) = match fetched {
                 Ok(fetched) => fetched,
                 Err(error) => {
-                    failures.push((source.written, error));
+                    failures.push((source.written(), error));
                     continue;
                 }
             };
             let located = history::locate(&[&view], time).map(|moment| Moment { folder, ..moment });
             views.push(view);
+            if time.is_none() && download::has_gap(&Vec::from_iter(&source.files)) {
+                let why = format!("a file is missing in {}, before its last ones", source.key);
+                failures.push((source.written(), Error::Refused(why)));
+            }
             match located {
                 Ok(moment) if time.is_none() => ends.push(moment),
                 Ok(moment) => match check::replay(&moment.folder, time, self.scratch) {
                     Ok(()) => return Ok(moment),
                     Err(fault) => failures.push((moment.time, fault.into())),
                 },
-                Err(_) => {}
+                Err(BackupError::Unreachable { .. }) => {}
+                Err(error) => failures.push((source.written(), Error::api("read the archive")(error))),
             }
         }
         if let Some(moment) = self.latest(ends, &mut failures)? {
-            return Ok(moment);
+            return self.check_no_later_backup(stored, &moment).map(|()| moment);
         }
         let why = match (
             failures.into_iter().next(),
@@ -289,21 +306,42 @@ impl Copies<'_> {
             else {
                 return Ok(Some(moment));
             };
-            return Err(Error::Refused(format!(
-                "{}. Nothing was changed. The rest of the archive ends earlier, and --to-time {} restores it",
-                error.with_cause(),
-                moment.time
-            )));
+            return Err(earlier_end_error(&error.with_cause(), &moment));
         }
         Ok(None)
     }
 
+    /// Fails if backups went on after the archive had stopped.
+    fn check_no_later_backup(&self, stored: &Stored, end: &Moment) -> Result<()> {
+        let unnamed = self.catalog.get(UNNAMED).filter(|_| stored.is_unnamed());
+        let files: Vec<Entry> =
+            stored.files().chain(unnamed.into_iter().flat_map(Stored::files)).cloned().collect();
+        let now = Timestamp::now();
+        match newest_first(&files, now).first() {
+            Some(backup) if backup.created_at <= now && before(backup.created_at, WRITE_LAG) > end.time => {
+                let file = self.address(backup.entry);
+                let why = format!(
+                    "the backup of {:.0} is newer than the archive: use trireme restore {file}",
+                    backup.created_at
+                );
+                Err(earlier_end_error(&why, end))
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// The path or the URL of a backup.
+    fn address(&self, backup: &Entry) -> String {
+        let local = || self.folder.path.join(&backup.key).display().to_string();
+        self.object_of(backup).map_or_else(local, |(bucket, object)| bucket.url(&object.key))
+    }
+
     /// Returns the path of a member's folder, after downloading what is needed of it into `place`.
     fn fetch(&self, source: &Source<'_>, place: &Path) -> Result<PathBuf> {
-        let Some(bucket) = self.bucket.as_ref().filter(|_| !source.objects.is_empty()) else {
+        let Some(bucket) = self.bucket.as_ref().filter(|_| !source.is_local) else {
             return Ok(self.folder.path.join(source.key));
         };
-        for (key, objects) in download::files_needed(&source.objects, self.wanted.time) {
+        for (key, objects) in download::files_needed(&Vec::from_iter(&source.files), self.wanted.time) {
             download::fetch(bucket, &self.wanted.identities, &objects, &place.join(key))?;
         }
         Ok(place.join(source.key))
@@ -399,9 +437,7 @@ impl Copies<'_> {
         let earlier =
             backups.iter().rfind(|backup| self.wanted.time.is_none_or(|time| backup.created_at <= time));
         let Some(backup) = earlier.or(backups.first()) else { return self.no_backups_error() };
-        let local = || self.folder.path.join(&backup.entry.key).display().to_string();
-        let file =
-            self.object_of(backup.entry).map_or_else(local, |(bucket, object)| bucket.url(&object.key));
+        let file = self.address(backup.entry);
         let other_time =
             if self.wanted.time.is_some() { "choose another time or --to-time latest, or " } else { "" };
         Error::Refused(format!(

@@ -14,7 +14,7 @@ use super::{
     check::{self, Fault},
     cleanup::objection,
     file::tests::first_release_backup,
-    folder::{Entry, Folder, backup_key},
+    folder::{Entry, Folder, backup_key, member_ids},
     history::{Cause, History},
     local::{Checked, Claimant, Local, Record},
     mirror::{Declined, Mirror},
@@ -106,8 +106,9 @@ impl Site {
         fs::write(folder.path.join(&backup), first_release_backup(&folder.path, &snapshot.unwrap())).unwrap();
         let local = Local::read(&folder).unwrap();
         let archive = local.files.iter().find_map(Entry::member).map(str::to_owned);
+        let store = member_ids(archive.as_deref().unwrap()).0.to_owned();
         let claimant = Claimant { host: "m1".into(), member: "1".into(), archive, ..Claimant::default() };
-        let history = History { id: "5c1e09ab".into(), began: now, ..History::default() };
+        let history = History { id: "5c1e09ab".into(), began: now, store, ..History::default() };
         let checked = Some(Checked { key: backup.clone(), at: now, has_archive: true });
         let record = Record { checked, ..local.claim(&history, &claimant, &POLICY) };
         let owner =
@@ -124,6 +125,14 @@ impl Site {
         let mirror = Mirror { folder: &self.folder, bucket: &bucket, cipher: &cipher, journal: &journal };
         mirror.perform(&plan, || Ok(self.owner.record.clone()), &mut self.declined, self.owner.now).unwrap();
         self.mock.changes()
+    }
+
+    fn upload_as_earlier_release(&self) {
+        for file in self.folder.entries().unwrap().iter().filter(|file| file.size > 0) {
+            let block = if file.key.ends_with(".part") { ".00000" } else { "" };
+            let bytes = fs::read(self.folder.path.join(&file.key)).unwrap();
+            self.mock.service.lock().insert(&format!("{CLUSTER}/{}{block}", file.key), bytes);
+        }
     }
 
     fn restore(&self, words: &str) -> Result<Recovery> {
@@ -159,6 +168,7 @@ impl Site {
 fn encryption_replaces_plain_objects_and_a_restore_needs_the_identity() {
     let mut site = Site::new();
     let ((identity, recipient), (other, _)) = (site.key("identity"), site.key("other"));
+    site.upload_as_earlier_release();
     assert!(!site.upload(&[]).is_empty() && site.has_plain_secret());
     assert_eq!(site.upload(&[]), [""; 0]);
     let plain = site.restore("--to-time latest").unwrap().time;
@@ -225,11 +235,7 @@ fn a_locked_object_is_tried_once_a_day_and_blocks_nothing() {
 #[test]
 fn the_files_of_earlier_releases_open_and_damaged_ones_do_not() {
     let mut site = Site::new();
-    for file in site.folder.entries().unwrap().iter().filter(|file| file.size > 0) {
-        let block = if file.key.ends_with(".part") { ".00000" } else { "" };
-        let bytes = fs::read(site.folder.path.join(&file.key)).unwrap();
-        site.mock.service.lock().insert(&format!("{CLUSTER}/{}{block}", file.key), bytes);
-    }
+    site.upload_as_earlier_release();
     let time = site.restore("--to-time latest").unwrap().time;
     site.refused("--to-time 24h", &format!("with trireme restore s3://b/{CLUSTER}/{}", site.backup));
     site.refused("--to-time latest --history 0000", "has no history \"0000\"");
@@ -256,6 +262,30 @@ fn the_files_of_earlier_releases_open_and_damaged_ones_do_not() {
     assert!(restored.tool[1].contains("trireme-scratch"), "the bucket's copy replaces the damaged one");
     site.mock.options.backup.s3_bucket = None;
     site.refused("--to-time latest", "expected sha256");
+}
+
+#[test]
+fn the_latest_time_is_never_a_stale_one() {
+    let mut site = Site::new();
+    site.upload(&[]);
+    let end = site.restore("--to-time latest").unwrap().time;
+    let later = end + Duration::from_secs(7);
+    let add = |key: &str| {
+        let mut service = site.mock.service.lock();
+        let key = format!("{CLUSTER}/5c1e09ab/{key}");
+        service.insert(&key, vec![1]);
+        service.objects.get_mut(&key).unwrap().modified = later;
+        key
+    };
+    let beyond = add(&format!("{}/log-900-901", site.owner.record.archive.as_ref().unwrap()));
+    let error = site.restore("--to-time latest").err().unwrap().to_string();
+    assert!(error.contains("a file is missing in archive/"), "{error}");
+    let advice = error.split(", and ").last().unwrap().trim_end_matches(" restores that");
+    assert!(site.restore(advice).unwrap().time <= end);
+    site.mock.service.lock().objects.remove(&beyond);
+    let backup = add(&backup_key(later, "m1"));
+    std::thread::sleep(later.duration_since(Timestamp::now()).try_into().unwrap_or_default());
+    site.refused("--to-time latest", &format!("newer than the archive: use trireme restore s3://b/{backup}"));
 }
 
 #[test]
@@ -298,10 +328,16 @@ fn nothing_expires_without_a_checked_backup_or_in_another_history() {
     check(4, 1, 0, &[]);
 }
 
-/// Builds a catalog of histories, each with its ID, parent, cause, beginning and end.
-fn catalog(histories: &[(char, Option<char>, Cause, i64, i64)]) -> Catalog {
+/// A history's ID, parent, cause, beginning and end.
+type Life = (char, Option<char>, Cause, i64, i64);
+
+fn catalog(lives: &[Life]) -> Catalog {
+    Catalog::new(&Local::default(), &histories(lives))
+}
+
+fn histories(lives: &[Life]) -> Remote {
     let (mut remote, id) = (Remote::default(), |letter: char| letter.to_string().repeat(8));
-    for &(letter, parent, cause, began, ended) in histories {
+    for &(letter, parent, cause, began, ended) in lives {
         let history =
             History { id: id(letter), parent: parent.map(id), cause, began: at(began), store: String::new() };
         let record = Record { history, member: "1".into(), ..Record::default() };
@@ -312,7 +348,7 @@ fn catalog(histories: &[(char, Option<char>, Cause, i64, i64)]) -> Catalog {
         }));
         remote.records.push(record);
     }
-    Catalog::new(&Local::default(), &remote)
+    remote
 }
 
 #[test]
@@ -330,6 +366,7 @@ fn only_a_plain_chain_of_histories_needs_no_choice() {
     let restored = |letter, parent, began, ended| (letter, Some(parent), Cause::Restore, began, ended);
     let chain = [first, restored('b', 'a', 60, 70), restored('c', 'a', 80, 90)];
     check(&chain, &[(None, Some("c")), (Some(5), Some("a")), (Some(20), Some("ab")), (Some(65), Some("bc"))]);
+    check(&[first, ('b', Some('a'), Cause::Copy, 60, 70)], &[(None, None), (Some(20), Some("a"))]);
     let drill = restored('b', 'a', 30, 40);
     check(&[first, drill], &[(None, None), (Some(20), Some("a")), (Some(35), None), (Some(45), Some("a"))]);
     check(&[first, drill, restored('c', 'a', 60, 70)], &[(None, Some("c"))]);
@@ -339,6 +376,16 @@ fn only_a_plain_chain_of_histories_needs_no_choice() {
         &[first, ('b', None, Cause::NewStore, 60, 70)],
         &[(None, None), (Some(65), None), (Some(20), Some("a"))],
     );
+}
+
+#[test]
+fn a_drill_is_a_copy_from_the_start_of_its_store() {
+    let mut remote =
+        histories(&[('a', None, Cause::NewStore, 10, 50), ('b', Some('a'), Cause::Restore, 55, 70)]);
+    assert!(Catalog::new(&Local::default(), &remote).choose(None).is_some());
+    let key = "bbbbbbbb/archive/s/1-1/base-1-1-45000.db".to_owned();
+    remote.objects.extend(Object::parse(Entry { key, size: 1, modified: at(56) }));
+    assert!(Catalog::new(&Local::default(), &remote).choose(None).is_none());
 }
 
 #[test]

@@ -30,7 +30,7 @@ request() { # request PATH [OPTION…]
     ip netns exec $switch curl --silent --fail-with-body --noproxy '*' --cacert "$shared/ca.crt" --user "backup:$secret" \
         --aws-sigv4 aws:amz:us-east-1:s3 --header 'x-amz-content-sha256: UNSIGNED-PAYLOAD' "${@:2}" "https://$gateway:8334/$1"
 }
-objects() { request "backups?list-type=2" | grep -oP "(?<=<Key>)[^<]*$1[^<]*"; } # objects PATTERN
+objects() { request "backups?list-type=2" | grep -oP '(?<=<Key>)[^<]*' | grep -e "$1"; } # objects PATTERN
 own() { on "$1" trireme backup --list | awk '/this host/ { print $1 }'; } # own HOST: the ID of its history
 option() { on "$1" sed -i "/s3-age-recipients/d; /^backup:/a\\  $2" /etc/trireme/config.yaml; } # option HOST 'KEY: VALUE'
 isolated() { bridge -n $switch link set dev h1 isolated "$1" && bridge -n $switch link set dev h2 isolated "$1"; }
@@ -115,12 +115,16 @@ step "so does another machine" eval 'on h2 ip link set eth0 address 02:00:00:00:
 cp "$TRIREME_PREVIOUS" "$shared/previous.deb"
 deb=/shared/previous.deb hosts h3
 earlier=(--backup-s3-bucket backups/site-2 "${bucket[@]:2:6}" --backup-keep 2)
+replaced() { # the bucket has two backups of each master, and none of the last release
+    objects 'site-2/.*tar$' | tee "$work/present" && ! grep -Ff "$work/earlier" "$work/present" &&
+        [ "$(grep -o 'h[23].tar' "$work/present" | sort | xargs)" = "h2.tar h2.tar h3.tar h3.tar" ]
+}
 step "h3: the last release uploads" eval 'credentials h3 $secret && join_node h3 trireme init "${earlier[@]}" &&
-    on h3 trireme backup && sleep 1 && on h3 trireme backup && objects site-2/.*/backups/ >$work/earlier'
+    on h3 trireme backup && sleep 1 && on h3 trireme backup && objects "site-2/.*tar$" >$work/earlier'
 step "h3: trireme upgrade" eval 'on h3 dpkg --install /shared/trireme.deb && on h3 trireme upgrade --here'
 step "h2 joins it as a master" eval 'on h2 trireme reset --force && on h2 rm -f /etc/trireme/config.yaml &&
     join_node h2 $(on h3 trireme token create --master) "${earlier[@]}"'
 step "the earlier backups expire, and each master keeps its own" eval 'for host in h3 h2 h3 h2; do on $host trireme backup; done &&
-    until_true 20 eval "! objects site-2 | grep -Ff $work/earlier && [ \$(objects site-2/.*/backups/ | wc -l) = 4 ]"'
+    until_true 20 replaced'
 step "both have the same history, and there is no other" eval '[ "$(own h2)" = "$(own h3)" ] &&
     [ "$(on h3 trireme backup --list | tee /dev/stderr | wc -l)" = 2 ]'

@@ -23,6 +23,8 @@ const XMLNS: &str = "xmlns=\"http://s3.amazonaws.com/doc/2006-03-01/\"";
 const MIN_PART_BYTES: usize = 5 << 20;
 const PAGE: usize = 3;
 
+/// The SHA-256 and the parts of an unfinished upload.
+type Upload = (Option<String>, BTreeMap<u16, Vec<u8>>);
 type Parameters = BTreeMap<String, String>;
 
 #[derive(Clone, Debug)]
@@ -35,8 +37,7 @@ pub(crate) struct Held {
 #[derive(Debug, Default)]
 pub(crate) struct Service {
     pub(crate) objects: BTreeMap<String, Held>,
-    /// The unfinished uploads, with their SHA-256 and parts.
-    pub(crate) uploads: BTreeMap<String, (Option<String>, BTreeMap<u16, Vec<u8>>)>,
+    pub(crate) uploads: BTreeMap<String, Upload>,
     /// The method and key of each request.
     pub(crate) requests: Vec<String>,
     pub(crate) is_locked: bool,
