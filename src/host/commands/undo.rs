@@ -22,7 +22,7 @@ use crate::{
         later::{self, Version},
         object::{Id, is_terminating, text},
         past::{self, Past, Source},
-        plan::plan,
+        plan::{plan, protections, with_protections},
         report,
         state::{Action, Selection, State, Step},
         write,
@@ -174,8 +174,8 @@ fn compare(
         format!("{}  with: {command}\n", report::table(&rows))
     };
     let times = later::times(steps.iter().map(|step| (&step.id, missed[&step.id])).collect());
-    let mut protections = plan(&state, |_| Selection::Included);
-    protections.retain(|step| step.action == Action::Protect);
+    let protections = protections(&state);
+    let planned = with_protections(planned, &protections);
     Findings { planned, missed: times.into_iter().map(group).collect(), protections, refusal }
 }
 
@@ -185,10 +185,16 @@ fn refusal(flags: &UndoFlags, cluster: &Cluster, state: &State) -> Option<String
     let is_idle = |word: &&String| {
         state.past.values().all(|object| cluster.choice(word, object) == Selection::Excluded)
     };
-    match state.past.get(&Id::core("Namespace", namespace)) {
-        None => Some(format!(
-            "the namespace {namespace:?} did not exist at {since:.0}: choose a time between its creation and the mistake"
-        )),
+    let id = Id::core("Namespace", namespace);
+    match state.past.get(&id) {
+        None => {
+            let later = state.last.get(&id).map(|later| text(later, "/metadata/creationTimestamp"));
+            Some(format!(
+                "the namespace {namespace:?} did not exist at {since:.0}: choose a time between its creation{} and the \
+                 mistake",
+                later.map(|time| format!(" ({time})")).unwrap_or_default()
+            ))
+        }
         Some(past) if is_terminating(past) => Some(format!(
             "the namespace {namespace:?} was already being deleted at {since:.0}: choose a time before {}",
             text(past, "/metadata/deletionTimestamp")

@@ -28,9 +28,11 @@ const SERVER_ANNOTATION: &str = "trireme.io/kubelet-server";
 const SERVER_VARIABLE: &str = "KUBERNETES_SERVICE_HOST";
 /// The programs that kubeadm's documentation suggests for holding a virtual IP.
 const ADDRESS_HOLDERS: [&str; 2] = ["kube-vip", "keepalived"];
-/// The ConfigMaps that may name a server. The last is Calico's.
-const CONFIG_MAPS: [&str; 4] =
-    ["kubeadm-config", "cluster-info", "kube-proxy", "kubernetes-services-endpoint"];
+/// The ConfigMap in which Calico has that variable, and its namespaces.
+const CALICO_MAP: &str = "kubernetes-services-endpoint";
+const CALICO_NAMESPACES: [&str; 2] = ["kube-system", "tigera-operator"];
+/// The ConfigMaps that may name a server.
+const CONFIG_MAPS: [&str; 4] = ["kubeadm-config", "cluster-info", "kube-proxy", CALICO_MAP];
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(2);
 const SHARED_ADDRESS: &str = "a load balancer for all masters, whose name is in tls-san";
 
@@ -113,17 +115,17 @@ impl Facts {
     /// Resolves the servers' names, and returns what depends on a single one of `masters`.
     pub(crate) async fn dependents(&self, masters: &[IpAddr]) -> Vec<Dependent> {
         let mut found = Vec::new();
-        let mut resolved = BTreeMap::new();
-        for &master in masters {
-            for client in self.clients(master) {
-                if !resolved.contains_key(&client.host) {
-                    resolved.insert(client.host.clone(), resolve(&client.host).await);
-                }
-                if resolved[&client.host] == BTreeSet::from([master]) {
-                    let ApiClient { host, subject, effect, remedy } = client;
-                    let problem = format!("{subject} only through the master {host}: without it, {effect}");
-                    found.push(Dependent { master, problem, remedy });
-                }
+        let clients =
+            masters.iter().flat_map(|&master| self.clients(master).into_iter().map(move |one| (master, one)));
+        let clients: Vec<_> = clients.collect();
+        let addresses =
+            futures::future::join_all(clients.iter().map(|(_, client)| resolve(&client.host))).await;
+        for ((master, ApiClient { host, subject, effect, remedy }), addresses) in
+            clients.into_iter().zip(addresses)
+        {
+            if addresses == BTreeSet::from([master]) {
+                let problem = format!("{subject} only through the master {host}: without it, {effect}");
+                found.push(Dependent { master, problem, remedy });
             }
         }
         found.into_iter().chain(self.sole_holder(masters)).collect()
@@ -153,7 +155,8 @@ impl Facts {
         })
     }
 
-    /// The DaemonSets and ConfigMaps that set [`SERVER_VARIABLE`].
+    /// The network plug-ins that set [`SERVER_VARIABLE`]. Users' workloads do not count: they must not be able to
+    /// keep a master from leaving.
     fn plugins(&self) -> Vec<ApiClient> {
         let client = |kind: &str, object: &Object, host: &str| ApiClient {
             host: host.into(),
@@ -170,7 +173,10 @@ impl Facts {
         let of_map = |map: &Object| {
             Some(client("ConfigMap", map, map.map_at("data")?.get(SERVER_VARIABLE)?.as_str()?))
         };
-        self.daemon_sets.iter().filter_map(of_set).chain(self.config_maps.iter().filter_map(of_map)).collect()
+        let sets = self.daemon_sets.iter().filter(|set| set.bool_at("spec.template.spec.hostNetwork"));
+        let is_calicos =
+            |map: &&Object| map.name() == CALICO_MAP && CALICO_NAMESPACES.contains(&map.namespace());
+        sets.filter_map(of_set).chain(self.config_maps.iter().filter(is_calicos).filter_map(of_map)).collect()
     }
 
     /// The kubelets that Trireme did not set up, by server.
@@ -347,11 +353,12 @@ mod tests {
     async fn a_network_plugin_may_name_the_master() {
         let mut facts = cluster("10.0.0.100");
         let containers = json!([{}, {"env": [{"name": SERVER_VARIABLE, "value": FIRST}]}]);
-        let spec = json!({"spec": {"template": {"spec": {"containers": containers}}}});
-        facts.daemon_sets.push(object("kube-system", "cilium", spec));
-        facts.config_maps.push(object("calico", CONFIG_MAPS[3], json!({"data": {SERVER_VARIABLE: FIRST}})));
-        check(&facts, &["DaemonSet kube-system/cilium", "ConfigMap calico/kubernetes-services-endpoint"])
-            .await;
+        for (namespace, is_plugin) in [("kube-system", true), ("shop", false)] {
+            let pod = json!({"spec": {"hostNetwork": is_plugin, "containers": containers}});
+            facts.daemon_sets.push(object(namespace, "cilium", json!({"spec": {"template": pod}})));
+            facts.config_maps.push(object(namespace, CALICO_MAP, json!({"data": {SERVER_VARIABLE: FIRST}})));
+        }
+        check(&facts, &["DaemonSet kube-system/cilium", "ConfigMap kube-system/kubernetes-services"]).await;
     }
 
     #[tokio::test]

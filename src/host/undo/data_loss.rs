@@ -32,10 +32,7 @@ pub(super) fn caused_by(past: &Value, state: &State) -> Option<Loss> {
     let id = Id::of(past);
     let claims = match id.builtin() {
         "StatefulSet" => scaled_away(past, replicas(past), state),
-        "HorizontalPodAutoscaler" => {
-            let set = state.present(&Id::of_owner(&past["spec"]["scaleTargetRef"]))?;
-            scaled_away(set, past["spec"]["maxReplicas"].as_i64()?, state)
-        }
+        "HorizontalPodAutoscaler" => autoscaled_away(past, state),
         _ => Vec::new(),
     };
     if !claims.is_empty() {
@@ -78,6 +75,18 @@ fn scaled_away<'a>(set: &Value, count: i64, state: &'a State) -> Vec<&'a str> {
     let templates = items(set, "/spec/volumeClaimTemplates");
     let is_deleted = |claim: &&Id| templates.iter().filter_map(|one| ordinal(claim, one)).any(is_removed);
     claims(state).filter(is_deleted).map(|claim| claim.name.as_str()).collect()
+}
+
+/// The claims that may be deleted once the past autoscaler `scaler` is in force. Its StatefulSet may be reverted
+/// with it.
+fn autoscaled_away<'a>(scaler: &Value, state: &'a State) -> Vec<&'a str> {
+    let minimum = |scaler: &Value| scaler["spec"]["minReplicas"].as_i64().unwrap_or(1);
+    let is_lowered = state.present(&Id::of(scaler)).is_none_or(|live| minimum(scaler) < minimum(live));
+    let count =
+        if is_lowered { minimum(scaler) } else { scaler["spec"]["maxReplicas"].as_i64().unwrap_or(1) };
+    let target = Id::of_owner(&scaler["spec"]["scaleTargetRef"]);
+    let sets = state.present(&target).into_iter().chain(state.past.get(&target));
+    sets.map(|set| scaled_away(set, count, state)).max_by_key(Vec::len).unwrap_or_default()
 }
 
 fn claims(state: &State) -> impl Iterator<Item = &Id> {

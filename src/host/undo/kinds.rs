@@ -50,7 +50,12 @@ struct Fields {
 }
 
 /// Fields that the cluster regenerates for a recreated object. An existing object keeps its current values.
-const GENERATED_FIELDS: [Fields; 7] = [
+const GENERATED_FIELDS: [Fields; 8] = [
+    Fields {
+        kind: "CronJob",
+        when: |_| true,
+        pointers: &["/metadata/annotations/trireme.io~1schedule-changed-at"],
+    },
     Fields {
         kind: "Deployment",
         when: |_| true,
@@ -141,6 +146,11 @@ pub(super) fn rank(id: &Id) -> usize {
     let place = |kind: &str| RESTORE_ORDER.iter().position(|listed| *listed == kind);
     let kind = if id.builtin().is_empty() { CUSTOM } else { id.builtin() };
     place(kind).or(place("")).unwrap_or_default()
+}
+
+/// Whether writing an object may make a controller remove pods.
+pub(super) fn may_remove_pods(id: &Id) -> bool {
+    rank(id) >= rank(&Id::core("ReplicationController", "")) && id.builtin() != "ResourceQuota"
 }
 
 /// Prepares the object `past` to be created again. Its owner references are left out and are restored later.

@@ -1,5 +1,7 @@
 //! A pure function that compares past and live objects, and plans the steps that undo the difference.
 
+use std::collections::BTreeMap;
+
 use serde_json::Value;
 
 use super::{
@@ -35,6 +37,26 @@ pub(crate) fn plan(state: &State, choice: impl Fn(&Id) -> Selection) -> Vec<Step
     }
     steps.sort_by_key(|step| (step.action != Action::Protect, kinds::rank(&step.id)));
     steps
+}
+
+/// The protections of all data that are about to be deleted, whatever is selected and whenever their deletion
+/// began. Any write may end the pod that holds such a claim.
+pub(crate) fn protections(state: &State) -> Vec<Step> {
+    let is_ending = |(id, claim): &(&Id, &Value)| {
+        id.builtin() == CLAIM && state.present(id).is_none() && !kinds::is_regenerated(claim, None)
+    };
+    let of_live =
+        state.live.iter().filter(is_ending).filter_map(|(_, claim)| volumes::protection_of(claim, state));
+    let all = plan(state, |_| Selection::Included).into_iter().chain(of_live);
+    let all = all.filter(|step| step.action == Action::Protect).map(|step| (step.id.clone(), step));
+    all.collect::<BTreeMap<_, _>>().into_values().collect()
+}
+
+/// Puts the missing `protections` in front of a plan that writes anything.
+pub(crate) fn with_protections(steps: Vec<Step>, protections: &[Step]) -> Vec<Step> {
+    let writes = steps.iter().any(|step| step.action != Action::Skip);
+    let is_missing = |one: &&Step| writes && steps.iter().all(|step| step.id != one.id);
+    [protections.iter().filter(is_missing).cloned().collect(), steps].concat()
 }
 
 /// The steps for one past object.

@@ -53,6 +53,11 @@ fn protection(id: &Id, user: &Value, state: &State) -> Option<Step> {
     Some(Step::new(storage, Action::Protect, detail))
 }
 
+/// The step that keeps the volume of a live claim.
+pub(super) fn protection_of(claim: &Value, state: &State) -> Option<Step> {
+    protection(&Id::core(VOLUME, text(claim, VOLUME_NAME)), claim, state)
+}
+
 /// The node that has the directory of a volume of the provisioner `trireme.io/local`.
 pub(super) fn local_node(volume: &Value) -> Option<&str> {
     use meta::rules::storage::{HOSTNAME, LOCAL_PROVISIONER, PROVISIONED_BY};

@@ -45,6 +45,9 @@ pub(crate) async fn perform(
         let outcome = match step.action {
             _ if !has_namespace => Err("its namespace is not back".into()),
             Action::Protect => writer.protect(&step.past).await,
+            _ if !writer.unprotected.is_empty() && kinds::may_remove_pods(&step.id) => {
+                Err("not written: it may remove a pod that keeps a volume from being deleted".into())
+            }
             _ => writer.restore(step).await,
         };
         has_namespace &=

@@ -130,6 +130,9 @@ step "the printed command restores the policy; a new pod has the data" eval 'fol
 step "the urgent command keeps the data, and undo does the rest" eval 'k delete pvc data-db-0 --wait=false &&
     says URGENT undo --since "$before" --dry-run && follow "kubectl patch.*" && policy Retain &&
     says "1 object is back" undo --since "$before" --yes && has_data && follow "kubectl patch.*" && policy Delete'
+step "a revert of the set alone retains the volume first" eval 'k delete pvc data-db-0 --wait=false && k label statefulset/db a=b &&
+    says "protect +persistentvolume/$volume" undo --since "$before" --yes statefulset/db && policy Retain &&
+    says "1 object is back" undo --since "$before" --yes && has_data && follow "kubectl patch.*" && policy Delete'
 
 step "the set grows, the leader changes, work ends and is pruned" eval 'k scale statefulset/db --replicas=2 &&
     k annotate --overwrite endpoints/db leader=db-1 && k exec job/late -- touch /dev/shm/end && k wait --for=condition=Complete job/late &&
@@ -142,7 +145,8 @@ step "named objects are written" eval 'undo --since "$before" --yes run/payout e
 step "a Secret that was created and deleted since is listed" eval 'k create secret generic brief --from-literal a=b &&
     k delete secret brief && says "restore +secret/brief" undo --since "$before" --dry-run'
 step "the printed command brings it back" eval 'follow "trireme undo.*secret/brief.*" --yes && is secret/brief .data.a Yg=='
-step "a time before the namespace lists later ones" eval 'refused "did not exist" undo --since "$early" --yes && grep "with: " "$work/refused"'
+step "a time before the namespace lists later ones" eval 'k delete secret brief && refused "its creation (20" undo --since "$early" --yes &&
+    grep "with: .*secret/brief" "$work/refused"'
 
 before=$(now)
 step "the set is deleted with its claims while a pod is slow to stop" eval 'k exec db-0 -- touch /data/slow && k delete statefulset db &&

@@ -85,6 +85,8 @@ fn changes_made_by_the_cluster_are_not_reverted() {
     let revision =
         "metadata: {uid: new, annotations: {deployment.kubernetes.io/revision: '2'}}, status: {replicas: 1}";
     check(&["apps/v1/Deployment a"], &[&format!("apps/v1/Deployment a {revision}"), "Secret new"], &[]);
+    let stamped = "batch/v1/CronJob a metadata: {annotations: {trireme.io/schedule-changed-at: now}}";
+    check(&["batch/v1/CronJob a"], &[stamped], &[]);
     check(&["Service a spec: {clusterIP: 10.0.0.1}"], &["Service a spec: {clusterIP: 10.0.0.2}"], &[]);
     check(
         &["Service a spec: {clusterIP: None}"],

@@ -60,6 +60,24 @@ fn a_claim_that_was_terminating_already_is_kept_when_named() {
 }
 
 #[test]
+fn any_write_protects_all_claims_that_are_being_deleted() {
+    let (deleting, web) = (volume("Delete", "a"), "apps/v1/Deployment web");
+    // The claim was terminating at the given time already, or was created since.
+    for past in [&[ENDING, web][..], &[web]] {
+        let state = state(past, &[ENDING, &deleting]);
+        let all = protections(&state);
+        let only = |kind| plan(&state, |id| if id.kind == kind { Included } else { Selection::Excluded });
+        let steps = lines(&with_protections(only("Deployment"), &all));
+        assert!(steps.len() == 2 && steps[0].starts_with(PROTECT), "{steps:?}");
+        assert!(with_protections(only("Secret"), &all).is_empty());
+    }
+    let state = state(&[CLAIM_A], &[ENDING, &deleting]);
+    assert_eq!(with_protections(plan(&state, |_| Included), &protections(&state)).len(), 2);
+    let removes = |object| kinds::may_remove_pods(&objects(&[object]).pop_first().unwrap().0);
+    assert_eq!([web, "x.io/v1/Database a", "Secret a", CLAIM_A].map(removes), [true, true, false, false]);
+}
+
+#[test]
 fn the_last_policy_and_the_directory_decide_about_a_deleted_volume() {
     let [retained, deleting] = ["Retain", "Delete"].map(|policy| volume(policy, "a"));
     let with_last = |past: &str, last: &str| State { last: objects(&[last]), ..state(&[CLAIM_A, past], &[]) };
@@ -164,10 +182,27 @@ fn a_scale_down_that_deletes_claims_is_marked_and_needs_a_name() {
         Included,
         &[&format!("Skip statefulset.apps/db {mark} data-db-2.")],
     );
-    let scaler = "autoscaling/v2/HorizontalPodAutoscaler h spec: {maxReplicas: 2, \
-        scaleTargetRef: {apiVersion: apps/v1, kind: StatefulSet, name: db}}";
-    let expect = format!("Skip horizontalpodautoscaler.autoscaling/h {mark} data-db-2.");
-    begins(&with_claims(scaler, &three), Included, &[&expect]);
+}
+
+#[test]
+fn an_autoscaler_that_may_delete_claims_needs_a_name() {
+    let scaler = |min: u8, max: u8| {
+        format!(
+            "autoscaling/v2/HorizontalPodAutoscaler h spec: {{minReplicas: {min}, maxReplicas: {max}, \
+             scaleTargetRef: {{apiVersion: apps/v1, kind: StatefulSet, name: db}}}}"
+        )
+    };
+    let [deleting, retaining] = ["Delete", "Retain"].map(|policy| stateful_set(policy, "replicas: 3"));
+    let action = |past: &[&str], set: &str, live: &str| {
+        let state = state(past, &[set, live, "PersistentVolumeClaim data-db-2"]);
+        plan(&state, |_| Included).pop().unwrap().action
+    };
+    assert_eq!(action(&[&scaler(1, 2)], &deleting, &scaler(1, 5)), Action::Skip);
+    assert_eq!(action(&[&scaler(1, 4)], &deleting, &scaler(1, 5)), Action::Revert);
+    assert_eq!(action(&[&scaler(1, 5)], &deleting, &scaler(3, 5)), Action::Skip);
+    assert_eq!(action(&[&scaler(1, 5)], &deleting, "Secret a"), Action::Skip);
+    assert_eq!(action(&[&scaler(1, 2)], &retaining, &scaler(1, 5)), Action::Revert);
+    assert_eq!(action(&[&scaler(1, 2), &deleting], &retaining, &scaler(1, 5)), Action::Skip);
 }
 
 #[test]
