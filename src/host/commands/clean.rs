@@ -26,6 +26,7 @@ use crate::{
         disks, exec, files, firewall, kernel,
         mounts::Mounts,
         node,
+        runtime::ARCHIVE_DIR,
         set_aside::SetAside,
     },
     status,
@@ -187,6 +188,8 @@ fn pod_logs(host: &Host) -> PathBuf {
 /// Sets aside or deletes the host's files. Returns notes on what stays.
 fn remove_files(leaving: &Leaving, volumes: Volumes) -> Result<String> {
     let host = &leaving.setup.host;
+    // On a full disk, this makes room for what is set aside.
+    files::remove(Path::new(ARCHIVE_DIR))?;
     let mut aside = SetAside::begin("reset")?;
     if host.role == Role::Master && leaving.departure.keeps_store() {
         set_aside(host, &mut aside).map_err(|error| {

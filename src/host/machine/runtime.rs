@@ -18,7 +18,7 @@ use crate::{
 pub(crate) use findings::Findings;
 
 /// Where the archives of the pause and DNS images are kept.
-const ARCHIVE_DIR: &str = "/var/lib/trireme/images";
+pub(crate) const ARCHIVE_DIR: &str = "/var/lib/trireme/images";
 
 /// The names of those images, and of their archives.
 const BUILT_IN: [(&str, &str); 2] = [(images::PAUSE, "pause.tar"), (images::DNS, "dns.tar")];
