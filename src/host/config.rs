@@ -15,6 +15,7 @@ pub(crate) mod options;
 pub(crate) mod own_address;
 mod parse_error;
 pub(crate) mod previous_cluster;
+pub(crate) mod recovering;
 pub(crate) mod registries;
 pub(crate) mod request;
 pub(crate) mod settings;

@@ -119,11 +119,11 @@ impl StoreClient {
         Ok(())
     }
 
-    /// Removes a member. Returns `false`, without removing it, if it is the last one.
+    /// Removes a member. Returns `false`, without removing it, if it is the last voter.
     pub(crate) async fn remove(&mut self, address: IpAddr) -> Result<bool> {
         let members = self.members().await?;
         let Some(member) = find(&members, address) else { return Ok(true) };
-        if members.len() == 1 {
+        if members.iter().all(|other| other.is_learner || other.id == member.id) {
             return Ok(false);
         }
         let answer =

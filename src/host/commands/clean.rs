@@ -15,7 +15,7 @@ use crate::{
     cluster::{api::connect_to, nodes},
     config::{
         components::{API_PORT, Host, Role, url},
-        leaving::{Departure, Leaving},
+        leaving::{Departure, Leaving, Volumes},
         obstacles, previous_cluster, request,
         setup::Setup,
         sources::CONFIG,
@@ -42,13 +42,6 @@ const MANAGED_FILES: [&str; 3] =
 /// Timeout for deleting this master's Node through another master.
 const DELETE_NODE_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// What becomes of the local volumes, unless they have a disk of their own.
-#[derive(Clone, Copy, Eq, PartialEq)]
-pub(crate) enum Volumes {
-    Keep,
-    Delete,
-}
-
 /// Fails if the host's files could not be deleted after its pods have stopped. Changes nothing.
 pub(crate) fn check(setup: &Setup) -> Result<()> {
     let mounts = Mounts::read()?.without_those_below(&cleanup::volume_folders(&setup.host.paths.kubelet)?);
@@ -56,7 +49,7 @@ pub(crate) fn check(setup: &Setup) -> Result<()> {
 }
 
 /// Stops the components and pods on this host and deletes their data. Returns notes on what is left.
-pub(crate) fn clean(leaving: &Leaving, volumes: Volumes, steps: &Steps, handle: &Handle) -> Result<String> {
+pub(crate) fn clean(leaving: &Leaving, steps: &Steps, handle: &Handle) -> Result<String> {
     let setup = &leaving.setup;
     // A full disk must not prevent a reset, which frees space.
     let _ = leaving.write();
@@ -77,7 +70,7 @@ pub(crate) fn clean(leaving: &Leaving, volumes: Volumes, steps: &Steps, handle: 
         }
         firewall::close(setup.cluster.settings.pod_network)
     })?;
-    notes += &steps.step("files", |_| remove_files(leaving, volumes))?;
+    notes += &steps.step("files", |_| remove_files(leaving))?;
     if Path::new(BACKUP_DIR).exists() {
         notes +=
             &format!("\n{BACKUP_DIR} stays, with the files of the control plane from before the takeover.");
@@ -128,7 +121,7 @@ fn remove_pods(setup: &Setup) -> Result<String> {
 
 /// Deletes this master's Node through another master. Returns `false` if the operator must delete it, as for
 /// a worker, which is not permitted to.
-async fn delete_node(Leaving { setup, departure }: &Leaving) -> bool {
+async fn delete_node(Leaving { setup, departure, .. }: &Leaving) -> bool {
     match departure {
         Departure::Worker => return false,
         // The last master's Node is deleted with the cluster, and a copy has none of its own.
@@ -186,7 +179,7 @@ fn pod_logs(host: &Host) -> PathBuf {
 }
 
 /// Sets aside or deletes the host's files. Returns notes on what stays.
-fn remove_files(leaving: &Leaving, volumes: Volumes) -> Result<String> {
+fn remove_files(leaving: &Leaving) -> Result<String> {
     let host = &leaving.setup.host;
     // On a full disk, this makes room for what is set aside.
     files::remove(Path::new(ARCHIVE_DIR))?;
@@ -207,7 +200,7 @@ fn remove_files(leaving: &Leaving, volumes: Volumes) -> Result<String> {
     if !(Path::new(BACKUP_DIR).exists() || !host.is_node() && static_pods::has_kubelet()) {
         request::remove_added_flags()?;
     }
-    let (cleanup, has_volumes) = plan(host, volumes, Mounts::read()?)?;
+    let (cleanup, has_volumes) = plan(host, leaving.volumes, Mounts::read()?)?;
     cleanup.delete()?;
     let mut notes = aside.finish()?.map(|sentence| format!("\n{sentence}")).unwrap_or_default();
     files::remove(Path::new(HOST_FILE))?;

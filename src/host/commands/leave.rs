@@ -17,13 +17,10 @@ use crate::{
         api::{connect, endpoint},
         membership, nodes,
     },
-    commands::{
-        clean::{self, Volumes},
-        reset,
-    },
+    commands::{clean, reset},
     config::{
         components::{Role, host_of, is_master_address},
-        leaving::{Departure, Leaving},
+        leaving::{Departure, Leaving, Volumes},
         own_address,
         setup::Setup,
     },
@@ -48,9 +45,7 @@ pub struct LeaveFlags {
 /// Removes the host from the cluster. Returns the message for the operator.
 pub(crate) fn leave(flags: &LeaveFlags, steps: &Steps, handle: &Handle) -> Result<String> {
     let leaving = Leaving::read().map_or_else(|| depart(flags, steps, handle), Ok)?;
-    // A master's local volumes may be needed after a restore, and backups do not include them.
-    let volumes = if leaving.departure == Departure::Worker { Volumes::Delete } else { Volumes::Keep };
-    let notes = clean::clean(&leaving, volumes, steps, handle)?;
+    let notes = clean::clean(&leaving, steps, handle)?;
     Ok(format!("\n{} has left the cluster.{notes}\n", leaving.setup.host.name))
 }
 
@@ -76,11 +71,12 @@ fn depart(flags: &LeaveFlags, steps: &Steps, handle: &Handle) -> Result<Leaving>
         })?;
     }
     if !is_master {
-        return Ok(Leaving { setup, departure: Departure::Worker });
+        return Ok(Leaving { setup, departure: Departure::Worker, volumes: Volumes::Delete });
     }
     match steps.step("remove the store member", |_| handle.block_on(membership::leave(&setup)))? {
         Departure::Last => Err(last_master_error()),
-        departure => Ok(Leaving { setup, departure }),
+        // A master's local volumes may be needed after a restore, and backups do not include them.
+        departure => Ok(Leaving { setup, departure, volumes: Volumes::Keep }),
     }
 }
 
@@ -94,10 +90,10 @@ async fn check_may_leave(setup: &Setup) -> Result<bool> {
             error.with_cause()
         ))
     })?;
-    if membership::own_member(setup, &members).is_none() {
+    let Some(own_id) = membership::own_member(setup, &members).map(|member| member.id) else {
         return Ok(false);
-    }
-    if members.len() < 2 {
+    };
+    if !members.iter().any(|member| !member.is_learner && member.id != own_id) {
         return Err(last_master_error());
     }
     let (own, endpoint) = (setup.host.address, endpoint(config)?);

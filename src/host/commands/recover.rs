@@ -5,13 +5,11 @@
 //! - A second run finishes an interrupted one, although the store then has a majority of one.
 
 use std::{
-    fs,
     net::IpAddr,
     path::Path,
     process::{Child, Command, Stdio},
 };
 
-use admin::Mode;
 use futures::future::join_all;
 use nix::{
     sys::{
@@ -33,13 +31,12 @@ use crate::{
     config::{
         components::{COMPONENTS, Master, Role, host_of},
         obstacles, own_address,
+        recovering::Recovering,
         setup::Setup,
     },
     machine::{exec, files, kernel, set_aside::SetAside},
 };
 
-/// The record of an unfinished recovery. It holds the virtual IP that this master takes, if there is one.
-pub(crate) const UNFINISHED_FILE: &str = "/var/lib/trireme/recovering";
 /// The free space that the store needs beside its copy.
 const SPARE_BYTES: u64 = 64 << 20;
 
@@ -70,10 +67,15 @@ pub(crate) fn recover(flags: &RecoverFlags, steps: &Steps, handle: &Handle) -> R
         let what =
             "The cluster continues with this master's data only: writes that have not reached it are lost.";
         reset::confirm(what, flags.force)?;
-        let record = virtual_ip.map(|address| address.to_string()).unwrap_or_default();
-        admin::write(Path::new(UNFINISHED_FILE), &record, Mode::Public)?;
-        // After a failure the master runs as before, so that returning masters can form a majority with it.
-        rewrite_store(&setup, &mut aside, steps, handle).inspect_err(|_| drop(setup.start()))?;
+        // Until the store is rewritten, a failure lets the master run as before.
+        stop_and_copy(&setup, virtual_ip, &mut aside, steps).inspect_err(|_| drop(setup.start()))?;
+        let force = |progress: &mut StepProgress| force_new_cluster(&setup, progress, handle);
+        steps.step("create a one-member store", force).map_err(|error| {
+            let (why, aside) = (error.with_cause(), aside.sentence().unwrap_or_default());
+            Error::Refused(format!(
+                "{why}. This master stays stopped: run trireme recover again, or restore. {aside}"
+            ))
+        })?;
     }
     setup.cluster.masters = vec![Master { name: setup.host.name.clone(), address: setup.host.address }];
     setup.cluster.virtual_address = virtual_ip;
@@ -81,7 +83,7 @@ pub(crate) fn recover(flags: &RecoverFlags, steps: &Steps, handle: &Handle) -> R
     steps.step("start", |_| kernel::prepare().and_then(|()| setup.start()))?;
     let joining = init::bootstrap_cluster(&setup, &endpoint, &[], steps, handle)?;
     let aside = aside.finish()?.unwrap_or_default();
-    files::remove(Path::new(UNFINISHED_FILE))?;
+    Recovering::finish()?;
     Ok(format!(
         "{joining}\n{aside}\nA former master that comes back stops when it reaches this one: run trireme reset there, and \
          join it again. For one that does not come back, run trireme remove HOST here.\n"
@@ -106,7 +108,7 @@ fn check_host(setup: &Setup, handle: &Handle) -> Result<()> {
 /// The virtual IP after the recovery. An endpoint that is the address of a lost master becomes one.
 fn virtual_ip(setup: &Setup, endpoint: &str) -> Result<Option<IpAddr>> {
     let host: Option<IpAddr> = host_of(endpoint).and_then(|host| host.parse().ok());
-    let recorded = fs::read_to_string(UNFINISHED_FILE).ok().and_then(|text| text.parse().ok());
+    let recorded = Recovering::read(setup).and_then(|record| record.virtual_ip);
     if recorded.is_some() && recorded == host {
         return Ok(recorded);
     }
@@ -126,13 +128,13 @@ fn others(setup: &Setup) -> impl Iterator<Item = &Master> {
 async fn check_quorum_lost(setup: &Setup) -> Result<bool> {
     // A majority that is too slow for this has other masters that run, which the second check finds.
     if let Ok(Ok((_, members))) = timeout(membership::PROBE_TIMEOUT, membership::majority(setup)).await {
-        let is_begun = Path::new(UNFINISHED_FILE).exists();
+        let is_begun = Recovering::read(setup).is_some();
         let is_stopped = membership::status(setup, setup.host.address).await.is_none();
         let why = match membership::own_member(setup, &members) {
             Some(_) if is_begun && members.len() == 1 => return Ok(true),
             Some(_) if is_begun && is_stopped => {
-                "the others are back. An interrupted recovery may have rewritten this master's store, so do not start \
-                 it: run trireme reset here, and join again"
+                "the others are back. An interrupted recovery may have rewritten this master's store, so it does not \
+                 start: run trireme reset here, and join again"
                     .to_owned()
             }
             Some(_) => "there is nothing to recover from".to_owned(),
@@ -191,17 +193,21 @@ pub(crate) fn size(folder: &Path) -> u64 {
     files::entries(folder).unwrap_or_default().iter().map(|entry| of_entry(entry)).sum()
 }
 
-fn rewrite_store(setup: &Setup, aside: &mut SetAside, steps: &Steps, handle: &Handle) -> Result<()> {
+/// Stops the store, sets aside a copy, and records that the store is about to be rewritten.
+fn stop_and_copy(
+    setup: &Setup,
+    virtual_ip: Option<IpAddr>,
+    aside: &mut SetAside,
+    steps: &Steps,
+) -> Result<()> {
     steps.step("stop", |_| {
         // A master whose files were put back after a reset has no unit yet.
         let has_unit = exec::output("systemctl", &["cat", setup.unit()])?.success;
         if has_unit { exec::run("systemctl", &["stop", setup.unit()]).map(drop) } else { Ok(()) }
     })?;
-    steps.step("set aside a copy of the store", |_| aside.copy_store(&setup.host.paths.store))?;
-    let forced =
-        steps.step("create a one-member store", |progress| force_new_cluster(setup, progress, handle));
-    forced.map_err(|error| {
-        Error::Refused(format!("{}. {}", error.with_cause(), aside.sentence().unwrap_or_default()))
+    steps.step("set aside a copy of the store", |_| {
+        aside.copy_store(&setup.host.paths.store)?;
+        Recovering::begin(setup, virtual_ip)
     })
 }
 

@@ -4,19 +4,24 @@
 //! - A store that may be the last or the newest copy is set aside with its keys, and local volumes stay.
 //! - A copy of a host changes nothing in the cluster.
 
-use std::io::{IsTerminal, Write};
+use std::{
+    io::{IsTerminal, Write},
+    path::Path,
+};
 
 use tokio::runtime::Handle;
 
 use crate::{
     Error, Result, Steps,
     cluster::{copies::Verdict, membership},
-    commands::clean::{self, Volumes},
+    commands::clean,
     config::{
         components::Role,
-        leaving::{Departure, Leaving},
-        own_address,
+        leaving::{Departure, Leaving, Volumes},
+        options::Options,
+        own_address, previous_cluster,
         setup::Setup,
+        unfinished::Job,
     },
 };
 
@@ -31,7 +36,7 @@ pub struct ResetFlags {
 /// Resets the host. Returns the message for the operator.
 pub(crate) fn reset(flags: &ResetFlags, steps: &Steps, handle: &Handle) -> Result<String> {
     let leaving = Leaving::read().map_or_else(|| depart(flags.force, steps, handle), Ok)?;
-    let notes = clean::clean(&leaving, Volumes::Keep, steps, handle)?;
+    let notes = clean::clean(&Leaving { volumes: Volumes::Keep, ..leaving }, steps, handle)?;
     Ok(format!("\nThis host no longer belongs to a cluster.{notes}\n"))
 }
 
@@ -43,7 +48,7 @@ fn depart(force: bool, steps: &Steps, handle: &Handle) -> Result<Leaving> {
     let setup = match Setup::read() {
         Err(error) if Setup::exists() && !force => return Err(error),
         // `host.json` was not written yet, or is unreadable.
-        read => read.or_else(|_| Setup::infer())?,
+        read => read.or_else(|_| infer())?,
     };
     let verdict =
         steps.step("checks", |_| clean::check(&setup).map(|()| own_address::examine(&setup, handle)))?;
@@ -54,11 +59,27 @@ fn depart(force: bool, steps: &Steps, handle: &Handle) -> Result<Leaving> {
             if matches!(verdict, Verdict::Copy(_)) { Departure::Copy } else { Departure::CopyOfRunning }
         }
         Verdict::Original | Verdict::Unknown => {
-            confirm(&loss(&setup), force)?;
+            let is_restoring = Path::new(previous_cluster::UNFINISHED_RESTORE).exists();
+            let hint = " A restore is unfinished: trireme restore --roll-back takes it back instead.";
+            confirm(&(loss(&setup) + if is_restoring { hint } else { "" }), force)?;
             remove_member(&setup, force, steps, handle)?
         }
     };
-    Ok(Leaving { setup, departure })
+    Ok(Leaving { setup, departure, volumes: Volumes::Keep })
+}
+
+/// The setup of a host without a readable `host.json`. An `init` or `join` that was killed early has no units either.
+fn infer() -> Result<Setup> {
+    let mut setup = Setup::infer()?;
+    let is_begun = |command| Job::new(&[command], &Options::default()).is_begun_with_any_options();
+    if !Setup::exists() && (is_begun("init") || is_begun("join")) {
+        let has = |file| setup.host.paths.config.join(file).exists();
+        // A kubelet that has run is not that of this command.
+        let is_node = has("bootstrap-kubelet.conf") && !has("kubelet.conf");
+        let role = if is_node && !has("pki/ca.key") { Role::Worker } else { Role::Master };
+        (setup.host.role, setup.host.node) = (role, is_node);
+    }
+    Ok(setup)
 }
 
 fn remove_member(setup: &Setup, force: bool, steps: &Steps, handle: &Handle) -> Result<Departure> {

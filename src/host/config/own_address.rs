@@ -23,6 +23,7 @@ use crate::{
         components::{API_PORT, Host, Role},
         leaving::Leaving,
         options::Options,
+        recovering::Recovering,
         setup::Setup,
         units::Unit,
     },
@@ -70,6 +71,9 @@ fn check_master(setup: &Setup, is_kubelet: bool, handle: &Handle) -> Result<()> 
     if let Some(loss) = lost_message(&setup.host) {
         return Err(Error::Refused(format!("{loss}: {REMEDY}")));
     }
+    if !is_kubelet {
+        Recovering::check_start(setup)?;
+    }
     check_membership(setup, MEMBERSHIP_TIMEOUT, handle)
 }
 
@@ -99,7 +103,7 @@ fn halt(setup: &Setup, reason: Error) -> Error {
     tracing::error!("{reason}");
     // Units that this host does not have make systemctl fail.
     let _ = exec::output("systemctl", &["stop", KEEPALIVED_UNIT, HAPROXY_UNIT]);
-    let mut own = vec!["stop", "--no-block"];
+    let mut own = vec!["stop"];
     own.extend(Unit::of(&setup.host).iter().map(|unit| unit.name()));
     if setup.host.node && copies::kubelet_runs() {
         let _ = exec::output("systemctl", &["stop", Unit::MasterKubelet.name()]);

@@ -11,8 +11,8 @@ copy() { # copy ORIGINAL HOST [MACHINE-ID]: boots a copy with its own name and a
         echo "$2" >"$work/$2/upper/etc/hostname" && echo "$id" >"$work/$2/upper/etc/machine-id" && boot "$2"
 }
 
-says() { # says HOST UNIT: the journal and doctor of a copy say what it is
-    until_true 40 eval "on $1 journalctl -b -u $2 | grep 'is a copy of the host'" && refused "is a copy of" on "$1" trireme doctor
+says() { # says HOST: the journal and doctor of a copy say what it is
+    until_true 40 eval "on $1 journalctl -b -u trireme -u kubelet | grep 'is a copy of the host'" && refused "is a copy of" on "$1" trireme doctor
 }
 
 at() { # at NODE HOST: the Node is Ready, and has the address of that host
@@ -24,7 +24,7 @@ idle() { # idle HOST: it runs no pod
 }
 
 stopped() { # stopped HOST
-    ! on "$1" systemctl is-active trireme kubelet trireme-keepalived | grep -vx -e inactive -e failed
+    ! on "$1" systemctl is-active trireme kubelet trireme-keepalived | grep -vx inactive
 }
 
 whole() { # both masters are members, and all Nodes are where they were
@@ -42,12 +42,12 @@ step "a pod on h3" eval 'k run only --image=trireme.local/pause:1 --command -- s
 
 step "h4 is a copy of the worker, with the same machine ID" copy h3 h4
 step "h5 is a copy of a master, with another" copy h2 h5 55555555555555555555555555555555
-step "the master's copy says so, and stops" eval 'says h5 trireme && until_true 10 stopped h5'
+step "the master's copy says so, and stops" eval 'says h5 && until_true 10 stopped h5'
 for command in "leave --force" "remove h1" "recover --force" move; do
     step "trireme $command is refused there" refused "is a copy of the host h2" on h5 trireme $command
 done
 step "its reset cleans only itself" eval 'on h5 trireme reset --force | grep "was a copy of h2" && on h5 test ! -e /etc/kubernetes/pki'
-step "the worker's copy says so, and runs no pod" eval 'says h4 kubelet && idle h4'
+step "the worker's copy says so, and runs no pod" eval 'says h4 && idle h4'
 step "doctor on a master names it" until_true 20 refused "${address[h4]} is a copy of" on h1 trireme doctor
 for command in "leave --force" move; do
     step "trireme $command is refused there" refused "is a copy of the host h3" on h4 trireme $command
@@ -57,5 +57,5 @@ step "the cluster is whole" whole
 step "the worker gets another machine ID, and goes on" eval 'new_id h3 && until_true 40 eval "! idle h3" && renews h3'
 step "the copy has not used the gap" eval 'idle h4 && at h3 h3'
 step "the worker is lost, and trireme move lets the copy replace it" eval 'lose_power h3 && on h4 trireme move && until_true 30 at h3 h4'
-step "the former worker comes back, and gives way" eval 'boot h3 && says h3 kubelet && idle h3 && at h3 h4'
+step "the former worker comes back, and gives way" eval 'boot h3 && says h3 && idle h3 && at h3 h4'
 step "its reset leaves the Node" eval 'on h3 trireme reset --force >"$work/output" && ! grep "delete node" "$work/output" && renews h3'

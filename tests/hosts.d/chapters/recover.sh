@@ -10,7 +10,7 @@ cable() { # cable HOST nomaster | cable HOST master br0
 
 stopped() { # stopped HOST: it says why, and neither restarts nor holds the virtual IP
     on "$1" journalctl -b -u trireme -u kubelet | grep "recovered or restored without it" &&
-        ! on "$1" systemctl is-active trireme kubelet trireme-keepalived | grep -vx -e inactive -e failed &&
+        ! on "$1" systemctl is-active trireme kubelet trireme-keepalived | grep -vx inactive &&
         ! on "$1" ip address | grep -w $endpoint
 }
 
@@ -30,6 +30,8 @@ step "it has left" eval 'refused "not found" k get node h3 && on h3 test ! -e /e
 step "h3 joins again" eval 'join_node h3 $master && k create configmap before && until_true 30 on h1 grep -w h3 /etc/trireme/host.json'
 
 step "h1 is cut off, and the others go on" eval 'cable h1 nomaster && until_true 30 writes h2 --request-timeout=2s'
+step "a half-recovered master does not start" eval 'killed_after "set aside a copy" h1 trireme recover --force &&
+    on h1 systemctl start trireme && until_true 10 eval "on h1 journalctl -u trireme | grep \"recover was interrupted\""'
 step "h1: trireme recover, killed at each step" eval 'killed_at_each_step h1 trireme recover --force | tee "$work/output"'
 step "it has its data, and a copy of the former store" eval 'k get configmap before && grep "set aside in" "$work/output" &&
     on h1 sh -c "ls /var/lib/trireme-set-aside/*-recover/store/member/identity"'

@@ -36,6 +36,12 @@ spec:
 YAML
 }
 
+early_join() { # h2 has the files of a join that has not written host.json
+    kill_after=0 killed_after images h2 $(on h1 trireme token create) &&
+        on h2 sh -c 'rm -f /etc/trireme/host.json' &&
+        on h2 test -e /etc/kubernetes/bootstrap-kubelet.conf
+}
+
 in_the_way() { # a mount inside a folder of Trireme stops the reset before it begins
     on h1 sh -c 'mkdir /var/lib/kubelet/pki/disk && mount -t tmpfs disk /var/lib/kubelet/pki/disk' &&
         refused "pki/disk is a mount point" on h1 trireme reset --force && writes h1 && on h1 umount /var/lib/kubelet/pki/disk
@@ -49,7 +55,7 @@ theirs() {
 
 cleaned() { # cleaned HOST
     ! on "$1" sh -c 'grep kubelet/pods /proc/mounts; find /var/log/pods /var/log/containers -mindepth 1
-        ls -d /var/lib/kubelet/pods /var/lib/kubelet/pki /etc/kubernetes/pki /etc/trireme/*.json /var/lib/trireme/store/member' 2>/dev/null |
+        ls -d /etc/kubernetes/*.conf /var/lib/kubelet/config.yaml /var/lib/kubelet/pods /var/lib/kubelet/pki /etc/kubernetes/pki /etc/trireme/*.json /var/lib/trireme/store/member' 2>/dev/null |
         grep .
 }
 
@@ -68,6 +74,7 @@ put_back() { # as in docs/operations.md
 hosts h1 h2
 step "h1 has other disks" disks
 step "h1: trireme init" join_node h1 trireme init
+step "a join that was killed before its start is taken back" eval 'early_join && on h2 trireme reset --force && cleaned h2'
 step "h2: trireme join" join_node h2 $(on h1 trireme token create)
 step "a pod uses the disks" pod
 step "h2: trireme leave, killed at each step" killed_at_each_step h2 trireme leave --force

@@ -342,7 +342,7 @@ impl Planner<'_> {
     /// `host.json` comes first, because no component starts without it.
     fn replaced(&self, Setup { cluster, host }: &Setup, stage: &Stage) -> Result<Vec<PathBuf>> {
         let (config, kubelet) = (&host.paths.config, &host.paths.kubelet);
-        let mut paths = Vec::from([SETUP_FILE, recover::UNFINISHED_FILE].map(PathBuf::from));
+        let mut paths = Vec::from([SETUP_FILE, crate::config::recovering::FILE].map(PathBuf::from));
         paths.extend(stage.credentials()?.iter().map(|file| config.join(file)));
         let optional = ca_transfer::OPTIONAL_FILES.map(|file| config.join("pki").join(file));
         paths.extend(optional.into_iter().filter(|path| !paths.contains(path)).collect::<Vec<_>>());

@@ -1,0 +1,55 @@
+//! The record of a `trireme recover` that has begun to rewrite the store and has not finished.
+
+use std::{fs, net::IpAddr, path::Path};
+
+use admin::Mode;
+use serde::{Deserialize, Serialize};
+
+use crate::{Error, Result, config::setup::Setup, machine::files};
+
+pub(crate) const FILE: &str = "/var/lib/trireme/recovering";
+
+/// An unfinished recovery.
+#[derive(Debug, Deserialize, Serialize)]
+#[serde(rename_all = "camelCase")]
+pub(crate) struct Recovering {
+    /// The cluster's token, so that the record does not apply to a restored cluster.
+    token: String,
+    /// The virtual IP after the recovery.
+    pub(crate) virtual_ip: Option<IpAddr>,
+    /// Whether this host has started as the only master.
+    has_started: bool,
+}
+
+impl Recovering {
+    pub(crate) fn begin(setup: &Setup, virtual_ip: Option<IpAddr>) -> Result<()> {
+        Self { token: setup.cluster.token.clone(), virtual_ip, has_started: false }.write()
+    }
+
+    pub(crate) fn read(setup: &Setup) -> Option<Self> {
+        let record: Self = serde_json::from_slice(&fs::read(FILE).ok()?).ok()?;
+        (record.token == setup.cluster.token).then_some(record)
+    }
+
+    pub(crate) fn finish() -> Result<()> {
+        files::remove(Path::new(FILE))
+    }
+
+    /// Fails if the store may be rewritten while `host.json` still lists other masters. As a cluster of one, it would
+    /// make them stop, also if they have come back and hold later writes.
+    pub(crate) fn check_start(setup: &Setup) -> Result<()> {
+        match Self::read(setup).filter(|record| !record.has_started) {
+            Some(_) if !setup.other_masters().is_empty() => Err(Error::Refused(
+                "trireme recover was interrupted, and may have rewritten this master's store: run it again"
+                    .into(),
+            )),
+            Some(record) => Self { has_started: true, ..record }.write(),
+            None => Ok(()),
+        }
+    }
+
+    fn write(&self) -> Result<()> {
+        let text = serde_json::to_string(self).map_err(Error::api("record the recovery"))?;
+        Ok(admin::write(Path::new(FILE), &text, Mode::Public)?)
+    }
+}
