@@ -134,6 +134,15 @@ impl Bucket {
         }
     }
 
+    /// The size of an object; 0 if the service does not say.
+    pub(super) fn size(&self, key: &str) -> Result<u64> {
+        let object = self.object(key);
+        // The response to a HEAD request would give no reason for a failure.
+        let answer =
+            self.call("download", key, self.s3.get_object(Some(&self.credentials), &object), &[], None)?;
+        Ok(answer.body().content_length().unwrap_or_default())
+    }
+
     /// Copies an object to a writer, and compares it with the SHA-256 that was uploaded with it, if any.
     pub(super) fn get(&self, key: &str, to: &mut impl Write) -> Result<()> {
         let object = self.object(key);

@@ -26,6 +26,8 @@ use crate::{Error, Result, machine::files};
 const ARCHIVE_TIMEOUT: Duration = Duration::from_secs(8);
 /// The space that an empty store allocates.
 const STORE_BYTES: u64 = 256 << 20;
+/// The space that a restore leaves to a running store.
+const MARGIN_BYTES: u64 = 64 << 20;
 
 /// Why a check has failed.
 #[derive(Debug)]
@@ -56,6 +58,19 @@ pub(super) fn scratch(places: &[&Path], size: u64) -> Result<TempDir> {
         ))
     })?;
     temp_dir_beside(place)
+}
+
+/// Fails unless the file system of `path` can take `bytes` more. A store may be running on it.
+pub(super) fn require_space(path: &Path, bytes: u64) -> Result<()> {
+    let (needed, free) = (bytes.saturating_add(MARGIN_BYTES), Disk::of(path).free);
+    if free >= needed {
+        return Ok(());
+    }
+    Err(Error::Refused(format!(
+        "the store's file system has {} MB free, and reading the backup needs {} MB: free some space there",
+        free >> 20,
+        needed.div_ceil(1 << 20)
+    )))
 }
 
 /// Unpacks a backup, and loads its snapshot.

@@ -12,6 +12,7 @@ use raft::backup::history::Files;
 use super::{
     age::Identities,
     bucket::Bucket,
+    check,
     remote::{Object, split_block},
 };
 use crate::{Error, Result, machine::files::create_private};
@@ -23,6 +24,11 @@ pub(super) fn fetch(
     objects: &[&Object],
     path: &Path,
 ) -> Result<()> {
+    // An encrypted object is on the disk twice while it is decrypted.
+    check::require_space(
+        path,
+        objects.iter().map(|one| one.file.size * if one.suffix.is_empty() { 1 } else { 2 }).sum(),
+    )?;
     let parent = path.parent().unwrap_or(path);
     fs::create_dir_all(parent).map_err(Error::file("create", parent))?;
     let (mut file, encrypted) = (create_private(path)?, path.with_added_extension("age"));

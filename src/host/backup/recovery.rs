@@ -38,6 +38,8 @@ use crate::{
 
 /// How much later than its last change an archive may have been written.
 const WRITE_LAG: Duration = Duration::from_secs(5);
+/// The space that decrypting, unpacking and loading take, as a multiple of the data.
+const LOAD_FACTOR: u64 = 3;
 
 /// A saved cluster that is verified and available locally.
 pub(crate) struct Recovery {
@@ -88,9 +90,13 @@ impl Recovery {
             ["store.db", "download", "backup.tar"].map(|name| scratch.path().join(name));
         let (name, mut path) = (file.display().to_string(), file);
         if let Some((bucket, key)) = name.strip_prefix("s3://").and_then(|rest| rest.split_once('/')) {
-            Bucket::open(bucket, options)?.get(key, &mut create_private(&copy)?)?;
+            let bucket = Bucket::open(bucket, options)?;
+            check::require_space(&copy, bucket.size(key)?)?;
+            bucket.get(key, &mut create_private(&copy)?)?;
             path = &copy;
         }
+        let size = fs::metadata(path).map_err(Error::file("read", path))?.len();
+        check::require_space(&store, size.saturating_mul(LOAD_FACTOR))?;
         if age::is_encrypted(path) {
             identities.decrypt(&name, path, &mut create_private(&plain)?)?;
             path = &plain;
@@ -338,10 +344,13 @@ impl Copies<'_> {
 
     /// Returns the path of a member's folder, after downloading what is needed of it into `place`.
     fn fetch(&self, source: &Source<'_>, place: &Path) -> Result<PathBuf> {
+        let needed = download::files_needed(&Vec::from_iter(&source.files), self.wanted.time);
+        let size: u64 = needed.values().flatten().map(|object| object.file.size).sum();
+        check::require_space(place, size.saturating_mul(LOAD_FACTOR))?;
         let Some(bucket) = self.bucket.as_ref().filter(|_| !source.is_local) else {
             return Ok(self.folder.path.join(source.key));
         };
-        for (key, objects) in download::files_needed(&Vec::from_iter(&source.files), self.wanted.time) {
+        for (key, objects) in needed {
             download::fetch(bucket, &self.wanted.identities, &objects, &place.join(key))?;
         }
         Ok(place.join(source.key))

@@ -14,7 +14,7 @@ use super::{
     check::{self, Fault},
     cleanup::objection,
     file::tests::first_release_backup,
-    folder::{Entry, Folder, backup_key, member_ids},
+    folder::{Disk, Entry, Folder, backup_key, member_ids},
     history::{Cause, History},
     local::{Checked, Claimant, Local, Record},
     mirror::{Declined, Mirror},
@@ -286,6 +286,16 @@ fn the_latest_time_is_never_a_stale_one() {
     let backup = add(&backup_key(later, "m1"));
     std::thread::sleep(later.duration_since(Timestamp::now()).try_into().unwrap_or_default());
     site.refused("--to-time latest", &format!("newer than the archive: use trireme restore s3://b/{backup}"));
+}
+
+#[test]
+fn a_restore_does_not_fill_the_disk() {
+    let folder = tempfile::tempdir().unwrap();
+    let sparse = folder.path().join("large.backup");
+    fs::File::create(&sparse).unwrap().set_len(Disk::of(folder.path()).free).unwrap();
+    let source: RestoreSource = parse(&sparse.display().to_string());
+    let error = source.open(&Default::default(), &folder.path().join("store")).err().unwrap().to_string();
+    assert!(error.contains("free some space"), "{error}");
 }
 
 #[test]

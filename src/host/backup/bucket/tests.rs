@@ -20,6 +20,7 @@ fn changed_bytes_are_noticed_in_both_directions() {
     ["a", "c", "d", "e"].iter().for_each(|key| bucket.put(key, b"data").unwrap());
     let (entries, now) = bucket.list().unwrap();
     assert_eq!((entries.len(), now.is_some(), get(&bucket, "a").unwrap()), (4, true, b"data".to_vec()));
+    assert_eq!(bucket.size("a").unwrap(), 4);
     mock.service.lock().objects.get_mut("a").unwrap().bytes[0] ^= 1;
     assert!(get(&bucket, "a").unwrap_err().to_string().contains("SHA-256 is not the one"));
     mock.service.lock().is_noisy = true;
