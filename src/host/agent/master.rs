@@ -28,7 +28,7 @@ const CERT_CHECK_INTERVAL: Duration = Duration::from_secs(3600);
 
 /// Runs every step, even after one has failed, and returns the first error.
 pub(super) async fn sync(setup: &mut Setup, certs_checked_at: &mut Option<Instant>) -> Result<()> {
-    let confirmed = store_folder::confirm(&setup.host.paths.store);
+    let confirmed = store_folder::confirm(&store_folder::of(&setup.host));
     let (mut done, names) =
         (confirmed.and(sync_members(setup).await), setup.cluster.settings.tls_san.clone());
     done = done.and(reconcile_cluster(setup).await);

@@ -100,7 +100,7 @@ fn prepare(flags: &InitFlags, job: &Job, steps: &Steps) -> Result<Setup> {
     let pki = setup.host.paths.config.join("pki");
     steps.step("checks", |progress| {
         preflight::check(&setup.host, progress)?;
-        leftovers::check_store(&setup.host)?;
+        leftovers::check_store(&setup.host, options)?;
         // The keys of an interrupted init were never used.
         if !job.is_begun_with_any_options() {
             leftovers::check_keys_for_init(&pki)?;
@@ -125,7 +125,7 @@ fn prepare(flags: &InitFlags, job: &Job, steps: &Steps) -> Result<Setup> {
         Ok::<_, Error>(admin::ensure_host(&certs::pki_host(&setup, &endpoint, options))?)
     })?;
     node::prepare(&setup, options, steps)?;
-    store_folder::create(&setup.host.paths.store)?;
+    store_folder::create(&store_folder::of(&setup.host))?;
     Ok(setup)
 }
 
@@ -152,7 +152,7 @@ pub(crate) fn bootstrap_cluster(
     let here = url(setup.host.address, API_PORT);
     steps.step("API server", |progress| {
         runtime.block_on(wait_until_ready(&admin, &here, JOURNAL_HINT, progress))?;
-        store_folder::confirm(&setup.host.paths.store)
+        store_folder::confirm(&store_folder::of(&setup.host))
     })?;
     let (invitation, key) = steps.step("add-ons and join token", |_| {
         let authority = fs::read_to_string(&authority).map_err(Error::file("read", &authority))?;

@@ -99,7 +99,7 @@ fn prepare(flags: &JoinFlags, role: Role, job: &Job, steps: &Steps, handle: &Han
     steps.step("checks", |progress| {
         check_role_options(role, &request.options)?;
         preflight::check(&host, progress)?;
-        leftovers::check_store(&host)?;
+        leftovers::check_store(&host, &request.options)?;
         if role == Role::Worker {
             leftovers::check_keys_for_join(&host.paths.config.join("pki"), &[])?;
         }

@@ -69,7 +69,7 @@ pub(crate) fn prepare(
     // This slow step runs before the member is added, so that the store does not wait for it.
     node::prepare(&setup, &request.options, steps)?;
     request.save()?;
-    store_folder::create(&setup.host.paths.store)?;
+    store_folder::create(&store_folder::of(&setup.host))?;
     setup.write().map(|()| setup)
 }
 
@@ -88,7 +88,7 @@ async fn other_masters(Setup { host, .. }: &Setup, mut known: Vec<IpAddr>) -> Re
 /// Adds this master's member to the store, unless the member has started already.
 pub(crate) async fn add_member(setup: &mut Setup) -> Result<()> {
     let Host { name, address, paths, .. } = &setup.host;
-    if store_folder::has_data(&paths.store) {
+    if store_folder::has_data(&store_folder::of(&setup.host)) {
         return Ok(());
     }
     let mut group = StoreClient::connect_any(&paths.config.join("pki"), &setup.other_masters()).await?;
@@ -119,7 +119,7 @@ pub(crate) fn await_master(setup: &Setup, steps: &Steps, handle: &Handle) -> Res
             progress,
         ))
     })?;
-    store_folder::confirm(&setup.host.paths.store)?;
+    store_folder::confirm(&store_folder::of(&setup.host))?;
     let kubectl = init::install_root_kubeconfig(&config.join("admin.conf"));
     Ok(format!("\n{name} is a master of the cluster at {} now.{kubectl}\n", api::endpoint(config)?))
 }

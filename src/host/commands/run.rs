@@ -98,13 +98,13 @@ fn wait_for(check: impl Fn() -> Result<()>) -> Result<()> {
 
 /// Records what this master has, and lets it start without its store only as a member of a running cluster.
 fn prepare_store(setup: &mut Setup, handle: &Handle) -> Result<()> {
-    warn(store_folder::confirm(&setup.host.paths.store));
+    warn(store_folder::confirm(&store_folder::of(&setup.host)));
     if !setup.cluster.encrypts_secrets && setup.has_encryption_config() {
         warn(setup.write());
     }
     wait_for(|| obstacles::check_store(setup).or_else(|lost| handle.block_on(check_majority(setup, lost))))?;
     // This is not saved: with its data, the first master checks that they are of its cluster.
-    setup.cluster.joined |= store_folder::is_lost(&setup.host.paths.store);
+    setup.cluster.joined |= store_folder::is_lost(&store_folder::of(&setup.host));
     Ok(())
 }
 

@@ -6,7 +6,9 @@ use crate::{
     Error, Result,
     config::{
         components::{Host, HostPaths, Role},
-        keys, obstacles, store_folder,
+        keys, obstacles,
+        options::Options,
+        store_folder,
     },
 };
 
@@ -14,13 +16,15 @@ use crate::{
 const CLUSTER_KEYS: [&str; 2] = ["sa.key", admin::ENCRYPTION_CONFIG_FILE];
 
 /// Fails if a disk is missing, which may hold such data, or if a new master has a store.
-pub(crate) fn check_store(host: &Host) -> Result<()> {
+pub(crate) fn check_store(host: &Host, options: &Options) -> Result<()> {
     obstacles::check_disks(host)?;
     if host.role == Role::Worker {
         return Ok(());
     }
     // The usual place counts with another --data-dir too, because a reset deletes it.
-    [&host.paths.store, &HostPaths::standard().store].into_iter().try_for_each(|store| check_unused(store))
+    [store_folder::with_options(host, options), HostPaths::standard().store]
+        .iter()
+        .try_for_each(|store| check_unused(store))
 }
 
 fn check_unused(store: &Path) -> Result<()> {
@@ -73,7 +77,12 @@ mod tests {
         store_folder::create(folder.path()).unwrap();
         check_unused(folder.path()).unwrap();
         store_folder::fill(folder.path());
-        assert!(check_store(&host).unwrap_err().to_string().contains("holds the store of a cluster"));
+        assert!(
+            check_store(&host, &Options::default())
+                .unwrap_err()
+                .to_string()
+                .contains("holds the store of a cluster")
+        );
     }
 
     #[test]

@@ -24,7 +24,7 @@ const STATE_DIR: &str = "/var/lib/trireme";
 /// only the backups, or the pods that use it.
 pub(crate) fn required_folders(host: &Host, unit: Unit) -> Vec<PathBuf> {
     let own = match (unit, host.runtime) {
-        (Unit::ControlPlane, _) => vec![host.paths.store.clone()],
+        (Unit::ControlPlane, _) => vec![store_folder::of(host)],
         (_, Runtime::Containerd) => vec![host.paths.kubelet.clone(), "/var/lib/containerd".into()],
         (_, Runtime::Docker) => vec![host.paths.kubelet.clone(), "/var/lib/docker".into()],
         (_, Runtime::Other) => vec![host.paths.kubelet.clone()],
@@ -54,7 +54,7 @@ pub(crate) fn check_all(setup: &Setup) -> Result<()> {
 
 /// Fails if a master does not have its store.
 pub(crate) fn check_store(setup: &Setup) -> Result<()> {
-    let store = &setup.host.paths.store;
+    let store = &store_folder::of(&setup.host);
     disks::check(store)?;
     if !store_folder::is_lost(store) {
         return Ok(());

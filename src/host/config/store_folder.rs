@@ -8,15 +8,40 @@
 use std::{
     fs::{self, DirBuilder},
     os::unix::fs::DirBuilderExt,
-    path::Path,
+    path::{Path, PathBuf},
 };
 
 use admin::Mode;
 
-use crate::{Error, Result, machine::files};
+use crate::{
+    Error, Result,
+    config::{components::Host, options::Options, sources::Sources},
+    machine::files,
+};
 
 /// The file that permits a start without data.
 const FIRST_START_FILE: &str = "first-start";
+
+/// The folder in which this master's store runs. A `--data-dir` among the store's extra flags overrides the setup's.
+pub(crate) fn of(host: &Host) -> PathBuf {
+    with_options(host, &Options::current())
+}
+
+/// [`of`], with options that are not saved yet.
+pub(crate) fn with_options(host: &Host, options: &Options) -> PathBuf {
+    overridden(&Sources::read().unwrap_or_default(), options).unwrap_or_else(|| host.paths.store.clone())
+}
+
+fn overridden(sources: &Sources, options: &Options) -> Option<PathBuf> {
+    let lines = sources.lines().filter_map(|line| line.words).filter(|words| words[0] == "store");
+    let words: Vec<String> = lines.flatten().chain(options.arguments("store")).collect();
+    let value = |(at, word): (usize, &String)| match word.strip_prefix("--data-dir")? {
+        "" => words.get(at + 1).map(PathBuf::from),
+        rest => rest.strip_prefix('=').map(PathBuf::from),
+    };
+    // A unit's working directory is the root.
+    words.iter().enumerate().rev().find_map(value).map(|folder| Path::new("/").join(folder))
+}
 
 fn has_entries(folder: &Path) -> bool {
     fs::read_dir(folder).is_ok_and(|mut entries| entries.next().is_some())
@@ -57,6 +82,17 @@ pub(crate) fn fill(store: &Path) {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn an_extra_flag_may_move_the_store() {
+        let check = |config: &str, flags: &str, expect: Option<&str>| {
+            let sources = Sources { config: config.into(), flags: flags.into() };
+            assert_eq!(overridden(&sources, &sources.options().unwrap()).as_deref(), expect.map(Path::new));
+        };
+        check("store-arg: [--snapshot-count=5]", "kubelet --data-dir=/other", None);
+        check("", "store --data-dir /ssd/store", Some("/ssd/store"));
+        check("store-arg: [data-dir=/new]", "store --data-dir=/old", Some("/new"));
+    }
 
     #[test]
     fn only_a_new_store_may_be_empty() {

@@ -1,4 +1,4 @@
-//! Disks that this machine should have mounted, according to `/etc/fstab` and its mount units, and has not.
+//! Disks that this machine should have mounted, according to `/etc/fstab` and its enabled mount units, and has not.
 //!
 //! A folder on such a disk must not be used: its files would go to the disk below the mount point, and be
 //! hidden when the right one is mounted.
@@ -20,12 +20,20 @@ const MAX_LINKS: usize = 40;
 
 /// The mount point of a disk that `path` needs and that is not mounted.
 pub(crate) fn unmounted(path: &Path) -> Option<PathBuf> {
-    let units = fs::read_dir(UNIT_DIR).into_iter().flatten().flatten().map(|entry| entry.path());
-    let units = units.filter(|file| file.extension().is_some_and(|end| end == "mount"));
-    let units: String =
-        units.filter_map(|file| fs::read_to_string(file).ok()).map(|text| text + "\n").collect();
     let fstab = fs::read(FSTAB).unwrap_or_default();
-    find_unmounted(path, &declared(&String::from_utf8_lossy(&fstab), &units), &Mounts::read().ok()?)
+    let declared = declared(&String::from_utf8_lossy(&fstab), &enabled_units(Path::new(UNIT_DIR)));
+    find_unmounted(path, &declared, &Mounts::read().ok()?)
+}
+
+/// The text of the mount units that another unit wants or requires.
+fn enabled_units(folder: &Path) -> String {
+    let ending_in = |folder: PathBuf, endings: &'static [&'static str]| {
+        let paths = fs::read_dir(folder).into_iter().flatten().flatten().map(|entry| entry.path());
+        paths.filter(move |path| path.extension().is_some_and(|end| endings.iter().any(|one| end == *one)))
+    };
+    let units =
+        ending_in(folder.into(), &["wants", "requires"]).flat_map(|links| ending_in(links, &["mount"]));
+    units.filter_map(|file| fs::read_to_string(file).ok()).map(|text| text + "\n").collect()
 }
 
 /// Fails if `path` needs a disk that is not mounted.
@@ -37,7 +45,7 @@ pub(crate) fn check(path: &Path) -> Result<()> {
 pub(crate) fn message(path: &Path, point: &Path) -> String {
     format!(
         "{} needs the disk at {1}, which is not mounted: run mount {1}. If that disk is lost, mount an empty one \
-         there, or remove its entry from {FSTAB} or its mount unit",
+         there, or remove its entry from {FSTAB} or disable its mount unit",
         path.display(),
         point.display()
     )
@@ -52,9 +60,13 @@ pub(crate) fn request_mount(path: &Path) {
     }
 }
 
-/// The mount points in the text of an fstab and of mount units.
+/// The mount points in the text of an fstab and of mount units. An entry with `noauto` may be a retired disk with
+/// outdated data, so it does not count.
 fn declared(fstab: &str, units: &str) -> Mounts {
-    let entries = fstab.lines().filter(|line| !line.trim_start().starts_with('#'));
+    let is_manual = |line: &str| {
+        line.split_whitespace().nth(3).is_some_and(|all| all.split(',').any(|one| one == "noauto"))
+    };
+    let entries = fstab.lines().filter(|line| !line.trim_start().starts_with('#') && !is_manual(line));
     let of_fstab = entries.filter_map(|line| line.split_whitespace().nth(1)).map(str::to_owned);
     let of_units = units.lines().filter_map(|line| line.trim().strip_prefix("Where="));
     let points = of_fstab.chain(of_units.map(|point| point.trim().replace(' ', "\\040")));
@@ -97,7 +109,7 @@ mod tests {
     #[test]
     fn a_declared_disk_that_is_not_mounted_is_found() {
         let fstab = "# /dev/old /none/old ext4\nUUID=1 / ext4\n/swap none swap\nUUID=2\t/none/data/  xfs nofail\n\
-            UUID=3 /none/data/my\\040disk xfs\n";
+            UUID=3 /none/data/my\\040disk xfs\nUUID=4 /none/old xfs nofail,noauto\n";
         let declared = declared(fstab, "[Mount]\nWhat=nas:/\nWhere=/none/the nas\n");
         let check = |path: &str, mounted: &str, expect: Option<&str>| {
             let found = find_unmounted(Path::new(path), &declared, &Mounts::parse(mounted.as_bytes()));
@@ -110,6 +122,17 @@ mod tests {
         check("/none/the nas", "", Some("/none/the nas"));
         check("/none/data2/store", "", None);
         check("/none/old/store", "", None);
+    }
+
+    #[test]
+    fn only_enabled_mount_units_count() {
+        let folder = tempfile::tempdir().unwrap();
+        let at = |path: &str| folder.path().join(path);
+        fs::write(at("new.mount"), "Where=/new").unwrap();
+        fs::write(at("old.mount"), "Where=/old").unwrap();
+        fs::create_dir(at("local-fs.target.wants")).unwrap();
+        symlink("../new.mount", at("local-fs.target.wants/new.mount")).unwrap();
+        assert_eq!(enabled_units(folder.path()), "Where=/new\n");
     }
 
     #[test]
