@@ -150,7 +150,7 @@ step "two get theirs back, and the third its copy" eval 'on h1 mv /var/lost $sto
 
 step "h3 is removed, and stops instead of restarting" eval 'on h3 systemctl stop trireme && until_true 60 on h1 trireme remove h3 &&
     since=$EPOCHSECONDS && start h3 && logged h3 "trireme reset" &&
-    until_true 30 eval "on h3 systemctl is-active trireme | grep -xE \"inactive|failed\""'
+    until_true 30 eval "on h3 systemctl show --property ActiveState --value trireme | grep -xE \"inactive|failed\""'
 step "init does not run over a store that has lost its setup" eval 'on h3 sh -c "systemctl stop kubelet; rm /etc/trireme/host.json /var/lib/kubelet/config.yaml" &&
     refused "holds the store of a cluster" on h3 trireme init --data-dir /srv/other'
 step "nor over its keys" eval 'on h3 rm -r /var/lib/trireme/store && refused "sa.key is a key of another cluster" on h3 trireme init'
