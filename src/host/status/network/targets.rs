@@ -59,15 +59,13 @@ impl Targets {
         )
         .map_err(Error::api("read Services and pods"))?;
         let isolated: BTreeSet<_> = policies.iter().map(ResourceExt::namespace).collect();
-        let mut own: Vec<&Pod> = own.iter().filter(|pod| !isolated.contains(&pod.namespace())).collect();
-        own.sort_by_key(|pod| pod.namespace().as_deref() != Some(SYSTEM));
         let mut targets = Self {
             dns_service: service.and_then(|service| service.spec?.cluster_ip?.parse().ok()),
             has_dns_deployment: deployment.is_some(),
             dns_pods: dns.iter().flat_map(dns_pods).take(MAX_DNS_PODS).collect(),
             has_dns_policy: isolated.contains(&Some(SYSTEM.into())),
             pods: BTreeMap::new(),
-            own_pods: own.into_iter().filter_map(own_address).collect(),
+            own_pods: senders(&own.items, &isolated, setup.cluster.settings.network_plugin),
         };
         let settings = &setup.cluster.settings;
         let mut others: BTreeSet<_> =
@@ -102,9 +100,59 @@ fn dns_pods(slice: &EndpointSlice) -> impl Iterator<Item = (String, SocketAddrV4
     ready_endpoints(slice).map(move |(node, address)| (node, SocketAddrV4::new(address, port)))
 }
 
-/// The address of a pod that has a network of its own, and is not being deleted.
+/// The addresses of the pods from which probes must succeed, those of the system first. `isolated` are the
+/// namespaces with NetworkPolicies.
+fn senders(pods: &[Pod], isolated: &BTreeSet<Option<String>>, plugin: NetworkPlugin) -> Vec<Ipv4Addr> {
+    let is_system = |pod: &Pod| pod.namespace().as_deref() == Some(SYSTEM);
+    // Another plug-in may deny users' pods everything, with policies of its own kinds.
+    let is_open = |pod: &&Pod| {
+        !isolated.contains(&pod.namespace()) && (plugin == NetworkPlugin::Trireme || is_system(pod))
+    };
+    let mut open: Vec<&Pod> = pods.iter().filter(is_open).collect();
+    open.sort_by_key(|pod| !is_system(pod));
+    open.into_iter().filter_map(own_address).collect()
+}
+
+/// The address of a pod that has a network namespace of its own, and is not being deleted. A sandboxed runtime,
+/// such as Kata or gVisor, has its own network stack.
 fn own_address(pod: &Pod) -> Option<Ipv4Addr> {
-    let is_usable =
-        pod.spec.as_ref()?.host_network != Some(true) && pod.metadata.deletion_timestamp.is_none();
+    let spec = pod.spec.as_ref()?;
+    let is_usable = spec.host_network != Some(true)
+        && spec.runtime_class_name.is_none()
+        && pod.metadata.deletion_timestamp.is_none();
     pod.status.as_ref()?.pod_ip.as_ref().filter(|_| is_usable)?.parse().ok()
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::{Value, json};
+
+    use super::*;
+
+    #[test]
+    fn a_pod_that_may_be_cut_off_on_purpose_sends_no_probes() {
+        let pod = |number: u8, namespace: &str, mut spec: Value| -> Pod {
+            spec["containers"] = json!([]);
+            let status = json!({"podIP": format!("10.244.0.{number}")});
+            serde_json::from_value(
+                json!({"metadata": {"namespace": namespace}, "spec": spec, "status": status}),
+            )
+            .unwrap()
+        };
+        let pods = [
+            pod(1, "shop", json!({})),
+            pod(2, "bank", json!({})),
+            pod(3, "shop", json!({"runtimeClassName": "kata"})),
+            pod(4, SYSTEM, json!({"hostNetwork": true})),
+            pod(5, SYSTEM, json!({})),
+        ];
+        let numbers = |plugin| -> Vec<u8> {
+            senders(&pods, &[Some("bank".into())].into(), plugin)
+                .iter()
+                .map(|address| address.octets()[3])
+                .collect()
+        };
+        assert_eq!(numbers(NetworkPlugin::Trireme), [5, 1]);
+        assert_eq!(numbers(NetworkPlugin::None), [5]);
+    }
 }
