@@ -3,9 +3,8 @@
 use std::time::Duration;
 
 use futures::{StreamExt, future::join_all, stream};
-use jiff::Timestamp;
-use k8s_openapi::api::{coordination::v1::Lease, core::v1::Node};
-use kube::{Api, Client, ResourceExt, api::ListParams};
+use k8s_openapi::api::core::v1::Node;
+use kube::{Client, ResourceExt};
 
 use super::{
     collect::{KUBELET_PORT, node_address},
@@ -40,23 +39,13 @@ pub(super) fn examine(context: &Context, cluster: &Cluster<'_>) -> Result<Outcom
     }));
     let through_endpoint =
         async { Ok::<_, Error>(ask_all(context, &context.client(None).await?, &nodes).await) };
-    let leases = Api::<Lease>::namespaced(cluster.client.clone(), "kube-node-lease");
-    let everything = ListParams::default();
-    let (directly, answers, leases) =
-        context.block_on(async { tokio::join!(directly, through_endpoint, leases.list(&everything)) });
+    let (directly, answers) = context.block_on(async { tokio::join!(directly, through_endpoint) });
     let (directly, answers): (Vec<_>, _) = (directly.into_iter().flatten().collect(), answers?);
     let unreachable = nodes.iter().zip(&answers).enumerate().filter_map(|(index, (node, answer))| {
         let failed = directly.iter().filter_map(|(master, all)| Some((*master, all[index].as_ref().err()?)));
         unreachable(node, answer, &failed.collect::<Vec<_>>())
     });
-    let leases = leases.map_err(Error::api("list the Leases of Nodes"))?.items;
-    // The masters' own records show a missing Node for longer than their Leases do.
-    let is_master =
-        |lease: &Lease| context.setup.cluster.masters.iter().any(|one| one.name == lease.name_any());
-    let of_workers = leases.iter().filter(|lease| !is_master(lease));
-    Ok(unreachable
-        .chain(of_workers.filter_map(|lease| without_node(lease, cluster.nodes, Timestamp::now())))
-        .collect())
+    Ok(unreachable.collect())
 }
 
 async fn ask_all(context: &Context, client: &Client, nodes: &[&Node]) -> Vec<Answer<()>> {
@@ -93,16 +82,4 @@ fn unreachable(node: &Node, answer: &Answer<()>, failed: &[(&str, &String)]) -> 
     let remedy =
         format!("open TCP port {KUBELET_PORT} there for the masters, and see journalctl -u kubelet there");
     Some(problem(&node.name_any(), what, None, remedy))
-}
-
-/// Reports a kubelet that renews its Lease although its Node was deleted.
-fn without_node(lease: &Lease, nodes: &[Node], now: Timestamp) -> Option<Problem> {
-    let spec = lease.spec.as_ref()?;
-    let age = now.duration_since(spec.renew_time.as_ref()?.0).as_secs();
-    // A kubelet renews four times within the duration.
-    let is_renewed = age.abs() <= i64::from(spec.lease_duration_seconds?) / 2;
-    let remedy =
-        "run systemctl restart kubelet there, which registers the Node again, unless the host is leaving";
-    (is_renewed && nodes.iter().all(|node| node.metadata.name != lease.metadata.name))
-        .then(|| problem(&lease.name_any(), "this host has a kubelet, but no Node", None, remedy))
 }

@@ -86,18 +86,12 @@ fn silent_kubelets_among_hundreds_are_named_in_time() {
         }
         if name == "w7" { StatusCode::SERVICE_UNAVAILABLE } else { StatusCode::OK }
     };
-    let lease = |name: &str, age: i64| {
-        let time = format!("{:.6}", Timestamp::now() - jiff::SignedDuration::from_secs(age));
-        json!({"metadata": {"name": name}, "spec": {"leaseDurationSeconds": 40, "renewTime": time}})
-    };
     let routes = Router::new().route("/api/v1/nodes/{name}/proxy/healthz", get(health));
     let routes = with_list(routes, "/api/v1/nodes", (0..300).map(|n| node(&format!("w{n}"))).collect());
-    let leases = vec![lease("w1", 0), lease("deleted", 0), lease("left", 60)];
-    let routes = with_list(routes, "/apis/coordination.k8s.io/v1/namespaces/kube-node-lease/leases", leases);
     let (context, _folder) = context(Role::Master, routes);
     let found = run(context, Check::Api(kubelets::examine)).problems;
     let names: Vec<&str> = found.iter().map(|problem| problem.at.as_str()).collect();
-    assert_eq!((names.len(), &names[..3], names[31]), (32, &["w0", "w7", "w10"][..], "deleted"), "{found:?}");
+    assert_eq!((names.len(), &names[..3]), (31, &["w0", "w7", "w10"][..]), "{found:?}");
 }
 
 #[test]

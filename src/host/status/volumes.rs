@@ -120,7 +120,8 @@ fn evaluate<'a>(states: impl Iterator<Item = (Volume<'a>, Answer<State>)>) -> Ou
             ),
             Ok(State::WithoutNode) => (
                 format!("is on a host that has no Node; its data may still be in {path} there"),
-                "join that host again under its name. Keep the claim for as long as you need the data",
+                "run systemctl restart kubelet there, or join that host again under its name if it has left. Keep the \
+                 claim, and copy the folder before you reset the host",
             ),
             Err(why) => {
                 unknown.insert(printable(host));

@@ -94,8 +94,8 @@ step "the printed command corrects it" eval 'grep -o "kubectl -n kube-system sca
 step "a bound volume's folder is missing" eval 'volume && on h4 sh -c "mv /var/lib/kubelet/local-volumes/pvc-* /var/lib" &&
     finds h1 "^h4: the local volume pvc-.* of the claim default/data is missing" &&
     on h4 sh -c "mv /var/lib/pvc-* /var/lib/kubelet/local-volumes"'
-step "a master and a worker have no Node" eval 'k cordon h2 h4 && k delete node h2 h4 &&
-    until_true 20 finds h1 "^h2: this master has a kubelet, but no Node" "^h4: this host has a kubelet, but no Node"'
+step "a master, and a worker with a volume, have no Node" eval 'k cordon h2 h4 && k delete node h2 h4 &&
+    until_true 20 finds h1 "^h2: this master has a kubelet, but no Node" "^h4: the local volume .* on a host that has no Node"'
 step "a restart of their kubelets corrects it" eval 'on h2 systemctl restart kubelet && on h4 systemctl restart kubelet && content'
 
 step "programs hang" eval 'for program in nft systemctl kubectl; do
