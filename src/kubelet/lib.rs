@@ -313,7 +313,7 @@ fn maintain_node(context: &Arc<Context>, client: &Client, changed: &Arc<Notify>,
     let kube = client.separate().map_or_else(|_| client.kube(), |client| client.kube());
     tasks.spawn(async move {
         let (name, seconds) = (of.config.node.clone(), of.config.lease_seconds);
-        node::lease::renew(kube, name, seconds, of.fence.as_deref(), || {
+        node::lease::renew(kube, name, seconds, of.fence.as_deref(), &of.health, || {
             of.node().map(|node| (*node).clone())
         })
         .await;

@@ -1,8 +1,12 @@
-//! Registers the node again after its Node was deleted by mistake, or lost in a restore.
+//! Registers the node again after its Node was deleted by mistake.
 //!
 //! A Node that was cordoned, out of service or not ready is being retired: it stays deleted until the kubelet restarts.
+//! So does one that disappeared while the kubelet was cut off, because the kubelet cannot know its last state.
 
-use std::{sync::Arc, time::Duration};
+use std::{
+    sync::Arc,
+    time::{Duration, Instant},
+};
 
 use client::Informer;
 use k8s_openapi::api::core::v1::Node;
@@ -15,27 +19,55 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// The prefix of the taints that follow from a node's conditions.
 const CONDITION_TAINTS: &str = "node.kubernetes.io/";
 
+/// Whether the cached Node may be outdated, judged by the renewals of the Lease.
+struct Contact {
+    /// The longest gap between renewals that cannot have made the node NotReady.
+    limit: Duration,
+    renewed: Instant,
+    was_lost: bool,
+}
+
+impl Contact {
+    /// Notes the latest renewal. The gap is measured from the one before, because a paused process may renew first.
+    fn observe(&mut self, renewed: Option<Instant>, now: Instant) {
+        self.was_lost |= now.duration_since(self.renewed) > self.limit;
+        self.renewed = renewed.unwrap_or(self.renewed);
+    }
+}
+
 /// Waits until the Node is deleted and should be registered again. Returns its last state.
 pub(crate) async fn wait(context: &Context, kube: kube::Client, nodes: &Informer<Node>) -> Arc<Node> {
     let (api, name) = (Api::<Node>::all(kube), &context.config.node);
+    // Two and a half renewal periods.
+    let limit = Duration::from_secs(context.config.lease_seconds.unsigned_abs().into()) * 5 / 8;
+    let mut contact = Contact { limit: limit + POLL_INTERVAL, renewed: Instant::now(), was_lost: false };
     let mut reported = None;
     nodes.synced().await;
     loop {
         tokio::time::sleep(POLL_INTERVAL).await;
-        let Some(last) = context.node().filter(|_| context.config.register && nodes.is_empty()) else {
+        contact.observe(context.health.last_renewal(), Instant::now());
+        let is_uncertain = context.config.register && (nodes.is_empty() || contact.was_lost);
+        let Some(last) = context.node().filter(|last| is_uncertain && reported != last.metadata.uid) else {
             continue;
         };
-        if reported == last.metadata.uid || !matches!(api.get_opt(name).await, Ok(None)) {
-            continue;
+        match api.get_opt(name).await {
+            Ok(Some(node)) => {
+                context.set_node(Arc::new(node));
+                contact.was_lost = false;
+            }
+            Ok(None) if contact.was_lost || is_retiring(&last) => {
+                tracing::warn!(
+                    "the Node was deleted while it was cordoned, not ready or cut off; restart the kubelet to register again"
+                );
+                reported.clone_from(&last.metadata.uid);
+            }
+            Ok(None) => {
+                tracing::warn!("the Node was deleted, registering again; to retire a node, drain it first");
+                return last;
+            }
+            // The Lease's renewal logs an outage.
+            Err(_) => {}
         }
-        if !is_retiring(&last) {
-            tracing::warn!("the Node was deleted, registering again; to retire a node, drain it first");
-            return last;
-        }
-        tracing::warn!(
-            "the Node was deleted while it was cordoned or not ready; restart the kubelet to register again"
-        );
-        reported.clone_from(&last.metadata.uid);
     }
 }
 
@@ -89,7 +121,19 @@ mod tests {
         assert!(!is_retiring(&node(&json!({}), "True")));
         assert!(is_retiring(&node(&json!({"unschedulable": true}), "True")), "drained");
         assert!(is_retiring(&node(&out_of_service, "True")));
-        assert!(is_retiring(&node(&json!({}), "Unknown")), "trireme remove accepts only such a node");
+        assert!(is_retiring(&node(&json!({}), "Unknown")));
+    }
+
+    #[test]
+    fn a_gap_is_noticed_even_after_the_next_renewal() {
+        let begin = Instant::now();
+        let at = |second| begin + Duration::from_secs(second);
+        let mut contact = Contact { limit: Duration::from_secs(13), renewed: begin, was_lost: false };
+        let lost = [(5, 6), (10, 11), (90, 90), (95, 95)].map(|(renewed, now)| {
+            contact.observe(Some(at(renewed)), at(now));
+            contact.was_lost
+        });
+        assert_eq!(lost, [false, false, true, true]);
     }
 
     #[test]

@@ -30,6 +30,8 @@ pub struct Health(Mutex<HealthState>);
 struct HealthState {
     /// The last iteration of the sync loop.
     last_sync: Option<Instant>,
+    /// The last renewal of the Lease.
+    last_renewal: Option<Instant>,
     /// The last check that found the runtime ready.
     last_ready: Option<Instant>,
     /// When the current runtime problem began, and how long it is tolerated.
@@ -50,6 +52,16 @@ impl Health {
     /// Records an iteration of the sync loop.
     pub fn record_sync(&self) {
         self.0.lock().last_sync = Some(Instant::now());
+    }
+
+    /// Records a renewal of the Lease.
+    pub(crate) fn record_renewal(&self) {
+        self.0.lock().last_renewal = Some(Instant::now());
+    }
+
+    /// When the Lease was last renewed.
+    pub(crate) fn last_renewal(&self) -> Option<Instant> {
+        self.0.lock().last_renewal
     }
 
     /// Records the result of a runtime status check, and returns why the node is not ready, if it is not.

@@ -21,7 +21,7 @@ use kube::{
 };
 use meta::rules::fencing::set_promise;
 
-use crate::{cluster::has_status_code, fence::Fence};
+use crate::{cluster::has_status_code, fence::Fence, node::health::Health};
 
 /// Renews the Lease until dropped. `seconds` is its duration.
 pub(crate) async fn renew(
@@ -29,6 +29,7 @@ pub(crate) async fn renew(
     node: String,
     seconds: i32,
     fence: Option<&Fence>,
+    health: &Health,
     object: impl Fn() -> Option<Node>,
 ) {
     let api: Api<Lease> = Api::namespaced(kube, "kube-node-lease");
@@ -46,6 +47,7 @@ pub(crate) async fn renew(
         match tokio::time::timeout(period, request).await {
             Ok(Ok(lease)) => {
                 (known, renewed) = (Some(lease), Instant::now());
+                health.record_renewal();
                 if let Some((fence, renewal)) = fence.zip(renewal) {
                     fence.renewed(&renewal);
                 }

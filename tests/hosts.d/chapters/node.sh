@@ -107,6 +107,10 @@ step "until the kubelet restarts, here with another pod CIDR" eval 'apply "{apiV
     metadata: {name: other}, spec: {podCIDR: $cidr}}" && on h2 systemctl restart kubelet &&
     until_true 20 k wait --for=condition=Ready node/h2 --timeout=1s && k delete node other && until_true 30 reaches_h2 &&
     ! field pod/h2 .status.podIP | grep -F "${cidr%0/*}"'
+step "a Node that is deleted while its kubelet is paused stays deleted" eval 'on h2 systemctl kill --signal STOP kubelet &&
+    k delete node h2 && sleep 15 && on h2 systemctl kill --signal CONT kubelet &&
+    until_true 10 eval "on h2 journalctl --unit kubelet | grep -c \"restart the kubelet to register\" | grep -x 2" && ! k get node h2 &&
+    on h2 systemctl restart kubelet && until_true 20 k wait --for=condition=Ready node/h2 --timeout=1s && until_true 30 reaches_h2'
 
 step "containerd wants another pause image, and has lost its own" eval 'on h2 ctr --namespace k8s.io images rm trireme.local/dns:1 &&
     on h2 sed -i "/grpc.v1.cri\"\]/a sandbox_image = \"registry.k8s.io/pause:3.99\"" /etc/containerd/config.toml &&
