@@ -60,7 +60,7 @@ pub(crate) async fn label_master(client: &Client, name: &str) -> Result<()> {
     nodes.patch(name, &PatchParams::default(), &label).await.map(drop).map_err(Error::api(action))
 }
 
-/// What is known about the containers of a Node that is deleted.
+/// The known state of a deleted Node's containers.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(crate) enum Containers {
     Stopped,

@@ -18,7 +18,7 @@ pub(crate) struct Leaving {
     pub(crate) volumes: Volumes,
 }
 
-/// What becomes of the local volumes, unless they have a disk of their own.
+/// The treatment of local volumes that have no disk of their own.
 #[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
 #[serde(rename_all = "kebab-case")]
 pub(crate) enum Volumes {

@@ -41,9 +41,9 @@ const SHARED_ADDRESS: &str = "a load balancer for all masters, whose name is in 
 pub(crate) struct Dependent {
     /// The address of that master.
     pub(crate) master: IpAddr,
-    /// What depends on the master, and what happens without it. A sentence without its full stop.
+    /// The dependent, and the effect of losing the master. A sentence without its full stop.
     pub(crate) problem: String,
-    /// What to do. A sentence without its full stop.
+    /// The remedy. A sentence without its full stop.
     pub(crate) remedy: String,
 }
 

@@ -1,4 +1,4 @@
-//! What happened in a namespace after the time to go back to. No I/O.
+//! The changes in a namespace after the target time of an undo. No I/O.
 //!
 //! A comparison of two states misses an object that was created and deleted between them, a Job that finished
 //! before it was deleted, and the policy that a volume had at its deletion.

@@ -51,7 +51,7 @@ impl State {
     }
 }
 
-/// What happens to one object.
+/// The action for one object.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(crate) enum Action {
     /// The volume or snapshot content is about to be deleted, and gets the policy `Retain`.

@@ -149,7 +149,7 @@ pub(crate) fn release(pod: &Path) {
 pub(crate) enum RemoveError {
     /// The pod with this UID uses it.
     InUse(String),
-    /// Its disk is not mounted, so that it would seem to be removed already.
+    /// The volume's disk is not mounted, so the directory would seem to be removed already.
     Disk(Error),
     /// It could not be removed.
     Failed(io::Error),
