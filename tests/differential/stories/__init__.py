@@ -1,0 +1,7 @@
+"""The part stories."""
+
+import argparse
+
+
+def add_arguments(parser: argparse.ArgumentParser) -> None:
+    """Adds this part's options."""
