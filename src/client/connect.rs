@@ -114,7 +114,7 @@ impl Client {
     }
 
     /// Like [`Client::separate`], but each request is sent only once.
-    pub(crate) fn without_retries(&self) -> Result<Self, Error> {
+    pub fn without_retries(&self) -> Result<Self, Error> {
         let mut config = self.config.clone();
         config.default_retry = false;
         Self::build(config, self.outages.clone())

@@ -14,7 +14,7 @@ use kube::{
     api::{Patch, PatchParams, PostParams},
 };
 use std::{
-    collections::HashMap,
+    collections::{BTreeMap, HashMap},
     time::{Duration, Instant},
 };
 use tokio::{sync::mpsc, task::JoinSet};
@@ -59,6 +59,7 @@ struct Pending {
     kind: EventType,
     reason: String,
     message: String,
+    annotations: BTreeMap<String, String>,
 }
 
 #[derive(Clone, PartialEq, Eq, Hash)]
@@ -123,7 +124,19 @@ impl Recorder {
         reason: impl Into<String>,
         message: impl Into<String>,
     ) {
-        let pending = Pending { about: about.clone(), kind, reason: reason.into(), message: message.into() };
+        self.annotated_event(about, kind, reason.into(), message.into(), BTreeMap::new());
+    }
+
+    /// As [`Recorder::event`], for an Event with annotations.
+    pub fn annotated_event(
+        &self,
+        about: &ObjectReference,
+        kind: EventType,
+        reason: String,
+        message: String,
+        annotations: BTreeMap<String, String>,
+    ) {
+        let pending = Pending { about: about.clone(), kind, reason, message, annotations };
         if let Err(error) = self.sender.try_send(pending) {
             tracing::debug!(%error, "dropped an event");
         }
@@ -191,6 +204,7 @@ impl Writer {
             metadata: ObjectMeta {
                 name: Some(format!("{object}.{:016x}", now.as_nanosecond())),
                 namespace: Some(namespace.to_owned()),
+                annotations: Some(pending.annotations.clone()).filter(|all| !all.is_empty()),
                 ..Default::default()
             },
             involved_object: pending.about.clone(),

@@ -40,6 +40,7 @@ pub use kinds::Decode;
 pub use metrics::register;
 pub use queue::{Backoff, WorkQueue};
 pub use reviews::{Attributes, Reviews, User};
+pub use runtime_thread::RuntimeThread;
 pub use scrapers::Scrapers;
 pub use store::{Indexer, NamespacedName, Store, version};
 pub use watch::{WatchStream, watch_metadata};

@@ -11,20 +11,21 @@ use tokio_util::task::AbortOnDropHandle;
 const NICE: i32 = -10;
 
 /// A handle to the thread. Dropping it stops the thread.
-pub(crate) struct RuntimeThread {
+pub struct RuntimeThread {
     runtime: Handle,
     /// Dropping this sender stops the thread.
     _alive: oneshot::Sender<()>,
 }
 
 impl RuntimeThread {
-    pub(crate) fn start(name: &str) -> io::Result<Self> {
+    /// Starts a thread of this name.
+    pub fn start(name: &str) -> io::Result<Self> {
         let runtime = Builder::new_current_thread().enable_all().build()?;
         let handle = runtime.handle().clone();
         let (alive, ended) = oneshot::channel::<()>();
         thread::Builder::new().name(name.into()).spawn(move || {
             if let Err(error) = rustix::process::setpriority_process(None, NICE) {
-                tracing::debug!(%error, "cannot raise the priority of the leader election thread");
+                tracing::debug!(%error, "cannot raise the priority of a thread that renews a Lease");
             }
             // The sender never sends; it is only dropped.
             let _ = runtime.block_on(ended);
@@ -34,13 +35,13 @@ impl RuntimeThread {
 
     /// Calls `make` in the thread's runtime context, so that the tasks it spawns (client connections) run
     /// there.
-    pub(crate) fn within<T>(&self, make: impl FnOnce() -> T) -> T {
+    pub fn within<T>(&self, make: impl FnOnce() -> T) -> T {
         let _guard = self.runtime.enter();
         make()
     }
 
     /// Spawns `work` on the thread. Dropping the handle aborts it.
-    pub(crate) fn run<T: Send + 'static>(
+    pub fn run<T: Send + 'static>(
         &self,
         work: impl Future<Output = T> + Send + 'static,
     ) -> AbortOnDropHandle<T> {
