@@ -5,6 +5,7 @@
 //! - Remedies are written by the host that prints them, so that a node cannot dictate commands.
 
 use std::{
+    fs,
     io::{Read, Write},
     net::{Ipv4Addr, SocketAddr, TcpStream},
     path::{Path, PathBuf},
@@ -27,6 +28,8 @@ use crate::{
 const MIN_FREE_BYTES: u64 = 16 << 20;
 /// The port of kube-proxy's health endpoints.
 const PROXY_HEALTH_PORT: u16 = 10256;
+/// A file in the kubelet's folder, in which the kubelet lists the settings that it ignores, one per line.
+const IGNORED_SETTINGS_FILE: &str = "ignored-settings";
 
 pub(super) type Finder = fn(&Setup) -> Result<Vec<Fault>>;
 
@@ -45,6 +48,8 @@ pub(super) enum Fault {
     },
     /// A unit has refused the host's configuration. The reason stays on the host, because it may quote secrets.
     Configuration,
+    /// The names of the fields of the KubeletConfiguration that are set and have no effect.
+    IgnoredSettings(Vec<String>),
 }
 
 /// A unit that a host may have.
@@ -106,6 +111,12 @@ impl Fault {
                 "runs with its last working configuration".into(),
                 "run trireme doctor there for the reason".into(),
             ),
+            Self::IgnoredSettings(names) => (
+                format!("the kubelet ignores these settings: {}", names.join(", ")),
+                "remove them from /var/lib/kubelet/config.yaml or kubelet-arg there, and restart the kubelet. See the \
+                 manual: /usr/share/doc/trireme/docs/compatibility.md"
+                    .into(),
+            ),
         };
         let since = if let Self::ImageArchive { since, .. } = self { Some(*since) } else { None };
         problem(host, printable(&what), since, remedy)
@@ -148,7 +159,14 @@ pub(super) fn of_files(setup: &Setup) -> Vec<Fault> {
     let archives = image_folder::failures().into_iter();
     full.map(|(folder, _)| Fault::FullDisk(folder.clone()))
         .chain(archives.map(|failure| Fault::ImageArchive { message: failure.message, since: failure.since }))
+        .chain(host.is_node().then(|| ignored_settings(&host.paths.kubelet)).flatten())
         .collect()
+}
+
+fn ignored_settings(kubelet_folder: &Path) -> Option<Fault> {
+    let text = fs::read_to_string(kubelet_folder.join(IGNORED_SETTINGS_FILE)).ok()?;
+    let names: Vec<String> = text.lines().map(str::to_owned).collect();
+    (!names.is_empty()).then_some(Fault::IgnoredSettings(names))
 }
 
 fn is_full(folder: &Path) -> bool {
@@ -162,6 +180,15 @@ fn is_full(folder: &Path) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_settings_that_the_kubelet_ignores_are_named() {
+        let folder = tempfile::tempdir().unwrap();
+        assert_eq!(ignored_settings(folder.path()), None);
+        fs::write(folder.path().join(IGNORED_SETTINGS_FILE), "cpuManagerPolicy\nmemorySwap\n").unwrap();
+        let problem = ignored_settings(folder.path()).unwrap().problem("w1", Ipv4Net::default());
+        assert_eq!(problem.what, "the kubelet ignores these settings: cpuManagerPolicy, memorySwap");
+    }
 
     #[test]
     fn a_unit_that_is_only_starting_is_no_fault() {
