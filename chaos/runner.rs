@@ -14,7 +14,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use sandbox::{ChaosConfig, Options, Sandbox, Spec, Steps, UPSTREAM_PROGRAMS, Upstream, interrupt, power};
+use sandbox::{CONTROL_PLANE, ChaosConfig, Options, Sandbox, Spec, Steps, Upstream, interrupt, power};
 use tokio_util::sync::CancellationToken;
 
 use crate::history::{Check, Goal, LeaderRole, Panic, Record, Recorder, Setup};
@@ -59,39 +59,44 @@ pub struct Run {
     pub recovery_timeout: Duration,
 }
 
+/// A control plane that a plan runs on.
+struct System {
+    name: &'static str,
+    upstream: Option<Upstream>,
+    upstream_timers: bool,
+}
+
 impl Run {
     /// Runs the plan on Trireme and, if requested, on upstream Kubernetes. Writes one history file per run.
     pub fn execute(&self) -> Result<()> {
-        self.check_programs()?;
+        self.check_program()?;
+        let upstream =
+            self.upstream.as_ref().map(|folder| Upstream::find(folder, &CONTROL_PLANE)).transpose()?;
         let _lock = lock(&self.root)?;
         interrupt::catch_signals()?;
         fs::create_dir_all(&self.out).map_err(Error::file("create", &self.out))?;
         HISTORIES.iter().try_for_each(|file| power::remove(&self.out.join(file)))?;
-        let upstream =
-            |our_timers: bool| self.upstream.clone().map(|programs| Upstream { programs, our_timers });
-        let systems =
-            [("Trireme", None), ("Kubernetes", upstream(false)), ("Kubernetes, our timers", upstream(true))];
+        let systems = [
+            System { name: "Trireme", upstream: None, upstream_timers: false },
+            System { name: "Kubernetes", upstream: upstream.clone(), upstream_timers: true },
+            System { name: "Kubernetes, our timers", upstream, upstream_timers: false },
+        ];
         let layout = self.process_layout()?;
         let count = if self.upstream.is_some() { systems.len() } else { 1 };
-        for ((system, upstream), file) in systems.into_iter().zip(HISTORIES).take(count) {
+        for (system, file) in systems.into_iter().zip(HISTORIES).take(count) {
             // Remove any sandbox that a killed run has left behind.
             Sandbox::down(&self.root, SANDBOX)?;
-            let done = self.run_on(system, upstream, &layout, &self.out.join(file));
+            let done = self.run_on(system, &layout, &self.out.join(file));
             let removed = Steps::printed().step("sandbox removed", |_| Sandbox::down(&self.root, SANDBOX));
             removed.and(interrupt::check()).and(done)?;
         }
         Ok(())
     }
 
-    fn check_programs(&self) -> Result<()> {
-        let programs =
-            self.upstream.iter().flat_map(|folder| UPSTREAM_PROGRAMS.map(|(_, name)| folder.join(name)));
-        match programs.chain([self.trireme.clone()]).find(|program| !program.is_file()) {
-            Some(path) => {
-                Err(Error::Invalid(format!("{} does not exist: see chaos/README.md", path.display())))
-            }
-            None => Ok(()),
-        }
+    fn check_program(&self) -> Result<()> {
+        let missing =
+            || Error::Invalid(format!("{} does not exist: see chaos/README.md", self.trireme.display()));
+        self.trireme.is_file().then_some(()).ok_or_else(missing)
     }
 
     fn process_layout(&self) -> Result<ProcessLayout> {
@@ -101,13 +106,8 @@ impl Run {
         Ok(ProcessLayout::choose(&self.plan, Constraints { forced, upstream, old_binary: !check.success }))
     }
 
-    fn run_on(
-        &self,
-        system: &str,
-        upstream: Option<Upstream>,
-        layout: &ProcessLayout,
-        file: &Path,
-    ) -> Result<()> {
+    fn run_on(&self, system: System, layout: &ProcessLayout, file: &Path) -> Result<()> {
+        let System { name: system, upstream, upstream_timers } = system;
         let (steps, is_upstream) = (Steps::printed(), upstream.is_some());
         host::print(&format!(
             "{system}: {} faults from seed {}, {layout}\n",
@@ -117,7 +117,8 @@ impl Run {
         let spec = Spec {
             one_process: *layout == ProcessLayout::PerHost,
             master_nodes: self.workers == 0,
-            chaos: Some(ChaosConfig { upstream, flags: self.flags.clone() }),
+            upstream,
+            chaos: Some(ChaosConfig { upstream_timers, flags: self.flags.clone() }),
             ..Spec::new(self.masters, self.workers, free_port()?, self.trireme.clone())
         };
         let logs = file.with_extension("logs");

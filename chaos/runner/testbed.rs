@@ -29,7 +29,7 @@ pub(crate) struct Testbed {
 
 impl Testbed {
     pub(crate) fn is_upstream(&self) -> bool {
-        self.sandbox.spec().chaos.as_ref().is_some_and(|chaos| chaos.upstream.is_some())
+        self.sandbox.spec().upstream.is_some()
     }
 
     /// Sleeps, unless the run is interrupted.

@@ -3,8 +3,8 @@
 
 use std::path::PathBuf;
 
-use super::chaos_config::TRIREME_ONLY_FLAGS;
 use super::layout::Layout;
+use super::upstream;
 use crate::{Error, Host, Result, Role};
 
 /// The network namespace that a component runs in.
@@ -37,6 +37,18 @@ const SHARED_PROCESS: Component = Component {
     namespace: NetworkNamespace::Host,
     roles: &[Role::Master, Role::Worker],
     arguments: shared_arguments,
+};
+
+/// Our kube-proxy as a network plug-in beside upstream's, which leaves routes and NetworkPolicies to one.
+const NETWORK: Component = Component {
+    name: "network",
+    program: "trireme",
+    is_trireme: true,
+    namespace: NetworkNamespace::Host,
+    roles: &[Role::Worker],
+    arguments: |layout, host| {
+        [flags("kube-proxy", layout, host), vec!["--proxy-services=false".into()]].concat()
+    },
 };
 
 const COMPONENTS: [Component; 8] = [
@@ -107,25 +119,29 @@ const COMPONENTS: [Component; 8] = [
 ];
 
 impl Component {
-    pub(crate) fn path(&self, layout: &Layout) -> PathBuf {
-        if self.is_trireme { layout.programs().join(self.program) } else { PathBuf::from(self.program) }
+    pub(crate) fn path(&self, layout: &Layout, host: &Host) -> PathBuf {
+        if host.replaces(self.name) {
+            layout.upstream_programs().join(self.program)
+        } else if self.is_trireme {
+            layout.programs().join(self.program)
+        } else {
+            self.program.into()
+        }
     }
 
     /// The first argument, if the program also runs with others: the kubelet's watchdog is a `trireme` process too.
     pub(crate) fn subcommand(&self) -> Option<&'static str> {
-        (self.name == SHARED_PROCESS.name).then_some("all")
+        (self.name == SHARED_PROCESS.name)
+            .then_some("all")
+            .or((self.name == NETWORK.name).then_some("kube-proxy"))
     }
 
     /// The program's arguments on `host`, including the flags that a chaos run adds.
     pub(crate) fn command_line(&self, layout: &Layout, host: &Host) -> Vec<String> {
         let mut arguments: Vec<String> = self.subcommand().map(String::from).into_iter().collect();
         arguments.extend((self.arguments)(layout, host));
-        if let Some(chaos) = &layout.spec.chaos {
-            if chaos.replacement(self.program).is_some() {
-                arguments.retain(|flag| !TRIREME_ONLY_FLAGS.iter().any(|name| flag.starts_with(name)));
-            }
-            arguments.extend(chaos.flags_of(self.name));
-        }
+        upstream::adapt_flags(self.name, host, &mut arguments);
+        arguments.extend(layout.spec.chaos.iter().flat_map(|chaos| chaos.flags_of(self.name, host)));
         arguments
     }
 
@@ -142,7 +158,8 @@ impl Component {
 /// The processes of a host, in the order in which they start.
 pub fn of(host: &Host) -> impl Iterator<Item = &'static Component> {
     let separate = COMPONENTS.iter().filter(|component| !component.is_shared_on(host));
-    separate.chain(host.one_process.then_some(&SHARED_PROCESS)).filter(|component| component.runs_on(host))
+    let optional = [host.one_process.then_some(&SHARED_PROCESS), host.replaces("proxy").then_some(&NETWORK)];
+    separate.chain(optional.into_iter().flatten()).filter(|component| component.runs_on(host))
 }
 
 /// Looks up the component `name` on `host`. If the host runs it in one process with other components, returns
@@ -171,6 +188,11 @@ pub fn is_trireme(name: &str) -> bool {
 /// The program names that are symlinks to the Trireme binary.
 pub(crate) fn programs() -> impl Iterator<Item = &'static str> {
     COMPONENTS.iter().chain([&SHARED_PROCESS]).filter(|r| r.is_trireme).map(|r| r.program)
+}
+
+/// The program name of a component.
+pub(crate) fn program(name: &str) -> Option<&'static str> {
+    COMPONENTS.iter().find(|component| component.name == name).map(|component| component.program)
 }
 
 /// The names of all components.
@@ -203,7 +225,7 @@ mod tests {
 
     fn layout(one_process: bool) -> Layout {
         let flags = vec![("store".into(), "--for-store".into()), ("kubelet".into(), "--for-kubelet".into())];
-        let chaos = Some(ChaosConfig { upstream: None, flags });
+        let chaos = Some(ChaosConfig { upstream_timers: false, flags });
         let spec = Spec { one_process, master_nodes: true, chaos, ..Spec::new(1, 1, 1, "/x".into()) };
         Layout::new("/x".as_ref(), "x", spec).unwrap()
     }

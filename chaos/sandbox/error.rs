@@ -75,6 +75,22 @@ pub enum Error {
         /// The names that exist.
         components: String,
     },
+    /// No program of Kubernetes replaces a component of that name.
+    #[error("{name} cannot be replaced; choose from {programs}")]
+    NotReplaceable {
+        /// The name that was given.
+        name: String,
+        /// The programs that can replace a component.
+        programs: String,
+    },
+    /// A program of Kubernetes is missing.
+    #[error("{} has no program {program}: docs/sandbox.md says how to install Kubernetes' programs", folder.display())]
+    NoUpstreamProgram {
+        /// The folder of the programs.
+        folder: PathBuf,
+        /// The missing program.
+        program: &'static str,
+    },
     /// A component is not running.
     #[error("{component} is not running on {host}: deploy/sandbox start {host} {component}")]
     NotRunning {

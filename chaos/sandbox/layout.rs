@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 use host::API_PORT;
 
 use super::disk::Disk;
-use crate::{ChaosConfig, Error, Result};
+use crate::{ChaosConfig, Error, Result, Upstream};
 
 /// The name suffix of the namespace that holds the bridge.
 pub const SWITCH: &str = "net";
@@ -31,6 +31,9 @@ pub struct Spec {
     /// Whether the masters are also Nodes and run pods.
     #[serde(default)]
     pub master_nodes: bool,
+    /// Kubernetes' own programs, which replace some components.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub upstream: Option<Upstream>,
     /// The extra settings of a sandbox that is used for a chaos run.
     #[serde(default, rename = "rig", skip_serializing_if = "Option::is_none")]
     pub chaos: Option<ChaosConfig>,
@@ -39,14 +42,25 @@ pub struct Spec {
 impl Spec {
     /// A sandbox with one process per component, whose masters are not Nodes.
     pub fn new(masters: u8, workers: u8, port: u16, binary: PathBuf) -> Self {
-        Self { masters, workers, port, binary, one_process: false, master_nodes: false, chaos: None }
+        Self {
+            masters,
+            workers,
+            port,
+            binary,
+            one_process: false,
+            master_nodes: false,
+            upstream: None,
+            chaos: None,
+        }
     }
 
     /// Describes the options that cannot change while the sandbox exists.
     pub(crate) fn describe(&self) -> String {
         let processes = if self.one_process { ", one process each" } else { "" };
         let pods = if self.master_nodes { " that run pods" } else { "" };
-        format!("{} masters{pods}, {} workers{processes} and port {}", self.masters, self.workers, self.port)
+        let upstream = self.upstream.as_ref().map(|one| format!(", Kubernetes' {}", one.describe()));
+        let (Self { masters, workers, port, .. }, upstream) = (self, upstream.unwrap_or_default());
+        format!("{masters} masters{pods}, {workers} workers{processes}{upstream} and port {port}")
     }
 }
 
@@ -82,9 +96,16 @@ pub struct Host {
     pub one_process: bool,
     /// Whether its store member has a disk of its own.
     pub has_disk: bool,
+    /// The components that Kubernetes' own programs replace.
+    pub(crate) replaced: Vec<&'static str>,
 }
 
 impl Host {
+    /// Whether a program of Kubernetes replaces this component, here or on the hosts that run it.
+    pub(crate) fn replaces(&self, component: &str) -> bool {
+        self.replaced.contains(&component)
+    }
+
     /// The disk of its store member.
     pub fn disk(&self) -> Option<Disk> {
         self.has_disk.then(|| Disk::at(self.folder.join("disk")))
@@ -185,16 +206,18 @@ impl Layout {
     }
 
     fn host(&self, name: &str, role: Role, number: u8) -> Host {
+        let node = role == Role::Worker || role == Role::Master && self.spec.master_nodes;
         Host {
             name: name.into(),
             role,
-            node: role == Role::Worker || role == Role::Master && self.spec.master_nodes,
+            node,
             address: Ipv4Addr::new(10, 90, 0, number),
             folder: self.folder.join(name),
             namespace: self.namespace(name),
             cgroup: format!("{}/{name}", self.cgroup()),
             one_process: self.spec.one_process,
             has_disk: role == Role::Master && self.spec.chaos.is_some(),
+            replaced: self.spec.upstream.as_ref().map(|one| one.on_host(node)).unwrap_or_default(),
         }
     }
 
@@ -231,6 +254,11 @@ impl Layout {
     /// The folder of symlinks to the binary, named after the components.
     pub(crate) fn programs(&self) -> PathBuf {
         self.folder.join("bin")
+    }
+
+    /// The folder of symlinks to Kubernetes' programs, named as ours are.
+    pub(crate) fn upstream_programs(&self) -> PathBuf {
+        self.programs().join("upstream")
     }
 
     /// The path of the admin kubeconfig, for use from outside the sandbox.

@@ -22,6 +22,7 @@ pub mod network;
 pub mod power;
 pub mod process;
 mod up;
+mod upstream;
 
 use std::fs;
 use std::os::unix::process::CommandExt;
@@ -33,12 +34,13 @@ use nix::sys::signal::Signal;
 
 use layout::Layout;
 
-pub use chaos_config::{ChaosConfig, UPSTREAM_PROGRAMS, Upstream};
+pub use chaos_config::ChaosConfig;
 pub use error::{Error, error_chain};
 pub use etcdctl::Member;
 pub use host::{Steps, exec::output};
 pub use layout::{Host, Role, Spec};
 pub use up::Options;
+pub use upstream::{CONTROL_PLANE, Upstream};
 
 /// `Result` with this crate's error.
 pub type Result<T> = std::result::Result<T, Error>;

@@ -4,7 +4,7 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 
 use clap::{Parser, Subcommand};
-use sandbox::{Error, Options, Result, Sandbox, Spec, State, Steps, error_chain};
+use sandbox::{Error, Options, Result, Sandbox, Spec, State, Steps, Upstream, error_chain};
 
 /// Run a cluster on this machine, with a network namespace for each host.
 #[derive(Parser)]
@@ -39,6 +39,12 @@ enum Action {
         /// Run the Trireme components of a host in one process, as real hosts do. A master's kubelet has its own.
         #[arg(long)]
         one_process: bool,
+        /// Run Kubernetes' own programs from this directory in the place of Trireme's components.
+        #[arg(long, value_name = "DIR", conflicts_with = "one_process")]
+        upstream: Option<PathBuf>,
+        /// The programs to take from that directory [default: all that it has].
+        #[arg(value_name = "COMPONENT", requires = "upstream")]
+        replaced: Vec<String>,
         /// Path of the trireme binary to run.
         #[arg(long, env = "TRIREME_BIN")]
         binary: PathBuf,
@@ -94,11 +100,16 @@ fn main() -> ExitCode {
 
 fn execute(root: &std::path::Path, name: &str, action: Action) -> Result<()> {
     match action {
-        Action::Up { masters, workers, port, no_demo, one_process, binary } => {
+        Action::Up { masters, workers, port, no_demo, one_process, upstream, replaced, binary } => {
             let found = binary.canonicalize();
             let binary = found.map_err(|source| Error::File { action: "find", path: binary, source })?;
-            let spec =
-                Spec { one_process, master_nodes: workers == 0, ..Spec::new(masters, workers, port, binary) };
+            let upstream = upstream.map(|folder| Upstream::find(&folder, &replaced)).transpose()?;
+            let spec = Spec {
+                one_process,
+                upstream,
+                master_nodes: workers == 0,
+                ..Spec::new(masters, workers, port, binary)
+            };
             let options = Options { spec, demo: !no_demo };
             let sandbox = Sandbox::up(root, name, &options, &Steps::printed())?;
             return print(&next_steps(&sandbox, !no_demo));
@@ -155,8 +166,10 @@ fn leader(sandbox: &Sandbox) -> Result<()> {
 }
 
 fn next_steps(sandbox: &Sandbox, demo: bool) -> Vec<String> {
+    let upstream =
+        sandbox.spec().upstream.as_ref().map(|one| format!(", with Kubernetes' {}", one.describe()));
     let mut lines = vec![
-        "\nThe cluster is ready. Next steps:\n".into(),
+        format!("\nThe cluster is ready{}. Next steps:\n", upstream.unwrap_or_default()),
         format!("  export KUBECONFIG={}", sandbox.kubeconfig().display()),
         "  kubectl get nodes,pods -A -o wide".into(),
     ];

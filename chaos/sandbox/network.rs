@@ -171,6 +171,7 @@ mod tests {
             cgroup: "/c".into(),
             one_process: false,
             has_disk: false,
+            replaced: Vec::new(),
         };
         let text = partition_rules(&[host("m1"), host("lb")]);
         assert!(text.contains(r#"iifname { "p-m1", "p-lb" } oifname != { "p-m1", "p-lb" } drop"#), "{text}");

@@ -14,7 +14,7 @@ use nix::unistd::Pid;
 
 use super::component::{Component, NetworkNamespace};
 use super::layout::Layout;
-use super::{clock, namespace};
+use super::{clock, namespace, upstream};
 use crate::{Error, Host, Result, State};
 
 /// The nice value of the load balancer's session, which gives it about nine times the CPU weight of others.
@@ -150,13 +150,13 @@ pub fn start(layout: &Layout, host: &Host, component: &Component) -> Result<()> 
     let log =
         OpenOptions::new().create(true).append(true).open(&path).map_err(Error::file("write", &path))?;
     let errors = log.try_clone().map_err(Error::file("write", &path))?;
-    let program = component.path(layout);
+    let program = component.path(layout, host);
     let arguments = component.command_line(layout, host);
     // Upstream's programs are written in Go, which reads the clock without the C library.
-    let has_clock = component.is_trireme
-        && layout.spec.chaos.as_ref().is_some_and(|chaos| chaos.replacement(component.program).is_none());
+    let has_clock = component.is_trireme && layout.spec.chaos.is_some() && !host.replaces(component.name);
     let launch = || {
         let mut command = Command::new("setsid");
+        command.args(upstream::launcher(component.name, host));
         command.arg(&program).args(&arguments).current_dir(&host.folder);
         command.stdin(Stdio::null()).stdout(log).stderr(errors).env("RUST_BACKTRACE", "1");
         if has_clock {
@@ -170,10 +170,13 @@ pub fn start(layout: &Layout, host: &Host, component: &Component) -> Result<()> 
     };
     let file = pid_file(host, component);
     fs::write(&file, format!("{}\n", child.id())).map_err(Error::file("write", file))?;
-    // Until `setsid` has executed the program, `find` misses it, and a second call would start it again.
+    // Until the launchers have executed the program, `find` misses it, and a second call would start it again.
     let is_launcher = |process: &ProcessInfo| {
         process.is_alive()
-            && process.arguments().first().is_none_or(|word| ["", "setsid"].contains(&word.as_str()))
+            && process
+                .arguments()
+                .first()
+                .is_none_or(|word| ["", "setsid", "sh", "unshare"].contains(&word.as_str()))
     };
     while ProcessInfo::read(child.id() as i32)
         .is_some_and(|process| is_launcher(&process) && process.state != 'T')

@@ -13,9 +13,9 @@ use nix::sys::statvfs::statvfs;
 use super::layout::Layout;
 use super::{
     Sandbox, api, chaos_config, component, containerd, haproxy, mounts, network, on_each, power, process,
-    read_spec,
+    read_spec, upstream,
 };
-use crate::{Error, Host, Result, Role, Spec, State, Steps, exec, images};
+use crate::{Error, Host, Result, Role, Spec, State, Steps, Upstream, exec, images};
 
 /// The timeout for each part of the cluster to become ready.
 const READY_TIMEOUT: Duration = Duration::from_secs(90);
@@ -66,15 +66,11 @@ impl Sandbox {
 
     fn write_files(&self) -> Result<()> {
         let folder = &self.layout.folder;
-        let programs = self.layout.programs();
-        fs::create_dir_all(&programs).map_err(Error::file("make", &programs))?;
+        fs::create_dir_all(folder).map_err(Error::file("make", folder))?;
         let spec = serde_json::to_string_pretty(&self.layout.spec).expect("a Spec is plain data");
         let file = folder.join("sandbox.json");
         fs::write(&file, spec).map_err(Error::file("write", file))?;
-        for name in component::programs() {
-            let upstream = self.spec().chaos.as_ref().and_then(|chaos| chaos.replacement(name));
-            link(upstream.as_ref().unwrap_or(&self.spec().binary), &programs.join(name))?;
-        }
+        self.link_programs()?;
         // Sequential, because the first master creates the CAs that all hosts share.
         for host in self.hosts() {
             fs::create_dir_all(&host.folder).map_err(Error::file("make", &host.folder))?;
@@ -90,6 +86,16 @@ impl Sandbox {
             "--endpoint",
             &self.external_endpoint(),
         ])
+    }
+
+    fn link_programs(&self) -> Result<()> {
+        for name in component::programs() {
+            link(&self.spec().binary, &self.layout.programs(), name)?;
+        }
+        for (name, path) in self.spec().upstream.iter().flat_map(Upstream::programs) {
+            link(&path, &self.layout.upstream_programs(), component::program(name).unwrap_or(name))?;
+        }
+        Ok(())
     }
 
     /// The API endpoint for clients outside the sandbox.
@@ -123,7 +129,7 @@ impl Sandbox {
     /// The folders and configuration of containerd and the kubelet.
     fn write_node(&self, host: &Host) -> Result<()> {
         // containerd would create its folder with mode 0700, which pods in user namespaces cannot traverse.
-        for folder in ["containerd", "kubelet", "cni/net.d", "cni/data", "pods-log"] {
+        for folder in ["containerd", "kubelet", "cni/net.d", "cni/data", "manifests", "pods-log"] {
             let path = host.folder.join(folder);
             fs::create_dir_all(&path).map_err(Error::file("make", path))?;
         }
@@ -185,7 +191,13 @@ impl Sandbox {
                 "an API server's /readyz",
                 READY_TIMEOUT,
                 |text| progress.waiting(text),
-                || Ok(if cluster.ready()? { Ok(()) } else { Err(self.log_hint("apiserver")) }),
+                || {
+                    Ok(cluster
+                        .ready()
+                        .unwrap_or(false)
+                        .then_some(())
+                        .ok_or_else(|| self.log_hint("apiserver")))
+                },
             )
         })?;
         steps.step("bootstrap token, cluster DNS and their roles", |_| self.apply_addons())?;
@@ -196,13 +208,46 @@ impl Sandbox {
                 READY_TIMEOUT,
                 |text| progress.waiting(text),
                 || {
+                    self.configure_cni()?;
                     let ready = cluster.ready_nodes()?;
                     let missing = format!("{} of {wanted} are; {}", ready.len(), self.log_hint("kubelet"));
                     Ok(if ready.len() >= wanted { Ok(()) } else { Err(missing) })
                 },
             )
         })?;
+        if self.replaces("controller-manager") {
+            steps.step("serving certificates of the kubelets", |_| self.approve_serving_certificates())?;
+        }
         self.label_masters()
+    }
+
+    fn replaces(&self, component: &str) -> bool {
+        self.hosts().iter().any(|host| host.replaces(component))
+    }
+
+    /// Gives each of upstream's kubelets a CNI configuration, once its Node has a pod CIDR.
+    fn configure_cni(&self) -> Result<()> {
+        for node in self.layout.nodes().iter().filter(|node| node.replaces("kubelet")) {
+            let cidr = self.kubectl(&["get", "node", &node.name, "--output=jsonpath={.spec.podCIDR}"])?;
+            if !cidr.is_empty() {
+                write(node, "cni/net.d/10-sandbox.conflist", &upstream::cni_config(node, cidr.trim()))?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Approves the kubelets' requests for serving certificates, which upstream's controller manager does not do.
+    fn approve_serving_certificates(&self) -> Result<()> {
+        api::wait("the kubelets' serving certificates", READY_TIMEOUT, || {
+            let signer = "--field-selector=spec.signerName=kubernetes.io/kubelet-serving";
+            for request in self.kubectl(&["get", "csr", signer, "--output=name"])?.lines() {
+                self.kubectl(&["certificate", "approve", request])?;
+            }
+            for node in self.layout.nodes() {
+                self.kubectl(&["get", "--raw", &format!("/api/v1/nodes/{}/proxy/healthz", node.name)])?;
+            }
+            Ok(Ok(()))
+        })
     }
 
     /// Sets the control-plane role label, which a kubelet may not set on its own Node.
@@ -228,9 +273,14 @@ impl Sandbox {
             "metadata": {"name": "cluster-info", "namespace": "kube-public"},
             "data": {"masterAddresses": masters.join(",")}});
         self.kubectl_with_input(&["apply", "-f", "-"], &info.to_string())?;
+        if self.replaces("apiserver") {
+            self.kubectl_with_input(&["apply", "-f", "-"], upstream::KUBELET_ACCESS)?;
+        }
         let addon = |name: &str| text(&self.root.join("deploy/addons").join(name));
         // Create the StorageClass only in a new cluster, so that a user's later change or deletion is preserved.
-        if self.kubectl(&["get", "clusterrole", "kubeadm:get-nodes"]).is_err() {
+        // Its volumes need our controller manager and our kubelet.
+        let has_provisioner = !self.replaces("controller-manager") && !self.replaces("kubelet");
+        if has_provisioner && self.kubectl(&["get", "clusterrole", "kubeadm:get-nodes"]).is_err() {
             self.kubectl(&["apply", "-f", &addon("storage.yaml")])?;
         }
         self.kubectl(&["apply", "-f", &addon("bootstrap.yaml"), "-f", &addon("dns.yaml")]).map(drop)
@@ -334,9 +384,11 @@ fn write(host: &Host, file: &str, contents: &str) -> Result<()> {
     fs::write(&path, contents).map_err(Error::file("write", path))
 }
 
-fn link(target: &Path, path: &Path) -> Result<()> {
-    power::remove(path)?;
-    std::os::unix::fs::symlink(target, path).map_err(Error::file("make", path))
+fn link(target: &Path, folder: &Path, name: &str) -> Result<()> {
+    fs::create_dir_all(folder).map_err(Error::file("make", folder))?;
+    let path = folder.join(name);
+    power::remove(&path)?;
+    std::os::unix::fs::symlink(target, &path).map_err(Error::file("make", path))
 }
 
 fn text(path: &Path) -> String {
