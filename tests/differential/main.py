@@ -25,6 +25,7 @@ def parse() -> argparse.Namespace:
         options.add_argument(
             "--plant", action="store_true", help="like --control, but make one side differ; succeed if that is found"
         )
+        options.add_argument("--parse-only", action="store_true", help=argparse.SUPPRESS)
         options.set_defaults(part=part)
         part.add_arguments(options)
     return parser.parse_args()
@@ -45,6 +46,8 @@ def report(results: Iterable[Result]) -> tuple[int, int]:
 
 def main() -> int:
     options = parse()
+    if options.parse_only:
+        return 0
     try:
         second = UPSTREAM if options.control or options.plant else OURS
         cases, different = report(options.part.run(Cluster(UPSTREAM, "a"), Cluster(second, "b"), options))
