@@ -1,7 +1,67 @@
-"""The part kubelet."""
+"""Runs the pods of a catalog on both kubelets, and compares their containers, files and statuses."""
 
 import argparse
+import secrets
+import threading
+from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack, contextmanager
+from queue import SimpleQueue
+
+from cluster import Cluster, wait
+from difference import Result
+
+from . import cases
+from .play import Stage, play
+from .shrink import shrink
 
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
-    """Adds this part's options."""
+    parser.add_argument(
+        "--only", action="append", default=[], metavar="NAME", help="a file or a case of the catalog; * is a wildcard"
+    )
+    parser.add_argument("--jobs", type=int, default=12, metavar="N", help="cases at a time (default: 12)")
+    parser.add_argument("--shrink", action="store_true", help="drop fields of a differing pod while it still differs")
+    parser.add_argument("--verbose", action="store_true", help="also print what Kubernetes showed")
+
+
+def run(upstream: Cluster, ours: Cluster, options: argparse.Namespace) -> Iterator[Result]:
+    selected = cases.select(options.only)
+    jobs, run_id, stop = min(options.jobs, len(selected)), secrets.token_hex(2), threading.Event()
+    stages: SimpleQueue[Stage] = SimpleQueue()
+
+    def one(case: cases.Case) -> Result:
+        stage = stages.get()
+        try:
+            result = play(case, stage)
+            return shrink(case, result, stage) if options.shrink and result.differences else result
+        finally:
+            stages.put(stage)
+
+    with ExitStack() as stack:
+        for job in range(jobs):
+            name = f"kubelet-{run_id}-{job:02}"
+            sides = [(cluster, stack.enter_context(_namespace(cluster, name))) for cluster in (upstream, ours)]
+            stages.put(Stage(sides, options.plant, options.verbose, stop))
+        pool = ThreadPoolExecutor(jobs)
+        stack.callback(pool.shutdown, cancel_futures=True)
+        stack.callback(stop.set)
+        yield from pool.map(one, selected)
+
+
+@contextmanager
+def _namespace(cluster: Cluster, prefix: str) -> Iterator[str]:
+    """A namespace for the cases of one job. Deleting one for each case would cost more than the case."""
+    name = f"{prefix}-{cluster.tag}"
+    path = f"/api/v1/namespaces/{name}"
+    cluster.call("POST", "/api/v1/namespaces", {"metadata": {"name": name}})
+    try:
+        for needed in ("serviceaccounts/default", "configmaps/kube-root-ca.crt"):
+            _await_object(cluster, f"{path}/{needed}")
+        yield name
+    finally:
+        cluster.send("DELETE", path)
+
+
+def _await_object(cluster: Cluster, path: str) -> None:
+    wait(f"{path} in {cluster.sandbox}", lambda: cluster.send("GET", path)[0] == 200)

@@ -1,0 +1,1 @@
+# Accepted differences of the part kubelet. See Known in ../difference.py.
