@@ -110,7 +110,7 @@ class _Game:
                 outcomes = ["reached" if pod else f"stays at{at}" for pod, at in zip(reached, last, strict=True)]
                 self.differences.append(Difference(f"/{title} for {words}", *outcomes))
                 raise Stuck
-            self._pause(0.6 if "event=" in words else 0.1)
+            self._pause(1 if "event=" in words else 0.2)
 
     def _compare(self, title: str, observers: list[Observer], patience: float) -> None:
         """Observes until both sides agree, because one may only be slower. A difference is reported once."""
@@ -125,7 +125,7 @@ class _Game:
                 self._reported |= set(map(_gist, found))
                 self.notes += [json.dumps(seen[0])] * self.stage.verbose
                 return
-            self._pause(1)
+            self._pause(1.5)
 
     def _pause(self, seconds: float) -> None:
         if self.stage.stop.wait(seconds):

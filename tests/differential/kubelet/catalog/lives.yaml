@@ -101,7 +101,7 @@ sidecars:
     initContainers:
       - name: side
         restartPolicy: Always
-        startupProbe: {exec: {command: [test, -e, /dev/shm/up]}, periodSeconds: 1, failureThreshold: 300}
+        startupProbe: {exec: {command: [test, -e, /dev/shm/up]}, periodSeconds: 2, timeoutSeconds: 20, failureThreshold: 300}
       - {name: init}
   steps:
     - wait: side=running event=Unhealthy
