@@ -15,7 +15,7 @@ from pathlib import Path
 from cluster import TIMEOUT, Failure, Json, wait
 
 from . import statuses
-from .side import Side
+from .side import NUDGE, Side
 
 RUNTIME_FILES = ("/etc/hosts", "/etc/hostname", "/etc/resolv.conf")
 MAX_FILES, MAX_TEXT = 200, 2048
@@ -92,6 +92,7 @@ def _sandbox_request(record: Json) -> Json:
     config = _pruned(record["Config"])
     dns = config.get("dns_config", {})
     dns["options"] = sorted(dns.get("options", []))
+    config.get("annotations", {}).pop(NUDGE, None)
     return config | {"handler": record["RuntimeHandler"]}
 
 
@@ -99,7 +100,9 @@ def _container_request(given: Json) -> Json:
     config = _pruned(given)
     config["envs"] = {one["key"]: one.get("value", "") for one in config.get("envs", [])}
     config["mounts"] = {one.pop("container_path"): one for one in config.get("mounts", [])}
-    config["annotations"] |= {key: "<opaque>" for key in OPAQUE_ANNOTATIONS if key in config["annotations"]}
+    annotations = config["annotations"]
+    annotations |= {key: json.loads(text) for key, text in annotations.items() if text.startswith(("[", "{"))}
+    annotations |= {key: "<opaque>" for key in OPAQUE_ANNOTATIONS if key in annotations}
     return config
 
 

@@ -16,7 +16,7 @@ from . import statuses
 from .cases import Case
 from .machine import Machine
 from .side import Side
-from .steps import STEPS, Actor, Observer
+from .steps import STEPS, WAITS, Actor, Observer
 
 # Seconds for a `wait`, and for the other side to follow once one has arrived.
 WAIT, FOLLOW = 100.0, 45.0
@@ -51,6 +51,8 @@ def play(case: Case, stage: Stage) -> Result:
             pass
         except (Failure, OSError, KeyError) as error:
             game.differences.append(Difference("/unplayable", None, repr(error)))
+        for side in sides if stage.verbose and all(side.history for side in sides) else ():
+            game.notes.append(f"{side.cluster.sandbox}: {json.dumps(statuses.timeline(side.history))}")
         return Result(str(case), game.differences, game.notes)
 
 
@@ -80,8 +82,6 @@ class _Game:
         self._compare(
             "timeline", [partial(statuses.aligned, *timelines), partial(statuses.aligned, *timelines[::-1])], 0
         )
-        if self.stage.verbose:
-            self.notes += [f"{side} {'; '.join(track)}" for side, one in zip("KT", timelines) for track in one.values()]
 
     def _create_pods(self) -> None:
         pods = [self.case.pod(), self.case.pod()]
@@ -94,23 +94,25 @@ class _Game:
     def _step(self, number: str, step: Json) -> None:
         [(kind, argument)] = step.items()
         title = f"{number} {kind}"
-        if kind == "wait":
-            self._await(title, argument)
+        if kind in WAITS:
+            self._await(title, argument, nudges=kind == "nudge")
             self._compare(title, [partial(_status, actor, argument) for actor in self.actors], PATIENCE)
             return
         observers = [STEPS[kind](actor, actor.side.fill(argument)) for actor in self.actors]
         self._compare(title, [observer for observer in observers if observer], PATIENCE)
 
-    def _await(self, title: str, words: str) -> None:
+    def _await(self, title: str, words: str, nudges: bool = False) -> None:
         deadline = time.monotonic() + WAIT
         while not all(reached := [actor.reached(words) for actor in self.actors]):
             deadline = min(deadline, time.monotonic() + FOLLOW) if any(reached) else deadline
             if time.monotonic() > deadline:
-                last = [" ".join(sorted(statuses.words(actor.side.history[-1]))) for actor in self.actors]
-                outcomes = ["reached" if pod else f"stays at{at}" for pod, at in zip(reached, last, strict=True)]
+                outcomes = ["reached" if pod else "not reached" for pod in reached]
                 self.differences.append(Difference(f"/{title} for {words}", *outcomes))
                 raise Stuck
-            self._pause(1 if "event=" in words else 0.2)
+            for actor, pod in zip(self.actors, reached, strict=True):
+                if nudges and not pod:
+                    actor.nudge()
+            self._pause(2 if nudges else 1 if "event=" in words else 0.2)
 
     def _compare(self, title: str, observers: list[Observer], patience: float) -> None:
         """Observes until both sides agree, because one may only be slower. A difference is reported once."""

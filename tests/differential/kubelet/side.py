@@ -14,6 +14,7 @@ from cluster import Cluster, Failure, Json, Refused
 
 from .cases import NODE
 
+NUDGE = "example.test/nudge"
 # Below the kernel's ephemeral ports and Kubernetes' node ports.
 _PORTS = itertools.cycle(range(23000, 24000))
 _WITHOUT_NAMESPACE = {"CSIDriver", "PersistentVolume", "PriorityClass", "RuntimeClass", "StorageClass"}

@@ -2,17 +2,16 @@
 
 import json
 import re
-from collections.abc import Iterator
 
 from cluster import Json
 
 STATUS_LISTS = ("initContainerStatuses", "containerStatuses", "ephemeralContainerStatuses")
-# Kubernetes' kubelet polls the runtime and merges updates, so it may skip these states. A `wait` still compares them.
+# Kubernetes' kubelet polls the runtime and merges updates, so it may skip a container's first state and these,
+# unless they are the last. A `wait` still compares them.
 SKIPPABLE = re.compile(
-    r"^\S+ run \d+: running|^\S+ run \d+: terminated .*\(not the last\)"
-    r"|^\S+ run \d+: waiting (ErrImagePull|ImagePullBackOff|CrashLoopBackOff|RunContainerError|PostStartHookError)"
-    r"|^phase: Running|^(Ready|ContainersReady): (True|False ContainersNotReady)"
-    r"|^(PodReadyToStartContainers|PodResizeInProgress): "
+    r" run \d+: (running|terminated|waiting (ErrImagePull|ImagePullBackOff|CrashLoopBackOff|RunContainerError|PostStart))"
+    r"|^phase Running|^Initialized (False ContainersNotInitialized|True)$|^(Containers)?Ready (True|False ContainersNotReady)"
+    r"|^PodReadyToStartContainers (True|False)|^PodResizeInProgress True$"
 )
 # Kubernetes' kubelet records this when its own cache is slow.
 NOISE = re.compile(r"failed to sync \w+ cache")
@@ -60,39 +59,45 @@ def events(all_events: list[Json]) -> Json:
 
 
 def timeline(history: list[Json]) -> dict[str, list[str]]:
-    """Returns the states of the phase, of each condition and of each container, in the order of their first showing."""
+    """Returns the states of the phase and of each container, in the order of their first showing.
+
+    A condition comes and goes, so it has a sorted list of its states, and then the last one.
+    """
     tracks: dict[str, list[str]] = {}
+    conditions: dict[str, list[str]] = {}
     for pod in history:
-        for track, state in _states(pod):
-            if state not in tracks.setdefault(track, []):
-                tracks[track].append(state)
-    return {track: [_mark(state, states) for state in states] for track, states in tracks.items()}
+        status = pod["status"]
+        tracks.setdefault("phase", []).append(f"{status['phase']} {status.get('reason', '')}".strip())
+        for one in containers(pod):
+            tracks.setdefault(one["name"], []).append(_run(one))
+        for one in status.get("conditions", []):
+            conditions.setdefault(one["type"], []).append(f"{one['status']} {one.get('reason', '')}".strip())
+    found = {track: list(dict.fromkeys(states)) for track, states in tracks.items()}
+    last = {one["type"] for one in history[-1]["status"].get("conditions", [])}
+    return found | {
+        kind: sorted({*states}) + [f"finally {states[-1]}"] * (kind in last) for kind, states in conditions.items()
+    }
 
 
 def aligned(own: dict[str, list[str]], other: dict[str, list[str]]) -> dict[str, str]:
     """Returns a timeline without the skippable states that the other side has skipped."""
-    kept = {
-        track: [state for state in states if state in other.get(track, []) or not SKIPPABLE.search(state)]
-        for track, states in own.items()
-    }
-    return {track: "; ".join(states).replace(f"{track} ", "") for track, states in kept.items() if states}
+
+    def is_kept(track: str, state: str) -> bool:
+        is_last = state == own[track][-1] and state.startswith(("run ", "finally "))
+        is_first = state == own[track][0] and state.startswith("run 0: waiting")
+        return state in other.get(track, []) or is_last or not (is_first or SKIPPABLE.search(f"{track} {state}"))
+
+    kept = {track: [state for state in states if is_kept(track, state)] for track, states in own.items()}
+    return {track: "; ".join(states) for track, states in kept.items() if states}
 
 
-def _states(pod: Json) -> Iterator[tuple[str, str]]:
-    status = pod["status"]
-    yield "phase", f"phase: {status['phase']} {status.get('reason', '')}".strip()
-    for one in status.get("conditions", []):
-        yield one["type"], f"{one['type']}: {one['status']} {one.get('reason', '')}".strip()
-    for one in containers(pod):
-        last = one.get("lastState", {}).get("terminated")
-        flags = [flag for flag in ("started", "ready") if one.get(flag)]
-        parts = [*_state(one), *flags, f"after {last['reason']}" if last else ""]
-        yield one["name"], f"{one['name']} run {one['restartCount']}: {' '.join(filter(None, parts))}"
-
-
-def _mark(state: str, states: list[str]) -> str:
-    is_passing = ": terminated" in state and state != states[-1]
-    return f"{state} (not the last)" if is_passing else state
+def _run(container: Json) -> str:
+    kind, reason = _state(container)
+    # Kubernetes forgets the run before a terminated one whenever it removes dead containers.
+    last = container.get("lastState", {}).get("terminated") if kind != "terminated" else None
+    flags = [flag for flag in ("started", "ready") if container.get(flag)]
+    parts = [kind, reason, *flags, f"after {last['reason']}" if last else ""]
+    return f"run {container['restartCount']}: {' '.join(filter(None, parts))}"
 
 
 def _state(container: Json) -> tuple[str, str]:

@@ -9,7 +9,7 @@ from cluster import TIMEOUT, Json
 
 from . import cases, statuses
 from .machine import Machine
-from .side import Side
+from .side import NUDGE, Side
 
 STRATEGIC = {"Content-Type": "application/strategic-merge-patch+json"}
 Observer = Callable[[], Json]
@@ -37,6 +37,11 @@ class Actor:
             elif found:
                 break
         return found
+
+    def nudge(self) -> None:
+        """Changes an annotation, because Kubernetes shows why a container waits only when it next looks at the pod."""
+        annotations = {NUDGE: str(time.monotonic())}
+        self.side.cluster.call("PATCH", self.side.path, {"metadata": {"annotations": annotations}})
 
 
 def _patch(subresource: str) -> Callable[[Actor, Json], Observer]:
@@ -97,7 +102,8 @@ def _exit(actor: Actor, codes: dict[str, int]) -> None:
         actor.machine.exit(name, code)
 
 
-# `wait` is not here, because it concerns both sides at once.
+# The waits concern both sides at once, so `play` has them.
+WAITS = ("wait", "nudge")
 STEPS: dict[str, Callable[[Actor, Json], Observer | None]] = {
     "apply": lambda actor, given: actor.side.apply(given),
     "debug": _debug,

@@ -9,7 +9,7 @@ import yaml
 from cluster import ROOT, Json
 
 from kubelet import cases
-from kubelet.steps import STEPS
+from kubelet.steps import STEPS, WAITS
 
 POD_SPEC = "api.core.v1.PodSpec"
 
@@ -76,7 +76,7 @@ class Catalog(unittest.TestCase):
 
     def test_steps_exist(self) -> None:
         kinds = {" ".join(step) for case in cases.load() for step in case.before + case.steps}
-        self.assertEqual(kinds - {"wait", *STEPS}, set())
+        self.assertEqual(kinds - {*WAITS, *STEPS}, set())
 
     def test_names_are_unique(self) -> None:
         self.assertEqual([name for name, count in Counter(one.name for one in cases.load()).items() if count > 1], [])

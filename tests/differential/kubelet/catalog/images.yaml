@@ -9,15 +9,15 @@ missing-image:
     imagePullSecrets: [{name: registry}, {name: missing}]
     containers: [{image: 'localhost:1/missing'}]
   steps:
-    - wait: main=ErrImagePull
-    - wait: main=ImagePullBackOff
+    - nudge: main=ErrImagePull
+    - nudge: main=ImagePullBackOff
     - patch: {spec: {containers: [{name: main, image: 'localhost:1/other:1'}]}}
-    - wait: generation=2 main=ErrImagePull
+    - nudge: generation=2 main=ErrImagePull
 
 corrected-image:
   spec: {containers: [{image: 'localhost:1/missing:1'}]}
   steps:
-    - wait: main=ErrImagePull
+    - nudge: main=ErrImagePull
     - patch: {spec: {containers: [{name: main, image: 'demo.local/web:1'}]}}
     - wait: Ready
 
@@ -30,7 +30,7 @@ unusable-images:
       - {name: digest, image: 'demo.local/web@sha256:abc'}
       - {name: scheme, image: 'https://demo.local/web'}
   steps:
-    - wait: never=ErrImageNeverPull scheme=InvalidImageName
+    - nudge: never=ErrImageNeverPull scheme=InvalidImageName
     - delete:
     - wait: gone
 
@@ -39,7 +39,6 @@ image-change:
   steps:
     - wait: Ready
     - patch: {spec: {initContainers: [{name: init, image: 'demo.local/web:2'}]}}
-    - wait: generation=2
     - patch: {spec: {containers: [{name: main, image: 'demo.local/web:2'}]}}
     - wait: Ready main.restarts=1
     - inspect: []
@@ -51,7 +50,7 @@ image-change-to-missing:
   steps:
     - wait: Ready
     - patch: {spec: {containers: [{name: main, image: 'demo.local/missing:1'}]}}
-    - wait: main=ErrImageNeverPull
+    - nudge: main=ErrImageNeverPull
 
 sidecar-image-change:
   spec: {initContainers: [{name: side, restartPolicy: Always}]}
@@ -65,6 +64,6 @@ running-init-image-change:
   steps:
     - wait: init=running
     - patch: {spec: {initContainers: [{name: init, image: 'demo.local/web:2'}]}}
-    - wait: generation=2
+    - nudge: generation=2
     - sleep: 4
     - wait: init=running

@@ -8,13 +8,13 @@ crash-loop:
     - inspect: []
     - logs: previous=true
     - exit: {main: 0}
-    - wait: main=CrashLoopBackOff
+    - nudge: main=CrashLoopBackOff
     - wait: Ready main.restarts=2
 
 deleted-in-crash-loop:
   spec: {containers: [script: exit 1]}
   steps:
-    - wait: main=CrashLoopBackOff main.restarts=2
+    - nudge: main=CrashLoopBackOff main.restarts=1
     - delete:
     - wait: gone
 
@@ -79,7 +79,7 @@ init-containers:
     - exit: {first-by-name: 1}
     - wait: first-by-name=running first-by-name.restarts=1
     - exit: {first-by-name: 1}
-    - wait: first-by-name=CrashLoopBackOff
+    - nudge: first-by-name=CrashLoopBackOff
     - wait: first-by-name=running first-by-name.restarts=2
     - exit: {first-by-name: 0}
     - wait: Ready
@@ -89,11 +89,35 @@ init-fails:
   steps: [wait: Failed !PodReadyToStartContainers]
 
 deleted-in-init:
+  metadata: &kept {finalizers: [example.test/keep]}
   spec: {initContainers: [{name: init}, {name: next}]}
   steps:
     - wait: init=running
     - delete:
-    - wait: gone
+    - &failed {wait: Failed !PodReadyToStartContainers}
+    - &settle {sleep: 4}
+    - *failed
+    - &release {patch: {metadata: {finalizers: null}}}
+
+deleted-in-last-init:
+  metadata: *kept
+  spec: {initContainers: [{name: init}]}
+  steps: [wait: init=running, delete: null, *failed, *settle, *failed, *release]
+
+deleted-before-init:
+  metadata: *kept
+  spec: {initContainers: [{name: init, <<: &absent {image: demo.local/missing:1, imagePullPolicy: Never}}, {name: next}]}
+  steps: [nudge: init=ErrImageNeverPull, delete: null, *failed, *settle, *failed, *release]
+
+deleted-after-init:
+  metadata: *kept
+  spec: {initContainers: [{name: init, script: exit 0}], containers: [*absent]}
+  steps: [nudge: main=ErrImageNeverPull, delete: null, *failed, *settle, *failed, *release]
+
+deleted-half-started:
+  metadata: *kept
+  spec: {containers: [{name: main}, {name: absent, <<: *absent}]}
+  steps: [nudge: main=running absent=ErrImageNeverPull, delete: null, *failed, *settle, *failed, *release]
 
 sidecars:
   spec:
@@ -121,7 +145,7 @@ sidecar-crashes-first:
     - exit: {side: 1}
     - wait: side.started side.restarts=1
     - exit: {side: 1}
-    - wait: side=CrashLoopBackOff
+    - nudge: side=CrashLoopBackOff
     - exit: {init: 1}
     - wait: Failed !PodReadyToStartContainers
 
@@ -152,12 +176,12 @@ order-of-stops:
     - read: cat order
 
 ignores-sigterm:
-  metadata: {finalizers: [example.test/keep]}
+  metadata: *kept
   spec: {terminationGracePeriodSeconds: 600, containers: [command: [sleep, '3600']]}
   steps:
     - wait: Ready
     - delete:
-    - wait: Terminating generation=2 event=Killing
+    - wait: Terminating event=Killing
     - delete: 2
     - wait: Failed !PodReadyToStartContainers
     - patch: {metadata: {finalizers: null}}
@@ -190,7 +214,7 @@ deadline-before-start:
     activeDeadlineSeconds: 3600
     containers: [{image: demo.local/missing:1, imagePullPolicy: Never}]
   steps:
-    - wait: main=ErrImageNeverPull
+    - nudge: main=ErrImageNeverPull
     - patch: {spec: {activeDeadlineSeconds: 1}}
     - wait: Failed !PodReadyToStartContainers
 
@@ -202,7 +226,10 @@ out-of-memory:
   steps: [wait: Failed !PodReadyToStartContainers]
 
 lost-sandbox:
-  spec: {initContainers: [{name: init}]}
+  spec:
+    terminationGracePeriodSeconds: 30
+    initContainers: [{name: init}]
+    containers: [lifecycle: {preStop: {exec: {command: [sh, -c, sleep 3; echo hook >/dev/termination-log]}}}]
   steps:
     - wait: init=running
     - exit: {init: 0}
@@ -257,4 +284,4 @@ ephemeral-containers:
     - debug: {name: broken, command: [/missing]}
     - wait: broken=terminated
     - debug: {name: absent, image: demo.local/missing:1, imagePullPolicy: Never}
-    - wait: absent=ErrImageNeverPull
+    - nudge: absent=ErrImageNeverPull

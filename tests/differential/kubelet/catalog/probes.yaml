@@ -136,7 +136,7 @@ post-start-fails:
 
 post-start-fails-again:
   spec: {containers: [lifecycle: {postStart: {exec: {command: [sh, -c, sleep 1; echo why; exit 1]}}}]}
-  steps: [wait: main=CrashLoopBackOff main.restarts=1]
+  steps: [nudge: main=CrashLoopBackOff main.restarts=1]
 
 pre-stop-fails:
   spec:

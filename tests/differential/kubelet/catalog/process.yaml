@@ -93,14 +93,14 @@ missing-variables:
       - {name: d, env: [{name: A, valueFrom: {secretKeyRef: {name: secret, key: missing}}}]}
       - {name: e, env: [{name: A, valueFrom: {resourceFieldRef: {resource: limits.cpu, containerName: missing}}}]}
   steps:
-    - wait: a=CreateContainerConfigError d=CreateContainerConfigError e=CreateContainerConfigError
+    - nudge: a=CreateContainerConfigError d=CreateContainerConfigError e=CreateContainerConfigError
     - logs: container=a
 
 late-secret:
   spec:
     containers: [env: [{name: A, valueFrom: {secretKeyRef: {name: late, key: a}}}]]
   steps:
-    - wait: main=CreateContainerConfigError
+    - nudge: main=CreateContainerConfigError
     - apply: {kind: Secret, metadata: {name: late}, stringData: {a: b}}
     - wait: Ready
 
@@ -116,7 +116,7 @@ missing-command:
 
 missing-command-again:
   spec: {containers: [command: [/missing]]}
-  steps: [wait: main=CrashLoopBackOff main.restarts=1]
+  steps: [nudge: main=CrashLoopBackOff main.restarts=1]
 
 messages:
   spec:

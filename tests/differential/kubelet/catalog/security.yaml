@@ -41,11 +41,11 @@ not-root:
   spec:
     securityContext: {runAsNonRoot: true}
     containers: [{name: image}, {name: zero, securityContext: {runAsUser: 0}}]
-  steps: [wait: image=CreateContainerConfigError zero=CreateContainerConfigError]
+  steps: [nudge: image=CreateContainerConfigError zero=CreateContainerConfigError]
 
 missing-seccomp-profile:
   spec: {containers: [securityContext: {seccompProfile: {type: Localhost, localhostProfile: missing.json}}]}
-  steps: [wait: main=CreateContainerError]
+  steps: [nudge: main=CreateContainerError]
 
 apparmor:
   spec: {containers: [securityContext: {appArmorProfile: {type: Localhost, localhostProfile: missing}}]}
