@@ -1,0 +1,8 @@
+- pattern: '/status/terminatingReplicas: Kubernetes null,'
+  version: DeploymentReplicaSetTerminatingReplicas is on by default.
+- pattern: '/Pod/.*/metadata/labels/topology\.kubernetes\.io/(region|zone): Kubernetes null,'
+  version: PodTopologyLabelsAdmission is on by default.
+- pattern: '/StatefulSet/.*/rollingUpdate/maxUnavailable: Kubernetes null, Trireme 1$'
+  version: MaxUnavailableStatefulSet is on by default.
+- pattern: '/Node/.*/annotations/node\.alpha\.kubernetes\.io/ttl: Kubernetes "0", Trireme null'
+  manual: Nodes do not get the annotation `node.alpha.kubernetes.io/ttl`
