@@ -6,6 +6,8 @@ import threading
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, contextmanager
+from functools import cache, partial
+from pathlib import Path
 from queue import SimpleQueue
 
 from cluster import Cluster, wait
@@ -22,6 +24,9 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     )
     parser.add_argument("--jobs", type=int, default=12, metavar="N", help="cases at a time (default: 12)")
     parser.add_argument("--shrink", action="store_true", help="drop fields of a differing pod while it still differs")
+    parser.add_argument(
+        "--recordings", type=Path, metavar="DIR", help="keep what Kubernetes showed here, and play it from here later"
+    )
     parser.add_argument("--verbose", action="store_true", help="also print what Kubernetes showed")
 
 
@@ -38,11 +43,13 @@ def run(upstream: Cluster, ours: Cluster, options: argparse.Namespace) -> Iterat
         finally:
             stages.put(stage)
 
-    with ExitStack() as stack:
-        for job in range(jobs):
-            name = f"kubelet-{run_id}-{job:02}"
-            sides = [(cluster, stack.enter_context(_namespace(cluster, name))) for cluster in (upstream, ours)]
-            stages.put(Stage(sides, options.plant, options.verbose, stop))
+    @cache
+    def namespace(job: int, cluster: Cluster) -> str:
+        return namespaces.enter_context(_namespace(cluster, f"kubelet-{run_id}-{job:02}"))
+
+    for job in range(jobs):
+        stages.put(Stage(upstream, ours, partial(namespace, job), options, stop))
+    with ExitStack() as namespaces, ExitStack() as stack:
         pool = ThreadPoolExecutor(jobs)
         stack.callback(pool.shutdown, cancel_futures=True)
         stack.callback(stop.set)

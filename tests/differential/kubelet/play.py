@@ -1,5 +1,6 @@
 """Plays a case on both sides in lockstep, and collects the differences."""
 
+import argparse
 import json
 import threading
 import time
@@ -12,48 +13,51 @@ from pathlib import Path
 from cluster import Cluster, Failure, Json
 from difference import Difference, Known, Result
 
-from . import statuses
+from . import recordings, statuses
 from .cases import Case
 from .machine import Machine
 from .side import Side
-from .steps import STEPS, WAITS, Actor, Observer
+from .steps import STEPS, Actor, Observer
 
 # Seconds for a `wait`, and for the other side to follow once one has arrived.
-WAIT, FOLLOW = 100.0, 45.0
+WAIT, FOLLOW = 100.0, 60.0
 # Seconds for which two observations are repeated before they count as different.
 PATIENCE = 6.0
 
 
 @dataclass(frozen=True)
 class Stage:
-    """Where one case at a time is played: each side's cluster and namespace."""
+    """Where one case at a time is played. `namespace` creates a side's namespace when it is first needed."""
 
-    sides: list[tuple[Cluster, str]]
-    plant: bool
-    verbose: bool
+    upstream: Cluster
+    ours: Cluster
+    namespace: Callable[[Cluster], str]
+    options: argparse.Namespace
     stop: threading.Event
 
 
 class Stuck(Exception):
-    """A side did not reach a state, so the remaining steps make no sense."""
+    """Kubernetes did not reach a state, so the remaining steps make no sense."""
 
 
 def play(case: Case, stage: Stage) -> Result:
     """Returns the differences. A case that cannot be played to its end differs too."""
-    with ExitStack() as stack:
-        sides = [
-            stack.enter_context(closing(Side(cluster, namespace, case.name))) for cluster, namespace in stage.sides
-        ]
-        game = _Game(case, stage, [Actor(side, Machine(side)) for side in sides])
-        try:
+    recorded = recordings.load(stage.options.recordings, case)
+    game = _Game(case, stage, recorded or {})
+    try:
+        with ExitStack() as stack:
+            for cluster in [stage.ours] if recorded else [stage.upstream, stage.ours]:
+                side = stack.enter_context(closing(Side(cluster, stage.namespace(cluster), case.name)))
+                game.actors[cluster] = Actor(side, Machine(side))
             game.play()
-        except Stuck:
-            pass
-        except (Failure, OSError, KeyError) as error:
-            game.differences.append(Difference("/unplayable", None, repr(error)))
-        for side in sides if stage.verbose and all(side.history for side in sides) else ():
-            game.notes.append(f"{side.cluster.sandbox}: {json.dumps(statuses.timeline(side.history))}")
-        return Result(str(case), game.differences, game.notes)
+        if stage.options.recordings and not recorded:
+            recordings.save(stage.options.recordings, case, game.expected)
+    except Stuck:
+        pass
+    except (Failure, OSError, KeyError) as error:
+        game.differences.append(Difference("/unplayable", None, repr(error)))
+    notes = [json.dumps({title: seen}) for title, seen in game.expected.items()] + game.notes
+    return Result(str(case), game.differences, notes if stage.options.verbose else [])
 
 
 @cache
@@ -62,76 +66,90 @@ def _known() -> Known:
 
 
 class _Game:
-    def __init__(self, case: Case, stage: Stage, actors: list[Actor]) -> None:
-        self.case, self.stage, self.actors = case, stage, actors
+    """`actors` lacks Kubernetes if it is recorded, and the other side once that is stuck."""
+
+    def __init__(self, case: Case, stage: Stage, expected: Json) -> None:
+        self.case, self.stage, self.expected = case, stage, expected
+        self.actors: dict[Cluster, Actor] = {}
         self.differences: list[Difference] = []
         self.notes: list[str] = []
         self._reported: set[str] = set()
 
     def play(self) -> None:
-        for step in [*({"apply": one} for one in self.case.objects), *self.case.before]:
-            self._step("before", step)
-        self._create_pods()
+        for number, step in enumerate([*({"apply": one} for one in self.case.objects), *self.case.before], 1):
+            self._step(f"before {number}", step)
+        for cluster, actor in self.actors.items():
+            is_planted = self.stage.options.plant and cluster is self.stage.ours
+            actor.side.create_pod(_planted(self.case.pod()) if is_planted else self.case.pod())
         for number, step in enumerate(self.case.steps, 1):
             self._step(str(number), step)
         self._step("end", {"events": None})
-        if not all(actor.side.is_gone for actor in self.actors):
-            self._step("end", {"delete": None})
-            self._await("end wait", "gone")
-        timelines = [statuses.timeline(actor.side.history) for actor in self.actors]
-        self._compare(
-            "timeline", [partial(statuses.aligned, *timelines), partial(statuses.aligned, *timelines[::-1])], 0
-        )
-
-    def _create_pods(self) -> None:
-        pods = [self.case.pod(), self.case.pod()]
-        if self.stage.plant:
-            spec = pods[1]["spec"]
-            spec["securityContext"] = spec.get("securityContext", {}) | {"supplementalGroups": [4242]}
-        for actor, pod in zip(self.actors, pods, strict=True):
-            actor.side.create_pod(pod)
+        for actor in self.actors.values():
+            actor.side.cluster.send("DELETE", actor.side.path)
+        self._await("end wait", "gone")
+        self._compare_timelines()
 
     def _step(self, number: str, step: Json) -> None:
         [(kind, argument)] = step.items()
         title = f"{number} {kind}"
-        if kind in WAITS:
+        if kind == "sleep":
+            self._pause(argument)
+        elif kind in ("wait", "nudge"):
             self._await(title, argument, nudges=kind == "nudge")
-            self._compare(title, [partial(_status, actor, argument) for actor in self.actors], PATIENCE)
-            return
-        observers = [STEPS[kind](actor, actor.side.fill(argument)) for actor in self.actors]
-        self._compare(title, [observer for observer in observers if observer], PATIENCE)
+            self._compare(title, {cluster: partial(_status, one, argument) for cluster, one in self.actors.items()})
+        else:
+            results = {cluster: STEPS[kind](one, one.side.fill(argument)) for cluster, one in self.actors.items()}
+            self._compare(title, {cluster: observer for cluster, observer in results.items() if observer})
 
     def _await(self, title: str, words: str, nudges: bool = False) -> None:
         deadline = time.monotonic() + WAIT
-        while not all(reached := [actor.reached(words) for actor in self.actors]):
-            deadline = min(deadline, time.monotonic() + FOLLOW) if any(reached) else deadline
+        while late := [cluster for cluster, actor in self.actors.items() if not actor.reached(words)]:
+            deadline = min(deadline, time.monotonic() + FOLLOW) if len(late) == 1 else deadline
             if time.monotonic() > deadline:
-                outcomes = ["reached" if pod else "not reached" for pod in reached]
-                self.differences.append(Difference(f"/{title} for {words}", *outcomes))
-                raise Stuck
-            for actor, pod in zip(self.actors, reached, strict=True):
-                if nudges and not pod:
-                    actor.nudge()
+                self._give_up(f"/{title} for {words}", late)
+                return
+            for cluster in late if nudges else ():
+                self.actors[cluster].nudge()
             self._pause(2 if nudges else 1 if "event=" in words else 0.2)
 
-    def _compare(self, title: str, observers: list[Observer], patience: float) -> None:
+    def _give_up(self, path: str, late: list[Cluster]) -> None:
+        outcomes = ["not reached" if one in late else "reached" for one in (self.stage.upstream, self.stage.ours)]
+        self.differences.append(Difference(path, *outcomes))
+        for cluster in late:
+            history = self.actors.pop(cluster).side.history
+            self.notes.append(f"{cluster.sandbox}: {json.dumps(statuses.timeline(history))}")
+        if self.stage.upstream in late or not self.actors:
+            raise Stuck
+
+    def _compare(self, title: str, observers: dict[Cluster, Observer]) -> None:
         """Observes until both sides agree, because one may only be slower. A difference is reported once."""
-        deadline = time.monotonic() + patience
+        deadline = time.monotonic() + PATIENCE
         while observers:
-            seen = [
-                {title: actor.side.neutral(_retried(look))} for actor, look in zip(self.actors, observers, strict=True)
-            ]
-            found = [one for one in _known().compare(str(self.case), *seen) if _gist(one) not in self._reported]
-            if not found or time.monotonic() > deadline:
+            seen = {cluster: self.actors[cluster].side.neutral(_retried(look)) for cluster, look in observers.items()}
+            expected = self.expected[title] = seen.get(self.stage.upstream, self.expected.get(title))
+            found = _known().compare(str(self.case), {title: expected}, {title: seen.get(self.stage.ours, expected)})
+            found = [one for one in found if _gist(one) not in self._reported]
+            if (not found and self.stage.ours in seen) or time.monotonic() > deadline:
                 self.differences += found
                 self._reported |= set(map(_gist, found))
-                self.notes += [json.dumps(seen[0])] * self.stage.verbose
                 return
             self._pause(1.5)
+
+    def _compare_timelines(self) -> None:
+        seen = {cluster: statuses.timeline(actor.side.history) for cluster, actor in self.actors.items()}
+        expected = self.expected["timeline"] = seen.get(self.stage.upstream, self.expected.get("timeline"))
+        actual = seen.get(self.stage.ours, expected)
+        both = statuses.aligned(expected, actual), statuses.aligned(actual, expected)
+        self.differences += _known().compare(str(self.case), *({"timeline": one} for one in both))
 
     def _pause(self, seconds: float) -> None:
         if self.stage.stop.wait(seconds):
             raise Stuck
+
+
+def _planted(pod: Json) -> Json:
+    pod["spec"]["securityContext"] = pod["spec"].get("securityContext", {}) | {"supplementalGroups": [4242]}
+    return pod
 
 
 def _status(actor: Actor, words: str) -> Json:

@@ -10,7 +10,7 @@ from contextlib import suppress
 from http.client import HTTPException
 from pathlib import Path
 
-from cluster import Cluster, Failure, Json, Refused
+from cluster import Cluster, Failure, Json
 
 from .cases import NODE
 
@@ -48,6 +48,7 @@ class Side:
         self.scratch.chmod(0o777)
         self.history: list[Json] = []
         self.is_gone = False
+        self._closed = threading.Event()
         self._port = next(_PORTS)
         self._created: list[str] = []
         self._names = {"<scratch>": str(self.scratch), "<host>": str(self.host), "<namespace>": namespace}
@@ -86,6 +87,7 @@ class Side:
 
     def close(self) -> None:
         """Deletes everything."""
+        self._closed.set()
         if self.history and not self.is_gone:
             self.cluster.send("PATCH", self.path, {"metadata": {"finalizers": None}})
             self.cluster.send("DELETE", f"{self.path}?gracePeriodSeconds=0")
@@ -125,18 +127,19 @@ class Side:
         return _map(leaf, value)
 
     def _watch(self, pods: str) -> None:
-        while not self.is_gone:
+        while not (self.is_gone or self._closed.is_set()):
             version = self.history[-1]["metadata"]["resourceVersion"]
             query = f"watch=1&fieldSelector=metadata.name={self.name}&resourceVersion={version}"
-            with suppress(OSError, HTTPException, Refused, json.JSONDecodeError):
+            with suppress(OSError, HTTPException, Failure, json.JSONDecodeError):
                 for event in self.cluster.watch(f"{pods}?{query}"):
                     if event["type"] == "ERROR":
-                        return
+                        self._record(self.cluster.call("GET", self.path))
+                        break
                     self._record(event["object"])
                     if event["type"] == "DELETED":
                         self.is_gone = True
                         return
-            threading.Event().wait(1)
+            self._closed.wait(1)
 
     def _record(self, pod: Json) -> None:
         status = pod["status"]

@@ -102,8 +102,8 @@ def _exit(actor: Actor, codes: dict[str, int]) -> None:
         actor.machine.exit(name, code)
 
 
-# The waits concern both sides at once, so `play` has them.
-WAITS = ("wait", "nudge")
+# These concern both sides at once, so `play` has them.
+WAITS = ("wait", "nudge", "sleep")
 STEPS: dict[str, Callable[[Actor, Json], Observer | None]] = {
     "apply": lambda actor, given: actor.side.apply(given),
     "debug": _debug,
@@ -120,6 +120,5 @@ STEPS: dict[str, Callable[[Actor, Json], Observer | None]] = {
     "read": lambda actor, script: lambda: _shell(actor, script),
     "remove": lambda actor, given: actor.side.remove(given),
     "resize": _patch("/resize"),
-    "sleep": lambda _, seconds: time.sleep(seconds / 2),  # Each side sleeps in turn.
     "status": _patch("/status"),
 }
