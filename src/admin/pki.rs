@@ -19,6 +19,7 @@ use crate::{Error, PkiFlags, Role};
 mod authority;
 mod groups;
 mod leaf;
+mod pem;
 mod rotation;
 
 pub(crate) use authority::{Authority, Shared};
@@ -290,6 +291,8 @@ fn user_subject(user: &str, groups: &[String]) -> Subject {
 fn issue_user(shared: &Shared, endpoint: &str, user: &str, groups: &[String]) -> Result<Kubeconfig, Error> {
     let authority = shared.authority(Signer::Cluster);
     let (certificate, key) = leaf::issue(authority, &user_subject(user, groups))?;
+    let key =
+        pem::to_sec1(&key).map_err(|source| Error::Issue { what: format!("the key of {user}"), source })?;
     Ok(Kubeconfig {
         endpoint: endpoint.into(),
         authority: authority.certificate.clone(),

@@ -4,9 +4,10 @@
 //! rcgen supports only one value per attribute type. The groups are therefore appended to the subject of
 //! rcgen's certificate, which is then signed again. All other fields stay byte for byte the same.
 
-use base64::{Engine, prelude::BASE64_STANDARD};
 use rcgen::{Error, SigningKey};
 use x509_parser::asn1_rs::{Any, FromDer};
+
+use super::pem;
 
 /// DER tags.
 const BIT_STRING: u8 = 0x03;
@@ -36,7 +37,7 @@ pub(super) fn with_groups(
     let signed = element(SEQUENCE, &fields.concat());
     // A bit string begins with the number of its unused bits.
     let signature = element(BIT_STRING, &[&[0][..], &key.sign(&signed)?].concat());
-    Ok(pem(&element(SEQUENCE, &[&signed[..], algorithm, &signature].concat())))
+    Ok(pem::encode("CERTIFICATE", &element(SEQUENCE, &[&signed[..], algorithm, &signature].concat())))
 }
 
 /// The elements of a sequence, each with its tag and length.
@@ -59,10 +60,4 @@ fn element(tag: u8, contents: &[u8]) -> Vec<u8> {
         Ok(short @ ..0x80) => [&[tag, short][..], contents].concat(),
         _ => [&[tag, 0x80 | digits.len() as u8][..], &digits, contents].concat(),
     }
-}
-
-fn pem(certificate: &[u8]) -> String {
-    // 48 bytes make a line of 64 characters.
-    let lines: String = certificate.chunks(48).map(|line| BASE64_STANDARD.encode(line) + "\n").collect();
-    format!("-----BEGIN CERTIFICATE-----\n{lines}-----END CERTIFICATE-----\n")
 }

@@ -128,6 +128,24 @@ fn a_user_has_all_groups_in_a_certificate_that_servers_accept() {
 }
 
 #[test]
+fn kubeconfigs_have_sec1_keys_that_name_their_curve() {
+    /// The field `parameters` of RFC 5915 with the identifier of P-256. Java needs it.
+    const CURVE: [u8; 12] = [0xa0, 0x0a, 0x06, 0x08, 0x2a, 0x86, 0x48, 0xce, 0x3d, 0x03, 0x01, 0x07];
+    let root = tempfile::tempdir().unwrap();
+    let master = host(root.path(), Role::Master, "m1", &[]);
+    ensure_host(&master).unwrap();
+    let read = |file| Kubeconfig::parse(&fs::read_to_string(master.dir.join(file)).unwrap()).unwrap();
+    let own = KUBECONFIGS.map(|(file, ..)| read(file));
+    for made in own.into_iter().chain([user(&master.shared, &master.endpoint, "ada", &[]).unwrap()]) {
+        let Credential::Certificate { certificate, key } = &made.credential else { panic!("{made:?}") };
+        let (_, block) = x509_parser::pem::parse_x509_pem(key.as_bytes()).unwrap();
+        assert_eq!(block.label, "EC PRIVATE KEY", "{made:?}");
+        assert!(block.contents.windows(CURVE.len()).any(|part| part == CURVE), "{made:?}");
+        assert!(matches_key(certificate, key), "{made:?}");
+    }
+}
+
+#[test]
 fn private_files_are_private_and_a_worker_has_no_keys() {
     let root = tempfile::tempdir().unwrap();
     ensure_host(&host(root.path(), Role::Master, "m1", &[])).unwrap();
