@@ -116,6 +116,8 @@ fn tools(demo: &Demo) {
     demo.chapter("drain", daily::drain);
     demo.chapter("an operator's chart", charts::operator);
     demo.chapter("a program in Python", tools::python);
+    demo.chapter("a program in Java", tools::fabric8);
+    demo.chapter("an Ansible playbook", tools::ansible);
     demo.chapter("tour with every kubectl", tour::with_every_kubectl);
     demo.chapter("pod start", tools::pod_start);
 }

@@ -1,4 +1,4 @@
-//! Everyday kubectl commands: logs, exec, cp, port-forward, create, run, debug, apply.
+//! Everyday kubectl commands (logs, exec, cp, port-forward, create, run, debug, apply), and other clients.
 
 use std::io::{BufRead, BufReader};
 use std::process::{Child, Command, Stdio};
@@ -107,6 +107,29 @@ pub(crate) fn python(demo: &Demo) {
     command.arg(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/e2e/client.py"));
     command.env("PYTHONPATH", client("python")).env("PYTHONDONTWRITEBYTECODE", "1");
     run_successfully(command.env("KUBECONFIG", demo.sandbox.kubeconfig()));
+}
+
+/// A program with the fabric8 client for Java, which reads the kubeconfig itself and watches over WebSocket.
+pub(crate) fn fabric8(demo: &Demo) {
+    let mut command = Command::new("java");
+    command.args(["-XX:TieredStopAtLevel=1", "--class-path"]).arg(client("fabric8").join("*"));
+    command.arg(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/e2e/fabric8/Client.java"));
+    run_successfully(command.env("KUBECONFIG", demo.sandbox.kubeconfig()));
+}
+
+/// A playbook with Ansible's modules for Kubernetes.
+pub(crate) fn ansible(demo: &Demo) {
+    let kubeconfig = demo.sandbox.kubeconfig();
+    let mut command = Command::new("python3");
+    command.args([
+        "-m",
+        "ansible",
+        "playbook",
+        concat!(env!("CARGO_MANIFEST_DIR"), "/tests/e2e/playbook.yaml"),
+    ]);
+    command.env("PYTHONPATH", client("python")).env("ANSIBLE_HOME", kubeconfig.with_file_name("ansible"));
+    // Ansible does not start in a locale without UTF-8.
+    run_successfully(command.env("LC_ALL", "C.UTF-8").env("KUBECONFIG", kubeconfig));
 }
 
 /// Measures the time from `kubectl run` to Running, with the image already on the node.
